@@ -6,13 +6,14 @@
 # batch or group (when it is there); without it that stays as it was. PAXOS is the variant by which
 # conditional writes are decided, v1 (Cassandra's default) or v2. KEYSTORE is a file with a key and its
 # certificate (PEM): with it clients need TLS, a user and a password, at first cassandra and cassandra,
-# and rights.
+# and rights; and three members may need some seconds more to form their ring when start has returned.
 set -euo pipefail
 source "$(dirname "$0")/members.sh"
 cd "$(dirname "$0")/.."
 ports_each=2 # for clients, for other members
 what="Cassandra, which takes a minute or more"
 patience=600 # three on a loaded machine take minutes
+tokens=(-9223372036854775808 -3074457345618258603 3074457345618258602) # the members' places in the ring
 
 # address: drivers tell servers apart by their addresses alone.
 address() { echo "127.0.0.$1"; }
@@ -34,10 +35,9 @@ install() {
 }
 
 member() {
-	local home=$dir/$1 n seeds=() sync before token access
+	local home=$dir/$1 n seeds=() sync before access
 	case $members in
-	1) token=-9223372036854775808 ;;
-	3) token=(-9223372036854775808 -3074457345618258603 3074457345618258602) && token=${token[$1 - 1]} ;;
+	1 | 3) ;;
 	*) echo "Cassandra: one member or three, not $members" >&2 && return 2 ;;
 	esac
 	before=$(sed -n 's/^commitlog_sync: //p' "$home/cassandra.yaml" 2>/dev/null || true)
@@ -57,7 +57,7 @@ member() {
 	*) echo "PAXOS=$PAXOS: it is v1 or v2" >&2 && return 2 ;;
 	esac
 	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):${ports[n * 2 - 1]}"); done
-	sed -e "s|@TOKEN@|$token|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|; s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
+	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|; s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
 		-e "s|@PORT@|${ports[$1 * 2 - 2]}|; s|@STORAGE_PORT@|${ports[$1 * 2 - 1]}|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
 	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.before" # healthy reads the new one
 	run "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" -Dlogback.configurationFile="$PWD/deploy/cassandra/logback.xml" \
@@ -65,12 +65,37 @@ member() {
 		-cp "$program/*" org.apache.cassandra.service.CassandraDaemon
 }
 
-# healthy says whether clients can connect, and the member sees the others.
+# connect opens descriptor 3 to where member N serves clients.
+connect() { exec 3<>"/dev/tcp/$(address $1)/${ports[$1 * 2 - 2]}"; }
+
+# request sends a frame of the native protocol, version 4, and prints the text in the answer's
+# body: request OPCODE BODY, both as printf takes them, the body below 256 bytes. The jars bring no cqlsh.
+request() {
+	local length
+	printf -v length '\\x%02x' "$(printf "$2" | wc -c)"
+	printf "\x04\x00\x00\x00$1\x00\x00\x00$length$2" >&3 # version, flags, stream, opcode, length, body
+	length=$(timeout 5 head -c 9 <&3 | od -An -j5 -tx1 | tr -d ' ') || return
+	timeout 5 head -c $((16#$length)) <&3 | tr -cd '[:print:]'
+}
+
+# ring prints a text with the tokens of those others that member N has in its ring.
+ring() (
+	local startup='\x01' query='\x07'
+	connect "$1" &&
+		request $startup '\x00\x01\x00\x0bCQL_VERSION\x00\x053.0.0' &&
+		request $query '\x00\x00\x00\x1fSELECT tokens FROM system.peers\x00\x01\x00' # at consistency ONE
+)
+
+# healthy says whether clients can connect, and the member sees the others and has them in its ring.
+# It sees a new one seconds earlier, and until then neither lists it nor gives it replicas.
 healthy() {
-	(exec 3<>"/dev/tcp/$(address $1)/${ports[$1 * 2 - 2]}") 2>/dev/null || return 1
+	(connect "$1") 2>/dev/null || return 1
 	local n
 	for ((n = 1; n <= members; n++)); do
-		[ "$n" = "$1" ] || grep -E ":${ports[n * 2 - 1]} is now (UP|DOWN)" "$dir/$1/log" | tail -n 1 | grep -q 'UP$' || return 1
+		[ "$n" != "$1" ] || continue
+		grep -E ":${ports[n * 2 - 1]} is now (UP|DOWN)" "$dir/$1/log" | tail -n 1 | grep -q 'UP$' || return 1
+		[ -z "${KEYSTORE:-}" ] || continue # it tells only who has the password
+		[[ $(ring "$1" 2>/dev/null) == *"${tokens[n - 1]}"* ]] || return 1
 	done
 }
 
