@@ -55,23 +55,14 @@ func (c *checker) find(remedy, problem string, args ...any) {
 
 // datacenters finds the servers, and whether all are new enough.
 func (c *checker) datacenters() {
-	c.servers = make(map[string]int)
-	asked := "" // the server that answered: its peers are all others
-	for _, from := range []string{"system.local", "system.peers"} {
-		rows := c.session.Query("SELECT host_id, data_center, release_version FROM " + from).Consistency(gocql.One).SetHostID(asked).IterContext(c.ctx)
-		var id gocql.UUID
-		var datacenter, release string
-		for rows.Scan(&id, &datacenter, &release) {
-			if asked == "" {
-				asked = id.String()
-			}
-			c.servers[datacenter]++
-			if major, _ := strconv.Atoi(strings.SplitN(release, ".", 2)[0]); major < 4 {
-				c.find("update Cassandra to 4.0 or later", "a server in datacenter %s is of version %s: its tables have no read_repair", datacenter, release)
-			}
-		}
-		if err := rows.Close(); err != nil {
-			c.find("grant the user SELECT on the keyspace system", "the cluster's servers can't be listed: %v", err)
+	servers, err := listServers(c.ctx, c.session)
+	if err != nil {
+		c.find("grant the user SELECT on the keyspace system", "%v", err)
+	}
+	c.servers = countByDatacenter(servers)
+	for _, s := range servers {
+		if major, _ := strconv.Atoi(strings.SplitN(s.release, ".", 2)[0]); major < 4 {
+			c.find("update Cassandra to 4.0 or later", "a server in datacenter %s is of version %s: its tables have no read_repair", s.datacenter, s.release)
 		}
 	}
 }

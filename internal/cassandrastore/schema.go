@@ -172,12 +172,14 @@ func warnOfReplication(cfg Config, replication map[string]string) {
 // enoughServers refuses a keyspace with more replicas than there are servers: it could be made, but
 // there would never be a majority to write to.
 func enoughServers(ctx context.Context, session *gocql.Session, cfg Config) error {
-	c := &checker{ctx: ctx, cfg: cfg, session: session}
-	c.datacenters()
+	ring, err := listServers(ctx, session)
+	if err != nil {
+		return err
+	}
 	asked, _ := parseReplication(cfg.Replication)
-	for datacenter, servers := range c.servers {
+	for datacenter, servers := range countByDatacenter(ring) {
 		if want := asked.in(datacenter); want > servers {
-			return fmt.Errorf("datacenter %s has %d of the %d servers that the replicas need: add servers, or for a trial say --cassandra-replication %d",
+			return fmt.Errorf("datacenter %s has %d of the %d servers that the replicas need: add servers, wait for those that are joining (nodetool status), or for a trial say --cassandra-replication %d",
 				datacenter, servers, want, servers)
 		}
 	}

@@ -11,9 +11,9 @@ import (
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 
+	"github.com/quipudb/quipu/internal/cqlproxy"
 	"github.com/quipudb/quipu/internal/freeport"
 	"github.com/quipudb/quipu/internal/realserver"
-
 	"github.com/quipudb/quipu/internal/table"
 )
 
@@ -88,6 +88,40 @@ func TestInit(t *testing.T) {
 	found, err := Check(t.Context(), local)
 	if err != nil || !slices.ContainsFunc(found, func(f table.Finding) bool { return strings.Contains(f.Problem, "newer version") }) {
 		t.Errorf("Check on tables of a newer version: %v, %v", found, err)
+	}
+}
+
+// TestInitCannotListServers: servers that could not be counted are not said to be too few, with the
+// advice to do with fewer replicas.
+func TestInitCannotListServers(t *testing.T) {
+	proxy, err := cqlproxy.Start(realserver.Shared(t, "cassandra", 1).Endpoints[0], func(statements []string) cqlproxy.Fault {
+		if strings.HasSuffix(statements[0], "release_version FROM system.peers") {
+			return cqlproxy.LoseRequest
+		}
+		return cqlproxy.None
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(proxy.Close)
+	err = Init(t.Context(), Config{Hosts: []string{proxy.Addr()}, Keyspace: fmt.Sprintf("unlisted_%x", newID()), Replication: "3"})
+	if err == nil || !strings.Contains(err.Error(), "servers can't be listed") {
+		t.Errorf("Init without a list of the servers: %v", err)
+	}
+}
+
+// TestPeerOutsideRing: a row of system.peers that is only begun, or left over, is no server.
+func TestPeerOutsideRing(t *testing.T) {
+	cfg := Config{Hosts: realserver.Shared(t, "cassandra", 1).Endpoints, Keyspace: fmt.Sprintf("outside_%x", newID()), Replication: "2", Timeout: 30 * time.Second}
+	admin := session(t, cfg)
+	defer admin("DELETE FROM system.peers WHERE peer IN ('127.0.0.8', '127.0.0.9')")
+	admin("INSERT INTO system.peers (peer) VALUES ('127.0.0.8')")
+	admin("INSERT INTO system.peers (peer, data_center) VALUES ('127.0.0.9', 'datacenter1')")
+	if err := Init(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "datacenter1 has 1 of the 2 servers") {
+		t.Errorf("Init with one server for two replicas: %v", err)
+	}
+	if found, err := Check(t.Context(), cfg); err != nil || len(found) != 1 || !strings.Contains(found[0].Problem, "there is no keyspace") {
+		t.Errorf("Check finds %v, %v; want only that there is no keyspace", found, err)
 	}
 }
 

@@ -10,6 +10,43 @@ import (
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 )
 
+// server is a member of Cassandra's ring.
+type server struct{ datacenter, release string }
+
+// listServers returns the ring as one server knows it, with those that are down. With an error it
+// returns what it has found until then.
+func listServers(ctx context.Context, session *gocql.Session) ([]server, error) {
+	var servers []server
+	asked := "" // the server that answered: its peers are all others
+	for _, from := range []string{"system.local", "system.peers"} {
+		rows := session.Query("SELECT host_id, tokens, data_center, release_version FROM " + from).Consistency(gocql.One).SetHostID(asked).IterContext(ctx)
+		var id gocql.UUID
+		var tokens []string
+		var s server
+		for rows.Scan(&id, &tokens, &s.datacenter, &s.release) {
+			if asked == "" {
+				asked = id.String()
+			}
+			// Cassandra fills a peer's row column by column. Who has no tokens holds no replicas.
+			if len(tokens) > 0 && s.datacenter != "" {
+				servers = append(servers, s)
+			}
+		}
+		if err := rows.Close(); err != nil {
+			return servers, fmt.Errorf("the cluster's servers can't be listed: %w", err)
+		}
+	}
+	return servers, nil
+}
+
+func countByDatacenter(servers []server) map[string]int {
+	counts := make(map[string]int)
+	for _, s := range servers {
+		counts[s.datacenter]++
+	}
+	return counts
+}
+
 // reply is what a server says for itself.
 type reply[T any] struct {
 	server string // its id
