@@ -59,7 +59,7 @@ test-long: ## Write 100 million request ids into the window, and check them (4 G
 
 test-matrix: ## Run what make test leaves out or makes smaller: whole systems, three Cassandras, servers that are killed or away (6 GB of memory)
 	@scripts/install-test-deps.sh
-	@QUIPU_MATRIX=1 go test -count=1 -timeout 1h -parallel 6 -run '^Test(Store|Replicated|KilledServer|Secured)$$' ./internal/cassandrastore
+	@QUIPU_MATRIX=1 go test -count=1 -timeout 1h -parallel 6 -run '^Test(Store|Replicated|KilledServer|Secured)$$' ./internal/store/tablestore/cassandrastore
 	@QUIPU_MATRIX=1 go test -count=1 -timeout 1h -run '^Test(System|Cassandra.*|AllNodesAtOnce|Detection)$$' ./e2e
 
 test-docker: ## Test image and compose.yaml with a Docker engine of its own (as root)
@@ -75,13 +75,13 @@ test-short: ## Run the quick tests
 SECONDS ?= 120
 
 sim: ## Run simulated clusters with faults for SECONDS=120; SEED=… tells the story of one
-	@go test -c -o bin/sim.test ./internal/sim
-	@cd internal/sim && if [ -n "$(SEED)" ]; then ../../bin/sim.test -test.run 'TestSeed$$' -seed $(SEED); \
+	@go test -c -o bin/sim.test ./internal/testutil/sim
+	@cd internal/testutil/sim && if [ -n "$(SEED)" ]; then ../../bin/sim.test -test.run 'TestSeed$$' -seed $(SEED); \
 		else ../../bin/sim.test -test.timeout 0 -test.run TestFresh -seconds $(SECONDS) $(if $(FIRST),-first $(FIRST)); fi
 
 planted: ## Plant each known bug, and have the tests find it
-	@go test -timeout 2h -v -run 'TestPlantedBugs$$' ./internal/tablestore/spread -planted all
-	@go test -timeout 2h -v -run 'TestPlantedBugs$$' ./internal/sim -planted all
+	@go test -timeout 2h -v -run 'TestPlantedBugs$$' ./internal/store/tablestore/spread -planted all
+	@go test -timeout 2h -v -run 'TestPlantedBugs$$' ./internal/testutil/sim -planted all
 
 lint: ## gofmt, vet, staticcheck, go.mod
 	@scripts/lint.sh

@@ -17,10 +17,10 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/httpapi"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/memstore"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
 // api is the HTTP edge over a pool and the plain store.

@@ -21,7 +21,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 // patience bounds each wait for what has to come.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/testcert"
+	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 // certified has a node show a certificate of one authority, good for so long, and trust

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/cqlproxy"
-	"github.com/quipudb/quipu/internal/realserver"
-	"github.com/quipudb/quipu/internal/relay"
+	"github.com/quipudb/quipu/internal/testutil/cqlproxy"
+	"github.com/quipudb/quipu/internal/testutil/relay"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // onCassandra runs the whole system on a Cassandra that will fail, with a load.
@@ -44,7 +44,7 @@ func (l *local) sameProcesses(before localStatus) {
 // comes back, and another one is killed. Each add with a request id counts once.
 func TestCassandraServerKilled(t *testing.T) {
 	needsMatrix(t)
-	s := realserver.Shared(t, "cassandra", 3)
+	s := testserver.Shared(t, "cassandra", 3)
 	l, load := onCassandra(t, s.Endpoints, "3")
 	before := l.status()
 	load.awaitMore(300)
@@ -65,7 +65,7 @@ func TestCassandraServerKilled(t *testing.T) {
 // by itself afterwards, and each add with a request id counts once.
 func TestCassandraAway(t *testing.T) {
 	needsMatrix(t)
-	way := relay.New(t, realserver.Shared(t, "cassandra", 1).Endpoints)
+	way := relay.New(t, testserver.Shared(t, "cassandra", 1).Endpoints)
 	var timeouts atomic.Bool
 	var lost atomic.Int64
 	proxy, err := cqlproxy.Start(way.Endpoints[0], func(statements []string) cqlproxy.Fault {
@@ -119,7 +119,7 @@ func TestCassandraAway(t *testing.T) {
 // again, and what it counts from then on is there for all, also when the node dies next.
 func TestCassandraForgets(t *testing.T) {
 	needsMatrix(t)
-	s := realserver.Shared(t, "cassandra", 1)
+	s := testserver.Shared(t, "cassandra", 1)
 	l, load := onCassandra(t, s.Endpoints, "1")
 	load.awaitMore(100)
 	load.stop()

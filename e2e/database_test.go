@@ -15,15 +15,15 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/bigtableemulator"
-	"github.com/quipudb/quipu/internal/realserver"
+	"github.com/quipudb/quipu/internal/testutil/bigtableemulator"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // databases are those that nodes can count in, each with the flags and the environment
 // of an empty one.
 var databases = map[string]func(t *testing.T) (args, env []string){
 	"cassandra": func(t *testing.T) (args, env []string) {
-		s := realserver.Shared(t, "cassandra", 1)
+		s := testserver.Shared(t, "cassandra", 1)
 		return []string{
 			"--store", "cassandra", "--cassandra-hosts", strings.Join(s.Endpoints, ","),
 			"--cassandra-keyspace", fmt.Sprintf("e2e_%x", rand.Uint32()), "--cassandra-replication", "1",
@@ -264,7 +264,7 @@ func TestStoreCommands(t *testing.T) {
 // TestDatabaseRefused: a node that can't count in its Cassandra ends at the start and says
 // why, and quipu store check says what to do.
 func TestDatabaseRefused(t *testing.T) {
-	hosts := strings.Join(realserver.Shared(t, "cassandra", 1).Endpoints, ",")
+	hosts := strings.Join(testserver.Shared(t, "cassandra", 1).Endpoints, ",")
 	for _, row := range []struct{ name, hosts, keyspace, serve, check string }{
 		{"wrong keyspace", hosts, "wrong", "quipu store init makes them", "there is no keyspace wrong: quipu store init creates it"},
 		{"unreachable hosts", freeAddr(t), "any", "quipu store check tells more", "check hosts and port"},

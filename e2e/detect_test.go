@@ -15,9 +15,9 @@ import (
 	"time"
 
 	quipuclient "github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/detection"
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/realserver"
+	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // TestDetection: a cluster counts on while etcd or ZooKeeper, which detect its failures,
@@ -28,7 +28,7 @@ func TestDetection(t *testing.T) {
 	for _, by := range []string{detection.Etcd, detection.ZooKeeper} {
 		t.Run(by, func(t *testing.T) {
 			t.Parallel()
-			service := realserver.Start(t, by, 1)
+			service := testserver.Start(t, by, 1)
 			l := &local{t: t, dir: t.TempDir()}
 			t.Cleanup(func() { l.quipu("down") })
 			cfg := detection.Config{By: by, Endpoints: service.Endpoints, TTL: 20 * time.Second}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/history"
+	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
 // TestHistoryUnderKills: clients of both edges, kill -9 after a number of

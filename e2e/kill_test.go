@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/realserver"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 var binary string
@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintf(os.Stderr, "build: %v\n%s", err, out)
 		os.Exit(1)
 	}
-	code := realserver.Main(m)
+	code := testserver.Main(m)
 	os.RemoveAll(dir)
 	os.Exit(code)
 }

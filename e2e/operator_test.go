@@ -107,7 +107,7 @@ func TestGrowAndShrink(t *testing.T) {
 	}
 }
 
-// TestOperator: what docs/operations.md tells an operator to do: back up and restore,
+// TestOperator: what docs/guides/operations.md tells an operator to do: back up and restore,
 // rebuild a damaged node, be told that a lone node does not join, and go on with one node when
 // the others are lost for ever.
 func TestOperator(t *testing.T) {

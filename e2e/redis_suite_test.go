@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write docs/redis-suite.md anew")
+var rewrite = flag.Bool("rewrite", false, "write docs/reference/redis-suite.md anew")
 
 // suiteUnits are the files of Redis' own tests that integers and sets can
 // serve. Those that write texts as values go through the proxy of texts.
@@ -126,7 +126,7 @@ func parseSuite(out []byte) (r suiteResult) {
 
 // TestRedisSuite runs Redis' own tests against a node. A test that fails must
 // be on the list of skipped ones, and a skipped one must exist; what passed and
-// what did not run stands by name in docs/redis-suite.md, and is held to it.
+// what did not run stands by name in docs/reference/redis-suite.md, and is held to it.
 func TestRedisSuite(t *testing.T) {
 	if os.Getenv("QUIPU_WITHOUT_REDIS") != "" || testing.Short() {
 		t.Skip("needs Redis' source and Tcl")
@@ -151,7 +151,7 @@ func TestRedisSuite(t *testing.T) {
 	if t.Failed() {
 		return
 	}
-	const path = "../docs/redis-suite.md"
+	const path = "../docs/reference/redis-suite.md"
 	doc := suiteDoc(all, results)
 	if *rewrite {
 		if err := os.WriteFile(path, doc, 0o644); err != nil {
@@ -159,7 +159,7 @@ func TestRedisSuite(t *testing.T) {
 		}
 	}
 	if was, err := os.ReadFile(path); err != nil || !bytes.Equal(was, doc) {
-		t.Fatalf("docs/redis-suite.md is not what ran (%v); go test ./e2e -run TestRedisSuite -rewrite writes it anew:\n%s", err, doc)
+		t.Fatalf("docs/reference/redis-suite.md is not what ran (%v); go test ./e2e -run TestRedisSuite -rewrite writes it anew:\n%s", err, doc)
 	}
 }
 

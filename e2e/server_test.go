@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 // server is a quipu process on fixed addresses and one data folder.

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	quipuclient "github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/realserver"
 	"github.com/quipudb/quipu/internal/supervisor"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // systems cover all pairs of a database, what detects failures, and a balancer.
@@ -38,7 +38,7 @@ func TestSystem(t *testing.T) {
 			if i > 0 && os.Getenv("QUIPU_MATRIX") == "" {
 				t.Skip("runs with QUIPU_MATRIX=1")
 			}
-			service := realserver.Start(t, row.detect, 1)
+			service := testserver.Start(t, row.detect, 1)
 			args, env := databases[row.database](t)
 			makeSchema(t, args, env)
 			l := &local{t: t, dir: t.TempDir(), env: env}

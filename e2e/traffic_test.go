@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/history"
+	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
 // traffic is clients of all nodes, over both edges. Most operations carry a

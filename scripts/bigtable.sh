@@ -11,7 +11,7 @@ usage() {
 	exit 2
 }
 
-install() { (cd "$(dirname "$0")/.." && go build -o "$binary" ./internal/bigtableemulator/serve); }
+install() { (cd "$(dirname "$0")/.." && go build -o "$binary" ./internal/testutil/bigtableemulator/serve); }
 
 running() { tr '\0' ' ' 2>/dev/null <"/proc/$(cat "$1/pid" 2>/dev/null || echo none)/cmdline" | grep -qF -- "-dir $1 "; }
 

@@ -18,8 +18,8 @@ fi
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 go test -timeout 30m ./... 2>&1 | tee "$log" || status=1
-go test -race -short -timeout 15m ./internal/pool ./internal/store ./internal/respapi ./internal/nodecounter ./internal/raftstore \
-	./internal/ledger ./internal/wal ./internal/memstore ./internal/storetest ./internal/history ./internal/peer ./internal/background ./internal/tablestore/... 2>&1 | tee -a "$log" || status=1
+go test -race -short -timeout 15m ./internal/pool ./internal/store ./internal/api/respapi ./internal/node/nodecounter ./internal/store/raftstore \
+	./internal/ledger ./internal/store/raftstore/wal ./internal/testutil/memstore ./internal/store/storetest ./internal/testutil/history ./internal/network/peer ./internal/background ./internal/store/tablestore/... 2>&1 | tee -a "$log" || status=1
 # Once more at the end, where they are seen: what failed, and the first lines of why.
 awk '/^ *--- FAIL|^panic:|WARNING: DATA RACE|^FAIL.*\[/ { left = 12; print ""; } left > 0 { print substr($0, 1, 400); left-- }' "$log" >&2
 exit $status

@@ -10,10 +10,10 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/bench/internal/measure"
-	"github.com/quipudb/quipu/internal/cassandrastore"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/table"
-	"github.com/quipudb/quipu/internal/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/cassandrastore"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
 // restarts compares reads of a counter to which a node added in each of its lives with

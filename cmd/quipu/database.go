@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu/internal/bigtablestore"
-	"github.com/quipudb/quipu/internal/cassandrastore"
 	"github.com/quipudb/quipu/internal/node"
-	"github.com/quipudb/quipu/internal/table"
+	"github.com/quipudb/quipu/internal/store/tablestore/bigtablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/cassandrastore"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
 // databaseFlags say where counters are kept.

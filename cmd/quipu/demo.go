@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 type demoCmd struct {

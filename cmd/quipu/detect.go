@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/quipudb/quipu/internal/detection"
+	"github.com/quipudb/quipu/internal/lease/detection"
 )
 
 // detectFlags say what detects that a node has failed; a node and whoever watches it

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/accesslog"
+	"github.com/quipudb/quipu/internal/tool/accesslog"
 )
 
 type importCmd struct {

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/memstore"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
 // TestFollowUnreadyServer: a log that comes and is rotated away while the server answers that it is not

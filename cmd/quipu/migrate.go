@@ -12,7 +12,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/migrate"
+	"github.com/quipudb/quipu/internal/tool/migrate"
 )
 
 type migrateCmd struct {

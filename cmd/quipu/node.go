@@ -14,10 +14,10 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/quipudb/quipu/internal/datadir"
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/raftstore"
-	"github.com/quipudb/quipu/internal/wal"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
 type nodeCmd struct {

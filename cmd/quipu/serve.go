@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/node"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 

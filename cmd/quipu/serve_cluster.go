@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node"
-	"github.com/quipudb/quipu/internal/peer"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
 // clusterFlags say how a node reaches others.

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/quipudb/quipu/internal/show"
+	"github.com/quipudb/quipu/internal/tool/chaos"
 )
 
 type simulateCmd struct {
@@ -43,7 +43,7 @@ func (c *simulateCmd) Run(ctx context.Context) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP)
 	defer stop()
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	verdict, err := show.Watch(ctx, show.Config{Binary: binary, Balancer: c.LB, Length: time.Duration(c.Seconds) * time.Second, Rate: c.Rate}, os.Stdin, os.Stdout)
+	verdict, err := chaos.Watch(ctx, chaos.Config{Binary: binary, Balancer: c.LB, Length: time.Duration(c.Seconds) * time.Second, Rate: c.Rate}, os.Stdin, os.Stdout)
 	if verdict != nil {
 		fmt.Print(verdict)
 		if len(verdict.Wrong) > 0 {

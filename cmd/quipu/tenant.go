@@ -7,7 +7,7 @@ import (
 	"os"
 	"text/tabwriter"
 
-	"github.com/quipudb/quipu/internal/httpapi"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
 type tenantCmd struct {

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu/internal/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 

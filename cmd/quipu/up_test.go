@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu/internal/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/quipudb/quipu/internal/datadir"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 type verifyCmd struct {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/model"
+	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/store"
 )
 

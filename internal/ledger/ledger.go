@@ -1,7 +1,7 @@
 // Package ledger is the deterministic state machine behind the raft store:
 // counters, item sets, request ids, incarnations and their batch numbers, log
 // time. The same entries give the same state, answers and checksum on every
-// node. docs/semantics.md says what each operation means; package model is the
+// node. docs/reference/semantics.md says what each operation means; package model is the
 // plain version to which this one is held.
 //
 // The state lies in Pebble; what is hot, and all that has changed since the

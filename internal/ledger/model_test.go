@@ -13,9 +13,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/model"
+	"github.com/quipudb/quipu/internal/ledger/model"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/storetest"
+	"github.com/quipudb/quipu/internal/store/storetest"
 )
 
 // world drives a ledger and the model with the same random entries.

@@ -1,5 +1,5 @@
 // Package limit is the one table of Quipu's limits. Each is tested at the
-// limit and one above it, and docs/limits.md is written from this table.
+// limit and one above it, and docs/reference/limits.md is written from this table.
 // Where a limit is a setting, the constant is its default.
 package limit
 

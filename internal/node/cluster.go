@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/peer"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
 // Cluster says how the node reaches others. Without Listen it is alone, and no

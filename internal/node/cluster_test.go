@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/quipudb/quipu/internal/peer"
+	"github.com/quipudb/quipu/internal/network/peer"
 )
 
 // TestPeerAddr: other nodes are told the name that was given, not what it meant at

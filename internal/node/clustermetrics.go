@@ -3,8 +3,8 @@ package node
 import (
 	"strconv"
 
-	"github.com/quipudb/quipu/internal/peer"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
 // readMembership tells how the node stands in its cluster, and how it sees the

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/detection"
+	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/limit"
 )
 

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/quipudb/quipu/internal/dashboard"
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/nodecounter"
-	"github.com/quipudb/quipu/internal/respapi"
+	"github.com/quipudb/quipu/internal/api/dashboard"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
+	"github.com/quipudb/quipu/internal/node/nodecounter"
 )
 
 func (n *Node) respConfig() respapi.Config {

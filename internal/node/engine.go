@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/nodecounter"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/store"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/quipudb/quipu/internal/pool"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
 // metrics are the node's figures for Prometheus. What the parts count

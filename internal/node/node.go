@@ -31,12 +31,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/nodecounter"
-	"github.com/quipudb/quipu/internal/peer"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
-	"github.com/quipudb/quipu/internal/respapi"
 )
 
 // lastFigures is how long a stopping node waits until its last figures are committed.

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu/internal/detection"
 	"github.com/quipudb/quipu/internal/lease"
+	"github.com/quipudb/quipu/internal/lease/detection"
 )
 
 // What a lease service tells of a node.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/leasetest"
+	"github.com/quipudb/quipu/internal/lease/leasetest"
 )
 
 // service is a lease service in memory that can be silent.

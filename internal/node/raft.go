@@ -6,9 +6,9 @@ import (
 	"io"
 	"time"
 
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/peer"
-	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
 // raft is the embedded store.

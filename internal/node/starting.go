@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/httpapi"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
 // starting answers on the address of HTTP while the node recovers its folder or

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu/internal/httpapi"
-	"github.com/quipudb/quipu/internal/table"
-	"github.com/quipudb/quipu/internal/tablestore"
-	"github.com/quipudb/quipu/internal/tablestore/registry"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/registry"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
 // Database is where a node counts that has no data folder.

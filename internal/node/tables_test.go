@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/memtable"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/table"
-	"github.com/quipudb/quipu/internal/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
+	"github.com/quipudb/quipu/internal/testutil/memtable"
 )
 
 // TestRemoveNode: a node is removed with all of its lives, once it is silent.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/quipudb/quipu/internal/httpapi"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
 // Counters are a node's own, by name: what it has counted over all its lives.

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/memberlease"
+	"github.com/quipudb/quipu/internal/lease/memberlease"
 )
 
 // TestMain lets the test binary be a node too.

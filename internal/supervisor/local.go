@@ -20,8 +20,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/deploy"
-	"github.com/quipudb/quipu/internal/datadir"
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 // Local is a cluster laid out on this machine: its nodes are n1, n2 …, each with a

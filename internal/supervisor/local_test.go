@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 // makeNodes makes folders of nodes that belong to a cluster, or, with a - behind the name, to none

@@ -15,7 +15,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/quipudb/quipu/internal/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 // Files of a cluster's folder, beside one folder for each node.

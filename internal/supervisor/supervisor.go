@@ -26,10 +26,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quipudb/quipu/internal/datadir"
-	"github.com/quipudb/quipu/internal/detection"
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/memberlease"
+	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/lease/memberlease"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 // Exit codes of a node that a restart would not help.

@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/detection"
-	"github.com/quipudb/quipu/internal/freeport"
-	"github.com/quipudb/quipu/internal/memberlease"
+	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/lease/memberlease"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 // patience bounds each wait: this machine may be busy.

@@ -9,15 +9,15 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/quipudb/quipu/internal/detection"
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/realserver"
+	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // TestLeases: a node whose lease in etcd has ended goes on while it answers, and is ended
 // when it fails two health checks.
 func TestLeases(t *testing.T) {
-	cfg := detection.Config{By: detection.Etcd, Endpoints: realserver.Start(t, "etcd", 1).Endpoints}
+	cfg := detection.Config{By: detection.Etcd, Endpoints: testserver.Start(t, "etcd", 1).Endpoints}
 	timing := quick()
 	timing.HealthFailures = 1_000_000
 	dir := t.TempDir()

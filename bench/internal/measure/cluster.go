@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quipudb/quipu/internal/freeport"
+	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 // Cluster is several nodes that count together.

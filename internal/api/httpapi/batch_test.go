@@ -1,0 +1,81 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"testing"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+)
+
+// apart ends each operation of a call in its own way, as a store may that keeps each
+// name for itself.
+type apart struct {
+	*pool.Pool
+	codes []quipu.Code
+}
+
+func (a *apart) Do(_ context.Context, _ []quipu.Op, _ []store.Group, results []quipu.Result) {
+	for i := range results {
+		results[i].Code = a.codes[i]
+	}
+}
+
+// TestMixedEnds: the status of a call speaks for all of it. None says "not applied, try
+// again" where something was applied or may have been.
+func TestMixedEnds(t *testing.T) {
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	backend := &apart{Pool: p}
+	s, err := New(Config{Backend: backend})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const (
+		ok, deadline, busy, full     = quipu.CodeOK, quipu.CodeDeadline, quipu.CodeBusy, quipu.CodeDiskFull
+		unknown, aborted, outOfRange = quipu.CodeUnknown, quipu.CodeAborted, quipu.CodeOverflow
+	)
+	for _, row := range []struct {
+		codes         [2]quipu.Code
+		batch, atomic int // statuses; 0 for an end that no atomic call has
+	}{
+		{[2]quipu.Code{ok, ok}, 200, 200},
+		{[2]quipu.Code{deadline, ok}, 200, 0},
+		{[2]quipu.Code{busy, ok}, 200, 0},
+		{[2]quipu.Code{unknown, ok}, 200, 0},
+		{[2]quipu.Code{deadline, unknown}, 200, 504},
+		{[2]quipu.Code{deadline, deadline}, 503, 503},
+		{[2]quipu.Code{busy, busy}, 429, 429},
+		{[2]quipu.Code{full, full}, 507, 507},
+		{[2]quipu.Code{unknown, unknown}, 504, 504},
+		{[2]quipu.Code{aborted, outOfRange}, 200, 409},
+		{[2]quipu.Code{outOfRange, unknown}, 200, 504},
+	} {
+		backend.codes = row.codes[:]
+		const ops = `[{"op":"addItem","name":"s","item":"x"},{"op":"addItem","name":"s","item":"y"}]`
+		for _, c := range []struct {
+			path, body string
+			want       int
+		}{
+			{"/v1/batch", ops, row.batch},
+			{"/v1/batch?atomic=true", ops, row.atomic},
+			{"/v1/tenants/t/sets/s/items", `{"items":["x","y"]}`, row.atomic},
+			{"/items", `[{"id":"x","tenant":"t"},{"id":"y","tenant":"t"}]`, row.atomic},
+		} {
+			if c.want == 0 {
+				continue
+			}
+			status, body, head := call(s.Handler(), "POST", c.path, c.body)
+			again := status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusInsufficientStorage
+			if status != c.want || (head.Get("Retry-After") != "") != again {
+				t.Errorf("%s, %v: %d, Retry-After %q, want %d: %s", c.path, row.codes, status, head.Get("Retry-After"), c.want, body)
+			}
+		}
+	}
+}

@@ -1,0 +1,85 @@
+package etcdlease
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/quipudb/quipu/internal/lease"
+	"github.com/quipudb/quipu/internal/lease/leasetest"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
+)
+
+func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
+
+func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
+	return Open(Config{Endpoints: endpoints, Folder: "/test/" + cluster + "/", TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+}
+
+func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
+	return &leasetest.Remote{
+		Endpoints: s.Endpoints, TTL: ttl,
+		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
+			return open(endpoints, cluster, ttl)
+		},
+		Expire: func(t *testing.T, cluster string, h lease.Holder) {
+			t.Helper()
+			s, err := open(s.Endpoints, cluster, ttl)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer s.Close()
+			found, err := s.client.Get(t.Context(), s.folder+h.Node)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, kv := range found.Kvs {
+				if lease.DecodeClaim(kv.Value).Incarnation != h.Incarnation {
+					continue
+				}
+				if _, err := s.client.Revoke(t.Context(), clientv3.LeaseID(kv.Lease)); err != nil {
+					t.Fatal(err)
+				}
+			}
+		},
+	}
+}
+
+func TestConformance(t *testing.T) { remote(testserver.Shared(t, "etcd", 1), 2*time.Second).Run(t) }
+
+func TestLeaderKilled(t *testing.T) {
+	s := testserver.Start(t, "etcd", 3)
+	remote(s, 8*time.Second).LeaderKilled(t, func() {
+		for i, endpoint := range s.Endpoints {
+			c, err := open([]string{endpoint}, "", time.Second)
+			if err != nil {
+				t.Fatal(err)
+			}
+			status, err := c.client.Status(t.Context(), endpoint)
+			c.Close()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if status.Leader == status.Header.MemberId {
+				s.Kill(t, i+1)
+				return
+			}
+		}
+		t.Fatal("no member leads")
+	})
+}
+
+func TestForgotten(t *testing.T) {
+	s := testserver.Start(t, "etcd", 1)
+	remote(s, 2*time.Second).Forgotten(t, func() {
+		s.Kill(t, 1)
+		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data")); err != nil {
+			t.Fatal(err)
+		}
+		s.Restart(t)
+	})
+}

@@ -1,0 +1,125 @@
+package zklease
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-zookeeper/zk"
+
+	"github.com/quipudb/quipu/internal/lease"
+	"github.com/quipudb/quipu/internal/lease/leasetest"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
+)
+
+func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
+
+func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
+	return Open(Config{Endpoints: endpoints, Folder: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+}
+
+func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
+	return &leasetest.Remote{
+		Endpoints: s.Endpoints, TTL: ttl,
+		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
+			return open(endpoints, cluster, ttl)
+		},
+		Expire: func(t *testing.T, cluster string, h lease.Holder) {
+			t.Helper()
+			s, err := open(s.Endpoints, cluster, ttl)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer s.Close()
+			path := s.pathOf(h.Node)
+			z, err := s.client().read(path)
+			if err == nil && z != nil && z.Incarnation == h.Incarnation {
+				err = s.client().Delete(path, -1)
+			}
+			if err != nil && !errors.Is(err, zk.ErrNoNode) {
+				t.Fatal(err)
+			}
+		},
+	}
+}
+
+// TestConformance: what expires there are real sessions, each of a client that was cut
+// off.
+func TestConformance(t *testing.T) {
+	remote(testserver.Shared(t, "zookeeper", 1), 2*time.Second).Run(t)
+}
+
+func TestLeaderKilled(t *testing.T) {
+	s := testserver.Start(t, "zookeeper", 3)
+	remote(s, 8*time.Second).LeaderKilled(t, func() {
+		for i, endpoint := range s.Endpoints {
+			if strings.Contains(srvr(t, endpoint), "Mode: leader") {
+				s.Kill(t, i+1)
+				return
+			}
+		}
+		t.Fatal("no server leads")
+	})
+}
+
+func TestForgotten(t *testing.T) {
+	s := testserver.Start(t, "zookeeper", 1)
+	remote(s, 2*time.Second).Forgotten(t, func() {
+		s.Kill(t, 1)
+		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data", "version-2")); err != nil {
+			t.Fatal(err)
+		}
+		s.Restart(t)
+	})
+}
+
+// srvr asks a server how it is.
+func srvr(t *testing.T, endpoint string) string {
+	t.Helper()
+	c, err := net.Dial("tcp", endpoint)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	io.WriteString(c, "srvr")
+	text, err := io.ReadAll(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// TestNames: each name that a node can have is a znode's, and comes back.
+func TestNames(t *testing.T) {
+	s := testserver.Shared(t, "zookeeper", 1)
+	c, err := open(s.Endpoints, "names", 10*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	names := []string{".", "..", "...", "a b", "%2E", "n1.example.com", "Zürich", "\u00a0", strings.Repeat("é", 127)}
+	for _, name := range names {
+		if _, err := c.Take(t.Context(), lease.Holder{Node: name, Incarnation: "i"}, 1); err != nil {
+			t.Fatalf("%q: %v", name, err)
+		}
+	}
+	now, err := c.client().look(view{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	seen := make(map[string]bool)
+	for _, h := range now.held {
+		seen[h.Node] = true
+	}
+	for _, name := range names {
+		if !seen[name] {
+			t.Errorf("the lease of %q is not seen", name)
+		}
+	}
+}
