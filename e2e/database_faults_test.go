@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/testutil/cqlproxy"
-	"github.com/quipudb/quipu/internal/testutil/relay"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
@@ -65,7 +65,7 @@ func TestCassandraServerKilled(t *testing.T) {
 // by itself afterwards, and each add with a request id counts once.
 func TestCassandraAway(t *testing.T) {
 	needsMatrix(t)
-	way := relay.New(t, testserver.Shared(t, "cassandra", 1).Endpoints)
+	way := testserver.NewProxies(t, testserver.Shared(t, "cassandra", 1).Endpoints)
 	var timeouts atomic.Bool
 	var lost atomic.Int64
 	proxy, err := cqlproxy.Start(way.Endpoints[0], func(statements []string) cqlproxy.Fault {
@@ -93,7 +93,7 @@ func TestCassandraAway(t *testing.T) {
 	timeouts.Store(false)
 	t.Logf("%d writes timed out", lost.Load())
 
-	for name, state := range map[string]relay.State{"silent": relay.Silent, "cut": relay.Cut} {
+	for name, state := range map[string]faultproxy.State{"silent": faultproxy.Stalled, "cut": faultproxy.Cut} {
 		way.Set(state)
 		enough := time.After(30 * time.Second)
 		for i, n := range before.Nodes {
@@ -106,7 +106,7 @@ func TestCassandraAway(t *testing.T) {
 			t.Logf("%s: n%d says %s", name, i+1, c.said)
 		}
 		<-enough
-		way.Set(relay.Open)
+		way.Set(faultproxy.Open)
 		load.awaitMore(1000)
 	}
 	load.stop()

@@ -8,7 +8,8 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/testutil/relay"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // Client is a client of a service whose servers are processes of their own.
@@ -33,9 +34,9 @@ type Remote struct {
 }
 
 // client opens a client over a line of its own.
-func (r *Remote) client(t *testing.T, cluster string) (Client, *relay.Relay) {
+func (r *Remote) client(t *testing.T, cluster string) (Client, *testserver.Proxies) {
 	t.Helper()
-	l := relay.New(t, r.Endpoints)
+	l := testserver.NewProxies(t, r.Endpoints)
 	c, err := r.Open(l.Endpoints, cluster, r.TTL)
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +69,7 @@ func (r *Remote) Run(t *testing.T) {
 // watched has each node hold its lease as a client of its own.
 func (r *Remote) watched(t *testing.T) Service {
 	watcher, cutOff := r.client(t, cluster(t))
-	epoch, nodes := uint64(0), make(map[lease.Holder]*relay.Relay)
+	epoch, nodes := uint64(0), make(map[lease.Holder]*testserver.Proxies)
 	return Service{
 		Watcher: watcher,
 		Live: func(h lease.Holder) {
@@ -80,14 +81,14 @@ func (r *Remote) watched(t *testing.T) Service {
 				t.Fatal(err)
 			}
 		},
-		Kill: func(h lease.Holder) { nodes[h].Set(relay.Cut) },
+		Kill: func(h lease.Holder) { nodes[h].Set(faultproxy.Cut) },
 		Cut: func(cut bool) {
 			t.Helper()
 			if !cut {
-				cutOff.Set(relay.Open)
+				cutOff.Set(faultproxy.Open)
 				return
 			}
-			cutOff.Set(relay.Cut)
+			cutOff.Set(faultproxy.Cut)
 			silent(t, watcher)
 		},
 	}
@@ -100,9 +101,9 @@ func (r *Remote) kept(t *testing.T) KeeperService {
 		Expire: func(h lease.Holder) { r.Expire(t, cluster(t), h) },
 		Cut: func(cut bool) {
 			if cut {
-				l.Set(relay.Cut)
+				l.Set(faultproxy.Cut)
 			} else {
-				l.Set(relay.Open)
+				l.Set(faultproxy.Open)
 			}
 		},
 	}
@@ -118,14 +119,14 @@ func (r *Remote) expired(t *testing.T) {
 	returned := make(chan error, 1)
 	go func() { returned <- lease.Hold(ctx, node, a1, 1) }()
 	w.expect(began(a1))
-	l.Set(relay.Cut)
+	l.Set(faultproxy.Cut)
 	w.expect(ended(a1))
 	select {
 	case err := <-returned:
 		t.Fatalf("Hold ended with %v", err)
 	default:
 	}
-	l.Set(relay.Open)
+	l.Set(faultproxy.Open)
 	w.expect(began(a1))
 	stop()
 	w.expect(ended(a1))
@@ -143,13 +144,13 @@ func (r *Remote) unanswered(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.expect(began(a1))
-	l.Set(relay.Silent)
+	l.Set(faultproxy.Stalled)
 	silent(t, c)
 	notLost(t, held)
 	r.Expire(t, cluster(t), a1)
 	notLost(t, held)
 	w.expectNothing()
-	l.Set(relay.Open)
+	l.Set(faultproxy.Open)
 	lost(t, held)
 	w.expect(ended(a1))
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/quipudb/quipu/internal/testutil/repo"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -22,7 +24,7 @@ var features = []string{
 // packages of stores lie two folders below the module's root.
 func readTable(t *testing.T) table {
 	t.Helper()
-	doc, err := os.ReadFile("../../../docs/reference/guarantees.md")
+	doc, err := os.ReadFile(repo.Path(t, "docs/reference/guarantees.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
