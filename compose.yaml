@@ -1,11 +1,11 @@
-# Three nodes behind HAProxy: make docker-up. The image quipu is built by scripts/docker.sh.
+# Three nodes behind HAProxy. Run make docker-up, which also builds the quipu image.
 x-node: &node
   image: quipu
   restart: unless-stopped
   stop_grace_period: 45s
 
 x-environment: &environment
-  # Nodes know each other by it; none but they reach their ports here.
+  # Shared secret that authenticates the nodes to each other. The peer ports are not published.
   QUIPU_PEER_TOKEN: ${QUIPU_PEER_TOKEN:-for-the-nodes-of-this-file-only}
 
 services:

@@ -1,6 +1,6 @@
-// Package deploy holds what Quipu is run with: configurations of load balancers,
-// systemd units, images. The balancers' are templates that this package fills in, so
-// that tests, quipu up, compose and production use the same ones.
+// Package deploy generates HAProxy and NGINX configurations for a Quipu cluster. Tests, quipu up,
+// compose.yaml and quipu balancer all use the same templates. The subdirectories also hold the systemd
+// units, the Dockerfile, and a Cassandra configuration for development.
 package deploy
 
 import (
@@ -21,50 +21,56 @@ import (
 
 var (
 	//go:embed haproxy/haproxy.cfg.tmpl
-	haproxy string
+	haproxyTemplate string
 	//go:embed nginx/nginx.conf.tmpl
-	nginx string
+	nginxTemplate string
 )
 
-// Balancer is what a load balancer's configuration is made of.
+// Balancer describes a load balancer in front of a set of nodes.
 type Balancer struct {
 	// HTTP and RESP are the addresses that clients connect to.
 	HTTP, RESP string
 	Nodes      []Node
-	// Out are the names of those that NGINX leaves out, unless they are all.
-	Out []string
-	// Deadline is that of the nodes (quipu serve --deadline), limit.Deadline if 0.
+	// HTTPOnly omits RESP from the NGINX configuration, so that it works without the stream module.
+	HTTPOnly bool
+	// Excluded names the nodes that NGINX must not use. It is ignored if it lists every node.
+	Excluded []string
+	// Deadline is the nodes' operation deadline (quipu serve --deadline). Zero means the default.
 	Deadline time.Duration
-	// Foreground is set where HAProxy runs without a master process: it then tells
-	// what happens on its standard error output, and logs nothing.
+	// Foreground disables HAProxy's log, for running without a master process. In that mode HAProxy
+	// already reports state changes on stderr.
 	Foreground bool
-	// User is whom the balancer, started as root, becomes; empty for nobody else.
+	// User is the account that the load balancer switches to after starting as root. It is optional.
 	User string
-	// Control is the path of HAProxy's control socket, Temp a folder for what NGINX
-	// keeps on disk; empty for none, and for NGINX's own.
-	Control, Temp string
+	// ControlSocket is the path of HAProxy's admin socket. It is optional.
+	ControlSocket string
+	// TempDir holds NGINX's temporary files. If it is empty, NGINX uses its built-in paths.
+	Temp string
 }
 
-// Node is a node behind a balancer: the host:port of both its edges.
+// Node is a backend of the load balancer. HTTP and RESP are host:port addresses.
 type Node struct{ Name, HTTP, RESP string }
 
 // HAProxy writes a configuration for HAProxy.
-func (b Balancer) HAProxy(w io.Writer) error { return b.write(w, "haproxy", haproxy) }
+func (b Balancer) HAProxy(w io.Writer) error { return b.render(w, "haproxy", haproxyTemplate) }
 
 // NGINX writes a configuration for NGINX.
-func (b Balancer) NGINX(w io.Writer) error { return b.write(w, "nginx", nginx) }
+func (b Balancer) NGINX(w io.Writer) error { return b.render(w, "nginx", nginxTemplate) }
 
-// ExplainNGINX adds to a failure of NGINX what it said, and what to install where that
-// does not tell.
-func ExplainNGINX(err error, said []byte) error {
-	err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(said))
-	if bytes.Contains(said, []byte(`unknown directive "stream"`)) {
-		return fmt.Errorf("%w: install its stream module (Debian: libnginx-mod-stream)", err)
+// ErrNoStreamModule means that NGINX cannot proxy TCP, and therefore cannot balance RESP.
+var ErrNoStreamModule = errors.New("the NGINX stream module is not installed (Debian: libnginx-mod-stream)")
+
+// NGINXError annotates the error of a failed nginx command with the command's output. The result
+// wraps ErrNoStreamModule if that is the cause.
+func ExplainNGINX(err error, output []byte) error {
+	err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(output))
+	if bytes.Contains(output, []byte(`unknown directive "stream"`)) {
+		return fmt.Errorf("%w: %w", err, ErrNoStreamModule)
 	}
 	return err
 }
 
-func (b Balancer) write(w io.Writer, name, text string) error {
+func (b Balancer) render(w io.Writer, name, text string) error {
 	if b.Deadline == 0 {
 		b.Deadline = limit.Deadline
 	}
@@ -80,50 +86,50 @@ func (b Balancer) write(w io.Writer, name, text string) error {
 
 func (b *Balancer) validate() error {
 	if len(b.Nodes) == 0 {
-		return errors.New("nodes: none are given")
+		return errors.New("nodes: at least one node is required")
 	}
-	errs := []error{address("http", b.HTTP), address("resp", b.RESP), word("user", b.User)}
+	errs := []error{validateAddress("http", b.HTTP), validateAddress("resp", b.RESP), validateName("user", b.User)}
 	names := make(map[string]bool)
 	for _, n := range b.Nodes {
-		errs = append(errs, address("nodes", n.HTTP), address("nodes", n.RESP))
+		errs = append(errs, validateAddress("nodes", n.HTTP), validateAddress("nodes", n.RESP))
 		if n.Name == "" {
 			errs = append(errs, errors.New("nodes: a name is empty"))
 		}
-		errs = append(errs, word("nodes", n.Name))
+		errs = append(errs, validateName("nodes", n.Name))
 		if names[n.Name] {
-			errs = append(errs, fmt.Errorf("nodes: two are named %s", n.Name))
+			errs = append(errs, fmt.Errorf("nodes: duplicate name %s", n.Name))
 		}
 		names[n.Name] = true
 	}
 	return errors.Join(errs...)
 }
 
-// word refuses what is not one word in a configuration.
-func word(field, w string) error {
-	if strings.Trim(w, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") != "" {
-		return fmt.Errorf("%s: the name %q is not made of letters, digits, dots, - and _", field, w)
+// validateName rejects names that would not be a single token in a configuration file.
+func validateName(field, name string) error {
+	if strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_") != "" {
+		return fmt.Errorf("%s: name %q may contain only letters, digits, '.', '-' and '_'", field, name)
 	}
 	return nil
 }
 
-// address refuses what would be read as something else in a configuration.
-func address(field, a string) error {
-	host, port, err := net.SplitHostPort(a)
+// validateAddress rejects addresses that are not host:port or that contain configuration syntax.
+func validateAddress(field, addr string) error {
+	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		return fmt.Errorf("%s: %w", field, err)
 	}
-	if strings.ContainsAny(a, " \t\n;{}#'\"\\$") || port == "" {
+	if strings.ContainsAny(addr, " \t\n;{}#'\"\\$") || port == "" {
 		return fmt.Errorf("%s: %q is not HOST:PORT", field, host+":"+port)
 	}
 	return nil
 }
 
-// ReadTimeout is how long a node has to answer: it says by itself at its deadline
-// that an outcome is unknown.
+// ReadTimeout returns how long to wait for a node's response. It exceeds Deadline, so that the client
+// receives the node's own timeout response.
 func (b Balancer) ReadTimeout() time.Duration { return b.Deadline + time.Second }
 
-// Names reports whether a node is named by a host name, to be resolved.
-func (b Balancer) Names() bool {
+// HasHostnames reports whether any node's address needs DNS resolution.
+func (b Balancer) HasHostnames() bool {
 	for _, n := range b.Nodes {
 		if host, _, _ := net.SplitHostPort(n.HTTP); net.ParseIP(host) == nil {
 			return true
@@ -132,8 +138,8 @@ func (b Balancer) Names() bool {
 	return false
 }
 
-// Arguments are the nodes as quipu balancer takes them.
-func (b Balancer) Arguments() string {
+// NodesFlag formats the nodes as the value of quipu balancer --nodes.
+func (b Balancer) NodesFlag() string {
 	var nodes []string
 	for _, n := range b.Nodes {
 		_, resp, _ := net.SplitHostPort(n.RESP)
@@ -142,22 +148,23 @@ func (b Balancer) Arguments() string {
 	return strings.Join(nodes, ",")
 }
 
-// Problem is the balancer's own answer with a status of 502 and more. Whether a node
-// has the request is not known, or not to it.
-func (b Balancer) Problem(status int) string {
-	return fmt.Sprintf(`{"type":"urn:quipu:problem:%s","status":%d,"detail":"no node answered the balancer in time","outcome":"%s","retryable":true}`,
-		quipu.CodeUnknown, status, quipu.Unknown)
+// ProblemJSON returns the body of a 502, 503 or 504 response generated by the load balancer. The
+// outcome is always unknown, because a node may have received the request.
+func (b Balancer) ProblemJSON(status int) string {
+	const format = `{"type":"urn:quipu:problem:%s","status":%d,` +
+		`"detail":"no node responded to the load balancer in time","outcome":"%s","retryable":true}`
+	return fmt.Sprintf(format, quipu.CodeUnknown, status, quipu.Unknown)
 }
 
-// Down is what NGINX is told of a node that is left out.
-func (b Balancer) Down(n Node) string {
-	if slices.Contains(b.Out, n.Name) && len(b.Out) < len(b.Nodes) {
+// DownParameter returns the suffix of n's NGINX server directive: " down" if n is excluded.
+func (b Balancer) DownParameter(n Node) string {
+	if slices.Contains(b.Excluded, n.Name) && len(b.Excluded) < len(b.Nodes) {
 		return " down"
 	}
 	return ""
 }
 
-// HTTPPort is the port at which HAProxy asks whether the node is ready.
+// HTTPPort returns the port that HAProxy uses for the node's health checks.
 func (n Node) HTTPPort() string {
 	_, port, _ := net.SplitHostPort(n.HTTP)
 	return port

@@ -1,369 +1,68 @@
+//go:build integration
+
 package deploy
 
 import (
 	"bufio"
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// patience bounds each wait for what has to come.
-const patience = time.Minute
+// isLostResponse reports whether status means that the node's response was lost. On a reused client
+// connection, HAProxy closes the connection instead of responding 502.
+func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
-// fakeNode is a node as the balancer sees it. Its clients write a text of their own
-// each, so that a write that arrives twice is seen.
-type fakeNode struct {
-	t          *testing.T
-	name       string
-	http, resp string
-	writes     *sync.Map // all nodes' : name of the write → *atomic.Int64, how often it arrived whole
-
-	// answer decides about requests other than checks; nil answers 200.
-	answer        atomic.Pointer[http.HandlerFunc]
-	hangs         atomic.Pointer[chan struct{}] // not nil: all requests wait for it
-	unready       atomic.Bool
-	asked, served atomic.Int64 // requests other than checks: begun, answered
-
-	mu        sync.Mutex
-	listeners []net.Listener
-	conns     map[net.Conn]bool
-}
-
-func (n *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	check := r.URL.Path == "/readyz" || r.URL.Path == "/livez"
-	if !check {
-		n.asked.Add(1)
-	}
-	if wait := n.hangs.Load(); wait != nil {
-		<-*wait
-	}
-	answer := n.answer.Load()
-	if check {
-		if n.unready.Load() && r.URL.Path == "/readyz" {
-			w.WriteHeader(http.StatusServiceUnavailable)
-		}
-		return
-	}
-	if name, whole := strings.CutSuffix(readAll(r.Body), filler); whole {
-		times, _ := n.writes.LoadOrStore(strings.Clone(name), new(atomic.Int64))
-		times.(*atomic.Int64).Add(1)
-	}
-	n.served.Add(1)
-	if answer != nil {
-		(*answer)(w, r)
-	}
-}
-
-// filler has a write come in several pieces.
-var filler = strings.Repeat("x", 20_000)
-
-func readAll(r io.Reader) string {
-	text, _ := io.ReadAll(r)
-	return string(text)
-}
-
-func (n *fakeNode) respond(answer http.HandlerFunc) {
-	if answer == nil {
-		n.answer.Store(nil)
-		return
-	}
-	n.answer.Store(&answer)
-}
-
-// start listens on both edges.
-func (n *fakeNode) start() {
-	n.t.Helper()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, addr := range []string{n.http, n.resp} {
-		l, err := net.Listen("tcp", addr)
-		if err != nil {
-			n.t.Fatal(err)
-		}
-		n.listeners = append(n.listeners, l)
-	}
-	server := &http.Server{Handler: n, ConnState: func(c net.Conn, s http.ConnState) { n.note(c, s != http.StateClosed) }}
-	go server.Serve(n.listeners[0])
-	go n.serveRESP(n.listeners[1])
-}
-
-func (n *fakeNode) note(c net.Conn, open bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if open {
-		n.conns[c] = true
-	} else {
-		delete(n.conns, c)
-	}
-}
-
-// serveRESP answers each line with the node's name.
-func (n *fakeNode) serveRESP(l net.Listener) {
-	for {
-		c, err := l.Accept()
-		if err != nil {
-			return
-		}
-		n.note(c, true)
-		go func() {
-			for lines := bufio.NewScanner(c); lines.Scan(); {
-				fmt.Fprintf(c, "+%s\r\n", n.name)
-			}
-			n.note(c, false)
-		}()
-	}
-}
-
-// kill ends all at once, as kill -9 does: connections are reset.
-func (n *fakeNode) kill() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, l := range n.listeners {
-		l.Close()
-	}
-	n.listeners = nil
-	for c := range n.conns {
-		c.(*net.TCPConn).SetLinger(0)
-		c.Close()
-	}
-	clear(n.conns)
-}
-
-// site is a balancer with three fake nodes behind it.
-type site struct {
-	t          *testing.T
-	http, resp string
-	control    string // HAProxy's
-	reloads    atomic.Int64
-	nodes      []*fakeNode
-	writes     sync.Map
-	next       atomic.Int64
-	client     *http.Client
-}
-
-func freeAddr(t *testing.T) string {
-	t.Helper()
-	addr, err := freeport.Addr()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return addr
-}
-
-// forEach runs a test behind each balancer.
-func forEach(t *testing.T, test func(t *testing.T, s *site)) {
-	if os.Getenv("QUIPU_WITHOUT_BALANCERS") != "" {
-		t.Skip("needs haproxy and nginx")
-	}
-	for _, kind := range []string{"haproxy", "nginx"} {
-		t.Run(kind, func(t *testing.T) { test(t, newSite(t, kind)) })
-	}
-}
-
-// newSite starts haproxy, nginx, or nginx with a Watch.
-func newSite(t *testing.T, kind string) *site {
-	dir := t.TempDir()
-	s := &site{t: t, http: freeAddr(t), resp: freeAddr(t), client: &http.Client{Timeout: patience, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}}
-	t.Cleanup(s.client.CloseIdleConnections)
-	b := Balancer{HTTP: s.http, RESP: s.resp, Temp: dir, Deadline: time.Second, Foreground: true}
-	for i := range 3 {
-		n := &fakeNode{t: t, name: fmt.Sprintf("n%d", i+1), http: freeAddr(t), resp: freeAddr(t), writes: &s.writes, conns: map[net.Conn]bool{}}
-		n.start()
-		t.Cleanup(n.kill)
-		s.nodes = append(s.nodes, n)
-		b.Nodes = append(b.Nodes, Node{n.name, n.http, n.resp})
-	}
-	path := filepath.Join(dir, "balancer.conf")
-	var text, out bytes.Buffer
-	cmd := exec.Command("nginx", "-e", "stderr", "-g", "daemon off; master_process off; pid "+path+".pid;", "-c", path)
-	write := b.NGINX
-	switch kind {
-	case "watched nginx": // only with a master it can reload
-		cmd = exec.Command("nginx", "-e", "stderr", "-g", "daemon off; pid "+path+".pid;", "-c", path)
-	case "haproxy":
-		s.control = filepath.Join(dir, "control")
-		b.Control = s.control
-		cmd, write = exec.Command("haproxy", "-db", "-f", path), b.HAProxy
-	}
-	if err := write(&text); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	ended := make(chan struct{})
-	go func() {
-		cmd.Wait()
-		close(ended)
-	}()
-	t.Cleanup(func() {
-		cmd.Process.Signal(syscall.SIGTERM)
-		<-ended
-		if t.Failed() {
-			t.Logf("%s said:\n%s", kind, &out)
-		}
-	})
-	s.await("the balancer serves", func() bool {
-		select {
-		case <-ended:
-			t.Fatal(ExplainNGINX(errors.New("the balancer does not start"), out.Bytes()))
-		default:
-		}
-		return s.send("GET", "/balancer", "") == http.StatusOK
-	})
-	if kind == "watched nginx" {
-		w := Watch{Balancer: b, Path: path, Period: 100 * time.Millisecond, Logger: slog.New(slog.DiscardHandler), Reload: func(context.Context) error {
-			s.reloads.Add(1)
-			return cmd.Process.Signal(syscall.SIGHUP)
-		}}
-		ctx, stop := context.WithCancel(context.Background())
-		var watching sync.WaitGroup
-		watching.Go(func() {
-			if err := w.Run(ctx); err != nil {
-				t.Error(err)
-			}
-		})
-		t.Cleanup(func() { stop(); watching.Wait() })
-	}
-	return s
-}
-
-// await polls for what comes by itself.
-func (s *site) await(what string, done func() bool) {
-	s.t.Helper()
-	for deadline := time.Now().Add(patience); !done(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatalf("%s: not within %v", what, patience)
-		}
-	}
-}
-
-// send sends a request, with a body that no other has, and returns the status, 0 for
-// no answer.
-func (s *site) send(method, path, key string) int {
-	status, _ := s.exchange(method, path, key)
-	return status
-}
-
-// exchange also returns the name of the write, for arrived.
-func (s *site) exchange(method, path, key string) (status int, name string) {
-	var body io.Reader
-	if method != "GET" {
-		name = fmt.Sprintf("%s %d ", method, s.next.Add(1))
-		body = strings.NewReader(name + filler)
-	}
-	req, err := http.NewRequest(method, "http://"+s.http+path, body)
-	if err != nil {
-		s.t.Error(err)
-		return 0, name
-	}
-	req.GetBody = nil // the client sends nothing again
-	if key != "" {
-		req.Header.Set("Idempotency-Key", key)
-	}
-	resp, err := s.client.Do(req)
-	if err != nil {
-		return 0, name
-	}
-	defer resp.Body.Close()
-	answer, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return 0, name
-	}
-	if resp.StatusCode >= 502 {
-		var problem struct{ Type, Outcome string }
-		if err := json.Unmarshal(answer, &problem); err != nil || problem.Outcome != "unknown" || problem.Type != "urn:quipu:problem:unknown" {
-			s.t.Errorf("%s is answered with status %d: %s", method, resp.StatusCode, answer)
-		}
-	}
-	return resp.StatusCode, name
-}
-
-func (s *site) arrived(name string) int64 {
-	times, ok := s.writes.Load(name)
-	if !ok {
-		return 0
-	}
-	return times.(*atomic.Int64).Load()
-}
-
-// state is what HAProxy thinks of a node.
-func (s *site) state(backend, node string) string {
-	c, err := net.Dial("unix", s.control)
-	if err != nil {
-		return ""
-	}
-	defer c.Close()
-	io.WriteString(c, "show stat\n")
-	all, _ := io.ReadAll(c)
-	for line := range strings.Lines(string(all)) {
-		if f := strings.Split(line, ","); len(f) > 17 && f[0] == backend && f[1] == node {
-			return f[17]
-		}
-	}
-	return ""
-}
-
-// unanswered is what tells that a request got no answer. HAProxy tells a client that
-// has sent others on its connection before by cutting it.
-func unanswered(status int) bool { return status == http.StatusBadGateway || status == 0 }
-
-// TestLostAnswers: a node takes a request and cuts the connection. A read and a write
-// with a key are sent to another node, any other write arrives once.
-func TestLostAnswers(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
+// TestLostResponse checks what happens when a node reads a request and closes the connection. Reads
+// and writes with an Idempotency-Key must be retried. Other writes must be delivered only once.
+func TestLostResponse(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
 		for _, c := range []struct {
 			method, key string
-			again       bool
+			wantRetry   bool
 		}{
 			{"GET", "", true}, {"POST", "k", true}, {"PUT", "k", true}, {"DELETE", "k", true},
 			{"POST", "", false}, {"PUT", "", false}, {"DELETE", "", false}, {"PATCH", "", false},
 		} {
-			var lost atomic.Int64
-			for _, n := range s.nodes {
-				n.respond(func(http.ResponseWriter, *http.Request) {
-					if lost.Add(1) == 1 {
+			var attempts atomic.Int64
+			for _, n := range f.nodes {
+				n.setHandler(func(http.ResponseWriter, *http.Request) {
+					if attempts.Add(1) == 1 {
 						panic(http.ErrAbortHandler)
 					}
 				})
 			}
-			status, name := s.exchange(c.method, "/v1/a%2Fb", c.key)
-			if c.again && status != http.StatusOK || !c.again && !unanswered(status) {
-				t.Errorf("%s with key %q: status %d", c.method, c.key, status)
+			status, name := f.sendTracked(c.method, "/v1/a%2Fb", c.key)
+			wantDeliveries, statusOK := int64(1), isLostResponse(status)
+			if c.wantRetry {
+				wantDeliveries, statusOK = 2, status == http.StatusOK
 			}
-			if want := map[bool]int64{true: 2, false: 1}[c.again]; lost.Load() != want || c.method != "GET" && s.arrived(name) != want {
-				t.Errorf("%s with key %q: arrived %d times, want %d", c.method, c.key, lost.Load(), want)
+			if !statusOK {
+				t.Errorf("%s with key %q: got status %d, want success: %v", c.method, c.key, status, c.wantRetry)
+			}
+			if attempts.Load() != wantDeliveries || c.method != "GET" && f.deliveries(name) != wantDeliveries {
+				t.Errorf("%s with key %q: got %d deliveries, want %d", c.method, c.key, attempts.Load(), wantDeliveries)
 			}
 		}
 	})
 }
 
-// TestDeath: under load a node dies and comes back. Clients see nothing of it, but for
-// the plain writes that were under way to it; nothing plain arrives twice, and the node
-// takes traffic again.
-func TestDeath(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
+// TestNodeCrash checks that a crash under load fails only the plain writes (those without an
+// Idempotency-Key) that were in flight. No plain write may be delivered twice, and the node must
+// receive traffic after it restarts.
+func TestNodeCrash(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		var load sync.WaitGroup
@@ -372,265 +71,263 @@ func TestDeath(t *testing.T) {
 			for range 2 {
 				load.Go(func() {
 					for ctx.Err() == nil {
-						status, name := s.exchange(c.method, "/", c.key)
+						status, name := f.sendTracked(c.method, "/", c.key)
 						sent.Add(1)
 						plain := c.method != "GET" && c.key == ""
 						switch {
 						case status == http.StatusOK:
-						case plain && unanswered(status):
+						case plain && isLostResponse(status):
 							failed.Add(1)
 						default:
-							t.Errorf("%s with key %q: status %d", c.method, c.key, status)
+							t.Errorf("%s with key %q: got status %d, want 200", c.method, c.key, status)
 						}
-						if plain && s.arrived(name) > 1 {
-							t.Errorf("a plain %s arrived %d times", c.method, s.arrived(name))
+						if plain && f.deliveries(name) > 1 {
+							t.Errorf("plain %s: got %d deliveries, want at most 1", c.method, f.deliveries(name))
 						}
 					}
 				})
 			}
 		}
-		more := func(count *atomic.Int64, n int64) func() bool {
-			from := count.Load()
-			return func() bool { return count.Load() >= from+n }
+		increasedBy := func(count *atomic.Int64, n int64) func() bool {
+			baseline := count.Load()
+			return func() bool { return count.Load() >= baseline+n }
 		}
 		rounds := 2
 		if testing.Short() {
 			rounds = 1
 		}
 		for range rounds {
-			n := s.nodes[1]
-			s.await("load", more(&sent, 200))
+			n := f.nodes[1]
+			poll.Until(t, "load", increasedBy(&sent, 200))
 			n.kill()
-			s.await("load without the node", more(&sent, 500))
+			poll.Until(t, "load without the node", increasedBy(&sent, 500))
 			n.start()
-			s.await("load on the node that is back", more(&n.served, 50))
+			poll.Until(t, "load on the restarted node", increasedBy(&n.served, 50))
 		}
 		stop()
 		load.Wait()
 		t.Logf("%d requests, of which %d plain writes failed as unknown", sent.Load(), failed.Load())
-		// Those under way when it died.
+		// Each of the ten clients has at most one request in flight at each crash.
 		if failed.Load() > int64(rounds)*10 {
-			t.Errorf("%d plain writes failed", failed.Load())
+			t.Errorf("got %d failed plain writes, want at most %d", failed.Load(), rounds*10)
 		}
 	})
 }
 
-// TestOverload: nodes that refuse for load stay in use.
+// TestOverload checks that nodes that respond 429 stay in rotation.
 func TestOverload(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		for _, n := range s.nodes {
-			n.respond(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) })
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		for _, n := range f.nodes {
+			n.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) })
 		}
 		for i := range 300 {
-			if status := s.send([]string{"GET", "POST"}[i%2], "/", ""); status != http.StatusTooManyRequests {
-				t.Fatalf("request %d: status %d, want the node's 429", i, status)
+			if status := f.send([]string{"GET", "POST"}[i%2], "/", ""); status != http.StatusTooManyRequests {
+				t.Fatalf("request %d: got status %d, want 429", i, status)
 			}
 		}
 		served := make(map[string]int64)
-		for _, n := range s.nodes {
-			n.respond(nil)
+		for _, n := range f.nodes {
+			n.setHandler(nil)
 			served[n.name] = n.served.Load()
 		}
 		for range 30 {
-			if status := s.send("POST", "/", ""); status != http.StatusOK {
-				t.Errorf("status %d after the overload", status)
+			if status := f.send("POST", "/", ""); status != http.StatusOK {
+				t.Errorf("after the overload: got status %d, want 200", status)
 			}
 		}
-		for _, n := range s.nodes {
+		for _, n := range f.nodes {
 			if n.served.Load() == served[n.name] {
-				t.Errorf("%s is left out after the overload", n.name)
+				t.Errorf("%s received no requests after the overload", n.name)
 			}
 		}
 	})
 }
 
-// TestNotReady: a node that refuses a request as not ready, though its check says that it
-// is, as just after its start, is passed over.
-func TestNotReady(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		for i, method := range []string{"POST", "DELETE", "GET"} { // each meets another node
-			refusals := new(atomic.Int64)
-			s.nodes[i].respond(func(w http.ResponseWriter, _ *http.Request) {
-				refusals.Add(1)
+// TestRetryOn503 checks that a request is retried on another node if a node passes its health check
+// but responds 503, which can happen just after a restart.
+func TestRetryOn503(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		for i, method := range []string{"POST", "DELETE", "GET"} { // a different node fails for each method
+			rejections := new(atomic.Int64)
+			f.nodes[i].setHandler(func(w http.ResponseWriter, _ *http.Request) {
+				rejections.Add(1)
 				w.WriteHeader(http.StatusServiceUnavailable)
 				io.WriteString(w, `{"type":"urn:quipu:problem:unknown","outcome":"unknown"}`)
 			})
 			for range 6 {
-				if status := s.send(method, "/", ""); status != http.StatusOK {
-					t.Errorf("%s: status %d", method, status)
+				if status := f.send(method, "/", ""); status != http.StatusOK {
+					t.Errorf("%s: got status %d, want 200", method, status)
 				}
 			}
-			if refusals.Load() == 0 {
-				t.Errorf("%s: the node was not asked", method)
+			if rejections.Load() == 0 {
+				t.Errorf("%s: the failing node received no requests", method)
 			}
-			s.nodes[i].respond(nil)
+			f.nodes[i].setHandler(nil)
 		}
 	})
 }
 
-// TestDead: what was not sent to a node since it is dead goes to another, also a plain
-// write, and also where the next one is dead, too.
-func TestDead(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		s.nodes[0].kill()
-		s.nodes[1].kill()
+// TestRetryOnRefusedConnection checks that every kind of request reaches the last live node when the
+// other two refuse connections.
+func TestRetryOnRefusedConnection(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		f.nodes[0].kill()
+		f.nodes[1].kill()
 		for _, method := range []string{"PUT", "POST", "DELETE", "GET"} {
-			if status, name := s.exchange(method, "/", ""); status != http.StatusOK || method != "GET" && s.arrived(name) != 1 {
-				t.Errorf("%s: status %d, arrived %d times", method, status, s.arrived(name))
+			status, name := f.sendTracked(method, "/", "")
+			if status != http.StatusOK || method != "GET" && f.deliveries(name) != 1 {
+				t.Errorf("%s: got status %d and %d deliveries, want 200 and 1", method, status, f.deliveries(name))
 			}
 		}
 	})
 }
 
-// TestNoneReady: while no node is ready, as between two leaders, requests still go to
-// them, and what a node itself says comes through.
-func TestNoneReady(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		const why = `{"type":"urn:quipu:problem:unknown","outcome":"unknown"}`
-		for _, n := range s.nodes {
+// TestNoNodeReady checks that requests are still forwarded while no node is ready, as during an
+// election, and that clients receive the nodes' own responses.
+func TestNoNodeReady(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		const problem = `{"type":"urn:quipu:problem:unknown","outcome":"unknown"}`
+		for _, n := range f.nodes {
 			n.unready.Store(true)
 		}
-		if s.control != "" {
-			for _, n := range s.nodes {
-				s.await("the check finds it", func() bool { return s.state("http", n.name) == "DOWN" })
+		if f.haproxySocket != "" {
+			for _, n := range f.nodes {
+				poll.Until(t, "the node to be marked down", func() bool { return f.serverState("http", n.name) == "DOWN" })
 			}
 		}
-		if status := s.send("POST", "/", ""); status != http.StatusOK {
-			t.Errorf("status %d, want the nodes to be asked", status)
+		if status := f.send("POST", "/", ""); status != http.StatusOK {
+			t.Errorf("POST: got status %d, want 200", status)
 		}
-		if status := s.send("GET", "/", ""); status != http.StatusOK {
-			t.Errorf("status %d, want the nodes to be asked", status)
+		if status := f.send("GET", "/", ""); status != http.StatusOK {
+			t.Errorf("GET: got status %d, want 200", status)
 		}
-		for _, n := range s.nodes {
-			n.respond(func(w http.ResponseWriter, _ *http.Request) {
+		for _, n := range f.nodes {
+			n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 				w.WriteHeader(http.StatusServiceUnavailable)
-				io.WriteString(w, why)
+				io.WriteString(w, problem)
 			})
 		}
-		for range 10 { // also when all have refused
-			if status := s.send("GET", "/", ""); status != http.StatusServiceUnavailable {
-				t.Errorf("status %d, want the nodes' 503", status)
+		for range 10 { // continues after every node has failed once
+			if status := f.send("GET", "/", ""); status != http.StatusServiceUnavailable {
+				t.Errorf("got status %d, want the nodes' 503", status)
 			}
 		}
 	})
 }
 
-// TestHang: a node takes connections and answers nothing. What waits for it goes to
-// another one when the time is up, and HAProxy's checks find it.
-func TestHang(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		n := s.nodes[1]
+// TestHungNode checks that retryable requests to a hung node go to another node after the timeout, and
+// that HAProxy takes the node out of rotation until it recovers.
+func TestHungNode(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		n := f.nodes[1]
 		hang := make(chan struct{})
-		n.hangs.Store(&hang)
+		n.hangUntil.Store(&hang)
 		for i := range 12 {
-			if status := s.send([]string{"GET", "POST"}[i%2], "/", "k"); status != http.StatusOK {
-				t.Errorf("status %d while a node hangs", status)
+			if status := f.send([]string{"GET", "POST"}[i%2], "/", "k"); status != http.StatusOK {
+				t.Errorf("while a node hangs: got status %d, want 200", status)
 			}
 		}
-		if s.control != "" {
-			s.await("the check finds it", func() bool { return s.state("http", n.name) == "DOWN" })
-			asked := n.asked.Load()
+		if f.haproxySocket != "" {
+			poll.Until(t, "the node to be marked down", func() bool { return f.serverState("http", n.name) == "DOWN" })
+			received := n.received.Load()
 			for range 30 {
-				if status := s.send("POST", "/", ""); status != http.StatusOK {
-					t.Errorf("status %d though the hung node was found", status)
+				if status := f.send("POST", "/", ""); status != http.StatusOK {
+					t.Errorf("after the node was marked down: got status %d, want 200", status)
 				}
 			}
-			if n.asked.Load() != asked {
-				t.Error("the hung node is still asked")
+			if n.received.Load() != received {
+				t.Error("the hung node still receives requests")
 			}
 		}
-		n.hangs.Store(nil)
+		n.hangUntil.Store(nil)
 		close(hang)
 		served := n.served.Load()
-		s.await("the node takes traffic again", func() bool { s.send("GET", "/", ""); return n.served.Load() > served })
+		poll.Until(t, "the node to receive traffic", func() bool { f.send("GET", "/", ""); return n.served.Load() > served })
 	})
 }
 
-// respClient is a connection of the Redis protocol, and the node that it leads to.
+// respClient is a RESP connection through the load balancer, with the name of the node it reached.
 type respClient struct {
 	net.Conn
 	node string
 }
 
-func (s *site) connect() *respClient {
-	s.t.Helper()
-	c, err := net.Dial("tcp", s.resp)
+func (f *fixture) dialRESP() *respClient {
+	f.t.Helper()
+	c, err := net.Dial("tcp", f.resp)
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
-	s.t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(patience))
+	f.t.Cleanup(func() { c.Close() })
+	c.SetDeadline(time.Now().Add(poll.Timeout))
 	fmt.Fprint(c, "PING\r\n")
 	line, err := bufio.NewReader(c).ReadString('\n')
 	if err != nil {
-		s.t.Fatalf("a new connection gets no answer: %v", err)
+		f.t.Fatalf("PING on a new connection: %v", err)
 	}
 	return &respClient{c, strings.Trim(line, "+\r\n")}
 }
 
-// TestRESP: connections are spread over the nodes; when one dies the next connection
-// goes to another, and HAProxy cuts those to a node that stays unready.
+// TestRESP checks that RESP connections are distributed across the nodes and avoid dead nodes, and
+// that HAProxy closes connections to a node that stays unready.
 func TestRESP(t *testing.T) {
-	forEach(t, func(t *testing.T, s *site) {
-		cut := func(c *respClient) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		checkClosed := func(c *respClient) {
 			t.Helper()
 			if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Errorf("the connection to %s is not cut: %v", c.node, err)
+				t.Errorf("read from %s: got %v, want a closed connection", c.node, err)
 			}
 		}
 		clients := make(map[string]*respClient)
 		for range 3 {
-			c := s.connect()
+			c := f.dialRESP()
 			clients[c.node] = c
 		}
 		if len(clients) != 3 {
-			t.Fatalf("three connections go to %d nodes", len(clients))
+			t.Fatalf("three connections reached %d nodes, want 3", len(clients))
 		}
-		s.nodes[0].kill()
-		cut(clients["n1"])
+		f.nodes[0].kill()
+		checkClosed(clients["n1"])
 		for range 5 {
-			if c := s.connect(); c.node == "n1" {
-				t.Error("a dead node answers")
+			if c := f.dialRESP(); c.node == "n1" {
+				t.Error("a new connection reached the dead node")
 			}
 		}
-		if s.control == "" {
-			return // NGINX knows nothing of readiness here
+		if f.haproxySocket == "" {
+			return // NGINX has no readiness checks
 		}
-		s.nodes[1].unready.Store(true)
-		cut(clients["n2"])
-		if c := s.connect(); c.node != "n3" {
-			t.Errorf("a new connection goes to %s", c.node)
+		f.nodes[1].unready.Store(true)
+		checkClosed(clients["n2"])
+		if c := f.dialRESP(); c.node != "n3" {
+			t.Errorf("a new connection reached %s, want n3", c.node)
 		}
 	})
 }
 
-// TestRESPNoneReady: while no node is ready connections stay where they are, and are told by their
-// nodes what is wrong. One that hangs is left all the same.
-func TestRESPNoneReady(t *testing.T) {
-	if os.Getenv("QUIPU_WITHOUT_BALANCERS") != "" {
-		t.Skip("needs haproxy")
-	}
-	s := newSite(t, "haproxy")
+// TestRESPNoNodeReady checks that HAProxy keeps RESP connections open while no node is ready, but
+// still marks a hung node down.
+func TestRESPNoNodeReady(t *testing.T) {
+	f := newFixture(t, "haproxy")
 	var clients []*respClient
 	for range 3 {
-		clients = append(clients, s.connect())
+		clients = append(clients, f.dialRESP())
 	}
-	time.Sleep(2 * time.Second) // until each was checked: one that fails the first check is down
-	for _, n := range s.nodes {
+	time.Sleep(2 * time.Second) // let the first check pass; failing it would mark a node down at once
+	for _, n := range f.nodes {
 		n.unready.Store(true)
 	}
-	time.Sleep(8 * time.Second) // later it takes five of them
+	time.Sleep(8 * time.Second) // longer than five failed checks would take
 	for _, c := range clients {
 		fmt.Fprint(c, "PING\r\n")
 		if _, err := c.Read(make([]byte, 1)); err != nil {
-			t.Errorf("the connection to %s is cut: %v", c.node, err)
+			t.Errorf("read from %s: got %v, want an open connection", c.node, err)
 		}
 	}
 	hang := make(chan struct{})
 	defer close(hang)
-	s.nodes[0].hangs.Store(&hang)
-	s.await("the check finds the one that hangs", func() bool { return s.state("resp", "n1") == "DOWN" })
-	if got := s.state("resp", "n2"); got != "UP" {
-		t.Errorf("n2 is %s", got)
+	f.nodes[0].hangUntil.Store(&hang)
+	poll.Until(t, "the hung node to be marked down", func() bool { return f.serverState("resp", "n1") == "DOWN" })
+	if got := f.serverState("resp", "n2"); got != "UP" {
+		t.Errorf("n2: got state %s, want UP", got)
 	}
 }

@@ -14,48 +14,48 @@ import (
 	"time"
 )
 
-// Watch does for NGINX what HAProxy does by itself: it asks each node whether it is
-// ready, and leaves out one that takes connections and is not, as when it hangs or is
-// cut off. A dead one NGINX finds by itself, at the first request: for it nothing is
-// reloaded, since each reload may cost a client the connection that it just sent a
-// request on.
+// NGINXWatcher adds active health checks to NGINX. It excludes nodes that fail their readiness check,
+// such as hung or partitioned nodes, by rewriting and reloading the configuration.
+//
+// It ignores nodes that refuse connections. NGINX skips those by itself, and every reload risks
+// closing an idle connection just as a client sends a request on it.
 type Watch struct {
 	Balancer Balancer
-	// Path is NGINX's configuration file, which is written anew at each change. Reload
-	// has NGINX read it.
-	Path   string
+	// Path is the NGINX configuration file. It is overwritten at startup and after every change.
+	Path string
+	// Reload makes NGINX reload the file.
 	Reload func(context.Context) error
-	// Period is the time between two checks, and what an answer may take; 1 s if 0.
-	Period time.Duration
-	Logger *slog.Logger
+	// Interval is the time between checks, and the timeout of each check. The default is 1s.
+	Interval time.Duration
+	Logger   *slog.Logger
 }
 
-// unreadyChecks is how many checks in a row a node has to fail: it stays in use longer
-// than a change of the leader takes.
-const unreadyChecks = 5
+// failureThreshold is the number of consecutive failed checks that excludes a node. It is high enough
+// to outlast a leader election.
+const failureThreshold = 5
 
-// Run watches until ctx ends.
+// Run checks the nodes until ctx is done. It returns an error only if Balancer is invalid.
 func (w *Watch) Run(ctx context.Context) error {
-	period := cmp.Or(w.Period, time.Second)
-	client := &http.Client{Timeout: period, Transport: &http.Transport{DisableKeepAlives: true}}
+	interval := cmp.Or(w.Interval, time.Second)
+	client := &http.Client{Timeout: interval, Transport: &http.Transport{DisableKeepAlives: true}}
 	b := w.Balancer
-	failed := make([]int, len(b.Nodes)) // checks in a row
-	var told []byte
-	untold := false
-	tick := time.NewTicker(period)
+	failures := make([]int, len(b.Nodes)) // consecutive failed checks per node
+	var activeConfig []byte
+	errorLogged := false
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		var checks sync.WaitGroup
 		for i, n := range b.Nodes {
 			checks.Go(func() {
-				err := check(ctx, client, n)
-				if failed[i]++; err == nil {
-					failed[i] = 0
-				} else if errors.Is(err, syscall.ECONNREFUSED) {
-					failed[i]-- // it is dead: NGINX finds that
+				err := checkReady(ctx, client, n)
+				if err == nil {
+					failures[i] = 0
+				} else if !errors.Is(err, syscall.ECONNREFUSED) {
+					failures[i]++
 				}
-				if failed[i] == unreadyChecks {
-					w.Logger.Warn("a node is left out until it is ready", "node", n.Name, "error", err)
+				if failures[i] == failureThreshold {
+					w.Logger.Warn("excluding unready node", "node", n.Name, "error", err)
 				}
 			})
 		}
@@ -63,23 +63,23 @@ func (w *Watch) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		b.Out = nil
+		b.Excluded = nil
 		for i, n := range b.Nodes {
-			if failed[i] >= unreadyChecks {
-				b.Out = append(b.Out, n.Name)
+			if failures[i] >= failureThreshold {
+				b.Excluded = append(b.Excluded, n.Name)
 			}
 		}
-		var text bytes.Buffer
-		if err := b.NGINX(&text); err != nil {
+		var config bytes.Buffer
+		if err := b.NGINX(&config); err != nil {
 			return err
 		}
-		if !bytes.Equal(text.Bytes(), told) {
-			switch err := w.tell(ctx, text.Bytes()); {
+		if !bytes.Equal(config.Bytes(), activeConfig) {
+			switch err := w.applyConfig(ctx, config.Bytes()); {
 			case err == nil:
-				told, untold = text.Bytes(), false
-			case !untold:
-				untold = true
-				w.Logger.Error("NGINX can't be told which nodes to use; it is tried again each time", "error", err)
+				activeConfig, errorLogged = config.Bytes(), false
+			case !errorLogged:
+				errorLogged = true
+				w.Logger.Error("NGINX configuration update failed; retrying", "error", err)
 			}
 		}
 		select {
@@ -89,8 +89,8 @@ func (w *Watch) Run(ctx context.Context) error {
 	}
 }
 
-// check returns nil if the node says that it is ready.
-func check(ctx context.Context, client *http.Client, n Node) error {
+// checkReady returns nil if the node's readiness check succeeds.
+func checkReady(ctx context.Context, client *http.Client, n Node) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+"/readyz", nil)
 	if err != nil {
 		return err
@@ -106,13 +106,13 @@ func check(ctx context.Context, client *http.Client, n Node) error {
 	return nil
 }
 
-// tell replaces the file and has NGINX read it.
-func (w *Watch) tell(ctx context.Context, text []byte) error {
-	next := w.Path + ".next"
-	if err := os.WriteFile(next, text, 0o644); err != nil {
+// applyConfig atomically replaces the configuration file and reloads NGINX.
+func (w *Watch) applyConfig(ctx context.Context, config []byte) error {
+	tempPath := w.Path + ".next"
+	if err := os.WriteFile(tempPath, config, 0o644); err != nil {
 		return err
 	}
-	if err := os.Rename(next, w.Path); err != nil {
+	if err := os.Rename(tempPath, w.Path); err != nil {
 		return err
 	}
 	if err := w.Reload(ctx); err != nil {

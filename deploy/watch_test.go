@@ -1,69 +1,68 @@
+//go:build integration
+
 package deploy
 
 import (
 	"context"
 	"net/http"
-	"os"
 	"sync"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestWatch: NGINX with a Watch leaves out a node that hangs, for the Redis protocol
-// too, and uses it again when it is ready; a dead one costs no reload. Reads and writes
-// with request ids see nothing of any of it.
-func TestWatch(t *testing.T) {
-	if os.Getenv("QUIPU_WITHOUT_BALANCERS") != "" {
-		t.Skip("needs nginx")
-	}
-	s := newSite(t, "watched nginx")
-	// At a reload NGINX closes idle connections, also where a request is on its way.
-	s.client.Transport.(*http.Transport).DisableKeepAlives = true
+// TestNGINXWatcher checks that a hung node is excluded from HTTP and RESP until it recovers, and that
+// a dead node causes no reload. Reads and writes with request IDs must succeed throughout.
+func TestNGINXWatcher(t *testing.T) {
+	f := newFixture(t, "watched nginx")
+	// A reload closes idle connections, which would race with their reuse.
+	f.client.Transport.(*http.Transport).DisableKeepAlives = true
 	ctx, stop := context.WithCancel(t.Context())
 	var load sync.WaitGroup
 	for _, method := range []string{"GET", "POST"} {
 		load.Go(func() {
 			for ctx.Err() == nil {
-				if status := s.send(method, "/", "k"); status != http.StatusOK {
-					t.Errorf("%s: status %d", method, status)
+				if status := f.send(method, "/", "k"); status != http.StatusOK {
+					t.Errorf("%s: got status %d, want 200", method, status)
 				}
 			}
 		})
 	}
 	defer func() { stop(); load.Wait() }()
 
-	s.await("the first reload", func() bool { return s.reloads.Load() == 1 })
-	n := s.nodes[1]
+	poll.Until(t, "the first reload", func() bool { return f.reloads.Load() == 1 })
+	n := f.nodes[1]
 	hang := make(chan struct{})
-	n.hangs.Store(&hang)
-	s.await("it is left out", func() bool { return s.reloads.Load() == 2 })
-	s.await("no connection goes to it", func() bool {
+	n.hangUntil.Store(&hang)
+	poll.Until(t, "the hung node to be excluded", func() bool { return f.reloads.Load() == 2 })
+	poll.Until(t, "RESP connections to avoid the hung node", func() bool {
 		for range 6 {
-			if s.connect().node == n.name {
+			if f.dialRESP().node == n.name {
 				return false
 			}
 		}
 		return true
 	})
-	// NGINX's former workers may still end what they had begun.
-	s.await("nobody asks it", func() bool {
-		asked := n.asked.Load()
+	// The old NGINX workers may still be finishing requests.
+	poll.Until(t, "HTTP requests to avoid the hung node", func() bool {
+		received := n.received.Load()
 		for range 30 {
-			s.send("POST", "/", "k")
+			f.send("POST", "/", "k")
 		}
-		return n.asked.Load() == asked
+		return n.received.Load() == received
 	})
-	n.hangs.Store(nil)
+	n.hangUntil.Store(nil)
 	close(hang)
 	served := n.served.Load()
-	s.await("it takes traffic again", func() bool { return n.served.Load() > served+10 })
+	poll.Until(t, "traffic on the recovered node", func() bool { return n.served.Load() > served+10 })
 
-	dead := s.nodes[0]
-	dead.kill()
-	s.await("the others go on", func() bool { return n.served.Load() > served+100 })
-	dead.start()
-	served = dead.served.Load()
-	s.await("the dead one is back", func() bool { return dead.served.Load() > served })
-	if got := s.reloads.Load(); got != 3 {
-		t.Errorf("%d reloads, want 3: at the start, and as the hung node went and came back", got)
+	victim := f.nodes[0]
+	victim.kill()
+	poll.Until(t, "traffic on a surviving node", func() bool { return n.served.Load() > served+100 })
+	victim.start()
+	served = victim.served.Load()
+	poll.Until(t, "traffic on the restarted node", func() bool { return victim.served.Load() > served })
+	if got := f.reloads.Load(); got != 3 {
+		t.Errorf("got %d reloads, want 3 (startup, exclusion, recovery)", got)
 	}
 }

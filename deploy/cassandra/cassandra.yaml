@@ -1,5 +1,5 @@
-# A small Cassandra for tests and for trying Quipu out. scripts/cassandra.sh fills in what stands
-# between @ signs. Not for production: no passwords, small caches, all on one machine.
+# A small Cassandra for tests and evaluation. scripts/cassandra.sh fills in the placeholders. Not
+# for production: it has no authentication by default, has small caches, and runs on one machine.
 cluster_name: quipu
 num_tokens: 1
 initial_token: @TOKEN@
@@ -27,9 +27,9 @@ commit_failure_policy: stop
 auto_snapshot: false
 storage_compatibility_mode: NONE
 
-# Three of them on a loaded machine take their time, and answer in the end. What contends for a
-# partition (cas_contention_timeout) has Cassandra's own 1.8 s: who goes on when his client has given
-# up and come again only keeps all others from succeeding.
+# Long timeouts, because three servers on one busy machine respond slowly. cas_contention_timeout
+# keeps its default of 1.8 s: a transaction that keeps contending after its client has given up only
+# blocks other transactions.
 read_request_timeout: 20s
 range_request_timeout: 20s
 write_request_timeout: 20s
@@ -43,6 +43,6 @@ memtable_allocation_type: heap_buffers
 key_cache_size: 4MiB
 counter_cache_size: 1MiB
 
-# periodic, Cassandra's default, acknowledges writes up to ten seconds before they are on the disk.
+# The default mode, periodic, acknowledges writes up to ten seconds before syncing them.
 @SYNC@
 paxos_variant: @PAXOS@

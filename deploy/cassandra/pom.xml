@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Cassandra as the registry has it: scripts/cassandra.sh copies these jars. -->
+<!-- scripts/cassandra.sh uses this project to download Apache Cassandra and its dependencies. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>com.github.quipudb</groupId>

@@ -1,6 +1,6 @@
-# The static binary and nothing else. scripts/docker.sh build makes the binary and the image.
+# The image contains only the static binary. Build it with scripts/docker.sh build.
 FROM scratch
-# An empty folder: a new volume takes over whose it is.
+# A new volume inherits the ownership of this empty directory.
 COPY --chown=65532:65532 data /data
 COPY quipu /quipu
 USER 65532:65532

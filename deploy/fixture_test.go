@@ -1,0 +1,321 @@
+//go:build integration
+
+package deploy
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+)
+
+// fakeNode imitates a node's HTTP and RESP listeners, with faults that the test controls. Every write
+// has a unique name in its body, so that duplicate deliveries can be detected.
+type fakeNode struct {
+	t          *testing.T
+	name       string
+	http, resp string
+	writes     *sync.Map // write name to delivery count (*atomic.Int64); shared by all nodes
+
+	// handler serves all requests except health checks. If it is nil, the status is 200.
+	handler          atomic.Pointer[http.HandlerFunc]
+	hangUntil        atomic.Pointer[chan struct{}] // if set, all requests block until the channel is closed
+	unready          atomic.Bool
+	received, served atomic.Int64 // request counts, excluding health checks
+
+	mu        sync.Mutex
+	listeners []net.Listener
+	conns     map[net.Conn]bool
+}
+
+func (n *fakeNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	isHealthCheck := r.URL.Path == "/readyz" || r.URL.Path == "/livez"
+	if !isHealthCheck {
+		n.received.Add(1)
+	}
+	if wait := n.hangUntil.Load(); wait != nil {
+		<-*wait
+	}
+	handler := n.handler.Load()
+	if isHealthCheck {
+		if n.unready.Load() && r.URL.Path == "/readyz" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		return
+	}
+	if name, complete := strings.CutSuffix(readAll(r.Body), padding); complete {
+		count, _ := n.writes.LoadOrStore(strings.Clone(name), new(atomic.Int64))
+		count.(*atomic.Int64).Add(1)
+	}
+	n.served.Add(1)
+	if handler != nil {
+		(*handler)(w, r)
+	}
+}
+
+// padding ends the body of every write. It is large enough to span several reads.
+var padding = strings.Repeat("x", 20_000)
+
+func readAll(r io.Reader) string {
+	text, _ := io.ReadAll(r)
+	return string(text)
+}
+
+func (n *fakeNode) setHandler(handler http.HandlerFunc) {
+	if handler == nil {
+		n.handler.Store(nil)
+		return
+	}
+	n.handler.Store(&handler)
+}
+
+// start opens the HTTP and RESP listeners.
+func (n *fakeNode) start() {
+	n.t.Helper()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, addr := range []string{n.http, n.resp} {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			n.t.Fatal(err)
+		}
+		n.listeners = append(n.listeners, l)
+	}
+	server := &http.Server{Handler: n, ConnState: func(c net.Conn, cs http.ConnState) { n.trackConn(c, cs != http.StateClosed) }}
+	go server.Serve(n.listeners[0])
+	go n.serveRESP(n.listeners[1])
+}
+
+func (n *fakeNode) trackConn(c net.Conn, open bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if open {
+		n.conns[c] = true
+	} else {
+		delete(n.conns, c)
+	}
+}
+
+// serveRESP replies to each line with the node's name.
+func (n *fakeNode) serveRESP(l net.Listener) {
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return
+		}
+		n.trackConn(c, true)
+		go func() {
+			for lines := bufio.NewScanner(c); lines.Scan(); {
+				fmt.Fprintf(c, "+%s\r\n", n.name)
+			}
+			n.trackConn(c, false)
+		}()
+	}
+}
+
+// kill imitates a crash: it closes the listeners and resets all connections.
+func (n *fakeNode) kill() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, l := range n.listeners {
+		l.Close()
+	}
+	n.listeners = nil
+	for c := range n.conns {
+		c.(*net.TCPConn).SetLinger(0)
+		c.Close()
+	}
+	clear(n.conns)
+}
+
+// fixture is a real load balancer in front of three fake nodes.
+type fixture struct {
+	t             *testing.T
+	http, resp    string
+	haproxySocket string // path of the admin socket; empty for NGINX
+	reloads       atomic.Int64
+	nodes         []*fakeNode
+	writes        sync.Map
+	writeSeq      atomic.Int64
+	client        *http.Client
+}
+
+func freeAddr(t *testing.T) string {
+	t.Helper()
+	addr, err := freeport.Addr()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return addr
+}
+
+// forEachBalancer runs test as a subtest for HAProxy and for NGINX.
+func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture)) {
+	for _, kind := range []string{"haproxy", "nginx"} {
+		t.Run(kind, func(t *testing.T) { test(t, newFixture(t, kind)) })
+	}
+}
+
+// newFixture starts a load balancer. The kind is "haproxy", "nginx", or "watched nginx" for NGINX with
+// an NGINXWatcher.
+func newFixture(t *testing.T, kind string) *fixture {
+	dir := t.TempDir()
+	f := &fixture{t: t, http: freeAddr(t), resp: freeAddr(t)}
+	f.client = &http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
+	t.Cleanup(f.client.CloseIdleConnections)
+	b := Balancer{HTTP: f.http, RESP: f.resp, Temp: dir, Deadline: time.Second, Foreground: true}
+	for i := range 3 {
+		n := &fakeNode{
+			t: t, name: fmt.Sprintf("n%d", i+1), http: freeAddr(t), resp: freeAddr(t),
+			writes: &f.writes, conns: map[net.Conn]bool{},
+		}
+		n.start()
+		t.Cleanup(n.kill)
+		f.nodes = append(f.nodes, n)
+		b.Nodes = append(b.Nodes, Node{n.name, n.http, n.resp})
+	}
+	path := filepath.Join(dir, "balancer.conf")
+	var text, out bytes.Buffer
+	cmd := exec.Command("nginx", "-e", "stderr", "-g", "daemon off; master_process off; pid "+path+".pid;", "-c", path)
+	write := b.NGINX
+	switch kind {
+	case "watched nginx": // reloading requires a master process
+		cmd = exec.Command("nginx", "-e", "stderr", "-g", "daemon off; pid "+path+".pid;", "-c", path)
+	case "haproxy":
+		f.haproxySocket = filepath.Join(dir, "control")
+		b.ControlSocket = f.haproxySocket
+		cmd, write = exec.Command("haproxy", "-db", "-f", path), b.HAProxy
+	}
+	if err := write(&text); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	exited := make(chan struct{})
+	go func() {
+		cmd.Wait()
+		close(exited)
+	}()
+	t.Cleanup(func() {
+		cmd.Process.Signal(syscall.SIGTERM)
+		<-exited
+		if t.Failed() {
+			t.Logf("%s output:\n%s", kind, &out)
+		}
+	})
+	poll.Until(t, "the load balancer to start", func() bool {
+		select {
+		case <-exited:
+			t.Fatal(ExplainNGINX(errors.New("load balancer exited"), out.Bytes()))
+		default:
+		}
+		return f.send("GET", "/balancer", "") == http.StatusOK
+	})
+	if kind == "watched nginx" {
+		w := Watch{Balancer: b, Path: path, Interval: 100 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)}
+		w.Reload = func(context.Context) error {
+			f.reloads.Add(1)
+			return cmd.Process.Signal(syscall.SIGHUP)
+		}
+		ctx, stop := context.WithCancel(context.Background())
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if err := w.Run(ctx); err != nil {
+				t.Error(err)
+			}
+		})
+		t.Cleanup(func() { stop(); wg.Wait() })
+	}
+	return f
+}
+
+// send sends a request through the load balancer and returns the status, or 0 if the connection
+// fails. The Idempotency-Key may be empty.
+func (f *fixture) send(method, path, key string) int {
+	status, _ := f.sendTracked(method, path, key)
+	return status
+}
+
+// sendTracked is like send, but also returns the name of the write, for use with deliveries.
+func (f *fixture) sendTracked(method, path, key string) (status int, name string) {
+	var body io.Reader
+	if method != "GET" {
+		name = fmt.Sprintf("%s %d ", method, f.writeSeq.Add(1))
+		body = strings.NewReader(name + padding)
+	}
+	req, err := http.NewRequest(method, "http://"+f.http+path, body)
+	if err != nil {
+		f.t.Error(err)
+		return 0, name
+	}
+	req.GetBody = nil // disables the transport's automatic retry
+	if key != "" {
+		req.Header.Set("Idempotency-Key", key)
+	}
+	resp, err := f.client.Do(req)
+	if err != nil {
+		return 0, name
+	}
+	defer resp.Body.Close()
+	response, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return 0, name
+	}
+	if resp.StatusCode >= 502 {
+		var problem struct{ Type, Outcome string }
+		err := json.Unmarshal(response, &problem)
+		if err != nil || problem.Outcome != "unknown" || problem.Type != "urn:quipu:problem:unknown" {
+			f.t.Errorf("%s: got status %d with body %s, want an unknown outcome", method, resp.StatusCode, response)
+		}
+	}
+	return resp.StatusCode, name
+}
+
+// deliveries returns how many times the nodes have received the complete write.
+func (f *fixture) deliveries(name string) int64 {
+	count, ok := f.writes.Load(name)
+	if !ok {
+		return 0
+	}
+	return count.(*atomic.Int64).Load()
+}
+
+// serverState returns HAProxy's status for a node, such as "UP" or "DOWN".
+func (f *fixture) serverState(backend, node string) string {
+	c, err := net.Dial("unix", f.haproxySocket)
+	if err != nil {
+		return ""
+	}
+	defer c.Close()
+	io.WriteString(c, "show stat\n")
+	stats, _ := io.ReadAll(c)
+	for line := range strings.Lines(string(stats)) {
+		if fields := strings.Split(line, ","); len(fields) > 17 && fields[0] == backend && fields[1] == node {
+			return fields[17]
+		}
+	}
+	return ""
+}

@@ -1,0 +1,82 @@
+//go:build integration
+
+package deploy
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// TestConfigSyntax checks that HAProxy and NGINX accept the generated configurations without warnings.
+func TestConfigSyntax(t *testing.T) {
+	allOptions := testBalancer()
+	allOptions.ControlSocket, allOptions.Temp, allOptions.User = filepath.Join(t.TempDir(), "control"), t.TempDir(), "daemon"
+	hostnames := testBalancer()
+	hostnames.Nodes = []Node{{"a", "localhost:18081", "localhost:16381"}}
+	for name, b := range map[string]Balancer{"defaults": testBalancer(), "all options": allOptions, "hostnames": hostnames} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "balancer.conf")
+			for _, tc := range []struct {
+				write func(io.Writer) error
+				check []string
+			}{
+				{b.HAProxy, []string{"haproxy", "-c", "-f", path}},
+				{b.NGINX, []string{"nginx", "-t", "-e", "stderr", "-g", "pid " + path + ".pid;", "-c", path}},
+			} {
+				var text bytes.Buffer
+				if err := tc.write(&text); err != nil {
+					t.Fatal(err)
+				}
+				if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
+					t.Fatal(err)
+				}
+				out, err := exec.Command(tc.check[0], tc.check[1:]...).CombinedOutput()
+				if err == nil && bytes.Contains(bytes.ToLower(out), []byte("warn")) {
+					err = errors.New("unexpected warning")
+				}
+				if err != nil {
+					t.Errorf("%s: %v\n%s", tc.check, ExplainNGINX(err, out), text.Bytes())
+				}
+			}
+		})
+	}
+}
+
+// TestMissingStreamModule checks that NGINXError recognizes the error from an NGINX without the stream
+// module.
+func TestMissingStreamModule(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "nginx.conf")
+	if err := os.WriteFile(path, []byte("events {}\nstream {}\n"), 0o644); err != nil { // loads no modules
+		t.Fatal(err)
+	}
+	out, err := exec.Command("nginx", "-t", "-e", "stderr", "-g", "pid "+path+".pid;", "-c", path).CombinedOutput()
+	if err == nil {
+		return // this NGINX has the module compiled in
+	}
+	if err := ExplainNGINX(err, out); !errors.Is(err, ErrNoStreamModule) {
+		t.Errorf("got %v, want ErrNoStreamModule", err)
+	}
+}
+
+// TestUnitSyntax checks that systemd-analyze accepts both units.
+func TestUnitSyntax(t *testing.T) {
+	dir := t.TempDir()
+	for name, file := range map[string]string{"quipu.service": "quipu.service", "quipu@.service": "quipu@n1.service"} {
+		// systemd-analyze requires the executable to exist.
+		text := strings.Replace(readUnit(t, name), "/usr/local/bin/quipu", "/bin/true", 1)
+		path := filepath.Join(dir, file)
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		out, err := exec.Command("systemd-analyze", "verify", "--man=no", path).CombinedOutput()
+		if err != nil || strings.Contains(string(out), name) {
+			t.Errorf("%s: %v\n%s", name, err, out)
+		}
+	}
+}
