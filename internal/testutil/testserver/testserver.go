@@ -1,12 +1,11 @@
-// Package testserver starts the servers of others that tests need, Cassandra, etcd,
-// ZooKeeper, and ends them with the test. How one is installed and started stands in
-// its script, scripts/NAME.sh, that people use too:
+// Package testserver runs Cassandra, etcd and ZooKeeper for integration tests. Tests that start a
+// server belong in files with the build tag integration. They fail if the server cannot start.
 //
-//	start DIR [MEMBERS]  starts what does not run, always on the same ports, waits until
-//	                     it answers, and leaves DIR/endpoints and DIR/1/pid, DIR/2/pid …
-//	stop DIR             stops all of them
+// Each server is installed and run by scripts/NAME.sh, which has two commands:
 //
-// Only tests call it.
+//	start DIR [MEMBERS]  start the members that are not running, on their previous ports; wait until
+//	                     they respond; write DIR/endpoints and DIR/1/pid, DIR/2/pid, ...
+//	stop DIR             stop all members
 package testserver
 
 import (
@@ -22,33 +21,35 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-// Server is a server of one member or several.
+// Server is a running cluster of one or more members, which are numbered from 1.
 type Server struct {
+	// Dir has a subdirectory for each member, with its data, log and PID file.
 	Dir string
-	// Endpoints are the members' addresses for clients, host:port.
+	// Endpoints are the members' client addresses, as host:port.
 	Endpoints []string
 
-	script string
-	env    []string
-	guard  *exec.Cmd
-	life   io.Closer // closed, by us or by the end of this process, it ends the guard's wait
+	script      string
+	env         []string
+	reaper      *exec.Cmd
+	reaperStdin io.Closer // closing it makes the reaper stop the server
 }
 
-// Start starts a server of the test's own. With -short it skips the test. Env is added
-// to the script's environment.
+// Start starts a server for one test and stops it when the test ends. The name selects the script, and
+// env is added to the script's environment.
 func Start(t testing.TB, name string, members int, env ...string) *Server {
 	t.Helper()
-	skip(t, name)
-	s, err := start(name, members, env)
+	s, err := start(scriptPath(t, name), members, env)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(s.logs())
+			t.Log(s.logTails())
 		}
 		if err := s.stop(); err != nil {
 			t.Error(err)
@@ -63,29 +64,31 @@ var shared struct {
 	errs    map[string]error
 }
 
-// Shared returns the server that all tests of the package share; the first one starts
-// it. The package's TestMain must call Main. What somebody has started already, by
-// scripts/cassandra.sh start DIR, serves too: QUIPU_CASSANDRA=DIR go test …
+// Shared is like Start, but all tests of the package that pass the same arguments share one server.
+// The package's TestMain must call Main.
+//
+// To reuse a server across test runs, start it with scripts/cassandra.sh start DIR and set
+// QUIPU_CASSANDRA=DIR. QUIPU_ETCD and QUIPU_ZOOKEEPER work the same way.
 func Shared(t testing.TB, name string, members int, env ...string) *Server {
 	t.Helper()
-	skip(t, name)
+	script := scriptPath(t, name)
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.servers == nil {
-		t.Fatal("TestMain does not call realserver.Main")
+		t.Fatal("TestMain must call testserver.Main")
 	}
 	for _, dir := range filepath.SplitList(os.Getenv("QUIPU_" + strings.ToUpper(name))) {
-		s, err := at(dir, name, env)
+		endpoints, err := readEndpoints(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(s.Endpoints) == members {
-			return s
+		if len(endpoints) == members {
+			return &Server{Dir: dir, Endpoints: endpoints, script: script, env: env}
 		}
 	}
 	key := fmt.Sprint(name, members, env)
 	if shared.servers[key] == nil && shared.errs[key] == nil {
-		shared.servers[key], shared.errs[key] = start(name, members, env)
+		shared.servers[key], shared.errs[key] = start(script, members, env)
 	}
 	if err := shared.errs[key]; err != nil {
 		t.Fatal(err)
@@ -93,8 +96,7 @@ func Shared(t testing.TB, name string, members int, env ...string) *Server {
 	return shared.servers[key]
 }
 
-// Main runs a package's tests and stops the servers they shared. It returns the exit
-// code.
+// Main runs the tests, stops the shared servers, and returns the exit code.
 func Main(m *testing.M) int {
 	shared.servers, shared.errs = make(map[string]*Server), make(map[string]error)
 	code := m.Run()
@@ -110,82 +112,60 @@ func Main(m *testing.M) int {
 	return code
 }
 
-func skip(t testing.TB, name string) {
-	t.Helper()
-	if testing.Short() {
-		t.Skipf("needs a real %s", name)
-	}
-	if env := "QUIPU_WITHOUT_" + strings.ToUpper(name); os.Getenv(env) != "" {
-		t.Skipf("%s is set", env)
-	}
-}
+func scriptPath(t testing.TB, name string) string { return repo.Path(t, "scripts/"+name+".sh") }
 
-func start(name string, members int, env []string) (*Server, error) {
-	dir, err := os.MkdirTemp("", "quipu-"+name+"-")
-	if err != nil {
-		return nil, err
-	}
-	script, err := script(name)
+func start(script string, members int, env []string) (*Server, error) {
+	dir, err := os.MkdirTemp("", "quipu-"+strings.TrimSuffix(filepath.Base(script), ".sh")+"-")
 	if err != nil {
 		return nil, err
 	}
 	s := &Server{Dir: dir, script: script, env: env}
-	if err := s.watch(); err != nil {
+	if err := s.startReaper(); err != nil {
 		return nil, err
 	}
-	if err := s.run("start", dir, strconv.Itoa(members)); err != nil {
+	if err := s.runScript("start", dir, strconv.Itoa(members)); err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
-	if s.Endpoints, err = endpoints(dir); err != nil {
+	if s.Endpoints, err = readEndpoints(dir); err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
 	return s, nil
 }
 
-// at returns a server that runs in dir, and that is not ours to stop.
-func at(dir, name string, env []string) (*Server, error) {
-	endpoints, err := endpoints(dir)
-	if err != nil {
-		return nil, err
-	}
-	script, err := script(name)
-	return &Server{Dir: dir, Endpoints: endpoints, script: script, env: env}, err
-}
-
-func endpoints(dir string) ([]string, error) {
+func readEndpoints(dir string) ([]string, error) {
 	text, err := os.ReadFile(filepath.Join(dir, "endpoints"))
 	return strings.Split(strings.TrimSpace(string(text)), ","), err
 }
 
-// watch starts the process that stops the server and removes its folder: when we say
-// so, or when this process ends in whatever way.
-func (s *Server) watch() error {
-	s.guard = exec.Command("sh", "-c", `cat; "$0" stop "$1"; rm -rf "$1"`, s.script, s.Dir)
-	s.guard.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives an interrupt from the keyboard
-	life, err := s.guard.StdinPipe()
+// startReaper starts a shell that stops the server and removes Dir when its stdin is closed. The
+// server is therefore cleaned up even if the test process is killed.
+func (s *Server) startReaper() error {
+	s.reaper = exec.Command("sh", "-c", `cat; "$0" stop "$1"; rm -rf "$1"`, s.script, s.Dir)
+	s.reaper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // survives Ctrl-C
+	reaperStdin, err := s.reaper.StdinPipe()
 	if err != nil {
 		return err
 	}
-	s.life = life
-	return s.guard.Start()
+	s.reaperStdin = reaperStdin
+	return s.reaper.Start()
 }
 
 func (s *Server) stop() error {
-	s.life.Close()
-	if err := s.guard.Wait(); err != nil {
+	s.reaperStdin.Close()
+	if err := s.reaper.Wait(); err != nil {
 		return fmt.Errorf("stop %s: %w", s.script, err)
 	}
 	return nil
 }
 
-// briefJava has Java compile quickly and leave it at that. What it would do better takes
-// most of the processors for minutes, and few tests run longer.
-const briefJava = "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1"
+// fastStartJVM disables the optimizing JIT compiler, which would use most of the CPU for longer than
+// most tests run.
+const fastStartJVM = "JDK_JAVA_OPTIONS=-XX:TieredStopAtLevel=1"
 
-func (s *Server) run(args ...string) error {
+func (s *Server) runScript(args ...string) error {
 	cmd := exec.Command(s.script, args...)
-	cmd.Env = slices.Concat(os.Environ(), []string{briefJava}, s.env)
-	// Its own file, since what it starts would keep a pipe open.
+	cmd.Env = slices.Concat(os.Environ(), []string{fastStartJVM}, s.env)
+	// Capture the output in a file. The servers would inherit a pipe and keep it open.
 	out, err := os.CreateTemp("", "quipu-script-")
 	if err != nil {
 		return err
@@ -200,8 +180,8 @@ func (s *Server) run(args ...string) error {
 	return nil
 }
 
-// Pid returns the process of a member, counted from 1.
-func (s *Server) Pid(t testing.TB, member int) int {
+// PID returns the process ID of a member.
+func (s *Server) PID(t testing.TB, member int) int {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(s.Dir, strconv.Itoa(member), "pid"))
 	if err != nil {
@@ -214,45 +194,42 @@ func (s *Server) Pid(t testing.TB, member int) int {
 	return pid
 }
 
-// Kill ends a member, counted from 1, as kill -9 does, and returns when it is gone.
+// Kill sends SIGKILL to a member and waits until its process has exited.
 func (s *Server) Kill(t testing.TB, member int) {
 	t.Helper()
-	pid := s.Pid(t, member)
+	pid := s.PID(t, member)
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	for range 3000 {
-		if errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
-			return
-		}
-		time.Sleep(10 * time.Millisecond) // not our child: there is nothing to wait for
-	}
-	t.Fatalf("process %d is still there 30 seconds after kill -9", pid)
+	// The process is not a child of the test, so it cannot be waited for.
+	poll.Until(t, fmt.Sprintf("process %d to exit", pid), func() bool {
+		return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
+	})
 }
 
-// Hang stops a member, counted from 1, as SIGSTOP does: its connections stay, and nothing
-// answers. It returns how to let it go on, which the end of the test does too.
-func (s *Server) Hang(t testing.TB, member int) (goOn func()) {
+// Hang suspends a member with SIGSTOP, which leaves its connections open but unresponsive. The member
+// continues when resume is called or the test ends.
+func (s *Server) Hang(t testing.TB, member int) (resume func()) {
 	t.Helper()
-	pid := s.Pid(t, member)
+	pid := s.PID(t, member)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	goOn = func() { syscall.Kill(pid, syscall.SIGCONT) }
-	t.Cleanup(goOn)
-	return goOn
+	resume = func() { syscall.Kill(pid, syscall.SIGCONT) }
+	t.Cleanup(resume)
+	return resume
 }
 
-// Restart starts the members that do not run, with their data and on their addresses.
+// Restart starts the members that are not running, with their previous data and addresses.
 func (s *Server) Restart(t testing.TB) {
 	t.Helper()
-	if err := s.run("start", s.Dir); err != nil {
+	if err := s.runScript("start", s.Dir); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// logs returns the end of each member's log.
-func (s *Server) logs() string {
+// logTails returns the end of each member's log.
+func (s *Server) logTails() string {
 	var b strings.Builder
 	files, _ := filepath.Glob(filepath.Join(s.Dir, "*", "log"))
 	for _, file := range files {
@@ -260,21 +237,4 @@ func (s *Server) logs() string {
 		fmt.Fprintf(&b, "%s:\n%s\n", file, text[max(0, len(text)-4000):])
 	}
 	return b.String()
-}
-
-// script finds a script in the repository: tests run in their package's folder.
-func script(name string) (string, error) {
-	dir, err := os.Getwd()
-	if err != nil {
-		return "", err
-	}
-	for {
-		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
-			return filepath.Join(dir, "scripts", name+".sh"), nil
-		}
-		if dir == filepath.Dir(dir) {
-			return "", errors.New("not within the repository")
-		}
-		dir = filepath.Dir(dir)
-	}
 }

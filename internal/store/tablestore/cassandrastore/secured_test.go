@@ -1,3 +1,5 @@
+//go:build integration
+
 package cassandrastore
 
 import (
@@ -19,7 +21,6 @@ import (
 // TestSecured: a Cassandra that wants TLS, a password and rights serves who has them.
 // Who has not is told at the start what is missing, and Check says what to do.
 func TestSecured(t *testing.T) {
-	onlyMatrix(t)
 	keystore, trusted := certificate(t)
 	s := testserver.Start(t, "cassandra", 1, "KEYSTORE="+keystore)
 	admin := Config{Hosts: s.Endpoints, Keyspace: "secured", Replication: "1", Timeout: 20 * time.Second, User: "cassandra", Password: "cassandra", TLS: trusted}

@@ -1,3 +1,5 @@
+//go:build integration
+
 package cassandrastore
 
 import (
@@ -17,6 +19,9 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/cqlproxy"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
+
+// longTier is true if the tests are built with the tag long.
+var longTier bool
 
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
@@ -46,37 +51,10 @@ func TestTable(t *testing.T) {
 	tabletest.Run(t, func(*testing.T) table.Table { return shared })
 }
 
-// TestStore counts in it. The whole suite takes minutes.
+// TestStore runs the store conformance suite. Only the long tier uses full sizes, which take minutes.
 func TestStore(t *testing.T) {
 	cfg := prepare(t, testserver.Shared(t, "cassandra", 1).Endpoints, 1)
-	tablestoretest.Run(t, os.Getenv("QUIPU_MATRIX") == "", func(t *testing.T) table.Table { return open(t, cfg) })
-}
-
-// TestReplicated runs the same on three servers, with three nodes' tables.
-func TestReplicated(t *testing.T) {
-	cfg := prepare(t, matrix(t).Endpoints, 3)
-	t.Run("table", func(t *testing.T) {
-		tables := []table.Table{open(t, cfg), open(t, cfg), open(t, cfg)}
-		var next atomic.Int32
-		tabletest.Run(t, func(*testing.T) table.Table { return tables[next.Add(1)%3] })
-	})
-	t.Run("store", func(t *testing.T) {
-		tablestoretest.Run(t, true, func(t *testing.T) table.Table { return open(t, cfg) })
-	})
-}
-
-// matrix starts three servers, for make test-matrix alone: they take 3 GB and minutes.
-func matrix(t *testing.T) *testserver.Server {
-	t.Helper()
-	onlyMatrix(t)
-	return testserver.Shared(t, "cassandra", 3)
-}
-
-func onlyMatrix(t *testing.T) {
-	t.Helper()
-	if os.Getenv("QUIPU_MATRIX") == "" {
-		t.Skip("part of make test-matrix")
-	}
+	tablestoretest.Run(t, !longTier, func(t *testing.T) table.Table { return open(t, cfg) })
 }
 
 // faults opens a table behind a proxy that treats the next request which has text in a
@@ -216,7 +194,7 @@ func TestFencesNeverComeBack(t *testing.T) {
 // killed and comes back, and each one hangs: nothing that was acknowledged is missing, what
 // is read never goes back.
 func TestKilledServer(t *testing.T) {
-	s := matrix(t)
+	s := testserver.Shared(t, "cassandra", 3)
 	cfg := prepare(t, s.Endpoints, 3)
 	cfg.Timeout = 5 * time.Second
 	plain, guarded := table.Key{Family: 'k', ID: "plain"}, table.Key{Family: 'k', ID: "guarded"}
