@@ -1,11 +1,13 @@
+//go:build integration
+
 package e2e
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,89 +18,84 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// callers send at a steady rate, whatever the answers take, and never again by
-// themselves.
-type callers struct {
-	client  *http.Client
-	url     string
-	ids     *quipu.IDSource
-	sent    atomic.Int64 // writes
-	slowest atomic.Int64 // nanoseconds
+// openLoopLoad sends HTTP requests at a fixed rate, regardless of their latency.
+type openLoopLoad struct {
+	client     *http.Client
+	url        string
+	ids        *quipu.IDSource
+	sent       atomic.Int64 // writes
+	maxLatency atomic.Int64 // nanoseconds
 
-	mu     sync.Mutex
-	failed map[string]int
+	mu       sync.Mutex
+	failures map[string]int // occurrences of each error message
 }
 
-// run sends 1,000 requests a second until ctx ends: half reads, half adds with request
-// ids.
-func (c *callers) run(ctx context.Context) {
+// run sends 1,000 requests per second until ctx is done. Half are reads, and half are adds with
+// request IDs.
+func (load *openLoopLoad) run(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	for n := 0; ctx.Err() == nil; n++ {
-		calls.Go(func() { c.call(n%2 == 0) })
+		calls.Go(func() { load.call(n%2 == 0) })
 		if n%10 == 9 {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
 }
 
-func (c *callers) call(add bool) {
-	req, err := http.NewRequest(http.MethodGet, c.url+"/v1/tenants/default/counters/hits", nil)
+func (load *openLoopLoad) call(add bool) {
+	req, err := http.NewRequest(http.MethodGet, load.url+"/v1/tenants/default/counters/hits", nil)
 	if add {
-		c.sent.Add(1)
-		req, err = http.NewRequest(http.MethodPost, c.url+"/v1/tenants/default/counters/hits/add", strings.NewReader(`{"delta":1}`))
-		req.Header.Set("Idempotency-Key", c.ids.Next().String())
-		req.GetBody = nil
+		load.sent.Add(1)
+		req, err = http.NewRequest(http.MethodPost, load.url+"/v1/tenants/default/counters/hits/add", strings.NewReader(`{"delta":1}`))
+		req.Header.Set("Idempotency-Key", load.ids.Next().String())
+		req.GetBody = nil // disables the transport's automatic retry
 	}
 	if err != nil {
-		panic(err) // of constants
+		panic(err) // the method and URL are always valid
 	}
-	began := time.Now()
-	resp, err := c.client.Do(req)
-	what := ""
+	start := time.Now()
+	resp, err := load.client.Do(req)
+	message := ""
 	if err != nil {
-		what = err.Error()
+		message = err.Error()
 	} else {
 		body, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if err != nil || resp.StatusCode != http.StatusOK {
-			what = fmt.Sprintf("%s %s: %s %v", req.Method, resp.Status, body, err)
+			message = fmt.Sprintf("%s %s: %s %v", req.Method, resp.Status, body, err)
 		}
 	}
-	for took := int64(time.Since(began)); ; {
-		now := c.slowest.Load()
-		if took <= now || c.slowest.CompareAndSwap(now, took) {
+	for latency := int64(time.Since(start)); ; {
+		current := load.maxLatency.Load()
+		if latency <= current || load.maxLatency.CompareAndSwap(current, latency) {
 			break
 		}
 	}
-	if what != "" {
-		c.mu.Lock()
-		c.failed[what]++
-		c.mu.Unlock()
+	if message != "" {
+		load.mu.Lock()
+		load.failures[message]++
+		load.mu.Unlock()
 	}
 }
 
-// TestBalancers: under 1,000 requests a second through a balancer, nodes die, also the
-// leader, and come back. No read and no write with a request id fails, each write counts
-// once, and the nodes take traffic again.
-func TestBalancers(t *testing.T) {
-	if testing.Short() || os.Getenv("QUIPU_WITHOUT_BALANCERS") != "" {
-		t.Skip("needs haproxy and nginx")
-	}
+// TestLoadBalancerFailover checks that a load balancer hides the crash of a follower or the leader
+// from reads and from writes with request IDs. Every write must count once, and the restarted node
+// must receive traffic again.
+func TestLoadBalancerFailover(t *testing.T) {
 	for _, lb := range []string{"haproxy", "nginx"} {
 		t.Run(lb, func(t *testing.T) {
-			l := &local{t: t, dir: t.TempDir()}
-			t.Cleanup(func() { l.quipu("down") })
-			l.must("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
+			l := newLocalCluster(t)
+			l.mustRun("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
 			l.add(0)
-			l.awaitVoters(3)
-			c := &callers{url: "http://" + l.status().HTTP, ids: quipu.NewIDSource(nil), failed: map[string]int{},
+			l.waitForVoters(3)
+			load := &openLoopLoad{url: "http://" + l.status().HTTP, ids: quipu.NewIDSource(nil), failures: map[string]int{},
 				client: &http.Client{Timeout: time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: 1000}}}
 			ctx, stop := context.WithCancel(t.Context())
-			ended := make(chan struct{})
+			done := make(chan struct{})
 			go func() {
-				defer close(ended)
-				c.run(ctx)
+				defer close(done)
+				load.run(ctx)
 			}()
 			for round := range 4 {
 				leader := l.leader()
@@ -106,25 +103,77 @@ func TestBalancers(t *testing.T) {
 				if round%2 == 0 {
 					victim = (leader + 1) % 3
 				}
-				c.slowest.Store(0)
+				load.maxLatency.Store(0)
 				before := l.status().Nodes[victim]
 				syscall.Kill(before.PID, syscall.SIGKILL)
-				l.await("it is ready again", func() bool {
-					now := l.status().Nodes[victim]
-					return now.State == "ready" && now.Restarts > before.Restarts
+				l.waitUntil("the node to restart", func() bool {
+					current := l.status().Nodes[victim]
+					return current.State == "ready" && current.Restarts > before.Restarts
 				})
-				from := l.requests(victim)
-				l.await("it takes traffic again", func() bool { return l.requests(victim) > from+100 })
-				t.Logf("node %d killed, leader was %d: the slowest answer took %v", victim+1, leader+1, time.Duration(c.slowest.Load()))
+				baseline := l.requestCount(victim)
+				l.waitUntil("the node to receive traffic", func() bool { return l.requestCount(victim) > baseline+100 })
+				t.Logf("killed n%d (leader n%d): max latency %v", victim+1, leader+1, time.Duration(load.maxLatency.Load()))
 			}
 			stop()
-			<-ended
-			for what, n := range c.failed {
-				t.Errorf("%d times: %s", n, what)
+			<-done
+			for message, n := range load.failures {
+				t.Errorf("%d requests failed: %s", n, message)
 			}
-			if got := l.add(0); got != c.sent.Load() {
-				t.Errorf("%d writes were sent, %d counted", c.sent.Load(), got)
+			if got := l.add(0); got != load.sent.Load() {
+				t.Errorf("got value %d, want %d", got, load.sent.Load())
 			}
 		})
 	}
+}
+
+// TestUpWithLoadBalancer is like TestUp, but switches between the load balancers.
+func TestUpWithLoadBalancer(t *testing.T) { testUpAndDown(t, "haproxy", "nginx", "none") }
+
+// waitForVoters waits until the cluster has exactly n voters.
+func (l *localCluster) waitForVoters(n int) {
+	l.t.Helper()
+	l.waitUntil(fmt.Sprint(n, " voters"), func() bool {
+		var m membership
+		return l.getJSON(l.status().HTTP, "/v1/nodes", &m) && m.voters() == n
+	})
+}
+
+// leader waits for a leader and returns its index in localStatus.Nodes.
+func (l *localCluster) leader() (number int) {
+	l.t.Helper()
+	l.waitUntil("a leader", func() bool {
+		var m membership
+		l.getJSON(l.status().HTTP, "/v1/nodes", &m)
+		_, err := fmt.Sscanf(m.Leader, "n%d", &number)
+		return err == nil
+	})
+	return number - 1
+}
+
+// requestCount returns the number of requests that a node has received since it started, or 0 if the
+// node does not respond.
+func (l *localCluster) requestCount(node int) uint64 {
+	var status struct {
+		Figures []struct {
+			Name       string
+			SinceStart uint64
+		}
+	}
+	l.getJSON(l.status().Nodes[node].HTTP, "/v1/status", &status)
+	for _, f := range status.Figures {
+		if f.Name == "requests" {
+			return f.SinceStart
+		}
+	}
+	return 0
+}
+
+// getJSON decodes the response to a GET request, and reports whether the request succeeded.
+func (l *localCluster) getJSON(addr, path string, response any) bool {
+	resp, err := http.Get("http://" + addr + path)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode == http.StatusOK && json.NewDecoder(resp.Body).Decode(response) == nil
 }

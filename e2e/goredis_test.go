@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -12,22 +13,20 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// goRedis connects without retries: each call is sent once, or a lost answer
-// could be counted twice.
-func (s *server) goRedis(t *testing.T, protocol, db int) *redis.Client {
+// newGoRedisClient returns a go-redis client with retries disabled, because a retry after a lost reply
+// would count twice.
+func (s *server) newGoRedisClient(t *testing.T, protocol, db int) *redis.Client {
 	t.Helper()
 	c := redis.NewClient(&redis.Options{Addr: s.resp, Protocol: protocol, DB: db, MaxRetries: -1})
 	t.Cleanup(func() { c.Close() })
 	return c
 }
 
-// TestGoRedis: go-redis works as it is, with both versions of the protocol.
+// TestGoRedis checks that the unmodified go-redis client works over RESP2 and RESP3.
 func TestGoRedis(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a node")
-	}
 	s := newServer(t)
 	s.start()
 	for _, protocol := range []int{2, 3} {
@@ -36,19 +35,19 @@ func TestGoRedis(t *testing.T) {
 				name string
 				run  func(*testing.T, *server, *redis.Client)
 			}{
-				{"values and errors", goValues},
-				{"pipeline", goPipeline},
-				{"transactions", goTransactions},
-				{"sets", goSets},
-				{"scan", goScan},
-				{"expiry", goExpiry},
-				{"request ids", goOnce},
-				{"databases and tenants", goTenants},
-				{"publish and subscribe", goPubSub},
-				{"concurrent", goConcurrent},
+				{"values and errors", testGoRedisValues},
+				{"pipeline", testGoRedisPipeline},
+				{"transactions", testGoRedisTransactions},
+				{"sets", testGoRedisSets},
+				{"scan", testGoRedisScan},
+				{"expiry", testGoRedisExpiry},
+				{"request IDs", testGoRedisRequestIDs},
+				{"databases and tenants", testGoRedisTenants},
+				{"publish and subscribe", testGoRedisPubSub},
+				{"concurrent", testGoRedisConcurrent},
 			} {
 				t.Run(sub.name, func(t *testing.T) {
-					c := s.goRedis(t, protocol, 0)
+					c := s.newGoRedisClient(t, protocol, 0)
 					if err := c.FlushAll(t.Context()).Err(); err != nil {
 						t.Fatal(err)
 					}
@@ -59,24 +58,24 @@ func TestGoRedis(t *testing.T) {
 	}
 }
 
-func goValues(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisValues(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	if v, err := c.IncrBy(ctx, "a", 5).Result(); err != nil || v != 5 {
-		t.Errorf("INCRBY answered %d, %v", v, err)
+		t.Errorf("INCRBY: got %d, %v, want 5", v, err)
 	}
 	if err := c.Set(ctx, "a", 7, 0).Err(); err != nil {
 		t.Errorf("SET: %v", err)
 	}
 	if v, err := c.Get(ctx, "a").Int64(); err != nil || v != 7 {
-		t.Errorf("GET answered %d, %v", v, err)
+		t.Errorf("GET: got %d, %v, want 7", v, err)
 	}
 	if err := c.Get(ctx, "none").Err(); !errors.Is(err, redis.Nil) {
-		t.Errorf("GET of an absent key: %v", err)
+		t.Errorf("GET of a missing key: got %v, want redis.Nil", err)
 	}
 	if v := c.MGet(ctx, "a", "none").Val(); len(v) != 2 || v[0] != "7" || v[1] != nil {
-		t.Errorf("MGET answered %v", v)
+		t.Errorf("MGET: got %v, want [7 <nil>]", v)
 	}
-	for _, row := range []struct {
+	for _, tc := range []struct {
 		err  error
 		want string
 	}{
@@ -85,16 +84,16 @@ func goValues(t *testing.T, _ *server, c *redis.Client) {
 		{c.LPush(ctx, "l", "x").Err(), "ERR unknown command 'lpush', with args beginning with: 'l' 'x' "},
 		{c.Incr(ctx, strings.Repeat("k", 513)).Err(), "ERR invalid key: has 513 bytes: the limit is 512"},
 	} {
-		if row.err == nil || row.err.Error() != row.want {
-			t.Errorf("got error %v, want %s", row.err, row.want)
+		if tc.err == nil || tc.err.Error() != tc.want {
+			t.Errorf("got error %v, want %s", tc.err, tc.want)
 		}
 	}
 	if v := c.Incr(ctx, "a").Val(); v != 8 {
-		t.Errorf("after the errors INCR answered %d", v)
+		t.Errorf("INCR after the errors: got %d, want 8", v)
 	}
 }
 
-func goPipeline(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisPipeline(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	const n = 5000
 	cmds, err := c.Pipelined(ctx, func(p redis.Pipeliner) error {
@@ -106,19 +105,19 @@ func goPipeline(t *testing.T, _ *server, c *redis.Client) {
 		return nil
 	})
 	if err == nil || err.Error() != "ERR value is not an integer or out of range" {
-		t.Fatalf("the pipeline's error is %v", err)
+		t.Fatalf("got error %v, want the error of the non-integer SET", err)
 	}
 	for i := range n {
 		if v := cmds[i].(*redis.IntCmd).Val(); v != int64(i+1) {
-			t.Fatalf("answer %d is %d", i, v)
+			t.Fatalf("reply %d: got %d, want %d", i, v, i+1)
 		}
 	}
 	if v := cmds[n+1].(*redis.StringCmd).Val(); v != fmt.Sprint(n) {
-		t.Fatalf("behind the error GET answered %s", v)
+		t.Fatalf("GET after the failed SET: got %s, want %d", v, n)
 	}
 }
 
-func goTransactions(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisTransactions(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	cmds, err := c.TxPipelined(ctx, func(p redis.Pipeliner) error {
 		p.IncrBy(ctx, "a", 3)
@@ -127,48 +126,48 @@ func goTransactions(t *testing.T, _ *server, c *redis.Client) {
 		return nil
 	})
 	if err != nil || cmds[0].(*redis.IntCmd).Val() != 3 || cmds[1].(*redis.IntCmd).Val() != 2 || cmds[2].(*redis.StringCmd).Val() != "3" {
-		t.Fatalf("EXEC answered %v, %v", cmds, err)
+		t.Fatalf("EXEC: got %v, %v, want replies 3, 2, 3", cmds, err)
 	}
-	// double doubles a by WATCH; between may write in between.
-	double := func(between func()) error {
+	// double doubles the key "a" under WATCH. It calls beforeExec between the read and the write.
+	double := func(beforeExec func()) error {
 		return c.Watch(ctx, func(tx *redis.Tx) error {
 			v, err := tx.Get(ctx, "a").Int64()
 			if err != nil {
 				return err
 			}
-			between()
+			beforeExec()
 			_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error { p.Set(ctx, "a", 2*v, 0); return nil })
 			return err
 		}, "a")
 	}
 	if err := double(func() {}); err != nil {
-		t.Fatalf("undisturbed: %v", err)
+		t.Fatalf("WATCH without a conflict: %v", err)
 	}
 	if err := double(func() { c.Incr(ctx, "a") }); !errors.Is(err, redis.TxFailedErr) {
-		t.Fatalf("with a write in between: %v", err)
+		t.Fatalf("WATCH with a conflict: got %v, want redis.TxFailedErr", err)
 	}
 	if v := c.Get(ctx, "a").Val(); v != "7" {
-		t.Fatalf("a stands at %s, want 7", v)
+		t.Fatalf("GET: got %s, want 7", v)
 	}
 }
 
-func goSets(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisSets(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	if n := c.SAdd(ctx, "s", "x", "y", "é", "x").Val(); n != 3 {
-		t.Errorf("SADD answered %d", n)
+		t.Errorf("SADD: got %d, want 3", n)
 	}
 	if m, err := c.SMembersMap(ctx, "s").Result(); err != nil || len(m) != 3 {
-		t.Errorf("SMEMBERS answered %v, %v", m, err)
+		t.Errorf("SMEMBERS: got %v, %v, want 3 members", m, err)
 	}
-	if is, err := c.SMIsMember(ctx, "s", "x", "z").Result(); err != nil || !is[0] || is[1] {
-		t.Errorf("SMISMEMBER answered %v, %v", is, err)
+	if isMember, err := c.SMIsMember(ctx, "s", "x", "z").Result(); err != nil || !isMember[0] || isMember[1] {
+		t.Errorf("SMISMEMBER: got %v, %v, want [true false]", isMember, err)
 	}
 	if n := c.SRem(ctx, "s", "x", "z").Val(); n != 1 || c.SCard(ctx, "s").Val() != 2 {
-		t.Errorf("SREM answered %d", n)
+		t.Errorf("SREM: got %d, want 1 removed and 2 remaining", n)
 	}
 }
 
-func goScan(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisScan(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	const n = 2500
 	if _, err := c.Pipelined(ctx, func(p redis.Pipeliner) error {
@@ -191,90 +190,87 @@ func goScan(t *testing.T, _ *server, c *redis.Client) {
 			seen[it.Val()] = true
 		}
 		if it.Err() != nil || len(seen) != n {
-			t.Errorf("the scan met %d of %d, %v", len(seen), n, it.Err())
+			t.Errorf("scan: got %d names, %v, want %d", len(seen), it.Err(), n)
 		}
 	}
 }
 
-func goExpiry(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisExpiry(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	c.Set(ctx, "a", 1, time.Hour)
 	if ttl := c.TTL(ctx, "a").Val(); ttl <= 59*time.Minute || ttl > time.Hour {
-		t.Errorf("TTL answered %v", ttl)
+		t.Errorf("TTL: got %v, want about an hour", ttl)
 	}
 	if !c.Persist(ctx, "a").Val() || c.TTL(ctx, "a").Val() != -1 {
-		t.Error("PERSIST left a time")
+		t.Error("PERSIST did not remove the TTL")
 	}
 	start := time.Now()
 	c.PExpire(ctx, "a", 200*time.Millisecond)
-	for c.Exists(ctx, "a").Val() == 1 {
-		if time.Since(start) > 30*time.Second {
-			t.Fatal("a never expired")
-		}
-	}
-	if gone := time.Since(start); gone < 190*time.Millisecond {
-		t.Errorf("a expired after %v", gone)
+	poll.Until(t, "the key to expire", func() bool { return c.Exists(ctx, "a").Val() == 0 })
+	if elapsed := time.Since(start); elapsed < 190*time.Millisecond {
+		t.Errorf("key expired after %v, want 200ms", elapsed)
 	}
 }
 
-func goOnce(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisRequestIDs(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	id := quipu.NewIDSource(nil).Next().String()
 	for range 3 {
 		if v, err := c.Do(ctx, "QUIPU.ONCE", id, "INCRBY", "a", 5).Int64(); err != nil || v != 5 {
-			t.Fatalf("answered %d, %v", v, err)
+			t.Fatalf("QUIPU.ONCE: got %d, %v, want 5", v, err)
 		}
 	}
-	if v, err := c.Do(ctx, "QUIPU.ONCE", id, "REPLAYED", "INCRBY", "a", 5).Int64Slice(); err != nil || len(v) != 2 || v[0] != 1 || v[1] != 5 {
-		t.Fatalf("REPLAYED answered %v, %v", v, err)
+	reply, err := c.Do(ctx, "QUIPU.ONCE", id, "REPLAYED", "INCRBY", "a", 5).Int64Slice()
+	if err != nil || !slices.Equal(reply, []int64{1, 5}) {
+		t.Fatalf("QUIPU.ONCE REPLAYED: got %v, %v, want [1 5]", reply, err)
 	}
 	if err := c.Do(ctx, "QUIPU.ONCE", id, "INCRBY", "a", 6).Err(); err == nil || !strings.HasPrefix(err.Error(), "IDREUSED ") {
-		t.Fatalf("the id with another operation: %v", err)
+		t.Fatalf("same request ID with another delta: got %v, want IDREUSED", err)
 	}
 	if v := c.Get(ctx, "a").Val(); v != "5" {
-		t.Fatalf("a stands at %s", v)
+		t.Fatalf("GET: got %s, want 5", v)
 	}
 }
 
-func goTenants(t *testing.T, s *server, c *redis.Client) {
+func testGoRedisTenants(t *testing.T, s *server, c *redis.Client) {
 	ctx := t.Context()
-	third := s.goRedis(t, c.Options().Protocol, 3)
-	named := c.Conn()
-	defer named.Close()
-	if err := named.Do(ctx, "SELECT", "team").Err(); err != nil {
+	db3 := s.newGoRedisClient(t, c.Options().Protocol, 3)
+	teamConn := c.Conn()
+	defer teamConn.Close()
+	if err := teamConn.Do(ctx, "SELECT", "team").Err(); err != nil {
 		t.Fatal(err)
 	}
 	c.Set(ctx, "a", 1, 0)
-	third.Set(ctx, "a", 3, 0)
-	named.Set(ctx, "a", 9, 0)
-	for _, row := range []struct {
+	db3.Set(ctx, "a", 3, 0)
+	teamConn.Set(ctx, "a", 9, 0)
+	for _, tc := range []struct {
 		got  string
 		want string
-	}{{c.Get(ctx, "a").Val(), "1"}, {third.Get(ctx, "a").Val(), "3"}, {named.Get(ctx, "a").Val(), "9"}} {
-		if row.got != row.want {
-			t.Errorf("got %q, want %q", row.got, row.want)
+	}{{c.Get(ctx, "a").Val(), "1"}, {db3.Get(ctx, "a").Val(), "3"}, {teamConn.Get(ctx, "a").Val(), "9"}} {
+		if tc.got != tc.want {
+			t.Errorf("got %q, want %q", tc.got, tc.want)
 		}
 	}
-	if err := third.FlushDB(ctx).Err(); err != nil || third.DBSize(ctx).Val() != 0 || c.DBSize(ctx).Val() != 1 {
-		t.Errorf("FLUSHDB of one database: %v", err)
+	if err := db3.FlushDB(ctx).Err(); err != nil || db3.DBSize(ctx).Val() != 0 || c.DBSize(ctx).Val() != 1 {
+		t.Errorf("FLUSHDB: got error %v, want only database 3 to be emptied", err)
 	}
 }
 
-func goPubSub(t *testing.T, _ *server, c *redis.Client) {
+func testGoRedisPubSub(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	sub := c.Subscribe(ctx, "news")
 	defer sub.Close()
 	if _, err := sub.Receive(ctx); err == nil || !strings.HasPrefix(err.Error(), "ERR unknown command 'subscribe'") {
-		t.Errorf("SUBSCRIBE: %v", err)
+		t.Errorf("SUBSCRIBE: got %v, want an unknown command error", err)
 	}
 	if err := c.Publish(ctx, "news", "x").Err(); err == nil || !strings.HasPrefix(err.Error(), "ERR unknown command 'publish'") {
-		t.Errorf("PUBLISH: %v", err)
+		t.Errorf("PUBLISH: got %v, want an unknown command error", err)
 	}
 }
 
-// goConcurrent: many clients count exactly, by INCR, in transactions, and by
-// WATCH, where each tries until nobody was in between.
-func goConcurrent(t *testing.T, _ *server, c *redis.Client) {
+// testGoRedisConcurrent checks that concurrent clients count exactly with INCR, with MULTI, and with
+// WATCH retried on conflict.
+func testGoRedisConcurrent(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
 	const clients, rounds = 16, 50
 	var wg sync.WaitGroup
@@ -284,7 +280,11 @@ func goConcurrent(t *testing.T, _ *server, c *redis.Client) {
 				if err := c.Incr(ctx, "plain").Err(); err != nil {
 					t.Error(err)
 				}
-				if _, err := c.TxPipelined(ctx, func(p redis.Pipeliner) error { p.Incr(ctx, "tx"); p.DecrBy(ctx, "minus", 2); return nil }); err != nil {
+				if _, err := c.TxPipelined(ctx, func(p redis.Pipeliner) error {
+					p.Incr(ctx, "tx")
+					p.DecrBy(ctx, "minus", 2)
+					return nil
+				}); err != nil {
 					t.Error(err)
 				}
 				for i%10 == 0 {
@@ -310,28 +310,25 @@ func goConcurrent(t *testing.T, _ *server, c *redis.Client) {
 	wg.Wait()
 	got := fmt.Sprint(c.MGet(ctx, "plain", "tx", "minus", "watched").Val())
 	if want := fmt.Sprint([]any{clients * rounds, clients * rounds, -2 * clients * rounds, clients * rounds / 10}); got != want {
-		t.Errorf("counted %s, want %s", got, want)
+		t.Errorf("got values %s, want %s", got, want)
 	}
 }
 
-// TestGoRedisRestart: a client goes on by itself after the node was killed and
-// started again, and what was acknowledged is there.
+// TestGoRedisRestart checks that go-redis reconnects after the node is killed and restarted, and that
+// acknowledged writes survive.
 func TestGoRedisRestart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a node")
-	}
 	s := newServer(t)
 	s.start()
-	c := s.goRedis(t, 3, 0)
+	c := s.newGoRedisClient(t, 3, 0)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for round := range int64(3) {
 		if v, err := c.Incr(ctx, "a").Result(); err != nil || v != round+1 {
-			t.Fatalf("round %d: INCR answered %d, %v", round, v, err)
+			t.Fatalf("round %d: INCR: got %d, %v, want %d", round, v, err, round+1)
 		}
 		s.kill()
 		if err := c.Get(ctx, "a").Err(); err == nil || errors.Is(err, redis.Nil) {
-			t.Fatalf("round %d: a killed node answered: %v", round, err)
+			t.Fatalf("round %d: GET on a killed node: got %v, want a connection error", round, err)
 		}
 		s.start()
 	}

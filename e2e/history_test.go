@@ -4,111 +4,107 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
-// TestHistoryUnderKills: clients of both edges, kill -9 after a number of
-// answers, restart: one order explains all that was answered before and after.
-func TestHistoryUnderKills(t *testing.T) {
-	cycles := 12
-	if testing.Short() {
-		cycles = 2
-	}
+// TestLinearizableAcrossKills checks that the history of concurrent HTTP and RESP clients is
+// linearizable when a single node is repeatedly killed and restarted.
+func TestLinearizableAcrossKills(t *testing.T) {
+	cycles := shortOr(2, 12)
 	const seed = 7
 	rng := rand.New(rand.NewPCG(seed, 0))
 	s := newServer(t)
 	s.start()
-	var r history.Recorder
+	var recorder history.Recorder
 	for cycle := range cycles {
-		// Names of the cycle's own: what it leaves unknown does not burden the
-		// search in the next.
+		// Use new counters in each cycle, so that unknown outcomes from earlier cycles do not enlarge
+		// the checker's search.
 		names := []string{fmt.Sprint("a", cycle), fmt.Sprint("b", cycle)}
-		var answers atomic.Int64
-		enough := make(chan struct{})
-		until := int64(50 + rng.IntN(500))
+		var responses atomic.Int64
+		reached := make(chan struct{})
+		target := int64(50 + rng.IntN(500))
 		var wg sync.WaitGroup
 		for client := range 6 {
 			rng := rand.New(rand.NewPCG(uint64(cycle), uint64(client)))
-			c := s.caller([]string{"http", "resp"}[client%2])
+			c := s.newRawClient([]string{"http", "resp"}[client%2])
 			wg.Go(func() {
 				defer c.close()
 				for {
-					op := add(names[rng.IntN(2)], int64(1+rng.IntN(3)))
+					op := addOp(names[rng.IntN(2)], int64(1+rng.IntN(3)))
 					if rng.IntN(4) == 0 {
-						op = get(op.Name)
+						op = getOp(op.Name)
 					}
-					call := r.Invoke(client, op)
+					call := recorder.Invoke(client, op)
 					res, err := c.call(op, "")
 					if err != nil {
-						return // the call stays without a return: unknown
+						return // a call without a return is recorded as unknown
 					}
 					call.Return(res)
-					if answers.Add(1) == until {
-						close(enough)
+					if responses.Add(1) == target {
+						close(reached)
 					}
 				}
 			})
 		}
-		<-enough
+		<-reached
 		s.kill()
 		wg.Wait()
 		s.start()
-		for i, edge := range []string{"http", "resp"} {
-			c := s.caller(edge)
+		for i, protocol := range []string{"http", "resp"} {
+			c := s.newRawClient(protocol)
 			for _, name := range names {
-				call := r.Invoke(6+i, get(name))
-				res, err := c.call(get(name), "")
+				call := recorder.Invoke(6+i, getOp(name))
+				res, err := c.call(getOp(name), "")
 				if err != nil {
 					t.Fatal(err)
 				}
 				call.Return(res)
-				if err := r.CheckSum(name, res.Value); err != nil {
+				if err := recorder.CheckSum(name, res.Value); err != nil {
 					t.Errorf("cycle %d: %v", cycle, err)
 				}
 			}
 			c.close()
 		}
 	}
-	applied, notApplied, unknown := r.Counts()
+	applied, notApplied, unknown := recorder.Counts()
 	t.Logf("%d applied, %d not applied, %d unknown", applied, notApplied, unknown)
-	if err := r.Check(time.Minute); err != nil {
+	if err := recorder.Check(time.Minute); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestLostAnswers: a proxy loses requests and answers on both edges. With
-// request ids and retries the count is exact; without, each counter stands at
-// what was acknowledged and what was delivered without its answer.
-func TestLostAnswers(t *testing.T) {
-	calls := 300
-	if testing.Short() {
-		calls = 60
-	}
+// TestLostRequestsAndResponses checks counting through a lossy proxy. With request IDs and retries,
+// every add counts exactly once. Without them, an add counts exactly if its request was delivered.
+func TestLostRequestsAndResponses(t *testing.T) {
+	calls := shortOr(60, 300)
 	s := newServer(t)
 	s.start()
-	for _, edge := range []string{"http", "resp"} {
-		t.Run(edge, func(t *testing.T) {
-			direct := s.caller(edge)
+	for _, protocol := range []string{"http", "resp"} {
+		t.Run(protocol, func(t *testing.T) {
+			direct := s.newRawClient(protocol)
 			defer direct.close()
-			t.Run("with ids", func(t *testing.T) {
-				p := newProxy(t, direct.addr, 1)
+			t.Run("with request IDs", func(t *testing.T) {
+				p := newLossyProxy(t, direct.addr, 1)
 				var wg sync.WaitGroup
 				for client := range 4 {
-					c := s.caller(edge)
-					c.addr = p.addr()
+					c := s.newRawClient(protocol)
+					c.addr = p.Addr()
 					wg.Go(func() {
 						defer c.close()
 						for i := range calls {
-							id := fmt.Sprintf("%s-%d-%d", edge, client, i)
+							id := fmt.Sprintf("%s-%d-%d", protocol, client, i)
 							for {
-								res, err := c.call(add("once-"+edge, 1), id)
-								if err == nil && res.Code != 0 {
-									t.Errorf("call %s: %v", id, res.Code)
+								res, err := c.call(addOp("once-"+protocol, 1), id)
+								if err == nil && res.Code != quipu.CodeOK {
+									t.Errorf("request %s: got %v, want success", id, res.Code)
 								}
 								if err == nil {
 									break
@@ -118,27 +114,27 @@ func TestLostAnswers(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				requests, answers := p.lost()
-				t.Logf("%d requests and %d answers were lost", requests, answers)
-				res, err := direct.call(get("once-"+edge), "")
+				requests, responses := p.lostRequests.Load(), p.lostResponses.Load()
+				t.Logf("%d requests and %d responses were lost", requests, responses)
+				res, err := direct.call(getOp("once-"+protocol), "")
 				if err != nil || res.Value != int64(4*calls) {
-					t.Fatalf("the counter stands at %d (%v), %d were sent", res.Value, err, 4*calls)
+					t.Fatalf("got value %d, %v, want %d", res.Value, err, 4*calls)
 				}
-				if requests == 0 || answers == 0 {
-					t.Fatal("the proxy lost nothing")
+				if requests == 0 || responses == 0 {
+					t.Fatal("want at least one lost request and one lost response")
 				}
 			})
-			t.Run("without ids", func(t *testing.T) {
-				p := newProxy(t, direct.addr, 2)
+			t.Run("without request IDs", func(t *testing.T) {
+				p := newLossyProxy(t, direct.addr, 2)
 				var acked atomic.Int64
 				var wg sync.WaitGroup
 				for range 4 {
-					c := s.caller(edge)
-					c.addr = p.addr()
+					c := s.newRawClient(protocol)
+					c.addr = p.Addr()
 					wg.Go(func() {
 						defer c.close()
 						for range calls {
-							_, err := c.call(add("plain-"+edge, 1), "")
+							_, err := c.call(addOp("plain-"+protocol, 1), "")
 							if err == nil {
 								acked.Add(1)
 							} else if errors.Is(err, errNotSent) {
@@ -148,12 +144,46 @@ func TestLostAnswers(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				_, answers := p.lost()
-				res, err := direct.call(get("plain-"+edge), "")
-				if want := acked.Load() + answers; err != nil || res.Value != want || want >= int64(4*calls) {
-					t.Fatalf("the counter stands at %d (%v); %d acknowledged, %d delivered without an answer, %d sent", res.Value, err, acked.Load(), answers, 4*calls)
+				lost := p.lostResponses.Load()
+				res, err := direct.call(getOp("plain-"+protocol), "")
+				if want := acked.Load() + lost; err != nil || res.Value != want || want >= int64(4*calls) {
+					t.Fatalf("got value %d, %v, want %d acknowledged + %d lost responses, and less than the %d sent",
+						res.Value, err, acked.Load(), lost, 4*calls)
 				}
 			})
 		})
 	}
+}
+
+// lossyProxy drops a tenth of the requests and a tenth of the responses, and closes the connection
+// each time. Clients must have at most one request in flight.
+type lossyProxy struct {
+	*faultproxy.Proxy
+	lostRequests, lostResponses atomic.Int64
+}
+
+func newLossyProxy(t *testing.T, addr string, seed uint64) *lossyProxy {
+	t.Helper()
+	p := new(lossyProxy)
+	var mu sync.Mutex // guards rng
+	rng := rand.New(rand.NewPCG(seed, 3))
+	var err error
+	p.Proxy, err = faultproxy.Listen(addr, func(_ net.Addr, direction faultproxy.Direction) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if rng.IntN(10) != 0 {
+			return false
+		}
+		if direction == faultproxy.ToServer {
+			p.lostRequests.Add(1)
+		} else {
+			p.lostResponses.Add(1)
+		}
+		return true
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	return p
 }

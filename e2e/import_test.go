@@ -1,18 +1,20 @@
 package e2e
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 )
 
-// TestImportUnderKills: three importers of one log at once, kill -9 of
-// importers and server at random moments, and all begun again, until the log
-// is counted.
+// TestImportUnderKills checks that three concurrent importers count each line of an access log exactly
+// once while the importers and the server are killed and restarted.
 func TestImportUnderKills(t *testing.T) {
 	n, kills := 400_000, 6
 	if testing.Short() {
@@ -23,21 +25,20 @@ func TestImportUnderKills(t *testing.T) {
 	importUnderKills(t, n, kills, s)
 }
 
-// TestImportIntoDatabase: as TestImportUnderKills, through three nodes that count in one
-// database.
-func TestImportIntoDatabase(t *testing.T) {
-	for name, setUp := range databases {
+// TestImportIntoTableStore is like TestImportUnderKills, with three nodes that share a table store.
+func TestImportIntoTableStore(t *testing.T) {
+	for name, setUp := range tableStores {
 		t.Run(name, func(t *testing.T) {
 			args, env := setUp(t)
-			importUnderKills(t, 20_000, 2, inDatabase(t, args, env, 3)...)
+			importUnderKills(t, shortOr(4_000, 20_000), 2, startTableStoreNodes(t, args, env, 3)...)
 		})
 	}
 }
 
-// importUnderKills has three importers count a log of n lines, through one node each, while
-// nodes and importers are killed, and checks what they have counted.
+// importUnderKills imports a log of n lines with three importers and checks the resulting counters. It
+// kills a node the given number of times, and kills importers at random.
 func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
-	log := accessLog(t, n)
+	log := writeAccessLog(t, n)
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	for i := range 3 {
@@ -49,23 +50,23 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 					t.Error(err)
 					return
 				}
-				ended := make(chan error, 1)
-				go func() { ended <- cmd.Wait() }()
-				life := time.After(rand.N(time.Second))
+				exited := make(chan error, 1)
+				go func() { exited <- cmd.Wait() }()
+				killTimer := time.After(rand.N(time.Second))
 				if i == 0 {
-					life = nil // one lives as long as the server
+					killTimer = nil // never kill the first importer, so that the import makes progress
 				}
 				select {
-				case err := <-ended:
+				case err := <-exited:
 					if err == nil {
 						return
 					}
-				case <-life:
+				case <-killTimer:
 					cmd.Process.Kill()
-					<-ended
+					<-exited
 				case <-stop:
 					cmd.Process.Kill()
-					<-ended
+					<-exited
 					return
 				}
 			}
@@ -83,26 +84,46 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 	case <-time.After(5 * time.Minute):
 		close(stop)
 		<-done
-		t.Fatal("the log was not counted in five minutes")
+		t.Fatal("import did not finish within five minutes")
 	}
 	s := nodes[0]
 	for name, want := range map[string]int{"requests": n, "errors": n / 10, "status/5xx": n / 10, "status/200": n - n/10, "bytes": 10 * n} {
 		if out, _ := s.run("get", name); out != fmt.Sprint(want) {
-			t.Errorf("%s: %s, want %d", name, out, want)
+			t.Errorf("%s: got %s, want %d", name, out, want)
 		}
 	}
 	if out, _ := s.run("items", "count", "--set", "clients"); out != "500" {
-		t.Errorf("clients: %s", out)
+		t.Errorf("clients: got %s, want 500", out)
 	}
-	var paths int
+	var sum int
 	list, _ := s.run("list", "path/")
 	lines := strings.Split(list, "\n")
 	for _, line := range lines {
 		var v int
 		fmt.Sscan(line, &v)
-		paths += v
+		sum += v
 	}
-	if paths != n || len(lines) != 1001 {
-		t.Errorf("%d paths sum to %d, want 1001 and %d", len(lines), paths, n)
+	// The importer keeps 1,000 paths, and counts all further paths in one more counter.
+	if sum != n || len(lines) != 1001 {
+		t.Errorf("got %d path counters with sum %d, want 1001 with sum %d", len(lines), sum, n)
 	}
+}
+
+// writeAccessLog writes a log of n requests from 500 clients to 3,000 paths, and returns its path.
+// Every tenth request has status 500.
+func writeAccessLog(t *testing.T, n int) string {
+	t.Helper()
+	var b bytes.Buffer
+	for i := range n {
+		status := 200
+		if i%10 == 0 {
+			status = 500
+		}
+		fmt.Fprintf(&b, "10.0.%d.%d - - [%d] \"GET /p/%d HTTP/1.1\" %d 10\n", i%2, i%500/2, i, i%3000, status)
+	}
+	path := filepath.Join(t.TempDir(), "access.log")
+	if err := os.WriteFile(path, b.Bytes(), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return path
 }

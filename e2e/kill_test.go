@@ -1,238 +1,195 @@
-// Package e2e runs the real binary as a process and real peers against it.
 package e2e
 
 import (
 	"bufio"
-	"fmt"
+	"context"
 	"io"
 	"math/rand/v2"
-	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
-var binary string
-
-func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "quipu-e2e-")
-	if err != nil {
-		panic(err)
-	}
-	binary = filepath.Join(dir, "quipu")
-	if out, err := exec.Command("go", "build", "-o", binary, "../cmd/quipu").CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build: %v\n%s", err, out)
-		os.Exit(1)
-	}
-	code := testserver.Main(m)
-	os.RemoveAll(dir)
-	os.Exit(code)
-}
-
-func cycles(t *testing.T) int {
-	if n, err := strconv.Atoi(os.Getenv("QUIPU_KILL_CYCLES")); err == nil {
-		return n
-	}
-	if testing.Short() {
-		return 3
-	}
-	return 40
-}
-
-// TestKillCycles: load over both edges with and without request ids, kill -9
-// at random moments, restart, check: acknowledged ≤ value ≤ sent, and equal
-// where ids let every unknown be retried.
+// TestKillCycles checks that a single node loses no acknowledged add when it is killed under load
+// at random moments, and that retries with request IDs count exactly once. QUIPU_KILL_CYCLES
+// overrides the number of kills.
 func TestKillCycles(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	if v, err := strconv.ParseUint(os.Getenv("QUIPU_SEED"), 10, 64); err == nil {
-		seed = v
+	cycles := shortOr(5, 40)
+	if n, err := strconv.Atoi(os.Getenv("QUIPU_KILL_CYCLES")); err == nil {
+		cycles = n
 	}
-	t.Logf("QUIPU_SEED=%d", seed)
-	rng := rand.New(rand.NewPCG(seed, 1))
+	rng := rand.New(rand.NewPCG(randomSeed(t), 1))
 	s := newServer(t)
-	var plainSent, plainAcked, keyed int64 // operations on the three counters
-	var respSent, respAcked int64
-	ids := quipu.NewIDSource(nil)
 	s.start()
-	for cycle := range cycles(t) {
-		stop := make(chan struct{})
-		var wg sync.WaitGroup
-		var mu sync.Mutex
-		var pending []string // keyed operations that have not been acknowledged
-		wg.Go(func() {
-			for n := 0; ; n++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				mu.Lock()
-				plainSent++
-				mu.Unlock()
-				if ok, _ := s.add("plain", ""); ok {
-					mu.Lock()
-					plainAcked++
-					mu.Unlock()
-				}
-			}
-		})
-		for range 2 {
-			wg.Go(func() {
-				for {
-					select {
-					case <-stop:
-						return
-					default:
-					}
-					id := ids.Next().String()
-					if ok, _ := s.add("keyed", id); !ok {
-						mu.Lock()
-						pending = append(pending, id)
-						mu.Unlock()
-					}
-					mu.Lock()
-					keyed++
-					mu.Unlock()
-				}
-			})
-		}
-		wg.Go(func() { s.pipeline(stop, &mu, &respSent, &respAcked) })
+	load := &killLoad{t: t}
+	for cycle := range cycles {
+		stop := load.start(s)
 		time.Sleep(time.Duration(20+rng.IntN(180)) * time.Millisecond)
 		s.kill()
-		close(stop)
-		wg.Wait()
+		stop()
 		s.start()
-		for _, id := range pending {
-			if ok, err := s.add("keyed", id); !ok {
-				t.Fatalf("cycle %d: retry of %s: %v", cycle, id, err)
-			}
-		}
-		check := func(name string, least, most int64) {
-			t.Helper()
-			if v := s.get(name); v < least || v > most {
-				t.Fatalf("cycle %d: %s stands at %d, acknowledged %d, sent %d", cycle, name, v, least, most)
-			}
-		}
-		check("plain", plainAcked, plainSent)
-		check("resp", respAcked, respSent)
-		check("keyed", keyed, keyed)
+		load.retryPending(s)
+		load.check(cycle, s)
 	}
-	t.Logf("plain %d of %d acknowledged, resp %d of %d, keyed %d", plainAcked, plainSent, respAcked, respSent, keyed)
-	if plainAcked == 0 || respAcked == 0 || keyed == 0 {
-		t.Fatal("nothing was acknowledged")
-	}
+	load.checkProgress()
 	s.stop()
-	if out, err := exec.Command(binary, "verify", s.dir).CombinedOutput(); err != nil {
-		t.Fatalf("verify: %v\n%s", err, out)
+	s.mustRun("verify", s.dir)
+}
+
+// TestClusterKills checks that a three-node cluster stays available while its leader or a follower
+// is killed, recovers after all nodes are killed, and keeps its history linearizable throughout.
+func TestClusterKills(t *testing.T) {
+	c := &cluster{t: t}
+	for range 3 {
+		c.startNode()
+	}
+	c.waitForVoters(3)
+	load := c.startWorkload(6, randomSeed(t))
+	crash := func(n *server) {
+		n.kill()
+		load.waitForAcks(100)
+		n.start()
+		load.waitForAcks(100)
+	}
+	load.waitForAcks(100)
+	for range shortOr(1, 3) {
+		crash(c.leader())
+		crash(c.others(c.leader())[0])
+		for _, n := range c.nodes {
+			n.kill()
+		}
+		c.startAll()
+		load.waitForAcks(100)
+	}
+	c.verify(load)
+}
+
+// killLoad increments three counters while nodes are killed, and tracks the values they may have.
+type killLoad struct {
+	t         *testing.T
+	plain     addCounts // counter "plain": HTTP without request IDs
+	pipelined addCounts // counter "pipelined": RESP without request IDs
+	withID    addCounts // counter "with-id": HTTP with request IDs
+
+	mu         sync.Mutex
+	pendingIDs []string // request IDs that were sent but not acknowledged
+}
+
+// addCounts bounds the value of a counter: acked <= value <= sent.
+type addCounts struct{ sent, acked atomic.Int64 }
+
+func (l *killLoad) counters() map[string]*addCounts {
+	return map[string]*addCounts{"plain": &l.plain, "pipelined": &l.pipelined, "with-id": &l.withID}
+}
+
+// start runs clients against each node until stop is called.
+func (l *killLoad) start(nodes ...*server) (stop func()) {
+	ctx, cancel := context.WithCancel(l.t.Context())
+	var wg sync.WaitGroup
+	for _, n := range nodes {
+		wg.Go(func() { l.runPlain(ctx, n) })
+		wg.Go(func() { l.runPipelined(ctx, n) })
+		for range 2 {
+			wg.Go(func() { l.runWithIDs(ctx, n) })
+		}
+	}
+	return func() {
+		cancel()
+		wg.Wait()
 	}
 }
 
-// pipeline sends INCR in bursts of 16 over RESP and counts the answers.
-func (s *server) pipeline(stop chan struct{}, mu *sync.Mutex, sent, acked *int64) {
-	c, err := net.Dial("tcp", s.resp)
+func (l *killLoad) runPlain(ctx context.Context, s *server) {
+	for ctx.Err() == nil {
+		l.plain.sent.Add(1)
+		if s.add("plain", "") == nil {
+			l.plain.acked.Add(1)
+		}
+	}
+}
+
+func (l *killLoad) runWithIDs(ctx context.Context, s *server) {
+	ids := quipu.NewIDSource(nil)
+	for ctx.Err() == nil {
+		id := ids.Next().String()
+		l.withID.sent.Add(1)
+		if s.add("with-id", id) == nil {
+			l.withID.acked.Add(1)
+			continue
+		}
+		l.mu.Lock()
+		l.pendingIDs = append(l.pendingIDs, id)
+		l.mu.Unlock()
+		// Requests to a dead node fail instantly. Avoid piling up thousands of retries.
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// runPipelined sends pipelined INCR commands until ctx is done or the connection breaks.
+func (l *killLoad) runPipelined(ctx context.Context, s *server) {
+	const depth = 16
+	conn, err := s.dial(s.resp)
 	if err != nil {
 		return
 	}
-	defer c.Close()
-	r := bufio.NewReader(c)
-	for {
-		select {
-		case <-stop:
-			return
-		default:
-		}
-		mu.Lock()
-		*sent += 16
-		mu.Unlock()
-		if _, err := io.WriteString(c, strings.Repeat("INCR resp\r\n", 16)); err != nil {
+	defer conn.Close()
+	r := bufio.NewReader(conn)
+	for ctx.Err() == nil {
+		l.pipelined.sent.Add(depth)
+		if _, err := io.WriteString(conn, strings.Repeat("INCR pipelined\r\n", depth)); err != nil {
 			return
 		}
-		for range 16 {
-			line, err := r.ReadString('\n')
+		for range depth {
+			reply, err := r.ReadString('\n')
 			if err != nil {
 				return
 			}
-			if strings.HasPrefix(line, ":") {
-				mu.Lock()
-				*acked++
-				mu.Unlock()
+			if strings.HasPrefix(reply, ":") {
+				l.pipelined.acked.Add(1)
 			}
 		}
 	}
 }
 
-// TestDataFolder: a folder in use, of another node, or damaged is refused with
-// a clear reason.
-func TestDataFolder(t *testing.T) {
-	s := newServer(t)
-	s.start()
-	s.add("c", "")
-	second := func(node string) string {
-		out, err := exec.Command(binary, "serve", "--data", s.dir, "--node", node, "--http", "127.0.0.1:0", "--resp", "127.0.0.1:0").CombinedOutput()
-		if err == nil {
-			t.Fatal("a second process was let in")
+// retryPending resends the pending request IDs to s. Afterwards withID.acked equals withID.sent, so
+// check demands an exact value. The clients must be stopped.
+func (l *killLoad) retryPending(s *server) {
+	l.t.Helper()
+	for _, id := range l.pendingIDs {
+		if err := s.add("with-id", id); err != nil {
+			l.t.Fatalf("retry request %s: %v", id, err)
 		}
-		return string(out)
+		l.withID.acked.Add(1)
 	}
-	if out := second("n"); !strings.Contains(out, fmt.Sprintf("in use by process %d", s.cmd.Process.Pid)) {
-		t.Fatalf("in use: %s", out)
-	}
-	s.kill()
-	if out := second("other"); !strings.Contains(out, `belongs to node "n"`) {
-		t.Fatalf("another node: %s", out)
-	}
-	segment := s.flipInLog()
-	s.mustEnd(exitDamage, "log damaged: "+segment+" at offset 4096")
+	l.pendingIDs = nil
 }
 
-// flipInLog changes a bit of the first record in the log.
-func (s *server) flipInLog() (segment string) {
-	s.t.Helper()
-	segments, _ := filepath.Glob(filepath.Join(s.dir, "wal", "*.wal"))
-	f, err := os.OpenFile(segments[0], os.O_RDWR, 0)
-	if err != nil {
-		s.t.Fatal(err)
+// check verifies that every counter is within its bounds on each node.
+func (l *killLoad) check(cycle int, nodes ...*server) {
+	l.t.Helper()
+	for name, counts := range l.counters() {
+		acked, sent := counts.acked.Load(), counts.sent.Load()
+		for _, n := range nodes {
+			if got := n.get(name); got < acked || got > sent {
+				l.t.Fatalf("cycle %d: %s on %s: got %d, want %d (acknowledged) to %d (sent)", cycle, name, n.name, got, acked, sent)
+			}
+		}
 	}
-	defer f.Close()
-	b := make([]byte, 1)
-	f.ReadAt(b, 4096+50)
-	f.WriteAt([]byte{b[0] ^ 1}, 4096+50)
-	return segments[0]
 }
 
-// TestRedisTools: redis-cli and redis-benchmark work as they are.
-func TestRedisTools(t *testing.T) {
-	if os.Getenv("QUIPU_WITHOUT_REDIS") != "" || testing.Short() {
-		t.Skip("needs redis-cli and redis-benchmark")
-	}
-	s := newServer(t)
-	s.start()
-	_, port, _ := net.SplitHostPort(s.resp)
-	cli := func(args ...string) string {
-		t.Helper()
-		out, err := exec.Command("redis-cli", append([]string{"-p", port}, args...)...).CombinedOutput()
-		if err != nil {
-			t.Fatalf("redis-cli %v: %v\n%s", args, err, out)
+// checkProgress fails the test if a counter was never incremented, which would make check vacuous.
+func (l *killLoad) checkProgress() {
+	l.t.Helper()
+	for name, counts := range l.counters() {
+		l.t.Logf("%s: %d of %d adds acknowledged", name, counts.acked.Load(), counts.sent.Load())
+		if counts.acked.Load() == 0 {
+			l.t.Errorf("%s: no add was acknowledged", name)
 		}
-		return strings.TrimSpace(string(out))
-	}
-	for _, row := range [][2]string{{"incrby hits 5", "5"}, {"get hits", "5"}, {"sadd s a b a", "2"}, {"scard s", "2"}, {"dbsize", "2"}, {"ttl hits", "-1"}} {
-		if got := cli(strings.Fields(row[0])...); got != row[1] {
-			t.Errorf("redis-cli %s printed %q, want %q", row[0], got, row[1])
-		}
-	}
-	if out, err := exec.Command("redis-benchmark", "-p", port, "-t", "incr", "-n", "20000", "-c", "20", "-P", "8", "-q").CombinedOutput(); err != nil {
-		t.Fatalf("redis-benchmark: %v\n%s", err, out)
-	}
-	if v := s.get("counter:__rand_int__"); v < 20000 || v > 20000+20*8 {
-		t.Fatalf("redis-benchmark sent 20000, counted %d", v)
 	}
 }

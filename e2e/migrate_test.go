@@ -6,30 +6,29 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/client"
+	quipuclient "github.com/quipudb/quipu/client"
 )
 
-// TestMigrate: from a data folder into each database, with runs that are killed and
-// interrupted, and back into another folder.
+// TestMigrate checks that quipu migrate copies counters, item sets and request IDs from the Raft store
+// to a table store and back, and that it resumes after being killed or interrupted.
 func TestMigrate(t *testing.T) {
-	for name, setUp := range databases {
+	for name, setUp := range tableStores {
 		t.Run(name, func(t *testing.T) {
 			args, env := setUp(t)
-			thereAndBack(t, inDatabase(t, args, env, 1)[0])
+			testMigrateRoundTrip(t, startTableStoreNodes(t, args, env, 1)[0])
 		})
 	}
 }
 
-func thereAndBack(t *testing.T, database *server) {
-	folder, again := newServer(t), newServer(t)
-	folder.start()
-	again.start()
+func testMigrateRoundTrip(t *testing.T, tableNode *server) {
+	origin, destination := newServer(t), newServer(t)
+	origin.start()
+	destination.start()
 
 	const names, setItems = 3000, 1500
-	source, target := clientOf(t, folder), clientOf(t, database)
+	source, target := newClient(t, origin), newClient(t, tableNode)
 	var ops []quipu.Op
 	for i := range names {
 		ops = append(ops, quipu.Op{Kind: quipu.KindSet, Name: fmt.Sprint("counter/", i), Value: int64(i * i)})
@@ -40,78 +39,80 @@ func thereAndBack(t *testing.T, database *server) {
 	if _, err := source.Batch(t.Context(), ops); err != nil {
 		t.Fatal(err)
 	}
-	// A request whose client has not heard the answer, and sends it again after each move.
-	asked := quipu.Op{Kind: quipu.KindAdd, Name: "counter/2", Value: 5, Options: &quipu.Options{ID: source.NewID()}}
-	repeated := func(c *client.Client, replayed bool) {
+	// This request is retried after each migration, and must return its original result.
+	request := quipu.Op{Kind: quipu.KindAdd, Name: "counter/2", Value: 5, Options: &quipu.Options{ID: source.NewID()}}
+	checkRequest := func(c *quipuclient.Client, replayed bool) {
 		t.Helper()
-		if got, err := c.Do(t.Context(), asked); err != nil || got.Value != 9 || got.Replayed != replayed {
-			t.Errorf("a request, repeated %v: %+v, %v", replayed, got, err)
+		if got, err := c.Do(t.Context(), request); err != nil || got.Value != 9 || got.Replayed != replayed {
+			t.Errorf("got %+v, %v, want value 9 and Replayed %v", got, err, replayed)
 		}
 	}
-	repeated(source, false)
-	move := func(from, to *server, more ...string) *exec.Cmd {
-		return exec.Command(binary, append([]string{"migrate", "--from", "http://" + from.http, "--to", "http://" + to.http}, more...)...)
+	checkRequest(source, false)
+	migrate := func(from, to *server, flags ...string) *exec.Cmd {
+		return exec.Command(binary, append([]string{"migrate", "--from", "http://" + from.http, "--to", "http://" + to.http}, flags...)...)
 	}
-	mustSay := func(cmd *exec.Cmd, code int, want string) {
+	checkOutput := func(cmd *exec.Cmd, code int, want string) {
 		t.Helper()
 		out, _ := cmd.CombinedOutput()
 		if got := cmd.ProcessState.ExitCode(); got != code || !strings.Contains(string(out), want) {
-			t.Fatalf("%v: exit %d, %s; want %d, %q", cmd.Args[1:], got, out, code, want)
+			t.Fatalf("%v: got exit code %d, want %d and %q:\n%s", cmd.Args[1:], got, code, want, out)
 		}
 	}
-	mustSay(move(folder, database), 1, "choose a mode")
+	checkOutput(migrate(origin, tableNode), 1, "choose a mode")
 
-	// Ended when the target has a counter, and when it has them all.
-	for _, row := range []struct {
+	// Kill the migration after its first counter, then interrupt it after its last counter.
+	for _, tc := range []struct {
 		signal syscall.Signal
-		held   string
+		prefix string // send the signal once the target has a counter with this prefix
 		code   int
 	}{{syscall.SIGKILL, "", -1}, {syscall.SIGINT, "counter/999", 1}} {
-		cmd := move(folder, database, "--mode", "spread", "--quiet", "1h")
-		var out output
+		cmd := migrate(origin, tableNode, "--mode", "spread", "--quiet", "1h")
+		var out outputBuffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		for deadline := time.Now().Add(startLimit); ; time.Sleep(5 * time.Millisecond) {
-			page, err := target.List(t.Context(), client.List{Prefix: row.held, Limit: 1})
+		waitFor(t, "the counter to be copied", func() error {
+			page, err := target.List(t.Context(), quipuclient.List{Prefix: tc.prefix, Limit: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(page.Counters) > 0 {
-				break
+			if len(page.Counters) == 0 {
+				return fmt.Errorf("output so far: %s", out.String())
 			}
-			if time.Now().After(deadline) {
-				t.Fatalf("nothing was moved in %v: %s", startLimit, out.String())
-			}
-		}
-		cmd.Process.Signal(row.signal)
+			return nil
+		})
+		cmd.Process.Signal(tc.signal)
 		cmd.Wait()
-		if got := cmd.ProcessState.ExitCode(); got != row.code || row.code == 1 && !strings.Contains(out.String(), "the same command goes on") {
-			t.Fatalf("%v: exit %d, %s", row.signal, got, out.String())
+		if got := cmd.ProcessState.ExitCode(); got != tc.code {
+			t.Fatalf("%v: got exit code %d, want %d:\n%s", tc.signal, got, tc.code, out.String())
+		}
+		if tc.signal == syscall.SIGINT {
+			checkContains(t, out.String(), "the same command goes on")
 		}
 	}
-	mustSay(move(folder, database, "--mode", "spread", "--quiet", "0s"), 0, "the same in both: 1 tenants, 3000 counters, 1 sets with 1500 items")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s"), 0,
+		"the same in both: 1 tenants, 3000 counters, 1 sets with 1500 items")
 
-	repeated(target, true)
+	checkRequest(target, true)
 
-	// The source goes on counting.
+	// A later write to the source is reported as a difference, and --mirror copies it.
 	if _, err := source.Add(t.Context(), "counter/1", 1); err != nil {
 		t.Fatal(err)
 	}
-	mustSay(move(folder, database, "--mode", "spread", "--quiet", "0s"), 1, "default/counter/1: 2 in the source, 1 in the target")
-	mustSay(move(folder, database, "--mode", "spread", "--quiet", "0s", "--mirror"), 0, "; 1 written")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s"), 1, "default/counter/1: 2 in the source, 1 in the target")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s", "--mirror"), 0, "; 1 written")
 
-	mustSay(move(database, again, "--quiet", "0s", "--json"), 0, `"counters":3000,"sets":1,"items":1500,"written":4500`)
-	repeated(clientOf(t, again), true)
-	want, _ := folder.run("list")
-	if got, _ := again.run("list"); got != want || strings.Count(want, "\n") != names-1 {
-		t.Errorf("what came back differs: %d and %d bytes", len(got), len(want))
+	checkOutput(migrate(tableNode, destination, "--quiet", "0s", "--json"), 0, `"counters":3000,"sets":1,"items":1500,"written":4500`)
+	checkRequest(newClient(t, destination), true)
+	want, _ := origin.run("list")
+	if got, _ := destination.run("list"); got != want || strings.Count(want, "\n") != names-1 {
+		t.Errorf("quipu list differs after the round trip: got %d bytes, want %d", len(got), len(want))
 	}
 }
 
-func clientOf(t *testing.T, s *server) *client.Client {
-	c, err := client.New(client.Config{Servers: []string{"http://" + s.http}})
+func newClient(t *testing.T, s *server) *quipuclient.Client {
+	c, err := quipuclient.New(quipuclient.Config{Servers: []string{"http://" + s.http}})
 	if err != nil {
 		t.Fatal(err)
 	}

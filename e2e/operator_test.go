@@ -1,169 +1,121 @@
-//go:build linux
-
 package e2e
 
 import (
-	"fmt"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// neighbours is a cluster whose nodes are processes on this machine's loopback.
-func neighbours(t *testing.T) *cluster { return &cluster{t: t} }
-
-// neighbour adds a node that joins the others, or founds the cluster, and waits until
-// it serves.
-func (c *cluster) neighbour() *node {
-	c.t.Helper()
-	n := &node{server: newServer(c.t)}
-	n.name = fmt.Sprint("n", len(c.nodes)+1)
-	addr := freeAddr(c.t)
-	n.args = []string{"--peer", addr, "--join", addr, "--bootstrap"}
-	if len(c.nodes) > 0 {
-		n.args = []string{"--peer", addr, "--join", c.nodes[0].args[1]}
-	}
-	c.nodes = append(c.nodes, n)
-	n.start()
-	return n
-}
-
-// must runs a command against the server, which has to succeed.
-func (s *server) must(args ...string) string {
-	s.t.Helper()
-	out, code := s.run(args...)
-	if code != 0 {
-		s.t.Fatalf("quipu %s: exit code %d: %s", strings.Join(args, " "), code, out)
-	}
-	return out
-}
-
-// TestGrowAndShrink: a cluster goes from one node to three and five, and back to one,
-// while clients that never send anything again count through its first node, and, as
-// long as it is there, through the second. None gets an error, and the count is exact.
+// TestGrowAndShrink checks that a cluster can grow from one node to five and shrink back under load.
+// The clients do not retry. They must see no errors, and the count must be exact.
 func TestGrowAndShrink(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts five nodes")
-	}
-	c := neighbours(t)
-	first := c.neighbour()
+	c := &cluster{t: t}
+	first := c.startNode()
 	var acked atomic.Int64
-	count := func(n *node) (end func()) {
-		var over atomic.Bool
-		var mine sync.WaitGroup
+	startClients := func(n *server) (stop func()) {
+		var stopped atomic.Bool
+		var wg sync.WaitGroup
 		for range 2 {
-			mine.Go(func() {
-				for !over.Load() {
-					if ok, err := n.add("hits", ""); !ok {
-						t.Errorf("a client of %s: %v", n.name, err)
+			wg.Go(func() {
+				for !stopped.Load() {
+					if err := n.add("hits", ""); err != nil {
+						t.Errorf("add on %s: %v", n.name, err)
 						return
 					}
 					acked.Add(1)
 				}
 			})
 		}
-		return func() { over.Store(true); mine.Wait() }
+		return func() { stopped.Store(true); wg.Wait() }
 	}
-	endFirst := count(first)
-	defer endFirst()
-	more := func() {
+	stopFirst := startClients(first)
+	defer stopFirst()
+	waitForProgress := func() {
 		t.Helper()
-		from := acked.Load()
-		await(t, "the clients go on", func() error {
-			if acked.Load() < from+50 {
-				return fmt.Errorf("%d adds more", acked.Load()-from)
-			}
-			return nil
-		})
+		baseline := acked.Load()
+		poll.Until(t, "50 more adds", func() bool { return acked.Load() >= baseline+50 })
 	}
-	second := c.neighbour()
-	endSecond := count(second)
-	c.neighbour()
-	c.voters(3)
-	more()
-	c.neighbour()
-	c.neighbour()
-	c.voters(5)
-	more()
+	second := c.startNode()
+	stopSecond := startClients(second)
+	c.startNode()
+	c.waitForVoters(3)
+	waitForProgress()
+	c.startNode()
+	c.startNode()
+	c.waitForVoters(5)
+	waitForProgress()
 	for len(c.nodes) > 1 {
 		last := c.nodes[len(c.nodes)-1]
 		if last == second {
-			endSecond()
+			stopSecond()
 		}
-		asked := []*node{first, last}[len(c.nodes)%2] // also the one that goes
-		asked.must("node", "remove", last.name)
-		if code := last.wait(); code != exitForGood {
-			t.Errorf("%s was removed and ended with exit code %d, want %d", last.name, code, exitForGood)
+		target := []*server{first, last}[len(c.nodes)%2] // every other node is asked to remove itself
+		target.mustRun("node", "remove", last.name)
+		if code := last.wait(); code != exitPermanent {
+			t.Errorf("removed node %s: got exit code %d, want %d", last.name, code, exitPermanent)
 		}
 		c.nodes = c.nodes[:len(c.nodes)-1]
-		more()
+		waitForProgress()
 	}
-	c.voters(1)
-	endFirst()
+	c.waitForVoters(1)
+	stopFirst()
 	if v := first.get("hits"); v != acked.Load() {
-		t.Errorf("%d adds were acknowledged, %d counted", acked.Load(), v)
+		t.Errorf("got value %d, want %d", v, acked.Load())
 	}
 }
 
-// TestOperator: what docs/guides/operations.md tells an operator to do: back up and restore,
-// rebuild a damaged node, be told that a lone node does not join, and go on with one node when
-// the others are lost for ever.
-func TestOperator(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts five nodes")
-	}
-	c := neighbours(t)
-	first := c.neighbour()
-	c.neighbour()
-	third := c.neighbour()
-	c.voters(3)
-	first.must("add", "hits", "3")
-	first.must("node", "transfer", "n2")
+// TestOperatorProcedures checks the procedures in docs/guides/operations.md: backing up and restoring,
+// rebuilding a corrupt node, and recovering from one node after a permanent loss of quorum. It also
+// checks that a single node with its own data cannot join a cluster.
+func TestOperatorProcedures(t *testing.T) {
+	c := &cluster{t: t}
+	first := c.startNode()
+	c.startNode()
+	third := c.startNode()
+	c.waitForVoters(3)
+	first.mustRun("add", "hits", "3")
+	first.mustRun("node", "transfer", "n2")
 	backup := filepath.Join(t.TempDir(), "backup.tar")
-	third.must("backup", backup)
-	third.must("add", "hits", "4")
-	if out := third.must("node", "status"); !strings.Contains(out, "  requests\n") { // without a cluster of quipu up
-		t.Errorf("node status says:\n%s", out)
-	}
+	third.mustRun("backup", backup)
+	third.mustRun("add", "hits", "4")
+	checkContains(t, third.mustRun("node", "status"), "  requests\n") // works without quipu up
 
 	third.kill()
-	third.flipInLog()
-	third.mustEnd(exitDamage, "quipu node rebuild --data "+third.dir)
-	third.must("node", "rebuild", "--data", third.dir, "--yes")
+	third.corruptLog()
+	third.mustExit(exitCorruption, "quipu node rebuild --data "+third.dir)
+	third.mustRun("node", "rebuild", "--data", third.dir, "--yes")
 	third.start()
-	c.voters(3)
-	if v := third.must("get", "hits"); v != "7" {
-		t.Errorf("the rebuilt node counts %s, want 7", v)
+	c.waitForVoters(3)
+	if v := third.mustRun("get", "hits"); v != "7" {
+		t.Errorf("rebuilt node: got value %s, want 7", v)
 	}
 
-	lone := newServer(t)
-	lone.start()
-	lone.stop()
-	lone.mustRefuse("belongs to cluster", "--peer", freeAddr(t), "--join", first.args[1])
+	singleNode := newServer(t)
+	singleNode.start()
+	singleNode.stop()
+	singleNode.mustBeRejected("belongs to cluster", "--peer", freeAddr(t), "--join", c.joinAddr)
 
 	for _, n := range c.nodes {
 		n.kill()
 	}
-	for _, row := range []struct {
-		from []string
-		want string
+	for _, tc := range []struct {
+		command []string
+		dirFlag string
+		want    string
 	}{
-		{[]string{"restore", backup}, "3"},
-		{[]string{"node", "recover", third.dir, "--force"}, "7"},
+		{[]string{"restore", backup}, "--data", "3"},
+		{[]string{"node", "recover", third.dir, "--force"}, "--to", "7"},
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
-		to := "--to"
-		if row.from[0] == "restore" {
-			to = "--data"
-		}
-		fresh := newServer(t)
-		fresh.must(append(row.from, to, dir, "--node", fresh.name)...)
-		fresh.dir = dir
-		fresh.start()
-		if v := fresh.must("get", "hits"); v != row.want {
-			t.Errorf("after %s there are %s, want %s", row.from, v, row.want)
+		restoredNode := newServer(t)
+		restoredNode.mustRun(append(tc.command, tc.dirFlag, dir, "--node", restoredNode.name)...)
+		restoredNode.dir = dir
+		restoredNode.start()
+		if v := restoredNode.mustRun("get", "hits"); v != tc.want {
+			t.Errorf("after %s: got value %s, want %s", tc.command, v, tc.want)
 		}
 	}
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -17,15 +19,16 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write docs/reference/redis-suite.md anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate docs/reference/redis-suite.md")
 
-// suiteUnits are the files of Redis' own tests that integers and sets can
-// serve. Those that write texts as values go through the proxy of texts.
+// suiteUnits lists the files of the Redis test suite that apply to integers and sets. Units that store
+// non-integer values run through a stringProxy.
 var suiteUnits = []struct {
-	name  string
-	texts bool
+	name       string
+	needsProxy bool
 }{
 	{"unit/type/incr", false},
 	{"unit/type/set", false},
@@ -39,11 +42,10 @@ var suiteUnits = []struct {
 	{"unit/quit", false},
 }
 
-// suiteTags leaves out what Redis' authors have tagged as for their server
-// alone.
+// suiteTags excludes tests that are tagged as needing Redis internals.
 const suiteTags = "-needs:debug -needs:repl -needs:save -needs:reset -needs:config-maxmemory -large-memory"
 
-// suiteDir is where scripts/install-test-deps.sh has put Redis' source.
+// suiteDir returns the directory in which scripts/install-test-deps.sh unpacks the Redis source.
 func suiteDir(t *testing.T) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
@@ -52,26 +54,25 @@ func suiteDir(t *testing.T) string {
 	}
 	dir := filepath.Join(cache, "quipu-test", "redis-7.0.15")
 	if _, err := os.Stat(filepath.Join(dir, "runtest")); err != nil {
-		t.Fatalf("Redis' tests are missing: %v; scripts/install-test-deps.sh gets them", err)
+		t.Fatalf("Redis test suite not found: %v; run scripts/install-test-deps.sh", err)
 	}
 	return dir
 }
 
-// skips are the tests that are not run: for each unit the names, each with its
-// reason, in the file's order.
-type skips map[string][]skip
+// skipList maps each unit to its skipped tests, in file order.
+type skipList map[string][]skippedTest
 
-type skip struct{ name, reason string }
+type skippedTest struct{ name, reason string }
 
-// readSkips reads testdata/redis-skip.txt: a reason after "because:", then the
-// tests that it holds for, "unit: name", one a line.
-func readSkips(t *testing.T) skips {
+// readSkips parses testdata/redis-skip.txt. Each group is a line "because: REASON" followed by lines
+// of the form "UNIT: TEST".
+func readSkips(t *testing.T) skipList {
 	t.Helper()
 	data, err := os.ReadFile("testdata/redis-skip.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, reason := make(skips), ""
+	skips, reason := make(skipList), ""
 	for n, line := range strings.Split(string(data), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
@@ -85,25 +86,26 @@ func readSkips(t *testing.T) skips {
 		case reason == "":
 			t.Fatalf("redis-skip.txt:%d: no reason for %q", n+1, line)
 		default:
-			all[unit] = append(all[unit], skip{name, reason})
+			skips[unit] = append(skips[unit], skippedTest{name, reason})
 		}
 	}
-	return all
+	return skips
 }
 
-// suiteResult is what runtest said of a unit's tests, by name.
+// suiteResult holds the names of a unit's tests by outcome. Tests are skipped by the skip list, and
+// excluded by tag.
 type suiteResult struct {
-	passed, skipped, left, failed []string
+	passed, skipped, excluded, failed []string
 }
 
 var (
-	colours   = regexp.MustCompile("\x1b\\[[0-9;]*m")
-	suiteLine = regexp.MustCompile(`^\[(ok|skip|ignore|err|exception)\]: (.*)$`)
-	duration  = regexp.MustCompile(` \(\d+ ms\)$`)
+	colorCodes     = regexp.MustCompile("\x1b\\[[0-9;]*m")
+	suiteLine      = regexp.MustCompile(`^\[(ok|skip|ignore|err|exception)\]: (.*)$`)
+	durationSuffix = regexp.MustCompile(` \(\d+ ms\)$`)
 )
 
 func parseSuite(out []byte) (r suiteResult) {
-	for _, line := range strings.Split(string(colours.ReplaceAll(out, nil)), "\n") {
+	for _, line := range strings.Split(string(colorCodes.ReplaceAll(out, nil)), "\n") {
 		m := suiteLine.FindStringSubmatch(line)
 		if m == nil {
 			continue
@@ -111,11 +113,11 @@ func parseSuite(out []byte) (r suiteResult) {
 		list, name := &r.failed, m[2]
 		switch m[1] {
 		case "ok":
-			list, name = &r.passed, duration.ReplaceAllString(name, "")
+			list, name = &r.passed, durationSuffix.ReplaceAllString(name, "")
 		case "skip":
 			list = &r.skipped
 		case "ignore":
-			list = &r.left
+			list = &r.excluded
 		}
 		if !slices.Contains(*list, name) { // some tests run in a loop
 			*list = append(*list, name)
@@ -124,14 +126,11 @@ func parseSuite(out []byte) (r suiteResult) {
 	return r
 }
 
-// TestRedisSuite runs Redis' own tests against a node. A test that fails must
-// be on the list of skipped ones, and a skipped one must exist; what passed and
-// what did not run stands by name in docs/reference/redis-suite.md, and is held to it.
+// TestRedisSuite checks that a node passes the Redis test suite, apart from the skip list. Every entry
+// of the skip list must name an existing test, and the results must match
+// docs/reference/redis-suite.md.
 func TestRedisSuite(t *testing.T) {
-	if os.Getenv("QUIPU_WITHOUT_REDIS") != "" || testing.Short() {
-		t.Skip("needs Redis' source and Tcl")
-	}
-	dir, all := suiteDir(t), readSkips(t)
+	dir, skips := suiteDir(t), readSkips(t)
 	results := make([]suiteResult, len(suiteUnits))
 	t.Run("units", func(t *testing.T) {
 		for i, unit := range suiteUnits {
@@ -141,30 +140,30 @@ func TestRedisSuite(t *testing.T) {
 				s.dir = memoryDir(t)
 				s.start()
 				addr := s.resp
-				if unit.texts {
-					addr = serveTexts(t, s.resp)
+				if unit.needsProxy {
+					addr = startStringProxy(t, s.resp)
 				}
-				results[i] = runSuite(t, dir, addr, unit.name, all[unit.name])
+				results[i] = runSuite(t, dir, addr, unit.name, skips[unit.name])
 			})
 		}
 	})
 	if t.Failed() {
 		return
 	}
-	const path = "../docs/reference/redis-suite.md"
-	doc := suiteDoc(all, results)
+	path := repo.Path(t, "docs/reference/redis-suite.md")
+	doc := suiteDoc(skips, results)
 	if *rewrite {
 		if err := os.WriteFile(path, doc, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if was, err := os.ReadFile(path); err != nil || !bytes.Equal(was, doc) {
-		t.Fatalf("docs/reference/redis-suite.md is not what ran (%v); go test ./e2e -run TestRedisSuite -rewrite writes it anew:\n%s", err, doc)
+	if current, err := os.ReadFile(path); err != nil || !bytes.Equal(current, doc) {
+		t.Fatalf("%s is out of date (read error: %v); rerun with -rewrite to get:\n%s", path, err, doc)
 	}
 }
 
-// memoryDir is a folder in memory, where there is one: on trial here are the
-// answers, and one test sends 60,000 writes one by one.
+// memoryDir returns a temporary directory, in memory if possible. The suite does not test durability,
+// and one of its tests sends 60,000 sequential writes.
 func memoryDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "quipu-e2e-")
@@ -175,83 +174,87 @@ func memoryDir(t *testing.T) string {
 	return dir
 }
 
-// suitePorts is how many ports runtest may take for servers of its own, up to the base
-// port that it is told.
+// suitePorts is the number of ports below --baseport that the suite may listen on.
 const suitePorts = 32
 
-func runSuite(t *testing.T, dir, addr, unit string, skipped []skip) suiteResult {
+func runSuite(t *testing.T, dir, addr, unit string, skipped []skippedTest) suiteResult {
 	t.Helper()
-	// The suite writes beside its tests.
-	work := t.TempDir()
-	if err := os.CopyFS(filepath.Join(work, "tests"), os.DirFS(filepath.Join(dir, "tests"))); err != nil {
+	// Run a copy, because the suite writes into its own directory.
+	workDir := t.TempDir()
+	if err := os.CopyFS(filepath.Join(workDir, "tests"), os.DirFS(filepath.Join(dir, "tests"))); err != nil {
 		t.Fatal(err)
 	}
 	var names []string
 	for _, s := range skipped {
 		names = append(names, s.name)
 	}
-	list := filepath.Join(work, "skip")
+	list := filepath.Join(workDir, "skip")
 	if err := os.WriteFile(list, []byte(strings.Join(names, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	host, port, _ := net.SplitHostPort(addr)
-	own, err := freeport.Block(suitePorts + 1)
+	firstPort, err := freeport.Block(suitePorts + 1)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "tclsh", "tests/test_helper.tcl", "--host", host, "--port", port, "--baseport", fmt.Sprint(own+suitePorts),
-		"--durable", "--clients", "1", "--ignore-encoding", "--ignore-digest", "--tags", suiteTags, "--skipfile", list, "--single", unit)
-	cmd.Dir = work
-	// runtest has children; a run that hangs is ended with all of them.
+	cmd := exec.CommandContext(ctx, "tclsh", "tests/test_helper.tcl",
+		"--host", host, "--port", port, "--baseport", fmt.Sprint(firstPort+suitePorts),
+		"--durable", "--clients", "1", "--ignore-encoding", "--ignore-digest",
+		"--tags", suiteTags, "--skipfile", list, "--single", unit)
+	cmd.Dir = workDir
+	// The suite starts child processes, so kill the whole process group on timeout.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	out, err := cmd.CombinedOutput()
 	r := parseSuite(out)
 	for _, s := range skipped {
 		if s.name[0] != '/' && !slices.Contains(r.skipped, s.name) {
-			t.Errorf("%s has no test %q that could be skipped", unit, s.name)
+			t.Errorf("skip list entry %q matches no test in %s", s.name, unit)
 		}
 	}
 	t.Logf("passed %d: %s", len(r.passed), strings.Join(r.passed, "; "))
 	t.Logf("skipped %d: %s", len(r.skipped), strings.Join(r.skipped, "; "))
 	if err != nil || len(r.failed) > 0 || len(r.passed) == 0 {
-		t.Errorf("%v; failed: %q\n%s", err, r.failed, colours.ReplaceAll(out, nil))
+		t.Errorf("%v; failed: %q\n%s", err, r.failed, colorCodes.ReplaceAll(out, nil))
 	}
 	return r
 }
 
-// suiteDoc lists by name what ran and what did not.
-func suiteDoc(all skips, results []suiteResult) []byte {
+// suiteDocHeader is formatted with the numbers of passed, skipped and excluded tests.
+const suiteDocHeader = "# Redis test suite results\n\n" +
+	"`make test-integration` runs the following units of the Redis 7.0.15 test suite, unmodified, against a Quipu node.\n\n" +
+	"- %d tests pass.\n" +
+	"- %d tests are skipped for the reasons given below (see `e2e/testdata/redis-skip.txt`).\n" +
+	"- %d tests are excluded by the suite's own tags, for example because they need the `DEBUG` command.\n\n" +
+	"Quipu stores only integers. Units marked *string proxy* use arbitrary strings as values, so they run through a proxy\n" +
+	"(`e2e/string_proxy_test.go`). It replaces each string with an integer in requests, and restores the string in replies.\n\n" +
+	"This page is generated by `go test -tags integration ./e2e -run TestRedisSuite -rewrite`. The test fails if the page is\n" +
+	"out of date.\n"
+
+// suiteDoc renders docs/reference/redis-suite.md.
+func suiteDoc(skips skipList, results []suiteResult) []byte {
 	var b bytes.Buffer
-	passed, skipped, left := 0, 0, 0
+	passed, skipped, excluded := 0, 0, 0
 	for _, r := range results {
-		passed, skipped, left = passed+len(r.passed), skipped+len(r.skipped), left+len(r.left)
+		passed, skipped, excluded = passed+len(r.passed), skipped+len(r.skipped), excluded+len(r.excluded)
 	}
-	fmt.Fprintf(&b, `# Redis' own tests
-
-`+"`make test`"+` runs these files of the tests of Redis 7.0.15 against a node, unchanged. %d tests pass, %d are skipped, each for the reason given
-(`+"`e2e/testdata/redis-skip.txt`"+`), and %d are left out by the tags of Redis' authors, for instance since they need Redis' DEBUG or its own process.
-This page is written by the test (`+"`go test ./e2e -run TestRedisSuite -rewrite`"+`), which fails where it is not what ran.
-
-Units marked *texts* write texts as values, which a node refuses. A proxy puts a number in each text's place on the way in, and the text back on the way out
-(`+"`e2e/texts_test.go`"+`); all else reaches the node as it is.
-`, passed, skipped, left)
+	fmt.Fprintf(&b, suiteDocHeader, passed, skipped, excluded)
 	for i, u := range suiteUnits {
 		r := results[i]
-		mark := ""
-		if u.texts {
-			mark = " (texts)"
+		suffix := ""
+		if u.needsProxy {
+			suffix = " (string proxy)"
 		}
-		fmt.Fprintf(&b, "\n## %s%s\n\nPassed, %d:\n", u.name, mark, len(r.passed))
+		fmt.Fprintf(&b, "\n## %s%s\n\nPassed, %d:\n", u.name, suffix, len(r.passed))
 		for _, name := range r.passed {
 			fmt.Fprintf(&b, "- `%s`\n", name)
 		}
 		if len(r.skipped) > 0 {
 			fmt.Fprintf(&b, "\nSkipped, %d:\n", len(r.skipped))
 			reason := ""
-			for _, s := range all[u.name] {
+			for _, s := range skips[u.name] {
 				if s.reason != reason {
 					reason = s.reason
 					fmt.Fprintf(&b, "- %s\n", reason)
@@ -259,9 +262,9 @@ Units marked *texts* write texts as values, which a node refuses. A proxy puts a
 				fmt.Fprintf(&b, "  - `%s`\n", s.name)
 			}
 		}
-		if len(r.left) > 0 {
-			fmt.Fprintf(&b, "\nLeft out by tag, %d:\n", len(r.left))
-			for _, name := range r.left {
+		if len(r.excluded) > 0 {
+			fmt.Fprintf(&b, "\nExcluded by tag, %d:\n", len(r.excluded))
+			for _, name := range r.excluded {
 				fmt.Fprintf(&b, "- `%s`\n", name)
 			}
 		}

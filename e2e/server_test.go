@@ -19,38 +19,45 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// server is a quipu process on fixed addresses and one data folder.
+// Exit codes of quipu serve that tell a supervisor not to restart the process.
+const (
+	exitCorruption = 3
+	exitPermanent  = 6
+)
+
+// server is a quipu serve process. It keeps its addresses and data directory across restarts.
 type server struct {
 	t          *testing.T
-	program    string // in place of the binary built for the tests
+	binary     string // overrides the binary built by TestMain
 	name       string
 	dir        string
-	http, resp string
-	args, env  []string // of each start
-	wrap       []string // a command that runs the process
-	// begin starts the process and dial connects to it, where it does not run on
-	// this machine.
-	begin func(*exec.Cmd) error
-	dial  func(addr string) (net.Conn, error)
+	http, resp string   // listen addresses
+	args, env  []string // passed at every start
+	wrapper    []string // command prefix, such as strace and its flags
 
-	out    output
-	client *http.Client // never retries by itself: each call is counted as one sent
-	cmd    *exec.Cmd    // nil while no process runs, as far as the test knows
-	ended  chan struct{}
-	err    error // with which it ended
+	// startCmd and dial can be replaced to run the server in another network namespace.
+	startCmd func(*exec.Cmd) error
+	dial     func(addr string) (net.Conn, error)
+
+	out    outputBuffer // stdout and stderr since the last start
+	client *http.Client
+	cmd    *exec.Cmd     // set by launch, cleared by wait
+	exited chan struct{} // closed when the process has exited
+	err    error         // result of cmd.Wait, valid once exited is closed
 }
 
-// output is what a process prints, also to a file if there is one.
-type output struct {
+// outputBuffer collects a process's output, and copies it to file if that is set. It is safe for
+// concurrent use.
+type outputBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	file io.Writer
 }
 
-func (o *output) Write(p []byte) (int, error) {
+func (o *outputBuffer) Write(p []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.file != nil {
@@ -59,49 +66,24 @@ func (o *output) Write(p []byte) (int, error) {
 	return o.text.Write(p)
 }
 
-func (o *output) String() string {
+func (o *outputBuffer) String() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.text.String()
 }
 
-func (o *output) reset() {
+func (o *outputBuffer) reset() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.text.Reset()
 }
 
-func freeAddr(t *testing.T) string {
-	t.Helper()
-	addr, err := freeport.Addr()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return addr
-}
-
-// noteSources looks at what the program is built of. This package imports little of it, and
-// go test repeats an old result unless something has changed that a test has opened.
-var noteSources = sync.OnceFunc(func() {
-	list := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if .Main}}{{$.Dir}}{{end}}{{end}}", "../cmd/quipu")
-	out, err := list.Output()
-	if err != nil {
-		panic(err)
-	}
-	for dir := range strings.FieldsSeq(string(out)) {
-		f, err := os.Open(dir)
-		if err != nil {
-			panic(err)
-		}
-		f.Close()
-	}
-})
-
+// newServer returns a server that is not yet started. It is killed when the test ends.
 func newServer(t *testing.T) *server {
-	noteSources()
+	registerSources()
 	s := &server{
-		t: t, name: "n", dir: t.TempDir(), http: freeAddr(t), resp: freeAddr(t), begin: (*exec.Cmd).Start,
-		dial: func(addr string) (net.Conn, error) { return net.DialTimeout("tcp", addr, 10*time.Second) },
+		t: t, name: "n", dir: t.TempDir(), http: freeAddr(t), resp: freeAddr(t),
+		startCmd: (*exec.Cmd).Start, dial: dialTCP,
 	}
 	s.client = &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
 		MaxIdleConnsPerHost: 8,
@@ -111,35 +93,38 @@ func newServer(t *testing.T) *server {
 	return s
 }
 
+// start starts the process and waits until it is ready.
 func (s *server) start(args ...string) {
 	s.t.Helper()
 	s.launch(args...)
 	s.mustBeReady()
 }
 
-// launch starts the process.
+// launch starts the process without waiting for it to become ready.
 func (s *server) launch(args ...string) {
 	s.t.Helper()
 	s.out.reset()
-	argv := append(slices.Clone(s.wrap), cmp.Or(s.program, binary), "serve", "--data", s.dir, "--node", s.name, "--http", s.http, "--resp", s.resp, "--segment", "4194304")
-	argv = append(append(argv, s.args...), args...)
+	serve := []string{
+		cmp.Or(s.binary, binary), "serve",
+		"--data", s.dir, "--node", s.name, "--http", s.http, "--resp", s.resp, "--segment", "4194304",
+	}
+	argv := slices.Concat(s.wrapper, serve, s.args, args)
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
 	cmd.Stdout, cmd.Stderr = &s.out, &s.out
-	if err := s.begin(cmd); err != nil {
+	if err := s.startCmd(cmd); err != nil {
 		s.t.Fatal(err)
 	}
-	s.cmd, s.ended = cmd, make(chan struct{})
+	s.cmd, s.exited = cmd, make(chan struct{})
 	go func() {
 		s.err = cmd.Wait()
-		close(s.ended)
+		close(s.exited)
 	}()
 }
 
-// wait waits for the end of the process and returns its exit code, -1 if a signal
-// ended it.
+// wait waits for the process to exit and returns its exit code, or -1 if a signal terminated it.
 func (s *server) wait() int {
-	<-s.ended
+	<-s.exited
 	s.cmd = nil
 	if exit := (*exec.ExitError)(nil); errors.As(s.err, &exit) {
 		return exit.ExitCode()
@@ -149,7 +134,7 @@ func (s *server) wait() int {
 	return 0
 }
 
-// kill ends the process, if there is one, at once.
+// kill sends SIGKILL to the process, if it is running, and waits for it to exit.
 func (s *server) kill() {
 	if s.cmd != nil {
 		s.cmd.Process.Kill()
@@ -157,97 +142,116 @@ func (s *server) kill() {
 	}
 }
 
-// stop ends the process in order.
+// stop shuts the process down gracefully.
 func (s *server) stop() {
 	s.t.Helper()
 	s.cmd.Process.Signal(syscall.SIGTERM)
 	if code := s.wait(); code != 0 {
-		s.t.Fatalf("orderly stop: exit code %d\n%s", code, s.out.String())
+		s.t.Fatalf("%s after SIGTERM: got exit code %d, want 0\n%s", s.name, code, s.out.String())
 	}
 }
 
-// startLimit is how long a node may take to serve, on a busy machine.
-const startLimit = 3 * time.Minute
-
-// awaitReady waits until the process serves; false if it has ended instead.
-func (s *server) awaitReady() bool {
+func (s *server) signal(sig syscall.Signal) {
 	s.t.Helper()
-	last := ""
-	for deadline := time.Now().Add(startLimit); time.Now().Before(deadline); {
+	if err := s.cmd.Process.Signal(sig); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// waitReady waits until /readyz succeeds. It returns false if the process exits first.
+func (s *server) waitReady() (ready bool) {
+	s.t.Helper()
+	err := poll.Within(waitTimeout, func() error {
 		select {
-		case <-s.ended:
-			return false
-		case <-time.After(5 * time.Millisecond):
+		case <-s.exited:
+			return nil
+		default:
+			err := s.call(http.MethodGet, "/readyz", nil)
+			ready = err == nil
+			return err
 		}
-		resp, err := s.client.Get("http://" + s.http + "/readyz")
-		if err != nil {
-			last = err.Error()
-			continue
-		}
-		body, _ := io.ReadAll(resp.Body)
-		resp.Body.Close()
-		if resp.StatusCode == http.StatusOK {
-			return true
-		}
-		last = string(body)
+	})
+	if err != nil {
+		s.cmd.Process.Signal(syscall.SIGQUIT) // dumps the goroutine stacks
+		s.wait()
+		s.t.Fatalf("%s is not ready after %v: %v\n%s", s.name, waitTimeout, err, s.out.String())
 	}
-	s.cmd.Process.Signal(syscall.SIGQUIT) // it prints what it does
-	s.wait()
-	s.t.Fatalf("%s is not ready after %v: %s\n%s", s.name, startLimit, last, s.out.String())
-	return false
+	return ready
 }
 
-// Exit codes that say that a restart would not help.
-const (
-	exitDamage  = 3
-	exitForGood = 6
-)
-
-// mustRefuse starts a node that is to end by itself, for good, and say why.
-func (s *server) mustRefuse(reason string, args ...string) {
+// mustBeRejected starts the process and checks that it prints reason and exits with exitPermanent.
+func (s *server) mustBeRejected(reason string, args ...string) {
 	s.t.Helper()
-	s.mustEnd(exitForGood, reason, args...)
+	s.mustExit(exitPermanent, reason, args...)
 }
 
-func (s *server) mustEnd(want int, reason string, args ...string) {
+// mustExit starts the process and checks that it prints reason and exits with the code want.
+func (s *server) mustExit(want int, reason string, args ...string) {
 	s.t.Helper()
 	s.launch(args...)
 	select {
-	case <-s.ended:
-	case <-time.After(startLimit):
-		s.t.Fatalf("%s was not refused: %s", s.name, s.out.String())
+	case <-s.exited:
+	case <-time.After(waitTimeout):
+		s.t.Fatalf("%s is still running, want exit code %d\n%s", s.name, want, s.out.String())
 	}
 	code := s.wait()
 	if out := s.out.String(); code != want || !strings.Contains(out, reason) {
-		s.t.Errorf("%s ended with exit code %d, want %d, and %q is to be in what it said:\n%s", s.name, code, want, reason, out)
+		s.t.Errorf("%s: got exit code %d, want %d and output containing %q:\n%s", s.name, code, want, reason, out)
 	}
 }
 
 func (s *server) mustBeReady() {
 	s.t.Helper()
-	if !s.awaitReady() {
-		s.t.Fatalf("%s ended before it was ready, exit code %d:\n%s", s.name, s.wait(), s.out.String())
+	if !s.waitReady() {
+		s.t.Fatalf("%s exited with code %d before it was ready:\n%s", s.name, s.wait(), s.out.String())
 	}
 }
 
-func (s *server) add(name, id string) (bool, error) {
-	req, _ := http.NewRequest(http.MethodPost, "http://"+s.http+"/v1/tenants/default/counters/"+name+"/add", strings.NewReader("{}"))
-	req.GetBody = nil // or the transport may send it again by itself
+// add increments a counter over HTTP, without retrying. The request ID may be empty.
+func (s *server) add(name, id string) error {
+	url := "http://" + s.http + "/v1/tenants/default/counters/" + name + "/add"
+	req, err := http.NewRequest(http.MethodPost, url, strings.NewReader("{}"))
+	if err != nil {
+		return err
+	}
+	req.GetBody = nil // disables the transport's automatic retry
 	if id != "" {
 		req.Header.Set("Idempotency-Key", id)
 	}
+	return s.do(req, nil)
+}
+
+// call is like do, for a request without a body.
+func (s *server) call(method, path string, response any) error {
+	req, err := http.NewRequest(method, "http://"+s.http+path, nil)
+	if err != nil {
+		return err
+	}
+	return s.do(req, response)
+}
+
+// do sends req and decodes the JSON body into response, unless that is nil. Any status other than
+// 200 is an error.
+func (s *server) do(req *http.Request, response any) error {
 	resp, err := s.client.Do(req)
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	if err != nil || resp.StatusCode != http.StatusOK {
-		return false, fmt.Errorf("%s: %s: %w", resp.Status, body, err)
+	if err != nil {
+		return err
 	}
-	return true, nil
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s %s on %s: %s: %s", req.Method, req.URL.Path, s.name, resp.Status, body)
+	}
+	if response == nil {
+		return nil
+	}
+	return json.Unmarshal(body, response)
 }
 
+// get returns the value of a counter, or 0 if the counter does not exist.
 func (s *server) get(name string) int64 {
 	s.t.Helper()
 	resp, err := s.client.Get("http://" + s.http + "/v1/tenants/default/counters/" + name)
@@ -258,9 +262,34 @@ func (s *server) get(name string) int64 {
 	if resp.StatusCode == http.StatusNotFound {
 		return 0
 	}
-	var a struct{ Value int64 }
-	if err := json.NewDecoder(resp.Body).Decode(&a); err != nil {
+	var response struct{ Value int64 }
+	if err := json.NewDecoder(resp.Body).Decode(&response); err != nil {
 		s.t.Fatal(err)
 	}
-	return a.Value
+	return response.Value
+}
+
+// run runs a quipu command against the server, and returns its output and exit code.
+func (s *server) run(args ...string) (out string, code int) {
+	s.t.Helper()
+	cmd := exec.Command(binary, args...)
+	cmd.Dir = s.dir
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER=http://"+s.http, "QUIPU_RESP="+s.resp)
+	b, err := cmd.CombinedOutput()
+	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
+		return string(b), exit.ExitCode()
+	} else if err != nil {
+		s.t.Fatal(err)
+	}
+	return strings.TrimSpace(string(b)), 0
+}
+
+// mustRun is like run, but fails the test if the command fails.
+func (s *server) mustRun(args ...string) string {
+	s.t.Helper()
+	out, code := s.run(args...)
+	if code != 0 {
+		s.t.Fatalf("quipu %s: exit code %d: %s", strings.Join(args, " "), code, out)
+	}
+	return out
 }

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build integration && linux
 
 package e2e
 
@@ -6,331 +6,266 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/quipudb/quipu"
 )
 
-// TestTorture: faults of all kinds, one after the other, with traffic over both
-// edges of all nodes. Operations go on during each fault that leaves a majority
-// and after each; in the end one order explains all answers, every sum is exact,
-// and every node's folder is sound. QUIPU_FAULTS is how many faults (ten of
-// different kinds by default), QUIPU_SEED the choice of them: as far as real
-// processes allow it, the same seed is the same run.
+// TestTorture injects a random sequence of faults into a cluster under load. It checks that operations
+// succeed whenever a quorum exists, that the history is linearizable, and that every data directory
+// passes quipu verify.
+//
+// QUIPU_FAULTS sets the number of faults (default 10). QUIPU_SEED reproduces their sequence, but not
+// the timing of the processes.
 func TestTorture(t *testing.T) {
-	needsHosts(t)
-	if os.Getenv("QUIPU_WITHOUT_STRACE") != "" {
-		t.Skip("needs strace")
-	}
-	faults, seed := 10, uint64(time.Now().UnixNano())
+	faults, seed := 10, randomSeed(t)
 	if n, err := strconv.Atoi(os.Getenv("QUIPU_FAULTS")); err == nil {
 		faults = n
-	}
-	if n, err := strconv.ParseUint(os.Getenv("QUIPU_SEED"), 10, 64); err == nil {
-		seed = n
 	}
 	rng := rand.New(rand.NewPCG(seed, 0))
 	var args []string
 	if rng.IntN(2) == 0 {
-		args = strings.Fields("--health-interval 1s --dead-after 1") // most faults cost a node its vote
+		args = strings.Fields("--health-interval 1s --dead-after 1") // most faults then last long enough to remove a voter
 	}
-	x := &torture{cluster: newCluster(t, 3, args...), rng: rng}
-	x.say("%d faults, QUIPU_SEED=%d %v, the nodes' logs are in %s", faults, seed, args, t.ArtifactDir())
-	x.traffic = x.startTraffic(8, seed)
+	nem := &nemesis{isolatedCluster: startIsolatedCluster(t, 3, args...), rng: rng}
+	t.Logf("%d faults, node flags %v, node logs in %s", faults, args, t.ArtifactDir())
+	nem.load = nem.startWorkload(8, seed)
 	var order []int
 	for i := range faults {
 		if len(order) == 0 {
-			order = x.rng.Perm(len(kinds))
+			order = nem.rng.Perm(len(faultKinds))
 		}
-		kind := kinds[order[0]]
+		kind := faultKinds[order[0]]
 		order = order[1:]
-		x.goesOn(t, 50)
-		x.longestSilence()
+		nem.load.waitForAcks(50)
+		nem.load.takeMaxGap()
 		name := kind.name
-		if x.rng.IntN(5) == 0 {
-			name += ", bad lines"
-			x.wire.setRest(line{loss: 0.02, double: 0.02, delay: time.Duration(x.rng.IntN(10)) * time.Millisecond})
+		if nem.rng.IntN(5) == 0 {
+			name += " + lossy network"
+			nem.network.setDefaultLink(link{loss: 0.02, duplication: 0.02, delay: time.Duration(nem.rng.IntN(10)) * time.Millisecond})
 		}
-		began := time.Now()
-		kind.run(x)
-		mended := time.Now()
-		x.wire.set(nil)
-		x.wire.setRest(line{})
-		x.recovers()
-		x.say("%3d/%d  %-44s %5.1f s, whole again after %4.1f s, longest silence %4.1f s", i+1, faults, name,
-			mended.Sub(began).Seconds(), time.Since(mended).Seconds(), x.longestSilence().Seconds())
+		start := time.Now()
+		kind.run(nem)
+		healedAt := time.Now()
+		nem.network.setLinks(nil)
+		nem.network.setDefaultLink(link{})
+		nem.waitForRecovery()
+		t.Logf("%3d/%d  %-44s %5.1f s, recovered in %4.1f s, longest outage %4.1f s", i+1, faults, name,
+			healedAt.Sub(start).Seconds(), time.Since(healedAt).Seconds(), nem.load.takeMaxGap().Seconds())
 	}
-	x.judge()
+	nem.verify(nem.load)
 }
 
-type torture struct {
-	*cluster
-	*traffic
-	rng *rand.Rand
+// nemesis injects faults into a cluster, like the component of the same name in Jepsen.
+type nemesis struct {
+	*isolatedCluster
+	load *workload
+	rng  *rand.Rand
 }
 
-func (x *torture) say(format string, args ...any) {
-	fmt.Fprintf(x.t.Output(), format+"\n", args...)
-}
-
-// recovers waits until nothing is left of the faults: a member that was silent for
-// long may lose its vote even after the wire was mended, until the leader hears it.
-func (x *torture) recovers() {
-	x.t.Helper()
-	mended := time.Now()
-	x.allReady()
-	await(x.t, "the leader hears every member", func() error {
-		since := time.Since(mended).Milliseconds()
-		v, err := x.leader().view()
+// waitForRecovery waits until the cluster has three ready voters and will keep them. A member that was
+// unreachable can still lose its vote after the network heals, until the leader hears from it.
+func (nem *nemesis) waitForRecovery() {
+	nem.t.Helper()
+	healedAt := time.Now()
+	nem.waitAllReady()
+	waitFor(nem.t, "the leader to hear from every member", func() error {
+		since := time.Since(healedAt).Milliseconds()
+		v, err := nem.leader().membership()
 		if err != nil {
 			return err
 		}
 		for _, n := range v.Nodes {
 			if n.LastSeenMs < 0 || n.LastSeenMs >= since {
-				return fmt.Errorf("%s was not heard for %d ms", n.Name, n.LastSeenMs)
+				return fmt.Errorf("%s was last seen %d ms ago", n.Name, n.LastSeenMs)
 			}
 		}
 		return nil
 	})
-	x.goesOn(x.t, 50) // a removal that was decided before is carried out by now
-	x.voters(3)
-	x.allReady()
+	nem.load.waitForAcks(50) // lets any removal that was already proposed take effect
+	nem.waitForVoters(3)
+	nem.waitAllReady()
 }
 
-// hold lets a fault last for a while, in which operations succeed.
-func (x *torture) hold() {
-	x.t.Helper()
-	length := time.Second + time.Duration(x.rng.IntN(2000))*time.Millisecond
-	if x.rng.IntN(8) == 0 {
-		length += 6 * time.Second // beyond what connections and callers wait for
+// holdFault leaves the current fault in place for a random time, and requires that operations succeed
+// meanwhile.
+func (nem *nemesis) holdFault() {
+	nem.t.Helper()
+	duration := time.Second + time.Duration(nem.rng.IntN(2000))*time.Millisecond
+	if nem.rng.IntN(8) == 0 {
+		duration += 6 * time.Second // exceeds the peer and client timeouts
 	}
-	over := time.After(length)
-	x.goesOn(x.t, 50)
-	<-over
+	timer := time.After(duration)
+	nem.load.waitForAcks(50)
+	<-timer
 }
 
-// any returns one of the nodes that run.
-func (x *torture) any() *node { n := x.running(); return n[x.rng.IntN(len(n))] }
-
-func (x *torture) follower() *node {
-	n := x.others(x.leader())
-	return n[x.rng.IntN(len(n))]
+// randomNode returns a random running node.
+func (nem *nemesis) randomNode() *server {
+	nodes := nem.running()
+	return nodes[nem.rng.IntN(len(nodes))]
 }
 
-// kind is a kind of fault. run does it and mends it; the wire is mended after it.
-type kind struct {
+func (nem *nemesis) randomFollower() *server {
+	n := nem.others(nem.leader())
+	return n[nem.rng.IntN(len(n))]
+}
+
+// faultKinds lists the faults. Each run function injects its fault and undoes it, except that the
+// caller heals the network.
+var faultKinds = []struct {
 	name string
-	run  func(*torture)
-}
-
-var kinds = []kind{
-	{"kill -9 of the leader", func(x *torture) { x.crash(x.leader()) }},
-	{"kill -9 of a follower", func(x *torture) { x.crash(x.follower()) }},
-	{"kill -9 of all", func(x *torture) {
-		for _, n := range x.running() {
+	run  func(*nemesis)
+}{
+	{"kill the leader", func(nem *nemesis) { nem.crash(nem.leader()) }},
+	{"kill a follower", func(nem *nemesis) { nem.crash(nem.randomFollower()) }},
+	{"kill all nodes", func(nem *nemesis) {
+		for _, n := range nem.running() {
 			defer n.launch()
 			n.kill()
 		}
 	}},
-	{"the leader hangs", func(x *torture) { x.hang(x.leader()) }},
-	{"a follower hangs", func(x *torture) { x.hang(x.follower()) }},
-	{"all stop and start in turn", func(x *torture) {
-		for _, n := range x.running() {
+	{"suspend the leader", func(nem *nemesis) { nem.hang(nem.leader()) }},
+	{"suspend a follower", func(nem *nemesis) { nem.hang(nem.randomFollower()) }},
+	{"rolling restart", func(nem *nemesis) {
+		for _, n := range nem.running() {
 			n.stop()
-			x.hold()
+			nem.holdFault()
 			n.start()
-			x.voters(3) // it may have lost its vote
+			nem.waitForVoters(3) // the node may have lost its vote while it was down
 		}
 	}},
-	{"the leader is cut off", func(x *torture) { n := x.leader(); x.cut([]*node{n}, x.others(n)); x.hold() }},
-	{"a follower is cut off", func(x *torture) { n := x.follower(); x.cut([]*node{n}, x.others(n)); x.hold() }},
-	{"the leader hears nobody", func(x *torture) { n := x.leader(); x.oneWay(x.others(n), []*node{n}); x.hold() }},
-	{"nobody hears the leader", func(x *torture) { n := x.leader(); x.oneWay([]*node{n}, x.others(n)); x.hold() }},
-	{"only one node reaches both others", func(x *torture) {
-		bridge := x.any()
-		rest := x.others(bridge)
-		x.cut(rest[:1], rest[1:])
-		x.hold()
+	{"isolate the leader", func(nem *nemesis) { nem.isolate(nem.leader()); nem.holdFault() }},
+	{"isolate a follower", func(nem *nemesis) { nem.isolate(nem.randomFollower()); nem.holdFault() }},
+	{"drop packets to the leader", func(nem *nemesis) {
+		n := nem.leader()
+		nem.partitionOneWay(nem.others(n), []*server{n})
+		nem.holdFault()
 	}},
-	{"packets are lost and doubled", func(x *torture) {
-		x.wire.setRest(line{loss: 0.02 + 0.1*x.rng.Float64(), double: 0.05})
-		x.hold()
+	{"drop packets from the leader", func(nem *nemesis) {
+		n := nem.leader()
+		nem.partitionOneWay([]*server{n}, nem.others(n))
+		nem.holdFault()
 	}},
-	{"packets are late", func(x *torture) {
-		x.wire.setRest(line{delay: time.Duration(5+x.rng.IntN(60)) * time.Millisecond})
-		x.hold()
+	{"bridge partition", func(nem *nemesis) {
+		bridge := nem.randomNode()
+		rest := nem.others(bridge)
+		nem.partition(rest[:1], rest[1:])
+		nem.holdFault()
 	}},
-	{"a slow disk", func(x *torture) {
-		end := x.any().disturb(fmt.Sprint("delay_enter=", 5_000+x.rng.IntN(100_000))) // µs
-		defer end()
-		x.hold()
+	{"packet loss and duplication", func(nem *nemesis) {
+		nem.network.setDefaultLink(link{loss: 0.02 + 0.1*nem.rng.Float64(), duplication: 0.05})
+		nem.holdFault()
 	}},
-	{"a disk that fails", func(x *torture) {
-		n := x.any()
-		end := n.disturb("error=EIO:when=1+")
-		defer end()
+	{"packet delay", func(nem *nemesis) {
+		nem.network.setDefaultLink(link{delay: time.Duration(5+nem.rng.IntN(60)) * time.Millisecond})
+		nem.holdFault()
+	}},
+	{"slow disk", func(nem *nemesis) {
+		detach := nem.randomNode().injectDiskFault(fmt.Sprint("delay_enter=", 5_000+nem.rng.IntN(100_000))) // µs
+		defer detach()
+		nem.holdFault()
+	}},
+	{"disk I/O error", func(nem *nemesis) {
+		n := nem.randomNode()
+		detach := n.injectDiskFault("error=EIO:when=1+")
+		defer detach()
 		if code := n.wait(); code != 1 {
-			x.t.Errorf("after a failed write %s ended with exit code %d, want 1", n.name, code)
+			nem.t.Errorf("%s after a failed write: got exit code %d, want 1", n.name, code)
 		}
-		x.hold()
+		nem.holdFault()
 		n.launch()
 	}},
-	{"a full disk", func(x *torture) {
-		n := x.any()
-		n.host.resize(x.t, n.dir, 0)
-		x.hold()
-		n.host.resize(x.t, n.dir, diskBytes)
+	{"full disk", func(nem *nemesis) {
+		n := nem.randomNode()
+		nem.hosts[n].resizeDisk(nem.t, n.dir, 0)
+		nem.holdFault()
+		nem.hosts[n].resizeDisk(nem.t, n.dir, diskBytes)
 	}},
-	{"a disk lost", func(x *torture) {
-		n := x.any()
+	{"disk loss", func(nem *nemesis) {
+		n := nem.randomNode()
 		n.kill()
-		n.wipe()
+		nem.wipe(n)
 		n.launch()
-		x.hold()
+		nem.holdFault()
 		n.mustBeReady()
-		x.voters(3)
+		nem.waitForVoters(3)
 	}},
-	{"a clock that is off", func(x *torture) {
-		n := x.any()
-		offset := time.Duration(x.rng.IntN(600)-300) * time.Minute
+	{"clock skew", func(nem *nemesis) {
+		n := nem.randomNode()
+		offset := time.Duration(nem.rng.IntN(600)-300) * time.Minute
 		n.env = append(n.env, "QUIPU_TEST_CLOCK_OFFSET="+offset.String())
 		n.kill()
 		n.start()
-		x.lead(n)
-		x.hold()
+		nem.transferLeadership(n)
+		nem.holdFault()
 		n.env = n.env[:len(n.env)-1]
 		n.kill()
 		n.launch()
 	}},
-	{"the leadership moves", func(x *torture) {
+	{"leadership transfers", func(nem *nemesis) {
 		for range 3 {
-			x.lead(x.follower())
+			nem.transferLeadership(nem.randomFollower())
 		}
 	}},
-	{"two nodes join and leave", func(x *torture) {
-		for len(x.nodes) < 5 {
-			x.addHost()
+	{"add and remove two nodes", func(nem *nemesis) {
+		for len(nem.nodes) < 5 {
+			nem.addHost()
 		}
-		guests := x.nodes[3:]
-		for _, n := range guests {
+		newNodes := nem.nodes[3:]
+		for _, n := range newNodes {
 			n.launch()
 		}
-		x.voters(5)
-		x.hold()
-		for _, n := range guests {
-			x.remove(n)
+		nem.waitForVoters(5)
+		nem.holdFault()
+		for _, n := range newNodes {
+			nem.remove(n)
 		}
-		x.voters(3)
+		nem.waitForVoters(3)
 	}},
 }
 
-// crash kills a node, and starts it again after a while.
-func (x *torture) crash(n *node) {
+// crash kills a node and restarts it after holdFault.
+func (nem *nemesis) crash(n *server) {
 	n.kill()
-	x.hold()
+	nem.holdFault()
 	n.launch()
 }
 
-// hang stops a node's process for a while.
-func (x *torture) hang(n *node) {
+// hang suspends a node for the duration of holdFault.
+func (nem *nemesis) hang(n *server) {
 	n.signal(syscall.SIGSTOP)
-	x.hold()
+	nem.holdFault()
 	n.signal(syscall.SIGCONT)
 }
 
-// oneWay cuts the wire from some nodes to others, but not back.
-func (x *torture) oneWay(from, to []*node) {
-	lines := make(map[[2]byte]line)
-	for _, a := range from {
-		for _, b := range to {
-			lines[[2]byte{a.host.id, b.host.id}] = line{cut: true}
-		}
-	}
-	x.wire.set(lines)
-}
-
-// lead makes the node the leader.
-func (x *torture) lead(n *node) {
-	x.t.Helper()
-	await(x.t, "moving the leadership to "+n.name, func() error {
+// transferLeadership makes n the leader.
+func (nem *nemesis) transferLeadership(n *server) {
+	nem.t.Helper()
+	waitFor(nem.t, "the leadership transfer to "+n.name, func() error {
 		return n.call("POST", "/v1/nodes/"+n.name+"/transfer", new(any))
 	})
 }
 
-// remove takes the node out for good: its process ends and says that a restart
-// would not help.
-func (x *torture) remove(n *node) {
-	x.t.Helper()
-	await(x.t, "removing "+n.name, func() error {
-		return x.leader().call("DELETE", "/v1/nodes/"+n.name, new(any))
+// remove removes n from the cluster, checks its exit code, and wipes its data directory.
+func (nem *nemesis) remove(n *server) {
+	nem.t.Helper()
+	waitFor(nem.t, "the removal of "+n.name, func() error {
+		return nem.leader().call("DELETE", "/v1/nodes/"+n.name, new(any))
 	})
-	if code := n.wait(); code != 6 {
-		x.t.Errorf("%s was removed and ended with exit code %d, want 6", n.name, code)
+	if code := n.wait(); code != exitPermanent {
+		nem.t.Errorf("removed node %s: got exit code %d, want %d", n.name, code, exitPermanent)
 	}
-	n.wipe()
+	nem.wipe(n)
 }
 
-// readEverywhere reads a name through every node: the reads are part of the
-// history.
-func (x *torture) readEverywhere(op quipu.Op) (value int64) {
-	x.t.Helper()
-	for i, n := range x.running() {
-		caller := n.caller([]string{"http", "resp"}[i%2])
-		defer caller.close()
-		call := x.Invoke(1000+i, op)
-		res, err := caller.call(op, "")
-		if err != nil || res.Code != quipu.CodeOK {
-			x.t.Errorf("%s does not tell %s: %v, %v: %s", n.name, op.Name, res.Code, err, caller.said)
-			continue
-		}
-		call.Return(res)
-		value = res.Value
-	}
-	return value
-}
-
-// judge ends the traffic and checks everything.
-func (x *torture) judge() {
-	x.t.Helper()
-	x.goesOn(x.t, 1)
-	x.traffic.end()
-	acked, counted, sent := int64(0), int64(0), int64(0)
-	for i := range x.names + 1 {
-		for _, op := range []quipu.Op{get(fmt.Sprint("c", i)), count(fmt.Sprint("s", i))} {
-			value := x.readEverywhere(op)
-			if op.Kind == quipu.KindGet {
-				least, most := x.Sum(op.Name)
-				acked, counted, sent = acked+least, counted+value, sent+most
-				if err := x.CheckSum(op.Name, value); err != nil {
-					x.t.Error(err)
-				}
-			}
-		}
-	}
-	x.say("added: %d acknowledged, %d counted, %d sent", acked, counted, sent)
-	applied, notApplied, unknown := x.Counts()
-	x.say("operations: %d applied, %d not applied, %d unknown for ever", applied, notApplied, unknown)
-	if err := x.Check(time.Minute); err != nil {
-		x.t.Error(err)
-	}
-	for _, n := range x.running() {
-		n.stop()
-		verify := exec.Command(binary, "verify", n.dir)
-		out := new(output)
-		verify.Stdout, verify.Stderr = out, out
-		if err := n.host.start(verify); err != nil {
-			x.t.Fatal(err)
-		}
-		if err := verify.Wait(); err != nil {
-			x.t.Errorf("verify %s: %v\n%s", n.name, err, out)
-		}
-	}
-	if !x.t.Failed() {
-		x.say("exact: nothing lost, nothing doubled")
-	}
+// takeMaxGap returns the longest time without an acknowledgment, and resets the measurement.
+func (w *workload) takeMaxGap() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	gap := max(w.maxGap, time.Since(w.lastAck))
+	w.maxGap, w.lastAck = 0, time.Now()
+	return gap
 }

@@ -1,37 +1,32 @@
-//go:build linux
+//go:build integration && linux
 
 package e2e
 
 import (
 	"errors"
 	"net/http"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestUpgrade: a cluster of the program before this one goes over to this one, one
-// node after the other, under load and without a gap in the counts. The ledger's new
-// version is used only when all members know it; from then on the old program is
-// refused.
+// TestRollingUpgrade checks that a cluster can be upgraded one node at a time under load. The ledger
+// version must be raised only after all members support it, and the old binary must then fail to
+// start. The build tag "previous" simulates the old binary.
 func TestUpgrade(t *testing.T) {
-	needsHosts(t)
 	previous := filepath.Join(t.TempDir(), "quipu-previous")
-	if out, err := exec.Command("go", "build", "-tags", "previous", "-o", previous, "../cmd/quipu").CombinedOutput(); err != nil {
-		t.Fatalf("build: %v\n%s", err, out)
+	if err := buildBinary(previous, "testhooks,previous"); err != nil {
+		t.Fatal(err)
 	}
-	c := &cluster{t: t, wire: newWire()}
+	c := newIsolatedCluster(t)
 	for range 3 {
-		c.addHost().program = previous
+		c.addHost().binary = previous
 	}
-	for _, n := range c.nodes {
-		n.launch()
-	}
-	c.allReady()
-	c.voters(3)
-	x := &torture{cluster: c, traffic: c.startTraffic(4, 1)}
-	raised := func() bool {
+	c.startAll()
+	load := c.startWorkload(4, 1)
+	versionRaised := func() bool {
 		for _, n := range c.nodes {
 			if strings.Contains(n.out.String(), "all members know a newer version of the ledger") {
 				return true
@@ -39,8 +34,8 @@ func TestUpgrade(t *testing.T) {
 		}
 		return false
 	}
-	// What only the new version has in its log is refused before.
-	newest := func() error {
+	// Importing request IDs requires the new ledger version.
+	importRequestID := func() error {
 		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"kept":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
 		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].http+"/v1/request-ids", "application/json", strings.NewReader(body))
 		if err != nil {
@@ -53,38 +48,33 @@ func TestUpgrade(t *testing.T) {
 		return nil
 	}
 	for i, n := range c.nodes {
-		if err := newest(); err == nil || !strings.HasPrefix(err.Error(), "503") {
-			t.Errorf("with %d of %d nodes upgraded: %v", i, len(c.nodes), err)
+		if err := importRequestID(); err == nil || !strings.HasPrefix(err.Error(), "503") {
+			t.Errorf("import with %d of %d nodes upgraded: got %v, want status 503", i, len(c.nodes), err)
 		}
-		x.goesOn(t, 100)
-		if raised() {
+		load.waitForAcks(100)
+		if versionRaised() {
 			t.Fatalf("the version was raised with %d of %d nodes upgraded", i, len(c.nodes))
 		}
 		n.stop()
-		n.program = ""
+		n.binary = ""
 		n.start()
-		c.allReady()
-		c.voters(3)
+		c.waitAllReady()
+		c.waitForVoters(3)
 	}
-	await(t, "the version is raised", func() error {
-		if !raised() {
-			return errors.New("no node says so")
-		}
-		return nil
-	})
-	await(t, "the new version is used", newest)
-	x.goesOn(t, 100)
+	poll.Until(t, "the ledger version to be raised", versionRaised)
+	waitFor(t, "the import to succeed", importRequestID)
+	load.waitForAcks(100)
 
-	old := c.nodes[0]
-	old.stop()
-	old.program = previous
-	old.launch()
-	if code := old.wait(); code == 0 || !strings.Contains(old.out.String(), "newer program") {
-		t.Errorf("the old program ended with %d on the new state:\n%s", code, old.out.String())
+	downgraded := c.nodes[0]
+	downgraded.stop()
+	downgraded.binary = previous
+	downgraded.launch()
+	if code := downgraded.wait(); code == 0 || !strings.Contains(downgraded.out.String(), "newer program") {
+		t.Errorf("old binary on upgraded data: got exit code %d, want a version error:\n%s", code, downgraded.out.String())
 	}
-	old.program = ""
-	old.start()
-	c.allReady()
-	x.goesOn(t, 100)
-	x.judge()
+	downgraded.binary = ""
+	downgraded.start()
+	c.waitAllReady()
+	load.waitForAcks(100)
+	c.verify(load)
 }

@@ -1,7 +1,7 @@
-"""What a user of redis-py does with a node: redispy_test.go runs it.
+"""Exercises a Quipu node with redis-py. Run by TestRedisPy.
 
-It prints "kill" when the node is to be killed and started again, and goes on
-when a line comes in.
+The script prints "kill" or "start" to have the test kill or start the node,
+and then waits for a line on stdin.
 """
 
 import sys
@@ -14,9 +14,9 @@ from redis.retry import Retry
 port, protocol = int(sys.argv[1]), int(sys.argv[2])
 
 
-def connect(**more):
-    """Connects without retries: a lost answer could be counted twice."""
-    return redis.Redis(port=port, protocol=protocol, retry=Retry(NoBackoff(), 0), **more)
+def connect(**options):
+    """Connects without retries, because a retry after a lost reply would count twice."""
+    return redis.Redis(port=port, protocol=protocol, retry=Retry(NoBackoff(), 0), **options)
 
 
 def raises(kind, text, call, *args, **kwargs):
@@ -25,7 +25,7 @@ def raises(kind, text, call, *args, **kwargs):
     except kind as e:
         assert text in str(e), f"error {e!r}, want {text!r}"
     else:
-        raise AssertionError(f"answered {got!r}, want the error {text!r}")
+        raise AssertionError(f"got {got!r}, want the error {text!r}")
 
 
 r = connect(client_name="test")
@@ -65,26 +65,26 @@ r.sadd("large", *range(2500))
 assert len(set(r.sscan_iter("large", count=100))) == 2500
 assert r.expire("a", 100) and 90 < r.ttl("a") <= 100 and r.persist("a") and r.ttl("a") == -1
 
-# Request ids.
+# Request IDs.
 for _ in range(3):
     assert r.execute_command("QUIPU.ONCE", f"py{protocol}", "INCRBY", "once", 5) == 5
 assert r.execute_command("QUIPU.ONCE", f"py{protocol}", "REPLAYED", "INCRBY", "once", 5) == [1, 5]
 
 # Databases, and a tenant by name.
-third = connect(db=3)
-third.set("a", 3)
-named = redis.Redis(port=port, protocol=protocol, single_connection_client=True)
-named.execute_command("SELECT", "team")
-named.set("a", 9)
-assert (r.get("a"), third.get("a"), named.get("a")) == (b"5", b"3", b"9")
+db3 = connect(db=3)
+db3.set("a", 3)
+team = redis.Redis(port=port, protocol=protocol, single_connection_client=True)
+team.execute_command("SELECT", "team")
+team.set("a", 9)
+assert (r.get("a"), db3.get("a"), team.get("a")) == (b"5", b"3", b"9")
 
-# Publish and subscribe are refused.
+# Publish and subscribe are not supported.
 raises(redis.ResponseError, "unknown command 'publish'", lambda: r.execute_command("publish", "news", "x"))
 sub = r.pubsub()
 sub.subscribe("news")
 raises(redis.ResponseError, "unknown command 'SUBSCRIBE'", sub.parse_response)
 
-# Many clients count exactly.
+# Concurrent clients count exactly.
 errors = []
 
 
@@ -93,7 +93,7 @@ def count():
         c = connect()
         for _ in range(100):
             c.incr("sum")
-    except Exception as e:  # told by the assertion below
+    except Exception as e:  # reported by the assertion below
         errors.append(e)
 
 
@@ -104,7 +104,7 @@ for t in threads:
     t.join()
 assert not errors and r.get("sum") == b"1000", errors
 
-# A killed node breaks connections; the same client goes on when it is back.
+# The client reconnects after the node is killed and restarted.
 print("kill", flush=True)
 sys.stdin.readline()
 raises(redis.ConnectionError, "", r.get, "sum")

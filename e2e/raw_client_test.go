@@ -15,66 +15,67 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// caller is one connection to one edge. It sends one operation at a time and
-// never sends one again by itself.
-type caller struct {
-	edge string // "http" or "resp"
-	addr string
-	dial func(addr string) (net.Conn, error)
-	// patience is how long it waits for an answer.
-	patience time.Duration
-	conn     net.Conn
-	in       *bufio.Reader
-	read     int    // bytes of the answer under way
-	said     string // the last answer that was no success
+// rawClient is a single HTTP or RESP connection. It sends one operation at a time and never retries,
+// so a test knows exactly which requests were sent.
+type rawClient struct {
+	protocol  string // "http" or "resp"
+	addr      string
+	dial      func(addr string) (net.Conn, error)
+	timeout   time.Duration // for each call
+	conn      net.Conn
+	reader    *bufio.Reader
+	bytesRead int    // bytes received of the current response
+	lastError string // text of the most recent error response
 }
 
-// errNotSent is a call that never left: no connection could be made.
+// errNotSent means that the connection could not be established, so the operation was not applied.
 var errNotSent = errors.New("not sent")
 
-func (s *server) caller(edge string) *caller {
+// newRawClient returns a client for "http" or "resp". It connects on first use.
+func (s *server) newRawClient(protocol string) *rawClient {
 	addr := s.http
-	if edge == "resp" {
+	if protocol == "resp" {
 		addr = s.resp
 	}
-	return &caller{edge: edge, addr: addr, dial: s.dial, patience: 30 * time.Second}
+	return &rawClient{protocol: protocol, addr: addr, dial: s.dial, timeout: 30 * time.Second}
 }
 
-func (c *caller) close() {
+func (c *rawClient) close() {
 	if c.conn != nil {
 		c.conn.Close()
 		c.conn = nil
 	}
 }
 
-// Read counts what has come of an answer.
-func (c *caller) Read(p []byte) (int, error) {
+// Read reads from the connection and updates bytesRead.
+func (c *rawClient) Read(p []byte) (int, error) {
 	n, err := c.conn.Read(p)
-	c.read += n
+	c.bytesRead += n
 	return n, err
 }
 
-// call sends an operation, with a request id unless it is empty, and reads its
-// answer. After an error that is not errNotSent the outcome is unknown; the
-// connection is closed.
-func (c *caller) call(op quipu.Op, id string) (quipu.Result, error) {
+// call sends op and returns its result. The request ID may be empty. After any error other than
+// errNotSent, the outcome is unknown and the connection is closed.
+//
+// The result code only distinguishes outcomes: CodeOK, CodeNotReady for not applied, and CodeUnknown.
+func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 	if c.conn == nil {
 		conn, err := c.dial(c.addr)
 		if err != nil {
 			return quipu.Result{}, fmt.Errorf("%w: %w", errNotSent, err)
 		}
-		c.conn, c.in = conn, bufio.NewReader(c)
+		c.conn, c.reader = conn, bufio.NewReader(c)
 	}
-	c.conn.SetDeadline(time.Now().Add(c.patience))
-	c.read = 0
-	request, answer := httpRequest, c.httpAnswer
-	if c.edge == "resp" {
-		request, answer = respRequest, c.respAnswer
+	c.conn.SetDeadline(time.Now().Add(c.timeout))
+	c.bytesRead = 0
+	encode, readResponse := httpRequest, c.readHTTPResponse
+	if c.protocol == "resp" {
+		encode, readResponse = respRequest, c.readRESPReply
 	}
-	_, err := io.WriteString(c.conn, request(op, id))
+	_, err := io.WriteString(c.conn, encode(op, id))
 	var res quipu.Result
 	if err == nil {
-		res, err = answer()
+		res, err = readResponse()
 	}
 	if err != nil {
 		c.close()
@@ -103,8 +104,8 @@ func httpRequest(op quipu.Op, id string) string {
 	return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", head, len(body), body)
 }
 
-func (c *caller) httpAnswer() (quipu.Result, error) {
-	resp, err := http.ReadResponse(c.in, nil)
+func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
+	resp, err := http.ReadResponse(c.reader, nil)
 	if err != nil {
 		return quipu.Result{}, err
 	}
@@ -113,31 +114,32 @@ func (c *caller) httpAnswer() (quipu.Result, error) {
 	if err != nil {
 		return quipu.Result{}, err
 	}
-	var a struct {
+	var response struct {
 		Value, Count int64
 		Changed      bool
 		Replayed     bool
 		Outcome      string
 	}
-	if err := json.Unmarshal(body, &a); err != nil {
+	if err := json.Unmarshal(body, &response); err != nil {
 		return quipu.Result{}, fmt.Errorf("%s: %s: %w", resp.Status, body, err)
 	}
 	switch {
 	case resp.StatusCode == http.StatusOK:
-		return quipu.Result{Value: a.Value + a.Count, Changed: a.Changed, Replayed: a.Replayed}, nil
+		return quipu.Result{Value: response.Value + response.Count, Changed: response.Changed, Replayed: response.Replayed}, nil
 	case resp.StatusCode == http.StatusNotFound:
 		return quipu.Result{}, nil
 	}
-	c.said = string(body)
+	c.lastError = string(body)
 	switch {
-	case a.Outcome == quipu.NotApplied.String():
+	case response.Outcome == quipu.NotApplied.String():
 		return quipu.Result{Code: quipu.CodeNotReady}, nil
 	default:
 		return quipu.Result{Code: quipu.CodeUnknown}, nil
 	}
 }
 
-// respRequest has no form for KindAddItem: Redis does not answer the count.
+// respRequest encodes op as an inline command. KindAddItem is not supported, because SADD does not
+// return the size of the set.
 func respRequest(op quipu.Op, id string) string {
 	switch {
 	case op.Kind == quipu.KindGet:
@@ -151,14 +153,14 @@ func respRequest(op quipu.Op, id string) string {
 	}
 }
 
-func (c *caller) respAnswer() (quipu.Result, error) {
-	line, err := c.in.ReadString('\n')
+func (c *rawClient) readRESPReply() (quipu.Result, error) {
+	line, err := c.reader.ReadString('\n')
 	if err != nil {
 		return quipu.Result{}, err
 	}
 	line = strings.TrimSpace(line)
 	if strings.HasPrefix(line, "-") {
-		c.said = line
+		c.lastError = line
 	}
 	switch {
 	case strings.HasPrefix(line, "-UNKNOWN"):
@@ -168,26 +170,26 @@ func (c *caller) respAnswer() (quipu.Result, error) {
 	case line == "$-1":
 		return quipu.Result{}, nil
 	case strings.HasPrefix(line, "$"):
-		if line, err = c.in.ReadString('\n'); err != nil {
+		if line, err = c.reader.ReadString('\n'); err != nil {
 			return quipu.Result{}, err
 		}
 		line = ":" + strings.TrimSpace(line)
 	}
 	if !strings.HasPrefix(line, ":") {
-		return quipu.Result{}, fmt.Errorf("the answer is %q", line)
+		return quipu.Result{}, fmt.Errorf("got reply %q, want an integer", line)
 	}
 	v, err := strconv.ParseInt(line[1:], 10, 64)
 	return quipu.Result{Value: v}, err
 }
 
-func add(name string, delta int64) quipu.Op {
+func addOp(name string, delta int64) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: delta}
 }
 
-func get(name string) quipu.Op {
+func getOp(name string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}
 }
 
-func count(set string) quipu.Op {
+func countOp(set string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindCount, Tenant: quipu.DefaultTenant, Name: set}
 }

@@ -11,24 +11,23 @@ import (
 	"testing"
 )
 
-// texts lets a client that writes texts as values be served by a node, whose
-// values are integers: a proxy that puts a number in the place of each text on
-// the way in, and the text in the number's place on the way out. Redis' own
-// tests write "foobar" where any value would do; what they look at, expiry,
-// WATCH, KEYS, is answered by the node alone.
-type texts struct {
-	mu      sync.Mutex
-	numbers map[string]string
-	texts   map[string]string
+// stringProxy is a RESP proxy that lets a client store arbitrary strings in a node, which accepts
+// only integers. It replaces each string value with a placeholder integer in requests, and restores
+// the string in replies. The Redis test suite needs this because it writes values such as "foobar"
+// when testing unrelated features such as expiry, WATCH and KEYS.
+type stringProxy struct {
+	mu           sync.Mutex
+	placeholders map[string]string // by original value
+	originals    map[string]string // by placeholder
 }
 
-// firstText is the number of the first text: no test uses numbers this large.
-const firstText = 7_654_321_000_000_000_000
+// firstPlaceholder starts a range of integers that no test uses as values.
+const firstPlaceholder = 7_654_321_000_000_000_000
 
-// serveTexts starts a proxy before the node at target. It ends with the test.
-func serveTexts(t *testing.T, target string) (addr string) {
+// startStringProxy starts a proxy to the RESP address target. It stops when the test ends.
+func startStringProxy(t *testing.T, target string) (addr string) {
 	t.Helper()
-	x := &texts{numbers: make(map[string]string), texts: make(map[string]string)}
+	proxy := &stringProxy{placeholders: make(map[string]string), originals: make(map[string]string)}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -40,13 +39,13 @@ func serveTexts(t *testing.T, target string) (addr string) {
 			if err != nil {
 				return
 			}
-			go x.serve(c, target)
+			go proxy.serve(c, target)
 		}
 	}()
 	return l.Addr().String()
 }
 
-func (x *texts) serve(c net.Conn, target string) {
+func (proxy *stringProxy) serve(c net.Conn, target string) {
 	defer c.Close()
 	node, err := net.Dial("tcp", target)
 	if err != nil {
@@ -54,15 +53,15 @@ func (x *texts) serve(c net.Conn, target string) {
 	}
 	defer node.Close()
 	go func() {
-		// What came whole is passed on; the node then answers and closes.
-		copyMessages(node, c, x.request)
+		// Half-close when the client is done, so that it still receives the outstanding replies.
+		copyMessages(node, c, proxy.rewriteRequest)
 		node.(*net.TCPConn).CloseWrite()
 	}()
-	copyMessages(c, node, x.reply)
+	copyMessages(c, node, proxy.rewriteReply)
 }
 
-// request replaces the values among a command's arguments.
-func (x *texts) request(args []string) {
+// rewriteRequest replaces the non-integer values in a command with placeholders.
+func (proxy *stringProxy) rewriteRequest(args []string) {
 	if len(args) == 0 {
 		return
 	}
@@ -77,43 +76,43 @@ func (x *texts) request(args []string) {
 	default:
 		return
 	}
-	x.mu.Lock()
-	defer x.mu.Unlock()
+	proxy.mu.Lock()
+	defer proxy.mu.Unlock()
 	for i := first; i < len(args); i += step {
 		if n, err := strconv.ParseInt(args[i], 10, 64); err == nil && strconv.FormatInt(n, 10) == args[i] {
 			continue
 		}
-		n, ok := x.numbers[args[i]]
+		n, ok := proxy.placeholders[args[i]]
 		if !ok {
-			n = strconv.Itoa(firstText + len(x.numbers))
-			x.numbers[args[i]], x.texts[n] = n, args[i]
+			n = strconv.Itoa(firstPlaceholder + len(proxy.placeholders))
+			proxy.placeholders[args[i]], proxy.originals[n] = n, args[i]
 		}
 		args[i] = n
 	}
 }
 
-// reply puts the texts back.
-func (x *texts) reply(parts []string) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+// rewriteReply replaces placeholders with the original strings.
+func (proxy *stringProxy) rewriteReply(parts []string) {
+	proxy.mu.Lock()
+	defer proxy.mu.Unlock()
 	for i, p := range parts {
-		if text, ok := x.texts[p]; ok {
+		if text, ok := proxy.originals[p]; ok {
 			parts[i] = text
 		}
 	}
 }
 
-// copyMessages copies RESP messages until one side ends; change sees the bulk
-// strings of each.
-func copyMessages(to io.Writer, from io.Reader, change func(bulks []string)) {
-	r, w := bufio.NewReader(from), bufio.NewWriter(to)
+// copyMessages copies RESP messages until either side closes. It calls transform to modify the bulk
+// strings of each message in place.
+func copyMessages(dst io.Writer, src io.Reader, transform func(bulks []string)) {
+	r, w := bufio.NewReader(src), bufio.NewWriter(dst)
 	for {
-		var m message
+		var m respMessage
 		if err := m.read(r); err != nil {
 			return
 		}
-		m.inline()
-		change(m.bulks)
+		m.expandInline()
+		transform(m.bulks)
 		m.write(w)
 		if r.Buffered() == 0 && w.Flush() != nil {
 			return
@@ -121,15 +120,15 @@ func copyMessages(to io.Writer, from io.Reader, change func(bulks []string)) {
 	}
 }
 
-// message is one RESP message: its lines in order, and the bulk strings that
-// follow those lines that announce one.
-type message struct {
+// respMessage is a flattened RESP message. Each "$" header in lines, except a null, has its payload in
+// bulks.
+type respMessage struct {
 	lines []string
 	bulks []string
 }
 
-func (m *message) read(r *bufio.Reader) error {
-	for left := 1; left > 0; left-- {
+func (m *respMessage) read(r *bufio.Reader) error {
+	for remaining := 1; remaining > 0; remaining-- {
 		line, err := r.ReadString('\n')
 		if err != nil {
 			return err
@@ -138,9 +137,9 @@ func (m *message) read(r *bufio.Reader) error {
 		n, _ := strconv.Atoi(strings.TrimSpace(line[1:]))
 		switch line[0] {
 		case '*', '~', '>':
-			left += max(n, 0)
+			remaining += max(n, 0)
 		case '%':
-			left += 2 * n
+			remaining += 2 * n
 		case '$':
 			if n < 0 {
 				break
@@ -155,8 +154,8 @@ func (m *message) read(r *bufio.Reader) error {
 	return nil
 }
 
-// inline makes a command that came as a line of words one of bulk strings.
-func (m *message) inline() {
+// expandInline converts an inline command to an array of bulk strings.
+func (m *respMessage) expandInline() {
 	words := strings.Fields(m.lines[0])
 	if len(words) == 0 || strings.ContainsAny(m.lines[0][:1], "*$+-:_~%>=") {
 		return
@@ -167,7 +166,7 @@ func (m *message) inline() {
 	}
 }
 
-func (m *message) write(w *bufio.Writer) {
+func (m *respMessage) write(w *bufio.Writer) {
 	next := 0
 	for _, line := range m.lines {
 		if line[0] != '$' || line == "$-1\r\n" {
@@ -179,17 +178,17 @@ func (m *message) write(w *bufio.Writer) {
 	}
 }
 
-// TestTexts: the proxy changes values alone.
-func TestTexts(t *testing.T) {
+// TestStringProxy checks that string values round-trip and that other commands are unaffected.
+func TestStringProxy(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	c, err := net.Dial("tcp", serveTexts(t, s.resp))
+	c, err := net.Dial("tcp", startStringProxy(t, s.resp))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	r := bufio.NewReader(c)
-	for _, row := range []struct{ send, want string }{
+	for _, tc := range []struct{ send, want string }{
 		{"SET a bar", "+OK\r\n"},
 		{"GET a", "$3\r\nbar\r\n"},
 		{"MSET a 1 b bar", "+OK\r\n"},
@@ -201,7 +200,7 @@ func TestTexts(t *testing.T) {
 		{"inline GET a", "$3\r\nfoo\r\n"},
 		{"NONE", "-ERR unknown command 'NONE', with args beginning with: \r\n"},
 	} {
-		words := strings.Fields(row.send)
+		words := strings.Fields(tc.send)
 		if words[0] == "inline" {
 			io.WriteString(c, strings.Join(words[1:], " ")+"\r\n")
 		} else {
@@ -210,7 +209,7 @@ func TestTexts(t *testing.T) {
 				fmt.Fprintf(c, "$%d\r\n%s\r\n", len(word), word)
 			}
 		}
-		var m message
+		var m respMessage
 		if err := m.read(r); err != nil {
 			t.Fatal(err)
 		}
@@ -218,8 +217,8 @@ func TestTexts(t *testing.T) {
 		w := bufio.NewWriter(&got)
 		m.write(w)
 		w.Flush()
-		if got.String() != row.want {
-			t.Errorf("%s: got %q, want %q", row.send, got.String(), row.want)
+		if got.String() != tc.want {
+			t.Errorf("%s: got %q, want %q", tc.send, got.String(), tc.want)
 		}
 	}
 }

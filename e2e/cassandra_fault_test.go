@@ -1,0 +1,150 @@
+//go:build integration && long
+
+package e2e
+
+import (
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/testutil/cqlproxy"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
+)
+
+// startOnCassandra starts three nodes behind HAProxy on a new keyspace, and puts them under load.
+func startOnCassandra(t *testing.T, endpoints []string, replicas string) (*localCluster, *systemLoad) {
+	t.Helper()
+	args := cassandraFlags(endpoints, replicas)
+	createSchema(t, args, nil)
+	// Use a long deadline, so that a slow machine alone does not make operations time out.
+	l := newLocalCluster(t, "QUIPU_DEADLINE=30s")
+	l.mustRun(append([]string{"up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0"}, args...)...)
+	return l, l.startSystemLoad()
+}
+
+// checkNoRestarts checks that every node still has the process it had in before.
+func (l *localCluster) checkNoRestarts(before localStatus) {
+	l.t.Helper()
+	for i, n := range l.status().Nodes {
+		if n.PID != before.Nodes[i].PID {
+			l.t.Errorf("n%d was restarted", i+1)
+		}
+	}
+}
+
+// TestCassandraServerKilled checks that counting continues while two of three Cassandra servers are
+// killed one at a time, and that every add with a request ID counts once.
+func TestCassandraServerKilled(t *testing.T) {
+	s := testserver.Shared(t, "cassandra", 3)
+	l, load := startOnCassandra(t, s.Endpoints, "3")
+	before := l.status()
+	load.waitForAcks(300)
+	s.Kill(t, 2)
+	load.waitForAcks(300)
+	s.Restart(t)
+	load.waitForAcks(300)
+	s.Kill(t, 3)
+	defer s.Restart(t)
+	load.waitForAcks(300)
+	load.stop()
+	load.check()
+	l.checkNoRestarts(before)
+}
+
+// TestCassandraOutage checks that nodes survive write timeouts and two 30-second outages of Cassandra.
+// During an outage, adds must return an error instead of hanging. Afterwards the nodes must recover
+// without a restart, and every add with a request ID must count once.
+func TestCassandraOutage(t *testing.T) {
+	tcpProxies := testserver.NewProxies(t, testserver.Shared(t, "cassandra", 1).Endpoints)
+	var injectTimeouts atomic.Bool
+	var timeouts atomic.Int64
+	proxy, err := cqlproxy.Start(tcpProxies.Endpoints[0], func(statements []string) cqlproxy.Fault {
+		if !injectTimeouts.Load() || strings.HasPrefix(statements[0], "SELECT") || rand.IntN(20) > 0 {
+			return cqlproxy.None
+		}
+		timeouts.Add(1)
+		return []cqlproxy.Fault{cqlproxy.LoseRequest, cqlproxy.LoseAnswer, cqlproxy.Late}[rand.IntN(3)]
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(proxy.Close)
+	l, load := startOnCassandra(t, []string{proxy.Addr()}, "1")
+	before := l.status()
+
+	load.waitForAcks(200)
+	injectTimeouts.Store(true)
+	for range 10 {
+		load.waitForAcks(200)
+		if err := proxy.Deliver(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	injectTimeouts.Store(false)
+	t.Logf("%d writes timed out", timeouts.Load())
+
+	for name, state := range map[string]faultproxy.State{"stalled": faultproxy.Stalled, "cut": faultproxy.Cut} {
+		tcpProxies.Set(state)
+		outageEnd := time.After(30 * time.Second)
+		for i, n := range before.Nodes {
+			c := &rawClient{protocol: "http", addr: n.HTTP, dial: dialTCP, timeout: waitTimeout}
+			res, err := c.call(addOp("plain", 0), "")
+			c.close()
+			if err != nil || res.Code == quipu.CodeOK {
+				t.Errorf("%s: add on n%d: got %+v, %v, want an error response", name, i+1, res, err)
+			}
+			t.Logf("%s: n%d responded %s", name, i+1, c.lastError)
+		}
+		<-outageEnd
+		tcpProxies.Set(faultproxy.Open)
+		load.waitForAcks(1000)
+	}
+	load.stop()
+	load.check()
+	l.checkNoRestarts(before)
+}
+
+// TestCassandraLosesRecentWrites kills the only Cassandra server, which by default acknowledges writes
+// before syncing them. It checks that a surviving node restores its lost adds, and that the other
+// nodes still see all of its adds after that node is killed too.
+func TestCassandraLosesRecentWrites(t *testing.T) {
+	s := testserver.Shared(t, "cassandra", 1)
+	l, load := startOnCassandra(t, s.Endpoints, "1")
+	load.waitForAcks(100)
+	load.stop()
+	load.check()
+	nodes := l.status().Nodes
+	clientFor := func(node int) *rawClient {
+		return &rawClient{protocol: "http", addr: nodes[node].HTTP, dial: dialTCP, timeout: waitTimeout}
+	}
+	writer := clientFor(2)
+	defer writer.close()
+	sent, applied := int64(0), int64(0)
+	addUntilAcked := func(n int64) {
+		t.Helper()
+		start := time.Now()
+		for target := applied + n; applied < target && time.Since(start) < waitTimeout; sent++ {
+			if res, err := writer.call(addOp("unsynced", 1), ""); err == nil && res.Code == quipu.CodeOK {
+				applied++
+			}
+		}
+	}
+	addUntilAcked(500)
+	s.Kill(t, 1)
+	s.Restart(t)
+	addUntilAcked(500)
+	syscall.Kill(nodes[2].PID, syscall.SIGKILL)
+	for i := range nodes[:2] {
+		c := clientFor(i)
+		res, err := c.call(getOp("unsynced"), "")
+		c.close()
+		if err != nil || res.Value < applied || res.Value > sent {
+			t.Errorf("n%d: got %d (%s, %v), want %d (acknowledged) to %d (sent)", i+1, res.Value, c.lastError, err, applied, sent)
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package e2e
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// commandCase is a quipu command line with its expected output and exit code. The output must match
+// exactly if the code is 0, and as a substring otherwise.
+type commandCase struct {
+	args, out string
+	code      int
+}
+
+// checkCommands runs the commands in order against the server.
+func (s *server) checkCommands(cases []commandCase) {
+	s.t.Helper()
+	for _, tc := range cases {
+		out, code := s.run(strings.Fields(tc.args)...)
+		if code != tc.code || !strings.Contains(out, tc.out) || code == 0 && out != tc.out {
+			s.t.Errorf("quipu %s: got %q and exit code %d, want %q and %d", tc.args, out, code, tc.out, tc.code)
+		}
+	}
+}
+
+// TestCommands checks the output and exit codes of the client commands.
+func TestCommands(t *testing.T) {
+	s := newServer(t)
+	s.checkCommands([]commandCase{{"get hits", "no server at http://" + s.http + ", start one: quipu serve", 4}})
+	s.start()
+	s.checkCommands([]commandCase{
+		{"add hits", "1", 0},
+		{"add hits -- -1", "0", 0},
+		{"add hits -2", "-2", 0},
+		{"add low -2 --lower=-1", "the value would pass its bound", 1},
+		{"verify .", "in use by process", 1},
+		{"verify nowhere", "no such file", 1},
+		{"add hits 5 --upper 4", "3", 0},
+		{"add hits 5 --upper 4", "the value would pass its bound", 1},
+		{"get hits", "3", 0},
+		{"get hits --tenant other", `there is no counter "hits" in tenant "other"`, 1},
+		{"set hits 9", "9", 0},
+		{"reset hits", "9", 0},
+		{"list", "0\thits", 0},
+		{"items add a b a", "2", 0},
+		{"items count", "2", 0},
+		{"items count --json", `{"count":2}`, 0},
+		{"items list", "a\nb", 0},
+		{"delete items", "2", 0},
+		{"add gone 5", "5", 0},
+		{"delete gone", "5", 0},
+		{"delete gone", "0", 0},
+		{"get gone", `there is no counter "gone" in tenant "default"`, 1},
+		{"add hits --tenant _node", "tenants whose name begins with _ can't be written", 1},
+		{"add", "expected \"<name>\"", 2},
+		{"add hits x", "expected a valid 64 bit int", 2},
+		{"bench --batch 0", "--batch 0: it is 1 to 10000", 2},
+		{"import - ", "--source NAME", 2},
+		{"import nofile", "no such file", 1},
+		{"health", "", 0},
+	})
+	var response struct {
+		Name     string
+		Value    int64
+		Revision uint64
+	}
+	out := s.mustRun("add", "hits", "7", "--json")
+	if json.Unmarshal([]byte(out), &response) != nil || response.Name != "hits" || response.Value != 7 || response.Revision == 0 {
+		t.Errorf("add --json: got %s, want name hits, value 7 and a revision", out)
+	}
+}
+
+// TestPortInUse checks that quipu serve suggests a remedy if its port is occupied.
+func TestPortInUse(t *testing.T) {
+	s := newServer(t)
+	s.start()
+	newServer(t).mustExit(1, "choose another address with --http or QUIPU_HTTP", "--http", s.http)
+}
+
+// TestSettingPrecedence checks that flags override the environment, which overrides .env, which
+// overrides the defaults.
+func TestSettingPrecedence(t *testing.T) {
+	s := newServer(t)
+	s.start()
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, ".env"), []byte("QUIPU_TENANT=fromfile\nQUIPU_SERVER=http://"+s.http+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	add := func(env []string, args ...string) {
+		t.Helper()
+		cmd := exec.Command(binary, append([]string{"add", "n"}, args...)...)
+		cmd.Dir, cmd.Env = dir, env
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	add(nil)
+	add([]string{"QUIPU_TENANT=fromenv"})
+	add([]string{"QUIPU_TENANT=fromenv"}, "--tenant", "fromflag")
+	for _, tenant := range []string{"fromfile", "fromenv", "fromflag"} {
+		if out, _ := s.run("get", "n", "--tenant", tenant); out != "1" {
+			t.Errorf("tenant %s: got %s, want 1", tenant, out)
+		}
+	}
+}
+
+// TestBench checks that quipu bench reports exact counts over both protocols, with open and closed
+// loops, and with and without request IDs.
+func TestBench(t *testing.T) {
+	s := newServer(t)
+	s.start()
+	for _, args := range []string{
+		"--api http --rate 2000",
+		"--api http --rate 0 --batch 100 --ids",
+		"--api resp --rate 5000 --batch 10",
+		"--api resp --rate 0 --ids",
+	} {
+		command := "bench --json --duration 500ms --connections 8 --tenant load --server http://" + s.http + " " + args
+		out, code := s.run(strings.Fields(command)...)
+		var r struct {
+			Acknowledged, Counted int64
+			Exact                 bool
+		}
+		if code != 0 || json.Unmarshal([]byte(out), &r) != nil || !r.Exact || r.Acknowledged == 0 {
+			t.Errorf("bench %s: got exit code %d, want 0 and an exact, nonzero count:\n%s", args, code, out)
+		}
+	}
+}

@@ -1,0 +1,37 @@
+// Package e2e contains the end-to-end tests. They build the quipu binary, run it as real processes,
+// and drive it through HTTP, RESP, the command line and signals. The package exports nothing.
+//
+// # Tiers
+//
+//	go test -short ./e2e                               # needs only Go
+//	go test -timeout 1h -tags integration ./e2e        # needs root and scripts/install-test-deps.sh
+//	go test -timeout 2h -tags integration,long ./e2e   # all configurations, largest sizes
+//
+// The first tier kills and restarts single nodes and clusters, and runs the table store tests
+// against an in-process Bigtable emulator. The integration tier adds network and disk faults, load
+// balancers, Redis tools, etcd, ZooKeeper and Cassandra. A missing dependency is a failure: no test
+// skips, and -short only reduces sizes.
+//
+// # Harness
+//
+// TestMain builds the binary once, with the tag testhooks so that tests can offset a node's clock.
+// Four types run it. Each stops its processes when the test ends.
+//
+//   - server is one quipu serve process.
+//   - cluster is a Raft cluster of servers on the loopback interface.
+//   - isolatedCluster gives each server its own network namespace and disk, so that a test can
+//     drop or delay packets and fill disks. It needs Linux and root.
+//   - localCluster runs quipu up, whose supervisor starts and restarts the nodes.
+//
+// rawClient sends single operations without retrying. workload runs many such clients against a
+// cluster and records their history.
+//
+// # Assertions
+//
+// A fault can leave the outcome of an add unknown. For a plain add, which has no request ID, tests
+// therefore assert acknowledged <= value <= sent. An add with a request ID is retried until it is
+// acknowledged, and the value must then be exact. Recorded histories must also be linearizable.
+//
+// The kill and torture tests log a seed. Set QUIPU_SEED to repeat their random choices. Pass
+// -artifacts to keep the node logs of an isolatedCluster.
+package e2e

@@ -1,0 +1,182 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	quipuclient "github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/lease"
+	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/testutil/testserver"
+)
+
+// TestLeaseService checks failure detection with etcd and ZooKeeper. While the lease service is down,
+// no request may fail and no node may restart. When the service returns without its data, every node
+// must reacquire its lease. A hung node must be restarted and take over its old lease, and a node that
+// shuts down must release its lease.
+func TestLeaseService(t *testing.T) {
+	for _, backend := range []string{detection.Etcd, detection.ZooKeeper} {
+		t.Run(backend, func(t *testing.T) {
+			t.Parallel()
+			service := testserver.Start(t, backend, 1)
+			l := newLocalCluster(t)
+			cfg := detection.Config{By: backend, Endpoints: service.Endpoints, TTL: 20 * time.Second}
+			l.mustRun("up", "--detach", "--nodes", "3", "--lb", "none", "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
+				"--detect", backend, "--detect-endpoints", strings.Join(cfg.Endpoints, ","), "--lease-ttl", cfg.TTL.String())
+			l.waitForLeases("held")
+			before := l.status()
+
+			stop := l.startDirectLoad()
+			service.Kill(t, 1)
+			l.waitForLeases("unknown")
+			outage := 10 * time.Second
+			if longTier {
+				outage = time.Minute
+			}
+			time.Sleep(outage) // nothing should happen during the outage
+			wipeLeaseService(t, service.Dir, backend)
+			service.Restart(t)
+			l.waitForLeases("held")
+			stop()
+			for i, node := range l.status().Nodes {
+				if node.Restarts != 0 || node.PID != before.Nodes[i].PID {
+					t.Errorf("n%d was restarted", i+1)
+				}
+			}
+
+			hungPID := l.status().Nodes[1].PID
+			syscall.Kill(hungPID, syscall.SIGSTOP)
+			l.waitUntil("the hung node to be restarted", func() bool {
+				n := l.status().Nodes[1]
+				return n.Restarts == 1 && n.State == "ready"
+			})
+			l.waitForLeases("held")
+			list, err := exec.Command(binary, "node", "list", "--server", "http://"+l.status().HTTP).CombinedOutput()
+			if err != nil || strings.Count(string(list), " held ") != 3 {
+				t.Errorf("node list: got error %v, want three held leases:\n%s", err, list)
+			}
+
+			var status struct{ Cluster string }
+			l.getJSON(l.status().HTTP, "/v1/status", &status)
+			l.mustRun("down")
+			if holders := leaseHolders(t, &cfg, status.Cluster); !slices.Equal(holders, []string{"probe"}) {
+				t.Errorf("after shutdown: got lease holders %q, want only the probe", holders)
+			}
+		})
+	}
+}
+
+// wipeLeaseService deletes the data of a stopped etcd or ZooKeeper server.
+func wipeLeaseService(t *testing.T, dir, backend string) {
+	t.Helper()
+	data := filepath.Join(dir, "1", "data")
+	if backend == detection.ZooKeeper {
+		data = filepath.Join(data, "version-2")
+	}
+	if err := os.RemoveAll(data); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// waitForLeases waits until every node reports the given state for all three leases.
+func (l *localCluster) waitForLeases(state string) {
+	l.t.Helper()
+	l.waitUntil("all leases to be "+state, func() bool {
+		for _, n := range l.status().Nodes {
+			var m struct{ Nodes []struct{ Lease string } }
+			if !l.getJSON(n.HTTP, "/v1/nodes", &m) || len(m.Nodes) != 3 {
+				return false
+			}
+			for _, member := range m.Nodes {
+				if member.Lease != state {
+					return false
+				}
+			}
+		}
+		return true
+	})
+}
+
+// startDirectLoad sends adds to the nodes, without a load balancer. Any failed attempt fails the test.
+// The returned function stops the load and checks the count.
+func (l *localCluster) startDirectLoad() (stop func()) {
+	l.t.Helper()
+	var servers []string
+	for _, n := range l.status().Nodes {
+		servers = append(servers, "http://"+n.HTTP)
+	}
+	c, err := quipuclient.New(quipuclient.Config{Servers: servers, Timeout: time.Minute,
+		OnRepeat: func(err error) { l.t.Errorf("an attempt failed: %v", err) }})
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	var (
+		wg    sync.WaitGroup
+		added atomic.Int64
+		done  = make(chan struct{})
+	)
+	for range 4 {
+		wg.Go(func() {
+			for {
+				select {
+				case <-done:
+					return
+				case <-time.After(5 * time.Millisecond): // limits the request rate
+				}
+				if _, err := c.Add(context.Background(), "load", 1); err != nil {
+					l.t.Error(err)
+					return
+				}
+				added.Add(1)
+			}
+		})
+	}
+	stopClients := sync.OnceFunc(func() {
+		close(done)
+		wg.Wait()
+	})
+	l.t.Cleanup(stopClients)
+	return func() {
+		l.t.Helper()
+		stopClients()
+		defer c.CloseIdle()
+		if value, err := c.Get(l.t.Context(), "load"); err != nil || value != added.Load() {
+			l.t.Errorf("got value %d, %v, want %d", value, err, added.Load())
+		}
+	}
+}
+
+// leaseHolders acquires a lease named "probe" and returns the names of all lease holders. Watch
+// reports existing leases in name order, so the probe marks the end of the list.
+func leaseHolders(t *testing.T, cfg *detection.Config, cluster string) (nodes []string) {
+	t.Helper()
+	service, err := cfg.Open(cluster, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer service.Close()
+	if _, err := service.Take(t.Context(), lease.Holder{Node: "probe", Incarnation: "1"}, 1); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	service.Watch(ctx, func(c lease.Change) {
+		nodes = append(nodes, c.Node)
+		if c.Node == "probe" {
+			cancel()
+		}
+	})
+	return nodes
+}

@@ -1,0 +1,311 @@
+//go:build integration && linux
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// network routes IP packets between virtual hosts through TUN devices. Every packet passes through
+// the test process, which can drop, duplicate or delay it. Firewall rules could not add delay. The
+// network is invisible to the rest of the machine and disappears when the test process exits.
+type network struct {
+	mu          sync.Mutex
+	hosts       map[byte]*host
+	links       map[route]link
+	defaultLink link // applies to routes that are not in links
+}
+
+// route is a directed pair of host IDs.
+type route struct{ from, to byte }
+
+// link describes the faults on a route. The zero value delivers every packet immediately.
+type link struct {
+	blocked           bool
+	loss, duplication float64 // probabilities per packet
+	delay             time.Duration
+}
+
+func newNetwork() *network { return &network{hosts: make(map[byte]*host)} }
+
+// setLinks replaces all per-route faults.
+func (nw *network) setLinks(links map[route]link) {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	nw.links = links
+}
+
+// setDefaultLink sets the faults on all routes that setLinks does not cover.
+func (nw *network) setDefaultLink(l link) {
+	nw.mu.Lock()
+	defer nw.mu.Unlock()
+	nw.defaultLink = l
+}
+
+// forward delivers a packet to its destination host. It takes ownership of the slice.
+func (nw *network) forward(packet []byte) {
+	if len(packet) < 20 || packet[0]>>4 != 4 {
+		return // not IPv4
+	}
+	from, to := packet[15], packet[19] // last bytes of the source and destination addresses
+	nw.mu.Lock()
+	link, ok := nw.links[route{from, to}]
+	if !ok {
+		link = nw.defaultLink
+	}
+	dst := nw.hosts[to]
+	nw.mu.Unlock()
+	if dst == nil || link.blocked || rand.Float64() < link.loss {
+		return
+	}
+	deliver := func() { dst.device.Write(packet) } // fails harmlessly if the host is closed
+	if rand.Float64() < link.duplication {
+		deliver()
+	}
+	if link.delay > 0 {
+		time.AfterFunc(link.delay, deliver)
+		return
+	}
+	deliver()
+}
+
+// host is a virtual host: an OS thread of the test process with its own network and mount namespaces.
+// Processes started on the thread inherit the namespaces, and are killed when the thread exits.
+type host struct {
+	id       byte     // last byte of the IP address
+	device   *os.File // TUN device that connects the host to the network
+	netNS    int      // file descriptor of the network namespace
+	threadID int
+	work     chan func() // functions to run on the thread
+}
+
+// addr returns the address at which other hosts reach the given port.
+func (h *host) addr(port int) string { return fmt.Sprintf("10.0.0.%d:%d", h.id, port) }
+
+// newHost adds a host that exists until the test ends. It requires root.
+func (nw *network) newHost(t *testing.T, id byte) *host {
+	t.Helper()
+	h := &host{id: id, work: make(chan func())}
+	created := make(chan error)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+		err := h.unshare()
+		created <- err
+		if err != nil {
+			return
+		}
+		for f := range h.work {
+			f()
+		}
+	}()
+	if err := <-created; err != nil {
+		t.Fatalf("create virtual host (requires root): %v", err)
+	}
+	nw.mu.Lock()
+	nw.hosts[id] = h
+	nw.mu.Unlock()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		buf := make([]byte, 64<<10)
+		for {
+			n, err := h.device.Read(buf)
+			if err != nil {
+				return
+			}
+			nw.forward(append([]byte(nil), buf[:n]...))
+		}
+	})
+	t.Cleanup(func() {
+		close(h.work)
+		h.device.Close()
+		wg.Wait()
+		unix.Close(h.netNS)
+	})
+	return h
+}
+
+// unshare moves the calling thread into new network and mount namespaces, and configures the loopback
+// and TUN interfaces.
+func (h *host) unshare() (err error) {
+	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWNS); err != nil {
+		return fmt.Errorf("unshare: %w", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("keep mounts private: %w", err)
+	}
+	h.threadID = unix.Gettid()
+	if h.netNS, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
+		return err
+	}
+	tun, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return fmt.Errorf("/dev/net/tun: %w", err)
+	}
+	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(socket)
+	var errs []error
+	set := func(fd int, device string, request uint, value func(*unix.Ifreq)) {
+		r, err := unix.NewIfreq(device)
+		if err == nil {
+			value(r)
+			err = unix.IoctlIfreq(fd, request, r)
+		}
+		errs = append(errs, err)
+	}
+	up := func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP) }
+	address := func(a, b, c, d byte) func(*unix.Ifreq) {
+		return func(r *unix.Ifreq) { errs = append(errs, r.SetInet4Addr([]byte{a, b, c, d})) }
+	}
+	set(socket, "lo", unix.SIOCSIFFLAGS, up)
+	set(tun, "tun0", unix.TUNSETIFF, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI) })
+	set(socket, "tun0", unix.SIOCSIFADDR, address(10, 0, 0, h.id))
+	set(socket, "tun0", unix.SIOCSIFNETMASK, address(255, 255, 255, 0))
+	set(socket, "tun0", unix.SIOCSIFMTU, func(r *unix.Ifreq) { r.SetUint32(16 << 10) })
+	set(socket, "tun0", unix.SIOCSIFFLAGS, up)
+	h.device = os.NewFile(uintptr(tun), "tun0")
+	return errors.Join(errs...)
+}
+
+// do runs f on the host's thread.
+func (h *host) do(f func()) {
+	done := make(chan struct{})
+	h.work <- func() { defer close(done); f() }
+	<-done
+}
+
+// start starts a process on the host.
+func (h *host) start(cmd *exec.Cmd) (err error) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	h.do(func() { err = cmd.Start() })
+	return err
+}
+
+// dial opens a TCP connection from inside the host's network namespace.
+func (h *host) dial(addr string) (conn net.Conn, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+		if err = unix.Setns(h.netNS, unix.CLONE_NEWNET); err == nil {
+			conn, err = net.DialTimeout("tcp", addr, 10*time.Second)
+		}
+	}()
+	<-done
+	return conn, err
+}
+
+// mountDisk mounts a tmpfs of the given size at dir. Use path to access it from outside the host.
+func (h *host) mountDisk(t *testing.T, dir string, size int64) {
+	t.Helper()
+	var err error
+	h.do(func() { err = unix.Mount("disk", dir, "tmpfs", 0, fmt.Sprint("size=", size)) })
+	if err != nil {
+		t.Fatalf("mount a disk: %v", err)
+	}
+}
+
+// resizeDisk changes the size of the tmpfs at dir, but not below its current usage. A size of 0
+// therefore makes the disk full.
+func (h *host) resizeDisk(t *testing.T, dir string, size int64) {
+	t.Helper()
+	var err error
+	h.do(func() {
+		var s unix.Statfs_t
+		if err = unix.Statfs(dir, &s); err == nil {
+			used := int64(s.Blocks-s.Bfree) * s.Bsize
+			err = unix.Mount("disk", dir, "tmpfs", unix.MS_REMOUNT, fmt.Sprint("size=", max(size, used)))
+		}
+	})
+	if err != nil {
+		t.Fatalf("resize the disk: %v", err)
+	}
+}
+
+// path translates a path on the host into a path that the test process can open.
+func (h *host) path(name string) string {
+	return filepath.Join(fmt.Sprintf("/proc/self/task/%d/root", h.threadID), name)
+}
+
+// TestVirtualNetwork checks that TCP works across delayed and lossy links, stalls on a blocked link,
+// and resumes when the link is unblocked.
+func TestVirtualNetwork(t *testing.T) {
+	nw := newNetwork()
+	a, b := nw.newHost(t, 1), nw.newHost(t, 2)
+	var l net.Listener
+	var err error
+	b.do(func() { l, err = net.Listen("tcp", b.addr(80)) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer c.Close()
+				buf := make([]byte, 16)
+				for {
+					n, err := c.Read(buf)
+					if err != nil {
+						return
+					}
+					c.Write([]byte(strings.ToUpper(string(buf[:n]))))
+				}
+			}()
+		}
+	}()
+	c, err := a.dial(b.addr(80))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	roundTrip := func(text string, timeout time.Duration) (string, error) {
+		if _, err := c.Write([]byte(text)); err != nil {
+			return "", err
+		}
+		buf := make([]byte, 16)
+		c.SetReadDeadline(time.Now().Add(timeout))
+		n, err := c.Read(buf)
+		return string(buf[:n]), err
+	}
+	for name, links := range map[string]map[route]link{
+		"plain":   nil,
+		"delayed": {{1, 2}: {delay: 20 * time.Millisecond}},
+		"lossy":   {{1, 2}: {loss: 0.3, duplication: 0.3}, {2, 1}: {loss: 0.3}},
+	} {
+		nw.setLinks(links)
+		if got, err := roundTrip("hello", time.Minute); got != "HELLO" {
+			t.Errorf("%s link: got %q, %v, want HELLO", name, got, err)
+		}
+	}
+	nw.setLinks(map[route]link{{2, 1}: {blocked: true}})
+	if got, err := roundTrip("lost", 200*time.Millisecond); err == nil {
+		t.Errorf("blocked link: got %q, want a timeout", got)
+	}
+	nw.setLinks(nil)
+	c.SetReadDeadline(time.Now().Add(time.Minute))
+	buf := make([]byte, 16)
+	if n, err := c.Read(buf); string(buf[:n]) != "LOST" {
+		t.Errorf("unblocked link: got %q, %v, want LOST", buf[:n], err)
+	}
+}

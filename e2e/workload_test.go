@@ -1,0 +1,260 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/testutil/history"
+)
+
+// workload runs HTTP and RESP clients against all nodes of a cluster, and records their history for
+// a linearizability check. Most writes carry a request ID and are retried on successive nodes until
+// they succeed. The other writes are sent once, so their outcome may remain unknown.
+//
+// Each unknown outcome doubles the checker's search space for its counter. To bound the search, the
+// clients regularly move on to a new generation, which has its own counter and item set.
+type workload struct {
+	history.Recorder
+	t    *testing.T
+	done chan struct{} // closed by stop
+	wg   sync.WaitGroup
+
+	mu         sync.Mutex // guards the fields below
+	acked      int64
+	lastAck    time.Time
+	maxGap     time.Duration // longest time between acknowledgments since takeMaxGap
+	lastError  string
+	generation int
+	ops        int // operations in the current generation
+	unknownOps int // operations in the current generation whose outcome remains unknown
+}
+
+const (
+	maxOpsPerGeneration        = 600
+	maxUnknownOpsPerGeneration = 3
+	// thinkTime paces each client, to leave CPU time for the nodes.
+	thinkTime = 4 * time.Millisecond
+)
+
+// startWorkload starts the given number of clients. They run until stop is called or the test ends.
+func (c *cluster) startWorkload(clients int, seed uint64) *workload {
+	w := &workload{t: c.t, done: make(chan struct{}), lastAck: time.Now()}
+	ids := quipu.NewIDSource(nil)
+	for i := range clients {
+		u := &user{workload: w, id: i, ids: ids, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
+		for _, n := range c.nodes {
+			client := n.newRawClient([]string{"http", "resp"}[i%2])
+			client.timeout = 6 * time.Second
+			u.nodes = append(u.nodes, client)
+		}
+		u.firstNode = i / 2 % len(u.nodes)
+		w.wg.Go(u.run)
+	}
+	return w
+}
+
+func (w *workload) recordAck() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := time.Now()
+	w.maxGap, w.lastAck = max(w.maxGap, now.Sub(w.lastAck)), now
+	w.acked++
+}
+
+func (w *workload) recordUnknown() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.unknownOps++
+}
+
+func (w *workload) recordError(text string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.lastError = text
+}
+
+// assignGeneration counts a new operation and returns the generation it belongs to.
+func (w *workload) assignGeneration() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ops++
+	if w.ops > maxOpsPerGeneration || w.unknownOps >= maxUnknownOpsPerGeneration {
+		w.generation++
+		w.ops, w.unknownOps = 0, 0
+	}
+	return w.generation
+}
+
+// waitForAcks waits until n more operations have been acknowledged.
+func (w *workload) waitForAcks(n int64) {
+	w.t.Helper()
+	w.mu.Lock()
+	target := w.acked + n
+	w.mu.Unlock()
+	waitFor(w.t, fmt.Sprint(n, " more acknowledgments"), func() error {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.acked < target {
+			return fmt.Errorf("%d are missing; last error: %s", target-w.acked, w.lastError)
+		}
+		return nil
+	})
+}
+
+// stop stops the clients. It waits until every write with a request ID has been acknowledged.
+func (w *workload) stop() {
+	close(w.done)
+	w.wg.Wait()
+}
+
+// user is one sequential client of a workload.
+type user struct {
+	*workload
+	id        int
+	ids       *quipu.IDSource
+	rng       *rand.Rand
+	nodes     []*rawClient // one connection per node
+	firstNode int          // index of the node to try first
+}
+
+func (u *user) run() {
+	defer func() {
+		for _, c := range u.nodes {
+			c.close()
+		}
+	}()
+	ticker := time.NewTicker(thinkTime)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-u.done:
+			return
+		case <-u.t.Context().Done():
+			return
+		case <-ticker.C:
+		}
+		op, sendOnce := u.nextOp()
+		call := u.Invoke(u.id, op)
+		if res, known := u.do(op, sendOnce); known {
+			call.Return(res)
+		} else {
+			u.recordUnknown()
+		}
+	}
+}
+
+// nextOp returns a random operation, and whether to send it only once, without a request ID.
+func (u *user) nextOp() (op quipu.Op, sendOnce bool) {
+	n := u.assignGeneration()
+	name, set := fmt.Sprint("c", n), fmt.Sprint("s", n)
+	switch p := u.rng.IntN(20); {
+	case p < 5:
+		return getOp(name), true
+	case p == 5:
+		return countOp(set), true
+	case p == 6 && u.nodes[0].protocol == "http":
+		return quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Item: fmt.Sprint("i", u.rng.IntN(50))}, false
+	default:
+		return addOp(name, int64(1+u.rng.IntN(3))), p < 9
+	}
+}
+
+// do sends op, and retries it until it succeeds unless sendOnce is set. It reports whether the outcome
+// is known.
+func (u *user) do(op quipu.Op, sendOnce bool) (res quipu.Result, known bool) {
+	id := ""
+	if !sendOnce {
+		id = u.ids.Next().String()
+	}
+	for node := u.firstNode; ; node++ {
+		c := u.nodes[node%len(u.nodes)]
+		res, err := c.call(op, id)
+		switch {
+		case err == nil && res.Code == quipu.CodeOK:
+			u.recordAck()
+			return res, true
+		case errors.Is(err, errNotSent):
+			res.Code = quipu.CodeNotReady
+		case err != nil:
+			u.recordError(err.Error())
+		default:
+			u.recordError(c.lastError)
+		}
+		switch {
+		case op.Kind.Reads():
+			return quipu.Result{Code: quipu.CodeNotReady}, true // a failed read has no effect
+		case sendOnce:
+			return res, res.Code != quipu.CodeUnknown
+		case u.t.Context().Err() != nil:
+			return res, false
+		}
+		if errors.Is(err, errNotSent) {
+			time.Sleep(thinkTime)
+		}
+	}
+}
+
+// verify stops the workload and checks the final values and the history. It then stops the nodes
+// and runs quipu verify on their data directories.
+func (c *cluster) verify(w *workload) {
+	c.t.Helper()
+	w.waitForAcks(1)
+	w.stop()
+	var totalAcked, totalCounted, totalSent int64
+	for generation := range w.generation + 1 {
+		name := fmt.Sprint("c", generation)
+		value := c.readFromAllNodes(w, getOp(name))
+		c.readFromAllNodes(w, countOp(fmt.Sprint("s", generation)))
+		if err := w.CheckSum(name, value); err != nil {
+			c.t.Error(err)
+		}
+		acked, sent := w.Sum(name)
+		totalAcked += acked
+		totalCounted += value
+		totalSent += sent
+	}
+	c.t.Logf("sum of deltas: %d acknowledged, %d counted, %d sent", totalAcked, totalCounted, totalSent)
+	applied, notApplied, unknown := w.Counts()
+	c.t.Logf("operations: %d applied, %d not applied, %d unknown", applied, notApplied, unknown)
+	if err := w.Check(time.Minute); err != nil {
+		c.t.Error(err)
+	}
+	for _, n := range c.running() {
+		n.stop()
+		var out outputBuffer
+		cmd := exec.Command(binary, "verify", n.dir)
+		cmd.Stdout, cmd.Stderr = &out, &out
+		if err := n.startCmd(cmd); err != nil {
+			c.t.Fatal(err)
+		}
+		if err := cmd.Wait(); err != nil {
+			c.t.Errorf("verify %s: %v\n%s", n.name, err, out.String())
+		}
+	}
+}
+
+// readFromAllNodes sends a read to every running node, records the results in the workload's
+// history, and returns the last value.
+func (c *cluster) readFromAllNodes(w *workload, op quipu.Op) (value int64) {
+	c.t.Helper()
+	const firstClientID = 1000 // above the IDs of the workload's users
+	for i, n := range c.running() {
+		client := n.newRawClient([]string{"http", "resp"}[i%2])
+		call := w.Invoke(firstClientID+i, op)
+		res, err := client.call(op, "")
+		client.close()
+		if err != nil || res.Code != quipu.CodeOK {
+			c.t.Errorf("read %s on %s: got %v, %v, want success: %s", op.Name, n.name, res.Code, err, client.lastError)
+			continue
+		}
+		call.Return(res)
+		value = res.Value
+	}
+	return value
+}
