@@ -1,7 +1,9 @@
-// Package model is the plain ledger: what docs/reference/semantics.md says, in Go maps,
-// without cleverness. The fast ledger is held to it by random tests, and
-// package memstore serves it as the reference store. It is not safe for
-// concurrent use.
+// Package model is the reference implementation of docs/reference/semantics.md. It uses plain Go maps
+// and favors clarity over speed. Randomized tests compare package ledger with it, package memstore
+// wraps it as a store, and the table store runs operations on one counter through [NameModel].
+//
+// A name is a counter or an item set. Package ledger defines the other terms. All times are Unix
+// milliseconds. The types in this package are not safe for concurrent use.
 package model
 
 import (
@@ -17,23 +19,23 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Settings are those that change an answer, in milliseconds.
+// Settings holds the request ID retention and the max clock skew, in milliseconds.
 type Settings struct{ WindowMs, SkewMs int64 }
 
-// Model is the state of the plain ledger.
+// Model is the reference state machine.
 type Model struct {
-	settings     Settings
-	time         int64 // log time
-	number       uint64
-	horizon      int64
-	tenants      map[string]*tenant
-	timed        map[idKey]kept
-	untimed      [2]map[idKey]kept // the present generation, the one before
-	generation   int64             // when the present generation began
-	generations  uint64            // how many have begun
-	incarnations map[[16]byte]*incarnation
-	current      map[string][16]byte // by node
-	single       *Single             // of whom it is a part, or nil
+	settings          Settings
+	time              int64  // log time
+	opNumber          uint64 // number of the last operation
+	horizon           int64  // timed request IDs at or before this time have expired
+	tenants           map[string]*tenant
+	timedIDs          map[idKey]idRecord
+	untimedIDs        [2]map[idKey]idRecord // the current and the previous generation
+	idGenerationStart int64
+	idGeneration      uint64 // number of the current generation; 0 before the first entry
+	incarnations      map[[16]byte]*incarnation
+	current           map[string][16]byte // latest incarnation of each node
+	nameModel         *Single             // the NameModel that wraps this model, or nil
 }
 
 type tenant struct {
@@ -41,6 +43,7 @@ type tenant struct {
 	lastRemoval uint64
 }
 
+// entry is the state of a counter or item set.
 type entry struct {
 	kind     quipu.NameKind
 	value    int64
@@ -54,18 +57,18 @@ type idKey struct {
 	ordinal           uint32
 }
 
-// kept is what is remembered of an applied operation.
-type kept struct {
-	op     quipu.Op // with options but without the id; a KindRemember tells of another one
+// idRecord is the operation and result stored under a request ID.
+type idRecord struct {
+	op     quipu.Op // without the ID; a KindImportID describes the original operation
 	result quipu.Result
-	loaded bool // Single.Load brought it
+	loaded bool // passed to Load, so Save omits it
 }
 
 type incarnation struct {
-	node  string
-	last  uint64
-	ended bool
-	// results of the last batches, by number
+	node         string
+	lastSequence uint64
+	ended        bool
+	// results holds the results of recent batches by sequence number.
 	results map[uint64][]store.RecordResult
 }
 
@@ -75,120 +78,120 @@ func New(s Settings) *Model {
 		settings:     s,
 		horizon:      math.MinInt64,
 		tenants:      make(map[string]*tenant),
-		timed:        make(map[idKey]kept),
-		untimed:      [2]map[idKey]kept{make(map[idKey]kept), make(map[idKey]kept)},
+		timedIDs:     make(map[idKey]idRecord),
+		untimedIDs:   [2]map[idKey]idRecord{make(map[idKey]idRecord), make(map[idKey]idRecord)},
 		incarnations: make(map[[16]byte]*incarnation),
 		current:      make(map[string][16]byte),
 	}
 }
 
-// Begin applies the entry that begins an incarnation.
-func (m *Model) Begin(stamp int64, node string, id [16]byte) {
-	m.Advance(stamp)
-	if former, ok := m.current[node]; ok {
-		m.incarnations[former].ended = true
-		m.incarnations[former].results = nil
+// Begin starts an incarnation of a node and ends the node's previous one.
+func (m *Model) Begin(timestamp int64, node string, id [16]byte) {
+	m.Advance(timestamp)
+	if previous, ok := m.current[node]; ok {
+		m.incarnations[previous].ended = true
+		m.incarnations[previous].results = nil
 	}
 	m.current[node] = id
 	m.incarnations[id] = &incarnation{node: node, results: make(map[uint64][]store.RecordResult)}
 }
 
-// Set applies the entry that changes the settings.
-func (m *Model) Set(stamp int64, s Settings) {
+// SetSettings changes the settings and advances log time.
+func (m *Model) Set(timestamp int64, s Settings) {
 	m.settings = s
-	m.Advance(stamp)
+	m.Advance(timestamp)
 }
 
-// Advance moves log time, and forgets the request ids that are too old.
-func (m *Model) Advance(stamp int64) {
+// Advance advances log time and deletes expired request IDs.
+func (m *Model) Advance(timestamp int64) {
 	before := m.time
-	m.time = max(m.time, stamp)
+	m.time = max(m.time, timestamp)
 	m.horizon = max(m.horizon, m.time-m.settings.WindowMs)
-	maps.DeleteFunc(m.timed, func(k idKey, _ kept) bool {
+	maps.DeleteFunc(m.timedIDs, func(k idKey, _ idRecord) bool {
 		id := quipu.RequestID{Key: k.key, Timed: true}
 		return id.Time() <= m.horizon
 	})
-	if m.generations == 0 {
-		m.generations, m.generation = 1, m.time
+	if m.idGeneration == 0 {
+		m.idGeneration, m.idGenerationStart = 1, m.time
 	}
-	if age := m.time - m.generation; age >= m.settings.WindowMs {
-		m.generations++
-		m.untimed[1] = m.untimed[0]
+	if age := m.time - m.idGenerationStart; age >= m.settings.WindowMs {
+		m.idGeneration++
+		m.untimedIDs[1] = m.untimedIDs[0]
 		if age >= 2*m.settings.WindowMs && m.time-before >= m.settings.WindowMs {
-			m.generations++
-			m.untimed[1] = make(map[idKey]kept)
+			m.idGeneration++
+			m.untimedIDs[1] = make(map[idKey]idRecord)
 		}
-		m.untimed[0] = make(map[idKey]kept)
-		m.generation = m.time
+		m.untimedIDs[0] = make(map[idKey]idRecord)
+		m.idGenerationStart = m.time
 	}
 }
 
-// Apply applies a batch entry and fills b.Results unless the fate is Gap or
-// Ended.
-func (m *Model) Apply(stamp int64, id [16]byte, number uint64, b *store.Batch) store.Fate {
-	m.Advance(stamp)
+// Apply applies a batch of incarnation id if it has the next sequence number. It fills b.Results if
+// the status is store.Applied or store.Duplicate.
+func (m *Model) Apply(timestamp int64, id [16]byte, sequence uint64, b *store.Batch) store.Fate {
+	m.Advance(timestamp)
 	inc := m.incarnations[id]
 	switch {
 	case inc == nil:
 		return store.Ended
-	case number <= inc.last:
-		b.Results = append(b.Results[:0], inc.results[number]...)
+	case sequence <= inc.lastSequence:
+		b.Results = append(b.Results[:0], inc.results[sequence]...)
 		return store.Duplicate
 	case inc.ended:
 		return store.Ended
-	case number > inc.last+1:
+	case sequence > inc.lastSequence+1:
 		return store.Gap
 	}
-	b.Results = m.records(b)
-	inc.last = number
-	inc.results[number] = slices.Clone(b.Results)
-	if number > store.KeptResults {
-		delete(inc.results, number-store.KeptResults)
+	b.Results = m.applyRecords(b)
+	inc.lastSequence = sequence
+	inc.results[sequence] = slices.Clone(b.Results)
+	if sequence > store.KeptResults {
+		delete(inc.results, sequence-store.KeptResults)
 	}
 	return store.Applied
 }
 
-func (m *Model) records(b *store.Batch) []store.RecordResult {
+func (m *Model) applyRecords(b *store.Batch) []store.RecordResult {
 	results := make([]store.RecordResult, len(b.Records))
 	groups := b.Groups
 	for i := 0; i < len(b.Records); {
 		if len(groups) > 0 && groups[0].First == i {
 			g := groups[0]
 			groups = groups[1:]
-			m.group(&g, b.Records[i:i+g.Count], results[i:i+g.Count])
+			m.applyGroup(&g, b.Records[i:i+g.Count], results[i:i+g.Count])
 			i += g.Count
 			continue
 		}
-		results[i] = m.record(&b.Records[i])
+		results[i] = m.applyRecord(&b.Records[i])
 		i++
 	}
 	return results
 }
 
-// record runs one record, a folded one add by add.
-func (m *Model) record(r *store.Record) store.RecordResult {
+// applyRecord applies one record. It applies coalesced adds one at a time.
+func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	if r.Ops == 1 {
-		m.number++
-		return store.RecordResult{Result: m.withID(&r.Op)}
+		m.opNumber++
+		return store.RecordResult{Result: m.applyOnce(&r.Op)}
 	}
-	if m.single != nil {
-		if out, ok := m.single.atOnce(r); ok {
+	if m.nameModel != nil {
+		if out, ok := m.nameModel.tryBulkAdd(r); ok {
 			return out
 		}
 	}
 	out := store.RecordResult{}
-	first := m.number + 1
-	refusals := &store.Refusals{}
+	first := m.opNumber + 1
+	overflows := &store.Refusals{}
 	if e := m.find(r.Op.Tenant, r.Op.Name); e != nil {
-		refusals.Before = e.revision
+		overflows.Before = e.revision
 	}
 	position := uint32(0)
 	for _, run := range append([]store.Run{{Delta: r.Op.Value, Times: r.Times}}, r.More...) {
 		for range run.Times {
-			m.number++
+			m.opNumber++
 			op := r.Op
 			op.Value = run.Delta
-			res := m.do(&op)
+			res := m.applyOp(&op)
 			switch {
 			case position == 0:
 				out.Result = res
@@ -196,52 +199,53 @@ func (m *Model) record(r *store.Record) store.RecordResult {
 				out.Value, out.ExpireAt, out.Kind = res.Value, res.ExpireAt, res.Kind
 			}
 			if res.Code == quipu.CodeOverflow {
-				refusals.Add(position, 1, run.Delta)
+				overflows.Add(position, 1, run.Delta)
 			}
 			position++
 		}
 	}
-	if out.Code == quipu.CodeOverflow { // the first was refused, not all
+	if out.Code == quipu.CodeOverflow { // an overflow rejects only the first add, not the record
 		out.Code = quipu.CodeOK
 	}
 	if out.Code == quipu.CodeOK {
 		out.Revision, out.Delta = first, 0
 	}
-	if refusals.Count() > 0 {
-		out.Refusals = refusals
+	if overflows.Count() > 0 {
+		out.Refusals = overflows
 	}
 	return out
 }
 
-// withID runs one operation behind its request id.
-func (m *Model) withID(op *quipu.Op) quipu.Result {
+// applyOnce applies an operation and records its request ID, if it has one. A retry returns the
+// original result instead.
+func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 	id := op.ID()
 	if id.IsZero() {
-		return m.do(op)
+		return m.applyOp(op)
 	}
-	switch known, first := m.known(op); {
-	case m.tooOld(op):
-		return m.refused(op, quipu.CodeIDExpired)
-	case known == same, known == alone:
-		first.Replayed = true
-		return first
-	case known == other:
-		return m.refused(op, quipu.CodeIDReused)
+	switch status, original := m.lookupID(op); {
+	case m.isIDExpired(op):
+		return m.reject(op, quipu.CodeIDExpired)
+	case status == idSameOp, status == idSameOpUngrouped:
+		original.Replayed = true
+		return original
+	case status == idOtherOp:
+		return m.reject(op, quipu.CodeIDReused)
 	case id.Timed && id.Time() > m.time+m.settings.SkewMs:
-		return m.refused(op, quipu.CodeIDAhead)
-	case m.single != nil && m.single.full():
-		return m.refused(op, quipu.CodeIDsFull)
+		return m.reject(op, quipu.CodeIDAhead)
+	case m.nameModel != nil && m.nameModel.atIDLimit():
+		return m.reject(op, quipu.CodeIDsFull)
 	}
-	res := m.do(op)
+	res := m.applyOp(op)
 	if res.Code == quipu.CodeOK {
-		m.remember(op, res)
+		m.recordID(op, res)
 	}
 	return res
 }
 
-// tooOld reports whether the operation's id may have been forgotten. One without a time
-// of its own is as old as its first use, which only a KindRemember tells.
-func (m *Model) tooOld(op *quipu.Op) bool {
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an untimed ID is
+// known only for KindImportID, which carries the time of the ID's first use.
+func (m *Model) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
 	if !id.Timed && op.Kind == quipu.KindRemember {
 		return store.UseOf(op, quipu.Result{}).Result.Now <= m.time-m.settings.WindowMs
@@ -249,34 +253,36 @@ func (m *Model) tooOld(op *quipu.Op) bool {
 	return id.Timed && id.Time() <= m.horizon
 }
 
-type knowledge int
+// idStatus is the outcome of a request ID lookup.
+type idStatus int
 
 const (
-	unknown knowledge = iota
-	same
-	alone // same, which says nothing of the others of a group; see store.Use
-	other
+	idUnused          idStatus = iota
+	idSameOp                   // used by the same operation
+	idSameOpUngrouped          // like idSameOp, but migrated from a table store, which may have omitted the rest of the group
+	idOtherOp                  // used by a different operation
 )
 
-func (m *Model) known(op *quipu.Op) (knowledge, quipu.Result) {
+// lookupID returns the status of op's request ID and, for a retry, the original result.
+func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
-	k, ok := m.timed[key]
+	k, ok := m.timedIDs[key]
 	if !id.Timed {
-		if k, ok = m.untimed[0][key]; !ok {
-			k, ok = m.untimed[1][key]
+		if k, ok = m.untimedIDs[0][key]; !ok {
+			k, ok = m.untimedIDs[1][key]
 		}
 	}
 	switch {
 	case !ok:
-		return unknown, quipu.Result{}
+		return idUnused, quipu.Result{}
 	case !sameOperation(&k.op, op):
-		return other, quipu.Result{}
+		return idOtherOp, quipu.Result{}
 	}
 	if use := store.UseOf(&k.op, k.result); use.Alone(op) {
-		return alone, k.result
+		return idSameOpUngrouped, k.result
 	}
-	return same, k.result
+	return idSameOp, k.result
 }
 
 func sameOperation(a, b *quipu.Op) bool {
@@ -289,32 +295,32 @@ func sameOperation(a, b *quipu.Op) bool {
 	return a.Kind == b.Kind && a.Item == b.Item && a.Value == b.Value && x == y
 }
 
-func (m *Model) remember(op *quipu.Op, res quipu.Result) {
+func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	id := op.ID()
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
 	o.ID = quipu.RequestID{}
 	use := store.UseOf(op, res)
-	k := kept{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: use.Result}
+	k := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: use.Result}
 	switch {
 	case id.Timed:
-		m.timed[key] = k
-	case op.Kind == quipu.KindRemember && use.Result.Now <= m.generation:
-		m.untimed[1][key] = k // as if it had been used here then
+		m.timedIDs[key] = k
+	case op.Kind == quipu.KindRemember && use.Result.Now <= m.idGenerationStart:
+		m.untimedIDs[1][key] = k // the migrated ID was first used before the current generation
 	default:
-		m.untimed[0][key] = k
+		m.untimedIDs[0][key] = k
 	}
 }
 
-// group runs the records of a group.
-func (m *Model) group(g *store.Group, records []store.Record, results []store.RecordResult) {
-	all := func(code quipu.Code) {
+// applyGroup applies a group of records as a transaction. See "Groups" in docs/reference/semantics.md.
+func (m *Model) applyGroup(g *store.Group, records []store.Record, results []store.RecordResult) {
+	rejectAll := func(code quipu.Code) {
 		for i := range records {
-			m.number++
-			results[i].Result = m.refused(&records[i].Op, code)
+			m.opNumber++
+			results[i].Result = m.reject(&records[i].Op, code)
 		}
 	}
-	writes, keyed, replays, reused := 0, 0, 0, 0
+	writes, withID, replays, reused := 0, 0, 0, 0
 	for i := range records {
 		op := &records[i].Op
 		if op.Kind.Reads() {
@@ -322,66 +328,66 @@ func (m *Model) group(g *store.Group, records []store.Record, results []store.Re
 		}
 		writes++
 		if id := op.ID(); !id.IsZero() {
-			keyed++
-			if m.tooOld(op) {
-				continue // expired: neither known nor a replay
+			withID++
+			if m.isIDExpired(op) {
+				continue // an expired ID counts as neither replayed nor reused
 			}
-			switch k, _ := m.known(op); k {
-			case same:
+			switch k, _ := m.lookupID(op); k {
+			case idSameOp:
 				replays++
-			case other:
+			case idOtherOp:
 				reused++
 			}
 		}
 	}
 	replay := writes > 0 && replays == writes
-	if g.AllOrNothing && keyed > 0 && keyed < writes {
-		all(quipu.CodeInvalid)
+	if g.AllOrNothing && withID > 0 && withID < writes {
+		rejectAll(quipu.CodeInvalid)
 		return
 	}
 	if g.AllOrNothing && !replay && replays+reused > 0 {
-		all(quipu.CodeIDReused)
+		rejectAll(quipu.CodeIDReused)
 		return
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			if !m.holds(w.Tenant, w.Name, w.If) {
-				all(quipu.CodePrecondition)
+			if !m.meetsPrecondition(w.Tenant, w.Name, w.If) {
+				rejectAll(quipu.CodePrecondition)
 				return
 			}
 		}
 	}
 	if !g.AllOrNothing || replay {
 		for i := range records {
-			m.number++
-			results[i].Result = m.withID(&records[i].Op)
+			m.opNumber++
+			results[i].Result = m.applyOnce(&records[i].Op)
 		}
 		return
 	}
 	before := m.snapshot()
 	for i := range records {
-		m.number++
-		results[i].Result = m.withID(&records[i].Op)
+		m.opNumber++
+		results[i].Result = m.applyOnce(&records[i].Op)
 		if results[i].Code == quipu.CodeOK {
 			continue
 		}
 		failed := results[i].Code
-		number := m.number
+		number := m.opNumber
 		m.restore(before)
-		m.number = number - uint64(i) - 1
+		m.opNumber = number - uint64(i) - 1
 		for j := range records {
-			m.number++
+			m.opNumber++
 			code := quipu.CodeAborted
 			if j == i {
 				code = failed
 			}
-			results[j].Result = m.refused(&records[j].Op, code)
+			results[j].Result = m.reject(&records[j].Op, code)
 		}
 		return
 	}
 }
 
-// snapshot copies what a group may change; plain, and slow.
+// snapshot returns a deep copy of the state that a group can change, for rollback.
 func (m *Model) snapshot() *Model {
 	c := *m
 	c.tenants = make(map[string]*tenant, len(m.tenants))
@@ -394,16 +400,16 @@ func (m *Model) snapshot() *Model {
 		}
 		c.tenants[name] = u
 	}
-	c.timed = maps.Clone(m.timed)
-	c.untimed = [2]map[idKey]kept{maps.Clone(m.untimed[0]), maps.Clone(m.untimed[1])}
+	c.timedIDs = maps.Clone(m.timedIDs)
+	c.untimedIDs = [2]map[idKey]idRecord{maps.Clone(m.untimedIDs[0]), maps.Clone(m.untimedIDs[1])}
 	return &c
 }
 
 func (m *Model) restore(c *Model) {
-	m.tenants, m.timed, m.untimed = c.tenants, c.timed, c.untimed
+	m.tenants, m.timedIDs, m.untimedIDs = c.tenants, c.timedIDs, c.untimedIDs
 }
 
-// find returns the name if it is there, nil if it is absent or expired.
+// find returns a name's entry, or nil if the name is absent or has expired.
 func (m *Model) find(tenantName, name string) *entry {
 	t := m.tenants[tenantName]
 	if t == nil {
@@ -418,9 +424,8 @@ func (m *Model) find(tenantName, name string) *entry {
 
 func (m *Model) expired(e *entry) bool { return e.expireAt != 0 && e.expireAt <= m.time }
 
-// touch returns the tenant for a write on the name, and removes the name if it
-// has expired.
-func (m *Model) touch(tenantName, name string) *tenant {
+// prepareWrite returns the tenant, creating it if needed, and removes the name if it has expired.
+func (m *Model) prepareWrite(tenantName, name string) *tenant {
 	t := m.tenants[tenantName]
 	if t == nil {
 		t = &tenant{names: make(map[string]*entry)}
@@ -434,10 +439,10 @@ func (m *Model) touch(tenantName, name string) *tenant {
 
 func (m *Model) remove(t *tenant, name string) {
 	delete(t.names, name)
-	t.lastRemoval = m.number
+	t.lastRemoval = m.opNumber
 }
 
-func (m *Model) holds(tenantName, name string, p quipu.Precondition) bool {
+func (m *Model) meetsPrecondition(tenantName, name string, p quipu.Precondition) bool {
 	e := m.find(tenantName, name)
 	switch p.Kind {
 	case quipu.IfRevision:
@@ -455,9 +460,9 @@ func (m *Model) holds(tenantName, name string, p quipu.Precondition) bool {
 	}
 }
 
-// present is the result that tells how the name stands.
-func (m *Model) present(op *quipu.Op) quipu.Result {
-	res := quipu.Result{Now: m.time, Revision: m.number}
+// currentResult returns a result that describes the current state of op's name.
+func (m *Model) currentResult(op *quipu.Op) quipu.Result {
+	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	if e := m.find(op.Tenant, op.Name); e != nil {
 		res.Existed, res.Kind, res.Value, res.Revision, res.ExpireAt = true, e.kind, e.size(), e.revision, e.expireAt
 		res.Old = res.Value
@@ -472,14 +477,14 @@ func (e *entry) size() int64 {
 	return e.value
 }
 
-func (m *Model) refused(op *quipu.Op, code quipu.Code) quipu.Result {
-	res := m.present(op)
+func (m *Model) reject(op *quipu.Op, code quipu.Code) quipu.Result {
+	res := m.currentResult(op)
 	res.Code = code
 	return res
 }
 
-// needs tells which kind of name an operation needs, if it finds one.
-func needs(op *quipu.Op) quipu.NameKind {
+// requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
+func requiredKind(op *quipu.Op) quipu.NameKind {
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindAdd, quipu.KindReset:
 		return quipu.KindCounter
@@ -493,8 +498,8 @@ func needs(op *quipu.Op) quipu.NameKind {
 	return quipu.KindNone
 }
 
-// do runs one operation under the number m.number.
-func (m *Model) do(op *quipu.Op) quipu.Result {
+// applyOp applies op as operation m.opNumber. It ignores the request ID.
+func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	o := op.Options
 	if o == nil {
 		o = &quipu.Options{}
@@ -505,19 +510,19 @@ func (m *Model) do(op *quipu.Op) quipu.Result {
 	case quipu.KindDropAll:
 		return m.dropAll()
 	case quipu.KindRemember:
-		return quipu.Result{Now: m.time, Revision: m.number}
+		return quipu.Result{Now: m.time, Revision: m.opNumber}
 	}
-	if !m.holds(op.Tenant, op.Name, o.If) {
-		return m.refused(op, quipu.CodePrecondition)
+	if !m.meetsPrecondition(op.Tenant, op.Name, o.If) {
+		return m.reject(op, quipu.CodePrecondition)
 	}
-	res := m.present(op)
+	res := m.currentResult(op)
 	e := m.find(op.Tenant, op.Name)
 	if e != nil {
-		if k := needs(op); k != quipu.KindNone && e.kind != k {
-			return m.refused(op, quipu.CodeWrongKind)
+		if k := requiredKind(op); k != quipu.KindNone && e.kind != k {
+			return m.reject(op, quipu.CodeWrongKind)
 		}
 		if o.RequireKind != quipu.KindNone && e.kind != o.RequireKind {
-			return m.refused(op, quipu.CodeWrongKind)
+			return m.reject(op, quipu.CodeWrongKind)
 		}
 	}
 	switch op.Kind {
@@ -527,64 +532,64 @@ func (m *Model) do(op *quipu.Op) quipu.Result {
 		res.Changed = e != nil && e.items[op.Item]
 		return res
 	case quipu.KindAdd:
-		value, code := sum(res.Value, op.Value, o)
+		value, code := addWithinBounds(res.Value, op.Value, o)
 		if code != quipu.CodeOK {
-			return m.refused(op, code)
+			return m.reject(op, code)
 		}
 		res.Delta = store.Added(res.Old, value)
-		return m.put(op, o, res, value)
+		return m.writeCounter(op, o, res, value)
 	case quipu.KindSet:
 		if e != nil && e.kind == quipu.KindItems {
-			m.remove(m.touch(op.Tenant, op.Name), op.Name)
+			m.remove(m.prepareWrite(op.Tenant, op.Name), op.Name)
 			res.Old, res.ExpireAt = 0, 0
 		}
-		return m.put(op, o, res, op.Value)
+		return m.writeCounter(op, o, res, op.Value)
 	case quipu.KindReset:
 		if e == nil {
-			m.touch(op.Tenant, op.Name)
+			m.prepareWrite(op.Tenant, op.Name)
 			return res
 		}
-		return m.put(op, o, res, 0)
+		return m.writeCounter(op, o, res, 0)
 	case quipu.KindDelete:
-		t := m.touch(op.Tenant, op.Name)
+		t := m.prepareWrite(op.Tenant, op.Name)
 		if e != nil {
 			m.remove(t, op.Name)
-			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, m.number
+			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, m.opNumber
 		}
 		return res
 	case quipu.KindAddItem:
-		t := m.touch(op.Tenant, op.Name)
+		t := m.prepareWrite(op.Tenant, op.Name)
 		if e == nil {
 			e = &entry{kind: quipu.KindItems, items: make(map[string]bool)}
 			t.names[strings.Clone(op.Name)] = e
 		}
 		if !e.items[op.Item] {
 			e.items[strings.Clone(op.Item)] = true
-			e.revision = m.number
+			e.revision = m.opNumber
 			res.Changed = true
 		}
 		res.Kind, res.Value, res.Revision = e.kind, e.size(), e.revision
 		return res
 	case quipu.KindRemoveItem:
-		t := m.touch(op.Tenant, op.Name)
+		t := m.prepareWrite(op.Tenant, op.Name)
 		if e == nil || !e.items[op.Item] {
 			return res
 		}
 		delete(e.items, op.Item)
-		e.revision = m.number
+		e.revision = m.opNumber
 		res.Changed = true
-		res.Value, res.Revision = e.size(), m.number
+		res.Value, res.Revision = e.size(), m.opNumber
 		if len(e.items) == 0 {
 			m.remove(t, op.Name)
 			res.Kind, res.ExpireAt = quipu.KindNone, 0
 		}
 		return res
 	case quipu.KindExpire:
-		t := m.touch(op.Tenant, op.Name)
+		t := m.prepareWrite(op.Tenant, op.Name)
 		if e == nil {
 			return res
 		}
-		at, set := m.expiry(o.Expiry, e.expireAt)
+		at, set := m.newExpiry(o.Expiry, e.expireAt)
 		switch {
 		case !set:
 			return res
@@ -592,8 +597,8 @@ func (m *Model) do(op *quipu.Op) quipu.Result {
 			return res
 		}
 		res.Changed = true
-		e.revision, e.expireAt = m.number, at
-		res.Revision, res.ExpireAt = m.number, at
+		e.revision, e.expireAt = m.opNumber, at
+		res.Revision, res.ExpireAt = m.opNumber, at
 		if m.expired(e) {
 			m.remove(t, op.Name)
 			res.Kind, res.ExpireAt = quipu.KindNone, 0
@@ -607,23 +612,23 @@ func (m *Model) do(op *quipu.Op) quipu.Result {
 		}
 		return res
 	default:
-		return m.refused(op, quipu.CodeInvalid)
+		return m.reject(op, quipu.CodeInvalid)
 	}
 }
 
-// put gives a counter its value and expiry.
-func (m *Model) put(op *quipu.Op, o *quipu.Options, res quipu.Result, value int64) quipu.Result {
-	t := m.touch(op.Tenant, op.Name)
+// writeCounter sets a counter's value and expiry, creating the counter if needed.
+func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, value int64) quipu.Result {
+	t := m.prepareWrite(op.Tenant, op.Name)
 	e := t.names[op.Name]
 	if e == nil {
 		e = &entry{kind: quipu.KindCounter}
 		t.names[strings.Clone(op.Name)] = e
 	}
-	e.value, e.revision = value, m.number
-	if at, set := m.expiry(o.Expiry, e.expireAt); set {
+	e.value, e.revision = value, m.opNumber
+	if at, set := m.newExpiry(o.Expiry, e.expireAt); set {
 		e.expireAt = at
 	}
-	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, m.number, e.expireAt
+	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, m.opNumber, e.expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
@@ -631,8 +636,9 @@ func (m *Model) put(op *quipu.Op, o *quipu.Options, res quipu.Result, value int6
 	return res
 }
 
-// expiry returns the new expiry, and whether it is set or removed at all.
-func (m *Model) expiry(x quipu.Expiry, present int64) (at int64, set bool) {
+// newExpiry evaluates x against the current expiry. If set is true, the expiry becomes at, with 0
+// meaning none.
+func (m *Model) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
 	switch x.Mode {
 	case quipu.ExpiryKeep:
 		return 0, false
@@ -645,29 +651,29 @@ func (m *Model) expiry(x quipu.Expiry, present int64) (at int64, set bool) {
 			at = math.MaxInt64
 		}
 	}
-	if x.AlsoIfSome && present == 0 {
+	if x.AlsoIfSome && current == 0 {
 		return 0, false
 	}
 	switch x.Cond {
 	case quipu.ExpiryIfNone:
-		set = present == 0
+		set = current == 0
 	case quipu.ExpiryIfSome:
-		set = present != 0
+		set = current != 0
 	case quipu.ExpiryIfLater:
-		set = present != 0 && at > present
+		set = current != 0 && at > current
 	case quipu.ExpiryIfSooner:
-		set = present == 0 || at < present
+		set = current == 0 || at < current
 	default:
 		set = true
 	}
 	if at <= 0 {
-		at = 1 // long past; 0 would be none
+		at = 1 // 0 would mean no expiry
 	}
 	return at, set
 }
 
-// sum adds within the bounds.
-func sum(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
+// addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
+func addWithinBounds(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
 	lower, upper := int64(math.MinInt64), int64(math.MaxInt64)
 	if o.HasLower {
 		lower = o.Lower
@@ -675,22 +681,22 @@ func sum(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
 	if o.HasUpper {
 		upper = o.Upper
 	}
-	end := new(big.Int).Add(big.NewInt(value), big.NewInt(delta))
+	total := new(big.Int).Add(big.NewInt(value), big.NewInt(delta))
 	switch {
-	case end.Cmp(big.NewInt(upper)) > 0:
-		return bound(upper, o.HasUpper, o.Saturate)
-	case end.Cmp(big.NewInt(lower)) < 0:
-		return bound(lower, o.HasLower, o.Saturate)
+	case total.Cmp(big.NewInt(upper)) > 0:
+		return saturateOrReject(upper, o.HasUpper, o.Saturate)
+	case total.Cmp(big.NewInt(lower)) < 0:
+		return saturateOrReject(lower, o.HasLower, o.Saturate)
 	default:
-		return end.Int64(), quipu.CodeOK
+		return total.Int64(), quipu.CodeOK
 	}
 }
 
-func bound(at int64, given, saturate bool) (int64, quipu.Code) {
+func saturateOrReject(limit int64, hasBound, saturate bool) (int64, quipu.Code) {
 	switch {
 	case saturate:
-		return at, quipu.CodeOK
-	case given:
+		return limit, quipu.CodeOK
+	case hasBound:
 		return 0, quipu.CodeOutOfBounds
 	default:
 		return 0, quipu.CodeOverflow
@@ -698,34 +704,34 @@ func bound(at int64, given, saturate bool) (int64, quipu.Code) {
 }
 
 func (m *Model) dropTenant(name string) quipu.Result {
-	t := m.touch(name, "")
-	res := quipu.Result{Now: m.time, Revision: m.number, Old: int64(len(t.names))}
+	t := m.prepareWrite(name, "")
+	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: int64(len(t.names))}
 	t.names = make(map[string]*entry)
-	t.lastRemoval = m.number
+	t.lastRemoval = m.opNumber
 	return res
 }
 
 func (m *Model) dropAll() quipu.Result {
-	res := quipu.Result{Now: m.time, Revision: m.number}
+	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	for name, t := range m.tenants {
 		if !quipu.Reserved(name) {
 			res.Old += int64(len(t.names))
 			t.names = make(map[string]*entry)
-			t.lastRemoval = m.number
+			t.lastRemoval = m.opNumber
 		}
 	}
 	return res
 }
 
-// Read answers reads outside the log; now is the stamp that would be given.
+// Read executes read-only operations without a log entry. now only affects Result.Now.
 func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 	for i := range ops {
-		results[i] = m.do(&ops[i])
+		results[i] = m.applyOp(&ops[i])
 		results[i].Now = max(now, m.time)
 	}
 }
 
-// List answers a page.
+// List returns one page of names, items or tenants.
 func (m *Model) List(req store.ListRequest) store.ListPage {
 	var entries []store.ListEntry
 	t := m.tenants[req.Tenant]
@@ -768,7 +774,7 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 	return page
 }
 
-// Size returns how many names the tenant has, expired ones included.
+// Size returns the number of names in a tenant, including expired names that have not been swept.
 func (m *Model) Size(tenantName string) int64 {
 	if t := m.tenants[tenantName]; t != nil {
 		return int64(len(t.names))
@@ -776,7 +782,7 @@ func (m *Model) Size(tenantName string) int64 {
 	return 0
 }
 
-// Random returns a name of the tenant.
+// Random returns a random name of the tenant, or false if it has none.
 func (m *Model) Random(tenantName string) (string, bool) {
 	page := m.List(store.ListRequest{Tenant: tenantName, Limit: math.MaxInt})
 	if len(page.Entries) == 0 {
@@ -785,7 +791,7 @@ func (m *Model) Random(tenantName string) (string, bool) {
 	return page.Entries[rand.IntN(len(page.Entries))].Name, true
 }
 
-// Expired returns the names whose expiry is at or before now, at most limit.
+// Expired returns up to limit sweep operations for names that expire at or before now.
 func (m *Model) Expired(now int64, limit int) []quipu.Op {
 	var ops []quipu.Op
 	for _, tenantName := range slices.Sorted(maps.Keys(m.tenants)) {
@@ -798,14 +804,17 @@ func (m *Model) Expired(now int64, limit int) []quipu.Op {
 	return ops
 }
 
-// Time returns log time, Number the number of the last operation.
-func (m *Model) Time() int64    { return m.time }
-func (m *Model) Number() uint64 { return m.number }
+// Time returns log time.
+func (m *Model) Time() int64 { return m.time }
 
-// UsedIDs returns a page of the request ids that are remembered.
+// LastOpNumber returns the number of the last operation applied.
+func (m *Model) Number() uint64 { return m.opNumber }
+
+// UsedIDs returns a page of the retained request IDs. cursor is the Next field of the previous page,
+// or "" for the first page.
 func (m *Model) UsedIDs(cursor string, limit int) store.UsedPage {
 	all := make(map[string]store.UsedID)
-	for i, ids := range []map[idKey]kept{m.timed, m.untimed[0], m.untimed[1]} {
+	for i, ids := range []map[idKey]idRecord{m.timedIDs, m.untimedIDs[0], m.untimedIDs[1]} {
 		for key, k := range ids {
 			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: i == 0}
 			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Use: store.UseOf(&k.op, k.result)}
@@ -813,20 +822,20 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedPage {
 		}
 	}
 	page := store.UsedPage{WindowMs: m.time - m.horizon, SkewMs: m.settings.SkewMs}
-	places := slices.Sorted(maps.Keys(all))
-	first, found := slices.BinarySearch(places, cursor)
+	cursors := slices.Sorted(maps.Keys(all))
+	first, found := slices.BinarySearch(cursors, cursor)
 	if found {
 		first++
 	}
-	for _, at := range places[first:] {
+	for _, next := range cursors[first:] {
 		if len(page.IDs) == limit {
 			return page
 		}
-		page.IDs, page.Next = append(page.IDs, all[at]), at
+		page.IDs, page.Next = append(page.IDs, all[next]), next
 	}
 	page.Next = ""
 	return page
 }
 
-// IDs returns how many request ids are remembered.
-func (m *Model) IDs() int { return len(m.timed) + len(m.untimed[0]) + len(m.untimed[1]) }
+// IDCount returns the number of retained request IDs.
+func (m *Model) IDs() int { return len(m.timedIDs) + len(m.untimedIDs[0]) + len(m.untimedIDs[1]) }

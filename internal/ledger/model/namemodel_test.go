@@ -17,27 +17,31 @@ var settings = model.Settings{WindowMs: 60_000, SkewMs: 5_000}
 
 const start = 1_700_000_000_000
 
-// TestSingle: a name that is loaded and saved for each batch gets the same results
-// as in a ledger that keeps all, with the request ids that its batches carry.
-func TestSingle(t *testing.T) {
-	for seed := range uint64(20) {
+// TestNameModelMatchesModel checks that a NameModel that is loaded and saved around every batch
+// returns the same results as a long-lived Model. It loads only the request IDs that the batch uses.
+func TestNameModelMatchesModel(t *testing.T) {
+	seeds := uint64(20)
+	if testing.Short() {
+		seeds = 4
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
-			whole := model.New(settings)
+			reference := model.New(settings)
 			incarnation := [16]byte{1}
-			whole.Begin(start, "n", incarnation)
-			number := uint64(0)
-			apply := func(stamp int64, b *store.Batch) {
-				number++
-				if fate := whole.Apply(stamp, incarnation, number, b); fate != store.Applied {
-					t.Fatal(fate)
+			reference.Begin(start, "n", incarnation)
+			sequence := uint64(0)
+			apply := func(timestamp int64, b *store.Batch) {
+				sequence++
+				if status := reference.Apply(timestamp, incarnation, sequence, b); status != store.Applied {
+					t.Fatalf("batch %d: got status %v, want %v", sequence, status, store.Applied)
 				}
 			}
 			now := int64(start)
-			g := &storetest.Generator{Rand: rng, Now: func() int64 { return now }, Number: whole.Number, WindowMs: settings.WindowMs}
-			begun := model.Load(settings, "t", "c", model.Name{}, nil, 0)
-			begun.Advance(start)
-			name, _ := begun.Save()
+			g := &storetest.Generator{Rand: rng, Now: func() int64 { return now }, Number: reference.Number, WindowMs: settings.WindowMs}
+			initial := model.Load(settings, "t", "c", model.Name{}, nil, 0)
+			initial.Advance(start)
+			state, _ := initial.Save()
 			ids := make(map[quipu.RequestID]model.UsedID)
 			for step := range 500 {
 				now += int64(rng.IntN(400))
@@ -45,10 +49,10 @@ func TestSingle(t *testing.T) {
 					now += rng.Int64N(2 * settings.WindowMs)
 				}
 				a, b := new(store.Batch), new(store.Batch)
-				fill(g, rng, a, b)
+				addRandomOps(g, rng, a, b)
 
-				whole.Advance(now)
-				if sweep := whole.Expired(now, 1); len(sweep) > 0 {
+				reference.Advance(now)
+				if sweep := reference.Expired(now, 1); len(sweep) > 0 {
 					s := new(store.Batch)
 					s.Add(&sweep[0], 0, false)
 					apply(now, s)
@@ -56,16 +60,16 @@ func TestSingle(t *testing.T) {
 				apply(now, a)
 
 				var known []model.UsedID
-				asked := make(map[quipu.RequestID]bool)
+				seen := make(map[quipu.RequestID]bool)
 				for i := range b.Records {
 					id := b.Records[i].Op.ID()
 					used, ok := ids[id]
-					if ok && !asked[id] && (id.Timed || used.Generation+1 >= name.Generation) {
+					if ok && !seen[id] && (id.Timed || used.Generation+1 >= state.Generation) {
 						known = append(known, used)
 					}
-					asked[id] = true
+					seen[id] = true
 				}
-				s := model.Load(settings, "t", "c", name, known, math.MaxInt)
+				s := model.Load(settings, "t", "c", state, known, math.MaxInt)
 				s.Run(now, b)
 				for i := range a.Results {
 					if !reflect.DeepEqual(a.Results[i], b.Results[i]) {
@@ -73,20 +77,21 @@ func TestSingle(t *testing.T) {
 					}
 				}
 				var used []model.UsedID
-				name, used = s.Save()
+				state, used = s.Save()
 				for _, u := range used {
 					ids[u.ID] = u
 				}
-				if name.Number != whole.Number() || name.Time != whole.Time() {
-					t.Fatalf("step %d: number %d at %d, want %d at %d", step, name.Number, name.Time, whole.Number(), whole.Time())
+				if state.Number != reference.Number() || state.Time != reference.Time() {
+					t.Fatalf("step %d: got operation number %d at time %d, want %d at %d",
+						step, state.Number, state.Time, reference.Number(), reference.Time())
 				}
 			}
 		})
 	}
 }
 
-// fill puts the same random operations on one counter into both batches.
-func fill(g *storetest.Generator, rng *rand.Rand, batches ...*store.Batch) {
+// addRandomOps adds the same random operations on one counter to each batch.
+func addRandomOps(g *storetest.Generator, rng *rand.Rand, batches ...*store.Batch) {
 	for range 1 + rng.IntN(8) {
 		group := rng.IntN(6) == 0
 		first := len(batches[0].Records)
@@ -109,9 +114,9 @@ func fill(g *storetest.Generator, rng *rand.Rand, batches ...*store.Batch) {
 	}
 }
 
-// TestSingleAtOnce: a record of a million adds is not run one by one, and one of
-// them that overflows is found all the same.
-func TestSingleAtOnce(t *testing.T) {
+// TestNameModelBulkAdd checks that a record of the maximum size is applied without iterating over its
+// adds, and that overflows are still detected.
+func TestNameModelBulkAdd(t *testing.T) {
 	add := quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "c", Value: 2}
 	run := func(value int64, times uint32, runs ...store.Run) store.RecordResult {
 		b := new(store.Batch)
@@ -121,22 +126,22 @@ func TestSingleAtOnce(t *testing.T) {
 		return b.Results[0]
 	}
 	got := run(5, store.MaxFolded-1, store.Run{Delta: -1, Times: 1})
-	if got.Refusals != nil || got.Old != 5 || got.Value != 5+2*(store.MaxFolded-1)-1 || got.Revision != 8 {
-		t.Errorf("%+v", got)
+	if want := int64(5 + 2*(store.MaxFolded-1) - 1); got.Refusals != nil || got.Old != 5 || got.Value != want || got.Revision != 8 {
+		t.Errorf("largest record: got %+v, want old value 5, value %d, revision 8 and no rejections", got, want)
 	}
 	got = run(math.MaxInt64-3, 3, store.Run{Delta: -5, Times: 1})
 	if got.Refusals.Count() != 2 || got.Value != math.MaxInt64-6 {
-		t.Errorf("near the end: %+v", got)
+		t.Errorf("near MaxInt64: got %+v, want MaxInt64-6 and 2 rejections", got)
 	}
 	got = run(math.MinInt64, 1, store.Run{Delta: math.MaxInt64, Times: 1}, store.Run{Delta: math.MaxInt64 - 1, Times: 1})
 	if got.Refusals != nil || got.Value != math.MaxInt64 {
-		t.Errorf("over the whole range: %+v, %+v", got, got.Refusals)
+		t.Errorf("across the int64 range: got %+v with rejections %+v, want MaxInt64 and none", got, got.Refusals)
 	}
 }
 
-// TestSingleFull: the id after the last that has room is refused, a known one is
-// not, and an operation without one needs no room.
-func TestSingleFull(t *testing.T) {
+// TestNameModelIDLimit checks that a name at its request ID limit rejects new IDs, but accepts retries
+// and operations without an ID.
+func TestNameModelIDLimit(t *testing.T) {
 	add := func(key string) quipu.Op {
 		op := quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "c", Value: 1}
 		if key != "" {
@@ -153,10 +158,10 @@ func TestSingleFull(t *testing.T) {
 	s.Run(start, b)
 	for i, want := range []quipu.Code{quipu.CodeOK, quipu.CodeOK, quipu.CodeIDsFull, quipu.CodeOK, quipu.CodeOK} {
 		if got := b.Results[i]; got.Code != want || got.Replayed != (i == 3) {
-			t.Errorf("operation %d: %+v, want %v", i, got, want)
+			t.Errorf("operation %d: got %+v, want code %v and Replayed %v", i, got, want, i == 3)
 		}
 	}
 	if n, used := s.Save(); n.IDs != 7 || len(used) != 2 || n.Value != 3 {
-		t.Errorf("%+v, %d ids", n, len(used))
+		t.Errorf("Save: got %+v and %d new IDs, want value 3, 7 stored IDs and 2 new IDs", n, len(used))
 	}
 }
