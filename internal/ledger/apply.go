@@ -11,35 +11,35 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// diskError carries a failed read of the state up through an operation; Apply
-// turns it into its error.
+// diskError is the panic value that aborts an operation after a failed read. Apply and readAll recover
+// it and return the error.
 type diskError struct{ err error }
 
-// Apply applies one entry: the one after the last applied. For a batch it
-// fills e.Batch.Results, whose order is that of Records, when the fate is
-// store.Applied or store.Duplicate. An error means that the state could not be
-// read: the process should end, since part of the entry may be in memory. None
-// of it reaches the disk or a reader: from then on the ledger answers that error
-// to all calls.
-func (l *Ledger) Apply(e *Entry) (fate store.Fate, err error) {
+// Apply applies the next log entry. For a batch whose status is store.Applied or store.Duplicate, it
+// fills e.Batch.Results in record order.
+//
+// The process should exit after an error. If a disk read failed, the entry may be partly applied in
+// memory. The ledger then fails all further operations, so the partial state reaches neither the disk
+// nor a reader.
+func (l *Ledger) Apply(e *Entry) (status store.Fate, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return 0, err
 	}
 	if e.Index != l.meta.index+1 {
-		return 0, fmt.Errorf("entry %d follows entry %d", e.Index, l.meta.index)
+		return 0, fmt.Errorf("entry %d is out of order: applied index is %d", e.Index, l.meta.index)
 	}
 	defer func() {
 		if p := recover(); p != nil {
 			d, ok := p.(diskError)
 			if !ok {
-				// Somebody above may recover from it, as HTTP servers do.
-				l.failed = fmt.Errorf("entry %d broke the ledger: %v", e.Index, p)
+				// A caller such as net/http may recover the panic, so disable the ledger first.
+				l.applyErr = fmt.Errorf("panic while applying entry %d: %v", e.Index, p)
 				panic(p)
 			}
 			err = fmt.Errorf("read the state for entry %d: %w", e.Index, d.err)
-			l.failed = err
+			l.applyErr = err
 		}
 	}()
 	if e.Type == EntryVersion && e.Version > Newest {
@@ -49,59 +49,59 @@ func (l *Ledger) Apply(e *Entry) (fate store.Fate, err error) {
 	if e.Type == EntrySettings {
 		l.meta.settings = e.Settings
 	}
-	l.advance(e.Stamp)
-	fate = store.Applied
+	l.advanceTime(e.Stamp)
+	status = store.Applied
 	switch e.Type {
 	case EntryBegin:
-		fate = l.begin(e)
+		status = l.beginIncarnation(e)
 	case EntryMembers:
 		if l.meta.allows(&e.Change) {
-			l.meta.change(&e.Change, e.ConfState)
+			l.meta.applyChange(&e.Change, e.ConfState)
 		}
 	case EntryFound:
-		l.found()
+		l.resetCluster()
 	case EntryVersion:
 		l.meta.version = max(l.meta.version, e.Version)
 	case EntryBatch:
-		fate = l.batch(e)
+		status = l.applyBatch(e)
 	}
-	l.sums.note(l.meta.index, l.meta.checksum)
+	l.checksums.record(l.meta.index, l.meta.checksum)
 	l.evict()
-	l.noteChanges()
-	l.noteExpiry()
-	return fate, nil
+	l.updateBackpressure()
+	l.updateNextExpiry()
+	return status, nil
 }
 
-// evictLook bounds the entries that are looked at for eviction after each
-// Apply, and evictPace those beyond it for each entry that is new.
+// One eviction pass scans at most evictScanBase cache entries, plus evictScanPerInsert for each entry
+// added since the previous pass.
 const (
-	evictLook = 1 << 14
-	evictPace = 4
+	evictScanBase      = 1 << 14
+	evictScanPerInsert = 4
 )
 
-// advance moves log time, and with it what depends on it alone.
-func (l *Ledger) advance(stamp int64) {
+// advanceTime advances log time, the request ID horizon and the generation of untimed IDs.
+func (l *Ledger) advanceTime(timestamp int64) {
 	m := &l.meta
 	before := m.time
-	m.time = max(m.time, stamp)
+	m.time = max(m.time, timestamp)
 	m.horizon = max(m.horizon, m.time-m.settings.WindowMs)
-	if !m.hasBegun {
-		m.hasBegun, m.began, m.generation = true, m.time, 2
+	if !m.hasIDGeneration {
+		m.hasIDGeneration, m.idGenerationStart, m.idGeneration = true, m.time, 2
 	}
-	if age := m.time - m.began; age >= m.settings.WindowMs {
-		m.generation++
-		// The present ones may have been used until a moment ago, if the window
-		// has just become shorter.
+	if age := m.time - m.idGenerationStart; age >= m.settings.WindowMs {
+		m.idGeneration++
+		// Expire both generations only if the log was idle for a full retention period. If the
+		// retention was just shortened, an old generation can still contain recent IDs.
 		if age >= 2*m.settings.WindowMs && m.time-before >= m.settings.WindowMs {
-			m.generation++
+			m.idGeneration++
 		}
-		m.began = m.time
+		m.idGenerationStart = m.time
 	}
 }
 
-// begin starts an incarnation and ends the same node's former one. Ended ones
-// are forgotten when they are older than the window. The entry may come twice.
-func (l *Ledger) begin(e *Entry) store.Fate {
+// beginIncarnation starts an incarnation and ends the node's previous one. It also deletes
+// incarnations that ended before the horizon. It tolerates duplicate entries.
+func (l *Ledger) beginIncarnation(e *Entry) store.Fate {
 	if inc := l.meta.incarnations[e.Incarnation]; inc != nil {
 		if inc.ended {
 			return store.Ended
@@ -114,7 +114,7 @@ func (l *Ledger) begin(e *Entry) store.Fate {
 	for id, inc := range l.meta.incarnations {
 		switch {
 		case inc.node == e.Node && !inc.ended:
-			l.end(inc)
+			l.endIncarnation(inc)
 		case inc.ended && inc.endedAt <= l.meta.horizon:
 			delete(l.meta.incarnations, id)
 		}
@@ -123,72 +123,72 @@ func (l *Ledger) begin(e *Entry) store.Fate {
 	return store.Applied
 }
 
-// found ends all incarnations, and forgets the members. What is counted, request
-// ids included, stays.
-func (l *Ledger) found() {
+// resetCluster ends all incarnations and clears the membership. It keeps names and request IDs.
+func (l *Ledger) resetCluster() {
 	for _, inc := range l.meta.incarnations {
-		l.end(inc)
+		l.endIncarnation(inc)
 	}
 	l.meta.membership = membership{}
 }
 
-// end ends an incarnation.
-func (l *Ledger) end(inc *incarnation) {
+// endIncarnation marks inc as ended and discards its cached results.
+func (l *Ledger) endIncarnation(inc *incarnation) {
 	inc.ended, inc.endedAt = true, l.meta.time
-	inc.kept = [store.KeptResults]keptResults{}
-	l.present.ended = append(l.present.ended, inc.id)
+	inc.resultCache = [store.KeptResults]cachedResults{}
+	l.current.endedIncarnations = append(l.current.endedIncarnations, inc.id)
 }
 
-func (l *Ledger) batch(e *Entry) store.Fate {
+// applyBatch applies a batch if it has the next sequence number of a running incarnation.
+func (l *Ledger) applyBatch(e *Entry) store.Fate {
 	inc := l.meta.incarnations[e.Incarnation]
 	b := e.Batch
 	switch {
 	case inc == nil:
 		return store.Ended
-	case e.Number <= inc.last: // also when it has ended since: it was applied
+	case e.Number <= inc.lastSequence: // already applied, even if the incarnation has since ended
 		b.Results = b.Results[:0]
-		if kept := &inc.kept[e.Number%store.KeptResults]; kept.number == e.Number {
-			b.Results = append(b.Results, kept.results...)
+		if cached := &inc.resultCache[e.Number%store.KeptResults]; cached.sequence == e.Number {
+			b.Results = append(b.Results, cached.results...)
 		}
 		return store.Duplicate
 	case inc.ended:
 		return store.Ended
-	case e.Number > inc.last+1:
+	case e.Number > inc.lastSequence+1:
 		return store.Gap
 	}
-	l.records(b)
-	inc.last = e.Number
-	inc.keep(e.Number, b.Results, l.at)
+	l.applyRecords(b)
+	inc.lastSequence = e.Number
+	inc.cacheResults(e.Number, b.Results, l.generation)
 	return store.Applied
 }
 
-// stretch is how many look-ups are made to overlap.
-const stretch = 32
+// prefetchWidth is the number of lookups that are prefetched together.
+const prefetchWidth = 32
 
-// noHint: there was no entry for the hash.
+// noHint is the hint for a name whose cache index is unknown.
 const noHint = ^uint32(0)
 
-// records applies the batch's records in order and fills its results.
-func (l *Ledger) records(b *store.Batch) {
+// applyRecords applies the batch's records in order and fills b.Results.
+func (l *Ledger) applyRecords(b *store.Batch) {
 	n := len(b.Records)
 	if cap(b.Results) < n {
 		b.Results = make([]store.RecordResult, n)
 	}
 	b.Results = b.Results[:n]
 	groups := b.Groups
-	first, end := 0, 0 // of the stretch whose look-ups were made
+	first, end := 0, 0 // range of prefetched records
 	for i := 0; i < n; {
 		if i >= end {
-			first, end = i, min(i+stretch, n)
-			l.touch(b.Records[first:end])
+			first, end = i, min(i+prefetchWidth, n)
+			l.prefetch(b.Records[first:end])
 		}
 		l.hint = l.hints[i-first]
 		if len(groups) > 0 && groups[0].First == i {
 			g := &groups[0]
 			groups = groups[1:]
-			l.group(g, b.Records[i:i+g.Count], b.Results[i:i+g.Count])
+			l.applyGroup(g, b.Records[i:i+g.Count], b.Results[i:i+g.Count])
 			for j := i; j < i+g.Count; j++ {
-				l.sum(&b.Records[j], &b.Results[j])
+				l.updateChecksum(&b.Records[j], &b.Results[j])
 			}
 			i += g.Count
 			continue
@@ -196,49 +196,49 @@ func (l *Ledger) records(b *store.Batch) {
 		b.Results[i] = store.RecordResult{}
 		r := &b.Records[i]
 		switch {
-		case l.plain(r, &b.Results[i]):
+		case l.tryFastAdd(r, &b.Results[i]):
 		case r.Ops > 1:
-			l.folded(r, &b.Results[i])
+			l.applyCoalesced(r, &b.Results[i])
 		default:
-			l.meta.number++
+			l.meta.opNumber++
 			if r.Op.Options == nil {
-				b.Results[i].Result = l.do(&r.Op, r.Hash)
+				b.Results[i].Result = l.applyOp(&r.Op, r.Hash)
 			} else {
-				b.Results[i].Result = l.withID(&r.Op, r.Hash)
+				b.Results[i].Result = l.applyOnce(&r.Op, r.Hash)
 			}
 		}
-		l.sum(r, &b.Results[i])
+		l.updateChecksum(r, &b.Results[i])
 		i++
 	}
 }
 
-// touch brings what the records' look-ups will need into the processor's cache:
-// first all slots, then all entries, so that the waits for memory overlap. It
-// leaves in hints where it found them.
-func (l *Ledger) touch(records []store.Record) {
+// prefetch loads the memory that the records' lookups need into the CPU cache. It reads all index
+// slots and then all entries, so that the cache misses overlap. It stores each name's likely cache
+// index in l.hints.
+func (l *Ledger) prefetch(records []store.Record) {
 	for i := range records {
 		l.hints[i] = noHint
-		if h := records[i].Hint; h != 0 && l.table.entries.has(h-1) {
-			l.hints[i] = h - 1 // found when it was asked for, maybe of a former state
-		} else if at, ok := l.table.candidate(records[i].Hash); ok {
-			l.hints[i] = at
+		if h := records[i].Hint; h != 0 && l.cache.entries.has(h-1) {
+			l.hints[i] = h - 1 // from Resident or LoadBatch; may be out of date
+		} else if index, ok := l.cache.candidate(records[i].Hash); ok {
+			l.hints[i] = index
 		}
 	}
-	seen := uint64(0)
-	for i, at := range l.hints[:len(records)] {
-		if at != noHint {
-			seen ^= l.table.entry(at).hash
+	sink := uint64(0)
+	for i, index := range l.hints[:len(records)] {
+		if index != noHint {
+			sink ^= l.cache.entry(index).hash
 		}
 		if o := records[i].Op.Options; o != nil && !o.ID.IsZero() {
-			seen ^= l.present.ids.touch(idHash(&o.ID, records[i].Hash))
+			sink ^= l.current.ids.prefetch(idHash(&o.ID, records[i].Hash))
 		}
 	}
-	l.touched = seen // or the compiler drops the reads
+	l.prefetchSink = sink
 }
 
-// sum adds a record to the running checksum: its number, name, outcome and
-// value, revision and expiry.
-func (l *Ledger) sum(r *store.Record, res *store.RecordResult) {
+// updateChecksum mixes a record's operation number, name, result code and value into the running
+// checksum. From version 2 on, it also covers the tenant name, revision and expiry.
+func (l *Ledger) updateChecksum(r *store.Record, res *store.RecordResult) {
 	const odd = 0x9e3779b97f4a7c15
 	h := xxhash.Sum64String(r.Op.Name)
 	if l.meta.version >= 2 {
@@ -249,169 +249,170 @@ func (l *Ledger) sum(r *store.Record, res *store.RecordResult) {
 	}
 	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Refusals.Count())<<40
 	h = bits.RotateLeft64(h*odd, 31) ^ uint64(res.Value)
-	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*odd, 29) + l.meta.number
+	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*odd, 29) + l.meta.opNumber
 }
 
-// withID runs one operation behind its request id.
-func (l *Ledger) withID(op *quipu.Op, hash uint64) quipu.Result {
+// applyOnce applies an operation and records its request ID, if it has one. A retry returns the
+// original result instead.
+func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 	id := op.ID()
 	if id.IsZero() {
-		return l.do(op, hash)
+		return l.applyOp(op, hash)
 	}
-	if l.tooOld(op) {
-		return l.refused(op, hash, quipu.CodeIDExpired)
+	if l.isIDExpired(op) {
+		return l.reject(op, hash, quipu.CodeIDExpired)
 	}
-	if r := l.known(op, hash); r != nil {
-		if !l.took(op, r) {
-			return l.refused(op, hash, quipu.CodeIDReused)
+	if r := l.lookupID(op, hash); r != nil {
+		if !l.isSameOp(op, r) {
+			return l.reject(op, hash, quipu.CodeIDReused)
 		}
 		res := r.Result
 		res.Replayed = true
 		return res
 	}
 	if id.Timed && id.Time() > l.meta.time+l.meta.settings.SkewMs {
-		return l.refused(op, hash, quipu.CodeIDAhead)
+		return l.reject(op, hash, quipu.CodeIDAhead)
 	}
-	res := l.do(op, hash)
+	res := l.applyOp(op, hash)
 	if res.Code == quipu.CodeOK {
 		use := store.UseOf(op, res)
-		l.remember(op, hash, &use)
+		l.recordID(op, hash, &use)
 	}
 	return res
 }
 
-// view is a name as an operation finds it.
-type view struct {
-	tenant *tenant // nil if there is none
-	at     uint32  // of the entry in the table
-	entry  *entry  // nil only without tenant
+// nameView is the state of a name as an operation sees it. An expired name does not exist.
+type nameView struct {
+	tenant *tenant     // nil if the tenant is missing or flushed
+	index  uint32      // cache index of entry
+	entry  *cacheEntry // nil only if tenant is nil
 	nameState
 	exists bool
 }
 
-// look finds a name, reading the disk if it is not in memory.
-func (l *Ledger) look(tenantName, name string, hash uint64) view {
+// lookup returns the state of a name. It reads the disk on a cache miss.
+func (l *Ledger) lookup(tenantName, name string, hash uint64) nameView {
 	t, err := l.readTenant(tenantName)
 	if err != nil {
 		panic(diskError{err})
 	}
-	if t == nil || l.stale(t) {
-		return view{}
+	if t == nil || l.isFlushed(t) {
+		return nameView{}
 	}
-	o, ok := l.table.owner(t)
-	at := l.hint
-	if !ok || at == noHint || !l.table.is(at, hash, o, name) {
-		at, ok = l.table.find(hash, o, name)
+	o, ok := l.cache.owner(t)
+	index := l.hint
+	if !ok || index == noHint || !l.cache.matches(index, hash, o, name) {
+		index, ok = l.cache.find(hash, o, name)
 	}
 	if !ok {
 		var s nameState
-		if !l.whole(t) {
-			if s, err = l.readName(t.space, name); err != nil {
+		if !l.isFullyCached(t) {
+			if s, err = l.readName(t.keyspace, name); err != nil {
 				panic(diskError{err})
 			}
-			l.stats.coldApplies++
+			l.stats.cacheMisses++
 		}
-		at = l.admit(hash, t, name, s)
+		index = l.cacheName(hash, t, name, s)
 	}
-	return l.viewOf(t, at)
+	return l.viewOf(t, index)
 }
 
-func (l *Ledger) viewOf(t *tenant, at uint32) view {
-	e := l.table.entry(at)
-	e.flags |= entryUsed
-	v := view{tenant: t, at: at, entry: e}
-	if e.kind != quipu.KindNone && !l.passed(l.table.expireAt(e)) {
-		v.nameState, v.exists = l.table.state(e), true
+func (l *Ledger) viewOf(t *tenant, index uint32) nameView {
+	e := l.cache.entry(index)
+	e.flags |= entryReferenced
+	v := nameView{tenant: t, index: index, entry: e}
+	if e.kind != quipu.KindNone && !l.isExpired(l.cache.expireAt(e)) {
+		v.nameState, v.exists = l.cache.state(e), true
 	}
 	return v
 }
 
-func (l *Ledger) passed(expireAt int64) bool { return expireAt != 0 && expireAt <= l.meta.time }
+func (l *Ledger) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt <= l.meta.time }
 
-// stale reports whether the tenant's names were dropped by dropAll.
-func (l *Ledger) stale(t *tenant) bool { return !t.reserved && t.space < l.meta.flushSpace }
+// isFlushed reports whether dropAll has dropped the tenant's keyspace.
+func (l *Ledger) isFlushed(t *tenant) bool { return !t.reserved && t.keyspace < l.meta.flushKeyspace }
 
-// lastRemoval is the number of the last removal of a name of the tenant.
+// lastRemoval returns the number of the last operation that removed one of the tenant's names.
 func (l *Ledger) lastRemoval(t *tenant) uint64 {
-	if l.stale(t) {
+	if l.isFlushed(t) {
 		return max(t.lastRemoval, l.meta.flushNumber)
 	}
 	return t.lastRemoval
 }
 
-// touchName prepares a write on the name: its tenant and its entry exist
-// afterwards, and an expired value has been removed.
-func (l *Ledger) touchName(op *quipu.Op, hash uint64, v view) view {
+// prepareWrite creates the name's tenant and cache entry if needed, and removes an expired value.
+func (l *Ledger) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView {
 	t := l.writableTenant(op.Tenant)
 	if v.entry == nil {
-		v = l.look(op.Tenant, op.Name, hash)
+		v = l.lookup(op.Tenant, op.Name, hash)
 	}
 	if v.entry.kind != quipu.KindNone && !v.exists {
-		l.removeName(t, v.at)
+		l.removeName(t, v.index)
 	}
 	v.tenant = t
 	return v
 }
 
-// removeName makes a name absent.
-func (l *Ledger) removeName(t *tenant, at uint32) {
-	e := l.change(at)
+// removeName deletes a name. Its cache entry remains and records the absence.
+func (l *Ledger) removeName(t *tenant, index uint32) {
+	e := l.markDirty(index)
 	if e.kind == quipu.KindItems {
 		l.dropSet(l.setOf(e))
 	}
-	l.setExpiry(at, 0)
-	l.table.setState(e, nameState{})
-	l.changeTenant(t)
-	t.names--
-	t.lastRemoval = l.meta.number
+	l.setExpiry(index, 0)
+	l.cache.setState(e, nameState{})
+	l.markTenantDirty(t)
+	t.nameCount--
+	t.lastRemoval = l.meta.opNumber
 	if !t.reserved {
 		l.addUserNames(-1)
 	}
-	l.noteName(e)
+	l.recordNameChange(e)
 }
 
-// createName makes an absent name a counter or a set.
-func (l *Ledger) createName(t *tenant, at uint32, kind quipu.NameKind) *entry {
-	e := l.change(at)
+// createName turns the cache entry of an absent name into an empty counter or item set.
+func (l *Ledger) createName(t *tenant, index uint32, kind quipu.NameKind) *cacheEntry {
+	e := l.markDirty(index)
 	s := nameState{kind: kind}
 	if kind == quipu.KindItems {
-		l.meta.set++
-		s.set = l.meta.set
+		l.meta.lastSetID++
+		s.set = l.meta.lastSetID
 	}
-	l.table.setState(e, s)
-	l.changeTenant(t)
-	t.names++
+	l.cache.setState(e, s)
+	l.markTenantDirty(t)
+	t.nameCount++
 	if !t.reserved {
 		l.addUserNames(1)
 	}
-	l.noteName(e)
+	l.recordNameChange(e)
 	return e
 }
 
 func (l *Ledger) addUserNames(n int64) {
 	l.meta.userNames += n
-	if l.undoing {
-		l.undo = append(l.undo, func() { l.meta.userNames -= n })
+	if l.recordUndo {
+		l.undoLog = append(l.undoLog, func() { l.meta.userNames -= n })
 	}
 }
 
-// present is the result that tells how the name stands.
-func (l *Ledger) result(v *view) quipu.Result {
-	res := quipu.Result{Now: l.meta.time, Revision: l.meta.number}
+// currentResult returns a result that describes the name's current state.
+func (l *Ledger) currentResult(v *nameView) quipu.Result {
+	res := quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
 	if v.exists {
 		res.Existed, res.Kind, res.Value, res.Old, res.Revision, res.ExpireAt = true, v.kind, v.value, v.value, v.revision, v.expireAt
 	}
 	return res
 }
 
-func (l *Ledger) refused(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
-	v := l.look(op.Tenant, op.Name, hash)
-	res := l.result(&v)
+// reject returns a result with the given code and the current state of the operation's name.
+func (l *Ledger) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
+	v := l.lookup(op.Tenant, op.Name, hash)
+	res := l.currentResult(&v)
 	res.Code = code
 	return res
 }
 
-func (l *Ledger) holds(v *view, tenantName string, p quipu.Precondition) bool {
+func (l *Ledger) meetsPrecondition(v *nameView, tenantName string, p quipu.Precondition) bool {
 	switch p.Kind {
 	case quipu.IfRevision:
 		return v.exists && v.revision == p.Revision
@@ -434,8 +435,8 @@ func (l *Ledger) holds(v *view, tenantName string, p quipu.Precondition) bool {
 	}
 }
 
-// needs tells which kind of name an operation needs, if it finds one.
-func needs(op *quipu.Op) quipu.NameKind {
+// requiredKind returns the kind that an existing name must have for op, or KindNone for any kind.
+func requiredKind(op *quipu.Op) quipu.NameKind {
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindAdd, quipu.KindReset:
 		return quipu.KindCounter
@@ -451,8 +452,8 @@ func needs(op *quipu.Op) quipu.NameKind {
 
 var noOptions quipu.Options
 
-// do runs one operation under the number l.meta.number.
-func (l *Ledger) do(op *quipu.Op, hash uint64) quipu.Result {
+// applyOp applies op as operation l.meta.opNumber. It ignores the request ID.
+func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	o := op.Options
 	if o == nil {
 		o = &noOptions
@@ -463,16 +464,16 @@ func (l *Ledger) do(op *quipu.Op, hash uint64) quipu.Result {
 	case quipu.KindDropAll:
 		return l.dropAll()
 	case quipu.KindRemember:
-		return quipu.Result{Now: l.meta.time, Revision: l.meta.number}
+		return quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
 	}
-	v := l.look(op.Tenant, op.Name, hash)
-	res := l.result(&v)
-	if o.If.Kind != quipu.IfAlways && !l.holds(&v, op.Tenant, o.If) {
+	v := l.lookup(op.Tenant, op.Name, hash)
+	res := l.currentResult(&v)
+	if o.If.Kind != quipu.IfAlways && !l.meetsPrecondition(&v, op.Tenant, o.If) {
 		res.Code = quipu.CodePrecondition
 		return res
 	}
 	if v.exists {
-		if k := needs(op); k != quipu.KindNone && v.kind != k || o.RequireKind != quipu.KindNone && v.kind != o.RequireKind {
+		if k := requiredKind(op); k != quipu.KindNone && v.kind != k || o.RequireKind != quipu.KindNone && v.kind != o.RequireKind {
 			res.Code = quipu.CodeWrongKind
 			return res
 		}
@@ -480,46 +481,46 @@ func (l *Ledger) do(op *quipu.Op, hash uint64) quipu.Result {
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 	case quipu.KindHasItem:
-		res.Changed = v.exists && l.hasItem(setKey{v.tenant.space, v.set}, op.Item)
+		res.Changed = v.exists && l.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item)
 	case quipu.KindAdd:
-		value, code := addWithin(v.value, op.Value, o)
+		value, code := addWithinBounds(v.value, op.Value, o)
 		if code != quipu.CodeOK {
 			res.Code = code
 			return res
 		}
 		res.Delta = store.Added(v.value, value)
-		l.put(op, hash, v, o, &res, value)
+		l.writeCounter(op, hash, v, o, &res, value)
 	case quipu.KindSet:
 		if v.exists && v.kind == quipu.KindItems {
-			l.removeName(v.tenant, v.at)
+			l.removeName(v.tenant, v.index)
 			v.exists, v.nameState = false, nameState{}
 			res.Old = 0
 		}
-		l.put(op, hash, v, o, &res, op.Value)
+		l.writeCounter(op, hash, v, o, &res, op.Value)
 	case quipu.KindReset:
 		if v.exists {
-			l.put(op, hash, v, o, &res, 0)
+			l.writeCounter(op, hash, v, o, &res, 0)
 		} else {
-			l.touchName(op, hash, v)
+			l.prepareWrite(op, hash, v)
 		}
 	case quipu.KindDelete:
-		v = l.touchName(op, hash, v)
+		v = l.prepareWrite(op, hash, v)
 		if v.exists {
-			l.removeName(v.tenant, v.at)
-			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, l.meta.number
+			l.removeName(v.tenant, v.index)
+			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, l.meta.opNumber
 		}
 	case quipu.KindAddItem:
-		l.addItem(op, l.touchName(op, hash, v), &res)
+		l.addItem(op, l.prepareWrite(op, hash, v), &res)
 	case quipu.KindRemoveItem:
-		l.removeItem(op, l.touchName(op, hash, v), &res)
+		l.removeItem(op, l.prepareWrite(op, hash, v), &res)
 	case quipu.KindExpire:
-		v = l.touchName(op, hash, v)
+		v = l.prepareWrite(op, hash, v)
 		if v.exists {
-			l.expire(v, o, &res)
+			l.applyExpire(v, o, &res)
 		}
 	case quipu.KindSweep:
 		if v.entry != nil && v.entry.kind != quipu.KindNone && !v.exists {
-			l.removeName(v.tenant, v.at)
+			l.removeName(v.tenant, v.index)
 			res.Changed = true
 		}
 	default:
@@ -528,45 +529,46 @@ func (l *Ledger) do(op *quipu.Op, hash uint64) quipu.Result {
 	return res
 }
 
-// put gives a counter its value and expiry.
-func (l *Ledger) put(op *quipu.Op, hash uint64, v view, o *quipu.Options, res *quipu.Result, value int64) {
-	v = l.touchName(op, hash, v)
-	var e *entry
+// writeCounter sets a counter's value and expiry, creating the counter if needed.
+func (l *Ledger) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value int64) {
+	v = l.prepareWrite(op, hash, v)
+	var e *cacheEntry
 	if v.exists {
-		e = l.change(v.at)
+		e = l.markDirty(v.index)
 	} else {
-		e = l.createName(v.tenant, v.at, quipu.KindCounter)
+		e = l.createName(v.tenant, v.index, quipu.KindCounter)
 	}
-	e.value, e.revision = value, l.meta.number
+	e.value, e.revision = value, l.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
-		if at, set := l.newExpiry(o.Expiry, l.table.expireAt(e)); set {
-			l.setExpiry(v.at, at)
+		if at, set := l.newExpiry(o.Expiry, l.cache.expireAt(e)); set {
+			l.setExpiry(v.index, at)
 		}
 	}
-	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, l.meta.number, l.table.expireAt(e)
-	if l.passed(res.ExpireAt) {
-		l.removeName(v.tenant, v.at)
+	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, l.meta.opNumber, l.cache.expireAt(e)
+	if l.isExpired(res.ExpireAt) {
+		l.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
-func (l *Ledger) expire(v view, o *quipu.Options, res *quipu.Result) {
+func (l *Ledger) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) {
 	at, set := l.newExpiry(o.Expiry, v.expireAt)
 	if !set || o.Expiry.Mode == quipu.ExpiryRemove && v.expireAt == 0 {
 		return
 	}
-	e := l.change(v.at)
-	l.setExpiry(v.at, at)
-	e.revision = l.meta.number
-	res.Changed, res.Revision, res.ExpireAt = true, l.meta.number, at
-	if l.passed(at) {
-		l.removeName(v.tenant, v.at)
+	e := l.markDirty(v.index)
+	l.setExpiry(v.index, at)
+	e.revision = l.meta.opNumber
+	res.Changed, res.Revision, res.ExpireAt = true, l.meta.opNumber, at
+	if l.isExpired(at) {
+		l.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
-// newExpiry returns the new expiry, and whether it is set or removed at all.
-func (l *Ledger) newExpiry(x quipu.Expiry, present int64) (at int64, set bool) {
+// newExpiry evaluates x against the current expiry. If set is true, the expiry becomes at, with 0
+// meaning none.
+func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
 	switch x.Mode {
 	case quipu.ExpiryKeep:
 		return 0, false
@@ -579,170 +581,170 @@ func (l *Ledger) newExpiry(x quipu.Expiry, present int64) (at int64, set bool) {
 			at = math.MaxInt64
 		}
 	}
-	if x.AlsoIfSome && present == 0 {
+	if x.AlsoIfSome && current == 0 {
 		return 0, false
 	}
 	switch x.Cond {
 	case quipu.ExpiryIfNone:
-		set = present == 0
+		set = current == 0
 	case quipu.ExpiryIfSome:
-		set = present != 0
+		set = current != 0
 	case quipu.ExpiryIfLater:
-		set = present != 0 && at > present
+		set = current != 0 && at > current
 	case quipu.ExpiryIfSooner:
-		set = present == 0 || at < present
+		set = current == 0 || at < current
 	default:
 		set = true
 	}
-	return max(at, 1), set // long past; 0 would be none
+	return max(at, 1), set // 0 would mean no expiry
 }
 
-// addWithin adds within the bounds.
-func addWithin(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
+// addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
+func addWithinBounds(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
 	sum := value + delta
 	over := delta > 0 && sum < value
 	under := delta < 0 && sum > value
 	switch {
 	case over || !under && o.HasUpper && sum > o.Upper:
-		return atBound(o.Upper, math.MaxInt64, o.HasUpper, o.Saturate)
+		return saturateOrReject(o.Upper, math.MaxInt64, o.HasUpper, o.Saturate)
 	case under || o.HasLower && sum < o.Lower:
-		return atBound(o.Lower, math.MinInt64, o.HasLower, o.Saturate)
+		return saturateOrReject(o.Lower, math.MinInt64, o.HasLower, o.Saturate)
 	default:
 		return sum, quipu.CodeOK
 	}
 }
 
-func atBound(bound, end int64, given, saturate bool) (int64, quipu.Code) {
+// saturateOrReject handles a sum that exceeds the caller's bound or, without one, int64Limit.
+func saturateOrReject(bound, int64Limit int64, hasBound, saturate bool) (int64, quipu.Code) {
 	switch {
-	case saturate && given:
+	case saturate && hasBound:
 		return bound, quipu.CodeOK
 	case saturate:
-		return end, quipu.CodeOK
-	case given:
+		return int64Limit, quipu.CodeOK
+	case hasBound:
 		return 0, quipu.CodeOutOfBounds
 	default:
 		return 0, quipu.CodeOverflow
 	}
 }
 
-// plain runs a record of plain adds of one delta, the most frequent of all, in
-// the most frequent case: touch found the counter, it does not expire, and
-// nothing overflows. In all others it does nothing and reports false; the
-// result is the same on either way.
-func (l *Ledger) plain(r *store.Record, out *store.RecordResult) bool {
+// tryFastAdd is the fast path for the most common record: adds with a single delta and no options. It
+// requires that prefetch found the counter, the counter has no expiry, and no add overflows. Otherwise
+// it changes nothing and returns false. Its result equals that of the general path.
+func (l *Ledger) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.More) > 0 || l.hint == noHint {
 		return false
 	}
-	t := l.tenantInMemory(r.Op.Tenant)
-	if t == nil || l.stale(t) {
+	t := l.cachedTenant(r.Op.Tenant)
+	if t == nil || l.isFlushed(t) {
 		return false
 	}
-	o, ok := l.table.owner(t)
-	if !ok || !l.table.is(l.hint, r.Hash, o, r.Op.Name) {
+	o, ok := l.cache.owner(t)
+	if !ok || !l.cache.matches(l.hint, r.Hash, o, r.Op.Name) {
 		return false
 	}
-	e := l.table.entry(l.hint)
-	if e.kind != quipu.KindCounter || e.rare != 0 || fits(e.value, r.Op.Value, r.Times) != r.Times {
+	e := l.cache.entry(l.hint)
+	if e.kind != quipu.KindCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value, r.Times) != r.Times {
 		return false
 	}
-	first := l.meta.number + 1
-	l.meta.number += uint64(r.Times)
-	e = l.change(l.hint)
-	e.flags |= entryUsed
+	first := l.meta.opNumber + 1
+	l.meta.opNumber += uint64(r.Times)
+	e = l.markDirty(l.hint)
+	e.flags |= entryReferenced
 	old := e.value
 	e.value += r.Op.Value * int64(r.Times)
-	e.revision = l.meta.number
+	e.revision = l.meta.opNumber
 	out.Result = quipu.Result{Existed: true, Kind: quipu.KindCounter, Value: e.value, Old: old, Revision: first, Now: l.meta.time}
 	if r.Times == 1 {
-		out.Delta = r.Op.Value // of a folded record each operation has its own
+		out.Delta = r.Op.Value // coalesced adds share no single Delta
 	}
 	return true
 }
 
-// folded runs a folded record, run by run.
-func (l *Ledger) folded(r *store.Record, out *store.RecordResult) {
-	first := l.meta.number + 1
-	l.meta.number = first // as for the first of its operations
-	v := l.look(r.Op.Tenant, r.Op.Name, r.Hash)
-	out.Result = l.result(&v)
-	defer func() { l.meta.number = first + uint64(r.Ops) - 1 }()
+// applyCoalesced applies a record of coalesced adds, one run of equal deltas at a time.
+func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
+	first := l.meta.opNumber + 1
+	l.meta.opNumber = first // side effects are attributed to the first add
+	v := l.lookup(r.Op.Tenant, r.Op.Name, r.Hash)
+	out.Result = l.currentResult(&v)
+	defer func() { l.meta.opNumber = first + uint64(r.Ops) - 1 }()
 	if v.exists && v.kind != quipu.KindCounter {
 		out.Code = quipu.CodeWrongKind
 		return
 	}
-	before := v.revision
-	value, applied := v.value, uint32(0) // position behind the last applied
+	oldRevision := v.revision
+	value, appliedEnd := v.value, uint32(0) // appliedEnd is the position after the last applied add
 	position := uint32(0)
-	run := func(delta int64, times uint32) {
-		fit := fits(value, delta, times)
-		value += delta * int64(fit)
-		if fit > 0 {
-			applied = position + fit
+	applyRun := func(delta int64, times uint32) {
+		accepted := addsBeforeOverflow(value, delta, times)
+		value += delta * int64(accepted)
+		if accepted > 0 {
+			appliedEnd = position + accepted
 		}
-		if fit < times {
+		if accepted < times {
 			if out.Refusals == nil {
-				out.Refusals = &store.Refusals{Before: before}
+				out.Refusals = &store.Refusals{Before: oldRevision}
 			}
-			out.Refusals.Add(position+fit, times-fit, delta)
+			out.Refusals.Add(position+accepted, times-accepted, delta)
 		}
 		position += times
 	}
-	run(r.Op.Value, r.Times)
-	for _, more := range r.More {
-		run(more.Delta, more.Times)
+	applyRun(r.Op.Value, r.Times)
+	for _, run := range r.More {
+		applyRun(run.Delta, run.Times)
 	}
 	out.Revision = first
-	if applied == 0 {
+	if appliedEnd == 0 {
 		return
 	}
-	v = l.touchName(&r.Op, r.Hash, v)
-	var e *entry
+	v = l.prepareWrite(&r.Op, r.Hash, v)
+	var e *cacheEntry
 	if v.exists {
-		e = l.change(v.at)
+		e = l.markDirty(v.index)
 	} else {
-		e = l.createName(v.tenant, v.at, quipu.KindCounter)
+		e = l.createName(v.tenant, v.index, quipu.KindCounter)
 	}
-	e.value, e.revision = value, first+uint64(applied)-1
-	out.Kind, out.Value, out.ExpireAt = quipu.KindCounter, value, l.table.expireAt(e)
+	e.value, e.revision = value, first+uint64(appliedEnd)-1
+	out.Kind, out.Value, out.ExpireAt = quipu.KindCounter, value, l.cache.expireAt(e)
 }
 
-// fits returns how many times delta can be added to value before it would
-// overflow. Once one addition overflows so do all others of the run.
-func fits(value, delta int64, times uint32) uint32 {
-	var room uint64
+// addsBeforeOverflow returns how often delta can be added to value without overflow, up to times. Once
+// one add of a run overflows, the remaining adds do too.
+func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
+	var maxAdds uint64
 	switch {
 	case delta > 0:
-		room = (uint64(math.MaxInt64) - uint64(value)) / uint64(delta)
+		maxAdds = (uint64(math.MaxInt64) - uint64(value)) / uint64(delta)
 	case delta < 0:
-		room = (uint64(value) - uint64(1)<<63) / (-uint64(delta))
+		maxAdds = (uint64(value) - uint64(1)<<63) / (-uint64(delta))
 	default:
 		return times
 	}
-	return uint32(min(room, uint64(times)))
+	return uint32(min(maxAdds, uint64(times)))
 }
 
 // dropTenant removes all names of a tenant in constant time.
 func (l *Ledger) dropTenant(name string) quipu.Result {
 	t := l.writableTenant(name)
-	res := quipu.Result{Now: l.meta.time, Revision: l.meta.number, Old: t.names}
-	l.changeTenant(t)
+	res := quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber, Old: t.nameCount}
+	l.markTenantDirty(t)
 	if !t.reserved {
-		l.addUserNames(-t.names)
+		l.addUserNames(-t.nameCount)
 	}
-	l.dropSpace(t.space)
-	t.space, t.names, t.lastRemoval = l.newSpace(t.reserved), 0, l.meta.number
+	l.dropKeyspace(t.keyspace)
+	t.keyspace, t.nameCount, t.lastRemoval = l.newKeyspace(t.reserved), 0, l.meta.opNumber
 	return res
 }
 
-// dropAll removes all names of users' tenants in constant time: their spaces
-// lie below the flush, and each tenant gets a fresh one when it is next written.
+// dropAll removes the names of all non-reserved tenants in constant time, by raising flushKeyspace
+// above their keyspaces. Each tenant gets a new keyspace on its next write.
 func (l *Ledger) dropAll() quipu.Result {
 	m := &l.meta
-	res := quipu.Result{Now: m.time, Revision: m.number, Old: m.userNames}
-	if l.undoing {
-		space, number, names := m.flushSpace, m.flushNumber, m.userNames
-		l.undo = append(l.undo, func() { m.flushSpace, m.flushNumber, m.userNames = space, number, names })
+	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: m.userNames}
+	if l.recordUndo {
+		keyspace, number, names := m.flushKeyspace, m.flushNumber, m.userNames
+		l.undoLog = append(l.undoLog, func() { m.flushKeyspace, m.flushNumber, m.userNames = keyspace, number, names })
 	}
-	m.flushSpace, m.flushNumber, m.userNames = m.space+1, m.number, 0
+	m.flushKeyspace, m.flushNumber, m.userNames = m.lastKeyspace+1, m.opNumber, 0
 	return res
 }

@@ -11,125 +11,126 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// change is called before an entry is changed: it belongs to the present
-// generation afterwards, and what the frozen one needs of it has been copied.
-func (l *Ledger) change(at uint32) *entry {
-	e := l.table.entry(at)
-	if l.undoing {
-		before := l.table.state(e)
-		l.undo = append(l.undo, func() { l.table.setState(l.table.entry(at), before) })
+// markDirty moves a cache entry into the current change set. It must be called before the entry is
+// modified, because it first copies the old value if the running checkpoint needs it.
+func (l *Ledger) markDirty(index uint32) *cacheEntry {
+	e := l.cache.entry(index)
+	if l.recordUndo {
+		before := l.cache.state(e)
+		l.undoLog = append(l.undoLog, func() { l.cache.setState(l.cache.entry(index), before) })
 	}
-	if e.generation == l.at {
+	if e.generation == l.generation {
 		return e
 	}
 	if l.frozen != nil && e.generation == l.frozen.generation && e.flags&entryCopied == 0 {
-		l.frozen.copy(l.table, e)
+		l.frozen.copyEntry(l.cache, e)
 	}
-	e.generation = l.at
-	l.present.entries = append(l.present.entries, at)
-	l.present.bytes += dirtyNameBytes
-	if e.long != 0 {
-		l.present.bytes += int64(e.length)
+	e.generation = l.generation
+	l.current.entries = append(l.current.entries, index)
+	l.current.bytes += dirtyNameBytes
+	if e.longName != 0 {
+		l.current.bytes += int64(e.nameLen)
 	}
 	return e
 }
 
-// setExpiry changes when a name expires; change was called.
-func (l *Ledger) setExpiry(at uint32, expireAt int64) {
-	e := l.table.entry(at)
-	before := l.table.expireAt(e)
+// setExpiry changes a name's expiry. The caller must have called markDirty.
+func (l *Ledger) setExpiry(index uint32, expireAt int64) {
+	e := l.cache.entry(index)
+	before := l.cache.expireAt(e)
 	if before == expireAt {
 		return
 	}
-	if l.undoing {
-		l.undo = append(l.undo, func() { l.moveExpiry(l.table.entry(at), before) })
+	if l.recordUndo {
+		l.undoLog = append(l.undoLog, func() { l.moveExpiry(l.cache.entry(index), before) })
 	}
 	l.moveExpiry(e, expireAt)
 }
 
-func (l *Ledger) moveExpiry(e *entry, to int64) {
-	m := l.table.more(e)
-	if m.expireAt != 0 {
-		l.expiring.Delete(l.expiringAt(e, m.expireAt))
+// moveExpiry updates the expiry in e and in l.cachedExpiries, without recording an undo action.
+func (l *Ledger) moveExpiry(e *cacheEntry, to int64) {
+	extra := l.cache.extra(e)
+	if extra.expireAt != 0 {
+		l.cachedExpiries.Delete(l.expiringNameOf(e, extra.expireAt))
 	}
 	if to != 0 {
-		x := l.expiringAt(e, to)
+		x := l.expiringNameOf(e, to)
 		x.name = strings.Clone(x.name)
-		l.expiring.Set(x)
-		if m.expireAt == 0 {
-			l.present.bytes += dirtyExpiryBytes + int64(len(x.name))
+		l.cachedExpiries.Set(x)
+		if extra.expireAt == 0 {
+			l.current.bytes += dirtyExpiryBytes + int64(len(x.name))
 		}
 	}
-	m.expireAt = to
-	l.table.setMore(e, m)
+	extra.expireAt = to
+	l.cache.setExtra(e, extra)
 }
 
-// expiringAt is how the entry's name stands among those that expire. The name is
-// the entry's own: it is copied to be kept.
-func (l *Ledger) expiringAt(e *entry, at int64) expiringName {
-	return expiringName{at, l.table.space(e), l.table.name(e), l.table.tenant(e)}
+// expiringNameOf returns e's key in l.cachedExpiries. The name aliases the cache entry, so the caller
+// must clone it before storing the key.
+func (l *Ledger) expiringNameOf(e *cacheEntry, expireAt int64) expiringName {
+	return expiringName{expireAt, l.cache.keyspace(e), l.cache.name(e), l.cache.tenant(e)}
 }
 
-// noteName remembers a name that was created or removed, for lists.
-func (l *Ledger) noteName(e *entry) {
-	space := l.table.space(e)
-	names := l.present.names[space]
+// recordNameChange records that a name was created or removed, so that List visits it.
+func (l *Ledger) recordNameChange(e *cacheEntry) {
+	keyspace := l.cache.keyspace(e)
+	names := l.current.names[keyspace]
 	if names == nil {
 		names = btree.NewMap[string, struct{}](32)
-		l.present.names[space] = names
-		l.present.bytes += treeBytes
+		l.current.names[keyspace] = names
+		l.current.bytes += treeBytes
 	}
-	// Also when it is undone: lists look at the entry.
-	if name := l.table.name(e); !has(names, name) {
+	// This needs no undo action, because List checks the cache entry.
+	if name := l.cache.name(e); !containsName(names, name) {
 		names.Set(strings.Clone(name), struct{}{})
-		l.present.bytes += int64(len(name))
+		l.current.bytes += int64(len(name))
 	}
 }
 
-func has(names *btree.Map[string, struct{}], name string) bool {
+func containsName(names *btree.Map[string, struct{}], name string) bool {
 	_, ok := names.Get(name)
 	return ok
 }
 
-// find returns the number of a tenant's name in memory.
-func (l *Ledger) find(t *tenant, hash uint64, name string) (uint32, bool) {
-	o, ok := l.table.owner(t)
+// findCached returns the cache index of a name.
+func (l *Ledger) findCached(t *tenant, hash uint64, name string) (uint32, bool) {
+	o, ok := l.cache.owner(t)
 	if !ok {
 		return 0, false
 	}
-	return l.table.find(hash, o, name)
+	return l.cache.find(hash, o, name)
 }
 
-// whole reports whether all names of a tenant are in memory: one that is not there does not
-// exist, and Pebble need not be asked for it. The tenant is not stale.
-func (l *Ledger) whole(t *tenant) bool {
-	if t.names == 0 {
+// isFullyCached reports whether all of the tenant's names are cached. If so, a cache miss proves that
+// a name does not exist. The tenant must not be flushed.
+func (l *Ledger) isFullyCached(t *tenant) bool {
+	if t.nameCount == 0 {
 		return true
 	}
-	o, ok := l.table.owner(t)
-	return ok && l.table.owners[o].names == t.names
+	o, ok := l.cache.owner(t)
+	return ok && l.cache.owners[o].names == t.nameCount
 }
 
-// admit brings a name into memory as Pebble holds it.
-func (l *Ledger) admit(hash uint64, t *tenant, name string, s nameState) uint32 {
-	at := l.table.insert(hash, t, name, s)
+// cacheName inserts a clean cache entry and returns its index.
+func (l *Ledger) cacheName(hash uint64, t *tenant, name string, s nameState) uint32 {
+	index := l.cache.insert(hash, t, name, s)
 	if s.expireAt != 0 {
-		l.expiring.Set(expiringName{s.expireAt, t.space, strings.Clone(name), t})
+		l.cachedExpiries.Set(expiringName{s.expireAt, t.keyspace, strings.Clone(name), t})
 	}
-	return at
+	return index
 }
 
-// forget is told of entries that leave memory.
-func (l *Ledger) forget(e *entry) {
-	if at := l.table.expireAt(e); at != 0 {
-		l.expiring.Delete(l.expiringAt(e, at))
-		l.storedFrom(at)
+// onEvict hands the tracking of an evicted entry's expiry over to Pebble's expiry index.
+func (l *Ledger) onEvict(e *cacheEntry) {
+	if expireAt := l.cache.expireAt(e); expireAt != 0 {
+		l.cachedExpiries.Delete(l.expiringNameOf(e, expireAt))
+		l.lowerStoredExpiry(expireAt)
 	}
 }
 
-// readName reads a name from Pebble.
-func (l *Ledger) readName(space uint64, name string) (nameState, error) {
-	l.scratch = appendNameKey(l.scratch[:0], space, name)
+// readName reads a name from Pebble. It returns the zero state if the name does not exist.
+func (l *Ledger) readName(keyspace uint64, name string) (nameState, error) {
+	l.scratch = appendNameKey(l.scratch[:0], keyspace, name)
 	return readNameAt(l.db, l.scratch)
 }
 
@@ -145,9 +146,9 @@ func readNameAt(r pebble.Reader, key []byte) (nameState, error) {
 	return decodeNameValue(data)
 }
 
-// tenantInMemory returns a tenant if it is in memory. Operations that
-// follow each other mostly are of one tenant: it is looked at first.
-func (l *Ledger) tenantInMemory(name string) *tenant {
+// cachedTenant returns a tenant, or nil if it is not cached. It checks the previous result first,
+// because consecutive operations usually have the same tenant.
+func (l *Ledger) cachedTenant(name string) *tenant {
 	if t := l.lastTenant; t != nil && t.name == name {
 		return t
 	}
@@ -158,9 +159,9 @@ func (l *Ledger) tenantInMemory(name string) *tenant {
 	return t
 }
 
-// readTenant returns a tenant, nil if there is none.
+// readTenant returns a tenant from the cache or from Pebble, or nil if it does not exist.
 func (l *Ledger) readTenant(name string) (*tenant, error) {
-	if t := l.tenantInMemory(name); t != nil {
+	if t := l.cachedTenant(name); t != nil {
 		return t, nil
 	}
 	l.scratch = appendTenantKey(l.scratch[:0], name)
@@ -168,7 +169,7 @@ func (l *Ledger) readTenant(name string) (*tenant, error) {
 	if err != nil || !ok {
 		return nil, err
 	}
-	return l.admitTenant(name, s), nil
+	return l.cacheTenant(name, s), nil
 }
 
 func readTenantAt(r pebble.Reader, key []byte) (tenantState, bool, error) {
@@ -184,35 +185,35 @@ func readTenantAt(r pebble.Reader, key []byte) (tenantState, bool, error) {
 	return s, err == nil, err
 }
 
-func (l *Ledger) admitTenant(name string, s tenantState) *tenant {
+func (l *Ledger) cacheTenant(name string, s tenantState) *tenant {
 	name = strings.Clone(name)
 	t := &tenant{tenantState: s, name: name, reserved: quipu.Reserved(name)}
 	l.tenants[name] = t
 	return t
 }
 
-// evict frees memory beyond the cache's budget: names, and tenants that have none
-// there. It looks at several for each that came since the last time: else the clock's
-// hand would never come round where many come at once.
+// evict shrinks the name cache toward its limit and evicts tenants that have no cached names. The scan
+// length grows with the number of insertions since the last call, so that eviction keeps up with
+// bursts of new names.
 func (l *Ledger) evict() {
-	names, tenants := max(l.table.count-l.left.names, 0), max(len(l.tenants)-l.left.tenants, 0)
-	defer func() { l.left.names, l.left.tenants = l.table.count, len(l.tenants) }()
-	l.table.evict(l.opts.CacheBytes, evictLook+evictPace*names, l.forget)
-	busy := len(l.table.spaces) + l.present.tenants.Len()
+	names, tenants := max(l.cache.count-l.afterEviction.names, 0), max(len(l.tenants)-l.afterEviction.tenants, 0)
+	defer func() { l.afterEviction.names, l.afterEviction.tenants = l.cache.count, len(l.tenants) }()
+	l.cache.evict(l.opts.CacheBytes, evictScanBase+evictScanPerInsert*names, l.onEvict)
+	busy := len(l.cache.ownerByKeyspace) + l.current.tenants.Len()
 	if l.frozen != nil {
 		busy += l.frozen.tenants.Len()
 	}
-	idle := len(l.tenants) - busy // at least so many may go
-	if idle <= max(l.idleTenants, busy/8) {
+	idle := len(l.tenants) - busy // lower bound on the number of evictable tenants
+	if idle <= max(l.maxIdleTenants, busy/8) {
 		return
 	}
-	looks := 0
-	for name, t := range l.tenants { // in any order: no answer depends on it
-		if looks++; looks > evictLook/4+evictPace*tenants || idle <= l.idleTenants {
+	scanned := 0
+	for name, t := range l.tenants { // random order is safe: eviction never affects results
+		if scanned++; scanned > evictScanBase/4+evictScanPerInsert*tenants || idle <= l.maxIdleTenants {
 			return
 		}
-		_, hasNames := l.table.spaces[t.space]
-		if hasNames || t.dirty == l.at || l.frozen != nil && t.dirty == l.frozen.generation {
+		_, hasNames := l.cache.ownerByKeyspace[t.keyspace]
+		if hasNames || t.dirtyGeneration == l.generation || l.frozen != nil && t.dirtyGeneration == l.frozen.generation {
 			continue
 		}
 		delete(l.tenants, name)
@@ -223,8 +224,8 @@ func (l *Ledger) evict() {
 	}
 }
 
-// writableTenant returns the tenant for a write: it is made if there is none,
-// and has a fresh space if its names were dropped with all others'.
+// writableTenant returns the tenant for a write. It creates a missing tenant and assigns a new
+// keyspace to a flushed one.
 func (l *Ledger) writableTenant(name string) *tenant {
 	t, err := l.readTenant(name)
 	if err != nil {
@@ -232,64 +233,67 @@ func (l *Ledger) writableTenant(name string) *tenant {
 	}
 	switch {
 	case t == nil:
-		// An atomic group that is undone leaves it, empty.
-		l.meta.tenant++
-		t = l.admitTenant(name, tenantState{number: l.meta.tenant, space: l.newSpace(quipu.Reserved(name))})
-		l.changeTenant(t)
-	case l.stale(t):
-		l.changeTenant(t)
+		// A rollback leaves the new tenant in place, with no names.
+		l.meta.lastTenantID++
+		t = l.cacheTenant(name, tenantState{id: l.meta.lastTenantID, keyspace: l.newKeyspace(quipu.Reserved(name))})
+		l.markTenantDirty(t)
+	case l.isFlushed(t):
+		l.markTenantDirty(t)
 		t.lastRemoval = l.lastRemoval(t)
-		t.space, t.names = l.newSpace(t.reserved), 0
+		t.keyspace, t.nameCount = l.newKeyspace(t.reserved), 0
 	}
 	return t
 }
 
-func (l *Ledger) newSpace(reserved bool) uint64 {
-	l.meta.space++
+func (l *Ledger) newKeyspace(reserved bool) uint64 {
+	l.meta.lastKeyspace++
 	if reserved {
-		return l.meta.space | reservedSpace
+		return l.meta.lastKeyspace | reservedKeyspaceBit
 	}
-	return l.meta.space
+	return l.meta.lastKeyspace
 }
 
-// changeTenant is called before a tenant is changed.
-func (l *Ledger) changeTenant(t *tenant) {
-	if l.undoing {
+// markTenantDirty adds t to the current change set. It must be called before t is modified.
+func (l *Ledger) markTenantDirty(t *tenant) {
+	if l.recordUndo {
 		before := t.tenantState
-		l.undo = append(l.undo, func() { t.tenantState = before })
+		l.undoLog = append(l.undoLog, func() { t.tenantState = before })
 	}
-	if t.dirty != l.at {
-		t.dirty = l.at
-		l.present.tenants.Set(t.name, t)
-		l.present.bytes += dirtyTenantBytes + int64(len(t.name))
+	if t.dirtyGeneration != l.generation {
+		t.dirtyGeneration = l.generation
+		l.current.tenants.Set(t.name, t)
+		l.current.bytes += dirtyTenantBytes + int64(len(t.name))
 	}
 }
 
-// dropSpace and dropSet tell the checkpoint what to delete by range.
-func (l *Ledger) dropSpace(space uint64) {
-	if l.undoing {
-		n := len(l.present.spaces)
-		l.undo = append(l.undo, func() { l.present.spaces = l.present.spaces[:n] })
+// dropKeyspace schedules a range deletion of the keyspace for the next checkpoint.
+func (l *Ledger) dropKeyspace(keyspace uint64) {
+	if l.recordUndo {
+		n := len(l.current.droppedKeyspaces)
+		l.undoLog = append(l.undoLog, func() { l.current.droppedKeyspaces = l.current.droppedKeyspaces[:n] })
 	}
-	l.present.spaces = append(l.present.spaces, space)
-	l.present.bytes += dropBytes
+	l.current.droppedKeyspaces = append(l.current.droppedKeyspaces, keyspace)
+	l.current.bytes += dropBytes
 }
 
+// dropSet schedules a range deletion of the set's items for the next checkpoint.
 func (l *Ledger) dropSet(k setKey) {
-	if l.undoing {
-		n := len(l.present.sets)
-		l.undo = append(l.undo, func() { l.present.sets = l.present.sets[:n] })
+	if l.recordUndo {
+		n := len(l.current.droppedSets)
+		l.undoLog = append(l.undoLog, func() { l.current.droppedSets = l.current.droppedSets[:n] })
 	}
-	l.present.sets = append(l.present.sets, k)
-	l.present.bytes += dropBytes
+	l.current.droppedSets = append(l.current.droppedSets, k)
+	l.current.bytes += dropBytes
 }
 
-// setOf names the set of an entry.
-func (l *Ledger) setOf(e *entry) setKey { return setKey{l.table.space(e), l.table.more(e).set} }
+// setOf returns the key of e's item set.
+func (l *Ledger) setOf(e *cacheEntry) setKey {
+	return setKey{l.cache.keyspace(e), l.cache.extra(e).set}
+}
 
-// hasItem reports whether the set holds the item.
+// hasItem reports whether the set contains the item. It reads the disk on a cache miss.
 func (l *Ledger) hasItem(k setKey, item string) bool {
-	has, known := l.knownItem(k, item)
+	has, known := l.cachedItem(k, item)
 	if known {
 		return has
 	}
@@ -297,13 +301,13 @@ func (l *Ledger) hasItem(k setKey, item string) bool {
 	if err != nil {
 		panic(diskError{err})
 	}
-	l.stats.coldApplies++
+	l.stats.cacheMisses++
 	return has
 }
 
-// knownItem looks for the item in memory.
-func (l *Ledger) knownItem(k setKey, item string) (has, known bool) {
-	for _, c := range [...]*changes{l.present, l.frozen} {
+// cachedItem looks up an item in memory. If known is false, the caller must read Pebble.
+func (l *Ledger) cachedItem(k setKey, item string) (has, known bool) {
+	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c == nil {
 			continue
 		}
@@ -313,12 +317,12 @@ func (l *Ledger) knownItem(k setKey, item string) (has, known bool) {
 			}
 		}
 	}
-	has, known = l.items[itemKey{k, item}]
+	has, known = l.itemLookups[itemKey{k, item}]
 	return has, known
 }
 
 func (l *Ledger) readItem(k setKey, item string) (bool, error) {
-	l.scratch = appendItemKey(l.scratch[:0], k.space, k.set, item)
+	l.scratch = appendItemKey(l.scratch[:0], k.keyspace, k.set, item)
 	return readItemAt(l.db, l.scratch)
 }
 
@@ -333,65 +337,66 @@ func readItemAt(r pebble.Reader, key []byte) (bool, error) {
 	return true, closer.Close()
 }
 
+// setItem records the addition or removal of an item in the current change set.
 func (l *Ledger) setItem(k setKey, item string, has bool) {
-	set := l.present.items[k]
+	set := l.current.items[k]
 	if set == nil {
 		set = btree.NewMap[string, bool](32)
-		l.present.items[k] = set
-		l.present.bytes += treeBytes
+		l.current.items[k] = set
+		l.current.bytes += treeBytes
 	}
 	item = strings.Clone(item)
-	before, was := set.Set(item, has)
+	before, replaced := set.Set(item, has)
 	bytes := dirtyItemBytes + int64(len(item))
-	if !was {
-		l.present.bytes += bytes
+	if !replaced {
+		l.current.bytes += bytes
 	}
-	if l.undoing {
-		l.undo = append(l.undo, func() {
-			if was {
+	if l.recordUndo {
+		l.undoLog = append(l.undoLog, func() {
+			if replaced {
 				set.Set(item, before)
 			} else {
 				set.Delete(item)
-				l.present.bytes -= bytes
+				l.current.bytes -= bytes
 			}
 		})
 	}
 }
 
-func (l *Ledger) addItem(op *quipu.Op, v view, res *quipu.Result) {
-	var e *entry
+func (l *Ledger) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
+	var e *cacheEntry
 	switch {
 	case !v.exists:
-		e = l.createName(v.tenant, v.at, quipu.KindItems)
-	case l.hasItem(setKey{v.tenant.space, v.set}, op.Item):
+		e = l.createName(v.tenant, v.index, quipu.KindItems)
+	case l.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item):
 		return
 	default:
-		e = l.change(v.at)
+		e = l.markDirty(v.index)
 	}
 	l.setItem(l.setOf(e), op.Item, true)
 	e.value++
-	e.revision = l.meta.number
+	e.revision = l.meta.opNumber
 	res.Changed, res.Kind, res.Value, res.Revision = true, quipu.KindItems, e.value, e.revision
 }
 
-func (l *Ledger) removeItem(op *quipu.Op, v view, res *quipu.Result) {
-	if !v.exists || !l.hasItem(setKey{v.tenant.space, v.set}, op.Item) {
+func (l *Ledger) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
+	if !v.exists || !l.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item) {
 		return
 	}
-	e := l.change(v.at)
+	e := l.markDirty(v.index)
 	l.setItem(l.setOf(e), op.Item, false)
 	e.value--
-	e.revision = l.meta.number
+	e.revision = l.meta.opNumber
 	res.Changed, res.Value, res.Revision = true, e.value, e.revision
 	if e.value == 0 {
-		l.removeName(v.tenant, v.at)
+		l.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
-// rollBack undoes what an atomic group has changed, newest first.
+// rollBack undoes the changes of an all-or-nothing group, newest first.
 func (l *Ledger) rollBack() {
-	for _, f := range slices.Backward(l.undo) {
+	for _, f := range slices.Backward(l.undoLog) {
 		f()
 	}
 }

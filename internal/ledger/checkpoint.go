@@ -15,51 +15,51 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// copy writes an entry into the checkpoint, as it is now.
-func (c *changes) copy(t *table, e *entry) {
-	m, s, space, name := t.more(e), t.state(e), t.space(e), t.name(e)
-	c.key = appendNameKey(c.key[:0], space, name)
+// copyEntry appends a cache entry's current state and its expiry index updates to c.records.
+func (c *changeSet) copyEntry(cache *nameCache, e *cacheEntry) {
+	extra, s, keyspace, name := cache.extra(e), cache.state(e), cache.keyspace(e), cache.name(e)
+	c.key = appendNameKey(c.key[:0], keyspace, name)
 	if s.kind == 0 {
-		c.state.add(c.key, nil)
+		c.records.add(c.key, nil)
 	} else {
 		c.value = appendNameValue(c.value[:0], &s)
-		c.state.add(c.key, c.value)
+		c.records.add(c.key, c.value)
 	}
-	if m.indexed != 0 && m.indexed != m.expireAt {
-		c.state.add(appendExpiryKey(nil, m.indexed, space, name), nil)
+	if extra.indexedExpiry != 0 && extra.indexedExpiry != extra.expireAt {
+		c.records.add(appendExpiryKey(nil, extra.indexedExpiry, keyspace, name), nil)
 	}
-	if m.expireAt != 0 {
-		c.state.add(appendExpiryKey(nil, m.expireAt, space, name), []byte(t.tenant(e).name))
-		c.expireFrom = min(c.expireFrom, m.expireAt)
+	if extra.expireAt != 0 {
+		c.records.add(appendExpiryKey(nil, extra.expireAt, keyspace, name), []byte(cache.tenant(e).name))
+		c.minExpiry = min(c.minExpiry, extra.expireAt)
 	}
 	e.flags |= entryCopied
-	// What the index will hold once this checkpoint is installed.
-	m.indexed = m.expireAt
-	t.setMore(e, m)
+	// The expiry index will have this value once the checkpoint is installed.
+	extra.indexedExpiry = extra.expireAt
+	cache.setExtra(e, extra)
 }
 
 // keyRange is [start, end).
 type keyRange struct{ start, end []byte }
 
-// copyChunk is how many entries are copied under one hold of the lock.
+// copyChunk is the number of cache entries that a checkpoint processes per lock acquisition.
 const copyChunk = 4096
 
-// Checkpoint makes all that has been applied so far durable, and returns the
-// index and term of the last entry in it: what a fresh Open would tell. It runs
-// beside Apply, but one at a time. After an error the former checkpoint stands,
-// nothing is lost, and it may be tried again: that finishes the one that failed,
-// which holds nothing that was applied since.
+// Checkpoint makes all applied entries durable and returns the index and term of the last one. It may
+// run concurrently with Apply, but not with another Checkpoint.
+//
+// After an error, the previous checkpoint remains valid and no data is lost. The next call retries the
+// failed checkpoint, so it does not include entries applied in the meantime.
 func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error) {
-	began := time.Now()
+	start := time.Now()
 	c, db, err := l.freeze()
 	if err != nil {
 		return 0, 0, err
 	}
-	defer l.users.Done()
+	defer l.dbRefs.Done()
 	l.copyFrozen(c)
 	tables := checkpointTables{ledger: l, format: db.TableFormat()}
 	c.finish()
-	err = tables.writeState(ctx, &c.state, c.points, c.drops)
+	err = tables.writeState(ctx, &c.records, c.points, c.rangeDeletes)
 	var runs []idRun
 	if err == nil {
 		runs, err = tables.writeIDs(ctx, &c.ids)
@@ -71,29 +71,29 @@ func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error)
 		for _, p := range tables.paths {
 			l.opts.FS.Remove(p)
 		}
-		l.lasted.Store(0)
+		l.checkpointNanos.Store(0)
 		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", c.index, err)
 	}
-	l.installed(c, runs, time.Since(began))
-	if err := l.forgetIDs(ctx, db, c); err != nil {
-		l.opts.Logger.Warn("old request ids take room on the disk until they can be removed", "error", err)
+	l.completeCheckpoint(c, runs, time.Since(start))
+	if err := l.purgeExpiredIDs(ctx, db, c); err != nil {
+		l.opts.Logger.Warn("failed to purge expired request IDs; retrying at the next checkpoint", "error", err)
 	}
 	return c.index, c.term, nil
 }
 
-// Snapshot writes the last checkpoint into the folder dir, which must not exist
-// yet, as a state that Open can read, and returns the last entry in it. Tables
-// are linked, not copied. It must not run beside Checkpoint.
+// Snapshot writes the last checkpoint to dir, which must not exist, and returns its index and term.
+// Open can read the result. The sstables are hard-linked, not copied. Snapshot must not run
+// concurrently with Checkpoint.
 func (l *Ledger) Snapshot(dir string) (index, term uint64, err error) {
 	l.mu.Lock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return 0, 0, err
 	}
-	db := l.use()
-	index, term = l.checkpointed.index, l.checkpointed.term
+	db := l.acquireDB()
+	index, term = l.lastCheckpoint.index, l.lastCheckpoint.term
 	l.mu.Unlock()
-	defer l.users.Done()
+	defer l.dbRefs.Done()
 	if err := writeSnapshot(db, dir); err != nil {
 		return 0, 0, fmt.Errorf("snapshot at entry %d: %w", index, err)
 	}
@@ -101,147 +101,150 @@ func (l *Ledger) Snapshot(dir string) (index, term uint64, err error) {
 }
 
 func writeSnapshot(db *pebble.DB, dir string) (err error) {
-	defer caught(&err)
+	defer recoverPebblePanic(&err)
 	return db.Checkpoint(dir)
 }
 
-// hold measures how long the lock is held by the checkpointer.
-func (l *Ledger) hold(f func()) {
+// withTimedLock calls f with l.mu held and records the longest hold time.
+func (l *Ledger) withTimedLock(f func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	began := time.Now()
+	start := time.Now()
 	f()
-	l.stats.longestHold = max(l.stats.longestHold, uint64(time.Since(began)))
+	l.stats.maxLockHold = max(l.stats.maxLockHold, uint64(time.Since(start)))
 }
 
-// freeze makes the present generation the frozen one. One that a failed
-// checkpoint left behind goes first. Without an error Pebble is in use.
-func (l *Ledger) freeze() (c *changes, db *pebble.DB, err error) {
-	l.hold(func() {
-		if err = l.usable(); err != nil {
+// freeze freezes the current change set and starts a new one. If a failed checkpoint left a frozen
+// change set, freeze returns that instead. On success the caller must call l.dbRefs.Done.
+func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
+	l.withTimedLock(func() {
+		if err = l.checkUsable(); err != nil {
 			return
 		}
-		db = l.use()
+		db = l.acquireDB()
 		if c = l.frozen; c != nil {
 			return
 		}
-		c = l.present
+		c = l.current
 		m := &l.meta
 		c.index, c.term, c.meta = m.index, m.term, m.encode(nil)
-		c.horizon, c.untimed = m.horizon, m.generation
+		c.horizon, c.idGeneration = m.horizon, m.idGeneration
 		for _, inc := range m.incarnations {
-			c.results = inc.lend(c.generation, c.results)
+			c.results = inc.freezeResults(c.generation, c.results)
 		}
 		c.tenants.Scan(func(name string, t *tenant) bool {
-			c.tenantsThen = append(c.tenantsThen, frozenTenant{name, t.tenantState})
+			c.frozenTenants = append(c.frozenTenants, frozenTenant{name, t.tenantState})
 			return true
 		})
-		for _, space := range c.spaces {
-			c.drops = append(c.drops, keyRange{numberKey(prefixName, space), afterNumber(prefixName, space)},
-				keyRange{numberKey(prefixItem, space), afterNumber(prefixItem, space)})
+		for _, keyspace := range c.droppedKeyspaces {
+			c.rangeDeletes = append(c.rangeDeletes,
+				keyRange{numberKey(prefixName, keyspace), numberKeyEnd(prefixName, keyspace)},
+				keyRange{numberKey(prefixItem, keyspace), numberKeyEnd(prefixItem, keyspace)})
 		}
-		for _, k := range c.sets {
-			c.drops = append(c.drops, keyRange{appendItemKey(nil, k.space, k.set, ""), appendItemKey(nil, k.space, k.set+1, "")})
+		for _, k := range c.droppedSets {
+			c.rangeDeletes = append(c.rangeDeletes,
+				keyRange{appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, "")})
 		}
-		if m.flushSpace > 0 {
-			c.drops = append(c.drops, keyRange{numberKey(prefixName, 0), numberKey(prefixName, m.flushSpace)},
-				keyRange{numberKey(prefixItem, 0), numberKey(prefixItem, m.flushSpace)})
+		if m.flushKeyspace > 0 {
+			c.rangeDeletes = append(c.rangeDeletes,
+				keyRange{numberKey(prefixName, 0), numberKey(prefixName, m.flushKeyspace)},
+				keyRange{numberKey(prefixItem, 0), numberKey(prefixItem, m.flushKeyspace)})
 		}
 		l.frozen = c
-		l.frozenAt.Store(int64(time.Since(l.opened)))
-		l.at++
-		l.present = newChanges(l.at, c.ids.used)
-		l.noteChanges()
+		l.frozenAt.Store(int64(time.Since(l.openedAt)))
+		l.generation++
+		l.current = newChangeSet(l.generation, c.ids.used)
+		l.updateBackpressure()
 	})
 	return c, db, err
 }
 
-// copyFrozen copies the entries of the frozen generation that Apply has not
-// changed, and so copied, itself.
-func (l *Ledger) copyFrozen(c *changes) {
-	sortNumbers(c.entries) // as they lie in memory
+// copyFrozen copies the frozen cache entries that markDirty has not already copied.
+func (l *Ledger) copyFrozen(c *changeSet) {
+	sortDistinct(c.entries) // visit the entries in memory order
 	for at := 0; at < len(c.entries); at += copyChunk {
-		l.hold(func() {
+		l.withTimedLock(func() {
 			for _, n := range c.entries[at:min(at+copyChunk, len(c.entries))] {
-				if e := l.table.entry(n); e.generation == c.generation && e.flags&entryCopied == 0 {
-					c.copy(l.table, e)
+				if e := l.cache.entry(n); e.generation == c.generation && e.flags&entryCopied == 0 {
+					c.copyEntry(l.cache, e)
 				}
 			}
 		})
 	}
 }
 
-// sortNumbers sorts numbers of which none comes twice, by a bit for each that there may be:
-// in a tenth of the time that comparing them takes (Bentley, Programming Pearls, column 1).
-func sortNumbers(numbers []uint32) {
+// sortDistinct sorts distinct numbers with a bitmap, about ten times faster than a comparison sort
+// (Bentley, Programming Pearls, column 1).
+func sortDistinct(numbers []uint32) {
 	if len(numbers) == 0 {
 		return
 	}
-	marks := make([]uint64, slices.Max(numbers)/64+1)
+	bitmap := make([]uint64, slices.Max(numbers)/64+1)
 	for _, n := range numbers {
-		marks[n/64] |= 1 << (n % 64)
+		bitmap[n/64] |= 1 << (n % 64)
 	}
 	sorted := numbers[:0]
-	for i, word := range marks {
+	for i, word := range bitmap {
 		for ; word != 0; word &= word - 1 {
 			sorted = append(sorted, uint32(i*64+bits.TrailingZeros64(word)))
 		}
 	}
 }
 
-// finish adds what is no entry to the points of a frozen generation, and sorts them, one a
-// key. What lies in a range that is deleted is left out. Request ids are apart.
-func (c *changes) finish() {
-	if c.points != nil { // by a checkpoint that failed
+// finish adds the metadata, items, cached results and tenants to c.records. It then builds c.points,
+// which is sorted, has one record per key, and omits keys covered by a range deletion. Request IDs are
+// written separately.
+func (c *changeSet) finish() {
+	if c.points != nil { // already done by a failed checkpoint
 		return
 	}
-	c.state.add([]byte{prefixMeta}, c.meta)
+	c.records.add([]byte{prefixMeta}, c.meta)
 	for k, set := range c.items {
 		set.Scan(func(item string, has bool) bool {
 			var value []byte
 			if has {
 				value = []byte{}
 			}
-			c.key = appendItemKey(c.key[:0], k.space, k.set, item)
-			c.state.add(c.key, value)
+			c.key = appendItemKey(c.key[:0], k.keyspace, k.set, item)
+			c.records.add(c.key, value)
 			return true
 		})
 	}
 	for i := range c.results {
-		c.state.add(c.results[i].key, appendKeptValue(nil, &c.results[i]))
+		c.records.add(c.results[i].key, appendResultsValue(nil, &c.results[i]))
 	}
-	for _, incarnation := range c.ended {
+	for _, incarnation := range c.endedIncarnations {
 		for i := range store.KeptResults {
-			c.state.add(appendKeptKey(nil, incarnation, i), nil)
+			c.records.add(appendResultsKey(nil, incarnation, i), nil)
 		}
 	}
-	for i := range c.tenantsThen {
-		t := &c.tenantsThen[i]
-		c.state.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
+	for i := range c.frozenTenants {
+		t := &c.frozenTenants[i]
+		c.records.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
 	}
-	for key := range c.stale {
-		c.state.add([]byte(key), nil)
+	for key := range c.staleExpiryKeys {
+		c.records.add([]byte(key), nil)
 	}
 
-	points := make([]place, 0, len(c.entries)+len(c.tenantsThen)+1)
-	for at := range c.state.places() {
-		key, _ := c.state.at(at)
-		points = append(points, place{headOf(key), at})
+	points := make([]recordRef, 0, len(c.entries)+len(c.frozenTenants)+1)
+	for at := range c.records.positions() {
+		key, _ := c.records.at(at)
+		points = append(points, recordRef{abbreviateKey(key), at})
 	}
-	c.state.sort(points, 0)
-	c.drops = mergeRanges(c.drops)
-	drops := rangeFinder(c.drops)
+	c.records.sort(points, 0)
+	c.rangeDeletes = mergeRanges(c.rangeDeletes)
+	rangeDeletes := rangeFinder(c.rangeDeletes)
 	c.points = points[:0]
 	var last []byte
 	for _, p := range points {
-		key, value := c.state.at(p.at)
+		key, value := c.records.at(p.pos)
 		switch {
-		case drops.holds(key):
+		case rangeDeletes.contains(key):
 		case !bytes.Equal(key, last):
 			c.points = append(c.points, p)
 			last = key
 		case value != nil:
-			// An index key may be both deleted as stale and put anew: the put counts.
+			// An expiry index key can be both deleted as stale and set again. The set wins.
 			c.points[len(c.points)-1] = p
 		}
 	}
@@ -271,7 +274,7 @@ func mergeRanges(ranges []keyRange) []keyRange {
 // rangeFinder finds keys in sorted ranges that do not overlap.
 type rangeFinder []keyRange
 
-func (r rangeFinder) holds(key []byte) bool {
+func (r rangeFinder) contains(key []byte) bool {
 	i, found := slices.BinarySearchFunc(r, key, func(x keyRange, key []byte) int { return bytes.Compare(x.start, key) })
 	if found {
 		return true
@@ -279,22 +282,23 @@ func (r rangeFinder) holds(key []byte) bool {
 	return i > 0 && bytes.Compare(key, r[i-1].end) < 0
 }
 
-// installed lets go of the frozen generation: Pebble holds it now.
-func (l *Ledger) installed(c *changes, runs []idRun, took time.Duration) {
-	l.hold(func() {
-		l.epoch++
-		l.checkpointed.index, l.checkpointed.term = c.index, c.term
+// completeCheckpoint marks the frozen entries clean and releases the frozen change set, after Pebble
+// has ingested it.
+func (l *Ledger) completeCheckpoint(c *changeSet, runs []idRun, elapsed time.Duration) {
+	l.withTimedLock(func() {
+		l.checkpointEpoch++
+		l.lastCheckpoint.index, l.lastCheckpoint.term = c.index, c.term
 		l.stats.checkpoints++
-		l.lasted.Store(int64(took))
+		l.checkpointNanos.Store(int64(elapsed))
 		l.storedIDs.add(runs)
-		// Memberships and ids looked up before may have been changed in it.
-		clear(l.items)
-		clear(l.loaded)
+		// The checkpoint may have invalidated earlier lookups.
+		clear(l.itemLookups)
+		clear(l.idLookups)
 	})
 	for at := 0; at < len(c.entries); at += copyChunk {
-		l.hold(func() {
+		l.withTimedLock(func() {
 			for _, n := range c.entries[at:min(at+copyChunk, len(c.entries))] {
-				e := l.table.entry(n)
+				e := l.cache.entry(n)
 				e.flags &^= entryCopied
 				if e.generation == c.generation {
 					e.generation = 0
@@ -302,12 +306,12 @@ func (l *Ledger) installed(c *changes, runs []idRun, took time.Duration) {
 			}
 		})
 	}
-	l.hold(func() {
+	l.withTimedLock(func() {
 		l.frozen = nil
-		l.noteChanges()
-		if c.expireFrom != math.MaxInt64 {
-			l.storedFrom(c.expireFrom)
+		l.updateBackpressure()
+		if c.minExpiry != math.MaxInt64 {
+			l.lowerStoredExpiry(c.minExpiry)
 		}
-		l.noteExpiry()
+		l.updateNextExpiry()
 	})
 }

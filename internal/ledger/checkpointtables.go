@@ -13,34 +13,33 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// tableName is that of a checkpoint's table until it is installed.
-const tableName = "checkpoint-%04d.tmp"
+// tempTableFormat is the file name format of sstables that have not been ingested yet.
+const tempTableFormat = "checkpoint-%04d.tmp"
 
-// removeLeft removes the tables of a checkpoint that was cut off.
-func removeLeft(opts *Options) error {
+// removeTempTables removes the sstables of an interrupted checkpoint.
+func removeTempTables(opts *Options) error {
 	names, err := opts.FS.List(opts.Dir)
 	for _, name := range names {
 		var n int
-		if _, scanErr := fmt.Sscanf(name, tableName, &n); scanErr == nil && err == nil {
+		if _, scanErr := fmt.Sscanf(name, tempTableFormat, &n); scanErr == nil && err == nil {
 			err = opts.FS.Remove(opts.FS.PathJoin(opts.Dir, name))
 		}
 	}
 	return err
 }
 
-// checkpointTables are the sorted tables of one checkpoint, which do not overlap.
-// They split at about TableBytes.
+// checkpointTables writes the sstables of one checkpoint. The tables do not overlap and are split at
+// about Options.TableBytes.
 type checkpointTables struct {
 	ledger *Ledger
 	format sstable.TableFormat
 	paths  []string
 }
 
-// create begins the next table, with or without a filter by which look-ups pass it
-// over.
+// create starts the next sstable, with a Bloom filter if filter is true.
 func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
 	opts := &t.ledger.opts
-	path := opts.FS.PathJoin(opts.Dir, fmt.Sprintf(tableName, len(t.paths)))
+	path := opts.FS.PathJoin(opts.Dir, fmt.Sprintf(tempTableFormat, len(t.paths)))
 	t.paths = append(t.paths, path)
 	f, err := opts.FS.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -55,28 +54,32 @@ func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), wo), nil
 }
 
-// writeState writes points and range deletes.
-func (t *checkpointTables) writeState(ctx context.Context, state *records, points []place, drops []keyRange) (err error) {
-	for len(points) > 0 || len(drops) > 0 {
+// writeState writes sorted point records and range deletions to as many sstables as needed.
+func (t *checkpointTables) writeState(
+	ctx context.Context, state *recordBuffer, points []recordRef, rangeDeletes []keyRange,
+) (err error) {
+	for len(points) > 0 || len(rangeDeletes) > 0 {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if points, drops, err = t.writeStateTable(state, points, drops); err != nil {
+		if points, rangeDeletes, err = t.writeStateTable(state, points, rangeDeletes); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// writeStateTable writes one table and returns what is left. A range delete that
-// crosses the end is split there.
-func (t *checkpointTables) writeStateTable(state *records, points []place, drops []keyRange) ([]place, []keyRange, error) {
+// writeStateTable writes one sstable and returns the remaining points and range deletions. It splits a
+// range deletion that extends past the end of the table.
+func (t *checkpointTables) writeStateTable(
+	state *recordBuffer, points []recordRef, rangeDeletes []keyRange,
+) ([]recordRef, []keyRange, error) {
 	w, err := t.create(true)
 	if err != nil {
 		return nil, nil, err
 	}
 	for size := int64(0); len(points) > 0 && size < t.ledger.opts.TableBytes && err == nil; points = points[1:] {
-		key, value := state.at(points[0].at)
+		key, value := state.at(points[0].pos)
 		size += int64(len(key) + len(value))
 		if value == nil {
 			err = w.Delete(key)
@@ -84,94 +87,98 @@ func (t *checkpointTables) writeStateTable(state *records, points []place, drops
 			err = w.Set(key, value)
 		}
 	}
-	end := []byte(nil) // of this table's keys; nil is without end
+	end := []byte(nil) // exclusive upper bound of this table; nil means unbounded
 	if len(points) > 0 {
-		end, _ = state.at(points[0].at)
+		end, _ = state.at(points[0].pos)
 	}
-	for len(drops) > 0 && err == nil {
-		d := drops[0]
+	for len(rangeDeletes) > 0 && err == nil {
+		d := rangeDeletes[0]
 		if end != nil && bytes.Compare(d.start, end) >= 0 {
 			break
 		}
 		if end != nil && bytes.Compare(d.end, end) > 0 {
 			err = w.DeleteRange(d.start, end)
-			drops = append([]keyRange{{end, d.end}}, drops[1:]...)
+			rangeDeletes = append([]keyRange{{end, d.end}}, rangeDeletes[1:]...)
 			break
 		}
 		err = w.DeleteRange(d.start, d.end)
-		drops = drops[1:]
+		rangeDeletes = rangeDeletes[1:]
 	}
 	if cerr := w.Close(); err == nil {
 		err = cerr
 	}
-	return points, drops, err
+	return points, rangeDeletes, err
 }
 
-// bulkIDs is how many ids are worth a table of their own.
-const bulkIDs = 4096
+// minIDsPerTable is the number of new request IDs that justifies a separate sstable.
+const minIDsPerTable = 4096
 
-// writeIDs writes request ids, and tells where the timed ones lie.
+// writeIDs writes the request IDs and returns one idRun for each time bucket of timed IDs.
 //
-// Most are later than all that Pebble holds of their slice of time. In tables of
-// their own these overlap no other, so that they go to Pebble's lowest level at
-// once, are never written again, and are forgotten by removing whole tables.
+// Most timed IDs sort after all stored IDs of their bucket. They get separate sstables, which overlap
+// no existing table. Pebble therefore ingests them into its lowest level and never rewrites them, and
+// expiring them only deletes whole files.
 func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (runs []idRun, err error) {
-	if err := t.writePlaces(ctx, ids, ids.sorted(prefixUntimed), nil); err != nil {
+	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(prefixUntimed), nil); err != nil {
 		return nil, err
 	}
-	places := ids.sorted(prefixTimed)
-	uuid := func(i int) string { // as long as the table
-		key, _ := ids.at(places[i].at)
-		return alias(key[1:17])
+	refs := ids.sortedRefs(prefixTimed)
+	uuid := func(i int) string { // the result aliases ids
+		key, _ := ids.at(refs[i].pos)
+		return unsafeString(key[1:17])
 	}
-	run := 0 // of the id that is written
-	note := func(key []byte) {
-		id := alias(key[1:17])
-		for id > runs[run].greatest {
+	run := 0 // index of the run being written
+	addToFilter := func(key []byte) {
+		id := unsafeString(key[1:17])
+		for id > runs[run].maxID {
 			run++
 		}
 		runs[run].filter.add(id)
 	}
 	written := 0
-	for from, to := 0, 0; from < len(places); from = to {
-		slice, different := places[from].head>>(16+sliceBits), 1
-		for to = from + 1; to < len(places) && places[to].head>>(16+sliceBits) == slice; to++ {
-			if places[to].head != places[to-1].head { // nearly always so if the ids differ
-				different++
+	for from, to := 0, 0; from < len(refs); from = to {
+		bucket, distinct := refs[from].abbrev>>(16+bucketBits), 1
+		for to = from + 1; to < len(refs) && refs[to].abbrev>>(16+bucketBits) == bucket; to++ {
+			if refs[to].abbrev != refs[to-1].abbrev { // an estimate: distinct IDs rarely share an abbreviation
+				distinct++
 			}
 		}
-		runs = append(runs, idRun{least: strings.Clone(uuid(from)), greatest: strings.Clone(uuid(to - 1)), filter: newIDFilter(different)})
-		stored := t.ledger.storedIDs.greatest(slice)
-		fresh := from + sort.Search(to-from, func(i int) bool { return uuid(from+i) > stored })
-		if to-fresh < bulkIDs {
+		runs = append(runs, idRun{
+			minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: newIDFilter(distinct),
+		})
+		maxStored := t.ledger.storedIDs.maxID(bucket)
+		firstNew := from + sort.Search(to-from, func(i int) bool { return uuid(from+i) > maxStored })
+		if to-firstNew < minIDsPerTable {
 			continue
 		}
-		for _, part := range [][]place{places[written:fresh], places[fresh:to]} {
-			if err := t.writePlaces(ctx, ids, part, note); err != nil {
+		for _, part := range [][]recordRef{refs[written:firstNew], refs[firstNew:to]} {
+			if err := t.writeIDTables(ctx, ids, part, addToFilter); err != nil {
 				return nil, err
 			}
 		}
 		written = to
 	}
-	return runs, t.writePlaces(ctx, ids, places[written:], note)
+	return runs, t.writeIDTables(ctx, ids, refs[written:], addToFilter)
 }
 
-// writePlaces writes records in their order, in as many tables as it takes. note is
-// told of each key; it is nil for untimed ids.
-func (t *checkpointTables) writePlaces(ctx context.Context, ids *idTable, places []place, note func(key []byte)) error {
-	for len(places) > 0 {
+// writeIDTables writes the sorted records to as many sstables as needed. For timed IDs it calls
+// addToFilter with each key. For untimed IDs, addToFilter is nil.
+func (t *checkpointTables) writeIDTables(
+	ctx context.Context, ids *idTable, refs []recordRef, addToFilter func(key []byte),
+) error {
+	for len(refs) > 0 {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		w, err := t.create(note == nil) // of timed ids we have filters of our own
+		w, err := t.create(addToFilter == nil) // timed IDs use idFilter instead of Pebble's filter
 		if err != nil {
 			return err
 		}
-		for size := int64(0); len(places) > 0 && size < t.ledger.opts.TableBytes && err == nil; places = places[1:] {
-			key, value := ids.at(places[0].at)
+		for size := int64(0); len(refs) > 0 && size < t.ledger.opts.TableBytes && err == nil; refs = refs[1:] {
+			key, value := ids.at(refs[0].pos)
 			size += int64(len(key) + len(value))
-			if err = w.Set(key, value); note != nil {
-				note(key)
+			if err = w.Set(key, value); addToFilter != nil {
+				addToFilter(key)
 			}
 		}
 		if cerr := w.Close(); err == nil {

@@ -11,50 +11,49 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// encoding is the version of how entries are written. It is part of each.
-const encoding = 1
+// entryFormat is the version of the entry encoding. It is the first byte of every entry.
+const entryFormat = 1
 
-// EntryType says what an entry does.
+// EntryType is the type of a log entry.
 type EntryType uint8
 
 const (
-	// EntryBatch applies a batch under its incarnation's number.
+	// EntryBatch applies a batch, identified by its incarnation and sequence number.
 	EntryBatch EntryType = iota + 1
-	// EntryBegin begins an incarnation of a node and ends the one before.
+	// EntryBegin starts an incarnation of a node and ends the node's previous one.
 	EntryBegin
-	// EntryTime moves log time and nothing else.
+	// EntryTime only advances log time.
 	EntryTime
-	// EntrySettings changes the settings that change an answer.
+	// EntrySettings changes the Settings.
 	EntrySettings
-	// EntryMembers changes who belongs to the cluster. It comes within raft's own
-	// entry for that.
+	// EntryMembers changes the membership. It is embedded in a Raft configuration change.
 	EntryMembers
-	// EntryFound makes the state that of a new cluster, which has no members and no
-	// incarnations yet. It comes from a restore, never through a log.
+	// EntryNewCluster clears the membership and ends all incarnations. A restore applies it directly;
+	// it never appears in a log.
 	EntryFound
-	// EntryVersion raises the version of what the ledger does with entries.
+	// EntryVersion raises the state machine version. See MaxVersion.
 	EntryVersion
 )
 
-// Entry is one entry of the log, as the ledger applies it. Every type moves
-// log time to Stamp, if that is later.
+// Entry is a decoded log entry. Every entry advances log time to Timestamp, if that is later.
 type Entry struct {
-	// Index and Term are the log's; they are not part of the encoding.
+	// Index and Term are the entry's position in the Raft log. They are not encoded.
 	Index, Term uint64
 
 	Type  EntryType
 	Stamp int64 // milliseconds since the Unix epoch
-	// Incarnation is that of EntryBatch and EntryBegin.
+	// Incarnation is set for EntryBatch and EntryBegin.
 	Incarnation [16]byte
-	Number      uint64 // EntryBatch: the batch's number, from 1
-	Node        string // EntryBegin
-	// Member, of EntryBegin, has the node's raft id and addresses; id 0 begins an
-	// incarnation without a member. Known are the incarnations that the node's
-	// folder knows: see Member.Incarnation.
+	Number      uint64 // EntryBatch: sequence number within the incarnation, starting at 1
+	Node        string // EntryBegin: node name
+	// Member holds the node's Raft ID and addresses in an EntryBegin. If its ID is 0, the
+	// incarnation is not tied to a member.
 	Member Member
-	Known  [][16]byte
-	// Change is that of EntryMembers. ConfState is raft's part of the membership
-	// after it; it is not part of the encoding.
+	// KnownIncarnations lists, in an EntryBegin, the incarnations recorded in the node's data
+	// directory. The ledger uses it to detect a copied or rolled-back directory.
+	Known [][16]byte
+	// Change is set for EntryMembers. ConfState is Raft's configuration after the change, and is not
+	// encoded.
 	Change    Change
 	ConfState []byte
 	Settings  Settings     // EntrySettings
@@ -62,35 +61,15 @@ type Entry struct {
 	Batch     *store.Batch // EntryBatch
 }
 
-// Settings are those that change an answer. They enter the ledger by an entry
-// only.
+// Settings holds the configuration that affects results. It changes only through the log, so that all
+// nodes agree on it.
 type Settings struct {
-	// WindowMs is how long a request id is remembered, SkewMs how far ahead of
-	// log time one may be, both in milliseconds.
+	// RetentionMs is how long request IDs are remembered. MaxClockSkewMs is how far a request ID's
+	// timestamp may be ahead of log time. Both are in milliseconds.
 	WindowMs, SkewMs int64
 }
 
-// An entry is encoded as
-//
-//	u8 version  u8 type  varint stamp, then
-//	  begin     16 bytes incarnation, text node, member, uvarint n of known
-//	            incarnations, 16 bytes each
-//	  members   uvarint n of new members, each: member; uvarint n of removals,
-//	            each: uvarint id, u8 for good
-//	  member    uvarint id, text name, 16 bytes join key, texts of its addresses
-//	            for peers, HTTP, RESP
-//	  settings  varint window, varint skew
-//	  version   uvarint version
-//	  batch     16 bytes incarnation, uvarint number, groups, records
-//	groups      uvarint n, each: uvarint first (after the end of the one
-//	            before), uvarint count, u8 flags, uvarint n of watches, each:
-//	            text tenant, text name, precondition
-//	records     uvarint n, each: u8 kind, u8 fields, then by fields:
-//	            tenant (if not that of the record before), name, item, varint
-//	            value, uvarint times, runs (uvarint n, each varint delta,
-//	            uvarint times), options (store.AppendOptions)
-//
-// A text is uvarint length and bytes; varints are encoding/binary's.
+// Flags for the optional fields of an encoded record.
 const (
 	recordTenant = 1 << iota
 	recordItem
@@ -102,9 +81,26 @@ const (
 
 const groupAllOrNothing = 1
 
-// AppendEntry appends the encoding of e.
+// AppendEntry appends the encoding of e to dst. The format is:
+//
+//	entry     u8 format, u8 type, varint timestamp, then a body for these types:
+//	begin     16-byte incarnation, text node, member, list of 16-byte known incarnations
+//	members   list of member, list of (uvarint ID, u8 permanent)
+//	settings  varint retention, varint max clock skew
+//	version   uvarint version
+//	batch     16-byte incarnation, uvarint sequence number, list of group, list of record
+//
+//	member    uvarint ID, text name, 16-byte join key, text peer, HTTP and RESP addresses
+//	group     uvarint offset from the end of the previous group, uvarint count, u8 flags,
+//	          list of watches (text tenant, text name, precondition)
+//	record    u8 kind, u8 flags, [text tenant], text name, [text item], [varint value],
+//	          [uvarint times], [list of (varint delta, uvarint times)], [options]
+//
+// A text or list starts with its length as a uvarint. A field in brackets is present if its flag is
+// set. A record without a tenant inherits the tenant of the previous record. Options are encoded by
+// store.AppendOptions, and varints by encoding/binary.
 func AppendEntry(dst []byte, e *Entry) []byte {
-	dst = append(dst, encoding, byte(e.Type))
+	dst = append(dst, entryFormat, byte(e.Type))
 	dst = binary.AppendVarint(dst, e.Stamp)
 	switch e.Type {
 	case EntryBegin:
@@ -216,26 +212,26 @@ func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
 	return dst
 }
 
-// ErrMalformed: the bytes are no entry.
+// ErrMalformed is returned for data that is not a valid encoding.
 var ErrMalformed = errors.New("malformed log entry")
 
-// DecodeEntry decodes data into e, whose Batch, if there is one, is reused.
-// Index and Term are left alone. It allocates nothing from a length that the
-// data does not hold. The batch's texts lie in the data, which must stay as it is for as
-// long as the entry is used.
+// DecodeEntry decodes data into e. It preserves e.Index and e.Term, and reuses e.Batch if set. The
+// batch's strings alias data, so data must not change while e is in use. Length fields are checked
+// against the size of data before any allocation.
 //
-// What it accepts the ledger can apply: a member that an entry breaks breaks on it
-// again at each start, and so do all others. It does not hold names to the limits
-// of the edges: whatever has once entered a log must be read from it for ever.
+// DecodeEntry accepts only entries that are safe to apply, because an entry that crashes Apply would
+// crash every member on every restart. It does not enforce the API's limits on names: a committed
+// entry must stay readable even if those limits change.
 func DecodeEntry(data []byte, e *Entry) error {
 	d := decoder{data: data}
 	version := d.byte()
-	if d.err == nil && version != encoding {
-		return fmt.Errorf("a log entry is written in version %d, this program knows %d: use the newer program", version, encoding)
+	if d.err == nil && version != entryFormat {
+		return fmt.Errorf("unsupported log entry format %d (supported: %d): upgrade to a newer release",
+			version, entryFormat)
 	}
 	index, term, b := e.Index, e.Term, e.Batch
 	*e = Entry{Index: index, Term: term, Type: EntryType(d.byte()), Stamp: d.varint()}
-	if e.Stamp < 0 || e.Stamp >= endOfTime {
+	if e.Stamp < 0 || e.Stamp >= timestampLimit {
 		d.fail()
 	}
 	switch e.Type {
@@ -258,7 +254,7 @@ func DecodeEntry(data []byte, e *Entry) error {
 		e.Change.Remove = d.removals()
 	case EntrySettings:
 		e.Settings = Settings{WindowMs: d.varint(), SkewMs: d.varint()}
-		if s := e.Settings; s.WindowMs < 1 || s.WindowMs >= endOfTime || s.SkewMs < 0 || s.SkewMs >= endOfTime {
+		if s := e.Settings; s.WindowMs < 1 || s.WindowMs >= timestampLimit || s.SkewMs < 0 || s.SkewMs >= timestampLimit {
 			d.fail()
 		}
 	case EntryVersion:
@@ -282,14 +278,13 @@ func DecodeEntry(data []byte, e *Entry) error {
 }
 
 const (
-	// endOfTime is the first millisecond that a UUIDv7 can't tell.
-	endOfTime = 1 << 48
-	// maxText is the longest name, maxKey the longest request key that the state
-	// can hold.
-	maxText, maxKey = math.MaxUint16, math.MaxUint8
+	// timestampLimit is the first Unix millisecond that a UUIDv7 cannot represent.
+	timestampLimit = 1 << 48
+	// maxTextBytes and maxIDKeyBytes are the longest name and request ID key that can be stored.
+	maxTextBytes, maxIDKeyBytes = math.MaxUint16, math.MaxUint8
 )
 
-// decoder reads from data; after an error it reads zeros.
+// decoder consumes values from data. After the first error, all methods return zero values.
 type decoder struct {
 	data []byte
 	err  error
@@ -323,7 +318,7 @@ func (d *decoder) take(n int) []byte {
 }
 
 func (d *decoder) uvarint() uint64 {
-	if len(d.data) > 0 && d.data[0] < 0x80 { // most are
+	if len(d.data) > 0 && d.data[0] < 0x80 { // fast path for one-byte values
 		v := uint64(d.data[0])
 		d.data = d.data[1:]
 		return v
@@ -342,11 +337,11 @@ func (d *decoder) varint() int64 {
 	return int64(v>>1) ^ -int64(v&1)
 }
 
-// length is the size of what is still to come.
+// length reads a length and checks that it does not exceed the remaining data.
 func (d *decoder) length() int { return d.count(1) }
 
-// count is that of things still to come, each of which takes at least so many
-// bytes.
+// count reads an element count and checks it against the remaining data, given the minimum size of an
+// element.
 func (d *decoder) count(bytes int) int {
 	n := d.uvarint()
 	if n > uint64(len(d.data)/bytes) {
@@ -356,7 +351,7 @@ func (d *decoder) count(bytes int) int {
 	return int(n)
 }
 
-// text aliases the data.
+// text reads a length-prefixed string without copying it.
 func (d *decoder) text() string {
 	b := d.take(d.length())
 	if len(b) == 0 {
@@ -365,10 +360,10 @@ func (d *decoder) text() string {
 	return unsafe.String(&b[0], len(b))
 }
 
-// string copies.
+// string reads a length-prefixed string and copies it.
 func (d *decoder) string() string { return string(d.take(d.length())) }
 
-// groups decodes the groups, and returns the end of the last.
+// groups reads a batch's groups. It also returns the record index at which the last group ends.
 func (d *decoder) groups() (groups []store.Group, end int) {
 	for range d.count(4) {
 		g := store.Group{First: end + int(d.uvarint()&math.MaxUint32), Count: int(d.uvarint() & math.MaxUint32)}
@@ -389,7 +384,7 @@ func (d *decoder) batch(b *store.Batch) {
 	groups, end := d.groups()
 	n := d.length()
 	tenant := ""
-	var options quipu.Options // the batch copies them
+	var options quipu.Options // reused; AddRecord makes a copy
 	for i := 0; i < n && d.err == nil; i++ {
 		var op quipu.Op
 		op.Kind = quipu.Kind(d.byte())
@@ -421,7 +416,7 @@ func (d *decoder) batch(b *store.Batch) {
 			d.options(&options)
 			op.Options = &options
 		}
-		if d.err != nil || !holds(&op, ops) {
+		if d.err != nil || !canStoreRecord(&op, ops) {
 			d.fail()
 			return
 		}
@@ -436,12 +431,11 @@ func (d *decoder) batch(b *store.Batch) {
 	}
 }
 
-// holds reports whether the state can hold what a record of so many operations
-// does.
-func holds(op *quipu.Op, ops uint64) bool {
+// canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
+func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindRemember
 	if !op.Kind.Valid() || op.Name == "" && !nameless || ops == 0 || ops > 1 && !op.Plain() || ops > store.MaxFolded ||
-		len(op.Tenant) > maxText || len(op.Name) > maxText || len(op.Item) > maxText {
+		len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes {
 		return false
 	}
 	if op.Options == nil {
@@ -451,21 +445,21 @@ func holds(op *quipu.Op, ops uint64) bool {
 	if op.Kind == quipu.KindRemember && (id.IsZero() || !store.HoldsUse(op)) {
 		return false
 	}
-	return len(id.Key) <= maxKey && (!id.Timed || len(id.Key) == 16)
+	return len(id.Key) <= maxIDKeyBytes && (!id.Timed || len(id.Key) == 16)
 }
 
-// Holds reports whether the state can hold what the batch does. A batch that it
-// can't must not enter the log: no member could read its entry.
+// CanStore reports whether every record of b is valid and fits the storage format. Other batches must
+// not be proposed, because no member could decode them.
 func Holds(b *store.Batch) bool {
 	for i := range b.Records {
-		if !holds(&b.Records[i].Op, uint64(b.Records[i].Ops)) {
+		if !canStoreRecord(&b.Records[i].Op, uint64(b.Records[i].Ops)) {
 			return false
 		}
 	}
 	return true
 }
 
-// times is how often a delta is added.
+// times reads the repeat count of a delta.
 func (d *decoder) times() uint32 {
 	n := d.uvarint()
 	if n == 0 || n > store.MaxFolded {
@@ -506,8 +500,8 @@ func (d *decoder) options(o *quipu.Options) {
 	if fields&store.OptionExpiry != 0 {
 		bits := d.byte()
 		o.Expiry = quipu.Expiry{
-			Mode: quipu.ExpiryMode(bits & 3), Cond: quipu.ExpiryCond(bits >> 2 & 7), Absolute: bits&(1<<6) != 0, AlsoIfSome: bits&(1<<7) != 0,
-			Ms: d.varint(),
+			Mode: quipu.ExpiryMode(bits & 3), Cond: quipu.ExpiryCond(bits >> 2 & 7),
+			Absolute: bits&(1<<6) != 0, AlsoIfSome: bits&(1<<7) != 0, Ms: d.varint(),
 		}
 		if o.Expiry.Mode > quipu.ExpiryRemove || o.Expiry.Cond > quipu.ExpiryIfSooner {
 			d.fail()

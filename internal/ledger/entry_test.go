@@ -13,42 +13,42 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// seedEntries adds entries of each type to a fuzz target's corpus.
+// seedEntries adds sample entries to a fuzz target's corpus.
 func seedEntries(f *testing.F) {
-	w := newWorld(f, 1)
+	h := newModelHarness(f, 1)
 	for range 5 {
-		a, _ := w.batch()
+		a, _ := h.randomBatch()
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Stamp: 5, Number: 7, Batch: a}))
 	}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, Known: [][16]byte{{1}, {2}}}))
-	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: Change{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, ForGood: true}}}}))
+	change := Change{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, ForGood: true}}}
+	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: 2}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntrySettings, Settings: Settings{1, 2}}))
-	w.ledger.Close()
+	h.ledger.Close()
 }
 
-// FuzzDecodeEntry: no bytes make the decoder panic, and what it accepts it
-// encodes and decodes again to the same.
+// FuzzDecodeEntry checks that DecodeEntry never panics, and that accepted entries survive a round trip
+// through the encoder.
 func FuzzDecodeEntry(f *testing.F) {
 	seedEntries(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var e, again Entry
+		var e, decoded Entry
 		if DecodeEntry(data, &e) != nil {
 			return
 		}
-		once := AppendEntry(nil, &e)
-		if err := DecodeEntry(once, &again); err != nil {
-			t.Fatalf("own encoding refused: %v", err)
+		encoded := AppendEntry(nil, &e)
+		if err := DecodeEntry(encoded, &decoded); err != nil {
+			t.Fatalf("decode re-encoded entry: %v", err)
 		}
-		if twice := AppendEntry(nil, &again); !bytes.Equal(once, twice) {
-			t.Fatalf("encoded as %x, then as %x", once, twice)
+		if reencoded := AppendEntry(nil, &decoded); !bytes.Equal(encoded, reencoded) {
+			t.Fatalf("round trip: got %x, want %x", reencoded, encoded)
 		}
 	})
 }
 
-// FuzzApplyEntry: no entry that the decoder accepts breaks the ledger, or means
-// something else to it than to the model. A member that an entry breaks breaks on
-// it again at each start, and so do all others.
+// FuzzApplyEntry checks that every entry that DecodeEntry accepts can be applied, with the same
+// results as in the model. An entry that crashed Apply would crash every member on every restart.
 func FuzzApplyEntry(f *testing.F) {
 	seedEntries(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -56,35 +56,35 @@ func FuzzApplyEntry(f *testing.F) {
 		if DecodeEntry(data, &e) != nil {
 			return
 		}
-		m := newMember(t, Options{})
-		m.do(op(quipu.KindGet, "x", 0))
+		tl := newTestLedger(t, Options{})
+		tl.exec(op(quipu.KindGet, "x", 0))
 		e.Index, e.Term, e.Incarnation, e.Number = 4, 1, [16]byte{1}, 2
-		if _, err := m.Apply(&e); errors.Is(err, errVersion) {
-			return // it is for newer programs
+		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
+			return // the entry requires a newer release
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		if e.Type == EntryBatch && e.Batch.Ops < 1e6 { // the model adds one by one
+		if e.Type == EntryBatch && e.Batch.Ops < 1e6 { // the model is too slow for larger batches
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
-			plain := model.New(model.Settings{WindowMs: testWindowMs, SkewMs: 5_000})
-			plain.Begin(testStamp, "n", e.Incarnation)
-			plain.Apply(testStamp, e.Incarnation, 1, batchOf(op(quipu.KindGet, "x", 0)))
-			plain.Apply(e.Stamp, e.Incarnation, 2, e.Batch)
+			reference := model.New(model.Settings{WindowMs: testRetentionMs, SkewMs: 5_000})
+			reference.Begin(testStartTime, "n", e.Incarnation)
+			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(quipu.KindGet, "x", 0)))
+			reference.Apply(e.Stamp, e.Incarnation, 2, e.Batch)
 			for i := range got {
 				if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
-					t.Fatalf("record %d %s\n got %+v\nwant %+v", i, describe(e.Batch, i), got[i], e.Batch.Results[i])
+					t.Fatalf("record %d %s\n got %+v\nwant %+v", i, formatRecord(e.Batch, i), got[i], e.Batch.Results[i])
 				}
 			}
 		}
-		if _, _, err := m.Checkpoint(t.Context()); err != nil {
+		if _, _, err := tl.Checkpoint(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	})
 }
 
-// TestDecodeRefuses: what the state can't hold, or would mean something else in
-// each member, is no entry.
-func TestDecodeRefuses(t *testing.T) {
+// TestDecodeRejectsInvalidEntries checks that DecodeEntry rejects entries that cannot be stored or
+// have no defined meaning.
+func TestDecodeRejectsInvalidEntries(t *testing.T) {
 	record := func(op quipu.Op, times uint32, runs ...store.Run) *Entry {
 		b := new(store.Batch)
 		b.Reset()
@@ -92,23 +92,27 @@ func TestDecodeRefuses(t *testing.T) {
 		return &Entry{Type: EntryBatch, Batch: b}
 	}
 	add := op(quipu.KindAdd, "x", 1)
+	addWithID := func(key string) quipu.Op {
+		return op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: key}})
+	}
 	for name, e := range map[string]*Entry{
-		"many deletes":    record(op(quipu.KindDelete, "x", 0), 2),
-		"many with an id": record(op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "k"}}), 2),
-		"too many adds":   record(add, store.MaxFolded, store.Run{Delta: 1, Times: 1}),
-		"a run of none":   record(add, 1, store.Run{Delta: 1}),
-		"no name":         record(op(quipu.KindAdd, "", 1), 1),
-		"a long name":     record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
-		"a long key":      record(op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: strings.Repeat("k", 256)}}), 1),
-		"no window":       {Type: EntrySettings},
-		"before 1970":     {Type: EntryTime, Stamp: -1},
-		"after all":       {Type: EntryTime, Stamp: math.MaxInt64},
+		"coalesced deletes":      record(op(quipu.KindDelete, "x", 0), 2),
+		"coalesced adds with ID": record(addWithID("k"), 2),
+		"too many adds":          record(add, store.MaxFolded, store.Run{Delta: 1, Times: 1}),
+		"empty run":              record(add, 1, store.Run{Delta: 1}),
+		"empty name":             record(op(quipu.KindAdd, "", 1), 1),
+		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
+		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
+		"zero retention":         {Type: EntrySettings},
+		"negative timestamp":     {Type: EntryTime, Stamp: -1},
+		"timestamp too large":    {Type: EntryTime, Stamp: math.MaxInt64},
 	} {
 		if DecodeEntry(AppendEntry(nil, e), new(Entry)) == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: DecodeEntry succeeded, want an error", name)
 		}
 	}
-	if err := DecodeEntry(AppendEntry(nil, record(add, store.MaxFolded-1, store.Run{Delta: 2, Times: 1})), new(Entry)); err != nil {
-		t.Errorf("as many adds as a record may hold: %v", err)
+	largest := record(add, store.MaxFolded-1, store.Run{Delta: 2, Times: 1})
+	if err := DecodeEntry(AppendEntry(nil, largest), new(Entry)); err != nil {
+		t.Errorf("decode a record with the maximum number of adds: %v", err)
 	}
 }

@@ -12,21 +12,21 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// expiringName is a name in memory that expires. Names that Pebble alone holds
-// stand in its expiry index.
+// expiringName identifies a cached name that has an expiry. Uncached names are found through the
+// expiry index in Pebble.
 type expiringName struct {
-	at     int64
-	space  uint64
-	name   string
-	tenant *tenant
+	expireAt int64
+	keyspace uint64
+	name     string
+	tenant   *tenant
 }
 
 func lessExpiring(a, b expiringName) bool {
 	switch {
-	case a.at != b.at:
-		return a.at < b.at
-	case a.space != b.space:
-		return a.space < b.space
+	case a.expireAt != b.expireAt:
+		return a.expireAt < b.expireAt
+	case a.keyspace != b.keyspace:
+		return a.keyspace < b.keyspace
 	default:
 		return a.name < b.name
 	}
@@ -34,23 +34,23 @@ func lessExpiring(a, b expiringName) bool {
 
 const never = int64(math.MaxInt64)
 
-// noteExpiry tells NextExpiry what is known. l.mu is held.
-func (l *Ledger) noteExpiry() {
-	next := l.stored
-	if first, ok := l.expiring.Min(); ok {
-		next = min(next, first.at)
+// updateNextExpiry publishes the value that NextExpiry returns. l.mu must be held.
+func (l *Ledger) updateNextExpiry() {
+	next := l.minStoredExpiry
+	if first, ok := l.cachedExpiries.Min(); ok {
+		next = min(next, first.expireAt)
 	}
 	l.nextExpiry.Store(next)
 }
 
-// NextExpiry returns a time, in milliseconds of log time, before which no name
-// expires; ok is false if no name has an expiry. It is cheap.
+// NextExpiry returns a lower bound on the log time of the next expiry, or false if no name has an
+// expiry. It takes no lock.
 func (l *Ledger) NextExpiry() (due int64, ok bool) {
 	due = l.nextExpiry.Load()
 	return due, due != never
 }
 
-// firstStoredExpiry returns the first time in Pebble's index.
+// firstStoredExpiry returns the earliest time in the expiry index, or never if the index is empty.
 func (l *Ledger) firstStoredExpiry() (int64, error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{prefixExpiry}, UpperBound: []byte{prefixExpiry + 1}})
 	if err != nil {
@@ -60,94 +60,93 @@ func (l *Ledger) firstStoredExpiry() (int64, error) {
 	if !it.First() {
 		return never, it.Error()
 	}
-	at, _, _, ok := parseExpiryKey(it.Key())
+	expireAt, _, _, ok := parseExpiryKey(it.Key())
 	if !ok {
 		return 0, ErrMalformed
 	}
-	return at, nil
+	return expireAt, nil
 }
 
-func parseExpiryKey(key []byte) (at int64, space uint64, name []byte, ok bool) {
+func parseExpiryKey(key []byte) (expireAt int64, keyspace uint64, name []byte, ok bool) {
 	if len(key) < 17 {
 		return 0, 0, nil, false
 	}
 	return int64(binary.BigEndian.Uint64(key[1:])), binary.BigEndian.Uint64(key[9:]), key[17:], true
 }
 
-// storedFrom tells that Pebble holds, or will hold, a name that is not in memory
-// and expires at that time.
-func (l *Ledger) storedFrom(at int64) {
-	if at <= l.stored {
-		l.stored, l.sweepFrom = at, nil
+// lowerStoredExpiry records that a name in Pebble, which may be uncached, expires at expireAt.
+func (l *Ledger) lowerStoredExpiry(expireAt int64) {
+	if expireAt <= l.minStoredExpiry {
+		l.minStoredExpiry, l.sweepCursor = expireAt, nil
 	}
 }
 
-// sweepLooks bounds the names that one call of DueSweeps looks at in memory, and in
-// Pebble's index: most may have been dropped before their time.
-const sweepLooks = 10_000
+// maxSweepScan limits how many cached names, and how many index keys, one DueSweeps call scans.
+// Limiting the results is not enough, because most of the scanned names may have been dropped.
+const maxSweepScan = 10_000
 
-// DueSweeps returns sweeps of at most limit names whose expiry is at or before
-// now. It may read the disk. While NextExpiry is not later than now there may be
-// more. A name that Pebble alone holds is returned again until Load has brought it
-// in.
+// DueSweeps returns up to limit sweep operations, which delete names that expire at or before now. It
+// may read the disk. More sweeps may be due as long as NextExpiry is not after now. An uncached name
+// is returned by every call until it has been loaded.
 func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) ([]quipu.Op, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return nil, err
 	}
 	ops := l.sweepsInMemory(now, limit)
 	var err error
-	if l.stored <= now && len(ops) < limit {
+	if l.minStoredExpiry <= now && len(ops) < limit {
 		ops, err = l.sweepsInPebble(ctx, now, limit, ops)
 	}
-	l.noteExpiry()
-	l.noteChanges()
+	l.updateNextExpiry()
+	l.updateBackpressure()
 	return ops, err
 }
 
+// sweepsInMemory returns sweep operations for expired names in the cache.
 func (l *Ledger) sweepsInMemory(now int64, limit int) (ops []quipu.Op) {
-	var dropped []expiringName // no sweep will come for them
-	it := l.expiring.Iter()
-	for looks := 0; looks < sweepLooks && len(ops) < limit && it.Next(); looks++ {
+	var dropped []expiringName // names in dropped keyspaces, which need no sweep
+	it := l.cachedExpiries.Iter()
+	for scanned := 0; scanned < maxSweepScan && len(ops) < limit && it.Next(); scanned++ {
 		x := it.Item()
-		if x.at > now {
+		if x.expireAt > now {
 			break
 		}
-		if x.tenant.space == x.space && !l.stale(x.tenant) {
+		if x.tenant.keyspace == x.keyspace && !l.isFlushed(x.tenant) {
 			ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: x.tenant.name, Name: x.name})
 		} else {
 			dropped = append(dropped, x)
 		}
 	}
 	for _, x := range dropped {
-		l.expiring.Delete(x)
+		l.cachedExpiries.Delete(x)
 	}
 	return ops
 }
 
-// sweepsInPebble appends sweeps of names that are not in memory, and notes the
-// keys of the index whose names were dropped, for the next checkpoint to delete.
+// sweepsInPebble appends sweep operations for expired names that are not cached. It also schedules the
+// index keys of dropped names for deletion by the next checkpoint.
 func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops []quipu.Op) ([]quipu.Op, error) {
-	from := l.sweepFrom
+	from := l.sweepCursor
 	if from == nil {
-		from = appendExpiryKey(nil, l.stored, 0, "")
+		from = appendExpiryKey(nil, l.minStoredExpiry, 0, "")
 	}
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: []byte{prefixExpiry + 1}})
 	if err != nil {
 		return ops, err
 	}
 	defer it.Close()
-	stored, end := never, []byte(nil) // where the next call begins
-	room := l.changed() < l.opts.CheckpointBytes
-	for looks, ok := 0, it.First(); ok; looks, ok = looks+1, it.Next() {
-		at, space, name, valid := parseExpiryKey(it.Key())
+	nextExpiry, nextCursor := never, []byte(nil) // where the next call resumes
+	hasCapacity := l.checkpointDebt() < l.opts.CheckpointBytes
+	for scanned, ok := 0, it.First(); ok; scanned, ok = scanned+1, it.Next() {
+		expireAt, keyspace, name, valid := parseExpiryKey(it.Key())
 		if !valid {
 			return ops, ErrMalformed
 		}
-		if at > now || len(ops) == limit || looks == sweepLooks || !room || ctx.Err() != nil {
-			if stored == never {
-				stored, end = at, bytes.Clone(it.Key())
+		if expireAt > now || len(ops) == limit || scanned == maxSweepScan || !hasCapacity || ctx.Err() != nil {
+			if nextExpiry == never {
+				nextExpiry, nextCursor = expireAt, bytes.Clone(it.Key())
 			}
 			break
 		}
@@ -156,22 +155,22 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 		if err != nil {
 			return ops, err
 		}
-		if t == nil || t.space != space || l.stale(t) {
-			if _, known := l.present.stale[string(it.Key())]; !known {
-				l.present.stale[string(it.Key())] = struct{}{}
-				l.present.bytes += dirtyItemBytes + int64(len(it.Key()))
+		if t == nil || t.keyspace != keyspace || l.isFlushed(t) {
+			if _, known := l.current.staleExpiryKeys[string(it.Key())]; !known {
+				l.current.staleExpiryKeys[string(it.Key())] = struct{}{}
+				l.current.bytes += dirtyItemBytes + int64(len(it.Key()))
 			}
 			continue
 		}
-		// A name in memory stands in l.expiring, if it still expires.
-		if _, hot := l.find(t, store.Hash(tenantName, string(name)), string(name)); !hot {
+		// sweepsInMemory handles cached names, whose expiry may have changed.
+		if _, cached := l.findCached(t, store.Hash(tenantName, string(name)), string(name)); !cached {
 			ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: tenantName, Name: string(name)})
-			stored = min(stored, at)
+			nextExpiry = min(nextExpiry, expireAt)
 		}
 	}
 	if err := it.Error(); err != nil {
 		return ops, err
 	}
-	l.stored, l.sweepFrom = stored, end
+	l.minStoredExpiry, l.sweepCursor = nextExpiry, nextCursor
 	return ops, nil
 }

@@ -8,64 +8,66 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-func expiring(names int, ttl int64) (ops []quipu.Op) {
+// expiringCounters returns operations that create counters with a TTL in milliseconds.
+func expiringCounters(names int, ttl int64) (ops []quipu.Op) {
+	options := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl}}
 	for i := range names {
-		ops = append(ops, op(quipu.KindSet, fmt.Sprintf("c%06d", i), 1, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl}}))
+		ops = append(ops, op(quipu.KindSet, fmt.Sprintf("c%06d", i), 1, options))
 	}
 	return ops
 }
 
-// TestSweepAfterError: names that could not be read stay due.
-func TestSweepAfterError(t *testing.T) {
-	m := newMember(t, Options{})
-	m.do(expiring(100, 10)...)
-	m.fill()
-	m.store()
-	m.stamp += 10
-	broken := errors.New("the disk is broken")
-	m.reading = func() error { return broken }
-	if ops, err := m.DueSweeps(t.Context(), m.stamp, 1000); !errors.Is(err, broken) {
-		t.Fatalf("%d sweeps, %v", len(ops), err)
+// TestSweepAfterReadError checks that expired names remain due after DueSweeps fails to read them.
+func TestSweepAfterReadError(t *testing.T) {
+	tl := newTestLedger(t, Options{})
+	tl.exec(expiringCounters(100, 10)...)
+	tl.addFiller()
+	tl.checkpointAndReopen()
+	tl.now += 10
+	errInjected := errors.New("injected read error")
+	tl.onRead = func() error { return errInjected }
+	if ops, err := tl.DueSweeps(t.Context(), tl.now, 1000); !errors.Is(err, errInjected) {
+		t.Fatalf("DueSweeps: got %d sweeps and error %v, want %v", len(ops), err, errInjected)
 	}
-	for _, when := range []string{"after the error", "not brought in"} {
-		if due, ok := m.NextExpiry(); !ok || due > m.stamp {
-			t.Errorf("%s: the next expiry is at %d, %v", when, due, ok)
+	for _, when := range []string{"after the error", "second call, names still uncached"} {
+		if due, ok := tl.NextExpiry(); !ok || due > tl.now {
+			t.Errorf("%s: NextExpiry: got %d, %v, want at most %d, true", when, due, ok, tl.now)
 		}
-		if ops, err := m.DueSweeps(t.Context(), m.stamp, 1000); len(ops) != 100 || err != nil {
-			t.Errorf("%s: %d sweeps, want 100, %v", when, len(ops), err)
+		if ops, err := tl.DueSweeps(t.Context(), tl.now, 1000); len(ops) != 100 || err != nil {
+			t.Errorf("%s: got %d sweeps (error %v), want 100", when, len(ops), err)
 		}
 	}
 }
 
-// TestSweepOfDropped: when the time of many names comes that were dropped before,
-// a sweep looks at a bounded number of them, and in the end the index is free of them.
-func TestSweepOfDropped(t *testing.T) {
-	const names = 2*sweepLooks + 5
+// TestSweepDroppedNames checks that DueSweeps does bounded work per call when the names of a dropped
+// tenant expire, and that it eventually removes them from the expiry index.
+func TestSweepDroppedNames(t *testing.T) {
+	const names = 2*maxSweepScan + 5
 	for _, where := range []string{"in memory", "in Pebble"} {
 		t.Run(where, func(t *testing.T) {
-			m := newMember(t, Options{TableBytes: 1 << 20})
-			m.do(expiring(names, 10)...)
+			tl := newTestLedger(t, Options{TableBytes: 1 << 20})
+			tl.exec(expiringCounters(names, 10)...)
 			if where == "in Pebble" {
-				m.store()
+				tl.checkpointAndReopen()
 			}
-			m.do(op(quipu.KindDropTenant, "", 0))
-			m.stamp += 10
+			tl.exec(op(quipu.KindDropTenant, "", 0))
+			tl.now += 10
 			calls := 0
-			for due, ok := m.NextExpiry(); ok && due <= m.stamp; due, ok = m.NextExpiry() {
-				hot, stale := m.Ledger.expiring.Len(), len(m.present.stale)
-				if ops, err := m.DueSweeps(t.Context(), m.stamp, 10); len(ops) > 0 || err != nil {
-					t.Fatalf("%d sweeps, %v", len(ops), err)
+			for due, ok := tl.NextExpiry(); ok && due <= tl.now; due, ok = tl.NextExpiry() {
+				cached, stale := tl.Ledger.cachedExpiries.Len(), len(tl.current.staleExpiryKeys)
+				if ops, err := tl.DueSweeps(t.Context(), tl.now, 10); len(ops) > 0 || err != nil {
+					t.Fatalf("got %d sweeps (error %v), want 0", len(ops), err)
 				}
-				if n := hot - m.Ledger.expiring.Len() + len(m.present.stale) - stale; n > sweepLooks {
-					t.Fatalf("one call looked at %d names", n)
+				if n := cached - tl.Ledger.cachedExpiries.Len() + len(tl.current.staleExpiryKeys) - stale; n > maxSweepScan {
+					t.Fatalf("one call scanned %d names, want at most %d", n, maxSweepScan)
 				}
 				if calls++; calls > 10 {
-					t.Fatalf("the index is not free after %d calls", calls)
+					t.Fatalf("expiries are still due after %d calls", calls)
 				}
 			}
-			m.store()
-			if at, err := m.firstStoredExpiry(); where == "in Pebble" && at != never || err != nil {
-				t.Errorf("the index still holds an expiry at %d, %v", at, err)
+			tl.checkpointAndReopen()
+			if at, err := tl.firstStoredExpiry(); where == "in Pebble" && at != never || err != nil {
+				t.Errorf("got an expiry at %d (error %v), want an empty index", at, err)
 			}
 		})
 	}

@@ -7,13 +7,15 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// stateFS has a new manifest's place in its folder be durable before Pebble can name
-// it as the present one. Pebble syncs the folder once, behind both; a file system may
-// then keep the name and lose the manifest, and the state could not be opened.
+// stateFS wraps Pebble's file system to make two changes:
 //
-// Where the state's own folder can't be made durable the process must end: Pebble would
-// end it by a panic on a goroutine of its own. fatal does it our way, and does not
-// return. (Pebble compares file systems: it is used by its address.)
+//   - It syncs the directory after creating a manifest. Pebble syncs only once, after creating both
+//     the manifest and the marker that points to it. A crash could then keep the marker and lose the
+//     manifest, which would make the state impossible to open.
+//   - It calls fatal if a sync of the state directory fails. Pebble would otherwise panic on one of
+//     its own goroutines.
+//
+// It must be used as a pointer, because Pebble compares file systems with ==.
 type stateFS struct {
 	vfs.FS
 	dir   string
@@ -28,6 +30,7 @@ func (fs *stateFS) OpenDir(name string) (vfs.File, error) {
 	return stateDir{f, name, fs.fatal}, nil
 }
 
+// stateDir is the open state directory. A failed Sync is fatal.
 type stateDir struct {
 	vfs.File
 	name  string
@@ -37,16 +40,16 @@ type stateDir struct {
 func (d stateDir) Sync() error {
 	err := d.File.Sync()
 	if err != nil {
-		d.fatal(fmt.Errorf("make %s durable: %w", d.name, err))
+		d.fatal(fmt.Errorf("sync directory %s: %w", d.name, err))
 	}
 	return err
 }
 
-const manifest = "MANIFEST-"
+const manifestPrefix = "MANIFEST-"
 
 func (fs *stateFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, category)
-	if err != nil || !strings.HasPrefix(fs.PathBase(name), manifest) {
+	if err != nil || !strings.HasPrefix(fs.PathBase(name), manifestPrefix) {
 		return f, err
 	}
 	dir, err := fs.FS.OpenDir(fs.PathDir(name))
@@ -63,5 +66,5 @@ func (fs *stateFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 	return f, nil
 }
 
-// Unwrap returns the file system below.
+// Unwrap returns the underlying file system.
 func (fs *stateFS) Unwrap() vfs.FS { return fs.FS }

@@ -5,46 +5,48 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// group applies the records of a group.
-func (l *Ledger) group(g *store.Group, records []store.Record, results []store.RecordResult) {
+// applyGroup applies a group of records as a transaction. It checks the request IDs first and then the
+// watches. See "Groups" in docs/reference/semantics.md.
+func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []store.RecordResult) {
 	clear(results)
-	all := func(code quipu.Code) {
+	rejectAll := func(code quipu.Code) {
 		for i := range records {
-			l.meta.number++
-			results[i].Result = l.refused(&records[i].Op, records[i].Hash, code)
+			l.meta.opNumber++
+			results[i].Result = l.reject(&records[i].Op, records[i].Hash, code)
 		}
 	}
-	writes, keyed, replays, reused := l.groupIDs(records)
+	writes, withID, replays, reused := l.countGroupIDs(records)
 	replay := writes > 0 && replays == writes
 	switch {
-	case g.AllOrNothing && keyed > 0 && keyed < writes:
-		all(quipu.CodeInvalid)
+	case g.AllOrNothing && withID > 0 && withID < writes:
+		rejectAll(quipu.CodeInvalid)
 		return
 	case g.AllOrNothing && !replay && replays+reused > 0:
-		all(quipu.CodeIDReused)
+		rejectAll(quipu.CodeIDReused)
 		return
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			v := l.look(w.Tenant, w.Name, store.Hash(w.Tenant, w.Name))
-			if !l.holds(&v, w.Tenant, w.If) {
-				all(quipu.CodePrecondition)
+			v := l.lookup(w.Tenant, w.Name, store.Hash(w.Tenant, w.Name))
+			if !l.meetsPrecondition(&v, w.Tenant, w.If) {
+				rejectAll(quipu.CodePrecondition)
 				return
 			}
 		}
 	}
 	if !g.AllOrNothing || replay {
 		for i := range records {
-			l.meta.number++
-			results[i].Result = l.withID(&records[i].Op, records[i].Hash)
+			l.meta.opNumber++
+			results[i].Result = l.applyOnce(&records[i].Op, records[i].Hash)
 		}
 		return
 	}
-	l.atomic(records, results)
+	l.applyAtomic(records, results)
 }
 
-// groupIDs counts what is known of the request ids of a group's writes.
-func (l *Ledger) groupIDs(records []store.Record) (writes, keyed, replays, reused int) {
+// countGroupIDs counts a group's writes, the writes that have a request ID, the retries of applied
+// operations, and the writes whose ID was used for a different operation.
+func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
 	for i := range records {
 		op := &records[i].Op
 		if op.Kind.Reads() {
@@ -54,48 +56,48 @@ func (l *Ledger) groupIDs(records []store.Record) (writes, keyed, replays, reuse
 		if op.ID().IsZero() {
 			continue
 		}
-		keyed++
-		if l.tooOld(op) {
-			continue // too old: neither known nor a replay
+		withID++
+		if l.isIDExpired(op) {
+			continue // an expired ID counts as neither replayed nor reused
 		}
-		switch r := l.known(op, records[i].Hash); {
+		switch r := l.lookupID(op, records[i].Hash); {
 		case r == nil:
-		case !l.took(op, r):
+		case !l.isSameOp(op, r):
 			reused++
 		case l.meta.version < VersionRemember || !r.Alone(op):
 			replays++
 		}
 	}
-	return writes, keyed, replays, reused
+	return writes, withID, replays, reused
 }
 
-// atomic applies all operations or, if one is refused, none.
-func (l *Ledger) atomic(records []store.Record, results []store.RecordResult) {
-	before := l.meta.number
-	l.undoing, l.undo = true, l.undo[:0]
+// applyAtomic applies all of the operations, or none of them if one is rejected.
+func (l *Ledger) applyAtomic(records []store.Record, results []store.RecordResult) {
+	before := l.meta.opNumber
+	l.recordUndo, l.undoLog = true, l.undoLog[:0]
 	failed := -1
 	for i := range records {
-		l.meta.number++
-		results[i].Result = l.withID(&records[i].Op, records[i].Hash)
+		l.meta.opNumber++
+		results[i].Result = l.applyOnce(&records[i].Op, records[i].Hash)
 		if results[i].Code != quipu.CodeOK {
 			failed = i
 			break
 		}
 	}
-	l.undoing = false
+	l.recordUndo = false
 	if failed >= 0 {
 		code := results[failed].Code
 		l.rollBack()
-		l.meta.number = before
+		l.meta.opNumber = before
 		for i := range records {
-			l.meta.number++
+			l.meta.opNumber++
 			c := quipu.CodeAborted
 			if i == failed {
 				c = code
 			}
-			results[i].Result = l.refused(&records[i].Op, records[i].Hash, c)
+			results[i].Result = l.reject(&records[i].Op, records[i].Hash, c)
 		}
 	}
-	clear(l.undo)
-	l.undo = l.undo[:0]
+	clear(l.undoLog)
+	l.undoLog = l.undoLog[:0]
 }

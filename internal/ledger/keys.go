@@ -8,28 +8,25 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Keys of the state in Pebble. Integers in keys are big endian, so that they
-// sort; values are varints.
+// Key prefixes in Pebble. Fixed-width integers are big-endian, so that keys sort numerically.
 //
-//	'c' space u64, name                         a counter or set
-//	'i' space u64, set u64, item                an item
-//	'k' incarnation 16 bytes, u8 slot           results of a batch (kept.go)
-//	'm'                                         the scalar state (meta.go)
-//	't' name                                    a tenant
-//	'x' time u64, space u64, name               when a name expires
-//	'y' generation u64, uvarint ordinal, uvarint tenant, u8 length, key, name   a request id that is not timed
-//	'z' 16 bytes UUIDv7, uvarint ordinal, uvarint tenant, name   a timed one
+//	counter or item set  'c' u64 keyspace, name
+//	item                 'i' u64 keyspace, u64 set ID, item
+//	cached results       'k' 16-byte incarnation, u8 slot (see resultcache.go)
+//	metadata             'm' (see meta.go)
+//	tenant               't' name
+//	expiry index         'x' u64 expiry, u64 keyspace, name
+//	untimed request ID   'y' u64 generation, uvarint ordinal, uvarint tenant ID, u8 length, key, name
+//	timed request ID     'z' 16-byte UUIDv7, uvarint ordinal, uvarint tenant ID, name
 //
-// Request ids come last: they lie in tables of their own.
+// Request IDs sort last, so that they can be written to separate sstables.
 //
-// A space holds the names of one tenant between two drops: dropping a tenant
-// gives it a fresh space and range-deletes the old one. Spaces of reserved
-// tenants have the highest bit set, so that dropping all users' tenants is one
-// range. Spaces, sets and tenants' numbers are never used again.
+// A keyspace holds the names of one tenant. Dropping the tenant range-deletes the keyspace and assigns
+// a new one. Keyspaces, set IDs and tenant IDs are never reused.
 const (
 	prefixName    = 'c'
 	prefixItem    = 'i'
-	prefixKept    = 'k'
+	prefixResults = 'k'
 	prefixMeta    = 'm'
 	prefixTenant  = 't'
 	prefixExpiry  = 'x'
@@ -37,18 +34,19 @@ const (
 	prefixTimed   = 'z'
 )
 
-// reservedSpace is set in the spaces of reserved tenants.
-const reservedSpace = uint64(1) << 63
+// reservedKeyspaceBit is set in the keyspaces of reserved tenants, so that the keyspaces of all other
+// tenants form one range for dropAll to delete.
+const reservedKeyspaceBit = uint64(1) << 63
 
-func appendNameKey(dst []byte, space uint64, name string) []byte {
+func appendNameKey(dst []byte, keyspace uint64, name string) []byte {
 	dst = append(dst, prefixName)
-	dst = binary.BigEndian.AppendUint64(dst, space)
+	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	return append(dst, name...)
 }
 
-func appendItemKey(dst []byte, space, set uint64, item string) []byte {
+func appendItemKey(dst []byte, keyspace, set uint64, item string) []byte {
 	dst = append(dst, prefixItem)
-	dst = binary.BigEndian.AppendUint64(dst, space)
+	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	dst = binary.BigEndian.AppendUint64(dst, set)
 	return append(dst, item...)
 }
@@ -57,10 +55,10 @@ func appendTenantKey(dst []byte, name string) []byte {
 	return append(append(dst, prefixTenant), name...)
 }
 
-func appendExpiryKey(dst []byte, at int64, space uint64, name string) []byte {
+func appendExpiryKey(dst []byte, at int64, keyspace uint64, name string) []byte {
 	dst = append(dst, prefixExpiry)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(at))
-	dst = binary.BigEndian.AppendUint64(dst, space)
+	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	return append(dst, name...)
 }
 
@@ -81,21 +79,21 @@ func appendUntimedKey(dst []byte, generation, tenant uint64, ordinal uint32, key
 	return append(dst, name...)
 }
 
-// numberKey is a prefix and a number, for bounds of ranges.
+// numberKey returns the smallest key that starts with prefix and n.
 func numberKey(prefix byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{prefix}, n)
 }
 
-// afterNumber is the key behind all that begin with prefix and n.
-func afterNumber(prefix byte, n uint64) []byte {
+// numberKeyEnd returns the exclusive upper bound of the keys that start with prefix and n.
+func numberKeyEnd(prefix byte, n uint64) []byte {
 	if n == math.MaxUint64 {
 		return []byte{prefix + 1}
 	}
 	return numberKey(prefix, n+1)
 }
 
-// A name's value: u8 kind, varint value (of a set: its count), uvarint
-// revision, uvarint expiry, uvarint set.
+// appendNameValue encodes a name: u8 kind, varint value or item count, uvarint revision, uvarint
+// expiry, uvarint set ID.
 func appendNameValue(dst []byte, s *nameState) []byte {
 	dst = append(dst, byte(s.kind))
 	dst = binary.AppendVarint(dst, s.value)
@@ -115,31 +113,31 @@ func decodeNameValue(data []byte) (nameState, error) {
 	return s, d.err
 }
 
-// A tenant's value: uvarint number, space, names, last removal.
+// appendTenantValue encodes a tenant as four uvarints: ID, keyspace, name count, last removal.
 func appendTenantValue(dst []byte, s *tenantState) []byte {
-	dst = binary.AppendUvarint(dst, s.number)
-	dst = binary.AppendUvarint(dst, s.space)
-	dst = binary.AppendUvarint(dst, uint64(s.names))
+	dst = binary.AppendUvarint(dst, s.id)
+	dst = binary.AppendUvarint(dst, s.keyspace)
+	dst = binary.AppendUvarint(dst, uint64(s.nameCount))
 	return binary.AppendUvarint(dst, s.lastRemoval)
 }
 
 func decodeTenantValue(data []byte) (tenantState, error) {
 	d := decoder{data: data}
-	s := tenantState{number: d.uvarint(), space: d.uvarint(), names: int64(d.uvarint()), lastRemoval: d.uvarint()}
+	s := tenantState{id: d.uvarint(), keyspace: d.uvarint(), nameCount: int64(d.uvarint()), lastRemoval: d.uvarint()}
 	if len(d.data) > 0 {
 		d.fail()
 	}
 	return s, d.err
 }
 
-// A request id's value: u64 content, then the first answer, by the id's own
-// time.
+// appendIDValue encodes the value of a request ID: the operation's u64 fingerprint, then its result.
+// The result's time is relative to time, the ID's timestamp.
 func appendIDValue(dst []byte, r *store.Use, time int64) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, r.Content)
 	return appendResult(dst, &r.Result, time, 0)
 }
 
-// maxIDValue is the length of the longest value of a request id.
+// maxIDValue is the maximum number of bytes that appendIDValue appends.
 const maxIDValue = 8 + 2 + 6*binary.MaxVarintLen64
 
 func decodeIDValue(data []byte, time int64) (store.Use, error) {
@@ -155,11 +153,7 @@ func decodeIDValue(data []byte, time int64) (store.Use, error) {
 	return r, d.err
 }
 
-// A result: u8 flags, by them u8 code, varint value, varint delta, by the flags
-// varint old and varint expiry, varint time, varint revision. Without them the code
-// is CodeOK, old is the value without the delta, and there is no expiry. Time and
-// revision are told from those of something near. The code's highest bit says that the
-// value is not unique, as another cluster has answered.
+// Flags of an encoded result.
 const (
 	resultExisted = 1 << iota
 	resultChanged
@@ -169,9 +163,18 @@ const (
 	resultExpiry
 	resultKindShift = 6
 
+	// codeNotUnique stores Result.NotUnique in the code byte. Only results migrated from another
+	// cluster have it.
 	codeNotUnique = 1 << 7
 )
 
+// appendResult encodes a result:
+//
+//	u8 flags, [u8 code], varint value, varint delta, [varint old], [varint expiry],
+//	varint time, varint revision
+//
+// The fields in brackets are present if their flag is set. They default to CodeOK, value-delta and
+// no expiry. The time and revision are stored as differences from now and revision.
 func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byte {
 	flags := byte(r.Kind) << resultKindShift
 	set := func(bit byte, on bool) {

@@ -1,37 +1,46 @@
-// Package ledger is the deterministic state machine behind the raft store:
-// counters, item sets, request ids, incarnations and their batch numbers, log
-// time. The same entries give the same state, answers and checksum on every
-// node. docs/reference/semantics.md says what each operation means; package model is the
-// plain version to which this one is held.
+// Package ledger implements the deterministic state machine of the Raft store. It holds counters, item
+// sets, request IDs, incarnations and cluster membership. The same log entries produce the same state,
+// results and checksum on every node. docs/reference/semantics.md specifies the operations, and
+// randomized tests compare this package with the reference implementation in package model.
 //
-// The state lies in Pebble; what is hot, and all that has changed since the
-// last checkpoint, lies in memory. Pebble's own write-ahead log and memtable
-// are not used: the raft log is the redo. A checkpoint writes all changes up
-// to one index as sorted tables that are installed by one atomic, durable
-// ingest, so that a fresh Open sees exactly one complete checkpoint and tells
-// by Applied from where the log must be replayed.
+// The Raft store applies each entry once and in order, schedules checkpoints, truncates the log after
+// them, delays writes while [Ledger.ShouldThrottle] is true, and proposes the operations that
+// [Ledger.DueSweeps] returns. Disk space, clocks and leadership are also its responsibility.
 //
-// Invariants:
+// # Terms
 //
-//  1. What Apply does depends on the entries alone, never on what happens to
-//     be in memory, on a clock, or on a checkpoint under way.
-//  2. An entry in memory is clean (Pebble holds it as it is) or belongs to one
-//     generation: the present one, or the frozen one that a checkpoint is
-//     writing. Only clean entries are evicted.
-//  3. An entry of the frozen generation is copied before it is changed, so that
-//     the checkpoint sees all values at its one index.
-//  4. What is read from Pebble without the lock enters memory only if it is still
-//     what is wanted, no checkpoint was installed meanwhile, and never over what
-//     is there.
+//   - A name is a counter or an item set within a tenant, like a key in Redis.
+//   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant
+//     assigns it a new keyspace.
+//   - An incarnation is one run of a node. Its batches have consecutive sequence numbers.
+//   - Log time is the largest entry timestamp applied so far, in Unix milliseconds.
+//   - A timed request ID is a UUIDv7. It expires when the horizon, which trails log time by the
+//     retention, reaches its timestamp. All other IDs are untimed and expire in ID generations.
+//   - A change set holds the changes between two checkpoints and has a generation number. Apply writes
+//     to the current change set, while a checkpoint writes the frozen one to disk.
 //
-// One mutex guards the memory. Apply holds it for an entry, reads for a call,
-// the checkpointer for short stretches. Apply waits for the disk only for what
-// Load has not brought in.
+// # Storage
 //
-// The raft store is the only caller. It orders entries, applies each once and
-// in order, asks for checkpoints, cuts the log behind them, slows admission by
-// Pressure, and proposes the sweeps that DueSweeps finds. Free disk space,
-// clocks and leadership are its business.
+// The state is stored in Pebble. Recently used names and all changes since the last checkpoint are in
+// memory. Pebble's WAL and memtable are unused, because the Raft log is the redo log. A checkpoint
+// writes all changes up to one log index as sstables and installs them with one atomic, durable
+// ingest. Open therefore always finds a complete checkpoint, and replay starts after [Ledger.Applied].
+//
+// # Invariants
+//
+//  1. The effect of Apply depends only on the log entries, never on the cache contents, a clock or a
+//     running checkpoint.
+//  2. A cache entry is either clean (identical to Pebble) or belongs to the current or the frozen
+//     change set. Only clean entries are evicted.
+//  3. A cache entry of the frozen change set is copied before it is modified, so that the checkpoint
+//     sees all values as of one log index.
+//  4. A value read from Pebble without the lock is cached only if its key is still needed and no
+//     checkpoint was installed during the read. It never replaces a cached value.
+//
+// # Locking
+//
+// One mutex guards the in-memory state. Apply holds it for a whole entry, reads for a whole call, and
+// Checkpoint for short periods. Apply reads the disk only for data that Load has not cached.
 package ledger
 
 import (
@@ -54,54 +63,52 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Options say where a ledger lives and how much it may use.
+// Options configures a Ledger. Only Dir is required.
 type Options struct {
-	// FS and Dir say where the state lies. FS is vfs.Default if nil. The
-	// folder is created.
+	// FS and Dir locate the state. FS defaults to vfs.Default. Dir is created if it is missing.
 	FS  vfs.FS
 	Dir string
-	// CacheBytes bounds what is kept hot in memory, 512 MiB if 0. What has
-	// changed since the last checkpoint is kept beyond it if need be.
+	// CacheBytes limits the name cache (default 512 MiB). Dirty entries cannot be evicted, so they may
+	// exceed the limit.
 	CacheBytes int64
-	// CheckpointBytes is how much may change, in bytes of memory, before
-	// CheckpointDue says so. A restart reads what had changed, once or twice as
-	// much, before it is ready. If 0 it is an eleventh of CacheBytes, and more
-	// where the state has few names: see Ledger.changed.
+	// CheckpointBytes is the memory that changes may use before CheckpointDue returns true. A restart
+	// rereads one to two times this amount. The default is CacheBytes/11, plus an allowance if the
+	// state has few names (see checkpointDebt).
 	CheckpointBytes int64
-	// PebbleCacheBytes is Pebble's block cache, 64 MiB if 0.
+	// PebbleCacheBytes is the size of Pebble's block cache (default 64 MiB).
 	PebbleCacheBytes int64
-	// TableBytes is where a checkpoint's tables are split, 32 MiB if 0.
+	// TableBytes is the target size of a checkpoint's sstables (default 32 MiB).
 	TableBytes int64
-	// NoCompactions keeps Pebble from working in the background, so that the same
-	// calls leave the same files: for simulations, whose states are small.
+	// DisableCompactions turns off Pebble's background compactions, so that the same calls produce the
+	// same files. It is meant for simulations, which have little state.
 	NoCompactions bool
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Fatal is told that the state on disk can't go on: the process must end.
-	// It must not return to the caller; nil panics.
+	// OnFatal is called after an unrecoverable storage error. It must terminate the process and not
+	// return. The default panics.
 	Fatal func(error)
-	// Damaged is told, while somebody reads, of a block that is not what was written. It must
-	// not block; who reads gets an error.
+	// OnCorruption is called when a read finds a corrupt block. It must not block. The read itself
+	// returns an error.
 	Damaged func(error)
 
-	// fewNamesBytes is how much of what changes is free if the state has no names.
-	fewNamesBytes int64
+	// smallStateAllowance is the most that checkpointDebt discounts, in bytes.
+	smallStateAllowance int64
 }
 
-func (o *Options) defaults() {
+func (o *Options) setDefaults() {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
 	for _, d := range []struct {
-		value     *int64
-		otherwise int64
+		value    *int64
+		fallback int64
 	}{{&o.CacheBytes, 512 << 20}, {&o.CheckpointBytes, 0}, {&o.PebbleCacheBytes, 64 << 20}, {&o.TableBytes, 32 << 20}} {
 		if *d.value <= 0 {
-			*d.value = d.otherwise
+			*d.value = d.fallback
 		}
 	}
 	if o.CheckpointBytes == 0 {
-		o.CheckpointBytes, o.fewNamesBytes = o.CacheBytes/11, o.CacheBytes/6
+		o.CheckpointBytes, o.smallStateAllowance = o.CacheBytes/11, o.CacheBytes/6
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -114,177 +121,175 @@ func (o *Options) defaults() {
 	}
 }
 
-// Ledger is the state machine. Apply is called by one goroutine at a time; all
-// other methods may run beside it, Checkpoint one at a time.
+// Ledger is the state machine. It is safe for concurrent use, but only one Apply and one Checkpoint
+// may run at a time.
 type Ledger struct {
 	opts Options
 
-	mu sync.Mutex
-	db *pebble.DB // nil once closed
-	// users are those who use db without the lock; see use.
-	users   sync.WaitGroup
-	table   *table
-	tenants map[string]*tenant // those in memory; evict lets them go
-	// idleTenants is how many of them may have no name in memory.
-	idleTenants int
-	// left is how many names and tenants the last eviction left in memory.
-	left struct{ names, tenants int }
-	// lastTenant is the one that was looked up last.
-	lastTenant *tenant
-	meta       meta
-	present    *changes // since the last freeze
-	frozen     *changes // being written, nil if no checkpoint runs
-	failed     error    // why the last entry was applied in part; set once
-	undo       []func() // of the atomic group under way, newest last
-	undoing    bool
-	sums       sums
-	// loaded are request ids that Load has looked up in Pebble, nil where there
-	// is none; emptied when full.
-	loaded    map[string]*store.Use
-	storedIDs storedIDs
-	// forgotten are the ends of what was removed from Pebble of the request ids; it is
-	// the checkpointer's.
-	forgotten struct{ slice, generation uint64 }
-	// items are memberships that were looked up in Pebble; emptied when full.
-	items map[itemKey]bool
-	// expiring orders the names in memory that expire.
-	expiring btree.BTreeG[expiringName]
-	// stored is a time before which no name that Pebble alone holds expires.
-	stored int64
-	// sweepFrom is the key of Pebble's expiry index behind which the next sweep
-	// goes on; nil is the first of that time.
-	sweepFrom []byte
-	epoch     uint64 // checkpoints installed
-	at        uint32 // generation of present
+	mu        sync.Mutex     // guards the fields below, except for atomics and as noted
+	db        *pebble.DB     // nil once closed
+	dbRefs    sync.WaitGroup // goroutines using db without mu; see acquireDB
+	applyErr  error          // set permanently if an entry was only partly applied
+	meta      meta
+	checksums checksumRing
+	stats     statCounters
+	scratch   []byte // reusable key buffer
 
-	checkpointed struct{ index, term uint64 }
-	nextExpiry   atomic.Int64
-	// For Ahead: bytes changed while a checkpoint is written, when that began, and how long
-	// the last one took, 0 if it failed.
-	meanwhile, frozenAt, lasted atomic.Int64
-	opened                      time.Time
-	due                         atomic.Bool
-	stats                       counters
-	scratch                     []byte
-	touched                     uint64
-	// hints are where touch found the names of the records, hint is that of the
-	// present one.
-	hints [stretch]uint32
-	hint  uint32
+	// Caches.
+	cache          *nameCache
+	tenants        map[string]*tenant
+	lastTenant     *tenant                      // result of the most recent tenant lookup
+	maxIdleTenants int                          // limit on cached tenants that have no cached names
+	afterEviction  struct{ names, tenants int } // cache sizes after the last eviction
+	idLookups      map[string]*store.Use        // request IDs read by Load, nil if absent; cleared when full
+	itemLookups    map[itemKey]bool             // set memberships read by Load; cleared when full
+	storedIDs      storedIDIndex
+
+	// Changes that are not yet in Pebble.
+	current    *changeSet // changes since the last freeze
+	frozen     *changeSet // changes that a checkpoint is writing, or nil
+	generation uint32     // generation of current
+	undoLog    []func()   // undo actions of the running all-or-nothing group, newest last
+	recordUndo bool       // whether changes must be recorded in undoLog
+
+	// Expiry.
+	cachedExpiries  btree.BTreeG[expiringName] // cached names that have an expiry, soonest first
+	minStoredExpiry int64                      // lower bound on the expiry of uncached names
+	sweepCursor     []byte                     // expiry index key to resume from; nil means minStoredExpiry
+	nextExpiry      atomic.Int64
+
+	// Checkpoints.
+	checkpointEpoch uint64 // number of checkpoints installed since Open
+	lastCheckpoint  struct{ index, term uint64 }
+	purgedIDs       struct{ bucket, generation uint64 } // progress of purgeExpiredIDs; owned by Checkpoint
+
+	// Backpressure.
+	checkpointDue    atomic.Bool
+	bytesSinceFreeze atomic.Int64 // checkpointDebt while frozen is set, otherwise 0
+	frozenAt         atomic.Int64 // time of the last freeze, in nanoseconds since openedAt
+	checkpointNanos  atomic.Int64 // duration of the last checkpoint, or 0 if it failed
+	openedAt         time.Time    // immutable
+
+	// Prefetching.
+	prefetchSink uint64                // keeps the compiler from removing prefetch loads
+	hints        [prefetchWidth]uint32 // likely cache indexes of the prefetched records' names
+	hint         uint32                // the hint for the record being applied
 }
 
-// tenantState is what the state holds of a tenant.
+// tenantState is the persistent state of a tenant.
 type tenantState struct {
-	number      uint64 // never used again, also not after a drop
-	space       uint64 // holds its names until the next drop
-	names       int64
-	lastRemoval uint64
+	id          uint64 // never reused, even after a drop
+	keyspace    uint64 // replaced when the tenant is dropped
+	nameCount   int64
+	lastRemoval uint64 // number of the last operation that removed a name
 }
 
+// tenant is a cached tenant.
 type tenant struct {
 	tenantState
-	name     string
-	reserved bool
-	owner    uint32 // of its space in the table, if it is there; see table.owner
-	dirty    uint32 // generation in which it is listed as changed
+	name            string
+	reserved        bool
+	owner           uint32 // likely index in nameCache.owners; validated by nameCache.owner
+	dirtyGeneration uint32 // generation of the last change set that lists the tenant
 }
 
-// changes are what changed in one generation.
-type changes struct {
+// changeSet holds the changes that one checkpoint writes.
+type changeSet struct {
 	generation uint32
-	// bytes is about what the changes keep in memory.
+	// bytes estimates the memory that the changes use.
 	bytes   int64
-	entries []uint32 // numbers in the table
+	entries []uint32 // cache indexes of the dirty entries
 	tenants btree.Map[string, *tenant]
-	items   map[setKey]*btree.Map[string, bool] // present or removed
+	items   map[setKey]*btree.Map[string, bool] // true if added, false if removed
 	ids     idTable
-	// names are those created or removed, for lists.
-	names map[uint64]*btree.Map[string, struct{}]
-	// spaces and sets were dropped, incarnations have ended.
-	spaces []uint64
-	sets   []setKey
-	ended  [][16]byte
+	// names holds the created and removed names of each keyspace, for List.
+	names             map[uint64]*btree.Map[string, struct{}]
+	droppedKeyspaces  []uint64
+	droppedSets       []setKey
+	endedIncarnations [][16]byte
 
-	// stale are keys of the expiry index whose names are gone.
-	stale map[string]struct{}
+	// staleExpiryKeys holds the expiry index keys of dropped names.
+	staleExpiryKeys map[string]struct{}
 
-	// Filled when frozen:
-	meta        []byte
-	index, term uint64
-	horizon     int64   // of request ids at index
-	untimed     uint64  // generation of untimed ones at index
-	state       records // what is written, of entries as they were at index
-	points      []place // of state, in the order in which they are written
-	expireFrom  int64   // when the first of the entries expires, or math.MaxInt64
-	key, value  []byte  // scratch
-	tenantsThen []frozenTenant
-	results     []frozenKept
-	drops       []keyRange
+	// The checkpoint fills in the remaining fields.
+	meta          []byte
+	index, term   uint64
+	horizon       int64        // request ID horizon at index
+	idGeneration  uint64       // generation of untimed request IDs at index
+	records       recordBuffer // keys and values to write, as of index
+	points        []recordRef  // records in key order
+	minExpiry     int64        // earliest expiry of the entries, or math.MaxInt64
+	key, value    []byte       // scratch
+	frozenTenants []frozenTenant
+	results       []frozenResults
+	rangeDeletes  []keyRange
 }
 
-type setKey struct{ space, set uint64 }
+// setKey identifies an item set.
+type setKey struct{ keyspace, set uint64 }
 
 type itemKey struct {
 	setKey
 	item string
 }
 
+// frozenTenant is a copy of a tenant's state for a checkpoint.
 type frozenTenant struct {
 	name string
 	tenantState
 }
 
-// newChanges returns the changes of a new generation, with room for so many request
-// ids.
-func newChanges(generation uint32, ids int) *changes {
-	return &changes{
-		generation: generation,
-		items:      make(map[setKey]*btree.Map[string, bool]),
-		ids:        newIDTable(ids),
-		names:      make(map[uint64]*btree.Map[string, struct{}]),
-		stale:      make(map[string]struct{}),
-		expireFrom: math.MaxInt64,
+// newChangeSet returns an empty change set with capacity for the given number of request IDs.
+func newChangeSet(generation uint32, ids int) *changeSet {
+	return &changeSet{
+		generation:      generation,
+		items:           make(map[setKey]*btree.Map[string, bool]),
+		ids:             newIDTable(ids),
+		names:           make(map[uint64]*btree.Map[string, struct{}]),
+		staleExpiryKeys: make(map[string]struct{}),
+		minExpiry:       math.MaxInt64,
 	}
 }
 
-// Open opens or creates the state in opts.Dir. Nothing is loaded in full.
+// Open opens or creates the state in opts.Dir. Names, items and request IDs are loaded on demand.
 func Open(opts Options) (*Ledger, error) {
-	opts.defaults()
+	opts.setDefaults()
 	l := &Ledger{
-		opts: opts, table: newTable(), tenants: make(map[string]*tenant),
-		loaded: make(map[string]*store.Use), items: make(map[itemKey]bool), at: 1, hint: noHint, idleTenants: 256,
-		expiring: *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}), opened: time.Now(),
+		opts: opts, cache: newNameCache(), tenants: make(map[string]*tenant),
+		idLookups: make(map[string]*store.Use), itemLookups: make(map[itemKey]bool),
+		generation: 1, hint: noHint, maxIdleTenants: 256,
+		cachedExpiries: *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}), openedAt: time.Now(),
 	}
 	db, err := openPebble(&opts)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", opts.Dir, err)
 	}
 	l.db = db
-	if err := removeLeft(&opts); err != nil {
+	if err := removeTempTables(&opts); err != nil {
 		db.Close()
-		return nil, fmt.Errorf("remove what a checkpoint left in %s: %w", opts.Dir, err)
+		return nil, fmt.Errorf("remove temporary checkpoint files in %s: %w", opts.Dir, err)
 	}
 	if err := l.loadMeta(); err != nil {
 		db.Close()
 		return nil, err
 	}
-	l.present = newChanges(l.at, 0)
-	l.checkpointed.index, l.checkpointed.term = l.meta.index, l.meta.term
-	if l.stored, err = l.firstStoredExpiry(); err != nil {
+	l.current = newChangeSet(l.generation, 0)
+	l.lastCheckpoint.index, l.lastCheckpoint.term = l.meta.index, l.meta.term
+	if l.minStoredExpiry, err = l.firstStoredExpiry(); err != nil {
 		db.Close()
 		return nil, err
 	}
-	if err := l.storedIDs.read(db, l.meta.time); err != nil {
+	if err := l.storedIDs.load(db, l.meta.time); err != nil {
 		db.Close()
 		return nil, fmt.Errorf("read %s: %w", opts.Dir, err)
 	}
-	l.noteExpiry()
+	l.updateNextExpiry()
 	return l, nil
 }
 
-// openPebble opens the state's store.
+// openPebble opens the database. It reports missing or truncated files as errIncomplete.
 func openPebble(opts *Options) (db *pebble.DB, err error) {
-	defer caught(&err)
+	defer recoverPebblePanic(&err)
 	db, err = pebble.Open(opts.Dir, pebbleOptions(opts))
 	if err != nil && (errors.Is(err, fs.ErrNotExist) || strings.Contains(err.Error(), "size mismatch")) {
 		err = fmt.Errorf("%w: %w", errIncomplete, err)
@@ -292,13 +297,12 @@ func openPebble(opts *Options) (db *pebble.DB, err error) {
 	return db, err
 }
 
-// errIncomplete: files of the state are missing, or cut off.
-var errIncomplete = errors.New("the state is incomplete")
+var errIncomplete = errors.New("state files are missing or truncated")
 
-// caught is deferred where Pebble makes a folder, or only reads one. It panics when it can't
-// make that durable, after it has given back what it holds: to us that is an error like
-// others.
-func caught(err *error) {
+// recoverPebblePanic converts a panic with an error value into *err. Callers defer it when they make
+// Pebble create a directory or open one read-only. If Pebble cannot sync the directory, it releases
+// its resources and then panics, so recovering is safe.
+func recoverPebblePanic(err *error) {
 	if r := recover(); r != nil {
 		cause, ok := r.(error)
 		if !ok {
@@ -308,7 +312,7 @@ func caught(err *error) {
 	}
 }
 
-// pebbleOptions are Pebble's for a store that is written by ingests only.
+// pebbleOptions returns the options for a database that is written only by ingestion.
 func pebbleOptions(opts *Options) *pebble.Options {
 	o := &pebble.Options{
 		FS:                          &stateFS{opts.FS, opts.Dir, opts.Fatal},
@@ -334,7 +338,7 @@ func pebbleOptions(opts *Options) *pebble.Options {
 	return o
 }
 
-// pebbleLogger sends Pebble's lines to our log and its fatal errors our way.
+// pebbleLogger forwards Pebble's log messages to slog and its fatal errors to Options.OnFatal.
 type pebbleLogger struct {
 	log   *slog.Logger
 	fatal func(error)
@@ -352,8 +356,7 @@ func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.fatal(fmt.Errorf("pebble: "+format, args...))
 }
 
-// Close waits for what reads or writes the disk and closes the state; it writes
-// no checkpoint.
+// Close waits for in-flight disk operations and closes the ledger. It does not write a checkpoint.
 func (l *Ledger) Close() error {
 	l.mu.Lock()
 	db := l.db
@@ -362,26 +365,25 @@ func (l *Ledger) Close() error {
 	if db == nil {
 		return nil
 	}
-	l.users.Wait()
+	l.dbRefs.Wait()
 	return db.Close()
 }
 
-// use returns Pebble for use without the lock, until l.users.Done. l.mu is held
-// and the ledger usable.
-func (l *Ledger) use() *pebble.DB {
-	l.users.Add(1)
+// acquireDB returns the database for use without the lock. The caller must hold l.mu, must have called
+// checkUsable, and must call l.dbRefs.Done when finished.
+func (l *Ledger) acquireDB() *pebble.DB {
+	l.dbRefs.Add(1)
 	return l.db
 }
 
-// errClosed: the ledger was closed.
-var errClosed = errors.New("the ledger is closed")
+var errClosed = errors.New("ledger is closed")
 
-// usable returns nil, or why the ledger answers nothing any more. l.mu is held.
-func (l *Ledger) usable() error {
+// checkUsable returns an error if the ledger is closed or Apply has failed. l.mu must be held.
+func (l *Ledger) checkUsable() error {
 	if l.db == nil {
 		return errClosed
 	}
-	return l.failed
+	return l.applyErr
 }
 
 // Applied returns the index and term of the last entry applied.
@@ -395,74 +397,78 @@ func (l *Ledger) Applied() (index, term uint64) {
 func (l *Ledger) CheckpointIndex() (index, term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.checkpointed.index, l.checkpointed.term
+	return l.lastCheckpoint.index, l.lastCheckpoint.term
 }
 
-// LogTime returns the greatest stamp so far, in milliseconds.
+// LogTime returns the largest entry timestamp applied so far, in Unix milliseconds.
 func (l *Ledger) LogTime() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.time
 }
 
-// LastNumber returns the number of the last operation applied.
+// LastOpNumber returns the number of the last operation applied.
 func (l *Ledger) LastNumber() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.meta.number
+	return l.meta.opNumber
 }
 
-// Checksum returns the running checksum over all that was applied, and the
-// index it stands for.
+// Checksum returns the applied index and the running checksum of all operations up to it.
 func (l *Ledger) Checksum() (index, sum uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.index, l.meta.checksum
 }
 
-// Settings returns the present settings.
+// Settings returns the current settings.
 func (l *Ledger) Settings() Settings {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.settings
 }
 
-// defaultSettings hold until an entry changes them.
+// defaultSettings returns the settings in effect before the first EntrySettings.
 func defaultSettings() Settings {
 	return Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
 }
 
-// Stats tell what the ledger holds and has done.
+// Stats is a snapshot of a ledger's metrics.
 type Stats struct {
 	AppliedIndex    uint64
 	CheckpointIndex uint64
 	LastNumber      uint64
-	// Checksum is the running one over all that was applied.
+	// Checksum is the running checksum at AppliedIndex.
 	Checksum uint64
-	// HotEntries, HotBytes and DirtyBytes tell what is in memory.
+	// CacheEntries and CacheBytes are the size of the name cache. DirtyBytes is the size of the
+	// current change set.
 	HotEntries, HotBytes, DirtyBytes int64
-	// ColdApplies counts names, items and ids that Apply had to read from disk.
+	// ApplyCacheMisses counts the names, items and request IDs that Apply read from disk.
 	ColdApplies uint64
-	// Checkpoints, CheckpointNanos and LongestHoldNanos tell of checkpoints:
-	// how many, how long the last took (0 if it failed), and the longest hold of the lock.
-	Checkpoints, CheckpointNanos, LongestHoldNanos uint64
-	// DiskBytes is what Pebble holds on disk.
+	// Checkpoints counts the checkpoints installed since Open.
+	Checkpoints uint64
+	// CheckpointNanos is the duration of the last checkpoint, or 0 if it failed.
+	CheckpointNanos uint64
+	// MaxLockHoldNanos is the longest time that a checkpoint has held the ledger's lock.
+	LongestHoldNanos uint64
+	// DiskBytes is Pebble's disk usage.
 	DiskBytes uint64
 }
 
-type counters struct {
-	coldApplies, checkpoints, longestHold uint64 // guarded by mu
+type statCounters struct {
+	cacheMisses, checkpoints, maxLockHold uint64 // guarded by mu
 }
 
-// Stats returns what the ledger holds and has done.
+// Stats returns the current metrics.
 func (l *Ledger) Stats() Stats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := Stats{
-		AppliedIndex: l.meta.index, CheckpointIndex: l.checkpointed.index, LastNumber: l.meta.number, Checksum: l.meta.checksum,
-		HotEntries: int64(l.table.count), HotBytes: l.table.bytes, DirtyBytes: l.present.bytes,
-		ColdApplies: l.stats.coldApplies, Checkpoints: l.stats.checkpoints,
-		CheckpointNanos: uint64(l.lasted.Load()), LongestHoldNanos: l.stats.longestHold,
+		AppliedIndex: l.meta.index, CheckpointIndex: l.lastCheckpoint.index,
+		LastNumber: l.meta.opNumber, Checksum: l.meta.checksum,
+		HotEntries: int64(l.cache.count), HotBytes: l.cache.bytes, DirtyBytes: l.current.bytes,
+		ColdApplies: l.stats.cacheMisses, Checkpoints: l.stats.checkpoints,
+		CheckpointNanos: uint64(l.checkpointNanos.Load()), LongestHoldNanos: l.stats.maxLockHold,
 	}
 	if l.db != nil {
 		s.DiskBytes = l.db.Metrics().DiskSpaceUsage()
@@ -470,54 +476,56 @@ func (l *Ledger) Stats() Stats {
 	return s
 }
 
-// What a change costs in memory, beside the texts that it keeps.
+// Estimated memory cost of each kind of change, excluding its strings.
 const (
 	dirtyNameBytes   = entryBytes + 32
 	dirtyExpiryBytes = 80
 	dirtyItemBytes   = 96
 	dirtyTenantBytes = 200
-	dropBytes        = 200 // of a space or a set, as ranges of a checkpoint
-	treeBytes        = 200 // of the names of a space, or of the items of a set
+	dropBytes        = 200 // range deletions for a keyspace or an item set
+	treeBytes        = 200 // an empty B-tree of names or items
 )
 
-// CheckpointDue reports whether so much has changed that a checkpoint should
-// be taken now.
-func (l *Ledger) CheckpointDue() bool { return l.due.Load() }
+// CheckpointDue reports whether enough has changed that the caller should start a checkpoint.
+func (l *Ledger) CheckpointDue() bool { return l.checkpointDue.Load() }
 
-// Ahead reports whether more has changed than the checkpoint that is being written keeps
-// up with: whoever has new entries waits until it no longer is so. Of what may change
-// before the next one half is free, and the rest is given out over the time that the last
-// one took, so that callers are slowed down rather than stopped. It is cheap.
+// ShouldThrottle reports whether changes are outpacing the running checkpoint. Callers should delay
+// new entries while it returns true. It takes no lock.
+//
+// Half of CheckpointBytes is available immediately. The other half is released evenly over the
+// duration of the previous checkpoint, so that writers slow down instead of stalling.
 func (l *Ledger) Ahead() bool {
 	half := l.opts.CheckpointBytes / 2
-	beyond := l.meanwhile.Load() - half
-	if beyond <= 0 || beyond >= half {
-		return beyond > 0
+	excess := l.bytesSinceFreeze.Load() - half
+	if excess <= 0 || excess >= half {
+		return excess > 0
 	}
-	passed := time.Since(l.opened) - time.Duration(l.frozenAt.Load())
-	return float64(beyond)/float64(half) > float64(passed)/float64(l.lasted.Load())
+	elapsed := time.Since(l.openedAt) - time.Duration(l.frozenAt.Load())
+	return float64(excess)/float64(half) > float64(elapsed)/float64(l.checkpointNanos.Load())
 }
 
-// noteChanges is called at the end of each Apply. l.mu is held.
-func (l *Ledger) noteChanges() {
-	changed, meanwhile := l.changed(), int64(0)
-	l.due.Store(l.frozen == nil && changed >= l.opts.CheckpointBytes)
+// updateBackpressure publishes the values that CheckpointDue and ShouldThrottle read. l.mu must be
+// held.
+func (l *Ledger) updateBackpressure() {
+	debt, sinceFreeze := l.checkpointDebt(), int64(0)
+	l.checkpointDue.Store(l.frozen == nil && debt >= l.opts.CheckpointBytes)
 	if l.frozen != nil {
-		meanwhile = changed
+		sinceFreeze = debt
 	}
-	l.meanwhile.Store(meanwhile)
+	l.bytesSinceFreeze.Store(sinceFreeze)
 }
 
-// unreadBytes is what a name of the state adds to a restart that does not need it, in bytes
-// of names that it does need.
-const unreadBytes = 9
+// cleanNameRestartBytes is the restart cost of one unchanged name, expressed as the number of dirty
+// bytes that cost the same.
+const cleanNameRestartBytes = 9
 
-// changed is what has changed since the last checkpoint, as CheckpointBytes has it. A restart
-// reads the names that had changed, and thereby nearly all blocks in which the state holds its
-// names: the fewer these are, the more of them may change for nothing. So a million names that
-// change again and again are written once in millions of changes, not each time.
-func (l *Ledger) changed() int64 {
-	names := int64(len(l.present.entries)) * dirtyNameBytes
-	free := l.opts.fewNamesBytes - unreadBytes*l.meta.userNames
-	return l.present.bytes - max(min(names, free), 0)
+// checkpointDebt returns the size of the current change set, for comparison with CheckpointBytes.
+//
+// A restart rereads the changed names, which touches nearly every block of names. That is cheap if the
+// state has few names, so dirty names are discounted by an allowance that shrinks as the state grows.
+// A million frequently updated names are then written only once per several million updates.
+func (l *Ledger) checkpointDebt() int64 {
+	nameBytes := int64(len(l.current.entries)) * dirtyNameBytes
+	allowance := l.opts.smallStateAllowance - cleanNameRestartBytes*l.meta.userNames
+	return l.current.bytes - max(min(nameBytes, allowance), 0)
 }

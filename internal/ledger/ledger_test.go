@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -13,62 +12,63 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestFailedApply: an entry whose application failed half way is in no
-// checkpoint and in no answer.
+// TestFailedApply checks that a partly applied entry reaches neither a checkpoint nor a reader.
 func TestFailedApply(t *testing.T) {
-	m := newMember(t, Options{})
-	m.fill()
-	m.do(op(quipu.KindSet, "x", 5))
-	m.store()
-	before, _ := m.CheckpointIndex()
-	m.load(op(quipu.KindGet, "!!", 0))
+	tl := newTestLedger(t, Options{})
+	tl.addFiller()
+	tl.exec(op(quipu.KindSet, "x", 5))
+	tl.checkpointAndReopen()
+	before, _ := tl.CheckpointIndex()
+	tl.load(op(quipu.KindGet, "!!", 0))
 
-	broken := errors.New("the disk is broken")
-	m.reading = func() error { return broken }
-	m.number++
-	_, err := m.next(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: m.number,
+	// The add to the cached name "!!" succeeds, and then reading "x" fails.
+	errInjected := errors.New("injected read error")
+	tl.onRead = func() error { return errInjected }
+	tl.sequence++
+	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence,
 		Batch: batchOf(op(quipu.KindAdd, "!!", 1), op(quipu.KindAdd, "x", 1))})
-	if !errors.Is(err, broken) {
-		t.Fatalf("apply: %v", err)
+	if !errors.Is(err, errInjected) {
+		t.Fatalf("Apply: got error %v, want %v", err, errInjected)
 	}
 
 	ctx := context.Background()
-	if index, _, err := m.Checkpoint(ctx); !errors.Is(err, broken) {
-		t.Errorf("a checkpoint at entry %d after %d was written: %v", index, before, err)
+	if index, _, err := tl.Checkpoint(ctx); !errors.Is(err, errInjected) {
+		t.Errorf("Checkpoint: got index %d and error %v, want %v", index, err, errInjected)
 	}
-	if _, err := m.next(&Entry{Type: EntryTime}); !errors.Is(err, broken) {
-		t.Errorf("the next entry: %v", err)
+	if _, err := tl.tryApply(&Entry{Type: EntryTime}); !errors.Is(err, errInjected) {
+		t.Errorf("next Apply: got error %v, want %v", err, errInjected)
 	}
 	ops, results := []quipu.Op{op(quipu.KindGet, "!!", 0)}, make([]quipu.Result, 1)
-	if m.TryRead(m.stamp, ops, results) {
-		t.Errorf("a read answers %+v", results[0])
+	if tl.TryRead(tl.now, ops, results) {
+		t.Errorf("TryRead: got %+v, want failure", results[0])
 	}
-	if err := m.Read(ctx, m.stamp, ops, results); !errors.Is(err, broken) {
-		t.Errorf("a read: %+v, %v", results[0], err)
+	if err := tl.Read(ctx, tl.now, ops, results); !errors.Is(err, errInjected) {
+		t.Errorf("Read: got %+v and error %v, want %v", results[0], err, errInjected)
 	}
-	if page, err := m.List(ctx, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); !errors.Is(err, broken) {
-		t.Errorf("a list: %+v, %v", page, err)
+	if page, err := tl.List(ctx, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); !errors.Is(err, errInjected) {
+		t.Errorf("List: got %+v and error %v, want %v", page, err, errInjected)
 	}
 
-	// A fresh start goes on from the last checkpoint.
-	m.Close()
-	m.open()
-	if index, _ := m.Applied(); index != before {
-		t.Fatalf("the state stands at entry %d, want %d", index, before)
+	// Reopening recovers the last checkpoint.
+	tl.Close()
+	tl.open()
+	if index, _ := tl.Applied(); index != before {
+		t.Fatalf("after reopening: got applied index %d, want %d", index, before)
 	}
-	if got := m.read(op(quipu.KindGet, "!!", 0)); got.Existed {
-		t.Errorf("after reopening: %+v", got)
+	if got := tl.read(op(quipu.KindGet, "!!", 0)); got.Existed {
+		t.Errorf("after reopening: got %+v, want an absent name", got)
 	}
 }
 
-// TestCloseBesideReads: Close waits for what reads the disk, and what comes
-// later is told that the ledger is closed.
-func TestCloseBesideReads(t *testing.T) {
+// TestCloseDuringIO checks that Close waits for in-flight disk operations, and that later calls return
+// errClosed.
+func TestCloseDuringIO(t *testing.T) {
 	ctx := context.Background()
 	x := op(quipu.KindGet, "x", 0)
-	for name, read := range map[string]func(*Ledger) error{
+	for name, call := range map[string]func(*Ledger) error{
 		"load": func(l *Ledger) error { return l.Load(ctx, []quipu.Op{x}) },
 		"list": func(l *Ledger) error {
 			_, err := l.List(ctx, store.ListRequest{Tenant: x.Tenant, Limit: 10, After: "w"})
@@ -78,85 +78,85 @@ func TestCloseBesideReads(t *testing.T) {
 		"snapshot":   func(l *Ledger) error { _, _, err := l.Snapshot("snapshot"); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := newMember(t, Options{})
-			m.fill()
-			m.do(op(quipu.KindSet, "x", 5))
-			m.store()
-			m.read(op(quipu.KindGet, "!", 0))
+			tl := newTestLedger(t, Options{})
+			tl.addFiller()
+			tl.exec(op(quipu.KindSet, "x", 5))
+			tl.checkpointAndReopen()
+			tl.read(op(quipu.KindGet, "!", 0))
 			closed := make(chan error, 1)
-			begin := func() error {
-				go func() { closed <- m.Close() }()
-				for !m.closing() {
-					runtime.Gosched()
-				}
-				return nil
+			startClose := func() error {
+				go func() { closed <- tl.Close() }()
+				return poll.Within(poll.Timeout, tl.checkClosing)
 			}
-			if m.reading = begin; name == "checkpoint" || name == "snapshot" {
-				m.reading, m.writing = nil, begin
+			if tl.onRead = startClose; name == "checkpoint" || name == "snapshot" {
+				tl.onRead, tl.onWrite = nil, startClose
 			}
-			if err := read(m.Ledger); err != nil && !errors.Is(err, errClosed) {
+			if err := call(tl.Ledger); err != nil && !errors.Is(err, errClosed) {
 				t.Error(err)
 			}
 			if err := <-closed; err != nil {
 				t.Error(err)
 			}
-			if err := read(m.Ledger); !errors.Is(err, errClosed) {
-				t.Errorf("when closed: %v", err)
+			if err := call(tl.Ledger); !errors.Is(err, errClosed) {
+				t.Errorf("after Close: got error %v, want %v", err, errClosed)
 			}
 		})
 	}
 }
 
-func (m *member) closing() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.db == nil
+// checkClosing returns an error until Close has been called.
+func (tl *testLedger) checkClosing() error {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	if tl.db != nil {
+		return errors.New("ledger is still open")
+	}
+	return nil
 }
 
-// TestShorterWindow: an id that is not timed is remembered for at least the
-// window from its first use, also when the window became much shorter in
-// between.
-func TestShorterWindow(t *testing.T) {
-	m := newMember(t, Options{})
+// TestShortenRetention checks that an untimed request ID is remembered for at least the new retention
+// after the retention is greatly reduced.
+func TestShortenRetention(t *testing.T) {
+	tl := newTestLedger(t, Options{})
 	add := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
-	m.pass(testWindowMs - 1)
-	m.do(add)
-	const window = testWindowMs / 10
-	m.stamp += window - 1
-	m.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: window, SkewMs: 5_000}})
-	if got := m.do(add); !got.Replayed {
-		t.Errorf("an id used within the window counts again: %+v", got)
+	tl.advanceClock(testRetentionMs - 1)
+	tl.exec(add)
+	const retention = testRetentionMs / 10
+	tl.now += retention - 1
+	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: retention, SkewMs: 5_000}})
+	if got := tl.exec(add); !got.Replayed {
+		t.Errorf("retry within the retention: got %+v, want a replay", got)
 	}
-	m.pass(2 * window)
-	m.pass(2 * window)
-	if got := m.do(add); got.Replayed {
-		t.Errorf("an id used four windows ago: %+v", got)
+	tl.advanceClock(2 * retention)
+	tl.advanceClock(2 * retention)
+	if got := tl.exec(add); got.Replayed {
+		t.Errorf("retry after four retention periods: got %+v, want a new add", got)
 	}
 }
 
-// TestManyRefusals: adds to a counter that is at its end cost no more than others,
-// neither to apply nor to answer.
-func TestManyRefusals(t *testing.T) {
-	m := newMember(t, Options{})
-	m.do(op(quipu.KindSet, "x", math.MaxInt64-1))
+// TestManyOverflowingAdds checks that billions of rejected adds are recorded as a few ranges instead
+// of one at a time.
+func TestManyOverflowingAdds(t *testing.T) {
+	tl := newTestLedger(t, Options{})
+	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-1))
 	add, b := op(quipu.KindAdd, "x", 1), new(store.Batch)
 	b.Reset()
 	const times = 1 << 30
 	b.AddRecord(&add, store.Hash(add.Tenant, add.Name), times, []store.Run{{Delta: -1, Times: 1}, {Delta: 1, Times: times}})
-	m.apply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: m.number + 1, Batch: b})
+	tl.apply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence + 1, Batch: b})
 	r := &b.Results[0]
 	if got := r.Refusals.Count(); got != 2*times-2 || len(r.Refusals.Ranges) != 2 || r.Value != math.MaxInt64 {
-		t.Errorf("%d operations were refused, in %d ranges; the value is %d", got, len(r.Refusals.Ranges), r.Value)
+		t.Errorf("got %d rejections in %d ranges and value %d, want %d in 2 ranges and MaxInt64",
+			got, len(r.Refusals.Ranges), r.Value, 2*times-2)
 	}
 }
 
-// TestLeftTables: tables of a checkpoint that was cut off by a crash do not stay on
-// the disk.
-func TestLeftTables(t *testing.T) {
-	m := newMember(t, Options{})
-	m.fill()
-	m.Close()
-	fs := m.opts.FS
+// TestOpenRemovesTempTables checks that Open deletes the sstables of an interrupted checkpoint.
+func TestOpenRemovesTempTables(t *testing.T) {
+	tl := newTestLedger(t, Options{})
+	tl.addFiller()
+	tl.Close()
+	fs := tl.opts.FS
 	for _, name := range []string{"checkpoint-0000.tmp", "checkpoint-0077.tmp"} {
 		f, err := fs.Create(fs.PathJoin("state", name), vfs.WriteCategoryUnspecified)
 		if err != nil {
@@ -164,15 +164,15 @@ func TestLeftTables(t *testing.T) {
 		}
 		f.Close()
 	}
-	m.open()
+	tl.open()
 	names, err := fs.List("state")
 	if i := slices.IndexFunc(names, func(n string) bool { return strings.HasSuffix(n, ".tmp") }); i >= 0 || err != nil {
-		t.Errorf("left: %q, %v", names, err)
+		t.Errorf("got files %q (error %v), want no .tmp files", names, err)
 	}
 }
 
-// TestMissingEntries: an empty state takes no log whose beginning is missing.
-func TestMissingEntries(t *testing.T) {
+// TestApplyRejectsWrongFirstIndex checks that an empty ledger accepts only entry 1.
+func TestApplyRejectsWrongFirstIndex(t *testing.T) {
 	l, err := Open(Options{FS: vfs.NewMem(), Dir: "state"})
 	if err != nil {
 		t.Fatal(err)
@@ -180,7 +180,7 @@ func TestMissingEntries(t *testing.T) {
 	defer l.Close()
 	for _, index := range []uint64{0, 2, 1000} {
 		if _, err := l.Apply(&Entry{Type: EntryTime, Index: index}); err == nil {
-			t.Errorf("entry %d was applied to an empty state", index)
+			t.Errorf("applying entry %d to an empty ledger succeeded, want an error", index)
 		}
 	}
 	if _, err := l.Apply(&Entry{Type: EntryTime, Index: 1}); err != nil {

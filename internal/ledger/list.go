@@ -14,8 +14,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// List answers a page as of one point in time. It first walks the page without
-// the lock, which brings the blocks in, and then with it, which is quick.
+// List returns one page of names, items or tenants as of a single point in time. To keep the lock hold
+// short, it first scans the range without the lock to warm Pebble's block cache.
 func (l *Ledger) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
 	l.mu.Lock()
 	lower, upper, ok, err := l.listBounds(&req)
@@ -23,14 +23,14 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (store.ListPag
 		l.mu.Unlock()
 		return store.ListPage{}, err
 	}
-	db := l.use()
+	db := l.acquireDB()
 	l.mu.Unlock()
-	looks := req.Limit
+	maxScan := req.Limit
 	if req.Kind != quipu.KindNone {
-		looks = pageLooks
+		maxScan = maxPageScan
 	}
-	err = warm(ctx, db, lower, upper, looks)
-	l.users.Done()
+	err = warmBlockCache(ctx, db, lower, upper, maxScan)
+	l.dbRefs.Done()
 	if err != nil {
 		return store.ListPage{}, err
 	}
@@ -39,13 +39,12 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (store.ListPag
 	if lower, upper, ok, err = l.listBounds(&req); err != nil || !ok {
 		return store.ListPage{}, err
 	}
-	return l.page(&req, lower, upper)
+	return l.buildPage(&req, lower, upper)
 }
 
-// listBounds returns the range of keys of a list; ok is false if it is empty.
-// l.mu is held.
+// listBounds returns the key range for req, or false if the range is empty. l.mu must be held.
 func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok bool, err error) {
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return nil, nil, false, err
 	}
 	var prefix []byte
@@ -54,50 +53,51 @@ func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok boo
 		prefix = []byte{prefixTenant}
 	default:
 		t, err := l.readTenant(req.Tenant)
-		if err != nil || t == nil || l.stale(t) {
+		if err != nil || t == nil || l.isFlushed(t) {
 			return nil, nil, false, err
 		}
-		prefix = appendNameKey(nil, t.space, "")
+		prefix = appendNameKey(nil, t.keyspace, "")
 		if req.What == store.Items {
-			s, err := l.nameNow(t, req.Name)
+			s, err := l.currentState(t, req.Name)
 			if err != nil || s.kind != quipu.KindItems {
 				return nil, nil, false, err
 			}
-			prefix = appendItemKey(nil, t.space, s.set, "")
+			prefix = appendItemKey(nil, t.keyspace, s.set, "")
 		}
 	}
-	lower = append(append([]byte(nil), prefix...), max(req.Prefix, after(req.After))...)
-	upper = behind(append(append([]byte(nil), prefix...), req.Prefix...))
+	lower = append(append([]byte(nil), prefix...), max(req.Prefix, successor(req.After))...)
+	upper = prefixEnd(append(append([]byte(nil), prefix...), req.Prefix...))
 	return lower, upper, upper == nil || bytes.Compare(lower, upper) < 0, nil
 }
 
-// nameNow returns how a name stands; absent if it has expired.
-func (l *Ledger) nameNow(t *tenant, name string) (nameState, error) {
+// currentState returns a name's state without caching it. An expired name has the zero state.
+func (l *Ledger) currentState(t *tenant, name string) (nameState, error) {
 	var s nameState
-	if at, ok := l.find(t, store.Hash(t.name, name), name); ok {
-		s = l.table.state(l.table.entry(at))
+	if index, ok := l.findCached(t, store.Hash(t.name, name), name); ok {
+		s = l.cache.state(l.cache.entry(index))
 	} else {
 		var err error
-		if s, err = l.readName(t.space, name); err != nil {
+		if s, err = l.readName(t.keyspace, name); err != nil {
 			return s, err
 		}
 	}
-	if l.passed(s.expireAt) {
+	if l.isExpired(s.expireAt) {
 		return nameState{}, nil
 	}
 	return s, nil
 }
 
-// after is the least string behind s, "" if s is empty.
-func after(s string) string {
+// successor returns the smallest string greater than s, or "" if s is empty.
+func successor(s string) string {
 	if s == "" {
 		return ""
 	}
 	return s + "\x00"
 }
 
-// behind is the least key behind all that begin with prefix.
-func behind(prefix []byte) []byte {
+// prefixEnd returns the exclusive upper bound of the keys that start with prefix, or nil if there is
+// none. It modifies prefix.
+func prefixEnd(prefix []byte) []byte {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] != 0xff {
 			prefix[i]++
@@ -107,40 +107,39 @@ func behind(prefix []byte) []byte {
 	return nil
 }
 
-func warm(ctx context.Context, db *pebble.DB, lower, upper []byte, looks int) error {
+// warmBlockCache scans the start of a key range, so that Pebble caches its blocks.
+func warmBlockCache(ctx context.Context, db *pebble.DB, lower, upper []byte, maxScan int) error {
 	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
 	}
 	defer it.Close()
 	n := 0
-	for ok := it.First(); ok && n <= looks; ok = it.Next() {
+	for ok := it.First(); ok && n <= maxScan; ok = it.Next() {
 		n++
 	}
 	return it.Error()
 }
 
-// pageLooks is how many names, items or tenants are looked at for one page, so that
-// a list of few among many does not hold up the log: the page ends there, and the
-// next goes on.
-const pageLooks = 4 * limit.ListPage
+// maxPageScan limits the keys scanned for one page, so that a selective filter does not block Apply
+// for long. At the limit the page ends early, and the next page continues the scan.
+const maxPageScan = 4 * limit.ListPage
 
-// page merges what Pebble holds with what changed since. l.mu is held.
-func (l *Ledger) page(req *store.ListRequest, lower, upper []byte) (page store.ListPage, err error) {
+// buildPage merges the keys in Pebble with the changes in memory. l.mu must be held.
+func (l *Ledger) buildPage(req *store.ListRequest, lower, upper []byte) (page store.ListPage, err error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return page, err
 	}
 	defer it.Close()
 	page.Now = l.meta.time
-	looks, last := 0, ""
-	// add looks at a name; entry tells whether it is listed, and how.
+	scanned, last := 0, ""
 	add := func(name string, entry func() (store.ListEntry, bool, error)) (bool, error) {
-		if looks == pageLooks {
+		if scanned == maxPageScan {
 			page.More, page.After = true, last
 			return false, nil
 		}
-		looks++
+		scanned++
 		last = name
 		e, listed, err := entry()
 		switch {
@@ -165,80 +164,84 @@ func (l *Ledger) page(req *store.ListRequest, lower, upper []byte) (page store.L
 	return page, err
 }
 
-// adder is page's add.
-type adder func(name string, entry func() (store.ListEntry, bool, error)) (more bool, err error)
+// pageAddFunc offers a name to the page being built and reports whether the scan should continue. It
+// calls entry to get the list entry and to learn whether the name belongs in the list.
+type pageAddFunc func(name string, entry func() (store.ListEntry, bool, error)) (more bool, err error)
 
-// merge visits the iterator's keys, without their prefix, and the names of the
-// trees in the request's range, in order and each once. stored says that Pebble
-// holds the name, with that value.
-func merge[V any](req *store.ListRequest, it *pebble.Iterator, skip int, trees [2]*btree.Map[string, V], visit func(name string, value []byte, stored bool) (bool, error)) error {
+// mergeKeys visits the union of the iterator's keys and the trees' keys in req's range, in order,
+// until visit returns false. It strips prefixLen bytes from the iterator's keys. If a key is in
+// Pebble, stored is true and value is its value there.
+func mergeKeys[V any](
+	req *store.ListRequest, it *pebble.Iterator, prefixLen int, trees [2]*btree.Map[string, V],
+	visit func(name string, value []byte, stored bool) (bool, error),
+) error {
 	var (
-		from    = max(req.Prefix, after(req.After))
-		changed [2]btree.MapIter[string, V]
-		in      [2]bool // the iterator stands on a name in the range
+		from      = max(req.Prefix, successor(req.After))
+		treeIters [2]btree.MapIter[string, V]
+		valid     [2]bool // whether treeIters[i] is positioned within the range
 	)
 	for i, tree := range trees {
 		if tree != nil {
-			changed[i] = tree.Iter()
-			in[i] = changed[i].Seek(from) && strings.HasPrefix(changed[i].Key(), req.Prefix)
+			treeIters[i] = tree.Iter()
+			valid[i] = treeIters[i].Seek(from) && strings.HasPrefix(treeIters[i].Key(), req.Prefix)
 		}
 	}
 	stored := it.First()
-	for stored || in[0] || in[1] {
-		name, here := "", stored
+	for stored || valid[0] || valid[1] {
+		name, inPebble := "", stored
 		if stored {
-			name = string(it.Key()[skip:])
+			name = string(it.Key()[prefixLen:])
 		}
 		first := !stored
-		for i := range changed {
-			if in[i] && (first || changed[i].Key() < name) {
-				name, here, first = changed[i].Key(), false, false
+		for i := range treeIters {
+			if valid[i] && (first || treeIters[i].Key() < name) {
+				name, inPebble, first = treeIters[i].Key(), false, false
 			}
 		}
 		var value []byte
-		if here {
+		if inPebble {
 			value = it.Value()
 		}
-		more, err := visit(name, value, here)
+		more, err := visit(name, value, inPebble)
 		if err != nil || !more {
 			return err
 		}
-		for i := range changed {
-			if in[i] && changed[i].Key() == name {
-				in[i] = changed[i].Next() && strings.HasPrefix(changed[i].Key(), req.Prefix)
+		for i := range treeIters {
+			if valid[i] && treeIters[i].Key() == name {
+				valid[i] = treeIters[i].Next() && strings.HasPrefix(treeIters[i].Key(), req.Prefix)
 			}
 		}
-		if here {
+		if inPebble {
 			stored = it.Next()
 		}
 	}
 	return it.Error()
 }
 
-// generations returns a part of the changes since what Pebble holds: of the frozen
-// generation, if there is one, and of the present one.
-func generations[T any](l *Ledger, part func(*changes) *T) [2]*T {
-	out := [2]*T{nil, part(l.present)}
+// fromChangeSets returns the given part of the frozen and of the current change set, in that order.
+// The first element is nil if nothing is frozen.
+func fromChangeSets[T any](l *Ledger, part func(*changeSet) *T) [2]*T {
+	out := [2]*T{nil, part(l.current)}
 	if l.frozen != nil {
 		out[0] = part(l.frozen)
 	}
 	return out
 }
 
-func (l *Ledger) pageNames(req *store.ListRequest, it *pebble.Iterator, add adder) error {
+func (l *Ledger) pageNames(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
 	t := l.tenants[req.Tenant]
-	trees := generations(l, func(c *changes) *btree.Map[string, struct{}] { return c.names[t.space] })
-	return merge(req, it, len(appendNameKey(nil, 0, "")), trees, func(name string, value []byte, stored bool) (bool, error) {
+	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, struct{}] { return c.names[t.keyspace] })
+	return mergeKeys(req, it, len(appendNameKey(nil, 0, "")), trees, func(name string, value []byte, stored bool) (bool, error) {
 		return add(name, func() (e store.ListEntry, listed bool, err error) {
 			var s nameState
-			if at, ok := l.find(t, store.Hash(t.name, name), name); ok {
-				s = l.table.state(l.table.entry(at))
+			if index, ok := l.findCached(t, store.Hash(t.name, name), name); ok {
+				s = l.cache.state(l.cache.entry(index))
 			} else if stored {
 				if s, err = decodeNameValue(value); err != nil {
 					return e, false, err
 				}
 			}
-			if s.kind == quipu.KindNone || l.passed(s.expireAt) || req.Kind != quipu.KindNone && s.kind != req.Kind {
+			if s.kind == quipu.KindNone || l.isExpired(s.expireAt) || req.Kind != quipu.KindNone && s.kind != req.Kind {
 				return e, false, nil
 			}
 			return store.ListEntry{Name: name, Kind: s.kind, Value: s.value, Revision: s.revision, ExpireAt: s.expireAt}, true, nil
@@ -246,17 +249,17 @@ func (l *Ledger) pageNames(req *store.ListRequest, it *pebble.Iterator, add adde
 	})
 }
 
-func (l *Ledger) pageItems(req *store.ListRequest, it *pebble.Iterator, add adder) error {
+func (l *Ledger) pageItems(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
 	t := l.tenants[req.Tenant]
-	s, err := l.nameNow(t, req.Name)
+	s, err := l.currentState(t, req.Name)
 	if err != nil {
 		return err
 	}
-	trees := generations(l, func(c *changes) *btree.Map[string, bool] { return c.items[setKey{t.space, s.set}] })
-	return merge(req, it, len(appendItemKey(nil, 0, 0, "")), trees, func(item string, _ []byte, stored bool) (bool, error) {
+	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, bool] { return c.items[setKey{t.keyspace, s.set}] })
+	return mergeKeys(req, it, len(appendItemKey(nil, 0, 0, "")), trees, func(item string, _ []byte, stored bool) (bool, error) {
 		return add(item, func() (store.ListEntry, bool, error) {
 			has := stored
-			for _, tree := range trees { // the present generation counts last
+			for _, tree := range trees { // the current change set overrides the frozen one
 				if tree != nil {
 					if h, ok := tree.Get(item); ok {
 						has = h
@@ -268,45 +271,44 @@ func (l *Ledger) pageItems(req *store.ListRequest, it *pebble.Iterator, add adde
 	})
 }
 
-func (l *Ledger) pageTenants(req *store.ListRequest, it *pebble.Iterator, add adder) error {
-	trees := generations(l, func(c *changes) *btree.Map[string, *tenant] { return &c.tenants })
-	return merge(req, it, len(appendTenantKey(nil, "")), trees, func(name string, value []byte, _ bool) (bool, error) {
+func (l *Ledger) pageTenants(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
+	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, *tenant] { return &c.tenants })
+	return mergeKeys(req, it, len(appendTenantKey(nil, "")), trees, func(name string, value []byte, _ bool) (bool, error) {
 		return add(name, func() (e store.ListEntry, listed bool, err error) {
 			t := l.tenants[name]
-			if t == nil { // not brought into memory for a look
+			if t == nil { // decode the tenant without caching it
 				t = &tenant{reserved: quipu.Reserved(name)}
 				if t.tenantState, err = decodeTenantValue(value); err != nil {
 					return e, false, err
 				}
 			}
-			return store.ListEntry{Name: name}, t.names > 0 && !l.stale(t), nil
+			return store.ListEntry{Name: name}, t.nameCount > 0 && !l.isFlushed(t), nil
 		})
 	})
 }
 
-// Size returns how many names the tenant has, expired ones not yet swept
-// included.
+// Size returns the number of names in a tenant, including expired names that have not been swept.
 func (l *Ledger) Size(_ context.Context, tenantName string) (int64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return 0, err
 	}
 	t, err := l.readTenant(tenantName)
-	if err != nil || t == nil || l.stale(t) {
+	if err != nil || t == nil || l.isFlushed(t) {
 		return 0, err
 	}
-	return t.names, nil
+	return t.nameCount, nil
 }
 
-// randomWalk is how many names Random draws from at most.
-const randomWalk = 1000
+// randomSampleSize is the maximum number of names from which Random picks.
+const randomSampleSize = 1000
 
-// Random returns a name of the tenant. Of up to 1,000 names each has the same
-// chance; of more, one of the 1,000 that follow a name drawn from memory.
+// Random returns a random name of the tenant, or false if it has none. The choice is uniform for up to
+// 1,000 names. In a larger tenant, Random picks among the 1,000 names after a random cached name.
 func (l *Ledger) Random(ctx context.Context, tenantName string) (string, bool, error) {
-	req := store.ListRequest{Tenant: tenantName, Limit: randomWalk, After: l.randomStart(tenantName)}
-	for again := req.After != ""; ; {
+	req := store.ListRequest{Tenant: tenantName, Limit: randomSampleSize, After: l.randomStart(tenantName)}
+	for canWrap := req.After != ""; ; {
 		page, err := l.List(ctx, req)
 		switch n := len(page.Entries); {
 		case err != nil:
@@ -315,24 +317,25 @@ func (l *Ledger) Random(ctx context.Context, tenantName string) (string, bool, e
 			return page.Entries[rand.IntN(n)].Name, true, nil
 		case page.More:
 			req.After = page.After
-		case again: // behind the last name the first follows
-			again, req.After = false, ""
+		case canWrap: // wrap around to the first name
+			canWrap, req.After = false, ""
 		default:
 			return "", false, nil
 		}
 	}
 }
 
+// randomStart returns a random cached name of a large tenant, or "" to start at the first name.
 func (l *Ledger) randomStart(tenantName string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.tenants[tenantName]
-	if t == nil || t.names <= randomWalk || l.table.entries.next == 0 {
+	if t == nil || t.nameCount <= randomSampleSize || l.cache.entries.next == 0 {
 		return ""
 	}
 	for range 100 {
-		if e := l.table.entry(rand.Uint32N(l.table.entries.next)); e.flags&entryLive != 0 && l.table.space(e) == t.space {
-			return strings.Clone(l.table.name(e))
+		if e := l.cache.entry(rand.Uint32N(l.cache.entries.next)); e.flags&entryLive != 0 && l.cache.keyspace(e) == t.keyspace {
+			return strings.Clone(l.cache.name(e))
 		}
 	}
 	return ""

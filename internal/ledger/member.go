@@ -7,49 +7,47 @@ import (
 
 // Member is a node that belongs to the cluster.
 type Member struct {
-	// ID is its raft id. Ids are given by the log and never used again, also not
-	// for the same name.
+	// ID is the member's Raft ID. IDs are assigned through the log and never reused, even for the same
+	// name.
 	ID   uint64
 	Name string
-	// JoinKey is that of the folder that joined: a repeated request to join is
-	// recognised by it.
+	// JoinKey identifies the data directory that joined, so that a retried join is recognized.
 	JoinKey [16]byte
-	// Peer, HTTP and RESP are the addresses at which others reach it.
+	// Peer, HTTP and RESP are the member's advertised addresses.
 	Peer, HTTP, RESP string
-	// Incarnation is the one begun last, by entry BegunAt.
+	// Incarnation is the member's latest incarnation, which began at log index IncarnationIndex.
 	Incarnation [16]byte
 	BegunAt     uint64
 }
 
-// Removal takes a member out of the cluster.
+// Removal describes the removal of a member from the cluster.
 type Removal struct {
 	ID uint64
-	// ForGood: an operator removed it; else it was taken for dead, and joins
-	// again by itself when it returns.
+	// Permanent is true if an operator removed the member. Otherwise the member was presumed dead, and
+	// rejoins automatically if it returns.
 	ForGood bool
 }
 
-// Change is a change of membership. Its part for raft travels beside it.
+// MembershipChange adds and removes members. It accompanies a Raft configuration change.
 type Change struct {
-	// Add are new members, whose ids are the next ones that were never used.
+	// Add lists the new members. Their IDs must be consecutive, starting at Ledger.NextMemberID.
 	Add    []Member
 	Remove []Removal
 }
 
-// membership is the part of the scalar state that says who belongs to the
-// cluster.
+// membership is the part of the metadata that lists the cluster's members.
 type membership struct {
-	members []Member // by id
-	// gone are the last that were removed.
-	gone   []Removal
-	nextID uint64
-	// state is raft's ConfState, encoded by the raft store.
-	state []byte
+	members []Member // sorted by ID
+	// removals holds the most recent removals, oldest first.
+	removals []Removal
+	nextID   uint64
+	// confState is Raft's ConfState, encoded by the Raft store.
+	confState []byte
 }
 
-// keptRemovals is how many removals are remembered. Who is asked for by a member
-// forgotten here is told that it was removed, but not that it was for good.
-const keptRemovals = 256
+// maxRemovals is the number of removals that are remembered. Ledger.Removed reports older removals as
+// not permanent.
+const maxRemovals = 256
 
 func (m *membership) find(id uint64) *Member {
 	at, found := slices.BinarySearchFunc(m.members, id, func(m Member, id uint64) int {
@@ -61,7 +59,8 @@ func (m *membership) find(id uint64) *Member {
 	return &m.members[at]
 }
 
-// allows reports whether the change fits the present members.
+// allows reports whether c removes only current members, and adds members with the next IDs and unique
+// names.
 func (m *membership) allows(c *Change) bool {
 	names := make(map[string]bool)
 	for i := range m.members {
@@ -83,26 +82,26 @@ func (m *membership) allows(c *Change) bool {
 	return true
 }
 
-// change applies a change that was allowed. Slices are made anew: readers may
-// hold the old ones.
-func (m *membership) change(c *Change, state []byte) {
+// applyChange applies a change that allows has accepted. It copies the slices, because readers may
+// still hold the old ones.
+func (m *membership) applyChange(c *Change, state []byte) {
 	members := slices.DeleteFunc(slices.Clone(m.members), func(old Member) bool {
 		return slices.ContainsFunc(c.Remove, func(r Removal) bool { return r.ID == old.ID })
 	})
 	m.members = append(members, c.Add...)
 	m.nextID += uint64(len(c.Add))
-	m.gone = append(slices.Clone(m.gone), c.Remove...)
-	if n := len(m.gone); n > keptRemovals {
-		m.gone = m.gone[n-keptRemovals:]
+	m.removals = append(slices.Clone(m.removals), c.Remove...)
+	if n := len(m.removals); n > maxRemovals {
+		m.removals = m.removals[n-maxRemovals:]
 	}
-	m.state = state
+	m.confState = state
 }
 
-// register notes the incarnation that the entry begins. It reports false where
-// the member was removed, or where the folder it began from does not know the
-// incarnation begun last: then it is a copy, or was rolled back.
+// register records a member's new incarnation and addresses. It returns false if the member was
+// removed, or if its data directory has no record of its latest incarnation. Such a directory is a
+// copy or was rolled back.
 func (m *membership) register(e *Entry) bool {
-	if len(m.members) == 0 { // the founder
+	if len(m.members) == 0 { // the first member bootstraps the cluster
 		m.members = []Member{{ID: e.Member.ID, Name: e.Node}}
 		m.nextID = e.Member.ID + 1
 	}
@@ -111,9 +110,9 @@ func (m *membership) register(e *Entry) bool {
 		return false
 	}
 	m.members = slices.Clone(m.members)
-	now := m.find(e.Member.ID)
-	now.Peer, now.HTTP, now.RESP = e.Member.Peer, e.Member.HTTP, e.Member.RESP
-	now.Incarnation, now.BegunAt = e.Incarnation, e.Index
+	member := m.find(e.Member.ID)
+	member.Peer, member.HTTP, member.RESP = e.Member.Peer, e.Member.HTTP, e.Member.RESP
+	member.Incarnation, member.BegunAt = e.Incarnation, e.Index
 	return true
 }
 
@@ -124,9 +123,9 @@ func (m *membership) encode(dst []byte) []byte {
 		dst = append(dst, m.members[i].Incarnation[:]...)
 		dst = binary.AppendUvarint(dst, m.members[i].BegunAt)
 	}
-	dst = appendRemovals(dst, m.gone)
+	dst = appendRemovals(dst, m.removals)
 	dst = binary.AppendUvarint(dst, m.nextID)
-	return appendText(dst, string(m.state))
+	return appendText(dst, string(m.confState))
 }
 
 func (m *membership) decode(d *decoder) {
@@ -139,9 +138,9 @@ func (m *membership) decode(d *decoder) {
 		}
 		m.members = append(m.members, member)
 	}
-	m.gone = d.removals()
+	m.removals = d.removals()
 	m.nextID = d.uvarint()
-	m.state = slices.Clone(d.take(d.length()))
+	m.confState = slices.Clone(d.take(d.length()))
 }
 
 func appendMember(dst []byte, m *Member) []byte {
@@ -165,7 +164,7 @@ func appendRemovals(dst []byte, rs []Removal) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(rs)))
 	for _, r := range rs {
 		dst = binary.AppendUvarint(dst, r.ID)
-		dst = append(dst, flag(r.ForGood))
+		dst = append(dst, boolByte(r.ForGood))
 	}
 	return dst
 }
@@ -181,30 +180,30 @@ func (d *decoder) removals() (rs []Removal) {
 	return rs
 }
 
-func flag(on bool) byte {
+func boolByte(on bool) byte {
 	if on {
 		return 1
 	}
 	return 0
 }
 
-// Members returns who belongs to the cluster, by id, as of the last entry
-// applied. The slice must not be changed.
+// Members returns the members as of the last applied entry, sorted by ID. The caller must not modify
+// the slice.
 func (l *Ledger) Members() []Member {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.members
 }
 
-// Removed tells how a member that is no longer one was removed; ok is false for
-// an id that was never given, or is a member's.
+// Removed returns the removal of a former member. It returns false if id belongs to a current member
+// or was never assigned.
 func (l *Ledger) Removed(id uint64) (r Removal, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if id == 0 || id >= l.meta.nextID || l.meta.find(id) != nil {
 		return Removal{}, false
 	}
-	for _, r := range l.meta.gone {
+	for _, r := range l.meta.removals {
 		if r.ID == id {
 			return r, true
 		}
@@ -212,78 +211,75 @@ func (l *Ledger) Removed(id uint64) (r Removal, ok bool) {
 	return Removal{ID: id}, true
 }
 
-// NextMember returns the id that the next new member gets.
+// NextMemberID returns the ID for the next new member.
 func (l *Ledger) NextMember() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return max(l.meta.nextID, 1)
 }
 
-// ConfState returns raft's part of the membership as the last EntryMembers gave
-// it; nil if there was none.
+// ConfState returns the Raft configuration from the last EntryMembers. It is empty if there was none.
 func (l *Ledger) ConfState() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.meta.state
+	return l.meta.confState
 }
 
-// Version returns the version of what the ledger does with entries.
+// Version returns the state machine version in effect. See MaxVersion.
 func (l *Ledger) Version() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.version
 }
 
-// Allows reports whether an EntryMembers with this change, applied next, takes
-// effect. The caller asks before it tells raft.
+// AllowsChange reports whether c would take effect if it were applied next. The caller checks this
+// before passing the change to Raft.
 func (l *Ledger) Allows(c *Change) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.allows(c)
 }
 
-// sums remember the running checksum at the last entries, for comparison
-// between members.
-type sums [1 << 12]struct{ index, sum uint64 }
+// checksumRing holds the running checksums at recent log indexes, so that members can compare them.
+type checksumRing [1 << 12]struct{ index, sum uint64 }
 
-func (s *sums) note(index, sum uint64) {
+func (s *checksumRing) record(index, sum uint64) {
 	at := &s[index%uint64(len(s))]
 	at.index, at.sum = index, sum
 }
 
-// ChecksumAt returns the running checksum as it was after entry index; ok is
-// false if the entry has not been applied, or so long ago that it is forgotten.
+// ChecksumAt returns the running checksum after the entry at index. It returns false if the entry has
+// not been applied or is too old.
 func (l *Ledger) ChecksumAt(index uint64) (sum uint64, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	at := &l.sums[index%uint64(len(l.sums))]
+	at := &l.checksums[index%uint64(len(l.checksums))]
 	return at.sum, at.index == index && index != 0
 }
 
-// Restamp appends an encoded entry to dst with another stamp.
-func Restamp(dst, data []byte, stamp int64) []byte {
-	if len(data) < entryStampAt {
-		return append(dst, data...) // malformed, as the decoder will find
+// AppendWithTimestamp appends the encoded entry in data to dst, replacing its timestamp.
+func Restamp(dst, data []byte, timestamp int64) []byte {
+	if len(data) < entryTimestampOffset {
+		return append(dst, data...) // malformed; DecodeEntry will reject it
 	}
-	_, n := binary.Varint(data[entryStampAt:])
-	dst = append(dst, data[:entryStampAt]...)
-	dst = binary.AppendVarint(dst, stamp)
-	return append(dst, data[entryStampAt+max(n, 0):]...)
+	_, n := binary.Varint(data[entryTimestampOffset:])
+	dst = append(dst, data[:entryTimestampOffset]...)
+	dst = binary.AppendVarint(dst, timestamp)
+	return append(dst, data[entryTimestampOffset+max(n, 0):]...)
 }
 
-// entryStampAt is where an entry's stamp begins.
-const entryStampAt = 2
+// entryTimestampOffset is the offset of the timestamp in an encoded entry.
+const entryTimestampOffset = 2
 
-// PeekBatch tells, without decoding the rest, whose batch an encoded entry
-// holds; ok is false if it holds none.
-func PeekBatch(data []byte) (incarnation [16]byte, number uint64, stamp int64, ok bool) {
+// PeekBatch decodes only the header of a batch entry. It returns false if data is not a batch entry.
+func PeekBatch(data []byte) (incarnation [16]byte, sequence uint64, timestamp int64, ok bool) {
 	d := decoder{data: data}
 	version, kind := d.byte(), EntryType(d.byte())
-	stamp = d.varint()
-	if kind != EntryBatch || version != encoding {
+	timestamp = d.varint()
+	if kind != EntryBatch || version != entryFormat {
 		return incarnation, 0, 0, false
 	}
 	copy(incarnation[:], d.take(16))
-	number = d.uvarint()
-	return incarnation, number, stamp, d.err == nil
+	sequence = d.uvarint()
+	return incarnation, sequence, timestamp, d.err == nil
 }

@@ -13,42 +13,46 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// meta is the scalar state: small, and, but for the results that incarnations keep,
-// written whole in each checkpoint.
+// meta is the ledger's metadata. It is small, so every checkpoint writes it in full. Only the
+// incarnations' cached results are stored separately.
 type meta struct {
-	index, term uint64
-	time        int64
-	number      uint64 // of the last operation
+	index, term uint64 // position of the last applied entry
+	time        int64  // log time
+	opNumber    uint64 // number of the last operation
 	checksum    uint64
 	settings    Settings
-	horizon     int64
-	// generation counts those of untimed request ids; it began at began.
-	generation uint64
-	began      int64
-	hasBegun   bool
-	// The last ones given:
-	tenant, space, set uint64
-	// flushSpace: users' spaces below it were dropped by the dropAll that was
-	// operation flushNumber.
-	flushSpace, flushNumber uint64
-	userNames               int64 // in all users' tenants
-	// version is that of what the ledger does with entries; see Newest.
-	version      uint64
+	horizon     int64 // timed request IDs at or before this time have expired
+
+	// Untimed request IDs are recorded in the current ID generation, and expire when it has advanced
+	// twice. A generation lasts at least one retention period.
+	idGeneration      uint64
+	idGenerationStart int64
+	hasIDGeneration   bool // false until the first entry
+
+	// The most recently assigned identifiers.
+	lastTenantID, lastKeyspace, lastSetID uint64
+
+	// The last dropAll was operation flushNumber. It dropped all keyspaces below flushKeyspace.
+	flushKeyspace, flushNumber uint64
+
+	userNames    int64  // number of names in all non-reserved tenants
+	version      uint64 // state machine version; see MaxVersion
 	incarnations map[[16]byte]*incarnation
 	membership
 }
 
-// incarnation is one life of a node.
+// incarnation is one run of a node. Its sequence numbers let the ledger detect duplicate batches.
 type incarnation struct {
-	id      [16]byte
-	node    string
-	index   uint64 // of the entry that began it
-	last    uint64 // batch number
-	ended   bool
-	endedAt int64
-	kept    [store.KeptResults]keptResults // by number modulo
+	id           [16]byte
+	node         string
+	index        uint64 // log index of its EntryBegin
+	lastSequence uint64 // sequence number of the last applied batch
+	ended        bool
+	endedAt      int64
+	resultCache  [store.KeptResults]cachedResults // indexed by sequence number modulo the length
 }
 
+// metaVersion is the version of the on-disk state format.
 const metaVersion = 2
 
 func (m *meta) encode(dst []byte) []byte {
@@ -58,22 +62,22 @@ func (m *meta) encode(dst []byte) []byte {
 	u(m.index)
 	u(m.term)
 	i(m.time)
-	u(m.number)
+	u(m.opNumber)
 	u(m.checksum)
 	i(m.settings.WindowMs)
 	i(m.settings.SkewMs)
 	i(m.horizon)
-	u(m.generation)
-	i(m.began)
-	if m.hasBegun {
+	u(m.idGeneration)
+	i(m.idGenerationStart)
+	if m.hasIDGeneration {
 		u(1)
 	} else {
 		u(0)
 	}
-	u(m.tenant)
-	u(m.space)
-	u(m.set)
-	u(m.flushSpace)
+	u(m.lastTenantID)
+	u(m.lastKeyspace)
+	u(m.lastSetID)
+	u(m.flushKeyspace)
 	u(m.flushNumber)
 	i(m.userNames)
 	u(m.version)
@@ -84,7 +88,7 @@ func (m *meta) encode(dst []byte) []byte {
 		dst = append(dst, id[:]...)
 		dst = appendText(dst, inc.node)
 		u(inc.index)
-		u(inc.last)
+		u(inc.lastSequence)
 		if inc.ended {
 			u(1)
 		} else {
@@ -98,13 +102,14 @@ func (m *meta) encode(dst []byte) []byte {
 func (m *meta) decode(data []byte) error {
 	d := decoder{data: data}
 	if v := d.byte(); v != metaVersion && d.err == nil {
-		return fmt.Errorf("the state has format %d, this program knows %d", v, metaVersion)
+		return fmt.Errorf("unsupported state format %d (supported: %d)", v, metaVersion)
 	}
-	m.index, m.term, m.time, m.number, m.checksum = d.uvarint(), d.uvarint(), d.varint(), d.uvarint(), d.uvarint()
+	m.index, m.term, m.time, m.opNumber, m.checksum = d.uvarint(), d.uvarint(), d.varint(), d.uvarint(), d.uvarint()
 	m.settings = Settings{WindowMs: d.varint(), SkewMs: d.varint()}
-	m.horizon, m.generation, m.began = d.varint(), d.uvarint(), d.varint()
-	m.hasBegun = d.uvarint() != 0
-	m.tenant, m.space, m.set, m.flushSpace, m.flushNumber, m.userNames = d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint(), d.uvarint(), d.varint()
+	m.horizon, m.idGeneration, m.idGenerationStart = d.varint(), d.uvarint(), d.varint()
+	m.hasIDGeneration = d.uvarint() != 0
+	m.lastTenantID, m.lastKeyspace, m.lastSetID = d.uvarint(), d.uvarint(), d.uvarint()
+	m.flushKeyspace, m.flushNumber, m.userNames = d.uvarint(), d.uvarint(), d.varint()
 	if m.version = d.uvarint(); m.version > Newest {
 		return errVersion
 	}
@@ -112,7 +117,7 @@ func (m *meta) decode(data []byte) error {
 	for range d.length() {
 		var id [16]byte
 		copy(id[:], d.take(16))
-		inc := &incarnation{id: id, node: d.string(), index: d.uvarint(), last: d.uvarint()}
+		inc := &incarnation{id: id, node: d.string(), index: d.uvarint(), lastSequence: d.uvarint()}
 		inc.ended = d.uvarint() != 0
 		inc.endedAt = d.varint()
 		if d.err != nil {
@@ -122,14 +127,15 @@ func (m *meta) decode(data []byte) error {
 	}
 	m.membership.decode(&d)
 	if d.err != nil || len(d.data) > 0 {
-		return errors.New("the state's scalar record is malformed")
+		return errors.New("malformed ledger metadata")
 	}
 	return nil
 }
 
-// errVersion: the cluster has gone on to what this program does not know.
-var errVersion = fmt.Errorf("what is counted is kept in a version newer than %d, which this program knows: use the newer program", Newest)
+// errVersion is returned if the cluster uses a state machine version above MaxVersion.
+var errVersion = fmt.Errorf("unsupported ledger version (supported: up to %d): upgrade to a newer release", Newest)
 
+// loadMeta reads the metadata and cached results from Pebble, or sets the defaults for a new ledger.
 func (l *Ledger) loadMeta() error {
 	l.meta = meta{version: 1, settings: defaultSettings(), horizon: math.MinInt64, incarnations: make(map[[16]byte]*incarnation)}
 	data, closer, err := l.db.Get([]byte{prefixMeta})
@@ -143,29 +149,29 @@ func (l *Ledger) loadMeta() error {
 	if err := l.meta.decode(data); err != nil {
 		return fmt.Errorf("read %s: %w", l.opts.Dir, err)
 	}
-	if err := l.loadKept(); err != nil {
+	if err := l.loadCachedResults(); err != nil {
 		return fmt.Errorf("read %s: %w", l.opts.Dir, err)
 	}
 	return nil
 }
 
-// Incarnation is what the ledger knows of one life of a node.
+// Incarnation describes one run of a node.
 type Incarnation struct {
 	ID   [16]byte
 	Node string
-	// Index is the log index of the entry that began it.
+	// Index is the log index of the incarnation's EntryBegin.
 	Index uint64
-	Last  uint64 // last batch number applied
+	Last  uint64 // sequence number of the last applied batch
 	Ended bool
 }
 
-// Incarnations returns all incarnations that the ledger remembers.
+// Incarnations returns the running and recently ended incarnations, in no particular order.
 func (l *Ledger) Incarnations() []Incarnation {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var out []Incarnation
 	for id, inc := range l.meta.incarnations {
-		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, Last: inc.last, Ended: inc.ended})
+		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, Last: inc.lastSequence, Ended: inc.ended})
 	}
 	return out
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/quipudb/quipu/internal/store/storetest"
 )
 
-// world drives a ledger and the model with the same random entries.
-type world struct {
+// modelHarness applies the same random entries to a ledger and to the reference model.
+type modelHarness struct {
 	t      testing.TB
 	rng    *rand.Rand
 	fs     *vfs.MemFS
@@ -28,80 +28,83 @@ type world struct {
 	model  *model.Model
 
 	index       uint64
-	stamp       int64
+	now         int64
 	incarnation [16]byte
-	number      uint64
+	sequence    uint64
 	generator   *storetest.Generator
 	log         [][]byte // encoded entries, from index 1
 }
 
-const testWindowMs = 60_000
+const testRetentionMs = 60_000
 
-func newWorld(t testing.TB, seed uint64) *world {
-	return newWorldOf(t, rand.New(rand.NewPCG(seed, 11)))
+func newModelHarness(t testing.TB, seed uint64) *modelHarness {
+	return newModelHarnessWithRand(t, rand.New(rand.NewPCG(seed, 11)))
 }
 
-// newWorldOf returns a world whose choices are those of rng.
-func newWorldOf(t testing.TB, rng *rand.Rand) *world {
-	w := &world{
-		t: t, rng: rng, fs: vfs.NewCrashableMem(), stamp: 1_700_000_000_000,
-		model: model.New(model.Settings{WindowMs: testWindowMs, SkewMs: 5_000}),
+// newModelHarnessWithRand returns a harness that draws its random choices from rng.
+func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
+	h := &modelHarness{
+		t: t, rng: rng, fs: vfs.NewCrashableMem(), now: 1_700_000_000_000,
+		model: model.New(model.Settings{WindowMs: testRetentionMs, SkewMs: 5_000}),
 	}
-	w.generator = &storetest.Generator{
-		Rand: rng, Now: func() int64 { return w.stamp }, Number: w.model.Number, WindowMs: testWindowMs, Moved: true,
+	h.generator = &storetest.Generator{
+		Rand: rng, Now: func() int64 { return h.now }, Number: h.model.Number, WindowMs: testRetentionMs, Moved: true,
 	}
-	w.opts = Options{FS: w.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10}
-	w.open()
-	w.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: testWindowMs, SkewMs: 5_000}})
-	w.apply(&Entry{Type: EntryVersion, Version: Newest})
-	w.begin()
-	return w
+	h.opts = Options{
+		FS: h.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
+	}
+	h.open()
+	h.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: testRetentionMs, SkewMs: 5_000}})
+	h.apply(&Entry{Type: EntryVersion, Version: Newest})
+	h.beginIncarnation()
+	return h
 }
 
-func (w *world) open() {
-	w.t.Helper()
-	l, err := Open(w.opts)
+func (h *modelHarness) open() {
+	h.t.Helper()
+	l, err := Open(h.opts)
 	if err != nil {
-		w.t.Fatal(err)
+		h.t.Fatal(err)
 	}
-	l.idleTenants = 0
-	w.ledger = l
+	l.maxIdleTenants = 0
+	h.ledger = l
 }
 
-// apply gives an entry to both, the ledger's by way of its encoding.
-func (w *world) apply(e *Entry) (store.Fate, *store.Batch) {
-	w.t.Helper()
-	w.index++
-	e.Index, e.Term, e.Stamp = w.index, 1, w.stamp
+// apply encodes e, appends it to the log, and applies the decoded entry to the ledger. The caller
+// updates the model.
+func (h *modelHarness) apply(e *Entry) (store.Fate, *store.Batch) {
+	h.t.Helper()
+	h.index++
+	e.Index, e.Term, e.Stamp = h.index, 1, h.now
 	data := AppendEntry(nil, e)
-	w.log = append(w.log, data)
+	h.log = append(h.log, data)
 	var decoded Entry
 	if err := DecodeEntry(data, &decoded); err != nil {
-		w.t.Fatal(err)
+		h.t.Fatal(err)
 	}
-	decoded.Index, decoded.Term = w.index, 1
-	fate, err := w.ledger.Apply(&decoded)
+	decoded.Index, decoded.Term = h.index, 1
+	status, err := h.ledger.Apply(&decoded)
 	if err != nil {
-		w.t.Fatal(err)
+		h.t.Fatal(err)
 	}
-	return fate, decoded.Batch
+	return status, decoded.Batch
 }
 
-func (w *world) begin() {
-	w.incarnation = [16]byte{byte(w.rng.Uint32()), byte(w.rng.Uint32()), byte(w.index)}
-	w.number = 0
-	w.apply(&Entry{Type: EntryBegin, Incarnation: w.incarnation, Node: "n"})
-	w.model.Begin(w.stamp, "n", w.incarnation)
+func (h *modelHarness) beginIncarnation() {
+	h.incarnation = [16]byte{byte(h.rng.Uint32()), byte(h.rng.Uint32()), byte(h.index)}
+	h.sequence = 0
+	h.apply(&Entry{Type: EntryBegin, Incarnation: h.incarnation, Node: "n"})
+	h.model.Begin(h.now, "n", h.incarnation)
 }
 
 // reopen closes the ledger and replays the log after its last checkpoint.
-func (w *world) reopen() {
-	w.t.Helper()
-	if err := w.ledger.Close(); err != nil {
-		w.t.Fatal(err)
+func (h *modelHarness) reopen() {
+	h.t.Helper()
+	if err := h.ledger.Close(); err != nil {
+		h.t.Fatal(err)
 	}
-	w.open()
-	replay(w.t, w.ledger, w.log)
+	h.open()
+	replay(h.t, h.ledger, h.log)
 }
 
 func replay(t testing.TB, l *Ledger, log [][]byte) {
@@ -119,61 +122,63 @@ func replay(t testing.TB, l *Ledger, log [][]byte) {
 	}
 }
 
-// batch builds a random batch twice: for the ledger and for the model.
-func (w *world) batch() (a, b *store.Batch) {
+// randomBatch returns two copies of a random batch, for the ledger and the model.
+func (h *modelHarness) randomBatch() (a, b *store.Batch) {
 	a, b = new(store.Batch), new(store.Batch)
 	a.Reset()
 	b.Reset()
-	w.generator.Batch(a, b)
+	h.generator.Batch(a, b)
 	return a, b
 }
 
-// step applies one random batch to both and compares.
-func (w *world) step(i int) {
-	w.t.Helper()
-	w.stamp += int64(w.rng.IntN(400))
-	if w.rng.IntN(60) == 0 {
-		w.stamp += int64(w.rng.IntN(testWindowMs * 2))
+// applyRandomBatch applies a random batch to the ledger and the model, and compares the results. Some
+// batches have a repeated or skipped sequence number, or an unknown incarnation.
+func (h *modelHarness) applyRandomBatch(i int) {
+	h.t.Helper()
+	h.now += int64(h.rng.IntN(400))
+	if h.rng.IntN(60) == 0 {
+		h.now += int64(h.rng.IntN(testRetentionMs * 2))
 	}
-	a, b := w.batch()
-	number := w.number + 1
-	switch w.rng.IntN(30) {
+	a, b := h.randomBatch()
+	sequence := h.sequence + 1
+	switch h.rng.IntN(30) {
 	case 0:
-		number++
+		sequence++
 	case 1:
-		number -= min(number, uint64(w.rng.IntN(3)))
+		sequence -= min(sequence, uint64(h.rng.IntN(3)))
 	}
-	if number == 0 {
-		number = 1
+	if sequence == 0 {
+		sequence = 1
 	}
-	incarnation := w.incarnation
-	if w.rng.IntN(40) == 0 {
+	incarnation := h.incarnation
+	if h.rng.IntN(40) == 0 {
 		incarnation = [16]byte{1, 2, 3}
 	}
-	fate, applied := w.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Number: number, Batch: a})
-	want := w.model.Apply(w.stamp, incarnation, number, b)
-	if fate != want {
-		w.t.Fatalf("step %d: fate %v, the model says %v", i, fate, want)
+	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Number: sequence, Batch: a})
+	want := h.model.Apply(h.now, incarnation, sequence, b)
+	if status != want {
+		h.t.Fatalf("step %d: got status %v, want %v", i, status, want)
 	}
-	if fate == store.Applied {
-		w.number = number
+	if status == store.Applied {
+		h.sequence = sequence
 	}
-	if fate == store.Applied || fate == store.Duplicate {
+	if status == store.Applied || status == store.Duplicate {
 		if len(applied.Results) != len(b.Results) {
-			w.t.Fatalf("step %d: %d results, the model has %d", i, len(applied.Results), len(b.Results))
+			h.t.Fatalf("step %d: got %d results, want %d", i, len(applied.Results), len(b.Results))
 		}
 		for j := range b.Results {
 			if !reflect.DeepEqual(applied.Results[j], b.Results[j]) {
-				w.t.Fatalf("step %d, %v, record %d %s\n got %+v\nwant %+v", i, fate, j, describe(b, j), applied.Results[j], b.Results[j])
+				h.t.Fatalf("step %d, %v, record %d %s\n got %+v\nwant %+v",
+					i, status, j, formatRecord(b, j), applied.Results[j], b.Results[j])
 			}
 		}
 	}
-	if got, want := w.ledger.LastNumber(), w.model.Number(); got != want {
-		w.t.Fatalf("step %d: number %d, the model says %d", i, got, want)
+	if got, want := h.ledger.LastNumber(), h.model.Number(); got != want {
+		h.t.Fatalf("step %d: got operation number %d, want %d", i, got, want)
 	}
 }
 
-func describe(b *store.Batch, j int) string {
+func formatRecord(b *store.Batch, j int) string {
 	if j >= len(b.Records) {
 		return ""
 	}
@@ -185,50 +190,53 @@ func describe(b *store.Batch, j int) string {
 	return s + fmt.Sprintf(" groups %+v", b.Groups)
 }
 
-// compare compares all that can be read.
-func (w *world) compare(l *Ledger) {
-	w.t.Helper()
+// compare checks that all readable state of l matches the model.
+func (h *modelHarness) compare(l *Ledger) {
+	h.t.Helper()
 	ctx := context.Background()
 	for _, tenant := range storetest.Tenants {
 		size, err := l.Size(ctx, tenant)
-		if err != nil || size != w.model.Size(tenant) {
-			w.t.Fatalf("tenant %q has %d names, the model %d (%v)", tenant, size, w.model.Size(tenant), err)
+		if err != nil || size != h.model.Size(tenant) {
+			h.t.Fatalf("Size(%q): got %d (error %v), want %d", tenant, size, err, h.model.Size(tenant))
 		}
-		req := store.ListRequest{Tenant: tenant, Limit: 1 + w.rng.IntN(30)}
-		if w.rng.IntN(2) == 0 {
-			req.Prefix = []string{"n", "n1", "s", "x", "é"}[w.rng.IntN(5)]
+		req := store.ListRequest{Tenant: tenant, Limit: 1 + h.rng.IntN(30)}
+		if h.rng.IntN(2) == 0 {
+			req.Prefix = []string{"n", "n1", "s", "x", "é"}[h.rng.IntN(5)]
 		}
-		req.Kind = quipu.NameKind(w.rng.IntN(3))
-		w.compareList(l, req)
+		req.Kind = quipu.NameKind(h.rng.IntN(3))
+		h.compareList(l, req)
 		for _, name := range storetest.Names {
-			w.compareList(l, store.ListRequest{What: store.Items, Tenant: tenant, Name: name, Limit: 2})
-			ops := []quipu.Op{{Kind: quipu.KindStat, Tenant: tenant, Name: name}, {Kind: quipu.KindHasItem, Tenant: tenant, Name: name, Item: "i2"}}
+			h.compareList(l, store.ListRequest{What: store.Items, Tenant: tenant, Name: name, Limit: 2})
+			ops := []quipu.Op{
+				{Kind: quipu.KindStat, Tenant: tenant, Name: name},
+				{Kind: quipu.KindHasItem, Tenant: tenant, Name: name, Item: "i2"},
+			}
 			got, want := make([]quipu.Result, 2), make([]quipu.Result, 2)
-			w.model.Read(w.stamp, ops, want)
-			if !l.TryRead(w.stamp, ops, got) {
-				if err := l.Read(ctx, w.stamp, ops, got); err != nil {
-					w.t.Fatal(err)
+			h.model.Read(h.now, ops, want)
+			if !l.TryRead(h.now, ops, got) {
+				if err := l.Read(ctx, h.now, ops, got); err != nil {
+					h.t.Fatal(err)
 				}
 			}
 			if !reflect.DeepEqual(got, want) {
-				w.t.Fatalf("read of %q %q\n got %+v\nwant %+v", tenant, name, got, want)
+				h.t.Fatalf("read of %q %q\n got %+v\nwant %+v", tenant, name, got, want)
 			}
 		}
 		name, ok, err := l.Random(ctx, tenant)
-		if _, has := w.model.Random(tenant); err != nil || ok != has {
-			w.t.Fatalf("random of %q: %q %v %v", tenant, name, ok, err)
+		if _, has := h.model.Random(tenant); err != nil || ok != has {
+			h.t.Fatalf("Random(%q): got %q, ok %v (error %v), want ok %v", tenant, name, ok, err, has)
 		}
 	}
-	w.compareList(l, store.ListRequest{What: store.Tenants, Limit: 3})
+	h.compareList(l, store.ListRequest{What: store.Tenants, Limit: 3})
 	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
 	for cursor := ""; ; {
-		page, err := l.UsedIDs(ctx, cursor, 1+w.rng.IntN(20))
+		page, err := l.UsedIDs(ctx, cursor, 1+h.rng.IntN(20))
 		if err != nil {
-			w.t.Fatal(err)
+			h.t.Fatal(err)
 		}
 		for _, u := range page.IDs {
 			if got[u] {
-				w.t.Fatalf("listed twice: %+v", u)
+				h.t.Fatalf("UsedIDs returned %+v twice", u)
 			}
 			got[u] = true
 		}
@@ -236,24 +244,24 @@ func (w *world) compare(l *Ledger) {
 			break
 		}
 	}
-	for _, u := range w.model.UsedIDs("", math.MaxInt).IDs {
+	for _, u := range h.model.UsedIDs("", math.MaxInt).IDs {
 		want[u] = true
 	}
 	if !maps.Equal(got, want) {
-		w.t.Fatalf("request ids\n got %+v\nwant %+v", got, want)
+		h.t.Fatalf("request IDs\n got %+v\nwant %+v", got, want)
 	}
 }
 
-func (w *world) compareList(l *Ledger, req store.ListRequest) {
-	w.t.Helper()
+func (h *modelHarness) compareList(l *Ledger, req store.ListRequest) {
+	h.t.Helper()
 	for {
 		got, err := l.List(context.Background(), req)
 		if err != nil {
-			w.t.Fatal(err)
+			h.t.Fatal(err)
 		}
-		want := w.model.List(req)
+		want := h.model.List(req)
 		if len(got.Entries) != len(want.Entries) || got.More != want.More || len(want.Entries) > 0 && !reflect.DeepEqual(got, want) {
-			w.t.Fatalf("list %+v\n got %+v\nwant %+v", req, got, want)
+			h.t.Fatalf("list %+v\n got %+v\nwant %+v", req, got, want)
 		}
 		if !got.More {
 			return
@@ -262,124 +270,122 @@ func (w *world) compareList(l *Ledger, req store.ListRequest) {
 	}
 }
 
-func steps(t *testing.T, long int) int {
-	if testing.Short() {
-		return long / 5
-	}
-	return long
-}
-
-// TestAgainstModel runs random entries through ledger and model, with
-// checkpoints, restarts, loads and sweeps between them, on a cache so small that
-// names come and go.
+// TestAgainstModel checks that the ledger matches the model on random entries, interleaved with
+// checkpoints, restarts, loads and sweeps. The cache is small enough to force evictions.
 func TestAgainstModel(t *testing.T) {
-	for seed := range uint64(steps(t, 20)) {
+	seeds := uint64(20)
+	if testing.Short() {
+		seeds = 4
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			w := newWorld(t, seed)
+			h := newModelHarness(t, seed)
 			ctx := context.Background()
 			for i := range 400 {
-				w.turn(i)
-				w.compareWhole()
+				h.randomStep(i)
+				h.checkFullyCached()
 			}
-			w.compare(w.ledger)
-			w.ledger.Checkpoint(ctx)
-			_, sum := w.ledger.Checksum()
-			w.reopen()
-			if _, again := w.ledger.Checksum(); again != sum {
-				t.Fatalf("checksum %x after reopening, was %x", again, sum)
+			h.compare(h.ledger)
+			h.ledger.Checkpoint(ctx)
+			_, sum := h.ledger.Checksum()
+			h.reopen()
+			if _, got := h.ledger.Checksum(); got != sum {
+				t.Fatalf("after reopening: got checksum %x, want %x", got, sum)
 			}
-			w.compare(w.ledger)
-			w.ledger.Close()
-			if _, err := Verify("state", w.fs); err != nil {
+			h.compare(h.ledger)
+			h.ledger.Close()
+			if _, err := Verify("state", h.fs); err != nil {
 				t.Fatal(err)
 			}
 		})
 	}
 }
 
-// compareWhole checks that of tenants said to be whole in memory Pebble holds no other name.
-func (w *world) compareWhole() {
-	w.t.Helper()
-	l := w.ledger
-	inMemory := make(map[string]bool) // by their keys in Pebble
-	for at := range l.table.entries.next {
-		if e := l.table.entry(at); e.flags&entryLive != 0 {
-			inMemory[string(appendNameKey(nil, l.table.space(e), l.table.name(e)))] = true
+// checkFullyCached checks that isFullyCached is true only for tenants that have no uncached name in
+// Pebble.
+func (h *modelHarness) checkFullyCached() {
+	h.t.Helper()
+	l := h.ledger
+	inMemory := make(map[string]bool) // by Pebble key
+	for index := range l.cache.entries.next {
+		if e := l.cache.entry(index); e.flags&entryLive != 0 {
+			inMemory[string(appendNameKey(nil, l.cache.keyspace(e), l.cache.name(e)))] = true
 		}
 	}
 	for name, t := range l.tenants {
-		if l.stale(t) || !l.whole(t) {
+		if l.isFlushed(t) || !l.isFullyCached(t) {
 			continue
 		}
-		it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: numberKey(prefixName, t.space), UpperBound: afterNumber(prefixName, t.space)})
+		it, err := l.db.NewIter(&pebble.IterOptions{
+			LowerBound: numberKey(prefixName, t.keyspace), UpperBound: numberKeyEnd(prefixName, t.keyspace),
+		})
 		if err != nil {
-			w.t.Fatal(err)
+			h.t.Fatal(err)
 		}
 		for ok := it.First(); ok; ok = it.Next() {
 			if !inMemory[string(it.Key())] {
-				w.t.Errorf("tenant %q is whole in memory, but for %q", name, it.Key()[nameAt:])
+				h.t.Errorf("tenant %q is reported as fully cached, but %q is not cached", name, it.Key()[nameKeyOffset:])
 			}
 		}
 		if err := it.Close(); err != nil {
-			w.t.Fatal(err)
+			h.t.Fatal(err)
 		}
 	}
 }
 
-// turn applies a batch and, now and then, does something else.
-func (w *world) turn(i int) {
-	w.t.Helper()
+// randomStep applies a random batch and sometimes another action, such as a checkpoint or a restart.
+func (h *modelHarness) randomStep(i int) {
+	h.t.Helper()
 	ctx := context.Background()
-	w.step(i)
-	switch w.rng.IntN(25) {
+	h.applyRandomBatch(i)
+	switch h.rng.IntN(25) {
 	case 0:
-		if _, _, err := w.ledger.Checkpoint(ctx); err != nil {
-			w.t.Fatal(err)
+		if _, _, err := h.ledger.Checkpoint(ctx); err != nil {
+			h.t.Fatal(err)
 		}
 	case 1:
-		w.reopen()
+		h.reopen()
 	case 2:
-		w.begin()
+		h.beginIncarnation()
 	case 3:
-		a, _ := w.batch()
+		a, _ := h.randomBatch()
 		var ops []quipu.Op
 		for j := range a.Records {
 			ops = append(ops, a.Records[j].Op)
 		}
-		if err := w.ledger.Load(ctx, ops); err != nil {
-			w.t.Fatal(err)
+		if err := h.ledger.Load(ctx, ops); err != nil {
+			h.t.Fatal(err)
 		}
 	case 4:
-		w.sweep()
+		h.sweep()
 	case 5:
-		w.compare(w.ledger)
+		h.compare(h.ledger)
 	case 6:
-		window := []int64{testWindowMs / 20, testWindowMs, 3 * testWindowMs}[w.rng.IntN(3)]
-		w.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: window, SkewMs: 5_000}})
-		w.model.Set(w.stamp, model.Settings{WindowMs: window, SkewMs: 5_000})
+		retention := []int64{testRetentionMs / 20, testRetentionMs, 3 * testRetentionMs}[h.rng.IntN(3)]
+		h.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: retention, SkewMs: 5_000}})
+		h.model.Set(h.now, model.Settings{WindowMs: retention, SkewMs: 5_000})
 	}
 }
 
-// choices makes the fuzzer's bytes the choices of a random run, each byte one;
-// when they are used up any will do.
-type choices struct {
-	data []byte
-	rest *rand.PCG
+// fuzzSource is a rand.Source that consumes one byte of fuzzer input per value. It switches to a
+// pseudorandom generator when the input runs out.
+type fuzzSource struct {
+	data     []byte
+	fallback *rand.PCG
 }
 
-// Uint64 implements rand.Source. The byte stands in the highest bits, where
-// rand.Rand looks first.
-func (c *choices) Uint64() uint64 {
+// Uint64 implements rand.Source. It repeats the byte eight times, so that the byte determines
+// whichever bits rand.Rand uses.
+func (c *fuzzSource) Uint64() uint64 {
 	if len(c.data) == 0 {
-		return c.rest.Uint64()
+		return c.fallback.Uint64()
 	}
 	b := uint64(c.data[0])
 	c.data = c.data[1:]
 	return b * 0x0101010101010101
 }
 
-// FuzzAgainstModel lets the fuzzer choose the entries, and what happens between
-// them.
+// FuzzAgainstModel is like TestAgainstModel, but the fuzzer makes the random choices.
 func FuzzAgainstModel(f *testing.F) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 8 {
@@ -389,31 +395,30 @@ func FuzzAgainstModel(f *testing.F) {
 		}
 		f.Add(seed)
 	}
-	const longest = 4 << 10 // so that one run takes milliseconds
+	const maxInputBytes = 4 << 10 // so that one run takes milliseconds
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c := &choices{data: data[:min(len(data), longest)], rest: rand.NewPCG(1, 2)}
-		w := newWorldOf(t, rand.New(c))
-		defer func() { w.ledger.Close() }()
+		c := &fuzzSource{data: data[:min(len(data), maxInputBytes)], fallback: rand.NewPCG(1, 2)}
+		h := newModelHarnessWithRand(t, rand.New(c))
+		defer func() { h.ledger.Close() }()
 		for i := 0; len(c.data) > 0; i++ {
-			w.turn(i)
+			h.randomStep(i)
 		}
-		w.compare(w.ledger)
+		h.compare(h.ledger)
 	})
 }
 
-// sweep applies the sweeps that the ledger finds due, and checks that it finds
-// all.
-func (w *world) sweep() {
-	w.t.Helper()
-	w.stamp += 2000
+// sweep applies the operations from DueSweeps and checks that they cover all expired names.
+func (h *modelHarness) sweep() {
+	h.t.Helper()
+	h.now += 2000
 	for range 10 {
-		ops, err := w.ledger.DueSweeps(context.Background(), w.stamp, 5)
+		ops, err := h.ledger.DueSweeps(context.Background(), h.now, 5)
 		if err != nil {
-			w.t.Fatal(err)
+			h.t.Fatal(err)
 		}
 		if len(ops) == 0 {
-			if left := w.model.Expired(w.stamp, 100); len(left) > 0 {
-				w.t.Fatalf("no sweeps are due, but %+v have expired", left)
+			if expired := h.model.Expired(h.now, 100); len(expired) > 0 {
+				h.t.Fatalf("DueSweeps: got no sweeps, want %+v", expired)
 			}
 			return
 		}
@@ -421,12 +426,12 @@ func (w *world) sweep() {
 		a.Reset()
 		b.Reset()
 		for i := range ops {
-			h := store.Hash(ops[i].Tenant, ops[i].Name)
-			a.Add(&ops[i], h, false)
-			b.Add(&ops[i], h, false)
+			hash := store.Hash(ops[i].Tenant, ops[i].Name)
+			a.Add(&ops[i], hash, false)
+			b.Add(&ops[i], hash, false)
 		}
-		w.number++
-		w.apply(&Entry{Type: EntryBatch, Incarnation: w.incarnation, Number: w.number, Batch: a})
-		w.model.Apply(w.stamp, w.incarnation, w.number, b)
+		h.sequence++
+		h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Number: h.sequence, Batch: a})
+		h.model.Apply(h.now, h.incarnation, h.sequence, b)
 	}
 }

@@ -16,65 +16,63 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// coldName is a name that Apply will need and that is not in memory.
-type coldName struct {
-	key    []byte // in Pebble
+// uncachedName is a name that Preload must read from Pebble.
+type uncachedName struct {
+	key    []byte // Pebble key
 	hash   uint64
 	tenant *tenant
 	state  nameState
 }
 
-// nameAt is where the name begins in a key of names.
-const nameAt = 1 + 8
+// nameKeyOffset is the offset of the name in its Pebble key, after the prefix and the keyspace.
+const nameKeyOffset = 1 + 8
 
-// Preload reads into memory the names that Apply of the encoded entries will
-// need. It is for replay: nothing else may use the ledger meanwhile. Apply
-// would read name by name, in the order of the log; here each processor goes
-// through Pebble once, in the order of the keys. What Preload leaves out Apply
-// reads by itself.
+// Preload caches the names that the encoded entries use, to speed up log replay. It reads them in
+// parallel and in key order, whereas Apply would read them one by one in log order. Apply reads any
+// names that Preload misses. No other method may run concurrently with Preload.
 func (l *Ledger) Preload(entries [][]byte) error {
-	shares := split(entries, runtime.GOMAXPROCS(0))
-	found, absent := make([][]coldName, len(shares)), make([]map[string]bool, len(shares))
+	shards := split(entries, runtime.GOMAXPROCS(0))
+	names, missingTenants := make([][]uncachedName, len(shards)), make([]map[string]bool, len(shards))
 	list := func(i int) (err error) {
-		found[i], absent[i], err = l.coldNames(shares[i])
+		names[i], missingTenants[i], err = l.uncachedNames(shards[i])
 		return err
 	}
-	if err := each(len(shares), list); err != nil {
+	if err := runParallel(len(shards), list); err != nil {
 		return err
 	}
-	// A name's key begins with its tenant's space.
-	brought := false
-	for _, tenants := range absent {
+	// A name's key contains its tenant's keyspace, so load the missing tenants and list again.
+	loadedTenant := false
+	for _, tenants := range missingTenants {
 		for name := range tenants {
 			if err := l.loadTenant(name); err != nil {
 				return err
 			}
-			brought = brought || l.tenants[name] != nil
+			loadedTenant = loadedTenant || l.tenants[name] != nil
 		}
 	}
-	if brought {
-		if err := each(len(shares), list); err != nil {
+	if loadedTenant {
+		if err := runParallel(len(shards), list); err != nil {
 			return err
 		}
 	}
-	if err := each(len(shares), func(i int) error { return l.readSorted(found[i]) }); err != nil {
+	if err := runParallel(len(shards), func(i int) error { return l.readSorted(names[i]) }); err != nil {
 		return err
 	}
-	l.admitAll(found)
+	l.cacheNames(names)
 	return nil
 }
 
-// split cuts entries into n shares of about the same length.
+// split divides entries into n shards of about equal length.
 func split(entries [][]byte, n int) [][][]byte {
-	shares := make([][][]byte, n)
-	for i := range shares {
-		shares[i] = entries[i*len(entries)/n : (i+1)*len(entries)/n]
+	shards := make([][][]byte, n)
+	for i := range shards {
+		shards[i] = entries[i*len(entries)/n : (i+1)*len(entries)/n]
 	}
-	return shares
+	return shards
 }
 
-// each runs do for 0 to n-1 at once and returns the first error.
-func each(n int, do func(i int) error) error {
+// runParallel calls do(0) through do(n-1) concurrently and returns the first error.
+func runParallel(n int, do func(i int) error) error {
 	errs := make([]error, n)
 	var group sync.WaitGroup
 	for i := range n {
@@ -84,15 +82,15 @@ func each(n int, do func(i int) error) error {
 	return cmp.Or(errs...)
 }
 
-// eachOp decodes entries and calls do with each operation on a name.
-func eachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
+// forEachOp decodes the entries and calls do for each operation that has a name.
+func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 	var e Entry
 	for _, data := range entries {
 		if len(data) == 0 {
 			continue
 		}
 		if err := DecodeEntry(data, &e); errors.Is(err, ErrMalformed) {
-			continue // nobody will apply it
+			continue // malformed entries are never applied
 		} else if err != nil {
 			return err
 		}
@@ -108,42 +106,42 @@ func eachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 	return nil
 }
 
-// coldNames lists the names that are not in memory, each once, and the tenants
-// that are not. It changes nothing, so that several may run at once.
-func (l *Ledger) coldNames(entries [][]byte) (cold []coldName, absent map[string]bool, err error) {
-	absent = make(map[string]bool)
+// uncachedNames returns the distinct names and tenants in entries that are not cached. It does not
+// modify the ledger, so calls may run concurrently.
+func (l *Ledger) uncachedNames(entries [][]byte) (names []uncachedName, missingTenants map[string]bool, err error) {
+	missingTenants = make(map[string]bool)
 	var (
-		chunk []byte // of keys
+		chunk []byte // backing array for the keys
 		seen  hashSet
 	)
-	err = eachOp(entries, func(op *quipu.Op, hash uint64) {
+	err = forEachOp(entries, func(op *quipu.Op, hash uint64) {
 		t := l.tenants[op.Tenant]
-		if t == nil && !absent[op.Tenant] {
-			absent[strings.Clone(op.Tenant)] = true
+		if t == nil && !missingTenants[op.Tenant] {
+			missingTenants[strings.Clone(op.Tenant)] = true
 		}
-		if t == nil || l.stale(t) || t.names == 0 {
+		if t == nil || l.isFlushed(t) || t.nameCount == 0 {
 			return
 		}
-		if _, ok := l.table.candidate(hash); ok || !seen.add(hash) {
-			return // two names of one hash: Apply reads the second
+		if _, ok := l.cache.candidate(hash); ok || !seen.add(hash) {
+			return // a name skipped because of a hash collision is read by Apply
 		}
-		if cap(chunk)-len(chunk) < nameAt+len(op.Name) {
+		if cap(chunk)-len(chunk) < nameKeyOffset+len(op.Name) {
 			chunk = make([]byte, 0, 256<<10)
 		}
 		at := len(chunk)
-		chunk = appendNameKey(chunk, t.space, op.Name)
-		cold = append(cold, coldName{key: chunk[at:len(chunk):len(chunk)], hash: hash, tenant: t})
+		chunk = appendNameKey(chunk, t.keyspace, op.Name)
+		names = append(names, uncachedName{key: chunk[at:len(chunk):len(chunk)], hash: hash, tenant: t})
 	})
-	return cold, absent, err
+	return names, missingTenants, err
 }
 
 // hashSet is a set of hashes: an open-addressing table, at most half used.
 type hashSet struct {
-	slots []uint64 // 0 is free
+	slots []uint64 // 0 marks an empty slot
 	used  int
 }
 
-// add reports whether the hash is new.
+// add inserts hash and reports whether it was absent.
 func (s *hashSet) add(hash uint64) bool {
 	if 2*(s.used+1) > len(s.slots) {
 		old := s.slots
@@ -168,71 +166,70 @@ func (s *hashSet) add(hash uint64) bool {
 	}
 }
 
-// byKey returns the places of the names in the order of their keys. What the
-// keys have in common at the front is left out, and of the rest eight bytes are
-// compared as a number first: most keys are not looked at again.
-func byKey(names []coldName) []uint32 {
+// sortedOrder returns the indexes of names in key order. It compares the eight bytes after the common
+// prefix as an integer, and compares full keys only to break ties.
+func sortedOrder(names []uncachedName) []uint32 {
 	if len(names) == 0 {
 		return nil
 	}
-	least, greatest := names[0].key, names[0].key
+	minKey, maxKey := names[0].key, names[0].key
 	for i := range names {
-		if k := names[i].key; bytes.Compare(k, least) < 0 {
-			least = k
-		} else if bytes.Compare(k, greatest) > 0 {
-			greatest = k
+		if k := names[i].key; bytes.Compare(k, minKey) < 0 {
+			minKey = k
+		} else if bytes.Compare(k, maxKey) > 0 {
+			maxKey = k
 		}
 	}
 	common := 0
-	for common < len(least) && common < len(greatest) && least[common] == greatest[common] {
+	for common < len(minKey) && common < len(maxKey) && minKey[common] == maxKey[common] {
 		common++
 	}
-	type place struct {
-		head uint64
-		at   uint32
+	type sortKey struct {
+		head  uint64
+		index uint32
 	}
-	places := make([]place, len(names))
+	sortKeys := make([]sortKey, len(names))
 	for i := range names {
 		var head [8]byte
 		copy(head[:], names[i].key[common:])
-		places[i] = place{binary.BigEndian.Uint64(head[:]), uint32(i)}
+		sortKeys[i] = sortKey{binary.BigEndian.Uint64(head[:]), uint32(i)}
 	}
-	slices.SortFunc(places, func(a, b place) int {
+	slices.SortFunc(sortKeys, func(a, b sortKey) int {
 		if c := cmp.Compare(a.head, b.head); c != 0 {
 			return c
 		}
-		return bytes.Compare(names[a.at].key, names[b.at].key)
+		return bytes.Compare(names[a.index].key, names[b.index].key)
 	})
-	order := make([]uint32, len(places))
-	for i := range places {
-		order[i] = places[i].at
+	order := make([]uint32, len(sortKeys))
+	for i := range sortKeys {
+		order[i] = sortKeys[i].index
 	}
 	return order
 }
 
-// walkers is how many go through Pebble at once for each processor: a disk answers several
-// questions faster than one after the other.
-const walkers = 4
+// readersPerCPU is the number of concurrent Pebble iterators per CPU. Disks have higher throughput
+// with several reads in flight.
+const readersPerCPU = 4
 
-// readSorted fills the names' states, walking through Pebble in the order of the keys.
-func (l *Ledger) readSorted(names []coldName) error {
-	order := byKey(names)
-	return each(walkers, func(i int) error {
-		return l.readOrdered(names, order[i*len(order)/walkers:(i+1)*len(order)/walkers])
+// readSorted reads the state of each name from Pebble, in key order.
+func (l *Ledger) readSorted(names []uncachedName) error {
+	order := sortedOrder(names)
+	return runParallel(readersPerCPU, func(i int) error {
+		return l.readOrdered(names, order[i*len(order)/readersPerCPU:(i+1)*len(order)/readersPerCPU])
 	})
 }
 
-// readOrdered fills the states of the names at those places.
-func (l *Ledger) readOrdered(names []coldName, places []uint32) error {
+// readOrdered reads the state of the names at the given indexes, which must be in key order.
+func (l *Ledger) readOrdered(names []uncachedName, indexes []uint32) error {
 	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{prefixName}, UpperBound: []byte{prefixName + 1}})
 	if err != nil {
 		return err
 	}
 	defer it.Close()
-	for _, i := range places {
+	for _, i := range indexes {
 		n := &names[i]
 		if !it.SeekGE(n.key) {
-			break // nothing behind, or an error
+			break // no more keys, or an error
 		}
 		if !bytes.Equal(it.Key(), n.key) {
 			continue
@@ -248,22 +245,23 @@ func (l *Ledger) readOrdered(names []coldName, places []uint32) error {
 	return it.Error()
 }
 
-// admitAll brings what each processor found into memory. Only then may tenants leave it: the
-// names refer to them.
-func (l *Ledger) admitAll(shares [][]coldName) {
+// cacheNames caches the names of all shards. It evicts only at the end, because the remaining names
+// point to tenants that eviction could remove.
+func (l *Ledger) cacheNames(shards [][]uncachedName) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, names := range shares {
+	for _, names := range shards {
 		for i := range names {
 			n := &names[i]
-			name := alias(n.key[nameAt:]) // admit copies it
-			if _, hot := l.find(n.tenant, n.hash, name); !hot {
-				l.admit(n.hash, n.tenant, name, n.state)
+			name := unsafeString(n.key[nameKeyOffset:]) // cacheName makes a copy
+			if _, cached := l.findCached(n.tenant, n.hash, name); !cached {
+				l.cacheName(n.hash, n.tenant, name, n.state)
 			}
 		}
 	}
 	l.evict()
-	l.noteExpiry()
+	l.updateNextExpiry()
 }
 
-func alias(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+// unsafeString returns a string that shares b's memory.
+func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }

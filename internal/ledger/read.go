@@ -12,26 +12,26 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Resident reports whether Apply of the operations needs no disk. It may say so
-// wrongly once in billions of names, which costs Apply a read. hashes holds
-// store.Hash(tenant, name) for each, or is nil.
+// Resident reports whether the operations can be applied without reading the disk. A hash collision
+// causes a false positive once in billions of names, which only costs Apply a read.
 //
-// hints is filled with where the names were found, plus 1; it may be nil.
+// If hashes is not nil, it holds store.Hash(tenant, name) for each operation. If hints is not nil,
+// Resident fills it with each name's cache index plus 1, or 0 if the index is unknown.
 func (l *Ledger) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range ops {
-		if i%stretch == 0 && hashes != nil {
-			for _, hash := range hashes[i:min(i+stretch, len(ops))] {
-				l.touched ^= l.table.glance(hash)
+		if i%prefetchWidth == 0 && hashes != nil {
+			for _, hash := range hashes[i:min(i+prefetchWidth, len(ops))] {
+				l.prefetchSink ^= l.cache.prefetch(hash)
 			}
 		}
-		at, ok := l.resident(&ops[i], hashOf(ops, hashes, i))
+		index, ok := l.resident(&ops[i], hashOf(ops, hashes, i))
 		if !ok {
 			return false
 		}
 		if hints != nil {
-			hints[i] = at + 1 // noHint becomes 0
+			hints[i] = index + 1 // noHint becomes 0
 		}
 	}
 	return true
@@ -44,40 +44,40 @@ func hashOf(ops []quipu.Op, hashes []uint64, i int) uint64 {
 	return store.Hash(ops[i].Tenant, ops[i].Name)
 }
 
-// resident reports whether the operation needs no disk, and where its name is:
-// noHint if that was not looked for.
-func (l *Ledger) resident(op *quipu.Op, hash uint64) (at uint32, ok bool) {
-	t := l.tenantInMemory(op.Tenant)
+// resident reports whether op can be applied without reading the disk. It also returns the name's
+// likely cache index, or noHint.
+func (l *Ledger) resident(op *quipu.Op, hash uint64) (index uint32, ok bool) {
+	t := l.cachedTenant(op.Tenant)
 	if t == nil {
 		return noHint, false
 	}
 	if op.Options != nil && !op.Options.ID.IsZero() && !l.residentID(op, hash) {
 		return noHint, false
 	}
-	if op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || l.stale(t) {
+	if op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || l.isFlushed(t) {
 		return noHint, true
 	}
 	if op.Item == "" {
-		if at, ok = l.table.candidate(hash); ok {
-			return at, true
+		if index, ok = l.cache.candidate(hash); ok {
+			return index, true
 		}
-		return noHint, l.whole(t)
+		return noHint, l.isFullyCached(t)
 	}
-	if at, ok = l.find(t, hash, op.Name); !ok {
-		return noHint, l.whole(t)
+	if index, ok = l.findCached(t, hash, op.Name); !ok {
+		return noHint, l.isFullyCached(t)
 	}
-	e := l.table.entry(at)
-	e.flags |= entryUsed
+	e := l.cache.entry(index)
+	e.flags |= entryReferenced
 	if e.kind == quipu.KindItems {
-		_, ok = l.knownItem(l.setOf(e), op.Item)
+		_, ok = l.cachedItem(l.setOf(e), op.Item)
 	}
-	return at, ok
+	return index, ok
 }
 
-// maxLoaded bounds the look-ups that are kept of request ids, and of items.
-const maxLoaded = 1 << 16
+// maxCachedLookups limits the size of Ledger.idLookups and of Ledger.itemLookups.
+const maxCachedLookups = 1 << 16
 
-// Load reads into memory what the operations need. It may wait for the disk.
+// Load caches the data that the operations need. It does not hold the lock while reading the disk.
 func (l *Ledger) Load(ctx context.Context, ops []quipu.Op) error {
 	for i := range ops {
 		if err := ctx.Err(); err != nil {
@@ -94,13 +94,13 @@ func (l *Ledger) Load(ctx context.Context, ops []quipu.Op) error {
 	return nil
 }
 
-// load brings one operation's tenant, name, item and id into memory.
+// load caches one operation's tenant, name, item and request ID.
 func (l *Ledger) load(op *quipu.Op, hash uint64) error {
 	if err := l.loadTenant(op.Tenant); err != nil {
 		return err
 	}
 	if op.Kind == quipu.KindRemember {
-		return l.loadID(op, hash) // it has to do with nothing else
+		return l.loadID(op, hash) // the operation does not access the name
 	}
 	if err := l.loadName(op, hash); err != nil {
 		return err
@@ -116,36 +116,38 @@ func (l *Ledger) load(op *quipu.Op, hash uint64) error {
 	return nil
 }
 
-// unlocked brings in what lies under keys in Pebble. need tells, under the lock,
-// which keys those are, none if there is nothing to read; read reads them
-// without the lock; keep takes what was read, again under the lock.
+// loadUnlocked reads from Pebble without holding the lock and caches the result. It calls:
 //
-// Meanwhile an entry may have made something else of what is wanted: a dropped
-// tenant has another space, a set made anew another number. Then need names
-// other keys, and what was read is nothing to them. And a checkpoint may have
-// been installed, behind which Pebble no longer holds what was read. In both
-// cases it reads again.
-func unlocked[T any](l *Ledger, need func() [][]byte, read func(r pebble.Reader, keys [][]byte) (T, error), keep func(T)) error {
+//  1. missingKeys, with the lock held, to get the keys to read. If there are none, it returns.
+//  2. read, without the lock.
+//  3. install, with the lock held, to cache the result.
+//
+// Two events during step 2 invalidate the result and cause a retry. An entry may change the keys,
+// because a dropped tenant gets a new keyspace and a recreated set gets a new ID. Or a checkpoint may
+// overwrite the values.
+func loadUnlocked[T any](
+	l *Ledger, missingKeys func() [][]byte, read func(r pebble.Reader, keys [][]byte) (T, error), install func(T),
+) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for keys := need(); ; {
-		if err := l.usable(); err != nil || len(keys) == 0 {
+	for keys := missingKeys(); ; {
+		if err := l.checkUsable(); err != nil || len(keys) == 0 {
 			return err
 		}
-		db, epoch := l.use(), l.epoch
+		db, epoch := l.acquireDB(), l.checkpointEpoch
 		l.mu.Unlock()
 		v, err := read(db, keys)
-		l.users.Done()
+		l.dbRefs.Done()
 		l.mu.Lock()
 		if err != nil {
 			return err
 		}
-		now := need()
-		if epoch == l.epoch && slices.EqualFunc(keys, now, bytes.Equal) {
-			keep(v)
+		currentKeys := missingKeys()
+		if epoch == l.checkpointEpoch && slices.EqualFunc(keys, currentKeys, bytes.Equal) {
+			install(v)
 			return nil
 		}
-		keys = now
+		keys = currentKeys
 	}
 }
 
@@ -154,7 +156,7 @@ func (l *Ledger) loadTenant(name string) error {
 		state tenantState
 		ok    bool
 	}
-	return unlocked(l, func() [][]byte {
+	return loadUnlocked(l, func() [][]byte {
 		if _, ok := l.tenants[name]; ok {
 			return nil
 		}
@@ -164,72 +166,72 @@ func (l *Ledger) loadTenant(name string) error {
 		return found{s, ok}, err
 	}, func(f found) {
 		if f.ok {
-			l.admitTenant(name, f.state)
+			l.cacheTenant(name, f.state)
 		}
 	})
 }
 
 func (l *Ledger) loadName(op *quipu.Op, hash uint64) error {
-	var t *tenant // as need saw it last
-	return unlocked(l, func() [][]byte {
+	var t *tenant // set by the first callback
+	return loadUnlocked(l, func() [][]byte {
 		var ok bool
-		if t, ok = l.tenants[op.Tenant]; !ok || l.stale(t) {
+		if t, ok = l.tenants[op.Tenant]; !ok || l.isFlushed(t) {
 			return nil
 		}
-		if _, ok := l.find(t, hash, op.Name); ok || l.whole(t) {
+		if _, ok := l.findCached(t, hash, op.Name); ok || l.isFullyCached(t) {
 			return nil
 		}
-		return [][]byte{appendNameKey(nil, t.space, op.Name)}
+		return [][]byte{appendNameKey(nil, t.keyspace, op.Name)}
 	}, func(r pebble.Reader, keys [][]byte) (nameState, error) {
 		return readNameAt(r, keys[0])
 	}, func(s nameState) {
-		l.admit(hash, t, op.Name, s)
+		l.cacheName(hash, t, op.Name, s)
 		l.evict()
-		l.noteExpiry()
+		l.updateNextExpiry()
 	})
 }
 
 func (l *Ledger) loadItem(op *quipu.Op, hash uint64) error {
-	var set setKey // as need saw it last
-	return unlocked(l, func() [][]byte {
+	var set setKey // set by the first callback
+	return loadUnlocked(l, func() [][]byte {
 		t, ok := l.tenants[op.Tenant]
-		if !ok || l.stale(t) {
+		if !ok || l.isFlushed(t) {
 			return nil
 		}
-		at, ok := l.find(t, hash, op.Name)
+		index, ok := l.findCached(t, hash, op.Name)
 		if !ok {
 			return nil
 		}
-		e := l.table.entry(at)
+		e := l.cache.entry(index)
 		if e.kind != quipu.KindItems {
 			return nil
 		}
 		set = l.setOf(e)
-		if _, known := l.knownItem(set, op.Item); known {
+		if _, known := l.cachedItem(set, op.Item); known {
 			return nil
 		}
-		return [][]byte{appendItemKey(nil, set.space, set.set, op.Item)}
+		return [][]byte{appendItemKey(nil, set.keyspace, set.set, op.Item)}
 	}, func(r pebble.Reader, keys [][]byte) (bool, error) {
 		return readItemAt(r, keys[0])
 	}, func(has bool) {
-		if len(l.items) >= maxLoaded {
-			clear(l.items)
+		if len(l.itemLookups) >= maxCachedLookups {
+			clear(l.itemLookups)
 		}
-		l.items[itemKey{set, strings.Clone(op.Item)}] = has
+		l.itemLookups[itemKey{set, strings.Clone(op.Item)}] = has
 	})
 }
 
 func (l *Ledger) loadID(op *quipu.Op, hash uint64) error {
-	var keys [][]byte // as need saw them last
-	return unlocked(l, func() [][]byte {
+	var keys [][]byte // set by the first callback
+	return loadUnlocked(l, func() [][]byte {
 		t, ok := l.tenants[op.Tenant]
 		if !ok {
 			return nil
 		}
-		if _, known := l.knownInMemory(op, hash); known {
+		if _, known := l.lookupIDInMemory(op, hash); known {
 			return nil
 		}
-		keys = l.idKeys(op, t.number)
+		keys = l.idKeys(op, t.id)
 		return keys
 	}, func(r pebble.Reader, keys [][]byte) ([]*store.Use, error) {
 		out := make([]*store.Use, len(keys))
@@ -241,18 +243,18 @@ func (l *Ledger) loadID(op *quipu.Op, hash uint64) error {
 		}
 		return out, nil
 	}, func(found []*store.Use) {
-		if len(l.loaded) >= maxLoaded {
-			clear(l.loaded)
+		if len(l.idLookups) >= maxCachedLookups {
+			clear(l.idLookups)
 		}
 		for i, key := range keys {
-			l.loaded[string(key)] = found[i]
+			l.idLookups[string(key)] = found[i]
 		}
 	})
 }
 
-// TryRead answers reads at one point in time, if they need no disk, and
-// reports whether it did. now is the stamp that the leader would give, by
-// which remaining times are told; expiry is judged by log time.
+// TryRead executes read-only operations at a single point in time. It returns false if that would
+// require a disk read. now is the timestamp that the leader would assign, and is reported in
+// Result.Now for computing TTLs. Whether a name has expired depends only on log time.
 func (l *Ledger) TryRead(now int64, ops []quipu.Op, results []quipu.Result) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -264,7 +266,7 @@ func (l *Ledger) TryRead(now int64, ops []quipu.Op, results []quipu.Result) bool
 	return l.readAll(now, ops, results) == nil
 }
 
-// Read answers reads as TryRead does, and may wait for the disk.
+// Read is like TryRead, but reads the disk if necessary.
 func (l *Ledger) Read(ctx context.Context, now int64, ops []quipu.Op, results []quipu.Result) error {
 	if l.TryRead(now, ops, results) {
 		return nil
@@ -277,7 +279,7 @@ func (l *Ledger) Read(ctx context.Context, now int64, ops []quipu.Op, results []
 	return l.readAll(now, ops, results)
 }
 
-// readAll runs reads outside the log. l.mu is held.
+// readAll executes read-only operations without a log entry. l.mu must be held.
 func (l *Ledger) readAll(now int64, ops []quipu.Op, results []quipu.Result) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -288,39 +290,38 @@ func (l *Ledger) readAll(now int64, ops []quipu.Op, results []quipu.Result) (err
 			err = d.err
 		}
 	}()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
 	now = max(now, l.meta.time)
-	names := l.table.count
+	names := l.cache.count
 	for i := range ops {
-		results[i] = l.do(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
+		results[i] = l.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
 		results[i].Now = now
 	}
-	if l.table.count > names {
-		l.evict() // one that does not exist takes memory, too
+	if l.cache.count > names {
+		l.evict() // reads also add cache entries, even for absent names
 	}
 	return nil
 }
 
-// LoadBatch reads into memory what Apply of the batch will need. Correctness
-// never depends on it.
+// LoadBatch caches the data that b needs and sets its records' hints. It is only an optimization.
 func (l *Ledger) LoadBatch(b *store.Batch) error {
-	glanced := 0
+	prefetchEnd := 0
 	for i := 0; ; i++ {
 		l.mu.Lock()
 		for i < len(b.Records) {
-			if i == glanced {
-				glanced = min(i+stretch, len(b.Records))
-				for j := range b.Records[i:glanced] {
-					l.touched ^= l.table.glance(b.Records[i+j].Hash)
+			if i == prefetchEnd {
+				prefetchEnd = min(i+prefetchWidth, len(b.Records))
+				for j := range b.Records[i:prefetchEnd] {
+					l.prefetchSink ^= l.cache.prefetch(b.Records[i+j].Hash)
 				}
 			}
-			at, ok := l.resident(&b.Records[i].Op, b.Records[i].Hash)
+			index, ok := l.resident(&b.Records[i].Op, b.Records[i].Hash)
 			if !ok {
 				break
 			}
-			b.Records[i].Hint = at + 1 // where Apply looks first; noHint becomes 0
+			b.Records[i].Hint = index + 1 // noHint becomes 0
 			i++
 		}
 		l.mu.Unlock()

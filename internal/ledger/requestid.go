@@ -10,9 +10,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// idKey appends the key of the operation's request id; generation is that of ids
-// that are not timed.
-func idKey(dst []byte, op *quipu.Op, tenant uint64, generation uint64) []byte {
+// appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation.
+func appendIDKey(dst []byte, op *quipu.Op, tenant uint64, generation uint64) []byte {
 	id := &op.Options.ID
 	if id.Timed {
 		return appendTimedKey(dst, id.Key, id.Ordinal, tenant, op.Name)
@@ -20,9 +19,10 @@ func idKey(dst []byte, op *quipu.Op, tenant uint64, generation uint64) []byte {
 	return appendUntimedKey(dst, generation, tenant, id.Ordinal, id.Key, op.Name)
 }
 
-// known returns what is kept under the operation's request id, nil if nothing.
-func (l *Ledger) known(op *quipu.Op, hash uint64) *store.Use {
-	r, known := l.knownInMemory(op, hash)
+// lookupID returns the receipt stored under op's request ID, or nil if the ID is unused. It reads the
+// disk on a cache miss.
+func (l *Ledger) lookupID(op *quipu.Op, hash uint64) *store.Use {
+	r, known := l.lookupIDInMemory(op, hash)
 	if known {
 		return r
 	}
@@ -30,62 +30,62 @@ func (l *Ledger) known(op *quipu.Op, hash uint64) *store.Use {
 	if err != nil {
 		panic(diskError{err})
 	}
-	l.stats.coldApplies++
+	l.stats.cacheMisses++
 	return r
 }
 
-// residentID reports whether known needs no disk.
+// residentID reports whether lookupID can run without reading the disk.
 func (l *Ledger) residentID(op *quipu.Op, hash uint64) bool {
-	if id := &op.Options.ID; id.Timed && !l.storedIDs.mayHold(id.Key) {
+	if id := &op.Options.ID; id.Timed && !l.storedIDs.mayContain(id.Key) {
 		return true
 	}
-	_, known := l.knownInMemory(op, hash)
+	_, known := l.lookupIDInMemory(op, hash)
 	return known
 }
 
-// knownInMemory looks the id up in memory; known says that the answer is final.
-// hash is that of the operation's name.
-func (l *Ledger) knownInMemory(op *quipu.Op, hash uint64) (r *store.Use, known bool) {
+// lookupIDInMemory is like lookupID, but returns known == false instead of reading the disk. hash is
+// the store.Hash of op's tenant and name.
+func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Use, known bool) {
 	id := &op.Options.ID
 	if id.Timed && id.Time() <= l.meta.horizon {
-		return nil, true // nobody will ask: it is refused for its age
+		return nil, true // the ID will be rejected as expired
 	}
-	t := l.tenantInMemory(op.Tenant)
+	t := l.cachedTenant(op.Tenant)
 	if t == nil {
 		return nil, false
 	}
 	hash = idHash(id, hash)
-	if r = l.changedID(op, hash, t.number); r != nil {
+	if r = l.lookupDirtyID(op, hash, t.id); r != nil {
 		return r, true
 	}
 	if id.Timed {
-		if !l.storedIDs.mayHold(id.Key) {
+		if !l.storedIDs.mayContain(id.Key) {
 			return nil, true
 		}
-		return l.loadedID(op, t.number, 0)
+		return l.lookupLoadedID(op, t.id, 0)
 	}
-	now, knownNow := l.loadedID(op, t.number, l.meta.generation)
-	if now != nil {
-		return now, true
+	current, currentKnown := l.lookupLoadedID(op, t.id, l.meta.idGeneration)
+	if current != nil {
+		return current, true
 	}
-	before, knownBefore := l.loadedID(op, t.number, l.meta.generation-1)
-	return before, before != nil || knownNow && knownBefore
+	previous, previousKnown := l.lookupLoadedID(op, t.id, l.meta.idGeneration-1)
+	return previous, previous != nil || currentKnown && previousKnown
 }
 
-// changedID looks for an id that Pebble does not hold yet. It builds the id's key
-// only if the tables seem to have it, which for fresh ones is never.
-func (l *Ledger) changedID(op *quipu.Op, hash, tenant uint64) *store.Use {
+// lookupDirtyID looks up a request ID in the change sets. It builds the key only if the hash matches,
+// which almost never happens for a new ID.
+func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Use {
 	id := &op.Options.ID
-	for _, c := range [...]*changes{l.present, l.frozen} {
-		if c == nil || id.Timed && c.ids.before(id.Key) || !c.ids.has(hash) {
+	for _, c := range [...]*changeSet{l.current, l.frozen} {
+		if c == nil || id.Timed && c.ids.allBefore(id.Key) || !c.ids.mayContain(hash) {
 			continue
 		}
-		for _, generation := range [...]uint64{l.meta.generation, l.meta.generation - 1} {
-			l.scratch = idKey(l.scratch[:0], op, tenant, generation)
+		for _, generation := range [...]uint64{l.meta.idGeneration, l.meta.idGeneration - 1} {
+			l.scratch = appendIDKey(l.scratch[:0], op, tenant, generation)
 			if value := c.ids.get(hash, l.scratch); value != nil {
 				r, err := decodeIDValue(value, id.Time())
 				if err != nil {
-					panic(err) // of our own memory
+					panic(err) // recordID encoded this value, so it must be valid
 				}
 				return &r
 			}
@@ -94,20 +94,20 @@ func (l *Ledger) changedID(op *quipu.Op, hash, tenant uint64) *store.Use {
 	return nil
 }
 
-// loadedID looks for an id among those that Load has read.
-func (l *Ledger) loadedID(op *quipu.Op, tenant, generation uint64) (r *store.Use, known bool) {
-	l.scratch = idKey(l.scratch[:0], op, tenant, generation)
-	r, known = l.loaded[unsafe.String(&l.scratch[0], len(l.scratch))] // for the look-up only
+// lookupLoadedID looks up a request ID among the lookups that Load has cached.
+func (l *Ledger) lookupLoadedID(op *quipu.Op, tenant, generation uint64) (r *store.Use, known bool) {
+	l.scratch = appendIDKey(l.scratch[:0], op, tenant, generation)
+	r, known = l.idLookups[unsafe.String(&l.scratch[0], len(l.scratch))] // the string is not retained
 	return r, known
 }
 
-// readID reads the id from Pebble.
+// readID reads op's request ID from Pebble. It returns nil if the ID is unused.
 func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Use, error) {
 	t, err := l.readTenant(op.Tenant)
 	if err != nil || t == nil {
 		return nil, err
 	}
-	for _, key := range l.idKeys(op, t.number) {
+	for _, key := range l.idKeys(op, t.id) {
 		rec, err := readIDAt(r, key, op.Options.ID.Time())
 		if rec != nil || err != nil {
 			return rec, err
@@ -116,12 +116,12 @@ func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Use, error) {
 	return nil, nil
 }
 
-// idKeys are the keys under which the id may lie.
+// idKeys returns the keys under which op's request ID may be stored.
 func (l *Ledger) idKeys(op *quipu.Op, tenant uint64) [][]byte {
 	if op.Options.ID.Timed {
-		return [][]byte{idKey(nil, op, tenant, 0)}
+		return [][]byte{appendIDKey(nil, op, tenant, 0)}
 	}
-	return [][]byte{idKey(nil, op, tenant, l.meta.generation), idKey(nil, op, tenant, l.meta.generation-1)}
+	return [][]byte{appendIDKey(nil, op, tenant, l.meta.idGeneration), appendIDKey(nil, op, tenant, l.meta.idGeneration-1)}
 }
 
 func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Use, error) {
@@ -137,19 +137,20 @@ func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Use, error) {
 	return &rec, err
 }
 
-// took reports whether the operation is the one that took the id. Before VersionRemember there
-// are only ids of our own, and members of older programs know no other contents: somebody may
-// have made an item of which one is that of another operation.
-func (l *Ledger) took(op *quipu.Op, r *store.Use) bool {
+// isSameOp reports whether op is the operation that first used the request ID.
+//
+// Below VersionImportID it compares only the native fingerprint, as older releases do. If it also
+// accepted the fingerprints of migrated IDs, a crafted item could make members diverge.
+func (l *Ledger) isSameOp(op *quipu.Op, r *store.Use) bool {
 	if l.meta.version < VersionRemember {
 		return r.Content == store.Content(op)
 	}
 	return r.Is(op)
 }
 
-// tooOld reports whether the operation's id may have been forgotten. One without a time of
-// its own is as old as its first use, which only a KindRemember tells.
-func (l *Ledger) tooOld(op *quipu.Op) bool {
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an untimed ID is
+// known only for KindImportID, which carries the time of the ID's first use.
+func (l *Ledger) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
 	if !id.Timed && op.Kind == quipu.KindRemember {
 		return store.UseOf(op, quipu.Result{}).Result.Now <= l.meta.time-l.meta.settings.WindowMs
@@ -157,28 +158,28 @@ func (l *Ledger) tooOld(op *quipu.Op) bool {
 	return id.Timed && id.Time() <= l.meta.horizon
 }
 
-// remember keeps an applied operation's id with its answer. hash is that of the
-// operation's name.
-func (l *Ledger) remember(op *quipu.Op, hash uint64, r *store.Use) {
+// recordID stores the request ID and result of an applied operation. hash is the store.Hash of op's
+// tenant and name.
+func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Use) {
 	t := l.writableTenant(op.Tenant)
-	generation := l.meta.generation
-	if r.Result.Now <= l.meta.began && op.Kind == quipu.KindRemember {
-		generation-- // in which it would have been used here
+	generation := l.meta.idGeneration
+	if r.Result.Now <= l.meta.idGenerationStart && op.Kind == quipu.KindRemember {
+		generation-- // the migrated ID was first used before the current generation
 	}
-	l.scratch = idKey(l.scratch[:0], op, t.number, generation)
+	l.scratch = appendIDKey(l.scratch[:0], op, t.id, generation)
 	var value [maxIDValue]byte
 	v := appendIDValue(value[:0], r, op.Options.ID.Time())
-	c := l.present
+	c := l.current
 	id := &op.Options.ID
 	at := c.ids.add(idHash(id, hash), l.scratch, v)
 	if id.Timed {
-		c.ids.note(id.Key)
+		c.ids.observeUUID(id.Key)
 	}
 	bytes := int64(recordBytes(l.scratch, v) + idSlotBytes)
 	c.bytes += bytes
-	if l.undoing {
-		l.undo = append(l.undo, func() {
-			c.ids.takeBack(at)
+	if l.recordUndo {
+		l.undoLog = append(l.undoLog, func() {
+			c.ids.undoAdd(at)
 			c.bytes -= bytes
 		})
 	}

@@ -14,159 +14,161 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// keyed returns an add with a request id that a client made at that time.
-func keyed(rng *rand.Rand, name string, time int64) quipu.Op {
+// addWithTimedID returns an add whose request ID is a random UUIDv7 with the given timestamp.
+func addWithTimedID(rng *rand.Rand, name string, time int64) quipu.Op {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff)
 	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)
 	return op(quipu.KindAdd, name, 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), Timed: true}})
 }
 
-// TestFreshIDs: a fresh id needs no disk, though the clocks of clients differ and one
-// is far ahead; and every id that was applied is known, wherever it lies.
-func TestFreshIDs(t *testing.T) {
-	m := newMember(t, Options{TableBytes: 32 << 10})
+// TestNewIDsAvoidDisk checks that new request IDs rarely cause a disk read, even if one client's clock
+// is ahead, and that retries are still detected after a restart.
+func TestNewIDsAvoidDisk(t *testing.T) {
+	tl := newTestLedger(t, Options{TableBytes: 32 << 10})
 	rng := rand.New(rand.NewPCG(1, 2))
-	const ahead = 4_000 // ahead of the others' checkpoints, within the allowance
-	m.do(op(quipu.KindSet, "x", 0))
+	const clockSkewMs = 4_000 // several checkpoints ahead, but within the max clock skew
+	tl.exec(op(quipu.KindSet, "x", 0))
 	var sent []quipu.Op
 	for round := range 8 {
 		for range 20 {
-			m.stamp += 10
+			tl.now += 10
 			var ops []quipu.Op
 			for range 50 {
-				time := m.stamp - rng.Int64N(20)
+				time := tl.now - rng.Int64N(20)
 				if rng.IntN(50) == 0 {
-					time += ahead
+					time += clockSkewMs
 				}
-				ops = append(ops, keyed(rng, "x", time))
+				ops = append(ops, addWithTimedID(rng, "x", time))
 			}
-			m.do(ops...)
+			tl.exec(ops...)
 			sent = append(sent, ops...)
 		}
-		if _, _, err := m.Checkpoint(t.Context()); err != nil {
+		if _, _, err := tl.Checkpoint(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if round == 4 {
-			m.store()
-			m.pass(1 << sliceBits) // of the slice in which it was opened Pebble is asked
-			m.do(op(quipu.KindAdd, "x", 0))
+			tl.checkpointAndReopen()
+			tl.advanceClock(1 << bucketBits) // leave the current bucket, which has no filter after a restart
+			tl.exec(op(quipu.KindAdd, "x", 0))
 		}
 	}
-	if cold := m.Stats().ColdApplies; cold > 30 {
-		t.Errorf("%d reads from disk for %d fresh ids", cold, len(sent))
+	if misses := tl.Stats().ColdApplies; misses > 30 {
+		t.Errorf("got %d disk reads for %d new IDs, want at most 30", misses, len(sent))
 	}
-	m.store()
+	tl.checkpointAndReopen()
 	for i := 0; i < len(sent); i += 13 {
 		o := sent[i]
-		if o.Options.ID.Time() <= m.stamp-testWindowMs {
+		if o.Options.ID.Time() <= tl.now-testRetentionMs {
 			continue
 		}
-		if r := m.do(o); !r.Replayed || r.Value != int64(i+1) {
-			t.Fatalf("add %d, repeated, answers %+v", i+1, r)
+		if r := tl.exec(o); !r.Replayed || r.Value != int64(i+1) {
+			t.Fatalf("retry: got %+v, want a replay with value %d", r, i+1)
 		}
 	}
 }
 
-// TestForgottenIDs: what is older than the window leaves the disk, but not what is
-// asked for when the log behind the checkpoint is replayed.
-func TestForgottenIDs(t *testing.T) {
-	m := newMember(t, Options{})
+// TestPurgeExpiredIDs checks that expired request IDs are deleted from disk, but only once log replay
+// can no longer need them.
+func TestPurgeExpiredIDs(t *testing.T) {
+	tl := newTestLedger(t, Options{})
 	rng := rand.New(rand.NewPCG(1, 2))
-	timed := keyed(rng, "x", m.stamp)
+	timed := addWithTimedID(rng, "x", tl.now)
 	untimed := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
-	m.do(timed, untimed)
-	m.store()
+	tl.exec(timed, untimed)
+	tl.checkpointAndReopen()
 
-	// While the checkpoint is written both are sent again, and the window passes.
-	m.writing = func() error {
-		if r := m.do(timed, untimed); !r.Replayed {
-			t.Errorf("repeated in time: %+v", r)
+	// During the next checkpoint, both operations are retried and then their IDs expire.
+	tl.onWrite = func() error {
+		if r := tl.exec(timed, untimed); !r.Replayed {
+			t.Errorf("retry within the retention: got %+v, want Replayed", r)
 		}
 		for range 5 {
-			m.pass(testWindowMs)
+			tl.advanceClock(testRetentionMs)
 		}
 		return nil
 	}
-	before := m.stamp
-	m.store()
-	m.stamp, m.number = before, 1
+	before := tl.now
+	tl.checkpointAndReopen()
+	tl.now, tl.sequence = before, 1
 	for _, o := range []quipu.Op{timed, untimed} {
-		if r := m.do(o); !r.Replayed {
-			t.Fatalf("repeated when the log is replayed: %+v", r)
+		if r := tl.exec(o); !r.Replayed {
+			t.Fatalf("retry during log replay: got %+v, want Replayed", r)
 		}
 	}
 
 	for range 5 {
-		m.pass(testWindowMs)
+		tl.advanceClock(testRetentionMs)
 	}
-	m.store()
-	m.Close()
-	report, err := Verify("state", m.opts.FS)
+	tl.checkpointAndReopen()
+	tl.Close()
+	report, err := Verify("state", tl.opts.FS)
 	if err != nil || report.RequestIDs != 0 {
-		t.Errorf("%d request ids are left: %v", report.RequestIDs, err)
+		t.Errorf("got %d request IDs on disk (error %v), want 0", report.RequestIDs, err)
 	}
-	m.open()
+	tl.open()
 }
 
-// TestEndedIncarnation: the results of an incarnation leave the disk with it.
+// TestEndedIncarnation checks that old incarnations are deleted with their cached results. Open would
+// fail if the results remained.
 func TestEndedIncarnation(t *testing.T) {
-	m := newMember(t, Options{})
-	m.do(op(quipu.KindAdd, "x", 1))
-	m.store()
+	tl := newTestLedger(t, Options{})
+	tl.exec(op(quipu.KindAdd, "x", 1))
+	tl.checkpointAndReopen()
 	for i := range byte(3) {
-		m.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{2, i}, Node: "n"})
-		m.pass(2 * testWindowMs)
+		tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{2, i}, Node: "n"})
+		tl.advanceClock(2 * testRetentionMs)
 	}
-	m.store()
-	if n := len(m.Incarnations()); n != 2 {
-		t.Errorf("%d incarnations are known, want the present one and the one before", n)
+	tl.checkpointAndReopen()
+	if n := len(tl.Incarnations()); n != 2 {
+		t.Errorf("got %d incarnations, want 2 (current and previous)", n)
 	}
 }
 
-// TestKeptResults: a batch that comes again after a restart gets the results it had,
-// refusals of a folded record included.
-func TestKeptResults(t *testing.T) {
-	m := newMember(t, Options{})
-	m.do(op(quipu.KindSet, "x", math.MaxInt64-2), op(quipu.KindSet, "y", 5, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}}))
+// TestCachedResultsSurviveRestart checks that a duplicate batch returns its original results after a
+// restart, including the rejections within a coalesced record.
+func TestCachedResultsSurviveRestart(t *testing.T) {
+	tl := newTestLedger(t, Options{})
+	withTTL := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}}
+	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-2), op(quipu.KindSet, "y", 5, withTTL))
 	b := new(store.Batch)
 	b.Reset()
 	for _, o := range []quipu.Op{op(quipu.KindAdd, "x", 2), op(quipu.KindAdd, "x", 1), op(quipu.KindAdd, "x", -7),
-		op(quipu.KindAdd, "y", 1), item(quipu.KindAddItem, "y", "i"), op(quipu.KindDelete, "y", 0), op(quipu.KindReset, "z", 0)} {
+		op(quipu.KindAdd, "y", 1), itemOp(quipu.KindAddItem, "y", "i"), op(quipu.KindDelete, "y", 0), op(quipu.KindReset, "z", 0)} {
 		b.Add(&o, store.Hash(o.Tenant, o.Name), true)
 	}
-	m.number++
-	entry := Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: m.number, Batch: b}
-	m.apply(&entry)
+	tl.sequence++
+	entry := Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence, Batch: b}
+	tl.apply(&entry)
 	want := slices.Clone(b.Results)
 	if want[0].Refusals == nil {
-		t.Fatalf("nothing was refused: %+v", want[0])
+		t.Fatalf("got %+v, want a rejected add", want[0])
 	}
-	m.store()
-	if fate, err := m.next(&entry); fate != store.Duplicate || err != nil {
-		t.Fatalf("sent again: %v, %v", fate, err)
+	tl.checkpointAndReopen()
+	if status, err := tl.tryApply(&entry); status != store.Duplicate || err != nil {
+		t.Fatalf("duplicate batch: got status %v (error %v), want %v", status, err, store.Duplicate)
 	}
 	if !reflect.DeepEqual(b.Results, want) {
-		t.Errorf("sent again\n got %+v\nwant %+v", b.Results, want)
+		t.Errorf("duplicate batch\n got %+v\nwant %+v", b.Results, want)
 	}
 }
 
-// TestLentResults: what a checkpoint writes stays as it was while batches go on.
-func TestLentResults(t *testing.T) {
+// TestFreezeResults checks that later batches do not overwrite results that a checkpoint is writing.
+func TestFreezeResults(t *testing.T) {
 	var inc incarnation
 	results := func(value int64) []store.RecordResult {
 		return []store.RecordResult{{Result: quipu.Result{Value: value}}}
 	}
-	inc.keep(1, results(5), 7)
-	inc.keep(2, results(6), 6)
-	lent := inc.lend(7, nil)
-	inc.keep(1+store.KeptResults, results(8), 8)
-	if len(lent) != 1 || lent[0].number != 1 || lent[0].results[0].Value != 5 {
-		t.Errorf("lent %+v", lent)
+	inc.cacheResults(1, results(5), 7)
+	inc.cacheResults(2, results(6), 6)
+	frozen := inc.freezeResults(7, nil)
+	inc.cacheResults(1+store.KeptResults, results(8), 8)
+	if len(frozen) != 1 || frozen[0].sequence != 1 || frozen[0].results[0].Value != 5 {
+		t.Errorf("got frozen results %+v, want only batch 1 with value 5", frozen)
 	}
 }
 
-// TestIDTable holds the table to a map, also where hashes are alike.
+// TestIDTable checks that idTable behaves like a map, even when hashes collide.
 func TestIDTable(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	table, want := newIDTable(0), make(map[string]string)
@@ -179,97 +181,99 @@ func TestIDTable(t *testing.T) {
 		key := fmt.Sprintf("%c%08d%d%s", prefix, rng.IntN(1000), i, make([]byte, rng.IntN(50)))
 		value := fmt.Sprint("value", i)
 		at := table.add(hash, []byte(key), []byte(value))
-		if !table.has(hash) || string(table.get(hash, []byte(key))) != value {
-			t.Fatalf("%q is not found", key)
+		if !table.mayContain(hash) || string(table.get(hash, []byte(key))) != value {
+			t.Fatalf("key %q not found after add", key)
 		}
 		if rng.IntN(10) > 0 {
 			want[key] = value
 			continue
 		}
-		table.takeBack(at)
+		table.undoAdd(at)
 		if got := table.get(hash, []byte(key)); got != nil {
-			t.Fatalf("%q was taken back, and has %q", key, got)
+			t.Fatalf("key %q after undoAdd: got %q, want nil", key, got)
 		}
 	}
 	var got []string
 	for _, prefix := range []byte{prefixUntimed, prefixTimed} {
-		for _, p := range table.sorted(prefix) {
-			key, value := table.at(p.at)
+		for _, p := range table.sortedRefs(prefix) {
+			key, value := table.at(p.pos)
 			if want[string(key)] != string(value) {
-				t.Fatalf("%q has %q, want %q", key, value, want[string(key)])
+				t.Fatalf("key %q: got %q, want %q", key, value, want[string(key)])
 			}
 			got = append(got, string(key))
 		}
 	}
 	if !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
-		t.Errorf("%d keys come out, of %d, or not in their order", len(got), len(want))
+		t.Errorf("sortedRefs: got %d keys, want all %d in order", len(got), len(want))
 	}
 }
 
-// TestStoredIDsAreBounded: filters are let go of when they take too much, and no id
-// is denied for it.
+// TestStoredIDsAreBounded checks that storedIDIndex enforces its memory limits without causing false
+// negatives.
 func TestStoredIDsAreBounded(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	s := storedIDs{slices: make(map[uint64]*idSlice)}
+	s := storedIDIndex{buckets: make(map[uint64]*idBucket)}
 	var ids []string
-	for i := range int64(maxSlices + 100) {
-		id := keyed(rng, "x", i<<sliceBits).Options.ID.Key
+	for i := range int64(maxBuckets + 100) {
+		id := addWithTimedID(rng, "x", i<<bucketBits).Options.ID.Key
 		size := 1
 		if i%100 == 0 {
 			size = 1 << 20
 		}
-		run := idRun{least: id, greatest: id, filter: newIDFilter(size)}
+		run := idRun{minID: id, maxID: id, filter: newIDFilter(size)}
 		run.filter.add(id)
 		s.add([]idRun{run})
 		ids = append(ids, id)
 	}
 	bytes := 0
-	for _, slice := range s.slices {
-		for i := range slice.runs {
-			bytes += slice.runs[i].bytes()
+	for _, bucket := range s.buckets {
+		for i := range bucket.runs {
+			bytes += bucket.runs[i].bytes()
 		}
 	}
-	if s.bytes != bytes || bytes > maxFilterBytes || len(s.slices) > maxSlices {
-		t.Errorf("%d slices hold %d bytes, said to be %d", len(s.slices), bytes, s.bytes)
+	if s.bytes != bytes || bytes > maxFilterBytes || len(s.buckets) > maxBuckets {
+		t.Errorf("got %d buckets and %d bytes (tracked as %d), want at most %d and %d",
+			len(s.buckets), bytes, s.bytes, maxBuckets, maxFilterBytes)
 	}
 	for i, id := range ids {
-		if !s.mayHold(id) {
-			t.Fatalf("id %d is denied", i)
+		if !s.mayContain(id) {
+			t.Fatalf("mayContain for stored ID %d: got false, want true", i)
 		}
 	}
-	if later := keyed(rng, "x", (maxSlices+200)<<sliceBits).Options.ID.Key; s.mayHold(later) {
-		t.Error("a fresh id may be held")
+	if later := addWithTimedID(rng, "x", (maxBuckets+200)<<bucketBits).Options.ID.Key; s.mayContain(later) {
+		t.Error("mayContain for a new ID: got true, want false")
 	}
 }
 
-// TestIDFilter: the filter errs rarely.
+// TestIDFilter checks that the false positive rate is at most 0.5%.
 func TestIDFilter(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	const ids = 20_000
 	f := newIDFilter(ids)
 	for range ids {
-		f.add(keyed(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)
+		f.add(addWithTimedID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)
 	}
-	wrong := 0
+	falsePositives := 0
 	for range ids {
-		if f.mayHold(keyed(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key) {
-			wrong++
+		if f.mayContain(addWithTimedID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key) {
+			falsePositives++
 		}
 	}
-	if wrong > ids/200 {
-		t.Errorf("%d of %d are not told apart", wrong, ids)
+	if falsePositives > ids/200 {
+		t.Errorf("got %d false positives in %d lookups, want at most %d", falsePositives, ids, ids/200)
 	}
 }
 
-// TestContentsByVersion: while members of older programs may be there, ids are compared as those do,
-// or the members would come apart.
-func TestContentsByVersion(t *testing.T) {
+// TestIsSameOpByVersion checks that migrated fingerprints match only from VersionImportID on.
+// Otherwise members that run an older release would diverge.
+func TestIsSameOpByVersion(t *testing.T) {
 	op := quipu.Op{Kind: quipu.KindAdd, Value: 5, Options: &quipu.Options{}}
-	own, moved := store.UseOf(&op, quipu.Result{}), store.Use{Content: store.SumContent(op.Kind, op.Value)}
+	native, migrated := store.UseOf(&op, quipu.Result{}), store.Use{Content: store.SumContent(op.Kind, op.Value)}
 	for version := uint64(1); version <= VersionRemember; version++ {
 		l := &Ledger{meta: meta{version: version}}
-		if !l.took(&op, &own) || l.took(&op, &moved) != (version >= VersionRemember) {
-			t.Errorf("version %d: %v, %v", version, l.took(&op, &own), l.took(&op, &moved))
+		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionRemember) {
+			t.Errorf("version %d: got native match %v and migrated match %v, want true and %v",
+				version, l.isSameOp(&op, &native), l.isSameOp(&op, &migrated), version >= VersionRemember)
 		}
 	}
 }

@@ -2,36 +2,36 @@ package ledger
 
 import "math"
 
-// slab gives out places for values of one type by number, and never moves them.
+// slab allocates values of one type and addresses them by index. Values never move.
 type slab[T any] struct {
 	chunks []*[chunkLength]T
 	free   []uint32
-	next   uint32 // first number never given
-	// region makes the memory of so many chunks; nil is the garbage collector's,
-	// one by one.
-	region func(chunks int) []*[chunkLength]T
+	next   uint32 // lowest index that has never been allocated
+	// allocChunks allocates several chunks at once. If it is nil, chunks are allocated one by one on
+	// the Go heap.
+	allocChunks func(chunks int) []*[chunkLength]T
 }
 
 const (
 	chunkLength = 1 << 12
-	// maxRegion is the most chunks that are made at once; a slab doubles up to
-	// it, so that a small one stays small.
-	maxRegion = 64
+	// maxChunksPerAlloc limits one allocChunks call. The slab doubles until it reaches this step size,
+	// so that small slabs stay small.
+	maxChunksPerAlloc = 64
 )
 
 func (s *slab[T]) at(n uint32) *T { return &s.chunks[n/chunkLength][n%chunkLength] }
 
-// has reports whether the number was given at any time.
+// has reports whether index n has ever been allocated.
 func (s *slab[T]) has(n uint32) bool { return n < s.next }
 
-// take returns the number of a zero value.
-func (s *slab[T]) take() uint32 {
+// alloc returns the index of a zeroed value.
+func (s *slab[T]) alloc() uint32 {
 	if n := len(s.free); n > 0 {
-		at := s.free[n-1]
+		index := s.free[n-1]
 		s.free = s.free[:n-1]
-		return at
+		return index
 	}
-	if s.next == math.MaxUint32-1 { // grave, and 0 for none, are taken
+	if s.next == math.MaxUint32-1 { // slot.ref reserves two values: 0 and tombstone
 		panic("ledger: more than four billion names in memory")
 	}
 	if int(s.next/chunkLength) == len(s.chunks) {
@@ -42,15 +42,15 @@ func (s *slab[T]) take() uint32 {
 }
 
 func (s *slab[T]) grow() {
-	if s.region == nil {
+	if s.allocChunks == nil {
 		s.chunks = append(s.chunks, new([chunkLength]T))
 		return
 	}
-	s.chunks = append(s.chunks, s.region(min(max(1, len(s.chunks)), maxRegion))...)
+	s.chunks = append(s.chunks, s.allocChunks(min(max(1, len(s.chunks)), maxChunksPerAlloc))...)
 }
 
-// give takes a place back.
-func (s *slab[T]) give(n uint32) {
+// release zeroes the value at index n and makes it available for reuse.
+func (s *slab[T]) release(n uint32) {
 	var zero T
 	*s.at(n) = zero
 	s.free = append(s.free, n)

@@ -10,21 +10,21 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// TestSnapshotOnFailingDisk: whichever write of a snapshot fails, that is an error,
-// and the ledger goes on.
+// TestSnapshotOnFailingDisk checks that Snapshot returns an error if any one of its writes fails, and
+// that the ledger remains usable.
 func TestSnapshotOnFailingDisk(t *testing.T) {
-	failed := errors.New("injected")
-	left := -1 // operations until one fails; below 0 none does
+	errInjected := errors.New("injected")
+	countdown := -1 // writes until the injected failure; negative disables it
 	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if !strings.HasPrefix(op.Path, "copy") || op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose {
 			return nil
 		}
-		if left--; left == 0 {
-			return failed
+		if countdown--; countdown == 0 {
+			return errInjected
 		}
 		return nil
 	}))
-	l, err := Open(Options{FS: fs, Dir: "state", Fatal: func(err error) { t.Errorf("the state ended: %v", err) }})
+	l, err := Open(Options{FS: fs, Dir: "state", Fatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,17 +36,17 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	for n := 1; ; n++ {
-		left = n
+		countdown = n
 		index, _, err := l.Snapshot(fmt.Sprint("copy-", n))
-		if left > 0 {
+		if countdown > 0 {
 			if err != nil || index != 1 {
-				t.Fatalf("nothing failed: entry %d, %v", index, err)
+				t.Fatalf("without a fault: got index %d (error %v), want 1", index, err)
 			}
-			t.Logf("%d operations", n-1)
+			t.Logf("injected a failure into each of %d writes", n-1)
 			return
 		}
-		if !errors.Is(err, failed) {
-			t.Fatalf("operation %d failed: %v", n, err)
+		if !errors.Is(err, errInjected) {
+			t.Fatalf("fault at write %d: got error %v, want %v", n, err, errInjected)
 		}
 	}
 }

@@ -7,217 +7,216 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// storedIDs tells which timed request ids Pebble can't hold, so that a fresh one
-// needs no disk. A fresh id is later than nearly all that Pebble holds; but clients'
-// clocks differ, and one client far ahead must not make the ids of all others look
-// old. So ids are told apart by slices of their own time: in its slice an id is
-// later than the greatest that Pebble holds, or a filter for each checkpoint tells.
+// storedIDIndex summarizes the timed request IDs in Pebble, so that checking a new ID rarely reads the
+// disk.
 //
-// Where memory for filters ends the oldest slices lose theirs: what is not later
-// than their greatest is read from Pebble.
-type storedIDs struct {
-	// from is the first slice that is known; of those before it Pebble may hold
-	// any id.
-	from   uint64
-	slices map[uint64]*idSlice // one without ids is missing
-	bytes  int
+// A new ID usually sorts after all stored IDs. A single maximum would not be enough, because one
+// client with a fast clock would make all other clients' IDs look old. IDs are therefore grouped into
+// buckets by timestamp. Each bucket has its own maximum and one Bloom filter per checkpoint.
+//
+// When the filters exceed their memory limit, the oldest buckets lose their filters. IDs up to the
+// maximum of such a bucket are then looked up in Pebble.
+type storedIDIndex struct {
+	// firstBucket is the oldest bucket tracked. Any ID of an earlier bucket may be in Pebble.
+	firstBucket uint64
+	buckets     map[uint64]*idBucket // empty buckets are omitted
+	bytes       int
 }
 
-// idSlice is what Pebble holds of the ids of one slice of time: any up to unsure,
-// those of the runs, and none later than greatest.
-type idSlice struct {
-	unsure, greatest string
-	runs             []idRun
+// idBucket summarizes the stored IDs of one time bucket. Any ID up to maxUnfiltered may be in Pebble.
+// The runs cover all later IDs, up to maxID.
+type idBucket struct {
+	maxUnfiltered, maxID string
+	runs                 []idRun
 }
 
-// idRun are the ids of one checkpoint in one slice.
+// idRun summarizes the IDs that one checkpoint wrote to one bucket.
 type idRun struct {
-	least, greatest string
-	filter          idFilter
+	minID, maxID string
+	filter       idFilter
 }
 
 const (
-	// sliceBits: a slice is so many milliseconds long, as bits: 65 seconds.
-	sliceBits = 16
-	// maxFilterBytes bounds the filters: enough for 16 million ids.
+	// A bucket spans 1<<bucketBits milliseconds, about 65 seconds.
+	bucketBits = 16
+	// maxFilterBytes limits the memory of all filters. It is enough for 16 million IDs.
 	maxFilterBytes = 32 << 20
-	// idRunBytes is what a run costs beside its filter.
+	// idRunBytes is the memory cost of an idRun, excluding its filter.
 	idRunBytes = 128
-	// maxSlices bounds the slices: three days.
-	maxSlices = 4096
+	// maxBuckets limits the number of buckets. It is enough for three days.
+	maxBuckets = 4096
 )
 
-// sliceOf returns the slice of a UUIDv7.
-func sliceOf(uuid string) uint64 {
-	high, _ := halves(uuid)
-	return high >> (16 + sliceBits)
+// bucketOf returns the time bucket of a UUIDv7.
+func bucketOf(uuid string) uint64 {
+	high, _ := splitUUID(uuid)
+	return high >> (16 + bucketBits)
 }
 
-// sliceStart is the least key of a slice's ids.
-func sliceStart(slice uint64) []byte {
-	return numberKey(prefixTimed, slice<<(16+sliceBits))[:7]
+// bucketStart returns the lower bound of a bucket's keys in Pebble.
+func bucketStart(bucket uint64) []byte {
+	return numberKey(prefixTimed, bucket<<(16+bucketBits))[:7]
 }
 
-// mayHold reports whether Pebble may hold the id; false is certain.
-func (s *storedIDs) mayHold(uuid string) bool {
-	n := sliceOf(uuid)
-	if n < s.from {
+// mayContain reports whether the ID may be in Pebble. It has no false negatives.
+func (s *storedIDIndex) mayContain(uuid string) bool {
+	n := bucketOf(uuid)
+	if n < s.firstBucket {
 		return true
 	}
-	slice := s.slices[n]
-	if slice == nil || uuid > slice.greatest {
+	bucket := s.buckets[n]
+	if bucket == nil || uuid > bucket.maxID {
 		return false
 	}
-	for i := len(slice.runs) - 1; i >= 0; i-- {
-		if r := &slice.runs[i]; uuid >= r.least && uuid <= r.greatest && r.filter.mayHold(uuid) {
+	for i := len(bucket.runs) - 1; i >= 0; i-- {
+		if r := &bucket.runs[i]; uuid >= r.minID && uuid <= r.maxID && r.filter.mayContain(uuid) {
 			return true
 		}
 	}
-	return uuid <= slice.unsure
+	return uuid <= bucket.maxUnfiltered
 }
 
-// greatest returns the greatest id that Pebble holds of a slice, "" if none.
-func (s *storedIDs) greatest(slice uint64) string {
-	if known := s.slices[slice]; known != nil {
-		return known.greatest
+// maxID returns the largest stored ID of a bucket, or "" if none is known.
+func (s *storedIDIndex) maxID(bucket uint64) string {
+	if known := s.buckets[bucket]; known != nil {
+		return known.maxID
 	}
 	return ""
 }
 
-// read learns from Pebble what it holds of the slices from that of time on. There
-// are few: an id can't be far ahead.
-func (s *storedIDs) read(db *pebble.DB, time int64) error {
-	s.from, s.slices = uint64(max(time, 0))>>sliceBits, make(map[uint64]*idSlice)
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: sliceStart(s.from), UpperBound: []byte{prefixTimed + 1}})
+// load initializes the index with the largest stored ID of each bucket from the given log time on. The
+// max clock skew keeps the number of such buckets small.
+func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
+	s.firstBucket, s.buckets = uint64(max(time, 0))>>bucketBits, make(map[uint64]*idBucket)
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{prefixTimed + 1}})
 	if err != nil {
 		return err
 	}
 	for ok := it.Last(); ok; {
 		uuid := string(it.Key()[1:17])
-		s.slices[sliceOf(uuid)] = &idSlice{unsure: uuid, greatest: uuid}
-		ok = it.SeekLT(sliceStart(sliceOf(uuid)))
+		s.buckets[bucketOf(uuid)] = &idBucket{maxUnfiltered: uuid, maxID: uuid}
+		ok = it.SeekLT(bucketStart(bucketOf(uuid)))
 	}
 	return it.Close()
 }
 
-// add is told of the ids that a checkpoint has put into Pebble.
-func (s *storedIDs) add(runs []idRun) {
+// add records the IDs that a checkpoint wrote, and then enforces the memory limits.
+func (s *storedIDIndex) add(runs []idRun) {
 	for _, r := range runs {
-		n := sliceOf(r.least)
-		if n < s.from {
+		n := bucketOf(r.minID)
+		if n < s.firstBucket {
 			continue
 		}
-		slice := s.slices[n]
-		if slice == nil {
-			slice = new(idSlice)
-			s.slices[n] = slice
+		bucket := s.buckets[n]
+		if bucket == nil {
+			bucket = new(idBucket)
+			s.buckets[n] = bucket
 		}
-		slice.greatest = max(slice.greatest, r.greatest)
-		slice.runs = append(slice.runs, r)
+		bucket.maxID = max(bucket.maxID, r.maxID)
+		bucket.runs = append(bucket.runs, r)
 		s.bytes += r.bytes()
 	}
-	if s.bytes <= maxFilterBytes && len(s.slices) <= maxSlices {
+	if s.bytes <= maxFilterBytes && len(s.buckets) <= maxBuckets {
 		return
 	}
-	numbers := make([]uint64, 0, len(s.slices))
-	for n := range s.slices {
+	numbers := make([]uint64, 0, len(s.buckets))
+	for n := range s.buckets {
 		numbers = append(numbers, n)
 	}
 	slices.Sort(numbers)
-	for len(numbers) > maxSlices {
-		s.drop(s.slices[numbers[0]])
-		delete(s.slices, numbers[0])
-		s.from, numbers = numbers[0]+1, numbers[1:]
+	for len(numbers) > maxBuckets {
+		s.dropFilters(s.buckets[numbers[0]])
+		delete(s.buckets, numbers[0])
+		s.firstBucket, numbers = numbers[0]+1, numbers[1:]
 	}
 	for _, n := range numbers {
 		if s.bytes <= maxFilterBytes {
 			return
 		}
-		s.drop(s.slices[n])
+		s.dropFilters(s.buckets[n])
 	}
 }
 
-// drop lets go of a slice's filters.
-func (s *storedIDs) drop(slice *idSlice) {
-	for i := range slice.runs {
-		s.bytes -= slice.runs[i].bytes()
+// dropFilters frees a bucket's filters.
+func (s *storedIDIndex) dropFilters(bucket *idBucket) {
+	for i := range bucket.runs {
+		s.bytes -= bucket.runs[i].bytes()
 	}
-	slice.runs, slice.unsure = nil, slice.greatest
+	bucket.runs, bucket.maxUnfiltered = nil, bucket.maxID
 }
 
-// forget lets go of the slices before n, whose ids are refused for their age.
-func (s *storedIDs) forget(n uint64) {
-	for old, slice := range s.slices {
+// dropBefore removes the buckets before n, whose IDs have expired.
+func (s *storedIDIndex) dropBefore(n uint64) {
+	for old, bucket := range s.buckets {
 		if old < n {
-			s.drop(slice)
-			delete(s.slices, old)
+			s.dropFilters(bucket)
+			delete(s.buckets, old)
 		}
 	}
-	s.from = max(s.from, n)
+	s.firstBucket = max(s.firstBucket, n)
 }
 
 func (r *idRun) bytes() int { return idRunBytes + 8*len(r.filter) }
 
-// idFilter is a Bloom filter of UUIDs whose bits for one lie in one line of the
-// processor's cache. It errs about once in a thousand.
+// idFilter is a blocked Bloom filter of UUIDs: all bits of one UUID are in one CPU cache line. The
+// false positive rate is about 0.1%.
 type idFilter []uint64
 
 const (
-	filterLine = 8  // words
-	filterBits = 16 // for each id
-	filterKeys = 6  // bits that are set for each
+	filterBlockWords = 8
+	filterBitsPerID  = 16
+	filterProbes     = 6 // bits set per ID
 )
 
 func newIDFilter(ids int) idFilter {
-	return make(idFilter, (ids*filterBits/64/filterLine+1)*filterLine)
+	return make(idFilter, (ids*filterBitsPerID/64/filterBlockWords+1)*filterBlockWords)
 }
 
-// place returns the line of a UUID, and what chooses the bits in it. It is the same
-// in each process: a simulation must take the same way again.
-func (f idFilter) place(uuid string) (line []uint64, choice uint64) {
-	high, low := halves(uuid)
+// locate returns the block for a UUID and a hash that selects bits in the block. The hash is not
+// seeded, so that simulations are reproducible.
+func (f idFilter) locate(uuid string) (block []uint64, probes uint64) {
+	high, low := splitUUID(uuid)
 	h := mix(high^0x9e3779b97f4a7c15, low^0xbf58476d1ce4e5b9)
-	at := h >> 32 * uint64(len(f)/filterLine) >> 32 * filterLine
-	return f[at : at+filterLine], mix(h, 0x94d049bb133111eb)
+	at := h >> 32 * uint64(len(f)/filterBlockWords) >> 32 * filterBlockWords
+	return f[at : at+filterBlockWords], mix(h, 0x94d049bb133111eb)
 }
 
 func (f idFilter) add(uuid string) {
-	line, choice := f.place(uuid)
-	for range filterKeys {
-		line[choice>>6&7] |= 1 << (choice & 63)
-		choice >>= 9
+	block, probes := f.locate(uuid)
+	for range filterProbes {
+		block[probes>>6&7] |= 1 << (probes & 63)
+		probes >>= 9
 	}
 }
 
-func (f idFilter) mayHold(uuid string) bool {
-	line, choice := f.place(uuid)
-	for range filterKeys {
-		if line[choice>>6&7]&(1<<(choice&63)) == 0 {
+func (f idFilter) mayContain(uuid string) bool {
+	block, probes := f.locate(uuid)
+	for range filterProbes {
+		if block[probes>>6&7]&(1<<(probes&63)) == 0 {
 			return false
 		}
-		choice >>= 9
+		probes >>= 9
 	}
 	return true
 }
 
-// forgetIDs removes from Pebble the request ids that were refused for their age as
-// of the installed checkpoint, as whole tables: none is read. Younger ones may be
-// asked for when the log behind the checkpoint is replayed. What a crash leaves goes
-// with the next ones.
-func (l *Ledger) forgetIDs(ctx context.Context, db *pebble.DB, c *changes) error {
-	if slice := uint64(max(c.horizon, 0)) >> sliceBits; slice > l.forgotten.slice {
-		l.hold(func() { l.storedIDs.forget(slice) })
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixTimed}, End: sliceStart(slice)}); err != nil {
+// purgeExpiredIDs excises expired request IDs from Pebble without reading them. It uses the horizon of
+// the installed checkpoint c, not the current horizon, because replaying the log after c may need the
+// IDs in between. If a crash interrupts it, a later call removes the remainder.
+func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
+	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket > l.purgedIDs.bucket {
+		l.withTimedLock(func() { l.storedIDs.dropBefore(bucket) })
+		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixTimed}, End: bucketStart(bucket)}); err != nil {
 			return err
 		}
-		l.forgotten.slice = slice
+		l.purgedIDs.bucket = bucket
 	}
-	// The present generation and the one before are looked up.
-	if first := max(c.untimed, 1) - 1; first > l.forgotten.generation {
+	// Keep the current and the previous generation of untimed IDs.
+	if first := max(c.idGeneration, 1) - 1; first > l.purgedIDs.generation {
 		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixUntimed}, End: numberKey(prefixUntimed, first)}); err != nil {
 			return err
 		}
-		l.forgotten.generation = first
+		l.purgedIDs.generation = first
 	}
 	return nil
 }

@@ -11,105 +11,107 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// VersionRemember is the version from which on members take operations of kind remember.
+// VersionImportID is the first state machine version that supports quipu.KindImportID, which imports a
+// request ID from another cluster.
 const VersionRemember = 3
 
-// UsedIDs answers a page of the request ids that are still known, in the order of their
-// keys; the cursor is the last one of the page before. The lock is held only to take note of
-// what there is: ids in memory lie in chunks that are only appended to, and Pebble's
-// iterator shows what there was when it was made.
+// UsedIDs returns a page of the retained request IDs in key order. cursor is the Next field of the
+// previous page, or "" for the first page.
+//
+// The scan runs without the lock. This is safe because the in-memory IDs are in append-only chunks and
+// a Pebble iterator is a snapshot.
 func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page store.UsedPage, err error) {
 	l.mu.Lock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return page, err
 	}
 	m := &l.meta
 	page.WindowMs, page.SkewMs = m.time-m.horizon, m.settings.SkewMs
-	// Those without a time come first, from the generation before the present one on.
+	// Untimed IDs sort first. Both ranges exclude expired IDs.
 	spans := [2]keyRange{
-		{numberKey(prefixUntimed, max(m.generation, 1)-1), []byte{prefixUntimed + 1}},
+		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
 		{numberKey(prefixTimed, uint64(max(m.horizon+1, 0))<<16)[:7], []byte{prefixTimed + 1}},
 	}
-	var ids records
-	for _, c := range [...]*changes{l.present, l.frozen} {
+	var ids recordBuffer
+	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c != nil {
 			ids.chunks = append(ids.chunks, c.ids.chunks...)
 		}
 	}
-	it, err := l.use().NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: spans[0].start, UpperBound: spans[1].end})
+	it, err := l.acquireDB().NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: spans[0].start, UpperBound: spans[1].end})
 	l.mu.Unlock()
-	defer l.users.Done()
+	defer l.dbRefs.Done()
 	if err != nil {
 		return page, err
 	}
 	defer it.Close()
 
-	least := leastIDs{most: limit + 1}
+	smallest := smallestIDs{limit: limit + 1}
 	for _, span := range spans {
 		if cursor >= string(span.start) {
 			span.start = append([]byte(cursor), 0)
 		}
-		least.addRecords(&ids, span)
-		if err := least.addStored(it, span); err != nil {
+		smallest.addRecords(&ids, span)
+		if err := smallest.addStored(it, span); err != nil {
 			return page, err
 		}
 	}
-	if len(least.ids) > limit {
-		least.ids = least.ids[:limit]
-		page.Next = string(least.ids[limit-1].key)
+	if len(smallest.ids) > limit {
+		smallest.ids = smallest.ids[:limit]
+		page.Next = string(smallest.ids[limit-1].key)
 	}
-	err = l.tellIDs(ctx, &page, least.ids)
+	err = l.fillIDPage(ctx, &page, smallest.ids)
 	return page, err
 }
 
-// leastIDs gathers the ids with the least keys, each once.
-type leastIDs struct {
-	most int
-	ids  []usedID // by key
+// smallestIDs collects the request IDs with the smallest distinct keys, up to limit.
+type smallestIDs struct {
+	limit int
+	ids   []encodedID // sorted by key
 }
 
-// usedID is one as Pebble holds it.
-type usedID struct{ key, value []byte }
+// encodedID is a request ID in its Pebble encoding.
+type encodedID struct{ key, value []byte }
 
-// add takes an id, if it is among them; copied says that it has to be copied.
-func (s *leastIDs) add(key, value []byte, copied bool) {
-	full := len(s.ids) == s.most
-	if full && bytes.Compare(key, s.ids[s.most-1].key) >= 0 {
+// add inserts an ID if it is among the smallest so far. If mustCopy is true, it copies key and value.
+func (s *smallestIDs) add(key, value []byte, mustCopy bool) {
+	full := len(s.ids) == s.limit
+	if full && bytes.Compare(key, s.ids[s.limit-1].key) >= 0 {
 		return
 	}
-	at, there := slices.BinarySearchFunc(s.ids, key, func(x usedID, key []byte) int { return bytes.Compare(x.key, key) })
-	if there {
+	at, found := slices.BinarySearchFunc(s.ids, key, func(x encodedID, key []byte) int { return bytes.Compare(x.key, key) })
+	if found {
 		return
 	}
 	if full {
-		s.ids = s.ids[:s.most-1]
+		s.ids = s.ids[:s.limit-1]
 	}
-	if copied {
+	if mustCopy {
 		key, value = bytes.Clone(key), bytes.Clone(value)
 	}
-	s.ids = slices.Insert(s.ids, at, usedID{key, value})
+	s.ids = slices.Insert(s.ids, at, encodedID{key, value})
 }
 
-func (s *leastIDs) addRecords(r *records, span keyRange) {
-	for at := range r.places() {
+func (s *smallestIDs) addRecords(r *recordBuffer, span keyRange) {
+	for at := range r.positions() {
 		if key, value := r.at(at); bytes.Compare(key, span.start) >= 0 && bytes.Compare(key, span.end) < 0 {
 			s.add(key, value, false)
 		}
 	}
 }
 
-func (s *leastIDs) addStored(it *pebble.Iterator, span keyRange) error {
+func (s *smallestIDs) addStored(it *pebble.Iterator, span keyRange) error {
 	ok := it.SeekGE(span.start)
-	for n := 0; ok && n < s.most && bytes.Compare(it.Key(), span.end) < 0; n++ {
+	for n := 0; ok && n < s.limit && bytes.Compare(it.Key(), span.end) < 0; n++ {
 		s.add(it.Key(), it.Value(), true)
 		ok = it.Next()
 	}
 	return it.Error()
 }
 
-// tellIDs puts what the keys and values say into the page.
-func (l *Ledger) tellIDs(ctx context.Context, page *store.UsedPage, ids []usedID) error {
+// fillIDPage decodes ids into page.IDs.
+func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedPage, ids []encodedID) error {
 	page.IDs = make([]store.UsedID, 0, len(ids))
 	tenants := make([]uint64, len(ids))
 	names := make(map[uint64]string)
@@ -126,7 +128,7 @@ func (l *Ledger) tellIDs(ctx context.Context, page *store.UsedPage, ids []usedID
 		names[tenants[i]] = ""
 		page.IDs = append(page.IDs, u)
 	}
-	if err := l.nameTenants(ctx, names); err != nil {
+	if err := l.resolveTenantNames(ctx, names); err != nil {
 		return err
 	}
 	for i := range page.IDs {
@@ -150,27 +152,27 @@ func decodeIDKey(key []byte) (id quipu.RequestID, tenant uint64, name string, er
 	return id, tenant, string(d.data), d.err
 }
 
-// nameTenants fills in the names of the tenants with these numbers.
-func (l *Ledger) nameTenants(ctx context.Context, names map[uint64]string) error {
-	left := len(names)
-	found := func(number uint64, name string) {
+// resolveTenantNames sets each value in names to the name of the tenant with that ID.
+func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string) error {
+	remaining := len(names)
+	resolve := func(number uint64, name string) {
 		if known, wanted := names[number]; wanted && known == "" {
 			names[number] = name
-			left--
+			remaining--
 		}
 	}
 	l.mu.Lock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return err
 	}
 	for name, t := range l.tenants {
-		found(t.number, name)
+		resolve(t.id, name)
 	}
-	db := l.use()
+	db := l.acquireDB()
 	l.mu.Unlock()
-	defer l.users.Done()
-	if left == 0 {
+	defer l.dbRefs.Done()
+	if remaining == 0 {
 		return nil
 	}
 	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: []byte{prefixTenant}, UpperBound: []byte{prefixTenant + 1}})
@@ -178,12 +180,12 @@ func (l *Ledger) nameTenants(ctx context.Context, names map[uint64]string) error
 		return err
 	}
 	defer it.Close()
-	for ok := it.First(); ok && left > 0; ok = it.Next() {
+	for ok := it.First(); ok && remaining > 0; ok = it.Next() {
 		t, err := decodeTenantValue(it.Value())
 		if err != nil {
 			return err
 		}
-		found(t.number, string(it.Key()[1:]))
+		resolve(t.id, string(it.Key()[1:]))
 	}
 	return it.Error()
 }

@@ -7,18 +7,18 @@ import (
 	"testing"
 )
 
-// TestUsedIDsBesideApply: a list of request ids has all that were there when it began, while
-// others are applied and checkpoints take them to the disk.
-func TestUsedIDsBesideApply(t *testing.T) {
-	m, rng := newMember(t, Options{}), rand.New(rand.NewPCG(1, 2))
+// TestUsedIDsDuringApply checks that UsedIDs lists all request IDs that existed at its first page,
+// while entries are applied and checkpoints run concurrently.
+func TestUsedIDsDuringApply(t *testing.T) {
+	tl, rng := newTestLedger(t, Options{}), rand.New(rand.NewPCG(1, 2))
 	var applied atomic.Int64
-	var lists sync.WaitGroup
-	var ended atomic.Bool
-	lists.Go(func() {
-		for !ended.Load() {
-			least, found := applied.Load(), int64(0)
+	var wg sync.WaitGroup
+	var done atomic.Bool
+	wg.Go(func() {
+		for !done.Load() {
+			wantMin, found := applied.Load(), int64(0)
 			for cursor := ""; ; {
-				page, err := m.UsedIDs(t.Context(), cursor, 100)
+				page, err := tl.UsedIDs(t.Context(), cursor, 100)
 				if err != nil {
 					t.Error(err)
 					return
@@ -28,21 +28,21 @@ func TestUsedIDsBesideApply(t *testing.T) {
 					break
 				}
 			}
-			if found < least {
-				t.Errorf("%d ids are listed, of at least %d", found, least)
+			if found < wantMin {
+				t.Errorf("got %d IDs, want at least %d", found, wantMin)
 				return
 			}
 		}
 	})
 	for i := range 3000 {
-		m.do(keyed(rng, "n", testStamp))
+		tl.exec(addWithTimedID(rng, "n", testStartTime))
 		applied.Add(1)
 		if i%500 == 499 {
-			if _, _, err := m.Checkpoint(t.Context()); err != nil {
+			if _, _, err := tl.Checkpoint(t.Context()); err != nil {
 				t.Error(err)
 			}
 		}
 	}
-	ended.Store(true)
-	lists.Wait()
+	done.Store(true)
+	wg.Wait()
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Report is what Verify found.
+// Report summarizes the state that Verify read.
 type Report struct {
 	Index      uint64         `json:"index"`
 	LogTime    int64          `json:"logTime"`
@@ -22,24 +22,23 @@ type Report struct {
 	Tenants    []TenantReport `json:"tenants"`
 }
 
-// TenantReport is what Verify found of a tenant.
+// TenantReport summarizes one tenant in a Report.
 type TenantReport struct {
 	Name     string `json:"name"`
 	Counters int64  `json:"counters"`
 	Sets     int64  `json:"sets"`
-	// Sum of the counters' values, wrapping.
+	// Sum is the sum of the counter values. It wraps on overflow.
 	Sum   int64 `json:"sum"`
 	Items int64 `json:"items"`
 }
 
-// Verify reads a state that nobody has open: every block's checksum, and the
-// invariants: each tenant has as many names as it says, each set as many items,
-// and each name that expires stands in the index. It returns all that is wrong,
-// joined.
+// Verify checks the state in dir, which must not be open. It verifies the block checksums, each
+// tenant's name count, each set's item count, and that every expiring name is in the expiry index. The
+// returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
-	defer caught(&err) // of files that are missing Pebble tells by Options.Fatal
+	defer recoverPebblePanic(&err) // Pebble reports missing files through OnFatal, which panics
 	opts := Options{FS: fs, Dir: dir}
-	opts.defaults()
+	opts.setDefaults()
 	po := pebbleOptions(&opts)
 	po.ReadOnly = true
 	db, err := pebble.Open(dir, po)
@@ -55,7 +54,7 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	if err := l.loadMeta(); err != nil {
 		return Report{}, err
 	}
-	v := verifier{db: db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.number}}
+	v := verifier{db: db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.opNumber}}
 	if err := v.run(); err != nil {
 		_, err = Damage(err)
 		v.errs = append(v.errs, err)
@@ -63,8 +62,8 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	return v.report, errors.Join(v.errs...)
 }
 
-// Damage reports whether an error tells of a file of the state that is not what was written,
-// and returns one that says so in a line.
+// ClassifyCorruption reports whether err indicates a corrupt, truncated or missing state file. It also
+// returns err, shortened to one line if Pebble identified the corrupt file.
 func Damage(err error) (bool, error) {
 	if i := pebble.ExtractDataCorruptionInfo(err); i != nil {
 		return true, fmt.Errorf("%s: %w", i.Path, i.Details)
@@ -79,14 +78,14 @@ type verifier struct {
 	errs   []error
 }
 
-func (v *verifier) wrong(format string, args ...any) {
-	const most = 100
-	if len(v.errs) < most {
+func (v *verifier) errorf(format string, args ...any) {
+	const maxErrors = 100
+	if len(v.errs) < maxErrors {
 		v.errs = append(v.errs, fmt.Errorf(format, args...))
 	}
 }
 
-func (v *verifier) each(lower, upper []byte, fn func(key, value []byte) error) error {
+func (v *verifier) scan(lower, upper []byte, fn func(key, value []byte) error) error {
 	it, err := v.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
@@ -101,16 +100,16 @@ func (v *verifier) each(lower, upper []byte, fn func(key, value []byte) error) e
 }
 
 func (v *verifier) run() error {
-	err := v.each([]byte{prefixTenant}, []byte{prefixTenant + 1}, func(key, value []byte) error {
+	err := v.scan([]byte{prefixTenant}, []byte{prefixTenant + 1}, func(key, value []byte) error {
 		t, err := decodeTenantValue(value)
 		if err != nil {
 			return fmt.Errorf("tenant %q: %w", key[1:], err)
 		}
-		return v.tenant(string(key[1:]), t)
+		return v.checkTenant(string(key[1:]), t)
 	})
 	for _, prefix := range []byte{prefixTimed, prefixUntimed} {
 		if err == nil {
-			err = v.each([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) error {
+			err = v.scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) error {
 				v.report.RequestIDs++
 				_, err := decodeIDValue(value, 0)
 				return err
@@ -120,13 +119,13 @@ func (v *verifier) run() error {
 	return err
 }
 
-func (v *verifier) tenant(name string, t tenantState) error {
-	if !quipu.Reserved(name) && t.space < v.meta.flushSpace {
-		return nil // dropped with all others
+func (v *verifier) checkTenant(name string, t tenantState) error {
+	if !quipu.Reserved(name) && t.keyspace < v.meta.flushKeyspace {
+		return nil // dropped by dropAll
 	}
 	r := TenantReport{Name: name}
 	names := int64(0)
-	err := v.each(numberKey(prefixName, t.space), afterNumber(prefixName, t.space), func(key, value []byte) error {
+	err := v.scan(numberKey(prefixName, t.keyspace), numberKeyEnd(prefixName, t.keyspace), func(key, value []byte) error {
 		s, err := decodeNameValue(value)
 		if err != nil {
 			return fmt.Errorf("name %q of tenant %q: %w", key[9:], name, err)
@@ -134,12 +133,12 @@ func (v *verifier) tenant(name string, t tenantState) error {
 		names++
 		if s.kind == quipu.KindItems {
 			r.Sets++
-			n, err := v.items(t.space, s.set)
+			n, err := v.countItems(t.keyspace, s.set)
 			if err != nil {
 				return err
 			}
 			if n != s.value {
-				v.wrong("set %q of tenant %q says it holds %d items, it holds %d", key[9:], name, s.value, n)
+				v.errorf("set %q of tenant %q has %d items, but its stored count is %d", key[9:], name, n, s.value)
 			}
 			r.Items += n
 		} else {
@@ -147,17 +146,17 @@ func (v *verifier) tenant(name string, t tenantState) error {
 			r.Sum += s.value
 		}
 		if s.expireAt != 0 {
-			_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, t.space, string(key[9:])))
+			_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, t.keyspace, string(key[9:])))
 			if err != nil {
-				v.wrong("name %q of tenant %q expires at %d, but the index does not know: %w", key[9:], name, s.expireAt, err)
+				v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index: %w", key[9:], name, s.expireAt, err)
 			} else {
 				closer.Close()
 			}
 		}
 		return nil
 	})
-	if names != t.names {
-		v.wrong("tenant %q says it has %d names, it has %d", name, t.names, names)
+	if names != t.nameCount {
+		v.errorf("tenant %q has %d names, but its stored count is %d", name, names, t.nameCount)
 	}
 	v.report.Names += names
 	v.report.Items += r.Items
@@ -167,9 +166,9 @@ func (v *verifier) tenant(name string, t tenantState) error {
 	return err
 }
 
-func (v *verifier) items(space, set uint64) (n int64, err error) {
-	upper := binary.BigEndian.AppendUint64(numberKey(prefixItem, space), set+1)
-	err = v.each(appendItemKey(nil, space, set, ""), upper, func([]byte, []byte) error {
+func (v *verifier) countItems(keyspace, set uint64) (n int64, err error) {
+	upper := binary.BigEndian.AppendUint64(numberKey(prefixItem, keyspace), set+1)
+	err = v.scan(appendItemKey(nil, keyspace, set, ""), upper, func([]byte, []byte) error {
 		n++
 		return nil
 	})

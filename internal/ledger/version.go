@@ -2,15 +2,13 @@
 
 package ledger
 
-// Newest is the latest version of what the ledger does with entries that this
-// program knows. A cluster uses a version only once an EntryVersion has raised it,
-// which the leader proposes when all members know it: so members of two releases
-// never apply an entry differently.
+// MaxVersion is the highest state machine version that this build supports. A cluster switches
+// versions with an EntryVersion, which the leader proposes once all members support the version.
+// Members that run different releases therefore never apply an entry differently.
 //
-//	1  the first
-//	2  the running checksum covers the tenant's name, revision and expiry
-//	3  request ids come from other clusters, as operations of kind remember
+//	1  initial version
+//	2  the running checksum also covers the tenant name, revision and expiry
+//	3  quipu.KindImportID imports request IDs from other clusters
 //
-// Built with the tag previous the program knows one version less, to test an
-// upgrade.
+// The build tag "previous" lowers MaxVersion by one, for upgrade tests.
 const Newest = 3

@@ -2,5 +2,5 @@
 
 package ledger
 
-// Newest is the version before the one of version.go.
+// MaxVersion is one less than in version.go, so that upgrade tests can build an older release.
 const Newest = 2

@@ -8,19 +8,19 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// BenchmarkFollow is what a member does with an entry that another one formed, beside
-// writing it: it decodes it, looks whether all names are in memory, and applies it.
-func BenchmarkFollow(b *testing.B) {
+// BenchmarkFollowerApply measures the ledger's work for a batch proposed by another node: DecodeEntry,
+// LoadBatch and Apply.
+func BenchmarkFollowerApply(b *testing.B) {
 	for _, names := range []int{10_000, 1_000_000} {
 		b.Run(fmt.Sprint(names), func(b *testing.B) {
 			const adds = 3000
-			m := newMember(b, Options{TableBytes: 1 << 30})
+			tl := newTestLedger(b, Options{TableBytes: 1 << 30})
 			var ops [adds]quipu.Op
 			for i := 0; i < names; i += adds {
 				for j := range ops {
 					ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", (i+j)%names), 1)
 				}
-				m.do(ops[:]...)
+				tl.exec(ops[:]...)
 			}
 			entries := make([][]byte, 1000)
 			for i := range entries {
@@ -34,12 +34,12 @@ func BenchmarkFollow(b *testing.B) {
 				if err := DecodeEntry(entries[i%len(entries)], &e); err != nil {
 					b.Fatal(err)
 				}
-				if err := m.LoadBatch(e.Batch); err != nil {
+				if err := tl.LoadBatch(e.Batch); err != nil {
 					b.Fatal(err)
 				}
-				m.number++
-				e.Number = m.number
-				if _, err := m.next(&e); err != nil {
+				tl.sequence++
+				e.Number = tl.sequence
+				if _, err := tl.tryApply(&e); err != nil {
 					b.Fatal(err)
 				}
 			}

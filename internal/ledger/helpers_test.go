@@ -1,0 +1,168 @@
+package ledger
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// testLedger is a Ledger on an in-memory file system, with helpers that apply entries and inject
+// faults.
+type testLedger struct {
+	*Ledger
+	t           testing.TB
+	opts        Options
+	now         int64  // timestamp for the next entry
+	sequence    uint64 // sequence number of the last batch
+	fillerCount int    // number of addFiller calls
+	// onRead is called once, at the next sstable read. onWrite is called once, at the next write to a
+	// checkpoint or snapshot file. A returned error fails that I/O operation.
+	onRead, onWrite func() error
+}
+
+const testStartTime = 1_700_000_000_000
+
+func newTestLedger(t testing.TB, opts Options) *testLedger {
+	tl := &testLedger{t: t, now: testStartTime, opts: opts}
+	tl.opts.Dir = "state"
+	tl.opts.FS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		hook := &tl.onRead
+		switch {
+		case op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, ".sst"):
+		case op.Kind == errorfs.OpFileWrite && (strings.HasSuffix(op.Path, ".tmp") || strings.HasPrefix(op.Path, "snapshot")):
+			hook = &tl.onWrite
+		default:
+			return nil
+		}
+		f := *hook
+		if f == nil {
+			return nil
+		}
+		*hook = nil
+		return f()
+	}))
+	if tl.opts.TableBytes == 0 {
+		tl.opts.TableBytes = 2 << 10 // small tables, so that lookups rarely share a cached block
+	}
+	tl.open()
+	t.Cleanup(func() { tl.Close() })
+	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: testRetentionMs, SkewMs: 5_000}})
+	tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{1}, Node: "n"})
+	return tl
+}
+
+func (tl *testLedger) open() {
+	tl.t.Helper()
+	l, err := Open(tl.opts)
+	if err != nil {
+		tl.t.Fatal(err)
+	}
+	tl.Ledger = l
+}
+
+// tryApply assigns e the next log index and the current timestamp, and applies it.
+func (tl *testLedger) tryApply(e *Entry) (store.Fate, error) {
+	index, _ := tl.Applied()
+	e.Index, e.Term, e.Stamp = index+1, 1, tl.now
+	return tl.Apply(e)
+}
+
+func (tl *testLedger) apply(e *Entry) {
+	tl.t.Helper()
+	if _, err := tl.tryApply(e); err != nil {
+		tl.t.Fatal(err)
+	}
+}
+
+// advanceClock advances log time by ms milliseconds.
+func (tl *testLedger) advanceClock(ms int64) {
+	tl.t.Helper()
+	tl.now += ms
+	tl.apply(&Entry{Type: EntryTime})
+}
+
+func batchOf(ops ...quipu.Op) *store.Batch {
+	b := new(store.Batch)
+	b.Reset()
+	for i := range ops {
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
+	}
+	return b
+}
+
+// exec applies the operations as one batch and returns the last result.
+func (tl *testLedger) exec(ops ...quipu.Op) quipu.Result {
+	tl.t.Helper()
+	b := batchOf(ops...)
+	tl.sequence++
+	status, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence, Batch: b})
+	if err != nil || status != store.Applied {
+		tl.t.Fatalf("batch %d: got status %v (error %v), want %v", tl.sequence, status, err, store.Applied)
+	}
+	return b.Results[len(ops)-1].Result
+}
+
+// checkpointAndReopen writes a checkpoint and reopens the ledger, which empties all caches.
+func (tl *testLedger) checkpointAndReopen() {
+	tl.t.Helper()
+	if _, _, err := tl.Checkpoint(context.Background()); err != nil {
+		tl.t.Fatal(err)
+	}
+	if err := tl.Close(); err != nil {
+		tl.t.Fatal(err)
+	}
+	tl.open()
+}
+
+func (tl *testLedger) load(ops ...quipu.Op) {
+	tl.t.Helper()
+	if err := tl.Load(context.Background(), ops); err != nil {
+		tl.t.Fatal(err)
+	}
+}
+
+func (tl *testLedger) read(op quipu.Op) quipu.Result {
+	tl.t.Helper()
+	results := make([]quipu.Result, 1)
+	if err := tl.Read(context.Background(), tl.now, []quipu.Op{op}, results); err != nil {
+		tl.t.Fatal(err)
+	}
+	return results[0]
+}
+
+// addFiller writes names, items and request IDs that sort before and after those that tests use. This
+// spreads the test's keys over different sstables.
+func (tl *testLedger) addFiller() {
+	tl.t.Helper()
+	var ops []quipu.Op
+	tl.fillerCount++
+	for i := range 200 {
+		for _, side := range []string{"!", "~"} {
+			name := fmt.Sprintf("%s%028d%02d", side, i, tl.fillerCount)
+			ops = append(ops, op(quipu.KindSet, name, 1, quipu.Options{ID: quipu.RequestID{Key: name}}),
+				itemOp(quipu.KindAddItem, fmt.Sprint(side, tl.fillerCount), name))
+		}
+	}
+	tl.exec(ops...)
+}
+
+// op returns an operation on a name of the default tenant.
+func op(kind quipu.Kind, name string, value int64, options ...quipu.Options) quipu.Op {
+	o := quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Value: value}
+	if len(options) > 0 {
+		o.Options = &options[0]
+	}
+	return o
+}
+
+// itemOp returns an operation on an item set of the default tenant.
+func itemOp(kind quipu.Kind, name, item string) quipu.Op {
+	return quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name, Item: item}
+}

@@ -1,0 +1,391 @@
+package ledger
+
+import (
+	"strings"
+	"unsafe"
+
+	"github.com/quipudb/quipu"
+)
+
+// nameState is the persistent state of a counter or item set.
+type nameState struct {
+	value    int64 // counter value or item count
+	revision uint64
+	expireAt int64          // log time, or 0 for no expiry
+	set      uint64         // set ID, or 0 for a counter
+	kind     quipu.NameKind // KindNone: the name is known to be absent
+}
+
+// cacheEntry is a cached name. It fills one CPU cache line, so a lookup costs two cache misses: one
+// for the index slot and one for the entry. It contains no pointers, so the garbage collector need not
+// scan it. Rarely used data is in nameCache.extras and nameCache.longNames.
+//
+// Entries never move, so change sets refer to them by index.
+type cacheEntry struct {
+	value    int64
+	revision uint64
+	hash     uint64
+	// generation identifies the entry's change set (current or frozen). It is 0 if the entry is clean.
+	generation uint32
+	owner      uint32 // index in nameCache.owners
+	extra      uint32 // index in nameCache.extras plus 1, or 0 for none
+	longName   uint32 // index in nameCache.longNames plus 1, or 0 if the name is inline
+	kind       quipu.NameKind
+	flags      entryFlags
+	nameLen    uint16
+	inlineName [inlineNameBytes]byte
+}
+
+// inlineNameBytes is the length of the longest name that fits in a cacheEntry.
+const inlineNameBytes = 20
+
+type entryFlags uint8
+
+const (
+	// entryReferenced is the reference bit for CLOCK eviction.
+	entryReferenced entryFlags = 1 << iota
+	// entryLive is set while the entry is allocated.
+	entryLive
+	// entryCopied is set once the running checkpoint has copied the entry's frozen value.
+	entryCopied
+)
+
+// entryExtra holds the fields that only item sets and expiring names need.
+type entryExtra struct {
+	expireAt int64
+	set      uint64
+	// indexedExpiry is the name's time in Pebble's expiry index, or 0 for none. It already reflects
+	// the running checkpoint.
+	indexedExpiry int64
+}
+
+// owner is the tenant and keyspace that cache entries belong to. Entries refer to it by index, to
+// avoid pointers. It is freed with its last entry.
+type owner struct {
+	tenant   *tenant
+	keyspace uint64 // 0 if the owner is unused
+	entries  int
+	names    int64 // entries whose name exists
+}
+
+// Estimated memory costs.
+const (
+	entryBytes    = 80 // includes the entry's share of the hash index
+	extraBytes    = 24
+	longNameBytes = 24 // string header and allocator rounding
+	// ownerBytes is the cost of a tenant that has cache entries, excluding its name.
+	ownerBytes = 300
+)
+
+// nameCache is a hash table of names with CLOCK eviction. Ledger.mu guards it.
+//
+// The entries are stored in a slab. The hash index uses open addressing with linear probing, and each
+// slot holds part of the hash, so a probe rarely loads the wrong entry. The index is split into shards
+// that grow independently, because rehashing ten million names at once would block Apply for a second.
+type nameCache struct {
+	shards          [indexShards]indexShard
+	entries         slab[cacheEntry]
+	extras          slab[entryExtra]
+	longNames       slab[string]
+	owners          []owner // index 0 is unused
+	ownerByKeyspace map[uint64]uint32
+	freeOwners      []uint32
+	count           int
+	bytes           int64
+	clockHand       uint32 // next entry that evict examines
+}
+
+// indexShard indexes the names whose hashes have the same top bits.
+type indexShard struct {
+	slots []slot // length is a power of two; at most 3/4 full
+	used  int    // occupied slots, including tombstones
+	live  int
+}
+
+// slot is a hash table slot of an indexShard or an idTable.
+type slot struct {
+	tag uint32 // bits of the hash
+	ref uint32 // entry index or record position plus 1; 0 if empty; tombstone if deleted
+}
+
+const (
+	indexShardBits = 10
+	indexShards    = 1 << indexShardBits
+	initialSlots   = 8
+	tombstone      = ^uint32(0)
+)
+
+// shardOf returns the shard for a hash. The top bits select the shard, the next 32 bits are the tag,
+// and the low bits select the slot.
+func (c *nameCache) shardOf(hash uint64) *indexShard { return &c.shards[hash>>(64-indexShardBits)] }
+
+func tagOf(hash uint64) uint32 { return uint32(hash >> (64 - indexShardBits - 32)) }
+
+func newNameCache() *nameCache {
+	c := &nameCache{owners: make([]owner, 1), ownerByKeyspace: make(map[uint64]uint32)}
+	c.entries.allocChunks = c.allocEntryChunks
+	slots := make([]slot, indexShards*initialSlots)
+	for i := range c.shards {
+		c.shards[i].slots = slots[i*initialSlots : (i+1)*initialSlots : (i+1)*initialSlots]
+	}
+	return c
+}
+
+func (c *nameCache) entry(index uint32) *cacheEntry { return c.entries.at(index) }
+
+// find returns the index of a name's entry.
+func (c *nameCache) find(hash uint64, owner uint32, name string) (uint32, bool) {
+	shard := c.shardOf(hash)
+	mask, tag := uint64(len(shard.slots)-1), tagOf(hash)
+	for i := hash & mask; ; i = (i + 1) & mask {
+		s := shard.slots[i]
+		if s.ref == 0 {
+			return 0, false
+		}
+		if s.tag == tag && s.ref != tombstone && c.matches(s.ref-1, hash, owner, name) {
+			return s.ref - 1, true
+		}
+	}
+}
+
+// matches reports whether the entry at index belongs to the given name.
+func (c *nameCache) matches(index uint32, hash uint64, owner uint32, name string) bool {
+	e := c.entry(index)
+	return e.hash == hash && e.owner == owner && int(e.nameLen) == len(name) && c.name(e) == name
+}
+
+// candidate returns the likely entry for hash without loading the entry, which saves one of find's two
+// cache misses. It has no false negatives, and returns a wrong entry once in billions of names.
+func (c *nameCache) candidate(hash uint64) (uint32, bool) {
+	shard := c.shardOf(hash)
+	mask, tag := uint64(len(shard.slots)-1), tagOf(hash)
+	for i := hash & mask; ; i = (i + 1) & mask {
+		s := shard.slots[i]
+		if s.ref == 0 {
+			return 0, false
+		}
+		if s.tag == tag && s.ref != tombstone {
+			return s.ref - 1, true
+		}
+	}
+}
+
+// prefetch loads the first slot for hash into the CPU cache. It does not branch on the slot, so the
+// cache misses of consecutive calls overlap. The caller must use the result, or the compiler removes
+// the load.
+func (c *nameCache) prefetch(hash uint64) uint64 {
+	slots := c.shardOf(hash).slots
+	return uint64(slots[hash&uint64(len(slots)-1)].tag)
+}
+
+// name returns e's name. The string is valid only until e is removed.
+func (c *nameCache) name(e *cacheEntry) string {
+	if e.longName != 0 {
+		return *c.longNames.at(e.longName - 1)
+	}
+	return unsafe.String(&e.inlineName[0], int(e.nameLen))
+}
+
+func (c *nameCache) tenant(e *cacheEntry) *tenant  { return c.owners[e.owner].tenant }
+func (c *nameCache) keyspace(e *cacheEntry) uint64 { return c.owners[e.owner].keyspace }
+
+// extra returns e's rarely used fields, or the zero value if it has none.
+func (c *nameCache) extra(e *cacheEntry) entryExtra {
+	if e.extra == 0 {
+		return entryExtra{}
+	}
+	return *c.extras.at(e.extra - 1)
+}
+
+func (c *nameCache) setExtra(e *cacheEntry, extra entryExtra) {
+	switch {
+	case e.extra != 0 && extra == entryExtra{}:
+		c.extras.release(e.extra - 1)
+		e.extra = 0
+		c.bytes -= extraBytes
+	case e.extra != 0:
+		*c.extras.at(e.extra - 1) = extra
+	case extra != entryExtra{}:
+		n := c.extras.alloc()
+		*c.extras.at(n) = extra
+		e.extra = n + 1
+		c.bytes += extraBytes
+	}
+}
+
+func (c *nameCache) expireAt(e *cacheEntry) int64 {
+	if e.extra == 0 {
+		return 0
+	}
+	return c.extras.at(e.extra - 1).expireAt
+}
+
+func (c *nameCache) state(e *cacheEntry) nameState {
+	s := nameState{value: e.value, revision: e.revision, kind: e.kind}
+	if e.extra != 0 {
+		extra := c.extras.at(e.extra - 1)
+		s.expireAt, s.set = extra.expireAt, extra.set
+	}
+	return s
+}
+
+func (c *nameCache) setState(e *cacheEntry, s nameState) {
+	c.owners[e.owner].names += countIfExists(s.kind) - countIfExists(e.kind)
+	e.value, e.revision, e.kind = s.value, s.revision, s.kind
+	if e.extra != 0 || s.expireAt != 0 || s.set != 0 {
+		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, indexedExpiry: c.extra(e).indexedExpiry})
+	}
+}
+
+// countIfExists returns 0 for KindNone and 1 otherwise.
+func countIfExists(k quipu.NameKind) int64 {
+	if k == quipu.KindNone {
+		return 0
+	}
+	return 1
+}
+
+// owner returns the owner index of the tenant's current keyspace, or false if the keyspace has no
+// cache entries.
+func (c *nameCache) owner(tn *tenant) (uint32, bool) {
+	if c.owners[tn.owner].keyspace == tn.keyspace {
+		return tn.owner, true
+	}
+	n, ok := c.ownerByKeyspace[tn.keyspace]
+	if ok {
+		tn.owner = n
+	}
+	return n, ok
+}
+
+// ensureOwner is like owner, but creates the owner if needed.
+func (c *nameCache) ensureOwner(tn *tenant) uint32 {
+	n, ok := c.owner(tn)
+	if ok {
+		return n
+	}
+	if f := len(c.freeOwners); f > 0 {
+		n, c.freeOwners = c.freeOwners[f-1], c.freeOwners[:f-1]
+	} else {
+		n = uint32(len(c.owners))
+		c.owners = append(c.owners, owner{})
+	}
+	c.owners[n] = owner{tenant: tn, keyspace: tn.keyspace}
+	c.ownerByKeyspace[tn.keyspace] = n
+	c.bytes += ownerBytes + int64(len(tn.name))
+	tn.owner = n
+	return n
+}
+
+// insert adds a name, which must not be cached yet, and returns the index of its entry.
+func (c *nameCache) insert(hash uint64, tn *tenant, name string, s nameState) uint32 {
+	shard := c.shardOf(hash)
+	if 4*(shard.used+1) > 3*len(shard.slots) {
+		c.grow(shard)
+	}
+	o := c.ensureOwner(tn)
+	c.owners[o].entries++
+	index := c.entries.alloc()
+	e := c.entry(index)
+	*e = cacheEntry{hash: hash, owner: o, flags: entryReferenced | entryLive, nameLen: uint16(len(name))}
+	if copy(e.inlineName[:], name) < len(name) {
+		n := c.longNames.alloc()
+		*c.longNames.at(n) = strings.Clone(name)
+		e.longName = n + 1
+	}
+	c.setState(e, s)
+	if s.expireAt != 0 {
+		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, indexedExpiry: s.expireAt})
+	}
+	shard.put(hash, index)
+	shard.live++
+	c.count++
+	c.bytes += bytesOf(e)
+	return index
+}
+
+// bytesOf returns the memory cost of e, excluding its entryExtra.
+func bytesOf(e *cacheEntry) int64 {
+	if e.longName == 0 {
+		return entryBytes
+	}
+	return entryBytes + longNameBytes + int64(e.nameLen)
+}
+
+func (shard *indexShard) put(hash uint64, index uint32) {
+	mask := uint64(len(shard.slots) - 1)
+	for i := hash & mask; ; i = (i + 1) & mask {
+		if s := &shard.slots[i]; s.ref == 0 || s.ref == tombstone {
+			if s.ref == 0 {
+				shard.used++
+			}
+			*s = slot{tag: tagOf(hash), ref: index + 1}
+			return
+		}
+	}
+}
+
+// grow rehashes a shard to remove its tombstones, and doubles it if more than half of it is live.
+func (c *nameCache) grow(shard *indexShard) {
+	old := shard.slots
+	size := len(old)
+	if 2*shard.live > size {
+		size *= 2
+	}
+	shard.slots, shard.used = make([]slot, size), 0
+	for _, s := range old {
+		if s.ref != 0 && s.ref != tombstone {
+			shard.put(c.entry(s.ref-1).hash, s.ref-1)
+		}
+	}
+}
+
+// remove deletes the entry at index.
+func (c *nameCache) remove(index uint32) {
+	e := c.entry(index)
+	shard := c.shardOf(e.hash)
+	mask := uint64(len(shard.slots) - 1)
+	for i := e.hash & mask; ; i = (i + 1) & mask {
+		if shard.slots[i].ref == index+1 {
+			shard.slots[i].ref = tombstone
+			break
+		}
+	}
+	shard.live--
+	c.count--
+	c.bytes -= bytesOf(e)
+	c.setExtra(e, entryExtra{})
+	if e.longName != 0 {
+		c.longNames.release(e.longName - 1)
+	}
+	o := &c.owners[e.owner]
+	o.names -= countIfExists(e.kind)
+	if o.entries--; o.entries == 0 {
+		delete(c.ownerByKeyspace, o.keyspace)
+		c.bytes -= ownerBytes + int64(len(o.tenant.name))
+		c.freeOwners = append(c.freeOwners, e.owner)
+		*o = owner{}
+	}
+	c.entries.release(index)
+}
+
+// evict removes clean entries that were not recently used, until the cache fits in budget bytes or
+// maxScan entries have been examined. It calls onEvict before each removal.
+func (c *nameCache) evict(budget int64, maxScan int, onEvict func(*cacheEntry)) {
+	for ; c.bytes > budget && maxScan > 0 && c.entries.next > 0; maxScan-- {
+		if c.clockHand >= c.entries.next {
+			c.clockHand = 0
+		}
+		index := c.clockHand
+		c.clockHand++
+		e := c.entry(index)
+		switch {
+		case e.flags&entryLive == 0 || e.generation != 0:
+		case e.flags&entryReferenced != 0:
+			e.flags &^= entryReferenced
+		default:
+			onEvict(e)
+			c.remove(index)
+		}
+	}
+}

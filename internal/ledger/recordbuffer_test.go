@@ -1,0 +1,60 @@
+package ledger
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+// TestRecordBuffer checks that records are read back unchanged and sort by key, including keys with
+// long common prefixes and trailing zeros.
+func TestRecordBuffer(t *testing.T) {
+	key := rapid.Custom(func(t *rapid.T) []byte {
+		prefix := strings.Repeat("a", rapid.IntRange(0, 20).Draw(t, "prefix"))
+		return append([]byte(prefix), rapid.SliceOfN(rapid.SampledFrom([]byte{0, 1, 'a', 255}), 0, 12).Draw(t, "suffix")...)
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		var r recordBuffer
+		var want [][]byte
+		var refs []recordRef
+		for _, k := range rapid.SliceOfN(key, 0, 100).Draw(t, "keys") {
+			value := [][]byte{nil, {}, k}[len(k)%3]
+			pos := r.add(k, value)
+			gotKey, gotValue := r.at(pos)
+			if !bytes.Equal(gotKey, k) || !bytes.Equal(gotValue, value) || (gotValue == nil) != (value == nil) {
+				t.Fatalf("got record %q: %q, want %q: %q", gotKey, gotValue, k, value)
+			}
+			want = append(want, k)
+			refs = append(refs, recordRef{abbreviateKey(k), pos})
+		}
+		all := slices.Collect(r.positions())
+		if !slices.EqualFunc(all, refs, func(pos uint32, p recordRef) bool { return pos == p.pos }) {
+			t.Fatalf("got positions %v, want those of %v", all, refs)
+		}
+		r.sort(refs, 0)
+		slices.SortFunc(want, bytes.Compare)
+		for i, p := range refs {
+			if got, _ := r.at(p.pos); !bytes.Equal(got, want[i]) || p.abbrev != abbreviateKey(got) {
+				t.Fatalf("sorted key %d: got %q with abbreviation %x, want %q", i, got, p.abbrev, want[i])
+			}
+		}
+	})
+}
+
+// TestLargeRecords checks that a record may be larger than a chunk.
+func TestLargeRecords(t *testing.T) {
+	var r recordBuffer
+	var refs []uint32
+	for _, n := range []int{1, recordChunkBytes - 100, 3 * recordChunkBytes, 2, recordChunkBytes, 3} {
+		refs = append(refs, r.add([]byte{byte(n)}, make([]byte, n)))
+	}
+	if got := slices.Collect(r.positions()); !slices.Equal(got, refs) {
+		t.Errorf("got positions %v, want %v", got, refs)
+	}
+	if _, value := r.at(refs[2]); len(value) != 3*recordChunkBytes {
+		t.Errorf("got a value of %d bytes, want %d", len(value), 3*recordChunkBytes)
+	}
+}
