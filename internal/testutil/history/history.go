@@ -1,15 +1,14 @@
-// Package history records what concurrent clients sent and what they were told,
-// and checks it: that one order of the operations explains all answers and
-// keeps real time (linearizability), and that sums are exact.
+// Package history records the operations and results of concurrent clients in tests. It checks that
+// the history is linearizable, using Porcupine, and that counter totals are exact.
 //
-// An operation whose outcome is unknown may take effect at any time after it
-// was sent, or never: its end is open, and its place behind all others, where
-// nobody sees it, stands for never. An operation that was not applied because
-// the node could not serve it had no effect and is left out; one that was
-// refused for the state it met (a bound, the kind of the name) must be refused
-// by that state.
+// Operations that did not succeed are treated as follows:
 //
-// Tests only; nothing of it is linked into the binary.
+//   - An operation with an unknown outcome may take effect at any time after it was sent, or never. It
+//     gets an infinite return time. Ordering it after all other operations represents "never".
+//   - An operation rejected with a retryable code, such as busy, must have no effect. It is omitted
+//     from the history.
+//   - An operation rejected because of the state, such as an add beyond a bound, must be ordered at a
+//     point where the state justifies the rejection.
 package history
 
 import (
@@ -28,19 +27,19 @@ import (
 // Recorder collects the calls of many clients. It is safe for concurrent use.
 type Recorder struct {
 	mu    sync.Mutex
-	clock int64 // counts the invocations and returns in the order they were seen
+	clock int64 // logical clock; ticks at every invocation and return
 	calls []*Call
 }
 
-// Call is one operation of one client: from before it was sent until after its
-// answer was read, retries with the same request id included.
+// Call is one operation of one client, from sending it until receiving its result. It spans any
+// retries with the same request ID.
 type Call struct {
-	recorder *Recorder
-	client   int
-	op       quipu.Op
-	began    int64
-	ended    int64 // 0 while it has not returned
-	result   quipu.Result
+	recorder   *Recorder
+	client     int
+	op         quipu.Op
+	invokedAt  int64
+	returnedAt int64 // 0 until Return
+	result     quipu.Result
 }
 
 // Invoke records that the client is about to send the operation.
@@ -48,29 +47,29 @@ func (r *Recorder) Invoke(client int, op quipu.Op) *Call {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clock++
-	c := &Call{recorder: r, client: client, op: op, began: r.clock}
+	c := &Call{recorder: r, client: client, op: op, invokedAt: r.clock}
 	r.calls = append(r.calls, c)
 	return c
 }
 
-// Return records what the client was told; a call that never returns is
-// unknown. It is called once.
+// Return records the call's result. It may be called at most once. A call that never returns has an
+// unknown outcome.
 func (c *Call) Return(result quipu.Result) {
 	r := c.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clock++
-	c.ended, c.result = r.clock, result
+	c.returnedAt, c.result = r.clock, result
 }
 
 func (c *Call) outcome() quipu.Outcome {
-	if c.ended == 0 {
+	if c.returnedAt == 0 {
 		return quipu.Unknown
 	}
 	return c.result.Outcome()
 }
 
-// Counts returns how many calls ended in each way.
+// Counts returns the number of calls with each outcome.
 func (r *Recorder) Counts() (applied, notApplied, unknown int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -87,10 +86,9 @@ func (r *Recorder) Counts() (applied, notApplied, unknown int) {
 	return applied, notApplied, unknown
 }
 
-// Sum returns between which values a counter must stand that started at 0 and
-// has seen only adds: what was acknowledged, and with it any part of what is
-// unknown. They are equal if nothing is unknown.
-func (r *Recorder) Sum(name string) (least, most int64) {
+// SumBounds returns the range of valid values for a counter that started at 0 and was changed only by
+// adds. A valid value includes all acknowledged adds and any subset of the adds with unknown outcome.
+func (r *Recorder) Sum(name string) (lower, upper int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.calls {
@@ -99,30 +97,30 @@ func (r *Recorder) Sum(name string) (least, most int64) {
 		}
 		switch c.outcome() {
 		case quipu.Applied:
-			least, most = least+c.op.Value, most+c.op.Value
+			lower, upper = lower+c.op.Value, upper+c.op.Value
 		case quipu.Unknown:
-			least, most = least+min(c.op.Value, 0), most+max(c.op.Value, 0)
+			lower, upper = lower+min(c.op.Value, 0), upper+max(c.op.Value, 0)
 		}
 	}
-	return least, most
+	return lower, upper
 }
 
-// CheckSum returns an error unless value is one that Sum allows.
+// CheckSum returns an error if value is outside SumBounds.
 func (r *Recorder) CheckSum(name string, value int64) error {
-	if least, most := r.Sum(name); value < least || value > most {
-		return fmt.Errorf("%s stands at %d, the answers allow %d to %d", name, value, least, most)
+	if lower, upper := r.Sum(name); value < lower || value > upper {
+		return fmt.Errorf("counter %s: got %d, want %d to %d", name, value, lower, upper)
 	}
 	return nil
 }
 
-// Check returns an error unless the recorded calls are linearizable, name by
-// name, from names that were absent. The search is exponential at worst: within
-// the time given it must come to a decision.
-func (r *Recorder) Check(within time.Duration) error {
+// Check returns an error unless the history of each counter and item set is linearizable, assuming
+// that none existed at the start. The search takes exponential time in the worst case, so Check also
+// fails if it exceeds the timeout for any one name.
+func (r *Recorder) Check(timeout time.Duration) error {
 	r.mu.Lock()
 	byName := make(map[string][]porcupine.Operation)
 	for _, c := range r.calls {
-		o := porcupine.Operation{ClientId: c.client, Input: c.op, Call: c.began, Output: c.result, Return: c.ended}
+		o := porcupine.Operation{ClientId: c.client, Input: c.op, Call: c.invokedAt, Output: c.result, Return: c.returnedAt}
 		switch c.outcome() {
 		case quipu.Unknown:
 			o.Output, o.Return = quipu.Result{Code: quipu.CodeUnknown}, math.MaxInt64
@@ -135,19 +133,19 @@ func (r *Recorder) Check(within time.Duration) error {
 	}
 	r.mu.Unlock()
 	for name, ops := range byName {
-		switch porcupine.CheckOperationsTimeout(specification, ops, within) {
+		switch porcupine.CheckOperationsTimeout(specification, ops, timeout) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
-			return fmt.Errorf("no order explains the answers on %s:\n%s", name, print(ops))
+			return fmt.Errorf("history of %s is not linearizable:\n%s", name, formatOps(ops))
 		default:
-			return fmt.Errorf("the %d operations on %s were not decided within %v", len(ops), name, within)
+			return fmt.Errorf("linearizability check of %d operations on %s timed out after %v", len(ops), name, timeout)
 		}
 	}
 	return nil
 }
 
-// print lists the operations by their invocation.
-func print(ops []porcupine.Operation) string {
+// formatOps formats the operations in invocation order, one per line.
+func formatOps(ops []porcupine.Operation) string {
 	var b strings.Builder
 	slices.SortFunc(ops, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 	for _, o := range ops {
@@ -158,44 +156,43 @@ func print(ops []porcupine.Operation) string {
 	return b.String()
 }
 
-// state is a name: a counter's value or a set's items, absent if neither. It is
-// compared with ==.
+// state is the state of one counter or item set. The zero value means that it does not exist.
+// Porcupine compares states with ==.
 type state struct {
 	kind  quipu.NameKind
 	value int64
-	items string // each followed by a line feed, sorted
+	items string // sorted and newline-terminated
 }
 
-// specification is one name, operation by operation.
+// specification is the sequential specification of one counter or item set.
 var specification = porcupine.Model{
 	Init: func() any { return state{} },
 	Step: func(s, input, output any) (bool, any) {
-		op, told := input.(quipu.Op), output.(quipu.Result)
+		op, got := input.(quipu.Op), output.(quipu.Result)
 		after, want := step(s.(state), &op)
 		switch {
-		case told.Code == quipu.CodeUnknown:
+		case got.Code == quipu.CodeUnknown:
 			return true, after
-		case told.Code != want.Code:
+		case got.Code != want.Code:
 			return false, s
-		case told.Code != quipu.CodeOK:
+		case got.Code != quipu.CodeOK:
 			return true, s
 		}
-		return told.Value == want.Value && told.Changed == want.Changed, after
+		return got.Value == want.Value && got.Changed == want.Changed, after
 	},
 }
 
-// step is what docs/reference/semantics.md says of one operation without request id,
-// precondition and expiry: Code, Value and Changed of the result. Deltas and
-// values in histories are small: overflow is not looked at.
+// step applies op to s according to docs/reference/semantics.md. It computes only the result's Code,
+// Value and Changed, and does not model request IDs, preconditions, expiry or overflow.
 func step(s state, op *quipu.Op) (state, quipu.Result) {
-	needs := quipu.KindCounter
+	requiredKind := quipu.KindCounter
 	switch op.Kind {
 	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
-		needs = quipu.KindItems
+		requiredKind = quipu.KindItems
 	case quipu.KindDelete:
-		needs = s.kind
+		requiredKind = s.kind
 	}
-	if s.kind != quipu.KindNone && s.kind != needs {
+	if s.kind != quipu.KindNone && s.kind != requiredKind {
 		return s, quipu.Result{Code: quipu.CodeWrongKind}
 	}
 	line := op.Item + "\n"
@@ -222,30 +219,30 @@ func step(s state, op *quipu.Op) (state, quipu.Result) {
 		return state{}, quipu.Result{}
 	case quipu.KindAddItem:
 		if !has {
-			s.kind, s.items = quipu.KindItems, insert(s.items, line)
+			s.kind, s.items = quipu.KindItems, insertLine(s.items, line)
 		}
 		return s, quipu.Result{Value: s.count(), Changed: !has}
 	case quipu.KindRemoveItem:
 		if has {
-			if s.items = without(s.items, line); s.items == "" {
+			if s.items = removeLine(s.items, line); s.items == "" {
 				s = state{}
 			}
 		}
 		return s, quipu.Result{Value: s.count(), Changed: has}
 	default:
-		panic(fmt.Sprintf("history: %v is not specified", op.Kind))
+		panic(fmt.Sprintf("history: unsupported operation %v", op.Kind))
 	}
 }
 
 func (s state) count() int64 { return int64(strings.Count(s.items, "\n")) }
 
-func insert(items, line string) string {
+func insertLine(items, line string) string {
 	lines := append(slices.Collect(strings.Lines(items)), line)
 	slices.Sort(lines)
 	return strings.Join(lines, "")
 }
 
-func without(items, line string) string {
+func removeLine(items, line string) string {
 	lines := slices.DeleteFunc(slices.Collect(strings.Lines(items)), func(l string) bool { return l == line })
 	return strings.Join(lines, "")
 }

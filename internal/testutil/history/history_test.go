@@ -7,7 +7,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-const patience = 20 * time.Second
+const checkTimeout = 20 * time.Second
 
 func add(name string, delta int64) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: delta}
@@ -21,12 +21,12 @@ func item(kind quipu.Kind, id string) quipu.Op {
 	return quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: "s", Item: id}
 }
 
-func told(value int64) quipu.Result { return quipu.Result{Value: value} }
+func returns(value int64) quipu.Result { return quipu.Result{Value: value} }
 
 func changed(value int64) quipu.Result { return quipu.Result{Value: value, Changed: true} }
 
-// event is one call of a written history: it begins and ends at these times,
-// which give the order only. No end is an unknown outcome.
+// event is one call in a hand-written history. begin and end are logical times. If end is 0, the call
+// never returns.
 type event struct {
 	begin, end int
 	op         quipu.Op
@@ -55,59 +55,66 @@ func record(events []event) *Recorder {
 	return r
 }
 
-// TestCheck: written histories, right and wrong ones. A counter that lost or
-// doubled an increment must be found.
+// TestCheck checks that Check accepts linearizable histories and rejects anomalies such as lost or
+// duplicated increments.
 func TestCheck(t *testing.T) {
 	unknown := quipu.Result{Code: quipu.CodeUnknown}
+	busy := quipu.Result{Code: quipu.CodeBusy}
+	inc, read, addItem := add("c", 1), get("c"), item(quipu.KindAddItem, "i")
 	bounded := add("c", 1)
 	bounded.Options = &quipu.Options{HasUpper: true, Upper: 1}
 	for _, c := range []struct {
-		name   string
-		events []event
-		right  bool
+		name         string
+		events       []event
+		linearizable bool
 	}{
-		{"one after the other", []event{{1, 2, add("c", 1), told(1)}, {3, 4, add("c", 1), told(2)}, {5, 6, get("c"), told(2)}}, true},
-		{"at once, in either order", []event{{1, 4, add("c", 1), told(2)}, {2, 3, add("c", 1), told(1)}, {5, 6, get("c"), told(2)}}, true},
-		{"a lost increment, seen by the next", []event{{1, 2, add("c", 1), told(1)}, {3, 4, add("c", 1), told(1)}}, false},
-		{"a lost increment, seen by a read", []event{{1, 2, add("c", 1), told(1)}, {3, 4, add("c", 1), told(2)}, {5, 6, get("c"), told(1)}}, false},
-		{"a doubled increment, seen by itself", []event{{1, 2, add("c", 1), told(2)}}, false},
-		{"a doubled increment, seen by a read", []event{{1, 2, add("c", 1), told(1)}, {3, 4, get("c"), told(2)}}, false},
-		{"two were told the same", []event{{1, 4, add("c", 1), told(1)}, {2, 3, add("c", 1), told(1)}}, false},
-		{"a stale read", []event{{1, 2, add("c", 1), told(1)}, {3, 4, get("c"), told(0)}}, false},
-		{"a read of what is under way, then without it", []event{{1, 9, add("c", 1), told(1)}, {2, 3, get("c"), told(1)}, {4, 5, get("c"), told(0)}}, false},
-		{"unknown, applied", []event{{1, 2, add("c", 1), unknown}, {3, 4, get("c"), told(1)}}, true},
-		{"unknown, not applied", []event{{1, 2, add("c", 1), unknown}, {3, 4, get("c"), told(0)}}, true},
-		{"unknown, applied late", []event{{1, 2, add("c", 1), unknown}, {3, 4, get("c"), told(0)}, {5, 6, get("c"), told(1)}}, true},
-		{"unknown, applied and taken back", []event{{1, 2, add("c", 1), unknown}, {3, 4, get("c"), told(1)}, {5, 6, get("c"), told(0)}}, false},
-		{"unknown, applied twice", []event{{1, 0, add("c", 1), unknown}, {3, 4, get("c"), told(2)}}, false},
-		{"unknown, applied before it was sent", []event{{1, 2, get("c"), told(1)}, {3, 0, add("c", 1), unknown}}, false},
-		{"not applied, and had no effect", []event{{1, 2, add("c", 1), quipu.Result{Code: quipu.CodeBusy}}, {3, 4, get("c"), told(0)}}, true},
-		{"not applied, but had an effect", []event{{1, 2, add("c", 1), quipu.Result{Code: quipu.CodeBusy}}, {3, 4, get("c"), told(1)}}, false},
-		{"a bound", []event{{1, 2, bounded, told(1)}, {3, 4, bounded, quipu.Result{Code: quipu.CodeOutOfBounds, Value: 1}}}, true},
-		{"a bound passed", []event{{1, 2, bounded, told(1)}, {3, 4, bounded, told(2)}}, false},
-		{"refused below the bound", []event{{1, 2, bounded, quipu.Result{Code: quipu.CodeOutOfBounds}}}, false},
-		{"items", []event{{1, 2, item(quipu.KindAddItem, "i"), changed(1)}, {3, 4, item(quipu.KindAddItem, "i"), told(1)}, {5, 6, item(quipu.KindRemoveItem, "i"), changed(0)}}, true},
-		{"an item that was new twice", []event{{1, 4, item(quipu.KindAddItem, "i"), changed(1)}, {2, 3, item(quipu.KindAddItem, "i"), changed(1)}}, false},
-		{"an item lost", []event{{1, 2, item(quipu.KindAddItem, "i"), changed(1)}, {3, 4, item(quipu.KindCount, ""), told(0)}}, false},
-		{"names stand for themselves", []event{{1, 2, add("c", 1), told(1)}, {3, 4, add("d", 1), told(1)}}, true},
+		{"sequential adds", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(2)}, {5, 6, read, returns(2)}}, true},
+		{"concurrent adds", []event{{1, 4, inc, returns(2)}, {2, 3, inc, returns(1)}, {5, 6, read, returns(2)}}, true},
+		{"lost add seen by the next add", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(1)}}, false},
+		{"lost add seen by a read", []event{{1, 2, inc, returns(1)}, {3, 4, inc, returns(2)}, {5, 6, read, returns(1)}}, false},
+		{"duplicated add seen in its result", []event{{1, 2, inc, returns(2)}}, false},
+		{"duplicated add seen by a read", []event{{1, 2, inc, returns(1)}, {3, 4, read, returns(2)}}, false},
+		{"concurrent adds return the same value", []event{{1, 4, inc, returns(1)}, {2, 3, inc, returns(1)}}, false},
+		{"stale read", []event{{1, 2, inc, returns(1)}, {3, 4, read, returns(0)}}, false},
+		{"non-monotonic reads", []event{{1, 9, inc, returns(1)}, {2, 3, read, returns(1)}, {4, 5, read, returns(0)}}, false},
+		{"unknown, applied", []event{{1, 2, inc, unknown}, {3, 4, read, returns(1)}}, true},
+		{"unknown, not applied", []event{{1, 2, inc, unknown}, {3, 4, read, returns(0)}}, true},
+		{"unknown, applied late", []event{{1, 2, inc, unknown}, {3, 4, read, returns(0)}, {5, 6, read, returns(1)}}, true},
+		{"unknown, rolled back", []event{{1, 2, inc, unknown}, {3, 4, read, returns(1)}, {5, 6, read, returns(0)}}, false},
+		{"unknown, applied twice", []event{{1, 0, inc, unknown}, {3, 4, read, returns(2)}}, false},
+		{"unknown, applied before it was sent", []event{{1, 2, read, returns(1)}, {3, 0, inc, unknown}}, false},
+		{"rejected add has no effect", []event{{1, 2, inc, busy}, {3, 4, read, returns(0)}}, true},
+		{"rejected add has an effect", []event{{1, 2, inc, busy}, {3, 4, read, returns(1)}}, false},
+		{"bound enforced", []event{
+			{1, 2, bounded, returns(1)}, {3, 4, bounded, quipu.Result{Code: quipu.CodeOutOfBounds, Value: 1}},
+		}, true},
+		{"bound exceeded", []event{{1, 2, bounded, returns(1)}, {3, 4, bounded, returns(2)}}, false},
+		{"rejected below the bound", []event{{1, 2, bounded, quipu.Result{Code: quipu.CodeOutOfBounds}}}, false},
+		{"item added twice and removed", []event{
+			{1, 2, addItem, changed(1)}, {3, 4, addItem, returns(1)}, {5, 6, item(quipu.KindRemoveItem, "i"), changed(0)},
+		}, true},
+		{"item reported as new twice", []event{{1, 4, addItem, changed(1)}, {2, 3, addItem, changed(1)}}, false},
+		{"lost item", []event{{1, 2, addItem, changed(1)}, {3, 4, item(quipu.KindCount, ""), returns(0)}}, false},
+		{"counters are independent", []event{{1, 2, inc, returns(1)}, {3, 4, add("d", 1), returns(1)}}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if err := record(c.events).Check(patience); (err == nil) != c.right {
-				t.Errorf("the checker says: %v", err)
+			if err := record(c.events).Check(checkTimeout); (err == nil) != c.linearizable {
+				t.Errorf("Check: got error %v, want linearizable = %v", err, c.linearizable)
 			}
 		})
 	}
 }
 
-// TestSum: what is unknown widens what is allowed, what was refused does not.
-func TestSum(t *testing.T) {
+// TestCheckSum checks that adds with an unknown outcome widen the valid range and rejected adds do
+// not.
+func TestCheckSum(t *testing.T) {
 	r := record([]event{
-		{1, 2, add("c", 5), told(5)}, {3, 0, add("c", 2), quipu.Result{}}, {4, 0, add("c", -1), quipu.Result{}},
-		{5, 6, add("c", 100), quipu.Result{Code: quipu.CodeBusy}}, {7, 8, add("d", 7), told(7)},
+		{1, 2, add("c", 5), returns(5)}, {3, 0, add("c", 2), quipu.Result{}}, {4, 0, add("c", -1), quipu.Result{}},
+		{5, 6, add("c", 100), quipu.Result{Code: quipu.CodeBusy}}, {7, 8, add("d", 7), returns(7)},
 	})
-	for value, right := range map[int64]bool{3: false, 4: true, 5: true, 7: true, 8: false} {
-		if err := r.CheckSum("c", value); (err == nil) != right {
-			t.Errorf("at %d: %v", value, err)
+	for value, valid := range map[int64]bool{3: false, 4: true, 5: true, 7: true, 8: false} {
+		if err := r.CheckSum("c", value); (err == nil) != valid {
+			t.Errorf("CheckSum(%d): got error %v, want valid = %v", value, err, valid)
 		}
 	}
 }

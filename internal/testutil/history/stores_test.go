@@ -19,13 +19,13 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// TestStores: concurrent clients of a pool in front of each store see one
-// order of things; the reference store loses answers and refuses meanwhile.
-func TestStores(t *testing.T) {
+// TestStoresAreLinearizable checks that concurrent clients of a pool see a linearizable history with
+// the in-memory store and the Raft store. The in-memory store also loses results and rejects batches.
+func TestStoresAreLinearizable(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
 		var mu sync.Mutex
 		rng := rand.New(rand.NewPCG(1, 2))
-		linearizable(t, memstore.New(memstore.Config{Fault: func(*store.Batch) memstore.Fault {
+		checkLinearizable(t, memstore.New(memstore.Config{Fault: func(*store.Batch) memstore.Fault {
 			mu.Lock()
 			defer mu.Unlock()
 			switch rng.IntN(40) {
@@ -45,16 +45,16 @@ func TestStores(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		linearizable(t, s)
+		checkLinearizable(t, s)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	})
 }
 
-// linearizable lets clients loose on a store, round by round on names of their
-// own, so that what is unknown in one does not burden the search in the next.
-func linearizable(t *testing.T, s store.Store) {
+// checkLinearizable runs concurrent clients against s and checks their history. Each round uses new
+// names, so that unknown outcomes do not accumulate and slow down the search.
+func checkLinearizable(t *testing.T, s store.Store) {
 	p, err := pool.New(pool.Config{Store: s})
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func linearizable(t *testing.T, s store.Store) {
 			rng := rand.New(rand.NewPCG(uint64(round), uint64(client)))
 			wg.Go(func() {
 				for range 40 {
-					act(p, &r, rng, round, client)
+					runRandomOp(p, &r, rng, round, client)
 				}
 			})
 		}
@@ -85,7 +85,8 @@ func linearizable(t *testing.T, s store.Store) {
 	for round := range rounds {
 		results := make([]quipu.Result, 1)
 		name := fmt.Sprint("sum", round)
-		if err := p.Read(context.Background(), []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}, results); err != nil {
+		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+		if err := p.Read(context.Background(), ops, results); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.CheckSum(name, results[0].Value); err != nil {
@@ -94,15 +95,15 @@ func linearizable(t *testing.T, s store.Store) {
 	}
 }
 
-// act does one operation and records it.
-func act(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
+// runRandomOp executes and records one random operation.
+func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: quipu.KindAdd, Value: int64(1 + rng.IntN(3))}
 	switch n := rng.IntN(20); {
 	case n < 4:
 	case n < 6:
 		op.Kind, op.Value = quipu.KindGet, 0
 	default:
-		// The other names see everything else.
+		// CheckSum requires that only adds change the "sum" counter, so use other names.
 		op.Name, op.Value = fmt.Sprint("c", rng.IntN(2), " ", round), 1
 		switch n {
 		case 6, 7, 8:
@@ -128,7 +129,7 @@ func act(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
 	call := r.Invoke(client, op)
 	if op.Kind.Reads() && rng.IntN(2) == 0 {
 		if err := p.Read(context.Background(), []quipu.Op{op}, results); err != nil {
-			panic(err) // no read of these stores fails
+			panic(err) // no faults are injected into reads
 		}
 	} else {
 		p.Do(context.Background(), []quipu.Op{op}, nil, results)

@@ -1,6 +1,5 @@
-// Package memstore is the reference store: the plain model behind a mutex, in
-// memory only. Nothing survives the process. Tests of the pool and of the edges
-// run on it, and storetest shows with it what the contract means.
+// Package memstore implements an in-memory store.Store for tests, with fault injection. It wraps the
+// reference model in a mutex. Tests of the pool and the API servers use it in place of a real store.
 package memstore
 
 import (
@@ -14,35 +13,36 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Fault is what a Store is told to do to a batch.
+// Fault is a failure to inject into Submit.
 type Fault int
 
 const (
-	// NoFault: apply and answer.
+	// NoFault applies the batch normally.
 	NoFault Fault = iota
-	// FailBefore: refuse the batch, nothing is applied.
+	// FailBefore rejects the batch without applying it.
 	FailBefore
-	// LoseAnswer: apply the batch and answer that it is unknown.
+	// LoseResult applies the batch but reports its outcome as unknown.
 	LoseAnswer
 )
 
-// Config of a Store; the zero value serves.
+// Config configures a Store. The zero value is valid.
 type Config struct {
+	// Settings defaults to the retention and max clock skew in package limit.
 	Settings model.Settings
-	// Now is the clock, time.Now if nil.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
-	// Fault, if not nil, is asked before each batch.
+	// Fault, if not nil, chooses the fault to inject for each submitted batch.
 	Fault func(*store.Batch) Fault
 }
 
-// Store is the reference store. It is safe for concurrent use.
+// Store is an in-memory store. It is safe for concurrent use.
 type Store struct {
 	cfg Config
 
 	mu          sync.Mutex
 	model       *model.Model
 	incarnation [16]byte
-	number      uint64
+	sequence    uint64
 }
 
 var _ store.Store = (*Store)(nil)
@@ -53,7 +53,8 @@ func New(cfg Config) *Store {
 		cfg.Now = time.Now
 	}
 	if cfg.Settings == (model.Settings{}) {
-		cfg.Settings = model.Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
+		cfg.Settings.WindowMs = limit.Window.Milliseconds()
+		cfg.Settings.SkewMs = limit.SkewAllowance.Milliseconds()
 	}
 	s := &Store{cfg: cfg, model: model.New(cfg.Settings), incarnation: [16]byte{1}}
 	s.model.Begin(s.now(), "memory", s.incarnation)
@@ -78,8 +79,8 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 	}
 	s.mu.Lock()
 	s.sweep()
-	s.number++
-	s.model.Apply(s.now(), s.incarnation, s.number, b)
+	s.sequence++
+	s.model.Apply(s.now(), s.incarnation, s.sequence, b)
 	s.mu.Unlock()
 	if fault == LoseAnswer {
 		b.Code = quipu.CodeUnknown
@@ -87,8 +88,7 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 	done(b)
 }
 
-// sweep removes what has expired, as the raft store's sweeper does by entries
-// of its own. s.mu is held.
+// sweep deletes expired names in a separate batch, like the Raft store's sweeper. s.mu must be held.
 func (s *Store) sweep() {
 	s.model.Advance(s.now())
 	ops := s.model.Expired(s.model.Time(), limit.ListPage)
@@ -100,25 +100,23 @@ func (s *Store) sweep() {
 	for i := range ops {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
 	}
-	s.number++
-	s.model.Apply(s.model.Time(), s.incarnation, s.number, &b)
+	s.sequence++
+	s.model.Apply(s.model.Time(), s.incarnation, s.sequence, &b)
 }
 
-// Begin begins an incarnation, as an entry of a log does that a node of that
-// name puts there.
+// Begin starts an incarnation of the named node, as if the node had appended a log entry.
 func (s *Store) Begin(node string, incarnation [16]byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.model.Begin(s.now(), node, incarnation)
 }
 
-// Apply applies a batch under a number of an incarnation, as an entry of a log
-// does, and tells what became of it.
-func (s *Store) Apply(incarnation [16]byte, number uint64, b *store.Batch) store.Fate {
+// Apply applies a batch with the given incarnation and sequence number, as if it came from the log.
+func (s *Store) Apply(incarnation [16]byte, sequence uint64, b *store.Batch) store.Fate {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sweep()
-	return s.model.Apply(s.now(), incarnation, number, b)
+	return s.model.Apply(s.now(), incarnation, sequence, b)
 }
 
 // Resident implements store.Store.
@@ -142,7 +140,7 @@ func (s *Store) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) 
 	return nil
 }
 
-// Stale implements store.Store: there is no other node that could know more.
+// Stale implements store.Store. The age is always 0, because there is only one node.
 func (s *Store) Stale() (store.Reader, time.Duration) { return s, 0 }
 
 // WhenCurrent implements store.Store.
@@ -181,7 +179,7 @@ func (s *Store) UsedIDs(_ context.Context, cursor string, limit int) (store.Used
 	return s.model.UsedIDs(cursor, limit), nil
 }
 
-// Remember implements store.Store.
-func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (fresh int, err error) {
+// ImportIDs implements store.Store.
+func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (added int, err error) {
 	return store.SubmitUsed(ctx, s, ids)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// TestConformance holds the store to the contract of stores.
+// TestConformance checks that the store passes the storetest suite.
 func TestConformance(t *testing.T) {
 	storetest.Run(t, "memory", func(_ *testing.T, cfg storetest.Config) *storetest.Subject {
 		var fault atomic.Int32
@@ -20,8 +20,8 @@ func TestConformance(t *testing.T) {
 		return &storetest.Subject{
 			Store: s,
 			Begin: func(node string, incarnation [16]byte) error { s.Begin(node, incarnation); return nil },
-			Apply: func(incarnation [16]byte, number uint64, b *store.Batch) (store.Fate, error) {
-				return s.Apply(incarnation, number, b), nil
+			Apply: func(incarnation [16]byte, sequence uint64, b *store.Batch) (store.Fate, error) {
+				return s.Apply(incarnation, sequence, b), nil
 			},
 			Inject: func(f storetest.Fault) {
 				fault.Store(int32(map[storetest.Fault]memstore.Fault{
