@@ -1,6 +1,6 @@
-// Package dashboard is the page on /: a node's state, figures and addresses, and
-// how it sees the other nodes. It is one file that loads nothing from elsewhere and
-// reads GET /v1/status and /v1/nodes.
+// Package dashboard serves the status page at /, which shows a node's state, counters and addresses,
+// and its view of the cluster. The page is one self-contained HTML file that polls GET /v1/status and
+// GET /v1/nodes.
 package dashboard
 
 import (
@@ -11,7 +11,7 @@ import (
 //go:embed index.html
 var page []byte
 
-// Handler serves the page.
+// Handler returns a handler that serves the status page.
 func Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		h := w.Header()

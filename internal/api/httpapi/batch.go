@@ -17,11 +17,12 @@ var batchKinds = map[string]quipu.Kind{
 	"expire": quipu.KindExpire, "addItem": quipu.KindAddItem, "removeItem": quipu.KindRemoveItem,
 }
 
-// op turns a row of the body into an operation; header is the request's key.
-func (j *opJSON) op(header quipu.RequestID) (quipu.Op, error) {
+// toOp converts and validates one element of a batch request. headerID is the request's
+// Idempotency-Key, which applies to writes that have no key of their own.
+func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
-		return quipu.Op{}, quipu.Invalid("op", "is %q: it is add, set, reset, delete, get, expire, addItem or removeItem", j.Op)
+		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %q", j.Op)
 	}
 	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: j.Item}
 	switch {
@@ -30,7 +31,7 @@ func (j *opJSON) op(header quipu.RequestID) (quipu.Op, error) {
 	case kind == quipu.KindAdd:
 		op.Value = *j.Delta
 	case j.Delta != nil:
-		return op, quipu.Invalid("delta", "is not taken by %s", j.Op)
+		return op, quipu.Invalid("delta", "is not allowed with %s", j.Op)
 	}
 	switch {
 	case kind == quipu.KindSet && j.Value == nil:
@@ -38,10 +39,10 @@ func (j *opJSON) op(header quipu.RequestID) (quipu.Op, error) {
 	case kind == quipu.KindSet:
 		op.Value = *j.Value
 	case j.Value != nil:
-		return op, quipu.Invalid("value", "is not taken by %s", j.Op)
+		return op, quipu.Invalid("value", "is not allowed with %s", j.Op)
 	}
 	var o quipu.Options
-	if err := j.into(&o); err != nil {
+	if err := j.applyBounds(&o); err != nil {
 		return op, err
 	}
 	var err error
@@ -55,7 +56,7 @@ func (j *opJSON) op(header quipu.RequestID) (quipu.Op, error) {
 		}
 	}
 	if !kind.Reads() {
-		o.ID = header
+		o.ID = headerID
 	}
 	if j.Key != nil {
 		if o.ID, err = quipu.ParseRequestID(*j.Key); err != nil {
@@ -71,14 +72,14 @@ func (j *opJSON) op(header quipu.RequestID) (quipu.Op, error) {
 	return op, op.Validate()
 }
 
-// leastRowBytes is the length of {"op":"get","name":"x"} and a comma.
-const leastRowBytes = 24
+// minOpBytes is the size of the shortest operation, {"op":"get","name":"x"}, plus a comma.
+const minOpBytes = 24
 
-// batchOps reads a batch's body.
-func batchOps(body []byte, header quipu.RequestID) ([]quipu.Op, error) {
-	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/leastRowBytes))
-	err := eachRow(body, "operations", opJSON{Tenant: quipu.DefaultTenant}, func(i int, row *opJSON) error {
-		op, err := row.op(header)
+// parseBatch decodes and validates the body of a batch request.
+func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
+	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
+	err := decodeArray(body, "operations", opJSON{Tenant: quipu.DefaultTenant}, func(i int, elem *opJSON) error {
+		op, err := elem.toOp(headerID)
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
 			return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%d/%s", i, e.Field), Message: fmt.Sprintf("operation %d: %s", i, e.Error())}
 		}
@@ -86,10 +87,10 @@ func batchOps(body []byte, header quipu.RequestID) ([]quipu.Op, error) {
 		return err
 	})
 	if err == nil {
-		err = refuseNull(body)
+		err = rejectNulls(body)
 	}
 	if err == nil && len(ops) == 0 {
-		err = quipu.Invalid("body", "is empty: it needs an operation")
+		err = quipu.Invalid("body", "must contain at least one operation")
 	}
 	if err != nil {
 		return nil, err
@@ -98,21 +99,21 @@ func batchOps(body []byte, header quipu.RequestID) ([]quipu.Op, error) {
 	return ops, nil
 }
 
-func (s *Server) batch(w http.ResponseWriter, r *http.Request) {
-	header, err := unconditionalID(r)
+func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
+	headerID, err := parseBatchHeaders(r)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	body, release, err := s.readBody(w, r)
 	defer release()
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
-	ops, err := batchOps(body, header)
+	ops, err := parseBatch(body, headerID)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	var groups []store.Group
@@ -125,16 +126,16 @@ func (s *Server) batch(w http.ResponseWriter, r *http.Request) {
 	case !atomic && onlyReads(ops):
 		results = s.readBatch(w, r, ops)
 	case r.URL.Query().Has(consistency.name):
-		fail(w, r, quipu.Invalid(consistency.name, "is not taken by a batch that writes, or is atomic"))
+		writeError(w, r, quipu.Invalid(consistency.name, "is not allowed in a batch that writes or is atomic"))
 		return
 	default:
 		results = s.commit(r, ops, groups)
 	}
 	status := http.StatusOK
-	switch at := firstFailure(results); {
-	case at >= 0 && (atomic || wholeRefused(results)):
-		status = statusOf(results[at].Code)
-		retryAfter(w, status)
+	switch failure := primaryFailure(results); {
+	case failure >= 0 && (atomic || isRequestFailure(results)):
+		status = statusOf(results[failure].Code)
+		setRetryAfter(w, status)
 	}
 	applied, replayed := false, false
 	for i := range results {
@@ -142,23 +143,23 @@ func (s *Server) batch(w http.ResponseWriter, r *http.Request) {
 		replayed = replayed || results[i].Replayed
 	}
 	if applied {
-		s.remembered(w, header, replayed)
+		s.setIdempotencyHeaders(w, headerID, replayed)
 	}
 	writeResults(w, r, status, ops, results)
 }
 
-// onlyReads reports whether a batch needs no place in the log.
+// onlyReads reports whether all operations are unconditional reads, which can bypass the log.
 func onlyReads(ops []quipu.Op) bool {
 	return !slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.Reads() || op.Options != nil })
 }
 
-// readBatch answers a batch of reads, all at one point in time.
+// readBatch executes a batch of reads at a single point in time.
 func (s *Server) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.Op) []quipu.Result {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	results := make([]quipu.Result, len(ops))
-	from, _ := s.reader(w, r)
-	if err := from.Read(ctx, ops, results); err != nil {
+	reader, _ := s.reader(w, r)
+	if err := reader.Read(ctx, ops, results); err != nil {
 		w.Header().Del("Age")
 		for i := range results {
 			results[i] = quipu.Result{Code: asError(err).Code}
@@ -167,10 +168,10 @@ func (s *Server) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.O
 	return results
 }
 
-// wholeRefused reports whether the batch as a whole was refused or is unknown: all of
-// it, for one reason that concerns no operation by itself. Where some of it was
-// applied, no status may tell a caller, or a balancer, to send it again.
-func wholeRefused(results []quipu.Result) bool {
+// isRequestFailure reports whether all operations failed with the same request-level error, such as
+// overload or an unknown outcome. Only then may a non-atomic batch return an error status. If part of
+// the batch was applied, an error status could make a client or load balancer resend it.
+func isRequestFailure(results []quipu.Result) bool {
 	c := results[0].Code
 	return (c.Retryable() || c == quipu.CodeTooLarge) && !slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code != c })
 }

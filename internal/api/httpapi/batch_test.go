@@ -11,28 +11,28 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// apart ends each operation of a call in its own way, as a store may that keeps each
-// name for itself.
-type apart struct {
+// scriptedBackend returns a preset code for each operation. It imitates a table store, in which the
+// operations of one request can fail independently.
+type scriptedBackend struct {
 	*pool.Pool
 	codes []quipu.Code
 }
 
-func (a *apart) Do(_ context.Context, _ []quipu.Op, _ []store.Group, results []quipu.Result) {
+func (b *scriptedBackend) Do(_ context.Context, _ []quipu.Op, _ []store.Group, results []quipu.Result) {
 	for i := range results {
-		results[i].Code = a.codes[i]
+		results[i].Code = b.codes[i]
 	}
 }
 
-// TestMixedEnds: the status of a call speaks for all of it. None says "not applied, try
-// again" where something was applied or may have been.
-func TestMixedEnds(t *testing.T) {
+// TestMixedOutcomes checks that the HTTP status never means "not applied, retry" if any operation of
+// the request was applied or may have been.
+func TestMixedOutcomes(t *testing.T) {
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	backend := &apart{Pool: p}
+	backend := &scriptedBackend{Pool: p}
 	s, err := New(Config{Backend: backend})
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestMixedEnds(t *testing.T) {
 	)
 	for _, row := range []struct {
 		codes         [2]quipu.Code
-		batch, atomic int // statuses; 0 for an end that no atomic call has
+		batch, atomic int // expected statuses; 0 if an atomic request cannot produce these codes
 	}{
 		{[2]quipu.Code{ok, ok}, 200, 200},
 		{[2]quipu.Code{deadline, ok}, 200, 0},
@@ -71,10 +71,11 @@ func TestMixedEnds(t *testing.T) {
 			if c.want == 0 {
 				continue
 			}
-			status, body, head := call(s.Handler(), "POST", c.path, c.body)
-			again := status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusInsufficientStorage
-			if status != c.want || (head.Get("Retry-After") != "") != again {
-				t.Errorf("%s, %v: %d, Retry-After %q, want %d: %s", c.path, row.codes, status, head.Get("Retry-After"), c.want, body)
+			status, body, header := doRequest(s.Handler(), "POST", c.path, c.body)
+			retryable := status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusInsufficientStorage
+			if status != c.want || (header.Get("Retry-After") != "") != retryable {
+				t.Errorf("%s, codes %v: got %d with Retry-After %q, want %d; body: %s",
+					c.path, row.codes, status, header.Get("Retry-After"), c.want, body)
 			}
 		}
 	}

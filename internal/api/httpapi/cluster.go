@@ -13,179 +13,203 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Cluster is what the routes about nodes call.
+// Cluster backs the /v1/nodes and /v1/backup routes. It must be safe for concurrent use.
 type Cluster interface {
-	// Nodes lists the cluster's nodes by name.
+	// Nodes returns the cluster's nodes, sorted by name.
 	Nodes() []Node
-	// NodeCounters reads the counters that a node keeps of itself, alive or dead, by
-	// name; none if there never was such a node.
-	NodeCounters(ctx context.Context, from store.Reader, node string) (map[string]int64, error)
-	// RemoveNode takes a node out of the cluster for good, TransferTo makes it the
-	// leader. They return when it is done.
+	// NodeCounters returns the node counters of a live or dead node, keyed by counter name. The map is
+	// empty if the node never existed.
+	NodeCounters(ctx context.Context, reader store.Reader, node string) (map[string]int64, error)
+	// RemoveNode permanently removes a node, and waits for the removal to take effect.
 	RemoveNode(ctx context.Context, node string) error
+	// TransferTo makes a node the leader, and waits for the transfer to complete.
 	TransferTo(ctx context.Context, node string) error
-	// Backup writes all that was acknowledged before the call.
+	// Backup writes a backup that includes every write acknowledged before the call.
 	Backup(ctx context.Context, w io.Writer) error
 }
 
-// ErrRefused: the cluster, or a tenant, can't be changed so.
-var ErrRefused = errors.New("the change was refused")
+// ErrRejected is returned by Cluster and Tenants for a change that is not allowed and was not
+// applied. The server responds with status 409.
+var ErrRefused = errors.New("change rejected")
 
-// Nodes is the answer of GET /v1/nodes.
+// Nodes is the response of GET /v1/nodes.
 type Nodes struct {
-	Leader string `json:"leader" doc:"Name of the leader, empty if this node knows of none."`
+	Leader string `json:"leader" doc:"Name of the leader. Empty if this node does not know of a leader."`
 	Nodes  []Node `json:"nodes" nullable:"false"`
 }
 
-// Node is a node of the cluster, as the one sees it that is asked.
+// Node describes a cluster member as seen by the responding node.
 type Node struct {
 	Name        string `json:"name"`
-	ID          uint64 `json:"id" doc:"Its number in the cluster, another one after each join. Where the nodes are equal: of its last start, with gaps."`
-	Role        string `json:"role" enum:"leader,voter,learner,equal" doc:"equal: the nodes count in a database, where nobody leads."`
-	State       string `json:"state" enum:"alive,dead,unknown" doc:"unknown: it was not heard since this node started."`
-	Lease       string `json:"lease,omitempty" enum:"held,ended,unknown" doc:"What etcd or ZooKeeper tells of it, if that detects failures; unknown: it does not answer."`
-	Peer        string `json:"peer,omitempty" doc:"Address for other nodes."`
+	ID          uint64 `json:"id" doc:"Member ID. Changes when the node rejoins or, with a table store, when it restarts."`
+	Role        string `json:"role" enum:"leader,voter,learner,equal" doc:"Raft role, or 'equal' with a table store, which has no leader."`
+	State       string `json:"state" enum:"alive,dead,unknown" doc:"'unknown' means no contact since the responding node started."`
+	Lease       string `json:"lease,omitempty" enum:"held,ended,unknown" doc:"State of the node's etcd or ZooKeeper lease, if configured."`
+	Peer        string `json:"peer,omitempty" doc:"Address for connections from other nodes."`
 	HTTP        string `json:"http,omitempty"`
 	RESP        string `json:"resp,omitempty"`
-	Incarnation string `json:"incarnation" doc:"Id of its last start."`
-	Applied     uint64 `json:"appliedEntry" doc:"The last entry of the log that it said to have applied."`
-	Lag         uint64 `json:"lagEntries" doc:"How many entries it lacked when it said so; of one that is not alive, how many it lacks now."`
-	LastSeenMs  int64  `json:"lastSeenMs" doc:"How long ago it was heard, -1 if that is not known."`
-	Version     string `json:"version,omitempty" doc:"The program that it runs."`
+	Incarnation string `json:"incarnation" doc:"ID of the node's latest run. Changes on every restart."`
+	Applied     uint64 `json:"appliedEntry" doc:"Index of the last log entry that the node reported as applied."`
+	Lag         uint64 `json:"lagEntries" doc:"Replication lag at the node's last report, or the current lag if it is not alive."`
+	LastSeenMs  int64  `json:"lastSeenMs" doc:"Milliseconds since the last contact, or -1 if unknown."`
+	Version     string `json:"version,omitempty" doc:"Quipu version."`
 }
 
-// NodeCounters is the answer of GET /v1/nodes/{node}/counters.
+// NodeCounters is the response of GET /v1/nodes/{node}/counters.
 type NodeCounters struct {
 	Node     string           `json:"node"`
-	Counters map[string]int64 `json:"counters" doc:"By name, over all lives of the node."`
+	Counters map[string]int64 `json:"counters" doc:"Totals across all restarts of the node, keyed by counter name."`
 	StaleJSON
 }
 
-func (s *Server) clusterTable() []route {
+func (s *Server) clusterRoutes() []route {
 	const node = "/v1/nodes/{node}"
 	return []route{
-		{method: "GET", path: "/v1/nodes", id: "listNodes", tag: "cluster", summary: "List the cluster's nodes as this one sees them.", handler: s.nodes, answer: Nodes{}},
-		{method: "GET", path: node + "/counters", id: "nodeCounters", tag: "cluster", summary: "Read the counters that a node keeps of itself, alive or dead.", handler: s.nodeCounters, query: readQuery, answer: NodeCounters{}, refusals: []int{http.StatusNotFound}},
-		{method: "DELETE", path: node, id: "removeNode", tag: "cluster", summary: "Remove a node from the cluster for good.", handler: s.removeNode, answer: changedNode{}, refusals: []int{http.StatusNotFound, http.StatusConflict}},
-		{method: "POST", path: node + "/transfer", id: "transferLeadership", tag: "cluster", summary: "Make a node the leader.", handler: s.changeNode(s.cfg.Cluster.TransferTo), answer: changedNode{}, refusals: []int{http.StatusConflict}},
-		{method: "GET", path: "/v1/backup", id: "backup", tag: "cluster", summary: "Get a consistent backup of everything, as a tar archive for quipu restore.", handler: s.backup, text: true},
+		{
+			method: "GET", path: "/v1/nodes", id: "listNodes", tag: "cluster",
+			summary: "List the cluster's nodes as seen by this node.",
+			handler: s.handleListNodes, response: Nodes{},
+		},
+		{
+			method: "GET", path: node + "/counters", id: "nodeCounters", tag: "cluster",
+			summary: "Read the node counters of a live or dead node.",
+			handler: s.handleNodeCounters, query: readQuery, response: NodeCounters{},
+			errorStatuses: []int{http.StatusNotFound},
+		},
+		{
+			method: "DELETE", path: node, id: "removeNode", tag: "cluster",
+			summary: "Permanently remove a node from the cluster.",
+			handler: s.handleRemoveNode, response: nodeChangeJSON{},
+			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
+		},
+		{
+			method: "POST", path: node + "/transfer", id: "transferLeadership", tag: "cluster",
+			summary: "Make a node the leader.",
+			handler: s.handleNodeChange(s.cfg.Cluster.TransferTo), response: nodeChangeJSON{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster",
+			summary: "Download a consistent backup as a tar archive for quipu restore.",
+			handler: s.handleBackup, raw: true,
+		},
 	}
 }
 
-// backup sends a backup. Once it has begun an error can only cut it off: a backup
-// that is not whole says so when it is restored.
-func (s *Server) backup(w http.ResponseWriter, r *http.Request) {
+// handleBackup streams a backup. After the first write, the only way to report an error is to abort
+// the response. Restoring a truncated backup fails.
+func (s *Server) handleBackup(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/x-tar")
-	sent := &timedWriter{w: w, control: http.NewResponseController(w), stall: s.cfg.ReadTimeout}
-	err := s.cfg.Cluster.Backup(r.Context(), sent)
+	out := &deadlineWriter{w: w, controller: http.NewResponseController(w), timeout: s.cfg.ReadTimeout}
+	err := s.cfg.Cluster.Backup(r.Context(), out)
 	switch {
 	case err == nil:
-	case !sent.begun:
-		fail(w, r, err)
+	case !out.started:
+		writeError(w, r, err)
 	default:
-		s.cfg.Logger.Error("a backup was cut off", "error", err)
+		s.cfg.Logger.Error("backup aborted", "error", err)
 		panic(http.ErrAbortHandler)
 	}
 }
 
-// timedWriter gives each write its own time: a backup may take as long as it does,
-// but its reader must go on taking it.
-type timedWriter struct {
-	w       io.Writer
-	control *http.ResponseController
-	stall   time.Duration
-	begun   bool
+// deadlineWriter renews the write deadline before each write, so that a backup can take any amount of
+// time as long as the client keeps reading.
+type deadlineWriter struct {
+	w          io.Writer
+	controller *http.ResponseController
+	timeout    time.Duration
+	started    bool
 }
 
-func (t *timedWriter) Write(p []byte) (int, error) {
-	t.begun = true
-	t.control.SetWriteDeadline(time.Now().Add(t.stall))
+func (t *deadlineWriter) Write(p []byte) (int, error) {
+	t.started = true
+	t.controller.SetWriteDeadline(time.Now().Add(t.timeout))
 	return t.w.Write(p)
 }
 
-func (s *Server) nodes(w http.ResponseWriter, r *http.Request) {
-	answer := Nodes{Nodes: s.cfg.Cluster.Nodes()}
-	for _, n := range answer.Nodes {
+func (s *Server) handleListNodes(w http.ResponseWriter, r *http.Request) {
+	response := Nodes{Nodes: s.cfg.Cluster.Nodes()}
+	for _, n := range response.Nodes {
 		if n.Role == "leader" {
-			answer.Leader = n.Name
+			response.Leader = n.Name
 		}
 	}
-	writeJSON(w, r, http.StatusOK, answer)
+	writeJSON(w, r, http.StatusOK, response)
 }
 
-func (s *Server) nodeCounters(w http.ResponseWriter, r *http.Request) {
+func (s *Server) handleNodeCounters(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	name := r.PathValue("node")
-	from, age := s.reader(w, r)
-	switch counters, err := s.cfg.Cluster.NodeCounters(ctx, from, name); {
+	reader, age := s.reader(w, r)
+	switch counters, err := s.cfg.Cluster.NodeCounters(ctx, reader, name); {
 	case err != nil:
 		w.Header().Del("Age")
-		fail(w, r, err)
+		writeError(w, r, err)
 	case len(counters) == 0:
-		noNode(w, r, name)
+		writeNodeNotFound(w, r, name)
 	default:
 		writeJSON(w, r, http.StatusOK, NodeCounters{name, counters, age})
 	}
 }
 
-func refused(err error) problem {
+func rejectedProblem(err error) problem {
 	return problem{
-		Type: problemPrefix + "refused", Title: http.StatusText(http.StatusConflict), Status: http.StatusConflict, Detail: err.Error(),
+		Type: problemPrefix + "rejected", Title: http.StatusText(http.StatusConflict), Status: http.StatusConflict, Detail: err.Error(),
 		Outcome: quipu.NotApplied.String(),
 	}
 }
 
-// mayCome is the end of a change that was begun, and failed or took too long.
-func mayCome(err error) error {
-	return &quipu.Error{Code: quipu.CodeUnknown, Message: "the change may still come; ask again", Cause: err}
+// unknownOutcome wraps the error of a change that failed or timed out after it had started.
+func unknownOutcome(err error) error {
+	return &quipu.Error{Code: quipu.CodeUnknown, Message: "the change may still take effect; retry the request", Cause: err}
 }
 
-type changedNode struct {
+type nodeChangeJSON struct {
 	Node string `json:"node"`
 }
 
-// removeNode answers 404 where a name is wrong: a node that was removed before, by a request
-// whose answer was lost, has left its counters.
-func (s *Server) removeNode(w http.ResponseWriter, r *http.Request) {
+// handleRemoveNode responds with 404 only if the node never existed, so that a removal can be retried
+// after a lost response. A removed node is recognized by the node counters it leaves behind.
+func (s *Server) handleRemoveNode(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("node")
 	if !slices.ContainsFunc(s.cfg.Cluster.Nodes(), func(n Node) bool { return n.Name == name }) {
 		reader, _ := s.cfg.Backend.Stale()
 		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 		defer cancel()
 		if counters, err := s.cfg.Cluster.NodeCounters(ctx, reader, name); err == nil && len(counters) == 0 {
-			noNode(w, r, name)
+			writeNodeNotFound(w, r, name)
 			return
 		}
 	}
-	s.changeNode(s.cfg.Cluster.RemoveNode)(w, r)
+	s.handleNodeChange(s.cfg.Cluster.RemoveNode)(w, r)
 }
 
-func noNode(w http.ResponseWriter, r *http.Request, name string) {
-	notFound(w, r, fmt.Sprintf("there is no node %q, and never was", name))
+func writeNodeNotFound(w http.ResponseWriter, r *http.Request, name string) {
+	writeNotFound(w, r, fmt.Sprintf("node %q not found", name))
 }
 
-// changeNode runs a change of the membership. It may be repeated: what holds
-// already is done.
-func (s *Server) changeNode(change func(context.Context, string) error) http.HandlerFunc {
+// handleNodeChange returns a handler for a membership or leadership change. These changes are
+// idempotent: a change that is already in effect succeeds.
+func (s *Server) handleNodeChange(change func(context.Context, string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 		defer cancel()
 		name := r.PathValue("node")
 		err := func() error {
-			defer s.guard()
+			defer s.crashOnPanic()
 			return change(ctx, name)
 		}()
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = mayCome(err)
+			err = unknownOutcome(err)
 		}
 		switch {
 		case errors.Is(err, ErrRefused):
-			writeProblem(w, r, refused(err))
+			writeProblem(w, r, rejectedProblem(err))
 		case err != nil:
-			fail(w, r, err)
+			writeError(w, r, err)
 		default:
-			writeJSON(w, r, http.StatusOK, changedNode{name})
+			writeJSON(w, r, http.StatusOK, nodeChangeJSON{name})
 		}
 	}
 }

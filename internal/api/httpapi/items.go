@@ -9,40 +9,39 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// The plain items API answers exactly these bytes.
+// Response bodies of POST /items. Clients depend on these exact bytes.
 const (
-	itemsStored  = `{"message":"Success"}`
-	itemsRefused = `{"message":"both values are required"}`
+	itemsSuccessBody      = `{"message":"Success"}`
+	itemsMissingValueBody = `{"message":"both values are required"}`
 )
 
-// errValueMissing: an item has no id or no tenant.
-var errValueMissing = errors.New("a value is missing")
+var errValueMissing = errors.New("item has no ID or no tenant")
 
-func writeExact(w http.ResponseWriter, status int, body string) {
+func writeRawJSON(w http.ResponseWriter, status int, body string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	w.Write([]byte(body))
 }
 
-// postItems adds items to the set quipu.ItemSet of their tenants, all or none.
-func (s *Server) postItems(w http.ResponseWriter, r *http.Request) {
-	id, err := unconditionalID(r)
+// handlePostItems atomically adds each item to the set quipu.DefaultItemSet in the item's tenant.
+func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
+	id, err := parseBatchHeaders(r)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	body, release, err := s.readBody(w, r)
 	defer release()
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	var ops []quipu.Op
-	err = eachRow(body, "items", itemJSON{}, func(_ int, row *itemJSON) error {
-		if row.ID == "" || row.Tenant == "" {
+	err = decodeArray(body, "items", itemJSON{}, func(_ int, item *itemJSON) error {
+		if item.ID == "" || item.Tenant == "" {
 			return errValueMissing
 		}
-		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: row.Tenant, Name: quipu.ItemSet, Item: row.ID}
+		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.ItemSet, Item: item.ID}
 		if !id.IsZero() {
 			op.Options = &quipu.Options{ID: id}
 		}
@@ -53,32 +52,32 @@ func (s *Server) postItems(w http.ResponseWriter, r *http.Request) {
 		return op.Validate()
 	})
 	if errors.Is(err, errValueMissing) {
-		writeExact(w, http.StatusBadRequest, itemsRefused)
+		writeRawJSON(w, http.StatusBadRequest, itemsMissingValueBody)
 		return
 	}
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	if len(ops) > 0 {
 		quipu.NumberIDs(ops)
 		results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
-		if at := firstFailure(results); at >= 0 {
-			writeProblem(w, r, resultProblem(&results[at]))
+		if i := primaryFailure(results); i >= 0 {
+			writeProblem(w, r, resultProblem(&results[i]))
 			return
 		}
-		s.remembered(w, id, results[0].Replayed)
+		s.setIdempotencyHeaders(w, id, results[0].Replayed)
 	}
-	writeExact(w, http.StatusOK, itemsStored)
+	writeRawJSON(w, http.StatusOK, itemsSuccessBody)
 }
 
-func (s *Server) itemsCount(w http.ResponseWriter, r *http.Request) {
+func (s *Server) handleCountTenantItems(w http.ResponseWriter, r *http.Request) {
 	op := quipu.Op{Kind: quipu.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.ItemSet}
 	if err := op.Validate(); err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	if res, _, ok := s.read(w, r, op); ok {
-		writeExact(w, http.StatusOK, `{"count":`+strconv.FormatInt(res.Value, 10)+`}`)
+		writeRawJSON(w, http.StatusOK, `{"count":`+strconv.FormatInt(res.Value, 10)+`}`)
 	}
 }

@@ -14,36 +14,36 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// commonRefusals may come from any route that reaches the store.
-var commonRefusals = []int{
-	http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusTooManyRequests, http.StatusInternalServerError,
-	http.StatusServiceUnavailable, http.StatusGatewayTimeout, http.StatusInsufficientStorage,
+// commonErrorStatuses can be returned by any route that calls the store.
+var commonErrorStatuses = []int{
+	http.StatusBadRequest, http.StatusRequestTimeout, http.StatusRequestEntityTooLarge, http.StatusTooManyRequests,
+	http.StatusInternalServerError, http.StatusServiceUnavailable, http.StatusGatewayTimeout, http.StatusInsufficientStorage,
 }
 
-// document writes the OpenAPI 3.1 document of the table. huma makes the schemas
-// from the Go types; see docs/decisions/0002.
-func document(table []route) []byte {
+// buildOpenAPI returns the OpenAPI 3.1 document for routes. The huma library derives the schemas from
+// the Go types; see docs/decisions/0002.
+func buildOpenAPI(routes []route) []byte {
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
 		Info: &huma.Info{
 			Title: "Quipu", Version: "1", License: &huma.License{Name: "Apache-2.0", Identifier: "Apache-2.0"},
-			Description: "Counters and sets of distinct items that survive: every acknowledged increment is counted exactly once. " +
-				"With the query int64=string on any route, answers hold integers as strings.",
+			Description: "Durable counters and sets of distinct items. Every acknowledged increment is counted exactly once. " +
+				"Add the query parameter int64=string to a /v1 route to receive integers as strings.",
 		},
 		Components: &huma.Components{Schemas: registry},
 	}
-	for i := range table {
-		doc.AddOperation(table[i].operation(registry))
+	for i := range routes {
+		doc.AddOperation(routes[i].operation(registry))
 	}
 	body, err := json.Marshal(doc)
 	if err != nil {
-		panic("httpapi: the document of the routes: " + err.Error()) // of constants: a test sees it
+		panic("httpapi: encode OpenAPI document: " + err.Error()) // the input is static, so tests catch this
 	}
 	return body
 }
 
-// schemaName is the name of a type in the document: addJSON is Add.
+// schemaName returns the OpenAPI schema name of a Go type, for example "Add" for addJSON.
 func schemaName(t reflect.Type, _ string) string {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice || t.Kind() == reflect.Map {
 		t = t.Elem()
@@ -54,6 +54,7 @@ func schemaName(t reflect.Type, _ string) string {
 
 var pathParameter = regexp.MustCompile(`\{(\w+)\}`)
 
+// operation returns the OpenAPI description of the route and adds its schemas to registry.
 func (r *route) operation(registry huma.Registry) *huma.Operation {
 	op := &huma.Operation{
 		Method: r.method, Path: strings.TrimSuffix(r.path, "{$}"), OperationID: r.id, Summary: r.summary, Tags: []string{r.tag},
@@ -61,50 +62,55 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 	}
 	for _, m := range pathParameter.FindAllStringSubmatch(r.path, -1) {
 		op.Parameters = append(op.Parameters, &huma.Param{
-			Name: m[1], In: "path", Required: true, Description: "1 to 512 bytes of UTF-8 without control characters, escaped.", Schema: &huma.Schema{Type: huma.TypeString},
+			Name: m[1], In: "path", Required: true, Schema: &huma.Schema{Type: huma.TypeString},
+			Description: "1 to 512 bytes of UTF-8 without control characters, percent-encoded.",
 		})
 	}
 	for _, q := range r.query {
-		schema := &huma.Schema{Type: q.kind}
-		if q.only != "" {
-			schema.Enum = []any{q.only}
+		schema := &huma.Schema{Type: q.schemaType}
+		if q.allowedValue != "" {
+			schema.Enum = []any{q.allowedValue}
 		}
 		op.Parameters = append(op.Parameters, &huma.Param{Name: q.name, In: "query", Description: q.description, Schema: schema})
 	}
 	if r.writes {
-		op.Parameters = append(op.Parameters, header("Idempotency-Key", "Request id: a UUIDv7, or 1 to 128 visible ASCII characters. A call that carries it takes effect once, however often it is sent."))
-		if !r.noCondition {
+		op.Parameters = append(op.Parameters, headerParam("Idempotency-Key",
+			"Request ID: a UUIDv7, or 1 to 128 visible ASCII characters. Retries with the same ID are applied only once."))
+		if !r.noPreconditions {
 			op.Parameters = append(op.Parameters,
-				header("If-Match", "Refuse unless the name is at this revision, or, for *, exists."),
-				header("If-None-Match", "Only *: refuse unless the name is absent."))
+				headerParam("If-Match", "Apply only if the counter or set has this revision. Use * to require only that it exists."),
+				headerParam("If-None-Match", "Must be *. Apply only if the counter or set does not exist."))
 		}
 	}
-	if r.body != nil {
+	if r.request != nil {
 		op.RequestBody = &huma.RequestBody{
-			Description: "At most " + strconv.Itoa(limit.BodyBytes>>20) + " MiB; no unknown or repeated members.",
-			Required:    reflect.TypeOf(r.body).Kind() == reflect.Slice,
-			Content:     content("application/json", schemaOf(registry, r.body)),
+			Description: "At most " + strconv.Itoa(limit.BodyBytes>>20) + " MiB. Unknown and duplicate fields are rejected.",
+			Required:    reflect.TypeOf(r.request).Kind() == reflect.Slice,
+			Content:     content("application/json", schemaOf(registry, r.request)),
 		}
 	}
-	op.Responses["200"] = r.success(registry)
+	op.Responses["200"] = r.successResponse(registry)
 	if r.id == "readyz" {
-		op.Responses["503"] = &huma.Response{Description: "Not ready, and why.", Content: content("text/plain", &huma.Schema{Type: huma.TypeString})}
+		op.Responses["503"] = &huma.Response{
+			Description: "The node is not ready. The body gives the reason.",
+			Content:     content("text/plain", &huma.Schema{Type: huma.TypeString}),
+		}
 	}
-	if r.text || r.tag == "node" && r.id != "status" {
+	if r.raw || r.tag == "node" && r.id != "status" {
 		return op
 	}
-	for _, status := range append(r.refusals, commonRefusals...) {
-		op.Responses[strconv.Itoa(status)] = r.refusal(registry, status)
+	for _, status := range append(r.errorStatuses, commonErrorStatuses...) {
+		op.Responses[strconv.Itoa(status)] = r.errorResponse(registry, status)
 	}
 	return op
 }
 
-func (r *route) success(registry huma.Registry) *huma.Response {
+func (r *route) successResponse(registry huma.Registry) *huma.Response {
 	out := &huma.Response{Description: "Applied.", Headers: make(map[string]*huma.Param)}
 	if !r.writes {
-		out.Description = "The answer."
+		out.Description = "Success."
 	}
-	if r.text {
+	if r.raw {
 		mediaType := "text/plain"
 		switch r.id {
 		case "dashboard":
@@ -115,36 +121,35 @@ func (r *route) success(registry huma.Registry) *huma.Response {
 		out.Content = content(mediaType, &huma.Schema{Type: huma.TypeString})
 		return out
 	}
-	out.Content = content("application/json", schemaOf(registry, r.answer))
+	out.Content = content("application/json", schemaOf(registry, r.response))
 	text := &huma.Schema{Type: huma.TypeString}
 	if slices.Contains(r.query, consistency) {
-		out.Headers["Age"] = &huma.Param{Description: "Of a stale answer: its age in seconds.", Schema: text}
+		out.Headers["Age"] = &huma.Param{Description: "For stale reads, the age of the data in seconds.", Schema: text}
 	}
 	if r.etag {
-		out.Headers["ETag"] = &huma.Param{Description: "The name's revision, in quotes.", Schema: text}
+		out.Headers["ETag"] = &huma.Param{Description: "Revision of the counter or set, in quotes.", Schema: text}
 	}
 	if r.writes {
-		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "true if the request id was applied before.", Schema: text}
-		out.Headers["Idempotency-Expires"] = &huma.Param{Description: "Until when the request id is remembered at least.", Schema: text}
+		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "'true' if the request ID had already been applied.", Schema: text}
+		out.Headers["Idempotency-Expires"] = &huma.Param{Description: "The request ID is retained at least until this time.", Schema: text}
 	}
 	return out
 }
 
-func (r *route) refusal(registry huma.Registry, status int) *huma.Response {
+func (r *route) errorResponse(registry huma.Registry, status int) *huma.Response {
 	out := &huma.Response{Description: http.StatusText(status), Content: content("application/problem+json", schemaOf(registry, problem{}))}
 	switch {
 	case r.id == "postItems" && status == http.StatusBadRequest:
-		// The plain items API has its own words for a missing value.
+		// POST /items reports a missing value in its own format.
 		out.Content["application/json"] = &huma.MediaType{Schema: schemaOf(registry, messageJSON{})}
 	case r.id == "batch":
-		// A batch that was refused as a whole, or an atomic one, tells of each
-		// operation.
+		// A batch that fails during execution still returns one result per operation.
 		out.Content["application/json"] = &huma.MediaType{Schema: schemaOf(registry, []resultJSON{})}
 	}
 	return out
 }
 
-func header(name, description string) *huma.Param {
+func headerParam(name, description string) *huma.Param {
 	return &huma.Param{Name: name, In: "header", Description: description, Schema: &huma.Schema{Type: huma.TypeString}}
 }
 

@@ -17,32 +17,40 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// examples calls each documented route, by its operationId.
+// examples holds a valid request for each route, keyed by operationId.
 var examples = map[string]struct {
 	path, body string
-	refused    string // a further call that is refused: path, or with a body after a space
+	invalid    string // optional request that must fail, as "path" or "path body"
 }{
-	"addToCounter":       {"/v1/tenants/t/counters/c/add", `{"delta":2,"ttlMs":60000,"upper":9}`, `/v1/tenants/t/counters/c/add {"delta":"x"}`},
-	"resetCounter":       {"/v1/tenants/t/counters/r/reset", ``, `/v1/tenants/_t/counters/c/reset {}`},
-	"getCounter":         {"/v1/tenants/t/counters/c?consistency=stale", ``, `/v1/tenants/t/counters/absent?consistency=stale`},
-	"setCounter":         {"/v1/tenants/t/counters/c", `{"value":-3}`, `/v1/tenants/t/counters/c {}`},
-	"deleteCounter":      {"/v1/tenants/t/counters/r", ``, `/v1/tenants/t/counters/s`},
-	"listCounters":       {"/v1/tenants/t/counters?limit=1&consistency=stale", ``, `/v1/tenants/t/counters?limit=0`},
-	"listSets":           {"/v1/tenants/t/sets", ``, `/v1/tenants/t/sets?limit=1001`},
-	"listItems":          {"/v1/tenants/t/sets/s/items", ``, `/v1/tenants/t/sets/s/items?cursor=%2F`},
-	"addItems":           {"/v1/tenants/t/sets/s/items", `{"items":["a","b"]}`, `/v1/tenants/t/sets/s/items {"items":[]}`},
-	"addItem":            {"/v1/tenants/t/sets/s/items/c", ``, `/v1/tenants/t/sets/c/items/c`},
-	"removeItem":         {"/v1/tenants/t/sets/s/items/c", ``, `/v1/tenants/t/sets/c/items/c`},
-	"hasItem":            {"/v1/tenants/t/sets/s/items/a", ``, `/v1/tenants/t/sets/s/items/x`},
-	"countItems":         {"/v1/tenants/t/sets/s/count", ``, `/v1/tenants/t/sets/c/count`},
-	"deleteSet":          {"/v1/tenants/t/sets/gone", ``, `/v1/tenants/t/sets/c`},
-	"listTenants":        {"/v1/tenants", ``, `/v1/tenants?limit=x`},
-	"dropTenant":         {"/v1/tenants/other", ``, `/v1/tenants/_node`},
-	"getTenant":          {"/v1/tenants/t", ``, `/v1/tenants/t?x=1`},
-	"setTenant":          {"/v1/tenants/t", `{"mode":"strict"}`, `/v1/tenants/t {"mode":"spread"}`},
-	"batch":              {"/v1/batch", `[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`, `/v1/batch?atomic=true [{"op":"addItem","tenant":"t","name":"b","item":"x"}]`},
-	"listRequestIDs":     {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
-	"rememberRequestIDs": {"/v1/request-ids", `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"kept":"AQEAAAAAAAAAAQIAAgAAAA"}]}`, `/v1/request-ids {"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"kept":"x"}]}`},
+	"addToCounter":  {"/v1/tenants/t/counters/c/add", `{"delta":2,"ttlMs":60000,"upper":9}`, `/v1/tenants/t/counters/c/add {"delta":"x"}`},
+	"resetCounter":  {"/v1/tenants/t/counters/r/reset", ``, `/v1/tenants/_t/counters/c/reset {}`},
+	"getCounter":    {"/v1/tenants/t/counters/c?consistency=stale", ``, `/v1/tenants/t/counters/absent?consistency=stale`},
+	"setCounter":    {"/v1/tenants/t/counters/c", `{"value":-3}`, `/v1/tenants/t/counters/c {}`},
+	"deleteCounter": {"/v1/tenants/t/counters/r", ``, `/v1/tenants/t/counters/s`},
+	"listCounters":  {"/v1/tenants/t/counters?limit=1&consistency=stale", ``, `/v1/tenants/t/counters?limit=0`},
+	"listSets":      {"/v1/tenants/t/sets", ``, `/v1/tenants/t/sets?limit=1001`},
+	"listItems":     {"/v1/tenants/t/sets/s/items", ``, `/v1/tenants/t/sets/s/items?cursor=%2F`},
+	"addItems":      {"/v1/tenants/t/sets/s/items", `{"items":["a","b"]}`, `/v1/tenants/t/sets/s/items {"items":[]}`},
+	"addItem":       {"/v1/tenants/t/sets/s/items/c", ``, `/v1/tenants/t/sets/c/items/c`},
+	"removeItem":    {"/v1/tenants/t/sets/s/items/c", ``, `/v1/tenants/t/sets/c/items/c`},
+	"hasItem":       {"/v1/tenants/t/sets/s/items/a", ``, `/v1/tenants/t/sets/s/items/x`},
+	"countItems":    {"/v1/tenants/t/sets/s/count", ``, `/v1/tenants/t/sets/c/count`},
+	"deleteSet":     {"/v1/tenants/t/sets/missing", ``, `/v1/tenants/t/sets/c`},
+	"listTenants":   {"/v1/tenants", ``, `/v1/tenants?limit=x`},
+	"dropTenant":    {"/v1/tenants/other", ``, `/v1/tenants/_node`},
+	"getTenant":     {"/v1/tenants/t", ``, `/v1/tenants/t?x=1`},
+	"setTenant":     {"/v1/tenants/t", `{"mode":"strict"}`, `/v1/tenants/t {"mode":"spread"}`},
+	"batch": {
+		"/v1/batch",
+		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
+		`/v1/batch?atomic=true [{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
+	},
+	"listRequestIDs": {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
+	"importRequestIDs": {
+		"/v1/request-ids",
+		`{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"AQEAAAAAAAAAAQIAAgAAAA"}]}`,
+		`/v1/request-ids {"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"x"}]}`,
+	},
 	"status":             {"/v1/status", ``, ``},
 	"postItems":          {"/items", `[{"id":"item1","tenant":"test"}]`, `/items [{"id":"item1"}]`},
 	"countTenantItems":   {"/items/test/count", ``, ``},
@@ -59,39 +67,47 @@ var examples = map[string]struct {
 	"dashboard":          {"/", ``, ``},
 }
 
-// pair is a cluster of two nodes.
-type pair struct{}
+// fakeCluster is a Cluster of two nodes: the leader n1 and the voter n2.
+type fakeCluster struct{}
 
-func (pair) Nodes() []Node {
-	return []Node{{Name: "n1", ID: 1, Role: "leader", State: "alive", HTTP: "h:1"}, {Name: "n2", ID: 2, Role: "voter", State: "unknown", LastSeenMs: -1}}
+func (fakeCluster) Nodes() []Node {
+	return []Node{
+		{Name: "n1", ID: 1, Role: "leader", State: "alive", HTTP: "h:1"},
+		{Name: "n2", ID: 2, Role: "voter", State: "unknown", LastSeenMs: -1},
+	}
 }
 
-func (pair) NodeCounters(_ context.Context, _ store.Reader, node string) (map[string]int64, error) {
+func (fakeCluster) NodeCounters(_ context.Context, _ store.Reader, node string) (map[string]int64, error) {
 	if node != "n1" {
 		return nil, nil
 	}
 	return map[string]int64{"requests": 5}, nil
 }
 
-func (pair) RemoveNode(_ context.Context, node string) error {
+func (fakeCluster) RemoveNode(_ context.Context, node string) error {
 	if node != "n2" {
-		return fmt.Errorf("%w: there is no node %q", ErrRefused, node)
+		return fmt.Errorf("%w: node %q not found", ErrRefused, node)
 	}
 	return nil
 }
 
-func (p pair) TransferTo(ctx context.Context, node string) error { return p.RemoveNode(ctx, node) }
+func (p fakeCluster) TransferTo(ctx context.Context, node string) error {
+	return p.RemoveNode(ctx, node)
+}
 
-func (pair) Backup(_ context.Context, w io.Writer) error {
+func (fakeCluster) Backup(_ context.Context, w io.Writer) error {
 	_, err := io.WriteString(w, "archive")
 	return err
 }
 
 func exampleStatus(context.Context) (NodeStatus, error) {
-	return NodeStatus{Node: "n1", Reason: "it starts", About: About{Store: "raft", DataDir: "d", LogTime: "t"}, Figures: []Figure{{"requests", 7, 5}}}, nil
+	return NodeStatus{
+		Node: "n1", Reason: "starting", About: About{Store: "raft", DataDir: "d", LogTime: "t"},
+		Figures: []Figure{{"requests", 7, 5}},
+	}, nil
 }
 
-// strictTenants are a store whose tenants are all strict.
+// strictTenants implements Tenants for a store that supports only strict mode.
 type strictTenants struct{}
 
 func (strictTenants) TenantMode(context.Context, string) (string, error) { return "strict", nil }
@@ -103,7 +119,8 @@ func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 	return nil
 }
 
-func documented(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
+// newFullAPI returns a handler with all optional routes enabled, and its OpenAPI document and schemas.
+func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	t.Helper()
 	ids := memstore.New(memstore.Config{})
 	p, err := pool.New(pool.Config{Store: ids})
@@ -112,24 +129,27 @@ func documented(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	}
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
-	s, err := New(Config{Backend: p, Metrics: text, Dashboard: text, Cluster: pair{}, Tenants: strictTenants{}, RequestIDs: ids, Status: exampleStatus})
+	s, err := New(Config{
+		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: ids, Status: exampleStatus,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The same document once more as huma's types, to validate against.
+	// The server keeps only the encoded document, so rebuild it in the form that huma validates
+	// against.
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	doc := &huma.OpenAPI{Components: &huma.Components{Schemas: registry}}
-	for _, r := range s.table() {
+	for _, r := range s.routeTable() {
 		doc.AddOperation(r.operation(registry))
 	}
 	return s.Handler(), doc, registry
 }
 
-// TestDocumentedRoutes calls each documented route and holds its answers, a
-// refused one too, to what the document says of their status.
+// TestDocumentedRoutes checks that every route has an example, and that its success and error
+// responses conform to the OpenAPI document.
 func TestDocumentedRoutes(t *testing.T) {
-	h, doc, registry := documented(t)
-	// In an order in which each finds what it needs.
+	h, doc, registry := newFullAPI(t)
+	// These operations run first because later examples depend on the state they create.
 	order := []string{"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem", "removeItem", "hasItem", "postItems"}
 	operations := make(map[string]*huma.Operation)
 	methods := func(p *huma.PathItem) []*huma.Operation { return []*huma.Operation{p.Get, p.Post, p.Put, p.Delete} }
@@ -139,7 +159,7 @@ func TestDocumentedRoutes(t *testing.T) {
 				continue
 			}
 			if operations[op.OperationID] != nil {
-				t.Errorf("two operations are named %s", op.OperationID)
+				t.Errorf("duplicate operationId %s", op.OperationID)
 			}
 			operations[op.OperationID] = op
 		}
@@ -163,42 +183,42 @@ func TestDocumentedRoutes(t *testing.T) {
 		}
 		seen[id] = true
 		if c := op.Responses["200"].Content["application/json"]; c != nil && c.Schema.Type == huma.TypeObject && id != "openapi" {
-			t.Errorf("%s: the document does not say what its answer holds", id)
+			t.Errorf("%s: the response schema is an untyped object, want a named schema", id)
 		}
 		if example.body != "" {
-			matches(t, registry, op.RequestBody.Content["application/json"].Schema, huma.ModeWriteToServer, id+": the example", example.body)
+			checkSchema(t, registry, op.RequestBody.Content["application/json"].Schema, huma.ModeWriteToServer, id+": the example", example.body)
 		}
-		status, body, head := call(h, op.Method, example.path, example.body)
+		status, body, header := doRequest(h, op.Method, example.path, example.body)
 		if status != http.StatusOK {
-			t.Errorf("%s: status %d, %s", id, status, body)
+			t.Errorf("%s: got %d %s, want 200", id, status, body)
 		}
-		conforms(t, registry, op, status, body, head)
-		if example.refused != "" {
-			path, sent, _ := strings.Cut(example.refused, " ")
-			status, body, head := call(h, op.Method, path, sent)
+		checkResponse(t, registry, op, status, body, header)
+		if example.invalid != "" {
+			path, requestBody, _ := strings.Cut(example.invalid, " ")
+			status, body, header := doRequest(h, op.Method, path, requestBody)
 			if status < 400 {
-				t.Errorf("%s %s: status %d, want a refusal", id, example.refused, status)
+				t.Errorf("%s %s: got status %d, want an error", id, example.invalid, status)
 			}
-			conforms(t, registry, op, status, body, head)
+			checkResponse(t, registry, op, status, body, header)
 		}
 	}
 }
 
-// conforms validates an answer against the document.
-func conforms(t *testing.T, registry huma.Registry, op *huma.Operation, status int, body string, head http.Header) {
+// checkResponse validates a response against the OpenAPI description of op.
+func checkResponse(t *testing.T, registry huma.Registry, op *huma.Operation, status int, body string, header http.Header) {
 	t.Helper()
 	response := op.Responses[strconv.Itoa(status)]
 	if response == nil {
 		t.Errorf("%s: status %d is not documented: %s", op.OperationID, status, body)
 		return
 	}
-	mediaType, _, _ := strings.Cut(head.Get("Content-Type"), ";")
+	mediaType, _, _ := strings.Cut(header.Get("Content-Type"), ";")
 	if mediaType == "" {
 		mediaType = "text/plain"
 	}
 	content := response.Content[mediaType]
 	if content == nil {
-		content = response.Content["text/html"] // the stand-in for the page
+		content = response.Content["text/html"] // the fake dashboard responds with text/plain
 	}
 	if content == nil {
 		t.Errorf("%s: status %d: %q is not documented", op.OperationID, status, mediaType)
@@ -207,29 +227,29 @@ func conforms(t *testing.T, registry huma.Registry, op *huma.Operation, status i
 	if !strings.HasSuffix(mediaType, "json") {
 		return
 	}
-	matches(t, registry, content.Schema, huma.ModeReadFromServer, fmt.Sprintf("%s: status %d", op.OperationID, status), body)
+	checkSchema(t, registry, content.Schema, huma.ModeReadFromServer, fmt.Sprintf("%s: status %d", op.OperationID, status), body)
 }
 
-// matches validates JSON against a schema.
-func matches(t *testing.T, registry huma.Registry, schema *huma.Schema, mode huma.ValidateMode, what, body string) {
+// checkSchema validates a JSON body against a schema.
+func checkSchema(t *testing.T, registry huma.Registry, schema *huma.Schema, mode huma.ValidateMode, label, body string) {
 	t.Helper()
 	var value any
 	if err := json.Unmarshal([]byte(body), &value); err != nil {
-		t.Errorf("%s: %v", what, err)
+		t.Errorf("%s: %v", label, err)
 		return
 	}
 	path, result := huma.NewPathBuffer(nil, 0), &huma.ValidateResult{}
 	huma.Validate(registry, schema, path, mode, value, result)
 	for _, err := range result.Errors {
-		t.Errorf("%s: %v: %s", what, err, body)
+		t.Errorf("%s: %v: %s", label, err, body)
 	}
 }
 
-// TestDocument: the document stands for itself: each reference has its target,
-// each part of a path its parameter, and nothing loads from elsewhere.
-func TestDocument(t *testing.T) {
-	h, _, _ := documented(t)
-	status, body, _ := call(h, "GET", "/openapi.json", "")
+// TestDocumentIsSelfContained checks that /openapi.json defines every schema it references, declares
+// every path parameter, and contains no external URLs.
+func TestDocumentIsSelfContained(t *testing.T) {
+	h, _, _ := newFullAPI(t)
+	status, body, _ := doRequest(h, "GET", "/openapi.json", "")
 	var doc struct {
 		OpenAPI string
 		Paths   map[string]map[string]struct {
@@ -240,15 +260,15 @@ func TestDocument(t *testing.T) {
 		Components struct{ Schemas map[string]any }
 	}
 	if err := json.Unmarshal([]byte(body), &doc); status != 200 || err != nil || doc.OpenAPI != "3.1.0" {
-		t.Fatalf("status %d, %v, version %q", status, err, doc.OpenAPI)
+		t.Fatalf("got status %d, error %v, version %q; want 200, nil, 3.1.0", status, err, doc.OpenAPI)
 	}
 	if strings.Contains(body, "$schema") || strings.Contains(body, "http://") || strings.Contains(body, "https://") {
-		t.Error("the document points elsewhere")
+		t.Error("the document contains an external reference")
 	}
 	for _, part := range strings.Split(body, `"$ref":"#/components/schemas/`)[1:] {
 		name, _, _ := strings.Cut(part, `"`)
 		if doc.Components.Schemas[name] == nil {
-			t.Errorf("there is no schema %s", name)
+			t.Errorf("schema %s is referenced but not defined", name)
 		}
 	}
 	for path, item := range doc.Paths {
@@ -263,7 +283,7 @@ func TestDocument(t *testing.T) {
 				}
 			}
 			if op.OperationID == "" || op.Responses["200"] == nil {
-				t.Errorf("%s %s has no id or answer", method, path)
+				t.Errorf("%s %s lacks an operationId or a 200 response", method, path)
 			}
 		}
 	}

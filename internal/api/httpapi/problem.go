@@ -14,8 +14,7 @@ import (
 
 const problemPrefix = "urn:quipu:problem:"
 
-// status is an HTTP status: a number also where the caller wants 64-bit
-// integers as strings.
+// status is an HTTP status code. It is encoded as a JSON number even with ?int64=string.
 type status int
 
 // MarshalJSONTo implements json.MarshalerTo.
@@ -23,8 +22,7 @@ func (s status) MarshalJSONTo(e *jsontext.Encoder) error {
 	return e.WriteValue(strconv.AppendInt(nil, int64(s), 10))
 }
 
-// statuses maps codes to statuses.
-var statuses = map[quipu.Code]int{
+var statusByCode = map[quipu.Code]int{
 	quipu.CodeOK:           http.StatusOK,
 	quipu.CodeWrongKind:    http.StatusConflict,
 	quipu.CodeOverflow:     http.StatusConflict,
@@ -48,13 +46,13 @@ var statuses = map[quipu.Code]int{
 }
 
 func statusOf(c quipu.Code) int {
-	if s, ok := statuses[c]; ok {
+	if s, ok := statusByCode[c]; ok {
 		return s
 	}
 	return http.StatusInternalServerError
 }
 
-// asError gives an error that has no code of ours one.
+// asError converts err to a *quipu.Error, assigning a code if it has none.
 func asError(err error) *quipu.Error {
 	e := (*quipu.Error)(nil)
 	switch {
@@ -70,8 +68,8 @@ func asError(err error) *quipu.Error {
 func newProblem(err error) problem {
 	e := asError(err)
 	code := statusOf(e.Code)
-	if e == errSlowBody {
-		code = http.StatusRequestTimeout // the caller's doing: a balancer must not take the node for slow
+	if e == errBodyTimeout {
+		code = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
 	return problem{
 		Type: problemPrefix + e.Code.String(), Title: http.StatusText(code), Status: status(code), Detail: e.Error(), Field: e.Field,
@@ -79,6 +77,8 @@ func newProblem(err error) problem {
 	}
 }
 
+// resultProblem describes a failed operation. If the state of the counter or set caused the failure,
+// the problem includes that state.
 func resultProblem(r *quipu.Result) problem {
 	p := newProblem(r.Err())
 	switch r.Code {
@@ -95,30 +95,35 @@ func resultProblem(r *quipu.Result) problem {
 
 func writeProblem(w http.ResponseWriter, r *http.Request, p problem) {
 	w.Header().Set("Content-Type", "application/problem+json")
-	retryAfter(w, int(p.Status))
-	body, _ := json.Marshal(p, json.StringifyNumbers(intString(r))) // of plain fields: never fails
+	setRetryAfter(w, int(p.Status))
+	body, _ := json.Marshal(p, json.StringifyNumbers(wantsQuotedInts(r))) // cannot fail for these field types
 	w.WriteHeader(int(p.Status))
 	w.Write(append(body, '\n'))
 }
 
-// retryAfter says when to try again, with the statuses of what passes by itself.
-func retryAfter(w http.ResponseWriter, status int) {
+// setRetryAfter sets the Retry-After header if status indicates a transient condition.
+func setRetryAfter(w http.ResponseWriter, status int) {
 	switch status {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:
 		w.Header().Set("Retry-After", "1")
 	}
 }
 
-func fail(w http.ResponseWriter, r *http.Request, err error) { writeProblem(w, r, newProblem(err)) }
+func writeError(w http.ResponseWriter, r *http.Request, err error) {
+	writeProblem(w, r, newProblem(err))
+}
 
-// Refuse answers with an error as all routes do, for who serves before the API can.
-func Refuse(w http.ResponseWriter, r *http.Request, err error) { fail(w, r, err) }
+// WriteError writes err as an application/problem+json response. Handlers outside this package, such
+// as a node's startup handler, use it to report errors in the API's format.
+func Refuse(w http.ResponseWriter, r *http.Request, err error) { writeError(w, r, err) }
 
-func notFound(w http.ResponseWriter, r *http.Request, what string) { writeProblem(w, r, absent(what)) }
+func writeNotFound(w http.ResponseWriter, r *http.Request, detail string) {
+	writeProblem(w, r, notFoundProblem(detail))
+}
 
-func absent(what string) problem {
+func notFoundProblem(detail string) problem {
 	return problem{
 		Type: problemPrefix + "not-found", Title: http.StatusText(http.StatusNotFound), Status: http.StatusNotFound,
-		Detail: what, Outcome: quipu.NotApplied.String(),
+		Detail: detail, Outcome: quipu.NotApplied.String(),
 	}
 }

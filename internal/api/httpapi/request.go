@@ -19,16 +19,17 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// errSlowBody: the body did not come in time. The caller may send it again.
-var errSlowBody = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Message: "body did not come in time, nothing was applied"}
+// errBodyTimeout means that the body did not arrive within Config.ReadTimeout. The client may retry.
+var errBodyTimeout = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Message: "timed out reading the body; nothing was applied"}
 
-// readBody reads a body within the limits, of itself and of all bodies
-// together. release gives its memory back to the latter.
+// readBody reads the request body. It enforces the size limit of one body and the memory budget shared
+// by all in-flight bodies. The caller must call release, even after an error, to return the body's
+// share of the budget.
 func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, release func(), err error) {
-	held := 0
-	release = func() { s.bodies.Add(int64(-held)) }
+	charged := 0
+	release = func() { s.bodyBytes.Add(int64(-charged)) }
 	in := http.MaxBytesReader(w, r.Body, limit.BodyBytes)
-	body = make([]byte, 0, min(max(r.ContentLength+1, 512), freeBodyBytes)) // one more, to read the end
+	body = make([]byte, 0, min(max(r.ContentLength+1, 512), smallBodyBytes)) // +1 to reach EOF without growing
 	for {
 		n, err := in.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
@@ -38,22 +39,24 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, 
 		if len(body) < cap(body) {
 			continue
 		}
-		// What a body holds is counted as it comes, not as it was announced, and
-		// small ones are free: a few that come slowly shut nobody out.
-		grown := min(2*cap(body), limit.BodyBytes+512)
-		if grown > freeBodyBytes {
-			if s.bodies.Add(int64(grown-held)) > s.cfg.BodiesBytes {
-				held = grown
-				return nil, release, &quipu.Error{Code: quipu.CodeBusy, Field: "body", Message: "the bodies under way hold too much memory, nothing was applied"}
+		// Charge the budget as data arrives rather than by Content-Length, and exempt small bodies, so
+		// that a few slow clients cannot lock out the others.
+		newCap := min(2*cap(body), limit.BodyBytes+512)
+		if newCap > smallBodyBytes {
+			if s.bodyBytes.Add(int64(newCap-charged)) > s.cfg.TotalBodyBytes {
+				charged = newCap
+				return nil, release, &quipu.Error{
+					Code: quipu.CodeBusy, Field: "body", Message: "too many large request bodies in flight; nothing was applied",
+				}
 			}
-			held = grown
+			charged = newCap
 		}
-		body = append(make([]byte, 0, grown), body...)
+		body = append(make([]byte, 0, newCap), body...)
 	}
 }
 
-// freeBodyBytes is up to where a body does not count against the limit of all.
-const freeBodyBytes = 64 << 10
+// smallBodyBytes is the largest buffer that does not count against Config.TotalBodyBytes.
+const smallBodyBytes = 64 << 10
 
 func bodyError(err error) error {
 	switch tooLarge := (*http.MaxBytesError)(nil); {
@@ -62,14 +65,14 @@ func bodyError(err error) error {
 	case errors.As(err, &tooLarge):
 		return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf("body is larger than %d bytes", limit.BodyBytes)}
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return errSlowBody
+		return errBodyTimeout
 	default:
-		return quipu.Invalid("body", "can't be read: %v", err)
+		return quipu.Invalid("body", "cannot be read: %v", err)
 	}
 }
 
-// decode reads a JSON body into v: no unknown or repeated members, valid UTF-8,
-// integers that fit. An empty body leaves v as it is.
+// decode reads a JSON body into v. It rejects unknown and duplicate fields, nulls, invalid UTF-8 and
+// out-of-range integers. An empty body leaves v unchanged.
 func (s *Server) decode(w http.ResponseWriter, r *http.Request, v any) error {
 	body, release, err := s.readBody(w, r)
 	defer release()
@@ -80,20 +83,19 @@ func (s *Server) decode(w http.ResponseWriter, r *http.Request, v any) error {
 }
 
 func unmarshal(body []byte, v any) error {
-	if err := json.Unmarshal(body, v, strict); err != nil {
-		return malformed(err)
+	if err := json.Unmarshal(body, v, rejectUnknownFields); err != nil {
+		return decodeError(err)
 	}
-	return refuseNull(body)
+	return rejectNulls(body)
 }
 
-// strict refuses members that we do not know: a misspelt "lower" must not be
-// an add without a bound.
-var strict = json.RejectUnknownMembers(true)
+// rejectUnknownFields keeps a typo from being ignored. For example, a misspelled "lower" must not
+// result in an unbounded add.
+var rejectUnknownFields = json.RejectUnknownMembers(true)
 
-// refuseNull refuses a null anywhere in a body that is well formed. The
-// decoder takes one for a member that is missing, and a delta that a client
-// failed to compute must not add 1.
-func refuseNull(body []byte) error {
+// rejectNulls returns an error if body, which must be valid JSON, contains a null. The decoder treats
+// null like an omitted field, so a delta that the client failed to compute would default to 1.
+func rejectNulls(body []byte) error {
 	if !bytes.Contains(body, []byte("null")) {
 		return nil
 	}
@@ -101,42 +103,42 @@ func refuseNull(body []byte) error {
 	for {
 		token, err := d.ReadToken()
 		if err != nil {
-			return nil // the end
+			return nil // end of input
 		}
 		if token.Kind() == 'n' {
-			return quipu.Invalid(fieldAt(d.StackPointer()), "is null: leave it out, or give it a value")
+			return quipu.Invalid(fieldAt(d.StackPointer()), "must not be null; omit it or provide a value")
 		}
 	}
 }
 
-// eachRow reads a body that is an array of at most limit.BatchOps objects, and
-// calls visit with each: what is beyond the limit is not even decoded. A row
-// begins as first, and is used again for the next.
-func eachRow[T any](body []byte, what string, first T, visit func(i int, row *T) error) error {
-	d := jsontext.NewDecoder(bytes.NewBuffer(body), strict)
+// decodeArray decodes a JSON array one element at a time and calls visit for each. It fails as soon as
+// the array exceeds limit.BatchOps elements. The value passed to visit is reused, and is reset to
+// defaults before each element. noun is the plural name of the elements, for error messages.
+func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, elem *T) error) error {
+	d := jsontext.NewDecoder(bytes.NewBuffer(body), rejectUnknownFields)
 	if d.PeekKind() != '[' {
 		if _, err := d.ReadValue(); err != nil {
-			return malformed(err)
+			return decodeError(err)
 		}
-		return quipu.Invalid("body", "is not an array of %s", what)
+		return quipu.Invalid("body", "must be an array of %s", noun)
 	}
 	d.ReadToken()
-	row := new(T)
+	elem := new(T)
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == limit.BatchOps {
-			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf("body has more than %d %s", limit.BatchOps, what)}
+			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "body", Message: fmt.Sprintf("body has more than %d %s", limit.BatchOps, noun)}
 		}
-		*row = first
-		if err := json.UnmarshalDecode(d, row); err != nil {
-			return malformed(err)
+		*elem = defaults
+		if err := json.UnmarshalDecode(d, elem); err != nil {
+			return decodeError(err)
 		}
-		if err := visit(i, row); err != nil {
+		if err := visit(i, elem); err != nil {
 			return err
 		}
 	}
 	d.ReadToken()
 	if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
-		return quipu.Invalid("body", "is malformed: something follows the array")
+		return quipu.Invalid("body", "is malformed: unexpected data after the array")
 	}
 	return nil
 }
@@ -148,18 +150,18 @@ func fieldAt(p jsontext.Pointer) string {
 	return strings.TrimPrefix(string(p), "/")
 }
 
-// malformed names the place where a body can't be decoded.
-func malformed(err error) error {
+// decodeError converts a JSON decoding error to a *quipu.Error that names the offending field.
+func decodeError(err error) error {
 	if e := (*quipu.Error)(nil); errors.As(err, &e) {
-		return e // of a type of ours
+		return e // from a custom unmarshaler, such as itemIDs
 	}
 	if se := (*json.SemanticError)(nil); errors.As(err, &se) {
 		field := fieldAt(se.JSONPointer)
 		if errors.Is(err, json.ErrUnknownName) {
-			return quipu.Invalid(field, "is not taken here")
+			return quipu.Invalid(field, "is not a known field")
 		}
-		if takes := typeNames[kindOf(se.GoType)]; takes != "" {
-			return quipu.Invalid(field, "is malformed: it takes %s", takes)
+		if expected := typeNames[kindOf(se.GoType)]; expected != "" {
+			return quipu.Invalid(field, "is malformed: expected %s", expected)
 		}
 		return quipu.Invalid(field, "is malformed: %v", err)
 	}
@@ -170,7 +172,7 @@ func malformed(err error) error {
 	return quipu.Invalid(field, "is malformed: %v", err)
 }
 
-// typeNames say what a member takes, by the kind of its Go type.
+// typeNames describes the JSON value expected for each kind of Go type.
 var typeNames = map[reflect.Kind]string{
 	reflect.Int64:  "an integer from -9223372036854775808 to 9223372036854775807",
 	reflect.Uint64: "an integer from 0 to 18446744073709551615",
@@ -186,7 +188,7 @@ func kindOf(t reflect.Type) reflect.Kind {
 	return t.Kind()
 }
 
-// expiry: set is meant where a time is given and nothing else said.
+// expiry validates and converts the expiry options. The mode defaults to "set" if ttlMs is present.
 func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 	var out quipu.Expiry
 	mode := x.Expiry
@@ -194,7 +196,7 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 		mode = "set"
 	}
 	if x.TTLMs != nil && (mode == "keep" || mode == "remove") {
-		return out, quipu.Invalid("ttlMs", "is not taken with expiry %q", mode)
+		return out, quipu.Invalid("ttlMs", "is not allowed with expiry %q", mode)
 	}
 	switch mode {
 	case "", "keep":
@@ -203,10 +205,10 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 		return quipu.Expiry{Mode: quipu.ExpiryRemove}, nil
 	case "set", "ifNone":
 		if x.TTLMs == nil {
-			return out, quipu.Invalid("ttlMs", "is missing: expiry %q needs it", mode)
+			return out, quipu.Invalid("ttlMs", "is required with expiry %q", mode)
 		}
 		if *x.TTLMs <= 0 {
-			return out, quipu.Invalid("ttlMs", "is %d: it must be above 0", *x.TTLMs)
+			return out, quipu.Invalid("ttlMs", "must be positive, not %d", *x.TTLMs)
 		}
 		out = quipu.Expiry{Mode: quipu.ExpirySet, Ms: *x.TTLMs}
 		if mode == "ifNone" {
@@ -214,11 +216,11 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 		}
 		return out, nil
 	default:
-		return out, quipu.Invalid("expiry", "is %q: it is set, keep, ifNone or remove", mode)
+		return out, quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %q", mode)
 	}
 }
 
-func (b BoundsJSON) into(o *quipu.Options) error {
+func (b BoundsJSON) applyBounds(o *quipu.Options) error {
 	if b.Lower != nil {
 		o.Lower, o.HasLower = *b.Lower, true
 	}
@@ -230,123 +232,124 @@ func (b BoundsJSON) into(o *quipu.Options) error {
 	case "saturate":
 		o.Saturate = true
 	default:
-		return quipu.Invalid("overflow", "is %q: it is reject or saturate", b.Overflow)
+		return quipu.Invalid("overflow", "must be reject or saturate, not %q", b.Overflow)
 	}
 	return nil
 }
 
-// single returns a header that may come once. One that is there but empty is
-// not taken for none: its sender relies on it.
-func single(r *http.Request, name string) (value string, given bool, err error) {
+// singleHeader returns a header that may appear at most once. An empty header counts as present: the
+// client meant it to have an effect, so it must not be ignored.
+func singleHeader(r *http.Request, name string) (value string, present bool, err error) {
 	switch values := r.Header.Values(name); len(values) {
 	case 0:
 		return "", false, nil
 	case 1:
 		return values[0], true, nil
 	default:
-		return "", true, quipu.Invalid(name, "comes %d times: it is taken once", len(values))
+		return "", true, quipu.Invalid(name, "must appear only once, not %d times", len(values))
 	}
 }
 
-// requestID reads Idempotency-Key.
-func requestID(r *http.Request) (quipu.RequestID, error) {
-	key, given, err := single(r, "Idempotency-Key")
-	if !given || err != nil {
+// parseRequestID parses the Idempotency-Key header. It returns the zero ID if the header is absent.
+func parseRequestID(r *http.Request) (quipu.RequestID, error) {
+	key, present, err := singleHeader(r, "Idempotency-Key")
+	if !present || err != nil {
 		return quipu.RequestID{}, err
 	}
 	id, err := quipu.ParseRequestID(strings.Trim(key, `"`))
 	if e := (*quipu.Error)(nil); errors.As(err, &e) {
-		return id, &quipu.Error{Code: e.Code, Field: "Idempotency-Key", Message: "Idempotency-" + strings.ToUpper(e.Message[:1]) + e.Message[1:]}
+		// Name the header in the message: "key is ..." becomes "Idempotency-Key is ...".
+		message := "Idempotency-Key " + strings.TrimPrefix(e.Message, e.Field+" ")
+		return id, &quipu.Error{Code: e.Code, Field: "Idempotency-Key", Message: message}
 	}
 	return id, err
 }
 
-// precondition reads If-Match and If-None-Match.
-func precondition(r *http.Request) (quipu.Precondition, error) {
+// parsePrecondition parses the If-Match and If-None-Match headers.
+func parsePrecondition(r *http.Request) (quipu.Precondition, error) {
 	var p quipu.Precondition
-	match, some, err := single(r, "If-Match")
+	match, hasMatch, err := singleHeader(r, "If-Match")
 	if err != nil {
 		return p, err
 	}
-	noneMatch, none, err := single(r, "If-None-Match")
+	noneMatch, hasNoneMatch, err := singleHeader(r, "If-None-Match")
 	switch {
 	case err != nil:
 		return p, err
-	case some && none:
-		return p, quipu.Invalid("If-None-Match", "comes beside If-Match: no name meets both")
+	case hasMatch && hasNoneMatch:
+		return p, quipu.Invalid("If-None-Match", "cannot be combined with If-Match")
 	case match == "*":
 		return quipu.Precondition{Kind: quipu.IfExists}, nil
-	case some:
+	case hasMatch:
 		n, err := strconv.ParseUint(strings.Trim(match, `"`), 10, 64)
 		if err != nil {
-			return p, quipu.Invalid("If-Match", "is %q: it is a revision in quotes, or *", match)
+			return p, quipu.Invalid("If-Match", "must be a quoted revision or *, not %q", match)
 		}
 		return quipu.Precondition{Kind: quipu.IfRevision, Revision: n}, nil
-	case none && noneMatch != "*":
-		return p, quipu.Invalid("If-None-Match", "is %q: only * is served", noneMatch)
-	case none:
+	case hasNoneMatch && noneMatch != "*":
+		return p, quipu.Invalid("If-None-Match", "must be *, not %q", noneMatch)
+	case hasNoneMatch:
 		return quipu.Precondition{Kind: quipu.IfAbsent}, nil
 	}
 	return p, nil
 }
 
-// unconditionalID reads Idempotency-Key for a call on many names, and refuses
-// the preconditions, which it could not check.
-func unconditionalID(r *http.Request) (quipu.RequestID, error) {
+// parseBatchHeaders returns the request ID of a request that can write several counters or sets. It
+// rejects precondition headers, because there is no single revision to check them against.
+func parseBatchHeaders(r *http.Request) (quipu.RequestID, error) {
 	for _, name := range []string{"If-Match", "If-None-Match"} {
 		if len(r.Header.Values(name)) > 0 {
-			return quipu.RequestID{}, quipu.Invalid(name, "is not taken by %s: it writes several names", r.URL.Path)
+			return quipu.RequestID{}, quipu.Invalid(name, "is not supported by %s, which can write several counters or sets", r.URL.Path)
 		}
 	}
-	return requestID(r)
+	return parseRequestID(r)
 }
 
-// options gathers what a writing call carries in its headers; nil if nothing.
-func headerOptions(r *http.Request) (*quipu.Options, error) {
-	id, err := requestID(r)
+// parseWriteHeaders returns the request ID and precondition of a write to one counter or set.
+func parseWriteHeaders(r *http.Request) (*quipu.Options, error) {
+	id, err := parseRequestID(r)
 	if err != nil {
 		return nil, err
 	}
-	p, err := precondition(r)
+	p, err := parsePrecondition(r)
 	if err != nil {
 		return nil, err
 	}
 	return &quipu.Options{ID: id, If: p}, nil
 }
 
-// plainOr returns nil for options that say nothing, so that a plain add can be
-// folded.
-func plainOr(o *quipu.Options) *quipu.Options {
+// nilIfZero returns nil if no option is set, because the pool coalesces only adds with nil options.
+func nilIfZero(o *quipu.Options) *quipu.Options {
 	if *o == (quipu.Options{}) {
 		return nil
 	}
 	return o
 }
 
-// remembered tells of a call that was applied under a request id whether it was
-// a replay, and until when the id is remembered. Of a replayed key without a
-// time the latter is not known: it counts from the first use.
-func (s *Server) remembered(w http.ResponseWriter, id quipu.RequestID, replayed bool) {
+// setIdempotencyHeaders reports whether an applied request was a replay, and how long its ID is
+// retained. An ID without a timestamp is retained from its first use. That time is unknown during a
+// replay, so Idempotency-Expires is then omitted.
+func (s *Server) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID, replayed bool) {
 	if replayed {
 		w.Header().Set("Idempotency-Replayed", "true")
 	}
 	if id.IsZero() || replayed && !id.Timed {
 		return
 	}
-	at := s.cfg.Now()
+	start := s.cfg.Now()
 	if id.Timed {
-		at = time.UnixMilli(id.Time())
+		start = time.UnixMilli(id.Time())
 	}
-	w.Header().Set("Idempotency-Expires", at.Add(s.cfg.Window).UTC().Format(time.RFC3339))
+	w.Header().Set("Idempotency-Expires", start.Add(s.cfg.Window).UTC().Format(time.RFC3339))
 }
 
-func intString(r *http.Request) bool { return r.URL.Query().Get("int64") == "string" }
+func wantsQuotedInts(r *http.Request) bool { return r.URL.Query().Get("int64") == "string" }
 
-// writeJSON writes v; numbers as strings if the caller asked for it.
+// writeJSON writes v as the response body, with integers as strings if the request has ?int64=string.
 func writeJSON(w http.ResponseWriter, r *http.Request, status int, v any) {
-	body, err := json.Marshal(v, json.StringifyNumbers(intString(r)))
+	body, err := json.Marshal(v, json.StringifyNumbers(wantsQuotedInts(r)))
 	if err != nil {
-		fail(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "the answer can't be written", Cause: err})
+		writeError(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err})
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")

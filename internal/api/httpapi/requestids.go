@@ -12,66 +12,74 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// usedIDJSON is a request id that an operation has taken.
+// usedIDJSON is the request ID of an applied operation, in the form that quipu migrate copies between
+// clusters.
 type usedIDJSON struct {
-	Tenant  string `json:"tenant" minLength:"1"`
-	Name    string `json:"name" doc:"Empty where the operation was on all of the tenant."`
-	Key     string `json:"key" minLength:"1" doc:"The request id, as its client wrote it."`
-	Ordinal uint32 `json:"ordinal" doc:"Which operation on the name it was under this key, from 0."`
-	Kept    string `json:"kept" minLength:"1" doc:"What the cluster keeps of the operation and its answer; it means something to Quipu only."`
+	Tenant       string `json:"tenant" minLength:"1"`
+	Name         string `json:"name" doc:"Counter or set. Empty for an operation on the entire tenant."`
+	Key          string `json:"key" minLength:"1" doc:"Request ID as sent by the client."`
+	Ordinal      uint32 `json:"ordinal" doc:"Zero-based index among the operations with this name and key."`
+	CachedResult string `json:"cachedResult" minLength:"1" doc:"Opaque record of the operation and its result."`
 }
 
 type usedIDsJSON struct {
-	IDs             []usedIDJSON `json:"ids" nullable:"false"`
-	Cursor          string       `json:"cursor" doc:"Empty on the last page."`
-	WindowMs        int64        `json:"windowMs" doc:"For how long a request id is remembered."`
-	SkewAllowanceMs int64        `json:"skewAllowanceMs" doc:"How far ahead of the cluster's time one may be."`
+	IDs            []usedIDJSON `json:"ids" nullable:"false"`
+	Cursor         string       `json:"cursor" doc:"Empty on the last page."`
+	RetentionMs    int64        `json:"retentionMs" doc:"Request ID retention in milliseconds."`
+	MaxClockSkewMs int64        `json:"maxClockSkewMs" doc:"How far a request ID's timestamp may be ahead of log time, in milliseconds."`
 }
 
-type rememberJSON struct {
+type importRequestJSON struct {
 	IDs []usedIDJSON `json:"ids" nullable:"false" minItems:"1" maxItems:"1000"`
 }
 
-type rememberedJSON struct {
-	New int `json:"new" doc:"How many of them the cluster did not know."`
+type importResponseJSON struct {
+	New int `json:"new" doc:"Number of request IDs that the cluster did not already have."`
 }
 
-func (s *Server) requestIDsTable() []route {
+func (s *Server) requestIDRoutes() []route {
 	const path = "/v1/request-ids"
 	return []route{
-		{method: "GET", path: path, id: "listRequestIDs", tag: "migration", summary: "List the request ids that are remembered, in no certain order.", handler: s.listRequestIDs,
-			query: []queryParameter{pageQuery[1], pageQuery[2]}, answer: usedIDsJSON{}},
-		{method: "POST", path: path, id: "rememberRequestIDs", tag: "migration", summary: "Remember request ids that another cluster has listed; nothing is counted.", handler: s.rememberRequestIDs,
-			body: rememberJSON{}, answer: rememberedJSON{}, refusals: []int{http.StatusForbidden, http.StatusConflict}},
+		{
+			method: "GET", path: path, id: "listRequestIDs", tag: "migration",
+			summary: "List the retained request IDs in unspecified order.",
+			handler: s.handleListRequestIDs, query: []queryParameter{pageQuery[1], pageQuery[2]}, response: usedIDsJSON{},
+		},
+		{
+			method: "POST", path: path, id: "importRequestIDs", tag: "migration",
+			summary: "Import request IDs from another cluster without applying their operations.",
+			handler: s.handleImportRequestIDs, request: importRequestJSON{}, response: importResponseJSON{},
+			errorStatuses: []int{http.StatusForbidden, http.StatusConflict},
+		},
 	}
 }
 
-func (s *Server) listRequestIDs(w http.ResponseWriter, r *http.Request) {
-	req, err := listRequest(r, store.Tenants, quipu.KindNone)
+func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
+	req, err := parseListRequest(r, store.Tenants, quipu.KindNone)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	page, err := s.cfg.RequestIDs.UsedIDs(ctx, req.After, req.Limit)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
-	answer := usedIDsJSON{
+	response := usedIDsJSON{
 		IDs: make([]usedIDJSON, len(page.IDs)), Cursor: base64.RawURLEncoding.EncodeToString([]byte(page.Next)),
-		WindowMs: page.WindowMs, SkewAllowanceMs: page.SkewMs,
+		RetentionMs: page.WindowMs, MaxClockSkewMs: page.SkewMs,
 	}
 	for i := range page.IDs {
 		u := &page.IDs[i]
-		answer.IDs[i] = usedIDJSON{u.Tenant, u.Name, u.ID.String(), u.ID.Ordinal, base64.RawURLEncoding.EncodeToString(u.Append(nil))}
+		response.IDs[i] = usedIDJSON{u.Tenant, u.Name, u.ID.String(), u.ID.Ordinal, base64.RawURLEncoding.EncodeToString(u.Append(nil))}
 	}
-	writeJSON(w, r, http.StatusOK, answer)
+	writeJSON(w, r, http.StatusOK, response)
 }
 
-// used turns a row of the body into a request id.
-func (j *usedIDJSON) used() (u store.UsedID, err error) {
+// toUsedID validates and converts j.
+func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 	u.Tenant, u.Name = j.Tenant, j.Name
 	if err = quipu.ValidateTenant(u.Tenant); err == nil && u.Name != "" {
 		err = quipu.ValidateName(u.Name)
@@ -86,47 +94,47 @@ func (j *usedIDJSON) used() (u store.UsedID, err error) {
 		return u, err
 	}
 	u.ID.Ordinal = j.Ordinal
-	kept, err := base64.RawURLEncoding.DecodeString(j.Kept)
+	cachedResult, err := base64.RawURLEncoding.DecodeString(j.CachedResult)
 	if err == nil {
-		u.Use, err = store.ParseUse(kept)
+		u.Use, err = store.ParseUse(cachedResult)
 	}
 	if err != nil {
-		return u, quipu.Invalid("kept", "is nothing that this program has listed, nor an older one")
+		return u, quipu.Invalid("cachedResult", "is malformed or was exported by a newer version of Quipu")
 	}
 	return u, nil
 }
 
-func (s *Server) rememberRequestIDs(w http.ResponseWriter, r *http.Request) {
-	var body rememberJSON
+func (s *Server) handleImportRequestIDs(w http.ResponseWriter, r *http.Request) {
+	var body importRequestJSON
 	err := s.decode(w, r, &body)
 	switch n := len(body.IDs); {
 	case err != nil:
 	case n == 0:
 		err = quipu.Invalid("ids", "is empty")
 	case n > limit.ListPage:
-		err = &quipu.Error{Code: quipu.CodeTooLarge, Field: "ids", Message: fmt.Sprintf("ids are %d: at most %d go at once", n, limit.ListPage)}
+		err = &quipu.Error{Code: quipu.CodeTooLarge, Field: "ids", Message: fmt.Sprintf("ids has %d entries; the limit is %d", n, limit.ListPage)}
 	}
 	ids := make([]store.UsedID, len(body.IDs))
 	for i := 0; i < len(ids) && err == nil; i++ {
-		ids[i], err = body.IDs[i].used()
+		ids[i], err = body.IDs[i].toUsedID()
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
-			err = &quipu.Error{Code: e.Code, Field: fmt.Sprintf("ids/%d/%s", i, e.Field), Message: fmt.Sprintf("request id %d: %s", i, e.Error())}
+			err = &quipu.Error{Code: e.Code, Field: fmt.Sprintf("ids/%d/%s", i, e.Field), Message: fmt.Sprintf("request ID %d: %s", i, e.Error())}
 		}
 	}
-	if err == nil && !s.remembering.TryLock() {
-		err = &quipu.Error{Code: quipu.CodeBusy, Message: "request ids are brought by one call at a time"}
+	if err == nil && !s.importMu.TryLock() {
+		err = &quipu.Error{Code: quipu.CodeBusy, Message: "another request ID import is in progress on this node; retry later"}
 	}
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
-	defer s.remembering.Unlock()
+	defer s.importMu.Unlock()
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
-	fresh, err := s.cfg.RequestIDs.Remember(ctx, ids)
+	imported, err := s.cfg.RequestIDs.Remember(ctx, ids)
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
-	writeJSON(w, r, http.StatusOK, rememberedJSON{fresh})
+	writeJSON(w, r, http.StatusOK, importResponseJSON{imported})
 }

@@ -1,490 +1,357 @@
 package httpapi
 
 import (
-	"context"
-	"encoding/base64"
-	"fmt"
 	"net/http"
-	"runtime/debug"
-	"strconv"
-	"time"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-func (s *Server) readyz(w http.ResponseWriter, _ *http.Request) {
-	if err := s.cfg.Ready(); err != nil {
-		w.Header().Set("Retry-After", "1")
-		http.Error(w, "not ready: "+err.Error(), http.StatusServiceUnavailable)
-		return
-	}
-	w.Write([]byte("ready\n"))
+// route describes one endpoint. The same routes configure the mux and generate /openapi.json, so the
+// two cannot diverge.
+type route struct {
+	method, path      string // in http.ServeMux pattern syntax
+	id, summary       string // OpenAPI operationId and summary
+	tag               string // OpenAPI tag
+	handler           http.HandlerFunc
+	query             []queryParameter
+	request, response any   // zero values of the JSON body types, or nil for no body
+	raw               bool  // the response is not JSON
+	writes            bool  // accepts Idempotency-Key, If-Match and If-None-Match
+	noPreconditions   bool  // a write that does not accept If-Match or If-None-Match
+	etag              bool  // the response has an ETag header
+	errorStatuses     []int // in addition to commonErrorStatuses
 }
 
-func (s *Server) status(w http.ResponseWriter, r *http.Request) {
-	if s.cfg.Status == nil {
-		notFound(w, r, "no status is served")
-		return
-	}
-	v, err := s.cfg.Status(r.Context())
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	writeJSON(w, r, http.StatusOK, v)
+type queryParameter struct {
+	name, description, schemaType string
+	allowedValue                  string // the only accepted value, or empty to accept any
 }
 
-// target reads the path, and refuses a write to a reserved tenant.
-func target(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
-	op := quipu.Op{Kind: kind, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Item: r.PathValue("item")}
-	if err := quipu.ValidateTenant(op.Tenant); err != nil {
-		return op, err
-	}
-	if !kind.Reads() && quipu.Reserved(op.Tenant) {
-		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
-	}
-	return op, nil
+// consistency is the query parameter that requests a stale read.
+var consistency = queryParameter{
+	name: "consistency", schemaType: "string", allowedValue: "stale",
+	description: "Set to 'stale' to read this node's local state, even without a quorum. The response reports the age of the data.",
 }
 
-func newAnswer(op *quipu.Op, r *quipu.Result) answerJSON {
-	a := answerJSON{Value: r.Value, Applied: r.Delta, Revision: r.Revision, Replayed: r.Replayed}
-	switch op.Kind {
-	case quipu.KindReset, quipu.KindSet, quipu.KindDelete:
-		a.Old = &r.Old
-	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindExpire:
-		a.Changed = &r.Changed
+var (
+	readQuery  = []queryParameter{consistency}
+	batchQuery = []queryParameter{
+		{name: "atomic", schemaType: "boolean", description: "Apply either all operations or none."},
+		consistency,
 	}
-	a.TTLMs = ttl(r.ExpireAt, r.Now)
-	if r.NotUnique {
-		a.Unique = new(bool)
-	}
-	return a
-}
-
-// commit runs operations within the deadline and returns their results.
-func (s *Server) commit(r *http.Request, ops []quipu.Op, groups []store.Group) []quipu.Result {
-	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
-	defer cancel()
-	results := make([]quipu.Result, len(ops))
-	s.cfg.Backend.Do(ctx, ops, groups, results)
-	return results
-}
-
-// guard is deferred around calls of the store, reads included: it may commit the batches
-// of all callers on this very goroutine. A panic in there is a broken invariant and must
-// end the process; net/http would catch it, and leave a node that is ready but commits
-// nothing any more.
-func (s *Server) guard() {
-	if p := recover(); p != nil {
-		s.crash(p, debug.Stack())
-	}
-}
-
-// guarded is the backend behind guard, guardedIDs the request ids.
-type (
-	guarded struct {
-		Backend
-		s *Server
-	}
-	guardedIDs struct {
-		ids store.RequestIDs
-		s   *Server
+	pageQuery = []queryParameter{
+		{name: "prefix", schemaType: "string", description: "Return only names with this prefix."},
+		{name: "limit", schemaType: "integer", description: "Maximum entries per page, from 1 to 1000 (default 100)."},
+		{name: "cursor", schemaType: "string", description: "Cursor returned with the previous page."},
+		consistency,
 	}
 )
 
-func (g guarded) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
-	defer g.s.guard()
-	g.Backend.Do(ctx, ops, groups, results)
-}
+// Error statuses of writes with and without support for preconditions.
+var (
+	writeErrors              = []int{http.StatusForbidden, http.StatusConflict, http.StatusPreconditionFailed, http.StatusUnprocessableEntity}
+	unconditionalWriteErrors = []int{http.StatusForbidden, http.StatusConflict, http.StatusUnprocessableEntity}
+)
 
-func (g guarded) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
-	defer g.s.guard()
-	return g.Backend.Read(ctx, ops, results)
-}
+const tenantPath = "/v1/tenants/{tenant}"
 
-func (g guarded) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	defer g.s.guard()
-	return g.Backend.List(ctx, req)
-}
-
-func (g guardedIDs) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedPage, error) {
-	defer g.s.guard()
-	return g.ids.UsedIDs(ctx, cursor, limit)
-}
-
-func (g guardedIDs) Remember(ctx context.Context, ids []store.UsedID) (int, error) {
-	defer g.s.guard()
-	return g.ids.Remember(ctx, ids)
-}
-
-// crash ends the process with a panic that nobody catches.
-func crash(p any, stack []byte) {
-	go panic(fmt.Sprintf("%v\n\n%s", p, stack))
-	select {} // the request is never answered
-}
-
-// run executes one writing operation and answers.
-func (s *Server) run(w http.ResponseWriter, r *http.Request, op quipu.Op) {
-	if err := op.Validate(); err != nil {
-		fail(w, r, err)
-		return
+// routeTable returns all routes that the configuration enables.
+func (s *Server) routeTable() []route {
+	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
+	if s.cfg.Cluster != nil {
+		table = append(table, s.clusterRoutes()...)
 	}
-	res := &s.commit(r, []quipu.Op{op}, nil)[0]
-	if res.Code != quipu.CodeOK {
-		writeProblem(w, r, resultProblem(res))
-		return
+	if s.cfg.Tenants != nil {
+		table = append(table, s.tenantModeRoutes()...)
 	}
-	s.remembered(w, op.ID(), res.Replayed)
-	if res.Kind != quipu.KindNone {
-		tag(w, res.Revision)
+	if s.cfg.RequestIDs != nil {
+		table = append(table, s.requestIDRoutes()...)
 	}
-	writeJSON(w, r, http.StatusOK, newAnswer(&op, res))
-}
-
-// tag tells the name's revision, if it has one: sets in a foreign database have none.
-func tag(w http.ResponseWriter, revision uint64) {
-	if revision != 0 {
-		w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
-	}
-}
-
-func (s *Server) add(w http.ResponseWriter, r *http.Request) {
-	var body addJSON
-	s.write(w, r, quipu.KindAdd, &body, func(op *quipu.Op) (err error) {
-		op.Value = 1
-		if body.Delta != nil {
-			op.Value = *body.Delta
-		}
-		if err := body.into(op.Options); err != nil {
-			return err
-		}
-		op.Options.Expiry, err = body.expiry()
-		return err
-	})
-}
-
-func (s *Server) put(w http.ResponseWriter, r *http.Request) {
-	var body putJSON
-	s.write(w, r, quipu.KindSet, &body, func(op *quipu.Op) (err error) {
-		if body.Value == nil {
-			return quipu.Invalid("value", "is missing")
-		}
-		op.Value = *body.Value
-		op.Options.Expiry, err = body.expiry()
-		return err
-	})
-}
-
-func (s *Server) reset(w http.ResponseWriter, r *http.Request) {
-	var body resetJSON
-	s.write(w, r, quipu.KindReset, &body, func(op *quipu.Op) (err error) {
-		op.Options.Expiry, err = body.expiry()
-		return err
-	})
-}
-
-func (s *Server) remove(kind quipu.NameKind) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		s.write(w, r, quipu.KindDelete, &struct{}{}, func(op *quipu.Op) error {
-			op.Options.RequireKind = kind
-			return nil
+	if s.cfg.Metrics != nil {
+		table = append(table, route{
+			method: "GET", path: "/metrics", id: "metrics", tag: "node",
+			summary: "Get Prometheus metrics.",
+			handler: s.cfg.Metrics.ServeHTTP, raw: true,
 		})
 	}
+	if s.cfg.Dashboard != nil {
+		table = append(table, route{
+			method: "GET", path: "/{$}", id: "dashboard", tag: "node",
+			summary: "Get the HTML status page.",
+			handler: s.cfg.Dashboard.ServeHTTP, raw: true,
+		})
+	}
+	return table
 }
 
-func (s *Server) item(kind quipu.Kind) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		s.write(w, r, kind, &struct{}{}, func(*quipu.Op) error { return nil })
-	}
-}
-
-func (s *Server) dropTenant(w http.ResponseWriter, r *http.Request) {
-	s.write(w, r, quipu.KindDropTenant, &struct{}{}, func(*quipu.Op) error { return nil })
-}
-
-// write reads a writing call's path, headers and body, and runs it.
-func (s *Server) write(w http.ResponseWriter, r *http.Request, kind quipu.Kind, body any, fill func(*quipu.Op) error) {
-	op, err := target(r, kind)
-	if err == nil {
-		op.Options, err = headerOptions(r)
-	}
-	if err == nil {
-		err = s.decode(w, r, body)
-	}
-	if err == nil {
-		err = fill(&op)
-	}
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	op.Options = plainOr(op.Options)
-	s.run(w, r, op)
-}
-
-func (s *Server) get(w http.ResponseWriter, r *http.Request) {
-	op, err := target(r, quipu.KindGet)
-	if err == nil {
-		err = op.Validate()
-	}
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	res, age, ok := s.read(w, r, op)
-	if !ok {
-		return
-	}
-	if !res.Existed {
-		p := absent(fmt.Sprintf("there is no counter %q in tenant %q", op.Name, op.Tenant))
-		p.StaleJSON = age
-		writeProblem(w, r, p)
-		return
-	}
-	tag(w, res.Revision)
-	writeJSON(w, r, http.StatusOK, oneCounterJSON{newCounter(op.Name, &res), age})
-}
-
-// reader is who answers the request: where it takes a stale answer, this node by
-// itself, whose header then tells the age.
-func (s *Server) reader(w http.ResponseWriter, r *http.Request) (store.Reader, StaleJSON) {
-	if r.URL.Query().Get(consistency.name) != consistency.only {
-		return s.cfg.Backend, StaleJSON{}
-	}
-	own, age := s.cfg.Backend.Stale()
-	// Rounded up: never told too low.
-	w.Header().Set("Age", strconv.FormatInt(int64((age+time.Second-1)/time.Second), 10))
-	return own, StaleJSON{new(int64((age + time.Millisecond - 1) / time.Millisecond))}
-}
-
-// read runs one read; ok is false if the answer was written.
-func (s *Server) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (res quipu.Result, age StaleJSON, ok bool) {
-	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
-	defer cancel()
-	from, age := s.reader(w, r)
-	results := make([]quipu.Result, 1)
-	if err := from.Read(ctx, []quipu.Op{op}, results); err != nil {
-		w.Header().Del("Age")
-		fail(w, r, err)
-		return res, age, false
-	}
-	if results[0].Code != quipu.CodeOK {
-		p := resultProblem(&results[0])
-		p.StaleJSON = age
-		writeProblem(w, r, p)
-		return res, age, false
-	}
-	return results[0], age, true
-}
-
-func newCounter(name string, r *quipu.Result) CounterJSON {
-	return CounterJSON{Name: name, Value: r.Value, Revision: r.Revision, TTLMs: ttl(r.ExpireAt, r.Now)}
-}
-
-// ttl is what remains until an expiry, nil if there is none.
-func ttl(expireAt, now int64) *int64 {
-	if expireAt == 0 {
-		return nil
-	}
-	return new(max(expireAt-now, 1))
-}
-
-func (s *Server) setCount(w http.ResponseWriter, r *http.Request) {
-	op, err := target(r, quipu.KindCount)
-	if err == nil {
-		err = op.Validate()
-	}
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	if res, age, ok := s.read(w, r, op); ok {
-		writeJSON(w, r, http.StatusOK, countJSON{res.Value, age})
+func (s *Server) counterRoutes() []route {
+	const (
+		counters = tenantPath + "/counters"
+		counter  = counters + "/{name}"
+	)
+	return []route{
+		{
+			method: "POST", path: counter + "/add", id: "addToCounter", tag: "counters",
+			summary: "Add to a counter. A new counter starts at 0.",
+			handler: s.handleAdd, request: addJSON{}, response: writeResponseJSON{},
+			writes: true, etag: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "POST", path: counter + "/reset", id: "resetCounter", tag: "counters",
+			summary: "Set a counter to 0 and return its previous value.",
+			handler: s.handleReset, request: resetJSON{}, response: writeResponseJSON{},
+			writes: true, etag: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "GET", path: counter, id: "getCounter", tag: "counters",
+			summary: "Read a counter.",
+			handler: s.handleGet, query: readQuery, response: counterResponseJSON{}, etag: true,
+			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
+		},
+		{
+			method: "PUT", path: counter, id: "setCounter", tag: "counters",
+			summary: "Set a counter.",
+			handler: s.handleSet, request: putJSON{}, response: writeResponseJSON{},
+			writes: true, etag: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "DELETE", path: counter, id: "deleteCounter", tag: "counters",
+			summary: "Delete a counter.",
+			handler: s.handleDelete(quipu.KindCounter), response: writeResponseJSON{},
+			writes: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "GET", path: counters, id: "listCounters", tag: "counters",
+			summary: "List counters, sorted by name.",
+			handler: s.handleList(store.Names, quipu.KindCounter), query: pageQuery, response: countersJSON{},
+		},
 	}
 }
 
-func (s *Server) hasItem(w http.ResponseWriter, r *http.Request) {
-	op, err := target(r, quipu.KindHasItem)
-	if err == nil {
-		err = op.Validate()
-	}
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	res, age, ok := s.read(w, r, op)
-	switch {
-	case !ok:
-	case !res.Changed:
-		p := absent(fmt.Sprintf("the set %q of tenant %q does not hold %q", op.Name, op.Tenant, op.Item))
-		p.StaleJSON = age
-		writeProblem(w, r, p)
-	default:
-		writeJSON(w, r, http.StatusOK, memberJSON{true, age})
+func (s *Server) itemSetRoutes() []route {
+	const (
+		sets = tenantPath + "/sets"
+		set  = sets + "/{name}"
+	)
+	return []route{
+		{
+			method: "GET", path: sets, id: "listSets", tag: "sets",
+			summary: "List sets, sorted by name.",
+			handler: s.handleList(store.Names, quipu.KindItems), query: pageQuery, response: setsJSON{},
+		},
+		{
+			method: "GET", path: set + "/items", id: "listItems", tag: "sets",
+			summary: "List the items of a set in sorted order.",
+			handler: s.handleListItems, query: pageQuery, response: itemsJSON{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "POST", path: set + "/items", id: "addItems", tag: "sets",
+			summary: "Atomically add items to a set. Duplicates count once.",
+			handler: s.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{},
+			writes: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "PUT", path: set + "/items/{item}", id: "addItem", tag: "sets",
+			summary: "Add one item.",
+			handler: s.handleItemWrite(quipu.KindAddItem), response: writeResponseJSON{},
+			writes: true, etag: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "DELETE", path: set + "/items/{item}", id: "removeItem", tag: "sets",
+			summary: "Remove one item.",
+			handler: s.handleItemWrite(quipu.KindRemoveItem), response: writeResponseJSON{},
+			writes: true, etag: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "GET", path: set + "/items/{item}", id: "hasItem", tag: "sets",
+			summary: "Check whether an item is in the set.",
+			handler: s.handleHasItem, query: readQuery, response: memberJSON{},
+			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
+		},
+		{
+			method: "GET", path: set + "/count", id: "countItems", tag: "sets",
+			summary: "Count a set's distinct items.",
+			handler: s.handleCountItems, query: readQuery, response: countJSON{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "DELETE", path: set, id: "deleteSet", tag: "sets",
+			summary: "Delete a set.",
+			handler: s.handleDelete(quipu.KindItems), response: writeResponseJSON{},
+			writes: true, errorStatuses: writeErrors,
+		},
+		{
+			method: "POST", path: "/items", id: "postItems", tag: "items",
+			summary: "Atomically add each item to the set named 'items' in its tenant.",
+			handler: s.handlePostItems, request: []itemJSON{}, response: messageJSON{},
+			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
+		},
+		{
+			method: "GET", path: "/items/{tenant}/count", id: "countTenantItems", tag: "items",
+			summary: "Count the distinct items of a tenant.",
+			handler: s.handleCountTenantItems, query: readQuery, response: countJSON{},
+			errorStatuses: []int{http.StatusConflict},
+		},
 	}
 }
 
-// addItems adds several items, all or none.
-func (s *Server) addItems(w http.ResponseWriter, r *http.Request) {
-	var body addItemsJSON
-	base, err := target(r, quipu.KindAddItem)
-	var o *quipu.Options
-	if err == nil {
-		o, err = headerOptions(r)
+func (s *Server) tenantRoutes() []route {
+	return []route{
+		{
+			method: "GET", path: "/v1/tenants", id: "listTenants", tag: "tenants",
+			summary: "List tenants.",
+			handler: s.handleList(store.Tenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{},
+		},
+		{
+			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants",
+			summary: "Delete all counters and sets of a tenant.",
+			handler: s.handleDropTenant, response: writeResponseJSON{},
+			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
+		},
 	}
-	if err == nil {
-		err = s.decode(w, r, &body)
-	}
-	if err == nil && len(body.Items) == 0 {
-		err = quipu.Invalid("items", "is empty")
-	}
-	ops := make([]quipu.Op, 0, len(body.Items))
-	for i, item := range body.Items {
-		if err != nil {
-			break
-		}
-		op := base
-		op.Item = item
-		c := *o
-		if i > 0 {
-			c.If = quipu.Precondition{} // of the set before the first
-		}
-		op.Options = plainOr(&c)
-		ops = append(ops, op)
-		err = op.Validate()
-	}
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
-	quipu.NumberIDs(ops)
-	results, ok := s.atomic(w, r, ops)
-	if !ok {
-		return
-	}
-	added, replayed := 0, false
-	for i := range results {
-		if results[i].Changed {
-			added++
-		}
-		replayed = replayed || results[i].Replayed
-	}
-	s.remembered(w, o.ID, replayed)
-	writeJSON(w, r, http.StatusOK, addedJSON{added, results[len(results)-1].Value, replayed})
 }
 
-// atomic commits operations all or none; ok is false if the answer was written.
-func (s *Server) atomic(w http.ResponseWriter, r *http.Request, ops []quipu.Op) ([]quipu.Result, bool) {
-	results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
-	if i := firstFailure(results); i >= 0 {
-		writeProblem(w, r, resultProblem(&results[i]))
-		return nil, false
+func (s *Server) batchRoutes() []route {
+	return []route{
+		{
+			method: "POST", path: "/v1/batch", id: "batch", tag: "batch",
+			summary: "Run up to 10,000 operations in order, independently or atomically.",
+			handler: s.handleBatch, query: batchQuery, request: []opJSON{}, response: []resultJSON{},
+			writes: true, noPreconditions: true, errorStatuses: writeErrors,
+		},
 	}
-	return results, true
 }
 
-// firstFailure returns the operation for which an atomic batch failed, -1 if
-// it did not: one whose outcome is unknown before all others, since it leaves the
-// whole in doubt.
-func firstFailure(results []quipu.Result) int {
-	at := -1
-	for i := range results {
-		switch code := results[i].Code; {
-		case code == quipu.CodeOK:
-		case code == quipu.CodeUnknown:
-			return i
-		case at < 0, results[at].Code == quipu.CodeAborted && code != quipu.CodeAborted:
-			at = i
-		}
+func (s *Server) statusRoutes() []route {
+	return []route{
+		{
+			method: "GET", path: "/v1/status", id: "status", tag: "node",
+			summary: "Get the node's status and node counters.",
+			handler: s.handleStatus, response: NodeStatus{},
+			errorStatuses: []int{http.StatusNotFound},
+		},
+		{
+			method: "GET", path: "/health", id: "health", tag: "node",
+			summary: "Liveness check (JSON).",
+			handler: s.handleHealth, response: healthJSON{},
+		},
+		{
+			method: "GET", path: "/livez", id: "livez", tag: "node",
+			summary: "Liveness check (plain text).",
+			handler: s.handleLivez, raw: true,
+		},
+		{
+			method: "GET", path: "/readyz", id: "readyz", tag: "node",
+			summary: "Readiness check: 200 if the node can serve requests, otherwise 503.",
+			handler: s.handleReadyz, raw: true,
+		},
+		{
+			method: "GET", path: "/openapi.json", id: "openapi", tag: "node",
+			summary: "Get this OpenAPI document.",
+			handler: s.handleOpenAPI, response: map[string]any{},
+		},
 	}
-	return at
 }
 
-// listRequest reads the path and query of a list.
-func listRequest(r *http.Request, what store.What, kind quipu.NameKind) (store.ListRequest, error) {
-	q := r.URL.Query()
-	req := store.ListRequest{What: what, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Prefix: q.Get("prefix"), Kind: kind, Limit: 100}
-	if t := q.Get("limit"); q.Has("limit") {
-		n, err := strconv.Atoi(t)
-		if err != nil || n < 1 || n > limit.ListPage {
-			return req, quipu.Invalid("limit", "is %q: it is 1 to %d", t, limit.ListPage)
-		}
-		req.Limit = n
+func (s *Server) newHandler() http.Handler {
+	table := s.routeTable()
+	s.openAPIDoc = buildOpenAPI(table)
+	mux := http.NewServeMux()
+	for _, r := range table {
+		mux.HandleFunc(r.method+" "+r.path, r.withQueryCheck())
 	}
-	after, err := base64.RawURLEncoding.DecodeString(q.Get("cursor"))
-	if err != nil {
-		return req, quipu.Invalid("cursor", "is malformed")
-	}
-	req.After = string(after)
-	if what == store.Tenants {
-		return req, nil
-	}
-	return req, quipu.ValidateTenant(req.Tenant)
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { handleUnmatched(w, r, mux) })
+	return s.withStats(requireCleanPath(mux))
 }
 
-func (s *Server) list(what store.What, kind quipu.NameKind) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		req, err := listRequest(r, what, kind)
-		if err != nil {
-			fail(w, r, err)
+// requireCleanPath rejects paths with empty, "." or ".." segments. http.ServeMux would redirect them
+// to the cleaned path, which is a different resource: a DELETE of the counter ".." would drop the
+// tenant.
+func requireCleanPath(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if p := r.URL.EscapedPath(); p != "" && path.Clean(p) != p {
+			writeError(w, r, quipu.Invalid("path", `must not contain empty, "." or ".." segments; encode the dots of such a name as %%2E`))
 			return
 		}
-		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
-		defer cancel()
-		from, age := s.reader(w, r)
-		page, err := from.List(ctx, req)
-		if err != nil {
-			w.Header().Del("Age")
-			fail(w, r, err)
-			return
-		}
-		cursor := ""
-		if page.More {
-			cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
-		}
-		writeJSON(w, r, http.StatusOK, listAnswer(what, kind, page, cursor, age))
-	}
+		next.ServeHTTP(w, r)
+	})
 }
 
-// listItems lists the items of a set. A counter has none, which is another
-// answer than that of an absent set.
-func (s *Server) listItems(w http.ResponseWriter, r *http.Request) {
-	op, err := target(r, quipu.KindCount)
-	if err == nil {
-		err = op.Validate()
+// handleUnmatched responds with 405 if the path has routes for other methods, and with 404 otherwise.
+func handleUnmatched(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) {
+	var allowed []string
+	for _, method := range []string{"GET", "POST", "PUT", "DELETE"} {
+		probe := *r
+		probe.Method = method
+		if _, pattern := mux.Handler(&probe); pattern != "/" {
+			allowed = append(allowed, method)
+		}
 	}
-	if err != nil {
-		fail(w, r, err)
+	if allowed == nil {
+		writeNotFound(w, r, "no route for "+r.URL.EscapedPath())
 		return
 	}
-	if _, _, ok := s.read(w, r, op); ok {
-		s.list(store.Items, quipu.KindNone)(w, r)
+	w.Header().Set("Allow", strings.Join(allowed, ", "))
+	writeProblem(w, r, problem{
+		Type: problemPrefix + "method-not-allowed", Title: http.StatusText(http.StatusMethodNotAllowed), Status: http.StatusMethodNotAllowed,
+		Detail: r.URL.EscapedPath() + " supports " + strings.Join(allowed, ", ") + ", not " + r.Method, Outcome: quipu.NotApplied.String(),
+	})
+}
+
+// withQueryCheck returns the route's handler. For /v1 routes, it first rejects unknown or invalid
+// query parameters. For example, a batch with ?atomic=1 must not silently run as non-atomic.
+func (r *route) withQueryCheck() http.HandlerFunc {
+	if !strings.HasPrefix(r.path, "/v1/") {
+		return r.handler
+	}
+	return func(w http.ResponseWriter, req *http.Request) {
+		if req.URL.RawQuery != "" {
+			if err := r.checkQuery(req.URL.RawQuery); err != nil {
+				writeError(w, req, err)
+				return
+			}
+		}
+		r.handler(w, req)
 	}
 }
 
-func listAnswer(what store.What, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
-	names := make([]string, 0, len(page.Entries))
-	for _, e := range page.Entries {
-		names = append(names, e.Name)
+func (r *route) checkQuery(raw string) error {
+	query, err := url.ParseQuery(raw)
+	if err != nil {
+		return quipu.Invalid("query", "is malformed: %v", err)
 	}
-	switch {
-	case what == store.Tenants:
-		return tenantsJSON{names, cursor, age}
-	case what == store.Items:
-		return itemsJSON{names, cursor, age}
-	case kind == quipu.KindItems:
-		sets := make([]setJSON, 0, len(page.Entries))
-		for _, e := range page.Entries {
-			sets = append(sets, setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
+	for name, values := range query {
+		i := slices.IndexFunc(r.query, func(q queryParameter) bool { return q.name == name })
+		switch v := values[0]; {
+		case len(values) > 1:
+			return quipu.Invalid(name, "must appear only once, not %d times", len(values))
+		case name == "int64" && v == "string":
+		case name == "int64":
+			return quipu.Invalid(name, `must be "string", not %q`, v)
+		case i < 0:
+			return quipu.Invalid(name, "is not a parameter of %s %s", r.method, r.path)
+		case r.query[i].allowedValue != "" && v != r.query[i].allowedValue:
+			return quipu.Invalid(name, "must be %s, not %q", r.query[i].allowedValue, v)
+		case r.query[i].schemaType == "boolean" && v != "true" && v != "false":
+			return quipu.Invalid(name, "must be true or false, not %q", v)
 		}
-		return setsJSON{sets, cursor, age}
-	default:
-		counters := make([]CounterJSON, 0, len(page.Entries))
-		for _, e := range page.Entries {
-			counters = append(counters, CounterJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
-		}
-		return countersJSON{counters, cursor, age}
 	}
+	return nil
+}
+
+func (s *Server) handleHealth(w http.ResponseWriter, r *http.Request) {
+	writeJSON(w, r, http.StatusOK, healthJSON{"ok"})
+}
+
+func (s *Server) handleLivez(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("ok\n")) }
+
+func (s *Server) handleOpenAPI(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	w.Write(s.openAPIDoc)
 }

@@ -1,8 +1,10 @@
-// Package httpapi is the HTTP/JSON edge. docs/reference/http.md describes its routes.
+// Package httpapi implements the HTTP/JSON API, which is documented in docs/reference/http.md.
 //
-// A request that writes becomes one submission to the pool; reads go to the
-// store. Errors are application/problem+json (RFC 9457) with a stable type,
-// the outcome, and whether to retry.
+// Each write request becomes one submission to the pool, and reads go directly to the store. Errors
+// are returned as problems: application/problem+json documents (RFC 9457) that include a stable type,
+// the outcome of the request, and whether it can be retried.
+//
+// The route table in routes.go drives both request dispatch and the OpenAPI document.
 package httpapi
 
 import (
@@ -20,59 +22,62 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Backend is what the edge calls; *pool.Pool is one.
+// Backend executes the server's operations. It is implemented by *pool.Pool.
 type Backend interface {
+	// Do commits ops and stores one result per operation in results.
 	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
 	store.Reader
+	// Stale returns a reader of the node's local state, and the age of that state.
 	Stale() (store.Reader, time.Duration)
 }
 
-// Config is what a Server is made of. Only Backend is required.
+// Config configures a Server. Only Backend is required.
 type Config struct {
 	Backend Backend
-	// Ready returns nil if the node serves, else why not.
+	// Ready returns nil if the node can serve requests, and the reason otherwise.
 	Ready func() error
-	// Status returns what GET /v1/status tells.
+	// Status returns the response of GET /v1/status.
 	Status func(context.Context) (NodeStatus, error)
-	// Cluster serves the routes about nodes; nil leaves them out.
+	// Cluster enables the node and backup routes.
 	Cluster Cluster
-	// Tenants serves the routes about modes; nil leaves them out.
+	// Tenants enables the routes that get and set a tenant's mode.
 	Tenants Tenants
-	// RequestIDs serves the routes by which they go to another cluster; nil leaves them out.
+	// RequestIDs enables the routes that export and import request IDs during a migration.
 	RequestIDs store.RequestIDs
-	// Metrics serves /metrics, Dashboard the page on /.
+	// Metrics and Dashboard, if set, are served at /metrics and /.
 	Metrics, Dashboard http.Handler
-	// Deadline ends a request's wait, Window is for Idempotency-Expires.
-	Deadline, Window time.Duration
-	// Connections bounds the open connections, BodiesBytes the memory of the
-	// bodies under way.
-	Connections int
-	BodiesBytes int64
-	// ReadTimeout bounds the time in which a request must come, WriteTimeout
-	// that from its head until its answer is taken.
+	// Deadline limits how long a request waits for the backend.
+	Deadline time.Duration
+	// RequestIDRetention is used to compute the Idempotency-Expires header.
+	Window time.Duration
+	// MaxConnections limits the number of open connections.
+	MaxConnections int
+	// TotalBodyBytes limits the total memory held by in-flight request bodies.
+	TotalBodyBytes int64
+	// ReadTimeout and WriteTimeout have the same meaning as in http.Server.
 	ReadTimeout, WriteTimeout time.Duration
 	Now                       func() time.Time
 	Logger                    *slog.Logger
 }
 
-// Server serves HTTP.
+// Server serves the HTTP API. It is safe for concurrent use.
 type Server struct {
-	cfg      Config
-	handler  http.Handler
-	http     *http.Server
-	document []byte // /openapi.json
-	stats    counters
-	crash    func(p any, stack []byte)
-	bodies   atomic.Int64 // bytes, against cfg.BodiesBytes
-	// remembering is held by who brings request ids: they don't wait in the pool's queue,
-	// which is bounded.
-	remembering sync.Mutex
+	cfg        Config
+	handler    http.Handler
+	http       *http.Server
+	openAPIDoc []byte // /openapi.json
+	stats      atomicStats
+	crash      func(p any, stack []byte) // replaced in tests
+	bodyBytes  atomic.Int64              // memory charged to cfg.TotalBodyBytes
+	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
+	// they need their own limit.
+	importMu sync.Mutex
 }
 
-// New returns a server that is not serving yet.
+// New returns a Server. Call Serve to start it.
 func New(cfg Config) (*Server, error) {
 	if cfg.Backend == nil {
-		return nil, errors.New("httpapi: no backend")
+		return nil, errors.New("httpapi: Config.Backend is required")
 	}
 	if cfg.Ready == nil {
 		cfg.Ready = func() error { return nil }
@@ -83,11 +88,11 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Window <= 0 {
 		cfg.Window = limit.Window
 	}
-	if cfg.Connections <= 0 {
-		cfg.Connections = limit.OpenConnections()
+	if cfg.MaxConnections <= 0 {
+		cfg.MaxConnections = limit.OpenConnections()
 	}
-	if cfg.BodiesBytes <= 0 {
-		cfg.BodiesBytes = limit.BodiesBytes
+	if cfg.TotalBodyBytes <= 0 {
+		cfg.TotalBodyBytes = limit.BodiesBytes
 	}
 	if cfg.ReadTimeout <= 0 {
 		cfg.ReadTimeout = time.Minute
@@ -102,37 +107,37 @@ func New(cfg Config) (*Server, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	s := &Server{cfg: cfg, crash: crash}
-	s.cfg.Backend = guarded{cfg.Backend, s}
+	s.cfg.Backend = failStopBackend{cfg.Backend, s}
 	if cfg.RequestIDs != nil {
-		s.cfg.RequestIDs = guardedIDs{cfg.RequestIDs, s}
+		s.cfg.RequestIDs = failStopRequestIDs{cfg.RequestIDs, s}
 	}
-	s.handler = s.routes()
+	s.handler = s.newHandler()
 	s.http = &http.Server{
 		Handler:           s.handler,
 		ReadHeaderTimeout: min(10*time.Second, cfg.ReadTimeout),
 		ReadTimeout:       cfg.ReadTimeout,
 		WriteTimeout:      cfg.WriteTimeout,
 		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    limit.HeaderBytes - 4<<10, // net/http adds as much
+		MaxHeaderBytes:    limit.HeaderBytes - 4<<10, // net/http allows an extra 4 KiB
 		ErrorLog:          slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
 	return s, nil
 }
 
-// Handler returns the routes, for tests.
+// Handler returns the server's handler, for tests that do not call Serve.
 func (s *Server) Handler() http.Handler { return s.handler }
 
-// Serve serves until Shutdown; it then returns nil.
+// Serve accepts connections on l. It returns nil after Shutdown.
 func (s *Server) Serve(l net.Listener) error {
-	err := s.http.Serve(&bounded{Listener: l, places: make(chan struct{}, s.cfg.Connections)})
+	err := s.http.Serve(&limitListener{Listener: l, slots: make(chan struct{}, s.cfg.MaxConnections)})
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
 	return err
 }
 
-// Shutdown stops accepting and lets the requests under way end; when ctx ends
-// it closes what is left.
+// Shutdown stops accepting connections and waits for in-flight requests. If ctx is done first, it
+// closes the remaining connections and returns the context's error.
 func (s *Server) Shutdown(ctx context.Context) error {
 	err := s.http.Shutdown(ctx)
 	if err != nil {
@@ -141,71 +146,71 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Stats are figures since the start, monotonic.
+// Stats holds cumulative totals since the server was created.
 type Stats struct {
 	Requests     uint64
 	ClientErrors uint64 // 4xx
 	ServerErrors uint64 // 5xx
-	Microseconds uint64
+	Microseconds uint64 // time spent in handlers
 	BytesIn      uint64
 	BytesOut     uint64
 }
 
-type counters struct {
-	requests, client, server, micros, in, out atomic.Uint64
+type atomicStats struct {
+	requests, clientErrors, serverErrors, micros, bytesIn, bytesOut atomic.Uint64
 }
 
-// Stats returns the server's figures.
+// Stats returns the current totals.
 func (s *Server) Stats() Stats {
 	c := &s.stats
 	return Stats{
-		Requests: c.requests.Load(), ClientErrors: c.client.Load(), ServerErrors: c.server.Load(),
-		Microseconds: c.micros.Load(), BytesIn: c.in.Load(), BytesOut: c.out.Load(),
+		Requests: c.requests.Load(), ClientErrors: c.clientErrors.Load(), ServerErrors: c.serverErrors.Load(),
+		Microseconds: c.micros.Load(), BytesIn: c.bytesIn.Load(), BytesOut: c.bytesOut.Load(),
 	}
 }
 
-// bounded accepts no more connections than it has places; others wait in the
-// kernel's queue.
-type bounded struct {
+// limitListener limits the number of open connections to cap(slots). Further connections wait in the
+// kernel's accept queue.
+type limitListener struct {
 	net.Listener
-	places chan struct{}
+	slots chan struct{}
 }
 
-func (b *bounded) Accept() (net.Conn, error) {
-	b.places <- struct{}{}
-	c, err := b.Listener.Accept()
+func (l *limitListener) Accept() (net.Conn, error) {
+	l.slots <- struct{}{}
+	c, err := l.Listener.Accept()
 	if err != nil {
-		<-b.places
+		<-l.slots
 		return nil, err
 	}
-	return &boundedConn{Conn: c, free: sync.OnceFunc(func() { <-b.places })}, nil
+	return &limitConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
 }
 
-type boundedConn struct {
+type limitConn struct {
 	net.Conn
-	free func()
+	release func()
 }
 
-func (c *boundedConn) Close() error {
-	c.free()
+func (c *limitConn) Close() error {
+	c.release()
 	return c.Conn.Close()
 }
 
-// counted wraps the routes with figures.
-func (s *Server) counted(next http.Handler) http.Handler {
+// withStats wraps next to record every request in s.stats.
+func (s *Server) withStats(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		began := time.Now()
+		start := time.Now()
 		cw := &countingWriter{ResponseWriter: w, status: http.StatusOK}
 		next.ServeHTTP(cw, r)
 		s.stats.requests.Add(1)
-		s.stats.micros.Add(uint64(time.Since(began).Microseconds()))
-		s.stats.out.Add(uint64(cw.bytes))
-		s.stats.in.Add(uint64(max(r.ContentLength, 0)))
+		s.stats.micros.Add(uint64(time.Since(start).Microseconds()))
+		s.stats.bytesOut.Add(uint64(cw.bytes))
+		s.stats.bytesIn.Add(uint64(max(r.ContentLength, 0)))
 		switch {
 		case cw.status >= 500:
-			s.stats.server.Add(1)
+			s.stats.serverErrors.Add(1)
 		case cw.status >= 400:
-			s.stats.client.Add(1)
+			s.stats.clientErrors.Add(1)
 		}
 	})
 }
@@ -227,5 +232,5 @@ func (w *countingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Unwrap lets http.ResponseController reach the writer beneath.
+// Unwrap gives http.ResponseController access to the underlying writer.
 func (w *countingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -12,35 +12,38 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// cutOff is the store of a node that reaches no other.
-type cutOff struct{ *pool.Pool }
+// partitionedBackend imitates a node without a quorum: consistent reads fail and stale reads succeed.
+// Writes also succeed, so that the test can set up data.
+type partitionedBackend struct{ *pool.Pool }
 
-var errAlone = &quipu.Error{Code: quipu.CodeNoMajority, Message: "this node reaches nobody"}
+var errPartitioned = &quipu.Error{Code: quipu.CodeNoMajority, Message: "no reachable peers"}
 
-func (cutOff) Read(context.Context, []quipu.Op, []quipu.Result) error { return errAlone }
-func (cutOff) List(context.Context, store.ListRequest) (store.ListPage, error) {
-	return store.ListPage{}, errAlone
+func (partitionedBackend) Read(context.Context, []quipu.Op, []quipu.Result) error {
+	return errPartitioned
 }
-func (c cutOff) Stale() (store.Reader, time.Duration) {
+func (partitionedBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {
+	return store.ListPage{}, errPartitioned
+}
+func (c partitionedBackend) Stale() (store.Reader, time.Duration) {
 	r, _ := c.Pool.Stale()
 	return r, 1500*time.Millisecond + time.Microsecond
 }
 
-// TestStale: a node that is cut off refuses reads and says why, unless the caller
-// takes a stale answer, which tells its age.
-func TestStale(t *testing.T) {
+// TestStaleReads checks that a partitioned node rejects consistent reads with the reason, but serves
+// stale reads and reports their age.
+func TestStaleReads(t *testing.T) {
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	s, err := New(Config{Backend: cutOff{p}})
+	s, err := New(Config{Backend: partitionedBackend{p}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	h := s.Handler()
-	call(h, "POST", "/v1/tenants/t/counters/c/add", "")
-	call(h, "POST", "/v1/tenants/t/sets/items/items", `{"items":["i"]}`)
+	doRequest(h, "POST", "/v1/tenants/t/counters/c/add", "")
+	doRequest(h, "POST", "/v1/tenants/t/sets/items/items", `{"items":["i"]}`)
 	for path, want := range map[string]string{
 		"/v1/tenants/t/counters/c":          `"value":1`,
 		"/v1/tenants/t/counters/none":       `"status":404`,
@@ -54,16 +57,20 @@ func TestStale(t *testing.T) {
 		"/v1/tenants":                       `{"tenants":["t"]`,
 		"/items/t/count":                    `{"count":1}`,
 	} {
-		status, body, head := call(h, "GET", path, "")
-		if status != 503 || !strings.Contains(body, "reaches nobody") || head.Get("Age") != "" {
-			t.Errorf("%s: %d %s %v", path, status, body, head)
+		status, body, header := doRequest(h, "GET", path, "")
+		if status != 503 || !strings.Contains(body, errPartitioned.Message) || header.Get("Age") != "" {
+			t.Errorf("%s: got %d %s %v, want 503 with the reason and no Age header", path, status, body, header)
 		}
-		_, body, head = call(h, "GET", path+"?consistency=stale", "")
-		if !strings.Contains(body, want) || head.Get("Age") != "2" || strings.HasPrefix(path, "/v1") && !strings.Contains(body, `"ageMs":1501`) {
-			t.Errorf("%s, stale: %s %v; want %s", path, body, head, want)
+		_, body, header = doRequest(h, "GET", path+"?consistency=stale", "")
+		if !strings.Contains(body, want) || header.Get("Age") != "2" ||
+			strings.HasPrefix(path, "/v1") && !strings.Contains(body, `"ageMs":1501`) {
+			t.Errorf("stale read of %s: got %s %v, want %s with an age of 1501 ms", path, body, header, want)
 		}
 	}
-	const reads, mixed = `[{"op":"get","tenant":"t","name":"c"},{"op":"get","tenant":"t","name":"none"}]`, `[{"op":"get","name":"c"},{"op":"add","name":"c"}]`
+	const (
+		reads = `[{"op":"get","tenant":"t","name":"c"},{"op":"get","tenant":"t","name":"none"}]`
+		mixed = `[{"op":"get","name":"c"},{"op":"add","name":"c"}]`
+	)
 	for _, row := range []struct {
 		query, body string
 		status      int
@@ -71,12 +78,12 @@ func TestStale(t *testing.T) {
 	}{
 		{"", reads, 503, `"type":"urn:quipu:problem:no-majority"`, ""},
 		{"?consistency=stale", reads, 200, `[{"outcome":"applied","value":1,`, "2"},
-		{"?consistency=stale", mixed, 400, `not taken by a batch that writes`, ""},
+		{"?consistency=stale", mixed, 400, `not allowed in a batch that writes`, ""},
 		{"", mixed, 200, `"value":1`, ""},
 	} {
-		status, body, head := call(h, "POST", "/v1/batch"+row.query, row.body)
-		if status != row.status || !strings.Contains(body, row.want) || head.Get("Age") != row.age {
-			t.Errorf("batch %s %s: %d %s %v", row.query, row.body, status, body, head)
+		status, body, header := doRequest(h, "POST", "/v1/batch"+row.query, row.body)
+		if status != row.status || !strings.Contains(body, row.want) || header.Get("Age") != row.age {
+			t.Errorf("batch %s %s: got %d %s %v, want %d %s with Age %q", row.query, row.body, status, body, header, row.status, row.want, row.age)
 		}
 	}
 }

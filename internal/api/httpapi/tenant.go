@@ -8,28 +8,36 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Tenants is what the routes about a tenant's mode call.
+// Tenants backs the routes that get and set a tenant's mode. It must be safe for concurrent use.
 type Tenants interface {
 	// TenantMode returns "spread" or "strict".
 	TenantMode(ctx context.Context, tenant string) (string, error)
-	// SetTenantMode chooses it; the error is ErrRefused where it can't be changed.
+	// SetTenantMode sets the mode. It returns ErrRejected if the mode cannot be changed.
 	SetTenantMode(ctx context.Context, tenant, mode string) error
 }
 
-// TenantMode is a tenant's mode, or what it is to be.
+// TenantMode is the body of GET and PUT /v1/tenants/{tenant}.
 type TenantMode struct {
-	Mode string `json:"mode" enum:"spread,strict" doc:"spread: each node adds for itself, and the counter is the sum; strict: every operation is one step, in one order."`
+	Mode string `json:"mode" enum:"spread,strict" doc:"'spread' sums per-node subtotals. 'strict' applies operations in a single order."`
 }
 
-func (s *Server) tenantTable() []route {
-	const tenant = "/v1/tenants/{tenant}"
+func (s *Server) tenantModeRoutes() []route {
 	return []route{
-		{method: "GET", path: tenant, id: "getTenant", tag: "tenants", summary: "Tell how a tenant's counters are kept.", handler: s.getTenant, answer: TenantMode{}},
-		{method: "PUT", path: tenant, id: "setTenant", tag: "tenants", summary: "Choose how a tenant's counters are kept, before the first write to it.", handler: s.putTenant, body: TenantMode{}, answer: TenantMode{}, refusals: []int{http.StatusForbidden, http.StatusConflict, http.StatusUnprocessableEntity}},
+		{
+			method: "GET", path: tenantPath, id: "getTenant", tag: "tenants",
+			summary: "Get a tenant's mode.",
+			handler: s.handleGetTenantMode, response: TenantMode{},
+		},
+		{
+			method: "PUT", path: tenantPath, id: "setTenant", tag: "tenants",
+			summary: "Set a tenant's mode. Allowed only before the first write to the tenant.",
+			handler: s.handleSetTenantMode, request: TenantMode{}, response: TenantMode{},
+			errorStatuses: unconditionalWriteErrors,
+		},
 	}
 }
 
-func (s *Server) getTenant(w http.ResponseWriter, r *http.Request) {
+func (s *Server) handleGetTenantMode(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	tenant := r.PathValue("tenant")
@@ -38,34 +46,34 @@ func (s *Server) getTenant(w http.ResponseWriter, r *http.Request) {
 		mode, err = s.cfg.Tenants.TenantMode(ctx, tenant)
 	}
 	if err != nil {
-		fail(w, r, err)
+		writeError(w, r, err)
 		return
 	}
 	writeJSON(w, r, http.StatusOK, TenantMode{mode})
 }
 
-func (s *Server) putTenant(w http.ResponseWriter, r *http.Request) {
+func (s *Server) handleSetTenantMode(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
-	op, err := target(r, quipu.KindSet) // a write to the tenant
+	op, err := opFromPath(r, quipu.KindSet) // any write kind, to reject reserved tenants
 	var body TenantMode
 	if err == nil {
 		err = s.decode(w, r, &body)
 	}
 	if err == nil && body.Mode != "spread" && body.Mode != "strict" {
-		err = quipu.Invalid("mode", "is %q: it is spread or strict", body.Mode)
+		err = quipu.Invalid("mode", "must be spread or strict, not %q", body.Mode)
 	}
 	if err == nil {
 		err = s.cfg.Tenants.SetTenantMode(ctx, op.Tenant, body.Mode)
 		if e := (*quipu.Error)(nil); err != nil && !errors.Is(err, ErrRefused) && !errors.As(err, &e) {
-			err = mayCome(err) // of the database, which may have taken it
+			err = unknownOutcome(err) // the database may have applied the change despite the error
 		}
 	}
 	switch {
 	case errors.Is(err, ErrRefused):
-		writeProblem(w, r, refused(err))
+		writeProblem(w, r, rejectedProblem(err))
 	case err != nil:
-		fail(w, r, err)
+		writeError(w, r, err)
 	default:
 		writeJSON(w, r, http.StatusOK, body)
 	}

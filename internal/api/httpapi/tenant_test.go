@@ -12,22 +12,23 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// brokenTenants fail to change a mode.
-type brokenTenants struct {
+// failingTenants returns err from SetTenantMode.
+type failingTenants struct {
 	strictTenants
 	err error
 }
 
-func (b *brokenTenants) SetTenantMode(context.Context, string, string) error { return b.err }
+func (b *failingTenants) SetTenantMode(context.Context, string, string) error { return b.err }
 
-// TestUnknownMode: a database that gave no answer may have taken the mode.
-func TestUnknownMode(t *testing.T) {
+// TestSetTenantModeOutcome checks that a database error or timeout is reported as an unknown outcome,
+// and a rejection as not applied.
+func TestSetTenantModeOutcome(t *testing.T) {
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	tenants := &brokenTenants{}
+	tenants := &failingTenants{}
 	s, err := New(Config{Backend: p, Tenants: tenants})
 	if err != nil {
 		t.Fatal(err)
@@ -36,14 +37,14 @@ func TestUnknownMode(t *testing.T) {
 		err  error
 		want string
 	}{
-		{errors.New("no answer"), `"outcome":"unknown"`},
+		{errors.New("no response"), `"outcome":"unknown"`},
 		{context.DeadlineExceeded, `"outcome":"unknown"`},
-		{fmt.Errorf("%w: it is in use", ErrRefused), `"outcome":"not_applied"`},
+		{fmt.Errorf("%w: tenant is in use", ErrRefused), `"outcome":"not_applied"`},
 		{quipu.ErrReserved, `"outcome":"not_applied"`},
 	} {
 		tenants.err = row.err
-		if status, body, _ := call(s.Handler(), "PUT", "/v1/tenants/t", `{"mode":"strict"}`); !strings.Contains(body, row.want) {
-			t.Errorf("%v: %d %s", row.err, status, body)
+		if status, body, _ := doRequest(s.Handler(), "PUT", "/v1/tenants/t", `{"mode":"strict"}`); !strings.Contains(body, row.want) {
+			t.Errorf("error %q: got %d %s, want %s", row.err, status, body, row.want)
 		}
 	}
 }

@@ -11,26 +11,25 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// The bodies and answers. What is decoded and encoded, and what
-// /openapi.json says, are these very types. A pointer tells a member that is
-// missing from one that is zero. Types that are embedded have exported names:
-// huma leaves the members of others out of the document.
+// This file defines the request and response bodies. The same types are used for encoding, decoding
+// and the schemas in /openapi.json. Pointer fields distinguish an omitted value from zero. Embedded
+// types are exported because huma ignores the fields of unexported embedded types.
 
-// ExpiryJSON are a writing call's options about expiry.
+// ExpiryJSON holds the expiry options of a write.
 type ExpiryJSON struct {
 	TTLMs  *int64 `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
-	Expiry string `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"What becomes of the expiry: set if ttlMs is given, else keep."`
+	Expiry string `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"How to update the TTL. Default: 'set' with ttlMs, else 'keep'."`
 }
 
-// BoundsJSON are an add's options about bounds.
+// BoundsJSON holds the bounds of an add.
 type BoundsJSON struct {
-	Lower    *int64 `json:"lower,omitempty" doc:"The value does not go below."`
-	Upper    *int64 `json:"upper,omitempty" doc:"The value does not go above."`
-	Overflow string `json:"overflow,omitempty" enum:"reject,saturate" doc:"At a bound: refuse the add (the default), or end at the bound."`
+	Lower    *int64 `json:"lower,omitempty" doc:"Inclusive lower bound on the new value."`
+	Upper    *int64 `json:"upper,omitempty" doc:"Inclusive upper bound on the new value."`
+	Overflow string `json:"overflow,omitempty" enum:"reject,saturate" doc:"Reject an out-of-bounds add (default), or stop at the bound."`
 }
 
 type addJSON struct {
-	Delta *int64 `json:"delta,omitempty" doc:"What to add, 1 if missing."`
+	Delta *int64 `json:"delta,omitempty" doc:"Amount to add (default 1)."`
 	BoundsJSON
 	ExpiryJSON
 }
@@ -43,21 +42,21 @@ type putJSON struct {
 type resetJSON struct{ ExpiryJSON }
 
 type addItemsJSON struct {
-	Items itemIDs `json:"items" nullable:"false" minItems:"1" maxItems:"10000" doc:"Item ids; all or none are added."`
+	Items itemIDs `json:"items" nullable:"false" minItems:"1" maxItems:"10000" doc:"Items to add atomically."`
 }
 
-// itemIDs are at most limit.BatchOps ids: what is beyond is not even decoded.
+// itemIDs is a list of items. Decoding fails as soon as it exceeds limit.BatchOps elements.
 type itemIDs []string
 
 // UnmarshalJSONFrom implements json.UnmarshalerFrom.
 func (ids *itemIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 	if d.PeekKind() != '[' {
-		return errors.New("it is an array")
+		return errors.New("expected an array")
 	}
 	d.ReadToken()
 	for d.PeekKind() != ']' {
 		if len(*ids) == limit.BatchOps {
-			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "items", Message: fmt.Sprintf("items are more than %d", limit.BatchOps)}
+			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "items", Message: fmt.Sprintf("items has more than %d entries", limit.BatchOps)}
 		}
 		id := ""
 		if err := json.UnmarshalDecode(d, &id); err != nil {
@@ -72,49 +71,50 @@ func (ids *itemIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 // opJSON is one operation of a batch.
 type opJSON struct {
 	Op         string  `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
-	Tenant     string  `json:"tenant,omitempty" doc:"The tenant, default if missing."`
-	Name       string  `json:"name" minLength:"1" doc:"The counter or set: 1 to 512 bytes."`
-	Delta      *int64  `json:"delta,omitempty" doc:"For add: what to add, 1 if missing."`
+	Tenant     string  `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
+	Name       string  `json:"name" minLength:"1" doc:"Name of the counter or set, 1 to 512 bytes."`
+	Delta      *int64  `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
 	Value      *int64  `json:"value,omitempty" doc:"For set: the new value."`
 	Item       string  `json:"item,omitempty" doc:"For addItem and removeItem."`
-	Key        *string `json:"key,omitempty" doc:"Request id of this operation, in place of the Idempotency-Key of the call."`
-	IfRevision *uint64 `json:"ifRevision,omitempty" doc:"Refuse unless the name is at this revision; 0 means absent."`
+	Key        *string `json:"key,omitempty" doc:"Request ID of this operation. Overrides the Idempotency-Key header."`
+	IfRevision *uint64 `json:"ifRevision,omitempty" doc:"Apply only at this revision. 0 requires that the name does not exist."`
 	BoundsJSON
 	ExpiryJSON
 }
 
-// resultJSON is what came of one operation of a batch.
+// resultJSON is the result of one operation in a batch.
 type resultJSON struct {
 	Outcome  string   `json:"outcome" enum:"applied,not_applied,unknown"`
 	Value    int64    `json:"value" doc:"The value, or the number of items, after the operation."`
-	Applied  int64    `json:"applied" doc:"What an add really added."`
+	Applied  int64    `json:"applied" doc:"For add: the amount actually added."`
 	Revision uint64   `json:"revision"`
 	Replayed bool     `json:"replayed"`
-	Old      *int64   `json:"old,omitempty" doc:"The value before."`
+	Old      *int64   `json:"old,omitempty" doc:"The previous value."`
 	Changed  *bool    `json:"changed,omitempty"`
-	Exists   *bool    `json:"exists,omitempty" doc:"For get: whether there is such a counter."`
+	Exists   *bool    `json:"exists,omitempty" doc:"For get: whether the counter exists."`
 	TTLMs    *int64   `json:"ttlMs,omitempty"`
-	Unique   *bool    `json:"unique,omitempty" doc:"false: another add may be told the same value; see the tenant's mode."`
+	Unique   *bool    `json:"unique,omitempty" doc:"False in a spread tenant, where concurrent adds may return the same value."`
 	Error    *problem `json:"error,omitempty"`
 }
 
-// answerJSON is the answer of one writing call.
-type answerJSON struct {
-	Value    int64  `json:"value" doc:"The value after the call."`
-	Old      *int64 `json:"old,omitempty" doc:"The value before."`
-	Applied  int64  `json:"applied" doc:"What an add really added."`
-	Revision uint64 `json:"revision" doc:"The number of the operation that last changed the name."`
-	Replayed bool   `json:"replayed" doc:"The request id was applied before; this is its first answer."`
-	Changed  *bool  `json:"changed,omitempty"`
-	TTLMs    *int64 `json:"ttlMs,omitempty" doc:"What remains until the expiry, in milliseconds."`
-	Unique   *bool  `json:"unique,omitempty" doc:"false: another add may be told the same value; see the tenant's mode."`
+// writeResponseJSON is the response to a single write.
+type writeResponseJSON struct {
+	Value    int64  `json:"value" doc:"The value, or the number of items, after the operation."`
+	Old      *int64 `json:"old,omitempty" doc:"The previous value."`
+	Applied  int64  `json:"applied" doc:"For add: the amount actually added."`
+	Revision uint64 `json:"revision" doc:"Number of the last operation that changed the counter or set."`
+	Replayed bool   `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
+	Changed  *bool  `json:"changed,omitempty" doc:"Whether the item was added or removed."`
+	TTLMs    *int64 `json:"ttlMs,omitempty" doc:"Remaining time to live in milliseconds."`
+	Unique   *bool  `json:"unique,omitempty" doc:"False in a spread tenant, where concurrent adds may return the same value."`
 }
 
-// StaleJSON is part of answers that may be stale.
+// StaleJSON is embedded in the responses of routes that support stale reads.
 type StaleJSON struct {
-	AgeMs *int64 `json:"ageMs,omitempty" doc:"Of a stale answer: what was acknowledged so many milliseconds ago, or longer, is in it."`
+	AgeMs *int64 `json:"ageMs,omitempty" doc:"A stale read includes all writes acknowledged at least this many milliseconds ago."`
 }
 
+// CounterJSON describes one counter.
 type CounterJSON struct {
 	Name     string `json:"name"`
 	Value    int64  `json:"value"`
@@ -122,8 +122,8 @@ type CounterJSON struct {
 	TTLMs    *int64 `json:"ttlMs,omitempty"`
 }
 
-// oneCounterJSON is the answer of GET …/counters/{name}.
-type oneCounterJSON struct {
+// counterResponseJSON is the response of GET /v1/tenants/{tenant}/counters/{name}.
+type counterResponseJSON struct {
 	CounterJSON
 	StaleJSON
 }
@@ -135,7 +135,7 @@ type setJSON struct {
 	TTLMs    *int64 `json:"ttlMs,omitempty"`
 }
 
-// The lists. Cursor is empty on the last page.
+// Responses of the list routes. Cursor is empty on the last page.
 type (
 	countersJSON struct {
 		Counters []CounterJSON `json:"counters" nullable:"false"`
@@ -159,9 +159,9 @@ type (
 	}
 )
 
-type addedJSON struct {
-	Added    int   `json:"added" doc:"How many of the items were new."`
-	Count    int64 `json:"count" doc:"How many the set holds now."`
+type addItemsResponseJSON struct {
+	Added    int   `json:"added" doc:"Number of items that were not already in the set."`
+	Count    int64 `json:"count" doc:"Number of items in the set after the request."`
 	Replayed bool  `json:"replayed"`
 }
 
@@ -175,7 +175,7 @@ type memberJSON struct {
 	StaleJSON
 }
 
-// itemJSON is a row of POST /items.
+// itemJSON is one element of the body of POST /items.
 type itemJSON struct {
 	ID     string `json:"id" minLength:"1"`
 	Tenant string `json:"tenant" minLength:"1"`
@@ -189,48 +189,47 @@ type healthJSON struct {
 	Status string `json:"status" enum:"ok"`
 }
 
-// NodeStatus is the answer of GET /v1/status.
+// NodeStatus is the response of GET /v1/status.
 type NodeStatus struct {
 	Node    string `json:"node"`
-	Version string `json:"version" doc:"The program that it runs."`
+	Version string `json:"version" doc:"Quipu version."`
 	About
 	Ready      bool     `json:"ready"`
-	Reason     string   `json:"reason,omitempty" doc:"Why it is not ready, or what it can't tell."`
-	HTTP       string   `json:"http" doc:"The address bound."`
-	RESP       string   `json:"resp" doc:"The address bound."`
-	Operations uint64   `json:"operations" doc:"Since the start, those on the node's own figures included."`
-	Queued     int      `json:"queued" doc:"Operations that wait."`
-	Figures    []Figure `json:"figures" nullable:"false" doc:"The node's own counters."`
+	Reason     string   `json:"reason,omitempty" doc:"Why the node is not ready, or why this status is incomplete."`
+	HTTP       string   `json:"http" doc:"HTTP listen address."`
+	RESP       string   `json:"resp" doc:"Redis protocol listen address."`
+	Operations uint64   `json:"operations" doc:"Operations since the node started, including updates of node counters."`
+	Queued     int      `json:"queued" doc:"Operations waiting in the queue."`
+	Figures    []Figure `json:"counters" nullable:"false" doc:"Node counters: durable statistics about this node."`
 }
 
-// About tells of a node's store.
+// StoreInfo describes a node's store.
 type About struct {
-	Store       string `json:"store" doc:"raft for the embedded one, or the database's kind."`
-	Cluster     string `json:"cluster" doc:"Its id, or the place in the database."`
-	Incarnation string `json:"incarnation" doc:"Id of the node's last start."`
+	Store       string `json:"store" doc:"'raft' for the embedded store, otherwise the type of database."`
+	Cluster     string `json:"cluster" doc:"Cluster ID or, with a table store, the location of the data in the database."`
+	Incarnation string `json:"incarnation" doc:"ID of the node's current run. Changes on every restart."`
 	DataDir     string `json:"dataDir,omitempty"`
 	WriteMethod string `json:"writeMethod" doc:"How writes are made durable."`
-	LogTime     string `json:"logTime,omitempty" doc:"The time by which expiries and request ids are judged."`
+	LogTime     string `json:"logTime,omitempty" doc:"The replicated clock that expires counters, sets and request IDs."`
 }
 
-// Figure is one of the node's own counters.
+// NodeCounter is a durable statistic that a node records about itself, such as requests served.
 type Figure struct {
 	Name       string `json:"name"`
-	Lifetime   int64  `json:"lifetime" doc:"Over all lives of the node, as committed."`
-	SinceStart uint64 `json:"sinceStart" doc:"What this process counted."`
+	Lifetime   int64  `json:"lifetime" doc:"Committed total across all restarts of the node."`
+	SinceStart uint64 `json:"sinceStart" doc:"Total since this process started."`
 }
 
-// problem is an error as RFC 9457 has it, with our members.
+// problem is an RFC 9457 error response with Quipu's extension fields.
 type problem struct {
-	Type      string `json:"type" doc:"urn:quipu:problem: and the code; stable."`
+	Type      string `json:"type" doc:"Stable identifier: 'urn:quipu:problem:' followed by the error code."`
 	Title     string `json:"title"`
 	Status    status `json:"status"`
 	Detail    string `json:"detail,omitempty"`
-	Field     string `json:"field,omitempty" doc:"The part of the request that is wrong."`
-	Outcome   string `json:"outcome" enum:"not_applied,unknown" doc:"What became of the call: unknown means that it may have been applied."`
-	Retryable bool   `json:"retryable" doc:"Whether the same call may succeed later; if the outcome is unknown, with the same request id only."`
-	// Value and Revision tell how the name stands, where an operation was
-	// refused for it.
+	Field     string `json:"field,omitempty" doc:"The field, header or parameter that caused the error."`
+	Outcome   string `json:"outcome" enum:"not_applied,unknown" doc:"'unknown' means that the request may have been applied."`
+	Retryable bool   `json:"retryable" doc:"Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID."`
+	// Value and Revision are the current state of the counter or set, if that state caused the error.
 	Value    *int64  `json:"value,omitempty"`
 	Revision *uint64 `json:"revision,omitempty"`
 	StaleJSON

@@ -10,12 +10,12 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// resultOf is a result as the general encoder takes it.
-func resultOf(op *quipu.Op, r *quipu.Result) resultJSON {
-	a := newAnswer(op, r)
+// newResultJSON converts a result to the struct whose encoding appendResults must reproduce.
+func newResultJSON(op *quipu.Op, r *quipu.Result) resultJSON {
+	resp := newWriteResponse(op, r)
 	out := resultJSON{
-		Outcome: r.Outcome().String(), Value: a.Value, Applied: a.Applied, Revision: a.Revision, Replayed: a.Replayed,
-		Old: a.Old, Changed: a.Changed, TTLMs: a.TTLMs, Unique: a.Unique,
+		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
+		Old: resp.Old, Changed: resp.Changed, TTLMs: resp.TTLMs, Unique: resp.Unique,
 	}
 	if op.Kind == quipu.KindGet {
 		out.Exists = &r.Existed
@@ -27,8 +27,8 @@ func resultOf(op *quipu.Op, r *quipu.Result) resultJSON {
 	return out
 }
 
-// TestAppendResults holds the written answer to the general encoder's, byte
-// for byte, for every code and kind.
+// TestAppendResults checks that the handwritten encoder matches json.Marshal byte for byte on random
+// results of every code and kind.
 func TestAppendResults(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -46,17 +46,18 @@ func TestAppendResults(t *testing.T) {
 		rows := make([]resultJSON, len(ops))
 		for i := range ops {
 			for _, kind := range batchKinds {
-				ops[i].Kind = kind // any: the map's order is random
+				ops[i].Kind = kind // map iteration order picks a random kind
 			}
 			r := quipu.Result{
 				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(3)),
-				NotUnique: random.IntN(4) == 0, Value: number(), Old: number(), Delta: number(), Revision: random.Uint64(), ExpireAt: number(), Now: number(),
+				NotUnique: random.IntN(4) == 0, Value: number(), Old: number(), Delta: number(),
+				Revision: random.Uint64(), ExpireAt: number(), Now: number(),
 			}
 			if random.IntN(2) == 0 {
 				r.Code = codes[random.IntN(len(codes))]
 			}
 			results = append(results, r)
-			rows[i] = resultOf(&ops[i], &r)
+			rows[i] = newResultJSON(&ops[i], &r)
 		}
 		for _, quoted := range []bool{false, true} {
 			want, err := json.Marshal(rows, json.StringifyNumbers(quoted))

@@ -9,10 +9,11 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// appendResults appends the answer of a batch: the bytes that json.Marshal
-// writes for a slice of resultJSON. A batch holds thousands of results, and
-// reflection over them cost as much as the rest of the request. Problems are
-// rare and left to json.
+// appendResults appends the response body of a batch to out. It produces the same bytes as
+// json.Marshal of a []resultJSON, plus a newline. If quoted is true, integers are encoded as strings.
+//
+// The encoder is written by hand because reflection over thousands of results costs as much as the
+// rest of the request. Errors are rare, so they still go through json.Marshal.
 func appendResults(out []byte, ops []quipu.Op, results []quipu.Result, quoted bool) ([]byte, error) {
 	out = append(out, '[')
 	for i := range results {
@@ -28,27 +29,27 @@ func appendResults(out []byte, ops []quipu.Op, results []quipu.Result, quoted bo
 }
 
 func appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted bool) ([]byte, error) {
-	a := newAnswer(op, r)
+	resp := newWriteResponse(op, r)
 	out = append(out, `{"outcome":"`...)
 	out = append(out, r.Outcome().String()...)
-	out = appendInt(append(out, `","value":`...), a.Value, quoted)
-	out = appendInt(append(out, `,"applied":`...), a.Applied, quoted)
-	out = appendUint(append(out, `,"revision":`...), a.Revision, quoted)
-	out = strconv.AppendBool(append(out, `,"replayed":`...), a.Replayed)
-	if a.Old != nil {
-		out = appendInt(append(out, `,"old":`...), *a.Old, quoted)
+	out = appendInt(append(out, `","value":`...), resp.Value, quoted)
+	out = appendInt(append(out, `,"applied":`...), resp.Applied, quoted)
+	out = appendUint(append(out, `,"revision":`...), resp.Revision, quoted)
+	out = strconv.AppendBool(append(out, `,"replayed":`...), resp.Replayed)
+	if resp.Old != nil {
+		out = appendInt(append(out, `,"old":`...), *resp.Old, quoted)
 	}
-	if a.Changed != nil {
-		out = strconv.AppendBool(append(out, `,"changed":`...), *a.Changed)
+	if resp.Changed != nil {
+		out = strconv.AppendBool(append(out, `,"changed":`...), *resp.Changed)
 	}
 	if op.Kind == quipu.KindGet {
 		out = strconv.AppendBool(append(out, `,"exists":`...), r.Existed)
 	}
-	if a.TTLMs != nil {
-		out = appendInt(append(out, `,"ttlMs":`...), *a.TTLMs, quoted)
+	if resp.TTLMs != nil {
+		out = appendInt(append(out, `,"ttlMs":`...), *resp.TTLMs, quoted)
 	}
-	if a.Unique != nil {
-		out = strconv.AppendBool(append(out, `,"unique":`...), *a.Unique)
+	if resp.Unique != nil {
+		out = strconv.AppendBool(append(out, `,"unique":`...), *resp.Unique)
 	}
 	if r.Code != quipu.CodeOK {
 		body, err := json.Marshal(resultProblem(r), json.StringifyNumbers(quoted))
@@ -74,12 +75,11 @@ func appendUint(out []byte, n uint64, quoted bool) []byte {
 	return append(strconv.AppendUint(append(out, '"'), n, 10), '"')
 }
 
-// writeResults answers a batch. The length is told, so that a long answer is
-// not sent in chunks.
+// writeResults writes the response to a batch. It sets Content-Length to avoid chunked encoding.
 func writeResults(w http.ResponseWriter, r *http.Request, status int, ops []quipu.Op, results []quipu.Result) {
-	out, err := appendResults(make([]byte, 0, 112*len(results)+2), ops, results, intString(r))
+	out, err := appendResults(make([]byte, 0, 112*len(results)+2), ops, results, wantsQuotedInts(r))
 	if err != nil {
-		fail(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "the answer can't be written", Cause: err})
+		writeError(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err})
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -1,0 +1,440 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+func (s *Server) handleReadyz(w http.ResponseWriter, _ *http.Request) {
+	if err := s.cfg.Ready(); err != nil {
+		w.Header().Set("Retry-After", "1")
+		http.Error(w, "not ready: "+err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Write([]byte("ready\n"))
+}
+
+func (s *Server) handleStatus(w http.ResponseWriter, r *http.Request) {
+	if s.cfg.Status == nil {
+		writeNotFound(w, r, "status is not available on this server")
+		return
+	}
+	v, err := s.cfg.Status(r.Context())
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	writeJSON(w, r, http.StatusOK, v)
+}
+
+// opFromPath builds an operation from the path parameters. It rejects writes to reserved tenants.
+func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
+	op := quipu.Op{Kind: kind, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Item: r.PathValue("item")}
+	if err := quipu.ValidateTenant(op.Tenant); err != nil {
+		return op, err
+	}
+	if !kind.Reads() && quipu.Reserved(op.Tenant) {
+		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
+	}
+	return op, nil
+}
+
+func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
+	resp := writeResponseJSON{Value: r.Value, Applied: r.Delta, Revision: r.Revision, Replayed: r.Replayed}
+	switch op.Kind {
+	case quipu.KindReset, quipu.KindSet, quipu.KindDelete:
+		resp.Old = &r.Old
+	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindExpire:
+		resp.Changed = &r.Changed
+	}
+	resp.TTLMs = ttl(r.ExpireAt, r.Now)
+	if r.NotUnique {
+		resp.Unique = new(bool)
+	}
+	return resp
+}
+
+// commit executes ops and returns their results. It waits for at most Config.Deadline.
+func (s *Server) commit(r *http.Request, ops []quipu.Op, groups []store.Group) []quipu.Result {
+	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
+	defer cancel()
+	results := make([]quipu.Result, len(ops))
+	s.cfg.Backend.Do(ctx, ops, groups, results)
+	return results
+}
+
+// executeWrite validates and commits one operation, and writes the response.
+func (s *Server) executeWrite(w http.ResponseWriter, r *http.Request, op quipu.Op) {
+	if err := op.Validate(); err != nil {
+		writeError(w, r, err)
+		return
+	}
+	res := &s.commit(r, []quipu.Op{op}, nil)[0]
+	if res.Code != quipu.CodeOK {
+		writeProblem(w, r, resultProblem(res))
+		return
+	}
+	s.setIdempotencyHeaders(w, op.ID(), res.Replayed)
+	if res.Kind != quipu.KindNone {
+		setETag(w, res.Revision)
+	}
+	writeJSON(w, r, http.StatusOK, newWriteResponse(&op, res))
+}
+
+// setETag sets the ETag header unless revision is zero. Item sets in a table store have no revision.
+func setETag(w http.ResponseWriter, revision uint64) {
+	if revision != 0 {
+		w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
+	}
+}
+
+func (s *Server) handleAdd(w http.ResponseWriter, r *http.Request) {
+	var body addJSON
+	s.serveWrite(w, r, quipu.KindAdd, &body, func(op *quipu.Op) (err error) {
+		op.Value = 1
+		if body.Delta != nil {
+			op.Value = *body.Delta
+		}
+		if err := body.applyBounds(op.Options); err != nil {
+			return err
+		}
+		op.Options.Expiry, err = body.expiry()
+		return err
+	})
+}
+
+func (s *Server) handleSet(w http.ResponseWriter, r *http.Request) {
+	var body putJSON
+	s.serveWrite(w, r, quipu.KindSet, &body, func(op *quipu.Op) (err error) {
+		if body.Value == nil {
+			return quipu.Invalid("value", "is missing")
+		}
+		op.Value = *body.Value
+		op.Options.Expiry, err = body.expiry()
+		return err
+	})
+}
+
+func (s *Server) handleReset(w http.ResponseWriter, r *http.Request) {
+	var body resetJSON
+	s.serveWrite(w, r, quipu.KindReset, &body, func(op *quipu.Op) (err error) {
+		op.Options.Expiry, err = body.expiry()
+		return err
+	})
+}
+
+func (s *Server) handleDelete(kind quipu.NameKind) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		s.serveWrite(w, r, quipu.KindDelete, &struct{}{}, func(op *quipu.Op) error {
+			op.Options.RequireKind = kind
+			return nil
+		})
+	}
+}
+
+func (s *Server) handleItemWrite(kind quipu.Kind) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		s.serveWrite(w, r, kind, &struct{}{}, func(*quipu.Op) error { return nil })
+	}
+}
+
+func (s *Server) handleDropTenant(w http.ResponseWriter, r *http.Request) {
+	s.serveWrite(w, r, quipu.KindDropTenant, &struct{}{}, func(*quipu.Op) error { return nil })
+}
+
+// serveWrite handles a request for one write operation. It parses the path and headers, decodes the
+// request body into body, calls fill to complete the operation, and executes it.
+func (s *Server) serveWrite(w http.ResponseWriter, r *http.Request, kind quipu.Kind, body any, fill func(*quipu.Op) error) {
+	op, err := opFromPath(r, kind)
+	if err == nil {
+		op.Options, err = parseWriteHeaders(r)
+	}
+	if err == nil {
+		err = s.decode(w, r, body)
+	}
+	if err == nil {
+		err = fill(&op)
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	op.Options = nilIfZero(op.Options)
+	s.executeWrite(w, r, op)
+}
+
+func (s *Server) handleGet(w http.ResponseWriter, r *http.Request) {
+	op, err := opFromPath(r, quipu.KindGet)
+	if err == nil {
+		err = op.Validate()
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	res, age, ok := s.read(w, r, op)
+	if !ok {
+		return
+	}
+	if !res.Existed {
+		p := notFoundProblem(fmt.Sprintf("counter %q not found in tenant %q", op.Name, op.Tenant))
+		p.StaleJSON = age
+		writeProblem(w, r, p)
+		return
+	}
+	setETag(w, res.Revision)
+	writeJSON(w, r, http.StatusOK, counterResponseJSON{newCounter(op.Name, &res), age})
+}
+
+// reader returns the reader for the request's consistency level. For ?consistency=stale, it returns
+// the node's local state and the age of that state, and sets the Age header.
+func (s *Server) reader(w http.ResponseWriter, r *http.Request) (store.Reader, StaleJSON) {
+	if r.URL.Query().Get(consistency.name) != consistency.allowedValue {
+		return s.cfg.Backend, StaleJSON{}
+	}
+	local, age := s.cfg.Backend.Stale()
+	// Round up, so that the age is never understated.
+	w.Header().Set("Age", strconv.FormatInt(int64((age+time.Second-1)/time.Second), 10))
+	return local, StaleJSON{new(int64((age + time.Millisecond - 1) / time.Millisecond))}
+}
+
+// read executes one read operation. On failure, it writes the error response and ok is false.
+func (s *Server) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (res quipu.Result, age StaleJSON, ok bool) {
+	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
+	defer cancel()
+	reader, age := s.reader(w, r)
+	results := make([]quipu.Result, 1)
+	if err := reader.Read(ctx, []quipu.Op{op}, results); err != nil {
+		w.Header().Del("Age")
+		writeError(w, r, err)
+		return res, age, false
+	}
+	if results[0].Code != quipu.CodeOK {
+		p := resultProblem(&results[0])
+		p.StaleJSON = age
+		writeProblem(w, r, p)
+		return res, age, false
+	}
+	return results[0], age, true
+}
+
+func newCounter(name string, r *quipu.Result) CounterJSON {
+	return CounterJSON{Name: name, Value: r.Value, Revision: r.Revision, TTLMs: ttl(r.ExpireAt, r.Now)}
+}
+
+// ttl returns the milliseconds left until expireAt, or nil if there is no expiry.
+func ttl(expireAt, now int64) *int64 {
+	if expireAt == 0 {
+		return nil
+	}
+	return new(max(expireAt-now, 1))
+}
+
+func (s *Server) handleCountItems(w http.ResponseWriter, r *http.Request) {
+	op, err := opFromPath(r, quipu.KindCount)
+	if err == nil {
+		err = op.Validate()
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	if res, age, ok := s.read(w, r, op); ok {
+		writeJSON(w, r, http.StatusOK, countJSON{res.Value, age})
+	}
+}
+
+func (s *Server) handleHasItem(w http.ResponseWriter, r *http.Request) {
+	op, err := opFromPath(r, quipu.KindHasItem)
+	if err == nil {
+		err = op.Validate()
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	res, age, ok := s.read(w, r, op)
+	switch {
+	case !ok:
+	case !res.Changed:
+		p := notFoundProblem(fmt.Sprintf("item %q not found in set %q of tenant %q", op.Item, op.Name, op.Tenant))
+		p.StaleJSON = age
+		writeProblem(w, r, p)
+	default:
+		writeJSON(w, r, http.StatusOK, memberJSON{true, age})
+	}
+}
+
+// handleAddItems atomically adds several items to one set.
+func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
+	var body addItemsJSON
+	base, err := opFromPath(r, quipu.KindAddItem)
+	var o *quipu.Options
+	if err == nil {
+		o, err = parseWriteHeaders(r)
+	}
+	if err == nil {
+		err = s.decode(w, r, &body)
+	}
+	if err == nil && len(body.Items) == 0 {
+		err = quipu.Invalid("items", "is empty")
+	}
+	ops := make([]quipu.Op, 0, len(body.Items))
+	for i, item := range body.Items {
+		if err != nil {
+			break
+		}
+		op := base
+		op.Item = item
+		c := *o
+		if i > 0 {
+			c.If = quipu.Precondition{} // check only once: the first add may change the revision
+		}
+		op.Options = nilIfZero(&c)
+		ops = append(ops, op)
+		err = op.Validate()
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	quipu.NumberIDs(ops)
+	results, ok := s.commitAtomic(w, r, ops)
+	if !ok {
+		return
+	}
+	added, replayed := 0, false
+	for i := range results {
+		if results[i].Changed {
+			added++
+		}
+		replayed = replayed || results[i].Replayed
+	}
+	s.setIdempotencyHeaders(w, o.ID, replayed)
+	writeJSON(w, r, http.StatusOK, addItemsResponseJSON{added, results[len(results)-1].Value, replayed})
+}
+
+// commitAtomic commits ops atomically. On failure, it writes the error response and returns false.
+func (s *Server) commitAtomic(w http.ResponseWriter, r *http.Request, ops []quipu.Op) ([]quipu.Result, bool) {
+	results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
+	if i := primaryFailure(results); i >= 0 {
+		writeProblem(w, r, resultProblem(&results[i]))
+		return nil, false
+	}
+	return results, true
+}
+
+// primaryFailure returns the index of the result that best explains a failed batch, or -1 if all
+// operations succeeded. An unknown outcome takes precedence, since it leaves the entire batch in
+// doubt. CodeAborted comes last, since it is only a consequence of another failure.
+func primaryFailure(results []quipu.Result) int {
+	primary := -1
+	for i := range results {
+		switch code := results[i].Code; {
+		case code == quipu.CodeOK:
+		case code == quipu.CodeUnknown:
+			return i
+		case primary < 0, results[primary].Code == quipu.CodeAborted && code != quipu.CodeAborted:
+			primary = i
+		}
+	}
+	return primary
+}
+
+// parseListRequest parses the path and pagination parameters of a list request.
+func parseListRequest(r *http.Request, target store.What, kind quipu.NameKind) (store.ListRequest, error) {
+	q := r.URL.Query()
+	req := store.ListRequest{
+		What: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
+		Prefix: q.Get("prefix"), Kind: kind, Limit: 100,
+	}
+	if t := q.Get("limit"); q.Has("limit") {
+		n, err := strconv.Atoi(t)
+		if err != nil || n < 1 || n > limit.ListPage {
+			return req, quipu.Invalid("limit", "must be between 1 and %d, not %q", limit.ListPage, t)
+		}
+		req.Limit = n
+	}
+	after, err := base64.RawURLEncoding.DecodeString(q.Get("cursor"))
+	if err != nil {
+		return req, quipu.Invalid("cursor", "is malformed")
+	}
+	req.After = string(after)
+	if target == store.Tenants {
+		return req, nil
+	}
+	return req, quipu.ValidateTenant(req.Tenant)
+}
+
+func (s *Server) handleList(target store.What, kind quipu.NameKind) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		req, err := parseListRequest(r, target, kind)
+		if err != nil {
+			writeError(w, r, err)
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
+		defer cancel()
+		reader, age := s.reader(w, r)
+		page, err := reader.List(ctx, req)
+		if err != nil {
+			w.Header().Del("Age")
+			writeError(w, r, err)
+			return
+		}
+		cursor := ""
+		if page.More {
+			cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
+		}
+		writeJSON(w, r, http.StatusOK, newListResponse(target, kind, page, cursor, age))
+	}
+}
+
+// handleListItems lists the items of a set. It counts them first, so that a name that refers to a
+// counter produces a wrong-kind error instead of an empty list.
+func (s *Server) handleListItems(w http.ResponseWriter, r *http.Request) {
+	op, err := opFromPath(r, quipu.KindCount)
+	if err == nil {
+		err = op.Validate()
+	}
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	if _, _, ok := s.read(w, r, op); ok {
+		s.handleList(store.Items, quipu.KindNone)(w, r)
+	}
+}
+
+func newListResponse(target store.What, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
+	names := make([]string, 0, len(page.Entries))
+	for _, e := range page.Entries {
+		names = append(names, e.Name)
+	}
+	switch {
+	case target == store.Tenants:
+		return tenantsJSON{names, cursor, age}
+	case target == store.Items:
+		return itemsJSON{names, cursor, age}
+	case kind == quipu.KindItems:
+		sets := make([]setJSON, 0, len(page.Entries))
+		for _, e := range page.Entries {
+			sets = append(sets, setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
+		}
+		return setsJSON{sets, cursor, age}
+	default:
+		counters := make([]CounterJSON, 0, len(page.Entries))
+		for _, e := range page.Entries {
+			counters = append(counters, CounterJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
+		}
+		return countersJSON{counters, cursor, age}
+	}
+}
