@@ -1,17 +1,17 @@
 package respapi
 
-// match reports whether s matches a glob pattern as Redis' stringmatch does.
-// Where it fails behind a '*', that '*' takes one byte more; those before it
-// never need to, so that the work is bounded by the product of the lengths
-// whatever the pattern is.
-func match(p, s string) bool {
-	star, behind, rest := false, "", "" // the last '*': the pattern behind it, what it has not taken
+// matchGlob reports whether s matches the pattern p, with the syntax of Redis's stringmatch. On a
+// mismatch, it backtracks only to the most recent '*' and lets it consume one more byte. Earlier stars
+// never need to be revisited, so the running time is O(len(p) * len(s)).
+func matchGlob(p, s string) bool {
+	// Backtracking state: the pattern after the last '*', and the input that it has not consumed.
+	sawStar, afterStar, rest := false, "", ""
 	for {
 		if p != "" && p[0] == '*' {
 			if p = p[1:]; p == "" {
 				return true
 			}
-			star, behind, rest = true, p, s
+			sawStar, afterStar, rest = true, p, s
 			continue
 		}
 		if p == "" && s == "" {
@@ -23,16 +23,16 @@ func match(p, s string) bool {
 				continue
 			}
 		}
-		if !star || rest == "" {
+		if !sawStar || rest == "" {
 			return false
 		}
 		rest = rest[1:]
-		p, s = behind, rest
+		p, s = afterStar, rest
 	}
 }
 
-// matchByte matches one byte against the front of a pattern that is not a '*',
-// and returns what follows.
+// matchByte matches c against the first element of p, which must not be '*'. It returns the rest of
+// the pattern.
 func matchByte(p string, c byte) (rest string, ok bool) {
 	switch p[0] {
 	case '?':
@@ -47,35 +47,35 @@ func matchByte(p string, c byte) (rest string, ok bool) {
 	return p[1:], p[0] == c
 }
 
-// matchClass matches one byte against what follows a '[', and returns what
-// follows the ']'.
+// matchClass matches c against a character class. p starts after the '[', and rest starts after the
+// ']'.
 func matchClass(p string, c byte) (rest string, ok bool) {
-	not := len(p) > 0 && p[0] == '^'
-	if not {
+	negated := len(p) > 0 && p[0] == '^'
+	if negated {
 		p = p[1:]
 	}
-	hit := false
+	matched := false
 	for {
 		switch {
 		case p == "":
-			return "", hit != not
+			return "", matched != negated
 		case p[0] == '\\' && len(p) > 1:
-			hit = hit || p[1] == c
+			matched = matched || p[1] == c
 			p = p[2:]
 		case p[0] == ']':
-			return p[1:], hit != not
+			return p[1:], matched != negated
 		case len(p) > 2 && p[1] == '-':
 			lo, hi := min(p[0], p[2]), max(p[0], p[2])
-			hit = hit || c >= lo && c <= hi
+			matched = matched || c >= lo && c <= hi
 			p = p[3:]
 		default:
-			hit = hit || p[0] == c
+			matched = matched || p[0] == c
 			p = p[1:]
 		}
 	}
 }
 
-// literalPrefix is what all strings that match begin with.
+// literalPrefix returns the part of p before its first special character. Every match has this prefix.
 func literalPrefix(p string) string {
 	for i := range len(p) {
 		switch p[i] {

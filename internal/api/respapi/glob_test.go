@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-func TestMatch(t *testing.T) {
+// TestMatchGlob checks wildcards, character classes and escapes.
+func TestMatchGlob(t *testing.T) {
 	for _, row := range []struct {
 		pattern, text string
 		want          bool
@@ -16,17 +17,21 @@ func TestMatch(t *testing.T) {
 		{"[a-c]x", "bx", true}, {"[c-a]x", "bx", true}, {"[^a-c]", "d", true}, {"[^a]", "a", false}, {"[\\]]", "]", true}, {"[a", "a", true},
 		{"*[ab]", "xxb", true}, {"\\*", "*", true}, {"\\*", "a", false}, {"a\\", "a\\", true},
 	} {
-		if got := match(row.pattern, row.text); got != row.want {
-			t.Errorf("match(%q, %q) = %v", row.pattern, row.text, got)
+		if got := matchGlob(row.pattern, row.text); got != row.want {
+			t.Errorf("matchGlob(%q, %q): got %v, want %v", row.pattern, row.text, got, row.want)
 		}
 	}
 }
 
-// TestMatchManyStars: the work does not double with each '*'. It would not end
-// before the test's time if it did.
-func TestMatchManyStars(t *testing.T) {
+// TestMatchGlobManyStars checks that matching does not take exponential time. If it did, the test
+// would time out.
+func TestMatchGlobManyStars(t *testing.T) {
 	text := strings.Repeat("a", 512)
-	if match(strings.Repeat("a*", 200)+"b", text) || !match(strings.Repeat("a*", 200), text) {
-		t.Fatal("wrong answer")
+	pattern := strings.Repeat("a*", 200)
+	if !matchGlob(pattern, text) {
+		t.Error("a*a*...: got no match, want a match")
+	}
+	if matchGlob(pattern+"b", text) {
+		t.Error("a*a*...b: got a match, want none")
 	}
 }

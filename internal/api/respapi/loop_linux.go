@@ -18,114 +18,116 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-// loop serves all connections on one thread: it reads every connection that
-// has something, hands all their bursts to the pool in one call, which mostly
-// commits them on this very thread, and writes the answers. Against a
-// goroutine a connection that saves a wake-up and a hop between threads for
-// each burst.
+// eventLoop serves all connections on one thread. In each iteration, it reads the ready connections,
+// submits all their bursts to the pool in one call, and writes the replies. The pool usually commits
+// on the calling thread. Compared with a goroutine per connection, this saves a wakeup and a thread
+// switch per burst.
 //
-// A connection has one burst under way at most. Bursts that can't be answered
-// at once, since the pool's committer has them, or a list or the disk is read
-// on a goroutine, come back through finished; an event descriptor wakes the
-// loop only if it sleeps. Where one burst is under way and the loop sleeps, whoever ends
-// it takes the loop's turn and writes the answer: one wake-up less for a lone client.
+// A connection has at most one burst in flight. When the pool or a background goroutine completes work
+// for a connection, it appends the connection to completed, and signals an eventfd if the loop is
+// sleeping. As an optimization, the goroutine that completes the last in-flight burst writes the reply
+// itself instead of waking the loop (see runInline). This saves a wakeup when there is a single
+// client.
 //
-// Descriptors are registered once, edge-triggered for reading and writing:
-// readable and blocked remember what epoll said. All fields but those under mu
-// belong to whoever has the turn: the loop, except while it sleeps.
-type loop struct {
-	server *Server
-	epoll  int
-	wakeFD int
-	conns  map[int32]*loopConn
-	subs   []*pool.Submission // of this round
-	asking []*loopConn        // of this round, too
-	taken  []*loopConn
-	again  []*loopConn // had their turn in this round and have more to serve
+// Sockets are registered with epoll once, edge-triggered for both reading and writing.
+// loopConn.readable and loopConn.blockedSince record their readiness between events.
+type eventLoop struct {
+	server  *Server
+	epollFD int
+	wakeFD  int
 
-	stopping  bool           // stop was seen
-	killed    bool           // so was kill
-	leaving   int            // connections that are closed, but have a burst under way
-	blocked   int            // connections whose client does not take its answers, or that linger
-	lingering int            // of these
-	waste     [64 << 10]byte // what lingering connections still send
+	// runMu guards the following fields and all connections. The loop's goroutine holds it except
+	// during epoll_wait. The lock order is runMu, then mu, so holders of mu may only use TryLock.
+	runMu         sync.Mutex
+	conns         map[int32]*loopConn // by file descriptor
+	pendingWrites []*pool.Submission  // bursts to submit in this iteration
+	pendingReads  []*loopConn         // connections that need a catch-up request in this iteration
+	completedBuf  []*loopConn         // swapped with completed to avoid allocation
+	yielded       []*loopConn         // connections to resume in the next iteration
+	stopping      bool                // stopRequested has been handled
+	killed        bool                // killRequested has been handled
+	numClosedBusy int                 // number of closed connections that still have work in flight
+	numBlocked    int                 // number of connections that are blocked on a write or lingering
+	numLingering  int                 // number of lingering connections
+	discardBuf    [64 << 10]byte      // receives the input of lingering connections
 
-	turn     sync.Mutex   // for mu's holders only to try
-	underWay atomic.Int32 // bursts that the pool has
+	inFlight atomic.Int32 // number of bursts submitted to the pool and not yet completed
 
-	mu       sync.Mutex
-	incoming []*loopConn
-	finished []*loopConn
-	sleeping bool
-	stop     bool
-	kill     bool
-	exited   bool
+	// mu guards the following fields, which form the inbox that other goroutines write to.
+	mu            sync.Mutex
+	incoming      []*loopConn // newly accepted connections
+	completed     []*loopConn // connections whose in-flight work has completed
+	sleeping      bool        // the loop is in, or about to enter, a blocking epoll_wait
+	stopRequested bool
+	killRequested bool
+	exited        bool
 }
 
-// loopConn is a connection of the loop.
+// loopConn is a connection served by the event loop. While busy is set, its session and results belong
+// to the work in flight.
 type loopConn struct {
 	session
-	loop     *loop
-	fd       int
-	in       []byte
-	start    int  // of what is not served
-	full     bool // the last read filled the buffer
-	readable bool // epoll told, and it was not read to the end
-	hangup   bool // the client has shut its side, or the connection broke
-	eof      bool // nothing more is read
-	gone     bool // closed, but its burst is under way
-	lingers  bool // our side is shut; see lingerTime
-	busy     bool // a burst is under way
-	waits    bool // in the loop's again
-	results  []quipu.Result
+	loop         *eventLoop
+	fd           int
+	in           []byte // read buffer
+	start        int    // offset of the first unprocessed byte of in
+	bufferFilled bool   // the last read filled the buffer
+	readable     bool   // epoll reported input that has not been fully read
+	hangup       bool   // the client closed its side, or the connection failed
+	eof          bool   // no more input will be read
+	closed       bool   // fd is closed; work may still be in flight
+	lingering    bool   // the write side is shut down; see lingerTimeout
+	busy         bool   // a burst or barrier command is in flight
+	yielded      bool   // the connection is in loop.yielded
+	results      []quipu.Result
 
-	asks     bool  // the burst waits until the store is current
-	outdated error // why it could not be, of the last such burst
+	awaitingCatchUp bool  // a read burst is waiting for the local store to catch up with the cluster
+	catchUpErr      error // result of the last catch-up request
 
-	alone     *command // to run when the burst is answered
-	aloneArgs [][]byte
-	broken    error // what was parsed last is an error, to be answered after the burst
+	barrier     *command // barrier command to start after the current burst
+	barrierArgs [][]byte // its arguments; non-nil until the command completes
+	parseErr    error    // protocol error to report after the current burst
 
-	written      int // bytes of out
-	blockedSince time.Time
+	written      int       // bytes of out already sent
+	blockedSince time.Time // when a write blocked or lingering began; zero otherwise
 }
 
 const (
 	loopReadBytes    = 4 << 10
 	loopMaxReadBytes = 64 << 10
-	loopEvents       = 512
-	// turnBursts is how many bursts of a connection are served before it is the
-	// others' turn. Only reads come to that: a burst with a write ends the turn.
-	turnBursts = 2
+	maxEpollEvents   = 512
+	// maxBurstsPerTurn is the number of bursts after which a connection yields to the others. It
+	// matters only for reads, because a burst with a write always ends the connection's turn.
+	maxBurstsPerTurn = 2
 )
 
-func newLoop(s *Server) (*loop, error) {
+func newEventLoop(s *Server) (*eventLoop, error) {
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("epoll: %w", err)
+		return nil, fmt.Errorf("create epoll instance: %w", err)
 	}
 	wake, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
 		unix.Close(epoll)
-		return nil, fmt.Errorf("eventfd: %w", err)
+		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
-	l := &loop{server: s, epoll: epoll, wakeFD: wake, conns: make(map[int32]*loopConn)}
+	l := &eventLoop{server: s, epollFD: epoll, wakeFD: wake, conns: make(map[int32]*loopConn)}
 	ev := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(wake)}
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		l.closeFDs()
-		return nil, fmt.Errorf("epoll: %w", err)
+		return nil, fmt.Errorf("register eventfd with epoll: %w", err)
 	}
 	return l, nil
 }
 
-func (l *loop) closeFDs() {
-	unix.Close(l.epoll)
+func (l *eventLoop) closeFDs() {
+	unix.Close(l.epollFD)
 	unix.Close(l.wakeFD)
 }
 
-// add takes a connection over from the net package; false if it has no
-// descriptor to take.
-func (l *loop) add(nc net.Conn, id int64) bool {
+// adopt moves a connection from the net package to the loop by duplicating its file descriptor and
+// closing nc. If that is not possible, it returns false and leaves nc open.
+func (l *eventLoop) adopt(nc net.Conn, id int64) bool {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
 		return false
@@ -135,31 +137,31 @@ func (l *loop) add(nc net.Conn, id int64) bool {
 		return false
 	}
 	fd := -1
-	if cerr := raw.Control(func(own uintptr) {
-		fd, err = unix.FcntlInt(own, unix.F_DUPFD_CLOEXEC, 0)
+	if cerr := raw.Control(func(netFD uintptr) {
+		fd, err = unix.FcntlInt(netFD, unix.F_DUPFD_CLOEXEC, 0)
 	}); cerr != nil || err != nil {
 		return false
 	}
 	c := &loopConn{loop: l, fd: fd}
 	c.session = l.server.newSession(id, nc.RemoteAddr().String())
-	c.sub.Done = c.subDone
+	c.sub.Done = c.onSubmissionDone
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	nc.Close()
 	l.mu.Lock()
-	if l.exited || l.stop {
+	if l.exited || l.stopRequested {
 		l.mu.Unlock()
 		unix.Close(fd)
-		l.server.closed()
+		l.server.connClosed()
 		return true
 	}
 	l.incoming = append(l.incoming, c)
-	l.wake()
+	l.wakeAndUnlock()
 	return true
 }
 
-// wake makes the loop look at what is under mu, which is held and given back.
-func (l *loop) wake() {
-	defer l.mu.Unlock() // not before: the loop may end and close the descriptor
+// wakeAndUnlock wakes the loop if it is sleeping, and releases l.mu, which the caller must hold.
+func (l *eventLoop) wakeAndUnlock() {
+	defer l.mu.Unlock() // after the write, or the loop could exit and close wakeFD first
 	if l.sleeping {
 		l.sleeping = false
 		one := [8]byte{1}
@@ -167,95 +169,96 @@ func (l *loop) wake() {
 	}
 }
 
-// shutdown lets every connection answer what it has read; kill closes them.
-func (l *loop) shutdown(kill bool) {
+// shutdown asks the loop to exit once every connection has replied to the commands already read. If
+// kill is true, connections are closed without waiting.
+func (l *eventLoop) shutdown(kill bool) {
 	l.mu.Lock()
 	if l.exited {
 		l.mu.Unlock()
 		return
 	}
-	l.stop = true
-	l.kill = l.kill || kill
-	l.wake()
+	l.stopRequested = true
+	l.killRequested = l.killRequested || kill
+	l.wakeAndUnlock()
 }
 
-// subDone is the pool's answer to a burst.
-func (c *loopConn) subDone(*pool.Submission) {
+// onSubmissionDone is called by the pool when the connection's burst completes.
+func (c *loopConn) onSubmissionDone(*pool.Submission) {
 	c.results = c.sub.Results
-	c.finish(c.loop.underWay.Add(-1) == 0)
+	c.complete(c.loop.inFlight.Add(-1) == 0)
 }
 
-// finish brings a connection back to the loop, from any goroutine. The last one under
-// way is served by that goroutine if the loop sleeps.
-func (c *loopConn) finish(last bool) {
+// complete returns the connection to the loop. It may be called from any goroutine. If this was the
+// last in-flight burst and the loop is sleeping, the caller serves the connection itself.
+func (c *loopConn) complete(lastInFlight bool) {
 	l := c.loop
 	l.mu.Lock()
-	l.finished = append(l.finished, c)
-	if last && l.sleeping && l.turn.TryLock() {
+	l.completed = append(l.completed, c)
+	if lastInFlight && l.sleeping && l.runMu.TryLock() {
 		l.mu.Unlock()
-		l.standIn()
-		l.turn.Unlock()
+		l.runInline()
+		l.runMu.Unlock()
 		return
 	}
-	l.wake()
+	l.wakeAndUnlock()
 }
 
-// standIn serves what has come in, for the loop, which sleeps on unless there is more
-// for it to do: the goroutine is the store's, and must not be kept by a client that goes
-// on and on.
-func (l *loop) standIn() {
-	l.takeOver()
+// runInline processes the inbox once on behalf of the sleeping loop. The caller must hold runMu. If
+// work remains, it wakes the loop instead of continuing: the calling goroutine belongs to the store,
+// and a busy client must not monopolize it.
+func (l *eventLoop) runInline() {
+	l.drainInbox()
 	l.submit()
-	if l.timeout() != forever || l.stopping {
+	if l.prepareWait() != noTimeout || l.stopping {
 		l.mu.Lock()
-		l.sleeping = true // in epoll still, with its former timeout
-		l.wake()
+		l.sleeping = true // the loop is still in epoll_wait with its old timeout
+		l.wakeAndUnlock()
 	}
 }
 
-// run serves until shutdown.
-func (l *loop) run() {
+// run runs the loop until shutdown completes.
+func (l *eventLoop) run() {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	var events [loopEvents]unix.EpollEvent
-	l.turn.Lock()
-	defer l.turn.Unlock()
+	var events [maxEpollEvents]unix.EpollEvent
+	l.runMu.Lock()
+	defer l.runMu.Unlock()
 	for {
-		timeout := l.timeout()
-		l.turn.Unlock()
-		n, err := unix.EpollWait(l.epoll, events[:], timeout)
-		l.turn.Lock()
-		l.awake()
+		timeout := l.prepareWait()
+		l.runMu.Unlock()
+		n, err := unix.EpollWait(l.epollFD, events[:], timeout)
+		l.runMu.Lock()
+		l.markAwake()
 		if err != nil && !errors.Is(err, unix.EINTR) {
-			l.server.cfg.Logger.Error("epoll", "error", err)
+			l.server.cfg.Logger.Error("epoll_wait failed", "error", err)
 		}
 		for i := range max(n, 0) {
-			l.event(&events[i])
+			l.handleEvent(&events[i])
 		}
-		l.goOn()
+		l.resumeYielded()
 		l.submit()
-		l.takeOver() // mostly the answers to what was submitted
+		l.drainInbox() // the bursts just submitted have usually completed by now
 		l.submit()
-		if l.blocked > 0 {
-			l.dropBlocked()
+		if l.numBlocked > 0 {
+			l.sweepBlocked()
 		}
-		if l.stopping && len(l.conns)+l.leaving == 0 && l.exit() {
+		if l.stopping && len(l.conns)+l.numClosedBusy == 0 && l.tryExit() {
 			return
 		}
 	}
 }
 
-// awake tells that nobody needs to wake the loop.
-func (l *loop) awake() {
+// markAwake records that other goroutines do not need to signal the eventfd.
+func (l *eventLoop) markAwake() {
 	l.mu.Lock()
 	l.sleeping = false
 	l.mu.Unlock()
 }
 
-// exit ends the loop unless something has come in.
-func (l *loop) exit() bool {
+// tryExit releases the loop's resources if no connection is in the inbox, and reports whether it did.
+func (l *eventLoop) tryExit() bool {
 	l.mu.Lock()
-	if len(l.incoming)+len(l.finished) > 0 {
+	if len(l.incoming)+len(l.completed) > 0 {
 		l.mu.Unlock()
 		return false
 	}
@@ -265,30 +268,31 @@ func (l *loop) exit() bool {
 	return true
 }
 
-// timeout is how long epoll may wait: not at all if something has come in.
-func (l *loop) timeout() int {
+// prepareWait returns the epoll timeout in milliseconds, which is zero if work is pending. Otherwise
+// it also marks the loop as sleeping.
+func (l *eventLoop) prepareWait() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.incoming)+len(l.finished)+len(l.again) > 0 || l.stop && !l.stopping || l.kill && !l.killed {
+	if len(l.incoming)+len(l.completed)+len(l.yielded) > 0 || l.stopRequested && !l.stopping || l.killRequested && !l.killed {
 		return 0
 	}
 	l.sleeping = true
 	switch {
-	case l.lingering > 0:
-		return 20 // nothing tells that the last answers have arrived
-	case l.blocked > 0:
+	case l.numLingering > 0:
+		return 20 // poll, because no event signals that a send queue has drained
+	case l.numBlocked > 0:
 		return 1000
 	default:
-		return forever
+		return noTimeout
 	}
 }
 
-// forever lets epoll wait until something comes.
-const forever = -1
+// noTimeout makes epoll_wait block until an event arrives.
+const noTimeout = -1
 
-// event takes in what epoll tells. It may be of a connection that was closed since, and
-// whose descriptor another one has: that costs a read in vain.
-func (l *loop) event(ev *unix.EpollEvent) {
+// handleEvent processes one epoll event. The event may belong to a closed connection whose descriptor
+// has been reused, which only causes an unnecessary read.
+func (l *eventLoop) handleEvent(ev *unix.EpollEvent) {
 	if ev.Fd == int32(l.wakeFD) {
 		var b [8]byte
 		unix.Read(l.wakeFD, b[:])
@@ -298,8 +302,8 @@ func (l *loop) event(ev *unix.EpollEvent) {
 	if c == nil {
 		return
 	}
-	if c.lingers {
-		c.discard()
+	if c.lingering {
+		c.discardInput()
 		return
 	}
 	if ev.Events&(unix.EPOLLIN|unix.EPOLLRDHUP|unix.EPOLLHUP|unix.EPOLLERR) != 0 {
@@ -312,63 +316,63 @@ func (l *loop) event(ev *unix.EpollEvent) {
 	c.step()
 }
 
-// goOn gives a turn to the connections that had more to serve.
-func (l *loop) goOn() {
-	again := l.again
-	l.again = nil
-	for _, c := range again {
-		c.waits = false
-		if c.lingers && !c.gone {
-			c.discard()
+// resumeYielded gives another turn to the connections that yielded.
+func (l *eventLoop) resumeYielded() {
+	yielded := l.yielded
+	l.yielded = nil
+	for _, c := range yielded {
+		c.yielded = false
+		if c.lingering && !c.closed {
+			c.discardInput()
 		} else {
 			c.step()
 		}
 	}
 }
 
-// submit hands the round's bursts to the pool, and has the store tell when it can
-// answer the reads.
-func (l *loop) submit() {
-	if len(l.subs) > 0 {
-		l.underWay.Add(int32(len(l.subs)))
-		l.server.cfg.Backend.SubmitAll(l.subs)
-		clear(l.subs)
-		l.subs = l.subs[:0]
+// submit sends the pending write bursts to the pool. It also makes one catch-up request for all
+// pending consistent reads, which completes when the local store has every write acknowledged so far.
+func (l *eventLoop) submit() {
+	if len(l.pendingWrites) > 0 {
+		l.inFlight.Add(int32(len(l.pendingWrites)))
+		l.server.cfg.Backend.SubmitAll(l.pendingWrites)
+		clear(l.pendingWrites)
+		l.pendingWrites = l.pendingWrites[:0]
 	}
-	if len(l.asking) > 0 {
-		asking := l.asking
-		l.asking = nil
+	if len(l.pendingReads) > 0 {
+		readers := l.pendingReads
+		l.pendingReads = nil
 		l.server.cfg.Backend.WhenCurrent(l.server.cfg.Deadline, func(err error) {
-			for _, c := range asking {
-				c.outdated = err
+			for _, c := range readers {
+				c.catchUpErr = err
 			}
 			l.mu.Lock()
-			l.finished = append(l.finished, asking...)
-			l.wake()
+			l.completed = append(l.completed, readers...)
+			l.wakeAndUnlock()
 		})
 	}
 }
 
-// takeOver serves what has come in from other goroutines.
-func (l *loop) takeOver() {
+// drainInbox handles new connections, completed work and shutdown requests.
+func (l *eventLoop) drainInbox() {
 	l.mu.Lock()
 	l.sleeping = false
 	incoming := l.incoming
 	l.incoming = nil
-	l.taken, l.finished = l.finished, l.taken[:0]
-	stop, kill := l.stop, l.kill
+	l.completedBuf, l.completed = l.completed, l.completedBuf[:0]
+	stop, kill := l.stopRequested, l.killRequested
 	l.mu.Unlock()
 	for _, c := range incoming {
 		ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLRDHUP | unix.EPOLLET, Fd: int32(c.fd)}
 		l.conns[int32(c.fd)] = c
-		if err := unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, c.fd, &ev); err != nil {
-			l.server.cfg.Logger.Error("epoll", "error", err)
+		if err := unix.EpollCtl(l.epollFD, unix.EPOLL_CTL_ADD, c.fd, &ev); err != nil {
+			l.server.cfg.Logger.Error("cannot register connection with epoll", "error", err)
 			c.close()
 		}
 	}
-	for i, c := range l.taken {
-		l.taken[i] = nil
-		c.finished()
+	for i, c := range l.completedBuf {
+		l.completedBuf[i] = nil
+		c.resume()
 	}
 	if stop && !l.stopping || kill && !l.killed {
 		l.stopping, l.killed = true, kill
@@ -383,56 +387,56 @@ func (l *loop) takeOver() {
 	}
 }
 
-// dropBlocked closes connections whose client has not taken its answers, or not
-// closed its side, for too long.
-func (l *loop) dropBlocked() {
+// sweepBlocked closes connections that have been blocked or lingering for too long, and polls the
+// other lingering connections.
+func (l *eventLoop) sweepBlocked() {
 	now := time.Now()
 	for _, c := range l.conns {
 		switch {
 		case c.blockedSince.IsZero():
-		case c.lingers && now.Sub(c.blockedSince) > lingerTime, now.Sub(c.blockedSince) > l.server.cfg.WriteTimeout:
+		case c.lingering && now.Sub(c.blockedSince) > lingerTimeout, now.Sub(c.blockedSince) > l.server.cfg.WriteTimeout:
 			c.close()
-		case c.lingers:
-			c.discard()
+		case c.lingering:
+			c.discardInput()
 		}
 	}
 }
 
-// close closes the connection; one with a burst under way is forgotten when
-// that has ended.
+// close closes the socket. If work is in flight, the connection counts as open until that work
+// completes.
 func (c *loopConn) close() {
-	c.gone = true
+	c.closed = true
 	c.unblock()
-	if c.lingers {
-		c.loop.lingering--
+	if c.lingering {
+		c.loop.numLingering--
 	}
 	delete(c.loop.conns, int32(c.fd))
-	unix.Close(c.fd) // leaves epoll with it
+	unix.Close(c.fd) // also removes it from the epoll set
 	if c.busy {
-		c.loop.leaving++
+		c.loop.numClosedBusy++
 		return
 	}
-	c.server.closed()
+	c.server.connClosed()
 }
 
-// leave ends the connection from our side. It is closed at once if the client
-// has all its answers and sends nothing, else it lingers.
-func (c *loopConn) leave() {
+// startLinger begins a graceful close by shutting down the write side. See lingerTimeout.
+func (c *loopConn) startLinger() {
 	unix.Shutdown(c.fd, unix.SHUT_WR)
-	c.lingers, c.blockedSince = true, time.Now()
-	c.loop.blocked++
-	c.loop.lingering++
-	c.discard()
+	c.lingering, c.blockedSince = true, time.Now()
+	c.loop.numBlocked++
+	c.loop.numLingering++
+	c.discardInput()
 }
 
-// discard throws away what has come on a connection that lingers.
-func (c *loopConn) discard() {
-	for range turnBursts {
-		n, err := unix.Read(c.fd, c.loop.waste[:])
+// discardInput drains a lingering connection. It closes the connection if the client has closed its
+// side, or if there is no more input and all replies have been delivered.
+func (c *loopConn) discardInput() {
+	for range maxBurstsPerTurn {
+		n, err := unix.Read(c.fd, c.loop.discardBuf[:])
 		switch {
 		case errors.Is(err, unix.EINTR):
 		case errors.Is(err, unix.EAGAIN):
-			if onTheWay, err := unix.IoctlGetInt(c.fd, unix.SIOCOUTQ); err != nil || onTheWay == 0 {
+			if unackedBytes, err := unix.IoctlGetInt(c.fd, unix.SIOCOUTQ); err != nil || unackedBytes == 0 {
 				c.close()
 			}
 			return
@@ -444,161 +448,161 @@ func (c *loopConn) discard() {
 	c.yield()
 }
 
-// yield ends the connection's turn though it has more to serve.
+// yield postpones the connection's remaining work to the next iteration.
 func (c *loopConn) yield() {
-	if !c.waits {
-		c.waits = true
-		c.loop.again = append(c.loop.again, c)
+	if !c.yielded {
+		c.yielded = true
+		c.loop.yielded = append(c.loop.yielded, c)
 	}
 }
 
 func (c *loopConn) unblock() {
 	if !c.blockedSince.IsZero() {
 		c.blockedSince = time.Time{}
-		c.loop.blocked--
+		c.loop.numBlocked--
 	}
 }
 
-// finished goes on with a connection whose burst, list or read has ended.
-func (c *loopConn) finished() {
+// resume continues serving a connection whose in-flight work has completed.
+func (c *loopConn) resume() {
 	c.busy = false
-	if c.gone {
-		c.count()
-		c.loop.leaving--
-		c.server.closed()
+	if c.closed {
+		c.recordCommands()
+		c.loop.numClosedBusy--
+		c.server.connClosed()
 		return
 	}
 	switch {
-	case c.asks && !c.answered():
+	case c.awaitingCatchUp && !c.readAfterCatchUp():
 		return
-	case c.aloneArgs != nil && c.alone == nil:
-		c.aloneArgs = nil // its answer is in out
+	case c.barrierArgs != nil && c.barrier == nil:
+		c.barrierArgs = nil // the barrier command has already written its reply
 	default:
 		c.render(c.results)
 	}
 	c.step()
 }
 
-// step serves the connection as far as it goes without waiting, for one turn.
+// step serves the connection until it would block or its turn ends.
 func (c *loopConn) step() {
-	for bursts := 0; !c.busy && !c.gone && !c.waits && c.blockedSince.IsZero(); {
+	for bursts := 0; !c.busy && !c.closed && !c.yielded && c.blockedSince.IsZero(); {
 		switch {
-		case c.alone != nil:
-			c.runAlone()
-		case c.broken != nil:
-			c.out.fail("ERR " + c.broken.Error())
-			c.broken, c.closing = nil, true
+		case c.barrier != nil:
+			c.startBarrier()
+		case c.parseErr != nil:
+			c.out.error("ERR " + c.parseErr.Error())
+			c.parseErr, c.closing = nil, true
 		case c.closing:
 			if c.flush() {
-				c.leave()
+				c.startLinger()
 			}
 			return
 		case len(c.out.buf) > limit.PendingAnswerBytes/4:
 			if !c.flush() {
 				return
 			}
-		case bursts == turnBursts:
+		case bursts == maxBurstsPerTurn:
 			if c.flush() {
 				c.yield()
 			}
 			return
-		case c.start < len(c.in) && c.burst():
+		case c.start < len(c.in) && c.startBurst():
 			bursts++
 		case !c.flush():
 			return
 		case !c.fill():
-			if c.eof && !c.gone {
-				c.leave()
+			if c.eof && !c.closed {
+				c.startLinger()
 			}
 			return
 		}
 	}
 }
 
-// burst plans what was read and begins its answer; false if no command is
-// complete.
-func (c *loopConn) burst() bool {
-	n, alone, args, err := c.gather(c.in[c.start:])
+// startBurst plans a burst from the read buffer and starts executing it. It returns false if more
+// input is needed.
+func (c *loopConn) startBurst() bool {
+	n, barrier, args, err := c.planBurst(c.in[c.start:])
 	c.start += n
-	c.alone = alone
-	if alone != nil {
-		c.aloneArgs = args
+	c.barrier = barrier
+	if barrier != nil {
+		c.barrierArgs = args
 	}
 	if err != nil && !errors.Is(err, errIncomplete) {
-		c.broken = err
+		c.parseErr = err
 	}
-	ops, reads := c.needsStore()
+	hasOps, onlyReads := c.classifyBurst()
 	switch {
-	case !ops:
+	case !hasOps:
 		c.render(nil)
-	case reads:
-		c.read()
+	case onlyReads:
+		c.startRead()
 	default:
 		c.busy = true
-		c.sub.Requests = max(c.commands, 1)
-		c.loop.subs = append(c.loop.subs, &c.sub)
+		c.sub.Requests = max(c.numCommands, 1)
+		c.loop.pendingWrites = append(c.loop.pendingWrites, &c.sub)
 	}
-	return n > 0 || c.broken != nil
+	return n > 0 || c.parseErr != nil
 }
 
-// read answers a burst of reads from memory, or has the store asked when what it
-// holds is current.
-func (c *loopConn) read() {
-	c.results = slices.Grow(emptied(c.results), len(c.sub.Ops))[:len(c.sub.Ops)]
+// startRead serves a read-only burst from memory if possible. Otherwise, a consistent read waits for
+// the local store to catch up, and a stale read goes to disk.
+func (c *loopConn) startRead() {
+	c.results = slices.Grow(resetSlice(c.results), len(c.sub.Ops))[:len(c.sub.Ops)]
 	clear(c.results)
 	switch {
-	case c.server.reader(!c.current).TryRead(c.sub.Ops, c.results):
+	case c.server.reader(!c.hasConsistentRead).TryRead(c.sub.Ops, c.results):
 		c.render(c.results)
-	case c.current:
-		c.busy, c.asks = true, true
-		c.loop.asking = append(c.loop.asking, c)
+	case c.hasConsistentRead:
+		c.busy, c.awaitingCatchUp = true, true
+		c.loop.pendingReads = append(c.loop.pendingReads, c)
 	default:
-		c.readCold()
+		c.readInBackground()
 	}
 }
 
-// answered goes on with a burst of reads when the store is current, or can't tell;
-// false if it waits for the disk.
-func (c *loopConn) answered() bool {
-	c.asks = false
+// readAfterCatchUp continues a consistent read once the catch-up request has succeeded or failed. It
+// returns true if c.results is ready, and false if it had to start a disk read.
+func (c *loopConn) readAfterCatchUp() bool {
+	c.awaitingCatchUp = false
 	switch {
-	case c.outdated != nil:
-		refuse(c.results, c.outdated)
-	case !c.server.own.TryRead(c.sub.Ops, c.results):
-		c.readCold()
+	case c.catchUpErr != nil:
+		failResults(c.results, c.catchUpErr)
+	case !c.server.localReader.TryRead(c.sub.Ops, c.results):
+		c.readInBackground()
 		return false
 	}
 	return true
 }
 
-// readCold answers a burst of reads on a goroutine.
-func (c *loopConn) readCold() {
+// readInBackground executes a read-only burst on a new goroutine, because it may block on the disk.
+func (c *loopConn) readInBackground() {
 	c.busy = true
 	go func() {
-		if err := c.server.read(c.server.own, c.sub.Ops, c.results); err != nil {
-			refuse(c.results, err)
+		if err := c.server.read(c.server.localReader, c.sub.Ops, c.results); err != nil {
+			failResults(c.results, err)
 		}
-		c.finish(false)
+		c.complete(false)
 	}()
 }
 
-// runAlone runs a command that may wait for the disk on a goroutine.
-func (c *loopConn) runAlone() {
-	alone, args := c.alone, c.aloneArgs
-	c.alone = nil
+// startBarrier runs the pending barrier command on a new goroutine, because it may block.
+func (c *loopConn) startBarrier() {
+	barrier, args := c.barrier, c.barrierArgs
+	c.barrier = nil
 	c.busy = true
 	go func() {
-		c.runBarrier(alone, args)
-		c.finish(false)
+		c.runBarrier(barrier, args)
+		c.complete(false)
 	}()
 }
 
-// fill reads what has come; false if there is nothing to serve.
+// fill reads from the socket without blocking, and reports whether it got any data.
 func (c *loopConn) fill() bool {
 	if c.eof || !c.readable {
 		return false
 	}
-	c.in, c.start = makeRoom(c.in, c.start, loopReadBytes, c.full && cap(c.in) < loopMaxReadBytes), 0
+	c.in, c.start = prepareReadBuffer(c.in, c.start, loopReadBytes, c.bufferFilled && cap(c.in) < loopMaxReadBytes), 0
 	space := c.in[len(c.in):cap(c.in)]
 	n, err := unix.Read(c.fd, space)
 	switch {
@@ -612,15 +616,16 @@ func (c *loopConn) fill() bool {
 		return false
 	}
 	c.in = c.in[:len(c.in)+n]
-	c.server.stats.in.Add(uint64(n))
-	c.full = n == len(space)
-	if !c.full && !c.hangup {
-		c.readable = false // epoll tells of what comes after a short read
+	c.server.stats.bytesIn.Add(uint64(n))
+	c.bufferFilled = n == len(space)
+	if !c.bufferFilled && !c.hangup {
+		c.readable = false // a short read drained the socket, so new data raises a new event
 	}
 	return true
 }
 
-// flush writes the answers; false if the client does not take them, or is gone.
+// flush sends the buffered replies. It returns false if the write would block or the connection
+// failed.
 func (c *loopConn) flush() bool {
 	for c.written < len(c.out.buf) {
 		n, err := unix.Write(c.fd, c.out.buf[c.written:])
@@ -629,17 +634,17 @@ func (c *loopConn) flush() bool {
 			continue
 		case errors.Is(err, unix.EAGAIN):
 			c.blockedSince = time.Now()
-			c.loop.blocked++
+			c.loop.numBlocked++
 			return false
 		case err != nil:
 			c.close()
 			return false
 		}
 		c.written += n
-		c.server.stats.out.Add(uint64(n))
+		c.server.stats.bytesOut.Add(uint64(n))
 	}
 	c.written = 0
 	c.out.reset()
-	c.begin()
+	c.resetBurst()
 	return true
 }

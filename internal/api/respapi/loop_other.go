@@ -7,11 +7,11 @@ import (
 	"net"
 )
 
-// loop is served on Linux only; elsewhere a connection has a goroutine.
-type loop struct{}
+// eventLoop is a stub. Outside Linux, every connection is a portableConn.
+type eventLoop struct{}
 
-func newLoop(*Server) (*loop, error) { return nil, errors.ErrUnsupported }
+func newEventLoop(*Server) (*eventLoop, error) { return nil, errors.ErrUnsupported }
 
-func (*loop) add(net.Conn, int64) bool { return false }
-func (*loop) shutdown(bool)            {}
-func (*loop) run()                     {}
+func (*eventLoop) adopt(net.Conn, int64) bool { return false }
+func (*eventLoop) shutdown(bool)              {}
+func (*eventLoop) run()                       {}

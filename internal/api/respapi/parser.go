@@ -8,31 +8,30 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// errIncomplete: more bytes are needed.
-var errIncomplete = errors.New("incomplete")
+// errIncomplete means that the parser needs more input.
+var errIncomplete = errors.New("incomplete command")
 
-// protocolError ends the connection; its text is what Redis answers.
+// protocolError is a parse error that closes the connection. Its text follows Redis.
 type protocolError string
 
 func (e protocolError) Error() string { return "Protocol error: " + string(e) }
 
-// parser reads commands from the front of a connection's buffer. Of a command
-// that has come in part it remembers what it has read, or one of a million
-// arguments that comes byte by byte would be read anew at each. So the bytes
-// that follow an errIncomplete begin with those that it was given.
+// parser is an incremental parser of RESP commands. It keeps its position in a partly received
+// command, so that a large command that arrives in small pieces does not take quadratic time. After
+// errIncomplete, the next buffer must therefore start with the same bytes.
 type parser struct {
-	at   int // how far the unfinished command was read; 0 at a command's beginning
-	left int // its arguments to come
-	args []span
+	pos       int    // bytes of the current command parsed so far; 0 between commands
+	remaining int    // number of arguments still to parse
+	args      []span // arguments parsed so far
 }
 
-// span is where an argument stands, counted from the command's beginning.
+// span is the byte range of an argument, relative to the start of its command.
 type span struct{ from, to int32 }
 
-// parse reads one command, a RESP array of bulk strings or an inline line, from
-// the front of buf. It returns the arguments, which alias buf, appended to args,
-// and how many bytes they took; no arguments is an empty line, to be skipped.
-// Nothing is allocated from a length that buf does not hold.
+// parse parses one command from the start of buf: either an array of bulk strings or an inline
+// command. It appends the arguments, which may alias buf, to args, and returns the number of bytes
+// consumed. The caller should skip a command with no arguments. parse never allocates memory based on
+// a length prefix.
 func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 	if len(buf) == 0 {
 		return args, 0, errIncomplete
@@ -40,42 +39,41 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 	if buf[0] != '*' {
 		return parseInline(buf, args)
 	}
-	if p.at == 0 {
-		count, at, err := parseLength(buf, 1, "invalid multibulk length")
+	if p.pos == 0 {
+		count, pos, err := parseLength(buf, 1, "invalid multibulk length")
 		if err != nil {
 			return args, 0, err
 		}
 		if count > limit.CommandArgs {
 			return args, 0, protocolError("invalid multibulk length")
 		}
-		p.at, p.left, p.args = at, max(count, 0), p.args[:0]
+		p.pos, p.remaining, p.args = pos, max(count, 0), p.args[:0]
 	}
-	for p.left > 0 {
-		from, to, err := parseBulk(buf, p.at)
+	for p.remaining > 0 {
+		from, to, err := parseBulk(buf, p.pos)
 		if err != nil {
 			return args, 0, err
 		}
 		p.args = append(p.args, span{int32(from), int32(to)})
-		p.at, p.left = to+2, p.left-1
+		p.pos, p.remaining = to+2, p.remaining-1
 	}
 	for _, a := range p.args {
 		args = append(args, buf[a.from:a.to:a.to])
 	}
-	n := p.at
-	p.at = 0
+	n := p.pos
+	p.pos = 0
 	return args, n, nil
 }
 
-// parseBulk reads a bulk string at a position, and returns where its body
-// stands.
-func parseBulk(buf []byte, at int) (from, to int, err error) {
-	if at >= len(buf) {
-		return 0, 0, tooLong(len(buf))
+// parseBulk parses the bulk string at buf[pos:] and returns the range of its contents.
+func parseBulk(buf []byte, pos int) (from, to int, err error) {
+	if pos >= len(buf) {
+		return 0, 0, incompleteOrTooBig(len(buf))
 	}
-	if buf[at] != '$' {
-		return 0, 0, protocolError("expected '$', got '" + string(buf[at:at+1]) + "'")
+	if buf[pos] != '$' {
+		return 0, 0, protocolError("expected '$', got '" + string(buf[pos:pos+1]) + "'")
 	}
-	n, from, err := parseLength(buf, at+1, "invalid bulk length")
+	n, from, err := parseLength(buf, pos+1, "invalid bulk length")
 	if err != nil {
 		return 0, 0, err
 	}
@@ -91,19 +89,20 @@ func parseBulk(buf []byte, at int) (from, to int, err error) {
 	return from, to, nil
 }
 
-func tooLong(n int) error {
+func incompleteOrTooBig(n int) error {
 	if n > limit.CommandBytes {
 		return protocolError("too big command")
 	}
 	return errIncomplete
 }
 
-// maxLengthDigits bounds a length line; Redis reads up to 64 KiB for it.
+// maxLengthDigits limits the size of a length prefix. Redis allows up to 64 KiB.
 const maxLengthDigits = 32
 
-// parseLength reads a number that ends in CRLF.
-func parseLength(buf []byte, at int, what protocolError) (n, next int, err error) {
-	i, negative := at, false
+// parseLength parses a CRLF-terminated number at buf[pos:] and returns it with the offset of the next
+// line. It returns errInvalid if the number is malformed.
+func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, err error) {
+	i, negative := pos, false
 	if i < len(buf) && buf[i] == '-' {
 		negative = true
 		i++
@@ -111,18 +110,18 @@ func parseLength(buf []byte, at int, what protocolError) (n, next int, err error
 	start := i
 	for ; i < len(buf) && buf[i] >= '0' && buf[i] <= '9'; i++ {
 		if i-start > 10 {
-			return 0, 0, what
+			return 0, 0, errInvalid
 		}
 		n = n*10 + int(buf[i]-'0')
 	}
 	switch {
 	case i+1 >= len(buf):
-		if i < len(buf) && buf[i] != '\r' || i-at > maxLengthDigits {
-			return 0, 0, what
+		if i < len(buf) && buf[i] != '\r' || i-pos > maxLengthDigits {
+			return 0, 0, errInvalid
 		}
 		return 0, 0, errIncomplete
 	case i == start || buf[i] != '\r' || buf[i+1] != '\n':
-		return 0, 0, what
+		return 0, 0, errInvalid
 	}
 	if negative {
 		n = -n
@@ -130,7 +129,7 @@ func parseLength(buf []byte, at int, what protocolError) (n, next int, err error
 	return n, i + 2, nil
 }
 
-// parseInline reads a command written as a line of words, with Redis' quoting.
+// parseInline parses an inline command: one line of words, with Redis's quoting rules.
 func parseInline(buf []byte, args [][]byte) ([][]byte, int, error) {
 	end := bytes.IndexByte(buf, '\n')
 	if end < 0 {
@@ -147,7 +146,8 @@ func parseInline(buf []byte, args [][]byte) ([][]byte, int, error) {
 	return args, end + 1, nil
 }
 
-// splitLine splits as Redis' sdssplitargs does.
+// splitLine appends the words of line to args, following Redis's sdssplitargs. It returns false if the
+// quotes are unbalanced.
 func splitLine(line []byte, args [][]byte) ([][]byte, bool) {
 	i := 0
 	for {
@@ -224,8 +224,7 @@ func unescape(c byte) byte {
 	}
 }
 
-// parseInt reads an integer as Redis' string2ll does: canonical, no sign but a
-// minus, no leading zeros, no spaces.
+// parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
 func parseInt(b []byte) (int64, bool) {
 	if len(b) == 0 || len(b) > 20 {
 		return 0, false

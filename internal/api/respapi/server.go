@@ -1,19 +1,23 @@
-// Package respapi is the Redis-protocol edge: RESP2 and RESP3, so that
-// redis-cli and any Redis client can be used as they are. docs/reference/resp.md says
-// which commands are served and how they differ from Redis 7.0.15.
+// Package respapi implements the Redis protocol (RESP2 and RESP3), so that redis-cli and Redis client
+// libraries work unmodified. docs/reference/resp.md lists the supported commands and the differences
+// from Redis 7.0.15.
 //
-// What one connection sent together is a burst: its operations are one
-// submission to the pool, and its answers one write. While a burst is not
-// answered the connection is not read further, so that commands of one
-// connection keep their order and a client that does not read its answers
-// stops being served. A burst of reads is answered from memory at once.
+// A burst is a sequence of pipelined commands from one connection that are executed together, in three
+// steps:
 //
-// On Linux one event loop on a thread of its own serves all connections
-// (loop_linux.go); elsewhere, and with Config.Portable, each has a goroutine
-// (conn.go). Both run the same session.
+//  1. Plan: translate each command to operations and a pending reply.
+//  2. Execute: submit all operations to the pool at once. Read-only bursts bypass the pool's queue.
+//  3. Render: encode the replies from the results.
 //
-// Commands that list, and WATCH, are not part of a burst: the burst before
-// them is answered first.
+// A connection is not read while its burst is in flight or its replies cannot be sent. This keeps
+// commands in order, and applies backpressure to a client that does not read its replies.
+//
+// A barrier command, such as SCAN or WATCH, calls the store directly and may block. It runs by itself,
+// after the preceding burst has completed.
+//
+// On Linux, one event loop serves all connections (loop_linux.go). On other systems, or with
+// Config.Portable, each connection has a goroutine (portable.go). Both use the session type for all
+// command handling.
 package respapi
 
 import (
@@ -33,64 +37,65 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Backend is what the edge calls; *pool.Pool is one.
+// Backend executes the server's operations. It is implemented by *pool.Pool, which documents the
+// methods.
 type Backend interface {
 	Submit(s *pool.Submission)
 	SubmitAll(ss []*pool.Submission)
 	store.Reader
 	Stale() (store.Reader, time.Duration)
-	WhenCurrent(within time.Duration, done func(error))
+	WhenCurrent(timeout time.Duration, done func(error))
 }
 
-// Config is what a Server is made of. Only Backend is required.
+// Config configures a Server. Only Backend is required.
 type Config struct {
 	Backend Backend
-	// Portable gives every connection a goroutine instead of serving all on one
-	// event loop, which only Linux has.
+	// Portable selects a goroutine per connection instead of the Linux event loop.
 	Portable bool
-	// Separate says that the backend applies the operations of a submission name by name,
-	// so that a transaction has to be a group, which it may refuse.
+	// AppliesPerKey must be set if the backend applies the operations of a submission independently
+	// for each key, as a table store does. Transactions are then submitted as explicit groups, which
+	// the backend may reject.
 	Separate bool
-	// Flush serves FLUSHDB and FLUSHALL.
+	// AllowFlush enables FLUSHDB and FLUSHALL.
 	Flush bool
-	// Connections bounds the open connections.
-	Connections int
-	// Deadline ends the wait for a read or a page of a list; that for a write is
-	// the backend's own.
+	// MaxConnections limits the number of open connections.
+	MaxConnections int
+	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's
+	// deadline.
 	Deadline time.Duration
-	// WriteTimeout ends a connection whose client does not read its answers.
+	// WriteTimeout is how long sending replies may block before the connection is closed.
 	WriteTimeout time.Duration
 	Now          func() time.Time
-	Node         string
-	Version      string
+	Node         string // reported by INFO
+	Version      string // reported by INFO
 	Logger       *slog.Logger
 }
 
-// Server serves the Redis protocol.
+// Server serves the Redis protocol. It is safe for concurrent use.
 type Server struct {
-	cfg     Config
-	own     store.Reader // answers from what this node holds
-	table   commandTable
-	cursors cursors
-	stats   counters
+	cfg         Config
+	localReader store.Reader // reads this node's state, which may be stale
+	commands    commandTable
+	cursors     cursorTable
+	stats       atomicStats
 
-	mu       sync.Mutex
+	mu       sync.Mutex // guards the fields below
 	listener net.Listener
-	conns    map[*conn]struct{} // those with a goroutine
-	open     int                // all
-	loop     *loop              // nil if portable
+	conns    map[*portableConn]struct{} // connections not served by the event loop
+	numOpen  int                        // number of open connections of both kinds
+	loop     *eventLoop                 // nil in portable mode
 	stopping bool
 	wg       sync.WaitGroup
 	lastID   int64
 }
 
-// New returns a server that is not serving yet.
+// New returns a Server. Call Serve to start it.
 func New(cfg Config) (*Server, error) {
 	if cfg.Backend == nil {
-		return nil, errors.New("respapi: no backend")
+		return nil, errors.New("respapi: Config.Backend is required")
 	}
-	if cfg.Connections <= 0 {
-		cfg.Connections = limit.OpenConnections()
+	if cfg.MaxConnections <= 0 {
+		cfg.MaxConnections = limit.OpenConnections()
 	}
 	if cfg.Deadline <= 0 {
 		cfg.Deadline = limit.Deadline
@@ -104,30 +109,31 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	own, _ := cfg.Backend.Stale()
-	return &Server{cfg: cfg, own: own, table: makeTable(), conns: make(map[*conn]struct{})}, nil
+	localReader, _ := cfg.Backend.Stale()
+	return &Server{cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{})}, nil
 }
 
-// Stats are figures since the start, monotonic but for Connections.
+// Stats holds server statistics. All fields except Connections are cumulative.
 type Stats struct {
-	Connections       int
-	Accepted, Refused uint64
-	Commands, Errors  uint64
+	Connections       int    // currently open
+	Accepted, Refused uint64 // connections accepted, and rejected because of MaxConnections
+	Commands, Errors  uint64 // completed commands and error replies
 	BytesIn, BytesOut uint64
 }
 
-type counters struct {
-	accepted, refused, commands, errors, in, out, unknown atomic.Uint64
+type atomicStats struct {
+	accepted, rejected, commands, errors, bytesIn, bytesOut, unknownCommands atomic.Uint64
 }
 
-// Stats returns the server's figures.
+// Stats returns the current statistics.
 func (s *Server) Stats() Stats {
 	s.mu.Lock()
-	n := s.open
+	n := s.numOpen
 	s.mu.Unlock()
 	return Stats{
-		Connections: n, Accepted: s.stats.accepted.Load(), Refused: s.stats.refused.Load(), Commands: s.stats.commands.Load(),
-		Errors: s.stats.errors.Load(), BytesIn: s.stats.in.Load(), BytesOut: s.stats.out.Load(),
+		Connections: n, Accepted: s.stats.accepted.Load(), Refused: s.stats.rejected.Load(),
+		Commands: s.stats.commands.Load(), Errors: s.stats.errors.Load(),
+		BytesIn: s.stats.bytesIn.Load(), BytesOut: s.stats.bytesOut.Load(),
 	}
 }
 
@@ -141,29 +147,29 @@ func (s *Server) port() string {
 	return port
 }
 
-// wait returns the context of one call to the backend that a client waits for.
-func (s *Server) wait() (context.Context, context.CancelFunc) {
+// readContext returns the context for one blocking read from the backend.
+func (s *Server) readContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), s.cfg.Deadline)
 }
 
-// reader is who answers reads that may be stale, or must not.
+// reader returns the reader for stale or for consistent reads.
 func (s *Server) reader(stale bool) store.Reader {
 	if stale {
-		return s.own
+		return s.localReader
 	}
 	return s.cfg.Backend
 }
 
-func (s *Server) read(from store.Reader, ops []quipu.Op, results []quipu.Result) error {
-	if from.TryRead(ops, results) {
+func (s *Server) read(reader store.Reader, ops []quipu.Op, results []quipu.Result) error {
+	if reader.TryRead(ops, results) {
 		return nil
 	}
-	ctx, cancel := s.wait()
+	ctx, cancel := s.readContext()
 	defer cancel()
-	return from.Read(ctx, ops, results)
+	return reader.Read(ctx, ops, results)
 }
 
-// Serve accepts connections until Shutdown; it then returns nil.
+// Serve accepts connections on l. It returns nil after Shutdown.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	s.listener = l
@@ -176,7 +182,7 @@ func (s *Server) Serve(l net.Listener) error {
 	if err := s.startLoop(); err != nil {
 		return err
 	}
-	for waits := false; ; {
+	for warned := false; ; {
 		nc, err := l.Accept()
 		if err != nil {
 			s.mu.Lock()
@@ -185,27 +191,26 @@ func (s *Server) Serve(l net.Listener) error {
 			if stopping {
 				return nil
 			}
-			if !passes(err) {
+			if !isResourceExhausted(err) {
 				return err
 			}
-			if !waits {
-				s.cfg.Logger.Warn("no connection can be accepted for now", "error", err)
+			if !warned {
+				s.cfg.Logger.Warn("cannot accept connections; retrying", "error", err)
 			}
-			waits = true
-			time.Sleep(acceptPause)
+			warned = true
+			time.Sleep(acceptRetryDelay)
 			continue
 		}
-		waits = false
+		warned = false
 		s.accept(nc)
 	}
 }
 
-// acceptPause is how long accepting rests after an error that passes.
-const acceptPause = 100 * time.Millisecond
+const acceptRetryDelay = 100 * time.Millisecond
 
-// passes reports whether connections can be accepted again when others have
-// been closed: the process or the system has no descriptor or memory for one.
-func passes(err error) bool {
+// isResourceExhausted reports whether Accept failed for lack of file descriptors or memory. Such an
+// error goes away when other connections close.
+func isResourceExhausted(err error) bool {
 	for _, e := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM} {
 		if errors.Is(err, e) {
 			return true
@@ -214,17 +219,17 @@ func passes(err error) bool {
 	return false
 }
 
-// lingerTime is how long a connection that the server ends is read on, though
-// nothing of it is served. Closed while something that the client sent is
-// unread, it would be reset, and the answers on their way lost.
-const lingerTime = time.Second
+// lingerTimeout limits how long the server reads and discards input before it closes a connection.
+// Closing a socket with unread input sends a TCP reset, which can destroy replies that are still in
+// transit.
+const lingerTimeout = time.Second
 
-// startLoop starts the event loop, where there is one.
+// startLoop starts the event loop, unless it is disabled or unsupported on this system.
 func (s *Server) startLoop() error {
 	if s.cfg.Portable {
 		return nil
 	}
-	l, err := newLoop(s)
+	l, err := newEventLoop(s)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
@@ -241,20 +246,20 @@ func (s *Server) startLoop() error {
 	return nil
 }
 
-// closed tells that a connection is gone.
-func (s *Server) closed() {
+// connClosed records that one of the event loop's connections has closed.
+func (s *Server) connClosed() {
 	s.mu.Lock()
-	s.open--
+	s.numOpen--
 	s.mu.Unlock()
 }
 
 func (s *Server) accept(nc net.Conn) {
 	s.mu.Lock()
-	full := s.open >= s.cfg.Connections
+	full := s.numOpen >= s.cfg.MaxConnections
 	if full || s.stopping {
 		s.mu.Unlock()
 		if full {
-			s.stats.refused.Add(1)
+			s.stats.rejected.Add(1)
 			nc.SetWriteDeadline(time.Now().Add(time.Second))
 			io.WriteString(nc, "-ERR max number of clients reached\r\n")
 		}
@@ -262,14 +267,14 @@ func (s *Server) accept(nc net.Conn) {
 		return
 	}
 	s.lastID++
-	s.open++
+	s.numOpen++
 	id, loop := s.lastID, s.loop
 	s.mu.Unlock()
 	s.stats.accepted.Add(1)
-	if loop != nil && loop.add(nc, id) {
+	if loop != nil && loop.adopt(nc, id) {
 		return
 	}
-	c := newConn(s, nc, id)
+	c := newPortableConn(s, nc, id)
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	s.wg.Add(1)
@@ -282,13 +287,14 @@ func (s *Server) accept(nc net.Conn) {
 		c.serve()
 		s.mu.Lock()
 		delete(s.conns, c)
-		s.open--
+		s.numOpen--
 		s.mu.Unlock()
 	}()
 }
 
-// Shutdown stops accepting and reading, lets every connection answer what it
-// has read, and closes. When ctx ends it closes what is left.
+// Shutdown stops accepting and reading, and waits until every connection has replied to the commands
+// already read. If ctx is done first, it closes the remaining connections and returns the context's
+// error.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping = true
@@ -325,31 +331,32 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}
 }
 
-// cursors remembers where scans stand, for numeric cursors.
-type cursors struct {
-	mu    sync.Mutex
-	next  uint64
-	after [maxCursors]struct {
+// cursorTable maps the numeric SCAN cursors that Redis clients expect to the store's string positions.
+// It is a ring buffer shared by all connections.
+type cursorTable struct {
+	mu     sync.Mutex
+	lastID uint64
+	slots  [maxCursors]struct {
 		cursor uint64
-		after  string
+		slots  string
 	}
 }
 
-// maxCursors is how many scans a node remembers; older ones are forgotten.
+// maxCursors is the number of recent cursors that stay valid.
 const maxCursors = 4096
 
-func (c *cursors) keep(after string) uint64 {
+func (c *cursorTable) add(after string) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.next++
-	at := &c.after[c.next%maxCursors]
-	at.cursor, at.after = c.next, after
-	return c.next
+	c.lastID++
+	slot := &c.slots[c.lastID%maxCursors]
+	slot.cursor, slot.slots = c.lastID, after
+	return c.lastID
 }
 
-func (c *cursors) find(cursor uint64) (string, bool) {
+func (c *cursorTable) lookup(cursor uint64) (string, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at := &c.after[cursor%maxCursors]
-	return at.after, at.cursor == cursor
+	slot := &c.slots[cursor%maxCursors]
+	return slot.slots, slot.cursor == cursor
 }

@@ -11,397 +11,411 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// session is what a connection is to the commands: its tenant, its transaction,
-// and the burst under way. A burst is planned command by command: operations
-// are gathered in sub, replies in replies, in order; when the operations are
-// answered, the replies are rendered.
+// session holds the protocol state of one connection: the selected tenant, the open transaction and
+// the current burst (see the package comment). It does no network I/O and is not safe for concurrent
+// use.
 type session struct {
-	server *Server
-	id     int64
-	addr   string
-	name   string
-	tenant string
-	out    writer
+	server     *Server
+	id         int64
+	addr       string
+	clientName string
+	tenant     string
+	out        writer
 
-	sub      pool.Submission
-	replies  []reply
-	writes   bool // the burst holds a write
-	current  bool // it holds a read that must not be stale
-	commands int  // in the burst
-	bytes    int  // of the burst, against limit.BurstBytes
-	at       int  // the reply that is rendered
+	// State of the current burst.
+	sub               pool.Submission // planned operations
+	replies           []reply         // pending replies, in command order
+	hasWrite          bool
+	hasConsistentRead bool // at least one read must not be stale
+	numCommands       int  // number of commands not yet added to the server's statistics
+	burstBytes        int  // estimated size, limited by limit.BurstBytes
+	renderIndex       int  // index of the reply being rendered
 
-	readOnly bool // READONLY: reads may be stale
+	readOnly bool // set by READONLY to allow stale reads
 
-	multi   *transaction
+	multi   *transaction // nil outside MULTI
 	watches []store.Watch
-	// undo takes back what a transaction has changed of the connection, nil if that is nothing
-	// or stays. Whether it was run is known when the burst is answered, which ends with it.
+	// undo reverts the session changes, such as SELECT, of a transaction that the store may still
+	// reject. It is nil if there are none. Setting it ends the burst, because later commands cannot be
+	// planned until the transaction's outcome is known.
 	undo    func()
-	closing bool // after the replies
+	closing bool // close the connection after sending the pending replies
 
-	once quipu.RequestID // of the command that is planned
-	// options are those of the burst's operations, as far as a request id made them.
-	options []quipu.Options
-	sealed  int // replies before it take no further operations
-	recent  recentCommand
-	parser  parser
-	args    [][]byte
+	requestID quipu.RequestID // set while planning the command inside QUIPU.ONCE
+	// optionsSlab stores the options created by withRequestID, to avoid an allocation per operation.
+	optionsSlab []quipu.Options
+	sealed      int // later adds must not be merged into replies[:sealed]
+	lastLookup  cachedCommand
+	parser      parser
+	args        [][]byte
 }
 
 func (s *Server) newSession(id int64, addr string) session {
 	return session{server: s, id: id, addr: addr, tenant: quipu.DefaultTenant, out: writer{errors: &s.stats.errors}}
 }
 
-// reply renders one command's answer from the results of its operations.
+// reply is a pending reply, which is rendered when the burst's results are available.
 type reply struct {
-	render func(s *session, r *reply, results []quipu.Result)
-	first  int // of its operations
-	count  int
-	text   string
+	render renderFunc
+	first  int    // index of the command's first operation in the burst
+	count  int    // number of operations; for EXEC, the number of commands
+	text   string // content of a reply that does not depend on results
 	flags  int
-	inner  int // further replies that belong to it
+	nested int // number of following replies that are nested in this reply, as with EXEC
 }
 
-// transaction is what MULTI has queued.
+// renderFunc writes r to s.out. results holds the results of the entire burst.
+type renderFunc func(s *session, r *reply, results []quipu.Result)
+
+// Bits of reply.flags.
+const (
+	flagGet     = 1 << iota // SET with the GET option
+	flagAdds                // a run of adds, which the next add may extend
+	flagWatched             // EXEC after WATCH
+	flagPerKey              // EXEC with Config.AppliesPerKey
+)
+
+// transaction holds the commands queued since MULTI.
 type transaction struct {
 	commands [][][]byte
-	args     int // of all of them
-	bytes    int // what they hold
-	aborted  bool
+	args     int  // total number of arguments
+	bytes    int  // total size, including argOverhead
+	aborted  bool // a command could not be queued, so EXEC will fail
 }
 
-// argOverhead is what an argument takes beside its bytes, in memory and, as an
-// operation, in a log entry.
+// argOverhead is the estimated cost of an argument in bytes, in addition to its length. It covers both
+// memory and the encoding of an operation in a log entry.
 const argOverhead = 64
 
-// heavyArgs is how many arguments and watches a transaction may have to share a log entry:
-// each may become an operation with a tenant, a key, a member and a request id, all as long
-// as they may be.
-const heavyArgs = (limit.EntryBytes - 2*limit.BurstBytes) / (2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes)
+// maxSharedMultiArgs is the maximum number of arguments and watches in a transaction that shares a log
+// entry with other commands. It assumes the worst case: each becomes an operation whose tenant, key,
+// member and request ID have the maximum length.
+const maxSharedMultiArgs = (limit.EntryBytes - 2*limit.BurstBytes) / (2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes)
 
-// recentCommand is the command looked up last: pipelines mostly repeat it.
-type recentCommand struct {
-	word    string // as it was written
+// cachedCommand caches the last command lookup, because pipelines usually repeat one command.
+type cachedCommand struct {
+	name    string // in the client's original case
 	command *command
 }
 
-// verdict says what becomes of a parsed command.
-type verdict int
+// planStatus is the result of planning one command.
+type planStatus int
 
 const (
-	planned verdict = iota
-	// barrier: the burst must be answered first, then run is called.
+	planned planStatus = iota
+	// needsBarrier means that the caller must complete the burst and then call runBarrier.
 	needsBarrier
 )
 
-// alias views bytes as a string: they stay as they are until the burst is
-// answered.
-func alias(b []byte) string {
+// unsafeString returns a string that shares memory with b. This is safe for command arguments, because
+// the read buffer is not modified until the burst completes.
+func unsafeString(b []byte) string {
 	if len(b) == 0 {
 		return ""
 	}
 	return unsafe.String(&b[0], len(b))
 }
 
-// begin starts a burst, or ends one that is answered: it empties the lists, and
-// gives back those that a huge command has made large.
-func (s *session) begin() {
-	s.sub.Ops, s.sub.Groups = emptied(s.sub.Ops), emptied(s.sub.Groups)
-	s.options = emptied(s.options)
-	s.replies, s.args, s.sub.Results = emptied(s.replies), emptied(s.args), emptied(s.sub.Results)
-	if s.parser.at == 0 {
-		s.parser.args = emptied(s.parser.args)
+// resetBurst clears the burst state, and releases slices that a large command has grown.
+func (s *session) resetBurst() {
+	s.sub.Ops, s.sub.Groups = resetSlice(s.sub.Ops), resetSlice(s.sub.Groups)
+	s.optionsSlab = resetSlice(s.optionsSlab)
+	s.replies, s.args, s.sub.Results = resetSlice(s.replies), resetSlice(s.args), resetSlice(s.sub.Results)
+	if s.parser.pos == 0 {
+		s.parser.args = resetSlice(s.parser.args)
 	}
-	s.writes, s.current, s.commands, s.sealed, s.bytes, s.undo = false, false, 0, 0, 0, nil
+	s.hasWrite, s.hasConsistentRead, s.undo = false, false, nil
+	s.numCommands, s.sealed, s.burstBytes = 0, 0, 0
 }
 
-// keptEntries is how many entries the lists of an idle connection may have room
-// for: those of one huge command are given back.
-const keptEntries = 4096
+// maxIdleSliceCap is the largest slice capacity that an idle connection retains.
+const maxIdleSliceCap = 4096
 
-// emptied empties a list for use again.
-func emptied[T any](list []T) []T {
-	if cap(list) > keptEntries {
+// resetSlice empties list for reuse, or returns nil if it is too large to retain.
+func resetSlice[T any](list []T) []T {
+	if cap(list) > maxIdleSliceCap {
 		return nil
 	}
 	clear(list)
 	return list[:0]
 }
 
-// gather begins a burst and plans the complete commands at the front of buf,
-// which take n bytes. It ends before a command that must run alone, which it
-// returns with its arguments, and with the error of what it could not parse,
-// errIncomplete where more bytes are needed.
-func (s *session) gather(buf []byte) (n int, alone *command, args [][]byte, err error) {
-	s.begin()
-	for !s.closing && s.undo == nil && len(s.sub.Ops) < limit.BatchOps && len(s.replies) < limit.BatchOps && s.bytes < limit.BurstBytes {
-		var used int
-		args, used, err = s.parser.parse(buf[n:], s.args[:0])
+// planBurst starts a new burst from the complete commands at the start of buf, and returns the number
+// of bytes consumed. If it stops at a barrier command, it consumes that command too and returns it
+// with its arguments. If it stops at input that it cannot parse, it returns errIncomplete or a
+// protocolError. The caller must execute the burst in every case.
+func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
+	s.resetBurst()
+	for !s.closing && s.undo == nil && len(s.sub.Ops) < limit.BatchOps && len(s.replies) < limit.BatchOps && s.burstBytes < limit.BurstBytes {
+		var size int
+		args, size, err = s.parser.parse(buf[n:], s.args[:0])
 		if err != nil {
 			return n, nil, nil, err
 		}
 		s.args = args
-		if len(s.sub.Ops) > 0 && s.heavy(args, used) {
+		if len(s.sub.Ops) > 0 && s.needsOwnBurst(args, size) {
 			return n, nil, nil, nil
 		}
-		n += used
+		n += size
 		if len(args) > 0 && s.plan(args) == needsBarrier {
-			return n, s.server.table.lookup(args[0]), args, nil
+			return n, s.server.commands.lookup(args[0]), args, nil
 		}
 	}
 	return n, nil, nil, nil
 }
 
-// heavy reports whether a command, or the transaction that it may end, could
-// take so much of a log entry that it must not share one: it would be refused
-// for what was sent before it.
-func (s *session) heavy(args [][]byte, bytes int) bool {
+// needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry. Such
+// a command must start a new burst, or it could be rejected as too large only because of the commands
+// before it.
+func (s *session) needsOwnBurst(args [][]byte, bytes int) bool {
 	if s.multi != nil {
-		return s.multi.args+len(s.watches) > heavyArgs || s.multi.bytes > limit.BurstBytes
+		return s.multi.args+len(s.watches) > maxSharedMultiArgs || s.multi.bytes > limit.BurstBytes
 	}
 	if len(args) <= 8 {
 		return bytes > limit.BurstBytes/2
 	}
-	// Each argument may become an operation on the key, which is among the first.
-	key := 0
+	// Each argument may become an operation that repeats the key. The key is among the first
+	// arguments, even after a QUIPU.ONCE prefix.
+	keyLen := 0
 	for _, a := range args[1:6] {
-		key = max(key, len(a))
+		keyLen = max(keyLen, len(a))
 	}
-	return bytes+len(args)*(2*argOverhead+len(s.tenant)+key) > limit.BurstBytes
+	return bytes+len(args)*(2*argOverhead+len(s.tenant)+keyLen) > limit.BurstBytes
 }
 
-// runBarrier runs a command that is not part of a burst.
-func (s *session) runBarrier(alone *command, args [][]byte) {
+// runBarrier executes a barrier command and writes its reply. It may block.
+func (s *session) runBarrier(barrier *command, args [][]byte) {
 	s.server.stats.commands.Add(1)
-	at := len(s.out.buf)
-	if problem := alone.run(s, args); problem != "" {
-		s.out.buf = s.out.buf[:at]
-		s.out.fail(problem)
+	start := len(s.out.buf)
+	if errText := barrier.run(s, args); errText != "" {
+		s.out.buf = s.out.buf[:start]
+		s.out.error(errText)
 	}
 }
 
-// makeRoom moves what is not served to the front of a read buffer that begins
-// with first bytes, shrinks one that has become large and is empty, and grows
-// one that is full, or where more is asked for.
-func makeRoom(in []byte, start, first int, more bool) []byte {
+// prepareReadBuffer moves the unprocessed bytes in[start:] to the front and ensures that there is free
+// capacity. It replaces an empty, oversized buffer with one of initialCap bytes, and doubles the
+// buffer if it is full or grow is true.
+func prepareReadBuffer(in []byte, start, initialCap int, grow bool) []byte {
 	in = in[:copy(in, in[start:])]
 	switch {
-	case cap(in) == 0, len(in) == 0 && cap(in) > keptBytes:
-		return make([]byte, 0, first)
-	case len(in) == cap(in), more:
+	case cap(in) == 0, len(in) == 0 && cap(in) > maxIdleBufferBytes:
+		return make([]byte, 0, initialCap)
+	case len(in) == cap(in), grow:
 		return append(make([]byte, 0, 2*cap(in)), in...)
 	}
 	return in
 }
 
-// plan takes one command into the burst.
-func (s *session) plan(args [][]byte) verdict {
+// plan validates a command and adds it to the burst or to the open transaction.
+func (s *session) plan(args [][]byte) planStatus {
 	c := s.lookup(args[0])
-	if c == nil && fromBrowser(args[0]) {
+	if c == nil && looksLikeHTTP(args[0]) {
 		s.closing = true
 		return planned
 	}
 	if c == nil {
-		s.server.stats.unknown.Add(1)
+		s.server.stats.unknownCommands.Add(1)
 		s.reject(unknownCommand(args))
 		return planned
 	}
-	if len(args) < c.least() || c.arity > 0 && len(args) != c.arity {
+	if len(args) < c.minArgs() || c.arity > 0 && len(args) != c.arity {
 		s.reject("ERR wrong number of arguments for '" + c.name + "' command")
 		return planned
 	}
-	if s.multi != nil && c.flags&inMulti == 0 {
+	if s.multi != nil && c.flags&cmdNoQueue == 0 {
 		return s.queue(c, args)
 	}
 	if c.run != nil {
 		return needsBarrier
 	}
-	s.commands++
-	s.execute(c, args)
+	s.numCommands++
+	s.appendCommand(c, args)
 	return planned
 }
 
-// fromBrowser tells the lines of an HTTP request, which any web page can make a
-// browser send here, with commands in its body. The connection is closed before
-// they are read, as Redis does.
-func fromBrowser(word []byte) bool {
-	w := lower(word)
+// looksLikeHTTP reports whether word starts a line of an HTTP request. Any web page can make a browser
+// send a request to this port with commands in its body (cross-protocol scripting). Like Redis, the
+// server closes the connection before it reaches the body.
+func looksLikeHTTP(word []byte) bool {
+	w := lowerKeyword(word)
 	return w == "post" || w == "host:"
 }
 
 func (s *session) lookup(word []byte) *command {
-	if c := s.recent.command; c != nil && string(word) == s.recent.word {
+	if c := s.lastLookup.command; c != nil && string(word) == s.lastLookup.name {
 		return c
 	}
-	c := s.server.table.lookup(word)
+	c := s.server.commands.lookup(word)
 	if c != nil {
-		s.recent = recentCommand{string(word), c}
+		s.lastLookup = cachedCommand{string(word), c}
 	}
 	return c
 }
 
-// execute plans a command's operations and reply.
-func (s *session) execute(c *command, args [][]byte) {
+// appendCommand adds a command's operations and reply to the burst. If the arguments are invalid, it
+// removes the partial plan and adds an error reply instead.
+func (s *session) appendCommand(c *command, args [][]byte) {
 	ops, replies := len(s.sub.Ops), len(s.replies)
 	if text := c.plan(s, args); text != "" {
 		clear(s.sub.Ops[ops:])
 		s.sub.Ops, s.replies = s.sub.Ops[:ops], s.replies[:replies]
-		s.fail(text)
+		s.replyError(text)
 	}
 }
 
-// reject answers a command that is not even queued.
+// reject adds an error reply and aborts the open transaction, if any.
 func (s *session) reject(text string) {
 	if s.multi != nil {
 		s.multi.aborted, s.multi.commands = true, nil
 	}
-	s.fail(text)
+	s.replyError(text)
 }
 
-func (s *session) fail(text string) { s.reply(reply{render: renderError, text: text}) }
+func (s *session) replyError(text string) { s.addReply(reply{render: renderError, text: text}) }
 
-func (s *session) reply(r reply) {
-	s.bytes += len(r.text)
+func (s *session) addReply(r reply) {
+	s.burstBytes += len(r.text)
 	s.replies = append(s.replies, r)
 }
 
-// queue keeps a command for EXEC.
-func (s *session) queue(c *command, args [][]byte) verdict {
-	s.commands++
+// queue copies a command into the open transaction.
+func (s *session) queue(c *command, args [][]byte) planStatus {
+	s.numCommands++
 	bytes := 0
 	for _, a := range args {
 		bytes += argOverhead + len(a)
 	}
 	switch {
 	case c.run != nil:
-		s.reject("ERR " + c.name + " is not served in MULTI: it lists, and lists are not part of a transaction")
+		s.reject("ERR " + c.name + " is not supported in MULTI")
 	case len(s.multi.commands) >= limit.BatchOps:
-		s.reject("ERR MULTI holds at most 10000 commands")
+		s.reject("ERR MULTI is limited to 10000 commands")
 	case s.multi.bytes+bytes > limit.MultiBytes:
-		s.reject("ERR MULTI holds at most 16 MiB of commands")
+		s.reject("ERR MULTI is limited to 16 MiB of commands")
 	case s.multi.aborted:
-		s.reply(reply{render: renderText, text: "QUEUED"}) // EXEC will refuse it
+		s.addReply(reply{render: renderSimple, text: "QUEUED"}) // no need to store it: EXEC will fail
 	default:
 		s.multi.args += len(args)
 		s.multi.bytes += bytes
-		kept := make([][]byte, len(args))
+		argsCopy := make([][]byte, len(args))
 		for i, a := range args {
-			kept[i] = slices.Clone(a)
+			argsCopy[i] = slices.Clone(a)
 		}
-		s.multi.commands = append(s.multi.commands, kept)
-		s.reply(reply{render: renderText, text: "QUEUED"})
+		s.multi.commands = append(s.multi.commands, argsCopy)
+		s.addReply(reply{render: renderSimple, text: "QUEUED"})
 	}
 	return planned
 }
 
-// op adds an operation to the burst, on a key of the present database.
-func (s *session) op(op quipu.Op) {
+// addOp adds an operation on the selected tenant to the burst.
+func (s *session) addOp(op quipu.Op) {
 	op.Tenant = s.tenant
 	if op.Kind.Reads() {
-		s.current = s.current || !s.readOnly
+		s.hasConsistentRead = s.hasConsistentRead || !s.readOnly
 	} else {
-		s.writes = true
-		if !s.once.IsZero() {
-			op.Options = s.identified(op.Options)
+		s.hasWrite = true
+		if !s.requestID.IsZero() {
+			op.Options = s.withRequestID(op.Options)
 		}
 	}
-	s.bytes += store.EncodedBound(&op)
+	s.burstBytes += store.EncodedBound(&op)
 	s.sub.Ops = append(s.sub.Ops, op)
 }
 
-// identified returns the options, nil if there are none, with the request id of the
-// command.
-func (s *session) identified(o *quipu.Options) *quipu.Options {
-	if len(s.options) == cap(s.options) {
-		// The operations before keep the old ones.
-		s.options = make([]quipu.Options, 0, min(max(4, 2*cap(s.options)), 128))
+// withRequestID returns a copy of o, which may be nil, with the ID set to s.requestID.
+func (s *session) withRequestID(o *quipu.Options) *quipu.Options {
+	if len(s.optionsSlab) == cap(s.optionsSlab) {
+		// Start a new slab without copying. Earlier operations still point into the old slab.
+		s.optionsSlab = make([]quipu.Options, 0, min(max(4, 2*cap(s.optionsSlab)), 128))
 	}
-	s.options = append(s.options, quipu.Options{})
-	c := &s.options[len(s.options)-1]
+	s.optionsSlab = append(s.optionsSlab, quipu.Options{})
+	c := &s.optionsSlab[len(s.optionsSlab)-1]
 	if o != nil {
 		*c = *o
 	}
-	c.ID = s.once
+	c.ID = s.requestID
 	return c
 }
 
-// write returns why the present database can't be written, "" if it can.
-func (s *session) writable() string {
+// checkWritable returns an error text if the selected tenant is read-only, and "" otherwise.
+func (s *session) checkWritable() string {
 	if quipu.Reserved(s.tenant) {
 		return codeText(quipu.CodeReserved)
 	}
 	return ""
 }
 
-// key checks a key.
-func key(b []byte) (name, problem string) {
-	name = alias(b)
+// parseKey validates a key. The returned name shares memory with b.
+func parseKey(b []byte) (name, errText string) {
+	name = unsafeString(b)
 	if !quipu.PlainText(name) {
 		return "", "ERR invalid key: " + strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
 	}
 	return name, ""
 }
 
-func item(b []byte) (name, problem string) {
-	name = alias(b)
+// parseMember is like parseKey for a set member.
+func parseMember(b []byte) (name, errText string) {
+	name = unsafeString(b)
 	if !quipu.PlainText(name) {
 		return "", "ERR invalid member: " + strings.TrimPrefix(quipu.ValidateItem(string(b)).Error(), "item ")
 	}
 	return name, ""
 }
 
-// count counts the burst's commands, once they are answered: the node's own
-// figures take what was counted, and rode in no batch, for reads.
-func (s *session) count() {
-	s.server.stats.commands.Add(uint64(s.commands))
-	s.commands = 0
+// recordCommands adds the burst's commands to the server's statistics. It must not run before the
+// burst completes. The node counters count a write with its batch, and treat any excess in these
+// statistics as reads, so an in-flight write would be counted twice.
+func (s *session) recordCommands() {
+	s.server.stats.commands.Add(uint64(s.numCommands))
+	s.numCommands = 0
 }
 
 // render writes the burst's replies.
 func (s *session) render(results []quipu.Result) {
-	s.count()
+	s.recordCommands()
 	for i := 0; i < len(s.replies); i++ {
 		r := &s.replies[i]
-		s.at = i
+		s.renderIndex = i
 		r.render(s, r, results)
-		i += r.inner
+		i += r.nested
 	}
 }
 
-// renderInner renders the inner replies of the reply that is rendered.
-func (s *session) renderInner(r *reply, results []quipu.Result) {
-	at := s.at
-	for i := at + 1; i <= at+r.inner; i++ {
-		in := &s.replies[i]
-		s.at = i
-		in.render(s, in, results)
-		i += in.inner
+// renderNested renders the replies nested in r, which must be the reply being rendered.
+func (s *session) renderNested(r *reply, results []quipu.Result) {
+	parent := s.renderIndex
+	for i := parent + 1; i <= parent+r.nested; i++ {
+		child := &s.replies[i]
+		s.renderIndex = i
+		child.render(s, child, results)
+		i += child.nested
 	}
 }
 
-func renderError(s *session, r *reply, _ []quipu.Result) { s.out.fail(r.text) }
-func renderText(s *session, r *reply, _ []quipu.Result)  { s.out.simple(r.text) }
-func renderBulk(s *session, r *reply, _ []quipu.Result)  { s.out.bulk(r.text) }
-func renderRaw(s *session, r *reply, _ []quipu.Result)   { s.out.buf = append(s.out.buf, r.text...) }
+func renderError(s *session, r *reply, _ []quipu.Result)  { s.out.error(r.text) }
+func renderSimple(s *session, r *reply, _ []quipu.Result) { s.out.simple(r.text) }
+func renderBulk(s *session, r *reply, _ []quipu.Result)   { s.out.bulk(r.text) }
+func renderRaw(s *session, r *reply, _ []quipu.Result)    { s.out.buf = append(s.out.buf, r.text...) }
 
-// refused writes the error of the first operation that was not applied, if one
-// was, and reports it.
-func (s *session) refused(r *reply, results []quipu.Result) bool {
+// renderIfFailed writes an error reply and returns true if any operation of r failed.
+func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
 	for i := r.first; i < r.first+r.count; i++ {
 		if c := results[i].Code; c != quipu.CodeOK {
-			s.failAll(c, r, results)
+			s.renderFailure(c, r, results)
 			return true
 		}
 	}
 	return false
 }
 
-// failAll answers a command with the error of one of its operations. BUSY and TRYAGAIN
-// say that nothing was applied, and clients repeat what they answer. So they are not
-// told where the store takes the keys apart, and another operation was applied or may
-// have been.
-func (s *session) failAll(c quipu.Code, r *reply, results []quipu.Result) {
+// renderFailure writes the error reply of a command in which an operation failed with code c.
+//
+// With Config.AppliesPerKey, the command's other operations may have been applied. BUSY or TRYAGAIN
+// would then wrongly tell the client that a retry is safe, so the reply is UNKNOWN instead. It is also
+// UNKNOWN if the outcome of any operation is unknown.
+func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
 		applied := results[i].Code == quipu.CodeOK && !s.sub.Ops[i].Kind.Reads()
 		if results[i].Code == quipu.CodeUnknown || applied && c.Retryable() {
@@ -409,21 +423,21 @@ func (s *session) failAll(c quipu.Code, r *reply, results []quipu.Result) {
 			break
 		}
 	}
-	s.out.fail(codeText(c))
+	s.out.error(codeText(c))
 }
 
-// needsStore reports whether the burst has operations, and whether they may be
-// answered by a read.
-func (s *session) needsStore() (ops, reads bool) {
-	return len(s.sub.Ops) > 0, !s.writes && len(s.sub.Groups) == 0
+// classifyBurst reports whether the burst has operations, and whether they can be served by a read
+// instead of a submission to the pool.
+func (s *session) classifyBurst() (hasOps, onlyReads bool) {
+	return len(s.sub.Ops) > 0, !s.hasWrite && len(s.sub.Groups) == 0
 }
 
-// reader is who answers the session's lists.
+// reader returns the reader for the session's consistency level.
 func (s *session) reader() store.Reader { return s.server.reader(s.readOnly) }
 
-// refuse gives all results of a burst the code of the error.
-func refuse(results []quipu.Result, err error) {
-	code := readCode(err)
+// failResults sets every result to the code of the read error err.
+func failResults(results []quipu.Result, err error) {
+	code := readErrorCode(err)
 	for i := range results {
 		results[i] = quipu.Result{Code: code}
 	}

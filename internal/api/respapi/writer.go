@@ -5,17 +5,17 @@ import (
 	"sync/atomic"
 )
 
-// writer appends replies in the connection's protocol version.
+// writer encodes replies into a buffer, in RESP2 or RESP3.
 type writer struct {
 	buf    []byte
 	resp3  bool
-	errors *atomic.Uint64 // counts them
+	errors *atomic.Uint64 // incremented for each error reply
 }
 
 func (w *writer) simple(s string) { w.line('+', s) }
 
-// fail writes an error; s begins with its prefix, as "ERR …".
-func (w *writer) fail(s string) {
+// error writes an error reply. s must start with a prefix such as "ERR".
+func (w *writer) error(s string) {
 	w.errors.Add(1)
 	w.line('-', s)
 }
@@ -40,8 +40,8 @@ func (w *writer) bulk(s string) {
 	w.buf = append(w.buf, '\r', '\n')
 }
 
-// value writes a counter's value as Redis stores it: a string.
-func (w *writer) value(n int64) {
+// bulkInt writes n as a bulk string, which is how Redis returns stored values.
+func (w *writer) bulkInt(n int64) {
 	var digits [20]byte
 	b := strconv.AppendInt(digits[:0], n, 10)
 	w.number('$', int64(len(b)))
@@ -67,7 +67,7 @@ func (w *writer) nullArray() {
 
 func (w *writer) array(n int) { w.number('*', int64(n)) }
 
-// set and dict begin a set and a map of n pairs; arrays before RESP3.
+// set starts a set of n elements. In RESP2, it is an array.
 func (w *writer) set(n int) {
 	if w.resp3 {
 		w.number('~', int64(n))
@@ -76,6 +76,7 @@ func (w *writer) set(n int) {
 	w.array(n)
 }
 
+// dict starts a map of n pairs. In RESP2, it is a flat array.
 func (w *writer) dict(n int) {
 	if w.resp3 {
 		w.number('%', int64(n))
@@ -95,9 +96,9 @@ func (w *writer) verbatim(s string) {
 	w.bulk(s)
 }
 
-// reset empties the writer; memory beyond what is worth keeping is given back.
+// reset empties the buffer, and releases it if it is too large to retain.
 func (w *writer) reset() {
-	if cap(w.buf) > keptBytes {
+	if cap(w.buf) > maxIdleBufferBytes {
 		w.buf = nil
 	}
 	w.buf = w.buf[:0]

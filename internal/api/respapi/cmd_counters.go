@@ -1,0 +1,466 @@
+package respapi
+
+import (
+	"math"
+
+	"github.com/quipudb/quipu"
+)
+
+// This file implements the Redis string commands, which operate on counters.
+// Plan functions return an error text, or "" on success; see the command type.
+
+// writableKey validates a key and checks that the selected tenant accepts writes.
+func (s *session) writableKey(b []byte) (name, errText string) {
+	if errText = s.checkWritable(); errText != "" {
+		return "", errText
+	}
+	return parseKey(b)
+}
+
+// planSingle plans a command that consists of one operation.
+func (s *session) planSingle(op quipu.Op, render renderFunc) string {
+	s.addReply(reply{render: render, first: len(s.sub.Ops), count: 1})
+	s.addOp(op)
+	return ""
+}
+
+func (s *session) planAdd(k []byte, delta int64) string {
+	name, errText := s.writableKey(k)
+	if errText != "" {
+		return errText
+	}
+	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}
+	if n := len(s.replies); n > s.sealed && s.replies[n-1].flags == flagAdds {
+		// Consecutive adds share one reply entry, which renders an integer for each add.
+		s.replies[n-1].count++
+		s.addOp(op)
+		return ""
+	}
+	s.addReply(reply{render: renderAdds, first: len(s.sub.Ops), count: 1, flags: flagAdds})
+	s.addOp(op)
+	return ""
+}
+
+// sealReplies prevents later adds from being merged into the replies planned so far.
+func (s *session) sealReplies() { s.sealed = len(s.replies) }
+
+// renderAdds writes the new value after each add as an integer reply.
+func renderAdds(s *session, r *reply, results []quipu.Result) {
+	for i := r.first; i < r.first+r.count; i++ {
+		if c := results[i].Code; c != quipu.CodeOK {
+			s.out.error(codeText(c))
+			continue
+		}
+		s.out.int(results[i].Value)
+	}
+}
+
+func planIncr(s *session, args [][]byte) string { return s.planAdd(args[1], 1) }
+func planDecr(s *session, args [][]byte) string { return s.planAdd(args[1], -1) }
+
+func planIncrBy(s *session, args [][]byte) string {
+	delta, ok := parseInt(args[2])
+	if !ok {
+		return errNotInteger
+	}
+	return s.planAdd(args[1], delta)
+}
+
+func planDecrBy(s *session, args [][]byte) string {
+	delta, ok := parseInt(args[2])
+	switch {
+	case !ok:
+		return errNotInteger
+	case delta == math.MinInt64:
+		return "ERR decrement would overflow"
+	}
+	return s.planAdd(args[1], -delta)
+}
+
+// renderCount writes the result's value as an integer reply.
+func renderCount(s *session, r *reply, results []quipu.Result) {
+	res := &results[r.first]
+	if res.Code != quipu.CodeOK {
+		s.out.error(codeText(res.Code))
+		return
+	}
+	s.out.int(res.Value)
+}
+
+// renderGet writes a counter's value, or null.
+func renderGet(s *session, r *reply, results []quipu.Result) {
+	res := &results[r.first]
+	switch {
+	case res.Code != quipu.CodeOK:
+		s.out.error(codeText(res.Code))
+	case !res.Existed:
+		s.out.null()
+	default:
+		s.out.bulkInt(res.Value)
+	}
+}
+
+// renderOld writes a counter's previous value, or null if it did not exist.
+func renderOld(s *session, r *reply, results []quipu.Result) {
+	res := &results[r.first]
+	switch {
+	case res.Code != quipu.CodeOK:
+		s.out.error(codeText(res.Code))
+	case !res.Existed:
+		s.out.null()
+	default:
+		s.out.bulkInt(res.Old)
+	}
+}
+
+func planGet(s *session, args [][]byte) string {
+	name, errText := parseKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
+}
+
+func planMGet(s *session, args [][]byte) string {
+	s.addReply(reply{render: renderMGet, first: len(s.sub.Ops), count: len(args) - 1})
+	for _, a := range args[1:] {
+		name, errText := parseKey(a)
+		if errText != "" {
+			return errText
+		}
+		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: name})
+	}
+	return ""
+}
+
+func renderMGet(s *session, r *reply, results []quipu.Result) {
+	if s.renderIfFailed(r, results) {
+		return
+	}
+	s.out.array(r.count)
+	for _, res := range results[r.first : r.first+r.count] {
+		if res.Kind == quipu.KindCounter {
+			s.out.bulkInt(res.Value)
+		} else {
+			s.out.null()
+		}
+	}
+}
+
+// parseExpiry parses the argument of the option "ex", "px", "exat" or "pxat". The command name is used
+// in the error text.
+func (s *session) parseExpiry(option string, arg []byte, command string) (expiry quipu.Expiry, errText string) {
+	n, ok := parseInt(arg)
+	if !ok {
+		return expiry, errNotInteger
+	}
+	invalid := "ERR invalid expire time in '" + command + "' command"
+	if n <= 0 {
+		return expiry, invalid
+	}
+	expiry = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: option == "exat" || option == "pxat", Ms: n}
+	if option == "ex" || option == "exat" {
+		if n > math.MaxInt64/1000 {
+			return expiry, invalid
+		}
+		expiry.Ms = n * 1000
+	}
+	if !expiry.Absolute && expiry.Ms > math.MaxInt64-s.server.cfg.Now().UnixMilli() {
+		return expiry, invalid // the expiry time would overflow
+	}
+	return expiry, ""
+}
+
+// lowerKeyword returns b in lowercase, or "" if b is too long to be a keyword.
+func lowerKeyword(b []byte) string {
+	if len(b) > maxKeywordBytes {
+		return ""
+	}
+	var buf [maxKeywordBytes]byte
+	for i, c := range b {
+		if c >= 'A' && c <= 'Z' {
+			c += 'a' - 'A'
+		}
+		buf[i] = c
+	}
+	return string(buf[:len(b)])
+}
+
+func planSet(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	o := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	get, keepTTL, hasExpiry := false, false, false
+	for i := 3; i < len(args); i++ {
+		option := lowerKeyword(args[i])
+		switch option {
+		case "nx", "xx":
+			want := quipu.IfAbsent
+			if option == "xx" {
+				want = quipu.IfExists
+			}
+			if o.If.Kind != quipu.IfAlways && o.If.Kind != want {
+				return errSyntax
+			}
+			o.If.Kind = want
+		case "get":
+			get = true
+		case "keepttl":
+			if hasExpiry {
+				return errSyntax
+			}
+			keepTTL = true
+			o.Expiry = quipu.Expiry{}
+		case "ex", "px", "exat", "pxat":
+			if i+1 >= len(args) || keepTTL || hasExpiry {
+				return errSyntax
+			}
+			hasExpiry = true
+			i++
+			if o.Expiry, errText = s.parseExpiry(option, args[i], "set"); errText != "" {
+				return errText
+			}
+		default:
+			return errSyntax
+		}
+	}
+	value, ok := parseInt(args[2])
+	if !ok {
+		return errNotInteger
+	}
+	r := reply{render: renderSet, first: len(s.sub.Ops), count: 1}
+	if get {
+		o.RequireKind = quipu.KindCounter
+		r.flags = flagGet
+	}
+	s.addReply(r)
+	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+	return ""
+}
+
+func renderSet(s *session, r *reply, results []quipu.Result) {
+	res := &results[r.first]
+	get := r.flags&flagGet != 0
+	switch {
+	case get && res.Kind == quipu.KindItems && res.Code == quipu.CodePrecondition:
+		s.out.error(errWrongType)
+	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
+		s.out.error(codeText(res.Code))
+	case get && res.Existed:
+		s.out.bulkInt(res.Old)
+	case get || res.Code == quipu.CodePrecondition:
+		s.out.null()
+	default:
+		s.out.simple("OK")
+	}
+}
+
+func planSetNX(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	value, ok := parseInt(args[2])
+	if !ok {
+		return errNotInteger
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value,
+		Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent}}}, renderSetNX)
+}
+
+func renderSetNX(s *session, r *reply, results []quipu.Result) {
+	switch c := results[r.first].Code; c {
+	case quipu.CodeOK:
+		s.out.int(1)
+	case quipu.CodePrecondition:
+		s.out.int(0)
+	default:
+		s.out.error(codeText(c))
+	}
+}
+
+func (s *session) planSetWithTTL(args [][]byte, option, command string) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	expiry, errText := s.parseExpiry(option, args[2], command)
+	if errText != "" {
+		return errText
+	}
+	value, ok := parseInt(args[3])
+	if !ok {
+		return errNotInteger
+	}
+	o := &quipu.Options{Replace: true, Expiry: expiry}
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o}, renderSet)
+}
+
+func planSetEx(s *session, args [][]byte) string  { return s.planSetWithTTL(args, "ex", "setex") }
+func planPSetEx(s *session, args [][]byte) string { return s.planSetWithTTL(args, "px", "psetex") }
+
+func planGetSet(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	value, ok := parseInt(args[2])
+	if !ok {
+		return errNotInteger
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value,
+		Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}}, renderOld)
+}
+
+func planGetDel(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindDelete, Name: name, Options: &quipu.Options{RequireKind: quipu.KindCounter}}, renderOld)
+}
+
+func planGetEx(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	var expiry quipu.Expiry
+	for i := 2; i < len(args); i++ {
+		option := lowerKeyword(args[i])
+		if expiry.Mode != quipu.ExpiryKeep {
+			return errSyntax
+		}
+		switch option {
+		case "persist":
+			expiry.Mode = quipu.ExpiryRemove
+		case "ex", "px", "exat", "pxat":
+			if i++; i >= len(args) {
+				return errSyntax
+			}
+			if expiry, errText = s.parseExpiry(option, args[i], "getex"); errText != "" {
+				return errText
+			}
+		default:
+			return errSyntax
+		}
+	}
+	if expiry.Mode == quipu.ExpiryKeep {
+		return s.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
+	}
+	o := &quipu.Options{Expiry: expiry, RequireKind: quipu.KindCounter}
+	return s.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderGet)
+}
+
+func (s *session) mset(args [][]byte, command string, o *quipu.Options, render renderFunc) string {
+	if len(args)%2 == 0 {
+		return "ERR wrong number of arguments for '" + command + "' command"
+	}
+	s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args) / 2})
+	for i := 1; i < len(args); i += 2 {
+		name, errText := s.writableKey(args[i])
+		if errText != "" {
+			return errText
+		}
+		value, ok := parseInt(args[i+1])
+		if !ok {
+			return errNotInteger
+		}
+		s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+	}
+	return ""
+}
+
+func planMSet(s *session, args [][]byte) string {
+	return s.mset(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+}
+
+func renderOK(s *session, r *reply, results []quipu.Result) {
+	if !s.renderIfFailed(r, results) {
+		s.out.simple("OK")
+	}
+}
+
+// planIncrEx implements
+//
+//	INCREX key [BYINT n] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
+func planIncrEx(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	delta := int64(1)
+	o := &quipu.Options{}
+	hasDelta, enx := false, false
+	for i := 2; i < len(args); i++ {
+		option := lowerKeyword(args[i])
+		var n int64
+		switch option {
+		case "byint", "lbound", "ubound":
+			if i++; i >= len(args) {
+				return errSyntax
+			}
+			var ok bool
+			if n, ok = parseInt(args[i]); !ok {
+				return errNotInteger
+			}
+		}
+		switch option {
+		case "byint":
+			if hasDelta {
+				return errSyntax
+			}
+			hasDelta, delta = true, n
+		case "byfloat":
+			return "ERR INCREX BYFLOAT is not supported: counters are integers"
+		case "lbound":
+			o.Lower, o.HasLower = n, true
+		case "ubound":
+			o.Upper, o.HasUpper = n, true
+		case "saturate":
+			o.Saturate = true
+		case "enx":
+			enx = true
+		case "persist":
+			if o.Expiry.Mode != quipu.ExpiryKeep {
+				return errSyntax
+			}
+			o.Expiry.Mode = quipu.ExpiryRemove
+		case "ex", "px", "exat", "pxat":
+			if i++; i >= len(args) || o.Expiry.Mode != quipu.ExpiryKeep {
+				return errSyntax
+			}
+			if o.Expiry, errText = s.parseExpiry(option, args[i], "increx"); errText != "" {
+				return errText
+			}
+		default:
+			return errSyntax
+		}
+	}
+	if enx {
+		if o.Expiry.Mode != quipu.ExpirySet {
+			return errSyntax
+		}
+		o.Expiry.Cond = quipu.ExpiryIfNone
+	}
+	if o.HasLower && o.HasUpper && o.Lower > o.Upper {
+		return "ERR LBOUND can't be greater than UBOUND"
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: o}, renderIncrEx)
+}
+
+// renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because
+// of a bound or an integer overflow.
+func renderIncrEx(s *session, r *reply, results []quipu.Result) {
+	res := &results[r.first]
+	switch res.Code {
+	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:
+		s.out.array(2)
+		s.out.int(res.Value)
+		s.out.int(res.Delta)
+	default:
+		s.out.error(codeText(res.Code))
+	}
+}

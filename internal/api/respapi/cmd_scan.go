@@ -1,0 +1,203 @@
+package respapi
+
+import (
+	"strconv"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file implements the barrier commands that count or list keys and set members. See the
+// command type for the contract of run functions.
+
+func runDBSize(s *session, _ [][]byte) string {
+	ctx, cancel := s.server.readContext()
+	defer cancel()
+	n, err := s.reader().Size(ctx, s.tenant)
+	if err != nil {
+		return codeText(readErrorCode(err))
+	}
+	s.out.int(n)
+	return ""
+}
+
+func runRandomKey(s *session, _ [][]byte) string {
+	ctx, cancel := s.server.readContext()
+	defer cancel()
+	name, ok, err := s.reader().Random(ctx, s.tenant)
+	switch {
+	case err != nil:
+		return codeText(readErrorCode(err))
+	case ok:
+		s.out.bulk(name)
+	default:
+		s.out.null()
+	}
+	return ""
+}
+
+// fetchPage reads one page of a listing. Each page gets a new deadline.
+func (s *session) fetchPage(req store.ListRequest) (store.ListPage, error) {
+	ctx, cancel := s.server.readContext()
+	defer cancel()
+	return s.reader().List(ctx, req)
+}
+
+// walk calls visit for each entry of a listing until visit returns false.
+func (s *session) walk(req store.ListRequest, visit func(store.ListEntry) bool) error {
+	req.Tenant, req.Limit = s.tenant, 1000
+	for {
+		page, err := s.fetchPage(req)
+		if err != nil {
+			return err
+		}
+		for _, e := range page.Entries {
+			if !visit(e) {
+				return nil
+			}
+		}
+		if !page.More {
+			return nil
+		}
+		req.After = page.After
+	}
+}
+
+// maxListEntries limits the size of a KEYS or SMEMBERS reply.
+const maxListEntries = 1_000_000
+
+func runKeys(s *session, args [][]byte) string {
+	pattern := string(args[1])
+	return s.writeMatches(store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, s.out.array)
+}
+
+func runSMembers(s *session, args [][]byte) string {
+	name, errText := s.parseSetKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	return s.writeMatches(store.ListRequest{What: store.Items, Name: name}, "*", s.out.set)
+}
+
+// writeMatches writes a reply with all entries that match pattern. writeHeader starts the array or set.
+func (s *session) writeMatches(req store.ListRequest, pattern string, writeHeader func(int)) string {
+	var matches []string
+	err := s.walk(req, func(e store.ListEntry) bool {
+		if matchGlob(pattern, e.Name) {
+			matches = append(matches, e.Name)
+		}
+		return len(matches) <= maxListEntries
+	})
+	switch {
+	case err != nil:
+		return codeText(readErrorCode(err))
+	case len(matches) > maxListEntries:
+		return "ERR the reply would exceed 1000000 entries; use SCAN or SSCAN"
+	}
+	writeHeader(len(matches))
+	for _, n := range matches {
+		s.out.bulk(n)
+	}
+	return ""
+}
+
+// parseSetKey validates a key and checks that it is an item set or does not exist.
+func (s *session) parseSetKey(b []byte) (name, errText string) {
+	if name, errText = parseKey(b); errText != "" {
+		return name, errText
+	}
+	ops := []quipu.Op{{Kind: quipu.KindCount, Tenant: s.tenant, Name: name}}
+	results := make([]quipu.Result, 1)
+	if err := s.server.read(s.reader(), ops, results); err != nil {
+		return "", codeText(readErrorCode(err))
+	}
+	if c := results[0].Code; c != quipu.CodeOK {
+		return "", codeText(c)
+	}
+	return name, ""
+}
+
+func runScan(s *session, args [][]byte) string {
+	return s.scan(args[1], args[2:], store.ListRequest{})
+}
+
+func runSScan(s *session, args [][]byte) string {
+	name, errText := s.parseSetKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	return s.scan(args[2], args[3:], store.ListRequest{What: store.Items, Name: name})
+}
+
+// scan implements SCAN and SSCAN.
+func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) string {
+	cursorID, err := strconv.ParseUint(string(cursor), 10, 64)
+	if err != nil {
+		return "ERR invalid cursor"
+	}
+	pattern, count, unsupportedType := "*", int64(10), false
+	for i := 0; i < len(options); i += 2 {
+		option := lowerKeyword(options[i])
+		if i+1 >= len(options) {
+			return errSyntax
+		}
+		switch {
+		case option == "match":
+			pattern = string(options[i+1])
+		case option == "count":
+			var ok bool
+			if count, ok = parseInt(options[i+1]); !ok {
+				return errNotInteger
+			}
+			if count < 1 {
+				return errSyntax
+			}
+		case option == "type" && req.What == store.Names:
+			switch unsupportedType = false; lowerKeyword(options[i+1]) {
+			case "string":
+				req.Kind = quipu.KindCounter
+			case "set":
+				req.Kind = quipu.KindItems
+			default:
+				unsupportedType = true
+			}
+		default:
+			return errSyntax
+		}
+	}
+	if unsupportedType {
+		s.out.array(2)
+		s.out.bulk("0")
+		s.out.array(0)
+		return ""
+	}
+	if cursorID != 0 {
+		after, ok := s.server.cursors.lookup(cursorID)
+		if !ok {
+			return "ERR invalid cursor: unknown or expired; restart the scan from 0"
+		}
+		req.After = after
+	}
+	req.Tenant, req.Limit = s.tenant, int(min(count, 1000))
+	page, err := s.fetchPage(req)
+	if err != nil {
+		return codeText(readErrorCode(err))
+	}
+	next := uint64(0)
+	if page.More {
+		next = s.server.cursors.add(page.After)
+	}
+	var matches []string
+	for _, e := range page.Entries {
+		if matchGlob(pattern, e.Name) {
+			matches = append(matches, e.Name)
+		}
+	}
+	s.out.array(2)
+	s.out.bulk(strconv.FormatUint(next, 10))
+	s.out.array(len(matches))
+	for _, n := range matches {
+		s.out.bulk(n)
+	}
+	return ""
+}

@@ -1,0 +1,356 @@
+package respapi
+
+import (
+	"fmt"
+	"runtime"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+)
+
+// This file implements connection and server commands, such as HELLO, CONFIG and INFO.
+// Plan functions return an error text, or "" on success; see the command type.
+
+func (s *session) replySimple(t string) string {
+	s.addReply(reply{render: renderSimple, text: t})
+	return ""
+}
+
+func (s *session) replyBulk(t string) string {
+	s.addReply(reply{render: renderBulk, text: t})
+	return ""
+}
+
+// replyRaw queues a reply that f encodes immediately.
+func (s *session) replyRaw(f func(w *writer)) string {
+	w := writer{resp3: s.out.resp3, errors: s.out.errors}
+	f(&w)
+	s.addReply(reply{render: renderRaw, text: string(w.buf)})
+	return ""
+}
+
+func planPing(s *session, args [][]byte) string {
+	switch len(args) {
+	case 1:
+		return s.replySimple("PONG")
+	case 2:
+		return s.replyBulk(string(args[1]))
+	default:
+		return "ERR wrong number of arguments for 'ping' command"
+	}
+}
+
+func planEcho(s *session, args [][]byte) string { return s.replyBulk(string(args[1])) }
+
+// planSelect implements SELECT, which accepts a database number or a tenant name.
+func planSelect(s *session, args [][]byte) string {
+	name := string(args[1])
+	if n, ok := parseInt(args[1]); ok {
+		if n < 0 || n > maxDatabase {
+			return "ERR DB index is out of range"
+		}
+		name = quipu.DefaultTenant
+		if n > 0 {
+			name = "db" + strconv.FormatInt(n, 10)
+		}
+	}
+	if err := quipu.ValidateTenant(name); err != nil {
+		return "ERR invalid DB index"
+	}
+	s.tenant = name
+	return s.replySimple("OK")
+}
+
+// maxDatabase is the highest database number.
+const maxDatabase = 999_999
+
+func planHello(s *session, args [][]byte) string {
+	resp3 := s.out.resp3
+	if len(args) > 1 {
+		switch string(args[1]) {
+		case "2":
+			resp3 = false
+		case "3":
+			resp3 = true
+		default:
+			if _, ok := parseInt(args[1]); !ok {
+				return "ERR Protocol version is not an integer or out of range"
+			}
+			return "NOPROTO unsupported protocol version"
+		}
+	}
+	name := s.clientName
+	for i := 2; i < len(args); i++ {
+		switch lowerKeyword(args[i]) {
+		case "setname":
+			if i++; i >= len(args) {
+				return "ERR Syntax error in HELLO option 'setname'"
+			}
+			if errText := validateClientName(args[i]); errText != "" {
+				return errText
+			}
+			name = string(args[i])
+		case "auth":
+			return errNoAuth
+		default:
+			return "ERR Syntax error in HELLO option '" + sanitize(args[i]) + "'"
+		}
+	}
+	s.clientName = name
+	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
+		s.out.resp3 = resp3
+		w := &s.out
+		proto := int64(2)
+		if resp3 {
+			proto = 3
+		}
+		w.dict(7)
+		w.bulk("server")
+		w.bulk("redis")
+		w.bulk("version")
+		w.bulk(redisVersion)
+		w.bulk("proto")
+		w.int(proto)
+		w.bulk("id")
+		w.int(s.id)
+		w.bulk("mode")
+		w.bulk("standalone")
+		w.bulk("role")
+		w.bulk("master")
+		w.bulk("modules")
+		w.array(0)
+	}})
+	return ""
+}
+
+// redisVersion is the Redis version that the server emulates and reports to clients.
+const redisVersion = "7.0.15"
+
+const errNoAuth = "ERR AUTH <password> called without any password configured for the default user. " +
+	"Are you sure your configuration is correct?"
+
+func planAuth(*session, [][]byte) string { return errNoAuth }
+
+func planQuit(s *session, _ [][]byte) string {
+	s.closing = true
+	return s.replySimple("OK")
+}
+
+func planReset(s *session, _ [][]byte) string {
+	s.multi, s.watches, s.tenant, s.clientName, s.readOnly = nil, nil, quipu.DefaultTenant, "", false
+	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
+		s.out.resp3 = false
+		s.out.simple("RESET")
+	}})
+	return ""
+}
+
+// planReadOnly implements READONLY and READWRITE, which enable and disable stale reads. READONLY does
+// not affect earlier reads in the same burst.
+func planReadOnly(stale bool) func(*session, [][]byte) string {
+	return func(s *session, _ [][]byte) string {
+		s.readOnly = stale
+		return s.replySimple("OK")
+	}
+}
+
+// planAge implements QUIPU.AGE, which returns the age of the node's local state in milliseconds.
+func planAge(s *session, _ [][]byte) string {
+	_, age := s.server.cfg.Backend.Stale()
+	return s.replyRaw(func(w *writer) { w.int(ceilMilliseconds(age)) })
+}
+
+// ceilMilliseconds rounds up, so that an age is never understated.
+func ceilMilliseconds(d time.Duration) int64 {
+	return int64((d + time.Millisecond - 1) / time.Millisecond)
+}
+
+func planTime(s *session, _ [][]byte) string {
+	now := s.server.cfg.Now()
+	return s.replyRaw(func(w *writer) {
+		w.array(2)
+		w.bulk(strconv.FormatInt(now.Unix(), 10))
+		w.bulk(strconv.Itoa(now.Nanosecond() / 1000))
+	})
+}
+
+func planClient(s *session, args [][]byte) string {
+	switch sub := lowerKeyword(args[1]); {
+	case sub == "id" && len(args) == 2:
+		id := s.id
+		return s.replyRaw(func(w *writer) { w.int(id) })
+	case sub == "getname" && len(args) == 2:
+		if s.clientName == "" {
+			return s.replyRaw(func(w *writer) { w.null() })
+		}
+		return s.replyBulk(s.clientName)
+	case sub == "setname" && len(args) == 3:
+		if errText := validateClientName(args[2]); errText != "" {
+			return errText
+		}
+		s.clientName = string(args[2])
+		return s.replySimple("OK")
+	case sub == "setinfo" && len(args) == 4, sub == "no-evict" && len(args) == 3, sub == "no-touch" && len(args) == 3:
+		return s.replySimple("OK")
+	case sub == "info" && len(args) == 2:
+		return s.replyBulk(s.clientInfo())
+	case sub == "list" && len(args) == 2:
+		return s.replyBulk(s.clientInfo())
+	}
+	return unknownSubcommand("CLIENT", args[1])
+}
+
+// validateClientName returns an error text if b is not a valid client name. The length is limited
+// because a pipeline of short CLIENT GETNAME commands could otherwise fill memory with replies.
+func validateClientName(b []byte) string {
+	for _, c := range b {
+		if c < '!' || c > '~' {
+			return "ERR Client names cannot contain spaces, newlines or special characters."
+		}
+	}
+	if len(b) > quipu.MaxNameBytes {
+		return "ERR Client names are limited to 512 bytes"
+	}
+	return ""
+}
+
+// unknownSubcommand is like Redis's error text, but does not suggest HELP, which is not supported.
+func unknownSubcommand(command string, sub []byte) string {
+	return "ERR unknown subcommand '" + sanitize(sub) + "' of " + command + ", or the wrong number of arguments"
+}
+
+func (s *session) clientInfo() string {
+	proto := 2
+	if s.out.resp3 {
+		proto = 3
+	}
+	return fmt.Sprintf("id=%d addr=%s name=%s db=%s resp=%d\n", s.id, s.addr, s.clientName, s.tenant, proto)
+}
+
+// configParams holds the values that CONFIG GET reports. CONFIG SET accepts these parameters but
+// ignores the new values.
+var configParams = map[string]string{
+	"save": "", "appendonly": "yes", "appendfsync": "always", "maxmemory": "0", "maxmemory-policy": "noeviction", "databases": "1000000",
+	"timeout": "0", "set-max-intset-entries": "512", "proto-max-bulk-len": "16777216", "slave-read-only": "yes", "lazyfree-lazy-expire": "no",
+	"lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-flush": "no", "active-expire": "yes",
+}
+
+func planConfig(s *session, args [][]byte) string {
+	switch lowerKeyword(args[1]) {
+	case "get":
+		if len(args) < 3 {
+			return "ERR wrong number of arguments for 'config|get' command"
+		}
+		var matches []string
+		for name := range configParams {
+			for _, p := range args[2:] {
+				if matchGlob(strings.ToLower(string(p)), name) {
+					matches = append(matches, name)
+					break
+				}
+			}
+		}
+		return s.replyRaw(func(w *writer) {
+			w.dict(len(matches))
+			for _, name := range matches {
+				w.bulk(name)
+				w.bulk(configParams[name])
+			}
+		})
+	case "set":
+		if len(args) < 4 || len(args)%2 != 0 {
+			return "ERR wrong number of arguments for 'config|set' command"
+		}
+		for i := 2; i < len(args); i += 2 {
+			if _, ok := configParams[strings.ToLower(string(args[i]))]; !ok {
+				return "ERR Unknown option or number of arguments for CONFIG SET - '" + sanitize(args[i]) + "'"
+			}
+		}
+		return s.replySimple("OK")
+	case "resetstat":
+		return s.replySimple("OK")
+	}
+	return unknownSubcommand("CONFIG", args[1])
+}
+
+func planFunction(s *session, args [][]byte) string {
+	if lowerKeyword(args[1]) == "flush" {
+		return s.replySimple("OK")
+	}
+	return unknownSubcommand("FUNCTION", args[1])
+}
+
+func planCommand(s *session, args [][]byte) string {
+	table := s.server.commands
+	if len(args) == 1 {
+		return s.replyRaw(func(w *writer) {
+			w.array(len(table))
+			for _, n := range table.names() {
+				table[n].writeInfo(w)
+			}
+		})
+	}
+	switch lowerKeyword(args[1]) {
+	case "count":
+		return s.replyRaw(func(w *writer) { w.int(int64(len(table))) })
+	case "list":
+		return s.replyRaw(func(w *writer) {
+			w.array(len(table))
+			for _, n := range table.names() {
+				w.bulk(n)
+			}
+		})
+	case "info":
+		return s.replyRaw(func(w *writer) {
+			w.array(len(args) - 2)
+			for _, a := range args[2:] {
+				if c := table.lookup(a); c != nil {
+					c.writeInfo(w)
+				} else {
+					w.nullArray()
+				}
+			}
+		})
+	case "docs":
+		return s.replyRaw(func(w *writer) { w.dict(0) })
+	}
+	return unknownSubcommand("COMMAND", args[1])
+}
+
+func (c *command) writeInfo(w *writer) {
+	w.array(6)
+	w.bulk(c.name)
+	w.int(int64(c.arity))
+	w.set(1)
+	if c.flags&cmdWrite != 0 {
+		w.simple("write")
+	} else {
+		w.simple("readonly")
+	}
+	w.int(int64(c.firstKey))
+	w.int(int64(c.lastKey))
+	w.int(int64(c.keyStep))
+}
+
+func runInfo(s *session, _ [][]byte) string {
+	st := s.server.Stats()
+	var b strings.Builder
+	fmt.Fprintf(&b, "# Server\r\nredis_version:%s\r\nquipu_version:%s\r\nquipu_node:%s\r\n"+
+		"redis_mode:standalone\r\nos:%s\r\narch_bits:64\r\ntcp_port:%s\r\n\r\n",
+		redisVersion, s.server.cfg.Version, s.server.cfg.Node, runtime.GOOS, s.server.port())
+	fmt.Fprintf(&b, "# Clients\r\nconnected_clients:%d\r\n\r\n", st.Connections)
+	fmt.Fprintf(&b, "# Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n")
+	fmt.Fprintf(&b, "# Stats\r\ntotal_connections_received:%d\r\ntotal_commands_processed:%d\r\n"+
+		"total_net_input_bytes:%d\r\ntotal_net_output_bytes:%d\r\ntotal_error_replies:%d\r\n\r\n",
+		st.Accepted, st.Commands, st.BytesIn, st.BytesOut, st.Errors)
+	fmt.Fprintf(&b, "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n# Keyspace\r\n")
+	ctx, cancel := s.server.readContext()
+	defer cancel()
+	if n, err := s.reader().Size(ctx, s.tenant); err == nil && n > 0 {
+		fmt.Fprintf(&b, "db0:keys=%d,expires=0,avg_ttl=0\r\n", n)
+	}
+	s.out.verbatim(b.String())
+	return ""
+}

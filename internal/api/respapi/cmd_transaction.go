@@ -1,0 +1,216 @@
+package respapi
+
+import (
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file implements transactions (MULTI, EXEC and WATCH) and QUIPU.ONCE.
+// Plan functions return an error text, or "" on success; see the command type.
+
+func planMulti(s *session, _ [][]byte) string {
+	if s.multi != nil {
+		return "ERR MULTI calls can not be nested"
+	}
+	s.multi = &transaction{}
+	s.addReply(reply{render: renderSimple, text: "OK"})
+	return ""
+}
+
+func planDiscard(s *session, _ [][]byte) string {
+	if s.multi == nil {
+		return "ERR DISCARD without MULTI"
+	}
+	s.multi, s.watches = nil, nil
+	s.addReply(reply{render: renderSimple, text: "OK"})
+	return ""
+}
+
+// planExec adds the queued commands to the burst. The operations of one submission are normally
+// applied without interleaving, so an explicit group is needed only for watches or with
+// Config.AppliesPerKey. If there are watches, the group starts with an extra read, whose result shows
+// whether a watched key has changed.
+func planExec(s *session, _ [][]byte) string {
+	if s.multi == nil {
+		return "ERR EXEC without MULTI"
+	}
+	txn, watches := s.multi, s.watches
+	s.multi, s.watches = nil, nil
+	if txn.aborted {
+		return "EXECABORT Transaction discarded because of previous errors."
+	}
+	tenant, name, readOnly := s.tenant, s.clientName, s.readOnly
+	undo := func() { s.tenant, s.clientName, s.readOnly = tenant, name, readOnly }
+	first, groups := len(s.sub.Ops), len(s.sub.Groups)
+	replyIndex := len(s.replies)
+	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
+	if len(watches) > 0 {
+		s.replies[replyIndex].flags = flagWatched
+		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
+		s.sub.Ops[first].Tenant = watches[0].Tenant
+	}
+	for _, args := range txn.commands {
+		s.appendCommand(s.server.commands.lookup(args[0]), args)
+	}
+	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
+	s.sealReplies()
+	perKey := s.server.cfg.Separate && len(s.sub.Ops) > first
+	if perKey {
+		s.replies[replyIndex].flags |= flagPerKey
+	}
+	if len(watches) > 0 || perKey {
+		// MSETNX needs its own group to be atomic, and groups cannot be nested.
+		if len(s.sub.Groups) > groups {
+			s.sub.Groups = s.sub.Groups[:groups]
+			clear(s.sub.Ops[first:])
+			s.sub.Ops = s.sub.Ops[:first]
+			s.replies = s.replies[:replyIndex]
+			undo()
+			return "ERR MSETNX is not supported in MULTI after WATCH or with a table store"
+		}
+		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, Watches: watches})
+	}
+	if (len(watches) > 0 || perKey) && (s.tenant != tenant || s.clientName != name || s.readOnly != readOnly) {
+		s.undo = undo
+	}
+	return ""
+}
+
+func renderExec(s *session, r *reply, results []quipu.Result) {
+	if r.flags&flagPerKey != 0 && results[r.first].Code == quipu.CodeUnsupported {
+		s.rollBack()
+		s.out.error("ERR this store supports only transactions on one key of a strict tenant")
+		return
+	}
+	if r.flags&flagWatched != 0 {
+		switch c := results[r.first].Code; c {
+		case quipu.CodeOK:
+		case quipu.CodePrecondition:
+			s.rollBack()
+			s.out.nullArray()
+			return
+		default:
+			s.rollBack()
+			s.out.error(codeText(c))
+			return
+		}
+	}
+	s.out.array(r.count)
+	s.renderNested(r, results)
+}
+
+// rollBack reverts the session changes of a transaction that was not executed.
+func (s *session) rollBack() {
+	if s.undo != nil {
+		s.undo()
+	}
+}
+
+// runWatch records the current revision of each key as a precondition for EXEC.
+func runWatch(s *session, args [][]byte) string {
+	if s.multi != nil {
+		return "ERR WATCH inside MULTI is not allowed"
+	}
+	if len(s.watches)+len(args)-1 > maxWatches {
+		return "ERR WATCH is limited to 1000 keys"
+	}
+	ops := make([]quipu.Op, 0, len(args)-1)
+	for _, a := range args[1:] {
+		name, errText := parseKey(a)
+		if errText != "" {
+			return errText
+		}
+		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: s.tenant, Name: string([]byte(name))})
+	}
+	results := make([]quipu.Result, len(ops))
+	if err := s.server.read(s.server.cfg.Backend, ops, results); err != nil {
+		return codeText(readErrorCode(err))
+	}
+	for i := range results {
+		if c := results[i].Code; c != quipu.CodeOK {
+			return codeText(c) // the key's revision is unknown
+		}
+	}
+	for i := range ops {
+		w := store.Watch{Tenant: ops[i].Tenant, Name: ops[i].Name, If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: results[i].Revision}}
+		if results[i].Existed {
+			w.If.Kind = quipu.IfRevision
+		}
+		s.watches = append(s.watches, w)
+	}
+	s.out.simple("OK")
+	return ""
+}
+
+const maxWatches = 1000
+
+func planUnwatch(s *session, _ [][]byte) string {
+	s.watches = nil
+	s.addReply(reply{render: renderSimple, text: "OK"})
+	return ""
+}
+
+// planOnce implements "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
+func planOnce(s *session, args [][]byte) string {
+	id, err := quipu.ParseRequestID(unsafeString(args[1]))
+	if err != nil {
+		return "ERR invalid request ID: " + err.Error()
+	}
+	inner := args[2:]
+	reportReplay := lowerKeyword(inner[0]) == "replayed"
+	if reportReplay {
+		inner = inner[1:]
+	}
+	if len(inner) == 0 {
+		return "ERR wrong number of arguments for 'quipu.once' command"
+	}
+	c := s.server.commands.lookup(inner[0])
+	switch {
+	case c == nil:
+		return unknownCommand(inner)
+	case c.flags&cmdWrite == 0 || c.name == "quipu.once":
+		return "ERR QUIPU.ONCE requires a write command, not '" + c.name + "'"
+	case len(inner) < c.minArgs() || c.arity > 0 && len(inner) != c.arity:
+		return "ERR wrong number of arguments for '" + c.name + "' command"
+	}
+	replyIndex, first := len(s.replies), len(s.sub.Ops)
+	if reportReplay {
+		s.addReply(reply{render: renderReplayed, first: first})
+	}
+	s.requestID = id
+	errText := c.plan(s, inner)
+	s.requestID = quipu.RequestID{}
+	if errText != "" {
+		return errText
+	}
+	quipu.NumberIDs(s.sub.Ops[first:])
+	if reportReplay {
+		s.replies[replyIndex].count = len(s.sub.Ops) - first
+		s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
+		s.sealReplies()
+	}
+	return ""
+}
+
+// renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
+func renderReplayed(s *session, r *reply, results []quipu.Result) {
+	n := int64(0)
+	for _, res := range results[r.first : r.first+r.count] {
+		if res.Replayed {
+			n = 1
+		}
+	}
+	for _, res := range results[r.first : r.first+r.count] {
+		switch c := res.Code; c {
+		case quipu.CodeOK, quipu.CodePrecondition, quipu.CodeOutOfBounds, quipu.CodeOverflow, quipu.CodeAborted:
+		// The nested command decides how to render these codes.
+		default:
+			// Other errors replace the entire array.
+			s.renderFailure(c, r, results)
+			return
+		}
+	}
+	s.out.array(2)
+	s.out.int(n)
+	s.renderNested(r, results)
+}

@@ -1,0 +1,81 @@
+package respapi
+
+import (
+	"context"
+	"testing"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+)
+
+// faultyKeyBackend fails the operations on the keys in faultyKeys. It imitates a table store, in which
+// the operations of one command can fail independently.
+type faultyKeyBackend struct{ interceptBackend }
+
+func newFaultyKeyBackend(b Backend) Backend {
+	return faultyKeyBackend{interceptBackend{b, func(s *pool.Submission) {
+		forwarded := &pool.Submission{Ops: s.Ops, Groups: s.Groups, Requests: s.Requests}
+		forwarded.Done = func(forwarded *pool.Submission) {
+			s.Results = append(s.Results[:0], forwarded.Results...)
+			injectFaults(s.Ops, s.Results)
+			s.Done(s)
+		}
+		b.Submit(forwarded)
+	}}}
+}
+
+func (faultyKeyBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
+
+func (b faultyKeyBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	err := b.Backend.Read(ctx, ops, results)
+	injectFaults(ops, results)
+	return err
+}
+
+var faultyKeys = map[string]quipu.Code{"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow}
+
+func injectFaults(ops []quipu.Op, results []quipu.Result) {
+	for i := range ops {
+		if c := faultyKeys[ops[i].Name]; c != quipu.CodeOK {
+			results[i] = quipu.Result{Code: c}
+		}
+	}
+}
+
+// TestMixedOutcomes checks that the error reply of a multi-key command never says "not applied" if any
+// key was changed or may have been.
+func TestMixedOutcomes(t *testing.T) {
+	const (
+		tryAgain = "-TRYAGAIN deadline exceeded; the command was not applied "
+		unknown  = "-UNKNOWN the command may have been applied; retry with the same request ID "
+	)
+	forEachMode(t, func(t *testing.T, portable bool) {
+		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = newFaultyKeyBackend(c.Backend) })
+		for _, row := range []struct{ send, want string }{
+			{"MSET late 1 late 2", tryAgain},
+			{"MSET late 1 a 2", unknown},
+			{"MSET a 1 late 2", unknown},
+			{"DEL late lost", unknown},
+			{"DEL late a", unknown},
+			{"QUIPU.ONCE k REPLAYED DEL late a", unknown},
+			{"MULTI\r\nDEL late a\r\nINCR late\r\nINCR b\r\nEXEC", "+OK +QUEUED +QUEUED +QUEUED *3 " + unknown + tryAgain + ":1 "},
+			{"MULTI\r\nMGET a late\r\nINCR c\r\nEXEC", "+OK +QUEUED +QUEUED *2 " + tryAgain + ":1 "},
+		} {
+			if got := roundTrip(t, dial(t, addr), row.send); got != row.want {
+				t.Errorf("sent %q\n got %q\nwant %q", row.send, got, row.want)
+			}
+		}
+	})
+}
+
+// TestWatchUnreadable checks that WATCH fails for a key that cannot be read, instead of treating the
+// key as absent.
+func TestWatchUnreadable(t *testing.T) {
+	forEachMode(t, func(t *testing.T, portable bool) {
+		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = newFaultyKeyBackend(c.Backend) })
+		const want = "-ERR increment or decrement would overflow +OK +QUEUED *1 :1 "
+		if got := roundTrip(t, dial(t, addr), "WATCH a huge\r\nMULTI\r\nINCR a\r\nEXEC"); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
