@@ -72,13 +72,14 @@ func planExec(s *session, _ [][]byte) string {
 	}
 	if (len(watches) > 0 || perKey) && (s.tenant != tenant || s.clientName != name || s.readOnly != readOnly) {
 		s.undo = undo
+		s.replies[replyIndex].flags |= flagUndo
 	}
 	return ""
 }
 
 func renderExec(s *session, r *reply, results []quipu.Result) {
 	if r.flags&flagPerKey != 0 && results[r.first].Code == quipu.CodeUnsupported {
-		s.rollBack()
+		s.rollBack(r)
 		s.out.error("ERR this store supports only transactions on one key of a strict tenant")
 		return
 	}
@@ -86,11 +87,11 @@ func renderExec(s *session, r *reply, results []quipu.Result) {
 		switch c := results[r.first].Code; c {
 		case quipu.CodeOK:
 		case quipu.CodePrecondition:
-			s.rollBack()
+			s.rollBack(r)
 			s.out.nullArray()
 			return
 		default:
-			s.rollBack()
+			s.rollBack(r)
 			s.out.error(codeText(c))
 			return
 		}
@@ -100,8 +101,8 @@ func renderExec(s *session, r *reply, results []quipu.Result) {
 }
 
 // rollBack reverts the session changes of a transaction that was not executed.
-func (s *session) rollBack() {
-	if s.undo != nil {
+func (s *session) rollBack(r *reply) {
+	if r.flags&flagUndo != 0 {
 		s.undo()
 	}
 }

@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/quipudb/quipu"
@@ -32,7 +33,9 @@ func (b faultyKeyBackend) Read(ctx context.Context, ops []quipu.Op, results []qu
 	return err
 }
 
-var faultyKeys = map[string]quipu.Code{"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow}
+var faultyKeys = map[string]quipu.Code{
+	"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow, "unsupported": quipu.CodeUnsupported,
+}
 
 func injectFaults(ops []quipu.Op, results []quipu.Result) {
 	for i := range ops {
@@ -76,6 +79,19 @@ func TestWatchUnreadable(t *testing.T) {
 		const want = "-ERR increment or decrement would overflow +OK +QUEUED *1 :1 "
 		if got := roundTrip(t, dial(t, addr), "WATCH a huge\r\nMULTI\r\nINCR a\r\nEXEC"); got != want {
 			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
+
+// TestRejectedTransactionKeepsLaterSelect checks that a rejected transaction does not revert the
+// SELECT of a later, successful transaction in the same burst.
+func TestRejectedTransactionKeepsLaterSelect(t *testing.T) {
+	forEachMode(t, func(t *testing.T, portable bool) {
+		addr, _ := startServer(t, portable, func(c *Config) { c.Backend, c.Separate = newFaultyKeyBackend(c.Backend), true })
+		c := dial(t, addr)
+		roundTrip(t, c, "MULTI\r\nINCR unsupported\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
+		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "db=db1") {
+			t.Errorf("CLIENT INFO: got %q, want db=db1", got)
 		}
 	})
 }

@@ -73,6 +73,7 @@ const (
 	flagAdds                // a run of adds, which the next add may extend
 	flagWatched             // EXEC after WATCH
 	flagPerKey              // EXEC with Config.AppliesPerKey
+	flagUndo                // the EXEC that set session.undo; a burst can contain several
 )
 
 // transaction holds the commands queued since MULTI.
