@@ -1,14 +1,14 @@
-// Package quipu holds the words of Quipu, a distributed counter service, as
-// types: tenants, names, operations, request ids, preconditions, revisions,
-// outcomes and errors.
+// Package quipu defines the core types of Quipu, a distributed counter service. The server and the Go
+// client (package client) share them. The package imports only the standard library.
 //
-// Every other package of the module, the Go client included, speaks in these
-// words. The package imports the standard library only and holds no state.
+// A tenant is a namespace. Each name in a tenant refers to either a counter or an item set. A counter
+// is a signed 64-bit integer. An item set holds distinct strings, called items, and has an exact
+// count. Each name has a revision, which increases whenever the name is modified.
 //
-// A counter is a signed 64-bit value under a tenant and a name. An item set is
-// a set of distinct item ids under a tenant and a name; its count is exact. A
-// name is a counter or a set, not both. An [Op] is one operation on a name, a
-// [Result] is what came of it. Every result has one of three outcomes:
-// applied, not applied, or unknown (see [Outcome]); an [Error] says which, and
-// whether to retry.
+// An [Op] is one operation on a name, and it produces a [Result]. Every result has one of three
+// outcomes: applied, not applied, or unknown (see [Outcome]). An [Error] reports the outcome and
+// whether a retry can succeed. A write with a [RequestID] takes effect at most once, however often it
+// is retried.
+//
+// Expiry times and the ages of request IDs use log time, the cluster's replicated clock.
 package quipu

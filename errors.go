@@ -1,66 +1,65 @@
 package quipu
 
-// Code says why an operation was not applied, or why its outcome is unknown.
-// Codes are stored in the ledger with request ids and batch results: never
-// renumber them.
+// Code is the status of an operation: success, the reason for a rejection, or an unknown outcome.
+// Codes are stored on disk and must never be renumbered.
 type Code uint8
 
 const (
-	// CodeOK: applied.
+	// CodeOK means that the operation was applied.
 	CodeOK Code = 0
 
-	// Refused by the ledger: not applied, and the same operation would be
-	// refused again while the state is the same.
+	// The following codes are rejections caused by the request or the stored data. The operation was
+	// not applied, and a retry fails in the same way unless the data changes.
 
-	// CodeWrongKind: the name is a set where a counter is needed, or the other
-	// way round.
+	// CodeWrongKind means that a counter operation was used on an item set, or vice versa.
 	CodeWrongKind Code = 1
-	// CodeOverflow: the value would leave the range of int64.
+	// CodeOverflow means that the value would overflow an int64.
 	CodeOverflow Code = 2
-	// CodeOutOfBounds: a bounded add would pass its bound.
+	// CodeOutOfBounds means that an add would take the value outside the requested bounds.
 	CodeOutOfBounds Code = 3
-	// CodePrecondition: the precondition does not hold.
+	// CodePrecondition means that the precondition failed.
 	CodePrecondition Code = 4
-	// CodeIDReused: the request id was used for another operation on the name,
-	// or only some of an atomic batch's ids were used before.
+	// CodeIDReused means that the request ID was already used for a different operation on the name,
+	// or that an atomic batch mixes used and new request IDs.
 	CodeIDReused Code = 5
-	// CodeIDExpired: the request id is older than the window.
+	// CodeIDExpired means that the request ID is older than the retention period.
 	CodeIDExpired Code = 6
-	// CodeIDAhead: the request id's time is further ahead than the skew
-	// allowance.
+	// CodeIDAhead means that the request ID's timestamp is ahead of log time by more than the max
+	// clock skew.
 	CodeIDAhead Code = 7
-	// CodeAborted: another operation of the atomic group was refused.
+	// CodeAborted means that another operation in the same atomic batch was rejected.
 	CodeAborted Code = 8
-	// CodeInvalid: the operation is malformed.
+	// CodeInvalid means that the operation is malformed.
 	CodeInvalid Code = 9
-	// CodeReserved: the tenant is Quipu's own.
+	// CodeReserved means that the operation writes to a reserved tenant. See [IsReserved].
 	CodeReserved Code = 10
-	// CodeTooLarge: a limit of size was passed.
+	// CodeTooLarge means that a size limit was exceeded.
 	CodeTooLarge Code = 11
-	// CodeUnsupported: this store or tenant does not serve the operation.
+	// CodeUnsupported means that the store or the tenant's mode does not support the operation.
 	CodeUnsupported Code = 12
-	// CodeIDsFull: the name holds as many request ids as it may; there is room
-	// again when the oldest have left the window.
+	// CodeIDsFull means that the name has reached its limit of request IDs. New IDs are accepted again
+	// when old IDs expire.
 	CodeIDsFull Code = 13
 
-	// Refused before the ledger: not applied, and a retry may succeed.
+	// The following codes are temporary failures. The operation was not applied, and a retry may
+	// succeed.
 
-	// CodeBusy: a queue is full.
+	// CodeBusy means that a queue is full.
 	CodeBusy Code = 32
-	// CodeNotReady: the node is starting, stopping or has failed.
+	// CodeNotReady means that the node is starting, is stopping or has failed.
 	CodeNotReady Code = 33
-	// CodeDiskFull: free space is below the floor.
+	// CodeDiskFull means that free disk space is below the configured minimum.
 	CodeDiskFull Code = 34
-	// CodeDeadline: the deadline passed before the operation was sent.
+	// CodeDeadline means that the deadline passed before the operation was sent to the store.
 	CodeDeadline Code = 35
-	// CodeNoMajority: the node reaches no majority of its cluster.
+	// CodeNoMajority means that the node cannot reach a majority of its cluster.
 	CodeNoMajority Code = 36
 
-	// CodeUnknown: the operation was sent and no definite answer came.
+	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
 )
 
-// Outcome returns Applied for CodeOK, Unknown for CodeUnknown, else NotApplied.
+// Outcome returns Applied for CodeOK, Unknown for CodeUnknown, and NotApplied for all other codes.
 func (c Code) Outcome() Outcome {
 	switch c {
 	case CodeOK:
@@ -72,36 +71,37 @@ func (c Code) Outcome() Outcome {
 	}
 }
 
-// Retryable reports whether the same call may succeed later without any other
-// change. A call whose outcome is unknown is retryable with the same request
-// id only.
+// Retryable reports whether the failure is temporary, so that the same call may succeed later. After
+// CodeUnknown, a retry is safe only with the same request ID.
 func (c Code) Retryable() bool { return c >= CodeBusy }
 
 var codeTexts = map[Code]struct{ name, text string }{
 	CodeOK:           {"ok", "applied"},
 	CodeWrongKind:    {"wrong-kind", "the name holds the wrong kind of value"},
-	CodeOverflow:     {"overflow", "the value would leave the range of a signed 64-bit integer"},
-	CodeOutOfBounds:  {"out-of-bounds", "the value would pass its bound"},
-	CodePrecondition: {"precondition-failed", "the precondition does not hold"},
-	CodeIDReused:     {"id-reused", "the request id was used before for another operation on this name"},
-	CodeIDExpired:    {"id-expired", "the request id is older than the window in which retries are recognised"},
-	CodeIDAhead:      {"id-ahead", "the request id's time lies further in the future than the skew allowance"},
-	CodeAborted:      {"aborted", "another operation of the atomic batch was refused"},
+	CodeOverflow:     {"overflow", "the value would overflow a signed 64-bit integer"},
+	CodeOutOfBounds:  {"out-of-bounds", "the value would be out of bounds"},
+	CodePrecondition: {"precondition-failed", "the precondition failed"},
+	CodeIDReused:     {"id-reused", "the request ID was already used for a different operation on this name"},
+	CodeIDExpired:    {"id-expired", "the request ID is older than the retention period"},
+	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock"},
+	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
 	CodeInvalid:      {"invalid", "the request is malformed"},
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
-	CodeTooLarge:     {"too-large", "a size limit was passed"},
-	CodeUnsupported:  {"unsupported", "this store does not serve the operation; in a strict tenant it serves bounds, conditions, expiry and ids of your own (quipu tenant set NAME --mode strict, before its first write)"},
-	CodeIDsFull:      {"ids-full", "the name holds as many request ids as it may within the window"},
-	CodeBusy:         {"busy", "the node's queue is full, nothing was applied"},
-	CodeNotReady:     {"not-ready", "the node is not ready, as its /readyz tells; nothing was applied"},
-	CodeDiskFull:     {"disk-full", "free disk space is below the floor, nothing was applied"},
-	CodeDeadline:     {"deadline", "the deadline passed before the operation was sent, nothing was applied"},
-	CodeNoMajority:   {"no-majority", "this node reaches no majority of its cluster, nothing was applied"},
-	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request id"},
+	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
+	CodeUnsupported: {"unsupported", "this store does not support the operation; " +
+		"bounds, preconditions, expiry and non-UUIDv7 request IDs require a strict tenant " +
+		"(run quipu tenant set NAME --mode strict before the tenant's first write)"},
+	CodeIDsFull:    {"ids-full", "the name has too many request IDs within the retention period"},
+	CodeBusy:       {"busy", "the node's queue is full, nothing was applied"},
+	CodeNotReady:   {"not-ready", "the node is not ready (see /readyz), nothing was applied"},
+	CodeDiskFull:   {"disk-full", "free disk space is below the minimum, nothing was applied"},
+	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent, nothing was applied"},
+	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster, nothing was applied"},
+	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
 }
 
-// String returns the code's stable short name, as in problem types:
-// "out-of-bounds".
+// String returns the code's stable short name, such as "out-of-bounds". HTTP error responses use the
+// same names.
 func (c Code) String() string {
 	if t, ok := codeTexts[c]; ok {
 		return t.name
@@ -116,18 +116,19 @@ func (c Code) text() string {
 	return "invalid code"
 }
 
-// Error is a failure with its code. Errors of one code match each other in
-// [errors.Is], so callers compare with the sentinels below.
+// Error is an error with a [Code]. [errors.Is] treats errors with the same code as equal, so callers
+// can test against sentinels such as [ErrOutOfBounds].
 type Error struct {
 	Code Code
-	// Field names the part of the input that is wrong, where there is one.
-	Field   string
+	// Field names the invalid part of the input, if any.
+	Field string
+	// Message replaces the code's default message if it is not empty.
 	Message string
-	// Cause is what lies behind it, may be nil.
+	// Cause is the underlying error, or nil.
 	Cause error
 }
 
-// Error returns the message, or the code's own text, and the cause.
+// Error returns the message, followed by the cause if there is one.
 func (e *Error) Error() string {
 	s := e.Message
 	if s == "" {
@@ -139,7 +140,7 @@ func (e *Error) Error() string {
 	return s
 }
 
-// Is reports whether target is an *Error of the same code.
+// Is reports whether target is an *Error with the same code.
 func (e *Error) Is(target error) bool {
 	t, ok := target.(*Error)
 	return ok && t.Code == e.Code
@@ -151,10 +152,10 @@ func (e *Error) Unwrap() error { return e.Cause }
 // Outcome returns NotApplied or Unknown.
 func (e *Error) Outcome() Outcome { return e.Code.Outcome() }
 
-// Retryable is Code.Retryable.
+// Retryable reports whether the failure is temporary. See [Code.Retryable].
 func (e *Error) Retryable() bool { return e.Code.Retryable() }
 
-// Sentinels to compare with, one for each code.
+// Sentinel errors for use with [errors.Is], one for each failure [Code].
 var (
 	ErrWrongKind    = &Error{Code: CodeWrongKind}
 	ErrOverflow     = &Error{Code: CodeOverflow}

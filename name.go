@@ -6,34 +6,30 @@ import (
 )
 
 const (
-	// DefaultTenant owns the counters of callers that name no tenant.
+	// DefaultTenant is the tenant used when a request does not specify one.
 	DefaultTenant = "default"
-	// NodeTenant holds the nodes' own counters. Users read it, only nodes
-	// write it.
+	// NodeTenant holds the node counters: statistics that nodes record about themselves. It is
+	// read-only for clients.
 	NodeTenant = "_node"
-	// ItemSet is the name of the item set behind POST /items.
+	// DefaultItemSet is the name of the item set that POST /items adds to.
 	ItemSet = "items"
 
-	// MaxNameBytes bounds a tenant, a name and an item id, in bytes.
+	// MaxNameBytes is the maximum length of a tenant, a name or an item.
 	MaxNameBytes = 512
 )
 
-// ValidateTenant returns an [Error] with code [CodeInvalid] unless s may name a
-// tenant: 1 to 512 bytes of UTF-8 without control characters. Tenants whose
-// name begins with an underscore are valid; use [Reserved] to refuse a user's
-// write to them.
+// ValidateTenant returns an [Error] with code [CodeInvalid] unless s is 1 to 512 bytes of UTF-8
+// without control characters. Reserved tenants are valid; use [IsReserved] to detect them.
 func ValidateTenant(s string) error { return validateText("tenant", s) }
 
-// ValidateName returns an [Error] with code [CodeInvalid] unless s may name a
-// counter or an item set: 1 to 512 bytes of UTF-8 without control characters.
+// ValidateName is like [ValidateTenant] for the name of a counter or item set.
 func ValidateName(s string) error { return validateText("name", s) }
 
-// ValidateItem returns an [Error] with code [CodeInvalid] unless s may be an
-// item id: 1 to 512 bytes of UTF-8 without control characters.
+// ValidateItem is like [ValidateTenant] for an item.
 func ValidateItem(s string) error { return validateText("item", s) }
 
-// Reserved reports whether the tenant belongs to Quipu itself: its name begins
-// with an underscore.
+// IsReserved reports whether tenant begins with an underscore. Such tenants are reserved for Quipu,
+// and clients cannot write to them.
 func Reserved(tenant string) bool { return len(tenant) > 0 && tenant[0] == '_' }
 
 func validateText(field, s string) error {
@@ -42,19 +38,19 @@ func validateText(field, s string) error {
 	}
 	switch {
 	case s == "":
-		return Invalid(field, "is empty: it needs 1 to %d bytes", MaxNameBytes)
+		return Invalid(field, "is empty: must be 1 to %d bytes", MaxNameBytes)
 	case len(s) > MaxNameBytes:
 		return Invalid(field, "has %d bytes: the limit is %d", len(s), MaxNameBytes)
 	case !utf8.ValidString(s):
 		return Invalid(field, "is not valid UTF-8")
 	default:
-		return Invalid(field, "holds a control character")
+		return Invalid(field, "contains a control character")
 	}
 }
 
-// PlainText reports whether s is 1 to 512 bytes of UTF-8 without control
-// characters (U+0000 to U+001F, U+007F to U+009F). It is the test behind the
-// Validate functions, without an error to allocate.
+// IsValidName reports whether s is a valid tenant, name or item: 1 to 512 bytes of UTF-8 without
+// control characters (U+0000 to U+001F and U+007F to U+009F). Unlike the Validate functions, it never
+// allocates.
 func PlainText(s string) bool {
 	if len(s) == 0 || len(s) > MaxNameBytes {
 		return false
@@ -65,13 +61,13 @@ func PlainText(s string) bool {
 			return false
 		}
 		if c >= utf8.RuneSelf {
-			return plainRunes(s[i:])
+			return validRunes(s[i:])
 		}
 	}
 	return true
 }
 
-func plainRunes(s string) bool {
+func validRunes(s string) bool {
 	for i, r := range s {
 		if r < 0x20 || r >= 0x7f && r <= 0x9f {
 			return false
@@ -85,8 +81,8 @@ func plainRunes(s string) bool {
 	return true
 }
 
-// Invalid returns an [Error] with code [CodeInvalid] about a field of the
-// caller's input. The message begins with the field's name.
+// Invalid returns an [Error] with code [CodeInvalid] for an input field. The message is the field name
+// followed by the formatted text.
 func Invalid(field, format string, args ...any) *Error {
 	return &Error{Code: CodeInvalid, Field: field, Message: field + " " + fmt.Sprintf(format, args...)}
 }

@@ -1,52 +1,46 @@
 package quipu
 
-// Kind says what an operation does. The zero Kind is no operation.
+// Kind is the type of an operation. The zero Kind is invalid.
 type Kind uint8
 
 const (
-	// KindGet reads a counter: value, revision, expiry. A set is refused
-	// (CodeWrongKind); an absent name answers Existed false and value 0.
+	// KindGet reads a counter's value, revision and expiry. If the name does not exist, the value is 0
+	// and Result.Existed is false. On an item set it fails with CodeWrongKind.
 	KindGet Kind = iota + 1
-	// KindStat reads what a name is, whatever it is: type, revision, expiry,
-	// and a counter's value or a set's count.
+	// KindStat reads the kind, revision and expiry of any name, and its value or item count.
 	KindStat
-	// KindCount reads a set's count. A counter is refused; an absent name
-	// answers 0.
+	// KindCount reads the number of items in a set, which is 0 if the name does not exist. On a
+	// counter it fails with CodeWrongKind.
 	KindCount
-	// KindHasItem reads whether Item is in the set: Result.Changed.
+	// KindHasItem reports in Result.Changed whether the set contains Op.Item.
 	KindHasItem
-	// KindAdd adds Value to the counter, creating it at 0. Bounds and expiry
-	// are options.
+	// KindAdd adds Op.Value to a counter. A new counter starts at 0.
 	KindAdd
-	// KindSet makes the counter's value Value, creating it.
+	// KindSet sets a counter to Op.Value, creating the counter if necessary.
 	KindSet
-	// KindReset makes the counter's value 0 and answers the former one in
-	// Result.Old. An absent counter stays absent and answers Existed false.
+	// KindReset sets a counter to 0 and returns the previous value in Result.Old. It does not create a
+	// missing counter.
 	KindReset
-	// KindDelete removes the name, counter or set; Result.Existed says whether
-	// there was one.
+	// KindDelete deletes a counter or item set. Result.Existed reports whether it existed.
 	KindDelete
-	// KindAddItem adds Item to the set, creating it; Result.Changed says
-	// whether it was new.
+	// KindAddItem adds Op.Item to a set, creating the set if necessary. Result.Changed reports whether
+	// the item was new.
 	KindAddItem
-	// KindRemoveItem takes Item from the set; Result.Changed says whether it
-	// was there. A set without items is absent.
+	// KindRemoveItem removes Op.Item from a set. Result.Changed reports whether the item was present.
+	// Removing the last item deletes the set.
 	KindRemoveItem
-	// KindExpire changes only the expiry of a name, by Options.Expiry;
-	// Result.Changed says whether it did. A time that has passed deletes the
-	// name.
+	// KindExpire applies Options.Expiry to a name. Result.Changed reports whether the expiry was
+	// updated. An expiry in the past deletes the name.
 	KindExpire
-	// KindDropTenant removes all names of the tenant. Name is empty.
+	// KindDropTenant deletes all names in a tenant. Op.Name must be empty.
 	KindDropTenant
-	// KindDropAll removes all names of all tenants that are not reserved.
-	// Tenant and Name are empty.
+	// KindDropAll deletes all names in all non-reserved tenants. Op.Tenant and Op.Name are empty.
 	KindDropAll
-	// KindSweep removes the name if its expiry has passed. It is the store's
-	// own; edges never send it.
+	// KindSweep deletes a name if it has expired. Only stores create this operation.
 	KindSweep
-	// KindRemember takes the request id as if another operation had been applied
-	// under it: Item holds what another cluster has kept of that one. Only a store
-	// makes it, for a migration.
+	// KindImportID records a request ID that was used in another cluster, without changing any value.
+	// Op.Item holds the encoded fingerprint and result of the original operation. Only stores create
+	// this operation, during a migration.
 	KindRemember
 
 	kindEnd
@@ -56,10 +50,10 @@ var kindNames = [...]string{
 	KindGet: "get", KindStat: "stat", KindCount: "count", KindHasItem: "hasItem",
 	KindAdd: "add", KindSet: "set", KindReset: "reset", KindDelete: "delete",
 	KindAddItem: "addItem", KindRemoveItem: "removeItem", KindExpire: "expire",
-	KindDropTenant: "dropTenant", KindDropAll: "dropAll", KindSweep: "sweep", KindRemember: "remember",
+	KindDropTenant: "dropTenant", KindDropAll: "dropAll", KindSweep: "sweep", KindRemember: "importID",
 }
 
-// String returns the kind's name as the HTTP API writes it.
+// String returns the kind's name as used in the HTTP API.
 func (k Kind) String() string {
 	if k == 0 || k >= kindEnd {
 		return "invalid"
@@ -67,63 +61,59 @@ func (k Kind) String() string {
 	return kindNames[k]
 }
 
-// Valid reports whether k is one of the kinds above.
+// Valid reports whether k is a defined kind.
 func (k Kind) Valid() bool { return k > 0 && k < kindEnd }
 
-// Reads reports whether an operation of this kind changes nothing.
+// IsRead reports whether operations of this kind are read-only.
 func (k Kind) Reads() bool { return k >= KindGet && k <= KindHasItem }
 
-// Op is one operation on one name. An Op with nil Options is a plain one.
+// Op is one operation on a counter or item set.
 type Op struct {
 	Kind   Kind
 	Tenant string
 	Name   string
-	// Item is the item id of KindHasItem, KindAddItem and KindRemoveItem.
+	// Item is the argument of KindHasItem, KindAddItem and KindRemoveItem.
 	Item string
 	// Value is the delta of KindAdd and the new value of KindSet.
 	Value int64
-	// Options holds what most operations do not need.
+	// Options may be nil.
 	Options *Options
 }
 
-// Options are what an operation may carry beside its kind, name and value.
-// The zero Options change nothing.
+// Options holds the optional parameters of an operation. The zero value has no effect.
 type Options struct {
-	// ID makes the operation exactly-once; the zero RequestID is none. Reads
-	// carry none.
+	// ID, if not zero, makes a write safe to retry: the write takes effect only once. Reads must not
+	// have an ID.
 	ID RequestID
 
-	// Lower and Upper bound the value after KindAdd, where the flags are set.
+	// Lower and Upper are inclusive bounds on the value after a KindAdd. They apply only if HasLower
+	// or HasUpper is set. An add that would end outside the bounds fails with CodeOutOfBounds. An add
+	// that would overflow an int64 counts as out of bounds if there is a bound in that direction, and
+	// fails with CodeOverflow otherwise.
 	Lower, Upper       int64
 	HasLower, HasUpper bool
-	// An add is judged by where it ends. One that would end outside the bounds
-	// is refused (CodeOutOfBounds) and leaves value and expiry untouched; with
-	// Saturate it ends at the bound it would pass. One that would leave the
-	// range of int64 passes the bound on that side; where there is none it is
-	// refused (CodeOverflow), or, with Saturate, ends at the end of the range.
+	// Saturate makes an add clamp the value to the bounds, or to the int64 range, instead of failing.
 	Saturate bool
 
-	// Expiry says what becomes of the name's expiry; see Expiry. When the
-	// operation is refused the expiry stays.
+	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged.
 	Expiry Expiry
 
-	// If is checked before the operation, after the request id.
+	// If is the operation's precondition. The request ID is checked first, so a retry of an applied
+	// operation succeeds even if the precondition is now false.
 	If Precondition
 
-	// RequireKind refuses (CodeWrongKind) KindStat, KindSet, KindDelete and
-	// KindExpire on a name that exists and is not of this kind. KindNone
-	// requires nothing.
+	// RequireKind makes KindStat, KindSet, KindDelete and KindExpire fail with CodeWrongKind if the
+	// name exists and has a different kind. KindNone accepts any kind.
 	RequireKind NameKind
-	// Replace lets KindSet take the place of a set (Redis SET); without it a
-	// set is refused.
+	// Replace allows KindSet to overwrite an item set, as Redis SET does.
 	Replace bool
 }
 
-// NameKind is what a name is.
+// NameKind is the type of data stored under a name.
 type NameKind uint8
 
 const (
-	// KindNone is an absent name.
+	// KindNone means that the name does not exist.
 	KindNone NameKind = iota
 	// KindCounter is a counter.
 	KindCounter
@@ -143,75 +133,73 @@ func (k NameKind) String() string {
 	}
 }
 
-// ExpiryMode says what an operation does with a name's expiry.
+// ExpiryMode selects how an operation changes a name's expiry.
 type ExpiryMode uint8
 
 const (
-	// ExpiryKeep leaves it as it is; a new name has none.
+	// ExpiryKeep leaves the expiry unchanged. A new name has no expiry.
 	ExpiryKeep ExpiryMode = iota
-	// ExpirySet gives it, if Cond holds.
+	// ExpirySet sets the expiry if Expiry.Cond is met.
 	ExpirySet
-	// ExpiryRemove takes it away.
+	// ExpiryRemove removes the expiry.
 	ExpiryRemove
 )
 
-// ExpiryCond restricts ExpirySet, as Redis EXPIRE does.
+// ExpiryCond is a condition for ExpirySet. The conditions match the options of Redis EXPIRE.
 type ExpiryCond uint8
 
 const (
-	// ExpiryAlways sets it whatever there was.
+	// ExpiryAlways sets the expiry unconditionally.
 	ExpiryAlways ExpiryCond = iota
-	// ExpiryIfNone sets it only if the name has none (NX, ENX, ifNone).
+	// ExpiryIfNone requires that the name has no expiry (NX).
 	ExpiryIfNone
-	// ExpiryIfSome sets it only if the name has one (XX).
+	// ExpiryIfSome requires that the name already has an expiry (XX).
 	ExpiryIfSome
-	// ExpiryIfLater sets it only if later than the present one; none counts as
-	// infinitely late (GT).
+	// ExpiryIfLater requires the new expiry to be later than the current expiry (GT). It is never met
+	// if the name has no expiry.
 	ExpiryIfLater
-	// ExpiryIfSooner sets it only if sooner than the present one; none counts
-	// as infinitely late (LT).
+	// ExpiryIfSooner requires the new expiry to be earlier than the current expiry (LT). It is always
+	// met if the name has no expiry.
 	ExpiryIfSooner
 )
 
-// Expiry is a change to a name's expiry. Time is log time, in milliseconds
-// since the Unix epoch: a relative TTL is added to the stamp of the entry in
-// which the operation is applied.
+// Expiry describes a change to a name's expiry.
 type Expiry struct {
 	Mode ExpiryMode
 	Cond ExpiryCond
-	// Absolute says that Ms is a time; otherwise Ms is a TTL. Ms of at most
-	// the stamp (absolute) or at most 0 (TTL) lets the name expire at once.
+	// If Absolute is set, Ms is a log time in milliseconds since the Unix epoch. Otherwise Ms is a TTL
+	// in milliseconds, counted from the log time at which the operation is applied. The name expires
+	// immediately unless the resulting time is in the future.
 	Absolute bool
 	Ms       int64
-	// AlsoIfSome adds ExpiryIfSome to Cond (Redis EXPIRE key s XX GT).
+	// AlsoIfSome requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX GT".
 	AlsoIfSome bool
 }
 
-// PreconditionKind says what a Precondition checks.
+// PreconditionKind selects the check that a Precondition performs.
 type PreconditionKind uint8
 
 const (
 	// IfAlways checks nothing.
 	IfAlways PreconditionKind = iota
-	// IfRevision requires the name to exist at Revision.
+	// IfRevision requires that the name exists and has the given Revision.
 	IfRevision
-	// IfAbsent requires the name to be absent. With a Revision other than 0,
-	// the number at which it was seen absent, it also fails when a name of the
-	// tenant was removed later, since that may have been this one.
+	// IfAbsent requires that the name does not exist. A nonzero Revision is the revision at which the
+	// caller saw that the name was absent. The check then also fails if any name in the tenant has
+	// been deleted since, because this name may have been created and deleted again.
 	IfAbsent
 	// IfExists requires the name to exist.
 	IfExists
 )
 
-// Precondition is checked when the operation is applied; where it fails the
-// operation is refused with CodePrecondition and the result tells the present
-// value and revision.
+// Precondition is a condition that is checked atomically with an operation. If it is false, the
+// operation fails with CodePrecondition and the result holds the current value and revision.
 type Precondition struct {
 	Kind     PreconditionKind
 	Revision uint64
 }
 
-// ID returns the operation's request id, the zero RequestID if it has none.
+// ID returns the operation's request ID, or the zero RequestID if it has none.
 func (op *Op) ID() RequestID {
 	if op.Options == nil {
 		return RequestID{}
@@ -219,12 +207,12 @@ func (op *Op) ID() RequestID {
 	return op.Options.ID
 }
 
-// Plain reports whether the operation is an add without options: one that may
-// be folded with its neighbours on the same counter.
+// IsPlainAdd reports whether op is an add without options. The server can coalesce plain adds to the
+// same counter.
 func (op *Op) Plain() bool { return op.Kind == KindAdd && op.Options == nil }
 
-// Validate returns an [Error] with code [CodeInvalid], naming the field, unless
-// the operation is well formed. It says nothing of reserved tenants.
+// Validate returns an [Error] with code [CodeInvalid] if op is malformed. It does not check for
+// reserved tenants.
 func (op *Op) Validate() error {
 	if !op.Kind.Valid() {
 		return Invalid("op", "is unknown")
@@ -239,7 +227,7 @@ func (op *Op) Validate() error {
 			return err
 		}
 	} else if op.Name != "" {
-		return Invalid("name", "is not taken by %s", op.Kind)
+		return Invalid("name", "is not allowed for %s", op.Kind)
 	}
 	switch op.Kind {
 	case KindHasItem, KindAddItem, KindRemoveItem:
@@ -248,11 +236,11 @@ func (op *Op) Validate() error {
 		}
 	default:
 		if op.Item != "" {
-			return Invalid("item", "is not taken by %s", op.Kind)
+			return Invalid("item", "is not allowed for %s", op.Kind)
 		}
 	}
 	if op.Value != 0 && op.Kind != KindAdd && op.Kind != KindSet {
-		return Invalid("value", "is not taken by %s", op.Kind)
+		return Invalid("value", "is not allowed for %s", op.Kind)
 	}
 	if op.Options != nil {
 		return op.Options.validate(op.Kind)
@@ -265,10 +253,10 @@ func (op *Op) Validate() error {
 
 func (o *Options) validate(k Kind) error {
 	if k.Reads() && !o.ID.IsZero() {
-		return Invalid("key", "is not taken by %s: a read is repeated freely", k)
+		return Invalid("key", "is not allowed for %s: reads are always safe to retry", k)
 	}
 	if (o.HasLower || o.HasUpper || o.Saturate) && k != KindAdd {
-		return Invalid("bounds", "are not taken by %s", k)
+		return Invalid("bounds", "are not allowed for %s", k)
 	}
 	if o.HasLower && o.HasUpper && o.Lower > o.Upper {
 		return Invalid("lower", "%d is above upper %d", o.Lower, o.Upper)
@@ -280,7 +268,7 @@ func (o *Options) validate(k Kind) error {
 		switch k {
 		case KindAdd, KindSet, KindReset, KindExpire:
 		default:
-			return Invalid("expiry", "is not taken by %s", k)
+			return Invalid("expiry", "is not allowed for %s", k)
 		}
 	} else if k == KindExpire {
 		return Invalid("expiry", "is missing")
@@ -289,7 +277,7 @@ func (o *Options) validate(k Kind) error {
 		return Invalid("precondition", "is unknown")
 	}
 	if o.If.Kind != IfAlways && (k == KindDropTenant || k == KindDropAll || k == KindSweep) {
-		return Invalid("precondition", "is not taken by %s", k)
+		return Invalid("precondition", "is not allowed for %s", k)
 	}
 	return nil
 }

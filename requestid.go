@@ -10,29 +10,32 @@ import (
 	"time"
 )
 
-// MaxKeyBytes bounds a request key that is not a UUIDv7, in bytes.
+// MaxKeyBytes is the maximum length of an opaque key. See [RequestID].
 const MaxKeyBytes = 128
 
-// RequestID tells a retry from a new operation. It belongs to a tenant and a
-// name: the same id under another name is another id.
+// RequestID lets the server distinguish a retry from a new operation. It is scoped to a tenant and a
+// name: using the same ID on two names performs two independent operations.
 //
-// Key is either the 16 bytes of a UUIDv7 (RFC 9562), whose own time tells the
-// id's age, or 1 to 128 bytes of visible ASCII, remembered for at least the
-// window from its first use. Ordinal is the operation's place, from 0, among
-// the operations on its name that were sent in one batch under one key.
+// There are two forms. A UUIDv7 (RFC 9562) contains a timestamp, so the server can reject it once it
+// is older than the retention period. An opaque key is any other string of 1 to 128 visible ASCII
+// characters. The server remembers it for at least the retention period after its first use, and may
+// treat it as new after that.
 //
-// The zero RequestID is none.
+// The zero value means that there is no request ID.
 type RequestID struct {
-	Key     string
+	// Key is the 16 raw bytes of a UUIDv7, or an opaque key.
+	Key string
+	// Ordinal distinguishes operations in one batch that have the same name and key.
+	// See [AssignOrdinals].
 	Ordinal uint32
-	// Timed says that Key is the 16 bytes of a UUIDv7.
+	// Timed is true if Key is a UUIDv7.
 	Timed bool
 }
 
-// IsZero reports whether there is no request id.
+// IsZero reports whether id is empty.
 func (id RequestID) IsZero() bool { return id.Key == "" }
 
-// Time returns a timed id's own time, in milliseconds since the Unix epoch.
+// Time returns the timestamp of a UUIDv7 in milliseconds since the Unix epoch, or 0 for an opaque key.
 func (id RequestID) Time() int64 {
 	if !id.Timed {
 		return 0
@@ -42,7 +45,7 @@ func (id RequestID) Time() int64 {
 	return int64(binary.BigEndian.Uint64(b[:]))
 }
 
-// String returns the key as a client writes it.
+// String returns the key in the text form that [ParseRequestID] accepts.
 func (id RequestID) String() string {
 	if !id.Timed {
 		return id.Key
@@ -58,46 +61,44 @@ func (id RequestID) String() string {
 	return string(b[:])
 }
 
-// ParseRequestID returns the id with ordinal 0 that a client wrote as key: a
-// UUIDv7 in its text form of 36 characters, either case, or 1 to 128 bytes of
-// visible ASCII. It returns an [Error] with code [CodeInvalid] for anything
-// else.
+// ParseRequestID parses a UUIDv7 in its 36-character form (in either case) or an opaque key. The
+// returned ID has ordinal 0. Any other input yields an [Error] with code [CodeInvalid].
 func ParseRequestID(key string) (RequestID, error) {
 	if raw, ok := parseUUIDv7(key); ok {
 		return RequestID{Key: raw, Timed: true}, nil
 	}
 	if key == "" || len(key) > MaxKeyBytes {
-		return RequestID{}, Invalid("key", "has %d bytes: it needs 1 to %d", len(key), MaxKeyBytes)
+		return RequestID{}, Invalid("key", "has %d bytes: must be 1 to %d", len(key), MaxKeyBytes)
 	}
 	for i := 0; i < len(key); i++ {
 		if key[i] < 0x21 || key[i] > 0x7e {
-			return RequestID{}, Invalid("key", "holds a byte that is not visible ASCII")
+			return RequestID{}, Invalid("key", "contains a byte that is not visible ASCII")
 		}
 	}
 	return RequestID{Key: key}, nil
 }
 
-// uuidDigits is where a UUID's text has the digits of each byte.
-var uuidDigits = [16]int{0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34}
+// uuidDigitOffsets holds the offset of each byte's two hex digits in the text form of a UUID.
+var uuidDigitOffsets = [16]int{0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34}
 
 func parseUUIDv7(s string) (string, bool) {
 	if len(s) != 36 || s[8] != '-' || s[13] != '-' || s[18] != '-' || s[23] != '-' {
 		return "", false
 	}
 	var b [16]byte
-	wrong := byte(0)
-	for i, at := range &uuidDigits {
-		high, low := hexDigits[s[at]], hexDigits[s[at+1]]
-		wrong |= high | low
+	digitBits := byte(0) // OR of all digit values; above 15 if any digit is invalid
+	for i, offset := range &uuidDigitOffsets {
+		high, low := hexDigits[s[offset]], hexDigits[s[offset+1]]
+		digitBits |= high | low
 		b[i] = high<<4 | low&15
 	}
-	if wrong > 15 || b[6]>>4 != 7 || b[8]>>6 != 2 {
+	if digitBits > 15 || b[6]>>4 != 7 || b[8]>>6 != 2 {
 		return "", false
 	}
 	return string(b[:]), true
 }
 
-// hexDigits has the value of each digit, and 255 for what is none.
+// hexDigits maps a hex digit to its value, and every other byte to 255.
 var hexDigits = func() (t [256]byte) {
 	for c := range t {
 		switch {
@@ -114,16 +115,15 @@ var hexDigits = func() (t [256]byte) {
 	return t
 }()
 
-// IDSource makes request ids: UUIDv7 of the given clock whose order is the
-// order of the calls, unless the clock is set back by more than a minute. It is
-// safe for concurrent use.
+// IDSource generates UUIDv7 request IDs. The IDs increase monotonically unless the clock is set back
+// by more than a minute. An IDSource is safe for concurrent use.
 type IDSource struct {
 	mu   sync.Mutex
 	now  func() time.Time
 	last uint64 // milliseconds<<12 | sequence
 }
 
-// NewIDSource returns a source on the given clock, time.Now if nil.
+// NewIDSource returns an IDSource that uses the given clock, or time.Now if now is nil.
 func NewIDSource(now func() time.Time) *IDSource {
 	if now == nil {
 		now = time.Now
@@ -131,14 +131,13 @@ func NewIDSource(now func() time.Time) *IDSource {
 	return &IDSource{now: now}
 }
 
-// Next returns a fresh id. Within a millisecond the twelve bits of rand_a
-// count on (RFC 9562, section 6.2, method 1); when they run over, the time
-// field moves ahead of the clock.
+// Next returns a new request ID. Within a millisecond, the 12-bit rand_a field is a counter (RFC 9562,
+// section 6.2, method 1). If the counter overflows, the timestamp advances ahead of the clock.
 func (s *IDSource) Next() RequestID {
 	s.mu.Lock()
 	t := uint64(s.now().UnixMilli()) << 12
-	// A clock that was far ahead and is set right must be followed: servers refuse ids
-	// of a time that is to come.
+	// Stay monotonic across small backward steps only. After a large clock correction, monotonic IDs
+	// would have future timestamps, which servers reject.
 	if t <= s.last && s.last-t <= uint64(time.Minute.Milliseconds())<<12 {
 		t = s.last + 1
 	}
@@ -152,15 +151,14 @@ func (s *IDSource) Next() RequestID {
 	return RequestID{Key: string(b[:]), Timed: true}
 }
 
-// NumberIDs gives the operations that carry a request id their ordinals: the
-// j-th operation on a tenant and name under one key gets ordinal j. Edges call
-// it once on the operations of one request.
+// AssignOrdinals sets the Ordinal of each request ID in ops. Operations with the same tenant, name and
+// key are numbered in order, starting at 0. The API servers call it once per request.
 func NumberIDs(ops []Op) {
 	if len(ops) < 2 {
 		return
 	}
-	// An open-addressing table of the last operation on each name under each key.
-	last := make([]int32, 1<<bits.Len(uint(2*len(ops)))) // plus 1; 0 is free
+	// An open-addressing hash table of the last operation seen for each (tenant, name, key).
+	last := make([]int32, 1<<bits.Len(uint(2*len(ops)))) // index into ops plus 1; 0 is an empty slot
 	mask := uint64(len(last) - 1)
 	for i := range ops {
 		op := &ops[i]
@@ -168,20 +166,20 @@ func NumberIDs(ops []Op) {
 			continue
 		}
 		id := &op.Options.ID
-		at := (maphash.String(idSeed, op.Name) ^ bits.RotateLeft64(maphash.String(idSeed, id.Key), 32)) & mask
-		for ; last[at] != 0; at = (at + 1) & mask {
-			before := &ops[last[at]-1]
-			if before.Options.ID.Key == id.Key && before.Name == op.Name && before.Tenant == op.Tenant {
-				id.Ordinal = before.Options.ID.Ordinal + 1
+		slot := (maphash.String(idSeed, op.Name) ^ bits.RotateLeft64(maphash.String(idSeed, id.Key), 32)) & mask
+		for ; last[slot] != 0; slot = (slot + 1) & mask {
+			prev := &ops[last[slot]-1]
+			if prev.Options.ID.Key == id.Key && prev.Name == op.Name && prev.Tenant == op.Tenant {
+				id.Ordinal = prev.Options.ID.Ordinal + 1
 				break
 			}
 		}
-		if last[at] == 0 {
+		if last[slot] == 0 {
 			id.Ordinal = 0
 		}
-		last[at] = int32(i + 1)
+		last[slot] = int32(i + 1)
 	}
 }
 
-// idSeed is drawn once a process: no client can choose names that collide.
+// idSeed is random per process, so that clients cannot craft hash collisions.
 var idSeed = maphash.MakeSeed()

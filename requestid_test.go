@@ -16,28 +16,31 @@ func TestParseRequestID(t *testing.T) {
 		id := source.Next()
 		for _, text := range []string{id.String(), strings.ToUpper(id.String())} {
 			if got, err := quipu.ParseRequestID(text); err != nil || got != id {
-				t.Fatalf("%s reads as %+v, %v", text, got, err)
+				t.Fatalf("ParseRequestID(%q) = %+v, %v; want %+v", text, got, err, id)
 			}
 		}
 	}
 	text := source.Next().String()
-	for name, other := range map[string]string{
-		"a digit is none": text[:35] + "g", "version 4": text[:14] + "4" + text[15:], "variant": text[:19] + "c" + text[20:],
-		"a dash is missing": text[:8] + "0" + text[9:], "short": text[:35],
+	for name, key := range map[string]string{
+		"invalid digit": text[:35] + "g",
+		"version 4":     text[:14] + "4" + text[15:],
+		"wrong variant": text[:19] + "c" + text[20:],
+		"missing dash":  text[:8] + "0" + text[9:],
+		"too short":     text[:35],
 	} {
-		if got, err := quipu.ParseRequestID(other); err != nil || got.Timed || got.Key != other {
-			t.Errorf("%s: %+v, %v", name, got, err)
+		if got, err := quipu.ParseRequestID(key); err != nil || got.Timed || got.Key != key {
+			t.Errorf("%s: got %+v, %v; want opaque key %q", name, got, err, key)
 		}
 	}
-	for _, wrong := range []string{"", "a b", "é", strings.Repeat("x", quipu.MaxKeyBytes+1)} {
-		if got, err := quipu.ParseRequestID(wrong); err == nil {
-			t.Errorf("%q reads as %+v", wrong, got)
+	for _, invalid := range []string{"", "a b", "é", strings.Repeat("x", quipu.MaxKeyBytes+1)} {
+		if got, err := quipu.ParseRequestID(invalid); err == nil {
+			t.Errorf("ParseRequestID(%q) = %+v, want an error", invalid, got)
 		}
 	}
 }
 
-// TestNumberIDs: operations on one name of one tenant under one key are counted.
-func TestNumberIDs(t *testing.T) {
+// TestAssignOrdinals checks that operations are numbered separately for each tenant, name and key.
+func TestAssignOrdinals(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	ops := make([]quipu.Op, 3000)
 	for i := range ops {
@@ -53,28 +56,28 @@ func TestNumberIDs(t *testing.T) {
 			continue
 		}
 		id := ops[i].Options.ID
-		place := ops[i].Tenant + ops[i].Name + id.Key
-		if id.Ordinal != seen[place] {
-			t.Fatalf("operation %d, on %s, has ordinal %d, want %d", i, place, id.Ordinal, seen[place])
+		scope := ops[i].Tenant + ops[i].Name + id.Key
+		if id.Ordinal != seen[scope] {
+			t.Fatalf("operation %d (%s): got ordinal %d, want %d", i, scope, id.Ordinal, seen[scope])
 		}
-		seen[place]++
+		seen[scope]++
 	}
 }
 
-// TestClockSetBack: ids follow a clock that was far ahead and was set right. Servers refuse
-// those of a time that is to come.
+// TestClockSetBack checks that IDs stay monotonic after a small backward clock step, but follow the
+// clock after a large correction.
 func TestClockSetBack(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	source := quipu.NewIDSource(func() time.Time { return now })
-	right := source.Next()
-	now = now.Add(-time.Second) // a small step: the order stays
-	if id := source.Next(); id.Key <= right.Key {
-		t.Errorf("%v comes after %v", id, right)
+	first := source.Next()
+	now = now.Add(-time.Second)
+	if id := source.Next(); id.Key <= first.Key {
+		t.Errorf("got ID %v, want an ID greater than %v", id, first)
 	}
 	now = now.Add(24 * time.Hour)
 	source.Next()
 	now = now.Add(-24 * time.Hour)
 	if got := source.Next().Time(); got != now.UnixMilli() {
-		t.Errorf("the id's time is %v ahead of the clock", time.Duration(got-now.UnixMilli())*time.Millisecond)
+		t.Errorf("got timestamp %d, want %d", got, now.UnixMilli())
 	}
 }

@@ -1,16 +1,15 @@
 package quipu
 
-// Outcome says what became of an operation.
+// Outcome reports whether an operation took effect.
 type Outcome uint8
 
 const (
-	// Unknown: the operation may have been applied or may yet be. Only a retry
-	// with the same request id is safe.
+	// Unknown means that the operation may have been applied, or may still be applied later. A retry
+	// is safe only with the same request ID.
 	Unknown Outcome = iota
-	// Applied: the operation took effect, durably, or it is a read that was
-	// answered.
+	// Applied means that a write took effect and is durable, or that a read succeeded.
 	Applied
-	// NotApplied: the operation had no effect and will have none.
+	// NotApplied means that the operation had no effect and never will.
 	NotApplied
 )
 
@@ -26,47 +25,45 @@ func (o Outcome) String() string {
 	}
 }
 
-// Result is what came of one operation. Which fields mean something depends on
-// the operation's kind; the others are zero.
+// Result is the result of one operation. Fields that do not apply to the operation's kind are zero.
 type Result struct {
-	// Code is CodeOK for an applied operation, else why it was not applied or
-	// is unknown; Outcome is derived from it.
+	// Code is CodeOK if the operation was applied, and the reason for the failure otherwise.
 	Code Code
-	// Replayed: the operation's request id was applied before; this is the
-	// first answer.
+	// Replayed is true if the operation had already been applied with this request ID. The other
+	// fields then hold the original result.
 	Replayed bool
-	// Existed: the name existed before the operation.
+	// Existed is true if the name existed before the operation.
 	Existed bool
-	// Changed: KindAddItem the item was new; KindRemoveItem and KindHasItem the
-	// item is or was there; KindExpire the expiry was changed.
+	// Changed is true if KindAddItem added a new item, KindRemoveItem or KindHasItem found the item,
+	// or KindExpire updated the expiry.
 	Changed bool
-	// NotUnique: KindAdd on a counter that is a sum over nodes. Value holds this add
-	// and all that were acknowledged before it, but another add may be told the same.
+	// NotUnique is true for an add to a counter that is stored as a sum of per-node values. Value
+	// includes this add and all previously acknowledged adds, but a concurrent add may return the same
+	// value.
 	NotUnique bool
-	// Kind is what the name is after the operation.
+	// Kind is the kind of the name after the operation.
 	Kind NameKind
-	// Value is the counter's value, or the set's count, after the operation.
-	// For a refused operation it is the present one.
+	// Value is the counter's value, or the set's count, after the operation. For a rejected operation
+	// it is the current value.
 	Value int64
 	// Old is the counter's value, or the set's count, before the operation.
 	Old int64
-	// Delta is what KindAdd really added: less than asked where it saturated.
+	// Delta is the amount that KindAdd added. It differs from Op.Value if the add saturated.
 	Delta int64
-	// Revision is the number of the operation that last changed the name; for
-	// an absent name the number of the last operation in the log, to be used
-	// with IfAbsent.
+	// Revision identifies the operation that last modified the name. If the name does not exist, it is
+	// the store's current revision, for use with IfAbsent.
 	Revision uint64
-	// ExpireAt is the name's expiry in log time, milliseconds since the Unix
-	// epoch; 0 is none.
+	// ExpireAt is the log time at which the name expires, in milliseconds since the Unix epoch, or 0
+	// if it does not expire.
 	ExpireAt int64
-	// Now is the log time at which the operation was judged, in milliseconds.
+	// Now is the log time at which the operation ran, in milliseconds since the Unix epoch.
 	Now int64
 }
 
-// Outcome returns what became of the operation.
+// Outcome reports whether the operation took effect.
 func (r *Result) Outcome() Outcome { return r.Code.Outcome() }
 
-// Err returns nil for an applied operation, else an *Error for its code.
+// Err returns nil if the operation was applied, and an *Error with the result's code otherwise.
 func (r *Result) Err() error {
 	if r.Code == CodeOK {
 		return nil

@@ -1,10 +1,9 @@
-// Package background runs work that goes on beside callers, as steps: a task is
-// a function that does a piece of work and says when it wants to run again.
+// Package background schedules background tasks. A task is a step function that does a piece of work
+// and returns the delay until its next run.
 //
-// In a running node each task has a goroutine of its own (Goroutines). A
-// simulation runs the same steps one by one, in an order and at times of its
-// own choice; so code that uses a Runner starts no goroutine, sleeps nowhere
-// and waits for no other task within a step.
+// In production, each task has its own goroutine (see [Goroutines]). The deterministic simulator
+// instead runs all steps one at a time in virtual time. Code that uses a Runner must therefore not
+// start goroutines, sleep, or wait for another task within a step.
 package background
 
 import (
@@ -13,82 +12,82 @@ import (
 	"time"
 )
 
-// Never, returned by a step, lets the task rest until it is woken.
+// Never is the delay that suspends a task until Wake is called.
 const Never = time.Duration(math.MaxInt64)
 
-// Step does a piece of work and returns after what time it wants to run again.
-// Steps of one task never overlap.
+// Step does a piece of work and returns the delay until the next step. The steps of one task never run
+// concurrently.
 type Step func() time.Duration
 
 // Runner runs tasks. It is safe for concurrent use.
 type Runner interface {
-	// Start adds a task, whose first step runs after the time first; Never
-	// waits until it is woken. The name is for people.
-	Start(name string, first time.Duration, step Step) Task
-	// Close returns when no step runs any more, and none will. Tasks may be
-	// woken after it, to no effect. It must not be called by a step.
+	// Start adds a task whose first step runs after delay, which may be Never. The name is used only
+	// for debugging.
+	Start(name string, delay time.Duration, step Step) Task
+	// Close stops all tasks and waits for running steps to return. After Close, Wake has no effect. A
+	// step must not call Close.
 	Close()
 }
 
-// Task is a task that was started.
+// Task is a handle to a started task.
 type Task interface {
-	// Wake has a step run soon, whatever the last one asked for. It returns at
-	// once; if a step is running, another one follows it.
+	// Wake schedules a step immediately, regardless of the current delay. It does not block. If a step
+	// is running, another step runs after it.
 	Wake()
 }
 
 // Goroutines returns a Runner that gives each task a goroutine.
-func Goroutines() Runner { return &goroutines{stop: make(chan struct{})} }
+func Goroutines() Runner { return &goroutineRunner{stop: make(chan struct{})} }
 
-type goroutines struct {
+type goroutineRunner struct {
 	wg   sync.WaitGroup
 	once sync.Once
 	stop chan struct{}
 }
 
-type goroutine struct{ woken chan struct{} }
+type goroutineTask struct{ wake chan struct{} }
 
-func (g *goroutines) Start(_ string, first time.Duration, step Step) Task {
-	t := goroutine{woken: make(chan struct{}, 1)}
-	g.wg.Go(func() { t.run(g.stop, first, step) })
+func (g *goroutineRunner) Start(_ string, delay time.Duration, step Step) Task {
+	t := goroutineTask{wake: make(chan struct{}, 1)}
+	g.wg.Go(func() { t.run(g.stop, delay, step) })
 	return t
 }
 
-func (t goroutine) run(stop <-chan struct{}, after time.Duration, step Step) {
-	timer := time.NewTimer(after)
+func (t goroutineTask) run(stop <-chan struct{}, delay time.Duration, step Step) {
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for {
-		var due <-chan time.Time // a timer that never fires costs nothing
-		if after != Never {
+		var due <-chan time.Time // nil blocks forever
+		if delay != Never {
 			due = timer.C
 		}
 		select {
 		case <-due:
-		case <-t.woken:
+		case <-t.wake:
 		case <-stop:
 			return
 		}
-		// Where both were ready, stopping counts.
+		// Stopping takes priority if several channels were ready.
 		select {
 		case <-stop:
 			return
 		default:
 		}
-		after = step()
-		if after != Never {
-			timer.Reset(after)
+		delay = step()
+		if delay != Never {
+			timer.Reset(delay)
 		}
 	}
 }
 
-func (t goroutine) Wake() {
+func (t goroutineTask) Wake() {
 	select {
-	case t.woken <- struct{}{}:
-	default: // it is told already
+	case t.wake <- struct{}{}:
+	default: // a wakeup is already pending
 	}
 }
 
-func (g *goroutines) Close() {
+func (g *goroutineRunner) Close() {
 	g.once.Do(func() { close(g.stop) })
 	g.wg.Wait()
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestStepsRunWhenAskedAndWhenWoken(t *testing.T) {
+func TestStepsRunAfterDelayOrWake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := Goroutines()
 		var steps atomic.Int32
@@ -21,7 +21,7 @@ func TestStepsRunWhenAskedAndWhenWoken(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if got := steps.Load(); got != n {
-				t.Fatalf("%d steps, want %d", got, n)
+				t.Fatalf("got %d steps, want %d", got, n)
 			}
 		}
 		want(0)
@@ -45,7 +45,7 @@ func TestStepsRunWhenAskedAndWhenWoken(t *testing.T) {
 	})
 }
 
-// TestWakeDuringStep: a wake while a step runs is followed by another step.
+// TestWakeDuringStep checks that calling Wake during a step schedules another step.
 func TestWakeDuringStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := Goroutines()
@@ -63,7 +63,7 @@ func TestWakeDuringStep(t *testing.T) {
 		synctest.Wait()
 		r.Close()
 		if steps != 3 {
-			t.Fatalf("%d steps, want 3", steps)
+			t.Fatalf("got %d steps, want 3", steps)
 		}
 	})
 }

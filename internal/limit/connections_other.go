@@ -2,5 +2,5 @@
 
 package limit
 
-// OpenConnections is how many connections an edge takes.
+// OpenConnections returns the maximum number of open connections per API server.
 func OpenConnections() int { return Connections }

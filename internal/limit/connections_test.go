@@ -8,17 +8,17 @@ import (
 )
 
 func TestOpenConnections(t *testing.T) {
-	var was syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &was); err != nil {
+	var original syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &original); err != nil {
 		t.Fatal(err)
 	}
-	defer syscall.Setrlimit(syscall.RLIMIT_NOFILE, &was)
-	few := was
-	few.Cur = 300
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &few); err != nil {
+	defer syscall.Setrlimit(syscall.RLIMIT_NOFILE, &original)
+	lowered := original
+	lowered.Cur = 300
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &lowered); err != nil {
 		t.Fatal(err)
 	}
 	if n := OpenConnections(); n != 100 {
-		t.Errorf("of 300 files an edge takes %d for connections, want 100", n)
+		t.Errorf("with a limit of 300 open files: got %d connections, want 100", n)
 	}
 }

@@ -4,9 +4,9 @@ package limit
 
 import "syscall"
 
-// OpenConnections is how many connections an edge takes: Connections, or a
-// third of the files that the process may open where that is less. The log and
-// the state need the rest: without a free descriptor no write is taken.
+// OpenConnections returns the maximum number of open connections per API server: Connections or a
+// third of the process's open file limit, whichever is lower. The remainder is reserved for the store,
+// which cannot accept writes without free file descriptors.
 func OpenConnections() int {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {

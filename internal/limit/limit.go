@@ -1,63 +1,60 @@
-// Package limit is the one table of Quipu's limits. Each is tested at the
-// limit and one above it, and docs/reference/limits.md is written from this table.
-// Where a limit is a setting, the constant is its default.
+// Package limit defines Quipu's main size and time limits. For a configurable limit, the constant is
+// the default. Keep docs/reference/limits.md in sync with this file.
 package limit
 
 import "time"
 
 const (
-	// BodyBytes bounds the body of an HTTP request.
+	// BodyBytes is the maximum size of an HTTP request body.
 	BodyBytes = 16 << 20
-	// BodiesBytes bounds the memory of all bodies of more than 64 KiB that are
-	// being read or served.
+	// TotalBodyBytes limits the total size of in-flight request bodies larger than 64 KiB.
 	BodiesBytes = 1 << 30
-	// HeaderBytes bounds the head of an HTTP request.
+	// HeaderBytes is the maximum size of an HTTP request's headers.
 	HeaderBytes = 16 << 10
-	// BatchOps bounds the operations of one HTTP batch and of one MULTI.
+	// BatchOps is the maximum number of operations in an HTTP batch or a MULTI transaction.
 	BatchOps = 10_000
-	// EntryBytes bounds one log entry; the pool closes a batch before it.
+	// EntryBytes is the maximum size of a log entry, and therefore of a batch.
 	EntryBytes = 4 << 20
-	// QueueBytes and QueueOps bound what waits to be committed.
+	// QueueBytes and QueueOps limit the operations waiting to be committed.
 	QueueBytes = 64 << 20
 	QueueOps   = 1_000_000
-	// Connections bounds the open connections of an edge.
+	// Connections is the maximum number of open connections per API server.
 	Connections = 10_000
-	// PendingAnswerBytes bounds the answers that wait for one connection's
-	// reader.
+	// PendingReplyBytes limits the unsent replies of one RESP connection.
 	PendingAnswerBytes = 32 << 20
-	// Deadline is how long a caller waits for an answer.
+	// Deadline is how long a request waits for its result.
 	Deadline = 5 * time.Second
-	// ListPage bounds one page of a list.
+	// ListPage is the maximum number of entries in a page of a listing.
 	ListPage = 1_000
-	// LoopReads bounds the keys that a command of the Redis protocol may read
-	// within the event loop; more are read beside it.
+	// LoopReads is the maximum number of keys that a RESP command reads on the event loop. Larger
+	// reads run on another goroutine.
 	LoopReads = 128
-	// BurstBytes ends a connection's burst: what its operations take in a log
-	// entry, and the texts of its answers. A command that may take so much by
-	// itself begins a burst.
+	// BurstBytes limits the encoded operations and the replies of a burst, the pipelined RESP commands
+	// that are submitted together. A command that could reach the limit by itself starts a new burst.
 	BurstBytes = EntryBytes / 4
-	// MultiBytes bounds the memory of the commands queued in MULTI.
+	// MultiBytes limits the memory used by the commands queued in a MULTI transaction.
 	MultiBytes = 16 << 20
-	// CommandBytes bounds one command of the Redis protocol, all arguments
-	// together, and CommandArgs their number.
+	// CommandBytes and CommandArgs limit the total size and the number of a RESP command's arguments.
 	CommandBytes = 16 << 20
 	CommandArgs  = 1 << 20
-	// InlineBytes bounds an inline command line of the Redis protocol.
+	// InlineBytes is the maximum length of an inline RESP command.
 	InlineBytes = 64 << 10
 
-	// Window is how long a request id is remembered.
+	// RequestIDRetention is how long a request ID is remembered.
 	Window = 24 * time.Hour
-	// SkewAllowance is how far ahead of log time a request id may be.
+	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
 	SkewAllowance = 2 * time.Hour
 
-	// CounterIDs bounds the request ids that a counter of a strict tenant holds within
-	// the window, and BucketIDs those that a bucket of an item set does.
+	// The remaining limits apply only to table stores.
+
+	// CounterIDs and BucketIDs limit the unexpired request IDs of one strict counter and of one item
+	// set bucket.
 	CounterIDs = 100_000
 	BucketIDs  = 100_000
-	// BucketItems is how many items fill a bucket of an item set. A bucket and its 16
-	// children hold a million: to count them is to read 17 cells.
+	// BucketItems is the capacity of an item set bucket. A bucket and its 16 children hold a million
+	// items, so counting them takes 17 cell reads.
 	BucketItems = 1 << 16
-	// KnownPartitions is of how many strict counters, and of how many buckets, a node
-	// remembers how it left them.
+	// CachedPartitions is the number of strict counters, and the number of buckets, whose last known
+	// state a node caches.
 	KnownPartitions = 1 << 16
 )

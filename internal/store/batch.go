@@ -7,169 +7,165 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Batch is what is committed at once: records in order, in groups where
-// operations belong together. A batch that is formed with Add owns all bytes its
-// records point at.
+// Batch is an ordered list of records that are committed together.
 //
-// The pool forms it with Add and seals it by handing it to a store; the store
-// fills Results; the pool reads single results back with Result. A batch is
-// reused after Reset. It is not safe for concurrent use.
+// The pool builds a batch with Add and passes it to Store.Submit. The store fills in Results, and the
+// pool then calls Result for each operation. Reset prepares the batch for reuse. A Batch is not safe
+// for concurrent use.
 type Batch struct {
 	Records []Record
-	// Groups are sorted by First and do not overlap. They count records.
+	// Groups holds non-overlapping ranges of Records, sorted by First.
 	Groups []Group
-	// Results has one entry a record once the store is done.
+	// Results has one element per record after the store has completed the batch.
 	Results []RecordResult
-	// Code is CodeOK, or says why the whole batch was refused or is unknown;
-	// then Results mean nothing.
+	// Code is CodeOK unless the whole batch was rejected or has an unknown outcome. In that case
+	// Results is undefined.
 	Code quipu.Code
-	// Ops is the number of operations, folded ones counted singly.
+	// Ops is the number of operations before coalescing.
 	Ops int
-	// Bytes is an upper estimate of the encoded size.
+	// Bytes is an upper bound on the encoded size.
 	Bytes int
 
-	arena   []byte
-	fold    foldTable
-	options []quipu.Options // chunk from which Options are copied
-	tenants []string        // interned
+	arena     []byte // backing memory for the records' strings
+	coalescer coalesceTable
+	options   []quipu.Options // backing memory for the records' options
+	tenants   []string        // interned
 }
 
-// Record is one operation, or several plain adds on one counter folded into
-// one. The operations of a folded record are its first Run (Op.Value, Times)
-// and then More, in order. Every operation in the log takes a number; those of
-// a folded record take as many as they are.
+// Record is either a single operation or several coalesced plain adds to one counter. The deltas of a
+// coalesced record are run-length encoded: the first run is (Op.Value, Times), and ExtraRuns holds the
+// rest. Each operation consumes one revision, even if it was coalesced.
 type Record struct {
 	Op   quipu.Op
 	Hash uint64 // Hash(Op.Tenant, Op.Name)
-	// Times is how often Op.Value is added, at least 1; always 1 for a record
-	// that is not a plain add.
+	// Times is the length of the first run. It is 1 unless the record is coalesced.
 	Times uint32
-	// Ops is Times and the Times of More together.
+	// Ops is the total number of operations in all runs.
 	Ops uint32
-	// Hint is where the store's Resident found the name, 0 if it did not.
+	// Hint is the lookup hint from Store.Resident, or 0 if there is none.
 	Hint   uint32
-	closed bool // nothing more is folded into it
+	sealed bool // no more adds may be coalesced into this record
 	More   []Run
-	// sum is the sum of all deltas, wrapping.
+	// sum is the sum of all deltas. It wraps on overflow.
 	sum int64
 }
 
-// Run is a delta that is added Times times, at least once.
+// Run is a sequence of Times adds with the same delta. Times is at least 1.
 type Run struct {
 	Delta int64
 	Times uint32
 }
 
-// Group is a stretch of records that are applied with nothing between them.
+// Group is a range of records that are applied in isolation: no other operation runs between them.
 type Group struct {
 	First, Count int
-	// AllOrNothing: if one operation of the group is refused, none is applied;
-	// the others answer CodeAborted. Their request ids are replays all or
-	// none. Without it a refused operation leaves the others alone.
+	// AllOrNothing makes the group atomic. If one operation is rejected, none is applied and the
+	// others fail with CodeAborted. The request IDs in the group must be all new or all replays.
+	// Without AllOrNothing, a rejection does not affect the other operations.
 	AllOrNothing bool
-	// Watches are checked before the group; if one fails, all its operations
-	// answer CodePrecondition and nothing is applied.
+	// Watches are checked first. If any watch fails, every operation in the group fails with
+	// CodePrecondition.
 	Watches []Watch
 }
 
-// Watch is a precondition on a name that the group itself may not touch.
+// Watch is a precondition for a whole group. It can refer to a name that the group does not use.
 type Watch struct {
 	Tenant, Name string
 	If           quipu.Precondition
 }
 
-// RecordResult is what came of a record. For a folded record Old is the value
-// before it, Value the one after it, Revision the number of its first
-// operation, and Code is CodeOK, or why all its operations were refused.
+// RecordResult is the result of a record. For a coalesced record, Old and Value are the values before
+// the first add and after the last add, and Revision is the revision of the first add. A Code other
+// than CodeOK applies to all of the adds.
 type RecordResult struct {
 	quipu.Result
-	// Refusals tells of the operations of a folded record that were refused for
-	// overflow, nil if none was. It is rare: a result is one line of the
-	// processor's cache.
+	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
+	// It is a pointer so that a RecordResult fits in one CPU cache line.
 	Refusals *Refusals
 }
 
-// Place tells where in a batch an operation went, so that its own result can
-// be rebuilt from its record's.
+// OpRef locates an operation in a batch. Batch.Result uses it to derive the operation's result from
+// the record's result.
 type Place struct {
 	record   uint32
 	position uint32
-	// through is the sum of the record's deltas up to and with this one.
-	through int64
+	// prefixSum is the sum of the record's deltas up to and including this operation.
+	prefixSum int64
 }
 
 // Record returns the index of the operation's record.
-func (p Place) Record() int { return int(p.record) }
+func (ref Place) Record() int { return int(ref.record) }
 
 // Reset empties the batch for reuse.
 func (b *Batch) Reset() {
-	b.fold.reset(len(b.Records))
-	clear(b.Records) // lets go of options and runs
+	b.coalescer.reset(len(b.Records))
+	clear(b.Records) // release options and runs
 	b.Records = b.Records[:0]
 	b.Groups = b.Groups[:0]
 	b.Results = b.Results[:0]
 	b.Code = quipu.CodeOK
 	b.Ops, b.Bytes = 0, 0
-	// The arena may be referred to by whoever kept a string of a result:
-	// nobody may. It is reused unless it has grown beyond what is usual.
-	if cap(b.arena) > maxKeptArena {
+	// Reuse the arena unless it has grown unusually large. Callers must therefore not retain any of
+	// the batch's strings.
+	if cap(b.arena) > maxRetainedArenaBytes {
 		b.arena, b.options = nil, nil
 	}
 	b.arena, b.options = b.arena[:0], b.options[:0]
 	b.tenants = b.tenants[:0]
 }
 
-const maxKeptArena = 4 << 20
+const maxRetainedArenaBytes = 4 << 20
 
-// recordOverhead bounds what the encoding of a record takes beside its texts
-// and options; optionsOverhead what options take beside the request key.
+// Upper bounds on the encoded size of a record (excluding its strings and options) and of its options
+// (excluding the request key).
 const (
 	recordOverhead  = 48
 	optionsOverhead = 64
 )
 
-// Add appends one operation, folding a plain add into the record before it on
-// the same counter where no answer changes by it, and returns its place. The
-// operation is copied, with all bytes it points at. hash is Hash(op.Tenant,
-// op.Name). Operations of a group are added with fold false.
-func (b *Batch) Add(op *quipu.Op, hash uint64, fold bool) Place {
+// Add appends a deep copy of op and returns a reference to it. hash must be Hash(op.Tenant, op.Name).
+//
+// If coalesce is true and op is a plain add, Add merges it into the counter's previous record,
+// provided that no operation in between uses the counter. coalesce must be false for operations in a
+// group.
+func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) Place {
 	b.Ops++
 	plain := op.Plain()
-	if plain && fold {
-		if at, ok := b.fold.find(b, hash, op); ok {
-			return b.foldInto(at, op.Value)
+	if plain && coalesce {
+		if index, ok := b.coalescer.find(b, hash, op); ok {
+			return b.coalesceInto(index, op.Value)
 		}
 	}
-	at := uint32(len(b.Records))
+	index := uint32(len(b.Records))
 	b.Records = append(b.Records, Record{Hash: hash, Times: 1, Ops: 1})
-	r := &b.Records[at]
+	r := &b.Records[index]
 	r.Op.Kind, r.Op.Value, r.sum = op.Kind, op.Value, op.Value
 	r.Op.Tenant = b.internTenant(op.Tenant)
-	r.Op.Name = b.copy(op.Name)
+	r.Op.Name = b.copyString(op.Name)
 	if op.Item != "" {
-		r.Op.Item = b.copy(op.Item)
+		r.Op.Item = b.copyString(op.Item)
 	}
 	b.Bytes += EncodedBound(op)
 	if op.Options != nil {
 		r.Op.Options = b.copyOptions(op.Options)
 	}
 	switch {
-	case plain && fold:
-		b.fold.put(b, hash, at)
+	case plain && coalesce:
+		b.coalescer.put(b, hash, index)
 	case op.Kind >= quipu.KindDropTenant:
-		b.fold.close(len(b.Records)) // changes names it does not name
+		b.coalescer.sealAll(len(b.Records)) // the operation may affect any name
 	default:
-		b.fold.remove(b, hash, op.Tenant, op.Name)
+		b.coalescer.seal(b, hash, op.Tenant, op.Name)
 	}
-	return Place{record: at, through: op.Value}
+	return Place{record: index, prefixSum: op.Value}
 }
 
-// Hint notes where the store's Resident found the name of the operation at p.
-func (b *Batch) Hint(p Place, hint uint32) { b.Records[p.record].Hint = hint }
+// SetHint stores the hint that Store.Resident returned for an operation.
+func (b *Batch) Hint(ref Place, hint uint32) { b.Records[ref.record].Hint = hint }
 
-// AddRecord appends a record as it stands in the log; runs are the further runs of a
-// folded one. Its texts, but for those of its options, are not copied: they must stay as
-// they are until Reset. To a batch with such records nothing is added by Add.
+// AddRecord appends a record decoded from the log. runs becomes the record's ExtraRuns. Only the
+// options are copied, so the operation's strings must remain valid until Reset. Add must not be called
+// on a batch built with AddRecord.
 func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
 	b.Records = append(b.Records, Record{Op: *op, Hash: hash, Times: times, Ops: times, More: runs})
 	r := &b.Records[len(b.Records)-1]
@@ -185,12 +181,12 @@ func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
 	b.Bytes += EncodedBound(op)
 }
 
-func (b *Batch) foldInto(at uint32, delta int64) Place {
-	r := &b.Records[at]
-	p := Place{record: at, position: r.Ops}
+func (b *Batch) coalesceInto(index uint32, delta int64) Place {
+	r := &b.Records[index]
+	ref := Place{record: index, position: r.Ops}
 	r.Ops++
 	r.sum += delta
-	p.through = r.sum
+	ref.prefixSum = r.sum
 	switch n := len(r.More); {
 	case n == 0 && r.Op.Value == delta:
 		r.Times++
@@ -200,76 +196,75 @@ func (b *Batch) foldInto(at uint32, delta int64) Place {
 		r.More = append(r.More, Run{Delta: delta, Times: 1})
 		b.Bytes += 16
 	}
-	return p
+	return ref
 }
 
-// Result returns the result of the operation at p, whose delta or value is
-// given; it may be called once the store is done.
-func (b *Batch) Result(p Place, value int64) quipu.Result {
+// Result returns the result of one operation after the store has completed the batch. value must be
+// the operation's Op.Value.
+func (b *Batch) Result(ref Place, value int64) quipu.Result {
 	if b.Code != quipu.CodeOK {
 		return quipu.Result{Code: b.Code}
 	}
-	r := &b.Records[p.record]
-	rr := &b.Results[p.record]
+	r := &b.Records[ref.record]
+	rr := &b.Results[ref.record]
 	if r.Ops == 1 || rr.Code != quipu.CodeOK {
 		return rr.Result
 	}
 	res := rr.Result
-	res.Revision += uint64(p.position)
-	res.Value = rr.Old + p.through
-	if rr.NotUnique && (rr.Old^res.Value)&(p.through^res.Value) < 0 {
-		// A sum over nodes is not refused for what it comes to; beyond 64 bits it is told
-		// as the nearest value.
-		res.Value = math.MaxInt64 ^ p.through>>63
+	res.Revision += uint64(ref.position)
+	res.Value = rr.Old + ref.prefixSum
+	if rr.NotUnique && (rr.Old^res.Value)&(ref.prefixSum^res.Value) < 0 {
+		// A spread counter does not reject an overflowing add. Clamp the value to the int64 range.
+		res.Value = math.MaxInt64 ^ ref.prefixSum>>63
 	}
 	res.Old = res.Value - value
 	res.Delta = value
-	res.Existed = rr.Existed || p.position > 0
+	res.Existed = rr.Existed || ref.position > 0
 	if rr.Refusals != nil {
-		// An add to an absent counter can't overflow, so that after position 0 the
-		// counter exists.
-		refused, stretch, missing := rr.Refusals.upTo(p.position)
-		res.Value -= missing
-		if !refused {
+		// Subtract the rejected adds. Existed needs no correction, because the add that creates a
+		// counter cannot overflow.
+		rejected, streakStart, rejectedSum := rr.Refusals.lookup(ref.position)
+		res.Value -= rejectedSum
+		if !rejected {
 			res.Old = res.Value - value
 			return res
 		}
 		res.Code, res.Old, res.Delta = quipu.CodeOverflow, res.Value, 0
-		if res.Revision = rr.Refusals.Before; stretch > 0 {
-			res.Revision = rr.Revision + uint64(stretch) - 1
+		if res.Revision = rr.Refusals.Before; streakStart > 0 {
+			res.Revision = rr.Revision + uint64(streakStart) - 1
 		}
 	}
 	return res
 }
 
-func (b *Batch) copy(s string) string {
+// copyString copies s into the arena.
+func (b *Batch) copyString(s string) string {
 	if len(s) == 0 {
 		return ""
 	}
 	if cap(b.arena)-len(b.arena) < len(s) {
-		// A new chunk: strings handed out keep the old one alive.
+		// Start a new chunk. Existing strings keep the old chunk alive.
 		n := max(2*cap(b.arena), 64<<10, len(s))
 		b.arena = make([]byte, 0, n)
 	}
-	at := len(b.arena)
+	offset := len(b.arena)
 	b.arena = append(b.arena, s...)
-	return unsafe.String(&b.arena[at], len(s))
+	return unsafe.String(&b.arena[offset], len(s))
 }
 
-// internTenant copies a tenant's name once for operations that follow each
-// other: most batches hold few tenants.
+// internTenant is like copyString, but reuses a recent copy. Most batches have few tenants.
 func (b *Batch) internTenant(s string) string {
 	for i := len(b.tenants) - 1; i >= max(0, len(b.tenants)-internedTenants); i-- {
 		if b.tenants[i] == s {
 			return b.tenants[i]
 		}
 	}
-	t := b.copy(s)
+	t := b.copyString(s)
 	b.tenants = append(b.tenants, t)
 	return t
 }
 
-// internedTenants is how many of the last tenants are looked at.
+// internedTenants is the number of recent tenants that internTenant searches.
 const internedTenants = 4
 
 func (b *Batch) copyOptions(o *quipu.Options) *quipu.Options {
@@ -278,28 +273,26 @@ func (b *Batch) copyOptions(o *quipu.Options) *quipu.Options {
 	}
 	b.options = append(b.options, *o)
 	c := &b.options[len(b.options)-1]
-	c.ID.Key = b.copy(o.ID.Key)
+	c.ID.Key = b.copyString(o.ID.Key)
 	return c
 }
 
-// AddGroup makes the last g.Count records, which begin at g.First, a group. It
-// copies the watches.
+// AddGroup marks the last g.Count records, starting at g.First, as a group. It copies the watches.
 func (b *Batch) AddGroup(g Group) {
 	b.Bytes += GroupBound(&g)
 	if len(g.Watches) > 0 {
 		watches := make([]Watch, len(g.Watches))
 		for i, w := range g.Watches {
-			w.Tenant, w.Name = b.internTenant(w.Tenant), b.copy(w.Name)
+			w.Tenant, w.Name = b.internTenant(w.Tenant), b.copyString(w.Name)
 			watches[i] = w
-			b.fold.remove(b, Hash(w.Tenant, w.Name), w.Tenant, w.Name) // looked at here
+			b.coalescer.seal(b, Hash(w.Tenant, w.Name), w.Tenant, w.Name) // later adds must not move before the watch
 		}
 		g.Watches = watches
 	}
 	b.Groups = append(b.Groups, g)
 }
 
-// EncodedBound bounds from above what an operation adds to an encoded entry,
-// in bytes, alone in its record.
+// MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry.
 func EncodedBound(op *quipu.Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name) + len(op.Item)
 	if op.Options != nil {
@@ -308,8 +301,8 @@ func EncodedBound(op *quipu.Op) int {
 	return n
 }
 
-// GroupBound bounds from above what a group adds to an encoded entry beside
-// its records, in bytes.
+// MaxEncodedGroupSize returns an upper bound on the number of bytes that g adds to a log entry,
+// excluding its records.
 func GroupBound(g *Group) int {
 	n := recordOverhead
 	for i := range g.Watches {
@@ -318,8 +311,8 @@ func GroupBound(g *Group) int {
 	return n
 }
 
-// Added returns what an add has added that took a counter from old to value. Where a counter
-// that was far beyond a bound ends at it that may not fit in 64 bits: then it is the nearest value.
+// ClampedDelta returns value - old, clamped to the int64 range. The difference can overflow when a
+// saturating add moves a counter to a distant bound.
 func Added(old, value int64) int64 {
 	d := value - old
 	if (value^old)&(value^d) < 0 {

@@ -6,7 +6,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// The fields of encoded options.
+// Bits in the field mask of encoded options.
 const (
 	OptionKey = 1 << iota
 	OptionTimed
@@ -20,12 +20,17 @@ const (
 	OptionRequireItems
 )
 
-// AppendOptions encodes options, with the request id or as if there were none:
+// AppendOptions appends the encoding of o to dst. It omits the request ID unless withID is true. The
+// field mask determines which of the other fields are present:
 //
-//	u16 fields (little endian), then by fields: text key, uvarint ordinal,
-//	varint lower, varint upper, u8 and varint of the expiry, precondition
+//	field mask    uint16, little endian
+//	request ID    uvarint length, key, uvarint ordinal
+//	lower bound   varint
+//	upper bound   varint
+//	expiry        uint8 flags, varint milliseconds
+//	precondition  see AppendPrecondition
 //
-// Log entries hold options so, and Content is made of it: it never changes.
+// Log entries and stored fingerprints depend on this encoding, so it must never change.
 func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	fields := uint16(0)
 	set := func(bit uint16, on bool) {
@@ -73,7 +78,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	return dst
 }
 
-// AppendPrecondition encodes a precondition: u8 kind, uvarint revision.
+// AppendPrecondition appends the encoding of p to dst: a uint8 kind and a uvarint revision.
 func AppendPrecondition(dst []byte, p quipu.Precondition) []byte {
 	dst = append(dst, byte(p.Kind))
 	return binary.AppendUvarint(dst, p.Revision)

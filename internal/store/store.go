@@ -1,12 +1,13 @@
-// Package store is the contract between the pool, which forms batches, and the
-// stores, which make them durable and apply them exactly once. Package
-// storetest proves every store against it.
+// Package store defines the interface between the pool, which builds batches, and the stores, which
+// make batches durable and apply them exactly once. Package storetest is its conformance suite.
 //
-// A store is handed a [Batch] once, gives it a number within its incarnation,
-// and answers with a definite end: every result is applied or not applied, or
-// the whole batch is refused before it had a number (Batch.Code), or the
-// process ends and the outcome is unknown to whoever waited. Reads never show
-// a value that is not durable.
+// An incarnation is one run of a node, from start to exit. A store gives each [Batch] the next
+// sequence number of its incarnation, which lets it detect duplicates when it resends the batch. A
+// batch completes in one of three ways: each record gets a result, the whole batch is rejected before
+// it gets a sequence number, or the outcome is unknown. Reads only return durable values.
+//
+// A table store keeps its data in Cassandra or Bigtable instead of a replicated log. Its counters are
+// either strict (one cell, updated by compare-and-swap) or spread (the sum of one cell per node).
 package store
 
 import (
@@ -16,134 +17,131 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Store keeps counters and item sets. All methods are safe for concurrent use.
-// What its Reader answers is linearizable: it holds all that was acknowledged
-// before the call, through whichever node.
+// Store holds counters and item sets. All methods are safe for concurrent use. Reads through the
+// embedded Reader are linearizable: they reflect every write that any node acknowledged before the
+// call.
 type Store interface {
 	Reader
 	RequestIDs
 
-	// Submit makes the batch durable and applied, exactly once, fills
-	// b.Results, or sets b.Code where the whole batch was refused or its
-	// outcome is unknown, and calls done once. done may run on the caller's
-	// goroutine before Submit returns, or on another one later, in any order of
-	// the batches; it must not block, but may lead to another call of Submit.
-	// The store owns the batch until it calls done, and touches it no more from
-	// then on.
+	// Submit makes b durable, applies it exactly once and fills in b.Results. If the whole batch is
+	// rejected or its outcome is unknown, Submit sets b.Code instead. It then calls done exactly once.
+	// The store owns b until it calls done.
 	//
-	// At most MaxInFlight batches may be under way; batches take effect in the
-	// order of the calls, which the caller serializes.
+	// done may run before Submit returns, or later on another goroutine. Batches may complete in any
+	// order. done must not block, but it may cause another call to Submit.
+	//
+	// The caller must serialize calls and keep at most MaxInFlight batches in flight. Batches take
+	// effect in the order of the calls.
 	Submit(b *Batch, done func(*Batch))
 
-	// MaxInFlight is how many batches may be under way at once. At 0 none is begun:
-	// the store has to catch up, and is asked again soon. It is cheap, and may change
-	// at any time: batches under way are then more than it allows until enough have
-	// ended. Where it may grow while none ends, the store is a Roomy one.
+	// MaxInFlight returns the current limit on batches in flight. It is cheap. Zero means that the
+	// store needs to catch up and the caller should poll again soon. The limit can change at any time,
+	// and can drop below the number of batches already in flight. If it can grow between batch
+	// completions, the store must implement CapacityNotifier.
 	MaxInFlight() int
 
-	// Resident reports whether Submit of these operations, and TryRead of
-	// them, need no disk read now; a store may be wrong in it, rarely, since
-	// correctness does not depend on it. It is cheap, never waits for a disk, and
-	// has no effect but on the order of eviction. hashes holds Hash(tenant,
-	// name) for each operation, or is nil. hints, if not nil, has a zero for each
-	// and may be filled with where the store found the name: Submit looks there
-	// first if it is in Record.Hint. A hint may be out of date.
+	// Resident reports whether the data for ops is in memory, so that Submit and TryRead need no disk
+	// read. The result may occasionally be wrong; correctness does not depend on it. Resident is
+	// cheap, never waits for the disk, and affects only the cache eviction order.
+	//
+	// hashes is nil or holds Hash(tenant, name) for each operation. hints is nil or holds a zero for
+	// each operation. The store may write each name's location to hints, and the caller passes it back
+	// in Record.Hint to save a lookup. The store must tolerate outdated hints.
 	Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool
 
-	// Load reads into memory what these operations need. It may wait for the
-	// disk. Correctness never depends on it.
+	// Load prefetches the data for ops into memory. It may wait for the disk. Correctness never
+	// depends on it.
 	Load(ctx context.Context, ops []quipu.Op) error
 
-	// Stale returns a reader that answers from what this node holds, at once and
-	// also where the node reaches no other, and how old that is at most: what was
-	// acknowledged longer ago is in the answers from now on. They show nothing that
-	// is not durable, and all that was acknowledged through this node. The reader may
-	// be kept; the age is that of this moment.
+	// Stale returns a reader of this node's local state, which works without contacting other nodes.
+	// The reader returns only durable values. It reflects all writes acknowledged by this node, and
+	// all writes acknowledged by other nodes more than age before the call. The caller may retain the
+	// reader.
 	Stale() (r Reader, age time.Duration)
 
-	// WhenCurrent calls done once: when the answers of Stale's reader from then on
-	// hold all that was acknowledged before the call, or with an error when that
-	// could not be found out within that time. It is for callers that can't wait, as
-	// Read does. done may run before WhenCurrent returns, or on another goroutine
-	// later; it must not block.
-	WhenCurrent(within time.Duration, done func(error))
+	// WhenCurrent calls done(nil) as soon as the Stale reader reflects every write acknowledged before
+	// the call. If that cannot be confirmed within the timeout, it calls done with an error. It
+	// provides linearizable reads to callers that cannot block in Read.
+	//
+	// done is called exactly once, either before WhenCurrent returns or later on another goroutine. It
+	// must not block.
+	WhenCurrent(timeout time.Duration, done func(error))
 }
 
-// Roomy is a Store whose MaxInFlight may grow while no batch ends.
+// CapacityNotifier is implemented by stores whose MaxInFlight can grow between batch completions.
 type Roomy interface {
-	// OnRoom has f called whenever that has happened. f does not block. It is called
-	// before the first Submit.
+	// OnCapacity registers f to be called after each such increase. It must be called before the first
+	// Submit. f must not block.
 	OnRoom(f func())
 }
 
-// Reader answers reads. All methods are safe for concurrent use.
+// Reader is the read-only part of a store. All methods are safe for concurrent use.
 type Reader interface {
-	// TryRead answers reads (Kind.Reads) if they need no disk read, all at one
-	// point in time, and reports whether it did. results has the length of ops.
+	// TryRead runs read-only operations at a single point in time if it can do so without a disk read,
+	// and reports whether it did. results must have the same length as ops.
 	TryRead(ops []quipu.Op, results []quipu.Result) bool
 
-	// Read answers reads as TryRead does, and may wait for the disk.
+	// Read is like TryRead, but waits for the disk if necessary.
 	Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error
 
-	// List answers a page of names or items, in byte order, as of one point in
-	// time. It may wait for the disk.
+	// List returns a page of names, items or tenants in byte order, as of a single point in time. It
+	// may wait for the disk.
 	List(ctx context.Context, req ListRequest) (ListPage, error)
 
-	// Size returns how many names the tenant has. Names whose expiry has just
-	// passed may be counted until they are swept.
+	// Size returns the number of names in the tenant. It may count expired names that have not been
+	// swept yet.
 	Size(ctx context.Context, tenant string) (int64, error)
 
-	// Random returns a name of the tenant, each with about the same chance, or
-	// ok false if it has none.
+	// Random returns one of the tenant's names, chosen roughly uniformly. ok is false if the tenant is
+	// empty.
 	Random(ctx context.Context, tenant string) (name string, ok bool, err error)
 }
 
-// What says what a List call lists.
+// ListTarget selects the type of entries that List returns.
 type What uint8
 
 const (
-	// Names lists the counters and sets of a tenant.
+	// ListNames lists the counters and item sets in a tenant.
 	Names What = iota
-	// Items lists the items of the set Name.
+	// ListItems lists the items in the set ListRequest.Name.
 	Items
-	// Tenants lists the tenants that have names.
+	// ListTenants lists the non-empty tenants.
 	Tenants
 )
 
-// ListRequest asks for one page.
+// ListRequest describes the page that List should return.
 type ListRequest struct {
 	What   What
 	Tenant string
 	// Name is the set whose items are listed.
 	Name string
-	// Prefix restricts to names, items or tenants that begin with it.
+	// Prefix selects only entries that start with it.
 	Prefix string
-	// After is the last entry of the page before; empty starts at the front.
+	// After is the ListPage.After of the previous page, or empty for the first page.
 	After string
-	// Kind restricts Names to counters or sets; KindNone lists both.
+	// Kind restricts ListNames to counters or item sets. KindNone lists both.
 	Kind quipu.NameKind
-	// Limit bounds the page, 1 to limit.ListPage.
+	// Limit is the maximum number of entries, from 1 to limit.ListPage.
 	Limit int
 }
 
 // ListPage is one page of a list.
 type ListPage struct {
 	Entries []ListEntry
-	// More says that entries may follow after the last one; where it holds and
-	// Entries is empty, go on from After.
+	// More is true if further entries may exist, even when Entries is empty. To continue, pass After
+	// in the next request.
 	More  bool
 	After string
-	// Now is the log time at which the expiries of the names were judged, in
-	// milliseconds.
+	// Now is the log time against which expiries were checked, in milliseconds.
 	Now int64
 }
 
-// ListEntry is a name, an item or a tenant. The fields beside Name are filled
-// for names only.
+// ListEntry is a name, an item or a tenant. For items and tenants, only Name is set.
 type ListEntry struct {
 	Name     string
 	Kind     quipu.NameKind
-	Value    int64 // a counter's value, a set's count
+	Value    int64 // counter value or item count
 	Revision uint64
-	ExpireAt int64 // milliseconds of log time, 0 is none
+	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
 }

@@ -12,72 +12,75 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// RequestIDs is the part of a store by which request ids go from one cluster to another.
+// IDMigrator exports and imports used request IDs, so that retries remain exactly-once after a
+// migration to another cluster.
 type RequestIDs interface {
-	// UsedIDs returns a page of the request ids that the store still knows, in an order
-	// of its own, from a cursor on; the first one is empty. All that were used before the
-	// first page was asked for are there, if nothing is written meanwhile.
+	// UsedIDs returns a page of the request IDs that the store retains, in unspecified order. An empty
+	// cursor selects the first page. The listing is complete if there are no concurrent writes.
 	UsedIDs(ctx context.Context, cursor string, limit int) (UsedPage, error)
 
-	// Remember has the store answer for operations that another cluster has applied, as
-	// if it had done so itself at that time: a repeat gets the first answer, and another
-	// operation under the id is refused. It is durable when Remember returns. An id that
-	// is too old by now is left out, one that the store knows stays as it is; fresh is how
-	// many were neither. After an error any of them may have been taken: send all again.
-	Remember(ctx context.Context, ids []UsedID) (fresh int, err error)
+	// ImportIDs durably records request IDs that were used in another cluster, with their original
+	// timestamps. Afterwards, a retry gets the original result and a different operation with the same
+	// ID is rejected. ImportIDs skips expired and already known IDs, and returns the number of IDs
+	// that it added. After an error, any subset may have been imported, and the caller should resend
+	// all of them.
+	Remember(ctx context.Context, ids []UsedID) (imported int, err error)
 }
 
-// UsedPage is a page of request ids.
+// UsedIDPage is a page of used request IDs.
 type UsedPage struct {
 	IDs []UsedID
-	// Next is the cursor of the next page, empty after the last one.
+	// Next is the cursor for the next page, or empty on the last page.
 	Next string
-	// WindowMs is for how long the store knows an id, SkewMs how far ahead of its time
-	// one may be.
+	// RetentionMs and MaxClockSkewMs are the store's request ID settings.
 	WindowMs, SkewMs int64
 }
 
-// UsedID is a request id that an operation has taken.
+// UsedID is the request ID of an applied operation, together with its receipt.
 type UsedID struct {
-	Tenant, Name string // Name is empty for an operation on all of a tenant
+	Tenant, Name string // Name is empty for a tenant-wide operation
 	ID           quipu.RequestID
 	Use
 }
 
-// Use is what a store keeps of an operation that has taken a request id.
+// Receipt is the data that a store saves with a used request ID in order to handle retries.
 type Use struct {
-	// Content tells the operation from others; see Is.
+	// Fingerprint identifies the original operation. See Matches.
 	Content uint64
-	// Result is the first answer.
+	// Result is the original result.
 	Result quipu.Result
 }
 
-// A Use is encoded as
+// receiptFormat is the version of the Receipt encoding:
 //
-//	u8 format  8 bytes content (little endian)  u8 kind after it and flags
-//	varint value  varint old  varint delta  uvarint revision  varint expiry  varint now
-const useFormat = 1
+//	format             uint8
+//	fingerprint        uint64, little endian
+//	flags              uint8, with Result.Kind in the low two bits
+//	value, old, delta  varint each
+//	revision           uvarint
+//	expiry, now        varint each
+const receiptFormat = 1
 
 const (
-	useExisted = 1 << (iota + 2)
-	useChanged
-	useNotUnique
+	flagExisted = 1 << (iota + 2)
+	flagChanged
+	flagNotUnique
 )
 
-// Append encodes the use.
-func (u *Use) Append(b []byte) []byte {
-	r := &u.Result
+// Append appends the encoded receipt to b.
+func (rc *Use) Append(b []byte) []byte {
+	r := &rc.Result
 	flags := byte(r.Kind)
 	if r.Existed {
-		flags |= useExisted
+		flags |= flagExisted
 	}
 	if r.Changed {
-		flags |= useChanged
+		flags |= flagChanged
 	}
 	if r.NotUnique {
-		flags |= useNotUnique
+		flags |= flagNotUnique
 	}
-	b = binary.LittleEndian.AppendUint64(append(b, useFormat), u.Content)
+	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Content)
 	b = append(b, flags)
 	b = binary.AppendVarint(b, r.Value)
 	b = binary.AppendVarint(b, r.Old)
@@ -87,22 +90,23 @@ func (u *Use) Append(b []byte) []byte {
 	return binary.AppendVarint(b, r.Now)
 }
 
-// ErrUse says that the bytes are no Use, or one that a newer program has encoded.
-var ErrUse = errors.New("what is kept of a request id is malformed, or of a newer program")
+// ErrInvalidReceipt is returned when a receipt cannot be decoded.
+var ErrUse = errors.New("request ID receipt is malformed or was written by a newer version")
 
-// ParseUse is the reverse of Append. data is not kept.
-func ParseUse[T string | []byte](data T) (u Use, err error) {
-	const head = 10
-	if len(data) < head || len(data) > head+6*binary.MaxVarintLen64 || data[0] != useFormat {
-		return u, ErrUse
+// ParseReceipt decodes a receipt written by Append. It does not retain data.
+func ParseUse[T string | []byte](data T) (rc Use, err error) {
+	const headerSize = 10
+	if len(data) < headerSize || len(data) > headerSize+6*binary.MaxVarintLen64 || data[0] != receiptFormat {
+		return rc, ErrUse
 	}
-	var buf [head + 6*binary.MaxVarintLen64]byte
+	var buf [headerSize + 6*binary.MaxVarintLen64]byte
 	b := buf[:copy(buf[:], data)]
-	u.Content = binary.LittleEndian.Uint64(b[1:])
-	r, flags := &u.Result, b[head-1]
-	r.Kind, r.Existed, r.Changed, r.NotUnique = quipu.NameKind(flags&3), flags&useExisted != 0, flags&useChanged != 0, flags&useNotUnique != 0
-	rest := b[head:]
-	signed := func() int64 {
+	rc.Content = binary.LittleEndian.Uint64(b[1:])
+	r, flags := &rc.Result, b[headerSize-1]
+	r.Kind = quipu.NameKind(flags & 3)
+	r.Existed, r.Changed, r.NotUnique = flags&flagExisted != 0, flags&flagChanged != 0, flags&flagNotUnique != 0
+	rest := b[headerSize:]
+	readVarint := func() int64 {
 		v, n := binary.Varint(rest)
 		if n <= 0 {
 			err, n = ErrUse, 0
@@ -110,45 +114,45 @@ func ParseUse[T string | []byte](data T) (u Use, err error) {
 		rest = rest[n:]
 		return v
 	}
-	r.Value, r.Old, r.Delta = signed(), signed(), signed()
+	r.Value, r.Old, r.Delta = readVarint(), readVarint(), readVarint()
 	revision, n := binary.Uvarint(rest)
 	if n <= 0 {
 		return Use{}, ErrUse
 	}
 	r.Revision, rest = revision, rest[n:]
-	r.ExpireAt, r.Now = signed(), signed()
-	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || flags >= useNotUnique<<1 {
+	r.ExpireAt, r.Now = readVarint(), readVarint()
+	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || flags >= flagNotUnique<<1 {
 		return Use{}, ErrUse
 	}
-	return u, nil
+	return rc, nil
 }
 
-// useOf returns what a KindRemember brings; HoldsUse says that it is well formed.
-func useOf(op *quipu.Op) Use {
-	u, _ := ParseUse(op.Item)
-	return u
+// importedReceipt returns the receipt in a KindImportID operation, which must satisfy HasValidReceipt.
+func importedReceipt(op *quipu.Op) Use {
+	rc, _ := ParseUse(op.Item)
+	return rc
 }
 
-// HoldsUse reports whether a KindRemember can be carried out.
+// HasValidReceipt reports whether a KindImportID operation contains a well-formed receipt.
 func HoldsUse(op *quipu.Op) bool {
 	_, err := ParseUse(op.Item)
 	return err == nil
 }
 
-// UseOf returns what is to be kept of an operation that was applied with this result.
+// NewReceipt returns the receipt for an operation that was applied with result r.
 func UseOf(op *quipu.Op, r quipu.Result) Use {
 	if op.Kind == quipu.KindRemember {
-		return useOf(op)
+		return importedReceipt(op)
 	}
 	return Use{Content(op), r}
 }
 
-// Content is a fingerprint of an operation, by which those under one request id are told
-// apart: of its kind, item, value and all options but the id. It is stored: what it is
-// made of never changes.
+// Fingerprint hashes an operation's kind, item, value and options, excluding the request ID. Stores
+// use it to distinguish a retry from a different operation with the same ID. Fingerprints are stored,
+// so the computation must never change.
 func Content(op *quipu.Op) uint64 {
 	if op.Kind == quipu.KindRemember {
-		return useOf(op).Content
+		return importedReceipt(op).Content
 	}
 	var buf [128]byte
 	b := append(buf[:0], byte(op.Kind))
@@ -160,16 +164,14 @@ func Content(op *quipu.Op) uint64 {
 	return xxhash.Sum64(b)
 }
 
-// Parts of a store in a foreign database keep less of an operation, or keep it otherwise.
-// What they tell of it as its content can't be Content: these functions make it of what
-// they have. Is knows them all.
+// Table stores do not save enough about an operation to compute Fingerprint. They export one of the
+// following fingerprints instead, and Receipt.Matches accepts all of them.
 
-// CellContent is made of the fingerprint that is kept of an operation on a strict counter;
-// see CellFingerprint.
+// StrictFingerprint converts a stored CellFingerprint to the fingerprint for a Receipt.
 func CellContent(fingerprint uint64) uint64 { return fingerprint ^ 0x9e3779b97f4a7c15 }
 
-// CellFingerprint tells the operations under one id of a strict counter apart. It is
-// stored: what it is made of never changes.
+// CellFingerprint returns the hash that a strict counter stores with a request ID. op.Options must not
+// be nil. The computation must never change.
 func CellFingerprint(op *quipu.Op) uint64 {
 	o := op.Options
 	flags := uint16(o.If.Kind) | uint16(o.RequireKind)<<3 | uint16(o.Expiry.Mode)<<5 | uint16(o.Expiry.Cond)<<7
@@ -186,18 +188,18 @@ func CellFingerprint(op *quipu.Op) uint64 {
 	return xxhash.Sum64(binary.AppendUvarint(b, o.If.Revision))
 }
 
-// SumContent is that of an operation on a sum: of its kind and value.
+// SpreadFingerprint returns the fingerprint of an operation on a spread counter.
 func SumContent(kind quipu.Kind, value int64) uint64 {
 	return xxhash.Sum64(binary.AppendVarint([]byte{'s', byte(kind)}, value))
 }
 
-// ItemContent is that of an operation on a set: of its kind and the first digits of the
-// item's hash, none for the set as a whole.
-func ItemContent(kind quipu.Kind, digits string) uint64 {
-	return xxhash.Sum64String("i" + string(rune(kind)) + digits)
+// ItemFingerprint returns the fingerprint of an operation on an item set. hashPrefix is the
+// ItemHashPrefix of the item, or empty for an operation on the whole set.
+func ItemContent(kind quipu.Kind, hashPrefix string) uint64 {
+	return xxhash.Sum64String("i" + string(rune(kind)) + hashPrefix)
 }
 
-// ItemDigits are the first of the hexadecimal digits of an item's hash.
+// ItemHashPrefix returns the first 8 hex digits of the item's SHA-256 hash, or "" if item is empty.
 func ItemDigits(item string) string {
 	if item == "" {
 		return ""
@@ -206,34 +208,35 @@ func ItemDigits(item string) string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// Is reports whether the operation is the one that took the id, as far as the store that
-// kept it could tell.
-func (u *Use) Is(op *quipu.Op) bool {
+// Matches reports whether op is a retry of the operation that produced the receipt. It compares only
+// the fields that the original store included in the fingerprint.
+func (rc *Use) Is(op *quipu.Op) bool {
 	switch {
-	case u.Content == Content(op):
+	case rc.Content == Content(op):
 		return true
 	case op.Kind == quipu.KindRemember || op.Options == nil:
 		return false
 	}
-	return u.Content == CellContent(CellFingerprint(op)) || u.Content == SumContent(op.Kind, op.Value) ||
-		u.Content == ItemContent(op.Kind, ItemDigits(op.Item))
+	return rc.Content == CellContent(CellFingerprint(op)) || rc.Content == SumContent(op.Kind, op.Value) ||
+		rc.Content == ItemContent(op.Kind, ItemDigits(op.Item))
 }
 
-// Alone reports whether this says nothing of the ids of operations that came together with this
-// one: a set in a database keeps none of those that changed nothing.
-func (u *Use) Alone(op *quipu.Op) bool {
-	return op.Item != "" && u.Content == ItemContent(op.Kind, ItemDigits(op.Item))
+// GroupMayBePartial reports whether other operations in op's atomic group may have been applied
+// without leaving a receipt. This is the case for receipts from a table store's item sets, which save
+// no request ID for an operation that changed nothing.
+func (rc *Use) Alone(op *quipu.Op) bool {
+	return op.Item != "" && rc.Content == ItemContent(op.Kind, ItemDigits(op.Item))
 }
 
-// rememberer is what SubmitUsed needs of a store.
-type rememberer interface {
+// batchSubmitter is the subset of Store that SubmitImportedIDs uses.
+type batchSubmitter interface {
 	Load(ctx context.Context, ops []quipu.Op) error
 	Submit(b *Batch, done func(*Batch))
 }
 
-// SubmitUsed is Remember for stores with one log for all: each id is an operation that
-// does nothing but take it.
-func SubmitUsed(ctx context.Context, s rememberer, ids []UsedID) (fresh int, err error) {
+// SubmitImportedIDs implements ImportIDs for log-based stores. It submits one KindImportID operation
+// per ID and waits for the batch.
+func SubmitUsed(ctx context.Context, s batchSubmitter, ids []UsedID) (imported int, err error) {
 	if len(ids) == 0 {
 		return 0, nil
 	}
@@ -241,16 +244,19 @@ func SubmitUsed(ctx context.Context, s rememberer, ids []UsedID) (fresh int, err
 	b.Reset()
 	for i := range ids {
 		u := &ids[i]
-		ops[i] = quipu.Op{Kind: quipu.KindRemember, Tenant: u.Tenant, Name: u.Name, Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID}}
+		ops[i] = quipu.Op{
+			Kind: quipu.KindRemember, Tenant: u.Tenant, Name: u.Name,
+			Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID},
+		}
 		b.Add(&ops[i], Hash(u.Tenant, u.Name), false)
 	}
 	if err := s.Load(ctx, ops); err != nil {
 		return 0, err
 	}
-	ended := make(chan struct{})
-	s.Submit(b, func(*Batch) { close(ended) })
+	done := make(chan struct{})
+	s.Submit(b, func(*Batch) { close(done) })
 	select {
-	case <-ended:
+	case <-done:
 	case <-ctx.Done():
 		return 0, &quipu.Error{Code: quipu.CodeUnknown, Cause: ctx.Err()}
 	}
@@ -261,12 +267,12 @@ func SubmitUsed(ctx context.Context, s rememberer, ids []UsedID) (fresh int, err
 		switch r := &b.Results[i]; r.Code {
 		case quipu.CodeOK:
 			if !r.Replayed {
-				fresh++
+				imported++
 			}
 		case quipu.CodeIDExpired, quipu.CodeIDReused:
 		default:
 			return 0, r.Err()
 		}
 	}
-	return fresh, nil
+	return imported, nil
 }
