@@ -11,239 +11,239 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// TestDeadlineAfterIdleness: the wait of a submission begins when it is
-// submitted, also where the pool has had nothing to do for long.
-func TestDeadlineAfterIdleness(t *testing.T) {
+// TestDeadlineAfterIdlePeriod checks that the default deadline is measured from the call to Submit,
+// even if the pool has been idle for a long time.
+func TestDeadlineAfterIdlePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
+		f := newFakeStore()
 		p := newPool(t, f, func(c *Config) { c.Deadline = time.Second })
 		<-submit(p, add("a", 1))
 		time.Sleep(time.Hour)
-		f.held = make(chan func(), 4)
-		began := time.Now()
-		under, waiting := submit(p, add("a", 1)), submit(p, add("a", 1))
-		if s := <-under; s.Results[0].Code != quipu.CodeUnknown {
-			t.Fatalf("the one under way answered %v", s.Results[0].Code)
+		f.commits = make(chan func(), 4)
+		start := time.Now()
+		inflight, waiting := submit(p, add("a", 1)), submit(p, add("a", 1))
+		if s := <-inflight; s.Results[0].Code != quipu.CodeUnknown {
+			t.Fatalf("in-flight submission: got %v, want unknown", s.Results[0].Code)
 		}
 		if s := <-waiting; s.Results[0].Code != quipu.CodeDeadline {
-			t.Fatalf("the waiting one answered %v", s.Results[0].Code)
+			t.Fatalf("queued submission: got %v, want deadline", s.Results[0].Code)
 		}
-		if took := time.Since(began); took < time.Second || took > time.Second+expirePeriod {
-			t.Fatalf("a deadline of a second took %v", took)
+		if elapsed := time.Since(start); elapsed < time.Second || elapsed > time.Second+minScanInterval {
+			t.Fatalf("expired after %v, want about 1s", elapsed)
 		}
-		(<-f.held)()
+		(<-f.commits)()
 	})
 }
 
-// TestNoRoom: while the store has to catch up submissions wait, at most until their
-// deadline, and the pool goes on by itself.
-func TestNoRoom(t *testing.T) {
+// TestZeroCapacity checks that submissions wait, up to their deadline, while MaxInFlight is 0, and
+// that the pool resumes without a notification.
+func TestZeroCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLate()
-		l.most.Store(0)
-		p := newPool(t, l, func(c *Config) { c.Deadline = time.Second })
+		st := newAsyncStore()
+		st.capacity.Store(0)
+		p := newPool(t, st, func(c *Config) { c.Deadline = time.Second })
 		if s := <-submit(p, add("a", 1)); s.Results[0].Code != quipu.CodeDeadline {
-			t.Fatalf("without room one answered %v", s.Results[0].Code)
+			t.Fatalf("with capacity 0: got %v, want deadline", s.Results[0].Code)
 		}
 		waiting := submit(p, add("a", 1))
 		time.Sleep(time.Second / 2)
-		l.most.Store(1)
-		began := time.Now()
-		(<-l.answers)()
-		if s := <-waiting; s.Results[0].Value != 1 || time.Since(began) > holdPeriod {
-			t.Fatalf("with room one answered %+v, after %v", s.Results[0], time.Since(began))
+		st.capacity.Store(1)
+		start := time.Now()
+		(<-st.completions)()
+		if s := <-waiting; s.Results[0].Value != 1 || time.Since(start) > capacityPollInterval {
+			t.Fatalf("with capacity 1: got %+v after %v, want value 1 within %v", s.Results[0], time.Since(start), capacityPollInterval)
 		}
 	})
 }
 
-// TestNoMajority: while batches are under way for minutes, the queue stays
-// bounded, refuses or expires what comes, and all goes on when they end.
-func TestNoMajority(t *testing.T) {
+// TestStalledStore checks that the queue stays bounded while no batch completes, as after a loss of
+// quorum, and that the pool recovers afterwards.
+func TestStalledStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
-		f.inFlight = 4
-		f.held = make(chan func(), 8)
+		f := newFakeStore()
+		f.maxInFlight = 4
+		f.commits = make(chan func(), 8)
 		p := newPool(t, f, func(c *Config) { c.QueueOps = 10 })
-		ended := map[quipu.Code]int{}
-		for range 600 { // ten minutes
+		counts := map[quipu.Code]int{}
+		for range 600 { // one hour
 			s := make([]chan *Submission, 15)
 			for i := range s {
 				s[i] = submit(p, add("a", 1))
 			}
 			if got := p.Stats(); got.InFlight != 4 || got.QueuedOps > 10 {
-				t.Fatalf("under way and waiting: %+v", got)
+				t.Fatalf("got stats %+v, want 4 batches in flight and at most 10 queued operations", got)
 			}
 			time.Sleep(6 * time.Second)
 			for i := range s {
-				ended[(<-s[i]).Results[0].Code]++
+				counts[(<-s[i]).Results[0].Code]++
 			}
 		}
 		want := map[quipu.Code]int{quipu.CodeUnknown: 4, quipu.CodeDeadline: 600 * 10, quipu.CodeBusy: 600*5 - 4}
 		for code, n := range want {
-			if ended[code] != n {
-				t.Errorf("%d submissions ended as %v, want %d", ended[code], code, n)
+			if counts[code] != n {
+				t.Errorf("got %d submissions with code %v, want %d", counts[code], code, n)
 			}
 		}
 		for range 4 {
-			(<-f.held)()
+			(<-f.commits)()
 		}
 		last := submit(p, add("a", 1))
-		(<-f.held)()
+		(<-f.commits)()
 		if s := <-last; s.Results[0].Value != 5 {
-			t.Fatalf("afterwards: %+v", s.Results[0])
+			t.Fatalf("after recovery: got %+v, want value 5", s.Results[0])
 		}
 	})
 }
 
-// TestColdDeadline: a submission that waits for a reader is taken back at its
-// deadline, and when its caller gives up; one that is read for, too.
+// TestColdDeadline checks that cancellation and deadlines apply to cold submissions, both while they
+// wait for a loader and while they are being loaded.
 func TestColdDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
+		f := newFakeStore()
 		f.cold["x"], f.cold["y"] = true, true
 		f.loads = make(chan struct{})
 		p := newPool(t, f, func(c *Config) { c.Readers = 1 })
 		ctx, cancel := context.WithCancel(context.Background())
-		gaveUp := make(chan quipu.Code, 2)
-		for _, name := range []string{"x", "y"} { // one is read for, one waits
+		codes := make(chan quipu.Code, 2)
+		for _, name := range []string{"x", "y"} { // x is being loaded, y waits for the loader
 			go func() {
 				results := make([]quipu.Result, 1)
 				p.Do(ctx, []quipu.Op{add(name, 1)}, nil, results)
-				gaveUp <- results[0].Code
+				codes <- results[0].Code
 			}()
 			synctest.Wait()
 		}
-		began := time.Now()
+		start := time.Now()
 		cancel()
 		for range 2 {
-			if code := <-gaveUp; code != quipu.CodeDeadline {
-				t.Fatalf("one whose caller gave up answered %v", code)
+			if code := <-codes; code != quipu.CodeDeadline {
+				t.Fatalf("canceled submission: got %v, want deadline", code)
 			}
 		}
-		if took := time.Since(began); took > 2*expirePeriod {
-			t.Fatalf("giving up took %v", took)
+		if elapsed := time.Since(start); elapsed > 2*minScanInterval {
+			t.Fatalf("cancellation took %v, want at most %v", elapsed, 2*minScanInterval)
 		}
-		began = time.Now()
-		reading, waiting := submit(p, add("x", 1)), submit(p, add("y", 1))
-		for _, e := range []chan *Submission{reading, waiting} {
+		start = time.Now()
+		loading, waiting := submit(p, add("x", 1)), submit(p, add("y", 1))
+		for _, e := range []chan *Submission{loading, waiting} {
 			if s := <-e; s.Results[0].Code != quipu.CodeDeadline {
-				t.Fatalf("at its deadline one answered %v", s.Results[0].Code)
+				t.Fatalf("expired submission: got %v, want deadline", s.Results[0].Code)
 			}
 		}
-		if took := time.Since(began); took > p.cfg.Deadline+2*expirePeriod {
-			t.Fatalf("a deadline of %v took %v", p.cfg.Deadline, took)
+		if elapsed := time.Since(start); elapsed > p.cfg.Deadline+2*minScanInterval {
+			t.Fatalf("expired after %v, want about %v", elapsed, p.cfg.Deadline)
 		}
 		if len(f.values) != 0 {
-			t.Fatalf("something was applied: %v", f.values)
+			t.Fatalf("got counters %v, want none", f.values)
 		}
 	})
 }
 
-// TestCallsAreReused: a call that ended at its deadline is used again while its
-// first batch is still under way; that one's end is not taken for the new one's.
-func TestCallsAreReused(t *testing.T) {
+// TestReuseAfterDeadline checks that an expired Submission can be reused while its first batch is
+// still in flight, and does not receive that batch's results.
+func TestReuseAfterDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
-		f.inFlight = 2
-		f.held = make(chan func(), 4)
+		f := newFakeStore()
+		f.maxInFlight = 2
+		f.commits = make(chan func(), 4)
 		p := newPool(t, f, nil)
 		s := &Submission{Ops: []quipu.Op{add("a", 1)}}
-		ended := make(chan quipu.Result, 2)
-		s.Done = func(s *Submission) { ended <- s.Results[0] }
+		results := make(chan quipu.Result, 2)
+		s.Done = func(s *Submission) { results <- s.Results[0] }
 		p.Submit(s)
-		if r := <-ended; r.Code != quipu.CodeUnknown {
-			t.Fatalf("at its deadline: %v", r.Code)
+		if r := <-results; r.Code != quipu.CodeUnknown {
+			t.Fatalf("first submission: got %v, want unknown", r.Code)
 		}
 		s.Ops[0] = add("b", 7)
 		p.Submit(s)
-		(<-f.held)()
+		(<-f.commits)()
 		select {
-		case r := <-ended:
-			t.Fatalf("the first batch ended the second submission: %+v", r)
+		case r := <-results:
+			t.Fatalf("the first batch completed the second submission with %+v", r)
 		default:
 		}
-		(<-f.held)()
-		if r := <-ended; r.Value != 7 {
-			t.Fatalf("the second submission got %+v", r)
+		(<-f.commits)()
+		if r := <-results; r.Value != 7 {
+			t.Fatalf("second submission: got %+v, want value 7", r)
 		}
 	})
 }
 
-// TestShutdownWithoutMajority: the pool ends within the time given, and tells
-// who waits what is known.
-func TestShutdownWithoutMajority(t *testing.T) {
+// TestShutdownWithStalledStore checks that Shutdown returns when its context expires, and that each
+// pending submission gets the correct outcome.
+func TestShutdownWithStalledStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
+		f := newFakeStore()
 		f.cold["x"] = true
 		f.loads = make(chan struct{})
-		f.held = make(chan func(), 4)
+		f.commits = make(chan func(), 4)
 		p := newPool(t, f, func(c *Config) { c.Deadline = time.Hour })
-		under, waiting, cold := submit(p, add("a", 1)), submit(p, add("a", 1)), submit(p, add("x", 1))
+		inflight, waiting, cold := submit(p, add("a", 1)), submit(p, add("a", 1)), submit(p, add("x", 1))
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		began := time.Now()
+		start := time.Now()
 		if err := p.Shutdown(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("it answered %v", err)
+			t.Fatalf("Shutdown: got %v, want context.DeadlineExceeded", err)
 		}
-		if took := time.Since(began); took > time.Second+2*expirePeriod {
-			t.Fatalf("it took %v", took)
+		if elapsed := time.Since(start); elapsed > time.Second+2*minScanInterval {
+			t.Fatalf("Shutdown took %v, want about 1s", elapsed)
 		}
 		for _, c := range []struct {
-			what  string
-			ended chan *Submission
-			want  quipu.Outcome
-		}{{"under way", under, quipu.Unknown}, {"waiting", waiting, quipu.NotApplied}, {"cold", cold, quipu.NotApplied}} {
+			name string
+			done chan *Submission
+			want quipu.Outcome
+		}{{"in flight", inflight, quipu.Unknown}, {"queued", waiting, quipu.NotApplied}, {"cold", cold, quipu.NotApplied}} {
 			select {
-			case s := <-c.ended:
+			case s := <-c.done:
 				if got := s.Results[0].Outcome(); got != c.want {
-					t.Errorf("%s: %v, want %v", c.what, got, c.want)
+					t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 				}
 			default:
-				t.Errorf("%s: not told", c.what)
+				t.Errorf("%s: Done was not called", c.name)
 			}
 		}
-		(<-f.held)() // the store ends the batch when it can
+		(<-f.commits)() // the store may complete a batch after Shutdown
 		if err := p.Shutdown(context.Background()); err != nil {
-			t.Fatalf("once more: %v", err)
+			t.Fatalf("second Shutdown: %v", err)
 		}
 	})
 }
 
-// steps is a background.Runner that runs nothing by itself.
-type steps struct {
-	now   time.Time
-	tasks []*step
-	ran   int
+// manualRunner is a background.Runner that runs steps only when the test calls advance.
+type manualRunner struct {
+	now       time.Time
+	tasks     []*manualTask
+	stepCount int
 }
 
-type step struct {
-	steps *steps
-	run   background.Step
-	due   time.Time // zero: never
+type manualTask struct {
+	runner *manualRunner
+	run    background.Step
+	due    time.Time // zero if not scheduled
 }
 
-func (r *steps) Start(_ string, first time.Duration, run background.Step) background.Task {
-	t := &step{steps: r, run: run}
-	t.after(first)
+func (r *manualRunner) Start(_ string, first time.Duration, run background.Step) background.Task {
+	t := &manualTask{runner: r, run: run}
+	t.schedule(first)
 	r.tasks = append(r.tasks, t)
 	return t
 }
 
-func (r *steps) Close() {}
+func (r *manualRunner) Close() {}
 
-func (t *step) Wake() { t.due = t.steps.now }
+func (t *manualTask) Wake() { t.due = t.runner.now }
 
-func (t *step) after(d time.Duration) {
+func (t *manualTask) schedule(d time.Duration) {
 	t.due = time.Time{}
 	if d != background.Never {
-		t.due = t.steps.now.Add(d)
+		t.due = t.runner.now.Add(d)
 	}
 }
 
-// advance moves the clock and runs what is due on the way.
-func (r *steps) advance(d time.Duration) {
+// advance moves the clock forward by d and runs the steps that become due.
+func (r *manualRunner) advance(d time.Duration) {
 	for end := r.now.Add(d); ; {
-		var next *step
+		var next *manualTask
 		for _, t := range r.tasks {
 			if !t.due.IsZero() && !t.due.After(end) && (next == nil || t.due.Before(next.due)) {
 				next = t
@@ -255,52 +255,52 @@ func (r *steps) advance(d time.Duration) {
 		}
 		r.now = next.due
 		next.due = time.Time{}
-		r.ran++
+		r.stepCount++
 		if d := next.run(); next.due.IsZero() {
-			next.after(d)
+			next.schedule(d)
 		}
 	}
 }
 
-// TestOneGoroutine: a simulation runs a whole pool by steps, with a clock of its
-// own, and the pool rests when there is nothing to do.
-func TestOneGoroutine(t *testing.T) {
-	r := &steps{now: time.Unix(1_000_000, 0)}
-	f := newFake()
+// TestManualRunner checks that the pool works on a single goroutine with a virtual clock, as the
+// simulator requires, and that an idle pool runs no steps.
+func TestManualRunner(t *testing.T) {
+	r := &manualRunner{now: time.Unix(1_000_000, 0)}
+	f := newFakeStore()
 	f.cold["x"] = true
-	f.held = make(chan func(), 8)
+	f.commits = make(chan func(), 8)
 	p, err := New(Config{Store: f, Background: r, Now: func() time.Time { return r.now }})
 	if err != nil {
 		t.Fatal(err)
 	}
-	var ended []quipu.Code
+	var codes []quipu.Code
 	send := func(name string) {
-		p.Submit(&Submission{Ops: []quipu.Op{add(name, 1)}, Done: func(s *Submission) { ended = append(ended, s.Results[0].Code) }})
+		p.Submit(&Submission{Ops: []quipu.Op{add(name, 1)}, Done: func(s *Submission) { codes = append(codes, s.Results[0].Code) }})
 	}
-	send("a") // goes at once
-	send("a") // gathers
-	send("x") // is read first
-	(<-f.held)()
+	send("a") // dispatched immediately
+	send("a") // queued
+	send("x") // needs a load
+	(<-f.commits)()
 	r.advance(0)
-	(<-f.held)()
+	(<-f.commits)()
 	r.advance(0)
-	(<-f.held)()
+	(<-f.commits)()
 	r.advance(time.Hour)
-	if len(ended) != 3 || f.values["a"] != 2 || f.values["x"] != 1 {
-		t.Fatalf("ended %v, values %v", ended, f.values)
+	if len(codes) != 3 || f.values["a"] != 2 || f.values["x"] != 1 {
+		t.Fatalf("got codes %v and counters %v, want 3 codes, a=2 and x=1", codes, f.values)
 	}
-	ran := r.ran
-	if r.advance(24 * time.Hour); r.ran != ran {
-		t.Fatalf("an idle pool ran %d steps in a day", r.ran-ran)
+	stepsBefore := r.stepCount
+	if r.advance(24 * time.Hour); r.stepCount != stepsBefore {
+		t.Fatalf("idle pool ran %d steps in a day, want 0", r.stepCount-stepsBefore)
 	}
 	send("a")
 	send("a")
-	if r.advance(p.cfg.Deadline - 1); len(ended) != 3 {
-		t.Fatalf("before the deadline: %v", ended[3:])
+	if r.advance(p.cfg.Deadline - 1); len(codes) != 3 {
+		t.Fatalf("before the deadline: got codes %v, want none", codes[3:])
 	}
-	if r.advance(expirePeriod); len(ended) != 5 || ended[3] != quipu.CodeDeadline || ended[4] != quipu.CodeUnknown {
-		t.Fatalf("at the deadline: %v", ended[3:])
+	if r.advance(minScanInterval); len(codes) != 5 || codes[3] != quipu.CodeDeadline || codes[4] != quipu.CodeUnknown {
+		t.Fatalf("after the deadline: got codes %v, want [deadline unknown]", codes[3:])
 	}
-	(<-f.held)()
+	(<-f.commits)()
 	p.Close()
 }

@@ -7,36 +7,36 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// call is a submission of a caller that waits for it.
+// call is a reusable Submission for Do.
 type call struct {
 	Submission
-	ended chan struct{} // holds one
+	done chan struct{} // buffered, so that Done does not block
 }
 
 func newCall() any {
-	c := &call{ended: make(chan struct{}, 1)}
-	c.Done = func(*Submission) { c.ended <- struct{}{} }
+	c := &call{done: make(chan struct{}, 1)}
+	c.Done = func(*Submission) { c.done <- struct{}{} }
 	return c
 }
 
-// Do submits the operations and waits for their results, which it writes to
-// results (of the length of ops). The submission's end, whatever it is, is in
-// the results' codes. If ctx ends first the operations are taken back where
-// they still wait (CodeDeadline, not applied); else they answer CodeUnknown,
-// while their batch goes on to its definite end. Do returns a little later than
-// ctx ends, so that ops is the caller's again. groups may be nil.
+// Do submits ops, waits for them and fills in results, which must have the same length as ops.
+// Failures are reported in the result codes. groups may be nil.
+//
+// If ctx is canceled first, the operations fail with CodeDeadline if they are still queued, or with
+// CodeUnknown if their batch is in flight. Do may return slightly after the cancellation, because it
+// waits until the pool no longer uses ops.
 func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
 	c := p.calls.Get().(*call)
 	c.Ops, c.Groups = ops, groups
 	c.Deadline, _ = ctx.Deadline()
 	p.Submit(&c.Submission)
 	select {
-	case <-c.ended:
+	case <-c.done:
 	default:
 		select {
-		case <-c.ended:
+		case <-c.done:
 		case <-ctx.Done():
-			p.giveUp(&c.Submission, c.ended)
+			p.cancel(&c.Submission, c.done)
 		}
 	}
 	copy(results, c.Results)
@@ -45,10 +45,10 @@ func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, res
 
 func (p *Pool) release(c *call) {
 	c.Ops, c.Groups = nil, nil
-	if cap(c.Results) > maxKeptResults {
+	if cap(c.Results) > maxRetainedResults {
 		c.Results, c.hashes, c.hints = nil, nil, nil
 	}
 	p.calls.Put(c)
 }
 
-const maxKeptResults = 16 << 10
+const maxRetainedResults = 16 << 10

@@ -7,61 +7,59 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// alarm says when the expirer looks for submissions whose deadline has passed.
-// It is due at the earliest deadline of all that waited when it looked last, or
-// came since: mostly that submission has long ended then, so that the expirer
-// works once in the time of a deadline, and not at all when nothing comes.
-type alarm struct {
-	due    time.Duration // background.Never: nothing waits
-	looked time.Duration // when it looked last
-	// quit are submissions whose callers wait no longer, though their deadline
-	// has not passed.
-	quit map[*Submission]struct{}
+// expirySchedule determines when the expirer next scans for expired submissions.
+//
+// A scan is due at the earliest deadline found by the previous scan or added since. Completing a
+// submission does not postpone it. A healthy pool therefore scans about once per Config.Deadline, and
+// an idle pool does not scan at all.
+type expirySchedule struct {
+	nextScan time.Duration // background.Never if no scan is scheduled
+	lastScan time.Duration
+	// canceled holds the submissions whose context was canceled. They expire at the next scan.
+	canceled map[*Submission]struct{}
 }
 
-// expirePeriod is the least time between two looks, and so how late a deadline
-// may be noticed.
-const expirePeriod = 20 * time.Millisecond
+// minScanInterval is the minimum time between scans. A submission can expire this much too late.
+const minScanInterval = 20 * time.Millisecond
 
-// arm sees to it that the expirer looks at that time. Whoever puts a submission
-// where the expirer finds it calls it. p.mu is held.
-func (p *Pool) arm(until time.Duration) {
-	if p.hurried {
-		until = 0
+// scheduleExpiry ensures that the expirer scans at the given deadline. It must be called whenever a
+// submission becomes visible to the expirer. The caller must hold p.mu.
+func (p *Pool) scheduleExpiry(deadline time.Duration) {
+	if p.aborted {
+		deadline = 0
 	}
-	if until >= p.alarm.due {
+	if deadline >= p.expiry.nextScan {
 		return
 	}
-	if at := max(until, p.alarm.looked+expirePeriod); at < p.alarm.due {
-		p.alarm.due = at
+	if scanTime := max(deadline, p.expiry.lastScan+minScanInterval); scanTime < p.expiry.nextScan {
+		p.expiry.nextScan = scanTime
 		p.expirer.Wake()
 	}
 }
 
-// expire is the expirer's step: it ends the wait of submissions whose deadline
-// has passed. What is in no batch was not applied; for the rest the outcome is
-// unknown to the caller, while its batch goes on.
+// expire is the expirer's step. It fails the submissions whose deadline has passed. A queued
+// submission is not applied. An in-flight submission has an unknown outcome, and its batch continues.
 func (p *Pool) expire() time.Duration {
 	now := p.now()
-	var late, lost []*Submission
+	var queued, inflight []*Submission
 	p.mu.Lock()
-	if now >= p.alarm.due {
-		late, lost = p.overdue(now)
+	if now >= p.expiry.nextScan {
+		queued, inflight = p.collectExpired(now)
 	}
-	due, code := p.alarm.due, quipu.CodeDeadline
-	if p.hurried {
+	due, code := p.expiry.nextScan, quipu.CodeDeadline
+	if p.aborted {
 		code = quipu.CodeNotReady
 	}
 	p.mu.Unlock()
-	for _, s := range late {
-		p.refuse(s, code)
+	for _, s := range queued {
+		p.completeWithCode(s, code)
 	}
-	for _, s := range lost {
-		p.refuse(s, quipu.CodeUnknown)
+	for _, s := range inflight {
+		p.completeWithCode(s, quipu.CodeUnknown)
 	}
-	if n := len(late) + len(lost); n > 0 {
+	if n := len(queued) + len(inflight); n > 0 {
 		p.mu.Lock()
-		p.told(n)
+		p.markCompleted(n)
 		p.mu.Unlock()
 	}
 	if due == background.Never {
@@ -70,65 +68,64 @@ func (p *Pool) expire() time.Duration {
 	return due - now
 }
 
-// overdue takes out all that waits no longer: late in the queues, lost in
-// batches. It sets the alarm anew. p.mu is held.
-func (p *Pool) overdue(now time.Duration) (late, lost []*Submission) {
+// collectExpired removes expired submissions from the queues, claims expired submissions in in-flight
+// batches, and schedules the next scan. The caller must hold p.mu.
+func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission) {
 	next := background.Never
-	over := func(s *Submission, until time.Duration) bool {
-		if until <= now || p.hurried {
+	expired := func(s *Submission, deadline time.Duration) bool {
+		if deadline <= now || p.aborted {
 			return true
 		}
-		if len(p.alarm.quit) > 0 {
-			if _, quit := p.alarm.quit[s]; quit {
+		if len(p.expiry.canceled) > 0 {
+			if _, canceled := p.expiry.canceled[s]; canceled {
 				return true
 			}
 		}
-		next = min(next, until)
+		next = min(next, deadline)
 		return false
 	}
-	late = p.cold.removeIf(over, p.queue.removeIf(over, nil))
-	for _, s := range late {
-		p.left(len(s.Ops), s.bytes)
+	queued = p.cold.removeIf(expired, p.queue.removeIf(expired, nil))
+	for _, s := range queued {
+		p.releaseQueueSpace(len(s.Ops), s.bytes)
 	}
-	for _, r := range p.readers {
-		if r.s != nil && over(r.s, r.s.until) {
-			r.cancel() // the reader ends it
+	for _, r := range p.loaders {
+		if r.current != nil && expired(r.current, r.current.expiresAt) {
+			r.cancel() // the loader fails the submission
 		}
 	}
-	for _, f := range p.flying {
-		for i := range f.riders {
-			if r := &f.riders[i]; r.waits() && over(r.s, r.until) && r.end() {
-				lost = append(lost, r.s)
+	for _, f := range p.inflight {
+		for i := range f.waiters {
+			if r := &f.waiters[i]; r.pending() && expired(r.s, r.deadline) && r.claim() {
+				inflight = append(inflight, r.s)
 			}
 		}
 	}
-	if len(p.alarm.quit) > 0 {
-		next = now // one may have been on its way into a batch
+	if len(p.expiry.canceled) > 0 {
+		next = now // rescan: a canceled submission may be in a batch that is being built
 	}
-	p.alarm.looked = now
-	p.alarm.due = max(next, now+expirePeriod)
-	return late, lost
+	p.expiry.lastScan = now
+	p.expiry.nextScan = max(next, now+minScanInterval)
+	return queued, inflight
 }
 
-// giveUp ends a submission soon whose caller waits no longer, and returns when
-// ended tells that it has.
-func (p *Pool) giveUp(s *Submission, ended <-chan struct{}) {
+// cancel makes s expire at the next scan and waits for its completion signal on done.
+func (p *Pool) cancel(s *Submission, done <-chan struct{}) {
 	p.mu.Lock()
-	p.alarm.quit[s] = struct{}{}
-	p.arm(0)
+	p.expiry.canceled[s] = struct{}{}
+	p.scheduleExpiry(0)
 	p.mu.Unlock()
-	<-ended
+	<-done
 	p.mu.Lock()
-	delete(p.alarm.quit, s)
+	delete(p.expiry.canceled, s)
 	p.mu.Unlock()
 }
 
-// hurry ends all that is open; what is on its way from one place to another ends
-// when it gets there.
-func (p *Pool) hurry() {
+// abort expires all pending submissions. Submissions in a batch that is being built expire once the
+// batch is registered.
+func (p *Pool) abort() {
 	p.mu.Lock()
-	p.hurried = true
-	p.alarm.due = 0
+	p.aborted = true
+	p.expiry.nextScan = 0
 	p.mu.Unlock()
 	p.expire()
 }

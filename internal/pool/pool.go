@@ -1,45 +1,38 @@
-// Package pool is group commit: it gathers the submissions of many callers
-// into batches, hands each batch to the store, and gives every caller the
-// results of its own operations.
+// Package pool implements group commit. It combines submissions from many callers into batches, passes
+// each batch to the store, and returns each caller's results.
 //
-// While one batch is on its way to the disk the next gathers. It leaves when there is
-// room, unless the callers of the last one are just coming back (gather.go). Plain adds on
-// one counter fold into one record, so that a hot counter costs one record a batch and
-// thousands of increments share one write.
+// New submissions queue up while a batch is being committed. The next batch is sent as soon as the
+// store has capacity, or after a short delay if more callers are expected (linger.go). Plain adds to
+// the same counter are coalesced, so a hot counter costs one record per batch. A submission is cold if
+// its data must first be loaded from disk.
 //
 // Invariants:
 //
-//  1. Every submission ends once: applied or refused operation by operation, or
-//     refused as a whole (not applied), or unknown.
-//  2. A submission is in one batch, whole and in order. Submissions are taken
-//     in the order of their arrival, except that one whose names must be read
-//     from disk first is overtaken; a caller that needs its own order keeps
-//     one submission under way.
-//  3. Once in a batch a submission's memory is no longer referred to: the
-//     caller may be told unknown at its deadline while the batch goes on to
-//     its definite end, however long that takes.
-//  4. What waits is bounded in operations and bytes; beyond it, submissions are
-//     refused as busy, which is not applied.
-//  5. Batches are handed to the store one after the other, and no more of them
-//     are under way than it allows at that moment. They may end in any order, on
-//     any goroutine.
+//  1. Every submission completes exactly once. Either each operation gets its own result, or the whole
+//     submission is rejected (not applied), or its outcome is unknown.
+//  2. A submission is never split across batches. Submissions are batched in arrival order, except
+//     that a cold submission can be overtaken. A caller that needs ordering must wait for each
+//     submission before it sends the next.
+//  3. A batch holds copies of the operations. A submission can therefore expire with an unknown
+//     outcome, and be reused, while its batch is still in flight.
+//  4. The queue is limited in operations and bytes. Excess submissions fail with CodeBusy.
+//  5. Batches are passed to the store one at a time, within its current MaxInFlight. They may complete
+//     in any order and on any goroutine.
 //
-// One submission, step by step (drive.go, flight.go):
+// A submission goes through these steps (dispatch.go, inflight.go):
 //
-//  1. Submit queues it, or refuses it. If nobody drives and the store takes
-//     another batch, the submitting goroutine drives.
-//  2. The driver takes all that waits, as much as one entry may hold. What has
-//     names on disk goes to the readers (reader.go), and waits again after it.
-//  3. The rest is copied into a batch, which the store may write and apply on
-//     this very goroutine: nobody stands between a caller and the store.
-//  4. Whoever ends the batch gives each caller its results.
-//  5. A driver drives one batch. If more has come in it wakes the committer, so
-//     that nobody works for others for long; so does the end of a batch that
-//     others waited for.
+//  1. Submit queues or rejects it. If the store has capacity and no other goroutine is dispatching,
+//     the calling goroutine becomes the dispatcher.
+//  2. The dispatcher dequeues as many submissions as fit in one log entry. Cold submissions go to the
+//     loaders (loader.go), which requeue them after the load.
+//  3. The dispatcher copies the rest into a batch and submits it. The store may write and apply the
+//     batch on the same goroutine, which avoids a context switch.
+//  4. The goroutine that completes the batch delivers the results.
+//  5. If submissions remain queued after a dispatch or a completion, the committer task is woken to
+//     dispatch them. A caller thus never dispatches more than one batch.
 //
-// Committer, readers and expirer (expire.go) are tasks of a background.Runner.
-// They rest while there is nothing for them: an idle pool costs nothing. A mutex
-// guards the queue; it is never held during a call to the store or to a caller.
+// The committer, the loaders and the expirer (expire.go) are tasks of a background.Runner, and do not
+// run while the pool is idle. Pool.mu is never held during a call to the store or a callback.
 package pool
 
 import (
@@ -57,53 +50,52 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Config is what a Pool is made of. Only Store is required.
+// Config configures a Pool. Only Store is required.
 type Config struct {
 	Store store.Store
-	// Background runs the pool's tasks and must outlive the pool; if nil, the
-	// pool has goroutines of its own, which end with it.
+	// Background runs the pool's tasks and must outlive the pool. If it is nil, the pool starts its
+	// own goroutines and stops them in Shutdown.
 	Background background.Runner
-	// QueueOps and QueueBytes bound what waits; EntryBytes bounds a batch.
+	// QueueOps and QueueBytes limit the queue, and EntryBytes limits a batch. The defaults are in
+	// package limit.
 	QueueOps, QueueBytes, EntryBytes int
-	// Deadline ends the wait of submissions that name none.
+	// Deadline is the timeout for submissions that have no deadline (default limit.Deadline).
 	Deadline time.Duration
-	// Readers is how many submissions with cold names are read for at once.
+	// Loaders is the maximum number of concurrent Store.Load calls (default 4).
 	Readers int
-	// Meter, if there is one, has its own operations in every batch.
+	// Meter, if not nil, can add operations to every batch.
 	Meter Meter
-	// Observe, if not nil, is told of each finished batch, perhaps of several at
-	// once.
-	Observe func(ops, records, bytes int, took time.Duration)
-	// Now is the clock of deadlines, time.Now if nil.
+	// Observe, if not nil, is called for each completed batch, possibly concurrently.
+	Observe func(ops, records, bytes int, latency time.Duration)
+	// Now is the clock used for deadlines (default time.Now).
 	Now    func() time.Time
 	Logger *slog.Logger
 }
 
-// Meter adds operations of the node's own to batches, so that figures about
-// writes are committed with the very writes they count.
+// Meter adds node counter updates to batches, so that write statistics are committed together with the
+// writes that they count.
 type Meter interface {
-	// Append may add records to the batch, which holds so many requests and
-	// operations of callers. It is called for one batch at a time.
+	// Append may add records to b, which holds the given number of client requests and operations.
+	// Calls to Append are serialized.
 	Append(b *store.Batch, requests, ops int)
-	// Done tells that a batch has ended, before any of its callers is told;
-	// b.Code says how, and the numbers are those of its Append. Batches may end
-	// in any order, several at once.
+	// Done is called when b has completed, before its results are delivered. b.Code holds the batch's
+	// status, and the counts are those passed to Append. Calls may be concurrent and out of order.
 	Done(b *store.Batch, requests, ops int)
 }
 
-func (c *Config) defaults() error {
+func (c *Config) setDefaults() error {
 	if c.Store == nil {
-		return errors.New("pool: no store")
+		return errors.New("pool: Config.Store is required")
 	}
-	c.QueueOps = positive(c.QueueOps, limit.QueueOps)
-	c.QueueBytes = positive(c.QueueBytes, limit.QueueBytes)
-	c.EntryBytes = positive(c.EntryBytes, limit.EntryBytes)
-	c.Readers = positive(c.Readers, 4)
+	c.QueueOps = positiveOr(c.QueueOps, limit.QueueOps)
+	c.QueueBytes = positiveOr(c.QueueBytes, limit.QueueBytes)
+	c.EntryBytes = positiveOr(c.EntryBytes, limit.EntryBytes)
+	c.Readers = positiveOr(c.Readers, 4)
 	if c.Deadline <= 0 {
 		c.Deadline = limit.Deadline
 	}
 	if c.Meter != nil && c.EntryBytes <= meterBytes {
-		return fmt.Errorf("pool: an entry of %d bytes holds no more than the node's own figures, %d", c.EntryBytes, meterBytes)
+		return fmt.Errorf("pool: EntryBytes is %d, must exceed the %d bytes reserved for node counters", c.EntryBytes, meterBytes)
 	}
 	if c.Now == nil {
 		c.Now = time.Now
@@ -114,132 +106,132 @@ func (c *Config) defaults() error {
 	return nil
 }
 
-func positive(n, otherwise int) int {
+func positiveOr(n, fallback int) int {
 	if n > 0 {
 		return n
 	}
-	return otherwise
+	return fallback
 }
 
-// Pool is the group commit in front of one store. All methods are safe for
-// concurrent use.
+// Pool performs group commit for one store. All methods are safe for concurrent use.
 type Pool struct {
 	cfg     Config
 	store   store.Store
 	started time.Time
-	// entryBytes is what submissions may take of an entry.
-	entryBytes int
-	own        background.Runner // nil if the runner is not the pool's
-	committer  background.Task
-	expirer    background.Task
-	readers    []*reader
-	calls      sync.Pool // of Do
+	// entryBytes is the space available to submissions in one log entry.
+	entryBytes  int
+	ownedRunner background.Runner // nil if Config.Background is set
+	committer   background.Task
+	expirer     background.Task
+	loaders     []*loader
+	calls       sync.Pool // *call values for Do
 
-	grown atomic.Uint32 // how often the store has told of more room
+	capacityVersion atomic.Uint32 // incremented by each capacity notification from the store
 
-	mu      sync.Mutex
-	queue   queue
-	cold    queue // names must be read first
-	waiting waiting
-	open    int       // submissions accepted whose Done has not returned
-	driving bool      // a batch is being formed and handed to the store
-	watched bool      // the committer will drive on by itself
-	gather  gather    // whether the next one is held back
-	flying  []*flight // batches under way
-	free    []*flight
-	resting []*reader
-	alarm   alarm
-	closed  bool
-	hurried bool          // all that is open ends as soon as it can
-	ended   chan struct{} // closed once nothing is open, nor will be
+	mu                 sync.Mutex // guards this group of fields
+	queue              queue
+	cold               queue // submissions waiting for a loader
+	usage              queueUsage
+	pending            int  // accepted submissions whose Done has not returned
+	dispatching        bool // a goroutine is building or submitting a batch
+	committerScheduled bool // the committer will run again without another Wake
+	linger             linger
+	inflight           []*inflightBatch
+	free               []*inflightBatch // for reuse
+	idleLoaders        []*loader
+	expiry             expirySchedule
+	closed             bool
+	aborted            bool          // Shutdown timed out, so all submissions expire immediately
+	drained            chan struct{} // closed when the pool is closed and pending is 0
 
 	stats counters
 }
 
-// waiting is what counts against the queue's bounds.
-type waiting struct{ ops, bytes int }
+// queueUsage is the total size of the accepted submissions that are not yet in a batch.
+type queueUsage struct{ ops, bytes int }
 
-// New starts a pool in front of cfg.Store.
+// New starts a pool for cfg.Store. The caller must call Close or Shutdown.
 func New(cfg Config) (*Pool, error) {
-	if err := cfg.defaults(); err != nil {
+	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	p := &Pool{cfg: cfg, store: cfg.Store, started: cfg.Now(), ended: make(chan struct{})}
+	p := &Pool{cfg: cfg, store: cfg.Store, started: cfg.Now(), drained: make(chan struct{})}
 	p.entryBytes = cfg.EntryBytes
 	if cfg.Meter != nil {
 		p.entryBytes -= meterBytes
 	}
 	p.calls.New = newCall
-	p.alarm = alarm{due: background.Never, quit: make(map[*Submission]struct{})}
+	p.expiry = expirySchedule{nextScan: background.Never, canceled: make(map[*Submission]struct{})}
 	runner := cfg.Background
 	if runner == nil {
-		p.own = background.Goroutines()
-		runner = p.own
+		p.ownedRunner = background.Goroutines()
+		runner = p.ownedRunner
 	}
 	p.committer = runner.Start("pool: commit", background.Never, p.commit)
 	if s, ok := cfg.Store.(store.Roomy); ok {
 		s.OnRoom(func() {
-			p.grown.Add(1)
+			p.capacityVersion.Add(1)
 			p.committer.Wake()
 		})
 	}
 	p.expirer = runner.Start("pool: expire", background.Never, p.expire)
 	for i := range cfg.Readers {
-		r := &reader{pool: p}
-		r.task = runner.Start(fmt.Sprintf("pool: read %d", i), background.Never, r.read)
-		p.readers = append(p.readers, r)
-		p.resting = append(p.resting, r)
+		l := &loader{pool: p}
+		l.task = runner.Start(fmt.Sprintf("pool: load %d", i), background.Never, l.step)
+		p.loaders = append(p.loaders, l)
+		p.idleLoaders = append(p.idleLoaders, l)
 	}
 	return p, nil
 }
 
-// now is the pool's clock: the time since it was started.
+// now returns the time since the pool started. All internal deadlines use this clock.
 func (p *Pool) now() time.Duration { return p.cfg.Now().Sub(p.started) }
 
-// Submit hands one submission to the pool; see Submission.
+// Submit queues s, and may commit a batch on the calling goroutine. See [Submission] for how results
+// are delivered.
 func (p *Pool) Submit(s *Submission) {
 	now := p.now()
 	s.prepare()
-	s.until = p.until(s, now)
-	room := p.room()
+	s.expiresAt = p.deadlineFor(s, now)
+	maxInFlight := p.storeCapacity()
 	p.mu.Lock()
 	if code, queued := p.admit(s); !queued {
 		p.mu.Unlock()
-		p.refuse(s, code)
+		p.completeWithCode(s, code)
 		return
 	}
-	p.goOn(p.drive(now, room))
+	p.scheduleCommitter(p.dispatch(now, maxInFlight))
 }
 
-// SubmitAll hands several submissions to the pool, which commits them together
-// where they fit into one batch.
+// SubmitAll is like Submit for several submissions. They share a batch if they fit.
 func (p *Pool) SubmitAll(ss []*Submission) {
 	now := p.now()
 	for _, s := range ss {
 		s.prepare()
-		s.until = p.until(s, now)
+		s.expiresAt = p.deadlineFor(s, now)
 	}
-	room := p.room()
+	maxInFlight := p.storeCapacity()
 	p.mu.Lock()
 	for _, s := range ss {
 		if code, queued := p.admit(s); !queued {
 			p.mu.Unlock()
-			p.refuse(s, code)
+			p.completeWithCode(s, code)
 			p.mu.Lock()
 		}
 	}
-	p.goOn(p.drive(now, room))
+	p.scheduleCommitter(p.dispatch(now, maxInFlight))
 }
 
-// until tells when the wait for a submission ends.
-func (p *Pool) until(s *Submission, now time.Duration) time.Duration {
+// deadlineFor returns the deadline of s on the pool's clock.
+func (p *Pool) deadlineFor(s *Submission, now time.Duration) time.Duration {
 	if s.Deadline.IsZero() {
 		return now + p.cfg.Deadline
 	}
 	return s.Deadline.Sub(p.started)
 }
 
-// admit queues a submission, or tells how it ends at once. p.mu is held.
+// admit queues s, or returns the code with which s must complete immediately. The caller must hold
+// p.mu.
 func (p *Pool) admit(s *Submission) (code quipu.Code, queued bool) {
 	switch {
 	case len(s.Ops) == 0:
@@ -248,109 +240,108 @@ func (p *Pool) admit(s *Submission) (code quipu.Code, queued bool) {
 		return quipu.CodeNotReady, false
 	case s.bytes > p.entryBytes || s.bytes > p.cfg.QueueBytes || len(s.Ops) > p.cfg.QueueOps:
 		return quipu.CodeTooLarge, false // it would never fit
-	case p.waiting.ops+len(s.Ops) > p.cfg.QueueOps || p.waiting.bytes+s.bytes > p.cfg.QueueBytes:
+	case p.usage.ops+len(s.Ops) > p.cfg.QueueOps || p.usage.bytes+s.bytes > p.cfg.QueueBytes:
 		return quipu.CodeBusy, false
 	}
-	p.waiting.ops += len(s.Ops)
-	p.waiting.bytes += s.bytes
-	p.open++
+	p.usage.ops += len(s.Ops)
+	p.usage.bytes += s.bytes
+	p.pending++
 	p.queue.push(s)
-	p.arm(s.until)
+	p.scheduleExpiry(s.expiresAt)
 	return quipu.CodeOK, true
 }
 
-// refuse ends a submission that is in no batch, or whose batch is not waited
-// for: with CodeOK an empty one.
-func (p *Pool) refuse(s *Submission, code quipu.Code) {
-	p.stats.refused(code, len(s.Ops))
-	s.fill(code)
+// completeWithCode completes s with the same code for every operation. The code is a failure unless s
+// is empty.
+func (p *Pool) completeWithCode(s *Submission, code quipu.Code) {
+	p.stats.recordFailure(code, len(s.Ops))
+	s.fillResults(code)
 	s.Done(s)
 }
 
-// left takes what no longer waits out of what counts against the bounds. p.mu
-// is held.
-func (p *Pool) left(ops, bytes int) {
-	p.waiting.ops -= ops
-	p.waiting.bytes -= bytes
+// releaseQueueSpace accounts for submissions that have left the queues. The caller must hold p.mu.
+func (p *Pool) releaseQueueSpace(ops, bytes int) {
+	p.usage.ops -= ops
+	p.usage.bytes -= bytes
 }
 
-// told counts accepted submissions whose Done has returned. p.mu is held.
-func (p *Pool) told(n int) {
-	p.open -= n
-	if !p.closed || p.open > 0 {
+// markCompleted records that Done has returned for n accepted submissions. The caller must hold p.mu.
+func (p *Pool) markCompleted(n int) {
+	p.pending -= n
+	if !p.closed || p.pending > 0 {
 		return
 	}
 	select {
-	case <-p.ended:
+	case <-p.drained:
 	default:
-		close(p.ended)
+		close(p.drained)
 	}
 }
 
-// Close is Shutdown without a bound of its own: it takes as long as the last
-// deadline of a caller.
+// Close calls Shutdown without a timeout. It can block until the last submission's deadline.
 func (p *Pool) Close() { p.Shutdown(context.Background()) }
 
-// Shutdown refuses what comes from now on and returns when every submission has
-// ended. When ctx ends first, what still waits is refused as not applied, what
-// is under way is unknown to its callers, and the answer is the error of ctx. A
-// batch that no caller waits for any more may still be under way at the return:
-// it is the store's to end. Only a store that does not return from Submit or
-// Load holds Shutdown up.
+// Shutdown rejects new submissions and waits for pending submissions to complete. If ctx is done
+// first, queued submissions fail as not applied, in-flight submissions fail as unknown, and the
+// returned error wraps ctx.Err(). Only a store that blocks in Submit or Load can delay Shutdown
+// further.
 //
-// It may be called several times.
+// Batches without waiters may still be in flight when Shutdown returns. Shutdown may be called more
+// than once.
 func (p *Pool) Shutdown(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true
-	p.told(0)
+	p.markCompleted(0)
 	p.mu.Unlock()
 	var err error
 	select {
-	case <-p.ended:
+	case <-p.drained:
 	default:
 		select {
-		case <-p.ended:
+		case <-p.drained:
 		case <-ctx.Done():
-			err = fmt.Errorf("pool: callers were still waiting: %w", ctx.Err())
-			p.hurry()
-			<-p.ended
+			err = fmt.Errorf("pool: shutdown aborted pending submissions: %w", ctx.Err())
+			p.abort()
+			<-p.drained
 		}
 	}
-	if p.own != nil {
-		p.own.Close()
+	if p.ownedRunner != nil {
+		p.ownedRunner.Close()
 	}
 	return err
 }
 
-// The pool has no part in reads: the methods below are the store's.
+// Reads bypass the queue. The following methods delegate to the store.
 
-// Stale is store.Store.Stale.
+// Stale calls [store.Store.Stale].
 func (p *Pool) Stale() (store.Reader, time.Duration) { return p.store.Stale() }
 
-// WhenCurrent is store.Store.WhenCurrent.
-func (p *Pool) WhenCurrent(within time.Duration, done func(error)) { p.store.WhenCurrent(within, done) }
+// WhenCurrent calls [store.Store.WhenCurrent].
+func (p *Pool) WhenCurrent(timeout time.Duration, done func(error)) {
+	p.store.WhenCurrent(timeout, done)
+}
 
-// TryRead is store.Reader.TryRead.
+// TryRead implements [store.Reader].
 func (p *Pool) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 	return p.store.TryRead(ops, results)
 }
 
-// Read is store.Reader.Read.
+// Read implements [store.Reader].
 func (p *Pool) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
 	return p.store.Read(ctx, ops, results)
 }
 
-// List is store.Reader.List.
+// List implements [store.Reader].
 func (p *Pool) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
 	return p.store.List(ctx, req)
 }
 
-// Size is store.Reader.Size.
+// Size implements [store.Reader].
 func (p *Pool) Size(ctx context.Context, tenant string) (int64, error) {
 	return p.store.Size(ctx, tenant)
 }
 
-// Random is store.Reader.Random.
+// Random implements [store.Reader].
 func (p *Pool) Random(ctx context.Context, tenant string) (string, bool, error) {
 	return p.store.Random(ctx, tenant)
 }

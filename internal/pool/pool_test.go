@@ -17,26 +17,28 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is a store of counters in a map. It answers at once on the caller's
-// goroutine, or, with held, when the test lets a batch go.
-type fake struct {
-	store.Store // the methods that no test calls
+// fakeStore keeps counters in a map. By default, Submit completes a batch synchronously. If commits is
+// not nil, Submit instead sends it a function that applies and completes the batch.
+type fakeStore struct {
+	store.Store // nil; supplies the methods that the tests do not call
 
-	mu       sync.Mutex
-	values   map[string]int64
-	cold     map[string]bool
-	batches  []int // operations of each batch
-	code     quipu.Code
-	held     chan func()
-	inFlight int
-	loads    chan struct{} // Load waits for one
+	mu          sync.Mutex
+	values      map[string]int64
+	cold        map[string]bool
+	batchSizes  []int // number of operations in each applied batch
+	code        quipu.Code
+	commits     chan func()
+	maxInFlight int
+	loads       chan struct{} // if not nil, Load blocks until it receives a value
 }
 
-func newFake() *fake { return &fake{values: map[string]int64{}, cold: map[string]bool{}, inFlight: 1} }
+func newFakeStore() *fakeStore {
+	return &fakeStore{values: map[string]int64{}, cold: map[string]bool{}, maxInFlight: 1}
+}
 
-func (f *fake) MaxInFlight() int { return f.inFlight }
+func (f *fakeStore) MaxInFlight() int { return f.maxInFlight }
 
-func (f *fake) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool {
+func (f *fakeStore) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range ops {
@@ -47,7 +49,7 @@ func (f *fake) Resident(ops []quipu.Op, _ []uint64, _ []uint32) bool {
 	return true
 }
 
-func (f *fake) Load(ctx context.Context, ops []quipu.Op) error {
+func (f *fakeStore) Load(ctx context.Context, ops []quipu.Op) error {
 	if f.loads != nil {
 		select {
 		case <-f.loads:
@@ -63,10 +65,10 @@ func (f *fake) Load(ctx context.Context, ops []quipu.Op) error {
 	return nil
 }
 
-func (f *fake) Submit(b *store.Batch, done func(*store.Batch)) {
+func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	apply := func() {
 		f.mu.Lock()
-		f.batches = append(f.batches, b.Ops)
+		f.batchSizes = append(f.batchSizes, b.Ops)
 		b.Code = f.code
 		for i := range b.Records {
 			r := &b.Records[i]
@@ -77,7 +79,7 @@ func (f *fake) Submit(b *store.Batch, done func(*store.Batch)) {
 				sum += run.Delta * int64(run.Times)
 			}
 			if f.code == quipu.CodeOK {
-				f.values[strings.Clone(r.Op.Name)] += sum // the batch is used again
+				f.values[strings.Clone(r.Op.Name)] += sum // clone, because the batch's memory is reused
 			}
 			rr.Value, rr.Delta = rr.Old+sum, r.Op.Value
 			b.Results = append(b.Results, rr)
@@ -85,8 +87,8 @@ func (f *fake) Submit(b *store.Batch, done func(*store.Batch)) {
 		f.mu.Unlock()
 		done(b)
 	}
-	if f.held != nil {
-		f.held <- apply
+	if f.commits != nil {
+		f.commits <- apply
 		return
 	}
 	apply()
@@ -110,42 +112,42 @@ func add(name string, delta int64) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: delta}
 }
 
-// submit hands in one submission and returns a channel that gets it at its end.
+// submit submits ops and returns a channel that receives the completed submission.
 func submit(p *Pool, ops ...quipu.Op) chan *Submission {
-	ended := make(chan *Submission, 1)
-	p.Submit(&Submission{Ops: ops, Done: func(s *Submission) { ended <- s }})
-	return ended
+	done := make(chan *Submission, 1)
+	p.Submit(&Submission{Ops: ops, Done: func(s *Submission) { done <- s }})
+	return done
 }
 
-// TestEveryCallerItsOwnValue: many callers on one counter each see a value of
-// their own, and the values are 1 to n.
-func TestEveryCallerItsOwnValue(t *testing.T) {
+// TestConcurrentAddsReturnDistinctValues checks that n concurrent increments of one counter return the
+// values 1 to n.
+func TestConcurrentAddsReturnDistinctValues(t *testing.T) {
 	for _, async := range []bool{false, true} {
 		t.Run(fmt.Sprintf("async=%v", async), func(t *testing.T) {
-			f := newFake()
+			f := newFakeStore()
 			if async {
-				f.held = make(chan func())
+				f.commits = make(chan func())
 				go func() {
-					for apply := range f.held {
+					for apply := range f.commits {
 						apply()
 					}
 				}()
-				defer close(f.held)
+				defer close(f.commits)
 			}
 			p := newPool(t, f, nil)
 			defer p.Close()
-			const callers, each = 16, 500
-			seen := make([]bool, callers*each+1)
+			const callers, addsPerCaller = 16, 500
+			seen := make([]bool, callers*addsPerCaller+1)
 			var mu sync.Mutex
 			var wg sync.WaitGroup
 			for range callers {
 				wg.Go(func() {
 					results := make([]quipu.Result, 1)
-					for range each {
+					for range addsPerCaller {
 						p.Do(context.Background(), []quipu.Op{add("hot", 1)}, nil, results)
 						mu.Lock()
-						if v := results[0].Value; v < 1 || v > callers*each || seen[v] {
-							t.Errorf("value %d was given twice or is out of range", v)
+						if v := results[0].Value; v < 1 || v > callers*addsPerCaller || seen[v] {
+							t.Errorf("value %d was returned twice or is out of range", v)
 						} else {
 							seen[v] = true
 						}
@@ -154,180 +156,180 @@ func TestEveryCallerItsOwnValue(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			if got := f.values["hot"]; got != callers*each {
-				t.Fatalf("the counter stands at %d, want %d", got, callers*each)
+			if got := f.values["hot"]; got != callers*addsPerCaller {
+				t.Fatalf("got counter %d, want %d", got, callers*addsPerCaller)
 			}
-			if s := p.Stats(); s.Ops != callers*each || s.QueuedOps != 0 || s.QueuedBytes != 0 {
-				t.Fatalf("stats %+v", s)
+			if s := p.Stats(); s.Ops != callers*addsPerCaller || s.QueuedOps != 0 || s.QueuedBytes != 0 {
+				t.Fatalf("got stats %+v, want %d operations and an empty queue", s, callers*addsPerCaller)
 			}
 		})
 	}
 }
 
-// TestGathers: what comes while a batch is under way is one batch afterwards.
-func TestGathers(t *testing.T) {
-	f := newFake()
-	f.held = make(chan func(), 4)
+// TestGroupCommit checks that submissions arriving while a batch is in flight share the next batch.
+func TestGroupCommit(t *testing.T) {
+	f := newFakeStore()
+	f.commits = make(chan func(), 4)
 	p := newPool(t, f, nil)
-	ends := []chan *Submission{submit(p, add("a", 1))}
-	first := <-f.held
+	done := []chan *Submission{submit(p, add("a", 1))}
+	first := <-f.commits
 	for range 10 {
-		ends = append(ends, submit(p, add("a", 1), add("b", 2)))
+		done = append(done, submit(p, add("a", 1), add("b", 2)))
 	}
 	first()
-	(<-f.held)()
-	for i, e := range ends {
+	(<-f.commits)()
+	for i, e := range done {
 		s := <-e
 		if s.Results[0].Value != int64(i+1) {
-			t.Fatalf("submission %d got %+v", i, s.Results)
+			t.Fatalf("submission %d: got %+v, want first value %d", i, s.Results, i+1)
 		}
 	}
-	if got := fmt.Sprint(f.batches); got != "[1 20]" {
-		t.Fatalf("batches of %s operations, want [1 20]", got)
+	if got := fmt.Sprint(f.batchSizes); got != "[1 20]" {
+		t.Fatalf("got batch sizes %s, want [1 20]", got)
 	}
 }
 
-func TestFull(t *testing.T) {
-	f := newFake()
-	f.held = make(chan func(), 4)
+func TestQueueFull(t *testing.T) {
+	f := newFakeStore()
+	f.commits = make(chan func(), 4)
 	p := newPool(t, f, func(c *Config) { c.QueueOps = 3 })
 	first := submit(p, add("a", 1)) // in the batch, not in the queue
 	ok := submit(p, add("a", 1), add("a", 1), add("a", 1))
-	refused := <-submit(p, add("a", 1))
-	if r := refused.Results[0]; r.Code != quipu.CodeBusy || r.Outcome() != quipu.NotApplied {
-		t.Fatalf("one above the limit answered %v", r.Code)
+	rejected := <-submit(p, add("a", 1))
+	if r := rejected.Results[0]; r.Code != quipu.CodeBusy || r.Outcome() != quipu.NotApplied {
+		t.Fatalf("above the limit: got %v, want busy", r.Code)
 	}
-	(<-f.held)()
-	(<-f.held)()
+	(<-f.commits)()
+	(<-f.commits)()
 	<-first
 	if s := <-ok; s.Results[2].Value != 4 {
-		t.Fatalf("at the limit answered %+v", s.Results)
+		t.Fatalf("at the limit: got %+v, want last value 4", s.Results)
 	}
 	if f.values["a"] != 4 {
-		t.Fatalf("the counter stands at %d, want 4", f.values["a"])
+		t.Fatalf("got counter %d, want 4", f.values["a"])
 	}
 }
 
 func TestTooLarge(t *testing.T) {
-	f := newFake()
-	one := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
-	p := newPool(t, f, func(c *Config) { c.EntryBytes = 2 * one })
+	f := newFakeStore()
+	opSize := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	p := newPool(t, f, func(c *Config) { c.EntryBytes = 2 * opSize })
 	if s := <-submit(p, add("a", 1), add("a", 1)); s.Results[1].Code != quipu.CodeOK {
-		t.Fatalf("at the limit: %v", s.Results[1].Code)
+		t.Fatalf("at the limit: got %v, want ok", s.Results[1].Code)
 	}
 	if s := <-submit(p, add("a", 1), add("a", 1), add("a", 1)); s.Results[0].Code != quipu.CodeTooLarge {
-		t.Fatalf("above the limit: %v", s.Results[0].Code)
+		t.Fatalf("above the limit: got %v, want too-large", s.Results[0].Code)
 	}
 }
 
-// TestEntryHoldsTheMeter: also with the node's own records a batch keeps within
-// the entry, and what can never be queued is not told to try again.
-func TestEntryHoldsTheMeter(t *testing.T) {
-	f := newFake()
-	one := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
-	entry := meterBytes + 2*one
+// TestEntryLimitIncludesMeter checks that a batch, including the Meter's records, fits in EntryBytes.
+// It also checks that a submission larger than the whole queue gets a non-retryable code.
+func TestEntryLimitIncludesMeter(t *testing.T) {
+	f := newFakeStore()
+	opSize := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	entry := meterBytes + 2*opSize
 	largest := 0
 	p := newPool(t, f, func(c *Config) {
-		c.EntryBytes, c.QueueOps, c.Meter = entry, 3, &meter{}
+		c.EntryBytes, c.QueueOps, c.Meter = entry, 3, &appendingMeter{}
 		c.Observe = func(_, _, bytes int, _ time.Duration) { largest = max(largest, bytes) }
 	})
 	if s := <-submit(p, add("a", 1), add("b", 1)); s.Results[1].Code != quipu.CodeOK {
-		t.Fatalf("at the limit: %v", s.Results[1].Code)
+		t.Fatalf("at the limit: got %v, want ok", s.Results[1].Code)
 	}
 	if largest > entry {
-		t.Fatalf("a batch has %d bytes, the limit is %d", largest, entry)
+		t.Fatalf("got a batch of %d bytes, want at most %d", largest, entry)
 	}
 	if s := <-submit(p, add("a", 1), add("b", 1), add("c", 1)); s.Results[0].Code != quipu.CodeTooLarge {
-		t.Fatalf("above the limit: %v", s.Results[0].Code)
+		t.Fatalf("above the limit: got %v, want too-large", s.Results[0].Code)
 	}
 	p = newPool(t, f, func(c *Config) { c.QueueOps = 3 })
 	if s := <-submit(p, add("a", 1), add("a", 1), add("a", 1), add("a", 1)); s.Results[0].Code != quipu.CodeTooLarge {
-		t.Fatalf("more operations than the queue ever holds: %v", s.Results[0].Code)
+		t.Fatalf("more than QueueOps operations: got %v, want too-large", s.Results[0].Code)
 	}
 }
 
-// TestDeadline: a submission that waits is taken back, one under way is
-// unknown, and its batch still ends.
+// TestDeadline checks that an expired submission is not applied if it was queued, and has an unknown
+// outcome if it was in flight. The in-flight batch still commits.
 func TestDeadline(t *testing.T) {
-	f := newFake()
-	f.held = make(chan func(), 4)
+	f := newFakeStore()
+	f.commits = make(chan func(), 4)
 	p := newPool(t, f, func(c *Config) { c.Deadline = time.Millisecond })
-	flying := submit(p, add("a", 1))
-	land := <-f.held
+	inflight := submit(p, add("a", 1))
+	commit := <-f.commits
 	waiting := submit(p, add("a", 1))
 	if s := <-waiting; s.Results[0].Code != quipu.CodeDeadline {
-		t.Fatalf("the waiting one answered %v", s.Results[0].Code)
+		t.Fatalf("queued submission: got %v, want deadline", s.Results[0].Code)
 	}
-	s := <-flying
+	s := <-inflight
 	if s.Results[0].Code != quipu.CodeUnknown {
-		t.Fatalf("the one under way answered %v", s.Results[0].Code)
+		t.Fatalf("in-flight submission: got %v, want unknown", s.Results[0].Code)
 	}
-	s.Ops[0] = add("other", 100) // its memory is the caller's again
-	land()
+	s.Ops[0] = add("other", 100) // the caller owns the submission again
+	commit()
 	if f.values["a"] != 1 || f.values["other"] != 0 {
-		t.Fatalf("the batch left %v", f.values)
+		t.Fatalf("got counters %v, want only a=1", f.values)
 	}
 	select {
-	case <-flying:
+	case <-inflight:
 		t.Fatal("Done was called twice")
 	default:
 	}
 }
 
-func TestContextEnds(t *testing.T) {
-	f := newFake()
-	f.held = make(chan func(), 4)
+func TestDoWithCanceledContext(t *testing.T) {
+	f := newFakeStore()
+	f.commits = make(chan func(), 4)
 	p := newPool(t, f, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	results := make([]quipu.Result, 1)
 	p.Do(ctx, []quipu.Op{add("a", 1)}, nil, results)
 	if results[0].Code != quipu.CodeUnknown {
-		t.Fatalf("under way: %v", results[0].Code)
+		t.Fatalf("in-flight submission: got %v, want unknown", results[0].Code)
 	}
 	p.Do(ctx, []quipu.Op{add("a", 1)}, nil, results)
 	if results[0].Code != quipu.CodeDeadline {
-		t.Fatalf("waiting: %v", results[0].Code)
+		t.Fatalf("queued submission: got %v, want deadline", results[0].Code)
 	}
-	(<-f.held)()
+	(<-f.commits)()
 	p.Close()
 	if f.values["a"] != 1 {
-		t.Fatalf("the counter stands at %d, want 1", f.values["a"])
+		t.Fatalf("got counter %d, want 1", f.values["a"])
 	}
 }
 
-// TestCold: a submission whose names must be read first is overtaken, and a
-// read that fails or comes too late leaves nothing applied.
-func TestCold(t *testing.T) {
-	f := newFake()
+// TestColdSubmission checks that a cold submission does not block later submissions, and that it is
+// not applied if its load misses the deadline.
+func TestColdSubmission(t *testing.T) {
+	f := newFakeStore()
 	f.cold["x"] = true
 	f.loads = make(chan struct{})
 	p := newPool(t, f, nil)
 	cold := submit(p, add("a", 1), add("x", 1))
 	hot := <-submit(p, add("a", 1))
 	if hot.Results[0].Value != 1 {
-		t.Fatalf("the hot one got %d, want to overtake", hot.Results[0].Value)
+		t.Fatalf("hot submission: got value %d, want 1", hot.Results[0].Value)
 	}
 	f.loads <- struct{}{}
 	if s := <-cold; s.Results[0].Value != 2 || s.Results[1].Value != 1 {
-		t.Fatalf("the cold one got %+v", s.Results)
+		t.Fatalf("cold submission: got %+v, want values 2 and 1", s.Results)
 	}
 	f.mu.Lock()
 	f.cold["y"] = true
 	f.mu.Unlock()
-	late := make(chan *Submission, 1)
-	p.Submit(&Submission{Ops: []quipu.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { late <- s }})
-	if s := <-late; s.Results[0].Code != quipu.CodeDeadline {
-		t.Fatalf("a read that comes too late answered %v", s.Results[0].Code)
+	done := make(chan *Submission, 1)
+	p.Submit(&Submission{Ops: []quipu.Op{add("y", 1)}, Deadline: time.Now().Add(time.Millisecond), Done: func(s *Submission) { done <- s }})
+	if s := <-done; s.Results[0].Code != quipu.CodeDeadline {
+		t.Fatalf("slow load: got %v, want deadline", s.Results[0].Code)
 	}
 	if f.values["y"] != 0 {
-		t.Fatal("it was applied")
+		t.Fatal("expired submission was applied")
 	}
 }
 
-func TestWholeBatchRefused(t *testing.T) {
+func TestBatchFailureAppliesToAllOperations(t *testing.T) {
 	for _, code := range []quipu.Code{quipu.CodeUnknown, quipu.CodeDiskFull} {
-		f := newFake()
+		f := newFakeStore()
 		f.code = code
 		p := newPool(t, f, nil)
 		if s := <-submit(p, add("a", 1), add("a", 1)); s.Results[0].Code != code || s.Results[1].Code != code {
@@ -338,40 +340,40 @@ func TestWholeBatchRefused(t *testing.T) {
 
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
-		f.held = make(chan func(), 4)
+		f := newFakeStore()
+		f.commits = make(chan func(), 4)
 		p := newPool(t, f, nil)
-		under, waiting := submit(p, add("a", 1)), submit(p, add("a", 1))
+		inflight, waiting := submit(p, add("a", 1)), submit(p, add("a", 1))
 		closed := make(chan struct{})
 		go func() { p.Close(); close(closed) }()
 		synctest.Wait()
 		if s := <-submit(p, add("a", 1)); s.Results[0].Code != quipu.CodeNotReady {
-			t.Fatalf("after Close: %v", s.Results[0].Code)
+			t.Fatalf("after Close: got %v, want not-ready", s.Results[0].Code)
 		}
 		select {
 		case <-closed:
-			t.Fatal("closed while callers wait")
+			t.Fatal("Close returned while submissions were pending")
 		default:
 		}
-		(<-f.held)()
-		(<-f.held)()
+		(<-f.commits)()
+		(<-f.commits)()
 		<-closed
-		if s, w := <-under, <-waiting; s.Results[0].Value != 1 || w.Results[0].Value != 2 {
-			t.Fatalf("what was accepted got %+v and %+v", s.Results[0], w.Results[0])
+		if s, w := <-inflight, <-waiting; s.Results[0].Value != 1 || w.Results[0].Value != 2 {
+			t.Fatalf("accepted submissions: got %+v and %+v, want values 1 and 2", s.Results[0], w.Results[0])
 		}
 	})
 }
 
-func TestGroupsAreNotFolded(t *testing.T) {
-	f := newFake()
+func TestGroupsAreNotCoalesced(t *testing.T) {
+	f := newFakeStore()
 	p := newPool(t, f, nil)
-	ended := make(chan *Submission, 1)
+	done := make(chan *Submission, 1)
 	p.Submit(&Submission{
 		Ops:    []quipu.Op{add("a", 1), add("a", 2), add("a", 3), add("a", 4)},
 		Groups: []store.Group{{First: 1, Count: 2, AllOrNothing: true}},
-		Done:   func(s *Submission) { ended <- s },
+		Done:   func(s *Submission) { done <- s },
 	})
-	s := <-ended
+	s := <-done
 	for i, want := range []int64{1, 3, 6, 10} {
 		if s.Results[i].Value != want {
 			t.Fatalf("operation %d got %d, want %d", i, s.Results[i].Value, want)
@@ -379,34 +381,34 @@ func TestGroupsAreNotFolded(t *testing.T) {
 	}
 }
 
-// meter counts what it was told.
-type meter struct{ appended, ended, done int }
+// appendingMeter is a Meter that adds each batch's operation count to the node counter "n/ops".
+type appendingMeter struct{ appended, completed, batches int }
 
-func (m *meter) Append(b *store.Batch, _, ops int) {
+func (m *appendingMeter) Append(b *store.Batch, _, ops int) {
 	m.appended += ops
 	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: int64(ops)}
 	b.Add(&op, store.Hash(op.Tenant, op.Name), true)
 }
-func (m *meter) Done(_ *store.Batch, _, ops int) {
-	m.done++
-	m.ended += ops
+func (m *appendingMeter) Done(_ *store.Batch, _, ops int) {
+	m.batches++
+	m.completed += ops
 }
 
-func TestMeterRidesAlong(t *testing.T) {
-	f, m := newFake(), &meter{}
+func TestMeterAddsToEachBatch(t *testing.T) {
+	f, m := newFakeStore(), &appendingMeter{}
 	p := newPool(t, f, func(c *Config) { c.Meter = m })
 	<-submit(p, add("a", 1), add("b", 1))
 	<-submit(p, add("a", 1))
 	p.Close()
-	if f.values["n/ops"] != 3 || m.appended != 3 || m.ended != 3 || m.done != 2 {
-		t.Fatalf("the node counted %d operations, the meter %+v", f.values["n/ops"], m)
+	if f.values["n/ops"] != 3 || m.appended != 3 || m.completed != 3 || m.batches != 2 {
+		t.Fatalf("got node counter %d and meter %+v, want 3 operations in 2 batches", f.values["n/ops"], m)
 	}
 }
 
 func BenchmarkSubmit(b *testing.B) {
 	for _, n := range []int{1, 16, 128} {
 		b.Run(fmt.Sprintf("ops=%d", n), func(b *testing.B) {
-			p, err := New(Config{Store: nothing{}})
+			p, err := New(Config{Store: nopStore{}})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -424,12 +426,12 @@ func BenchmarkSubmit(b *testing.B) {
 	}
 }
 
-// nothing is a store that applies nothing, for the pool's own cost.
-type nothing struct{ store.Store }
+// nopStore completes batches without applying them, so that benchmarks measure only the pool.
+type nopStore struct{ store.Store }
 
-func (nothing) MaxInFlight() int                             { return 1 }
-func (nothing) Resident([]quipu.Op, []uint64, []uint32) bool { return true }
-func (nothing) Submit(b *store.Batch, done func(*store.Batch)) {
+func (nopStore) MaxInFlight() int                             { return 1 }
+func (nopStore) Resident([]quipu.Op, []uint64, []uint32) bool { return true }
+func (nopStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	for range b.Records {
 		b.Results = append(b.Results, store.RecordResult{})
 	}

@@ -2,24 +2,23 @@ package pool
 
 import "time"
 
-// queue is a first-in first-out queue of submissions on a slice.
+// queue is a slice-backed FIFO queue of submissions.
 type queue struct {
-	items []queued
+	items []queueEntry
 	head  int
 }
 
-// queued has the deadline beside the submission: whoever looks for those that
-// are late reads memory in order.
-type queued struct {
-	s     *Submission
-	until time.Duration
+// queueEntry holds a copy of the deadline, so that the expirer's scan reads memory sequentially.
+type queueEntry struct {
+	s        *Submission
+	deadline time.Duration
 }
 
 func (q *queue) empty() bool { return q.head == len(q.items) }
 
 func (q *queue) len() int { return len(q.items) - q.head }
 
-// front returns the oldest submission, nil if there is none.
+// front returns the oldest submission, or nil if the queue is empty.
 func (q *queue) front() *Submission {
 	if q.empty() {
 		return nil
@@ -33,29 +32,28 @@ func (q *queue) push(s *Submission) {
 		clear(q.items[n:])
 		q.items, q.head = q.items[:n], 0
 	}
-	q.items = append(q.items, queued{s, s.until})
+	q.items = append(q.items, queueEntry{s, s.expiresAt})
 }
 
 func (q *queue) pop() {
-	q.items[q.head] = queued{}
+	q.items[q.head] = queueEntry{}
 	q.head++
 	if q.empty() {
 		q.items, q.head = q.items[:0], 0
 	}
 }
 
-// removeIf takes out the submissions for which gone holds and appends them to
-// out.
-func (q *queue) removeIf(gone func(*Submission, time.Duration) bool, out []*Submission) []*Submission {
-	kept := q.items[:q.head]
+// removeIf removes the submissions for which match returns true and appends them to out.
+func (q *queue) removeIf(match func(*Submission, time.Duration) bool, out []*Submission) []*Submission {
+	remaining := q.items[:q.head]
 	for _, e := range q.items[q.head:] {
-		if gone(e.s, e.until) {
+		if match(e.s, e.deadline) {
 			out = append(out, e.s)
 		} else {
-			kept = append(kept, e)
+			remaining = append(remaining, e)
 		}
 	}
-	clear(q.items[len(kept):])
-	q.items = kept
+	clear(q.items[len(remaining):])
+	q.items = remaining
 	return out
 }

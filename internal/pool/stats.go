@@ -7,16 +7,16 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Stats are figures since the start, monotonic but for QueuedOps, QueuedBytes
-// and InFlight.
+// Stats holds a pool's metrics. QueuedOps, QueuedBytes and InFlight are gauges. The other fields are
+// totals since the pool started.
 type Stats struct {
 	Batches  uint64
-	Ops      uint64 // operations in batches that were answered
-	Records  uint64 // what they were folded to
-	Replayed uint64 // operations answered as replays
+	Ops      uint64 // operations in committed batches
+	Records  uint64 // records in committed batches, after coalescing
+	Replayed uint64 // operations that were retries of an applied request ID
 	Unknown  uint64 // operations whose outcome was unknown to the caller
-	Refused  uint64 // operations refused before a batch
-	Busy     uint64 // of these, because the queue was full
+	Refused  uint64 // operations whose whole submission was rejected
+	Busy     uint64 // the subset of Rejected caused by a full queue
 	Loads    uint64 // submissions that waited for a disk read
 
 	QueuedOps   int
@@ -25,10 +25,10 @@ type Stats struct {
 }
 
 type counters struct {
-	batches, ops, records, replayed, unknown, refusedOps, busy, loads atomic.Uint64
+	batches, ops, records, replayed, unknown, rejected, busy, loads atomic.Uint64
 }
 
-func (c *counters) refused(code quipu.Code, ops int) {
+func (c *counters) recordFailure(code quipu.Code, ops int) {
 	switch code {
 	case quipu.CodeUnknown:
 		c.unknown.Add(uint64(ops))
@@ -36,10 +36,10 @@ func (c *counters) refused(code quipu.Code, ops int) {
 	case quipu.CodeBusy:
 		c.busy.Add(uint64(ops))
 	}
-	c.refusedOps.Add(uint64(ops))
+	c.rejected.Add(uint64(ops))
 }
 
-func (c *counters) landed(b *store.Batch) {
+func (c *counters) recordBatch(b *store.Batch) {
 	c.batches.Add(1)
 	if b.Code == quipu.CodeOK {
 		c.ops.Add(uint64(b.Ops))
@@ -47,15 +47,15 @@ func (c *counters) landed(b *store.Batch) {
 	}
 }
 
-// Stats returns the pool's figures.
+// Stats returns the pool's current metrics.
 func (p *Pool) Stats() Stats {
 	c := &p.stats
 	s := Stats{
 		Batches: c.batches.Load(), Ops: c.ops.Load(), Records: c.records.Load(), Replayed: c.replayed.Load(),
-		Unknown: c.unknown.Load(), Refused: c.refusedOps.Load(), Busy: c.busy.Load(), Loads: c.loads.Load(),
+		Unknown: c.unknown.Load(), Refused: c.rejected.Load(), Busy: c.busy.Load(), Loads: c.loads.Load(),
 	}
 	p.mu.Lock()
-	s.QueuedOps, s.QueuedBytes, s.InFlight = p.waiting.ops, p.waiting.bytes, len(p.flying)
+	s.QueuedOps, s.QueuedBytes, s.InFlight = p.usage.ops, p.usage.bytes, len(p.inflight)
 	p.mu.Unlock()
 	return s
 }

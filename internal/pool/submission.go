@@ -7,59 +7,54 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Submission is what one caller commits together: the operations of one HTTP
-// request, or of one pipelined burst of a connection. The pool never splits it
-// over two batches, so that nothing comes between its operations but plain
-// adds on other names that were folded ahead.
+// Submission is a list of operations that one caller commits together, such as an HTTP request or a
+// burst of pipelined RESP commands. It is never split across batches. Its operations run
+// consecutively, except that coalescing can reorder plain adds.
 //
-// The caller fills Ops, Groups, Deadline and Done, hands it to Pool.Submit,
-// and leaves it alone, with all bytes it points at, until Done is called. It
-// may then be used again.
+// The caller fills in Ops, Done and any optional fields, and calls Pool.Submit. It must not modify the
+// submission or any memory it refers to until Done is called. It may then reuse the submission.
 type Submission struct {
-	// Ops are the operations in order; reads among them see the writes before.
+	// Ops holds the operations in order. A read sees the writes that precede it.
 	Ops []quipu.Op
-	// Groups count Ops; they are sorted by First and do not overlap.
+	// Groups holds non-overlapping ranges of Ops, sorted by First.
 	Groups []store.Group
-	// Requests is how many requests of clients the submission holds, for the
-	// node's own figures; 0 counts as one, and a negative number as none.
+	// Requests is the number of client requests to report to the Meter. Zero counts as one. A negative
+	// value marks an internal submission, which is not counted.
 	Requests int
-	// Deadline ends the caller's wait; the zero time is the pool's own deadline
-	// from the call of Submit.
+	// Deadline is when the submission expires. If it is zero, Config.Deadline applies.
 	Deadline time.Time
-	// Results has one entry an operation when Done is called. Where the whole
-	// submission was refused or is unknown each holds that code. A slice of
-	// sufficient capacity is used again.
+	// Results has one element per operation when Done is called. If the whole submission failed, every
+	// element has the same code. The slice is reused if it has enough capacity.
 	Results []quipu.Result
 	// Done is called exactly once, perhaps before Submit returns, on any
 	// goroutine. It must not block and may call Submit.
 	Done func(*Submission)
 
-	// All below belongs to the pool, from Submit until Done.
+	// The pool owns the following fields from Submit until Done.
 
-	hashes []uint64
-	hints  []uint32      // the store's own
-	bytes  int           // upper estimate of what it adds to an entry
-	until  time.Duration // when its wait ends, by the pool's clock
-	warm   bool          // its names were loaded
+	hashes    []uint64
+	hints     []uint32      // from Store.Resident
+	bytes     int           // upper bound on the encoded size
+	expiresAt time.Duration // on the pool's clock
+	loaded    bool          // Store.Load has succeeded
 }
 
-// fill gives all results the one code.
-func (s *Submission) fill(code quipu.Code) {
-	s.grow()
+// fillResults sets every result to the given code.
+func (s *Submission) fillResults(code quipu.Code) {
+	s.resizeResults()
 	for i := range s.Results {
 		s.Results[i] = quipu.Result{Code: code}
 	}
 }
 
-func (s *Submission) grow() {
+func (s *Submission) resizeResults() {
 	if cap(s.Results) < len(s.Ops) {
 		s.Results = make([]quipu.Result, len(s.Ops))
 	}
 	s.Results = s.Results[:len(s.Ops)]
 }
 
-// prepare computes what the pool needs to know of the submission, outside any
-// lock.
+// prepare computes the submission's hashes and size. It runs before Pool.mu is acquired.
 func (s *Submission) prepare() {
 	if cap(s.hashes) < len(s.Ops) {
 		s.hashes = make([]uint64, len(s.Ops), max(len(s.Ops), 16))
@@ -69,7 +64,7 @@ func (s *Submission) prepare() {
 	}
 	s.hashes, s.hints = s.hashes[:len(s.Ops)], s.hints[:len(s.Ops)]
 	clear(s.hints)
-	s.warm = false
+	s.loaded = false
 	bytes := 0
 	for i := range s.Ops {
 		op := &s.Ops[i]

@@ -1,0 +1,140 @@
+package pool
+
+import (
+	"time"
+
+	"github.com/quipudb/quipu/internal/background"
+)
+
+// capacity is a snapshot of the store's MaxInFlight.
+type capacity struct {
+	batches int    // maximum number of batches in flight
+	version uint32 // Pool.capacityVersion, read before MaxInFlight
+}
+
+func (p *Pool) storeCapacity() capacity {
+	version := p.capacityVersion.Load()
+	return capacity{batches: p.store.MaxInFlight(), version: version}
+}
+
+// capacityPollInterval is how often the committer polls MaxInFlight while it is 0.
+const capacityPollInterval = 2 * time.Millisecond
+
+// dispatch builds one batch from the queue and submits it to the store, if a batch can be sent now.
+// The caller must hold p.mu, and dispatch releases it.
+//
+// It returns the delay after which the committer must dispatch again. The delay is background.Never if
+// the committer is already scheduled or another event will trigger the next dispatch.
+func (p *Pool) dispatch(now time.Duration, maxInFlight capacity) time.Duration {
+	if wait := p.dispatchDelay(now, maxInFlight.batches); wait > 0 {
+		if p.committerScheduled {
+			wait = background.Never
+		} else if wait != background.Never {
+			p.committerScheduled = true
+		}
+		p.mu.Unlock()
+		if wait == background.Never && p.capacityVersion.Load() != maxInFlight.version {
+			return 0 // capacity grew, and the committer may have woken while the queue was empty
+		}
+		return wait
+	}
+	p.dispatching = true
+	f := p.dequeueBatch()
+	p.mu.Unlock()
+
+	f.build()
+	p.mu.Lock()
+	p.register(f)
+	p.mu.Unlock()
+	if len(f.waiters) > 0 {
+		f.submit(now)
+	}
+
+	p.mu.Lock()
+	p.dispatching = false
+	more, inflight := !p.queue.empty(), len(p.inflight)
+	p.mu.Unlock()
+	if maxInFlight := p.storeCapacity().batches; more && (inflight < maxInFlight || maxInFlight == 0) {
+		return 0
+	}
+	return background.Never
+}
+
+// dispatchDelay returns the time until a batch can be sent. It returns background.Never if that
+// depends on a new submission, the end of the current dispatch or a batch completion. The caller must
+// hold p.mu.
+func (p *Pool) dispatchDelay(now time.Duration, maxInFlight int) time.Duration {
+	switch {
+	case p.queue.empty():
+		return background.Never
+	case maxInFlight == 0:
+		return capacityPollInterval
+	case p.dispatching || len(p.inflight) >= maxInFlight:
+		return background.Never
+	case maxInFlight == 1 && !p.closed:
+		return p.linger.delay(p.queue.len(), now)
+	}
+	return 0
+}
+
+// scheduleCommitter wakes the committer if the delay returned by dispatch requires it.
+func (p *Pool) scheduleCommitter(delay time.Duration) {
+	if delay != background.Never {
+		p.committer.Wake()
+	}
+}
+
+// commit is the committer's step. It dispatches batches until it has to wait.
+func (p *Pool) commit() time.Duration {
+	for {
+		now, maxInFlight := p.now(), p.storeCapacity()
+		p.mu.Lock()
+		p.committerScheduled = false
+		if delay := p.dispatch(now, maxInFlight); delay > 0 {
+			return delay
+		}
+	}
+}
+
+// dequeueBatch moves as many queued submissions as fit in one log entry to a new batch. The caller
+// must hold p.mu.
+func (p *Pool) dequeueBatch() *inflightBatch {
+	var f *inflightBatch
+	if n := len(p.free); n > 0 {
+		f, p.free = p.free[n-1], p.free[:n-1]
+	} else {
+		f = &inflightBatch{pool: p}
+		f.done = f.complete
+	}
+	f.reset()
+	bytes := 0
+	for {
+		s := p.queue.front()
+		if s == nil || bytes+s.bytes > p.entryBytes {
+			return f
+		}
+		bytes += s.bytes
+		p.queue.pop()
+		f.candidates = append(f.candidates, s)
+	}
+}
+
+// meterBytes is the space reserved in each batch for the Meter's records.
+const meterBytes = 4 << 10
+
+// register adds a built batch to p.inflight and passes its cold submissions to the loaders. The caller
+// must hold p.mu.
+func (p *Pool) register(f *inflightBatch) {
+	p.releaseQueueSpace(f.ops, f.bytes)
+	if len(f.waiters) > 0 {
+		p.inflight = append(p.inflight, f)
+	} else {
+		p.free = append(p.free, f)
+	}
+	for _, s := range f.cold {
+		p.cold.push(s)
+		p.wakeLoader()
+	}
+	// The submissions were invisible to the expirer while the batch was being built.
+	p.scheduleExpiry(f.minDeadline)
+}

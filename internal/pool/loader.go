@@ -1,0 +1,81 @@
+package pool
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/background"
+)
+
+// loader is a task that loads the data of cold submissions into memory.
+type loader struct {
+	pool *Pool
+	task background.Task
+
+	// Guarded by pool.mu:
+	current *Submission // the submission being loaded, or nil
+	cancel  context.CancelFunc
+}
+
+// wakeLoader wakes an idle loader, if there is one. Busy loaders check the cold queue when they
+// finish. The caller must hold p.mu.
+func (p *Pool) wakeLoader() {
+	if n := len(p.idleLoaders); n > 0 {
+		l := p.idleLoaders[n-1]
+		p.idleLoaders = p.idleLoaders[:n-1]
+		l.task.Wake()
+	}
+}
+
+// step loads the data for one cold submission and requeues the submission.
+func (l *loader) step() time.Duration {
+	p := l.pool
+	p.mu.Lock()
+	s := p.cold.front()
+	if s == nil {
+		p.idleLoaders = append(p.idleLoaders, l)
+		p.mu.Unlock()
+		return background.Never
+	}
+	p.cold.pop()
+	// The expirer cancels ctx at the submission's deadline. context.WithDeadline would use the real
+	// clock instead of Config.Now.
+	ctx, cancel := context.WithCancel(context.Background())
+	l.current, l.cancel = s, cancel
+	p.mu.Unlock()
+
+	err := p.store.Load(ctx, s.Ops)
+	cancel()
+
+	now, maxInFlight := p.now(), p.storeCapacity()
+	p.mu.Lock()
+	l.current, l.cancel = nil, nil
+	if err != nil {
+		p.releaseQueueSpace(len(s.Ops), s.bytes)
+		p.mu.Unlock()
+		p.completeWithCode(s, loadErrorCode(err))
+		p.mu.Lock()
+		p.markCompleted(1)
+		p.mu.Unlock()
+	} else {
+		p.stats.loads.Add(1)
+		s.loaded = true
+		p.queue.push(s)
+		p.scheduleExpiry(s.expiresAt)
+		p.scheduleCommitter(p.dispatch(now, maxInFlight))
+	}
+	l.task.Wake() // continue until the cold queue is empty
+	return background.Never
+}
+
+func loadErrorCode(err error) quipu.Code {
+	if e := (*quipu.Error)(nil); errors.As(err, &e) {
+		return e.Code
+	}
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return quipu.CodeDeadline
+	}
+	return quipu.CodeNotReady
+}
