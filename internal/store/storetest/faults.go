@@ -13,149 +13,150 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// numbers: a number of an incarnation is applied once and in order.
-func numbers(w *world) {
+// testSequenceNumbers checks that an incarnation's batches are applied once and in order.
+func testSequenceNumbers(h *harness) {
 	begin := func(node string, incarnation byte) {
-		w.Helper()
+		h.Helper()
 		id := [16]byte{'n', incarnation}
-		if err := w.subject.Begin(node, id); err != nil {
-			w.Fatal(err)
+		if err := h.subject.Begin(node, id); err != nil {
+			h.Fatal(err)
 		}
-		w.model.Begin(w.clock.ms.Load(), node, id)
+		h.model.Begin(h.clock.ms.Load(), node, id)
 	}
-	apply := func(incarnation byte, number uint64, want store.Fate, ops ...quipu.Op) []store.RecordResult {
-		w.Helper()
+	apply := func(incarnation byte, seq uint64, want store.Fate, ops ...quipu.Op) []store.RecordResult {
+		h.Helper()
 		id := [16]byte{'n', incarnation}
-		a, b := batch(ops...), batch(ops...)
-		fate, err := w.subject.Apply(id, number, a)
+		a, b := newBatch(ops...), newBatch(ops...)
+		status, err := h.subject.Apply(id, seq, a)
 		if err != nil {
-			w.Fatal(err)
+			h.Fatal(err)
 		}
-		if judged := w.model.Apply(w.clock.ms.Load(), id, number, b); fate != want || judged != want {
-			w.Fatalf("batch %d: %v, the model says %v, want %v", number, fate, judged, want)
+		if modelStatus := h.model.Apply(h.clock.ms.Load(), id, seq, b); status != want || modelStatus != want {
+			h.Fatalf("batch %d: got %v from the store and %v from the model, want %v", seq, status, modelStatus, want)
 		}
-		if fate == store.Applied || fate == store.Duplicate && len(b.Results) > 0 {
+		if status == store.Applied || status == store.Duplicate && len(b.Results) > 0 {
 			if !slices.EqualFunc(a.Results, b.Results, sameResult) {
-				w.Fatalf("batch %d, %v:\n got %+v\nwant %+v", number, fate, a.Results, b.Results)
+				h.Fatalf("batch %d, %v:\n got %+v\nwant %+v", seq, status, a.Results, b.Results)
 			}
 		}
 		return a.Results
 	}
-	value := func(want int64) {
-		w.Helper()
-		if v := w.read(get("c"))[0].Value; v != want {
-			w.Fatalf("the counter stands at %d, want %d", v, want)
+	checkValue := func(want int64) {
+		h.Helper()
+		if v := h.read(get("c"))[0].Value; v != want {
+			h.Fatalf("got counter %d, want %d", v, want)
 		}
 	}
 	begin("peer", 1)
 	begin("other", 2)
 	apply(1, 2, store.Gap, add("c", 100))
-	value(0)
+	checkValue(0)
 	for n := uint64(1); n <= 6; n++ {
 		first := slices.Clone(apply(1, n, store.Applied, add("c", 1), add("c", 2), addItem("s", fmt.Sprint(n))))
-		again := apply(1, n, store.Duplicate, add("c", 1), add("c", 2), addItem("s", fmt.Sprint(n)))
-		if !slices.EqualFunc(first, again, sameResult) {
-			w.Fatalf("batch %d sent again:\n got %+v\nwant %+v", n, again, first)
+		retry := apply(1, n, store.Duplicate, add("c", 1), add("c", 2), addItem("s", fmt.Sprint(n)))
+		if !slices.EqualFunc(first, retry, sameResult) {
+			h.Fatalf("resent batch %d:\n got %+v\nwant %+v", n, retry, first)
 		}
-		value(int64(3 * n))
+		checkValue(int64(3 * n))
 		apply(1, n+2, store.Gap, add("c", 100))
-		value(int64(3 * n))
+		checkValue(int64(3 * n))
 	}
-	// The results of the last four are kept; those before are only known to be
-	// applied. Other content under the number changes nothing.
+	// Only the last four batches have cached results, but all six are recognized as duplicates, even
+	// if their contents differ.
 	for n := uint64(1); n <= 6; n++ {
 		got := apply(1, n, store.Duplicate, add("c", 50))
 		if n > 2 && (len(got) != 3 || got[1].Value != int64(3*n)) {
-			w.Fatalf("batch %d sent again with other content: %+v", n, got)
+			h.Fatalf("batch %d resent with different contents: got %+v, want the cached results", n, got)
 		}
 	}
-	value(18)
+	checkValue(18)
 	apply(2, 1, store.Applied, add("c", 1))
-	apply(9, 1, store.Ended, add("c", 100)) // never began
-	// The node begins anew: nothing of its former life counts any more.
+	apply(9, 1, store.Ended, add("c", 100)) // unknown incarnation
+	// A new incarnation fences the node's previous incarnation.
 	begin("peer", 3)
 	apply(1, 7, store.Ended, add("c", 100))
-	if got := apply(1, 6, store.Duplicate, add("c", 100)); len(got) > 0 { // applied before the end
-		w.Errorf("results of an ended incarnation: %+v", got)
+	if got := apply(1, 6, store.Duplicate, add("c", 100)); len(got) > 0 { // applied before the fence
+		h.Errorf("fenced incarnation: got results %+v, want none", got)
 	}
 	apply(3, 2, store.Gap, add("c", 100))
 	apply(3, 1, store.Applied, add("c", 1))
 	apply(2, 2, store.Applied, add("c", 1))
-	value(21)
-	// A request id outlives the incarnation that brought it.
-	id := w.ids.Next()
+	checkValue(21)
+	// A request ID outlives the incarnation that submitted it.
+	id := h.ids.Next()
 	apply(3, 2, store.Applied, add("c", 1, withID(id)))
 	begin("peer", 4)
 	if got := apply(4, 1, store.Applied, add("c", 1, withID(id))); !got[1].Replayed || got[1].Value != 22 {
-		w.Fatalf("a request id through another incarnation: %+v", got[1])
+		h.Fatalf("retry through another incarnation: got %+v, want replayed value 22", got[1])
 	}
-	value(22)
+	checkValue(22)
 }
 
-// faults: a batch that failed before it was applied has no effect; one whose
-// answer was lost has its whole effect; and either way every operation that is
-// sent again under its request id counts once.
-func faults(t *testing.T, open Open) {
+// testFaults checks that a batch has no effect if it fails before it is applied, and has its full
+// effect if only its result is lost. In both cases, an operation that is retried with its request ID
+// must take effect exactly once.
+func testFaults(t *testing.T, open Open) {
 	for _, f := range []struct {
 		name  string
 		fault Fault
-	}{{"failed before", FailBefore}, {"answer lost", LoseAnswer}} {
+	}{{"fail before apply", FailBefore}, {"lose result", LoseAnswer}} {
 		t.Run(f.name, func(t *testing.T) {
-			w := newWorld(t, open, false)
+			h := newHarness(t, open, false)
 			for _, k := range kinds() {
 				if k.Reads() || k == quipu.KindSweep {
 					continue
 				}
 				name := k.String()
-				w.do(set("plain", 0), of("other", set("kept", 1)))
+				h.do(set("plain", 0), inTenant("other", set("survivor", 1)))
 				if k == quipu.KindRemoveItem {
-					w.do(addItem(name, "i"), addItem(name, "j"))
+					h.do(addItem(name, "i"), addItem(name, "j"))
 				} else if k != quipu.KindAddItem {
-					w.do(set(name, 5))
+					h.do(set(name, 5))
 				}
-				keyed := sample(k, name, withID(w.ids.Next()))
-				b := batch(keyed, add("plain", 1))
-				w.subject.Inject(f.fault)
-				commit(w.store, b)
+				opWithID := sampleOp(k, name, withID(h.ids.Next()))
+				b := newBatch(opWithID, add("plain", 1))
+				h.subject.Inject(f.fault)
+				commit(h.store, b)
 				outcome := b.Code.Outcome()
 				if outcome == quipu.Applied || f.fault == LoseAnswer && outcome != quipu.Unknown {
-					t.Fatalf("%v: the batch answers %v", k, b.Code)
+					t.Fatalf("%v: got batch code %v, want a failure (unknown if the result was lost)", k, b.Code)
 				}
-				w.subject.Restart()
+				h.subject.Restart()
 				if f.fault == LoseAnswer {
-					w.number++
-					w.model.Apply(w.clock.ms.Load(), batches, w.number, batch(keyed, add("plain", 1)))
+					h.seq++
+					h.model.Apply(h.clock.ms.Load(), batchIncarnation, h.seq, newBatch(opWithID, add("plain", 1)))
 				}
-				if got := w.one(keyed); got.Code != quipu.CodeOK || got.Replayed != (f.fault == LoseAnswer) {
-					t.Fatalf("%v sent again: %+v", k, got)
+				if got := h.doOne(opWithID); got.Code != quipu.CodeOK || got.Replayed != (f.fault == LoseAnswer) {
+					t.Fatalf("retry of %v: got %+v, want success with Replayed=%v", k, got, f.fault == LoseAnswer)
 				}
-				w.compare(quipu.DefaultTenant, "other")
+				h.checkState(quipu.DefaultTenant, "other")
 			}
 		})
 	}
 }
 
-// restart: a store has after a restart what it had before, and goes on.
-func restart(w *world) {
-	if !w.subject.Durable {
-		w.Skip("the store keeps nothing over a restart")
+// testRestart checks that a store keeps its data and accepts writes after a restart.
+func testRestart(h *harness) {
+	if !h.subject.Durable {
+		h.Log("not applicable: the store is not durable")
+		return
 	}
-	g := w.generator(2)
+	g := h.generator(2)
 	for range 8 {
 		for range 40 {
-			w.randomStep(g)
+			h.randomStep(g)
 		}
-		w.compare(Tenants...)
-		w.subject.Restart()
-		w.compare(Tenants...)
+		h.checkState(Tenants...)
+		h.subject.Restart()
+		h.checkState(Tenants...)
 	}
 }
 
-// concurrent: reads run beside batches, each shows one point in time, and none
-// shows less than was acknowledged before it or more than was sent.
-func concurrent(w *world) {
+// testConcurrentReads checks that reads during writes satisfy acknowledged <= value <= sent. In a
+// log-based store, each read must also see a single point in time.
+func testConcurrentReads(h *harness) {
 	rounds := 2000
-	if w.brief || w.apart != nil {
+	if h.short || h.table != nil {
 		rounds = 300
 	}
 	var sent, acked atomic.Int64
@@ -172,33 +173,33 @@ func concurrent(w *world) {
 					return
 				default:
 				}
-				least := acked.Load()
-				if err := w.store.Read(ctx, ops, results); err != nil {
-					w.Error(err)
+				minValue := acked.Load()
+				if err := h.store.Read(ctx, ops, results); err != nil {
+					h.Error(err)
 					return
 				}
-				most := sent.Load()
-				if l, r := results[0].Value, results[1].Value; w.apart == nil && l != r || min(l, r) < least || max(l, r) > most {
-					w.Errorf("the counters show %d and %d; acknowledged %d, sent %d", l, r, least, most)
+				maxValue := sent.Load()
+				if l, r := results[0].Value, results[1].Value; h.table == nil && l != r || min(l, r) < minValue || max(l, r) > maxValue {
+					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", l, r, minValue, maxValue)
 					return
 				}
-				w.store.TryRead(ops, results)
-				w.store.Resident(ops, nil, nil)
-				if err := w.store.Load(ctx, ops); err != nil {
-					w.Error(err)
+				h.store.TryRead(ops, results)
+				h.store.Resident(ops, nil, nil)
+				if err := h.store.Load(ctx, ops); err != nil {
+					h.Error(err)
 				}
-				if _, err := w.store.List(ctx, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); err != nil {
-					w.Error(err)
+				if _, err := h.store.List(ctx, store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 10}); err != nil {
+					h.Error(err)
 				}
-				if n, err := w.store.Size(ctx, quipu.DefaultTenant); err != nil || n > 2 {
-					w.Errorf("size %d, %v", n, err)
+				if n, err := h.store.Size(ctx, quipu.DefaultTenant); err != nil || n > 2 {
+					h.Errorf("Size: got %d, %v; want at most 2", n, err)
 				}
 			}
 		})
 	}
 	for range rounds {
 		sent.Add(1)
-		w.do(add("left", 1), add("right", 1))
+		h.do(add("left", 1), add("right", 1))
 		acked.Add(1)
 	}
 	close(stop)

@@ -10,24 +10,24 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Generator makes random batches over few names, so that operations meet: all
-// kinds, options, groups and watches, request ids that come again, expire or
-// lie ahead. It is not safe for concurrent use.
+// Generator generates random batches. It uses few names, so that operations conflict often. It covers
+// all operation kinds, options, groups and watches, as well as repeated, expired and future request
+// IDs. It is not safe for concurrent use.
 type Generator struct {
 	Rand *rand.Rand
-	// Now tells log time in milliseconds, Number the last operation's number.
+	// Now returns the log time in milliseconds. LastOpNumber returns the store's current revision.
 	Now    func() int64
 	Number func() uint64
-	// WindowMs is the setting of request ids.
+	// RetentionMs is the store's request ID retention.
 	WindowMs int64
-	// Moved: some of them come from another cluster.
+	// ImportIDs enables KindImportID operations.
 	Moved bool
 
-	ids []quipu.RequestID
+	ids []quipu.RequestID // recently used
 }
 
-// Tenants, Names and Items are those that a Generator draws from, beside names
-// n0 to n59.
+// Tenants, Names and Items are the values that a Generator chooses from. It also uses the names n0 to
+// n59.
 var (
 	Tenants = []string{"default", "a", "_node", "b"}
 	Names   = []string{"x", "y", "z", "long-name-that-does-not-fit-into-anything-small-0123456789", "s1", "s2", "é", "a/b"}
@@ -41,7 +41,7 @@ func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }
 func (g *Generator) Op() quipu.Op {
 	rng := g.Rand
 	if g.Moved && rng.IntN(40) == 0 {
-		return g.remember()
+		return g.importIDOp()
 	}
 	op := quipu.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 	if rng.IntN(3) == 0 {
@@ -78,24 +78,29 @@ func (g *Generator) Op() quipu.Op {
 	if op.Kind == quipu.KindSweep || op.Kind == quipu.KindAdd && rng.IntN(2) == 0 {
 		return op
 	}
-	g.options(&op)
+	g.addOptions(&op)
 	return op
 }
 
-// remember returns the operation that takes the id of another one.
-func (g *Generator) remember() quipu.Op {
+// importIDOp returns a KindImportID operation that holds the receipt of a random operation.
+func (g *Generator) importIDOp() quipu.Op {
 	o := g.Op()
 	if o.Options == nil {
 		o.Options = new(quipu.Options)
 	}
-	use := store.UseOf(&o, quipu.Result{Value: g.Rand.Int64N(100), NotUnique: g.Rand.IntN(2) == 0, Now: g.Now() - g.Rand.Int64N(2*g.WindowMs)})
+	receipt := store.UseOf(&o, quipu.Result{
+		Value: g.Rand.Int64N(100), NotUnique: g.Rand.IntN(2) == 0, Now: g.Now() - g.Rand.Int64N(2*g.WindowMs),
+	})
 	if o.Item != "" && o.Kind != quipu.KindRemember && g.Rand.IntN(2) == 0 {
-		use.Content = store.ItemContent(o.Kind, store.ItemDigits(o.Item)) // a database has kept it
+		receipt.Content = store.ItemContent(o.Kind, store.ItemDigits(o.Item)) // as exported by a table store
 	}
-	return quipu.Op{Kind: quipu.KindRemember, Tenant: o.Tenant, Name: o.Name, Item: string(use.Append(nil)), Options: &quipu.Options{ID: g.id()}}
+	return quipu.Op{
+		Kind: quipu.KindRemember, Tenant: o.Tenant, Name: o.Name,
+		Item: string(receipt.Append(nil)), Options: &quipu.Options{ID: g.id()},
+	}
 }
 
-func (g *Generator) options(op *quipu.Op) {
+func (g *Generator) addOptions(op *quipu.Op) {
 	rng := g.Rand
 	o := &quipu.Options{}
 	named := op.Name != ""
@@ -114,7 +119,10 @@ func (g *Generator) options(op *quipu.Op) {
 	}
 	canExpire := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindReset
 	if op.Kind == quipu.KindExpire || canExpire && rng.IntN(3) == 0 {
-		o.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Cond: quipu.ExpiryCond(rng.IntN(5)), Ms: int64(rng.IntN(8000) - 500), AlsoIfSome: rng.IntN(8) == 0}
+		o.Expiry = quipu.Expiry{
+			Mode: quipu.ExpirySet, Cond: quipu.ExpiryCond(rng.IntN(5)),
+			Ms: int64(rng.IntN(8000) - 500), AlsoIfSome: rng.IntN(8) == 0,
+		}
 		switch rng.IntN(5) {
 		case 0:
 			o.Expiry = quipu.Expiry{Mode: quipu.ExpiryRemove}
@@ -144,7 +152,7 @@ func (g *Generator) options(op *quipu.Op) {
 	}
 }
 
-// id returns a request id, often one that was used before.
+// id returns a request ID. About half of the IDs have been used before.
 func (g *Generator) id() quipu.RequestID {
 	rng := g.Rand
 	if len(g.ids) > 0 && rng.IntN(2) == 0 {
@@ -152,11 +160,11 @@ func (g *Generator) id() quipu.RequestID {
 	}
 	id := quipu.RequestID{Key: fmt.Sprint("key-", rng.IntN(30)), Ordinal: uint32(rng.IntN(2))}
 	if rng.IntN(3) > 0 {
-		at := g.Now() + int64(rng.IntN(8000)) - 1000
+		timestamp := g.Now() + int64(rng.IntN(8000)) - 1000
 		if rng.IntN(10) == 0 {
-			at = g.Now() - g.WindowMs - int64(rng.IntN(1000))
+			timestamp = g.Now() - g.WindowMs - int64(rng.IntN(1000))
 		}
-		id = idAt(at, byte(rng.IntN(4)))
+		id = idAt(timestamp, byte(rng.IntN(4)))
 	}
 	g.ids = append(g.ids, id)
 	if len(g.ids) > 40 {
@@ -165,14 +173,14 @@ func (g *Generator) id() quipu.RequestID {
 	return id
 }
 
-// Batch appends the same random records and groups to each of the batches,
-// which hold the same already.
-func (g *Generator) Batch(to ...*store.Batch) {
+// Batch appends the same random records and groups to each batch. The batches must start with
+// identical contents.
+func (g *Generator) Batch(batches ...*store.Batch) {
 	rng := g.Rand
-	add := func(op quipu.Op, fold bool) {
+	add := func(op quipu.Op, coalesce bool) {
 		h := store.Hash(op.Tenant, op.Name)
-		for _, b := range to {
-			b.Add(&op, h, fold)
+		for _, b := range batches {
+			b.Add(&op, h, coalesce)
 		}
 	}
 	for range 1 + rng.IntN(12) {
@@ -180,8 +188,8 @@ func (g *Generator) Batch(to ...*store.Batch) {
 			add(g.Op(), true)
 			continue
 		}
-		group := store.Group{First: len(to[0].Records), Count: 1 + rng.IntN(4), AllOrNothing: rng.IntN(2) == 0}
-		keyed := rng.IntN(2) == 0
+		group := store.Group{First: len(batches[0].Records), Count: 1 + rng.IntN(4), AllOrNothing: rng.IntN(2) == 0}
+		withIDs := rng.IntN(2) == 0
 		for range group.Count {
 			op := g.Op()
 			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindRemember { // never sent in a group
@@ -193,7 +201,7 @@ func (g *Generator) Batch(to ...*store.Batch) {
 					c = *o
 				}
 				c.ID = quipu.RequestID{}
-				if keyed {
+				if withIDs {
 					c.ID = g.id()
 				}
 				op.Options = nil
@@ -208,42 +216,42 @@ func (g *Generator) Batch(to ...*store.Batch) {
 			group.Watches = []store.Watch{{Tenant: pick(rng, Tenants), Name: pick(rng, Names),
 				If: quipu.Precondition{Kind: quipu.PreconditionKind(rng.IntN(4)), Revision: n - min(n, uint64(rng.IntN(10)))}}}
 		}
-		for _, b := range to {
+		for _, b := range batches {
 			b.AddGroup(group)
 		}
 	}
 }
 
-func (w *world) generator(seed uint64) *Generator {
+func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
-		Rand: rand.New(rand.NewPCG(seed, 11)), Now: w.clock.ms.Load, Number: w.model.Number, WindowMs: window.Milliseconds(),
+		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, Number: h.model.Number, WindowMs: retention.Milliseconds(),
 	}
 }
 
-// random runs random batches, with time passing between them.
-func random(w *world) {
+// testRandom checks random batches against the model, advancing the clock between them.
+func testRandom(h *harness) {
 	steps := 1500
-	if w.brief {
+	if h.short {
 		steps = 200
 	}
 	const seed = 1
-	g := w.generator(seed)
+	g := h.generator(seed)
 	for i := range steps {
-		w.randomStep(g)
+		h.randomStep(g)
 		if i%100 == 99 {
-			w.compare(Tenants...)
+			h.checkState(Tenants...)
 		}
 	}
-	w.compare(Tenants...)
+	h.checkState(Tenants...)
 }
 
-func (w *world) randomStep(g *Generator) {
-	w.Helper()
-	w.pass(time.Duration(g.Rand.IntN(400)) * time.Millisecond)
+func (h *harness) randomStep(g *Generator) {
+	h.Helper()
+	h.advance(time.Duration(g.Rand.IntN(400)) * time.Millisecond)
 	if g.Rand.IntN(60) == 0 {
-		w.pass(time.Duration(g.Rand.Int64N(2*window.Milliseconds()) * int64(time.Millisecond)))
+		h.advance(time.Duration(g.Rand.Int64N(2*retention.Milliseconds()) * int64(time.Millisecond)))
 	}
-	b := batch()
+	b := newBatch()
 	g.Batch(b)
-	w.submit(b)
+	h.submit(b)
 }

@@ -10,8 +10,7 @@ import (
 
 func hash(o quipu.Op) uint64 { return store.Hash(o.Tenant, o.Name) }
 
-// idAt returns the UUIDv7 of a time, in milliseconds; n tells ids of one time
-// apart.
+// idAt returns a UUIDv7 with the timestamp ms. n distinguishes IDs with the same timestamp.
 func idAt(ms int64, n byte) quipu.RequestID {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:8], uint64(ms)<<16|7<<12)
@@ -19,80 +18,80 @@ func idAt(ms int64, n byte) quipu.RequestID {
 	return quipu.RequestID{Key: string(b[:]), Timed: true}
 }
 
-// requestIDs: an id counts once, for as long as it is known, and is refused
-// when it can't be known any more.
-func requestIDs(w *world) {
-	expect := func(what string, o quipu.Op, code quipu.Code, value int64, replayed bool) {
-		w.Helper()
-		if got := w.one(o); got.Code != code || got.Value != value || got.Replayed != replayed {
-			w.Errorf("%s: got %+v; want %v, value %d, replayed %v", what, got, code, value, replayed)
+// testRequestIDs checks that an operation with a request ID is applied once within the retention
+// period, and that a UUIDv7 is rejected after that period.
+func testRequestIDs(h *harness) {
+	expect := func(label string, o quipu.Op, code quipu.Code, value int64, replayed bool) {
+		h.Helper()
+		if got := h.doOne(o); got.Code != code || got.Value != value || got.Replayed != replayed {
+			h.Errorf("%s: got %+v; want %v, value %d, replayed %v", label, got, code, value, replayed)
 		}
 	}
 	const ok = quipu.CodeOK
-	for _, id := range []quipu.RequestID{idAt(epoch, 1), {Key: "plain-key"}} {
+	for _, id := range []quipu.RequestID{idAt(epoch, 1), {Key: "opaque-key"}} {
 		name := "counts once " + id.String()
-		expect("first", add(name, 2, withID(id)), ok, 2, false)
-		w.do(add(name, 100))
-		expect("again: the first answer", add(name, 2, withID(id)), ok, 2, true)
+		expect("first attempt", add(name, 2, withID(id)), ok, 2, false)
+		h.do(add(name, 100))
+		expect("retry returns the original result", add(name, 2, withID(id)), ok, 2, true)
 		expect("other delta", add(name, 3, withID(id)), quipu.CodeIDReused, 102, false)
 		expect("other kind", set(name, 2, withID(id)), quipu.CodeIDReused, 102, false)
 		expect("other options", add(name, 2, withID(id), upper(1000)), quipu.CodeIDReused, 102, false)
 		expect("another name", add(name+"'", 2, withID(id)), ok, 2, false)
-		expect("another tenant", of("other", add(name, 2, withID(id))), ok, 2, false)
+		expect("another tenant", inTenant("other", add(name, 2, withID(id))), ok, 2, false)
 		second := id
 		second.Ordinal = 1
 		expect("another ordinal", add(name, 2, withID(second)), ok, 104, false)
-		// In one batch, and beside folded adds.
+		// The same ID twice in one batch, interleaved with plain adds.
 		third := id
 		third.Ordinal = 2
-		got := w.do(add(name, 1), add(name, 5, withID(third)), add(name, 1), add(name, 5, withID(third)))
+		got := h.do(add(name, 1), add(name, 5, withID(third)), add(name, 1), add(name, 5, withID(third)))
 		if got[1].Value != 110 || got[3].Value != 110 || !got[3].Replayed || got[2].Value != 111 {
-			w.Errorf("twice in one batch: %+v", got)
+			h.Errorf("same ID twice in a batch: got %+v, want 110, 111 and replayed 110", got)
 		}
-		// A refused operation leaves its id free.
+		// A rejected operation does not consume its ID.
 		fourth := id
 		fourth.Ordinal = 3
-		expect("refused", add(name, 1, withID(fourth), upper(5)), quipu.CodeOutOfBounds, 111, false)
-		expect("its id for another operation", add(name, 9, withID(fourth)), ok, 120, false)
-		// Ids survive what they were used on.
-		w.do(remove(name))
-		expect("after delete", add(name, 2, withID(id)), ok, 2, true)
-		expect("after delete: nothing was counted", get(name), ok, 0, false)
-		w.do(op(quipu.KindDropTenant, ""))
-		expect("after drop", add(name, 2, withID(id)), ok, 2, true)
-		w.do(sample(quipu.KindDropAll, ""))
-		expect("after all was dropped", add(name, 2, withID(id)), ok, 2, true)
-		// An operation that changes nothing takes its id too.
+		expect("rejected", add(name, 1, withID(fourth), upper(5)), quipu.CodeOutOfBounds, 111, false)
+		expect("ID of the rejected operation is reusable", add(name, 9, withID(fourth)), ok, 120, false)
+		// IDs survive the deletion of their name or tenant.
+		h.do(remove(name))
+		expect("retry after delete", add(name, 2, withID(id)), ok, 2, true)
+		expect("retry did not recreate the counter", get(name), ok, 0, false)
+		h.do(op(quipu.KindDropTenant, ""))
+		expect("retry after dropTenant", add(name, 2, withID(id)), ok, 2, true)
+		h.do(sampleOp(quipu.KindDropAll, ""))
+		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, true)
+		// An applied operation consumes its ID even if it changes nothing.
 		if id.Timed {
 			expect("nothing to reset", reset("nothing", withID(id)), ok, 0, false)
-			w.do(set("nothing", 7))
-			expect("again, now there is something", reset("nothing", withID(id)), ok, 0, true)
-			expect("it was not reset", get("nothing"), ok, 7, false)
+			h.do(set("nothing", 7))
+			expect("retry after the counter was created", reset("nothing", withID(id)), ok, 0, true)
+			expect("retry did not reset the counter", get("nothing"), ok, 7, false)
 		}
 	}
 
-	now := w.clock.ms.Load()
-	horizon := now - window.Milliseconds()
-	expect("at the horizon", add("age", 1, withID(idAt(horizon, 2))), quipu.CodeIDExpired, 0, false)
-	expect("just within the window", add("age", 1, withID(idAt(horizon+1, 2))), ok, 1, false)
-	expect("again", add("age", 1, withID(idAt(horizon+1, 2))), ok, 1, true)
-	expect("at the allowance", add("age", 1, withID(idAt(now+skew.Milliseconds(), 2))), ok, 2, false)
-	expect("beyond the allowance", add("age", 1, withID(idAt(now+skew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, false)
+	now := h.clock.ms.Load()
+	cutoff := now - retention.Milliseconds()
+	expect("at the retention cutoff", add("age", 1, withID(idAt(cutoff, 2))), quipu.CodeIDExpired, 0, false)
+	expect("just within retention", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, false)
+	expect("retry", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, true)
+	expect("at the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds(), 2))), ok, 2, false)
+	expect("beyond the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, false)
 
-	// The window passes: a timed id is refused for ever, and never counted anew.
+	// After the retention period, a UUIDv7 is always rejected and never applied again.
 	old := idAt(now, 3)
-	expect("before its window passed", add("age", 1, withID(old)), ok, 3, false)
-	w.pass(window - time.Millisecond)
-	expect("in its last millisecond", add("age", 1, withID(old)), ok, 3, true)
-	w.pass(time.Millisecond)
-	expect("when it has passed", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
-	w.pass(5 * window)
-	expect("long after", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
+	expect("new ID", add("age", 1, withID(old)), ok, 3, false)
+	h.advance(retention - time.Millisecond)
+	expect("last millisecond of retention", add("age", 1, withID(old)), ok, 3, true)
+	h.advance(time.Millisecond)
+	expect("end of retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
+	h.advance(5 * retention)
+	expect("long after retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
 
-	// Other keys are remembered for at least the window, and not for ever.
-	expect("a key", add("age", 1, withKey("key")), ok, 4, false)
-	w.pass(window)
-	expect("the key after the window", add("age", 1, withKey("key")), ok, 4, true)
-	w.pass(2 * window)
-	expect("the key after three windows", add("age", 1, withKey("key")), ok, 5, false)
+	// An opaque key is remembered for at least the retention period, and eventually counts as new.
+	expect("new key", add("age", 1, withKey("key")), ok, 4, false)
+	h.advance(retention)
+	expect("key after one retention period", add("age", 1, withKey("key")), ok, 4, true)
+	h.advance(2 * retention)
+	expect("key after three retention periods", add("age", 1, withKey("key")), ok, 5, false)
 }

@@ -9,99 +9,100 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// lists: pages come in byte order, each entry once, and sizes count them.
-func lists(w *world) {
+// testLists checks that listings contain each entry once in byte order, and that Size agrees.
+func testLists(h *harness) {
 	var ops []quipu.Op
 	for i := range 57 {
 		ops = append(ops, set(fmt.Sprintf("c%02d", i), int64(i)))
 	}
-	names := []string{"é", "a/b", "日本", "~", " ", strings.Repeat("x", quipu.MaxNameBytes), strings.Repeat("x", quipu.MaxNameBytes-1), "c", "c0", "\U0010ffff"}
+	longest := strings.Repeat("x", quipu.MaxNameBytes)
+	names := []string{"é", "a/b", "日本", "~", " ", longest, longest[1:], "c", "c0", "\U0010ffff"}
 	for _, name := range names {
-		ops = append(ops, addItem(name, "i"), addItem(name, name), addItem(name, "j"), of("other", set(name, 1)))
+		ops = append(ops, addItem(name, "i"), addItem(name, name), addItem(name, "j"), inTenant("other", set(name, 1)))
 	}
-	w.do(ops...)
-	if got, want := len(w.list(store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 1000})), 57+len(names); got != want {
-		w.Errorf("%d names, want %d", got, want)
+	h.do(ops...)
+	if got, want := len(h.list(store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 1000})), 57+len(names); got != want {
+		h.Errorf("got %d names, want %d", got, want)
 	}
 	for _, limit := range []int{1, 2, 7, 66, 67, 68} {
 		for _, prefix := range []string{"", "c", "c0", "c1", "x", "é", "\U0010ffff", "none"} {
 			for _, kind := range []quipu.NameKind{quipu.KindNone, quipu.KindCounter, quipu.KindItems} {
-				w.list(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
+				h.list(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}
-			w.list(store.ListRequest{What: store.Tenants, Prefix: prefix, Limit: limit})
+			h.list(store.ListRequest{What: store.Tenants, Prefix: prefix, Limit: limit})
 		}
 		for _, after := range []string{"c", "c2", "c20", "c56", "zzz", "\U0010ffff"} {
-			w.list(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
+			h.list(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
 		}
 		for _, name := range append(names, "c00", "none") {
-			w.list(store.ListRequest{What: store.Items, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
+			h.list(store.ListRequest{What: store.Items, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
 		}
-		w.list(store.ListRequest{Tenant: "none", Limit: limit})
+		h.list(store.ListRequest{Tenant: "none", Limit: limit})
 	}
-	if got := w.list(store.ListRequest{What: store.Tenants, Limit: 10}); len(got) != 2 || got[0].Name != quipu.DefaultTenant || got[1].Name != "other" {
-		w.Errorf("tenants: %+v", got)
+	tenants := h.list(store.ListRequest{What: store.Tenants, Limit: 10})
+	if len(tenants) != 2 || tenants[0].Name != quipu.DefaultTenant || tenants[1].Name != "other" {
+		h.Errorf("got tenants %+v, want default and other", tenants)
 	}
-	w.compare(quipu.DefaultTenant, "other", "none")
+	h.checkState(quipu.DefaultTenant, "other", "none")
 	for i := range 57 {
-		w.do(remove(fmt.Sprintf("c%02d", i)))
+		h.do(remove(fmt.Sprintf("c%02d", i)))
 	}
-	w.compare(quipu.DefaultTenant)
-	if d := w.one(op(quipu.KindDropTenant, "")); d.Old != int64(len(names)) {
-		w.Errorf("the drop took %d names, want %d", d.Old, len(names))
+	h.checkState(quipu.DefaultTenant)
+	if d := h.doOne(op(quipu.KindDropTenant, "")); d.Old != int64(len(names)) {
+		h.Errorf("dropTenant deleted %d names, want %d", d.Old, len(names))
 	}
-	w.compare(quipu.DefaultTenant, "other")
-	w.do(of("_node", set("kept", 1)))
-	if d := w.one(sample(quipu.KindDropAll, "")); d.Old != int64(len(names)) {
-		w.Errorf("the drop took %d names, want %d", d.Old, len(names))
+	h.checkState(quipu.DefaultTenant, "other")
+	h.do(inTenant("_node", set("survivor", 1)))
+	if d := h.doOne(sampleOp(quipu.KindDropAll, "")); d.Old != int64(len(names)) {
+		h.Errorf("dropAll deleted %d names, want %d", d.Old, len(names))
 	}
-	w.compare(quipu.DefaultTenant, "other", "_node")
-	if got := w.list(store.ListRequest{What: store.Tenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {
-		w.Errorf("tenants after all was dropped: %+v", got)
+	h.checkState(quipu.DefaultTenant, "other", "_node")
+	if got := h.list(store.ListRequest{What: store.Tenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {
+		h.Errorf("after dropAll: got tenants %+v, want only _node", got)
 	}
 }
 
-// expiry: a name is gone when its time has come, though nobody writes to it.
-func expiry(w *world) {
-	w.do(add("soon", 1, expires(20)), add("later", 1, expires(40)), addItem("set", "i"), expireOp("set", expires(20)), add("never", 1))
-	if got := w.read(get("soon"))[0]; got.Value != 1 || got.ExpireAt != epoch+20 {
-		w.Errorf("a name that expires: %+v", got)
+// testExpiry checks that a name is deleted at its expiry time, even if it is not written again.
+func testExpiry(h *harness) {
+	h.do(add("soon", 1, withTTL(20)), add("later", 1, withTTL(40)), addItem("set", "i"), expireOp("set", withTTL(20)), add("never", 1))
+	if got := h.read(get("soon"))[0]; got.Value != 1 || got.ExpireAt != epoch+20 {
+		h.Errorf("got %+v, want value 1 and an expiry in 20ms", got)
 	}
-	w.compare(quipu.DefaultTenant)
-	w.pass(19 * time.Millisecond)
-	if got := w.one(get("soon")); !got.Existed {
-		w.Errorf("a millisecond before its time: %+v", got)
+	h.checkState(quipu.DefaultTenant)
+	h.advance(19 * time.Millisecond)
+	if got := h.doOne(get("soon")); !got.Existed {
+		h.Errorf("1ms before expiry: got %+v, want the counter to exist", got)
 	}
-	w.pass(time.Millisecond)
-	if got := w.do(get("soon"), op(quipu.KindCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
-		w.Errorf("at its time: %+v", got)
+	h.advance(time.Millisecond)
+	if got := h.do(get("soon"), op(quipu.KindCount, "set"), get("later")); got[0].Existed || got[1].Existed || !got[2].Existed {
+		h.Errorf("at expiry: got %+v, want only the third name to exist", got)
 	}
-	w.compare(quipu.DefaultTenant)
-	w.pass(20 * time.Millisecond)
-	w.compare(quipu.DefaultTenant)
-	if n := w.model.Size(quipu.DefaultTenant); n != 1 {
-		w.Errorf("%d names are left, want 1", n)
+	h.checkState(quipu.DefaultTenant)
+	h.advance(20 * time.Millisecond)
+	h.checkState(quipu.DefaultTenant)
+	if n := h.model.Size(quipu.DefaultTenant); n != 1 {
+		h.Errorf("got %d remaining names, want 1", n)
 	}
-	// A name whose expiry was taken away or put off stays.
-	w.do(add("stays", 5, expires(20)), add("put off", 5, expires(20)))
-	w.do(expireOp("stays", keepForever()), expireOp("put off", expires(60)))
-	w.pass(40 * time.Millisecond)
-	if got := w.do(get("stays"), get("put off")); got[0].Value != 5 || got[1].Value != 5 {
-		w.Errorf("they were to stay: %+v", got)
+	// A name survives if its expiry is removed or extended.
+	h.do(add("persistent", 5, withTTL(20)), add("extended", 5, withTTL(20)))
+	h.do(expireOp("persistent", removeExpiry()), expireOp("extended", withTTL(60)))
+	h.advance(40 * time.Millisecond)
+	if got := h.do(get("persistent"), get("extended")); got[0].Value != 5 || got[1].Value != 5 {
+		h.Errorf("after the original expiry: got %+v, want value 5 for both", got)
 	}
-	w.compare(quipu.DefaultTenant)
+	h.checkState(quipu.DefaultTenant)
 
-	// What is made anew keeps nothing of what expired, whether or not the store
-	// has removed that by itself before. The model does not judge this: the
-	// running number depends on it.
+	// A recreated name starts empty, whether or not the store has swept it yet. Bypass the model,
+	// because revisions depend on the timing of the sweep.
 	for i := range 20 {
-		name := fmt.Sprint("again", i)
-		commit(w.store, batch(add(name, 5, expires(20))))
-		w.clock.advance(20 * time.Millisecond)
-		b := batch(get(name), add(name, 1))
-		commit(w.store, b)
+		name := fmt.Sprint("recreated", i)
+		commit(h.store, newBatch(add(name, 5, withTTL(20))))
+		h.clock.advance(20 * time.Millisecond)
+		b := newBatch(get(name), add(name, 1))
+		commit(h.store, b)
 		for _, got := range b.Results[1:] {
 			if got.Code != quipu.CodeOK || got.Existed || got.Old != 0 || got.ExpireAt != 0 {
-				w.Errorf("after the end of the name: %+v", got)
+				h.Errorf("after expiry: got %+v, want no previous value or expiry", got)
 			}
 		}
 	}

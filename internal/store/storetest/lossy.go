@@ -8,24 +8,23 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// lossy is a way to a store that numbers batches itself, as a node does that
-// hands them to another one, and has each of them suffer both faults: it comes
-// first while the one before it seems lost (a gap, which applies nothing), and
-// its answer is lost once, so that it is sent again and answered from what was
-// kept.
-type lossy struct {
+// lossyStore simulates an unreliable network between a follower and its leader. It delivers every
+// batch three times: with a sequence number that is too high (as if the previous batch had been lost),
+// normally, and as a duplicate (as if the result had been lost). The caller receives the cached
+// results of the duplicate.
+type lossyStore struct {
 	*Subject
 	t           *testing.T
 	incarnation [16]byte
 
-	mu     sync.Mutex
-	number uint64
+	mu  sync.Mutex
+	seq uint64
 }
 
-var _ store.Store = (*lossy)(nil)
+var _ store.Store = (*lossyStore)(nil)
 
-func newLossy(t *testing.T, s *Subject) *lossy {
-	l := &lossy{Subject: s, t: t, incarnation: [16]byte{'l', 'o', 's', 's', 'y'}}
+func newLossyStore(t *testing.T, s *Subject) *lossyStore {
+	l := &lossyStore{Subject: s, t: t, incarnation: [16]byte{'l', 'o', 's', 's', 'y'}}
 	if err := s.Begin("lossy", l.incarnation); err != nil {
 		t.Fatal(err)
 	}
@@ -33,17 +32,17 @@ func newLossy(t *testing.T, s *Subject) *lossy {
 }
 
 // Submit implements store.Store.
-func (l *lossy) Submit(b *store.Batch, done func(*store.Batch)) {
+func (l *lossyStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	l.mu.Lock()
-	l.number++
-	for _, sent := range []struct {
-		number uint64
-		fate   store.Fate
-	}{{l.number + 1, store.Gap}, {l.number, store.Applied}, {l.number, store.Duplicate}} {
+	l.seq++
+	for _, delivery := range []struct {
+		seq  uint64
+		want store.Fate
+	}{{l.seq + 1, store.Gap}, {l.seq, store.Applied}, {l.seq, store.Duplicate}} {
 		b.Results = b.Results[:0]
-		fate, err := l.Apply(l.incarnation, sent.number, b)
-		if err != nil || fate != sent.fate {
-			l.t.Errorf("batch %d after %d: %v, want %v (%v)", sent.number, l.number-1, fate, sent.fate, err)
+		status, err := l.Apply(l.incarnation, delivery.seq, b)
+		if err != nil || status != delivery.want {
+			l.t.Errorf("batch %d after batch %d: got %v, %v; want %v", delivery.seq, l.seq-1, status, err, delivery.want)
 			b.Code = quipu.CodeUnknown
 			break
 		}

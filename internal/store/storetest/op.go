@@ -6,52 +6,52 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// option changes an operation's options.
+// option is a functional option for the operation constructors in this file.
 type option func(*quipu.Options)
 
-func op(kind quipu.Kind, name string, with ...option) quipu.Op {
+func op(kind quipu.Kind, name string, opts ...option) quipu.Op {
 	o := quipu.Op{Kind: kind, Tenant: quipu.DefaultTenant, Name: name}
-	if len(with) > 0 {
+	if len(opts) > 0 {
 		o.Options = new(quipu.Options)
-		for _, f := range with {
+		for _, f := range opts {
 			f(o.Options)
 		}
 	}
 	return o
 }
 
-func add(name string, delta int64, with ...option) quipu.Op {
-	o := op(quipu.KindAdd, name, with...)
+func add(name string, delta int64, opts ...option) quipu.Op {
+	o := op(quipu.KindAdd, name, opts...)
 	o.Value = delta
 	return o
 }
 
-func set(name string, value int64, with ...option) quipu.Op {
-	o := op(quipu.KindSet, name, with...)
+func set(name string, value int64, opts ...option) quipu.Op {
+	o := op(quipu.KindSet, name, opts...)
 	o.Value = value
 	return o
 }
 
-func item(kind quipu.Kind, name, id string, with ...option) quipu.Op {
-	o := op(kind, name, with...)
+func item(kind quipu.Kind, name, id string, opts ...option) quipu.Op {
+	o := op(kind, name, opts...)
 	o.Item = id
 	return o
 }
 
-func addItem(name, id string, with ...option) quipu.Op {
-	return item(quipu.KindAddItem, name, id, with...)
+func addItem(name, id string, opts ...option) quipu.Op {
+	return item(quipu.KindAddItem, name, id, opts...)
 }
 
-func removeItem(name, id string, with ...option) quipu.Op {
-	return item(quipu.KindRemoveItem, name, id, with...)
+func removeItem(name, id string, opts ...option) quipu.Op {
+	return item(quipu.KindRemoveItem, name, id, opts...)
 }
 
 func get(name string) quipu.Op                      { return op(quipu.KindGet, name) }
-func reset(name string, with ...option) quipu.Op    { return op(quipu.KindReset, name, with...) }
-func remove(name string, with ...option) quipu.Op   { return op(quipu.KindDelete, name, with...) }
-func expireOp(name string, with ...option) quipu.Op { return op(quipu.KindExpire, name, with...) }
+func reset(name string, opts ...option) quipu.Op    { return op(quipu.KindReset, name, opts...) }
+func remove(name string, opts ...option) quipu.Op   { return op(quipu.KindDelete, name, opts...) }
+func expireOp(name string, opts ...option) quipu.Op { return op(quipu.KindExpire, name, opts...) }
 
-func of(tenant string, o quipu.Op) quipu.Op {
+func inTenant(tenant string, o quipu.Op) quipu.Op {
 	o.Tenant = tenant
 	return o
 }
@@ -72,19 +72,18 @@ func ifAbsent(r uint64) option {
 	return func(o *quipu.Options) { o.If = quipu.Precondition{Kind: quipu.IfAbsent, Revision: r} }
 }
 
-func require(k quipu.NameKind) option { return func(o *quipu.Options) { o.RequireKind = k } }
+func requireKind(k quipu.NameKind) option { return func(o *quipu.Options) { o.RequireKind = k } }
 
 func withExpiry(x quipu.Expiry) option { return func(o *quipu.Options) { o.Expiry = x } }
 
-// expires lets the name expire so many milliseconds from now.
-func expires(ms int64) option { return withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}) }
+// withTTL sets a TTL in milliseconds.
+func withTTL(ms int64) option { return withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}) }
 
-func keepForever() option { return withExpiry(quipu.Expiry{Mode: quipu.ExpiryRemove}) }
+func removeExpiry() option { return withExpiry(quipu.Expiry{Mode: quipu.ExpiryRemove}) }
 
-// sample returns a well-formed operation of the kind, on a tenant of its own
-// where it removes more than a name.
-func sample(k quipu.Kind, name string, with ...option) quipu.Op {
-	o := op(k, name, with...)
+// sampleOp returns a valid operation of kind k.
+func sampleOp(k quipu.Kind, name string, opts ...option) quipu.Op {
+	o := op(k, name, opts...)
 	switch k {
 	case quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
 		o.Item = "i"
@@ -105,8 +104,7 @@ func sample(k quipu.Kind, name string, with ...option) quipu.Op {
 	return o
 }
 
-// codeOf returns the code of an error of a read or list; any error without one
-// is unknown.
+// codeOf returns the code of err, or CodeUnknown if err is not a *quipu.Error.
 func codeOf(err error) quipu.Code {
 	if err == nil {
 		return quipu.CodeOK

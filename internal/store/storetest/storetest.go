@@ -1,24 +1,19 @@
-// Package storetest is the conformance suite of package store: what every store
-// is held to. A store's own test calls Run with a way to open it.
+// Package storetest is the conformance suite for implementations of store.Store. A log-based store's
+// test calls [Run], and a table store's test calls [RunTableStore].
 //
-// Two judges decide. Where it is about what an operation means, package model
-// runs the same batches and every field of every result must be the same, the
-// numbers of operations and the log's time included. Where the model and a store
-// could be wrong together, the cases spell the answers out.
+// Most cases run each batch on both the store and the reference model (package model), and require
+// identical results, including revisions and log time. Cases also check hand-written results, to catch
+// bugs that the store and the model share.
 //
-// Each case runs twice: as batches handed to Submit, and over a lossy way on
-// which each batch is sent as a number too early, then loses its answer, and is
-// sent again under its own number. No answer may change by it.
+// Run executes most cases twice: directly through Submit, and through a wrapper that delivers each
+// batch out of order and then twice. The results must be the same.
 //
-// A store in a foreign database has no log: its names stand for themselves, and time is
-// real. RunApart holds it to the same meaning, but for what only a log can give; see
-// apart.go.
-//
-// docs/reference/guarantees.md has a table of what each store serves. A store may refuse
-// what the table denies it, and nothing more.
+// The suite reads the support matrix in docs/reference/guarantees.md. A store must support exactly the
+// operations and features that its column lists.
 package storetest
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -27,107 +22,110 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Config is what a store under test is opened with.
+// Config holds the settings that the store under test must use.
 type Config struct {
-	// Now is the clock of stamps: it stands still but for what a case adds.
+	// Now is the source of log time. Under Run, it advances only when a case advances it.
 	Now func() time.Time
-	// Window and SkewAllowance are the settings of request ids.
+	// RequestIDRetention and MaxClockSkew limit how old and how far ahead a request ID may be.
 	Window, SkewAllowance time.Duration
 }
 
-// Settings are the model's settings of this Config.
+// Settings returns the equivalent settings for the model.
 func (c Config) Settings() model.Settings {
 	return model.Settings{WindowMs: c.Window.Milliseconds(), SkewMs: c.SkewAllowance.Milliseconds()}
 }
 
-// Fault is what a case has happen to the next batch that is submitted.
+// Fault is a failure to inject into the next submitted batch.
 type Fault int
 
 const (
-	// FailBefore: the batch fails before it is applied, and never is.
+	// FailBefore fails the batch without ever applying it.
 	FailBefore Fault = iota + 1
-	// LoseAnswer: the batch is applied, durably, and its answer is lost.
+	// LoseResult applies the batch durably, but reports an unknown outcome.
 	LoseAnswer
 )
 
-// Subject is a store under test, empty and serving. All but Restart may be
-// called by several goroutines. RunApart calls none but Restart, which may be nil.
+// Subject is a running store under test, with hooks for the suite. All hooks except Restart must be
+// safe for concurrent use. RunTableStore uses only Restart, and allows it to be nil.
 type Subject struct {
 	store.Store
-	// Begin puts the begin of an incarnation into the log.
+	// Begin appends a log entry that starts a new incarnation of node.
 	Begin func(node string, incarnation [16]byte) error
-	// Apply puts a batch under a number of an incarnation into the log, as a
-	// node does that hands its batches to another one, and tells what became of
-	// it. The results are filled if it was applied or had been.
-	Apply func(incarnation [16]byte, number uint64, b *store.Batch) (store.Fate, error)
-	// Inject prepares a fault for the next batch.
+	// Apply appends b to the log with the given incarnation and sequence number, as if another node
+	// had forwarded it. It fills in b.Results if the batch is applied or has cached results.
+	Apply func(incarnation [16]byte, seq uint64, b *store.Batch) (store.Fate, error)
+	// Inject injects a fault into the next batch.
 	Inject func(Fault)
-	// Restart ends the store as a crash would and opens it again. A store that
-	// keeps nothing over a restart only recovers from an injected fault.
+	// Restart crashes and reopens the store. A store that is not durable only recovers from any
+	// injected fault.
 	Restart func()
-	// Wake has the store look for expired names now. It is nil where a store
-	// does so at every call.
+	// Wake triggers a sweep of expired names. It is nil if the store sweeps on every call.
 	Wake func()
-	// Slow asks for a part of each case only.
+	// Slow reduces the number of iterations, like the -short flag.
 	Slow bool
-	// Durable says that Restart really ends the store.
+	// Durable is true if Restart really reopens the store from its persistent state.
 	Durable bool
 }
 
-// Open opens an empty store, which ends with the test.
+// Open opens an empty store and registers its cleanup with t.
 type Open func(t *testing.T, cfg Config) *Subject
 
-// Run holds the stores that open makes to the contract. column is the store's
-// column in the table of docs/reference/guarantees.md.
+// Run runs the conformance suite on a log-based store. column names the store's column in the support
+// matrix.
 func Run(t *testing.T, column string, open Open) {
-	served := readTable(t).column(t, column)
-	for _, way := range []struct {
+	supported := readMatrix(t).column(t, column)
+	for _, mode := range []struct {
 		name  string
 		lossy bool
 	}{{"submit", false}, {"lossy", true}} {
-		t.Run(way.name, func(t *testing.T) {
+		t.Run(mode.name, func(t *testing.T) {
 			for _, c := range cases {
+				if !c.appliesTo(supported) {
+					continue
+				}
 				t.Run(c.name, func(t *testing.T) {
-					for _, row := range c.needs {
-						if !served[row] {
-							t.Skipf("the table denies %q to this store", row)
-						}
-					}
-					c.run(newWorld(t, open, way.lossy))
+					c.run(newHarness(t, open, mode.lossy))
 				})
 			}
 		})
 	}
-	t.Run("table", func(t *testing.T) { checkServed(newWorld(t, open, false), served) })
-	t.Run("numbers", func(t *testing.T) { numbers(newWorld(t, open, false)) })
-	t.Run("faults", func(t *testing.T) { faults(t, open) })
-	t.Run("restart", func(t *testing.T) { restart(newWorld(t, open, false)) })
-	t.Run("concurrent", func(t *testing.T) { concurrent(newWorld(t, open, false)) })
+	t.Run("support matrix", func(t *testing.T) { testSupportMatrix(newHarness(t, open, false), supported) })
+	t.Run("sequence numbers", func(t *testing.T) { testSequenceNumbers(newHarness(t, open, false)) })
+	t.Run("faults", func(t *testing.T) { testFaults(t, open) })
+	t.Run("restart", func(t *testing.T) { testRestart(newHarness(t, open, false)) })
+	t.Run("concurrent", func(t *testing.T) { testConcurrentReads(newHarness(t, open, false)) })
 }
 
-// cases are the parts of the suite that run on both ways. needs are the rows of
-// the table without which a case means nothing.
-var cases = []struct {
+type testCase struct {
 	name  string
-	needs []string
-	run   func(*world)
-}{
-	{"answers", nil, answers},
-	{"revisions", []string{"precondition"}, revisions},
-	{"every operation", nil, everyOperation},
-	{"folded adds", []string{"add"}, foldedAdds},
-	{"request ids", []string{"add", "request id"}, requestIDs},
-	{"moved request ids", []string{"request id"}, movedIDs},
-	{"moved request ids age", []string{"request id"}, movedIDsAge},
-	{"atomic groups", []string{"atomic group"}, atomicGroups},
-	{"plain groups", []string{"group"}, plainGroups},
-	{"lists", []string{"list"}, lists},
-	{"stale reads", []string{"list"}, staleReads},
-	{"expiry", []string{"expire"}, expiry},
-	{"random", nil, random},
+	needs []string // required rows of the support matrix
+	run   func(*harness)
 }
 
-// clock stands still but for what a case adds, unless it is the real one.
+// appliesTo reports whether a store supports all features that the case needs. For unsupported
+// features, testSupportMatrix checks that the store rejects them.
+func (c testCase) appliesTo(supported map[string]bool) bool {
+	return !slices.ContainsFunc(c.needs, func(row string) bool { return !supported[row] })
+}
+
+// cases run both directly and through a lossyStore.
+var cases = []testCase{
+	{"basic operations", nil, testBasicOperations},
+	{"revisions", []string{"precondition"}, testRevisions},
+	{"every operation", nil, testEveryKind},
+	{"coalesced adds", []string{"add"}, testCoalescedAdds},
+	{"request IDs", []string{"add", "request ID"}, testRequestIDs},
+	{"imported request IDs", []string{"request ID"}, testImportedIDs},
+	{"imported request ID retention", []string{"request ID"}, testImportedIDRetention},
+	{"atomic groups", []string{"atomic group"}, testAtomicGroups},
+	{"non-atomic groups", []string{"group"}, testNonAtomicGroups},
+	{"lists", []string{"list"}, testLists},
+	{"stale reads", []string{"list"}, testStaleReads},
+	{"expiry", []string{"expire"}, testExpiry},
+	{"random", nil, testRandom},
+}
+
+// clock is a manually advanced clock, or the system clock if real is set.
 type clock struct {
 	ms   atomic.Int64
 	real bool
@@ -143,8 +141,8 @@ func (c *clock) now() time.Time {
 func (c *clock) advance(d time.Duration) { c.ms.Add(d.Milliseconds()) }
 
 const (
-	window = time.Minute
-	skew   = 5 * time.Second
-	// epoch is where the clock of a case begins: a round time long ago.
+	retention = time.Minute
+	maxSkew   = 5 * time.Second
+	// epoch is the initial time of the manual clock, in Unix milliseconds.
 	epoch = 1_700_000_000_000
 )

@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-// TestTable: the table of docs/reference/guarantees.md has a row for each kind of
-// operation and each feature, and no other.
-func TestTable(t *testing.T) {
-	rows := readTable(t)
+// TestMatrixRows checks that the support matrix has exactly one row for each operation kind and each
+// feature.
+func TestMatrixRows(t *testing.T) {
+	rows := readMatrix(t)
 	want := slices.Clone(features)
 	for _, k := range kinds() {
 		want = append(want, k.String())

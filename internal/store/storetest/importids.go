@@ -1,0 +1,222 @@
+package storetest
+
+import (
+	"context"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/model"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// modelCluster is a model that acts as the source or target cluster of a migration.
+type modelCluster struct {
+	*model.Model
+	now func() int64
+	seq uint64
+}
+
+// newModelCluster returns a cluster with the store's settings, whose clock is behind by lag.
+func (h *harness) newModelCluster(lag time.Duration) *modelCluster {
+	h.Helper()
+	page, err := h.store.UsedIDs(h.Context(), "", 1)
+	if err != nil {
+		h.Fatal(err)
+	}
+	c := &modelCluster{
+		Model: model.New(model.Settings{WindowMs: page.WindowMs, SkewMs: page.SkewMs}),
+		now:   func() int64 { return h.clock.now().Add(-lag).UnixMilli() },
+	}
+	c.Begin(c.now(), "remote", batchIncarnation)
+	return c
+}
+
+func (c *modelCluster) Load(context.Context, []quipu.Op) error { return nil }
+
+func (c *modelCluster) Submit(b *store.Batch, done func(*store.Batch)) {
+	c.seq++
+	c.Apply(c.now(), batchIncarnation, c.seq, b)
+	done(b)
+}
+
+// submitter is implemented by both store.Store and modelCluster.
+type submitter interface {
+	Submit(*store.Batch, func(*store.Batch))
+}
+
+// submitOne runs one operation without comparing the result with the model.
+func submitOne(s submitter, o quipu.Op) quipu.Result {
+	b, done := newBatch(o), make(chan struct{})
+	s.Submit(b, func(*store.Batch) { close(done) })
+	if <-done; b.Code != quipu.CodeOK {
+		return quipu.Result{Code: b.Code}
+	}
+	return b.Results[1].Result
+}
+
+// migrateIDs passes every page from list to importIDs, and returns the number of new IDs.
+func (h *harness) migrateIDs(
+	list func(cursor string) (store.UsedPage, error), importIDs func([]store.UsedID) (int, error),
+) (imported int) {
+	h.Helper()
+	for cursor := ""; ; {
+		page, err := list(cursor)
+		n := 0
+		if err == nil {
+			n, err = importIDs(page.IDs)
+		}
+		if err != nil {
+			h.Fatal(err)
+		}
+		if imported += n; page.Next == "" {
+			return imported
+		}
+		cursor = page.Next
+	}
+}
+
+// testImportedIDs checks that a retry with an imported ID returns the source cluster's result and has
+// no effect, even if the store does not support the operation. It then checks the same for IDs that
+// the store exports.
+func testImportedIDs(h *harness) {
+	source := h.newModelCluster(0)
+	list := func(cursor string) (store.UsedPage, error) { return source.UsedIDs(cursor, 3), nil }
+	importIDs := func(ids []store.UsedID) (int, error) { return h.store.Remember(h.Context(), ids) }
+	id := func() option { return withID(h.ids.Next()) }
+	groupIDs := [3]quipu.RequestID{}
+	groupIDs[0] = h.ids.Next()
+	groupIDs[1], groupIDs[2] = groupIDs[0], groupIDs[0]
+	groupIDs[1].Ordinal, groupIDs[2].Ordinal = 1, 2
+	ops := []quipu.Op{
+		add("n", 2, id()), add("n", 5, id(), upper(9)), set("n", 3, id()), reset("n", id()), remove("n", id()),
+		add("n", 1, withKey("opaque-key")),
+		expireOp("n", id(), withTTL(60_000)), inTenant("t", add("n", -1, id())), add("seven", 7, id()),
+		addItem("s", "a", id()), addItem("s", "a", id()),
+		addItem("s", "b", withID(groupIDs[0])), addItem("s", "c", withID(groupIDs[1])),
+		removeItem("s", "a", id()), remove("deleted", id()),
+	}
+	wantResults := make([]quipu.Result, len(ops))
+	for i, o := range ops {
+		wantResults[i] = submitOne(source, o)
+		wantResults[i].Replayed = true
+	}
+	if n := h.migrateIDs(list, importIDs); n != len(ops) {
+		h.Errorf("first import: got %d new IDs, want %d", n, len(ops))
+	}
+	if n := h.migrateIDs(list, importIDs); n != 0 {
+		h.Errorf("second import: got %d new IDs, want 0", n)
+	}
+	checkRetries := func(s submitter) {
+		h.Helper()
+		for i, o := range ops {
+			if got := submitOne(s, o); got != wantResults[i] {
+				h.Errorf("retry of %v on %s:\n got %+v\nwant %+v", o.Kind, o.Name, got, wantResults[i])
+			}
+			if o.Item != "" {
+				o.Item += "'"
+			} else {
+				o.Kind, o.Value = quipu.KindAdd, o.Value+1
+			}
+			if got := submitOne(s, o); got.Code != quipu.CodeIDReused {
+				h.Errorf("different operation with the ID of %v on %s: got %+v, want id-reused", ops[i].Kind, o.Name, got)
+			}
+		}
+	}
+	checkRetries(h.store)
+	for _, name := range []string{"n", "seven", "s"} {
+		if got := submitOne(h.store, op(quipu.KindStat, name)); got.Existed {
+			h.Errorf("%s: got %+v, want the name to be absent", name, got)
+		}
+	}
+	// An atomic group of item adds is a replay only if all of its IDs were imported.
+	for want, last := range map[quipu.Code]int{quipu.CodeOK: 1, quipu.CodeIDReused: 2} {
+		b := addGroup(newBatch(), store.Group{AllOrNothing: true},
+			addItem("s", "b", withID(groupIDs[0])), addItem("s", "c", withID(groupIDs[last])))
+		commit(h.store, b)
+		if b.Code != quipu.CodeOK || b.Results[1].Code != want || b.Results[2].Code != want || b.Results[1].Replayed != (want == quipu.CodeOK) {
+			h.Errorf("items with ordinals 0 and %d: got %v, %+v; want %v for both", last, b.Code, b.Results, want)
+		}
+	}
+	// IDs from a table store are an exception, because it saves no ID for an item that was already in
+	// the set.
+	partialID := h.ids.Next()
+	withReceipt := addItem("partial", "a", withID(partialID))
+	withoutReceipt := addItem("partial", "b", withID(quipu.RequestID{Key: partialID.Key, Ordinal: 1, Timed: true}))
+	receipt := store.Use{
+		Content: store.ItemContent(withReceipt.Kind, store.ItemDigits(withReceipt.Item)),
+		Result:  quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems},
+	}
+	if _, err := importIDs([]store.UsedID{{Tenant: withReceipt.Tenant, Name: withReceipt.Name, ID: partialID, Use: receipt}}); err != nil {
+		h.Fatal(err)
+	}
+	b := addGroup(newBatch(), store.Group{AllOrNothing: true}, withReceipt, withoutReceipt)
+	commit(h.store, b)
+	if r := b.Results; b.Code != quipu.CodeOK || r[1].Code != quipu.CodeOK || !r[1].Replayed || r[2].Code != quipu.CodeOK || r[2].Replayed {
+		h.Errorf("partly imported group: got %v, %+v; want one replay and one new add", b.Code, r)
+	}
+	if got := submitOne(h.store, add("n", 4, id())); got.Code != quipu.CodeOK || got.Value != 4 || got.Replayed {
+		h.Errorf("new operation: got %+v, want value 4 and no replay", got)
+	}
+
+	// Export both the imported IDs and the store's own IDs to a third cluster.
+	target := h.newModelCluster(0)
+	localOps := []quipu.Op{
+		add("local", 2, id()), add("local", 5, id(), upper(9)), set("local", 3, id()), reset("local", id()),
+		add("local", 4, withKey("local-key")), remove("local", id()),
+		addItem("set", "a", id()), addItem("set", "b", id()), removeItem("set", "a", id()),
+	}
+	var appliedOps []quipu.Op
+	for _, o := range localOps {
+		if !h.canRun(&o, true) {
+			continue
+		}
+		if got := submitOne(h.store, o); got.Code != quipu.CodeOK {
+			h.Fatalf("%v on %s: got %+v, want success", o.Kind, o.Name, got)
+		}
+		appliedOps = append(appliedOps, o)
+	}
+	list = func(cursor string) (store.UsedPage, error) { return h.store.UsedIDs(h.Context(), cursor, 4) }
+	h.migrateIDs(list, func(ids []store.UsedID) (int, error) { return store.SubmitUsed(h.Context(), target, ids) })
+	checkRetries(target)
+	for _, o := range appliedOps {
+		fromStore, fromTarget := store.RecordResult{Result: submitOne(h.store, o)}, store.RecordResult{Result: submitOne(target, o)}
+		if newPortableResult(&fromStore) != newPortableResult(&fromTarget) ||
+			!fromStore.Replayed || fromStore.NotUnique != fromTarget.NotUnique {
+			h.Errorf("retry of %v on %s: want equal replays\n store %+v\ntarget %+v", o.Kind, o.Name, fromStore, fromTarget)
+		}
+	}
+}
+
+// testImportedIDRetention checks that an imported ID's retention period starts at its original use.
+func testImportedIDRetention(h *harness) {
+	half := retention / 2
+	timed, opaque := add("timed", 1, withID(idAt(epoch-half.Milliseconds(), 1))), add("plain", 1, withKey("key"))
+	old := add("old", 1, withKey("old"))
+	for lag, o := range map[time.Duration]quipu.Op{half: timed, half + 1: opaque, retention: old} {
+		source := h.newModelCluster(lag)
+		submitOne(source, o)
+		page := source.UsedIDs("", 1)
+		n, err := h.store.Remember(h.Context(), page.IDs)
+		want := 1
+		if lag == retention {
+			want = 0
+		}
+		if err != nil || len(page.IDs) != 1 || n != want {
+			h.Errorf("ID used %v ago: imported %d of %d, %v; want %d of 1", lag, n, len(page.IDs), err, want)
+		}
+	}
+	expect := func(label string, o quipu.Op, code quipu.Code, replayed bool) {
+		h.Helper()
+		if got := submitOne(h.store, o); got.Code != code || got.Replayed != replayed {
+			h.Errorf("%s: got %+v, want %v with Replayed=%v", label, got, code, replayed)
+		}
+	}
+	expect("key that was too old to import", old, quipu.CodeOK, false)
+	h.clock.advance(half - time.Millisecond)
+	expect("UUIDv7 within retention", timed, quipu.CodeOK, true)
+	expect("key within retention", opaque, quipu.CodeOK, true)
+	h.clock.advance(time.Millisecond)
+	expect("UUIDv7 after retention", timed, quipu.CodeIDExpired, false)
+	h.clock.advance(2 * retention)
+	expect("key after two more retention periods", opaque, quipu.CodeOK, false)
+}
