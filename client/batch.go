@@ -13,13 +13,12 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Do runs one operation. An operation without tenant is the client's tenant's.
-// The error, if any, is a *quipu.Error; the result of a refused operation still
-// tells the present value.
+// Do runs one operation. An empty op.Tenant means the client's tenant. If the server rejects the
+// operation, Do returns an error together with a result that holds the current value.
 //
-// Of a result the API tells: Code, Value, Old, Delta, Revision, Replayed,
-// Changed, for KindGet Existed, and in ExpireAt what remains until the expiry,
-// in milliseconds, since Now is 0. The other fields are zero.
+// The result includes Code, Value, Old, Delta, Revision, Replayed and Changed, and Existed for
+// KindGet. ExpireAt holds the remaining TTL in milliseconds instead of a timestamp. The other fields
+// are zero.
 func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 	results, err := c.Batch(ctx, []quipu.Op{op})
 	if err != nil {
@@ -28,31 +27,30 @@ func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 	return results[0], results[0].Err()
 }
 
-// Batch runs operations in order, each for itself: one may be refused while
-// others are applied, as its result says, which holds for all attempts together.
-// The error is nil unless the call as a whole failed; then nothing is known of any
-// operation but what the error says.
-// The batch has at most [MaxBatchOps] operations, of the kinds that
-// POST /v1/batch serves.
+// Batch runs up to [MaxBatchOps] operations in order. They succeed or fail independently, so the
+// caller must check each result. A result accounts for all of the client's attempts. Batch returns an
+// error only if the whole call failed, and the error's outcome then applies to every operation.
 //
-// The operations of one call that carry the same request id on the same name
-// are told apart by their order, so a caller that repeats them repeats the
-// whole batch.
+// The supported kinds are KindGet, KindAdd, KindSet, KindReset, KindDelete, KindExpire, KindAddItem
+// and KindRemoveItem.
+//
+// Operations with the same name and request ID are distinguished by their order. To retry such
+// operations, resend the whole batch.
 func (c *Client) Batch(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
 	results, err := c.batch(ctx, ops, false)
-	if refused := (*refusedError)(nil); errors.As(err, &refused) {
+	if opErr := (*opError)(nil); errors.As(err, &opErr) {
 		return results, nil
 	}
 	return results, err
 }
 
-// Atomic runs operations in order, all or none. The error is that of the
-// operation that was refused; the results, where there are any, tell which.
-// If one of the operations carries a request id, all writes among them must.
+// Atomic is like [Client.Batch], but applies either all operations or none. If an operation is
+// rejected, Atomic returns its error, and the results show which operation it was. If any write has an
+// explicit request ID, all writes must have one.
 func (c *Client) Atomic(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
 	results, err := c.batch(ctx, ops, true)
-	if refused := (*refusedError)(nil); errors.As(err, &refused) {
-		return results, refused.err
+	if opErr := (*opError)(nil); errors.As(err, &opErr) {
+		return results, opErr.err
 	}
 	return results, err
 }
@@ -62,33 +60,34 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		return nil, nil
 	}
 	if len(ops) > MaxBatchOps {
-		return nil, &quipu.Error{Code: quipu.CodeTooLarge, Field: "ops", Message: fmt.Sprintf("ops are %d: the limit is %d", len(ops), MaxBatchOps)}
+		message := fmt.Sprintf("batch has %d operations: the limit is %d", len(ops), MaxBatchOps)
+		return nil, &quipu.Error{Code: quipu.CodeTooLarge, Field: "ops", Message: message}
 	}
-	rows := make([]row, len(ops))
-	writes, keyed := 0, 0
+	wireOps := make([]wireOp, len(ops))
+	writes, withID := 0, 0
 	for i := range ops {
 		var err error
-		if rows[i], err = newRow(&ops[i], c.config.Tenant); err != nil {
+		if wireOps[i], err = newWireOp(&ops[i], c.config.Tenant); err != nil {
 			return nil, fmt.Errorf("operation %d: %w", i, err)
 		}
 		if !ops[i].Kind.Reads() {
 			writes++
 		}
-		if rows[i].Key != "" {
-			keyed++
+		if wireOps[i].Key != "" {
+			withID++
 		}
 	}
 	if err := checkOrdinals(ops, c.config.Tenant); err != nil {
 		return nil, err
 	}
-	if atomic && keyed > 0 && keyed < writes {
-		return nil, quipu.Invalid("key", "is on some writes of an atomic batch only: a repeat could not tell what was applied")
+	if atomic && withID > 0 && withID < writes {
+		return nil, quipu.Invalid("key", "must be set on all writes in an atomic batch, or on none")
 	}
-	body, err := json.Marshal(rows)
+	body, err := json.Marshal(wireOps)
 	if err != nil {
 		return nil, err
 	}
-	r := request{method: http.MethodPost, path: "/v1/batch", body: body, reads: writes == 0, repeatable: keyed == writes}
+	r := request{method: http.MethodPost, path: "/v1/batch", body: body, readOnly: writes == 0, idempotent: withID == writes}
 	switch {
 	case atomic:
 		r.path += "?atomic=true"
@@ -96,27 +95,27 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		r.path += "?consistency=stale"
 		r.stale = true
 	}
-	if keyed < writes && !c.config.NoIDs {
-		// The server gives it to the writes that have no id of their own.
-		r.key, r.repeatable = c.ids.Next().String(), true
+	if withID < writes && !c.config.NoIDs {
+		// The server applies this key to every write that has no request ID.
+		r.key, r.idempotent = c.ids.Next().String(), true
 	}
-	told := outcomes{ops: ops, repeatable: r.repeatable}
-	r.accept = func(status int, payload []byte, maybeApplied bool) error {
+	tracker := outcomeTracker{ops: ops, idempotent: r.idempotent}
+	r.handleResponse = func(status int, payload []byte, maybeApplied bool) error {
 		results, err := decodeResults(payload, ops)
 		if err != nil {
 			return statusError(status, payload, err)
 		}
-		return told.add(results, maybeApplied)
+		return tracker.merge(results, maybeApplied)
 	}
 	err = c.send(ctx, &r)
-	if refused := (*refusedError)(nil); err != nil && !errors.As(err, &refused) {
-		return told.fail(err)
+	if opErr := (*opError)(nil); err != nil && !errors.As(err, &opErr) {
+		return tracker.fail(err)
 	}
-	return told.results, err
+	return tracker.results, err
 }
 
-// checkOrdinals refuses request ids that say another place than the server will give them,
-// by the order of the batch: it would take the operation for a repeat of the one in that place.
+// checkOrdinals rejects explicit ordinals that differ from those the server will assign. Ordinals are
+// not sent, so the server would mistake such an operation for a retry of a different operation.
 func checkOrdinals(ops []quipu.Op, tenant string) error {
 	if !slices.ContainsFunc(ops, func(op quipu.Op) bool { return op.ID().Ordinal > 0 }) {
 		return nil
@@ -129,15 +128,16 @@ func checkOrdinals(ops []quipu.Op, tenant string) error {
 	}
 	quipu.NumberIDs(numbered)
 	for i := range ops {
-		if says, is := ops[i].ID().Ordinal, numbered[i].ID().Ordinal; says > 0 && says != is {
-			return fmt.Errorf("operation %d: %w", i, quipu.Invalid("key", "has ordinal %d and is number %d on its name: repeat the whole batch", says, is))
+		if got, want := ops[i].ID().Ordinal, numbered[i].ID().Ordinal; got > 0 && got != want {
+			err := quipu.Invalid("key", "has ordinal %d, but its position implies %d: resend the whole batch", got, want)
+			return fmt.Errorf("operation %d: %w", i, err)
 		}
 	}
 	return nil
 }
 
-// row is an operation as POST /v1/batch takes it.
-type row struct {
+// wireOp is the JSON form of an operation in POST /v1/batch.
+type wireOp struct {
 	Op         string  `json:"op"`
 	Tenant     string  `json:"tenant"`
 	Name       string  `json:"name"`
@@ -153,15 +153,15 @@ type row struct {
 	IfRevision *uint64 `json:"ifRevision,omitempty"`
 }
 
-func newRow(op *quipu.Op, tenant string) (row, error) {
+func newWireOp(op *quipu.Op, tenant string) (wireOp, error) {
 	checked := *op
 	if checked.Tenant == "" {
 		checked.Tenant = tenant
 	}
 	if err := checked.Validate(); err != nil {
-		return row{}, err
+		return wireOp{}, err
 	}
-	r := row{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: op.Item}
+	r := wireOp{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: op.Item}
 	switch op.Kind {
 	case quipu.KindAdd:
 		r.Delta = &op.Value
@@ -169,17 +169,17 @@ func newRow(op *quipu.Op, tenant string) (row, error) {
 		r.Value = &op.Value
 	case quipu.KindGet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem, quipu.KindRemoveItem:
 	default:
-		return r, quipu.Invalid("op", "%s is not served in a batch", op.Kind)
+		return r, quipu.Invalid("op", "%s is not supported in a batch", op.Kind)
 	}
 	if op.Options == nil {
 		return r, nil
 	}
-	return r, r.options(op.Options)
+	return r, r.setOptions(op.Options)
 }
 
-// options refuses what the API has no member for: what was asked and can't be
-// said must not be left out.
-func (r *row) options(o *quipu.Options) error {
+// setOptions copies o into r. It rejects options that the HTTP API cannot express, rather than
+// silently dropping them.
+func (r *wireOp) setOptions(o *quipu.Options) error {
 	if o.HasLower {
 		r.Lower = &o.Lower
 	}
@@ -193,7 +193,7 @@ func (r *row) options(o *quipu.Options) error {
 		r.Key = o.ID.String()
 	}
 	if o.RequireKind != quipu.KindNone || o.Replace {
-		return quipu.Invalid("options", "RequireKind and Replace are not served in a batch")
+		return quipu.Invalid("options", "RequireKind and Replace are not supported in a batch")
 	}
 	switch o.If.Kind {
 	case quipu.IfAlways:
@@ -202,10 +202,10 @@ func (r *row) options(o *quipu.Options) error {
 	case quipu.IfAbsent:
 		r.IfRevision = new(uint64)
 		if o.If.Revision != 0 {
-			return quipu.Invalid("precondition", "IfAbsent with a revision is not served in a batch")
+			return quipu.Invalid("precondition", "IfAbsent with a revision is not supported in a batch")
 		}
 	default:
-		return quipu.Invalid("precondition", "IfExists is not served in a batch")
+		return quipu.Invalid("precondition", "IfExists is not supported in a batch")
 	}
 	e := o.Expiry
 	switch {
@@ -215,7 +215,7 @@ func (r *row) options(o *quipu.Options) error {
 		r.Expiry = "remove"
 		return nil
 	case e.Absolute || e.AlsoIfSome || e.Cond > quipu.ExpiryIfNone:
-		return quipu.Invalid("expiry", "takes a TTL, always or if there is none, in a batch")
+		return quipu.Invalid("expiry", "must be a TTL with ExpiryAlways or ExpiryIfNone in a batch")
 	case e.Cond == quipu.ExpiryIfNone:
 		r.Expiry = "ifNone"
 	default:
@@ -225,10 +225,10 @@ func (r *row) options(o *quipu.Options) error {
 	return nil
 }
 
-// decodeResults reads the answer to a batch. It fails where the answer is not
-// an array of as many results: then it is a problem, or not of Quipu.
+// decodeResults parses the response to a batch. It fails unless the body is an array with one result
+// per operation. Any other body is an error response or does not come from Quipu.
 func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
-	var rows []struct {
+	var wireResults []struct {
 		Outcome  string `json:"outcome"`
 		Value    int64  `json:"value"`
 		Applied  int64  `json:"applied"`
@@ -242,16 +242,19 @@ func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
 			Type string `json:"type"`
 		} `json:"error"`
 	}
-	if err := json.Unmarshal(payload, &rows); err != nil {
-		return nil, fmt.Errorf("read the answer: %w", err)
+	if err := json.Unmarshal(payload, &wireResults); err != nil {
+		return nil, fmt.Errorf("decode response: %w", err)
 	}
-	if len(rows) != len(ops) {
-		return nil, fmt.Errorf("read the answer: %d results for %d operations", len(rows), len(ops))
+	if len(wireResults) != len(ops) {
+		return nil, fmt.Errorf("decode response: got %d results for %d operations", len(wireResults), len(ops))
 	}
-	results := make([]quipu.Result, len(rows))
-	for i, r := range rows {
+	results := make([]quipu.Result, len(wireResults))
+	for i, r := range wireResults {
 		out := &results[i]
-		*out = quipu.Result{Replayed: r.Replayed, Existed: r.Exists, Changed: r.Changed, Value: r.Value, Old: r.Old, Delta: r.Applied, Revision: r.Revision}
+		*out = quipu.Result{
+			Replayed: r.Replayed, Existed: r.Exists, Changed: r.Changed,
+			Value: r.Value, Old: r.Old, Delta: r.Applied, Revision: r.Revision,
+		}
 		if r.TTLMs != 0 {
 			out.ExpireAt = r.TTLMs
 		}
@@ -265,7 +268,7 @@ func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
 	return results, nil
 }
 
-var codes = func() map[string]quipu.Code {
+var codesByName = func() map[string]quipu.Code {
 	m := make(map[string]quipu.Code)
 	for c := quipu.CodeOK; c <= quipu.CodeUnknown; c++ {
 		m[c.String()] = c
@@ -274,10 +277,10 @@ var codes = func() map[string]quipu.Code {
 	return m
 }()
 
-// codeOf reads a problem's type. One that this client does not know is taken
-// for unknown, the careful reading.
+// codeOf maps an RFC 9457 problem type to a code. An unrecognized type maps to CodeUnknown, which is
+// the safe assumption.
 func codeOf(problemType string) quipu.Code {
-	if c, ok := codes[strings.TrimPrefix(problemType, "urn:quipu:problem:")]; ok && c != quipu.CodeOK {
+	if c, ok := codesByName[strings.TrimPrefix(problemType, "urn:quipu:problem:")]; ok && c != quipu.CodeOK {
 		return c
 	}
 	return quipu.CodeUnknown

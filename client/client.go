@@ -1,17 +1,20 @@
-// Package client is the Go client of Quipu. It is synchronous and safe for
-// concurrent use, and it needs nothing but package quipu and the standard
-// library.
+// Package client is the Go client for Quipu. Its calls are synchronous and safe for concurrent use.
 //
-// It promises that each call ends in one of three ways, and says in which: nil
-// (applied), an error whose outcome is not applied (repeat it freely), or an
-// error that matches quipu.ErrUnknown (only a repeat with the same request id
-// is safe). Every write carries a request id unless Config.NoIDs says
-// otherwise. So the client itself repeats what got no answer, under the same
-// id and over all servers in turn, and reports an unknown outcome only when
-// Config.Timeout has passed.
+// Every write has one of three outcomes:
 //
-// The common operations are methods of [Client]; [Client.Do], [Client.Batch]
-// and [Client.Atomic] take any [quipu.Op] with all its options.
+//   - Applied: the error is nil, and the write is durable.
+//   - Not applied: the error is a [*quipu.Error] with outcome [quipu.NotApplied]. The write had no
+//     effect, and it is safe to send again.
+//   - Unknown: the error matches [quipu.ErrUnknown]. The write may have been applied, and a retry is
+//     safe only with the same request ID.
+//
+// By default, the client gives every write a request ID and retries temporary failures with that ID,
+// trying each server in turn, until Config.Timeout expires. These retries never count twice. Each call
+// generates a new ID, so an application that retries a call itself must supply the ID: see
+// [Client.NewID].
+//
+// Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
+// IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
 package client
 
 import (
@@ -30,66 +33,65 @@ import (
 )
 
 const (
-	// DefaultServer is where a client looks when no server is given.
+	// DefaultServer is the server used if Config.Servers is empty.
 	DefaultServer = "http://127.0.0.1:8080"
-	// MaxBatchOps is how many operations a server takes in one batch.
+	// MaxBatchOps is the maximum number of operations in a batch.
 	MaxBatchOps = 10_000
 
-	// AddItems sends so many bytes at once, a log entry takes 4 MiB; itemOverhead is what
-	// an item takes there beside its names.
-	itemsBytes   = 3 << 20
-	itemOverhead = 128
+	// AddItems limits each batch to about itemBatchBytes so that it fits in a 4 MiB log entry.
+	// itemOverhead estimates the encoded size of an operation, excluding its strings.
+	itemBatchBytes = 3 << 20
+	itemOverhead   = 128
 
 	defaultTimeout        = 30 * time.Second
-	defaultAttemptTimeout = 7 * time.Second // a server's own deadline is 5 s
+	defaultAttemptTimeout = 7 * time.Second // longer than the server's default deadline of 5s
 )
 
-// ErrNoServer is the cause of an error when no server accepted a connection.
+// ErrNoServer is wrapped by the error of a call that could not connect to a server.
 var ErrNoServer = errors.New("no server")
 
-// Config says where the servers are and how long to try. The zero Config is
-// usable.
+// Config configures a Client. The zero value is valid.
 type Config struct {
-	// Servers are base URLs of the nodes of one cluster, DefaultServer if
-	// empty. One is used until it fails, then the next.
+	// Servers lists the nodes of one cluster (default [DefaultServer]). Each address is an http or
+	// https base URL, or host:port, which implies http. The client uses one server until it fails,
+	// then switches to the next.
 	Servers []string
-	// Tenant owns the names of operations that name no tenant;
-	// quipu.DefaultTenant if empty.
+	// Tenant is used for operations that do not specify one (default [quipu.DefaultTenant]).
 	Tenant string
-	// HTTPClient sends the requests; the client's own if nil.
+	// HTTPClient, if not nil, replaces the default HTTP client.
 	HTTPClient *http.Client
-	// Timeout bounds a call with all its repeats, 30 s if 0. When it passes,
-	// the error says whether the outcome is unknown or not applied.
+	// Timeout limits a call, including all retries (default 30s). After a timeout, the error reports
+	// whether the outcome is unknown or not applied.
 	Timeout time.Duration
-	// AttemptTimeout bounds one request, 7 s if 0: longer than a server's own
-	// deadline, after which it says "unknown" by itself.
+	// AttemptTimeout limits one HTTP request (default 7s). It should be longer than the server's
+	// deadline, so that the server has time to report the outcome.
 	AttemptTimeout time.Duration
-	// FailFast returns at once when no server accepts a connection. Without it
-	// the client goes on trying until Timeout.
+	// FailFast makes a call fail as soon as a connection attempt to every server has failed, instead
+	// of retrying until Timeout.
 	FailFast bool
-	// NoIDs sends writes without request ids, except where an operation has
-	// its own. A write whose answer is lost is then never repeated: it is
-	// reported as unknown.
+	// NoIDs disables automatic request IDs. If the response to a write without an ID is lost, the
+	// client reports an unknown outcome instead of retrying.
 	NoIDs bool
-	// OnRepeat, if not nil, is told why an attempt failed before the next is
-	// made. It is called concurrently.
+	// OnRetry, if not nil, is called before each retry with the error of the previous attempt. It may
+	// be called concurrently.
 	OnRepeat func(error)
-	// Now is the clock of the request ids, time.Now if nil.
+	// Now is the clock used to generate request IDs (default time.Now).
 	Now func() time.Time
 }
 
-// Client talks to the servers of one cluster.
+// Client is a client for one Quipu cluster. It is safe for concurrent use.
 type Client struct {
 	config  Config
 	servers []string
 	http    *http.Client
 	ids     *quipu.IDSource
-	current *atomic.Uint32 // index of the server that answered last
-	stale   bool           // reads may be, up to maxAge
+	current *atomic.Uint32 // index of the server in use, modulo len(servers); shared with derived clients
+	stale   bool           // allow stale reads, up to maxAge old
 	maxAge  time.Duration
 }
 
-// New returns a client. It opens no connection.
+// New returns a client without connecting to a server. If the tenant or a server address is invalid,
+// the error matches [quipu.ErrInvalid].
 func New(config Config) (*Client, error) {
 	c := &Client{config: config, http: config.HTTPClient, ids: quipu.NewIDSource(config.Now), current: new(atomic.Uint32)}
 	if c.config.Tenant == "" {
@@ -127,14 +129,14 @@ func New(config Config) (*Client, error) {
 	return c, nil
 }
 
-// Servers returns the base URLs, in the order given.
+// Servers returns the servers' base URLs in the configured order. The caller must not modify the
+// slice.
 func (c *Client) Servers() []string { return c.servers }
 
-// Tenant returns the tenant of operations that name none.
+// Tenant returns the tenant used for operations that do not specify one.
 func (c *Client) Tenant() string { return c.config.Tenant }
 
-// WithTenant returns a client on the same servers and connections for another
-// tenant.
+// WithTenant returns a client for another tenant that shares c's connections.
 func (c *Client) WithTenant(tenant string) (*Client, error) {
 	if err := quipu.ValidateTenant(tenant); err != nil {
 		return nil, err
@@ -144,66 +146,65 @@ func (c *Client) WithTenant(tenant string) (*Client, error) {
 	return &d, nil
 }
 
-// WithStale returns a client on the same servers and connections that lets the node
-// that is asked answer reads by itself: sooner, and also where the node is cut off
-// from its cluster. What was acknowledged longer ago than maxAge is in the answers:
-// where a node's own state is older, the next one is asked. Nodes tell the age in
-// whole seconds, rounded up, and one in touch with its cluster may say 2.
+// WithStale returns a client that allows stale reads and shares c's connections. A node serves a stale
+// read from its local state, which is faster and works during a network partition. This applies to
+// Get, Count, listings, and non-atomic batches that contain only gets.
 //
-// Reads are Get, Count, List, Counters, and batches that hold nothing but gets.
+// The results include every write acknowledged more than maxAge ago. If a node's state is older, the
+// client tries the next server. Nodes round the age up to whole seconds, and a healthy node may report
+// 2s, so maxAge should be at least that.
 func (c *Client) WithStale(maxAge time.Duration) *Client {
 	d := *c
 	d.stale, d.maxAge = true, maxAge
 	return &d
 }
 
-// NewID returns a fresh request id, for callers that repeat operations
-// themselves, for instance after a restart.
+// NewID returns a new request ID. Use it to retry a write across several calls, for example after the
+// application restarts.
 func (c *Client) NewID() quipu.RequestID { return c.ids.Next() }
 
 // CloseIdle closes the connections that are not in use.
 func (c *Client) CloseIdle() { c.http.CloseIdleConnections() }
 
-// Add adds delta to the counter, creating it at 0, and returns the new value.
+// Add adds delta to a counter and returns the new value. A new counter starts at 0.
 func (c *Client) Add(ctx context.Context, name string, delta int64) (int64, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta})
 	return r.Value, err
 }
 
-// Set makes the counter's value value.
+// Set sets a counter to value, creating the counter if necessary.
 func (c *Client) Set(ctx context.Context, name string, value int64) error {
 	_, err := c.Do(ctx, quipu.Op{Kind: quipu.KindSet, Name: name, Value: value})
 	return err
 }
 
-// Reset makes the counter's value 0 and returns the former one.
+// Reset sets a counter to 0 and returns its previous value.
 func (c *Client) Reset(ctx context.Context, name string) (int64, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindReset, Name: name})
 	return r.Old, err
 }
 
-// Delete removes the counter or set, if there is one, and returns what it
-// held: the value or the number of items.
+// Delete deletes a counter or item set and returns its last value or item count. It returns 0 if the
+// name does not exist.
 func (c *Client) Delete(ctx context.Context, name string) (int64, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name})
 	return r.Old, err
 }
 
-// Get returns the counter's value, 0 for an absent one.
+// Get returns a counter's value, or 0 if the counter does not exist.
 func (c *Client) Get(ctx context.Context, name string) (int64, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindGet, Name: name})
 	return r.Value, err
 }
 
-// AddItems adds items to the set and returns how many of them were new. On an
-// error some may have been added; to add them again does no harm. It sends them in
-// parts, each as large as a server takes.
+// AddItems adds items to a set and returns how many were new. It splits large inputs into several
+// batches. After an error, some items may have been added; adding them again is harmless.
 func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int, error) {
 	added := 0
 	ops := make([]quipu.Op, 0, min(len(items), MaxBatchOps))
 	for len(items) > 0 {
 		n := 0
-		for size := 0; n < min(len(items), MaxBatchOps) && size < itemsBytes; n++ {
+		for size := 0; n < min(len(items), MaxBatchOps) && size < itemBatchBytes; n++ {
 			size += itemOverhead + len(c.config.Tenant) + len(set) + len(items[n])
 		}
 		ops = ops[:0]
@@ -220,7 +221,7 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 			}
 		}
 		for i := range results {
-			// One unknown outcome leaves the whole in doubt.
+			// An unknown outcome takes priority over other errors.
 			if e := results[i].Err(); e != nil && (err == nil || results[i].Code == quipu.CodeUnknown) {
 				err = e
 			}
@@ -233,37 +234,37 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 	return added, nil
 }
 
-// Count returns how many items the set has, 0 for an absent one.
+// Count returns the number of items in a set, or 0 if the set does not exist.
 func (c *Client) Count(ctx context.Context, set string) (int64, error) {
-	var answer struct {
+	var response struct {
 		Count int64 `json:"count"`
 	}
-	err := c.read(ctx, c.tenantPath("sets", set, "count"), nil, &answer)
-	return answer.Count, err
+	err := c.getJSON(ctx, c.tenantPath("sets", set, "count"), nil, &response)
+	return response.Count, err
 }
 
-// Items yields the set's items in byte order, page by page. It ends after the first
+// Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
 // error.
 func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error] {
-	return pages(ctx, c, c.tenantPath("sets", set, "items"), "", func(p *struct{ Items []string }) []string { return p.Items })
+	return paginate(ctx, c, c.tenantPath("sets", set, "items"), "", func(p *struct{ Items []string }) []string { return p.Items })
 }
 
-// Counter is an entry of a list.
+// Counter describes a counter in a listing.
 type Counter struct {
 	Name     string `json:"name"`
 	Value    int64  `json:"value"`
 	Revision uint64 `json:"revision"`
-	// TTLMs is what remains until the expiry, in milliseconds; 0 if there is none.
+	// TTLMs is the time until the counter expires in milliseconds, or 0 if it does not expire.
 	TTLMs int64 `json:"ttlMs,omitempty"`
 }
 
-// List asks for a page of the tenant's counters.
+// ListOptions selects a page of counters.
 type List struct {
-	// Prefix restricts to names that begin with it.
+	// Prefix selects only names that start with it.
 	Prefix string
-	// Limit bounds the page; the server's own limit if 0.
+	// Limit is the maximum number of counters. Zero selects the server's default.
 	Limit int
-	// Cursor is the cursor of the page before; empty starts at the front.
+	// Cursor is the previous page's cursor, or empty for the first page.
 	Cursor string
 }
 
@@ -274,32 +275,32 @@ type ListPage struct {
 	Cursor   string    `json:"cursor"`
 }
 
-// List returns one page. Most callers want [Client.Counters].
-func (c *Client) List(ctx context.Context, l List) (ListPage, error) {
+// List returns one page of the tenant's counters. Most callers should use [Client.Counters].
+func (c *Client) List(ctx context.Context, opts List) (ListPage, error) {
 	q := url.Values{}
-	if l.Prefix != "" {
-		q.Set("prefix", l.Prefix)
+	if opts.Prefix != "" {
+		q.Set("prefix", opts.Prefix)
 	}
-	if l.Limit > 0 {
-		q.Set("limit", strconv.Itoa(l.Limit))
+	if opts.Limit > 0 {
+		q.Set("limit", strconv.Itoa(opts.Limit))
 	}
-	if l.Cursor != "" {
-		q.Set("cursor", l.Cursor)
+	if opts.Cursor != "" {
+		q.Set("cursor", opts.Cursor)
 	}
 	var page ListPage
-	err := c.read(ctx, c.tenantPath("counters"), q, &page)
+	err := c.getJSON(ctx, c.tenantPath("counters"), q, &page)
 	return page, err
 }
 
-// Counters yields all counters whose name begins with prefix, page by page. It
-// ends after the first error.
+// Counters iterates in byte order over the counters whose names start with prefix, fetching pages as
+// needed. It stops after the first error.
 func (c *Client) Counters(ctx context.Context, prefix string) iter.Seq2[Counter, error] {
-	return pages(ctx, c, c.tenantPath("counters"), prefix, func(p *struct{ Counters []Counter }) []Counter { return p.Counters })
+	return paginate(ctx, c, c.tenantPath("counters"), prefix, func(p *struct{ Counters []Counter }) []Counter { return p.Counters })
 }
 
-// Ready returns nil if a server says that it is ready to count.
+// Ready returns nil once a server reports that it is ready. It retries like any other call.
 func (c *Client) Ready(ctx context.Context) error {
-	return c.read(ctx, "/readyz", nil, nil)
+	return c.getJSON(ctx, "/readyz", nil, nil)
 }
 
 // tenantPath returns /v1/tenants/<tenant>/<parts…>, escaped.
@@ -314,8 +315,8 @@ func (c *Client) tenantPath(parts ...string) string {
 	return b.String()
 }
 
-// escape is url.PathEscape, but for names of dots only, which servers and
-// proxies would take for steps in the path.
+// escape is like url.PathEscape, but also escapes "." and "..", which servers and proxies would
+// resolve as relative path segments.
 func escape(s string) string {
 	if s == "." || s == ".." {
 		return strings.ReplaceAll(s, ".", "%2E")

@@ -23,8 +23,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// api is the HTTP edge over a pool and the plain store.
-func api(t *testing.T) http.Handler {
+// newAPIHandler returns the HTTP API, backed by an in-memory store.
+func newAPIHandler(t *testing.T) http.Handler {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
@@ -57,70 +57,71 @@ func newClient(t *testing.T, cfg client.Config) *client.Client {
 
 func TestOperations(t *testing.T) {
 	ctx := context.Background()
-	c := newClient(t, client.Config{Servers: []string{serve(t, api(t))}, Tenant: "a/b"})
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}, Tenant: "a/b"})
 	if err := c.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if v, err := c.Add(ctx, "hits/ü", 5); v != 5 || err != nil {
-		t.Fatalf("add: %d, %v", v, err)
+		t.Fatalf("Add: got %d, %v; want 5", v, err)
 	}
 	if v, err := c.Add(ctx, "hits/ü", -7); v != -2 || err != nil {
-		t.Fatalf("add: %d, %v", v, err)
+		t.Fatalf("Add: got %d, %v; want -2", v, err)
 	}
 	if err := c.Set(ctx, "..", 9); err != nil {
 		t.Fatal(err)
 	}
 	if old, err := c.Reset(ctx, ".."); old != 9 || err != nil {
-		t.Fatalf("reset: %d, %v", old, err)
+		t.Fatalf("Reset: got %d, %v; want 9", old, err)
 	}
 	if v, err := c.Get(ctx, "absent"); v != 0 || err != nil {
-		t.Fatalf("get: %d, %v", v, err)
+		t.Fatalf("Get: got %d, %v; want 0", v, err)
 	}
 	if n, err := c.AddItems(ctx, "..", "x"); n != 0 || !errors.Is(err, quipu.ErrWrongKind) {
-		t.Fatalf("items of a counter: %d, %v", n, err)
+		t.Fatalf("AddItems on a counter: got %d, %v; want ErrWrongKind", n, err)
 	}
 	if n, err := c.AddItems(ctx, "set", "x", "y", "x"); n != 2 || err != nil {
-		t.Fatalf("items: %d, %v", n, err)
+		t.Fatalf("AddItems: got %d, %v; want 2", n, err)
 	}
 	if n, err := c.Count(ctx, "set"); n != 2 || err != nil {
-		t.Fatalf("count: %d, %v", n, err)
+		t.Fatalf("Count: got %d, %v; want 2", n, err)
 	}
 	if old, err := c.Delete(ctx, "set"); old != 2 || err != nil {
-		t.Fatalf("delete: %d, %v", old, err)
+		t.Fatalf("Delete: got %d, %v; want 2", old, err)
 	}
 
-	// A refused operation tells the present value; the error its code.
+	// A rejected operation returns the current value together with the error.
 	bounded := quipu.Op{Kind: quipu.KindAdd, Name: "quota", Value: 3, Options: &quipu.Options{Upper: 4, HasUpper: true}}
 	if r, err := c.Do(ctx, bounded); err != nil || r.Value != 3 {
-		t.Fatalf("bounded: %+v, %v", r, err)
+		t.Fatalf("add within bounds: got %+v, %v; want value 3", r, err)
 	}
 	if r, err := c.Do(ctx, bounded); !errors.Is(err, quipu.ErrOutOfBounds) || r.Value != 3 {
-		t.Fatalf("bounded: %+v, %v", r, err)
+		t.Fatalf("add out of bounds: got %+v, %v; want value 3 and ErrOutOfBounds", r, err)
 	}
 	saturated := bounded
 	saturated.Options = &quipu.Options{Upper: 4, HasUpper: true, Saturate: true}
 	if r, err := c.Do(ctx, saturated); err != nil || r.Value != 4 || r.Delta != 1 {
-		t.Fatalf("saturated: %+v, %v", r, err)
+		t.Fatalf("saturating add: got %+v, %v; want value 4 and delta 1", r, err)
 	}
 
-	// Expiry, and a replay under a caller's own id.
+	// Expiry, and a retry with an explicit request ID.
 	id := c.NewID()
-	with := quipu.Op{Kind: quipu.KindAdd, Name: "e", Value: 1, Options: &quipu.Options{ID: id, Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}}}
-	first, err := c.Do(ctx, with)
+	expiry := quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}
+	expiring := quipu.Op{Kind: quipu.KindAdd, Name: "e", Value: 1, Options: &quipu.Options{ID: id, Expiry: expiry}}
+	first, err := c.Do(ctx, expiring)
 	if err != nil || first.ExpireAt < 1 || first.ExpireAt > 60_000 {
-		t.Fatalf("expiry: %+v, %v", first, err)
+		t.Fatalf("add with expiry: got %+v, %v; want a TTL of up to 60s", first, err)
 	}
-	if again, err := c.Do(ctx, with); err != nil || !again.Replayed || again.Value != 1 {
-		t.Fatalf("replay: %+v, %v", again, err)
+	if retry, err := c.Do(ctx, expiring); err != nil || !retry.Replayed || retry.Value != 1 {
+		t.Fatalf("retry: got %+v, %v; want replayed value 1", retry, err)
 	}
 
-	// All or none.
+	// A failed precondition aborts an atomic batch, but not an ordinary batch.
 	_, err = c.Atomic(ctx, []quipu.Op{
 		{Kind: quipu.KindAdd, Name: "e", Value: 1},
 		{Kind: quipu.KindSet, Name: "e", Value: 7, Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent}}},
 	})
 	if !errors.Is(err, quipu.ErrPrecondition) {
-		t.Fatalf("atomic: %v", err)
+		t.Fatalf("Atomic: got %v, want ErrPrecondition", err)
 	}
 	results, err := c.Batch(ctx, []quipu.Op{
 		{Kind: quipu.KindAdd, Name: "e", Value: 1},
@@ -128,7 +129,7 @@ func TestOperations(t *testing.T) {
 		{Kind: quipu.KindGet, Name: "e"},
 	})
 	if err != nil || results[0].Value != 2 || results[1].Code != quipu.CodePrecondition || results[2].Value != 2 || !results[2].Existed {
-		t.Fatalf("batch: %+v, %v", results, err)
+		t.Fatalf("Batch: got %+v, %v; want value 2, a failed precondition and value 2", results, err)
 	}
 
 	other, err := c.WithTenant("other")
@@ -136,7 +137,7 @@ func TestOperations(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v, err := other.Get(ctx, "e"); v != 0 || err != nil {
-		t.Fatalf("another tenant: %d, %v", v, err)
+		t.Fatalf("Get in another tenant: got %d, %v; want 0", v, err)
 	}
 	var names []string
 	for counter, err := range c.Counters(ctx, "") {
@@ -146,19 +147,19 @@ func TestOperations(t *testing.T) {
 		names = append(names, counter.Name)
 	}
 	if want := []string{"..", "e", "hits/ü", "quota"}; !slices.Equal(names, want) {
-		t.Fatalf("counters: %q, want %q", names, want)
+		t.Fatalf("Counters: got %q, want %q", names, want)
 	}
 }
 
-// TestItems lists a set that is longer than a page.
+// TestItems checks that Items lists a set that spans several pages.
 func TestItems(t *testing.T) {
-	c := newClient(t, client.Config{Servers: []string{serve(t, api(t))}})
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
 	var want, got []string
 	for i := range 2*limit.ListPage + 1 {
 		want = append(want, fmt.Sprintf("item-%05d", i))
 	}
 	if n, err := c.AddItems(t.Context(), "set", want...); n != len(want) || err != nil {
-		t.Fatalf("%d added, %v", n, err)
+		t.Fatalf("AddItems: got %d, %v; want %d", n, err, len(want))
 	}
 	for item, err := range c.Items(t.Context(), "set") {
 		if err != nil {
@@ -167,50 +168,50 @@ func TestItems(t *testing.T) {
 		got = append(got, item)
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("%d items, want %d", len(got), len(want))
+		t.Errorf("got %d items, want the %d added items in order", len(got), len(want))
 	}
 	for item, err := range c.Items(t.Context(), "absent") {
-		t.Errorf("an absent set has %q, %v", item, err)
+		t.Errorf("absent set: got %q, %v; want no items", item, err)
 	}
 }
 
-// TestLongItems: more items than a server takes at once are sent in parts, also where it is
-// their length that is too much.
+// TestLongItems checks that AddItems splits its input by size as well as by count.
 func TestLongItems(t *testing.T) {
-	c := newClient(t, client.Config{Servers: []string{serve(t, api(t))}})
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
 	items := make([]string, client.MaxBatchOps)
 	for i := range items {
 		items[i] = fmt.Sprintf("%0512d", i)
 	}
 	if n, err := c.AddItems(t.Context(), strings.Repeat("s", 512), items...); n != len(items) || err != nil {
-		t.Errorf("%d added, %v", n, err)
+		t.Errorf("AddItems: got %d, %v; want %d", n, err, len(items))
 	}
 }
 
-// TestRefusedHere: what the API can't say is refused before anything is sent,
-// not left out.
-func TestRefusedHere(t *testing.T) {
+// TestValidation checks that the client rejects invalid input, and options that the HTTP API cannot
+// express, without contacting a server.
+func TestValidation(t *testing.T) {
 	c := newClient(t, client.Config{})
 	ctx := context.Background()
-	own := func() *quipu.Options { return &quipu.Options{ID: c.NewID()} }
+	withID := func() *quipu.Options { return &quipu.Options{ID: c.NewID()} }
+	absolute := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: 1}
 	for name, ops := range map[string][]quipu.Op{
-		"kind":     {{Kind: quipu.KindDropTenant}},
-		"name":     {{Kind: quipu.KindAdd, Name: strings.Repeat("x", 513)}},
-		"replace":  {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Replace: true}}},
-		"absolute": {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: 1}}}},
-		"exists":   {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfExists}}}},
-		"mixed":    {{Kind: quipu.KindAdd, Name: "n", Options: own()}, {Kind: quipu.KindAdd, Name: "m"}},
+		"unsupported kind": {{Kind: quipu.KindDropTenant}},
+		"name too long":    {{Kind: quipu.KindAdd, Name: strings.Repeat("x", 513)}},
+		"Replace":          {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Replace: true}}},
+		"absolute expiry":  {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Expiry: absolute}}},
+		"IfExists":         {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfExists}}}},
+		"ID on one write":  {{Kind: quipu.KindAdd, Name: "n", Options: withID()}, {Kind: quipu.KindAdd, Name: "m"}},
 	} {
 		if _, err := c.Atomic(ctx, ops); !errors.Is(err, quipu.ErrInvalid) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrInvalid", name, err)
 		}
 	}
 	if _, err := c.Batch(ctx, make([]quipu.Op, client.MaxBatchOps+1)); !errors.Is(err, quipu.ErrTooLarge) {
-		t.Errorf("too many: %v", err)
+		t.Errorf("too many operations: got %v, want ErrTooLarge", err)
 	}
-	for _, bad := range []client.Config{{Servers: []string{"localhost:8080"}}, {Tenant: "\x00"}} {
+	for _, bad := range []client.Config{{Servers: []string{"localhost"}}, {Tenant: "\x00"}} {
 		if _, err := client.New(bad); !errors.Is(err, quipu.ErrInvalid) {
-			t.Errorf("%+v: %v", bad, err)
+			t.Errorf("New(%+v): got %v, want ErrInvalid", bad, err)
 		}
 	}
 }
@@ -226,49 +227,51 @@ func TestNoServer(t *testing.T) {
 	_, err = c.Add(context.Background(), "n", 1)
 	e := (*quipu.Error)(nil)
 	if !errors.Is(err, client.ErrNoServer) || !errors.As(err, &e) || e.Outcome() != quipu.NotApplied {
-		t.Fatalf("no server: %v", err)
+		t.Fatalf("got %v, want ErrNoServer with outcome not applied", err)
 	}
-	// One that lives is found.
-	c = newClient(t, client.Config{Servers: []string{dead, serve(t, api(t))}, FailFast: true})
+	// The client fails over to a running server.
+	c = newClient(t, client.Config{Servers: []string{dead, serve(t, newAPIHandler(t))}, FailFast: true})
 	if v, err := c.Add(context.Background(), "n", 1); v != 1 || err != nil {
-		t.Fatalf("failover: %d, %v", v, err)
+		t.Fatalf("failover: got %d, %v; want 1", v, err)
 	}
 }
 
-// faulty fails requests in both forms: the connection is cut before the request
-// reaches the server, or after it was served.
-type faulty struct {
-	next         http.Handler
-	before, late float64
-	failed       atomic.Int64
+// lossyHandler randomly closes the connection, either before or after it has served the request.
+type lossyHandler struct {
+	next                      http.Handler
+	dropRequest, dropResponse float64 // probabilities
+	dropped                   atomic.Int64
 }
 
-func (f *faulty) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (f *lossyHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := rand.Float64()
-	if x < f.before {
-		f.failed.Add(1)
+	if x < f.dropRequest {
+		f.dropped.Add(1)
 		panic(http.ErrAbortHandler)
 	}
-	if x < f.before+f.late {
+	if x < f.dropRequest+f.dropResponse {
 		f.next.ServeHTTP(httptest.NewRecorder(), r)
-		f.failed.Add(1)
+		f.dropped.Add(1)
 		panic(http.ErrAbortHandler)
 	}
 	f.next.ServeHTTP(w, r)
 }
 
 func TestExactlyOnceThroughFaults(t *testing.T) {
-	f := &faulty{next: api(t), before: 0.1, late: 0.2}
-	var repeats atomic.Int64
-	c := newClient(t, client.Config{Servers: []string{serve(t, f), serve(t, f)}, OnRepeat: func(error) { repeats.Add(1) }})
-	const callers, each = 8, 50
+	f := &lossyHandler{next: newAPIHandler(t), dropRequest: 0.1, dropResponse: 0.2}
+	var retries atomic.Int64
+	c := newClient(t, client.Config{Servers: []string{serve(t, f), serve(t, f)}, OnRepeat: func(error) { retries.Add(1) }})
+	const callers, callsPerCaller = 8, 50
 	var wg sync.WaitGroup
 	for range callers {
 		wg.Go(func() {
-			for i := range each {
+			for i := range callsPerCaller {
 				var err error
 				if i%5 == 0 {
-					_, err = c.Atomic(context.Background(), []quipu.Op{{Kind: quipu.KindAdd, Name: "n", Value: 1}, {Kind: quipu.KindAdd, Name: "n", Value: 2}})
+					_, err = c.Atomic(context.Background(), []quipu.Op{
+						{Kind: quipu.KindAdd, Name: "n", Value: 1},
+						{Kind: quipu.KindAdd, Name: "n", Value: 2},
+					})
 				} else {
 					_, err = c.Add(context.Background(), "n", 3)
 				}
@@ -279,17 +282,18 @@ func TestExactlyOnceThroughFaults(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if v, err := c.Get(context.Background(), "n"); v != callers*each*3 || err != nil {
-		t.Fatalf("counted %d, sent %d, %v", v, callers*each*3, err)
+	if v, err := c.Get(context.Background(), "n"); v != callers*callsPerCaller*3 || err != nil {
+		t.Fatalf("got counter %d, %v; want %d", v, err, callers*callsPerCaller*3)
 	}
-	if f.failed.Load() == 0 || repeats.Load() == 0 {
-		t.Fatal("nothing failed")
+	if f.dropped.Load() == 0 || retries.Load() == 0 {
+		t.Fatal("no request was dropped and retried")
 	}
 }
 
-// TestUnknownWithoutIDs: without ids a lost answer is reported, never repeated.
+// TestUnknownWithoutIDs checks that, without request IDs, a lost response yields ErrUnknown instead of
+// a retry.
 func TestUnknownWithoutIDs(t *testing.T) {
-	f := &faulty{next: api(t), before: 0.1, late: 0.2}
+	f := &lossyHandler{next: newAPIHandler(t), dropRequest: 0.1, dropResponse: 0.2}
 	url := serve(t, f)
 	c := newClient(t, client.Config{Servers: []string{url}, NoIDs: true})
 	acknowledged, unknown := int64(0), int64(0)
@@ -306,14 +310,14 @@ func TestUnknownWithoutIDs(t *testing.T) {
 	}
 	v, err := c.Get(context.Background(), "n")
 	if err != nil || v < acknowledged || v > acknowledged+unknown || unknown == 0 {
-		t.Fatalf("counted %d, acknowledged %d, unknown %d, %v", v, acknowledged, unknown, err)
+		t.Fatalf("got counter %d, %v; want %d to %d, with some unknown outcomes", v, err, acknowledged, acknowledged+unknown)
 	}
 }
 
-// TestRefusalAfterLostAnswer: an attempt that got no answer may still be on its
-// way, so a later refusal does not prove that nothing was applied.
-func TestRefusalAfterLostAnswer(t *testing.T) {
-	h := api(t)
+// TestRejectionAfterLostResponse checks that a rejected retry is reported as unknown, because the
+// first attempt may still be applied.
+func TestRejectionAfterLostResponse(t *testing.T) {
+	h := newAPIHandler(t)
 	var n atomic.Int64
 	c := newClient(t, client.Config{Servers: []string{serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if n.Add(1) == 1 {
@@ -324,15 +328,16 @@ func TestRefusalAfterLostAnswer(t *testing.T) {
 	op := quipu.Op{Kind: quipu.KindAdd, Name: "n", Value: 2, Options: &quipu.Options{Upper: 1, HasUpper: true}}
 	r, err := c.Do(context.Background(), op)
 	if !errors.Is(err, quipu.ErrUnknown) || r.Code != quipu.CodeUnknown {
-		t.Fatalf("%+v, %v", r, err)
+		t.Fatalf("got %+v, %v; want ErrUnknown", r, err)
 	}
 	if _, err = c.Do(context.Background(), op); !errors.Is(err, quipu.ErrOutOfBounds) {
-		t.Fatal(err)
+		t.Fatalf("got %v, want ErrOutOfBounds", err)
 	}
 }
 
-// TestAnswersOfOthers: a proxy's errors, and answers that are no answer.
-func TestAnswersOfOthers(t *testing.T) {
+// TestErrorResponses checks how the client classifies malformed responses and errors from Quipu or a
+// proxy.
+func TestErrorResponses(t *testing.T) {
 	for _, row := range []struct {
 		status int
 		body   string
@@ -349,25 +354,26 @@ func TestAnswersOfOthers(t *testing.T) {
 		{503, `{"type":"urn:quipu:problem:not-ready","detail":"x"}`, quipu.ErrNotReady},
 	} {
 		ctx, cancel := context.WithCancel(context.Background())
-		c := newClient(t, client.Config{OnRepeat: func(error) { cancel() }, Servers: []string{serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		server := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(row.status)
 			w.Write([]byte(row.body))
-		}))}})
+		}))
+		c := newClient(t, client.Config{OnRepeat: func(error) { cancel() }, Servers: []string{server}})
 		if _, err := c.Add(ctx, "n", 1); !errors.Is(err, row.want) {
-			t.Errorf("%d %s: %v, want %v", row.status, row.body, err, row.want)
+			t.Errorf("%d %s: got %v, want %v", row.status, row.body, err, row.want)
 		}
 		cancel()
 	}
 }
 
-// TestStale: stale reads say so to the server, and an answer that is too old is
-// asked of the next one.
+// TestStale checks that WithStale requests stale reads, and tries the next server if a response is too
+// old.
 func TestStale(t *testing.T) {
-	var asked atomic.Int32
-	h := api(t)
-	old := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	var staleReads atomic.Int32
+	h := newAPIHandler(t)
+	staleServer := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("consistency") == "stale" {
-			asked.Add(1)
+			staleReads.Add(1)
 			w.Header().Set("Age", "60")
 			w.Write([]byte(`[{"outcome":"applied","value":4}]`))
 			return
@@ -375,70 +381,71 @@ func TestStale(t *testing.T) {
 		h.ServeHTTP(w, r)
 	}))
 	ctx := t.Context()
-	c := newClient(t, client.Config{Servers: []string{old, serve(t, h)}})
+	c := newClient(t, client.Config{Servers: []string{staleServer, serve(t, h)}})
 	if _, err := c.Add(ctx, "hits", 5); err != nil {
 		t.Fatal(err)
 	}
-	if v, err := c.WithStale(time.Minute).Get(ctx, "hits"); v != 4 || err != nil || asked.Load() != 1 {
-		t.Errorf("an answer that is old enough: %d, %v", v, err)
+	if v, err := c.WithStale(time.Minute).Get(ctx, "hits"); v != 4 || err != nil || staleReads.Load() != 1 {
+		t.Errorf("age within the limit: got %d, %v; want 4 from the stale server", v, err)
 	}
 	fresh := c.WithStale(59 * time.Second)
-	if v, err := fresh.Get(ctx, "hits"); v != 5 || err != nil || asked.Load() != 2 {
-		t.Errorf("an answer that is too old: %d, %v", v, err)
+	if v, err := fresh.Get(ctx, "hits"); v != 5 || err != nil || staleReads.Load() != 2 {
+		t.Errorf("age above the limit: got %d, %v; want 5 from the next server", v, err)
 	}
 	if v, err := fresh.Add(ctx, "hits", 1); v != 6 || err != nil {
-		t.Errorf("a write: %d, %v", v, err)
+		t.Errorf("Add: got %d, %v; want 6", v, err)
 	}
 	if n, err := fresh.Count(ctx, "set"); n != 0 || err != nil {
-		t.Errorf("a count: %d, %v", n, err)
+		t.Errorf("Count: got %d, %v; want 0", n, err)
 	}
 	if page, err := fresh.List(ctx, client.List{Prefix: "h"}); len(page.Counters) != 1 || err != nil {
-		t.Errorf("a list: %+v, %v", page, err)
+		t.Errorf("List: got %+v, %v; want one counter", page, err)
 	}
 	if err := fresh.Ready(ctx); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestTenants lists more tenants and sets than a page holds.
+// TestTenants checks that Tenants and Sets return listings that span several pages.
 func TestTenants(t *testing.T) {
-	c := newClient(t, client.Config{Servers: []string{serve(t, api(t))}, Tenant: "t0000"})
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}, Tenant: "t0000"})
 	var ops []quipu.Op
 	for i := range limit.ListPage + 1 {
 		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: fmt.Sprintf("s%04d", i), Item: "i"},
 			quipu.Op{Kind: quipu.KindAdd, Tenant: fmt.Sprintf("t%04d", i), Name: "c", Value: 1})
 	}
-	ops = append(ops, quipu.Op{Kind: quipu.KindExpire, Name: "s0001", Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}}})
+	expiry := quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}
+	ops = append(ops, quipu.Op{Kind: quipu.KindExpire, Name: "s0001", Options: &quipu.Options{Expiry: expiry}})
 	if _, err := c.Batch(t.Context(), ops); err != nil {
 		t.Fatal(err)
 	}
 	n := 0
 	for tenant, err := range c.Tenants(t.Context()) {
 		if want := fmt.Sprintf("t%04d", n); tenant != want || err != nil {
-			t.Fatalf("tenant %q, %v; want %q", tenant, err, want)
+			t.Fatalf("got tenant %q, %v; want %q", tenant, err, want)
 		}
 		n++
 	}
 	if n != limit.ListPage+1 {
-		t.Errorf("%d tenants", n)
+		t.Errorf("got %d tenants, want %d", n, limit.ListPage+1)
 	}
 	n = 0
 	for set, err := range c.Sets(t.Context()) {
 		if want := fmt.Sprintf("s%04d", n); err != nil || set.Name != want || set.Count != 1 || (set.TTLMs > 0) != (n == 1) {
-			t.Fatalf("set %+v, %v; want %q", set, err, want)
+			t.Fatalf("got set %+v, %v; want %q", set, err, want)
 		}
 		n++
 	}
 	if n != limit.ListPage+1 {
-		t.Errorf("%d sets", n)
+		t.Errorf("got %d sets, want %d", n, limit.ListPage+1)
 	}
 }
 
-// TestOrdinals: an operation whose request id says another place than it has in its batch is
-// refused. The server would take it for a repeat of the one in that place, and not count it.
+// TestOrdinals checks that the client rejects an ordinal that does not match the operation's position.
+// The server would treat that operation as a retry and not apply it.
 func TestOrdinals(t *testing.T) {
 	ctx := context.Background()
-	c := newClient(t, client.Config{Servers: []string{serve(t, api(t))}})
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
 	id := c.NewID()
 	add := func(ordinal uint32) quipu.Op {
 		id.Ordinal = ordinal
@@ -448,9 +455,10 @@ func TestOrdinals(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r, err := c.Do(ctx, add(1)); !errors.Is(err, quipu.ErrInvalid) {
-		t.Errorf("the second place alone: %+v, %v", r, err)
+		t.Errorf("ordinal 1 alone: got %+v, %v; want ErrInvalid", r, err)
 	}
-	if results, err := c.Batch(ctx, []quipu.Op{add(0), add(1)}); err != nil || !results[0].Replayed || results[1].Replayed || results[1].Value != 2 {
-		t.Errorf("both places: %+v, %v", results, err)
+	results, err := c.Batch(ctx, []quipu.Op{add(0), add(1)})
+	if err != nil || !results[0].Replayed || results[1].Replayed || results[1].Value != 2 {
+		t.Errorf("ordinals 0 and 1: got %+v, %v; want a replay, then value 2", results, err)
 	}
 }

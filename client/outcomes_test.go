@@ -14,39 +14,38 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-// scripted answers the n-th request with the n-th answer: the codes of a batch's
-// operations, a proxy's status, or "lost".
-func scripted(attempts *atomic.Int32, answers []string) http.HandlerFunc {
+// scriptedHandler serves the given responses in order, and then repeats the last one. Each response is
+// a space-separated list of result codes, an HTTP status, or "lost" to close the connection.
+func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
-		answer := answers[min(int(attempts.Add(1)), len(answers))-1]
+		response := responses[min(int(attempts.Add(1)), len(responses))-1]
 		status := 0
-		if answer == "lost" {
+		if response == "lost" {
 			panic(http.ErrAbortHandler)
-		} else if n, _ := fmt.Sscan(answer, &status); n == 1 {
+		} else if n, _ := fmt.Sscan(response, &status); n == 1 {
 			w.WriteHeader(status)
 			return
 		}
 		var rows []string
-		for code := range strings.FieldsSeq(answer) {
+		for code := range strings.FieldsSeq(response) {
 			switch code {
 			case "ok":
 				rows = append(rows, `{"outcome":"applied","value":7,"changed":true}`)
 			default:
-				rows = append(rows, `{"outcome":"as the type says","error":{"type":"urn:quipu:problem:`+code+`"}}`)
+				rows = append(rows, `{"outcome":"ignored","error":{"type":"urn:quipu:problem:`+code+`"}}`)
 			}
 		}
 		fmt.Fprintf(w, "[%s]", strings.Join(rows, ","))
 	}
 }
 
-// TestMixedEnds: operations of one batch may end differently, and in each attempt
-// anew. What is told in the end holds for all attempts together, and without ids
-// nothing is sent again that may have been applied.
-func TestMixedEnds(t *testing.T) {
+// TestMixedOutcomes checks that each operation's final result accounts for all attempts. It also
+// checks that a batch without request IDs is not resent if any part may have been applied.
+func TestMixedOutcomes(t *testing.T) {
 	for _, row := range []struct {
-		ids     bool
-		answers string // of the attempts; after the last the caller gives up
-		want    string
+		ids       bool
+		responses string // one per attempt; the call is canceled after the last
+		want      string // the code of each result, or the code of the error
 	}{
 		{true, "ok deadline, deadline deadline", "ok deadline"},
 		{true, "ok deadline, deadline ok", "ok ok"},
@@ -65,14 +64,15 @@ func TestMixedEnds(t *testing.T) {
 		{false, "deadline out-of-bounds, ok ok", "ok ok"},
 	} {
 		var attempts atomic.Int32
-		answers := strings.Split(row.answers, ", ")
+		responses := strings.Split(row.responses, ", ")
 		ctx, cancel := context.WithCancel(t.Context())
-		c := newClient(t, client.Config{NoIDs: !row.ids, Servers: []string{serve(t, scripted(&attempts, answers))}, OnRepeat: func(error) {
-			if int(attempts.Load()) < len(answers) {
+		server := serve(t, scriptedHandler(&attempts, responses))
+		c := newClient(t, client.Config{NoIDs: !row.ids, Servers: []string{server}, OnRepeat: func(error) {
+			if int(attempts.Load()) < len(responses) {
 				return
 			}
 			if !row.ids {
-				t.Errorf("without ids, %s: sent again", row.answers)
+				t.Errorf("%s: batch without IDs was resent", row.responses)
 			}
 			cancel()
 		}})
@@ -82,33 +82,34 @@ func TestMixedEnds(t *testing.T) {
 		for _, r := range results {
 			got = append(got, r.Code.String())
 			if r.Code == quipu.CodeOK && r.Value != 7 {
-				t.Errorf("ids %v, %s: an applied operation has value %d", row.ids, row.answers, r.Value)
+				t.Errorf("ids=%v, %s: got value %d, want 7", row.ids, row.responses, r.Value)
 			}
 		}
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
 			got = append(got, e.Code.String())
 		}
-		if want := strings.Fields(row.want); !slices.Equal(got, want) || int(attempts.Load()) != len(answers) {
-			t.Errorf("ids %v, %s: told %v after %d attempts, want %v", row.ids, row.answers, got, attempts.Load(), want)
+		if want := strings.Fields(row.want); !slices.Equal(got, want) || int(attempts.Load()) != len(responses) {
+			t.Errorf("ids=%v, %s: got %v after %d attempts, want %v", row.ids, row.responses, got, attempts.Load(), want)
 		}
 	}
 }
 
-// TestGravestError: where one error stands for several operations, it says unknown if
-// one of them is.
-func TestGravestError(t *testing.T) {
+// TestUnknownTakesPriority checks that an error covering several operations is ErrUnknown if any of
+// them has an unknown outcome.
+func TestUnknownTakesPriority(t *testing.T) {
 	var attempts atomic.Int32
-	c := newClient(t, client.Config{NoIDs: true, Servers: []string{serve(t, scripted(&attempts, []string{"ok deadline unknown"}))}})
+	c := newClient(t, client.Config{NoIDs: true, Servers: []string{serve(t, scriptedHandler(&attempts, []string{"ok deadline unknown"}))}})
 	if n, err := c.AddItems(t.Context(), "s", "x", "y", "z"); n != 1 || !errors.Is(err, quipu.ErrUnknown) {
-		t.Errorf("items: %d, %v", n, err)
+		t.Errorf("AddItems: got %d, %v; want 1 and ErrUnknown", n, err)
 	}
 	ops := slices.Repeat([]quipu.Op{{Kind: quipu.KindAddItem, Name: "s", Item: "x"}}, 3)
 	if _, err := c.Atomic(t.Context(), ops); !errors.Is(err, quipu.ErrUnknown) {
-		t.Errorf("atomic: %v", err)
+		t.Errorf("Atomic: got %v, want ErrUnknown", err)
 	}
 }
 
-// TestLostReads: a read that got no answer changed nothing, whichever call it was.
+// TestLostReads checks that a read whose response is lost is reported as not applied, rather than
+// unknown.
 func TestLostReads(t *testing.T) {
 	for name, read := range map[string]func(context.Context, *client.Client) error{
 		"get":   func(ctx context.Context, c *client.Client) error { _, err := c.Get(ctx, "n"); return err },
@@ -116,9 +117,10 @@ func TestLostReads(t *testing.T) {
 	} {
 		var attempts atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
-		c := newClient(t, client.Config{Servers: []string{serve(t, scripted(&attempts, []string{"lost"}))}, OnRepeat: func(error) { cancel() }})
+		server := serve(t, scriptedHandler(&attempts, []string{"lost"}))
+		c := newClient(t, client.Config{Servers: []string{server}, OnRepeat: func(error) { cancel() }})
 		if err := read(ctx, c); !errors.Is(err, quipu.ErrNotReady) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrNotReady", name, err)
 		}
 		cancel()
 	}

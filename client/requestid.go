@@ -9,65 +9,63 @@ import (
 	"strconv"
 )
 
-// UsedID is a request id that an operation has taken, as a cluster lists it for another
-// one to remember.
+// UsedID is the request ID of an applied operation, in the form used to migrate it between clusters.
 type UsedID struct {
 	Tenant string `json:"tenant"`
-	// Name is empty where the operation was on all of the tenant.
+	// Name is empty for a tenant-wide operation.
 	Name    string `json:"name"`
 	Key     string `json:"key"`
 	Ordinal uint32 `json:"ordinal"`
-	// Kept is what the cluster keeps of the operation and its answer.
-	Kept string `json:"kept"`
+	// CachedResult is an opaque encoding of the operation's fingerprint and result.
+	Kept string `json:"cachedResult"`
 }
 
-// UsedIDs is a page of the request ids that a cluster remembers.
+// UsedIDPage is a page of the request IDs that a cluster retains.
 type UsedIDs struct {
 	IDs []UsedID `json:"ids"`
-	// Cursor is that of the next page, empty on the last one.
+	// Cursor selects the next page. It is empty on the last page.
 	Cursor string `json:"cursor"`
-	// WindowMs is for how long an id is remembered, SkewAllowanceMs how far ahead of the
-	// cluster's time one may be.
-	WindowMs        int64 `json:"windowMs"`
-	SkewAllowanceMs int64 `json:"skewAllowanceMs"`
+	// RetentionMs is how long the cluster remembers an ID. MaxClockSkewMs is how far an ID's timestamp
+	// may be ahead of the cluster's clock.
+	WindowMs        int64 `json:"retentionMs"`
+	SkewAllowanceMs int64 `json:"maxClockSkewMs"`
 }
 
-// UsedIDs returns a page of the request ids that the cluster remembers, of all tenants, in no
-// certain order. The first cursor is empty.
+// UsedIDs returns a page of the cluster's retained request IDs, across all tenants and in unspecified
+// order. An empty cursor selects the first page.
 func (c *Client) UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDs, error) {
 	q := url.Values{"limit": {strconv.Itoa(limit)}}
 	if cursor != "" {
 		q.Set("cursor", cursor)
 	}
 	var page UsedIDs
-	err := c.read(ctx, "/v1/request-ids", q, &page)
+	err := c.getJSON(ctx, "/v1/request-ids", q, &page)
 	return page, err
 }
 
-// Remember has the cluster remember request ids that another one has listed, at most 1,000:
-// operations that are repeated under them get the first answer. Nothing is counted. It
-// returns how many were new to the cluster, -1 where an attempt whose answer was lost may have
-// brought some; it may be repeated.
-func (c *Client) Remember(ctx context.Context, ids []UsedID) (fresh int, err error) {
+// ImportIDs imports up to 1,000 request IDs that [Client.UsedIDs] returned from another cluster, so
+// that retries of those operations get their original results. It changes no counter and is safe to
+// retry. It returns the number of new IDs, or -1 if a lost response made that number unknown.
+func (c *Client) Remember(ctx context.Context, ids []UsedID) (imported int, err error) {
 	body, err := json.Marshal(struct {
 		IDs []UsedID `json:"ids"`
 	}{ids})
 	if err != nil {
 		return 0, err
 	}
-	var answer struct{ New int }
-	err = c.send(ctx, &request{method: http.MethodPost, path: "/v1/request-ids", body: body, repeatable: true,
-		accept: func(status int, payload []byte, maybeApplied bool) error {
+	var response struct{ New int }
+	err = c.send(ctx, &request{method: http.MethodPost, path: "/v1/request-ids", body: body, idempotent: true,
+		handleResponse: func(status int, payload []byte, maybeApplied bool) error {
 			if status != http.StatusOK {
 				return statusError(status, payload, nil)
 			}
-			if err := json.Unmarshal(payload, &answer); err != nil {
-				return statusError(status, nil, fmt.Errorf("read the answer: %w", err))
+			if err := json.Unmarshal(payload, &response); err != nil {
+				return statusError(status, nil, fmt.Errorf("decode response: %w", err))
 			}
 			if maybeApplied {
-				answer.New = -1
+				response.New = -1
 			}
 			return nil
 		}})
-	return answer.New, err
+	return response.New, err
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
@@ -15,108 +14,110 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/quipudb/quipu"
 )
 
 const (
-	firstPause = 10 * time.Millisecond
-	maxPause   = time.Second
-	// maxAnswerBytes bounds what is read of an answer: a full batch's is below
-	// 4 MiB.
-	maxAnswerBytes = 64 << 20
+	initialBackoff = 10 * time.Millisecond
+	maxBackoff     = time.Second
+	// maxResponseBytes limits the response body. The response to a full batch is under 4 MiB.
+	maxResponseBytes = 64 << 20
 )
 
 // request is one call, which may take several attempts.
 type request struct {
 	method, path string
 	body         []byte
-	key          string // Idempotency-Key, empty for none
-	// stale: the answer may be.
+	key          string // Idempotency-Key header, if not empty
+	// stale is true for a stale read, whose Age header must be checked.
 	stale bool
-	// reads: it changes nothing, whatever becomes of it.
-	reads bool
-	// repeatable: a second delivery changes nothing. It reads, or each of its
-	// writes carries a request id.
-	repeatable bool
-	// accept judges an answer: nil if it is final, an *attemptError if the
-	// attempt failed and another may succeed, else the final error.
-	// maybeApplied says that an earlier attempt may have been applied, or may yet be.
-	accept func(status int, payload []byte, maybeApplied bool) error
+	// readOnly is true if the request contains no writes.
+	readOnly bool
+	// idempotent is true if the request is safe to deliver twice, for example because each write has a
+	// request ID.
+	idempotent bool
+	// handleResponse returns nil on success, an *attemptError if a retry may succeed, or any other
+	// error to fail the call. maybeApplied is true if an earlier attempt has an unknown outcome.
+	handleResponse func(status int, payload []byte, maybeApplied bool) error
 }
 
-// attemptError ends an attempt but not the call.
+// attemptError is a failure of one attempt, after which the call may be retried.
 type attemptError struct {
 	err error
-	// unknown: the attempt may have been applied.
+	// unknown is true if the attempt may have been applied.
 	unknown bool
-	// refused: no connection was made.
-	refused bool
-	// after is how long the server asks to wait, 0 if it does not.
-	after time.Duration
+	// dialFailed is true if no connection was established.
+	dialFailed bool
+	// retryAfter is the delay from the Retry-After header, or 0.
+	retryAfter time.Duration
 }
 
 func (e *attemptError) Error() string { return e.err.Error() }
 func (e *attemptError) Unwrap() error { return e.err }
 
-// send makes attempts, server after server, until one is final, the call may
-// not be repeated, or the time is up.
+// send tries each server in turn until it gets a final response, a retry would be unsafe, or the call
+// times out. It backs off after each full round of servers.
 func (c *Client) send(ctx context.Context, r *request) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
 	defer cancel()
-	maybeApplied, refused := false, 0
-	pause := firstPause
+	maybeApplied, dialFailures := false, 0
+	delays := backoff.ExponentialBackOff{
+		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
+	}
 	for attempt := 1; ; attempt++ {
-		at := c.current.Load()
-		err := c.attempt(ctx, c.servers[int(at)%len(c.servers)], r, maybeApplied)
-		failed := (*attemptError)(nil)
-		if !errors.As(err, &failed) {
+		index := c.current.Load()
+		err := c.attempt(ctx, c.servers[int(index)%len(c.servers)], r, maybeApplied)
+		attemptErr := (*attemptError)(nil)
+		if !errors.As(err, &attemptErr) {
 			if e := (*quipu.Error)(nil); maybeApplied && errors.As(err, &e) {
-				return c.conclude(err, true) // it speaks of this attempt, not of those before
+				return c.finalError(err, true) // err does not cover the earlier attempts
 			}
 			return err
 		}
-		maybeApplied = maybeApplied || failed.unknown && !r.reads
-		if failed.refused {
-			refused++
+		maybeApplied = maybeApplied || attemptErr.unknown && !r.readOnly
+		if attemptErr.dialFailed {
+			dialFailures++
 		} else {
-			refused = 0
+			dialFailures = 0
 		}
-		final := c.conclude(failed.err, maybeApplied)
+		finalErr := c.finalError(attemptErr.err, maybeApplied)
 		switch {
-		case failed.unknown && !r.repeatable:
-			return final
-		case refused >= len(c.servers) && c.config.FailFast:
-			return final
+		case attemptErr.unknown && !r.idempotent:
+			return finalErr
+		case dialFailures >= len(c.servers) && c.config.FailFast:
+			return finalErr
 		}
-		// Another caller may have moved on already.
-		c.current.CompareAndSwap(at, at+1)
-		wait := time.Duration(0) // the next server at once
+		// Switch to the next server, unless a concurrent call already has.
+		c.current.CompareAndSwap(index, index+1)
+		wait := time.Duration(0)
 		if attempt%len(c.servers) == 0 {
-			wait = max(pause/2+rand.N(pause), min(failed.after, maxPause))
-			pause = min(2*pause, maxPause)
+			wait = max(delays.NextBackOff(), min(attemptErr.retryAfter, maxBackoff))
 		}
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
-			return final
+			return finalErr
 		}
 		if c.config.OnRepeat != nil {
-			c.config.OnRepeat(failed.err)
+			c.config.OnRepeat(attemptErr.err)
 		}
 		if ctx.Err() != nil {
-			return final
+			return finalErr
 		}
 	}
 }
 
-// conclude is what the caller is told when no more attempts are made.
-func (c *Client) conclude(err error, maybeApplied bool) error {
+// finalError converts the last attempt's error into an error with the correct outcome for the whole
+// call.
+func (c *Client) finalError(err error, maybeApplied bool) error {
 	e := (*quipu.Error)(nil)
-	isOurs := errors.As(err, &e)
+	hasCode := errors.As(err, &e)
 	switch {
-	case maybeApplied && (!isOurs || e.Outcome() != quipu.Unknown):
+	case maybeApplied && (!hasCode || e.Outcome() != quipu.Unknown):
 		return &quipu.Error{Code: quipu.CodeUnknown, Cause: err}
-	case isOurs:
+	case hasCode:
 		return err
 	default:
 		return &quipu.Error{Code: quipu.CodeNotReady, Message: "not applied", Cause: err}
@@ -128,9 +129,9 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, r.method, server+r.path, bytes.NewReader(r.body))
 	if err != nil {
-		return quipu.Invalid("request", "can't be made: %v", err)
+		return quipu.Invalid("request", "cannot be created: %v", err)
 	}
-	req.GetBody = nil // or the transport sends a keyed body again by itself, beside our own attempts
+	req.GetBody = nil // stop net/http from silently retrying requests that have an Idempotency-Key
 	if len(r.body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -141,38 +142,38 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 	if err != nil {
 		op := (*net.OpError)(nil)
 		if errors.As(err, &op) && op.Op == "dial" {
-			return &attemptError{err: fmt.Errorf("%w at %s: %w", ErrNoServer, server, rootOf(err)), refused: true}
+			return &attemptError{err: fmt.Errorf("%w at %s: %w", ErrNoServer, server, unwrapURLError(err)), dialFailed: true}
 		}
-		return &attemptError{err: fmt.Errorf("no answer from %s: %w", server, rootOf(err)), unknown: true}
+		return &attemptError{err: fmt.Errorf("no response from %s: %w", server, unwrapURLError(err)), unknown: true}
 	}
 	defer resp.Body.Close()
-	payload, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswerBytes))
+	payload, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
-		return &attemptError{err: fmt.Errorf("no whole answer from %s: %w", server, err), unknown: true}
+		return &attemptError{err: fmt.Errorf("incomplete response from %s: %w", server, err), unknown: true}
 	}
 	if age, _ := strconv.Atoi(resp.Header.Get("Age")); r.stale && time.Duration(age)*time.Second > c.maxAge {
-		return &attemptError{err: &quipu.Error{Code: quipu.CodeNotReady, Message: fmt.Sprintf("what %s holds is up to %d s old", server, age)}}
+		message := fmt.Sprintf("data from %s is up to %ds old: the limit is %v", server, age, c.maxAge)
+		return &attemptError{err: &quipu.Error{Code: quipu.CodeNotReady, Message: message}}
 	}
-	err = r.accept(resp.StatusCode, payload, maybeApplied)
-	if failed := (*attemptError)(nil); errors.As(err, &failed) {
+	err = r.handleResponse(resp.StatusCode, payload, maybeApplied)
+	if attemptErr := (*attemptError)(nil); errors.As(err, &attemptErr) {
 		if n, perr := strconv.Atoi(resp.Header.Get("Retry-After")); perr == nil && n > 0 {
-			failed.after = time.Duration(n) * time.Second
+			attemptErr.retryAfter = time.Duration(n) * time.Second
 		}
 	}
 	return err
 }
 
-// rootOf leaves out net/http's own wrapping, which repeats method and URL.
-func rootOf(err error) error {
+// unwrapURLError removes the *url.Error wrapper, which only repeats the method and URL.
+func unwrapURLError(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		return u.Err
 	}
 	return err
 }
 
-// statusError turns an answer that is not what the call expects into an error:
-// a problem of ours by its type, another's by its status. cause is what was
-// wrong with an answer of status 200.
+// statusError converts an unsuccessful response to an error. It classifies Quipu's errors by problem
+// type, and other responses by HTTP status. cause is the decoding error of a 200 response.
 func statusError(status int, payload []byte, cause error) error {
 	var p struct {
 		Type   string `json:"type"`
@@ -181,7 +182,7 @@ func statusError(status int, payload []byte, cause error) error {
 	}
 	if json.Unmarshal(payload, &p) == nil && strings.HasPrefix(p.Type, "urn:quipu:problem:") {
 		if p.Type == "urn:quipu:problem:not-found" {
-			return quipu.Invalid("path", "is not served: %s", p.Detail)
+			return quipu.Invalid("path", "was not found: %s", p.Detail)
 		}
 		e := &quipu.Error{Code: codeOf(p.Type), Message: p.Detail, Field: p.Field}
 		if e.Retryable() {
@@ -196,15 +197,15 @@ func statusError(status int, payload []byte, cause error) error {
 	case status == http.StatusOK:
 		return &attemptError{err: cause, unknown: true}
 	case status >= 500:
-		// A proxy between: whether it passed the request on is not known.
+		// The error comes from a proxy, which may or may not have forwarded the request.
 		return &attemptError{err: fmt.Errorf("status %d: %s", status, text), unknown: true}
 	default:
 		return &quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("status %d: %s", status, text)}
 	}
 }
 
-// read gets a JSON document.
-func (c *Client) read(ctx context.Context, path string, query url.Values, answer any) error {
+// getJSON sends a GET request and decodes the body into response, unless response is nil.
+func (c *Client) getJSON(ctx context.Context, path string, query url.Values, response any) error {
 	stale := c.stale && strings.HasPrefix(path, "/v1/")
 	if stale {
 		if query == nil {
@@ -215,16 +216,16 @@ func (c *Client) read(ctx context.Context, path string, query url.Values, answer
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	return c.send(ctx, &request{method: http.MethodGet, path: path, stale: stale, reads: true, repeatable: true,
-		accept: func(status int, payload []byte, _ bool) error {
+	return c.send(ctx, &request{method: http.MethodGet, path: path, stale: stale, readOnly: true, idempotent: true,
+		handleResponse: func(status int, payload []byte, _ bool) error {
 			if status != http.StatusOK {
 				return statusError(status, payload, nil)
 			}
-			if answer == nil {
+			if response == nil {
 				return nil
 			}
-			if err := json.Unmarshal(payload, answer); err != nil {
-				return statusError(status, nil, fmt.Errorf("read the answer to %s: %w", path, err))
+			if err := json.Unmarshal(payload, response); err != nil {
+				return statusError(status, nil, fmt.Errorf("decode response to %s: %w", path, err))
 			}
 			return nil
 		}})

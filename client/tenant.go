@@ -11,72 +11,71 @@ import (
 	"time"
 )
 
-// ErrRefused is the cause of an error when a tenant can't be changed as asked.
-var ErrRefused = errors.New("refused")
+// ErrRejected matches the error returned when the server rejects a change of tenant mode.
+var ErrRefused = errors.New("rejected")
 
-// ItemSet is an entry of a list of sets.
+// ItemSet describes an item set in a listing.
 type ItemSet struct {
 	Name     string `json:"name"`
 	Count    int64  `json:"count"`
 	Revision uint64 `json:"revision"`
-	// TTLMs is what remains until the expiry, in milliseconds; 0 if there is none.
+	// TTLMs is the time until the set expires in milliseconds, or 0 if it does not expire.
 	TTLMs int64 `json:"ttlMs"`
 }
 
-// Sets yields the tenant's item sets in byte order of their names, page by page. It
-// ends after the first error.
+// Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after
+// the first error.
 func (c *Client) Sets(ctx context.Context) iter.Seq2[ItemSet, error] {
-	return pages(ctx, c, c.tenantPath("sets"), "", func(p *struct{ Sets []ItemSet }) []ItemSet { return p.Sets })
+	return paginate(ctx, c, c.tenantPath("sets"), "", func(p *struct{ Sets []ItemSet }) []ItemSet { return p.Sets })
 }
 
-// Tenants yields the names of all tenants in byte order, page by page, those of Quipu
-// itself included. It ends after the first error.
+// Tenants iterates over all tenants, including reserved tenants, in byte order, fetching pages as
+// needed. It stops after the first error.
 func (c *Client) Tenants(ctx context.Context) iter.Seq2[string, error] {
-	return pages(ctx, c, "/v1/tenants", "", func(p *struct{ Tenants []string }) []string { return p.Tenants })
+	return paginate(ctx, c, "/v1/tenants", "", func(p *struct{ Tenants []string }) []string { return p.Tenants })
 }
 
-// A page has up to so many entries. How many follows from the time that the page before
-// took: names in a database are read one by one, and a page that takes longer than a
-// server's deadline never comes.
+// The page size adapts to the latency of the previous page. A table store reads names one at a time,
+// so a large page could always exceed the server's deadline.
 const (
-	firstPage, leastPage, mostPage = 100, 10, 1000
+	initialPageSize, minPageSize, maxPageSize = 100, 10, 1000
 
-	quickPage, slowPage = 50 * time.Millisecond, 500 * time.Millisecond
+	fastPageLatency, slowPageLatency = 50 * time.Millisecond, 500 * time.Millisecond
 )
 
-func nextPage(entries int, took time.Duration) int {
+func nextPageSize(size int, latency time.Duration) int {
 	switch {
-	case took < quickPage:
-		return min(2*entries, mostPage)
-	case took > slowPage:
-		return max(entries/2, leastPage)
+	case latency < fastPageLatency:
+		return min(2*size, maxPageSize)
+	case latency > slowPageLatency:
+		return max(size/2, minPageSize)
 	}
-	return entries
+	return size
 }
 
-// pages yields the entries of a list that begin with prefix; P is what a page holds
-// beside its cursor.
-func pages[P, E any](ctx context.Context, c *Client, path, prefix string, entries func(*P) []E) iter.Seq2[E, error] {
+// paginate iterates over the entries of a listing that start with prefix. P is the JSON type of a page
+// without its cursor, and entries extracts a page's entries.
+func paginate[P, E any](ctx context.Context, c *Client, path, prefix string, entries func(*P) []E) iter.Seq2[E, error] {
 	return func(yield func(E, error) bool) {
 		q := url.Values{}
 		if prefix != "" {
 			q.Set("prefix", prefix)
 		}
-		for size := firstPage; ; {
+		for size := initialPageSize; ; {
 			q.Set("limit", strconv.Itoa(size))
-			began := time.Now()
-			var answer json.RawMessage
+			start := time.Now()
+			var response json.RawMessage
 			var page P
 			var next struct{ Cursor string }
-			err := c.read(ctx, path, q, &answer)
+			err := c.getJSON(ctx, path, q, &response)
 			if err == nil {
-				err = errors.Join(json.Unmarshal(answer, &page), json.Unmarshal(answer, &next))
+				err = errors.Join(json.Unmarshal(response, &page), json.Unmarshal(response, &next))
 			}
 			if err != nil {
 				yield(*new(E), err)
 				return
 			}
-			size = nextPage(size, time.Since(began))
+			size = nextPageSize(size, time.Since(start))
 			for _, e := range entries(&page) {
 				if !yield(e, nil) {
 					return
@@ -90,42 +89,43 @@ func pages[P, E any](ctx context.Context, c *Client, path, prefix string, entrie
 	}
 }
 
-// tenantMode is the body and the answer of the calls below.
+// tenantMode is the request and response body of /v1/tenants/{tenant}.
 type tenantMode struct {
 	Mode string `json:"mode"`
 }
 
-// TenantMode returns how the tenant's counters are kept: "spread" or "strict".
+// TenantMode returns the tenant's mode. In "strict" mode, all operations on a counter are serialized.
+// In "spread" mode, which only table stores have, a counter is a sum of per-node values.
 func (c *Client) TenantMode(ctx context.Context) (string, error) {
-	var answer tenantMode
-	err := c.read(ctx, c.tenantPath(), nil, &answer)
-	return answer.Mode, err
+	var response tenantMode
+	err := c.getJSON(ctx, c.tenantPath(), nil, &response)
+	return response.Mode, err
 }
 
-// SetTenantMode chooses how the tenant's counters are kept. Where it is too late for
-// that, or the store has no such mode, the error matches ErrRefused.
+// SetTenantMode sets the tenant's mode. The error matches [ErrRejected] if the tenant already has a
+// different mode or the store does not support the mode.
 func (c *Client) SetTenantMode(ctx context.Context, mode string) error {
 	body, err := json.Marshal(tenantMode{mode})
 	if err != nil {
 		return err
 	}
-	return c.send(ctx, &request{method: http.MethodPut, path: c.tenantPath(), body: body, repeatable: true,
-		accept: func(status int, payload []byte, _ bool) error {
+	return c.send(ctx, &request{method: http.MethodPut, path: c.tenantPath(), body: body, idempotent: true,
+		handleResponse: func(status int, payload []byte, _ bool) error {
 			switch status {
 			case http.StatusOK:
 				return nil
 			case http.StatusConflict:
 				var p struct{ Detail string }
 				json.Unmarshal(payload, &p)
-				return &refusal{p.Detail}
+				return &rejectedError{p.Detail}
 			default:
 				return statusError(status, payload, nil)
 			}
 		}})
 }
 
-// refusal is ErrRefused with the server's reason.
-type refusal struct{ reason string }
+// rejectedError matches ErrRejected and carries the server's message.
+type rejectedError struct{ reason string }
 
-func (e *refusal) Error() string        { return e.reason }
-func (e *refusal) Is(target error) bool { return target == ErrRefused }
+func (e *rejectedError) Error() string        { return e.reason }
+func (e *rejectedError) Is(target error) bool { return target == ErrRefused }

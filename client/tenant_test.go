@@ -5,20 +5,19 @@ import (
 	"time"
 )
 
-// TestNextPage: pages of a slow store become small, those of a quick one as large as a
-// server gives.
-func TestNextPage(t *testing.T) {
-	size := firstPage
+// TestNextPageSize checks that the page size shrinks for a slow store and grows for a fast store.
+func TestNextPageSize(t *testing.T) {
+	size := initialPageSize
 	for range 10 {
-		size = nextPage(size, 2*slowPage)
+		size = nextPageSize(size, 2*slowPageLatency)
 	}
-	if size != leastPage {
-		t.Errorf("slow pages have %d entries, want %d", size, leastPage)
+	if size != minPageSize {
+		t.Errorf("slow store: got page size %d, want %d", size, minPageSize)
 	}
 	for range 10 {
-		size = nextPage(size, time.Millisecond)
+		size = nextPageSize(size, time.Millisecond)
 	}
-	if size != mostPage {
-		t.Errorf("quick pages have %d entries, want %d", size, mostPage)
+	if size != maxPageSize {
+		t.Errorf("fast store: got page size %d, want %d", size, maxPageSize)
 	}
 }
