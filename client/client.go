@@ -111,11 +111,11 @@ func New(config Config) (*Client, error) {
 		servers = []string{DefaultServer}
 	}
 	for _, s := range servers {
-		u, err := url.Parse(s)
-		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return nil, quipu.Invalid("server", "%q is not a URL such as %s", s, DefaultServer)
+		base, err := baseURL(s)
+		if err != nil {
+			return nil, err
 		}
-		c.servers = append(c.servers, strings.TrimRight(s, "/"))
+		c.servers = append(c.servers, base)
 	}
 	if c.http == nil {
 		c.http = &http.Client{Transport: &http.Transport{
@@ -127,6 +127,35 @@ func New(config Config) (*Client, error) {
 		}}
 	}
 	return c, nil
+}
+
+// baseURL converts an element of Config.Servers to a URL without a trailing slash.
+func baseURL(address string) (string, error) {
+	invalid := func(reason string) (string, error) {
+		return "", quipu.Invalid("server", "address %q %s: use host:port or a URL such as %s", address, reason, DefaultServer)
+	}
+	base, hasScheme := address, strings.Contains(address, "://")
+	if !hasScheme {
+		base = "http://" + address
+	}
+	u, err := url.Parse(base)
+	switch {
+	case err != nil:
+		return invalid("is malformed")
+	case u.Scheme != "http" && u.Scheme != "https":
+		return invalid("has an unsupported scheme")
+	case u.Host == "":
+		return invalid("has no host")
+	case strings.ContainsAny(address, "?#"):
+		return invalid("has a query or fragment")
+	}
+	if !hasScheme || u.Port() != "" {
+		_, port, _ := net.SplitHostPort(u.Host) // port is empty on error
+		if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+			return invalid("has no valid port")
+		}
+	}
+	return strings.TrimRight(base, "/"), nil
 }
 
 // Servers returns the servers' base URLs in the configured order. The caller must not modify the

@@ -216,6 +216,36 @@ func TestValidation(t *testing.T) {
 	}
 }
 
+// TestServerAddresses checks that New accepts URLs and host:port, and explains invalid addresses.
+func TestServerAddresses(t *testing.T) {
+	for address, want := range map[string]string{
+		"localhost:8080":             "http://localhost:8080",
+		"[::1]:8080":                 "http://[::1]:8080",
+		"http://10.0.0.1:8080/":      "http://10.0.0.1:8080",
+		"https://example.com/quipu/": "https://example.com/quipu",
+	} {
+		if got := newClient(t, client.Config{Servers: []string{address}}).Servers()[0]; got != want {
+			t.Errorf("%q: got %q, want %q", address, got, want)
+		}
+	}
+	for address, want := range map[string]string{
+		"":                       "has no host",
+		"http://":                "has no host",
+		"localhost":              "has no valid port",
+		"localhost:0":            "has no valid port",
+		"http://localhost:65536": "has no valid port",
+		"http:/localhost:8080":   "has no valid port",
+		"localhost:http":         "is malformed",
+		"redis://localhost:6380": "has an unsupported scheme",
+		"localhost:8080?x=1":     "has a query or fragment",
+	} {
+		_, err := client.New(client.Config{Servers: []string{address}})
+		if !errors.Is(err, quipu.ErrInvalid) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want ErrInvalid containing %q", address, err, want)
+		}
+	}
+}
+
 func TestNoServer(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
