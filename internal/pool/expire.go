@@ -88,15 +88,15 @@ func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission
 	for _, s := range queued {
 		p.releaseQueueSpace(len(s.Ops), s.bytes)
 	}
-	for _, r := range p.loaders {
-		if r.current != nil && expired(r.current, r.current.expiresAt) {
-			r.cancel() // the loader fails the submission
+	for _, l := range p.loaders {
+		if l.current != nil && expired(l.current, l.current.expiresAt) {
+			l.cancel() // the loader fails the submission
 		}
 	}
 	for _, f := range p.inflight {
 		for i := range f.waiters {
-			if r := &f.waiters[i]; r.pending() && expired(r.s, r.deadline) && r.claim() {
-				inflight = append(inflight, r.s)
+			if w := &f.waiters[i]; w.pending() && expired(w.s, w.deadline) && w.claim() {
+				inflight = append(inflight, w.s)
 			}
 		}
 	}
