@@ -13,99 +13,100 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// lives are the states that a log goes through, and which of them the disk may
-// show: the one acknowledged last, and those begun since.
-type lives struct {
+// history records the successive expected states of a log. After a crash, the log must be in the last
+// acknowledged state or in a later one.
+type history struct {
 	mu     sync.Mutex
 	states []*model
-	acked  int
+	acked  int // index in states
 }
 
-func (v *lives) now() *model { return v.states[len(v.states)-1] }
+func (h *history) latest() *model { return h.states[len(h.states)-1] }
 
-// do runs a change of the log, of which next is the outcome.
-func (v *lives) do(next *model, change func() error) error {
-	v.mu.Lock()
-	v.states = append(v.states, next)
-	v.mu.Unlock()
+// apply records next as the expected state, runs change, and then marks next as acknowledged.
+func (h *history) apply(next *model, change func() error) error {
+	h.mu.Lock()
+	h.states = append(h.states, next)
+	h.mu.Unlock()
 	err := change()
-	v.mu.Lock()
-	v.acked = len(v.states) - 1
-	v.mu.Unlock()
+	h.mu.Lock()
+	h.acked = len(h.states) - 1
+	h.mu.Unlock()
 	return err
 }
 
-func (v *lives) span() (acked, begun int) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.acked, len(v.states) - 1
+// span returns the indexes of the last acknowledged state and the last started state.
+func (h *history) span() (acked, started int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.acked, len(h.states) - 1
 }
 
-// TestCrashAtEveryFileOperation crashes a log before each operation that
-// changes a file or the folder, with none, half or all of what was not synced
-// kept. The log has tiny segments and replaces long suffixes, cuts, restarts
-// and reopens, so that each of these is interrupted at every step.
+// TestCrashAtEveryFileOperation checks recovery from a crash before each mutating file operation, with
+// none, half or all of the unsynced data surviving. The workload uses tiny segments and overwrites
+// suffixes, truncates, restarts and reopens the log, so that each of these is interrupted at every
+// step.
 func TestCrashAtEveryFileOperation(t *testing.T) {
 	seeds := uint64(12)
 	if testing.Short() {
 		seeds = 2
 	}
 	for seed := range seeds {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { crashEverywhere(t, seed) })
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runCrashTest(t, seed) })
 	}
 }
 
-func crashEverywhere(t *testing.T, seed uint64) {
+func runCrashTest(t *testing.T, seed uint64) {
 	mem := vfs.NewCrashableMem()
 	mem.MkdirAll("log", 0o755)
 	root, _ := mem.OpenDir("")
 	root.Sync()
 	rng := rand.New(rand.NewPCG(seed, 11))
-	states := &lives{states: []*model{{base: 1}}}
+	states := &history{states: []*model{{base: 1}}}
 	disk := &crashingFS{mem: mem, rng: rand.New(rand.NewPCG(seed, 12)), span: states.span}
 	opts := testOptions(disk.fs())
 	opts.SegmentBytes = 6 * BlockBytes
-	if err := runLives(opts, rng, states, 60); err != nil {
+	if err := runWorkload(opts, rng, states, 60); err != nil {
 		t.Fatal(err)
 	}
-	again := 0
+	recoveryCrashes := 0
 	for i, c := range disk.crashes {
-		// What a crash left is opened, and crashed while it is.
-		span := func() (int, int) { return c.acked, c.begun }
-		opening := &crashingFS{mem: c.disk, rng: disk.rng, span: span}
-		opts.FS = opening.fs()
-		states := states.states[c.acked : c.begun+1]
-		if err := checkLives(opts, states); err != nil {
+		// Recover from the crash, and record further crashes during that recovery.
+		span := func() (int, int) { return c.acked, c.started }
+		recoveryFS := &crashingFS{mem: c.disk, rng: disk.rng, span: span}
+		opts.FS = recoveryFS.fs()
+		states := states.states[c.acked : c.started+1]
+		if err := checkRecoversToAny(opts, states); err != nil {
 			t.Fatalf("crash before file operation %s: %v", c.op, err)
 		}
 		if i%7 != 0 {
 			continue
 		}
-		for _, c2 := range opening.crashes {
-			again++
+		for _, c2 := range recoveryFS.crashes {
+			recoveryCrashes++
 			opts.FS = VFS(c2.disk)
-			if err := checkLives(opts, states); err != nil {
-				t.Fatalf("crash before file operation %s, and again before %s of the recovery: %v", c.op, c2.op, err)
+			if err := checkRecoversToAny(opts, states); err != nil {
+				t.Fatalf("crash before file operation %s, then before recovery operation %s: %v", c.op, c2.op, err)
 			}
 		}
 	}
-	t.Logf("%d crashes, %d of them crashed again", len(disk.crashes), again)
+	t.Logf("checked %d crashes and %d more during recovery", len(disk.crashes), recoveryCrashes)
 }
 
-// crashingFS clones a disk, as a crash would leave it, before each operation
-// that changes something.
+// crashingFS records a crash image of the disk before each mutating operation.
 type crashingFS struct {
 	mem     *vfs.MemFS
 	rng     *rand.Rand
-	span    func() (acked, begun int)
+	span    func() (acked, started int)
 	mu      sync.Mutex
 	crashes []crash
 }
 
+// crash is a disk image and the range of history states that it may recover to.
 type crash struct {
-	disk         *vfs.MemFS
-	acked, begun int
-	op           string
+	disk           *vfs.MemFS
+	acked, started int
+	op             string
 }
 
 func (c *crashingFS) fs() FS {
@@ -117,54 +118,54 @@ func (c *crashingFS) fs() FS {
 		defer c.mu.Unlock()
 		acked, _ := c.span()
 		disk := c.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: len(c.crashes) % 3 * 50, RNG: c.rng})
-		_, begun := c.span()
-		c.crashes = append(c.crashes, crash{disk, acked, begun, fmt.Sprintf("%d (kind %d, %s)", len(c.crashes), op.Kind, op.Path)})
+		_, started := c.span()
+		c.crashes = append(c.crashes, crash{disk, acked, started, fmt.Sprintf("%d (kind %d, %s)", len(c.crashes), op.Kind, op.Path)})
 		return nil
 	})))
 }
 
-// runLives drives a log through random changes. One that fails is made again,
-// after a restart if the log has failed.
-func runLives(opts Options, rng *rand.Rand, states *lives, steps int) error {
-	l, err := openAgain(opts)
+// runWorkload applies random changes to a log and records them in states. It retries a failed change
+// once, reopening the log first if the error is ErrFailed.
+func runWorkload(opts Options, rng *rand.Rand, states *history, steps int) error {
+	l, err := openWithRetry(opts)
 	if err != nil {
 		return err
 	}
 	defer func() { l.Close() }()
-	// change makes one; next is its outcome, nil if it changes nothing.
+	// change runs do. next is the expected state afterward, or nil if the model is unaffected.
 	change := func(next *model, do func() error) error {
 		var err error
 		if next == nil {
 			err = do()
 		} else {
-			err = states.do(next, do)
+			err = states.apply(next, do)
 		}
 		if err == nil {
 			return nil
 		}
 		if errors.Is(err, ErrFailed) {
 			l.Close()
-			if l, err = openAgain(opts); err != nil {
+			if l, err = openWithRetry(opts); err != nil {
 				return err
 			}
-			if next == nil || next.checkFrom(l) == nil {
-				return nil // it was written all the same
+			if next == nil || next.checkSuffix(l) == nil {
+				return nil // the write took effect despite the error
 			}
 		}
 		return do()
 	}
 	term := uint64(1)
 	for range steps {
-		m := states.now()
+		m := states.latest()
 		switch rng.IntN(14) {
 		case 0:
 			err = change(nil, func() error { return l.MarkDurable() })
 		case 1, 2:
 			if len(m.entries) > 1 {
-				// What was cut may be there again after a crash.
-				at := m.clone()
-				at.cut(m.base + 1 + uint64(rng.IntN(len(m.entries))))
-				err = change(nil, func() error { return l.Cut(at.base-1, at.baseTerm) })
+				// Truncation is not recorded, because truncated entries may reappear after a crash.
+				truncated := m.clone()
+				truncated.truncate(m.base + 1 + uint64(rng.IntN(len(m.entries))))
+				err = change(nil, func() error { return l.Cut(truncated.base-1, truncated.baseTerm) })
 			}
 		case 3:
 			next := m.clone()
@@ -173,9 +174,9 @@ func runLives(opts Options, rng *rand.Rand, states *lives, steps int) error {
 			err = change(next, func() error { return l.Restart(next.base-1, term) })
 		case 4:
 			l.Close()
-			var again *Log
-			if again, err = openAgain(opts); err == nil {
-				l = again
+			var reopened *Log
+			if reopened, err = openWithRetry(opts); err == nil {
+				l = reopened
 			}
 		default:
 			first := m.last() + 1
@@ -198,15 +199,15 @@ func runLives(opts Options, rng *rand.Rand, states *lives, steps int) error {
 		if err != nil {
 			return err
 		}
-		if err := states.now().checkFrom(l); err != nil {
+		if err := states.latest().checkSuffix(l); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// openAgain opens the log, again if that fails.
-func openAgain(opts Options) (*Log, error) {
+// openWithRetry opens the log, retrying once on failure.
+func openWithRetry(opts Options) (*Log, error) {
 	l, err := Open("log", opts)
 	if err != nil {
 		l, err = Open("log", opts)
@@ -214,17 +215,17 @@ func openAgain(opts Options) (*Log, error) {
 	return l, err
 }
 
-// checkFrom compares the log with the model from the log's first entry on.
-func (m *model) checkFrom(l *Log) error {
+// checkSuffix is like check, but ignores model entries that the log has truncated.
+func (m *model) checkSuffix(l *Log) error {
 	c := m.clone()
 	if f := l.FirstIndex(); f > c.base && f <= c.last()+1 {
-		c.cut(f)
+		c.truncate(f)
 	}
 	return c.check(l)
 }
 
-// checkLives opens a crashed disk: the log is in one of the states.
-func checkLives(opts Options, states []*model) error {
+// checkRecoversToAny opens the log and checks that it matches one of the states.
+func checkRecoversToAny(opts Options, states []*model) error {
 	l, err := Open("log", opts)
 	if err != nil {
 		return err
@@ -232,18 +233,17 @@ func checkLives(opts Options, states []*model) error {
 	defer l.Close()
 	var errs []error
 	for _, m := range states {
-		err := m.checkFrom(l)
+		err := m.checkSuffix(l)
 		if err == nil {
 			return nil
 		}
 		errs = append(errs, err)
 	}
-	return fmt.Errorf("the log is in none of the states that it may have: %w", errors.Join(errs...))
+	return fmt.Errorf("log matches none of the allowed states: %w", errors.Join(errs...))
 }
 
-// TestFailedFileOperation: each operation that changes a file or the folder
-// fails once, on a disk that is full or broken. The log goes on or says that it
-// has failed, and no later start finds damage.
+// TestFailedFileOperation checks that when any one mutating file operation fails with ENOSPC or EIO,
+// the log either continues or reports ErrFailed, and that it reopens without corruption.
 func TestFailedFileOperation(t *testing.T) {
 	for _, failure := range []error{syscall.ENOSPC, syscall.EIO} {
 		for seed := range uint64(4) {
@@ -258,13 +258,13 @@ func TestFailedFileOperation(t *testing.T) {
 					return nil
 				}))))
 				opts.SegmentBytes = 6 * BlockBytes
-				states := &lives{states: []*model{{base: 1}}}
-				if err := runLives(opts, rand.New(rand.NewPCG(seed, 13)), states, 40); err != nil {
+				states := &history{states: []*model{{base: 1}}}
+				if err := runWorkload(opts, rand.New(rand.NewPCG(seed, 13)), states, 40); err != nil {
 					t.Fatalf("seed %d, %v at operation %d: %v", seed, failure, n, err)
 				}
 				opts.FS = VFS(mem)
-				if err := checkLives(opts, states.states[len(states.states)-1:]); err != nil {
-					t.Fatalf("seed %d, %v at operation %d, opened again: %v", seed, failure, n, err)
+				if err := checkRecoversToAny(opts, states.states[len(states.states)-1:]); err != nil {
+					t.Fatalf("seed %d, %v at operation %d, after reopening: %v", seed, failure, n, err)
 				}
 				if count.Load() < int64(n) {
 					break
@@ -277,21 +277,21 @@ func TestFailedFileOperation(t *testing.T) {
 	}
 }
 
-// TestHeaderInCacheOnly: the log is opened while the last segment's header may be in the page
-// cache only, and that segment is full. If the power is lost then, it is not missing behind the
-// next one.
-func TestHeaderInCacheOnly(t *testing.T) {
+// TestUnsyncedHeader checks that if the last segment is full and its header is only in the page cache,
+// Open syncs that header before it activates another segment. Otherwise a power loss would leave a gap
+// in the chain of segments.
+func TestUnsyncedHeader(t *testing.T) {
 	mem := vfs.NewCrashableMem()
 	mem.MkdirAll("log", 0o755)
 	root, _ := mem.OpenDir("")
 	root.Sync()
-	fails, header := false, false
+	failSync, wroteHeader := false, false
 	opts := testOptions(VFS(errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		switch {
 		case op.Kind == errorfs.OpFileWriteAt:
-			header = op.Offset == 0
-		case op.Kind == errorfs.OpFileSync && header && fails:
-			fails = false
+			wroteHeader = op.Offset == 0
+		case op.Kind == errorfs.OpFileSync && wroteHeader && failSync:
+			failSync = false
 			return syscall.EIO
 		}
 		return nil
@@ -310,18 +310,18 @@ func TestHeaderInCacheOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	fails = true
+	failSync = true
 	if l, err := Open("log", opts); err == nil {
 		l.Close()
-		t.Fatal("the log was opened: this test shows nothing")
+		t.Fatal("Open succeeded, want the injected sync failure")
 	}
 	l = mustOpenWith(t, opts)
-	lost := mem.CrashClone(vfs.CrashCloneCfg{})
+	crashImage := mem.CrashClone(vfs.CrashCloneCfg{})
 	l.Close()
-	opts.FS = VFS(lost)
+	opts.FS = VFS(crashImage)
 	l = mustOpenWith(t, opts)
 	defer l.Close()
-	if err := m.checkFrom(l); err != nil {
+	if err := m.checkSuffix(l); err != nil {
 		t.Error(err)
 	}
 }

@@ -6,28 +6,28 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// FS is the file system under log and state: Pebble's, with one call more.
+// FS is the file system used by the log and the ledger. It extends Pebble's vfs.FS with durable
+// writes.
 type FS interface {
 	vfs.FS
 	// OpenDurable opens an existing file for durable writes.
 	OpenDurable(name string) (File, error)
 }
 
-// File is a file whose writes are durable when they return. WriteDurable is
-// called by one goroutine at a time; ReadAt may run beside it.
+// File is a file whose writes are durable on return. Only one goroutine at a time may call
+// WriteDurable. ReadAt may be called concurrently with it.
 type File interface {
-	// WriteDurable writes p, whose length and address are multiples of
-	// BlockBytes as is off, and returns when it is durable. After an error it
-	// is unknown what of p is on disk.
+	// WriteDurable writes p at off and returns once the data is durable. The offset, and the length
+	// and address of p, must be multiples of BlockBytes. After an error, any part of p may be on disk.
 	WriteDurable(p []byte, off int64) error
 	ReadAt(p []byte, off int64) (int, error)
 	Close() error
-	// Method says how writes are made durable.
+	// Method names the mechanism that makes writes durable.
 	Method() string
 }
 
-// VFS makes an FS of any Pebble file system: a durable write is a write and a
-// sync. Tests use it on memory disks that crash.
+// VFS adapts a Pebble file system to FS by following each durable write with a sync. Tests use it with
+// in-memory file systems.
 func VFS(fs vfs.FS) FS { return syncFS{fs} }
 
 type syncFS struct{ vfs.FS }

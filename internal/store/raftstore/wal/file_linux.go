@@ -10,14 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diskFS is the machine's file system.
 type diskFS struct{ vfs.FS }
 
 var disk FS = &diskFS{vfs.Default}
 
-// DiskFS returns the machine's file system. Durable writes go through
-// O_DIRECT|O_DSYNC, one system call each, or where that is refused (some
-// network file systems and shared folders) through pwrite and fdatasync.
+// DiskFS returns the operating system's file system. A durable write is one system call on a file
+// opened with O_DIRECT|O_DSYNC. If direct I/O is unsupported, as on some network and VM file systems,
+// it falls back to pwrite and fdatasync.
 func DiskFS() FS { return disk }
 
 func (fs *diskFS) OpenDurable(name string) (File, error) {
@@ -28,23 +27,23 @@ func (fs *diskFS) OpenDurable(name string) (File, error) {
 			return nil, &os.PathError{Op: "open", Path: name, Err: err}
 		}
 	}
-	// Reads go beside: a direct file would want them aligned.
-	reads, err := os.Open(name)
+	// Reads use a separate descriptor, because O_DIRECT would require them to be aligned.
+	reader, err := os.Open(name)
 	if err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
-	f := &diskFile{fd: fd, reads: reads}
+	f := &diskFile{fd: fd, reader: reader}
 	f.direct.Store(direct)
 	return f, nil
 }
 
-// diskFile uses ordinary blocking system calls: the runtime's poller can't
-// wait for a disk, and its bookkeeping costs.
+// diskFile writes with raw blocking system calls. The runtime poller cannot wait for disk I/O, so
+// os.File would only add overhead.
 type diskFile struct {
 	fd     int
-	direct atomic.Bool // changed by the writer
-	reads  *os.File
+	direct atomic.Bool // whether fd has O_DIRECT; changed only by the writer
+	reader *os.File
 }
 
 func (f *diskFile) WriteDurable(p []byte, off int64) error {
@@ -53,8 +52,8 @@ func (f *diskFile) WriteDurable(p []byte, off int64) error {
 		if err == unix.EINTR {
 			continue
 		}
-		if err == unix.EINVAL && f.direct.Load() && f.goThroughCache() == nil {
-			continue // the file system takes no direct writes after all
+		if err == unix.EINVAL && f.direct.Load() && f.disableDirect() == nil {
+			continue // the file system accepted O_DIRECT at open but rejects the write
 		}
 		if err != nil {
 			return fmt.Errorf("write %d bytes at %d: %w", len(p), off, err)
@@ -79,8 +78,8 @@ func (f *diskFile) WriteDurable(p []byte, off int64) error {
 	}
 }
 
-// goThroughCache ends direct writes to the file.
-func (f *diskFile) goThroughCache() error {
+// disableDirect switches the file to writing through the page cache.
+func (f *diskFile) disableDirect() error {
 	err := setDirect(uintptr(f.fd), false)
 	if err == nil {
 		f.direct.Store(false)
@@ -88,7 +87,7 @@ func (f *diskFile) goThroughCache() error {
 	return err
 }
 
-// setDirect has writes to an open file go past the page cache, or through it.
+// setDirect sets or clears O_DIRECT on an open file.
 func setDirect(fd uintptr, direct bool) error {
 	flags, err := unix.FcntlInt(fd, unix.F_GETFL, 0)
 	if err != nil {
@@ -102,7 +101,7 @@ func setDirect(fd uintptr, direct bool) error {
 	return err
 }
 
-func (f *diskFile) ReadAt(p []byte, off int64) (int, error) { return f.reads.ReadAt(p, off) }
+func (f *diskFile) ReadAt(p []byte, off int64) (int, error) { return f.reader.ReadAt(p, off) }
 
 func (f *diskFile) Method() string {
 	if f.direct.Load() {
@@ -113,7 +112,7 @@ func (f *diskFile) Method() string {
 
 func (f *diskFile) Close() error {
 	err := unix.Close(f.fd)
-	if rerr := f.reads.Close(); err == nil {
+	if rerr := f.reader.Close(); err == nil {
 		err = rerr
 	}
 	return err

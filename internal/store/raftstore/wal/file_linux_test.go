@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// TestDirectWriteRefused: some file systems let a file be opened for direct
-// writes and then refuse them, with the error that a badly aligned one gets
-// here. What can't be written directly is written through the page cache.
-func TestDirectWriteRefused(t *testing.T) {
+// TestDirectWriteFallback checks that a rejected direct write is retried through the page cache. Some
+// file systems accept O_DIRECT at open and then fail writes with EINVAL. The test provokes the same
+// error with a misaligned buffer.
+func TestDirectWriteFallback(t *testing.T) {
 	name := t.TempDir() + "/f"
 	if err := os.WriteFile(name, make([]byte, 4*BlockBytes), 0o600); err != nil {
 		t.Fatal(err)
@@ -27,9 +27,9 @@ func TestDirectWriteRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("written by %s", f.Method())
+	t.Logf("write method: %s", f.Method())
 	got := make([]byte, BlockBytes)
 	if _, err := f.ReadAt(got, BlockBytes); err != nil || !bytes.Equal(got, want) {
-		t.Fatalf("read back: %v", err)
+		t.Fatalf("ReadAt: got %.8x..., %v, want %.8x...", got, err, want)
 	}
 }

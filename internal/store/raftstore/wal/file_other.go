@@ -12,8 +12,7 @@ var disk FS = &diskFS{syncFS{vfs.Default}}
 
 type diskFS struct{ syncFS }
 
-// DiskFS returns the machine's file system; a durable write is a write and a
-// sync.
+// DiskFS returns the operating system's file system. A durable write is a write followed by a sync.
 func DiskFS() FS { return disk }
 
 func setDirect(uintptr, bool) error { return errors.ErrUnsupported }

@@ -11,8 +11,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// BlockBytes is the unit of writes: every write begins and ends on a multiple
-// of it, so that what is durable is never written again.
+// BlockBytes is the alignment of all writes. Each write starts and ends on a block boundary, so a torn
+// write cannot affect earlier frames.
 const BlockBytes = 4096
 
 const (
@@ -24,25 +24,26 @@ const (
 	spareExt     = ".spare"
 )
 
-// A segment begins with one block:
+// header is the first block of a segment. All integers are little endian.
 //
-//	 0  magic "QUIPUWAL"
-//	 8  u32 format version      12  zeros
-//	16  u64 segment number
-//	24  u64 term  32 u64 vote  40 u64 commit   hard state when it began
-//	48  u64 index behind the last entry then   56  u64 term of that last entry
-//	64  u64 number of the segment before       72  u64 where that one ends
-//	80  zeros
-//	4088 u64 checksum of all before it
+//	   0  magic "QUIPUWAL"
+//	   8  u32 format version, then zeros
+//	  16  u64 segment number
+//	  24  u64 term, u64 vote, u64 commit: hard state at activation
+//	  48  u64 index of the next entry at activation
+//	  56  u64 term of the entry before that index
+//	  64  u64 number of the previous segment
+//	  72  u64 end offset of the previous segment
+//	  80  zeros
+//	4088  u64 checksum of the preceding bytes
 //
-// All integers are little endian. Where the segment before ends: what lies
-// behind was not stated durable when this segment began; it was copied into
-// this one if it was whole. Number 0 means that the log begins here: whatever
-// older segments are there is forgotten.
+// Data after the previous segment's end offset was unconfirmed when this segment was activated. If
+// it was a complete frame, it was copied into this segment. A previous segment number of 0 means
+// that the log starts here and all older segments are obsolete.
 type header struct {
 	number     uint64
 	state      State
-	first      uint64
+	firstIndex uint64
 	prevTerm   uint64
 	prevNumber uint64
 	prevEnd    int64
@@ -57,14 +58,14 @@ func (h *header) encode(block []byte) {
 	le.PutUint32(block[8:], formatVersion)
 	le.PutUint64(block[16:], h.number)
 	putState(block[24:], h.state)
-	le.PutUint64(block[48:], h.first)
+	le.PutUint64(block[48:], h.firstIndex)
 	le.PutUint64(block[56:], h.prevTerm)
 	le.PutUint64(block[64:], h.prevNumber)
 	le.PutUint64(block[72:], uint64(h.prevEnd))
 	le.PutUint64(block[headerSumOffset:], xxhash.Sum64(block[:headerSumOffset]))
 }
 
-// errNoHeader: the block is no header of this segment: it was never begun.
+// errNoHeader means that a block is not a valid header for the expected segment number.
 var errNoHeader = errors.New("no header")
 
 func decodeHeader(block []byte, number uint64) (header, error) {
@@ -74,14 +75,14 @@ func decodeHeader(block []byte, number uint64) (header, error) {
 		return header{}, errNoHeader
 	}
 	if v := le.Uint32(block[8:]); v > formatVersion {
-		return header{}, fmt.Errorf("log format %d is newer than this program's %d", v, formatVersion)
+		return header{}, fmt.Errorf("log has format %d, but this version of Quipu supports up to %d", v, formatVersion)
 	}
 	h := header{
-		number: le.Uint64(block[16:]), state: getState(block[24:]), first: le.Uint64(block[48:]), prevTerm: le.Uint64(block[56:]),
+		number: le.Uint64(block[16:]), state: getState(block[24:]), firstIndex: le.Uint64(block[48:]), prevTerm: le.Uint64(block[56:]),
 		prevNumber: le.Uint64(block[64:]), prevEnd: int64(le.Uint64(block[72:])),
 	}
 	if h.number != number {
-		return header{}, errNoHeader // the header of the segment that this file once was
+		return header{}, errNoHeader // stale header in a recycled file
 	}
 	return h, nil
 }
@@ -97,23 +98,23 @@ func getState(b []byte) State {
 	return State{Term: le.Uint64(b), Vote: le.Uint64(b[8:]), Commit: le.Uint64(b[16:])}
 }
 
-// A frame is one write, padded with zeros to a whole number of blocks:
+// frame is one write, padded with zeros to a multiple of BlockBytes:
 //
-//	 0  u32 magic               4  u8 kind   5  zeros
-//	 8  u32 payload length     12  u32 entries
-//	16  u64 durable: up to here the segment was durable before this write
-//	24  u64 checksum of the frame before, or of the segment's number
-//	32  u64 checksum: segment's number, offset, bytes 0–32, payload
+//	 0  u32 magic
+//	 4  u8  kind, then zeros
+//	 8  u32 payload length
+//	12  u32 number of entries
+//	16  u64 offset up to which the segment was durable before this write
+//	24  u64 checksum of the previous frame, or chainStart
+//	32  u64 checksum of segment number, frame offset, bytes [0, 32) and payload
 //	40  payload: hard state (24 bytes), then for each entry
-//	      u64 term  u64 index  u8 type  u32 length  data
-//
-// A mark frame has no entries: it only states what is durable.
+//	      u64 term, u64 index, u8 type, u32 length, data
 type frame struct {
 	kind    frameKind
 	entries uint32
 	payload []byte
 	durable int64
-	prev    uint64
+	prevSum uint64
 	sum     uint64
 }
 
@@ -121,15 +122,15 @@ type frameKind uint8
 
 const (
 	frameAppend frameKind = iota + 1
+	// frameMark has no entries. It only confirms the frames before it.
 	frameMark
-	// frameCopy holds a tail copied at open. It is written before the
-	// segment's header, so that it alone does not make a segment.
+	// frameCopy holds the unconfirmed entries that Open copied from the previous segment. It is
+	// written before the header, so it does not prove that the segment was activated.
 	frameCopy
 )
 
 const (
-	// maxFrameBytes is far above what is ever written, and far below what the
-	// length in a frame's header can say.
+	// maxFrameBytes is well above any real write and well within the range of the length field.
 	maxFrameBytes    = 1 << 30
 	frameHeaderBytes = 40
 	stateBytes       = 24
@@ -138,28 +139,27 @@ const (
 
 func padded(n int) int { return (n + BlockBytes - 1) &^ (BlockBytes - 1) }
 
-// frameBytes is what a frame of these entries takes on disk.
+// frameBytes returns the size of a frame on disk, including padding.
 func frameBytes(entries int, dataBytes int) int {
 	return padded(frameHeaderBytes + stateBytes + entries*entryHeaderBytes + dataBytes)
 }
 
-// chainStart is what stands for the frame before in a segment's first.
+// chainStart returns the value that a segment's first frame stores as the previous checksum.
 func chainStart(number uint64) uint64 {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], number)
 	return xxhash.Sum64(b[:])
 }
 
-// frameSum is the checksum of a frame. xxhash is used because at several GiB/s
-// it costs less than a copy of the data, and its 64 bits leave a stale or torn
-// frame no practical chance.
+// frameSum returns the checksum of a frame. It uses xxHash, which is cheaper than copying the data and
+// whose 64 bits make it very unlikely that a stale or torn frame passes.
 func frameSum(number uint64, off int64, head, payload []byte) uint64 {
-	var place [16]byte
-	binary.LittleEndian.PutUint64(place[:], number)
-	binary.LittleEndian.PutUint64(place[8:], uint64(off))
+	var position [16]byte
+	binary.LittleEndian.PutUint64(position[:], number)
+	binary.LittleEndian.PutUint64(position[8:], uint64(off))
 	var d xxhash.Digest
 	d.Reset()
-	d.Write(place[:])
+	d.Write(position[:])
 	d.Write(head[:32])
 	d.Write(payload)
 	return d.Sum64()
@@ -167,12 +167,12 @@ func frameSum(number uint64, off int64, head, payload []byte) uint64 {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// entrySum is the checksum of an entry's data in memory. Processors have an
-// instruction for it.
+// entrySum returns the checksum that the in-memory index keeps for an entry's data. CRC-32C is
+// hardware accelerated.
 func entrySum(data []byte) uint32 { return crc32.Checksum(data, castagnoli) }
 
-// sealFrame fills in the header of a frame whose payload lies behind it in buf,
-// and returns its checksum.
+// sealFrame writes the frame header to the start of buf and returns the frame's checksum. The payload
+// must already be in buf, after the space for the header.
 func sealFrame(buf []byte, f frame, number uint64, off int64) uint64 {
 	le := binary.LittleEndian
 	payload := buf[frameHeaderBytes : frameHeaderBytes+len(f.payload)]
@@ -182,14 +182,14 @@ func sealFrame(buf []byte, f frame, number uint64, off int64) uint64 {
 	le.PutUint32(buf[8:], uint32(len(payload)))
 	le.PutUint32(buf[12:], f.entries)
 	le.PutUint64(buf[16:], uint64(f.durable))
-	le.PutUint64(buf[24:], f.prev)
+	le.PutUint64(buf[24:], f.prevSum)
 	sum := frameSum(number, off, buf, payload)
 	le.PutUint64(buf[32:], sum)
 	return sum
 }
 
-// frameLength returns how long the frame is, without its padding, that data
-// begins with, and whether there may be one.
+// frameLength returns the unpadded length of the frame at the start of data. It returns false if data
+// does not start with a plausible frame header.
 func frameLength(data []byte) (int64, bool) {
 	le := binary.LittleEndian
 	if len(data) < frameHeaderBytes || le.Uint32(data) != frameMagic || le.Uint32(data[8:]) < stateBytes {
@@ -198,8 +198,8 @@ func frameLength(data []byte) (int64, bool) {
 	return frameHeaderBytes + int64(le.Uint32(data[8:])), true
 }
 
-// decodeFrame reads the frame at off of a segment, with which data begins. It
-// reports whether there is one; the payload aliases data.
+// decodeFrame decodes the frame at the start of data, which was read from the given segment and
+// offset. It returns false if the frame is invalid. The payload aliases data.
 func decodeFrame(data []byte, number uint64, off int64) (frame, bool) {
 	le := binary.LittleEndian
 	n, ok := frameLength(data)
@@ -209,7 +209,7 @@ func decodeFrame(data []byte, number uint64, off int64) (frame, bool) {
 	payload := data[frameHeaderBytes:n]
 	f := frame{
 		kind: frameKind(data[4]), entries: le.Uint32(data[12:]), payload: payload,
-		durable: int64(le.Uint64(data[16:])), prev: le.Uint64(data[24:]), sum: le.Uint64(data[32:]),
+		durable: int64(le.Uint64(data[16:])), prevSum: le.Uint64(data[24:]), sum: le.Uint64(data[32:]),
 	}
 	if f.kind < frameAppend || f.kind > frameCopy || f.sum != frameSum(number, off, data, payload) {
 		return frame{}, false
@@ -217,21 +217,21 @@ func decodeFrame(data []byte, number uint64, off int64) (frame, bool) {
 	return f, true
 }
 
-// eachEntry calls fn for the entries of a frame; at is the offset of an entry's
-// data within the payload. Data alias the payload.
+// eachEntry calls fn with each entry of the frame and the offset of its data in the payload. The
+// entry's data aliases the payload.
 func (f *frame) eachEntry(fn func(e Entry, at int) error) error {
 	le := binary.LittleEndian
 	at := stateBytes
 	for range f.entries {
 		if len(f.payload)-at < entryHeaderBytes {
-			return errors.New("entries end early")
+			return errors.New("truncated entry header")
 		}
 		h := f.payload[at:]
 		e := Entry{Term: le.Uint64(h), Index: le.Uint64(h[8:]), Type: h[16]}
 		n := int(le.Uint32(h[17:]))
 		at += entryHeaderBytes
 		if n > len(f.payload)-at {
-			return fmt.Errorf("entry %d ends early", e.Index)
+			return fmt.Errorf("entry %d is truncated", e.Index)
 		}
 		e.Data = f.payload[at : at+n : at+n]
 		if err := fn(e, at); err != nil {
@@ -240,7 +240,7 @@ func (f *frame) eachEntry(fn func(e Entry, at int) error) error {
 		at += n
 	}
 	if at != len(f.payload) {
-		return errors.New("bytes after the last entry")
+		return errors.New("trailing bytes after the last entry")
 	}
 	return nil
 }

@@ -9,41 +9,42 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// slowFS holds up reads of open segments until it is told to go on.
-type slowFS struct {
+// blockingFS blocks segment reads. Once its channels are set, each read signals reading and then waits
+// for resume.
+type blockingFS struct {
 	FS
-	reading, goOn chan struct{}
+	reading, resume chan struct{}
 }
 
-func (s *slowFS) OpenDurable(name string) (File, error) {
+func (s *blockingFS) OpenDurable(name string) (File, error) {
 	f, err := s.FS.OpenDurable(name)
-	return slowFile{f, s}, err
+	return blockingFile{f, s}, err
 }
 
-type slowFile struct {
+type blockingFile struct {
 	File
-	fs *slowFS
+	fs *blockingFS
 }
 
-func (f slowFile) ReadAt(p []byte, off int64) (int, error) {
+func (f blockingFile) ReadAt(p []byte, off int64) (int, error) {
 	if f.fs.reading != nil {
 		f.fs.reading <- struct{}{}
-		<-f.fs.goOn
+		<-f.fs.resume
 	}
 	return f.File.ReadAt(p, off)
 }
 
-// TestReadBeside: while one reads, the writer goes on, and what is read is
-// neither recycled nor closed.
-func TestReadBeside(t *testing.T) {
-	ends := map[string]func(l *Log) error{
-		"cut":     func(l *Log) error { return l.Cut(l.LastIndex(), 1) },
-		"restart": func(l *Log) error { return l.Restart(1000, 2) },
-		"close":   func(l *Log) error { return l.Close() },
+// TestConcurrentRead checks that a slow read does not block the writer, and that the segment is
+// neither recycled nor closed during the read.
+func TestConcurrentRead(t *testing.T) {
+	ops := map[string]func(l *Log) error{
+		"truncate": func(l *Log) error { return l.Cut(l.LastIndex(), 1) },
+		"restart":  func(l *Log) error { return l.Restart(1000, 2) },
+		"close":    func(l *Log) error { return l.Close() },
 	}
-	for name, end := range ends {
+	for name, op := range ops {
 		t.Run(name, func(t *testing.T) {
-			fs := &slowFS{FS: VFS(vfs.NewMem())}
+			fs := &blockingFS{FS: VFS(vfs.NewMem())}
 			fs.MkdirAll("log", 0o755)
 			l := mustOpen(t, fs, "log")
 			defer l.Close()
@@ -56,49 +57,49 @@ func TestReadBeside(t *testing.T) {
 				}
 			}
 			add(3)
-			fs.reading, fs.goOn = make(chan struct{}), make(chan struct{})
-			type answer struct {
+			fs.reading, fs.resume = make(chan struct{}), make(chan struct{})
+			type result struct {
 				entries []Entry
 				err     error
 			}
-			read := make(chan answer, 1)
+			read := make(chan result, 1)
 			go func() {
 				entries, err := l.Entries(2, 4, 1<<20)
-				read <- answer{entries, err}
+				read <- result{entries, err}
 			}()
 			<-fs.reading
 			add(30)
-			ended := make(chan error, 1)
-			go func() { ended <- end(l) }()
+			opErr := make(chan error, 1)
+			go func() { opErr <- op(l) }()
 			if name != "close" {
 				for l.FirstIndex() == 1 {
 					runtime.Gosched()
 				}
 			}
-			if name == "cut" {
-				add(30) // would write over a segment that was recycled
+			if name == "truncate" {
+				add(30) // would overwrite the segment if it had been recycled
 			}
-			close(fs.goOn)
-			a := <-read
-			if a.err != nil || len(a.entries) != 2 {
-				t.Fatalf("read %d entries, %v", len(a.entries), a.err)
+			close(fs.resume)
+			got := <-read
+			if got.err != nil || len(got.entries) != 2 {
+				t.Fatalf("got %d entries, %v, want 2 entries", len(got.entries), got.err)
 			}
-			for _, e := range a.entries {
+			for _, e := range got.entries {
 				if !bytes.Equal(e.Data, bytes.Repeat([]byte{byte(e.Index)}, 9000)) {
 					t.Fatalf("entry %d changed while it was read", e.Index)
 				}
 			}
-			if err := <-ended; err != nil {
+			if err := <-opErr; err != nil {
 				t.Fatal(err)
 			}
 			if _, err := l.Entries(2, 3, 1); err == nil || name == "close" && !errors.Is(err, ErrClosed) {
-				t.Fatalf("afterwards: %v", err)
+				t.Fatalf("Entries after %s: got %v, want an error (ErrClosed after close)", name, err)
 			}
 		})
 	}
 }
 
-func TestHeldBytes(t *testing.T) {
+func TestDiskBytes(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
 	l := mustOpen(t, fs, "log")
@@ -106,7 +107,7 @@ func TestHeldBytes(t *testing.T) {
 	expect := func(want int64) {
 		t.Helper()
 		if got := l.HeldBytes(); got != want {
-			t.Fatalf("%d bytes, want %d", got, want)
+			t.Fatalf("got %d bytes, want %d", got, want)
 		}
 	}
 	expect(0)
@@ -115,7 +116,7 @@ func TestHeldBytes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	expect(l.segments[0].size + 6*testSegment) // two entries in the first, three in others
+	expect(l.segments[0].size + 6*testSegment) // the first segment fits two entries, the others three
 	if err := l.Cut(8, 1); err != nil {
 		t.Fatal(err)
 	}

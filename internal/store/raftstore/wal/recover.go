@@ -10,35 +10,36 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// found is what a look at the folder finds.
-type found struct {
-	begun  []*segment // with a header, linked, oldest first; files not open
-	former []*segment // of a log that was forgotten, oldest first
-	blank  []*segment // never begun
-	spares []string
-	tmp    []string
-	number uint64 // the highest
+// listing classifies the files in the log directory.
+type listing struct {
+	live      []*segment // the chain of segments with valid headers, oldest first; not yet open
+	obsolete  []*segment // discarded by Restart, oldest first
+	unused    []*segment // prepared but never activated
+	spares    []string
+	tmp       []string // partially zero-filled files
+	maxNumber uint64   // highest segment number seen
 }
 
-// find looks at the folder without changing it.
-func find(fsys vfs.FS, dir string) (found, error) {
+// listSegments classifies the files in dir and checks that no live segment is missing. It modifies
+// nothing.
+func listSegments(fsys vfs.FS, dir string) (listing, error) {
 	names, err := fsys.List(dir)
 	if err != nil {
-		return found{}, fmt.Errorf("list the log's folder: %w", err)
+		return listing{}, fmt.Errorf("list log directory: %w", err)
 	}
 	slices.Sort(names) // numbers have a fixed width
 	slices.Reverse(names)
-	var f found
+	var files listing
 	for _, base := range names {
 		name := fsys.PathJoin(dir, base)
 		switch {
 		case strings.HasSuffix(base, ".tmp"):
-			f.tmp = append(f.tmp, name)
+			files.tmp = append(files.tmp, name)
 			continue
 		case strings.HasSuffix(base, spareExt):
-			f.spares = append(f.spares, name)
+			files.spares = append(files.spares, name)
 			if n, ok := parseSegmentName(strings.TrimSuffix(base, spareExt)); ok {
-				f.number = max(f.number, n)
+				files.maxNumber = max(files.maxNumber, n)
 			}
 			continue
 		}
@@ -46,39 +47,39 @@ func find(fsys vfs.FS, dir string) (found, error) {
 		if !ok {
 			continue
 		}
-		f.number = max(f.number, number)
-		if n := len(f.begun); n > 0 && f.begun[n-1].prevNumber == 0 {
+		files.maxNumber = max(files.maxNumber, number)
+		if n := len(files.live); n > 0 && files.live[n-1].prevNumber == 0 {
 			info, err := fsys.Stat(name)
 			if err != nil {
-				return found{}, err
+				return listing{}, err
 			}
-			f.former = append(f.former, &segment{header: header{number: number}, name: name, size: info.Size()})
+			files.obsolete = append(files.obsolete, &segment{header: header{number: number}, name: name, size: info.Size()})
 			continue
 		}
-		s, isBegun, err := look(fsys, name, number)
+		s, activated, err := readHeader(fsys, name, number)
 		if err != nil {
-			return found{}, err
+			return listing{}, err
 		}
-		if isBegun {
-			f.begun = append(f.begun, s)
+		if activated {
+			files.live = append(files.live, s)
 		} else {
-			f.blank = append(f.blank, s)
+			files.unused = append(files.unused, s)
 		}
 	}
-	slices.Reverse(f.begun)
-	slices.Reverse(f.former)
-	for i := 1; i < len(f.begun); i++ {
-		if s := f.begun[i]; s.prevNumber != f.begun[i-1].number {
+	slices.Reverse(files.live)
+	slices.Reverse(files.obsolete)
+	for i := 1; i < len(files.live); i++ {
+		if s := files.live[i]; s.prevNumber != files.live[i-1].number {
 			missing := fsys.PathJoin(dir, segmentName(s.prevNumber))
-			return found{}, &DamageError{File: missing, Reason: fmt.Sprintf("the segment is missing; %s follows it", s.name)}
+			return listing{}, &DamageError{File: missing, Reason: fmt.Sprintf("segment is missing, but %s refers to it", s.name)}
 		}
 	}
-	return f, nil
+	return files, nil
 }
 
-// look reads a segment's header. A segment without one was never begun, unless
-// a frame in it tells that it was.
-func look(fsys vfs.FS, name string, number uint64) (s *segment, begun bool, err error) {
+// readHeader reads a segment's header and reports whether the segment was activated. An invalid header
+// is corruption if the segment contains a frame that was written after activation.
+func readHeader(fsys vfs.FS, name string, number uint64) (s *segment, activated bool, err error) {
 	file, err := fsys.Open(name)
 	if err != nil {
 		return nil, false, err
@@ -101,19 +102,19 @@ func look(fsys vfs.FS, name string, number uint64) (s *segment, begun bool, err 
 	case !errors.Is(err, errNoHeader):
 		return nil, false, fmt.Errorf("%s: %w", name, err)
 	}
-	off, ok, err := laterFrame(file, s, 0)
+	off, ok, err := findFrame(file, s, 0)
 	if err != nil {
 		return nil, false, err
 	}
 	if ok {
-		return nil, false, &DamageError{File: name, Offset: 0, Reason: fmt.Sprintf("the header is bad, but there is a record at offset %d", off)}
+		return nil, false, &DamageError{File: name, Reason: fmt.Sprintf("invalid header followed by a valid frame at offset %d", off)}
 	}
 	return s, false, nil
 }
 
-// laterFrame looks for a frame that was written after the header, at from or
-// behind it.
-func laterFrame(file vfs.File, s *segment, from int64) (int64, bool, error) {
+// findFrame returns the offset of the first valid frame at or after from. It skips copy frames, which
+// are written before the header.
+func findFrame(file vfs.File, s *segment, from int64) (int64, bool, error) {
 	r := frameReader{file: file, segment: s}
 	for off := max(padded64(from), BlockBytes); off < s.size; off += BlockBytes {
 		f, ok, err := r.read(off)
@@ -127,16 +128,16 @@ func laterFrame(file vfs.File, s *segment, from int64) (int64, bool, error) {
 	return 0, false, nil
 }
 
-// frameReader reads frames of a segment through a window of the file: most of a
-// segment may be empty, and to have it all in memory costs more than to read it.
+// frameReader reads a segment's frames through a sliding buffer. A segment may be mostly empty, and
+// allocating memory for all of it would take longer than reading it.
 type frameReader struct {
 	file    vfs.File
 	segment *segment
 	buf     []byte
-	off     int64 // of buf in the file
+	off     int64 // file offset of buf
 }
 
-const windowBytes = 1 << 20
+const readBufferBytes = 1 << 20
 
 // read returns the frame at off, if there is one. Its payload is valid until
 // the next call.
@@ -157,10 +158,10 @@ func (r *frameReader) read(off int64) (frame, bool, error) {
 	return f, ok, nil
 }
 
-// bytes returns n bytes from off on, fewer where the file ends.
+// bytes returns n bytes starting at off, or fewer at the end of the file.
 func (r *frameReader) bytes(off, n int64) ([]byte, error) {
 	if off < r.off || off+n > r.off+int64(len(r.buf)) {
-		if want := max(n, min(windowBytes, r.segment.size-off)); int64(cap(r.buf)) < want {
+		if want := max(n, min(readBufferBytes, r.segment.size-off)); int64(cap(r.buf)) < want {
 			r.buf = make([]byte, want)
 		}
 		r.buf = r.buf[:cap(r.buf)]
@@ -175,214 +176,218 @@ func (r *frameReader) bytes(off, n int64) ([]byte, error) {
 	return data[:min(n, int64(len(data)))], nil
 }
 
-// scan is what the frames of a segment hold.
-type scan struct {
-	end    int64 // where the next frame would go
-	stated int64 // up to where the segment is known to be durable
-	prev   uint64
-	last   frameKind // of the last frame, 0 if there is none
-	// tail are the entries of the last frame, if its durability was not stated.
+// scanResult summarizes the frames of a segment.
+type scanResult struct {
+	end          int64     // offset after the last valid frame
+	confirmedEnd int64     // offset up to which the segment is known to be durable
+	prevSum      uint64    // checksum of the last frame
+	lastKind     frameKind // kind of the last frame, or 0 if there are no frames
+	// tail holds the entries of the last frame if that frame is unconfirmed.
 	tail   []Entry
 	frames int
 }
 
-// unstated reports whether the last frame holds something that may be in the
-// page cache only.
-func (sc *scan) unstated() bool { return sc.last == frameAppend && sc.stated < sc.end }
+// hasUnconfirmedTail reports whether the last frame is an append that may exist only in the page
+// cache.
+func (sc *scanResult) hasUnconfirmedTail() bool {
+	return sc.lastKind == frameAppend && sc.confirmedEnd < sc.end
+}
 
-// scanSegment reads the frames of a segment in order. until is where the next
-// segment says it ends, 0 for the last one. visit is told of each entry, with
-// the offset of its data, and of each state.
-func scanSegment(fsys vfs.FS, s *segment, until int64, visit func(e Entry, off int64) error, state func(State)) (scan, error) {
+// scanSegment reads a segment's frames in order. It calls onState with each hard state, and onEntry
+// with each entry and the file offset of its data. knownEnd is the end offset recorded in the next
+// segment's header, or 0 for the last segment.
+func scanSegment(
+	fsys vfs.FS, s *segment, knownEnd int64, onEntry func(e Entry, off int64) error, onState func(State),
+) (scanResult, error) {
 	file, err := fsys.Open(s.name)
 	if err != nil {
-		return scan{}, err
+		return scanResult{}, err
 	}
 	defer file.Close()
-	damage := func(off int64, format string, args ...any) error {
+	corruption := func(off int64, format string, args ...any) error {
 		return &DamageError{File: s.name, Offset: off, Reason: fmt.Sprintf(format, args...)}
 	}
-	sc := scan{end: BlockBytes, stated: BlockBytes, prev: chainStart(s.number)}
-	if until > s.size {
-		return scan{}, damage(s.size, "the file ends here, but is known to be durable up to %d", until)
+	sc := scanResult{end: BlockBytes, confirmedEnd: BlockBytes, prevSum: chainStart(s.number)}
+	if knownEnd > s.size {
+		return scanResult{}, corruption(s.size, "file ends before confirmed offset %d", knownEnd)
 	}
 	r := frameReader{file: file, segment: s}
-	began := int64(0) // of the last frame
-	for until == 0 || sc.end < until {
+	lastFrameOff := int64(0)
+	for knownEnd == 0 || sc.end < knownEnd {
 		if sc.end >= s.size {
 			break
 		}
 		f, ok, err := r.read(sc.end)
 		if err != nil {
-			return scan{}, err
+			return scanResult{}, err
 		}
 		if !ok {
-			if until > 0 {
-				return scan{}, damage(sc.end, "the record is bad, but the log is known to be durable up to %d", until)
+			if knownEnd > 0 {
+				return scanResult{}, corruption(sc.end, "invalid frame before confirmed offset %d", knownEnd)
 			}
-			off, ok, err := laterFrame(file, s, sc.end+BlockBytes)
+			off, ok, err := findFrame(file, s, sc.end+BlockBytes)
 			if err != nil {
-				return scan{}, err
+				return scanResult{}, err
 			}
 			if ok {
-				return scan{}, damage(sc.end, "the record is bad, but one at offset %d was written after it", off)
+				return scanResult{}, corruption(sc.end, "invalid frame followed by a valid frame at offset %d", off)
 			}
 			break // torn, or never written
 		}
-		if f.prev != sc.prev {
-			return scan{}, damage(sc.end, "the record does not follow the one before it")
+		if f.prevSum != sc.prevSum {
+			return scanResult{}, corruption(sc.end, "frame does not chain to the previous frame's checksum")
 		}
 		if f.durable > sc.end {
-			return scan{}, damage(sc.end, "the record says it was written after offset %d", f.durable)
+			return scanResult{}, corruption(sc.end, "frame confirms offset %d, which is past its own start", f.durable)
 		}
-		sc.stated = max(sc.stated, f.durable)
+		sc.confirmedEnd = max(sc.confirmedEnd, f.durable)
 		next := sc.end + padded64(int64(frameHeaderBytes+len(f.payload)))
 		if f.kind == frameCopy {
-			// It was durable before the header that made it count.
-			sc.stated = next
+			// A copy frame is durable before the header is written, so the header confirms it.
+			sc.confirmedEnd = next
 		}
 		at := sc.end + frameHeaderBytes
-		state(getState(f.payload))
-		err = f.eachEntry(func(e Entry, off int) error { return visit(e, at+int64(off)) })
+		onState(getState(f.payload))
+		err = f.eachEntry(func(e Entry, off int) error { return onEntry(e, at+int64(off)) })
 		if err != nil {
-			return scan{}, damage(sc.end, "%v", err)
+			return scanResult{}, corruption(sc.end, "%v", err)
 		}
-		sc.last = f.kind
-		sc.prev = f.sum
-		began, sc.end = sc.end, next
+		sc.lastKind = f.kind
+		sc.prevSum = f.sum
+		lastFrameOff, sc.end = sc.end, next
 		sc.frames++
 	}
-	if until > 0 && sc.end != until {
-		return scan{}, damage(until, "the log is known to end here, but a record reaches to %d", sc.end)
+	if knownEnd > 0 && sc.end != knownEnd {
+		return scanResult{}, corruption(knownEnd, "frame extends past the segment's recorded end, to offset %d", sc.end)
 	}
-	if sc.unstated() {
-		r := frameReader{file: file, segment: s} // the entries alias its window
-		f, ok, err := r.read(began)
+	if sc.hasUnconfirmedTail() {
+		r := frameReader{file: file, segment: s} // the entries will alias this reader's buffer
+		f, ok, err := r.read(lastFrameOff)
 		if err != nil {
-			return scan{}, err
+			return scanResult{}, err
 		}
 		if !ok {
-			return scan{}, damage(began, "the record was whole, and is not any more")
+			return scanResult{}, corruption(lastFrameOff, "frame became invalid between two reads")
 		}
 		f.eachEntry(func(e Entry, _ int) error { sc.tail = append(sc.tail, e); return nil })
 	}
 	return sc, nil
 }
 
-// read reads all linked segments and builds the index of entries. It returns
-// the scan of the last one.
-func (l *Log) read(f found) (scan, error) {
-	var last scan
-	for i, s := range f.begun {
-		if i == 0 || s.first <= l.base {
-			// Nothing of the segments before counts any more: entries were
-			// replaced from further below, and we stopped during a cut.
-			l.base, l.baseTerm, l.places = s.first, s.prevTerm, nil
+// buildIndex scans all live segments and builds the in-memory index of entries. It returns the scan
+// result of the last segment.
+func (l *Log) buildIndex(files listing) (scanResult, error) {
+	var last scanResult
+	for i, s := range files.live {
+		if i == 0 || s.firstIndex <= l.base {
+			// This segment supersedes all earlier ones. For i > 0, that happens if a suffix was
+			// overwritten from a lower index and a crash then interrupted Truncate.
+			l.base, l.baseTerm, l.locations = s.firstIndex, s.prevTerm, nil
 		}
-		if s.first > l.base+uint64(len(l.places)) {
-			return scan{}, &DamageError{File: s.name, Offset: 0, Reason: fmt.Sprintf("the segment begins with entry %d, the one before ends with %d", s.first, l.base+uint64(len(l.places))-1)}
+		if s.firstIndex > l.base+uint64(len(l.locations)) {
+			reason := fmt.Sprintf("segment starts at entry %d, but the previous segment ends at entry %d",
+				s.firstIndex, l.base+uint64(len(l.locations))-1)
+			return scanResult{}, &DamageError{File: s.name, Reason: reason}
 		}
-		l.places = l.places[:s.first-l.base]
+		l.locations = l.locations[:s.firstIndex-l.base]
 		l.state = s.state
-		until := int64(0)
-		if i+1 < len(f.begun) {
-			until = f.begun[i+1].prevEnd
+		knownEnd := int64(0)
+		if i+1 < len(files.live) {
+			knownEnd = files.live[i+1].prevEnd
 		}
-		sc, err := scanSegment(l.opts.FS, s, until, func(e Entry, off int64) error {
-			if e.Index > l.base+uint64(len(l.places)) {
-				return fmt.Errorf("entry %d follows entry %d", e.Index, l.base+uint64(len(l.places))-1)
+		sc, err := scanSegment(l.opts.FS, s, knownEnd, func(e Entry, off int64) error {
+			if e.Index > l.base+uint64(len(l.locations)) {
+				return fmt.Errorf("entry %d follows entry %d", e.Index, l.base+uint64(len(l.locations))-1)
 			}
 			if e.Index < l.base {
-				// It replaced one of a segment that has been cut since.
-				l.places = l.places[:0]
+				// This entry overwrote an entry in a segment that has since been truncated.
+				l.locations = l.locations[:0]
 				if e.Index == l.base-1 {
 					l.baseTerm = e.Term
 				}
 				return nil
 			}
-			l.places = append(l.places[:e.Index-l.base], placeOf(&e, s, off))
+			l.locations = append(l.locations[:e.Index-l.base], locationOf(&e, s, off))
 			return nil
 		}, func(st State) { l.state = st })
 		if err != nil {
-			return scan{}, err
+			return scanResult{}, err
 		}
 		last = sc
 	}
 	return last, nil
 }
 
-// startBytes is the least room that Open leaves in the active segment: a member
-// that starts on a full disk has to write a few entries before it can serve
-// reads, and must not depend on room for another segment.
-const startBytes = 32 << 10
+// startupReserveBytes is the minimum space that Open leaves in the active segment. A member must
+// append a few entries before it can serve reads, even if the disk is too full for a new segment.
+const startupReserveBytes = 32 << 10
 
-// recover reads what is there and makes a segment ready to be written to.
+// recover loads the log from disk and leaves an active segment ready for appends.
 func (l *Log) recover() error {
 	fsys := l.opts.FS
-	f, err := find(fsys, l.dir)
+	files, err := listSegments(fsys, l.dir)
 	if err != nil {
 		return err
 	}
 	l.base = 1
-	last, err := l.read(f)
+	last, err := l.buildIndex(files)
 	if err != nil {
 		return err
 	}
-	l.number = f.number
-	for _, name := range f.tmp {
+	l.maxNumber = files.maxNumber
+	for _, name := range files.tmp {
 		if err := fsys.Remove(name); err != nil {
-			return fmt.Errorf("remove an unfinished segment: %w", err)
+			return fmt.Errorf("remove incomplete segment: %w", err)
 		}
 	}
-	l.keepSpares(f)
-	for _, s := range f.begun {
+	l.keepSpares(files)
+	for _, s := range files.live {
 		if s.file, err = fsys.OpenDurable(s.name); err != nil {
 			return err
 		}
 		l.segments = append(l.segments, s)
 		l.current = s
 	}
-	stated := len(f.begun) > 0 && !last.unstated()
-	if stated {
-		err = l.goOn(last)
+	confirmed := len(files.live) > 0 && !last.hasUnconfirmedTail()
+	if confirmed {
+		err = l.resumeSegment(last)
 	}
-	if err == nil && (!stated || l.active().size-last.end < min(startBytes, l.opts.SegmentBytes/4)) {
+	if err == nil && (!confirmed || l.active().size-last.end < min(startupReserveBytes, l.opts.SegmentBytes/4)) {
 		err = l.copyTail(last)
 	}
 	if err != nil {
 		return err
 	}
-	// Only now is it sure that the log that replaced them is durable.
-	l.cut = f.former
-	l.recycleFormer()
+	// Obsolete segments can be removed only now that their replacement is known to be durable.
+	l.obsolete = files.obsolete
+	l.tryRecycle()
 	return nil
 }
 
-// keepSpares remembers the files that can be used again.
-func (l *Log) keepSpares(f found) {
-	candidates := slices.Clone(f.spares)
-	for _, s := range f.blank {
+// keepSpares registers reusable files as spares and removes the surplus.
+func (l *Log) keepSpares(files listing) {
+	candidates := slices.Clone(files.spares)
+	for _, s := range files.unused {
 		candidates = append(candidates, s.name)
 	}
 	for _, name := range candidates {
 		info, err := l.opts.FS.Stat(name)
-		if err == nil && info.Size() == l.opts.SegmentBytes && len(l.spares) < l.opts.Spare+1 {
+		if err == nil && info.Size() == l.opts.SegmentBytes && len(l.spares) < l.opts.MaxSpares+1 {
 			l.spares = append(l.spares, name)
 			continue
 		}
-		l.opts.FS.Remove(name) // else it is removed at the next open
+		l.opts.FS.Remove(name) // on failure, the next Open retries
 	}
 }
 
-// goOn continues the last segment. Its last block, a mark or, where nothing
-// came after it, the header, may be in the page cache only: it is written
-// again, the same bytes, before anything is written behind it, there or in the
-// next segment.
-func (l *Log) goOn(last scan) error {
+// resumeSegment prepares to append to the last segment. The block written last, a mark frame or the
+// header, may exist only in the page cache. It is rewritten durably with the same bytes before any
+// later frame or segment can depend on it.
+func (l *Log) resumeSegment(last scanResult) error {
 	s := l.active()
-	l.off, l.prev = last.end, last.prev
+	l.off, l.prevSum = last.end, last.prevSum
 	at := int64(0)
-	if last.last == frameMark {
+	if last.lastKind == frameMark {
 		at = last.end - BlockBytes
 	}
 	block := alignedBuffer(BlockBytes)
@@ -395,11 +400,10 @@ func (l *Log) goOn(last scan) error {
 	return nil
 }
 
-// copyTail begins a new segment with the entries whose durability nobody has
-// stated, if there are any. If we stop before the header is written, the next
-// open finds the tail where it was.
-func (l *Log) copyTail(last scan) error {
-	// Entries below the base replaced some of a segment that has been cut since.
+// copyTail activates a new segment that starts with a copy of the unconfirmed entries, if any. After a
+// crash before the header is written, the next Open finds those entries in the old segment.
+func (l *Log) copyTail(last scanResult) error {
+	// Skip entries that overwrote part of a segment that has since been truncated.
 	for len(last.tail) > 0 && last.tail[0].Index < l.base {
 		last.tail = last.tail[1:]
 	}
@@ -409,75 +413,74 @@ func (l *Log) copyTail(last scan) error {
 	}
 	size := frameBytes(len(last.tail), bytes)
 	need := int64(size) + BlockBytes
-	// Neither a full disk nor the time that a segment takes is to keep the
-	// member from starting.
-	s, err := l.segmentMaker.make(need, true)
+	// Ask for a small segment, so that neither a full disk nor zero-filling holds up startup.
+	s, err := l.allocator.allocate(need, true)
 	if err != nil {
 		return err
 	}
-	s.state, s.first = l.state, l.base+uint64(len(l.places))
+	s.state, s.firstIndex = l.state, l.base+uint64(len(l.locations))
 	if len(last.tail) > 0 {
-		s.first = last.tail[0].Index
+		s.firstIndex = last.tail[0].Index
 	}
-	if s.prevTerm, err = l.Term(s.first - 1); err != nil {
+	if s.prevTerm, err = l.Term(s.firstIndex - 1); err != nil {
 		s.file.Close()
 		return err
 	}
 	if len(l.segments) > 0 {
-		s.prevNumber, s.prevEnd = l.active().number, last.stated
+		s.prevNumber, s.prevEnd = l.active().number, last.confirmedEnd
 	}
 	off, prev := int64(BlockBytes), chainStart(s.number)
 	if len(last.tail) > 0 {
-		l.prev = prev
+		l.prevSum = prev
 		prev = l.encode(frameCopy, l.state, last.tail, size, s.number, off)
 		if err := s.file.WriteDurable(l.buf[:size], off); err != nil {
 			s.file.Close()
 			return l.fail(s, err)
 		}
 		l.locate(s, off, last.tail)
-		l.note(last.tail)
+		l.publishStaged(last.tail)
 		off += int64(size)
 	}
-	if err := l.begin(s); err != nil {
+	if err := l.activate(s); err != nil {
 		return err
 	}
-	l.off, l.prev = off, prev
+	l.off, l.prevSum = off, prev
 	return nil
 }
 
-// Report is what Verify found.
+// Report describes a log that passed Verify.
 type Report struct {
 	Segments   int    `json:"segments"`
 	FirstIndex uint64 `json:"firstIndex"`
 	LastIndex  uint64 `json:"lastIndex"`
-	Frames     int    `json:"records"`
+	Frames     int    `json:"records"` // in the last segment only
 	Bytes      int64  `json:"bytes"`
-	// UnstatedEntries are whole, but their durability was not stated: the last
-	// write before a crash.
-	UnstatedEntries int   `json:"unstatedEntries"`
-	State           State `json:"state"`
+	// UnconfirmedEntries counts the entries in a valid last frame that no later write confirms. Such a
+	// frame is normal after a crash.
+	UnconfirmedEntries int   `json:"unconfirmedEntries"`
+	State              State `json:"state"`
 }
 
-// Verify reads a log that nobody has open, and returns its first damage. It
-// changes nothing.
+// Verify checks the log in dir without modifying it. The log must not be open. Verify returns a
+// *CorruptionError for the first corruption it finds.
 func Verify(dir string, fsys FS) (Report, error) {
-	f, err := find(fsys, dir)
+	files, err := listSegments(fsys, dir)
 	if err != nil {
 		return Report{}, err
 	}
 	l := &Log{opts: Options{FS: fsys}, dir: dir, base: 1}
-	last, err := l.read(f)
+	last, err := l.buildIndex(files)
 	if err != nil {
 		return Report{}, err
 	}
 	r := Report{
-		Segments: len(f.begun), FirstIndex: l.base, LastIndex: l.base + uint64(len(l.places)) - 1, State: l.state,
-		UnstatedEntries: len(last.tail), Frames: last.frames,
+		Segments: len(files.live), FirstIndex: l.base, LastIndex: l.base + uint64(len(l.locations)) - 1, State: l.state,
+		UnconfirmedEntries: len(last.tail), Frames: last.frames,
 	}
-	for i := range f.begun {
+	for i := range files.live {
 		end := last.end
-		if i+1 < len(f.begun) {
-			end = f.begun[i+1].prevEnd
+		if i+1 < len(files.live) {
+			end = files.live[i+1].prevEnd
 		}
 		r.Bytes += end
 	}

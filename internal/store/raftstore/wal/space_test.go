@@ -10,8 +10,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// TestRecycles: a steady load with cuts makes no new files.
-func TestRecycles(t *testing.T) {
+// TestSegmentRecycling checks that the number of files stays bounded under steady appends and
+// truncations.
+func TestSegmentRecycling(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
 	l := mustOpen(t, fs, "log")
@@ -28,13 +29,12 @@ func TestRecycles(t *testing.T) {
 	}
 	names, _ := fs.List("log")
 	if len(names) > 8 {
-		t.Fatalf("the folder holds %v", names)
+		t.Fatalf("got files %v, want at most 8", names)
 	}
 }
 
-// TestGrows: the first segments are small, so that the next is ready before one
-// is full; then they have the usual size.
-func TestGrows(t *testing.T) {
+// TestSegmentGrowth checks that segments start small and grow in steps to SegmentBytes.
+func TestSegmentGrowth(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
 	opts := testOptions(fs)
@@ -53,14 +53,14 @@ func TestGrows(t *testing.T) {
 	for _, s := range l.segments {
 		sizes = append(sizes, s.size)
 	}
-	first := int64(smallBytes + 2*BlockBytes) // its header, and room for a torn end
+	first := int64(smallSegmentBytes + 2*BlockBytes) // includes the header and a block for a copy frame
 	if want := []int64{first, 8 * first, 8 << 20, 8 << 20, 8 << 20}; !slices.Equal(sizes, want) {
-		t.Fatalf("segments of %d, want %d", sizes, want)
+		t.Fatalf("got segment sizes %d, want %d", sizes, want)
 	}
 }
 
-// TestNoSpace: where no segment can be made Reserve says so before anything is
-// written, and the log goes on when there is room.
+// TestNoSpace checks that Reserve reports a full disk before any Append fails, and that the log
+// continues once space is freed.
 func TestNoSpace(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
@@ -84,22 +84,21 @@ func TestNoSpace(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, ErrNoSpace) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Reserve: got %v, want ErrNoSpace", err)
 	}
 	last := l.LastIndex()
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 10 << 20, TotalBytes: 20 << 20})
 	if err := l.Reserve(len(data)); err != nil {
-		t.Fatalf("with room again: %v", err)
+		t.Fatalf("Reserve after freeing space: %v", err)
 	}
 	if err := l.Append(State{Term: 1}, []Entry{{Term: 1, Index: last + 1, Data: data}}); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestOpenOnFullDisk: a log whose last segment is full, without a spare one, on
-// a disk below the floor. It is opened, also after a crash, and takes what a
-// member has to write to start, and votes; other entries are refused before
-// anything is written.
+// TestOpenOnFullDisk checks that a log opens when its last segment is full, there is no spare, and
+// free space is at the minimum. The log must accept votes and the few entries that a member writes at
+// startup, and reject further entries with ErrNoSpace.
 func TestOpenOnFullDisk(t *testing.T) {
 	for _, crashed := range []bool{false, true} {
 		t.Run(fmt.Sprint("crashed=", crashed), func(t *testing.T) {
@@ -108,16 +107,16 @@ func TestOpenOnFullDisk(t *testing.T) {
 			fs.MkdirAll("log", 0o755)
 			opts := testOptions(fs)
 			opts.FloorBytes = 1 << 20
-			room := func(bytes uint64) {
+			setFreeBytes := func(bytes uint64) {
 				mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: bytes, TotalBytes: 20 << 20})
 			}
-			room(10 << 20)
+			setFreeBytes(10 << 20)
 			l, err := Open("log", opts)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer func() { l.Close() }()
-			room(1 << 20)
+			setFreeBytes(1 << 20)
 			m := &model{base: 1}
 			add := func(bytes int) error {
 				e := []Entry{{Term: 1, Index: m.last() + 1, Data: make([]byte, bytes)}}
@@ -145,68 +144,68 @@ func TestOpenOnFullDisk(t *testing.T) {
 				}
 				l.Close()
 			}
-			for life := range 10 {
+			for round := range 10 {
 				stop()
-				again, err := Open("log", opts)
+				reopened, err := Open("log", opts)
 				if err != nil {
-					t.Fatalf("life %d: %v", life, err)
+					t.Fatalf("round %d: %v", round, err)
 				}
-				l = again
+				l = reopened
 				for range 3 {
 					if err := l.Reserve(1000); err != nil {
-						t.Fatalf("life %d: reserve a small entry: %v", life, err)
+						t.Fatalf("round %d: reserve a small entry: %v", round, err)
 					}
 					if err := add(50); err != nil {
-						t.Fatalf("life %d: a small entry: %v", life, err)
+						t.Fatalf("round %d: a small entry: %v", round, err)
 					}
 				}
 				if err := l.Reserve(100_000); !errors.Is(err, ErrNoSpace) {
-					t.Fatalf("life %d: reserve a large entry: %v", life, err)
+					t.Fatalf("round %d: reserve a large entry: got %v, want ErrNoSpace", round, err)
 				}
-				// A follower reserves nothing: its log must not take the space below
-				// the floor either, however small the entries are.
+				// A follower appends without calling Reserve. It must respect MinFreeBytes too,
+				// however small the entries are.
 				for err = nil; err == nil; {
 					err = add(50)
 				}
 				if !errors.Is(err, ErrNoSpace) {
-					t.Fatalf("life %d: entries without end: %v", life, err)
+					t.Fatalf("round %d: append until full: got %v, want ErrNoSpace", round, err)
 				}
-				for range 100 { // votes and the beginnings of terms
+				for range 100 { // like votes and the first entries of new terms
 					if err := l.Append(m.state, []Entry{{Term: 1, Index: m.last() + 1}}); err != nil {
-						t.Fatalf("life %d: an empty entry: %v", life, err)
+						t.Fatalf("round %d: an empty entry: %v", round, err)
 					}
 					m.append(m.state, []Entry{{Term: 1, Index: m.last() + 1}})
 				}
 				if err := m.check(l); err != nil {
-					t.Fatalf("life %d: %v", life, err)
+					t.Fatalf("round %d: %v", round, err)
 				}
 			}
 			if err := l.Restart(1000, 3); err != nil {
 				t.Fatalf("restart: %v", err)
 			}
-			room(10 << 20)
+			setFreeBytes(10 << 20)
 			if err := l.Reserve(100_000); err != nil {
-				t.Fatalf("with room again: %v", err)
+				t.Fatalf("Reserve after freeing space: %v", err)
 			}
 		})
 	}
 }
 
-// TestNoRoomAtAll: the error says how much space is missing.
-func TestNoRoomAtAll(t *testing.T) {
+// TestOpenWithoutSpace checks that Open reports the free space if not even a small segment fits.
+func TestOpenWithoutSpace(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 20 << 20})
 	_, err := Open("log", testOptions(fs))
 	if !errors.Is(err, ErrNoSpace) || !strings.Contains(err.Error(), "1000 bytes are free") {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want ErrNoSpace with the number of free bytes", err)
 	}
 }
 
-// TestLargeEntryRefused: an entry for which there is no room does not cost the
-// segment that was prepared for others.
-func TestLargeEntryRefused(t *testing.T) {
+// TestFailedReserveKeepsPreparedSegment checks that the prepared segment remains available after a
+// large reservation fails.
+func TestFailedReserveKeepsPreparedSegment(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
@@ -223,7 +222,7 @@ func TestLargeEntryRefused(t *testing.T) {
 	}
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 20 << 20})
 	if err := l.Reserve(10 * testSegment); !errors.Is(err, ErrNoSpace) {
-		t.Fatalf("reserve a large entry: %v", err)
+		t.Fatalf("reserve a large entry: got %v, want ErrNoSpace", err)
 	}
 	for i := uint64(1); i <= 6; i++ { // more than the first segment holds
 		if err := l.Reserve(10_000); err != nil {
@@ -235,8 +234,8 @@ func TestLargeEntryRefused(t *testing.T) {
 	}
 }
 
-// TestSpareGone: a spare segment that somebody removed is no reason to refuse.
-func TestSpareGone(t *testing.T) {
+// TestMissingSpare checks that the log keeps working if its spare files are deleted.
+func TestMissingSpare(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
 	l := mustOpen(t, fs, "log")
@@ -258,14 +257,14 @@ func TestSpareGone(t *testing.T) {
 		t.Fatal(err)
 	}
 	names, _ := fs.List("log")
-	gone := 0
+	removed := 0
 	for _, name := range names {
 		if strings.HasSuffix(name, spareExt) {
 			fs.Remove(fs.PathJoin("log", name))
-			gone++
+			removed++
 		}
 	}
-	if gone == 0 {
+	if removed == 0 {
 		t.Fatalf("no spare segment in %v", names)
 	}
 	fill()

@@ -1,45 +1,49 @@
-// Package wal is the write-ahead log of the raft store: entries, term and vote
-// on this machine's disk. Append returns when what it was given is durable, by
-// one write.
+// Package wal implements the write-ahead log of the Raft store. It persists Raft entries and hard
+// state (term, vote and commit index) with one durable write per Append.
 //
-// The log is a row of segments, files that are filled with zeros before they are
-// used and recycled after they are cut, because a durable write into blocks that
-// exist costs half of one that allocates. They have one size, but for small ones
-// where time or space does not allow it. Every write is a frame that begins and
-// ends on a block; what is durable is never written again. format.go shows the
-// bytes.
+// # Layout
 //
-// A frame's checksum covers the segment's number, which is never used again,
-// the frame's offset, and the checksum of the frame before: a stale frame of a
-// recycled segment, one that was written elsewhere, or one whose predecessor is
-// missing never counts. Each frame also states up to where the segment was
-// durable before it. So a bad frame below a stated end is damage: Open refuses
-// with a DamageError that names file and offset. Above it, it is a torn tail
-// that nobody was promised, and is dropped. MarkDurable states the end without
-// an entry, so that only the last write before a crash can be taken for torn.
+// The log is a sequence of segment files. Segments are filled with zeros before use and recycled
+// after truncation, because a durable write to existing blocks costs half as much as a write that
+// allocates blocks. A recycled file that awaits reuse is a spare. A segment becomes part of the
+// log, or is activated, when its header is written. Segments normally have a fixed size, but the
+// log uses smaller ones at startup and on a nearly full disk.
 //
-// If the process stops at any moment, Open finds:
+// Each write is one block-aligned frame, so appending never touches a block that is already
+// durable. See format.go for the encoding.
 //
-//   - during Append: the frame whole, or no frame. A whole last frame may have
-//     been only in the page cache: Open copies it into a new segment, durably,
-//     before it is shown.
-//   - while a segment is filled with zeros: a ".tmp" file, which is removed.
-//   - after a prepared segment was renamed: a segment without a header, which is
-//     used again under a new number.
-//   - while a new segment's header is written: no header (the old segment goes
-//     on to be the last) or the header.
-//   - while Open copies the tail: the copy is written before the header that
-//     makes its segment count, so the copy counts whole or not at all.
-//   - during Cut: some of the segments behind the cut are still there, the
-//     oldest gone first.
-//   - during Restart: no header (the old log stands) or the header of a segment
-//     that follows none; whatever older segments are still there is forgotten.
+// # Corruption and torn writes
 //
-// We assume that a durable write that returned is on the disk, that a write
-// changes nothing outside its blocks, and that a rename is atomic.
+// A frame's checksum covers the segment number (which is never reused), the frame's offset and the
+// checksum of the previous frame. Recovery therefore rejects stale frames in a recycled segment,
+// misdirected writes, and frames whose predecessor is missing.
 //
-// After a failed write it is unknown what is on disk: the log is dead, every
-// later call returns ErrFailed, and the process should end.
+// Each frame also records how much of the segment was durable before it, which confirms all earlier
+// frames. An invalid frame in the confirmed part is corruption, and Open returns a CorruptionError.
+// An invalid frame after that part is treated as a torn, unacknowledged write and is dropped.
+// MarkDurable confirms the last frame without adding an entry, so that only the last write before a
+// crash can be mistaken for a torn write.
+//
+// # Crash recovery
+//
+// Open handles a crash at each of these points:
+//
+//   - During Append: the frame is either complete or ignored. A complete last frame may exist only
+//     in the page cache, so Open copies it durably to a new segment before exposing it.
+//   - While zero-filling a segment: Open removes the ".tmp" file.
+//   - After renaming a prepared segment: the file has no header and is reused under a new number.
+//   - While writing a header: either the header is valid or the previous segment remains active.
+//   - While Open copies the last frame: the copy is written before the segment's header, so it takes
+//     effect completely or not at all.
+//   - During Truncate: some obsolete segments remain. They are removed oldest first, leaving no gap.
+//   - During Restart: either the old log is intact, or there is a header without a predecessor and
+//     all older segments are discarded.
+//
+// The package assumes that a completed durable write is on disk, that a write changes nothing
+// outside its own blocks, and that rename is atomic.
+//
+// After a write fails, the contents of the disk are unknown. All later writes return ErrFailed, and
+// the process should exit.
 package wal
 
 import (
@@ -51,58 +55,58 @@ import (
 	"unsafe"
 )
 
-// State is raft's hard state.
+// State is the Raft hard state.
 type State struct{ Term, Vote, Commit uint64 }
 
-// Entry is one entry of the raft log.
+// Entry is a Raft log entry.
 type Entry struct {
 	Term, Index uint64
 	Type        uint8
 	Data        []byte
 }
 
-// Options of a log. Only FS is required.
+// Options configures a Log. Only FS is required.
 type Options struct {
 	FS FS
-	// SegmentBytes is the size of a segment, a multiple of BlockBytes; 64 MiB
-	// if 0. A write that needs more makes a segment of its own size.
+	// SegmentBytes is the segment size, a multiple of BlockBytes. The default is 64 MiB. A larger
+	// write gets a segment sized to fit it.
 	SegmentBytes int64
-	// Spare is how many cut segments are kept for use, 2 if 0.
-	Spare int
-	// FloorBytes is the free space below which no segment is made, but small
-	// ones for what a member has to write to start and to vote.
+	// MaxSpares is the number of truncated segments to keep for reuse. The default is 2.
+	MaxSpares int
+	// MinFreeBytes is the disk space that must remain free after a segment is created. The small
+	// segments that a member needs in order to start and to vote are exempt.
 	FloorBytes int64
-	// Inline: no goroutine makes segments ahead, who needs one makes it. So the
-	// same calls use the disk in the same order, as a simulation wants it.
+	// Inline makes the writer create segments on demand instead of using a background goroutine. Disk
+	// operations then have a deterministic order, which the simulation requires.
 	Inline bool
 	Logger *slog.Logger
 }
 
 const (
 	defaultSegmentBytes = 64 << 20
-	defaultSpare        = 2
+	defaultMaxSpares    = 2
 )
 
 var (
-	// ErrFailed: a write failed; nothing is known of what followed it. The
-	// process should end and start anew.
-	ErrFailed = errors.New("the log has failed")
-	// ErrNoSpace: there is no room for another segment. Nothing was written.
+	// ErrFailed means that a write failed and the contents of the disk are unknown. The process should
+	// exit and recover on restart.
+	ErrFailed = errors.New("log write failed")
+	// ErrNoSpace means that there is no disk space for another segment. Nothing was written.
 	ErrNoSpace = errors.New("no space for the log")
-	// ErrClosed: the log was closed.
-	ErrClosed = errors.New("the log is closed")
+	// ErrClosed is returned by operations on a closed log.
+	ErrClosed = errors.New("log is closed")
 )
 
-// DamageError tells of bytes that were durable and are not what they were.
+// CorruptionError reports that durable data has changed or is missing.
 type DamageError struct {
 	File   string
 	Offset int64
 	Reason string
 }
 
-// Error names file, offset and reason.
+// Error implements the error interface.
 func (e *DamageError) Error() string {
-	return fmt.Sprintf("log damaged: %s at offset %d: %s", e.File, e.Offset, e.Reason)
+	return fmt.Sprintf("log corrupt: %s at offset %d: %s", e.File, e.Offset, e.Reason)
 }
 
 // segment is one file of the log.
@@ -111,54 +115,55 @@ type segment struct {
 	name    string
 	file    File
 	size    int64
-	readers int // of file, beside the writer; guarded by Log.mu
+	readers int // Entries calls that are reading file; guarded by Log.mu
 }
 
-// place tells where an entry lies.
-type place struct {
+// location is an entry's position on disk, along with its metadata.
+type location struct {
 	segment *segment
-	off     int64 // of its data
+	off     int64 // file offset of the entry's data
 	term    uint64
 	bytes   uint32
-	sum     uint32 // of its data, which is read long after its frame was checked
+	sum     uint32 // checksum of the data, which may be read long after its frame was verified
 	kind    uint8
 }
 
-func placeOf(e *Entry, seg *segment, off int64) place {
-	return place{segment: seg, off: off, term: e.Term, bytes: uint32(len(e.Data)), sum: entrySum(e.Data), kind: e.Type}
+func locationOf(e *Entry, seg *segment, off int64) location {
+	return location{segment: seg, off: off, term: e.Term, bytes: uint32(len(e.Data)), sum: entrySum(e.Data), kind: e.Type}
 }
 
-// Log is an open log. Append, Reserve, MarkDurable, Restart and Close are
-// called by one goroutine at a time; the other methods may run beside them.
+// Log is an open write-ahead log. Only one goroutine at a time, the writer, may call Append, Reserve,
+// MarkDurable, Restart and Close. The other methods are safe for concurrent use.
 type Log struct {
 	opts Options
 	dir  string
 
 	// Owned by the writer:
-	current  *segment // the last of segments
-	off      int64    // where the next frame goes
-	prev     uint64   // checksum of the last frame
-	buf      []byte   // aligned to BlockBytes
-	reserved int64
-	located  []place // of the entries that are being written
+	current  *segment   // the active segment, last in segments
+	off      int64      // offset of the next frame
+	prevSum  uint64     // checksum of the last frame
+	buf      []byte     // aligned to BlockBytes
+	reserved int64      // bytes reserved since the last Append
+	staged   []location // locations of the entries being written
 
-	mu       sync.Mutex // never held while the disk is used
-	segments []*segment // oldest first; the last is written to
-	places   []place    // of entries base, base+1, …
-	base     uint64
-	baseTerm uint64 // of entry base-1
-	state    State
-	failed   error
-	closed   bool
-	cut      []*segment // not part of the log any more, oldest first; recycle takes them
-	unread   *sync.Cond // a segment has lost its last reader
+	mu          sync.Mutex // guards the fields below; never held during I/O
+	segments    []*segment // oldest first
+	locations   []location // locations[i] describes entry base+i
+	base        uint64     // index of the first entry
+	baseTerm    uint64     // term of entry base-1
+	state       State
+	writeErr    error // returned by all later writes
+	closed      bool
+	obsolete    []*segment // segments waiting to be recycled, oldest first
+	readersDone *sync.Cond // signaled when a segment's reader count drops to zero
 
-	recycling sync.Mutex // held by who takes from cut; taken before mu
+	recycleMu sync.Mutex // serializes removal from obsolete; acquired before mu
 
-	segmentMaker
+	allocator
 }
 
-// Open opens or makes the log in the folder dir, which exists.
+// Open recovers the log in dir, or creates an empty log. The directory must exist. Open returns a
+// *CorruptionError if the log is corrupt.
 func Open(dir string, opts Options) (*Log, error) {
 	if opts.SegmentBytes == 0 {
 		opts.SegmentBytes = defaultSegmentBytes
@@ -166,28 +171,29 @@ func Open(dir string, opts Options) (*Log, error) {
 	if opts.SegmentBytes < 4*BlockBytes || opts.SegmentBytes%BlockBytes != 0 {
 		return nil, fmt.Errorf("segment size %d: want a multiple of %d, at least %d", opts.SegmentBytes, BlockBytes, 4*BlockBytes)
 	}
-	if opts.Spare == 0 {
-		opts.Spare = defaultSpare
+	if opts.MaxSpares == 0 {
+		opts.MaxSpares = defaultMaxSpares
 	}
 	if opts.Logger == nil {
 		opts.Logger = slog.New(slog.DiscardHandler)
 	}
 	l := &Log{opts: opts, dir: dir}
-	l.unread = sync.NewCond(&l.mu)
-	l.segmentMaker.init(l)
+	l.readersDone = sync.NewCond(&l.mu)
+	l.allocator.init(l)
 	if err := l.recover(); err != nil {
 		l.closeFiles()
 		return nil, err
 	}
-	l.start()
+	l.startAllocator()
 	return l, nil
 }
 
-// Append makes the state and the entries durable, by one write. Entries follow
-// each other; the first may lie below the last one of the log, whose entries
-// from there on are then forgotten. It copies the entries' data. An error that
-// wraps ErrNoSpace means that nothing was written; it does not come for what was
-// reserved, nor, while there is any space, for entries without data.
+// Append makes the hard state and the entries durable with one write. Entries must have consecutive
+// indexes. If the first index is already in the log, the existing entries from that index on are
+// discarded. Append does not retain the entries' data.
+//
+// If the error wraps ErrNoSpace, nothing was written. That error does not occur after a sufficient
+// Reserve. Entries without data are exempt from Options.MinFreeBytes.
 func (l *Log) Append(st State, entries []Entry) error {
 	if err := l.err(); err != nil {
 		return err
@@ -196,29 +202,29 @@ func (l *Log) Append(st State, entries []Entry) error {
 	for i := range entries {
 		bytes += len(entries[i].Data)
 		if want := entries[0].Index + uint64(i); entries[i].Index != want {
-			return fmt.Errorf("append entry %d where %d follows", entries[i].Index, want)
+			return fmt.Errorf("append entries: got index %d, want %d", entries[i].Index, want)
 		}
 	}
 	if len(entries) > 0 {
 		if first, next := entries[0].Index, l.LastIndex()+1; first > next || first < l.FirstIndex() {
-			return fmt.Errorf("append entry %d: the log holds %d to %d", first, l.FirstIndex(), next-1)
+			return fmt.Errorf("append entry %d: log contains entries %d to %d", first, l.FirstIndex(), next-1)
 		}
 	}
 	size := frameBytes(len(entries), bytes)
 	if size > maxFrameBytes {
-		return fmt.Errorf("append %d entries with %d bytes: one write has at most %d", len(entries), bytes, maxFrameBytes)
+		return fmt.Errorf("append %d entries with %d bytes: the limit per write is %d", len(entries), bytes, maxFrameBytes)
 	}
 	l.reserved = 0
-	// Votes and the first entry of a term may go below the floor: without them
-	// there would be no leader. Entries with data may not, however small.
-	if err := l.makeRoom(size, bytes == 0); err != nil {
+	// Votes and the empty first entry of a term may use the space below MinFreeBytes, because no
+	// leader can be elected without them. Entries with data may not, however small they are.
+	if err := l.rotateIfFull(size, bytes == 0); err != nil {
 		return err
 	}
 	return l.write(frameAppend, st, entries, size)
 }
 
-// MarkDurable states in the log up to where it is durable. Where the segment
-// is full the next one's header will.
+// MarkDurable writes a frame that confirms all earlier frames. It does nothing if the active segment
+// is full, in which case the next segment's header will confirm them.
 func (l *Log) MarkDurable() error {
 	if err := l.err(); err != nil {
 		return err
@@ -229,7 +235,7 @@ func (l *Log) MarkDurable() error {
 	return l.write(frameMark, l.State(), nil, BlockBytes)
 }
 
-// write writes one frame of size bytes on disk, for which there is room.
+// write appends one frame of the given padded size. The frame must fit in the active segment.
 func (l *Log) write(kind frameKind, st State, entries []Entry, size int) error {
 	seg := l.active()
 	sum := l.encode(kind, st, entries, size, seg.number, l.off)
@@ -238,18 +244,18 @@ func (l *Log) write(kind frameKind, st State, entries []Entry, size int) error {
 	}
 	at := l.off
 	l.off += int64(size)
-	l.used.Store(1000 * l.off / seg.size)
-	l.prev = sum
+	l.usedPermille.Store(1000 * l.off / seg.size)
+	l.prevSum = sum
 
 	l.locate(seg, at, entries)
 	l.mu.Lock()
 	l.state = st
-	l.note(entries)
+	l.publishStaged(entries)
 	l.mu.Unlock()
 	return nil
 }
 
-// encode fills buf with a frame for the offset, and returns its checksum.
+// encode builds in l.buf the frame to be written at off, and returns its checksum.
 func (l *Log) encode(kind frameKind, st State, entries []Entry, size int, number uint64, off int64) uint64 {
 	if cap(l.buf) < size {
 		l.buf = alignedBuffer(max(size, 2*cap(l.buf)))
@@ -262,64 +268,63 @@ func (l *Log) encode(kind frameKind, st State, entries []Entry, size int, number
 	n := len(buf)
 	clear(buf[n:size])
 	return sealFrame(buf[:n], frame{
-		kind: kind, entries: uint32(len(entries)), payload: buf[frameHeaderBytes:n], durable: off, prev: l.prev,
+		kind: kind, entries: uint32(len(entries)), payload: buf[frameHeaderBytes:n], durable: off, prevSum: l.prevSum,
 	}, number, off)
 }
 
-// locate fills located with the places of entries of the frame at off.
+// locate sets l.staged to the locations of the entries in the frame at off.
 func (l *Log) locate(seg *segment, off int64, entries []Entry) {
-	l.located = l.located[:0]
+	l.staged = l.staged[:0]
 	at := off + frameHeaderBytes + stateBytes
 	for i := range entries {
 		at += entryHeaderBytes
-		l.located = append(l.located, placeOf(&entries[i], seg, at))
+		l.staged = append(l.staged, locationOf(&entries[i], seg, at))
 		at += int64(len(entries[i].Data))
 	}
 }
 
-// note enters the located entries into the index. l.mu is held.
-func (l *Log) note(entries []Entry) {
+// publishStaged adds l.staged to the in-memory index. The caller holds l.mu.
+func (l *Log) publishStaged(entries []Entry) {
 	if len(entries) > 0 {
-		l.places = append(l.places[:entries[0].Index-l.base], l.located...)
+		l.locations = append(l.locations[:entries[0].Index-l.base], l.staged...)
 	}
 }
 
-// makeRoom makes the prepared segment the active one, or a small one, if a frame
-// of size bytes does not fit into the present one. Its header says how the log
-// stands before the frame.
-func (l *Log) makeRoom(size int, small bool) error {
+// rotateIfFull activates the next segment if a frame of size bytes does not fit in the active segment.
+// The new header describes the log before that frame. See takePrepared for allowSmall.
+func (l *Log) rotateIfFull(size int, allowSmall bool) error {
 	if l.off+int64(size) <= l.active().size {
 		return nil
 	}
-	seg, err := l.takePrepared(int64(size)+BlockBytes, small)
+	seg, err := l.takePrepared(int64(size)+BlockBytes, allowSmall)
 	if err != nil {
 		return err
 	}
 	old := l.active()
-	seg.state, seg.first = l.State(), l.LastIndex()+1
+	seg.state, seg.firstIndex = l.State(), l.LastIndex()+1
 	seg.prevNumber, seg.prevEnd = old.number, l.off
-	if seg.prevTerm, err = l.Term(seg.first - 1); err != nil {
+	if seg.prevTerm, err = l.Term(seg.firstIndex - 1); err != nil {
 		return err
 	}
-	return l.begin(seg)
+	return l.activate(seg)
 }
 
-// begin writes the header of a segment, which so becomes the active one. One
-// that follows none begins the log anew.
-func (l *Log) begin(seg *segment) error {
+// activate writes the header of seg and makes it the active segment. If seg has no predecessor, all
+// older segments become obsolete.
+func (l *Log) activate(seg *segment) error {
 	block := alignedBuffer(BlockBytes)
 	seg.encode(block)
 	if err := seg.file.WriteDurable(block, 0); err != nil {
 		seg.file.Close()
 		return l.fail(seg, err)
 	}
-	l.off, l.prev = BlockBytes, chainStart(seg.number)
-	l.used.Store(0)
+	l.off, l.prevSum = BlockBytes, chainStart(seg.number)
+	l.usedPermille.Store(0)
 	l.mu.Lock()
 	if seg.prevNumber == 0 {
-		l.cut = append(l.cut, l.segments...)
-		l.segments, l.places = nil, nil
-		l.base, l.baseTerm, l.state = seg.first, seg.prevTerm, seg.state
+		l.obsolete = append(l.obsolete, l.segments...)
+		l.segments, l.locations = nil, nil
+		l.base, l.baseTerm, l.state = seg.firstIndex, seg.prevTerm, seg.state
 	}
 	l.segments = append(l.segments, seg)
 	l.mu.Unlock()
@@ -328,11 +333,11 @@ func (l *Log) begin(seg *segment) error {
 	return nil
 }
 
-// Restart forgets all entries: the log goes on behind entry index, whose term
-// is given. The hard state stays, but that what was forgotten counts as
-// committed. It is durable on return, and a crash leaves the old log or the
-// new one. An error that wraps ErrNoSpace means that nothing was done. What was
-// reserved is not any more.
+// Restart discards all entries, so that the log continues after the entry with the given index and
+// term. It is used after installing a snapshot. It keeps the hard state, but raises the commit index
+// to at least index, and it cancels any reservation.
+//
+// Restart is atomic and durable. If the error wraps ErrNoSpace, the log is unchanged.
 func (l *Log) Restart(index, term uint64) error {
 	if err := l.err(); err != nil {
 		return err
@@ -340,29 +345,29 @@ func (l *Log) Restart(index, term uint64) error {
 	l.reserved = 0
 	seg, err := l.takePrepared(2*BlockBytes, true)
 	if err != nil {
-		return fmt.Errorf("restart the log behind entry %d: %w", index, err)
+		return fmt.Errorf("restart log after entry %d: %w", index, err)
 	}
 	seg.state = l.State()
 	seg.state.Commit = max(seg.state.Commit, index)
-	seg.first, seg.prevTerm = index+1, term
-	if err := l.begin(seg); err != nil {
+	seg.firstIndex, seg.prevTerm = index+1, term
+	if err := l.activate(seg); err != nil {
 		return err
 	}
-	l.recycleFormer()
+	l.tryRecycle()
 	return nil
 }
 
-// recycleFormer takes away a log that was forgotten; it does no harm if that
-// fails.
-func (l *Log) recycleFormer() {
+// tryRecycle is like recycle, but only logs a failure. Leftover segments are harmless, and the next
+// Truncate retries.
+func (l *Log) tryRecycle() {
 	if err := l.recycle(); err != nil {
-		l.opts.Logger.Warn("segments of the former log are still there; the next cut tries again", "error", err)
+		l.opts.Logger.Warn("failed to recycle obsolete log segments", "error", err)
 	}
 }
 
-// Reserve makes sure that an Append of entries with so many bytes of data, in
-// addition to what was reserved since the last Append, will find room. It
-// returns an error that wraps ErrNoSpace if there is none; nothing was written.
+// Reserve ensures that the next Append has space for an entry with the given number of data bytes.
+// Reservations accumulate until the next Append. If there is no space, the error wraps ErrNoSpace and
+// the log is unchanged.
 func (l *Log) Reserve(bytes int) error {
 	if err := l.err(); err != nil {
 		return err
@@ -377,26 +382,27 @@ func (l *Log) Reserve(bytes int) error {
 	return nil
 }
 
-// fail kills the log.
+// fail marks the log as failed and returns the error that all later writes will return.
 func (l *Log) fail(seg *segment, err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed == nil {
-		l.failed = fmt.Errorf("%w: %s: %w", ErrFailed, seg.name, err)
+	if l.writeErr == nil {
+		l.writeErr = fmt.Errorf("%w: %s: %w", ErrFailed, seg.name, err)
 	}
-	return l.failed
+	return l.writeErr
 }
 
 func (l *Log) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.failed
+	return l.writeErr
 }
 
-// active returns the segment that is written to, for the writer.
+// active returns the segment being appended to. Only the writer may call it.
 func (l *Log) active() *segment { return l.current }
 
-// WrittenBytes is what an Append of entries with so many bytes of data writes.
+// WrittenBytes returns how many bytes Append writes, including headers and padding, for the given
+// number of entries and their total data size.
 func WrittenBytes(entries, dataBytes int) int { return frameBytes(entries, dataBytes) }
 
 // State returns the hard state last written.
@@ -413,95 +419,94 @@ func (l *Log) FirstIndex() uint64 {
 	return l.base
 }
 
-// LastIndex returns the index of the last entry; FirstIndex-1 if there is none.
+// LastIndex returns the index of the last entry, or FirstIndex()-1 if the log is empty.
 func (l *Log) LastIndex() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.base + uint64(len(l.places)) - 1
+	return l.base + uint64(len(l.locations)) - 1
 }
 
-// Term returns the term of entry i, FirstIndex-1 to LastIndex.
+// Term returns the term of entry i, which must be in [FirstIndex()-1, LastIndex()].
 func (l *Log) Term(i uint64) (uint64, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
 	case i+1 == l.base:
 		return l.baseTerm, nil
-	case i < l.base || i >= l.base+uint64(len(l.places)):
-		return 0, fmt.Errorf("term of entry %d: the log holds %d to %d", i, l.base, l.base+uint64(len(l.places))-1)
+	case i < l.base || i >= l.base+uint64(len(l.locations)):
+		return 0, fmt.Errorf("term of entry %d: log contains entries %d to %d", i, l.base, l.base+uint64(len(l.locations))-1)
 	}
-	return l.places[i-l.base].term, nil
+	return l.locations[i-l.base].term, nil
 }
 
-// Entries returns the entries of [lo, hi), as many as hold maxBytes of data,
-// but at least one. It reads the disk; the writer does not wait for it. A
-// DamageError tells of an entry that has changed since it was written.
+// Entries returns a nonempty prefix of the entries in [lo, hi). The prefix lies in one segment and,
+// unless it is a single entry, has at most maxBytes of data. Entries reads from disk without blocking
+// the writer. It returns a *CorruptionError if an entry fails its checksum.
 func (l *Log) Entries(lo, hi, maxBytes uint64) ([]Entry, error) {
-	places, err := l.hold(lo, hi, maxBytes)
+	locations, err := l.pin(lo, hi, maxBytes)
 	if err != nil {
 		return nil, err
 	}
-	seg := places[0].segment
-	defer l.release(seg)
-	start, last := places[0].off, places[len(places)-1]
+	seg := locations[0].segment
+	defer l.unpin(seg)
+	start, last := locations[0].off, locations[len(locations)-1]
 	data := make([]byte, last.off+int64(last.bytes)-start)
 	if len(data) > 0 {
 		if _, err := seg.file.ReadAt(data, start); err != nil {
-			return nil, fmt.Errorf("read entries [%d, %d) of %s at %d: %w", lo, lo+uint64(len(places)), seg.name, start, err)
+			return nil, fmt.Errorf("read entries [%d, %d) of %s at %d: %w", lo, lo+uint64(len(locations)), seg.name, start, err)
 		}
 	}
-	entries := make([]Entry, len(places))
-	for i, p := range places {
+	entries := make([]Entry, len(locations))
+	for i, p := range locations {
 		at := p.off - start
 		e := Entry{Term: p.term, Index: lo + uint64(i), Type: p.kind, Data: data[at : at+int64(p.bytes) : at+int64(p.bytes)]}
 		if entrySum(e.Data) != p.sum {
-			return nil, &DamageError{File: seg.name, Offset: p.off, Reason: fmt.Sprintf("entry %d is not what was written", e.Index)}
+			return nil, &DamageError{File: seg.name, Offset: p.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
 		}
 		entries[i] = e
 	}
 	return entries, nil
 }
 
-// hold returns where the first entries of [lo, hi) lie that one read can take,
-// all in one segment, which stays as it is until release.
-func (l *Log) hold(lo, hi, maxBytes uint64) ([]place, error) {
+// pin returns the locations of the longest prefix of [lo, hi) that one read can fetch. They all lie in
+// one segment, which is neither closed nor recycled until unpin is called.
+func (l *Log) pin(lo, hi, maxBytes uint64) ([]location, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return nil, ErrClosed
 	}
-	if lo < l.base || hi > l.base+uint64(len(l.places)) || lo >= hi {
-		return nil, fmt.Errorf("read entries [%d, %d): the log holds %d to %d", lo, hi, l.base, l.base+uint64(len(l.places))-1)
+	if lo < l.base || hi > l.base+uint64(len(l.locations)) || lo >= hi {
+		return nil, fmt.Errorf("read entries [%d, %d): log contains entries %d to %d", lo, hi, l.base, l.base+uint64(len(l.locations))-1)
 	}
-	places := l.places[lo-l.base : hi-l.base]
-	// One read for the entries that lie in one segment: the gaps between them
-	// are headers and padding.
+	locations := l.locations[lo-l.base : hi-l.base]
+	// The read also spans the headers and padding between the entries.
 	n, bytes := 0, uint64(0)
-	for ; n < len(places) && places[n].segment == places[0].segment; n++ {
-		span := places[n].off - places[0].off
-		bytes += uint64(places[n].bytes)
+	for ; n < len(locations) && locations[n].segment == locations[0].segment; n++ {
+		span := locations[n].off - locations[0].off
+		bytes += uint64(locations[n].bytes)
 		if n > 0 && (bytes > maxBytes || span < 0 || span > maxReadBytes) {
 			break
 		}
 	}
-	places[0].segment.readers++
-	return slices.Clone(places[:n]), nil // the writer may replace a suffix
+	locations[0].segment.readers++
+	return slices.Clone(locations[:n]), nil // the writer may replace a suffix
 }
 
-// release gives up a segment that hold held.
-func (l *Log) release(s *segment) {
+// unpin releases a segment that was pinned by pin.
+func (l *Log) unpin(s *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if s.readers--; s.readers == 0 {
-		l.unread.Broadcast()
+		l.readersDone.Broadcast()
 	}
 }
 
-// HeldBytes is what the segments that hold entries take on disk.
+// DiskBytes returns the total size of the live segments, or 0 if the log has no entries.
 func (l *Log) HeldBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.places) == 0 {
+	if len(l.locations) == 0 {
 		return 0
 	}
 	var bytes int64
@@ -511,73 +516,74 @@ func (l *Log) HeldBytes() int64 {
 	return bytes
 }
 
-// maxReadBytes bounds one read: small entries have more padding than data.
+// maxReadBytes limits the span of one read. A limit on data alone is not enough, because small entries
+// have more padding than data.
 const maxReadBytes = 32 << 20
 
-// Cut tells that the entries up to index, whose term is given, are not needed
-// any more. Segments that hold no other are recycled.
+// Truncate discards the entries up to and including index, whose term is given, and recycles the
+// segments that contain no later entries. Discarded entries in the remaining segments may reappear
+// when the log is reopened.
 func (l *Log) Cut(index, term uint64) error {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
 		return ErrClosed
 	}
-	if index >= l.base+uint64(len(l.places)) {
+	if index >= l.base+uint64(len(l.locations)) {
 		l.mu.Unlock()
-		return fmt.Errorf("cut behind entry %d: the log ends at %d", index, l.base+uint64(len(l.places))-1)
+		return fmt.Errorf("truncate through entry %d: last index is %d", index, l.base+uint64(len(l.locations))-1)
 	}
 	if index >= l.base {
 		n := index + 1 - l.base
-		l.places = slices.Clone(l.places[n:]) // lets go of the segments
+		l.locations = slices.Clone(l.locations[n:]) // drops the references to obsolete segments
 		l.base, l.baseTerm = index+1, term
 	}
-	for len(l.segments) > 1 && l.segments[1].first <= index+1 {
-		l.cut = append(l.cut, l.segments[0])
+	for len(l.segments) > 1 && l.segments[1].firstIndex <= index+1 {
+		l.obsolete = append(l.obsolete, l.segments[0])
 		l.segments = l.segments[1:]
 	}
 	l.mu.Unlock()
 	return l.recycle()
 }
 
-// Method says how writes are made durable.
+// Method names the mechanism that makes writes durable, such as "O_DIRECT|O_DSYNC".
 func (l *Log) Method() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.segments[len(l.segments)-1].file.Method()
 }
 
-// Close waits for what is being prepared and for readers, and closes the
-// files. It writes nothing.
+// Close stops the segment allocator, waits for readers and closes all files. It writes nothing.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	l.closed = true
-	if l.failed == nil {
-		l.failed = ErrClosed
+	if l.writeErr == nil {
+		l.writeErr = ErrClosed
 	}
 	l.mu.Unlock()
-	l.stopMaking()
+	l.stopAllocator()
 	return l.closeFiles()
 }
 
 func (l *Log) closeFiles() error {
-	l.recycling.Lock()
-	defer l.recycling.Unlock()
+	l.recycleMu.Lock()
+	defer l.recycleMu.Unlock()
 	l.mu.Lock()
-	segments := append(l.cut, l.segments...)
-	l.cut, l.segments = nil, nil
+	segments := append(l.obsolete, l.segments...)
+	l.obsolete, l.segments = nil, nil
 	l.mu.Unlock()
 	var errs []error
 	for _, s := range segments {
-		errs = append(errs, l.closeUnread(s))
+		errs = append(errs, l.closeSegment(s))
 	}
-	if s := l.segmentMaker.prepared; s != nil {
+	if s := l.allocator.prepared; s != nil {
 		errs = append(errs, s.file.Close())
-		l.segmentMaker.prepared = nil
+		l.allocator.prepared = nil
 	}
 	return errors.Join(errs...)
 }
 
-// alignedBuffer returns n bytes that begin on a block, as O_DIRECT wants.
+// alignedBuffer returns n bytes whose address is a multiple of BlockBytes, as O_DIRECT requires.
 func alignedBuffer(n int) []byte {
 	b := make([]byte, n+BlockBytes)
 	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (BlockBytes - 1)

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const testSegment = 64 << 10
 
-func testOptions(fs FS) Options { return Options{FS: fs, SegmentBytes: testSegment, Spare: 2} }
+func testOptions(fs FS) Options { return Options{FS: fs, SegmentBytes: testSegment, MaxSpares: 2} }
 
 func mustOpen(t testing.TB, fs FS, dir string) *Log {
 	t.Helper()
@@ -29,7 +29,7 @@ func mustOpen(t testing.TB, fs FS, dir string) *Log {
 	return l
 }
 
-// model is what a log should hold.
+// model holds the expected contents of a log.
 type model struct {
 	state    State
 	base     uint64
@@ -44,8 +44,8 @@ func (m *model) append(st State, entries []Entry) {
 	}
 }
 
-// cut forgets the entries below base.
-func (m *model) cut(base uint64) {
+// truncate discards the entries before base.
+func (m *model) truncate(base uint64) {
 	m.baseTerm = m.entries[base-1-m.base].Term
 	m.entries = slices.Clone(m.entries[base-m.base:])
 	m.base = base
@@ -58,17 +58,17 @@ func (m *model) restart(index, term uint64) {
 
 func (m *model) last() uint64 { return m.base + uint64(len(m.entries)) - 1 }
 
-// check compares the log with the model; the log may hold entries behind the
-// model's cut.
+// check compares the log with the model. The log may still contain entries that the model has
+// truncated.
 func (m *model) check(l *Log) error {
 	if got := l.State(); got != m.state {
-		return fmt.Errorf("state %+v, want %+v", got, m.state)
+		return fmt.Errorf("got state %+v, want %+v", got, m.state)
 	}
 	if l.FirstIndex() > m.base || l.LastIndex() != m.last() {
-		return fmt.Errorf("entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), m.base, m.last())
+		return fmt.Errorf("got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), m.base, m.last())
 	}
 	if term, err := l.Term(m.base - 1); err != nil || term != m.baseTerm {
-		return fmt.Errorf("term of entry %d: %d, %v, want %d", m.base-1, term, err, m.baseTerm)
+		return fmt.Errorf("term of entry %d: got %d, %v, want %d", m.base-1, term, err, m.baseTerm)
 	}
 	for at := m.base; at <= m.last(); {
 		got, err := l.Entries(at, m.last()+1, 10_000)
@@ -78,10 +78,10 @@ func (m *model) check(l *Log) error {
 		for _, e := range got {
 			want := m.entries[e.Index-m.base]
 			if e.Index != at || e.Term != want.Term || e.Type != want.Type || !bytes.Equal(e.Data, want.Data) {
-				return fmt.Errorf("entry %d differs", at)
+				return fmt.Errorf("entry %d differs from the model", at)
 			}
 			if term, err := l.Term(at); err != nil || term != want.Term {
-				return fmt.Errorf("term of %d: %d, %v", at, term, err)
+				return fmt.Errorf("term of entry %d: got %d, %v, want %d", at, term, err, want.Term)
 			}
 			at++
 		}
@@ -95,37 +95,37 @@ func (m *model) clone() *model {
 	return &c
 }
 
-// script drives a log and a model with random appends, overwrites, cuts and
-// marks.
-type script struct {
+// generator produces random arguments for Append, some of which overwrite a suffix of the log.
+type generator struct {
 	rng  *rand.Rand
 	term uint64
 }
 
-func (s *script) batch(m *model) (State, []Entry) {
+func (gen *generator) batch(m *model) (State, []Entry) {
 	first := m.last() + 1
-	if s.rng.IntN(12) == 0 && len(m.entries) > 3 {
-		first -= uint64(s.rng.IntN(3)) // a new leader overwrites a suffix
-		s.term++
+	if gen.rng.IntN(12) == 0 && len(m.entries) > 3 {
+		first -= uint64(gen.rng.IntN(3)) // a new leader overwrites a suffix
+		gen.term++
 	}
 	var entries []Entry
-	for i := range s.rng.IntN(5) {
-		data := make([]byte, s.rng.IntN(300))
-		if s.rng.IntN(10) == 0 {
-			data = make([]byte, s.rng.IntN(20_000))
+	for i := range gen.rng.IntN(5) {
+		data := make([]byte, gen.rng.IntN(300))
+		if gen.rng.IntN(10) == 0 {
+			data = make([]byte, gen.rng.IntN(20_000))
 		}
 		for j := range data {
-			data[j] = byte(s.rng.Uint32())
+			data[j] = byte(gen.rng.Uint32())
 		}
-		entries = append(entries, Entry{Term: s.term, Index: first + uint64(i), Type: uint8(s.rng.IntN(3)), Data: data})
+		entries = append(entries, Entry{Term: gen.term, Index: first + uint64(i), Type: uint8(gen.rng.IntN(3)), Data: data})
 	}
-	return State{Term: s.term, Vote: 1, Commit: m.last()}, entries
+	return State{Term: gen.term, Vote: 1, Commit: m.last()}, entries
 }
 
-func TestScript(t *testing.T) {
+// TestRandomOperations checks that the log matches the model after each random operation.
+func TestRandomOperations(t *testing.T) {
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		s := &script{rng: rng, term: 1}
+		gen := &generator{rng: rng, term: 1}
 		fs := VFS(vfs.NewMem())
 		fs.MkdirAll("log", 0o755)
 		l, m := mustOpen(t, fs, "log"), &model{base: 1}
@@ -133,12 +133,12 @@ func TestScript(t *testing.T) {
 			switch rng.IntN(20) {
 			case 0:
 				if n := len(m.entries); n > 2 {
-					cut := m.base + uint64(rng.IntN(n-1))
-					term, _ := l.Term(cut)
-					if err := l.Cut(cut, term); err != nil {
+					index := m.base + uint64(rng.IntN(n-1))
+					term, _ := l.Term(index)
+					if err := l.Cut(index, term); err != nil {
 						t.Fatal(err)
 					}
-					m.cut(cut + 1)
+					m.truncate(index + 1)
 				}
 			case 1:
 				if err := l.MarkDurable(); err != nil {
@@ -153,7 +153,7 @@ func TestScript(t *testing.T) {
 				}
 				l = mustOpen(t, fs, "log")
 			default:
-				st, entries := s.batch(m)
+				st, entries := gen.batch(m)
 				if len(entries) > 0 && entries[0].Index < m.base {
 					continue
 				}
@@ -170,10 +170,9 @@ func TestScript(t *testing.T) {
 	}
 }
 
-// TestCrash: at every durable write of a script the disk crashes in many ways;
-// what was acknowledged is there, and the write under way is there whole or
-// not at all.
-func TestCrash(t *testing.T) {
+// TestTornWrites checks recovery from a crash before, during and after every durable write.
+// Acknowledged writes must survive, and the write in flight must survive completely or not at all.
+func TestTornWrites(t *testing.T) {
 	seeds := uint64(6)
 	if testing.Short() {
 		seeds = 1
@@ -181,20 +180,20 @@ func TestCrash(t *testing.T) {
 	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		mem := vfs.NewCrashableMem()
-		watch := &watchFS{FS: VFS(mem)}
-		watch.MkdirAll("log", 0o755)
+		fs := &hookFS{FS: VFS(mem)}
+		fs.MkdirAll("log", 0o755)
 		root, _ := mem.OpenDir("")
 		root.Sync()
-		l := mustOpen(t, watch, "log")
-		s, m := &script{rng: rng, term: 1}, &model{base: 1}
-		var next *model // with the write under way
+		l := mustOpen(t, fs, "log")
+		gen, m := &generator{rng: rng, term: 1}, &model{base: 1}
+		var next *model // the expected state if the write in flight survives
 		crashes := 0
-		watch.onWrite = func(name string, p []byte, off int64, after bool) {
+		fs.onWrite = func(name string, p []byte, off int64, after bool) {
 			for _, keep := range []int{0, 50, 100} {
 				clone := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: keep, RNG: rng})
 				tears := []string{"none"}
 				if !after {
-					tears = []string{"none", "first", "some", "any", "all but the last"}
+					tears = []string{"none", "first", "prefix", "random", "all but the last"}
 				}
 				for _, torn := range tears {
 					crashes++
@@ -203,7 +202,9 @@ func TestCrash(t *testing.T) {
 						t.Fatal(err)
 					}
 					tear(t, c, name, p, off, torn, rng)
-					checkRecovered(t, VFS(c), m, next, fmt.Sprintf("seed %d, write at %d, after %v, sectors written: %q, kept %d%%", seed, off, after, torn, keep))
+					when := fmt.Sprintf("seed %d, write at %d, completed %v, sectors written %q, %d%% of unsynced data kept",
+						seed, off, after, torn, keep)
+					checkRecovered(t, VFS(c), m, next, when)
 				}
 			}
 		}
@@ -212,16 +213,16 @@ func TestCrash(t *testing.T) {
 			switch rng.IntN(8) {
 			case 0:
 				if n := len(m.entries); n > 2 {
-					cut := m.base + uint64(rng.IntN(n-1))
-					term, _ := l.Term(cut)
-					if err := l.Cut(cut, term); err != nil {
+					index := m.base + uint64(rng.IntN(n-1))
+					term, _ := l.Term(index)
+					if err := l.Cut(index, term); err != nil {
 						t.Fatal(err)
 					}
 				}
 			case 1:
 				l.MarkDurable()
 			default:
-				st, entries := s.batch(m)
+				st, entries := gen.batch(m)
 				if len(entries) > 0 && entries[0].Index < l.FirstIndex() {
 					continue
 				}
@@ -233,14 +234,14 @@ func TestCrash(t *testing.T) {
 				m = next
 			}
 		}
-		watch.onWrite = nil
+		fs.onWrite = nil
 		l.Close()
 		t.Logf("seed %d: %d crashes", seed, crashes)
 	}
 }
 
-// checkRecovered opens a crashed disk twice: the second time after a crash
-// right behind the first open.
+// checkRecovered checks that the log matches m or next, which may be nil. It opens the log twice to
+// also cover a crash right after recovery.
 func checkRecovered(t *testing.T, fs FS, m, next *model, when string) {
 	t.Helper()
 	for range 2 {
@@ -248,36 +249,27 @@ func checkRecovered(t *testing.T, fs FS, m, next *model, when string) {
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)
 		}
-		is := func(m *model) bool {
-			if m == nil {
-				return false
-			}
-			c := m.clone()
-			if f := l.FirstIndex(); f > c.base && f <= c.last()+1 { // cut since
-				c.cut(f)
-			}
-			return c.check(l) == nil
-		}
-		if !is(m) && !is(next) {
-			t.Fatalf("%s: neither the state before nor the one after: %v", when, m.check(l))
+		if err := m.checkSuffix(l); err != nil && (next == nil || next.checkSuffix(l) != nil) {
+			t.Fatalf("%s: log matches neither the state before nor the state after the write: %v", when, err)
 		}
 		l.Close()
 	}
 }
 
-// tear writes only some sectors of p: a disk may write them in any order.
-func tear(t *testing.T, fs vfs.FS, name string, p []byte, off int64, which string, rng *rand.Rand) {
+// tear simulates a torn write by writing only some sectors of p. A disk may write sectors in any
+// order.
+func tear(t *testing.T, fs vfs.FS, name string, p []byte, off int64, pattern string, rng *rand.Rand) {
 	const sector = 512
 	n := len(p) / sector
-	first := 1 + rng.IntN(n-1)
+	prefix := 1 + rng.IntN(n-1)
 	for i := range n {
 		written := false
-		switch which {
+		switch pattern {
 		case "first":
 			written = i == 0
-		case "some":
-			written = i < first
-		case "any":
+		case "prefix":
+			written = i < prefix
+		case "random":
 			written = rng.IntN(2) == 0
 		case "all but the last":
 			written = i < n-1
@@ -303,48 +295,48 @@ func writeAt(t testing.TB, fs vfs.FS, name string, p []byte, off int64) {
 	}
 }
 
-// watchFS tells of durable writes, before and after, and may fail them.
-type watchFS struct {
+// hookFS calls onWrite before and after each durable write, and lets fail inject an error.
+type hookFS struct {
 	FS
 	onWrite func(name string, p []byte, off int64, after bool)
 	fail    func(name string, off int64) error
 }
 
-func (w *watchFS) OpenDurable(name string) (File, error) {
+func (w *hookFS) OpenDurable(name string) (File, error) {
 	f, err := w.FS.OpenDurable(name)
-	return &watchFile{File: f, w: w, name: name}, err
+	return &hookFile{File: f, fs: w, name: name}, err
 }
 
-type watchFile struct {
+type hookFile struct {
 	File
-	w    *watchFS
+	fs   *hookFS
 	name string
 }
 
-func (f *watchFile) WriteDurable(p []byte, off int64) error {
-	if f.w.fail != nil {
-		if err := f.w.fail(f.name, off); err != nil {
+func (f *hookFile) WriteDurable(p []byte, off int64) error {
+	if f.fs.fail != nil {
+		if err := f.fs.fail(f.name, off); err != nil {
 			return err
 		}
 	}
-	if f.w.onWrite != nil {
-		f.w.onWrite(f.name, p, off, false)
+	if f.fs.onWrite != nil {
+		f.fs.onWrite(f.name, p, off, false)
 	}
 	if err := f.File.WriteDurable(p, off); err != nil {
 		return err
 	}
-	if f.w.onWrite != nil {
-		f.w.onWrite(f.name, p, off, true)
+	if f.fs.onWrite != nil {
+		f.fs.onWrite(f.name, p, off, true)
 	}
 	return nil
 }
 
-// TestFailedWrite: after a failed write the log is dead, and what it holds on
-// disk is what was acknowledged, with or without the failed write.
+// TestFailedWrite checks that the log rejects appends after a failed write, and that reopening it
+// recovers all acknowledged entries.
 func TestFailedWrite(t *testing.T) {
 	for n := 1; n < 30; n++ {
 		mem := VFS(vfs.NewMem())
-		w := &watchFS{FS: mem}
+		w := &hookFS{FS: mem}
 		w.MkdirAll("log", 0o755)
 		l, m := mustOpen(t, w, "log"), &model{base: 1}
 		left := n
@@ -354,19 +346,19 @@ func TestFailedWrite(t *testing.T) {
 			}
 			return nil
 		}
-		s := &script{rng: rand.New(rand.NewPCG(3, 3)), term: 1}
+		gen := &generator{rng: rand.New(rand.NewPCG(3, 3)), term: 1}
 		var err error
 		for err == nil {
-			st, entries := s.batch(m)
+			st, entries := gen.batch(m)
 			if err = l.Append(st, entries); err == nil {
 				m.append(st, entries)
 			}
 		}
 		if !errors.Is(err, ErrFailed) {
-			t.Fatalf("write %d failed with %v", n, err)
+			t.Fatalf("write %d: got %v, want ErrFailed", n, err)
 		}
 		if err := l.Append(m.state, nil); !errors.Is(err, ErrFailed) {
-			t.Fatalf("after a failed write Append answers %v", err)
+			t.Fatalf("Append after a failed write: got %v, want ErrFailed", err)
 		}
 		l.Close()
 		l = mustOpen(t, mem, "log")
@@ -377,7 +369,7 @@ func TestFailedWrite(t *testing.T) {
 	}
 }
 
-// TestLargeEntry: an entry larger than a segment gets one of its own size.
+// TestLargeEntry checks that the log stores and recovers entries larger than SegmentBytes.
 func TestLargeEntry(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
@@ -400,14 +392,16 @@ func TestLargeEntry(t *testing.T) {
 	}
 }
 
+// TestDisk checks that the log works on the real file system, and that no misaligned write makes it
+// fall back from direct I/O.
 func TestDisk(t *testing.T) {
 	dir := t.TempDir()
 	l := mustOpen(t, DiskFS(), dir)
-	t.Logf("durable writes by %s", l.Method())
+	t.Logf("write method: %s", l.Method())
 	m := &model{base: 1}
-	s := &script{rng: rand.New(rand.NewPCG(5, 5)), term: 1}
+	gen := &generator{rng: rand.New(rand.NewPCG(5, 5)), term: 1}
 	for range 50 {
-		st, entries := s.batch(m)
+		st, entries := gen.batch(m)
 		if err := l.Append(st, entries); err != nil {
 			t.Fatal(err)
 		}
@@ -430,8 +424,8 @@ func TestDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if can := f.Method(); can != methods[seg] {
-			t.Fatalf("%s was written by %s, though %s works: a write was badly aligned", seg.name, methods[seg], can)
+		if want := f.Method(); want != methods[seg] {
+			t.Fatalf("%s: got write method %s, want %s; a write was misaligned", seg.name, methods[seg], want)
 		}
 		f.Close()
 	}
@@ -442,27 +436,27 @@ func TestDisk(t *testing.T) {
 	}
 }
 
-// FuzzSegment opens a segment with a record that passes its checksum, whatever
-// it holds, and bytes strewn over the file: it is refused, or opened again with
-// the same entries.
+// FuzzSegment builds a segment with an arbitrary but correctly checksummed frame, and overwrites part
+// of the file with garbage. It checks that Verify and Open agree, and that an accepted log reopens
+// with the same index range.
 func FuzzSegment(f *testing.F) {
 	payload := appendEntry(make([]byte, stateBytes), &Entry{Term: 1, Index: 1, Data: []byte("abc")})
 	f.Add(payload, uint32(1), byte(frameAppend), uint16(BlockBytes), []byte(nil), uint16(0), uint64(1))
 	f.Add(payload, uint32(1), byte(frameCopy), uint16(BlockBytes), []byte{1}, uint16(30), uint64(1))
 	f.Add(make([]byte, stateBytes), uint32(0), byte(frameMark), uint16(0), []byte{9, 9}, uint16(BlockBytes+8), uint64(7))
-	f.Fuzz(func(t *testing.T, payload []byte, entries uint32, kind byte, durable uint16, strewn []byte, at uint16, first uint64) {
-		if len(payload) > 1000 || len(strewn) > 1000 {
+	f.Fuzz(func(t *testing.T, payload []byte, entries uint32, kind byte, durable uint16, garbage []byte, at uint16, first uint64) {
+		if len(payload) > 1000 || len(garbage) > 1000 {
 			return
 		}
 		const size = 20 * BlockBytes
-		data := make([]byte, size+len(strewn))
-		h := header{number: 1, first: first}
+		data := make([]byte, size+len(garbage))
+		h := header{number: 1, firstIndex: first}
 		h.encode(data)
 		copy(data[BlockBytes+frameHeaderBytes:], payload)
 		sealFrame(data[BlockBytes:], frame{
-			kind: frameKind(kind), entries: entries, payload: payload, durable: int64(durable), prev: chainStart(1),
+			kind: frameKind(kind), entries: entries, payload: payload, durable: int64(durable), prevSum: chainStart(1),
 		}, 1, BlockBytes)
-		copy(data[at:], strewn)
+		copy(data[at:], garbage)
 
 		fs := VFS(vfs.NewMem())
 		fs.MkdirAll("log", 0o755)
@@ -472,20 +466,20 @@ func FuzzSegment(f *testing.F) {
 		report, err := Verify("log", fs)
 		l, openErr := Open("log", testOptions(fs))
 		if (err == nil) != (openErr == nil) {
-			t.Fatalf("Verify says %v, Open %v", err, openErr)
+			t.Fatalf("Verify returned %v, but Open returned %v", err, openErr)
 		}
 		if err != nil {
 			return
 		}
-		first, last := l.FirstIndex(), l.LastIndex() // of the log, not of the header
+		first, last := l.FirstIndex(), l.LastIndex() // may differ from the header's first index
 		l.Close()
 		if first != report.FirstIndex || last != report.LastIndex {
-			t.Fatalf("Verify found entries %d to %d, Open %d to %d", report.FirstIndex, report.LastIndex, first, last)
+			t.Fatalf("Verify: got entries %d to %d, want %d to %d as from Open", report.FirstIndex, report.LastIndex, first, last)
 		}
 		l = mustOpen(t, fs, "log")
 		defer l.Close()
 		if l.FirstIndex() != first || l.LastIndex() != last {
-			t.Fatalf("opened with entries %d to %d, again with %d to %d", first, last, l.FirstIndex(), l.LastIndex())
+			t.Fatalf("after reopening: got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), first, last)
 		}
 	})
 }
@@ -539,9 +533,9 @@ func mkdir(b *testing.B, dir, name string) string {
 	return p
 }
 
-// TestAppendRefuses: entries that would leave the log unreadable are refused,
-// and nothing is written.
-func TestAppendRefuses(t *testing.T) {
+// TestAppendRejectsInvalidEntries checks that Append writes nothing if the entries would make the log
+// unreadable.
+func TestAppendRejectsInvalidEntries(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
 	l := mustOpen(t, fs, "log")
@@ -553,27 +547,27 @@ func TestAppendRefuses(t *testing.T) {
 	if err := l.Cut(2, 2); err != nil {
 		t.Fatal(err)
 	}
-	// Twenty entries share their data, and have more than one write can.
+	// These entries exceed maxFrameBytes in total. They share one buffer to save memory.
 	data := make([]byte, maxFrameBytes/16)
 	large := make([]Entry, 20)
 	for i := range large {
 		large[i] = Entry{Term: 2, Index: 6 + uint64(i), Data: data}
 	}
 	for name, entries := range map[string][]Entry{
-		"too large":          large,
-		"gap behind the log": {{Term: 2, Index: 7}},
-		"below the cut":      {{Term: 2, Index: 2}},
-		"gap":                {{Term: 2, Index: 6}, {Term: 2, Index: 8}},
-		"twice":              {{Term: 2, Index: 6}, {Term: 2, Index: 6}},
+		"too large":            large,
+		"gap after last index": {{Term: 2, Index: 7}},
+		"before first index":   {{Term: 2, Index: 2}},
+		"gap between entries":  {{Term: 2, Index: 6}, {Term: 2, Index: 8}},
+		"duplicate index":      {{Term: 2, Index: 6}, {Term: 2, Index: 6}},
 	} {
 		if err := l.Append(State{Term: 2}, entries); err == nil || errors.Is(err, ErrFailed) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error other than ErrFailed", name, err)
 		}
 	}
 	l.Close()
 	l = mustOpen(t, fs, "log")
 	defer l.Close()
 	if last := l.LastIndex(); last != 5 {
-		t.Fatalf("the log ends at %d", last)
+		t.Fatalf("got last index %d, want 5", last)
 	}
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// TestDamage flips a bit in every block of a closed log and cuts files short:
-// each is either found, naming file and offset, or loses nothing.
-func TestDamage(t *testing.T) {
+// TestCorruption checks that a flipped bit in any block of a closed log is either reported with its
+// file and offset or loses no data. It also checks that a missing segment is reported.
+func TestCorruption(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
 	l, m := mustOpen(t, fs, "log"), &model{base: 1}
-	s := &script{rng: rand.New(rand.NewPCG(7, 7)), term: 1}
+	gen := &generator{rng: rand.New(rand.NewPCG(7, 7)), term: 1}
 	for range 60 {
-		st, entries := s.batch(m)
+		st, entries := gen.batch(m)
 		if err := l.Append(st, entries); err != nil {
 			t.Fatal(err)
 		}
@@ -31,7 +31,7 @@ func TestDamage(t *testing.T) {
 	segments := append([]*segment(nil), l.segments...)
 	end := l.off
 	l.Close()
-	found := 0
+	detected := 0
 	for i, seg := range segments {
 		limit := seg.size
 		if i == len(segments)-1 {
@@ -47,44 +47,43 @@ func TestDamage(t *testing.T) {
 				f.Close()
 				writeAt(t, c, seg.name, []byte{b[0] ^ 0x40}, at)
 				got, err := Open("log", testOptions(VFS(c)))
-				var damage *DamageError
+				var corruption *DamageError
 				switch {
-				case errors.As(err, &damage):
-					found++
-					if damage.File != seg.name || damage.Offset > at {
-						t.Fatalf("a bit flipped in %s at %d was reported as %v", seg.name, at, damage)
+				case errors.As(err, &corruption):
+					detected++
+					if corruption.File != seg.name || corruption.Offset > at {
+						t.Fatalf("bit flip in %s at %d: got %v, want the same file and no later offset", seg.name, at, corruption)
 					}
 				case err != nil:
-					t.Fatalf("a bit flipped in %s at %d: %v", seg.name, at, err)
+					t.Fatalf("bit flip in %s at %d: got %v, want a corruption error", seg.name, at, err)
 				default:
 					if err := m.check(got); err != nil {
-						t.Fatalf("a bit flipped in %s at %d lost: %v", seg.name, at, err)
+						t.Fatalf("undetected bit flip in %s at %d changed the log: %v", seg.name, at, err)
 					}
 					got.Close()
 				}
 			}
 		}
 	}
-	if found == 0 {
-		t.Fatal("no damage was found")
+	if detected == 0 {
+		t.Fatal("no bit flip was detected")
 	}
 	t.Run("missing segment", func(t *testing.T) {
 		if len(segments) < 3 {
-			t.Fatalf("%d segments", len(segments))
+			t.Fatalf("got %d segments, want at least 3", len(segments))
 		}
 		c := vfs.NewMem()
 		vfs.Clone(mem, c, "log", "log")
 		c.Remove(segments[1].name)
 		if _, err := Open("log", testOptions(VFS(c))); err == nil || !strings.Contains(err.Error(), "missing") {
-			t.Fatalf("got %v", err)
+			t.Fatalf("Open: got %v, want a missing segment error", err)
 		}
 	})
 }
 
-// TestStaleRecords: recycled segments are full of whole records, of the same
-// sizes and at the same offsets as those that follow the last one. None counts,
-// and none is taken for damage.
-func TestStaleRecords(t *testing.T) {
+// TestStaleFrames checks that recovery neither accepts the old frames in a recycled segment nor
+// reports them as corruption, even if they have the same sizes and offsets as new frames.
+func TestStaleFrames(t *testing.T) {
 	mem := vfs.NewCrashableMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
@@ -102,20 +101,20 @@ func TestStaleRecords(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		after, err := Open("log", testOptions(VFS(mem.CrashClone(vfs.CrashCloneCfg{}))))
+		recovered, err := Open("log", testOptions(VFS(mem.CrashClone(vfs.CrashCloneCfg{}))))
 		if err != nil {
 			t.Fatalf("after entry %d: %v", i, err)
 		}
-		if last, commit := after.LastIndex(), after.State().Commit; last != i || commit != i-1 {
-			t.Fatalf("after entry %d the log ends at %d, committed %d", i, last, commit)
+		if last, commit := recovered.LastIndex(), recovered.State().Commit; last != i || commit != i-1 {
+			t.Fatalf("got last index %d and commit index %d, want %d and %d", last, commit, i, i-1)
 		}
-		after.Close()
+		recovered.Close()
 	}
 }
 
-// TestDamagedRead: what has changed on disk since it was written is not handed
-// out.
-func TestDamagedRead(t *testing.T) {
+// TestEntriesDetectsCorruption checks that Entries reports data that was corrupted while the log was
+// open.
+func TestEntriesDetectsCorruption(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
@@ -129,15 +128,15 @@ func TestDamagedRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, when := range []string{"as written", "reopened"} {
-		p := l.places[1]
+		p := l.locations[1]
 		writeAt(t, mem, p.segment.name, []byte{77}, p.off+50)
 		if got, err := l.Entries(1, 2, 1<<20); err != nil || len(got) != 1 {
-			t.Fatalf("%s: the entry before: %d, %v", when, len(got), err)
+			t.Fatalf("%s: read intact entry: got %d entries, %v, want 1 entry", when, len(got), err)
 		}
 		_, err := l.Entries(1, 4, 1<<20)
-		var damage *DamageError
-		if !errors.As(err, &damage) || damage.File != p.segment.name || damage.Offset != p.off {
-			t.Fatalf("%s: got %v", when, err)
+		var corruption *DamageError
+		if !errors.As(err, &corruption) || corruption.File != p.segment.name || corruption.Offset != p.off {
+			t.Fatalf("%s: got %v, want corruption in %s at offset %d", when, err, p.segment.name, p.off)
 		}
 		writeAt(t, mem, p.segment.name, []byte{1}, p.off+50)
 		l.Close()

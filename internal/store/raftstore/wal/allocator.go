@@ -1,0 +1,403 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// allocator keeps one segment prepared ahead of the writer, either a spare or a new zero-filled file.
+// It runs on its own goroutine, so that rotating to a new segment costs the writer only a header
+// write.
+type allocator struct {
+	log *Log
+
+	// usedPermille is the used fraction of the active segment, in thousandths. The writer sets it.
+	usedPermille atomic.Int64
+
+	allocMu       sync.Mutex // guards the fields below
+	changed       *sync.Cond
+	prepared      *segment
+	requestedSize int64    // minimum size of the requested segment, or 0 if there is no request
+	nextSize      int64    // default size of the next segment; grows to SegmentBytes
+	allocErr      error    // error from the last allocation
+	spares        []string // reusable files of SegmentBytes each
+	maxNumber     uint64   // highest segment number in use
+	waiters       int      // goroutines blocked in waitPrepared
+	stopped       bool
+	done          chan struct{}
+}
+
+func (a *allocator) init(l *Log) {
+	a.log = l
+	a.changed = sync.NewCond(&a.allocMu)
+}
+
+func (a *allocator) startAllocator() {
+	a.nextSize = a.sizeAfter(a.log.active().size)
+	if a.log.opts.Inline {
+		return
+	}
+	a.done = make(chan struct{})
+	go func() {
+		defer close(a.done)
+		a.run()
+	}()
+	a.prepare()
+}
+
+func (a *allocator) stopAllocator() {
+	a.allocMu.Lock()
+	a.stopped = true
+	a.changed.Broadcast()
+	a.allocMu.Unlock()
+	if a.done != nil {
+		<-a.done
+	}
+}
+
+// prepare asks the background goroutine to prepare the next segment.
+func (a *allocator) prepare() {
+	a.allocMu.Lock()
+	a.requestedSize = max(a.requestedSize, a.nextSize)
+	a.changed.Broadcast()
+	a.allocMu.Unlock()
+}
+
+// sizeAfter returns the size of the segment that follows a segment of the given size. Sizes grow in
+// steps, so that each segment can be zero-filled before its predecessor is full.
+func (a *allocator) sizeAfter(size int64) int64 { return min(8*size, a.log.opts.SegmentBytes) }
+
+// waitPrepared blocks until a segment of at least size bytes is prepared. If the disk is too full, the
+// error wraps ErrNoSpace.
+func (a *allocator) waitPrepared(size int64) error {
+	if a.log.opts.Inline {
+		return a.prepareInline(size)
+	}
+	a.allocMu.Lock()
+	defer a.allocMu.Unlock()
+	a.allocErr = nil
+	a.waiters++
+	defer func() { a.waiters-- }()
+	for a.prepared == nil || a.prepared.size < size {
+		if a.allocErr != nil {
+			return a.allocErr
+		}
+		if a.stopped || a.done == nil {
+			return ErrClosed
+		}
+		a.requestedSize = max(a.requestedSize, padded64(size), a.nextSize)
+		a.changed.Broadcast()
+		a.changed.Wait()
+	}
+	return nil
+}
+
+// prepareInline implements waitPrepared for Options.Inline.
+func (a *allocator) prepareInline(size int64) error {
+	old := a.prepared
+	if old != nil && old.size >= size {
+		return nil
+	}
+	size = max(padded64(size), a.nextSize)
+	s, err := a.allocate(size, false)
+	if err != nil {
+		return err
+	}
+	a.prepared, a.nextSize = s, a.sizeAfter(size)
+	if old != nil {
+		a.discard(old)
+	}
+	return nil
+}
+
+func padded64(n int64) int64 { return (n + BlockBytes - 1) &^ (BlockBytes - 1) }
+
+// smallSegmentBytes is the space that a small segment has in addition to the size requested.
+const smallSegmentBytes = 256 << 10
+
+// takePrepared returns a segment of at least size bytes for the writer to activate. If the disk is too
+// full for a regular segment and allowSmall is set, it allocates a small segment.
+func (a *allocator) takePrepared(size int64, allowSmall bool) (*segment, error) {
+	err := a.waitPrepared(size)
+	if err != nil && !(allowSmall && errors.Is(err, ErrNoSpace)) {
+		return nil, err
+	}
+	a.allocMu.Lock()
+	s := a.prepared
+	a.prepared = nil
+	a.allocMu.Unlock()
+	if err == nil {
+		return s, nil
+	}
+	if s != nil {
+		// The prepared segment is too small. It cannot be kept for later, because segments must be
+		// activated in numerical order.
+		a.discard(s)
+	}
+	return a.allocate(size, true)
+}
+
+func (a *allocator) run() {
+	a.allocMu.Lock()
+	defer a.allocMu.Unlock()
+	for {
+		for !a.stopped && (a.requestedSize == 0 || a.prepared != nil && a.prepared.size >= a.requestedSize) {
+			a.requestedSize = 0
+			a.changed.Wait()
+		}
+		if a.stopped {
+			return
+		}
+		size := a.requestedSize
+		a.allocMu.Unlock()
+		s, err := a.allocate(size, false)
+		a.allocMu.Lock()
+		var tooSmall *segment
+		if err == nil {
+			tooSmall, a.prepared = a.prepared, s
+			a.nextSize = a.sizeAfter(max(size, a.nextSize))
+		}
+		a.allocErr, a.requestedSize = err, 0
+		a.changed.Broadcast()
+		if tooSmall != nil {
+			a.allocMu.Unlock()
+			a.discard(tooSmall)
+			a.allocMu.Lock()
+		}
+	}
+}
+
+// discard recycles a segment that was never activated.
+func (a *allocator) discard(s *segment) {
+	s.file.Close()
+	a.recycleFile(s) // on failure, the next Open retries
+}
+
+// allocate returns a segment of at least size bytes, without a header. It prefers a spare. Otherwise,
+// if small is set, it creates a small file, which is quick to fill and exempt from
+// Options.MinFreeBytes.
+func (a *allocator) allocate(size int64, small bool) (*segment, error) {
+	opts := &a.log.opts
+	a.allocMu.Lock()
+	a.maxNumber++
+	s := &segment{header: header{number: a.maxNumber}, size: opts.SegmentBytes}
+	var from string
+	if n := len(a.spares); n > 0 && size <= opts.SegmentBytes {
+		from, a.spares = a.spares[n-1], a.spares[:n-1]
+	}
+	a.allocMu.Unlock()
+	spare := from
+	s.name = opts.FS.PathJoin(a.log.dir, segmentName(s.number))
+	if from == "" {
+		minFree := opts.FloorBytes
+		if s.size = size; small {
+			s.size, minFree = padded64(size)+min(smallSegmentBytes, opts.SegmentBytes/2&^(BlockBytes-1)), 0
+		}
+		from = s.name + ".tmp"
+		if err := a.zeroFill(from, s.size, minFree, !small && !opts.Inline); err != nil {
+			opts.FS.Remove(from)
+			return nil, err
+		}
+	}
+	err := a.install(s, from)
+	if spare != "" && errors.Is(err, fs.ErrNotExist) {
+		// The spare was deleted externally. Spares are only an optimization, so retry without it.
+		opts.Logger.Warn("spare log segment is missing", "file", spare)
+		return a.allocate(size, small)
+	}
+	if err != nil {
+		return nil, wrapDiskError("create segment", err)
+	}
+	return s, nil
+}
+
+// install durably renames the file from to the segment's name and opens it. On failure, a full-size
+// file is kept as a spare.
+func (a *allocator) install(s *segment, from string) error {
+	fsys := a.log.opts.FS
+	err := fsys.Rename(from, s.name)
+	if err == nil {
+		from = s.name
+		err = syncDir(fsys, a.log.dir)
+	}
+	if err == nil {
+		s.file, err = fsys.OpenDurable(s.name)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && s.size == a.log.opts.SegmentBytes {
+		a.allocMu.Lock()
+		a.spares = append(a.spares, from)
+		a.allocMu.Unlock()
+	}
+	return err
+}
+
+const (
+	// fillChunkBytes is the size of each write during zero-filling, and fillSyncBytes is the amount
+	// written between syncs. Both are small enough that concurrent commits are barely delayed. Syncs
+	// are less frequent because they also flush the file system's journal.
+	fillChunkBytes = 256 << 10
+	fillSyncBytes  = 4 << 20
+	// cachedChunkBytes replaces both values if direct I/O is unavailable.
+	cachedChunkBytes = 1 << 20
+	// fillDelay is the sleep after each chunk, unless the segment will be needed soon.
+	fillDelay = 20 * time.Millisecond
+)
+
+// zeroFill creates a file of size zero bytes, provided that minFree bytes remain free. It writes the
+// zeros, because a durable write to blocks that are merely preallocated costs twice as much. It
+// bypasses the page cache, which would use a tenth of a CPU while the log grows. If throttle is set,
+// it sleeps between chunks to leave disk bandwidth for commits.
+func (a *allocator) zeroFill(name string, size, minFree int64, throttle bool) error {
+	fsys := a.log.opts.FS
+	if usage, err := fsys.GetDiskUsage(a.log.dir); err == nil && usage.AvailBytes < uint64(minFree+size) {
+		return fmt.Errorf("%w: %d bytes are free, but a segment needs %d and %d must remain free",
+			ErrNoSpace, usage.AvailBytes, size, minFree)
+	}
+	f, err := fsys.Create(name, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return wrapDiskError("create segment", err)
+	}
+	direct := f.Fd() != vfs.InvalidFd && setDirect(f.Fd(), true) == nil
+	zeros := alignedBuffer(int(min(cachedChunkBytes, size)))
+	for filled, synced := int64(0), int64(0); filled < size && err == nil; {
+		chunk, unsynced := int64(fillChunkBytes), int64(fillSyncBytes)
+		if !direct {
+			chunk, unsynced = cachedChunkBytes, cachedChunkBytes
+		}
+		n := min(size-filled, chunk)
+		_, err = f.Write(zeros[:n])
+		if direct && errors.Is(err, syscall.EINVAL) { // the file system rejects direct writes
+			direct = false
+			if err = setDirect(f.Fd(), false); err == nil {
+				continue
+			}
+		}
+		filled += n
+		if err == nil && (filled-synced >= unsynced || filled == size) {
+			err, synced = f.Sync(), filled
+		}
+		if a.isStopped() {
+			err = ErrClosed
+		}
+		if err == nil && throttle && filled < size && !a.isUrgent(filled, size) {
+			time.Sleep(fillDelay)
+		}
+	}
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	return wrapDiskError("zero-fill segment", err)
+}
+
+func (a *allocator) isStopped() bool {
+	a.allocMu.Lock()
+	defer a.allocMu.Unlock()
+	return a.stopped
+}
+
+// isUrgent reports whether zero-filling should run at full speed, because the writer is waiting or
+// catching up. The target is to finish by the time the active segment is seven eighths full.
+func (a *allocator) isUrgent(filled, size int64) bool {
+	a.allocMu.Lock()
+	defer a.allocMu.Unlock()
+	return a.waiters > 0 || float64(filled)/float64(size) < float64(a.usedPermille.Load())/1000+1./8
+}
+
+// wrapDiskError adds op to a non-nil err, and also wraps ErrNoSpace if the disk or quota is full.
+func wrapDiskError(op string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT):
+		return fmt.Errorf("%w: %s: %w", ErrNoSpace, op, err)
+	default:
+		return fmt.Errorf("%s: %w", op, err)
+	}
+}
+
+// recycle turns obsolete segments into spares, up to MaxSpares, and removes the rest. It proceeds
+// oldest first and syncs each step, so that a gap between segments always indicates corruption. After
+// an error, the next call resumes with the same segment.
+func (l *Log) recycle() error {
+	l.recycleMu.Lock()
+	defer l.recycleMu.Unlock()
+	for {
+		l.mu.Lock()
+		if len(l.obsolete) == 0 {
+			l.mu.Unlock()
+			return nil
+		}
+		s := l.obsolete[0]
+		l.mu.Unlock()
+		l.closeSegment(s) // a close error is harmless: the file has no unsynced data that matters
+		if err := l.allocator.recycleFile(s); err != nil {
+			return fmt.Errorf("recycle %s: %w", s.name, err)
+		}
+		l.mu.Lock()
+		l.obsolete = l.obsolete[1:]
+		l.mu.Unlock()
+	}
+}
+
+// closeSegment waits for the readers of s to finish and closes its file. The segment must no longer be
+// part of the log.
+func (l *Log) closeSegment(s *segment) error {
+	l.mu.Lock()
+	for s.readers > 0 {
+		l.readersDone.Wait()
+	}
+	file := s.file
+	s.file = nil
+	l.mu.Unlock()
+	if file == nil {
+		return nil
+	}
+	return file.Close()
+}
+
+// recycleFile turns the file of a closed segment into a spare, or removes it. It is safe to retry
+// after an error.
+func (a *allocator) recycleFile(s *segment) error {
+	fsys := a.log.opts.FS
+	a.allocMu.Lock()
+	keep := len(a.spares) < a.log.opts.MaxSpares && s.size == a.log.opts.SegmentBytes
+	a.allocMu.Unlock()
+	spare := s.name + spareExt
+	var err error
+	if keep {
+		err = fsys.Rename(s.name, spare)
+	} else {
+		err = fsys.Remove(s.name)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := syncDir(fsys, a.log.dir); err != nil {
+		return err
+	}
+	if keep {
+		a.allocMu.Lock()
+		a.spares = append(a.spares, spare)
+		a.allocMu.Unlock()
+	}
+	return nil
+}
+
+func syncDir(fsys vfs.FS, dir string) error {
+	f, err := fsys.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	err = f.Sync()
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	return err
+}
