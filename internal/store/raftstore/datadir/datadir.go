@@ -1,29 +1,26 @@
-// Package datadir owns the data folder of a node: who holds it, and whose it
-// is.
+// Package datadir manages a node's data directory: its lock, its identity and its layout.
 //
-//	DIR/LOCK    held while a process uses the folder; names its pid and start
-//	DIR/NODE    who the node is; versioned and checksummed
-//	DIR/wal/    the log (package wal)
-//	DIR/state/  the state (package ledger); once it was replaced, state-2/ …
+//	DIR/LOCK    locked while a process uses the directory; contains its PID and start time
+//	DIR/NODE    the node's identity; versioned and checksummed
+//	DIR/wal/    the write-ahead log (package wal)
+//	DIR/state/  the state (package ledger); state-2/ and so on after installing snapshots
 //
-// NODE is replaced whole by one rename, and everything else follows from it:
+// NODE is replaced atomically by a rename, and determines which other contents are valid:
 //
-//   - A folder belongs to no cluster (New), is being made (Make), or is ready
-//     (MarkReady). One that was left half-made by a crash has promised nothing
-//     and is New again. Log and state of a folder that is New are remains, and
-//     are removed. Only one that was to be filled from a backup is refused
-//     (Options.Restore): who starts a node there expects counters in it.
-//   - NODE names the folder of the state. Another one is an incoming state that
-//     never became whole, or a former one, and is removed. So a state is
-//     replaced by the rename that names the next.
+//   - A directory is new (it belongs to no cluster), initializing (after Init) or ready (after
+//     MarkReady). An initializing node has acknowledged nothing, so after a crash Open resets its
+//     directory to new and removes the log and state. The exception is an interrupted restore, which
+//     Open rejects because the operator expects the directory to contain data.
+//   - NODE names the current state directory, so replacing NODE switches states atomically. Any other
+//     state directory is incomplete or obsolete, and is removed.
 //
-// A folder with log or state but without NODE is refused, and so is one that holds
-// the folders of a cluster's nodes, or other ones.
+// Open rejects a directory without NODE if it contains a log, a state, the data directories of other
+// nodes, or unrelated subdirectories.
 //
-// Each start adds a fresh incarnation id to NODE before it is proposed to the
-// log, and confirms it when the entry that begins the incarnation is applied.
-// So the folder knows every incarnation that the log may know of it, which is
-// how a copied or rolled-back folder can be told from the real one.
+// An incarnation is one run of a node's process. Each run adds a new incarnation ID to NODE before
+// proposing it to the log, and confirms it once that entry is applied. NODE therefore always contains
+// the node's latest incarnation in the log, unless the directory is a stale copy or was rolled back.
+// The cluster uses this to detect such directories.
 package datadir
 
 import (
@@ -53,86 +50,86 @@ const (
 )
 
 const (
-	// maxUnconfirmed bounds the starts that may fail in a row; after it the
-	// oldest is forgotten, which a single voter never needs.
+	// maxUnconfirmed limits the incarnation IDs kept for consecutive failed starts. Beyond it the
+	// oldest ID is dropped, which never affects a single voter.
 	maxUnconfirmed = 1024
 	maxPeers       = 64
-	maxPeerBytes   = 300 // a host name has at most 253
+	maxPeerBytes   = 300 // a host name has at most 253 bytes
 )
 
-// ErrUnknown: NODE could not be replaced for sure, and a start may find the
-// folder as it was or changed. The process should end and start anew. After any
-// other error the folder is as it was.
-var ErrUnknown = errors.New("it is unknown whether the data folder has changed")
+// ErrUnknown means that an update of NODE may or may not be durable. The process should exit and
+// recover on restart. After any other error, NODE is unchanged.
+var ErrUnknown = errors.New("outcome of data directory update is unknown")
 
-// Dir is an open, locked data folder. It may be used concurrently.
+// Dir is an open, locked data directory. It is safe for concurrent use.
 type Dir struct {
 	fs       vfs.FS
 	path     string
 	lock     io.Closer
-	changing sync.Mutex // held while the folder is changed
+	updateMu sync.Mutex // serializes updates of NODE
 	node     atomic.Pointer[Node]
 
-	// What Open found and made, for Discard.
-	former   *Node    // nil if there was no NODE
-	made     []string // folders, the outermost first
-	madeLock bool
+	// These fields let Discard undo the effects of Open.
+	original    *Node    // nil if NODE did not exist
+	createdDirs []string // outermost first
+	createdLock bool
 }
 
-// Options of Open.
+// Options configures Open.
 type Options struct {
-	// FS is the file system; nil is the machine's own, on which the lock also
-	// names its holder.
+	// FS is the file system. If it is nil, Open uses the operating system's file system and records
+	// the lock holder in LOCK.
 	FS vfs.FS
-	// NodeName is the name the node was started with.
+	// NodeName is the node's name. It must match the name in an existing directory.
 	NodeName string
-	// ReadOnly opens the folder of whatever node to look at it. Nothing is
-	// written, not even into LOCK, so that a copy may lie on a read-only disk.
+	// ReadOnly opens the directory for inspection and ignores NodeName. Open writes nothing, not even
+	// to LOCK, so the directory may be on a read-only disk.
 	ReadOnly bool
-	// Restore: the caller brings counters here from elsewhere. If it ends before
-	// MarkReady, no Open without Restore takes the folder for an empty one.
+	// Restore indicates that the caller will fill the directory from a backup or another directory. If
+	// the caller exits before MarkReady, later calls to Open fail unless they also set Restore.
 	Restore bool
 }
 
-// ErrInUse: another process has the folder.
+// ErrInUse means that another process holds the directory's lock.
 var ErrInUse = errors.New("in use")
 
-// Open locks and reads the folder, or makes a new one. Errors say what to do.
+// Open locks and loads the data directory at path, creating it if necessary. The error wraps ErrInUse
+// if the directory is locked, and ErrCorrupt if NODE is corrupt.
 func Open(path string, opts Options) (*Dir, error) {
-	real := opts.FS == nil
-	if real {
+	osFS := opts.FS == nil
+	if osFS {
 		opts.FS = vfs.Default
 	}
 	d := &Dir{fs: opts.FS, path: path}
-	load := d.look
+	load := d.loadReadOnly
 	if !opts.ReadOnly {
 		if err := quipu.ValidateName(opts.NodeName); err != nil {
 			return nil, fmt.Errorf("node name: %w", err)
 		}
-		if err := refuseForeign(d.fs, path); err != nil {
-			return nil, fmt.Errorf("data folder %s: %w", path, err)
+		if err := checkSubdirs(d.fs, path); err != nil {
+			return nil, fmt.Errorf("data directory %s: %w", path, err)
 		}
 		var err error
-		if d.made, err = MakeDurably(d.fs, path); err != nil {
-			return nil, fmt.Errorf("make data folder: %w", err)
+		if d.createdDirs, err = MakeDurably(d.fs, path); err != nil {
+			return nil, fmt.Errorf("create data directory: %w", err)
 		}
 		_, err = d.fs.Stat(d.fs.PathJoin(path, lockFile))
-		d.madeLock = errors.Is(err, fs.ErrNotExist)
+		d.createdLock = errors.Is(err, fs.ErrNotExist)
 		load = func() error { return d.load(opts.NodeName, opts.Restore) }
 	}
-	lock, err := lockFolder(d.fs, d.fs.PathJoin(path, lockFile), real, opts.ReadOnly)
+	lock, err := lockDir(d.fs, d.fs.PathJoin(path, lockFile), osFS, opts.ReadOnly)
 	if err != nil {
-		return nil, fmt.Errorf("data folder %s: %w", path, err)
+		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
 	d.lock = lock
 	if err := load(); err != nil {
 		lock.Close()
-		return nil, fmt.Errorf("data folder %s: %w", path, err)
+		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
 	return d, nil
 }
 
-// Holds reports whether a node's data is in the folder, or a part of it.
+// HasNodeData reports whether path contains a NODE file or a log.
 func Holds(path string) bool {
 	for _, name := range []string{nodeFile, walDir} {
 		if _, err := os.Stat(filepath.Join(path, name)); err == nil {
@@ -142,68 +139,70 @@ func Holds(path string) bool {
 	return false
 }
 
-// refuseForeign refuses a folder with what is no node's. Above all that is one that holds those
-// of several nodes, n1, n2 …, as quipu up makes them: with a node's files beside them quipu up
-// would refuse it.
-func refuseForeign(fsys vfs.FS, path string) error {
+// checkSubdirs returns an error if path has no NODE file and contains unrelated subdirectories. The
+// main case is a cluster directory created by "quipu up", with subdirectories n1, n2 and so on. Adding
+// a node's files there would make "quipu up" reject the directory.
+func checkSubdirs(fsys vfs.FS, path string) error {
 	if _, err := fsys.Stat(fsys.PathJoin(path, nodeFile)); err == nil {
-		return nil // a node has it already, and its counters
+		return nil // already a data directory
 	}
-	names, _ := fsys.List(path) // Open tells what is wrong with a folder
-	other := ""
+	names, _ := fsys.List(path) // Open reports an unreadable directory later
+	unrelated := ""
 	for _, name := range names {
 		info, err := fsys.Stat(fsys.PathJoin(path, name))
-		if err != nil || !info.IsDir() || strings.HasPrefix(name, ".") || name == "lost+found" || isPart(name) {
-			continue // files may be what the node was given, such as its certificate
+		if err != nil || !info.IsDir() || strings.HasPrefix(name, ".") || name == "lost+found" || isManagedDir(name) {
+			continue // plain files, such as the node's certificate, are allowed
 		}
 		if digits, ok := strings.CutPrefix(name, "n"); ok {
-			_, notNumber := strconv.ParseUint(digits, 10, 64)
-			if _, err := fsys.Stat(fsys.PathJoin(path, name, nodeFile)); err == nil && notNumber == nil {
-				return fmt.Errorf("it holds the nodes of a cluster: start them with quipu up --data %s, or use another folder for this node", path)
+			_, parseErr := strconv.ParseUint(digits, 10, 64)
+			if _, err := fsys.Stat(fsys.PathJoin(path, name, nodeFile)); err == nil && parseErr == nil {
+				return fmt.Errorf("contains the nodes of a cluster: start them with quipu up --data %s, "+
+					"or use another directory for this node", path)
 			}
 		}
-		other = name
+		unrelated = name
 	}
-	if other != "" {
-		return fmt.Errorf("it holds other folders, such as %s: a node begins in an empty folder", other)
+	if unrelated != "" {
+		return fmt.Errorf("contains other directories, such as %s: start a new node in an empty directory", unrelated)
 	}
 	return nil
 }
 
-// isPart reports whether a folder of that name holds a log or a state.
-func isPart(name string) bool { return name == walDir || stateNumber(name) > 0 }
+// isManagedDir reports whether name is the name of a log or state directory.
+func isManagedDir(name string) bool { return name == walDir || stateNumber(name) > 0 }
 
-// MakeDurably makes a folder and those above it, each entered durably in the
-// one above, and returns those that were missing, the outermost first.
-func MakeDurably(fsys vfs.FS, path string) (made []string, err error) {
+// MkdirAllSync creates path and any missing parents, and syncs the parent of each new directory. It
+// returns the directories it created, outermost first.
+func MakeDurably(fsys vfs.FS, path string) (created []string, err error) {
 	if _, err := fsys.Stat(path); err == nil || !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	above := fsys.PathDir(path)
-	if above != path {
-		if made, err = MakeDurably(fsys, above); err != nil {
-			return made, err
+	parent := fsys.PathDir(path)
+	if parent != path {
+		if created, err = MakeDurably(fsys, parent); err != nil {
+			return created, err
 		}
 	}
 	if err := fsys.MkdirAll(path, 0o755); err != nil {
-		return made, err
+		return created, err
 	}
-	return append(made, path), syncFolder(fsys, above)
+	return append(created, path), syncDir(fsys, parent)
 }
 
-// look reads the folder without changing it.
-func (d *Dir) look() error {
+// loadReadOnly reads NODE without modifying the directory.
+func (d *Dir) loadReadOnly() error {
 	node, err := readNode(d.fs, d.fs.PathJoin(d.path, nodeFile))
 	if err != nil {
 		return err
 	}
 	if !node.Ready {
-		return errors.New("it belongs to no cluster yet: there is nothing in it")
+		return errors.New("contains no data: the node has not joined a cluster")
 	}
 	d.node.Store(&node)
 	return nil
 }
 
+// load reads or creates NODE and cleans up after any interrupted operation.
 func (d *Dir) load(name string, restore bool) error {
 	node, err := readNode(d.fs, d.fs.PathJoin(d.path, nodeFile))
 	switch {
@@ -215,126 +214,127 @@ func (d *Dir) load(name string, restore bool) error {
 	case err != nil:
 		return err
 	case node.Name != name:
-		return fmt.Errorf("it belongs to node %q, not %q: start with --node %s, or use another folder", node.Name, name, node.Name)
+		return fmt.Errorf("belongs to node %q, not %q: start with --node %s, or use another directory", node.Name, name, node.Name)
 	case node.Restoring && !restore:
-		return errors.New("quipu restore, or quipu node recover, was ended before it had filled it: run that again, or remove the folder to start without those counters")
+		return errors.New("quipu restore or quipu node recover was interrupted: " +
+			"run the command again, or remove the directory to start without its data")
 	}
 	d.node.Store(&node)
 	if !node.Ready && node.JoinKey == (ID{}) {
-		if err := d.change(leave); err != nil {
+		if err := d.update(resetMembership); err != nil {
 			return err
 		}
 	}
 	if err == nil {
-		former := d.Node()
-		d.former = &former
-		// Who wrote NODE may have ended before its place was durable.
-		if err := syncFolder(d.fs, d.path); err != nil {
-			return fmt.Errorf("sync it: %w", err)
+		original := d.Node()
+		d.original = &original
+		// The previous process may have exited after renaming NODE but before syncing the directory.
+		if err := syncDir(d.fs, d.path); err != nil {
+			return fmt.Errorf("sync: %w", err)
 		}
 	}
 	if restore && d.New() && !node.Restoring {
-		if err := d.change(func(n *Node) { n.Restoring = true }); err != nil {
+		if err := d.update(func(n *Node) { n.Restoring = true }); err != nil {
 			return err
 		}
 	}
-	return d.clear()
+	return d.removeObsolete()
 }
 
-// checkEmpty refuses a folder that has lost its NODE.
+// checkEmpty returns an error if a directory without NODE contains a log or state.
 func (d *Dir) checkEmpty() error {
-	folders, err := d.folders()
+	dirs, err := d.managedDirs()
 	if err != nil {
 		return err
 	}
-	for _, sub := range folders {
+	for _, sub := range dirs {
 		if names, err := d.fs.List(d.fs.PathJoin(d.path, sub)); err == nil && len(names) > 0 {
-			return fmt.Errorf("%s/ is there but NODE is not: the folder is incomplete; restore NODE from a copy, or start with an empty folder", sub)
+			return fmt.Errorf("%s/ exists but NODE is missing: restore NODE from a copy, or start with an empty directory", sub)
 		}
 	}
 	return nil
 }
 
-// folders returns those of log and states that are there.
-func (d *Dir) folders() ([]string, error) {
+// managedDirs returns the names of the existing log and state directories.
+func (d *Dir) managedDirs() ([]string, error) {
 	names, err := d.fs.List(d.path)
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(names, func(name string) bool { return !isPart(name) }), nil
+	return slices.DeleteFunc(names, func(name string) bool { return !isManagedDir(name) }), nil
 }
 
-// clear removes what NODE does not count as the node's log and state.
-func (d *Dir) clear() error {
-	folders, err := d.folders()
+// removeObsolete removes the log and state directories that NODE does not refer to.
+func (d *Dir) removeObsolete() error {
+	dirs, err := d.managedDirs()
 	if err != nil {
 		return err
 	}
-	for _, sub := range folders {
-		if !d.New() && (sub == walDir || sub == d.stateFolder()) {
+	for _, sub := range dirs {
+		if !d.New() && (sub == walDir || sub == d.currentStateDir()) {
 			continue
 		}
 		if err := d.fs.RemoveAll(d.fs.PathJoin(d.path, sub)); err != nil {
-			return fmt.Errorf("remove what is left in %s/: %w", sub, err)
+			return fmt.Errorf("remove obsolete directory %s/: %w", sub, err)
 		}
 	}
 	return nil
 }
 
-// New reports whether the folder belongs to no cluster yet, or not any more.
+// IsNew reports whether the directory belongs to no cluster, either because the node never joined one
+// or because it left.
 func (d *Dir) New() bool { return d.Node().Cluster == ID{} }
 
-// Make gives a New folder to a cluster, in which the node has the raft id, and
-// makes empty folders for log and state. Until MarkReady nothing in them counts
-// after a crash.
+// Init assigns a new directory to a cluster under the given Raft ID, and creates empty log and state
+// directories. A crash before MarkReady discards their contents.
 func (d *Dir) Make(cluster ID, raftID uint64) error {
 	if cluster == (ID{}) || raftID == 0 {
-		return fmt.Errorf("make a folder of cluster %s for raft id %d: neither may be zero", cluster, raftID)
+		return fmt.Errorf("initialize data directory: cluster ID %s and Raft ID %d must both be nonzero", cluster, raftID)
 	}
 	if !d.New() {
-		return fmt.Errorf("the data folder belongs to cluster %s already", d.Node().Cluster)
+		return fmt.Errorf("data directory already belongs to cluster %s", d.Node().Cluster)
 	}
-	if err := d.clear(); err != nil {
+	if err := d.removeObsolete(); err != nil {
 		return err
 	}
 	for _, path := range []string{d.WAL(), d.State()} {
 		if err := d.fs.MkdirAll(path, 0o755); err != nil {
-			return fmt.Errorf("make a folder for log or state: %w", err)
+			return fmt.Errorf("create log or state directory: %w", err)
 		}
 	}
-	if err := syncFolder(d.fs, d.path); err != nil {
-		return fmt.Errorf("sync the data folder: %w", err)
+	if err := syncDir(d.fs, d.path); err != nil {
+		return fmt.Errorf("sync data directory: %w", err)
 	}
-	return d.change(func(n *Node) { n.Cluster, n.RaftID, n.JoinKey = cluster, raftID, ID{} })
+	return d.update(func(n *Node) { n.Cluster, n.RaftID, n.JoinKey = cluster, raftID, ID{} })
 }
 
-// MarkReady records that log and state have been made.
+// MarkReady durably records that the log and state are initialized.
 func (d *Dir) MarkReady() error {
 	if d.Node().Ready {
 		return nil
 	}
-	return d.change(func(n *Node) { n.Ready, n.Restoring = true, false })
+	return d.update(func(n *Node) { n.Ready, n.Restoring = true, false })
 }
 
-// Leave makes the folder New: log and state, which nobody has open, are
-// removed. The node's name and its peers stay.
+// Leave resets the directory to new and removes the log and state, which must be closed. It keeps the
+// node's name and peer addresses.
 func (d *Dir) Leave() error {
 	if d.New() {
 		return nil
 	}
-	if err := d.change(leave); err != nil {
+	if err := d.update(resetMembership); err != nil {
 		return err
 	}
-	d.clear() // else Make or the next Open does
+	d.removeObsolete() // on failure, Init or the next Open retries
 	return nil
 }
 
-// Discard takes back what was made of a New folder since Open, after a failure: a
-// start would take what is left for a node without a cluster, and found one. What
-// was there before stays. Only Close may follow.
+// Discard undoes all changes made to a new directory since Open. Call it after a failed
+// initialization, so that a later start does not bootstrap an empty cluster from the leftovers. It
+// fails if the directory already belonged to a cluster. Only Close may be called afterward.
 func (d *Dir) Discard() error {
-	if d.former != nil && d.former.Cluster != (ID{}) {
-		return fmt.Errorf("the data folder belonged to cluster %s before: it stays", d.former.Cluster)
+	if d.original != nil && d.original.Cluster != (ID{}) {
+		return fmt.Errorf("cannot discard data directory: it already belonged to cluster %s", d.original.Cluster)
 	}
 	var errs []error
 	remove := func(path string) {
@@ -343,133 +343,131 @@ func (d *Dir) Discard() error {
 		}
 	}
 	node := d.fs.PathJoin(d.path, nodeFile)
-	if d.former == nil {
-		remove(node) // first: without it a folder is refused
+	if d.original == nil {
+		remove(node) // first, so that Open rejects any data left by a crash here
 	}
 	d.node.Store(new(Node))
-	errs = append(errs, d.clear()) // which makes room for NODE on a full disk
-	if d.former != nil {
-		return errors.Join(append(errs, d.change(func(n *Node) { *n = *d.former }))...)
+	errs = append(errs, d.removeObsolete()) // also frees space for rewriting NODE on a full disk
+	if d.original != nil {
+		return errors.Join(append(errs, d.update(func(n *Node) { *n = *d.original }))...)
 	}
 	remove(node + ".tmp")
-	if d.madeLock {
+	if d.createdLock {
 		remove(d.fs.PathJoin(d.path, lockFile))
 	}
-	errs = append(errs, syncFolder(d.fs, d.path))
-	for _, path := range slices.Backward(d.made) {
+	errs = append(errs, syncDir(d.fs, d.path))
+	for _, path := range slices.Backward(d.createdDirs) {
 		remove(path)
 	}
 	return errors.Join(errs...)
 }
 
-func leave(n *Node) {
+func resetMembership(n *Node) {
 	*n = Node{Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring}
 }
 
-// Begin adds a fresh incarnation id, durable on return.
+// BeginIncarnation generates an incarnation ID and durably records it as unconfirmed.
 func (d *Dir) Begin() (ID, error) {
 	id := NewID()
-	return id, d.change(func(n *Node) {
+	return id, d.update(func(n *Node) {
 		n.Unconfirmed = append(slices.Clone(n.Unconfirmed), id)
 		n.Unconfirmed = n.Unconfirmed[max(0, len(n.Unconfirmed)-maxUnconfirmed):]
 	})
 }
 
-// Confirm records that the incarnation's beginning was applied at the index.
+// ConfirmIncarnation records that the log entry that starts incarnation id was applied at index.
 func (d *Dir) Confirm(id ID, index uint64) error {
-	return d.change(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil })
+	return d.update(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil })
 }
 
-// SetPeers records the addresses of other members, in any order, and whether they need this one's
-// vote. It writes only if something has changed.
-func (d *Dir) SetPeers(peers []string, needed bool) error {
+// SetPeers records the addresses of the other members, in any order, and whether they need this node's
+// vote for a quorum. It rewrites NODE only if something changed.
+func (d *Dir) SetPeers(peers []string, neededForQuorum bool) error {
 	peers = slices.Compact(slices.Sorted(slices.Values(peers)))
 	if len(peers) > maxPeers {
 		return fmt.Errorf("%d peers: the limit is %d", len(peers), maxPeers)
 	}
 	for _, p := range peers {
 		if len(p) > maxPeerBytes {
-			return fmt.Errorf("a peer's address of %d bytes: the limit is %d", len(p), maxPeerBytes)
+			return fmt.Errorf("peer address has %d bytes: the limit is %d", len(p), maxPeerBytes)
 		}
 	}
-	if now := d.Node(); slices.Equal(peers, now.Peers) && needed == now.Needed {
+	if current := d.Node(); slices.Equal(peers, current.Peers) && neededForQuorum == current.Needed {
 		return nil
 	}
-	return d.change(func(n *Node) { n.Peers, n.Needed = peers, needed })
+	return d.update(func(n *Node) { n.Peers, n.Needed = peers, neededForQuorum })
 }
 
-// NewState makes an empty folder for an incoming state, in place of a former
-// one that did not become the state.
+// NewState creates an empty directory for an incoming state, such as a snapshot. It removes any
+// earlier incoming state that was not passed to SwitchState.
 func (d *Dir) NewState() (path string, err error) {
 	if d.New() {
-		return "", errors.New("a folder of no cluster takes no state")
+		return "", errors.New("create state directory: data directory belongs to no cluster")
 	}
-	if err := d.clear(); err != nil {
+	if err := d.removeObsolete(); err != nil {
 		return "", err
 	}
-	path = d.incoming()
+	path = d.incomingStatePath()
 	if err := d.fs.MkdirAll(path, 0o755); err != nil {
-		return "", fmt.Errorf("make a folder for a state: %w", err)
+		return "", fmt.Errorf("create state directory: %w", err)
 	}
 	return path, nil
 }
 
-func (d *Dir) incoming() string {
-	return d.fs.PathJoin(d.path, stateFolder(stateNumber(d.stateFolder())+1))
+func (d *Dir) incomingStatePath() string {
+	return d.fs.PathJoin(d.path, stateDirName(stateNumber(d.currentStateDir())+1))
 }
 
-// SwitchState makes the folder that NewState gave the state, in one step, and
-// notes that the log has to go on behind the entry of that index and term
-// (Node.LogRestart). The caller has synced the files in it, and has closed the
-// former state, which is removed.
+// SwitchState atomically makes path, which NewState returned, the current state, and removes the old
+// state. It records in Node.LogRestart that the log must restart after the given index and term. The
+// caller must have synced the files in path and closed the old state.
 func (d *Dir) SwitchState(path string, index, term uint64) error {
-	if path != d.incoming() {
-		return fmt.Errorf("switch to the state in %s: the folder for an incoming one is %s", path, d.incoming())
+	if path != d.incomingStatePath() {
+		return fmt.Errorf("switch state: got directory %s, want %s", path, d.incomingStatePath())
 	}
 	if err := syncTree(d.fs, path); err != nil {
 		return fmt.Errorf("sync the incoming state: %w", err)
 	}
-	if err := syncFolder(d.fs, d.path); err != nil {
-		return fmt.Errorf("sync the data folder: %w", err)
+	if err := syncDir(d.fs, d.path); err != nil {
+		return fmt.Errorf("sync data directory: %w", err)
 	}
-	err := d.change(func(n *Node) {
-		n.StateFolder, n.LogRestart = d.fs.PathBase(path), &LogPoint{Index: index, Term: term}
+	err := d.update(func(n *Node) {
+		n.StateFolder, n.LogRestart = d.fs.PathBase(path), &LogPosition{Index: index, Term: term}
 	})
 	if err != nil {
 		return err
 	}
-	d.clear() // else NewState or the next Open does
+	d.removeObsolete() // on failure, NewState or the next Open retries
 	return nil
 }
 
-// LogRestarted records that the log goes on where the state has to. Nothing may
-// be appended to the log before.
+// MarkLogRestarted records that the log was restarted at Node.LogRestart. After SwitchState, the
+// caller must not append to the log until it has called this method.
 func (d *Dir) LogRestarted() error {
 	if d.Node().LogRestart == nil {
 		return nil
 	}
-	return d.change(func(n *Node) { n.LogRestart = nil })
+	return d.update(func(n *Node) { n.LogRestart = nil })
 }
 
-// Node returns what NODE holds. Its slices are not to be changed.
+// Node returns the contents of NODE. The caller must not modify its slices.
 func (d *Dir) Node() Node { return *d.node.Load() }
 
-// WAL returns the folder of the log.
+// WAL returns the path of the log directory.
 func (d *Dir) WAL() string { return d.fs.PathJoin(d.path, walDir) }
 
-// State returns the folder of the state, which SwitchState changes.
-func (d *Dir) State() string { return d.fs.PathJoin(d.path, d.stateFolder()) }
+// State returns the path of the current state directory. SwitchState changes it.
+func (d *Dir) State() string { return d.fs.PathJoin(d.path, d.currentStateDir()) }
 
-func (d *Dir) stateFolder() string { return cmp.Or(d.Node().StateFolder, stateDir) }
+func (d *Dir) currentStateDir() string { return cmp.Or(d.Node().StateFolder, stateDir) }
 
-// Close gives the lock back.
+// Close releases the lock.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// change edits NODE and replaces it in one step: a crash leaves the old one or
-// the new one.
-func (d *Dir) change(edit func(*Node)) error {
-	d.changing.Lock()
-	defer d.changing.Unlock()
+// update applies edit to NODE and replaces the file atomically and durably.
+func (d *Dir) update(edit func(*Node)) error {
+	d.updateMu.Lock()
+	defer d.updateMu.Unlock()
 	node := d.Node()
 	edit(&node)
 	if err := d.write(node); err != nil {
@@ -500,7 +498,7 @@ func (d *Dir) write(node Node) error {
 		return err
 	}
 	if err = d.fs.Rename(path+".tmp", path); err == nil {
-		err = syncFolder(d.fs, d.path)
+		err = syncDir(d.fs, d.path)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
@@ -508,7 +506,7 @@ func (d *Dir) write(node Node) error {
 	return nil
 }
 
-func syncFolder(fsys vfs.FS, path string) error {
+func syncDir(fsys vfs.FS, path string) error {
 	f, err := fsys.OpenDir(path)
 	if err != nil {
 		return err
@@ -520,7 +518,7 @@ func syncFolder(fsys vfs.FS, path string) error {
 	return err
 }
 
-// syncTree syncs a folder and those in it, the innermost first.
+// syncTree syncs a directory and its subdirectories, innermost first.
 func syncTree(fsys vfs.FS, path string) error {
 	names, err := fsys.List(path)
 	if err != nil {
@@ -536,5 +534,5 @@ func syncTree(fsys vfs.FS, path string) error {
 			return err
 		}
 	}
-	return syncFolder(fsys, path)
+	return syncDir(fsys, path)
 }

@@ -21,8 +21,8 @@ func mustOpen(t *testing.T, fs vfs.FS, name string) *Dir {
 	return d
 }
 
-// mustMake opens a new folder and gives it a cluster.
-func mustMake(t *testing.T, fs vfs.FS, name string) *Dir {
+// mustInit opens a new directory and assigns it to a cluster.
+func mustInit(t *testing.T, fs vfs.FS, name string) *Dir {
 	t.Helper()
 	d := mustOpen(t, fs, name)
 	if err := d.Make(NewID(), 1); err != nil {
@@ -33,7 +33,7 @@ func mustMake(t *testing.T, fs vfs.FS, name string) *Dir {
 
 func TestReopen(t *testing.T) {
 	fs := vfs.NewMem()
-	d := mustMake(t, fs, "a")
+	d := mustInit(t, fs, "a")
 	first := d.Node()
 	if err := d.MarkReady(); err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func TestReopen(t *testing.T) {
 	d = mustOpen(t, fs, "a")
 	n := d.Node()
 	if n.Cluster != first.Cluster || len(n.Unconfirmed) != 1 || n.Unconfirmed[0] != id {
-		t.Fatalf("reopened as %+v", n)
+		t.Fatalf("after reopening: got %+v, want cluster %s and unconfirmed incarnation %s", n, first.Cluster, id)
 	}
 	if err := d.Confirm(id, 7); err != nil {
 		t.Fatal(err)
@@ -55,21 +55,21 @@ func TestReopen(t *testing.T) {
 	d.Close()
 	n = mustOpen(t, fs, "a").Node()
 	if n.Incarnation != id || n.ConfirmedAt != 7 || len(n.Unconfirmed) != 0 {
-		t.Fatalf("after confirm: %+v", n)
+		t.Fatalf("got %+v, want only incarnation %s, confirmed at 7", n, id)
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestOpenErrors(t *testing.T) {
 	ready := func(t *testing.T) vfs.FS {
 		fs := vfs.NewMem()
-		d := mustMake(t, fs, "a")
+		d := mustInit(t, fs, "a")
 		if err := d.MarkReady(); err != nil {
 			t.Fatal(err)
 		}
 		d.Close()
 		return fs
 	}
-	change := func(t *testing.T, fs vfs.FS, edit func(string) string) {
+	editNodeFile := func(t *testing.T, fs vfs.FS, edit func(string) string) {
 		n, err := readNode(fs, "data/NODE")
 		if err != nil {
 			t.Fatal(err)
@@ -88,24 +88,24 @@ func TestRefusals(t *testing.T) {
 		prep func(*testing.T, vfs.FS)
 		want string
 	}{
-		{"another node", "b", func(*testing.T, vfs.FS) {}, `belongs to node "a"`},
+		{"wrong node name", "b", func(*testing.T, vfs.FS) {}, `belongs to node "a"`},
 		{"no NODE", "a", func(t *testing.T, fs vfs.FS) {
 			fs.Remove("data/NODE")
 			f, _ := fs.Create("data/wal/x", vfs.WriteCategoryUnspecified)
 			f.Close()
-		}, "NODE is not"},
+		}, "NODE is missing"},
 		{"newer format", "a", func(t *testing.T, fs vfs.FS) {
-			change(t, fs, func(s string) string { return strings.Replace(s, "quipu-node 2", "quipu-node 3", 1) })
+			editNodeFile(t, fs, func(s string) string { return strings.Replace(s, "quipu-node 2", "quipu-node 3", 1) })
 		}, "format 3"},
 		{"flipped bit", "a", func(t *testing.T, fs vfs.FS) {
-			change(t, fs, func(s string) string { return strings.Replace(s, `"name":"a"`, `"name":"c"`, 1) })
+			editNodeFile(t, fs, func(s string) string { return strings.Replace(s, `"name":"a"`, `"name":"c"`, 1) })
 		}, "checksum"},
-		{"cut short", "a", func(t *testing.T, fs vfs.FS) {
-			change(t, fs, func(s string) string { return s[:len(s)/2] })
-		}, "damaged"},
+		{"truncated", "a", func(t *testing.T, fs vfs.FS) {
+			editNodeFile(t, fs, func(s string) string { return s[:len(s)/2] })
+		}, "corrupt"},
 		{"empty", "a", func(t *testing.T, fs vfs.FS) {
-			change(t, fs, func(string) string { return "" })
-		}, "damaged"},
+			editNodeFile(t, fs, func(string) string { return "" })
+		}, "corrupt"},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -119,44 +119,46 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestForeignFolder: no node begins among somebody else's folders.
-func TestForeignFolder(t *testing.T) {
+// TestUnrelatedSubdirectory checks that Open rejects a directory with unrelated subdirectories, but
+// allows hidden directories and plain files.
+func TestUnrelatedSubdirectory(t *testing.T) {
 	fs := vfs.NewMem()
 	if err := fs.MkdirAll("data/cron.d", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open("data", Options{FS: fs, NodeName: "a"}); err == nil || !strings.Contains(err.Error(), "other folders, such as cron.d") {
-		t.Errorf("a folder with cron.d: %v", err)
+	_, err := Open("data", Options{FS: fs, NodeName: "a"})
+	if want := "other directories, such as cron.d"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want an error with %q", err, want)
 	}
 	if names, err := fs.List("data"); err != nil || len(names) != 1 {
-		t.Errorf("it holds %q, %v", names, err)
+		t.Errorf("got files %q, %v, want only cron.d", names, err)
 	}
 	if err := fs.Rename("data/cron.d", "data/.cron.d"); err != nil {
 		t.Fatal(err)
 	}
-	put(t, fs, "data/peer.key", "")
+	writeFile(t, fs, "data/peer.key", "")
 	mustOpen(t, fs, "a").Close()
 }
 
-// TestClusterFolder: no node makes itself a home among those of a cluster, and the
-// refusal leaves nothing behind.
-func TestClusterFolder(t *testing.T) {
+// TestClusterDirectory checks that Open rejects a directory created by "quipu up" and leaves it
+// unchanged.
+func TestClusterDirectory(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Mkdir(dir+"/n2", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	put(t, vfs.Default, dir+"/n2/NODE", format1)
+	writeFile(t, vfs.Default, dir+"/n2/NODE", format1)
 	_, err := Open(dir, Options{NodeName: "a"})
 	if want := "quipu up --data " + dir; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want an error with %q", err, want)
 	}
 	if names, err := vfs.Default.List(dir); err != nil || !slices.Equal(names, []string{"n2"}) {
-		t.Errorf("the folder holds %v, %v", names, err)
+		t.Errorf("got files %v, %v, want only n2", names, err)
 	}
 }
 
-// TestDiscard: a folder that had NODE has it again as it was, and one that belonged
-// to a cluster stays.
+// TestDiscard checks that Discard restores the original NODE, and that it fails on a directory that
+// already belonged to a cluster.
 func TestDiscard(t *testing.T) {
 	fs := vfs.NewMem()
 	d := mustOpen(t, fs, "a")
@@ -165,31 +167,32 @@ func TestDiscard(t *testing.T) {
 	}
 	before := d.Node()
 	d.Close()
-	d = mustMake(t, fs, "a")
-	put(t, fs, d.State()+"/is", "incomplete")
+	d = mustInit(t, fs, "a")
+	writeFile(t, fs, d.State()+"/marker", "incomplete")
 	if err := d.Discard(); err != nil {
 		t.Fatal(err)
 	}
 	d.Close()
 	d = mustOpen(t, fs, "a")
-	if now := d.Node(); !reflect.DeepEqual(now, before) {
-		t.Errorf("NODE holds %+v, before it was %+v", now, before)
+	if current := d.Node(); !reflect.DeepEqual(current, before) {
+		t.Errorf("NODE: got %+v, want %+v", current, before)
 	}
-	if folders, err := d.folders(); err != nil || len(folders) > 0 {
-		t.Errorf("left are %v, %v", folders, err)
+	if dirs, err := d.managedDirs(); err != nil || len(dirs) > 0 {
+		t.Errorf("got subdirectories %v, %v, want none", dirs, err)
 	}
 	if err := errors.Join(d.Make(ID{1}, 1), d.MarkReady(), d.Close()); err != nil {
 		t.Fatal(err)
 	}
 	d = mustOpen(t, fs, "a")
 	if err := d.Discard(); err == nil || d.New() {
-		t.Errorf("the folder of a cluster was discarded: %v", err)
+		t.Errorf("Discard of a member's directory: got %v and %+v, want an error and no change", err, d.Node())
 	}
 }
 
-// format1 was written by a program that knew only format 1.
+// format1 is a NODE file in format 1.
 const format1 = `quipu-node 1
-{"cluster":"0102030405060708090a0b0c0d0e0f10","raftId":1,"name":"n1","ready":true,"incarnation":"a0a1a2a3a4a5a6a7a8a9aaabacadaeaf","confirmedAt":42,"unconfirmed":["f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0"]}
+{"cluster":"0102030405060708090a0b0c0d0e0f10","raftId":1,"name":"n1","ready":true,` +
+	`"incarnation":"a0a1a2a3a4a5a6a7a8a9aaabacadaeaf","confirmedAt":42,"unconfirmed":["f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0"]}
 crc32c 9c6ab5ce
 `
 
@@ -197,26 +200,26 @@ func TestFormat1(t *testing.T) {
 	fs := vfs.NewMem()
 	fs.MkdirAll("data/wal", 0o755)
 	fs.MkdirAll("data/state", 0o755)
-	put(t, fs, "data/NODE", format1)
-	put(t, fs, "data/wal/x", "log")
-	put(t, fs, "data/state/x", "state")
+	writeFile(t, fs, "data/NODE", format1)
+	writeFile(t, fs, "data/wal/x", "log")
+	writeFile(t, fs, "data/state/x", "state")
 	for range 2 {
 		d := mustOpen(t, fs, "n1")
 		n := d.Node()
 		if d.New() || n.Cluster.String() != "0102030405060708090a0b0c0d0e0f10" || n.ConfirmedAt != 42 || n.Unconfirmed[0][0] != 0xf0 {
-			t.Fatalf("read as %+v", n)
+			t.Fatalf("got %+v, want the values in format1", n)
 		}
-		if get(fs, d.WAL()+"/x") != "log" || get(fs, d.State()+"/x") != "state" {
-			t.Fatal("log or state are gone")
+		if readFile(fs, d.WAL()+"/x") != "log" || readFile(fs, d.State()+"/x") != "state" {
+			t.Fatal("Open removed the log or state")
 		}
-		if _, err := d.Begin(); err != nil { // writes the present format
+		if _, err := d.Begin(); err != nil { // rewrites NODE in the current format
 			t.Fatal(err)
 		}
 		d.Close()
 	}
 }
 
-func put(t *testing.T, fs vfs.FS, name, text string) {
+func writeFile(t *testing.T, fs vfs.FS, name, text string) {
 	t.Helper()
 	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err == nil {
@@ -233,8 +236,8 @@ func put(t *testing.T, fs vfs.FS, name, text string) {
 	}
 }
 
-// get returns a file's text, "" if it is not there.
-func get(fs vfs.FS, name string) string {
+// readFile returns the contents of a file, or "" if it does not exist.
+func readFile(fs vfs.FS, name string) string {
 	f, err := fs.Open(name)
 	if err != nil {
 		return ""
@@ -244,38 +247,40 @@ func get(fs vfs.FS, name string) string {
 	return string(text)
 }
 
+// TestJoinKey checks that the join key survives a restart, is cleared by Init, and is regenerated
+// after an interrupted initialization.
 func TestJoinKey(t *testing.T) {
 	fs := vfs.NewMem()
 	d := mustOpen(t, fs, "a")
 	key := d.Node().JoinKey
 	if !d.New() || key == (ID{}) {
-		t.Fatalf("an empty folder: %+v", d.Node())
+		t.Fatalf("got %+v, want a new directory with a join key", d.Node())
 	}
 	d.Close()
 	d = mustOpen(t, fs, "a")
 	if d.Node().JoinKey != key {
-		t.Fatal("the key changed with a restart")
+		t.Fatalf("after reopening: got join key %s, want %s", d.Node().JoinKey, key)
 	}
 	if err := d.Make(NewID(), 7); err != nil {
 		t.Fatal(err)
 	}
 	if n := d.Node(); n.JoinKey != (ID{}) || n.RaftID != 7 || d.New() {
-		t.Fatalf("made: %+v", n)
+		t.Fatalf("after Init: got %+v, want a cluster, Raft ID 7 and no join key", n)
 	}
 	if err := d.Make(NewID(), 8); err == nil {
-		t.Fatal("made twice")
+		t.Fatal("second Init succeeded, want an error")
 	}
 	d.Close()
-	d = mustOpen(t, fs, "a") // it was not ready
+	d = mustOpen(t, fs, "a") // MarkReady was never called
 	defer d.Close()
 	if n := d.Node(); !d.New() || n.JoinKey == (ID{}) || n.JoinKey == key || n.RaftID != 0 {
-		t.Fatalf("half-made: %+v", n)
+		t.Fatalf("after interrupted initialization: got %+v, want a new directory with a different join key", n)
 	}
 }
 
 func TestSetPeers(t *testing.T) {
 	fs := vfs.NewMem()
-	d := mustMake(t, fs, "a")
+	d := mustInit(t, fs, "a")
 	defer d.Close()
 	if err := d.SetPeers([]string{"b:1", "a:1", "b:1"}, false); err != nil {
 		t.Fatal(err)
@@ -284,29 +289,29 @@ func TestSetPeers(t *testing.T) {
 	if err := d.SetPeers([]string{"a:1", "b:1"}, false); err != nil {
 		t.Fatal(err)
 	}
-	if get(fs, "data/NODE") != "" {
-		t.Fatal("written though nothing changed")
+	if readFile(fs, "data/NODE") != "" {
+		t.Fatal("SetPeers rewrote NODE although the peers did not change")
 	}
 	if err := d.Leave(); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := Read(fs, "data"); err != nil || !slices.Equal(n.Peers, []string{"a:1", "b:1"}) {
-		t.Fatalf("after Leave: %+v, %v", n, err)
+		t.Fatalf("after Leave: got %+v, %v, want peers a:1 and b:1", n, err)
 	}
 	if err := d.SetPeers(make([]string, 1000), false); err != nil {
-		t.Fatal(err) // one address, a thousand times
+		t.Fatal(err) // duplicates do not count toward the limit
 	}
 	if err := d.SetPeers([]string{strings.Repeat("x", 301)}, false); err == nil || !strings.Contains(err.Error(), "limit is 300") {
-		t.Fatalf("a long address: %v", err)
+		t.Fatalf("long address: got %v, want a limit error", err)
 	}
 }
 
-// TestReadOnly: a folder is looked at without a trace, unless it is in use or
-// there is nothing to see.
+// TestReadOnly checks that a read-only Open modifies nothing, takes the lock, and fails on a directory
+// that is empty or in use.
 func TestReadOnly(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := Open(dir, Options{ReadOnly: true}); err == nil {
-		t.Fatal("an empty folder was opened")
+		t.Fatal("read-only Open of an empty directory succeeded, want an error")
 	}
 	d, err := Open(dir, Options{NodeName: "a"})
 	if err != nil {
@@ -323,10 +328,10 @@ func TestReadOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(dir, Options{ReadOnly: true}); err == nil || !strings.Contains(err.Error(), "in use by process") {
-		t.Fatalf("open while it is in use: %v", err)
+		t.Fatalf("read-only Open of a locked directory: got %v, want ErrInUse with a PID", err)
 	}
 	d.Close()
-	if err := os.WriteFile(dir+"/LOCK", []byte("as it was"), 0o644); err != nil {
+	if err := os.WriteFile(dir+"/LOCK", []byte("original text"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	d, err = Open(dir, Options{ReadOnly: true})
@@ -335,16 +340,16 @@ func TestReadOnly(t *testing.T) {
 	}
 	defer d.Close()
 	if n := d.Node(); n.Cluster != (ID{1}) || n.Name != "a" {
-		t.Fatalf("read %+v", n)
+		t.Fatalf("got %+v, want node a of cluster %s", n, ID{1})
 	}
 	if _, err := os.Stat(incoming); err != nil {
-		t.Fatal("an incoming state was removed")
+		t.Fatal("read-only Open removed the incoming state")
 	}
-	if text, _ := os.ReadFile(dir + "/LOCK"); string(text) != "as it was" {
-		t.Fatalf("LOCK was written: %s", text)
+	if text, _ := os.ReadFile(dir + "/LOCK"); string(text) != "original text" {
+		t.Fatalf("LOCK: got %q, want it unchanged", text)
 	}
 	if _, err := Open(dir, Options{NodeName: "a"}); err == nil {
-		t.Fatal("opened while somebody looks at it")
+		t.Fatal("Open succeeded while the directory was open read-only, want an error")
 	}
 }
 
@@ -355,14 +360,14 @@ func TestInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err = Open(dir, Options{NodeName: "a"}); err == nil || !strings.Contains(err.Error(), "in use by process") {
-		t.Fatalf("second open: %v", err)
+		t.Fatalf("second Open: got %v, want ErrInUse with a PID", err)
 	}
-	// Somebody takes LOCK for a leftover.
+	// The directory stays locked even if an operator deletes LOCK.
 	if err := os.Remove(dir + "/LOCK"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err = Open(dir, Options{NodeName: "a"}); err == nil || !strings.Contains(err.Error(), "in use by another process") {
-		t.Fatalf("second open without LOCK: %v", err)
+		t.Fatalf("second Open without LOCK: got %v, want ErrInUse", err)
 	}
 	d.Close()
 	d, err = Open(dir, Options{NodeName: "a"})
@@ -371,7 +376,7 @@ func TestInUse(t *testing.T) {
 	}
 	d.Close()
 	if text, err := os.ReadFile(dir + "/LOCK"); err != nil || len(text) > 0 {
-		t.Fatalf("LOCK still names %q, %v", text, err)
+		t.Fatalf("LOCK after Close: got %q, %v, want an empty file", text, err)
 	}
 }
 
@@ -384,12 +389,12 @@ func FuzzDecodeNode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := encodeNode(n)
+		encoded, err := encodeNode(n)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := decodeNode(again); err != nil {
-			t.Fatalf("own encoding refused: %v", err)
+		if _, err := decodeNode(encoded); err != nil {
+			t.Fatalf("decode after re-encoding: %v", err)
 		}
 	})
 }

@@ -8,4 +8,4 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-func lockFolder(fsys vfs.FS, path string, _, _ bool) (io.Closer, error) { return fsys.Lock(path) }
+func lockDir(fsys vfs.FS, path string, _, _ bool) (io.Closer, error) { return fsys.Lock(path) }

@@ -16,52 +16,50 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// lockFolder takes the folder's lock. On the machine's own file system it is
-// flock(2), which the kernel gives back when the process ends in whatever way:
-// on the folder itself, and on the file LOCK, whose text names the holder.
-// Either would do, but some network file systems lock no folders, and a file can
-// be removed by somebody who takes it for a leftover.
-func lockFolder(fsys vfs.FS, path string, real, readOnly bool) (io.Closer, error) {
-	if !real {
+// lockDir locks the directory that contains the lock file at path. On the operating system's file
+// system it uses flock(2), which the kernel releases however the process exits. It locks both the
+// directory and the file, because some network file systems cannot lock directories and an operator
+// may delete a lock file that looks stale.
+func lockDir(fsys vfs.FS, path string, osFS, readOnly bool) (io.Closer, error) {
+	if !osFS {
 		return fsys.Lock(path)
 	}
-	folder, err := os.Open(filepath.Dir(path))
+	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return nil, err
 	}
-	err = flock(folder)
+	err = flock(dir)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		holder, _ := os.ReadFile(path)
-		folder.Close()
-		return nil, inUse(holder)
+		dir.Close()
+		return nil, inUseError(holder)
 	}
-	file, err := lockHolder(path, readOnly)
+	file, err := acquireLockFile(path, readOnly)
 	if errors.Is(err, fs.ErrNotExist) && readOnly {
-		return folder, nil
+		return dir, nil
 	}
 	if err != nil {
-		folder.Close()
+		dir.Close()
 		return nil, err
 	}
-	return lock{folder, file, readOnly}, nil
+	return lock{dir, file, readOnly}, nil
 }
 
-// lock is both files; closing them gives their locks back.
+// lock holds the two locked descriptors. Closing them releases the locks.
 type lock struct {
-	folder, file *os.File
-	readOnly     bool
+	dir, file *os.File
+	readOnly  bool
 }
 
 func (l lock) Close() error {
 	if !l.readOnly {
-		l.file.Truncate(0) // whoever comes next may be refused because of another
+		l.file.Truncate(0) // so that a later ErrInUse does not blame this process
 	}
-	return errors.Join(l.file.Close(), l.folder.Close())
+	return errors.Join(l.file.Close(), l.dir.Close())
 }
 
-// lockHolder locks the file and, unless it is only read, writes into it who
-// holds the folder.
-func lockHolder(path string, readOnly bool) (*os.File, error) {
+// acquireLockFile locks the file at path and, unless readOnly is set, writes the PID and time to it.
+func acquireLockFile(path string, readOnly bool) (*os.File, error) {
 	flags := os.O_RDWR | os.O_CREATE
 	if readOnly {
 		flags = os.O_RDONLY
@@ -74,11 +72,11 @@ func lockHolder(path string, readOnly bool) (*os.File, error) {
 		holder, _ := io.ReadAll(io.LimitReader(f, 256))
 		f.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, inUse(holder)
+			return nil, inUseError(holder)
 		}
 		return nil, fmt.Errorf("lock: %w", err)
 	}
-	// The text is a courtesy: a full disk must not keep the node from starting.
+	// The text is informational. Ignore errors, so that the node can start on a full disk.
 	if !readOnly && f.Truncate(0) == nil {
 		fmt.Fprintf(f, "process %d, started %s\n", os.Getpid(), time.Now().UTC().Format(time.RFC3339))
 	}
@@ -94,10 +92,10 @@ func flock(f *os.File) error {
 	}
 }
 
-func inUse(holder []byte) error {
-	who := strings.TrimSpace(string(holder))
-	if who == "" {
-		who = "another process"
+func inUseError(holder []byte) error {
+	process := strings.TrimSpace(string(holder))
+	if process == "" {
+		process = "another process"
 	}
-	return fmt.Errorf("%w by %s: stop that process, or use another folder", ErrInUse, who)
+	return fmt.Errorf("%w by %s: stop that process, or use another directory", ErrInUse, process)
 }

@@ -14,14 +14,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Format is the version of NODE that this program writes; older ones it reads.
-// Format 1 knew only folders of a cluster, whose state lay in "state".
+// Format is the version of NODE that this package writes. Older versions can still be read. In format
+// 1, a directory always belonged to a cluster and kept its state in "state".
 const Format = 2
 
-// ID is a random 16-byte identity: of a cluster, or of an incarnation.
+// ID is a random 16-byte identifier of a cluster, an incarnation or a join request.
 type ID [16]byte
 
-// NewID draws an ID.
+// NewID returns a random ID.
 func NewID() ID {
 	var id ID
 	rand.Read(id[:]) // never fails (crypto/rand)
@@ -37,73 +37,73 @@ func (id ID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (id *ID) UnmarshalText(text []byte) error {
 	if len(text) != 2*len(id) {
-		return fmt.Errorf("id has %d characters, want %d", len(text), 2*len(id))
+		return fmt.Errorf("ID has %d characters, want %d", len(text), 2*len(id))
 	}
 	_, err := hex.Decode(id[:], text)
 	return err
 }
 
-// Node is what NODE holds.
+// Node is the content of the NODE file.
 type Node struct {
-	// Cluster is zero while the folder belongs to none; so is then all but
-	// Name, Peers, JoinKey and Restoring.
+	// Cluster is zero if the directory belongs to no cluster. In that case only Name, Peers, JoinKey
+	// and Restoring may be set.
 	Cluster ID     `json:"cluster"`
 	RaftID  uint64 `json:"raftId"`
 	Name    string `json:"name"`
-	// Ready says that log and state have been made.
+	// Ready is set once the log and state are initialized.
 	Ready bool `json:"ready"`
-	// Restoring says that counters of another folder are being brought here: until
-	// Ready nothing but Options.Restore may go on with it.
+	// Restoring is set while a restore is in progress. See Options.Restore.
 	Restoring bool `json:"restoring,omitempty"`
-	// Incarnation is the last one whose beginning was seen applied, at log
-	// index ConfirmedAt; zero if there was none.
+	// Incarnation is the last incarnation whose start entry this node saw applied, and ConfirmedAt is
+	// that entry's index. Both are zero if there is none.
 	Incarnation ID     `json:"incarnation"`
 	ConfirmedAt uint64 `json:"confirmedAt"`
-	// Unconfirmed are the incarnations begun since: the entry that begins them
-	// may or may not be in the log.
+	// Unconfirmed lists the incarnations started since then. Their start entries may or may not be in
+	// the log.
 	Unconfirmed []ID `json:"unconfirmed"`
-	// Peers are the addresses of other members, as last known.
+	// Peers holds the last known addresses of the other members.
 	Peers []string `json:"peers,omitempty"`
-	// Needed says, as last known, that the other members are no majority without this one's vote.
+	// NeededForQuorum is set if, in the last known membership, the other members cannot form a quorum
+	// without this node.
 	Needed bool `json:"needed,omitempty"`
-	// JoinKey marks the request to join a cluster, so that a repeated one is
-	// recognised; zero once the folder belongs to one.
+	// JoinKey identifies the node's join request, so that the cluster recognizes retries. It is zero
+	// once the directory belongs to a cluster.
 	JoinKey ID `json:"joinKey,omitzero"`
-	// StateFolder is where the state lies; "" is "state".
+	// StateDir is the name of the current state directory. Empty means "state".
 	StateFolder string `json:"stateFolder,omitempty"`
-	// LogRestart is where the log must go on since the state was replaced; nil
-	// if it does.
-	LogRestart *LogPoint `json:"logRestart,omitempty"`
+	// LogRestart is the position at which the log must restart because the state was replaced. It is
+	// nil if no restart is pending.
+	LogRestart *LogPosition `json:"logRestart,omitempty"`
 }
 
-// LogPoint is a place in the log.
-type LogPoint struct {
+// LogPosition identifies a log entry.
+type LogPosition struct {
 	Index uint64 `json:"index"`
 	Term  uint64 `json:"term"`
 }
 
-// State folders are "state", "state-2", "state-3" and so on: an incoming state
-// takes the number after that of the state in use.
-func stateFolder(number uint64) string {
+// stateDirName returns the name of the state directory with the given number: "state", "state-2",
+// "state-3" and so on. An incoming state gets the current number plus one.
+func stateDirName(number uint64) string {
 	if number <= 1 {
 		return stateDir
 	}
 	return fmt.Sprintf("%s-%d", stateDir, number)
 }
 
-// stateNumber returns the number of a state folder, 0 if the name is of none.
+// stateNumber is the inverse of stateDirName. It returns 0 if name is not a state directory.
 func stateNumber(name string) uint64 {
 	if name == stateDir {
 		return 1
 	}
 	n, err := strconv.ParseUint(strings.TrimPrefix(name, stateDir+"-"), 10, 64)
-	if err != nil || n < 2 || stateFolder(n) != name {
+	if err != nil || n < 2 || stateDirName(n) != name {
 		return 0
 	}
 	return n
 }
 
-// NODE is three lines, so that a person can read it:
+// nodeMagic starts the NODE file, which consists of three human-readable lines:
 //
 //	quipu-node <format>
 //	<JSON of Node, one line>
@@ -121,8 +121,7 @@ func encodeNode(n Node) ([]byte, error) {
 	return fmt.Appendf(nil, "%scrc32c %08x\n", text, crc32.Checksum([]byte(text), castagnoli)), nil
 }
 
-// maxNodeBytes bounds NODE: names, ids of maxUnconfirmed starts and maxPeers
-// addresses fit.
+// maxNodeBytes limits the size of NODE. It is enough for maxUnconfirmed IDs and maxPeers addresses.
 const maxNodeBytes = 1 << 18
 
 func readNode(fsys vfs.FS, path string) (Node, error) {
@@ -138,40 +137,40 @@ func readNode(fsys vfs.FS, path string) (Node, error) {
 	return decodeNode(data)
 }
 
-// ErrDamaged: NODE is not what was written.
-var ErrDamaged = errors.New("damaged")
+// ErrCorrupt means that NODE is malformed or fails its checksum.
+var ErrDamaged = errors.New("corrupt")
 
 func decodeNode(data []byte) (Node, error) {
-	const remedy = "restore NODE from a copy, or start with an empty folder"
+	const remedy = "restore NODE from a copy, or start with an empty directory"
 	text := string(data)
 	var format int
 	if _, err := fmt.Sscanf(text, nodeMagic+"%d\n", &format); err != nil {
-		return Node{}, fmt.Errorf("NODE is %w: it does not begin with %q: %s", ErrDamaged, nodeMagic, remedy)
+		return Node{}, fmt.Errorf("NODE is %w: missing prefix %q: %s", ErrDamaged, nodeMagic, remedy)
 	}
 	if format > Format {
-		return Node{}, fmt.Errorf("NODE has format %d, this program knows up to %d: use the newer program that wrote it", format, Format)
+		return Node{}, fmt.Errorf("NODE has format %d, but this version supports up to %d: upgrade Quipu", format, Format)
 	}
-	at := strings.LastIndex(strings.TrimSuffix(text, "\n"), "\n") + 1
+	lastLine := strings.LastIndex(strings.TrimSuffix(text, "\n"), "\n") + 1
 	var sum uint32
-	if _, err := fmt.Sscanf(text[at:], "crc32c %08x\n", &sum); err != nil || sum != crc32.Checksum(data[:at], castagnoli) {
-		return Node{}, fmt.Errorf("NODE is %w: its checksum does not match: %s", ErrDamaged, remedy)
+	if _, err := fmt.Sscanf(text[lastLine:], "crc32c %08x\n", &sum); err != nil || sum != crc32.Checksum(data[:lastLine], castagnoli) {
+		return Node{}, fmt.Errorf("NODE is %w: checksum mismatch: %s", ErrDamaged, remedy)
 	}
-	lines := strings.SplitN(text[:at], "\n", 3)
+	lines := strings.SplitN(text[:lastLine], "\n", 3)
 	var n Node
 	if err := json.Unmarshal([]byte(lines[1]), &n); err != nil {
 		return Node{}, fmt.Errorf("NODE is %w: %w: %s", ErrDamaged, err, remedy)
 	}
 	if n.StateFolder != "" && stateNumber(n.StateFolder) == 0 {
-		return Node{}, fmt.Errorf("NODE is %w: %q is no folder of a state: %s", ErrDamaged, n.StateFolder, remedy)
+		return Node{}, fmt.Errorf("NODE is %w: invalid state directory %q: %s", ErrDamaged, n.StateFolder, remedy)
 	}
 	return n, nil
 }
 
-// Read returns what NODE of a folder holds, without locking it.
+// Read returns the contents of NODE in the data directory at path, without taking the lock.
 func Read(fsys vfs.FS, path string) (Node, error) {
 	n, err := readNode(fsys, fsys.PathJoin(path, nodeFile))
 	if err != nil {
-		return Node{}, fmt.Errorf("data folder %s: %w", path, err)
+		return Node{}, fmt.Errorf("data directory %s: %w", path, err)
 	}
 	return n, nil
 }
