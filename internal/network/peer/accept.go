@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"github.com/cenkalti/backoff/v5"
 	"io"
 	"net"
 	"slices"
@@ -12,47 +13,47 @@ import (
 )
 
 const (
-	// maxHandshakes bounds the connections whose other side has not yet proved
-	// itself. When there is one more, the oldest is closed: an honest one takes
-	// milliseconds.
+	// maxHandshakes limits unauthenticated connections. At the limit the oldest is closed, since a
+	// legitimate handshake takes only milliseconds.
 	maxHandshakes = 64
-	// maxSenders bounds the peers that send to this node.
+	// maxSenders limits the number of peers that send to this node.
 	maxSenders = 64
-	// maxCalls bounds the calls that are answered at a time.
+	// maxCalls limits the number of calls handled concurrently.
 	maxCalls = 64
-	// maxAccepted bounds all of them together.
+	// maxAccepted limits the total number of inbound connections.
 	maxAccepted = maxHandshakes + maxSenders + maxCalls
-	// maxReasonBytes bounds the text of a refusal.
+	// maxReasonBytes limits the error text sent in a rejection.
 	maxReasonBytes = 4 << 10
-	// complaintPause: a stranger on the port must not fill the log.
-	complaintPause = 10 * time.Second
+	// warningInterval is the minimum time between warnings, so that bad clients cannot flood the log.
+	warningInterval = 10 * time.Second
+	// maxAcceptBackoff limits the delay before retrying a failed Accept.
+	maxAcceptBackoff = time.Second
 )
 
-// gate holds the connections that others have opened. Its fields are guarded by
-// the transport's lock.
-type gate struct {
-	accepted map[net.Conn]struct{} // all of them
-	waiting  []net.Conn            // not yet proved, oldest first
-	senders  map[uint64]*sender
-	calls    int
+// inbound tracks the accepted connections. Its fields are guarded by Transport.mu.
+type inbound struct {
+	accepted    map[net.Conn]struct{} // all open connections
+	handshaking []net.Conn            // not yet authenticated, oldest first
+	senders     map[uint64]*sender
+	calls       int
 
-	complained time.Time
-	unsaid     int // complaints since
+	lastWarning time.Time
+	suppressed  int // warnings dropped since lastWarning
 }
 
-// sender is a peer's connection, from which messages are received.
+// sender is an inbound connection on which a peer sends messages.
 type sender struct {
 	conn  net.Conn
-	tally *tally
-	ended chan struct{}
+	stats *peerStats
+	done  chan struct{}
 }
 
-func newGate() gate {
-	return gate{accepted: make(map[net.Conn]struct{}), senders: make(map[uint64]*sender)}
+func newInbound() inbound {
+	return inbound{accepted: make(map[net.Conn]struct{}), senders: make(map[uint64]*sender)}
 }
 
-func (t *Transport) accept() {
-	pause := firstPause
+func (t *Transport) acceptLoop() {
+	retry := backoff.ExponentialBackOff{InitialInterval: minBackoff, Multiplier: 2, MaxInterval: maxAcceptBackoff}
 	for {
 		conn, err := t.listener.Accept()
 		if t.ctx.Err() != nil {
@@ -61,18 +62,17 @@ func (t *Transport) accept() {
 			}
 			return
 		}
-		if err != nil { // no descriptors are left, mostly
-			t.complain("no connection can be accepted", err)
-			sleep(t.ctx, pause)
-			pause = min(2*pause, refusedPause)
+		if err != nil { // usually out of file descriptors
+			t.warnThrottled("failed to accept peer connection", "error", err)
+			sleep(t.ctx, retry.NextBackOff())
 			continue
 		}
-		pause = firstPause
+		retry.Reset()
 		if t.admit(conn) {
 			t.tasks.Go(func() {
-				defer t.forget(conn)
-				if err := t.receive(conn); err != nil && t.ctx.Err() == nil {
-					t.complain("closed a connection from "+conn.RemoteAddr().String(), err)
+				defer t.closeConn(conn)
+				if err := t.serveConn(conn); err != nil && t.ctx.Err() == nil {
+					t.warnThrottled("inbound peer connection failed", "addr", conn.RemoteAddr().String(), "error", err)
 				}
 			})
 		}
@@ -85,33 +85,35 @@ func sleep(ctx context.Context, d time.Duration) {
 	<-ctx.Done()
 }
 
+// admit registers a new connection. It closes the connection and returns false if the transport is
+// closed or at its limit.
 func (t *Transport) admit(conn net.Conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.waiting) == maxHandshakes {
-		t.waiting[0].Close()
-		delete(t.accepted, t.waiting[0])
-		t.waiting = slices.Delete(t.waiting, 0, 1)
+	if len(t.handshaking) == maxHandshakes {
+		t.handshaking[0].Close()
+		delete(t.accepted, t.handshaking[0])
+		t.handshaking = slices.Delete(t.handshaking, 0, 1)
 	}
 	if t.closed || len(t.accepted) == maxAccepted {
 		conn.Close()
 		return false
 	}
-	t.waiting = append(t.waiting, conn)
+	t.handshaking = append(t.handshaking, conn)
 	t.accepted[conn] = struct{}{}
 	return true
 }
 
-// proved takes a connection off the list of those that may be closed for others.
-func (t *Transport) proved(conn net.Conn) {
+// endHandshake removes conn from the connections that admit may evict.
+func (t *Transport) endHandshake(conn net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.waiting = slices.DeleteFunc(t.waiting, func(c net.Conn) bool { return c == conn })
+	t.handshaking = slices.DeleteFunc(t.handshaking, func(c net.Conn) bool { return c == conn })
 }
 
-func (t *Transport) forget(conn net.Conn) {
+func (t *Transport) closeConn(conn net.Conn) {
 	conn.Close()
-	t.proved(conn)
+	t.endHandshake(conn)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.accepted, conn)
@@ -125,51 +127,51 @@ func (t *Transport) closeAccepted() {
 	}
 }
 
-// complain logs what is wrong on the port, but seldom.
-func (t *Transport) complain(what string, err error) {
+// warnThrottled logs a warning, at most once per warningInterval.
+func (t *Transport) warnThrottled(msg string, args ...any) {
 	t.mu.Lock()
-	unsaid := t.unsaid
-	quiet := time.Since(t.complained) < complaintPause
-	if quiet {
-		t.unsaid++
+	suppressed := t.suppressed
+	throttled := time.Since(t.lastWarning) < warningInterval
+	if throttled {
+		t.suppressed++
 	} else {
-		t.complained, t.unsaid = time.Now(), 0
+		t.lastWarning, t.suppressed = time.Now(), 0
 	}
 	t.mu.Unlock()
-	if !quiet {
-		t.Logger.Warn("peer port: "+what, "err", err, "unsaid", unsaid)
+	if !throttled {
+		t.Logger.Warn(msg, append(args, "suppressed", suppressed)...)
 	}
 }
 
-// receive serves a connection that another node, or a stranger, has opened.
-func (t *Transport) receive(conn net.Conn) error {
+// serveConn authenticates an inbound connection and serves it as a message stream or a call.
+func (t *Transport) serveConn(conn net.Conn) error {
 	conn.SetDeadline(time.Now().Add(t.HandshakeTimeout))
-	tune(conn, t.WriteTimeout)
-	s, err := t.verify(conn)
+	tuneSocket(conn, t.WriteTimeout)
+	s, err := t.authenticateInbound(conn)
 	switch {
-	case err == io.EOF: // somebody looked whether the port is open
+	case err == io.EOF: // a port probe, such as a TCP health check
 		return nil
 	case err != nil:
 		return fmt.Errorf("handshake: %w", err)
 	}
-	t.proved(conn)
-	kind, first, err := s.in.next(MaxRequestBytes)
+	t.endHandshake(conn)
+	kind, payload, err := s.in.next(MaxRequestBytes)
 	if err != nil {
 		return err
 	}
 	switch kind {
 	case kindHello:
-		return t.receiveMessages(s, first)
+		return t.receiveMessages(s, payload)
 	case kindRequest:
-		return t.answer(s, first)
+		return t.serveCall(s, payload)
 	}
-	return fmt.Errorf("unknown request %d", kind)
+	return fmt.Errorf("first frame has unknown kind %d", kind)
 }
 
-func (t *Transport) verify(conn net.Conn) (*session, error) {
-	if t.server != nil {
+func (t *Transport) authenticateInbound(conn net.Conn) (*session, error) {
+	if t.serverTLS != nil {
 		var err error
-		if conn, err = startTLS(tls.Server(&records{Conn: conn}, t.server)); err != nil {
+		if conn, err = startTLS(tls.Server(&tlsBuffer{Conn: conn}, t.serverTLS)); err != nil {
 			return nil, err
 		}
 	}
@@ -178,42 +180,42 @@ func (t *Transport) verify(conn net.Conn) (*session, error) {
 
 func (t *Transport) receiveMessages(s *session, hello []byte) error {
 	if len(hello) > MaxHelloBytes {
-		return refuse(s, fmt.Errorf("the hello has %d bytes, the limit is %d", len(hello), MaxHelloBytes))
+		return rejectHello(s, fmt.Errorf("hello has %d bytes, the limit is %d", len(hello), MaxHelloBytes))
 	}
 	from, err := t.handler.Greet(hello)
 	if err != nil {
-		return refuse(s, err)
+		return rejectHello(s, err)
 	}
-	me := &sender{conn: s.conn, ended: make(chan struct{})}
-	if err := t.enter(from, me); err != nil {
+	source := &sender{conn: s.conn, done: make(chan struct{})}
+	if err := t.registerSender(from, source); err != nil {
 		return err
 	}
-	defer t.leave(from, me)
+	defer t.unregisterSender(from, source)
 	if err := s.write(kindAccepted, nil); err != nil {
 		return err
 	}
-	s.noDeadline()
-	if l := find(*t.peers.Load(), from); l != nil {
-		l.heard()
+	s.clearDeadline()
+	if l := findLink(*t.peers.Load(), from); l != nil {
+		l.retryNow()
 	}
 	for {
 		kind, payload, err := s.in.next(MaxMessageBytes)
 		if err != nil {
-			if errors.Is(err, errDamaged) || errors.Is(err, errTooLarge) {
+			if errors.Is(err, errCorrupt) || errors.Is(err, errTooLarge) {
 				return err
 			}
-			return nil // the peer, or this node, has closed or lost it
+			return nil // an ordinary disconnect
 		}
-		me.tally.received(len(payload))
+		source.stats.recordReceive(len(payload))
 		t.handler.Receive(from, kind, payload, s.in.more())
 	}
 }
 
-func refuse(s *session, reason error) error {
-	if err := s.write(kindRefused, reasonText(reason)); err != nil {
+func rejectHello(s *session, reason error) error {
+	if err := s.write(kindRejected, reasonText(reason)); err != nil {
 		return err
 	}
-	return fmt.Errorf("refused: %w", reason)
+	return fmt.Errorf("hello rejected: %w", reason)
 }
 
 func reasonText(reason error) []byte {
@@ -221,43 +223,43 @@ func reasonText(reason error) []byte {
 	return []byte(text[:min(len(text), maxReasonBytes)])
 }
 
-// enter makes s the only connection from which messages of the peer are
-// received. A former one is closed; if its last message is still being worked
-// on for long, the new one fails, and the peer tries again.
-func (t *Transport) enter(from uint64, s *sender) error {
+// registerSender makes s the peer's only inbound message connection. It closes any previous connection
+// and waits for its Receive call to return. If that takes longer than HandshakeTimeout, registerSender
+// fails and the peer redials.
+func (t *Transport) registerSender(from uint64, s *sender) error {
 	timeout := time.NewTimer(t.HandshakeTimeout)
 	defer timeout.Stop()
 	for {
 		t.mu.Lock()
-		former := t.senders[from]
-		if former == nil {
+		previous := t.senders[from]
+		if previous == nil {
 			defer t.mu.Unlock()
 			if len(t.senders) == maxSenders {
-				return fmt.Errorf("%d nodes send to this one already", maxSenders)
+				return fmt.Errorf("too many connected peers: the limit is %d", maxSenders)
 			}
-			if l := find(*t.peers.Load(), from); l != nil {
-				s.tally = l.tally
+			if l := findLink(*t.peers.Load(), from); l != nil {
+				s.stats = l.stats
 			} else {
-				s.tally = new(tally)
+				s.stats = new(peerStats)
 			}
 			t.senders[from] = s
 			return nil
 		}
 		t.mu.Unlock()
-		former.conn.Close()
+		previous.conn.Close()
 		select {
-		case <-former.ended:
+		case <-previous.done:
 		case <-timeout.C:
-			return fmt.Errorf("node %d has connected anew while its last message is worked on", from)
+			return fmt.Errorf("node %d reconnected while its previous message is still being handled", from)
 		case <-t.ctx.Done():
 			return t.ctx.Err()
 		}
 	}
 }
 
-func (t *Transport) leave(from uint64, s *sender) {
+func (t *Transport) unregisterSender(from uint64, s *sender) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.senders, from)
-	close(s.ended)
+	close(s.done)
 }

@@ -8,33 +8,31 @@ import (
 )
 
 var (
-	// ErrNotSent: the other node did not get the request. It can be sent again,
-	// or to another node.
-	ErrNotSent = errors.New("the request was not sent")
-	// ErrNoAnswer: the request was sent and no answer came, so whether it took
-	// effect is unknown.
-	ErrNoAnswer = errors.New("no answer came")
+	// ErrNotSent means that the remote node did not process the request. It is safe to retry on any
+	// node.
+	ErrNotSent = errors.New("request not sent")
+	// ErrNoResponse means that the request was sent but no response arrived. Its outcome is unknown.
+	ErrNoResponse = errors.New("no response")
 )
 
-// callTimeout bounds a call on both sides, whatever the context says.
+// callTimeout limits a call on both sides, even if the context has no deadline.
 const callTimeout = time.Minute
 
-// AnswerError is the error with which the other node answered.
-type AnswerError string
+// RemoteError is the text of an error returned by the remote node's Handler.
+type RemoteError string
 
-func (e AnswerError) Error() string { return string(e) }
+func (e RemoteError) Error() string { return string(e) }
 
-// Call sends one request to the node at an address and returns its answer.
-// Errors are ErrNotSent, ErrNoAnswer or an AnswerError. The request is bounded by
-// MaxRequestBytes, the answer by MaxMessageBytes, the time by the context and a
-// minute.
+// Call sends a request of at most MaxRequestBytes to the node at addr and returns a response of at
+// most MaxMessageBytes. It gives up when ctx is done or after one minute. An error is a RemoteError,
+// or wraps ErrNotSent or ErrNoResponse.
 func (t *Transport) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
 	return t.call(ctx, addr, request)
 }
 
-// Call is Transport.Call for programs that are no node.
+// Call is like Transport.Call, for programs that do not listen for peers.
 func Call(ctx context.Context, cfg Config, addr string, request []byte) ([]byte, error) {
-	s, err := cfg.complete()
+	s, err := cfg.resolve()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
@@ -43,45 +41,46 @@ func Call(ctx context.Context, cfg Config, addr string, request []byte) ([]byte,
 
 func (s *settings) call(ctx context.Context, addr string, request []byte) ([]byte, error) {
 	if len(request) > MaxRequestBytes {
-		return nil, fmt.Errorf("%w: it has %d bytes, the limit is %d", ErrNotSent, len(request), MaxRequestBytes)
+		return nil, fmt.Errorf("%w: request has %d bytes, the limit is %d", ErrNotSent, len(request), MaxRequestBytes)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	c, err := s.dial(ctx, addr)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrNotSent, because(ctx, err))
+		return nil, fmt.Errorf("%w: %w", ErrNotSent, contextCauseOr(ctx, err))
 	}
 	defer c.conn.Close()
 	stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 	defer stop()
-	// A frame of which a part is missing is never acted on.
+	// A failed write counts as not sent, because the receiver ignores incomplete frames.
 	if err := c.write(kindRequest, request); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrNotSent, because(ctx, err))
+		return nil, fmt.Errorf("%w: %w", ErrNotSent, contextCauseOr(ctx, err))
 	}
-	c.noDeadline()
-	kind, answer, err := c.in.next(MaxMessageBytes)
+	c.clearDeadline()
+	kind, response, err := c.in.next(MaxMessageBytes)
 	if err != nil {
-		return nil, fmt.Errorf("%w from %s: %w", ErrNoAnswer, addr, because(ctx, err))
+		return nil, fmt.Errorf("%w from %s: %w", ErrNoResponse, addr, contextCauseOr(ctx, err))
 	}
 	switch kind {
 	case kindAccepted:
-		return answer, nil
+		return response, nil
 	case kindBusy:
-		return nil, fmt.Errorf("%w: %s answers too many others just now", ErrNotSent, addr)
+		return nil, fmt.Errorf("%w: %s is handling too many calls", ErrNotSent, addr)
 	}
-	return nil, AnswerError(answer)
+	return nil, RemoteError(response)
 }
 
-// because prefers the reason why the context ended to what followed from it.
-func because(ctx context.Context, err error) error {
+// contextCauseOr returns the cause of ctx if it is done, and err otherwise. An I/O error after
+// cancellation is only a symptom.
+func contextCauseOr(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	return err
 }
 
-// answer answers one request.
-func (t *Transport) answer(s *session, request []byte) error {
+// serveCall passes a request to the Handler and writes the response.
+func (t *Transport) serveCall(s *session, request []byte) error {
 	t.mu.Lock()
 	full := t.calls == maxCalls
 	if !full {
@@ -96,26 +95,26 @@ func (t *Transport) answer(s *session, request []byte) error {
 		defer t.mu.Unlock()
 		t.calls--
 	}()
-	s.noDeadline()
-	// The caller sends nothing more: reading finds that it has gone.
+	s.clearDeadline()
+	// The caller sends nothing more, so a read returns only when it disconnects.
 	ctx, cancel := context.WithTimeout(t.ctx, callTimeout)
-	watched := make(chan struct{})
+	readerDone := make(chan struct{})
 	go func() {
-		defer close(watched)
+		defer close(readerDone)
 		defer cancel()
 		s.in.next(0)
 	}()
-	defer func() { s.conn.Close(); <-watched }()
-	reply, err := t.handler.Answer(ctx, request)
+	defer func() { s.conn.Close(); <-readerDone }()
+	response, err := t.handler.Answer(ctx, request)
 	if err != nil && ctx.Err() != nil {
-		return nil // what became of it is unknown, which is what no answer means
+		return nil // the outcome is unknown, which the caller infers from the missing response
 	}
-	s.conn.SetWriteDeadline(t.writeDeadline(len(reply)))
-	if err == nil && len(reply) > MaxMessageBytes {
-		err = fmt.Errorf("the answer has %d bytes, the limit is %d", len(reply), MaxMessageBytes)
+	s.conn.SetWriteDeadline(t.writeDeadline(len(response)))
+	if err == nil && len(response) > MaxMessageBytes {
+		err = fmt.Errorf("response has %d bytes, the limit is %d", len(response), MaxMessageBytes)
 	}
 	if err != nil {
-		return s.write(kindRefused, reasonText(err))
+		return s.write(kindRejected, reasonText(err))
 	}
-	return s.write(kindAccepted, reply)
+	return s.write(kindAccepted, response)
 }

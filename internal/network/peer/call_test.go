@@ -10,94 +10,96 @@ import (
 )
 
 func TestCall(t *testing.T) {
-	for name, cfg := range securities(t) {
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			n := listen(t, 1, cfg)
-			n.answer = func(_ context.Context, request []byte) ([]byte, error) {
+			n.onCall = func(_ context.Context, request []byte) ([]byte, error) {
 				switch {
-				case string(request) == "no":
-					return nil, errors.New("not today")
-				case string(request) == "much":
+				case string(request) == "fail":
+					return nil, errors.New("handler failed")
+				case string(request) == "largest":
 					return bytes.Repeat([]byte{'x'}, MaxMessageBytes), nil
-				case string(request) == "too much":
+				case string(request) == "oversized":
 					return make([]byte, MaxMessageBytes+1), nil
 				}
-				return append([]byte("you said "), request...), nil
+				return append([]byte("echo "), request...), nil
 			}
 			n.serve()
 			ctx := context.Background()
 			call := func(request string) (string, error) {
-				reply, err := Call(ctx, cfg, n.Addr(), []byte(request))
-				return string(reply), err
+				response, err := Call(ctx, cfg, n.Addr(), []byte(request))
+				return string(response), err
 			}
-			for _, request := range []string{"yes", "", strings.Repeat("x", MaxRequestBytes)} {
-				if reply, err := call(request); err != nil || reply != "you said "+request {
-					t.Errorf("%.10q: %.20q, %v", request, reply, err)
+			for _, request := range []string{"ping", "", strings.Repeat("x", MaxRequestBytes)} {
+				if response, err := call(request); err != nil || response != "echo "+request {
+					t.Errorf("Call(%.10q): got %.20q, %v, want an echo", request, response, err)
 				}
 			}
-			if _, err := call("no"); err != AnswerError("not today") {
-				t.Errorf("error: %v", err)
+			if _, err := call("fail"); err != RemoteError("handler failed") {
+				t.Errorf("failing handler: got %v, want its error as a RemoteError", err)
 			}
-			if reply, err := call("much"); err != nil || len(reply) != MaxMessageBytes {
-				t.Errorf("the largest answer: %d bytes, %v", len(reply), err)
+			if response, err := call("largest"); err != nil || len(response) != MaxMessageBytes {
+				t.Errorf("largest response: got %d bytes, %v, want %d bytes", len(response), err, MaxMessageBytes)
 			}
-			var answer AnswerError
-			if _, err := call("too much"); !errors.As(err, &answer) {
-				t.Errorf("one above it: %v", err)
+			var remoteErr RemoteError
+			if _, err := call("oversized"); !errors.As(err, &remoteErr) {
+				t.Errorf("oversized response: got %v, want a RemoteError", err)
 			}
 			if _, err := call(strings.Repeat("x", MaxRequestBytes+1)); !errors.Is(err, ErrNotSent) {
-				t.Errorf("one above the largest request: %v", err)
+				t.Errorf("oversized request: got %v, want ErrNotSent", err)
 			}
-			if reply, err := n.Call(ctx, n.Addr(), []byte("me")); err != nil || string(reply) != "you said me" {
-				t.Errorf("a node's own call: %q, %v", reply, err)
+			if response, err := n.Call(ctx, n.Addr(), []byte("self")); err != nil || string(response) != "echo self" {
+				t.Errorf("Transport.Call: got %q, %v, want an echo", response, err)
 			}
 		})
 	}
 }
 
-// TestCallFails tells a request that was not sent from one without an answer.
-func TestCallFails(t *testing.T) {
+// TestCallErrors checks that Call distinguishes a request that was not sent from a request whose
+// outcome is unknown.
+func TestCallErrors(t *testing.T) {
 	n := listen(t, 1, Config{})
-	asked, ended := make(chan struct{}, maxCalls), make(chan struct{}, maxCalls)
-	n.answer = func(ctx context.Context, _ []byte) ([]byte, error) {
-		asked <- struct{}{}
+	started, canceled := make(chan struct{}, maxCalls), make(chan struct{}, maxCalls)
+	n.onCall = func(ctx context.Context, _ []byte) ([]byte, error) {
+		started <- struct{}{}
 		<-ctx.Done()
-		ended <- struct{}{}
+		canceled <- struct{}{}
 		return nil, ctx.Err()
 	}
 	n.serve()
 
-	t.Run("cancelled", func(t *testing.T) {
+	t.Run("canceled", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
-		go func() { <-asked; cancel() }()
+		go func() { <-started; cancel() }()
 		_, err := Call(ctx, Config{}, n.Addr(), nil)
-		if !errors.Is(err, ErrNoAnswer) || !errors.Is(err, context.Canceled) {
-			t.Errorf("sent and cancelled: %v", err)
+		if !errors.Is(err, ErrNoResponse) || !errors.Is(err, context.Canceled) {
+			t.Errorf("canceled after sending: got %v, want ErrNoResponse and context.Canceled", err)
 		}
-		next(t, "the end of the answer's context", ended)
+		await(t, "the handler's context to be canceled", canceled)
 		if _, err = Call(ctx, Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
-			t.Errorf("cancelled before: %v", err)
+			t.Errorf("canceled before sending: got %v, want ErrNotSent", err)
 		}
 	})
-	t.Run("too many, then closed", func(t *testing.T) {
+	t.Run("call limit and close", func(t *testing.T) {
 		var calls sync.WaitGroup
 		for range maxCalls {
 			calls.Go(func() {
-				if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNoAnswer) {
-					t.Errorf("sent to a node that closes: %v", err)
+				if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNoResponse) {
+					t.Errorf("call in flight during Close: got %v, want ErrNoResponse", err)
 				}
 			})
 		}
 		for range maxCalls {
-			next(t, "a call", asked)
+			await(t, "a call", started)
 		}
-		if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), "too many") {
-			t.Errorf("one call too many: %v", err)
+		_, err := Call(context.Background(), Config{}, n.Addr(), nil)
+		if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), "too many") {
+			t.Errorf("call over the limit: got %v, want ErrNotSent for too many calls", err)
 		}
 		n.Close()
 		calls.Wait()
 		if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
-			t.Errorf("to a closed node: %v", err)
+			t.Errorf("call after Close: got %v, want ErrNotSent", err)
 		}
 	})
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
-// certified returns the settings of a node with a certificate of the authority, as edit has
-// it.
-func certified(t testing.TB, by *testcert.Authority, edit ...func(*x509.Certificate)) Config {
+// configWithCert returns a Config with a certificate issued by ca. The edit functions modify the
+// certificate before it is signed.
+func configWithCert(t testing.TB, ca *testcert.Authority, edit ...func(*x509.Certificate)) Config {
 	t.Helper()
-	cert, key := by.Issue(t, edit...)
-	return Config{CA: by.PEM, Certificate: cert, Key: key}
+	cert, key := ca.Issue(t, edit...)
+	return Config{CA: ca.PEM, Certificate: cert, Key: key}
 }

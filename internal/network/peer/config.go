@@ -3,40 +3,37 @@ package peer
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"log/slog"
 	"net"
 	"syscall"
 	"time"
 )
 
-// Config says where a node listens and how nodes prove themselves to each
-// other: by certificates, by a token that all of them know, by both, or, where
-// everything stays on the loopback interface, by nothing.
+// Config configures a Transport. Nodes authenticate with mutual TLS, a shared token, or both. Without
+// authentication, only loopback addresses are allowed.
 type Config struct {
-	// Listen is the address for other nodes; Call needs none.
+	// Listen is the address on which to accept peers. The Call function does not need it.
 	Listen string
 
-	// CA, Certificate and Key are PEM texts, all three or none: mutual TLS. The
-	// CA should sign for this cluster only, since whoever holds a certificate
-	// of it may connect. A certificate must be good for both sides of a
-	// connection and name the address at which others reach the node.
+	// CA, Certificate and Key are PEM data that enable mutual TLS. Set all three or none. Use a CA
+	// dedicated to the cluster, because any certificate it signs grants access. The certificate must
+	// allow both client and server authentication, and must name the address that peers dial.
 	CA, Certificate, Key []byte
-	// Token is known to all nodes of the cluster and never sent. It proves each
-	// side to the other and guards messages against change, but does not hide
-	// them: where others can listen, use TLS.
+	// Token is a secret of at least 16 bytes that all nodes share. It is never transmitted. It
+	// authenticates both sides and protects messages from tampering, but does not encrypt them. Use
+	// TLS if the network may be eavesdropped.
 	Token string
 
-	// QueueBytes and QueueMessages bound what waits for one peer; 64 MiB and
-	// 10,000 if 0.
+	// QueueBytes and QueueMessages limit each peer's send queue. The defaults are 64 MiB and 10,000.
 	QueueBytes, QueueMessages int
-	// HandshakeTimeout bounds the time from a connection's beginning until both
-	// sides have proved themselves and said what they want; 5 s if 0.
+	// HandshakeTimeout limits the time to authenticate and exchange the first frame. The default is
+	// 5s.
 	HandshakeTimeout time.Duration
-	// WriteTimeout is how long a peer may take nothing before its connection is
-	// given up; 5 s if 0. For a large message it has a second more for each MiB.
+	// WriteTimeout is how long a write may block before the connection is closed. A write gets one
+	// extra second per MiB. The default is 5s.
 	WriteTimeout time.Duration
 
 	Logger *slog.Logger
@@ -47,23 +44,23 @@ const (
 	defaultQueueMessages    = 10_000
 	defaultHandshakeTimeout = 5 * time.Second
 	defaultWriteTimeout     = 5 * time.Second
-	// leastTokenBytes: whoever sees a handshake may try tokens at leisure.
-	leastTokenBytes = 16
+	// minTokenBytes guards against offline brute force by an attacker who records a handshake.
+	minTokenBytes = 16
 )
 
-// Validate reports all that is wrong or unsafe.
+// Validate reports all invalid or unsafe settings.
 func (c Config) Validate() error {
-	_, err := c.complete()
+	_, err := c.resolve()
 	return err
 }
 
-// settings is a Config made complete.
+// settings is a validated Config with defaults applied.
 type settings struct {
 	Config
-	server, client *tls.Config // nil without TLS
+	serverTLS, clientTLS *tls.Config // nil without TLS
 }
 
-func (c Config) complete() (settings, error) {
+func (c Config) resolve() (settings, error) {
 	var errs []error
 	if c.QueueBytes == 0 {
 		c.QueueBytes = defaultQueueBytes
@@ -81,56 +78,52 @@ func (c Config) complete() (settings, error) {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	if c.QueueBytes < 0 || c.QueueMessages < 0 || c.HandshakeTimeout < 0 || c.WriteTimeout < 0 {
-		errs = append(errs, errors.New("peer: queues and times may not be negative"))
+		errs = append(errs, errors.New("peer: queue limits and timeouts must not be negative"))
 	}
-	if n := len(c.Token); n > 0 && n < leastTokenBytes {
-		errs = append(errs, fmt.Errorf("peer token: %d bytes can be guessed: use %d or more, all random", n, leastTokenBytes))
+	if n := len(c.Token); n > 0 && n < minTokenBytes {
+		errs = append(errs, fmt.Errorf("peer token is too short: got %d bytes, use at least %d random bytes", n, minTokenBytes))
 	}
 	s := settings{Config: c}
 	var err error
 	switch given := [3]bool{len(c.CA) > 0, len(c.Certificate) > 0, len(c.Key) > 0}; given {
 	case [3]bool{}:
 		if c.Token == "" && c.Listen != "" && !isLoopback(c.Listen) {
-			errs = append(errs, fmt.Errorf("peer address %s: whoever reaches it could change counters: give a peer token, or a certificate, its key and a CA, or listen on 127.0.0.1", c.Listen))
+			errs = append(errs, fmt.Errorf("peer address %s would accept unauthenticated writes: "+
+				"set a peer token, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
 		}
 	case [3]bool{true, true, true}:
-		if s.server, s.client, err = c.tls(); err != nil {
+		if s.serverTLS, s.clientTLS, err = c.tlsConfigs(); err != nil {
 			errs = append(errs, err)
 		}
 	default:
-		errs = append(errs, errors.New("peer TLS: certificate, key and CA are needed together"))
+		errs = append(errs, errors.New("peer TLS: certificate, key and CA must be set together"))
 	}
 	return s, errors.Join(errs...)
 }
 
-func (c Config) tls() (server, client *tls.Config, err error) {
-	cert, err := tls.X509KeyPair(c.Certificate, c.Key)
+func (c Config) tlsConfigs() (server, client *tls.Config, err error) {
+	client, err = tlsconfig.Client(c.CA, c.Certificate, c.Key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("peer certificate: %w", err)
+		return nil, nil, fmt.Errorf("peer TLS: %w", err)
 	}
-	if now := time.Now(); now.After(cert.Leaf.NotAfter) {
-		return nil, nil, fmt.Errorf("peer certificate: it expired at %s", cert.Leaf.NotAfter.Format(time.RFC3339))
+	if expiry := client.Certificates[0].Leaf.NotAfter; time.Now().After(expiry) {
+		return nil, nil, fmt.Errorf("peer certificate expired at %s", expiry.Format(time.RFC3339))
 	}
-	ca := x509.NewCertPool()
-	if !ca.AppendCertsFromPEM(c.CA) {
-		return nil, nil, errors.New("peer CA: no certificate in it")
-	}
+	client.MinVersion = tls.VersionTLS13
+	// Small initial records help browsers, but here they only add per-record overhead.
+	client.DynamicRecordSizingDisabled = true
 	server = &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert},
-		ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca, SessionTicketsDisabled: true,
-	}
-	// Small records at first help browsers; here they would cost a seal each.
-	client = &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, RootCAs: ca, DynamicRecordSizingDisabled: true,
+		MinVersion: tls.VersionTLS13, Certificates: client.Certificates,
+		ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: client.RootCAs, SessionTicketsDisabled: true,
 	}
 	return server, client, nil
 }
 
-// unguarded says whether nobody has to prove anything.
-func (s *settings) unguarded() bool { return s.Token == "" && s.client == nil }
+// authDisabled reports whether neither a token nor TLS is configured.
+func (s *settings) authDisabled() bool { return s.Token == "" && s.clientTLS == nil }
 
-// isLoopback judges an address as it was written; a name other than localhost
-// may come to mean anything.
+// isLoopback reports whether addr names localhost or a loopback IP address. It does not resolve other
+// names, because their addresses can change.
 func isLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -139,17 +132,16 @@ func isLoopback(addr string) bool {
 	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
-// dialTimeout is short, since an answer to a connection's first packet takes a
-// round trip; if the packet is lost, a new attempt is quicker than its repeat.
+// dialTimeout is short because connecting takes one round trip. If the SYN is lost, a new attempt is
+// faster than waiting for retransmissions.
 const dialTimeout = time.Second
 
-// dial opens a connection on which both sides have proved themselves. Its
-// deadline is that of the handshake.
+// dial connects to addr and authenticates. The handshake deadline is still set on return.
 func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	dialer := net.Dialer{Timeout: dialTimeout, KeepAliveConfig: s.keepAlive()}
 	dialer.ControlContext = func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
-		if s.unguarded() && !isLoopback(resolved) {
-			return errors.New("without a peer token or TLS only loopback addresses are connected to")
+		if s.authDisabled() && !isLoopback(resolved) {
+			return errors.New("only loopback addresses are allowed without a peer token or TLS")
 		}
 		return nil
 	}
@@ -159,7 +151,7 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	sess, err := s.prove(conn, addr)
+	sess, err := s.authenticateOutbound(conn, addr)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
@@ -167,26 +159,26 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	return sess, nil
 }
 
-func (s *settings) prove(conn net.Conn, addr string) (*session, error) {
+func (s *settings) authenticateOutbound(conn net.Conn, addr string) (*session, error) {
 	conn.SetDeadline(time.Now().Add(s.HandshakeTimeout))
-	tune(conn, s.WriteTimeout)
-	if s.client != nil {
-		config := s.client.Clone()
-		config.ServerName, _, _ = net.SplitHostPort(addr) // it was good for dialling
+	tuneSocket(conn, s.WriteTimeout)
+	if s.clientTLS != nil {
+		config := s.clientTLS.Clone()
+		config.ServerName, _, _ = net.SplitHostPort(addr) // cannot fail after a successful dial
 		var err error
-		if conn, err = startTLS(tls.Client(&records{Conn: conn}, config)); err != nil {
+		if conn, err = startTLS(tls.Client(&tlsBuffer{Conn: conn}, config)); err != nil {
 			return nil, err
 		}
 	}
 	return dialerHandshake(conn, s.Token)
 }
 
-// writeDeadline is when so many bytes must be written.
+// writeDeadline returns the deadline for a write of the given size that starts now.
 func (s *settings) writeDeadline(bytes int) time.Time {
 	return time.Now().Add(s.WriteTimeout + time.Duration(bytes)*time.Second>>20)
 }
 
-// keepAlive finds a peer that vanished without a word while nothing was sent.
+// keepAlive returns the TCP keepalive settings that detect a dead peer on an idle connection.
 func (s *settings) keepAlive() net.KeepAliveConfig {
 	return net.KeepAliveConfig{Enable: true, Idle: s.WriteTimeout, Interval: time.Second, Count: 5}
 }

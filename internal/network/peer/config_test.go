@@ -11,32 +11,32 @@ import (
 )
 
 func TestValidate(t *testing.T) {
-	good := certified(t, testcert.NewAuthority(t))
-	expired := certified(t, testcert.NewAuthority(t), func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
+	good := configWithCert(t, testcert.NewAuthority(t))
+	expired := configWithCert(t, testcert.NewAuthority(t), func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
 	with := func(f func(*Config)) Config { c := good; f(&c); return c }
 	const token = "0123456789abcdef"
 	cases := []struct {
 		name string
 		cfg  Config
-		want string // empty: valid
+		want string // substring of the error, or empty if valid
 	}{
-		{"for calls", Config{}, ""},
+		{"no listener", Config{}, ""},
 		{"loopback", Config{Listen: "127.0.0.1:7000"}, ""},
 		{"loopback by name", Config{Listen: "localhost:7000"}, ""},
 		{"loopback, IPv6", Config{Listen: "[::1]:7000"}, ""},
-		{"open to all", Config{Listen: ":7000"}, "peer token"},
-		{"open to a network", Config{Listen: "10.0.0.1:7000"}, "peer token"},
-		{"another name", Config{Listen: "node1:7000"}, "peer token"},
+		{"wildcard address without auth", Config{Listen: ":7000"}, "peer token"},
+		{"LAN address without auth", Config{Listen: "10.0.0.1:7000"}, "peer token"},
+		{"host name without auth", Config{Listen: "node1:7000"}, "peer token"},
 		{"token", Config{Listen: ":7000", Token: token}, ""},
 		{"short token", Config{Listen: ":7000", Token: token[1:]}, "15 bytes"},
 		{"TLS", with(func(c *Config) { c.Listen = ":7000" }), ""},
 		{"no key", with(func(c *Config) { c.Key = nil }), "together"},
 		{"no CA", with(func(c *Config) { c.CA = nil }), "together"},
-		{"no CA in it", with(func(c *Config) { c.CA = []byte("x") }), "CA"},
-		{"another key", with(func(c *Config) { c.Key = expired.Key }), "private key"},
+		{"invalid CA", with(func(c *Config) { c.CA = []byte("x") }), "CA"},
+		{"mismatched key", with(func(c *Config) { c.Key = expired.Key }), "private key"},
 		{"expired", expired, "expired"},
-		{"negative", Config{WriteTimeout: -1}, "negative"},
-		{"several", Config{Listen: ":7000", QueueBytes: -1}, "negative"},
+		{"negative timeout", Config{WriteTimeout: -1}, "negative"},
+		{"multiple errors", Config{Listen: ":7000", QueueBytes: -1}, "negative"},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -50,10 +50,10 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestOpenStaysHome: without a secret nothing is said to other machines.
-func TestOpenStaysHome(t *testing.T) {
+// TestDialRequiresAuth checks that only loopback addresses can be dialed without a token or TLS.
+func TestDialRequiresAuth(t *testing.T) {
 	_, err := Call(context.Background(), Config{}, "192.0.2.1:7000", nil)
 	if err == nil || !strings.Contains(err.Error(), "only loopback") {
-		t.Error(err)
+		t.Errorf("got %v, want an error that only loopback is allowed", err)
 	}
 }

@@ -14,63 +14,61 @@ import (
 
 // A frame carries one message:
 //
-//	0       4      5      21
-//	┌───────┬──────┬──────┬─────────┐
-//	│ bytes │ kind │ seal │ payload │
-//	└───────┴──────┴──────┴─────────┘
+//	0        4      5     21
+//	┌────────┬──────┬─────┬─────────┐
+//	│ length │ kind │ tag │ payload │
+//	└────────┴──────┴─────┴─────────┘
 //
-// bytes, little endian, counts the payload. The seal covers the payload, the
-// kind and the frame's number on its connection.
+// length is the payload size, little endian. The integrity tag covers the payload, the kind and the
+// frame's sequence number on its connection.
 const (
-	headerBytes = 4 + 1 + sealBytes
-	sealBytes   = 16
+	headerBytes = 4 + 1 + tagBytes
+	tagBytes    = 16
 
-	// MaxMessageBytes bounds a message and the answer to a request.
+	// MaxMessageBytes is the maximum size of a message or a call's response.
 	MaxMessageBytes = 16 << 20
-	// MaxRequestBytes bounds a request.
+	// MaxRequestBytes is the maximum size of a call's request.
 	MaxRequestBytes = 1 << 20
-	// MaxHelloBytes bounds a hello.
+	// MaxHelloBytes is the maximum size of a hello.
 	MaxHelloBytes = 64 << 10
 )
 
 var (
-	errDamaged  = errors.New("a frame is not what was sent")
-	errTooLarge = errors.New("a frame is larger than allowed")
+	errCorrupt  = errors.New("frame failed its integrity check")
+	errTooLarge = errors.New("frame is too large")
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// sealer makes the seals of one direction of a connection. Where there is a
-// token they are AES-GMACs under a key that only its holders can know, so that
-// nobody can change, add or leave out a frame; else, on the loopback interface
-// or within TLS, they are CRCs, padded with zeros.
-type sealer struct {
-	mac   cipher.AEAD // nil: CRC
-	nonce [12]byte    // frame's number, kind
-	count uint64
-	out   [sealBytes]byte
+// tagger computes the frame tags for one direction of a connection. With a token, a tag is an AES-GMAC
+// under a key derived from the token, which exposes modified, injected and dropped frames. Without a
+// token (on loopback or inside TLS), a tag is a zero-padded CRC-32C.
+type tagger struct {
+	mac   cipher.AEAD // nil selects CRC-32C
+	nonce [12]byte    // sequence number and kind
+	seq   uint64
+	out   [tagBytes]byte
 }
 
-func newSealer(key []byte) sealer {
+func newTagger(key []byte) tagger {
 	if key == nil {
-		return sealer{}
+		return tagger{}
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		panic(err) // the key has a fixed, right length
+		panic(err) // unreachable: keys are always 32 bytes
 	}
 	mac, err := cipher.NewGCM(block)
 	if err != nil {
-		panic(err) // AES has the block size GCM wants
+		panic(err) // unreachable: GCM supports the AES block size
 	}
-	return sealer{mac: mac}
+	return tagger{mac: mac}
 }
 
-// next returns the seal of the connection's next frame; it is valid until the
-// next call.
-func (s *sealer) next(kind uint8, payload []byte) []byte {
-	s.count++
-	binary.LittleEndian.PutUint64(s.nonce[:], s.count)
+// next returns the tag of the connection's next frame. The slice is valid until the next call.
+func (s *tagger) next(kind uint8, payload []byte) []byte {
+	s.seq++
+	binary.LittleEndian.PutUint64(s.nonce[:], s.seq)
 	s.nonce[8] = kind
 	if s.mac != nil {
 		return s.mac.Seal(s.out[:0], s.nonce[:], nil, payload)
@@ -80,22 +78,21 @@ func (s *sealer) next(kind uint8, payload []byte) []byte {
 	return s.out[:]
 }
 
-func (s *sealer) appendHeader(b []byte, kind uint8, payload []byte) []byte {
+func (s *tagger) appendHeader(b []byte, kind uint8, payload []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(payload)))
 	b = append(b, kind)
 	return append(b, s.next(kind, payload)...)
 }
 
-// frameReader reads frames; what has arrived is read by one system call.
+// frameReader reads and verifies frames. It is buffered, so one system call can read many frames.
 type frameReader struct {
-	r    *bufio.Reader
-	seal sealer
+	r      *bufio.Reader
+	tagger tagger
 }
 
 const readBufferBytes = 64 << 10
 
-// next returns the next frame, whose payload may have up to limit bytes and
-// belongs to the caller.
+// next returns the next frame, or errTooLarge if its payload exceeds limit. The caller owns payload.
 func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	header, err := f.r.Peek(headerBytes)
 	if err != nil {
@@ -106,7 +103,7 @@ func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	}
 	size := binary.LittleEndian.Uint32(header)
 	kind = header[4]
-	sum := [sealBytes]byte(header[5:])
+	tag := [tagBytes]byte(header[5:])
 	if uint64(size) > uint64(limit) {
 		return 0, nil, fmt.Errorf("%w: %d bytes, the limit is %d", errTooLarge, size, limit)
 	}
@@ -114,27 +111,27 @@ func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	if payload, err = readPayload(f.r, int(size)); err != nil {
 		return 0, nil, err
 	}
-	if subtle.ConstantTimeCompare(f.seal.next(kind, payload), sum[:]) == 0 {
-		return 0, nil, errDamaged
+	if subtle.ConstantTimeCompare(f.tagger.next(kind, payload), tag[:]) == 0 {
+		return 0, nil, errCorrupt
 	}
 	return kind, payload, nil
 }
 
-// more reports whether the next frame has arrived.
+// more reports whether a complete frame is buffered.
 func (f *frameReader) more() bool {
 	have := f.r.Buffered()
 	if have < headerBytes {
 		return false
 	}
-	header, _ := f.r.Peek(headerBytes) // it is there
+	header, _ := f.r.Peek(headerBytes) // already buffered, so it cannot fail
 	return uint64(have-headerBytes) >= uint64(binary.LittleEndian.Uint32(header))
 }
 
-// readPayload reads size bytes. It takes memory as they arrive: at most 64 KiB
-// or four times what has come.
+// readPayload reads size bytes. It does not trust size for allocation: the buffer starts at up to 64
+// KiB and grows to at most four times the bytes received.
 func readPayload(r io.Reader, size int) ([]byte, error) {
-	const first = 64 << 10
-	payload := make([]byte, min(size, first))
+	const initialBytes = 64 << 10
+	payload := make([]byte, min(size, initialBytes))
 	for have := 0; ; {
 		n, err := io.ReadFull(r, payload[have:])
 		if err != nil {

@@ -14,38 +14,38 @@ import (
 )
 
 func readerOf(data []byte, key []byte) *frameReader {
-	return &frameReader{r: bufio.NewReaderSize(bytes.NewReader(data), readBufferBytes), seal: newSealer(key)}
+	return &frameReader{r: bufio.NewReaderSize(bytes.NewReader(data), readBufferBytes), tagger: newTagger(key)}
 }
 
-func frames(key []byte, messages ...message) []byte {
-	seal := newSealer(key)
+func encodeFrames(key []byte, messages ...message) []byte {
+	tags := newTagger(key)
 	var b []byte
 	for _, m := range messages {
-		b = append(seal.appendHeader(b, m.kind, m.payload), m.payload...)
+		b = append(tags.appendHeader(b, m.kind, m.payload), m.payload...)
 	}
 	return b
 }
 
-// TestDamagedFrames changes each bit of some frames, and leaves out, doubles and
-// swaps whole ones: what is read is what was sent, up to the damage.
-func TestDamagedFrames(t *testing.T) {
+// TestCorruptFrames checks that the reader returns exactly the frames before the first flipped bit or
+// the first dropped, duplicated or reordered frame.
+func TestCorruptFrames(t *testing.T) {
 	sent := []message{{1, []byte("one")}, {2, nil}, {3, []byte("three")}, {3, []byte("three")}}
 	for name, key := range map[string][]byte{"checksum": nil, "key": make([]byte, sha256.Size)} {
 		t.Run(name, func(t *testing.T) {
-			data := frames(key, sent...)
-			check := func(what string, data []byte, whole int) {
+			data := encodeFrames(key, sent...)
+			check := func(description string, data []byte, wantFrames int) {
 				t.Helper()
 				r := readerOf(data, key)
 				for i := 0; ; i++ {
 					kind, payload, err := r.next(1000)
 					if err != nil {
-						if i != whole {
-							t.Errorf("%s: %d frames were read, want %d", what, i, whole)
+						if i != wantFrames {
+							t.Errorf("%s: got %d frames, want %d", description, i, wantFrames)
 						}
 						return
 					}
 					if i >= len(sent) || kind != sent[i].kind || !bytes.Equal(payload, sent[i].payload) {
-						t.Errorf("%s: frame %d was read as %d %q", what, i, kind, payload)
+						t.Errorf("%s: frame %d: got kind %d and payload %q, which were not sent", description, i, kind, payload)
 						return
 					}
 				}
@@ -53,59 +53,59 @@ func TestDamagedFrames(t *testing.T) {
 			check("unchanged", data, len(sent))
 			var ends []int
 			for i := range sent {
-				ends = append(ends, len(frames(key, sent[:i+1]...)))
+				ends = append(ends, len(encodeFrames(key, sent[:i+1]...)))
 			}
 			for bit := range 8 * len(data) {
-				whole := 0
-				for ends[whole] <= bit/8 {
-					whole++
+				wantFrames := 0
+				for ends[wantFrames] <= bit/8 {
+					wantFrames++
 				}
 				changed := bytes.Clone(data)
 				changed[bit/8] ^= 1 << (bit % 8)
-				check("a changed bit", changed, whole)
+				check("flipped bit", changed, wantFrames)
 			}
-			check("the second left out", append(bytes.Clone(data[:ends[0]]), data[ends[1]:]...), 1)
-			check("the first doubled", append(bytes.Clone(data[:ends[0]]), data...), 1)
-			check("equal ones swapped", append(bytes.Clone(data[:ends[1]]), data[ends[2]:]...), 2)
-			check("cut short", data[:len(data)-1], len(sent)-1)
+			check("second frame dropped", append(bytes.Clone(data[:ends[0]]), data[ends[1]:]...), 1)
+			check("first frame duplicated", append(bytes.Clone(data[:ends[0]]), data...), 1)
+			check("identical frames reordered", append(bytes.Clone(data[:ends[1]]), data[ends[2]:]...), 2)
+			check("truncated", data[:len(data)-1], len(sent)-1)
 		})
 	}
 }
 
-// TestMore: a frame is told to follow only if all of it is there.
+// TestMore checks that more returns true only if the next frame is completely buffered.
 func TestMore(t *testing.T) {
-	data := frames(nil, message{1, []byte("one")}, message{2, []byte("three")})
+	data := encodeFrames(nil, message{1, []byte("one")}, message{2, []byte("three")})
 	for end := headerBytes + 3; end <= len(data); end++ {
 		r := readerOf(data[:end], nil)
 		if _, _, err := r.next(1000); err != nil {
 			t.Fatal(err)
 		}
 		if got := r.more(); got != (end == len(data)) {
-			t.Errorf("with %d of %d bytes: %v", end, len(data), got)
+			t.Errorf("more with %d of %d bytes: got %v, want %v", end, len(data), got, !got)
 		}
 	}
 }
 
-// TestNoMemoryForPromises: a length alone takes little memory.
-func TestNoMemoryForPromises(t *testing.T) {
+// TestLengthFieldDoesNotAllocate checks that a large length field alone causes no large allocation.
+func TestLengthFieldDoesNotAllocate(t *testing.T) {
 	for _, size := range []uint32{MaxMessageBytes, MaxMessageBytes + 1, math.MaxUint32} {
-		data := frames(nil, message{1, make([]byte, 100)})
+		data := encodeFrames(nil, message{1, make([]byte, 100)})
 		data[0], data[1], data[2], data[3] = byte(size), byte(size>>8), byte(size>>16), byte(size>>24)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		_, _, err := readerOf(data, nil).next(MaxMessageBytes)
 		runtime.ReadMemStats(&after)
-		if taken := after.TotalAlloc - before.TotalAlloc; taken > 4*readBufferBytes {
-			t.Errorf("%d bytes promised: %d taken", size, taken)
+		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 4*readBufferBytes {
+			t.Errorf("length %d: allocated %d bytes, want at most %d", size, allocated, 4*readBufferBytes)
 		}
 		if want := size > MaxMessageBytes; errors.Is(err, errTooLarge) != want {
-			t.Errorf("%d bytes promised: %v", size, err)
+			t.Errorf("length %d: got %v, want errTooLarge only above %d", size, err, MaxMessageBytes)
 		}
 	}
 }
 
 func FuzzFrames(f *testing.F) {
-	f.Add(frames(nil, message{1, []byte("one")}, message{2, nil}))
+	f.Add(encodeFrames(nil, message{1, []byte("one")}, message{2, nil}))
 	f.Add([]byte("\x00\x00\x00\x01"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := readerOf(data, nil)
@@ -117,66 +117,66 @@ func FuzzFrames(f *testing.F) {
 			}
 			read = append(read, message{kind, payload})
 		}
-		if again := frames(nil, read...); !bytes.HasPrefix(data, again) {
-			t.Fatalf("read %d frames, which are written otherwise", len(read))
+		if encoded := encodeFrames(nil, read...); !bytes.HasPrefix(data, encoded) {
+			t.Fatalf("re-encoding %d frames: got %x, want a prefix of %x", len(read), encoded, data)
 		}
 	})
 }
 
-// FuzzHandshake: nobody gets in who has not the token.
+// FuzzHandshake checks that neither side accepts a peer that does not know the token.
 func FuzzHandshake(f *testing.F) {
-	f.Add(append(newOpening(), make([]byte, 2*sha256.Size)...))
+	f.Add(append(newPreamble(), make([]byte, 2*sha256.Size)...))
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if _, err := listenerHandshake(script{bytes.NewReader(data)}, "a token of 16 bytes or more"); err == nil {
-			t.Fatal("a stranger was let in")
+		if _, err := listenerHandshake(scriptedConn{bytes.NewReader(data)}, "a token of 16 bytes or more"); err == nil {
+			t.Fatal("listener accepted a dialer without the token")
 		}
-		if _, err := dialerHandshake(script{bytes.NewReader(data)}, "a token of 16 bytes or more"); err == nil {
-			t.Fatal("a stranger was believed")
+		if _, err := dialerHandshake(scriptedConn{bytes.NewReader(data)}, "a token of 16 bytes or more"); err == nil {
+			t.Fatal("dialer accepted a listener without the token")
 		}
 	})
 }
 
-// TestNothingToLearn: what was heard of a handshake is of no use in another, nor
-// is what a node says when it is sent back to it.
-func TestNothingToLearn(t *testing.T) {
+// TestReflectionAndReplay checks that a handshake fails if a node's own messages are reflected back to
+// it, or if a recorded handshake is replayed.
+func TestReflectionAndReplay(t *testing.T) {
 	const token = "a token of 16 bytes or more"
-	for range 500 { // a proof begins with any byte, also with the one for "accepted"
+	for range 500 { // repeat so that some proofs start with 1, the success byte
 		var mirror bytes.Buffer
-		if _, err := dialerHandshake(both{&mirror, &mirror, script{}}, token); err == nil {
-			t.Fatal("a node believed its own words")
+		if _, err := dialerHandshake(splitConn{&mirror, &mirror, scriptedConn{}}, token); err == nil {
+			t.Fatal("dialer accepted its own reflected handshake")
 		}
 	}
 	dialer, listener := net.Pipe()
 	defer dialer.Close()
 	defer listener.Close()
-	var heard bytes.Buffer
+	var recording bytes.Buffer
 	go dialerHandshake(dialer, token)
-	if _, err := listenerHandshake(both{io.TeeReader(listener, &heard), listener, script{}}, token); err != nil {
+	if _, err := listenerHandshake(splitConn{io.TeeReader(listener, &recording), listener, scriptedConn{}}, token); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listenerHandshake(script{&heard}, token); err != errToken {
-		t.Errorf("a repeated handshake: %v", err)
+	if _, err := listenerHandshake(scriptedConn{&recording}, token); err != errToken {
+		t.Errorf("replayed handshake: got %v, want %v", err, errToken)
 	}
 }
 
-// both is a connection made of two halves.
-type both struct {
+// splitConn is a net.Conn with a separate reader and writer.
+type splitConn struct {
 	in  io.Reader
 	out io.Writer
-	script
+	scriptedConn
 }
 
-func (b both) Read(p []byte) (int, error)  { return b.in.Read(p) }
-func (b both) Write(p []byte) (int, error) { return b.out.Write(p) }
+func (b splitConn) Read(p []byte) (int, error)  { return b.in.Read(p) }
+func (b splitConn) Write(p []byte) (int, error) { return b.out.Write(p) }
 
-// script is a connection whose other side says the same, whatever it hears.
-type script struct{ io.Reader }
+// scriptedConn is a net.Conn that reads fixed data and discards writes.
+type scriptedConn struct{ io.Reader }
 
-func (script) Write(p []byte) (int, error)      { return len(p), nil }
-func (script) Close() error                     { return nil }
-func (script) LocalAddr() net.Addr              { return nil }
-func (script) RemoteAddr() net.Addr             { return nil }
-func (script) SetDeadline(time.Time) error      { return nil }
-func (script) SetReadDeadline(time.Time) error  { return nil }
-func (script) SetWriteDeadline(time.Time) error { return nil }
+func (scriptedConn) Write(p []byte) (int, error)      { return len(p), nil }
+func (scriptedConn) Close() error                     { return nil }
+func (scriptedConn) LocalAddr() net.Addr              { return nil }
+func (scriptedConn) RemoteAddr() net.Addr             { return nil }
+func (scriptedConn) SetDeadline(time.Time) error      { return nil }
+func (scriptedConn) SetReadDeadline(time.Time) error  { return nil }
+func (scriptedConn) SetWriteDeadline(time.Time) error { return nil }

@@ -15,67 +15,67 @@ import (
 	"time"
 )
 
-// The handshake, within TLS if there is TLS:
+// The handshake is a mutual challenge-response exchange. It runs inside TLS if TLS is enabled.
 //
-//	dialer   → opening: magic, protocol version, 32 random bytes
-//	listener → opening: the same, with its own random bytes
+//	dialer   → preamble: magic, protocol version, 32-byte nonce
+//	listener → preamble with its own nonce
 //	dialer   → proof
-//	listener → 1 and its proof, or 0 if the dialer's proof was wrong
+//	listener → 1 and its proof, or 0 if the dialer's proof is wrong
 //
-// A proof is an HMAC-SHA-256 over both openings under the token, of which each
-// side has its own form: nobody can show again what he has heard, nor send a
-// proof back to where it came from. The listener shows nothing to whom it does
-// not know. Openings have the same form in all versions, so that each side can
-// say which version the other speaks.
+// A proof is derived from the token and both preambles with HMAC-SHA-256. The nonces prevent replay,
+// and a different label for each side prevents reflection. The listener sends its proof only to an
+// authenticated dialer. The preamble has the same layout in all protocol versions, so that each side
+// can report the other's version.
 const (
 	magic           = "quipu-peer"
 	protocolVersion = 1
-	openingBytes    = len(magic) + 2 + sha256.Size
+	preambleBytes   = len(magic) + 2 + sha256.Size
 )
 
-// ErrMismatch: the other side answered, and will never be understood as both are
-// set up now. Each case has its own words.
-var ErrMismatch = errors.New("the other side is set up otherwise")
+// ErrMismatch matches errors caused by an incompatible protocol, token or TLS configuration. Retrying
+// does not help until one side is reconfigured.
+var ErrMismatch = errors.New("peer configuration mismatch")
 
-type mismatch string
+// mismatchError describes a specific case of ErrMismatch.
+type mismatchError string
 
-func (m mismatch) Error() string        { return string(m) }
-func (m mismatch) Is(target error) bool { return target == ErrMismatch }
+func (m mismatchError) Error() string        { return string(m) }
+func (m mismatchError) Is(target error) bool { return target == ErrMismatch }
 
 const (
-	errNotQuipu = mismatch("the other side speaks another protocol")
-	errNotTLS   = mismatch("the other side does not use TLS")
-	errUsesTLS  = mismatch("the other side uses TLS, this node does not")
-	errToken    = mismatch("the other side has another peer token")
+	errNotQuipu = mismatchError("remote address does not speak the Quipu peer protocol")
+	errNotTLS   = mismatchError("this node uses TLS, but the peer does not")
+	errUsesTLS  = mismatchError("the peer uses TLS, but this node does not")
+	errToken    = mismatchError("peer token mismatch")
 )
 
-// session is a connection on which both sides have proved themselves.
+// session is an authenticated connection.
 type session struct {
-	conn    net.Conn // TCP
-	inner   net.Conn // conn, or the TLS connection over it
-	records *records // between the two; nil without TLS
-	in      frameReader
-	seal    sealer // of frames sent
+	conn      net.Conn   // TCP
+	stream    net.Conn   // conn, or the TLS connection over it
+	tlsBuffer *tlsBuffer // between stream and conn; nil without TLS
+	in        frameReader
+	tagger    tagger // for outgoing frames
 }
 
-// write sends one frame, for the exchanges that begin a connection.
+// write sends one frame synchronously. It is used for hellos, calls and their responses.
 func (s *session) write(kind uint8, payload []byte) error {
-	frame := s.seal.appendHeader(make([]byte, 0, headerBytes+len(payload)), kind, payload)
-	_, err := s.inner.Write(append(frame, payload...))
+	frame := s.tagger.appendHeader(make([]byte, 0, headerBytes+len(payload)), kind, payload)
+	_, err := s.stream.Write(append(frame, payload...))
 	return err
 }
 
-func newOpening() []byte {
-	b := make([]byte, openingBytes)
+func newPreamble() []byte {
+	b := make([]byte, preambleBytes)
 	binary.BigEndian.PutUint16(b[copy(b, magic):], protocolVersion)
 	rand.Read(b[len(magic)+2:]) // never fails (crypto/rand)
 	return b
 }
 
-func readOpening(r io.Reader) ([]byte, error) {
-	b := make([]byte, openingBytes)
-	// The magic alone first: who speaks another protocol may send less than an
-	// opening and wait.
+func readPreamble(r io.Reader) ([]byte, error) {
+	b := make([]byte, preambleBytes)
+	// Read the magic separately, because a client of another protocol may send less than a full
+	// preamble and then wait.
 	n, err := io.ReadFull(r, b[:len(magic)])
 	switch {
 	case n > 0 && (b[0] == tlsAlert[0] || b[0] == tlsHandshake):
@@ -89,14 +89,14 @@ func readOpening(r io.Reader) ([]byte, error) {
 	return b, err
 }
 
-// tlsHandshake begins a TLS connection; tlsAlert ends one that failed.
+// tlsHandshake is the first byte of a TLS connection. tlsAlert is a complete handshake_failure alert.
 const (
 	tlsHandshake = 0x16
 	tlsAlert     = "\x15\x03\x03\x00\x02\x02\x28"
 )
 
-// startTLS finds out whether the other side uses TLS at all, and tells it in
-// plain words if it does not.
+// startTLS runs the TLS handshake. If the peer does not speak TLS, startTLS sends it an alert so that
+// both sides can report the mismatch.
 func startTLS(c *tls.Conn) (net.Conn, error) {
 	err := c.Handshake()
 	var record tls.RecordHeaderError
@@ -104,41 +104,40 @@ func startTLS(c *tls.Conn) (net.Conn, error) {
 		io.WriteString(c.NetConn(), tlsAlert)
 		return nil, errNotTLS
 	}
-	return c, judgeCertificate(err)
+	return c, classifyTLSError(err)
 }
 
-// alertExpired is what the other side answers to a certificate that is not valid at
-// its time (RFC 8446, 6.2).
+// alertExpired is certificate_expired (RFC 8446, section 6.2). A peer also sends it for a certificate
+// that is not yet valid.
 const alertExpired = tls.AlertError(45)
 
-// judgeCertificate makes a mismatch of an error that says that one side does not
-// accept the other's certificate. It is none where waiting may help: a certificate
-// that is not valid yet, by either clock.
-func judgeCertificate(err error) error {
+// classifyTLSError converts a certificate rejection by either side into a mismatchError. It makes an
+// exception for a certificate that may be not yet valid, because a later retry can succeed.
+func classifyTLSError(err error) error {
 	var verification *tls.CertificateVerificationError
 	var invalid x509.CertificateInvalidError
 	var op *net.OpError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired && time.Now().Before(invalid.Cert.NotBefore):
-		return fmt.Errorf("the other side's certificate is not valid yet, or this node's clock is wrong: %w", err)
+		return fmt.Errorf("peer's certificate is not valid yet, or this node's clock is wrong: %w", err)
 	case errors.As(err, &verification):
-		return mismatch("this node does not accept the other side's certificate: " + err.Error())
+		return mismatchError("this node rejected the peer's certificate: " + err.Error())
 	case !errors.As(err, &op) || op.Op != "remote error":
 		return err
 	case op.Err.Error() == alertExpired.Error():
-		return fmt.Errorf("by the other side's clock this node's certificate is not valid: %w", err)
+		return fmt.Errorf("this node's certificate is not valid according to the peer's clock: %w", err)
 	}
-	return mismatch("the other side does not accept this node's certificate: " + op.Err.Error())
+	return mismatchError("peer rejected this node's certificate: " + op.Err.Error())
 }
 
-func judgeVersion(opening []byte) error {
-	if v := binary.BigEndian.Uint16(opening[len(magic):]); v != protocolVersion {
-		return mismatch(fmt.Sprintf("the other side speaks version %d of the peer protocol, this node version %d", v, protocolVersion))
+func checkVersion(preamble []byte) error {
+	if v := binary.BigEndian.Uint16(preamble[len(magic):]); v != protocolVersion {
+		return mismatchError(fmt.Sprintf("peer uses protocol version %d, but this node uses version %d", v, protocolVersion))
 	}
 	return nil
 }
 
-// secrets of a connection, made from the token and both openings.
+// secrets holds a connection's proofs and frame keys, derived from the token and both preambles.
 type secrets struct{ dialerProof, listenerProof, dialerKey, listenerKey []byte }
 
 func newSecrets(token string, dialer, listener []byte) secrets {
@@ -161,81 +160,81 @@ func newSecrets(token string, dialer, listener []byte) secrets {
 	return s
 }
 
-func dialerHandshake(inner net.Conn, token string) (*session, error) {
-	mine := newOpening()
-	if _, err := inner.Write(mine); err != nil {
+func dialerHandshake(stream net.Conn, token string) (*session, error) {
+	local := newPreamble()
+	if _, err := stream.Write(local); err != nil {
 		return nil, err
 	}
-	theirs, err := readOpening(inner)
+	remote, err := readPreamble(stream)
 	if err != nil {
-		// With TLS 1.3 the listener judges the dialer's certificate after the dialer's
-		// part of that handshake has ended.
-		return nil, judgeCertificate(err)
+		// In TLS 1.3 the server verifies the client's certificate after the client has finished its
+		// handshake, so a rejection surfaces on this first read.
+		return nil, classifyTLSError(err)
 	}
-	if err := judgeVersion(theirs); err != nil {
+	if err := checkVersion(remote); err != nil {
 		return nil, err
 	}
-	s := newSecrets(token, mine, theirs)
-	if _, err := inner.Write(s.dialerProof); err != nil {
+	s := newSecrets(token, local, remote)
+	if _, err := stream.Write(s.dialerProof); err != nil {
 		return nil, err
 	}
-	var answer [1 + sha256.Size]byte
-	if _, err := io.ReadFull(inner, answer[:1]); err != nil {
+	var response [1 + sha256.Size]byte
+	if _, err := io.ReadFull(stream, response[:1]); err != nil {
 		return nil, err
 	}
-	if answer[0] != 1 {
+	if response[0] != 1 {
 		return nil, errToken
 	}
-	if _, err := io.ReadFull(inner, answer[1:]); err != nil {
+	if _, err := io.ReadFull(stream, response[1:]); err != nil {
 		return nil, err
 	}
-	if !hmac.Equal(answer[1:], s.listenerProof) {
+	if !hmac.Equal(response[1:], s.listenerProof) {
 		return nil, errToken
 	}
-	return newSession(inner, s.dialerKey, s.listenerKey), nil
+	return newSession(stream, s.dialerKey, s.listenerKey), nil
 }
 
-func listenerHandshake(inner net.Conn, token string) (*session, error) {
-	theirs, err := readOpening(inner)
+func listenerHandshake(stream net.Conn, token string) (*session, error) {
+	remote, err := readPreamble(stream)
 	if err != nil {
 		if errors.Is(err, errUsesTLS) {
-			io.WriteString(inner, magic) // this tells it that this node does not
+			io.WriteString(stream, magic) // lets the dialer detect that this node does not use TLS
 		}
 		return nil, err
 	}
-	mine := newOpening()
-	if _, err := inner.Write(mine); err != nil {
+	local := newPreamble()
+	if _, err := stream.Write(local); err != nil {
 		return nil, err
 	}
-	if err := judgeVersion(theirs); err != nil {
+	if err := checkVersion(remote); err != nil {
 		return nil, err
 	}
-	s := newSecrets(token, theirs, mine)
+	s := newSecrets(token, remote, local)
 	var proof [sha256.Size]byte
-	if _, err := io.ReadFull(inner, proof[:]); err != nil {
+	if _, err := io.ReadFull(stream, proof[:]); err != nil {
 		return nil, err
 	}
 	if !hmac.Equal(proof[:], s.dialerProof) {
-		inner.Write([]byte{0})
+		stream.Write([]byte{0})
 		return nil, errToken
 	}
-	if _, err := inner.Write(append([]byte{1}, s.listenerProof...)); err != nil {
+	if _, err := stream.Write(append([]byte{1}, s.listenerProof...)); err != nil {
 		return nil, err
 	}
-	return newSession(inner, s.listenerKey, s.dialerKey), nil
+	return newSession(stream, s.listenerKey, s.dialerKey), nil
 }
 
-func newSession(inner net.Conn, sendKey, receiveKey []byte) *session {
+func newSession(stream net.Conn, sendKey, receiveKey []byte) *session {
 	s := &session{
-		conn: inner, inner: inner, seal: newSealer(sendKey),
-		in: frameReader{r: bufio.NewReaderSize(inner, readBufferBytes), seal: newSealer(receiveKey)},
+		conn: stream, stream: stream, tagger: newTagger(sendKey),
+		in: frameReader{r: bufio.NewReaderSize(stream, readBufferBytes), tagger: newTagger(receiveKey)},
 	}
-	if t, ok := inner.(*tls.Conn); ok {
-		s.records = t.NetConn().(*records)
-		s.conn = s.records.Conn
+	if t, ok := stream.(*tls.Conn); ok {
+		s.tlsBuffer = t.NetConn().(*tlsBuffer)
+		s.conn = s.tlsBuffer.Conn
 	}
 	return s
 }
 
-// noDeadline ends the time limit of the handshake.
-func (s *session) noDeadline() { s.conn.SetDeadline(time.Time{}) }
+// clearDeadline removes the handshake deadline.
+func (s *session) clearDeadline() { s.conn.SetDeadline(time.Time{}) }

@@ -4,59 +4,58 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
+	"github.com/cenkalti/backoff/v5"
 	"net"
 	"slices"
 	"sync"
 	"time"
 )
 
-// After a connection has broken, or could not be made, the next attempt begins
-// after a pause that grows from attempt to attempt.
+// A link redials with jittered exponential backoff, or after a fixed delay if its hello was rejected.
 const (
-	firstPause   = 10 * time.Millisecond
-	longestPause = 500 * time.Millisecond
-	refusedPause = time.Second
-	// steady is how long a connection must have lasted to count as good.
-	steady = time.Second
+	minBackoff    = 10 * time.Millisecond
+	maxBackoff    = 500 * time.Millisecond
+	rejectedDelay = time.Second
+	// stableAfter is how long a connection must last to reset the backoff.
+	stableAfter = time.Second
 )
 
-// Kinds of the first frame on a connection, and of the answer to it.
+// Kinds of the dialer's first frame and of the listener's response.
 const (
 	kindHello   = 1
 	kindRequest = 2
 
-	kindAccepted = 1 // or the answer to a request
-	kindRefused  = 2 // the payload says why
-	kindBusy     = 3 // the request was not looked at
+	kindAccepted = 1 // for a call, the payload is the response
+	kindRejected = 2 // the payload is the reason
+	kindBusy     = 3 // the request was not processed
 )
 
-// message is one that waits in a queue.
+// message is an element of a send queue.
 type message struct {
 	kind    uint8
 	payload []byte
 }
 
-// link keeps the connection to one peer and what waits to be sent on it.
+// link maintains the outbound connection and the send queue for one peer.
 type link struct {
-	t     *Transport
-	id    uint64
-	addr  string
-	tally *tally
-	ctx   context.Context
-	stop  context.CancelFunc
-	// retry ends a pause: the peer has been heard of.
+	transport *Transport
+	id        uint64
+	addr      string
+	stats     *peerStats
+	ctx       context.Context
+	stop      context.CancelFunc
+	// retry interrupts the backoff. See retryNow.
 	retry chan struct{}
 
-	mu    sync.Mutex
-	out   *outlet   // nil while not connected
-	since time.Time // when that last changed
-	queue []message
-	bytes int // of the payloads in queue
+	mu     sync.Mutex
+	writer *frameWriter // nil while not connected
+	since  time.Time    // when the link last connected or disconnected
+	queue  []message
+	bytes  int // total payload size in queue
 }
 
-func newLink(t *Transport, id uint64, addr string, tally *tally) *link {
-	l := &link{t: t, id: id, addr: addr, tally: tally, retry: make(chan struct{}, 1)}
+func newLink(t *Transport, id uint64, addr string, stats *peerStats) *link {
+	l := &link{transport: t, id: id, addr: addr, stats: stats, retry: make(chan struct{}, 1)}
 	l.ctx, l.stop = context.WithCancel(t.ctx)
 	return l
 }
@@ -64,95 +63,97 @@ func newLink(t *Transport, id uint64, addr string, tally *tally) *link {
 func (l *link) send(m message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.out == nil || len(l.queue) >= l.t.QueueMessages || l.bytes+len(m.payload) > l.t.QueueBytes || len(m.payload) > MaxMessageBytes {
-		l.tally.dropped.Add(1)
+	full := len(l.queue) >= l.transport.QueueMessages || l.bytes+len(m.payload) > l.transport.QueueBytes
+	if l.writer == nil || full || len(m.payload) > MaxMessageBytes {
+		l.stats.dropped.Add(1)
 		return
 	}
 	l.queue = append(l.queue, m)
 	l.bytes += len(m.payload)
 }
 
-// take moves messages from the queue to the outlet, which has none and is the
-// caller's; false if there are none. l.mu is held.
-func (l *link) take(o *outlet) bool {
+// dequeue moves the next batch of messages from the queue to w, and reports whether there were any.
+// The caller holds l.mu and owns w, whose previous batch must be complete.
+func (l *link) dequeue(w *frameWriter) bool {
 	n, bytes := 0, 0
-	for n < len(l.queue) && n < writeMessages {
+	for n < len(l.queue) && n < maxBatchMessages {
 		size := len(l.queue[n].payload)
-		if n > 0 && bytes+size > writeBytes {
+		if n > 0 && bytes+size > maxBatchBytes {
 			break
 		}
 		bytes += size
 		n++
 	}
-	o.taken, o.bytes = append(o.taken[:0], l.queue[:n]...), bytes
+	w.batch, w.bytes = append(w.batch[:0], l.queue[:n]...), bytes
 	l.queue = slices.Delete(l.queue, 0, n)
 	l.bytes -= bytes
 	return n > 0
 }
 
-// flush writes what is queued unless somebody else is writing. It takes what
-// was queued meanwhile, too, but only for some rounds; then, or when the
-// network takes no more, the connection's own goroutine goes on.
+// flush writes the queue unless another goroutine is already writing. It also writes messages that are
+// queued in the meantime. It hands off to the link's goroutine if the socket would block or the work
+// exceeds maxInlineWrites or maxInlineBytes.
 func (l *link) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	o := l.out
-	if o == nil || o.busy || len(l.queue) == 0 {
+	w := l.writer
+	if w == nil || w.busy || len(l.queue) == 0 {
 		return
 	}
-	o.busy = true
-	for round := 0; l.out == o && l.take(o); round++ {
-		if round == callerRounds || o.bytes > callerBytes || o.raw == nil {
-			o.handOver()
+	w.busy = true
+	for round := 0; l.writer == w && l.dequeue(w); round++ {
+		if round == maxInlineWrites || w.bytes > maxInlineBytes || w.raw == nil {
+			w.handOff()
 			return
 		}
 		l.mu.Unlock()
-		done := o.writeNow()
+		done := w.writeNonblocking()
 		l.mu.Lock()
 		if !done {
-			o.handOver()
+			w.handOff()
 			return
 		}
 	}
-	o.busy = false
+	w.busy = false
 }
 
-// run keeps the connection until the link is stopped.
+// run dials and redials the peer until the link is stopped.
 func (l *link) run() {
-	pause := firstPause
-	var last string
+	redial := backoff.ExponentialBackOff{
+		InitialInterval: minBackoff, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: maxBackoff,
+	}
+	var lastCause string
 	for l.ctx.Err() == nil {
-		began := time.Now()
-		o, err := l.connect()
-		tried := time.Since(began)
+		start := time.Now()
+		w, err := l.connect()
+		dialTime := time.Since(start)
 		if err == nil {
-			l.t.Logger.Info("connected to peer", "peer", l.id, "addr", l.addr)
-			began, last = time.Now(), ""
-			err = l.serve(o)
-			if time.Since(began) >= steady {
-				pause = firstPause
+			l.transport.Logger.Info("connected to peer", "peer", l.id, "addr", l.addr)
+			start, lastCause = time.Now(), ""
+			err = l.serve(w)
+			if time.Since(start) >= stableAfter {
+				redial.Reset()
 			}
 		}
 		if l.ctx.Err() != nil {
 			return
 		}
-		l.tally.failed(err)
-		wait := pause/2 + rand.N(pause) - tried
-		pause = min(2*pause, longestPause)
-		var refused refusal
+		l.stats.recordError(err)
+		wait := redial.NextBackOff() - dialTime
+		var rejection rejectionError
 		cause := causeOf(err)
-		if errors.As(err, &refused) {
-			wait = refusedPause
-			l.t.handler.Refused(l.id, string(refused)) // who knows whether it is worth a word
-		} else if cause != last { // say it once, not at each attempt
-			l.t.Logger.Warn("no connection to peer", "peer", l.id, "addr", l.addr, "err", err)
+		if errors.As(err, &rejection) {
+			wait = rejectedDelay
+			l.transport.handler.Refused(l.id, string(rejection)) // the handler decides whether to log it
+		} else if cause != lastCause { // do not log the same failure on every attempt
+			l.transport.Logger.Warn("peer connection failed", "peer", l.id, "addr", l.addr, "error", err)
 		}
-		last = cause
-		l.rest(wait)
+		lastCause = cause
+		l.waitToRedial(wait)
 	}
 }
 
-// causeOf leaves out the ports, which differ each time.
+// causeOf returns the text of err without addresses, whose ports differ between attempts.
 func causeOf(err error) string {
 	var op *net.OpError
 	if errors.As(err, &op) {
@@ -161,9 +162,9 @@ func causeOf(err error) string {
 	return err.Error()
 }
 
-// rest waits, less long if the peer is heard of.
-func (l *link) rest(pause time.Duration) {
-	timer := time.NewTimer(pause)
+// waitToRedial sleeps for delay, or until retryNow is called or the link is stopped.
+func (l *link) waitToRedial(delay time.Duration) {
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -172,36 +173,37 @@ func (l *link) rest(pause time.Duration) {
 	}
 }
 
-// heard is told that the peer has connected to this node: so it lives.
-func (l *link) heard() {
+// retryNow cuts the backoff short. It is called when the peer connects to this node, which shows that
+// the peer is up.
+func (l *link) retryNow() {
 	select {
 	case l.retry <- struct{}{}:
 	default:
 	}
 }
 
-// refusal is what a peer said when it refused a hello.
-type refusal string
+// rejectionError is a peer's reason for rejecting this node's hello.
+type rejectionError string
 
-func (r refusal) Error() string { return "refused: " + string(r) }
+func (r rejectionError) Error() string { return "hello rejected: " + string(r) }
 
-func (l *link) connect() (*outlet, error) {
-	s, err := l.t.dial(l.ctx, l.addr)
+func (l *link) connect() (*frameWriter, error) {
+	s, err := l.transport.dial(l.ctx, l.addr)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(l.ctx, func() { s.conn.Close() })
 	defer stop()
-	if err := l.introduce(s); err != nil {
+	if err := l.sendHello(s); err != nil {
 		s.conn.Close()
 		return nil, err
 	}
-	s.noDeadline()
-	return newOutlet(l, s), nil
+	s.clearDeadline()
+	return newFrameWriter(l, s), nil
 }
 
-func (l *link) introduce(s *session) error {
-	hello := l.t.handler.Hello(l.id)
+func (l *link) sendHello(s *session) error {
+	hello := l.transport.handler.Hello(l.id)
 	if len(hello) > MaxHelloBytes {
 		return fmt.Errorf("this node's hello has %d bytes, the limit is %d", len(hello), MaxHelloBytes)
 	}
@@ -211,52 +213,52 @@ func (l *link) introduce(s *session) error {
 	kind, reason, err := s.in.next(MaxHelloBytes)
 	switch {
 	case err != nil:
-		return fmt.Errorf("no answer to the hello: %w", err)
+		return fmt.Errorf("read response to hello: %w", err)
 	case kind != kindAccepted:
-		return refusal(reason)
+		return rejectionError(reason)
 	}
 	return nil
 }
 
-// serve writes what is handed over until the connection breaks.
-func (l *link) serve(o *outlet) error {
-	stop := context.AfterFunc(l.ctx, func() { o.conn.Close() })
+// serve makes w available to flush and completes handed-off writes until the connection fails.
+func (l *link) serve(w *frameWriter) error {
+	stop := context.AfterFunc(l.ctx, func() { w.conn.Close() })
 	defer stop()
-	// Nothing comes on this connection: reading finds its end.
-	var ended sync.WaitGroup
-	broken := make(chan error, 1)
-	ended.Go(func() {
-		_, _, err := o.in.next(0)
-		broken <- err
+	// The peer sends nothing on this connection, so a read returns only when it closes.
+	var reader sync.WaitGroup
+	readErr := make(chan error, 1)
+	reader.Go(func() {
+		_, _, err := w.in.next(0)
+		readErr <- err
 	})
-	defer ended.Wait()
-	defer o.conn.Close()
+	defer reader.Wait()
+	defer w.conn.Close()
 
 	l.mu.Lock()
-	l.out, l.since = o, time.Now()
+	l.writer, l.since = w, time.Now()
 	l.mu.Unlock()
-	defer l.disconnect(o)
+	defer l.disconnect()
 	for {
 		select {
-		case err := <-broken:
-			return fmt.Errorf("the connection broke: %w", err)
-		case <-o.handed:
-			if err := l.writeRest(o); err != nil {
+		case err := <-readErr:
+			return fmt.Errorf("connection lost: %w", err)
+		case <-w.handoffs:
+			if err := l.drain(w); err != nil {
 				return fmt.Errorf("write: %w", err)
 			}
 		}
 	}
 }
 
-// writeRest writes all that waits; the outlet was handed over to it.
-func (l *link) writeRest(o *outlet) error {
+// drain writes until the queue is empty and then releases w. The caller owns w.
+func (l *link) drain(w *frameWriter) error {
 	for {
-		if err := o.write(); err != nil {
+		if err := w.writeBlocking(); err != nil {
 			return err
 		}
 		l.mu.Lock()
-		if !l.take(o) {
-			o.busy = false
+		if !l.dequeue(w) {
+			w.busy = false
 			l.mu.Unlock()
 			return nil
 		}
@@ -264,12 +266,12 @@ func (l *link) writeRest(o *outlet) error {
 	}
 }
 
-// disconnect drops what waits: it is older than the next connection.
-func (l *link) disconnect(o *outlet) {
+// disconnect drops the queued messages, which would be stale by the next connection.
+func (l *link) disconnect() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.out, l.since = nil, time.Now()
-	l.tally.dropped.Add(uint64(len(l.queue)))
+	l.writer, l.since = nil, time.Now()
+	l.stats.dropped.Add(uint64(len(l.queue)))
 	clear(l.queue)
 	l.queue, l.bytes = l.queue[:0], 0
 }

@@ -2,15 +2,16 @@ package peer
 
 import (
 	"fmt"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 	"sync"
 	"testing"
 	"time"
 )
 
-// TestHungPeer has a peer that takes no messages: nobody is held, the queue is
-// bounded, the connection is given up; and when the peer goes on, so do they.
+// TestHungPeer checks that if a peer stops reading, the sender does not block, drops messages and
+// closes the connection. Delivery must resume when the peer recovers.
 func TestHungPeer(t *testing.T) {
-	for name, cfg := range securities(t) {
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			cfg.QueueBytes, cfg.QueueMessages = 1<<20, 100
 			cfg.WriteTimeout, cfg.HandshakeTimeout = 100*time.Millisecond, time.Second
@@ -18,29 +19,29 @@ func TestHungPeer(t *testing.T) {
 			release := make(chan struct{})
 			var once sync.Once
 			defer once.Do(func() { close(release) })
-			b.receive = func(l letter) {
+			b.onReceive = func(msg delivery) {
 				<-release
 				select {
-				case b.got <- l:
+				case b.inbox <- msg:
 				default:
 				}
 			}
 			b.serve()
-			introduce(t, a, b)
-			until(t, "the end of the connection", func() bool {
+			connectAll(t, a, b)
+			poll.Until(t, "the connection to close", func() bool {
 				a.Send(2, 0, make([]byte, 100<<10))
 				a.Flush()
 				return !a.Stats()[0].Connected
 			})
 			if s := a.Stats()[0]; s.Dropped == 0 {
-				t.Errorf("nothing was dropped: %+v", s)
+				t.Errorf("got %+v, want some dropped messages", s)
 			}
 			once.Do(func() { close(release) })
-			until(t, "a message after it", func() bool {
-				a.say(2, 9, "again")
+			poll.Until(t, "delivery to resume", func() bool {
+				a.sendAndFlush(2, 9, "again")
 				select {
-				case l := <-b.got:
-					return l.kind == 9
+				case msg := <-b.inbox:
+					return msg.kind == 9
 				default:
 					return false
 				}
@@ -51,9 +52,9 @@ func TestHungPeer(t *testing.T) {
 
 func TestFullQueue(t *testing.T) {
 	cases := []struct {
-		name       string
-		cfg        Config
-		size, kept int
+		name           string
+		cfg            Config
+		size, capacity int
 	}{
 		{"messages", Config{QueueMessages: 10}, 0, 10},
 		{"bytes", Config{QueueBytes: 10_000}, 1000, 10},
@@ -61,50 +62,49 @@ func TestFullQueue(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			a, b := listen(t, 1, c.cfg).serve(), listen(t, 2, Config{}).serve()
-			introduce(t, a, b)
-			for i := range c.kept + 3 { // the newest are dropped
+			connectAll(t, a, b)
+			for i := range c.capacity + 3 { // the newest are dropped
 				a.Send(2, uint8(i), make([]byte, c.size))
 			}
 			if s := a.Stats()[0]; s.Dropped != 3 {
-				t.Errorf("dropped %d", s.Dropped)
+				t.Errorf("got %d dropped messages, want 3", s.Dropped)
 			}
-			a.say(2, 99, "") // one more that is dropped, then all are written
-			a.say(2, 100, "")
-			for i := range c.kept {
-				if l := next(t, "a message", b.got); int(l.kind) != i {
-					t.Fatalf("message %d came in place of %d", l.kind, i)
+			a.sendAndFlush(2, 99, "") // sent to the full queue, which is then flushed
+			a.sendAndFlush(2, 100, "")
+			for i := range c.capacity {
+				if msg := await(t, "a message", b.inbox); int(msg.kind) != i {
+					t.Fatalf("got message %d, want %d", msg.kind, i)
 				}
 			}
-			for l := next(t, "the last message", b.got); l.kind != 100; l = next(t, "the last message", b.got) {
-				if c.name == "messages" || l.kind != 99 { // an empty one fits where bytes are full
-					t.Fatalf("message %d came", l.kind)
+			for msg := await(t, "the last message", b.inbox); msg.kind != 100; msg = await(t, "the last message", b.inbox) {
+				if c.name == "messages" || msg.kind != 99 { // message 99 is empty, so it fits within the byte limit
+					t.Fatalf("got message %d, want 100", msg.kind)
 				}
 			}
 		})
 	}
 }
 
-// TestCloseWhileBusy closes nodes while all of them send to all, and starts
-// them anew.
+// TestCloseWhileBusy checks that nodes can close and restart while all nodes are sending.
 func TestCloseWhileBusy(t *testing.T) {
-	for name, cfg := range securities(t) {
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			nodes := make([]*node, 3)
 			peers := make(map[uint64]string)
-			begin := func(i int) {
+			startNode := func(i int) {
 				cfg := cfg
 				cfg.Listen = peers[uint64(i+1)]
 				n := listen(t, uint64(i+1), cfg)
-				n.receive = func(l letter) {
-					if l.kind > 0 {
-						n.Send(l.from, l.kind-1, l.payload)
+				n.onReceive = func(msg delivery) {
+					if msg.kind > 0 {
+						n.Send(msg.from, msg.kind-1, msg.payload)
 						n.Flush()
 					}
 				}
 				nodes[i], peers[n.id] = n, n.Addr()
 			}
 			for i := range nodes {
-				begin(i)
+				startNode(i)
 			}
 			for _, n := range nodes {
 				n.SetPeers(peers)
@@ -112,7 +112,7 @@ func TestCloseWhileBusy(t *testing.T) {
 			}
 			for round := range 6 {
 				for _, n := range nodes {
-					n.connected(t)
+					n.waitConnected(t)
 				}
 				var busy sync.WaitGroup
 				for _, n := range nodes {
@@ -128,7 +128,7 @@ func TestCloseWhileBusy(t *testing.T) {
 				i := round % len(nodes)
 				nodes[i].Close()
 				busy.Wait()
-				begin(i)
+				startNode(i)
 				nodes[i].SetPeers(peers)
 				nodes[i].serve()
 			}
@@ -136,33 +136,33 @@ func TestCloseWhileBusy(t *testing.T) {
 	}
 }
 
-// BenchmarkRoundTrip sends a message to and fro between two nodes of one
-// process, each on the goroutine that received it.
+// BenchmarkRoundTrip bounces a message between two nodes in one process. Each node responds from its
+// receiving goroutine.
 func BenchmarkRoundTrip(b *testing.B) {
-	for name, cfg := range securities(b) {
+	for name, cfg := range authModes(b) {
 		for _, size := range []int{64, 4096} {
 			b.Run(fmt.Sprintf("with=%s/bytes=%d", name, size), func(b *testing.B) {
 				nodes := []*node{listen(b, 1, cfg), listen(b, 2, cfg)}
-				back, left := make(chan struct{}), 0
+				done, left := make(chan struct{}), 0
 				for _, n := range nodes {
-					n.receive = func(l letter) {
+					n.onReceive = func(msg delivery) {
 						if n.id == 1 {
 							if left--; left == 0 {
-								back <- struct{}{}
+								done <- struct{}{}
 								return
 							}
 						}
-						n.Send(l.from, 0, l.payload)
+						n.Send(msg.from, 0, msg.payload)
 						n.Flush()
 					}
 					n.serve()
 				}
-				introduce(b, nodes...)
+				connectAll(b, nodes...)
 				left = b.N
 				b.ResetTimer()
 				nodes[0].Send(2, 0, make([]byte, size))
 				nodes[0].Flush()
-				<-back
+				<-done
 				b.StopTimer()
 				for _, n := range nodes {
 					n.Close()

@@ -1,21 +1,17 @@
-// Package peer keeps the connections between the nodes of a cluster and carries
-// messages over them.
+// Package peer implements the transport between the nodes of a cluster.
 //
-// Messages are like datagrams: any may be lost, when a connection breaks or a
-// queue is full, and the protocols above (package raftstore) tolerate that.
-// Those of one connection arrive in the order in which they were sent, each
-// whole and unchanged. Besides, Call asks a node one question, as a node does
-// that is no member yet.
+// Delivery is best effort. Messages are lost if a connection breaks or a queue is full, which the
+// protocols in package raftstore tolerate. Messages on one connection arrive intact and in order. The
+// package also provides Call, a single request and response on its own connection, which a node can
+// use before it is a member.
 //
-// Each node opens one connection to each of its peers, sends on it, and
-// receives on those that the others opened. Nothing is read from a connection
-// before both sides have proved themselves (handshake.go); then the one who
-// dialled says who it is, which the Handler judges.
+// Message connections are unidirectional: a node dials each peer to send, and receives on the
+// connections that its peers dialed. Both sides authenticate first (see handshake.go). The dialer then
+// identifies itself in a hello message, which the listener's Handler accepts or rejects.
 //
-// Messages are written by the goroutine that calls Flush and received on the
-// goroutine that reads: nothing passes between goroutines on the way from one
-// node's code to the other's. Only what the network does not take at once is
-// written by a goroutine of the connection.
+// To keep latency low, the common path has no handoff between goroutines. The caller of Flush writes
+// to the socket, and the goroutine that reads a message also runs the Handler. A background goroutine
+// writes only the data that the socket does not accept immediately.
 package peer
 
 import (
@@ -27,71 +23,68 @@ import (
 	"sync/atomic"
 )
 
-// Handler is what a node does with what others send. Its methods are called
-// concurrently, and none may call Close.
+// Handler connects a Transport to the node. Its methods are called concurrently and must not call
+// Transport.Close.
 type Handler interface {
-	// Hello is what this node says of itself on each connection that it opens,
-	// at most MaxHelloBytes.
+	// Hello returns the message that identifies this node on a new outbound connection. It must not
+	// exceed MaxHelloBytes.
 	Hello(to uint64) []byte
-	// Greet judges the hello of a node that has connected: its id, or an error
-	// whose text is sent back before the connection is closed.
+	// HandleHello validates the hello on an inbound connection and returns the sender's ID. If it
+	// returns an error, the transport sends the error text to the dialer and closes the connection.
 	Greet(hello []byte) (from uint64, err error)
-	// Refused is told that a peer has refused this node's hello, and why: what its
-	// Greet said. The other side had proved itself.
+	// HelloRejected is called when an authenticated peer rejects this node's hello. reason is the text
+	// of the error from the peer's HandleHello.
 	Refused(to uint64, reason string)
-	// Receive takes a message from an accepted peer; payload belongs to the
-	// callee. One goroutine at a time calls it for each peer; while it works
-	// the next messages wait in the socket. more: the next one has arrived, and
-	// follows at once, so that what both want can be done together.
+	// Receive handles a message and takes ownership of payload. Calls for one peer are sequential, and
+	// later messages wait in the socket. If more is true, the next message has already arrived, so the
+	// handler can defer work and process both together.
 	Receive(from uint64, kind uint8, payload []byte, more bool)
-	// Answer answers a Call, of a node that need not be a member. Its context
-	// ends when the caller has gone.
+	// HandleCall returns the response to a Call. The caller need not be a cluster member. ctx is
+	// canceled when the caller disconnects.
 	Answer(ctx context.Context, request []byte) ([]byte, error)
 }
 
-// Transport sends and receives. All methods but Serve may be called at any
-// time by any goroutine.
+// Transport exchanges messages with a node's peers. It is safe for concurrent use.
 type Transport struct {
 	settings
 	listener net.Listener
 	handler  Handler
-	peers    atomic.Pointer[[]*link] // replaced, never changed
+	peers    atomic.Pointer[[]*link] // copy on write
 
-	ctx   context.Context // ends with Close
-	close context.CancelFunc
-	tasks sync.WaitGroup
+	ctx    context.Context // canceled by Close
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
 
 	mu      sync.Mutex
 	serving bool
 	closed  bool
-	gate
+	inbound
 }
 
-// Listen opens the port for other nodes. They are served from Serve on.
+// Listen opens the peer port. The transport handles no connections until Serve is called.
 func Listen(cfg Config) (*Transport, error) {
-	s, err := cfg.complete()
+	s, err := cfg.resolve()
 	if err != nil {
 		return nil, err
 	}
 	if cfg.Listen == "" {
-		return nil, errors.New("peer: no address to listen on")
+		return nil, errors.New("peer: listen address is required")
 	}
 	lc := net.ListenConfig{KeepAliveConfig: s.keepAlive()}
 	listener, err := lc.Listen(context.Background(), "tcp", cfg.Listen)
 	if err != nil {
-		return nil, fmt.Errorf("listen for other nodes: %w", err)
+		return nil, fmt.Errorf("listen for peers: %w", err)
 	}
-	t := &Transport{settings: s, listener: listener, gate: newGate()}
-	t.ctx, t.close = context.WithCancel(context.Background())
+	t := &Transport{settings: s, listener: listener, inbound: newInbound()}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(new([]*link))
 	return t, nil
 }
 
-// Addr is the address that the transport listens on.
+// Addr returns the address that the transport listens on.
 func (t *Transport) Addr() string { return t.listener.Addr().String() }
 
-// Serve begins to accept and to open connections. It returns at once and is
-// called once.
+// Serve starts accepting and dialing connections in the background. Call it only once.
 func (t *Transport) Serve(h Handler) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,28 +92,27 @@ func (t *Transport) Serve(h Handler) {
 		return
 	}
 	t.handler, t.serving = h, true
-	t.tasks.Go(t.accept)
+	t.tasks.Go(t.acceptLoop)
 	for _, l := range *t.peers.Load() {
-		t.start(l)
+		t.startLink(l)
 	}
 }
 
-// start runs a link; t.mu is held.
-func (t *Transport) start(l *link) {
+// startLink starts the link's goroutine if the transport is serving. The caller holds t.mu.
+func (t *Transport) startLink(l *link) {
 	if t.serving && !t.closed {
 		t.tasks.Go(l.run)
 	}
 }
 
-// SetPeers says to whom connections are kept: id → address. It replaces what
-// was said before: connections to others are closed, in both directions, and a
-// peer whose address has changed is connected to anew. It waits for nothing.
+// SetPeers replaces the set of peers, given as a map from ID to address. It closes the connections to
+// and from removed peers, and redials peers whose address changed. It does not block.
 func (t *Transport) SetPeers(peers map[uint64]string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	former := *t.peers.Load()
+	previous := *t.peers.Load()
 	var next []*link
-	for _, l := range former {
+	for _, l := range previous {
 		addr, ok := peers[l.id]
 		if ok && addr == l.addr {
 			next = append(next, l)
@@ -132,24 +124,24 @@ func (t *Transport) SetPeers(peers map[uint64]string) {
 		}
 	}
 	for id, addr := range peers {
-		if find(next, id) != nil {
+		if findLink(next, id) != nil {
 			continue
 		}
-		tally := new(tally)
-		if l := find(former, id); l != nil {
-			tally = l.tally
+		stats := new(peerStats)
+		if l := findLink(previous, id); l != nil {
+			stats = l.stats
 		} else if s := t.senders[id]; s != nil {
-			tally = s.tally
+			stats = s.stats
 		}
-		l := newLink(t, id, addr, tally)
+		l := newLink(t, id, addr, stats)
 		next = append(next, l)
-		t.start(l)
+		t.startLink(l)
 	}
 	t.peers.Store(&next)
 }
 
-// find is a search through a handful.
-func find(links []*link, id uint64) *link {
+// findLink returns the link to the given peer, or nil. Clusters are small enough for a linear search.
+func findLink(links []*link, id uint64) *link {
 	for _, l := range links {
 		if l.id == id {
 			return l
@@ -158,25 +150,24 @@ func find(links []*link, id uint64) *link {
 	return nil
 }
 
-// Send queues a message; it never blocks and makes no system call. Nobody may
-// change the payload any more, and the transport does not either. If the peer's queue is full, or there is no
-// connection to it, the message is dropped.
+// Send queues a message for the next Flush, without blocking or making a system call. The caller must
+// not modify payload afterward, and the transport never does. The message is dropped if the peer is
+// not connected, its queue is full, or payload exceeds MaxMessageBytes.
 func (t *Transport) Send(to uint64, kind uint8, payload []byte) {
-	if l := find(*t.peers.Load(), to); l != nil {
+	if l := findLink(*t.peers.Load(), to); l != nil {
 		l.send(message{kind: kind, payload: payload})
 	}
 }
 
-// Flush writes what Send queued, on the caller's goroutine unless somebody is
-// writing to that peer already. It does not wait for the network.
+// Flush writes the queued messages without waiting for the network. It writes on the caller's
+// goroutine, unless another goroutine is already writing to the same peer.
 func (t *Transport) Flush() {
 	for _, l := range *t.peers.Load() {
 		l.flush()
 	}
 }
 
-// Close sends what the network takes at once, closes all connections and
-// returns when no method of the Handler runs any more.
+// Close flushes once, closes all connections, and waits for running Handler methods to return.
 func (t *Transport) Close() error {
 	t.Flush()
 	t.mu.Lock()
@@ -185,7 +176,7 @@ func (t *Transport) Close() error {
 	t.mu.Unlock()
 	var err error
 	if first {
-		t.close()
+		t.cancel()
 		err = t.listener.Close()
 		t.closeAccepted()
 	}

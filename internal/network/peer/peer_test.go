@@ -14,51 +14,42 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const patience = 2 * time.Minute
-
-// until waits for what has no event of its own.
-func until(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !cond(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain: %s", patience, what)
-		}
-	}
-}
-
-func next[T any](t testing.TB, what string, from <-chan T) T {
+// await receives a value from ch, or fails the test after a timeout.
+func await[T any](t testing.TB, description string, ch <-chan T) T {
 	t.Helper()
 	select {
-	case v := <-from:
+	case v := <-ch:
 		return v
-	case <-time.After(patience):
-		t.Fatalf("waited %v in vain: %s", patience, what)
+	case <-time.After(poll.Timeout):
+		t.Fatalf("timed out waiting for %s", description)
 		panic("not reached")
 	}
 }
 
-type letter struct {
+type delivery struct {
 	from    uint64
 	kind    uint8
 	payload []byte
 }
 
-// node is a Handler that says its id and keeps what it gets.
+// node is a Transport with a test Handler. It uses its ID as the hello and records the messages it
+// receives.
 type node struct {
 	*Transport
-	id      uint64
-	got     chan letter
-	refused chan string
+	id         uint64
+	inbox      chan delivery
+	rejections chan string
 
-	mu      sync.Mutex
-	greet   func(from uint64) error
-	receive func(letter) // in place of got
-	answer  func(context.Context, []byte) ([]byte, error)
+	mu        sync.Mutex
+	onHello   func(from uint64) error
+	onReceive func(delivery) // if set, messages go here instead of inbox
+	onCall    func(context.Context, []byte) ([]byte, error)
 }
 
 func (n *node) Hello(uint64) []byte { return []byte(strconv.FormatUint(n.id, 10)) }
@@ -70,40 +61,39 @@ func (n *node) Greet(hello []byte) (uint64, error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.greet != nil {
-		err = n.greet(from)
+	if n.onHello != nil {
+		err = n.onHello(from)
 	}
 	return from, err
 }
 
 func (n *node) Refused(_ uint64, reason string) {
 	select {
-	case n.refused <- reason:
+	case n.rejections <- reason:
 	default:
 	}
 }
 
 func (n *node) Receive(from uint64, kind uint8, payload []byte, _ bool) {
-	l := letter{from, kind, payload}
-	if n.receive != nil {
-		n.receive(l)
+	msg := delivery{from, kind, payload}
+	if n.onReceive != nil {
+		n.onReceive(msg)
 		return
 	}
-	n.got <- l
+	n.inbox <- msg
 }
 
 func (n *node) Answer(ctx context.Context, request []byte) ([]byte, error) {
-	return n.answer(ctx, request)
+	return n.onCall(ctx, request)
 }
 
-func (n *node) setGreet(f func(uint64) error) {
+func (n *node) setOnHello(f func(uint64) error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.greet = f
+	n.onHello = f
 }
 
-// listen opens a node's port; the caller may still change how it behaves, then
-// calls serve.
+// listen creates a node. The caller may set its hooks before calling serve.
 func listen(t testing.TB, id uint64, cfg Config) *node {
 	t.Helper()
 	if cfg.Listen == "" {
@@ -114,7 +104,7 @@ func listen(t testing.TB, id uint64, cfg Config) *node {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { tr.Close() })
-	return &node{Transport: tr, id: id, got: make(chan letter, 100_000), refused: make(chan string, 100)}
+	return &node{Transport: tr, id: id, inbox: make(chan delivery, 100_000), rejections: make(chan string, 100)}
 }
 
 func (n *node) serve() *node {
@@ -122,8 +112,8 @@ func (n *node) serve() *node {
 	return n
 }
 
-// introduce makes all nodes peers of each other and waits for the connections.
-func introduce(t testing.TB, nodes ...*node) {
+// connectAll makes all nodes peers of each other and waits for the connections.
+func connectAll(t testing.TB, nodes ...*node) {
 	t.Helper()
 	for _, n := range nodes {
 		peers := make(map[uint64]string)
@@ -135,13 +125,13 @@ func introduce(t testing.TB, nodes ...*node) {
 		n.SetPeers(peers)
 	}
 	for _, n := range nodes {
-		n.connected(t)
+		n.waitConnected(t)
 	}
 }
 
-func (n *node) connected(t testing.TB) {
+func (n *node) waitConnected(t testing.TB) {
 	t.Helper()
-	until(t, "connections of a node", func() bool {
+	poll.Until(t, "all peers to connect", func() bool {
 		for _, s := range n.Stats() {
 			if !s.Connected {
 				return false
@@ -151,67 +141,67 @@ func (n *node) connected(t testing.TB) {
 	})
 }
 
-func (n *node) say(to uint64, kind uint8, text string) {
+func (n *node) sendAndFlush(to uint64, kind uint8, text string) {
 	n.Send(to, kind, []byte(text))
 	n.Flush()
 }
 
-// securities are the ways in which nodes prove themselves.
-func securities(t testing.TB) map[string]Config {
+// authModes returns a Config for each authentication mode.
+func authModes(t testing.TB) map[string]Config {
 	ca := testcert.NewAuthority(t)
 	return map[string]Config{
 		"loopback":      {},
 		"token":         {Token: "a token of 16 bytes or more"},
-		"TLS":           certified(t, ca),
-		"TLS and token": func() Config { c := certified(t, ca); c.Token = "a token of 16 bytes or more"; return c }(),
+		"TLS":           configWithCert(t, ca),
+		"TLS and token": func() Config { c := configWithCert(t, ca); c.Token = "a token of 16 bytes or more"; return c }(),
 	}
 }
 
 func TestThreeNodes(t *testing.T) {
-	for name, cfg := range securities(t) {
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			var nodes []*node
 			for id := range uint64(3) {
 				nodes = append(nodes, listen(t, id+1, cfg).serve())
 			}
-			introduce(t, nodes...)
+			connectAll(t, nodes...)
 			for _, a := range nodes {
 				for _, b := range nodes {
 					if a == b {
 						continue
 					}
-					a.say(b.id, uint8(a.id), "hello")
-					l := next(t, "a message", b.got)
-					if l.from != a.id || l.kind != uint8(a.id) || string(l.payload) != "hello" {
-						t.Fatalf("node %d got %+v from node %d", b.id, l, a.id)
+					a.sendAndFlush(b.id, uint8(a.id), "hello")
+					msg := await(t, "a message", b.inbox)
+					if msg.from != a.id || msg.kind != uint8(a.id) || string(msg.payload) != "hello" {
+						t.Fatalf("node %d: got %+v, want the message from node %d", b.id, msg, a.id)
 					}
 				}
 			}
 			sent := func() bool { return nodes[0].Stats()[0].SentMessages+nodes[0].Stats()[1].SentMessages == 2 }
-			until(t, "the count of what was sent", sent) // it may be counted later than it arrives
+			poll.Until(t, "SentMessages to update", sent) // a message may arrive before the sender counts it
 			for _, s := range nodes[0].Stats() {
 				if s.SentMessages != 1 || s.ReceivedMessages != 1 || s.SentBytes != headerBytes+5 || s.ReceivedBytes != headerBytes+5 ||
 					s.Dropped != 0 || !s.Connected || s.LastReceived.IsZero() || s.Since.IsZero() {
-					t.Errorf("stats: %+v", s)
+					t.Errorf("got %+v, want a connected peer with one message in each direction", s)
 				}
 			}
 		})
 	}
 }
 
-// TestOrder has many goroutines send and flush messages of all sizes: each
-// arrives whole, and those of one goroutine in their order.
+// TestOrder checks that messages of varied sizes from concurrent goroutines arrive intact and in each
+// goroutine's order.
 func TestOrder(t *testing.T) {
-	const senders, each = 16, 200
-	for name, cfg := range securities(t) {
+	const senders, perSender = 16, 200
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			a, b := listen(t, 1, cfg).serve(), listen(t, 2, cfg).serve()
-			introduce(t, a, b)
+			connectAll(t, a, b)
 			var wg sync.WaitGroup
 			for s := range senders {
 				wg.Go(func() {
 					rng := rand.New(rand.NewPCG(1, uint64(s)))
-					for i := range each {
+					for i := range perSender {
 						size := 8 + rng.IntN(200)
 						if rng.IntN(50) == 0 {
 							size = 8 + rng.IntN(300<<10)
@@ -227,106 +217,108 @@ func TestOrder(t *testing.T) {
 				})
 			}
 			var seen [senders]uint64
-			for range senders * each {
-				l := next(t, "a message", b.got)
-				i := binary.LittleEndian.Uint64(l.payload)
-				if i != seen[l.kind] {
-					t.Fatalf("sender %d: message %d came in place of %d", l.kind, i, seen[l.kind])
+			for range senders * perSender {
+				msg := await(t, "a message", b.inbox)
+				i := binary.LittleEndian.Uint64(msg.payload)
+				if i != seen[msg.kind] {
+					t.Fatalf("sender %d: got message %d, want %d", msg.kind, i, seen[msg.kind])
 				}
-				if rest := l.payload[8:]; !bytes.Equal(rest, bytes.Repeat([]byte{byte(i)}, len(rest))) {
-					t.Fatalf("sender %d: message %d was changed", l.kind, i)
+				if rest := msg.payload[8:]; !bytes.Equal(rest, bytes.Repeat([]byte{byte(i)}, len(rest))) {
+					t.Fatalf("sender %d: message %d is corrupt", msg.kind, i)
 				}
-				seen[l.kind]++
+				seen[msg.kind]++
 			}
 			wg.Wait()
-			until(t, "the count of what was sent", func() bool { return a.Stats()[0].SentMessages == senders*each })
+			poll.Until(t, "SentMessages to update", func() bool { return a.Stats()[0].SentMessages == senders*perSender })
 			if s := a.Stats()[0]; s.Dropped != 0 {
-				t.Errorf("stats: %+v", s)
+				t.Errorf("got %d dropped messages, want 0", s.Dropped)
 			}
 		})
 	}
 }
 
 func TestLargestMessage(t *testing.T) {
-	for name, cfg := range securities(t) {
+	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
 			a, b := listen(t, 1, cfg).serve(), listen(t, 2, cfg).serve()
-			introduce(t, a, b)
+			connectAll(t, a, b)
 			largest := bytes.Repeat([]byte("0123456789abcdef"), MaxMessageBytes/16)
-			a.Send(2, 0, append(largest, 0)) // one above it is dropped
+			a.Send(2, 0, append(largest, 0)) // one byte over the limit, so it is dropped
 			a.Send(2, 1, largest)
 			a.Send(2, 2, nil)
 			a.Flush()
-			if l := next(t, "the largest message", b.got); l.kind != 1 || !bytes.Equal(l.payload, largest) {
-				t.Fatalf("got kind %d, %d bytes", l.kind, len(l.payload))
+			if msg := await(t, "the largest message", b.inbox); msg.kind != 1 || !bytes.Equal(msg.payload, largest) {
+				t.Fatalf("got kind %d with %d bytes, want kind 1 with the %d bytes sent", msg.kind, len(msg.payload), len(largest))
 			}
-			if l := next(t, "the message after it", b.got); l.kind != 2 || len(l.payload) != 0 {
-				t.Fatalf("got kind %d, %d bytes", l.kind, len(l.payload))
+			if msg := await(t, "the empty message", b.inbox); msg.kind != 2 || len(msg.payload) != 0 {
+				t.Fatalf("got kind %d with %d bytes, want kind 2 with 0 bytes", msg.kind, len(msg.payload))
 			}
 			if s := a.Stats()[0]; s.Dropped != 1 {
-				t.Errorf("dropped %d", s.Dropped)
+				t.Errorf("got %d dropped messages, want 1", s.Dropped)
 			}
 		})
 	}
 }
 
+// TestRestart checks that a link reconnects to a restarted peer and drops messages while it is down.
 func TestRestart(t *testing.T) {
 	a, b := listen(t, 1, Config{}).serve(), listen(t, 2, Config{}).serve()
-	introduce(t, a, b)
+	connectAll(t, a, b)
 	for range 5 {
 		addr := b.Addr()
 		b.Close()
-		until(t, "the end of the connection", func() bool { return !a.Stats()[0].Connected })
-		a.say(2, 0, "to nobody")
+		poll.Until(t, "the connection to close", func() bool { return !a.Stats()[0].Connected })
+		a.sendAndFlush(2, 0, "dropped")
 		b = listen(t, 2, Config{Listen: addr}).serve()
-		introduce(t, a, b)
-		a.say(2, 1, "again")
-		if l := next(t, "a message", b.got); l.kind != 1 {
-			t.Fatalf("got %+v", l)
+		connectAll(t, a, b)
+		a.sendAndFlush(2, 1, "again")
+		if msg := await(t, "a message", b.inbox); msg.kind != 1 {
+			t.Fatalf("got %+v, want kind 1", msg)
 		}
-		b.say(1, 1, "too")
-		next(t, "a message", a.got)
+		b.sendAndFlush(1, 1, "response")
+		await(t, "a message", a.inbox)
 	}
-	if s := a.Stats()[0]; s.Dropped != 5 || s.SentMessages != 5 || s.Failure == "" {
-		t.Errorf("stats: %+v", s)
+	if s := a.Stats()[0]; s.Dropped != 5 || s.SentMessages != 5 || s.LastError == "" {
+		t.Errorf("got %+v, want 5 dropped, 5 sent and a last error", s)
 	}
 }
 
 func TestPeersChange(t *testing.T) {
 	a, b, c := listen(t, 1, Config{}).serve(), listen(t, 2, Config{}).serve(), listen(t, 2, Config{}).serve()
-	introduce(t, a, b)
-	b.say(1, 0, "x")
-	next(t, "a message", a.got)
+	connectAll(t, a, b)
+	b.sendAndFlush(1, 0, "x")
+	await(t, "a message", a.inbox)
 
 	// Node 2 has moved to another address.
 	a.SetPeers(map[uint64]string{2: c.Addr()})
-	a.connected(t)
-	a.say(2, 0, "y")
-	next(t, "a message at the new address", c.got)
+	a.waitConnected(t)
+	a.sendAndFlush(2, 0, "y")
+	await(t, "a message at the new address", c.inbox)
 
-	// It is no peer any more: both connections are closed.
+	// Removing node 2 closes the connections in both directions.
 	c.SetPeers(map[uint64]string{1: a.Addr()})
-	c.connected(t)
-	a.setGreet(func(uint64) error { return errors.New("removed") })
+	c.waitConnected(t)
+	a.setOnHello(func(uint64) error { return errors.New("removed") })
 	a.SetPeers(nil)
-	until(t, "the end of its connection", func() bool { return !c.Stats()[0].Connected })
-	a.Send(2, 0, nil) // to nobody
-	if reason := next(t, "a refusal", c.refused); reason != "removed" {
-		t.Errorf("refused: %s", reason)
+	poll.Until(t, "the connection to close", func() bool { return !c.Stats()[0].Connected })
+	a.Send(2, 0, nil) // sending to an unknown peer is a no-op
+	if reason := await(t, "a rejection", c.rejections); reason != "removed" {
+		t.Errorf("got rejection %q, want %q", reason, "removed")
 	}
 }
 
-func TestRefusedHello(t *testing.T) {
+func TestRejectedHello(t *testing.T) {
 	a, b := listen(t, 1, Config{}).serve(), listen(t, 2, Config{})
-	b.setGreet(func(from uint64) error { return fmt.Errorf("node %d was removed", from) })
+	b.setOnHello(func(from uint64) error { return fmt.Errorf("node %d was removed", from) })
 	b.serve()
 	a.SetPeers(map[uint64]string{2: b.Addr()})
-	if reason := next(t, "a refusal", a.refused); reason != "node 1 was removed" {
-		t.Fatalf("refused: %q", reason)
+	const want = "node 1 was removed"
+	if reason := await(t, "a rejection", a.rejections); reason != want {
+		t.Fatalf("got rejection %q, want %q", reason, want)
 	}
-	if s := a.Stats()[0]; s.Connected || s.Refusal != "node 1 was removed" {
-		t.Errorf("stats: %+v", s)
+	if s := a.Stats()[0]; s.Connected || s.LastRejection != want {
+		t.Errorf("got %+v, want a disconnected peer with rejection %q", s, want)
 	}
-	b.setGreet(nil)
-	a.connected(t)
+	b.setOnHello(nil)
+	a.waitConnected(t)
 }

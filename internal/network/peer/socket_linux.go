@@ -16,37 +16,35 @@ func rawConn(conn net.Conn) syscall.RawConn {
 	return raw
 }
 
-// tryWrite writes rest with one system call that does not wait; false if
-// something is left.
-func (o *outlet) tryWrite() bool {
-	if o.raw.Write(o.try) != nil {
+// tryWrite makes one nonblocking write of w.unwritten and reports whether it wrote everything.
+func (w *frameWriter) tryWrite() bool {
+	if w.raw.Write(w.writevFunc) != nil {
 		return false
 	}
-	n := o.written
-	for n > 0 && n >= len(o.rest[0]) {
-		n -= len(o.rest[0])
-		o.rest = o.rest[1:]
-		if len(o.rest) == 0 {
+	n := w.written
+	for n > 0 && n >= len(w.unwritten[0]) {
+		n -= len(w.unwritten[0])
+		w.unwritten = w.unwritten[1:]
+		if len(w.unwritten) == 0 {
 			return true
 		}
 	}
 	if n > 0 {
-		o.rest[0] = o.rest[0][n:]
+		w.unwritten[0] = w.unwritten[0][n:]
 	}
 	return false
 }
 
-func (o *outlet) tryOnce(fd uintptr) bool {
-	o.written, _ = unix.Writev(int(fd), o.rest) // an error comes again in write
-	return true                                 // don't wait
+func (w *frameWriter) writev(fd uintptr) bool {
+	w.written, _ = unix.Writev(int(fd), w.unwritten) // writeBlocking will report any error
+	return true                                      // do not wait for the socket to become writable
 }
 
-// tune makes the kernel quicker to repeat what was not acknowledged, and to give
-// a connection up when that lasts too long. By itself it waits ever longer, up
-// to two minutes, so that nodes would stay apart when their network is back; and
-// at 30 % of packets lost, messages each 50 ms came with pauses of 4 s in place
-// of 8. Kernels before 6.15 know only the last of the settings.
-func tune(conn net.Conn, longest time.Duration) {
+// tuneSocket keeps the TCP retransmission timeout between 50 ms and 1 s, and drops the connection if
+// data is unacknowledged for userTimeout. By default the kernel backs off for up to two minutes, which
+// would keep nodes disconnected long after a partition heals. At 30% packet loss, these settings
+// halved the longest stall from about 8 s to 4 s. Kernels before 6.15 support only TCP_USER_TIMEOUT.
+func tuneSocket(conn net.Conn, userTimeout time.Duration) {
 	raw := rawConn(conn)
 	if raw == nil {
 		return
@@ -54,6 +52,6 @@ func tune(conn net.Conn, longest time.Duration) {
 	raw.Control(func(fd uintptr) {
 		unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_RTO_MIN_US, 50_000)
 		unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_RTO_MAX_MS, 1000)
-		unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(longest.Milliseconds()))
+		unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
 	})
 }

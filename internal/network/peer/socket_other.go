@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// Elsewhere the connection's goroutine writes.
+// rawConn returns nil on this platform, so the link's goroutine does all the writing.
 func rawConn(net.Conn) syscall.RawConn { return nil }
 
-func (o *outlet) tryWrite() bool { return false }
+func (w *frameWriter) tryWrite() bool { return false }
 
-func (o *outlet) tryOnce(uintptr) bool { return true }
+func (w *frameWriter) writev(uintptr) bool { return true }
 
-func tune(net.Conn, time.Duration) {}
+func tuneSocket(net.Conn, time.Duration) {}

@@ -9,57 +9,57 @@ import (
 	"time"
 )
 
-// Stats tells of one peer since it became one. A message that was being written
-// when the connection broke counts neither as sent nor as dropped.
+// Stats describes the traffic with one peer since it was added. A message that was being written when
+// the connection broke counts as neither sent nor dropped.
 type Stats struct {
 	ID   uint64
 	Addr string
-	// Connected says whether messages can be sent to it, and Since when that
-	// last changed; zero if it never did.
+	// Connected reports whether the outbound connection is up. Since is when that last changed, or
+	// zero if it never did.
 	Connected bool
 	Since     time.Time
 
 	SentMessages, SentBytes         uint64
 	ReceivedMessages, ReceivedBytes uint64
-	// Dropped were not sent: the queue was full, or there was no connection.
+	// Dropped counts messages that were discarded without being written. See Transport.Send.
 	Dropped      uint64
 	LastReceived time.Time
 
-	// Refusal is how the peer last refused this node, and Failure why there
-	// was no connection the last time; empty if that never happened.
-	Refusal, Failure string
+	// LastRejection is the peer's latest reason for rejecting this node's hello, and LastError is the
+	// latest connection error. They are not cleared on reconnect.
+	LastRejection, LastError string
 }
 
-// tally counts for one peer.
-type tally struct {
+// peerStats accumulates the Stats of one peer.
+type peerStats struct {
 	sentMessages, sentBytes, receivedMessages, receivedBytes, dropped atomic.Uint64
 	lastReceived                                                      atomic.Int64 // Unix time in ns
 
-	mu               sync.Mutex
-	refusal, failure string
+	mu                       sync.Mutex
+	lastRejection, lastError string
 }
 
-func (c *tally) received(payloadBytes int) {
+func (c *peerStats) recordReceive(payloadBytes int) {
 	c.receivedMessages.Add(1)
 	c.receivedBytes.Add(uint64(headerBytes + payloadBytes))
 	c.lastReceived.Store(time.Now().UnixNano())
 }
 
-func (c *tally) failed(err error) {
+func (c *peerStats) recordError(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.failure = err.Error()
-	var r refusal
+	c.lastError = err.Error()
+	var r rejectionError
 	if errors.As(err, &r) {
-		c.refusal = string(r)
+		c.lastRejection = string(r)
 	}
 }
 
-// Stats tells of each peer, in the order of their ids.
+// Stats returns the statistics of all peers, sorted by ID.
 func (t *Transport) Stats() []Stats {
 	var all []Stats
 	for _, l := range *t.peers.Load() {
-		c := l.tally
+		c := l.stats
 		s := Stats{
 			ID: l.id, Addr: l.addr,
 			SentMessages: c.sentMessages.Load(), SentBytes: c.sentBytes.Load(),
@@ -70,10 +70,10 @@ func (t *Transport) Stats() []Stats {
 			s.LastReceived = time.Unix(0, ns)
 		}
 		c.mu.Lock()
-		s.Refusal, s.Failure = c.refusal, c.failure
+		s.LastRejection, s.LastError = c.lastRejection, c.lastError
 		c.mu.Unlock()
 		l.mu.Lock()
-		s.Connected, s.Since = l.out != nil, l.since
+		s.Connected, s.Since = l.writer != nil, l.since
 		l.mu.Unlock()
 		all = append(all, s)
 	}
