@@ -1,10 +1,10 @@
-// Package freeport finds ports of the loopback interface on which another process is
-// to listen a moment later, and perhaps again after a restart.
+// Package freeport finds free loopback ports for processes that will listen on them later, possibly
+// across restarts.
 //
-// Port 0 would have the system choose one from the range out of which it also takes
-// the ports of outgoing connections: any connection made in between may have it. These
-// ports lie below that range. A port found stays with the process that asked, until that
-// ends: on Linux no other process finds it here meanwhile.
+// Listening on port 0 is not enough. It picks from the ephemeral range, so any outgoing connection
+// could take the port before the process starts. This package picks ports below that range. On Linux
+// it also reserves each port until the calling process exits, so that no other user of this package
+// gets the same port.
 package freeport
 
 import (
@@ -19,18 +19,17 @@ import (
 )
 
 const (
-	first = 10_000
-	// end is where Linux' range of outgoing connections begins, unless it was changed;
-	// other systems' begin later.
-	end = 32_768
+	firstPort = 10_000
+	// endPort is the default start of the ephemeral range on Linux. Other systems start higher.
+	endPort = 32_768
 )
 
 // Listen listens on a free port.
 func Listen() (net.Listener, error) {
 	var err error
 	for range 1000 {
-		port := first + rand.IntN(end-first)
-		if err = hold(port); err != nil {
+		port := firstPort + rand.IntN(endPort-firstPort)
+		if err = reserve(port); err != nil {
 			continue
 		}
 		var l net.Listener
@@ -41,7 +40,7 @@ func Listen() (net.Listener, error) {
 	return nil, err
 }
 
-// Addr returns an address on which nobody listens.
+// Addr returns a loopback address with a free port.
 func Addr() (string, error) {
 	l, err := Listen()
 	if err != nil {
@@ -50,21 +49,21 @@ func Addr() (string, error) {
 	return l.Addr().String(), l.Close()
 }
 
-// Block returns the first of n ports in a row on which nobody listens.
+// Block returns the first of n consecutive free ports.
 func Block(n int) (int, error) {
 	var err error
 	for range 1000 {
-		base := first + rand.IntN(end-first-n)
-		if err = holdAll(base, n); err == nil {
+		base := firstPort + rand.IntN(endPort-firstPort-n)
+		if err = reserveAll(base, n); err == nil {
 			return base, nil
 		}
 	}
-	return 0, fmt.Errorf("no %d free ports in a row: %w", n, err)
+	return 0, fmt.Errorf("find %d consecutive free ports: %w", n, err)
 }
 
-func holdAll(base, n int) error {
+func reserveAll(base, n int) error {
 	for port := base; port < base+n; port++ {
-		if err := hold(port); err != nil {
+		if err := reserve(port); err != nil {
 			return err
 		}
 		l, err := listen(port)
@@ -82,14 +81,13 @@ func listen(port int) (net.Listener, error) {
 
 var (
 	mu sync.Mutex
-	// held keeps the sockets that stand for ports from being collected.
-	held []net.Listener
+	// reservations keeps the reservation sockets from being closed by the garbage collector.
+	reservations []net.Listener
 )
 
-// hold fails if this or another process has found the port before. What tells is a
-// socket of the abstract namespace, which Linux keeps apart for each network namespace,
-// as it does ports, and which leaves nothing behind.
-func hold(port int) error {
+// reserve fails if any process has already reserved the port. A reservation is an abstract Unix
+// socket, which is scoped to the network namespace like a port and disappears with the process.
+func reserve(port int) error {
 	if runtime.GOOS != "linux" {
 		return nil
 	}
@@ -99,6 +97,6 @@ func hold(port int) error {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	held = append(held, l)
+	reservations = append(reservations, l)
 	return nil
 }

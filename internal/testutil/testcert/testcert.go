@@ -1,4 +1,4 @@
-// Package testcert makes certificates for tests.
+// Package testcert issues TLS certificates for tests.
 package testcert
 
 import (
@@ -14,14 +14,14 @@ import (
 	"time"
 )
 
-// Authority signs certificates.
+// Authority is a certificate authority (CA).
 type Authority struct {
-	PEM  []byte // its own certificate
+	PEM  []byte // the CA certificate
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// NewAuthority returns one that nobody else trusts.
+// NewAuthority returns a new self-signed CA.
 func NewAuthority(t testing.TB) *Authority {
 	t.Helper()
 	a := new(Authority)
@@ -34,8 +34,8 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Issue returns a certificate for servers and clients on 127.0.0.1, as edit has it, and its
-// key, both as PEM. It is valid for an hour.
+// Issue returns a PEM certificate and key for servers and clients on 127.0.0.1, valid for one hour.
+// The edit functions modify the certificate before it is signed.
 func (a *Authority) Issue(t testing.TB, edit ...func(*x509.Certificate)) (cert, key []byte) {
 	t.Helper()
 	template := &x509.Certificate{
@@ -48,26 +48,27 @@ func (a *Authority) Issue(t testing.TB, edit ...func(*x509.Certificate)) (cert, 
 	for _, f := range edit {
 		f(template)
 	}
-	cert, secret := a.sign(t, template)
-	der, err := x509.MarshalPKCS8PrivateKey(secret)
+	cert, privateKey := a.sign(t, template)
+	der, err := x509.MarshalPKCS8PrivateKey(privateKey)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-// sign makes a key and the certificate of it. The authority's own is signed with that key.
+// sign generates a key and a certificate for it. The certificate is self-signed if the CA has no key
+// yet.
 func (a *Authority) sign(t testing.TB, template *x509.Certificate) (cert []byte, key *ecdsa.PrivateKey) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	by := a.key
-	if by == nil {
-		by = key
+	signer := a.key
+	if signer == nil {
+		signer = key
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), by)
+	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), signer)
 	if err != nil {
 		t.Fatal(err)
 	}
