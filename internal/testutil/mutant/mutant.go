@@ -1,93 +1,78 @@
-// Package mutant puts known bugs into the source, so that tests can show that they
-// would find them. Only tests use it.
+// Package mutant supports mutation testing. A mutant is a deliberate bug that the tests are expected
+// to catch.
 //
-// A bug is a text file: its first line says what is wrong, then come changes of the
-// source, each
+// Each mutant is a file testdata/mutants/NAME.txt. Its first line describes the bug, and is followed
+// by one or more edits:
 //
-//	--- path/from/the/module.go
+//	--- path/relative/to/module/root.go
 //	<<<<
-//	text that stands there once
+//	original text, which must occur exactly once
 //	====
-//	what stands there with the bug
+//	replacement text
 //	>>>>
 package mutant
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
 
-// Bug is a known bug as a change of the source. It is compiled in with go's -overlay,
-// so that the source knows nothing of it.
-type Bug struct {
-	Name, What string
-	edits      []edit
+// Mutant is a set of source edits that introduce a bug. It is compiled with the go command's -overlay
+// flag, so the working tree is never modified.
+type Mutant struct {
+	Name, Description string
+	edits             []edit
 }
 
 type edit struct{ file, old, new string }
 
 var editPattern = regexp.MustCompile(`(?s)--- (\S+)\n<<<<\n(.*?)\n====\n(.*?)\n?>>>>\n`)
 
-// Bugs returns those in testdata/mutants of the package under test.
-func Bugs(t *testing.T) (all []Bug) {
+// Load returns the mutants of the package under test. It fails the test if there are none.
+func Load(t *testing.T) (all []Mutant) {
 	t.Helper()
 	files, err := filepath.Glob("testdata/mutants/*.txt")
 	if err != nil || len(files) == 0 {
-		t.Fatalf("no planted bugs: %v", err)
+		t.Fatalf("no mutants found in testdata/mutants (error: %v)", err)
 	}
 	for _, file := range files {
 		data, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := Bug{Name: strings.TrimSuffix(filepath.Base(file), ".txt")}
-		b.What, _, _ = strings.Cut(string(data), "\n")
-		for _, m := range editPattern.FindAllStringSubmatch(string(data), -1) {
-			b.edits = append(b.edits, edit{m[1], m[2], m[3]})
+		m := Mutant{Name: strings.TrimSuffix(filepath.Base(file), ".txt")}
+		m.Description, _, _ = strings.Cut(string(data), "\n")
+		for _, match := range editPattern.FindAllStringSubmatch(string(data), -1) {
+			m.edits = append(m.edits, edit{match[1], match[2], match[3]})
 		}
-		all = append(all, b)
+		all = append(all, m)
 	}
 	return all
 }
 
-var chosen = flag.String("planted", "", "plant these bugs, comma-separated, or all, and see them found")
-
-// Chosen returns the bugs that the flag -planted names. Without it the test is skipped.
-func Chosen(t *testing.T) []Bug {
+// CheckApply fails the test if any mutant no longer matches the source. It compiles nothing.
+func CheckApply(t *testing.T) {
 	t.Helper()
-	if *chosen == "" {
-		t.Skip("no -planted")
-	}
-	names := strings.Split(*chosen, ",")
-	return slices.DeleteFunc(Bugs(t), func(b Bug) bool { return *chosen != "all" && !slices.Contains(names, b.Name) })
-}
-
-// Fit fails unless all bugs still fit the source.
-func Fit(t *testing.T) {
-	t.Helper()
-	for _, b := range Bugs(t) {
-		if _, err := b.Apply(t); err != nil {
-			t.Errorf("%s: %v", b.Name, err)
+	for _, m := range Load(t) {
+		if _, err := m.apply(t); err != nil {
+			t.Errorf("%s: %v", m.Name, err)
 		}
 	}
 }
 
-// Apply returns the changed sources by file, or an error if the bug does not fit the
-// source any more.
-func (b *Bug) Apply(t *testing.T) (map[string]string, error) {
+// apply returns the mutated contents of each edited file, keyed by absolute path.
+func (m *Mutant) apply(t *testing.T) (map[string]string, error) {
 	t.Helper()
-	root := root(t)
 	changed := make(map[string]string)
-	for _, e := range b.edits {
-		file := filepath.Join(root, e.file)
+	for _, e := range m.edits {
+		file := repo.Path(t, e.file)
 		text, ok := changed[file]
 		if !ok {
 			data, err := os.ReadFile(file)
@@ -97,18 +82,19 @@ func (b *Bug) Apply(t *testing.T) (map[string]string, error) {
 			text = string(data)
 		}
 		if n := strings.Count(text, e.old); n != 1 {
-			return nil, fmt.Errorf("%s holds the text that the bug replaces %d times, want once: adapt the bug to the source:\n%s", e.file, n, e.old)
+			return nil, fmt.Errorf("%s: got %d matches, want 1; update this text in the mutant:\n%s", e.file, n, e.old)
 		}
 		changed[file] = strings.Replace(text, e.old, e.new, 1)
 	}
 	return changed, nil
 }
 
-// Compile builds the tests of the package under test with the bug.
-func (b *Bug) Compile(t *testing.T) (binary string) {
+// Compile builds the test binary of the package under test with the mutant applied and the given
+// build tags, and returns its path.
+func (m *Mutant) Compile(t *testing.T, tags ...string) (binary string) {
 	t.Helper()
 	dir := t.TempDir()
-	changed, err := b.Apply(t)
+	changed, err := m.apply(t)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,27 +114,10 @@ func (b *Bug) Compile(t *testing.T) (binary string) {
 	if err := os.WriteFile(path, overlay, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	binary = filepath.Join(dir, "planted.test")
-	if out, err := exec.Command("go", "test", "-c", "-overlay", path, "-o", binary, ".").CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", b.Name, err, out)
+	binary = filepath.Join(dir, "mutant.test")
+	build := exec.Command("go", "test", "-c", "-tags="+strings.Join(tags, ","), "-overlay", path, "-o", binary, ".")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("compile mutant %s: %v\n%s", m.Name, err, out)
 	}
 	return binary
-}
-
-// root is the module's folder.
-func root(t *testing.T) string {
-	t.Helper()
-	dir, err := os.Getwd()
-	for err == nil {
-		if _, missing := os.Stat(filepath.Join(dir, "go.mod")); missing == nil {
-			return dir
-		}
-		if parent := filepath.Dir(dir); parent != dir {
-			dir = parent
-			continue
-		}
-		err = os.ErrNotExist
-	}
-	t.Fatalf("find the module: %v", err)
-	return ""
 }

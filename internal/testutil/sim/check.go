@@ -13,57 +13,59 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// check looks at the answers and at the nodes after a run.
+// check validates the client history and the nodes' final state. It kills the nodes in order to verify
+// their disks.
 func (s *Sim) check() error {
 	if s.failure != nil {
 		return s.failure
 	}
-	var wrong []string
-	note := func(format string, args ...any) { wrong = append(wrong, fmt.Sprintf(format, args...)) }
-	first := s.nodes[0].life.store.Stats().Ledger
+	var errs []error
+	errorf := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	first := s.nodes[0].proc.store.Stats().Ledger
 	for _, n := range s.nodes {
-		st := n.life.store.Stats().Ledger
+		st := n.proc.store.Stats().Ledger
 		if st.Checksum != first.Checksum || st.LastNumber != first.LastNumber {
-			note("after entry %d %s has the checksum %x and operation %d, %s %x and %d", st.AppliedIndex,
+			errorf("replicas diverge at entry %d: %s has checksum %x and revision %d, but %s has %x and %d", st.AppliedIndex,
 				s.nodes[0].name, first.Checksum, first.LastNumber, n.name, st.Checksum, st.LastNumber)
 		}
-		for i, name := range s.clients.hot {
+		for i, name := range s.clients.hotNames {
 			results := make([]quipu.Result, 1)
-			reader, _ := n.life.store.Stale()
-			if err := reader.Read(context.Background(), []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}, results); err != nil {
-				note("%s does not read: %v", n.name, err)
+			reader, _ := n.proc.store.Stale()
+			get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			if err := reader.Read(context.Background(), get, results); err != nil {
+				errorf("read from %s: %v", n.name, err)
 				continue
 			}
 			if err := s.clients.sums.CheckSum(name, results[0].Value); err != nil {
-				note("%s: %v", n.name, err)
+				errorf("%s: %v", n.name, err)
 			}
-			if least, most := s.clients.sums.Sum(name); i < 2 && least != most && s.cfg.Store.Window == 0 {
-				note("%s was counted under request ids only, and is uncertain: %d to %d", name, least, most)
+			if lo, hi := s.clients.sums.Sum(name); i < exactCounters && lo != hi && s.cfg.Store.Window == 0 {
+				errorf("%s: got a possible sum of %d to %d, want an exact sum because all adds had request IDs", name, lo, hi)
 			}
 		}
 	}
-	if err := s.clients.orders.Check(time.Minute); err != nil {
-		note("%v", err)
+	if err := s.clients.linearizable.Check(time.Minute); err != nil {
+		errorf("%v", err)
 	}
 	for _, n := range s.nodes {
-		l := n.life
-		l.alone(func() { l.die(false) })
-		l.bury()
+		p := n.proc
+		p.runExclusive(func() { p.kill(false) })
+		p.release()
 		if err := verify(n.disk); err != nil {
-			note("the disk of %s: %v", n.name, err)
+			errorf("verify disk of %s: %v", n.name, err)
 		}
 	}
-	s.note(first.AppliedIndex, first.Checksum)
-	return errorsOf(wrong)
+	s.addToDigest(first.AppliedIndex, first.Checksum)
+	return errors.Join(errs...)
 }
 
-// verify checks what a node's disk holds, as quipu verify does.
+// verify checks a node's disk for corruption, like "quipu verify".
 func verify(disk *disk) error {
-	at, err := datadir.Read(disk, "data")
+	identity, err := datadir.Read(disk, "data")
 	if err != nil {
 		return err
 	}
 	_, logErr := wal.Verify("data/wal", disk)
-	_, stateErr := ledger.Verify("data/"+cmp.Or(at.StateFolder, "state"), disk)
+	_, stateErr := ledger.Verify("data/"+cmp.Or(identity.StateFolder, "state"), disk)
 	return errors.Join(logErr, stateErr)
 }

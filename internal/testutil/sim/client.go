@@ -14,50 +14,50 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
-// clients are all that is known of what was sent and answered.
+// clients holds the state shared by all simulated clients.
 type clients struct {
-	open     int  // requests that have not ended
-	stopping bool // no new ones begin
-	// orders holds what must be explained by one order of all; sums what only adds.
-	orders, sums history.Recorder
-	resent       int
-	ids          uint64
-	attempts     uint64
-	hot          []string // names in sums
-	edges        int
-	news         []news
+	inFlight int  // requests that have not completed
+	stopping bool // stops the workload
+	// linearizable records the operations that are checked for linearizability. sums records the adds
+	// to hot counters, of which only the totals are checked.
+	linearizable, sums history.Recorder
+	retries            int
+	lastID             uint64
+	attempts           uint64
+	hotNames           []string // the counters recorded in sums
+	lastNameSuffix     int
+	acks               []ackedWrite
 }
 
 func (c *clients) counts() (applied, notApplied, unknown int) {
-	a, n, u := c.orders.Counts()
+	a, n, u := c.linearizable.Counts()
 	b, m, v := c.sums.Counts()
 	return a + b, n + m, u + v
 }
 
-// request is what a client wants done; it is sent until its end is known.
+// request is a list of operations that a client sends, with retries, until it gets a final result.
 type request struct {
-	sim    *Sim
-	client int
-	ops    []quipu.Op
-	began  time.Duration
-	// keyed: it carries request ids, and may be repeated though its outcome is
-	// unknown; read: it changes nothing.
-	keyed, read bool
-	logged      bool // it is read at a place in the log
-	doubtful    bool // an attempt may have taken effect
-	tries       int
-	via         *node // nil is any
-	ended       func(results []quipu.Result)
+	sim          *Sim
+	client       int
+	ops          []quipu.Op
+	start        time.Duration
+	hasIDs       bool // the operations have request IDs, so an unknown outcome can be retried
+	readOnly     bool
+	throughLog   bool // a read goes through the log instead of using a read index
+	maybeApplied bool // an earlier attempt had an unknown outcome
+	tries        int
+	target       *node // nil selects a random node for each attempt
+	done         func(results []quipu.Result)
 }
 
-// attempt is a request on its way through one node.
+// attempt is one try of a request on one node.
 type attempt struct {
-	request *request
-	serial  uint64
-	life    *life
-	until   time.Duration
-	over    bool
-	done    func(results []quipu.Result)
+	request  *request
+	serial   uint64
+	proc     *process
+	deadline time.Duration
+	finished bool
+	done     func(results []quipu.Result)
 }
 
 func sortedAttempts(set map[*attempt]struct{}) []*attempt {
@@ -69,68 +69,71 @@ func sortedAttempts(set map[*attempt]struct{}) []*attempt {
 	return all
 }
 
-// startClients begins the load.
+// startClients starts the workload.
 func (s *Sim) startClients() {
 	for i := range 4 + s.rng.IntN(8) {
-		pause := s.between(20*time.Millisecond, 300*time.Millisecond)
-		s.after(s.between(0, pause), func() { s.nextOf(i, pause) })
+		thinkTime := s.between(20*time.Millisecond, 300*time.Millisecond)
+		s.after(s.between(0, thinkTime), func() { s.runClient(i, thinkTime) })
 	}
 }
 
-// nextOf has a client do something, and after it the next.
-func (s *Sim) nextOf(client int, pause time.Duration) {
+// runClient issues one random request, and schedules the next when it completes.
+func (s *Sim) runClient(client int, thinkTime time.Duration) {
 	c := &s.clients
 	if c.stopping {
 		return
 	}
-	next := func() { s.after(s.between(0, 2*pause), func() { s.nextOf(client, pause) }) }
+	next := func() { s.after(s.between(0, 2*thinkTime), func() { s.runClient(client, thinkTime) }) }
 	switch n := s.rng.IntN(100); {
 	case n < 3:
-		s.overflow(client, next)
+		s.exerciseOverflow(client, next)
 	case n < 8:
-		s.expire(client, next)
+		s.exerciseExpiry(client, next)
 	case n < 35:
-		s.count(client, next)
+		s.addToHotCounters(client, next)
 	default:
-		s.act(client, next)
+		s.randomOp(client, next)
 	}
 }
 
-// id makes a request id. Most have the time in them.
-func (s *Sim) id() quipu.RequestID {
-	s.clients.ids++
-	if s.cfg.Store.Window == 0 && s.chance(20) { // with a short window it may count anew
-		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.ids)}
+// newRequestID returns a unique request ID. Most are UUIDv7s, which contain a timestamp.
+func (s *Sim) newRequestID() quipu.RequestID {
+	s.clients.lastID++
+	if s.cfg.Store.Window == 0 && s.chance(20) { // with a short retention, an untimed ID could expire and apply twice
+		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
 	}
 	var b [16]byte
 	ms := uint64(epoch.Add(s.now).UnixMilli())
 	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)
-	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.ids)
+	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID)
 	return quipu.RequestID{Key: string(b[:]), Timed: true}
 }
 
-// count adds to hot counters, whose sums are checked at the end.
-func (s *Sim) count(client int, next func()) {
+// There are hotCounters hot counters. The first exactCounters of them receive only adds with request
+// IDs, so their sums must be known exactly. The others receive only adds without IDs.
+const hotCounters, exactCounters = 5, 2
+
+// addToHotCounters adds to the hot counters, whose sums are checked at the end of the run.
+func (s *Sim) addToHotCounters(client int, next func()) {
 	c := &s.clients
-	for len(c.hot) < 5 {
-		c.hot = append(c.hot, fmt.Sprint("sum-", len(c.hot)))
+	for len(c.hotNames) < hotCounters {
+		c.hotNames = append(c.hotNames, fmt.Sprint("sum-", len(c.hotNames)))
 	}
-	r := &request{sim: s, client: client, keyed: s.chance(60)}
+	r := &request{sim: s, client: client, hasIDs: s.chance(60)}
 	var calls []*history.Call
 	for range 1 + s.rng.IntN(6) {
-		// What is counted under ids only must be exact.
-		name := c.hot[s.rng.IntN(2)]
-		if !r.keyed {
-			name = c.hot[2+s.rng.IntN(3)]
+		name := c.hotNames[s.rng.IntN(exactCounters)]
+		if !r.hasIDs {
+			name = c.hotNames[exactCounters+s.rng.IntN(hotCounters-exactCounters)]
 		}
 		op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: int64(1 + s.rng.IntN(9))}
 		calls = append(calls, c.sums.Invoke(client, op))
-		if r.keyed {
-			op.Options = &quipu.Options{ID: s.id()}
+		if r.hasIDs {
+			op.Options = &quipu.Options{ID: s.newRequestID()}
 		}
 		r.ops = append(r.ops, op)
 	}
-	s.begin(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []quipu.Result) {
 		for i, call := range calls {
 			call.Return(results[i])
 		}
@@ -138,8 +141,9 @@ func (s *Sim) count(client int, next func()) {
 	})
 }
 
-// act does one operation on names that all clients use for a while.
-func (s *Sim) act(client int, next func()) {
+// randomOp runs one operation on a counter or item set that all clients share. The names change every
+// 1.5 seconds, which keeps each history short enough for the linearizability check.
+func (s *Sim) randomOp(client int, next func()) {
 	c := &s.clients
 	round := int(s.now / (1500 * time.Millisecond))
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: quipu.KindAdd, Value: 1}
@@ -162,28 +166,28 @@ func (s *Sim) act(client int, next func()) {
 			op.Item = ""
 		}
 	}
-	call := c.orders.Invoke(client, op)
-	r := &request{sim: s, client: client, read: op.Kind.Reads(), logged: s.chance(40), keyed: !op.Kind.Reads() && s.chance(60)}
-	if r.keyed {
+	call := c.linearizable.Invoke(client, op)
+	r := &request{sim: s, client: client, readOnly: op.Kind.Reads(), throughLog: s.chance(40), hasIDs: !op.Kind.Reads() && s.chance(60)}
+	if r.hasIDs {
 		o := quipu.Options{}
 		if op.Options != nil {
 			o = *op.Options
 		}
-		o.ID = s.id()
+		o.ID = s.newRequestID()
 		op.Options = &o
 	}
 	r.ops = []quipu.Op{op}
-	s.begin(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []quipu.Result) {
 		call.Return(results[0])
 		next()
 	})
 }
 
-// overflow sends adds on a counter of its own that leave the range of its values,
-// all together: what the pool folds must answer as one by one.
-func (s *Sim) overflow(client int, next func()) {
-	s.clients.edges++
-	name := fmt.Sprint("edge-", s.clients.edges)
+// exerciseOverflow sends one request whose adds may overflow a new counter. It checks that coalesced
+// adds return the same results as individual adds.
+func (s *Sim) exerciseOverflow(client int, next func()) {
+	s.clients.lastNameSuffix++
+	name := fmt.Sprint("edge-", s.clients.lastNameSuffix)
 	value := int64(math.MaxInt64 - 5)
 	r := &request{sim: s, client: client}
 	add := func(delta int64) {
@@ -193,7 +197,7 @@ func (s *Sim) overflow(client int, next func()) {
 	for range 2 + s.rng.IntN(6) {
 		add(int64(s.rng.IntN(8)) - 2)
 	}
-	s.begin(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []quipu.Result) {
 		if results[0].Code == quipu.CodeOK {
 			for i, op := range r.ops[1:] {
 				want := quipu.CodeOK
@@ -203,7 +207,7 @@ func (s *Sim) overflow(client int, next func()) {
 					value += op.Value
 				}
 				if got := results[i+1]; got.Code != want || got.Value != value {
-					s.fail("add %d to %s answers %v, %d; want %v, %d", op.Value, name, got.Code, got.Value, want, value)
+					s.fail("add %d to %s: got %v, %d, want %v, %d", op.Value, name, got.Code, got.Value, want, value)
 				}
 			}
 		}
@@ -211,36 +215,38 @@ func (s *Sim) overflow(client int, next func()) {
 	})
 }
 
-// clockTolerance is how far log time may be from the true time: the median of the
-// clocks travels once a second.
+// clockTolerance is how far log time may differ from true time. Log time follows the median of the
+// nodes' clocks, which are exchanged once per second.
 const clockTolerance = 5 * time.Second
 
-const longestTTL = 15 * time.Second
+const maxTTL = 15 * time.Second
 
-// expire makes a counter that expires, and looks at it later.
-func (s *Sim) expire(client int, next func()) {
-	s.clients.edges++
-	name := fmt.Sprint("expires-", s.clients.edges)
-	ttl := s.between(100*time.Millisecond, longestTTL).Truncate(time.Millisecond)
+// exerciseExpiry creates a counter with a TTL and checks at a random later time whether it exists.
+func (s *Sim) exerciseExpiry(client int, next func()) {
+	s.clients.lastNameSuffix++
+	name := fmt.Sprint("expires-", s.clients.lastNameSuffix)
+	ttl := s.between(100*time.Millisecond, maxTTL).Truncate(time.Millisecond)
 	r := &request{sim: s, client: client, ops: []quipu.Op{{
 		Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: 1,
 		Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}},
 	}}}
-	s.begin(r, func(results []quipu.Result) {
+	s.startRequest(r, func(results []quipu.Result) {
 		next()
-		made := results[0]
-		if made.Code != quipu.CodeOK {
+		created := results[0]
+		if created.Code != quipu.CodeOK {
 			return
 		}
-		s.timely(made.Now, name)
+		s.checkLogTime(created.Now, name)
 		s.after(s.between(0, 2*ttl), func() {
-			look := &request{sim: s, client: client, read: true, logged: s.chance(50), ops: []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}}
-			s.begin(look, func(results []quipu.Result) {
+			get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
+			read := &request{sim: s, client: client, readOnly: true, throughLog: s.chance(50), ops: get}
+			s.startRequest(read, func(results []quipu.Result) {
 				if got := results[0]; got.Code == quipu.CodeOK {
-					s.timely(got.Now, name)
-					// Beside the log it may be seen until an entry has moved log time.
-					if exists := got.Now < made.ExpireAt; got.Existed != exists && (exists || look.logged) {
-						s.fail("%s expires at %d; at %d it exists: %v", name, made.ExpireAt, got.Now, got.Existed)
+					s.checkLogTime(got.Now, name)
+					// A read that bypasses the log may see an expired counter until an entry advances
+					// log time.
+					if exists := got.Now < created.ExpireAt; got.Existed != exists && (exists || read.throughLog) {
+						s.fail("%s expires at %d; at %d got exists=%v, want %v", name, created.ExpireAt, got.Now, got.Existed, exists)
 					}
 				}
 			})
@@ -248,124 +254,124 @@ func (s *Sim) expire(client int, next func()) {
 	})
 }
 
-// timely checks a log time that was just answered. It is never ahead. It stands
-// still while few clocks are heard of which one is wrong, and while nobody leads,
-// until the next leader has heard another clock.
-func (s *Sim) timely(ms int64, name string) {
+// checkLogTime checks that the log time in a result is within clockTolerance of true time. Shortly
+// after a disruption it may lag further. Log time stalls if too few clocks are reachable to outvote a
+// wrong clock, and from the loss of a leader until its successor has heard from another node.
+func (s *Sim) checkLogTime(ms int64, name string) {
 	off := time.UnixMilli(ms).Sub(epoch.Add(s.now))
-	if off > clockTolerance || off < -clockTolerance && s.now-s.troubled() > 2*clockTolerance {
-		s.fail("an answer on %s has the log time %v off the true one", name, off)
+	if off > clockTolerance || off < -clockTolerance && s.now-s.lastDisruption() > 2*clockTolerance {
+		s.fail("log time in a result for %s is off by %v, want at most %v", name, off, clockTolerance)
 	}
 }
 
-// askEach writes through each node: one that holds its callers up is not noticed
-// by those who ask others as well.
-func (s *Sim) askEach() {
+// writeThroughEachNode checks that every node completes a write on the first attempt. The normal
+// workload would hide a stuck node by retrying elsewhere.
+func (s *Sim) writeThroughEachNode() {
 	for _, n := range s.nodes {
-		r := &request{sim: s, via: n, ops: []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: 1}}}
-		s.begin(r, func(results []quipu.Result) {
+		r := &request{sim: s, target: n, ops: []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "last", Value: 1}}}
+		s.startRequest(r, func(results []quipu.Result) {
 			if code := results[0].Code; code != quipu.CodeOK || r.tries > 1 {
-				s.fail("%s answers %v to a write, at the %d. attempt, when all is well", n.name, code, r.tries)
+				s.fail("write through healthy node %s: got %v on attempt %d, want OK on attempt 1", n.name, code, r.tries)
 			}
 		})
 	}
 }
 
-// begin sends a request until it has ended.
-func (s *Sim) begin(r *request, ended func([]quipu.Result)) {
-	s.clients.open++
-	r.began = s.now
-	r.ended = func(results []quipu.Result) {
-		s.clients.open--
-		if !r.read {
-			s.clients.acknowledged(s.now, results)
+// startRequest sends r and calls done with its final results.
+func (s *Sim) startRequest(r *request, done func([]quipu.Result)) {
+	s.clients.inFlight++
+	r.start = s.now
+	r.done = func(results []quipu.Result) {
+		s.clients.inFlight--
+		if !r.readOnly {
+			s.clients.recordAcks(s.now, results)
 		}
-		s.checkAges()
+		s.checkStaleness()
 		for _, x := range results {
-			s.note(uint64(x.Code), uint64(x.Value), x.Revision)
+			s.addToDigest(uint64(x.Code), uint64(x.Value), x.Revision)
 		}
 		if s.log != nil {
 			s.logf("client %d: %v", r.client, describeResults(r.ops, results))
 		}
-		ended(results)
+		done(results)
 	}
 	r.send()
 }
 
-// send sends it through any node.
+// send starts a new attempt.
 func (r *request) send() {
 	s := r.sim
 	r.tries++
 	n := s.nodes[s.rng.IntN(len(s.nodes))]
-	if r.via != nil {
-		n = r.via
+	if r.target != nil {
+		n = r.target
 	}
-	if !n.serves() {
-		s.after(s.between(0, 50*time.Millisecond), r.send) // refused by the machine
+	if !n.isServing() {
+		s.after(s.between(0, 50*time.Millisecond), r.send) // connection refused
 		return
 	}
-	l := n.life
+	p := n.proc
 	s.clients.attempts++
-	wait := s.between(100*time.Millisecond, 8*time.Second)
-	a := &attempt{request: r, serial: s.clients.attempts, life: l, until: s.now + wait}
-	a.done = r.answered
-	s.after(s.latency(), func() { a.submit(wait) })
-	if !r.read && r.keyed && s.chance(3) {
-		// It loses patience, and asks another node meanwhile.
-		s.after(s.between(0, wait), func() { a.end(quipu.CodeUnknown) })
+	timeout := s.between(100*time.Millisecond, 8*time.Second)
+	a := &attempt{request: r, serial: s.clients.attempts, proc: p, deadline: s.now + timeout}
+	a.done = r.handleResults
+	s.after(s.latency(), func() { a.submit(timeout) })
+	if !r.readOnly && r.hasIDs && s.chance(3) {
+		// The client gives up early, so its retry races with this attempt.
+		s.after(s.between(0, timeout), func() { a.abort(quipu.CodeUnknown) })
 	}
 }
 
-// submit gives the operations to the node.
-func (a *attempt) submit(wait time.Duration) {
-	r, l, s := a.request, a.life, a.request.sim
-	if l.dead || l.pool == nil {
-		a.end(quipu.CodeNotReady) // the connection was refused
+// submit hands the operations to the node.
+func (a *attempt) submit(timeout time.Duration) {
+	r, p, s := a.request, a.proc, a.request.sim
+	if p.dead || p.pool == nil {
+		a.abort(quipu.CodeNotReady) // connection refused
 		return
 	}
-	l.requests[a] = struct{}{}
-	deadline := l.node.now().Add(wait)
-	ended := func(results []quipu.Result) {
-		if a.over || l.dead {
+	p.attempts[a] = struct{}{}
+	deadline := p.node.now().Add(timeout)
+	done := func(results []quipu.Result) {
+		if a.finished || p.dead {
 			return
 		}
-		a.over = true
-		delete(l.requests, a)
+		a.finished = true
+		delete(p.attempts, a)
 		results = slices.Clone(results)
-		// Only a deadline makes the outcome unknown while the node lives.
-		if results[0].Code == quipu.CodeUnknown && s.now < a.until && !l.dead {
+		// A live node may report an unknown outcome only after the deadline.
+		if results[0].Code == quipu.CodeUnknown && s.now < a.deadline && !p.dead {
 			s.after(0, func() {
-				if !l.dead {
-					s.fail("%s, which lives, answers unknown %v before the deadline", l.node.name, a.until-s.now)
+				if !p.dead {
+					s.fail("live node %s reported an unknown outcome %v before the deadline", p.node.name, a.deadline-s.now)
 				}
 			})
 		}
 		s.after(s.latency(), func() { a.done(results) })
 	}
-	if r.read && !r.logged {
+	if r.readOnly && !r.throughLog {
 		results := make([]quipu.Result, len(r.ops))
-		l.store.WhenCurrent(wait, func(err error) {
+		p.store.WhenCurrent(timeout, func(err error) {
 			if err == nil {
-				own, _ := l.store.Stale()
-				err = own.Read(context.Background(), r.ops, results)
+				reader, _ := p.store.Stale()
+				err = reader.Read(context.Background(), r.ops, results)
 			}
 			if err != nil {
 				results[0] = quipu.Result{Code: quipu.CodeNotReady}
 			}
-			ended(results)
+			done(results)
 		})
 		return
 	}
-	l.pool.Submit(&pool.Submission{Ops: slices.Clone(r.ops), Deadline: deadline, Done: func(x *pool.Submission) { ended(x.Results) }})
+	p.pool.Submit(&pool.Submission{Ops: slices.Clone(r.ops), Deadline: deadline, Done: func(x *pool.Submission) { done(x.Results) }})
 }
 
-// end ends the wait with one code for all operations, unless it has ended.
-func (a *attempt) end(code quipu.Code) {
-	if a.over {
+// abort finishes the attempt with the same code for all operations, unless it has already finished.
+func (a *attempt) abort(code quipu.Code) {
+	if a.finished {
 		return
 	}
-	a.over = true
-	delete(a.life.requests, a)
+	a.finished = true
+	delete(a.proc.attempts, a)
 	results := make([]quipu.Result, len(a.request.ops))
 	for i := range results {
 		results[i].Code = code
@@ -374,66 +380,65 @@ func (a *attempt) end(code quipu.Code) {
 	s.after(s.latency(), func() { a.done(results) })
 }
 
-// answered decides whether the answer is the request's end.
-func (r *request) answered(results []quipu.Result) {
+// handleResults either retries the request or completes it with an attempt's results.
+func (r *request) handleResults(results []quipu.Result) {
 	s := r.sim
 	code := results[0].Code
-	again := false
+	retry := false
 	switch {
 	case code == quipu.CodeUnknown:
-		r.doubtful = r.doubtful || !r.read
-		again = r.keyed || r.read
+		r.maybeApplied = r.maybeApplied || !r.readOnly
+		retry = r.hasIDs || r.readOnly
 	case code.Retryable():
-		again = true
+		retry = true
 	case code == quipu.CodeIDExpired:
-		// Where an earlier attempt may have been applied nobody can tell any more.
+		// The outcome of an earlier attempt can no longer be resolved.
 		for i := range results {
-			if results[i].Code = quipu.CodeNotReady; r.doubtful {
+			if results[i].Code = quipu.CodeNotReady; r.maybeApplied {
 				results[i].Code = quipu.CodeUnknown
 			}
 		}
-	case code == quipu.CodeIDAhead && s.now-s.faults.wrongClock <= 2*clockTolerance:
-		// While there are two voters and one clock is wrong, nobody can tell which: log time
-		// may stand still, as timely has it.
-		again = true
-	case code != quipu.CodeOK && r.doubtful:
-		// It speaks of this attempt: an earlier one may yet be on its way, and its id is
-		// free.
+	case code == quipu.CodeIDAhead && s.now-s.faults.lastClockFault <= 2*clockTolerance:
+		// Log time may stall while one of two voters has a wrong clock. See checkLogTime.
+		retry = true
+	case code != quipu.CodeOK && r.maybeApplied:
+		// The failure applies only to this attempt and does not consume the request ID. An earlier
+		// attempt may still be applied.
 		for i := range results {
 			results[i].Code = quipu.CodeUnknown
 		}
 	}
-	if again {
-		s.clients.resent++
+	if retry {
+		s.clients.retries++
 		s.after(s.between(0, 100*time.Millisecond), r.send)
 		return
 	}
-	r.ended(results)
-	if r.keyed && code == quipu.CodeOK && s.chance(10) {
-		s.repeat(r, results)
+	r.done(results)
+	if r.hasIDs && code == quipu.CodeOK && s.chance(10) {
+		s.sendDuplicate(r, results)
 	}
 }
 
-// repeat sends a request once more whose answer is known, as a proxy may: soon, or
-// about when its id may be forgotten.
-func (s *Sim) repeat(r *request, first []quipu.Result) {
-	pause := s.between(0, time.Second)
-	if w := s.cfg.Store.Window; w > 0 && s.chance(50) {
-		pause = s.between(w-min(w, 3*time.Second), w+3*time.Second)
+// sendDuplicate resends a completed request, as a proxy might, and checks that it is not applied
+// again. The duplicate is sent either soon or near the end of the request ID retention.
+func (s *Sim) sendDuplicate(r *request, first []quipu.Result) {
+	delay := s.between(0, time.Second)
+	if retention := s.cfg.Store.Window; retention > 0 && s.chance(50) {
+		delay = s.between(retention-min(retention, 3*time.Second), retention+3*time.Second)
 	}
-	s.after(pause, func() {
+	s.after(delay, func() {
 		if s.clients.stopping {
 			return
 		}
-		again := &request{sim: s, client: r.client, ops: r.ops, keyed: true}
-		s.begin(again, func(results []quipu.Result) {
+		duplicate := &request{sim: s, client: r.client, ops: r.ops, hasIDs: true}
+		s.startRequest(duplicate, func(results []quipu.Result) {
 			for i, got := range results {
 				switch {
 				case first[i].Code != quipu.CodeOK:
-				case got.Code.Retryable(): // it was too old
+				case got.Code.Retryable(): // the request ID has expired
 				case got.Code == quipu.CodeOK && got.Replayed && got.Value == first[i].Value && got.Revision == first[i].Revision:
 				default:
-					s.fail("%s, sent again %v later, answers %+v; first it was %+v", r.ops[i].Name, s.now-r.began, got, first[i])
+					s.fail("duplicate request for %s after %v: got %+v, want a replay of %+v", r.ops[i].Name, s.now-r.start, got, first[i])
 				}
 			}
 		})

@@ -5,17 +5,16 @@ import (
 	"unsafe"
 )
 
-// epoch is the wall clock's time when a run begins.
+// epoch is the wall clock time at the start of a run.
 var epoch = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// reading makes a time as time.Now returns it: a wall clock's beside a monotonic
-// one's, which tells how much time passed though the wall clock jumps. Package
-// time has no way to make one; clock_test.go holds that this is it.
-func reading(wall time.Time, monotonic time.Duration) time.Time {
+// makeTime returns a time with independent wall and monotonic clock readings, like the result of
+// time.Now. This lets the simulation step the wall clock without affecting elapsed time. Package time
+// has no such constructor, so makeTime relies on the layout of time.Time, which TestMakeTime checks.
+func makeTime(wall time.Time, monotonic time.Duration) time.Time {
 	const (
 		hasMonotonic = 1 << 63
-		// From year 1885, in which the seconds beside a monotonic reading begin, to
-		// the Unix epoch.
+		// Seconds from 1885 to the Unix epoch. A time with a monotonic reading counts from 1885.
 		since1885 = 2682288000
 	)
 	t := struct {

@@ -12,14 +12,14 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// The kinds of messages between nodes, as package raftstore numbers them.
+// These message kinds must match the constants in package raftstore.
 const (
-	kindRaft  = 1
-	kindPulse = 3
-	kindChunk = 6
+	kindRaft   = 1
+	kindStatus = 3
+	kindChunk  = 6
 )
 
-// describe tells a message in words.
+// describe formats a message for the trace.
 func describe(m message) string {
 	switch m.kind {
 	case kindRaft:
@@ -27,16 +27,16 @@ func describe(m message) string {
 		if proto.Unmarshal(m.payload, r) == nil {
 			return raft.DescribeMessage(r, func(b []byte) string { return fmt.Sprintf("%d bytes", len(b)) })
 		}
-	case kindPulse:
+	case kindStatus:
 		var p map[string]any
 		if json.Unmarshal(m.payload, &p) == nil {
-			return fmt.Sprintf("pulse %v", p)
+			return fmt.Sprintf("status report %v", p)
 		}
 	}
 	return fmt.Sprintf("message of kind %d, %d bytes", m.kind, len(m.payload))
 }
 
-// isVote reports whether a message gives a vote.
+// isVote reports whether a message grants a vote.
 func isVote(m message) bool {
 	if m.kind != kindRaft {
 		return false

@@ -22,22 +22,21 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// disk is a node's disk in memory. It knows what a crash may take away: data that
-// was not synced, in sectors, and entries of folders that were not. What it does
-// depends on the calls alone, so that a run can be repeated.
+// disk is a deterministic in-memory file system. It tracks unsynced data and directory entries, so
+// that a simulated power loss can drop them.
 type disk struct {
-	mu     sync.Mutex // Pebble removes files on a goroutine of its own
+	mu     sync.Mutex // needed because Pebble deletes files on a background goroutine
 	root   *inode
 	locked map[string]bool
-	serial uint64 // of the last inode
-	// free is what GetDiskUsage tells; full refuses what makes a file longer.
-	free uint64
-	full bool
-	// before is called before anything is changed or synced, and may fail it, let
-	// time pass, or take a copy as a crash would leave it. after is called when a
-	// durable write has ended.
-	before func(op operation, name string) error
-	after  func(name string) error
+	serial uint64 // last inode number assigned
+	// freeBytes is only reported by GetDiskUsage. If full is set, creating or extending a file fails
+	// with ENOSPC.
+	freeBytes uint64
+	full      bool
+	// beforeWrite is called before each change or sync. It may fail the operation, let virtual time
+	// pass, or crash the node. afterWrite is called after a durable write has taken effect.
+	beforeWrite func(op operation, name string) error
+	afterWrite  func(name string) error
 }
 
 type operation uint8
@@ -45,25 +44,25 @@ type operation uint8
 const (
 	opWrite operation = iota + 1
 	opSync
-	opEntry   // a folder is changed
-	opDurable // a write of the log
+	opDirEntry // a change to a directory
+	opDurable  // wal.File.WriteDurable
 )
 
 const sectorBytes = 512
 
-// inode is a file or a folder, with what a crash leaves of it.
+// inode holds both the current and the synced contents of a file or directory.
 type inode struct {
-	serial          uint64
-	entries, synced map[string]*inode // nil for a file
-	data, durable   []byte
-	from, to        int // data that may differ from durable
+	serial                 uint64
+	entries, syncedEntries map[string]*inode // nil for a file
+	data, syncedData       []byte
+	dirtyStart, dirtyEnd   int // the range of data that may differ from syncedData
 }
 
 var _ wal.FS = (*disk)(nil)
 
 func newDisk() *disk {
-	d := &disk{locked: make(map[string]bool), free: 1 << 40}
-	d.root = d.newFolder()
+	d := &disk{locked: make(map[string]bool), freeBytes: 1 << 40}
+	d.root = d.newDir()
 	return d
 }
 
@@ -72,154 +71,153 @@ func (d *disk) newFile() *inode {
 	return &inode{serial: d.serial}
 }
 
-func (d *disk) newFolder() *inode {
+func (d *disk) newDir() *inode {
 	i := d.newFile()
-	i.entries, i.synced = make(map[string]*inode), make(map[string]*inode)
+	i.entries, i.syncedEntries = make(map[string]*inode), make(map[string]*inode)
 	return i
 }
 
-// crashed returns the disk as a crash leaves it. A process that ends loses
-// nothing that it wrote; where the power fails, what was not synced is lost, or a
-// part of it, as the sectors happen to be written.
-func (d *disk) crashed(power bool, rng *rand.Rand) *disk {
+// crashClone returns a copy of the disk as a crash would leave it. A process crash loses nothing. A
+// power loss keeps none, about half, or all of the unsynced sectors and directory entries.
+func (d *disk) crashClone(powerLoss bool, rng *rand.Rand) *disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c := crash{kept: 100, seed: rng.Uint64(), done: make(map[*inode]*inode)}
-	if power {
-		c.kept = rng.IntN(3) * 50
+	c := crash{keepPercent: 100, seed: rng.Uint64(), copies: make(map[*inode]*inode)}
+	if powerLoss {
+		c.keepPercent = rng.IntN(3) * 50
 	}
-	return &disk{free: d.free, full: d.full, serial: d.serial, locked: make(map[string]bool), root: c.copy(d.root)}
+	return &disk{freeBytes: d.freeBytes, full: d.full, serial: d.serial, locked: make(map[string]bool), root: c.copy(d.root)}
 }
 
-// crash copies what it leaves.
+// crash holds the state of one crashClone call.
 type crash struct {
-	kept int // percent of what was not synced
-	seed uint64
-	done map[*inode]*inode // a file may have several names
+	keepPercent int // share of the unsynced data that survives
+	seed        uint64
+	copies      map[*inode]*inode // preserves hard links
 }
 
-// keeps decides for a sector, or an entry of a folder, by itself: Pebble may or may
-// not have removed another one.
-func (c *crash) keeps(i *inode, what string) bool {
-	if c.kept == 0 || c.kept == 100 {
-		return c.kept == 100
+// survives reports whether an unsynced sector or directory entry survives. It uses a hash instead of a
+// random sequence, so that the result does not depend on which other files Pebble has deleted.
+func (c *crash) survives(i *inode, key string) bool {
+	if c.keepPercent == 0 || c.keepPercent == 100 {
+		return c.keepPercent == 100
 	}
-	return xxhash.Sum64String(fmt.Sprint(c.seed, i.serial, what))%100 < uint64(c.kept)
+	return xxhash.Sum64String(fmt.Sprint(c.seed, i.serial, key))%100 < uint64(c.keepPercent)
 }
 
 func (c *crash) copy(i *inode) *inode {
-	if n := c.done[i]; n != nil {
+	if n := c.copies[i]; n != nil {
 		return n
 	}
 	n := &inode{serial: i.serial}
-	c.done[i] = n
+	c.copies[i] = n
 	if i.entries != nil {
 		entries := i.entries
-		if c.kept < 100 {
-			entries = maps.Clone(i.synced)
+		if c.keepPercent < 100 {
+			entries = maps.Clone(i.syncedEntries)
 			renamed := make(map[*inode]bool)
 			for name, e := range i.entries {
-				if e != i.synced[name] && c.keeps(i, name) {
+				if e != i.syncedEntries[name] && c.survives(i, name) {
 					entries[name], renamed[e] = e, true
 				}
 			}
-			// A rename is atomic: a file that has its new name has lost the old one.
+			// Rename is atomic, so a file whose new name survived loses its old name.
 			maps.DeleteFunc(entries, func(name string, e *inode) bool { return renamed[e] && i.entries[name] != e })
 		}
 		n.entries = make(map[string]*inode)
 		for name, e := range entries {
 			n.entries[name] = c.copy(e)
 		}
-		n.synced = maps.Clone(n.entries)
+		n.syncedEntries = maps.Clone(n.entries)
 		return n
 	}
-	n.data = slices.Clone(i.durable)
-	for at := i.from &^ (sectorBytes - 1); at < i.to; at += sectorBytes {
-		if end := min(at+sectorBytes, len(i.data)); c.keeps(i, strconv.Itoa(at)) {
+	n.data = slices.Clone(i.syncedData)
+	for at := i.dirtyStart &^ (sectorBytes - 1); at < i.dirtyEnd; at += sectorBytes {
+		if end := min(at+sectorBytes, len(i.data)); c.survives(i, strconv.Itoa(at)) {
 			n.data = append(n.data, make([]byte, max(0, end-len(n.data)))...)
 			copy(n.data[at:end], i.data[at:end])
 		}
 	}
-	n.durable = slices.Clone(n.data)
+	n.syncedData = slices.Clone(n.data)
 	return n
 }
 
-// inState reports whether a file belongs to Pebble. While it is opened it works on
-// a goroutine of its own, which nobody can wait for where it fails: so it never
-// does there, and it always has room, as the floor of free space is to ensure.
-func inState(name string) bool { return strings.HasPrefix(name, "data/state") }
+// isStateFile reports whether a file belongs to Pebble. Syncs of these files never fail while the
+// store is opening, because Pebble then works on a goroutine that the simulation cannot wait for. They
+// never run out of space either, which the minimum free space ensures in production.
+func isStateFile(name string) bool { return strings.HasPrefix(name, "data/state") }
 
-// find returns the folder that holds the last part of a name, and that part.
-func (d *disk) find(op, name string) (folder *inode, base string, err error) {
+// lookupParent returns the directory that contains name, and the last element of name.
+func (d *disk) lookupParent(op, name string) (dir *inode, base string, err error) {
 	parts := strings.Split(path.Clean("/" + name)[1:], "/")
-	folder = d.root
+	dir = d.root
 	for _, part := range parts[:len(parts)-1] {
-		if folder = folder.entries[part]; folder == nil || folder.entries == nil {
+		if dir = dir.entries[part]; dir == nil || dir.entries == nil {
 			return nil, "", &fs.PathError{Op: op, Path: name, Err: fs.ErrNotExist}
 		}
 	}
-	return folder, parts[len(parts)-1], nil
+	return dir, parts[len(parts)-1], nil
 }
 
-func (d *disk) get(op, name string) (*inode, error) {
-	folder, base, err := d.find(op, name)
+func (d *disk) lookup(op, name string) (*inode, error) {
+	dir, base, err := d.lookupParent(op, name)
 	if err != nil {
 		return nil, err
 	}
 	if base == "" {
-		return folder, nil
+		return dir, nil
 	}
-	if i := folder.entries[base]; i != nil {
+	if i := dir.entries[base]; i != nil {
 		return i, nil
 	}
 	return nil, &fs.PathError{Op: op, Path: name, Err: fs.ErrNotExist}
 }
 
-func (d *disk) changing(op operation, name string) error {
-	if d.before == nil {
+func (d *disk) runHook(op operation, name string) error {
+	if d.beforeWrite == nil {
 		return nil
 	}
-	return d.before(op, name)
+	return d.beforeWrite(op, name)
 }
 
 // Create implements vfs.FS.
 func (d *disk) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := d.changing(opEntry, name); err != nil {
+	if err := d.runHook(opDirEntry, name); err != nil {
 		return nil, err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	folder, base, err := d.find("create", name)
+	dir, base, err := d.lookupParent("create", name)
 	if err != nil {
 		return nil, err
 	}
-	if d.full && !inState(name) {
+	if d.full && !isStateFile(name) {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: syscall.ENOSPC}
 	}
 	i := d.newFile()
-	folder.entries[base] = i
+	dir.entries[base] = i
 	return &file{disk: d, name: name, inode: i}, nil
 }
 
 // Link implements vfs.FS.
 func (d *disk) Link(from, to string) error {
-	if err := d.changing(opEntry, to); err != nil {
+	if err := d.runHook(opDirEntry, to); err != nil {
 		return err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	i, err := d.get("link", from)
+	i, err := d.lookup("link", from)
 	if err != nil {
 		return err
 	}
-	folder, base, err := d.find("link", to)
+	dir, base, err := d.lookupParent("link", to)
 	if err != nil {
 		return err
 	}
-	if folder.entries[base] != nil {
+	if dir.entries[base] != nil {
 		return &fs.PathError{Op: "link", Path: to, Err: fs.ErrExist}
 	}
-	folder.entries[base] = i
+	dir.entries[base] = i
 	return nil
 }
 
@@ -227,7 +225,7 @@ func (d *disk) Link(from, to string) error {
 func (d *disk) Open(name string, _ ...vfs.OpenOption) (vfs.File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	i, err := d.get("open", name)
+	i, err := d.lookup("open", name)
 	if err != nil {
 		return nil, err
 	}
@@ -246,63 +244,63 @@ func (d *disk) OpenReadWrite(name string, category vfs.DiskWriteCategory, _ ...v
 // OpenDir implements vfs.FS.
 func (d *disk) OpenDir(name string) (vfs.File, error) { return d.Open(name) }
 
-// Remove implements vfs.FS. Pebble removes files of the state when it likes: that
-// is nothing to the rest of the run.
+// Remove implements vfs.FS. It skips the hook for state files, because Pebble deletes them at
+// nondeterministic times.
 func (d *disk) Remove(name string) error {
-	if !inState(name) {
-		if err := d.changing(opEntry, name); err != nil {
+	if !isStateFile(name) {
+		if err := d.runHook(opDirEntry, name); err != nil {
 			return err
 		}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	folder, base, err := d.find("remove", name)
+	dir, base, err := d.lookupParent("remove", name)
 	if err != nil {
 		return err
 	}
-	i := folder.entries[base]
+	i := dir.entries[base]
 	switch {
 	case i == nil:
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
 	case len(i.entries) > 0:
 		return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
 	}
-	delete(folder.entries, base)
+	delete(dir.entries, base)
 	return nil
 }
 
 // RemoveAll implements vfs.FS.
 func (d *disk) RemoveAll(name string) error {
-	if err := d.changing(opEntry, name); err != nil {
+	if err := d.runHook(opDirEntry, name); err != nil {
 		return err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	folder, base, err := d.find("remove", name)
+	dir, base, err := d.lookupParent("remove", name)
 	if err == nil {
-		delete(folder.entries, base)
+		delete(dir.entries, base)
 	}
 	return nil
 }
 
 // Rename implements vfs.FS.
 func (d *disk) Rename(from, to string) error {
-	if err := d.changing(opEntry, to); err != nil {
+	if err := d.runHook(opDirEntry, to); err != nil {
 		return err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	i, err := d.get("rename", from)
+	i, err := d.lookup("rename", from)
 	if err != nil {
 		return err
 	}
-	folder, base, err := d.find("rename", to)
+	dir, base, err := d.lookupParent("rename", to)
 	if err != nil {
 		return err
 	}
-	folder.entries[base] = i
-	folder, base, _ = d.find("rename", from)
-	delete(folder.entries, base)
+	dir.entries[base] = i
+	dir, base, _ = d.lookupParent("rename", from)
+	delete(dir.entries, base)
 	return nil
 }
 
@@ -316,24 +314,24 @@ func (d *disk) ReuseForWrite(from, to string, _ vfs.DiskWriteCategory) (vfs.File
 
 // MkdirAll implements vfs.FS.
 func (d *disk) MkdirAll(name string, _ os.FileMode) error {
-	if err := d.changing(opEntry, name); err != nil {
+	if err := d.runHook(opDirEntry, name); err != nil {
 		return err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	folder := d.root
+	dir := d.root
 	for _, part := range strings.Split(path.Clean("/" + name)[1:], "/") {
-		next := folder.entries[part]
+		next := dir.entries[part]
 		switch {
 		case part == "":
 			return nil
 		case next == nil:
-			next = d.newFolder()
-			folder.entries[part] = next
+			next = d.newDir()
+			dir.entries[part] = next
 		case next.entries == nil:
 			return &fs.PathError{Op: "mkdir", Path: name, Err: syscall.ENOTDIR}
 		}
-		folder = next
+		dir = next
 	}
 	return nil
 }
@@ -342,15 +340,15 @@ func (d *disk) MkdirAll(name string, _ os.FileMode) error {
 func (d *disk) Lock(name string) (io.Closer, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	folder, base, err := d.find("lock", name)
+	dir, base, err := d.lookupParent("lock", name)
 	if err != nil {
 		return nil, err
 	}
 	if d.locked[name] {
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: syscall.EWOULDBLOCK}
 	}
-	if folder.entries[base] == nil {
-		folder.entries[base] = d.newFile()
+	if dir.entries[base] == nil {
+		dir.entries[base] = d.newFile()
 	}
 	d.locked[name] = true
 	return &lock{d, name}, nil
@@ -372,7 +370,7 @@ func (l *lock) Close() error {
 func (d *disk) List(name string) ([]string, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	i, err := d.get("list", name)
+	i, err := d.lookup("list", name)
 	if err != nil {
 		return nil, err
 	}
@@ -383,16 +381,16 @@ func (d *disk) List(name string) ([]string, error) {
 func (d *disk) Stat(name string) (vfs.FileInfo, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	i, err := d.get("stat", name)
+	i, err := d.lookup("stat", name)
 	if err != nil {
 		return nil, err
 	}
-	return info{path.Base(name), int64(len(i.data)), i.entries != nil}, nil
+	return fileInfo{path.Base(name), int64(len(i.data)), i.entries != nil}, nil
 }
 
 // GetDiskUsage implements vfs.FS.
 func (d *disk) GetDiskUsage(string) (vfs.DiskUsage, error) {
-	return vfs.DiskUsage{AvailBytes: d.free, TotalBytes: 1 << 40, UsedBytes: 1<<40 - d.free}, nil
+	return vfs.DiskUsage{AvailBytes: d.freeBytes, TotalBytes: 1 << 40, UsedBytes: 1<<40 - d.freeBytes}, nil
 }
 
 // PathBase, PathJoin, PathDir and Unwrap implement vfs.FS.
@@ -407,41 +405,41 @@ func (d *disk) OpenDurable(name string) (wal.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return durable{f.(*file)}, nil
+	return durableFile{f.(*file)}, nil
 }
 
-type info struct {
-	name   string
-	bytes  int64
-	folder bool
+type fileInfo struct {
+	name  string
+	bytes int64
+	isDir bool
 }
 
-func (i info) Name() string           { return i.name }
-func (i info) Size() int64            { return i.bytes }
-func (i info) IsDir() bool            { return i.folder }
-func (i info) Sys() any               { return nil }
-func (i info) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
-func (i info) ModTime() time.Time     { return epoch }
-func (i info) Mode() os.FileMode {
-	if i.folder {
+func (i fileInfo) Name() string           { return i.name }
+func (i fileInfo) Size() int64            { return i.bytes }
+func (i fileInfo) IsDir() bool            { return i.isDir }
+func (i fileInfo) Sys() any               { return nil }
+func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
+func (i fileInfo) ModTime() time.Time     { return epoch }
+func (i fileInfo) Mode() os.FileMode {
+	if i.isDir {
 		return os.ModeDir | 0o755
 	}
 	return 0o644
 }
 
-// file is an open file or folder.
+// file is an open file or directory.
 type file struct {
-	disk  *disk
-	name  string
-	inode *inode
-	at    int
+	disk   *disk
+	name   string
+	inode  *inode
+	offset int
 }
 
 func (f *file) Close() error { return nil }
 
 func (f *file) Read(p []byte) (int, error) {
-	n, err := f.ReadAt(p, int64(f.at))
-	f.at += n
+	n, err := f.ReadAt(p, int64(f.offset))
+	f.offset += n
 	if n > 0 {
 		err = nil
 	}
@@ -462,40 +460,40 @@ func (f *file) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (f *file) Write(p []byte) (int, error) {
-	n, err := f.WriteAt(p, int64(f.at))
-	f.at += n
+	n, err := f.WriteAt(p, int64(f.offset))
+	f.offset += n
 	return n, err
 }
 
 func (f *file) WriteAt(p []byte, off int64) (int, error) {
-	if err := f.disk.changing(opWrite, f.name); err != nil {
+	if err := f.disk.runHook(opWrite, f.name); err != nil {
 		return 0, err
 	}
-	return f.put(p, off)
+	return f.writeUnsynced(p, off)
 }
 
-// put writes into what a sync will make durable.
-func (f *file) put(p []byte, off int64) (int, error) {
+// writeUnsynced updates the file's current contents without calling the hook.
+func (f *file) writeUnsynced(p []byte, off int64) (int, error) {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	i, end := f.inode, int(off)+len(p)
 	if end > len(i.data) {
-		if f.disk.full && !inState(f.name) {
+		if f.disk.full && !isStateFile(f.name) {
 			return 0, &fs.PathError{Op: "write", Path: f.name, Err: syscall.ENOSPC}
 		}
 		i.data = append(i.data, make([]byte, end-len(i.data))...)
 	}
 	copy(i.data[off:], p)
-	if i.from == i.to {
-		i.from, i.to = int(off), end
+	if i.dirtyStart == i.dirtyEnd {
+		i.dirtyStart, i.dirtyEnd = int(off), end
 	} else {
-		i.from, i.to = min(i.from, int(off)), max(i.to, end)
+		i.dirtyStart, i.dirtyEnd = min(i.dirtyStart, int(off)), max(i.dirtyEnd, end)
 	}
 	return len(p), nil
 }
 
 func (f *file) Sync() error {
-	if err := f.disk.changing(opSync, f.name); err != nil {
+	if err := f.disk.runHook(opSync, f.name); err != nil {
 		return err
 	}
 	f.sync()
@@ -507,12 +505,12 @@ func (f *file) sync() {
 	defer f.disk.mu.Unlock()
 	i := f.inode
 	if i.entries != nil {
-		i.synced = maps.Clone(i.entries)
+		i.syncedEntries = maps.Clone(i.entries)
 		return
 	}
-	i.durable = append(i.durable, make([]byte, len(i.data)-len(i.durable))...)
-	copy(i.durable[i.from:i.to], i.data[i.from:i.to])
-	i.from, i.to = 0, 0
+	i.syncedData = append(i.syncedData, make([]byte, len(i.data)-len(i.syncedData))...)
+	copy(i.syncedData[i.dirtyStart:i.dirtyEnd], i.data[i.dirtyStart:i.dirtyEnd])
+	i.dirtyStart, i.dirtyEnd = 0, 0
 }
 
 func (f *file) SyncData() error                { return f.Sync() }
@@ -523,25 +521,25 @@ func (f *file) Fd() uintptr                    { return vfs.InvalidFd }
 func (f *file) Stat() (vfs.FileInfo, error) {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
-	return info{path.Base(f.name), int64(len(f.inode.data)), f.inode.entries != nil}, nil
+	return fileInfo{path.Base(f.name), int64(len(f.inode.data)), f.inode.entries != nil}, nil
 }
 
-// durable is a file of the log.
-type durable struct{ *file }
+// durableFile implements wal.File.
+type durableFile struct{ *file }
 
-func (f durable) WriteDurable(p []byte, off int64) error {
-	if _, err := f.put(p, off); err != nil {
+func (f durableFile) WriteDurable(p []byte, off int64) error {
+	if _, err := f.writeUnsynced(p, off); err != nil {
 		return err
 	}
-	// From here on a crash may find a part of it.
-	if err := f.disk.changing(opDurable, f.name); err != nil {
+	// A crash in the hook may leave a torn write.
+	if err := f.disk.runHook(opDurable, f.name); err != nil {
 		return err
 	}
 	f.sync()
-	if f.disk.after != nil {
-		return f.disk.after(f.name)
+	if f.disk.afterWrite != nil {
+		return f.disk.afterWrite(f.name)
 	}
 	return nil
 }
 
-func (f durable) Method() string { return "simulated" }
+func (f durableFile) Method() string { return "simulated" }

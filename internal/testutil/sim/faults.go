@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// faults are what goes wrong in a run. Each seed chooses some kinds, so that few of
-// them also come together often.
+// faults holds the fault injection state. Each seed enables only a few kinds of faults, so that
+// particular combinations occur often (swarm testing).
 type faults struct {
-	kinds      []kind
-	last       time.Duration // for how long they come
-	over       bool
-	wrongClock time.Duration // when a clock was wrong last
+	kinds          []faultKind
+	duration       time.Duration // length of the fault phase
+	stopped        bool
+	lastClockFault time.Duration // when a clock was last wrong; MaxInt64 while one still is
 }
 
-type kind struct {
-	name string
-	do   func(*Sim, *node)
+type faultKind struct {
+	name   string
+	inject func(*Sim, *node)
 }
 
 func (f *faults) String() string {
@@ -29,8 +29,8 @@ func (f *faults) String() string {
 	return strings.Join(names, " ")
 }
 
-// kinds are all kinds of faults. Each gets a node that runs.
-var kinds = []kind{
+// faultKinds lists all kinds of faults. Each is injected on a random running node.
+var faultKinds = []faultKind{
 	{"kill", func(s *Sim, n *node) { n.crash(false, 5*time.Second) }},
 	{"power", func(s *Sim, n *node) { n.crash(true, 5*time.Second) }},
 	{"blackout", func(s *Sim, _ *node) {
@@ -39,29 +39,29 @@ var kinds = []kind{
 		}
 	}},
 	{"crash-at-write", func(s *Sim, n *node) {
-		n.life.crashAt = n.life.writes + 1 + s.rng.IntN(80)
+		n.proc.crashAt = n.proc.writes + 1 + s.rng.IntN(80)
 		s.after(s.between(time.Second, 5*time.Second), n.start)
-		l := n.life
-		s.after(time.Second, func() { l.crashAt = 0 })
+		p := n.proc
+		s.after(time.Second, func() { p.crashAt = 0 })
 	}},
 	{"crash-in-checkpoint", func(s *Sim, n *node) {
-		n.life.stateCrashAt = n.life.stateWrites + 1 + s.rng.IntN(25)
+		n.proc.stateCrashAt = n.proc.stateWrites + 1 + s.rng.IntN(25)
 		s.after(s.between(time.Second, 5*time.Second), n.start)
 	}},
 	{"failing-sync", func(s *Sim, n *node) {
-		n.life.failAt, n.life.failLate = n.life.writes+1+s.rng.IntN(80), s.chance(50)
+		n.proc.failAt, n.proc.failLate = n.proc.writes+1+s.rng.IntN(80), s.chance(50)
 	}},
 	{"slow-disk", func(s *Sim, n *node) {
-		l := n.life
-		l.slow = s.between(time.Millisecond, 300*time.Millisecond)
-		s.after(s.between(0, 5*time.Second), func() { l.slow = 0 })
+		p := n.proc
+		p.diskDelay = s.between(time.Millisecond, 300*time.Millisecond)
+		s.after(s.between(0, 5*time.Second), func() { p.diskDelay = 0 })
 	}},
 	{"full-disk", func(s *Sim, n *node) {
-		n.disk.free, n.disk.full = floorBytes/2, s.chance(30)
+		n.disk.freeBytes, n.disk.full = minFreeBytes/2, s.chance(30)
 		if n.disk.full {
-			n.disk.free = 0
+			n.disk.freeBytes = 0
 		}
-		s.after(s.between(0, 6*time.Second), n.makeRoom)
+		s.after(s.between(0, 6*time.Second), n.freeDiskSpace)
 	}},
 	{"restart", func(s *Sim, n *node) { n.restart() }},
 	{"rolling-restart", func(s *Sim, _ *node) {
@@ -74,13 +74,13 @@ var kinds = []kind{
 		s.healLater()
 	}},
 	{"left-behind", func(s *Sim, n *node) {
-		// So long that the others cut their logs: it goes on with a snapshot, in the
-		// middle of what it had under way.
+		// Isolate the node until the others truncate their logs. It must then catch up from a snapshot
+		// while it still has batches in flight.
 		s.isolate(n)
 		s.after(s.cfg.Store.HealthInterval+s.between(time.Second, 4*time.Second), s.heal)
 	}},
 	{"one-way", func(s *Sim, n *node) {
-		s.sever(n, s.nodes[s.rng.IntN(len(s.nodes))])
+		s.blockRoute(n, s.nodes[s.rng.IntN(len(s.nodes))])
 		s.healLater()
 	}},
 	{"partition", func(s *Sim, _ *node) {
@@ -88,38 +88,38 @@ var kinds = []kind{
 		for i, a := range s.nodes {
 			for j, b := range s.nodes {
 				if side>>i&1 != side>>j&1 {
-					s.sever(a, b)
+					s.blockRoute(a, b)
 				}
 			}
 		}
 		s.healLater()
 	}},
-	{"bridge", func(s *Sim, n *node) { // reaches both sides, which do not reach each other
+	{"bridge", func(s *Sim, n *node) { // only n can reach both sides of the partition
 		for i, a := range s.nodes {
 			for j, b := range s.nodes {
 				if a != n && b != n && i%2 != j%2 {
-					s.sever(a, b)
+					s.blockRoute(a, b)
 				}
 			}
 		}
 		s.healLater()
 	}},
 	{"crash-after-vote", func(s *Sim, n *node) {
-		// The leader is cut off. When n has voted for another it crashes, and those two
-		// elect again while the one that it voted for is cut off.
+		// Isolate the leader, and crash n right after it votes. Then isolate the candidate instead,
+		// which gives n the chance to vote twice in one term if its vote was not durable.
 		leader := s.leader()
 		if leader == nil || leader == n {
 			return
 		}
 		s.isolate(leader)
-		n.life.voted = func(candidate *node) {
-			if s.faults.over {
+		n.proc.onVote = func(candidate *node) {
+			if s.faults.stopped {
 				return
 			}
-			n.crash(true, 2*time.Millisecond) // before it hears of the new leader
+			n.crash(true, 2*time.Millisecond) // restart before it hears from the new leader
 			s.after(time.Millisecond, func() {
-				if !s.faults.over {
-					clear(s.net.cuts)
+				if !s.faults.stopped {
+					clear(s.net.blocked)
 					s.isolate(candidate)
 				}
 			})
@@ -127,163 +127,164 @@ var kinds = []kind{
 		s.healLater()
 	}},
 	{"bad-network", func(s *Sim, _ *node) {
-		s.net.lose, s.net.double, s.net.overtak = s.rng.IntN(200), s.rng.IntN(100), s.rng.IntN(200)
+		s.net.dropRate, s.net.duplicateRate, s.net.reorderRate = s.rng.IntN(200), s.rng.IntN(100), s.rng.IntN(200)
 		s.net.latency, s.net.jitter = s.between(0, 30*time.Millisecond), s.between(0, 60*time.Millisecond)
-		s.after(s.between(0, 6*time.Second), s.calm)
+		s.after(s.between(0, 6*time.Second), s.resetNetworkQuality)
 	}},
 	{"clock", func(s *Sim, n *node) {
-		// A majority is right, else nobody can tell. One that was cut off is thought
-		// to be as wrong as it was until it is heard again.
+		// Keep a majority of the clocks correct, as log time requires. A recently fixed clock still
+		// counts as wrong, because peers use a partitioned node's last reported time.
 		wrong := 0
 		for _, o := range s.nodes {
-			if o != n && o.wrongUntil > s.now-20*time.Second {
+			if o != n && o.clockWrongUntil > s.now-20*time.Second {
 				wrong++
 			}
 		}
 		if wrong >= (len(s.nodes)-1)/2 {
 			return
 		}
-		most := []time.Duration{100 * time.Millisecond, time.Minute, 6 * time.Hour}[s.rng.IntN(3)]
-		n.ahead = s.between(-most, most)
-		s.logf("the clock of %s is %v ahead", n.name, n.ahead)
-		s.faults.wrongClock = math.MaxInt64
-		n.wrongUntil = s.now + s.between(0, 10*time.Second)
-		s.after(n.wrongUntil-s.now, func() { n.ahead = 0; s.clocksRight() })
+		maxOffset := []time.Duration{100 * time.Millisecond, time.Minute, 6 * time.Hour}[s.rng.IntN(3)]
+		n.clockOffset = s.between(-maxOffset, maxOffset)
+		s.logf("clock offset of %s is %v", n.name, n.clockOffset)
+		s.faults.lastClockFault = math.MaxInt64
+		n.clockWrongUntil = s.now + s.between(0, 10*time.Second)
+		s.after(n.clockWrongUntil-s.now, func() { n.clockOffset = 0; s.onClockFixed() })
 	}},
 	{"transfer", func(s *Sim, n *node) {
-		if n.serves() {
-			n.life.store.Lead(once, s.nodes[s.rng.IntN(len(s.nodes))].name)
+		if n.isServing() {
+			n.proc.store.Lead(canceledCtx, s.nodes[s.rng.IntN(len(s.nodes))].name)
 		}
 	}},
-	{"absence", func(s *Sim, n *node) { // long enough to be taken for dead
-		if s.whole() == "" {
+	{"absence", func(s *Sim, n *node) { // an outage that may be long enough to be declared dead
+		if s.healthy() {
 			n.crash(true, 0)
 			s.after(s.between(time.Second, 7*s.cfg.Store.HealthInterval), n.start)
 		}
 	}},
 	{"lost-disk", func(s *Sim, n *node) {
-		if s.spares() {
+		if s.canLoseDisk() {
 			n.crash(true, 0)
-			s.after(s.between(0, time.Second), func() { n.leave(true) })
+			s.after(s.between(0, time.Second), func() { n.rejoin(true) })
 		}
 	}},
-	{"old-disk", func(s *Sim, n *node) { // somebody restores a copy of the machine
-		if !s.spares() {
+	{"old-disk", func(s *Sim, n *node) { // an operator restores an old image of the machine
+		if !s.canLoseDisk() {
 			return
 		}
-		copied, lives := n.disk.crashed(false, s.rng), n.lives
+		image, incarnations := n.disk.crashClone(false, s.rng), n.incarnations
 		s.after(s.between(0, 10*time.Second), func() {
-			// What only this node and one that is away know is beyond what can be seen.
-			if n.lives > lives && s.spares() && !s.faults.over {
+			// The cluster can detect the rollback only if the node has restarted since the copy and
+			// the nodes that saw that restart are available.
+			if n.incarnations > incarnations && s.canLoseDisk() && !s.faults.stopped {
 				n.crash(false, 0)
-				n.disk, n.rolled = copied, true
+				n.disk, n.rolledBack = image, true
 				s.after(s.between(0, time.Second), n.start)
 			}
 		})
 	}},
 	{"removal", func(s *Sim, n *node) {
-		if s.whole() == "" {
+		if s.healthy() {
 			n.removed = true
-			s.remove(n.name, 20)
+			s.removeMember(n.name, 20)
 		}
 	}},
 }
 
-// spares reports whether the cluster can lose what a node holds. Not while another is
-// being removed: of three, one would be left, that knows of two.
-func (s *Sim) spares() bool {
-	return s.votes() > 1 && s.whole() == "" && !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.removed })
+// canLoseDisk reports whether the cluster can tolerate the loss of one node's data. It cannot during a
+// removal: a three-node cluster would be left with one of two members.
+func (s *Sim) canLoseDisk() bool {
+	return s.wantVoters() > 1 && s.healthy() && !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.removed })
 }
 
-// startFaults chooses the kinds, and lets them come.
+// startFaults selects the kinds of faults for this run and starts injecting them.
 func (s *Sim) startFaults() {
 	f := &s.faults
-	chosen := kinds
+	chosen := faultKinds
 	if len(s.cfg.Faults) > 0 {
-		chosen = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !slices.Contains(s.cfg.Faults, k.name) })
+		chosen = slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(s.cfg.Faults, k.name) })
 		f.kinds = chosen
 	} else {
 		for _, at := range s.rng.Perm(len(chosen))[:1+s.rng.IntN(8)] {
 			f.kinds = append(f.kinds, chosen[at])
 		}
 	}
-	f.last = s.between(10*time.Second, 40*time.Second)
-	pause := s.between(300*time.Millisecond, 6*time.Second)
+	f.duration = s.between(10*time.Second, 40*time.Second)
+	interval := s.between(300*time.Millisecond, 6*time.Second)
 	var next func()
 	next = func() {
-		if f.over {
+		if f.stopped {
 			return
 		}
 		k, n := f.kinds[s.rng.IntN(len(f.kinds))], s.nodes[s.rng.IntN(len(s.nodes))]
-		if n.life != nil {
+		if n.proc != nil {
 			s.logf("fault: %s, %s", k.name, n.name)
-			s.note(uint64(len(k.name)))
-			k.do(s, n)
+			s.addToDigest(uint64(len(k.name)))
+			k.inject(s, n)
 		}
-		s.after(s.between(0, 2*pause), next)
+		s.after(s.between(0, 2*interval), next)
 	}
-	s.after(pause, next)
+	s.after(interval, next)
 }
 
-// endFaults makes all well again.
-func (s *Sim) endFaults() {
-	s.logf("the faults end")
-	s.faults.over = true
-	s.calm()
-	clear(s.net.cuts)
+// stopFaults repairs all faults, restarts the stopped nodes and schedules the end of the workload.
+func (s *Sim) stopFaults() {
+	s.logf("faults stopped")
+	s.faults.stopped = true
+	s.resetNetworkQuality()
+	clear(s.net.blocked)
 	for _, n := range s.nodes {
-		n.makeRoom()
-		n.ahead = 0
-		if l := n.life; l != nil {
-			l.crashAt, l.stateCrashAt, l.failAt, l.slow = 0, 0, 0, 0
+		n.freeDiskSpace()
+		n.clockOffset = 0
+		if p := n.proc; p != nil {
+			p.crashAt, p.stateCrashAt, p.failAt, p.diskDelay = 0, 0, 0, 0
 		}
 		s.after(s.between(0, time.Second), n.start)
 	}
-	s.clocksRight()
+	s.onClockFixed()
 	s.after(2*time.Second, func() { s.clients.stopping = true })
 }
 
-func (s *Sim) calm() {
-	s.net.lose, s.net.double, s.net.overtak = 0, 0, 0
+func (s *Sim) resetNetworkQuality() {
+	s.net.dropRate, s.net.duplicateRate, s.net.reorderRate = 0, 0, 0
 	s.net.latency, s.net.jitter = 100*time.Microsecond, 200*time.Microsecond
 }
 
-// troubled is when something was wrong last that holds log time up.
-func (s *Sim) troubled() time.Duration {
-	last := s.faults.wrongClock
+// lastDisruption returns the time of the last fault that could have stalled log time.
+func (s *Sim) lastDisruption() time.Duration {
+	last := s.faults.lastClockFault
 	for _, n := range s.nodes {
-		last = max(last, n.troubled)
+		last = max(last, n.lastDisruption)
 	}
 	return last
 }
 
-// clocksRight notes that a clock was set right.
-func (s *Sim) clocksRight() {
-	if !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.ahead != 0 }) {
-		s.faults.wrongClock = s.now
+// onClockFixed records the end of the clock faults once all clocks are correct.
+func (s *Sim) onClockFixed() {
+	if !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.clockOffset != 0 }) {
+		s.faults.lastClockFault = s.now
 	}
 }
 
-// sever cuts one way between two nodes, until the network heals.
-func (s *Sim) sever(from, to *node) {
+// blockRoute drops all traffic in one direction until the network heals.
+func (s *Sim) blockRoute(from, to *node) {
 	if from != to {
-		s.net.cuts[way{from.name, to.name}] = struct{}{}
-		from.troubled, to.troubled = s.now, s.now
+		s.net.blocked[route{from.name, to.name}] = struct{}{}
+		from.lastDisruption, to.lastDisruption = s.now, s.now
 	}
 }
 
 func (s *Sim) isolate(n *node) {
 	for _, o := range s.nodes {
-		s.sever(n, o)
-		s.sever(o, n)
+		s.blockRoute(n, o)
+		s.blockRoute(o, n)
 	}
 }
 
-// leader returns the node that leads, as it thinks itself; nil if none does.
+// leader returns a node that considers itself the leader, or nil.
 func (s *Sim) leader() *node {
 	for _, n := range s.nodes {
-		if n.serves() {
-			if st := n.life.store.Stats(); st.Leader == st.Member {
+		if n.isServing() {
+			if st := n.proc.store.Stats(); st.Leader == st.Member {
 				return n
 			}
 		}
@@ -297,50 +298,49 @@ func (s *Sim) healLater() {
 
 func (s *Sim) heal() {
 	for _, n := range s.nodes {
-		n.troubled = s.now
+		n.lastDisruption = s.now
 	}
-	clear(s.net.cuts)
-	s.logf("the network is whole")
+	clear(s.net.blocked)
+	s.logf("network healed")
 }
 
-// crash ends the node's process, or its machine, and starts it again within a
-// time, 0 for never.
-func (n *node) crash(power bool, within time.Duration) {
-	if n.life == nil || n.sim.faults.over {
+// crash kills the node's process and schedules a restart within restartWithin, unless that is 0.
+func (n *node) crash(powerLoss bool, restartWithin time.Duration) {
+	if n.proc == nil || n.sim.faults.stopped {
 		return
 	}
-	n.life.die(power)
-	if within > 0 {
-		n.sim.after(n.sim.between(time.Millisecond, within), n.start)
+	n.proc.kill(powerLoss)
+	if restartWithin > 0 {
+		n.sim.after(n.sim.between(time.Millisecond, restartWithin), n.start)
 	}
 }
 
-func (n *node) makeRoom() {
-	n.disk.free, n.disk.full = 1<<40, false
-	n.troubled = n.sim.now
+func (n *node) freeDiskSpace() {
+	n.disk.freeBytes, n.disk.full = 1<<40, false
+	n.lastDisruption = n.sim.now
 }
 
 func (n *node) restart() {
-	if n.serves() && !n.sim.faults.over {
-		n.life.stop()
+	if n.isServing() && !n.sim.faults.stopped {
+		n.proc.stop()
 		n.sim.after(n.sim.between(1500*time.Millisecond, 4*time.Second), n.start)
 	}
 }
 
-// remove has an operator remove a node, through any other, until it is done.
-func (s *Sim) remove(name string, tries int) {
+// removeMember removes a member through another node, as an operator would, with limited retries.
+func (s *Sim) removeMember(name string, tries int) {
 	for _, n := range s.nodes {
-		if n.name == name || !n.serves() {
+		if n.name == name || !n.isServing() {
 			continue
 		}
-		err := n.life.store.Remove(once, name)
+		err := n.proc.store.Remove(canceledCtx, name)
 		s.logf("removing %s through %s: %v", name, n.name, err)
 		if err == nil {
 			return
 		}
 		break
 	}
-	if tries > 0 && !s.faults.over {
-		s.after(100*time.Millisecond, func() { s.remove(name, tries-1) })
+	if tries > 0 && !s.faults.stopped {
+		s.after(100*time.Millisecond, func() { s.removeMember(name, tries-1) })
 	}
 }

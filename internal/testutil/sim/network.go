@@ -11,7 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// handler is what raftstore's Lobby and Store implement for the transport.
+// handler mirrors peer.Handler. It is implemented by raftstore.StartupHandler and raftstore.Store.
 type handler interface {
 	Hello(to uint64) []byte
 	Greet(hello []byte) (from uint64, err error)
@@ -20,43 +20,43 @@ type handler interface {
 	Answer(ctx context.Context, request []byte) ([]byte, error)
 }
 
-// network says how messages fare. Like package peer, each node opens a connection
-// to each of its peers, introduces itself, and only sends on it.
+// network holds the current network conditions. As in package peer, each node dials each of its peers,
+// sends a hello, and uses that connection only for sending.
 type network struct {
-	latency, jitter       time.Duration
-	lose, double, overtak int              // of 1,000 messages
-	cuts                  map[way]struct{} // nothing gets from one node to the other
+	latency, jitter                      time.Duration
+	dropRate, duplicateRate, reorderRate int                // per 1,000 messages
+	blocked                              map[route]struct{} // routes that drop all traffic
 }
 
-type way struct{ from, to string }
+type route struct{ from, to string }
 
-// connection carries messages from one life of a node to one of another.
+// connection carries messages in one direction between two processes.
 type connection struct {
-	from, to *life
-	as       uint64 // the raft id of from
-	closed   bool
-	last     time.Duration // when the last message arrives
-	inbox    []message
-	busy     bool // the receiver works on one
+	from, to    *process
+	senderID    uint64 // the sender's Raft ID
+	closed      bool
+	lastArrival time.Duration // arrival time of the latest in-order message
+	inbox       []message
+	busy        bool // the receiver is handling a message
 }
 
 type message struct {
-	kind    uint8
-	payload []byte
-	sum     uint64 // of the payload when it was sent
+	kind     uint8
+	payload  []byte
+	checksum uint64 // of payload at Send, to detect later modification
 }
 
-// link is a peer to which a life keeps a connection.
+// link is a process's outbound state for one peer.
 type link struct {
 	addr       string
 	connection *connection
-	queued     []message // sent, not flushed
-	trying     bool
+	queued     []message // waiting for Flush
+	dialing    bool
 }
 
-func (n *network) cut(from, to string) bool {
-	_, cut := n.cuts[way{from, to}]
-	return cut
+func (n *network) isBlocked(from, to string) bool {
+	_, blocked := n.blocked[route{from, to}]
+	return blocked
 }
 
 func (s *Sim) latency() time.Duration {
@@ -64,74 +64,74 @@ func (s *Sim) latency() time.Duration {
 }
 
 // SetPeers implements raftstore.Transport.
-func (l *life) SetPeers(peers map[uint64]string) {
-	for _, id := range slices.Sorted(maps.Keys(l.links)) {
-		k := l.links[id]
-		if addr, ok := peers[id]; ok && addr == k.addr {
+func (p *process) SetPeers(peers map[uint64]string) {
+	for _, id := range slices.Sorted(maps.Keys(p.links)) {
+		out := p.links[id]
+		if addr, ok := peers[id]; ok && addr == out.addr {
 			continue
 		}
-		if k.connection != nil {
-			k.connection.closed = true
+		if out.connection != nil {
+			out.connection.closed = true
 		}
-		delete(l.links, id)
+		delete(p.links, id)
 		if _, ok := peers[id]; !ok {
-			for _, c := range l.accepted {
-				c.closed = c.closed || c.as == id
+			for _, c := range p.accepted {
+				c.closed = c.closed || c.senderID == id
 			}
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
-		if l.links[id] == nil {
-			l.links[id] = &link{addr: peers[id]}
-			l.connect(id, 0)
+		if p.links[id] == nil {
+			p.links[id] = &link{addr: peers[id]}
+			p.connect(id, 0)
 		}
 	}
 }
 
-// connect opens a connection to a peer after a pause, again and again.
-func (l *life) connect(id uint64, pause time.Duration) {
-	s, k := l.node.sim, l.links[id]
-	if k == nil || k.trying {
-		return // it is no peer any more, or somebody is at it
+// connect dials a peer after delay, and retries until it succeeds.
+func (p *process) connect(id uint64, delay time.Duration) {
+	s, out := p.node.sim, p.links[id]
+	if out == nil || out.dialing {
+		return // no longer a peer, or already dialing
 	}
-	k.trying = true
-	again := func(pause time.Duration) {
-		k.trying = false
-		l.connect(id, pause/2+time.Duration(s.rng.Int64N(int64(pause))))
+	out.dialing = true
+	retry := func(delay time.Duration) {
+		out.dialing = false
+		p.connect(id, delay/2+time.Duration(s.rng.Int64N(int64(delay))))
 	}
-	alive := func() bool { return !l.dead && l.links[id] == k }
-	s.after(pause+s.latency(), func() {
+	alive := func() bool { return !p.dead && p.links[id] == out }
+	s.after(delay+s.latency(), func() {
 		if !alive() {
 			return
 		}
-		peer := s.at(k.addr)
-		if peer == nil || s.net.cut(l.node.name, peer.node.name) || s.net.cut(peer.node.name, l.node.name) {
-			again(200 * time.Millisecond)
+		peer := s.processAt(out.addr)
+		if peer == nil || s.net.isBlocked(p.node.name, peer.node.name) || s.net.isBlocked(peer.node.name, p.node.name) {
+			retry(200 * time.Millisecond)
 			return
 		}
-		hello := l.handler.Hello(id)
+		hello := p.handler.Hello(id)
 		s.after(s.latency(), func() {
 			if peer.dead || !alive() {
-				again(50 * time.Millisecond)
+				retry(50 * time.Millisecond)
 				return
 			}
 			from, err := peer.handler.Greet(hello)
 			if err != nil {
-				s.logf("%s refuses %s: %v", peer.node.name, l.node.name, err)
+				s.logf("%s rejected hello from %s: %v", peer.node.name, p.node.name, err)
 				s.after(s.latency(), func() {
 					if alive() {
-						l.handler.Refused(id, err.Error())
-						again(time.Second)
+						p.handler.Refused(id, err.Error())
+						retry(time.Second)
 					}
 				})
 				return
 			}
-			c := &connection{from: l, to: peer, as: from}
+			c := &connection{from: p, to: peer, senderID: from}
 			peer.accepted = append(slices.DeleteFunc(peer.accepted, func(c *connection) bool { return c.closed }), c)
 			s.after(s.latency(), func() {
-				k.trying = false
+				out.dialing = false
 				if alive() {
-					k.connection = c
+					out.connection = c
 				}
 			})
 		})
@@ -139,65 +139,65 @@ func (l *life) connect(id uint64, pause time.Duration) {
 }
 
 // Send implements raftstore.Transport.
-func (l *life) Send(to uint64, kind uint8, payload []byte) {
-	k := l.links[to]
-	if l.dead || k == nil {
+func (p *process) Send(to uint64, kind uint8, payload []byte) {
+	out := p.links[to]
+	if p.dead || out == nil {
 		return
 	}
-	if c := k.connection; c == nil || c.closed || c.to.dead {
-		k.connection = nil
-		l.connect(to, 10*time.Millisecond)
+	if c := out.connection; c == nil || c.closed || c.to.dead {
+		out.connection = nil
+		p.connect(to, 10*time.Millisecond)
 		return
 	}
-	k.queued = append(k.queued, message{kind, payload, xxhash.Sum64(payload)})
+	out.queued = append(out.queued, message{kind, payload, xxhash.Sum64(payload)})
 }
 
 // Flush implements raftstore.Transport.
-func (l *life) Flush() {
-	if l.dead {
+func (p *process) Flush() {
+	if p.dead {
 		return
 	}
-	for _, id := range slices.Sorted(maps.Keys(l.links)) {
-		k := l.links[id]
-		for _, m := range k.queued {
-			l.node.sim.transmit(k.connection, m)
+	for _, id := range slices.Sorted(maps.Keys(p.links)) {
+		out := p.links[id]
+		for _, m := range out.queued {
+			p.node.sim.transmit(out.connection, m)
 		}
-		clear(k.queued)
-		k.queued = k.queued[:0]
+		clear(out.queued)
+		out.queued = out.queued[:0]
 	}
 }
 
-// transmit sends a message on its way.
+// transmit schedules the delivery of a message, which may be dropped, reordered or duplicated.
 func (s *Sim) transmit(c *connection, m message) {
-	if c != nil && c.from.voted != nil && isVote(m) {
-		voted, candidate := c.from.voted, c.to.node
-		c.from.voted = nil
-		s.after(0, func() { voted(candidate) })
+	if c != nil && c.from.onVote != nil && isVote(m) {
+		onVote, candidate := c.from.onVote, c.to.node
+		c.from.onVote = nil
+		s.after(0, func() { onVote(candidate) })
 	}
-	chance := func(of int) bool { return of > 0 && s.rng.IntN(1000) < of }
-	if c == nil || chance(s.net.lose) {
+	chance := func(rate int) bool { return rate > 0 && s.rng.IntN(1000) < rate }
+	if c == nil || chance(s.net.dropRate) {
 		return
 	}
-	at := max(c.last, s.now+s.latency())
-	if chance(s.net.overtak) {
+	at := max(c.lastArrival, s.now+s.latency())
+	if chance(s.net.reorderRate) {
 		at += time.Duration(s.rng.Int64N(int64(20*s.net.latency + time.Millisecond)))
 	} else {
-		c.last = at
+		c.lastArrival = at
 	}
-	s.push(event{at: at, run: func() { s.arrive(c, m) }})
-	if chance(s.net.double) {
-		s.after(at-s.now+s.latency(), func() { s.arrive(c, m) })
+	s.push(event{at: at, run: func() { s.deliver(c, m) }})
+	if chance(s.net.duplicateRate) {
+		s.after(at-s.now+s.latency(), func() { s.deliver(c, m) })
 	}
 }
 
-// arrive hands a message to the receiver, one at a time.
-func (s *Sim) arrive(c *connection, m message) {
+// deliver passes a message to the receiver. Messages on one connection are handled sequentially.
+func (s *Sim) deliver(c *connection, m message) {
 	from, to := c.from.node.name, c.to.node.name
-	if c.closed || c.to.dead || s.net.cut(from, to) {
+	if c.closed || c.to.dead || s.net.isBlocked(from, to) {
 		return
 	}
-	if xxhash.Sum64(m.payload) != m.sum {
-		s.fail("%s changed a message after it was sent to %s (kind %d)", from, to, m.kind)
+	if xxhash.Sum64(m.payload) != m.checksum {
+		s.fail("%s modified a message after sending it to %s (kind %d)", from, to, m.kind)
 		return
 	}
 	c.inbox = append(c.inbox, m)
@@ -210,32 +210,33 @@ func (s *Sim) arrive(c *connection, m message) {
 		c.inbox = c.inbox[1:]
 		s.messages++
 		if m.kind == kindChunk {
-			// Pebble notes in its files when they were made, by a clock of its own.
-			s.note(uint64(m.kind), uint64(len(m.payload)))
+			// Snapshot contents are nondeterministic, because Pebble stores real creation times in its
+			// files.
+			s.addToDigest(uint64(m.kind), uint64(len(m.payload)))
 		} else {
-			s.note(uint64(m.kind), m.sum)
+			s.addToDigest(uint64(m.kind), m.checksum)
 		}
 		if s.log != nil {
 			s.logf("%s -> %s: %s", from, to, describe(m))
 		}
-		c.to.handler.Receive(c.as, m.kind, bytes.Clone(m.payload), len(c.inbox) > 0)
+		c.to.handler.Receive(c.senderID, m.kind, bytes.Clone(m.payload), len(c.inbox) > 0)
 	}
 	c.busy = false
 }
 
-var errNotReached = errors.New("not reached")
+var errUnreachable = errors.New("peer unreachable")
 
 // Call implements raftstore.Transport.
-func (l *life) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	s := l.node.sim
-	peer := s.at(addr)
-	lost := func() bool { return s.net.lose > 0 && s.rng.IntN(1000) < s.net.lose }
-	if l.dead || peer == nil || s.net.cut(l.node.name, peer.node.name) || lost() {
-		return nil, errNotReached
+func (p *process) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
+	s := p.node.sim
+	peer := s.processAt(addr)
+	lost := func() bool { return s.net.dropRate > 0 && s.rng.IntN(1000) < s.net.dropRate }
+	if p.dead || peer == nil || s.net.isBlocked(p.node.name, peer.node.name) || lost() {
+		return nil, errUnreachable
 	}
-	answer, err := peer.handler.Answer(ctx, request)
-	if s.net.cut(peer.node.name, l.node.name) || peer.dead || lost() {
-		return nil, errNotReached
+	response, err := peer.handler.Answer(ctx, request)
+	if s.net.isBlocked(peer.node.name, p.node.name) || peer.dead || lost() {
+		return nil, errUnreachable
 	}
-	return answer, err
+	return response, err
 }

@@ -1,68 +1,67 @@
-// Package sim runs whole clusters in one process, in virtual time, with faults of
-// network, disks, clocks and machines, and checks that nothing is lost, doubled
-// or stale. The nodes are the real pool, raft store, log and ledger; simulated are
-// only the network, the disks, the clocks and whoever runs the nodes' tasks.
+// Package sim is a deterministic simulation test for Quipu clusters. It runs a cluster in one
+// process in virtual time, injects network, disk, clock and machine faults, and checks that no write
+// is lost or applied twice and that reads are consistent. Nodes run the real pool, Raft store, log
+// and ledger. Only the network, disks, clocks and task scheduling are simulated.
 //
-// One seed gives one run, event by event, so that a run that fails can be
-// repeated. For that the raft library's random numbers must come from the seed as
-// well, which only a test can arrange: see sim_test.go. A run goes so:
+// A seed determines every event of a run, so any failure can be replayed. This requires seeding
+// crypto/rand too, which only a test can do (see runSeed in sim_test.go). Adding, removing or
+// reordering a random draw changes the run that each seed produces.
 //
-//  1. The nodes found a cluster. Clients send operations to any of them and repeat
-//     under the same request id what is unknown or was refused.
-//  2. Faults come, of the kinds that the seed has chosen.
-//  3. The faults end. All that is under way must end, all nodes must serve, and
-//     agree, within a bounded time.
-//  4. What the clients were told is checked: one order explains all answers, sums
-//     are exact, no operation counted twice; and the nodes' disks hold what they
-//     should.
+// A run has four phases:
 //
-// Tests only; nothing of it is linked into the binary.
+//  1. The nodes bootstrap a cluster. Clients send operations to random nodes and retry whenever that
+//     is safe.
+//  2. Faults are injected. The seed selects their kinds.
+//  3. The faults stop. Within a time limit, all requests must complete and all nodes must serve and
+//     converge.
+//  4. The results are checked: the history must be linearizable, sums must be exact, and each node's
+//     disk must pass verification.
+//
+// Only tests import this package.
 package sim
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
-// Config is what a run is made of.
+// Config configures a run.
 type Config struct {
 	Seed uint64
-	// Log is told what happens, in words; nil is silent.
+	// Log receives a human-readable trace. It may be nil.
 	Log io.Writer
-	// Store is the nodes' configuration, but for what the simulation is; the seed
-	// chooses if it is nil.
+	// Store is the base configuration of all nodes. The simulation overrides the identity, disk,
+	// network and clock. If Store is nil, it is derived from the seed.
 	Store *raftstore.Config
-	// Faults are the kinds of faults that may come; the seed chooses if it is nil.
+	// Faults names the kinds of faults to inject. If it is empty, the seed selects them.
 	Faults []string
 }
 
-// Report tells of a run.
+// Report summarizes a run.
 type Report struct {
 	Seed uint64
-	// Sum is equal for equal runs.
-	Sum                                  uint64
-	Steps, Messages                      uint64
-	Virtual                              time.Duration
-	Nodes, Lives                         int
-	Applied, NotApplied, Unknown, Resent int
-	Faults                               string
+	// Digest is a hash of the run's events. Identical runs have the same digest.
+	Digest                                uint64
+	Steps, Messages                       uint64
+	VirtualTime                           time.Duration
+	Nodes, Incarnations                   int
+	Applied, NotApplied, Unknown, Retries int
+	Faults                                string
 }
 
-// Sim is one run.
+// Sim holds the state of one run.
 type Sim struct {
 	scheduler
 	cfg      Config
 	rng      *rand.Rand
 	log      io.Writer
-	sum      uint64
+	digest   uint64
 	nodes    []*node
 	net      network
 	messages uint64
@@ -70,20 +69,20 @@ type Sim struct {
 	faults   faults
 }
 
-// Run runs one cluster from its beginning to its end. The error says what is wrong
-// with the nodes, not with the simulation.
+// Run simulates one cluster. An error describes the safety or liveness property that the nodes
+// violated.
 func Run(cfg Config) (Report, error) {
 	s := &Sim{cfg: cfg, log: cfg.Log, rng: rand.New(rand.NewPCG(cfg.Seed, 0x71756970))}
-	s.net = network{latency: 100 * time.Microsecond, jitter: 200 * time.Microsecond, cuts: make(map[way]struct{})}
+	s.net = network{latency: 100 * time.Microsecond, jitter: 200 * time.Microsecond, blocked: make(map[route]struct{})}
 	if cfg.Store == nil {
-		s.cfg.Store = s.chooseStore()
+		s.cfg.Store = s.randomStoreConfig()
 	}
 	nodes := 3 + 2*(s.rng.IntN(4)/3)
-	if cfg.Seed%8 == 5 { // sizes for which there is less to find
+	if cfg.Seed%8 == 5 { // 1, 2 and 4 nodes expose fewer bugs than 3 and 5, so they get fewer seeds
 		nodes = []int{1, 2, 4}[cfg.Seed/8%3]
 	}
 	for i := range nodes {
-		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk(), wrongUntil: -time.Hour})
+		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk(), clockWrongUntil: -time.Hour})
 	}
 	s.after(0, func() {
 		for _, n := range s.nodes {
@@ -92,154 +91,159 @@ func Run(cfg Config) (Report, error) {
 	})
 	err := s.run()
 	s.close()
-	r := Report{Seed: cfg.Seed, Sum: s.sum, Steps: s.steps, Messages: s.messages, Virtual: s.now, Nodes: len(s.nodes), Faults: s.faults.String()}
-	for _, n := range s.nodes {
-		r.Lives += n.lives
+	r := Report{
+		Seed: cfg.Seed, Digest: s.digest, Steps: s.steps, Messages: s.messages, VirtualTime: s.now,
+		Nodes: len(s.nodes), Faults: s.faults.String(),
 	}
-	r.Resent = s.clients.resent
+	for _, n := range s.nodes {
+		r.Incarnations += n.incarnations
+	}
+	r.Retries = s.clients.retries
 	r.Applied, r.NotApplied, r.Unknown = s.clients.counts()
 	return r, err
 }
 
 func (s *Sim) run() error {
-	const formed, settled = 60 * time.Second, 120 * time.Second
-	if !s.runUntil(formed, s.formed) {
-		return s.failed("the nodes did not form a cluster within %v", formed)
+	const bootstrapTimeout, settleTimeout = 60 * time.Second, 120 * time.Second
+	if !s.runUntil(bootstrapTimeout, s.healthy) {
+		return s.firstFailure("the nodes did not form a cluster within %v", bootstrapTimeout)
 	}
 	s.startClients()
 	s.startFaults()
-	s.runUntil(s.now+s.faults.last, func() bool { return false })
-	s.after(0, s.endFaults)
+	s.runUntil(s.now+s.faults.duration, func() bool { return false })
+	s.after(0, s.stopFaults)
 	s.runUntil(s.now+time.Second, func() bool { return false })
-	if !s.runUntil(s.now+settled, s.settled) {
-		return s.failed("%v after the last fault: %s", settled, s.unsettled())
+	if !s.runUntil(s.now+settleTimeout, s.settled) {
+		return s.firstFailure("%v after the last fault: %s", settleTimeout, s.unsettledReason())
 	}
-	s.after(0, s.askEach)
+	s.after(0, s.writeThroughEachNode)
 	if !s.runUntil(s.now+10*time.Second, s.settled) {
-		return s.failed("a write through each node: %s", s.unsettled())
+		return s.firstFailure("after a write through each node: %s", s.unsettledReason())
 	}
-	// Nobody asks for anything, and nothing is left that expires: the nodes may do no
-	// more than hear of each other.
-	const quiet, mostSteps = 5, 30
-	s.runUntil(s.now+longestTTL, func() bool { return false })
-	if lacks := s.whole(); lacks != "" {
-		return s.failed("nobody asks for anything: %s", lacks)
-	}
-	for _, n := range s.nodes {
-		n.life.steps = 0
-	}
-	s.runUntil(s.now+quiet*time.Second, func() bool { return false })
-	if lacks := s.whole(); lacks != "" {
-		return s.failed("nobody asks for anything: %s", lacks)
+	// Once all TTLs have expired, an idle cluster should do little more than exchange heartbeats.
+	const idleSeconds, maxStepsPerSecond = 5, 30
+	s.runUntil(s.now+maxTTL, func() bool { return false })
+	if reason := s.unhealthyReason(); reason != "" {
+		return s.firstFailure("idle cluster: %s", reason)
 	}
 	for _, n := range s.nodes {
-		if a := n.life.steps / quiet; a > mostSteps {
-			return s.failed("%s runs %d steps of its tasks a second, with nothing to do", n.name, a)
+		n.proc.steps = 0
+	}
+	s.runUntil(s.now+idleSeconds*time.Second, func() bool { return false })
+	if reason := s.unhealthyReason(); reason != "" {
+		return s.firstFailure("idle cluster: %s", reason)
+	}
+	for _, n := range s.nodes {
+		if rate := n.proc.steps / idleSeconds; rate > maxStepsPerSecond {
+			return s.firstFailure("idle node %s runs %d task steps per second, want at most %d", n.name, rate, maxStepsPerSecond)
 		}
 	}
-	if !s.runUntil(s.now+10*time.Second, s.settled) { // the last entry may be a moment old
-		return s.failed("nobody asks for anything: %s", s.unsettled())
+	if !s.runUntil(s.now+10*time.Second, s.settled) { // the last entry may still be replicating
+		return s.firstFailure("idle cluster: %s", s.unsettledReason())
 	}
 	return s.check()
 }
 
-// failed returns what was found first.
-func (s *Sim) failed(format string, args ...any) error {
+// firstFailure records a failure unless there already is one, and returns the earliest.
+func (s *Sim) firstFailure(format string, args ...any) error {
 	if s.failure == nil {
 		s.fail(format, args...)
 	}
 	return s.failure
 }
 
-// chooseStore draws the nodes' configuration: small, so that segments, checkpoints
+// randomStoreConfig returns a configuration with small limits, so that segment rotations, checkpoints
 // and evictions are frequent.
-func (s *Sim) chooseStore() *raftstore.Config {
+func (s *Sim) randomStoreConfig() *raftstore.Config {
 	pick := func(values ...int64) int64 { return values[s.rng.IntN(len(values))] }
 	cfg := &raftstore.Config{
-		SegmentBytes: pick(32, 64, 128) << 10, LogBytes: pick(128, 512, 2048) << 10, CacheBytes: pick(48, 256, 4096) << 10, CheckpointBytes: pick(64, 256, 1024) << 10,
+		SegmentBytes: pick(32, 64, 128) << 10, LogBytes: pick(128, 512, 2048) << 10,
+		CacheBytes: pick(48, 256, 4096) << 10, CheckpointBytes: pick(64, 256, 1024) << 10,
 		HandoverOps: int(pick(3, 20, 1500)), HealthInterval: time.Duration(pick(2, 5, 10)) * time.Second,
 	}
 	if s.rng.IntN(2) == 0 {
 		cfg.Window, cfg.SkewAllowance = time.Duration(pick(5, 15, 40))*time.Second, 10*time.Second
 	}
 	if s.cfg.Seed%2 == 0 {
-		cfg.Near = -1 // several batches are under way at once
+		cfg.Near = -1 // allow several batches in flight
 	}
 	return cfg
 }
 
-// at returns the process that listens on an address, nil if none does.
-func (s *Sim) at(addr string) *life {
+// processAt returns the live process that listens on addr, or nil.
+func (s *Sim) processAt(addr string) *process {
 	for _, n := range s.nodes {
-		if n.name == addr && n.life != nil && !n.life.dead {
-			return n.life
+		if n.name == addr && n.proc != nil && !n.proc.dead {
+			return n.proc
 		}
 	}
 	return nil
 }
 
-func (s *Sim) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(s.rng.Int64N(int64(most-least)+1))
+// between returns a uniformly random duration in [lo, hi].
+func (s *Sim) between(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(s.rng.Int64N(int64(hi-lo)+1))
 }
 
 func (s *Sim) chance(percent int) bool { return s.rng.IntN(100) < percent }
 
-// voters returns how many nodes vote, as this one knows.
-func (n *node) voters() (votes int) {
-	for _, m := range n.life.store.Members() {
+// voters returns the number of voters in this node's view of the membership.
+func (n *node) voters() (count int) {
+	for _, m := range n.proc.store.Members() {
 		if m.Role != "learner" {
-			votes++
+			count++
 		}
 	}
-	return votes
+	return count
 }
 
-// votes is how many nodes vote when all is well: an odd number.
-func (s *Sim) votes() int { return len(s.nodes) - 1 + len(s.nodes)%2 }
+// wantVoters returns the number of voters in a healthy cluster, which is always odd.
+func (s *Sim) wantVoters() int { return len(s.nodes) - 1 + len(s.nodes)%2 }
 
-// formed reports whether as many nodes vote as can.
-func (s *Sim) formed() bool { return s.whole() == "" }
+// healthy reports whether all nodes are ready and see the expected number of voters.
+func (s *Sim) healthy() bool { return s.unhealthyReason() == "" }
 
-// whole says what a whole cluster lacks, nothing if all nodes serve and vote.
-func (s *Sim) whole() string {
+// unhealthyReason explains why the cluster is not healthy, or returns "" if it is.
+func (s *Sim) unhealthyReason() string {
 	for _, n := range s.nodes {
-		if !n.serves() {
-			return n.name + " does not serve"
+		if !n.isServing() {
+			return n.name + " is not serving"
 		}
-		if err := n.life.store.Ready(); err != nil {
+		if err := n.proc.store.Ready(); err != nil {
 			return fmt.Sprintf("%s is not ready: %v", n.name, err)
 		}
-		if v := n.voters(); v != s.votes() {
-			return fmt.Sprintf("%s counts %d voters", n.name, v)
+		if v := n.voters(); v != s.wantVoters() {
+			return fmt.Sprintf("%s sees %d voters, want %d", n.name, v, s.wantVoters())
 		}
 	}
 	return ""
 }
 
-// settled reports whether all that clients had under way has ended, and all nodes
-// hold the same.
-func (s *Sim) settled() bool { return s.unsettled() == "" }
+// settled reports whether the cluster is healthy, all requests have completed, and all nodes have the
+// same applied index.
+func (s *Sim) settled() bool { return s.unsettledReason() == "" }
 
-func (s *Sim) unsettled() string {
-	if n := s.clients.open; n > 0 {
-		return fmt.Sprintf("%d operations of clients have not ended; %s", n, s.whole())
+func (s *Sim) unsettledReason() string {
+	if n := s.clients.inFlight; n > 0 {
+		return fmt.Sprintf("%d client requests are still in flight; %s", n, s.unhealthyReason())
 	}
-	if lacks := s.whole(); lacks != "" {
-		return lacks
+	if reason := s.unhealthyReason(); reason != "" {
+		return reason
 	}
 	for _, n := range s.nodes[1:] {
-		a, b := s.nodes[0].life.store.Stats(), n.life.store.Stats()
+		a, b := s.nodes[0].proc.store.Stats(), n.proc.store.Stats()
 		if a.Ledger.AppliedIndex != b.Ledger.AppliedIndex {
-			return fmt.Sprintf("%s has applied entry %d, %s entry %d", s.nodes[0].name, a.Ledger.AppliedIndex, n.name, b.Ledger.AppliedIndex)
+			return fmt.Sprintf("applied index is %d on %s but %d on %s",
+				a.Ledger.AppliedIndex, s.nodes[0].name, b.Ledger.AppliedIndex, n.name)
 		}
 	}
 	return ""
 }
 
-// note makes numbers part of the run's sum.
-func (s *Sim) note(numbers ...uint64) {
+// addToDigest mixes numbers and the current time into the run's digest.
+func (s *Sim) addToDigest(numbers ...uint64) {
 	for _, n := range append(numbers, uint64(s.now)) {
-		s.sum = (s.sum<<29 | s.sum>>35) ^ n*0x9e3779b97f4a7c15
+		s.digest = (s.digest<<29 | s.digest>>35) ^ n*0x9e3779b97f4a7c15
 	}
 }
 
@@ -249,28 +253,21 @@ func (s *Sim) logf(format string, args ...any) {
 	}
 }
 
-// withoutPebble leaves out what Pebble says: it removes old files when it likes.
-type withoutPebble struct{ io.Writer }
+// pebbleLogFilter drops Pebble's log lines, which are nondeterministic because Pebble deletes files in
+// the background.
+type pebbleLogFilter struct{ io.Writer }
 
-func (w withoutPebble) Write(p []byte) (int, error) {
+func (w pebbleLogFilter) Write(p []byte) (int, error) {
 	if bytes.Contains(p, []byte("msg=pebble")) {
 		return len(p), nil
 	}
 	return w.Writer.Write(p)
 }
 
-// noTime gives the nodes' own log lines the virtual time.
-func (s *Sim) noTime(_ []string, a slog.Attr) slog.Attr {
+// useVirtualTime replaces the timestamp of a node's log line with the virtual time.
+func (s *Sim) useVirtualTime(_ []string, a slog.Attr) slog.Attr {
 	if a.Key == slog.TimeKey {
 		return slog.String("at", fmt.Sprintf("%12.6f", s.now.Seconds()))
 	}
 	return a
-}
-
-// errorsOf joins texts.
-func errorsOf(texts []string) error {
-	if len(texts) == 0 {
-		return nil
-	}
-	return errors.New(strings.Join(texts, "\n"))
 }

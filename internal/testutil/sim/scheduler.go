@@ -8,38 +8,36 @@ import (
 	"time"
 )
 
-// scheduler runs events one by one, in the order of their virtual times. Each runs
-// as a coroutine: where a node's code would wait for its disk it steps aside
-// (block), others run meanwhile, and it goes on when the disk is done. So the code
-// of a node overlaps with itself as it does on goroutines, but always in the same
-// way for the same seed.
+// scheduler runs events one at a time in virtual time order. Each event runs on a coroutine, which
+// yields when the node's code would wait for the disk (see block). A node's operations therefore
+// interleave as they would on goroutines, but deterministically.
 type scheduler struct {
 	now     time.Duration
-	events  queue
+	events  eventQueue
 	serial  uint64
 	idle    []*coroutine
 	running *coroutine // nil between events
 	steps   uint64
-	failure error // the first
+	failure error // the first failure, which ends the run
 }
 
-// event is something to run at a time, or a coroutine that goes on.
+// event either runs a function or resumes a blocked coroutine.
 type event struct {
 	at     time.Duration
-	serial uint64 // events of one time run in the order in which they were made
+	serial uint64 // breaks ties in scheduling order
 	run    func()
 	resume *coroutine
 }
 
-type queue []event
+type eventQueue []event
 
-func (q queue) Len() int { return len(q) }
-func (q queue) Less(i, j int) bool {
+func (q eventQueue) Len() int { return len(q) }
+func (q eventQueue) Less(i, j int) bool {
 	return q[i].at < q[j].at || q[i].at == q[j].at && q[i].serial < q[j].serial
 }
-func (q queue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
-func (q *queue) Push(x any)   { *q = append(*q, x.(event)) }
-func (q *queue) Pop() any {
+func (q eventQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
+func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
+func (q *eventQueue) Pop() any {
 	old := *q
 	e := old[len(old)-1]
 	old[len(old)-1] = event{}
@@ -47,12 +45,12 @@ func (q *queue) Pop() any {
 	return e
 }
 
-// coroutine runs one event after the other.
+// coroutine runs event functions. It is reused after each one returns.
 type coroutine struct {
-	task func()
-	next func() (blocked bool, ok bool)
-	stop func()
-	wait func(blocked bool) bool
+	task  func()
+	next  func() (blocked bool, ok bool)
+	stop  func()
+	yield func(blocked bool) bool
 }
 
 func (s *scheduler) after(d time.Duration, run func()) {
@@ -65,15 +63,15 @@ func (s *scheduler) push(e event) {
 	heap.Push(&s.events, e)
 }
 
-// fail ends the run.
+// fail records a failure, which ends the run. Only the first failure is kept.
 func (s *scheduler) fail(format string, args ...any) {
 	if s.failure == nil {
 		s.failure = fmt.Errorf("at %v: "+format, append([]any{s.now}, args...)...)
 	}
 }
 
-// runUntil runs events until done holds or the time is over, and reports whether
-// done held.
+// runUntil runs events until done returns true, virtual time reaches end, or the run fails. It reports
+// whether done returned true.
 func (s *scheduler) runUntil(end time.Duration, done func() bool) bool {
 	for s.failure == nil {
 		if done() {
@@ -113,9 +111,9 @@ func (s *scheduler) coroutine() *coroutine {
 	}
 	c := new(coroutine)
 	c.next, c.stop = iter.Pull(func(yield func(bool) bool) {
-		c.wait = yield
+		c.yield = yield
 		for {
-			s.guard(c.task)
+			s.runTask(c.task)
 			c.task = nil
 			if !yield(false) {
 				return
@@ -125,15 +123,14 @@ func (s *scheduler) coroutine() *coroutine {
 	return c
 }
 
-// unwound is what a node's code panics with where it must not go on, but has no
-// way to return.
-type unwound struct{}
+// exitPanic is the panic value that simulates a process exit from a callback that must not return.
+type exitPanic struct{}
 
-// guard runs a task; a panic in it is a failure of the run.
-func (s *scheduler) guard(task func()) {
+// runTask runs task and turns any panic other than exitPanic into a failure.
+func (s *scheduler) runTask(task func()) {
 	defer func() {
 		switch p := recover().(type) {
-		case nil, unwound:
+		case nil, exitPanic:
 		default:
 			s.fail("panic: %v\n%s", p, debug.Stack())
 		}
@@ -141,15 +138,15 @@ func (s *scheduler) guard(task func()) {
 	task()
 }
 
-// block lets others run for a time.
+// block suspends the running coroutine for d of virtual time.
 func (s *scheduler) block(d time.Duration) {
 	c := s.running
 	s.push(event{at: s.now + d, resume: c})
-	c.wait(true)
+	c.yield(true)
 }
 
-// close ends the coroutines. Those that are blocked stay, which happens only
-// where a run has failed.
+// close stops the idle coroutines. Blocked coroutines, which remain only after a failed run, are
+// leaked.
 func (s *scheduler) close() {
 	for _, c := range s.idle {
 		c.stop()

@@ -1,0 +1,394 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+)
+
+// node is a simulated machine. Its disk and clock outlive its processes.
+type node struct {
+	sim         *Sim
+	name        string // also its network address
+	disk        *disk
+	clockOffset time.Duration // wall clock minus true time
+	proc        *process      // nil while no process runs
+	// clockWrongUntil is when the latest clock fault ends, or far in the past if there was none.
+	clockWrongUntil time.Duration
+	incarnations    int
+	// lastDisruption is when the other nodes last had a reason to consider this node dead.
+	lastDisruption time.Duration
+	removed        bool // an operator asked to remove it from the cluster
+	rolledBack     bool // its disk was replaced by an old copy
+}
+
+// process is one incarnation of a node. It holds the store and the pool, and acts as their transport
+// and background task runner.
+type process struct {
+	node       *node
+	disk       *disk
+	store      *raftstore.Store
+	pool       *pool.Pool
+	handler    handler
+	links      map[uint64]*link
+	accepted   []*connection
+	tasks      []*task
+	steps      int         // number of task steps run
+	onVote     func(*node) // if set, called once when the process next grants a vote
+	attempts   map[*attempt]struct{}
+	dead       bool // the process has exited and has no further visible effects
+	unclosable bool // Pebble hit a fatal error, so the store cannot be closed
+	// blocked counts the coroutines that are waiting for the disk. While exclusive is set, disk
+	// operations do not block. See runExclusive.
+	blocked   int
+	exclusive bool
+
+	// Disk fault injection. A threshold of 0 is disabled.
+	writes         int           // mutating disk operations so far
+	stateWrites    int           // the subset of writes on Pebble's files
+	crashAt        int           // lose power when writes reaches this value
+	stateCrashAt   int           // lose power when stateWrites reaches this value
+	failAt         int           // fail the first sync once writes reaches this value
+	failLate       bool          // a log write that fails due to failAt still becomes durable
+	failAfterWrite bool          // afterWrite returns an error
+	diskFailed     bool          // an error has been injected
+	diskDelay      time.Duration // extra disk latency
+}
+
+func (n *node) now() time.Time {
+	return makeTime(epoch.Add(n.sim.now+n.clockOffset), n.sim.now)
+}
+
+func (n *node) isServing() bool { return n.proc != nil && !n.proc.dead && n.proc.pool != nil }
+
+// start launches a process on the node's disk, unless one is running.
+func (n *node) start() {
+	if n.proc != nil {
+		return
+	}
+	n.incarnations++
+	p := &process{node: n, disk: n.disk, links: make(map[uint64]*link), attempts: make(map[*attempt]struct{})}
+	p.handler = &raftstore.Lobby{Name: n.name, Dir: "data", FS: n.disk, Founding: true}
+	n.proc = p
+	n.disk.beforeWrite, n.disk.afterWrite = p.beforeWrite, p.afterWrite
+	n.sim.logf("%s starting", n.name)
+	n.lastDisruption = n.sim.now
+	// Delay opening, so that peers can reach the startup handler.
+	n.sim.after(n.sim.between(0, 300*time.Millisecond), func() { p.runExclusive(p.open) })
+}
+
+// runExclusive runs do once none of the process's coroutines is blocked on the disk, and keeps do from
+// yielding. This lets do take locks that a blocked coroutine might otherwise hold.
+func (p *process) runExclusive(do func()) {
+	if p.dead {
+		return
+	}
+	if p.blocked > 0 || p.exclusive {
+		p.node.sim.after(50*time.Microsecond, func() { p.runExclusive(do) })
+		return
+	}
+	p.exclusive = true
+	do()
+	p.exclusive = false
+}
+
+// canceledCtx makes functions that retry internally try only once, so that the simulation can do the
+// waiting in virtual time.
+var canceledCtx = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// open joins the cluster and opens the store, rescheduling itself until the join succeeds.
+func (p *process) open() {
+	s, n := p.node.sim, p.node
+	cfg := p.config()
+	var addrs []string
+	for _, o := range s.nodes {
+		addrs = append(addrs, o.name)
+	}
+	var err error
+	if cfg.Place, err = raftstore.Enter(canceledCtx, cfg, addrs, true); err == nil {
+		p.store, err = raftstore.Open(cfg)
+	} else if errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrRefused) {
+		s.after(200*time.Millisecond, func() { p.runExclusive(p.open) })
+		return
+	}
+	switch {
+	case p.dead:
+		return
+	case err != nil && (p.diskFailed || n.disk.full || n.disk.freeBytes < minFreeBytes):
+		s.logf("%s could not start: %v", n.name, err)
+		p.kill(false)
+		s.after(time.Second, n.start)
+		return
+	case err != nil:
+		s.fail("%s failed to start without a disk fault: %v", n.name, err)
+		return
+	}
+	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Logger: cfg.Logger})
+	if err != nil {
+		s.fail("%s: %v", n.name, err)
+		return
+	}
+	p.handler = p.store
+	st := p.store.Stats()
+	s.addToDigest(st.Member, st.Ledger.AppliedIndex, st.Ledger.Checksum)
+	s.logf("%s opened as member %d at entry %d", n.name, st.Member, st.Ledger.AppliedIndex)
+}
+
+const minFreeBytes = 1 << 20
+
+func (p *process) config() raftstore.Config {
+	s, n := p.node.sim, p.node
+	cfg := *s.cfg.Store
+	cfg.Dir, cfg.NodeName, cfg.PeerAddr = "data", n.name, n.name
+	cfg.FS, cfg.Transport, cfg.Background = p.disk, p, p
+	cfg.FreeSpaceFloorBytes, cfg.Deterministic = minFreeBytes, true
+	cfg.Now, cfg.Fatal = n.now, p.fatal
+	cfg.Logger = slog.New(slog.DiscardHandler)
+	if s.log != nil {
+		opts := &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: s.useVirtualTime}
+		cfg.Logger = slog.New(slog.NewTextHandler(pebbleLogFilter{s.log}, opts)).With("node", n.name)
+	}
+	return cfg
+}
+
+// fatal handles a fatal error from the store by killing and restarting the process. The run fails
+// unless an injected fault explains the error.
+func (p *process) fatal(err error) {
+	s, n := p.node.sim, p.node
+	if p.dead {
+		return
+	}
+	s.logf("%s exiting: %v", n.name, err)
+	restart := func() { s.after(s.between(time.Millisecond, time.Second), n.start) }
+	var rejoin *raftstore.RejoinError
+	switch {
+	case p.diskFailed:
+	case n.disk.full && errors.Is(err, syscall.ENOSPC):
+	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < removalGrace):
+		wipe := n.removed && !errors.As(err, &rejoin)
+		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(wipe) }) }
+	case errors.Is(err, raftstore.ErrCopy) && n.rolledBack:
+		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(true) }) }
+	default:
+		s.fail("%s exited unexpectedly: %v", n.name, err)
+	}
+	p.kill(false)
+	restart()
+	if strings.HasPrefix(err.Error(), "the state's store: ") {
+		p.unclosable, p.exclusive = true, false // control must not return to Pebble after a fatal error
+		panic(exitPanic{})
+	}
+}
+
+// removalGrace is how long after a disruption a node may legitimately learn that it was declared dead
+// and removed.
+const removalGrace = time.Minute
+
+// rejoin restarts the node without its membership. If wipe is set, it replaces the disk as an operator
+// would. Otherwise it resets the data directory as the server does.
+func (n *node) rejoin(wipe bool) {
+	if n.proc != nil {
+		return
+	}
+	if wipe {
+		n.disk, n.removed, n.rolledBack = newDisk(), false, false
+	} else {
+		dir, err := datadir.Open("data", datadir.Options{FS: n.disk, NodeName: n.name})
+		if err == nil {
+			err = errors.Join(dir.Leave(), dir.Close())
+		}
+		if err != nil {
+			n.sim.fail("%s failed to reset its data directory: %v", n.name, err)
+		}
+	}
+	n.start()
+}
+
+// kill terminates the process immediately. With powerLoss, unsynced data may be lost.
+func (p *process) kill(powerLoss bool) {
+	s, n := p.node.sim, p.node
+	if p.dead {
+		return
+	}
+	p.dead = true
+	s.logf("%s killed, power loss: %v", n.name, powerLoss)
+	n.disk = p.disk.crashClone(powerLoss, s.rng)
+	n.proc = nil
+	n.lastDisruption = s.now
+	p.abortAttempts()
+	s.after(0, p.release)
+}
+
+// abortAttempts gives all waiting clients an unknown outcome, as a broken connection would.
+func (p *process) abortAttempts() {
+	for _, a := range sortedAttempts(p.attempts) {
+		a.abort(quipu.CodeUnknown)
+	}
+}
+
+// release frees a dead process's store once its coroutines have finished.
+func (p *process) release() {
+	s := p.node.sim
+	if p.blocked > 0 || p.exclusive {
+		s.after(time.Millisecond, p.release)
+		return
+	}
+	if p.store != nil && !p.unclosable {
+		p.store.Kill()
+	}
+	p.store, p.pool = nil, nil
+}
+
+// stop shuts the process down gracefully.
+func (p *process) stop() {
+	s, n := p.node.sim, p.node
+	if !n.isServing() || n.proc != p {
+		return
+	}
+	p.store.StepDown()
+	s.after(s.between(0, time.Second), func() {
+		p.runExclusive(func() {
+			if !n.isServing() || n.proc != p {
+				return
+			}
+			p.pool.Shutdown(canceledCtx)
+			err := p.store.Close()
+			if p.dead {
+				return
+			}
+			p.dead, n.proc, n.lastDisruption = true, nil, s.now
+			p.abortAttempts()
+			p.disk.beforeWrite, p.disk.afterWrite = nil, nil
+			if err != nil && !p.diskFailed && !n.disk.full && n.disk.freeBytes > minFreeBytes {
+				s.fail("%s failed to shut down cleanly: %v", n.name, err)
+			}
+			s.logf("%s stopped", n.name)
+		})
+	})
+}
+
+var errDisk = errors.New("input/output error")
+
+// beforeWrite injects crashes, errors and latency before a mutating disk operation.
+func (p *process) beforeWrite(op operation, name string) error {
+	s := p.node.sim
+	if p.dead {
+		return nil
+	}
+	p.writes++
+	if isStateFile(name) {
+		p.stateWrites++
+	}
+	if p.writes == p.crashAt || p.stateWrites == p.stateCrashAt && isStateFile(name) {
+		p.kill(true)
+		return nil
+	}
+	if p.failAt > 0 && p.writes >= p.failAt && (op == opSync || op == opDurable) && !(p.store == nil && isStateFile(name)) {
+		p.failAt, p.diskFailed = 0, true
+		if op == opSync || !p.failLate {
+			return fmt.Errorf("%s: %w", name, errDisk)
+		}
+		p.failAfterWrite = true
+	}
+	if !p.exclusive && (op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")) && !p.store.Alone() {
+		p.blocked++
+		s.block(s.between(0, 400*time.Microsecond) + p.diskDelay)
+		p.blocked--
+	}
+	return nil
+}
+
+// afterWrite injects an error for a log write that is already durable.
+func (p *process) afterWrite(name string) error {
+	if p.dead || !p.failAfterWrite {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", name, errDisk)
+}
+
+// task is a background task that runs in virtual time.
+type task struct {
+	proc        *process
+	name        string
+	step        background.Step
+	pending     bool          // a step is scheduled
+	at          time.Duration // when the scheduled step runs
+	serial      uint64        // identifies the latest scheduled event; older events are ignored
+	running     bool
+	wakePending bool
+}
+
+// Start implements background.Runner.
+func (p *process) Start(name string, first time.Duration, step background.Step) background.Task {
+	t := &task{proc: p, name: name, step: step}
+	p.tasks = append(p.tasks, t)
+	t.schedule(first)
+	return t
+}
+
+// Close implements background.Runner.
+func (p *process) Close() {
+	for _, t := range p.tasks {
+		t.step = nil
+	}
+	p.tasks = nil
+}
+
+// Wake implements background.Task.
+func (t *task) Wake() {
+	if t.running {
+		t.wakePending = true
+		return
+	}
+	t.schedule(t.proc.node.sim.between(0, 50*time.Microsecond))
+}
+
+// schedule runs the next step after d, unless it is already scheduled sooner.
+func (t *task) schedule(d time.Duration) {
+	s := t.proc.node.sim
+	if d == background.Never || t.pending && t.at <= s.now+d {
+		return
+	}
+	t.pending, t.at = true, s.now+d
+	t.serial++
+	serial := t.serial
+	s.after(d, func() {
+		if serial != t.serial || !t.pending {
+			return
+		}
+		// These tasks take locks that other coroutines hold while blocked on the disk.
+		if t.name == "fetch snapshot" || t.name == "serve snapshots" {
+			t.proc.runExclusive(t.run)
+			return
+		}
+		t.run()
+	})
+}
+
+func (t *task) run() {
+	if t.step == nil || t.proc.dead || t.running {
+		return
+	}
+	t.proc.steps++
+	t.pending, t.running, t.wakePending = false, true, false
+	d := t.step()
+	t.running = false
+	if t.wakePending {
+		d = 0
+	}
+	t.schedule(d)
+}

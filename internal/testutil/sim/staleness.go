@@ -1,0 +1,53 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu"
+)
+
+// ackedWrite records when the write with a given revision was acknowledged.
+type ackedWrite struct {
+	at       time.Duration
+	revision uint64
+}
+
+// recordAcks records the results that raise the highest acknowledged revision.
+func (c *clients) recordAcks(now time.Duration, results []quipu.Result) {
+	for _, r := range results {
+		if r.Code == quipu.CodeOK && !r.Replayed && (len(c.acks) == 0 || r.Revision > c.acks[len(c.acks)-1].revision) {
+			c.acks = append(c.acks, ackedWrite{now, r.Revision})
+		}
+	}
+}
+
+// propagationSlack allows for the network delay from the leader, which a node's reported staleness
+// excludes.
+const propagationSlack = 10 * time.Millisecond
+
+// checkStaleness checks that each node has applied every write that was acknowledged longer ago than
+// the staleness it reports. The check is skipped in runs with a slow network or disk, which exceed
+// propagationSlack. It is also skipped with clock faults, because a restarted node uses its wall clock
+// to estimate how long it was down.
+func (s *Sim) checkStaleness() {
+	exempt := []string{"bad-network", "slow-disk", "clock"}
+	if slices.ContainsFunc(s.faults.kinds, func(k faultKind) bool { return slices.Contains(exempt, k.name) }) {
+		return
+	}
+	for _, n := range s.nodes {
+		if !n.isServing() {
+			continue
+		}
+		_, staleness := n.proc.store.Stale()
+		last := n.proc.store.Stats().Ledger.LastNumber
+		for _, ack := range slices.Backward(s.clients.acks) {
+			if ack.revision <= last {
+				break
+			}
+			if elapsed := s.now - ack.at; elapsed > staleness+propagationSlack {
+				s.fail("%s reports staleness %v but lacks a write acknowledged %v ago", n.name, staleness, elapsed)
+			}
+		}
+	}
+}
