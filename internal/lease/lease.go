@@ -1,14 +1,13 @@
-// Package lease is the contract of failure detection. Each life of a node, its
-// incarnation, holds a lease with a service that sees all nodes: the cluster's
-// own members (memberlease), later etcd or ZooKeeper. Who watches the service
-// learns that an incarnation has ended.
+// Package lease defines the interfaces for failure detection. Each incarnation of a node, that is,
+// each run of it, holds a lease from a service: the cluster's own membership (memberlease), etcd
+// (etcdlease) or ZooKeeper (zklease). Watchers learn of a failure when the lease ends, whether it
+// expires, is released or is taken over.
 //
-// Three answers are kept apart: the lease is held, it is gone, and the service
-// can't be reached. The last changes nothing: no lease counts as gone for it, no
-// node stops counting for it. What is counted is safe whatever this package says;
-// it only decides how soon somebody looks after a node.
+// An unreachable service is not the same as a lost lease. During an outage no lease is reported as
+// lost, and nodes keep serving. The correctness of counters never depends on leases, which only
+// determine how quickly a failure is noticed.
 //
-// Every implementation is held to leasetest.
+// Every implementation must pass the conformance suite in package leasetest.
 package lease
 
 import (
@@ -17,85 +16,84 @@ import (
 	"time"
 )
 
-// Holder is one life of a node.
+// Holder identifies one incarnation of a node.
 type Holder struct{ Node, Incarnation string }
 
-// Change is the beginning or the end of a lease.
+// Change reports that a lease was acquired (Held is true) or has ended.
 type Change struct {
 	Holder
 	Held bool
 }
 
-// Watcher tells of leases. It is safe for concurrent use.
+// Watcher reports lease changes. It is safe for concurrent use.
 type Watcher interface {
-	// Watch tells first each lease that is held, then what changes, until ctx
-	// ends; it returns ctx's error, or another one if it can never go on.
+	// Watch calls notify for each lease that is currently held, and then for each change. It returns
+	// ctx.Err() when ctx is done, or another error if it cannot continue.
 	//
-	//  1. An end is told only on the word of the service, never because it can't
-	//     be reached. What ended meanwhile is told when it can.
-	//  2. No end is missed, but a lease that its holder lost and took again between
-	//     two looks counts as held throughout.
-	//  3. A node holds at most one lease: its former incarnation's end is told
-	//     before the next one's beginning, and the former never comes back.
+	//  1. A lease is reported as ended only when the service confirms it. Leases that end during an
+	//     outage are reported after the outage.
+	//  2. Every end is reported, except that a lease lost and reacquired between two polls may appear
+	//     to have been held throughout.
+	//  3. A node holds at most one lease. The old incarnation's lease ends before the new one's is
+	//     reported, and the old incarnation never reappears.
 	//
-	// tell is called by one goroutine at a time; while it works, changes wait.
-	Watch(ctx context.Context, tell func(Change)) error
+	// Calls to notify are sequential, so a slow call delays later changes.
+	Watch(ctx context.Context, notify func(Change)) error
 }
 
-// ErrRefused says that a later incarnation of the node holds a lease.
-var ErrRefused = errors.New("a later incarnation of this node holds the lease")
+// ErrSuperseded means that a newer incarnation of the node holds the lease.
+var ErrSuperseded = errors.New("a newer incarnation of this node holds the lease")
 
-// Keeper gives leases to nodes. It is safe for concurrent use.
-type Keeper interface {
-	// Take takes a lease for h and keeps it until it is released or lost. Epochs
-	// order the incarnations of a node: an earlier one's lease ends by this, and a
-	// later one's makes it fail with ErrRefused. After any other error the lease may
-	// be held or not; taking it again is harmless.
+// Acquirer acquires leases. It is safe for concurrent use.
+type Acquirer interface {
+	// Acquire acquires a lease for h and renews it until it is released or lost. The epoch orders a
+	// node's incarnations. Acquire takes the lease over from a lower epoch, and returns ErrSuperseded
+	// if a higher epoch holds it. After any other error the outcome is unknown, and it is safe to
+	// retry.
 	Take(ctx context.Context, h Holder, epoch uint64) (Lease, error)
 }
 
-// Lease is a lease that was taken.
+// Lease is an acquired lease.
 type Lease interface {
-	// Lost is closed when the service has said that the lease is gone, not while it
-	// can't be reached.
+	// Lost returns a channel that is closed when the service confirms that the lease has ended. An
+	// outage alone does not close it.
 	Lost() <-chan struct{}
-	// Release gives the lease back, so that watchers need not wait until it
-	// expires. An error says only that they may have to.
+	// Release ends the lease, so that watchers need not wait for it to expire. If Release fails, the
+	// lease still expires.
 	Release(ctx context.Context) error
 }
 
 const (
-	retryPause     = time.Second
+	retryDelay     = time.Second
 	releaseTimeout = 2 * time.Second
 )
 
-// Hold keeps a lease for h until ctx ends, and then gives it back. A lease that is
-// gone is taken anew, in place; while the service can't be reached it goes on
-// trying. Only ErrRefused ends it before ctx: this incarnation has a successor and
-// should serve no more.
-func Hold(ctx context.Context, k Keeper, h Holder, epoch uint64) error {
+// Hold holds a lease for h until ctx is done, and then releases it. It reacquires a lost lease and
+// retries while the service is unavailable. It returns early only with ErrSuperseded, after which the
+// incarnation should stop serving.
+func Hold(ctx context.Context, acquirer Acquirer, h Holder, epoch uint64) error {
 	for {
-		asked := time.Now()
-		l, err := k.Take(ctx, h, epoch)
+		start := time.Now()
+		l, err := acquirer.Take(ctx, h, epoch)
 		switch {
 		case err == nil:
 			select {
 			case <-l.Lost():
-				if time.Since(asked) > retryPause {
+				if time.Since(start) > retryDelay {
 					continue
 				}
-				// Else the service takes back what it gives: not in a tight loop.
+				// The lease was lost immediately. Wait before retrying, to avoid a busy loop.
 			case <-ctx.Done():
-				release, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+				releaseCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 				defer cancel()
-				l.Release(release) // or it expires
+				l.Release(releaseCtx) // on failure, the lease expires
 				return ctx.Err()
 			}
-		case errors.Is(err, ErrRefused):
+		case errors.Is(err, ErrSuperseded):
 			return err
 		}
 		select {
-		case <-time.After(retryPause):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

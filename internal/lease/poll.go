@@ -9,16 +9,16 @@ import (
 	"time"
 )
 
-// Poll is Watch for a service that is asked: look returns all that is held, never an
-// older state than it did before, or an error, which changes nothing. It looks each
-// second, or four times in the life of a lease if that is shorter.
-func Poll(ctx context.Context, ttl time.Duration, look func(context.Context) ([]Sighting, error), tell func(Change)) error {
+// Poll implements Watcher.Watch by calling list every second, or four times per TTL if that is more
+// often. list must return all leases currently held, and never an older state than before. If list
+// fails, no change is reported.
+func Poll(ctx context.Context, ttl time.Duration, list func(context.Context) ([]Record, error), notify func(Change)) error {
 	ticker := time.NewTicker(min(time.Second, ttl/4))
 	defer ticker.Stop()
-	var seen Tracker
+	var tracker Tracker
 	for {
-		if held, err := look(ctx); err == nil {
-			seen.Sight(held, tell)
+		if records, err := list(ctx); err == nil {
+			tracker.UpdateRecords(records, notify)
 		}
 		select {
 		case <-ticker.C:
@@ -28,23 +28,23 @@ func Poll(ctx context.Context, ttl time.Duration, look func(context.Context) ([]
 	}
 }
 
-// Claim is what a service that keeps bytes keeps for a lease, under the node's name.
+// Claim is the value that etcd or ZooKeeper stores for a lease, keyed by node name.
 type Claim struct {
 	Incarnation string `json:"incarnation"`
 	Epoch       uint64 `json:"epoch"`
 }
 
-// Encode returns the claim as text that operators can read.
+// Encode returns the claim as JSON, so that operators can read it.
 func (c Claim) Encode() []byte {
 	data, err := json.Marshal(c)
 	if err != nil {
-		panic(err) // a string and a number
+		panic(err) // a string and a number always marshal
 	}
 	return data
 }
 
-// DecodeClaim reads what Encode has written. Anything else is the zero Claim, in whose
-// place any node's may come.
+// DecodeClaim parses the output of Encode. For invalid data it returns the zero Claim, which any
+// incarnation may replace.
 func DecodeClaim(data []byte) Claim {
 	var c Claim
 	if json.Unmarshal(data, &c) != nil {
@@ -53,41 +53,41 @@ func DecodeClaim(data []byte) Claim {
 	return c
 }
 
-// Contact notes whether a service answers, and logs when that changes. It is safe for
-// concurrent use.
-type Contact struct {
-	service string
-	logger  *slog.Logger
-	mu      sync.Mutex
-	silent  time.Time // since when there is no answer; zero while there is
+// Availability tracks whether a lease service is responding, and logs the start and end of each
+// outage. It is safe for concurrent use.
+type Availability struct {
+	service     string
+	logger      *slog.Logger
+	mu          sync.Mutex
+	outageStart time.Time // zero while the service is available; guarded by mu
 }
 
-// NewContact returns a Contact with a service that is taken to answer.
-func NewContact(service string, logger *slog.Logger) *Contact {
-	return &Contact{service: service, logger: logger}
+// NewAvailability returns an Availability that initially considers the named service available.
+func NewAvailability(service string, logger *slog.Logger) *Availability {
+	return &Availability{service: service, logger: logger}
 }
 
-// Report takes the outcome of a question. ctx is its asker's: that he went says
-// nothing of the service.
-func (c *Contact) Report(ctx context.Context, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch answered := err == nil || errors.Is(err, ErrRefused); {
-	case !answered && c.silent.IsZero() && ctx.Err() == nil:
-		c.silent = time.Now()
-		c.logger.Warn("what keeps the leases can't be used: detection waits, counting goes on", "service", c.service, "error", err)
-	case answered && !c.silent.IsZero():
-		c.logger.Info("what keeps the leases can be used again", "service", c.service, "after", time.Since(c.silent).Round(time.Millisecond))
-		c.silent = time.Time{}
+// Report records the outcome of a request. It ignores a failure if the caller's ctx is done, because a
+// canceled request says nothing about the service.
+func (a *Availability) Report(ctx context.Context, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch responded := err == nil || errors.Is(err, ErrSuperseded); {
+	case !responded && a.outageStart.IsZero() && ctx.Err() == nil:
+		a.outageStart = time.Now()
+		a.logger.Warn("lease service unavailable; failure detection paused", "service", a.service, "error", err)
+	case responded && !a.outageStart.IsZero():
+		a.logger.Info("lease service available again", "service", a.service, "outage", time.Since(a.outageStart).Round(time.Millisecond))
+		a.outageStart = time.Time{}
 	}
 }
 
-// Silence returns for how long the service has not answered, 0 if it does.
-func (c *Contact) Silence() time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.silent.IsZero() {
+// UnavailableFor returns the duration of the current outage, or 0 if the service is available.
+func (a *Availability) UnavailableFor() time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.outageStart.IsZero() {
 		return 0
 	}
-	return max(time.Since(c.silent), 1)
+	return max(time.Since(a.outageStart), 1)
 }

@@ -11,68 +11,68 @@ import (
 	"time"
 )
 
-// TestClaim: what no node has written claims nothing.
+// TestClaim checks that a claim round-trips and that invalid data decodes to the zero Claim.
 func TestClaim(t *testing.T) {
 	claim := Claim{"a\"1", 1 << 63}
 	if got := DecodeClaim(claim.Encode()); got != claim {
-		t.Errorf("%+v comes back as %+v", claim, got)
+		t.Errorf("got %+v, want %+v", got, claim)
 	}
 	for _, text := range []string{"", "x", "[]", `{"incarnation":"i","epoch":-1}`, `{"incarnation":"i","epoch":1}x`} {
 		if got := DecodeClaim([]byte(text)); got != (Claim{}) {
-			t.Errorf("%q is %+v", text, got)
+			t.Errorf("DecodeClaim(%q) = %+v, want the zero Claim", text, got)
 		}
 	}
 }
 
-// TestContact: silence is told once, and its end; an asker that went, and a refusal, are
-// none.
-func TestContact(t *testing.T) {
+// TestAvailability checks that the start and end of an outage are each logged once, and that neither
+// cancellation nor ErrSuperseded counts as an outage.
+func TestAvailability(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
-		c := NewContact("etcd", slog.New(slog.NewTextHandler(&log, nil)))
-		gone, cancel := context.WithCancel(t.Context())
+		a := NewAvailability("etcd", slog.New(slog.NewTextHandler(&log, nil)))
+		canceledCtx, cancel := context.WithCancel(t.Context())
 		cancel()
-		c.Report(gone, gone.Err())
-		c.Report(t.Context(), ErrRefused)
-		if c.Silence() != 0 || log.Len() > 0 {
-			t.Errorf("silent for %v: %s", c.Silence(), &log)
+		a.Report(canceledCtx, canceledCtx.Err())
+		a.Report(t.Context(), ErrSuperseded)
+		if a.UnavailableFor() != 0 || log.Len() > 0 {
+			t.Errorf("got outage %v and log %q, want neither", a.UnavailableFor(), &log)
 		}
-		c.Report(t.Context(), errors.New("no route"))
+		a.Report(t.Context(), errors.New("no route"))
 		time.Sleep(time.Minute)
-		c.Report(t.Context(), errors.New("no route"))
-		if c.Silence() != time.Minute {
-			t.Errorf("silent for %v, want a minute", c.Silence())
+		a.Report(t.Context(), errors.New("no route"))
+		if a.UnavailableFor() != time.Minute {
+			t.Errorf("got outage %v, want 1m", a.UnavailableFor())
 		}
-		c.Report(t.Context(), nil)
-		if c.Silence() != 0 || strings.Count(log.String(), "\n") != 2 {
-			t.Errorf("silent for %v: %s", c.Silence(), &log)
+		a.Report(t.Context(), nil)
+		if a.UnavailableFor() != 0 || strings.Count(log.String(), "\n") != 2 {
+			t.Errorf("got outage %v and log %q, want no outage and two lines", a.UnavailableFor(), &log)
 		}
 	})
 }
 
-// TestPoll: a look that fails changes nothing.
+// TestPoll checks that a failed poll reports no change.
 func TestPoll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		looks := 0
-		look := func(context.Context) ([]Sighting, error) {
-			switch looks++; looks {
+		polls := 0
+		list := func(context.Context) ([]Record, error) {
+			switch polls++; polls {
 			case 1:
-				return []Sighting{{Holder{"a", "1"}, 1}}, nil
+				return []Record{{Holder{"a", "1"}, 1}}, nil
 			case 5:
 				return nil, nil
 			}
-			return nil, errors.New("no answer")
+			return nil, errors.New("no response")
 		}
-		var told []Change
-		err := Poll(ctx, time.Minute, look, func(c Change) {
-			told = append(told, c)
+		var changes []Change
+		err := Poll(ctx, time.Minute, list, func(c Change) {
+			changes = append(changes, c)
 			if !c.Held {
 				cancel()
 			}
 		})
-		if !errors.Is(err, context.Canceled) || looks != 5 || len(told) != 2 {
-			t.Errorf("%v after %d looks, told %+v", err, looks, told)
+		if !errors.Is(err, context.Canceled) || polls != 5 || len(changes) != 2 {
+			t.Errorf("got %v after %d polls and changes %+v, want context.Canceled after 5 polls and 2 changes", err, polls, changes)
 		}
 	})
 }

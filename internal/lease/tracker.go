@@ -5,89 +5,87 @@ import (
 	"slices"
 )
 
-// keptFormer is how many former incarnations of a node a Tracker knows. An answer
-// that is older than so many restarts is not to be expected.
-const keptFormer = 8
+// maxPastIncarnations is how many past incarnations a Tracker remembers per node. We assume that no
+// snapshot is staler than that many restarts.
+const maxPastIncarnations = 8
 
-// Tracker makes changes out of looks at all that is held, for watchers whose
-// service is asked and does not tell by itself. The zero Tracker has seen nothing.
-// It is not safe for concurrent use.
+// Tracker turns successive snapshots of the held leases into Changes, for watchers that poll. The zero
+// Tracker is ready to use. It is not safe for concurrent use.
 type Tracker struct {
-	held map[string]string // incarnation by node
-	// seen are the incarnations that a node has had, the last one at the end. It has
-	// no successor and may take its lease again.
-	seen map[string][]string
-	// since is Sighting.Since of what is held, by node; Sight's own.
-	since map[string]int64
+	holders map[string]string // incarnation by node
+	// history lists each node's recent incarnations, oldest first. Only the newest may reacquire the
+	// lease.
+	history map[string][]string
+	// revisions holds each node's Record.Revision from the last call to UpdateRecords.
+	revisions map[string]int64
 }
 
-// Sighting is a lease as a service shows it.
-type Sighting struct {
+// Record is a lease as stored in a lease service.
+type Record struct {
 	Holder
-	// Since is another number each time that the lease is taken.
-	Since int64
+	// Revision changes each time the lease is acquired.
+	Revision int64
 }
 
-// Look takes all that is held now and tells what has changed since the last look,
-// by the rules of Watcher. An incarnation that has had a successor is passed over:
-// that part of the look is from before.
-func (t *Tracker) Look(held []Holder, tell func(Change)) {
-	now := make(map[string]string, len(held))
-	for _, h := range held {
-		seen := t.seen[h.Node]
-		if i := slices.Index(seen, h.Incarnation); i >= 0 && i < len(seen)-1 {
-			if current, ok := t.held[h.Node]; ok {
-				now[h.Node] = current
+// Update compares a snapshot of all lease holders with the previous snapshot, and reports the
+// differences as Watcher specifies. It ignores an entry for a superseded incarnation as stale.
+func (t *Tracker) Update(holders []Holder, notify func(Change)) {
+	next := make(map[string]string, len(holders))
+	for _, h := range holders {
+		history := t.history[h.Node]
+		if i := slices.Index(history, h.Incarnation); i >= 0 && i < len(history)-1 {
+			if current, ok := t.holders[h.Node]; ok {
+				next[h.Node] = current
 			}
 			continue
 		}
-		now[h.Node] = h.Incarnation
+		next[h.Node] = h.Incarnation
 	}
-	before := t.held
-	t.held = now
-	for _, node := range slices.Sorted(maps.Keys(before)) {
-		if after, ok := now[node]; !ok || after != before[node] {
-			tell(Change{Holder{node, before[node]}, false})
+	prev := t.holders
+	t.holders = next
+	for _, node := range slices.Sorted(maps.Keys(prev)) {
+		if incarnation, ok := next[node]; !ok || incarnation != prev[node] {
+			notify(Change{Holder{node, prev[node]}, false})
 		}
 	}
-	for _, node := range slices.Sorted(maps.Keys(now)) {
-		if former, ok := before[node]; !ok || former != now[node] {
-			t.see(node, now[node])
-			tell(Change{Holder{node, now[node]}, true})
+	for _, node := range slices.Sorted(maps.Keys(next)) {
+		if incarnation, ok := prev[node]; !ok || incarnation != next[node] {
+			t.addToHistory(node, next[node])
+			notify(Change{Holder{node, next[node]}, true})
 		}
 	}
 }
 
-// Sight is Look for services that tell a lease from the next one of the same
-// incarnation: what was lost and taken again since the last look is told as well.
-func (t *Tracker) Sight(held []Sighting, tell func(Change)) {
-	since := make(map[string]int64, len(held))
-	all, throughout := make([]Holder, 0, len(held)), make([]Holder, 0, len(held))
-	for _, h := range held {
-		since[h.Node] = h.Since
+// UpdateRecords is like Update, but uses revisions to also report a lease that the same incarnation
+// has lost and reacquired since the previous snapshot.
+func (t *Tracker) UpdateRecords(records []Record, notify func(Change)) {
+	revisions := make(map[string]int64, len(records))
+	all, unchanged := make([]Holder, 0, len(records)), make([]Holder, 0, len(records))
+	for _, h := range records {
+		revisions[h.Node] = h.Revision
 		all = append(all, h.Holder)
-		if former, ok := t.since[h.Node]; ok && former == h.Since {
-			throughout = append(throughout, h.Holder)
+		if revision, ok := t.revisions[h.Node]; ok && revision == h.Revision {
+			unchanged = append(unchanged, h.Holder)
 		}
 	}
-	t.since = since
-	t.Look(throughout, tell)
-	t.Look(all, tell)
+	t.revisions = revisions
+	t.Update(unchanged, notify)
+	t.Update(all, notify)
 }
 
-func (t *Tracker) see(node, incarnation string) {
-	seen := t.seen[node]
-	if slices.Contains(seen, incarnation) {
+func (t *Tracker) addToHistory(node, incarnation string) {
+	history := t.history[node]
+	if slices.Contains(history, incarnation) {
 		return
 	}
-	if t.seen == nil {
-		t.seen = make(map[string][]string)
+	if t.history == nil {
+		t.history = make(map[string][]string)
 	}
-	t.seen[node] = append(seen[max(0, len(seen)-keptFormer):], incarnation)
+	t.history[node] = append(history[max(0, len(history)-maxPastIncarnations):], incarnation)
 }
 
 // Held returns the incarnation of the node that holds a lease, if one does.
 func (t *Tracker) Held(node string) (incarnation string, ok bool) {
-	incarnation, ok = t.held[node]
+	incarnation, ok = t.holders[node]
 	return incarnation, ok
 }

@@ -14,23 +14,25 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
-// Cluster says how the node reaches others. Without Listen it is alone, and no
-// port is open for them.
+// Cluster configures how a node communicates with its peers. If Peers.Listen is empty, the node runs
+// as a single node and opens no peer port.
 type Cluster struct {
-	// Peers is how nodes connect; its Listen is the address for others.
+	// Peers configures the peer transport.
 	Peers peer.Config
-	// Advertise* are what others use, if not the addresses listened on.
+	// The Advertise fields are the addresses published to the cluster. They default to the listen
+	// addresses.
 	AdvertisePeer, AdvertiseHTTP, AdvertiseRESP string
-	// Join are the addresses of other nodes. A node with an empty folder asks them
-	// to let it join; with Bootstrap it founds a cluster if all say that there is
-	// none. One that belongs to a cluster looks for the others there if it finds none
-	// where they were.
-	Join      []string
+	// Join lists the peer addresses of other nodes. A node with an empty data directory joins the
+	// cluster through them. A member falls back on them if it cannot reach any peer at its last known
+	// address.
+	Join []string
+	// Bootstrap creates a new cluster if every node in Join reports that none exists.
 	Bootstrap bool
 }
 
-// peerAddr is what others connect to: as it was given, since a name stays when the
-// address behind it changes, unless the port was left to the system.
+// peerAddr returns the address that peers dial. It prefers the configured address to the bound one,
+// because a host name stays valid when its IP address changes. It uses the bound address only if the
+// operating system chose the port.
 func (c *Cluster) peerAddr(bound string) string {
 	if _, port, err := net.SplitHostPort(c.Peers.Listen); err != nil || port == "0" || port == "" {
 		return cmp.Or(c.AdvertisePeer, bound)
@@ -38,46 +40,48 @@ func (c *Cluster) peerAddr(bound string) string {
 	return cmp.Or(c.AdvertisePeer, c.Peers.Listen)
 }
 
-// validate refuses what others could not connect to.
+// validate rejects a peer address that other nodes cannot dial.
 func (c *Cluster) validate() error {
 	host, _, err := net.SplitHostPort(c.Peers.Listen)
 	if err != nil {
 		return fmt.Errorf("peer: %w", err)
 	}
 	if ip := net.ParseIP(host); c.AdvertisePeer == "" && (host == "" || ip != nil && ip.IsUnspecified()) {
-		return fmt.Errorf("peer: other nodes can't connect to %s: say with --advertise-peer where they find this one", c.Peers.Listen)
+		return fmt.Errorf("peer: other nodes cannot connect to %s: set --advertise-peer to a reachable address", c.Peers.Listen)
 	}
 	return nil
 }
 
-// attendant is the transport's handler: first the lobby, then the store.
-type attendant struct{ now atomic.Pointer[peer.Handler] }
+// dispatcher is a peer.Handler that forwards to a replaceable handler: the startup handler at first,
+// and the store once it is open.
+type dispatcher struct{ handler atomic.Pointer[peer.Handler] }
 
-func (a *attendant) set(h peer.Handler) { a.now.Store(&h) }
+func (d *dispatcher) set(h peer.Handler) { d.handler.Store(&h) }
 
-func (a *attendant) Hello(to uint64) []byte             { return (*a.now.Load()).Hello(to) }
-func (a *attendant) Greet(hello []byte) (uint64, error) { return (*a.now.Load()).Greet(hello) }
-func (a *attendant) Refused(to uint64, reason string)   { (*a.now.Load()).Refused(to, reason) }
-func (a *attendant) Receive(from uint64, k uint8, p []byte, more bool) {
-	(*a.now.Load()).Receive(from, k, p, more)
+func (d *dispatcher) Hello(to uint64) []byte             { return (*d.handler.Load()).Hello(to) }
+func (d *dispatcher) Greet(hello []byte) (uint64, error) { return (*d.handler.Load()).Greet(hello) }
+func (d *dispatcher) Refused(to uint64, reason string)   { (*d.handler.Load()).Refused(to, reason) }
+func (d *dispatcher) Receive(from uint64, k uint8, p []byte, more bool) {
+	(*d.handler.Load()).Receive(from, k, p, more)
 }
-func (a *attendant) Answer(ctx context.Context, request []byte) ([]byte, error) {
-	return (*a.now.Load()).Answer(ctx, request)
+func (d *dispatcher) Answer(ctx context.Context, request []byte) ([]byte, error) {
+	return (*d.handler.Load()).Answer(ctx, request)
 }
 
-// addrs are what lists of nodes show for those of HTTP and the Redis protocol.
-func (n *Node) addrs() (http, resp string) {
+// advertisedAddrs returns the HTTP and RESP addresses that the node publishes to the cluster.
+func (n *Node) advertisedAddrs() (http, resp string) {
 	return cmp.Or(n.cfg.Cluster.AdvertiseHTTP, n.HTTPAddr()), cmp.Or(n.cfg.Cluster.AdvertiseRESP, n.RESPAddr())
 }
 
-// openRaft opens the embedded store, and before it, in a cluster, the port for other
-// nodes; a node that belongs to no cluster yet joins one first.
-func (n *Node) openRaft(ctx context.Context) error {
-	n.metrics.registry.MustRegister(n.metrics.write) // in a database nobody tells of it
-	http, resp := n.addrs()
+// openRaftStore opens the embedded store. In a cluster, it first opens the peer port and, if the node
+// is not yet a member, joins or bootstraps the cluster.
+func (n *Node) openRaftStore(ctx context.Context) error {
+	n.metrics.registry.MustRegister(n.metrics.writeLatency) // only the embedded store reports log writes
+	http, resp := n.advertisedAddrs()
 	cfg := raftstore.Config{
 		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: n.cfg.CacheBytes,
-		FreeSpaceFloorBytes: n.cfg.FreeSpaceFloorBytes, Window: n.cfg.Window, SkewAllowance: n.cfg.SkewAllowance, Deadline: n.cfg.Deadline,
+		FreeSpaceFloorBytes: n.cfg.FreeSpaceFloorBytes, Deadline: n.cfg.Deadline,
+		Window: n.cfg.Window, SkewAllowance: n.cfg.SkewAllowance,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
 		HTTPAddr: http, RESPAddr: resp,
@@ -86,7 +90,7 @@ func (n *Node) openRaft(ctx context.Context) error {
 	if c.Peers.Listen == "" {
 		st, err := raftstore.Open(cfg)
 		if err == nil {
-			n.store = &raft{Store: st, dir: cfg.Dir}
+			n.store = &raftBackend{Store: st, dir: cfg.Dir}
 		}
 		return err
 	}
@@ -97,9 +101,9 @@ func (n *Node) openRaft(ctx context.Context) error {
 	}
 	cfg.Transport, cfg.PeerAddr = n.peers, c.peerAddr(n.peers.Addr())
 	cfg.Others = slices.DeleteFunc(slices.Clone(c.Join), func(a string) bool { return a == cfg.PeerAddr })
-	a := new(attendant)
-	a.set(&raftstore.Lobby{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Founding: c.Bootstrap})
-	n.peers.Serve(a)
+	d := new(dispatcher)
+	d.set(&raftstore.Lobby{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Founding: c.Bootstrap})
+	n.peers.Serve(d)
 	if cfg.Place, err = raftstore.Enter(ctx, cfg, cfg.Others, c.Bootstrap); err != nil {
 		return err
 	}
@@ -107,25 +111,24 @@ func (n *Node) openRaft(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.store = &raft{Store: st, dir: cfg.Dir, peers: n.peers}
-	a.set(st)
+	n.store = &raftBackend{Store: st, dir: cfg.Dir, peers: n.peers}
+	d.set(st)
 	if len(cfg.Others) > 0 {
-		n.background.Start("look for another cluster", strayPeriod, func() time.Duration {
+		n.background.Start("split cluster check", splitCheckPeriod, func() time.Duration {
 			if err := st.Stray(context.Background()); err != nil {
 				n.fail(err)
 				return background.Never
 			}
-			return strayPeriod
+			return splitCheckPeriod
 		})
 	}
 	return st.Stray(ctx)
 }
 
-// strayPeriod is how often a node that is a cluster by itself looks whether one that it was to
-// join has begun to belong to another.
-const strayPeriod = 10 * time.Second
+// splitCheckPeriod is how often the only member of a cluster checks whether a node in its Join list
+// belongs to a different cluster.
+const splitCheckPeriod = 10 * time.Second
 
-// Rejoin gives the node's place in its cluster up, after the store failed because
-// the cluster took the node for dead: New then joins again, as a new member. The
-// node has stopped.
+// PrepareRejoin discards a stopped node's membership, so that the next New joins the cluster as a new
+// member. Call it after the node has failed because the cluster removed it as dead.
 func Rejoin(cfg Config) error { return raftstore.Leave(cfg.DataDir, cfg.NodeName) }

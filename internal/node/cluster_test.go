@@ -6,8 +6,8 @@ import (
 	"github.com/quipudb/quipu/internal/network/peer"
 )
 
-// TestPeerAddr: other nodes are told the name that was given, not what it meant at
-// the start.
+// TestPeerAddr checks that a node advertises its configured host name rather than the resolved
+// address, and that undialable addresses (want == "") are rejected.
 func TestPeerAddr(t *testing.T) {
 	for _, c := range []struct{ listen, advertise, want string }{
 		{"n1:7400", "", "n1:7400"},
@@ -25,7 +25,7 @@ func TestPeerAddr(t *testing.T) {
 			continue
 		}
 		if got := cluster.peerAddr("bound"); got != c.want {
-			t.Errorf("%+v: %q", c, got)
+			t.Errorf("listen %q, advertise %q: got %q, want %q", c.listen, c.advertise, got, c.want)
 		}
 	}
 }

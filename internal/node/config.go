@@ -13,60 +13,63 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 )
 
-// Config is what a Node is made of. NodeName, and DataDir or Database, are required; a zero
-// value elsewhere means the default.
+// Config configures a Node. NodeName is required, and so is either DataDir or Database. Other fields
+// have defaults.
 type Config struct {
-	// DataDir is the data folder, NodeName the node it belongs to.
+	// DataDir is the embedded store's data directory. It belongs to one NodeName.
 	DataDir  string
 	NodeName string
 	// HTTPAddr and RESPAddr are the addresses to listen on.
 	HTTPAddr, RESPAddr string
-	// Flush lets clients of the Redis protocol remove everything (FLUSHDB,
-	// FLUSHALL).
+	// AllowFlush enables the Redis commands FLUSHDB and FLUSHALL.
 	Flush bool
-	// Window is how long request ids are remembered, SkewAllowance how far
-	// ahead they may be, Deadline how long a caller waits.
-	Window, SkewAllowance, Deadline time.Duration
-	// CacheBytes bounds what is kept hot in memory, SegmentBytes is the size of
-	// a log segment, FreeSpaceFloorBytes the free space below which writes are
-	// refused.
-	CacheBytes, SegmentBytes, FreeSpaceFloorBytes int64
-	// PortableRESP serves the Redis protocol with a goroutine a connection
-	// instead of an event loop.
+	// RequestIDRetention is how long request IDs are remembered.
+	Window time.Duration
+	// MaxClockSkew is how far in the future a request ID's timestamp may be.
+	SkewAllowance time.Duration
+	// Deadline is how long a request may wait for its result.
+	Deadline time.Duration
+	// CacheBytes limits the in-memory cache.
+	CacheBytes int64
+	// SegmentBytes is the size of a log segment.
+	SegmentBytes int64
+	// MinFreeSpaceBytes is the free disk space below which writes are rejected.
+	FreeSpaceFloorBytes int64
+	// PortableRESP serves the Redis protocol with one goroutine per connection instead of an event
+	// loop.
 	PortableRESP bool
-	// Database is where the node counts instead of a data folder, nil for the embedded
-	// store. Then nothing that concerns folder, log or cluster means anything but the addresses
-	// to advertise.
+	// Database selects a table store, or is nil for the embedded store. With a table store, the data
+	// directory, log and cluster settings do not apply, except for the advertised addresses.
 	Database *Database
-	// Cluster says how the node reaches others.
+	// Cluster configures communication with other nodes.
 	Cluster Cluster
-	// Detection says what keeps the nodes' leases.
+	// Detection selects the failure detection backend.
 	Detection detection.Config
-	// HealthInterval and DeadAfter are raftstore.Config's.
+	// HealthInterval and DeadAfter are passed to raftstore.Config.
 	HealthInterval time.Duration
 	DeadAfter      int
-	// ClockOffset is by how much the time of day is wrong on this node, for tests.
+	// ClockOffset is added to the wall clock. Tests use it to simulate clock skew.
 	ClockOffset time.Duration
 	Logger      *slog.Logger
 	Version     string
 }
 
-// Defaults of Config.
+// Default values for Config.
 const (
 	DefaultHTTPAddr = "127.0.0.1:8080"
 	DefaultRESPAddr = "127.0.0.1:6380"
-	// DefaultFreeSpaceFloorBytes leaves room for a checkpoint and for Pebble's
-	// own work.
-	DefaultFreeSpaceFloorBytes = 256 << 20
+	// DefaultMinFreeSpaceBytes reserves space for a checkpoint and for Pebble's compactions.
+	DefaultMinFreeSpaceBytes = 256 << 20
 )
 
+// validate fills in defaults and reports all invalid settings, each by its flag name.
 func (c *Config) validate() error {
 	var errs []error
 	if c.Database != nil && (c.Cluster.Peers.Listen != "" || len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap) {
-		errs = append(errs, fmt.Errorf("peer, join, bootstrap: nodes that count in %s don't connect to each other", c.Database.Kind))
+		errs = append(errs, fmt.Errorf("peer, join, bootstrap: not supported with the %s store", c.Database.Kind))
 	}
 	if c.DataDir == "" && c.Database == nil {
-		errs = append(errs, errors.New("data: no folder given"))
+		errs = append(errs, errors.New("data: a data directory is required"))
 	}
 	if err := validateNodeName(c.NodeName); err != nil {
 		errs = append(errs, fmt.Errorf("node: %w", err))
@@ -81,26 +84,26 @@ func (c *Config) validate() error {
 		c.Deadline = limit.Deadline
 	}
 	if c.FreeSpaceFloorBytes == 0 {
-		c.FreeSpaceFloorBytes = DefaultFreeSpaceFloorBytes
+		c.FreeSpaceFloorBytes = DefaultMinFreeSpaceBytes
 	}
 	for _, d := range []struct {
 		name  string
 		value time.Duration
-		least time.Duration
+		min   time.Duration
 	}{
-		{"window", cmp.Or(c.Window, limit.Window), time.Second},
-		{"skew-allowance", c.SkewAllowance, 0},
+		{"request-id-retention", cmp.Or(c.Window, limit.Window), time.Second},
+		{"max-clock-skew", c.SkewAllowance, 0},
 		{"deadline", c.Deadline, time.Millisecond},
 	} {
-		if d.value < d.least {
-			errs = append(errs, fmt.Errorf("%s: %v is below %v", d.name, d.value, d.least))
+		if d.value < d.min {
+			errs = append(errs, fmt.Errorf("%s: %v is below the minimum of %v", d.name, d.value, d.min))
 		}
 	}
 	for _, b := range []struct {
 		name  string
 		value int64
 	}{
-		{"cache", c.CacheBytes}, {"segment", c.SegmentBytes}, {"free-space-floor", c.FreeSpaceFloorBytes},
+		{"cache", c.CacheBytes}, {"segment", c.SegmentBytes}, {"min-free-space", c.FreeSpaceFloorBytes},
 	} {
 		if b.value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))
@@ -109,10 +112,10 @@ func (c *Config) validate() error {
 	if c.Cluster.Peers.Listen != "" {
 		errs = append(errs, c.Cluster.Peers.Validate(), c.Cluster.validate())
 	} else if len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap {
-		errs = append(errs, errors.New("join, bootstrap: they need an address for other nodes: give --peer"))
+		errs = append(errs, errors.New("join, bootstrap: a peer address is required: set --peer"))
 	}
 	if c.Cluster.Bootstrap && len(c.Cluster.Join) == 0 {
-		errs = append(errs, errors.New("bootstrap: without the other nodes' addresses nobody can be asked whether there is a cluster already: give --join"))
+		errs = append(errs, errors.New("bootstrap: the other nodes' addresses are required to check for an existing cluster: set --join"))
 	}
 	errs = append(errs, c.Detection.Validate())
 	if c.Logger == nil {
@@ -121,9 +124,9 @@ func (c *Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// maxNodeName bounds a node's name, in bytes, so that the names of its counters,
-// "<node>/<figure>", are names; a host's full name is shorter.
-const maxNodeName = 255
+// maxNodeNameBytes keeps the node counters' names, "<node>/<counter>", within the limit for counter
+// names. Any fully qualified host name fits.
+const maxNodeNameBytes = 255
 
 // validateNodeName checks a node's name. A slash would mix the counters of node
 // "a" with those of node "a/b".
@@ -131,11 +134,11 @@ func validateNodeName(name string) error {
 	if err := quipu.ValidateName(name); err != nil {
 		return err
 	}
-	if len(name) > maxNodeName {
-		return fmt.Errorf("name has %d bytes: the limit is %d", len(name), maxNodeName)
+	if len(name) > maxNodeNameBytes {
+		return fmt.Errorf("name has %d bytes: the limit is %d", len(name), maxNodeNameBytes)
 	}
 	if strings.Contains(name, "/") {
-		return errors.New("name has a slash")
+		return errors.New("name must not contain a slash")
 	}
 	return nil
 }

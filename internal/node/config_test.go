@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// TestNodeNames checks which node names are accepted.
 func TestNodeNames(t *testing.T) {
 	for _, row := range []struct {
 		name string
@@ -15,7 +16,7 @@ func TestNodeNames(t *testing.T) {
 	} {
 		cfg := Config{DataDir: "d", NodeName: row.name}
 		if err := cfg.validate(); (err == nil) != row.ok {
-			t.Errorf("%.20q: %v", row.name, err)
+			t.Errorf("name %.20q: got error %v, want valid = %t", row.name, err, row.ok)
 		}
 	}
 }

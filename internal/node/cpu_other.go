@@ -2,5 +2,5 @@
 
 package node
 
-// cpuMicroseconds is not told on this system.
+// cpuMicroseconds returns 0, because CPU time is not available on this platform.
 func cpuMicroseconds() uint64 { return 0 }

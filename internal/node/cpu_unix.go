@@ -4,7 +4,7 @@ package node
 
 import "syscall"
 
-// cpuMicroseconds is the processor time of this process.
+// cpuMicroseconds returns the user and system CPU time that this process has used.
 func cpuMicroseconds() uint64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -12,25 +12,24 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
-// metrics are the node's figures for Prometheus. What the parts count
-// themselves is read when it is scraped; only distributions are told as they
-// happen.
+// metrics holds the node's Prometheus registry and histograms. Only histograms are updated as events
+// occur. Counters and gauges are read from each component's Stats at scrape time.
 type metrics struct {
-	registry     *prometheus.Registry
-	write        prometheus.Histogram
-	commit       prometheus.Histogram
-	batchOps     prometheus.Histogram
-	batchRecords prometheus.Histogram
+	registry      *prometheus.Registry
+	writeLatency  prometheus.Histogram
+	commitLatency prometheus.Histogram
+	batchOps      prometheus.Histogram
+	batchRecords  prometheus.Histogram
 }
 
 func newMetrics(version string) *metrics {
 	m := &metrics{
 		registry: prometheus.NewRegistry(),
-		write: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_log_write_duration_seconds", Help: "Time of one durable write of the log.",
+		writeLatency: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name: "quipu_log_write_duration_seconds", Help: "Latency of durable log writes.",
 			Buckets: prometheus.ExponentialBuckets(25e-6, 2, 16),
 		}),
-		commit: prometheus.NewHistogram(prometheus.HistogramOpts{
+		commitLatency: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "quipu_commit_duration_seconds", Help: "Time from forming a batch to its results.",
 			Buckets: prometheus.ExponentialBuckets(25e-6, 2, 16),
 		}),
@@ -39,23 +38,25 @@ func newMetrics(version string) *metrics {
 			Buckets: prometheus.ExponentialBuckets(1, 4, 10),
 		}),
 		batchRecords: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_batch_records", Help: "Records in a batch, after folding.",
+			Name: "quipu_batch_records", Help: "Records in a batch, after coalescing.",
 			Buckets: prometheus.ExponentialBuckets(1, 4, 10),
 		}),
 	}
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "quipu_build_info", Help: "The version that runs.", ConstLabels: prometheus.Labels{"version": version},
+		Name: "quipu_build_info", Help: "Always 1, labeled with the build version.", ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)
-	m.registry.MustRegister(m.commit, m.batchOps, m.batchRecords, build,
+	m.registry.MustRegister(m.commitLatency, m.batchOps, m.batchRecords, build,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
 }
 
-func (m *metrics) observeWrite(_ int, took time.Duration) { m.write.Observe(took.Seconds()) }
+func (m *metrics) observeWrite(_ int, latency time.Duration) {
+	m.writeLatency.Observe(latency.Seconds())
+}
 
-func (m *metrics) observeBatch(ops, records, _ int, took time.Duration) {
-	m.commit.Observe(took.Seconds())
+func (m *metrics) observeBatch(ops, records, _ int, latency time.Duration) {
+	m.commitLatency.Observe(latency.Seconds())
 	m.batchOps.Observe(float64(ops))
 	m.batchRecords.Observe(float64(records))
 }
@@ -64,18 +65,18 @@ func (m *metrics) handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{Registry: m.registry})
 }
 
-// reader collects metrics from a function that reads them all at once.
-type reader func(emit)
+// collector adapts a function that emits a group of metrics to prometheus.Collector.
+type collector func(emitFunc)
 
-// emit takes one metric; labels are names, each with its value behind it.
-type emit func(name, help string, kind prometheus.ValueType, value float64, labels ...string)
+// emitFunc reports one sample. labels alternates between label names and values.
+type emitFunc func(name, help string, kind prometheus.ValueType, value float64, labels ...string)
 
-// Describe implements prometheus.Collector; a reader's metrics are unchecked.
-func (r reader) Describe(chan<- *prometheus.Desc) {}
+// Describe implements prometheus.Collector. It sends nothing, which makes this an unchecked collector.
+func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
-func (r reader) Collect(ch chan<- prometheus.Metric) {
-	r(func(name, help string, kind prometheus.ValueType, value float64, labels ...string) {
+func (c collector) Collect(ch chan<- prometheus.Metric) {
+	c(func(name, help string, kind prometheus.ValueType, value float64, labels ...string) {
 		var names, values []string
 		for i := 0; i < len(labels); i += 2 {
 			names, values = append(names, labels[i]), append(values, labels[i+1])
@@ -85,47 +86,48 @@ func (r reader) Collect(ch chan<- prometheus.Metric) {
 }
 
 const (
-	total = prometheus.CounterValue
-	gauge = prometheus.GaugeValue
+	counter = prometheus.CounterValue
+	gauge   = prometheus.GaugeValue
 )
 
-// readPool tells the pool's figures.
-func readPool(p *pool.Pool) reader {
-	return func(emit emit) {
+// poolCollector reports group commit statistics.
+func poolCollector(p *pool.Pool) collector {
+	return func(emit emitFunc) {
 		s := p.Stats()
-		emit("quipu_batches_total", "Batches that ended.", total, float64(s.Batches))
-		emit("quipu_operations_total", "Operations answered by the store.", total, float64(s.Ops))
-		emit("quipu_records_total", "Records that the operations were folded to.", total, float64(s.Records))
-		emit("quipu_replays_total", "Operations answered as replays of a request id.", total, float64(s.Replayed))
-		emit("quipu_operations_refused_total", "Operations refused before they had a place in the log.", total, float64(s.Refused))
-		emit("quipu_operations_busy_total", "Of these, because the queue was full.", total, float64(s.Busy))
-		emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", total, float64(s.Unknown))
-		emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", total, float64(s.Loads))
-		emit("quipu_queue_operations", "Operations that wait to be committed.", gauge, float64(s.QueuedOps))
-		emit("quipu_queue_bytes", "Bytes that wait to be committed.", gauge, float64(s.QueuedBytes))
+		emit("quipu_batches_total", "Batches completed.", counter, float64(s.Batches))
+		emit("quipu_operations_total", "Operations completed by the store.", counter, float64(s.Ops))
+		emit("quipu_records_total", "Records that the operations were coalesced into.", counter, float64(s.Records))
+		emit("quipu_replays_total", "Operations deduplicated by their request ID.", counter, float64(s.Replayed))
+		emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Refused))
+		emit("quipu_operations_busy_total", "Operations rejected because the queue was full.", counter, float64(s.Busy))
+		emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter, float64(s.Unknown))
+		emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", counter, float64(s.Loads))
+		emit("quipu_queue_operations", "Operations waiting to be committed.", gauge, float64(s.QueuedOps))
+		emit("quipu_queue_bytes", "Bytes waiting to be committed.", gauge, float64(s.QueuedBytes))
 	}
 }
 
-// readStore tells the store's figures.
-func readStore(st *raftstore.Store) reader {
-	return func(emit emit) {
+// storageCollector reports the embedded store's log, cache and disk statistics.
+func storageCollector(st *raftstore.Store) collector {
+	return func(emit emitFunc) {
 		s := st.Stats()
-		emit("quipu_log_writes_total", "Durable writes of the log.", total, float64(s.Writes))
-		emit("quipu_log_written_bytes_total", "Bytes of entries written to the log.", total, float64(s.WrittenBytes))
-		emit("quipu_log_behind_bytes", "Bytes of entries since the last checkpoint.", gauge, float64(s.LogBytes))
+		emit("quipu_log_writes_total", "Durable writes of the log.", counter, float64(s.Writes))
+		emit("quipu_log_written_bytes_total", "Bytes of entries written to the log.", counter, float64(s.WrittenBytes))
+		emit("quipu_log_since_checkpoint_bytes", "Bytes of log entries since the last checkpoint.", gauge, float64(s.LogBytes))
 		emit("quipu_applied_index", "Index of the last entry applied.", gauge, float64(s.Ledger.AppliedIndex))
 		emit("quipu_checkpoint_index", "Index of the last checkpoint.", gauge, float64(s.Ledger.CheckpointIndex))
-		emit("quipu_checkpoints_total", "Checkpoints written.", total, float64(s.Ledger.Checkpoints))
-		emit("quipu_hot_entries", "Entries kept in memory.", gauge, float64(s.Ledger.HotEntries))
-		emit("quipu_hot_bytes", "Bytes kept in memory for them.", gauge, float64(s.Ledger.HotBytes))
+		emit("quipu_checkpoints_total", "Checkpoints written.", counter, float64(s.Ledger.Checkpoints))
+		emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.HotEntries))
+		emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.HotBytes))
 		emit("quipu_dirty_bytes", "Bytes changed since the last checkpoint.", gauge, float64(s.Ledger.DirtyBytes))
 		emit("quipu_state_disk_bytes", "Bytes of the state on disk.", gauge, float64(s.Ledger.DiskBytes))
-		emit("quipu_cold_applies_total", "Names and ids that had to be read from disk while applying.", total, float64(s.Ledger.ColdApplies))
-		emit("quipu_disk_full", "1 while writes are refused for want of free space.", gauge, oneIf(s.DiskFull))
+		emit("quipu_apply_cache_misses_total", "Names and request IDs read from disk while applying entries.",
+			counter, float64(s.Ledger.ColdApplies))
+		emit("quipu_disk_full", "1 if writes are rejected because free disk space is low.", gauge, boolToFloat(s.DiskFull))
 	}
 }
 
-func oneIf(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -1,21 +1,20 @@
-// Package node wires the parts of one node: store, pool, meter, edges. It
-// starts them bottom-up, so that an edge never serves what is not there, and
-// stops them top-down, so that what was accepted is answered before what
-// answers it goes:
+// Package node assembles a Quipu server from a store, the group commit pool, the node counters and the
+// HTTP and RESP servers. It backs the quipu serve command.
 //
-//  1. readiness turns off, so that a balancer sends nothing new, and the node
-//     gives the leadership away if it has it;
-//  2. the edges stop accepting, and answer what they have read;
-//  3. the meter commits the last figures;
-//  4. the pool ends what it holds;
-//  5. the node gives its lease back, if it holds one: nothing of it is under way;
-//  6. the store writes a checkpoint and closes;
-//  7. the tasks end that worked beside callers.
+// Components start bottom-up, so that the API servers never use a component that is not ready. They
+// stop top-down, so that every accepted request gets a response:
 //
-// Where the context of Stop ends first, who still waits is told that the outcome
-// is unknown, or that nothing was applied, and the node closes.
+//  1. The node reports not ready, so that load balancers stop sending requests, and transfers
+//     leadership if it has it.
+//  2. The API servers stop accepting requests and finish those in flight.
+//  3. The node counters are flushed.
+//  4. The pool completes its pending submissions.
+//  5. The node releases its lease, if it has one, now that no work is in flight.
+//  6. The store writes a checkpoint and closes.
+//  7. Background tasks stop.
 //
-// cmd/quipu is the only caller.
+// If Stop's context expires first, pending requests complete as unknown or not applied, and the
+// shutdown continues.
 package node
 
 import (
@@ -39,63 +38,64 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-// lastFigures is how long a stopping node waits until its last figures are committed.
-const lastFigures = time.Second
+// finalFlushTimeout is how long Stop waits for the node counters to be flushed.
+const finalFlushTimeout = time.Second
 
-// Node is one node. New opens it, Start serves, Stop ends it.
+// Node is a Quipu server. Call New, then Start, then Stop.
 type Node struct {
-	cfg     Config
-	logger  *slog.Logger
-	started time.Time
-	metrics *metrics
+	cfg       Config
+	logger    *slog.Logger
+	startTime time.Time
+	metrics   *metrics
 
 	background background.Runner
 
-	store engine
+	store storeBackend
 	pool  *pool.Pool
 	meter *nodecounter.Meter
 	http  *httpapi.Server
 	resp  *respapi.Server
 
-	peers    *peer.Transport // nil if the node is alone
-	presence *presence       // nil if the membership is what detects failures
+	peers  *peer.Transport // nil for a single node or a table store
+	leases *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
 
 	httpListener, respListener net.Listener
 
-	serving  atomic.Bool
-	retired  atomic.Bool
-	stopping atomic.Bool
-	serve    errgroup.Group
-	failed   chan error // holds the first failure that ends the node
-	stopOnce sync.Once
-	stopErr  error
+	serving        atomic.Bool
+	markedNotReady atomic.Bool
+	stopping       atomic.Bool
+	servers        errgroup.Group
+	failed         chan error // holds the first fatal error
+	stopOnce       sync.Once
+	stopErr        error
 }
 
-// New validates cfg, takes the addresses and recovers the data folder; a node
-// that belongs to no cluster yet, and is to, joins one, until ctx ends. It serves
-// nothing yet but that it lives.
+// New validates cfg, binds the listen addresses and opens the store, which recovers the data
+// directory. If the node has yet to join its cluster, New blocks until it has joined or ctx is done.
+// While the store is opening, the HTTP port reports the node as live but not ready.
 func New(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, configError{err}
 	}
-	n := &Node{cfg: cfg, logger: cfg.Logger, started: time.Now(), background: background.Goroutines(), failed: make(chan error, 1)}
+	n := &Node{cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1)}
 	if err := n.open(ctx); err != nil {
-		n.closeParts(context.Background())
+		n.closeComponents(context.Background())
 		return nil, err
 	}
 	return n, nil
 }
 
-// ErrConfig: the configuration is wrong, and the same one will be at the next start.
-var ErrConfig = errors.New("the configuration is wrong")
+// ErrConfig matches errors caused by an invalid Config, which a restart cannot fix.
+var ErrConfig = errors.New("invalid configuration")
 
+// configError makes an error match ErrConfig without changing its message.
 type configError struct{ error }
 
 func (e configError) Is(target error) bool { return target == ErrConfig }
 func (e configError) Unwrap() error        { return e.error }
 
 func (n *Node) open(ctx context.Context) (err error) {
-	// Addresses first: a port in use is found before the folder is touched.
+	// Listen first, so that a port conflict is detected before the data directory is modified.
 	if n.httpListener, err = net.Listen("tcp", n.cfg.HTTPAddr); err != nil {
 		return fmt.Errorf("listen for HTTP: %w", err)
 	}
@@ -103,23 +103,24 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return fmt.Errorf("listen for RESP: %w", err)
 	}
 	n.metrics = newMetrics(n.cfg.Version)
-	starting := answerStarting(n.httpListener)
+	startup := serveStartup(n.httpListener)
 	err = n.openStore(ctx)
-	starting.stop(n.httpListener)
+	startup.stop(n.httpListener)
 	if err != nil {
 		return err
 	}
 	if n.cfg.Detection.External() {
-		if n.presence, err = newPresence(&n.cfg, n.store.about().Cluster, n.store.Life); err != nil {
+		if n.leases, err = newLeaseManager(&n.cfg, n.store.info().Cluster, n.store.Life); err != nil {
 			return err
 		}
 	}
 	n.meter = nodecounter.New(nodecounter.Config{
-		Node: n.cfg.NodeName, Sources: n.sources(), TotalRequests: n.requests, Background: n.background, Logger: n.logger,
-		Periodic: n.cfg.Database != nil, // each name of a batch is a write there
+		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
+		Periodic: n.cfg.Database != nil, // in a table store, each extra counter in a batch costs a write
 	})
 	n.pool, err = pool.New(pool.Config{
-		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, Meter: n.meter, Observe: n.metrics.observeBatch, Logger: n.logger,
+		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline,
+		Meter: n.meter, Observe: n.metrics.observeBatch, Logger: n.logger,
 	})
 	if err != nil {
 		return err
@@ -130,39 +131,40 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if n.http, err = httpapi.New(n.httpConfig()); err != nil {
 		return err
 	}
-	n.metrics.registry.MustRegister(readPool(n.pool), n.readEdges(), reader(n.presence.read))
-	for _, r := range n.store.metrics() {
-		n.metrics.registry.MustRegister(r)
+	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), collector(n.leases.collect))
+	for _, c := range n.store.collectors() {
+		n.metrics.registry.MustRegister(c)
 	}
 	return nil
 }
 
-// Start serves until Stop or a failure; see Wait.
+// Start starts serving in the background. The node serves until Stop is called or it fails; see
+// Failed.
 func (n *Node) Start(context.Context) error {
 	n.meter.Start(n.pool)
-	n.serve.Go(func() error { return n.ended("RESP", n.resp.Serve(n.respListener)) })
-	n.serve.Go(func() error { return n.ended("HTTP", n.http.Serve(n.httpListener)) })
-	if n.presence != nil {
-		n.presence.start()
+	n.servers.Go(func() error { return n.serverExited("RESP", n.resp.Serve(n.respListener)) })
+	n.servers.Go(func() error { return n.serverExited("HTTP", n.http.Serve(n.httpListener)) })
+	if n.leases != nil {
+		n.leases.start()
 	}
 	n.serving.Store(true)
 	return nil
 }
 
-// ended reports an edge that ended though nobody stopped it.
-func (n *Node) ended(edge string, err error) error {
+// serverExited fails the node if an API server has returned outside of a shutdown.
+func (n *Node) serverExited(protocol string, err error) error {
 	if n.stopping.Load() {
 		return nil
 	}
 	if err == nil {
-		err = errors.New("ended by itself")
+		err = errors.New("server exited unexpectedly")
 	}
-	err = fmt.Errorf("serve %s: %w", edge, err)
+	err = fmt.Errorf("serve %s: %w", protocol, err)
 	n.fail(err)
 	return err
 }
 
-// fail ends the node for a reason of its own.
+// fail marks the node as not serving and delivers the first fatal error to Failed.
 func (n *Node) fail(err error) {
 	n.serving.Store(false)
 	select {
@@ -171,36 +173,37 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// Failed gives the failure that ends the node, if one comes. The process
-// should then exit without Stop: after a failed write nothing more is written.
+// Failed returns a channel that receives the node's first fatal error. The process should then exit
+// without calling Stop, because nothing may be written after a failed write.
 func (n *Node) Failed() <-chan error { return n.failed }
 
-// HTTPAddr and RESPAddr return the addresses bound.
+// HTTPAddr returns the address that the HTTP server is bound to.
 func (n *Node) HTTPAddr() string { return n.httpListener.Addr().String() }
+
+// RESPAddr returns the address that the RESP server is bound to.
 func (n *Node) RESPAddr() string { return n.respListener.Addr().String() }
 
 // Name returns the node's name.
 func (n *Node) Name() string { return n.cfg.NodeName }
 
-// Ready returns nil if the node serves, else why not.
+// Ready returns nil if the node should receive requests, and otherwise the reason it should not.
 func (n *Node) Ready() error {
 	switch {
-	case n.retired.Load(), n.stopping.Load():
+	case n.markedNotReady.Load(), n.stopping.Load():
 		return errors.New("the node is stopping")
 	case !n.serving.Load():
 		return errors.New("the node is starting or has failed")
-	case n.presence != nil && n.presence.refused.Load():
-		return errors.New("a later start of this node holds its lease: stop one of them")
+	case n.leases != nil && n.leases.superseded.Load():
+		return errors.New("a newer incarnation of this node holds the lease: stop one of the two processes")
 	}
 	return n.store.Ready()
 }
 
-// Retire turns readiness off while the node goes on serving: a balancer that finds out
-// before Stop sends nothing to connections that are about to close.
-func (n *Node) Retire() { n.retired.Store(true) }
+// MarkNotReady makes readiness checks fail while the node keeps serving. Calling it some time before
+// Stop lets load balancers move traffic away before connections close.
+func (n *Node) Retire() { n.markedNotReady.Store(true) }
 
-// Stop drains and closes the node; see the package comment for the order. It
-// may be called twice.
+// Stop drains and closes the node, in the order given in the package comment. It is idempotent.
 func (n *Node) Stop(ctx context.Context) error {
 	n.stopOnce.Do(func() { n.stopErr = n.stop(ctx) })
 	return n.stopErr
@@ -209,30 +212,30 @@ func (n *Node) Stop(ctx context.Context) error {
 func (n *Node) stop(ctx context.Context) error {
 	n.stopping.Store(true)
 	n.store.StepDown()
-	var edges errgroup.Group
-	edges.Go(func() error { return n.http.Shutdown(ctx) })
-	edges.Go(func() error { return n.resp.Shutdown(ctx) })
-	err := edges.Wait()
-	// All clients have their answers; what may be left are the node's own figures. Where
-	// the others have stopped before, they can't be committed any more.
-	last, cancel := context.WithTimeout(ctx, lastFigures)
+	var shutdowns errgroup.Group
+	shutdowns.Go(func() error { return n.http.Shutdown(ctx) })
+	shutdowns.Go(func() error { return n.resp.Shutdown(ctx) })
+	err := shutdowns.Wait()
+	// All clients have their responses, so only the node counters remain. Use a short timeout, because
+	// they cannot be committed if the other nodes have already stopped.
+	flushCtx, cancel := context.WithTimeout(ctx, finalFlushTimeout)
 	defer cancel()
 	if n.serving.Load() {
-		n.serve.Wait()
-		if err := n.meter.Stop(last); err != nil {
-			n.logger.Info("stopping goes on: the store has no majority left, or does not answer", "error", err)
+		n.servers.Wait()
+		if err := n.meter.Stop(flushCtx); err != nil {
+			n.logger.Info("final flush of node counters failed; continuing shutdown", "error", err)
 		}
 	}
-	return errors.Join(err, n.closeParts(last))
+	return errors.Join(err, n.closeComponents(flushCtx))
 }
 
-// closeParts closes what was opened, top-down.
-func (n *Node) closeParts(ctx context.Context) error {
+// closeComponents closes, top-down, the components that have been opened.
+func (n *Node) closeComponents(ctx context.Context) error {
 	if n.pool != nil {
-		n.pool.Shutdown(ctx) // who still waits belongs to an edge or the meter, which have said so
+		n.pool.Shutdown(ctx) // the API servers and the meter have already reported any timeout
 	}
-	if n.presence != nil {
-		n.presence.close()
+	if n.leases != nil {
+		n.leases.close()
 	}
 	var err error
 	if n.store != nil {
@@ -244,14 +247,14 @@ func (n *Node) closeParts(ctx context.Context) error {
 	n.background.Close()
 	for _, l := range []net.Listener{n.httpListener, n.respListener} {
 		if l != nil {
-			l.Close() // closed already where it was served
+			l.Close() // may already have been closed by its server
 		}
 	}
 	return err
 }
 
-// Keeps says where the node keeps its counters, and how it makes them durable.
-func (n *Node) Keeps() (where, durable string) {
-	a := n.store.about()
-	return cmp.Or(a.DataDir, a.Cluster), a.WriteMethod
+// StorageInfo describes, for display, where the node stores data and how writes are made durable.
+func (n *Node) Keeps() (location, durability string) {
+	info := n.store.info()
+	return cmp.Or(info.DataDir, info.Cluster), info.WriteMethod
 }

@@ -12,224 +12,233 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/cenkalti/backoff/v5"
 )
 
 // child keeps one program running.
 //
-//	start → watch (process and health) → it ended, or hangs and is ended
+//	start → monitor the process and its health → it exits, or hangs and is killed
 //	  ↑                                                  │
-//	  └── pause ←── judge: again, or given up ←──────────┘
+//	  └── back off ←── restart, unless it has failed ←───┘
 type child struct {
 	*Program
-	s      *Supervisor
-	isNode bool
-	client *http.Client
+	supervisor *Supervisor
+	isNode     bool
+	client     *http.Client
 
-	// Owned by run, and by stop after it.
-	process    *process // nil while there is none
-	inRow      int      // restarts since it was last healthy
-	startLimit time.Duration
-	back       *comeback // since it ended, until it is ready again
+	// These fields are owned by run, and by stop after run returns. While monitorHealth is running,
+	// it owns startTimeout, recovery and readyAt.
+	process        *process // nil while the program is not running
+	restarts       int      // restarts since the program was last healthy
+	restartBackoff backoff.ExponentialBackOff
+	startTimeout   time.Duration
+	recovery       *recovery // set from a node's exit until it is ready again
+	readyAt        time.Time // when the current process first became ready, or zero
 
-	// Owned by look, and by run while no look runs.
-	readyAt time.Time // zero until this process was ready once
-
-	ready atomic.Bool
-	lease atomic.Int32
+	ready      atomic.Bool
+	leaseState atomic.Int32
 }
 
-// What those that detect failures say of a process.
+// Lease states of the current process, as reported by the failure detector.
 const (
-	leaseUnheard   = iota // nothing yet
-	leaseHeld             // it holds a lease
-	leaseLost             // it held one, and does not any more
-	leaseSuspected        // and we have said so
+	leaseUnknown   = iota // no lease seen yet
+	leaseHeld             // the process holds a lease
+	leaseLost             // the lease was lost, but no event has been recorded yet
+	leaseSuspected        // the lease was lost, and EventSuspected has been recorded
 )
 
 func newChild(s *Supervisor, p *Program, isNode bool) *child {
-	return &child{Program: p, s: s, isNode: isNode, client: newHTTPClient(s.cfg.Timing.HealthPeriod), startLimit: s.cfg.Timing.StartLimit}
+	t := &s.cfg.Timing
+	return &child{
+		Program: p, supervisor: s, isNode: isNode, client: newHTTPClient(t.HealthPeriod), startTimeout: t.StartTimeout,
+		restartBackoff: backoff.ExponentialBackOff{InitialInterval: t.InitialBackoff, Multiplier: 2, MaxInterval: t.MaxBackoff},
+	}
 }
 
-func (c *child) log() string { return filepath.Join(c.s.cfg.Dir, logDir, c.Name+".log") }
+func (c *child) logPath() string { return filepath.Join(c.supervisor.cfg.Dir, logDir, c.Name+".log") }
 
-// tell records an event of this program; change may be nil.
-func (c *child) tell(what What, why string, change func(*ProgramStatus)) {
-	c.s.journal.tell(Event{Node: c.Name, What: what, Why: why}, func(now *Status) {
-		if change != nil {
-			change(now.Of(c.Name))
+// record records an event for this program and applies update, if not nil, to its status.
+func (c *child) record(eventType EventType, detail string, update func(*ProgramStatus)) {
+	c.supervisor.journal.record(Event{Node: c.Name, What: eventType, Why: detail}, func(status *Status) {
+		if update != nil {
+			update(status.Of(c.Name))
 		}
 	})
 }
 
-// run starts the program again and again until ctx ends or it is given up. When ctx
-// ends the last process is left to stop.
+// run starts the program and restarts it until ctx is done or the program fails permanently. When ctx
+// is done, run leaves the process running so that the supervisor can stop its children in order.
 func (c *child) run(ctx context.Context) {
 	if c.isNode {
-		c.back = c.comeback(ctx, "the supervisor was started")
+		c.recovery = c.beginRecovery(ctx, "supervisor started")
 	}
 	for ctx.Err() == nil {
-		why, useless := c.runOnce(ctx)
+		reason, permanent := c.runOnce(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		c.process = nil
 		c.ready.Store(false)
-		c.tell(Ended, why, func(p *ProgramStatus) { p.State, p.PID = StateWaiting, 0 })
+		c.record(EventExited, reason, func(p *ProgramStatus) { p.State, p.PID = StateWaiting, 0 })
 		if c.isNode {
-			c.back = c.comeback(ctx, why)
+			c.recovery = c.beginRecovery(ctx, reason)
 		}
-		pause, again := c.judge(useless)
-		if !again {
+		delay, restart := c.scheduleRestart(permanent)
+		if !restart {
 			return
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-ctx.Done():
 		}
 	}
 }
 
-// runOnce runs one process and returns why it ended, and whether a restart would be
-// useless. It also returns when ctx ends.
-func (c *child) runOnce(ctx context.Context) (why string, useless bool) {
+// runOnce starts a process and waits until it exits or ctx is done. It returns the reason for the
+// exit, and whether the exit code indicates a permanent failure.
+func (c *child) runOnce(ctx context.Context) (reason string, permanent bool) {
 	c.readyAt = time.Time{}
-	c.lease.Store(leaseUnheard)
-	process, err := c.s.starter.start(c.Program, c.log())
+	c.leaseState.Store(leaseUnknown)
+	process, err := c.supervisor.launcher.start(c.Program, c.logPath())
 	if err != nil {
-		return fmt.Sprintf("it can't be started: %v", err), false
+		return fmt.Sprintf("failed to start: %v", err), false
 	}
 	c.process = process
-	c.tell(Started, fmt.Sprintf("process %d", process.pid()), func(p *ProgramStatus) { p.State, p.PID = StateStarting, process.pid() })
+	c.record(EventStarted, fmt.Sprintf("process %d", process.pid()), func(p *ProgramStatus) {
+		p.State, p.PID = StateStarting, process.pid()
+	})
 
-	looking, enough := context.WithCancel(ctx)
-	var looks sync.WaitGroup
-	defer looks.Wait()
-	defer enough()
+	monitorCtx, cancel := context.WithCancel(ctx)
+	var monitor sync.WaitGroup
+	defer monitor.Wait()
+	defer cancel()
 	hung := make(chan string, 1)
-	looks.Go(func() { c.look(looking, hung) })
+	monitor.Go(func() { c.monitorHealth(monitorCtx, hung) })
 	select {
 	case <-process.exited:
 		code := process.exitCode()
-		return process.why(), code == ExitRestartUseless || code == ExitDamage
-	case why := <-hung:
-		c.tell(Hung, why, nil)
-		process.end()
-		return "ended for hanging", false
+		return process.exitReason(), code == ExitRestartUseless || code == ExitDamage
+	case reason := <-hung:
+		c.record(Hung, reason, nil)
+		process.kill()
+		return "killed after hanging", false
 	case <-ctx.Done():
 		return "", false
 	}
 }
 
-// judge says after what pause the program starts again, if it does.
-func (c *child) judge(useless bool) (pause time.Duration, again bool) {
-	t := &c.s.cfg.Timing
+// scheduleRestart decides whether to restart the program and after which delay, and records the
+// decision as an event.
+func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bool) {
+	t := &c.supervisor.cfg.Timing
 	if !c.readyAt.IsZero() && time.Since(c.readyAt) >= t.HealthyAfter {
-		c.inRow = 0
+		c.restarts = 0
+		c.restartBackoff.Reset()
 	}
-	giveUp := func(why string) (time.Duration, bool) {
-		c.tell(GaveUp, why, func(p *ProgramStatus) { p.State = StateGaveUp })
+	fail := func(reason string) (time.Duration, bool) {
+		c.record(GaveUp, reason, func(p *ProgramStatus) { p.State = StateGaveUp })
 		return 0, false
 	}
-	if useless {
-		return giveUp("a restart would not help; its log says what does: " + c.log())
+	if permanent {
+		return fail("a restart would not help; see " + c.logPath())
 	}
-	if c.inRow == t.MostRestarts {
-		return giveUp(fmt.Sprintf("it was started %d times without being ready for %v; its log: %s", c.inRow+1, t.HealthyAfter, c.log()))
+	if c.restarts == t.MaxRestarts {
+		return fail(fmt.Sprintf("started %d times without staying ready for %v; see %s", c.restarts+1, t.HealthyAfter, c.logPath()))
 	}
-	pause = t.FirstPause
-	for range c.inRow {
-		pause = min(2*pause, t.LongestPause)
-	}
-	c.inRow++
-	c.tell(Restarting, fmt.Sprintf("in %s, restart %d of at most %d in a row", brief(pause), c.inRow, t.MostRestarts),
+	delay = c.restartBackoff.NextBackOff()
+	c.restarts++
+	c.record(EventRestarting, fmt.Sprintf("in %s, restart %d of at most %d in a row", formatDuration(delay), c.restarts, t.MaxRestarts),
 		func(p *ProgramStatus) { p.Restarts++ })
-	return pause, true
+	return delay, true
 }
 
-// look asks the process for its health until ctx ends, or it hangs.
-func (c *child) look(ctx context.Context, hung chan<- string) {
-	t := &c.s.cfg.Timing
+// monitorHealth probes the process until ctx is done. If the process hangs, monitorHealth sends the
+// reason on hung and returns.
+func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
+	t := &c.supervisor.cfg.Timing
 	defer c.client.CloseIdleConnections()
-	answered, failures := false, 0
-	var ending time.Time // since when it refuses connections
-	var kept time.Time   // when its counters and its log were last looked after
+	responded, failures := false, 0
+	var closedAt time.Time // when the process started refusing connections
+	var lastHousekeeping time.Time
 	for {
-		asked := time.Now()
-		err := c.get(ctx, c.Live)
+		probeStart := time.Now()
+		err := c.probe(ctx, c.LivePath)
 		if ctx.Err() != nil {
 			return
 		}
 		switch {
 		case err == nil:
-			answered, failures, ending = true, 0, time.Time{}
-			c.startLimit = t.StartLimit
-			c.lookReady(ctx)
-		case c.Debugged:
-		case !answered:
-			if time.Since(c.process.began) > c.startLimit {
-				hung <- fmt.Sprintf("no answer within %v of its start: %v", c.startLimit, err)
-				c.startLimit *= 2
+			responded, failures, closedAt = true, 0, time.Time{}
+			c.startTimeout = t.StartTimeout
+			c.checkReadiness(ctx)
+		case c.UnderDebugger:
+		case !responded:
+			if time.Since(c.process.startTime) > c.startTimeout {
+				hung <- fmt.Sprintf("no response within %v of starting: %v", c.startTimeout, err)
+				c.startTimeout *= 2
 				return
 			}
 		case errors.Is(err, syscall.ECONNREFUSED):
-			// It has closed its port: somebody has sent it SIGTERM, and it ends in order. One
-			// that hangs still has its port.
-			if ending.IsZero() {
-				ending = asked
+			// A hung process keeps its port open. A closed port means that the process received
+			// SIGTERM from elsewhere and is shutting down, so give it time to finish.
+			if closedAt.IsZero() {
+				closedAt = probeStart
 			}
-			if time.Since(ending) > t.StopLimit {
-				hung <- fmt.Sprintf("it closed its port, and has not ended within %v", t.StopLimit)
+			if time.Since(closedAt) > t.StopLimit {
+				hung <- fmt.Sprintf("closed its port but did not exit within %v", t.StopLimit)
 				return
 			}
 		default:
 			failures++
-			if failures >= t.HealthFailures || c.lease.Load() == leaseSuspected && failures >= c.s.suspicion().failures {
-				hung <- fmt.Sprintf("no answer to %d health checks in a row: %v", failures, err)
+			if failures >= t.HealthFailures || c.leaseState.Load() == leaseSuspected && failures >= c.supervisor.suspicionPolicy().maxFailures {
+				hung <- fmt.Sprintf("failed %d health checks in a row: %v", failures, err)
 				return
 			}
 		}
-		if time.Since(kept) > keepPeriod {
-			c.keep(ctx)
-			kept = time.Now()
+		if time.Since(lastHousekeeping) > housekeepingPeriod {
+			c.doHousekeeping(ctx)
+			lastHousekeeping = time.Now()
 		}
 		period := t.HealthPeriod
-		if c.readyAt.IsZero() { // the younger it is, the sooner it may be ready
-			period = min(period, period/20+time.Since(c.process.began)/20)
+		if c.readyAt.IsZero() { // probe a new process more often, to notice quickly when it is ready
+			period = min(period, period/20+time.Since(c.process.startTime)/20)
 		}
 		select {
-		case <-time.After(time.Until(asked.Add(period))):
+		case <-time.After(time.Until(probeStart.Add(period))):
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// lookReady tells when the process becomes ready, and when it is not any more.
-func (c *child) lookReady(ctx context.Context) {
-	err := c.get(ctx, c.Ready)
+// checkReadiness probes the readiness endpoint and records an event if the result has changed.
+func (c *child) checkReadiness(ctx context.Context) {
+	err := c.probe(ctx, c.ReadyPath)
 	if ctx.Err() != nil || (err == nil) == c.ready.Load() {
 		return
 	}
 	c.ready.Store(err == nil)
 	if err != nil {
-		c.tell(NotReady, err.Error(), func(p *ProgramStatus) { p.State = StateNotReady })
+		c.record(EventNotReady, err.Error(), func(p *ProgramStatus) { p.State = StateNotReady })
 		return
 	}
-	why := "again"
+	detail := "again"
 	if c.readyAt.IsZero() {
 		c.readyAt = time.Now()
-		why = "after " + brief(c.readyAt.Sub(c.process.began))
+		detail = "after " + formatDuration(c.readyAt.Sub(c.process.startTime))
 	}
-	c.tell(Ready, why, func(p *ProgramStatus) { p.State = StateReady })
-	if c.back != nil {
-		back := c.back
-		c.back = nil
-		c.s.asking.Go(func() { c.tellRestored(ctx, back) }) // health checks don't wait for it
+	c.record(EventReady, detail, func(p *ProgramStatus) { p.State = StateReady })
+	if c.recovery != nil {
+		rec := c.recovery
+		c.recovery = nil
+		c.supervisor.fetchers.Go(func() { c.reportRestore(ctx, rec) }) // must not delay health checks
 	}
 }
 
-// get asks the process itself; an error says what it answered instead of 200.
-func (c *child) get(ctx context.Context, path string) error {
+// probe sends a GET request to the process. Unless the status is 200, it returns an error that
+// includes the response body.
+func (c *child) probe(ctx context.Context, path string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.HTTP+path, nil)
 	if err != nil {
 		return err
@@ -249,21 +258,21 @@ func (c *child) get(ctx context.Context, path string) error {
 	return nil
 }
 
-// stop ends the process in order. One that does not end takes half of the time that
-// all have, so that the others still end in order.
+// stop shuts the process down gracefully. It kills the process after half of ctx's remaining time,
+// which leaves time for the other children to shut down.
 func (c *child) stop(ctx context.Context) {
 	if c.process == nil {
 		return
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		half, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+		halfCtx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
-		ctx = half
+		ctx = halfCtx
 	}
-	began := time.Now()
-	why := "it did not end in time and was killed"
+	start := time.Now()
+	detail := "killed after the shutdown timeout"
 	if c.process.stop(ctx.Done()) {
-		why = fmt.Sprintf("after %s, %v", brief(time.Since(began)), c.process.cmd.ProcessState)
+		detail = fmt.Sprintf("after %s, %v", formatDuration(time.Since(start)), c.process.cmd.ProcessState)
 	}
-	c.tell(Stopped, why, func(p *ProgramStatus) { p.State, p.PID = StateStopped, 0 })
+	c.record(EventStopped, detail, func(p *ProgramStatus) { p.State, p.PID = StateStopped, 0 })
 }

@@ -20,32 +20,38 @@ import (
 	"github.com/quipudb/quipu/internal/lease/memberlease"
 )
 
-// TestMain lets the test binary be a node too.
+// TestMain lets the test binary double as a fake node or a supervisor process.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 4 && os.Args[1] == "fake-node" {
 		os.Exit(fakeNode(os.Args[2], os.Args[3]))
 	}
 	if len(os.Args) > 2 && os.Args[1] == "fake-supervisor" {
-		os.Exit(fakeSupervisor(os.Args[2], os.Args[3:]))
+		os.Exit(runSupervisorProcess(os.Args[2], os.Args[3:]))
 	}
-	os.Setenv("GORACE", "atexit_sleep_ms=0") // the nodes are to end at once
+	os.Setenv("GORACE", "atexit_sleep_ms=0") // the race detector would delay each fake node's exit
 	os.Exit(m.Run())
 }
 
-// fakeNode serves what the supervisor asks a node for. What its cluster would know
-// lies in files that all share: DIR/NAME.requests, the counter, and DIR/members, the
-// answer of GET /v1/nodes where it is not the usual one. A test has it do things: GET /exit?code=1, /unready.
+// fakeNode serves the endpoints that the supervisor uses and returns an exit code. path is DIR/NAME.
+// Tests control the node with GET /exit?code=N, GET /unready?reason=TEXT and these files in DIR:
+//
+//	members        the response to GET /v1/nodes, shared by all nodes
+//	NAME.requests  the value of the node's "requests" counter
+//	NAME.exits     exit on startup with the code in this file
+//	NAME.busy      fail the first request for counters
+//	NAME.mute      fail all requests for counters
+//	NAME.lingers   after SIGTERM, close the port but do not exit while this file exists
 func fakeNode(path, addr string) int {
 	dir := filepath.Dir(path)
-	if code, err := os.ReadFile(path + ".exits"); err == nil { // at once
+	if code, err := os.ReadFile(path + ".exits"); err == nil {
 		n, _ := strconv.Atoi(string(code))
 		fmt.Println("one line\nthe reason")
 		return n
 	}
 	_, err := os.Stat(path + ".busy")
-	var busy atomic.Bool // too much so for its first question after its counters
+	var busy atomic.Bool
 	busy.Store(err == nil)
-	var unready string
+	var notReadyReason string
 	count := func(name string) int64 {
 		text, _ := os.ReadFile(filepath.Join(dir, name+".requests"))
 		n, _ := strconv.ParseInt(string(text), 10, 64)
@@ -53,21 +59,21 @@ func fakeNode(path, addr string) int {
 	}
 	http.HandleFunc("/livez", func(http.ResponseWriter, *http.Request) {})
 	http.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if unready != "" {
-			http.Error(w, unready, http.StatusServiceUnavailable)
+		if notReadyReason != "" {
+			http.Error(w, notReadyReason, http.StatusServiceUnavailable)
 		}
 	})
-	http.HandleFunc("/unready", func(_ http.ResponseWriter, r *http.Request) { unready = r.URL.Query().Get("why") })
+	http.HandleFunc("/unready", func(_ http.ResponseWriter, r *http.Request) { notReadyReason = r.URL.Query().Get("reason") })
 	http.HandleFunc("/exit", func(_ http.ResponseWriter, r *http.Request) {
 		code, _ := strconv.Atoi(r.URL.Query().Get("code"))
 		os.Exit(code)
 	})
 	http.HandleFunc("GET /v1/nodes", func(w http.ResponseWriter, _ *http.Request) {
-		told, err := os.ReadFile(filepath.Join(dir, "members"))
+		membership, err := os.ReadFile(filepath.Join(dir, "members"))
 		if err != nil {
-			told = []byte(`{"leader":"n1"}`)
+			membership = []byte(`{"leader":"n1"}`)
 		}
-		w.Write(told)
+		w.Write(membership)
 	})
 	http.HandleFunc("GET /v1/status", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `{"cluster":%q}`, filepath.Base(dir))
@@ -96,14 +102,14 @@ func fakeNode(path, addr string) int {
 	return 0
 }
 
-// fakeSupervisor supervises the nodes of a folder for a test that kills it.
-func fakeSupervisor(dir string, nodes []string) int {
+// runSupervisorProcess supervises fake nodes, given as name=addr, until the test kills the process.
+func runSupervisorProcess(dir string, nodes []string) int {
 	var programs []Program
 	for _, n := range nodes {
 		name, addr, _ := strings.Cut(n, "=")
-		programs = append(programs, fake(dir, name, addr))
+		programs = append(programs, fakeProgram(dir, name, addr))
 	}
-	s, err := New(Config{Dir: dir, Nodes: programs, Timing: quick(), Listen: func(e Event) { fmt.Println(e) }})
+	s, err := New(Config{Dir: dir, Nodes: programs, Timing: testTiming()})
 	if err == nil {
 		err = s.Run(context.Background())
 	}
@@ -111,24 +117,24 @@ func fakeSupervisor(dir string, nodes []string) int {
 	return 1
 }
 
-func fake(dir, name, addr string) Program {
+func fakeProgram(dir, name, addr string) Program {
 	self, err := os.Executable()
 	if err != nil {
 		panic(err)
 	}
-	return Program{Name: name, Command: []string{self, "fake-node", filepath.Join(dir, name), addr}, HTTP: addr, Live: "/livez", Ready: "/readyz"}
+	command := []string{self, "fake-node", filepath.Join(dir, name), addr}
+	return Program{Name: name, Command: command, HTTP: addr, LivePath: "/livez", ReadyPath: "/readyz"}
 }
 
-// quick is a Timing in which nothing takes long, and nothing is hurried on a busy
-// machine.
-func quick() Timing {
-	return Timing{HealthPeriod: 200 * time.Millisecond, HealthFailures: 3, FirstPause: time.Millisecond, HealthyAfter: time.Hour}
+// testTiming returns short intervals that still tolerate a busy machine.
+func testTiming() Timing {
+	return Timing{HealthPeriod: 200 * time.Millisecond, HealthFailures: 3, InitialBackoff: time.Millisecond, HealthyAfter: time.Hour}
 }
 
-// members writes what the nodes of a folder answer to GET /v1/nodes.
-func members(t *testing.T, dir string, told memberlease.Membership) {
+// setMembership atomically sets the fake nodes' response to GET /v1/nodes.
+func setMembership(t *testing.T, dir string, membership memberlease.Membership) {
 	t.Helper()
-	data, err := json.Marshal(told)
+	data, err := json.Marshal(membership)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, "members.new"), data, 0o644)
 	}

@@ -11,59 +11,60 @@ import (
 	"time"
 )
 
-// Event is one step of the supervisor's.
+// Event is a state change that the supervisor observed or caused.
 type Event struct {
 	Time time.Time `json:"time"`
-	// Node is whom it is about, empty for the cluster.
-	Node string `json:"node,omitempty"`
-	What What   `json:"what"`
-	Why  string `json:"why,omitempty"`
-	PID  int    `json:"pid,omitempty"`
-	// Restore comes with Restored.
+	// Node is the name of the program, or empty if the event concerns the whole cluster.
+	Node string    `json:"node,omitempty"`
+	What EventType `json:"type"`
+	Why  string    `json:"detail,omitempty"`
+	PID  int       `json:"pid,omitempty"`
+	// Restore is set only for EventRestored.
 	Restore *Restore `json:"restore,omitempty"`
 }
 
-// What is a kind of event.
-type What string
+// EventType identifies the kind of an Event.
+type EventType string
 
-// The kinds of events.
+// Event types.
 const (
-	Started    What = "started"
-	Ready      What = "ready"
-	NotReady   What = "not ready"
-	Suspected  What = "suspected" // its lease is lost
-	Heard      What = "heard"     // it holds one again
-	Hung       What = "hung"
-	Ended      What = "ended"
-	Restarting What = "restarting"
-	Restored   What = "restored"
-	GaveUp     What = "gave up"
-	Stopping   What = "stopping"
-	Stopped    What = "stopped"
-	Unwatched  What = "unwatched" // the leases: health checks go on
-	Unwritten  What = "unwritten" // the journal itself: a full disk must not end the supervisor
+	EventStarted    EventType = "started"
+	EventReady      EventType = "ready"
+	EventNotReady   EventType = "not ready"
+	EventSuspected  EventType = "suspected" // the node lost its lease
+	EventAlive      EventType = "alive"     // a suspected node holds a lease again
+	Hung            EventType = "hung"      // the process is unresponsive and will be killed
+	EventExited     EventType = "exited"
+	EventRestarting EventType = "restarting"
+	Restored        EventType = "restored" // a restarted node is ready; see Event.Restore
+	GaveUp          EventType = "failed"   // the program will not be restarted
+	EventStopping   EventType = "stopping"
+	EventStopped    EventType = "stopped"
+	EventLeaseError EventType = "lease error" // leases cannot be watched; health checks continue
+	Unwritten       EventType = "log error"   // a log or the status file cannot be written; supervision continues
 )
 
-// maxLogBytes bounds each log file; what is older lies in a second one.
+// maxLogBytes is the size at which a log file is rotated.
 const maxLogBytes = 64 << 20
 
-// journal tells events, writes them down, and keeps the status.
+// journal maintains the event log and the status file, and passes each event to Config.OnEvent. It is
+// safe for concurrent use.
 type journal struct {
-	dir    string
-	listen func(Event)
+	dir     string
+	onEvent func(Event)
 
-	mu     sync.Mutex // held while telling and writing: all see the events in one order
-	events *os.File
-	status Status
-	failed bool // to write; told once
+	mu          sync.Mutex // held across writes and onEvent, so that both see events in the same order
+	events      *os.File
+	status      Status
+	writeFailed bool // the last write failed
 }
 
-func newJournal(dir string, listen func(Event), status Status) (*journal, error) {
+func newJournal(dir string, onEvent func(Event), status Status) (*journal, error) {
 	events, err := os.OpenFile(filepath.Join(dir, eventsFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return nil, err
 	}
-	j := &journal{dir: dir, listen: listen, events: events, status: status}
+	j := &journal{dir: dir, onEvent: onEvent, events: events, status: status}
 	if err := j.status.write(dir); err != nil {
 		events.Close()
 		return nil, err
@@ -77,91 +78,91 @@ func (j *journal) close() {
 	j.events.Close()
 }
 
-// tell records an event and the change of the status that comes with it; change may
-// be nil.
-func (j *journal) tell(e Event, change func(*Status)) {
+// record logs an event and applies update, if not nil, to the status.
+func (j *journal) record(e Event, update func(*Status)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	e.Time = time.Now()
 	e.PID = j.status.Of(e.Node).PID
-	if change != nil {
-		change(&j.status)
+	if update != nil {
+		update(&j.status)
 	}
 	switch p := j.status.Of(e.Node); e.What {
-	case Ended, Hung, NotReady:
+	case EventExited, Hung, EventNotReady:
 		p.Trouble = e.Why
-	case Ready:
+	case EventReady:
 		p.Trouble = ""
 	}
 	if e.PID == 0 {
-		e.PID = j.status.Of(e.Node).PID // it begins with this event
+		e.PID = j.status.Of(e.Node).PID // the process has just started
 	}
 	line, err := json.Marshal(&e)
 	if err == nil {
 		_, err = j.events.Write(append(line, '\n'))
 	}
-	j.wrote(errors.Join(err, j.status.write(j.dir), trim(j.events.Name(), maxLogBytes)))
-	j.listen(e) // who hears it finds the status as it is since then
+	j.reportWriteError(errors.Join(err, j.status.write(j.dir), rotate(j.events.Name(), maxLogBytes)))
+	j.onEvent(e) // last, so that the callback can read the updated status file
 }
 
-// note changes the status without an event.
-func (j *journal) note(change func(*Status)) {
-	j.change(func(now *Status) bool { change(now); return true })
+// updateStatus changes the status without recording an event.
+func (j *journal) updateStatus(update func(*Status)) {
+	j.maybeUpdateStatus(func(status *Status) bool { update(status); return true })
 }
 
-// change is note for what seldom changes the status: it reports whether it did.
-func (j *journal) change(change func(*Status) bool) {
+// maybeUpdateStatus is like updateStatus, but rewrites the file only if update returns true.
+func (j *journal) maybeUpdateStatus(update func(*Status) bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if change(&j.status) {
-		j.wrote(j.status.write(j.dir))
+	if update(&j.status) {
+		j.reportWriteError(j.status.write(j.dir))
 	}
 }
 
-// trim keeps the log of a process below its bound.
-func (j *journal) trim(log string) {
-	if err := trim(log, maxLogBytes); err != nil {
+// rotateLog rotates a program's log if it has reached maxLogBytes.
+func (j *journal) rotateLog(logPath string) {
+	if err := rotate(logPath, maxLogBytes); err != nil {
 		j.mu.Lock()
 		defer j.mu.Unlock()
-		j.wrote(err)
+		j.reportWriteError(err)
 	}
 }
 
-// wrote is called with mu held.
-func (j *journal) wrote(err error) {
-	if err != nil && !j.failed {
-		j.listen(Event{Time: time.Now(), What: Unwritten, Why: err.Error()})
+// reportWriteError emits EventLogError for the first of a series of write errors. Write errors are not
+// fatal, because a full disk must not stop the supervisor. j.mu must be held.
+func (j *journal) reportWriteError(err error) {
+	if err != nil && !j.writeFailed {
+		j.onEvent(Event{Time: time.Now(), What: Unwritten, Why: err.Error()})
 	}
-	j.failed = err != nil
+	j.writeFailed = err != nil
 }
 
-// String is the event's line in the log for people.
+// String formats the event as a human-readable log line.
 func (e Event) String() string {
-	who := e.Node
-	if who == "" {
-		who = "cluster"
+	subject := e.Node
+	if subject == "" {
+		subject = "cluster"
 	}
-	return fmt.Sprintf("%s  %-8s %-10s %s", e.Time.Format("15:04:05.000"), who, e.What, e.Why)
+	return fmt.Sprintf("%s  %-8s %-10s %s", e.Time.Format("15:04:05.000"), subject, e.What, e.Why)
 }
 
-// trim keeps a log that a process appends to below its bound: what it holds goes to
-// a second file. What is logged in the instant between is lost.
-func trim(path string, most int64) error {
+// rotate copies a file of at least maxBytes to path+".1" and truncates it, like logrotate's
+// copytruncate. Lines appended between the copy and the truncation are lost.
+func rotate(path string, maxBytes int64) error {
 	info, err := os.Stat(path)
-	if err != nil || info.Size() < most {
+	if err != nil || info.Size() < maxBytes {
 		return err
 	}
-	from, err := os.Open(path)
+	src, err := os.Open(path)
 	if err != nil {
 		return err
 	}
-	defer from.Close()
-	to, err := os.Create(path + ".1")
+	defer src.Close()
+	dst, err := os.Create(path + ".1")
 	if err != nil {
 		return err
 	}
-	defer to.Close()
-	if _, err := io.Copy(to, from); err != nil {
+	defer dst.Close()
+	if _, err := io.Copy(dst, src); err != nil {
 		return err
 	}
 	return os.Truncate(path, 0)

@@ -24,62 +24,63 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// Local is a cluster laid out on this machine: its nodes are n1, n2 …, each with a
-// folder of that name, and all listen on loopback.
+// LocalCluster describes a cluster on this machine. Its nodes are named n1, n2 and so on. Each node
+// listens on loopback and has a data directory of the same name under Dir.
 type Local struct {
-	// Dir is the folder of the cluster, Binary the program quipu.
+	// Dir is the cluster directory. Binary is the path of the quipu executable.
 	Dir, Binary string
-	// Nodes is their number; 0 for those that the folder holds, or three.
+	// Nodes is the number of nodes. Zero means the nodes already in Dir, or three for a new cluster.
 	Nodes int
-	// HTTPPort and RESPPort are where clients connect; n1 has the port above, n2 the next
-	// one, and so on, or, without a balancer, n1 has this one. PeerPort is n1's. With
-	// 0 the ports are those of the last time, or free ones.
+	// HTTPPort and RESPPort are the load balancer's ports, and the nodes use the ports that follow.
+	// Without a load balancer they are n1's ports. PeerPort is always n1's port. Zero means the ports
+	// of the previous run, or free ports if there was none.
 	HTTPPort, RESPPort, PeerPort int
 	// Balancer is haproxy, nginx or none.
 	Balancer string
-	// Debug is where delve listens, which then runs the first node.
+	// Debug, if set, runs n1 under the Delve debugger, which listens on this address.
 	Debug string
-	// Database says in which one the nodes count; empty if in their own folders. They
-	// don't connect to each other then.
+	// Database identifies the table store, or is empty for the embedded store. Nodes that use a table
+	// store do not connect to each other.
 	Database string
-	// Deadline is that of the nodes, which the balancer has to wait for; limit.Deadline if 0.
+	// Deadline is the nodes' request deadline, from which the load balancer's timeouts are derived.
+	// Zero means limit.Deadline.
 	Deadline time.Duration
-	// Flags are further ones of quipu serve, for all nodes.
+	// Flags are additional quipu serve flags for every node.
 	Flags []string
-	// Via, if not nil, gives the address at which the others connect to a node that
-	// listens for them at peer.
+	// PeerProxy, if not nil, maps a node's peer listen address to the address that other nodes dial.
 	Via func(node, peer string) (string, error)
 }
 
 const (
-	usualNodes = 3
-	loopback   = "127.0.0.1"
-	debugger   = "dlv"
-	// portPatience is how long a port may be held by what was just killed.
-	portPatience = 2 * time.Second
+	defaultNodes = 3
+	loopback     = "127.0.0.1"
+	debugger     = "dlv"
+	// portReleaseTimeout is how long to wait for a recently killed process to release a port.
+	portReleaseTimeout = 2 * time.Second
 )
 
-// PortError says that a port is taken.
+// PortError reports that a port is already in use.
 type PortError struct {
 	Addr string
-	Of   string // what it is for: http, resp or peer
+	Of   string // http, resp or peer
 	Err  error
 }
 
 func (e *PortError) Error() string { return fmt.Sprintf("%s: %v", e.Addr, e.Err) }
 func (e *PortError) Unwrap() error { return e.Err }
 
-// Config makes the folder and says what is to run.
+// Config assigns ports, creates the directories and the load balancer's configuration file, and
+// returns the Config that runs the cluster. If a port is in use, the error is a *PortError.
 func (l Local) Config() (Config, error) {
 	var err error
 	if l.Dir, err = filepath.Abs(l.Dir); err != nil {
 		return Config{}, err
 	}
-	former, held, err := l.found()
+	prev, nodeDirs, err := l.loadPreviousRun()
 	if err != nil {
 		return Config{}, err
 	}
-	nodes, err := l.names(former, held)
+	nodes, err := l.nodeNames(prev, nodeDirs)
 	if err != nil {
 		return Config{}, err
 	}
@@ -91,50 +92,51 @@ func (l Local) Config() (Config, error) {
 			return Config{}, fmt.Errorf("--debug: %w: go install github.com/go-delve/delve/cmd/dlv@latest", err)
 		}
 	}
-	var front []string // before the nodes
-	before := 0        // ports that n1 leaves free
+	var balancers []string // the load balancer's name, if there is one
+	offset := 0            // offset of n1's port from the base port
 	if l.Balancer != "none" {
-		if _, err := find(l.Balancer); err != nil {
-			return Config{}, fmt.Errorf("%w: install it, or go without: --lb none", err)
+		if _, err := findExecutable(l.Balancer); err != nil {
+			return Config{}, fmt.Errorf("%w: install it or use --lb none", err)
 		}
-		front, before = []string{l.Balancer}, 1
+		balancers, offset = []string{l.Balancer}, 1
 	}
-	var taken ports
-	defer taken.release()
-	http, err := taken.addresses("http", l.HTTPPort, before, append(front, nodes...), func(name string) string { return former.Of(name).HTTP })
+	var ports portReservations
+	defer ports.release()
+	programs := slices.Concat(balancers, nodes)
+	http, err := ports.reserve("http", l.HTTPPort, offset, programs, func(name string) string { return prev.Of(name).HTTP })
 	if err != nil {
 		return Config{}, err
 	}
-	resp, err := taken.addresses("resp", l.RESPPort, before, append(front, nodes...), func(name string) string { return former.Of(name).RESP })
+	resp, err := ports.reserve("resp", l.RESPPort, offset, programs, func(name string) string { return prev.Of(name).RESP })
 	if err != nil {
 		return Config{}, err
 	}
-	var peer map[string]string // a node that is alone has none
+	var peer map[string]string // nil for a single node or a table store
 	if len(nodes) > 1 && l.Database == "" {
-		peer, err = taken.addresses("peer", l.PeerPort, 0, nodes, func(name string) string { return former.Of(name).Peer })
+		peer, err = ports.reserve("peer", l.PeerPort, 0, nodes, func(name string) string { return prev.Of(name).Peer })
 		if err != nil {
 			return Config{}, err
 		}
 	}
-	reach, err := l.reach(peer)
+	advertised, err := l.advertisedAddrs(peer)
 	if err != nil {
 		return Config{}, err
 	}
 	cfg := Config{Dir: l.Dir, Database: l.Database}
 	for _, name := range nodes {
-		cfg.Nodes = append(cfg.Nodes, l.node(name, http[name], resp[name], peer, reach))
+		cfg.Nodes = append(cfg.Nodes, l.nodeProgram(name, http[name], resp[name], peer, advertised))
 	}
-	if len(front) > 0 {
-		if cfg.Balancer, err = l.balancer(http[l.Balancer], resp[l.Balancer], cfg.Nodes); err != nil {
+	if len(balancers) > 0 {
+		if cfg.Balancer, err = l.balancerProgram(http[l.Balancer], resp[l.Balancer], cfg.Nodes); err != nil {
 			return Config{}, err
 		}
 	}
-	return cfg, l.makeFolders(nodes, held)
+	return cfg, l.createNodeDirs(nodes, nodeDirs)
 }
 
-// find returns the path of a balancer, which on Debian lies where only root's PATH
-// leads.
-func find(name string) (string, error) {
+// findExecutable is like exec.LookPath, but also tries /usr/sbin. Debian installs load balancers
+// there, and only root has it on the PATH.
+func findExecutable(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	if err != nil {
 		if path, e := exec.LookPath("/usr/sbin/" + name); e == nil {
@@ -144,8 +146,8 @@ func find(name string) (string, error) {
 	return path, err
 }
 
-// numberOf returns the number in a node's name, 0 if it is none.
-func numberOf(name string) int {
+// nodeNumber returns N for the name "nN", and 0 for any other name.
+func nodeNumber(name string) int {
 	n, err := strconv.Atoi(strings.TrimPrefix(name, "n"))
 	if err != nil || n < 1 || name != nodeName(n) {
 		return 0
@@ -155,19 +157,19 @@ func numberOf(name string) int {
 
 func nodeName(number int) string { return fmt.Sprintf("n%d", number) }
 
-func byNumber(a, b string) int { return cmp.Compare(numberOf(a), numberOf(b)) }
+func byNumber(a, b string) int { return cmp.Compare(nodeNumber(a), nodeNumber(b)) }
 
-// makeFolders makes those of all nodes before any of them starts: by them the next start knows
-// how many there are, also if this one is ended now. What an earlier one has left of others, which
-// never belonged to a cluster, goes.
-func (l Local) makeFolders(nodes, held []string) error {
+// createNodeDirs creates all data directories before any node starts, so that the next run knows the
+// cluster size even if this run is interrupted. It also removes the directories of surplus nodes that
+// never joined a cluster.
+func (l Local) createNodeDirs(nodes, nodeDirs []string) error {
 	if l.Database != "" {
 		return nil
 	}
-	for _, name := range held {
+	for _, name := range nodeDirs {
 		path := filepath.Join(l.Dir, name)
-		if left, err := os.ReadDir(path); err == nil && !slices.Contains(nodes, name) &&
-			!slices.ContainsFunc(left, func(e fs.DirEntry) bool { return e.Name() != "NODE" && e.Name() != "LOCK" }) {
+		if entries, err := os.ReadDir(path); err == nil && !slices.Contains(nodes, name) &&
+			!slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "NODE" && e.Name() != "LOCK" }) {
 			os.RemoveAll(path)
 		}
 	}
@@ -183,38 +185,40 @@ func (l Local) makeFolders(nodes, held []string) error {
 	return nil
 }
 
-// found returns what an earlier run has left: its status, empty if there was none, and the nodes
-// that have a folder; those that count in a database have none. Where the folders of all were
-// removed, to begin anew, the status tells only their addresses from now on.
-func (l Local) found() (former *Status, held []string, err error) {
-	if former, err = ReadStatus(l.Dir); err != nil {
-		former = new(Status)
+// loadPreviousRun returns the previous run's status, which is empty if there was none, and the names
+// of the nodes that have a data directory. Nodes that use a table store have no directory.
+//
+// If the user has removed all data directories to start over, loadPreviousRun resets the nodes in the
+// status file and keeps only their addresses.
+func (l Local) loadPreviousRun() (prev *Status, nodeDirs []string, err error) {
+	if prev, err = ReadStatus(l.Dir); err != nil {
+		prev = new(Status)
 	}
 	if l.Database != "" {
-		return former, nil, nil
+		return prev, nil, nil
 	}
 	entries, err := os.ReadDir(l.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, err
 	}
 	for _, e := range entries {
-		// A link leads to another disk, also while that one is not mounted.
-		if (e.IsDir() || e.Type()&fs.ModeSymlink != 0) && numberOf(e.Name()) > 0 {
-			held = append(held, e.Name())
+		// A symlink counts even if it dangles, because its disk may not be mounted.
+		if (e.IsDir() || e.Type()&fs.ModeSymlink != 0) && nodeNumber(e.Name()) > 0 {
+			nodeDirs = append(nodeDirs, e.Name())
 		}
 	}
-	if len(held) > 0 || len(former.members()) == 0 {
-		return former, held, nil
+	if len(nodeDirs) > 0 || len(prev.members()) == 0 {
+		return prev, nodeDirs, nil
 	}
-	for _, n := range former.Nodes {
+	for _, n := range prev.Nodes {
 		*n = ProgramStatus{Name: n.Name, HTTP: n.HTTP, RESP: n.RESP, Peer: n.Peer}
 	}
-	return former, nil, former.write(l.Dir)
+	return prev, nil, prev.write(l.Dir)
 }
 
-// founded reports whether one of the nodes belongs to a cluster, or has to another one before.
-// Of a folder that can't be read nobody knows.
-func (l Local) founded(nodes []string) bool {
+// isBootstrapped reports whether any of the nodes is or was a member of a cluster. To be safe, it
+// treats an unreadable directory as a member's.
+func (l Local) isBootstrapped(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool {
 		path := filepath.Join(l.Dir, name)
 		if info, err := os.Lstat(path); err == nil && !info.IsDir() {
@@ -225,35 +229,34 @@ func (l Local) founded(nodes []string) bool {
 	})
 }
 
-// names are those of the nodes to run, in order: never fewer than the folder holds, or than
-// belonged to the cluster when it ran last, since it would miss the others; and none in the
-// place of one that was removed unless more are asked for. Of nodes that count in a database
-// the folder holds nothing.
-func (l Local) names(former *Status, held []string) (names []string, err error) {
-	want, members := l.Nodes, former.members()
+// nodeNames returns the sorted names of the nodes to run. For a bootstrapped cluster they include
+// every node that has a directory or was a member in the previous run, because the cluster expects all
+// its members. The name of a removed node is reused only if l.Nodes asks for more nodes.
+func (l Local) nodeNames(prev *Status, nodeDirs []string) (names []string, err error) {
+	want, members := l.Nodes, prev.members()
 	switch {
-	case len(held) == 0:
-	case l.founded(held):
-		names = slices.Clone(held)
+	case len(nodeDirs) == 0:
+	case l.isBootstrapped(nodeDirs):
+		names = slices.Clone(nodeDirs)
 		for _, name := range members {
 			if !slices.Contains(names, name) {
-				names = append(names, name) // it has lost its folder, and gets all from the others
+				names = append(names, name) // a member that lost its directory recovers from its peers
 			}
 		}
 	case len(members) > 0:
-		return nil, fmt.Errorf("the folders of all nodes in %s are empty, but %s had counted: mount their disks, or, to begin anew, remove the folders",
-			l.Dir, strings.Join(members, ", "))
+		return nil, fmt.Errorf("all node directories in %s are empty, but %s had data: "+
+			"mount their disks, or remove the directories to start over", l.Dir, strings.Join(members, ", "))
 	case want == 0:
-		want = max(usualNodes, len(held)) // their first start was ended before there was a cluster: it is the first one still
+		want = max(defaultNodes, len(nodeDirs)) // the first run was interrupted before bootstrap
 	}
 	switch {
 	case datadir.Holds(l.Dir) && len(names) > 0:
-		return nil, fmt.Errorf("%s holds the nodes of a cluster, n1 and so on, and beside them the counters of a single node, as quipu serve makes it: "+
-			"move what belongs to that one into another folder (NODE, LOCK, wal and all that begins with state), and start again", l.Dir)
+		return nil, fmt.Errorf("%s contains both cluster nodes (n1, n2, ...) and a single node's data from quipu serve: "+
+			"move the single node's files (NODE, LOCK, wal, state*) to another directory and try again", l.Dir)
 	case datadir.Holds(l.Dir):
-		return nil, fmt.Errorf("%s is the folder of a single node, as quipu serve makes it: choose another one for the cluster", l.Dir)
+		return nil, fmt.Errorf("%s is the data directory of a single node (quipu serve): choose another directory for the cluster", l.Dir)
 	case want == 0 && len(names) == 0:
-		want = usualNodes
+		want = defaultNodes
 	case want < 0:
 		return nil, fmt.Errorf("nodes: %d is negative", want)
 	}
@@ -264,65 +267,67 @@ func (l Local) names(former *Status, held []string) (names []string, err error) 
 	}
 	slices.SortFunc(names, byNumber)
 	if want != 0 && want < len(names) {
-		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), HowToShrink(l.Dir, net.JoinHostPort(loopback, strconv.Itoa(l.HTTPPort)), names, want))
+		addr := net.JoinHostPort(loopback, strconv.Itoa(l.HTTPPort))
+		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), HowToShrink(l.Dir, addr, names, want))
 	}
 	return names, nil
 }
 
-// HowToShrink says what makes a cluster of these nodes, which clients reach at http, one of
-// fewer: those that are left count the others as dead until they are told otherwise.
-func HowToShrink(dir, http string, nodes []string, to int) string {
-	text := fmt.Sprintf("A cluster of %d nodes does not become one of %d by starting fewer. While all %d run:\n", len(nodes), to, len(nodes))
-	var folders []string
-	for _, name := range slices.Backward(nodes[to:]) {
-		text += fmt.Sprintf("  quipu node remove %s --server http://%s\n", name, http)
-		folders = append(folders, filepath.Join(dir, name))
+// ShrinkInstructions returns the commands that shrink the cluster in dir to size nodes. Starting fewer
+// nodes is not enough, because the missing nodes would remain members and count as dead.
+func HowToShrink(dir, httpAddr string, nodes []string, size int) string {
+	text := fmt.Sprintf("To shrink the cluster from %d nodes to %d, run these commands while all %[1]d are up:\n", len(nodes), size)
+	var dirs []string
+	for _, name := range slices.Backward(nodes[size:]) {
+		text += fmt.Sprintf("  quipu node remove %s --server http://%s\n", name, httpAddr)
+		dirs = append(dirs, filepath.Join(dir, name))
 	}
-	return text + fmt.Sprintf("  quipu down --data %s\n  rm -r %s\nThen start it with %d.", dir, strings.Join(folders, " "), to)
+	return text + fmt.Sprintf("  quipu down --data %s\n  rm -r %s\nThen start it with --nodes %d.", dir, strings.Join(dirs, " "), size)
 }
 
-// reach says where the others connect to each node.
-func (l Local) reach(peer map[string]string) (map[string]string, error) {
+// advertisedAddrs returns, for each node, the address that its peers dial.
+func (l Local) advertisedAddrs(peer map[string]string) (map[string]string, error) {
 	if l.Via == nil {
 		return peer, nil
 	}
-	via := make(map[string]string)
+	advertised := make(map[string]string)
 	for name, addr := range peer {
 		var err error
-		if via[name], err = l.Via(name, addr); err != nil {
+		if advertised[name], err = l.Via(name, addr); err != nil {
 			return nil, err
 		}
 	}
-	return via, nil
+	return advertised, nil
 }
 
-// node is a program quipu serve; peer has the addresses that the nodes listen on for
-// each other, reach those that they connect to.
-func (l Local) node(name, http, resp string, peer, reach map[string]string) Program {
+// nodeProgram returns the quipu serve command for one node. peer and advertised map all node names to
+// their peer listen addresses and advertised addresses.
+func (l Local) nodeProgram(name, http, resp string, peer, advertised map[string]string) Program {
 	command := []string{l.Binary, "serve", "--data", filepath.Join(l.Dir, name), "--node", name, "--http", http, "--resp", resp}
 	if peer != nil {
-		var others []string
+		var joinAddrs []string
 		for _, other := range slices.SortedFunc(maps.Keys(peer), byNumber) {
 			if other != name {
-				others = append(others, reach[other])
+				joinAddrs = append(joinAddrs, advertised[other])
 			}
 		}
-		command = append(command, "--peer", peer[name], "--advertise-peer", reach[name], "--join", strings.Join(others, ","))
+		command = append(command, "--peer", peer[name], "--advertise-peer", advertised[name], "--join", strings.Join(joinAddrs, ","))
 		if name == "n1" {
-			command = append(command, "--bootstrap") // one founds the cluster, if there is none yet
+			command = append(command, "--bootstrap") // has no effect if the cluster already exists
 		}
 	}
 	command = append(command, l.Flags...)
-	p := Program{Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], Live: "/livez", Ready: "/readyz"}
+	p := Program{Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], LivePath: "/livez", ReadyPath: "/readyz"}
 	if l.Debug != "" && name == "n1" {
-		p.Debugged = true
-		p.Command = append([]string{debugger, "exec", "--headless", "--accept-multiclient", "--continue", "--listen", l.Debug, l.Binary, "--"}, command[1:]...)
+		p.UnderDebugger = true
+		delve := []string{debugger, "exec", "--headless", "--accept-multiclient", "--continue", "--listen", l.Debug, l.Binary, "--"}
+		p.Command = slices.Concat(delve, command[1:])
 	}
 	return p
 }
 
-// balancer writes the configuration that deploy has for all, and runs it.
-func (l Local) balancer(http, resp string, nodes []Program) (*Program, error) {
+// balancerProgram writes the load balancer's configuration file and returns the program that uses it.
+func (l Local) balancerProgram(http, resp string, nodes []Program) (*Program, error) {
 	temp := filepath.Join(l.Dir, "nginx")
 	b := deploy.Balancer{HTTP: http, RESP: resp, Deadline: l.Deadline, Temp: temp, Foreground: true}
 	for _, n := range nodes {
@@ -334,8 +339,9 @@ func (l Local) balancer(http, resp string, nodes []Program) (*Program, error) {
 		if err := os.MkdirAll(temp, 0o755); err != nil {
 			return nil, err
 		}
-		// One process: workers would outlive a master that is killed.
-		write, command = b.NGINX, []string{"nginx", "-e", "stderr", "-c", path, "-g", fmt.Sprintf("daemon off; master_process off; pid %q;", filepath.Join(temp, "pid"))}
+		// Run NGINX as a single process, because workers would outlive a killed master.
+		directives := fmt.Sprintf("daemon off; master_process off; pid %q;", filepath.Join(temp, "pid"))
+		write, command = b.NGINX, []string{"nginx", "-e", "stderr", "-c", path, "-g", directives}
 	}
 	var text bytes.Buffer
 	if err := write(&text); err != nil {
@@ -345,67 +351,70 @@ func (l Local) balancer(http, resp string, nodes []Program) (*Program, error) {
 		return nil, err
 	}
 	var err error
-	if command[0], err = find(command[0]); err != nil {
+	if command[0], err = findExecutable(command[0]); err != nil {
 		return nil, err
 	}
 	if l.Balancer == "nginx" {
-		said, err := exec.Command(command[0], append([]string{"-t"}, command[1:]...)...).CombinedOutput()
+		output, err := exec.Command(command[0], append([]string{"-t"}, command[1:]...)...).CombinedOutput()
 		if err != nil {
-			return nil, deploy.ExplainNGINX(errors.New("nginx can't run with its configuration"), said)
+			return nil, deploy.ExplainNGINX(errors.New("nginx rejected its configuration"), output)
 		}
 	}
-	return &Program{Name: l.Balancer, Command: command, HTTP: http, RESP: resp, Live: "/balancer", Ready: "/balancer"}, nil
+	return &Program{Name: l.Balancer, Command: command, HTTP: http, RESP: resp, LivePath: "/balancer", ReadyPath: "/balancer"}, nil
 }
 
-// ports are held until all addresses are given, so that none is given twice.
-type ports []net.Listener
+// portReservations keeps ports open until all are assigned, so that no port is assigned twice.
+type portReservations []net.Listener
 
-func (p *ports) release() {
+func (p *portReservations) release() {
 	for _, l := range *p {
 		l.Close()
 	}
 }
 
-// addresses gives each name an address of its own: that of portOf, or, if first is 0, as the
-// former one was, or free.
-func (p *ports) addresses(of string, first, before int, names []string, former func(string) string) (map[string]string, error) {
-	given := make(map[string]string)
+// reserve returns a distinct address for each name. The port comes from portOf. If base is 0, reserve
+// uses the name's previous address instead, or a free port if it has none.
+func (p *portReservations) reserve(
+	protocol string, base, offset int, names []string, prev func(string) string,
+) (map[string]string, error) {
+	addrs := make(map[string]string)
 	for _, name := range names {
-		addr := former(name)
-		if first != 0 {
-			addr = net.JoinHostPort(loopback, strconv.Itoa(portOf(name, first, before)))
+		addr := prev(name)
+		if base != 0 {
+			addr = net.JoinHostPort(loopback, strconv.Itoa(portOf(name, base, offset)))
 		}
 		l, err := listen(addr)
-		switch own := func(l net.Listener) bool { return l.Addr().String() == addr }; {
+		switch hasAddr := func(l net.Listener) bool { return l.Addr().String() == addr }; {
 		case err == nil:
-		case slices.ContainsFunc(*p, own):
-			return nil, fmt.Errorf("the ports overlap: %s is to serve %s and something else; each node and the balancer have a port of their own for http, resp and peer", addr, of)
+		case slices.ContainsFunc(*p, hasAddr):
+			return nil, fmt.Errorf("the ports overlap: %s address %s is already assigned; "+
+				"choose http, resp and peer ports far enough apart for every node to have its own", protocol, addr)
 		case errors.Is(err, syscall.EADDRINUSE):
-			return nil, &PortError{addr, of, err}
+			return nil, &PortError{addr, protocol, err}
 		default:
-			return nil, fmt.Errorf("a port for %s: %w", of, err)
+			return nil, fmt.Errorf("reserve %s port: %w", protocol, err)
 		}
 		*p = append(*p, l)
-		given[name] = l.Addr().String()
+		addrs[name] = l.Addr().String()
 	}
-	return given, nil
+	return addrs, nil
 }
 
-// portOf is the port of the balancer, which has the first, or of a node, also when other nodes
-// are gone: n1 leaves some free.
-func portOf(name string, first, before int) int {
-	if number := numberOf(name); number > 0 {
-		return first + before + number - 1
+// portOf returns base for the load balancer, base+offset for n1, and so on. The port depends only on
+// the name, so removing a node does not change the other nodes' ports.
+func portOf(name string, base, offset int) int {
+	if number := nodeNumber(name); number > 0 {
+		return base + offset + number - 1
 	}
-	return first
+	return base
 }
 
-// listen listens on the address, or on a free port if it is empty.
+// listen listens on addr, retrying briefly if it is in use. An empty addr selects a free port.
 func listen(addr string) (net.Listener, error) {
 	if addr == "" {
 		return freeport.Listen()
 	}
-	for deadline := time.Now().Add(portPatience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(portReleaseTimeout); ; time.Sleep(10 * time.Millisecond) {
 		l, err := net.Listen("tcp", addr)
 		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
 			return l, err

@@ -11,14 +11,14 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// makeNodes makes folders of nodes that belong to a cluster, or, with a - behind the name, to none
-// yet.
+// makeNodes creates a data directory for each space-separated name. The node is a cluster member
+// unless its name ends in "-".
 func makeNodes(t *testing.T, dir, names string) {
 	t.Helper()
 	for _, name := range strings.Fields(names) {
-		name, lone := strings.CutSuffix(name, "-")
+		name, unjoined := strings.CutSuffix(name, "-")
 		d, err := datadir.Open(filepath.Join(dir, name), datadir.Options{NodeName: name})
-		if err == nil && !lone {
+		if err == nil && !unjoined {
 			err = d.Make(datadir.NewID(), 1)
 		}
 		if err != nil {
@@ -28,40 +28,40 @@ func makeNodes(t *testing.T, dir, names string) {
 	}
 }
 
-func names(l Local) ([]string, error) {
-	former, held, err := l.found()
+func nodeNamesOf(l Local) ([]string, error) {
+	prev, nodeDirs, err := l.loadPreviousRun()
 	if err != nil {
 		return nil, err
 	}
-	return l.names(former, held)
+	return l.nodeNames(prev, nodeDirs)
 }
 
-// TestNames: the nodes that a folder holds run, and nobody takes the place of one that was
-// removed unless more nodes are asked for.
-func TestNames(t *testing.T) {
+// TestNodeNames checks that all existing nodes run, and that a removed node is replaced only if more
+// nodes are requested.
+func TestNodeNames(t *testing.T) {
 	for name, c := range map[string]struct {
-		folders string
-		nodes   int
-		want    string
+		dirs  string
+		nodes int
+		want  string
 	}{
-		"first start":            {"", 0, "n1 n2 n3"},
-		"as many as asked for":   {"", 2, "n1 n2"},
-		"all that are there":     {"n1 n2 n3 n4 n5", 0, "n1 n2 n3 n4 n5"},
-		"one in the middle gone": {"n1 n3 n4", 0, "n1 n3 n4"},
-		"the first one gone":     {"n2 n3 n10", 0, "n2 n3 n10"},
-		"more again":             {"n1 n3 n4", 5, "n1 n2 n3 n4 n5"},
-		"other folders":          {"n1 log nginx n0 n02 n+3 nx", 0, "n1"},
-		"ended at its start":     {"n1- n2- n3- n4- n5-", 0, "n1 n2 n3 n4 n5"},
-		"ended even earlier":     {"n2- n3-", 0, "n1 n2 n3"},
-		"then fewer":             {"n1- n2- n3-", 1, "n1"},
-		"founded":                {"n1 n2- n3-", 0, "n1 n2 n3"},
+		"first start":                  {"", 0, "n1 n2 n3"},
+		"explicit count":               {"", 2, "n1 n2"},
+		"existing nodes":               {"n1 n2 n3 n4 n5", 0, "n1 n2 n3 n4 n5"},
+		"middle node removed":          {"n1 n3 n4", 0, "n1 n3 n4"},
+		"first node removed":           {"n2 n3 n10", 0, "n2 n3 n10"},
+		"grow after removal":           {"n1 n3 n4", 5, "n1 n2 n3 n4 n5"},
+		"unrelated directories":        {"n1 log nginx n0 n02 n+3 nx", 0, "n1"},
+		"interrupted before bootstrap": {"n1- n2- n3- n4- n5-", 0, "n1 n2 n3 n4 n5"},
+		"interrupted during mkdir":     {"n2- n3-", 0, "n1 n2 n3"},
+		"shrink before bootstrap":      {"n1- n2- n3-", 1, "n1"},
+		"interrupted after bootstrap":  {"n1 n2- n3-", 0, "n1 n2 n3"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			makeNodes(t, dir, c.folders)
-			got, err := names(Local{Dir: dir, Nodes: c.nodes})
+			makeNodes(t, dir, c.dirs)
+			got, err := nodeNamesOf(Local{Dir: dir, Nodes: c.nodes})
 			if err != nil || !slices.Equal(got, strings.Fields(c.want)) {
-				t.Errorf("%v, %v; want %s", got, err, c.want)
+				t.Errorf("got %v, %v; want %s", got, err, c.want)
 			}
 		})
 	}
@@ -71,32 +71,34 @@ func TestNames(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, err := names(Local{Dir: dir}); err != nil || !slices.Equal(got, []string{"n1", "n2"}) {
-		t.Errorf("with links to other disks: %v, %v", got, err)
+	if got, err := nodeNamesOf(Local{Dir: dir}); err != nil || !slices.Equal(got, []string{"n1", "n2"}) {
+		t.Errorf("dangling symlinks: got %v, %v; want n1 n2", got, err)
 	}
-	for _, c := range []struct{ folders, want string }{
-		{"n1 n3", "n1 n2 n3"}, // n2 has lost its folder, n4 was removed
-		{"", "n1 n2 n3"},      // a first start
-		{"n1- n2- n3-", ""},   // their disks are not mounted
+	for _, c := range []struct{ dirs, want string }{
+		{"n1 n3", "n1 n2 n3"}, // n2 lost its directory, and n4 was removed
+		{"", "n1 n2 n3"},      // starting over
+		{"n1- n2- n3-", ""},   // error: the disks are not mounted
 	} {
 		dir := t.TempDir()
-		makeNodes(t, dir, c.folders)
-		former := Status{Nodes: []*ProgramStatus{{Name: "n1", Member: true}, {Name: "n2", Member: true}, {Name: "n3", Member: true}, {Name: "n4"}}}
-		if err := former.write(dir); err != nil {
+		makeNodes(t, dir, c.dirs)
+		prev := Status{Nodes: []*ProgramStatus{
+			{Name: "n1", Member: true}, {Name: "n2", Member: true}, {Name: "n3", Member: true}, {Name: "n4"},
+		}}
+		if err := prev.write(dir); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := names(Local{Dir: dir}); (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
-			t.Errorf("with the folders %q of former members: %v, %v; want %s", c.folders, got, err, c.want)
+		if got, err := nodeNamesOf(Local{Dir: dir}); (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
+			t.Errorf("previous members with directories %q: got %v, %v; want %s", c.dirs, got, err, c.want)
 		}
 	}
-	if got, err := names(Local{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != usualNodes {
-		t.Errorf("in a folder that is not there: %v, %v", got, err)
+	if got, err := nodeNamesOf(Local{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != defaultNodes {
+		t.Errorf("missing directory: got %v, %v; want %d nodes", got, err, defaultNodes)
 	}
 }
 
-// TestFolders: what a start leaves tells the next one how many nodes there are, however early it was
-// ended; one that fails leaves nothing, and one with fewer nodes takes the other folders away.
-func TestFolders(t *testing.T) {
+// TestNodeDirs checks that Config records the cluster size by creating the data directories, creates
+// none if it fails, and removes unused directories when fewer nodes are requested.
+func TestNodeDirs(t *testing.T) {
 	l := Local{Dir: t.TempDir(), Binary: "quipu", Balancer: "none", Nodes: 5}
 	for _, c := range []struct {
 		nodes, port int
@@ -106,42 +108,42 @@ func TestFolders(t *testing.T) {
 		if _, err := l.Config(); (err != nil) != (c.want == "") {
 			t.Error(err)
 		}
-		if _, held, err := l.found(); err != nil || !slices.Equal(held, strings.Fields(c.want)) {
-			t.Errorf("%d nodes leave %v, %v; want %s", c.nodes, held, err, c.want)
+		if _, nodeDirs, err := l.loadPreviousRun(); err != nil || !slices.Equal(nodeDirs, strings.Fields(c.want)) {
+			t.Errorf("Nodes=%d: got directories %v, %v; want %s", c.nodes, nodeDirs, err, c.want)
 		}
 	}
 }
 
-// TestBeginAnew: who removes the folders of all nodes has a new cluster, though the status knows of
-// the former one.
-func TestBeginAnew(t *testing.T) {
+// TestStartOver checks that removing all data directories yields a new cluster, even though the status
+// file still lists the old members.
+func TestStartOver(t *testing.T) {
 	l := Local{Dir: t.TempDir(), Binary: "quipu", Balancer: "none"}
-	former := Status{Nodes: []*ProgramStatus{{Name: "n1", Member: true}, {Name: "n2", Member: true}}}
-	if err := former.write(l.Dir); err != nil {
+	prev := Status{Nodes: []*ProgramStatus{{Name: "n1", Member: true}, {Name: "n2", Member: true}}}
+	if err := prev.write(l.Dir); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // quipu up --detach lays it out, and so does what it starts
-		if cfg, err := l.Config(); err != nil || len(cfg.Nodes) != usualNodes {
-			t.Fatalf("%d nodes, %v", len(cfg.Nodes), err)
+	for range 2 { // quipu up --detach calls Config in both the parent and the child process
+		if cfg, err := l.Config(); err != nil || len(cfg.Nodes) != defaultNodes {
+			t.Fatalf("got %d nodes, %v; want %d", len(cfg.Nodes), err, defaultNodes)
 		}
 	}
 }
 
-// TestPortsStay: a node has the same port when another one was removed.
-func TestPortsStay(t *testing.T) {
+// TestPortOf checks that a node's port depends only on its name.
+func TestPortOf(t *testing.T) {
 	for name, want := range map[string]int{"haproxy": 8080, "n1": 8081, "n3": 8083, "n10": 8090} {
 		if got := portOf(name, 8080, 1); got != want {
 			t.Errorf("%s has port %d, want %d", name, got, want)
 		}
 	}
 	if got := portOf("n1", 8080, 0); got != 8080 {
-		t.Errorf("without a balancer n1 has port %d", got)
+		t.Errorf("without a load balancer, n1 has port %d, want 8080", got)
 	}
 }
 
-// TestBalancerWaits: the balancer waits for as long as a node takes by its own deadline. It would
-// else say that nobody knows what came of a request, before the node does.
-func TestBalancerWaits(t *testing.T) {
+// TestBalancerTimeout checks that the load balancer's timeout exceeds the nodes' deadline. Otherwise
+// it would report an unknown outcome while the node could still return a definite one.
+func TestBalancerTimeout(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 	if err := os.WriteFile(filepath.Join(dir, "haproxy"), []byte("#!/bin/sh\n"), 0o755); err != nil {
@@ -153,24 +155,26 @@ func TestBalancerWaits(t *testing.T) {
 	}
 	text, err := os.ReadFile(filepath.Join(dir, "haproxy.conf"))
 	if err != nil || !strings.Contains(string(text), "timeout server 31000ms") {
-		t.Errorf("%v, its configuration is\n%s", err, text)
+		t.Errorf("want a server timeout of 31000ms, got error %v and configuration:\n%s", err, text)
 	}
 }
 
-// TestEnvironment: nodes have the settings that are for all, and none of another node's: a lone one
-// would join that node's cluster.
+// TestEnvironment checks that nodes inherit cluster-wide settings but not per-node settings, which
+// could make them join another cluster.
 func TestEnvironment(t *testing.T) {
-	for _, name := range []string{"QUIPU_WINDOW", "QUIPU_PEER_TOKEN", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER"} {
+	for _, name := range []string{
+		"QUIPU_DEADLINE", "QUIPU_PEER_TOKEN", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER",
+	} {
 		t.Setenv(name, "set here")
 	}
 	var got []string
-	for _, v := range environment() {
-		if name, ours := strings.CutSuffix(v, "=set here"); ours {
+	for _, v := range childEnv() {
+		if name, ok := strings.CutSuffix(v, "=set here"); ok {
 			got = append(got, name)
 		}
 	}
 	slices.Sort(got)
-	if want := []string{"QUIPU_PEER_TOKEN", "QUIPU_WINDOW"}; !slices.Equal(got, want) {
+	if want := []string{"QUIPU_DEADLINE", "QUIPU_PEER_TOKEN"}; !slices.Equal(got, want) {
 		t.Errorf("nodes inherit %v, want %v", got, want)
 	}
 }

@@ -13,46 +13,46 @@ import (
 	"time"
 )
 
-// debuggedEnv is set for what a debugger runs.
+// debuggedEnv is set in the environment of a node that runs under a debugger.
 const debuggedEnv = "QUIPU_DEBUGGED"
 
-// starter starts processes from one operating-system thread that lives as long as
-// itself: for the kernel a child's parent is the thread that started it, and Go
-// ends threads as it likes.
-type starter struct {
+// launcher starts all processes from one long-lived OS thread. Linux sends the parent-death signal
+// when the thread that started a child exits, and the Go runtime may terminate other threads at any
+// time (https://go.dev/issue/27505).
+type launcher struct {
 	commands chan *exec.Cmd
-	started  chan error
+	results  chan error
 }
 
-func newStarter() *starter {
-	s := &starter{commands: make(chan *exec.Cmd), started: make(chan error)}
+func newLauncher() *launcher {
+	l := &launcher{commands: make(chan *exec.Cmd), results: make(chan error)}
 	go func() {
-		runtime.LockOSThread() // never unlocked: the thread ends with this goroutine
-		relaxTimers()
-		for cmd := range s.commands {
-			s.started <- cmd.Start()
+		runtime.LockOSThread() // never unlocked, so the thread exits with this goroutine
+		setTimerSlack()
+		for cmd := range l.commands {
+			l.results <- cmd.Start()
 		}
 	}()
-	return s
+	return l
 }
 
-// close ends the thread, and with it what still runs.
-func (s *starter) close() { close(s.commands) }
+// close terminates the thread. On Linux this kills any child that is still running.
+func (l *launcher) close() { close(l.commands) }
 
 // process is one run of a program.
 type process struct {
-	cmd    *exec.Cmd
-	began  time.Time
-	log    string // path
-	logged int64  // size of the log when it began
-	exited chan struct{}
-	err    error // how it exited; read after exited is closed
+	cmd       *exec.Cmd
+	startTime time.Time
+	logPath   string
+	logOffset int64 // size of the log when the process started
+	exited    chan struct{}
+	err       error // result of cmd.Wait; valid after exited is closed
 }
 
-// start runs the program with its output appended to a file of its own: through a
-// pipe the nodes would stand still when the supervisor does.
-func (s *starter) start(p *Program, log string) (*process, error) {
-	out, err := os.OpenFile(log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+// start runs the program and appends its output directly to logPath. With a pipe, a stalled supervisor
+// would block the nodes.
+func (l *launcher) start(p *Program, logPath string) (*process, error) {
+	out, err := os.OpenFile(logPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return nil, err
 	}
@@ -62,74 +62,74 @@ func (s *starter) start(p *Program, log string) (*process, error) {
 		return nil, err
 	}
 	cmd := exec.Command(p.Command[0], p.Command[1:]...)
-	cmd.Dir = filepath.Dir(log) // no .env is read there
-	cmd.Env = environment()
-	if p.Debugged {
+	cmd.Dir = filepath.Dir(logPath) // keeps the child from loading the user's .env file
+	cmd.Env = childEnv()
+	if p.UnderDebugger {
 		cmd.Env = append(cmd.Env, debuggedEnv+"=1")
 	}
 	cmd.Stdout, cmd.Stderr = out, out
-	cmd.SysProcAttr = attributes()
-	run := &process{cmd: cmd, began: time.Now(), log: log, logged: info.Size(), exited: make(chan struct{})}
-	s.commands <- cmd
-	if err := <-s.started; err != nil {
+	cmd.SysProcAttr = childProcAttr()
+	proc := &process{cmd: cmd, startTime: time.Now(), logPath: logPath, logOffset: info.Size(), exited: make(chan struct{})}
+	l.commands <- cmd
+	if err := <-l.results; err != nil {
 		return nil, err
 	}
 	go func() {
-		run.err = cmd.Wait()
-		close(run.exited)
+		proc.err = cmd.Wait()
+		close(proc.exited)
 	}()
-	return run, nil
+	return proc, nil
 }
 
-// environment is the supervisor's own, so that QUIPU_WINDOW and the like hold for
-// all nodes, without what can only be one node's or is meant for us.
-func environment() []string {
-	others := []string{"QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_"}
+// childEnv returns the supervisor's environment, so that settings such as QUIPU_DEADLINE apply to all
+// nodes. It omits per-node settings and the systemd variables meant for the supervisor.
+func childEnv() []string {
+	excluded := []string{"QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_"}
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return slices.ContainsFunc(others, func(prefix string) bool { return strings.HasPrefix(v, prefix) })
+		return slices.ContainsFunc(excluded, func(prefix string) bool { return strings.HasPrefix(v, prefix) })
 	})
 }
 
 func (p *process) pid() int { return p.cmd.Process.Pid }
 
-// exitCode is -1 for a process that a signal has ended.
+// exitCode returns the exit code, or -1 if a signal terminated the process.
 func (p *process) exitCode() int { return p.cmd.ProcessState.ExitCode() }
 
-// end ends the process at once and waits for it.
-func (p *process) end() {
+// kill kills the process and waits for it to exit.
+func (p *process) kill() {
 	p.cmd.Process.Kill()
 	<-p.exited
 }
 
-// stop asks the process to end, and ends it if it has not by the deadline. It
-// reports whether it ended by itself.
+// stop sends SIGTERM, and kills the process if it is still running when deadline is closed. It reports
+// whether the process exited gracefully.
 func (p *process) stop(deadline <-chan struct{}) bool {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		p.end() // a system without SIGTERM
+		p.kill() // the platform does not support SIGTERM
 		return false
 	}
 	select {
 	case <-p.exited:
 		return true
 	case <-deadline:
-		p.end()
+		p.kill()
 		return false
 	}
 }
 
-// why says how the process has ended, and what it said last where it ended by itself.
-func (p *process) why() string {
+// exitReason describes how the process exited. For a nonzero exit code it includes the last log line.
+func (p *process) exitReason() string {
 	if p.err == nil {
-		return "exit status 0, though nobody here asked for it"
+		return "unexpected exit status 0"
 	}
-	if last := lastLine(p.log, p.logged); last != "" && p.exitCode() >= 0 {
+	if last := lastLine(p.logPath, p.logOffset); last != "" && p.exitCode() >= 0 {
 		return fmt.Sprintf("%v: %s", p.err, last)
 	}
 	return p.err.Error()
 }
 
-// lastLine returns the last line that was logged from an offset on.
-func lastLine(path string, from int64) string {
+// lastLine returns the file's last line after the given offset, or "" if there is none.
+func lastLine(path string, offset int64) string {
 	const tail = 4 << 10
 	f, err := os.Open(path)
 	if err != nil {
@@ -137,10 +137,10 @@ func lastLine(path string, from int64) string {
 	}
 	defer f.Close()
 	info, err := f.Stat()
-	if err != nil || info.Size() <= from {
+	if err != nil || info.Size() <= offset {
 		return ""
 	}
-	text := make([]byte, min(tail, info.Size()-from))
+	text := make([]byte, min(tail, info.Size()-offset))
 	n, _ := f.ReadAt(text, info.Size()-int64(len(text)))
 	lines := strings.Split(strings.TrimSpace(string(text[:n])), "\n")
 	return strings.TrimSpace(lines[len(lines)-1])

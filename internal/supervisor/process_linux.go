@@ -8,29 +8,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// attributes keep a terminal's Ctrl-C from the processes, which we stop in order,
-// and have the kernel kill them when we end in whatever way: a node left alone would
-// hold its ports and its folder against the next supervisor, and nobody would look
-// after it. SIGKILL can't be missed, and a node loses nothing by it.
-func attributes() *syscall.SysProcAttr {
+// childProcAttr puts a child in its own process group, so that Ctrl-C reaches only the supervisor,
+// which stops its children in order.
+//
+// It also makes the kernel kill the child when the supervisor dies. An orphaned node would run
+// unsupervised and keep the next supervisor from using its ports and data directory. SIGKILL cannot be
+// ignored, and it loses no acknowledged data.
+func childProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// relaxTimers has the calling thread, and so the processes that it starts, wake up to a
-// millisecond later than asked for. A Go process that often waits for its disk looks after its
-// threads each 20 µs, and several of them on one machine take the processors from each other so:
-// with three nodes on two cores one client got 1.2 times as many answers with this.
-func relaxTimers() { unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0) }
+// setTimerSlack lets timers fire up to 1 ms late in the calling thread and the processes it starts. In
+// a Go process that often blocks on disk, the runtime's sysmon thread wakes every 20 µs, and nodes on
+// one machine preempt each other. With three nodes on two cores, the slack raised a single client's
+// throughput by 20%.
+func setTimerSlack() { unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0) }
 
 // stateOrphaned is the state of a process whose supervisor was killed.
 const stateOrphaned = StateStopped
 
-// Detached are the attributes of a process that outlives the terminal it was started
-// from.
+// DetachedProcAttr returns the attributes for a process that must outlive its terminal.
 func Detached() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
-// EndWithDebugger has the kernel kill this process when the debugger ends that runs it
-// for a supervisor, which otherwise lets it go on alone.
+// ExitWithDebugger makes the kernel kill this process when its debugger exits, so that it is not
+// orphaned. It does nothing unless a supervisor started the process under a debugger.
 func EndWithDebugger() {
 	if os.Getenv(debuggedEnv) != "" {
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0, 0, 0)

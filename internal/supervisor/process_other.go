@@ -4,17 +4,16 @@ package supervisor
 
 import "syscall"
 
-func attributes() *syscall.SysProcAttr { return nil }
+func childProcAttr() *syscall.SysProcAttr { return nil }
 
-// relaxTimers does nothing here.
-func relaxTimers() {}
+// setTimerSlack is a no-op on this platform.
+func setTimerSlack() {}
 
 // stateOrphaned is the state of a process whose supervisor was killed.
 const stateOrphaned = StateUnknown
 
-// Detached are the attributes of a process that outlives the terminal it was started
-// from.
+// DetachedProcAttr returns the attributes for a process that must outlive its terminal.
 func Detached() *syscall.SysProcAttr { return nil }
 
-// EndWithDebugger does nothing here.
+// ExitWithDebugger is a no-op on this platform.
 func EndWithDebugger() {}

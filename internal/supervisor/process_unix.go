@@ -4,20 +4,19 @@ package supervisor
 
 import "syscall"
 
-// attributes keep a terminal's Ctrl-C from the processes, which we stop in order.
-// After kill -9 of the supervisor they go on here, and the next one is refused their
-// folders, naming who holds them.
-func attributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+// childProcAttr puts a child in its own process group, so that Ctrl-C reaches only the supervisor,
+// which stops its children in order. On this platform children survive kill -9 of the supervisor. The
+// next run then fails to lock their data directories and reports which processes hold them.
+func childProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-// relaxTimers does nothing here.
-func relaxTimers() {}
+// setTimerSlack is a no-op on this platform.
+func setTimerSlack() {}
 
 // stateOrphaned is the state of a process whose supervisor was killed.
 const stateOrphaned = StateUnknown
 
-// Detached are the attributes of a process that outlives the terminal it was started
-// from.
+// DetachedProcAttr returns the attributes for a process that must outlive its terminal.
 func Detached() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
-// EndWithDebugger does nothing here.
+// ExitWithDebugger is a no-op on this platform.
 func EndWithDebugger() {}

@@ -18,31 +18,31 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// Files of a cluster's folder, beside one folder for each node.
+// Entries of the cluster directory, in addition to the nodes' data directories.
 const (
 	statusFile = "cluster.json"
 	eventsFile = "events.jsonl"
 	logDir     = "log"
 )
 
-// Status is what cluster.json tells of a cluster on this machine.
+// Status is the state of a local cluster, as stored in cluster.json.
 type Status struct {
-	// PID is the supervisor's.
+	// PID is the supervisor's process ID, or 0 after it has stopped.
 	PID     int       `json:"pid"`
 	Started time.Time `json:"started"`
 	State   State     `json:"state"`
-	// Database is where the nodes count; empty if in their own folders.
+	// Database identifies the table store, or is empty for the embedded store.
 	Database string `json:"database,omitempty"`
-	// Detection is what detects failures: membership, etcd or zookeeper.
+	// Detection is the failure detection backend: membership, etcd or zookeeper.
 	Detection string `json:"detection"`
-	// HTTP and RESP are where clients connect: to the balancer, or to the first node.
+	// HTTP and RESP are the client addresses: the load balancer's, or else the first node's.
 	HTTP     string           `json:"http"`
 	RESP     string           `json:"resp"`
 	Nodes    []*ProgramStatus `json:"nodes"`
 	Balancer *ProgramStatus   `json:"balancer,omitempty"`
 }
 
-// ProgramStatus is the state of a node, or of the balancer.
+// ProgramStatus is the state of a node or the load balancer.
 type ProgramStatus struct {
 	Name  string `json:"name"`
 	State State  `json:"state"`
@@ -51,54 +51,53 @@ type ProgramStatus struct {
 	RESP  string `json:"resp"`
 	Peer  string `json:"peer,omitempty"`
 	Log   string `json:"log"`
-	// Member: it belongs to the cluster, as that was heard last.
+	// Member is whether the node was in the most recently fetched membership.
 	Member bool `json:"member,omitempty"`
-	// Incarnation is the one that the cluster heard last.
+	// Incarnation is the node's latest incarnation seen by the failure detector.
 	Incarnation string `json:"incarnation,omitempty"`
-	// Trouble is why it does not serve: how it ended last, or what it says while it is not ready.
-	Trouble string `json:"trouble,omitempty"`
-	// Restarts counts since the supervisor's start.
+	// LastError is why the program last exited, hung or became not ready. It is empty while ready.
+	Trouble string `json:"lastError,omitempty"`
+	// Restarts is the number of restarts since the supervisor started.
 	Restarts int `json:"restarts"`
-	// Counters are the node's own as they were read last.
+	// Counters holds the most recently fetched node counters.
 	Counters    Counters `json:"counters,omitempty"`
 	LastRestore *Restore `json:"lastRestore,omitempty"`
 }
 
-// Restore compares a node's own counters before it ended and after it was ready
-// again.
+// RestoreReport compares a node's counters before it exited and after it became ready again.
 type Restore struct {
-	Ended  time.Time `json:"ended"`
-	Why    string    `json:"why"`
-	TookMs int64     `json:"tookMs"` // from its end until it was ready
-	// Before and After are nil where the counters could not be read.
+	Ended  time.Time `json:"exitTime"`
+	Why    string    `json:"exitReason"`
+	TookMs int64     `json:"downtimeMs"` // from exit until ready
+	// Before and After are nil if the counters could not be fetched.
 	Before Counters `json:"before,omitempty"`
 	After  Counters `json:"after,omitempty"`
 }
 
-// State is the state of a node, the balancer, or the cluster.
+// State is the lifecycle state of a node, the load balancer or the cluster.
 type State string
 
-// The states.
+// Lifecycle states.
 const (
 	StateStarting State = "starting"
 	StateReady    State = "ready"
 	StateNotReady State = "not ready"
-	StateWaiting  State = "waiting" // to be restarted
-	StateGaveUp   State = "gave up"
+	StateWaiting  State = "waiting" // backing off before a restart
+	StateGaveUp   State = "failed"  // will not be restarted
 	StateStopping State = "stopping"
 	StateStopped  State = "stopped"
-	StateUnknown  State = "unknown" // its supervisor was killed, and it may go on
+	StateUnknown  State = "unknown" // the supervisor was killed, and the process may still be running
 )
 
 var (
-	// ErrNoCluster says that a folder holds no cluster.
-	ErrNoCluster = errors.New("there is no cluster here")
-	// ErrNotRunning says that no supervisor runs the cluster.
+	// ErrNoCluster means that a directory has no status file.
+	ErrNoCluster = errors.New("no cluster found")
+	// ErrNotRunning means that no supervisor is running the cluster.
 	ErrNotRunning = errors.New("the cluster is not running")
 )
 
-// ReadStatus reads the status of the cluster in a folder. After kill -9 of its
-// supervisor it is that of the last moment: see ReadStatusNow.
+// ReadStatus reads the status file in dir, and returns ErrNoCluster if there is none. The file is
+// stale if the supervisor was killed; see ReadCurrentStatus.
 func ReadStatus(dir string) (*Status, error) {
 	data, err := os.ReadFile(filepath.Join(dir, statusFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -114,8 +113,8 @@ func ReadStatus(dir string) (*Status, error) {
 	return s, nil
 }
 
-// ReadStatusNow is ReadStatus for people: of a cluster whose supervisor was killed it does
-// not repeat that supervisor's last word.
+// ReadCurrentStatus is like ReadStatus, but replaces the stale states and PIDs that a killed
+// supervisor leaves behind.
 func ReadStatusNow(dir string) (*Status, error) {
 	s, err := ReadStatus(dir)
 	if err != nil || s.PID == 0 || Running(dir) {
@@ -128,7 +127,7 @@ func ReadStatusNow(dir string) (*Status, error) {
 	return s, nil
 }
 
-// programs are the nodes and the balancer, if there is one.
+// programs returns the nodes, followed by the load balancer if there is one.
 func (s *Status) programs() []*ProgramStatus {
 	if s.Balancer == nil {
 		return s.Nodes
@@ -136,25 +135,25 @@ func (s *Status) programs() []*ProgramStatus {
 	return append(slices.Clip(s.Nodes), s.Balancer)
 }
 
-// Ready reports whether all has been ready, and still is.
+// Ready reports whether the cluster has finished starting and every program is currently ready.
 func (s *Status) Ready() bool { return s.State == StateReady && s.allReady() }
 
 func (s *Status) allReady() bool {
 	return !slices.ContainsFunc(s.programs(), func(p *ProgramStatus) bool { return p.State != StateReady })
 }
 
-// Troubles returns why programs do not serve, by their names.
+// LastErrors returns each nonempty LastError, keyed by program name.
 func (s *Status) Troubles() map[string]string {
-	all := make(map[string]string)
+	errs := make(map[string]string)
 	for _, p := range s.programs() {
 		if p.Trouble != "" {
-			all[p.Name] = p.Trouble
+			errs[p.Name] = p.Trouble
 		}
 	}
-	return all
+	return errs
 }
 
-// GivenUp returns a program that is not started any more, nil if there is none.
+// FirstFailed returns the first program in StateFailed, or nil.
 func (s *Status) GivenUp() *ProgramStatus {
 	for _, p := range s.programs() {
 		if p.State == StateGaveUp {
@@ -164,7 +163,7 @@ func (s *Status) GivenUp() *ProgramStatus {
 	return nil
 }
 
-// members returns the nodes that belonged to the cluster. Those that count in a database form none.
+// members returns the names of the Raft cluster's members. It returns nil for a table store.
 func (s *Status) members() (names []string) {
 	for _, n := range s.Nodes {
 		if n.Member && s.Database == "" {
@@ -174,7 +173,7 @@ func (s *Status) members() (names []string) {
 	return names
 }
 
-// write replaces the file whole, so that a reader never sees half of it.
+// write atomically replaces the status file in dir.
 func (s *Status) write(dir string) error {
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
@@ -187,13 +186,13 @@ func (s *Status) write(dir string) error {
 	return os.Rename(path+".new", path)
 }
 
-// Running reports whether a supervisor runs the cluster in a folder.
+// Running reports whether a supervisor is running the cluster in dir.
 func Running(dir string) bool {
 	if _, err := os.Stat(filepath.Join(dir, statusFile)); err != nil {
 		return false
 	}
 	if datadir.Holds(dir) {
-		return false // it is that node which may hold the lock
+		return false // dir is a single node's data directory, so any lock belongs to that node
 	}
 	lock, err := datadir.Lock(dir)
 	if err != nil {
@@ -203,8 +202,8 @@ func Running(dir string) bool {
 	return false
 }
 
-// Stop has the supervisor of a cluster end it in order, and returns when it has. It
-// returns ErrNotRunning if there is none.
+// Stop asks the supervisor of the cluster in dir to shut down, and waits until it has. It returns
+// ErrNotRunning if there is no supervisor.
 func Stop(ctx context.Context, dir string) error {
 	status, err := ReadStatus(dir)
 	if err != nil {
@@ -224,20 +223,22 @@ func Stop(ctx context.Context, dir string) error {
 		select {
 		case <-time.After(50 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("process %d has not ended yet: %w", status.PID, ctx.Err())
+			return fmt.Errorf("wait for process %d to exit: %w", status.PID, ctx.Err())
 		}
 	}
 	return nil
 }
 
-// Write prints the nodes as a table, with what the last restart of each restored.
+// WriteTable prints a table with one row per program.
 func (s *Status) Write(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tSTATE\tPROCESS\tHTTP\tREDIS PROTOCOL\tRESTARTS\tLAST RESTORE")
 	for _, p := range s.programs() {
 		restore := "-"
 		if r := p.LastRestore; r != nil {
-			restore = fmt.Sprintf("%s in %s: requests %s before, %s after", r.Ended.Format(time.DateTime), brief(time.Duration(r.TookMs)*time.Millisecond), r.Before.Tell("requests"), r.After.Tell("requests"))
+			downtime := time.Duration(r.TookMs) * time.Millisecond
+			restore = fmt.Sprintf("%s in %s: requests %s before, %s after",
+				r.Ended.Format(time.DateTime), formatDuration(downtime), r.Before.Tell("requests"), r.After.Tell("requests"))
 		}
 		process := "-"
 		if p.PID != 0 {
@@ -248,7 +249,7 @@ func (s *Status) Write(w io.Writer) error {
 	return t.Flush()
 }
 
-// Of returns the status of a program, an empty one if there is no such.
+// Program returns the named program's status, or an empty status if the name is unknown.
 func (s *Status) Of(name string) *ProgramStatus {
 	if s.Balancer != nil && s.Balancer.Name == name {
 		return s.Balancer

@@ -1,15 +1,14 @@
-// Package supervisor runs the nodes of a cluster, and the balancer before them, as
-// processes of this machine: quipu up.
+// Package supervisor implements quipu up. It runs a cluster's nodes and load balancer, together called
+// programs, as child processes on one machine.
 //
-// It watches that each process lives and that it answers. One that ends is started
-// again, after a pause that grows while it keeps failing; one that hangs is ended
-// first. Each step is an event: a line for people, a line of JSON for programs, and
-// the present state in cluster.json. When a node is back, its own counters before and
-// after are shown beside the time that it took.
+// The supervisor restarts a process that exits, with exponential backoff, and kills and restarts a
+// process that fails its health checks. It appends each event to events.jsonl and keeps the current
+// state in cluster.json. After a restart it reports the downtime and the node counters (see package
+// nodecounter) before and after, which shows that the node's state was restored.
 //
-// Nothing that counts depends on it. A node may be killed at any instant, also by a
-// supervisor that is wrong; and when the supervisor itself is killed its processes
-// go with it (on Linux), so that the next one finds ports and folders free.
+// Correctness does not depend on the supervisor: it is safe to kill a node at any time, even by
+// mistake. On Linux the children die with the supervisor, so the next run finds their ports and data
+// directories free.
 package supervisor
 
 import (
@@ -32,103 +31,103 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// Exit codes of a node that a restart would not help.
+// Exit codes after which a node is not restarted.
 const (
-	ExitDamage         = 3 // log or state are not what it wrote
-	ExitRestartUseless = 6
+	ExitDamage         = 3 // the log or the state is corrupt
+	ExitRestartUseless = 6 // any other failure that a restart cannot fix
 )
 
-// Program is what a Supervisor keeps running.
+// Program describes a node or load balancer for the Supervisor to keep running.
 type Program struct {
 	Name    string
 	Command []string
-	// HTTP, RESP and Peer are host:port of what it serves.
+	// HTTP, RESP and Peer are the program's listen addresses, as host:port.
 	HTTP, RESP, Peer string
-	// Live and Ready are paths on HTTP. Live is answered with 200 by a process that
-	// does not hang, Ready by one that serves.
-	Live, Ready string
-	// Debugged is set while a debugger may hold the process: it is not taken for
-	// hung.
-	Debugged bool
+	// LivePath is an HTTP path that returns 200 unless the process is hung. ReadyPath returns 200
+	// while the process can serve clients.
+	LivePath, ReadyPath string
+	// UnderDebugger disables hang detection, because a debugger may pause the process.
+	UnderDebugger bool
 }
 
-// Config is what a Supervisor is made of.
+// Config configures a Supervisor.
 type Config struct {
-	// Dir is the folder of the cluster. It is locked while Run runs.
+	// Dir is the cluster directory. Run locks it.
 	Dir string
-	// Nodes are the cluster's, Balancer stands before them, if not nil.
+	// Nodes must not be empty. Balancer is nil if there is no load balancer.
 	Nodes    []Program
 	Balancer *Program
-	// Database is where the nodes count; empty if in their own folders.
+	// Database identifies the table store, or is empty for the embedded store.
 	Database string
-	// Detection says what keeps the nodes' leases; the nodes have the same.
+	// Detection selects the failure detection backend. It must match the nodes' setting.
 	Detection detection.Config
-	// Listen is told each event, one at a time. It must not wait for the supervisor.
+	// OnEvent, if not nil, is called for each event, never concurrently. It must not wait for the
+	// supervisor.
 	Listen func(Event)
 	Timing Timing
-	// Logger hears what is no event; nil for nobody.
+	// Logger, if not nil, receives the lease client's log messages.
 	Logger *slog.Logger
 }
 
-// Timing says when what is done. A zero field means its default.
+// Timing holds the supervisor's intervals and limits. A zero field selects the default.
 type Timing struct {
-	// HealthPeriod is the time between two health checks, and the time that an answer
-	// may take; a process that fails HealthFailures of them in a row hangs.
+	// HealthPeriod is both the interval between health checks and their timeout. A process that fails
+	// HealthFailures checks in a row is considered hung.
 	HealthPeriod   time.Duration
 	HealthFailures int
-	// StartLimit is the time that a process has for its first answer. It doubles each
-	// time that it was too short: a long recovery ends some day.
-	StartLimit time.Duration
-	// FirstPause comes before the first restart. The pause doubles up to LongestPause
-	// until the program has been ready for HealthyAfter. After MostRestarts without
-	// that it is given up.
-	FirstPause, LongestPause, HealthyAfter time.Duration
-	MostRestarts                           int
-	// StopLimit is the time that all have to end in order, and that each has whom somebody
-	// else has told to end.
+	// StartTimeout is how long a new process may take to pass its first health check. It doubles each
+	// time it expires, so that a long recovery eventually completes.
+	StartTimeout time.Duration
+	// The delay before a restart begins at InitialBackoff and doubles up to MaxBackoff. The program
+	// fails permanently after MaxRestarts restarts. The delay and the count are reset if a process
+	// runs for HealthyAfter after becoming ready.
+	InitialBackoff, MaxBackoff, HealthyAfter time.Duration
+	MaxRestarts                              int
+	// StopTimeout limits the graceful shutdown of the whole cluster. It also limits the shutdown of a
+	// single process that was signaled from elsewhere.
 	StopLimit time.Duration
 }
 
 func (t *Timing) setDefaults() {
 	for _, d := range []struct {
-		value  *time.Duration
-		normal time.Duration
+		value    *time.Duration
+		fallback time.Duration
 	}{
 		{&t.HealthPeriod, time.Second},
-		{&t.StartLimit, 2 * time.Minute},
-		{&t.FirstPause, 200 * time.Millisecond},
-		{&t.LongestPause, time.Minute},
+		{&t.StartTimeout, 2 * time.Minute},
+		{&t.InitialBackoff, 200 * time.Millisecond},
+		{&t.MaxBackoff, time.Minute},
 		{&t.HealthyAfter, time.Minute},
 		{&t.StopLimit, time.Minute},
 	} {
 		if *d.value <= 0 {
-			*d.value = d.normal
+			*d.value = d.fallback
 		}
 	}
 	if t.HealthFailures <= 0 {
 		t.HealthFailures = 4
 	}
-	if t.MostRestarts <= 0 {
-		t.MostRestarts = 20
+	if t.MaxRestarts <= 0 {
+		t.MaxRestarts = 20
 	}
 }
 
-// Supervisor runs a cluster. New makes it, Run runs it once.
+// Supervisor runs a local cluster. Create it with New and call Run once.
 type Supervisor struct {
 	cfg      Config
 	journal  *journal
-	starter  *starter
+	launcher *launcher
 	members  *memberlease.Members
 	children []*child       // nodes first
-	asking   sync.WaitGroup // questions beside the children's own work
+	fetchers sync.WaitGroup // goroutines that fetch counters for restore reports
 
-	announced bool // that the cluster is ready; owned by ask
+	readyAnnounced bool // the cluster's EventReady has been recorded; owned by pollMembership
 }
 
-// ErrAllGaveUp says that no node is left that a restart could help.
-var ErrAllGaveUp = errors.New("all nodes were given up")
+// ErrAllNodesFailed is returned by Run when every node has failed permanently.
+var ErrAllNodesFailed = errors.New("all nodes have failed")
 
-// New returns a supervisor that runs nothing yet.
+// New validates cfg and returns a Supervisor. It starts no processes.
 func New(cfg Config) (*Supervisor, error) {
 	if len(cfg.Nodes) == 0 {
 		return nil, errors.New("supervisor: no nodes")
@@ -156,9 +155,8 @@ func New(cfg Config) (*Supervisor, error) {
 	return s, nil
 }
 
-// newHTTPClient asks processes of this machine, so through no proxy. Connections are
-// kept: a node that takes no new ones for a moment, since it has as many as it may,
-// still answers on the old one.
+// newHTTPClient returns a client for local processes, which ignores proxy settings. It reuses its
+// connection, so that a node at its connection limit still passes health checks.
 func newHTTPClient(timeout time.Duration) *http.Client {
 	return &http.Client{Timeout: timeout, Transport: &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
@@ -167,9 +165,8 @@ func newHTTPClient(timeout time.Duration) *http.Client {
 	}}
 }
 
-// Run starts everything and keeps it running until ctx ends; then it stops the
-// followers, the leader and the balancer, in this order, and returns nil. It returns
-// earlier, with an error, if it can't begin or has given up all nodes.
+// Run starts all programs and keeps them running until ctx is done. It then stops them and returns
+// nil. It returns an error if it cannot set up the cluster directory or if all nodes fail.
 func (s *Supervisor) Run(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Join(s.cfg.Dir, logDir), 0o755); err != nil {
 		return err
@@ -179,117 +176,123 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		return fmt.Errorf("%s: %w", s.cfg.Dir, err)
 	}
 	defer lock.Close()
-	if s.journal, err = newJournal(s.cfg.Dir, s.cfg.Listen, s.firstStatus()); err != nil {
+	if s.journal, err = newJournal(s.cfg.Dir, s.cfg.Listen, s.initialStatus()); err != nil {
 		return err
 	}
 	defer s.journal.close()
-	s.starter = newStarter()
-	defer s.starter.close()
+	s.launcher = newLauncher()
+	defer s.launcher.close()
 
-	running, halt := context.WithCancel(ctx)
-	defer halt()
-	var nodes, others sync.WaitGroup
+	runCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var nodes, auxiliary sync.WaitGroup
 	for _, c := range s.children {
-		wg := &others
+		wg := &auxiliary
 		if c.isNode {
 			wg = &nodes
 		}
-		wg.Go(func() { c.run(running) })
+		wg.Go(func() { c.run(runCtx) })
 	}
-	tell := s.leaseChanged
+	onChange := s.onLeaseChange
 	if s.cfg.Detection.External() {
-		others.Go(func() { s.watchLeases(running) })
-		tell = func(lease.Change) {}
+		auxiliary.Go(func() { s.watchLeases(runCtx) })
+		onChange = func(lease.Change) {} // the membership is still polled, but not for failure detection
 	}
-	others.Go(func() {
-		watcher := memberlease.Watcher{Ask: s.ask, Period: s.cfg.Timing.HealthPeriod}
-		watcher.Watch(running, tell)
+	auxiliary.Go(func() {
+		watcher := memberlease.Watcher{Fetch: s.pollMembership, Period: s.cfg.Timing.HealthPeriod}
+		watcher.Watch(runCtx, onChange)
 	})
-	nodes.Wait() // until ctx ends, or none is left to run
+	nodes.Wait() // until ctx is done or all nodes have failed
 	err = nil
 	if ctx.Err() == nil {
-		err = ErrAllGaveUp
+		err = ErrAllNodesFailed
 	}
-	halt()
-	others.Wait()
-	s.asking.Wait()
+	cancel()
+	auxiliary.Wait()
+	s.fetchers.Wait()
 	s.stop()
 	return err
 }
 
-// firstStatus goes on from the status that a former supervisor left: the counters
-// that it read last are what the nodes must have again.
-func (s *Supervisor) firstStatus() Status {
-	now := Status{PID: os.Getpid(), Started: time.Now(), State: StateStarting, Database: s.cfg.Database, Detection: cmp.Or(s.cfg.Detection.By, detection.Membership)}
-	former, err := ReadStatus(s.cfg.Dir)
-	if err != nil || former.Database != s.cfg.Database {
-		former = new(Status)
+// initialStatus returns the status at startup. It carries over the counters saved by the previous run,
+// which are the baseline for the first restore reports.
+func (s *Supervisor) initialStatus() Status {
+	status := Status{
+		PID: os.Getpid(), Started: time.Now(), State: StateStarting, Database: s.cfg.Database,
+		Detection: cmp.Or(s.cfg.Detection.By, detection.Membership),
+	}
+	prev, err := ReadStatus(s.cfg.Dir)
+	if err != nil || prev.Database != s.cfg.Database {
+		prev = new(Status)
 	}
 	for _, c := range s.children {
-		p := &ProgramStatus{Name: c.Name, State: StateStarting, HTTP: c.HTTP, RESP: c.RESP, Peer: c.Peer, Log: c.log()}
+		p := &ProgramStatus{Name: c.Name, State: StateStarting, HTTP: c.HTTP, RESP: c.RESP, Peer: c.Peer, Log: c.logPath()}
 		if !c.isNode {
-			now.Balancer = p
+			status.Balancer = p
 			continue
 		}
-		p.Counters = former.Of(c.Name).Counters
-		p.LastRestore = former.Of(c.Name).LastRestore
-		p.Member = former.Of(c.Name).Member
-		now.Nodes = append(now.Nodes, p)
+		p.Counters = prev.Of(c.Name).Counters
+		p.LastRestore = prev.Of(c.Name).LastRestore
+		p.Member = prev.Of(c.Name).Member
+		status.Nodes = append(status.Nodes, p)
 	}
-	now.HTTP, now.RESP = now.Nodes[0].HTTP, now.Nodes[0].RESP
-	if now.Balancer != nil {
-		now.HTTP, now.RESP = now.Balancer.HTTP, now.Balancer.RESP
+	status.HTTP, status.RESP = status.Nodes[0].HTTP, status.Nodes[0].RESP
+	if status.Balancer != nil {
+		status.HTTP, status.RESP = status.Balancer.HTTP, status.Balancer.RESP
 	}
-	return now
+	return status
 }
 
-// ask asks for the membership, and says once that the cluster is ready: all programs
-// are, and all nodes that get a vote have it, so that one of them may die.
-func (s *Supervisor) ask(ctx context.Context) (*memberlease.Membership, error) {
-	s.suspect()
-	told, err := s.members.Ask(ctx)
+// pollMembership reports lost leases, then fetches and saves the membership. It announces, once, that
+// the cluster is ready when all programs are ready and all voters have been promoted. Only then can
+// the cluster tolerate a node failure.
+func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membership, error) {
+	s.reportLostLeases()
+	membership, err := s.members.Ask(ctx)
 	if err == nil {
-		s.noteMembers(told)
+		s.saveMembers(membership)
 	}
-	if err != nil || s.announced || !allVote(told.Nodes) {
-		return told, err
+	if err != nil || s.readyAnnounced || !hasAllVoters(membership.Nodes) {
+		return membership, err
 	}
-	s.journal.note(func(now *Status) {
-		if s.announced = now.allReady(); s.announced {
-			now.State = StateReady
+	s.journal.updateStatus(func(status *Status) {
+		if s.readyAnnounced = status.allReady(); s.readyAnnounced {
+			status.State = StateReady
 		}
 	})
-	if s.announced {
-		front := s.cfg.Nodes[0]
+	if s.readyAnnounced {
+		entryPoint := s.cfg.Nodes[0]
 		if s.cfg.Balancer != nil {
-			front = *s.cfg.Balancer
+			entryPoint = *s.cfg.Balancer
 		}
-		s.journal.tell(Event{What: Ready, Why: fmt.Sprintf("HTTP http://%s, Redis protocol %s", front.HTTP, front.RESP)}, nil)
+		detail := fmt.Sprintf("HTTP http://%s, Redis protocol %s", entryPoint.HTTP, entryPoint.RESP)
+		s.journal.record(Event{What: EventReady, Why: detail}, nil)
 	}
-	return told, nil
+	return membership, nil
 }
 
-// noteMembers keeps who belongs to the cluster: the next start runs them also if one has lost
-// its folder.
-func (s *Supervisor) noteMembers(told *memberlease.Membership) {
-	if len(told.Nodes) == 0 {
+// saveMembers records which nodes are members, so that the next run starts them even if they have lost
+// their data directories.
+func (s *Supervisor) saveMembers(membership *memberlease.Membership) {
+	if len(membership.Nodes) == 0 {
 		return
 	}
-	belongs := func(name string) bool {
-		return slices.ContainsFunc(told.Nodes, func(m memberlease.Member) bool { return m.Name == name })
+	isMember := func(name string) bool {
+		return slices.ContainsFunc(membership.Nodes, func(m memberlease.Member) bool { return m.Name == name })
 	}
-	s.journal.change(func(now *Status) (changed bool) {
-		for _, n := range now.Nodes {
-			if is := belongs(n.Name); is != n.Member {
-				n.Member, changed = is, true
+	s.journal.maybeUpdateStatus(func(status *Status) (changed bool) {
+		for _, n := range status.Nodes {
+			if member := isMember(n.Name); member != n.Member {
+				n.Member, changed = member, true
 			}
 		}
 		return changed
 	})
 }
 
-// allVote reports whether as many members vote as will: an odd number, and at most five.
-func allVote(members []memberlease.Member) bool {
+// hasAllVoters reports whether the cluster has reached its target number of voters: the largest odd
+// number that exceeds neither five nor the number of members.
+func hasAllVoters(members []memberlease.Member) bool {
 	voters := 0
 	for _, m := range members {
 		if m.Role != "learner" {
@@ -299,27 +302,30 @@ func allVote(members []memberlease.Member) bool {
 	return voters >= min(len(members)-1+len(members)%2, 5)
 }
 
-// stop ends what runs: followers first, so that the others go on counting for as
-// long as they can, then the leader, and last the balancer, which by then has passed
-// on all answers.
+// stop stops the followers first, so that the cluster serves for as long as possible, then the leader.
+// The load balancer stops last, after it has forwarded all responses.
 func (s *Supervisor) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Timing.StopLimit)
 	defer cancel()
-	s.journal.tell(Event{What: Stopping, Why: "followers, leader, balancer"}, func(now *Status) { now.State = StateStopping })
+	s.journal.record(Event{What: EventStopping, Why: "followers, leader, balancer"}, func(status *Status) {
+		status.State = StateStopping
+	})
 	for _, c := range s.children {
-		c.keep(ctx) // while a majority can still tell
+		c.doHousekeeping(ctx) // save the counters while there is still a quorum
 	}
 	leader := ""
-	if told, err := s.members.Ask(ctx); err == nil {
-		leader = told.Leader
-		s.noteMembers(told)
+	if membership, err := s.members.Ask(ctx); err == nil {
+		leader = membership.Leader
+		s.saveMembers(membership)
 	}
 	order := slices.Clone(s.children)
 	slices.SortStableFunc(order, func(a, b *child) int { return a.stopRank(leader) - b.stopRank(leader) })
 	for _, c := range order {
 		c.stop(ctx)
 	}
-	s.journal.tell(Event{What: Stopped, Why: "data stays in " + s.cfg.Dir}, func(now *Status) { now.State, now.PID = StateStopped, 0 })
+	s.journal.record(Event{What: EventStopped, Why: "data remains in " + s.cfg.Dir}, func(status *Status) {
+		status.State, status.PID = StateStopped, 0
+	})
 }
 
 func (c *child) stopRank(leader string) int {
@@ -333,8 +339,8 @@ func (c *child) stopRank(leader string) int {
 	}
 }
 
-// brief shortens a duration for people.
-func brief(d time.Duration) string {
+// formatDuration rounds d for display.
+func formatDuration(d time.Duration) string {
 	if d < time.Second {
 		return d.Round(time.Millisecond).String()
 	}

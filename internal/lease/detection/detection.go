@@ -1,12 +1,11 @@
-// Package detection chooses what keeps the leases of nodes: the cluster's own
-// membership, etcd or ZooKeeper. Nodes hold theirs through it, and supervisors watch
-// them.
+// Package detection selects and configures the failure detection backend: the cluster's own
+// membership, etcd or ZooKeeper. Nodes use it to hold their leases, and the supervisor uses it to
+// watch them.
 package detection
 
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,9 +17,10 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/etcdlease"
 	"github.com/quipudb/quipu/internal/lease/zklease"
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
-// What can keep the leases.
+// Values for Config.Backend.
 const (
 	Membership = "membership"
 	Etcd       = "etcd"
@@ -31,51 +31,50 @@ const (
 const DefaultTTL = 5 * time.Second
 
 const (
-	leastTTL, mostTTL = time.Second, time.Minute
+	minTTL, maxTTL = time.Second, time.Minute
 
-	// folder is where the leases of all clusters lie, each cluster's below its id.
-	folder = "/quipu/leases/"
+	// rootPath, followed by the cluster ID, is the path under which a cluster's leases are stored.
+	rootPath = "/quipu/leases/"
 )
 
-// Config says what keeps the leases. The zero Config means the membership.
+// Config configures failure detection. The zero Config selects Membership.
 type Config struct {
-	By        string
-	Endpoints []string // of etcd or ZooKeeper
-	TTL       time.Duration
-	// CA signs the servers' certificates; Certificate and Key are ours, if they want
-	// one. They are PEM texts. With any of them connections are encrypted.
+	By        string        // Membership, Etcd or ZooKeeper
+	Endpoints []string      // addresses of the etcd or ZooKeeper servers
+	TTL       time.Duration // DefaultTTL if zero
+	// CA verifies the servers. Certificate and Key authenticate the client. All three are optional PEM
+	// data, and setting any of them enables TLS.
 	CA, Certificate, Key []byte
 }
 
-// External reports whether it is a service beside the cluster, in which leases have to
-// be taken.
+// External reports whether the backend is an external service, from which nodes must acquire leases.
 func (c *Config) External() bool { return c.By != "" && c.By != Membership }
 
-// Validate reports all that is wrong, each by the name of its setting.
+// Validate reports all invalid settings, each by its flag name.
 func (c *Config) Validate() error {
 	var errs []error
 	if !c.External() {
 		if len(c.Endpoints) > 0 {
-			errs = append(errs, errors.New("detect-endpoints: the membership has none: give --detect etcd or zookeeper with them"))
+			errs = append(errs, errors.New("detect-endpoints: requires --detect etcd or --detect zookeeper"))
 		}
 		return errors.Join(errs...)
 	}
 	if c.By != Etcd && c.By != ZooKeeper {
-		errs = append(errs, fmt.Errorf("detect: %q is none of %s, %s, %s", c.By, Membership, Etcd, ZooKeeper))
+		errs = append(errs, fmt.Errorf("detect: %q is not one of %s, %s, %s", c.By, Membership, Etcd, ZooKeeper))
 	}
 	if len(c.Endpoints) == 0 {
-		errs = append(errs, fmt.Errorf("detect-endpoints: name the servers of %s, as host:port", c.By))
+		errs = append(errs, fmt.Errorf("detect-endpoints: required for %s; list its servers as host:port", c.By))
 	}
 	for _, e := range c.Endpoints {
 		if err := c.validateEndpoint(e); err != nil {
 			errs = append(errs, fmt.Errorf("detect-endpoints: %q: %w", e, err))
 		}
 	}
-	if _, err := c.tls(); err != nil {
+	if _, err := c.tlsConfig(); err != nil {
 		errs = append(errs, err)
 	}
-	if ttl := cmp.Or(c.TTL, DefaultTTL); ttl < leastTTL || ttl > mostTTL {
-		errs = append(errs, fmt.Errorf("lease-ttl: %v is not between %v and %v", ttl, leastTTL, mostTTL))
+	if ttl := cmp.Or(c.TTL, DefaultTTL); ttl < minTTL || ttl > maxTTL {
+		errs = append(errs, fmt.Errorf("lease-ttl: %v is not between %v and %v", ttl, minTTL, maxTTL))
 	}
 	return errors.Join(errs...)
 }
@@ -88,62 +87,54 @@ func (c *Config) validateEndpoint(endpoint string) error {
 			return err
 		}
 		if u.Scheme != "http" && u.Scheme != "https" || u.Path != "" {
-			return errors.New("it is neither host:port nor http://host:port nor https://host:port")
+			return errors.New("must be host:port, http://host:port or https://host:port")
 		}
 		if u.Scheme == "http" && len(c.CA)+len(c.Certificate) > 0 {
-			return errors.New("http does not encrypt, though certificates are given")
+			return errors.New("certificates require https")
 		}
 		host = u.Host
 	}
 	name, port, err := net.SplitHostPort(host)
 	if err == nil && (name == "" || port == "") {
-		err = errors.New("it is not host:port")
+		err = errors.New("must be host:port")
 	}
 	return err
 }
 
-// tls returns nil where no certificate is given.
-func (c *Config) tls() (*tls.Config, error) {
+// tlsConfig returns the client's TLS configuration, or nil if TLS is not configured.
+func (c *Config) tlsConfig() (*tls.Config, error) {
 	if len(c.CA)+len(c.Certificate)+len(c.Key) == 0 {
 		return nil, nil
 	}
-	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
-	if len(c.CA) > 0 {
-		cfg.RootCAs = x509.NewCertPool()
-		if !cfg.RootCAs.AppendCertsFromPEM(c.CA) {
-			return nil, errors.New("detect-ca: no certificate in it")
-		}
-	}
-	if len(c.Certificate)+len(c.Key) > 0 {
-		cert, err := tls.X509KeyPair(c.Certificate, c.Key)
-		if err != nil {
-			return nil, fmt.Errorf("detect-cert, detect-key: %w", err)
-		}
-		cfg.Certificates = []tls.Certificate{cert}
+	cfg, err := tlsconfig.Client(c.CA, c.Certificate, c.Key)
+	if err != nil {
+		return nil, fmt.Errorf("detect-ca, detect-cert, detect-key: %w", err)
 	}
 	return cfg, nil
 }
 
-// Service keeps and watches leases.
+// Service is a client of an external lease service.
 type Service interface {
-	lease.Keeper
+	lease.Acquirer
 	lease.Watcher
-	// Silence returns for how long the service has not answered, 0 if it does.
-	Silence() time.Duration
-	// Close ends all work; what is held and was not released expires.
+	// UnavailableFor returns the duration of the current outage, or 0 if the service is responding.
+	UnavailableFor() time.Duration
+	// Close disconnects from the service. Leases that were not released expire.
 	Close() error
 }
 
-// Open returns the service of a valid, external Config, for the cluster of this id.
-// It need not be there yet.
+// Open returns a client for the leases of the cluster with the given ID. c must be valid and external.
+// The client connects in the background, so the service need not be reachable yet.
 func (c *Config) Open(cluster string, logger *slog.Logger) (Service, error) {
-	secure, err := c.tls()
+	tlsConfig, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
 	ttl := cmp.Or(c.TTL, DefaultTTL)
 	if c.By == Etcd {
-		return etcdlease.Open(etcdlease.Config{Endpoints: c.Endpoints, Folder: folder + cluster + "/", TTL: ttl, TLS: secure, Logger: logger})
+		return etcdlease.Open(etcdlease.Config{
+			Endpoints: c.Endpoints, Prefix: rootPath + cluster + "/", TTL: ttl, TLS: tlsConfig, Logger: logger,
+		})
 	}
-	return zklease.Open(zklease.Config{Endpoints: c.Endpoints, Folder: folder + cluster, TTL: ttl, TLS: secure, Logger: logger})
+	return zklease.Open(zklease.Config{Endpoints: c.Endpoints, Parent: rootPath + cluster, TTL: ttl, TLS: tlsConfig, Logger: logger})
 }

@@ -1,12 +1,11 @@
-// Package etcdlease implements leases over etcd. A node's is a key that hangs on an
-// etcd lease of its own and goes with it:
+// Package etcdlease implements node leases on etcd. Each node has one key, which is attached to its
+// own etcd lease and deleted when that lease expires:
 //
-//	<folder><node> = {"incarnation":"…","epoch":7}
+//	<prefix><node> = {"incarnation":"…","epoch":7}
 //
-// Nothing is concluded from silence: who holds a lease, and who watches, asks for the
-// keys, and only what etcd answers counts. A later incarnation takes the key over in
-// one step; what the former one goes on renewing carries nothing any more, as it
-// learns with its next renewal.
+// Holders and watchers poll the keys and act only on successful reads, never on timeouts. A newer
+// incarnation takes the key over atomically. The old incarnation's etcd lease then has no key
+// attached, which it discovers after its next renewal.
 package etcdlease
 
 import (
@@ -28,14 +27,14 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// Config is what a Service is made of.
+// Config configures a Service.
 type Config struct {
-	// Endpoints are etcd's, as host:port or URL.
+	// Endpoints are the etcd servers, as host:port or URL.
 	Endpoints []string
-	// Folder is what the keys of one cluster of nodes begin with.
-	Folder string
-	// TTL is how long a lease lasts without renewal. etcd counts in whole seconds, and
-	// gives no less than 1.5 times its election timeout.
+	// Prefix is the key prefix for one Quipu cluster.
+	Prefix string
+	// TTL is how long a lease lasts without renewal. It is rounded up to whole seconds, and etcd
+	// raises it to at least 1.5 times its election timeout.
 	TTL time.Duration
 	// TLS is nil for plain connections, unless an endpoint is an https URL.
 	TLS    *tls.Config
@@ -43,166 +42,165 @@ type Config struct {
 }
 
 const (
-	// answerLimit bounds each question. It is asked again; where one of etcd's members
-	// hangs, by then another one answers.
-	answerLimit = 3 * time.Second
-	retryPause  = 200 * time.Millisecond
-	// A connection on which nothing is heard is given up after pingEvery and
-	// answerLimit. gRPC does not ping more often.
-	pingEvery = 10 * time.Second
+	// requestTimeout limits each request, so that a retry can reach another server if one hangs.
+	requestTimeout = 3 * time.Second
+	retryDelay     = 200 * time.Millisecond
+	// keepaliveInterval is gRPC's minimum ping interval. An unresponsive connection is closed after
+	// keepaliveInterval plus requestTimeout.
+	keepaliveInterval = 10 * time.Second
 )
 
-// Service keeps leases in etcd and watches them. Close ends it.
+// Service acquires and watches leases in etcd. It is safe for concurrent use.
 type Service struct {
-	client  *clientv3.Client
-	folder  string
-	ttl     time.Duration
-	contact *lease.Contact
-	keeping sync.WaitGroup
+	client       *clientv3.Client
+	prefix       string
+	ttl          time.Duration
+	availability *lease.Availability
+	renewers     sync.WaitGroup
 }
 
 var (
-	_ lease.Keeper  = (*Service)(nil)
-	_ lease.Watcher = (*Service)(nil)
+	_ lease.Acquirer = (*Service)(nil)
+	_ lease.Watcher  = (*Service)(nil)
 )
 
-// Open returns a service that connects by itself, now or when etcd can be reached.
+// Open returns a Service that connects in the background. etcd need not be reachable yet.
 func Open(cfg Config) (*Service, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: cfg.Endpoints, TLS: cfg.TLS,
-		DialKeepAliveTime: pingEvery, DialKeepAliveTimeout: answerLimit,
-		// gRPC would try again only after two minutes, when etcd was away for long.
+		DialKeepAliveTime: keepaliveInterval, DialKeepAliveTimeout: requestTimeout,
+		// With gRPC's default backoff, reconnecting after a long outage could take two minutes.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: retryPause, Multiplier: 1.5, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: answerLimit,
+			Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.5, Jitter: 0.2, MaxDelay: time.Second},
+			MinConnectTimeout: requestTimeout,
 		})},
-		Logger: zap.NewNop(), // it tells of each attempt; we tell when etcd goes and comes
+		Logger: zap.NewNop(), // the client logs every retry, whereas lease.Availability logs each outage once
 	})
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
-	return &Service{client: client, folder: cfg.Folder, ttl: cfg.TTL, contact: lease.NewContact("etcd", cfg.Logger)}, nil
+	return &Service{client: client, prefix: cfg.Prefix, ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger)}, nil
 }
 
-// Close ends all work. Leases that were not released expire.
+// Close disconnects and stops renewing. Leases that were not released expire.
 func (s *Service) Close() error {
 	err := s.client.Close()
-	s.keeping.Wait()
+	s.renewers.Wait()
 	return err
 }
 
-// Silence returns for how long etcd has not answered, 0 if it does.
-func (s *Service) Silence() time.Duration { return s.contact.Silence() }
+// UnavailableFor returns the duration of the current outage, or 0 if etcd is responding.
+func (s *Service) UnavailableFor() time.Duration { return s.availability.UnavailableFor() }
 
-// ask asks one question within its limit.
-func (s *Service) ask(ctx context.Context, question func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, answerLimit)
+// call runs request with a timeout and records whether etcd responded.
+func (s *Service) call(ctx context.Context, request func(context.Context) error) error {
+	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	err := question(limited)
-	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		err = fmt.Errorf("no answer within %v from %s", answerLimit, strings.Join(s.client.Endpoints(), ", "))
+	err := request(requestCtx)
+	if err != nil && requestCtx.Err() != nil && ctx.Err() == nil {
+		err = fmt.Errorf("no response within %v from %s", requestTimeout, strings.Join(s.client.Endpoints(), ", "))
 	}
-	s.contact.Report(ctx, err)
+	s.availability.Report(ctx, err)
 	return err
 }
 
 // Watch implements lease.Watcher.
-func (s *Service) Watch(ctx context.Context, tell func(lease.Change)) error {
-	return lease.Poll(ctx, s.ttl, s.look, tell)
+func (s *Service) Watch(ctx context.Context, notify func(lease.Change)) error {
+	return lease.Poll(ctx, s.ttl, s.list, notify)
 }
 
-// look returns all that is held.
-func (s *Service) look(ctx context.Context) (held []lease.Sighting, err error) {
-	err = s.ask(ctx, func(ctx context.Context) error {
-		found, err := s.client.Get(ctx, s.folder, clientv3.WithPrefix())
+// list returns the leases that are currently held.
+func (s *Service) list(ctx context.Context) (records []lease.Record, err error) {
+	err = s.call(ctx, func(ctx context.Context) error {
+		resp, err := s.client.Get(ctx, s.prefix, clientv3.WithPrefix())
 		if err != nil {
 			return err
 		}
-		for _, kv := range found.Kvs {
+		for _, kv := range resp.Kvs {
 			if claim := lease.DecodeClaim(kv.Value); claim != (lease.Claim{}) {
-				node := strings.TrimPrefix(string(kv.Key), s.folder)
-				held = append(held, lease.Sighting{Holder: lease.Holder{Node: node, Incarnation: claim.Incarnation}, Since: kv.ModRevision})
+				holder := lease.Holder{Node: strings.TrimPrefix(string(kv.Key), s.prefix), Incarnation: claim.Incarnation}
+				records = append(records, lease.Record{Holder: holder, Revision: kv.ModRevision})
 			}
 		}
 		return nil
 	})
-	return held, err
+	return records, err
 }
 
-// Take implements lease.Keeper.
+// Acquire implements lease.Acquirer.
 func (s *Service) Take(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
-	l := &held{s: s, key: s.folder + h.Node, lost: make(chan struct{})}
-	err := s.ask(ctx, func(ctx context.Context) (err error) {
-		l.id, err = s.claim(ctx, l.key, lease.Claim{Incarnation: h.Incarnation, Epoch: epoch})
+	l := &heldLease{service: s, key: s.prefix + h.Node, lost: make(chan struct{})}
+	err := s.call(ctx, func(ctx context.Context) (err error) {
+		l.id, err = s.putClaim(ctx, l.key, lease.Claim{Incarnation: h.Incarnation, Epoch: epoch})
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("take a lease from etcd: %w", err)
+		return nil, fmt.Errorf("acquire etcd lease: %w", err)
 	}
-	var keep context.Context
-	keep, l.stop = context.WithCancel(s.client.Ctx())
-	s.keeping.Go(func() { l.keep(keep) })
+	var renewCtx context.Context
+	renewCtx, l.stop = context.WithCancel(s.client.Ctx())
+	s.renewers.Go(func() { l.keepAlive(renewCtx) })
 	return l, nil
 }
 
-// claim makes the key ours and returns the lease that it hangs on. A lease that was
-// granted in vain is not renewed, and expires.
-func (s *Service) claim(ctx context.Context, key string, mine lease.Claim) (clientv3.LeaseID, error) {
-	var granted clientv3.LeaseID
+// putClaim writes claim to key with compare-and-swap, and returns the etcd lease attached to the key.
+// On failure, any etcd lease that it was granted is left to expire.
+func (s *Service) putClaim(ctx context.Context, key string, claim lease.Claim) (clientv3.LeaseID, error) {
+	var leaseID clientv3.LeaseID
 	for {
-		found, err := s.client.Get(ctx, key)
+		resp, err := s.client.Get(ctx, key)
 		if err != nil {
 			return 0, err
 		}
-		revision := int64(0) // that of a key that is not there
-		if len(found.Kvs) > 0 {
-			kv := found.Kvs[0]
-			switch now := lease.DecodeClaim(kv.Value); {
-			case now == mine:
+		revision := int64(0) // the revision of a missing key
+		if len(resp.Kvs) > 0 {
+			kv := resp.Kvs[0]
+			switch current := lease.DecodeClaim(kv.Value); {
+			case current == claim:
 				return clientv3.LeaseID(kv.Lease), nil
-			case now.Epoch > mine.Epoch:
-				return 0, lease.ErrRefused
+			case current.Epoch > claim.Epoch:
+				return 0, lease.ErrSuperseded
 			}
 			revision = kv.ModRevision
 		}
-		if granted == 0 {
+		if leaseID == 0 {
 			grant, err := s.client.Grant(ctx, int64((s.ttl+time.Second-1)/time.Second))
 			if err != nil {
 				return 0, err
 			}
-			granted = grant.ID
+			leaseID = grant.ID
 		}
-		done, err := s.client.Txn(ctx).
+		txn, err := s.client.Txn(ctx).
 			If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).
-			Then(clientv3.OpPut(key, string(mine.Encode()), clientv3.WithLease(granted))).
+			Then(clientv3.OpPut(key, string(claim.Encode()), clientv3.WithLease(leaseID))).
 			Commit()
 		if err != nil {
 			return 0, err
 		}
-		if done.Succeeded {
-			return granted, nil
+		if txn.Succeeded {
+			return leaseID, nil
 		}
-		// Another incarnation was faster, or the former one has gone.
+		// Another incarnation wrote the key, or the previous lease expired. Retry.
 	}
 }
 
-// held is a lease that was taken.
-type held struct {
-	s    *Service
-	key  string
-	id   clientv3.LeaseID
-	lost chan struct{}
-	stop context.CancelFunc // ends keep
+// heldLease implements lease.Lease.
+type heldLease struct {
+	service *Service
+	key     string
+	id      clientv3.LeaseID
+	lost    chan struct{}
+	stop    context.CancelFunc // stops keepAlive
 }
 
 // Lost implements lease.Lease.
-func (l *held) Lost() <-chan struct{} { return l.lost }
+func (l *heldLease) Lost() <-chan struct{} { return l.lost }
 
 // Release implements lease.Lease.
-func (l *held) Release(ctx context.Context) error {
+func (l *heldLease) Release(ctx context.Context) error {
 	l.stop()
-	return l.s.ask(ctx, func(ctx context.Context) error {
-		_, err := l.s.client.Revoke(ctx, l.id)
+	return l.service.call(ctx, func(ctx context.Context) error {
+		_, err := l.service.client.Revoke(ctx, l.id)
 		if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 			return nil
 		}
@@ -210,37 +208,38 @@ func (l *held) Release(ctx context.Context) error {
 	})
 }
 
-// keep renews the lease, and asks after each renewal whether the key still hangs on
-// it, until it does not.
-func (l *held) keep(ctx context.Context) {
+// keepAlive renews the etcd lease. After each renewal it checks that the key is still attached to the
+// lease. If not, it closes l.lost and returns.
+func (l *heldLease) keepAlive(ctx context.Context) {
 	defer l.stop()
 	for {
-		// The client renews three times in the life of the lease. It closes the channel
-		// when the lease has ended, and also when nothing was heard for all its life.
-		renewals, _ := l.s.client.KeepAlive(ctx, l.id)
+		// The client renews three times per TTL. It closes the channel when the lease expires, but
+		// also after a TTL without a response, so a closed channel does not prove that the lease is
+		// lost.
+		renewals, _ := l.service.client.KeepAlive(ctx, l.id)
 		for renewed := true; renewed; {
 			_, renewed = <-renewals
 			if ctx.Err() != nil {
 				return
 			}
-			if mine, err := l.holds(ctx); err == nil && !mine {
+			if ok, err := l.isHeld(ctx); err == nil && !ok {
 				close(l.lost)
 				return
 			}
 		}
 		select {
-		case <-time.After(retryPause):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (l *held) holds(ctx context.Context) (mine bool, err error) {
-	err = l.s.ask(ctx, func(ctx context.Context) error {
-		found, err := l.s.client.Get(ctx, l.key)
-		mine = err == nil && len(found.Kvs) > 0 && clientv3.LeaseID(found.Kvs[0].Lease) == l.id
+func (l *heldLease) isHeld(ctx context.Context) (ok bool, err error) {
+	err = l.service.call(ctx, func(ctx context.Context) error {
+		resp, err := l.service.client.Get(ctx, l.key)
+		ok = err == nil && len(resp.Kvs) > 0 && clientv3.LeaseID(resp.Kvs[0].Lease) == l.id
 		return err
 	})
-	return mine, err
+	return ok, err
 }

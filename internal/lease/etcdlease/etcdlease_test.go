@@ -1,3 +1,5 @@
+//go:build integration
+
 package etcdlease
 
 import (
@@ -17,7 +19,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
 func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
-	return Open(Config{Endpoints: endpoints, Folder: "/test/" + cluster + "/", TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+	return Open(Config{Endpoints: endpoints, Prefix: "/test/" + cluster + "/", TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
 func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
@@ -33,11 +35,11 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 				t.Fatal(err)
 			}
 			defer s.Close()
-			found, err := s.client.Get(t.Context(), s.folder+h.Node)
+			resp, err := s.client.Get(t.Context(), s.prefix+h.Node)
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, kv := range found.Kvs {
+			for _, kv := range resp.Kvs {
 				if lease.DecodeClaim(kv.Value).Incarnation != h.Incarnation {
 					continue
 				}
@@ -49,11 +51,13 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	}
 }
 
+// TestConformance runs the lease conformance suite against a real etcd server.
 func TestConformance(t *testing.T) { remote(testserver.Shared(t, "etcd", 1), 2*time.Second).Run(t) }
 
+// TestLeaderKilled checks that leases survive the loss of the etcd leader.
 func TestLeaderKilled(t *testing.T) {
 	s := testserver.Start(t, "etcd", 3)
-	remote(s, 8*time.Second).LeaderKilled(t, func() {
+	remote(s, 8*time.Second).RunLeaderKilled(t, func() {
 		for i, endpoint := range s.Endpoints {
 			c, err := open([]string{endpoint}, "", time.Second)
 			if err != nil {
@@ -69,13 +73,14 @@ func TestLeaderKilled(t *testing.T) {
 				return
 			}
 		}
-		t.Fatal("no member leads")
+		t.Fatal("found no etcd leader")
 	})
 }
 
-func TestForgotten(t *testing.T) {
+// TestDataLoss checks that leases are reacquired after etcd restarts without its data.
+func TestDataLoss(t *testing.T) {
 	s := testserver.Start(t, "etcd", 1)
-	remote(s, 2*time.Second).Forgotten(t, func() {
+	remote(s, 2*time.Second).RunDataLoss(t, func() {
 		s.Kill(t, 1)
 		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data")); err != nil {
 			t.Fatal(err)

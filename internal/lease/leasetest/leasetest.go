@@ -1,6 +1,6 @@
-// Package leasetest is what every implementation of package lease is held to, and
-// a plain one in memory. An implementation's own tests call Watcher, and Keeper
-// where nodes take their leases by themselves.
+// Package leasetest provides conformance tests for implementations of package lease, and an in-memory
+// reference implementation. Every implementation calls RunWatcher, and those that implement
+// lease.Acquirer also call RunAcquirer. Remote runs both against an external service.
 package leasetest
 
 import (
@@ -13,125 +13,124 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// patience bounds a wait for what has to come; a service may take its time to
-// take a node for dead.
-const patience = time.Minute
+// timeout limits each wait. It must allow for a lease to expire.
+const timeout = time.Minute
 
-// Service is a lease service with what a test does to it.
-type Service struct {
+// WatcherHarness is a lease service under test by RunWatcher, with hooks to control its nodes.
+type WatcherHarness struct {
 	Watcher lease.Watcher
-	// Live has a node live as h: its lease is held when Live returns.
-	Live func(h lease.Holder)
-	// Kill ends the node of h without a word; its lease ends, at once or when it
-	// expires.
+	// Start starts incarnation h and returns once it holds its lease.
+	Start func(h lease.Holder)
+	// Kill simulates a crash of h. Its lease ends immediately or on expiry.
 	Kill func(h lease.Holder)
-	// Cut cuts the service off, or connects it again. When Cut(true) returns, each
-	// watcher has tried in vain to reach it.
-	Cut func(cut bool)
+	// SetPartitioned disconnects or reconnects the watchers. When SetPartitioned(true) returns, every
+	// watcher has failed to reach the service at least once.
+	SetPartitioned func(partitioned bool)
 }
 
+// Two incarnations of node a, and one of node b.
 var (
 	a1 = lease.Holder{Node: "a", Incarnation: "a-first"}
 	a2 = lease.Holder{Node: "a", Incarnation: "a-second"}
 	b1 = lease.Holder{Node: "b", Incarnation: "b-first"}
 )
 
-// Watcher tests a watcher; open starts a service that keeps no lease yet.
-func Watcher(t *testing.T, open func(t *testing.T) Service) {
-	t.Run("held before", func(t *testing.T) {
+// RunWatcher runs the conformance tests for lease.Watcher. open must return a service with no leases.
+func RunWatcher(t *testing.T, open func(t *testing.T) WatcherHarness) {
+	t.Run("existing lease", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
+		s.Start(a1)
 		w := watch(t, s.Watcher)
-		w.expect(began(a1))
-		s.Live(b1)
-		w.expect(began(b1))
+		w.expect(leaseAcquired(a1))
+		s.Start(b1)
+		w.expect(leaseAcquired(b1))
 	})
-	t.Run("end", func(t *testing.T) {
+	t.Run("node killed", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
-		s.Live(b1)
+		s.Start(a1)
+		s.Start(b1)
 		w, other := watch(t, s.Watcher), watch(t, s.Watcher)
-		for _, w := range []*watched{w, other} {
-			w.expectBoth(began(a1), began(b1))
+		for _, w := range []*recorder{w, other} {
+			w.expectBoth(leaseAcquired(a1), leaseAcquired(b1))
 		}
 		s.Kill(a1)
-		for _, w := range []*watched{w, other} {
-			w.expect(ended(a1))
+		for _, w := range []*recorder{w, other} {
+			w.expect(leaseEnded(a1))
 		}
 		s.Kill(b1)
-		w.expect(ended(b1))
+		w.expect(leaseEnded(b1))
 	})
 	t.Run("next incarnation", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
+		s.Start(a1)
 		w := watch(t, s.Watcher)
-		w.expect(began(a1))
-		s.Live(a2)
-		w.expect(ended(a1))
-		w.expect(began(a2))
+		w.expect(leaseAcquired(a1))
+		s.Start(a2)
+		w.expect(leaseEnded(a1))
+		w.expect(leaseAcquired(a2))
 	})
 	t.Run("unreachable", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
-		s.Live(b1)
+		s.Start(a1)
+		s.Start(b1)
 		w := watch(t, s.Watcher)
-		w.expectBoth(began(a1), began(b1))
-		s.Cut(true)
+		w.expectBoth(leaseAcquired(a1), leaseAcquired(b1))
+		s.SetPartitioned(true)
 		w.expectNothing()
-		s.Cut(false)
-		// Had the cut told anything of a or b, it would come before these.
+		s.SetPartitioned(false)
+		// Any spurious change caused by the outage would arrive before these changes.
 		s.Kill(a1)
-		w.expect(ended(a1))
-		s.Live(a2)
-		w.expect(began(a2))
+		w.expect(leaseEnded(a1))
+		s.Start(a2)
+		w.expect(leaseAcquired(a2))
 	})
-	t.Run("end while unreachable", func(t *testing.T) {
+	t.Run("node killed while unreachable", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
+		s.Start(a1)
 		w := watch(t, s.Watcher)
-		w.expect(began(a1))
-		s.Cut(true)
+		w.expect(leaseAcquired(a1))
+		s.SetPartitioned(true)
 		s.Kill(a1)
 		w.expectNothing()
-		s.Cut(false)
-		w.expect(ended(a1))
+		s.SetPartitioned(false)
+		w.expect(leaseEnded(a1))
 	})
 	t.Run("stop", func(t *testing.T) {
 		s := open(t)
-		s.Live(a1)
+		s.Start(a1)
 		w := watch(t, s.Watcher)
-		w.expect(began(a1))
+		w.expect(leaseAcquired(a1))
 		w.stop()
-		if err := <-w.returned; !errors.Is(err, context.Canceled) {
+		if err := <-w.watchErr; !errors.Is(err, context.Canceled) {
 			t.Errorf("Watch returned %v, want its context's error", err)
 		}
 	})
 }
 
-func began(h lease.Holder) lease.Change { return lease.Change{Holder: h, Held: true} }
-func ended(h lease.Holder) lease.Change { return lease.Change{Holder: h} }
+func leaseAcquired(h lease.Holder) lease.Change { return lease.Change{Holder: h, Held: true} }
+func leaseEnded(h lease.Holder) lease.Change    { return lease.Change{Holder: h} }
 
-// watched is a running watch and what it has told.
-type watched struct {
+// recorder queues the changes reported by a running Watch call.
+type recorder struct {
 	t        *testing.T
 	stop     context.CancelFunc
-	returned chan error
+	watchErr chan error
 
-	mu    sync.Mutex
-	told  []lease.Change
-	ready chan struct{} // has a place for one word that told has grown
+	mu      sync.Mutex
+	changes []lease.Change
+	ready   chan struct{} // signaled when a change is queued
 }
 
-func watch(t *testing.T, watcher lease.Watcher) *watched {
+func watch(t *testing.T, watcher lease.Watcher) *recorder {
 	ctx, cancel := context.WithCancel(t.Context())
-	w := &watched{t: t, stop: cancel, returned: make(chan error, 1), ready: make(chan struct{}, 1)}
-	go func() { w.returned <- watcher.Watch(ctx, w.tell) }()
+	w := &recorder{t: t, stop: cancel, watchErr: make(chan error, 1), ready: make(chan struct{}, 1)}
+	go func() { w.watchErr <- watcher.Watch(ctx, w.record) }()
 	return w
 }
 
-func (w *watched) tell(c lease.Change) {
+func (w *recorder) record(c lease.Change) {
 	w.mu.Lock()
-	w.told = append(w.told, c)
+	w.changes = append(w.changes, c)
 	w.mu.Unlock()
 	select {
 	case w.ready <- struct{}{}:
@@ -139,48 +138,48 @@ func (w *watched) tell(c lease.Change) {
 	}
 }
 
-func (w *watched) next() lease.Change {
+func (w *recorder) next() lease.Change {
 	w.t.Helper()
-	for deadline := time.After(patience); ; {
+	for deadline := time.After(timeout); ; {
 		w.mu.Lock()
-		if len(w.told) > 0 {
-			c := w.told[0]
-			w.told = w.told[1:]
+		if len(w.changes) > 0 {
+			c := w.changes[0]
+			w.changes = w.changes[1:]
 			w.mu.Unlock()
 			return c
 		}
 		w.mu.Unlock()
 		select {
 		case <-w.ready:
-		case err := <-w.returned:
+		case err := <-w.watchErr:
 			w.t.Fatalf("Watch returned %v", err)
 		case <-deadline:
-			w.t.Fatalf("nothing was told for %v", patience)
+			w.t.Fatalf("got no change within %v", timeout)
 		}
 	}
 }
 
-func (w *watched) expect(want lease.Change) {
+func (w *recorder) expect(want lease.Change) {
 	w.t.Helper()
 	if got := w.next(); got != want {
-		w.t.Fatalf("told %+v, want %+v", got, want)
+		w.t.Fatalf("got %+v, want %+v", got, want)
 	}
 }
 
 // expectBoth expects two changes in any order.
-func (w *watched) expectBoth(x, y lease.Change) {
+func (w *recorder) expectBoth(x, y lease.Change) {
 	w.t.Helper()
 	first, second := w.next(), w.next()
 	if (first != x || second != y) && (first != y || second != x) {
-		w.t.Fatalf("told %+v and %+v, want %+v and %+v", first, second, x, y)
+		w.t.Fatalf("got %+v and %+v, want %+v and %+v", first, second, x, y)
 	}
 }
 
-func (w *watched) expectNothing() {
+func (w *recorder) expectNothing() {
 	w.t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.told) > 0 {
-		w.t.Fatalf("told %+v while the service can't be reached", w.told)
+	if len(w.changes) > 0 {
+		w.t.Fatalf("got %+v, want no changes", w.changes)
 	}
 }

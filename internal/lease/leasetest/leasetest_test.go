@@ -6,27 +6,28 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
+// TestMemory checks that the reference implementation passes both conformance suites.
 func TestMemory(t *testing.T) {
 	t.Run("watcher", func(t *testing.T) {
-		Watcher(t, func(t *testing.T) Service {
+		RunWatcher(t, func(t *testing.T) WatcherHarness {
 			m, epoch := NewMemory(), uint64(0)
-			return Service{
+			return WatcherHarness{
 				Watcher: m,
-				Live: func(h lease.Holder) {
+				Start: func(h lease.Holder) {
 					epoch++
 					if _, err := m.Take(t.Context(), h, epoch); err != nil {
 						t.Fatal(err)
 					}
 				},
-				Kill: m.Expire,
-				Cut:  m.Cut,
+				Kill:           m.Expire,
+				SetPartitioned: m.SetPartitioned,
 			}
 		})
 	})
-	t.Run("keeper", func(t *testing.T) {
-		Keeper(t, func(t *testing.T) KeeperService {
+	t.Run("acquirer", func(t *testing.T) {
+		RunAcquirer(t, func(t *testing.T) AcquirerHarness {
 			m := NewMemory()
-			return KeeperService{Keeper: m, Watcher: m, Expire: m.Expire, Cut: m.Cut}
+			return AcquirerHarness{Acquirer: m, Watcher: m, Expire: m.Expire, SetPartitioned: m.SetPartitioned}
 		})
 	})
 }

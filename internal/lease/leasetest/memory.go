@@ -8,18 +8,17 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// Memory keeps leases in memory, the plain reference: what it does is what an
-// implementation has to do. Its leases never expire by themselves; Expire ends
-// one as time would.
+// Memory is the in-memory reference implementation of a lease service. Its leases expire only when
+// Expire is called. It is safe for concurrent use.
 type Memory struct {
-	mu      sync.Mutex
-	held    map[string]*held // by node
-	gone    []*held          // whose holders are to be told
-	cut     bool
-	changed chan struct{} // closed at the next change
+	mu          sync.Mutex
+	leases      map[string]*memoryLease // by node
+	pendingLost []*memoryLease          // lost leases whose holders have not been notified yet
+	partitioned bool
+	changed     chan struct{} // closed at the next change
 }
 
-type held struct {
+type memoryLease struct {
 	holder lease.Holder
 	epoch  uint64
 	lost   chan struct{}
@@ -27,65 +26,66 @@ type held struct {
 }
 
 var (
-	_ lease.Watcher = (*Memory)(nil)
-	_ lease.Keeper  = (*Memory)(nil)
+	_ lease.Watcher  = (*Memory)(nil)
+	_ lease.Acquirer = (*Memory)(nil)
 )
 
-var errCut = errors.New("the service can't be reached")
+var errPartitioned = errors.New("lease service unreachable")
 
-// NewMemory returns a service that keeps no lease yet.
+// NewMemory returns a service with no leases.
 func NewMemory() *Memory {
-	return &Memory{held: make(map[string]*held), changed: make(chan struct{})}
+	return &Memory{leases: make(map[string]*memoryLease), changed: make(chan struct{})}
 }
 
-// change runs f and tells holders and watchers.
-func (m *Memory) change(f func()) {
+// update runs f under m.mu and wakes the watchers. Unless the service is partitioned, it also notifies
+// the holders of lost leases.
+func (m *Memory) update(f func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f()
-	if !m.cut {
-		for _, l := range m.gone {
+	if !m.partitioned {
+		for _, l := range m.pendingLost {
 			close(l.lost)
 		}
-		m.gone = nil
+		m.pendingLost = nil
 	}
 	close(m.changed)
 	m.changed = make(chan struct{})
 }
 
-// Take implements lease.Keeper.
+// Acquire implements lease.Acquirer.
 func (m *Memory) Take(_ context.Context, h lease.Holder, epoch uint64) (l lease.Lease, err error) {
-	m.change(func() {
-		now := m.held[h.Node]
+	m.update(func() {
+		current := m.leases[h.Node]
 		switch {
-		case m.cut:
-			err = errCut
-		case now == nil:
-		case now.epoch > epoch:
-			err = lease.ErrRefused
-		case now.holder == h:
-			l = now
+		case m.partitioned:
+			err = errPartitioned
+		case current == nil:
+		case current.epoch > epoch:
+			err = lease.ErrSuperseded
+		case current.holder == h:
+			l = current
 		default:
-			m.gone = append(m.gone, now)
+			m.pendingLost = append(m.pendingLost, current)
 		}
 		if l == nil && err == nil {
-			taken := &held{holder: h, epoch: epoch, lost: make(chan struct{}), m: m}
-			m.held[h.Node], l = taken, taken
+			newLease := &memoryLease{holder: h, epoch: epoch, lost: make(chan struct{}), m: m}
+			m.leases[h.Node], l = newLease, newLease
 		}
 	})
 	return l, err
 }
 
 // Lost implements lease.Lease.
-func (l *held) Lost() <-chan struct{} { return l.lost }
+func (l *memoryLease) Lost() <-chan struct{} { return l.lost }
 
 // Release implements lease.Lease.
-func (l *held) Release(context.Context) (err error) {
-	l.m.change(func() {
-		if l.m.cut {
-			err = errCut
-		} else if l.m.held[l.holder.Node] == l {
-			delete(l.m.held, l.holder.Node)
+func (l *memoryLease) Release(context.Context) (err error) {
+	l.m.update(func() {
+		if l.m.partitioned {
+			err = errPartitioned
+		} else if l.m.leases[l.holder.Node] == l {
+			delete(l.m.leases, l.holder.Node)
 		}
 	})
 	return err
@@ -93,30 +93,30 @@ func (l *held) Release(context.Context) (err error) {
 
 // Expire ends the lease of h.
 func (m *Memory) Expire(h lease.Holder) {
-	m.change(func() {
-		if l := m.held[h.Node]; l != nil && l.holder == h {
-			m.gone = append(m.gone, l)
-			delete(m.held, h.Node)
+	m.update(func() {
+		if l := m.leases[h.Node]; l != nil && l.holder == h {
+			m.pendingLost = append(m.pendingLost, l)
+			delete(m.leases, h.Node)
 		}
 	})
 }
 
-// Cut cuts the service off from watchers and nodes, or connects it again.
-func (m *Memory) Cut(cut bool) { m.change(func() { m.cut = cut }) }
+// SetPartitioned disconnects or reconnects all watchers and holders.
+func (m *Memory) SetPartitioned(partitioned bool) { m.update(func() { m.partitioned = partitioned }) }
 
 // Watch implements lease.Watcher.
-func (m *Memory) Watch(ctx context.Context, tell func(lease.Change)) error {
-	var seen lease.Tracker
+func (m *Memory) Watch(ctx context.Context, notify func(lease.Change)) error {
+	var tracker lease.Tracker
 	for ctx.Err() == nil {
 		m.mu.Lock()
-		cut, changed := m.cut, m.changed
-		now := make([]lease.Holder, 0, len(m.held))
-		for _, l := range m.held {
-			now = append(now, l.holder)
+		partitioned, changed := m.partitioned, m.changed
+		holders := make([]lease.Holder, 0, len(m.leases))
+		for _, l := range m.leases {
+			holders = append(holders, l.holder)
 		}
 		m.mu.Unlock()
-		if !cut {
-			seen.Look(now, tell)
+		if !partitioned {
+			tracker.Update(holders, notify)
 		}
 		select {
 		case <-changed:

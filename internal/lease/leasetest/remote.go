@@ -9,187 +9,183 @@ import (
 
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
-// Client is a client of a service whose servers are processes of their own.
+// Client is a client of an external lease service.
 type Client interface {
-	lease.Keeper
+	lease.Acquirer
 	lease.Watcher
-	Silence() time.Duration
+	UnavailableFor() time.Duration
 	Close() error
 }
 
-// Remote is such a service.
+// Remote runs conformance tests against an external lease service, such as etcd.
 type Remote struct {
-	// Endpoints are its servers'.
+	// Endpoints are the addresses of the servers.
 	Endpoints []string
-	// TTL is how long its leases last.
+	// TTL is how long a lease lasts without renewal.
 	TTL time.Duration
-	// Open returns a client that connects to the endpoints, for the leases of one
-	// cluster of nodes.
+	// Open returns a client for the leases of the named Quipu cluster.
 	Open func(endpoints []string, cluster string, ttl time.Duration) (Client, error)
-	// Expire takes the lease of h away without a word to its holder.
+	// Expire deletes h's lease on the server without notifying its holder.
 	Expire func(t *testing.T, cluster string, h lease.Holder)
 }
 
-// client opens a client over a line of its own.
-func (r *Remote) client(t *testing.T, cluster string) (Client, *testserver.Proxies) {
+// newClient opens a client that connects through its own fault proxies.
+func (r *Remote) newClient(t *testing.T, cluster string) (Client, *testserver.Proxies) {
 	t.Helper()
-	l := testserver.NewProxies(t, r.Endpoints)
-	c, err := r.Open(l.Endpoints, cluster, r.TTL)
+	proxies := testserver.NewProxies(t, r.Endpoints)
+	c, err := r.Open(proxies.Endpoints, cluster, r.TTL)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return c, l
+	return c, proxies
 }
 
-// cluster names a cluster that has no leases yet.
-func cluster(t *testing.T) string { return fmt.Sprintf("%x", t.Name()) }
+// clusterID returns an ID that is unique to the test, so that tests can share a server.
+func clusterID(t *testing.T) string { return fmt.Sprintf("%x", t.Name()) }
 
-// silent returns when the client has asked in vain.
-func silent(t *testing.T, c Client) {
+// waitForOutage waits until c reports that the service is unavailable.
+func waitForOutage(t *testing.T, c Client) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); c.Silence() == 0; time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the client does not notice that nobody answers")
-		}
-	}
+	poll.Until(t, "the client to detect the outage", func() bool { return c.UnavailableFor() > 0 })
 }
 
-// Run runs both suites on the service, and what only real servers can show.
+// Run runs both conformance suites, and the tests that need real servers.
 func (r *Remote) Run(t *testing.T) {
-	t.Run("watcher", func(t *testing.T) { Watcher(t, r.watched) })
-	t.Run("keeper", func(t *testing.T) { Keeper(t, r.kept) })
-	t.Run("expired and taken in place", r.expired)
-	t.Run("servers that say nothing", r.unanswered)
+	t.Run("watcher", func(t *testing.T) { RunWatcher(t, r.watcherHarness) })
+	t.Run("acquirer", func(t *testing.T) { RunAcquirer(t, r.acquirerHarness) })
+	t.Run("reacquire after expiry", r.testReacquire)
+	t.Run("stalled connections", r.testStalled)
 }
 
-// watched has each node hold its lease as a client of its own.
-func (r *Remote) watched(t *testing.T) Service {
-	watcher, cutOff := r.client(t, cluster(t))
+// watcherHarness gives each node its own client, and kills a node by cutting its connections.
+func (r *Remote) watcherHarness(t *testing.T) WatcherHarness {
+	watcher, watcherProxies := r.newClient(t, clusterID(t))
 	epoch, nodes := uint64(0), make(map[lease.Holder]*testserver.Proxies)
-	return Service{
+	return WatcherHarness{
 		Watcher: watcher,
-		Live: func(h lease.Holder) {
+		Start: func(h lease.Holder) {
 			t.Helper()
-			c, l := r.client(t, cluster(t))
-			nodes[h] = l
+			c, proxies := r.newClient(t, clusterID(t))
+			nodes[h] = proxies
 			epoch++
 			if _, err := c.Take(t.Context(), h, epoch); err != nil {
 				t.Fatal(err)
 			}
 		},
 		Kill: func(h lease.Holder) { nodes[h].Set(faultproxy.Cut) },
-		Cut: func(cut bool) {
+		SetPartitioned: func(partitioned bool) {
 			t.Helper()
-			if !cut {
-				cutOff.Set(faultproxy.Open)
+			if !partitioned {
+				watcherProxies.Set(faultproxy.Open)
 				return
 			}
-			cutOff.Set(faultproxy.Cut)
-			silent(t, watcher)
+			watcherProxies.Set(faultproxy.Cut)
+			waitForOutage(t, watcher)
 		},
 	}
 }
 
-func (r *Remote) kept(t *testing.T) KeeperService {
-	c, l := r.client(t, cluster(t))
-	return KeeperService{
-		Keeper: c, Watcher: c,
-		Expire: func(h lease.Holder) { r.Expire(t, cluster(t), h) },
-		Cut: func(cut bool) {
-			if cut {
-				l.Set(faultproxy.Cut)
+func (r *Remote) acquirerHarness(t *testing.T) AcquirerHarness {
+	c, proxies := r.newClient(t, clusterID(t))
+	return AcquirerHarness{
+		Acquirer: c, Watcher: c,
+		Expire: func(h lease.Holder) { r.Expire(t, clusterID(t), h) },
+		SetPartitioned: func(partitioned bool) {
+			if partitioned {
+				proxies.Set(faultproxy.Cut)
 			} else {
-				l.Set(faultproxy.Open)
+				proxies.Set(faultproxy.Open)
 			}
 		},
 	}
 }
 
-// expired: a node that could not reach the service for longer than its lease lasts
-// takes a new one in place when it can, and is told of nothing before.
-func (r *Remote) expired(t *testing.T) {
-	watcher, _ := r.client(t, cluster(t))
-	node, l := r.client(t, cluster(t))
+// testReacquire checks that Hold outlasts a partition longer than the TTL and then reacquires the
+// lease.
+func (r *Remote) testReacquire(t *testing.T) {
+	watcher, _ := r.newClient(t, clusterID(t))
+	node, proxies := r.newClient(t, clusterID(t))
 	w := watch(t, watcher)
 	ctx, stop := context.WithCancel(t.Context())
-	returned := make(chan error, 1)
-	go func() { returned <- lease.Hold(ctx, node, a1, 1) }()
-	w.expect(began(a1))
-	l.Set(faultproxy.Cut)
-	w.expect(ended(a1))
+	holdErr := make(chan error, 1)
+	go func() { holdErr <- lease.Hold(ctx, node, a1, 1) }()
+	w.expect(leaseAcquired(a1))
+	proxies.Set(faultproxy.Cut)
+	w.expect(leaseEnded(a1))
 	select {
-	case err := <-returned:
-		t.Fatalf("Hold ended with %v", err)
+	case err := <-holdErr:
+		t.Fatalf("Hold returned %v during the partition", err)
 	default:
 	}
-	l.Set(faultproxy.Open)
-	w.expect(began(a1))
+	proxies.Set(faultproxy.Open)
+	w.expect(leaseAcquired(a1))
 	stop()
-	w.expect(ended(a1))
-	if err := <-returned; !errors.Is(err, context.Canceled) {
+	w.expect(leaseEnded(a1))
+	if err := <-holdErr; !errors.Is(err, context.Canceled) {
 		t.Errorf("Hold returned %v, want its context's error", err)
 	}
 }
 
-// unanswered: connections that stand and say nothing are as good as none.
-func (r *Remote) unanswered(t *testing.T) {
-	c, l := r.client(t, cluster(t))
+// testStalled checks that an open but unresponsive connection is treated as an outage.
+func (r *Remote) testStalled(t *testing.T) {
+	c, proxies := r.newClient(t, clusterID(t))
 	w := watch(t, c)
-	held, err := c.Take(t.Context(), a1, 1)
+	heldLease, err := c.Take(t.Context(), a1, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.expect(began(a1))
-	l.Set(faultproxy.Stalled)
-	silent(t, c)
-	notLost(t, held)
-	r.Expire(t, cluster(t), a1)
-	notLost(t, held)
+	w.expect(leaseAcquired(a1))
+	proxies.Set(faultproxy.Stalled)
+	waitForOutage(t, c)
+	expectNotLost(t, heldLease)
+	r.Expire(t, clusterID(t), a1)
+	expectNotLost(t, heldLease)
 	w.expectNothing()
-	l.Set(faultproxy.Open)
-	lost(t, held)
-	w.expect(ended(a1))
+	proxies.Set(faultproxy.Open)
+	expectLost(t, heldLease)
+	w.expect(leaseEnded(a1))
 }
 
-// LeaderKilled tests a service of several servers; kill ends the one that leads them.
-// Nobody loses a lease by it, and the next failure is found.
-func (r *Remote) LeaderKilled(t *testing.T, kill func()) {
-	s := r.watched(t)
-	s.Live(a1)
-	s.Live(b1)
+// RunLeaderKilled checks that a replicated service loses no lease when kill terminates its leader, and
+// that it still detects the next node failure.
+func (r *Remote) RunLeaderKilled(t *testing.T, kill func()) {
+	s := r.watcherHarness(t)
+	s.Start(a1)
+	s.Start(b1)
 	w := watch(t, s.Watcher)
-	w.expectBoth(began(a1), began(b1))
+	w.expectBoth(leaseAcquired(a1), leaseAcquired(b1))
 	kill()
 	s.Kill(b1)
-	w.expect(ended(b1))
-	s.Live(a2)
-	w.expect(ended(a1))
-	w.expect(began(a2))
+	w.expect(leaseEnded(b1))
+	s.Start(a2)
+	w.expect(leaseEnded(a1))
+	w.expect(leaseAcquired(a2))
 }
 
-// Forgotten tests a service that comes back without anything that it knew, as forget has
-// it do: nodes take their leases anew.
-func (r *Remote) Forgotten(t *testing.T, forget func()) {
-	c, _ := r.client(t, cluster(t))
+// RunDataLoss checks that nodes reacquire their leases after wipe restarts the service without its
+// data.
+func (r *Remote) RunDataLoss(t *testing.T, wipe func()) {
+	c, _ := r.newClient(t, clusterID(t))
 	w := watch(t, c)
 	go lease.Hold(t.Context(), c, a1, 1)
-	w.expect(began(a1))
-	for range 3 { // so that it has seen more than there will be at first
+	w.expect(leaseAcquired(a1))
+	for range 3 { // advance the client's revision beyond that of the restarted service
 		b, err := c.Take(t.Context(), b1, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.expect(began(b1))
+		w.expect(leaseAcquired(b1))
 		if err := b.Release(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		w.expect(ended(b1))
+		w.expect(leaseEnded(b1))
 	}
-	forget()
-	w.expect(ended(a1))
-	w.expect(began(a1))
+	wipe()
+	w.expect(leaseEnded(a1))
+	w.expect(leaseAcquired(a1))
 }

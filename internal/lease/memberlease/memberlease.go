@@ -1,7 +1,6 @@
-// Package memberlease implements lease.Watcher by the cluster's own membership: an
-// incarnation holds its lease by being a member that the others hear, and nothing
-// has to be taken. It needs no other service than the nodes themselves, and knows
-// nothing while none of them hears a leader.
+// Package memberlease implements lease.Watcher on top of the cluster's own membership, with no
+// external service. An incarnation holds a lease for as long as the cluster reports it as alive, so
+// there is nothing to acquire. No changes are reported while the cluster has no leader.
 package memberlease
 
 import (
@@ -11,32 +10,31 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// DefaultPeriod is the time between two looks.
+// DefaultPeriod is the default polling interval.
 const DefaultPeriod = time.Second
 
 // Watcher watches the members of a cluster.
 type Watcher struct {
-	// Ask returns the membership, or an error if nobody can tell it; it is
-	// (*Members).Ask where nodes are asked over HTTP.
-	Ask func(context.Context) (*Membership, error)
-	// Period is the time between two looks, DefaultPeriod if 0.
+	// Fetch returns the current membership. It is typically (*Client).Fetch.
+	Fetch func(context.Context) (*Membership, error)
+	// Period is the polling interval. Zero means DefaultPeriod.
 	Period time.Duration
 }
 
 var _ lease.Watcher = (*Watcher)(nil)
 
 // Watch implements lease.Watcher.
-func (w *Watcher) Watch(ctx context.Context, tell func(lease.Change)) error {
+func (w *Watcher) Watch(ctx context.Context, notify func(lease.Change)) error {
 	period := w.Period
 	if period <= 0 {
 		period = DefaultPeriod
 	}
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
-	var seen lease.Tracker
+	var tracker lease.Tracker
 	for {
-		if told, err := w.Ask(ctx); err == nil {
-			seen.Look(held(told, &seen), tell)
+		if membership, err := w.Fetch(ctx); err == nil {
+			tracker.Update(liveHolders(membership, &tracker), notify)
 		}
 		select {
 		case <-ticker.C:
@@ -46,19 +44,20 @@ func (w *Watcher) Watch(ctx context.Context, tell func(lease.Change)) error {
 	}
 }
 
-// held are the members that live. Of whom nobody knows, what was known holds.
-func held(told *Membership, seen *lease.Tracker) []lease.Holder {
-	var all []lease.Holder
-	for _, n := range told.Nodes {
+// liveHolders returns the members that are alive. A member in an unknown state keeps its previous
+// state in tracker.
+func liveHolders(membership *Membership, tracker *lease.Tracker) []lease.Holder {
+	var holders []lease.Holder
+	for _, n := range membership.Nodes {
 		switch n.State {
-		case alive:
-			all = append(all, lease.Holder{Node: n.Name, Incarnation: n.Incarnation})
-		case dead:
+		case stateAlive:
+			holders = append(holders, lease.Holder{Node: n.Name, Incarnation: n.Incarnation})
+		case stateDead:
 		default:
-			if incarnation, ok := seen.Held(n.Name); ok {
-				all = append(all, lease.Holder{Node: n.Name, Incarnation: incarnation})
+			if incarnation, ok := tracker.Held(n.Name); ok {
+				holders = append(holders, lease.Holder{Node: n.Name, Incarnation: incarnation})
 			}
 		}
 	}
-	return all
+	return holders
 }

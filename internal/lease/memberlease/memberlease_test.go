@@ -14,125 +14,127 @@ import (
 	"github.com/quipudb/quipu/internal/lease/leasetest"
 )
 
-// cluster serves GET /v1/nodes as its nodes would.
-type cluster struct {
-	mu      sync.Mutex
-	members map[string]Member
-	cut     bool
-	asked   chan struct{} // each question while cut
+// fakeCluster serves GET /v1/nodes.
+type fakeCluster struct {
+	mu          sync.Mutex
+	members     map[string]Member
+	partitioned bool
+	requests    chan struct{} // signaled for each request while partitioned
 }
 
-func (c *cluster) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+func (c *fakeCluster) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// A node without a leader still answers, and takes the others for dead.
-	told := Membership{Leader: "a"}
-	if c.cut {
-		told.Leader = ""
+	// A partitioned node still responds, but has no leader and considers the others dead.
+	membership := Membership{Leader: "a"}
+	if c.partitioned {
+		membership.Leader = ""
 	}
 	for _, m := range c.members {
-		if c.cut {
-			m.State = dead
+		if c.partitioned {
+			m.State = stateDead
 		}
-		told.Nodes = append(told.Nodes, m)
+		membership.Nodes = append(membership.Nodes, m)
 	}
-	json.NewEncoder(w).Encode(told)
-	if c.cut {
+	json.NewEncoder(w).Encode(membership)
+	if c.partitioned {
 		select {
-		case c.asked <- struct{}{}:
+		case c.requests <- struct{}{}:
 		default:
 		}
 	}
 }
 
-func (c *cluster) set(m Member) {
+func (c *fakeCluster) set(m Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.members[m.Name] = m
 }
 
+// TestConformance runs the lease.Watcher conformance suite.
 func TestConformance(t *testing.T) {
-	leasetest.Watcher(t, func(t *testing.T) leasetest.Service {
-		c := &cluster{members: map[string]Member{}}
+	leasetest.RunWatcher(t, func(t *testing.T) leasetest.WatcherHarness {
+		c := &fakeCluster{members: map[string]Member{}}
 		server := httptest.NewServer(c)
 		t.Cleanup(server.Close)
 		members := NewMembers(server.Client(), strings.TrimPrefix(server.URL, "http://"))
-		return leasetest.Service{
-			Watcher: &Watcher{Ask: members.Ask, Period: time.Millisecond},
-			Live:    func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: alive}) },
-			Kill:    func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: dead}) },
-			Cut: func(cut bool) {
-				asked := make(chan struct{}, 2)
+		return leasetest.WatcherHarness{
+			Watcher: &Watcher{Fetch: members.Ask, Period: time.Millisecond},
+			Start:   func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: stateAlive}) },
+			Kill:    func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: stateDead}) },
+			SetPartitioned: func(partitioned bool) {
+				requests := make(chan struct{}, 2)
 				c.mu.Lock()
-				c.cut, c.asked = cut, asked
+				c.partitioned, c.requests = partitioned, requests
 				c.mu.Unlock()
-				if cut { // the second question comes when the first answer was judged
-					<-asked
-					<-asked
+				if partitioned { // the second request proves that the first response was processed
+					<-requests
+					<-requests
 				}
 			},
 		}
 	})
 }
 
-// TestUnknown: of a member that nobody knows of, the last word holds; one that was
-// removed has ended.
-func TestUnknown(t *testing.T) {
-	var seen lease.Tracker
-	var told []lease.Change
-	look := func(members ...Member) []lease.Change {
-		told = nil
-		seen.Look(held(&Membership{Nodes: members}, &seen), func(c lease.Change) { told = append(told, c) })
-		return told
+// TestUnknownState checks that a member in an unknown state keeps its previous lease state, and that a
+// removed member loses its lease.
+func TestUnknownState(t *testing.T) {
+	var tracker lease.Tracker
+	var changes []lease.Change
+	update := func(members ...Member) []lease.Change {
+		changes = nil
+		tracker.Update(liveHolders(&Membership{Nodes: members}, &tracker), func(c lease.Change) { changes = append(changes, c) })
+		return changes
 	}
 	a, b := lease.Holder{Node: "a", Incarnation: "1"}, lease.Holder{Node: "b", Incarnation: "1"}
-	if got, want := look(Member{Name: "a", Incarnation: "1", State: alive}, Member{Name: "b", Incarnation: "1", State: "unknown"}),
+	if got, want := update(Member{Name: "a", Incarnation: "1", State: stateAlive}, Member{Name: "b", Incarnation: "1", State: "unknown"}),
 		[]lease.Change{{Holder: a, Held: true}}; !slices.Equal(got, want) {
-		t.Errorf("told %+v, want %+v", got, want)
+		t.Errorf("got %+v, want %+v", got, want)
 	}
-	look(Member{Name: "a", Incarnation: "1", State: alive}, Member{Name: "b", Incarnation: "1", State: alive})
-	if got := look(Member{Name: "a", State: "unknown"}, Member{Name: "b", State: "unknown"}); len(got) > 0 {
-		t.Errorf("told %+v of members that nobody knows of", got)
+	update(Member{Name: "a", Incarnation: "1", State: stateAlive}, Member{Name: "b", Incarnation: "1", State: stateAlive})
+	if got := update(Member{Name: "a", State: "unknown"}, Member{Name: "b", State: "unknown"}); len(got) > 0 {
+		t.Errorf("got %+v, want no changes", got)
 	}
-	if got, want := look(Member{Name: "a", State: "unknown"}), []lease.Change{{Holder: b}}; !slices.Equal(got, want) {
-		t.Errorf("told %+v, want %+v", got, want)
+	if got, want := update(Member{Name: "a", State: "unknown"}), []lease.Change{{Holder: b}}; !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
-// TestAsk: a node that does not answer, or hears no leader, is passed over, and the
-// leader is asked first next time.
-func TestAsk(t *testing.T) {
-	var asked []string
-	serve := func(name string, answer func() string) string {
+// TestFetch checks that Fetch skips nodes that fail or have no leader, and that the next call tries
+// the leader first.
+func TestFetch(t *testing.T) {
+	var requests []string
+	serve := func(name string, body func() string) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			asked = append(asked, name)
-			w.Write([]byte(answer()))
+			requests = append(requests, name)
+			w.Write([]byte(body()))
 		}))
 		t.Cleanup(s.Close)
 		return strings.TrimPrefix(s.URL, "http://")
 	}
 	broken := serve("broken", func() string { return "<html>" })
-	alone := serve("alone", func() string { return `{"leader":"","nodes":[]}` })
+	leaderless := serve("leaderless", func() string { return `{"leader":"","nodes":[]}` })
 	var leader string
-	tell := func() string { return `{"leader":"l","nodes":[{"name":"l","http":"` + leader + `","state":"alive"}]}` }
-	follower := serve("follower", tell)
-	leader = serve("leader", tell)
+	healthyBody := func() string { return `{"leader":"l","nodes":[{"name":"l","http":"` + leader + `","state":"alive"}]}` }
+	follower := serve("follower", healthyBody)
+	leader = serve("leader", healthyBody)
 
-	m := NewMembers(http.DefaultClient, broken, alone, follower, leader)
+	m := NewMembers(http.DefaultClient, broken, leaderless, follower, leader)
 	for range 2 {
-		if told, err := m.Ask(t.Context()); err != nil || told.Leader != "l" {
-			t.Fatalf("told %+v, %v", told, err)
+		if membership, err := m.Ask(t.Context()); err != nil || membership.Leader != "l" {
+			t.Fatalf("got %+v, %v; want leader l", membership, err)
 		}
 	}
-	if want := []string{"broken", "alone", "follower", "leader"}; !slices.Equal(asked, want) {
-		t.Errorf("asked %q, want %q", asked, want)
+	if want := []string{"broken", "leaderless", "follower", "leader"}; !slices.Equal(requests, want) {
+		t.Errorf("got requests to %q, want %q", requests, want)
 	}
-	inDatabase := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
-	if told, err := NewMembers(http.DefaultClient, alone, inDatabase).Ask(t.Context()); err != nil || told.Nodes[0].Name != "e" {
-		t.Errorf("nodes without a leader, which count in a database, told %+v, %v", told, err)
+	tableStoreNode := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
+	membership, err := NewMembers(http.DefaultClient, leaderless, tableStoreNode).Ask(t.Context())
+	if err != nil || membership.Nodes[0].Name != "e" {
+		t.Errorf("table store: got %+v, %v; want node e", membership, err)
 	}
-	_, err := NewMembers(http.DefaultClient, broken, alone).Ask(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "it hears no leader") || !strings.Contains(err.Error(), broken) {
-		t.Errorf("the error is %v; it should say of each node why", err)
+	_, err = NewMembers(http.DefaultClient, broken, leaderless).Ask(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "no known leader") || !strings.Contains(err.Error(), broken) {
+		t.Errorf("got %v, want an error with the cause for each node", err)
 	}
 }

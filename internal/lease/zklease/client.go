@@ -10,57 +10,58 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// client is one session.
+// client accesses one cluster's leases through a ZooKeeper connection.
 type client struct {
 	*zk.Conn
-	folder string
+	parent string
 }
 
-// view is what was held at one time.
-type view struct {
-	folder zk.Stat // changes with each lease that begins or ends
-	held   []lease.Sighting
+// snapshot is the set of leases held at one time.
+type snapshot struct {
+	parentStat zk.Stat // changes whenever a lease is created or deleted
+	records    []lease.Record
 }
 
-// look returns what is held now; it reads the leases only if some have changed since
-// the last view.
-func (c client) look(last view) (view, error) {
-	// A server may be behind, and another one than before.
-	if _, err := c.Sync(c.folder); err != nil {
-		return view{}, err
+// list returns the current leases. It reads the individual znodes only if the parent has changed since
+// the last snapshot.
+func (c client) list(last snapshot) (snapshot, error) {
+	// Sync, because we may have reconnected to a server that lags behind.
+	if _, err := c.Sync(c.parent); err != nil {
+		return snapshot{}, err
 	}
-	names, folder, err := c.Children(c.folder)
+	names, parentStat, err := c.Children(c.parent)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
-		return view{}, nil // nobody has taken a lease yet
+		return snapshot{}, nil // no lease has been acquired yet
 	case err != nil:
-		return view{}, err
-	case *folder == last.folder:
+		return snapshot{}, err
+	case *parentStat == last.parentStat:
 		return last, nil
 	}
-	now := view{folder: *folder}
+	current := snapshot{parentStat: *parentStat}
 	for _, name := range names {
-		z, err := c.read(c.folder + "/" + name)
+		z, err := c.read(c.parent + "/" + name)
 		if err != nil {
-			return view{}, err
+			return snapshot{}, err
 		}
 		node, err := url.PathUnescape(name)
 		if z == nil || z.Claim == (lease.Claim{}) || err != nil {
-			continue // it has just gone, or no node has written it
+			continue // just deleted, or not written by Quipu
 		}
-		now.held = append(now.held, lease.Sighting{Holder: lease.Holder{Node: node, Incarnation: z.Incarnation}, Since: z.made})
+		holder := lease.Holder{Node: node, Incarnation: z.Incarnation}
+		current.records = append(current.records, lease.Record{Holder: holder, Revision: z.czxid})
 	}
-	return now, nil
+	return current, nil
 }
 
-// znode is a lease as it lies in ZooKeeper.
+// znode is a lease as stored in ZooKeeper.
 type znode struct {
 	lease.Claim
-	session int64 // whose end is its end
-	made    int64 // the transaction that made it
+	session int64 // the session that owns the ephemeral znode
+	czxid   int64 // the transaction that created the znode
 }
 
-// read returns nil if there is nothing at the path.
+// read returns the lease at path, or nil if there is none.
 func (c client) read(path string) (*znode, error) {
 	data, stat, err := c.Get(path)
 	if errors.Is(err, zk.ErrNoNode) {
@@ -72,16 +73,16 @@ func (c client) read(path string) (*znode, error) {
 	return &znode{lease.DecodeClaim(data), stat.EphemeralOwner, stat.Czxid}, nil
 }
 
-// change does what plan makes of the znode that is at the path now, nil for none; it
-// looks again if another change was faster.
-func (c client) change(path string, plan func(now *znode, session int64) ([]any, error)) error {
+// update performs an optimistic read-modify-write. It passes the znode at path, or nil, to plan and
+// runs the returned operations in one transaction. It retries after a conflict.
+func (c client) update(path string, plan func(current *znode, session int64) ([]any, error)) error {
 	for {
-		if _, err := c.Sync(c.folder); err != nil {
+		if _, err := c.Sync(c.parent); err != nil {
 			return err
 		}
-		_, folder, err := c.Get(c.folder)
+		_, parentStat, err := c.Get(c.parent)
 		if errors.Is(err, zk.ErrNoNode) {
-			if err := c.makeFolder(); err != nil {
+			if err := c.createParent(); err != nil {
 				return err
 			}
 			continue
@@ -89,29 +90,30 @@ func (c client) change(path string, plan func(now *znode, session int64) ([]any,
 		if err != nil {
 			return err
 		}
-		now, err := c.read(path)
+		current, err := c.read(path)
 		if err != nil {
 			return err
 		}
-		steps, err := plan(now, c.SessionID())
-		if err != nil || len(steps) == 0 {
+		ops, err := plan(current, c.SessionID())
+		if err != nil || len(ops) == 0 {
 			return err
 		}
-		_, err = c.Multi(append(steps, &zk.SetDataRequest{Path: c.folder, Version: folder.Version})...)
+		_, err = c.Multi(append(ops, &zk.SetDataRequest{Path: c.parent, Version: parentStat.Version})...)
 		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNodeExists) {
 			return err
 		}
 	}
 }
 
-func (c client) makeFolder() error {
-	for end := 1; end <= len(c.folder); end++ {
-		if end < len(c.folder) && c.folder[end] != '/' {
+// createParent creates the parent znode and any missing ancestors.
+func (c client) createParent() error {
+	for end := 1; end <= len(c.parent); end++ {
+		if end < len(c.parent) && c.parent[end] != '/' {
 			continue
 		}
-		_, err := c.Create(c.folder[:end], nil, 0, zk.WorldACL(zk.PermAll))
+		_, err := c.Create(c.parent[:end], nil, 0, zk.WorldACL(zk.PermAll))
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return fmt.Errorf("make %s: %w", c.folder[:end], err)
+			return fmt.Errorf("create %s: %w", c.parent[:end], err)
 		}
 	}
 	return nil

@@ -11,78 +11,78 @@ import (
 	"github.com/go-zookeeper/zk"
 )
 
-// servers gives the library one server after the other, by name. Its own provider
-// asks for their addresses once, and fails where that fails; a name that has none now,
-// or another one later, is to do no harm.
-type servers struct {
-	mu    sync.Mutex
-	names []string
-	next  int
-	tried int // since the last connection
+// hostProvider returns unresolved server names in round-robin order. The library's default provider
+// resolves names only once, so it fails if a name does not resolve yet and misses later address
+// changes.
+type hostProvider struct {
+	mu       sync.Mutex
+	names    []string
+	next     int
+	attempts int // attempts since the last successful connection
 }
 
 // Init implements zk.HostProvider.
-func (s *servers) Init(names []string) error {
+func (s *hostProvider) Init(names []string) error {
 	s.names = names
 	return nil
 }
 
 // Len implements zk.HostProvider.
-func (s *servers) Len() int { return len(s.names) }
+func (s *hostProvider) Len() int { return len(s.names) }
 
 // Next implements zk.HostProvider.
-func (s *servers) Next() (server string, triedAll bool) {
+func (s *hostProvider) Next() (server string, triedAll bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	server = s.names[s.next]
-	triedAll = s.tried > 0 && s.tried%len(s.names) == 0
+	triedAll = s.attempts > 0 && s.attempts%len(s.names) == 0
 	s.next = (s.next + 1) % len(s.names)
-	s.tried++
+	s.attempts++
 	return server, triedAll
 }
 
 // Connected implements zk.HostProvider.
-func (s *servers) Connected() {
+func (s *hostProvider) Connected() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tried = 0
+	s.attempts = 0
 }
 
-// dialer connects to servers that greet us within a time. The library would wait for
-// one that says nothing almost seven times as long as a session lives.
-func dialer(secure *tls.Config, greeting time.Duration) zk.Dialer {
+// dialer returns a zk.Dialer that limits the wait for the server's handshake. By default the library
+// waits almost seven session timeouts for an unresponsive server.
+func dialer(tlsConfig *tls.Config, handshakeTimeout time.Duration) zk.Dialer {
 	return func(network, addr string, timeout time.Duration) (conn net.Conn, err error) {
 		d := &net.Dialer{Timeout: timeout}
-		if secure != nil {
-			conn, err = tls.DialWithDialer(d, network, addr, secure)
+		if tlsConfig != nil {
+			conn, err = tls.DialWithDialer(d, network, addr, tlsConfig)
 		} else {
 			conn, err = d.Dial(network, addr)
 		}
 		if err != nil {
 			return nil, err
 		}
-		return &ungreeted{Conn: conn, by: time.Now().Add(greeting)}, nil
+		return &handshakeConn{Conn: conn, deadline: time.Now().Add(handshakeTimeout)}, nil
 	}
 }
 
-// ungreeted is a connection whose first read deadline comes at the latest by then.
-type ungreeted struct {
+// handshakeConn caps the first read deadline set on a connection, which is the handshake's.
+type handshakeConn struct {
 	net.Conn
-	by time.Time // zero after the first one
+	deadline time.Time // zero after the first SetReadDeadline
 }
 
-// SetReadDeadline is called by one goroutine at a time.
-func (c *ungreeted) SetReadDeadline(t time.Time) error {
-	if !c.by.IsZero() && t.After(c.by) {
-		t = c.by
+// SetReadDeadline implements net.Conn. The library never calls it concurrently.
+func (c *handshakeConn) SetReadDeadline(t time.Time) error {
+	if !c.deadline.IsZero() && t.After(c.deadline) {
+		t = c.deadline
 	}
-	c.by = time.Time{}
+	c.deadline = time.Time{}
 	return c.Conn.SetReadDeadline(t)
 }
 
-// debug passes on what the library says of each attempt; we tell when ZooKeeper goes
-// and comes.
-type debug struct{ *slog.Logger }
+// debugLogger logs the library's messages at debug level. The library logs every retry, whereas
+// lease.Availability logs each outage once.
+type debugLogger struct{ *slog.Logger }
 
 // Printf implements zk.Logger.
-func (d debug) Printf(format string, args ...any) { d.Debug(fmt.Sprintf(format, args...)) }
+func (d debugLogger) Printf(format string, args ...any) { d.Debug(fmt.Sprintf(format, args...)) }

@@ -1,16 +1,15 @@
-// Package zklease implements leases over ZooKeeper. A node's is an ephemeral znode,
-// which goes with the session of the process that made it:
+// Package zklease implements node leases on ZooKeeper. Each lease is an ephemeral znode, which is
+// deleted when its creator's session ends:
 //
-//	<folder>/<node> = {"incarnation":"…","epoch":7}
+//	<parent>/<node> = {"incarnation":"…","epoch":7}
 //
 // Invariants:
 //
-//  1. Each take and release writes the folder too, under the version at which it was
-//     read. So of two at once one fails and looks again, and a znode is never removed
-//     for another that was there before it.
-//  2. Nothing is concluded from silence, nor from what the client library says of its
-//     session: who holds a lease, and who watches, reads the znodes, and only what
-//     ZooKeeper answers counts. That also needs no watches, which are lost with a
+//  1. Each acquire and release also writes the parent znode, conditional on the version it read. Of
+//     two concurrent updates, one therefore fails and retries, and no update deletes a znode that has
+//     replaced the one it read.
+//  2. Holders and watchers poll the znodes and act only on successful reads, never on timeouts or the
+//     library's session events. Polling also avoids ZooKeeper watches, which are lost with the
 //     session.
 package zklease
 
@@ -30,61 +29,58 @@ import (
 	"github.com/quipudb/quipu/internal/lease"
 )
 
-// Config is what a Service is made of.
+// Config configures a Service.
 type Config struct {
 	// Endpoints are ZooKeeper's servers, as host:port.
 	Endpoints []string
-	// Folder is the path below which the leases of one cluster of nodes lie.
-	Folder string
-	// TTL is the timeout of the session. ZooKeeper gives no less than two of its ticks
-	// and no more than twenty.
+	// Parent is the path of the znode that contains one Quipu cluster's leases.
+	Parent string
+	// TTL is the session timeout. By default ZooKeeper clamps it to between 2 and 20 ticks.
 	TTL    time.Duration
 	TLS    *tls.Config // nil for plain connections
 	Logger *slog.Logger
 }
 
-// answerLimit bounds each question, which is asked again.
-const answerLimit = 3 * time.Second
+// requestTimeout limits each request. Callers retry.
+const requestTimeout = 3 * time.Second
 
-// Service keeps leases in ZooKeeper and watches them. Close ends it.
+// Service acquires and watches leases in ZooKeeper. It is safe for concurrent use.
 type Service struct {
-	cfg     Config
-	contact *lease.Contact
-	keeping sync.WaitGroup
-	closed  chan struct{}
+	cfg          Config
+	availability *lease.Availability
+	monitors     sync.WaitGroup
+	closed       chan struct{}
 
-	mu     sync.Mutex
-	now    client
-	opened time.Time
+	mu          sync.Mutex // guards the fields below
+	current     client
+	connectTime time.Time
 }
 
 var (
-	_ lease.Keeper  = (*Service)(nil)
-	_ lease.Watcher = (*Service)(nil)
+	_ lease.Acquirer = (*Service)(nil)
+	_ lease.Watcher  = (*Service)(nil)
 )
 
-// Open returns a service that connects by itself, now or when ZooKeeper can be
-// reached.
+// Open returns a Service that connects in the background. ZooKeeper need not be reachable yet.
 func Open(cfg Config) (*Service, error) {
-	s := &Service{cfg: cfg, contact: lease.NewContact("zookeeper", cfg.Logger), closed: make(chan struct{})}
+	s := &Service{cfg: cfg, availability: lease.NewAvailability("zookeeper", cfg.Logger), closed: make(chan struct{})}
 	return s, s.connect()
 }
 
 // connect begins a new session.
 func (s *Service) connect() error {
-	conn, _, err := zk.Connect(s.cfg.Endpoints, s.cfg.TTL, zk.WithHostProvider(new(servers)),
-		zk.WithDialer(dialer(s.cfg.TLS, s.cfg.TTL)), zk.WithLogger(debug{s.cfg.Logger}), zk.WithLogInfo(false))
+	conn, _, err := zk.Connect(s.cfg.Endpoints, s.cfg.TTL, zk.WithHostProvider(new(hostProvider)),
+		zk.WithDialer(dialer(s.cfg.TLS, s.cfg.TTL)), zk.WithLogger(debugLogger{s.cfg.Logger}), zk.WithLogInfo(false))
 	if err != nil {
 		return fmt.Errorf("zookeeper: %w", err)
 	}
-	s.now, s.opened = client{conn, s.cfg.Folder}, time.Now()
+	s.current, s.connectTime = client{conn, s.cfg.Parent}, time.Now()
 	return nil
 }
 
-// startOver gives a session up that was not served for twice its life. The library
-// would go on with it for ever, but a server that has lost its data refuses all who
-// have seen more than it has.
-func (s *Service) startOver() {
+// maybeReconnect replaces the connection after an outage of twice the TTL. The library would retry
+// forever, but a server that has lost its data rejects any client that has seen a newer transaction.
+func (s *Service) maybeReconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
@@ -92,128 +88,131 @@ func (s *Service) startOver() {
 		return
 	default:
 	}
-	if patience := 2 * s.cfg.TTL; s.contact.Silence() < patience || time.Since(s.opened) < patience {
+	if threshold := 2 * s.cfg.TTL; s.availability.UnavailableFor() < threshold || time.Since(s.connectTime) < threshold {
 		return
 	}
-	former := s.now
+	old := s.current
 	if err := s.connect(); err == nil {
-		go former.Close() // may wait for the server for some seconds
+		go old.Close() // can block for several seconds
 	}
 }
 
-// client returns that of the present session.
+// client returns the client for the current connection.
 func (s *Service) client() client {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now
+	return s.current
 }
 
-// Close ends the session, and with it what was not released.
+// Close closes the session, which ends any leases that were not released.
 func (s *Service) Close() error {
 	s.mu.Lock()
 	close(s.closed)
 	s.mu.Unlock()
 	s.client().Close()
-	s.keeping.Wait()
+	s.monitors.Wait()
 	return nil
 }
 
-// Silence returns for how long ZooKeeper has not answered, 0 if it does.
-func (s *Service) Silence() time.Duration { return s.contact.Silence() }
+// UnavailableFor returns the duration of the current outage, or 0 if ZooKeeper is responding.
+func (s *Service) UnavailableFor() time.Duration { return s.availability.UnavailableFor() }
 
-// ask asks one question. The library's can't be cancelled: one that takes too long
-// ends by itself, with the connection, and its answer is not looked at.
-func ask[T any](ctx context.Context, s *Service, question func(client) (T, error)) (T, error) {
-	type answer struct {
+// call runs request with a timeout and records whether ZooKeeper responded. The library's calls cannot
+// be canceled, so a request that times out runs on, at most until its connection closes, and its
+// result is discarded.
+func call[T any](ctx context.Context, s *Service, request func(client) (T, error)) (T, error) {
+	type result struct {
 		value T
 		err   error
 	}
-	answered := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() {
-		value, err := question(s.client())
-		answered <- answer{value, err}
+		value, err := request(s.client())
+		done <- result{value, err}
 	}()
-	var a answer
+	var res result
 	select {
-	case a = <-answered:
-	case <-time.After(answerLimit):
-		a.err = fmt.Errorf("no answer within %v from %s", answerLimit, strings.Join(s.cfg.Endpoints, ", "))
+	case res = <-done:
+	case <-time.After(requestTimeout):
+		res.err = fmt.Errorf("no response within %v from %s", requestTimeout, strings.Join(s.cfg.Endpoints, ", "))
 	case <-ctx.Done():
-		a.err = ctx.Err()
+		res.err = ctx.Err()
 	}
-	s.contact.Report(ctx, a.err)
-	if a.err != nil {
-		s.startOver()
+	s.availability.Report(ctx, res.err)
+	if res.err != nil {
+		s.maybeReconnect()
 	}
-	return a.value, a.err
+	return res.value, res.err
 }
 
 // Watch implements lease.Watcher.
-func (s *Service) Watch(ctx context.Context, tell func(lease.Change)) error {
-	var last view
-	look := func(ctx context.Context) ([]lease.Sighting, error) {
-		now, err := ask(ctx, s, func(c client) (view, error) { return c.look(last) })
+func (s *Service) Watch(ctx context.Context, notify func(lease.Change)) error {
+	var last snapshot
+	list := func(ctx context.Context) ([]lease.Record, error) {
+		current, err := call(ctx, s, func(c client) (snapshot, error) { return c.list(last) })
 		if err == nil {
-			last = now
+			last = current
 		}
-		return now.held, err
+		return current.records, err
 	}
-	return lease.Poll(ctx, s.cfg.TTL, look, tell)
+	return lease.Poll(ctx, s.cfg.TTL, list, notify)
 }
 
-// pathOf is where a node's lease lies. Any name can be a node's, but not a znode's.
+// pathOf returns the path of a node's lease. It escapes names that are not valid for a znode.
 func (s *Service) pathOf(node string) string {
 	name := url.PathEscape(node)
 	if strings.Trim(name, ".") == "" {
 		name = strings.ReplaceAll(name, ".", "%2E")
 	}
-	return s.cfg.Folder + "/" + name
+	return s.cfg.Parent + "/" + name
 }
 
-// Take implements lease.Keeper.
+// Acquire implements lease.Acquirer.
 func (s *Service) Take(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
-	l := &held{s: s, path: s.pathOf(h.Node), claim: lease.Claim{Incarnation: h.Incarnation, Epoch: epoch}, lost: make(chan struct{})}
-	if _, err := ask(ctx, s, func(c client) (bool, error) { return true, c.change(l.path, l.take) }); err != nil {
-		return nil, fmt.Errorf("take a lease from ZooKeeper: %w", err)
+	claim := lease.Claim{Incarnation: h.Incarnation, Epoch: epoch}
+	l := &heldLease{service: s, path: s.pathOf(h.Node), claim: claim, lost: make(chan struct{})}
+	if _, err := call(ctx, s, func(c client) (bool, error) { return true, c.update(l.path, l.acquireOps) }); err != nil {
+		return nil, fmt.Errorf("acquire ZooKeeper lease: %w", err)
 	}
-	var keep context.Context
-	keep, l.stop = context.WithCancel(context.Background())
-	s.keeping.Go(func() { l.keep(keep) })
+	var monitorCtx context.Context
+	monitorCtx, l.stop = context.WithCancel(context.Background())
+	s.monitors.Go(func() { l.monitor(monitorCtx) })
 	return l, nil
 }
 
-// held is a lease that was taken.
-type held struct {
-	s     *Service
-	path  string
-	claim lease.Claim
-	lost  chan struct{}
-	stop  context.CancelFunc // ends keep
+// heldLease implements lease.Lease.
+type heldLease struct {
+	service *Service
+	path    string
+	claim   lease.Claim
+	lost    chan struct{}
+	stop    context.CancelFunc // stops monitor
 }
 
 // Lost implements lease.Lease.
-func (l *held) Lost() <-chan struct{} { return l.lost }
+func (l *heldLease) Lost() <-chan struct{} { return l.lost }
 
-// take plans to put our claim in the place of what is there.
-func (l *held) take(now *znode, session int64) (steps []any, err error) {
-	if now != nil {
+// acquireOps returns the operations that replace the current znode, if any, with l's claim.
+func (l *heldLease) acquireOps(current *znode, session int64) (ops []any, err error) {
+	if current != nil {
 		switch {
-		case now.Claim == l.claim && now.session == session:
+		case current.Claim == l.claim && current.session == session:
 			return nil, nil
-		case now.Epoch > l.claim.Epoch:
-			return nil, lease.ErrRefused
+		case current.Epoch > l.claim.Epoch:
+			return nil, lease.ErrSuperseded
 		}
-		steps = append(steps, &zk.DeleteRequest{Path: l.path, Version: -1})
+		ops = append(ops, &zk.DeleteRequest{Path: l.path, Version: -1})
 	}
-	return append(steps, &zk.CreateRequest{Path: l.path, Data: l.claim.Encode(), Acl: zk.WorldACL(zk.PermAll), Flags: zk.FlagEphemeral}), nil
+	create := &zk.CreateRequest{Path: l.path, Data: l.claim.Encode(), Acl: zk.WorldACL(zk.PermAll), Flags: zk.FlagEphemeral}
+	return append(ops, create), nil
 }
 
 // Release implements lease.Lease.
-func (l *held) Release(ctx context.Context) error {
+func (l *heldLease) Release(ctx context.Context) error {
 	l.stop()
-	_, err := ask(ctx, l.s, func(c client) (bool, error) {
-		return true, c.change(l.path, func(now *znode, _ int64) ([]any, error) {
-			if now == nil || now.Claim != l.claim {
+	_, err := call(ctx, l.service, func(c client) (bool, error) {
+		return true, c.update(l.path, func(current *znode, _ int64) ([]any, error) {
+			if current == nil || current.Claim != l.claim {
 				return nil, nil
 			}
 			return []any{&zk.DeleteRequest{Path: l.path, Version: -1}}, nil
@@ -222,40 +221,40 @@ func (l *held) Release(ctx context.Context) error {
 	return err
 }
 
-// keep asks three times in the life of a session whether the lease is there, until it
-// is not. The library renews the session.
-func (l *held) keep(ctx context.Context) {
+// monitor checks the lease three times per TTL, and closes l.lost when it is no longer held. The
+// library renews the session.
+func (l *heldLease) monitor(ctx context.Context) {
 	defer l.stop()
-	ticker := time.NewTicker(l.s.cfg.TTL / 3)
+	ticker := time.NewTicker(l.service.cfg.TTL / 3)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
 			return
-		case <-l.s.closed:
+		case <-l.service.closed:
 			return
 		}
-		if mine, err := ask(ctx, l.s, l.holds); err == nil && !mine {
+		if ok, err := call(ctx, l.service, l.isHeld); err == nil && !ok {
 			close(l.lost)
 			return
 		}
 	}
 }
 
-func (l *held) holds(c client) (mine bool, err error) {
+func (l *heldLease) isHeld(c client) (ok bool, err error) {
 	before := c.SessionID()
-	now, err := c.read(l.path)
+	current, err := c.read(l.path)
 	switch after := c.SessionID(); {
 	case err != nil:
 		return false, err
-	case now == nil || now.Claim != l.claim:
+	case current == nil || current.Claim != l.claim:
 		return false, nil
-	case now.session == after:
+	case current.session == after:
 		return true, nil
 	case before != after || after == 0:
-		return false, errors.New("the session has changed meanwhile")
+		return false, errors.New("session changed during the read")
 	}
-	// It belongs to a former session of ours, which nobody renews.
+	// The znode belongs to one of our previous sessions, which is no longer renewed.
 	return false, nil
 }

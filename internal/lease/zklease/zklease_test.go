@@ -1,3 +1,5 @@
+//go:build integration
+
 package zklease
 
 import (
@@ -21,7 +23,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
 func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
-	return Open(Config{Endpoints: endpoints, Folder: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+	return Open(Config{Endpoints: endpoints, Parent: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
 func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
@@ -49,28 +51,30 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	}
 }
 
-// TestConformance: what expires there are real sessions, each of a client that was cut
-// off.
+// TestConformance runs the lease conformance suite against a real ZooKeeper server, including the
+// expiry of partitioned clients' sessions.
 func TestConformance(t *testing.T) {
 	remote(testserver.Shared(t, "zookeeper", 1), 2*time.Second).Run(t)
 }
 
+// TestLeaderKilled checks that leases survive the loss of the ZooKeeper leader.
 func TestLeaderKilled(t *testing.T) {
 	s := testserver.Start(t, "zookeeper", 3)
-	remote(s, 8*time.Second).LeaderKilled(t, func() {
+	remote(s, 8*time.Second).RunLeaderKilled(t, func() {
 		for i, endpoint := range s.Endpoints {
-			if strings.Contains(srvr(t, endpoint), "Mode: leader") {
+			if strings.Contains(serverStatus(t, endpoint), "Mode: leader") {
 				s.Kill(t, i+1)
 				return
 			}
 		}
-		t.Fatal("no server leads")
+		t.Fatal("found no ZooKeeper leader")
 	})
 }
 
-func TestForgotten(t *testing.T) {
+// TestDataLoss checks that leases are reacquired after ZooKeeper restarts without its data.
+func TestDataLoss(t *testing.T) {
 	s := testserver.Start(t, "zookeeper", 1)
-	remote(s, 2*time.Second).Forgotten(t, func() {
+	remote(s, 2*time.Second).RunDataLoss(t, func() {
 		s.Kill(t, 1)
 		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data", "version-2")); err != nil {
 			t.Fatal(err)
@@ -79,8 +83,8 @@ func TestForgotten(t *testing.T) {
 	})
 }
 
-// srvr asks a server how it is.
-func srvr(t *testing.T, endpoint string) string {
+// serverStatus returns the output of ZooKeeper's "srvr" command.
+func serverStatus(t *testing.T, endpoint string) string {
 	t.Helper()
 	c, err := net.Dial("tcp", endpoint)
 	if err != nil {
@@ -95,8 +99,8 @@ func srvr(t *testing.T, endpoint string) string {
 	return string(text)
 }
 
-// TestNames: each name that a node can have is a znode's, and comes back.
-func TestNames(t *testing.T) {
+// TestNameEscaping checks that unusual node names round-trip through znode paths.
+func TestNameEscaping(t *testing.T) {
 	s := testserver.Shared(t, "zookeeper", 1)
 	c, err := open(s.Endpoints, "names", 10*time.Second)
 	if err != nil {
@@ -109,17 +113,17 @@ func TestNames(t *testing.T) {
 			t.Fatalf("%q: %v", name, err)
 		}
 	}
-	now, err := c.client().look(view{})
+	current, err := c.client().list(snapshot{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := make(map[string]bool)
-	for _, h := range now.held {
+	for _, h := range current.records {
 		seen[h.Node] = true
 	}
 	for _, name := range names {
 		if !seen[name] {
-			t.Errorf("the lease of %q is not seen", name)
+			t.Errorf("the lease of %q is not listed", name)
 		}
 	}
 }

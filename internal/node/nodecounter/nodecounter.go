@@ -1,16 +1,14 @@
-// Package nodecounter keeps a node's own figures as counters of tenant
-// quipu.NodeTenant, named "<node>/<figure>": they survive restarts and kill -9,
-// never go back, and any node of a cluster reads them, also when theirs is dead
-// (Lifetime).
+// Package nodecounter persists a node's statistics as node counters: ordinary counters named
+// "<node>/<counter>" in the tenant quipu.NodeTenant. They survive restarts and kill -9, never
+// decrease, and can be read from any node, even while their own node is down.
 //
-// Requests and operations of writes ride in the very batch that they count
-// (Meter is a pool.Meter): after a crash the figures hold exactly what the
-// counters hold. All other figures are read from sources that count since the
-// start, and are committed by a batch of their own: within a second while
-// clients write, since the disk is busy anyway, and else every ten seconds, so
-// that a node that nobody writes to lets its disk rest though its uptime grows.
-// A crash loses at most what the sources gained in that time. Where each name in a
-// batch costs as much as the batch, all figures are such (Config.Periodic).
+// Node counters are updated in two ways:
+//
+//   - Write requests and operations are piggybacked on the batch that they count, so after a crash
+//     they agree exactly with the clients' counters. Config.Periodic turns this off.
+//   - All other statistics are sampled from a Source and flushed in a separate submission. This
+//     happens every second while clients are writing, and otherwise every ten seconds, so that an idle
+//     node rarely writes to disk. A crash loses at most the increase since the last flush.
 package nodecounter
 
 import (
@@ -28,101 +26,99 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// The figures that the meter counts itself.
+// Names of the built-in node counters.
 const (
-	// Requests counts requests of clients: of HTTP, and commands of RESP.
+	// Requests counts HTTP requests and RESP commands.
 	Requests = "requests"
-	// Operations counts operations that reached the log, refused ones
-	// included.
+	// Operations counts operations that reached the log, including those rejected when applied.
 	Operations = "operations"
 	// Starts counts the starts of the node.
 	Starts = "starts"
 )
 
 const (
-	// period is how often it is looked whether the sources are to be committed.
-	period = time.Second
-	// idlePeriod is the time between two commits while no client writes.
+	// activePeriod is the flush interval while clients are writing.
+	activePeriod = time.Second
+	// idlePeriod is the flush interval while no client is writing.
 	idlePeriod = 10 * time.Second
 )
 
-// Source is a figure that is read, not told: a count since the start, which
-// never goes back while the process lives.
+// Source is a statistic that the Meter samples. Read returns the total since the process started, and
+// must never decrease.
 type Source struct {
 	Name string
 	Read func() uint64
 }
 
-// Config is what a Meter is made of.
+// Config configures a Meter.
 type Config struct {
 	Node    string
 	Sources []Source
-	// TotalRequests counts all requests answered since the start, reads and
-	// writes. A request may be counted only once it is answered: one that is
-	// under way may ride in a batch, and would be counted twice.
+	// TotalRequests returns the number of read and write requests completed since startup. It must
+	// exclude requests in flight, which may yet be piggybacked and would be counted twice.
 	TotalRequests func() uint64
-	// Periodic has requests and operations of writes committed as all other figures are,
-	// and not in the batches that they count.
+	// Periodic flushes requests and operations with the sources instead of piggybacking them. It suits
+	// stores in which each additional counter in a batch is expensive.
 	Periodic bool
-	// Background runs the meter's task and must outlive it; if nil, the meter
-	// has a goroutine of its own.
+	// Background runs the flush task and must outlive the Meter. If it is nil, the Meter starts its
+	// own goroutine.
 	Background background.Runner
 	// Now is the clock, time.Now if nil.
 	Now    func() time.Time
 	Logger *slog.Logger
 }
 
-// Meter counts for one node. It is safe for concurrent use.
+// Meter maintains the counters of one node. It is safe for concurrent use.
 type Meter struct {
-	cfg        Config
-	own        background.Runner // nil if the runner is not the meter's
-	requests   figure            // Append's
-	operations figure
-	rode       atomic.Uint64 // requests in batches, but for refused ones
-	committed  atomic.Uint64 // operations of clients in batches that were applied
+	cfg          Config
+	ownRunner    background.Runner // set only if cfg.Background is nil
+	requests     counterOp         // requests and operations are used only by Append
+	operations   counterOp
+	piggybacked  atomic.Uint64 // requests piggybacked on batches that were not rejected
+	committedOps atomic.Uint64 // client operations in batches that were not rejected
 
 	pool     *pool.Pool
 	stopping atomic.Bool
 
-	// committing holds one while the sources are being committed. Whoever put it
-	// there owns all below; the end of the commit takes it out.
-	committing chan struct{}
-	sources    []account
-	sub        pool.Submission
-	told       []*account // by the operations of sub
-	last       time.Time  // when the sources were committed
-	lastOps    uint64     // committed at that time
-	began      time.Time  // of the commit under way
-	beganOps   uint64
+	// flushSem is a semaphore that guards the fields below. It is acquired before flush and released
+	// by flushDone, possibly on another goroutine.
+	flushSem      chan struct{}
+	sources       []sourceState
+	sub           pool.Submission
+	subSources    []*sourceState // the source of each operation in sub
+	lastFlush     time.Time      // start of the last successful flush
+	lastFlushOps  uint64         // value of committedOps at lastFlush
+	flushStart    time.Time      // start of the flush in flight
+	flushStartOps uint64         // value of committedOps at flushStart
 }
 
-// figure is a counter's operation, made once.
-type figure struct {
+// counterOp is a reusable add operation on one node counter, with its precomputed hash.
+type counterOp struct {
 	op   quipu.Op
 	hash uint64
 }
 
-func newFigure(node, name string) figure {
+func newCounterOp(node, name string) counterOp {
 	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: node + "/" + name}
-	return figure{op: op, hash: store.Hash(op.Tenant, op.Name)}
+	return counterOp{op: op, hash: store.Hash(op.Tenant, op.Name)}
 }
 
-func (f *figure) add(b *store.Batch, n int) {
-	f.op.Value = int64(n)
-	b.Add(&f.op, f.hash, true)
+func (c *counterOp) add(b *store.Batch, n int) {
+	c.op.Value = int64(n)
+	b.Add(&c.op, c.hash, true)
 }
 
-// account is a source with what its counter was told.
-type account struct {
+// sourceState tracks how much of a source's total has been added to its counter.
+type sourceState struct {
 	Source
-	figure
-	reported uint64 // of the source's count
-	telling  uint64 // reported, once the commit under way has ended
+	counterOp
+	flushedTotal uint64 // the total as of the last completed flush
+	pendingTotal uint64 // the total that the flush in flight brings the counter up to
 }
 
 var _ pool.Meter = (*Meter)(nil)
 
-// New returns a meter that is not running yet.
+// New returns a Meter. Call Start to begin flushing.
 func New(cfg Config) *Meter {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -132,20 +128,20 @@ func New(cfg Config) *Meter {
 	}
 	m := &Meter{
 		cfg:        cfg,
-		requests:   newFigure(cfg.Node, Requests),
-		operations: newFigure(cfg.Node, Operations),
-		committing: make(chan struct{}, 1),
+		requests:   newCounterOp(cfg.Node, Requests),
+		operations: newCounterOp(cfg.Node, Operations),
+		flushSem:   make(chan struct{}, 1),
 	}
-	m.sub.Requests, m.sub.Done = -1, m.ended
+	m.sub.Requests, m.sub.Done = -1, m.flushDone
 	sources := []Source{
 		{Name: Starts, Read: func() uint64 { return 1 }},
 		{Name: Requests, Read: m.otherRequests},
 	}
 	if cfg.Periodic {
-		sources = append(sources, Source{Name: Operations, Read: m.committed.Load})
+		sources = append(sources, Source{Name: Operations, Read: m.committedOps.Load})
 	}
 	for _, s := range append(sources, cfg.Sources...) {
-		m.sources = append(m.sources, account{Source: s, figure: newFigure(cfg.Node, s.Name)})
+		m.sources = append(m.sources, sourceState{Source: s, counterOp: newCounterOp(cfg.Node, s.Name)})
 	}
 	return m
 }
@@ -155,207 +151,207 @@ func (m *Meter) Append(b *store.Batch, requests, ops int) {
 	if ops > 0 && !m.cfg.Periodic {
 		m.requests.add(b, requests)
 		m.operations.add(b, ops)
-		m.rode.Add(uint64(requests))
+		m.piggybacked.Add(uint64(requests))
 	}
 }
 
-// Done implements pool.Meter. What an unknown batch holds is not told again: it
-// may have been applied.
+// Done implements pool.Meter. A batch with an unknown outcome is treated as applied, so that its
+// requests are never counted twice.
 func (m *Meter) Done(b *store.Batch, requests, ops int) {
 	switch {
 	case ops == 0:
 	case b.Code.Outcome() != quipu.NotApplied:
-		m.committed.Add(uint64(ops))
+		m.committedOps.Add(uint64(ops))
 	case !m.cfg.Periodic:
-		m.rode.Add(-uint64(requests))
+		m.piggybacked.Add(-uint64(requests))
 	}
 }
 
-// otherRequests counts the requests that rode in no batch: reads, and refused
-// ones. Those under way may be missing for a moment; none is counted that rides.
+// otherRequests returns the number of requests that were not piggybacked, that is, reads and rejected
+// writes. It may briefly undercount while writes are in flight, but it never overcounts.
 func (m *Meter) otherRequests() uint64 {
 	if m.cfg.TotalRequests == nil {
 		return 0
 	}
-	total := m.cfg.TotalRequests() // before what rode: that one grows first
-	if rode := m.rode.Load(); total > rode {
-		return total - rode
+	total := m.cfg.TotalRequests() // read first: a request is piggybacked before it enters the total
+	if piggybacked := m.piggybacked.Load(); total > piggybacked {
+		return total - piggybacked
 	}
 	return 0
 }
 
-// Start counts the start, and commits the sources through the pool from now on.
+// Start begins flushing the sources through p. The first flush increments Starts.
 func (m *Meter) Start(p *pool.Pool) {
 	m.pool = p
 	runner := m.cfg.Background
 	if runner == nil {
-		m.own = background.Goroutines()
-		runner = m.own
+		m.ownRunner = background.Goroutines()
+		runner = m.ownRunner
 	}
 	runner.Start("node counters", 0, m.step)
 }
 
-// Stop commits the sources once more, and returns when that has ended or ctx
-// has. Sources, and the pool, must live until then.
+// Stop flushes the sources one last time and waits until the flush completes or ctx is done. The
+// sources and the pool must remain usable until Stop returns.
 func (m *Meter) Stop(ctx context.Context) error {
 	m.stopping.Store(true)
-	err := m.commitLast(ctx)
-	if m.own != nil {
-		m.own.Close()
+	err := m.finalFlush(ctx)
+	if m.ownRunner != nil {
+		m.ownRunner.Close()
 	}
 	if err != nil {
-		return fmt.Errorf("the node's last figures were not committed: %w", err)
+		return fmt.Errorf("flush node counters: %w", err)
 	}
 	return nil
 }
 
-func (m *Meter) commitLast(ctx context.Context) error {
-	take := func() error {
+// finalFlush waits for any flush in flight, starts another, and waits for that too.
+func (m *Meter) finalFlush(ctx context.Context) error {
+	acquire := func() error {
 		select {
-		case m.committing <- struct{}{}:
+		case m.flushSem <- struct{}{}:
 			return nil
-		default: // also where ctx has ended already
+		default: // try without ctx first, so that a free semaphore wins over an expired ctx
 		}
 		select {
-		case m.committing <- struct{}{}:
+		case m.flushSem <- struct{}{}:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
-	if err := take(); err != nil {
+	if err := acquire(); err != nil {
 		return err
 	}
-	m.commit()
-	return take()
+	m.flush()
+	return acquire()
 }
 
-// step commits the sources if it is time to.
+// step starts a flush if one is due, and returns the delay until the next step.
 func (m *Meter) step() time.Duration {
 	if m.stopping.Load() {
 		return background.Never
 	}
 	select {
-	case m.committing <- struct{}{}:
+	case m.flushSem <- struct{}{}:
 	default:
-		return period // the last commit is still under way
+		return activePeriod // the previous flush is still in flight
 	}
-	if m.last.IsZero() || m.committed.Load() != m.lastOps || m.cfg.Now().Sub(m.last) >= idlePeriod {
-		m.commit()
+	if m.lastFlush.IsZero() || m.committedOps.Load() != m.lastFlushOps || m.cfg.Now().Sub(m.lastFlush) >= idlePeriod {
+		m.flush()
 	} else {
-		<-m.committing
+		<-m.flushSem
 	}
-	return period
+	return activePeriod
 }
 
-// commit hands to the pool what the sources have gained. The caller has taken
-// committing, which is given back when the commit has ended.
-func (m *Meter) commit() {
-	m.began, m.beganOps = m.cfg.Now(), m.committed.Load()
-	m.sub.Ops, m.told = m.sub.Ops[:0], m.told[:0]
+// flush submits each source's increase since the last flush. The caller must hold flushSem.
+func (m *Meter) flush() {
+	m.flushStart, m.flushStartOps = m.cfg.Now(), m.committedOps.Load()
+	m.sub.Ops, m.subSources = m.sub.Ops[:0], m.subSources[:0]
 	for i := range m.sources {
-		a := &m.sources[i]
-		a.telling = max(a.Read(), a.reported)
-		if gained := a.telling - a.reported; gained > 0 {
-			op := a.op
-			op.Value = int64(gained)
-			m.sub.Ops, m.told = append(m.sub.Ops, op), append(m.told, a)
+		source := &m.sources[i]
+		source.pendingTotal = max(source.Read(), source.flushedTotal)
+		if delta := source.pendingTotal - source.flushedTotal; delta > 0 {
+			op := source.op
+			op.Value = int64(delta)
+			m.sub.Ops, m.subSources = append(m.sub.Ops, op), append(m.subSources, source)
 		}
 	}
 	m.pool.Submit(&m.sub)
 }
 
-// ended is told the end of a commit. What was not applied goes with the next. An
-// unknown outcome is not told again: its batch goes on to its end, and counting
-// twice would be worse than losing a period.
-func (m *Meter) ended(s *pool.Submission) {
-	refused := quipu.CodeOK
-	for i, a := range m.told {
+// flushDone handles the results of a flush and releases flushSem. An increase that was not applied is
+// included in the next flush. An increase with an unknown outcome is not, because it may still be
+// applied, and counting twice is worse than losing one period.
+func (m *Meter) flushDone(s *pool.Submission) {
+	rejection := quipu.CodeOK
+	for i, source := range m.subSources {
 		if code := s.Results[i].Code; code.Outcome() == quipu.NotApplied {
-			refused = code
+			rejection = code
 			continue
 		}
-		a.reported = a.telling
+		source.flushedTotal = source.pendingTotal
 	}
-	if refused == quipu.CodeOK {
-		m.last, m.lastOps = m.began, m.beganOps
+	if rejection == quipu.CodeOK {
+		m.lastFlush, m.lastFlushOps = m.flushStart, m.flushStartOps
 	} else {
-		m.cfg.Logger.Debug("node counters were not committed; they go with the next", "code", refused.String())
+		m.cfg.Logger.Debug("node counter flush rejected; will retry", "code", rejection.String())
 	}
-	<-m.committing
+	<-m.flushSem
 }
 
-// Figure is one of the node's figures.
-type Figure struct {
+// Counter is the current value of a node counter.
+type Counter struct {
 	Name string
-	// Lifetime is the committed counter, SinceStart what this process counted.
+	// Lifetime is the committed total over all incarnations. SinceStart is this process's count.
 	Lifetime   int64
 	SinceStart uint64
 }
 
-// Reader is what Figures reads from.
+// Reader executes read operations for Meter.Counters.
 type Reader interface {
 	Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error
 }
 
-// Figures returns all figures of the node. Those whose counters can't be read are left
-// out, and the error names the first of them.
-func (m *Meter) Figures(ctx context.Context, r Reader) ([]Figure, error) {
-	requests := m.rode.Load()
+// Counters returns this node's counters. It omits any counter that cannot be read, and then also
+// returns an error that names the first such counter.
+func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
+	requests := m.piggybacked.Load()
 	if m.cfg.TotalRequests != nil {
 		requests = m.cfg.TotalRequests()
 	}
-	figures := []Figure{
+	counters := []Counter{
 		{Name: Requests, SinceStart: requests},
-		{Name: Operations, SinceStart: m.committed.Load()},
+		{Name: Operations, SinceStart: m.committedOps.Load()},
 		{Name: Starts, SinceStart: 1},
 	}
 	for _, s := range m.cfg.Sources {
-		figures = append(figures, Figure{Name: s.Name, SinceStart: s.Read()})
+		counters = append(counters, Counter{Name: s.Name, SinceStart: s.Read()})
 	}
-	ops := make([]quipu.Op, len(figures))
-	for i, f := range figures {
-		ops[i] = newFigure(m.cfg.Node, f.Name).op
+	ops := make([]quipu.Op, len(counters))
+	for i, c := range counters {
+		ops[i] = newCounterOp(m.cfg.Node, c.Name).op
 		ops[i].Kind = quipu.KindGet
 	}
 	results := make([]quipu.Result, len(ops))
 	if err := r.Read(ctx, ops, results); err != nil {
 		return nil, err
 	}
-	read, failed := figures[:0], error(nil)
-	for i, f := range figures {
+	readable, firstErr := counters[:0], error(nil)
+	for i, c := range counters {
 		if err := results[i].Err(); err == nil {
-			f.Lifetime = results[i].Value
-			read = append(read, f)
-		} else if failed == nil {
-			failed = fmt.Errorf("%s: %w", f.Name, err)
+			c.Lifetime = results[i].Value
+			readable = append(readable, c)
+		} else if firstErr == nil {
+			firstErr = fmt.Errorf("%s: %w", c.Name, err)
 		}
 	}
-	return read, failed
+	return readable, firstErr
 }
 
-// Lister is what Lifetime reads from: a store, or a pool.
+// Lister lists counters for Lifetime. Stores and pools implement it.
 type Lister interface {
 	List(ctx context.Context, req store.ListRequest) (store.ListPage, error)
 }
 
-// Lifetime returns the committed figures of any node, alive or dead, by name.
-// There are none if no node of that name ever ran.
+// Lifetime returns the committed counters of any node, alive or dead, keyed by name. The map is empty
+// if the node has never run.
 func Lifetime(ctx context.Context, l Lister, node string) (map[string]int64, error) {
-	figures := make(map[string]int64)
+	counters := make(map[string]int64)
 	req := store.ListRequest{
 		What: store.Names, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: quipu.KindCounter, Limit: limit.ListPage,
 	}
 	for {
 		page, err := l.List(ctx, req)
 		if err != nil {
-			return nil, fmt.Errorf("read the figures of node %s: %w", node, err)
+			return nil, fmt.Errorf("read counters of node %s: %w", node, err)
 		}
 		for _, e := range page.Entries {
-			figures[strings.TrimPrefix(e.Name, req.Prefix)] = e.Value
+			counters[strings.TrimPrefix(e.Name, req.Prefix)] = e.Value
 		}
 		if !page.More {
-			return figures, nil
+			return counters, nil
 		}
 		req.After = page.After
 	}

@@ -23,21 +23,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// node is a meter on a pool, with requests that are counted when they are
-// answered, as an edge does.
-type node struct {
+// testNode is a Meter attached to a pool. Like the API servers, it counts a request on completion.
+type testNode struct {
 	t        *testing.T
 	meter    *Meter
 	pool     *pool.Pool
 	requests atomic.Uint64
 }
 
-func start(t *testing.T, s store.Store, sources ...Source) *node {
-	return startWith(t, s, Config{Sources: sources})
+func startNode(t *testing.T, s store.Store, sources ...Source) *testNode {
+	return startNodeWithConfig(t, s, Config{Sources: sources})
 }
 
-func startWith(t *testing.T, s store.Store, cfg Config) *node {
-	n := &node{t: t}
+func startNodeWithConfig(t *testing.T, s store.Store, cfg Config) *testNode {
+	n := &testNode{t: t}
 	cfg.Node, cfg.TotalRequests = "n1", n.requests.Load
 	n.meter = New(cfg)
 	var err error
@@ -48,7 +47,7 @@ func startWith(t *testing.T, s store.Store, cfg Config) *node {
 	return n
 }
 
-func (n *node) stop() {
+func (n *testNode) stop() {
 	n.t.Helper()
 	if err := n.meter.Stop(context.Background()); err != nil {
 		n.t.Error(err)
@@ -56,121 +55,123 @@ func (n *node) stop() {
 	n.pool.Close()
 }
 
-func (n *node) add() quipu.Code {
+func (n *testNode) add() quipu.Code {
 	results := make([]quipu.Result, 1)
-	n.pool.Do(context.Background(), []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: 1}}, nil, results)
+	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "hits", Value: 1}
+	n.pool.Do(context.Background(), []quipu.Op{op}, nil, results)
 	n.requests.Add(1)
 	return results[0].Code
 }
 
-func want(t *testing.T, s store.Store, figures map[string]int64) {
+func checkCounters(t *testing.T, s store.Store, counters map[string]int64) {
 	t.Helper()
 	got, err := Lifetime(context.Background(), s, "n1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !maps.Equal(got, figures) {
-		t.Fatalf("the figures are %v, want %v", got, figures)
+	if !maps.Equal(got, counters) {
+		t.Fatalf("got node counters %v, want %v", got, counters)
 	}
 }
 
-// TestRestart: figures go on from where they were, and are read by name.
+// TestRestart checks that node counters accumulate across restarts and are separate for each node.
 func TestRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := memstore.New(memstore.Config{})
-		for life := int64(1); life <= 2; life++ {
-			began := time.Now()
-			n := start(t, s, Source{Name: "errors/http", Read: func() uint64 { return 3 }},
-				Source{Name: "uptime", Read: func() uint64 { return uint64(time.Since(began) / time.Second) }})
+		for starts := int64(1); starts <= 2; starts++ {
+			startTime := time.Now()
+			n := startNode(t, s, Source{Name: "errors/http", Read: func() uint64 { return 3 }},
+				Source{Name: "uptime", Read: func() uint64 { return uint64(time.Since(startTime) / time.Second) }})
 			n.add()
 			n.requests.Add(4) // reads
 			time.Sleep(5 * time.Second)
 			n.stop()
-			want(t, s, map[string]int64{Starts: life, Requests: 5 * life, Operations: life, "errors/http": 3 * life, "uptime": 5 * life})
+			checkCounters(t, s, map[string]int64{
+				Starts: starts, Requests: 5 * starts, Operations: starts, "errors/http": 3 * starts, "uptime": 5 * starts,
+			})
 		}
 		if got, err := Lifetime(context.Background(), s, "n"); err != nil || len(got) != 0 {
-			t.Fatalf("a node that never ran has %v, %v", got, err)
+			t.Fatalf("unknown node: got %v, %v; want no counters", got, err)
 		}
 	})
 }
 
-// eachWay runs a test with figures that ride in the batches they count, and with periodic
-// ones.
-func eachWay(t *testing.T, test func(t *testing.T, cfg Config)) {
-	for name, periodic := range map[string]bool{"riding": false, "periodic": true} {
+// forEachMode runs test with and without Config.Periodic.
+func forEachMode(t *testing.T, test func(t *testing.T, cfg Config)) {
+	for name, periodic := range map[string]bool{"piggybacked": false, "periodic": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { test(t, Config{Periodic: periodic}) })
 		})
 	}
 }
 
-// TestPeriodic: nothing of the node's own rides with what clients write.
+// TestPeriodic checks that Config.Periodic keeps node counters out of the clients' batches.
 func TestPeriodic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var own atomic.Int32
+		var nodeRecords atomic.Int32
 		s := memstore.New(memstore.Config{Fault: func(b *store.Batch) memstore.Fault {
 			for i := range b.Records {
 				if b.Records[i].Op.Tenant == quipu.NodeTenant {
-					own.Add(1)
+					nodeRecords.Add(1)
 				}
 			}
 			return memstore.NoFault
 		}})
-		n := startWith(t, s, Config{Periodic: true})
+		n := startNodeWithConfig(t, s, Config{Periodic: true})
 		defer n.stop()
 		synctest.Wait()
-		own.Store(0)
+		nodeRecords.Store(0)
 		for range 10 {
 			n.add()
 		}
-		if own.Load() > 0 {
-			t.Error("figures ride with others' operations")
+		if nodeRecords.Load() > 0 {
+			t.Errorf("got %d node counter records in client batches, want 0", nodeRecords.Load())
 		}
-		time.Sleep(2 * period)
-		want(t, s, map[string]int64{Starts: 1, Requests: 10, Operations: 10})
+		time.Sleep(2 * activePeriod)
+		checkCounters(t, s, map[string]int64{Starts: 1, Requests: 10, Operations: 10})
 	})
 }
 
-// TestIdleNodeRests: the sources are committed each second while clients write,
-// else each ten seconds, and not at all when nothing has changed.
-func TestIdleNodeRests(t *testing.T) {
+// TestFlushInterval checks that the sources are flushed within a second of a write, otherwise every
+// ten seconds, and never if they have not changed.
+func TestFlushInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var batches atomic.Int32
-		var stuck atomic.Bool
+		var frozen atomic.Bool
 		s := memstore.New(memstore.Config{Fault: func(*store.Batch) memstore.Fault { batches.Add(1); return memstore.NoFault }})
-		began := time.Now()
-		n := start(t, s, Source{Name: "uptime", Read: func() uint64 {
-			if stuck.Load() {
+		startTime := time.Now()
+		n := startNode(t, s, Source{Name: "uptime", Read: func() uint64 {
+			if frozen.Load() {
 				return 0
 			}
-			return uint64(time.Since(began))
+			return uint64(time.Since(startTime))
 		}})
 		defer n.stop()
-		during := func(d time.Duration, least, most int32) {
+		checkBatches := func(d time.Duration, minWant, maxWant int32) {
 			t.Helper()
 			synctest.Wait()
 			batches.Store(0)
 			time.Sleep(d)
 			synctest.Wait()
-			if got := batches.Load(); got < least || got > most {
-				t.Errorf("%d batches in %v, want %d to %d", got, d, least, most)
+			if got := batches.Load(); got < minWant || got > maxWant {
+				t.Errorf("got %d batches in %v, want %d to %d", got, d, minWant, maxWant)
 			}
 		}
-		during(100*time.Second, 9, 10)
+		checkBatches(100*time.Second, 9, 10)
 		n.add()
-		during(2*time.Second, 1, 1)
-		during(100*time.Second, 9, 10)
-		stuck.Store(true)
-		during(100*time.Second, 0, 0)
+		checkBatches(2*time.Second, 1, 1)
+		checkBatches(100*time.Second, 9, 10)
+		frozen.Store(true)
+		checkBatches(100*time.Second, 0, 0)
 	})
 }
 
-// TestExact: whatever the pool refuses or does not know, and however commits
-// fall between the requests, each request is counted once.
-func TestExact(t *testing.T) {
-	eachWay(t, func(t *testing.T, cfg Config) {
-		s := &faulty{Store: memstore.New(memstore.Config{})}
-		n := startWith(t, s, cfg)
+// TestRequestsCountedOnce checks that each request is counted exactly once despite rejections,
+// timeouts and concurrent flushes.
+func TestRequestsCountedOnce(t *testing.T) {
+	forEachMode(t, func(t *testing.T, cfg Config) {
+		s := &faultyStore{Store: memstore.New(memstore.Config{})}
+		n := startNodeWithConfig(t, s, cfg)
 		var clients sync.WaitGroup
 		var operations atomic.Int64
 		for range 20 {
@@ -185,45 +186,45 @@ func TestExact(t *testing.T) {
 				}
 			})
 		}
-		for range 10 { // never ahead of what was answered and what is under way
+		for range 10 { // the counter never exceeds the completed and in-flight requests
 			time.Sleep(time.Second)
 			got, err := Lifetime(context.Background(), s, "n1")
 			if err != nil {
 				t.Fatal(err)
 			}
-			if most := n.requests.Load() + 20; got[Requests] > int64(most) {
-				t.Fatalf("%d requests are counted, there were at most %d", got[Requests], most)
+			if maxWant := n.requests.Load() + 20; got[Requests] > int64(maxWant) {
+				t.Fatalf("got %d requests, want at most %d", got[Requests], maxWant)
 			}
 		}
 		clients.Wait()
 		s.healthy.Store(true)
-		time.Sleep(time.Minute) // the batches under way end
+		time.Sleep(time.Minute) // let the batches in flight complete
 		n.stop()
-		want(t, s, map[string]int64{Starts: 1, Requests: 20 * 200, Operations: operations.Load()})
+		checkCounters(t, s, map[string]int64{Starts: 1, Requests: 20 * 200, Operations: operations.Load()})
 	})
 }
 
-// TestUnknownRequestIsCountedOnce: a request whose caller was told unknown rides
-// in its batch still, and is not taken for one that rode in none.
+// TestUnknownRequestIsCountedOnce checks that a flush does not count a request again after it has
+// timed out while its batch is still in flight.
 func TestUnknownRequestIsCountedOnce(t *testing.T) {
-	eachWay(t, func(t *testing.T, cfg Config) {
-		s := &slow{memstore.New(memstore.Config{})}
-		n := startWith(t, s, cfg)
+	forEachMode(t, func(t *testing.T, cfg Config) {
+		s := &slowStore{memstore.New(memstore.Config{})}
+		n := startNodeWithConfig(t, s, cfg)
 		if code := n.add(); code != quipu.CodeUnknown {
-			t.Fatalf("the caller was told %v", code)
+			t.Fatalf("got %v, want %v", code, quipu.CodeUnknown)
 		}
-		time.Sleep(time.Minute) // the sources are committed, then the batch ends
+		time.Sleep(time.Minute) // the sources are flushed, and then the batch completes
 		n.stop()
-		want(t, s, map[string]int64{Starts: 1, Requests: 1, Operations: 1})
+		checkCounters(t, s, map[string]int64{Starts: 1, Requests: 1, Operations: 1})
 	})
 }
 
-// slow answers the batches of clients after half a minute.
-type slow struct{ store.Store }
+// slowStore delays the completion of client batches by 30 seconds.
+type slowStore struct{ store.Store }
 
-func (s *slow) MaxInFlight() int { return 4 }
+func (s *slowStore) MaxInFlight() int { return 4 }
 
-func (s *slow) Submit(b *store.Batch, done func(*store.Batch)) {
+func (s *slowStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	s.Store.Submit(b, func(b *store.Batch) {
 		if b.Records[0].Op.Tenant == quipu.NodeTenant {
 			done(b)
@@ -233,17 +234,16 @@ func (s *slow) Submit(b *store.Batch, done func(*store.Batch)) {
 	})
 }
 
-// faulty refuses some batches, and answers others after a while that is longer
-// than a caller waits at times.
-type faulty struct {
+// faultyStore rejects some batches and delays the rest, occasionally beyond the caller's deadline.
+type faultyStore struct {
 	store.Store
 	healthy atomic.Bool
 }
 
-func (f *faulty) MaxInFlight() int { return 4 }
+func (f *faultyStore) MaxInFlight() int { return 4 }
 
-func (f *faulty) Submit(b *store.Batch, done func(*store.Batch)) {
-	late := time.Duration(rand.IntN(50)) * time.Millisecond
+func (f *faultyStore) Submit(b *store.Batch, done func(*store.Batch)) {
+	delay := time.Duration(rand.IntN(50)) * time.Millisecond
 	if !f.healthy.Load() {
 		switch rand.IntN(100) {
 		case 0, 1, 2, 3, 4:
@@ -251,60 +251,62 @@ func (f *faulty) Submit(b *store.Batch, done func(*store.Batch)) {
 			done(b)
 			return
 		case 5:
-			late = 6 * time.Second
+			delay = 6 * time.Second
 		}
 	}
-	f.Store.Submit(b, func(b *store.Batch) { time.AfterFunc(late, func() { done(b) }) })
+	f.Store.Submit(b, func(b *store.Batch) { time.AfterFunc(delay, func() { done(b) }) })
 }
 
-// TestStopWithoutMajority: a node whose store does not answer stops in time.
+// TestStopWithoutMajority checks that Stop honors its context when the store does not respond.
 func TestStopWithoutMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var held []func()
-		s := &silent{Store: memstore.New(memstore.Config{}), hold: func(answer func()) { held = append(held, answer) }}
-		n := start(t, s)
+		var completions []func()
+		s := &stalledStore{Store: memstore.New(memstore.Config{}), hold: func(complete func()) {
+			completions = append(completions, complete)
+		}}
+		n := startNode(t, s)
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		if err := n.meter.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("the meter's stop answered %v", err)
+			t.Fatalf("Stop returned %v, want %v", err, context.DeadlineExceeded)
 		}
 		if err := n.pool.Shutdown(ctx); err == nil {
-			t.Fatal("the pool ended though a batch was under way")
+			t.Fatal("Shutdown succeeded with a batch in flight, want an error")
 		}
-		for _, answer := range held {
-			answer()
+		for _, complete := range completions {
+			complete()
 		}
-		want(t, s, map[string]int64{Starts: 1})
+		checkCounters(t, s, map[string]int64{Starts: 1})
 	})
 }
 
-// silent applies batches and answers when the test wants.
-type silent struct {
+// stalledStore applies each batch, but passes its completion callback to hold instead of calling it.
+type stalledStore struct {
 	store.Store
-	hold func(answer func())
+	hold func(complete func())
 }
 
-func (s *silent) Submit(b *store.Batch, done func(*store.Batch)) {
+func (s *stalledStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	s.Store.Submit(b, func(b *store.Batch) { s.hold(func() { done(b) }) })
 }
 
-// TestUnreadableFigure: a counter that can't be read is not told as 0.
-func TestUnreadableFigure(t *testing.T) {
+// TestUnreadableCounter checks that an unreadable counter is omitted rather than reported as 0.
+func TestUnreadableCounter(t *testing.T) {
 	m := New(Config{Node: "n1", Sources: []Source{{Name: "uptime", Read: func() uint64 { return 3 }}}})
-	figures, err := m.Figures(t.Context(), oneUnreadable{})
+	counters, err := m.Counters(t.Context(), partialReader{})
 	if !errors.Is(err, quipu.ErrOverflow) || !strings.Contains(err.Error(), Operations) {
-		t.Errorf("the error is %v", err)
+		t.Errorf("got error %v, want ErrOverflow for %s", err, Operations)
 	}
-	if want := []Figure{{Requests, 7, 0}, {Starts, 7, 1}, {"uptime", 7, 3}}; !slices.Equal(figures, want) {
-		t.Errorf("the figures are %v, want %v", figures, want)
+	if want := []Counter{{Requests, 7, 0}, {Starts, 7, 1}, {"uptime", 7, 3}}; !slices.Equal(counters, want) {
+		t.Errorf("got %v, want %v", counters, want)
 	}
 }
 
-// oneUnreadable reads 7 everywhere but from the operations.
-type oneUnreadable struct{}
+// partialReader fails to read the Operations counter and returns 7 for all others.
+type partialReader struct{}
 
-func (oneUnreadable) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
+func (partialReader) Read(_ context.Context, ops []quipu.Op, results []quipu.Result) error {
 	for i := range ops {
 		results[i].Value = 7
 		if ops[i].Name == "n1/"+Operations {

@@ -8,14 +8,15 @@ import (
 	"testing"
 )
 
-// TestStarting: a node that is starting says of each request that nothing was applied.
-func TestStarting(t *testing.T) {
+// TestStartupServer checks that a starting node is live but not ready, and that it rejects API
+// requests as not applied.
+func TestStartupServer(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := answerStarting(l)
+	s := serveStartup(l)
 	defer s.stop(l)
 	for path, want := range map[string]string{
 		"/livez":                                "ok\n",
@@ -29,7 +30,7 @@ func TestStarting(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		resp.Body.Close()
 		if err != nil || !strings.Contains(string(body), want) || (resp.StatusCode == http.StatusOK) != (path == "/livez") {
-			t.Errorf("%s: %s, %q, %v", path, resp.Status, body, err)
+			t.Errorf("GET %s: got %s, %q, %v; want a body containing %q", path, resp.Status, body, err, want)
 		}
 	}
 }

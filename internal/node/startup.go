@@ -12,18 +12,18 @@ import (
 	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
-// starting answers on the address of HTTP while the node recovers its folder or
-// waits to join a cluster: it lives, and is not ready. So a supervisor and a
-// balancer can tell a slow start from a node that hangs.
-type starting struct {
+// startupServer serves the HTTP port while the node recovers its data directory or waits to join a
+// cluster. It reports live but not ready, so that supervisors and load balancers can distinguish a
+// slow start from a hung node.
+type startupServer struct {
 	server http.Server
-	ended  chan struct{}
+	done   chan struct{}
 }
 
 var errStarting = &quipu.Error{Code: quipu.CodeNotReady, Message: "the node is starting"}
 
-func answerStarting(l net.Listener) *starting {
-	s := &starting{ended: make(chan struct{})}
+func serveStartup(l net.Listener) *startupServer {
+	s := &startupServer{done: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("ok\n")) })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
@@ -33,33 +33,33 @@ func answerStarting(l net.Listener) *starting {
 	s.server = http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Second}
 	s.server.SetKeepAlivesEnabled(false)
 	go func() {
-		defer close(s.ended)
-		s.server.Serve(lent{l})
+		defer close(s.done)
+		s.server.Serve(borrowedListener{l})
 	}()
 	return s
 }
 
-// stop ends the answers; the listener can be served by another server then.
-func (s *starting) stop(l net.Listener) {
+// stop shuts the server down and leaves l open for the API server.
+func (s *startupServer) stop(l net.Listener) {
 	if d, ok := l.(deadliner); ok {
-		d.SetDeadline(time.Now()) // ends Accept
+		d.SetDeadline(time.Now()) // interrupts Accept
 		defer d.SetDeadline(time.Time{})
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	s.server.Shutdown(ctx)
-	<-s.ended
+	<-s.done
 }
 
 type deadliner interface{ SetDeadline(time.Time) error }
 
-// lent is a listener that whoever serves it does not close.
-type lent struct{ net.Listener }
+// borrowedListener ignores Close, so that the underlying listener outlives the server.
+type borrowedListener struct{ net.Listener }
 
-func (lent) Close() error { return nil }
+func (borrowedListener) Close() error { return nil }
 
-// Accept tells the end of the time as the listener's: a server would go on, and say so.
-func (l lent) Accept() (net.Conn, error) {
+// Accept reports an expired deadline as net.ErrClosed. http.Server would log a timeout and retry.
+func (l borrowedListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err = net.ErrClosed

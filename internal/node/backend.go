@@ -1,0 +1,86 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/node/nodecounter"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// storeBackend extends store.Store with lifecycle, status and admin operations. It is implemented by
+// raftBackend for the embedded store and by tableBackend for Cassandra and Bigtable.
+type storeBackend interface {
+	store.Store
+	// Ready returns nil if the store can serve requests, and otherwise the reason it cannot.
+	Ready() error
+	// StepDown transfers leadership, if this node has it, in preparation for shutdown.
+	StepDown()
+	// Incarnation returns the ID of the node's current incarnation and its epoch, which increases with
+	// each incarnation. The epoch is 0 until the incarnation has started.
+	Life() (incarnation string, epoch uint64)
+	// Close closes the store. The caller must have stopped submitting batches.
+	Close() error
+
+	info() httpapi.About
+	collectors() []collector
+	nodes() []httpapi.Node
+	removeNode(ctx context.Context, name string) error
+	transferTo(ctx context.Context, name string) error
+	backup(ctx context.Context, w io.Writer) error
+	tenantMode(ctx context.Context, tenant string) (string, error)
+	setTenantMode(ctx context.Context, tenant, mode string) error
+}
+
+// openStore opens the configured store and sets n.store.
+func (n *Node) openStore(ctx context.Context) error {
+	if n.cfg.Database != nil {
+		return n.openTableStore(ctx)
+	}
+	return n.openRaftStore(ctx)
+}
+
+// reject returns an httpapi.ErrRejected for an admin action.
+func reject(action, reason string) error {
+	return fmt.Errorf("%w: %s: %s", httpapi.ErrRefused, action, reason)
+}
+
+// Nodes returns the cluster's nodes with their lease states. It and the methods below implement
+// httpapi.Cluster and httpapi.Tenants.
+func (n *Node) Nodes() []httpapi.Node {
+	nodes := n.store.nodes()
+	for i := range nodes {
+		nodes[i].Lease = n.leases.state(nodes[i].Name)
+	}
+	return nodes
+}
+
+// NodeCounters reads the counters of any node, alive or dead.
+func (n *Node) NodeCounters(ctx context.Context, reader store.Reader, name string) (map[string]int64, error) {
+	return nodecounter.Lifetime(ctx, reader, name)
+}
+
+// RemoveNode permanently removes a node from the cluster.
+func (n *Node) RemoveNode(ctx context.Context, name string) error {
+	return n.store.removeNode(ctx, name)
+}
+
+// TransferTo transfers leadership to the named node.
+func (n *Node) TransferTo(ctx context.Context, name string) error {
+	return n.store.transferTo(ctx, name)
+}
+
+// Backup writes a backup to w that includes every write acknowledged before the call.
+func (n *Node) Backup(ctx context.Context, w io.Writer) error { return n.store.backup(ctx, w) }
+
+// TenantMode returns a tenant's storage mode, "strict" or "spread".
+func (n *Node) TenantMode(ctx context.Context, tenant string) (string, error) {
+	return n.store.tenantMode(ctx, tenant)
+}
+
+// SetTenantMode sets a tenant's storage mode.
+func (n *Node) SetTenantMode(ctx context.Context, tenant, mode string) error {
+	return n.store.setTenantMode(ctx, tenant, mode)
+}

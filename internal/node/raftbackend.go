@@ -1,0 +1,76 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+)
+
+// raftBackend adapts the embedded store to storeBackend.
+type raftBackend struct {
+	*raftstore.Store
+	dir   string
+	peers *peer.Transport // nil for a single node
+}
+
+func (r *raftBackend) info() httpapi.About {
+	s := r.Stats()
+	return httpapi.About{
+		Store: "raft", Cluster: s.Cluster, Incarnation: s.Incarnation, DataDir: r.dir, WriteMethod: s.WriteMethod,
+		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano),
+	}
+}
+
+func (r *raftBackend) collectors() []collector {
+	return []collector{storageCollector(r.Store), membershipCollector(r.Store), peerCollector(r.Store, r.peers)}
+}
+
+func (r *raftBackend) nodes() []httpapi.Node {
+	members := r.Members()
+	nodes := make([]httpapi.Node, len(members))
+	for i, m := range members {
+		nodes[i] = httpapi.Node{
+			Name: m.Name, ID: m.ID, Role: m.Role, State: m.State, Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
+			Incarnation: m.Incarnation, Applied: m.Applied, Lag: m.Lag, LastSeenMs: m.LastSeenMs, Version: m.Version,
+		}
+	}
+	return nodes
+}
+
+func (r *raftBackend) removeNode(ctx context.Context, name string) error {
+	return translateRejection(r.Remove(ctx, name))
+}
+
+func (r *raftBackend) transferTo(ctx context.Context, name string) error {
+	return translateRejection(r.Lead(ctx, name))
+}
+
+func (r *raftBackend) backup(ctx context.Context, w io.Writer) error { return r.Backup(ctx, w) }
+
+// tenantMode always returns "strict", because the Raft log totally orders all operations.
+func (r *raftBackend) tenantMode(context.Context, string) (string, error) { return "strict", nil }
+
+func (r *raftBackend) setTenantMode(_ context.Context, _, mode string) error {
+	if mode != "strict" {
+		return reject("set tenant mode "+mode, "the embedded store supports only strict mode")
+	}
+	return nil
+}
+
+// translateRejection converts raftstore.ErrRejected to httpapi.ErrRejected.
+func translateRejection(err error) error {
+	if errors.Is(err, raftstore.ErrRefused) {
+		return rejectedError{err}
+	}
+	return err
+}
+
+// rejectedError makes an error match httpapi.ErrRejected without changing its message.
+type rejectedError struct{ error }
+
+func (rejectedError) Is(target error) bool { return target == httpapi.ErrRefused }

@@ -1,0 +1,19 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+)
+
+// TestTranslateRejection checks that a store's rejection matches httpapi.ErrRejected and keeps its
+// message.
+func TestTranslateRejection(t *testing.T) {
+	cause := fmt.Errorf("%w: it is the only voter", raftstore.ErrRefused)
+	if err := translateRejection(cause); !errors.Is(err, httpapi.ErrRefused) || err.Error() != cause.Error() {
+		t.Errorf("got %q, want an httpapi.ErrRejected with message %q", err, cause)
+	}
+}

@@ -1,0 +1,87 @@
+package node
+
+import (
+	"context"
+	"time"
+
+	"github.com/quipudb/quipu/internal/api/dashboard"
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
+	"github.com/quipudb/quipu/internal/node/nodecounter"
+)
+
+func (n *Node) respConfig() respapi.Config {
+	return respapi.Config{
+		Backend: n.pool, Portable: n.cfg.PortableRESP, Flush: n.cfg.Flush, Separate: n.cfg.Database != nil,
+		Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
+	}
+}
+
+func (n *Node) httpConfig() httpapi.Config {
+	return httpapi.Config{
+		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
+		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(),
+		Deadline: n.cfg.Deadline, Window: n.cfg.Window, Logger: n.logger,
+	}
+}
+
+// totalRequests returns the number of HTTP requests and RESP commands served since startup.
+func (n *Node) totalRequests() uint64 {
+	return n.http.Stats().Requests + n.resp.Stats().Commands
+}
+
+// counterSources returns the statistics that are persisted as node counters.
+func (n *Node) counterSources() []nodecounter.Source {
+	return []nodecounter.Source{
+		{Name: "request_microseconds", Read: func() uint64 { return n.http.Stats().Microseconds }},
+		{Name: "errors/http_client", Read: func() uint64 { return n.http.Stats().ClientErrors }},
+		{Name: "errors/http_server", Read: func() uint64 { return n.http.Stats().ServerErrors }},
+		{Name: "errors/resp", Read: func() uint64 { return n.resp.Stats().Errors }},
+		{Name: "bytes_in", Read: func() uint64 { return n.http.Stats().BytesIn + n.resp.Stats().BytesIn }},
+		{Name: "bytes_out", Read: func() uint64 { return n.http.Stats().BytesOut + n.resp.Stats().BytesOut }},
+		{Name: "replays", Read: func() uint64 { return n.pool.Stats().Replayed }},
+		{Name: "rejected", Read: func() uint64 { return n.pool.Stats().Refused }},
+		{Name: "cpu_microseconds", Read: cpuMicroseconds},
+		{Name: "uptime_seconds", Read: func() uint64 { return uint64(time.Since(n.startTime) / time.Second) }},
+	}
+}
+
+// status builds the response to GET /v1/status.
+func (n *Node) status(ctx context.Context) (httpapi.NodeStatus, error) {
+	reader, _ := n.pool.Stale() // a stale read works even if the node is partitioned
+	counters, err := n.meter.Counters(ctx, reader)
+	ps := n.pool.Stats()
+	s := httpapi.NodeStatus{
+		Node: n.cfg.NodeName, Version: n.cfg.Version, About: n.store.info(), Ready: true,
+		HTTP: n.HTTPAddr(), RESP: n.RESPAddr(), Operations: ps.Ops, Queued: ps.QueuedOps,
+		Figures: make([]httpapi.Figure, len(counters)),
+	}
+	for i, c := range counters {
+		s.Figures[i] = httpapi.Figure(c)
+	}
+	if err != nil {
+		s.Reason = "cannot read node counters: " + err.Error()
+	}
+	if err := n.Ready(); err != nil {
+		s.Ready, s.Reason = false, err.Error()
+	}
+	return s, nil
+}
+
+// serverCollector reports the statistics of the HTTP and RESP servers.
+func (n *Node) serverCollector() collector {
+	return func(emit emitFunc) {
+		h, r := n.http.Stats(), n.resp.Stats()
+		emit("quipu_http_requests_total", "HTTP requests.", counter, float64(h.Requests))
+		emit("quipu_http_client_errors_total", "HTTP responses with status 4xx.", counter, float64(h.ClientErrors))
+		emit("quipu_http_server_errors_total", "HTTP responses with status 5xx.", counter, float64(h.ServerErrors))
+		emit("quipu_http_received_bytes_total", "Bytes of HTTP bodies received.", counter, float64(h.BytesIn))
+		emit("quipu_http_sent_bytes_total", "Bytes of HTTP bodies sent.", counter, float64(h.BytesOut))
+		emit("quipu_resp_commands_total", "Redis protocol commands.", counter, float64(r.Commands))
+		emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
+		emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
+		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Refused))
+		emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
+		emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
+	}
+}

@@ -1,0 +1,124 @@
+package supervisor
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/internal/lease"
+)
+
+// suspicionPolicy determines how to treat a suspected node, that is, one that has lost its lease.
+type suspicionPolicy struct {
+	suspectedDetail, aliveDetail string // details of EventSuspected and EventAlive
+	// maxFailures is the number of consecutive failed health checks at which the node is killed.
+	maxFailures int
+}
+
+var (
+	membershipPolicy = suspicionPolicy{
+		suspectedDetail: "the other nodes consider it dead; it will be killed if a health check also fails",
+		aliveDetail:     "the other nodes can reach it again",
+		maxFailures:     1,
+	}
+	// An outage of etcd or ZooKeeper can expire all leases at once, so a single slow health check
+	// must not be enough to kill a node.
+	leaseServicePolicy = suspicionPolicy{
+		suspectedDetail: "lease lost; the node will be killed if health checks also fail",
+		aliveDetail:     "lease reacquired",
+		maxFailures:     2,
+	}
+)
+
+func (s *Supervisor) suspicionPolicy() *suspicionPolicy {
+	if s.cfg.Detection.External() {
+		return &leaseServicePolicy
+	}
+	return &membershipPolicy
+}
+
+// onLeaseChange handles a notification from the failure detector. A lost lease alone never kills a
+// node. It only lowers the number of failed health checks that do.
+func (s *Supervisor) onLeaseChange(change lease.Change) {
+	i := slices.IndexFunc(s.children, func(c *child) bool { return c.isNode && c.Name == change.Node })
+	if i < 0 {
+		return // the node is not one of our children
+	}
+	c := s.children[i]
+	if !change.Held {
+		c.leaseState.CompareAndSwap(leaseHeld, leaseLost)
+		return
+	}
+	if c.leaseState.Swap(leaseHeld) == leaseSuspected {
+		c.record(EventAlive, s.suspicionPolicy().aliveDetail, nil)
+	}
+	s.journal.updateStatus(func(status *Status) { status.Of(c.Name).Incarnation = change.Incarnation })
+}
+
+// reportLostLeases records EventSuspected for each lease lost since the previous poll. Reporting is
+// deferred to avoid false alarms: a restarted node loses its old lease and gains a new one within the
+// same poll.
+func (s *Supervisor) reportLostLeases() {
+	for _, c := range s.children {
+		if c.ready.Load() && c.leaseState.CompareAndSwap(leaseLost, leaseSuspected) {
+			c.record(EventSuspected, s.suspicionPolicy().suspectedDetail, nil)
+		}
+	}
+}
+
+// watchLeases watches the leases in etcd or ZooKeeper until ctx is done.
+func (s *Supervisor) watchLeases(ctx context.Context) {
+	cluster, err := s.waitForClusterID(ctx)
+	if err != nil {
+		return // ctx is done
+	}
+	service, err := s.cfg.Detection.Open(cluster, s.cfg.Logger)
+	if err != nil {
+		s.journal.record(Event{What: EventLeaseError, Why: err.Error()}, nil)
+		return
+	}
+	defer service.Close()
+	service.Watch(ctx, s.onLeaseChange)
+}
+
+// waitForClusterID polls the nodes until one of them returns the cluster ID or ctx is done.
+func (s *Supervisor) waitForClusterID(ctx context.Context) (string, error) {
+	client := newHTTPClient(s.cfg.Timing.HealthPeriod)
+	defer client.CloseIdleConnections()
+	for {
+		for _, n := range s.cfg.Nodes {
+			if id, err := fetchClusterID(ctx, client, n.HTTP); err == nil {
+				return id, nil
+			}
+		}
+		select {
+		case <-time.After(s.cfg.Timing.HealthPeriod):
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
+	}
+}
+
+func fetchClusterID(ctx context.Context, client *http.Client, addr string) (string, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/status", nil)
+	if err != nil {
+		return "", err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return "", err
+	}
+	defer resp.Body.Close()
+	var status struct{ Cluster string }
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxStatusBytes)).Decode(&status); err != nil {
+		return "", err
+	}
+	if status.Cluster == "" {
+		return "", errors.New(resp.Status)
+	}
+	return status.Cluster, nil
+}
