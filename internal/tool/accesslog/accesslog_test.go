@@ -2,9 +2,11 @@ package accesslog
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
@@ -21,8 +23,10 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
+// TestParse checks valid and malformed lines in each format.
 func TestParse(t *testing.T) {
 	auto := Parser{Format: FormatAuto, Fields: DefaultFields}
 	nested := Parser{Format: FormatJSON, Fields: Fields{Status: "code", Path: "request.uri", Bytes: "size", Client: "request.ip"}}
@@ -32,7 +36,8 @@ func TestParse(t *testing.T) {
 		want   Request
 		ok     bool
 	}{
-		{auto, `1.2.3.4 - - [17/May/2015:10:05:03 +0000] "GET /a/b?x=1 HTTP/1.1" 200 203 "-" "agent"`, Request{"1.2.3.4", "/a/b", 200, 203}, true},
+		{auto, `1.2.3.4 - - [17/May/2015:10:05:03 +0000] "GET /a/b?x=1 HTTP/1.1" 200 203 "-" "agent"`,
+			Request{"1.2.3.4", "/a/b", 200, 203}, true},
 		{auto, `1.2.3.4 - - [t] "GET / HTTP/1.1" 304 -`, Request{"1.2.3.4", "/", 304, 0}, true},
 		{auto, "::1 - a user [t] \"GET / HTTP/1.1\" 304 -\r", Request{"::1", "/", 304, 0}, true},
 		{auto, `h - - [t] "GET /with space HTTP/1.0" 400 1`, Request{"h", "/with space", 400, 1}, true},
@@ -62,21 +67,24 @@ func TestParse(t *testing.T) {
 	} {
 		got, ok := row.parser.Parse([]byte(row.line))
 		if ok != row.ok || ok && got != row.want {
-			t.Errorf("%s: %+v, %v; want %+v, %v", row.line, got, ok, row.want, row.ok)
+			t.Errorf("Parse(%q) = %+v, %v; want %+v, %v", row.line, got, ok, row.want, row.ok)
 		}
 	}
 }
 
+// TestPathName checks the mapping from request paths to counter names.
 func TestPathName(t *testing.T) {
 	for path, want := range map[string]string{
-		"/a/b": "path/a/b", "/": "path/", "*": "path/*", "//a": "path//a", "": pathOther, "/\n": pathOther, "/" + strings.Repeat("a", 508): pathOther,
+		"/a/b": "path/a/b", "/": "path/", "*": "path/*", "//a": "path//a",
+		"": pathOther, "/\n": pathOther, "/" + strings.Repeat("a", 508): pathOther,
 	} {
 		if got := pathName(path); got != want {
-			t.Errorf("%q is counted as %q, want %q", path, got, want)
+			t.Errorf("pathName(%q) = %q, want %q", path, got, want)
 		}
 	}
 }
 
+// FuzzParse checks that Parse never panics or returns an invalid Request.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(`1.2.3.4 - - [t] "GET /a/b?x=1 HTTP/1.1" 200 203 "-" "agent"`))
 	f.Add([]byte(`{"status":200,"path":"/p?q","bytes":"12","client":"c"}`))
@@ -84,19 +92,19 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line []byte) {
 		r, ok := p.Parse(line)
 		if ok && (r.Status < 100 || r.Status > 599 || r.Bytes < 0 || strings.ContainsAny(r.Path, "?#")) {
-			t.Fatalf("%+v", r)
+			t.Fatalf("got invalid request %+v", r)
 		}
 	})
 }
 
-// lossy serves the HTTP edge over the plain store, and fails requests in both
-// forms, as often as rate says.
-func lossy(t *testing.T, rate float64) string {
+// startServer serves the HTTP API from an in-memory store and returns its URL. It fails the fraction
+// lossRate of all calls: half by dropping the request, and half by dropping the response.
+func startServer(t *testing.T, lossRate float64) string {
 	t.Helper()
-	return lossyOver(t, rate, memstore.New(memstore.Config{}))
+	return startServerWithStore(t, lossRate, memstore.New(memstore.Config{}))
 }
 
-func lossyOver(t *testing.T, rate float64, s store.Store) string {
+func startServerWithStore(t *testing.T, lossRate float64, s store.Store) string {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: s})
 	if err != nil {
@@ -109,9 +117,9 @@ func lossyOver(t *testing.T, rate float64, s store.Store) string {
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch x := rand.Float64(); {
-		case x < rate/2:
+		case x < lossRate/2:
 			panic(http.ErrAbortHandler)
-		case x < rate:
+		case x < lossRate:
 			api.Handler().ServeHTTP(httptest.NewRecorder(), r)
 			panic(http.ErrAbortHandler)
 		}
@@ -121,7 +129,7 @@ func lossyOver(t *testing.T, rate float64, s store.Store) string {
 	return server.URL
 }
 
-func config(t *testing.T, url string) Config {
+func newConfig(t *testing.T, url string) Config {
 	t.Helper()
 	c, err := client.New(client.Config{Servers: []string{url}, NoIDs: true})
 	if err != nil {
@@ -131,9 +139,9 @@ func config(t *testing.T, url string) Config {
 	return Config{Client: c, Parser: Parser{Format: FormatAuto, Fields: DefaultFields}}
 }
 
-// generate writes n lines of which every 50th does not parse, and returns what
-// is to be counted.
-func generate(n int, seed uint64) (log []byte, want map[string]int64, clients int64) {
+// generateLog returns a log of n lines, of which every 50th is malformed, along with the expected
+// counter values and number of distinct clients.
+func generateLog(n int, seed uint64) (log []byte, want map[string]int64, clients int64) {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	var b bytes.Buffer
 	want = make(map[string]int64)
@@ -142,7 +150,7 @@ func generate(n int, seed uint64) (log []byte, want map[string]int64, clients in
 		want["lines"]++
 		if i%50 == 49 {
 			want["lines/unparsed"]++
-			fmt.Fprintf(&b, "no request %d\n", i)
+			fmt.Fprintf(&b, "malformed %d\n", i)
 			continue
 		}
 		client, status, size := fmt.Sprintf("10.0.0.%d", rng.IntN(200)), []int{200, 304, 404, 500}[rng.IntN(4)], rng.Int64N(1000)
@@ -159,8 +167,8 @@ func generate(n int, seed uint64) (log []byte, want map[string]int64, clients in
 	return b.Bytes(), want, int64(len(seen))
 }
 
-// check compares what is counted with what the log holds.
-func check(t *testing.T, cfg Config, want map[string]int64, clients int64) {
+// checkCounters compares the server's counters and client set with the expected values.
+func checkCounters(t *testing.T, cfg Config, want map[string]int64, clients int64) {
 	t.Helper()
 	ctx := context.Background()
 	for name, n := range want {
@@ -168,7 +176,7 @@ func check(t *testing.T, cfg Config, want map[string]int64, clients int64) {
 			continue
 		}
 		if got, err := cfg.Client.Get(ctx, name); err != nil || got != n {
-			t.Errorf("%s: counted %d, want %d, %v", name, got, n, err)
+			t.Errorf("%s: got %d, %v; want %d", name, got, err, n)
 		}
 	}
 	var paths int64
@@ -179,24 +187,29 @@ func check(t *testing.T, cfg Config, want map[string]int64, clients int64) {
 		paths += c.Value
 	}
 	if paths != want["requests"] {
-		t.Errorf("the paths sum to %d, requests are %d", paths, want["requests"])
+		t.Errorf("path counters sum to %d, want %d", paths, want["requests"])
 	}
 	if n, err := cfg.Client.Count(ctx, setClients); err != nil || n != clients {
-		t.Errorf("clients: %d, want %d, %v", n, clients, err)
+		t.Errorf("distinct clients: got %d, %v; want %d", n, err, clients)
 	}
 }
 
-// TestImportersAtOnce: three importers of one log, each stopped and begun anew
-// many times, over a network that loses requests and answers.
-func TestImportersAtOnce(t *testing.T) {
-	log, want, clients := generate(30_000, 1)
-	cfg := config(t, lossy(t, 0.3))
+// TestConcurrentImporters checks that each line is counted once when three importers of one log are
+// repeatedly canceled and restarted on a lossy network.
+func TestConcurrentImporters(t *testing.T) {
+	lines := 30_000
+	if testing.Short() {
+		lines = 5_000
+	}
+	log, want, clients := generateLog(lines, 1)
+	cfg := newConfig(t, startServer(t, 0.3))
 	cfg.MaxPaths = 100
 	var wg sync.WaitGroup
 	for range 3 {
 		wg.Go(func() {
-			for longest := 5 * time.Millisecond; ; longest += 5 * time.Millisecond { // until a slow machine gets through, too
-				ctx, cancel := context.WithTimeout(context.Background(), rand.N(longest))
+			// The timeout grows, so that the import also finishes on a slow machine.
+			for maxTimeout := 5 * time.Millisecond; ; maxTimeout += 5 * time.Millisecond {
+				ctx, cancel := context.WithTimeout(context.Background(), rand.N(maxTimeout))
 				im := NewFile(cfg, bytes.NewReader(log))
 				err := im.Run(ctx)
 				cancel()
@@ -211,19 +224,20 @@ func TestImportersAtOnce(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	check(t, cfg, want, clients)
+	checkCounters(t, cfg, want, clients)
 	im := NewFile(cfg, bytes.NewReader(log))
 	if err := im.Run(context.Background()); err != nil || im.Total() != (Totals{}) || im.Offset() != int64(len(log)) {
-		t.Fatalf("again: %+v, %d, %v", im.Total(), im.Offset(), err)
+		t.Fatalf("reimport: got %+v, offset %d, %v; want no lines and offset %d", im.Total(), im.Offset(), err, len(log))
 	}
 }
 
+// TestStream checks that importing a stream again skips the lines that were already counted.
 func TestStream(t *testing.T) {
-	log, want, clients := generate(60_000, 2)
-	cfg := config(t, lossy(t, 0.2))
+	log, want, clients := generateLog(60_000, 2)
+	cfg := newConfig(t, startServer(t, 0.2))
 	cfg.Source = "web"
-	for _, part := range []int{len(log) / 3, len(log), len(log)} {
-		im, err := NewStream(cfg, bytes.NewReader(log[:part]))
+	for _, size := range []int{len(log) / 3, len(log), len(log)} {
+		im, err := NewStream(cfg, bytes.NewReader(log[:size]))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -231,20 +245,25 @@ func TestStream(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	check(t, cfg, want, clients)
+	checkCounters(t, cfg, want, clients)
 }
 
-func TestOtherLog(t *testing.T) {
-	log, _, _ := generate(1000, 3)
-	cfg := config(t, lossy(t, 0))
+// TestSourceMismatch checks that a truncated or modified log is rejected, and an extended log accepted.
+func TestSourceMismatch(t *testing.T) {
+	log, _, _ := generateLog(1000, 3)
+	cfg := newConfig(t, startServer(t, 0))
 	if err := NewFile(cfg, bytes.NewReader(log)).Run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	changed := bytes.Clone(log)
 	changed[len(changed)-10]++
-	for name, other := range map[string][]byte{"shorter": log[:len(log)/2], "changed": changed, "no line's end": append(log[:len(log)-1:len(log)-1], "xx\n"...)} {
+	for name, other := range map[string][]byte{
+		"truncated":          log[:len(log)/2],
+		"last line modified": changed,
+		"last line extended": append(log[:len(log)-1:len(log)-1], "xx\n"...),
+	} {
 		if err := NewFile(cfg, bytes.NewReader(other)).Run(context.Background()); !errors.Is(err, ErrOtherLog) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSourceMismatch", name, err)
 		}
 	}
 	if err := NewFile(cfg, bytes.NewReader(append(log[:len(log):len(log)], "more\n"...))).Run(context.Background()); err != nil {
@@ -252,8 +271,10 @@ func TestOtherLog(t *testing.T) {
 	}
 }
 
+// TestLastAndLongLines checks that an oversized line counts as one line, and that an unterminated
+// line is counted only with Config.LastLine, after which it must not grow.
 func TestLastAndLongLines(t *testing.T) {
-	cfg := config(t, lossy(t, 0))
+	cfg := newConfig(t, startServer(t, 0))
 	run := func(cfg Config, log string) Totals {
 		t.Helper()
 		im := NewFile(cfg, strings.NewReader(log))
@@ -262,33 +283,33 @@ func TestLastAndLongLines(t *testing.T) {
 		}
 		return im.Total()
 	}
-	log := "first\n" + strings.Repeat("x", 2*batchBytes+17) + "\nthird\nlast"
+	log := "first\n" + strings.Repeat("x", 2*maxBatchBytes+17) + "\nthird\nlast"
 	if got := run(cfg, log); got.Lines != 3 {
-		t.Fatalf("%+v", got)
+		t.Fatalf("without LastLine: got %d lines, want 3", got.Lines)
 	}
 	cfg.LastLine = true
 	if got := run(cfg, log); got.Lines != 1 {
-		t.Fatalf("%+v", got)
+		t.Fatalf("with LastLine: got %d lines, want 1", got.Lines)
 	}
 	if got := run(cfg, log); got.Lines != 0 {
-		t.Fatalf("%+v", got)
+		t.Fatalf("reimport: got %d lines, want 0", got.Lines)
 	}
 	cfg.LastLine = false
 	if err := NewFile(cfg, strings.NewReader(log+"er\n")).Run(context.Background()); !errors.Is(err, ErrOtherLog) {
-		t.Fatal(err)
+		t.Fatalf("extended last line: got %v, want ErrSourceMismatch", err)
 	}
 	if got := run(cfg, "the first line is not complete"); got.Lines != 0 {
-		t.Fatalf("%+v", got)
+		t.Fatalf("unterminated first line: got %d lines, want 0", got.Lines)
 	}
 }
 
-// TestFollow: a log that grows, is rotated by rename and begun anew in place.
+// TestFollow checks that Follow handles appends, rotation by rename, and truncation.
 func TestFollow(t *testing.T) {
-	cfg := config(t, lossy(t, 0.1))
+	cfg := newConfig(t, startServer(t, 0.1))
 	path := filepath.Join(t.TempDir(), "log")
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error)
-	go func() { ended <- Follow(ctx, cfg, path, slog.New(slog.DiscardHandler)) }()
+	followErr := make(chan error)
+	go func() { followErr <- Follow(ctx, cfg, path, slog.New(slog.DiscardHandler)) }()
 	want := int64(0)
 	write := func(flags, n int) {
 		t.Helper()
@@ -301,15 +322,13 @@ func TestFollow(t *testing.T) {
 			fmt.Fprintf(f, "h - - [%d] \"GET / HTTP/1.1\" 200 1\n", want)
 		}
 		f.Close()
-		for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		poll.Until(t, fmt.Sprintf("%d requests to be counted", want), func() bool {
 			got, err := cfg.Client.Get(ctx, nameRequests)
-			if err != nil || got > want || time.Now().After(deadline) {
-				t.Fatalf("counted %d of %d, %v", got, want, err)
+			if err != nil || got > want {
+				t.Fatalf("got %d requests, %v; want %d", got, err, want)
 			}
-			if got == want {
-				return
-			}
-		}
+			return got == want
+		})
 	}
 	write(os.O_APPEND, 5)
 	write(os.O_APPEND, 7)
@@ -320,100 +339,105 @@ func TestFollow(t *testing.T) {
 	write(os.O_TRUNC, 100)
 	write(os.O_APPEND, 1)
 	cancel()
-	if err := <-ended; err != nil {
+	if err := <-followErr; err != nil {
 		t.Fatal(err)
 	}
 }
 
-// swapped is a log that another one takes the place of after some reads.
-type swapped struct {
-	old, anew []byte
-	reads     int // of the old one
+// rewrittenLog is a log whose content is replaced after a number of reads.
+type rewrittenLog struct {
+	oldLog, newLog []byte
+	readsLeft      int // reads that still see oldLog
 }
 
-func (s *swapped) ReadAt(p []byte, offset int64) (int, error) {
-	s.reads--
-	log := s.old
-	if s.reads < 0 {
-		log = s.anew
+func (s *rewrittenLog) ReadAt(p []byte, offset int64) (int, error) {
+	s.readsLeft--
+	log := s.oldLog
+	if s.readsLeft < 0 {
+		log = s.newLog
 	}
 	return bytes.NewReader(log).ReadAt(p, offset)
 }
 
-// TestBegunAnew: whenever a log is emptied and written anew, all lines of the new one
-// are counted once.
-func TestBegunAnew(t *testing.T) {
+// TestTruncatedBetweenReads checks that every line of a truncated and rewritten log is counted once,
+// no matter between which two reads the truncation happens.
+func TestTruncatedBetweenReads(t *testing.T) {
 	lines := func(from, to int) (log []byte) {
 		for i := from; i < to; i++ {
 			log = fmt.Appendf(log, "h - - [%03d] \"GET / HTTP/1.1\" 200 1\n", i)
 		}
 		return log
 	}
-	old, anew := lines(0, 5), lines(100, 120)
+	oldLog, newLog := lines(0, 5), lines(100, 120)
 	for reads := 0; ; reads++ {
-		cfg := config(t, lossy(t, 0))
-		log := &swapped{old: old[:len(old)*3/5], anew: anew, reads: 1 << 30}
+		cfg := newConfig(t, startServer(t, 0))
+		log := &rewrittenLog{oldLog: oldLog[:len(oldLog)*3/5], newLog: newLog, readsLeft: 1 << 30}
 		im := NewFile(cfg, log)
 		if err := im.Run(t.Context()); err != nil || im.Total().Lines != 3 {
-			t.Fatal(im.Total(), err)
+			t.Fatalf("got %d lines, %v; want 3", im.Total().Lines, err)
 		}
-		log.old, log.reads = old, reads
+		log.oldLog, log.readsLeft = oldLog, reads
 		err := im.Run(t.Context())
-		if err != nil && !(errors.Is(err, ErrOtherLog) && im.begunAnew()) {
+		if err != nil && !(errors.Is(err, ErrOtherLog) && im.wasTruncated()) {
 			t.Fatal(err)
 		}
-		before := im.Total().Lines
-		if err := NewFile(cfg, bytes.NewReader(anew)).Run(t.Context()); err != nil {
+		oldLines := im.Total().Lines
+		if err := NewFile(cfg, bytes.NewReader(newLog)).Run(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := cfg.Client.Get(t.Context(), nameRequests); err != nil || got != before+20 || before > 5 {
-			t.Fatalf("with %d reads of the old log: counted %d, of which %d before, %v", reads, got, before, err)
+		if got, err := cfg.Client.Get(t.Context(), nameRequests); err != nil || got != oldLines+20 || oldLines > 5 {
+			t.Fatalf("truncated after %d reads: got %d requests (%d old), %v; want 20 new and at most 5 old", reads, got, oldLines, err)
 		}
-		if log.reads >= 0 { // the new log was not seen
+		if log.readsLeft >= 0 { // the importer finished before the truncation, so all cases are covered
 			return
 		}
 	}
 }
 
-// TestRealLog: the log whose counts are known, if it is there.
+// TestRealLog checks the import of a real Apache log against independently computed totals.
 func TestRealLog(t *testing.T) {
-	path := os.Getenv("QUIPU_ACCESS_LOG")
-	if path == "" {
-		path = filepath.Join("..", "..", "..", "shared", "data", "apache_access.log")
-	}
-	log, err := os.ReadFile(path)
+	f, err := os.Open("testdata/apache_access.log.gz")
 	if err != nil {
-		t.Logf("no real log (%v): the generated ones have to do", err)
-		return
+		t.Fatal(err)
 	}
-	cfg := config(t, lossy(t, 0.2))
+	defer f.Close()
+	gz, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log, err := io.ReadAll(gz)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := newConfig(t, startServer(t, 0.2))
 	if err := NewFile(cfg, bytes.NewReader(log)).Run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
-	check(t, cfg, map[string]int64{
+	checkCounters(t, cfg, map[string]int64{
 		"requests": 10000, "bytes": 2747282740, "errors": 220, "lines/unparsed": 0,
-		"status/200": 9126, "status/304": 445, "status/404": 213, "status/301": 164, "status/206": 45, "status/500": 3, "status/416": 2, "status/403": 2,
+		"status/200": 9126, "status/304": 445, "status/404": 213, "status/301": 164,
+		"status/206": 45, "status/500": 3, "status/416": 2, "status/403": 2,
 	}, 1753)
 }
 
-// TestOnlyLine: the last line is counted also where it is the first, and not twice.
-func TestOnlyLine(t *testing.T) {
-	cfg := config(t, lossy(t, 0))
+// TestSingleUnterminatedLine checks that LastLine counts a log's only line, and only once.
+func TestSingleUnterminatedLine(t *testing.T) {
+	cfg := newConfig(t, startServer(t, 0))
 	cfg.LastLine = true
 	for _, want := range []int64{1, 0} {
 		im := NewFile(cfg, strings.NewReader(`h - - [t] "GET / HTTP/1.1" 200 1`))
 		if err := im.Run(t.Context()); err != nil || im.Total().Requests != want {
-			t.Errorf("%+v, %v; want %d requests", im.Total(), err, want)
+			t.Errorf("got %+v, %v; want %d requests", im.Total(), err, want)
 		}
 	}
 	if im := NewFile(cfg, strings.NewReader("")); im.Run(t.Context()) != nil || im.Source() != "" {
-		t.Errorf("an empty log has the source %q", im.Source())
+		t.Errorf("empty log: got an error or source %q, want neither", im.Source())
 	}
 }
 
-// TestLongTenant: the tenant's name stands in each operation, and batches have room for it.
+// TestLongTenant checks that the batch size limit accounts for the tenant name in each operation.
 func TestLongTenant(t *testing.T) {
-	cfg := config(t, lossy(t, 0))
+	cfg := newConfig(t, startServer(t, 0))
 	var err error
 	if cfg.Client, err = cfg.Client.WithTenant(strings.Repeat("t", 512)); err != nil {
 		t.Fatal(err)
@@ -425,6 +449,6 @@ func TestLongTenant(t *testing.T) {
 	}
 	im := NewFile(cfg, bytes.NewReader(log))
 	if err := im.Run(t.Context()); err != nil || im.Total().Requests != lines {
-		t.Errorf("%+v, %v", im.Total(), err)
+		t.Errorf("got %+v, %v; want %d requests", im.Total(), err, lines)
 	}
 }

@@ -12,20 +12,21 @@ import (
 )
 
 const (
-	followPoll = 200 * time.Millisecond
-	// followGrace is how long a log that was rotated away may be idle before it
-	// is left: its writer may keep it open for a while.
-	followGrace = 10 * time.Second
+	pollInterval = 200 * time.Millisecond
+	// rotationGrace is how long a rotated log must be idle before it is closed. Its writer may keep
+	// appending to it for a while.
+	rotationGrace = 10 * time.Second
 )
 
-// Follow counts the log at path and goes on as it grows, until ctx ends, when
-// it returns nil. When another file appears at path, or the file begins anew,
-// it goes on with that one, and with the old one until that has not grown for
-// ten seconds. While the server can't be reached it waits, and says so in the
-// log. cfg.Source must be empty: each file is named by its own first line.
+// Follow imports the log at path as it grows, like tail -F, and returns nil when ctx is done. If the
+// file is truncated or replaced, Follow imports the new content. It keeps reading a replaced file
+// until that has been idle for ten seconds. It waits while the server is unavailable.
+//
+// cfg.Source and cfg.LastLine must not be set, because each file is identified by its own first line
+// and may still grow.
 func Follow(ctx context.Context, cfg Config, path string, logger *slog.Logger) error {
 	if cfg.Source != "" || cfg.LastLine {
-		return errors.New("a log that is followed has neither a source's name nor a last line")
+		return errors.New("cannot follow a log with Source or LastLine set")
 	}
 	f := follower{cfg: cfg, path: path, logger: logger}
 	defer f.close()
@@ -34,70 +35,71 @@ func Follow(ctx context.Context, cfg Config, path string, logger *slog.Logger) e
 		if err != nil {
 			return err
 		}
-		pause := followPoll
+		delay := pollInterval
 		if more {
-			pause = 0
+			delay = 0
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-// follower holds the files being counted; the last is the one at path.
+// follower holds the state of Follow.
 type follower struct {
-	cfg     Config
-	path    string
-	logger  *slog.Logger
-	files   []*followed
-	missing bool // the log at path, already said
-	waiting bool // for the server, already said
+	cfg               Config
+	path              string
+	logger            *slog.Logger
+	files             []*followedFile // rotated files, oldest first, then the current file
+	warnedMissing     bool            // the log is missing, and this has been logged
+	warnedUnavailable bool            // the server is unavailable, and this has been logged
 }
 
-type followed struct {
+type followedFile struct {
 	*Importer
-	file  *os.File
-	grown time.Time // when it was last seen to grow
-	past  bool      // no longer at path
+	file       *os.File
+	lastActive time.Time // when it was last seen to grow
+	rotated    bool      // no longer at path
 }
 
-// poll counts one batch of each file: while a long one is counted others may come, and be
-// rotated away. more is false when all are counted up to their ends.
+// poll imports at most one batch from each file, and reports whether there may be more. Importing a
+// long file in one go could miss a log that is created and rotated away in the meantime.
 func (f *follower) poll(ctx context.Context) (more bool, err error) {
-	if err := f.look(); err != nil {
+	if err := f.checkRotation(); err != nil {
 		return false, err
 	}
-	kept, away := f.files[:0], false
+	stillOpen, unavailable := f.files[:0], false
 	for _, l := range f.files {
-		if away {
-			// Each would wait for the server as long, and nobody look for new logs.
-			l.grown = time.Now()
-			kept = append(kept, l)
+		if unavailable {
+			// Skip the remaining files. A timeout for each would delay the next rotation check.
+			l.lastActive = time.Now()
+			stillOpen = append(stillOpen, l)
 			continue
 		}
-		was, goesOn := l.Offset(), false
-		if goesOn, away, err = f.count(ctx, l); err != nil {
+		oldOffset, fileHasMore := l.Offset(), false
+		if fileHasMore, unavailable, err = f.importBatch(ctx, l); err != nil {
 			return false, err
 		}
-		if goesOn || l.Offset() != was {
-			l.grown = time.Now()
+		if fileHasMore || l.Offset() != oldOffset {
+			l.lastActive = time.Now()
 		}
-		more = more || goesOn
-		if l.past && time.Since(l.grown) > followGrace {
-			f.logger.Info("the rotated log is counted", "source", l.Source(), "bytes", l.Offset())
+		more = more || fileHasMore
+		if l.rotated && time.Since(l.lastActive) > rotationGrace {
+			f.logger.Info("finished importing rotated log", "source", l.Source(), "bytes", l.Offset())
 			l.file.Close()
 			continue
 		}
-		kept = append(kept, l)
+		stillOpen = append(stillOpen, l)
 	}
-	f.files, f.waiting = kept, away
+	f.files, f.warnedUnavailable = stillOpen, unavailable
 	return more, nil
 }
 
-// count counts a batch; what may pass is logged and tried again. away: the log waits for the server.
-func (f *follower) count(ctx context.Context, l *followed) (more, away bool, err error) {
+// importBatch imports one batch from l. For a retryable server error it returns unavailable instead of
+// the error.
+func (f *follower) importBatch(ctx context.Context, l *followedFile) (more, unavailable bool, err error) {
 	more, err = l.next(ctx)
 	e := (*quipu.Error)(nil)
 	switch {
@@ -105,37 +107,37 @@ func (f *follower) count(ctx context.Context, l *followed) (more, away bool, err
 		return more, false, nil
 	case ctx.Err() != nil:
 		return false, false, nil
-	case errors.Is(err, ErrOtherLog) && l.begunAnew():
-		return false, false, nil // look will see it too, and open it as another one
+	case errors.Is(err, ErrOtherLog) && l.wasTruncated():
+		return false, false, nil // checkRotation will reopen the file as a new source
 	case errors.As(err, &e) && e.Retryable():
-		f.wait(&f.waiting, "waiting for the server", err)
-		l.grown = time.Now() // for all we know: a rotated log is not left before it is counted
+		f.warnOnce(&f.warnedUnavailable, "waiting for the server", err)
+		l.lastActive = time.Now() // keep a rotated log open until it is fully imported
 		return false, true, nil
 	default:
 		return false, false, err
 	}
 }
 
-// wait says once what is waited for.
-func (f *follower) wait(said *bool, what string, err error) {
-	if !*said {
-		f.logger.Warn(what, "reason", err)
+// warnOnce logs a warning unless *warned is already set, and sets it.
+func (f *follower) warnOnce(warned *bool, msg string, err error) {
+	if !*warned {
+		f.logger.Warn(msg, "reason", err)
 	}
-	*said = true
+	*warned = true
 }
 
-// look opens what lies at path if it is not the file that is being counted.
-func (f *follower) look() error {
+// checkRotation opens the file at f.path if it is new, or has been replaced or truncated.
+func (f *follower) checkRotation() error {
 	info, err := os.Stat(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
-		f.wait(&f.missing, "waiting for the log", err)
-		return nil // between two steps of a rotation
+		f.warnOnce(&f.warnedMissing, "waiting for the log", err)
+		return nil // a rotation may be in progress
 	}
 	if err != nil {
 		return err
 	}
-	f.missing = false
-	if n := len(f.files); n > 0 && !f.files[n-1].past {
+	f.warnedMissing = false
+	if n := len(f.files); n > 0 && !f.files[n-1].rotated {
 		current := f.files[n-1]
 		old, err := current.file.Stat()
 		if err != nil {
@@ -145,9 +147,9 @@ func (f *follower) look() error {
 			return nil
 		}
 		f.logger.Info("the log was rotated", "path", f.path)
-		current.past, current.grown = true, time.Now()
+		current.rotated, current.lastActive = true, time.Now()
 		if os.SameFile(info, old) {
-			// Begun anew in place: nothing is left of the old one.
+			// The file was truncated in place, so its old content cannot be read any more.
 			current.file.Close()
 			f.files = f.files[:n-1]
 		}
@@ -159,7 +161,7 @@ func (f *follower) look() error {
 	if err != nil {
 		return err
 	}
-	f.files = append(f.files, &followed{Importer: NewFile(f.cfg, file), file: file, grown: time.Now()})
+	f.files = append(f.files, &followedFile{Importer: NewFile(f.cfg, file), file: file, lastActive: time.Now()})
 	return nil
 }
 

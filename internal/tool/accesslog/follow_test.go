@@ -16,41 +16,44 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-// road is the way to a server, which may be cut.
-type road struct {
-	cut   bool
-	tries int // while it was cut
+// faultyTransport is an http.RoundTripper that fails to connect while down is set.
+type faultyTransport struct {
+	down     bool
+	failures int // requests made while down
 }
 
-func (r *road) RoundTrip(req *http.Request) (*http.Response, error) {
-	if r.cut {
-		r.tries++
-		return nil, &net.OpError{Op: "dial", Err: errors.New("cut")}
+func (r *faultyTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if r.down {
+		r.failures++
+		return nil, &net.OpError{Op: "dial", Err: errors.New("network is down")}
 	}
 	return http.DefaultTransport.RoundTrip(req)
 }
 
-// cuttable returns settings for a server whose way may be cut.
-func cuttable(t *testing.T) (Config, *road) {
+// newFaultyConfig starts a server and returns a Config that reaches it through a faultyTransport.
+func newFaultyConfig(t *testing.T) (Config, *faultyTransport) {
 	t.Helper()
-	url, way := lossy(t, 0), &road{}
-	cfg := config(t, url)
+	url, transport := startServer(t, 0), &faultyTransport{}
+	cfg := newConfig(t, url)
 	var err error
-	if cfg.Client, err = client.New(client.Config{Servers: []string{url}, NoIDs: true, FailFast: true, HTTPClient: &http.Client{Transport: way}}); err != nil {
+	cfg.Client, err = client.New(client.Config{
+		Servers: []string{url}, NoIDs: true, FailFast: true, HTTPClient: &http.Client{Transport: transport},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
-	return cfg, way
+	return cfg, transport
 }
 
-// appendLines writes lines that no other log has to the one at path.
-func appendLines(t *testing.T, path string, lines ...int) {
+// appendLines appends one line per ID to the log at path. Distinct IDs make the lines distinct.
+func appendLines(t *testing.T, path string, ids ...int) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	for _, i := range lines {
+	for _, i := range ids {
 		if _, err := fmt.Fprintf(f, "h - - [%d] \"GET / HTTP/1.1\" 200 1\n", i); err != nil {
 			t.Fatal(err)
 		}
@@ -64,10 +67,10 @@ func rotate(t *testing.T, path, to string) {
 	}
 }
 
-// TestRotatedWhileAway: a log that is rotated while the server can't be reached is counted
-// when it is back, however long that takes.
-func TestRotatedWhileAway(t *testing.T) {
-	cfg, way := cuttable(t)
+// TestRotationDuringOutage checks that a log rotated during a server outage is imported afterwards,
+// even if the outage lasts longer than rotationGrace.
+func TestRotationDuringOutage(t *testing.T) {
+	cfg, transport := newFaultyConfig(t)
 	path := filepath.Join(t.TempDir(), "log")
 	f := follower{cfg: cfg, path: path, logger: slog.New(slog.DiscardHandler)}
 	defer f.close()
@@ -82,26 +85,26 @@ func TestRotatedWhileAway(t *testing.T) {
 	appendLines(t, path, 2, 3)
 	rotate(t, path, path+".1")
 	appendLines(t, path, 4)
-	way.cut = true
+	transport.down = true
 	poll()
 	for _, l := range f.files {
-		l.grown = l.grown.Add(-time.Hour)
+		l.lastActive = l.lastActive.Add(-time.Hour)
 	}
 	poll()
-	if way.tries != 2 {
-		t.Errorf("the server was tried %d times in two polls: with many logs nobody would look for new ones", way.tries)
+	if transport.failures != 2 {
+		t.Errorf("got %d attempts in 2 polls, want one per poll regardless of the number of files", transport.failures)
 	}
-	way.cut = false
+	transport.down = false
 	poll()
 	if got, err := cfg.Client.Get(t.Context(), nameRequests); err != nil || got != 4 {
-		t.Errorf("counted %d of 4, %v", got, err)
+		t.Errorf("got %d requests, %v; want 4", got, err)
 	}
 }
 
-// TestRotatedTwiceInARun: a log that comes and is rotated away while a long one is being
-// counted is counted too.
-func TestRotatedTwiceInARun(t *testing.T) {
-	cfg := config(t, lossy(t, 0))
+// TestRotationDuringLongImport checks that a log is not missed if it is created and rotated away while
+// a longer log is being imported.
+func TestRotationDuringLongImport(t *testing.T) {
+	cfg := newConfig(t, startServer(t, 0))
 	path := filepath.Join(t.TempDir(), "log")
 	if err := os.WriteFile(path, bytes.Repeat(append(bytes.Repeat([]byte{'x'}, 1<<20), '\n'), 10), 0o644); err != nil {
 		t.Fatal(err)
@@ -122,18 +125,18 @@ func TestRotatedTwiceInARun(t *testing.T) {
 	}
 	for name, want := range map[string]int64{nameUnparsed: 10, nameRequests: 2} {
 		if got, err := cfg.Client.Get(t.Context(), name); err != nil || got != want {
-			t.Errorf("%s: counted %d of %d, %v", name, got, want, err)
+			t.Errorf("%s: got %d, %v; want %d", name, got, err, want)
 		}
 	}
 }
 
-// TestMissingIsSaidOnce: while there is no new log at the path the old one is still read, which
-// is no reason to say at each look that one is missing.
-func TestMissingIsSaidOnce(t *testing.T) {
+// TestMissingLogWarnsOnce checks that a missing log is reported only once, even though the rotated
+// file is still read successfully.
+func TestMissingLogWarnsOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	appendLines(t, path, 1)
-	var said bytes.Buffer
-	f := follower{cfg: config(t, lossy(t, 0)), path: path, logger: slog.New(slog.NewTextHandler(&said, nil))}
+	var output bytes.Buffer
+	f := follower{cfg: newConfig(t, startServer(t, 0)), path: path, logger: slog.New(slog.NewTextHandler(&output, nil))}
 	defer f.close()
 	for i := range 5 {
 		if i == 1 {
@@ -143,31 +146,31 @@ func TestMissingIsSaidOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := strings.Count(said.String(), "waiting for the log"); n != 1 {
-		t.Errorf("said %d times:\n%s", n, &said)
+	if n := strings.Count(output.String(), "waiting for the log"); n != 1 {
+		t.Errorf("got %d warnings, want 1:\n%s", n, &output)
 	}
 }
 
-// TestWaitingIsSaidOnce: while the server is away a log that has nothing new needs none, which is
-// no reason to say at each look that another one waits.
-func TestWaitingIsSaidOnce(t *testing.T) {
-	cfg, way := cuttable(t)
+// TestOutageWarnsOnce checks that a server outage is reported only once, even though polling a fully
+// imported file succeeds without the server.
+func TestOutageWarnsOnce(t *testing.T) {
+	cfg, transport := newFaultyConfig(t)
 	path := filepath.Join(t.TempDir(), "log")
 	appendLines(t, path, 1)
-	var said bytes.Buffer
-	f := follower{cfg: cfg, path: path, logger: slog.New(slog.NewTextHandler(&said, nil))}
+	var output bytes.Buffer
+	f := follower{cfg: cfg, path: path, logger: slog.New(slog.NewTextHandler(&output, nil))}
 	defer f.close()
 	for i := range 6 {
-		if i == 2 { // all is counted
+		if i == 2 { // the first file is fully imported
 			rotate(t, path, path+".1")
 			appendLines(t, path, 2)
-			way.cut = true
+			transport.down = true
 		}
 		if _, err := f.poll(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := strings.Count(said.String(), "waiting for the server"); n != 1 {
-		t.Errorf("said %d times:\n%s", n, &said)
+	if n := strings.Count(output.String(), "waiting for the server"); n != 1 {
+		t.Errorf("got %d warnings, want 1:\n%s", n, &output)
 	}
 }

@@ -12,77 +12,73 @@ import (
 )
 
 const (
-	// batchBytes bounds the part of a log that one batch reads, batchOps and
-	// batchTextBytes what it adds to the server: a log entry holds it.
-	batchBytes     = 4 << 20
-	batchOps       = 8_000
-	batchTextBytes = 1 << 20
-	// opsPerLine is how many operations a line adds at most.
-	opsPerLine = 8
+	// maxBatchBytes limits how much of the access log one batch reads. maxBatchOps and
+	// maxBatchTextBytes limit its operations, so that they fit in one entry of the server's log.
+	maxBatchBytes     = 4 << 20
+	maxBatchOps       = 8_000
+	maxBatchTextBytes = 1 << 20
+	// maxOpsPerLine is an upper bound on the operations that one line adds to a batch.
+	maxOpsPerLine = 8
 )
 
-// ErrOtherLog: the log is not the one in which the source's position was
-// reached.
-var ErrOtherLog = errors.New("this is another log than the one imported under this source")
+// ErrSourceMismatch means that a log's content does not match the position stored for its source.
+var ErrOtherLog = errors.New("the log differs from the one previously imported under this source")
 
-// Config is what an Importer is made of. Client and Parser are required.
+// Config configures an Importer. Client and Parser are required.
 type Config struct {
-	// Client writes into its tenant. It need not send request ids: the
-	// precondition does their work, for ever, and costs no memory.
+	// Client determines the server and tenant. It need not send request IDs, because the precondition
+	// on the position already makes retries safe.
 	Client *client.Client
 	Parser Parser
-	// Source names the log; if empty its first line does. A stream needs one.
+	// Source identifies the log. It defaults to a hash of the first line, and is required for a
+	// stream.
 	Source string
-	// MaxPaths bounds the paths that have a counter of their own, 1,000 if 0.
+	// MaxPaths limits the number of paths with their own counter. Zero means 1,000.
 	MaxPaths int
-	// LastLine counts the last line of the log also when it has no end. The log
-	// must not grow any more.
+	// LastLine counts a final line that has no newline. The log must not grow afterwards.
 	LastLine bool
-	// OnBatch, if not nil, is told after each batch what was counted so far,
-	// and the position.
+	// OnBatch, if not nil, is called after each batch with the running totals and the new offset.
 	OnBatch func(total Totals, offset int64)
-	// OnUnparsed, if not nil, is told of each line that did not parse once it
-	// is counted. The line is valid during the call.
+	// OnUnparsed, if not nil, is called for each malformed line after its batch is applied. The line
+	// is valid only during the call.
 	OnUnparsed func(line []byte)
 }
 
-// Importer counts the lines of one log. It is not safe for concurrent use;
-// several importers, in any processes, may work on the same log at once.
+// Importer counts the lines of one log. It is not safe for concurrent use, but any number of
+// importers, in any processes, may import the same log concurrently.
 //
-// The log's source has two counters, source/<id>/offset and source/<id>/check:
-// up to where its lines are counted, and a hash of the last of these lines. A
-// batch moves the position from where the importer read it, under that
-// precondition, and in the same atomic step adds what lies between. So each
-// line is counted by one batch, whoever sends it and whenever. An importer
-// whose precondition fails reads the position and goes on from there.
+// The position is stored in two counters: source/<id>/offset is the number of bytes imported, and
+// source/<id>/check is a checksum of the last imported line. Each atomic batch advances the position
+// with a compare-and-swap and adds the counts of the lines it covers, so exactly one batch counts each
+// line. If the compare-and-swap fails, the importer reloads the position and continues from there.
 type Importer struct {
-	cfg    Config
-	log    io.ReaderAt
-	stream bool                                      // can't go back far, nor begin anew
-	some   func(p []byte, offset int64) (int, error) // reads at least a line, if there is one
-	id     string
-	offset int64
-	// revision of the offset's counter, 0 if it is absent.
-	revision uint64
-	paths    map[string]struct{}
-	total    Totals
-	buffer   []byte
-	ops      []quipu.Op
-	check    int64 // of the line before offset
-	// pending is the batch whose outcome is not known, nil if there is none.
-	pending *batch
-	started bool
-	// began is whether the log was ever found to be the one in which the position was
-	// reached.
-	began bool
+	cfg      Config
+	log      io.ReaderAt
+	isStream bool // a stream cannot seek back far, and cannot be truncated
+	// readLines is like log.ReadAt, but may return early once it has a complete line.
+	readLines func(p []byte, offset int64) (int, error)
+	source    string
+
+	// The position and path counters, cached from the server.
+	offset      int64
+	checksum    int64  // checksum of the line that ends at offset
+	revision    uint64 // revision of the offset counter, or 0 if it does not exist
+	paths       map[string]struct{}
+	loaded      bool // the cached state is valid
+	everMatched bool // the log has matched the stored position at least once
+
+	pending *batch // the last batch, if its outcome is unknown
+	total   Totals
+	buffer  []byte
+	ops     []quipu.Op
 }
 
-// batch is one step of the position, and what it counts.
+// batch holds the counts for a range of lines, and the position after them.
 type batch struct {
 	*tally
-	end   int64
-	check int64
-	bad   [][]byte // the lines that did not parse, in the importer's buffer
+	end           int64
+	checksum      int64
+	unparsedLines [][]byte // slices of the importer's buffer
 }
 
 // NewFile returns an importer of a log that can be read at any offset.
@@ -90,38 +86,36 @@ func NewFile(cfg Config, log io.ReaderAt) *Importer {
 	return newImporter(cfg, log, log.ReadAt)
 }
 
-// NewStream returns an importer of a stream, which begins each time at the
-// same first byte: what is counted already is skipped. cfg.Source is required.
+// NewStream returns an importer for a log that cannot seek. The stream must start at the beginning of
+// the log, and lines that were already imported are skipped. cfg.Source is required.
 func NewStream(cfg Config, r io.Reader) (*Importer, error) {
 	if cfg.Source == "" {
-		return nil, errors.New("a stream needs a name for its source")
+		return nil, errors.New("a stream requires a source name")
 	}
-	s := newStream(r, batchBytes)
-	im := newImporter(cfg, s, s.readSome)
-	im.stream = true
+	s := newStream(r, maxBatchBytes)
+	im := newImporter(cfg, s, s.readLines)
+	im.isStream = true
 	return im, nil
 }
 
-func newImporter(cfg Config, log io.ReaderAt, some func([]byte, int64) (int, error)) *Importer {
+func newImporter(cfg Config, log io.ReaderAt, readLines func([]byte, int64) (int, error)) *Importer {
 	if cfg.MaxPaths <= 0 {
 		cfg.MaxPaths = 1000
 	}
-	return &Importer{cfg: cfg, log: log, some: some, id: cfg.Source, buffer: make([]byte, batchBytes)}
+	return &Importer{cfg: cfg, log: log, readLines: readLines, source: cfg.Source, buffer: make([]byte, maxBatchBytes)}
 }
 
-// Total returns what this importer counted; lines that others counted are not
-// in it.
+// Total returns the totals of the lines that this importer, rather than any other, has counted.
 func (im *Importer) Total() Totals { return im.total }
 
-// Source returns the source's id, empty while the first line is not complete.
-func (im *Importer) Source() string { return im.id }
+// Source returns the source ID. A derived ID is empty until the log's first line is complete.
+func (im *Importer) Source() string { return im.source }
 
-// Offset returns the position up to which the log is counted.
+// Offset returns the number of bytes of the log that have been imported.
 func (im *Importer) Offset() int64 { return im.offset }
 
-// Run counts until the end of the log, or until ctx ends. It may be called
-// again when the log has grown, and after an error that may be retried: it then
-// reads the position first.
+// Run imports until it reaches the end of the log or ctx is done. It may be called again after the log
+// has grown, or after a retryable error.
 func (im *Importer) Run(ctx context.Context) error {
 	for {
 		if more, err := im.next(ctx); err != nil || !more {
@@ -130,127 +124,125 @@ func (im *Importer) Run(ctx context.Context) error {
 	}
 }
 
-// next counts one batch; more is false at the end of the log.
+// next loads the position if necessary and imports one batch. It returns false at the end of the log.
 func (im *Importer) next(ctx context.Context) (more bool, err error) {
-	if !im.started {
-		if ok, err := im.begin(ctx); err != nil || !ok {
+	if !im.loaded {
+		if ok, err := im.loadPosition(ctx); err != nil || !ok {
 			return false, err
 		}
 	}
-	more, err = im.step(ctx)
+	more, err = im.importBatch(ctx)
 	if err == nil {
 		return more, nil
 	}
-	im.started = false
+	im.loaded = false
 	if ctx.Err() == nil && (errors.Is(err, quipu.ErrPrecondition) || errors.Is(err, quipu.ErrUnknown)) {
-		return true, nil // the position has moved, or may have
+		return true, nil // the position has or may have changed, so reload it and continue
 	}
 	return false, err
 }
 
-// begin reads the position and the paths that have counters. ok is false while
-// the log's first line is not complete.
-func (im *Importer) begin(ctx context.Context) (ok bool, err error) {
-	if im.id == "" {
-		if im.id, ok, err = sourceID(im.log, im.cfg.LastLine); err != nil || !ok {
+// loadPosition reads the position and the existing path counters from the server. It returns false if
+// the source ID cannot be derived yet, because the log's first line is incomplete.
+func (im *Importer) loadPosition(ctx context.Context) (ok bool, err error) {
+	if im.source == "" {
+		if im.source, ok, err = sourceID(im.log, im.cfg.LastLine); err != nil || !ok {
 			return false, err
 		}
 	}
 	if err := quipu.ValidateName(im.offsetName()); err != nil {
-		return false, fmt.Errorf("the source's counter: %w", err)
+		return false, fmt.Errorf("invalid source name: %w", err)
 	}
-	at, err := im.cfg.Client.Atomic(ctx, []quipu.Op{
+	results, err := im.cfg.Client.Atomic(ctx, []quipu.Op{
 		{Kind: quipu.KindGet, Name: im.offsetName()},
-		{Kind: quipu.KindGet, Name: im.checkName()},
+		{Kind: quipu.KindGet, Name: im.checksumName()},
 	})
 	if err != nil {
-		return false, fmt.Errorf("read the position: %w", err)
+		return false, fmt.Errorf("read import position: %w", err)
 	}
-	im.offset, im.revision, im.check = at[0].Value, 0, at[1].Value
-	if at[0].Existed {
-		im.revision = at[0].Revision
+	im.offset, im.revision, im.checksum = results[0].Value, 0, results[1].Value
+	if results[0].Existed {
+		im.revision = results[0].Revision
 	}
 	if err := im.verify(); err != nil {
 		return false, err
 	}
-	if b := im.pending; b != nil && b.end == im.offset && b.check == im.check {
-		im.counted(b)
+	if b := im.pending; b != nil && b.end == im.offset && b.checksum == im.checksum {
+		im.reportApplied(b)
 	}
 	im.pending = nil
 	im.paths = make(map[string]struct{})
 	for counter, err := range im.cfg.Client.Counters(ctx, pathPrefix) {
 		if err != nil {
-			return false, fmt.Errorf("read the paths: %w", err)
+			return false, fmt.Errorf("list path counters: %w", err)
 		}
 		if counter.Name != pathOther {
 			im.paths[counter.Name] = struct{}{}
 		}
 	}
-	im.started, im.began = true, true
+	im.loaded, im.everMatched = true, true
 	return true, nil
 }
 
-// verify returns ErrOtherLog unless the log is the one in which the position
-// was reached.
+// verify returns ErrSourceMismatch unless the log matches the source ID and the position.
 func (im *Importer) verify() error {
 	if same, err := im.sameFirstLine(); err != nil {
 		return err
 	} else if !same {
-		return fmt.Errorf("%w (%s): its first line differs", ErrOtherLog, im.id)
+		return fmt.Errorf("%w (%s): its first line differs", ErrOtherLog, im.source)
 	}
 	if im.offset == 0 {
 		return nil
 	}
 	if im.offset < 0 {
-		return fmt.Errorf("%w: its position %s is %d", ErrOtherLog, im.offsetName(), im.offset)
+		return fmt.Errorf("%w: counter %s is negative (%d)", ErrOtherLog, im.offsetName(), im.offset)
 	}
-	check, err := checkBefore(im.log, im.offset)
+	checksum, err := checksumBefore(im.log, im.offset)
 	switch {
-	case errors.Is(err, errNotALine):
-		return fmt.Errorf("%w (%s): it was counted up to byte %d, and %w", ErrOtherLog, im.id, im.offset, err)
+	case errors.Is(err, errNotLineEnd):
+		return fmt.Errorf("%w (%s): imported up to byte %d, but %w", ErrOtherLog, im.source, im.offset, err)
 	case err != nil:
 		return err
-	case check != im.check:
-		return fmt.Errorf("%w (%s): the line before byte %d differs", ErrOtherLog, im.id, im.offset)
+	case checksum != im.checksum:
+		return fmt.Errorf("%w (%s): the line before byte %d differs", ErrOtherLog, im.source, im.offset)
 	}
 	return nil
 }
 
-// sameFirstLine reports whether the log still begins with the line that named its
-// source. It is true where something else named it.
+// sameFirstLine reports whether the log's first line still hashes to the source ID. It returns true if
+// the ID was not derived from the first line.
 func (im *Importer) sameFirstLine() (bool, error) {
-	if im.cfg.Source != "" || im.id == "" {
+	if im.cfg.Source != "" || im.source == "" {
 		return true, nil
 	}
 	id, ok, err := sourceID(im.log, im.cfg.LastLine)
-	return ok && id == im.id, err
+	return ok && id == im.source, err
 }
 
-// begunAnew reports whether the log, found to be another one, was the right one before:
-// somebody has emptied it in place.
-func (im *Importer) begunAnew() bool {
+// wasTruncated reports whether an ErrSourceMismatch arose because the log was truncated in place after
+// this importer opened it, rather than because it never matched.
+func (im *Importer) wasTruncated() bool {
 	same, err := im.sameFirstLine()
-	return im.began || err == nil && !same
+	return im.everMatched || err == nil && !same
 }
 
-func (im *Importer) offsetName() string { return "source/" + im.id + "/offset" }
-func (im *Importer) checkName() string  { return "source/" + im.id + "/check" }
+func (im *Importer) offsetName() string   { return "source/" + im.source + "/offset" }
+func (im *Importer) checksumName() string { return "source/" + im.source + "/check" }
 
-// step counts one batch; more is false at the end of the log.
-func (im *Importer) step(ctx context.Context) (more bool, err error) {
-	n, err := im.some(im.buffer, im.offset)
-	atEnd := errors.Is(err, io.EOF)
-	if err != nil && !atEnd {
+// importBatch reads and commits one batch. It returns false at the end of the log.
+func (im *Importer) importBatch(ctx context.Context) (more bool, err error) {
+	n, err := im.readLines(im.buffer, im.offset)
+	atEOF := errors.Is(err, io.EOF)
+	if err != nil && !atEOF {
 		return false, err
 	}
-	b, err := im.fold(im.buffer[:n], atEnd)
+	b, err := im.buildBatch(im.buffer[:n], atEOF)
 	if err != nil || b == nil {
 		return false, err
 	}
-	if !im.stream {
-		// A log that was begun anew in place may have grown past the position before it
-		// was read: then this is the middle of another log, whose first lines nobody
-		// would count.
+	if !im.isStream {
+		// The file may have been truncated and then grown past the offset before the read. The batch
+		// would then come from the middle of a new log, whose first lines would be skipped.
 		if err := im.verify(); err != nil {
 			return false, err
 		}
@@ -262,28 +254,29 @@ func (im *Importer) step(ctx context.Context) (more bool, err error) {
 		}
 		return false, err
 	}
-	im.offset, im.check, im.revision = b.end, b.check, results[0].Revision
-	im.counted(b)
+	im.offset, im.checksum, im.revision = b.end, b.checksum, results[0].Revision
+	im.reportApplied(b)
 	return true, ctx.Err()
 }
 
-// opsOf returns the batch's operations; the first moves the position.
+// opsOf returns the batch's operations. The first is the compare-and-swap on the offset.
 func (im *Importer) opsOf(b *batch) []quipu.Op {
-	here := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: im.revision}}
+	opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: im.revision}}
 	if im.revision == 0 {
-		here.If = quipu.Precondition{Kind: quipu.IfAbsent}
+		opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
 	}
 	im.ops = append(im.ops[:0],
-		quipu.Op{Kind: quipu.KindSet, Name: im.offsetName(), Value: b.end, Options: here},
-		quipu.Op{Kind: quipu.KindSet, Name: im.checkName(), Value: b.check})
+		quipu.Op{Kind: quipu.KindSet, Name: im.offsetName(), Value: b.end, Options: opts},
+		quipu.Op{Kind: quipu.KindSet, Name: im.checksumName(), Value: b.checksum})
 	im.ops = b.appendTo(im.ops)
 	return im.ops
 }
 
-func (im *Importer) counted(b *batch) {
+// reportApplied adds an applied batch to the totals and invokes the callbacks.
+func (im *Importer) reportApplied(b *batch) {
 	im.total.add(b.totals)
 	if im.cfg.OnUnparsed != nil {
-		for _, line := range b.bad {
+		for _, line := range b.unparsedLines {
 			im.cfg.OnUnparsed(line)
 		}
 	}
@@ -292,65 +285,65 @@ func (im *Importer) counted(b *batch) {
 	}
 }
 
-// fold tallies the whole lines that part, the log from the position on, begins
-// with, as many as a batch may hold. It returns nil if there is none.
-func (im *Importer) fold(part []byte, atEnd bool) (*batch, error) {
+// buildBatch tallies as many complete lines of data as fit in one batch. data starts at im.offset.
+// buildBatch returns nil if there is no complete line.
+func (im *Importer) buildBatch(data []byte, atEOF bool) (*batch, error) {
 	b := &batch{tally: newTally(im.paths, im.cfg.MaxPaths)}
-	rest, last := part, []byte(nil)
-	tenant := len(im.cfg.Client.Tenant()) // stands in each operation
-	for len(rest) > 0 && b.ops() <= batchOps-opsPerLine && b.textBytes+b.ops()*tenant <= batchTextBytes {
-		line, after, ended := bytes.Cut(rest, []byte{'\n'})
-		if !ended && !(atEnd && im.cfg.LastLine) {
+	rest, last := data, []byte(nil)
+	tenantLen := len(im.cfg.Client.Tenant()) // every operation repeats the tenant name
+	for len(rest) > 0 && b.numOps() <= maxBatchOps-maxOpsPerLine && b.textBytes+b.numOps()*tenantLen <= maxBatchTextBytes {
+		line, after, hasNewline := bytes.Cut(rest, []byte{'\n'})
+		if !hasNewline && !(atEOF && im.cfg.LastLine) {
 			break
 		}
 		if r, ok := im.cfg.Parser.Parse(line); ok {
-			b.request(r)
+			b.addRequest(r)
 		} else {
-			b.unparsed()
-			b.bad = append(b.bad, line)
+			b.addUnparsed()
+			b.unparsedLines = append(b.unparsedLines, line)
 		}
 		last, rest = line, after
 	}
 	switch {
-	case len(rest) < len(part):
-		b.end, b.check = im.offset+int64(len(part)-len(rest)), checkOf(last)
+	case len(rest) < len(data):
+		b.end, b.checksum = im.offset+int64(len(data)-len(rest)), lineChecksum(last)
 		return b, nil
-	case len(part) < batchBytes:
+	case len(data) < maxBatchBytes:
 		return nil, nil
 	default:
-		return im.foldLong(b)
+		return im.skipLongLine(b)
 	}
 }
 
-// foldLong counts a line longer than a batch as one that does not parse.
-func (im *Importer) foldLong(b *batch) (*batch, error) {
+// skipLongLine finds the end of a line longer than maxBatchBytes and counts it as malformed.
+func (im *Importer) skipLongLine(b *batch) (*batch, error) {
 	end := im.offset
 	for {
-		n, err := im.some(im.buffer, end)
+		n, err := im.readLines(im.buffer, end)
 		if i := bytes.IndexByte(im.buffer[:n], '\n'); i >= 0 {
 			end += int64(i) + 1
 			break
 		}
 		end += int64(n)
-		switch {
-		case errors.Is(err, io.EOF) && im.cfg.LastLine && n == 0:
-		case errors.Is(err, io.EOF) && im.cfg.LastLine:
-			continue
-		case errors.Is(err, io.EOF):
-			return nil, nil
-		case err != nil:
-			return nil, err
-		default:
+		if err == nil {
 			continue
 		}
-		break
+		if !errors.Is(err, io.EOF) {
+			return nil, err
+		}
+		if !im.cfg.LastLine {
+			return nil, nil // the line is still incomplete
+		}
+		if n == 0 {
+			break
+		}
 	}
-	check, err := checkBefore(im.log, end)
+	checksum, err := checksumBefore(im.log, end)
 	if err != nil {
 		return nil, err
 	}
-	b.unparsed()
-	b.bad = append(b.bad, []byte("(a line of more than 4 MiB)"))
-	b.end, b.check = end, check
+	b.addUnparsed()
+	b.unparsedLines = append(b.unparsedLines, []byte("(a line of more than 4 MiB)"))
+	b.end, b.checksum = end, checksum
 	return b, nil
 }

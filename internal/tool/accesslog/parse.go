@@ -1,7 +1,9 @@
-// Package accesslog counts the requests of access logs into a tenant, each line
-// exactly once for ever: the position reached in a log moves in the same atomic
-// batch as the counts of the lines it passes, under a precondition on the
-// position before. See [Importer].
+// Package accesslog implements quipu import, which counts the requests in web server access logs.
+//
+// A source is the identity of one log file, and its position records how much of it has been imported.
+// The position is stored on the server and advances in the same atomic batch as the counts. Each line
+// is therefore counted exactly once, regardless of crashes, retries and request ID retention. See
+// [Importer].
 package accesslog
 
 import (
@@ -11,50 +13,49 @@ import (
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/quipudb/quipu"
 )
 
-// Format is how the lines of a log are written.
+// Format is the line format of a log.
 type Format string
 
 const (
-	// FormatAuto takes a line that begins with { for JSON, any other for
-	// FormatCommon.
+	// FormatAuto parses lines that start with "{" as FormatJSON, and all others as FormatCommon.
 	FormatAuto Format = "auto"
-	// FormatCommon is the common log format of Apache's mod_log_config,
+	// FormatCommon is Apache's common log format. Trailing fields are ignored, so it also covers the
+	// combined format.
+	//
 	//	host ident user [time] "request" status bytes
-	// and whatever follows it, so also the combined format.
 	FormatCommon Format = "common"
-	// FormatJSON is a JSON object a line, with the members that Fields names.
+	// FormatJSON is one JSON object per line, with the field names given by Fields.
 	FormatJSON Format = "json"
 )
 
-// Fields names the members of JSON lines that hold what is counted. A dot
-// steps into an object: "request.uri". Status and Path are required on each
-// line; Bytes and Client may be missing.
+// Fields holds the field names for FormatJSON. A dot selects a nested field, as in "request.uri".
+// Every line must have Status and Path. Bytes and Client are optional.
 type Fields struct {
 	Status, Path, Bytes, Client string
 }
 
-// DefaultFields are the names taken where none is given.
+// DefaultFields holds the default JSON field names.
 var DefaultFields = Fields{Status: "status", Path: "path", Bytes: "bytes", Client: "client"}
 
-// Request is what is counted of a line.
+// Request is a parsed log line.
 type Request struct {
-	Client string // empty: not known
+	Client string // empty if unknown
 	Path   string // without the query
 	Status int    // 100 to 599
-	Bytes  int64  // 0 if not known
+	Bytes  int64  // response size, or 0 if unknown
 }
 
-// Parser reads lines. It is safe for concurrent use.
+// Parser parses log lines. It is safe for concurrent use.
 type Parser struct {
 	Format Format
 	Fields Fields
 }
 
-// Parse reads one line without its end. ok is false if it is not a request in
-// the parser's format.
+// Parse parses one line, excluding its newline. It returns false if the line is malformed.
 func (p *Parser) Parse(line []byte) (r Request, ok bool) {
 	line = bytes.TrimSuffix(line, []byte{'\r'})
 	switch {
@@ -65,8 +66,8 @@ func (p *Parser) Parse(line []byte) (r Request, ok bool) {
 	}
 }
 
-// parseCommon finds the parts by their delimiters, not by counting spaces: a
-// user's name may hold some. The request is quoted, with \" inside.
+// parseCommon parses FormatCommon. It searches for delimiters instead of splitting on spaces, because
+// the user name may contain spaces.
 func parseCommon(line []byte) (r Request, ok bool) {
 	host, rest, ok := bytes.Cut(line, []byte{' '})
 	if !ok || len(host) == 0 {
@@ -76,7 +77,7 @@ func parseCommon(line []byte) (r Request, ok bool) {
 	if !ok {
 		return r, false
 	}
-	end := quoteEnd(rest)
+	end := indexClosingQuote(rest)
 	if end < 0 {
 		return r, false
 	}
@@ -90,7 +91,7 @@ func parseCommon(line []byte) (r Request, ok bool) {
 	if r.Status, ok = parseStatus(string(status)); !ok {
 		return r, false
 	}
-	// The size is "-" where no body was sent.
+	// The size is "-" if no body was sent.
 	if string(size) != "-" {
 		if r.Bytes, ok = parseSize(string(size)); !ok {
 			return r, false
@@ -101,9 +102,8 @@ func parseCommon(line []byte) (r Request, ok bool) {
 	return r, true
 }
 
-// quoteEnd returns where the quoted text that s begins with ends, -1 if it does
-// not.
-func quoteEnd(s []byte) int {
+// indexClosingQuote returns the index of the first unescaped double quote in s, or -1.
+func indexClosingQuote(s []byte) int {
 	for i := 0; i < len(s); i++ {
 		switch s[i] {
 		case '\\':
@@ -115,8 +115,8 @@ func quoteEnd(s []byte) int {
 	return -1
 }
 
-// requestPath returns the path of METHOD TARGET VERSION. What is not a request
-// line, such as the bytes of a TLS handshake, is its own path, up to a query.
+// requestPath extracts the path from a request line, "METHOD TARGET VERSION". Input without a method,
+// such as the bytes of a TLS handshake, is treated as the target.
 func requestPath(request []byte) string {
 	target := request
 	if _, after, ok := bytes.Cut(request, []byte{' '}); ok {
@@ -140,9 +140,8 @@ func parseStatus(s string) (int, bool) {
 	return n, err == nil && len(s) == 3 && n >= 100 && n <= 599
 }
 
-// maxSize is the largest size of one answer that is believed, 16 TiB. A batch's
-// sizes then fit into 64 bits: one absurd line would else turn the sum negative,
-// or have its batch refused for ever.
+// maxSize is the largest plausible response size, 16 TiB. It keeps a batch's sum within 64 bits.
+// Otherwise one corrupt line could make the sum negative, or get its batch rejected forever.
 const maxSize = 1 << 44
 
 func parseSize(s string) (int64, bool) {
@@ -150,51 +149,51 @@ func parseSize(s string) (int64, bool) {
 	return n, err == nil && n >= 0 && n <= maxSize
 }
 
-// anyText takes text that is no UTF-8, too: servers log what clients send, and a request is one
-// whatever its user agent was.
-var anyText = jsontext.AllowInvalidUTF8(true)
+// allowInvalidUTF8 is needed because servers log arbitrary client input, such as user agents.
+var allowInvalidUTF8 = jsontext.AllowInvalidUTF8(true)
 
 func (p *Parser) parseJSON(line []byte) (r Request, ok bool) {
 	var object map[string]jsontext.Value
-	if err := json.Unmarshal(line, &object, anyText); err != nil {
+	if err := json.Unmarshal(line, &object, allowInvalidUTF8); err != nil {
 		return r, false
 	}
-	status, ok := member(object, p.Fields.Status)
+	status, ok := jsonField(object, p.Fields.Status)
 	if !ok {
 		return r, false
 	}
 	if r.Status, ok = parseStatus(status); !ok {
 		return r, false
 	}
-	path, ok := member(object, p.Fields.Path)
+	path, ok := jsonField(object, p.Fields.Path)
 	if !ok {
 		return r, false
 	}
 	r.Path = cutQuery(path)
-	if size, ok := member(object, p.Fields.Bytes); ok && size != "-" {
+	if size, ok := jsonField(object, p.Fields.Bytes); ok && size != "-" {
 		if r.Bytes, ok = parseSize(size); !ok {
 			return r, false
 		}
 	}
-	r.Client, _ = member(object, p.Fields.Client)
+	r.Client, _ = jsonField(object, p.Fields.Client)
 	return r, true
 }
 
-// member returns the text of a string or number; null is none.
-func member(object map[string]jsontext.Value, name string) (string, bool) {
+// jsonField returns a string or number field as text. It returns false if the field is missing or has
+// another type.
+func jsonField(object map[string]jsontext.Value, name string) (string, bool) {
 	v, ok := object[name]
 	if !ok {
 		head, tail, dotted := strings.Cut(name, ".")
 		var inner map[string]jsontext.Value
-		if !dotted || json.Unmarshal(object[head], &inner, anyText) != nil {
+		if !dotted || json.Unmarshal(object[head], &inner, allowInvalidUTF8) != nil {
 			return "", false
 		}
-		return member(inner, tail)
+		return jsonField(inner, tail)
 	}
 	switch v.Kind() {
 	case '"':
 		var s string
-		return s, json.Unmarshal(v, &s, anyText) == nil
+		return s, json.Unmarshal(v, &s, allowInvalidUTF8) == nil
 	case '0':
 		return string(v), true
 	default:
@@ -202,8 +201,8 @@ func member(object map[string]jsontext.Value, name string) (string, bool) {
 	}
 }
 
-// pathName is the counter of a path: path/a/b of /a/b. One that can't be part of a name
-// counts as other.
+// pathName returns the counter name for a path, such as "path/a/b" for "/a/b". It returns pathOther if
+// that would not be a valid name.
 func pathName(path string) string {
 	if name := pathPrefix + strings.TrimPrefix(path, "/"); path != "" && quipu.PlainText(name) {
 		return name

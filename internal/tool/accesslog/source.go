@@ -11,17 +11,16 @@ import (
 )
 
 const (
-	// idBytes bounds what of the first line makes a source's id.
-	idBytes = 4 << 10
-	// checkBytes bounds what of a line, at its end, makes its check.
-	checkBytes = 4 << 10
+	// sourceIDBytes is the longest prefix of the first line that is hashed into a source ID.
+	sourceIDBytes = 4 << 10
+	// checksumBytes is the longest suffix of a line that is hashed into its checksum.
+	checksumBytes = 4 << 10
 )
 
-// sourceID is the SHA-256 of the first line, of its first 4 KiB if it is
-// longer. ok is false while the log does not hold that much. With lastLine the first line
-// may be the last one, and have no end.
+// sourceID returns the hex SHA-256 of the log's first line, truncated to sourceIDBytes. It returns
+// false if that much has not been written yet. If lastLine is set, the line needs no newline.
 func sourceID(log io.ReaderAt, lastLine bool) (id string, ok bool, err error) {
-	head := make([]byte, idBytes)
+	head := make([]byte, sourceIDBytes)
 	n, err := log.ReadAt(head, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", false, err
@@ -29,91 +28,88 @@ func sourceID(log io.ReaderAt, lastLine bool) (id string, ok bool, err error) {
 	head = head[:n]
 	if i := bytes.IndexByte(head, '\n'); i >= 0 {
 		head = head[:i]
-	} else if n < idBytes && !(lastLine && n > 0) {
+	} else if n < sourceIDBytes && !(lastLine && n > 0) {
 		return "", false, nil
 	}
 	sum := sha256.Sum256(head)
 	return hex.EncodeToString(sum[:]), true, nil
 }
 
-// checkOf is 63 bits of the SHA-256 of a line without its end, of its last
-// 4 KiB if it is longer.
-func checkOf(line []byte) int64 {
-	sum := sha256.Sum256(line[max(0, len(line)-checkBytes):])
+// lineChecksum returns 63 bits of the SHA-256 of the last checksumBytes of line, which excludes the
+// newline.
+func lineChecksum(line []byte) int64 {
+	sum := sha256.Sum256(line[max(0, len(line)-checksumBytes):])
 	return int64(binary.BigEndian.Uint64(sum[:8]) >> 1)
 }
 
-// errNotALine: no line ends at the offset, so that this is not the log in which
-// the offset was reached.
-var errNotALine = errors.New("no line ends there")
+// errNotLineEnd means that an offset is not at the end of a line, so it came from a different log.
+var errNotLineEnd = errors.New("no line ends there")
 
-// checkBefore returns the check of the line that ends at offset.
-func checkBefore(log io.ReaderAt, offset int64) (int64, error) {
-	// One byte more on either side: the end of the line, and that of the line
-	// before.
-	start := max(0, offset-checkBytes-2)
+// checksumBefore returns the checksum of the line that ends at offset.
+func checksumBefore(log io.ReaderAt, offset int64) (int64, error) {
+	// Read two extra bytes: this line's newline and the previous line's.
+	start := max(0, offset-checksumBytes-2)
 	tail := make([]byte, offset-start)
 	if n, err := log.ReadAt(tail, start); n < len(tail) {
 		if errors.Is(err, io.EOF) {
-			return 0, fmt.Errorf("%w: the log is shorter", errNotALine)
+			return 0, fmt.Errorf("%w: the log is shorter", errNotLineEnd)
 		}
 		return 0, err
 	}
-	line, ended := bytes.CutSuffix(tail, []byte{'\n'})
-	if !ended {
-		// The last line of a log that ended without an end of line, and has not
-		// grown since.
+	line, hasNewline := bytes.CutSuffix(tail, []byte{'\n'})
+	if !hasNewline {
+		// A line without a newline is valid only if it is still the end of the log.
 		if n, _ := log.ReadAt(make([]byte, 1), offset); n != 0 {
-			return 0, errNotALine
+			return 0, errNotLineEnd
 		}
 	}
-	return checkOf(line[bytes.LastIndexByte(line, '\n')+1:]), nil
+	return lineChecksum(line[bytes.LastIndexByte(line, '\n')+1:]), nil
 }
 
-// stream gives a reader that can't seek, such as standard input, the last of
-// its bytes by offset: as many as one batch, and the line before it, may need.
+// stream implements io.ReaderAt on a reader that cannot seek, such as standard input. It buffers a
+// sliding window that is large enough to reread one batch.
 type stream struct {
-	r      io.Reader
-	keep   int    // bytes kept before the offset that was read last
-	start  int64  // offset of window[0]
-	window []byte // the last bytes read
-	chunk  []byte
-	err    error
+	r           io.Reader
+	retainBytes int    // bytes to retain before the most recently requested offset
+	start       int64  // offset of window[0]
+	window      []byte // the last bytes read
+	chunk       []byte
+	err         error
 }
 
-func newStream(r io.Reader, keep int) *stream {
-	return &stream{r: r, keep: keep, chunk: make([]byte, 256<<10)}
+func newStream(r io.Reader, retainBytes int) *stream {
+	return &stream{r: r, retainBytes: retainBytes, chunk: make([]byte, 256<<10)}
 }
 
-// ReadAt reads on as far as needed, but never back beyond what is kept.
+// ReadAt implements io.ReaderAt. It fails if offset is before the window.
 func (s *stream) ReadAt(p []byte, offset int64) (int, error) {
-	return s.read(p, offset, func() bool { return s.held(offset) >= len(p) })
+	return s.read(p, offset, func() bool { return s.buffered(offset) >= len(p) })
 }
 
-// readSome is ReadAt, but returns as soon as it has a whole line, so that the
-// lines of a slow stream are counted as they come.
-func (s *stream) readSome(p []byte, offset int64) (int, error) {
+// readLines is like ReadAt, but returns as soon as it has a complete line, so that the lines of a slow
+// stream are counted as they arrive.
+func (s *stream) readLines(p []byte, offset int64) (int, error) {
 	return s.read(p, offset, func() bool {
-		held := s.held(offset)
-		return held >= len(p) || held > 0 && bytes.IndexByte(s.window[offset-s.start:], '\n') >= 0
+		n := s.buffered(offset)
+		return n >= len(p) || n > 0 && bytes.IndexByte(s.window[offset-s.start:], '\n') >= 0
 	})
 }
 
-func (s *stream) read(p []byte, offset int64, enough func() bool) (int, error) {
+func (s *stream) read(p []byte, offset int64, hasEnough func() bool) (int, error) {
 	if offset < s.start {
-		return 0, fmt.Errorf("standard input can't go back to offset %d", offset)
+		return 0, fmt.Errorf("cannot seek back to offset %d in standard input", offset)
 	}
-	for s.err == nil && !enough() {
+	for s.err == nil && !hasEnough() {
 		n, err := s.r.Read(s.chunk)
 		s.window = append(s.window, s.chunk[:n]...)
 		s.err = err
-		// Cut late, so that moving the rest costs little.
-		if cut := int(min(offset-int64(s.keep)-s.start, int64(len(s.window)))); cut > s.keep {
-			s.window = append(s.window[:0], s.window[cut:]...)
-			s.start += int64(cut)
+		// Discard old data in large steps, to amortize the cost of copying the rest.
+		if excess := int(min(offset-int64(s.retainBytes)-s.start, int64(len(s.window)))); excess > s.retainBytes {
+			s.window = append(s.window[:0], s.window[excess:]...)
+			s.start += int64(excess)
 		}
 	}
-	if s.held(offset) <= 0 {
+	if s.buffered(offset) <= 0 {
 		return 0, s.err
 	}
 	n := copy(p, s.window[offset-s.start:])
@@ -123,5 +119,6 @@ func (s *stream) read(p []byte, offset int64, enough func() bool) (int, error) {
 	return n, nil
 }
 
-// held returns how many bytes from offset on the window holds.
-func (s *stream) held(offset int64) int { return int(s.start + int64(len(s.window)) - offset) }
+// buffered returns the number of bytes in the window at or after offset. It is negative if offset is
+// beyond the window.
+func (s *stream) buffered(offset int64) int { return int(s.start + int64(len(s.window)) - offset) }

@@ -15,29 +15,33 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memtable"
 )
 
-// growing is a log of which more is written all the time.
-type growing struct {
+// growingLog simulates a log that is being written, by exposing only its first size bytes.
+type growingLog struct {
 	log  []byte
 	size atomic.Int64
 }
 
-func (g *growing) ReadAt(p []byte, offset int64) (int, error) {
+func (g *growingLog) ReadAt(p []byte, offset int64) (int, error) {
 	return bytes.NewReader(g.log[:min(g.size.Load(), int64(len(g.log)))]).ReadAt(p, offset)
 }
 
-// TestInDatabase: importers of one log that grows, each stopped and begun anew many times,
-// through nodes that count in a database: calls to it fail, are lost, lose their answers or come
-// late, and so do requests to the nodes.
-func TestInDatabase(t *testing.T) {
+// TestTableStore checks that each line of a growing log is counted once in a table store. Three
+// importers are repeatedly canceled and restarted, while HTTP requests are lost and database calls
+// fail, time out or arrive late.
+func TestTableStore(t *testing.T) {
+	lines := 6_000
+	if testing.Short() {
+		lines = 1_500
+	}
 	for _, mode := range []tablestore.Mode{tablestore.Spread, tablestore.Strict} {
 		t.Run(mode.String(), func(t *testing.T) {
-			log, want, clients := generate(6_000, 4)
+			log, want, clients := generateLog(lines, 4)
 			db := memtable.New()
 			var configs []Config
-			var ways []*memtable.Table
+			var conns []*memtable.Table
 			for i := range 3 {
-				way := db.Share()
-				s, err := tablestore.Open(t.Context(), way, tablestore.Config{Node: fmt.Sprint("n", i), Deadline: 2 * time.Second})
+				conn := db.Share()
+				s, err := tablestore.Open(t.Context(), conn, tablestore.Config{Node: fmt.Sprint("n", i), Deadline: 2 * time.Second})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -45,23 +49,24 @@ func TestInDatabase(t *testing.T) {
 				if err := s.SetMode(t.Context(), quipu.DefaultTenant, mode); err != nil {
 					t.Fatal(err)
 				}
-				cfg := config(t, lossyOver(t, 0.1, s))
+				cfg := newConfig(t, startServerWithStore(t, 0.1, s))
 				cfg.MaxPaths = 50
-				configs, ways = append(configs, cfg), append(ways, way)
+				configs, conns = append(configs, cfg), append(conns, conn)
 			}
-			for _, way := range ways {
-				way.Fail(func(memtable.Call) memtable.Fault { return memtable.Fault(max(0, rand.IntN(2000)-1994)) })
+			for _, conn := range conns {
+				// Inject each of the five kinds of fault into 1 in 2,000 calls.
+				conn.Fail(func(memtable.Call) memtable.Fault { return memtable.Fault(max(0, rand.IntN(2000)-1994)) })
 			}
-			grows := &growing{log: log}
+			file := &growingLog{log: log}
 			var wg sync.WaitGroup
 			for _, cfg := range configs {
 				wg.Go(func() {
 					for {
-						written := grows.size.Add(int64(rand.IntN(len(log) / 60)))
+						written := file.size.Add(int64(rand.IntN(len(log) / 60)))
 						ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond+rand.N(400*time.Millisecond))
-						err, late := NewFile(cfg, grows).Run(ctx), ctx.Err() != nil
+						err, timedOut := NewFile(cfg, file).Run(ctx), ctx.Err() != nil
 						cancel()
-						if err != nil && !late {
+						if err != nil && !timedOut {
 							t.Errorf("at byte %d: %v", written, err)
 							return
 						}
@@ -72,14 +77,14 @@ func TestInDatabase(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			for _, way := range ways {
-				way.DeliverAll()
-				way.Fail(nil)
+			for _, conn := range conns {
+				conn.DeliverAll()
+				conn.Fail(nil)
 			}
-			check(t, configs[0], want, clients)
+			checkCounters(t, configs[0], want, clients)
 			im := NewFile(configs[1], bytes.NewReader(log))
 			if err := im.Run(t.Context()); err != nil || im.Total() != (Totals{}) || im.Offset() != int64(len(log)) {
-				t.Fatalf("again: %+v, %d, %v", im.Total(), im.Offset(), err)
+				t.Fatalf("reimport: got %+v, offset %d, %v; want no lines and offset %d", im.Total(), im.Offset(), err, len(log))
 			}
 		})
 	}

@@ -11,124 +11,125 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-// entry is a counter, a set or an item of a list; a nil one is absent.
+// entry is one element of a listing: a tenant, counter, item set or item. A nil *entry means that the
+// cluster does not have the name.
 type entry struct {
-	name  string
-	value int64 // or how many items
-	ttl   int64 // milliseconds, 0 is none
-	// revision is a counter's.
-	revision uint64
+	name     string
+	value    int64  // a counter's value, or a set's size
+	ttlMs    int64  // remaining time to live, or 0 for none
+	revision uint64 // counters only
 }
 
-// slack is by how much expiries may differ: they come as what remains of them, and take
-// their time on the way. What is to expire sooner is not compared, since it may be gone
-// in one of the clusters first.
-const slack = int64(time.Minute / time.Millisecond)
+// ttlToleranceMs is how much two TTLs may differ and still count as equal. TTLs are relative, so they
+// drift by the time it takes to copy them.
+const ttlToleranceMs = int64(time.Minute / time.Millisecond)
 
 func (e *entry) String() string {
 	switch {
 	case e == nil:
 		return "absent"
-	case e.ttl != 0:
-		return fmt.Sprintf("%d that %s", e.value, e.end())
+	case e.ttlMs != 0:
+		return fmt.Sprintf("%d that %s", e.value, e.describeTTL())
 	}
 	return fmt.Sprint(e.value)
 }
 
-// end says when the entry expires.
-func (e *entry) end() string {
+// describeTTL returns a verb phrase that describes when e expires.
+func (e *entry) describeTTL() string {
 	switch {
 	case e == nil:
 		return "is absent"
-	case e.ttl == 0:
-		return "stays"
+	case e.ttlMs == 0:
+		return "never expires"
 	}
-	return fmt.Sprintf("expires in %v", (time.Duration(e.ttl) * time.Millisecond).Round(time.Second))
+	return fmt.Sprintf("expires in %v", (time.Duration(e.ttlMs) * time.Millisecond).Round(time.Second))
 }
 
-func named(a, b *entry) string {
+// nameOf returns the name shared by a and b, at most one of which is nil.
+func nameOf(a, b *entry) string {
 	if a == nil {
 		return b.name
 	}
 	return a.name
 }
 
-func same(a, b *entry) bool {
+func sameEntry(a, b *entry) bool {
 	return a != nil && b != nil && a.value == b.value && sameExpiry(a, b)
 }
 
 func sameExpiry(a, b *entry) bool {
 	var x, y int64
 	if a != nil {
-		x = a.ttl
+		x = a.ttlMs
 	}
 	if b != nil {
-		y = b.ttl
+		y = b.ttlMs
 	}
-	return x == y || x != 0 && y != 0 && max(x-y, y-x) <= slack
+	return x == y || x != 0 && y != 0 && max(x-y, y-x) <= ttlToleranceMs
 }
 
-// passing reports whether a difference is none soon: what there is under the name is about
-// to expire, in both.
-func passing(a, b *entry) bool {
-	soon := func(e *entry) bool { return e == nil || e.ttl != 0 && e.ttl <= slack }
+// expiresSoon reports whether both entries are absent or about to expire. A difference between such
+// entries is ignored, because one cluster may expire its entry before the other.
+func expiresSoon(a, b *entry) bool {
+	soon := func(e *entry) bool { return e == nil || e.ttlMs != 0 && e.ttlMs <= ttlToleranceMs }
 	return soon(a) && soon(b)
 }
 
-// expiry is what makes the target's expiry the source's; nil if nothing has to be done.
-func expiry(source, target *entry) *quipu.Options {
+// expiryOptions returns the options that give target the TTL of source, or nil if neither has a TTL.
+func expiryOptions(source, target *entry) *quipu.Options {
 	switch {
-	case source.ttl != 0:
-		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: source.ttl}}
-	case target != nil && target.ttl != 0:
+	case source.ttlMs != 0:
+		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: source.ttlMs}}
+	case target != nil && target.ttlMs != 0:
 		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
 	}
 	return nil
 }
 
-type list = iter.Seq2[entry, error]
+// listing yields entries in ascending order of name.
+type listing = iter.Seq2[entry, error]
 
-func none(func(entry, error) bool) {}
+func emptyListing(func(entry, error) bool) {}
 
-func tenants(ctx context.Context, c *client.Client) list {
-	return entries(c.Tenants(ctx), func(tenant string) entry { return entry{name: tenant} })
+func listTenants(ctx context.Context, c *client.Client) listing {
+	return toListing(c.Tenants(ctx), func(tenant string) entry { return entry{name: tenant} })
 }
 
-func counters(ctx context.Context, c *client.Client) list {
-	return entries(c.Counters(ctx, ""), func(e client.Counter) entry { return entry{e.Name, e.Value, e.TTLMs, e.Revision} })
+func listCounters(ctx context.Context, c *client.Client) listing {
+	return toListing(c.Counters(ctx, ""), func(e client.Counter) entry { return entry{e.Name, e.Value, e.TTLMs, e.Revision} })
 }
 
-func sets(ctx context.Context, c *client.Client) list {
-	return entries(c.Sets(ctx), func(e client.ItemSet) entry { return entry{name: e.Name, value: e.Count, ttl: e.TTLMs} })
+func listSets(ctx context.Context, c *client.Client) listing {
+	return toListing(c.Sets(ctx), func(e client.ItemSet) entry { return entry{name: e.Name, value: e.Count, ttlMs: e.TTLMs} })
 }
 
-func items(ctx context.Context, c *client.Client, set string) list {
-	return entries(c.Items(ctx, set), func(item string) entry { return entry{name: item} })
+func listItems(ctx context.Context, c *client.Client, set string) listing {
+	return toListing(c.Items(ctx, set), func(item string) entry { return entry{name: item} })
 }
 
-func entries[E any](all iter.Seq2[E, error], as func(E) entry) list {
+func toListing[E any](seq iter.Seq2[E, error], convert func(E) entry) listing {
 	return func(yield func(entry, error) bool) {
-		for e, err := range all {
-			if !yield(as(e), err) {
+		for e, err := range seq {
+			if !yield(convert(e), err) {
 				return
 			}
 		}
 	}
 }
 
-// sideBySide walks two lists in the order of their names, and visits each name once with
-// what either has under it.
-func sideBySide(source, target list, visit func(source, target *entry) error) error {
-	s, t := begin(source, "source"), begin(target, "target")
+// mergeJoin iterates over two listings in step, and calls visit once for each name in either. The
+// entry is nil for a listing that lacks the name.
+func mergeJoin(source, target listing, visit func(source, target *entry) error) error {
+	s, t := newCursor(source, "source"), newCursor(target, "target")
 	defer s.stop()
 	defer t.stop()
-	if err := cmp.Or(s.step(), t.step()); err != nil {
+	if err := cmp.Or(s.advance(), t.advance()); err != nil {
 		return err
 	}
-	for s.at != nil || t.at != nil {
-		// A name is visited when both lists have passed it: what is written under it
-		// meanwhile is in no page to come.
-		a, b := s.at, t.at
+	for s.current != nil || t.current != nil {
+		// Both cursors have reached or passed the name, so anything that visit writes under it cannot
+		// appear in a later page.
+		a, b := s.current, t.current
 		switch {
 		case a == nil || b != nil && b.name < a.name:
 			a = nil
@@ -139,12 +140,12 @@ func sideBySide(source, target list, visit func(source, target *entry) error) er
 			return err
 		}
 		if a != nil {
-			if err := s.step(); err != nil {
+			if err := s.advance(); err != nil {
 				return err
 			}
 		}
 		if b != nil {
-			if err := t.step(); err != nil {
+			if err := t.advance(); err != nil {
 				return err
 			}
 		}
@@ -152,30 +153,30 @@ func sideBySide(source, target list, visit func(source, target *entry) error) er
 	return nil
 }
 
-// walk is a place in a list.
-type walk struct {
-	whose string
-	next  func() (entry, error, bool)
-	stop  func()
-	at    *entry // nil at the end
+// cursor is a position in a listing.
+type cursor struct {
+	side    string // "source" or "target", for error messages
+	next    func() (entry, error, bool)
+	stop    func()
+	current *entry // nil at the end
 }
 
-func begin(l list, whose string) *walk {
+func newCursor(l listing, side string) *cursor {
 	next, stop := iter.Pull2(l)
-	return &walk{whose: whose, next: next, stop: stop}
+	return &cursor{side: side, next: next, stop: stop}
 }
 
-func (w *walk) step() error {
-	e, err, ok := w.next()
+func (c *cursor) advance() error {
+	e, err, ok := c.next()
 	switch {
 	case err != nil:
-		return fmt.Errorf("list the %s: %w", w.whose, err)
+		return fmt.Errorf("list the %s: %w", c.side, err)
 	case !ok:
-		w.at = nil
-	case w.at != nil && e.name <= w.at.name:
-		return fmt.Errorf("list the %s: %q comes after %q", w.whose, e.name, w.at.name)
+		c.current = nil
+	case c.current != nil && e.name <= c.current.name:
+		return fmt.Errorf("list the %s: names out of order: %q after %q", c.side, e.name, c.current.name)
 	default:
-		w.at = &e
+		c.current = &e
 	}
 	return nil
 }

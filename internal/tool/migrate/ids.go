@@ -10,66 +10,69 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-// The source lists the request ids that it remembers, and the target is told to remember
-// them, which may be repeated. That comes behind the values: an operation whose id is moved
-// was in its counter before, so that the verification finds it there, or tells. And it is done
-// once more behind the verification: then none may be new.
+// idPageSize is the number of request IDs to list or import per call.
+const idPageSize = 1000
 
-// idPage is how many request ids go in one call.
-const idPage = 1000
-
-// passIDs is a pass through the request ids.
-func (m *migration) passIDs(ctx context.Context) error {
+// syncRequestIDs imports the source's request IDs into the target, which is idempotent. In the
+// Checking phase it only compares the clusters' settings.
+//
+// It runs at the end of each pass. An operation whose ID has been copied is already reflected in the
+// source's values, so verification either finds its effect in the target or reports a difference.
+// In the Verifying phase, an ID that is new to the target reveals a late write to the source.
+func (m *migration) syncRequestIDs(ctx context.Context) error {
 	if m.phase == Checking {
-		return m.checkWindow(ctx)
+		return m.checkIDSettings(ctx)
 	}
-	late := 0
+	newIDs := 0
 	for cursor := ""; ; {
-		page, err := m.cfg.From.UsedIDs(ctx, cursor, idPage)
+		page, err := m.cfg.From.UsedIDs(ctx, cursor, idPageSize)
 		if err != nil {
-			return fmt.Errorf("list the source's request ids: %w", err)
+			return fmt.Errorf("list the source's request IDs: %w", err)
 		}
 		ids := slices.DeleteFunc(page.IDs, func(id client.UsedID) bool {
 			return quipu.Reserved(id.Tenant) || id.Tenant == "" || len(m.cfg.Tenants) > 0 && !slices.Contains(m.cfg.Tenants, id.Tenant)
 		})
-		for some := range slices.Chunk(ids, idPage) {
-			fresh, err := m.cfg.To.Remember(ctx, some)
+		for chunk := range slices.Chunk(ids, idPageSize) {
+			added, err := m.cfg.To.Remember(ctx, chunk)
 			if err != nil {
-				return fmt.Errorf("have the target remember request ids: %w", err)
+				return fmt.Errorf("import request IDs into the target: %w", err)
 			}
-			late += max(fresh, 0)
-			m.unsure = m.unsure || fresh < 0
+			newIDs += max(added, 0)
+			m.newIDsUnknown = m.newIDsUnknown || added < 0 // negative if a response was lost
 		}
 		m.totals.RequestIDs += int64(len(ids))
-		m.progress()
+		m.reportProgress()
 		if cursor = page.Cursor; cursor == "" {
 			break
 		}
 	}
-	if m.phase == Verifying && late > 0 {
-		m.tell(fmt.Sprintf("%d request ids were used in the source meanwhile", late))
+	if m.phase == Verifying && newIDs > 0 {
+		m.report(fmt.Sprintf("%d request IDs were used in the source after the copy", newIDs))
 	}
 	return nil
 }
 
-// checkWindow sees to it that the target remembers request ids for as long as the source
-// does: else it would count a repeat that the source refuses as too old, or refuse one that
-// the source answers.
-func (m *migration) checkWindow(ctx context.Context) error {
-	here, err := m.cfg.From.UsedIDs(ctx, "", 1)
+// checkIDSettings checks that both clusters accept the same range of request IDs. Otherwise the target
+// could apply a retry that the source rejects as expired, or reject a retry that the source would
+// replay.
+func (m *migration) checkIDSettings(ctx context.Context) error {
+	source, err := m.cfg.From.UsedIDs(ctx, "", 1)
 	if err != nil {
-		return fmt.Errorf("ask the source for its request ids: %w", err)
+		return fmt.Errorf("read the source's request ID settings: %w", err)
 	}
-	there, err := m.cfg.To.UsedIDs(ctx, "", 1)
+	target, err := m.cfg.To.UsedIDs(ctx, "", 1)
 	if err != nil {
-		return fmt.Errorf("ask the target for its request ids: %w", err)
+		return fmt.Errorf("read the target's request ID settings: %w", err)
 	}
-	for _, row := range []struct {
-		what        string
-		here, there int64
-	}{{"remembers request ids for", here.WindowMs, there.WindowMs}, {"takes request ids that are ahead by", here.SkewAllowanceMs, there.SkewAllowanceMs}} {
-		if row.here != row.there {
-			m.tell(fmt.Sprintf("the source %s %v, the target %v", row.what, duration(row.here), duration(row.there)))
+	for _, s := range []struct {
+		setting        string
+		source, target int64
+	}{
+		{"request ID retention", source.WindowMs, target.WindowMs},
+		{"max clock skew", source.SkewAllowanceMs, target.SkewAllowanceMs},
+	} {
+		if s.source != s.target {
+			m.report(fmt.Sprintf("%s is %v in the source, %v in the target", s.setting, duration(s.source), duration(s.target)))
 		}
 	}
 	return nil

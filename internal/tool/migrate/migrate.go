@@ -1,21 +1,21 @@
-// Package migrate moves counters, item sets and request ids from one running cluster to
-// another, whatever stores the two have, for `quipu migrate`.
+// Package migrate implements quipu migrate, which copies counters, item sets and request IDs from one
+// running cluster (the source) to another (the target). The clusters may use different stores.
 //
-// It keeps no state: the lists of both clusters are in one order, so they are walked
-// side by side, a page of each in memory, and what the target lacks is written. All
-// writes are absolute (this value, this item), so that a repeat changes nothing, and a
-// run that was killed is begun again as if it were the first. [Run] makes three passes:
+// A migration keeps no state. Both clusters list names in the same order, so it merge-joins the
+// listings a page at a time and writes the differences. All writes are idempotent, so an interrupted
+// migration can simply be run again. [Run] makes three passes:
 //
-//  1. Check. What the target holds under names of the source must be the same already,
-//     or nothing is written.
-//  2. Copy what is missing.
-//  3. After a quiet time, verify: every value, item and expiry is compared again. The
-//     quiet time outlasts requests of a killed run that are still on their way, which
-//     would take back what is counted later, and shows whether the source is still
-//     written to.
+//  1. Check that any existing data in the target matches the source. If not, nothing is written.
+//  2. Copy the missing data.
+//  3. Wait for the settle time, then verify every value, item and TTL. The wait lets delayed requests
+//     from an interrupted run arrive before verification, rather than overwrite later updates. It also
+//     reveals clients that are still writing to the source.
 //
-// Request ids follow the values, so that what a client repeats gets its first answer from
-// the target and counts nothing (ids.go). Revisions are not moved: they are the store's own.
+// Request IDs are copied after the values, so that a client that retries against the target gets its
+// original result. Revisions are specific to a store and are not copied.
+//
+// A tenant's mode is "strict" or "spread". Spread tenants exist only in table stores, and support
+// neither TTLs nor preconditions.
 package migrate
 
 import (
@@ -29,39 +29,40 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-// Config says what is moved where.
+// Config configures a migration.
 type Config struct {
+	// From is the client for the source.
 	From *client.Client
-	// To is to have client.Config.NoIDs: the run gives each write an id of its own.
+	// To is the client for the target. It should set client.Config.NoIDs, because the migration
+	// assigns request IDs itself.
 	To *client.Client
-	// Tenants are those to be moved, all of the source if empty.
+	// Tenants lists the tenants to migrate. Empty means all tenants of the source.
 	Tenants []string
-	// Mode is how the tenants are to be kept in the target, "spread" or "strict"; if
-	// empty, as they are there, but strict ones are not made spread.
+	// Mode is the tenants' mode in the target, "spread" or "strict". If it is empty, the target's mode
+	// is kept, and Run fails rather than make a strict tenant spread.
 	Mode string
-	// Mirror makes the moved tenants as they are in the source, also where the target
-	// has other values already, or more names and items.
+	// Mirror makes the migrated tenants identical to the source, by overwriting and deleting data in
+	// the target.
 	Mirror bool
-	// LeaveIDs leaves the request ids where they are.
+	// SkipRequestIDs disables copying request IDs.
 	LeaveIDs bool
-	// Quiet is the time between the last write and the verification.
+	// SettleTime is the delay between the last write and verification.
 	Quiet time.Duration
-	// Patience is how long the target may take no write before Run gives up, a minute
-	// if 0.
-	Patience time.Duration
-	// OnProgress, if not nil, is called often.
+	// StallTimeout is how long Run retries while the target applies no write. Zero means one minute.
+	StallTimeout time.Duration
+	// OnProgress, if not nil, is called for every entry, so it must be fast.
 	OnProgress func(Phase, Totals)
-	// OnDifference, if not nil, is told of each difference that ends the run.
+	// OnDifference, if not nil, receives a description of each difference that makes Run fail.
 	OnDifference func(string)
-	// OnEmpty, if not nil, is told which of Tenants have no names in the source: that is no
-	// failure, but may be a misspelt one.
+	// OnEmptyTenant, if not nil, is called for each of Tenants that has no data in the source. That is
+	// not an error, but the name may be misspelled.
 	OnEmpty func(tenant string)
 }
 
-// Phase is a part of a run.
+// Phase is a stage of a migration.
 type Phase string
 
-// The phases, in their order.
+// The phases, in order.
 const (
 	Checking  Phase = "checking"
 	Copying   Phase = "copying"
@@ -69,61 +70,63 @@ const (
 	Verifying Phase = "verifying"
 )
 
-// Totals are what a pass has found in the source.
+// Totals counts the data that the current pass has found in the source.
 type Totals struct {
 	Tenants  int64 `json:"tenants"`
 	Counters int64 `json:"counters"`
 	Sets     int64 `json:"sets"`
 	Items    int64 `json:"items"`
-	// Written is how many values, items and expiries the run wrote.
+	// Written is the number of write operations applied to the target in the whole run.
 	Written int64 `json:"written"`
-	// RequestIDs are those that the source remembers.
+	// RequestIDs is the number of request IDs that the source retains for the migrated tenants.
 	RequestIDs int64 `json:"requestIds"`
 }
 
 var (
-	// ErrInTheWay: the target holds other things under these names, or can't hold what
-	// the source has. Nothing was written.
-	ErrInTheWay = errors.New("the target can't take what the source has")
-	// ErrChanged: the verification found differences.
+	// ErrConflict means that the target has conflicting data or settings, or does not support the
+	// source's data. No data was copied.
+	ErrInTheWay = errors.New("the target conflicts with the source")
+	// ErrMismatch means that verification found differences after the copy.
 	ErrChanged = errors.New("source and target differ")
 )
 
-// Run moves, and returns nil when the target has been seen to hold what the source holds.
+// Run performs a migration. It returns a nil error only after verifying that the target matches the
+// source.
 func Run(ctx context.Context, cfg Config) (Totals, error) {
-	if cfg.Patience <= 0 {
-		cfg.Patience = time.Minute
+	if cfg.StallTimeout <= 0 {
+		cfg.StallTimeout = time.Minute
 	}
-	m := &migration{cfg: cfg, writer: writer{to: cfg.To, patience: cfg.Patience}}
-	if err := m.askStore(ctx); err != nil {
-		return m.totals, fmt.Errorf("ask the target: %w", err)
+	m := &migration{cfg: cfg, writer: writer{to: cfg.To, stallTimeout: cfg.StallTimeout}}
+	if err := m.detectTargetStore(ctx); err != nil {
+		return m.totals, fmt.Errorf("detect the target's store: %w", err)
 	}
-	if err := m.pass(ctx, Checking); err != nil {
+	if err := m.runPass(ctx, Checking); err != nil {
 		return m.totals, err
 	}
 	if m.differences > 0 {
 		return m.totals, fmt.Errorf("%w (differences: %d): nothing was written", ErrInTheWay, m.differences)
 	}
-	if err := m.pass(ctx, Copying); err != nil {
+	if err := m.runPass(ctx, Copying); err != nil {
 		return m.totals, err
 	}
-	copied := m.totals.Tenants
+	copiedTenants := m.totals.Tenants
 	m.phase = Waiting
-	m.progress()
+	m.reportProgress()
 	select {
 	case <-time.After(cfg.Quiet):
 	case <-ctx.Done():
 		return m.totals, ctx.Err()
 	}
-	m.unsure = false
-	if err := m.pass(ctx, Verifying); err != nil {
+	m.newIDsUnknown = false
+	if err := m.runPass(ctx, Verifying); err != nil {
 		return m.totals, err
 	}
-	if m.unsure && m.differences == 0 {
-		// What was done under such ids is in the values by now.
+	if m.newIDsUnknown && m.differences == 0 {
+		// A lost response may have hidden new request IDs. Any writes that used them are in the
+		// source's values by now, so compare the values again.
 		ids := m.totals.RequestIDs
 		m.cfg.LeaveIDs = true
-		if err := m.pass(ctx, Verifying); err != nil {
+		if err := m.runPass(ctx, Verifying); err != nil {
 			return m.totals, err
 		}
 		m.totals.RequestIDs = ids
@@ -131,84 +134,86 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	switch {
 	case m.differences > 0:
 		return m.totals, fmt.Errorf("%w (differences: %d)", ErrChanged, m.differences)
-	case m.totals.Tenants != copied:
-		// A tenant without names is not listed, and so not compared.
-		return m.totals, fmt.Errorf("%w: the source had %d tenants and has %d now", ErrChanged, copied, m.totals.Tenants)
+	case m.totals.Tenants != copiedTenants:
+		// A tenant that became empty is no longer listed, so it was not compared.
+		return m.totals, fmt.Errorf("%w: the source had %d tenants and has %d now", ErrChanged, copiedTenants, m.totals.Tenants)
 	}
 	return m.totals, nil
 }
 
-// migration is one run.
+// migration holds the state of one Run.
 type migration struct {
-	cfg         Config
-	phase       Phase
-	totals      Totals
-	differences int
-	writer      writer
-	database    bool // the target counts in one, where sets do not expire
-	unsure      bool // an answer was lost that may have told of new request ids
+	cfg           Config
+	phase         Phase
+	totals        Totals
+	differences   int
+	writer        writer
+	tableStore    bool // the target is a table store, which does not support TTLs on sets
+	newIDsUnknown bool // a lost response left the number of newly imported request IDs unknown
 
-	// Of the present tenant:
-	tenant   string
-	from, to *client.Client
-	spread   bool // in the target
-	absent   []absent
+	// State for the current tenant.
+	tenant     string
+	from, to   *client.Client
+	spread     bool // the tenant is spread in the target
+	kindChecks []kindCheck
 }
 
-// absent is a name that the target lacks, at least as this kind.
-type absent struct {
+// kindCheck is a name that is missing from the target's listing of the given kind. It may still exist
+// there as the other kind.
+type kindCheck struct {
 	name string
 	kind quipu.NameKind
 }
 
-func (m *migration) progress() {
+func (m *migration) reportProgress() {
 	m.totals.Written = m.writer.written
 	if m.cfg.OnProgress != nil {
 		m.cfg.OnProgress(m.phase, m.totals)
 	}
 }
 
-// askStore finds out whether the target counts in a database: there alone the nodes' own
-// tenant is spread.
-func (m *migration) askStore(ctx context.Context) error {
-	own, err := m.cfg.To.WithTenant(quipu.NodeTenant)
+// detectTargetStore sets m.tableStore. The node counters' tenant is spread only in a table store.
+func (m *migration) detectTargetStore(ctx context.Context) error {
+	nodeTenant, err := m.cfg.To.WithTenant(quipu.NodeTenant)
 	if err != nil {
 		return err
 	}
-	mode, err := own.TenantMode(ctx)
-	m.database = mode == "spread"
+	mode, err := nodeTenant.TenantMode(ctx)
+	m.tableStore = mode == "spread"
 	return err
 }
 
-// differ notes a difference that ends the run.
-func (m *migration) differ(name, format string, args ...any) {
-	m.tell(fmt.Sprintf("%s/%s: ", m.tenant, name) + fmt.Sprintf(format, args...))
+// reportEntry reports a difference for a name in the current tenant.
+func (m *migration) reportEntry(name, format string, args ...any) {
+	m.report(fmt.Sprintf("%s/%s: ", m.tenant, name) + fmt.Sprintf(format, args...))
 }
 
-func (m *migration) tell(difference string) {
+// report records a difference, which makes Run fail after the current pass.
+func (m *migration) report(difference string) {
 	m.differences++
 	if m.cfg.OnDifference != nil {
 		m.cfg.OnDifference(difference)
 	}
 }
 
-// pass goes once through all that is to be moved.
-func (m *migration) pass(ctx context.Context, phase Phase) error {
+// runPass visits all data to be migrated. The phase determines whether differences are reported or
+// written to the target.
+func (m *migration) runPass(ctx context.Context, phase Phase) error {
 	m.phase, m.totals = phase, Totals{}
 	if len(m.cfg.Tenants) > 0 {
 		for _, tenant := range m.cfg.Tenants {
-			if err := m.pastTenant(ctx, tenant); err != nil {
+			if err := m.visitTenant(ctx, tenant); err != nil {
 				return err
 			}
 		}
 	} else {
-		err := sideBySide(tenants(ctx, m.cfg.From), tenants(ctx, m.cfg.To), func(source, target *entry) error {
-			switch tenant := named(source, target); {
-			case quipu.Reserved(tenant): // each cluster's own
+		err := mergeJoin(listTenants(ctx, m.cfg.From), listTenants(ctx, m.cfg.To), func(source, target *entry) error {
+			switch tenant := nameOf(source, target); {
+			case quipu.Reserved(tenant): // reserved tenants are local to each cluster
 			case source != nil:
-				return m.pastTenant(ctx, tenant)
+				return m.visitTenant(ctx, tenant)
 			case m.cfg.Mirror && m.phase != Copying:
-				return m.onlyThere(ctx, tenant)
+				return m.checkTargetOnlyTenant(ctx, tenant)
 			}
 			return nil
 		})
@@ -218,26 +223,27 @@ func (m *migration) pass(ctx context.Context, phase Phase) error {
 	}
 	err := m.writer.flush(ctx)
 	if err == nil && !m.cfg.LeaveIDs {
-		err = m.passIDs(ctx)
+		err = m.syncRequestIDs(ctx)
 	}
-	m.progress()
+	m.reportProgress()
 	return err
 }
 
-// onlyThere tells of a tenant that has names in the target alone. The source may have had it
-// when a former run moved it, or never: who wants it to be emptied has to name it.
-func (m *migration) onlyThere(ctx context.Context, tenant string) error {
+// checkTargetOnlyTenant reports a difference if a tenant that the source lacks has data in the target.
+// The data may come from an earlier migration or be unrelated, so Mirror deletes it only if the tenant
+// is listed in Config.Tenants.
+func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) error {
 	to, err := m.cfg.To.WithTenant(tenant)
 	if err != nil {
 		return err
 	}
-	for _, l := range []list{counters(ctx, to), sets(ctx, to)} {
+	for _, l := range []listing{listCounters(ctx, to), listSets(ctx, to)} {
 		for e, err := range l {
 			if err != nil {
 				return fmt.Errorf("tenant %s: list the target: %w", tenant, err)
 			}
-			if !passing(nil, &e) {
-				m.tell(fmt.Sprintf("tenant %s is only in the target: choose the tenants to be moved, with it if it is to be emptied", tenant))
+			if !expiresSoon(nil, &e) {
+				m.report(fmt.Sprintf("tenant %s is only in the target: list the tenants to migrate, and include it to empty it", tenant))
 				return nil
 			}
 		}
@@ -245,7 +251,8 @@ func (m *migration) onlyThere(ctx context.Context, tenant string) error {
 	return nil
 }
 
-func (m *migration) pastTenant(ctx context.Context, tenant string) (err error) {
+// visitTenant runs the current pass over one tenant's counters and item sets.
+func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) {
 	m.tenant = tenant
 	m.totals.Tenants++
 	if m.from, err = m.cfg.From.WithTenant(tenant); err != nil {
@@ -256,22 +263,26 @@ func (m *migration) pastTenant(ctx context.Context, tenant string) (err error) {
 	}
 	switch m.phase {
 	case Checking:
-		err = m.mode(ctx)
+		err = m.ensureTenantMode(ctx)
 	case Copying:
-		var there string
-		there, err = m.to.TenantMode(ctx)
-		m.spread = there == "spread"
+		var targetMode string
+		targetMode, err = m.to.TenantMode(ctx)
+		m.spread = targetMode == "spread"
 	}
 	if err != nil {
 		return fmt.Errorf("tenant %s: %w", tenant, err)
 	}
 	before := m.totals.Counters + m.totals.Sets
-	err = sideBySide(counters(ctx, m.from), counters(ctx, m.to), func(source, target *entry) error { return m.counter(ctx, source, target) })
+	err = mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
+		return m.visitCounter(ctx, source, target)
+	})
 	if err == nil {
-		err = sideBySide(sets(ctx, m.from), sets(ctx, m.to), func(source, target *entry) error { return m.set(ctx, source, target) })
+		err = mergeJoin(listSets(ctx, m.from), listSets(ctx, m.to), func(source, target *entry) error {
+			return m.visitSet(ctx, source, target)
+		})
 	}
 	if err == nil {
-		err = m.askAbsent(ctx)
+		err = m.flushKindChecks(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("tenant %s: %w", tenant, err)
@@ -282,9 +293,9 @@ func (m *migration) pastTenant(ctx context.Context, tenant string) (err error) {
 	return nil
 }
 
-// mode sees to it that the tenant is kept in the target as it is meant to be. That
-// stays for ever with the first write, so it is nothing to decide silently.
-func (m *migration) mode(ctx context.Context) error {
+// ensureTenantMode sets or checks the tenant's mode in the target. The first write makes the mode
+// permanent, so a strict tenant never becomes spread unless Config.Mode says so.
+func (m *migration) ensureTenantMode(ctx context.Context) error {
 	if m.cfg.Mode != "" {
 		m.spread = m.cfg.Mode == "spread"
 		err := m.to.SetTenantMode(ctx, m.cfg.Mode)
@@ -292,61 +303,64 @@ func (m *migration) mode(ctx context.Context) error {
 			err = fmt.Errorf("%w: %w", ErrInTheWay, err)
 		}
 		if err != nil {
-			return fmt.Errorf("make it %s in the target: %w", m.cfg.Mode, err)
+			return fmt.Errorf("set mode %s in the target: %w", m.cfg.Mode, err)
 		}
 		return nil
 	}
-	there, err := m.to.TenantMode(ctx)
+	targetMode, err := m.to.TenantMode(ctx)
 	if err != nil {
 		return err
 	}
-	m.spread = there == "spread"
-	here, err := m.from.TenantMode(ctx)
-	if err == nil && m.spread && here != there {
-		err = fmt.Errorf("%w: it is %s in the source and would be %s in the target, for ever: choose a mode", ErrInTheWay, here, there)
+	m.spread = targetMode == "spread"
+	sourceMode, err := m.from.TenantMode(ctx)
+	if err == nil && m.spread && sourceMode != targetMode {
+		err = fmt.Errorf("%w: it is %s in the source and would be %s in the target, permanently: choose a mode",
+			ErrInTheWay, sourceMode, targetMode)
 	}
 	return err
 }
 
-// counter treats a counter that the source or the target has, or both.
-func (m *migration) counter(ctx context.Context, source, target *entry) error {
-	name := named(source, target)
+// visitCounter checks, copies or verifies one counter. Either source or target may be nil.
+func (m *migration) visitCounter(ctx context.Context, source, target *entry) error {
+	name := nameOf(source, target)
 	if source != nil {
 		m.totals.Counters++
-		m.progress()
-		if m.phase == Checking && m.spread && source.ttl != 0 {
-			m.differ(name, "expires, which spread tenants do not serve")
+		m.reportProgress()
+		if m.phase == Checking && m.spread && source.ttlMs != 0 {
+			m.reportEntry(name, "has a TTL, which spread tenants do not support")
 			return nil
 		}
 		if source.value == math.MaxInt64 || source.value == math.MinInt64 {
-			// A list tells the nearest value of one that is beyond 64 bits.
+			// A listing clamps a sum that overflows 64 bits, whereas Get returns an error.
 			if _, err := m.from.Get(ctx, name); err != nil {
 				return fmt.Errorf("read %s: %w", name, err)
 			}
 		}
 	}
 	switch {
-	case same(source, target):
+	case sameEntry(source, target):
 		return nil
 	case m.phase == Checking && target == nil:
-		return m.isAbsent(ctx, name, quipu.KindCounter)
-	case m.phase == Copying && !m.writes(target):
-		return nil // it came since the check: the verification will tell
+		return m.queueKindCheck(ctx, name, quipu.KindCounter)
+	case m.phase == Copying && !m.mayWrite(target):
+		return nil // changed since the check; verification will report it
 	case m.phase == Copying && source == nil:
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name, Options: m.unchanged(target, nil)})
+		opts := m.ifUnchanged(target, nil)
+		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name, Options: opts})
 	case m.phase == Copying:
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value, Options: m.unchanged(target, expiry(source, target))})
-	case m.phase == Checking && m.cfg.Mirror, passing(source, target):
+		opts := m.ifUnchanged(target, expiryOptions(source, target))
+		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value, Options: opts})
+	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 		return nil
 	}
-	m.differ(name, "%v in the source, %v in the target", source, target)
+	m.reportEntry(name, "%v in the source, %v in the target", source, target)
 	return nil
 }
 
-// unchanged has a write to a counter refused where that is not as it was found. What a killed run
-// had sent may come when the clients have long been counting there: it would take that back.
-// Spread tenants serve no such condition.
-func (m *migration) unchanged(target *entry, o *quipu.Options) *quipu.Options {
+// ifUnchanged adds a precondition to o that the target's counter has not changed since it was listed.
+// It keeps a delayed request from an interrupted run from overwriting later updates by clients. Spread
+// tenants do not support preconditions.
+func (m *migration) ifUnchanged(target *entry, o *quipu.Options) *quipu.Options {
 	if m.spread {
 		return o
 	}
@@ -360,120 +374,126 @@ func (m *migration) unchanged(target *entry, o *quipu.Options) *quipu.Options {
 	return o
 }
 
-// writes reports whether a difference is to be levelled where the target has this.
-func (m *migration) writes(target *entry) bool { return target == nil || m.cfg.Mirror }
+// mayWrite reports whether the migration may create, overwrite or delete the target entry.
+func (m *migration) mayWrite(target *entry) bool { return target == nil || m.cfg.Mirror }
 
-// set treats a set that the source or the target has, or both.
-func (m *migration) set(ctx context.Context, source, target *entry) error {
-	name := named(source, target)
+// visitSet checks, copies or verifies one item set and its TTL. Either source or target may be nil.
+func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
+	name := nameOf(source, target)
 	if source == nil {
 		switch {
-		case m.phase == Copying && m.writes(target):
+		case m.phase == Copying && m.mayWrite(target):
 			return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name})
-		case m.phase == Copying, m.phase == Checking && m.cfg.Mirror, passing(source, target):
+		case m.phase == Copying, m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 			return nil
 		}
-		m.differ(name, "a set of %d items only in the target", target.value)
+		m.reportEntry(name, "a set of %d items only in the target", target.value)
 		return nil
 	}
 	m.totals.Sets++
-	m.progress()
+	m.reportProgress()
 	if m.phase == Checking {
-		if m.database && source.ttl != 0 {
-			m.differ(name, "is a set that expires, which databases do not serve")
+		if m.tableStore && source.ttlMs != 0 {
+			m.reportEntry(name, "is a set with a TTL, which table stores do not support")
 			return nil
 		}
 		if target == nil {
 			m.totals.Items += source.value
-			return m.isAbsent(ctx, name, quipu.KindItems)
+			return m.queueKindCheck(ctx, name, quipu.KindItems)
 		}
 	}
-	held := none
+	targetItems := emptyListing
 	if target != nil {
-		held = items(ctx, m.to, name)
+		targetItems = listItems(ctx, m.to, name)
 	}
-	gone := passing(source, target)
-	anew := false // the last item that is removed takes the expiry along, and the next begins a set without
-	err := sideBySide(items(ctx, m.from, name), held, func(source, target *entry) error {
-		anew = anew || source == nil && m.phase == Copying && m.cfg.Mirror
+	expiring := expiresSoon(source, target)
+	// Removing a set's last item deletes the set and its TTL, so after removals the TTL is set again.
+	removedItems := false
+	err := mergeJoin(listItems(ctx, m.from, name), targetItems, func(source, target *entry) error {
+		removedItems = removedItems || source == nil && m.phase == Copying && m.cfg.Mirror
 		if source != nil {
 			m.totals.Items++
-			m.progress()
+			m.reportProgress()
 		}
-		return m.item(ctx, name, source, target, gone)
+		return m.visitItem(ctx, name, source, target, expiring)
 	})
-	if err != nil || sameExpiry(source, target) && !(anew && source.ttl != 0) || gone && m.phase != Copying {
+	if err != nil {
 		return err
 	}
-	// A set without expiry may be one that a killed run did not come to the end of.
-	level := m.writes(target) || target.ttl == 0
+	ttlMatches := sameExpiry(source, target) && (!removedItems || source.ttlMs == 0)
+	if ttlMatches || expiring && m.phase != Copying {
+		return nil
+	}
+	// A missing TTL is not a conflict: an interrupted run may have copied only the items.
+	maySetTTL := m.mayWrite(target) || target.ttlMs == 0
 	switch {
-	case m.phase == Copying && level:
-		// The items first: what is not there can't expire.
+	case m.phase == Copying && maySetTTL:
+		// Flush the items first, because only an existing set can be given a TTL.
 		if err := m.writer.flush(ctx); err != nil {
 			return err
 		}
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: name, Options: expiry(source, target)})
-	case m.phase == Copying, m.phase == Checking && level:
+		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: name, Options: expiryOptions(source, target)})
+	case m.phase == Copying, m.phase == Checking && maySetTTL:
 		return nil
 	}
-	m.differ(name, "a set that %s in the source, and %s in the target", source.end(), target.end())
+	m.reportEntry(name, "a set that %s in the source, and %s in the target", source.describeTTL(), target.describeTTL())
 	return nil
 }
 
-// item treats an item of a set of the source, which may be about to be gone.
-func (m *migration) item(ctx context.Context, set string, source, target *entry, gone bool) error {
+// visitItem checks, copies or verifies one item. It reports no difference if the set is expiring.
+func (m *migration) visitItem(ctx context.Context, set string, source, target *entry, expiring bool) error {
 	switch {
 	case source != nil && target != nil:
 		return nil
-	case m.phase == Copying && !m.writes(target):
+	case m.phase == Copying && !m.mayWrite(target):
 		return nil
 	case m.phase == Copying && source == nil:
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindRemoveItem, Tenant: m.tenant, Name: set, Item: target.name})
 	case m.phase == Copying:
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindAddItem, Tenant: m.tenant, Name: set, Item: source.name})
-	case m.phase == Checking && (m.cfg.Mirror || target == nil), gone:
-		return nil // what is missing is what a killed run did not come to
+	case m.phase == Checking && (m.cfg.Mirror || target == nil), expiring:
+		return nil // a missing item is not a conflict: an earlier run may have been interrupted
 	case source == nil:
-		m.differ(set, "item %q only in the target", target.name)
+		m.reportEntry(set, "item %q only in the target", target.name)
 	default:
-		m.differ(set, "item %q only in the source", source.name)
+		m.reportEntry(set, "item %q only in the source", source.name)
 	}
 	return nil
 }
 
-// askedOps is how many names are asked for at once: few enough for a slow database.
-const askedOps = 100
+// kindCheckBatchSize is the number of names to read per call. It is small to suit a slow database.
+const kindCheckBatchSize = 100
 
-// isAbsent notes a name that the target does not list as this kind; it may be of the
-// other, which is asked for many at once.
-func (m *migration) isAbsent(ctx context.Context, name string, kind quipu.NameKind) error {
-	m.absent = append(m.absent, absent{name, kind})
-	if len(m.absent) < askedOps {
+// queueKindCheck queues a check that name does not exist in the target as a different kind.
+func (m *migration) queueKindCheck(ctx context.Context, name string, kind quipu.NameKind) error {
+	m.kindChecks = append(m.kindChecks, kindCheck{name, kind})
+	if len(m.kindChecks) < kindCheckBatchSize {
 		return nil
 	}
-	return m.askAbsent(ctx)
+	return m.flushKindChecks(ctx)
 }
 
-func (m *migration) askAbsent(ctx context.Context) error {
-	ops := make([]quipu.Op, len(m.absent))
-	for i, a := range m.absent {
-		ops[i] = quipu.Op{Kind: quipu.KindGet, Name: a.name}
+// flushKindChecks runs the queued checks, and reports each name that is a counter in one cluster and
+// an item set in the other.
+func (m *migration) flushKindChecks(ctx context.Context) error {
+	ops := make([]quipu.Op, len(m.kindChecks))
+	for i, check := range m.kindChecks {
+		ops[i] = quipu.Op{Kind: quipu.KindGet, Name: check.name}
 	}
 	results, err := m.to.Batch(ctx, ops)
 	if err != nil {
-		return fmt.Errorf("ask the target for names: %w", err)
+		return fmt.Errorf("read from the target: %w", err)
 	}
-	for i, a := range m.absent {
+	for i, check := range m.kindChecks {
 		switch r := &results[i]; {
 		case r.Code.Retryable():
-			return fmt.Errorf("ask the target for %s: %w", a.name, r.Err())
-		case a.kind == quipu.KindCounter && r.Code == quipu.CodeWrongKind:
-			m.differ(a.name, "a counter in the source, a set in the target")
-		case a.kind == quipu.KindItems && r.Existed:
-			m.differ(a.name, "a set in the source, a counter in the target")
+			return fmt.Errorf("read %s from the target: %w", check.name, r.Err())
+		case check.kind == quipu.KindCounter && r.Code == quipu.CodeWrongKind:
+			m.reportEntry(check.name, "a counter in the source, a set in the target")
+		case check.kind == quipu.KindItems && r.Existed:
+			m.reportEntry(check.name, "a set in the source, a counter in the target")
 		}
 	}
-	m.absent = m.absent[:0]
+	m.kindChecks = m.kindChecks[:0]
 	return nil
 }

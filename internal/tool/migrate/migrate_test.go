@@ -30,18 +30,18 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memtable"
 )
 
-// cluster is a node of its own, behind its HTTP API.
+// cluster is a single in-process node with an HTTP API and a client.
 type cluster struct {
 	*client.Client
 	t *testing.T
-	// fault is called before each request, if set. It ends the request, passes it on
-	// and loses the answer, or does nothing.
+	// fault, if set, is called before each request. It can return to let the request proceed, panic to
+	// drop the request, or call serve and then panic to drop the response.
 	fault atomic.Pointer[func(r *http.Request, serve func())]
-	// deliver serves a request that comes late.
+	// deliver serves a request and discards the response.
 	deliver func(*http.Request)
 }
 
-func serve(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
+func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: s})
 	if err != nil {
@@ -58,7 +58,9 @@ func serve(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 		}
 		api.Handler().ServeHTTP(w, r)
 	}))
-	c.Client, err = client.New(client.Config{Servers: []string{server.URL}, NoIDs: true, AttemptTimeout: 2 * time.Minute, Timeout: 5 * time.Minute})
+	c.Client, err = client.New(client.Config{
+		Servers: []string{server.URL}, NoIDs: true, AttemptTimeout: 2 * time.Minute, Timeout: 5 * time.Minute,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +72,7 @@ func serve(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 	return c
 }
 
-// strictTenants are those of the embedded store.
+// strictTenants implements httpapi.Tenants for the embedded store.
 type strictTenants struct{}
 
 func (strictTenants) TenantMode(context.Context, string) (string, error) { return "strict", nil }
@@ -82,20 +84,23 @@ func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 	return nil
 }
 
-func embedded(t *testing.T) *cluster { return embeddedWith(t, 0) }
+func newEmbedded(t *testing.T) *cluster { return newEmbeddedWithRetention(t, 0) }
 
-// embeddedWith remembers request ids for so long, as usual if 0.
-func embeddedWith(t *testing.T, window time.Duration) *cluster {
+// newEmbeddedWithRetention starts an embedded store with the given request ID retention, or the
+// default if it is 0.
+func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 	t.Helper()
-	s, err := raftstore.Open(raftstore.Config{Dir: "data", NodeName: "n", Window: window, FS: wal.VFS(vfs.NewMem()), CacheBytes: 1 << 20, FreeSpaceFloorBytes: 1})
+	s, err := raftstore.Open(raftstore.Config{
+		Dir: "data", NodeName: "n", Window: retention, FS: wal.VFS(vfs.NewMem()), CacheBytes: 1 << 20, FreeSpaceFloorBytes: 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	return serve(t, s, strictTenants{})
+	return newCluster(t, s, strictTenants{})
 }
 
-// tableTenants are those of a database.
+// tableTenants implements httpapi.Tenants for a table store.
 type tableTenants struct{ *tablestore.Store }
 
 func (s tableTenants) TenantMode(ctx context.Context, tenant string) (string, error) {
@@ -114,18 +119,18 @@ func (s tableTenants) SetTenantMode(ctx context.Context, tenant, mode string) er
 	return err
 }
 
-func database(t *testing.T) *cluster {
+func newTableStore(t *testing.T) *cluster {
 	t.Helper()
 	s, err := tablestore.Open(context.Background(), memtable.New(), tablestore.Config{Node: "n", Deadline: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	return serve(t, s, tableTenants{s})
+	return newCluster(t, s, tableTenants{s})
 }
 
-// do runs operations of which none may be refused.
-func (c *cluster) do(ops ...quipu.Op) {
+// mustDo runs ops and fails the test if any of them fails.
+func (c *cluster) mustDo(ops ...quipu.Op) {
 	c.t.Helper()
 	results, err := c.Batch(c.t.Context(), ops)
 	if err != nil {
@@ -146,15 +151,27 @@ func addItem(tenant, set, item string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAddItem, Tenant: tenant, Name: set, Item: item}
 }
 
-func expiring(op quipu.Op, ttl time.Duration) quipu.Op {
+func del(tenant, name string) quipu.Op {
+	return quipu.Op{Kind: quipu.KindDelete, Tenant: tenant, Name: name}
+}
+
+func expire(tenant, name string, ttl time.Duration) quipu.Op {
+	return withTTL(quipu.Op{Kind: quipu.KindExpire, Tenant: tenant, Name: name}, ttl)
+}
+
+func addWithID(tenant, name string, delta int64, id quipu.RequestID) quipu.Op {
+	return quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: name, Value: delta, Options: &quipu.Options{ID: id}}
+}
+
+func withTTL(op quipu.Op, ttl time.Duration) quipu.Op {
 	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
 	return op
 }
 
-// content is all that a cluster holds but its nodes' own figures.
+// content returns all counters, sets and items outside the reserved tenants.
 func (c *cluster) content() map[string]int64 {
 	c.t.Helper()
-	ctx, all := c.t.Context(), make(map[string]int64)
+	ctx, data := c.t.Context(), make(map[string]int64)
 	check := func(err error) {
 		if err != nil {
 			c.t.Fatal(err)
@@ -162,81 +179,93 @@ func (c *cluster) content() map[string]int64 {
 	}
 	for tenant, err := range c.Tenants(ctx) {
 		check(err)
-		of, err := c.WithTenant(tenant)
+		tenantClient, err := c.WithTenant(tenant)
 		check(err)
 		if quipu.Reserved(tenant) {
 			continue
 		}
-		for e, err := range counters(ctx, of) {
+		for e, err := range listCounters(ctx, tenantClient) {
 			check(err)
-			all[tenant+" counter "+e.name] = e.value
+			data[tenant+" counter "+e.name] = e.value
 		}
-		for e, err := range sets(ctx, of) {
+		for e, err := range listSets(ctx, tenantClient) {
 			check(err)
-			all[tenant+" set "+e.name] = e.value
-			for i, err := range items(ctx, of, e.name) {
+			data[tenant+" set "+e.name] = e.value
+			for i, err := range listItems(ctx, tenantClient, e.name) {
 				check(err)
-				all[tenant+" item "+e.name+" "+i.name] = 1
+				data[tenant+" item "+e.name+" "+i.name] = 1
 			}
 		}
 	}
-	return all
+	return data
 }
 
 func mustEqual(t *testing.T, from, to *cluster) {
 	t.Helper()
 	want, got := from.content(), to.content()
 	if len(want) == 0 || !maps.Equal(got, want) {
-		t.Fatalf("the target holds %d entries, the source %d; they differ:\n%.2000v\n%.2000v", len(got), len(want), got, want)
+		t.Fatalf("got %d entries in the target, want %d:\n got %.2000v\nwant %.2000v", len(got), len(want), got, want)
 	}
 }
 
-// fill gives a cluster several tenants, names that need escaping, and more than a page
-// and a batch of each.
-func fill(c *cluster) {
+// fill writes several tenants, names that need escaping, and more counters and items than fit in one
+// page or batch. It returns the totals that a migration should report.
+func fill(c *cluster) Totals {
+	n := int64(2300)
+	if testing.Short() {
+		n = 1100
+	}
 	rng := rand.New(rand.NewPCG(1, 2))
 	var ops []quipu.Op
-	for i := range 2300 {
-		ops = append(ops, set("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8), addItem("default", "items", fmt.Sprint("item ", i)))
+	for i := range n {
+		ops = append(ops, set("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
+			addItem("default", "items", fmt.Sprint("item ", i)))
 	}
 	for i := range 10 {
 		tenant := fmt.Sprintf("t/%d", i)
-		ops = append(ops, set(tenant, "..", int64(i)), addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)))
+		ops = append(ops, set(tenant, "..", int64(i)),
+			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)))
 	}
-	c.do(ops...)
+	c.mustDo(ops...)
+	return Totals{Tenants: 11, Counters: n + 10, Sets: 21, Items: n + 30, Written: int64(len(ops))}
 }
 
-// requests are operations under request ids, more than a page of them, with their answers.
+// requests holds operations with request IDs, and their original results.
 type requests struct {
-	ops   []quipu.Op
-	first []quipu.Result
+	ops     []quipu.Op
+	results []quipu.Result
 }
 
-func ask(c *cluster) *requests {
+// sendRequests runs more than a page of operations with request IDs.
+func sendRequests(c *cluster) *requests {
 	c.t.Helper()
 	ids, r := quipu.NewIDSource(nil), &requests{}
-	keyed := func(op quipu.Op) {
+	appendWithID := func(op quipu.Op) {
 		if op.Options == nil {
 			op.Options = &quipu.Options{}
 		}
 		op.Options.ID = ids.Next()
 		r.ops = append(r.ops, op)
 	}
-	for i := range 600 {
-		keyed(quipu.Op{Kind: quipu.KindAdd, Tenant: "asked", Name: "hot", Value: int64(i)})
+	rounds := 600
+	if testing.Short() {
+		rounds = 350
+	}
+	for i := range rounds {
+		appendWithID(quipu.Op{Kind: quipu.KindAdd, Tenant: "dedup", Name: "hot", Value: int64(i)})
 		bounded := &quipu.Options{}
 		if i%2 == 0 {
 			bounded.Upper, bounded.HasUpper = 5, true
 		}
-		keyed(quipu.Op{Kind: quipu.KindAdd, Tenant: "asked", Name: fmt.Sprint("cold/", i), Value: 3, Options: bounded})
-		keyed(addItem("asked", "set", fmt.Sprint(i)))
+		appendWithID(quipu.Op{Kind: quipu.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: 3, Options: bounded})
+		appendWithID(addItem("dedup", "set", fmt.Sprint(i)))
 	}
-	keyed(quipu.Op{Kind: quipu.KindDelete, Tenant: "asked", Name: "cold/7"})
-	r.first = c.results(r.ops)
+	appendWithID(del("dedup", "cold/7"))
+	r.results = c.runBatch(r.ops)
 	return r
 }
 
-func (c *cluster) results(ops []quipu.Op) []quipu.Result {
+func (c *cluster) runBatch(ops []quipu.Op) []quipu.Result {
 	c.t.Helper()
 	results, err := c.Batch(c.t.Context(), ops)
 	if err != nil {
@@ -245,67 +274,68 @@ func (c *cluster) results(ops []quipu.Op) []quipu.Result {
 	return results
 }
 
-// again repeats the requests at a cluster, which is to give the first answers and to count
-// nothing, and to refuse others under the same ids.
-func (r *requests) again(c *cluster) {
+// checkReplay retries the requests against c. It checks that c returns the original results, rejects
+// different operations with the same IDs, and changes no data.
+func (r *requests) checkReplay(c *cluster) {
 	c.t.Helper()
 	before := c.content()
-	others := slices.Clone(r.ops)
-	for i := range others {
-		if others[i].Item != "" {
-			others[i].Item += "'"
+	alteredOps := slices.Clone(r.ops)
+	for i := range alteredOps {
+		if alteredOps[i].Item != "" {
+			alteredOps[i].Item += "'"
 		} else {
-			others[i].Kind, others[i].Value = quipu.KindAdd, others[i].Value+1
+			alteredOps[i].Kind, alteredOps[i].Value = quipu.KindAdd, alteredOps[i].Value+1
 		}
 	}
-	for i, got := range c.results(r.ops) {
-		want := r.first[i]
-		if !got.Replayed || got.Code != want.Code || got.Value != want.Value || got.Changed != want.Changed || got.Old != want.Old || got.Revision != want.Revision {
-			c.t.Fatalf("%v of %s again\n got %+v\nwant %+v", r.ops[i].Kind, r.ops[i].Name, got, want)
+	for i, got := range c.runBatch(r.ops) {
+		want := r.results[i]
+		if !got.Replayed || got.Code != want.Code || got.Value != want.Value ||
+			got.Changed != want.Changed || got.Old != want.Old || got.Revision != want.Revision {
+			c.t.Fatalf("retry of %v %s:\n got %+v\nwant %+v", r.ops[i].Kind, r.ops[i].Name, got, want)
 		}
 	}
-	for i, got := range c.results(others) {
+	for i, got := range c.runBatch(alteredOps) {
 		if got.Code != quipu.CodeIDReused {
-			c.t.Fatalf("another operation than %v of %s: %+v", r.ops[i].Kind, r.ops[i].Name, got)
+			c.t.Fatalf("reusing the ID of %v %s: got %+v, want CodeIDReused", r.ops[i].Kind, r.ops[i].Name, got)
 		}
 	}
 	if after := c.content(); !maps.Equal(before, after) {
-		c.t.Fatal("a repeat has counted")
+		c.t.Fatal("a retry changed the data")
 	}
 }
 
-// TestRequestIDs: what the source has answered the target answers so too, and the one to
-// which that is moved.
+// TestRequestIDs checks that requests are still deduplicated after one migration, and after a second.
 func TestRequestIDs(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to, back := embedded(t), target.open(t), embedded(t)
-			asked := ask(from)
-			there, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode})
+			from, to, third := newEmbedded(t), target.open(t), newEmbedded(t)
+			reqs := sendRequests(from)
+			firstRun, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode})
 			if err != nil {
 				t.Fatal(err)
 			}
-			asked.again(to)
-			totals, err := Run(t.Context(), Config{From: to.Client, To: back.Client})
+			reqs.checkReplay(to)
+			totals, err := Run(t.Context(), Config{From: to.Client, To: third.Client})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if want := int64(len(asked.ops)) + there.Written; totals.RequestIDs != want {
-				t.Errorf("%d request ids came back, want %d: those of the first run's own writes too", totals.RequestIDs, want)
+			if want := int64(len(reqs.ops)) + firstRun.Written; totals.RequestIDs != want {
+				t.Errorf("got %d request IDs, want %d including the first migration's writes", totals.RequestIDs, want)
 			}
-			asked.again(back)
+			reqs.checkReplay(third)
 		})
 	}
 }
 
-// TestWindows: request ids are not valid for longer or shorter than the source has promised.
-func TestWindows(t *testing.T) {
-	from, to := embedded(t), embeddedWith(t, time.Hour)
-	from.do(set("t", "a", 1))
-	told := ""
-	cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { told += s }}
-	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || told != "the source remembers request ids for 24h0m0s, the target 1h0m0s" {
-		t.Errorf("%v, told %q", err, told)
+// TestRetentionMismatch checks that different retentions conflict unless request IDs are skipped.
+func TestRetentionMismatch(t *testing.T) {
+	from, to := newEmbedded(t), newEmbeddedWithRetention(t, time.Hour)
+	from.mustDo(set("t", "a", 1))
+	diffs := ""
+	cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
+	const want = "request ID retention is 24h0m0s in the source, 1h0m0s in the target"
+	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || diffs != want {
+		t.Errorf("got %v and differences %q, want ErrConflict and %q", err, diffs, want)
 	}
 	cfg.LeaveIDs = true
 	if _, err := Run(t.Context(), cfg); err != nil {
@@ -313,20 +343,21 @@ func TestWindows(t *testing.T) {
 	}
 }
 
+// targets lists each combination of store and tenant mode.
 var targets = map[string]struct {
 	open func(*testing.T) *cluster
 	mode string
-}{"embedded": {embedded, ""}, "spread": {database, "spread"}, "strict": {database, "strict"}}
+}{"embedded": {newEmbedded, ""}, "spread": {newTableStore, "spread"}, "strict": {newTableStore, "strict"}}
 
-// TestKilled: runs that are ended anywhere, while both clusters lose requests and
-// answers, and one that comes to its end.
-func TestKilled(t *testing.T) {
+// TestInterrupted checks that a migration completes correctly after being canceled at ever later
+// points, while both clusters drop requests and responses.
+func TestInterrupted(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := embedded(t), target.open(t)
+			from, to := newEmbedded(t), target.open(t)
 			fill(from)
-			asked := ask(from)
-			lossy := func(r *http.Request, serve func()) {
+			reqs := sendRequests(from)
+			dropRandomly := func(r *http.Request, serve func()) {
 				switch rand.IntN(20) {
 				case 0:
 					panic(http.ErrAbortHandler)
@@ -335,112 +366,126 @@ func TestKilled(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			}
-			from.fault.Store(&lossy)
-			killed := 0
-			for after := int64(1); ; after += after/2 + 2 {
-				ctx, kill := context.WithCancel(t.Context())
+			from.fault.Store(&dropRandomly)
+			interruptions := 0
+			for cancelAfter := int64(1); ; cancelAfter += cancelAfter/2 + 2 {
+				ctx, cancel := context.WithCancel(t.Context())
 				var calls atomic.Int64
-				deadly := func(r *http.Request, serve func()) {
-					if calls.Add(1) == after {
-						kill()
+				interrupt := func(r *http.Request, serve func()) {
+					if calls.Add(1) == cancelAfter {
+						cancel()
 					}
-					lossy(r, serve)
+					dropRandomly(r, serve)
 				}
-				to.fault.Store(&deadly)
+				to.fault.Store(&interrupt)
 				_, err := Run(ctx, Config{From: from.Client, To: to.Client, Mode: target.mode})
-				dead := ctx.Err() != nil
-				kill()
+				canceled := ctx.Err() != nil
+				cancel()
 				if err == nil {
 					break
 				}
-				if !dead {
+				if !canceled {
 					t.Fatal(err)
 				}
-				killed++
+				interruptions++
 			}
-			if killed < 3 {
-				t.Errorf("only %d runs were killed", killed)
+			if interruptions < 3 {
+				t.Errorf("got %d interrupted runs, want at least 3", interruptions)
 			}
 			from.fault.Store(nil)
 			to.fault.Store(nil)
 			mustEqual(t, from, to)
-			asked.again(to)
+			reqs.checkReplay(to)
 		})
 	}
 }
 
-// TestBack: what a database holds comes back whole.
-func TestBack(t *testing.T) {
-	from, to, back := embedded(t), database(t), embedded(t)
-	fill(from)
-	for _, way := range []struct {
+// TestRoundTrip checks that data survives a migration to a table store and back.
+func TestRoundTrip(t *testing.T) {
+	from, to, third := newEmbedded(t), newTableStore(t), newEmbedded(t)
+	want := fill(from)
+	for _, leg := range []struct {
 		from, to *cluster
 		mode     string
 		ids      int64
-	}{{from, to, "spread", 0}, {to, back, "", 4640}} { // those of the first run's own writes
-		totals, err := Run(t.Context(), Config{From: way.from.Client, To: way.to.Client, Mode: way.mode})
+	}{{from, to, "spread", 0}, {to, third, "", want.Written}} { // each write of the first migration leaves a request ID
+		totals, err := Run(t.Context(), Config{From: leg.from.Client, To: leg.to.Client, Mode: leg.mode})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want := (Totals{Tenants: 11, Counters: 2310, Sets: 21, Items: 2330, Written: 4640, RequestIDs: way.ids}); totals != want {
-			t.Errorf("moved %+v, want %+v", totals, want)
+		want.RequestIDs = leg.ids
+		if totals != want {
+			t.Errorf("got %+v, want %+v", totals, want)
 		}
 	}
-	mustEqual(t, from, back)
+	mustEqual(t, from, third)
 }
 
-// TestRefusals: what is in the way is named, and nothing is written.
-func TestRefusals(t *testing.T) {
+// TestConflicts checks that each kind of conflict is reported and leaves the target unchanged.
+func TestConflicts(t *testing.T) {
+	type ops = []quipu.Op
 	for _, row := range []struct {
-		name     string
-		to       func(*testing.T) *cluster
-		mode     string
-		from, in []quipu.Op
-		want     string
+		name           string
+		to             func(*testing.T) *cluster
+		mode           string
+		source, target ops
+		want           string
 	}{
-		{"other value", embedded, "", []quipu.Op{set("t", "a", 1), set("t", "b", 2)}, []quipu.Op{set("t", "b", 3)}, "t/b: 2 in the source, 3 in the target"},
-		{"more counters", embedded, "", []quipu.Op{set("t", "a", 1)}, []quipu.Op{set("t", "b", 3)}, "t/b: absent in the source, 3 in the target"},
-		{"more sets", embedded, "", []quipu.Op{set("t", "a", 1)}, []quipu.Op{addItem("t", "s", "i")}, "t/s: a set of 1 items only in the target"},
-		{"more items", embedded, "", []quipu.Op{addItem("t", "s", "i")}, []quipu.Op{addItem("t", "s", "j")}, `t/s: item "j" only in the target`},
-		{"a set there", embedded, "", []quipu.Op{set("t", "a", 1)}, []quipu.Op{addItem("t", "a", "j")}, "t/a: a counter in the source, a set in the target"},
-		{"a counter there", embedded, "", []quipu.Op{addItem("t", "a", "j")}, []quipu.Op{set("t", "a", 1)}, "t/a: a set in the source, a counter in the target"},
-		{"expiry, spread", database, "spread", []quipu.Op{expiring(set("t", "a", 1), time.Hour)}, nil, "t/a: expires, which spread tenants do not serve"},
-		{"a set's expiry", database, "strict", []quipu.Op{addItem("t", "s", "i"), expiring(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "s"}, time.Hour)}, nil, "t/s: is a set that expires"},
-		{"no mode", database, "", []quipu.Op{set("t", "a", 1)}, nil, "strict in the source and would be spread in the target"},
-		{"no such mode", embedded, "spread", []quipu.Op{set("t", "a", 1)}, nil, "make it spread in the target"},
-		{"too late for the mode", database, "strict", []quipu.Op{set("t", "a", 1)}, []quipu.Op{set("t", "a", 1)}, "chosen before the first write"},
+		{"different value", newEmbedded, "", ops{set("t", "a", 1), set("t", "b", 2)}, ops{set("t", "b", 3)},
+			"t/b: 2 in the source, 3 in the target"},
+		{"extra counter", newEmbedded, "", ops{set("t", "a", 1)}, ops{set("t", "b", 3)},
+			"t/b: absent in the source, 3 in the target"},
+		{"extra set", newEmbedded, "", ops{set("t", "a", 1)}, ops{addItem("t", "s", "i")},
+			"t/s: a set of 1 items only in the target"},
+		{"extra item", newEmbedded, "", ops{addItem("t", "s", "i")}, ops{addItem("t", "s", "j")},
+			`t/s: item "j" only in the target`},
+		{"set instead of counter", newEmbedded, "", ops{set("t", "a", 1)}, ops{addItem("t", "a", "j")},
+			"t/a: a counter in the source, a set in the target"},
+		{"counter instead of set", newEmbedded, "", ops{addItem("t", "a", "j")}, ops{set("t", "a", 1)},
+			"t/a: a set in the source, a counter in the target"},
+		{"counter TTL in spread tenant", newTableStore, "spread", ops{withTTL(set("t", "a", 1), time.Hour)}, nil,
+			"t/a: has a TTL, which spread tenants do not support"},
+		{"set TTL in table store", newTableStore, "strict", ops{addItem("t", "s", "i"), expire("t", "s", time.Hour)}, nil,
+			"t/s: is a set with a TTL"},
+		{"mode not chosen", newTableStore, "", ops{set("t", "a", 1)}, nil,
+			"strict in the source and would be spread in the target"},
+		{"unsupported mode", newEmbedded, "spread", ops{set("t", "a", 1)}, nil,
+			"set mode spread in the target"},
+		{"mode already fixed", newTableStore, "strict", ops{set("t", "a", 1)}, ops{set("t", "a", 1)},
+			"chosen before the first write"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			from, to := embedded(t), row.to(t)
-			from.do(row.from...)
-			if len(row.in) > 0 {
-				to.do(row.in...)
+			from, to := newEmbedded(t), row.to(t)
+			from.mustDo(row.source...)
+			if len(row.target) > 0 {
+				to.mustDo(row.target...)
 			}
-			before, told := to.content(), ""
-			_, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: row.mode, OnDifference: func(s string) { told += s + "\n" }})
-			if err == nil || !strings.Contains(told+err.Error(), row.want) {
-				t.Errorf("%v, told %q; want %q", err, told, row.want)
+			before, diffs := to.content(), ""
+			cfg := Config{From: from.Client, To: to.Client, Mode: row.mode, OnDifference: func(s string) { diffs += s + "\n" }}
+			_, err := Run(t.Context(), cfg)
+			if err == nil || !strings.Contains(diffs+err.Error(), row.want) {
+				t.Errorf("got %v and differences %q, want %q", err, diffs, row.want)
 			}
 			if after := to.content(); !maps.Equal(before, after) {
-				t.Errorf("the target held %v, and then %v", before, after)
+				t.Errorf("the target changed from %v to %v", before, after)
 			}
 		})
 	}
 }
 
-// TestMirror: the target becomes what the source is, whatever it held.
+// TestMirror checks that Mirror overwrites and deletes data to make the target match the source.
 func TestMirror(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := embedded(t), target.open(t)
-			from.do(set("t", "a", 1), set("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
+			from, to := newEmbedded(t), target.open(t)
+			from.mustDo(set("t", "a", 1), set("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
 			if target.mode != "" {
-				of, _ := to.WithTenant("t")
-				if err := of.SetTenantMode(t.Context(), target.mode); err != nil {
+				tenantClient, _ := to.WithTenant("t")
+				if err := tenantClient.SetTenantMode(t.Context(), target.mode); err != nil {
 					t.Fatal(err)
 				}
 			}
-			to.do(set("t", "a", 7), set("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
+			to.mustDo(set("t", "a", 7), set("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
 			if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode, Mirror: true}); err != nil {
 				t.Fatal(err)
 			}
@@ -449,130 +494,133 @@ func TestMirror(t *testing.T) {
 	}
 }
 
-// TestExpiry: what remains until an expiry is moved, and what is gone meanwhile is no
-// difference.
+// TestExpiry checks that TTLs are copied, and that a counter that expires during the migration is not
+// reported as a difference.
 func TestExpiry(t *testing.T) {
-	from := embedded(t)
-	from.do(set("t", "stays", 1), expiring(set("t", "hour", 2), time.Hour), expiring(set("t", "soon", 3), 30*time.Second),
-		addItem("t", "s", "i"), expiring(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "s"}, time.Hour))
-	to := embedded(t)
+	from := newEmbedded(t)
+	from.mustDo(set("t", "forever", 1), withTTL(set("t", "hour", 2), time.Hour), withTTL(set("t", "soon", 3), 30*time.Second),
+		addItem("t", "s", "i"), expire("t", "s", time.Hour))
+	to := newEmbedded(t)
 	cfg := Config{From: from.Client, To: to.Client}
 	cfg.OnProgress = func(phase Phase, _ Totals) {
 		if phase == Waiting {
-			from.do(quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "soon"})
+			from.mustDo(del("t", "soon"))
 		}
 	}
-	for range 2 { // the second has nothing to do
+	for range 2 { // the second run has nothing to copy
 		if _, err := Run(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
 	}
-	of, _ := to.WithTenant("t")
+	tenantClient, _ := to.WithTenant("t")
 	ttls := make(map[string]int64)
-	for e, err := range counters(t.Context(), of) {
+	for e, err := range listCounters(t.Context(), tenantClient) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ttls[e.name] = e.ttl
+		ttls[e.name] = e.ttlMs
 	}
-	for e, err := range sets(t.Context(), of) {
+	for e, err := range listSets(t.Context(), tenantClient) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ttls[e.name] = e.ttl
+		ttls[e.name] = e.ttlMs
 	}
 	hour := time.Hour.Milliseconds()
-	if len(ttls) != 4 || ttls["stays"] != 0 || ttls["hour"] <= hour/2 || ttls["hour"] > hour || ttls["s"] <= hour/2 || ttls["soon"] == 0 {
-		t.Errorf("what remains: %v", ttls)
+	if len(ttls) != 4 || ttls["forever"] != 0 || ttls["soon"] == 0 ||
+		ttls["hour"] <= hour/2 || ttls["hour"] > hour || ttls["s"] <= hour/2 {
+		t.Errorf("got TTLs %v ms, want those of the source", ttls)
 	}
 }
 
-// TestSourceGoesOn: writes to the source after the copy are found and named.
-func TestSourceGoesOn(t *testing.T) {
+// TestSourceWriteAfterCopy checks that verification reports writes made to the source after the copy.
+func TestSourceWriteAfterCopy(t *testing.T) {
 	for _, row := range []struct {
-		late quipu.Op
-		want string
+		write quipu.Op
+		want  string
 	}{
 		{quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, "t/a: 2 in the source, 1 in the target"},
-		{quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Options: &quipu.Options{ID: quipu.NewIDSource(nil).Next()}}, "1 request ids were used in the source"},
-		{quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "a"}, "t/a: absent in the source, 1 in the target"},
+		{addWithID("t", "a", 0, quipu.NewIDSource(nil).Next()), "1 request IDs were used in the source"},
+		{del("t", "a"), "t/a: absent in the source, 1 in the target"},
 		{addItem("t", "s", "late"), `t/s: item "late" only in the source`},
 		{set("u", "a", 1), "u/a: 1 in the source, absent in the target"},
-		{quipu.Op{Kind: quipu.KindDelete, Tenant: "v", Name: "a"}, "the source had 2 tenants and has 1 now"},
+		{del("v", "a"), "the source had 2 tenants and has 1 now"},
 	} {
-		from, to := embedded(t), embedded(t)
-		from.do(set("t", "a", 1), addItem("t", "s", "i"), set("v", "a", 1))
-		told := ""
-		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { told += s }}
+		from, to := newEmbedded(t), newEmbedded(t)
+		from.mustDo(set("t", "a", 1), addItem("t", "s", "i"), set("v", "a", 1))
+		diffs := ""
+		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 		cfg.OnProgress = func(phase Phase, _ Totals) {
 			if phase == Waiting {
-				from.do(row.late)
+				from.mustDo(row.write)
 			}
 		}
-		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || !strings.Contains(told+err.Error(), row.want) {
-			t.Errorf("%v, told %q; want %q", err, told, row.want)
+		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || !strings.Contains(diffs+err.Error(), row.want) {
+			t.Errorf("got %v and differences %q, want ErrMismatch and %q", err, diffs, row.want)
 		}
 	}
 }
 
-// TestChosenTenants: some go in one mode, some in another, and the rest stays.
-func TestChosenTenants(t *testing.T) {
-	from, to := embedded(t), database(t)
-	from.do(set("a", "c", 1), expiring(set("b", "c", 2), time.Hour), set("stays", "c", 3))
+// TestSelectedTenants checks that only the listed tenants are migrated, each with its own mode.
+func TestSelectedTenants(t *testing.T) {
+	from, to := newEmbedded(t), newTableStore(t)
+	from.mustDo(set("a", "c", 1), withTTL(set("b", "c", 2), time.Hour), set("unlisted", "c", 3))
 	for tenant, mode := range map[string]string{"a": "spread", "b": "strict"} {
 		if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: mode, Tenants: []string{tenant}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got, want := to.content(), map[string]int64{"a counter c": 1, "b counter c": 2}; !maps.Equal(got, want) {
-		t.Errorf("moved %v, want %v", got, want)
+		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
-// TestEmptyTenant: who names a tenant that the source does not have is told so.
+// TestEmptyTenant checks that OnEmptyTenant is called for a listed tenant that the source lacks.
 func TestEmptyTenant(t *testing.T) {
-	from, to := embedded(t), embedded(t)
-	from.do(set("a", "c", 1), addItem("b", "s", "i"))
-	told := ""
-	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Tenants: []string{"a", "ab", "b"}, OnEmpty: func(tenant string) { told += tenant + "," }}); err != nil || told != "ab," {
-		t.Errorf("%v, told %q", err, told)
+	from, to := newEmbedded(t), newEmbedded(t)
+	from.mustDo(set("a", "c", 1), addItem("b", "s", "i"))
+	var empty []string
+	cfg := Config{From: from.Client, To: to.Client, Tenants: []string{"a", "ab", "b"}}
+	cfg.OnEmpty = func(tenant string) { empty = append(empty, tenant) }
+	if _, err := Run(t.Context(), cfg); err != nil || !slices.Equal(empty, []string{"ab"}) {
+		t.Errorf("got empty tenants %v, %v; want [ab]", empty, err)
 	}
 }
 
-// TestBeyond64Bits: a sum that can't be told is not moved as the nearest number.
-func TestBeyond64Bits(t *testing.T) {
-	from, to := database(t), embedded(t)
-	from.do(set("t", "a", math.MaxInt64), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1})
+// TestOverflowedCounter checks that a sum beyond 64 bits fails the migration instead of being clamped.
+func TestOverflowedCounter(t *testing.T) {
+	from, to := newTableStore(t), newEmbedded(t)
+	from.mustDo(set("t", "a", math.MaxInt64), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1})
 	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client}); !errors.Is(err, quipu.ErrOverflow) {
-		t.Errorf("%v", err)
+		t.Errorf("got %v, want ErrOverflow", err)
 	}
 	if got := to.content(); len(got) > 0 {
-		t.Errorf("moved %v", got)
+		t.Errorf("got %v in the target, want nothing", got)
 	}
 }
 
-// TestOldRequestIDs: what a quiet time longer than the window is for. An id that the source
-// may have taken before is refused by a target that never heard of it.
+// TestOldRequestIDs checks that a target rejects an ID older than the retention even if it has never
+// seen the ID. A settle time longer than the retention therefore makes it safe to skip request IDs.
 func TestOldRequestIDs(t *testing.T) {
 	ids := quipu.NewIDSource(func() time.Time { return time.Now().Add(-24*time.Hour - time.Minute) })
 	for name, target := range targets {
 		to := target.open(t)
-		_, err := to.Do(t.Context(), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1, Options: &quipu.Options{ID: ids.Next()}})
+		_, err := to.Do(t.Context(), addWithID("t", "a", 1, ids.Next()))
 		if !errors.Is(err, quipu.ErrIDExpired) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrIDExpired", name, err)
 		}
 	}
 }
 
-// TestLateRequest: what a killed run had sent comes when the next one has moved a newer
-// value. The quiet time is there for it to come before the comparison.
-func TestLateRequest(t *testing.T) {
-	from, to := embedded(t), database(t)
-	from.do(set("t", "a", 1))
-	ctx, kill := context.WithCancel(t.Context())
-	defer kill()
-	var late func()
-	hold := func(r *http.Request, serve func()) {
+// TestDelayedRequestDuringSettle checks that verification detects a delayed write from an interrupted
+// run that overwrites a newer value during the settle time.
+func TestDelayedRequestDuringSettle(t *testing.T) {
+	from, to := newEmbedded(t), newTableStore(t)
+	from.mustDo(set("t", "a", 1))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var deliverDelayed func()
+	delayWrite := func(r *http.Request, serve func()) {
 		if r.Method != http.MethodPost {
 			return
 		}
@@ -582,29 +630,29 @@ func TestLateRequest(t *testing.T) {
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		if strings.Contains(string(body), `"op":"set"`) {
-			held := r.Clone(context.Background())
-			held.Body = io.NopCloser(bytes.NewReader(body))
-			late = func() { to.deliver(held) }
-			kill()
+			delayedReq := r.Clone(context.Background())
+			delayedReq.Body = io.NopCloser(bytes.NewReader(body))
+			deliverDelayed = func() { to.deliver(delayedReq) }
+			cancel()
 			panic(http.ErrAbortHandler)
 		}
 	}
-	to.fault.Store(&hold)
+	to.fault.Store(&delayWrite)
 	if _, err := Run(ctx, Config{From: from.Client, To: to.Client, Mode: "spread"}); !errors.Is(err, context.Canceled) {
-		t.Fatalf("the killed run: %v", err)
+		t.Fatalf("interrupted run: got %v, want context.Canceled", err)
 	}
 	to.fault.Store(nil)
-	from.do(set("t", "a", 2))
-	told := ""
-	cfg := Config{From: from.Client, To: to.Client, Mode: "spread", OnDifference: func(s string) { told += s }}
+	from.mustDo(set("t", "a", 2))
+	diffs := ""
+	cfg := Config{From: from.Client, To: to.Client, Mode: "spread", OnDifference: func(s string) { diffs += s }}
 	cfg.OnProgress = func(phase Phase, _ Totals) {
-		if phase == Waiting && late != nil {
-			late()
-			late = nil
+		if phase == Waiting && deliverDelayed != nil {
+			deliverDelayed()
+			deliverDelayed = nil
 		}
 	}
-	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || told != "t/a: 2 in the source, 1 in the target" {
-		t.Fatalf("%v, told %q", err, told)
+	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || diffs != "t/a: 2 in the source, 1 in the target" {
+		t.Fatalf("got %v and differences %q, want ErrMismatch for t/a", err, diffs)
 	}
 	cfg.Mirror = true
 	if _, err := Run(t.Context(), cfg); err != nil {
@@ -613,19 +661,19 @@ func TestLateRequest(t *testing.T) {
 	mustEqual(t, from, to)
 }
 
-// TestLostAnswerToRequestIDs: a write to the source behind the comparison of the values is
-// found by its request id, also where the answer that the id was new is lost.
-func TestLostAnswerToRequestIDs(t *testing.T) {
-	from, to := embedded(t), embedded(t)
-	from.do(set("t", "a", 1))
+// TestLostIDImportResponse checks that a write to the source after the values were verified is
+// detected, even if the response that reports its request ID as new is lost.
+func TestLostIDImportResponse(t *testing.T) {
+	from, to := newEmbedded(t), newEmbedded(t)
+	from.mustDo(set("t", "a", 1))
 	verifying, wrote, lost := false, false, false
 	write := func(r *http.Request, _ func()) {
 		if verifying && !wrote && r.URL.Path == "/v1/request-ids" {
 			wrote = true
-			from.do(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1, Options: &quipu.Options{ID: quipu.NewIDSource(nil).Next()}})
+			from.mustDo(addWithID("t", "a", 1, quipu.NewIDSource(nil).Next()))
 		}
 	}
-	lose := func(r *http.Request, serve func()) {
+	dropResponse := func(r *http.Request, serve func()) {
 		if verifying && !lost && r.URL.Path == "/v1/request-ids" {
 			lost = true
 			serve()
@@ -633,39 +681,41 @@ func TestLostAnswerToRequestIDs(t *testing.T) {
 		}
 	}
 	from.fault.Store(&write)
-	to.fault.Store(&lose)
-	told := ""
+	to.fault.Store(&dropResponse)
+	diffs := ""
 	_, err := Run(t.Context(), Config{From: from.Client, To: to.Client,
 		OnProgress:   func(phase Phase, _ Totals) { verifying = phase == Verifying },
-		OnDifference: func(s string) { told += s },
+		OnDifference: func(s string) { diffs += s },
 	})
 	if !errors.Is(err, ErrChanged) || !lost {
-		t.Errorf("%v, told %q; an answer was lost: %v", err, told, lost)
+		t.Errorf("got %v, differences %q, response lost = %t; want ErrMismatch after a lost response", err, diffs, lost)
 	}
 }
 
-// TestMirrorGoneTenant: a tenant that the source has no more since a former run is not left in
-// the target without a word, nor is one deleted that may never have been in the source.
-func TestMirrorGoneTenant(t *testing.T) {
+// TestMirrorTargetOnlyTenant checks that Mirror reports a tenant that exists only in the target, and
+// empties it only if it is listed explicitly.
+func TestMirrorTargetOnlyTenant(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := embedded(t), target.open(t)
-			from.do(set("t", "a", 1), set("v", "a", 1), addItem("w", "s", "i"))
-			told := ""
-			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode, OnDifference: func(s string) { told += s + "\n" }}
+			from, to := newEmbedded(t), target.open(t)
+			from.mustDo(set("t", "a", 1), set("v", "a", 1), addItem("w", "s", "i"))
+			diffs := ""
+			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode, OnDifference: func(s string) { diffs += s + "\n" }}
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			from.do(quipu.Op{Kind: quipu.KindDelete, Tenant: "v", Name: "a"}, quipu.Op{Kind: quipu.KindDelete, Tenant: "w", Name: "s"})
+			from.mustDo(del("v", "a"), del("w", "s"))
 			cfg.Mirror = true
-			if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(told, "tenant v is only in the target") || !strings.Contains(told, "\ntenant w is") {
-				t.Errorf("%v, told %q", err, told)
+			_, err := Run(t.Context(), cfg)
+			if !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(diffs, "tenant v is only in the target") ||
+				!strings.Contains(diffs, "\ntenant w is") {
+				t.Errorf("got %v and differences %q, want ErrConflict for tenants v and w", err, diffs)
 			}
 			cfg.Tenants = []string{"t", "v", "w"}
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			cfg.Tenants = nil // those of a database are listed without names, too
+			cfg.Tenants = nil // a table store still lists the empty tenants, which must not conflict
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
@@ -674,21 +724,24 @@ func TestMirrorGoneTenant(t *testing.T) {
 	}
 }
 
-// TestExpiresInOne: what is about to expire in one cluster alone is a difference that stays.
-func TestExpiresInOne(t *testing.T) {
+// TestExpiresInOneCluster checks that a difference is not ignored if the entry is about to expire in
+// only one of the clusters.
+func TestExpiresInOneCluster(t *testing.T) {
 	soon := 50 * time.Second
 	for want, ops := range map[string][2][]quipu.Op{
-		"t/a: 2 in the source, 1 that expires in":             {{set("t", "a", 2)}, {expiring(set("t", "a", 1), soon)}},
-		"t/a: 4 that expires in":                              {{expiring(set("t", "a", 4), soon), set("t", "b", 1)}, {set("t", "a", 3)}},
-		"t/s: a set that stays in the source, and expires in": {{addItem("t", "s", "i")}, {addItem("t", "s", "i"), expiring(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "s"}, soon)}},
+		"t/a: 2 in the source, 1 that expires in": {{set("t", "a", 2)}, {withTTL(set("t", "a", 1), soon)}},
+		"t/a: 4 that expires in":                  {{withTTL(set("t", "a", 4), soon), set("t", "b", 1)}, {set("t", "a", 3)}},
+		"t/s: a set that never expires in the source, and expires in": {
+			{addItem("t", "s", "i")}, {addItem("t", "s", "i"), expire("t", "s", soon)},
+		},
 	} {
-		from, to := embedded(t), embedded(t)
-		from.do(ops[0]...)
-		to.do(ops[1]...)
-		told := ""
-		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { told += s }}
-		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(told, want) {
-			t.Errorf("%v, told %q; want %q", err, told, want)
+		from, to := newEmbedded(t), newEmbedded(t)
+		from.mustDo(ops[0]...)
+		to.mustDo(ops[1]...)
+		diffs := ""
+		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
+		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(diffs, want) {
+			t.Errorf("got %v and differences %q, want ErrConflict and %q", err, diffs, want)
 		}
 		cfg.Mirror = true
 		if _, err := Run(t.Context(), cfg); err != nil {
@@ -698,21 +751,22 @@ func TestExpiresInOne(t *testing.T) {
 	}
 }
 
-// TestLateAfterTheRun: what the run sent once more since nobody answered comes when the clients
-// count on at the target, however late that is. It takes nothing back, and brings nothing back.
-func TestLateAfterTheRun(t *testing.T) {
+// TestDelayedRequestAfterRun checks that the first attempt of a retried write has no effect if it
+// arrives after the migration, when clients have already modified the target.
+func TestDelayedRequestAfterRun(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := embedded(t), target.open(t)
-			from.do(set("t", "a", 1), set("t", "b", 1), set("t", "c", 1), addItem("t", "s", "i"), addItem("t", "s", "j"), addItem("t", "u", "i"), addItem("t", "x", "i"))
-			expires := target.mode == "" // databases serve no sets that do
+			from, to := newEmbedded(t), target.open(t)
+			from.mustDo(set("t", "a", 1), set("t", "b", 1), set("t", "c", 1),
+				addItem("t", "s", "i"), addItem("t", "s", "j"), addItem("t", "u", "i"), addItem("t", "x", "i"))
+			expires := target.mode == "" // only the embedded store supports TTLs on sets
 			if expires {
-				from.do(expiring(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x"}, time.Hour))
+				from.mustDo(expire("t", "x", time.Hour))
 			}
 			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode}
-			var late []func()
-			again := false
-			hold := func(r *http.Request, serve func()) {
+			var deliveries []func()
+			firstAttempt := false
+			delayWrite := func(r *http.Request, serve func()) {
 				body, err := io.ReadAll(r.Body)
 				if err != nil {
 					t.Error(err)
@@ -721,73 +775,76 @@ func TestLateAfterTheRun(t *testing.T) {
 				if r.URL.Path != "/v1/batch" || strings.Contains(string(body), `"op":"get"`) {
 					return
 				}
-				if again = !again; again {
-					held := r.Clone(context.Background())
-					held.Body = io.NopCloser(bytes.NewReader(body))
-					late = append(late, func() { to.deliver(held) })
+				if firstAttempt = !firstAttempt; firstAttempt {
+					delayedReq := r.Clone(context.Background())
+					delayedReq.Body = io.NopCloser(bytes.NewReader(body))
+					deliveries = append(deliveries, func() { to.deliver(delayedReq) })
 					panic(http.ErrAbortHandler)
 				}
 			}
-			to.fault.Store(&hold)
+			to.fault.Store(&delayWrite)
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			from.do(set("t", "a", 2), quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "b"},
-				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "j"}, quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "u"})
+			from.mustDo(set("t", "a", 2), del("t", "b"),
+				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "j"}, del("t", "u"))
 			cfg.Mirror = true
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
 			to.fault.Store(nil)
-			to.do(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, set("t", "b", 5), quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "c"},
+			to.mustDo(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, set("t", "b", 5), del("t", "c"),
 				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
 			if expires {
-				to.do(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x", Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}})
+				removeTTL := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+				to.mustDo(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
 			}
 			want := to.content()
-			sent := 2 // by each of the two runs one, and one more for what expires
+			wantDelayed := 2 // one batch per run, plus one for the set's TTL
 			if expires {
-				sent = 3
+				wantDelayed = 3
 			}
-			if len(late) != sent {
-				t.Errorf("%d writes are late, want %d", len(late), sent)
+			if len(deliveries) != wantDelayed {
+				t.Errorf("got %d delayed requests, want %d", len(deliveries), wantDelayed)
 			}
-			for _, deliver := range late {
+			for _, deliver := range deliveries {
 				deliver()
 			}
 			if got := to.content(); !maps.Equal(got, want) {
-				t.Errorf("the target holds\n%v, and held\n%v", got, want)
+				t.Errorf("delayed requests changed the target:\n got %v\nwant %v", got, want)
 			}
-			of, _ := to.WithTenant("t")
-			for e, err := range sets(t.Context(), of) {
-				if err != nil || e.ttl != 0 {
-					t.Errorf("set %s expires in %d ms, %v", e.name, e.ttl, err)
+			tenantClient, _ := to.WithTenant("t")
+			for e, err := range listSets(t.Context(), tenantClient) {
+				if err != nil || e.ttlMs != 0 {
+					t.Errorf("set %s: got TTL %d ms, %v; want no TTL", e.name, e.ttlMs, err)
 				}
 			}
 		})
 	}
 }
 
-// TestMirrorAllItems: a set keeps its expiry where all its items are replaced.
+// TestMirrorAllItems checks that a set keeps its TTL when all its items are replaced.
 func TestMirrorAllItems(t *testing.T) {
-	from, to := embedded(t), embedded(t)
+	from, to := newEmbedded(t), newEmbedded(t)
 	for item, c := range map[string]*cluster{"z": from, "a": to} {
-		c.do(addItem("t", "s", item), expiring(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "s"}, time.Hour))
+		c.mustDo(addItem("t", "s", item), expire("t", "s", time.Hour))
 	}
-	told := ""
-	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mirror: true, OnDifference: func(s string) { told += s }}); err != nil {
-		t.Errorf("%v, told %q", err, told)
+	diffs := ""
+	cfg := Config{From: from.Client, To: to.Client, Mirror: true, OnDifference: func(s string) { diffs += s }}
+	if _, err := Run(t.Context(), cfg); err != nil {
+		t.Errorf("got %v and differences %q, want success", err, diffs)
 	}
 	mustEqual(t, from, to)
 }
 
-// TestWithoutID: a write whose request id the target does not take goes without.
-func TestWithoutID(t *testing.T) {
+// TestRetryWithoutID checks that a write is retried without its request ID if the target rejects the
+// ID.
+func TestRetryWithoutID(t *testing.T) {
 	for _, code := range []string{"ids-full", "id-ahead", "id-expired"} {
-		keys := 0
+		requestsWithID := 0
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"key"`) {
-				keys++
+				requestsWithID++
 				io.WriteString(w, `[{"outcome":"not_applied","error":{"type":"urn:quipu:problem:`+code+`"}}]`)
 				return
 			}
@@ -797,9 +854,10 @@ func TestWithoutID(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := writer{to: to, patience: time.Minute}
-		if err := errors.Join(w.put(t.Context(), addItem("t", "s", "i")), w.flush(t.Context())); err != nil || w.written != 1 || keys != 1 {
-			t.Errorf("%s: %d written, %d requests with an id, %v", code, w.written, keys, err)
+		w := writer{to: to, stallTimeout: time.Minute}
+		err = errors.Join(w.put(t.Context(), addItem("t", "s", "i")), w.flush(t.Context()))
+		if err != nil || w.written != 1 || requestsWithID != 1 {
+			t.Errorf("%s: got %d writes and %d requests with an ID, %v; want 1 and 1", code, w.written, requestsWithID, err)
 		}
 		to.CloseIdle()
 		server.Close()

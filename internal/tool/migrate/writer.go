@@ -6,28 +6,31 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 )
 
 const (
-	// batchOps is how many operations go in one call. Each has at most three names of
-	// 512 bytes, so that a batch fits into a log entry.
+	// batchOps is the number of operations per call. Each operation has at most three names of 512
+	// bytes, so a batch fits in one log entry.
 	batchOps = 1000
 
-	firstPause = 20 * time.Millisecond
-	maxPause   = time.Second
+	initialBackoff = 20 * time.Millisecond
+	maxBackoff     = time.Second
 )
 
-// writer gathers writes for the target. Each has a request id: a node that was cut off may hold
-// one that nobody answered, and carry it out when the clients have long been counting there.
+// writer batches writes to the target. Every write has a request ID, because a partitioned node may
+// hold an unacknowledged attempt and apply it long after clients have moved to the target.
 type writer struct {
-	to       *client.Client
-	patience time.Duration
-	ops      []quipu.Op
-	written  int64
+	to           *client.Client
+	stallTimeout time.Duration
+	ops          []quipu.Op
+	written      int64
 }
 
+// put queues op, and flushes if the batch is full.
 func (w *writer) put(ctx context.Context, op quipu.Op) error {
 	if op.Options == nil {
 		op.Options = &quipu.Options{}
@@ -40,29 +43,30 @@ func (w *writer) put(ctx context.Context, op quipu.Op) error {
 	return w.flush(ctx)
 }
 
-// flush returns when all that was put is applied. It repeats what was not, or of which
-// nobody knows, until for the time of its patience nothing was.
+// flush returns once all queued writes are done. It retries failed and unknown writes, and gives up
+// after stallTimeout without progress.
 func (w *writer) flush(ctx context.Context) error {
-	pause, last := firstPause, time.Now()
+	delays := backoff.ExponentialBackOff{InitialInterval: initialBackoff, Multiplier: 2, MaxInterval: maxBackoff}
+	lastProgress := time.Now()
 	for len(w.ops) > 0 {
-		left, err := w.send(ctx)
+		retry, err := w.send(ctx)
 		if err != nil {
 			return err
 		}
-		if n := len(w.ops) - len(left.ops); n > 0 {
+		if n := len(w.ops) - len(retry.ops); n > 0 {
 			w.written += int64(n)
-			pause, last = firstPause, time.Now()
+			delays.Reset()
+			lastProgress = time.Now()
 		}
-		w.ops = left.ops
+		w.ops = retry.ops
 		if len(w.ops) == 0 {
 			break
 		}
-		if time.Since(last) > w.patience {
-			return fmt.Errorf("write to the target: nothing was taken for %v: %w", w.patience, left.why)
+		if time.Since(lastProgress) > w.stallTimeout {
+			return fmt.Errorf("write to the target: no progress for %v: %w", w.stallTimeout, retry.cause)
 		}
 		select {
-		case <-time.After(pause):
-			pause = min(2*pause, maxPause)
+		case <-time.After(delays.NextBackOff()):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -70,36 +74,37 @@ func (w *writer) flush(ctx context.Context) error {
 	return nil
 }
 
-// left is what a call has not applied for certain, and why.
-type left struct {
-	ops []quipu.Op
-	why error
+// retrySet holds the operations to retry, and the last error among them.
+type retrySet struct {
+	ops   []quipu.Op
+	cause error
 }
 
-func (w *writer) send(ctx context.Context) (left, error) {
+// send makes one attempt at the queued writes. It returns an error only for a permanent failure.
+func (w *writer) send(ctx context.Context) (retrySet, error) {
 	results, err := w.to.Batch(ctx, w.ops)
 	if err != nil {
 		if e := (*quipu.Error)(nil); ctx.Err() != nil || !errors.As(err, &e) || !e.Retryable() {
-			return left{}, fmt.Errorf("write to the target: %w", err)
+			return retrySet{}, fmt.Errorf("write to the target: %w", err)
 		}
-		return left{w.ops, err}, nil
+		return retrySet{w.ops, err}, nil
 	}
-	var again left
+	var retry retrySet
 	for i := range results {
 		switch op, code := &w.ops[i], results[i].Code; {
 		case code == quipu.CodeOK:
 		case code == quipu.CodePrecondition:
-			// Somebody else writes: the verification tells.
+			// Another client changed the counter. Verification will report it.
 		case (code == quipu.CodeIDsFull || code == quipu.CodeIDAhead || code == quipu.CodeIDExpired) && !op.Options.ID.IsZero():
-			// Most of a large set in a database is replaced, or our clock is wrong: better without an id
-			// than not at all.
+			// A table store runs out of space for IDs when most of a large set is replaced, and our
+			// clock may be wrong. Writing without an ID is better than failing the migration.
 			op.Options.ID = quipu.RequestID{}
-			again.ops, again.why = append(again.ops, *op), results[i].Err()
+			retry.ops, retry.cause = append(retry.ops, *op), results[i].Err()
 		case code.Retryable():
-			again.ops, again.why = append(again.ops, *op), results[i].Err()
+			retry.ops, retry.cause = append(retry.ops, *op), results[i].Err()
 		default:
-			return left{}, fmt.Errorf("%s of %s/%s in the target: %w", op.Kind, op.Tenant, op.Name, results[i].Err())
+			return retrySet{}, fmt.Errorf("%s of %s/%s in the target: %w", op.Kind, op.Tenant, op.Name, results[i].Err())
 		}
 	}
-	return again, nil
+	return retry, nil
 }

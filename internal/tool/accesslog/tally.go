@@ -6,7 +6,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// The names that are counted.
+// Names of the counters and the item set that an import writes.
 const (
 	nameRequests = "requests"
 	nameErrors   = "errors" // status 400 and above
@@ -18,20 +18,20 @@ const (
 	pathOther    = "path/_other"
 )
 
-// tally is what the lines of one batch add.
+// tally aggregates the lines of one batch into counter increments and distinct clients.
 type tally struct {
 	adds    map[string]int64
 	clients map[string]struct{}
-	// paths are the names that have a counter of their own; the tally adds to
-	// them.
+	// paths is the set of existing path counters. It is shared with the Importer, and the tally adds
+	// new paths to it.
 	paths    map[string]struct{}
 	maxPaths int
-	// textBytes is the size of the names and clients, which bounds the batch.
+	// textBytes is the total length of the keys of adds and clients, used to limit the batch size.
 	textBytes int
 	totals    Totals
 }
 
-// Totals are what an importer counted.
+// Totals summarizes the lines that an importer has counted.
 type Totals struct {
 	Lines    int64 `json:"lines"`
 	Requests int64 `json:"requests"`
@@ -53,20 +53,20 @@ func newTally(paths map[string]struct{}, maxPaths int) *tally {
 }
 
 func (t *tally) count(name string, n int64) {
-	was := len(t.adds)
+	oldLen := len(t.adds)
 	t.adds[name] += n
-	if len(t.adds) != was {
+	if len(t.adds) != oldLen {
 		t.textBytes += len(name)
 	}
 }
 
-func (t *tally) unparsed() {
+func (t *tally) addUnparsed() {
 	t.totals.Lines++
 	t.totals.Unparsed++
 	t.count(nameUnparsed, 1)
 }
 
-func (t *tally) request(r Request) {
+func (t *tally) addRequest(r Request) {
 	t.totals.Lines++
 	t.totals.Requests++
 	t.count(nameRequests, 1)
@@ -88,8 +88,8 @@ func (t *tally) request(r Request) {
 	}
 }
 
-// pathCounter keeps the number of paths within the cap; the sum over all
-// stays that of the requests.
+// pathCounter returns the name of the counter for path. Once there are maxPaths path counters, new
+// paths share pathOther, so the path counters always sum to the number of requests.
 func (t *tally) pathCounter(path string) string {
 	name := pathName(path)
 	if name == pathOther {
@@ -105,8 +105,8 @@ func (t *tally) pathCounter(path string) string {
 	return name
 }
 
-// ops returns how many operations the tally takes.
-func (t *tally) ops() int { return len(t.adds) + len(t.clients) }
+// numOps returns the number of operations that appendTo appends.
+func (t *tally) numOps() int { return len(t.adds) + len(t.clients) }
 
 func (t *tally) appendTo(ops []quipu.Op) []quipu.Op {
 	for name, n := range t.adds {
