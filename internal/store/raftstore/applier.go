@@ -13,88 +13,103 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// applier is what the lane of the ledger works with.
+// applier is the fourth pipeline stage. It applies committed entries to the ledger and passes this
+// node's own batches on to the completer.
 type applier struct {
+	env
+	lifecycle   *lifecycle
+	replica     *replica
+	incarnation *incarnation
+	membership  *membership
+	inbox       *lane[input]
+	outbox      *outbox
+	completer   *completer
+	reads       *reads
+	checkpoints *checkpointer
+	sweeper     *sweeper
+	abort       func(quipu.Code) // proposer.abort
+
+	queue lane[*message]
 	entry ledger.Entry // decoded into
 	// replaying: the store is being opened, and nobody else uses the ledger.
 	replaying bool
 }
 
-// applyAll works on the lane of the ledger.
-func (s *Store) applyAll() bool {
-	waiting := s.applies.claim()
+// process works on the lane of the ledger.
+func (a *applier) process() bool {
+	waiting := a.queue.claim()
 	if waiting == nil {
 		return false
 	}
 	for _, m := range waiting {
-		if err := s.applyEntries(m.Entries); err != nil {
-			s.fail(err)
+		if err := a.applyEntries(m.Entries); err != nil {
+			a.lifecycle.fail(err)
 			break
 		}
 		for _, r := range m.GetResponses() {
-			s.inbox.put(input{message: r})
+			a.inbox.put(input{message: r})
 		}
 		last := m.Entries[len(m.Entries)-1]
-		s.inbox.put(input{applied: last.GetIndex()})
-		s.reads.applied(last.GetIndex(), last.GetTerm())
+		a.inbox.put(input{applied: last.GetIndex()})
+		a.reads.applied(last.GetIndex(), last.GetTerm())
 	}
-	s.applies.finish()
-	if s.checkpoints != nil {
-		s.checkpoints.consider()
-		s.sweeper.consider()
+	a.queue.finish()
+	if a.checkpoints.started() {
+		a.checkpoints.consider()
+		a.sweeper.consider()
 	}
 	return true
 }
 
-func (s *Store) applyEntries(entries []*raftpb.Entry) error {
-	if s.apply.replaying {
-		return s.replay(entries)
+func (a *applier) applyEntries(entries []*raftpb.Entry) error {
+	if a.replaying {
+		return a.replay(entries)
 	}
 	for _, e := range entries {
-		if err := s.applyOne(e); err != nil {
+		if err := a.applyEntry(e); err != nil {
 			return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)
 		}
 	}
 	return nil
 }
 
-// applyOne applies one entry that a majority has. A batch of this node's own is
+// applyEntry applies one entry that a majority has. A batch of this node's own is
 // applied as it was built, and ends.
-func (s *Store) applyOne(e *raftpb.Entry) error {
+func (a *applier) applyEntry(e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryNormal {
-		return s.applyMembers(e)
+		return a.applyConfChange(e)
 	}
 	incarnation, number, stamp, isBatch := ledger.PeekBatch(e.Data)
-	if isBatch && incarnation == s.life.id {
-		if j := s.outbox.begin(number); j != nil {
-			return s.applyOwn(j, e, stamp)
+	if isBatch && incarnation == a.incarnation.uid {
+		if j := a.outbox.begin(number); j != nil {
+			return a.applyLocalBatch(j, e, stamp)
 		}
 	}
-	d := &s.apply.entry
-	if err := decodeEntry(e, d, s.logger); err != nil {
+	d := &a.entry
+	if err := decodeEntry(e, d, a.logger); err != nil {
 		return err
 	}
 	if d.Type == ledger.EntryBatch {
 		// The lock of the ledger is not held for a disk.
-		if err := s.ledger.LoadBatch(d.Batch); err != nil {
+		if err := a.replica.ledger.LoadBatch(d.Batch); err != nil {
 			return err
 		}
 	}
-	fate, err := s.ledger.Apply(d)
+	fate, err := a.replica.ledger.Apply(d)
 	if err != nil {
 		return err
 	}
-	if s.cfg.ObserveApply != nil {
-		s.cfg.ObserveApply(d, fate)
+	if a.cfg.ObserveApply != nil {
+		a.cfg.ObserveApply(d, fate)
 	}
 	if d.Type != ledger.EntryBegin {
 		return nil
 	}
 	if fate == store.Applied {
-		s.membersChanged() // it may have moved
+		a.membership.refresh() // it may have moved
 	}
-	if d.Node == s.cfg.NodeName {
-		return s.life.applied(s, d, fate)
+	if d.Node == a.cfg.NodeName {
+		return a.incarnation.applied(d, fate)
 	}
 	return nil
 }
@@ -115,10 +130,10 @@ func decodeEntry(e *raftpb.Entry, into *ledger.Entry, logger *slog.Logger) error
 	return nil
 }
 
-// applyOwn applies a batch that this node formed.
-func (s *Store) applyOwn(j *job, e *raftpb.Entry, stamp int64) error {
+// applyLocalBatch applies a batch that this node formed.
+func (a *applier) applyLocalBatch(j *job, e *raftpb.Entry, stamp int64) error {
 	j.entry.Index, j.entry.Term, j.entry.Stamp = e.GetIndex(), e.GetTerm(), stamp
-	fate, err := s.ledger.Apply(&j.entry)
+	fate, err := a.replica.ledger.Apply(&j.entry)
 	switch {
 	case err != nil:
 		j.code = quipu.CodeUnknown
@@ -131,41 +146,41 @@ func (s *Store) applyOwn(j *job, e *raftpb.Entry, stamp int64) error {
 			j.code = quipu.CodeUnknown
 		}
 	case fate == store.Gap:
-		s.outbox.leave()
-		s.outbox.missed()
-		if s.Err() != nil { // and nobody sends it again
-			s.abandon(quipu.CodeUnknown)
+		a.outbox.leave()
+		a.outbox.missed()
+		if a.lifecycle.err() != nil { // and nobody sends it again
+			a.abort(quipu.CodeUnknown)
 		}
 		return nil
 	default: // the incarnation ended: see life.applied
 		j.code = quipu.CodeUnknown
 	}
-	s.outbox.end(j, s.cfg.Now(), s.cfg.Near)
-	s.answers.put(j)
+	a.outbox.end(j, a.cfg.Now(), a.cfg.Near)
+	a.completer.enqueue(j, j.code)
 	return err
 }
 
-// applyMembers applies a change of membership: to the ledger and, if that allows
+// applyConfChange applies a change of membership: to the ledger and, if that allows
 // it, to raft.
-func (s *Store) applyMembers(e *raftpb.Entry) error {
+func (a *applier) applyConfChange(e *raftpb.Entry) error {
 	change, d, err := decodeChange(e)
 	if err != nil {
 		return err
 	}
-	if s.ledger.Allows(&d.Change) {
-		s.core.mu.Lock()
-		state := s.core.node.ApplyConfChange(change)
-		s.core.mu.Unlock()
+	if a.replica.ledger.Allows(&d.Change) {
+		a.replica.core.mu.Lock()
+		state := a.replica.core.node.ApplyConfChange(change)
+		a.replica.core.mu.Unlock()
 		if d.ConfState, err = (proto.MarshalOptions{Deterministic: true}).Marshal(state); err != nil {
 			return err
 		}
 	} else {
 		*d = ledger.Entry{Type: ledger.EntryTime, Index: d.Index, Term: d.Term, Stamp: d.Stamp}
 	}
-	if _, err := s.ledger.Apply(d); err != nil {
+	if _, err := a.replica.ledger.Apply(d); err != nil {
 		return err
 	}
-	s.membersChanged()
+	a.membership.refresh()
 	return nil
 }
 
@@ -188,14 +203,14 @@ func decodeChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, *ledger.Entry, error) 
 
 // replay applies entries when the store is opened, decoding ahead of the one that
 // is applied. What they need is read beforehand, in the order of the state.
-func (s *Store) replay(entries []*raftpb.Entry) error {
+func (a *applier) replay(entries []*raftpb.Entry) error {
 	data := make([][]byte, 0, len(entries))
 	for _, e := range entries {
 		if e.GetType() == raftpb.EntryNormal {
 			data = append(data, e.Data)
 		}
 	}
-	if err := s.ledger.Preload(data); err != nil {
+	if err := a.replica.ledger.Preload(data); err != nil {
 		return fmt.Errorf("preload for replay: %w", err)
 	}
 	const ahead = 4
@@ -216,7 +231,7 @@ func (s *Store) replay(entries []*raftpb.Entry) error {
 			}
 			var err error
 			if e.GetType() == raftpb.EntryNormal {
-				err = decodeEntry(e, d, s.logger)
+				err = decodeEntry(e, d, a.logger)
 			}
 			out <- decoded{d, err}
 		}
@@ -230,9 +245,9 @@ func (s *Store) replay(entries []*raftpb.Entry) error {
 		d := <-out
 		err := d.err
 		if err == nil && e.GetType() != raftpb.EntryNormal {
-			err = s.applyMembers(e)
+			err = a.applyConfChange(e)
 		} else if err == nil {
-			_, err = s.ledger.Apply(d.entry)
+			_, err = a.replica.ledger.Apply(d.entry)
 		}
 		if err != nil {
 			return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)

@@ -46,17 +46,17 @@ type BackupInfo struct {
 // Backup writes all that was acknowledged before the call, as of one moment. The
 // node goes on counting meanwhile.
 func (s *Store) Backup(ctx context.Context, w io.Writer) error {
-	if err := s.waitCurrent(ctx); err != nil {
+	if err := s.reads.wait(ctx); err != nil {
 		return err
 	}
-	now := ask(s, func(l *ledger.Ledger) uint64 { index, _ := l.Applied(); return index })
+	now := queryLedger(s.replica, func(l *ledger.Ledger) uint64 { index, _ := l.Applied(); return index })
 	for held := uint64(0); held < now; { // one that had failed is finished first, as it was
 		if err := s.checkpoints.checkpoint(); err != nil {
 			return err
 		}
-		held = ask(s, func(l *ledger.Ledger) uint64 { index, _ := l.CheckpointIndex(); return index })
+		held = s.replica.checkpointIndex()
 	}
-	path, info, err := s.backupSnapshot()
+	path, info, err := s.checkpoints.backupSnapshot()
 	if err != nil {
 		return err
 	}
@@ -64,12 +64,12 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	return writeBackup(ctx, w, s.cfg.FS, path, info)
 }
 
-func (s *Store) backupSnapshot() (path string, info BackupInfo, err error) {
-	path = s.cfg.FS.PathJoin(s.cfg.Dir, outgoing+"backup-"+datadir.NewID().String())
-	s.checkpoints.mu.Lock()
-	defer s.checkpoints.mu.Unlock()
-	info = BackupInfo{Format: backupFormat, Cluster: s.node().Cluster, Node: s.cfg.NodeName, LogTime: time.UnixMilli(s.ledger.LogTime()).UTC()}
-	info.Entry, _, err = s.ledger.Snapshot(path)
+func (c *checkpointer) backupSnapshot() (path string, info BackupInfo, err error) {
+	path = c.cfg.FS.PathJoin(c.cfg.Dir, outgoing+"backup-"+datadir.NewID().String())
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	info = BackupInfo{Format: backupFormat, Cluster: c.replica.node().Cluster, Node: c.cfg.NodeName, LogTime: time.UnixMilli(c.replica.ledger.LogTime()).UTC()}
+	info.Entry, _, err = c.replica.ledger.Snapshot(path)
 	return path, info, err
 }
 

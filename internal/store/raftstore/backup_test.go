@@ -98,7 +98,7 @@ func TestBackupBehindFailedCheckpoint(t *testing.T) {
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	ended, end := context.WithCancel(t.Context())
 	end()
-	if _, _, err := s.ledger.Checkpoint(ended); err == nil {
+	if _, _, err := s.replica.ledger.Checkpoint(ended); err == nil {
 		t.Fatal("the checkpoint did not fail: this test shows nothing")
 	}
 	do(t, p, add("c", 1, quipu.RequestID{}))

@@ -17,7 +17,13 @@ import (
 // gathered, and cuts the log behind them. Below the floor of free space it
 // starts none, and has writes refused until there is room again.
 type checkpointer struct {
-	s    *Store
+	env
+	replica          *replica
+	peers            *peerTable
+	capacity         *capacitySignal
+	writer           stallableWriter
+	minSnapshotIndex func(limit uint64) uint64 // snapshotServer.minIndex
+
 	task background.Task
 	// mu is held while a checkpoint is written, or read for a snapshot: the state
 	// is not replaced meanwhile. It is locked before Store.parts.
@@ -31,15 +37,31 @@ type checkpointer struct {
 	starved bool        // the log had no room at the last step; owned by the task
 }
 
-func newCheckpointer(s *Store) *checkpointer {
-	c := &checkpointer{s: s}
+// stallableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
+type stallableWriter interface {
+	stalled() bool
+	resume()
+}
+
+func (c *checkpointer) start() {
 	c.measure()
-	c.task = s.tasks.Start("checkpointer", measurePeriod, c.step)
-	return c
+	c.task = c.cfg.Background.Start("checkpointer", measurePeriod, c.step)
+}
+
+// started returns false while Open is still replaying the log.
+func (c *checkpointer) started() bool { return c.task != nil }
+
+func (c *checkpointer) wake() {
+	if c.started() {
+		c.task.Wake()
+	}
 }
 
 // wrote counts the log that lies behind the last checkpoint.
 func (c *checkpointer) wrote(bytes int) {
+	if !c.started() {
+		return
+	}
 	c.behind.Add(int64(bytes))
 	if c.pace.stir() {
 		c.task.Wake()
@@ -61,11 +83,29 @@ func (c *checkpointer) now() {
 }
 
 func (c *checkpointer) due() bool {
-	return c.failed.Load() || c.asked.Load() || c.behind.Load() >= c.s.cfg.LogBytes || c.s.ledger.CheckpointDue()
+	return c.failed.Load() || c.asked.Load() || c.behind.Load() >= c.cfg.LogBytes || c.replica.ledger.CheckpointDue()
 }
 
 // diskFull reports whether free space is below the floor.
 func (c *checkpointer) diskFull() bool { return c.full.Load() }
+
+// aheadLogs bounds the log that a restart replays if checkpoints are slow or fail: so many
+// times LogBytes.
+const aheadLogs = 4
+
+// backlogged reports whether checkpoints have to catch up before callers' batches go on.
+func (c *checkpointer) backlogged() bool {
+	return c.behind.Load() >= aheadLogs*c.cfg.LogBytes || c.ledgerBacklogged()
+}
+
+// ledgerBacklogged reports whether so much has changed that checkpoints have to catch up.
+func (c *checkpointer) ledgerBacklogged() bool {
+	if !c.replica.mu.TryRLock() {
+		return false
+	}
+	defer c.replica.mu.RUnlock()
+	return c.replica.ledger.Ahead()
+}
 
 const (
 	// measurePeriod is how often free space is looked at while there are writes.
@@ -76,40 +116,38 @@ const (
 
 // measure looks at the free space.
 func (c *checkpointer) measure() {
-	usage, err := c.s.cfg.FS.GetDiskUsage(c.s.cfg.Dir)
+	usage, err := c.cfg.FS.GetDiskUsage(c.cfg.Dir)
 	if err != nil {
 		if !errors.Is(err, vfs.ErrUnsupported) {
-			c.s.logger.Warn("free space can't be measured", "dir", c.s.cfg.Dir, "error", err)
+			c.logger.Warn("free space can't be measured", "dir", c.cfg.Dir, "error", err)
 		}
 		return
 	}
-	full := usage.AvailBytes < uint64(c.s.cfg.FreeSpaceFloorBytes)
+	full := usage.AvailBytes < uint64(c.cfg.FreeSpaceFloorBytes)
 	if was := c.full.Swap(full); was != full {
 		if full {
-			c.s.logger.Error("free space is below the floor: writes are refused until there is room",
-				"dir", c.s.cfg.Dir, "free", usage.AvailBytes, "floor", c.s.cfg.FreeSpaceFloorBytes)
-			c.s.tellRoom()
+			c.logger.Error("free space is below the floor: writes are refused until there is room",
+				"dir", c.cfg.Dir, "free", usage.AvailBytes, "floor", c.cfg.FreeSpaceFloorBytes)
+			c.capacity.notify()
 		} else {
-			c.s.logger.Info("there is room again: writes go on", "dir", c.s.cfg.Dir, "free", usage.AvailBytes)
+			c.logger.Info("there is room again: writes go on", "dir", c.cfg.Dir, "free", usage.AvailBytes)
 		}
 	}
 }
 
 func (c *checkpointer) step() time.Duration {
 	c.measure()
-	if !c.s.writer.full.Load() {
+	if !c.writer.stalled() {
 		c.starved = false
 	} else if c.starved = !c.starved; !c.starved && !c.full.Load() {
-		// The log's lane has rested for want of room. It tries again.
-		c.s.writer.full.Store(false)
-		c.s.driver.Wake()
+		c.writer.resume()
 	}
 	if c.full.Load() || c.starved {
 		return measurePeriod
 	}
-	c.s.parts.RLock()
+	c.replica.mu.RLock()
 	due := c.due()
-	c.s.parts.RUnlock()
+	c.replica.mu.RUnlock()
 	switch {
 	case due:
 	case c.pace.rest():
@@ -118,7 +156,7 @@ func (c *checkpointer) step() time.Duration {
 		return measurePeriod // there are writes: space is measured again
 	}
 	if err := c.checkpoint(); err != nil {
-		c.s.logger.Error("checkpoint failed; the former one stands", "error", err, "retry", retryAfter)
+		c.logger.Error("checkpoint failed; the former one stands", "error", err, "retry", retryAfter)
 		return retryAfter
 	}
 	return measurePeriod
@@ -130,12 +168,12 @@ func (c *checkpointer) step() time.Duration {
 func (c *checkpointer) checkpoint() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	began := c.s.cfg.Now()
+	began := c.cfg.Now()
 	if c.covered == 0 {
 		c.covered = c.behind.Load()
 	}
 	bytes := c.covered
-	index, term, err := c.s.ledger.Checkpoint(context.Background())
+	index, term, err := c.replica.ledger.Checkpoint(context.Background())
 	if c.failed.Store(err != nil); err != nil {
 		return err
 	}
@@ -145,22 +183,22 @@ func (c *checkpointer) checkpoint() error {
 	if err := c.cut(index, term); err != nil {
 		return err
 	}
-	c.s.logger.Debug("checkpoint", "entry", index, "log_bytes", bytes, "took", c.s.cfg.Now().Sub(began))
+	c.logger.Debug("checkpoint", "entry", index, "log_bytes", bytes, "took", c.cfg.Now().Sub(began))
 	return nil
 }
 
 // cut lets go of the log behind the checkpoint, but for what other members still
 // need, within a bound.
 func (c *checkpointer) cut(index, term uint64) (err error) {
-	if keep := c.s.neededBehind(index); keep < index && c.s.log.HeldBytes() < keptLogs*c.s.cfg.LogBytes {
-		if index = keep; index < c.s.log.FirstIndex() {
+	if keep := c.neededBehind(index); keep < index && c.replica.log.HeldBytes() < keptLogs*c.cfg.LogBytes {
+		if index = keep; index < c.replica.log.FirstIndex() {
 			return nil
 		}
-		if term, err = c.s.log.Term(index); err != nil {
+		if term, err = c.replica.log.Term(index); err != nil {
 			return fmt.Errorf("cut the log at entry %d: %w", index, err)
 		}
 	}
-	if err := c.s.log.Cut(index, term); err != nil {
+	if err := c.replica.log.Cut(index, term); err != nil {
 		return fmt.Errorf("cut the log at entry %d: %w", index, err)
 	}
 	return nil
@@ -169,11 +207,20 @@ func (c *checkpointer) cut(index, term uint64) (err error) {
 // keptLogs bounds what is kept for members that lag: so many times LogBytes.
 const keptLogs = 8
 
+// neededBehind returns the entry behind which members that are heard still need
+// the log, at most index.
+func (c *checkpointer) neededBehind(index uint64) uint64 {
+	if c.cfg.Transport == nil {
+		return index
+	}
+	return c.minSnapshotIndex(c.peers.minApplied(index))
+}
+
 // last writes the checkpoint of an orderly stop, unless there is nothing new
 // or no room.
 func (c *checkpointer) last() error {
-	applied, _ := c.s.ledger.Applied()
-	if at, _ := c.s.ledger.CheckpointIndex(); at == applied || c.full.Load() {
+	applied, _ := c.replica.ledger.Applied()
+	if at, _ := c.replica.ledger.CheckpointIndex(); at == applied || c.full.Load() {
 		return nil
 	}
 	return c.checkpoint()

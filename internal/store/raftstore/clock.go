@@ -135,6 +135,3 @@ func median(mine time.Duration, others map[uint64]time.Duration) time.Duration {
 	}
 	return near[(len(near)-1)/2]
 }
-
-// stamp gives the next stamp: what the leader would give now.
-func (s *Store) stamp() int64 { return s.clock.stamp() }

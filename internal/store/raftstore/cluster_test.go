@@ -305,7 +305,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	}
 	first.stop()
 	first.restart(t)
-	if first.log.FirstIndex() != 1 {
+	if first.replica.log.FirstIndex() != 1 {
 		t.Fatal("the log does not hold the first entry: this test shows nothing")
 	}
 	second := net.start(t, cfg, "n1")
@@ -349,19 +349,19 @@ func (m *member) crash(t *testing.T) {
 	m.port.net.mu.Lock()
 	m.port.cut = true
 	m.port.net.mu.Unlock()
-	m.closing.Store(true)
-	m.tasks.Close()
-	m.abandon(quipu.CodeUnknown)
-	m.answer()
+	m.lifecycle.closing.Store(true)
+	m.Store.cfg.Background.Close()
+	m.pipeline.proposer.abort(quipu.CodeUnknown)
+	m.pipeline.completer.process()
 	m.pool.Close()
-	m.parts.Lock()
-	m.shut = true
-	m.inbox.close()
-	m.appends.close()
-	m.applies.close()
+	m.replica.mu.Lock()
+	m.replica.closed = true
+	m.pipeline.stepper.inbox.close()
+	m.pipeline.writer.queue.close()
+	m.pipeline.applier.queue.close()
 	disk := m.cfg.FS.(interface{ Crash() vfs.FS }).Crash()
-	m.closeParts()
-	m.parts.Unlock()
+	m.replica.close()
+	m.replica.mu.Unlock()
 	m.cfg.FS = crashing{disk.(*crashDisk)}
 }
 
@@ -379,7 +379,7 @@ func (m *member) restart(t *testing.T) {
 
 func leaderOf(ms []*member) int {
 	for i, m := range ms {
-		if m.leading.Load() && m.failed.Load() == nil && !m.closing.Load() {
+		if m.leader.isSelf.Load() && m.lifecycle.failure.Load() == nil && !m.lifecycle.closing.Load() {
 			return i
 		}
 	}
@@ -402,7 +402,7 @@ func TestClusterUnderFaults(t *testing.T) {
 		ms = append(ms, net.start(t, cfg, others...))
 	}
 	eventually(t, "three voters", func() bool {
-		st := ms[0].status()
+		st := ms[0].replica.raftStatus()
 		return len(st.Config.Voters[0]) == 3 && len(st.Config.Voters[1]) == 0
 	})
 	rounds := 12
@@ -512,9 +512,9 @@ func TestGreet(t *testing.T) {
 		}
 	}()
 	eventually(t, "it tells what it has applied", func() bool {
-		ms[0].peers.mu.Lock()
-		defer ms[0].peers.mu.Unlock()
-		return ms[0].peers.last[2].Applied > 1
+		ms[0].receiver.peers.mu.Lock()
+		defer ms[0].receiver.peers.mu.Unlock()
+		return ms[0].receiver.peers.last[2].Applied > 1
 	})
 	good := func() hello {
 		var h hello
@@ -572,7 +572,7 @@ func TestSlowDisk(t *testing.T) {
 	eventually(t, "another member leads", func() bool { return leaderOf(ms) == 0 || ms[0].Lead(t.Context(), "n1") == nil })
 	const adds = 50
 	disk.Lock()
-	before := behind.writer.writes.Load()
+	before := behind.pipeline.writer.writes.Load()
 	for range adds {
 		do(t, ms[0].pool, add("c", 1, quipu.RequestID{}))
 	}
@@ -580,7 +580,7 @@ func TestSlowDisk(t *testing.T) {
 	if r := do(t, behind.pool, add("c", 1, quipu.RequestID{})); r[0].Value != adds+1 {
 		t.Errorf("add: %+v", r[0])
 	}
-	if n := behind.writer.writes.Load() - before; n > adds/2 {
+	if n := behind.pipeline.writer.writes.Load() - before; n > adds/2 {
 		t.Errorf("it took %d writes for %d entries that had come", n, adds)
 	}
 }

@@ -66,7 +66,7 @@ func subject(t *testing.T, of storetest.Config, cfg Config) *storetest.Subject {
 // applyEntry takes an entry that this node's outbox did not form through the log,
 // and returns what became of it.
 func applyEntry(s *Store, e *ledger.Entry) (fate store.Fate, err error) {
-	e.Stamp = s.stamp()
+	e.Stamp = s.clock.stamp()
 	applied := make(chan struct{})
 	s.cfg.ObserveApply = func(got *ledger.Entry, f store.Fate) {
 		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Number != e.Number {
@@ -79,9 +79,9 @@ func applyEntry(s *Store, e *ledger.Entry) (fate store.Fate, err error) {
 		close(applied)
 	}
 	defer func() { s.cfg.ObserveApply = nil }()
-	s.proposeEntry(ledger.AppendEntry(nil, e))
+	s.pipeline.router.proposeIdempotent(ledger.AppendEntry(nil, e))
 	for s.Err() == nil {
-		s.drive() // or another goroutine does
+		s.pipeline.drive() // or another goroutine does
 		select {
 		case <-applied:
 			return fate, nil

@@ -13,6 +13,9 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
+// message is raft's; the lanes of log and ledger get their work as such.
+type message = raftpb.Message
+
 // core is the consensus of one member: go.etcd.io/raft's RawNode over our log.
 // It is passive: it has no goroutine, clock, disk or network of its own. Whoever
 // drives the store tells it inputs, and takes what it wants done: messages to
@@ -97,111 +100,5 @@ func confState(state *ledger.Ledger, id uint64) (*raftpb.ConfState, error) {
 	return cs, nil
 }
 
-// input is one thing that the core is told; one of its fields is set.
-type input struct {
-	// propose is an encoded entry for the log.
-	propose []byte
-	// forwarded is one that the member from sent: it still needs a stamp.
-	forwarded []byte
-	from      uint64
-	// message is one of another member, or what log and ledger answer.
-	message *raftpb.Message
-	// stored are entries that were written.
-	stored []*raftpb.Entry
-	// applied is the index up to which the ledger has applied.
-	applied uint64
-	// call is anything else. The core's mutex is held.
-	call func(*raft.RawNode)
-}
-
-// take tells the core an input. The drive and core.mu are held.
-func (s *Store) take(in *input) {
-	node := s.core.node
-	switch {
-	case in.propose != nil:
-		if err := node.Propose(in.propose); err != nil {
-			s.outbox.missed() // not the leader any more, or too much under way: it is sent again
-		}
-	case in.forwarded != nil:
-		if s.leading.Load() && s.clock.isSet() {
-			// The sender hears of a refusal by hearing nothing, and sends again.
-			entry := ledger.Restamp(nil, in.forwarded, s.stamp())
-			if node.Propose(entry) == nil {
-				s.core.commits.proposed(in.from, entry)
-			}
-		}
-	case in.message != nil:
-		// What comes from a member that raft does not know, or too late, is
-		// dropped as if it had been lost.
-		_ = node.Step(in.message)
-	case in.stored != nil:
-		s.core.storage.appended(in.stored)
-	case in.applied != 0:
-		s.core.storage.appliedTo(in.applied)
-	case in.call != nil:
-		in.call(node)
-	}
-}
-
-// ready takes from the core what it wants done and hands it on: to the lanes of
-// log and ledger, and to the transport. The drive and core.mu are held.
-func (s *Store) ready() {
-	for s.core.node.HasReady() {
-		rd := s.core.node.Ready()
-		if rd.HardState != nil {
-			s.term.Store(rd.GetTerm())
-		}
-		if rd.SoftState != nil {
-			s.leaderIs(rd.SoftState.Lead, rd.SoftState.RaftState == raft.StateLeader)
-		}
-		for _, r := range rd.ReadStates {
-			s.readIndex(r.RequestCtx, r.Index)
-		}
-		for _, m := range rd.Messages {
-			switch m.GetTo() {
-			case raft.LocalAppendThread:
-				s.core.commits.placed(m.Entries)
-				s.appends.put(m)
-			case raft.LocalApplyThread:
-				s.applies.put(m)
-			default:
-				before, now := s.core.commits.due(m)
-				if now == nil {
-					s.stir() // the ticker sends it, if nothing else does
-				}
-				s.send(before)
-				s.send(now)
-			}
-		}
-	}
-	if len(s.core.storage.past.wanted) > 0 {
-		s.pastReader.Wake()
-	}
-}
-
-// leaderIs notes who leads.
-func (s *Store) leaderIs(id uint64, me bool) {
-	was := s.leader.Swap(id)
-	s.leading.Store(me)
-	if was == id {
-		return
-	}
-	s.core.commits = newCommits(s.core.commits.changed)
-	now := s.cfg.Now()
-	s.leaderSince.Store(&now)
-	s.stir() // not before: the ticker counts from then
-	if id == 0 {
-		s.leaderless.Store(&now)
-		s.tellRoom()
-		s.logger.Info("no leader is known")
-		return
-	}
-	s.leaderless.Store(nil)
-	s.leaders.Add(1)
-	s.logger.Info("leader", "member", id, "this_node", me)
-	s.control.pulse.Store(true)
-	// What was sent to the former leader may be lost.
-	s.outbox.missed()
-	s.reads.missed()
-	s.newLeader.Store(true)
-}
+// campaign makes the member stand for election.
+func campaign(node *raft.RawNode) { _ = node.Campaign() }

@@ -42,7 +42,7 @@ func TestDamagedState(t *testing.T) {
 				addAll(s, names-300) // too few for a checkpoint
 				s.Kill()
 			}
-			damage(t, fs, s.dir.State())
+			damage(t, fs, s.replica.dir.State())
 			ended := make(chan error, 1)
 			cfg.Fatal = func(err error) { ended <- err }
 			s, err := Open(cfg)
@@ -82,7 +82,7 @@ func TestMissingFiles(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if err := change(fs, s.dir, tables(t, fs, s.dir.State())[0]); err != nil {
+			if err := change(fs, s.replica.dir, tables(t, fs, s.replica.dir.State())[0]); err != nil {
 				t.Fatal(err)
 			}
 			s, err := Open(testConfig(fs))

@@ -191,7 +191,7 @@ func majority(b *testing.B) *Store {
 					voters++
 				}
 			}
-			if s.leading.Load() && voters == len(stores) {
+			if s.leader.isSelf.Load() && voters == len(stores) {
 				return s
 			}
 		}

@@ -30,7 +30,7 @@ func TestCutOff(t *testing.T) {
 		net.mu.Unlock()
 	}
 	cut(true)
-	eventually(t, "it knows no leader", func() bool { return lone.leader.Load() == 0 })
+	eventually(t, "it knows no leader", func() bool { return lone.leader.id.Load() == 0 })
 	if r := do(t, lone.pool, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNoMajority {
 		t.Errorf("a write: %v", r[0].Code)
 	}
@@ -87,7 +87,7 @@ func TestRollback(t *testing.T) {
 	failed := make(chan error, 1)
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
-	eventually(t, "three vote", func() bool { return len(ms[0].status().Config.Voters[0]) == 3 && m.Ready() == nil })
+	eventually(t, "three vote", func() bool { return len(ms[0].replica.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
 	do(t, m.pool, add("c", 1, quipu.RequestID{}))
 	old := m.cfg.FS.(crashing).Crash()
 	for range 5 {
@@ -152,7 +152,7 @@ func TestConnectLate(t *testing.T) {
 	if n := peers(); n != 0 {
 		t.Errorf("it connects to %d members while it is being opened", n)
 	}
-	s.tick()
+	s.ticker.step()
 	if n := peers(); n != 2 {
 		t.Errorf("it connects to %d members, want 2", n)
 	}
@@ -170,7 +170,7 @@ func TestFailureEndsReads(t *testing.T) {
 	told := make(chan error, 2)
 	wait := func() { ms[2].WhenCurrent(time.Hour, func(err error) { told <- err }) }
 	wait()
-	ms[2].fail(errors.New("as the test wants it"))
+	ms[2].lifecycle.fail(errors.New("as the test wants it"))
 	wait()
 	for range 2 {
 		if err := <-told; !errors.Is(err, quipu.ErrNotReady) {
@@ -194,16 +194,16 @@ func TestSnapshotWithoutLeader(t *testing.T) {
 	far.port.cut = true
 	net.mu.Unlock()
 	eventually(t, "the others have a leader", func() bool { return leaderOf(ms[:2]) >= 0 })
-	eventually(t, "it has lost its leader", func() bool { return far.leader.Load() == 0 })
+	eventually(t, "it has lost its leader", func() bool { return far.leader.id.Load() == 0 })
 	do(t, from.pool, add("c", 1, quipu.RequestID{}))
 	if err := from.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	index, term, err := from.ledger.Snapshot("snapshot")
+	index, term, err := from.replica.ledger.Snapshot("snapshot")
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, err := far.dir.NewState()
+	path, err := far.replica.dir.NewState()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,12 +211,12 @@ func TestSnapshotWithoutLeader(t *testing.T) {
 		t.Fatal(ok, err)
 	}
 
-	far.leader.Store(from.id) // as if it still heard one
-	far.leaderless.Store(nil)
+	far.leader.id.Store(from.id) // as if it still heard one
+	far.leader.lostAt.Store(nil)
 	if err := far.install(path, index, term); err != nil {
 		t.Fatal(err)
 	}
-	if far.leaderless.Load() == nil {
+	if far.leader.lostAt.Load() == nil {
 		t.Error("it does not know that it has no leader")
 	}
 }
@@ -233,7 +233,7 @@ func TestReadBehindLearner(t *testing.T) {
 	}()
 	do(t, voter.pool, add("c", 1, quipu.RequestID{}))
 	get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
-	eventually(t, "the voter has nothing to apply", voter.applies.enter) // and applies nothing from now on
+	eventually(t, "the voter has nothing to apply", voter.pipeline.applier.queue.enter) // and applies nothing from now on
 	if r := do(t, learner.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
 		t.Errorf("add: %+v", r[0])
 	}
@@ -244,13 +244,13 @@ func TestReadBehindLearner(t *testing.T) {
 	read := make(chan int64, 1)
 	voter.WhenCurrent(time.Minute, func(err error) {
 		results := make([]quipu.Result, 1)
-		if err != nil || !voter.own().TryRead(get, results) {
+		if err != nil || !voter.local.TryRead(get, results) {
 			t.Errorf("no read: %v", err)
 		}
 		read <- results[0].Value
 	})
-	voter.applies.finish()
-	voter.driver.Wake()
+	voter.pipeline.applier.queue.finish()
+	voter.pipeline.wake()
 	if value := <-read; value != 2 {
 		t.Errorf("after an add that was answered with 2 a read that waited finds %d", value)
 	}
@@ -268,7 +268,7 @@ func TestNoClusterAfterLeaving(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s, err := Open(testConfig(fs)); err == nil {
-		t.Errorf("it is a cluster of its own: %+v", s.node())
+		t.Errorf("it is a cluster of its own: %+v", s.replica.node())
 		s.Close()
 	}
 }
@@ -277,7 +277,7 @@ func TestNoClusterAfterLeaving(t *testing.T) {
 func TestRebuildOfTwo(t *testing.T) {
 	ms := founded(t, newNetwork(), 2, func(c *Config) { c.Dir, c.FS = t.TempDir(), nil })
 	for i, m := range ms {
-		eventually(t, "the folder knows the other node", func() bool { return len(m.node().Peers) == 1 && m.node().Needed == (i == 0) })
+		eventually(t, "the folder knows the other node", func() bool { return len(m.replica.node().Peers) == 1 && m.replica.node().Needed == (i == 0) })
 	}
 	var left [2]string // what a crash leaves
 	for i, m := range ms {
@@ -306,17 +306,17 @@ func TestSnapshotAskedForTwice(t *testing.T) {
 	var heads [2]*chunk
 	for i := range heads {
 		var err error
-		if heads[i], _, err = s.serve.answer(2, fetchRequest{}, time.Now()); err != nil {
+		if heads[i], _, err = s.server.answer(2, fetchRequest{}, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i, head := range heads {
-		c, _, err := s.serve.answer(2, fetchRequest{Session: head.Session}, time.Now())
+		c, _, err := s.server.answer(2, fetchRequest{Session: head.Session}, time.Now())
 		if err != nil || c.Gone {
 			t.Errorf("answer %d: the snapshot is gone: %v, %v", i+1, c, err)
 		}
 	}
-	if next, _, err := s.serve.answer(2, fetchRequest{}, time.Now()); err != nil || next.Session == heads[1].Session {
+	if next, _, err := s.server.answer(2, fetchRequest{}, time.Now()); err != nil || next.Session == heads[1].Session {
 		t.Errorf("who begins anew gets what it had begun with: %v, %v", next, err)
 	}
 }
@@ -333,7 +333,7 @@ func TestNextQuestion(t *testing.T) {
 	s.reads.known = []*read{{until: until, done: done}}
 	s.reads.next = []*read{{until: until, done: done}}
 	s.reads.mu.Unlock()
-	s.drive()
+	s.pipeline.drive()
 	for range 2 {
 		select {
 		case err := <-ended:

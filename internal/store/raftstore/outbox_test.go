@@ -77,9 +77,9 @@ func TestSentAgainWhileNumbered(t *testing.T) {
 	p := newPool(t, s)
 	defer p.Close()
 	do(t, p, add("first", 1, quipu.RequestID{})) // leaves its bytes to the next
-	want, sent := s.outbox.number+1, 0
+	want, sent := s.pipeline.proposer.outbox.number+1, 0
 	resend := func() {
-		for _, entry := range s.outbox.again(time.Now().Add(time.Hour)) {
+		for _, entry := range s.pipeline.proposer.outbox.again(time.Now().Add(time.Hour)) {
 			sent++
 			if _, number, _, ok := ledger.PeekBatch(entry); !ok || number != want {
 				t.Errorf("in place of batch %d one with number %d is sent (%v)", want, number, ok)

@@ -50,7 +50,7 @@ func TestPastHoldsNobodyUp(t *testing.T) {
 		net.mu.Unlock()
 	}
 	cut(true)
-	fetched := far.fetch.installed.Load()
+	fetched := far.fetcher.installed.Load()
 	eventually(t, "the others have a leader", func() bool { return leaderOf(ms[:2]) >= 0 })
 	want := int64(0)
 	adds := func(m *member) {
@@ -78,11 +78,11 @@ func TestPastHoldsNobodyUp(t *testing.T) {
 	adds(ms[0])
 	reading.Unlock()
 	eventually(t, "it has caught up", func() bool {
-		mine, _ := far.ledger.Applied()
-		all, _ := ms[0].ledger.Applied()
+		mine, _ := far.replica.ledger.Applied()
+		all, _ := ms[0].replica.ledger.Applied()
 		return mine == all
 	})
-	if far.fetch.installed.Load() != fetched {
+	if far.fetcher.installed.Load() != fetched {
 		t.Error("it fetched a snapshot")
 	}
 	for _, m := range ms {

@@ -34,30 +34,30 @@ type Stats struct {
 // Life returns this start of the node and the entry that began it, which comes later
 // for each further start; 0 until it has begun.
 func (s *Store) Life() (incarnation string, begun uint64) {
-	s.parts.RLock()
-	defer s.parts.RUnlock()
-	for _, m := range s.ledger.Members() {
-		if m.ID == s.id && s.life.id == m.Incarnation {
+	s.replica.mu.RLock()
+	defer s.replica.mu.RUnlock()
+	for _, m := range s.replica.ledger.Members() {
+		if m.ID == s.id && s.incarnation.uid == m.Incarnation {
 			begun = m.BegunAt
 		}
 	}
-	return s.life.id.String(), begun
+	return s.incarnation.uid.String(), begun
 }
 
 // Stats returns the store's figures.
 func (s *Store) Stats() Stats {
-	age := s.age()
-	s.parts.RLock()
-	defer s.parts.RUnlock()
-	s.core.mu.Lock()
-	raft := s.core.node.BasicStatus()
-	s.core.mu.Unlock()
-	node := s.dir.Node()
+	age := s.local.staleness()
+	s.replica.mu.RLock()
+	defer s.replica.mu.RUnlock()
+	s.replica.core.mu.Lock()
+	status := s.replica.core.node.BasicStatus()
+	s.replica.core.mu.Unlock()
+	node := s.replica.dir.Node()
 	return Stats{
-		Ledger: s.ledger.Stats(), Writes: s.writer.writes.Load(), WrittenBytes: s.writer.bytes.Load(),
-		LogBytes: s.checkpoints.behind.Load(), LogTime: s.ledger.LogTime(), WriteMethod: s.log.Method(), DiskFull: s.checkpoints.diskFull(),
-		Incarnation: s.life.id.String(), Cluster: node.Cluster.String(), Member: s.id, Leader: s.leader.Load(),
-		Term: raft.GetTerm(), Committed: raft.GetCommit(), UnderWay: s.outbox.underWay(),
-		Leaders: s.leaders.Load(), Snapshots: s.fetch.installed.Load(), Age: age,
+		Ledger: s.replica.ledger.Stats(), Writes: s.pipeline.writer.writes.Load(), WrittenBytes: s.pipeline.writer.bytes.Load(),
+		LogBytes: s.checkpoints.behind.Load(), LogTime: s.replica.ledger.LogTime(), WriteMethod: s.replica.log.Method(), DiskFull: s.checkpoints.diskFull(),
+		Incarnation: s.incarnation.uid.String(), Cluster: node.Cluster.String(), Member: s.id, Leader: s.leader.id.Load(),
+		Term: status.GetTerm(), Committed: status.GetCommit(), UnderWay: s.pipeline.proposer.outbox.underWay(),
+		Leaders: s.leader.changes.Load(), Snapshots: s.fetcher.installed.Load(), Age: age,
 	}
 }

@@ -92,8 +92,8 @@ func TestReopen(t *testing.T) {
 func TestMalformedEntry(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, testConfig(fs))
-	s.inbox.put(input{propose: []byte("\x01no entry")})
-	s.drive()
+	s.pipeline.stepper.inbox.put(input{propose: []byte("\x01no entry")})
+	s.pipeline.drive()
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	p.Close()
@@ -123,7 +123,7 @@ func TestSegmentsAndCheckpoints(t *testing.T) {
 	if len(names) > 10 {
 		t.Fatalf("the log's folder holds %v", names)
 	}
-	if s.ledger.Stats().Checkpoints == 0 {
+	if s.replica.ledger.Stats().Checkpoints == 0 {
 		t.Fatal("no checkpoint was written")
 	}
 }

@@ -22,7 +22,14 @@ const (
 // leads. An entry that does so moves log time as well, so that an expiry shows
 // though nobody writes.
 type sweeper struct {
-	s    *Store
+	env
+	replica     *replica
+	clock       *clock
+	leader      *leaderState
+	admission   *admission
+	checkpoints *checkpointer
+	submit      func(*store.Batch, func(*store.Batch))
+
 	task background.Task
 	at   atomic.Int64 // log time at which it will look next
 	busy atomic.Bool  // a sweep is under way
@@ -31,16 +38,16 @@ type sweeper struct {
 	ended   atomic.Bool
 }
 
-func newSweeper(s *Store) *sweeper {
-	w := &sweeper{s: s}
-	w.task = s.tasks.Start("sweeper", sweepPeriod, w.step)
-	return w
+func (w *sweeper) start() {
+	w.task = w.cfg.Background.Start("sweeper", sweepPeriod, w.step)
 }
+
+func (w *sweeper) wake() { w.task.Wake() }
 
 // consider wakes the sweeper if something expires before it would look. It is
 // cheap.
 func (w *sweeper) consider() {
-	if due, ok := w.s.ledger.NextExpiry(); ok && due < w.at.Load() {
+	if due, ok := w.replica.ledger.NextExpiry(); ok && due < w.at.Load() {
 		w.at.Store(due)
 		w.task.Wake()
 	}
@@ -56,14 +63,14 @@ func (w *sweeper) step() time.Duration {
 	if w.refused.Swap(false) {
 		return sweepPeriod
 	}
-	if !w.s.leading.Load() {
+	if !w.leader.isSelf.Load() {
 		w.at.Store(math.MinInt64)
 		return background.Never // the ticker wakes it when a leader was found
 	}
-	w.s.parts.RLock()
+	w.replica.mu.RLock()
 	ops := w.due()
-	due, expiring := w.s.ledger.NextExpiry()
-	w.s.parts.RUnlock()
+	due, expiring := w.replica.ledger.NextExpiry()
+	w.replica.mu.RUnlock()
 	if len(ops) > 0 {
 		w.sweep(ops)
 		return sweepPeriod
@@ -73,23 +80,23 @@ func (w *sweeper) step() time.Duration {
 		return background.Never
 	}
 	w.at.Store(due)
-	wait := min(max(due-w.s.stamp(), 0), time.Hour.Milliseconds())
+	wait := min(max(due-w.clock.stamp(), 0), time.Hour.Milliseconds())
 	return max(time.Duration(wait)*time.Millisecond, sweepPeriod)
 }
 
 // due returns the removal of names that are due, and reads them into memory.
 func (w *sweeper) due() []quipu.Op {
-	now := w.s.stamp()
-	if due, ok := w.s.ledger.NextExpiry(); !ok || due > now || w.s.admit() != quipu.CodeOK || w.s.ahead() {
+	now := w.clock.stamp()
+	if due, ok := w.replica.ledger.NextExpiry(); !ok || due > now || w.admission.check() != quipu.CodeOK || w.checkpoints.backlogged() {
 		return nil
 	}
 	ctx := context.Background()
-	ops, err := w.s.ledger.DueSweeps(ctx, now, sweepOps)
+	ops, err := w.replica.ledger.DueSweeps(ctx, now, sweepOps)
 	if err == nil {
-		err = w.s.ledger.Load(ctx, ops)
+		err = w.replica.ledger.Load(ctx, ops)
 	}
 	if err != nil {
-		w.s.logger.Error("expired names can't be read", "error", err)
+		w.logger.Error("expired names can't be read", "error", err)
 		return nil
 	}
 	return ops
@@ -102,9 +109,9 @@ func (w *sweeper) sweep(ops []quipu.Op) {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
 	}
 	w.busy.Store(true)
-	w.s.Submit(b, func(b *store.Batch) {
+	w.submit(b, func(b *store.Batch) {
 		if b.Code != quipu.CodeOK {
-			w.s.logger.Debug("expired names were not swept; they will be", "names", len(ops), "code", b.Code.String())
+			w.logger.Debug("expired names were not swept; they will be", "names", len(ops), "code", b.Code.String())
 		}
 		w.refused.Store(b.Code != quipu.CodeOK)
 		w.busy.Store(false)

@@ -8,7 +8,7 @@ import (
 
 // rester is a store that is nothing but a ticker, in its own time.
 type rester struct {
-	*Store
+	*tickSchedule
 	now  time.Time
 	next time.Time // when the ticker runs
 	// raft: the ticks since the leader was heard.
@@ -20,12 +20,12 @@ const testLeader = 7
 
 func newRester(leader uint64) *rester {
 	r := &rester{now: time.Now()}
-	r.Store = &Store{id: 1, cfg: Config{TickEvery: 50 * time.Millisecond, ElectionTicks: 10, HeartbeatTicks: 3, Now: func() time.Time { return r.now }}}
-	r.life.begun.Store(true)
-	r.leader.Store(leader)
-	began := r.now
-	r.leaderSince.Store(&began)
-	r.control.last, r.control.rests = r.now, 1
+	e := env{id: 1, cfg: &Config{TickEvery: 50 * time.Millisecond, ElectionTicks: 10, HeartbeatTicks: 3, Now: func() time.Time { return r.now }}}
+	known := newLeaderState(e.cfg, r.now)
+	known.id.Store(leader)
+	r.tickSchedule = &tickSchedule{env: e, leader: known, peers: newPeerTable(e, known)}
+
+	r.last, r.rests = r.now, 1
 	r.next = r.now.Add(r.cfg.TickEvery)
 	return r
 }
@@ -34,8 +34,8 @@ func newRester(leader uint64) *rester {
 func (r *rester) run(until time.Time) {
 	for ; !r.next.After(until); r.steps++ {
 		r.now = r.next
-		r.elapsed += r.counting(r.control.pass(r.now, r.cfg.TickEvery), r.now)
-		r.next = r.now.Add(r.rest())
+		r.elapsed += r.raftTicks(r.pass(r.now, r.cfg.TickEvery), r.now)
+		r.next = r.now.Add(r.nextDelay(true))
 	}
 	r.now = until
 }
@@ -106,9 +106,9 @@ func TestTickerWithoutLeader(t *testing.T) {
 	r := newRester(testLeader)
 	r.hear()
 	r.run(r.now.Add(7*r.cfg.TickEvery + r.cfg.TickEvery/2))
-	r.leader.Store(0)
+	r.leader.id.Store(0)
 	lost := r.now
-	r.leaderSince.Store(&lost)
+	r.leader.changedAt.Store(&lost)
 	r.elapsed, r.next = 0, r.now // as by Wake
 	r.run(r.now)
 	if r.elapsed > 1 {
@@ -124,7 +124,6 @@ func TestTickerWithoutLeader(t *testing.T) {
 // puts no election off.
 func TestTickerOfRestartedLeader(t *testing.T) {
 	r := newRester(testLeader)
-	r.peers.heardAt = make(map[uint64]time.Time)
 	r.hear()
 	for range r.cfg.ElectionTicks {
 		r.run(r.now.Add(r.cfg.TickEvery))
@@ -143,7 +142,7 @@ func TestTickerIsWoken(t *testing.T) {
 	if r.next.Sub(r.now) <= r.cfg.TickEvery {
 		t.Fatal("the ticker does not rest")
 	}
-	if !r.control.stir() {
+	if !r.activity.stir() {
 		t.Error("a ticker that rests is not woken")
 	}
 	r.next = r.now // as by Wake
@@ -151,7 +150,7 @@ func TestTickerIsWoken(t *testing.T) {
 	if wait := r.next.Sub(r.now); wait > r.cfg.TickEvery {
 		t.Errorf("it rests for %v though there is something to look after", wait)
 	}
-	if r.control.stir() {
+	if r.activity.stir() {
 		t.Error("a ticker that runs at each tick is woken")
 	}
 }

@@ -7,17 +7,26 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// message is raft's; the lanes of log and ledger get their work as such.
-type message = raftpb.Message
-
-// writer is what the lane of the log works with.
+// logWriter is the third pipeline stage. It makes raft's entries and hard state durable, then
+// delivers the acknowledgments that depend on them.
 type writer struct {
+	env
+	lifecycle   *lifecycle
+	replica     *replica
+	router      *router
+	inbox       *lane[input]
+	checkpoints *checkpointer
+	driver      driver
+	epoch       time.Time // origin of lastWrite
+
+	queue    lane[*message]
+	markTask background.Task // runs markStep
 	// mu is held during a write, and while a lone node reserves room.
 	mu      sync.Mutex
 	state   wal.State // raft's hard state, as last given
@@ -42,45 +51,46 @@ const (
 	slowWrite = 5 * time.Millisecond
 )
 
-// write works on the lane of the log.
-func (s *Store) write() bool {
-	if s.writer.full.Load() {
+func (w *writer) start() {
+	w.markTask = w.cfg.Background.Start("state the log's end", background.Never, w.markStep)
+}
+
+// process works on the lane of the log.
+func (w *writer) process() bool {
+	if w.full.Load() {
 		return false
 	}
-	waiting := s.appends.claim()
+	waiting := w.queue.claim()
 	if waiting == nil {
 		return false
 	}
 	for len(waiting) > 0 {
-		n, err := s.writeSome(waiting)
+		n, err := w.writeGroup(waiting)
 		if errors.Is(err, wal.ErrNoSpace) {
 			// Nothing was written and nobody was told anything: the others go on
 			// without this node until there is room.
-			s.writer.full.Store(true)
-			s.appends.putBack(waiting)
-			if s.checkpoints != nil {
-				s.checkpoints.task.Wake() // which looks for room; no write will wake it
-			}
+			w.full.Store(true)
+			w.queue.putBack(waiting)
+			w.checkpoints.wake() // it polls for free space and calls resume
 			return true
 		}
 		if err != nil {
-			s.fail(fmt.Errorf("write the log: %w", err))
+			w.lifecycle.fail(fmt.Errorf("write the log: %w", err))
 			break
 		}
 		for _, m := range waiting[:n] {
-			s.acknowledge(m)
+			w.acknowledge(m)
 		}
 		waiting = waiting[n:]
 	}
-	s.appends.finish()
-	s.flush()
+	w.queue.finish()
+	w.router.flush()
 	return true
 }
 
-// writeSome makes as many of the messages' entries durable as one write can
+// writeGroup makes as many of the messages' entries durable as one write can
 // hold, and says of how many messages.
-func (s *Store) writeSome(ms []*message) (n int, err error) {
-	w := &s.writer
+func (w *writer) writeGroup(ms []*message) (n int, err error) {
 	w.entries, w.stored = w.entries[:0], w.stored[:0]
 	state, must, bytes := w.state, false, 0
 	for ; n < len(ms); n++ {
@@ -106,72 +116,97 @@ func (s *Store) writeSome(ms []*message) (n int, err error) {
 		w.state = state
 		return n, nil
 	}
-	began := s.cfg.Now()
+	began := w.cfg.Now()
 	w.mu.Lock()
-	err = s.log.Append(state, w.entries)
+	err = w.replica.log.Append(state, w.entries)
 	w.mu.Unlock()
 	if err != nil {
 		return 0, err
 	}
 	w.state = state
-	now := s.cfg.Now()
+	now := w.cfg.Now()
 	took := now.Sub(began)
 	w.slow.Store(took > slowWrite)
-	w.lastWrite.Store(int64(now.Sub(s.clock.started)))
+	w.lastWrite.Store(int64(now.Sub(w.epoch)))
 	if !w.unmarked.Load() && !w.unmarked.Swap(true) {
-		s.marker.Wake()
+		w.markTask.Wake()
 	}
 	w.writes.Add(1)
 	w.bytes.Add(uint64(bytes))
 	written := wal.WrittenBytes(len(w.entries), bytes)
-	if s.cfg.ObserveWrite != nil {
-		s.cfg.ObserveWrite(written, took)
+	if w.cfg.ObserveWrite != nil {
+		w.cfg.ObserveWrite(written, took)
 	}
-	if s.checkpoints != nil {
-		s.checkpoints.wrote(written)
-	}
+	w.checkpoints.wrote(written)
 	if len(w.stored) > 0 {
-		s.inbox.put(input{stored: append([]*raftpb.Entry(nil), w.stored...)})
+		w.inbox.put(input{stored: append([]*raftpb.Entry(nil), w.stored...)})
 	}
 	return n, nil
 }
 
 // acknowledge delivers what was to follow the write of m: to other members, or to
 // the own core.
-func (s *Store) acknowledge(m *message) {
+func (w *writer) acknowledge(m *message) {
 	for _, r := range m.GetResponses() {
-		if r.GetTo() == s.id {
-			s.inbox.put(input{message: r})
+		if r.GetTo() == w.id {
+			w.inbox.put(input{message: r})
 		} else {
-			s.send(r)
+			w.router.send(r)
 		}
 	}
+}
+
+// reserve ensures that the log has space for an entry of the given size.
+func (w *writer) reserve(bytes int) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.replica.log.Reserve(bytes)
+}
+
+// stalled reports whether the writer has stopped because the log is out of space.
+func (w *writer) stalled() bool { return w.full.Load() }
+
+// resume makes a stalled writer try again.
+func (w *writer) resume() {
+	w.full.Store(false)
+	w.driver.wake()
 }
 
 // markAfter is how long the log is left without its durable end stated.
 const markAfter = 10 * time.Millisecond
 
+// markStep is the step that states the log's durable end.
+func (w *writer) markStep() time.Duration {
+	w.replica.mu.RLock()
+	again, err := w.markDurable(w.cfg.Now())
+	w.replica.mu.RUnlock()
+	if err != nil {
+		w.lifecycle.fail(fmt.Errorf("state the log's end: %w", err))
+	}
+	w.driver.drive() // whoever found the lane busy left its work
+	if again == 0 {
+		return background.Never // the next write wakes it
+	}
+	return again
+}
+
 // markDurable states the log's durable end when nothing was written for a while,
 // so that only the last write before a crash can be taken for torn. It reports
 // after what time to look again.
-func (s *Store) markDurable(now time.Time) (again time.Duration, err error) {
-	w := &s.writer
+func (w *writer) markDurable(now time.Time) (again time.Duration, err error) {
 	if !w.unmarked.Load() {
 		return 0, nil
 	}
-	if quiet := now.Sub(s.clock.started) - time.Duration(w.lastWrite.Load()); quiet < markAfter {
+	if quiet := now.Sub(w.epoch) - time.Duration(w.lastWrite.Load()); quiet < markAfter {
 		return markAfter - max(quiet, 0), nil
 	}
 	// The writer's own lane keeps others from writing meanwhile.
-	if !s.appends.enter() {
+	if !w.queue.enter() {
 		return markAfter, nil
 	}
-	defer s.appends.finish()
+	defer w.queue.finish()
 	w.unmarked.Store(false)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return 0, s.log.MarkDurable()
+	return 0, w.replica.log.MarkDurable()
 }
-
-// campaign makes the member stand for election.
-func campaign(node *raft.RawNode) { _ = node.Campaign() }

@@ -55,14 +55,31 @@ func (p *past) holds(index uint64) bool {
 	})
 }
 
-// readPast is the step of the task that reads the past.
-func (s *Store) readPast() time.Duration {
-	s.parts.RLock()
-	if s.shut {
-		s.parts.RUnlock()
+// catchUpReader is the task that fills the catchUpCache from the log on disk.
+type catchUpReader struct {
+	env
+	lifecycle *lifecycle
+	replica   *replica
+	inbox     *lane[input]
+	driver    driver
+
+	task background.Task
+}
+
+func (r *catchUpReader) start() {
+	r.task = r.cfg.Background.Start("read the log for members behind", background.Never, r.step)
+}
+
+func (r *catchUpReader) wake() { r.task.Wake() }
+
+// step is the step of the task that reads the past.
+func (r *catchUpReader) step() time.Duration {
+	r.replica.mu.RLock()
+	if r.replica.closed {
+		r.replica.mu.RUnlock()
 		return background.Never
 	}
-	core := s.core
+	core := r.replica.core
 	core.mu.Lock()
 	wanted, end := core.storage.past.wanted, core.storage.applied+1
 	core.storage.past.wanted = nil
@@ -77,20 +94,20 @@ func (s *Store) readPast() time.Duration {
 		switch {
 		case err == nil:
 			read = append(read, part)
-		case lo >= s.log.FirstIndex(): // else it was cut meanwhile: that member needs a snapshot
+		case lo >= r.replica.log.FirstIndex(): // else it was cut meanwhile: that member needs a snapshot
 			failure = fmt.Errorf("read the log for a member that is behind: %w", err)
 		}
 	}
-	s.parts.RUnlock()
+	r.replica.mu.RUnlock()
 	if failure != nil {
-		s.fail(failure)
+		r.lifecycle.fail(failure)
 		return background.Never
 	}
 	if len(read) == 0 {
 		return background.Never
 	}
-	s.inbox.put(input{call: func(*raft.RawNode) { core.tookPast(read) }})
-	s.drive()
+	r.inbox.put(input{call: func(*raft.RawNode) { core.tookPast(read) }})
+	r.driver.drive()
 	return pastKept
 }
 

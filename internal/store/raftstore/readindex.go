@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"sync"
 	"time"
 
 	"go.etcd.io/raft/v3"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // The applied state of a node without others holds all that was acknowledged, and nothing
@@ -20,9 +20,16 @@ import (
 // leader answers when a majority has confirmed that it still leads (the read
 // index of Ongaro's thesis, section 6.4), and waits until this node has applied
 // that entry. All reads that wait share one question.
-
-// reads are those that wait.
 type reads struct {
+	env
+	lifecycle   *lifecycle
+	incarnation *incarnation
+	leader      *leaderState
+	membership  *membership
+	inbox       *lane[input]
+	schedule    *tickSchedule
+	driver      driver
+
 	mu sync.Mutex
 	// next wait for a question that was not asked yet, asked for the answer of
 	// the one that was, known for the entry that it named.
@@ -44,29 +51,25 @@ type read struct {
 // askAgainAfter is when a question counts as lost.
 const askAgainAfter = 250 * time.Millisecond
 
-// WhenCurrent implements store.Store: it waits until this node has applied all that
-// was acknowledged anywhere before the call.
-func (s *Store) WhenCurrent(within time.Duration, done func(error)) {
-	if s.only.Load() {
-		done(s.Err())
+// enqueue calls done once this node has applied every write that was acknowledged before the call,
+// or with an error if that cannot be confirmed in time.
+func (r *reads) enqueue(within time.Duration, done func(error)) {
+	if r.membership.soleMember.Load() {
+		done(r.lifecycle.err())
 		return
 	}
-	r := &s.reads
 	r.mu.Lock()
-	r.next = append(r.next, &read{until: s.cfg.Now().Add(within), done: done})
+	r.next = append(r.next, &read{until: r.cfg.Now().Add(within), done: done})
 	r.mu.Unlock()
-	s.stir()
-	s.ask()
-	if !s.answering.Load() { // else this is a caller that was just answered, and another round follows
-		s.drive()
-	}
+	r.schedule.wake()
+	r.request()
+	r.driver.driveUnlessInCallback()
 }
 
-// ask asks the leader for the read index, unless a question is under way. It reports whether it
+// request asks the leader for the read index, unless a question is under way. It reports whether it
 // did: the caller has to drive then.
-func (s *Store) ask() bool {
-	r := &s.reads
-	now := s.cfg.Now()
+func (r *reads) request() bool {
+	now := r.cfg.Now()
 	r.mu.Lock()
 	under := len(r.asked) > 0
 	if under && (r.lost || now.Sub(r.askedAt) >= askAgainAfter) {
@@ -74,29 +77,29 @@ func (s *Store) ask() bool {
 		r.next, r.asked = append(r.asked, r.next...), nil
 		under = false
 	}
-	if under || len(r.next) == 0 || s.leader.Load() == 0 {
+	if under || len(r.next) == 0 || r.leader.id.Load() == 0 {
 		r.mu.Unlock()
 		return false
 	}
 	r.asked, r.next = r.next, nil
 	r.question++
 	r.askedAt, r.lost = now, false
-	question := s.questionText(r.question)
+	question := r.requestContext(r.question)
 	r.mu.Unlock()
-	s.inbox.put(input{call: func(node *raft.RawNode) { node.ReadIndex(question) }})
+	r.inbox.put(input{call: func(node *raft.RawNode) { node.ReadIndex(question) }})
 	return true
 }
 
-// questionText is what raft carries. The incarnation is part of it: an answer to
+// requestContext is what raft carries. The incarnation is part of it: an answer to
 // a question of the node's former life would tell too early an entry.
-func (s *Store) questionText(n uint64) []byte {
-	return binary.LittleEndian.AppendUint64(append([]byte(nil), s.life.id[:]...), n)
+func (r *reads) requestContext(n uint64) []byte {
+	return binary.LittleEndian.AppendUint64(append([]byte(nil), r.incarnation.uid[:]...), n)
 }
 
-// readIndex takes an answer of raft's.
-func (s *Store) readIndex(question []byte, index uint64) {
-	if mine, ok := bytes.CutPrefix(question, s.life.id[:]); ok && len(mine) == 8 {
-		s.reads.confirmed(binary.LittleEndian.Uint64(mine), index)
+// handleReadState takes an answer of raft's.
+func (r *reads) handleReadState(question []byte, index uint64) {
+	if mine, ok := bytes.CutPrefix(question, r.incarnation.uid[:]); ok && len(mine) == 8 {
+		r.confirmed(binary.LittleEndian.Uint64(mine), index)
 	}
 }
 
@@ -150,23 +153,22 @@ func (r *reads) upTo() uint64 {
 	return r.index
 }
 
-// serveReads ends the reads whose entry was applied, and, to expire, those whose time
+// complete ends the reads whose entry was applied, and, to expire, those whose time
 // is over: all, where the node is cut off. Where the store has failed or closes
 // nobody waits any more. It reports whether it asked for others, as ask does.
-func (s *Store) serveReads(expire bool) (asked bool) {
+func (r *reads) complete(expire bool) (asked bool) {
 	refusal := errNoMajority
-	over := s.closing.Load() || s.Err() != nil
+	over := r.lifecycle.stopped()
 	if over {
 		expire, refusal = true, errEnded
 	}
-	r := &s.reads
 	r.mu.Lock()
 	if len(r.known) == 0 && !expire {
 		r.mu.Unlock()
 		return false
 	}
-	now := s.cfg.Now()
-	over = over || expire && s.cutOff()
+	now := r.cfg.Now()
+	over = over || expire && r.leader.partitioned()
 	var current, late []*read
 	keep := func(waiting []*read, known bool) []*read {
 		rest := waiting[:0]
@@ -195,7 +197,7 @@ func (s *Store) serveReads(expire bool) (asked bool) {
 	for _, w := range late {
 		w.done(refusal)
 	}
-	return more && s.ask()
+	return more && r.request()
 }
 
 // errEnded ends reads that the store will not answer any more.
@@ -207,76 +209,24 @@ var errNoMajority = &quipu.Error{
 	Message: "this node reaches no majority of its cluster, so that it can't know what was counted elsewhere; it answers stale reads",
 }
 
-// waitCurrent is WhenCurrent for callers that can wait.
-func (s *Store) waitCurrent(ctx context.Context) error {
-	if s.only.Load() {
-		return s.Err()
+// wait is WhenCurrent for callers that can wait.
+func (r *reads) wait(ctx context.Context) error {
+	if r.membership.soleMember.Load() {
+		return r.lifecycle.err()
 	}
-	within := s.cfg.Deadline
+	within := r.cfg.Deadline
 	if until, ok := ctx.Deadline(); ok {
 		within = time.Until(until) // contexts don't follow the store's clock
 	}
 	ended := make(chan error, 1)
-	s.WhenCurrent(within, func(err error) { ended <- err })
+	r.enqueue(within, func(err error) { ended <- err })
 	select {
 	case err := <-ended:
 		return err
 	case <-ctx.Done():
-		if err := ctx.Err(); err == context.DeadlineExceeded {
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return errNoMajority
-		} else {
-			return err
 		}
+		return ctx.Err()
 	}
-}
-
-// Resident implements store.Store.
-func (s *Store) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool {
-	s.parts.RLock()
-	defer s.parts.RUnlock()
-	return s.ledger.Resident(ops, hashes, hints)
-}
-
-// Load implements store.Store.
-func (s *Store) Load(ctx context.Context, ops []quipu.Op) error {
-	s.parts.RLock()
-	defer s.parts.RUnlock()
-	return s.ledger.Load(ctx, ops)
-}
-
-// TryRead implements store.Reader. In a cluster every read has to ask first.
-func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
-	return s.only.Load() && s.own().TryRead(ops, results)
-}
-
-// Read implements store.Reader.
-func (s *Store) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
-	if err := s.waitCurrent(ctx); err != nil {
-		return err
-	}
-	return s.own().Read(ctx, ops, results)
-}
-
-// List implements store.Reader.
-func (s *Store) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	if err := s.waitCurrent(ctx); err != nil {
-		return store.ListPage{}, err
-	}
-	return s.own().List(ctx, req)
-}
-
-// Size implements store.Reader.
-func (s *Store) Size(ctx context.Context, tenant string) (int64, error) {
-	if err := s.waitCurrent(ctx); err != nil {
-		return 0, err
-	}
-	return s.own().Size(ctx, tenant)
-}
-
-// Random implements store.Reader.
-func (s *Store) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
-	if err := s.waitCurrent(ctx); err != nil {
-		return "", false, err
-	}
-	return s.own().Random(ctx, tenant)
 }

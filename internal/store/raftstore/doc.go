@@ -1,0 +1,90 @@
+// Package raftstore implements the embedded store: a ledger replicated by a Raft log with one, three
+// or five voters. Every node satisfies the contract of package store, whether or not it is the leader.
+//
+// # Terms
+//
+//   - The ledger is the state machine. A checkpoint persists it, so that the log can be truncated.
+//     A snapshot is a copy of a checkpoint's files.
+//   - An incarnation is one run of a node, from Open until it closes or crashes. Batches get
+//     consecutive sequence numbers within their incarnation.
+//   - Log time is the replicated clock, advanced by the timestamps of log entries.
+//   - To drive the pipeline is to run its stages on the calling goroutine.
+//
+// # Invariants
+//
+//  1. An entry is not applied, visible or acknowledged to a client until it is durable on a majority
+//     of the voters and on this node.
+//  2. Entries are applied once, in log order. The ledger applies each sequence number once, and only
+//     after its predecessor.
+//  3. A sequence number is never reused for different content. The batch is resent until this node
+//     has applied it.
+//  4. The log is truncated only up to the index of the last durable checkpoint.
+//  5. Nothing is written after a failed log write. In-flight batches complete with an unknown outcome
+//     and the process exits (Config.Fatal). The next start runs normal recovery.
+//
+// # Write path
+//
+// Store.Submit first consults admission, which rejects the batch as not applied if the node cannot
+// serve it. An admitted batch passes through the five stages of the pipeline:
+//
+//	Submit -> proposer -> stepper -> logWriter -> stepper -> applier -> completer -> callback
+//	                      (propose)               (commit)
+//
+// The stages are:
+//
+//  1. The proposer assigns the sequence number, encodes the batch and keeps it in the outbox for
+//     resending. A leader passes the entry to its own stepper; a follower forwards it to the leader.
+//  2. The stepper feeds proposals, messages and ticks to raft and distributes raft's output. Entries
+//     go out to the followers before the local write starts.
+//  3. The logWriter appends all queued entries with one durable write, then acknowledges them.
+//  4. The applier applies committed entries to the ledger. Every node applies every entry, so the
+//     submitting node computes the results itself. Results are never sent between nodes.
+//  5. The completer calls the batch's callback.
+//
+// Stages have no goroutines. Each has a combiningQueue, which is processed by the goroutine that adds
+// work to it. On a single node, a batch therefore commits entirely on its caller's goroutine. A
+// background driver task takes over for large batches, for a slow disk, and when a caller has spent
+// too long on other callers' work, so that callers can return to reading their connections.
+//
+// # Other components
+//
+// Store is a facade. Each component lists its dependencies in its first group of fields, followed by
+// the state that it owns. Store.wire connects them.
+//
+//	Local state
+//	  replica          data directory, log, ledger and raft node
+//	  lifecycle        whether the store has failed or is closing
+//	  incarnation      registers this run of the node in the log
+//	  clock            timestamps for new entries
+//	Reads
+//	  readIndex        delays linearizable reads until this node is up to date
+//	  localReader      reads the local ledger; freshnessTracker bounds its staleness
+//	Cluster
+//	  leaderState      the current leader
+//	  membership       the voters and the peers' addresses; discovery finds peers that moved
+//	  peerTable        when each peer was last seen, and what it reported
+//	  handshake        validates connecting peers
+//	  router, receiver outgoing and incoming messages
+//	  statusExchange   exchanges clocks, progress and checksums
+//	  reconciler       removes dead voters and promotes learners
+//	  admin            join, remove and leadership transfer commands
+//	Maintenance
+//	  ticker           raft ticks, retries and timeouts, paced by tickSchedule
+//	  checkpointer     checkpoints, log truncation and free space checks
+//	  sweeper          removes expired names
+//	  catchUpReader    reads old entries for lagging followers
+//	  snapshotFetcher  downloads a snapshot from another member's snapshotServer
+//
+// All recurring work runs as tasks of package background, so that a simulation can run it
+// deterministically.
+//
+// # Locking
+//
+// The outer locks are acquired in this order:
+//
+//	checkpointer.mu -> replica.mu -> raftCore.mu, logWriter.mu, replica.dirMu or membership.refreshMu
+//
+// The remaining locks protect short in-memory sections of one component. Among them,
+// freshnessTracker.mu is acquired before readIndex.mu. Stages 1 to 4 hold replica.mu for reading.
+// Completion callbacks for batches and reads run with no lock held.
+package raftstore

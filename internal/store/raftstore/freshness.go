@@ -1,0 +1,53 @@
+package raftstore
+
+import (
+	"sync"
+	"time"
+)
+
+// freshnessTracker tracks the last time at which the local ledger was known to contain every
+// committed entry. It is safe for concurrent use.
+type freshnessTracker struct {
+	reads *reads // supplies the applied index and term
+
+	mu    sync.Mutex
+	state freshness
+}
+
+// freshness is the commit index that the ledger is catching up to.
+type freshness struct {
+	at     time.Time // every entry committed by this time has been applied
+	sentAt time.Time // when commit was observed
+	commit uint64
+	term   uint64 // term of the leader that reported commit
+}
+
+// observeCommit records the commit index that the leader of a term had at the given time. It ignores
+// the observation until the previous one has been applied, so that a node that is always slightly
+// behind still makes progress.
+func (t *freshnessTracker) observeCommit(commit, term uint64, at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f := &t.state; t.reads.holds(f) {
+		*f = freshness{at: f.sentAt, sentAt: at, commit: max(f.commit, commit), term: term}
+	}
+}
+
+// commitIndex returns the highest recorded commit index.
+func (t *freshnessTracker) commitIndex() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.state.commit
+}
+
+// currentAsOf returns the last time at which the ledger is known to have been up to date, or the zero
+// time if there is none.
+func (t *freshnessTracker) currentAsOf() time.Time {
+	t.mu.Lock()
+	f := t.state
+	t.mu.Unlock()
+	if t.reads.holds(&f) {
+		return f.sentAt
+	}
+	return f.at
+}

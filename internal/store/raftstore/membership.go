@@ -1,0 +1,134 @@
+package raftstore
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+)
+
+// membership caches the cluster configuration that is stored in the ledger, and passes the peers'
+// addresses on to the transport and the data directory. It is safe for concurrent use.
+type membership struct {
+	env
+	lifecycle *lifecycle
+	replica   *replica
+	clock     *clock
+
+	soleVoter    atomic.Bool              // this node is the only voter; there may be learners
+	soleMember   atomic.Bool              // there are no other members at all
+	connecting   atomic.Bool              // the transport may open connections
+	unsavedAddrs atomic.Pointer[[]string] // peer addresses that persistPeers has yet to write
+
+	refreshMu sync.Mutex // serializes refresh, so that the latest configuration wins
+
+	mu     sync.Mutex // guards the fields below
+	voters []uint64   // sorted; includes both halves of a joint configuration
+	// announced holds the addresses of new or moved peers that the local ledger does not have yet.
+	announced map[uint64]string
+}
+
+// refresh takes what follows from the present membership.
+func (ms *membership) refresh() {
+	ms.refreshMu.Lock()
+	defer ms.refreshMu.Unlock()
+	cs, err := confState(ms.replica.ledger, ms.id)
+	if err != nil {
+		ms.lifecycle.fail(err)
+		return
+	}
+	members := ms.replica.ledger.Members()
+	ms.mu.Lock()
+	addrs := maps.Clone(ms.announced)
+	ms.mu.Unlock()
+	maps.DeleteFunc(addrs, func(id uint64, _ string) bool {
+		_, removed := ms.replica.ledger.Removed(id)
+		return removed
+	})
+	var peerAddrs []string
+	for _, m := range members {
+		// While a node that has joined again catches up, it finds its own former self.
+		if m.ID != ms.id && m.Peer != "" && m.Peer != ms.cfg.PeerAddr {
+			addrs[m.ID] = cmp.Or(addrs[m.ID], m.Peer)
+			peerAddrs = append(peerAddrs, addrs[m.ID])
+		}
+	}
+	voters := append(slices.Clone(cs.Voters), cs.VotersOutgoing...)
+	slices.Sort(voters)
+	voters = slices.Compact(voters)
+	ms.soleVoter.Store(len(voters) == 1 && voters[0] == ms.id)
+	ms.soleMember.Store(ms.soleVoter.Load() && len(cs.Learners) == 0)
+	ms.clock.voters(ms.id, voters)
+	ms.mu.Lock()
+	ms.voters = voters
+	ms.mu.Unlock()
+	if ms.connecting.Load() {
+		ms.cfg.Transport.SetPeers(addrs)
+	}
+	ms.unsavedAddrs.Store(&peerAddrs)
+}
+
+// persistPeers has the folder know where the other members are, and whether they are a majority
+// without this one.
+func (ms *membership) persistPeers() {
+	if addrs := ms.unsavedAddrs.Swap(nil); addrs != nil {
+		voters := ms.voterIDs()
+		needed := len(voters) < 3 && slices.Contains(voters, ms.id)
+		err := ms.replica.updateDir(func(d *datadir.Dir) error { return d.SetPeers(*addrs, needed) })
+		switch {
+		case noRoom(err):
+			ms.unsavedAddrs.CompareAndSwap(nil, addrs) // again at the next tick
+		case err != nil:
+			ms.lifecycle.fail(err)
+		}
+	}
+}
+
+// startConnecting lets the transport connect to the peers. Only the first call has an effect.
+func (ms *membership) startConnecting() {
+	if !ms.connecting.Swap(true) {
+		ms.replica.mu.RLock()
+		ms.refresh()
+		ms.replica.mu.RUnlock()
+	}
+}
+
+// voterIDs returns the raft IDs of the voters. The caller must not modify the slice.
+func (ms *membership) voterIDs() []uint64 {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return ms.voters
+}
+
+// announce records a peer's current address, given the address that the ledger has for it. If it
+// reports a change, the caller must call refresh.
+func (ms *membership) announce(id uint64, addr, ledgerAddr string) (changed bool) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	previous := ms.announced[id]
+	if addr != ledgerAddr {
+		ms.announced[id] = addr
+	} else {
+		delete(ms.announced, id)
+	}
+	return previous != ms.announced[id]
+}
+
+// peerIDs returns the sorted raft IDs of the other members and of all announced peers. A node that
+// has just joined has an empty ledger and knows its peers only from their announcements.
+func (ms *membership) peerIDs(members []ledger.Member) []uint64 {
+	ms.mu.Lock()
+	ids := slices.Collect(maps.Keys(ms.announced))
+	ms.mu.Unlock()
+	for i := range members {
+		if members[i].ID != ms.id {
+			ids = append(ids, members[i].ID)
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}

@@ -1,0 +1,245 @@
+package raftstore
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"syscall"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/wal"
+)
+
+// replica is this node's copy of the replicated state: the data directory, and the log, ledger and
+// raft node that are opened from it.
+type replica struct {
+	cfg       *Config
+	lifecycle *lifecycle
+
+	// mu guards the fields below. Users hold it for reading. Installing a snapshot replaces log,
+	// ledger and core while holding both checkpointer.mu and mu, so either lock keeps them stable.
+	mu     sync.RWMutex
+	closed bool
+	log    *wal.Log
+	ledger *ledger.Ledger
+	core   *core
+
+	dirMu sync.Mutex // guards the node metadata in dir
+	dir   *datadir.Dir
+}
+
+// openDir locks the data directory and initializes it if it is new.
+func (r *replica) openDir() (err error) {
+	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: foreign(r.cfg.FS), NodeName: r.cfg.NodeName})
+	if err != nil {
+		return err
+	}
+	if r.dir.New() {
+		place := r.cfg.Place
+		if place == (Place{}) {
+			if peers := r.dir.Node().Peers; len(peers) > 0 {
+				return fmt.Errorf("data folder %s: its node has left a cluster to join it again: start it with --peer, so that it asks the nodes at %s, or with an empty folder",
+					r.cfg.Dir, strings.Join(peers, ", "))
+			}
+			place = newPlace()
+		}
+		if err := r.dir.Make(place.Cluster, place.ID); err != nil {
+			return err
+		}
+	}
+	return removeOutgoing(r.cfg.FS, r.cfg.Dir)
+}
+
+// foreign returns nil for the machine's own file system.
+func foreign(fs wal.FS) wal.FS {
+	if fs == wal.DiskFS() {
+		return nil
+	}
+	return fs
+}
+
+// open opens the log, the ledger and the raft node. If the ledger came from a snapshot, the log is
+// restarted after the snapshot's index.
+func (r *replica) open(id uint64) (err error) {
+	r.log, err = wal.Open(r.dir.WAL(), wal.Options{
+		FS: r.cfg.FS, SegmentBytes: r.cfg.SegmentBytes, FloorBytes: r.cfg.FreeSpaceFloorBytes, Logger: r.cfg.Logger,
+		Inline: r.cfg.Deterministic,
+	})
+	if err != nil {
+		return fmt.Errorf("open the log: %w", err)
+	}
+	if r.ledger, err = r.openLedger(); err != nil {
+		return fmt.Errorf("open the state: %w", err)
+	}
+	applied, term := r.ledger.Applied()
+	if p := r.dir.Node().LogRestart; p != nil {
+		if !r.logContains(applied, term) {
+			if err := r.log.Restart(applied, term); err != nil {
+				return fmt.Errorf("go on with the log behind the snapshot at entry %d: %w", applied, err)
+			}
+		}
+		if err := r.dir.LogRestarted(); err != nil {
+			return err
+		}
+	}
+	if last := r.log.LastIndex(); applied > last {
+		return fmt.Errorf("%w: the state holds entry %d, but the log in %s ends at %d", errStrangers, applied, r.dir.WAL(), last)
+	}
+	if first := r.log.FirstIndex(); applied+1 < first {
+		return fmt.Errorf("%w: the state ends at entry %d, but the log in %s begins at %d", errStrangers, applied, r.dir.WAL(), first)
+	}
+	r.core, err = newCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
+	return err
+}
+
+// openLedger opens the state. Where Pebble can't go on it holds its callers for ever,
+// so that this one does not call it itself.
+func (r *replica) openLedger() (*ledger.Ledger, error) {
+	type result struct {
+		ledger *ledger.Ledger
+		err    error
+	}
+	var (
+		mu     sync.Mutex
+		opened bool
+		ended  = make(chan result, 2)
+	)
+	fatal := func(err error) {
+		mu.Lock()
+		later := opened
+		if !later {
+			opened = true
+			ended <- result{err: err}
+		}
+		mu.Unlock()
+		if later {
+			r.lifecycle.failAndBlock(err)
+		}
+		select {}
+	}
+	go func() {
+		l, err := ledger.Open(ledger.Options{
+			FS: r.cfg.FS, Dir: r.dir.State(), CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes,
+			Logger: r.cfg.Logger, Fatal: fatal, Damaged: r.lifecycle.fail, NoCompactions: r.cfg.Deterministic,
+		})
+		mu.Lock()
+		opened = true
+		ended <- result{l, err}
+		mu.Unlock()
+	}()
+	res := <-ended
+	return res.ledger, res.err
+}
+
+// logContains reports whether the log has the entry: then what follows it there may
+// count towards a majority, and must stay.
+func (r *replica) logContains(index, term uint64) bool {
+	if index+1 < r.log.FirstIndex() || index > r.log.LastIndex() {
+		return false
+	}
+	t, err := r.log.Term(index)
+	return err == nil && t == term
+}
+
+// switchState closes the ledger and the log and makes the snapshot in path the current state. The
+// caller must hold r.mu for writing and call open next.
+func (r *replica) switchState(path string, index, term uint64) error {
+	if err := errors.Join(r.ledger.Close(), r.log.Close()); err != nil {
+		return err
+	}
+	r.ledger, r.log = nil, nil
+	return r.dir.SwitchState(path, index, term)
+}
+
+// markClosed waits for running pipeline stages to finish and keeps new ones from starting.
+func (r *replica) markClosed() {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+}
+
+// close closes what was opened, the folder's lock last.
+func (r *replica) close() error {
+	var errs []error
+	if r.ledger != nil {
+		errs = append(errs, r.ledger.Close())
+	}
+	if r.log != nil {
+		errs = append(errs, r.log.Close())
+	}
+	if r.dir != nil {
+		errs = append(errs, r.dir.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// node returns what the folder says of this node.
+func (r *replica) node() datadir.Node {
+	r.dirMu.Lock()
+	defer r.dirMu.Unlock()
+	return r.dir.Node()
+}
+
+// updateDir calls update with exclusive access to the data directory's node metadata.
+func (r *replica) updateDir(update func(*datadir.Dir) error) error {
+	r.dirMu.Lock()
+	defer r.dirMu.Unlock()
+	return update(r.dir)
+}
+
+// noRoom reports whether nothing was written for want of space.
+func noRoom(err error) bool {
+	return !errors.Is(err, datadir.ErrUnknown) && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
+}
+
+// queryLedger returns the result of query, which runs with r.mu held for reading.
+func queryLedger[T any](r *replica, query func(*ledger.Ledger) T) T {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return query(r.ledger)
+}
+
+func (r *replica) members() []ledger.Member { return queryLedger(r, (*ledger.Ledger).Members) }
+func (r *replica) ledgerVersion() uint64    { return queryLedger(r, (*ledger.Ledger).Version) }
+
+func (r *replica) checkpointIndex() uint64 {
+	return queryLedger(r, func(l *ledger.Ledger) uint64 { index, _ := l.CheckpointIndex(); return index })
+}
+
+func (r *replica) firstIndex() uint64 {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.log.FirstIndex()
+}
+
+func (r *replica) raftStatus() raft.Status {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	r.core.mu.Lock()
+	defer r.core.mu.Unlock()
+	return r.core.node.Status()
+}
+
+// checkForRollback returns an error if the message shows that this node's log lacks what
+// it has acknowledged: a heartbeat tells of no entry that the leader does not know
+// this member to have. So an old state of the folder is found that knows the
+// node's last start. (raft itself would panic.)
+func (r *replica) checkForRollback(m *message) error {
+	if m.GetType() != raftpb.MsgHeartbeat {
+		return nil
+	}
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	r.core.mu.Lock()
+	term := r.core.node.BasicStatus().GetTerm()
+	r.core.mu.Unlock()
+	if last := r.log.LastIndex(); m.GetTerm() >= term && m.GetCommit() > last {
+		return fmt.Errorf("%w: this node has acknowledged entry %d, and its log ends at entry %d; rebuild it: quipu node rebuild", ErrCopy, m.GetCommit(), last)
+	}
+	return nil
+}

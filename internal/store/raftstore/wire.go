@@ -1,0 +1,172 @@
+package raftstore
+
+import (
+	"log/slog"
+	"time"
+)
+
+// env holds the immutable values that all components share.
+type env struct {
+	cfg    *Config
+	logger *slog.Logger
+	id     uint64 // this node's raft ID
+}
+
+// wire creates the components and connects them, bottom-up. It starts no tasks. The data directory
+// must be open, because it supplies the raft ID.
+func (s *Store) wire(start time.Time) {
+	// These are referenced by components that they depend on, so they are filled in later.
+	s.pipeline, s.checkpoints = new(pipeline), new(checkpointer)
+
+	s.clock = new(clock)
+	s.clock.init(func() time.Time { return s.cfg.Now().Add(s.cfg.ClockOffset) })
+	s.leader = newLeaderState(s.cfg, start)
+	w := wiring{Store: s, inbox: new(lane[input]), outbox: new(outbox), capacity: new(capacitySignal)}
+	w.peers = newPeerTable(s.env, s.leader)
+	w.router = &router{env: s.env, leader: s.leader, inbox: w.inbox}
+	w.schedule = &tickSchedule{env: s.env, leader: s.leader, peers: w.peers}
+
+	w.wireIdentity()
+	w.wireReads()
+	w.wireSnapshots()
+	w.wireAdmission()
+	w.wirePipeline()
+	w.wireCluster()
+	s.lifecycle.onFailure = s.pipeline.halt
+}
+
+// wiring exists only during Store.wire. It holds the components that Store itself does not call.
+type wiring struct {
+	*Store
+	inbox     *lane[input]
+	outbox    *outbox
+	capacity  *capacitySignal
+	peers     *peerTable
+	router    *router
+	schedule  *tickSchedule
+	freshness *freshnessTracker
+	status    *statusExchange
+}
+
+func (w *wiring) wireIdentity() {
+	w.membership = &membership{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock,
+		announced: make(map[uint64]string),
+	}
+	w.incarnation = &incarnation{
+		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
+		router: w.router,
+	}
+	w.handshake = &handshake{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, membership: w.membership, peers: w.peers,
+		rejections: make(map[uint64]refusal),
+	}
+}
+
+func (w *wiring) wireReads() {
+	w.reads = &reads{
+		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
+		membership: w.membership, inbox: w.inbox, schedule: w.schedule, driver: w.pipeline,
+	}
+	w.freshness = &freshnessTracker{reads: w.reads}
+	w.local = &localReader{
+		env: w.env, replica: w.replica, clock: w.clock, membership: w.membership, freshness: w.freshness,
+	}
+}
+
+func (w *wiring) wireSnapshots() {
+	w.fetcher = &fetcher{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router,
+		appliedIndex: w.reads.upTo, install: w.install,
+	}
+	w.server = &server{
+		env: w.env, replica: w.replica, router: w.router,
+		checkpointLock: &w.checkpoints.mu,
+	}
+}
+
+func (w *wiring) wireAdmission() {
+	w.status = &statusExchange{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock, leader: w.leader,
+		membership: w.membership, peers: w.peers, freshness: w.freshness, router: w.router, inbox: w.inbox,
+		capacity:     w.capacity,
+		appliedIndex: w.reads.upTo, diskFull: w.checkpoints.diskFull, fetching: w.fetcher.running,
+	}
+	w.admission = &admission{
+		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
+		membership: w.membership, handshake: w.handshake, status: w.status, checkpoints: w.checkpoints,
+		outbox: w.outbox, capacity: w.capacity,
+	}
+}
+
+// wirePipeline creates the stages, and the checkpointer and sweeper that the stages trigger.
+func (w *wiring) wirePipeline() {
+	completer := newCompleter()
+	writer := &writer{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, inbox: w.inbox,
+		checkpoints: w.checkpoints, driver: w.pipeline,
+		epoch: w.clock.started,
+	}
+	*w.checkpoints = checkpointer{
+		env: w.env, replica: w.replica, peers: w.peers, capacity: w.capacity, writer: writer,
+		minSnapshotIndex: w.server.needed,
+	}
+	w.sweeper = &sweeper{
+		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, admission: w.admission,
+		checkpoints: w.checkpoints,
+		submit:      w.Submit,
+	}
+	proposer := &proposer{
+		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, clock: w.clock, leader: w.leader,
+		membership: w.membership, router: w.router, inbox: w.inbox, outbox: w.outbox, completer: completer,
+		reserveLog: writer.reserve,
+	}
+	applier := &applier{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, incarnation: w.incarnation,
+		membership: w.membership, inbox: w.inbox, outbox: w.outbox, completer: completer, reads: w.reads,
+		checkpoints: w.checkpoints, sweeper: w.sweeper,
+		abort: proposer.abort,
+	}
+	catchUp := &catchUpReader{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, inbox: w.inbox, driver: w.pipeline,
+	}
+	stepper := &stepper{
+		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
+		peers: w.peers, freshness: w.freshness, router: w.router, outbox: w.outbox, reads: w.reads,
+		schedule: w.schedule, capacity: w.capacity, catchUp: catchUp, inbox: w.inbox,
+		appends: &writer.queue, applies: &applier.queue,
+	}
+	*w.pipeline = pipeline{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, reads: w.reads,
+		schedule: w.schedule, catchUp: catchUp, proposer: proposer, stepper: stepper, writer: writer,
+		applier: applier, completer: completer,
+	}
+}
+
+func (w *wiring) wireCluster() {
+	w.discovery = &discovery{
+		env: w.env, replica: w.replica, membership: w.membership, peers: w.peers,
+	}
+	w.receiver = &receiver{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, peers: w.peers,
+		freshness: w.freshness, inbox: w.inbox, status: w.status, fetcher: w.fetcher, server: w.server,
+		driver: w.pipeline,
+	}
+	reconciler := &reconciler{
+		env: w.env, replica: w.replica, clock: w.clock, peers: w.peers, router: w.router, inbox: w.inbox,
+		driver:   w.pipeline,
+		diskFull: w.checkpoints.diskFull,
+	}
+	w.admin = &admin{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, membership: w.membership,
+		peers: w.peers, freshness: w.freshness, inbox: w.inbox, reconciler: reconciler, driver: w.pipeline,
+		requestCheckpoint: w.checkpoints.now,
+	}
+	proposer := w.pipeline.proposer
+	w.ticker = &ticker{
+		env: w.env, lifecycle: w.lifecycle, schedule: w.schedule, incarnation: w.incarnation, leader: w.leader,
+		membership: w.membership, router: w.router, proposer: proposer, outbox: w.outbox, reads: w.reads,
+		status: w.status, sweeper: w.sweeper, discovery: w.discovery, reconciler: reconciler, driver: w.pipeline,
+		tickRaft: w.pipeline.stepper.tick,
+	}
+}
