@@ -25,16 +25,16 @@ type admin struct {
 	membership        *membership
 	peers             *peerTable
 	freshness         *freshnessTracker
-	inbox             *lane[input]
+	inbox             *combiningQueue[raftInput]
 	reconciler        *reconciler
 	driver            driver
 	requestCheckpoint func()
 }
 
-// maxMembers bounds the members, learners included.
+// maxMembers is the maximum number of members, including learners.
 const maxMembers = 16
 
-// handleCall implements the transport's handler: it answers a command.
+// handleCall executes an encoded command and returns the encoded response.
 func (a *admin) handleCall(ctx context.Context, request []byte) ([]byte, error) {
 	var c command
 	if err := json.Unmarshal(request, &c); err != nil {
@@ -45,38 +45,38 @@ func (a *admin) handleCall(ctx context.Context, request []byte) ([]byte, error) 
 	return json.Marshal(r)
 }
 
-// execute carries a command out, here or at the leader.
-func (a *admin) execute(ctx context.Context, c command) reply {
-	if c.Do == doWho {
-		return reply{State: stateDone, ID: a.id, Led: a.leader.id.Load() != 0}
+// execute runs a command once, forwarding it to the leader if necessary.
+func (a *admin) execute(ctx context.Context, c command) response {
+	if c.Action == actionIdentify {
+		return response{State: stateDone, ID: a.id, HasLeader: a.leader.id.Load() != 0}
 	}
 	if a.leader.isSelf.Load() {
 		defer a.driver.drive()
-		switch c.Do {
-		case doJoin:
+		switch c.Action {
+		case actionJoin:
 			return a.join(c)
-		case doRemove:
+		case actionRemove:
 			return a.remove(c.Name)
-		case doLead:
+		case actionTransfer:
 			return a.transferLeadership(c.Name)
 		}
-		return refused("unknown command %q", c.Do)
+		return rejectedResponse("unknown command %q", c.Action)
 	}
 	leader := a.leader.id.Load()
 	for _, m := range a.replica.members() {
-		if m.ID == leader && m.Peer != "" && !c.Passed {
-			c.Passed = true
-			r, err := call(ctx, a.cfg.Transport, m.Peer, c)
+		if m.ID == leader && m.Peer != "" && !c.Forwarded {
+			c.Forwarded = true
+			r, err := sendCommand(ctx, a.cfg.Transport, m.Peer, c)
 			if err != nil {
-				return pending(fmt.Sprintf("the leader, node %q, does not answer: %v", m.Name, err))
+				return pendingResponse(fmt.Sprintf("leader %q is unreachable: %v", m.Name, err))
 			}
 			return r
 		}
 	}
-	return pending("no leader is known")
+	return pendingResponse("no leader is known")
 }
 
-func find(members []ledger.Member, name string) *ledger.Member {
+func findMember(members []ledger.Member, name string) *ledger.Member {
 	for i := range members {
 		if members[i].Name == name {
 			return &members[i]
@@ -86,105 +86,107 @@ func find(members []ledger.Member, name string) *ledger.Member {
 }
 
 const (
-	// aliveWithin is how lately a member must have been heard to count as alive.
-	aliveWithin = 3 * time.Second
-	// lastWords is how long after its end a member may still be heard.
-	lastWords = time.Second
+	// aliveTimeout is how long a member counts as alive after its last message.
+	aliveTimeout = 3 * time.Second
+	// maxMessageDelay is how long messages from a member may keep arriving after it exits.
+	maxMessageDelay = time.Second
 )
 
-// join adds a node as a learner. One that had its name, and lost its folder, goes:
-// a node that was killed and begins anew asks while its former process was heard
-// a moment ago. Only where that one is heard on are they two.
-func (a *admin) join(c command) reply {
+// join adds a node as a learner. If a member already has the node's name, the node is assumed to have
+// lost its data directory and replaces that member. Having seen the old member recently does not prove
+// a name conflict, because it may just have been killed. The join is rejected only if the old member
+// keeps sending messages while the new node waits.
+func (a *admin) join(c command) response {
 	members := a.replica.members()
-	old := find(members, c.Name)
+	old := findMember(members, c.Name)
 	switch {
-	case old != nil && old.JoinKey == c.Key:
-		return reply{State: stateDone, ID: old.ID}
+	case old != nil && old.JoinKey == c.JoinKey:
+		return response{State: stateDone, ID: old.ID}
 	case c.Version < a.replica.ledgerVersion():
-		return refused("the cluster uses version %d of its ledger, this node knows up to %d: start it with a newer program", a.replica.ledgerVersion(), c.Version)
-	case old != nil && a.peers.silentFor(old.ID, a.cfg.Now()) < aliveWithin:
-		if !a.peers.seenWithin(old.ID, c.Waited-lastWords) {
-			return pending(fmt.Sprintf("a node named %q was heard lately: if it is this one, it can join in a moment", c.Name))
+		return rejectedResponse("the cluster uses ledger version %d, but this node supports at most %d; upgrade it to a newer release",
+			a.replica.ledgerVersion(), c.Version)
+	case old != nil && a.peers.silentFor(old.ID, a.cfg.Now()) < aliveTimeout:
+		if !a.peers.seenWithin(old.ID, c.Waited-maxMessageDelay) {
+			return pendingResponse(fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name))
 		}
-		return refused("a node named %q belongs to the cluster and is alive: choose another name with --node, or remove that one", c.Name)
+		return rejectedResponse("a node named %q belongs to the cluster and is alive; choose another name with --node, or remove that node", c.Name)
 	case old == nil && len(members) >= maxMembers:
-		return refused("the cluster has %d members, the most there may be", len(members))
+		return rejectedResponse("the cluster already has the maximum of %d members", len(members))
 	}
 	if a.replica.firstIndex() == 1 {
-		// A new member begins with a snapshot: raft's first entries do not tell who
-		// founded the cluster.
+		// A new member must start from a snapshot, because the log does not record the initial voter.
 		a.requestCheckpoint()
-		return pending("the cluster's first checkpoint is being written")
+		return pendingResponse("waiting for the cluster's first checkpoint")
 	}
 	id := queryLedger(a.replica, (*ledger.Ledger).NextMember)
-	change := changes(raftpb.ConfChangeAddLearnerNode, id)
-	ledgerChange := ledger.Change{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.Key, Peer: c.Peer}}}
+	change := newConfChange(raftpb.ConfChangeAddLearnerNode, id)
+	ledgerChange := ledger.Change{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.JoinKey, Peer: c.Peer}}}
 	if old != nil {
-		if text := a.quorumProblemWithout(old.ID); text != "" {
-			return pending(text)
+		if reason := a.quorumProblemWithout(old.ID); reason != "" {
+			return pendingResponse(reason)
 		}
-		change.Changes = append(change.Changes, changes(raftpb.ConfChangeRemoveNode, old.ID).Changes...)
+		change.Changes = append(change.Changes, newConfChange(raftpb.ConfChangeRemoveNode, old.ID).Changes...)
 		ledgerChange.Remove = []ledger.Removal{{ID: old.ID}}
 	}
 	a.reconciler.proposeMemberChange(change, &ledgerChange)
-	return pending("the node is being added")
+	return pendingResponse("the node is being added")
 }
 
-// remove takes a node out for good.
-func (a *admin) remove(name string) reply {
-	m := find(a.replica.members(), name)
+// remove removes a node permanently. A leader that is asked to remove itself steps down first.
+func (a *admin) remove(name string) response {
+	m := findMember(a.replica.members(), name)
 	if m == nil {
-		return reply{State: stateDone}
+		return response{State: stateDone}
 	}
 	if m.ID == a.id {
 		if a.membership.soleVoter.Load() {
-			return refused("node %q is the only voter", name)
+			return rejectedResponse("node %q is the only voter", name)
 		}
 		a.reconciler.stepDown(a.replica.raftStatus())
-		return pending("the node leads: the leadership is being handed over")
+		return pendingResponse("the node is the leader; transferring leadership first")
 	}
-	if text := a.quorumProblemWithout(m.ID); text != "" {
-		return refused("%s", text)
+	if reason := a.quorumProblemWithout(m.ID); reason != "" {
+		return rejectedResponse("%s", reason)
 	}
-	a.reconciler.proposeMemberChange(changes(raftpb.ConfChangeRemoveNode, m.ID), &ledger.Change{Remove: []ledger.Removal{{ID: m.ID, ForGood: true}}})
-	return pending("the node is being removed")
+	removal := ledger.Change{Remove: []ledger.Removal{{ID: m.ID, ForGood: true}}}
+	a.reconciler.proposeMemberChange(newConfChange(raftpb.ConfChangeRemoveNode, m.ID), &removal)
+	return pendingResponse("the node is being removed")
 }
 
-// quorumProblemWithout returns "" if a majority of the voters is alive without the
-// member, else why not.
-func (a *admin) quorumProblemWithout(without uint64) string {
+// quorumProblemWithout explains why removing a member would leave the cluster without a live majority.
+// It returns "" if the removal is safe.
+func (a *admin) quorumProblemWithout(excluded uint64) string {
 	now := a.cfg.Now()
 	voters, alive := 0, 0
 	for id := range a.replica.raftStatus().Config.Voters.IDs() {
-		if id == without {
+		if id == excluded {
 			continue
 		}
 		voters++
-		if a.peers.silentFor(id, now) < aliveWithin {
+		if a.peers.silentFor(id, now) < aliveTimeout {
 			alive++
 		}
 	}
 	if alive > voters/2 {
 		return ""
 	}
-	return fmt.Sprintf("of the %d other voters only %d are alive: without this member no majority would be", voters, alive)
+	return fmt.Sprintf("removing this member would lose quorum: only %d of the %d other voters are alive", alive, voters)
 }
 
-// transferLeadership makes a node the leader.
-func (a *admin) transferLeadership(name string) reply {
-	m := find(a.replica.members(), name)
+// transferLeadership starts to transfer leadership to the named voter.
+func (a *admin) transferLeadership(name string) response {
+	m := findMember(a.replica.members(), name)
 	switch {
 	case m == nil:
-		return refused("there is no node %q", name)
+		return rejectedResponse("node %q not found", name)
 	case m.ID == a.id:
-		return reply{State: stateDone}
+		return response{State: stateDone}
 	}
-	if _, votes := a.replica.raftStatus().Config.Voters.IDs()[m.ID]; !votes {
-		return refused("node %q does not vote yet", name)
+	if _, isVoter := a.replica.raftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
+		return rejectedResponse("node %q is not a voter yet", name)
 	}
-	a.inbox.put(input{call: func(node *raft.RawNode) { node.TransferLeader(m.ID) }})
-	return pending("the leadership is being handed over")
+	a.inbox.put(raftInput{call: func(node *raft.RawNode) { node.TransferLeader(m.ID) }})
+	return pendingResponse("transferring leadership")
 }
 
 // stepDown implements Store.StepDown.
@@ -194,47 +196,48 @@ func (a *admin) stepDown() {
 	}
 }
 
-// ErrRefused: a change of membership was refused.
-var ErrRefused = errors.New("refused")
+// ErrRejected indicates that a join, removal or other membership operation is not allowed.
+var ErrRefused = errors.New("rejected")
 
-const repeatEvery = 50 * time.Millisecond
+const commandPollInterval = 50 * time.Millisecond
 
-// executeUntilDone repeats a command until it is done.
+// executeUntilDone repeats a command until it is done, it is rejected or ctx expires.
 func (a *admin) executeUntilDone(ctx context.Context, c command) error {
 	for {
 		r := a.execute(ctx, c)
 		switch r.State {
 		case stateDone:
 			return nil
-		case stateRefused:
-			return fmt.Errorf("%w: %s", ErrRefused, r.Text)
+		case stateRejected:
+			return fmt.Errorf("%w: %s", ErrRefused, r.Reason)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s node %q: not done yet, it may still come: %s: %w", c.Do, c.Name, r.Text, ctx.Err())
-		case <-time.After(repeatEvery):
+			return fmt.Errorf("%s node %q: still pending and may complete later: %s: %w", c.Action, c.Name, r.Reason, ctx.Err())
+		case <-time.After(commandPollInterval):
 		}
 	}
 }
 
-// Member is a node of the cluster, as this node sees it.
+// Member is this node's view of a node of the cluster.
 type Member struct {
 	Name string
 	ID   uint64
-	// Role is "leader", "voter" or "learner"; State is "alive", "dead", or
-	// "unknown" where nothing was heard since this node started.
+	// Role is "leader", "voter" or "learner". State is "alive", "dead", or "unknown" if the member has
+	// not been seen since this node started.
 	Role, State      string
 	Peer, HTTP, RESP string
-	// Incarnation is the one begun last.
+	// Incarnation is the ID of the member's latest incarnation.
 	Incarnation string
-	// Applied is the last entry that the node is known to have applied, Lag how many
-	// it lacked when it told that; of one that is not heard, how many it lacks now.
+	// Applied is the applied index that the member last reported. Lag is the number of committed
+	// entries that it was missing at that time or, if it is not alive, that it is missing now.
 	Applied, Lag uint64
-	// LastSeenMs is how long ago it was heard, -1 if never.
+	// LastSeenMs is the time since the member's last message, or -1 if there was none.
 	LastSeenMs int64
 	Version    string
 }
 
+// listMembers implements Store.Members.
 func (a *admin) listMembers() []Member {
 	a.replica.mu.RLock()
 	members := a.replica.ledger.Members()
@@ -245,29 +248,29 @@ func (a *admin) listMembers() []Member {
 	committed := max(applied, a.freshness.commitIndex())
 	out := make([]Member, len(members))
 	for i, m := range members {
-		o := &out[i]
-		*o = Member{
+		view := &out[i]
+		*view = Member{
 			Name: m.Name, ID: m.ID, Role: "learner", State: "unknown", Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
 			Incarnation: datadir.ID(m.Incarnation).String(), LastSeenMs: -1,
 		}
 		switch {
 		case m.ID == leader:
-			o.Role = "leader"
+			view.Role = "leader"
 		case slices.Contains(cs.GetVoters(), m.ID):
-			o.Role = "voter"
+			view.Role = "voter"
 		}
 		if m.ID == a.id {
-			o.State, o.Applied, o.Lag, o.LastSeenMs, o.Version = "alive", applied, committed-applied, 0, a.cfg.Build
+			view.State, view.Applied, view.Lag, view.LastSeenMs, view.Version = "alive", applied, committed-applied, 0, a.cfg.Build
 			continue
 		}
-		p, _ := a.peers.report(m.ID)
-		o.Applied, o.Version = p.Applied, p.Build
-		o.Lag = committed - min(committed, p.Applied)
-		if at, heard := a.peers.lastSeen(m.ID); heard {
-			o.LastSeenMs = now.Sub(at).Milliseconds()
-			o.State = "dead"
-			if now.Sub(at) < aliveWithin {
-				o.State, o.Lag = "alive", p.lag
+		report, _ := a.peers.report(m.ID)
+		view.Applied, view.Version = report.Applied, report.Build
+		view.Lag = committed - min(committed, report.Applied)
+		if at, seen := a.peers.lastSeen(m.ID); seen {
+			view.LastSeenMs = now.Sub(at).Milliseconds()
+			view.State = "dead"
+			if now.Sub(at) < aliveTimeout {
+				view.State, view.Lag = "alive", report.lag
 			}
 		}
 	}

@@ -25,10 +25,10 @@ type admission struct {
 	capacity    *capacitySignal
 }
 
-// check refuses what can't be served now.
+// check returns CodeOK if the node accepts writes, and otherwise the code to reject them with.
 func (a *admission) check() quipu.Code {
 	switch {
-	case a.lifecycle.stopped(), !a.incarnation.begun.Load():
+	case a.lifecycle.stopped(), !a.incarnation.active.Load():
 		return quipu.CodeNotReady
 	case a.checkpoints.diskFull():
 		return quipu.CodeDiskFull
@@ -37,15 +37,17 @@ func (a *admission) check() quipu.Code {
 	case a.leader.partitioned():
 		return quipu.CodeNoMajority
 	case a.checkpoints.failed.Load() && a.checkpoints.backlogged():
-		return quipu.CodeBusy // nobody knows for how long
+		return quipu.CodeBusy // checkpoints are failing, so the backlog may never clear
 	}
 	return quipu.CodeOK
 }
 
-// maxInFlight implements store.Store. What would be refused need not wait for it. While
-// no leader is known there is room for one more batch than may have a number. It is
-// refused when the node has been cut off for long, and with it all that wait behind it,
-// whatever the others come to.
+// maxInFlight implements Store.MaxInFlight.
+//
+// While writes are being rejected there is no limit, so that they fail at once. While no leader is
+// known, the limit is one more than the outbox holds. The extra batch gets no sequence number and can
+// still be rejected if the node turns out to be partitioned. That in turn releases the writes queued
+// behind it in the pool.
 func (a *admission) maxInFlight() int {
 	switch {
 	case a.check() != quipu.CodeOK:
@@ -54,8 +56,8 @@ func (a *admission) maxInFlight() int {
 		return 0
 	case a.leader.lostAt.Load() != nil:
 		return store.KeptResults + 1
-	case a.membership.soleVoter.Load(), a.outbox.distance.near.Load():
-		return 1 // more, smaller batches cost more than they gain
+	case a.membership.soleVoter.Load(), a.outbox.latency.low.Load():
+		return 1 // pipelining smaller batches would cost more than it gains
 	}
 	return store.KeptResults
 }
@@ -69,15 +71,15 @@ func (a *admission) ready() error {
 		return quipu.ErrDiskFull
 	}
 	if a.status.diverged.Load() {
-		return errors.New("the members' states differ, and no majority agrees")
+		return errors.New("replicas have diverged and no checksum has a majority")
 	}
-	if without := a.leader.leaderlessFor(); without > a.cfg.LeaderlessAfter || without > 0 && !a.incarnation.begun.Load() {
+	if leaderless := a.leader.leaderlessFor(); leaderless > a.cfg.LeaderlessAfter || leaderless > 0 && !a.incarnation.active.Load() {
 		if id, reason, ok := a.handshake.recentRejection(); ok {
-			return fmt.Errorf("no leader is known; member %d refused this node: %s", id, reason)
+			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}
-		return errors.New("no leader is known: fewer than a majority of the cluster's voters is reached")
+		return errors.New("no leader is known: a majority of the voters is unreachable")
 	}
-	if !a.incarnation.begun.Load() {
+	if !a.incarnation.active.Load() {
 		return errors.New("the node is catching up with its cluster")
 	}
 	return nil

@@ -21,42 +21,42 @@ type applier struct {
 	replica     *replica
 	incarnation *incarnation
 	membership  *membership
-	inbox       *lane[input]
+	inbox       *combiningQueue[raftInput]
 	outbox      *outbox
 	completer   *completer
-	reads       *reads
+	reads       *readIndex
 	checkpoints *checkpointer
 	sweeper     *sweeper
 	abort       func(quipu.Code) // proposer.abort
 
-	queue lane[*message]
-	entry ledger.Entry // decoded into
-	// replaying: the store is being opened, and nobody else uses the ledger.
+	queue combiningQueue[*message]
+	entry ledger.Entry // reused decoding buffer
+	// replaying is true while Open replays the log and has exclusive use of the ledger.
 	replaying bool
 }
 
-// process works on the lane of the ledger.
+// process applies all queued entries and reports whether there were any.
 func (a *applier) process() bool {
-	waiting := a.queue.claim()
-	if waiting == nil {
+	msgs := a.queue.claim()
+	if msgs == nil {
 		return false
 	}
-	for _, m := range waiting {
+	for _, m := range msgs {
 		if err := a.applyEntries(m.Entries); err != nil {
 			a.lifecycle.fail(err)
 			break
 		}
 		for _, r := range m.GetResponses() {
-			a.inbox.put(input{message: r})
+			a.inbox.put(raftInput{message: r})
 		}
 		last := m.Entries[len(m.Entries)-1]
-		a.inbox.put(input{applied: last.GetIndex()})
-		a.reads.applied(last.GetIndex(), last.GetTerm())
+		a.inbox.put(raftInput{applied: last.GetIndex()})
+		a.reads.setApplied(last.GetIndex(), last.GetTerm())
 	}
-	a.queue.finish()
+	a.queue.release()
 	if a.checkpoints.started() {
-		a.checkpoints.consider()
-		a.sweeper.consider()
+		a.checkpoints.wakeIfDue()
+		a.sweeper.wakeIfDue()
 	}
 	return true
 }
@@ -73,56 +73,56 @@ func (a *applier) applyEntries(entries []*raftpb.Entry) error {
 	return nil
 }
 
-// applyEntry applies one entry that a majority has. A batch of this node's own is
-// applied as it was built, and ends.
+// applyEntry applies one committed entry. A batch that is in this node's outbox is applied from
+// memory, without decoding.
 func (a *applier) applyEntry(e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryNormal {
 		return a.applyConfChange(e)
 	}
-	incarnation, number, stamp, isBatch := ledger.PeekBatch(e.Data)
+	incarnation, seq, timestamp, isBatch := ledger.PeekBatch(e.Data)
 	if isBatch && incarnation == a.incarnation.uid {
-		if j := a.outbox.begin(number); j != nil {
-			return a.applyLocalBatch(j, e, stamp)
+		if prop := a.outbox.beginApply(seq); prop != nil {
+			return a.applyLocalBatch(prop, e, timestamp)
 		}
 	}
-	d := &a.entry
-	if err := decodeEntry(e, d, a.logger); err != nil {
+	decoded := &a.entry
+	if err := decodeEntry(e, decoded, a.logger); err != nil {
 		return err
 	}
-	if d.Type == ledger.EntryBatch {
-		// The lock of the ledger is not held for a disk.
-		if err := a.replica.ledger.LoadBatch(d.Batch); err != nil {
+	if decoded.Type == ledger.EntryBatch {
+		// Load the batch's state first, so that Apply does not read the disk under the ledger's lock.
+		if err := a.replica.ledger.LoadBatch(decoded.Batch); err != nil {
 			return err
 		}
 	}
-	fate, err := a.replica.ledger.Apply(d)
+	status, err := a.replica.ledger.Apply(decoded)
 	if err != nil {
 		return err
 	}
 	if a.cfg.ObserveApply != nil {
-		a.cfg.ObserveApply(d, fate)
+		a.cfg.ObserveApply(decoded, status)
 	}
-	if d.Type != ledger.EntryBegin {
+	if decoded.Type != ledger.EntryBegin {
 		return nil
 	}
-	if fate == store.Applied {
-		a.membership.refresh() // it may have moved
+	if status == store.Applied {
+		a.membership.refresh() // the node may have a new address
 	}
-	if d.Node == a.cfg.NodeName {
-		return a.incarnation.applied(d, fate)
+	if decoded.Node == a.cfg.NodeName {
+		return a.incarnation.handleBeginEntry(decoded, status)
 	}
 	return nil
 }
 
-// decodeEntry reads an entry of raft's log. A leader's first entry is empty. Of a
-// malformed one all members read the same bytes: none does anything with them.
+// decodeEntry decodes a raft entry. The empty entry that starts a leader's term becomes a no-op. So
+// does a malformed entry, which is safe because every member sees the same bytes.
 func decodeEntry(e *raftpb.Entry, into *ledger.Entry, logger *slog.Logger) error {
-	nothing := ledger.Entry{Type: ledger.EntryTime, Batch: into.Batch}
+	noop := ledger.Entry{Type: ledger.EntryTime, Batch: into.Batch}
 	if len(e.Data) == 0 {
-		*into = nothing
+		*into = noop
 	} else if err := ledger.DecodeEntry(e.Data, into); errors.Is(err, ledger.ErrMalformed) {
-		logger.Error("a malformed entry is passed over", "entry", e.GetIndex(), "error", err)
-		*into = nothing
+		logger.Error("skipping malformed log entry", "index", e.GetIndex(), "error", err)
+		*into = noop
 	} else if err != nil {
 		return err
 	}
@@ -130,79 +130,78 @@ func decodeEntry(e *raftpb.Entry, into *ledger.Entry, logger *slog.Logger) error
 	return nil
 }
 
-// applyLocalBatch applies a batch that this node formed.
-func (a *applier) applyLocalBatch(j *job, e *raftpb.Entry, stamp int64) error {
-	j.entry.Index, j.entry.Term, j.entry.Stamp = e.GetIndex(), e.GetTerm(), stamp
-	fate, err := a.replica.ledger.Apply(&j.entry)
+// applyLocalBatch applies a batch that this node proposed, and completes it unless it must be resent.
+func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int64) error {
+	prop.entry.Index, prop.entry.Term, prop.entry.Stamp = e.GetIndex(), e.GetTerm(), timestamp
+	status, err := a.replica.ledger.Apply(&prop.entry)
 	switch {
 	case err != nil:
-		j.code = quipu.CodeUnknown
-	case fate == store.Applied:
-	case fate == store.Duplicate:
-		// It was applied before this node's state came as a snapshot. The results
-		// are kept for as many batches as may be under way, until the incarnation
-		// ends.
-		if len(j.batch.Results) != len(j.batch.Records) {
-			j.code = quipu.CodeUnknown
+		prop.code = quipu.CodeUnknown
+	case status == store.Applied:
+	case status == store.Duplicate:
+		// The batch was already included in an installed snapshot. The ledger caches the results of
+		// all batches that can be in flight, but only until the incarnation ends.
+		if len(prop.batch.Results) != len(prop.batch.Records) {
+			prop.code = quipu.CodeUnknown
 		}
-	case fate == store.Gap:
-		a.outbox.leave()
-		a.outbox.missed()
-		if a.lifecycle.err() != nil { // and nobody sends it again
+	case status == store.Gap: // an earlier batch was lost; resend all of them in order
+		a.outbox.cancelApply()
+		a.outbox.markLost()
+		if a.lifecycle.err() != nil { // a failed store does not resend
 			a.abort(quipu.CodeUnknown)
 		}
 		return nil
-	default: // the incarnation ended: see life.applied
-		j.code = quipu.CodeUnknown
+	default: // the incarnation was fenced; see incarnation.handleBeginEntry
+		prop.code = quipu.CodeUnknown
 	}
-	a.outbox.end(j, a.cfg.Now(), a.cfg.Near)
-	a.completer.enqueue(j, j.code)
+	a.outbox.finishApply(prop, a.cfg.Now(), a.cfg.Near)
+	a.completer.enqueue(prop, prop.code)
 	return err
 }
 
-// applyConfChange applies a change of membership: to the ledger and, if that allows
-// it, to raft.
+// applyConfChange applies a membership change to raft and to the ledger. If the ledger does not allow
+// the change, the entry only advances log time.
 func (a *applier) applyConfChange(e *raftpb.Entry) error {
-	change, d, err := decodeChange(e)
+	change, decoded, err := decodeConfChange(e)
 	if err != nil {
 		return err
 	}
-	if a.replica.ledger.Allows(&d.Change) {
+	if a.replica.ledger.Allows(&decoded.Change) {
 		a.replica.core.mu.Lock()
 		state := a.replica.core.node.ApplyConfChange(change)
 		a.replica.core.mu.Unlock()
-		if d.ConfState, err = (proto.MarshalOptions{Deterministic: true}).Marshal(state); err != nil {
+		if decoded.ConfState, err = (proto.MarshalOptions{Deterministic: true}).Marshal(state); err != nil {
 			return err
 		}
 	} else {
-		*d = ledger.Entry{Type: ledger.EntryTime, Index: d.Index, Term: d.Term, Stamp: d.Stamp}
+		*decoded = ledger.Entry{Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Stamp: decoded.Stamp}
 	}
-	if _, err := a.replica.ledger.Apply(d); err != nil {
+	if _, err := a.replica.ledger.Apply(decoded); err != nil {
 		return err
 	}
 	a.membership.refresh()
 	return nil
 }
 
-// decodeChange reads a change of membership: raft's part, and the ledger's, which
-// is its context. An entry that leaves a joint configuration has none.
-func decodeChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, *ledger.Entry, error) {
+// decodeConfChange decodes a raft configuration change and the ledger entry in its context. Changes
+// that only concern raft, such as leaving a joint configuration, have no context.
+func decodeConfChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, *ledger.Entry, error) {
 	change := new(raftpb.ConfChangeV2)
 	if err := proto.Unmarshal(e.Data, change); err != nil {
-		return nil, nil, fmt.Errorf("malformed change of membership: %w", err)
+		return nil, nil, fmt.Errorf("malformed membership change: %w", err)
 	}
-	d := &ledger.Entry{Type: ledger.EntryMembers}
+	decoded := &ledger.Entry{Type: ledger.EntryMembers}
 	if len(change.GetContext()) > 0 {
-		if err := ledger.DecodeEntry(change.GetContext(), d); err != nil {
+		if err := ledger.DecodeEntry(change.GetContext(), decoded); err != nil {
 			return nil, nil, err
 		}
 	}
-	d.Index, d.Term = e.GetIndex(), e.GetTerm()
-	return change, d, nil
+	decoded.Index, decoded.Term = e.GetIndex(), e.GetTerm()
+	return change, decoded, nil
 }
 
-// replay applies entries when the store is opened, decoding ahead of the one that
-// is applied. What they need is read beforehand, in the order of the state.
+// replay applies entries during Open. For speed, it preloads the state that they touch in key order,
+// and decodes ahead on a second goroutine.
 func (a *applier) replay(entries []*raftpb.Entry) error {
 	data := make([][]byte, 0, len(entries))
 	for _, e := range entries {
@@ -213,13 +212,13 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 	if err := a.replica.ledger.Preload(data); err != nil {
 		return fmt.Errorf("preload for replay: %w", err)
 	}
-	const ahead = 4
+	const lookahead = 4
 	type decoded struct {
 		entry *ledger.Entry
 		err   error
 	}
-	out, free := make(chan decoded, ahead), make(chan *ledger.Entry, ahead)
-	for range ahead {
+	out, free := make(chan decoded, lookahead), make(chan *ledger.Entry, lookahead)
+	for range lookahead {
 		free <- new(ledger.Entry)
 	}
 	go func() {
@@ -238,7 +237,7 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 	}()
 	defer func() {
 		close(free)
-		for range out { // until the decoder has ended
+		for range out { // wait for the decoder to exit
 		}
 	}()
 	for _, e := range entries {

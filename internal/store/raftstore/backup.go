@@ -22,39 +22,42 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// A backup is a tar archive: BACKUP, which tells of it, then the files of a
-// snapshot below state/, then SHA256SUMS, which ends it, as sha256sum -c reads it.
-// An archive without SHA256SUMS is not whole.
+// A backup is a tar archive with these files, in order:
+//
+//	BACKUP      BackupInfo as JSON
+//	state/...   the files of a snapshot
+//	SHA256SUMS  checksums in the format of sha256sum; an archive without them is incomplete
 const (
-	backupHead   = "BACKUP"
-	backupSums   = "SHA256SUMS"
-	backupFolder = "state/"
-	backupFormat = 1
+	backupHeaderFile   = "BACKUP"
+	backupChecksumFile = "SHA256SUMS"
+	backupStateDir     = "state/"
+	backupFormat       = 1
 )
 
-// BackupInfo tells of a backup.
+// BackupInfo describes a backup.
 type BackupInfo struct {
 	Format  int        `json:"format"`
 	Cluster datadir.ID `json:"cluster"`
 	Node    string     `json:"node"`
-	// Entry is the last one that the backup holds; LogTime is as of it.
+	// Entry is the index of the last log entry in the backup.
 	Entry   uint64    `json:"entry"`
 	LogTime time.Time `json:"logTime"`
 	Bytes   int64     `json:"bytes"`
 }
 
-// Backup writes all that was acknowledged before the call, as of one moment. The
-// node goes on counting meanwhile.
+// Backup writes a consistent backup to w that includes every write acknowledged before the call. The
+// node keeps serving in the meantime.
 func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	if err := s.reads.wait(ctx); err != nil {
 		return err
 	}
-	now := queryLedger(s.replica, func(l *ledger.Ledger) uint64 { index, _ := l.Applied(); return index })
-	for held := uint64(0); held < now; { // one that had failed is finished first, as it was
+	applied := queryLedger(s.replica, func(l *ledger.Ledger) uint64 { index, _ := l.Applied(); return index })
+	// If an earlier checkpoint failed, the first call only completes it, at its original index.
+	for checkpointed := uint64(0); checkpointed < applied; {
 		if err := s.checkpoints.checkpoint(); err != nil {
 			return err
 		}
-		held = s.replica.checkpointIndex()
+		checkpointed = s.replica.checkpointIndex()
 	}
 	path, info, err := s.checkpoints.backupSnapshot()
 	if err != nil {
@@ -64,15 +67,20 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	return writeBackup(ctx, w, s.cfg.FS, path, info)
 }
 
+// backupSnapshot copies the last checkpoint to a new directory, which the caller must remove.
 func (c *checkpointer) backupSnapshot() (path string, info BackupInfo, err error) {
-	path = c.cfg.FS.PathJoin(c.cfg.Dir, outgoing+"backup-"+datadir.NewID().String())
+	path = c.cfg.FS.PathJoin(c.cfg.Dir, outgoingPrefix+"backup-"+datadir.NewID().String())
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	info = BackupInfo{Format: backupFormat, Cluster: c.replica.node().Cluster, Node: c.cfg.NodeName, LogTime: time.UnixMilli(c.replica.ledger.LogTime()).UTC()}
+	info = BackupInfo{
+		Format: backupFormat, Cluster: c.replica.node().Cluster, Node: c.cfg.NodeName,
+		LogTime: time.UnixMilli(c.replica.ledger.LogTime()).UTC(),
+	}
 	info.Entry, _, err = c.replica.ledger.Snapshot(path)
 	return path, info, err
 }
 
+// writeBackup writes the snapshot in path to w as a backup archive.
 func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info BackupInfo) error {
 	names, err := fs.List(path)
 	if err != nil {
@@ -105,11 +113,11 @@ func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info 
 		fmt.Fprintf(&sums, "%x  %s\n", sum.Sum(nil), name)
 		return nil
 	}
-	head, err := json.MarshalIndent(info, "", "  ")
+	header, err := json.MarshalIndent(info, "", "  ")
 	if err != nil {
 		return err
 	}
-	if err := add(backupHead, int64(len(head)), bytes.NewReader(head)); err != nil {
+	if err := add(backupHeaderFile, int64(len(header)), bytes.NewReader(header)); err != nil {
 		return err
 	}
 	for _, name := range names {
@@ -117,71 +125,72 @@ func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info 
 		if err != nil {
 			return err
 		}
-		err = add(backupFolder+name, sizes[name], f)
+		err = add(backupStateDir+name, sizes[name], f)
 		f.Close()
 		if err != nil {
 			return err
 		}
 	}
-	end := bytes.Clone(sums.Bytes())
-	return errors.Join(add(backupSums, int64(len(end)), bytes.NewReader(end)), out.Close())
+	trailer := bytes.Clone(sums.Bytes())
+	return errors.Join(add(backupChecksumFile, int64(len(trailer)), bytes.NewReader(trailer)), out.Close())
 }
 
-// Restore makes the empty or missing folder path the data folder of node name, the
-// first of a new cluster that has all that the backup holds: values, item sets and
-// request ids. The members of the old cluster do not belong to it.
+// Restore creates a data directory at path, which must be empty or missing, from a backup. The named
+// node becomes the only member of a new cluster that has the backup's counters, item sets and request
+// IDs.
 func Restore(from io.Reader, path, name string) (info BackupInfo, err error) {
 	fs := wal.DiskFS()
-	err = found(fs, path, name, func(state string) error {
-		info, err = readBackup(from, fs, state)
+	err = bootstrapDir(fs, path, name, func(stateDir string) error {
+		info, err = readBackup(from, fs, stateDir)
 		return err
 	}, nil)
 	return info, err
 }
 
-// readBackup writes the files of a backup into the folder state, and checks each.
-func readBackup(from io.Reader, fs vfs.FS, state string) (info BackupInfo, err error) {
+// readBackup extracts a backup's snapshot into stateDir and verifies the checksums.
+func readBackup(from io.Reader, fs vfs.FS, stateDir string) (info BackupInfo, err error) {
 	in := tar.NewReader(from)
 	sums := make(map[string]string)
 	for {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
-			return info, errors.New("the backup is not whole: it ends early")
+			return info, errors.New("backup is incomplete: unexpected end of archive")
 		}
 		if err != nil {
-			return info, fmt.Errorf("read the backup: %w", err)
+			return info, fmt.Errorf("read backup: %w", err)
 		}
-		name, inState := bytes.CutPrefix([]byte(h.Name), []byte(backupFolder))
+		name, inState := bytes.CutPrefix([]byte(h.Name), []byte(backupStateDir))
 		switch {
-		case h.Name == backupHead && len(sums) == 0:
-			head, err := io.ReadAll(io.LimitReader(in, 1<<20))
+		case h.Name == backupHeaderFile && len(sums) == 0:
+			header, err := io.ReadAll(io.LimitReader(in, 1<<20))
 			if err != nil {
-				return info, fmt.Errorf("read the backup: %w", err)
+				return info, fmt.Errorf("read backup: %w", err)
 			}
-			if err := json.Unmarshal(head, &info); err != nil {
-				return info, fmt.Errorf("the backup's head is malformed: %w", err)
+			if err := json.Unmarshal(header, &info); err != nil {
+				return info, fmt.Errorf("malformed backup header: %w", err)
 			}
 			if info.Format > backupFormat {
-				return info, fmt.Errorf("the backup has format %d, this program knows up to %d: use the newer program that wrote it", info.Format, backupFormat)
+				return info, fmt.Errorf("backup has format %d, but this release supports at most %d; use a newer release",
+					info.Format, backupFormat)
 			}
-			sums[h.Name] = sumOf(bytes.NewReader(head))
+			sums[h.Name] = sha256Hex(bytes.NewReader(header))
 		case len(sums) == 0:
-			return info, errors.New("this is no backup of Quipu")
-		case h.Name == backupSums:
-			return info, checkSums(in, sums)
+			return info, errors.New("not a Quipu backup")
+		case h.Name == backupChecksumFile:
+			return info, verifyChecksums(in, sums)
 		case inState && fs.PathBase(string(name)) == string(name):
-			if sums[h.Name], err = restoreFile(in, fs, fs.PathJoin(state, string(name))); err != nil {
+			if sums[h.Name], err = restoreFile(in, fs, fs.PathJoin(stateDir, string(name))); err != nil {
 				return info, fmt.Errorf("restore %s: %w", h.Name, err)
 			}
 		default:
-			return info, fmt.Errorf("the backup holds a file %q, which does not belong there", h.Name)
+			return info, fmt.Errorf("unexpected file %q in backup", h.Name)
 		}
 	}
 }
 
-func sumOf(r io.Reader) string {
+func sha256Hex(r io.Reader) string {
 	sum := sha256.New()
-	io.Copy(sum, r) // from memory
+	io.Copy(sum, r) // r is in memory and cannot fail
 	return hex.EncodeToString(sum.Sum(nil))
 }
 
@@ -196,45 +205,46 @@ func restoreFile(from io.Reader, fs vfs.FS, path string) (string, error) {
 	return hex.EncodeToString(sum.Sum(nil)), errors.Join(err, f.Sync(), f.Close())
 }
 
-// checkSums compares what was read with the list that ends a backup.
-func checkSums(list io.Reader, sums map[string]string) error {
+// verifyChecksums compares the checksums of the extracted files with the SHA256SUMS list.
+func verifyChecksums(list io.Reader, sums map[string]string) error {
 	data, err := io.ReadAll(list)
 	if err != nil {
-		return fmt.Errorf("read the backup: %w", err)
+		return fmt.Errorf("read backup: %w", err)
 	}
 	for line := range bytes.Lines(data) {
 		sum, name, ok := bytes.Cut(bytes.TrimSpace(line), []byte("  "))
 		if got := sums[string(name)]; !ok || got != string(sum) {
-			return fmt.Errorf("the backup is damaged: %s has checksum %s, not %s", name, got, sum)
+			return fmt.Errorf("backup is corrupt: %s has checksum %s, want %s", name, got, sum)
 		}
 		delete(sums, string(name))
 	}
 	if len(sums) > 0 {
-		return errors.New("the backup is damaged: its list of checksums lacks files")
+		return errors.New("backup is corrupt: some files are missing from its checksum list")
 	}
 	return nil
 }
 
-// found makes a folder the first node's of a new cluster. fill writes the state;
-// more, if not nil, applies what it lacks. After a failure nothing of it stays. If
-// the process is killed before the end, no node starts in the folder, and found makes
-// it anew.
-func found(fs wal.FS, path, name string, fill func(state string) error, more func(*ledger.Ledger) error) (err error) {
-	dir, err := datadir.Open(path, datadir.Options{FS: foreign(fs), NodeName: name, Restore: true})
+// bootstrapDir creates the data directory for the first node of a new cluster. fill writes the
+// ledger's files. replay, if not nil, applies further entries to the ledger.
+//
+// On error, everything that was written is removed. If the process is killed midway, Open rejects the
+// directory and another call to bootstrapDir starts over.
+func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, replay func(*ledger.Ledger) error) (err error) {
+	dir, err := datadir.Open(path, datadir.Options{FS: nonDefaultFS(fs), NodeName: name, Restore: true})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
 	if !dir.New() {
-		return fmt.Errorf("data folder %s belongs to a node already: give an empty one", path)
+		return fmt.Errorf("data directory %s already belongs to a node; use an empty directory", path)
 	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, dir.Discard())
 		}
 	}()
-	place := newPlace()
-	if err := dir.Make(place.Cluster, place.ID); err != nil {
+	identity := bootstrapIdentity()
+	if err := dir.Make(identity.Cluster, identity.ID); err != nil {
 		return err
 	}
 	incoming, err := dir.NewState()
@@ -244,7 +254,7 @@ func found(fs wal.FS, path, name string, fill func(state string) error, more fun
 	if err := fill(incoming); err != nil {
 		return err
 	}
-	index, term, err := foundState(fs, incoming, more)
+	index, term, err := bootstrapLedger(fs, incoming, replay)
 	if err != nil {
 		return err
 	}
@@ -254,16 +264,16 @@ func found(fs wal.FS, path, name string, fill func(state string) error, more fun
 	return dir.MarkReady()
 }
 
-// foundState makes the state in the folder that of a new cluster, and returns the
-// last entry in it.
-func foundState(fs wal.FS, path string, more func(*ledger.Ledger) error) (index, term uint64, err error) {
+// bootstrapLedger resets the membership of the ledger in path for a new cluster. It returns the index
+// and term of the resulting checkpoint.
+func bootstrapLedger(fs wal.FS, path string, replay func(*ledger.Ledger) error) (index, term uint64, err error) {
 	state, err := ledger.Open(ledger.Options{FS: fs, Dir: path})
 	if err != nil {
-		return 0, 0, fmt.Errorf("open the state: %w", err)
+		return 0, 0, fmt.Errorf("open state: %w", err)
 	}
 	defer func() { err = errors.Join(err, state.Close()) }()
-	if more != nil {
-		if err := more(state); err != nil {
+	if replay != nil {
+		if err := replay(state); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -274,61 +284,61 @@ func foundState(fs wal.FS, path string, more func(*ledger.Ledger) error) (index,
 	return state.Checkpoint(context.Background())
 }
 
-// RecoverInfo tells what Recover found.
+// RecoverInfo describes the data directory that Recover read.
 type RecoverInfo struct {
 	Node    datadir.Node `json:"node"`
-	Entry   uint64       `json:"entry"` // the last one in its log
+	Entry   uint64       `json:"entry"` // index of the last recovered entry
 	LogTime time.Time    `json:"logTime"`
 }
 
-// Recover makes the folder to the first node's of a new cluster, from what the
-// folder of one former member holds, which stays as it is: for when a majority of
-// the members is lost for ever. What was acknowledged and had not reached that
-// member is lost; what had reached it and was never acknowledged is counted.
-func Recover(from, to, name string) (info RecoverInfo, err error) {
+// Recover creates a new single-node cluster from the data directory of a surviving member, after a
+// majority of the voters has been lost permanently. The data in srcDir is left intact.
+//
+// Acknowledged writes that had not reached this member are lost. Writes that had reached it are
+// applied even if they were never acknowledged.
+func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 	fs := wal.DiskFS()
-	if info.Node, err = datadir.Read(fs, from); err != nil {
+	if info.Node, err = datadir.Read(fs, srcDir); err != nil {
 		return info, err
 	}
-	old, err := datadir.Open(from, datadir.Options{NodeName: info.Node.Name})
+	old, err := datadir.Open(srcDir, datadir.Options{NodeName: info.Node.Name})
 	if err != nil {
 		return info, err
 	}
 	defer old.Close()
 	if old.New() {
-		return info, fmt.Errorf("data folder %s belongs to no cluster", from)
+		return info, fmt.Errorf("data directory %s does not belong to a cluster", srcDir)
 	}
 	log, err := wal.Open(old.WAL(), wal.Options{FS: fs})
 	if err != nil {
-		return info, fmt.Errorf("open the log: %w", err)
+		return info, fmt.Errorf("open log: %w", err)
 	}
 	defer log.Close()
-	fill := func(state string) error {
+	fill := func(stateDir string) error {
 		l, err := ledger.Open(ledger.Options{FS: fs, Dir: old.State()})
 		if err != nil {
-			return fmt.Errorf("open the state: %w", err)
+			return fmt.Errorf("open state: %w", err)
 		}
 		defer l.Close()
-		if err := fs.RemoveAll(state); err != nil { // the snapshot makes it
+		if err := fs.RemoveAll(stateDir); err != nil { // Snapshot creates the directory
 			return err
 		}
-		_, _, err = l.Snapshot(state)
+		_, _, err = l.Snapshot(stateDir)
 		return err
 	}
-	more := func(l *ledger.Ledger) error {
+	replay := func(l *ledger.Ledger) error {
 		err := applyLog(l, log)
 		info.Entry, _ = l.Applied()
 		info.LogTime = time.UnixMilli(l.LogTime()).UTC()
 		return err
 	}
-	return info, found(fs, to, name, fill, more)
+	return info, bootstrapDir(fs, dstDir, name, fill, replay)
 }
 
-// applyLog applies all entries of a log that the state lacks, whether they are
-// known to be committed or not; changes of membership, too, since what came through a
-// node counts only if the ledger knows it.
+// applyLog applies all log entries that the ledger is missing, whether or not they are committed. That
+// includes membership changes, because the ledger ignores batches from unknown members.
 func applyLog(l *ledger.Ledger, log *wal.Log) error {
-	d := new(ledger.Entry)
+	decoded := new(ledger.Entry)
 	applied, _ := l.Applied()
 	for next := applied + 1; next <= log.LastIndex(); {
 		entries, err := log.Entries(next, log.LastIndex()+1, maxApplyBytes)
@@ -338,12 +348,12 @@ func applyLog(l *ledger.Ledger, log *wal.Log) error {
 		for i := range entries {
 			e := raftEntry(&entries[i])
 			if e.GetType() == raftpb.EntryNormal {
-				err = decodeEntry(e, d, slog.Default())
+				err = decodeEntry(e, decoded, slog.Default())
 			} else {
-				_, d, err = decodeChange(e)
+				_, decoded, err = decodeConfChange(e)
 			}
 			if err == nil {
-				_, err = l.Apply(d)
+				_, err = l.Apply(decoded)
 			}
 			if err != nil {
 				return fmt.Errorf("apply entry %d: %w", e.GetIndex(), err)

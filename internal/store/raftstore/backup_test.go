@@ -15,14 +15,15 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-func diskConfig(t *testing.T, dir, node string) Config {
+func diskConfig(dir, node string) Config {
 	return Config{Dir: dir, NodeName: node, SegmentBytes: 1 << 20, LogBytes: 4 << 20, FreeSpaceFloorBytes: 1}
 }
 
-// counted opens a folder, adds to c and with a request id, and says what came.
-func counted(t *testing.T, dir, node string, id quipu.RequestID) (value int64, keyed quipu.Result) {
+// openAndAdd opens a data directory, adds 1 to "c", adds 5 to "keyed" with the request ID, and closes
+// the store. It returns the value of "c" and the result of the second add.
+func openAndAdd(t *testing.T, dir, node string, id quipu.RequestID) (value int64, keyed quipu.Result) {
 	t.Helper()
-	s := open(t, diskConfig(t, dir, node))
+	s := open(t, diskConfig(dir, node))
 	p := newPool(t, s)
 	r := do(t, p, add("c", 1, quipu.RequestID{}), add("keyed", 5, id))
 	p.Close()
@@ -32,11 +33,11 @@ func counted(t *testing.T, dir, node string, id quipu.RequestID) (value int64, k
 	return r[0].Value, r[1]
 }
 
-// TestBackup: a backup taken under way holds what was acknowledged, request ids
-// included; it becomes a cluster of its own, and damage to it is found.
+// TestBackup checks that an online backup restores all acknowledged writes and request IDs, and that
+// Restore rejects invalid archives.
 func TestBackup(t *testing.T) {
 	dir, id := t.TempDir(), quipu.NewIDSource(nil).Next()
-	s := open(t, diskConfig(t, dir+"/a", "a"))
+	s := open(t, diskConfig(dir+"/a", "a"))
 	p := newPool(t, s)
 	for range 100 {
 		do(t, p, add("c", 1, quipu.RequestID{}))
@@ -49,31 +50,31 @@ func TestBackup(t *testing.T) {
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	p.Close()
 	s.Close()
-	if left, _ := filepath.Glob(dir + "/a/" + outgoing + "*"); len(left) > 0 {
-		t.Errorf("left behind: %v", left)
+	if remaining, _ := filepath.Glob(dir + "/a/" + outgoingPrefix + "*"); len(remaining) > 0 {
+		t.Errorf("temporary directories were not removed: %v", remaining)
 	}
 
 	info, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/b", "b")
 	if err != nil || info.Node != "a" {
-		t.Fatal(info, err)
+		t.Fatalf("Restore: got %+v, %v; want a backup of node a", info, err)
 	}
-	if v, keyed := counted(t, dir+"/b", "b", id); v != 101 || !keyed.Replayed || keyed.Value != 5 {
-		t.Errorf("restored: c stands at %d, keyed %+v", v, keyed)
+	if v, keyed := openAndAdd(t, dir+"/b", "b", id); v != 101 || !keyed.Replayed || keyed.Value != 5 {
+		t.Errorf("after restore: got c = %d and retry result %+v, want 101 and a replayed 5", v, keyed)
 	}
 	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/b", "b"); err == nil {
-		t.Error("a folder in use was restored into")
+		t.Error("Restore overwrote an existing data directory")
 	}
 
 	flipped := bytes.Clone(backup.Bytes())
 	flipped[bytes.Index(flipped, []byte("[Options]"))] ^= 1
 	for name, c := range map[string]struct {
 		data []byte
-		want string
+		want string // acceptable error substrings, separated by |
 	}{
-		"cut off": {backup.Bytes()[:backup.Len()/2], "read the backup|not whole|restore"},
-		"damaged": {flipped, "damaged"},
-		"no tar":  {[]byte(strings.Repeat("x", 2000)), "read the backup"},
-		"empty":   {nil, "not whole"},
+		"truncated":      {backup.Bytes()[:backup.Len()/2], "read backup|incomplete|restore"},
+		"bit flip":       {flipped, "corrupt"},
+		"not a tar file": {[]byte(strings.Repeat("x", 2000)), "read backup"},
+		"empty":          {nil, "incomplete"},
 	} {
 		_, err := Restore(bytes.NewReader(c.data), dir+"/"+name, "b")
 		found := false
@@ -81,25 +82,25 @@ func TestBackup(t *testing.T) {
 			found = found || err != nil && strings.Contains(err.Error(), want)
 		}
 		if !found {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got error %v, want one of %q", name, err, c.want)
 		}
 	}
-	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/cut off", "b"); err != nil {
-		t.Errorf("after a restore that failed: %v", err)
+	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
+		t.Errorf("Restore after a failed attempt: %v", err)
 	}
 }
 
-// TestBackupBehindFailedCheckpoint: a backup holds what was acknowledged before it, also where
-// a checkpoint had failed, which the next one finishes as it was.
-func TestBackupBehindFailedCheckpoint(t *testing.T) {
+// TestBackupAfterFailedCheckpoint checks that a backup includes writes made after a failed checkpoint,
+// although the retry of that checkpoint does not cover them.
+func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	dir := t.TempDir()
-	s := open(t, diskConfig(t, dir+"/a", "a"))
+	s := open(t, diskConfig(dir+"/a", "a"))
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
-	ended, end := context.WithCancel(t.Context())
-	end()
-	if _, _, err := s.replica.ledger.Checkpoint(ended); err == nil {
-		t.Fatal("the checkpoint did not fail: this test shows nothing")
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, _, err := s.replica.ledger.Checkpoint(canceled); err == nil {
+		t.Fatal("test setup: the checkpoint did not fail")
 	}
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	var backup bytes.Buffer
@@ -111,47 +112,47 @@ func TestBackupBehindFailedCheckpoint(t *testing.T) {
 	if _, err := Restore(&backup, dir+"/b", "b"); err != nil {
 		t.Fatal(err)
 	}
-	if v, _ := counted(t, dir+"/b", "b", quipu.RequestID{}); v != 3 {
-		t.Errorf("restored after two adds, and one more: c stands at %d", v)
+	if v, _ := openAndAdd(t, dir+"/b", "b", quipu.RequestID{}); v != 3 {
+		t.Errorf("got c = %d, want 3 (two restored adds and a new one)", v)
 	}
 }
 
-// TestRestoreFails: a restore that fails leaves no folder that a node would start in,
-// and what was there before stays.
-func TestRestoreFails(t *testing.T) {
+// TestFailedRestoreCleansUp checks that a failed restore removes everything it created, and nothing
+// else.
+func TestFailedRestoreCleansUp(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.Mkdir(dir+"/there", 0o755); err != nil {
+	if err := os.Mkdir(dir+"/existing", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(dir+"/there/.mine", nil, 0o644); err != nil {
+	if err := os.WriteFile(dir+"/existing/.keep", nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for _, path := range []string{dir + "/there", dir + "/new/data"} {
-		if _, err := Restore(strings.NewReader("no backup"), path, "a"); err == nil || strings.Contains(err.Error(), "remove") {
-			t.Errorf("%s: %v", path, err)
+	for _, path := range []string{dir + "/existing", dir + "/new/data"} {
+		if _, err := Restore(strings.NewReader("not a backup"), path, "a"); err == nil || strings.Contains(err.Error(), "remove") {
+			t.Errorf("%s: got %v, want an error that does not ask for manual removal", path, err)
 		}
 	}
-	var left []string
+	var remaining []string
 	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		left = append(left, strings.TrimPrefix(path, dir))
+		remaining = append(remaining, strings.TrimPrefix(path, dir))
 		return err
 	})
-	if want := []string{"", "/there", "/there/.mine"}; err != nil || !slices.Equal(left, want) {
-		t.Errorf("left are %q, %v; want %q", left, err, want)
+	if want := []string{"", "/existing", "/existing/.keep"}; err != nil || !slices.Equal(remaining, want) {
+		t.Errorf("remaining files: got %q, %v; want %q", remaining, err, want)
 	}
 }
 
-// TestRestoreKilled: what is left if a restore is killed while it reads is no node's.
+// TestRestoreKilled checks that Open rejects a directory left behind by a killed restore.
 func TestRestoreKilled(t *testing.T) {
 	dir, killed := t.TempDir(), t.TempDir()
 	read := readerFunc(func([]byte) (int, error) {
 		return 0, errors.Join(os.CopyFS(killed, os.DirFS(dir)), io.EOF)
 	})
 	if _, err := Restore(read, dir, "a"); err == nil {
-		t.Fatal("nothing was restored")
+		t.Fatal("Restore succeeded with empty input")
 	}
-	if _, err := Open(diskConfig(t, killed, "a")); err == nil || !strings.Contains(err.Error(), "quipu restore") {
-		t.Errorf("a node starts with %v", err)
+	if _, err := Open(diskConfig(killed, "a")); err == nil || !strings.Contains(err.Error(), "quipu restore") {
+		t.Errorf("Open: got %v, want an error that mentions quipu restore", err)
 	}
 }
 
@@ -159,21 +160,21 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// TestRecover: the folder of one member, which was killed, becomes the first of a
-// new cluster, and stays as it is.
+// TestRecover checks that Recover creates a new cluster from a member's data directory and leaves the
+// original usable.
 func TestRecover(t *testing.T) {
 	dir, id := t.TempDir(), quipu.NewIDSource(nil).Next()
-	if v, _ := counted(t, dir+"/a", "a", id); v != 1 {
-		t.Fatal(v)
+	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 1 {
+		t.Fatalf("got c = %d, want 1", v)
 	}
 	info, err := Recover(dir+"/a", dir+"/b", "b")
 	if err != nil || info.Node.Name != "a" {
-		t.Fatal(info, err)
+		t.Fatalf("Recover: got %+v, %v; want node a", info, err)
 	}
-	if v, keyed := counted(t, dir+"/b", "b", id); v != 2 || !keyed.Replayed {
-		t.Errorf("recovered: c stands at %d, keyed %+v", v, keyed)
+	if v, keyed := openAndAdd(t, dir+"/b", "b", id); v != 2 || !keyed.Replayed {
+		t.Errorf("recovered directory: got c = %d and retry result %+v, want 2 and a replay", v, keyed)
 	}
-	if v, _ := counted(t, dir+"/a", "a", id); v != 2 {
-		t.Errorf("the old folder: c stands at %d", v)
+	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 2 {
+		t.Errorf("original directory: got c = %d, want 2", v)
 	}
 }

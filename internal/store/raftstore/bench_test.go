@@ -10,9 +10,9 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-// BenchmarkBursts is an increment's way from the pool to its answer, without an
-// edge: 50 connections send bursts of adds on 100,000 names, which are hot. Run
-// it with TMPDIR on a memory file system to see the processor's part alone.
+// BenchmarkBursts measures adds through the pool and a single node, without an API server. 50
+// simulated connections send bursts to 100,000 cached counters; keyed adds carry request IDs. Set
+// TMPDIR to a memory file system to measure only the CPU cost.
 func BenchmarkBursts(b *testing.B) {
 	const connections, names = 50, 100_000
 	for _, burst := range []int{1, 16, 128} {
@@ -30,39 +30,39 @@ func BenchmarkBursts(b *testing.B) {
 				defer p.Close()
 				rng := rand.New(rand.NewPCG(1, 2))
 				ids := quipu.NewIDSource(nil)
-				var landed sync.WaitGroup
+				var wg sync.WaitGroup
 				subs := make([]*pool.Submission, connections)
 				for i := range subs {
-					subs[i] = &pool.Submission{Ops: make([]quipu.Op, burst), Done: func(*pool.Submission) { landed.Done() }}
+					subs[i] = &pool.Submission{Ops: make([]quipu.Op, burst), Done: func(*pool.Submission) { wg.Done() }}
 					for j := range subs[i].Ops {
 						subs[i].Ops[j] = quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Value: 1}
 					}
 				}
-				round := func(name func() int, id bool) {
+				fillOps := func(name func() int, withID bool) {
 					for _, sub := range subs {
 						for j := range sub.Ops {
 							op := &sub.Ops[j]
 							op.Name = fmt.Sprintf("counter:%012d", name())
 							op.Options = nil
-							if id {
+							if withID {
 								op.Options = &quipu.Options{ID: ids.Next()}
 							}
 						}
 					}
 				}
 				submit := func() {
-					landed.Add(len(subs))
+					wg.Add(len(subs))
 					p.SubmitAll(subs)
-					landed.Wait()
+					wg.Wait()
 				}
 				for n := 0; n < names; {
-					round(func() int { n++; return n % names }, false)
+					fillOps(func() int { n++; return n % names }, false)
 					submit()
 				}
 				b.ResetTimer()
 				for b.Loop() {
 					b.StopTimer()
-					round(func() int { return rng.IntN(names) }, keyed)
+					fillOps(func() int { return rng.IntN(names) }, keyed)
 					b.StartTimer()
 					submit()
 				}
@@ -70,7 +70,7 @@ func BenchmarkBursts(b *testing.B) {
 				for i := range subs {
 					for j := range subs[i].Results {
 						if c := subs[i].Results[j].Code; c != quipu.CodeOK {
-							b.Fatalf("an add answered %v", c)
+							b.Fatalf("add: got %v, want OK", c)
 						}
 					}
 				}

@@ -12,46 +12,47 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// past is what members need that are so far behind that the log's tail in memory
-// begins later. raft asks for it while the core is locked, where a read of the disk
-// would hold up every commit. So it is told that there is nothing to send yet, a task
-// reads the entries, and then raft is asked to go on with those members. All that lies
-// here was applied, so that nothing replaces it in the log. It is guarded by core.mu.
-type past struct {
-	wanted []uint64          // first entries that were asked for and are not here
-	parts  [][]*raftpb.Entry // the last ones read, each contiguous
-	// refused: raft was just told that entries are not here, and asks for a snapshot
-	// next, which that member does not need.
-	refused bool
+// catchUpCache holds entries for followers that lag behind the in-memory tail of the log.
+//
+// Raft asks for entries while raftCore.mu is held, and a disk read at that point would stall every
+// commit. So a cache miss tells raft that there is nothing to send yet. The catchUpReader then reads
+// the entries and prompts raft to retry. Only applied entries are cached, and those are never
+// overwritten in the log. The cache is guarded by raftCore.mu.
+type catchUpCache struct {
+	misses []uint64          // first indexes of the ranges that need to be read
+	ranges [][]*raftpb.Entry // the most recently read ranges
+	// justMissed is true if the last lookup was a miss. Raft asks for a snapshot next, which must be
+	// withheld because the follower does not need one.
+	justMissed bool
 }
 
 const (
-	// pastBytes is how much is read at once for a member.
-	pastBytes = 4 << 20
-	// maxPasts bounds for how many members it lies in memory, and waits to be read.
-	maxPasts = 4
-	// pastKept is how long it stays when nobody wants more.
-	pastKept = 10 * time.Second
+	// catchUpReadBytes is the size of one read from the log.
+	catchUpReadBytes = 4 << 20
+	// maxCatchUpRanges limits both the cached ranges and the pending reads.
+	maxCatchUpRanges = 4
+	// catchUpTTL is how long the cache is kept after the last read.
+	catchUpTTL = 10 * time.Second
 )
 
-// entries returns those from lo on that are here; if there are none they will be read.
-func (p *past) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
-	for _, part := range p.parts {
-		if first := part[0].GetIndex(); lo >= first && lo < first+uint64(len(part)) {
-			return upTo(part[lo-first:], hi, maxSize), nil
+// entries returns cached entries of [lo, hi). On a miss, it schedules a read and returns
+// raft.ErrCompacted.
+func (cache *catchUpCache) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+	for _, entries := range cache.ranges {
+		if first := entries[0].GetIndex(); lo >= first && lo < first+uint64(len(entries)) {
+			return limitEntries(entries[lo-first:], hi, maxSize), nil
 		}
 	}
-	if len(p.wanted) < maxPasts && !slices.Contains(p.wanted, lo) {
-		p.wanted = append(p.wanted, lo)
+	if len(cache.misses) < maxCatchUpRanges && !slices.Contains(cache.misses, lo) {
+		cache.misses = append(cache.misses, lo)
 	}
-	p.refused = true
+	cache.justMissed = true
 	return nil, raft.ErrCompacted
 }
 
-// holds reports whether the entry is here.
-func (p *past) holds(index uint64) bool {
-	return slices.ContainsFunc(p.parts, func(part []*raftpb.Entry) bool {
-		return index >= part[0].GetIndex() && index <= part[len(part)-1].GetIndex()
+func (cache *catchUpCache) contains(index uint64) bool {
+	return slices.ContainsFunc(cache.ranges, func(entries []*raftpb.Entry) bool {
+		return index >= entries[0].GetIndex() && index <= entries[len(entries)-1].GetIndex()
 	})
 }
 
@@ -60,19 +61,19 @@ type catchUpReader struct {
 	env
 	lifecycle *lifecycle
 	replica   *replica
-	inbox     *lane[input]
+	inbox     *combiningQueue[raftInput]
 	driver    driver
 
 	task background.Task
 }
 
 func (r *catchUpReader) start() {
-	r.task = r.cfg.Background.Start("read the log for members behind", background.Never, r.step)
+	r.task = r.cfg.Background.Start("catch-up reader", background.Never, r.step)
 }
 
 func (r *catchUpReader) wake() { r.task.Wake() }
 
-// step is the step of the task that reads the past.
+// step reads the missed ranges, or empties the cache if there are none.
 func (r *catchUpReader) step() time.Duration {
 	r.replica.mu.RLock()
 	if r.replica.closed {
@@ -81,21 +82,21 @@ func (r *catchUpReader) step() time.Duration {
 	}
 	core := r.replica.core
 	core.mu.Lock()
-	wanted, end := core.storage.past.wanted, core.storage.applied+1
-	core.storage.past.wanted = nil
-	if len(wanted) == 0 {
-		core.storage.past.parts = nil
+	misses, end := core.storage.catchUp.misses, core.storage.applied+1
+	core.storage.catchUp.misses = nil
+	if len(misses) == 0 {
+		core.storage.catchUp.ranges = nil
 	}
 	core.mu.Unlock()
-	var read [][]*raftpb.Entry
+	var ranges [][]*raftpb.Entry
 	var failure error
-	for _, lo := range wanted {
-		part, err := core.storage.read(lo, end, pastBytes)
+	for _, lo := range misses {
+		entries, err := core.storage.read(lo, end, catchUpReadBytes)
 		switch {
 		case err == nil:
-			read = append(read, part)
-		case lo >= r.replica.log.FirstIndex(): // else it was cut meanwhile: that member needs a snapshot
-			failure = fmt.Errorf("read the log for a member that is behind: %w", err)
+			ranges = append(ranges, entries)
+		case lo >= r.replica.log.FirstIndex(): // otherwise the log was truncated and the follower needs a snapshot
+			failure = fmt.Errorf("read log for lagging follower: %w", err)
 		}
 	}
 	r.replica.mu.RUnlock()
@@ -103,28 +104,30 @@ func (r *catchUpReader) step() time.Duration {
 		r.lifecycle.fail(failure)
 		return background.Never
 	}
-	if len(read) == 0 {
+	if len(ranges) == 0 {
 		return background.Never
 	}
-	r.inbox.put(input{call: func(*raft.RawNode) { core.tookPast(read) }})
+	r.inbox.put(raftInput{call: func(*raft.RawNode) { core.resumeCatchUp(ranges) }})
 	r.driver.drive()
-	return pastKept
+	return catchUpTTL
 }
 
-// tookPast has raft go on with the members that wait for what was read. core.mu is held.
-func (c *core) tookPast(read [][]*raftpb.Entry) {
-	p := &c.storage.past
-	p.parts = append(p.parts, read...)
-	p.parts = slices.Clone(p.parts[max(0, len(p.parts)-maxPasts):])
+// resumeCatchUp caches the ranges and makes raft send them to the waiting followers. c.mu must be
+// held.
+func (c *raftCore) resumeCatchUp(ranges [][]*raftpb.Entry) {
+	cache := &c.storage.catchUp
+	cache.ranges = append(cache.ranges, ranges...)
+	cache.ranges = slices.Clone(cache.ranges[max(0, len(cache.ranges)-maxCatchUpRanges):])
 	var waiting []uint64
 	c.node.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if pr.RecentActive && p.holds(pr.Next) {
+		if pr.RecentActive && cache.contains(pr.Next) {
 			waiting = append(waiting, id)
 		}
 	})
 	term := c.node.BasicStatus().GetTerm()
 	for _, id := range waiting {
-		// raft sends to a member when it hears of it, which it lately did.
+		// A heartbeat response makes raft send entries. Faking one is harmless, because the follower
+		// is already marked as recently active.
 		_ = c.node.Step(&raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: &id, Term: &term})
 	}
 }

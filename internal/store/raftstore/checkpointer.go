@@ -13,9 +13,9 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// checkpointer writes checkpoints when enough has changed or enough log has
-// gathered, and cuts the log behind them. Below the floor of free space it
-// starts none, and has writes refused until there is room again.
+// checkpointer writes a checkpoint when the log or the ledger's unsaved changes have grown large
+// enough, and then truncates the log. It also monitors free disk space. Below
+// Config.MinFreeSpaceBytes, it starts no checkpoints and the node rejects writes.
 type checkpointer struct {
 	env
 	replica          *replica
@@ -25,16 +25,16 @@ type checkpointer struct {
 	minSnapshotIndex func(limit uint64) uint64 // snapshotServer.minIndex
 
 	task background.Task
-	// mu is held while a checkpoint is written, or read for a snapshot: the state
-	// is not replaced meanwhile. It is locked before Store.parts.
-	mu      sync.Mutex
-	behind  atomic.Int64 // bytes of entries since the last checkpoint began
-	covered int64        // of these, what the one that failed will have when it is tried again
-	full    atomic.Bool
-	pace    pace // at which the log is written
-	asked   atomic.Bool
-	failed  atomic.Bool // the last one: it is tried again, due or not
-	starved bool        // the log had no room at the last step; owned by the task
+	// mu is held while a checkpoint is written or copied, and while a snapshot is installed.
+	mu           sync.Mutex
+	coveredBytes int64 // part of backlogBytes that the current checkpoint covers; kept for a retry; guarded by mu
+
+	backlogBytes atomic.Int64    // log bytes that no checkpoint covers yet
+	lowSpace     atomic.Bool     // free space is below the minimum
+	activity     activityTracker // tracks log writes
+	forced       atomic.Bool     // force was called
+	failed       atomic.Bool     // the last checkpoint failed and must be retried
+	delayResume  bool            // the stalled writer is waiting out one interval; owned by the task
 }
 
 // stallableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
@@ -44,8 +44,8 @@ type stallableWriter interface {
 }
 
 func (c *checkpointer) start() {
-	c.measure()
-	c.task = c.cfg.Background.Start("checkpointer", measurePeriod, c.step)
+	c.checkFreeSpace()
+	c.task = c.cfg.Background.Start("checkpointer", spaceCheckInterval, c.step)
 }
 
 // started returns false while Open is still replaying the log.
@@ -57,48 +57,48 @@ func (c *checkpointer) wake() {
 	}
 }
 
-// wrote counts the log that lies behind the last checkpoint.
-func (c *checkpointer) wrote(bytes int) {
+// recordWrite adds a log write to the backlog.
+func (c *checkpointer) recordWrite(bytes int) {
 	if !c.started() {
 		return
 	}
-	c.behind.Add(int64(bytes))
-	if c.pace.stir() {
+	c.backlogBytes.Add(int64(bytes))
+	if c.activity.record() {
 		c.task.Wake()
 	}
 }
 
-// consider asks for a checkpoint if one is due. It is cheap. One that failed has its
-// pause.
-func (c *checkpointer) consider() {
+// wakeIfDue starts a checkpoint if one is due, unless a failed one is waiting for its retry. It is
+// cheap enough for the write path.
+func (c *checkpointer) wakeIfDue() {
 	if !c.failed.Load() && c.due() {
 		c.task.Wake()
 	}
 }
 
-// now asks for a checkpoint whether it is due or not.
-func (c *checkpointer) now() {
-	c.asked.Store(true)
+// force requests a checkpoint even if none is due.
+func (c *checkpointer) force() {
+	c.forced.Store(true)
 	c.task.Wake()
 }
 
 func (c *checkpointer) due() bool {
-	return c.failed.Load() || c.asked.Load() || c.behind.Load() >= c.cfg.LogBytes || c.replica.ledger.CheckpointDue()
+	return c.failed.Load() || c.forced.Load() || c.backlogBytes.Load() >= c.cfg.LogBytes || c.replica.ledger.CheckpointDue()
 }
 
-// diskFull reports whether free space is below the floor.
-func (c *checkpointer) diskFull() bool { return c.full.Load() }
+// diskFull reports whether free space was below the minimum at the last check.
+func (c *checkpointer) diskFull() bool { return c.lowSpace.Load() }
 
-// aheadLogs bounds the log that a restart replays if checkpoints are slow or fail: so many
-// times LogBytes.
-const aheadLogs = 4
+// maxBacklogFactor times Config.LogBytes is the backlog at which writes pause. It bounds the replay
+// after a restart if checkpoints are slow or failing.
+const maxBacklogFactor = 4
 
-// backlogged reports whether checkpoints have to catch up before callers' batches go on.
+// backlogged reports whether new batches must wait for checkpoints to catch up.
 func (c *checkpointer) backlogged() bool {
-	return c.behind.Load() >= aheadLogs*c.cfg.LogBytes || c.ledgerBacklogged()
+	return c.backlogBytes.Load() >= maxBacklogFactor*c.cfg.LogBytes || c.ledgerBacklogged()
 }
 
-// ledgerBacklogged reports whether so much has changed that checkpoints have to catch up.
+// ledgerBacklogged reports whether the ledger holds too many unsaved changes.
 func (c *checkpointer) ledgerBacklogged() bool {
 	if !c.replica.mu.TryRLock() {
 		return false
@@ -108,119 +108,119 @@ func (c *checkpointer) ledgerBacklogged() bool {
 }
 
 const (
-	// measurePeriod is how often free space is looked at while there are writes.
-	measurePeriod = 500 * time.Millisecond
-	// retryAfter is the pause after a checkpoint that failed.
-	retryAfter = time.Second
+	// spaceCheckInterval is how often free space is checked while the log is being written.
+	spaceCheckInterval = 500 * time.Millisecond
+	// checkpointRetryDelay is the wait after a failed checkpoint.
+	checkpointRetryDelay = time.Second
 )
 
-// measure looks at the free space.
-func (c *checkpointer) measure() {
+func (c *checkpointer) checkFreeSpace() {
 	usage, err := c.cfg.FS.GetDiskUsage(c.cfg.Dir)
 	if err != nil {
 		if !errors.Is(err, vfs.ErrUnsupported) {
-			c.logger.Warn("free space can't be measured", "dir", c.cfg.Dir, "error", err)
+			c.logger.Warn("cannot determine free disk space", "dir", c.cfg.Dir, "error", err)
 		}
 		return
 	}
 	full := usage.AvailBytes < uint64(c.cfg.FreeSpaceFloorBytes)
-	if was := c.full.Swap(full); was != full {
+	if previous := c.lowSpace.Swap(full); previous != full {
 		if full {
-			c.logger.Error("free space is below the floor: writes are refused until there is room",
-				"dir", c.cfg.Dir, "free", usage.AvailBytes, "floor", c.cfg.FreeSpaceFloorBytes)
+			c.logger.Error("low disk space; rejecting writes",
+				"dir", c.cfg.Dir, "free", usage.AvailBytes, "min_free", c.cfg.FreeSpaceFloorBytes)
 			c.capacity.notify()
 		} else {
-			c.logger.Info("there is room again: writes go on", "dir", c.cfg.Dir, "free", usage.AvailBytes)
+			c.logger.Info("disk space recovered; accepting writes", "dir", c.cfg.Dir, "free", usage.AvailBytes)
 		}
 	}
 }
 
 func (c *checkpointer) step() time.Duration {
-	c.measure()
+	c.checkFreeSpace()
+	// A writer that stalls wakes this task at once. Resume it only on every second step, so that the
+	// two do not spin.
 	if !c.writer.stalled() {
-		c.starved = false
-	} else if c.starved = !c.starved; !c.starved && !c.full.Load() {
+		c.delayResume = false
+	} else if c.delayResume = !c.delayResume; !c.delayResume && !c.lowSpace.Load() {
 		c.writer.resume()
 	}
-	if c.full.Load() || c.starved {
-		return measurePeriod
+	if c.lowSpace.Load() || c.delayResume {
+		return spaceCheckInterval
 	}
 	c.replica.mu.RLock()
 	due := c.due()
 	c.replica.mu.RUnlock()
 	switch {
 	case due:
-	case c.pace.rest():
+	case c.activity.trySleep():
 		return background.Never
 	default:
-		return measurePeriod // there are writes: space is measured again
+		return spaceCheckInterval // keep checking free space while there are writes
 	}
 	if err := c.checkpoint(); err != nil {
-		c.logger.Error("checkpoint failed; the former one stands", "error", err, "retry", retryAfter)
-		return retryAfter
+		c.logger.Error("checkpoint failed", "error", err, "retry_in", checkpointRetryDelay)
+		return checkpointRetryDelay
 	}
-	return measurePeriod
+	return spaceCheckInterval
 }
 
-// checkpoint writes one checkpoint and cuts the log behind it. If we stop
-// between the two, the next start replays nothing twice: the ledger tells what
-// it holds.
+// checkpoint writes one checkpoint and then truncates the log. A crash between the two is safe,
+// because replay starts after the index stored in the checkpoint.
 func (c *checkpointer) checkpoint() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	began := c.cfg.Now()
-	if c.covered == 0 {
-		c.covered = c.behind.Load()
+	start := c.cfg.Now()
+	if c.coveredBytes == 0 {
+		c.coveredBytes = c.backlogBytes.Load()
 	}
-	bytes := c.covered
+	bytes := c.coveredBytes
 	index, term, err := c.replica.ledger.Checkpoint(context.Background())
 	if c.failed.Store(err != nil); err != nil {
 		return err
 	}
-	c.asked.Store(false)
-	c.behind.Add(-bytes)
-	c.covered = 0
-	if err := c.cut(index, term); err != nil {
+	c.forced.Store(false)
+	c.backlogBytes.Add(-bytes)
+	c.coveredBytes = 0
+	if err := c.truncateLog(index, term); err != nil {
 		return err
 	}
-	c.logger.Debug("checkpoint", "entry", index, "log_bytes", bytes, "took", c.cfg.Now().Sub(began))
+	c.logger.Debug("checkpoint written", "index", index, "log_bytes", bytes, "duration", c.cfg.Now().Sub(start))
 	return nil
 }
 
-// cut lets go of the log behind the checkpoint, but for what other members still
-// need, within a bound.
-func (c *checkpointer) cut(index, term uint64) (err error) {
-	if keep := c.neededBehind(index); keep < index && c.replica.log.HeldBytes() < keptLogs*c.cfg.LogBytes {
-		if index = keep; index < c.replica.log.FirstIndex() {
+// truncateLog discards the log up to the checkpoint at index. It keeps entries that other members
+// still need, unless the log has grown too large.
+func (c *checkpointer) truncateLog(index, term uint64) (err error) {
+	if limit := c.truncationLimit(index); limit < index && c.replica.log.HeldBytes() < maxRetainedFactor*c.cfg.LogBytes {
+		if index = limit; index < c.replica.log.FirstIndex() {
 			return nil
 		}
 		if term, err = c.replica.log.Term(index); err != nil {
-			return fmt.Errorf("cut the log at entry %d: %w", index, err)
+			return fmt.Errorf("truncate log at index %d: %w", index, err)
 		}
 	}
 	if err := c.replica.log.Cut(index, term); err != nil {
-		return fmt.Errorf("cut the log at entry %d: %w", index, err)
+		return fmt.Errorf("truncate log at index %d: %w", index, err)
 	}
 	return nil
 }
 
-// keptLogs bounds what is kept for members that lag: so many times LogBytes.
-const keptLogs = 8
+// maxRetainedFactor times Config.LogBytes bounds the log that is kept for lagging members.
+const maxRetainedFactor = 8
 
-// neededBehind returns the entry behind which members that are heard still need
-// the log, at most index.
-func (c *checkpointer) neededBehind(index uint64) uint64 {
+// truncationLimit lowers index so that truncating up to it keeps the entries that live peers and
+// running snapshot transfers need.
+func (c *checkpointer) truncationLimit(index uint64) uint64 {
 	if c.cfg.Transport == nil {
 		return index
 	}
 	return c.minSnapshotIndex(c.peers.minApplied(index))
 }
 
-// last writes the checkpoint of an orderly stop, unless there is nothing new
-// or no room.
-func (c *checkpointer) last() error {
+// finalCheckpoint writes the checkpoint of a clean shutdown, unless nothing has changed or the disk is
+// full.
+func (c *checkpointer) finalCheckpoint() error {
 	applied, _ := c.replica.ledger.Applied()
-	if at, _ := c.replica.ledger.CheckpointIndex(); at == applied || c.full.Load() {
+	if at, _ := c.replica.ledger.CheckpointIndex(); at == applied || c.lowSpace.Load() {
 		return nil
 	}
 	return c.checkpoint()

@@ -6,132 +6,129 @@ import (
 	"time"
 )
 
-// clock gives the stamps of entries, in milliseconds since the Unix epoch.
+// clock supplies the timestamps of log entries. They drive expiry and request ID retention, so they
+// must not follow one machine's wall clock when it jumps.
 //
-// A lone voter's follows the machine's monotonic clock and is drawn towards the
-// wall clock by at most one part in a hundred, so that a jump of the wall clock
-// never makes time stand still, jump or go back: neither a request id nor an
-// expiry is judged by such a jump.
+// On a sole voter, the clock follows the monotonic clock and slews toward the wall clock by at most 1%
+// of the elapsed time. It never stops, jumps or runs backward.
 //
-// In a cluster the leader stamps the median of the voters' clocks (of two the
-// lower one), which all members tell each other; the ledger sees to it that log
-// time never goes back. What the others told goes on by the monotonic clock, so
-// that a jump of this node's wall clock moves one clock of several, and not the
-// median. Until another clock was heard, log time goes on from where the log had
-// it: a node that has just started can't know whether its own clock is right.
+// In a cluster, the clock is the median of the voters' wall clocks, which they exchange in status
+// reports. Peers' readings are extrapolated with the monotonic clock, so a local jump affects only one
+// input of the median. The ledger ensures that log time never decreases. Until the first reading from
+// a peer arrives, the clock continues from the log's last timestamp, because a node that has just
+// started cannot know whether its own clock is right.
 //
 // It is safe for concurrent use.
 type clock struct {
-	mu      sync.Mutex
-	now     func() time.Time
-	started time.Time     // carries the monotonic reading
-	seen    time.Duration // since started, when the clock was read last
-	at      time.Duration // since the epoch, what it showed then
-	// clocks are what the other voters' clocks showed when this one was started.
-	clocks map[uint64]time.Duration
-	alone  bool // there is no other voter
-	going  bool // goOn was called
-	set    bool // by another voter's clock, or by the node's own when it was alone
+	mu         sync.Mutex
+	now        func() time.Time
+	started    time.Time     // carries the monotonic reading
+	lastUpdate time.Duration // time since started at the last update
+	value      time.Duration // the clock's value at the last update, since the Unix epoch
+	// peerClocks holds the other voters' wall clocks, extrapolated back to started.
+	peerClocks map[uint64]time.Duration
+	soleVoter  bool // this node is the only voter
+	resumed    bool // resume has been called
+	synced     bool // another voter has reported its clock, or this node was the sole voter
 }
 
 // init starts the clock at the wall clock.
 func (c *clock) init(now func() time.Time) {
 	c.now, c.started = now, now()
-	c.at = wall(c.started)
-	c.clocks = make(map[uint64]time.Duration)
-	c.alone = true
+	c.value = sinceEpoch(c.started)
+	c.peerClocks = make(map[uint64]time.Duration)
+	c.soleVoter = true
 }
 
-// goOn has the clock go on from the last stamp of the log. A lone voter's wall
-// clock counts if it is later.
-func (c *clock) goOn(stamp int64) {
+// resume continues the clock from the log's last timestamp. A sole voter keeps its current value if
+// that is later.
+func (c *clock) resume(timestamp int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// What has passed until now is no part of what passes from the stamp on: a node that
-	// joins may have waited for its snapshot for long.
-	since := c.now().Sub(c.started)
-	c.at += max(since-c.seen, 0)
-	c.seen = max(c.seen, since)
-	last := time.Duration(stamp) * time.Millisecond
-	if c.alone {
-		last = max(c.at, last)
+	// Consume the time elapsed so far, so that it is not added to the timestamp later. A joining node
+	// may have waited a long time for its snapshot.
+	uptime := c.now().Sub(c.started)
+	c.value += max(uptime-c.lastUpdate, 0)
+	c.lastUpdate = max(c.lastUpdate, uptime)
+	last := time.Duration(timestamp) * time.Millisecond
+	if c.soleVoter {
+		last = max(c.value, last)
 	}
-	c.at, c.going = last, true
+	c.value, c.resumed = last, true
 }
 
-// isSet reports whether log time is more than where the log had it: how long the
-// whole cluster was down, a node alone can't tell.
-func (c *clock) isSet() bool {
+// synchronized reports whether the clock reflects real time, rather than only continuing from the log.
+// A cluster member cannot tell on its own how long the whole cluster was down.
+func (c *clock) synchronized() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.set || c.alone
+	return c.synced || c.soleVoter
 }
 
-func wall(t time.Time) time.Duration { return time.Duration(t.UnixNano()) }
+func sinceEpoch(t time.Time) time.Duration { return time.Duration(t.UnixNano()) }
 
-// maxDrawPart is the part of elapsed time by which the clock may be drawn.
-const maxDrawPart = 100
+// slewDivisor limits the correction toward the wall clock to 1/slewDivisor of the elapsed time.
+const slewDivisor = 100
 
-func (c *clock) stamp() int64 {
+// timestamp returns the clock's value in milliseconds since the Unix epoch.
+func (c *clock) timestamp() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.now()
-	since := t.Sub(c.started)
-	elapsed := max(since-c.seen, 0)
-	c.seen = max(c.seen, since)
-	c.at += elapsed
+	uptime := t.Sub(c.started)
+	elapsed := max(uptime-c.lastUpdate, 0)
+	c.lastUpdate = max(c.lastUpdate, uptime)
+	c.value += elapsed
 	switch {
-	case len(c.clocks) > 0:
-		c.at = since + median(wall(t)-since, c.clocks)
-	case c.alone:
-		draw := elapsed / maxDrawPart
-		c.at += min(max(wall(t)-c.at, -draw), draw)
+	case len(c.peerClocks) > 0:
+		c.value = uptime + median(sinceEpoch(t)-uptime, c.peerClocks)
+	case c.soleVoter:
+		maxSlew := elapsed / slewDivisor
+		c.value += min(max(sinceEpoch(t)-c.value, -maxSlew), maxSlew)
 	}
-	return c.at.Milliseconds()
+	return c.value.Milliseconds()
 }
 
-// heard notes what another voter's clock shows.
-func (c *clock) heard(from uint64, shows time.Duration) {
+// observePeer records another voter's wall clock.
+func (c *clock) observePeer(from uint64, reading time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.clocks[from] = shows - c.now().Sub(c.started)
-	c.set = true
+	c.peerClocks[from] = reading - c.now().Sub(c.started)
+	c.synced = true
 }
 
-// voters forgets all clocks but those of the given voters. me is this node, which may have
-// no vote.
-func (c *clock) voters(me uint64, ids []uint64) {
+// setVoters sets the current voters and discards other members' readings. self need not be a voter.
+func (c *clock) setVoters(self uint64, ids []uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for id := range c.clocks {
+	for id := range c.peerClocks {
 		if !slices.Contains(ids, id) {
-			delete(c.clocks, id)
+			delete(c.peerClocks, id)
 		}
 	}
-	// Before goOn the voters are those of an old state.
-	c.set = c.set || c.going && c.alone
-	c.alone = len(ids) == 1 && ids[0] == me // who joins knows of none yet
+	// Before resume, the voters come from an old checkpoint or from replay, and prove nothing.
+	c.synced = c.synced || c.resumed && c.soleVoter
+	c.soleVoter = len(ids) == 1 && ids[0] == self // ids is empty on a joining node
 }
 
-// maxLoneOffset is how far a clock may be off all others before it is left out.
-const maxLoneOffset = time.Hour
+// outlierThreshold is the distance from all other clocks beyond which a clock is ignored.
+const outlierThreshold = time.Hour
 
-// median returns the median of the clocks, the lower one of two. One that is far
-// from all others does not count, unless all are.
-func median(mine time.Duration, others map[uint64]time.Duration) time.Duration {
-	all := []time.Duration{mine}
+// median returns the lower median of the clocks. It ignores outliers, unless all clocks are outliers.
+func median(local time.Duration, others map[uint64]time.Duration) time.Duration {
+	all := []time.Duration{local}
 	for _, c := range others {
 		all = append(all, c)
 	}
 	slices.Sort(all)
-	var near []time.Duration
+	var inliers []time.Duration
 	for i, c := range all {
-		if i > 0 && c-all[i-1] <= maxLoneOffset || i+1 < len(all) && all[i+1]-c <= maxLoneOffset {
-			near = append(near, c)
+		if i > 0 && c-all[i-1] <= outlierThreshold || i+1 < len(all) && all[i+1]-c <= outlierThreshold {
+			inliers = append(inliers, c)
 		}
 	}
-	if len(near) == 0 {
-		near = all
+	if len(inliers) == 0 {
+		inliers = all
 	}
-	return near[(len(near)-1)/2]
+	return inliers[(len(inliers)-1)/2]
 }

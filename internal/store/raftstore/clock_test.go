@@ -5,89 +5,92 @@ import (
 	"time"
 )
 
-// TestClock: no wrong clock of a minority moves log time.
-func TestClock(t *testing.T) {
-	const right = 1_000_000 * time.Second
+// TestClockMedian checks that a minority of wrong clocks does not affect the median.
+func TestClockMedian(t *testing.T) {
+	const base = 1_000_000 * time.Second
 	for name, test := range map[string]struct {
-		mine   time.Duration
+		local  time.Duration
 		others map[uint64]time.Duration
 		want   time.Duration
 	}{
-		"three":                  {right + 2, map[uint64]time.Duration{2: right, 3: right + 1}, right + 1},
-		"mine is ahead":          {right + 5*time.Hour, map[uint64]time.Duration{2: right, 3: right + 1}, right},
-		"mine is behind":         {right - 5*time.Hour, map[uint64]time.Duration{2: right, 3: right + 1}, right},
-		"another is ahead":       {right, map[uint64]time.Duration{2: right + 5*time.Hour, 3: right + 1}, right},
-		"two, mine is ahead":     {right + 5*time.Hour, map[uint64]time.Duration{2: right}, right},
-		"two, other is ahead":    {right, map[uint64]time.Duration{2: right + 5*time.Hour}, right},
-		"five, two a bit behind": {right, map[uint64]time.Duration{2: right - 40*time.Minute, 3: right - 30*time.Minute, 4: right + 1, 5: right + 2}, right},
+		"all correct":             {base + 2, map[uint64]time.Duration{2: base, 3: base + 1}, base + 1},
+		"local ahead":             {base + 5*time.Hour, map[uint64]time.Duration{2: base, 3: base + 1}, base},
+		"local behind":            {base - 5*time.Hour, map[uint64]time.Duration{2: base, 3: base + 1}, base},
+		"peer ahead":              {base, map[uint64]time.Duration{2: base + 5*time.Hour, 3: base + 1}, base},
+		"two clocks, local ahead": {base + 5*time.Hour, map[uint64]time.Duration{2: base}, base},
+		"two clocks, peer ahead":  {base, map[uint64]time.Duration{2: base + 5*time.Hour}, base},
+		"five clocks, two slightly behind": {
+			base, map[uint64]time.Duration{2: base - 40*time.Minute, 3: base - 30*time.Minute, 4: base + 1, 5: base + 2}, base,
+		},
 	} {
-		if got := median(test.mine, test.others); got != test.want {
-			t.Errorf("%s: %v off", name, got-test.want)
+		if got := median(test.local, test.others); got != test.want {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}
 }
 
-// TestClockBeforeOthersAreHeard: a member that has just started goes on from the
-// log's time, whatever its own clock shows.
-func TestClockBeforeOthersAreHeard(t *testing.T) {
+// TestClockBeforeFirstReport checks that a restarted member continues from log time and ignores its
+// wall clock.
+func TestClockBeforeFirstReport(t *testing.T) {
 	var c clock
-	began := time.Now()
-	c.init(func() time.Time { return began.Add(5 * time.Hour) })
-	c.voters(1, []uint64{1}) // as it was long ago
-	c.voters(1, []uint64{1, 2, 3})
-	c.goOn(1234)
-	if got := c.stamp(); got != 1234 || c.isSet() {
-		t.Errorf("the stamp is %d, want 1234; it counts as set: %v", got, c.isSet())
+	start := time.Now()
+	c.init(func() time.Time { return start.Add(5 * time.Hour) })
+	c.setVoters(1, []uint64{1}) // the configuration in an old checkpoint
+	c.setVoters(1, []uint64{1, 2, 3})
+	c.resume(1234)
+	if got := c.timestamp(); got != 1234 || c.synchronized() {
+		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
 	}
-	c.voters(1, []uint64{1})
-	c.goOn(1234)
-	if got := c.stamp(); got != 1234 {
-		t.Errorf("a node that has become the only voter jumps to %d", got)
+	c.setVoters(1, []uint64{1})
+	c.resume(1234)
+	if got := c.timestamp(); got != 1234 {
+		t.Errorf("after becoming the sole voter: got timestamp %d, want 1234", got)
 	}
-	if c.voters(1, []uint64{1, 2, 3}); !c.isSet() {
-		t.Error("a node whose cluster grows does not know the time any more")
+	if c.setVoters(1, []uint64{1, 2, 3}); !c.synchronized() {
+		t.Error("the sole voter's clock became unsynchronized when voters were added")
 	}
 }
 
-// TestClockOfLearner: one that had no vote beside the only voter does not take its own clock for
-// the cluster's when it gets one.
+// TestClockOfLearner checks that a learner in a one-voter cluster does not trust its wall clock when
+// it is promoted.
 func TestClockOfLearner(t *testing.T) {
 	var c clock
-	began := time.Now()
-	c.init(func() time.Time { return began.Add(5 * time.Hour) })
-	c.voters(2, []uint64{1})
-	c.goOn(1234)
-	c.voters(2, []uint64{1, 2, 3})
-	if got := c.stamp(); got != 1234 || c.isSet() {
-		t.Errorf("the stamp is %d, want 1234; it counts as set: %v", got, c.isSet())
+	start := time.Now()
+	c.init(func() time.Time { return start.Add(5 * time.Hour) })
+	c.setVoters(2, []uint64{1})
+	c.resume(1234)
+	c.setVoters(2, []uint64{1, 2, 3})
+	if got := c.timestamp(); got != 1234 || c.synchronized() {
+		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
 	}
 }
 
-// TestClockOfJoiner: one that has joined, and knows nobody's clock yet, judges expiries
-// by the log time of the snapshot that it got, not by its own clock.
+// TestClockOfJoiner checks that a new member uses its snapshot's log time until a peer reports its
+// clock.
 func TestClockOfJoiner(t *testing.T) {
 	var c clock
-	began := time.Now()
-	c.init(func() time.Time { return began.Add(5 * time.Hour) })
-	c.voters(1, nil)
-	c.goOn(0)
-	c.voters(1, []uint64{1, 2, 3})
-	c.goOn(1234)
-	if got := c.stamp(); got != 1234 || c.isSet() {
-		t.Errorf("the stamp is %d, want 1234; it counts as set: %v", got, c.isSet())
+	start := time.Now()
+	c.init(func() time.Time { return start.Add(5 * time.Hour) })
+	c.setVoters(1, nil)
+	c.resume(0)
+	c.setVoters(1, []uint64{1, 2, 3})
+	c.resume(1234)
+	if got := c.timestamp(); got != 1234 || c.synchronized() {
+		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
 	}
 }
 
-// TestClockOfLateJoiner: what passed before the log's time was known is not counted twice.
+// TestClockOfLateJoiner checks that the time spent waiting for a snapshot is not added to its log
+// time.
 func TestClockOfLateJoiner(t *testing.T) {
 	var c clock
 	now := time.Now()
 	c.init(func() time.Time { return now })
-	c.voters(1, nil)
-	now = now.Add(time.Minute) // until the snapshot came
-	c.goOn(1234)
+	c.setVoters(1, nil)
+	now = now.Add(time.Minute) // waiting for the snapshot
+	c.resume(1234)
 	now = now.Add(time.Second)
-	if got := c.stamp(); got != 2234 {
-		t.Errorf("the stamp is %d, want 2234", got)
+	if got := c.timestamp(); got != 2234 {
+		t.Errorf("got timestamp %d, want 2234", got)
 	}
 }

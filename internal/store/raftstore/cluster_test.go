@@ -19,28 +19,29 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// network connects stores of one test: each node's messages are delivered by a
-// goroutine of the receiver's, in order.
+// network is an in-memory network for test clusters. One goroutine per node delivers its messages in
+// order.
 type network struct {
 	mu    sync.Mutex
-	nodes map[string]*port // by address
-	// noPulses: nobody hears how the others stand.
-	noPulses atomic.Bool
-	// toSelf: a node was told to connect to its own address.
-	toSelf atomic.Bool
+	nodes map[string]*endpoint // by address
+	// dropStatus makes the network drop all status reports.
+	dropStatus atomic.Bool
+	// selfDial records that a node listed its own address as a peer.
+	selfDial atomic.Bool
 }
 
-// port is one node's connection to the network, and its Transport.
-type port struct {
-	net     *network
-	addr    string
-	handler handler
-	peers   map[uint64]string
-	inbox   chan func()
-	stop    chan struct{}
-	cut     bool // nothing comes or goes
+// endpoint is one node's Transport. It performs the handshake for every message.
+type endpoint struct {
+	net         *network
+	addr        string
+	handler     handler
+	peers       map[uint64]string
+	inbox       chan func()
+	stop        chan struct{}
+	partitioned bool // drop all messages to and from this node
 }
 
 type handler interface {
@@ -51,10 +52,10 @@ type handler interface {
 	Answer(ctx context.Context, request []byte) ([]byte, error)
 }
 
-func newNetwork() *network { return &network{nodes: make(map[string]*port)} }
+func newNetwork() *network { return &network{nodes: make(map[string]*endpoint)} }
 
-func (n *network) join(t *testing.T, addr string) *port {
-	p := &port{net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &Lobby{Name: addr}}
+func (n *network) listen(t *testing.T, addr string) *endpoint {
+	p := &endpoint{net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &Lobby{Name: addr}}
 	n.mu.Lock()
 	n.nodes[addr] = p
 	n.mu.Unlock()
@@ -76,16 +77,23 @@ func (n *network) join(t *testing.T, addr string) *port {
 	return p
 }
 
-func (p *port) serve(h handler) {
+// setPartitioned disconnects or reconnects the node. Messages that are already queued still arrive.
+func (p *endpoint) setPartitioned(partitioned bool) {
+	p.net.mu.Lock()
+	p.partitioned = partitioned
+	p.net.mu.Unlock()
+}
+
+func (p *endpoint) serve(h handler) {
 	p.net.mu.Lock()
 	p.handler = h
 	p.net.mu.Unlock()
 }
 
-func (p *port) SetPeers(peers map[uint64]string) {
+func (p *endpoint) SetPeers(peers map[uint64]string) {
 	for _, addr := range peers {
 		if addr == p.addr {
-			p.net.toSelf.Store(true)
+			p.net.selfDial.Store(true)
 		}
 	}
 	p.net.mu.Lock()
@@ -93,58 +101,58 @@ func (p *port) SetPeers(peers map[uint64]string) {
 	p.net.mu.Unlock()
 }
 
-func (p *port) Send(to uint64, kind uint8, payload []byte) {
+func (p *endpoint) Send(to uint64, kind uint8, payload []byte) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
-	q, me := p.net.nodes[p.peers[to]], p.handler
-	if q == nil || p.cut || q.cut || kind == kindPulse && p.net.noPulses.Load() {
+	dst, sender := p.net.nodes[p.peers[to]], p.handler
+	if dst == nil || p.partitioned || dst.partitioned || kind == kindStatus && p.net.dropStatus.Load() {
 		return
 	}
 	deliver := func() {
 		p.net.mu.Lock()
-		h := q.handler
+		h := dst.handler
 		p.net.mu.Unlock()
-		from, err := h.Greet(me.Hello(to))
+		from, err := h.Greet(sender.Hello(to))
 		if err != nil {
-			me.Refused(to, err.Error())
+			sender.Refused(to, err.Error())
 			return
 		}
-		h.Receive(from, kind, payload, len(q.inbox) > 0)
+		h.Receive(from, kind, payload, len(dst.inbox) > 0)
 	}
 	select {
-	case q.inbox <- deliver:
+	case dst.inbox <- deliver:
 	default:
 	}
 }
 
-func (p *port) Flush() {}
+func (p *endpoint) Flush() {}
 
-func (p *port) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
+func (p *endpoint) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
 	p.net.mu.Lock()
-	q := p.net.nodes[addr]
+	dst := p.net.nodes[addr]
 	var h handler
-	if q != nil {
-		h = q.handler
+	if dst != nil {
+		h = dst.handler
 	}
-	cut := q == nil || p.cut || q.cut
+	unreachable := dst == nil || p.partitioned || dst.partitioned
 	p.net.mu.Unlock()
-	if cut {
-		return nil, errors.New("not reached")
+	if unreachable {
+		return nil, errors.New("unreachable")
 	}
 	return h.Answer(ctx, request)
 }
 
-// member is a node of a test's cluster.
+// member is a node of a test cluster.
 type member struct {
 	*Store
-	pool *pool.Pool
-	port *port
-	cfg  Config
+	pool     *pool.Pool
+	endpoint *endpoint
+	cfg      Config
 }
 
-func clusterConfig(name string, fs vfs.FS, port *port) Config {
+func clusterConfig(name string, fs vfs.FS, ep *endpoint) Config {
 	cfg := testConfig(fs)
-	cfg.NodeName, cfg.PeerAddr, cfg.Transport = name, name, port
+	cfg.NodeName, cfg.PeerAddr, cfg.Transport = name, name, ep
 	cfg.TickEvery = 10 * time.Millisecond
 	cfg.ElectionTicks = 20
 	if os.Getenv("QUIPU_TEST_LOG") != "" {
@@ -153,15 +161,16 @@ func clusterConfig(name string, fs vfs.FS, port *port) Config {
 	return cfg
 }
 
-func (n *network) start(t *testing.T, cfg Config, others ...string) *member {
+// start opens a node, joining the cluster at joinAddrs if there are any.
+func (n *network) start(t *testing.T, cfg Config, joinAddrs ...string) *member {
 	t.Helper()
-	port := cfg.Transport.(*port)
+	ep := cfg.Transport.(*endpoint)
 	var err error
-	if cfg.Place, err = Enter(t.Context(), cfg, others, false); err != nil {
+	if cfg.Place, err = Enter(t.Context(), cfg, joinAddrs, false); err != nil {
 		t.Fatal(err)
 	}
-	m := &member{Store: open(t, cfg), port: port, cfg: cfg}
-	port.serve(m.Store)
+	m := &member{Store: open(t, cfg), endpoint: ep, cfg: cfg}
+	ep.serve(m.Store)
 	m.pool = newPool(t, m.Store)
 	return m
 }
@@ -171,35 +180,26 @@ func (m *member) stop() {
 	m.Store.Close()
 }
 
-// eventually waits until what it is told holds.
-func eventually(t *testing.T, what string, holds func() bool) {
+// startCluster starts nodes n1 to nN and waits until all are ready and the voters are promoted. Node
+// n1 bootstraps the cluster.
+func startCluster(t *testing.T, net *network, n int, settings ...func(*Config)) []*member {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !holds(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("never: %s", what)
-		}
-	}
-}
-
-// founded returns a cluster of n nodes, the first of which founded it.
-func founded(t *testing.T, net *network, n int, settings ...func(*Config)) []*member {
-	t.Helper()
-	var ms []*member
+	var nodes []*member
 	for i := range n {
 		name := fmt.Sprintf("n%d", i+1)
-		var others []string
+		var joinAddrs []string
 		if i > 0 {
-			others = []string{"n1"}
+			joinAddrs = []string{"n1"}
 		}
-		cfg := clusterConfig(name, vfs.NewMem(), net.join(t, name))
+		cfg := clusterConfig(name, vfs.NewMem(), net.listen(t, name))
 		for _, set := range settings {
 			set(&cfg)
 		}
-		ms = append(ms, net.start(t, cfg, others...))
+		nodes = append(nodes, net.start(t, cfg, joinAddrs...))
 	}
 	voters := n - (n+1)%2
-	eventually(t, "all vote", func() bool {
-		for _, m := range ms {
+	poll.Until(t, "all voters to be promoted and ready", func() bool {
+		for _, m := range nodes {
 			votes := 0
 			for _, x := range m.Members() {
 				if x.Role != "learner" {
@@ -212,93 +212,92 @@ func founded(t *testing.T, net *network, n int, settings ...func(*Config)) []*me
 		}
 		return true
 	})
-	return ms
+	return nodes
 }
 
-// TestCluster: three nodes count together, whichever is asked.
+// TestCluster checks that every node of a cluster serves writes and reads of the same counter.
 func TestCluster(t *testing.T) {
-	ms := founded(t, newNetwork(), 3)
+	nodes := startCluster(t, newNetwork(), 3)
 	for i := range int64(30) {
-		if r := do(t, ms[i%3].pool, add("c", 1, quipu.RequestID{})); r[0].Value != i+1 {
-			t.Fatalf("add %d: %+v", i, r[0])
+		if r := do(t, nodes[i%3].pool, add("c", 1, quipu.RequestID{})); r[0].Value != i+1 {
+			t.Fatalf("add: got %+v, want value %d", r[0], i+1)
 		}
 	}
-	for _, m := range ms {
+	for _, m := range nodes {
 		results := make([]quipu.Result, 1)
 		ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 		if err := m.pool.Read(t.Context(), ops, results); err != nil || results[0].Value != 30 {
-			t.Fatalf("read %+v, %v", results[0], err)
+			t.Fatalf("read: got %+v, %v; want value 30", results[0], err)
 		}
 	}
-	for _, m := range ms {
+	for _, m := range nodes {
 		m.stop()
 	}
 }
 
-// TestAfterALongOutage: after an outage of the whole cluster that was longer than the
-// skew allowance, the first request ids are not taken for ones from the future,
-// though the members hear of each other's clocks late.
-func TestAfterALongOutage(t *testing.T) {
+// TestRequestIDsAfterLongOutage checks that new request IDs are not rejected as being from the future
+// after the whole cluster was down for longer than the max clock skew, even if a leader is elected
+// before the members have exchanged clocks.
+func TestRequestIDsAfterLongOutage(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
-	do(t, ms[0].pool, add("c", 1, quipu.RequestID{}))
-	for _, m := range ms {
+	nodes := startCluster(t, net, 3)
+	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+	for _, m := range nodes {
 		m.stop()
 	}
 	const outage = 30 * time.Hour
-	net.noPulses.Store(true)
+	net.dropStatus.Store(true)
 	ids := quipu.NewIDSource(func() time.Time { return time.Now().Add(outage) })
 	var tries atomic.Int64
 	var wg sync.WaitGroup
-	for _, m := range ms {
+	for _, m := range nodes {
 		m.cfg.ClockOffset = outage
 		m.restart(t)
 		wg.Go(func() {
 			r := do(t, m.pool, add("c", 1, ids.Next()))
-			for ; r[0].Code.Retryable(); tries.Add(1) { // it is starting
+			for ; r[0].Code.Retryable(); tries.Add(1) { // the node is still starting
 				r = do(t, m.pool, add("c", 1, ids.Next()))
 			}
 			if r[0].Code != quipu.CodeOK {
-				t.Errorf("%s: %v", m.cfg.NodeName, r[0].Code)
+				t.Errorf("add on %s: got %v, want OK", m.cfg.NodeName, r[0].Code)
 			}
 		})
 	}
-	eventually(t, "a leader", func() bool { return leaderOf(ms) >= 0 })
+	poll.Until(t, "a leader", func() bool { return leaderIndex(nodes) >= 0 })
 	since := tries.Load()
-	eventually(t, "tries under a leader", func() bool { return tries.Load() > since+100 || t.Failed() })
-	net.noPulses.Store(false)
+	poll.Until(t, "retries after the election", func() bool { return tries.Load() > since+100 || t.Failed() })
+	net.dropStatus.Store(false)
 	wg.Wait()
-	for _, m := range ms {
+	for _, m := range nodes {
 		m.stop()
 	}
 }
 
-// TestNoSecondCluster: a node that lost its folder founds no other cluster while
-// those that belong to the first one are starting.
+// TestNoSecondCluster checks that a bootstrap node with an empty data directory does not create a
+// second cluster while the existing members are restarting.
 func TestNoSecondCluster(t *testing.T) {
 	net := newNetwork()
-	first := net.start(t, clusterConfig("n2", vfs.NewMem(), net.join(t, "n2")))
+	first := net.start(t, clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2")))
 	first.stop()
-	first.port.serve(&Lobby{Name: "n2", Dir: first.cfg.Dir, FS: first.cfg.FS, Founding: true})
+	first.endpoint.serve(&Lobby{Name: "n2", Dir: first.cfg.Dir, FS: first.cfg.FS, Founding: true})
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // it asks once
-	cfg := clusterConfig("n1", vfs.NewMem(), net.join(t, "n1"))
-	if place, err := Enter(ctx, cfg, []string{"n2"}, true); err == nil {
-		t.Fatalf("it became member %d of cluster %s", place.ID, place.Cluster)
+	cancel() // limits Join to one attempt
+	cfg := clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1"))
+	if identity, err := Enter(ctx, cfg, []string{"n2"}, true); err == nil {
+		t.Fatalf("Join: got member %d of cluster %s, want an error", identity.ID, identity.Cluster)
 	}
-	first.port.serve(&Lobby{Name: "n2", Founding: true})
-	if place, err := Enter(ctx, cfg, []string{"n2"}, true); err != nil || place.ID != founder {
-		t.Fatalf("where there is no cluster: %+v, %v", place, err)
+	first.endpoint.serve(&Lobby{Name: "n2", Founding: true})
+	if identity, err := Enter(ctx, cfg, []string{"n2"}, true); err != nil || identity.ID != bootstrapID {
+		t.Fatalf("Join with no existing cluster: got %+v, %v; want the bootstrap ID", identity, err)
 	}
 }
 
-// TestJoinAcrossRestart: a node whose place was given before the leader restarted
-// begins with a snapshot all the same, though the leader's log holds the first
-// entry again.
+// TestJoinAcrossRestart checks that a node that was added before the leader restarted still starts
+// from a snapshot, although the restart makes entry 1 reappear in the leader's log.
 func TestJoinAcrossRestart(t *testing.T) {
 	net := newNetwork()
-	first := net.start(t, clusterConfig("n1", vfs.NewMem(), net.join(t, "n1")))
-	cfg := clusterConfig("n2", vfs.NewMem(), net.join(t, "n2"))
+	first := net.start(t, clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1")))
+	cfg := clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2"))
 	var err error
 	if cfg.Place, err = Enter(t.Context(), cfg, []string{"n1"}, false); err != nil {
 		t.Fatal(err)
@@ -306,49 +305,47 @@ func TestJoinAcrossRestart(t *testing.T) {
 	first.stop()
 	first.restart(t)
 	if first.replica.log.FirstIndex() != 1 {
-		t.Fatal("the log does not hold the first entry: this test shows nothing")
+		t.Fatal("test setup: the log does not contain entry 1")
 	}
 	second := net.start(t, cfg, "n1")
-	eventually(t, "the second node is ready", func() bool { return second.Ready() == nil })
+	poll.Until(t, "n2 to be ready", func() bool { return second.Ready() == nil })
 	if r := do(t, second.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 1 {
-		t.Fatalf("add: %+v", r[0])
+		t.Fatalf("add: got %+v, want value 1", r[0])
 	}
 	second.stop()
 	first.stop()
 }
 
-// TestJoinAgain: a node that lost its folder joins again though its former
-// process was heard a moment ago, and does not take that one for another node while it
-// catches up; one that takes the name of a node that lives is refused.
-func TestJoinAgain(t *testing.T) {
+// TestRejoin checks that a node that lost its data directory can rejoin right away, and does not
+// connect to its own address while it catches up. It also checks that a node cannot join under a live
+// member's name.
+func TestRejoin(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
+	nodes := startCluster(t, net, 3)
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	ms[2].stop()
-	ms[2] = net.start(t, clusterConfig("n3", vfs.NewMem(), net.join(t, "n3")), "n1")
-	eventually(t, "n3 serves again", func() bool { return ms[2].Ready() == nil })
-	if net.toSelf.Load() {
+	nodes[2].stop()
+	nodes[2] = net.start(t, clusterConfig("n3", vfs.NewMem(), net.listen(t, "n3")), "n1")
+	poll.Until(t, "n3 to be ready", func() bool { return nodes[2].Ready() == nil })
+	if net.selfDial.Load() {
 		t.Error("a node connected to itself")
 	}
 
-	second := clusterConfig("n2", vfs.NewMem(), net.join(t, "other"))
+	second := clusterConfig("n2", vfs.NewMem(), net.listen(t, "other"))
 	second.PeerAddr = "other"
 	if _, err := Enter(t.Context(), second, []string{"n1"}, false); !errors.Is(err, ErrRefused) {
-		t.Fatalf("a second n2: %v", err)
+		t.Fatalf("Join with a duplicate name: got %v, want ErrRejected", err)
 	}
 }
 
-// crash ends a member as kill -9 would: what its disk had not synced is lost.
+// crash stops a member abruptly and discards its unsynced data, like a power failure.
 func (m *member) crash(t *testing.T) {
 	t.Helper()
-	m.port.serve(&Lobby{Name: m.cfg.NodeName})
-	m.port.net.mu.Lock()
-	m.port.cut = true
-	m.port.net.mu.Unlock()
+	m.endpoint.serve(&Lobby{Name: m.cfg.NodeName})
+	m.endpoint.setPartitioned(true)
 	m.lifecycle.closing.Store(true)
 	m.Store.cfg.Background.Close()
 	m.pipeline.proposer.abort(quipu.CodeUnknown)
@@ -362,23 +359,22 @@ func (m *member) crash(t *testing.T) {
 	disk := m.cfg.FS.(interface{ Crash() vfs.FS }).Crash()
 	m.replica.close()
 	m.replica.mu.Unlock()
-	m.cfg.FS = crashing{disk.(*crashDisk)}
+	m.cfg.FS = crashFS{disk.(*crashDisk)}
 }
 
-// restart opens what a crash left.
+// restart reopens a stopped or crashed member.
 func (m *member) restart(t *testing.T) {
 	t.Helper()
-	m.port.net.mu.Lock()
-	m.port.cut = false
-	m.port.net.mu.Unlock()
+	m.endpoint.setPartitioned(false)
 	m.cfg.Background = nil
 	m.Store = open(t, m.cfg)
-	m.port.serve(m.Store)
+	m.endpoint.serve(m.Store)
 	m.pool = newPool(t, m.Store)
 }
 
-func leaderOf(ms []*member) int {
-	for i, m := range ms {
+// leaderIndex returns the index of a running member that considers itself the leader, or -1.
+func leaderIndex(nodes []*member) int {
+	for i, m := range nodes {
 		if m.leader.isSelf.Load() && m.lifecycle.failure.Load() == nil && !m.lifecycle.closing.Load() {
 			return i
 		}
@@ -386,23 +382,23 @@ func leaderOf(ms []*member) int {
 	return -1
 }
 
-// TestClusterUnderFaults: callers of the nodes that live see latency, not
-// errors, when others crash, return, or are cut off; and every add counts once.
+// TestClusterUnderFaults checks that healthy nodes return no errors while another node crashes or is
+// partitioned, and that every add is applied exactly once.
 func TestClusterUnderFaults(t *testing.T) {
 	net := newNetwork()
-	var ms []*member
+	var nodes []*member
 	for i := range 3 {
 		name := fmt.Sprintf("n%d", i+1)
-		var others []string
+		var joinAddrs []string
 		if i > 0 {
-			others = []string{"n1"}
+			joinAddrs = []string{"n1"}
 		}
-		cfg := clusterConfig(name, nil, net.join(t, name))
-		cfg.FS = crashing{newCrashDisk(vfs.NewCrashableMem())}
-		ms = append(ms, net.start(t, cfg, others...))
+		cfg := clusterConfig(name, nil, net.listen(t, name))
+		cfg.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())}
+		nodes = append(nodes, net.start(t, cfg, joinAddrs...))
 	}
-	eventually(t, "three voters", func() bool {
-		st := ms[0].replica.raftStatus()
+	poll.Until(t, "three voters", func() bool {
+		st := nodes[0].replica.raftStatus()
 		return len(st.Config.Voters[0]) == 3 && len(st.Config.Voters[1]) == 0
 	})
 	rounds := 12
@@ -411,20 +407,20 @@ func TestClusterUnderFaults(t *testing.T) {
 	}
 	var sent, acked, unknown int64
 	for round := range rounds {
-		// The victim crashes or is cut off under load through all three.
+		// Crash or partition the victim while all three nodes are under load.
 		var victim int
-		eventually(t, "a leader", func() bool { victim = leaderOf(ms); return victim >= 0 })
+		poll.Until(t, "a leader", func() bool { victim = leaderIndex(nodes); return victim >= 0 })
 		if round%3 == 2 {
 			victim = (victim + 1) % 3
 		}
 		var wg sync.WaitGroup
 		var mu sync.Mutex
-		halfway := make(chan struct{})
-		for i, m := range ms {
+		faultInjected := make(chan struct{})
+		for i, m := range nodes {
 			wg.Go(func() {
 				for n := range 200 {
 					if n == 60 && i != victim {
-						<-halfway
+						<-faultInjected
 					}
 					r := make([]quipu.Result, 1)
 					ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -441,7 +437,7 @@ func TestClusterUnderFaults(t *testing.T) {
 					mu.Unlock()
 					if r[0].Code != quipu.CodeOK {
 						if i != victim {
-							t.Errorf("round %d: node %d, which lives, answered %v", round, i+1, r[0].Code)
+							t.Errorf("round %d: add on healthy node %d: got %v, want OK", round, i+1, r[0].Code)
 						}
 						return
 					}
@@ -449,111 +445,107 @@ func TestClusterUnderFaults(t *testing.T) {
 			})
 		}
 		if round%2 == 0 {
-			ms[victim].crash(t)
-			close(halfway)
+			nodes[victim].crash(t)
+			close(faultInjected)
 			wg.Wait()
-			ms[victim].restart(t)
+			nodes[victim].restart(t)
 		} else {
-			net.mu.Lock()
-			ms[victim].port.cut = true
-			net.mu.Unlock()
-			close(halfway)
-			eventually(t, "another leader", func() bool { l := leaderOf(slicesWithout(ms, victim)); return l >= 0 })
-			net.mu.Lock()
-			ms[victim].port.cut = false
-			net.mu.Unlock()
+			nodes[victim].endpoint.setPartitioned(true)
+			close(faultInjected)
+			poll.Until(t, "another leader", func() bool { l := leaderIndex(membersExcept(nodes, victim)); return l >= 0 })
+			nodes[victim].endpoint.setPartitioned(false)
 			wg.Wait()
 		}
-		eventually(t, "all ready", func() bool {
-			for _, m := range ms {
+		poll.Until(t, "all nodes to be ready", func() bool {
+			for _, m := range nodes {
 				if m.Ready() != nil {
 					return false
 				}
 			}
 			return true
 		})
-		for i, m := range ms {
+		for i, m := range nodes {
 			r := make([]quipu.Result, 1)
 			ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
 			if err := m.pool.Read(t.Context(), ops, r); err != nil {
 				t.Fatal(err)
 			}
 			if v := r[0].Value; v < acked || v > acked+unknown {
-				t.Fatalf("round %d: node %d shows %d; acknowledged %d, unknown %d, sent %d", round, i+1, v, acked, unknown, sent)
+				t.Fatalf("round %d, node %d: got %d, want %d to %d (%d sent)", round, i+1, v, acked, acked+unknown, sent)
 			}
 		}
 	}
 	t.Logf("sent %d, acknowledged %d, unknown %d", sent, acked, unknown)
-	for _, m := range ms {
+	for _, m := range nodes {
 		m.stop()
 	}
 }
 
-func slicesWithout(ms []*member, i int) []*member {
-	return append(append([]*member(nil), ms[:i]...), ms[i+1:]...)
+func membersExcept(nodes []*member, i int) []*member {
+	return append(append([]*member(nil), nodes[:i]...), nodes[i+1:]...)
 }
 
-// crashing is a crashable disk as wal.FS.
-type crashing struct{ *crashDisk }
+// crashFS adapts a crashDisk to wal.FS.
+type crashFS struct{ *crashDisk }
 
-func (c crashing) OpenDurable(name string) (wal.File, error) {
+func (c crashFS) OpenDurable(name string) (wal.File, error) {
 	return wal.VFS(c.crashDisk).OpenDurable(name)
 }
-func (c crashing) Crash() vfs.FS { return c.crash(vfs.CrashCloneCfg{}) }
+func (c crashFS) Crash() vfs.FS { return c.crash(vfs.CrashCloneCfg{}) }
 
-// TestGreet: who connects must be the member it says, from the folder that the
-// log knows; a node whose log is behind believes a later start.
-func TestGreet(t *testing.T) {
+// TestHandshake checks that peers with a wrong identity or a stale data directory are rejected, and
+// that peers that are ahead of the local ledger are accepted.
+func TestHandshake(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
+	nodes := startCluster(t, net, 3)
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	eventually(t, "it tells what it has applied", func() bool {
-		ms[0].receiver.peers.mu.Lock()
-		defer ms[0].receiver.peers.mu.Unlock()
-		return ms[0].receiver.peers.last[2].Applied > 1
+	poll.Until(t, "n2 to report its applied index", func() bool {
+		nodes[0].receiver.peers.mu.Lock()
+		defer nodes[0].receiver.peers.mu.Unlock()
+		return nodes[0].receiver.peers.reports[2].Applied > 1
 	})
-	good := func() hello {
+	validHello := func() hello {
 		var h hello
-		if err := json.Unmarshal(ms[1].Hello(1), &h); err != nil {
+		if err := json.Unmarshal(nodes[1].Hello(1), &h); err != nil {
 			t.Fatal(err)
 		}
 		return h
 	}
 	for name, c := range map[string]struct {
 		edit func(*hello)
-		want string // how the refusal begins
+		want string // rejection code, or "" if accepted
 	}{
-		"as it is":                  {func(*hello) {}, ""},
-		"later than this log tells": {func(h *hello) { h.Known, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1<<40 }, ""},
-		"unknown member":            {func(h *hello) { h.ID = 99 }, ""},
-		"copy":                      {func(h *hello) { h.Known, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1 }, refusedCopy},
-		"older log":                 {func(h *hello) { h.LogEnd = 2 }, refusedCopy},
-		"tells of no log":           {func(h *hello) { h.LogEnd = 0 }, ""},
-		"other cluster":             {func(h *hello) { h.Cluster = datadir.NewID() }, refusedCluster},
-		"other name":                {func(h *hello) { h.Name = "x" }, refusedName},
+		"unmodified":        {func(*hello) {}, ""},
+		"newer incarnation": {func(h *hello) { h.Incarnations, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1<<40 }, ""},
+		"unknown member":    {func(h *hello) { h.ID = 99 }, ""},
+		"stale incarnation": {func(h *hello) { h.Incarnations, h.ConfirmedAt = []datadir.ID{datadir.NewID()}, 1 }, rejectStaleDataDir},
+		"rolled-back log":   {func(h *hello) { h.LogEnd = 2 }, rejectStaleDataDir},
+		"unknown log end":   {func(h *hello) { h.LogEnd = 0 }, ""},
+		"wrong cluster":     {func(h *hello) { h.Cluster = datadir.NewID() }, rejectWrongCluster},
+		"wrong name":        {func(h *hello) { h.Name = "x" }, rejectWrongName},
 	} {
-		h := good()
+		h := validHello()
 		c.edit(&h)
 		data, _ := json.Marshal(h)
-		id, err := ms[0].Greet(data)
+		id, err := nodes[0].Greet(data)
 		if c.want == "" && (err != nil || id != h.ID) || c.want != "" && (err == nil || !strings.HasPrefix(err.Error(), c.want+":")) {
-			t.Errorf("%s: %d, %v", name, id, err)
+			t.Errorf("%s: got ID %d, error %v; want rejection code %q", name, id, err, c.want)
 		}
 	}
-	if _, err := ms[0].Greet([]byte("{")); err == nil {
-		t.Error("a malformed hello was taken")
+	if _, err := nodes[0].Greet([]byte("{")); err == nil {
+		t.Error("a malformed hello was accepted")
 	}
 }
 
-// TestSlowDisk: a member with a slow disk writes at once what has come meanwhile, and so is
-// not further and further behind.
+// TestSlowDisk checks that a member with a slow disk groups pending entries into few writes, so that
+// it does not fall ever further behind.
 func TestSlowDisk(t *testing.T) {
-	var disk sync.Mutex // no durable write ends while it is held
-	ms := founded(t, newNetwork(), 3, func(c *Config) {
+	var disk sync.Mutex // blocks n3's durable writes while held
+	nodes := startCluster(t, newNetwork(), 3, func(c *Config) {
 		if c.NodeName == "n3" {
 			c.FS = hookedFS{c.FS, func() error {
 				disk.Lock()
@@ -564,23 +556,23 @@ func TestSlowDisk(t *testing.T) {
 		}
 	})
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	behind := ms[2]
-	eventually(t, "another member leads", func() bool { return leaderOf(ms) == 0 || ms[0].Lead(t.Context(), "n1") == nil })
+	slowNode := nodes[2]
+	poll.Until(t, "n1 to be the leader", func() bool { return leaderIndex(nodes) == 0 || nodes[0].Lead(t.Context(), "n1") == nil })
 	const adds = 50
 	disk.Lock()
-	before := behind.pipeline.writer.writes.Load()
+	before := slowNode.pipeline.writer.writes.Load()
 	for range adds {
-		do(t, ms[0].pool, add("c", 1, quipu.RequestID{}))
+		do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
 	}
 	disk.Unlock()
-	if r := do(t, behind.pool, add("c", 1, quipu.RequestID{})); r[0].Value != adds+1 {
-		t.Errorf("add: %+v", r[0])
+	if r := do(t, slowNode.pool, add("c", 1, quipu.RequestID{})); r[0].Value != adds+1 {
+		t.Errorf("add: got %+v, want value %d", r[0], adds+1)
 	}
-	if n := behind.pipeline.writer.writes.Load() - before; n > adds/2 {
-		t.Errorf("it took %d writes for %d entries that had come", n, adds)
+	if n := slowNode.pipeline.writer.writes.Load() - before; n > adds/2 {
+		t.Errorf("got %d writes for %d entries, want at most %d", n, adds, adds/2)
 	}
 }

@@ -9,74 +9,70 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// Commands change or ask for the membership. A node that does not lead passes
-// them on to the leader. Each may be repeated: the answer is pending until what
-// it wants holds, so that nobody waits on the leader's side.
-
-// command is a call of one node to another.
+// command is a request from another node to query or change the membership. Followers forward
+// changes to the leader. Commands are idempotent and the leader never blocks on them: it responds
+// with statePending until the change has taken effect, and the sender polls.
 type command struct {
-	Do string `json:"do"`
-	// Name is the node that is meant; the others are those of a node that joins.
-	Name string     `json:"name,omitempty"`
-	Key  datadir.ID `json:"key"`
-	Peer string     `json:"peer,omitempty"`
-	// Version is the newest of the ledger that the node knows.
-	Version uint64 `json:"version,omitempty"`
-	// Waited is for how long the node that joins has been asking.
-	Waited time.Duration `json:"waited,omitempty"`
-	// Passed: it came through another member.
-	Passed bool `json:"passed,omitempty"`
+	Action string `json:"do"`
+	Name   string `json:"name,omitempty"` // the node to act on
+
+	// These fields describe a joining node.
+	JoinKey datadir.ID    `json:"key"`               // identifies retries of the same join
+	Peer    string        `json:"peer,omitempty"`    // its peer address
+	Version uint64        `json:"version,omitempty"` // newest ledger version that it supports
+	Waited  time.Duration `json:"waited,omitempty"`  // how long it has been trying to join
+
+	Forwarded bool `json:"passed,omitempty"` // prevents forwarding a second time
 }
 
-// What a command does.
+// Values of command.Action.
 const (
-	doWho    = "who"    // tell which cluster the node belongs to
-	doJoin   = "join"   // let the node Name join
-	doRemove = "remove" // remove the node Name for good
-	doLead   = "lead"   // make the node Name the leader
+	actionIdentify = "who"    // return the receiver's cluster and raft ID
+	actionJoin     = "join"   // add the named node
+	actionRemove   = "remove" // remove the named node permanently
+	actionTransfer = "lead"   // transfer leadership to the named node
 )
 
-// reply answers a command.
-type reply struct {
+// response is the result of a command.
+type response struct {
 	State string `json:"state"`
-	// Text says why it was refused, or what it waits for.
-	Text    string     `json:"text,omitempty"`
+	// Reason explains a pending or rejected command.
+	Reason  string     `json:"text,omitempty"`
 	Cluster datadir.ID `json:"cluster"`
-	ID      uint64     `json:"id,omitempty"` // of the member that answers, or that joined
-	// Led: the cluster has a leader, as far as the member that answers knows.
-	Led bool `json:"led,omitempty"`
-	// Name and Founding are those of a node without a cluster: Founding says that
-	// it is about to found one.
-	Name     string `json:"name,omitempty"`
-	Founding bool   `json:"founding,omitempty"`
+	ID      uint64     `json:"id,omitempty"` // raft ID of the responder, or of the node that joined
+	// HasLeader is true if the responder knows a leader.
+	HasLeader bool `json:"led,omitempty"`
+	// Name and Bootstrap are set only by a StartupHandler, from its fields of the same names.
+	Name      string `json:"name,omitempty"`
+	Bootstrap bool   `json:"founding,omitempty"`
 }
 
-// States of a reply.
+// Values of response.State.
 const (
-	stateDone    = "done"
-	statePending = "pending"
-	stateRefused = "refused"
+	stateDone     = "done"
+	statePending  = "pending"
+	stateRejected = "refused"
 )
 
-func pending(text string) reply { return reply{State: statePending, Text: text} }
+func pendingResponse(reason string) response { return response{State: statePending, Reason: reason} }
 
-func refused(format string, args ...any) reply {
-	return reply{State: stateRefused, Text: fmt.Sprintf(format, args...)}
+func rejectedResponse(format string, args ...any) response {
+	return response{State: stateRejected, Reason: fmt.Sprintf(format, args...)}
 }
 
-// call asks the node at an address.
-func call(ctx context.Context, t Transport, addr string, c command) (reply, error) {
+// sendCommand sends a command to the node at addr and waits for its response.
+func sendCommand(ctx context.Context, t Transport, addr string, c command) (response, error) {
 	request, err := json.Marshal(c)
 	if err != nil {
-		return reply{}, err
+		return response{}, err
 	}
 	data, err := t.Call(ctx, addr, request)
 	if err != nil {
-		return reply{}, err
+		return response{}, err
 	}
-	var r reply
+	var r response
 	if err := json.Unmarshal(data, &r); err != nil {
-		return reply{}, fmt.Errorf("malformed answer: %w", err)
+		return response{}, fmt.Errorf("malformed response: %w", err)
 	}
 	return r, nil
 }

@@ -12,53 +12,54 @@ import (
 // completer is the last pipeline stage. It calls the callbacks of finished batches and recycles
 // their proposals.
 type completer struct {
-	queue      lane[*job]
+	queue      combiningQueue[*proposal]
 	inCallback atomic.Bool // a goroutine is running callbacks
 	free       sync.Pool   // of *proposal
 }
 
 func newCompleter() *completer {
-	return &completer{free: sync.Pool{New: func() any { return new(job) }}}
+	return &completer{free: sync.Pool{New: func() any { return new(proposal) }}}
 }
 
 // newProposal returns a proposal for b, reusing a completed one if possible.
-func (c *completer) newProposal(b *store.Batch, done func(*store.Batch)) *job {
-	j := c.free.Get().(*job)
-	j.batch, j.done, j.code, j.lent = b, done, quipu.CodeOK, false
-	return j
+func (c *completer) newProposal(b *store.Batch, done func(*store.Batch)) *proposal {
+	prop := c.free.Get().(*proposal)
+	prop.batch, prop.done, prop.code, prop.shared = b, done, quipu.CodeOK, false
+	return prop
 }
 
 // enqueue schedules the callback of a batch that finished with the given code.
-func (c *completer) enqueue(j *job, code quipu.Code) {
-	j.code = code
-	c.queue.put(j)
+func (c *completer) enqueue(prop *proposal, code quipu.Code) {
+	prop.code = code
+	c.queue.put(prop)
 }
 
-// process calls the callbacks of batches that have ended, in order.
+// process runs the queued callbacks in order and reports whether there were any.
 func (c *completer) process() bool {
-	jobs := c.queue.claim()
-	if jobs == nil {
+	proposals := c.queue.claim()
+	if proposals == nil {
 		return false
 	}
 	c.inCallback.Store(true)
-	for _, j := range jobs {
-		c.runCallback(j)
+	for _, prop := range proposals {
+		c.runCallback(prop)
 	}
 	c.inCallback.Store(false)
-	c.queue.finish()
+	c.queue.release()
 	return true
 }
 
-// runCallback gives a batch its end.
-func (c *completer) runCallback(j *job) {
-	b, done := j.batch, j.done
-	b.Code = j.code
-	j.batch, j.done, j.entry = nil, nil, ledger.Entry{}
-	if j.lent || cap(j.data) > maxKeptData {
-		j.data = nil
+// runCallback recycles the proposal and then calls its callback.
+func (c *completer) runCallback(prop *proposal) {
+	b, done := prop.batch, prop.done
+	b.Code = prop.code
+	prop.batch, prop.done, prop.entry = nil, nil, ledger.Entry{}
+	if prop.shared || cap(prop.data) > maxReusedBufferBytes {
+		prop.data = nil
 	}
-	c.free.Put(j)
+	c.free.Put(prop)
 	done(b)
 }
 
-const maxKeptData = 1 << 20
+// maxReusedBufferBytes is the capacity above which an encoding buffer is not reused.
+const maxReusedBufferBytes = 1 << 20

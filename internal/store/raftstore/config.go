@@ -13,73 +13,72 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// Config is what a Store is made of. Only Dir and NodeName are required.
+// Config configures a Store. Only Dir and NodeName are required.
 type Config struct {
-	// Dir is the data folder, NodeName the node it belongs to.
+	// Dir is the data directory, and NodeName is the name of the node that owns it.
 	Dir      string
 	NodeName string
-	// FS is the file system of log and state; nil is the machine's own.
+	// FS is the file system for the log and the ledger. The default is the operating system's.
 	FS wal.FS
 	// SegmentBytes is the size of a log segment.
 	SegmentBytes int64
-	// LogBytes is how much log may lie behind the last checkpoint before the
-	// next one starts. It bounds the time of a restart.
+	// LogBytes is the amount of new log that triggers a checkpoint. It bounds the restart time.
 	LogBytes int64
-	// CacheBytes and CheckpointBytes are ledger.Options'.
+	// CacheBytes and CheckpointBytes are passed to ledger.Options.
 	CacheBytes, CheckpointBytes int64
-	// FreeSpaceFloorBytes is the free space below which no checkpoint starts
-	// and writes are refused.
+	// MinFreeSpaceBytes is the free disk space below which checkpoints stop and writes are rejected.
 	FreeSpaceFloorBytes int64
-	// HandoverOps is the size of a batch from which on it is written by the
-	// log's own goroutine instead of the caller's.
+	// HandoffOps is the number of operations from which a batch is processed by the background driver
+	// task instead of the submitting goroutine.
 	HandoverOps int
-	// Near is the time of a batch below which one is under way at a time, while the
-	// next one gathers; 1 ms if 0, never if negative.
+	// LowLatencyThreshold is the commit latency below which only one batch is kept in flight while the
+	// next one fills. The default is 1 ms. A negative value always allows several batches.
 	Near time.Duration
-	// Window and SkewAllowance are proposed to the log as settings; what is 0 stays
-	// as the log has it.
+	// RequestIDRetention and MaxClockSkew are proposed as cluster-wide settings at startup. Zero keeps
+	// the cluster's current value.
 	Window, SkewAllowance time.Duration
-	// Deadline bounds the wait of reads whose context has none.
+	// Deadline is the timeout for reads whose context has none. After half of it without a leader, the
+	// node rejects requests.
 	Deadline time.Duration
 
-	// Place is what Enter returned; an empty folder becomes that node's.
+	// Identity is the result of Join. It is used to initialize an empty data directory.
 	Place Place
-	// Transport carries messages to other members; nil is a node that has none.
+	// Transport carries messages to other members. It is nil for a standalone node.
 	Transport Transport
-	// Others are addresses at which members may be found if all have moved.
+	// JoinAddrs are peer addresses to probe if no member is reachable at its recorded address.
 	Others []string
-	// PeerAddr, HTTPAddr and RESPAddr are where others reach this node.
+	// PeerAddr, HTTPAddr and RESPAddr are this node's advertised addresses.
 	PeerAddr, HTTPAddr, RESPAddr string
-	// TickEvery is the unit of raft's time. A leader is heard each HeartbeatTicks,
-	// and replaced when it was not for ElectionTicks to twice as many.
+	// TickInterval is the length of a raft tick. The leader sends a heartbeat every HeartbeatTicks. A
+	// follower starts an election after one to two times ElectionTicks without one.
 	TickEvery                     time.Duration
 	HeartbeatTicks, ElectionTicks int
-	// LeaderlessAfter is how long a node without a leader still counts as ready.
+	// LeaderlessGrace is how long a node without a leader still reports that it is ready.
 	LeaderlessAfter time.Duration
-	// A member that was not heard for HealthInterval counts as dead, and is taken
-	// from the voters after DeadAfter further ones.
+	// A member counts as unhealthy after HealthInterval without a message. A voter is removed after
+	// DeadAfter further intervals.
 	HealthInterval time.Duration
 	DeadAfter      int
-	// Background runs the tasks; Close closes it.
+	// Background runs the store's tasks. Store.Close closes it.
 	Background background.Runner
-	// Deterministic: log and state have no goroutines that use the disk, so that
-	// the same calls use it in the same order. It is for simulations.
+	// Deterministic disables background disk I/O in the log and the ledger, so that a simulation sees
+	// a repeatable sequence of file operations.
 	Deterministic bool
-	// Build is told to the other members, for people.
+	// Build is the version string that member listings show for this node.
 	Build string
-	// Now is the clock, time.Now if nil.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
-	// ClockOffset is by how much the time of day is wrong on this node, for tests:
-	// what is measured by Now is right, as on a machine whose clock is wrong.
+	// ClockOffset is added to the wall clock to simulate clock skew in tests. It does not affect
+	// durations.
 	ClockOffset time.Duration
-	// ObserveWrite, if not nil, is told of each durable write.
-	ObserveWrite func(bytes int, took time.Duration)
-	// ObserveApply, if not nil, is told of each entry that was applied and not
-	// formed by this node, with what became of it. It must not keep the entry.
-	ObserveApply func(e *ledger.Entry, fate store.Fate)
-	// Fatal is called once when the store can't go on: after a failed write, on
-	// damage, on a broken invariant. The process must end; a restart recovers from all but
-	// ErrDamaged.
+	// ObserveWrite, if not nil, is called after each durable log write.
+	ObserveWrite func(bytes int, duration time.Duration)
+	// ObserveApply, if not nil, is called after an entry is applied, except for this node's own
+	// batches, membership changes and replayed entries. It must not retain the entry.
+	ObserveApply func(e *ledger.Entry, status store.Fate)
+	// Fatal is called once if the store cannot continue, for example after a failed write or on
+	// corruption. The process must then exit. A restart does not repair ErrCorrupt. The default
+	// panics.
 	Fatal  func(error)
 	Logger *slog.Logger
 }
@@ -87,68 +86,70 @@ type Config struct {
 const (
 	defaultSegmentBytes = 64 << 20
 	defaultLogBytes     = 96 << 20 // replayed in one to two seconds
-	defaultFloorBytes   = 256 << 20
-	defaultHandoverOps  = 1500
+	defaultMinFreeBytes = 256 << 20
+	defaultHandoffOps   = 1500
 	defaultTick         = 50 * time.Millisecond
-	defaultNear         = time.Millisecond
+	defaultLowLatency   = time.Millisecond
 )
 
-func (c *Config) defaults() error {
+// applyDefaults fills in unset fields and reports all invalid ones.
+func (c *Config) applyDefaults() error {
 	var errs []error
 	if c.Dir == "" {
-		errs = append(errs, errors.New("no data folder"))
+		errs = append(errs, errors.New("data directory is not set"))
 	}
 	if c.FS == nil {
 		c.FS = wal.DiskFS()
 	}
 	for _, f := range []struct {
-		name      string
-		value     *int64
-		otherwise int64
+		name     string
+		value    *int64
+		fallback int64
 	}{
 		{"SegmentBytes", &c.SegmentBytes, defaultSegmentBytes},
 		{"LogBytes", &c.LogBytes, defaultLogBytes},
-		{"FreeSpaceFloorBytes", &c.FreeSpaceFloorBytes, defaultFloorBytes},
+		{"MinFreeSpaceBytes", &c.FreeSpaceFloorBytes, defaultMinFreeBytes},
 	} {
 		switch {
 		case *f.value < 0:
 			errs = append(errs, fmt.Errorf("%s is negative", f.name))
 		case *f.value == 0:
-			*f.value = f.otherwise
+			*f.value = f.fallback
 		}
 	}
 	if c.HandoverOps <= 0 {
-		c.HandoverOps = defaultHandoverOps
+		c.HandoverOps = defaultHandoffOps
 	}
 	for _, d := range []struct {
-		value     *time.Duration
-		otherwise time.Duration
+		value    *time.Duration
+		fallback time.Duration
 	}{
 		{&c.Deadline, limit.Deadline}, {&c.TickEvery, defaultTick}, {&c.HealthInterval, 10 * time.Second},
 	} {
 		if *d.value <= 0 {
-			*d.value = d.otherwise
+			*d.value = d.fallback
 		}
 	}
 	if c.Near == 0 {
-		c.Near = defaultNear
+		c.Near = defaultLowLatency
 	}
 	if c.LeaderlessAfter <= 0 {
-		c.LeaderlessAfter = min(2*time.Second, c.Deadline/2) // when writes are refused, at the latest
+		c.LeaderlessAfter = min(2*time.Second, c.Deadline/2) // no later than writes start to be rejected
 	}
 	for _, n := range []struct {
-		value     *int
-		otherwise int
+		value    *int
+		fallback int
 	}{{&c.HeartbeatTicks, 3}, {&c.ElectionTicks, 10}, {&c.DeadAfter, 4}} {
 		if *n.value <= 0 {
-			*n.value = n.otherwise
+			*n.value = n.fallback
 		}
 	}
 	if c.Background == nil {
 		c.Background = background.Goroutines()
 	}
 	if c.Window != 0 && c.Window < time.Second || c.SkewAllowance < 0 {
-		errs = append(errs, fmt.Errorf("window %v is below one second, or skew allowance %v negative", c.Window, c.SkewAllowance))
+		errs = append(errs, fmt.Errorf("request ID retention (%v) must be at least 1s, and max clock skew (%v) must not be negative",
+			c.Window, c.SkewAllowance))
 	}
 	if c.Now == nil {
 		c.Now = time.Now
@@ -162,13 +163,13 @@ func (c *Config) defaults() error {
 	return errors.Join(errs...)
 }
 
-// settings returns the present ones with what the configuration wants otherwise.
-func (c *Config) settings(now ledger.Settings) ledger.Settings {
+// overrideSettings returns settings with the configured, nonzero values applied.
+func (c *Config) overrideSettings(settings ledger.Settings) ledger.Settings {
 	if c.Window != 0 {
-		now.WindowMs = c.Window.Milliseconds()
+		settings.WindowMs = c.Window.Milliseconds()
 	}
 	if c.SkewAllowance != 0 {
-		now.SkewMs = c.SkewAllowance.Milliseconds()
+		settings.SkewMs = c.SkewAllowance.Milliseconds()
 	}
-	return now
+	return settings
 }

@@ -14,33 +14,32 @@ import (
 	"github.com/quipudb/quipu/internal/store/storetest"
 )
 
-// TestConformance holds the store to the contract of stores, on a memory disk
-// and on the machine's own.
+// TestConformance checks that the store passes the storetest suite, in memory and on a real disk.
 func TestConformance(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
 		storetest.Run(t, "raft", func(t *testing.T, cfg storetest.Config) *storetest.Subject {
-			return subject(t, cfg, testConfig(vfs.NewMem()))
+			return newSubject(t, cfg, testConfig(vfs.NewMem()))
 		})
 	})
+	if testing.Short() {
+		return // the same suite is much slower on a real disk
+	}
 	t.Run("disk", func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("the machine's own disk is slow")
-		}
 		storetest.Run(t, "raft", func(t *testing.T, cfg storetest.Config) *storetest.Subject {
 			c := testConfig(nil)
 			c.FS, c.Dir = wal.DiskFS(), t.TempDir()
-			s := subject(t, cfg, c)
+			s := newSubject(t, cfg, c)
 			s.Slow = true
 			return s
 		})
 	})
 }
 
-func subject(t *testing.T, of storetest.Config, cfg Config) *storetest.Subject {
+func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.Subject {
 	faulty := &faultyFS{FS: cfg.FS}
 	cfg.FS = faulty
-	cfg.Now, cfg.Window, cfg.SkewAllowance = of.Now, of.Window, of.SkewAllowance
-	cfg.Fatal = func(error) {} // the process that is to end is the test's own
+	cfg.Now, cfg.Window, cfg.SkewAllowance = suiteCfg.Now, suiteCfg.Window, suiteCfg.SkewAllowance
+	cfg.Fatal = func(error) {} // injected faults must not panic
 	s := open(t, cfg)
 	t.Cleanup(func() { s.Close() })
 	sub := &storetest.Subject{Store: s, Durable: true}
@@ -63,10 +62,9 @@ func subject(t *testing.T, of storetest.Config, cfg Config) *storetest.Subject {
 	return sub
 }
 
-// applyEntry takes an entry that this node's outbox did not form through the log,
-// and returns what became of it.
-func applyEntry(s *Store, e *ledger.Entry) (fate store.Fate, err error) {
-	e.Stamp = s.clock.stamp()
+// applyEntry commits an entry without going through the outbox, and returns its apply status.
+func applyEntry(s *Store, e *ledger.Entry) (status store.Fate, err error) {
+	e.Stamp = s.clock.timestamp()
 	applied := make(chan struct{})
 	s.cfg.ObserveApply = func(got *ledger.Entry, f store.Fate) {
 		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Number != e.Number {
@@ -75,16 +73,16 @@ func applyEntry(s *Store, e *ledger.Entry) (fate store.Fate, err error) {
 		if e.Batch != nil {
 			e.Batch.Results = append(e.Batch.Results[:0], got.Batch.Results...)
 		}
-		fate = f
+		status = f
 		close(applied)
 	}
 	defer func() { s.cfg.ObserveApply = nil }()
 	s.pipeline.router.proposeIdempotent(ledger.AppendEntry(nil, e))
 	for s.Err() == nil {
-		s.pipeline.drive() // or another goroutine does
+		s.pipeline.drive() // another goroutine may be the one to apply the entry
 		select {
 		case <-applied:
-			return fate, nil
+			return status, nil
 		default:
 			runtime.Gosched()
 		}
@@ -92,10 +90,10 @@ func applyEntry(s *Store, e *ledger.Entry) (fate store.Fate, err error) {
 	return 0, s.Err()
 }
 
-// faultyFS has one durable write fail, before it is done or after.
+// faultyFS fails the next durable write, either before or after performing it.
 type faultyFS struct {
 	wal.FS
-	next atomic.Int32
+	next atomic.Int32 // a storetest.Fault, or 0 for none
 }
 
 var errInjected = errors.New("injected")

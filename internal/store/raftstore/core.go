@@ -13,35 +13,33 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// message is raft's; the lanes of log and ledger get their work as such.
+// message is a raft message. Raft also uses messages to request local appends and applies.
 type message = raftpb.Message
 
-// core is the consensus of one member: go.etcd.io/raft's RawNode over our log.
-// It is passive: it has no goroutine, clock, disk or network of its own. Whoever
-// drives the store tells it inputs, and takes what it wants done: messages to
-// send, entries to write, entries to apply. mu is held for work in memory only.
-type core struct {
+// raftCore is etcd's raft.RawNode together with the state that shares its lock. It is passive and has
+// no goroutine, clock or network: the stepper supplies its inputs and carries out its requests. mu
+// guards all fields and is never held during a log write or a ledger apply.
+type raftCore struct {
 	mu      sync.Mutex
 	node    *raft.RawNode
 	storage *raftLog
-	commits *commits
+	commits *commitNotifier
 }
 
 const (
-	// maxApplyBytes bounds what one unit of work has to apply, unless a single
-	// entry is larger. At a restart it is how much log is preloaded at once: the
-	// more, the fewer passes over the state.
+	// maxApplyBytes bounds the entries in one apply request, unless a single entry is larger. It is
+	// also how much log a restart preloads at once; larger values mean fewer passes over the state.
 	maxApplyBytes = 32 << 20
-	// maxAppendBytes bounds the entries of one message to another member.
+	// maxAppendBytes bounds the entries in one message to a follower.
 	maxAppendBytes = 1 << 20
-	// maxUncommittedBytes bounds what the leader takes before a majority has it.
+	// maxUncommittedBytes bounds the leader's uncommitted entries.
 	maxUncommittedBytes = 64 << 20
-	// keptTailBytes is what a member of a cluster keeps in memory of applied
-	// entries, for others that are a little behind.
-	keptTailBytes = 16 << 20
+	// tailCacheBytes is how much recent log a cluster member keeps in memory for followers that lag
+	// slightly.
+	tailCacheBytes = 16 << 20
 )
 
-func newCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger *slog.Logger) (*core, error) {
+func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger *slog.Logger) (*raftCore, error) {
 	applied, _ := state.Applied()
 	members, err := confState(state, id)
 	if err != nil {
@@ -49,7 +47,7 @@ func newCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger 
 	}
 	storage := &raftLog{log: log, members: members, applied: applied}
 	if cfg.Transport != nil {
-		storage.keep = keptTailBytes
+		storage.maxTailBytes = tailCacheBytes
 	}
 	storage.snapshot = func() (*raftpb.Snapshot, error) {
 		index, term := state.CheckpointIndex()
@@ -80,25 +78,26 @@ func newCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger 
 	if err != nil {
 		return nil, fmt.Errorf("start raft: %w", err)
 	}
-	return &core{node: node, storage: storage, commits: newCommits(log.LastIndex())}, nil
+	return &raftCore{node: node, storage: storage, commits: newCommitNotifier(log.LastIndex())}, nil
 }
 
-// founder is the raft id of the node that founded the cluster.
-const founder = 1
+// bootstrapID is the raft ID of the node that bootstraps a cluster.
+const bootstrapID = 1
 
-// confState reads raft's part of the membership. Before any change the founder is
-// the only voter; a node that has joined and has no state yet knows of none.
+// confState returns the raft configuration stored in the ledger. Until the first membership change,
+// the bootstrap node is the only voter. A node that has joined but has no state yet gets an empty
+// configuration.
 func confState(state *ledger.Ledger, id uint64) (*raftpb.ConfState, error) {
 	data := state.ConfState()
-	if applied, _ := state.Applied(); len(data) == 0 && (applied > 0 || id == founder) {
-		return &raftpb.ConfState{Voters: []uint64{founder}}, nil
+	if applied, _ := state.Applied(); len(data) == 0 && (applied > 0 || id == bootstrapID) {
+		return &raftpb.ConfState{Voters: []uint64{bootstrapID}}, nil
 	}
 	cs := new(raftpb.ConfState)
 	if err := proto.Unmarshal(data, cs); err != nil {
-		return nil, fmt.Errorf("the state's membership is malformed: %w", err)
+		return nil, fmt.Errorf("malformed raft configuration in ledger: %w", err)
 	}
 	return cs, nil
 }
 
-// campaign makes the member stand for election.
+// campaign starts an election.
 func campaign(node *raft.RawNode) { _ = node.Campaign() }

@@ -7,9 +7,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TestProposalsAreCopied: a batch's encoded entry is overwritten once the batch has ended,
-// while the log may still send the entry to a member that is behind. raft copies what it
-// is given, and says in its source that it may cease to.
+// TestProposalsAreCopied checks that raft copies proposed data. The store reuses a batch's buffer
+// after completion, when the entry may still be sent to a lagging follower. Raft's source warns that
+// it may stop copying.
 func TestProposalsAreCopied(t *testing.T) {
 	storage := raft.NewMemoryStorage()
 	if err := storage.ApplySnapshot(&raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
@@ -17,14 +17,16 @@ func TestProposalsAreCopied(t *testing.T) {
 	}}); err != nil {
 		t.Fatal(err)
 	}
-	node, err := raft.NewRawNode(&raft.Config{ID: 1, ElectionTick: 10, HeartbeatTick: 1, Storage: storage, MaxSizePerMsg: 1 << 20, MaxInflightMsgs: 1})
+	node, err := raft.NewRawNode(&raft.Config{
+		ID: 1, ElectionTick: 10, HeartbeatTick: 1, Storage: storage, MaxSizePerMsg: 1 << 20, MaxInflightMsgs: 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := node.Campaign(); err != nil {
 		t.Fatal(err)
 	}
-	rd := node.Ready() // its vote for itself
+	rd := node.Ready() // the node's vote for itself
 	if err := storage.Append(rd.Entries); err != nil {
 		t.Fatal(err)
 	}
@@ -36,6 +38,6 @@ func TestProposalsAreCopied(t *testing.T) {
 	copy(data, "two")
 	entries := node.Ready().Entries
 	if last := entries[len(entries)-1]; string(last.Data) != "one" {
-		t.Errorf("the log holds %q: copy proposals in number, or don't use their memory again", last.Data)
+		t.Errorf(`got entry %q, want "one"; the proposer must now copy its buffers or stop reusing them`, last.Data)
 	}
 }

@@ -23,13 +23,12 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-// crashDisk is a memory disk that can be cloned as a crash would leave it, also
-// while it is being used. Some calls of MemFS take the lock that holds off
-// clones twice, and would wait for ever for a clone that began in between:
-// those run under a lock of our own.
+// crashDisk is an in-memory file system that can be cloned, while in use, in the state that a crash
+// would leave. Some MemFS methods take its clone lock twice, and deadlock if a clone starts in
+// between. cloneMu keeps clones from overlapping with those methods.
 type crashDisk struct {
 	*vfs.MemFS
-	nested sync.Mutex
+	cloneMu sync.Mutex
 }
 
 func newCrashDisk(mem *vfs.MemFS) *crashDisk {
@@ -40,31 +39,31 @@ func newCrashDisk(mem *vfs.MemFS) *crashDisk {
 }
 
 func (d *crashDisk) Link(from, to string) error {
-	d.nested.Lock()
-	defer d.nested.Unlock()
+	d.cloneMu.Lock()
+	defer d.cloneMu.Unlock()
 	return d.MemFS.Link(from, to)
 }
 
 func (d *crashDisk) Lock(name string) (io.Closer, error) {
-	d.nested.Lock()
-	defer d.nested.Unlock()
+	d.cloneMu.Lock()
+	defer d.cloneMu.Unlock()
 	return d.MemFS.Lock(name)
 }
 
 func (d *crashDisk) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	d.nested.Lock()
-	defer d.nested.Unlock()
+	d.cloneMu.Lock()
+	defer d.cloneMu.Unlock()
 	return d.MemFS.ReuseForWrite(from, to, category)
 }
 
 func (d *crashDisk) crash(cfg vfs.CrashCloneCfg) *crashDisk {
-	d.nested.Lock()
-	defer d.nested.Unlock()
+	d.cloneMu.Lock()
+	defer d.cloneMu.Unlock()
 	return &crashDisk{MemFS: d.CrashClone(cfg)}
 }
 
-// TestCrash crashes the disk under concurrent load and checks what was
-// acknowledged.
+// TestCrash checks that after a crash under concurrent load, every counter is between its acknowledged
+// total and its sent total.
 func TestCrash(t *testing.T) {
 	seeds := uint64(8)
 	if testing.Short() {
@@ -75,24 +74,24 @@ func TestCrash(t *testing.T) {
 		disk := newCrashDisk(vfs.NewCrashableMem())
 		acked := map[string]int64{}
 		sent := map[string]int64{}
-		for life := range 6 {
+		for run := range 6 {
 			cfg := testConfig(disk)
 			s := open(t, cfg)
 			p := newPool(t, s)
-			for name, least := range acked {
+			for name, minValue := range acked {
 				ops := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
 				results := make([]quipu.Result, 1)
 				if err := p.Read(context.Background(), ops, results); err != nil {
 					t.Fatal(err)
 				}
-				if v := results[0].Value; v < least || v > sent[name] {
-					t.Fatalf("seed %d, life %d: %s stands at %d, acknowledged %d, sent %d", seed, life, name, v, least, sent[name])
+				if v := results[0].Value; v < minValue || v > sent[name] {
+					t.Fatalf("seed %d, run %d: got %s = %d, want %d (acknowledged) to %d (sent)", seed, run, name, v, minValue, sent[name])
 				}
 				acked[name], sent[name] = results[0].Value, results[0].Value
 			}
 			var mu sync.Mutex
 			var wg sync.WaitGroup
-			crash := 100 + rng.IntN(400)
+			untilCrash := 100 + rng.IntN(400)
 			var crashed *crashDisk
 			for worker := range 4 {
 				wr := rand.New(rand.NewPCG(seed, uint64(100+worker)))
@@ -118,7 +117,7 @@ func TestCrash(t *testing.T) {
 									acked[ops[i].Name]++
 								}
 							}
-							if crash--; crash == 0 {
+							if untilCrash--; untilCrash == 0 {
 								crashed = disk.crash(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(3) * 50, RNG: rng})
 							}
 						}
@@ -137,12 +136,11 @@ func TestCrash(t *testing.T) {
 	}
 }
 
-// script is a workload whose every step is known: plain and keyed adds, items,
-// and checkpoints between them, in two lives of the node. The tally is told
-// what was sent and what was acknowledged.
-func script(cfg Config, tally *tally) error {
-	cfg.LogBytes = 1 << 30 // no checkpoints but the script's own
-	for life := range scriptLives {
+// runWorkload runs a fixed sequence of adds with and without request IDs, item adds and checkpoints,
+// with a restart in the middle. It records the sent and acknowledged operations in tally.
+func runWorkload(cfg Config, tally *tally) error {
+	cfg.LogBytes = 1 << 30 // disables automatic checkpoints
+	for run := range workloadRuns {
 		s, err := Open(cfg)
 		if err != nil {
 			return err
@@ -151,17 +149,17 @@ func script(cfg Config, tally *tally) error {
 		if err != nil {
 			return err
 		}
-		for step := range scriptSteps {
-			ops := []quipu.Op{keyedAdd(life, step), {
-				Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: "items", Item: fmt.Sprint(life, "/", step),
+		for step := range workloadSteps {
+			ops := []quipu.Op{keyedAdd(run, step), {
+				Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: "items", Item: fmt.Sprint(run, "/", step),
 			}}
 			for i := range 12 {
 				ops = append(ops, add(fmt.Sprint("c", (step*7+i*5)%40), 1, quipu.RequestID{}))
 			}
-			tally.note(tally.sent, ops, nil)
+			tally.record(tally.sent, ops, nil)
 			results := make([]quipu.Result, len(ops))
 			p.Do(context.Background(), ops, nil, results)
-			tally.note(tally.acked, ops, results)
+			tally.record(tally.acked, ops, results)
 			if step%8 == 5 {
 				if err := s.checkpoints.checkpoint(); err != nil && !errors.Is(err, syscall.ENOSPC) {
 					return err
@@ -177,25 +175,26 @@ func script(cfg Config, tally *tally) error {
 }
 
 const (
-	scriptLives = 2
-	scriptSteps = 20
+	workloadRuns  = 2
+	workloadSteps = 20
 )
 
-func keyedAdd(life, step int) quipu.Op {
-	return add(fmt.Sprintf("keyed-%d-%d", life, step), 3, quipu.RequestID{Key: fmt.Sprintf("once-%d-%d", life, step)})
+// keyedAdd returns the workload's add with a request ID for the given step.
+func keyedAdd(run, step int) quipu.Op {
+	return add(fmt.Sprintf("keyed-%d-%d", run, step), 3, quipu.RequestID{Key: fmt.Sprintf("once-%d-%d", run, step)})
 }
 
-// tally holds what was sent and what was acknowledged, by name.
+// tally holds the sent and acknowledged totals for each name.
 type tally struct {
 	mu          sync.Mutex
 	sent, acked map[string]int64
-	out         io.Writer // if not nil, is told every change at once
+	out         io.Writer // if not nil, receives a line for every update
 }
 
 func newTally() *tally { return &tally{sent: map[string]int64{}, acked: map[string]int64{}} }
 
-// note adds the operations that were answered well, or all if results is nil.
-func (t *tally) note(to map[string]int64, ops []quipu.Op, results []quipu.Result) {
+// record adds the successful operations to totals, or all operations if results is nil.
+func (t *tally) record(totals map[string]int64, ops []quipu.Op, results []quipu.Result) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range ops {
@@ -203,16 +202,16 @@ func (t *tally) note(to map[string]int64, ops []quipu.Op, results []quipu.Result
 			continue
 		}
 		if ops[i].Kind == quipu.KindAddItem {
-			to[ops[i].Name]++
+			totals[ops[i].Name]++
 		} else {
-			to[ops[i].Name] += ops[i].Value
+			totals[ops[i].Name] += ops[i].Value
 		}
 		if t.out != nil {
-			what := "sent"
+			label := "sent"
 			if results != nil {
-				what = "acked"
+				label = "acked"
 			}
-			fmt.Fprintln(t.out, what, ops[i].Name, to[ops[i].Name])
+			fmt.Fprintln(t.out, label, ops[i].Name, totals[ops[i].Name])
 		}
 	}
 }
@@ -223,8 +222,8 @@ func (t *tally) clone() *tally {
 	return &tally{sent: maps.Clone(t.sent), acked: maps.Clone(t.acked)}
 }
 
-// check opens what a crash left and compares it with the tally; then it sends
-// every keyed add again, which must count once.
+// check opens a crashed store and compares it with the tally. It then retries every add that has a
+// request ID, and verifies that each is applied exactly once.
 func (t *tally) check(cfg Config) error {
 	s, err := Open(cfg)
 	if err != nil {
@@ -248,24 +247,25 @@ func (t *tally) check(cfg Config) error {
 		}
 		before[name] = r[0].Value
 		if v := r[0].Value; v < t.acked[name] || v > sent {
-			return fmt.Errorf("%s stands at %d, acknowledged %d, sent %d", name, v, t.acked[name], sent)
+			return fmt.Errorf("got %s = %d, want %d (acknowledged) to %d (sent)", name, v, t.acked[name], sent)
 		}
 	}
-	for life := range scriptLives {
-		for step := range scriptSteps {
-			op := keyedAdd(life, step)
+	for run := range workloadRuns {
+		for step := range workloadSteps {
+			op := keyedAdd(run, step)
 			r := make([]quipu.Result, 1)
 			p.Do(context.Background(), []quipu.Op{op}, nil, r)
 			if r[0].Code != quipu.CodeOK || r[0].Value != 3 || r[0].Replayed != (before[op.Name] == 3) {
-				return fmt.Errorf("%s, which stood at %d, sent again: %+v", op.Name, before[op.Name], r[0])
+				return fmt.Errorf("retry of %s at value %d: got %+v, want 3, replayed only if already applied",
+					op.Name, before[op.Name], r[0])
 			}
 		}
 	}
 	return nil
 }
 
-// TestCrashAtEveryFileOperation crashes the script before each operation that
-// changes a file, with none, half or all of what was not synced kept.
+// TestCrashAtEveryFileOperation checks that the store recovers from a crash before each file
+// modification of the workload, with none, half or all of the unsynced data surviving.
 func TestCrashAtEveryFileOperation(t *testing.T) {
 	type crash struct {
 		disk  *crashDisk
@@ -286,15 +286,15 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 			crashes = append(crashes, crash{})
 			return nil
 		}
-		// Acknowledged first, then the disk: what is acknowledged in between
-		// must not be asked of it.
-		at := tally.clone()
+		// Capture the acknowledged totals before the disk and the sent totals after it, so that both
+		// remain valid bounds despite concurrent writes.
+		bounds := tally.clone()
 		after := disk.crash(vfs.CrashCloneCfg{UnsyncedDataPercent: len(crashes) % 3 * 50, RNG: rng})
-		at.sent = tally.clone().sent
-		crashes = append(crashes, crash{after, at, fmt.Sprintf("%d (kind %d, %s)", len(crashes), op.Kind, op.Path)})
+		bounds.sent = tally.clone().sent
+		crashes = append(crashes, crash{after, bounds, fmt.Sprintf("%d (kind %d, %s)", len(crashes), op.Kind, op.Path)})
 		return nil
 	}))
-	if err := script(testConfig(fs), tally); err != nil {
+	if err := runWorkload(testConfig(fs), tally); err != nil {
 		t.Fatal(err)
 	}
 	checked := 0
@@ -310,9 +310,9 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 	t.Logf("%d of %d crashes checked", checked, len(crashes))
 }
 
-// TestFailedWriteWhileOpening fails the n-th operation that changes a file while
-// a folder is opened, for each n: Open tells, or the write did not matter. What
-// waits for ever after a failure ends with a process of its own.
+// TestFailedWriteWhileOpening checks that Open either succeeds or returns the error when any one of
+// its file modifications fails. It runs in a subprocess, because fatal Pebble errors leave goroutines
+// blocked forever.
 func TestFailedWriteWhileOpening(t *testing.T) {
 	if os.Getenv("QUIPU_TEST_FAIL_OPENING") == "" {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestFailedWriteWhileOpening$", "-test.timeout=5m")
@@ -325,10 +325,10 @@ func TestFailedWriteWhileOpening(t *testing.T) {
 		return
 	}
 	before := newCrashDisk(vfs.NewCrashableMem())
-	if err := script(testConfig(before), newTally()); err != nil {
+	if err := runWorkload(testConfig(before), newTally()); err != nil {
 		t.Fatal(err)
 	}
-	for n, told := int64(1), 0; ; n++ {
+	for n, reported := int64(1), 0; ; n++ {
 		disk := before.crash(vfs.CrashCloneCfg{})
 		var count atomic.Int64
 		var opened atomic.Bool
@@ -344,26 +344,25 @@ func TestFailedWriteWhileOpening(t *testing.T) {
 		switch {
 		case err == nil:
 			s.Close()
-		case strings.Contains(err.Error(), syscall.EIO.Error()): // Pebble's end tells it as text
-			told++
+		case strings.Contains(err.Error(), syscall.EIO.Error()): // Pebble's fatal errors keep only the text
+			reported++
 		default:
 			fmt.Printf("operation %d failed: %v\n", n, err)
 			os.Exit(1)
 		}
 		if count.Load() < n {
-			fmt.Printf("%d operations, %d failures told\n", n-1, told)
+			fmt.Printf("%d operations, %d failures reported\n", n-1, reported)
 			os.Exit(0)
 		}
 	}
 }
 
-// noSpaceEnv tells the test binary, run again as a process of its own, at which
-// file operation the disk becomes full.
+// noSpaceEnv tells the test's subprocess at which file operation the disk becomes full.
 const noSpaceEnv = "QUIPU_TEST_NO_SPACE_FROM"
 
-// TestNoSpaceAtEveryFileOperation runs the script on a disk that is full from
-// the n-th operation that changes a file, for each n: the node refuses or ends;
-// with space again it starts and has all that was acknowledged.
+// TestNoSpaceAtEveryFileOperation checks that no acknowledged write is lost if the disk fills up at
+// any file modification of the workload. The node may reject writes or exit, but must start again once
+// there is space.
 func TestNoSpaceAtEveryFileOperation(t *testing.T) {
 	dir := os.Getenv("QUIPU_TEST_NO_SPACE_DIR")
 	if dir != "" {
@@ -379,28 +378,28 @@ func TestNoSpaceAtEveryFileOperation(t *testing.T) {
 		cmd := exec.Command(os.Args[0], "-test.run=^TestNoSpaceAtEveryFileOperation$")
 		cmd.Env = append(os.Environ(), "QUIPU_TEST_NO_SPACE_DIR="+dir, fmt.Sprintf("%s=%d", noSpaceEnv, n))
 		out, _ := cmd.CombinedOutput()
-		tally, whole := parseTally(string(out))
+		tally, completed := parseTally(string(out))
 		cfg := testConfig(vfs.Default)
 		cfg.Dir = dir
 		if err := tally.check(cfg); err != nil {
 			t.Fatalf("full from operation %d: %v\n%s", n, err, out)
 		}
-		if whole {
+		if completed {
 			t.Logf("%d operations", n-1)
 			return
 		}
 	}
 }
 
-// noSpaceChild runs the script and prints what is sent and acknowledged as it
-// goes: it may end at any point.
+// noSpaceChild runs the workload in the subprocess. It prints every tally update immediately, because
+// it may exit at any point.
 func noSpaceChild(dir string, from int64) {
 	tally := newTally()
 	tally.out = os.Stdout
 	var count atomic.Int64
-	end := func(err error) {
+	exit := func(err error) {
 		if count.Load() < from {
-			fmt.Println("whole", err)
+			fmt.Println("completed", err)
 		}
 		os.Exit(1)
 	}
@@ -415,18 +414,17 @@ func noSpaceChild(dir string, from int64) {
 		return nil
 	})))
 	cfg.Dir = dir
-	cfg.Fatal = end
-	end(script(cfg, tally))
+	cfg.Fatal = exit
+	exit(runWorkload(cfg, tally))
 }
 
-// parseTally reads what a child printed; whole tells that its disk never became
-// full.
-func parseTally(out string) (t *tally, whole bool) {
+// parseTally parses the output of noSpaceChild. completed is true if the disk never became full.
+func parseTally(out string) (t *tally, completed bool) {
 	t = newTally()
 	for line := range strings.Lines(out) {
 		f := strings.Fields(line)
-		if len(f) > 0 && f[0] == "whole" {
-			whole = true
+		if len(f) > 0 && f[0] == "completed" {
+			completed = true
 		}
 		if len(f) != 3 {
 			continue
@@ -442,5 +440,5 @@ func parseTally(out string) (t *tally, whole bool) {
 			t.acked[f[1]] = v
 		}
 	}
-	return t, whole
+	return t, completed
 }

@@ -8,9 +8,10 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// A member that has moved tells the others where it is when it connects to them. Where
-// all have moved at once, as when a cluster gets other ports, none finds another one, and
-// each asks at the addresses that it was started with.
+// discovery probes Config.JoinAddrs for members whose addresses have changed.
+//
+// A member that moves normally announces its new address when it connects to its peers. That fails if
+// all members move at once, for example when a cluster restarts on different ports.
 type discovery struct {
 	env
 	replica    *replica
@@ -21,21 +22,20 @@ type discovery struct {
 }
 
 func (d *discovery) start() {
-	d.task = d.cfg.Background.Start("find members that have moved", background.Never, d.step)
+	d.task = d.cfg.Background.Start("discovery", background.Never, d.step)
 }
 
 func (d *discovery) wake() { d.task.Wake() }
 
-// step is a step: it asks who is at Config.Others, and connects to members there that it
-// does not hear otherwise. The ticker wakes it once in a while as long as no leader is
-// known.
+// step probes each address, and records it if it belongs to a member that has not been seen recently.
+// The ticker triggers it periodically while no leader is known.
 func (d *discovery) step() time.Duration {
 	moved := false
 	for _, addr := range d.cfg.Others {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
-		r, err := call(ctx, d.cfg.Transport, addr, command{Do: doWho})
+		ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
+		r, err := sendCommand(ctx, d.cfg.Transport, addr, command{Action: actionIdentify})
 		cancel()
-		if err != nil || r.Cluster != d.replica.node().Cluster || r.ID == 0 || r.ID == d.id || d.peers.seenWithin(r.ID, aliveWithin) {
+		if err != nil || r.Cluster != d.replica.node().Cluster || r.ID == 0 || r.ID == d.id || d.peers.seenWithin(r.ID, aliveTimeout) {
 			continue
 		}
 		moved = d.membership.announce(r.ID, addr, "") || moved
@@ -51,24 +51,25 @@ func (d *discovery) step() time.Duration {
 // checkSplitCluster implements Store.CheckSplitCluster.
 func (d *discovery) checkSplitCluster(ctx context.Context) error {
 	if !d.membership.soleVoter.Load() {
-		return nil // who hears no others of its cluster is not ready
+		return nil // such a node cannot accept writes without its own peers
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	found := make(chan error, len(d.cfg.Others))
+	results := make(chan error, len(d.cfg.Others))
 	for _, addr := range d.cfg.Others {
 		go func() {
-			r, err := call(ctx, d.cfg.Transport, addr, command{Do: doWho})
-			if own := d.replica.node().Cluster; err == nil && r.Led && r.Cluster != own {
-				found <- fmt.Errorf("%w: this node is cluster %s by itself, and the one at %s, which it was to join, belongs to cluster %s: "+
-					"one of them has to begin with an empty folder, or this one without --join", ErrRefused, own, addr, r.Cluster)
+			r, err := sendCommand(ctx, d.cfg.Transport, addr, command{Action: actionIdentify})
+			if cluster := d.replica.node().Cluster; err == nil && r.HasLeader && r.Cluster != cluster {
+				results <- fmt.Errorf("%w: this node is the only voter of cluster %s, but the join address %s belongs to cluster %s; "+
+					"start one of the two with an empty data directory, or start this node without --join",
+					ErrRefused, cluster, addr, r.Cluster)
 				return
 			}
-			found <- nil
+			results <- nil
 		}()
 	}
 	for range d.cfg.Others {
-		if err := <-found; err != nil {
+		if err := <-results; err != nil {
 			return err
 		}
 	}

@@ -8,7 +8,7 @@ import (
 // freshnessTracker tracks the last time at which the local ledger was known to contain every
 // committed entry. It is safe for concurrent use.
 type freshnessTracker struct {
-	reads *reads // supplies the applied index and term
+	reads *readIndex // supplies the applied index and term
 
 	mu    sync.Mutex
 	state freshness
@@ -16,10 +16,10 @@ type freshnessTracker struct {
 
 // freshness is the commit index that the ledger is catching up to.
 type freshness struct {
-	at     time.Time // every entry committed by this time has been applied
-	sentAt time.Time // when commit was observed
-	commit uint64
-	term   uint64 // term of the leader that reported commit
+	currentAt  time.Time // every entry committed by this time has been applied
+	observedAt time.Time // when commit was observed
+	commit     uint64
+	term       uint64 // term of the leader that reported commit
 }
 
 // observeCommit records the commit index that the leader of a term had at the given time. It ignores
@@ -28,8 +28,8 @@ type freshness struct {
 func (t *freshnessTracker) observeCommit(commit, term uint64, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if f := &t.state; t.reads.holds(f) {
-		*f = freshness{at: f.sentAt, sentAt: at, commit: max(f.commit, commit), term: term}
+	if f := &t.state; t.reads.hasApplied(f) {
+		*f = freshness{currentAt: f.observedAt, observedAt: at, commit: max(f.commit, commit), term: term}
 	}
 }
 
@@ -46,8 +46,8 @@ func (t *freshnessTracker) currentAsOf() time.Time {
 	t.mu.Lock()
 	f := t.state
 	t.mu.Unlock()
-	if t.reads.holds(&f) {
-		return f.sentAt
+	if t.reads.hasApplied(&f) {
+		return f.observedAt
 	}
-	return f.at
+	return f.currentAt
 }

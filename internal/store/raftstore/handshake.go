@@ -23,68 +23,72 @@ type handshake struct {
 	peers      *peerTable
 
 	mu         sync.Mutex
-	rejections map[uint64]refusal // each peer's latest rejection of this node
+	rejections map[uint64]rejection // each peer's latest rejection of this node
 }
 
-// hello is what a node says of itself on each connection that it opens.
+// hello is the message with which a node identifies itself on each connection that it opens.
 type hello struct {
 	Cluster datadir.ID `json:"cluster"`
 	ID      uint64     `json:"id"`
 	Name    string     `json:"name"`
-	Peer    string     `json:"peer"` // its address
-	// Known are the incarnations that the node's folder knows.
-	Known []datadir.ID `json:"known"`
-	// ConfirmedAt is the entry that began the first of them.
+	Peer    string     `json:"peer"` // the sender's peer address
+	// Incarnations lists the last confirmed incarnation in the sender's data directory, followed by
+	// any unconfirmed ones.
+	Incarnations []datadir.ID `json:"known"`
+	// ConfirmedAt is the log index at which the confirmed incarnation began.
 	ConfirmedAt uint64 `json:"confirmedAt"`
-	// LogEnd is the index behind the last entry of its log, 0 if it does not tell.
+	// LogEnd is the sender's last log index plus one, or 0 if unknown.
 	LogEnd  uint64 `json:"logEnd"`
-	Version uint64 `json:"version"` // that its ledger knows
+	Version uint64 `json:"version"` // newest ledger version that the sender supports
 }
 
-// Reasons to refuse a hello; they begin the text, so that the refused node knows
-// what to do.
+// Rejection codes. A rejection is sent as "code: details", and the rejected node acts on the code. The
+// values are part of the peer protocol.
 const (
-	refusedCluster = "other cluster"
-	refusedRemoved = "removed"
-	refusedForGood = "removed for good"
-	refusedCopy    = "copy"
-	refusedName    = "other name"
-	refusedVersion = "too old"
-	refusedYet     = "not yet"
+	rejectWrongCluster       = "other cluster"
+	rejectRemoved            = "removed"
+	rejectRemovedPermanently = "removed for good"
+	rejectStaleDataDir       = "copy"
+	rejectWrongName          = "other name"
+	rejectOldVersion         = "too old"
+	rejectStarting           = "not yet"
 )
 
-// refusal is what a member said when it refused this node.
-type refusal struct {
+// rejection records why and when a peer rejected this node's hello.
+type rejection struct {
 	reason string
 	at     time.Time
 }
 
-// refusedFor is for how long a refusal counts: a node that is refused tries again
-// each second.
-const refusedFor = 10 * time.Second
+// rejectionTTL is how long a rejection stays relevant. A rejected node reconnects every second.
+const rejectionTTL = 10 * time.Second
 
 // hello returns this node's encoded hello.
 func (hs *handshake) hello() []byte {
 	node := hs.replica.node()
-	h := hello{Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.Newest, Known: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt}
-	h.Known = append(h.Known, node.Unconfirmed...)
+	h := hello{
+		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.Newest,
+		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt,
+	}
+	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
 	hs.replica.mu.RLock()
-	if hs.replica.log != nil { // else a snapshot could not be installed, and the process ends
+	if hs.replica.log != nil { // nil after a failed snapshot installation
 		h.LogEnd = hs.replica.log.LastIndex() + 1
 	}
 	hs.replica.mu.RUnlock()
 	data, err := json.Marshal(h)
 	if err != nil {
-		panic(err) // plain data
+		panic(err) // this type always marshals
 	}
 	return data
 }
 
-// validate implements the transport's handler: it judges the hello of a node that
-// has connected. Before any vote or acknowledgement of that node counts, it must
-// be the member it says, and its folder must know the start of that node which
-// this node's log tells last, or a later one: else it is a copy, or was rolled
-// back. So it was if its log ends before what it once told to have applied.
+// validate checks the hello of a connecting peer and returns its raft ID.
+//
+// Raft is safe only if members remember their votes and acknowledgments. So besides checking the
+// peer's identity, validate rejects a data directory that was copied or rolled back. There are two
+// signs of that: the directory predates the member's latest incarnation in the local ledger, or its
+// log ends before an index that the member has reported as applied.
 func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	var h hello
 	if err := json.Unmarshal(data, &h); err != nil {
@@ -93,83 +97,87 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	hs.replica.mu.RLock()
 	defer hs.replica.mu.RUnlock()
 	if h.Cluster == (datadir.ID{}) {
-		return 0, errors.New(refusedYet + ": the other node has not opened its data folder")
+		return 0, errors.New(rejectStarting + ": the connecting node has not opened its data directory")
 	}
-	if mine := hs.replica.node().Cluster; h.Cluster != mine {
-		return 0, fmt.Errorf("%s: this node belongs to cluster %s, not %s: check the addresses given with --join", refusedCluster, mine, h.Cluster)
+	if cluster := hs.replica.node().Cluster; h.Cluster != cluster {
+		return 0, fmt.Errorf("%s: this node belongs to cluster %s, not %s; check the addresses given with --join",
+			rejectWrongCluster, cluster, h.Cluster)
 	}
-	if r, gone := hs.replica.ledger.Removed(h.ID); gone {
-		reason := refusedRemoved
+	if r, removed := hs.replica.ledger.Removed(h.ID); removed {
+		reason := rejectRemoved
 		if r.ForGood {
-			reason = refusedForGood
+			reason = rejectRemovedPermanently
 		}
-		return 0, fmt.Errorf("%s: member %d (node %q) does not belong to the cluster any more", reason, h.ID, h.Name)
+		return 0, fmt.Errorf("%s: member %d (node %q) no longer belongs to the cluster", reason, h.ID, h.Name)
 	}
-	if used := hs.replica.ledger.Version(); h.Version < used {
-		return 0, fmt.Errorf("%s: the cluster uses version %d of its ledger, node %q knows up to %d: start it with a newer program", refusedVersion, used, h.Name, h.Version)
+	if version := hs.replica.ledger.Version(); h.Version < version {
+		return 0, fmt.Errorf("%s: the cluster uses ledger version %d, but node %q supports at most %d; upgrade it to a newer release",
+			rejectOldVersion, version, h.Name, h.Version)
 	}
-	known := ""
+	ledgerAddr := ""
 	for _, m := range hs.replica.ledger.Members() {
 		switch {
 		case m.ID != h.ID:
 			continue
 		case m.Name != h.Name:
-			return 0, fmt.Errorf("%s: member %d is node %q, not %q", refusedName, h.ID, m.Name, h.Name)
-		case m.BegunAt > h.ConfirmedAt && !slices.Contains(h.Known, datadir.ID(m.Incarnation)):
-			return 0, fmt.Errorf("%s: the folder of node %q does not know that node's last start: it is a copy, or an old state was restored", refusedCopy, h.Name)
+			return 0, fmt.Errorf("%s: member %d is node %q, not %q", rejectWrongName, h.ID, m.Name, h.Name)
+		case m.BegunAt > h.ConfirmedAt && !slices.Contains(h.Incarnations, datadir.ID(m.Incarnation)):
+			return 0, fmt.Errorf("%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
+				rejectStaleDataDir, h.Name)
 		}
-		known = m.Peer
+		ledgerAddr = m.Peer
 	}
 	report, _ := hs.peers.report(h.ID)
 	if applied := report.Applied; h.LogEnd != 0 && h.LogEnd <= applied {
-		return 0, fmt.Errorf("%s: node %q has acknowledged entry %d, and its log ends at entry %d: an old state was restored", refusedCopy, h.Name, applied, h.LogEnd-1)
+		return 0, fmt.Errorf("%s: node %q has acknowledged entry %d, but its log ends at entry %d; it was rolled back",
+			rejectStaleDataDir, h.Name, applied, h.LogEnd-1)
 	}
-	// A member may have joined, or moved, later than this node's log tells, which
-	// may be empty.
-	if hs.membership.announce(h.ID, h.Peer, known) {
+	// Accept unknown members and addresses, because the local ledger may be behind or empty.
+	if hs.membership.announce(h.ID, h.Peer, ledgerAddr) {
 		hs.membership.refresh()
 	}
 	return h.ID, nil
 }
 
-// handleRejection implements the transport's handler.
+// handleRejection records a peer's rejection, and fails the store if this node must not continue.
 func (hs *handshake) handleRejection(to uint64, reason string) {
 	now := hs.cfg.Now()
 	voters := hs.membership.voterIDs()
 	hs.mu.Lock()
-	known := hs.rejections[to].reason == reason
-	hs.rejections[to] = refusal{reason, now}
-	outside := hs.outside(voters, now)
+	repeated := hs.rejections[to].reason == reason
+	hs.rejections[to] = rejection{reason, now}
+	noQuorum := hs.quorumImpossible(voters, now)
 	hs.mu.Unlock()
 	code, _, _ := strings.Cut(reason, ":")
-	if !known && code != refusedYet {
-		hs.logger.Warn("a member refused this node", "member", to, "reason", reason)
+	if !repeated && code != rejectStarting {
+		hs.logger.Warn("rejected by peer", "member", to, "reason", reason)
 	}
 	switch code {
-	case refusedForGood:
-		hs.lifecycle.fail(fmt.Errorf("%w for good: %s; with an empty data folder it can join as a new node", ErrRemoved, reason))
-	case refusedRemoved:
+	case rejectRemovedPermanently:
+		hs.lifecycle.fail(fmt.Errorf("%w permanently: %s; use an empty data directory to join as a new node", ErrRemoved, reason))
+	case rejectRemoved:
 		hs.lifecycle.fail(&RejoinError{reason})
-	case refusedCopy:
-		hs.lifecycle.fail(fmt.Errorf("%w: %s; rebuild it: quipu node rebuild", ErrCopy, reason))
-	case refusedCluster:
-		// One of them may be the one that is wrong.
-		if outside {
-			hs.lifecycle.fail(fmt.Errorf("%w by the other members: %s; to join that cluster, begin with an empty data folder", ErrRefused, reason))
+	case rejectStaleDataDir:
+		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrCopy, reason))
+	case rejectWrongCluster:
+		// A single rejection may mean that the peer is the misconfigured node.
+		if noQuorum {
+			hs.lifecycle.fail(fmt.Errorf("%w by the other members: %s; use an empty data directory to join that cluster",
+				ErrRefused, reason))
 		}
 	}
 }
 
-// outside reports whether so many voters say that they belong to another cluster
-// that this node can never be part of a majority of its own.
-func (hs *handshake) outside(voters []uint64, now time.Time) bool {
-	gone := 0
+// quorumImpossible reports whether so many voters claim to belong to another cluster that the rest
+// cannot form a majority. hs.mu must be held.
+func (hs *handshake) quorumImpossible(voters []uint64, now time.Time) bool {
+	foreignVoters := 0
 	for _, id := range voters {
-		if r := hs.rejections[id]; strings.HasPrefix(r.reason, refusedCluster) && now.Sub(r.at) < refusedFor {
-			gone++
+		if r := hs.rejections[id]; strings.HasPrefix(r.reason, rejectWrongCluster) && now.Sub(r.at) < rejectionTTL {
+			foreignVoters++
 		}
 	}
-	return len(voters)-gone < len(voters)/2+1
+	return len(voters)-foreignVoters < len(voters)/2+1
 }
 
 // recentRejection returns a peer that has recently rejected this node, and its reason.
@@ -177,21 +185,21 @@ func (hs *handshake) recentRejection() (id uint64, reason string, ok bool) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	for id, r := range hs.rejections {
-		if hs.cfg.Now().Sub(r.at) < refusedFor {
+		if hs.cfg.Now().Sub(r.at) < rejectionTTL {
 			return id, r.reason, true
 		}
 	}
 	return 0, "", false
 }
 
-// RejoinError says that the cluster took this node for dead and removed it: it
-// may leave its folder (datadir.Dir.Leave) and join again.
+// RejoinError indicates that the cluster removed this node because it appeared dead. The node may call
+// Leave and then join again.
 type RejoinError struct{ reason string }
 
-// Error tells what the cluster said.
+// Error implements error.
 func (e *RejoinError) Error() string {
-	return "the cluster took this node for dead, it has to join again: " + e.reason
+	return "this node was removed as unresponsive and must rejoin the cluster: " + e.reason
 }
 
-// Is reports that the error is an ErrRemoved.
+// Is makes a RejoinError match ErrRemoved.
 func (e *RejoinError) Is(target error) bool { return errors.Is(target, ErrRemoved) }

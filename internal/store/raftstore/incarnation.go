@@ -13,16 +13,22 @@ import (
 )
 
 var (
-	// ErrCopy: the folder is a copy, or an old state, of one that has gone on
-	// elsewhere. It must not take part any more.
-	ErrCopy = errors.New("this data folder is a copy or an old state of the node's folder")
-	// ErrRemoved: the node does not belong to the cluster any more.
+	// ErrStaleDataDir indicates that the cluster has seen a newer state of this node than its data
+	// directory holds. The node must not take part in the cluster until it is rebuilt.
+	ErrCopy = errors.New("data directory is a copy or was rolled back")
+	// ErrRemoved indicates that the node is no longer a member of its cluster.
 	ErrRemoved = errors.New("this node was removed from the cluster")
 )
 
-// life is the incarnation of the node that this store began. The id stands in
-// the folder before the log hears of it; the entry that begins it is sent until
-// this node has applied it.
+// incarnation registers this run of the node with the cluster, in three steps:
+//
+//  1. begin stores a new incarnation ID in the data directory.
+//  2. propose sends a begin entry with that ID until this node has applied it. The node then accepts
+//     writes.
+//  3. confirm stores the entry's index in the data directory.
+//
+// Because the directory learns the ID before the log does, a directory that lacks the log's latest ID
+// must be a stale copy.
 type incarnation struct {
 	env
 	replica    *replica
@@ -31,13 +37,13 @@ type incarnation struct {
 	membership *membership
 	router     *router
 
-	uid   datadir.ID // the incarnation's random ID
-	begun atomic.Bool
+	uid    datadir.ID  // the incarnation's random ID
+	active atomic.Bool // the begin entry has been applied
 
 	mu     sync.Mutex
-	data   []byte // of the entry, until it was applied
+	data   []byte // the encoded begin entry; nil once applied
 	sentAt time.Time
-	index  uint64 // of the entry, until the folder knows it
+	index  uint64 // index of the applied begin entry; 0 once confirmed
 }
 
 // begin records a new incarnation in the data directory and proposes its begin entry.
@@ -49,7 +55,7 @@ func (inc *incarnation) begin() error {
 	inc.uid = id
 	node := inc.replica.dir.Node()
 	e := ledger.Entry{
-		Type: ledger.EntryBegin, Incarnation: id, Node: inc.cfg.NodeName, Stamp: inc.clock.stamp(),
+		Type: ledger.EntryBegin, Incarnation: id, Node: inc.cfg.NodeName, Stamp: inc.clock.timestamp(),
 		Member: ledger.Member{ID: inc.id, Peer: inc.cfg.PeerAddr, HTTP: inc.cfg.HTTPAddr, RESP: inc.cfg.RESPAddr},
 		Known:  [][16]byte{node.Incarnation},
 	}
@@ -61,12 +67,12 @@ func (inc *incarnation) begin() error {
 	return nil
 }
 
-// propose sends the entry that begins the incarnation, unless it was applied.
+// propose sends the begin entry, unless it has been applied or was sent recently.
 func (inc *incarnation) propose() {
 	now := inc.cfg.Now()
 	inc.mu.Lock()
 	data := inc.data
-	if data == nil || now.Sub(inc.sentAt) < minResendPause {
+	if data == nil || now.Sub(inc.sentAt) < minResendDelay {
 		inc.mu.Unlock()
 		return
 	}
@@ -77,40 +83,42 @@ func (inc *incarnation) propose() {
 	inc.router.proposeIdempotent(data)
 }
 
-// applied is told that an incarnation of a node of this name was applied.
-func (inc *incarnation) applied(e *ledger.Entry, fate store.Fate) error {
-	mine := inc.uid == datadir.ID(e.Incarnation)
+// handleBeginEntry is called for each applied begin entry that has this node's name. It returns an
+// error if this incarnation has been superseded or rejected.
+func (inc *incarnation) handleBeginEntry(e *ledger.Entry, status store.Fate) error {
+	isCurrent := inc.uid == datadir.ID(e.Incarnation)
 	switch {
-	case !mine && fate == store.Applied && inc.begun.Load():
-		return fmt.Errorf("%w: another process began as node %q; stop one of them", ErrCopy, e.Node)
-	case !mine || fate == store.Duplicate && inc.begun.Load():
+	case !isCurrent && status == store.Applied && inc.active.Load():
+		return fmt.Errorf("%w: another process has started as node %q; stop one of them", ErrCopy, e.Node)
+	case !isCurrent || status == store.Duplicate && inc.active.Load():
 		return nil
-	case fate == store.Ended:
-		if _, gone := inc.replica.ledger.Removed(inc.id); gone {
+	case status == store.Ended:
+		if _, removed := inc.replica.ledger.Removed(inc.id); removed {
 			return ErrRemoved
 		}
-		return fmt.Errorf("%w: the cluster knows a later start of node %q than it; rebuild it: quipu node rebuild", ErrCopy, e.Node)
+		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrCopy, e.Node)
 	}
-	inc.found(e.Index)
+	inc.activate(e.Index)
 	return nil
 }
 
-// found notes that the incarnation began, by the entry index.
-func (inc *incarnation) found(index uint64) {
+// activate records that the begin entry was applied at index.
+func (inc *incarnation) activate(index uint64) {
 	inc.mu.Lock()
 	inc.data, inc.index = nil, index
 	inc.mu.Unlock()
-	inc.begun.Store(true)
+	inc.active.Store(true)
 }
 
-// settled reports whether the incarnation began, and the folder knows.
-func (inc *incarnation) settled() bool {
+// confirmed reports whether all three registration steps are complete.
+func (inc *incarnation) confirmed() bool {
 	inc.mu.Lock()
 	defer inc.mu.Unlock()
-	return inc.begun.Load() && inc.index == 0
+	return inc.active.Load() && inc.index == 0
 }
 
-// confirm notes in the folder that the incarnation's beginning was applied.
+// confirm stores the index of a newly applied begin entry in the data directory. It then proposes the
+// configured settings and, on a single node, a ledger version upgrade, if they are needed.
 func (inc *incarnation) confirm() error {
 	inc.mu.Lock()
 	index := inc.index
@@ -122,21 +130,23 @@ func (inc *incarnation) confirm() error {
 	inc.replica.mu.RLock()
 	defer inc.replica.mu.RUnlock()
 	err := inc.replica.updateDir(func(d *datadir.Dir) error { return d.Confirm(inc.uid, index) })
-	if noRoom(err) {
-		// The folder knows the incarnation already. It is confirmed when there is room.
+	if isNoSpace(err) {
+		// The directory already lists the incarnation as unconfirmed, so it is safe to retry later.
 		inc.mu.Lock()
 		inc.index = max(inc.index, index)
 		inc.mu.Unlock()
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("confirm the incarnation: %w", err)
+		return fmt.Errorf("confirm incarnation: %w", err)
 	}
 	if inc.membership.soleMember.Load() && inc.replica.ledger.Version() < ledger.Newest {
-		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryVersion, Stamp: inc.clock.stamp(), Version: ledger.Newest}))
+		e := ledger.Entry{Type: ledger.EntryVersion, Stamp: inc.clock.timestamp(), Version: ledger.Newest}
+		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
-	if want := inc.cfg.settings(inc.replica.ledger.Settings()); inc.replica.ledger.Settings() != want {
-		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntrySettings, Stamp: inc.clock.stamp(), Settings: want}))
+	if want := inc.cfg.overrideSettings(inc.replica.ledger.Settings()); inc.replica.ledger.Settings() != want {
+		e := ledger.Entry{Type: ledger.EntrySettings, Stamp: inc.clock.timestamp(), Settings: want}
+		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 	return nil
 }

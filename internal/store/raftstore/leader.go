@@ -26,15 +26,14 @@ func newLeaderState(cfg *Config, now time.Time) *leaderState {
 	return l
 }
 
-// partitioned reports whether there has been no leader for so long that callers should
-// hear it. Until then batches wait for the next one: a leader's death is latency.
-// They are told early enough to hear that nothing was applied, and why, before
-// their deadline makes it unknown.
+// partitioned reports whether the node has had no leader for so long that it should reject requests.
+// Until then requests wait, so that an election only adds latency. The threshold is half the deadline,
+// which lets callers get a definite "not applied" before a timeout makes the outcome unknown.
 func (l *leaderState) partitioned() bool {
 	return l.leaderlessFor() > l.cfg.Deadline/2
 }
 
-// leaderlessFor returns for how long no leader has been known, 0 if one is.
+// leaderlessFor returns how long the node has had no leader, or 0 if it has one.
 func (l *leaderState) leaderlessFor() time.Duration {
 	if since := l.lostAt.Load(); since != nil {
 		return l.cfg.Now().Sub(*since)

@@ -18,7 +18,7 @@ type lifecycle struct {
 // stopped reports whether the store has failed or is closing.
 func (l *lifecycle) stopped() bool { return l.closing.Load() || l.failure.Load() != nil }
 
-// err returns why the store has failed, nil if it has not.
+// err returns the error that made the store fail, or nil.
 func (l *lifecycle) err() error {
 	if err := l.failure.Load(); err != nil {
 		return *err
@@ -26,22 +26,21 @@ func (l *lifecycle) err() error {
 	return nil
 }
 
-// fail ends the store: who waits for an entry that may be in the log is told
-// unknown, who waits for a number is refused, and the process is to end.
+// fail stops the store and calls Config.Fatal. Batches that may be in the log complete with an unknown
+// outcome, and the others as not applied. Only the first call has an effect.
 func (l *lifecycle) fail(err error) {
-	err = judge(err, l.cfg.Dir)
+	err = wrapCorruption(err, l.cfg.Dir)
 	if !l.failure.CompareAndSwap(nil, &err) {
 		return
 	}
-	l.cfg.Logger.Error("the store can't go on", "error", err)
+	l.cfg.Logger.Error("store failed", "error", err)
 	l.onFailure()
 	l.cfg.Fatal(err)
 }
 
-// failAndBlock is the ledger's way to say that Pebble can't go on. It must not
-// return to Pebble.
+// failAndBlock handles a fatal error from Pebble. It never returns, because Pebble must not continue.
 func (l *lifecycle) failAndBlock(err error) {
-	err = fmt.Errorf("the state's store: %w", err)
+	err = fmt.Errorf("state database: %w", err)
 	l.fail(err)
 	select {
 	case l.blocked <- err:

@@ -16,11 +16,11 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestManyBytes: more than raft may hand out to be applied at once goes
-// through, in many entries.
-func TestManyBytes(t *testing.T) {
+// TestLargeLogVolume checks that the store keeps applying entries after several times maxApplyBytes.
+func TestLargeLogVolume(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
 	cfg.SegmentBytes, cfg.LogBytes, cfg.HandoverOps, cfg.CacheBytes = 1<<20, 8<<20, 1<<20, 256<<20
 	s := open(t, cfg)
@@ -31,36 +31,36 @@ func TestManyBytes(t *testing.T) {
 	}
 	for i := range int64(3 * maxApplyBytes / 200_000) {
 		if r := do(t, p, ops...); r[0].Value != i+1 {
-			t.Fatalf("round %d: %+v", i, r[0])
+			t.Fatalf("add: got %+v, want value %d", r[0], i+1)
 		}
 	}
 	p.Close()
 	s.Close()
 }
 
-// TestLoad: many callers on the machine's own disk, in batches small and large,
-// some of which the log's own goroutine writes; the sum is exact.
+// TestLoad checks that totals are exact with many concurrent callers on a real disk, with batches both
+// below and above HandoffOps.
 func TestLoad(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoverOps: 100, FreeSpaceFloorBytes: 1}
 	s := open(t, cfg)
 	p := newPool(t, s)
-	const callers, rounds, each, names = 50, 200, 16, 30_000
+	const callers, rounds, opsPerRound, names = 50, 200, 16, 30_000
 	var wg sync.WaitGroup
 	for c := range callers {
 		rng := rand.New(rand.NewPCG(1, uint64(c)))
 		wg.Go(func() {
-			ended := make(chan struct{}, 1)
-			sub := &pool.Submission{Done: func(*pool.Submission) { ended <- struct{}{} }}
+			done := make(chan struct{}, 1)
+			sub := &pool.Submission{Done: func(*pool.Submission) { done <- struct{}{} }}
 			for range rounds {
 				sub.Ops = sub.Ops[:0]
-				for range each {
+				for range opsPerRound {
 					sub.Ops = append(sub.Ops, add(fmt.Sprint("c", rng.IntN(names)), 1, quipu.RequestID{}))
 				}
 				p.Submit(sub)
-				<-ended
+				<-done
 				for i := range sub.Results {
 					if sub.Results[i].Code != quipu.CodeOK {
-						t.Errorf("an add answered %v", sub.Results[i].Code)
+						t.Errorf("add: got %v, want OK", sub.Results[i].Code)
 						return
 					}
 				}
@@ -77,16 +77,16 @@ func TestLoad(t *testing.T) {
 		}
 		total += results[0].Value
 	}
-	if total != callers*rounds*each {
-		t.Fatalf("the counters sum to %d, want %d", total, callers*rounds*each)
+	if total != callers*rounds*opsPerRound {
+		t.Fatalf("got total %d, want %d", total, callers*rounds*opsPerRound)
 	}
 	p.Close()
 	s.Close()
 }
 
-// TestManyChanges: where more changes than checkpoints keep up with, callers wait, and
-// none is refused.
-func TestManyChanges(t *testing.T) {
+// TestCheckpointBackpressure checks that writes wait, rather than fail, when checkpoints cannot keep
+// up.
+func TestCheckpointBackpressure(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
 	cfg.CheckpointBytes = 64 << 10
 	s := open(t, cfg)
@@ -97,14 +97,14 @@ func TestManyChanges(t *testing.T) {
 	var wg sync.WaitGroup
 	for c := range 4 {
 		wg.Go(func() {
-			ops := make([]quipu.Op, 1000) // of which each changes more than that
+			ops := make([]quipu.Op, 1000) // each batch changes more than CheckpointBytes
 			for i := range ops {
 				ops[i] = add(fmt.Sprint(c, "/", i), 1, quipu.RequestID{})
 			}
 			for round := range int64(20) {
 				for i, r := range do(t, p, ops...) {
 					if r.Code != quipu.CodeOK || r.Value != round+1 {
-						t.Errorf("%s answered %+v in round %d", ops[i].Name, r, round)
+						t.Errorf("add to %s: got %+v, want value %d", ops[i].Name, r, round+1)
 						return
 					}
 				}
@@ -113,24 +113,24 @@ func TestManyChanges(t *testing.T) {
 	}
 	wg.Wait()
 	if n := s.Stats().Ledger.Checkpoints; n < 10 {
-		t.Errorf("%d checkpoints were written: this test shows nothing", n)
+		t.Errorf("test setup: got %d checkpoints, want at least 10", n)
 	}
 	p.Close()
 	s.Close()
 }
 
-// TestFailedCheckpoint: one that fails is tried again, though nothing is written any more.
-// Until then there is a bound to what may change, and to the log that a restart would replay,
-// and the rest is refused.
+// TestFailedCheckpoint checks that while checkpoints fail, writes are rejected once the unsaved
+// changes or the log reach their limit. It also checks that the checkpoint is retried without further
+// writes.
 func TestFailedCheckpoint(t *testing.T) {
-	for what, c := range map[string]struct {
+	for name, c := range map[string]struct {
 		checkpointBytes, logBytes int64
 		name                      func(i int) string
 	}{
-		"many names": {64 << 10, 1 << 30, func(i int) string { return fmt.Sprint(i) }},
-		"much log":   {1 << 30, 64 << 10, func(int) string { return "x" }},
+		"ledger backlog": {64 << 10, 1 << 30, func(i int) string { return fmt.Sprint(i) }},
+		"log backlog":    {1 << 30, 64 << 10, func(int) string { return "x" }},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			var broken atomic.Bool
 			cfg := testConfig(errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 				if broken.Load() && op.Kind == errorfs.OpCreate && strings.Contains(op.Path, "checkpoint-") {
@@ -142,23 +142,22 @@ func TestFailedCheckpoint(t *testing.T) {
 			s := open(t, cfg)
 			p := newPool(t, s)
 			broken.Store(true)
-			for i, refused := 0, false; ; i++ {
-				r := do(t, p, add(c.name(i), 1, quipu.RequestID{}))[0]
-				if r.Code == quipu.CodeBusy && !refused {
-					refused = true
-					broken.Store(false)
-					continue
+			adds := 0
+			tryAdd := func() bool {
+				code := do(t, p, add(c.name(adds), 1, quipu.RequestID{}))[0].Code
+				if code != quipu.CodeOK && code != quipu.CodeBusy {
+					t.Fatalf("add %d: got %v, want OK or busy", adds, code)
 				}
-				if r.Code == quipu.CodeOK && refused {
-					break
-				}
-				if r.Code != quipu.CodeOK && r.Code != quipu.CodeBusy || i > 10_000 && !refused {
-					t.Fatalf("add %d answered %v", i, r.Code)
-				}
-				if refused {
-					time.Sleep(time.Millisecond)
+				adds++
+				return code == quipu.CodeOK
+			}
+			for tryAdd() {
+				if adds > 10_000 {
+					t.Fatalf("%d adds succeeded without a checkpoint, want a rejection", adds)
 				}
 			}
+			broken.Store(false)
+			poll.Until(t, "writes to be accepted again", tryAdd)
 			p.Close()
 			s.Close()
 		})

@@ -18,69 +18,68 @@ type localReader struct {
 	freshness  *freshnessTracker
 }
 
-// staleness returns how old at most the state is that this node shows.
-func (o *localReader) staleness() time.Duration {
-	if o.membership.soleMember.Load() || o.cfg.Transport == nil {
+// staleness returns an upper bound on how far the local ledger is behind the cluster.
+func (r *localReader) staleness() time.Duration {
+	if r.membership.soleMember.Load() || r.cfg.Transport == nil {
 		return 0
 	}
-	now := o.cfg.Now()
-	at := o.freshness.currentAsOf()
+	now := r.cfg.Now()
+	at := r.freshness.currentAsOf()
 	if at.IsZero() {
-		// No leader was heard since the start. All that was acknowledged before the
-		// last entry was stamped is here.
-		o.replica.mu.RLock()
-		at = time.UnixMilli(o.replica.ledger.LogTime())
-		o.replica.mu.RUnlock()
+		// No leader has been seen since startup. The ledger has every write that was acknowledged
+		// before the timestamp of its last entry.
+		r.replica.mu.RLock()
+		at = time.UnixMilli(r.replica.ledger.LogTime())
+		r.replica.mu.RUnlock()
 	}
-	// A leader that hears no majority steps down after so many ticks. Until then another one
-	// may lead already.
-	return max(now.Sub(at), 0) + o.cfg.TickEvery*time.Duration(o.cfg.ElectionTicks)
+	// A partitioned leader takes an election timeout to step down, and may already have been replaced
+	// during that time.
+	return max(now.Sub(at), 0) + r.cfg.TickEvery*time.Duration(r.cfg.ElectionTicks)
 }
 
-// errNothingYet is the answer of a node that has joined and has no state yet.
-var errNothingYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has joined its cluster and holds nothing yet"}
+var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}
 
-// readLocal reads from the ledger, unless it is that of a node that has joined and
-// holds nothing yet.
-func readLocal[T any](o *localReader, read func(*ledger.Ledger) (T, error)) (T, error) {
-	o.replica.mu.RLock()
-	defer o.replica.mu.RUnlock()
-	if applied, _ := o.replica.ledger.Applied(); applied == 0 {
-		var none T
-		return none, errNothingYet
+// readLocal calls read with the ledger. It returns errNoStateYet on a new member that is still waiting
+// for its first snapshot.
+func readLocal[T any](r *localReader, read func(*ledger.Ledger) (T, error)) (T, error) {
+	r.replica.mu.RLock()
+	defer r.replica.mu.RUnlock()
+	if applied, _ := r.replica.ledger.Applied(); applied == 0 {
+		var zero T
+		return zero, errNoStateYet
 	}
-	return read(o.replica.ledger)
+	return read(r.replica.ledger)
 }
 
 // TryRead implements store.Reader.
-func (o *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
-	o.replica.mu.RLock()
-	defer o.replica.mu.RUnlock()
-	applied, _ := o.replica.ledger.Applied()
-	return applied > 0 && o.replica.ledger.TryRead(o.clock.stamp(), ops, results)
+func (r *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+	r.replica.mu.RLock()
+	defer r.replica.mu.RUnlock()
+	applied, _ := r.replica.ledger.Applied()
+	return applied > 0 && r.replica.ledger.TryRead(r.clock.timestamp(), ops, results)
 }
 
 // Read implements store.Reader.
-func (o *localReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
-	_, err := readLocal(o, func(l *ledger.Ledger) (struct{}, error) {
-		return struct{}{}, l.Read(ctx, o.clock.stamp(), ops, results)
+func (r *localReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	_, err := readLocal(r, func(l *ledger.Ledger) (struct{}, error) {
+		return struct{}{}, l.Read(ctx, r.clock.timestamp(), ops, results)
 	})
 	return err
 }
 
 // List implements store.Reader.
-func (o *localReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return readLocal(o, func(l *ledger.Ledger) (store.ListPage, error) { return l.List(ctx, req) })
+func (r *localReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
+	return readLocal(r, func(l *ledger.Ledger) (store.ListPage, error) { return l.List(ctx, req) })
 }
 
 // Size implements store.Reader.
-func (o *localReader) Size(ctx context.Context, tenant string) (int64, error) {
-	return readLocal(o, func(l *ledger.Ledger) (int64, error) { return l.Size(ctx, tenant) })
+func (r *localReader) Size(ctx context.Context, tenant string) (int64, error) {
+	return readLocal(r, func(l *ledger.Ledger) (int64, error) { return l.Size(ctx, tenant) })
 }
 
 // Random implements store.Reader.
-func (o *localReader) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
-	name, err = readLocal(o, func(l *ledger.Ledger) (name string, err error) {
+func (r *localReader) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
+	name, err = readLocal(r, func(l *ledger.Ledger) (name string, err error) {
 		name, ok, err = l.Random(ctx, tenant)
 		return name, err
 	})

@@ -32,7 +32,8 @@ type membership struct {
 	announced map[uint64]string
 }
 
-// refresh takes what follows from the present membership.
+// refresh reloads the configuration from the ledger and updates the clock and the transport. The
+// caller must keep the ledger from being replaced, normally by holding replica.mu.
 func (ms *membership) refresh() {
 	ms.refreshMu.Lock()
 	defer ms.refreshMu.Unlock()
@@ -51,7 +52,7 @@ func (ms *membership) refresh() {
 	})
 	var peerAddrs []string
 	for _, m := range members {
-		// While a node that has joined again catches up, it finds its own former self.
+		// While a rejoined node catches up, the ledger lists its own address under its previous ID.
 		if m.ID != ms.id && m.Peer != "" && m.Peer != ms.cfg.PeerAddr {
 			addrs[m.ID] = cmp.Or(addrs[m.ID], m.Peer)
 			peerAddrs = append(peerAddrs, addrs[m.ID])
@@ -62,7 +63,7 @@ func (ms *membership) refresh() {
 	voters = slices.Compact(voters)
 	ms.soleVoter.Store(len(voters) == 1 && voters[0] == ms.id)
 	ms.soleMember.Store(ms.soleVoter.Load() && len(cs.Learners) == 0)
-	ms.clock.voters(ms.id, voters)
+	ms.clock.setVoters(ms.id, voters)
 	ms.mu.Lock()
 	ms.voters = voters
 	ms.mu.Unlock()
@@ -72,16 +73,16 @@ func (ms *membership) refresh() {
 	ms.unsavedAddrs.Store(&peerAddrs)
 }
 
-// persistPeers has the folder know where the other members are, and whether they are a majority
-// without this one.
+// persistPeers saves a changed configuration in the data directory: the peers' addresses, and whether
+// they need this node for a quorum. Join and Rebuild use both without opening the ledger.
 func (ms *membership) persistPeers() {
 	if addrs := ms.unsavedAddrs.Swap(nil); addrs != nil {
 		voters := ms.voterIDs()
 		needed := len(voters) < 3 && slices.Contains(voters, ms.id)
 		err := ms.replica.updateDir(func(d *datadir.Dir) error { return d.SetPeers(*addrs, needed) })
 		switch {
-		case noRoom(err):
-			ms.unsavedAddrs.CompareAndSwap(nil, addrs) // again at the next tick
+		case isNoSpace(err):
+			ms.unsavedAddrs.CompareAndSwap(nil, addrs) // retry at the next tick
 		case err != nil:
 			ms.lifecycle.fail(err)
 		}

@@ -11,337 +11,335 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestCutOff: a node that reaches no majority refuses writes and reads in time,
-// says why, and has applied nothing of them when it is back.
-func TestCutOff(t *testing.T) {
+// TestPartitionedNode checks that a partitioned node rejects writes and reads with "no majority"
+// before their deadline, and does not apply the rejected writes after it reconnects.
+func TestPartitionedNode(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3, func(c *Config) { c.Deadline = time.Second })
+	nodes := startCluster(t, net, 3, func(c *Config) { c.Deadline = time.Second })
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	lone := ms[2]
-	cut := func(cut bool) {
-		net.mu.Lock()
-		lone.port.cut = cut
-		net.mu.Unlock()
-	}
-	cut(true)
-	eventually(t, "it knows no leader", func() bool { return lone.leader.id.Load() == 0 })
-	if r := do(t, lone.pool, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNoMajority {
-		t.Errorf("a write: %v", r[0].Code)
+	victim := nodes[2]
+	victim.endpoint.setPartitioned(true)
+	poll.Until(t, "the node to lose its leader", func() bool { return victim.leader.id.Load() == 0 })
+	if r := do(t, victim.pool, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNoMajority {
+		t.Errorf("add: got %v, want %v", r[0].Code, quipu.CodeNoMajority)
 	}
 	results := make([]quipu.Result, 1)
 	read := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
-	if err := lone.pool.Read(t.Context(), read, results); !errors.Is(err, quipu.ErrNoMajority) {
-		t.Errorf("a read: %v", err)
+	if err := victim.pool.Read(t.Context(), read, results); !errors.Is(err, quipu.ErrNoMajority) {
+		t.Errorf("read: got %v, want ErrNoMajority", err)
 	}
-	cut(false)
-	eventually(t, "it serves again", func() bool { return lone.Ready() == nil })
-	if r := do(t, lone.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 1 {
-		t.Errorf("the first add that was not refused: %+v", r[0])
+	victim.endpoint.setPartitioned(false)
+	poll.Until(t, "the node to be ready", func() bool { return victim.Ready() == nil })
+	if r := do(t, victim.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 1 {
+		t.Errorf("add after reconnecting: got %+v, want value 1", r[0])
 	}
 }
 
-// TestAllMoved: members that all have other addresses than before find each other.
-func TestAllMoved(t *testing.T) {
+// TestAllAddressesChange checks that the members find each other after all of them restart on new
+// addresses.
+func TestAllAddressesChange(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
-	do(t, ms[0].pool, add("c", 1, quipu.RequestID{}))
-	for _, m := range ms {
+	nodes := startCluster(t, net, 3)
+	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
+	for _, m := range nodes {
 		m.stop()
 	}
-	for i, m := range ms {
+	for i, m := range nodes {
 		addr := "moved " + m.cfg.NodeName
-		m.port = net.join(t, addr)
-		m.cfg.Transport, m.cfg.PeerAddr, m.cfg.Others = m.port, addr, []string{"moved n1", "moved n2", "moved n3"}
+		m.endpoint = net.listen(t, addr)
+		m.cfg.Transport, m.cfg.PeerAddr, m.cfg.Others = m.endpoint, addr, []string{"moved n1", "moved n2", "moved n3"}
 		net.mu.Lock()
 		delete(net.nodes, m.cfg.NodeName)
 		net.mu.Unlock()
-		ms[i].restart(t)
+		nodes[i].restart(t)
 	}
-	eventually(t, "all are ready", func() bool { return ms[0].Ready() == nil && ms[1].Ready() == nil && ms[2].Ready() == nil })
-	if r := do(t, ms[2].pool, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
-		t.Errorf("add: %+v", r[0])
+	poll.Until(t, "all nodes to be ready", func() bool { return nodes[0].Ready() == nil && nodes[1].Ready() == nil && nodes[2].Ready() == nil })
+	if r := do(t, nodes[2].pool, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
+		t.Errorf("add: got %+v, want value 2", r[0])
 	}
-	for _, m := range ms {
+	for _, m := range nodes {
 		m.stop()
 	}
 }
 
-// TestRollback: an old state of a node's folder that knows the node's last start,
-// but not all that it has acknowledged since, is refused.
+// TestRollback checks that a node fails if its data directory is rolled back to an earlier point of
+// its latest incarnation.
 func TestRollback(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 2)
+	nodes := startCluster(t, net, 2)
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	cfg := clusterConfig("n3", nil, net.join(t, "n3"))
-	cfg.FS = crashing{newCrashDisk(vfs.NewCrashableMem())}
+	cfg := clusterConfig("n3", nil, net.listen(t, "n3"))
+	cfg.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())}
 	failed := make(chan error, 1)
 	cfg.Fatal = func(err error) { failed <- err }
 	m := net.start(t, cfg, "n1")
-	eventually(t, "three vote", func() bool { return len(ms[0].replica.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
+	poll.Until(t, "three voters", func() bool { return len(nodes[0].replica.raftStatus().Config.Voters[0]) == 3 && m.Ready() == nil })
 	do(t, m.pool, add("c", 1, quipu.RequestID{}))
-	old := m.cfg.FS.(crashing).Crash()
+	old := m.cfg.FS.(crashFS).Crash()
 	for range 5 {
 		do(t, m.pool, add("c", 1, quipu.RequestID{}))
 	}
 	m.crash(t)
-	m.cfg.FS = crashing{old.(*crashDisk)}
+	m.cfg.FS = crashFS{old.(*crashDisk)}
 	m.restart(t)
 	if err := <-failed; !errors.Is(err, ErrCopy) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("got fatal error %v, want ErrStaleDataDir", err)
 	}
 	m.stop()
 }
 
-// TestJoinUnderLaterLeader: a node joins though the leader is one of whom the
-// snapshot that it gets does not tell.
-func TestJoinUnderLaterLeader(t *testing.T) {
+// TestJoinWithLeaderNotInSnapshot checks that a node can join when its snapshot predates the current
+// leader's membership.
+func TestJoinWithLeaderNotInSnapshot(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3, func(c *Config) { c.LogBytes = 1 << 20 }) // no checkpoint but the first
-	if err := ms[0].Lead(t.Context(), "n3"); err != nil {
+	nodes := startCluster(t, net, 3, func(c *Config) { c.LogBytes = 1 << 20 }) // only the first checkpoint is written
+	if err := nodes[0].Lead(t.Context(), "n3"); err != nil {
 		t.Fatal(err)
 	}
-	ms = append(ms, net.start(t, clusterConfig("n4", vfs.NewMem(), net.join(t, "n4")), "n1"))
-	eventually(t, "n4 serves", func() bool { return ms[3].Ready() == nil })
-	for _, m := range ms {
+	nodes = append(nodes, net.start(t, clusterConfig("n4", vfs.NewMem(), net.listen(t, "n4")), "n1"))
+	poll.Until(t, "n4 to be ready", func() bool { return nodes[3].Ready() == nil })
+	for _, m := range nodes {
 		m.stop()
 	}
 }
 
-// TestEnterRefused: a node joins nothing if the addresses it was given belong to
-// two clusters.
-func TestEnterRefused(t *testing.T) {
+// TestJoinRejectsMixedClusters checks that Join fails if its addresses belong to different clusters.
+func TestJoinRejectsMixedClusters(t *testing.T) {
 	net := newNetwork()
 	for _, name := range []string{"a", "b"} {
-		defer net.start(t, clusterConfig(name, vfs.NewMem(), net.join(t, name))).stop()
+		defer net.start(t, clusterConfig(name, vfs.NewMem(), net.listen(t, name))).stop()
 	}
-	cfg := clusterConfig("n", vfs.NewMem(), net.join(t, "n"))
-	if _, err := Enter(t.Context(), cfg, []string{"a", "b"}, false); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "different clusters") {
-		t.Errorf("%v", err)
+	cfg := clusterConfig("n", vfs.NewMem(), net.listen(t, "n"))
+	_, err := Enter(t.Context(), cfg, []string{"a", "b"}, false)
+	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "different clusters") {
+		t.Errorf("Join: got %v, want ErrRejected for different clusters", err)
 	}
 }
 
-// TestConnectLate: a node that starts anew connects to no one before whoever opens
-// it can have made it the transport's handler: else the first hello would not be
-// its own, and be refused.
-func TestConnectLate(t *testing.T) {
+// TestOpenDoesNotConnect checks that a node connects to its peers only at the first tick. During Open
+// the store is not yet the transport's handler, so the peers would reject the hello.
+func TestOpenDoesNotConnect(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
-	defer ms[0].stop()
-	defer ms[1].stop()
-	m := ms[2]
+	nodes := startCluster(t, net, 3)
+	defer nodes[0].stop()
+	defer nodes[1].stop()
+	m := nodes[2]
 	m.stop()
-	m.port = net.join(t, m.cfg.PeerAddr) // its own: others still greet the former store through the old one
-	m.cfg.Transport, m.cfg.TickEvery, m.cfg.Background = m.port, time.Hour, nil
+	m.endpoint = net.listen(t, m.cfg.PeerAddr) // a new endpoint; the old one still delivers to the closed store
+	m.cfg.Transport, m.cfg.TickEvery, m.cfg.Background = m.endpoint, time.Hour, nil
 	s := open(t, m.cfg)
 	defer s.Close()
 	peers := func() int {
 		net.mu.Lock()
 		defer net.mu.Unlock()
-		return len(m.port.peers)
+		return len(m.endpoint.peers)
 	}
 	if n := peers(); n != 0 {
-		t.Errorf("it connects to %d members while it is being opened", n)
+		t.Errorf("after Open: got %d peers, want 0", n)
 	}
 	s.ticker.step()
 	if n := peers(); n != 2 {
-		t.Errorf("it connects to %d members, want 2", n)
+		t.Errorf("after the first tick: got %d peers, want 2", n)
 	}
 }
 
-// TestFailureEndsReads: who waits for a read is told when the store fails, and who
-// comes later, too.
-func TestFailureEndsReads(t *testing.T) {
+// TestFailureAbortsReads checks that both pending and later reads fail once the store has failed.
+func TestFailureAbortsReads(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3, func(c *Config) { c.Fatal = func(error) {} })
-	for _, m := range ms {
+	nodes := startCluster(t, net, 3, func(c *Config) { c.Fatal = func(error) {} })
+	for _, m := range nodes {
 		defer m.stop()
 	}
-	ms[2].cutOff(true)
-	told := make(chan error, 2)
-	wait := func() { ms[2].WhenCurrent(time.Hour, func(err error) { told <- err }) }
+	nodes[2].setPartitionedAndDrain(true)
+	results := make(chan error, 2)
+	wait := func() { nodes[2].WhenCurrent(time.Hour, func(err error) { results <- err }) }
 	wait()
-	ms[2].lifecycle.fail(errors.New("as the test wants it"))
+	nodes[2].lifecycle.fail(errors.New("injected failure"))
 	wait()
 	for range 2 {
-		if err := <-told; !errors.Is(err, quipu.ErrNotReady) {
-			t.Errorf("a read ended with %v", err)
+		if err := <-results; !errors.Is(err, quipu.ErrNotReady) {
+			t.Errorf("read: got %v, want ErrNotReady", err)
 		}
 	}
 }
 
-// TestSnapshotWithoutLeader: a node that is cut off right after it took a snapshot knows that it
-// has no leader, and refuses as not applied.
-func TestSnapshotWithoutLeader(t *testing.T) {
+// TestSnapshotResetsLeader checks that installing a snapshot clears the known leader. Otherwise a node
+// that is partitioned right afterwards would never start to reject writes.
+func TestSnapshotResetsLeader(t *testing.T) {
 	net := newNetwork()
-	ms := founded(t, net, 3)
+	nodes := startCluster(t, net, 3)
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
-	from, far := ms[0], ms[2]
-	net.mu.Lock()
-	far.port.cut = true
-	net.mu.Unlock()
-	eventually(t, "the others have a leader", func() bool { return leaderOf(ms[:2]) >= 0 })
-	eventually(t, "it has lost its leader", func() bool { return far.leader.id.Load() == 0 })
-	do(t, from.pool, add("c", 1, quipu.RequestID{}))
-	if err := from.checkpoints.checkpoint(); err != nil {
+	source, follower := nodes[0], nodes[2]
+	follower.endpoint.setPartitioned(true)
+	poll.Until(t, "the majority to have a leader", func() bool { return leaderIndex(nodes[:2]) >= 0 })
+	poll.Until(t, "the node to lose its leader", func() bool { return follower.leader.id.Load() == 0 })
+	do(t, source.pool, add("c", 1, quipu.RequestID{}))
+	if err := source.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	index, term, err := from.replica.ledger.Snapshot("snapshot")
+	index, term, err := source.replica.ledger.Snapshot("snapshot")
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, err := far.replica.dir.NewState()
+	path, err := follower.replica.dir.NewState()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if ok, err := vfs.Clone(from.cfg.FS, far.cfg.FS, "snapshot", path, vfs.CloneSync); !ok || err != nil {
-		t.Fatal(ok, err)
+	if ok, err := vfs.Clone(source.cfg.FS, follower.cfg.FS, "snapshot", path, vfs.CloneSync); !ok || err != nil {
+		t.Fatalf("copy snapshot: got %v, %v; want true, nil", ok, err)
 	}
 
-	far.leader.id.Store(from.id) // as if it still heard one
-	far.leader.lostAt.Store(nil)
-	if err := far.install(path, index, term); err != nil {
+	follower.leader.id.Store(source.id) // pretend that the leader is still known
+	follower.leader.lostAt.Store(nil)
+	if err := follower.installSnapshot(path, index, term); err != nil {
 		t.Fatal(err)
 	}
-	if far.leader.lostAt.Load() == nil {
-		t.Error("it does not know that it has no leader")
+	if follower.leader.lostAt.Load() == nil {
+		t.Error("the node still has a leader after installing a snapshot")
 	}
 }
 
-// TestReadBehindLearner: a member that does not vote may answer an operation before the only
-// voter has applied it. Reads of that one wait for it.
-func TestReadBehindLearner(t *testing.T) {
-	ms := founded(t, newNetwork(), 2)
-	voter, learner := ms[0], ms[1]
+// TestSoleVoterReadsLearnerWrites checks that reads on a sole voter wait for a write that a learner
+// has already applied and acknowledged.
+func TestSoleVoterReadsLearnerWrites(t *testing.T) {
+	nodes := startCluster(t, newNetwork(), 2)
+	voter, learner := nodes[0], nodes[1]
 	defer func() {
-		for _, m := range ms {
+		for _, m := range nodes {
 			m.stop()
 		}
 	}()
 	do(t, voter.pool, add("c", 1, quipu.RequestID{}))
 	get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: "c"}}
-	eventually(t, "the voter has nothing to apply", voter.pipeline.applier.queue.enter) // and applies nothing from now on
+	poll.Until(t, "an idle applier", voter.pipeline.applier.queue.claimIfIdle) // the claim blocks further applies
 	if r := do(t, learner.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
-		t.Errorf("add: %+v", r[0])
+		t.Errorf("add: got %+v, want value 2", r[0])
 	}
 	results := make([]quipu.Result, 1)
 	if voter.TryRead(get, results) && results[0].Value != 2 {
-		t.Errorf("after an add that was answered with 2 a read finds %d", results[0].Value)
+		t.Errorf("TryRead: got %d, want 2", results[0].Value)
 	}
 	read := make(chan int64, 1)
 	voter.WhenCurrent(time.Minute, func(err error) {
 		results := make([]quipu.Result, 1)
 		if err != nil || !voter.local.TryRead(get, results) {
-			t.Errorf("no read: %v", err)
+			t.Errorf("read after WhenCurrent failed: %v", err)
 		}
 		read <- results[0].Value
 	})
-	voter.pipeline.applier.queue.finish()
+	voter.pipeline.applier.queue.release()
 	voter.pipeline.wake()
 	if value := <-read; value != 2 {
-		t.Errorf("after an add that was answered with 2 a read that waited finds %d", value)
+		t.Errorf("read after WhenCurrent: got %d, want 2", value)
 	}
 }
 
-// TestNoClusterAfterLeaving: a node that has left its cluster to join again founds none when it
-// is started without the others: its clients would find all counters at zero.
-func TestNoClusterAfterLeaving(t *testing.T) {
+// TestNoBootstrapAfterLeave checks that a node that is waiting to rejoin does not bootstrap a new
+// cluster, in which its clients would find all counters at zero.
+func TestNoBootstrapAfterLeave(t *testing.T) {
 	fs := vfs.NewMem()
 	d, err := datadir.Open("data", datadir.Options{FS: fs, NodeName: "n"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(d.Make(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false), d.Leave(), d.Close()); err != nil {
+	err = errors.Join(d.Make(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false), d.Leave(), d.Close())
+	if err != nil {
 		t.Fatal(err)
 	}
 	if s, err := Open(testConfig(fs)); err == nil {
-		t.Errorf("it is a cluster of its own: %+v", s.replica.node())
+		t.Errorf("Open bootstrapped a new cluster: %+v", s.replica.node())
 		s.Close()
 	}
 }
 
-// TestRebuildOfTwo: of two nodes only the one without a vote can get all from the other, also when it has crashed.
-func TestRebuildOfTwo(t *testing.T) {
-	ms := founded(t, newNetwork(), 2, func(c *Config) { c.Dir, c.FS = t.TempDir(), nil })
-	for i, m := range ms {
-		eventually(t, "the folder knows the other node", func() bool { return len(m.replica.node().Peers) == 1 && m.replica.node().Needed == (i == 0) })
+// TestRebuildInTwoNodeCluster checks that after a crash the learner can be rebuilt, but the sole voter
+// cannot.
+func TestRebuildInTwoNodeCluster(t *testing.T) {
+	nodes := startCluster(t, newNetwork(), 2, func(c *Config) { c.Dir, c.FS = t.TempDir(), nil })
+	for i, m := range nodes {
+		poll.Until(t, "the peer to be recorded in the data directory", func() bool {
+			node := m.replica.node()
+			return len(node.Peers) == 1 && node.Needed == (i == 0)
+		})
 	}
-	var left [2]string // what a crash leaves
-	for i, m := range ms {
-		left[i] = t.TempDir()
-		if err := os.CopyFS(left[i], os.DirFS(m.cfg.Dir)); err != nil {
+	var dirs [2]string // copies of the live directories, as a crash would leave them
+	for i, m := range nodes {
+		dirs[i] = t.TempDir()
+		if err := os.CopyFS(dirs[i], os.DirFS(m.cfg.Dir)); err != nil {
 			t.Fatal(err)
 		}
 		defer m.stop()
 	}
-	if err := Rebuild(left[0], "n1"); !errors.Is(err, ErrRefused) {
-		t.Errorf("the only voter is emptied: %v", err)
+	if err := Rebuild(dirs[0], "n1"); !errors.Is(err, ErrRefused) {
+		t.Errorf("Rebuild of the voter: got %v, want ErrRejected", err)
 	}
-	if err := Rebuild(left[1], "n2"); err != nil {
-		t.Errorf("the other one: %v", err)
+	if err := Rebuild(dirs[1], "n2"); err != nil {
+		t.Errorf("Rebuild of the learner: %v", err)
 	}
 }
 
-// TestSnapshotAskedForTwice: a member that asks again, since the answer to its first request took
-// long, can go on with either answer.
-func TestSnapshotAskedForTwice(t *testing.T) {
+// TestRepeatedManifestRequest checks that a member that repeats its manifest request can continue with
+// either response, and gets a new session if it starts over later.
+func TestRepeatedManifestRequest(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	defer s.Close()
 	if err := s.checkpoints.checkpoint(); err != nil {
 		t.Fatal(err)
 	}
-	var heads [2]*chunk
-	for i := range heads {
+	var manifests [2]*chunkHeader
+	for i := range manifests {
 		var err error
-		if heads[i], _, err = s.server.answer(2, fetchRequest{}, time.Now()); err != nil {
+		if manifests[i], _, err = s.server.respond(2, fetchRequest{}, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for i, head := range heads {
-		c, _, err := s.server.answer(2, fetchRequest{Session: head.Session}, time.Now())
-		if err != nil || c.Gone {
-			t.Errorf("answer %d: the snapshot is gone: %v, %v", i+1, c, err)
+	for i, header := range manifests {
+		c, _, err := s.server.respond(2, fetchRequest{Session: header.Session}, time.Now())
+		if err != nil || c.SessionLost {
+			t.Errorf("manifest %d: got %v, %v; want a chunk", i+1, c, err)
 		}
 	}
-	if next, _, err := s.server.answer(2, fetchRequest{}, time.Now()); err != nil || next.Session == heads[1].Session {
-		t.Errorf("who begins anew gets what it had begun with: %v, %v", next, err)
+	if next, _, err := s.server.respond(2, fetchRequest{}, time.Now()); err != nil || next.Session == manifests[1].Session {
+		t.Errorf("restarted transfer: got %v, %v; want a new session", next, err)
 	}
 }
 
-// TestNextQuestion: who ends reads, and asks for those that came meanwhile, also has the question put. Nobody
-// else may come for long.
-func TestNextQuestion(t *testing.T) {
+// TestQueuedReadsNeedNoExtraDrive checks that a goroutine that completes reads also sends the read
+// index request for the queued reads. Another goroutine may not drive the pipeline for a long time.
+func TestQueuedReadsNeedNoExtraDrive(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	defer s.Close()
-	ended := make(chan error, 2)
-	done := func(err error) { ended <- err }
-	until := time.Now().Add(time.Minute)
+	results := make(chan error, 2)
+	done := func(err error) { results <- err }
+	deadline := time.Now().Add(time.Minute)
 	s.reads.mu.Lock()
-	s.reads.known = []*read{{until: until, done: done}}
-	s.reads.next = []*read{{until: until, done: done}}
+	s.reads.awaitingApply = []*pendingRead{{deadline: deadline, done: done}}
+	s.reads.queued = []*pendingRead{{deadline: deadline, done: done}}
 	s.reads.mu.Unlock()
 	s.pipeline.drive()
 	for range 2 {
 		select {
-		case err := <-ended:
+		case err := <-results:
 			if err != nil {
 				t.Error(err)
 			}
 		default:
-			t.Fatal("a read waits for whoever comes next")
+			t.Fatal("a read is still pending after drive returned")
 		}
 	}
 }

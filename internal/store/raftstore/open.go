@@ -10,11 +10,13 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// Open opens the data folder, or makes one that founds a cluster, recovers, and
-// begins a new incarnation of the node. On return a lone node serves; a member of
-// a cluster serves as soon as Ready says so.
+// Open opens the data directory, replays the log and begins a new incarnation. An empty directory is
+// initialized with cfg.Identity, or bootstraps a new cluster if that is zero.
+//
+// A single node accepts writes as soon as Open returns. A cluster member does so once Ready returns
+// nil.
 func Open(cfg Config) (*Store, error) {
-	if err := cfg.defaults(); err != nil {
+	if err := cfg.applyDefaults(); err != nil {
 		return nil, fmt.Errorf("raft store: %w", err)
 	}
 	s := &Store{env: env{cfg: &cfg, logger: cfg.Logger}}
@@ -25,12 +27,13 @@ func Open(cfg Config) (*Store, error) {
 		err := s.open()
 		if err != nil {
 			s.cfg.Background.Close()
-			err = judge(errors.Join(err, s.replica.close()), cfg.Dir)
+			err = wrapCorruption(errors.Join(err, s.replica.close()), cfg.Dir)
 		}
 		opened <- err
 	}
+	// A fatal Pebble error blocks its goroutine forever, so open on another one.
 	if cfg.Deterministic {
-		open() // a simulation's Fatal unwinds its caller, and so nobody is held
+		open() // the simulation's Fatal panics instead of blocking
 	} else {
 		go open()
 	}
@@ -41,7 +44,7 @@ func Open(cfg Config) (*Store, error) {
 		}
 		return s, nil
 	case err := <-s.lifecycle.blocked:
-		return nil, err // what is held is free when the process has ended
+		return nil, err // files and locks stay held until the process exits
 	}
 }
 
@@ -58,19 +61,19 @@ func (s *Store) open() (err error) {
 	}
 	applied, _ := s.replica.ledger.Applied()
 	s.pipeline.applier.replaying = true
-	if err := s.recover(); err != nil {
+	if err := s.replayLog(); err != nil {
 		return err
 	}
 	s.pipeline.applier.replaying = false
 	if err := s.replica.dir.MarkReady(); err != nil {
 		return err
 	}
-	s.clock.goOn(s.replica.ledger.LogTime())
+	s.clock.resume(s.replica.ledger.LogTime())
 	s.checkpoints.start()
 	s.sweeper.start()
 	s.fetcher.start()
 	s.server.start()
-	if err := s.begin(); err != nil {
+	if err := s.beginIncarnation(); err != nil {
 		return err
 	}
 	if s.cfg.Transport != nil {
@@ -78,8 +81,8 @@ func (s *Store) open() (err error) {
 		s.ticker.start()
 	}
 	last, _ := s.replica.ledger.Applied()
-	s.logger.Info("store open", "dir", s.cfg.Dir, "member", s.id, "replayed", last-applied, "entry", last,
-		"took", s.cfg.Now().Sub(started), "write", s.replica.log.Method())
+	s.logger.Info("store opened", "dir", s.cfg.Dir, "member", s.id, "replayed", last-applied, "index", last,
+		"duration", s.cfg.Now().Sub(started), "write_method", s.replica.log.Method())
 	return nil
 }
 
@@ -95,15 +98,15 @@ func (s *Store) openReplica() error {
 	return nil
 }
 
-// recover brings the state up to what the log knows to be committed; a lone
-// voter elects itself, which commits the rest.
-func (s *Store) recover() error {
-	s.pipeline.stepper.inbox.put(input{call: func(*raft.RawNode) {}}) // it has something to hand out already
+// replayLog applies the entries that the log records as committed. A sole voter then elects itself,
+// which commits the remaining entries.
+func (s *Store) replayLog() error {
+	s.pipeline.stepper.inbox.put(raftInput{call: func(*raft.RawNode) {}}) // a no-op, to collect raft's initial output
 	s.pipeline.drain()
 	if s.membership.soleVoter.Load() {
-		s.pipeline.stepper.inbox.put(input{call: campaign})
+		s.pipeline.stepper.inbox.put(raftInput{call: campaign})
 		s.pipeline.drain()
-		if s.pipeline.writer.full.Load() {
+		if s.pipeline.writer.stalled() {
 			return fmt.Errorf("elect: %w", wal.ErrNoSpace)
 		}
 		if s.lifecycle.err() == nil && !s.leader.isSelf.Load() {
@@ -113,9 +116,9 @@ func (s *Store) recover() error {
 	return s.lifecycle.err()
 }
 
-// begin starts the incarnation, first in the folder, then in the log. A lone
-// node's has begun on return.
-func (s *Store) begin() error {
+// beginIncarnation starts to register the incarnation. On a sole voter it also completes the
+// registration; otherwise the ticker does.
+func (s *Store) beginIncarnation() error {
 	if err := s.incarnation.begin(); err != nil {
 		return err
 	}
@@ -124,16 +127,15 @@ func (s *Store) begin() error {
 		return err
 	}
 	s.pipeline.drain()
-	if s.membership.soleVoter.Load() && !s.incarnation.begun.Load() {
+	if s.membership.soleVoter.Load() && !s.incarnation.active.Load() {
 		return errors.Join(errors.New("the node's incarnation did not begin"), s.lifecycle.err())
 	}
 	return nil
 }
 
-// install replaces the state by the one in path, and opens the store's parts
-// anew, as after a crash: what was queued for log and ledger was promised to
-// nobody.
-func (s *Store) install(path string, index, term uint64) error {
+// installSnapshot replaces the ledger with the snapshot in path and reopens the replica, as after a
+// crash. Queued appends and applies can be dropped, because they have not been acknowledged.
+func (s *Store) installSnapshot(path string, index, term uint64) error {
 	s.checkpoints.mu.Lock()
 	defer s.checkpoints.mu.Unlock()
 	s.replica.mu.Lock()
@@ -149,21 +151,22 @@ func (s *Store) install(path string, index, term uint64) error {
 	if err := s.openReplica(); err != nil {
 		return err
 	}
-	s.clock.goOn(s.replica.ledger.LogTime())
-	s.reads.applied(s.replica.ledger.Applied())
-	s.reads.missed()
-	s.pipeline.proposer.outbox.missed()
+	s.clock.resume(s.replica.ledger.LogTime())
+	s.reads.setApplied(s.replica.ledger.Applied())
+	s.reads.markLost()
+	s.pipeline.proposer.outbox.markLost()
+	// If the snapshot includes this incarnation's begin entry, the applier will never see that entry.
 	for _, i := range s.replica.ledger.Incarnations() {
 		if i.ID == s.incarnation.uid && !i.Ended {
-			s.incarnation.found(i.Index)
+			s.incarnation.activate(i.Index)
 		}
 	}
 	return nil
 }
 
-// Close ends what is under way, writes a checkpoint so that the next start has
-// nothing to replay, and closes. The caller has stopped submitting. Batches that
-// no majority takes are told unknown.
+// Close completes all pending batches and reads, writes a checkpoint so that the next start has
+// nothing to replay, and releases the data directory. Proposed batches that this node has not applied
+// complete with an unknown outcome. The caller must have stopped submitting.
 func (s *Store) Close() error {
 	if s.lifecycle.closing.Swap(true) {
 		return nil
@@ -181,17 +184,18 @@ func (s *Store) Close() error {
 	defer s.replica.mu.Unlock()
 	var err error
 	if s.lifecycle.err() == nil {
-		err = errors.Join(s.checkpoints.last(), s.replica.log.MarkDurable())
+		// This acquires checkpointer.mu after replica.mu. It cannot deadlock, because installSnapshot,
+		// which takes them in the normal order, runs only on a task and the tasks have stopped.
+		err = errors.Join(s.checkpoints.finalCheckpoint(), s.replica.log.MarkDurable())
 	}
 	return errors.Join(err, s.replica.close())
 }
 
-// errKilled is what the store answers after Kill.
+// errKilled is returned by Err after Kill.
 var errKilled = errors.New("the node was killed")
 
-// Kill lets go of files and memory and does nothing else that an orderly stop
-// does: nobody is answered, nothing is written. For simulations of a crash,
-// where the process goes on.
+// Kill simulates a crash in tests. It releases files and memory without completing batches or writing
+// a checkpoint.
 func (s *Store) Kill() error {
 	s.lifecycle.closing.Store(true)
 	s.lifecycle.failure.CompareAndSwap(nil, &errKilled)

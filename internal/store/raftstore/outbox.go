@@ -10,194 +10,192 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// job is a batch on its way through the log.
-type job struct {
-	entry ledger.Entry
-	data  []byte // the encoded entry, once it has a number
-	batch *store.Batch
-	done  func(*store.Batch)
-	code  quipu.Code
-	since time.Time // when it got its number
-	// lent: others may still read data when the batch has ended.
-	lent bool
+// proposal is a batch in the pipeline.
+type proposal struct {
+	entry      ledger.Entry
+	data       []byte // the encoded entry, once it has a sequence number
+	batch      *store.Batch
+	done       func(*store.Batch)
+	code       quipu.Code
+	proposedAt time.Time // when it entered the outbox
+	// shared is true if data may still be read after the batch completes, and so must not be reused.
+	shared bool
 }
 
-// outbox holds the batches of this node's incarnation that have a number and no
-// end yet, in order. A number keeps its content: a batch is sent again, in
-// order, to whoever leads now, until this node has applied it, however long and
-// also when no caller waits any more. What is applied twice the ledger tells by
-// the number.
+// outbox holds this incarnation's in-flight batches: those that have a sequence number and have not
+// completed. They are resent in order to the current leader until this node applies them, even if
+// their callers have timed out. The ledger detects duplicates by sequence number. It is safe for
+// concurrent use.
 type outbox struct {
-	mu     sync.Mutex
-	flying []*job
-	// applying is the one that is being applied.
-	applying *job
-	number   uint64 // the last one given
-	// lost: something was refused, dropped, or sent to a former leader.
-	lost   bool
-	sentAt time.Time
-	pause  time.Duration // after which all is sent again without a reason
+	mu        sync.Mutex
+	proposals []*proposal
+	// applying is the batch that the applier is working on, if any.
+	applying *proposal
+	lastSeq  uint64 // the last sequence number assigned
+	// lost is true if a batch was dropped or sent to a previous leader, so a resend is due at once.
+	lost        bool
+	sentAt      time.Time
+	resendDelay time.Duration // time after sentAt at which all batches are resent anyway
 
-	distance distance
+	latency latencyEstimator
 }
 
-// distance tells whether the cluster is near: whether a batch comes back so soon
-// that it is better to let the next one gather meanwhile. Each batch costs
-// every member a write and some task switches, whatever it holds. Where the way is
-// long, in time, callers would wait for a batch that is none of theirs.
+// latencyEstimator classifies the cluster's commit latency as low or high.
 //
-// One batch that is back in time shows that the way is short. That others take longer
-// shows nothing, since the machine may be busy, and large batches are work: only many
-// small ones, one after the other, make a cluster distant.
-type distance struct {
-	near atomic.Bool
-	late int // small batches since the last one in time
+// Every batch costs each member a write and several context switches, regardless of its size. With low
+// latency, it is best to keep one batch in flight and let the next one fill. With high latency, that
+// would make callers wait too long for other callers' batches.
+//
+// One fast commit proves that latency is low. One slow commit proves nothing, because the machine may
+// be busy or the batch large. Only a long run of slow, small batches switches back to high.
+type latencyEstimator struct {
+	low        atomic.Bool
+	slowStreak int // slow, small batches since the last fast batch
 }
 
 const (
-	distantAfter = 100
-	smallOps     = 100
+	highLatencyStreak = 100 // slow, small batches after which latency counts as high
+	smallBatchOps     = 100 // maximum operations in a small batch
 )
 
-// took notes the time that a batch took.
-func (d *distance) took(t time.Duration, ops int, near time.Duration) {
+// observe records the commit latency of a batch with the given number of operations.
+func (e *latencyEstimator) observe(latency time.Duration, ops int, threshold time.Duration) {
 	switch {
-	case t < near:
-		d.late = 0
-		d.near.Store(true)
-	case ops <= smallOps:
-		if d.late++; d.late >= distantAfter {
-			d.near.Store(false)
+	case latency < threshold:
+		e.slowStreak = 0
+		e.low.Store(true)
+	case ops <= smallBatchOps:
+		if e.slowStreak++; e.slowStreak >= highLatencyStreak {
+			e.low.Store(false)
 		}
 	}
 }
 
 const (
-	minResendPause = 500 * time.Millisecond
-	maxResendPause = 4 * time.Second
-	// nearResendPause is the first pause where one batch is under way at a time: no next
-	// one shows that it was lost, and all others wait for it.
-	nearResendPause = 100 * time.Millisecond
+	minResendDelay = 500 * time.Millisecond
+	maxResendDelay = 4 * time.Second
+	// lowLatencyResendDelay is the initial delay when only one batch is in flight. It is short because
+	// no later batch can reveal the loss, and all other writes are waiting.
+	lowLatencyResendDelay = 100 * time.Millisecond
 )
 
-// firstPause is after which the batches are sent again for the first time.
-func (o *outbox) firstPause() time.Duration {
-	if o.distance.near.Load() {
-		return nearResendPause
+// initialDelay returns the time until the first resend.
+func (o *outbox) initialDelay() time.Duration {
+	if o.latency.low.Load() {
+		return lowLatencyResendDelay
 	}
-	return minResendPause
+	return minResendDelay
 }
 
-// room is how many batches may get a number now: the ledger keeps the results of
-// so many, from the oldest on that is under way.
-func (o *outbox) room() int {
+// capacity returns how many more batches may get a sequence number. The ledger caches a fixed number
+// of results, and these must reach back to the oldest batch in flight.
+func (o *outbox) capacity() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.flying) == 0 {
+	if len(o.proposals) == 0 {
 		return store.KeptResults
 	}
-	return store.KeptResults - int(o.number-o.flying[0].entry.Number) - 1
+	return store.KeptResults - int(o.lastSeq-o.proposals[0].entry.Number) - 1
 }
 
-func (o *outbox) underWay() int {
+func (o *outbox) inFlight() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return len(o.flying)
+	return len(o.proposals)
 }
 
-// next gives the job its number.
-func (o *outbox) next(j *job) {
+// assignSequence gives the proposal the next sequence number.
+func (o *outbox) assignSequence(prop *proposal) {
 	o.mu.Lock()
-	o.number++
-	j.entry.Number = o.number
+	o.lastSeq++
+	prop.entry.Number = o.lastSeq
 	o.mu.Unlock()
 }
 
-// add puts the job behind the others. Its entry is encoded: from now on it may be sent
-// again, by anybody.
-func (o *outbox) add(j *job, now time.Time) {
+// add appends a proposal. It must be fully encoded, because any goroutine may resend it from now on.
+func (o *outbox) add(prop *proposal, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	j.since = now
-	if len(o.flying) == 0 {
-		o.sentAt, o.pause = now, o.firstPause()
+	prop.proposedAt = now
+	if len(o.proposals) == 0 {
+		o.sentAt, o.resendDelay = now, o.initialDelay()
 	}
-	o.flying = append(o.flying, j)
+	o.proposals = append(o.proposals, prop)
 }
 
-// missed has all be sent again soon.
-func (o *outbox) missed() {
+// markLost makes the next call to dueForResend return all batches.
+func (o *outbox) markLost() {
 	o.mu.Lock()
-	o.lost = len(o.flying) > 0
+	o.lost = len(o.proposals) > 0
 	o.mu.Unlock()
 }
 
-// again returns the entries that are to be sent again now, in order.
-func (o *outbox) again(now time.Time) (entries [][]byte) {
+// dueForResend returns the encoded batches in order if it is time to resend them, and otherwise nil.
+func (o *outbox) dueForResend(now time.Time) (entries [][]byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.flying) == 0 || !o.lost && now.Sub(o.sentAt) < o.pause {
+	if len(o.proposals) == 0 || !o.lost && now.Sub(o.sentAt) < o.resendDelay {
 		return nil
 	}
 	if !o.lost {
-		o.pause = min(2*o.pause, maxResendPause)
+		o.resendDelay = min(2*o.resendDelay, maxResendDelay)
 	}
 	o.lost, o.sentAt = false, now
-	for _, j := range o.flying {
-		j.lent = true
-		entries = append(entries, j.data)
+	for _, prop := range o.proposals {
+		prop.shared = true
+		entries = append(entries, prop.data)
 	}
 	return entries
 }
 
-// begin returns the batch with the number to who applies it, nil if it has ended. Until
-// end or leave nobody else ends it.
-func (o *outbox) begin(number uint64) *job {
+// beginApply returns the proposal with the sequence number, or nil if it has already completed. The
+// proposal is protected from drain until the caller calls finishApply or cancelApply.
+func (o *outbox) beginApply(seq uint64) *proposal {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, j := range o.flying {
-		if j.entry.Number == number {
-			o.applying = j
-			return j
+	for _, prop := range o.proposals {
+		if prop.entry.Number == seq {
+			o.applying = prop
+			return prop
 		}
 	}
 	return nil
 }
 
-// leave has the batch that begin returned wait on.
-func (o *outbox) leave() {
+// cancelApply leaves the proposal returned by beginApply in flight.
+func (o *outbox) cancelApply() {
 	o.mu.Lock()
 	o.applying = nil
 	o.mu.Unlock()
 }
 
-// end takes a batch out.
-func (o *outbox) end(j *job, now time.Time, near time.Duration) {
+// finishApply removes an applied proposal and records its latency.
+func (o *outbox) finishApply(prop *proposal, now time.Time, threshold time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.applying = nil
-	o.distance.took(now.Sub(j.since), j.batch.Ops, near)
-	for i := range o.flying {
-		if o.flying[i] == j {
-			o.flying = append(o.flying[:i], o.flying[i+1:]...)
+	o.latency.observe(now.Sub(prop.proposedAt), prop.batch.Ops, threshold)
+	for i := range o.proposals {
+		if o.proposals[i] == prop {
+			o.proposals = append(o.proposals[:i], o.proposals[i+1:]...)
 			break
 		}
 	}
-	o.sentAt, o.pause = now, o.firstPause()
+	o.sentAt, o.resendDelay = now, o.initialDelay()
 }
 
-// drain takes all out but what is being applied.
-func (o *outbox) drain() (all []*job) {
+// drain removes and returns all proposals except the one being applied.
+func (o *outbox) drain() (drained []*proposal) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var rest []*job
-	for _, j := range o.flying {
-		if j == o.applying {
-			rest = append(rest, j)
+	var rest []*proposal
+	for _, prop := range o.proposals {
+		if prop == o.applying {
+			rest = append(rest, prop)
 		} else {
-			all = append(all, j)
+			drained = append(drained, prop)
 		}
 	}
-	o.flying = rest
-	return all
+	o.proposals = rest
+	return drained
 }

@@ -12,62 +12,61 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// TestDistance: a busy machine and large batches don't make a cluster distant, nor
-// near; the way does.
-func TestDistance(t *testing.T) {
-	var d distance
-	after := func(n int, took time.Duration, ops int) bool {
+// TestLatencyEstimator checks that large batches and temporary slowness do not change the estimate.
+func TestLatencyEstimator(t *testing.T) {
+	var d latencyEstimator
+	lowAfter := func(n int, duration time.Duration, ops int) bool {
 		for range n {
-			d.took(took, ops, time.Millisecond)
+			d.observe(duration, ops, time.Millisecond)
 		}
-		return d.near.Load()
+		return d.low.Load()
 	}
-	if d.near.Load() {
-		t.Error("near before anything was measured")
+	if d.low.Load() {
+		t.Error("initially: got low latency, want high")
 	}
-	if after(distantAfter, 5*time.Millisecond, 10_000) {
-		t.Error("near for the size of its batches")
+	if lowAfter(highLatencyStreak, 5*time.Millisecond, 10_000) {
+		t.Error("after slow, large batches: got low latency, want high")
 	}
-	if !after(1, 400*time.Microsecond, 1) {
-		t.Error("distant at 0.4 ms")
+	if !lowAfter(1, 400*time.Microsecond, 1) {
+		t.Error("after a 0.4 ms commit: got high latency, want low")
 	}
-	if !after(distantAfter-1, 50*time.Millisecond, 1) || !after(distantAfter, 5*time.Millisecond, 10_000) {
-		t.Error("distant because the machine is busy")
+	if !lowAfter(highLatencyStreak-1, 50*time.Millisecond, 1) || !lowAfter(highLatencyStreak, 5*time.Millisecond, 10_000) {
+		t.Error("after temporary slowness and large batches: got high latency, want low")
 	}
-	if after(distantAfter, 3*time.Millisecond, 1) {
-		t.Error("near at 3 ms")
+	if lowAfter(highLatencyStreak, 3*time.Millisecond, 1) {
+		t.Error("after many 3 ms commits: got low latency, want high")
 	}
 }
 
-// TestDrainLeavesWhatIsApplied: a store that fails or closes does not end a batch under
-// the hands of who applies it.
-func TestDrainLeavesWhatIsApplied(t *testing.T) {
+// TestDrainSkipsBatchBeingApplied checks that a failing or closing store does not complete a batch
+// while the applier is using it.
+func TestDrainSkipsBatchBeingApplied(t *testing.T) {
 	var o outbox
 	now := time.Now()
-	first, second := &job{batch: new(store.Batch)}, &job{batch: new(store.Batch)}
-	for _, j := range []*job{first, second} {
-		o.next(j)
-		o.add(j, now)
+	first, second := &proposal{batch: new(store.Batch)}, &proposal{batch: new(store.Batch)}
+	for _, prop := range []*proposal{first, second} {
+		o.assignSequence(prop)
+		o.add(prop, now)
 	}
-	if o.begin(2) != second || o.begin(3) != nil {
-		t.Fatal("another batch is to be applied")
+	if o.beginApply(2) != second || o.beginApply(3) != nil {
+		t.Fatal("beginApply returned the wrong proposal")
 	}
 	if got := o.drain(); len(got) != 1 || got[0] != first {
-		t.Fatalf("%d batches are ended, want the first", len(got))
+		t.Fatalf("drain: got %d proposals, want only the first", len(got))
 	}
-	o.leave()
-	if got := o.drain(); len(got) != 1 || got[0] != second || o.underWay() != 0 {
-		t.Fatalf("%d batches are ended, want the second", len(got))
+	o.cancelApply()
+	if got := o.drain(); len(got) != 1 || got[0] != second || o.inFlight() != 0 {
+		t.Fatalf("drain: got %d proposals, want only the second", len(got))
 	}
 }
 
-// TestSentAgainWhileNumbered: whoever sends again what is under way, as after each change of
-// the leader, sends nothing of a batch that is still being encoded.
-func TestSentAgainWhileNumbered(t *testing.T) {
-	var look atomic.Pointer[func()]
+// TestResendDuringEncoding checks that a concurrent resend never sees a batch that has a sequence
+// number but is not yet encoded.
+func TestResendDuringEncoding(t *testing.T) {
+	var hook atomic.Pointer[func()]
 	cfg := testConfig(vfs.NewMem())
-	cfg.Now = func() time.Time { // is asked at all steps of a batch
-		if f := look.Load(); f != nil {
+	cfg.Now = func() time.Time { // a hook that runs at every stage of a batch
+		if f := hook.Load(); f != nil {
 			(*f)()
 		}
 		return time.Now()
@@ -76,43 +75,43 @@ func TestSentAgainWhileNumbered(t *testing.T) {
 	defer s.Close()
 	p := newPool(t, s)
 	defer p.Close()
-	do(t, p, add("first", 1, quipu.RequestID{})) // leaves its bytes to the next
-	want, sent := s.pipeline.proposer.outbox.number+1, 0
+	do(t, p, add("first", 1, quipu.RequestID{})) // leaves stale bytes in the reused buffer
+	want, sent := s.pipeline.proposer.outbox.lastSeq+1, 0
 	resend := func() {
-		for _, entry := range s.pipeline.proposer.outbox.again(time.Now().Add(time.Hour)) {
+		for _, entry := range s.pipeline.proposer.outbox.dueForResend(time.Now().Add(time.Hour)) {
 			sent++
 			if _, number, _, ok := ledger.PeekBatch(entry); !ok || number != want {
-				t.Errorf("in place of batch %d one with number %d is sent (%v)", want, number, ok)
+				t.Errorf("resent batch: got sequence number %d (valid: %v), want %d", number, ok, want)
 			}
 		}
 	}
-	look.Store(&resend)
+	hook.Store(&resend)
 	do(t, p, add("second", 1, quipu.RequestID{}))
-	look.Store(nil)
+	hook.Store(nil)
 	if sent == 0 {
-		t.Error("nothing was sent again: this test shows nothing")
+		t.Error("test setup: nothing was resent")
 	}
 }
 
-// TestRoomBehindTheOldest: the results of a batch are kept until so many later ones were
-// applied. So no more get a number while it is under way, though others have ended: behind a
-// snapshot that holds them all, any of their entries may be lost.
-func TestRoomBehindTheOldest(t *testing.T) {
+// TestOutboxCapacity checks that capacity is measured from the oldest batch in flight, even if later
+// batches have completed. That order is possible after a snapshot, and further batches would evict the
+// oldest batch's cached results.
+func TestOutboxCapacity(t *testing.T) {
 	var o outbox
-	var jobs []*job
-	for o.room() > 0 {
-		j := &job{batch: new(store.Batch)}
-		o.next(j)
-		o.add(j, time.Now())
-		jobs = append(jobs, j)
+	var proposals []*proposal
+	for o.capacity() > 0 {
+		prop := &proposal{batch: new(store.Batch)}
+		o.assignSequence(prop)
+		o.add(prop, time.Now())
+		proposals = append(proposals, prop)
 	}
-	for _, j := range jobs[1:] {
-		o.end(j, time.Now(), 0)
+	for _, prop := range proposals[1:] {
+		o.finishApply(prop, time.Now(), 0)
 	}
-	if len(jobs) != store.KeptResults || o.room() > 0 {
-		t.Errorf("room for %d, then for %d beside the first of them", len(jobs), o.room())
+	if len(proposals) != store.KeptResults || o.capacity() > 0 {
+		t.Errorf("got capacity %d, then %d with only the oldest in flight; want %d, then 0", len(proposals), o.capacity(), store.KeptResults)
 	}
-	if o.end(jobs[0], time.Now(), 0); o.room() != store.KeptResults {
-		t.Errorf("room for %d where none is under way", o.room())
+	if o.finishApply(proposals[0], time.Now(), 0); o.capacity() != store.KeptResults {
+		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.KeptResults)
 	}
 }

@@ -13,40 +13,40 @@ type peerTable struct {
 	leader *leaderState
 
 	mu      sync.Mutex
-	last    map[uint64]pulse
-	heardAt map[uint64]time.Time
-	// ledAt is when raft heard its leader last. One that was restarted is heard, too,
-	// but leads no more.
-	ledAt time.Time
+	reports map[uint64]statusReport
+	seenAt  map[uint64]time.Time
+	// leaderSeenAt is when the leader's last append or heartbeat arrived. Other messages do not count,
+	// because a restarted former leader sends those too.
+	leaderSeenAt time.Time
 }
 
 func newPeerTable(e env, leader *leaderState) *peerTable {
-	return &peerTable{env: e, leader: leader, last: make(map[uint64]pulse), heardAt: make(map[uint64]time.Time)}
+	return &peerTable{env: e, leader: leader, reports: make(map[uint64]statusReport), seenAt: make(map[uint64]time.Time)}
 }
 
-func (p *peerTable) heard(from uint64, now time.Time) {
+func (p *peerTable) markSeen(from uint64, now time.Time) {
 	p.mu.Lock()
-	p.heardAt[from] = now
+	p.seenAt[from] = now
 	p.mu.Unlock()
 }
 
-func (p *peerTable) led(now time.Time) {
+func (p *peerTable) markLeaderSeen(now time.Time) {
 	p.mu.Lock()
-	p.ledAt = now
+	p.leaderSeenAt = now
 	p.mu.Unlock()
 }
 
-func (p *peerTable) setReport(from uint64, report pulse) {
+func (p *peerTable) setReport(from uint64, report statusReport) {
 	p.mu.Lock()
-	p.last[from] = report
+	p.reports[from] = report
 	p.mu.Unlock()
 }
 
 // report returns a peer's latest status report. ok is false if it has sent none.
-func (p *peerTable) report(id uint64) (report pulse, ok bool) {
+func (p *peerTable) report(id uint64) (report statusReport, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	report, ok = p.last[id]
+	report, ok = p.reports[id]
 	return report, ok
 }
 
@@ -54,19 +54,19 @@ func (p *peerTable) report(id uint64) (report pulse, ok bool) {
 func (p *peerTable) lastSeen(id uint64) (at time.Time, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at, ok = p.heardAt[id]
+	at, ok = p.seenAt[id]
 	return at, ok
 }
 
-// seenWithin reports whether the member was heard in the last d.
+// seenWithin reports whether a message from the member arrived in the last d. This node counts as seen
+// just now.
 func (p *peerTable) seenWithin(id uint64, d time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return id == p.id && d > 0 || p.cfg.Now().Sub(p.heardAt[id]) < d
+	return id == p.id && d > 0 || p.cfg.Now().Sub(p.seenAt[id]) < d
 }
 
-// silentFor is for how long nothing was heard of a member, as far as this node can
-// tell: it counts from when it began to lead.
+// silentFor returns how long a member has sent nothing, counting only since the last leader change.
 func (p *peerTable) silentFor(id uint64, now time.Time) time.Duration {
 	if id == p.id {
 		return 0
@@ -75,10 +75,11 @@ func (p *peerTable) silentFor(id uint64, now time.Time) time.Duration {
 	return p.silenceSince(at, now)
 }
 
-// leaderSilentFor is for how long raft has heard nothing from its leader, or has had none.
+// leaderSilentFor returns how long the leader has sent no append or heartbeat, or how long there has
+// been no leader.
 func (p *peerTable) leaderSilentFor(now time.Time) time.Duration {
 	p.mu.Lock()
-	at := p.ledAt
+	at := p.leaderSeenAt
 	p.mu.Unlock()
 	return p.silenceSince(at, now)
 }
@@ -91,21 +92,21 @@ func (p *peerTable) silenceSince(at, now time.Time) time.Duration {
 	return max(now.Sub(at), 0)
 }
 
-// majorityAt returns since when a majority of the voters, this node among them,
-// was heard.
-func (p *peerTable) majorityAt(voters []uint64, now time.Time) time.Time {
+// quorumSeenAt returns the latest time since which a majority of the voters, including this node, has
+// been seen.
+func (p *peerTable) quorumSeenAt(voters []uint64, now time.Time) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	heard := make([]time.Time, 0, maxVoters)
+	times := make([]time.Time, 0, maxVoters)
 	for _, id := range voters {
 		if id == p.id {
-			heard = append(heard, now)
+			times = append(times, now)
 		} else {
-			heard = append(heard, p.heardAt[id])
+			times = append(times, p.seenAt[id])
 		}
 	}
-	slices.SortFunc(heard, func(a, b time.Time) int { return b.Compare(a) })
-	return heard[len(heard)/2]
+	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
+	return times[len(times)/2]
 }
 
 // minApplied returns the lowest applied index among the live peers, or index if that is lower.
@@ -113,8 +114,8 @@ func (p *peerTable) minApplied(index uint64) uint64 {
 	now := p.cfg.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for id, report := range p.last {
-		if now.Sub(p.heardAt[id]) < p.cfg.HealthInterval {
+	for id, report := range p.reports {
+		if now.Sub(p.seenAt[id]) < p.cfg.HealthInterval {
 			index = min(index, report.Applied)
 		}
 	}

@@ -26,12 +26,12 @@ type pipeline struct {
 	lifecycle *lifecycle
 	replica   *replica
 	router    *router
-	reads     *reads
+	reads     *readIndex
 	schedule  *tickSchedule
 	catchUp   *catchUpReader
 	proposer  *proposer
 	stepper   *stepper
-	writer    *writer
+	writer    *logWriter
 	applier   *applier
 	completer *completer
 
@@ -63,12 +63,12 @@ func (p *pipeline) driveUnlessInCallback() {
 	}
 }
 
-// maxRounds is for how many rounds a caller works for others.
+// maxRounds limits how many times a caller runs the stages before it hands off to the driver task.
 const maxRounds = 16
 
-// drive works on all lanes until there is nothing to do. A disk that is slow is left to the
-// driver: a goroutine that waited for it would read no message meanwhile, and each message
-// would be a write of its own, where one write can take all that have come.
+// drive runs the stages until no work is left. If the disk is slow, it leaves log writes to the driver
+// task. Otherwise the caller would read no messages while it waited, and each message would get its
+// own write instead of sharing one.
 func (p *pipeline) drive() {
 	for range maxRounds {
 		slow := p.writer.slow.Load()
@@ -82,18 +82,18 @@ func (p *pipeline) drive() {
 	p.wake()
 }
 
-// driveUntilIdle is the driver's step.
+// driveUntilIdle is the driver task's step.
 func (p *pipeline) driveUntilIdle() time.Duration {
 	for p.runStages(true) {
 	}
 	return background.Never
 }
 
-// runStages looks at each lane once, but at that of the log only if it may write, and reports
-// whether there was anything to do.
-func (p *pipeline) runStages(write bool) bool {
+// runStages runs each stage once, skipping the log writer unless mayWrite is set. It reports whether
+// there was any work.
+func (p *pipeline) runStages(mayWrite bool) bool {
 	if !p.replica.mu.TryRLock() {
-		return false // a snapshot is being installed, which drives afterwards, or the store closes
+		return false // the lock holder is closing the store or will wake the driver task
 	}
 	if p.replica.closed {
 		p.replica.mu.RUnlock()
@@ -108,23 +108,24 @@ func (p *pipeline) runStages(write bool) bool {
 		}
 		p.router.flush()
 	}
-	worked = write && p.writer.process() || worked
+	worked = mayWrite && p.writer.process() || worked
 	worked = p.applier.process() || worked
 	p.replica.mu.RUnlock()
 	worked = p.reads.complete(false) || worked
 	return p.completer.process() || worked
 }
 
-// drain works on the lanes until nothing is left to do on any, also for who else
-// works on one, or until the log has no room.
+// drain runs the stages until all of them are idle, including those run by other goroutines. It
+// returns early if the store fails or the log is out of space.
 func (p *pipeline) drain() {
 	for p.lifecycle.err() == nil {
 		p.driveUntilIdle()
-		p.replica.mu.Lock() // waits for the others
-		idle := p.proposer.queue.idle() && p.stepper.inbox.idle() && p.writer.queue.idle() && p.applier.queue.idle() && p.completer.queue.idle()
+		p.replica.mu.Lock() // wait for stages running on other goroutines
+		idle := p.proposer.queue.idle() && p.stepper.inbox.idle() && p.writer.queue.idle() &&
+			p.applier.queue.idle() && p.completer.queue.idle()
 		p.replica.mu.Unlock()
-		p.wake() // who was turned away by the lock left its work
-		if idle || p.writer.full.Load() {
+		p.wake() // goroutines that failed to get the read lock left their work queued
+		if idle || p.writer.stalled() {
 			return
 		}
 	}
@@ -133,10 +134,10 @@ func (p *pipeline) drain() {
 // reset discards all work queued for or by a raft node that is being replaced. The caller must hold
 // replica.mu for writing.
 func (p *pipeline) reset() {
-	p.writer.queue.empty()
-	p.applier.queue.empty()
-	p.stepper.inbox.empty()
-	p.stepper.setLeader(0, false) // the new core knows of none from the beginning, and does not say so
+	p.writer.queue.discard()
+	p.applier.queue.discard()
+	p.stepper.inbox.discard()
+	p.stepper.setLeader(0, false) // the new raft node starts without a leader but does not report that
 }
 
 // halt stops all writing and applying after a failure, and aborts the pending batches.

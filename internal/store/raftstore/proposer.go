@@ -19,85 +19,86 @@ type proposer struct {
 	leader      *leaderState
 	membership  *membership
 	router      *router
-	inbox       *lane[input]
+	inbox       *combiningQueue[raftInput]
 	outbox      *outbox
 	completer   *completer
 	reserveLog  func(bytes int) error
 
-	queue lane[*job] // batches that have no sequence number yet
+	queue combiningQueue[*proposal] // batches that have no sequence number yet
 }
 
 func (p *proposer) enqueue(b *store.Batch, done func(*store.Batch)) {
-	j := p.completer.newProposal(b, done)
-	j.entry = ledger.Entry{Type: ledger.EntryBatch, Incarnation: p.incarnation.uid, Batch: b}
-	p.queue.put(j)
+	prop := p.completer.newProposal(b, done)
+	prop.entry = ledger.Entry{Type: ledger.EntryBatch, Incarnation: p.incarnation.uid, Batch: b}
+	p.queue.put(prop)
 }
 
-// process gives waiting batches their numbers, as many as may be under way, and
-// proposes them or sends them to the leader. While none is known, or this one does
-// not know the time yet, they wait without a number, so that they can still be
-// refused.
+// process assigns sequence numbers to as many queued batches as the outbox can hold, and proposes
+// them. It reports whether there was any work.
+//
+// Batches stay queued while no leader is known, or while this node is the leader but its clock is not
+// synchronized. Without a sequence number, they can still be rejected as not applied.
 func (p *proposer) process() bool {
-	if p.outbox.room() <= 0 || p.leader.id.Load() == 0 || p.leader.isSelf.Load() && !p.clock.isSet() {
+	if p.outbox.capacity() <= 0 || p.leader.id.Load() == 0 || p.leader.isSelf.Load() && !p.clock.synchronized() {
 		return false
 	}
-	jobs := p.queue.claim()
-	if jobs == nil {
+	proposals := p.queue.claim()
+	if proposals == nil {
 		return false
 	}
 	n := 0
-	for ; n < len(jobs) && p.outbox.room() > 0; n++ {
-		j := jobs[n]
-		if code := p.reserve(j.batch); code != quipu.CodeOK {
-			p.completer.enqueue(j, code) // refused before it has a number
+	for ; n < len(proposals) && p.outbox.capacity() > 0; n++ {
+		prop := proposals[n]
+		if code := p.reserve(prop.batch); code != quipu.CodeOK {
+			p.completer.enqueue(prop, code)
 			continue
 		}
-		p.outbox.next(j)
-		j.entry.Stamp = p.clock.stamp()
-		entry, here := ledger.AppendEntry(j.data[:0], &j.entry), p.leader.isSelf.Load()
-		j.data, j.lent = entry, !here
-		p.outbox.add(j, p.cfg.Now()) // from now on others may send it, end it, and use the job again
-		p.propose(entry, here)
+		p.outbox.assignSequence(prop)
+		prop.entry.Stamp = p.clock.timestamp()
+		entry, isLeader := ledger.AppendEntry(prop.data[:0], &prop.entry), p.leader.isSelf.Load()
+		prop.data, prop.shared = entry, !isLeader
+		p.outbox.add(prop, p.cfg.Now()) // other goroutines may now resend, complete and recycle prop
+		p.propose(entry, isLeader)
 	}
-	if n == len(jobs) {
-		p.queue.finish()
+	if n == len(proposals) {
+		p.queue.release()
 	} else {
-		p.queue.putBack(jobs[n:])
+		p.queue.requeue(proposals[n:])
 	}
-	if p.lifecycle.err() != nil { // meanwhile, and nobody else ends them
+	if p.lifecycle.err() != nil { // a concurrent failure may have missed these batches
 		p.abort(quipu.CodeUnknown)
 	}
 	p.router.flush()
 	return true
 }
 
-// propose gives a numbered batch to the core here, or to whoever leads. Where
-// nobody is known to, it waits in the outbox until somebody is.
-func (p *proposer) propose(entry []byte, here bool) {
+// propose passes an encoded batch to the local raft node or forwards it to the leader. If no leader is
+// known, the batch is resent from the outbox later.
+func (p *proposer) propose(entry []byte, isLeader bool) {
 	leader := p.leader.id.Load()
 	switch {
-	case here:
-		p.inbox.put(input{propose: entry})
+	case isLeader:
+		p.inbox.put(raftInput{propose: entry})
 	case leader != 0:
 		p.cfg.Transport.Send(leader, kindForward, entry)
 	default:
-		p.outbox.missed()
+		p.outbox.markLost()
 	}
 }
 
-// resend sends again what may have been lost.
+// resend proposes the outbox's batches again if they may have been lost.
 func (p *proposer) resend() {
 	if p.leader.id.Load() == 0 {
 		return
 	}
-	for _, entry := range p.outbox.again(p.cfg.Now()) {
+	for _, entry := range p.outbox.dueForResend(p.cfg.Now()) {
 		p.propose(entry, p.leader.isSelf.Load())
 	}
 }
 
-// reserve makes sure that a lone node's log has room for the batch, so that it
-// can be refused before it has a number. In a cluster the others' logs count as
-// much; there the floor of free space is what refuses.
+// reserve returns an error code if the batch must be rejected before it gets a sequence number. A sole
+// voter reserves log space for it. With several voters a local reservation guarantees nothing, so only
+// the minimum free space applies.
 func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	switch {
 	case !ledger.Holds(b):
@@ -115,34 +116,33 @@ func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	}
 }
 
-// entryOverhead bounds the encoding of an entry beside its batch's records.
+// entryOverhead is an upper bound on the encoded size of an entry, excluding its records.
 const entryOverhead = 1 << 10
 
-// rejectIfPartitioned ends the batches that wait for a number where the node is cut off.
+// rejectIfPartitioned rejects the batches without a sequence number if the node is partitioned.
 func (p *proposer) rejectIfPartitioned() {
 	if !p.leader.partitioned() {
 		return
 	}
-	jobs := p.queue.claim()
-	if jobs == nil {
+	proposals := p.queue.claim()
+	if proposals == nil {
 		return
 	}
-	for _, j := range jobs {
-		p.completer.enqueue(j, quipu.CodeNoMajority)
+	for _, prop := range proposals {
+		p.completer.enqueue(prop, quipu.CodeNoMajority)
 	}
-	p.queue.finish()
+	p.queue.release()
 }
 
-// abort ends what is under way with the code, and what has no number yet as
-// not applied.
+// abort completes the batches in the outbox with code, and rejects the queued batches as not applied.
 func (p *proposer) abort(code quipu.Code) {
-	for _, j := range p.outbox.drain() {
-		p.completer.enqueue(j, code)
+	for _, prop := range p.outbox.drain() {
+		p.completer.enqueue(prop, code)
 	}
-	if jobs := p.queue.claim(); jobs != nil {
-		for _, j := range jobs {
-			p.completer.enqueue(j, quipu.CodeNotReady)
+	if proposals := p.queue.claim(); proposals != nil {
+		for _, prop := range proposals {
+			p.completer.enqueue(prop, quipu.CodeNotReady)
 		}
-		p.queue.finish()
+		p.queue.release()
 	}
 }

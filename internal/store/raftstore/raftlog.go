@@ -13,66 +13,65 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// raftLog lets raft read our log. The last entries are kept in memory as raft
-// handed them out: all that are not applied yet, and so many of the others that
-// a member that is a little behind needs no disk. It is guarded by core.mu.
+// raftLog implements raft.Storage on top of the write-ahead log. It caches the log's tail in memory:
+// newly written entries until they are applied, and enough applied entries to serve slightly lagging
+// followers. It is guarded by raftCore.mu.
 type raftLog struct {
-	log     *wal.Log
-	members *raftpb.ConfState // as the state had it when the core was made
-	applied uint64
-	tail    []*raftpb.Entry // written, contiguous
-	spare   int             // so many of its first entries need not be kept
-	bytes   int             // that the others take
-	keep    int             // so many of them stay, though they are applied
-	past    past            // of what is before tail
-	// snapshot tells what a member that needs one would get.
+	log          *wal.Log
+	members      *raftpb.ConfState // the configuration when the raft node was created
+	applied      uint64
+	tail         []*raftpb.Entry // the latest durable entries, contiguous
+	evictable    int             // number of leading entries of tail that may be dropped
+	tailBytes    int             // memory used by the rest of tail
+	maxTailBytes int             // tailBytes above which applied entries become evictable
+	catchUp      catchUpCache    // entries that precede tail
+	// snapshot returns the metadata of the last checkpoint.
 	snapshot func() (*raftpb.Snapshot, error)
 }
 
 var _ raft.Storage = (*raftLog)(nil)
 
-// appended notes entries that were written. They may replace the last ones.
-func (l *raftLog) appended(entries []*raftpb.Entry) {
+// appendToTail caches newly written entries, replacing any cached entries that they overwrite.
+func (l *raftLog) appendToTail(entries []*raftpb.Entry) {
 	if len(entries) == 0 {
 		return
 	}
 	first := entries[0].GetIndex()
-	for n := len(l.tail) - 1; n >= l.spare && l.tail[n].GetIndex() >= first; n-- {
-		l.bytes -= sizeInMemory(l.tail[n])
+	for n := len(l.tail) - 1; n >= l.evictable && l.tail[n].GetIndex() >= first; n-- {
+		l.tailBytes -= sizeInMemory(l.tail[n])
 		l.tail = l.tail[:n]
 	}
 	if n := len(l.tail); n > 0 && l.tail[n-1].GetIndex()+1 != first {
-		l.tail, l.spare, l.bytes = l.tail[:0], 0, 0
+		l.tail, l.evictable, l.tailBytes = l.tail[:0], 0, 0
 	}
 	for _, e := range entries {
-		l.bytes += sizeInMemory(e)
+		l.tailBytes += sizeInMemory(e)
 	}
 	l.tail = append(l.tail, entries...)
 }
 
 func sizeInMemory(e *raftpb.Entry) int {
-	const beside = 200 // the entry itself, its term and index
-	return len(e.Data) + beside
+	const overhead = 200 // approximate size of the Entry and its pointer fields
+	return len(e.Data) + overhead
 }
 
-// appliedTo notes up to where entries were applied, and lets go of what need
-// not be kept.
+// appliedTo records the applied index and evicts entries that are no longer needed.
 func (l *raftLog) appliedTo(index uint64) {
 	l.applied = max(l.applied, index)
-	for l.spare < len(l.tail) && l.tail[l.spare].GetIndex() <= l.applied && l.bytes > l.keep {
-		l.bytes -= sizeInMemory(l.tail[l.spare])
-		l.spare++
+	for l.evictable < len(l.tail) && l.tail[l.evictable].GetIndex() <= l.applied && l.tailBytes > l.maxTailBytes {
+		l.tailBytes -= sizeInMemory(l.tail[l.evictable])
+		l.evictable++
 	}
-	if l.spare <= len(l.tail)/4 {
-		return // rarely, so that what stays is not moved each time
+	if l.evictable <= len(l.tail)/4 {
+		return // evict in bulk to amortize the copy
 	}
-	rest := copy(l.tail, l.tail[l.spare:])
+	rest := copy(l.tail, l.tail[l.evictable:])
 	clear(l.tail[rest:])
-	l.tail, l.spare = l.tail[:rest], 0
+	l.tail, l.evictable = l.tail[:rest], 0
 }
 
-// InitialState returns the hard state and the membership. What was applied is
-// committed, though the commit index is written only with the next entry.
+// InitialState returns the hard state and the configuration. The stored commit index can be lower than
+// the applied index, because it is only written together with later entries.
 func (l *raftLog) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	s := l.log.State()
 	s.Commit = max(s.Commit, l.applied)
@@ -82,23 +81,23 @@ func (l *raftLog) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
 	return &raftpb.HardState{Term: &s.Term, Vote: &s.Vote, Commit: &s.Commit}, l.members, nil
 }
 
-// Entries returns the entries of [lo, hi), of at most maxSize bytes or one.
+// Entries returns the entries of [lo, hi), limited to maxSize bytes but at least one entry.
 func (l *raftLog) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	if len(l.tail) > 0 && lo >= l.tail[0].GetIndex() {
-		return upTo(l.tail[lo-l.tail[0].GetIndex():], hi, maxSize), nil
+		return limitEntries(l.tail[lo-l.tail[0].GetIndex():], hi, maxSize), nil
 	}
 	switch {
 	case lo < l.log.FirstIndex():
 		return nil, raft.ErrCompacted
-	case lo <= l.applied: // this member's own ledger needs only later ones
-		return l.past.entries(lo, hi, maxSize)
+	case lo <= l.applied: // for a follower; the local applier needs only later entries
+		return l.catchUp.entries(lo, hi, maxSize)
 	}
 	return l.read(lo, hi, maxSize)
 }
 
-// upTo returns the first entries before hi, of at most maxSize bytes or one. It is a
-// copy: raft keeps the slice until the entries were applied, and the tail moves on.
-func upTo(entries []*raftpb.Entry, hi, maxSize uint64) []*raftpb.Entry {
+// limitEntries returns the entries before index hi, limited to maxSize bytes but at least one entry.
+// It copies the slice, because raft retains the result while the tail is modified.
+func limitEntries(entries []*raftpb.Entry, hi, maxSize uint64) []*raftpb.Entry {
 	n, size := 0, uint64(0)
 	for ; n < len(entries) && entries[n].GetIndex() < hi; n++ {
 		size += uint64(len(entries[n].Data))
@@ -109,11 +108,11 @@ func upTo(entries []*raftpb.Entry, hi, maxSize uint64) []*raftpb.Entry {
 	return slices.Clone(entries[:n])
 }
 
-// read reads entries of [lo, hi) from the disk, of at most maxSize bytes or one.
+// read is like Entries, but always reads from disk.
 func (l *raftLog) read(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	stored, err := l.log.Entries(lo, hi, maxSize)
 	if err != nil {
-		return nil, fmt.Errorf("read the log from entry %d: %w", lo, err)
+		return nil, fmt.Errorf("read log from entry %d: %w", lo, err)
 	}
 	if len(stored) == 0 {
 		return nil, raft.ErrUnavailable
@@ -125,7 +124,7 @@ func (l *raftLog) read(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return entries, nil
 }
 
-// raftEntry is a stored entry as raft has it.
+// raftEntry converts a log entry to raft's representation.
 func raftEntry(e *wal.Entry) *raftpb.Entry {
 	return &raftpb.Entry{Term: &e.Term, Index: &e.Index, Type: raftpb.EntryType(e.Type).Enum(), Data: e.Data}
 }
@@ -144,12 +143,13 @@ func (l *raftLog) Term(i uint64) (uint64, error) {
 // LastIndex returns the index of the last entry written.
 func (l *raftLog) LastIndex() (uint64, error) { return l.log.LastIndex(), nil }
 
-// FirstIndex returns the index of the first entry that was not cut. The first of
-// all counts as cut once it was applied: a member that begins with it would not
-// know who founded the cluster, and needs a snapshot. The log itself may hold it
-// again after a restart, since only whole segments are cut.
+// FirstIndex returns the index of the first available entry.
+//
+// Entry 1 is reported as truncated once it has been applied. This forces new members to start from a
+// snapshot, since the log does not record the initial voter. Truncating the log is not enough: only
+// whole segments are deleted, so entry 1 can reappear after a restart.
 func (l *raftLog) FirstIndex() (uint64, error) {
-	l.past.refused = false // raft asks for this before it asks for anything else of a member
+	l.catchUp.justMissed = false // raft calls FirstIndex first whenever it prepares an append
 	first := l.log.FirstIndex()
 	if first == 1 && l.applied > 0 {
 		first = 2
@@ -157,17 +157,16 @@ func (l *raftLog) FirstIndex() (uint64, error) {
 	return first, nil
 }
 
-// Snapshot tells what a member whose entries were cut would get. It is fetched
-// by that member itself, not sent within raft's message.
+// Snapshot returns only the snapshot's metadata. The follower fetches the files itself.
 func (l *raftLog) Snapshot() (*raftpb.Snapshot, error) {
-	if l.past.refused {
+	if l.catchUp.justMissed {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
 	return l.snapshot()
 }
 
-// raftLogger sends raft's own lines to our log. A panic of raft is a broken
-// invariant and ends the process.
+// raftLogger adapts slog to raft.Logger. It logs raft's info messages at debug level. Fatal and Panic
+// indicate a broken invariant, and both panic.
 type raftLogger struct{ log *slog.Logger }
 
 func (l raftLogger) Debug(v ...any)                   { l.print(slog.LevelDebug, v) }

@@ -13,171 +13,173 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// The applied state of a node without others holds all that was acknowledged, and nothing
-// that is not durable: reads of it are linearizable as they are. In a cluster, also in one
-// with a single voter, since the others answer what they have applied before it, a read
-// first asks the leader up to which entry the log was committed, which the
-// leader answers when a majority has confirmed that it still leads (the read
-// index of Ongaro's thesis, section 6.4), and waits until this node has applied
-// that entry. All reads that wait share one question.
-type reads struct {
+// readIndex makes reads linearizable with Raft's read index protocol (Ongaro's thesis, section 6.4). A
+// read asks the leader for its commit index, the leader responds once a majority has confirmed its
+// leadership, and the read waits until this node has applied that index. Concurrent reads share one
+// request.
+//
+// A node with no other members skips the protocol, because its ledger has every acknowledged write. A
+// sole voter with learners cannot skip it: a learner may apply and acknowledge an entry first.
+type readIndex struct {
 	env
 	lifecycle   *lifecycle
 	incarnation *incarnation
 	leader      *leaderState
 	membership  *membership
-	inbox       *lane[input]
+	inbox       *combiningQueue[raftInput]
 	schedule    *tickSchedule
 	driver      driver
 
-	mu sync.Mutex
-	// next wait for a question that was not asked yet, asked for the answer of
-	// the one that was, known for the entry that it named.
-	next, asked []*read
-	known       []*read
-	question    uint64 // the last one asked
-	askedAt     time.Time
-	lost        bool
-	index, term uint64 // of the last entry applied
+	mu            sync.Mutex
+	queued        []*pendingRead // waiting for the next request to be sent
+	requested     []*pendingRead // waiting for the leader's response
+	awaitingApply []*pendingRead // waiting for their index to be applied
+	requestSeq    uint64         // sequence number of the latest request
+	requestedAt   time.Time
+	lost          bool // the latest request may have been lost
+
+	appliedIndex, appliedTerm uint64
 }
 
-// read is one caller that waits.
-type read struct {
-	until time.Time
-	index uint64
-	done  func(error) // called once, by whoever finds that it ended
+// pendingRead is a read that waits for this node to be up to date.
+type pendingRead struct {
+	deadline time.Time
+	index    uint64
+	done     func(error) // called exactly once, on any goroutine
 }
 
-// askAgainAfter is when a question counts as lost.
-const askAgainAfter = 250 * time.Millisecond
+// readIndexTimeout is how long to wait for the leader's response before requesting again.
+const readIndexTimeout = 250 * time.Millisecond
 
 // enqueue calls done once this node has applied every write that was acknowledged before the call,
 // or with an error if that cannot be confirmed in time.
-func (r *reads) enqueue(within time.Duration, done func(error)) {
+func (r *readIndex) enqueue(timeout time.Duration, done func(error)) {
 	if r.membership.soleMember.Load() {
 		done(r.lifecycle.err())
 		return
 	}
 	r.mu.Lock()
-	r.next = append(r.next, &read{until: r.cfg.Now().Add(within), done: done})
+	r.queued = append(r.queued, &pendingRead{deadline: r.cfg.Now().Add(timeout), done: done})
 	r.mu.Unlock()
 	r.schedule.wake()
 	r.request()
 	r.driver.driveUnlessInCallback()
 }
 
-// request asks the leader for the read index, unless a question is under way. It reports whether it
-// did: the caller has to drive then.
-func (r *reads) request() bool {
+// request asks for a read index for the queued reads, unless a request is already in flight. If it
+// returns true, the caller must drive the pipeline to send the request.
+func (r *readIndex) request() bool {
 	now := r.cfg.Now()
 	r.mu.Lock()
-	under := len(r.asked) > 0
-	if under && (r.lost || now.Sub(r.askedAt) >= askAgainAfter) {
-		// Who asked first is served as well by a later answer.
-		r.next, r.asked = append(r.asked, r.next...), nil
-		under = false
+	inFlight := len(r.requested) > 0
+	if inFlight && (r.lost || now.Sub(r.requestedAt) >= readIndexTimeout) {
+		// The response to a later request is valid for earlier reads too.
+		r.queued, r.requested = append(r.requested, r.queued...), nil
+		inFlight = false
 	}
-	if under || len(r.next) == 0 || r.leader.id.Load() == 0 {
+	if inFlight || len(r.queued) == 0 || r.leader.id.Load() == 0 {
 		r.mu.Unlock()
 		return false
 	}
-	r.asked, r.next = r.next, nil
-	r.question++
-	r.askedAt, r.lost = now, false
-	question := r.requestContext(r.question)
+	r.requested, r.queued = r.queued, nil
+	r.requestSeq++
+	r.requestedAt, r.lost = now, false
+	token := r.requestContext(r.requestSeq)
 	r.mu.Unlock()
-	r.inbox.put(input{call: func(node *raft.RawNode) { node.ReadIndex(question) }})
+	r.inbox.put(raftInput{call: func(node *raft.RawNode) { node.ReadIndex(token) }})
 	return true
 }
 
-// requestContext is what raft carries. The incarnation is part of it: an answer to
-// a question of the node's former life would tell too early an entry.
-func (r *reads) requestContext(n uint64) []byte {
+// requestContext returns the token that raft echoes in its response. It includes the incarnation ID,
+// because a delayed response to a previous incarnation would carry an outdated index.
+func (r *readIndex) requestContext(n uint64) []byte {
 	return binary.LittleEndian.AppendUint64(append([]byte(nil), r.incarnation.uid[:]...), n)
 }
 
-// handleReadState takes an answer of raft's.
-func (r *reads) handleReadState(question []byte, index uint64) {
-	if mine, ok := bytes.CutPrefix(question, r.incarnation.uid[:]); ok && len(mine) == 8 {
-		r.confirmed(binary.LittleEndian.Uint64(mine), index)
+// handleReadState handles raft's response to a read index request.
+func (r *readIndex) handleReadState(token []byte, index uint64) {
+	if seq, ok := bytes.CutPrefix(token, r.incarnation.uid[:]); ok && len(seq) == 8 {
+		r.confirm(binary.LittleEndian.Uint64(seq), index)
 	}
 }
 
-// missed tells that the question under way may have been lost.
-func (r *reads) missed() {
+// markLost makes the next call to request replace the request in flight.
+func (r *readIndex) markLost() {
 	r.mu.Lock()
 	r.lost = true
 	r.mu.Unlock()
 }
 
-// confirmed is told the answer of a question.
-func (r *reads) confirmed(question, index uint64) {
+// confirm assigns the read index to the reads that wait for request seq.
+func (r *readIndex) confirm(seq, index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if question != r.question || len(r.asked) == 0 {
-		return // it was asked again
+	if seq != r.requestSeq || len(r.requested) == 0 {
+		return // the request was superseded or its reads expired
 	}
-	for _, w := range r.asked {
+	for _, w := range r.requested {
 		w.index = index
 	}
-	r.known = append(r.known, r.asked...)
-	r.asked = nil
+	r.awaitingApply = append(r.awaitingApply, r.requested...)
+	r.requested = nil
 }
 
-// applied notes up to where the ledger has applied.
-func (r *reads) applied(index, term uint64) {
+// setApplied records the last entry that the ledger has applied.
+func (r *readIndex) setApplied(index, term uint64) {
 	r.mu.Lock()
-	r.index, r.term = max(r.index, index), max(r.term, term)
+	r.appliedIndex, r.appliedTerm = max(r.appliedIndex, index), max(r.appliedTerm, term)
 	r.mu.Unlock()
 }
 
-// holds reports whether the ledger has applied what that leader said to be committed. A
-// new one does not know all of that before an entry of its own term is.
-func (r *reads) holds(f *freshness) bool {
+// hasApplied reports whether the ledger has reached the commit index and term in f. The term matters
+// because a new leader's commit index may be too low until it commits an entry of its own term.
+func (r *readIndex) hasApplied(f *freshness) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.index >= f.commit && r.term >= f.term
+	return r.appliedIndex >= f.commit && r.appliedTerm >= f.term
 }
 
-// none reports whether nobody waits.
-func (r *reads) none() bool {
+// idle reports whether no reads are pending.
+func (r *readIndex) idle() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.next)+len(r.asked)+len(r.known) == 0
+	return len(r.queued)+len(r.requested)+len(r.awaitingApply) == 0
 }
 
-// upTo returns up to where the ledger has applied.
-func (r *reads) upTo() uint64 {
+// lastApplied returns the index recorded by setApplied.
+func (r *readIndex) lastApplied() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.index
+	return r.appliedIndex
 }
 
-// complete ends the reads whose entry was applied, and, to expire, those whose time
-// is over: all, where the node is cut off. Where the store has failed or closes
-// nobody waits any more. It reports whether it asked for others, as ask does.
-func (r *reads) complete(expire bool) (asked bool) {
-	refusal := errNoMajority
-	over := r.lifecycle.stopped()
-	if over {
-		expire, refusal = true, errEnded
+// complete finishes the reads whose index has been applied. If expire is set, it also fails reads that
+// are past their deadline, or all remaining reads if the node is partitioned. It always fails them
+// once the store has stopped.
+//
+// It then calls request for any queued reads, and returns true if the caller must drive the pipeline.
+func (r *readIndex) complete(expire bool) (requested bool) {
+	failure := errNoMajority
+	failAll := r.lifecycle.stopped()
+	if failAll {
+		expire, failure = true, errStopped
 	}
 	r.mu.Lock()
-	if len(r.known) == 0 && !expire {
+	if len(r.awaitingApply) == 0 && !expire {
 		r.mu.Unlock()
 		return false
 	}
 	now := r.cfg.Now()
-	over = over || expire && r.leader.partitioned()
-	var current, late []*read
-	keep := func(waiting []*read, known bool) []*read {
+	failAll = failAll || expire && r.leader.partitioned()
+	var ready, expired []*pendingRead
+	filter := func(waiting []*pendingRead, hasIndex bool) []*pendingRead {
 		rest := waiting[:0]
 		for _, w := range waiting {
 			switch {
-			case known && w.index <= r.index:
-				current = append(current, w)
-			case expire && (over || w.until.Before(now)):
-				late = append(late, w)
+			case hasIndex && w.index <= r.appliedIndex:
+				ready = append(ready, w)
+			case expire && (failAll || w.deadline.Before(now)):
+				expired = append(expired, w)
 			default:
 				rest = append(rest, w)
 			}
@@ -185,43 +187,43 @@ func (r *reads) complete(expire bool) (asked bool) {
 		clear(waiting[len(rest):])
 		return rest
 	}
-	r.known = keep(r.known, true)
+	r.awaitingApply = filter(r.awaitingApply, true)
 	if expire {
-		r.next, r.asked = keep(r.next, false), keep(r.asked, false)
+		r.queued, r.requested = filter(r.queued, false), filter(r.requested, false)
 	}
-	more := len(r.next) > 0 && len(r.asked) == 0
+	needRequest := len(r.queued) > 0 && len(r.requested) == 0
 	r.mu.Unlock()
-	for _, w := range current {
+	for _, w := range ready {
 		w.done(nil)
 	}
-	for _, w := range late {
-		w.done(refusal)
+	for _, w := range expired {
+		w.done(failure)
 	}
-	return more && r.request()
+	return needRequest && r.request()
 }
 
-// errEnded ends reads that the store will not answer any more.
-var errEnded = &quipu.Error{Code: quipu.CodeNotReady, Message: "the node is stopping or has failed"}
+// errStopped fails reads after the store has failed or started to close.
+var errStopped = &quipu.Error{Code: quipu.CodeNotReady, Message: "the node is stopping or has failed"}
 
-// errNoMajority ends reads that can't be known to be current.
+// errNoMajority fails reads for which no read index could be obtained and applied in time.
 var errNoMajority = &quipu.Error{
 	Code:    quipu.CodeNoMajority,
-	Message: "this node reaches no majority of its cluster, so that it can't know what was counted elsewhere; it answers stale reads",
+	Message: "this node cannot reach a majority of its cluster; only stale reads are available",
 }
 
-// wait is WhenCurrent for callers that can wait.
-func (r *reads) wait(ctx context.Context) error {
+// wait is the blocking form of enqueue.
+func (r *readIndex) wait(ctx context.Context) error {
 	if r.membership.soleMember.Load() {
 		return r.lifecycle.err()
 	}
-	within := r.cfg.Deadline
-	if until, ok := ctx.Deadline(); ok {
-		within = time.Until(until) // contexts don't follow the store's clock
+	timeout := r.cfg.Deadline
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = time.Until(deadline) // context deadlines use real time, not Config.Now
 	}
-	ended := make(chan error, 1)
-	r.enqueue(within, func(err error) { ended <- err })
+	result := make(chan error, 1)
+	r.enqueue(timeout, func(err error) { result <- err })
 	select {
-	case err := <-ended:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// maxVoters is how many members vote at most.
+	// maxVoters is the maximum number of voters. Further members stay learners.
 	maxVoters = 5
-	// caughtUpEntries is how far a learner may be behind to become a voter.
-	caughtUpEntries = 1000
+	// maxPromotionLag is how many entries a learner may be behind and still be promoted.
+	maxPromotionLag = 1000
 )
 
 // reconciler makes the leader's changes to the cluster: it removes dead voters, promotes learners,
@@ -27,13 +27,13 @@ type reconciler struct {
 	clock    *clock
 	peers    *peerTable
 	router   *router
-	inbox    *lane[input]
+	inbox    *combiningQueue[raftInput]
 	driver   driver
 	diskFull func() bool
 }
 
-// reconcile looks after the membership, one change at a time: a dead voter is removed,
-// learners that have caught up become voters so that the number of voters is odd.
+// reconcile proposes at most one membership change. It does nothing during a joint configuration. If
+// the local disk is full, it steps down instead.
 func (r *reconciler) reconcile() {
 	st := r.replica.raftStatus()
 	if st.RaftState != raft.StateLeader || len(st.Config.Voters[1]) > 0 {
@@ -44,53 +44,55 @@ func (r *reconciler) reconcile() {
 		return
 	}
 	r.upgradeLedger(st)
-	change, context := r.nextChange(st)
+	change, ledgerChange := r.nextChange(st)
 	if change == nil {
 		return
 	}
-	if context != nil {
-		r.proposeMemberChange(change, context)
+	if ledgerChange != nil {
+		r.proposeMemberChange(change, ledgerChange)
 		return
 	}
 	r.proposeConfChange(change)
 }
 
-// upgradeLedger raises the version of the ledger when all members know a newer one.
+// upgradeLedger proposes the newest ledger version that all members support, if it is not in use yet.
 func (r *reconciler) upgradeLedger(st raft.Status) {
-	to := uint64(ledger.Newest)
+	target := uint64(ledger.Newest)
 	for id := range st.Progress {
 		if id != r.id {
 			report, _ := r.peers.report(id)
-			to = min(to, report.Version)
+			target = min(target, report.Version)
 		}
 	}
-	if now := r.replica.ledgerVersion(); to > now {
-		r.logger.Info("all members know a newer version of the ledger", "from", now, "to", to)
-		r.router.proposeIdempotent(ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryVersion, Stamp: r.clock.stamp(), Version: to}))
+	if current := r.replica.ledgerVersion(); target > current {
+		r.logger.Info("upgrading ledger version", "from", current, "to", target)
+		e := ledger.Entry{Type: ledger.EntryVersion, Stamp: r.clock.timestamp(), Version: target}
+		r.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 }
 
-// nextChange returns the change of membership that is due, nil if none is.
+// nextChange returns the removal of a dead voter, or else the promotion of enough caught-up learners
+// to reach the next odd number of voters, or else nil. Only a removal has a ledger change.
 func (r *reconciler) nextChange(st raft.Status) (*raftpb.ConfChangeV2, *ledger.Change) {
 	voters := len(st.Config.Voters[0])
 	if id := r.deadVoter(st); id != 0 {
-		return changes(raftpb.ConfChangeRemoveNode, id), &ledger.Change{Remove: []ledger.Removal{{ID: id}}}
+		return newConfChange(raftpb.ConfChangeRemoveNode, id), &ledger.Change{Remove: []ledger.Removal{{ID: id}}}
 	}
 	var ready []uint64
 	for id, p := range st.Progress {
-		if p.IsLearner && p.State == tracker.StateReplicate && p.RecentActive && p.Match+caughtUpEntries >= st.Applied {
+		if p.IsLearner && p.State == tracker.StateReplicate && p.RecentActive && p.Match+maxPromotionLag >= st.Applied {
 			ready = append(ready, id)
 		}
 	}
 	slices.Sort(ready)
-	need := 1 + voters%2 // to the next odd number
+	need := 1 + voters%2
 	if voters+need > maxVoters || len(ready) < need {
 		return nil, nil
 	}
-	return changes(raftpb.ConfChangeAddNode, ready[:need]...), nil
+	return newConfChange(raftpb.ConfChangeAddNode, ready[:need]...), nil
 }
 
-func changes(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChangeV2 {
+func newConfChange(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChangeV2 {
 	c := new(raftpb.ConfChangeV2)
 	for _, id := range ids {
 		c.Changes = append(c.Changes, &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(id)})
@@ -98,8 +100,8 @@ func changes(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChangeV2 {
 	return c
 }
 
-// deadVoter returns a voter that has failed its health checks so often that it is
-// to be removed, if a majority of those left is alive; else 0.
+// deadVoter returns a voter that has been silent long enough to be removed. It returns 0 if there is
+// none, or if the remaining voters would not have a live majority.
 func (r *reconciler) deadVoter(st raft.Status) uint64 {
 	now := r.cfg.Now()
 	dead, alive := []uint64(nil), 0
@@ -117,30 +119,31 @@ func (r *reconciler) deadVoter(st raft.Status) uint64 {
 	return slices.Min(dead)
 }
 
-// stepDown gives the leadership to the voter that is furthest, if one has room on
-// its disk.
+// stepDown transfers leadership to the most up-to-date active voter whose disk is not full, if there
+// is one.
 func (r *reconciler) stepDown(st raft.Status) {
 	best, match := uint64(0), uint64(0)
 	for _, id := range slices.Sorted(maps.Keys(st.Config.Voters[0])) {
 		p, known := r.peers.report(id)
-		if id != r.id && known && !p.Full && st.Progress[id].RecentActive && st.Progress[id].Match > match {
+		if id != r.id && known && !p.DiskFull && st.Progress[id].RecentActive && st.Progress[id].Match > match {
 			best, match = id, st.Progress[id].Match
 		}
 	}
 	if best != 0 {
-		r.logger.Info("handing the leadership over", "member", best)
-		r.inbox.put(input{call: func(node *raft.RawNode) { node.TransferLeader(best) }})
+		r.logger.Info("transferring leadership", "member", best)
+		r.inbox.put(raftInput{call: func(node *raft.RawNode) { node.TransferLeader(best) }})
 		r.driver.drive()
 	}
 }
 
-// proposeMemberChange proposes a change of membership.
-func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, context *ledger.Change) {
-	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Stamp: r.clock.stamp(), Change: *context})
+// proposeMemberChange proposes a raft configuration change and the matching ledger change as one
+// entry.
+func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.Change) {
+	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Stamp: r.clock.timestamp(), Change: *ledgerChange})
 	r.proposeConfChange(c)
 }
 
 func (r *reconciler) proposeConfChange(c *raftpb.ConfChangeV2) {
-	r.logger.Info("changing the membership", "change", raftpb.ConfChangesToString(c.Changes))
-	r.inbox.put(input{call: func(node *raft.RawNode) { _ = node.ProposeConfChange(c) }})
+	r.logger.Info("proposing membership change", "change", raftpb.ConfChangesToString(c.Changes))
+	r.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.ProposeConfChange(c) }})
 }

@@ -27,7 +27,7 @@ type replica struct {
 	closed bool
 	log    *wal.Log
 	ledger *ledger.Ledger
-	core   *core
+	core   *raftCore
 
 	dirMu sync.Mutex // guards the node metadata in dir
 	dir   *datadir.Dir
@@ -35,28 +35,29 @@ type replica struct {
 
 // openDir locks the data directory and initializes it if it is new.
 func (r *replica) openDir() (err error) {
-	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: foreign(r.cfg.FS), NodeName: r.cfg.NodeName})
+	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: nonDefaultFS(r.cfg.FS), NodeName: r.cfg.NodeName})
 	if err != nil {
 		return err
 	}
 	if r.dir.New() {
-		place := r.cfg.Place
-		if place == (Place{}) {
+		identity := r.cfg.Place
+		if identity == (Place{}) {
 			if peers := r.dir.Node().Peers; len(peers) > 0 {
-				return fmt.Errorf("data folder %s: its node has left a cluster to join it again: start it with --peer, so that it asks the nodes at %s, or with an empty folder",
+				return fmt.Errorf("data directory %s: the node is waiting to rejoin its cluster; "+
+					"start it with --peer so that it can contact %s, or use an empty directory",
 					r.cfg.Dir, strings.Join(peers, ", "))
 			}
-			place = newPlace()
+			identity = bootstrapIdentity()
 		}
-		if err := r.dir.Make(place.Cluster, place.ID); err != nil {
+		if err := r.dir.Make(identity.Cluster, identity.ID); err != nil {
 			return err
 		}
 	}
 	return removeOutgoing(r.cfg.FS, r.cfg.Dir)
 }
 
-// foreign returns nil for the machine's own file system.
-func foreign(fs wal.FS) wal.FS {
+// nonDefaultFS returns fs, or nil if it is the operating system's file system, as datadir expects.
+func nonDefaultFS(fs wal.FS) wal.FS {
 	if fs == wal.DiskFS() {
 		return nil
 	}
@@ -71,16 +72,16 @@ func (r *replica) open(id uint64) (err error) {
 		Inline: r.cfg.Deterministic,
 	})
 	if err != nil {
-		return fmt.Errorf("open the log: %w", err)
+		return fmt.Errorf("open log: %w", err)
 	}
 	if r.ledger, err = r.openLedger(); err != nil {
-		return fmt.Errorf("open the state: %w", err)
+		return fmt.Errorf("open state: %w", err)
 	}
 	applied, term := r.ledger.Applied()
 	if p := r.dir.Node().LogRestart; p != nil {
 		if !r.logContains(applied, term) {
 			if err := r.log.Restart(applied, term); err != nil {
-				return fmt.Errorf("go on with the log behind the snapshot at entry %d: %w", applied, err)
+				return fmt.Errorf("restart log after snapshot at index %d: %w", applied, err)
 			}
 		}
 		if err := r.dir.LogRestarted(); err != nil {
@@ -88,36 +89,37 @@ func (r *replica) open(id uint64) (err error) {
 		}
 	}
 	if last := r.log.LastIndex(); applied > last {
-		return fmt.Errorf("%w: the state holds entry %d, but the log in %s ends at %d", errStrangers, applied, r.dir.WAL(), last)
+		return fmt.Errorf("%w: the state ends at entry %d, but the log in %s ends at %d", errLogMismatch, applied, r.dir.WAL(), last)
 	}
 	if first := r.log.FirstIndex(); applied+1 < first {
-		return fmt.Errorf("%w: the state ends at entry %d, but the log in %s begins at %d", errStrangers, applied, r.dir.WAL(), first)
+		return fmt.Errorf("%w: the state ends at entry %d, but the log in %s begins at %d", errLogMismatch, applied, r.dir.WAL(), first)
 	}
-	r.core, err = newCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
+	r.core, err = newRaftCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
 	return err
 }
 
-// openLedger opens the state. Where Pebble can't go on it holds its callers for ever,
-// so that this one does not call it itself.
+// openLedger opens the ledger on a separate goroutine, because a fatal Pebble error blocks the
+// goroutine that encounters it forever. Such an error is returned if it occurs while opening, and
+// fails the store if it occurs later.
 func (r *replica) openLedger() (*ledger.Ledger, error) {
 	type result struct {
 		ledger *ledger.Ledger
 		err    error
 	}
 	var (
-		mu     sync.Mutex
-		opened bool
-		ended  = make(chan result, 2)
+		mu      sync.Mutex
+		opened  bool
+		results = make(chan result, 2)
 	)
 	fatal := func(err error) {
 		mu.Lock()
-		later := opened
-		if !later {
+		afterOpen := opened
+		if !afterOpen {
 			opened = true
-			ended <- result{err: err}
+			results <- result{err: err}
 		}
 		mu.Unlock()
-		if later {
+		if afterOpen {
 			r.lifecycle.failAndBlock(err)
 		}
 		select {}
@@ -129,15 +131,15 @@ func (r *replica) openLedger() (*ledger.Ledger, error) {
 		})
 		mu.Lock()
 		opened = true
-		ended <- result{l, err}
+		results <- result{l, err}
 		mu.Unlock()
 	}()
-	res := <-ended
+	res := <-results
 	return res.ledger, res.err
 }
 
-// logContains reports whether the log has the entry: then what follows it there may
-// count towards a majority, and must stay.
+// logContains reports whether the log has an entry with this index and term. If so, the entries after
+// it may have counted toward a majority and must be kept.
 func (r *replica) logContains(index, term uint64) bool {
 	if index+1 < r.log.FirstIndex() || index > r.log.LastIndex() {
 		return false
@@ -163,7 +165,7 @@ func (r *replica) markClosed() {
 	r.mu.Unlock()
 }
 
-// close closes what was opened, the folder's lock last.
+// close closes whatever has been opened, and releases the directory lock last.
 func (r *replica) close() error {
 	var errs []error
 	if r.ledger != nil {
@@ -178,7 +180,7 @@ func (r *replica) close() error {
 	return errors.Join(errs...)
 }
 
-// node returns what the folder says of this node.
+// node returns the node metadata stored in the data directory.
 func (r *replica) node() datadir.Node {
 	r.dirMu.Lock()
 	defer r.dirMu.Unlock()
@@ -192,8 +194,8 @@ func (r *replica) updateDir(update func(*datadir.Dir) error) error {
 	return update(r.dir)
 }
 
-// noRoom reports whether nothing was written for want of space.
-func noRoom(err error) bool {
+// isNoSpace reports whether a data directory update failed for lack of space and changed nothing.
+func isNoSpace(err error) bool {
 	return !errors.Is(err, datadir.ErrUnknown) && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }
 
@@ -225,10 +227,10 @@ func (r *replica) raftStatus() raft.Status {
 	return r.core.node.Status()
 }
 
-// checkForRollback returns an error if the message shows that this node's log lacks what
-// it has acknowledged: a heartbeat tells of no entry that the leader does not know
-// this member to have. So an old state of the folder is found that knows the
-// node's last start. (raft itself would panic.)
+// checkForRollback returns ErrStaleDataDir if m shows that the log has lost acknowledged entries,
+// which would make raft panic. The commit index in a heartbeat never exceeds the index that the
+// follower has acknowledged. This detects rollbacks within one incarnation, which the handshake can
+// miss.
 func (r *replica) checkForRollback(m *message) error {
 	if m.GetType() != raftpb.MsgHeartbeat {
 		return nil
@@ -239,7 +241,8 @@ func (r *replica) checkForRollback(m *message) error {
 	term := r.core.node.BasicStatus().GetTerm()
 	r.core.mu.Unlock()
 	if last := r.log.LastIndex(); m.GetTerm() >= term && m.GetCommit() > last {
-		return fmt.Errorf("%w: this node has acknowledged entry %d, and its log ends at entry %d; rebuild it: quipu node rebuild", ErrCopy, m.GetCommit(), last)
+		return fmt.Errorf("%w: this node has acknowledged entry %d, but its log ends at entry %d; run quipu node rebuild",
+			ErrCopy, m.GetCommit(), last)
 	}
 	return nil
 }

@@ -10,62 +10,62 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A member whose next entries were cut from the leader's log fetches a snapshot:
-// the files of the leader's last checkpoint, chunk by chunk. It asks for each
-// chunk, so that its own disk sets the pace, and asks again where an answer is
-// lost. While it does, the log behind the snapshot stays (within a bound).
+// This file defines the snapshot transfer protocol.
 //
-// The files go into a new folder beside the state. When all are durable one
-// rename makes them the state, and the log goes on behind them. If the node stops
-// in between, it has the former state, or the new one whole.
+// A follower that needs entries that the leader has truncated fetches the files of the leader's last
+// checkpoint. It first requests a manifest and then one chunk at a time, so its own disk sets the
+// pace. It repeats a request if the response is lost. Meanwhile the leader retains the log after the
+// snapshot, up to a size limit.
+//
+// The files are written to a new directory. Once they are durable, one atomic rename makes them the
+// current state. A crash leaves either the old state or the complete new one.
 
 const (
-	// chunkBytes is how much of a file is sent at once.
+	// chunkBytes is the maximum amount of file data in one response.
 	chunkBytes = 512 << 10
-	// fetchAgainAfter is when a chunk counts as lost.
-	fetchAgainAfter = 2 * time.Second
-	// fetchTries is for how many lost chunks in a row a member is asked.
-	fetchTries = 10
-	// fetchRate is how many bytes a second a member asks for at most, so that the
-	// others go on as fast as before.
-	fetchRate = 64 << 20
-	// serveIdle is how long a snapshot is kept for a member that asks no more.
-	serveIdle = time.Minute
+	// fetchTimeout is how long to wait for a response before repeating the request.
+	fetchTimeout = 2 * time.Second
+	// maxFetchRetries is how often a request is repeated before the transfer is abandoned.
+	maxFetchRetries = 10
+	// maxFetchRate, in bytes per second, keeps a transfer from slowing down the cluster.
+	maxFetchRate = 64 << 20
+	// sessionIdleTimeout is how long the server keeps a snapshot after the last request for it.
+	sessionIdleTimeout = time.Minute
 )
 
-// fetchRequest asks for the part of a snapshot at File and Offset. Session 0 asks
-// for a new snapshot.
+// fetchRequest requests the chunk at Offset of the file with index File in the manifest. Session 0
+// requests the manifest of a new snapshot.
 type fetchRequest struct {
 	Session uint64 `json:"session"`
 	File    int    `json:"file"`
 	Offset  int64  `json:"offset"`
 }
 
-// outgoing begins the names of folders that hold snapshots for others. What a crash
-// left of them is removed at the next start.
-const outgoing = "outgoing-"
+// outgoingPrefix starts the names of temporary directories for snapshots that are being served or
+// backed up.
+const outgoingPrefix = "outgoing-"
 
+// removeOutgoing removes the temporary snapshot directories that a previous run left behind.
 func removeOutgoing(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	for _, name := range names {
-		if strings.HasPrefix(name, outgoing) {
+		if strings.HasPrefix(name, outgoingPrefix) {
 			err = errors.Join(err, fs.RemoveAll(fs.PathJoin(dir, name)))
 		}
 	}
 	return err
 }
 
-// wholeSnapshot, as File, marks the answer that tells of the snapshot.
-const wholeSnapshot = -1
+// manifestFile is the value of File in the response that carries the manifest.
+const manifestFile = -1
 
-// chunk is the answer; the data follows it. Index, Term and Files are those of
-// the whole snapshot.
-type chunk struct {
+// chunkHeader is the response to a fetchRequest. Index and Term identify the snapshot's last entry.
+type chunkHeader struct {
 	fetchRequest
-	Index uint64         `json:"index"`
-	Term  uint64         `json:"term"`
-	Files []snapshotFile `json:"files,omitempty"` // in the first answer
-	Gone  bool           `json:"gone,omitempty"`  // the session: begin anew
+	Index       uint64         `json:"index"`
+	Term        uint64         `json:"term"`
+	Files       []snapshotFile `json:"files,omitempty"` // only in the manifest
+	SessionLost bool           `json:"gone,omitempty"`  // the fetcher must start over
 }
 
 type snapshotFile struct {
@@ -73,17 +73,19 @@ type snapshotFile struct {
 	Bytes int64  `json:"bytes"`
 }
 
-// A chunk is encoded as uvarint length and JSON of chunk, then the data.
-func (c *chunk) encode(data []byte) []byte {
-	head, err := json.Marshal(c)
+// encode returns the message for a chunk:
+//
+//	header length (uvarint) | header (JSON) | data
+func (c *chunkHeader) encode(data []byte) []byte {
+	header, err := json.Marshal(c)
 	if err != nil {
-		panic(err) // plain data
+		panic(err) // this type always marshals
 	}
-	out := binary.AppendUvarint(make([]byte, 0, len(head)+len(data)+binary.MaxVarintLen64), uint64(len(head)))
-	return append(append(out, head...), data...)
+	out := binary.AppendUvarint(make([]byte, 0, len(header)+len(data)+binary.MaxVarintLen64), uint64(len(header)))
+	return append(append(out, header...), data...)
 }
 
-func (c *chunk) decode(payload []byte) (data []byte, err error) {
+func (c *chunkHeader) decode(payload []byte) (data []byte, err error) {
 	n, used := binary.Uvarint(payload)
 	if used <= 0 || n > uint64(len(payload)-used) {
 		return nil, errors.New("malformed chunk")

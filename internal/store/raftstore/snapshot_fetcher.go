@@ -14,8 +14,9 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// fetcher fetches a snapshot and installs it.
-type fetcher struct {
+// snapshotFetcher downloads a snapshot from another member and installs it. snapshot.go describes the
+// protocol.
+type snapshotFetcher struct {
 	env
 	lifecycle    *lifecycle
 	replica      *replica
@@ -26,30 +27,30 @@ type fetcher struct {
 	task background.Task
 
 	mu       sync.Mutex
-	source   uint64 // the member that has it, 0 if none is fetched
-	answered *chunk
-	data     []byte
+	source   uint64       // raft ID of the serving member, or 0 if no transfer is running
+	response *chunkHeader // received, but not yet processed by the task
+	data     []byte       // file data of response
 
 	// Owned by the task:
-	path    string // the folder, empty until the first answer
-	head    chunk  // index, term, files and session
-	want    fetchRequest
-	asked   bool      // it waits for an answer
-	askAt   time.Time // when it will ask next, or again
-	tries   int
-	file    vfs.File
-	fetched int64
-	began   time.Time
+	path         string // destination directory; empty until the manifest arrives
+	manifest     chunkHeader
+	nextRequest  fetchRequest
+	inFlight     bool      // nextRequest has been sent
+	sendAt       time.Time // when to send or repeat nextRequest
+	retries      int
+	file         vfs.File
+	fetchedBytes int64
+	startedAt    time.Time
 
-	installed atomic.Uint64
+	installed atomic.Uint64 // number of snapshots installed
 }
 
-func (f *fetcher) start() {
+func (f *snapshotFetcher) start() {
 	f.task = f.cfg.Background.Start("fetch snapshot", background.Never, f.step)
 }
 
-// from begins to fetch from a member, unless that is under way.
-func (f *fetcher) from(source uint64) {
+// fetchFrom starts a transfer from a member, unless one is already running.
+func (f *snapshotFetcher) fetchFrom(source uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.source == 0 {
@@ -58,146 +59,151 @@ func (f *fetcher) from(source uint64) {
 	}
 }
 
-// got takes an answer.
-func (f *fetcher) got(from uint64, payload []byte) {
-	c := new(chunk)
+// handleChunk passes a response to the task.
+func (f *snapshotFetcher) handleChunk(from uint64, payload []byte) {
+	c := new(chunkHeader)
 	data, err := c.decode(payload)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err != nil || from != f.source || f.answered != nil {
-		return // as if it had been lost
+	if err != nil || from != f.source || f.response != nil {
+		return // the request is repeated if necessary
 	}
-	f.answered, f.data = c, data
+	f.response, f.data = c, data
 	f.task.Wake()
 }
 
-func (f *fetcher) running() bool {
+func (f *snapshotFetcher) running() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.source != 0
 }
 
-func (f *fetcher) step() time.Duration {
+// step processes the pending response, if any, and sends the next request when it is due.
+func (f *snapshotFetcher) step() time.Duration {
 	f.mu.Lock()
-	source, answer, data := f.source, f.answered, f.data
-	f.answered, f.data = nil, nil
+	source, header, data := f.source, f.response, f.data
+	f.response, f.data = nil, nil
 	f.mu.Unlock()
 	if source == 0 {
 		return background.Never
 	}
 	now := f.cfg.Now()
-	if answer != nil && f.wanted(answer) {
-		done, err := f.take(answer, data)
+	if header != nil && f.expects(header) {
+		done, err := f.storeChunk(header, data)
 		if err != nil {
-			f.logger.Error("a snapshot could not be fetched; it is asked for again", "member", source, "error", err)
+			f.logger.Error("snapshot fetch failed", "member", source, "error", err)
 		}
 		if done || err != nil {
-			return f.end()
+			return f.reset()
 		}
-		f.asked, f.tries = false, 0
-		f.askAt = now.Add(time.Duration(len(data)) * time.Second / fetchRate)
+		f.inFlight, f.retries = false, 0
+		f.sendAt = now.Add(time.Duration(len(data)) * time.Second / maxFetchRate)
 	}
-	if wait := f.askAt.Sub(now); wait > 0 {
+	if wait := f.sendAt.Sub(now); wait > 0 {
 		return wait
 	}
-	if f.asked { // and no answer came
-		if f.tries++; f.tries > fetchTries {
-			f.logger.Warn("a snapshot could not be fetched: no answer", "member", source)
-			return f.end()
+	if f.inFlight { // the request timed out
+		if f.retries++; f.retries > maxFetchRetries {
+			f.logger.Warn("snapshot fetch timed out", "member", source)
+			return f.reset()
 		}
 	}
-	f.asked, f.askAt = true, now.Add(fetchAgainAfter)
-	request, err := json.Marshal(f.want)
+	f.inFlight, f.sendAt = true, now.Add(fetchTimeout)
+	request, err := json.Marshal(f.nextRequest)
 	if err != nil {
-		panic(err) // plain data
+		panic(err) // this type always marshals
 	}
 	f.cfg.Transport.Send(source, kindFetch, request)
 	f.router.flush()
-	return fetchAgainAfter
+	return fetchTimeout
 }
 
-// wanted reports whether it is the answer to the last request.
-func (f *fetcher) wanted(c *chunk) bool {
-	return c.Gone || c.fetchRequest == f.want || f.want.Session == 0 && c.File == wholeSnapshot
+// expects reports whether c responds to the latest request or ends the session.
+func (f *snapshotFetcher) expects(c *chunkHeader) bool {
+	return c.SessionLost || c.fetchRequest == f.nextRequest || f.nextRequest.Session == 0 && c.File == manifestFile
 }
 
-// end lets go of what was begun. The leader finds out what this node needs.
-func (f *fetcher) end() time.Duration {
+// reset ends the transfer. If this node still needs a snapshot, the leader offers one again.
+func (f *snapshotFetcher) reset() time.Duration {
 	if f.file != nil {
 		f.file.Close()
 	}
-	f.path, f.head, f.want, f.file, f.fetched = "", chunk{}, fetchRequest{}, nil, 0
-	f.asked, f.askAt, f.tries = false, time.Time{}, 0
+	f.path, f.manifest, f.nextRequest, f.file, f.fetchedBytes = "", chunkHeader{}, fetchRequest{}, nil, 0
+	f.inFlight, f.sendAt, f.retries = false, time.Time{}, 0
 	f.mu.Lock()
-	f.source, f.answered, f.data = 0, nil, nil
+	f.source, f.response, f.data = 0, nil, nil
 	f.mu.Unlock()
 	return background.Never
 }
 
-// take writes the data of an answer, and says what is wanted next.
-func (f *fetcher) take(c *chunk, data []byte) (done bool, err error) {
+// storeChunk processes a response and advances nextRequest. After the last chunk, it installs the
+// snapshot.
+func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, err error) {
 	fs := f.cfg.FS
 	switch {
-	case c.Gone:
-		return false, errors.New("the other member does not have it any more")
-	case f.want.Session == 0:
+	case c.SessionLost:
+		return false, errors.New("snapshot is no longer available")
+	case f.nextRequest.Session == 0:
 		if applied := f.appliedIndex(); c.Index <= applied {
-			return true, nil // this node has gone on meanwhile
+			return true, nil // this node has caught up in the meantime
 		}
 		for _, file := range c.Files {
 			if file.Name != fs.PathBase(file.Name) || file.Name == "" || file.Name[0] == '.' || file.Bytes < 0 {
-				return false, fmt.Errorf("a snapshot with a file named %q", file.Name)
+				return false, fmt.Errorf("invalid file %q in snapshot manifest", file.Name)
 			}
 		}
 		if f.path, err = f.replica.dir.NewState(); err != nil {
 			return false, err
 		}
-		f.head, f.began = *c, f.cfg.Now()
-		f.logger.Info("fetching a snapshot", "entry", c.Index, "files", len(c.Files), "bytes", totalBytes(c.Files))
-		f.want = fetchRequest{Session: c.Session}
+		f.manifest, f.startedAt = *c, f.cfg.Now()
+		f.logger.Info("fetching snapshot", "index", c.Index, "files", len(c.Files), "bytes", totalBytes(c.Files))
+		f.nextRequest = fetchRequest{Session: c.Session}
 	default:
-		if f.file == nil {
-			if f.file, err = fs.Create(fs.PathJoin(f.path, f.head.Files[f.want.File].Name), vfs.WriteCategoryUnspecified); err != nil {
-				return false, err
-			}
+		if err := f.ensureFile(); err != nil {
+			return false, err
 		}
 		if _, err := f.file.Write(data); err != nil {
 			return false, err
 		}
-		f.want.Offset += int64(len(data))
-		f.fetched += int64(len(data))
-		if len(data) == 0 && f.want.Offset < f.head.Files[f.want.File].Bytes {
+		f.nextRequest.Offset += int64(len(data))
+		f.fetchedBytes += int64(len(data))
+		if len(data) == 0 && f.nextRequest.Offset < f.manifest.Files[f.nextRequest.File].Bytes {
 			return false, io.ErrUnexpectedEOF
 		}
 	}
-	for f.want.File < len(f.head.Files) && f.want.Offset >= f.head.Files[f.want.File].Bytes {
+	for f.nextRequest.File < len(f.manifest.Files) && f.nextRequest.Offset >= f.manifest.Files[f.nextRequest.File].Bytes {
 		if err := f.finishFile(); err != nil {
 			return false, err
 		}
 	}
-	if f.want.File < len(f.head.Files) {
+	if f.nextRequest.File < len(f.manifest.Files) {
 		return false, nil
 	}
-	if err := f.install(f.path, f.head.Index, f.head.Term); err != nil {
-		f.lifecycle.fail(fmt.Errorf("install the snapshot at entry %d: %w", f.head.Index, err))
+	if err := f.install(f.path, f.manifest.Index, f.manifest.Term); err != nil {
+		f.lifecycle.fail(fmt.Errorf("install snapshot at index %d: %w", f.manifest.Index, err))
 		return true, nil
 	}
 	f.installed.Add(1)
-	f.logger.Info("snapshot installed", "entry", f.head.Index, "bytes", f.fetched, "took", f.cfg.Now().Sub(f.began))
+	f.logger.Info("snapshot installed", "index", f.manifest.Index, "bytes", f.fetchedBytes, "duration", f.cfg.Now().Sub(f.startedAt))
 	return true, nil
 }
 
-// finishFile makes the present file durable, and goes on to the next.
-func (f *fetcher) finishFile() (err error) {
-	if f.file == nil { // an empty one
-		fs := f.cfg.FS
-		f.file, err = fs.Create(fs.PathJoin(f.path, f.head.Files[f.want.File].Name), vfs.WriteCategoryUnspecified)
-		if err != nil {
-			return err
-		}
+// ensureFile creates the current file unless it is already open.
+func (f *snapshotFetcher) ensureFile() (err error) {
+	if f.file == nil {
+		path := f.cfg.FS.PathJoin(f.path, f.manifest.Files[f.nextRequest.File].Name)
+		f.file, err = f.cfg.FS.Create(path, vfs.WriteCategoryUnspecified)
 	}
-	err = errors.Join(f.file.Sync(), f.file.Close())
+	return err
+}
+
+// finishFile syncs and closes the current file, and advances to the next one.
+func (f *snapshotFetcher) finishFile() error {
+	if err := f.ensureFile(); err != nil { // an empty file has no chunks
+		return err
+	}
+	err := errors.Join(f.file.Sync(), f.file.Close())
 	f.file = nil
-	f.want.File, f.want.Offset = f.want.File+1, 0
+	f.nextRequest.File, f.nextRequest.Offset = f.nextRequest.File+1, 0
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -12,8 +13,8 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// server sends snapshots to members that ask.
-type server struct {
+// snapshotServer serves snapshots to other members. snapshot.go describes the protocol.
+type snapshotServer struct {
 	env
 	replica        *replica
 	router         *router
@@ -21,95 +22,93 @@ type server struct {
 
 	task background.Task
 
-	mu       sync.Mutex
-	requests map[uint64]fetchRequest // the last of each member
-	sessions map[uint64]*session     // by member
-	last     uint64                  // session
+	mu            sync.Mutex
+	requests      map[uint64]fetchRequest     // each member's latest unprocessed request
+	sessions      map[uint64]*snapshotSession // by member
+	lastSessionID uint64
 }
 
-// session is a snapshot that a member fetches.
-type session struct {
-	id      uint64
-	path    string
-	head    chunk
-	askedAt time.Time
-	begun   bool // the member has asked for a part of it
+// snapshotSession is a snapshot that is being transferred to one member.
+type snapshotSession struct {
+	id       uint64
+	path     string
+	manifest chunkHeader
+	lastUsed time.Time
+	started  bool // the member has requested file data
 }
 
-func (v *server) start() {
-	v.requests, v.sessions = make(map[uint64]fetchRequest), make(map[uint64]*session)
-	v.last = uint64(v.cfg.Now().UnixNano()) // a session of a former life is told from one of this
-	v.task = v.cfg.Background.Start("serve snapshots", background.Never, v.step)
+func (srv *snapshotServer) start() {
+	srv.requests, srv.sessions = make(map[uint64]fetchRequest), make(map[uint64]*snapshotSession)
+	srv.lastSessionID = uint64(srv.cfg.Now().UnixNano()) // avoids the session IDs of earlier incarnations
+	srv.task = srv.cfg.Background.Start("serve snapshots", background.Never, srv.step)
 }
 
-// asked takes a request.
-func (v *server) asked(from uint64, payload []byte) {
+// handleRequest passes an encoded fetchRequest to the task.
+func (srv *snapshotServer) handleRequest(from uint64, payload []byte) {
 	var r fetchRequest
 	if json.Unmarshal(payload, &r) != nil {
 		return
 	}
-	v.mu.Lock()
-	v.requests[from] = r
-	v.mu.Unlock()
-	v.task.Wake()
+	srv.mu.Lock()
+	srv.requests[from] = r
+	srv.mu.Unlock()
+	srv.task.Wake()
 }
 
-// needed returns the least entry behind which a snapshot is being fetched.
-func (v *server) needed(index uint64) uint64 {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for _, s := range v.sessions {
-		index = min(index, s.head.Index)
+// minIndex returns the lowest index of any snapshot being served, or index if that is lower.
+func (srv *snapshotServer) minIndex(index uint64) uint64 {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	for _, s := range srv.sessions {
+		index = min(index, s.manifest.Index)
 	}
 	return index
 }
 
-func (v *server) step() time.Duration {
-	now := v.cfg.Now()
-	v.mu.Lock()
-	requests := v.requests
-	v.requests = make(map[uint64]fetchRequest)
-	v.mu.Unlock()
-	members := make([]uint64, 0, len(requests))
-	for id := range requests {
-		members = append(members, id)
-	}
-	slices.Sort(members)
-	for _, id := range members {
-		answer, data, err := v.answer(id, requests[id], now)
+// step responds to the pending requests, in a deterministic order, and expires idle sessions.
+func (srv *snapshotServer) step() time.Duration {
+	now := srv.cfg.Now()
+	srv.mu.Lock()
+	requests := srv.requests
+	srv.requests = make(map[uint64]fetchRequest)
+	srv.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(requests)) {
+		header, data, err := srv.respond(id, requests[id], now)
 		if err != nil {
-			v.logger.Error("a snapshot can't be served", "member", id, "error", err)
-			answer, data = &chunk{fetchRequest: requests[id], Gone: true}, nil
+			srv.logger.Error("cannot serve snapshot", "member", id, "error", err)
+			header, data = &chunkHeader{fetchRequest: requests[id], SessionLost: true}, nil
 		}
-		v.cfg.Transport.Send(id, kindChunk, answer.encode(data))
+		srv.cfg.Transport.Send(id, kindChunk, header.encode(data))
 	}
-	v.router.flush()
-	if v.expire(now) {
-		return serveIdle
+	srv.router.flush()
+	if srv.expire(now) {
+		return sessionIdleTimeout
 	}
 	return background.Never
 }
 
-func (v *server) answer(from uint64, r fetchRequest, now time.Time) (*chunk, []byte, error) {
-	v.mu.Lock()
-	s := v.sessions[from]
-	v.mu.Unlock()
+// respond returns the header and file data for a request.
+func (srv *snapshotServer) respond(from uint64, r fetchRequest, now time.Time) (*chunkHeader, []byte, error) {
+	srv.mu.Lock()
+	s := srv.sessions[from]
+	srv.mu.Unlock()
 	if r.Session == 0 {
-		last := v.replica.checkpointIndex()
-		if s != nil && !s.begun && s.head.Index == last {
-			return &s.head, nil, nil // it asks again, since the answer took long, and may have that by now
+		last := srv.replica.checkpointIndex()
+		if s != nil && !s.started && s.manifest.Index == last {
+			// This is a retry. Keep the session, because the first response may still arrive.
+			return &s.manifest, nil, nil
 		}
-		s, err := v.begin(from, now)
+		s, err := srv.newSession(from, now)
 		if err != nil {
 			return nil, nil, err
 		}
-		return &s.head, nil, nil
+		return &s.manifest, nil, nil
 	}
-	if s == nil || s.id != r.Session || r.File < 0 || r.File >= len(s.head.Files) {
-		return &chunk{fetchRequest: r, Gone: true}, nil, nil
+	if s == nil || s.id != r.Session || r.File < 0 || r.File >= len(s.manifest.Files) {
+		return &chunkHeader{fetchRequest: r, SessionLost: true}, nil, nil
 	}
-	s.askedAt, s.begun = now, true
-	fs, file := v.cfg.FS, s.head.Files[r.File]
+	s.lastUsed, s.started = now, true
+	fs, file := srv.cfg.FS, s.manifest.Files[r.File]
 	f, err := fs.Open(fs.PathJoin(s.path, file.Name))
 	if err != nil {
 		return nil, nil, err
@@ -119,28 +118,28 @@ func (v *server) answer(from uint64, r fetchRequest, now time.Time) (*chunk, []b
 	if _, err := f.ReadAt(data, r.Offset); err != nil && (len(data) > 0 || !errors.Is(err, io.EOF)) {
 		return nil, nil, fmt.Errorf("read %s at %d: %w", file.Name, r.Offset, err)
 	}
-	return &chunk{fetchRequest: r, Index: s.head.Index, Term: s.head.Term}, data, nil
+	return &chunkHeader{fetchRequest: r, Index: s.manifest.Index, Term: s.manifest.Term}, data, nil
 }
 
-// begin makes a snapshot for a member.
-func (v *server) begin(from uint64, now time.Time) (*session, error) {
-	v.drop(from)
-	fs := v.cfg.FS
-	v.mu.Lock()
-	v.last++
-	s := &session{id: v.last, askedAt: now}
-	v.mu.Unlock()
-	s.path = fs.PathJoin(v.cfg.Dir, fmt.Sprint(outgoing, from))
+// newSession creates a snapshot for a member, replacing the member's previous session.
+func (srv *snapshotServer) newSession(from uint64, now time.Time) (*snapshotSession, error) {
+	srv.drop(from)
+	fs := srv.cfg.FS
+	srv.mu.Lock()
+	srv.lastSessionID++
+	s := &snapshotSession{id: srv.lastSessionID, lastUsed: now}
+	srv.mu.Unlock()
+	s.path = fs.PathJoin(srv.cfg.Dir, fmt.Sprint(outgoingPrefix, from))
 	if err := fs.RemoveAll(s.path); err != nil {
 		return nil, err
 	}
-	v.checkpointLock.Lock()
-	defer v.checkpointLock.Unlock()
-	index, term, err := v.replica.ledger.Snapshot(s.path)
+	srv.checkpointLock.Lock()
+	defer srv.checkpointLock.Unlock()
+	index, term, err := srv.replica.ledger.Snapshot(s.path)
 	if err != nil {
 		return nil, err
 	}
-	s.head = chunk{fetchRequest: fetchRequest{Session: s.id, File: wholeSnapshot}, Index: index, Term: term}
+	s.manifest = chunkHeader{fetchRequest: fetchRequest{Session: s.id, File: manifestFile}, Index: index, Term: term}
 	names, err := fs.List(s.path)
 	if err != nil {
 		return nil, err
@@ -151,41 +150,40 @@ func (v *server) begin(from uint64, now time.Time) (*session, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.head.Files = append(s.head.Files, snapshotFile{Name: name, Bytes: info.Size()})
+		s.manifest.Files = append(s.manifest.Files, snapshotFile{Name: name, Bytes: info.Size()})
 	}
-	v.mu.Lock()
-	v.sessions[from] = s
-	v.mu.Unlock()
-	v.logger.Info("serving a snapshot", "member", from, "entry", index, "bytes", totalBytes(s.head.Files))
+	srv.mu.Lock()
+	srv.sessions[from] = s
+	srv.mu.Unlock()
+	srv.logger.Info("serving snapshot", "member", from, "index", index, "bytes", totalBytes(s.manifest.Files))
 	return s, nil
 }
 
-// expire drops snapshots that nobody fetches any more, and reports whether
-// others are left.
-func (v *server) expire(now time.Time) bool {
-	v.mu.Lock()
-	var old []uint64
-	for id, s := range v.sessions {
-		if now.Sub(s.askedAt) >= serveIdle {
-			old = append(old, id)
+// expire drops idle sessions and reports whether any sessions remain.
+func (srv *snapshotServer) expire(now time.Time) bool {
+	srv.mu.Lock()
+	var expired []uint64
+	for id, s := range srv.sessions {
+		if now.Sub(s.lastUsed) >= sessionIdleTimeout {
+			expired = append(expired, id)
 		}
 	}
-	left := len(v.sessions) > len(old)
-	v.mu.Unlock()
-	for _, id := range old {
-		v.drop(id)
+	remaining := len(srv.sessions) > len(expired)
+	srv.mu.Unlock()
+	for _, id := range expired {
+		srv.drop(id)
 	}
-	return left
+	return remaining
 }
 
-func (v *server) drop(member uint64) {
-	v.mu.Lock()
-	s := v.sessions[member]
-	delete(v.sessions, member)
-	v.mu.Unlock()
+func (srv *snapshotServer) drop(member uint64) {
+	srv.mu.Lock()
+	s := srv.sessions[member]
+	delete(srv.sessions, member)
+	srv.mu.Unlock()
 	if s != nil {
-		if err := v.cfg.FS.RemoveAll(s.path); err != nil {
-			v.logger.Warn("a snapshot that was sent can't be removed", "path", s.path, "error", err)
+		if err := srv.cfg.FS.RemoveAll(s.path); err != nil {
+			srv.logger.Warn("cannot remove served snapshot", "path", s.path, "error", err)
 		}
 	}
 }

@@ -6,47 +6,46 @@ import (
 	"github.com/quipudb/quipu/internal/ledger"
 )
 
-// Stats are figures of the store; Writes, WrittenBytes, Leaders and Snapshots are
-// monotonic.
+// Stats holds the store's metrics. Writes, WrittenBytes, LeaderChanges and Snapshots count up from
+// Open.
 type Stats struct {
 	Ledger       ledger.Stats
-	Writes       uint64 // durable writes of the log
-	WrittenBytes uint64 // of entries, without padding
-	LogBytes     int64  // entries since the last checkpoint
+	Writes       uint64 // durable log writes
+	WrittenBytes uint64 // entry bytes written, excluding padding
+	LogBytes     int64  // log bytes since the last checkpoint
 	WriteMethod  string
 	DiskFull     bool
-	LogTime      int64 // milliseconds
+	LogTime      int64 // milliseconds since the Unix epoch
 	Incarnation  string
 	Cluster      string
-	// Member is the node's raft id, Leader that of the leader, 0 if none is known.
+	// Member and Leader are the raft IDs of this node and the leader. Leader is 0 if unknown.
 	Member, Leader uint64
-	// Term is raft's, Committed the last entry that a majority has.
+	// Term and Committed are raft's current term and commit index.
 	Term, Committed uint64
-	// UnderWay is how many batches have a number and no end.
+	// InFlight is the number of batches that have a sequence number and have not completed.
 	UnderWay int
-	// Leaders is how often a leader was found, Snapshots how often the state
-	// was replaced by a snapshot of another member.
+	// LeaderChanges counts how often a new leader became known. Snapshots counts installed snapshots.
 	Leaders, Snapshots uint64
-	// Age is how old at most the state is that this node shows.
+	// Staleness is an upper bound on how far the local state is behind the cluster.
 	Age time.Duration
 }
 
-// Life returns this start of the node and the entry that began it, which comes later
-// for each further start; 0 until it has begun.
-func (s *Store) Life() (incarnation string, begun uint64) {
+// Incarnation returns the ID of the current incarnation and the log index at which it began. The index
+// increases with every start of the node, and is 0 until the begin entry has been applied.
+func (s *Store) Life() (incarnation string, beginIndex uint64) {
 	s.replica.mu.RLock()
 	defer s.replica.mu.RUnlock()
 	for _, m := range s.replica.ledger.Members() {
 		if m.ID == s.id && s.incarnation.uid == m.Incarnation {
-			begun = m.BegunAt
+			beginIndex = m.BegunAt
 		}
 	}
-	return s.incarnation.uid.String(), begun
+	return s.incarnation.uid.String(), beginIndex
 }
 
-// Stats returns the store's figures.
+// Stats returns the store's current metrics.
 func (s *Store) Stats() Stats {
-	age := s.local.staleness()
+	staleness := s.local.staleness()
 	s.replica.mu.RLock()
 	defer s.replica.mu.RUnlock()
 	s.replica.core.mu.Lock()
@@ -54,10 +53,22 @@ func (s *Store) Stats() Stats {
 	s.replica.core.mu.Unlock()
 	node := s.replica.dir.Node()
 	return Stats{
-		Ledger: s.replica.ledger.Stats(), Writes: s.pipeline.writer.writes.Load(), WrittenBytes: s.pipeline.writer.bytes.Load(),
-		LogBytes: s.checkpoints.behind.Load(), LogTime: s.replica.ledger.LogTime(), WriteMethod: s.replica.log.Method(), DiskFull: s.checkpoints.diskFull(),
-		Incarnation: s.incarnation.uid.String(), Cluster: node.Cluster.String(), Member: s.id, Leader: s.leader.id.Load(),
-		Term: status.GetTerm(), Committed: status.GetCommit(), UnderWay: s.pipeline.proposer.outbox.underWay(),
-		Leaders: s.leader.changes.Load(), Snapshots: s.fetcher.installed.Load(), Age: age,
+		Ledger:       s.replica.ledger.Stats(),
+		Writes:       s.pipeline.writer.writes.Load(),
+		WrittenBytes: s.pipeline.writer.bytes.Load(),
+		LogBytes:     s.checkpoints.backlogBytes.Load(),
+		LogTime:      s.replica.ledger.LogTime(),
+		WriteMethod:  s.replica.log.Method(),
+		DiskFull:     s.checkpoints.diskFull(),
+		Incarnation:  s.incarnation.uid.String(),
+		Cluster:      node.Cluster.String(),
+		Member:       s.id,
+		Leader:       s.leader.id.Load(),
+		Term:         status.GetTerm(),
+		Committed:    status.GetCommit(),
+		UnderWay:     s.pipeline.proposer.outbox.inFlight(),
+		Leaders:      s.leader.changes.Load(),
+		Snapshots:    s.fetcher.installed.Load(),
+		Age:          staleness,
 	}
 }

@@ -24,7 +24,7 @@ type statusExchange struct {
 	peers        *peerTable
 	freshness    *freshnessTracker
 	router       *router
-	inbox        *lane[input]
+	inbox        *combiningQueue[raftInput]
 	capacity     *capacitySignal
 	appliedIndex func() uint64
 	diskFull     func() bool
@@ -34,115 +34,118 @@ type statusExchange struct {
 	diverged      atomic.Bool   // the voters' checksums differ and none has a majority
 }
 
-// pulse is what every member tells all others once in a while. It is JSON, so
-// that members of different versions understand each other.
-type pulse struct {
+// statusReport is the message that every member periodically sends to all others, independently of
+// raft's heartbeats. It is encoded as JSON so that different releases can interoperate.
+type statusReport struct {
 	Clock    int64  `json:"clock"` // nanoseconds since the Unix epoch
 	Applied  uint64 `json:"applied"`
-	Full     bool   `json:"full,omitempty"`     // its disk
-	Fetching bool   `json:"fetching,omitempty"` // a snapshot
-	Leads    bool   `json:"leads,omitempty"`
-	// Check names an entry, Sum is the running checksum after it: of the entry
-	// that the leader named last.
-	Check   uint64 `json:"check,omitempty"`
-	Sum     uint64 `json:"sum,omitempty"`
-	Version uint64 `json:"version"` // that its ledger knows
-	Build   string `json:"build,omitempty"`
+	DiskFull bool   `json:"full,omitempty"`
+	Fetching bool   `json:"fetching,omitempty"` // a snapshot transfer is running
+	IsLeader bool   `json:"leads,omitempty"`
+	// Checksum is the ledger's running checksum at ChecksumIndex, the latest index chosen by the
+	// leader.
+	ChecksumIndex uint64 `json:"check,omitempty"`
+	Checksum      uint64 `json:"sum,omitempty"`
+	Version       uint64 `json:"version"` // newest ledger version that the sender supports
+	Build         string `json:"build,omitempty"`
 
-	lag uint64 // how many entries it lacked when this came
+	lag uint64 // committed entries that the sender was missing; computed by the receiver
 }
 
-// broadcast tells all others how this node stands.
+// broadcast sends this node's status report to all peers.
 func (x *statusExchange) broadcast() {
-	p := pulse{Clock: x.clock.now().UnixNano(), Full: x.diskFull(), Fetching: x.fetching(), Leads: x.leader.isSelf.Load(), Version: ledger.Newest, Build: x.cfg.Build}
+	report := statusReport{
+		Clock: x.clock.now().UnixNano(), DiskFull: x.diskFull(), Fetching: x.fetching(),
+		IsLeader: x.leader.isSelf.Load(), Version: ledger.Newest, Build: x.cfg.Build,
+	}
 	x.replica.mu.RLock()
 	state := x.replica.ledger
-	p.Applied, _ = state.Applied()
+	report.Applied, _ = state.Applied()
 	x.replica.mu.RUnlock()
-	if p.Leads {
-		p.Check = p.Applied
-		x.checksumIndex.Store(p.Check)
+	if report.IsLeader {
+		report.ChecksumIndex = report.Applied
+		x.checksumIndex.Store(report.ChecksumIndex)
 	} else {
-		p.Check = x.checksumIndex.Load()
+		report.ChecksumIndex = x.checksumIndex.Load()
 	}
 	members := x.membership.peerIDs(state.Members())
 	var known bool
-	if p.Sum, known = state.ChecksumAt(p.Check); !known {
-		p.Check = 0
+	if report.Checksum, known = state.ChecksumAt(report.ChecksumIndex); !known {
+		report.ChecksumIndex = 0
 	}
-	data, err := json.Marshal(p)
+	data, err := json.Marshal(report)
 	if err != nil {
-		panic(err) // plain data
+		panic(err) // this type always marshals
 	}
 	for _, id := range members {
-		x.cfg.Transport.Send(id, kindPulse, slices.Clone(data))
+		x.cfg.Transport.Send(id, kindStatus, slices.Clone(data))
 	}
 	x.router.flush()
 }
 
-// receive takes another member's pulse.
+// receive handles a peer's encoded status report.
 func (x *statusExchange) receive(from uint64, data []byte) {
-	var p pulse
-	if err := json.Unmarshal(data, &p); err != nil {
-		x.logger.Warn("a malformed pulse was dropped", "member", from, "error", err)
+	var report statusReport
+	if err := json.Unmarshal(data, &report); err != nil {
+		x.logger.Warn("dropping malformed status report", "member", from, "error", err)
 		return
 	}
 	committed := max(x.appliedIndex(), x.freshness.commitIndex())
-	p.lag = committed - min(committed, p.Applied)
-	x.peers.setReport(from, p)
-	if p.Leads && from == x.leader.id.Load() {
-		x.checksumIndex.Store(p.Check)
-		x.freshness.observeCommit(p.Applied, x.leader.term.Load(), x.cfg.Now())
+	report.lag = committed - min(committed, report.Applied)
+	x.peers.setReport(from, report)
+	if report.IsLeader && from == x.leader.id.Load() {
+		x.checksumIndex.Store(report.ChecksumIndex)
+		x.freshness.observeCommit(report.Applied, x.leader.term.Load(), x.cfg.Now())
 	}
 	if slices.Contains(x.membership.voterIDs(), from) {
-		x.clock.heard(from, time.Duration(p.Clock))
+		x.clock.observePeer(from, time.Duration(report.Clock))
 	}
-	if x.leader.isSelf.Load() && !p.Fetching {
-		// Where raft waits for it to have a snapshot, it has one, or never heard
-		// that it needs one: either way a probe finds out.
-		x.inbox.put(input{call: func(node *raft.RawNode) { node.ReportSnapshot(from, raft.SnapshotFinish) }})
+	if x.leader.isSelf.Load() && !report.Fetching {
+		// If raft is waiting for this peer to install a snapshot, the peer has either finished or
+		// never received the offer. In both cases raft should probe it again.
+		x.inbox.put(raftInput{call: func(node *raft.RawNode) { node.ReportSnapshot(from, raft.SnapshotFinish) }})
 	}
 	x.compareChecksums()
 }
 
-// compareChecksums compares the members' running checksums at the entry that the leader
-// named last. A node that differs from a majority of the voters stops; where no
-// majority agrees nobody can tell who is right, and writes are refused.
+// compareChecksums compares the voters' checksums at checksumIndex. If a majority agrees on a checksum
+// that differs from the local one, the store fails. If all voters have reported and there is no
+// majority, the correct state is unknown and writes are rejected.
 func (x *statusExchange) compareChecksums() {
 	x.replica.mu.RLock()
 	defer x.replica.mu.RUnlock()
-	check, voters := x.checksumIndex.Load(), x.membership.voterIDs()
-	mine, known := x.replica.ledger.ChecksumAt(check)
+	index, voters := x.checksumIndex.Load(), x.membership.voterIDs()
+	localSum, known := x.replica.ledger.ChecksumAt(index)
 	if !known {
 		return
 	}
-	votes, heard := map[uint64]int{}, 0
+	votes, reported := map[uint64]int{}, 0
 	for _, id := range voters {
-		sum := mine
+		sum := localSum
 		if id != x.id {
-			p, ok := x.peers.report(id)
-			if !ok || p.Check != check {
+			report, ok := x.peers.report(id)
+			if !ok || report.ChecksumIndex != index {
 				continue
 			}
-			sum = p.Sum
+			sum = report.Checksum
 		}
 		votes[sum]++
-		heard++
+		reported++
 	}
 	majority := len(voters)/2 + 1
-	all := heard == len(voters)
+	allReported := reported == len(voters)
 	for sum, n := range votes {
 		if n < majority {
 			continue
 		}
 		x.diverged.Store(false)
-		if sum != mine {
-			x.lifecycle.fail(fmt.Errorf("%w: %d of them agree at entry %d", errDiffers, n, check))
+		if sum != localSum {
+			x.lifecycle.fail(fmt.Errorf("%w: %d of them agree at entry %d", errDiverged, n, index))
 		}
 		return
 	}
-	if all && !x.diverged.Swap(true) {
-		x.logger.Error("the members' states differ, and no majority agrees: writes are refused", "entry", check, "checksums", votes)
+	if allReported && !x.diverged.Swap(true) {
+		x.logger.Error("replicas diverged with no majority; rejecting writes", "index", index, "checksums", votes)
 		x.capacity.notify()
 	}
 }

@@ -22,31 +22,32 @@ type stepper struct {
 	freshness  *freshnessTracker
 	router     *router
 	outbox     *outbox
-	reads      *reads
+	reads      *readIndex
 	schedule   *tickSchedule
 	capacity   *capacitySignal
 	catchUp    *catchUpReader
-	appends    *lane[*message] // the log writer's queue
-	applies    *lane[*message] // the applier's queue
+	appends    *combiningQueue[*message] // the log writer's queue
+	applies    *combiningQueue[*message] // the applier's queue
 
-	inbox         *lane[input]
+	inbox         *combiningQueue[raftInput]
 	leaderChanged atomic.Bool // requests sent to the previous leader must be resent
 }
 
-// input is one thing that the core is told; one of its fields is set.
-type input struct {
-	// propose is an encoded entry for the log.
+// raftInput is one event for the raft node. Exactly one field is set, except that from accompanies
+// forwarded.
+type raftInput struct {
+	// propose is an encoded batch from this node.
 	propose []byte
-	// forwarded is one that the member from sent: it still needs a stamp.
+	// forwarded is an encoded entry from a follower. The leader replaces its timestamp.
 	forwarded []byte
 	from      uint64
-	// message is one of another member, or what log and ledger answer.
+	// message comes from a peer, the log writer or the applier.
 	message *raftpb.Message
-	// stored are entries that were written.
+	// stored holds entries that have become durable.
 	stored []*raftpb.Entry
-	// applied is the index up to which the ledger has applied.
+	// applied is the ledger's new applied index.
 	applied uint64
-	// call is anything else. The core's mutex is held.
+	// call is any other operation. It runs with raftCore.mu held.
 	call func(*raft.RawNode)
 }
 
@@ -62,32 +63,31 @@ func (s *stepper) process() bool {
 	}
 	s.handleReady()
 	s.replica.core.mu.Unlock()
-	s.inbox.finish()
+	s.inbox.release()
 	return true
 }
 
-// handleInput tells the core an input. The drive and core.mu are held.
-func (s *stepper) handleInput(in *input) {
+// handleInput passes one input to raft. The caller holds raftCore.mu and has claimed the inbox.
+func (s *stepper) handleInput(in *raftInput) {
 	node := s.replica.core.node
 	switch {
 	case in.propose != nil:
 		if err := node.Propose(in.propose); err != nil {
-			s.outbox.missed() // not the leader any more, or too much under way: it is sent again
+			s.outbox.markLost() // leadership was lost or too much is uncommitted; resend later
 		}
 	case in.forwarded != nil:
-		if s.leader.isSelf.Load() && s.clock.isSet() {
-			// The sender hears of a refusal by hearing nothing, and sends again.
-			entry := ledger.Restamp(nil, in.forwarded, s.clock.stamp())
+		if s.leader.isSelf.Load() && s.clock.synchronized() {
+			// Failures are not reported. The follower resends after a timeout.
+			entry := ledger.Restamp(nil, in.forwarded, s.clock.timestamp())
 			if node.Propose(entry) == nil {
-				s.replica.core.commits.proposed(in.from, entry)
+				s.replica.core.commits.recordForwarded(in.from, entry)
 			}
 		}
 	case in.message != nil:
-		// What comes from a member that raft does not know, or too late, is
-		// dropped as if it had been lost.
+		// Step fails for messages from unknown members, for example. Treat them as lost.
 		_ = node.Step(in.message)
 	case in.stored != nil:
-		s.replica.core.storage.appended(in.stored)
+		s.replica.core.storage.appendToTail(in.stored)
 	case in.applied != 0:
 		s.replica.core.storage.appliedTo(in.applied)
 	case in.call != nil:
@@ -95,8 +95,8 @@ func (s *stepper) handleInput(in *input) {
 	}
 }
 
-// handleReady takes from the core what it wants done and hands it on: to the lanes of
-// log and ledger, and to the transport. The drive and core.mu are held.
+// handleReady distributes raft's pending output. The caller holds raftCore.mu and has claimed the
+// inbox.
 func (s *stepper) handleReady() {
 	for s.replica.core.node.HasReady() {
 		rd := s.replica.core.node.Ready()
@@ -112,36 +112,36 @@ func (s *stepper) handleReady() {
 		for _, m := range rd.Messages {
 			switch m.GetTo() {
 			case raft.LocalAppendThread:
-				s.replica.core.commits.placed(m.Entries)
+				s.replica.core.commits.recordAppended(m.Entries)
 				s.appends.put(m)
 			case raft.LocalApplyThread:
 				s.applies.put(m)
 			default:
-				before, now := s.replica.core.commits.due(m)
-				if now == nil {
-					s.schedule.wake() // the ticker sends it, if nothing else does
+				flushed, current := s.replica.core.commits.filter(m)
+				if current == nil {
+					s.schedule.wake() // m was deferred until the next tick at the latest
 				}
-				s.router.send(before)
-				s.router.send(now)
+				s.router.send(flushed)
+				s.router.send(current)
 			}
 		}
 	}
-	if len(s.replica.core.storage.past.wanted) > 0 {
+	if len(s.replica.core.storage.catchUp.misses) > 0 {
 		s.catchUp.wake()
 	}
 }
 
-// setLeader notes who leads.
-func (s *stepper) setLeader(id uint64, me bool) {
-	was := s.leader.id.Swap(id)
-	s.leader.isSelf.Store(me)
-	if was == id {
+// setLeader records the leader, or 0 for none, and notifies the components affected by a change.
+func (s *stepper) setLeader(id uint64, isSelf bool) {
+	previous := s.leader.id.Swap(id)
+	s.leader.isSelf.Store(isSelf)
+	if previous == id {
 		return
 	}
-	s.replica.core.commits = newCommits(s.replica.core.commits.changed)
+	s.replica.core.commits = newCommitNotifier(s.replica.core.commits.confChangeIndex)
 	now := s.cfg.Now()
 	s.leader.changedAt.Store(&now)
-	s.schedule.wake() // not before: the ticker counts from then
+	s.schedule.wake() // must follow the update of changedAt, which the ticker reads
 	if id == 0 {
 		s.leader.lostAt.Store(&now)
 		s.capacity.notify()
@@ -150,26 +150,26 @@ func (s *stepper) setLeader(id uint64, me bool) {
 	}
 	s.leader.lostAt.Store(nil)
 	s.leader.changes.Add(1)
-	s.logger.Info("leader", "member", id, "this_node", me)
+	s.logger.Info("leader elected", "member", id, "this_node", isSelf)
 	s.schedule.leaderFound.Store(true)
-	// What was sent to the former leader may be lost.
-	s.outbox.missed()
-	s.reads.missed()
+	// Requests sent to the previous leader may have been lost.
+	s.outbox.markLost()
+	s.reads.markLost()
 	s.leaderChanged.Store(true)
 }
 
 // tick queues n raft ticks. It also sends deferred commit notifications and, on the leader, records
 // the commit index for stale reads.
 func (s *stepper) tick(n int, now time.Time) {
-	s.inbox.put(input{call: func(node *raft.RawNode) {
-		for _, m := range s.replica.core.commits.release() {
+	s.inbox.put(raftInput{call: func(node *raft.RawNode) {
+		for _, m := range s.replica.core.commits.flush() {
 			s.router.send(m)
 		}
 		for range n {
 			node.Tick()
 		}
 		if st := node.BasicStatus(); st.RaftState == raft.StateLeader {
-			s.freshness.observeCommit(st.GetCommit(), st.GetTerm(), s.peers.majorityAt(s.membership.voterIDs(), now))
+			s.freshness.observeCommit(st.GetCommit(), st.GetTerm(), s.peers.quorumSeenAt(s.membership.voterIDs(), now))
 		}
 	}})
 }

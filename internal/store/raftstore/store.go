@@ -23,7 +23,7 @@ type Store struct {
 	// Writes and reads.
 	admission *admission
 	pipeline  *pipeline
-	reads     *reads
+	reads     *readIndex
 	local     *localReader
 
 	// Cluster.
@@ -38,8 +38,8 @@ type Store struct {
 	ticker      *ticker
 	checkpoints *checkpointer
 	sweeper     *sweeper
-	fetcher     *fetcher
-	server      *server
+	fetcher     *snapshotFetcher
+	server      *snapshotServer
 }
 
 var (
@@ -60,11 +60,11 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 // MaxInFlight implements store.Store.
 func (s *Store) MaxInFlight() int { return s.admission.maxInFlight() }
 
-// OnRoom implements store.Roomy: what waits behind a batch that finds no leader, or no room
-// on the disk, is to hear of that too.
+// OnCapacity implements store.CapacityNotifier. f is called when the leader is lost or the store
+// starts to reject writes, so that writes queued behind a stalled batch are rejected promptly.
 func (s *Store) OnRoom(f func()) { s.admission.capacity.callback.Store(&f) }
 
-// UsedIDs implements store.RequestIDs.
+// UsedIDs implements store.IDMigrator.
 func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedPage, error) {
 	if err := s.reads.wait(ctx); err != nil {
 		return store.UsedPage{}, err
@@ -72,10 +72,10 @@ func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.Us
 	return readLocal(s.local, func(l *ledger.Ledger) (store.UsedPage, error) { return l.UsedIDs(ctx, cursor, limit) })
 }
 
-// Remember implements store.RequestIDs.
-func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (fresh int, err error) {
+// ImportIDs implements store.IDMigrator.
+func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (imported int, err error) {
 	if s.replica.ledgerVersion() < ledger.VersionRemember {
-		return 0, &quipu.Error{Code: quipu.CodeNotReady, Message: "some members of the cluster run an older program, which can't take request ids from elsewhere"}
+		return 0, &quipu.Error{Code: quipu.CodeNotReady, Message: "some cluster members are too old to import request IDs; upgrade them"}
 	}
 	if s.checkpoints.ledgerBacklogged() {
 		return 0, &quipu.Error{Code: quipu.CodeBusy}
@@ -83,10 +83,10 @@ func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (fresh int, er
 	return store.SubmitUsed(ctx, s, ids)
 }
 
-// WhenCurrent implements store.Store: it waits until this node has applied all that
-// was acknowledged anywhere before the call.
-func (s *Store) WhenCurrent(within time.Duration, done func(error)) {
-	s.reads.enqueue(within, done)
+// WhenCurrent implements store.Store. It calls done once this node has applied every write that any
+// node acknowledged before the call.
+func (s *Store) WhenCurrent(timeout time.Duration, done func(error)) {
+	s.reads.enqueue(timeout, done)
 }
 
 // Resident implements store.Store.
@@ -103,7 +103,8 @@ func (s *Store) Load(ctx context.Context, ops []quipu.Op) error {
 	return s.replica.ledger.Load(ctx, ops)
 }
 
-// TryRead implements store.Reader. In a cluster every read has to ask first.
+// TryRead implements store.Reader. It always returns false in a cluster, where reads need a read
+// index.
 func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 	return s.membership.soleMember.Load() && s.local.TryRead(ops, results)
 }
@@ -145,8 +146,8 @@ func (s *Store) Stale() (store.Reader, time.Duration) {
 	return s.local, s.local.staleness()
 }
 
-// Ready returns nil if the store serves writes, else why not. A short time
-// without a leader is none: writes wait for the next one.
+// Ready returns nil if the store accepts writes, and otherwise the reason. The store stays ready for
+// Config.LeaderlessGrace without a leader, because writes wait for the election.
 func (s *Store) Ready() error {
 	return s.admission.ready()
 }
@@ -154,30 +155,32 @@ func (s *Store) Ready() error {
 // Err returns the error that made the store fail, or nil if it has not failed.
 func (s *Store) Err() error { return s.lifecycle.err() }
 
-// Alone reports whether this node is the cluster's only voter.
+// IsSoleVoter reports whether this node is the cluster's only voter.
 func (s *Store) Alone() bool { return s.membership.soleVoter.Load() }
 
 // Members returns the nodes of the cluster, sorted by name.
 func (s *Store) Members() []Member { return s.admin.listMembers() }
 
-// Remove takes a node out of the cluster for good, and returns when that is done.
+// Remove permanently removes the named node from the cluster and waits for the change to be applied.
+// It returns ErrRejected if the cluster would lose its quorum.
 func (s *Store) Remove(ctx context.Context, name string) error {
-	return s.admin.executeUntilDone(ctx, command{Do: doRemove, Name: name})
+	return s.admin.executeUntilDone(ctx, command{Action: actionRemove, Name: name})
 }
 
-// Lead makes a node the leader, and returns when it is.
+// TransferLeadership makes the named node the leader and waits for it to take over. It returns
+// ErrRejected if the node is not a voter.
 func (s *Store) Lead(ctx context.Context, name string) error {
-	return s.admin.executeUntilDone(ctx, command{Do: doLead, Name: name})
+	return s.admin.executeUntilDone(ctx, command{Action: actionTransfer, Name: name})
 }
 
-// StepDown gives the leadership away before the node stops, if it has it.
+// StepDown starts a leadership transfer if this node is the leader. Call it before a shutdown.
 func (s *Store) StepDown() {
 	s.admin.stepDown()
 }
 
-// Stray returns an error if the node is a cluster of its own while one that it was to join
-// belongs to another, which has a leader: what clients count here would be missing there. Who
-// does not answer in time does not count.
+// CheckSplitCluster returns ErrRejected if this node is a sole voter while a node at Config.JoinAddrs
+// belongs to a different cluster that has a leader. Writes accepted here would be missing from that
+// cluster. Nodes that do not respond in time are ignored.
 func (s *Store) Stray(ctx context.Context) error {
 	return s.discovery.checkSplitCluster(ctx)
 }
@@ -185,10 +188,10 @@ func (s *Store) Stray(ctx context.Context) error {
 // Hello implements peer.Handler. It returns the message that identifies this node to a peer.
 func (s *Store) Hello(uint64) []byte { return s.handshake.hello() }
 
-// Greet implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
+// HandleHello implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
 func (s *Store) Greet(data []byte) (from uint64, err error) { return s.handshake.validate(data) }
 
-// Refused implements peer.Handler. It handles a peer's rejection of this node's hello.
+// HelloRejected implements peer.Handler. It handles a peer's rejection of this node's hello.
 func (s *Store) Refused(to uint64, reason string) { s.handshake.handleRejection(to, reason) }
 
 // Receive implements peer.Handler. It handles a message from a peer.
@@ -196,7 +199,7 @@ func (s *Store) Receive(from uint64, kind uint8, payload []byte, more bool) {
 	s.receiver.receive(from, kind, payload, more)
 }
 
-// Answer implements peer.Handler. It executes an admin command from another node.
+// HandleCall implements peer.Handler. It executes an admin command from another node.
 func (s *Store) Answer(ctx context.Context, request []byte) ([]byte, error) {
 	return s.admin.handleCall(ctx, request)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -58,27 +59,30 @@ func do(t testing.TB, p *pool.Pool, ops ...quipu.Op) []quipu.Result {
 	return results
 }
 
+// TestReopen checks that counters and request IDs survive restarts, and that each restart begins a
+// new incarnation.
 func TestReopen(t *testing.T) {
 	fs := vfs.NewMem()
 	ids := quipu.NewIDSource(nil)
 	id := ids.Next()
-	var former uint64
-	for life := range int64(5) {
+	var previousIndex uint64
+	for run := range int64(5) {
 		s := open(t, testConfig(fs))
-		incarnation, begun := s.Life()
-		if begun <= former || incarnation != s.Stats().Incarnation {
-			t.Fatalf("life %d is %s, begun by entry %d, the former one by %d", life, incarnation, begun, former)
+		incarnation, beginIndex := s.Life()
+		if beginIndex <= previousIndex || incarnation != s.Stats().Incarnation {
+			t.Fatalf("run %d: got incarnation %s at index %d, want %s after index %d",
+				run, incarnation, beginIndex, s.Stats().Incarnation, previousIndex)
 		}
-		former = begun
+		previousIndex = beginIndex
 		p := newPool(t, s)
 		for i := range int64(200) {
-			if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != life*200+i+1 {
-				t.Fatalf("life %d, add %d: %+v", life, i, r[0])
+			if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != run*200+i+1 {
+				t.Fatalf("run %d: got %+v, want value %d", run, r[0], run*200+i+1)
 			}
 		}
 		r := do(t, p, add("keyed", 5, id))
-		if r[0].Value != 5 || r[0].Replayed != (life > 0) {
-			t.Fatalf("life %d: keyed add %+v", life, r[0])
+		if r[0].Value != 5 || r[0].Replayed != (run > 0) {
+			t.Fatalf("run %d: got %+v, want value 5, replayed after the first run", run, r[0])
 		}
 		p.Close()
 		if err := s.Close(); err != nil {
@@ -87,12 +91,12 @@ func TestReopen(t *testing.T) {
 	}
 }
 
-// TestMalformedEntry: what can't be read as an entry, and got into the log, is passed
-// over, also by the restart that replays it.
+// TestMalformedEntry checks that a malformed log entry is skipped, both when it commits and during
+// replay.
 func TestMalformedEntry(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, testConfig(fs))
-	s.pipeline.stepper.inbox.put(input{propose: []byte("\x01no entry")})
+	s.pipeline.stepper.inbox.put(raftInput{propose: []byte("\x01no entry")})
 	s.pipeline.drive()
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
@@ -101,14 +105,14 @@ func TestMalformedEntry(t *testing.T) {
 	s = open(t, testConfig(fs))
 	p = newPool(t, s)
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
-		t.Errorf("after the restart: %+v", r[0])
+		t.Errorf("add after restart: got %+v, want value 2", r[0])
 	}
 	p.Close()
 	s.Close()
 }
 
-// TestSegmentsAndCheckpoints: a long load cuts the log and keeps few segments.
-func TestSegmentsAndCheckpoints(t *testing.T) {
+// TestLogTruncation checks that sustained writes trigger checkpoints and leave few log segments.
+func TestLogTruncation(t *testing.T) {
 	fs := vfs.NewMem()
 	s := open(t, testConfig(fs))
 	p := newPool(t, s)
@@ -121,15 +125,15 @@ func TestSegmentsAndCheckpoints(t *testing.T) {
 	}
 	names, _ := fs.List("data/wal")
 	if len(names) > 10 {
-		t.Fatalf("the log's folder holds %v", names)
+		t.Fatalf("got log files %v, want at most 10", names)
 	}
 	if s.replica.ledger.Stats().Checkpoints == 0 {
 		t.Fatal("no checkpoint was written")
 	}
 }
 
-// TestFailedWrite: when a write fails whoever waits is told unknown, the node
-// is told to end, and a restart has what was acknowledged.
+// TestFailedWrite checks that a failed log write gives its batch an unknown outcome and calls Fatal,
+// and that acknowledged writes survive the restart.
 func TestFailedWrite(t *testing.T) {
 	mem := vfs.NewMem()
 	cfg := testConfig(mem)
@@ -147,26 +151,26 @@ func TestFailedWrite(t *testing.T) {
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	broken.Store(true)
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeUnknown {
-		t.Fatalf("the failed one answered %v", r[0].Code)
+		t.Fatalf("failed add: got %v, want %v", r[0].Code, quipu.CodeUnknown)
 	}
 	if err := <-fatal; err == nil {
-		t.Fatal("no reason given")
+		t.Fatal("Fatal was called with a nil error")
 	}
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeNotReady {
-		t.Fatalf("after the failure: %v", r[0].Code)
+		t.Fatalf("add after the failure: got %v, want %v", r[0].Code, quipu.CodeNotReady)
 	}
 	p.Close()
 	s.Close()
 	s = open(t, testConfig(mem))
 	p = newPool(t, s)
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
-		t.Fatalf("after the restart: %+v", r[0])
+		t.Fatalf("add after restart: got %+v, want value 2", r[0])
 	}
 	p.Close()
 	s.Close()
 }
 
-// hookedFS calls a function before each durable write, which fails if that does.
+// hookedFS calls a hook before each durable write. An error from the hook fails the write.
 type hookedFS struct {
 	wal.FS
 	before func() error
@@ -189,7 +193,8 @@ func (f hookedFile) WriteDurable(p []byte, off int64) error {
 	return f.File.WriteDurable(p, off)
 }
 
-// TestDiskFull: below the floor writes are refused and go on with room.
+// TestDiskFull checks that writes are rejected below the minimum free space, and resume when space is
+// freed.
 func TestDiskFull(t *testing.T) {
 	mem := vfs.NewMem()
 	cfg := testConfig(mem)
@@ -198,66 +203,63 @@ func TestDiskFull(t *testing.T) {
 	s := open(t, cfg)
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
-	told := make(chan struct{}, 1)
-	s.OnRoom(func() { told <- struct{}{} })
+	notified := make(chan struct{}, 1)
+	s.OnRoom(func() { notified <- struct{}{} })
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 200 << 20})
-	s.checkpoints.measure()
-	<-told // a pool refuses now what waits behind a batch that can't be written
+	s.checkpoints.checkFreeSpace()
+	<-notified // this lets the pool reject its queued writes
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Code != quipu.CodeDiskFull {
-		t.Fatalf("with a full disk: %v", r[0].Code)
+		t.Fatalf("add on a full disk: got %v, want %v", r[0].Code, quipu.CodeDiskFull)
 	}
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 100 << 20, TotalBytes: 200 << 20})
-	s.checkpoints.measure()
+	s.checkpoints.checkFreeSpace()
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
-		t.Fatalf("with room again: %+v", r[0])
+		t.Fatalf("add after freeing space: got %+v, want value 2", r[0])
 	}
 	p.Close()
 	s.Close()
 }
 
-// TestExpires: a name is swept though nobody writes.
-func TestExpires(t *testing.T) {
+// waitForSweep waits until the default tenant has at most maxNames names.
+func waitForSweep(t *testing.T, p *pool.Pool, maxNames int64) {
+	t.Helper()
+	poll.Until(t, "expired counters to be removed", func() bool {
+		n, err := p.Size(t.Context(), quipu.DefaultTenant)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n <= maxNames
+	})
+}
+
+// TestExpiryWithoutWrites checks that an expired counter is removed on an idle node.
+func TestExpiryWithoutWrites(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	p := newPool(t, s)
 	op := add("c", 1, quipu.RequestID{})
 	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 30}}
 	do(t, p, op)
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	for {
-		n, err := p.Size(ctx, quipu.DefaultTenant)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if n == 0 {
-			break
-		}
-	}
+	waitForSweep(t, p, 0)
 	p.Close()
 	s.Close()
 }
 
-// TestReopenWithExpired: names whose time came while the node was down are
-// swept after the restart, in the incarnation that it begins.
+// TestReopenWithExpired checks that counters that expired while the node was down are removed after
+// the restart.
 func TestReopenWithExpired(t *testing.T) {
 	fs := vfs.NewMem()
-	for life := range 20 {
+	for run := range 20 {
 		cfg := testConfig(fs)
-		now := time.Now().Add(time.Duration(life) * time.Hour)
+		now := time.Now().Add(time.Duration(run) * time.Hour)
 		cfg.Now = func() time.Time { return now }
 		s := open(t, cfg)
 		p := newPool(t, s)
-		op := add(fmt.Sprint("c", life), 1, quipu.RequestID{})
+		op := add(fmt.Sprint("c", run), 1, quipu.RequestID{})
 		op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1000}}
 		if r := do(t, p, op); r[0].Code != quipu.CodeOK {
-			t.Fatalf("life %d: %+v", life, r[0])
+			t.Fatalf("run %d: got %+v, want OK", run, r[0])
 		}
-		for n := int64(2); n > 1; {
-			var err error
-			if n, err = p.Size(t.Context(), quipu.DefaultTenant); err != nil {
-				t.Fatal(err)
-			}
-		}
+		waitForSweep(t, p, 1)
 		p.Close()
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
@@ -265,6 +267,7 @@ func TestReopenWithExpired(t *testing.T) {
 	}
 }
 
+// TestList checks that List honors After and Limit.
 func TestList(t *testing.T) {
 	s := open(t, testConfig(vfs.NewMem()))
 	p := newPool(t, s)
@@ -273,7 +276,7 @@ func TestList(t *testing.T) {
 	}
 	page, err := p.List(context.Background(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 20, After: "c09"})
 	if err != nil || len(page.Entries) != 20 || page.Entries[0].Name != "c10" || page.Entries[0].Value != 10 || !page.More {
-		t.Fatalf("%+v, %v", page, err)
+		t.Fatalf("got %+v, %v; want 20 entries starting with c10 = 10, and More set", page, err)
 	}
 	p.Close()
 	s.Close()

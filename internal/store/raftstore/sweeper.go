@@ -12,15 +12,14 @@ import (
 )
 
 const (
-	// sweepPeriod is the least time between two sweeps.
-	sweepPeriod = 10 * time.Millisecond
-	// sweepOps bounds the names of one sweep.
-	sweepOps = 1_000
+	// sweepInterval is the delay that the sweeper requests between sweeps.
+	sweepInterval = 10 * time.Millisecond
+	// maxSweepOps is the maximum number of names that one sweep removes.
+	maxSweepOps = 1_000
 )
 
-// sweeper proposes the removal of names whose expiry has passed, where this node
-// leads. An entry that does so moves log time as well, so that an expiry shows
-// though nobody writes.
+// sweeper runs on the leader and submits batches that remove expired counters and item sets. These
+// batches also advance log time, so expiry takes effect even if no client writes.
 type sweeper struct {
 	env
 	replica     *replica
@@ -30,91 +29,92 @@ type sweeper struct {
 	checkpoints *checkpointer
 	submit      func(*store.Batch, func(*store.Batch))
 
-	task background.Task
-	at   atomic.Int64 // log time at which it will look next
-	busy atomic.Bool  // a sweep is under way
-	// refused: the last one was, as the next one would be at once.
-	refused atomic.Bool
-	ended   atomic.Bool
+	task      background.Task
+	nextCheck atomic.Int64 // log time of the next scheduled step
+	inFlight  atomic.Bool  // a sweep batch has been submitted and has not completed
+	// lastFailed delays the next sweep, because an immediate retry would fail too.
+	lastFailed atomic.Bool
+	closed     atomic.Bool
 }
 
-func (w *sweeper) start() {
-	w.task = w.cfg.Background.Start("sweeper", sweepPeriod, w.step)
+func (s *sweeper) start() {
+	s.task = s.cfg.Background.Start("sweeper", sweepInterval, s.step)
 }
 
-func (w *sweeper) wake() { w.task.Wake() }
+func (s *sweeper) wake() { s.task.Wake() }
 
-// consider wakes the sweeper if something expires before it would look. It is
-// cheap.
-func (w *sweeper) consider() {
-	if due, ok := w.replica.ledger.NextExpiry(); ok && due < w.at.Load() {
-		w.at.Store(due)
-		w.task.Wake()
+// wakeIfDue wakes the sweeper if a name expires before its next step. It is cheap enough for the write
+// path.
+func (s *sweeper) wakeIfDue() {
+	if expiry, ok := s.replica.ledger.NextExpiry(); ok && expiry < s.nextCheck.Load() {
+		s.nextCheck.Store(expiry)
+		s.task.Wake()
 	}
 }
 
-// close has no sweep begin any more.
-func (w *sweeper) close() { w.ended.Store(true) }
+// close prevents further sweeps.
+func (s *sweeper) close() { s.closed.Store(true) }
 
-func (w *sweeper) step() time.Duration {
-	if w.ended.Load() || w.busy.Load() {
-		return background.Never // the end of the sweep under way wakes it
+func (s *sweeper) step() time.Duration {
+	if s.closed.Load() || s.inFlight.Load() {
+		return background.Never // the batch's callback wakes the task
 	}
-	if w.refused.Swap(false) {
-		return sweepPeriod
+	if s.lastFailed.Swap(false) {
+		return sweepInterval
 	}
-	if !w.leader.isSelf.Load() {
-		w.at.Store(math.MinInt64)
-		return background.Never // the ticker wakes it when a leader was found
+	if !s.leader.isSelf.Load() {
+		s.nextCheck.Store(math.MinInt64)
+		return background.Never // the ticker wakes the task after an election
 	}
-	w.replica.mu.RLock()
-	ops := w.due()
-	due, expiring := w.replica.ledger.NextExpiry()
-	w.replica.mu.RUnlock()
+	s.replica.mu.RLock()
+	ops := s.loadExpired()
+	expiry, expiring := s.replica.ledger.NextExpiry()
+	s.replica.mu.RUnlock()
 	if len(ops) > 0 {
-		w.sweep(ops)
-		return sweepPeriod
+		s.sweep(ops)
+		return sweepInterval
 	}
 	if !expiring {
-		w.at.Store(math.MaxInt64)
+		s.nextCheck.Store(math.MaxInt64)
 		return background.Never
 	}
-	w.at.Store(due)
-	wait := min(max(due-w.clock.stamp(), 0), time.Hour.Milliseconds())
-	return max(time.Duration(wait)*time.Millisecond, sweepPeriod)
+	s.nextCheck.Store(expiry)
+	wait := min(max(expiry-s.clock.timestamp(), 0), time.Hour.Milliseconds())
+	return max(time.Duration(wait)*time.Millisecond, sweepInterval)
 }
 
-// due returns the removal of names that are due, and reads them into memory.
-func (w *sweeper) due() []quipu.Op {
-	now := w.clock.stamp()
-	if due, ok := w.replica.ledger.NextExpiry(); !ok || due > now || w.admission.check() != quipu.CodeOK || w.checkpoints.backlogged() {
+// loadExpired returns operations that remove expired names, and loads those names into memory. The
+// caller holds replica.mu.
+func (s *sweeper) loadExpired() []quipu.Op {
+	now := s.clock.timestamp()
+	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now || s.admission.check() != quipu.CodeOK || s.checkpoints.backlogged() {
 		return nil
 	}
 	ctx := context.Background()
-	ops, err := w.replica.ledger.DueSweeps(ctx, now, sweepOps)
+	ops, err := s.replica.ledger.DueSweeps(ctx, now, maxSweepOps)
 	if err == nil {
-		err = w.replica.ledger.Load(ctx, ops)
+		err = s.replica.ledger.Load(ctx, ops)
 	}
 	if err != nil {
-		w.logger.Error("expired names can't be read", "error", err)
+		s.logger.Error("cannot read expired names", "error", err)
 		return nil
 	}
 	return ops
 }
 
-func (w *sweeper) sweep(ops []quipu.Op) {
+func (s *sweeper) sweep(ops []quipu.Op) {
 	b := new(store.Batch)
 	b.Reset()
 	for i := range ops {
 		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
 	}
-	w.busy.Store(true)
-	w.submit(b, func(b *store.Batch) {
+	s.inFlight.Store(true)
+	s.submit(b, func(b *store.Batch) {
 		if b.Code != quipu.CodeOK {
-			w.logger.Debug("expired names were not swept; they will be", "names", len(ops), "code", b.Code.String())
+			s.logger.Debug("expiry sweep failed; will retry", "names", len(ops), "code", b.Code.String())
 		}
-		w.refused.Store(b.Code != quipu.CodeOK)
-		w.busy.Store(false)
-		w.task.Wake()
+		s.lastFailed.Store(b.Code != quipu.CodeOK)
+		s.inFlight.Store(false)
+		s.task.Wake()
 	})
 }

@@ -11,34 +11,35 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// idle is a background.Runner that runs nothing.
-type idle struct{}
+// noopRunner is a background.Runner that never runs its tasks.
+type noopRunner struct{}
 
-func (idle) Start(string, time.Duration, background.Step) background.Task { return idle{} }
-func (idle) Wake()                                                        {}
-func (idle) Close()                                                       {}
+func (noopRunner) Start(string, time.Duration, background.Step) background.Task { return noopRunner{} }
+func (noopRunner) Wake()                                                        {}
+func (noopRunner) Close()                                                       {}
 
-// measured is a disk that counts how often somebody asks for its free space.
-type measured struct {
+// freeSpaceFS reports a configurable amount of free space and counts the queries. The log queries it
+// whenever it needs a new segment.
+type freeSpaceFS struct {
 	vfs.FS
-	free, asked *atomic.Uint64
+	free, queries *atomic.Uint64
 }
 
-func (m measured) GetDiskUsage(string) (vfs.DiskUsage, error) {
-	m.asked.Add(1)
+func (m freeSpaceFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	m.queries.Add(1)
 	return vfs.DiskUsage{AvailBytes: m.free.Load()}, nil
 }
 
-// TestRefusedSweepRests: where the log has no room for the removal of a name that has expired,
-// it is tried again after a pause, not at once and for ever.
-func TestRefusedSweepRests(t *testing.T) {
-	var free, asked atomic.Uint64
-	var passed atomic.Int64
+// TestRejectedSweepBacksOff checks that the sweeper waits before retrying when the log has no space
+// for its batch.
+func TestRejectedSweepBacksOff(t *testing.T) {
+	var free, queries atomic.Uint64
+	var elapsed atomic.Int64
 	free.Store(1 << 30)
-	cfg := testConfig(measured{vfs.NewMem(), &free, &asked})
-	cfg.Background, cfg.Deterministic = idle{}, true
-	began := time.Now()
-	cfg.Now = func() time.Time { return began.Add(time.Duration(passed.Load())) }
+	cfg := testConfig(freeSpaceFS{vfs.NewMem(), &free, &queries})
+	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	start := time.Now()
+	cfg.Now = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
 	s := open(t, cfg)
 	defer s.Close()
 	p := newPool(t, s)
@@ -46,20 +47,20 @@ func TestRefusedSweepRests(t *testing.T) {
 	expires := add("expires", 1, quipu.RequestID{})
 	expires.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: time.Minute.Milliseconds()}}
 	do(t, p, expires)
-	free.Store(uint64(cfg.FreeSpaceFloorBytes)) // enough to go on, not for another segment
+	free.Store(uint64(cfg.FreeSpaceFloorBytes)) // enough to admit writes, but not for another segment
 	for do(t, p, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK {
 	}
-	passed.Store(int64(time.Hour))
+	elapsed.Store(int64(time.Hour))
 
-	asked.Store(0)
-	if s.sweeper.step(); asked.Load() == 0 {
-		t.Fatal("no sweep was tried: this test shows nothing")
+	queries.Store(0)
+	if s.sweeper.step(); queries.Load() == 0 {
+		t.Fatal("test setup: no sweep was attempted")
 	}
-	asked.Store(0)
-	if pause := s.sweeper.step(); pause < sweepPeriod || asked.Load() > 0 { // its end has woken it
-		t.Errorf("it is tried again at once, %d times, then after %v", asked.Load(), pause)
+	queries.Store(0)
+	if delay := s.sweeper.step(); delay < sweepInterval || queries.Load() > 0 { // the step triggered by the rejection
+		t.Errorf("got %d immediate attempts and delay %v, want none and at least %v", queries.Load(), delay, sweepInterval)
 	}
-	if s.sweeper.step(); asked.Load() == 0 {
-		t.Error("it is not tried again after the pause")
+	if s.sweeper.step(); queries.Load() == 0 {
+		t.Error("the sweep was not retried after the delay")
 	}
 }

@@ -6,14 +6,11 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
+// Intervals of the periodic work, in ticks. An idle node runs it up to one sleep late; see tickSchedule.
 const (
-	// pulseEvery, tendEvery and seekEvery are how often, in ticks, a node tells the
-	// others how it stands, a leader looks after the membership, and a node that knows
-	// of no leader looks for members that have moved. An idle one is up to a heartbeat,
-	// or half an election timeout, late.
-	pulseEvery = 20
-	tendEvery  = 10
-	seekEvery  = 20
+	statusTicks    = 20 // status reports
+	reconcileTicks = 10 // membership reconciliation, on the leader
+	discoveryTicks = 20 // discovery, while no leader is known
 )
 
 // ticker is the task that triggers all time-based cluster work: raft ticks, resends, timeouts, status
@@ -28,7 +25,7 @@ type ticker struct {
 	router      *router
 	proposer    *proposer
 	outbox      *outbox
-	reads       *reads
+	reads       *readIndex
 	status      *statusExchange
 	sweeper     *sweeper
 	discovery   *discovery
@@ -47,12 +44,12 @@ func (t *ticker) step() time.Duration {
 	// register the store as the transport's handler first.
 	t.membership.startConnecting()
 	now := t.cfg.Now()
-	passed := t.schedule.pass(now, t.cfg.TickEvery)
-	if passed == 0 {
-		return t.schedule.next(1, now, t.cfg.TickEvery)
+	elapsed := t.schedule.advance(now, t.cfg.TickEvery)
+	if elapsed == 0 {
+		return t.schedule.sleep(1, now, t.cfg.TickEvery)
 	}
-	t.tickRaft(t.schedule.raftTicks(passed, now), now)
-	if !t.incarnation.begun.Load() {
+	t.tickRaft(t.schedule.raftTicks(elapsed, now), now)
+	if !t.incarnation.active.Load() {
 		t.incarnation.propose()
 	}
 	if err := t.incarnation.confirm(); err != nil {
@@ -62,17 +59,17 @@ func (t *ticker) step() time.Duration {
 	t.proposer.rejectIfPartitioned()
 	t.reads.request()
 	t.reads.complete(true)
-	found := t.schedule.leaderFound.Swap(false)
-	if found || t.schedule.due(passed, pulseEvery) {
+	newLeader := t.schedule.leaderFound.Swap(false)
+	if newLeader || t.schedule.due(elapsed, statusTicks) {
 		t.status.broadcast()
 	}
-	if found {
+	if newLeader {
 		t.sweeper.wake()
 	}
-	if t.leader.id.Load() == 0 && t.schedule.due(passed, seekEvery) {
+	if t.leader.id.Load() == 0 && t.schedule.due(elapsed, discoveryTicks) {
 		t.discovery.wake()
 	}
-	if t.schedule.due(passed, tendEvery) && t.leader.isSelf.Load() {
+	if t.schedule.due(elapsed, reconcileTicks) && t.leader.isSelf.Load() {
 		t.reconciler.reconcile()
 	}
 	t.membership.persistPeers()
@@ -81,7 +78,8 @@ func (t *ticker) step() time.Duration {
 	return t.schedule.nextDelay(t.idle())
 }
 
-// idle reports whether nothing waits that is sent again or given up by the ticker.
+// idle reports whether there is nothing that the ticker may have to retry or time out.
 func (t *ticker) idle() bool {
-	return t.incarnation.settled() && t.outbox.underWay() == 0 && t.reads.none() && t.membership.unsavedAddrs.Load() == nil
+	return t.incarnation.confirmed() && t.outbox.inFlight() == 0 && t.reads.idle() &&
+		t.membership.unsavedAddrs.Load() == nil
 }

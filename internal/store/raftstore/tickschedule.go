@@ -7,92 +7,90 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// ticker counts raft's time, in ticks. Where nothing waits it rests for several of
-// them, and then gives raft at once those that count: raft can't tell the
-// difference, and an idle cluster wakes its processors for little more than
-// heartbeats.
+// tickSchedule decides when the ticker runs and how many ticks raft gets. An idle node sleeps for
+// several ticks and then delivers them together. Raft behaves as it would with a steady ticker, and an
+// idle cluster uses CPU for little more than heartbeats.
 type tickSchedule struct {
 	env
 	leader *leaderState
 	peers  *peerTable
 
 	task     background.Task
-	activity pace
+	activity activityTracker
 	// leaderFound requests an early status report, because a new leader needs its peers' clocks.
 	leaderFound atomic.Bool
 
 	// Owned by the task.
-	ticks int
-	last  time.Time // when the last of them was due
-	rests int       // after how many the next step is due
-	late  bool      // it came later than that
+	ticks      int       // total so far
+	lastTick   time.Time // when the latest tick was due
+	sleepTicks int       // planned ticks between the latest step and the next
+	late       bool      // the latest step ran later than planned
 }
 
 func (t *tickSchedule) start(step background.Step) {
-	t.last, t.rests = t.cfg.Now(), 1
+	t.lastTick, t.sleepTicks = t.cfg.Now(), 1
 	t.leaderFound.Store(true)
 	t.task = t.cfg.Background.Start("ticker", t.cfg.TickEvery, step)
 }
 
-// wake tells the ticker, if it rests, that there is something to look after.
+// wake records that there is pending work, and wakes the ticker if it is in an idle sleep.
 func (t *tickSchedule) wake() {
-	if t.activity.stir() {
+	if t.activity.record() {
 		t.task.Wake()
 	}
 }
 
-// pass returns how many ticks have passed since the last step, at most as many as
-// the ticker meant to rest: a process that was held up has not heard the others
-// meanwhile, and must not take them for dead.
-func (t *tickSchedule) pass(now time.Time, every time.Duration) int {
-	n := int(now.Sub(t.last) / every)
-	if t.late = n > t.rests; t.late {
-		n, t.last = t.rests, now
+// advance returns the number of ticks since the last step, capped at the planned sleep. A process that
+// was paused could not receive messages, so it must not count the pause as its peers' silence.
+func (t *tickSchedule) advance(now time.Time, interval time.Duration) int {
+	n := int(now.Sub(t.lastTick) / interval)
+	if t.late = n > t.sleepTicks; t.late {
+		n, t.lastTick = t.sleepTicks, now
 	} else {
-		t.last = t.last.Add(time.Duration(n) * every)
+		t.lastTick = t.lastTick.Add(time.Duration(n) * interval)
 	}
 	t.ticks += n
 	return n
 }
 
-// next has the ticker rest for so many ticks, and returns after what time they have passed.
-func (t *tickSchedule) next(rests int, now time.Time, every time.Duration) time.Duration {
-	t.rests = rests
-	return max(t.last.Add(time.Duration(rests)*every).Sub(now), 0)
+// sleep plans the next step for the given number of ticks after the latest tick, and returns the delay
+// until then.
+func (t *tickSchedule) sleep(ticks int, now time.Time, interval time.Duration) time.Duration {
+	t.sleepTicks = ticks
+	return max(t.lastTick.Add(time.Duration(ticks)*interval).Sub(now), 0)
 }
 
-// due reports whether one of the ticks that have just passed was the one in every so
-// many.
-func (t *tickSchedule) due(passed, every int) bool { return t.ticks%every < passed }
+// due reports whether the tick count reached a multiple of interval during the elapsed ticks.
+func (t *tickSchedule) due(elapsed, interval int) bool { return t.ticks%interval < elapsed }
 
-// raftTicks returns how many of the ticks that have passed raft is to be given. Those
-// before its leader was heard, or lost, it would have forgotten; and a node that was held up
-// has to read first what came meanwhile.
-func (t *tickSchedule) raftTicks(passed int, now time.Time) int {
+// raftTicks returns how many of the elapsed ticks to deliver to raft. A leader gets all of them. A
+// follower skips the ticks before it last saw or lost its leader, because raft reset its election
+// timer then. After a pause it gets at most one, so that it can read its pending messages first.
+func (t *tickSchedule) raftTicks(elapsed int, now time.Time) int {
 	if t.leader.id.Load() == t.id {
-		return passed
+		return elapsed
 	}
 	if t.late {
-		passed = min(passed, 1)
+		elapsed = min(elapsed, 1)
 	}
-	since := t.peers.leaderSilentFor(now) - now.Sub(t.last)
+	since := t.peers.leaderSilentFor(now) - now.Sub(t.lastTick)
 	if since < 0 {
 		return 0
 	}
-	return min(passed, int(since/t.cfg.TickEvery)+1)
+	return min(elapsed, int(since/t.cfg.TickEvery)+1)
 }
 
-// rest returns after what time the ticker's next step is due: after one tick, unless
-// nothing waits that the step looks after. A leader then rests until its next
-// heartbeat, and others until they might have to stand for election.
+// nextDelay returns the delay until the ticker's next step. A busy node runs at every tick. An idle
+// leader sleeps until its next heartbeat, and an idle follower until just before its earliest election
+// timeout.
 func (t *tickSchedule) nextDelay(idle bool) time.Duration {
 	now, leader := t.cfg.Now(), t.leader.id.Load()
-	rests := 1
-	if leader != 0 && idle && t.activity.rest() {
-		rests = t.cfg.HeartbeatTicks
+	ticks := 1
+	if leader != 0 && idle && t.activity.trySleep() {
+		ticks = t.cfg.HeartbeatTicks
 		if leader != t.id {
-			rests = max(1, t.cfg.ElectionTicks-2-int(t.peers.leaderSilentFor(now)/t.cfg.TickEvery))
+			ticks = max(1, t.cfg.ElectionTicks-2-int(t.peers.leaderSilentFor(now)/t.cfg.TickEvery))
 		}
 	}
-	return t.next(rests, now, t.cfg.TickEvery)
+	return t.sleep(ticks, now, t.cfg.TickEvery)
 }

@@ -8,40 +8,39 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Transport carries messages to other members. None is altered; any may be lost,
-// delayed, doubled or overtaken.
+// Transport carries messages between members. It may lose, delay, duplicate or reorder messages, but
+// must not alter them. It must be safe for concurrent use.
 type Transport interface {
-	// SetPeers says to whom connections are kept: raft id to address.
+	// SetPeers sets the peers to stay connected to, as a map from raft ID to address.
 	SetPeers(peers map[uint64]string)
-	// Send queues a message, which is the transport's from now on, though others
-	// may read it. It never blocks and makes no system call; if the peer's queue
-	// is full, or nobody is connected, the message is dropped.
+	// Send queues a message without blocking or making a system call. Neither side may modify payload
+	// afterwards. The message is dropped if the peer is disconnected or its queue is full.
 	Send(to uint64, kind uint8, payload []byte)
-	// Flush writes what Send queued, on the caller's goroutine if nobody else does.
+	// Flush writes the queued messages, on the calling goroutine unless another is already writing.
 	Flush()
-	// Call asks the node at an address, which need not be a member, and waits for
-	// its answer.
+	// Call sends a request to the node at addr, which need not be a member, and waits for the
+	// response.
 	Call(ctx context.Context, addr string, request []byte) ([]byte, error)
 }
 
-// Kinds of messages.
+// Message kinds and their payloads.
 const (
 	kindRaft     uint8 = iota + 1 // raftpb.Message
 	kindForward                   // an entry for the leader to propose
-	kindPulse                     // pulse
-	kindSnapshot                  // fetch a snapshot from me: the entries you need were cut
+	kindStatus                    // statusReport
+	kindSnapshot                  // no payload; the receiver should fetch a snapshot from the sender
 	kindFetch                     // fetchRequest
-	kindChunk                     // chunk
+	kindChunk                     // chunkHeader and file data
 )
 
 // router sends raft messages to peers and entries to the leader.
 type router struct {
 	env
 	leader *leaderState
-	inbox  *lane[input]
+	inbox  *combiningQueue[raftInput]
 }
 
-// send gives a message of raft's, if there is one, to the transport.
+// send queues a raft message for a peer. It does nothing if m is nil.
 func (r *router) send(m *message) {
 	if r.cfg.Transport == nil || m == nil {
 		return
@@ -52,7 +51,7 @@ func (r *router) send(m *message) {
 	}
 	data, err := proto.Marshal(m)
 	if err != nil {
-		panic(err) // raft's own message
+		panic(err) // raft's messages always marshal
 	}
 	r.cfg.Transport.Send(m.GetTo(), kindRaft, data)
 }
@@ -63,10 +62,11 @@ func (r *router) flush() {
 	}
 }
 
-// proposeIdempotent gives an entry that may be applied twice to whoever leads.
+// proposeIdempotent sends an entry to the leader once, bypassing the outbox. The entry may be lost or
+// applied more than once.
 func (r *router) proposeIdempotent(data []byte) {
 	if r.leader.isSelf.Load() {
-		r.inbox.put(input{call: func(node *raft.RawNode) { _ = node.Propose(data) }})
+		r.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.Propose(data) }})
 	} else if leader := r.leader.id.Load(); leader != 0 {
 		r.cfg.Transport.Send(leader, kindForward, append([]byte(nil), data...))
 	}
@@ -80,10 +80,10 @@ type receiver struct {
 	leader    *leaderState
 	peers     *peerTable
 	freshness *freshnessTracker
-	inbox     *lane[input]
+	inbox     *combiningQueue[raftInput]
 	status    *statusExchange
-	fetcher   *fetcher
-	server    *server
+	fetcher   *snapshotFetcher
+	server    *snapshotServer
 	driver    driver
 }
 
@@ -93,19 +93,19 @@ func (r *receiver) receive(from uint64, kind uint8, payload []byte, more bool) {
 		return
 	}
 	r.dispatch(from, kind, payload)
-	if !more { // what comes at once is written at once
+	if !more { // messages that arrive together share one log write
 		r.driver.drive()
 	}
 }
 
 func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 	now := r.cfg.Now()
-	r.peers.heard(from, now)
+	r.peers.markSeen(from, now)
 	switch kind {
 	case kindRaft:
 		m := new(message)
 		if err := proto.Unmarshal(payload, m); err != nil || m.GetFrom() != from || m.GetTo() != r.id || m.GetType() == raftpb.MsgSnap {
-			r.logger.Warn("a message was dropped", "member", from, "type", m.GetType().String(), "error", err)
+			r.logger.Warn("dropping invalid raft message", "member", from, "type", m.GetType().String(), "error", err)
 			return
 		}
 		if err := r.replica.checkForRollback(m); err != nil {
@@ -113,21 +113,21 @@ func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 			return
 		}
 		if t := m.GetType(); from == r.leader.id.Load() && (t == raftpb.MsgApp || t == raftpb.MsgHeartbeat) {
-			r.peers.led(now)
-			if t == raftpb.MsgApp { // a heartbeat may tell less than is committed
+			r.peers.markLeaderSeen(now)
+			if t == raftpb.MsgApp { // a heartbeat may understate the commit index
 				r.freshness.observeCommit(m.GetCommit(), m.GetTerm(), now)
 			}
 		}
-		r.inbox.put(input{message: m})
+		r.inbox.put(raftInput{message: m})
 	case kindForward:
-		r.inbox.put(input{forwarded: payload, from: from})
-	case kindPulse:
+		r.inbox.put(raftInput{forwarded: payload, from: from})
+	case kindStatus:
 		r.status.receive(from, payload)
 	case kindSnapshot:
-		r.fetcher.from(from)
+		r.fetcher.fetchFrom(from)
 	case kindFetch:
-		r.server.asked(from, payload)
+		r.server.handleRequest(from, payload)
 	case kindChunk:
-		r.fetcher.got(from, payload)
+		r.fetcher.handleChunk(from, payload)
 	}
 }

@@ -12,16 +12,16 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// Report is what Verify found.
+// Report describes a data directory checked by Verify.
 type Report struct {
 	Node  datadir.Node  `json:"node"`
 	Log   wal.Report    `json:"log"`
 	State ledger.Report `json:"state"`
 }
 
-// Verify checks a data folder that no process uses: checksums of log and
-// state, the state's invariants, and that the two belong together. It returns
-// all damage it found, joined; it takes the folder's lock and changes nothing.
+// Verify checks a data directory that is not in use: the checksums of the log and the ledger, the
+// ledger's invariants, and that the log continues from the checkpoint. The error joins all corruption
+// found. Verify locks the directory but does not modify it.
 func Verify(dir string) (Report, error) {
 	fs := wal.DiskFS()
 	var r Report
@@ -35,21 +35,22 @@ func Verify(dir string) (Report, error) {
 	if r.Log, logErr = wal.Verify(d.WAL(), fs); logErr != nil {
 		logErr = fmt.Errorf("log: %w", logErr)
 	}
-	if r.State, stateErr = ledger.Verify(d.State(), lockedFS{fs}); stateErr != nil {
+	if r.State, stateErr = ledger.Verify(d.State(), noLockFS{fs}); stateErr != nil {
 		stateErr = fmt.Errorf("state: %w", stateErr)
 	}
 	if logErr != nil || stateErr != nil {
 		return r, errors.Join(logErr, stateErr)
 	}
-	// A state that was just taken from another member is ahead of the log.
+	// A newly installed snapshot may be ahead of the log.
 	if index := r.State.Index; r.Node.LogRestart == nil && (index > r.Log.LastIndex || index+1 < r.Log.FirstIndex) {
-		return r, fmt.Errorf("the state ends at entry %d, the log holds %d to %d: they do not belong together", index, r.Log.FirstIndex, r.Log.LastIndex)
+		return r, fmt.Errorf("%w: the state ends at entry %d, but the log holds entries %d to %d",
+			errLogMismatch, index, r.Log.FirstIndex, r.Log.LastIndex)
 	}
 	return r, nil
 }
 
-// lockedFS is a file system whose folders need no lock of their own: the data
-// folder's is held, and on a read-only disk there could be no other.
-type lockedFS struct{ vfs.FS }
+// noLockFS turns Pebble's file locking into a no-op. The data directory is already locked, and a
+// read-only disk would not allow another lock file.
+type noLockFS struct{ vfs.FS }
 
-func (lockedFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }
+func (noLockFS) Lock(string) (io.Closer, error) { return io.NopCloser(nil), nil }

@@ -21,7 +21,7 @@ func (s *Store) wire(start time.Time) {
 	s.clock = new(clock)
 	s.clock.init(func() time.Time { return s.cfg.Now().Add(s.cfg.ClockOffset) })
 	s.leader = newLeaderState(s.cfg, start)
-	w := wiring{Store: s, inbox: new(lane[input]), outbox: new(outbox), capacity: new(capacitySignal)}
+	w := wiring{Store: s, inbox: new(combiningQueue[raftInput]), outbox: new(outbox), capacity: new(capacitySignal)}
 	w.peers = newPeerTable(s.env, s.leader)
 	w.router = &router{env: s.env, leader: s.leader, inbox: w.inbox}
 	w.schedule = &tickSchedule{env: s.env, leader: s.leader, peers: w.peers}
@@ -38,7 +38,7 @@ func (s *Store) wire(start time.Time) {
 // wiring exists only during Store.wire. It holds the components that Store itself does not call.
 type wiring struct {
 	*Store
-	inbox     *lane[input]
+	inbox     *combiningQueue[raftInput]
 	outbox    *outbox
 	capacity  *capacitySignal
 	peers     *peerTable
@@ -59,12 +59,12 @@ func (w *wiring) wireIdentity() {
 	}
 	w.handshake = &handshake{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, membership: w.membership, peers: w.peers,
-		rejections: make(map[uint64]refusal),
+		rejections: make(map[uint64]rejection),
 	}
 }
 
 func (w *wiring) wireReads() {
-	w.reads = &reads{
+	w.reads = &readIndex{
 		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
 		membership: w.membership, inbox: w.inbox, schedule: w.schedule, driver: w.pipeline,
 	}
@@ -75,11 +75,11 @@ func (w *wiring) wireReads() {
 }
 
 func (w *wiring) wireSnapshots() {
-	w.fetcher = &fetcher{
+	w.fetcher = &snapshotFetcher{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router,
-		appliedIndex: w.reads.upTo, install: w.install,
+		appliedIndex: w.reads.lastApplied, install: w.installSnapshot,
 	}
-	w.server = &server{
+	w.server = &snapshotServer{
 		env: w.env, replica: w.replica, router: w.router,
 		checkpointLock: &w.checkpoints.mu,
 	}
@@ -90,7 +90,7 @@ func (w *wiring) wireAdmission() {
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock, leader: w.leader,
 		membership: w.membership, peers: w.peers, freshness: w.freshness, router: w.router, inbox: w.inbox,
 		capacity:     w.capacity,
-		appliedIndex: w.reads.upTo, diskFull: w.checkpoints.diskFull, fetching: w.fetcher.running,
+		appliedIndex: w.reads.lastApplied, diskFull: w.checkpoints.diskFull, fetching: w.fetcher.running,
 	}
 	w.admission = &admission{
 		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
@@ -102,14 +102,14 @@ func (w *wiring) wireAdmission() {
 // wirePipeline creates the stages, and the checkpointer and sweeper that the stages trigger.
 func (w *wiring) wirePipeline() {
 	completer := newCompleter()
-	writer := &writer{
+	writer := &logWriter{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, inbox: w.inbox,
 		checkpoints: w.checkpoints, driver: w.pipeline,
 		epoch: w.clock.started,
 	}
 	*w.checkpoints = checkpointer{
 		env: w.env, replica: w.replica, peers: w.peers, capacity: w.capacity, writer: writer,
-		minSnapshotIndex: w.server.needed,
+		minSnapshotIndex: w.server.minIndex,
 	}
 	w.sweeper = &sweeper{
 		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, admission: w.admission,
@@ -160,7 +160,7 @@ func (w *wiring) wireCluster() {
 	w.admin = &admin{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, membership: w.membership,
 		peers: w.peers, freshness: w.freshness, inbox: w.inbox, reconciler: reconciler, driver: w.pipeline,
-		requestCheckpoint: w.checkpoints.now,
+		requestCheckpoint: w.checkpoints.force,
 	}
 	proposer := w.pipeline.proposer
 	w.ticker = &ticker{

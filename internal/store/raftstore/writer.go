@@ -15,96 +15,97 @@ import (
 
 // logWriter is the third pipeline stage. It makes raft's entries and hard state durable, then
 // delivers the acknowledgments that depend on them.
-type writer struct {
+type logWriter struct {
 	env
 	lifecycle   *lifecycle
 	replica     *replica
 	router      *router
-	inbox       *lane[input]
+	inbox       *combiningQueue[raftInput]
 	checkpoints *checkpointer
 	driver      driver
 	epoch       time.Time // origin of lastWrite
 
-	queue    lane[*message]
+	queue    combiningQueue[*message]
 	markTask background.Task // runs markStep
-	// mu is held during a write, and while a lone node reserves room.
-	mu      sync.Mutex
-	state   wal.State // raft's hard state, as last given
-	entries []wal.Entry
-	stored  []*raftpb.Entry
-	// full: there was no room; the lane rests until space was measured again.
-	full atomic.Bool
-	// slow: the last write took so long that callers should not do the next.
-	slow atomic.Bool
-	// unmarked: something was written since the log's durable end was stated.
-	unmarked  atomic.Bool
-	lastWrite atomic.Int64 // when, nanoseconds since the clock was started
 
-	writes, bytes atomic.Uint64
+	// mu serializes appends, reservations and durability marks on the log.
+	mu sync.Mutex
+
+	// Owned by the goroutine that has claimed the queue.
+	state   wal.State       // raft's latest hard state
+	entries []wal.Entry     // reused buffer for one write
+	stored  []*raftpb.Entry // the same entries in raft's representation
+
+	outOfSpace atomic.Bool  // see stalled
+	slow       atomic.Bool  // the last write took longer than slowWrite
+	unmarked   atomic.Bool  // the log was written after the last durability mark
+	lastWrite  atomic.Int64 // nanoseconds since epoch
+
+	writes, bytes atomic.Uint64 // totals for Stats
 }
 
 const (
-	// maxWriteBytes bounds one write of the log, unless one message has more.
+	// maxWriteBytes is the size beyond which no more messages are added to a write.
 	maxWriteBytes = 8 << 20
-	// slowWrite is what a write may take before callers leave it to the driver: an
-	// edge that waits for a slow disk reads from no connection.
+	// slowWrite is the write latency above which callers leave writes to the driver task. An API
+	// server goroutine that waits for the disk cannot read from its connections.
 	slowWrite = 5 * time.Millisecond
 )
 
-func (w *writer) start() {
-	w.markTask = w.cfg.Background.Start("state the log's end", background.Never, w.markStep)
+func (w *logWriter) start() {
+	w.markTask = w.cfg.Background.Start("durability mark", background.Never, w.markStep)
 }
 
-// process works on the lane of the log.
-func (w *writer) process() bool {
-	if w.full.Load() {
+// process writes and acknowledges all queued append requests, and reports whether there were any.
+func (w *logWriter) process() bool {
+	if w.outOfSpace.Load() {
 		return false
 	}
-	waiting := w.queue.claim()
-	if waiting == nil {
+	msgs := w.queue.claim()
+	if msgs == nil {
 		return false
 	}
-	for len(waiting) > 0 {
-		n, err := w.writeGroup(waiting)
+	for len(msgs) > 0 {
+		n, err := w.writeGroup(msgs)
 		if errors.Is(err, wal.ErrNoSpace) {
-			// Nothing was written and nobody was told anything: the others go on
-			// without this node until there is room.
-			w.full.Store(true)
-			w.queue.putBack(waiting)
+			// Nothing was written or acknowledged, so a retry is safe. The other members continue
+			// without this node until it has space.
+			w.outOfSpace.Store(true)
+			w.queue.requeue(msgs)
 			w.checkpoints.wake() // it polls for free space and calls resume
 			return true
 		}
 		if err != nil {
-			w.lifecycle.fail(fmt.Errorf("write the log: %w", err))
+			w.lifecycle.fail(fmt.Errorf("write log: %w", err))
 			break
 		}
-		for _, m := range waiting[:n] {
+		for _, m := range msgs[:n] {
 			w.acknowledge(m)
 		}
-		waiting = waiting[n:]
+		msgs = msgs[n:]
 	}
-	w.queue.finish()
+	w.queue.release()
 	w.router.flush()
 	return true
 }
 
-// writeGroup makes as many of the messages' entries durable as one write can
-// hold, and says of how many messages.
-func (w *writer) writeGroup(ms []*message) (n int, err error) {
+// writeGroup persists a prefix of msgs with at most one durable write, and returns the prefix's
+// length.
+func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 	w.entries, w.stored = w.entries[:0], w.stored[:0]
-	state, must, bytes := w.state, false, 0
-	for ; n < len(ms); n++ {
-		m := ms[n]
+	state, mustSync, bytes := w.state, false, 0
+	for ; n < len(msgs); n++ {
+		m := msgs[n]
 		if len(m.Entries) > 0 && len(w.entries) > 0 {
 			if m.Entries[0].GetIndex() != w.entries[len(w.entries)-1].Index+1 || bytes > maxWriteBytes {
-				break // it replaces entries of this write, or there are enough
+				break // m overwrites entries of this write, or the write is full
 			}
 		}
 		if m.Term != nil {
-			now := wal.State{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
-			// A commit index alone is written with the next entries.
-			must = must || now.Term != state.Term || now.Vote != state.Vote
-			state = now
+			next := wal.State{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
+			// A new term or vote must be durable now. A new commit index can wait for the next write.
+			mustSync = mustSync || next.Term != state.Term || next.Vote != state.Vote
+			state = next
 		}
 		for _, e := range m.Entries {
 			w.entries = append(w.entries, wal.Entry{Term: e.GetTerm(), Index: e.GetIndex(), Type: uint8(e.GetType()), Data: e.Data})
@@ -112,11 +113,11 @@ func (w *writer) writeGroup(ms []*message) (n int, err error) {
 			bytes += len(e.Data)
 		}
 	}
-	if len(w.entries) == 0 && !must {
+	if len(w.entries) == 0 && !mustSync {
 		w.state = state
 		return n, nil
 	}
-	began := w.cfg.Now()
+	start := w.cfg.Now()
 	w.mu.Lock()
 	err = w.replica.log.Append(state, w.entries)
 	w.mu.Unlock()
@@ -125,8 +126,8 @@ func (w *writer) writeGroup(ms []*message) (n int, err error) {
 	}
 	w.state = state
 	now := w.cfg.Now()
-	took := now.Sub(began)
-	w.slow.Store(took > slowWrite)
+	duration := now.Sub(start)
+	w.slow.Store(duration > slowWrite)
 	w.lastWrite.Store(int64(now.Sub(w.epoch)))
 	if !w.unmarked.Load() && !w.unmarked.Swap(true) {
 		w.markTask.Wake()
@@ -135,21 +136,20 @@ func (w *writer) writeGroup(ms []*message) (n int, err error) {
 	w.bytes.Add(uint64(bytes))
 	written := wal.WrittenBytes(len(w.entries), bytes)
 	if w.cfg.ObserveWrite != nil {
-		w.cfg.ObserveWrite(written, took)
+		w.cfg.ObserveWrite(written, duration)
 	}
-	w.checkpoints.wrote(written)
+	w.checkpoints.recordWrite(written)
 	if len(w.stored) > 0 {
-		w.inbox.put(input{stored: append([]*raftpb.Entry(nil), w.stored...)})
+		w.inbox.put(raftInput{stored: append([]*raftpb.Entry(nil), w.stored...)})
 	}
 	return n, nil
 }
 
-// acknowledge delivers what was to follow the write of m: to other members, or to
-// the own core.
-func (w *writer) acknowledge(m *message) {
+// acknowledge delivers the responses that raft attached to m, which must be durable by now.
+func (w *logWriter) acknowledge(m *message) {
 	for _, r := range m.GetResponses() {
 		if r.GetTo() == w.id {
-			w.inbox.put(input{message: r})
+			w.inbox.put(raftInput{message: r})
 		} else {
 			w.router.send(r)
 		}
@@ -157,54 +157,54 @@ func (w *writer) acknowledge(m *message) {
 }
 
 // reserve ensures that the log has space for an entry of the given size.
-func (w *writer) reserve(bytes int) error {
+func (w *logWriter) reserve(bytes int) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.replica.log.Reserve(bytes)
 }
 
 // stalled reports whether the writer has stopped because the log is out of space.
-func (w *writer) stalled() bool { return w.full.Load() }
+func (w *logWriter) stalled() bool { return w.outOfSpace.Load() }
 
 // resume makes a stalled writer try again.
-func (w *writer) resume() {
-	w.full.Store(false)
+func (w *logWriter) resume() {
+	w.outOfSpace.Store(false)
 	w.driver.wake()
 }
 
-// markAfter is how long the log is left without its durable end stated.
-const markAfter = 10 * time.Millisecond
+// markDelay is how long the log must be idle before a durability mark is written.
+const markDelay = 10 * time.Millisecond
 
-// markStep is the step that states the log's durable end.
-func (w *writer) markStep() time.Duration {
+// markStep is the step of the task that calls markDurable.
+func (w *logWriter) markStep() time.Duration {
 	w.replica.mu.RLock()
-	again, err := w.markDurable(w.cfg.Now())
+	retryIn, err := w.markDurable(w.cfg.Now())
 	w.replica.mu.RUnlock()
 	if err != nil {
-		w.lifecycle.fail(fmt.Errorf("state the log's end: %w", err))
+		w.lifecycle.fail(fmt.Errorf("mark log durable: %w", err))
 	}
-	w.driver.drive() // whoever found the lane busy left its work
-	if again == 0 {
+	w.driver.drive() // process any appends that arrived while the queue was claimed
+	if retryIn == 0 {
 		return background.Never // the next write wakes it
 	}
-	return again
+	return retryIn
 }
 
-// markDurable states the log's durable end when nothing was written for a while,
-// so that only the last write before a crash can be taken for torn. It reports
-// after what time to look again.
-func (w *writer) markDurable(now time.Time) (again time.Duration, err error) {
+// markDurable records in an idle log that its last write completed. Without the mark, recovery could
+// mistake later corruption of that write for a torn write. It returns the delay after which to try
+// again, or 0 if there is nothing left to mark.
+func (w *logWriter) markDurable(now time.Time) (retryIn time.Duration, err error) {
 	if !w.unmarked.Load() {
 		return 0, nil
 	}
-	if quiet := now.Sub(w.epoch) - time.Duration(w.lastWrite.Load()); quiet < markAfter {
-		return markAfter - max(quiet, 0), nil
+	if idle := now.Sub(w.epoch) - time.Duration(w.lastWrite.Load()); idle < markDelay {
+		return markDelay - max(idle, 0), nil
 	}
-	// The writer's own lane keeps others from writing meanwhile.
-	if !w.queue.enter() {
-		return markAfter, nil
+	// Claim the queue to keep other goroutines from writing.
+	if !w.queue.claimIfIdle() {
+		return markDelay, nil
 	}
-	defer w.queue.finish()
+	defer w.queue.release()
 	w.unmarked.Store(false)
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,5 +1,3 @@
-//go:build unix
-
 package raftstore
 
 import (
@@ -18,83 +16,82 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// BenchmarkMajority is how fast three members in one process commit batches of 1,000 adds
-// of 16 callers, each batch durable on a majority before it is answered: over real
-// connections and on the machine's disk, but without clients that need the processors to
-// write requests and read answers.
+// BenchmarkMajority measures the commit throughput of three members in one process, with 16 callers
+// sending batches of 1,000 adds. It uses real peer connections and a real disk, but no API clients
+// that would compete for CPU.
 func BenchmarkMajority(b *testing.B) {
 	const callers, batch = 16, 1000
 	for _, names := range []int{1_000, 10_000, 1_000_000} {
 		b.Run(fmt.Sprintf("names=%d", names), func(b *testing.B) {
-			leader := majority(b)
+			leader := startDiskCluster(b)
 			p, err := pool.New(pool.Config{Store: leader})
 			if err != nil {
 				b.Fatal(err)
 			}
 			defer p.Close()
 			acknowledged := int64(0)
-			// commit has the callers send batches until there were n.
+			// commit sends n batches, spread across the callers.
 			commit := func(n int, number func(*rand.Rand, int) int) {
-				var sending sync.WaitGroup
+				var wg sync.WaitGroup
 				for c := range callers {
-					sending.Go(func() {
-						rng, answered := rand.New(rand.NewPCG(uint64(c), 1)), make(chan struct{}, 1)
-						sub := &pool.Submission{Ops: make([]quipu.Op, batch), Done: func(*pool.Submission) { answered <- struct{}{} }}
-						request := make([]byte, 0, batch*len(counter(0))) // the names alias it, as an edge's do
+					wg.Go(func() {
+						rng, done := rand.New(rand.NewPCG(uint64(c), 1)), make(chan struct{}, 1)
+						sub := &pool.Submission{Ops: make([]quipu.Op, batch), Done: func(*pool.Submission) { done <- struct{}{} }}
+						request := make([]byte, 0, batch*len(counterName(0))) // names alias this buffer, as in the API servers
 						for i := c; i < n; i += callers {
 							request = request[:0]
 							for j := range sub.Ops {
 								at := len(request)
-								request = appendCounter(request, number(rng, i*batch+j))
+								request = appendCounterName(request, number(rng, i*batch+j))
 								name := unsafe.String(&request[at], len(request)-at)
 								sub.Ops[j] = quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: 1}
 							}
 							p.Submit(sub)
-							<-answered
+							<-done
 							for j := range sub.Results {
 								if sub.Results[j].Code != quipu.CodeOK {
-									b.Errorf("an add answered %v", sub.Results[j].Code)
+									b.Errorf("add: got %v, want OK", sub.Results[j].Code)
 									return
 								}
 							}
 						}
 					})
 				}
-				sending.Wait()
+				wg.Wait()
 				acknowledged += int64(n) * batch
 			}
 			commit(names/batch, func(_ *rand.Rand, i int) int { return i })
-			before := processorTime()
+			before := cpuTime()
 			b.ResetTimer()
 			commit(b.N, func(rng *rand.Rand, _ int) int { return rng.IntN(names) })
 			b.StopTimer()
 			b.ReportMetric(float64(b.N)*batch/b.Elapsed().Seconds(), "adds/s")
-			b.ReportMetric(float64(processorTime()-before)/float64(b.N*batch), "cpu-ns/add")
+			b.ReportMetric(float64(cpuTime()-before)/float64(b.N*batch), "cpu-ns/add")
 
 			ops := make([]quipu.Op, names)
 			for i := range ops {
-				ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: counter(i)}
+				ops[i] = quipu.Op{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: counterName(i)}
 			}
-			counted, results := int64(0), make([]quipu.Result, names)
+			total, results := int64(0), make([]quipu.Result, names)
 			if err := p.Read(b.Context(), ops, results); err != nil {
 				b.Fatal(err)
 			}
 			for i := range results {
-				counted += results[i].Value
+				total += results[i].Value
 			}
-			if counted != acknowledged {
-				b.Fatalf("%d adds were acknowledged, the counters hold %d", acknowledged, counted)
+			if total != acknowledged {
+				b.Fatalf("got total %d, want %d", total, acknowledged)
 			}
 		})
 	}
 }
 
-// counter is a counter's name, which appendCounter appends.
-func counter(number int) string { return string(appendCounter(nil, number)) }
+func counterName(number int) string { return string(appendCounterName(nil, number)) }
 
-func appendCounter(dst []byte, number int) []byte {
+func appendCounterName(dst []byte, number int) []byte {
 	dst = append(dst, "counter:000000000000"...)
 	for at := len(dst) - 1; number > 0; at, number = at-1, number/10 {
 		dst[at] = byte('0' + number%10)
@@ -102,48 +99,48 @@ func appendCounter(dst []byte, number int) []byte {
 	return dst
 }
 
-// BenchmarkOneCommit is how long one caller waits for one add on three members in one process,
-// beside bare fdatasyncs of 4 KiB that take turns with the adds.
+// BenchmarkOneCommit measures the latency of a single add on three members in one process. As a
+// baseline, it alternates the adds with plain 4 KiB writes followed by fdatasync.
 func BenchmarkOneCommit(b *testing.B) {
-	leader := majority(b)
+	leader := startDiskCluster(b)
 	p, err := pool.New(pool.Config{Store: leader})
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer p.Close()
-	bare, err := os.Create(filepath.Join(b.TempDir(), "bare"))
+	baseline, err := os.Create(filepath.Join(b.TempDir(), "baseline"))
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer bare.Close()
+	defer baseline.Close()
 	page := make([]byte, 4096)
-	const pages = 4096 // written before, so that a write changes no metadata
+	const pages = 4096 // written in advance, so that later writes change no metadata
 	for range pages {
-		if _, err := bare.Write(page); err != nil {
+		if _, err := baseline.Write(page); err != nil {
 			b.Fatal(err)
 		}
 	}
-	if err := bare.Sync(); err != nil {
+	if err := baseline.Sync(); err != nil {
 		b.Fatal(err)
 	}
-	ops, results := []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: counter(1), Value: 1}}, make([]quipu.Result, 1)
+	ops, results := []quipu.Op{add(counterName(1), 1, quipu.RequestID{})}, make([]quipu.Result, 1)
 	var commits, syncs []time.Duration
 	for i := 0; b.Loop(); i++ {
-		began := time.Now()
+		start := time.Now()
 		if p.Do(b.Context(), ops, nil, results); results[0].Code != quipu.CodeOK {
-			b.Fatalf("an add answered %v", results[0].Code)
+			b.Fatalf("add: got %v, want OK", results[0].Code)
 		}
-		answered := time.Now()
-		if _, err := bare.WriteAt(page, int64(i%pages)*int64(len(page))); err != nil {
+		done := time.Now()
+		if _, err := baseline.WriteAt(page, int64(i%pages)*int64(len(page))); err != nil {
 			b.Fatal(err)
 		}
-		if err := unix.Fdatasync(int(bare.Fd())); err != nil {
+		if err := unix.Fdatasync(int(baseline.Fd())); err != nil {
 			b.Fatal(err)
 		}
-		commits, syncs = append(commits, answered.Sub(began)), append(syncs, time.Since(answered))
+		commits, syncs = append(commits, done.Sub(start)), append(syncs, time.Since(done))
 	}
 	if want := int64(len(commits)); results[0].Value != want {
-		b.Fatalf("%d adds were acknowledged, the counter holds %d", want, results[0].Value)
+		b.Fatalf("got value %d, want %d", results[0].Value, want)
 	}
 	slices.Sort(commits)
 	slices.Sort(syncs)
@@ -153,9 +150,9 @@ func BenchmarkOneCommit(b *testing.B) {
 	b.ReportMetric(float64(commit)/float64(sync), "fdatasyncs")
 }
 
-// processorTime is what this process has had of the processors: unlike time, other work on
-// the machine hardly changes it.
-func processorTime() time.Duration {
+// cpuTime returns the CPU time used by this process. Unlike wall time, it is barely affected by other
+// load.
+func cpuTime() time.Duration {
 	var r unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &r); err != nil {
 		return 0
@@ -163,11 +160,11 @@ func processorTime() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// majority starts three voters on the machine's disk and returns the one that leads.
-func majority(b *testing.B) *Store {
+// startDiskCluster starts three voters on the real disk and returns the leader.
+func startDiskCluster(b *testing.B) *Store {
 	b.Helper()
 	var stores []*Store
-	var others []string
+	var joinAddrs []string
 	for i := range 3 {
 		t, err := peer.Listen(peer.Config{Listen: "127.0.0.1:0"})
 		if err != nil {
@@ -175,15 +172,16 @@ func majority(b *testing.B) *Store {
 		}
 		b.Cleanup(func() { t.Close() })
 		cfg := Config{Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, FreeSpaceFloorBytes: 1}
-		if cfg.Place, err = Enter(b.Context(), cfg, others, false); err != nil {
+		if cfg.Place, err = Enter(b.Context(), cfg, joinAddrs, false); err != nil {
 			b.Fatal(err)
 		}
 		s := open(b, cfg)
 		b.Cleanup(func() { s.Close() })
 		t.Serve(s)
-		stores, others = append(stores, s), append(others, t.Addr())
+		stores, joinAddrs = append(stores, s), append(joinAddrs, t.Addr())
 	}
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+	var leader *Store
+	poll.Until(b, "a leader with three voters", func() bool {
 		for _, s := range stores {
 			voters := 0
 			for _, m := range s.Members() {
@@ -192,11 +190,10 @@ func majority(b *testing.B) *Store {
 				}
 			}
 			if s.leader.isSelf.Load() && voters == len(stores) {
-				return s
+				leader = s
 			}
 		}
-		if time.Now().After(deadline) {
-			b.Fatal("three members never vote")
-		}
-	}
+		return leader != nil
+	})
+	return leader
 }

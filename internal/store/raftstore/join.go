@@ -1,0 +1,263 @@
+package raftstore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/wal"
+)
+
+// StartupHandler is the transport's handler until the store is open. It rejects peer connections, but
+// tells other nodes which cluster this node belongs to.
+type Lobby struct {
+	Name string
+	// Dir is the data directory. FS is its file system; the default is the operating system's.
+	Dir string
+	FS  wal.FS
+	// Bootstrap is true if this node will create a cluster unless it finds one.
+	Founding bool
+}
+
+// Hello implements peer.Handler. It returns an empty hello, because a starting node has no peers.
+func (h *Lobby) Hello(uint64) []byte { return []byte("{}") }
+
+// HandleHello implements peer.Handler. It rejects every peer.
+func (h *Lobby) Greet([]byte) (uint64, error) {
+	return 0, errors.New(rejectStarting + ": this node is starting")
+}
+
+// HelloRejected implements peer.Handler. It does nothing.
+func (h *Lobby) Refused(uint64, string) {}
+
+// Receive implements peer.Handler. It drops the message.
+func (h *Lobby) Receive(uint64, uint8, []byte, bool) {}
+
+// HandleCall implements peer.Handler. It identifies this node, and reports all other commands as
+// pending.
+func (h *Lobby) Answer(_ context.Context, request []byte) ([]byte, error) {
+	var c command
+	if err := json.Unmarshal(request, &c); err != nil {
+		return nil, fmt.Errorf("malformed command: %w", err)
+	}
+	cluster, err := h.cluster()
+	if err != nil {
+		return nil, err
+	}
+	r := pendingResponse("this node does not belong to a cluster yet")
+	switch {
+	case c.Action == actionIdentify:
+		r = response{State: stateDone}
+	case cluster != datadir.ID{}:
+		r = pendingResponse("this node is starting")
+	}
+	r.Name, r.Cluster, r.Bootstrap = h.Name, cluster, h.Founding
+	return json.Marshal(r)
+}
+
+// cluster returns the cluster ID in the data directory, or zero if the node has never had one. A
+// restarting member must report its cluster. Otherwise a node that lost its data directory could
+// bootstrap a second cluster while all other members are restarting.
+func (h *Lobby) cluster() (datadir.ID, error) {
+	if h.Dir == "" {
+		return datadir.ID{}, nil
+	}
+	files := h.FS
+	if files == nil {
+		files = wal.DiskFS()
+	}
+	node, err := datadir.Read(files, h.Dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return datadir.ID{}, nil
+	case err != nil:
+		return datadir.ID{}, err
+	case node.Cluster == datadir.ID{} && len(node.Peers) > 0:
+		return datadir.ID{}, errors.New("this node is rejoining its cluster")
+	}
+	return node.Cluster, nil
+}
+
+const (
+	joinRetryInterval = 200 * time.Millisecond
+	commandTimeout    = 2 * time.Second
+)
+
+// Join obtains the Identity for an empty data directory, to be passed to Open in Config.Identity. It
+// asks the nodes at addrs to add this node until one does, the request is rejected (ErrRejected) or
+// ctx expires. It returns the zero Identity if the directory is already initialized or there are no
+// addresses.
+//
+// If bootstrap is set, Join creates a new cluster, but only after every address has responded that it
+// has none. A bootstrap node that lost its data directory therefore rejoins instead of creating a
+// second cluster.
+func Enter(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Place, error) {
+	if err := cfg.applyDefaults(); err != nil {
+		return Place{}, fmt.Errorf("raft store: %w", err)
+	}
+	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: nonDefaultFS(cfg.FS), NodeName: cfg.NodeName})
+	if err != nil {
+		return Place{}, wrapCorruption(err, cfg.Dir)
+	}
+	defer dir.Close()
+	node := dir.Node()
+	addrs = slices.Clone(addrs)
+	for _, addr := range node.Peers {
+		// The node left a cluster in order to rejoin it.
+		bootstrap = false
+		if !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	addrs = slices.DeleteFunc(addrs, func(a string) bool { return a == cfg.PeerAddr })
+	if !dir.New() || len(addrs) == 0 {
+		return Place{}, nil
+	}
+	j := joiner{
+		cfg: &cfg, addrs: addrs, bootstrap: bootstrap, key: node.JoinKey,
+		start: cfg.Now(), lastStatus: make(map[string]string),
+	}
+	identity, err := j.run(ctx)
+	if err == nil {
+		cfg.Logger.Info("joined cluster", "cluster", identity.Cluster, "member", identity.ID)
+	}
+	return identity, err
+}
+
+// Leave erases a data directory's identity and data, so that the node can join again. Only the node's
+// name and its peers' addresses are kept.
+func Leave(path, name string) error {
+	dir, err := datadir.Open(path, datadir.Options{NodeName: name})
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Leave(), dir.Close())
+}
+
+// Rebuild is like Leave, but returns ErrRejected if the other members need this node for a quorum.
+// They could then not elect a leader to readmit it, and might be missing writes that it acknowledged.
+// The check uses the NODE file, because the log and the ledger may be corrupt or may end before the
+// node's promotion.
+func Rebuild(path, name string) error {
+	dir, err := datadir.Open(path, datadir.Options{NodeName: name})
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if dir.Node().Needed {
+		return fmt.Errorf("%w: the other nodes need node %q for a quorum and may be missing writes that it acknowledged; "+
+			"keep this data directory, and create a new cluster from one of the nodes with quipu node recover", ErrRefused, name)
+	}
+	return dir.Leave()
+}
+
+// Identity identifies a cluster and a member of it. The zero value makes Open bootstrap a new cluster.
+type Place struct {
+	Cluster datadir.ID
+	ID      uint64 // raft ID
+}
+
+func bootstrapIdentity() Place { return Place{datadir.NewID(), bootstrapID} }
+
+// joiner holds the state of a call to Join.
+type joiner struct {
+	cfg        *Config
+	addrs      []string
+	bootstrap  bool
+	key        datadir.ID
+	start      time.Time
+	lastStatus map[string]string // the last message logged for each address
+}
+
+func (j *joiner) run(ctx context.Context) (Place, error) {
+	for {
+		if identity, err := j.attempt(ctx); err != nil || identity != (Place{}) {
+			return identity, err
+		}
+		select {
+		case <-ctx.Done():
+			return Place{}, fmt.Errorf("could not join a cluster: %s: %w", j.statusSummary(), ctx.Err())
+		case <-time.After(joinRetryInterval):
+		}
+	}
+}
+
+// attempt asks every address for its cluster, and then asks the cluster's members to add this node. It
+// returns the zero Identity if the caller should try again.
+func (j *joiner) attempt(ctx context.Context) (Place, error) {
+	var cluster datadir.ID
+	var members []string  // addresses that belong to cluster
+	unaffiliated := 0     // nodes that have no cluster and will not bootstrap one first
+	var mismatchErr error // the last error from a node with incompatible peer settings
+	mismatches := 0
+	for _, addr := range j.addrs {
+		r, err := j.send(ctx, addr, actionIdentify)
+		switch {
+		case errors.Is(err, peer.ErrMismatch):
+			mismatchErr = fmt.Errorf("node at %s: %w", addr, err)
+			mismatches++
+			j.logStatus("peer configuration mismatch", addr, err.Error())
+		case err != nil:
+			j.logStatus("peer unreachable", addr, err.Error())
+		case r.Cluster == datadir.ID{}:
+			if !r.Bootstrap || j.cfg.NodeName < r.Name {
+				unaffiliated++ // among several bootstrap nodes, the lowest name wins
+			}
+		case len(members) > 0 && r.Cluster != cluster:
+			return Place{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
+				ErrRefused, members[0], cluster, addr, r.Cluster)
+		default:
+			cluster, members = r.Cluster, append(members, addr)
+		}
+	}
+	if mismatches == len(j.addrs) {
+		return Place{}, fmt.Errorf("%w by all join addresses: %w", ErrRefused, mismatchErr)
+	}
+	if j.bootstrap && unaffiliated == len(j.addrs) {
+		return bootstrapIdentity(), nil
+	}
+	for _, addr := range members {
+		r, err := j.send(ctx, addr, actionJoin)
+		switch {
+		case err != nil:
+			j.logStatus("peer unreachable", addr, err.Error())
+		case r.State == stateRejected:
+			return Place{}, fmt.Errorf("join cluster through %s: %w: %s", addr, ErrRefused, r.Reason)
+		case r.State == stateDone && r.ID != 0:
+			return Place{r.Cluster, r.ID}, nil
+		default:
+			j.logStatus("waiting to join", addr, r.Reason)
+		}
+	}
+	return Place{}, nil
+}
+
+func (j *joiner) send(ctx context.Context, addr, action string) (response, error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	return sendCommand(ctx, j.cfg.Transport, addr, command{
+		Action: action, Name: j.cfg.NodeName, JoinKey: j.key, Peer: j.cfg.PeerAddr, Version: ledger.Newest,
+		Waited: j.cfg.Now().Sub(j.start),
+	})
+}
+
+// logStatus logs the outcome of a request, unless it repeats the last one for addr.
+func (j *joiner) logStatus(msg, addr, reason string) {
+	if status := msg + " at " + addr + ": " + reason; status != j.lastStatus[addr] {
+		j.lastStatus[addr] = status
+		j.cfg.Logger.Info(msg, "address", addr, "reason", reason)
+	}
+}
+
+func (j *joiner) statusSummary() string {
+	return strings.Join(slices.Sorted(maps.Values(j.lastStatus)), "; ")
+}
