@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
@@ -35,7 +37,8 @@ type outbox struct {
 	// lost is true if a batch was dropped or sent to a previous leader, so a resend is due at once.
 	lost        bool
 	sentAt      time.Time
-	resendDelay time.Duration // time after sentAt at which all batches are resent anyway
+	resendDelay time.Duration              // time after sentAt at which all batches are resent anyway
+	backoff     backoff.ExponentialBackOff // yields the delays after the first
 
 	latency latencyEstimator
 }
@@ -79,12 +82,15 @@ const (
 	lowLatencyResendDelay = 100 * time.Millisecond
 )
 
-// initialDelay returns the time until the first resend.
-func (o *outbox) initialDelay() time.Duration {
+// resetResendTimer restarts the resend timer and its backoff. o.mu must be held.
+func (o *outbox) resetResendTimer(now time.Time) {
+	o.sentAt, o.resendDelay = now, minResendDelay
 	if o.latency.low.Load() {
-		return lowLatencyResendDelay
+		o.resendDelay = lowLatencyResendDelay
 	}
-	return minResendDelay
+	// No jitter, so that simulations are deterministic.
+	o.backoff = backoff.ExponentialBackOff{InitialInterval: 2 * o.resendDelay, Multiplier: 2, MaxInterval: maxResendDelay}
+	o.backoff.Reset()
 }
 
 // capacity returns how many more batches may get a sequence number. The ledger caches a fixed number
@@ -118,7 +124,7 @@ func (o *outbox) add(prop *proposal, now time.Time) {
 	defer o.mu.Unlock()
 	prop.proposedAt = now
 	if len(o.proposals) == 0 {
-		o.sentAt, o.resendDelay = now, o.initialDelay()
+		o.resetResendTimer(now)
 	}
 	o.proposals = append(o.proposals, prop)
 }
@@ -138,7 +144,7 @@ func (o *outbox) dueForResend(now time.Time) (entries [][]byte) {
 		return nil
 	}
 	if !o.lost {
-		o.resendDelay = min(2*o.resendDelay, maxResendDelay)
+		o.resendDelay = o.backoff.NextBackOff()
 	}
 	o.lost, o.sentAt = false, now
 	for _, prop := range o.proposals {
@@ -181,7 +187,7 @@ func (o *outbox) finishApply(prop *proposal, now time.Time, threshold time.Durat
 			break
 		}
 	}
-	o.sentAt, o.resendDelay = now, o.initialDelay()
+	o.resetResendTimer(now)
 }
 
 // drain removes and returns all proposals except the one being applied.

@@ -115,3 +115,25 @@ func TestOutboxCapacity(t *testing.T) {
 		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.KeptResults)
 	}
 }
+
+// TestResendBackoff checks that the resend delay doubles up to its maximum, and starts over for the
+// next batch.
+func TestResendBackoff(t *testing.T) {
+	var o outbox
+	now := time.Now()
+	for lowLatency, delaysMs := range map[bool][]int{
+		false: {500, 1000, 2000, 4000, 4000},
+		true:  {100, 200, 400, 800, 1600, 3200, 4000, 4000},
+	} {
+		o.latency.low.Store(lowLatency)
+		prop := &proposal{batch: new(store.Batch)}
+		o.add(prop, now)
+		for i, ms := range delaysMs {
+			now = now.Add(time.Duration(ms) * time.Millisecond)
+			if o.dueForResend(now.Add(-1)) != nil || o.dueForResend(now) == nil {
+				t.Fatalf("low latency %v: resend %d was not due after exactly %d ms", lowLatency, i+1, ms)
+			}
+		}
+		o.finishApply(prop, now, 0)
+	}
+}
