@@ -109,7 +109,8 @@ func (a *admin) join(c command) response {
 		if !a.peers.seenWithin(old.ID, c.Waited-maxMessageDelay) {
 			return pendingResponse(fmt.Sprintf("a node named %q was seen recently; waiting to confirm that it has stopped", c.Name))
 		}
-		return rejectedResponse("a node named %q belongs to the cluster and is alive; choose another name with --node, or remove that node", c.Name)
+		return rejectedResponse("a node named %q belongs to the cluster and is alive; "+
+			"choose another name with --node, or remove that node", c.Name)
 	case old == nil && len(members) >= maxMembers:
 		return rejectedResponse("the cluster already has the maximum of %d members", len(members))
 	}

@@ -19,7 +19,9 @@ func TestCommitNotifier(t *testing.T) {
 	b := new(store.Batch)
 	b.Reset()
 	batch := func(incarnation byte, index uint64) *raftpb.Entry {
-		data := ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Number: index, Batch: b})
+		data := ledger.AppendEntry(nil, &ledger.Entry{
+			Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Number: index, Batch: b,
+		})
 		return &raftpb.Entry{Index: &index, Data: data}
 	}
 	c := newCommitNotifier(0)

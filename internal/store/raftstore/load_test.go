@@ -41,7 +41,9 @@ func TestLargeLogVolume(t *testing.T) {
 // TestLoad checks that totals are exact with many concurrent callers on a real disk, with batches both
 // below and above HandoffOps.
 func TestLoad(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoverOps: 100, FreeSpaceFloorBytes: 1}
+	cfg := Config{
+		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoverOps: 100, FreeSpaceFloorBytes: 1,
+	}
 	s := open(t, cfg)
 	p := newPool(t, s)
 	const callers, rounds, opsPerRound, names = 50, 200, 16, 30_000

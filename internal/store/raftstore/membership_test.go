@@ -60,7 +60,9 @@ func TestAllAddressesChange(t *testing.T) {
 		net.mu.Unlock()
 		nodes[i].restart(t)
 	}
-	poll.Until(t, "all nodes to be ready", func() bool { return nodes[0].Ready() == nil && nodes[1].Ready() == nil && nodes[2].Ready() == nil })
+	poll.Until(t, "all nodes to be ready", func() bool {
+		return nodes[0].Ready() == nil && nodes[1].Ready() == nil && nodes[2].Ready() == nil
+	})
 	if r := do(t, nodes[2].pool, add("c", 1, quipu.RequestID{})); r[0].Value != 2 {
 		t.Errorf("add: got %+v, want value 2", r[0])
 	}

@@ -109,7 +109,8 @@ func TestOutboxCapacity(t *testing.T) {
 		o.finishApply(prop, time.Now(), 0)
 	}
 	if len(proposals) != store.KeptResults || o.capacity() > 0 {
-		t.Errorf("got capacity %d, then %d with only the oldest in flight; want %d, then 0", len(proposals), o.capacity(), store.KeptResults)
+		t.Errorf("got capacity %d, then %d with only the oldest in flight; want %d, then 0",
+			len(proposals), o.capacity(), store.KeptResults)
 	}
 	if o.finishApply(proposals[0], time.Now(), 0); o.capacity() != store.KeptResults {
 		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.KeptResults)

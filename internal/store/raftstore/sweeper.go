@@ -87,7 +87,10 @@ func (s *sweeper) step() time.Duration {
 // caller holds replica.mu.
 func (s *sweeper) loadExpired() []quipu.Op {
 	now := s.clock.timestamp()
-	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now || s.admission.check() != quipu.CodeOK || s.checkpoints.backlogged() {
+	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now {
+		return nil
+	}
+	if s.admission.check() != quipu.CodeOK || s.checkpoints.backlogged() {
 		return nil
 	}
 	ctx := context.Background()
