@@ -40,6 +40,7 @@ func (f gatedFile) ReadAt(p []byte, off int64) (int, error) {
 // TestCatchUpDoesNotBlockCommits checks that commits continue while the leader reads its log from disk
 // for a lagging follower, and that the follower catches up without a snapshot.
 func TestCatchUpDoesNotBlockCommits(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3, func(cfg *Config) {
 		cfg.FS, cfg.LogBytes = crashFS{newCrashDisk(vfs.NewCrashableMem())}, 1<<30

@@ -217,6 +217,7 @@ func startCluster(t *testing.T, net *network, n int, settings ...func(*Config)) 
 
 // TestCluster checks that every node of a cluster serves writes and reads of the same counter.
 func TestCluster(t *testing.T) {
+	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 3)
 	for i := range int64(30) {
 		if r := do(t, nodes[i%3].pool, add("c", 1, quipu.RequestID{})); r[0].Value != i+1 {
@@ -239,6 +240,7 @@ func TestCluster(t *testing.T) {
 // after the whole cluster was down for longer than the max clock skew, even if a leader is elected
 // before the members have exchanged clocks.
 func TestRequestIDsAfterLongOutage(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
@@ -276,6 +278,7 @@ func TestRequestIDsAfterLongOutage(t *testing.T) {
 // TestNoSecondCluster checks that a bootstrap node with an empty data directory does not create a
 // second cluster while the existing members are restarting.
 func TestNoSecondCluster(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	first := net.start(t, clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2")))
 	first.stop()
@@ -295,6 +298,7 @@ func TestNoSecondCluster(t *testing.T) {
 // TestJoinAcrossRestart checks that a node that was added before the leader restarted still starts
 // from a snapshot, although the restart makes entry 1 reappear in the leader's log.
 func TestJoinAcrossRestart(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	first := net.start(t, clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1")))
 	cfg := clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2"))
@@ -320,6 +324,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 // connect to its own address while it catches up. It also checks that a node cannot join under a live
 // member's name.
 func TestRejoin(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	defer func() {
@@ -385,6 +390,7 @@ func leaderIndex(nodes []*member) int {
 // TestClusterUnderFaults checks that healthy nodes return no errors while another node crashes or is
 // partitioned, and that every add is applied exactly once.
 func TestClusterUnderFaults(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	var nodes []*member
 	for i := range 3 {
@@ -496,6 +502,7 @@ func (c crashFS) Crash() vfs.FS { return c.crash(vfs.CrashCloneCfg{}) }
 // TestHandshake checks that peers with a wrong identity or a stale data directory are rejected, and
 // that peers that are ahead of the local ledger are accepted.
 func TestHandshake(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	defer func() {
@@ -544,6 +551,7 @@ func TestHandshake(t *testing.T) {
 // TestSlowDisk checks that a member with a slow disk groups pending entries into few writes, so that
 // it does not fall ever further behind.
 func TestSlowDisk(t *testing.T) {
+	t.Parallel()
 	var disk sync.Mutex // blocks n3's durable writes while held
 	nodes := startCluster(t, newNetwork(), 3, func(c *Config) {
 		if c.NodeName == "n3" {

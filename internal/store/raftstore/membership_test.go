@@ -17,6 +17,7 @@ import (
 // TestPartitionedNode checks that a partitioned node rejects writes and reads with "no majority"
 // before their deadline, and does not apply the rejected writes after it reconnects.
 func TestPartitionedNode(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3, func(c *Config) { c.Deadline = time.Second })
 	defer func() {
@@ -45,6 +46,7 @@ func TestPartitionedNode(t *testing.T) {
 // TestAllAddressesChange checks that the members find each other after all of them restart on new
 // addresses.
 func TestAllAddressesChange(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	do(t, nodes[0].pool, add("c", 1, quipu.RequestID{}))
@@ -74,6 +76,7 @@ func TestAllAddressesChange(t *testing.T) {
 // TestRollback checks that a node fails if its data directory is rolled back to an earlier point of
 // its latest incarnation.
 func TestRollback(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 2)
 	defer func() {
@@ -104,6 +107,7 @@ func TestRollback(t *testing.T) {
 // TestJoinWithLeaderNotInSnapshot checks that a node can join when its snapshot predates the current
 // leader's membership.
 func TestJoinWithLeaderNotInSnapshot(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3, func(c *Config) { c.LogBytes = 1 << 20 }) // only the first checkpoint is written
 	if err := nodes[0].Lead(t.Context(), "n3"); err != nil {
@@ -118,6 +122,7 @@ func TestJoinWithLeaderNotInSnapshot(t *testing.T) {
 
 // TestJoinRejectsMixedClusters checks that Join fails if its addresses belong to different clusters.
 func TestJoinRejectsMixedClusters(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	for _, name := range []string{"a", "b"} {
 		defer net.start(t, clusterConfig(name, vfs.NewMem(), net.listen(t, name))).stop()
@@ -132,6 +137,7 @@ func TestJoinRejectsMixedClusters(t *testing.T) {
 // TestOpenDoesNotConnect checks that a node connects to its peers only at the first tick. During Open
 // the store is not yet the transport's handler, so the peers would reject the hello.
 func TestOpenDoesNotConnect(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	defer nodes[0].stop()
@@ -158,6 +164,7 @@ func TestOpenDoesNotConnect(t *testing.T) {
 
 // TestFailureAbortsReads checks that both pending and later reads fail once the store has failed.
 func TestFailureAbortsReads(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3, func(c *Config) { c.Fatal = func(error) {} })
 	for _, m := range nodes {
@@ -179,6 +186,7 @@ func TestFailureAbortsReads(t *testing.T) {
 // TestSnapshotResetsLeader checks that installing a snapshot clears the known leader. Otherwise a node
 // that is partitioned right afterwards would never start to reject writes.
 func TestSnapshotResetsLeader(t *testing.T) {
+	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3)
 	defer func() {
@@ -219,6 +227,7 @@ func TestSnapshotResetsLeader(t *testing.T) {
 // TestSoleVoterReadsLearnerWrites checks that reads on a sole voter wait for a write that a learner
 // has already applied and acknowledged.
 func TestSoleVoterReadsLearnerWrites(t *testing.T) {
+	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 2)
 	voter, learner := nodes[0], nodes[1]
 	defer func() {
@@ -272,6 +281,7 @@ func TestNoBootstrapAfterLeave(t *testing.T) {
 // TestRebuildInTwoNodeCluster checks that after a crash the learner can be rebuilt, but the sole voter
 // cannot.
 func TestRebuildInTwoNodeCluster(t *testing.T) {
+	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 2, func(c *Config) { c.Dir, c.FS = t.TempDir(), nil })
 	for i, m := range nodes {
 		poll.Until(t, "the peer to be recorded in the data directory", func() bool {

@@ -31,6 +31,7 @@ func (m *member) setPartitionedAndDrain(partitioned bool) {
 // does not understate their staleness. It covers a leader, a follower and a member that restarts while
 // partitioned.
 func TestStaleReads(t *testing.T) {
+	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 3)
 	defer func() {
 		for _, m := range nodes {
@@ -97,6 +98,7 @@ func TestStaleReads(t *testing.T) {
 // TestPartitionRejectsQueuedWrites checks that writes queued behind a stalled batch are rejected
 // before their deadline, even if no further write arrives.
 func TestPartitionRejectsQueuedWrites(t *testing.T) {
+	t.Parallel()
 	nodes := startCluster(t, newNetwork(), 3, func(c *Config) { c.Near, c.Deadline = time.Minute, time.Second })
 	var leader int
 	poll.Until(t, "a leader", func() bool { leader = leaderIndex(nodes); return leader >= 0 })
