@@ -188,7 +188,7 @@ func (p *process) fatal(err error) {
 	}
 	p.kill(false)
 	restart()
-	if strings.HasPrefix(err.Error(), "the state's store: ") {
+	if strings.HasPrefix(err.Error(), "state database: ") {
 		p.unclosable, p.exclusive = true, false // control must not return to Pebble after a fatal error
 		panic(exitPanic{})
 	}
