@@ -31,7 +31,8 @@ const (
 
 // DropFunc is called, possibly concurrently, for each read on the connection from the given client
 // address. If it returns true, the proxy discards the data and closes the connection. Dropping
-// data ToServer loses a request. Dropping data ToClient loses a response.
+// data ToServer loses a request. Dropping data ToClient loses a response. All calls for one
+// connection receive the same client pointer, so it can serve as a map key.
 type DropFunc func(client net.Addr, direction Direction) bool
 
 // Proxy forwards connections to one server. It is safe for concurrent use.
