@@ -229,7 +229,12 @@ func (c *Client) Get(ctx context.Context, name string) (int64, error) {
 // AddItems adds items to a set and returns how many were new. It splits large inputs into several
 // batches. After an error, some items may have been added; adding them again is harmless.
 func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int, error) {
-	added := 0
+	return c.updateItems(ctx, quipu.KindAddItem, set, items)
+}
+
+// updateItems applies one operation of the given kind per item, and returns how many changed the set.
+func (c *Client) updateItems(ctx context.Context, kind quipu.Kind, set string, items []string) (int, error) {
+	changed := 0
 	ops := make([]quipu.Op, 0, min(len(items), MaxBatchOps))
 	for len(items) > 0 {
 		n := 0
@@ -238,15 +243,15 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 		}
 		ops = ops[:0]
 		for _, item := range items[:n] {
-			ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: set, Item: item})
+			ops = append(ops, quipu.Op{Kind: kind, Name: set, Item: item})
 		}
 		results, err := c.Batch(ctx, ops)
 		if err != nil {
-			return added, err
+			return changed, err
 		}
 		for i := range results {
 			if results[i].Changed {
-				added++
+				changed++
 			}
 		}
 		for i := range results {
@@ -256,11 +261,11 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 			}
 		}
 		if err != nil {
-			return added, err
+			return changed, err
 		}
 		items = items[n:]
 	}
-	return added, nil
+	return changed, nil
 }
 
 // Count returns the number of items in a set, or 0 if the set does not exist.
