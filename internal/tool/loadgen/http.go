@@ -1,0 +1,48 @@
+package loadgen
+
+import (
+	"context"
+	"errors"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+)
+
+// httpSender sends each batch of adds as one HTTP request.
+type httpSender struct {
+	client     *client.Client
+	requestIDs bool
+	ops        []quipu.Op // reused between batches
+}
+
+func (h *httpSender) close() { h.client.CloseIdle() }
+
+func (h *httpSender) add(ctx context.Context, names []string) (acknowledged, rejected int, err error) {
+	h.ops = h.ops[:0]
+	for _, name := range names {
+		op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: 1}
+		if h.requestIDs {
+			op.Options = &quipu.Options{ID: h.client.NewID()}
+		}
+		h.ops = append(h.ops, op)
+	}
+	results, err := h.client.Batch(ctx, h.ops)
+	if err != nil {
+		if e := (*quipu.Error)(nil); errors.As(err, &e) && e.Outcome() == quipu.NotApplied {
+			rejected = len(names)
+		}
+		return 0, rejected, err
+	}
+	for i := range results {
+		switch results[i].Outcome() {
+		case quipu.Applied:
+			acknowledged++
+		case quipu.NotApplied:
+			rejected++
+		}
+		if e := results[i].Err(); e != nil {
+			err = e
+		}
+	}
+	return acknowledged, rejected, err
+}
