@@ -8,13 +8,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
 )
 
-// simulation returns quipu simulate, and the folder in which alone it may write.
-func simulation(t *testing.T, args ...string) (*exec.Cmd, string) {
+// simulateCommand returns a quipu simulate command and the TMPDIR that it will use.
+func simulateCommand(t *testing.T, args ...string) (*exec.Cmd, string) {
 	t.Helper()
 	cmd := exec.Command(binary, append([]string{"simulate"}, args...)...)
 	temp := t.TempDir()
@@ -25,50 +26,64 @@ func simulation(t *testing.T, args ...string) (*exec.Cmd, string) {
 
 func expectEmpty(t *testing.T, dir string) {
 	t.Helper()
-	left, err := os.ReadDir(dir)
-	if err != nil || len(left) > 0 {
-		t.Errorf("%s holds %v, %v", dir, left, err)
+	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
+		t.Errorf("contents of %s: got %v, %v, want an empty directory", dir, entries, err)
 	}
 }
 
-// TestSimulate: a show of some seconds harms nodes, finds the counts exact, and leaves
-// nothing behind.
-func TestSimulate(t *testing.T) {
-	lb := "auto"
-	if os.Getenv("QUIPU_WITHOUT_BALANCERS") != "" {
-		lb = "none"
+// TestSimulate checks that a short simulation kills a node, drops responses, retries, reports exact
+// counts and removes its files.
+func TestSimulate(t *testing.T) { testSimulate(t, "none") }
+
+// testSimulate runs and checks a short simulation with the given --lb, and returns its output.
+func testSimulate(t *testing.T, balancer string) string {
+	t.Helper()
+	seconds := "6"
+	if testing.Short() {
+		seconds = "3"
 	}
-	cmd, temp := simulation(t, "--seconds", "6", "--rate", "200", "--lb", lb)
+	cmd, temp := simulateCommand(t, "--seconds", seconds, "--rate", "200", "--lb", balancer)
+	// The nodes must ignore the user's settings. Either of these would keep them from starting.
+	cmd.Env = append(cmd.Env, "QUIPU_STORE=cassandra")
+	if err := os.WriteFile(filepath.Join(cmd.Dir, ".env"), []byte("QUIPU_DETECT=etcd\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("quipu simulate: %v\n%s", err, out)
 	}
-	for _, want := range []string{"is killed with kill -9", " is back after ", " writes/s, p99 ", "\nsent ", "\ncounted ", " times a node came back with all", "\nexact, on each node\n"} {
-		if !strings.Contains(string(out), want) {
-			t.Errorf("it does not say %q:\n%s", want, out)
+	for _, want := range []string{
+		`is killed with kill -9`, ` recovered after `, ` writes/s, p99 `,
+		`\nsent +[1-9]`, `\ncounted +[1-9]`, `\ndropped +[1-9]`, `\nretried +[1-9]`, `\nrecovered +[1-9]`,
+		`\ncounts are exact on every node\n$`,
+	} {
+		if !regexp.MustCompile(want).Match(out) {
+			t.Errorf("got output\n%s\nwant a match for %q", out, want)
 		}
 	}
 	expectEmpty(t, temp)
+	return string(out)
 }
 
-// TestSimulateLeft: Ctrl-C in the middle ends all processes and removes all files.
-func TestSimulateLeft(t *testing.T) {
-	cmd, temp := simulation(t, "--seconds", "600", "--lb", "none")
+// TestSimulateInterrupted checks that Ctrl-C terminates all nodes and removes all files, even while
+// a node is frozen and cannot react to SIGTERM.
+func TestSimulateInterrupted(t *testing.T) {
+	cmd, temp := simulateCommand(t, "--seconds", "600", "--lb", "none")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	var said strings.Builder
-	cmd.Stderr = &said
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	defer cmd.Process.Kill()
-	var status localStatus
+	var status struct{ Nodes []struct{ PID int } }
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if strings.Contains(lines.Text(), " hangs") { // the hardest moment: a node that can't end by itself
-			found, _ := filepath.Glob(filepath.Join(temp, "*", "cluster.json"))
-			data, err := os.ReadFile(strings.Join(found, ""))
+		if strings.Contains(lines.Text(), " is frozen") {
+			matches, _ := filepath.Glob(filepath.Join(temp, "*", "cluster.json"))
+			data, err := os.ReadFile(strings.Join(matches, "")) // fails unless there is exactly one match
 			if err == nil {
 				err = json.Unmarshal(data, &status)
 			}
@@ -81,15 +96,15 @@ func TestSimulateLeft(t *testing.T) {
 	}
 	io.Copy(io.Discard, out)
 	err = cmd.Wait()
-	if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(said.String(), "left before the end") {
-		t.Errorf("%v, %s", err, said.String())
+	if cmd.ProcessState.ExitCode() != 1 || !strings.Contains(stderr.String(), "simulation interrupted") {
+		t.Errorf("got %v, %q, want exit code 1 and an interruption message", err, stderr.String())
 	}
 	if len(status.Nodes) != 3 {
-		t.Errorf("the status was %+v", status)
+		t.Errorf("got %d nodes in cluster.json, want 3", len(status.Nodes))
 	}
 	for _, n := range status.Nodes {
 		if err := syscall.Kill(n.PID, 0); !errors.Is(err, syscall.ESRCH) {
-			t.Errorf("process %d is still there: %v", n.PID, err)
+			t.Errorf("signal process %d: got %v, want ESRCH", n.PID, err)
 		}
 	}
 	expectEmpty(t, temp)

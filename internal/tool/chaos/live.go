@@ -9,161 +9,155 @@ import (
 
 	tea "charm.land/bubbletea/v2"
 	"charm.land/lipgloss/v2"
-	"github.com/charmbracelet/x/term"
+	"github.com/dustin/go-humanize"
 )
 
-// Watch runs a show on a terminal, or as plain lines where out is none.
-func Watch(ctx context.Context, cfg Config, in, out *os.File) (*Verdict, error) {
-	ctx, leave := context.WithCancel(ctx)
-	defer leave()
-	if !term.IsTerminal(in.Fd()) || !term.IsTerminal(out.Fd()) {
-		return Run(ctx, cfg, plain(out, leave))
-	}
-	enough := make(chan struct{})
-	cfg.Enough = enough
-	program := tea.NewProgram(live{leave: leave, enough: sync.OnceFunc(func() { close(enough) })},
+// runWithLiveView runs a simulation with a full-screen view on the terminal.
+func runWithLiveView(ctx context.Context, cfg Config, in, out *os.File) (report *Report, err error) {
+	ctx, abort := context.WithCancel(ctx)
+	defer abort()
+	finishEarly := make(chan struct{})
+	program := tea.NewProgram(liveView{abort: abort, finishEarly: sync.OnceFunc(func() { close(finishEarly) })},
 		tea.WithInput(in), tea.WithOutput(out), tea.WithoutSignalHandler())
-	var verdict *Verdict
-	var err error
-	var last Scene
-	var running sync.WaitGroup
-	running.Go(func() {
-		verdict, err = Run(ctx, cfg, func(now Scene) {
-			last = now
-			program.Send(now)
+	var lastSnap snapshot
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		report, err = simulate(ctx, cfg, finishEarly, func(snap snapshot) {
+			lastSnap = snap
+			program.Send(snap)
 		})
 		program.Send(tea.QuitMsg{})
 	})
-	_, failed := program.Run()
-	if failed != nil {
-		leave() // nobody sees it
+	_, viewErr := program.Run()
+	if viewErr != nil {
+		abort()
 	}
-	running.Wait()
-	if failed != nil {
-		return nil, failed
+	wg.Wait()
+	if viewErr != nil {
+		return nil, viewErr
 	}
-	fmt.Fprintln(out, last.eventsAfter(0)) // the live view is gone with all that it showed
-	return verdict, err
+	// Closing the view erased the event log from the screen, so print it again.
+	fmt.Fprintln(out, lastSnap.formatEvents(0))
+	return report, err
 }
 
-// live is the view on a terminal.
-type live struct {
-	now           Scene
-	width, height int
-	leave, enough func()
+// liveView is the Bubble Tea model that displays the latest snapshot.
+type liveView struct {
+	snap          snapshot
+	width, height int    // terminal size, in cells
+	abort         func() // exits without verification
+	finishEarly   func() // stops the load and proceeds to verification
 }
 
-func (l live) Init() tea.Cmd { return nil }
+func (l liveView) Init() tea.Cmd { return nil }
 
-func (l live) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
+func (l liveView) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
 	switch msg := msg.(type) {
-	case Scene:
-		l.now = msg
+	case snapshot:
+		l.snap = msg
 	case tea.WindowSizeMsg:
 		l.width, l.height = msg.Width, msg.Height
 	case tea.KeyPressMsg:
 		switch msg.String() {
 		case "ctrl+c":
-			l.leave()
+			l.abort()
 		case "q", "esc":
-			l.enough()
+			l.finishEarly()
 		}
 	}
 	return l, nil
 }
 
 var (
-	strong = lipgloss.NewStyle().Bold(true)
-	dim    = lipgloss.NewStyle().Faint(true)
-	good   = lipgloss.NewStyle().Foreground(lipgloss.Green)
-	bad    = lipgloss.NewStyle().Foreground(lipgloss.Red).Bold(true)
-	fair   = lipgloss.NewStyle().Foreground(lipgloss.Yellow)
+	boldStyle    = lipgloss.NewStyle().Bold(true)
+	dimStyle     = lipgloss.NewStyle().Faint(true)
+	okStyle      = lipgloss.NewStyle().Foreground(lipgloss.Green)
+	faultStyle   = lipgloss.NewStyle().Foreground(lipgloss.Red).Bold(true)
+	warningStyle = lipgloss.NewStyle().Foreground(lipgloss.Yellow)
 )
 
-func (l live) View() tea.View {
+func (l liveView) View() tea.View {
 	v := tea.NewView(l.draw())
 	v.AltScreen = true
 	v.WindowTitle = "quipu simulate"
 	return v
 }
 
-// draw fills the height: what the tables leave belongs to the events.
-func (l live) draw() string {
+// draw renders the screen. The most recent events fill the rows below the tables.
+func (l liveView) draw() string {
 	lines := []string{l.title(), ""}
-	lines = append(lines, l.nodes()...)
-	lines = append(lines, "")
-	lines = append(lines, l.tenants()...)
-	lines = append(lines, "")
-	lines = append(lines, l.figures()...)
-	lines = append(lines, "")
-	keys := dim.Render("q  end the load and see the verdict     ctrl+c  leave at once")
-	room := max(0, l.height-len(lines)-2)
-	for _, e := range l.now.Events[max(0, len(l.now.Events)-room):] {
-		lines = append(lines, l.event(e))
-		room--
+	for _, section := range [][]string{l.nodeTable(), l.tenantTable(), l.metricLines()} {
+		lines = append(append(lines, section...), "")
 	}
-	for range room {
+	keys := dimStyle.Render("q  stop the load and verify     ctrl+c  quit without verifying")
+	freeRows := max(0, l.height-len(lines)-2)
+	for _, e := range l.snap.Events[max(0, len(l.snap.Events)-freeRows):] {
+		lines = append(lines, renderEvent(e))
+		freeRows--
+	}
+	for range freeRows {
 		lines = append(lines, "")
 	}
 	lines = append(lines, "", keys)
-	fit := lipgloss.NewStyle().MaxWidth(max(1, l.width))
+	clipStyle := lipgloss.NewStyle().MaxWidth(max(1, l.width))
 	for i := range lines {
-		lines[i] = fit.Render(lines[i])
+		lines[i] = clipStyle.Render(lines[i])
 	}
 	return strings.Join(lines[:min(len(lines), max(0, l.height))], "\n")
 }
 
-func (l live) title() string {
-	text := string(l.now.Phase)
-	if l.now.Phase == Loaded {
-		text = fmt.Sprintf("%.0f s of %.0f", l.now.Load.Seconds(), l.now.Length.Seconds())
+func (l liveView) title() string {
+	text := string(l.snap.Phase)
+	if l.snap.Phase == phaseLoad {
+		text = fmt.Sprintf("%.0f s of %.0f", l.snap.LoadElapsed.Seconds(), l.snap.LoadDuration.Seconds())
 	}
-	return strong.Render("quipu simulate") + "   " + text
+	return boldStyle.Render("quipu simulate") + "   " + text
 }
 
-func (l live) nodes() []string {
-	lines := []string{dim.Render(fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PROCESS", "RESTARTS", "HARM"))}
-	for _, n := range l.now.Nodes {
-		style := good
+func (l liveView) nodeTable() []string {
+	lines := []string{dimStyle.Render(fmt.Sprintf("%-6s %-8s %-10s %8s %9s  %s", "NODE", "ROLE", "STATE", "PID", "RESTARTS", "FAULT"))}
+	for _, n := range l.snap.Nodes {
+		style := okStyle
 		switch {
-		case n.Harm != "":
-			style = bad
+		case n.Fault != "":
+			style = faultStyle
 		case n.State != "ready":
-			style = fair
+			style = warningStyle
 		}
-		process := "-"
+		pid := "-"
 		if n.PID != 0 {
-			process = fmt.Sprint(n.PID)
+			pid = fmt.Sprint(n.PID)
 		}
-		lines = append(lines, fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, style.Render(fmt.Sprintf("%-10s", n.State)), process, n.Restarts, bad.Render(n.Harm)))
+		state := style.Render(fmt.Sprintf("%-10s", n.State))
+		lines = append(lines, fmt.Sprintf("%-6s %-8s %s %8s %9d  %s", n.Name, n.Role, state, pid, n.Restarts, faultStyle.Render(n.Fault)))
 	}
 	return lines
 }
 
-func (l live) tenants() []string {
-	lines := []string{dim.Render(fmt.Sprintf("%-6s %12s %12s", "TENANT", "COUNTERS", "ITEMS"))}
-	for _, t := range l.now.Tenants {
-		lines = append(lines, fmt.Sprintf("%-6s %12s %12s", t.Name, grouped(t.Counters), grouped(t.Items)))
+func (l liveView) tenantTable() []string {
+	lines := []string{dimStyle.Render(fmt.Sprintf("%-6s %12s %12s", "TENANT", "COUNTERS", "ITEMS"))}
+	for _, t := range l.snap.Tenants {
+		lines = append(lines, fmt.Sprintf("%-6s %12s %12s", t.Name, humanize.Comma(t.Counters), humanize.Comma(t.Items)))
 	}
 	return lines
 }
 
-// figures are two lines, and one with a bar for each second.
-func (l live) figures() []string {
-	f := l.now.Figures
+func (l liveView) metricLines() []string {
+	m := l.snap.Metrics
 	return []string{
-		fmt.Sprintf("%s    sent %s  acknowledged %s", strong.Render(f.line()), grouped(int64(f.Sent)), grouped(int64(f.Acknowledged))),
-		fmt.Sprintf("longest interruption %s  slowest answer %s", brief(f.Interruption), brief(f.Slowest)),
-		good.Render(bars(l.now.Rates, l.width)),
+		fmt.Sprintf("%s    sent %s  acknowledged %s", boldStyle.Render(m.formatRate()), humanize.Comma(m.Sent), humanize.Comma(m.Acknowledged)),
+		fmt.Sprintf("responses dropped %s  retries %s  longest outage %s  max latency %s",
+			humanize.Comma(m.Dropped), humanize.Comma(m.Retries), formatDuration(m.LongestOutage), formatDuration(m.MaxLatency)),
+		okStyle.Render(sparkline(l.snap.Rates, l.width)),
 	}
 }
 
-// bars draws the last rates that fit, the highest of them full.
-func bars(rates []int, width int) string {
+// sparkline draws one bar for each of the last width rates, scaled to the highest rate.
+func sparkline(rates []int, width int) string {
 	rates = rates[max(0, len(rates)-width):]
-	most := 1
+	peak := 1
 	for _, r := range rates {
-		most = max(most, r)
+		peak = max(peak, r)
 	}
 	const levels = "▁▂▃▄▅▆▇█"
 	var b strings.Builder
@@ -172,18 +166,18 @@ func bars(rates []int, width int) string {
 			b.WriteByte(' ')
 			continue
 		}
-		b.WriteRune([]rune(levels)[r*7/most])
+		b.WriteRune([]rune(levels)[r*7/peak])
 	}
 	return b.String()
 }
 
-func (l live) event(e Event) string {
+func renderEvent(e event) string {
 	style := lipgloss.NewStyle()
 	switch e.Kind {
-	case Harm:
-		style = bad
-	case Back:
-		style = good
+	case eventFault:
+		style = faultStyle
+	case eventRecovery:
+		style = okStyle
 	}
-	return dim.Render(clock(e.At)) + "  " + style.Render(e.Text)
+	return dimStyle.Render(formatElapsed(e.Elapsed)) + "  " + style.Render(e.Text)
 }

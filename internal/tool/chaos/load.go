@@ -2,6 +2,8 @@ package chaos
 
 import (
 	"context"
+	"math/rand/v2"
+	"net"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -10,169 +12,189 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
 )
 
 const (
-	// mostCalls bounds how many writes wait for their answer. They wait longest on a
-	// node that hangs; with fewer of them all would soon wait there, and the others
-	// seem to stand still too.
-	mostCalls = 2000
-	// callLimit bounds a write with all its repeats, longer than any harm lasts.
-	callLimit = 90 * time.Second
-	// mostLatency is the highest that is told apart, in microseconds.
-	mostLatency = int64(callLimit / time.Microsecond)
+	// maxInFlight limits concurrent writes. It is high because writes accumulate on a frozen node.
+	// With a low limit they would take all slots, and the healthy nodes would appear to stall too.
+	maxInFlight = 2000
+	// writeTimeout limits a write including its retries. It is longer than any fault.
+	writeTimeout     = 90 * time.Second
+	maxLatencyMicros = int64(writeTimeout / time.Microsecond)
 )
 
-// load sends writes by the clock, whether or not earlier ones were answered: latency
-// counts from when a write was due.
+// load is an open-loop workload: it sends writes on a fixed schedule without waiting for responses,
+// and measures latency from each write's scheduled time.
 type load struct {
-	rate    int
-	tenants []*tenant
+	rate        int // writes per second
+	dropPercent int
+	tenants     []*tenant
+	proxies     []*faultproxy.Proxy // one per write address
 
-	mu       sync.Mutex
-	latency  *hdrhistogram.Histogram // of what was answered since the figures were read
-	sending  bool
-	answered time.Time // the last time that a write was
-	total    Figures
+	mu      sync.Mutex              // guards the fields below
+	latency *hdrhistogram.Histogram // of the writes acknowledged since the last sample
+	sending bool
+	lastAck time.Time
+	metrics loadMetrics
 }
 
-// Figures are those of the load.
-type Figures struct {
-	Sent, Acknowledged int
-	// Repeated counts the attempts that failed and were made again.
-	Repeated int
-	// Rate and P99 are of the last second.
-	Rate int
-	P99  time.Duration
-	// Interruption is the longest time in which no write at all was answered, Slowest
-	// that which one write took.
-	Interruption, Slowest time.Duration
+// loadMetrics describes the load as the clients see it.
+type loadMetrics struct {
+	Sent          int64 // writes, not counting retries
+	Acknowledged  int64
+	Dropped       int64         // responses discarded by the proxies
+	Retries       int64         // by the clients; the load balancer's retries are not included
+	Rate          int           // writes acknowledged in the last second
+	P99           time.Duration // latency in the last second
+	LongestOutage time.Duration // longest time without any acknowledgment
+	MaxLatency    time.Duration
 }
 
-// newLoad returns a load on servers, which are taken in turn. What is counted
-// meanwhile is read from the nodes themselves, so that the load has the balancer for
-// itself. Both are host:port of HTTP.
-func newLoad(rate int, servers, nodes []string) (*load, error) {
-	l := &load{rate: rate, latency: hdrhistogram.New(1, mostLatency, 2)}
-	writer, err := client.New(client.Config{
-		Servers: []string{"http://" + servers[0]}, Timeout: callLimit,
-		HTTPClient: &http.Client{Transport: &inTurn{servers: servers, transport: http.Transport{MaxIdleConnsPerHost: mostCalls}}},
-		OnRepeat:   func(error) { l.count(func(f *Figures) { f.Repeated++ }) },
-	})
-	if err != nil {
+// newLoad returns a load that writes to writeAddrs through lossy proxies. Reads for the display go
+// directly to readAddrs. All addresses are HTTP host:port pairs. The caller must close the load.
+func newLoad(rate, dropPercent int, writeAddrs, readAddrs []string) (*load, error) {
+	l := &load{rate: rate, dropPercent: dropPercent, latency: hdrhistogram.New(1, maxLatencyMicros, 2)}
+	if err := l.connect(writeAddrs, readAddrs); err != nil {
+		l.close()
 		return nil, err
-	}
-	var direct []string
-	for _, n := range nodes {
-		direct = append(direct, "http://"+n)
-	}
-	reader, err := client.New(client.Config{Servers: direct, AttemptTimeout: askTimeout, Timeout: 3 * askTimeout})
-	if err != nil {
-		return nil, err
-	}
-	for _, name := range []string{"blog", "games", "shop"} {
-		t, err := newTenant(name, writer, reader)
-		if err != nil {
-			return nil, err
-		}
-		l.tenants = append(l.tenants, t)
 	}
 	return l, nil
 }
 
-// inTurn sends each attempt to the next server, whatever became of the last one: the
-// client by itself would stay with one that answers.
-type inTurn struct {
-	servers   []string
-	next      atomic.Uint64
-	transport http.Transport
+func (l *load) connect(writeAddrs, readAddrs []string) error {
+	transport := &roundRobinTransport{base: http.Transport{MaxIdleConnsPerHost: maxInFlight}}
+	for _, addr := range writeAddrs {
+		proxy, err := faultproxy.Listen(addr, l.shouldDrop)
+		if err != nil {
+			return err
+		}
+		l.proxies = append(l.proxies, proxy)
+		transport.addrs = append(transport.addrs, proxy.Addr())
+	}
+	writer, err := client.New(client.Config{
+		Servers: transport.addrs[:1], Timeout: writeTimeout, HTTPClient: &http.Client{Transport: transport},
+		OnRepeat: func(error) { l.increment(&l.metrics.Retries) },
+	})
+	if err != nil {
+		return err
+	}
+	reader, err := client.New(client.Config{Servers: readAddrs, AttemptTimeout: pollTimeout, Timeout: 3 * pollTimeout})
+	if err != nil {
+		return err
+	}
+	for _, name := range []string{"blog", "games", "shop"} {
+		t, err := newTenant(name, writer, reader)
+		if err != nil {
+			return err
+		}
+		l.tenants = append(l.tenants, t)
+	}
+	return nil
 }
 
-func (t *inTurn) RoundTrip(r *http.Request) (*http.Response, error) {
+func (l *load) close() {
+	for _, proxy := range l.proxies {
+		proxy.Close()
+	}
+}
+
+// shouldDrop is a faultproxy.DropFunc that loses random responses. The server has already processed
+// the write by then, so only the request ID keeps the retry from being counted again.
+func (l *load) shouldDrop(_ net.Addr, direction faultproxy.Direction) bool {
+	drop := direction == faultproxy.ToClient && rand.IntN(100) < l.dropPercent
+	if drop {
+		l.increment(&l.metrics.Dropped)
+	}
+	return drop
+}
+
+// roundRobinTransport sends each attempt to the next address. By default, the client would keep
+// using one server until that server fails.
+type roundRobinTransport struct {
+	addrs []string
+	next  atomic.Uint64
+	base  http.Transport
+}
+
+func (t *roundRobinTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
-	r.URL.Host = t.servers[t.next.Add(1)%uint64(len(t.servers))]
-	return t.transport.RoundTrip(r)
+	r.URL.Host = t.addrs[t.next.Add(1)%uint64(len(t.addrs))]
+	return t.base.RoundTrip(r)
 }
 
-func (l *load) count(how func(*Figures)) {
+// increment adds 1 to a field of l.metrics.
+func (l *load) increment(metric *int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	how(&l.total)
+	*metric++
 }
 
-// run sends until ends does, and returns when all is answered.
-func (l *load) run(ctx, ends context.Context) {
-	began := time.Now()
+// run starts writes until loadCtx is done, and then waits for them. Canceling ctx aborts them.
+func (l *load) run(ctx, loadCtx context.Context) {
+	start := time.Now()
 	l.mu.Lock()
-	l.answered, l.sending = began, true
+	l.lastAck, l.sending = start, true
 	l.mu.Unlock()
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer l.end()
-	room := make(chan struct{}, mostCalls)
+	var writes sync.WaitGroup
+	defer writes.Wait()
+	defer l.stopOutageTracking()
+	slots := make(chan struct{}, maxInFlight)
 	for n := 0; ; n++ {
-		due := began.Add(time.Duration(n) * time.Second / time.Duration(l.rate))
+		scheduledAt := start.Add(time.Duration(n) * time.Second / time.Duration(l.rate))
 		select {
-		case <-time.After(time.Until(due)):
-		case <-ends.Done():
+		case <-time.After(time.Until(scheduledAt)):
+		case <-loadCtx.Done():
 			return
 		}
 		select {
-		case room <- struct{}{}:
-		case <-ends.Done():
+		case slots <- struct{}{}:
+		case <-loadCtx.Done():
 			return
 		}
-		calls.Go(func() {
-			defer func() { <-room }()
-			l.count(func(f *Figures) { f.Sent++ })
-			// What fails within its limit may be counted or not; the tenant knows it.
+		writes.Go(func() {
+			defer func() { <-slots }()
+			l.increment(&l.metrics.Sent)
+			// A failed write may or may not have been applied. tenant.check allows for both.
 			if l.tenants[n%len(l.tenants)].write(ctx, n/len(l.tenants)) == nil {
-				l.note(time.Since(due))
+				l.recordAck(time.Since(scheduledAt))
 			}
 		})
 	}
 }
 
-// end notes that nothing is sent any more: a silence from now on is no interruption.
-func (l *load) end() {
+// stopOutageTracking keeps the idle time after the last write from counting as an outage.
+func (l *load) stopOutageTracking() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.interrupted()
+	l.updateOutageLocked()
 	l.sending = false
 }
 
-// interrupted is called with mu held.
-func (l *load) interrupted() {
+func (l *load) updateOutageLocked() {
 	if l.sending {
-		l.total.Interruption = max(l.total.Interruption, time.Since(l.answered))
+		l.metrics.LongestOutage = max(l.metrics.LongestOutage, time.Since(l.lastAck))
 	}
 }
 
-// note notes that a write was acknowledged just now.
-func (l *load) note(took time.Duration) {
+func (l *load) recordAck(latency time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.interrupted()
-	l.answered = time.Now()
-	l.total.Acknowledged++
-	l.total.Slowest = max(l.total.Slowest, took)
-	l.latency.RecordValue(min(max(took.Microseconds(), 1), mostLatency))
+	l.updateOutageLocked()
+	l.lastAck = time.Now()
+	l.metrics.Acknowledged++
+	l.metrics.MaxLatency = max(l.metrics.MaxLatency, latency)
+	l.latency.RecordValue(min(max(latency.Microseconds(), 1), maxLatencyMicros))
 }
 
-// figures returns the figures; it is called once a second.
-func (l *load) figures() Figures {
+// sample returns the current metrics. Rate and P99 cover the time since the previous call, which is
+// assumed to be one second.
+func (l *load) sample() loadMetrics {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.interrupted() // seen while it lasts
-	l.total.Rate = int(l.latency.TotalCount())
-	l.total.P99 = time.Duration(l.latency.ValueAtQuantile(99)) * time.Microsecond
+	l.updateOutageLocked() // include an ongoing outage
+	l.metrics.Rate = int(l.latency.TotalCount())
+	l.metrics.P99 = time.Duration(l.latency.ValueAtQuantile(99)) * time.Microsecond
 	l.latency.Reset()
-	return l.total
-}
-
-// stopped returns the figures after the end.
-func (l *load) stopped() Figures {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.total
+	return l.metrics
 }

@@ -9,97 +9,96 @@ import (
 )
 
 const (
-	// observePause is the time between two looks at the cluster.
-	observePause = 250 * time.Millisecond
-	// askTimeout is short: one that hangs or is cut off must not keep the others' word
-	// back for long.
-	askTimeout = time.Second
+	pollInterval = 250 * time.Millisecond
+	// pollTimeout is short, so that a poll quickly moves on from a frozen or partitioned node.
+	pollTimeout = time.Second
 )
 
-// heard is told what the supervisor does. The status is then as it is since that.
-func (s *show) heard(e supervisor.Event) {
+// onSupervisorEvent updates the node table and the event log. The supervisor's status file already
+// reflects e.
+func (s *simulation) onSupervisorEvent(e supervisor.Event) {
 	if status, err := supervisor.ReadStatus(s.dir); err == nil {
-		s.stage.change(func(now *Scene) {
+		s.state.update(func(snap *snapshot) {
 			for i, n := range status.Nodes {
-				if i == len(now.Nodes) {
-					now.Nodes = append(now.Nodes, Node{Name: n.Name})
+				if i == len(snap.Nodes) {
+					snap.Nodes = append(snap.Nodes, nodeStatus{Name: n.Name})
 				}
-				seen := &now.Nodes[i]
-				seen.State, seen.PID, seen.Restarts = string(n.State), n.PID, n.Restarts
+				row := &snap.Nodes[i]
+				row.State, row.PID, row.Restarts = string(n.State), n.PID, n.Restarts
 			}
 		})
 	}
 	switch e.What {
 	case supervisor.Hung:
-		s.stage.tell(Note, "%s does not answer its health checks: it is ended and started again", e.Node)
+		s.state.logf(eventInfo, "%s failed its health checks; restarting it", e.Node)
 	case supervisor.GaveUp, supervisor.Unwritten:
-		s.stage.tell(Harm, "%s %s: %s", e.Node, e.What, e.Why)
+		s.state.logf(eventFault, "%s %s: %s", e.Node, e.What, e.Why)
 	case supervisor.Restored:
-		s.restored(e.Node, e.Restore)
+		s.checkRestart(e.Node, e.Restore)
 	}
 }
 
-// observe looks at the cluster from outside, as an operator would, until ctx ends.
-func (s *show) observe(ctx context.Context) {
-	var looks sync.WaitGroup
-	defer looks.Wait()
-	looks.Go(func() { s.repeat(ctx, s.observeRoles) })
+// observe polls node roles and tenant totals through the public API until ctx is done.
+func (s *simulation) observe(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { pollLoop(ctx, s.observeRoles) })
 	for i, t := range s.load.tenants {
-		looks.Go(func() {
-			s.repeat(ctx, func(ctx context.Context) {
-				// What is not answered stays as it was.
-				if counted, err := t.counted(ctx); err == nil {
-					s.stage.change(func(now *Scene) { now.Tenants[i] = counted })
+		wg.Go(func() {
+			pollLoop(ctx, func(ctx context.Context) {
+				// On an error, keep displaying the previous totals.
+				if totals, err := t.readTotals(ctx); err == nil {
+					s.state.update(func(snap *snapshot) { snap.Tenants[i] = totals })
 				}
 			})
 		})
 	}
 }
 
-func (s *show) repeat(ctx context.Context, look func(context.Context)) {
+func pollLoop(ctx context.Context, poll func(context.Context)) {
 	for ctx.Err() == nil {
-		look(ctx)
+		poll(ctx)
 		select {
-		case <-time.After(observePause):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (s *show) observeRoles(ctx context.Context) {
-	told, err := s.members.Ask(ctx)
+func (s *simulation) observeRoles(ctx context.Context) {
+	membership, err := s.members.Ask(ctx)
 	if err != nil {
-		s.stage.change(func(now *Scene) { now.Leader = "" })
+		s.state.update(func(snap *snapshot) { snap.Leader = "" })
 		return
 	}
-	var before string
-	s.stage.change(func(now *Scene) {
-		for _, m := range told.Nodes {
-			n := now.node(m.Name)
+	var previousLeader string
+	s.state.update(func(snap *snapshot) {
+		for _, m := range membership.Nodes {
+			n := snap.node(m.Name)
 			if n.Role == "leader" {
-				before = n.Name
+				previousLeader = n.Name
 			}
 			n.Role = m.Role
 		}
-		now.Leader = told.Leader
+		snap.Leader = membership.Leader
 	})
-	if before != "" && before != told.Leader {
-		s.stage.tell(Note, "%s leads now", told.Leader)
+	if previousLeader != "" && previousLeader != membership.Leader {
+		s.state.logf(eventInfo, "%s is the new leader", membership.Leader)
 	}
 }
 
-// measure puts the figures of the load into the scene until it ends.
-func (s *show) measure(ctx context.Context) {
+// sampleMetrics publishes the load's metrics every second until ctx is done.
+func (s *simulation) sampleMetrics(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			f := s.load.figures()
-			s.stage.change(func(now *Scene) {
-				now.Figures = f
-				now.Rates = append(now.Rates, f.Rate)
-				now.Rates = now.Rates[max(0, len(now.Rates)-mostRates):]
+			metrics := s.load.sample()
+			s.state.update(func(snap *snapshot) {
+				snap.Metrics = metrics
+				snap.Rates = append(snap.Rates, metrics.Rate)
+				snap.Rates = snap.Rates[max(0, len(snap.Rates)-maxRates):]
 			})
 		case <-ctx.Done():
 			return

@@ -5,51 +5,52 @@ import (
 	"io"
 	"strings"
 	"time"
+
+	"github.com/dustin/go-humanize"
 )
 
-// plain writes a line for each event, and one a second while there is load. It calls
-// leave when nobody reads them.
-func plain(w io.Writer, leave func()) func(Scene) {
-	told := 0
-	var due time.Duration // the next line of the load
-	return func(now Scene) {
-		text := now.eventsAfter(told)
-		told = now.Told
-		if now.Phase == Loaded && now.At >= due {
-			due = now.At + time.Second
-			text += fmt.Sprintf("%s  %s  %s  %s\n", clock(now.At), now.nodesLine(), now.Figures.line(), now.tenantsLine())
+// newPlainRenderer returns a function that prints each new event, and one status line per second
+// during the load. The function calls abort if a write fails, for example on a closed pipe.
+func newPlainRenderer(w io.Writer, abort func()) func(snapshot) {
+	eventsPrinted := 0
+	var nextStatusAt time.Duration
+	return func(snap snapshot) {
+		text := snap.formatEvents(eventsPrinted)
+		eventsPrinted = snap.TotalEvents
+		if snap.Phase == phaseLoad && snap.Elapsed >= nextStatusAt {
+			nextStatusAt = snap.Elapsed + time.Second
+			text += fmt.Sprintf("%s  %s  %s  %s\n", formatElapsed(snap.Elapsed), snap.formatNodes(), snap.Metrics.formatRate(), snap.formatTenants())
 		}
 		if _, err := io.WriteString(w, text); err != nil {
-			leave()
+			abort()
 		}
 	}
 }
 
-// eventsAfter returns the events after the first told ones, as far as they are kept, a
-// line each.
-func (s *Scene) eventsAfter(told int) string {
+// formatEvents returns one line per retained event, omitting the first skip events of the run.
+func (s *snapshot) formatEvents(skip int) string {
 	var b strings.Builder
-	for _, e := range s.Events[max(0, len(s.Events)-(s.Told-told)):] {
-		fmt.Fprintf(&b, "%s  %s\n", clock(e.At), e.Text)
+	for _, e := range s.Events[max(0, len(s.Events)-(s.TotalEvents-skip)):] {
+		fmt.Fprintf(&b, "%s  %s\n", formatElapsed(e.Elapsed), e.Text)
 	}
 	return b.String()
 }
 
-func clock(at time.Duration) string { return fmt.Sprintf("%5.1fs", at.Seconds()) }
+func formatElapsed(at time.Duration) string { return fmt.Sprintf("%5.1fs", at.Seconds()) }
 
-func (s *Scene) nodesLine() string {
-	var all []string
+func (s *snapshot) formatNodes() string {
+	var parts []string
 	for _, n := range s.Nodes {
-		all = append(all, n.Name+" "+n.condition())
+		parts = append(parts, n.Name+" "+n.summary())
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(parts, ", ")
 }
 
-// condition is the one word that matters most.
-func (n *Node) condition() string {
+// summary returns the most significant of the node's fault, process state and role.
+func (n *nodeStatus) summary() string {
 	switch {
-	case n.Harm != "":
-		return n.Harm
+	case n.Fault != "":
+		return n.Fault
 	case n.State != "ready" || n.Role == "":
 		return n.State
 	default:
@@ -57,18 +58,18 @@ func (n *Node) condition() string {
 	}
 }
 
-func (f Figures) line() string {
+func (m loadMetrics) formatRate() string {
 	p99 := "-"
-	if f.Rate > 0 {
-		p99 = brief(f.P99)
+	if m.Rate > 0 {
+		p99 = formatDuration(m.P99)
 	}
-	return fmt.Sprintf("%d writes/s, p99 %s", f.Rate, p99)
+	return fmt.Sprintf("%d writes/s, p99 %s", m.Rate, p99)
 }
 
-func (s *Scene) tenantsLine() string {
-	var all []string
+func (s *snapshot) formatTenants() string {
+	var parts []string
 	for _, t := range s.Tenants {
-		all = append(all, fmt.Sprintf("%s %s + %s items", t.Name, grouped(t.Counters), grouped(t.Items)))
+		parts = append(parts, fmt.Sprintf("%s %s + %s items", t.Name, humanize.Comma(t.Counters), humanize.Comma(t.Items)))
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(parts, ", ")
 }

@@ -10,30 +10,29 @@ import (
 )
 
 const (
-	// counters is how many of them a tenant has, mostItems how many different items.
-	// Later ones are sent again, and must not count.
-	counters  = 8
-	mostItems = 10_000
-	// every how many writes one is an item.
-	itemEvery = 4
+	numCounters = 8
+	// numItems is the number of distinct items. Writes pick them at random, so some are duplicates.
+	numItems = 10_000
+	// One in writesPerItem writes adds an item. The others increment a counter.
+	writesPerItem = 4
 
-	prefix = "hits/"
-	set    = "visitors"
+	counterPrefix = "hits/"
+	setName       = "visitors"
 )
 
-// tenant writes for one tenant, and knows what must be counted after that.
+// tenant sends the writes for one tenant and tracks the expected result.
 type tenant struct {
 	name   string
 	writer *client.Client
-	reader *client.Client // for looking on
+	reader *client.Client // used for the display only
 
-	mu    sync.Mutex
-	adds  [counters]tally
-	items [mostItems]tally
+	mu    sync.Mutex // guards the tallies while writes are in flight
+	adds  [numCounters]tally
+	items [numItems]tally
 }
 
-// tally is how often 1 was added to a counter, or one item to a set. What was sent
-// and not acknowledged may be counted or not.
+// tally counts the writes to one counter or item. A write that was sent but not acknowledged may or
+// may not have been applied.
 type tally struct{ sent, acknowledged int64 }
 
 func newTenant(name string, writer, reader *client.Client) (*tenant, error) {
@@ -46,99 +45,99 @@ func newTenant(name string, writer, reader *client.Client) (*tenant, error) {
 	return t, err
 }
 
-func counterName(i int) string { return fmt.Sprintf("%s%d", prefix, i) }
+func counterName(i int) string { return fmt.Sprintf("%s%d", counterPrefix, i) }
 func itemName(i int) string    { return fmt.Sprintf("visitor-%05d", i) }
 
-// write sends the n-th write. The client gives it a request id, under which it is
-// sent again until it is answered.
+// write sends the tenant's nth write. The client retries it with the same request ID.
 func (t *tenant) write(ctx context.Context, n int) error {
-	if n%itemEvery == 0 {
-		i := rand.IntN(mostItems)
-		return t.keep(&t.items[i], func() error {
-			_, err := t.writer.AddItems(ctx, set, itemName(i))
+	if n%writesPerItem == 0 {
+		i := rand.IntN(numItems)
+		return t.track(&t.items[i], func() error {
+			_, err := t.writer.AddItems(ctx, setName, itemName(i))
 			return err
 		})
 	}
-	i := rand.IntN(counters)
-	return t.keep(&t.adds[i], func() error {
+	i := rand.IntN(numCounters)
+	return t.track(&t.adds[i], func() error {
 		_, err := t.writer.Add(ctx, counterName(i), 1)
 		return err
 	})
 }
 
-func (t *tenant) keep(of *tally, send func() error) error {
+// track calls send and records the write and its outcome in counts.
+func (t *tenant) track(counts *tally, send func() error) error {
 	t.mu.Lock()
-	of.sent++
+	counts.sent++
 	t.mu.Unlock()
 	err := send()
 	if err == nil {
 		t.mu.Lock()
-		of.acknowledged++
+		counts.acknowledged++
 		t.mu.Unlock()
 	}
 	return err
 }
 
-// counted asks the cluster what it has counted.
-func (t *tenant) counted(ctx context.Context) (Tenant, error) {
-	now := Tenant{Name: t.name}
-	for c, err := range t.reader.Counters(ctx, prefix) {
+func (t *tenant) readTotals(ctx context.Context) (tenantTotals, error) {
+	totals := tenantTotals{Name: t.name}
+	for c, err := range t.reader.Counters(ctx, counterPrefix) {
 		if err != nil {
-			return now, err
+			return totals, err
 		}
-		now.Counters += c.Value
+		totals.Counters += c.Value
 	}
 	var err error
-	now.Items, err = t.reader.Count(ctx, set)
-	return now, err
+	totals.Items, err = t.reader.Count(ctx, setName)
+	return totals, err
 }
 
-// check compares what a node has with what may be; it is called after the last write.
-// It returns how many adds and items are counted, and each difference.
-func (t *tenant) check(ctx context.Context, node *client.Client) (now Tenant, wrong []string, err error) {
-	now.Name = t.name
+// check reads the tenant's data from one node and describes each value that contradicts the tallies.
+// No writes may be in flight.
+func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantTotals, mismatches []string, err error) {
+	totals.Name = t.name
 	c, err := node.WithTenant(t.name)
 	if err != nil {
-		return now, nil, err
+		return totals, nil, err
 	}
 	values := make(map[string]int64)
 	for counter, err := range c.Counters(ctx, "") {
 		if err != nil {
-			return now, nil, err
+			return totals, nil, err
 		}
 		values[counter.Name] = counter.Value
-		now.Counters += counter.Value
+		totals.Counters += counter.Value
 	}
-	for i, a := range t.adds {
+	for i, writes := range t.adds {
 		name := counterName(i)
-		if v := values[name]; v < a.acknowledged || v > a.sent {
-			wrong = append(wrong, fmt.Sprintf("%s of %s is %d: %d were sent, %d acknowledged", name, t.name, v, a.sent, a.acknowledged))
+		if v := values[name]; v < writes.acknowledged || v > writes.sent {
+			mismatches = append(mismatches, fmt.Sprintf("%s of %s is %d, with %d sent and %d acknowledged",
+				name, t.name, v, writes.sent, writes.acknowledged))
 		}
 		delete(values, name)
 	}
-	has := make(map[string]bool)
-	for item, err := range c.Items(ctx, set) {
+	inSet := make(map[string]bool)
+	for item, err := range c.Items(ctx, setName) {
 		if err != nil {
-			return now, nil, err
+			return totals, nil, err
 		}
-		has[item] = true
-		now.Items++
+		inSet[item] = true
+		totals.Items++
 	}
-	for i, a := range t.items {
+	for i, writes := range t.items {
 		name := itemName(i)
 		switch {
-		case !has[name] && a.acknowledged > 0:
-			wrong = append(wrong, fmt.Sprintf("%s of %s is missing: it was acknowledged", name, t.name))
-		case has[name] && a.sent == 0:
-			wrong = append(wrong, fmt.Sprintf("%s of %s was never sent", name, t.name))
+		case !inSet[name] && writes.acknowledged > 0:
+			mismatches = append(mismatches, fmt.Sprintf("%s of %s was acknowledged but is missing", name, t.name))
+		case inSet[name] && writes.sent == 0:
+			mismatches = append(mismatches, fmt.Sprintf("%s of %s was never sent", name, t.name))
 		}
-		delete(has, name)
+		delete(inSet, name)
 	}
 	for name := range values {
-		wrong = append(wrong, fmt.Sprintf("%s of %s was never sent", name, t.name))
+		mismatches = append(mismatches, fmt.Sprintf("%s of %s was never sent", name, t.name))
 	}
-	for name := range has {
-		wrong = append(wrong, fmt.Sprintf("%s of %s was never sent", name, t.name))
+	for name := range inSet {
+		mismatches = append(mismatches, fmt.Sprintf("%s of %s was never sent", name, t.name))
 	}
-	return now, wrong, nil
+	return totals, mismatches, nil
 }

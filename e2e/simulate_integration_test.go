@@ -1,0 +1,16 @@
+//go:build integration
+
+package e2e
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestSimulateWithBalancer checks that quipu simulate finds an installed HAProxy and counts exactly
+// through it.
+func TestSimulateWithBalancer(t *testing.T) {
+	if out := testSimulate(t, "auto"); !strings.Contains(out, "behind haproxy") {
+		t.Errorf("got output\n%s\nwant a cluster behind haproxy; is it installed?", out)
+	}
+}

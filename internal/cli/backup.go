@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+
+	"github.com/quipudb/quipu/internal/store/raftstore"
+)
+
+type backupCmd struct {
+	serverFlags
+	File string `arg:"" help:"File to create, or - for standard output."`
+}
+
+// Run downloads to a temporary file and then renames it, so an interrupted backup never appears under
+// the final name.
+func (c *backupCmd) Run(ctx context.Context) error {
+	body, err := c.send(ctx, http.MethodGet, "/v1/backup")
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	if c.File == "-" {
+		_, err := io.Copy(os.Stdout, body)
+		return err
+	}
+	if _, err := os.Stat(c.File); err == nil {
+		return fmt.Errorf("%s already exists; choose another name", c.File)
+	}
+	temp, err := os.CreateTemp(filepath.Dir(c.File), filepath.Base(c.File)+".part-*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(temp.Name())
+	n, err := io.Copy(temp, newProgressReader(body))
+	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
+		return fmt.Errorf("backup failed after %d bytes: %w", n, err)
+	}
+	if err := os.Rename(temp.Name(), c.File); err != nil {
+		return err
+	}
+	if c.JSON {
+		return json.NewEncoder(os.Stdout).Encode(map[string]any{"file": c.File, "bytes": n})
+	}
+	fmt.Printf("%s: %d bytes\nrestore it with: quipu restore %s --data DIR\n", c.File, n, c.File)
+	return nil
+}
+
+type restoreCmd struct {
+	File string `arg:"" help:"Backup file, or - for standard input."`
+	Data string `help:"Data directory to create; must be empty if it exists." env:"QUIPU_DATA" required:"" placeholder:"DIR"`
+	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
+	JSON bool   `help:"Print the result as JSON."`
+}
+
+// Run creates the data directory for the first node of a new cluster.
+func (c *restoreCmd) Run() (err error) {
+	if c.Node, err = nodeName(c.Node); err != nil {
+		return err
+	}
+	in := io.NopCloser(os.Stdin)
+	if c.File != "-" {
+		if in, err = os.Open(c.File); err != nil {
+			return err
+		}
+	}
+	defer in.Close()
+	info, err := raftstore.Restore(newProgressReader(in), c.Data, c.Node)
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return json.NewEncoder(os.Stdout).Encode(info)
+	}
+	fmt.Printf("Restored cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
+	fmt.Printf("Start it as the first node of a new cluster: quipu serve --data %s --node %s\n", c.Data, c.Node)
+	return nil
+}

@@ -1,0 +1,107 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/deploy"
+)
+
+type balancerCmd struct {
+	Kind     string        `arg:"" enum:"haproxy,nginx" help:"haproxy or nginx."`
+	Nodes    []string      `help:"Nodes, each as [NAME=]HOST[:HTTP-PORT[:RESP-PORT]]." required:"" placeholder:"NODE"`
+	HTTP     string        `help:"HTTP listen address." default:":8080" placeholder:"ADDR"`
+	RESP     string        `help:"Redis protocol listen address." default:":6380" placeholder:"ADDR"`
+	User     string        `help:"User and group that the load balancer switches to if started as root."`
+	Deadline time.Duration `help:"The --deadline setting of the nodes." env:"QUIPU_DEADLINE" default:"5s"`
+	Watch    string        `help:"NGINX only: keep this configuration file in sync with node readiness." placeholder:"FILE"`
+}
+
+func (*balancerCmd) Help() string {
+	return `The configuration covers HTTP and the Redis protocol. It routes around failed nodes, and retries
+a request only if the retry cannot be counted twice. For example:
+
+  quipu balancer haproxy --nodes db1,db2,db3 --user haproxy >/etc/haproxy/haproxy.cfg
+
+HAProxy checks node readiness itself. NGINX cannot, so run this command as root with --watch:
+
+  quipu balancer nginx --nodes db1,db2,db3 --user www-data --watch /etc/nginx/nginx.conf
+
+NGINX needs its stream module (Debian package libnginx-mod-stream).`
+}
+
+// Run prints the configuration, or keeps it up to date until SIGINT or SIGTERM.
+func (c *balancerCmd) Run(ctx context.Context) error {
+	b := deploy.Balancer{HTTP: withWildcardHost(c.HTTP), RESP: withWildcardHost(c.RESP), User: c.User, Deadline: c.Deadline}
+	for i, text := range c.Nodes {
+		n, err := parseNode(text, i)
+		if err != nil {
+			return &exitError{exitUsage, err}
+		}
+		b.Nodes = append(b.Nodes, n)
+	}
+	if c.Watch != "" {
+		if c.Kind != "nginx" {
+			return usageErrorf("--watch is only for nginx; HAProxy checks node readiness itself")
+		}
+		w := deploy.Watch{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+		return w.Run(ctx)
+	}
+	write := b.HAProxy
+	if c.Kind == "nginx" {
+		write = b.NGINX
+	}
+	if err := write(os.Stdout); err != nil {
+		return &exitError{exitUsage, err}
+	}
+	return nil
+}
+
+// reload signals the running NGINX to reread the watched configuration file.
+func (c *balancerCmd) reload(ctx context.Context) error {
+	out, err := exec.CommandContext(ctx, "nginx", "-c", c.Watch, "-s", "reload").CombinedOutput()
+	if err != nil {
+		return deploy.ExplainNGINX(fmt.Errorf("nginx -s reload: %w", err), out)
+	}
+	return nil
+}
+
+// withWildcardHost turns ":8080" into "0.0.0.0:8080", which both load balancers accept.
+func withWildcardHost(addr string) string {
+	if strings.HasPrefix(addr, ":") {
+		return "0.0.0.0" + addr
+	}
+	return addr
+}
+
+// parseNode parses entry i of --nodes, which has the form [NAME=]HOST[:HTTP-PORT[:RESP-PORT]]. An IPv6
+// host must be in brackets. The default name is n1 for entry 0, and so on.
+func parseNode(text string, i int) (deploy.Node, error) {
+	name, rest, named := strings.Cut(text, "=")
+	if !named {
+		name, rest = fmt.Sprintf("n%d", i+1), text
+	}
+	var host, ports string
+	if end := strings.Index(rest, "]"); strings.HasPrefix(rest, "[") && end > 0 {
+		host, ports = rest[1:end], strings.TrimPrefix(rest[end+1:], ":")
+	} else {
+		host, ports, _ = strings.Cut(rest, ":")
+	}
+	http, resp, _ := strings.Cut(ports, ":")
+	if host == "" || strings.Contains(resp, ":") || http == "" && ports != "" {
+		return deploy.Node{}, fmt.Errorf("--nodes: %q is not of the form [NAME=]HOST[:HTTP-PORT[:RESP-PORT]]", text)
+	}
+	if http == "" {
+		http = "8080"
+	}
+	if resp == "" {
+		resp = "6380"
+	}
+	return deploy.Node{Name: name, HTTP: net.JoinHostPort(host, http), RESP: net.JoinHostPort(host, resp)}, nil
+}

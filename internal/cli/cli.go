@@ -1,0 +1,185 @@
+// Package cli implements the quipu command. It translates flags, environment variables and the .env
+// file into the Config structs of other packages, and translates errors into exit codes.
+//
+// Each command is a struct that github.com/alecthomas/kong fills in according to its field tags. Kong
+// calls the struct's Run method to execute the command, and its optional Help method for the long
+// description in --help.
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/alecthomas/kong"
+	"github.com/joho/godotenv"
+	"github.com/willabides/kongplete"
+
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+// Exit codes. They are documented in docs/reference/cli.md.
+const (
+	exitFailure   = 1
+	exitUsage     = 2
+	exitCorrupt   = supervisor.ExitDamage
+	exitNoServer  = 4
+	exitMismatch  = 5                             // bench, simulate or migrate found a wrong count
+	exitPermanent = supervisor.ExitRestartUseless // a restart would fail in the same way
+)
+
+// commands is the root of the command tree, in the order that --help shows.
+type commands struct {
+	Serve    serveCmd    `cmd:"" group:"run" help:"Run one node."`
+	Up       upCmd       `cmd:"" group:"run" help:"Run a local cluster behind a load balancer."`
+	Down     downCmd     `cmd:"" group:"run" help:"Stop the local cluster and keep its data."`
+	Simulate simulateCmd `cmd:"" group:"run" help:"Inject faults into a temporary cluster and verify its counts."`
+
+	Add    addCmd    `cmd:"" group:"data" help:"Add to a counter and print its new value."`
+	Get    getCmd    `cmd:"" group:"data" help:"Print a counter's value."`
+	Set    setCmd    `cmd:"" group:"data" help:"Set a counter's value."`
+	Reset  resetCmd  `cmd:"" group:"data" help:"Set a counter to 0 and print its previous value."`
+	Delete deleteCmd `cmd:"" group:"data" help:"Delete a counter or item set and print its previous value or size."`
+	List   listCmd   `cmd:"" group:"data" help:"List counters."`
+	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
+	Tenant tenantCmd `cmd:"" group:"data" help:"List, configure or delete tenants."`
+	Import importCmd `cmd:"" group:"data" help:"Count the requests in an access log, each exactly once."`
+
+	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
+	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready."`
+	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file."`
+	Restore  restoreCmd  `cmd:"" group:"admin" help:"Create a new cluster's data directory from a backup."`
+	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a stopped node's data directory for corruption."`
+	Migrate  migrateCmd  `cmd:"" group:"admin" help:"Copy all data from one running cluster to another."`
+	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a Cassandra or Bigtable store."`
+	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`
+	Bench    benchCmd    `cmd:"" group:"admin" help:"Measure a server's throughput and latency."`
+
+	Completion completionCmd `cmd:"" help:"Print a completion script for bash, zsh or fish." group:"other"`
+	Version    versionCmd    `cmd:"" help:"Print the version." group:"other"`
+}
+
+// Run executes a command line, given without the program name, and returns its exit code. If
+// version is empty, the module version is used. Run is meant to be called once per process: it
+// handles signals, modifies the environment, and exits the process after printing help or
+// completions.
+func Run(args []string, version string) int {
+	parser, err := newParser()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "quipu:", err)
+		return exitFailure
+	}
+	kongplete.Complete(parser) // does nothing unless a completion script started this process
+
+	// Load does not override variables that are already set.
+	if err := godotenv.Load(); err != nil && !errors.Is(err, os.ErrNotExist) {
+		fmt.Fprintln(os.Stderr, "quipu: .env:", err)
+		return exitUsage
+	}
+	command, err := parser.Parse(escapeNegativeNumbers(expandAliases(args)))
+	if err != nil {
+		parser.Errorf("%s", err)
+		fmt.Fprintln(os.Stderr, "see: quipu --help")
+		return exitUsage
+	}
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // let a second signal terminate the process
+	command.BindTo(ctx, (*context.Context)(nil))
+	if err := command.Run(resolveVersion(version)); err != nil {
+		fmt.Fprintln(os.Stderr, "quipu:", err)
+		if exit, ok := errors.AsType[*exitError](err); ok {
+			return exit.code
+		}
+		return exitFailure
+	}
+	return 0
+}
+
+func newParser() (*kong.Kong, error) {
+	return kong.New(new(commands),
+		kong.Name("quipu"),
+		kong.Description("Quipu is a distributed counter service."),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, FlagsLast: true, WrapUpperBound: 120}),
+		kong.ValueFormatter(formatValueHelp),
+		kong.ExplicitGroups(helpGroups),
+		kong.PostBuild(setPlaceholders),
+		helpVars,
+	)
+}
+
+// expandAliases rewrites the conventional spellings "quipu", "quipu help COMMAND" and
+// "quipu --version" to the forms that the parser accepts.
+func expandAliases(args []string) []string {
+	switch {
+	case len(args) == 0:
+		return []string{"--help"}
+	case args[0] == "help":
+		return append(slices.Clone(args[1:]), "--help")
+	case args[0] == "--version":
+		return []string{"version"}
+	}
+	return args
+}
+
+// escapeNegativeNumbers moves negative positional arguments, as in "quipu add hits -5", after a
+// "--". The parser would otherwise treat them as flags.
+func escapeNegativeNumbers(args []string) []string {
+	if slices.Contains(args, "--") {
+		return args
+	}
+	var others, negative []string
+	for i, a := range args {
+		if _, err := strconv.ParseInt(a, 10, 64); i >= 2 && err == nil && a[0] == '-' && !strings.HasPrefix(args[i-1], "--") {
+			negative = append(negative, a)
+		} else {
+			others = append(others, a)
+		}
+	}
+	if negative == nil {
+		return args
+	}
+	return slices.Concat(others, []string{"--"}, negative)
+}
+
+// exitError carries an exit code other than 1.
+type exitError struct {
+	code int
+	err  error
+}
+
+func (e *exitError) Error() string { return e.err.Error() }
+func (e *exitError) Unwrap() error { return e.err }
+
+// usageErrorf returns an error that makes the process exit with exitUsage.
+func usageErrorf(format string, args ...any) error {
+	return &exitError{exitUsage, fmt.Errorf(format, args...)}
+}
+
+// buildVersion is the version of this binary. Kong passes it to Run methods that take one.
+type buildVersion string
+
+func resolveVersion(linkerVersion string) buildVersion {
+	if linkerVersion != "" {
+		return buildVersion(linkerVersion)
+	}
+	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" && info.Main.Version != "(devel)" {
+		return buildVersion(info.Main.Version)
+	}
+	return "devel"
+}
+
+type versionCmd struct{}
+
+func (versionCmd) Run(version buildVersion) error {
+	fmt.Println("quipu", version)
+	return nil
+}

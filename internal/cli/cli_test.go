@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// TestRewriteArgs checks that aliases and negative numbers are rewritten for the parser.
+func TestRewriteArgs(t *testing.T) {
+	for args, want := range map[string]string{
+		"":                 "--help",
+		"help":             "--help",
+		"help node remove": "node remove --help",
+		"--version":        "version",
+		"add hits -5":      "add hits -- -5",
+		"items add -1 -2":  "items add -- -1 -2",
+		"get help":         "get help",
+	} {
+		if got := escapeNegativeNumbers(expandAliases(strings.Fields(args))); !slices.Equal(got, strings.Fields(want)) {
+			t.Errorf("quipu %s: got %q, want %q", args, got, want)
+		}
+	}
+}
+
+// TestVersion checks that the version passed to Run is printed.
+func TestVersion(t *testing.T) { expectOutput(t, "--version", "quipu v1.2.3") }
+
+// TestHelp checks that the top-level help is short, and that serve's help has groups and defaults.
+func TestHelp(t *testing.T) {
+	if help := run(t, "--help", 0); strings.Count(help, "\n") >= 40 {
+		t.Errorf("got\n%s\nwant at most 40 lines", help)
+	}
+	help := strings.Join(strings.Fields(run(t, "serve --help", 0)), " ")
+	for _, want := range []string{"Storage: --data=DIR", "--cache=SIZE", "(default: 512MiB). [$QUIPU_CACHE]", "24h for a new cluster"} {
+		if !strings.Contains(help, want) {
+			t.Errorf("got %q, want it to contain %q", help, want)
+		}
+	}
+}
+
+// TestFlagsAreDocumented checks that every optional flag shows a default, that environment
+// variables are named after their flags, and that the reference mentions every command and flag.
+func TestFlagsAreDocumented(t *testing.T) {
+	parser, err := newParser()
+	if err != nil {
+		t.Fatal(err)
+	}
+	reference, err := os.ReadFile(repo.Path(t, "docs/reference/cli.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range parser.Model.Leaves(false) {
+		if !strings.Contains(string(reference), "`"+command.Path()) {
+			t.Errorf("cli.md does not mention %s", command.Path())
+		}
+		for _, flag := range command.Flags {
+			name := command.Path() + " --" + flag.Name
+			if help := formatValueHelp(flag.Value); !flag.Required && strings.Count(help, "(default: ") != 1 {
+				t.Errorf("%s: got help %q, want one default", name, help)
+			}
+			if want := "QUIPU_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_")); len(flag.Envs) > 0 && flag.Envs[0] != want {
+				t.Errorf("%s: got variable %s, want %s", name, flag.Envs[0], want)
+			}
+			if !strings.Contains(string(reference), "--"+flag.Name) {
+				t.Errorf("cli.md does not mention %s", name)
+			}
+		}
+	}
+}
+
+// TestCompletion checks that there is a script for each shell, and that quipu completes commands,
+// flags and values when a script calls it.
+func TestCompletion(t *testing.T) {
+	for _, shell := range []string{"bash", "zsh", "fish"} {
+		expectExit(t, "completion "+shell, 0, "complete ")
+	}
+	expectExit(t, "completion csh", exitUsage, "bash")
+	for line, want := range map[string]string{
+		"quipu ten":             "tenant",
+		"quipu items rem":       "remove",
+		"quipu add hits --req":  "--request-id",
+		"quipu serve --store c": "cassandra",
+		"quipu completion z":    "zsh",
+		"quipu nonsense":        "",
+	} {
+		t.Setenv("COMP_LINE", line)
+		expectOutput(t, "", want)
+	}
+}

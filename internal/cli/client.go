@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+)
+
+// serverFlags are shared by all commands that contact a server.
+type serverFlags struct {
+	Server  []string      `help:"Servers, as host:port or URL." env:"QUIPU_SERVER" default:"127.0.0.1:8080" placeholder:"ADDR"`
+	Timeout time.Duration `help:"Time limit for a request, including its retries." default:"10s"`
+	JSON    bool          `help:"Print the result as JSON."`
+}
+
+// clientFor returns a client for the tenant. Unlike client.New, it rejects an empty name, so that
+// an unset shell variable cannot make a command such as tenant delete act on the default tenant.
+func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
+	if err := quipu.ValidateTenant(tenant); err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	cl, err := client.New(client.Config{Servers: f.Server, Tenant: tenant, Timeout: f.Timeout, FailFast: true})
+	if err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	return cl, nil
+}
+
+func (f *serverFlags) serverList() string { return strings.Join(f.Server, ", ") }
+
+// explain replaces a connection failure with noServerError. It returns other errors unchanged,
+// including a connection failure after an attempt that may have been applied.
+func (f *serverFlags) explain(err error) error {
+	if errors.Is(err, client.ErrNoServer) && !errors.Is(err, quipu.ErrUnknown) {
+		return f.noServerError()
+	}
+	return err
+}
+
+func (f *serverFlags) noServerError() error {
+	return &exitError{exitNoServer, fmt.Errorf("no server at %s; start one with quipu serve, or set --server or QUIPU_SERVER", f.serverList())}
+}
+
+// send makes an administrative request that package client does not support. It tries the servers
+// in order until one responds, and returns the body if the status is 200. It does not apply
+// --timeout, because a backup can take arbitrarily long.
+func (f *serverFlags) send(ctx context.Context, method, path string) (io.ReadCloser, error) {
+	cl, err := f.clientFor(quipu.DefaultTenant) // converts the addresses to base URLs
+	if err != nil {
+		return nil, err
+	}
+	var errs []error
+	for _, baseURL := range cl.Servers() {
+		req, err := http.NewRequestWithContext(ctx, method, baseURL+path, nil)
+		if err != nil {
+			return nil, err
+		}
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		if resp.StatusCode == http.StatusOK {
+			return resp.Body, nil
+		}
+		var problem struct{ Detail string }
+		if json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&problem) != nil || problem.Detail == "" {
+			problem.Detail = resp.Status
+		}
+		resp.Body.Close()
+		return nil, fmt.Errorf("%s %s: %s", method, path, problem.Detail)
+	}
+	return nil, fmt.Errorf("%w: %w", f.noServerError(), errors.Join(errs...))
+}
+
+// call is like send, but applies --timeout and decodes the JSON body into response.
+func (f *serverFlags) call(ctx context.Context, method, path string, response any) error {
+	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
+	defer cancel()
+	body, err := f.send(ctx, method, path)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return json.NewDecoder(body).Decode(response)
+}
+
+// printResponse is like call, but prints the JSON body.
+func (f *serverFlags) printResponse(ctx context.Context, method, path string) error {
+	var response json.RawMessage
+	if err := f.call(ctx, method, path, &response); err != nil {
+		return err
+	}
+	_, err := fmt.Printf("%s\n", response)
+	return err
+}
+
+// printAll prints one line per entry, as JSON if --json is set and using format otherwise.
+func printAll[T any](f *serverFlags, entries iter.Seq2[T, error], format func(T) string) error {
+	encoder := json.NewEncoder(os.Stdout)
+	for entry, err := range entries {
+		switch {
+		case err != nil:
+			return f.explain(err)
+		case f.JSON:
+			err = encoder.Encode(entry)
+		default:
+			_, err = fmt.Println(format(entry))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tenantFlags are shared by the commands that work within one tenant.
+type tenantFlags struct {
+	serverFlags
+	Tenant string `help:"Tenant name." env:"QUIPU_TENANT" default:"default"`
+}
+
+func (f *tenantFlags) client() (*client.Client, error) {
+	return f.clientFor(cmp.Or(f.Tenant, quipu.DefaultTenant))
+}
+
+// checkReady returns an error unless a server is ready.
+func (f *tenantFlags) checkReady(ctx context.Context) error {
+	cl, err := f.client()
+	if err != nil {
+		return err
+	}
+	return f.explain(cl.Ready(ctx))
+}
+
+// retryFlags let the user run a write command again without applying the write twice.
+type retryFlags struct {
+	RequestID requestIDValue `help:"Request ID; a retry with the same ID is applied only once (default: a new UUIDv7)." placeholder:"ID"`
+}
+
+// requestID returns the value of --request-id, or a new ID if the flag is not set.
+func (f *retryFlags) requestID(cl *client.Client) quipu.RequestID {
+	return cmp.Or(quipu.RequestID(f.RequestID), cl.NewID())
+}
+
+// withRetryHint adds the request ID of a write to err if the write's outcome is unknown.
+func withRetryHint(err error, id quipu.RequestID) error {
+	if errors.Is(err, quipu.ErrUnknown) {
+		return fmt.Errorf("%w\nto retry safely, run the same command with --request-id=%s", err, id)
+	}
+	return err
+}
+
+type healthCmd struct{ tenantFlags }
+
+// Run waits for at most two seconds, because health checkers do their own retries.
+func (c *healthCmd) Run(ctx context.Context) error {
+	c.Timeout = min(c.Timeout, 2*time.Second)
+	return c.checkReady(ctx)
+}

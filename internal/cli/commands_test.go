@@ -1,0 +1,152 @@
+package cli
+
+import (
+	"encoding/json"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+)
+
+// TestAdd checks that add honors --request-id, --upper and --ttl.
+func TestAdd(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "add hits 5 --request-id order-1", "5")
+	expectOutput(t, "add hits 1 --request-id order-2", "6")
+	expectOutput(t, "add hits 5 --request-id order-1", "5") // the original result
+	expectExit(t, "add hits 5 --request-id order-1 --json", 0, `"replayed":true`)
+	expectExit(t, "add hits 7 --request-id order-1", exitFailure, "already used")
+
+	expectOutput(t, "add hits --upper 7", "7")
+	expectExit(t, "add hits --upper 7", exitFailure, "bound")
+	expectOutput(t, "get hits", "7")
+
+	var result struct{ TTLMs int64 }
+	out := run(t, "add hits --ttl 1h --json", 0)
+	if err := json.Unmarshal([]byte(out), &result); err != nil || result.TTLMs < 3_500_000 || result.TTLMs > 3_600_000 {
+		t.Errorf("got %s, %v, want a TTL of one hour", out, err)
+	}
+	expectOutput(t, "add hits --ttl 10ms", "9")
+	poll.Until(t, "the counter to expire", func() bool { return run(t, "list", 0) == "" })
+}
+
+// TestItemsRemove checks that items remove counts only items that were in the selected set.
+func TestItemsRemove(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "items add a b c", "3")
+	expectOutput(t, "items remove a a missing", "1")
+	expectOutput(t, "items remove c --set other", "0")
+	expectOutput(t, "items remove b --json", `{"removed":1}`)
+	expectOutput(t, "items list", "c")
+	expectOutput(t, "add hits", "1")
+	run(t, "items remove a --set hits", exitFailure) // hits is not a set
+}
+
+// TestTenantDelete checks that tenant delete requires --yes without a terminal, and deletes only
+// the named tenant.
+func TestTenantDelete(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "add hits", "1")
+	expectOutput(t, "add hits --tenant shop", "1")
+	expectOutput(t, "items add a --tenant shop", "1")
+
+	expectExit(t, "tenant delete shop", exitUsage, "--yes")
+	expectExit(t, `tenant delete "" --yes`, exitUsage, "tenant")
+	expectExit(t, "tenant delete _node --yes", exitFailure, "_")
+	expectOutput(t, "get hits --tenant shop", "1")
+
+	expectOutput(t, "tenant delete shop --yes", "deleted tenant shop")
+	expectOutput(t, "list --tenant shop", "")
+	expectOutput(t, "items count --tenant shop", "0")
+	expectOutput(t, "tenant delete shop --yes --json", `{"deleted":"shop"}`)
+	expectOutput(t, "get hits", "1")
+}
+
+// TestUnknownOutcome checks that a write whose responses are all lost prints its request ID, and
+// that a retry with that ID does not apply the write again.
+func TestUnknownOutcome(t *testing.T) {
+	addr := startNode(t)
+	var drops atomic.Int64
+	proxy, err := faultproxy.Listen(addr, func(_ net.Addr, direction faultproxy.Direction) bool {
+		if direction == faultproxy.ToClient {
+			drops.Add(1)
+		}
+		return direction == faultproxy.ToClient
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer proxy.Close()
+
+	// loseResponses runs a command through the proxy, interrupts it once the node has responded,
+	// and returns its error message.
+	loseResponses := func(args string) string {
+		var stderr strings.Builder
+		cmd := quipuCommand(t, args+" --timeout 1m --server "+proxy.Addr())
+		cmd.Stderr = &stderr
+		// Wait for two drops, because the first may belong to the previous command.
+		wantDrops := drops.Load() + 2
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		poll.Until(t, "dropped responses", func() bool { return drops.Load() >= wantDrops })
+		cmd.Process.Signal(os.Interrupt)
+		if err := cmd.Wait(); cmd.ProcessState.ExitCode() != exitFailure {
+			t.Errorf("quipu %s: got %v, want exit code %d", args, err, exitFailure)
+		}
+		return stderr.String()
+	}
+	for _, args := range []string{"add hits 5", "set hits 5", "reset hits", "delete hits", "tenant delete default --yes"} {
+		message := loseResponses(args)
+		_, id, ok := strings.Cut(message, "--request-id=")
+		if !ok {
+			t.Fatalf("quipu %s: got %q, want a request ID", args, message)
+		}
+		expectOutput(t, "set hits 100", "100")
+		run(t, args+" --request-id="+id, 0)
+		expectOutput(t, "get hits", "100")
+	}
+	if got := loseResponses("items remove a"); !strings.Contains(got, "run it again") {
+		t.Errorf("quipu items remove: got %q, want advice to run it again", got)
+	}
+}
+
+// TestServerAddress checks that every way of contacting a server accepts host:port, and moves on
+// from an unreachable server.
+func TestServerAddress(t *testing.T) {
+	const unreachable = "127.0.0.1:1"
+	target, addr := startNode(t), startNode(t)
+	log := filepath.Join(t.TempDir(), "access.log")
+	if err := os.WriteFile(log, []byte(`h - - [1] "GET / HTTP/1.1" 200 1`+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range []string{
+		"add hits", "health", "tenant list", "node list", "node list --json", "node status", "node status n1", "backup file", "import " + log,
+		"bench --duration 50ms --connections 2", "bench --duration 50ms --connections 2 --api resp",
+	} {
+		run(t, args+" --server "+unreachable+","+addr, 0)
+		expectExit(t, args+" --server "+unreachable, exitNoServer, "no server at "+unreachable)
+	}
+	expectExit(t, "node list --server http://"+addr+"/", 0, "n1")
+	expectExit(t, "migrate --from "+addr+" --to http://"+addr, exitUsage, "in both")
+	expectExit(t, "migrate --settle-time 1ms --from "+addr+" --to "+target, 0, "source and target match")
+	expectOutput(t, "get hits --server "+target, "1")
+}
+
+// TestAddressInUse checks that serve names the flag whose address is taken.
+func TestAddressInUse(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	for _, flag := range []string{"--http", "--resp", "--peer"} {
+		args := serveArgs + " --peer 127.0.0.1:0 " + flag + " " + listener.Addr().String()
+		expectExit(t, args, exitFailure, "choose another address with "+flag)
+	}
+}

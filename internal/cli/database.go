@@ -1,0 +1,233 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
+	"github.com/quipudb/quipu/internal/node"
+	"github.com/quipudb/quipu/internal/store/tablestore/bigtablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/cassandrastore"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
+)
+
+// databaseFlags select and configure the store.
+type databaseFlags struct {
+	Store string `help:"Storage backend; raft is embedded." env:"QUIPU_STORE" enum:"raft,cassandra,bigtable" default:"raft" group:"storage"`
+
+	Cassandra cassandraFlags `embed:"" prefix:"cassandra-" envprefix:"QUIPU_CASSANDRA_" group:"cassandra"`
+	Bigtable  bigtableFlags  `embed:"" prefix:"bigtable-" envprefix:"QUIPU_BIGTABLE_" group:"bigtable"`
+}
+
+type cassandraFlags struct {
+	Hosts    []string `help:"Contact points, as host or host:port." env:"HOSTS" placeholder:"ADDR"`
+	Keyspace string   `help:"Keyspace." env:"KEYSPACE" default:"quipu"`
+
+	Replication string `help:"Replicas per datacenter for store init: 3, or east:3,west:3." env:"REPLICATION" default:"3" placeholder:"SPEC"`
+	Consistency string `help:"Consistency level; must match on all nodes." env:"CONSISTENCY" enum:"quorum,local_quorum" default:"quorum"`
+	Datacenter  string `help:"Local datacenter; required for local_quorum." env:"DATACENTER"`
+
+	User         string        `help:"User name." env:"USER"`
+	Password     string        `help:"Password; prefer the environment variable or a file." env:"PASSWORD" placeholder:"TEXT"`
+	PasswordFile string        `help:"File containing the password." env:"PASSWORD_FILE" type:"existingfile"`
+	TLS          bool          `help:"Connect with TLS." env:"TLS"`
+	CA           string        `help:"PEM CA certificate (default: the system roots)." env:"CA" type:"existingfile"`
+	Cert         string        `help:"PEM client certificate." env:"CERT" type:"existingfile"`
+	Key          string        `help:"PEM client key." env:"KEY" type:"existingfile"`
+	Timeout      time.Duration `help:"Timeout per request; keep it below --deadline to allow retries." env:"TIMEOUT" default:"2500ms"`
+}
+
+type bigtableFlags struct {
+	Project    string `help:"Google Cloud project." env:"PROJECT" placeholder:"ID"`
+	Instance   string `help:"Bigtable instance." env:"INSTANCE" placeholder:"ID"`
+	Table      string `help:"Table." env:"TABLE" default:"quipu"`
+	AppProfile string `help:"App profile with single-cluster routing (default: the instance's)." env:"APP_PROFILE" placeholder:"ID"`
+}
+
+// database is a configured Cassandra or Bigtable driver.
+type database struct {
+	node.Database
+	init  func(context.Context) error                    // creates or upgrades the schema
+	check func(context.Context) ([]table.Finding, error) // reports unsafe database settings
+}
+
+// database returns the selected driver, or nil for the embedded store.
+func (f *databaseFlags) database(logger *slog.Logger) (*database, error) {
+	switch f.Store {
+	case "cassandra":
+		return f.Cassandra.database(logger)
+	case "bigtable":
+		return f.Bigtable.database(), nil
+	default:
+		return nil, nil
+	}
+}
+
+// args returns the flags as arguments for a child process. It omits the password, because command
+// lines are visible to all users.
+func (f *databaseFlags) args() []string {
+	args := []string{"--store", f.Store}
+	add := func(flags ...string) {
+		for i := 0; i < len(flags); i += 2 {
+			if flags[i+1] != "" {
+				args = append(args, flags[i], flags[i+1])
+			}
+		}
+	}
+	switch c, b := &f.Cassandra, &f.Bigtable; f.Store {
+	case "cassandra":
+		add("--cassandra-hosts", strings.Join(c.Hosts, ","), "--cassandra-keyspace", c.Keyspace, "--cassandra-consistency", c.Consistency,
+			"--cassandra-datacenter", c.Datacenter, "--cassandra-user", c.User, "--cassandra-password-file", c.PasswordFile,
+			"--cassandra-ca", c.CA, "--cassandra-cert", c.Cert, "--cassandra-key", c.Key, "--cassandra-timeout", c.Timeout.String())
+		if c.TLS {
+			args = append(args, "--cassandra-tls")
+		}
+	case "bigtable":
+		add("--bigtable-project", b.Project, "--bigtable-instance", b.Instance,
+			"--bigtable-table", b.Table, "--bigtable-app-profile", b.AppProfile)
+	}
+	return args
+}
+
+func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
+	cfg := cassandrastore.Config{
+		Hosts: f.Hosts, Keyspace: f.Keyspace, Replication: f.Replication, Consistency: cassandrastore.Consistency(f.Consistency),
+		Datacenter: f.Datacenter, User: f.User, Password: f.Password, Timeout: f.Timeout, Logger: logger,
+	}
+	if len(f.Hosts) == 0 {
+		return nil, errors.New("--cassandra-hosts (QUIPU_CASSANDRA_HOSTS) is missing; list one or more Cassandra nodes")
+	}
+	if f.PasswordFile != "" {
+		if f.Password != "" {
+			return nil, errors.New("use --cassandra-password or --cassandra-password-file, not both")
+		}
+		text, err := os.ReadFile(f.PasswordFile)
+		if err != nil {
+			return nil, err
+		}
+		cfg.Password = strings.TrimSpace(string(text))
+	}
+	var err error
+	if cfg.TLS, err = f.tlsConfig(); err != nil {
+		return nil, err
+	}
+	return &database{
+		Database: node.Database{
+			Kind: "Cassandra", Place: "cassandra/" + f.Keyspace, Durable: "written at " + f.Consistency,
+			Open: func(ctx context.Context) (table.Table, error) { return cassandrastore.Open(ctx, cfg) },
+		},
+		init:  func(ctx context.Context) error { return cassandrastore.Init(ctx, cfg) },
+		check: func(ctx context.Context) ([]table.Finding, error) { return cassandrastore.Check(ctx, cfg) },
+	}, nil
+}
+
+// tlsConfig returns the client TLS configuration, or nil if TLS is disabled.
+func (f *cassandraFlags) tlsConfig() (*tls.Config, error) {
+	if !f.TLS {
+		if cmp.Or(f.CA, f.Cert, f.Key) != "" {
+			return nil, errors.New("--cassandra-ca, --cassandra-cert and --cassandra-key need --cassandra-tls")
+		}
+		return nil, nil
+	}
+	var files credentialReader
+	ca, cert, key := files.read(f.CA), files.read(f.Cert), files.read(f.Key)
+	if files.err != nil {
+		return nil, files.err
+	}
+	cfg, err := tlsconfig.Client(ca, cert, key)
+	if err != nil {
+		return nil, fmt.Errorf("--cassandra-tls: %w", err)
+	}
+	return cfg, nil
+}
+
+func (f *bigtableFlags) database() *database {
+	cfg := bigtablestore.Config{
+		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile, Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
+	}
+	return &database{
+		Database: node.Database{
+			Kind: "Bigtable", Place: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durable: "committed in one cluster",
+			Open: func(ctx context.Context) (table.Table, error) {
+				t, err := bigtablestore.Open(ctx, cfg)
+				if err != nil {
+					return nil, err
+				}
+				return t, nil
+			},
+		},
+		init:  func(ctx context.Context) error { return bigtablestore.Init(ctx, cfg) },
+		check: func(ctx context.Context) ([]table.Finding, error) { return bigtablestore.Check(ctx, cfg) },
+	}
+}
+
+type storeCmd struct {
+	Init  storeInitCmd  `cmd:"" help:"Create or upgrade the Cassandra or Bigtable schema."`
+	Check storeCheckCmd `cmd:"" help:"Report database settings that weaken Quipu's guarantees."`
+}
+
+// requireDatabase is like database, but returns a usage error for the embedded store.
+func (f *databaseFlags) requireDatabase() (*database, error) {
+	db, err := f.database(slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})))
+	if err == nil && db == nil {
+		err = errors.New("--store raft needs no schema; use --store cassandra or --store bigtable")
+	}
+	if err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	return db, nil
+}
+
+type storeInitCmd struct {
+	databaseFlags
+	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
+}
+
+// Run creates or upgrades the schema. It is idempotent.
+func (c *storeInitCmd) Run(ctx context.Context) error {
+	db, err := c.requireDatabase()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	if err := db.init(ctx); err != nil {
+		return err
+	}
+	fmt.Printf("%s is ready: quipu serve --store %s …\n", db.Place, c.Store)
+	return nil
+}
+
+type storeCheckCmd struct {
+	databaseFlags
+	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
+}
+
+// Run prints one line per finding, and fails if there are any.
+func (c *storeCheckCmd) Run(ctx context.Context) error {
+	db, err := c.requireDatabase()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	findings, err := db.check(ctx)
+	if err != nil {
+		return err
+	}
+	for _, f := range findings {
+		fmt.Println(f.Problem + ": " + f.Remedy)
+	}
+	if len(findings) > 0 {
+		return fmt.Errorf("%s may not meet Quipu's requirements", db.Place)
+	}
+	fmt.Printf("%s meets Quipu's requirements\n", db.Place)
+	return nil
+}

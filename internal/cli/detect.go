@@ -1,0 +1,40 @@
+package cli
+
+import (
+	"time"
+
+	"github.com/quipudb/quipu/internal/lease/detection"
+)
+
+// detectFlags configure failure detection. A node and its supervisor must use the same values.
+type detectFlags struct {
+	Detect          string        `help:"Failure detector." env:"QUIPU_DETECT" enum:"membership,etcd,zookeeper" default:"membership"`
+	DetectEndpoints []string      `help:"etcd or ZooKeeper servers." env:"QUIPU_DETECT_ENDPOINTS" placeholder:"ADDR"`
+	DetectCA        string        `help:"PEM CA certificate of the servers; enables TLS." env:"QUIPU_DETECT_CA" type:"existingfile"`
+	DetectCert      string        `help:"PEM client certificate." env:"QUIPU_DETECT_CERT" type:"existingfile"`
+	DetectKey       string        `help:"PEM client key." env:"QUIPU_DETECT_KEY" type:"existingfile"`
+	LeaseTTL        time.Duration `help:"Time to live of a node's etcd or ZooKeeper lease." env:"QUIPU_LEASE_TTL" default:"5s"`
+}
+
+func (f *detectFlags) config() (detection.Config, error) {
+	var files credentialReader
+	c := detection.Config{
+		By: f.Detect, Endpoints: f.DetectEndpoints, TTL: f.LeaseTTL,
+		CA: files.read(f.DetectCA), Certificate: files.read(f.DetectCert), Key: files.read(f.DetectKey),
+	}
+	return c, files.err
+}
+
+// args returns the flags as arguments for a child process.
+func (f *detectFlags) args() []string {
+	args := []string{"--detect", f.Detect, "--lease-ttl", f.LeaseTTL.String()}
+	for _, e := range f.DetectEndpoints {
+		args = append(args, "--detect-endpoints", e)
+	}
+	for _, file := range [][2]string{{"--detect-ca", f.DetectCA}, {"--detect-cert", f.DetectCert}, {"--detect-key", f.DetectKey}} {
+		if file[1] != "" {
+			args = append(args, file[:]...)
+		}
+	}
+	return args
+}

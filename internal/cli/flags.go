@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/quipudb/quipu"
+)
+
+// byteSize is a flag value such as 256MiB, 1.5GB or 4096.
+type byteSize int64
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (s *byteSize) UnmarshalText(text []byte) error {
+	n, err := humanize.ParseBytes(string(text))
+	// ParseBytes ignores commas, so it would read "1,5GiB" as 15 GiB.
+	if err != nil || n > math.MaxInt64 || strings.Contains(string(text), ",") {
+		return fmt.Errorf("invalid size %q: use a value such as 256MiB that is at least 0 and less than 8EiB", text)
+	}
+	*s = byteSize(n)
+	return nil
+}
+
+// requestIDValue is a flag value that holds a valid request ID.
+type requestIDValue quipu.RequestID
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (v *requestIDValue) UnmarshalText(text []byte) error {
+	id, err := quipu.ParseRequestID(string(text))
+	*v = requestIDValue(id)
+	return err
+}
+
+// checkRange returns a usage error unless low <= value <= high.
+func checkRange(flag string, value, low, high int) error {
+	if value < low || value > high {
+		return usageErrorf("%s is %d, must be between %d and %d", flag, value, low, high)
+	}
+	return nil
+}
+
+// credentialReader reads certificates, keys and secrets from files, and accumulates the errors.
+type credentialReader struct{ err error }
+
+// read returns the contents of a file, or nil if path is empty. An empty file is an error. Other
+// packages treat empty credentials as not configured, so they would silently disable
+// authentication or trust the system roots.
+func (r *credentialReader) read(path string) []byte {
+	if path == "" {
+		return nil
+	}
+	data, err := os.ReadFile(path)
+	if err == nil && len(bytes.TrimSpace(data)) == 0 {
+		err = fmt.Errorf("%s is empty", path)
+	}
+	r.err = errors.Join(r.err, err)
+	return data
+}

@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestByteSize checks that sizes accept binary and decimal units, and reject negative, overflowing
+// and malformed values.
+func TestByteSize(t *testing.T) {
+	for text, want := range map[string]byteSize{"0": 0, "4096": 4096, "256MiB": 256 << 20, "1.5 gib": 3 << 29, "2MB": 2e6, "7EiB": 7 << 60} {
+		var got byteSize
+		if err := got.UnmarshalText([]byte(text)); err != nil || got != want {
+			t.Errorf("%q: got %d, %v, want %d", text, got, err, want)
+		}
+	}
+	for _, text := range []string{"", "-1", "-1MiB", "8EiB", "99EiB", "9223372036854775808", "MiB", "1XB", "1,5GiB"} {
+		var got byteSize
+		if err := got.UnmarshalText([]byte(text)); err == nil {
+			t.Errorf("%q: got %d, want an error", text, got)
+		}
+	}
+}
+
+// TestInvalidFlags checks that invalid values are usage errors that name the problem.
+func TestInvalidFlags(t *testing.T) {
+	for args, want := range map[string]string{
+		"serve --cache=-1MiB":         "invalid size",
+		"serve --segment 8EiB":        "invalid size",
+		"serve --min-free-space lots": "invalid size",
+		"add hits --ttl=-1s":          "at least 1ms",
+		"add hits --ttl 1us":          "at least 1ms",
+		"add hits --upper many":       "--upper",
+		"add hits --request-id é":     "--request-id",
+		`add hits --request-id ""`:    "--request-id",
+		"items remove":                "<items>",
+		"get hits --server ftp://a":   "ftp://a",
+		"node list --server a:b":      "a:b",
+		"simulate --drop-percent 100": "between 0 and 50",
+	} {
+		expectExit(t, args, exitUsage, want)
+	}
+	t.Setenv("QUIPU_CACHE", "-1")
+	expectExit(t, "serve", exitUsage, "invalid size")
+}
+
+// TestEmptyCredentialFiles checks that an empty certificate, key or token file is an error, instead
+// of disabling authentication or falling back to the system roots.
+func TestEmptyCredentialFiles(t *testing.T) {
+	for _, contents := range []string{"", "\n"} {
+		path := filepath.Join(t.TempDir(), "file")
+		if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		expectExit(t, serveArgs+" --peer-token-file "+path, exitFailure, "is empty")
+		for _, kind := range []string{"ca", "cert", "key"} {
+			expectExit(t, serveArgs+" --peer-"+kind+" "+path, exitFailure, "is empty")
+			expectExit(t, serveArgs+" --detect etcd --detect-"+kind+" "+path, exitFailure, "is empty")
+			expectExit(t, "store check --store cassandra --cassandra-hosts 127.0.0.1 --cassandra-tls --cassandra-"+kind+" "+path,
+				exitUsage, "is empty")
+		}
+	}
+}

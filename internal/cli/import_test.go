@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+)
+
+// TestFollowUnreadyServer checks that import --follow counts a log file that is created and rotated
+// away while the server is not ready.
+func TestFollowUnreadyServer(t *testing.T) {
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	api, err := httpapi.New(httpapi.Config{Backend: p})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var ready atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if ready.Load() || r.URL.Path == "/readyz" {
+			api.Handler().ServeHTTP(w, r)
+			return
+		}
+		w.WriteHeader(http.StatusServiceUnavailable)
+		io.WriteString(w, `{"type":"urn:quipu:problem:not-ready"}`)
+	}))
+	defer server.Close()
+
+	path := filepath.Join(t.TempDir(), "log")
+	stderr := captureOutput(t, &os.Stderr)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	done := make(chan error, 1)
+	for i := range 3 {
+		if i > 0 {
+			if err := os.Rename(path, fmt.Sprint(path, ".", i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := os.WriteFile(path, fmt.Appendf(nil, "h - - [%d] \"GET / HTTP/1.1\" 200 1\n", i), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if i == 0 {
+			c := importCmd{File: path, Format: "auto", MaxPaths: 1, Follow: true}
+			c.Server, c.Tenant, c.Timeout = []string{server.URL}, "default", 100*time.Millisecond
+			go func() { done <- c.Run(ctx) }()
+		}
+		poll.Until(t, "the importer to log the outage and each rotation", func() bool {
+			log := stderr()
+			return strings.Contains(log, "waiting for the server") && strings.Count(log, "rotated") == i
+		})
+	}
+	ready.Store(true)
+	poll.Until(t, "all three files to be counted", func() bool {
+		response := httptest.NewRecorder()
+		api.Handler().ServeHTTP(response, httptest.NewRequest("GET", "/v1/tenants/default/counters/requests", nil))
+		return strings.Contains(response.Body.String(), `"value":3`)
+	})
+	stop()
+	if err := <-done; err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/quipudb/quipu"
+)
+
+type itemsCmd struct {
+	Add    itemsAddCmd    `cmd:"" help:"Add items to a set and print how many were new."`
+	Remove itemsRemoveCmd `cmd:"" help:"Remove items from a set and print how many were present."`
+	Count  itemsCountCmd  `cmd:"" help:"Print the number of items in a set."`
+	List   itemsListCmd   `cmd:"" help:"Print the items in a set, one per line."`
+}
+
+// itemSetFlags select an item set.
+type itemSetFlags struct {
+	tenantFlags
+	Set string `help:"Item set name." default:"items"`
+}
+
+type itemsAddCmd struct {
+	itemSetFlags
+	Items []string `arg:"" help:"Items to add."`
+}
+
+func (c *itemsAddCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	n, err := cl.AddItems(ctx, c.Set, c.Items...)
+	return c.reportCount("added", int64(n), err)
+}
+
+type itemsRemoveCmd struct {
+	itemSetFlags
+	Items []string `arg:"" help:"Items to remove."`
+}
+
+func (c *itemsRemoveCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	n, err := cl.RemoveItems(ctx, c.Set, c.Items...)
+	return c.reportCount("removed", int64(n), err)
+}
+
+type itemsCountCmd struct{ itemSetFlags }
+
+func (c *itemsCountCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	n, err := cl.Count(ctx, c.Set)
+	return c.reportCount("count", n, err)
+}
+
+type itemsListCmd struct{ itemSetFlags }
+
+func (c *itemsListCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	return printAll(&c.serverFlags, cl.Items(ctx, c.Set), func(item string) string { return item })
+}
+
+// reportCount prints the number that a client call returned, or explains the call's error.
+func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
+	switch {
+	case errors.Is(err, quipu.ErrUnknown):
+		return fmt.Errorf("%w\nthis command is idempotent, so you can run it again without a request ID", err)
+	case err != nil:
+		return f.explain(err)
+	case f.JSON:
+		return json.NewEncoder(os.Stdout).Encode(map[string]int64{jsonKey: n})
+	}
+	fmt.Println(n)
+	return nil
+}

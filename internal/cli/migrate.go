@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/tool/migrate"
+)
+
+type migrateCmd struct {
+	From           []string      `help:"Source nodes, as host:port or URL." required:"" placeholder:"ADDR"`
+	To             []string      `help:"Target nodes, as host:port or URL." required:"" placeholder:"ADDR"`
+	Tenant         []string      `help:"Tenants to copy (default: all)."`
+	Mode           string        `help:"Tenant mode (default: the target's, but strict stays strict)." enum:"spread,strict," default:""`
+	Mirror         bool          `help:"Overwrite and delete data in the target tenants to match the source."`
+	SettleTime     time.Duration `help:"Delay between the last write and the final comparison." default:"10s"`
+	SkipRequestIDs bool          `name:"skip-request-ids" help:"Do not copy request IDs. A retry sent to the target then counts again."`
+	JSON           bool          `help:"Print the report as JSON."`
+}
+
+func (*migrateCmd) Help() string {
+	return `Copies counters, item sets and their remaining TTLs between clusters with any stores. It also
+copies request IDs, so the target recognizes a retry of a write that the source applied.
+
+Stop all writes to both clusters first. If the target has conflicting data, the conflicts are listed
+and nothing is written. After copying, the clusters are compared. To resume an interrupted
+migration, run the same command again.
+
+To shorten the downtime, migrate once while the source is live. Then stop the writes, and migrate
+again with --mirror to copy the changes.`
+}
+
+// maxDifferencesShown is the number of differences that are listed individually.
+const maxDifferencesShown = 20
+
+// Run succeeds only if the final comparison finds the same data in both clusters.
+func (c *migrateCmd) Run(ctx context.Context) error {
+	for _, tenant := range c.Tenant {
+		if quipu.Reserved(tenant) {
+			return usageErrorf("--tenant %s: reserved tenants cannot be migrated", tenant)
+		}
+	}
+	from, err := connectCluster(ctx, "--from", c.From)
+	if err != nil {
+		return err
+	}
+	to, err := connectCluster(ctx, "--to", c.To)
+	if err != nil {
+		return err
+	}
+	for _, server := range to.Servers() {
+		if slices.Contains(from.Servers(), server) {
+			return usageErrorf("%s is in both --from and --to", server)
+		}
+	}
+	p, start, shown := newProgress(), time.Now(), 0
+	totals, err := migrate.Run(ctx, migrate.Config{
+		From: from, To: to, Tenants: c.Tenant, Mode: c.Mode, Mirror: c.Mirror, Quiet: c.SettleTime, LeaveIDs: c.SkipRequestIDs,
+		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
+			p.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
+				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.RequestIDs, t.Written)
+		},
+		OnDifference: func(difference string) {
+			if shown++; shown <= maxDifferencesShown {
+				p.printLine("%s", difference)
+			}
+		},
+		OnEmpty: func(tenant string) { p.printLine("tenant %s has no counters and no sets in the source", tenant) },
+	})
+	p.clear()
+	if shown > maxDifferencesShown {
+		p.printLine("… and %d more", shown-maxDifferencesShown)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return errors.New("interrupted; run the same command to resume")
+	case errors.Is(err, migrate.ErrChanged):
+		return &exitError{exitMismatch, fmt.Errorf("%w; stop all writes to both clusters and run again with --mirror", err)}
+	case errors.Is(err, migrate.ErrInTheWay):
+		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --mode, --skip-request-ids)", err)
+	case err != nil:
+		return fmt.Errorf("%w; run the same command to resume", err)
+	case c.JSON:
+		return json.NewEncoder(os.Stdout).Encode(struct {
+			migrate.Totals
+			Seconds float64 `json:"seconds"`
+		}{totals, time.Since(start).Seconds()})
+	}
+	fmt.Printf("source and target match: %d tenants, %d counters, %d sets with %d items, %d request IDs; %d written in %.1f s\n",
+		totals.Tenants, totals.Counters, totals.Sets, totals.Items, totals.RequestIDs, totals.Written, time.Since(start).Seconds())
+	return nil
+}
+
+// connectCluster checks that one of the servers is ready and returns a client for them. The flag
+// name is used in errors.
+func connectCluster(ctx context.Context, flag string, servers []string) (*client.Client, error) {
+	probe, err := client.New(client.Config{Servers: servers, Timeout: 10 * time.Second, FailFast: true})
+	if err != nil {
+		return nil, usageErrorf("%s: %w", flag, err)
+	}
+	if err := probe.Ready(ctx); err != nil {
+		return nil, &exitError{exitNoServer, fmt.Errorf("%s %s: %w", flag, strings.Join(servers, ","), err)}
+	}
+	return client.New(client.Config{Servers: servers, Timeout: time.Minute, NoIDs: true})
+}

@@ -1,0 +1,141 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/store/raftstore/wal"
+)
+
+type nodeCmd struct {
+	List     nodeListCmd     `cmd:"" help:"List the cluster's nodes."`
+	Status   nodeStatusCmd   `cmd:"" help:"Print node counters, or the state of the local cluster."`
+	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node."`
+	Remove   nodeRemoveCmd   `cmd:"" help:"Permanently remove a node from the cluster."`
+	Rebuild  nodeRebuildCmd  `cmd:"" help:"Erase a corrupt node's data so that it resyncs from its peers."`
+	Recover  nodeRecoverCmd  `cmd:"" help:"Bootstrap a new cluster from one node after losing a majority."`
+}
+
+type nodeListCmd struct{ serverFlags }
+
+// Run prints the server's view of the cluster.
+func (c *nodeListCmd) Run(ctx context.Context) error {
+	if c.JSON {
+		return c.printResponse(ctx, http.MethodGet, "/v1/nodes")
+	}
+	var list httpapi.Nodes
+	if err := c.call(ctx, http.MethodGet, "/v1/nodes", &list); err != nil {
+		return err
+	}
+	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tLEASE\tLAST SEEN\tENTRIES BEHIND\tHTTP\tREDIS\tPEER\tVERSION")
+	for _, n := range list.Nodes {
+		lastSeen := "-"
+		if n.LastSeenMs >= 0 {
+			lastSeen = (time.Duration(n.LastSeenMs) * time.Millisecond).Round(100*time.Millisecond).String() + " ago"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n",
+			n.Name, n.Role, n.State, cmp.Or(n.Lease, "-"), lastSeen, n.Lag,
+			cmp.Or(n.HTTP, "-"), cmp.Or(n.RESP, "-"), cmp.Or(n.Peer, "-"), cmp.Or(n.Version, "-"))
+	}
+	return w.Flush()
+}
+
+type nodeTransferCmd struct {
+	serverFlags
+	Name string `arg:"" help:"Name of the new leader."`
+}
+
+// Run returns once the node is the leader.
+func (c *nodeTransferCmd) Run(ctx context.Context) error {
+	return c.changeNode(ctx, http.MethodPost, "/v1/nodes/"+url.PathEscape(c.Name)+"/transfer", c.Name+" is now the leader")
+}
+
+type nodeRemoveCmd struct {
+	serverFlags
+	Name string `arg:"" help:"Node to remove. Do not restart it with its old data directory."`
+}
+
+// Run returns once the node has been removed.
+func (c *nodeRemoveCmd) Run(ctx context.Context) error {
+	return c.changeNode(ctx, http.MethodDelete, "/v1/nodes/"+url.PathEscape(c.Name), c.Name+" was removed from the cluster")
+}
+
+// changeNode sends a request and prints successMessage, or the response if --json is set.
+func (f *serverFlags) changeNode(ctx context.Context, method, path, successMessage string) error {
+	if f.JSON {
+		return f.printResponse(ctx, method, path)
+	}
+	if err := f.call(ctx, method, path, new(struct{})); err != nil {
+		return err
+	}
+	fmt.Println(successMessage)
+	return nil
+}
+
+type nodeRebuildCmd struct {
+	Data string `help:"Data directory of the stopped node." env:"QUIPU_DATA" required:"" placeholder:"DIR"`
+	Yes  bool   `help:"Do not ask for confirmation."`
+}
+
+// Run erases the node's state and log. The node rejoins its cluster when it next starts.
+func (c *nodeRebuildCmd) Run(ctx context.Context) error {
+	node, err := datadir.Read(wal.DiskFS(), c.Data)
+	if err != nil {
+		return fmt.Errorf("%w (if the NODE file is corrupt, move the directory away and start the node with --join)", err)
+	}
+	if len(node.Peers) == 0 {
+		return fmt.Errorf("cannot rebuild node %s: it has no peers, so its data directory is the only copy", node.Name)
+	}
+	question := fmt.Sprintf("Erase the state and log of node %s in %s? It will resync from %s.",
+		node.Name, c.Data, strings.Join(node.Peers, ", "))
+	if !c.Yes && !confirm(ctx, question) {
+		return errNotConfirmed
+	}
+	if err := raftstore.Rebuild(c.Data, node.Name); err != nil {
+		return err
+	}
+	fmt.Printf("Start the node as before to rejoin the cluster: quipu serve --data %s --node %s --peer …\n", c.Data, node.Name)
+	return nil
+}
+
+type nodeRecoverCmd struct {
+	From  string `arg:"" help:"Data directory of the most up-to-date surviving node. It is not modified."`
+	To    string `help:"Data directory to create." required:"" placeholder:"DIR"`
+	Node  string `help:"Name of the new node (default: the surviving node's name)."`
+	Force bool   `help:"Confirm that a majority is lost and that no node of the old cluster will run again."`
+}
+
+// Run creates the first node of a new cluster from the data of one surviving node.
+func (c *nodeRecoverCmd) Run() error {
+	old, err := datadir.Read(wal.DiskFS(), c.From)
+	if err != nil {
+		return err
+	}
+	if !c.Force {
+		return usageErrorf("node %s may lack acknowledged writes and may contain unacknowledged writes; "+
+			"use --force only if a majority is permanently lost and no node of the old cluster will run again", old.Name)
+	}
+	if c.Node == "" {
+		c.Node = old.Name
+	}
+	info, err := raftstore.Recover(c.From, c.To, c.Node)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("Recovered node %s into %s, up to entry %d (log time %s).\n", old.Name, c.To, info.Entry, info.LogTime.Format(timeLayout))
+	fmt.Println("Writes acknowledged after that entry are lost.")
+	fmt.Printf("Start it as the first node of a new cluster: quipu serve --data %s --node %s --peer …\n", c.To, c.Node)
+	fmt.Println("Then join the other nodes with empty data directories.")
+	return nil
+}

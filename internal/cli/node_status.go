@@ -1,0 +1,142 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+type nodeStatusCmd struct {
+	serverFlags
+	Data string `help:"Directory of the local cluster, for its restart history." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+	Name string `arg:"" optional:"" help:"Node name."`
+}
+
+func (*nodeStatusCmd) Help() string {
+	return `With a name, prints that node's counters, even if the node is down, and their values before and
+after its last restart by quipu up.
+
+Without a name, prints the processes that quipu up is running. If there are none, or if a server is
+specified, prints the counters of all nodes.`
+}
+
+func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
+	local, localErr := supervisor.ReadStatusNow(c.Data)
+	if c.Name != "" {
+		return c.printNode(ctx, local)
+	}
+	explicitServer := hasFlag(command, "server") || os.Getenv("QUIPU_SERVER") != ""
+	if explicitServer || local == nil || local.PID == 0 {
+		err := c.printAllNodes(ctx)
+		if err == nil {
+			return nil
+		}
+		if explicitServer || local == nil {
+			return errors.Join(err, localErr)
+		}
+		// Fall back to the last recorded state of the stopped local cluster.
+	}
+	if c.JSON {
+		return json.NewEncoder(os.Stdout).Encode(local)
+	}
+	return local.Write(os.Stdout)
+}
+
+// hasFlag reports whether the flag was given on the command line.
+func hasFlag(command *kong.Context, flag string) bool {
+	return slices.ContainsFunc(command.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == flag })
+}
+
+// printNode prints the counters of one node. If the local supervisor has restarted the node, it
+// also prints their values before and after the last restart. local may be nil.
+func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status) error {
+	if c.JSON {
+		return c.printResponse(ctx, http.MethodGet, nodeCountersPath(c.Name))
+	}
+	var status httpapi.NodeCounters
+	if err := c.call(ctx, http.MethodGet, nodeCountersPath(c.Name), &status); err != nil {
+		return err
+	}
+	warnIfStale(&status)
+	var restart *supervisor.Restore
+	if local != nil {
+		restart = local.Of(c.Name).LastRestore
+	}
+	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', tabwriter.AlignRight)
+	if restart == nil {
+		for _, name := range slices.Sorted(maps.Keys(status.Counters)) {
+			fmt.Fprintf(w, "%d\t  %s\n", status.Counters[name], name)
+		}
+		return w.Flush()
+	}
+	fmt.Printf("restored %s in %v, after: %s\n",
+		restart.Ended.Format(time.DateTime), time.Duration(restart.TookMs)*time.Millisecond, restart.Why)
+	fmt.Fprintln(w, "BEFORE\tAFTER\tNOW\t")
+	for _, name := range slices.Sorted(maps.Keys(status.Counters)) {
+		fmt.Fprintf(w, "%s\t%s\t%d\t  %s\n", restart.Before.Tell(name), restart.After.Tell(name), status.Counters[name], name)
+	}
+	return w.Flush()
+}
+
+// printAllNodes prints a table of node counters with one column per node.
+func (c *nodeStatusCmd) printAllNodes(ctx context.Context) error {
+	var list httpapi.Nodes
+	if err := c.call(ctx, http.MethodGet, "/v1/nodes", &list); err != nil {
+		return err
+	}
+	nodes := make([]httpapi.NodeCounters, len(list.Nodes))
+	names := make(map[string]bool)
+	for i, n := range list.Nodes {
+		if err := c.call(ctx, http.MethodGet, nodeCountersPath(n.Name), &nodes[i]); err != nil {
+			return err
+		}
+		for name := range nodes[i].Counters {
+			names[name] = true
+		}
+	}
+	if c.JSON {
+		return json.NewEncoder(os.Stdout).Encode(nodes)
+	}
+	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', tabwriter.AlignRight)
+	for i := range nodes {
+		fmt.Fprintf(w, "%s\t", nodes[i].Node)
+	}
+	fmt.Fprintln(w)
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		for i := range nodes {
+			fmt.Fprintf(w, "%d\t", nodes[i].Counters[name])
+		}
+		fmt.Fprintf(w, "  %s\n", name)
+	}
+	if len(nodes) > 0 {
+		warnIfStale(&nodes[0])
+	}
+	return w.Flush()
+}
+
+// nodeCountersPath allows a stale read, so that the command also works on a partitioned server.
+func nodeCountersPath(node string) string {
+	return "/v1/nodes/" + url.PathEscape(node) + "/counters?consistency=stale"
+}
+
+// warnIfStale prints a warning if the counters are too old for a healthy cluster, which commits them
+// every second, or every ten seconds when idle.
+func warnIfStale(status *httpapi.NodeCounters) {
+	if age := time.Duration(*cmp.Or(status.AgeMs, new(int64))) * time.Millisecond; age >= 10*time.Second {
+		fmt.Fprintf(os.Stderr, "The server is partitioned from its cluster; these values are %v old.\n", age.Round(time.Second))
+	}
+}

@@ -1,0 +1,226 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+
+	"github.com/quipudb/quipu/internal/node"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+type serveCmd struct {
+	Node     string `help:"Node name (default: the hostname)." env:"QUIPU_NODE"`
+	LogLevel string `help:"Minimum log level." env:"QUIPU_LOG_LEVEL" enum:"debug,info,warn,error" default:"info"`
+
+	apiFlags       `embed:"" group:"api"`
+	requestIDFlags `embed:"" group:"request-ids"`
+	storageFlags   `embed:"" group:"storage"`
+	clusterFlags   `embed:"" group:"cluster"`
+	detectFlags    `embed:"" group:"detect"`
+	databaseFlags  `embed:""`
+}
+
+// apiFlags configure the HTTP and Redis protocol servers.
+type apiFlags struct {
+	HTTP          string        `help:"HTTP listen address." env:"QUIPU_HTTP" default:"127.0.0.1:8080" placeholder:"ADDR"`
+	RESP          string        `help:"Redis protocol listen address." env:"QUIPU_RESP" default:"127.0.0.1:6380" placeholder:"ADDR"`
+	Flush         string        `help:"Allow FLUSHDB and FLUSHALL." env:"QUIPU_FLUSH" enum:"on,off" default:"on"`
+	PortableRESP  bool          `help:"Use a goroutine per Redis connection instead of an event loop." env:"QUIPU_PORTABLE_RESP"`
+	Deadline      time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
+	ShutdownDelay time.Duration `help:"Time to keep serving after SIGTERM while /readyz fails." env:"QUIPU_SHUTDOWN_DELAY" default:"0s"`
+}
+
+// requestIDFlags configure deduplication. Zero values keep the cluster's current settings.
+type requestIDFlags struct {
+	RequestIDRetention time.Duration `help:"How long request IDs are remembered (${retention_default})." env:"QUIPU_REQUEST_ID_RETENTION"`
+	MaxClockSkew       time.Duration `help:"How far ahead a request ID's timestamp may be (${skew_default})." env:"QUIPU_MAX_CLOCK_SKEW"`
+}
+
+// storageFlags configure the node's use of disk and memory.
+type storageFlags struct {
+	Data         string   `help:"Data directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+	Cache        byteSize `help:"Memory for frequently used counters." env:"QUIPU_CACHE" default:"512MiB"`
+	Segment      byteSize `help:"Size of a write-ahead log segment; a multiple of 4KiB." env:"QUIPU_SEGMENT" default:"64MiB"`
+	MinFreeSpace byteSize `help:"Free disk space below which writes are rejected." env:"QUIPU_MIN_FREE_SPACE" default:"256MiB"`
+}
+
+// drainTimeout limits a graceful shutdown.
+const drainTimeout = 30 * time.Second
+
+// Run serves until SIGINT or SIGTERM, and then completes in-flight requests. A second signal
+// terminates the process immediately, which does not lose acknowledged writes.
+func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
+	supervisor.EndWithDebugger()
+	ensureTwoProcs()
+	var level slog.Level
+	if err := level.UnmarshalText([]byte(c.LogLevel)); err != nil {
+		return err
+	}
+	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+	var err error
+	if c.Node, err = nodeName(c.Node); err != nil {
+		return err
+	}
+	cluster, err := c.clusterFlags.config()
+	if err != nil {
+		return err
+	}
+	detect, err := c.detectFlags.config()
+	if err != nil {
+		return err
+	}
+	db, err := c.databaseFlags.database(logger)
+	if err != nil {
+		return &exitError{exitUsage, err}
+	}
+	clockOffset, err := testClockOffset()
+	if err != nil {
+		return err
+	}
+	cfg := node.Config{
+		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, Flush: c.Flush == "on", PortableRESP: c.PortableRESP,
+		Window: c.RequestIDRetention, SkewAllowance: c.MaxClockSkew, Deadline: c.Deadline,
+		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), FreeSpaceFloorBytes: int64(c.MinFreeSpace),
+		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
+		ClockOffset: clockOffset, Logger: logger, Version: string(version),
+	}
+	if db != nil {
+		cfg.Database = &db.Database
+		defer runtime.KeepAlive(ballast())
+	}
+	for {
+		err := c.serve(ctx, cfg)
+		rejoin := (*raftstore.RejoinError)(nil)
+		if !errors.As(err, &rejoin) {
+			return err
+		}
+		// The cluster evicted this node. The other nodes have all committed data, so it can start
+		// over.
+		logger.Warn("rejoining cluster", "reason", rejoin)
+		if err := node.Rejoin(cfg); err != nil {
+			return err
+		}
+	}
+}
+
+// ensureTwoProcs raises the default GOMAXPROCS to 2 on a single-CPU machine, so that goroutines keep
+// running while a thread blocks on disk I/O. The Go scheduler can take up to 10 ms to reclaim a P from
+// a blocked thread. With three nodes on one CPU, that raised latency from 0.4 to 2 ms.
+func ensureTwoProcs() {
+	if runtime.GOMAXPROCS(0) == 1 && os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(2)
+	}
+}
+
+// ballast returns an allocation that keeps garbage collections at least 64 MiB apart. It is never
+// touched, so it uses no physical memory. Database drivers allocate heavily but have a small live
+// heap; without the ballast, collection took an eighth of a node's CPU time.
+func ballast() []byte { return make([]byte, 64<<20) }
+
+// serve starts a node and runs it until it fails or ctx is canceled.
+func (c *serveCmd) serve(ctx context.Context, cfg node.Config) error {
+	n, err := node.New(ctx, cfg)
+	if err != nil {
+		if ctx.Err() != nil {
+			return nil // interrupted during startup
+		}
+		return c.explainAddrInUse(explainFailure(err))
+	}
+	if err := n.Start(ctx); err != nil {
+		return err
+	}
+	printNodeBanner(n, cfg.Version)
+	failure := c.waitForShutdown(ctx, n, cfg.Logger)
+	if failure != nil && !errors.Is(failure, raftstore.ErrRemoved) {
+		return explainFailure(failure) // exit without further writes; the next start recovers
+	}
+	drain := drainTimeout
+	if failure != nil {
+		drain = time.Second // long enough to respond to the request that removed this node
+	}
+	stopCtx, cancel := context.WithTimeout(context.Background(), drain)
+	defer cancel()
+	if err := n.Stop(stopCtx); failure == nil {
+		return err
+	}
+	return explainFailure(failure)
+}
+
+// waitForShutdown returns the node's error if the node fails. Otherwise it waits for ctx to be
+// canceled, and then for ShutdownDelay so that load balancers stop routing to the node.
+func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *slog.Logger) error {
+	systemd := newSystemdNotifier()
+	systemd.notify("READY=1")
+	go systemd.runWatchdog(ctx, n.HTTPAddr())
+	select {
+	case err := <-n.Failed():
+		return err
+	case <-ctx.Done():
+	}
+	systemd.notify("STOPPING=1")
+	if c.ShutdownDelay > 0 {
+		n.Retire()
+		logger.Info("reporting not ready before shutdown", "delay", c.ShutdownDelay)
+		select {
+		case err := <-n.Failed():
+			return err
+		case <-time.After(c.ShutdownDelay):
+		}
+	}
+	logger.Info("shutting down")
+	return nil
+}
+
+func printNodeBanner(n *node.Node, version string) {
+	host, port, _ := net.SplitHostPort(n.RESPAddr())
+	location, durability := n.Keeps()
+	fmt.Printf(`quipu %s, node %s
+  HTTP           http://%s
+  Redis protocol %s
+  counters in    %s (%s)
+try
+  curl -X POST http://%s/v1/tenants/default/counters/hits/add -d '{"delta":5}'
+  redis-cli -h %s -p %s incr hits
+`, version, n.Name(), n.HTTPAddr(), n.RESPAddr(), location, durability, n.HTTPAddr(), host, port)
+}
+
+// nodeName returns name, or the hostname if name is empty.
+func nodeName(name string) (string, error) {
+	if name != "" {
+		return name, nil
+	}
+	host, err := os.Hostname()
+	if err != nil {
+		return "", fmt.Errorf("get hostname: %w; set a node name with --node", err)
+	}
+	return host, nil
+}
+
+// explainAddrInUse extends an "address already in use" error with the process that owns the port
+// and the flag to change. It returns other errors unchanged.
+func (c *serveCmd) explainAddrInUse(err error) error {
+	opErr, ok := errors.AsType[*net.OpError](err)
+	if !ok || opErr.Addr == nil || !errors.Is(err, syscall.EADDRINUSE) {
+		return err
+	}
+	isConflict := func(addr string) bool {
+		resolved, err := net.ResolveTCPAddr("tcp", addr)
+		return err == nil && resolved.String() == opErr.Addr.String()
+	}
+	setting := "--http or QUIPU_HTTP"
+	switch {
+	case isConflict(c.RESP):
+		setting = "--resp or QUIPU_RESP"
+	case isConflict(c.Peer):
+		setting = "--peer or QUIPU_PEER"
+	}
+	return fmt.Errorf("%w: %s is listening on it; choose another address with %s", err, portOwner(opErr.Addr.String()), setting)
+}

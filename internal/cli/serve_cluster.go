@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/node"
+	"github.com/quipudb/quipu/internal/store/raftstore"
+)
+
+// clusterFlags configure membership and the connections between nodes.
+type clusterFlags struct {
+	Peer      string   `help:"Listen address for other nodes; omit it to run a single node." env:"QUIPU_PEER" placeholder:"ADDR"`
+	Join      []string `help:"Peer addresses of the cluster to join if the data directory is empty." env:"QUIPU_JOIN" placeholder:"ADDR"`
+	Bootstrap bool     `help:"Create a cluster if neither this node nor any --join node is in one. Set on one node." env:"QUIPU_BOOTSTRAP"`
+
+	AdvertisePeer string `help:"Address that other nodes dial (default: --peer)." env:"QUIPU_ADVERTISE_PEER" placeholder:"ADDR"`
+	AdvertiseHTTP string `help:"HTTP address in node lists (default: --http)." env:"QUIPU_ADVERTISE_HTTP" placeholder:"ADDR"`
+	AdvertiseRESP string `help:"Redis protocol address in node lists (default: --resp)." env:"QUIPU_ADVERTISE_RESP" placeholder:"ADDR"`
+
+	PeerToken     string `help:"Shared secret of 16 or more characters; prefer the variable." env:"QUIPU_PEER_TOKEN" placeholder:"TOKEN"`
+	PeerTokenFile string `help:"File containing the shared secret." env:"QUIPU_PEER_TOKEN_FILE" type:"existingfile"`
+	PeerCA        string `help:"PEM CA certificate for mutual TLS between nodes." env:"QUIPU_PEER_CA" type:"existingfile"`
+	PeerCert      string `help:"PEM certificate of this node." env:"QUIPU_PEER_CERT" type:"existingfile"`
+	PeerKey       string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
+
+	HealthInterval time.Duration `help:"Time without contact after which a node is marked dead." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
+	DeadAfter      int           `help:"Further health intervals until a dead node loses its vote." env:"QUIPU_DEAD_AFTER" default:"4"`
+}
+
+func (f *clusterFlags) config() (node.Cluster, error) {
+	c := node.Cluster{
+		Peers: peer.Config{Listen: f.Peer, Token: f.PeerToken}, Join: f.Join, Bootstrap: f.Bootstrap,
+		AdvertisePeer: f.AdvertisePeer, AdvertiseHTTP: f.AdvertiseHTTP, AdvertiseRESP: f.AdvertiseRESP,
+	}
+	var files credentialReader
+	if f.PeerTokenFile != "" {
+		if f.PeerToken != "" {
+			return c, errors.New("use --peer-token or --peer-token-file, not both")
+		}
+		c.Peers.Token = strings.TrimSpace(string(files.read(f.PeerTokenFile)))
+	}
+	c.Peers.CA, c.Peers.Certificate, c.Peers.Key = files.read(f.PeerCA), files.read(f.PeerCert), files.read(f.PeerKey)
+	return c, files.err
+}
+
+// explainFailure wraps a fatal node error. Errors that a restart cannot fix get distinct exit codes,
+// so that supervisors do not restart the node in a loop.
+func explainFailure(err error) error {
+	err = fmt.Errorf("node cannot continue: %w", err)
+	for _, permanentErr := range []error{raftstore.ErrCopy, raftstore.ErrRemoved, raftstore.ErrRefused, node.ErrConfig} {
+		if errors.Is(err, permanentErr) {
+			return &exitError{exitPermanent, err}
+		}
+	}
+	if errors.Is(err, raftstore.ErrDamaged) {
+		return &exitError{exitCorrupt, err}
+	}
+	return err
+}

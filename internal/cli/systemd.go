@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strconv"
+	"time"
+)
+
+// systemdNotifier reports the node's state to systemd; see sd_notify(3). It ignores errors, because
+// systemd's own timeouts handle missing notifications.
+type systemdNotifier struct {
+	conn     net.Conn      // nil if not running under systemd
+	watchdog time.Duration // watchdog timeout, or 0 if disabled
+}
+
+func newSystemdNotifier() *systemdNotifier {
+	n := new(systemdNotifier)
+	socket := os.Getenv("NOTIFY_SOCKET")
+	if socket == "" {
+		return n
+	}
+	n.conn, _ = net.Dial("unixgram", socket) // Dial maps a leading @ to the abstract namespace
+	if us, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil {
+		n.watchdog = time.Duration(us) * time.Microsecond
+	}
+	return n
+}
+
+func (n *systemdNotifier) notify(state string) {
+	if n.conn != nil {
+		io.WriteString(n.conn, state)
+	}
+}
+
+// runWatchdog sends watchdog keep-alives for as long as /livez at addr succeeds. It returns when ctx
+// is canceled.
+func (n *systemdNotifier) runWatchdog(ctx context.Context, addr string) {
+	if n.conn == nil || n.watchdog <= 0 {
+		return
+	}
+	period := n.watchdog / 3
+	// Reuse one connection, so that a node at its connection limit is not considered dead.
+	client := &http.Client{Timeout: period, Transport: new(http.Transport)}
+	defer client.CloseIdleConnections()
+	ticker := time.NewTicker(period)
+	defer ticker.Stop()
+	for {
+		if resp, err := client.Get("http://" + addr + "/livez"); err == nil {
+			io.Copy(io.Discard, resp.Body)
+			resp.Body.Close()
+			if resp.StatusCode == http.StatusOK {
+				n.notify("WATCHDOG=1")
+			}
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}

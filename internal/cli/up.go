@@ -1,0 +1,301 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+type upCmd struct {
+	Data     string `help:"Cluster directory, with one subdirectory per node." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+	Nodes    int    `help:"Number of nodes (default: the existing nodes, or 3 for a new cluster)."`
+	LB       string `help:"Load balancer." enum:"haproxy,nginx,none" default:"haproxy"`
+	HTTPPort int    `help:"HTTP port for clients; nodes use the following ports. 0 picks free ports." default:"8080" placeholder:"PORT"`
+	RESPPort int    `help:"Redis protocol port for clients, assigned like --http-port." default:"6380" placeholder:"PORT"`
+	PeerPort int    `help:"Peer port of the first node." default:"7380" placeholder:"PORT"`
+	Debug    string `help:"Run the first node under the Delve debugger, listening on this address." placeholder:"ADDR"`
+	Detach   bool   `help:"Run in the background, and return once the cluster is ready." short:"d"`
+
+	Deadline time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
+
+	detectFlags   `embed:"" group:"detect"`
+	databaseFlags `embed:""`
+}
+
+func (*upCmd) Help() string {
+	return `Starts the nodes and a load balancer as local processes, and restarts any that exit or hang.
+Events are printed and appended to DIR/events.jsonl. The current state is in DIR/cluster.json, and
+process logs are in DIR/log.
+
+SIGTERM or Ctrl-C shuts down gracefully. A second signal exits immediately, which does not lose
+acknowledged writes. Use quipu down to stop a cluster that runs in the background.`
+}
+
+// startTimeout is how long --detach waits for the cluster to become ready.
+const startTimeout = 2 * time.Minute
+
+// Run keeps the cluster running until SIGINT or SIGTERM.
+func (c *upCmd) Run(ctx context.Context) error {
+	db, err := c.databaseFlags.database(slog.New(slog.DiscardHandler))
+	if err != nil {
+		return &exitError{exitUsage, err}
+	}
+	dbLocation := "" // empty for the embedded store
+	if db != nil {
+		dbLocation = db.Place
+		os.Setenv("QUIPU_CASSANDRA_PASSWORD", c.Cassandra.Password) // the nodes inherit it
+	}
+	if supervisor.Running(c.Data) {
+		return c.reportRunning(ctx, dbLocation)
+	}
+	if previous, err := supervisor.ReadStatus(c.Data); err == nil && previous.Database != "" && dbLocation == "" && !hasNodes(c.Data) {
+		store, _, _ := strings.Cut(previous.Database, "/")
+		return usageErrorf("%s: this cluster stores its data in %s, and would start empty with the embedded store; "+
+			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)", c.Data, previous.Database, store, store)
+	}
+	binary, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	detect, err := c.detectFlags.config()
+	if err = errors.Join(err, detect.Validate()); err != nil {
+		return err
+	}
+	cfg, err := supervisor.Local{
+		Dir: c.Data, Binary: binary, Nodes: c.Nodes, Balancer: c.LB, Debug: c.Debug,
+		HTTPPort: c.HTTPPort, RESPPort: c.RESPPort, PeerPort: c.PeerPort, Database: dbLocation, Deadline: c.Deadline, Flags: c.nodeArgs(),
+	}.Config()
+	if portErr, ok := errors.AsType[*supervisor.PortError](err); ok {
+		return fmt.Errorf("%w: %s is listening on it; choose other ports with --%s-port (make: %s_PORT in .env)",
+			err, portOwner(portErr.Addr), portErr.Of, strings.ToUpper(portErr.Of))
+	}
+	if err != nil {
+		return err
+	}
+	cfg.Detection = detect
+	if c.Detach {
+		return c.detach(ctx, binary)
+	}
+	cfg.Listen = func(e supervisor.Event) { fmt.Println(e) }
+	s, err := supervisor.New(cfg)
+	if err != nil {
+		return err
+	}
+	return s.Run(ctx)
+}
+
+// reportRunning handles quipu up on a cluster that is already running. With --detach and the same
+// database location, it lists the ignored settings and waits for readiness. Otherwise it fails.
+func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
+	status, err := supervisor.ReadStatus(c.Data)
+	if err == nil && status.Database != dbLocation {
+		return fmt.Errorf("%s: already up, using %s; quipu down --data %s stops it",
+			c.Data, cmp.Or(status.Database, "the embedded store"), c.Data)
+	}
+	if err != nil || !c.Detach {
+		return &exitError{exitPermanent, fmt.Errorf("%s: already up; quipu down --data %s stops it", c.Data, c.Data)}
+	}
+	fmt.Printf("already up; quipu down --data %s stops it\n", c.Data)
+	if differences := c.ignoredSettings(status); len(differences) > 0 {
+		fmt.Printf("New settings were ignored. The cluster is running with %s. Stop it to change them.\n", strings.Join(differences, "; "))
+	}
+	if c.Nodes != 0 && c.Nodes < len(status.Nodes) && dbLocation == "" {
+		var names []string
+		for _, n := range status.Nodes {
+			names = append(names, n.Name)
+		}
+		fmt.Println(supervisor.HowToShrink(c.Data, status.HTTP, names, c.Nodes))
+	}
+	return c.waitReady(ctx, 0, func() error {
+		if !supervisor.Running(c.Data) {
+			return fmt.Errorf("%s: cluster stopped before it became ready; start it again", c.Data)
+		}
+		return nil
+	})
+}
+
+// hasNodes reports whether dir contains data directories of the embedded store.
+func hasNodes(dir string) bool {
+	matches, _ := filepath.Glob(filepath.Join(dir, "*", "NODE")) // fails only on a malformed pattern
+	return len(matches) > 0
+}
+
+// ignoredSettings describes each flag that differs from the settings of the running cluster.
+func (c *upCmd) ignoredSettings(s *supervisor.Status) (differences []string) {
+	compare := func(setting, actual, requested string) {
+		if actual != requested {
+			differences = append(differences, fmt.Sprintf("%s %s, not %s", setting, actual, requested))
+		}
+	}
+	if c.Nodes != 0 {
+		compare("nodes", strconv.Itoa(len(s.Nodes)), strconv.Itoa(c.Nodes))
+	}
+	balancer := "none"
+	if s.Balancer != nil {
+		balancer = s.Balancer.Name
+	}
+	compare("balancer", balancer, c.LB)
+	compare("failure detection", s.Detection, c.Detect)
+	hasN1 := s.Nodes[0].Name == "n1" // if n1 was removed, no node uses the base ports
+	if _, port, _ := net.SplitHostPort(s.HTTP); c.HTTPPort != 0 && (hasN1 || s.Balancer != nil) {
+		compare("HTTP port", port, strconv.Itoa(c.HTTPPort))
+	}
+	if _, port, _ := net.SplitHostPort(s.RESP); c.RESPPort != 0 && (hasN1 || s.Balancer != nil) {
+		compare("Redis protocol port", port, strconv.Itoa(c.RESPPort))
+	}
+	if _, port, _ := net.SplitHostPort(s.Nodes[0].Peer); c.PeerPort != 0 && port != "" && hasN1 {
+		compare("peer port", port, strconv.Itoa(c.PeerPort))
+	}
+	return differences
+}
+
+// nodeArgs returns the flags that are passed on to every node.
+func (c *upCmd) nodeArgs() []string {
+	return slices.Concat(c.databaseFlags.args(), c.detectFlags.args(), []string{"--deadline", c.Deadline.String()})
+}
+
+// detach reruns this command as a background process and waits until the cluster is ready.
+func (c *upCmd) detach(ctx context.Context, binary string) error {
+	path := filepath.Join(c.Data, "log", "up.log")
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	log, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	args := append(c.nodeArgs(), "--data", c.Data, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
+		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
+	cmd := exec.Command(binary, append([]string{"up"}, args...)...)
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = supervisor.Detached()
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
+	return c.waitReady(ctx, cmd.Process.Pid, func() error {
+		select {
+		case <-exited:
+			output, _ := os.ReadFile(path)
+			return fmt.Errorf("the cluster did not start:\n%s", output)
+		default:
+			return nil
+		}
+	})
+}
+
+// waitReady waits until the cluster is ready and prints its addresses. If pid is not 0, it ignores
+// status files written by other supervisors. It fails as soon as checkAlive returns an error.
+func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error) error {
+	timeout := time.After(startTimeout)
+	lastProblem := make(map[string]string) // by process name, to avoid repeating messages
+	for {
+		status, err := supervisor.ReadStatus(c.Data)
+		if err == nil && (status.PID == pid || pid == 0) {
+			if status.Ready() {
+				return c.printBanner(status)
+			}
+			for name, problem := range status.Troubles() {
+				if lastProblem[name] != problem {
+					fmt.Fprintf(os.Stderr, "%s: %s\n", name, problem)
+					lastProblem[name] = problem
+				}
+			}
+			if p := status.GivenUp(); p != nil {
+				return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s",
+					p.Name, p.Log, c.Data)
+			}
+		}
+		if err := checkAlive(); err != nil {
+			return err
+		}
+		select {
+		case <-time.After(50 * time.Millisecond):
+		case <-timeout:
+			if err == nil {
+				status.Write(os.Stdout)
+			}
+			return fmt.Errorf("cluster is not ready after %v, but keeps running; see %s", startTimeout, filepath.Join(c.Data, "log"))
+		case <-ctx.Done():
+			return fmt.Errorf("%w; the cluster keeps running until quipu down --data %s", ctx.Err(), c.Data)
+		}
+	}
+}
+
+func (c *upCmd) printBanner(s *supervisor.Status) error {
+	if err := s.Write(os.Stdout); err != nil {
+		return err
+	}
+	_, respPort, _ := net.SplitHostPort(s.RESP)
+	fmt.Printf(`
+  HTTP           http://%s
+  Redis protocol %s
+  data and logs  %s
+try
+  curl -X POST http://%s/v1/tenants/default/counters/hits/add -d '{"delta":5}'
+  redis-cli -p %s incr hits
+`, s.HTTP, s.RESP, c.Data, s.HTTP, respPort)
+	// A node that is waiting for a restart has PID 0, and "kill -9 0" would kill the user's shell.
+	if i := slices.IndexFunc(s.Nodes, func(n *supervisor.ProgramStatus) bool { return n.PID != 0 }); i >= 0 {
+		fmt.Printf("  kill -9 %d   # node %s restarts without losing a count\n", s.Nodes[i].PID, s.Nodes[i].Name)
+	}
+	return nil
+}
+
+type downCmd struct {
+	Data string `help:"Cluster directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+}
+
+// stopTimeout exceeds the supervisor's worst-case shutdown time.
+const stopTimeout = 2 * time.Minute
+
+// Run returns once all processes have exited. It succeeds if nothing is running, but fails if a
+// process that quipu up did not start is using the directory.
+func (c *downCmd) Run(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
+	defer cancel()
+	err := supervisor.Stop(ctx, c.Data)
+	switch {
+	case errors.Is(err, supervisor.ErrNotRunning), errors.Is(err, supervisor.ErrNoCluster):
+		if err := c.checkUnused(); err != nil {
+			return fmt.Errorf("quipu up is not running, but another process is using the directory: %w", err)
+		}
+		fmt.Println("not running")
+	case err != nil:
+		return err
+	default:
+		fmt.Printf("stopped; data remains in %s\n", c.Data)
+	}
+	return nil
+}
+
+// checkUnused returns an error that names the process, if any, that has locked the cluster directory
+// or one of its node directories.
+func (c *downCmd) checkUnused() error {
+	nodes, _ := filepath.Glob(filepath.Join(c.Data, "n*"))
+	for _, path := range append(nodes, c.Data) {
+		dir, err := datadir.Open(path, datadir.Options{ReadOnly: true})
+		if errors.Is(err, datadir.ErrInUse) {
+			return err
+		}
+		if err == nil {
+			dir.Close()
+		}
+	}
+	return nil
+}

@@ -1,0 +1,132 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+// upAgain runs quipu up --detach on a locked directory that contains the given status and extra files,
+// and returns the output. The context is already canceled, so the command returns context.Canceled if
+// it would wait.
+func upAgain(t *testing.T, c upCmd, status supervisor.Status, files ...string) (string, error) {
+	t.Helper()
+	c.Data, c.Detach, c.Store = t.TempDir(), true, "raft"
+	c.Detect = cmp.Or(c.Detect, status.Detection)
+	text, err := json.Marshal(status)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range append(files, "cluster.json") {
+		if err := os.WriteFile(filepath.Join(c.Data, name), text, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	lock, err := datadir.Lock(c.Data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	stdout := captureOutput(t, &os.Stdout)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	err = c.Run(ctx)
+	return stdout(), err
+}
+
+// TestUpAgain checks that a second quipu up waits for readiness, suggests killing only a process that
+// exists, and does not mistake a single node for a cluster.
+func TestUpAgain(t *testing.T) {
+	nodes := []*supervisor.ProgramStatus{{Name: "n1", State: supervisor.StateReady}, {Name: "n2", State: supervisor.StateReady, PID: 77}}
+	out, err := upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: nodes})
+	if err != nil || !strings.Contains(out, "already up") || !strings.Contains(out, "kill -9 77   # node n2") {
+		t.Errorf("ready cluster: got %q, %v, want a banner with the PID of n2", out, err)
+	}
+	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: nodes})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("starting cluster: got %q, %v, want the command to wait", out, err)
+	}
+	unreadyNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateNotReady, Trouble: "database unavailable"}
+	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: append(nodes, unreadyNode)})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("unready node: got %q, %v, want the command to wait", out, err)
+	}
+	failedNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateGaveUp, Log: "n3.log"}
+	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: append(nodes, failedNode)})
+	if err == nil || !strings.Contains(err.Error(), "see n3.log") {
+		t.Errorf("failed node: got %q, %v, want an error that names its log", out, err)
+	}
+	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: nodes}, "NODE")
+	if err == nil || !strings.Contains(err.Error(), "single node") || out != "" {
+		t.Errorf("directory of a single node: got %q, %v, want no output and an error", out, err)
+	}
+}
+
+// TestUpIgnoredSettings checks that a second quipu up lists the flags that differ from the running
+// cluster.
+func TestUpIgnoredSettings(t *testing.T) {
+	ready := func(name string) *supervisor.ProgramStatus {
+		return &supervisor.ProgramStatus{Name: name, State: supervisor.StateReady}
+	}
+	status := supervisor.Status{PID: 7, State: supervisor.StateReady, HTTP: "127.0.0.1:8080", RESP: "127.0.0.1:6380", Detection: "membership",
+		Nodes: []*supervisor.ProgramStatus{ready("n1"), ready("n2"), ready("n3")}, Balancer: ready("haproxy")}
+	for _, tc := range []struct {
+		cmd  upCmd
+		want string
+	}{
+		{upCmd{LB: "haproxy", HTTPPort: 8080, RESPPort: 6380}, ""},
+		{
+			upCmd{Nodes: 5, LB: "nginx", HTTPPort: 81, RESPPort: 82},
+			"nodes 3, not 5; balancer haproxy, not nginx; HTTP port 8080, not 81; Redis protocol port 6380, not 82",
+		},
+		{upCmd{Nodes: 2, LB: "haproxy"}, "quipu node remove n3 --server http://127.0.0.1:8080\n  quipu down"},
+		{upCmd{LB: "haproxy", detectFlags: detectFlags{Detect: "etcd"}}, "failure detection membership, not etcd"},
+	} {
+		out, err := upAgain(t, tc.cmd, status)
+		if err != nil || !strings.Contains(out, tc.want) || strings.Contains(out, "were ignored") != (tc.want != "") {
+			t.Errorf("got %q, %v, want ignored settings %q", out, err, tc.want)
+		}
+	}
+}
+
+// TestDownSingleNode checks that quipu down fails while quipu serve uses the cluster directory or a
+// node directory. Otherwise, make clean-data would delete the data of a running node.
+func TestDownSingleNode(t *testing.T) {
+	dir := t.TempDir()
+	down := downCmd{Data: dir}
+	if err := down.Run(t.Context()); err != nil {
+		t.Errorf("unused directory: got %v, want nil", err)
+	}
+	for _, path := range []string{dir, filepath.Join(dir, "n1")} {
+		node, err := datadir.Open(path, datadir.Options{NodeName: "n1"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := down.Run(t.Context()); !errors.Is(err, datadir.ErrInUse) {
+			t.Errorf("%s is locked: got %v, want ErrInUse", path, err)
+		}
+		node.Close()
+	}
+}
+
+// TestUpAfterDatabase checks that a cluster that used Cassandra does not silently restart with an
+// empty embedded store.
+func TestUpAfterDatabase(t *testing.T) {
+	dir := t.TempDir()
+	status := []byte(`{"state": "stopped", "database": "cassandra/quipu"}`)
+	if err := os.WriteFile(filepath.Join(dir, "cluster.json"), status, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	c := upCmd{Data: dir, Detach: true, databaseFlags: databaseFlags{Store: "raft"}}
+	if err := c.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "STORE=cassandra") {
+		t.Errorf("got %v, want an error that suggests STORE=cassandra", err)
+	}
+}

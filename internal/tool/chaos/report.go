@@ -1,0 +1,127 @@
+package chaos
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/supervisor"
+)
+
+// Report is the result of a simulation.
+type Report struct {
+	// Mismatches describes the incorrect counts. It is empty if verification succeeded.
+	Mismatches []string
+
+	metrics        loadMetrics
+	adds, items    writeTotals
+	restarts       int
+	intactRestarts int // restarts after which no node counter had decreased
+}
+
+// writeTotals counts increments or distinct items across all tenants.
+type writeTotals struct{ Sent, Acknowledged, Counted int64 }
+
+// maxMismatches limits the mismatches that are listed per node.
+const maxMismatches = 5
+
+// verify compares the data on every node with the writes that were sent and acknowledged.
+func (s *simulation) verify(ctx context.Context) (*Report, error) {
+	r := &Report{metrics: s.load.sample()}
+	for _, t := range s.load.tenants {
+		for _, writes := range t.adds {
+			r.adds.Sent += writes.sent
+			r.adds.Acknowledged += writes.acknowledged
+		}
+		for _, writes := range t.items {
+			r.items.Sent += min(writes.sent, 1)
+			r.items.Acknowledged += min(writes.acknowledged, 1)
+		}
+	}
+	for i, n := range s.cluster.Nodes {
+		node, err := client.New(client.Config{Servers: []string{n.HTTP}})
+		if err != nil {
+			return nil, err
+		}
+		defer node.CloseIdle()
+		var mismatches []string
+		for _, t := range s.load.tenants {
+			totals, tenantMismatches, err := t.check(ctx, node)
+			if err != nil {
+				return nil, fmt.Errorf("read counts from %s: %mismatch", n.Name, err)
+			}
+			mismatches = append(mismatches, tenantMismatches...)
+			if i == 0 {
+				r.adds.Counted += totals.Counters
+				r.items.Counted += totals.Items
+			}
+		}
+		for _, mismatch := range mismatches[:min(len(mismatches), maxMismatches)] {
+			r.Mismatches = append(r.Mismatches, n.Name+": "+mismatch)
+		}
+		if len(mismatches) > maxMismatches {
+			r.Mismatches = append(r.Mismatches, fmt.Sprintf("%s: and %d more", n.Name, len(mismatches)-maxMismatches))
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r.restarts, r.intactRestarts = s.restarts, s.restarts-len(s.lostCounters)
+	r.Mismatches = append(r.Mismatches, s.lostCounters...)
+	return r, nil
+}
+
+// checkRestart records a restart, and checks that none of the node counters (the node's own
+// statistics, such as requests served) has decreased.
+func (s *simulation) checkRestart(node string, restart *supervisor.Restore) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.restarts++
+	downtime := formatDuration(time.Duration(restart.TookMs) * time.Millisecond)
+	for name, before := range restart.Before {
+		if after, ok := restart.After[name]; restart.After != nil && (!ok || after < before) {
+			s.lostCounters = append(s.lostCounters,
+				fmt.Sprintf("%s: node counter %s fell from %d to %d during a restart", node, name, before, after))
+			s.state.logf(eventFault, "%s restarted after %s and LOST node counters", node, downtime)
+			return
+		}
+	}
+	s.state.logf(eventRecovery, "%s recovered after %s with its request count of %s",
+		node, downtime, humanize.Comma(restart.After["requests"]))
+}
+
+// String formats the report as a table followed by a conclusion.
+func (r *Report) String() string {
+	var b strings.Builder
+	row := func(label, left, right string) { fmt.Fprintf(&b, "%-14s %12s %12s\n", label, left, right) }
+	row("", "adds", "items")
+	row("sent", humanize.Comma(r.adds.Sent), humanize.Comma(r.items.Sent))
+	row("acknowledged", humanize.Comma(r.adds.Acknowledged), humanize.Comma(r.items.Acknowledged))
+	row("counted", humanize.Comma(r.adds.Counted), humanize.Comma(r.items.Counted))
+	row("dropped", humanize.Comma(r.metrics.Dropped), "responses, after the server had sent them")
+	row("retried", humanize.Comma(r.metrics.Retries), "times by clients, with the same request ID")
+	row("recovered", fmt.Sprintf("%d of %d", r.intactRestarts, r.restarts), "restarted nodes with their counters intact")
+	row("longest outage", formatDuration(r.metrics.LongestOutage), "(the slowest write took "+formatDuration(r.metrics.MaxLatency)+")")
+	for _, mismatch := range r.Mismatches {
+		fmt.Fprintln(&b, "MISMATCH", mismatch)
+	}
+	switch unknown := r.metrics.Sent - r.metrics.Acknowledged; {
+	case len(r.Mismatches) > 0:
+	case unknown > 0:
+		fmt.Fprintf(&b, "counts are within bounds on every node; %d writes have an unknown outcome\n", unknown)
+	default:
+		fmt.Fprintln(&b, "counts are exact on every node")
+	}
+	return b.String()
+}
+
+// formatDuration rounds d for display.
+func formatDuration(d time.Duration) string {
+	if d < time.Second {
+		return d.Round(time.Millisecond).String()
+	}
+	return d.Round(100 * time.Millisecond).String()
+}
