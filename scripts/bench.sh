@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures Quipu and Redis side by side. Arguments go to bench/resp, for example
-#   scripts/bench.sh -rounds 3 -settings 50x16
+# Compares Quipu with Redis. Arguments are passed to bench/resp, for example:
+#   scripts/bench.sh -rounds 3 -loads 50x16
 set -euo pipefail
 cd "$(dirname "$0")/.."
 for tool in redis-server redis-benchmark; do

@@ -37,7 +37,7 @@ func (b *bench) restarts(ctx context.Context) error {
 	if err := b.reads(ctx, tenant, "not folded"); err != nil {
 		return err
 	}
-	if err := measure.Pause(ctx, folded); err != nil {
+	if err := measure.Sleep(ctx, folded); err != nil {
 		return err
 	}
 	if err := b.reads(ctx, tenant, "folded"); err != nil {
@@ -69,7 +69,7 @@ func (b *bench) writeOut(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := measure.Pause(ctx, 5*time.Second); err != nil {
+		if err := measure.Sleep(ctx, 5*time.Second); err != nil {
 			return err
 		}
 	}

@@ -37,7 +37,7 @@ func main() {
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
 	flag.StringVar(&b.before, "before", "", "another quipu binary, measured beside the first one in a keyspace of its own")
 	flag.StringVar(&b.scripts, "scripts", "scripts", "folder of cassandra.sh")
-	flag.StringVar(&b.dir, "dir", "", "folder for the data (default: a temporary one)")
+	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.StringVar(&b.sync, "sync", "periodic", "Cassandra's commitlog_sync: periodic (acknowledges before the disk has a write), batch or group")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds, each with every run")
 	flag.DurationVar(&b.length, "length", 3*time.Second, "length of a run")

@@ -1,7 +1,6 @@
-// Command failover measures how long no write goes through when the leader of three
-// nodes is killed with kill -9: from the kill to the answer of a write that a client
-// of another node had sent at once. It prints one JSON line a round and the median,
-// and checks the count at the end.
+// Command failover measures how long writes stall after the leader of a three-node cluster is killed.
+// Each round sends SIGKILL to the leader, times a write through another node, and verifies the count.
+// It prints one JSON line per round, then the median.
 //
 //	go run ./bench/failover -quipu bin/quipu [-rounds 20]
 package main
@@ -19,7 +18,7 @@ import (
 
 func main() {
 	binary := flag.String("quipu", "bin/quipu", "the quipu binary")
-	rounds := flag.Int("rounds", 20, "how often the leader is killed")
+	rounds := flag.Int("rounds", 20, "number of times to kill the leader")
 	flag.Parse()
 	measure.Main("failover", func(ctx context.Context) error {
 		return measure.InDir("", func(dir string) error { return run(ctx, *binary, dir, *rounds) })
@@ -34,7 +33,7 @@ func run(ctx context.Context, binary, dir string, rounds int) error {
 	defer cluster.Stop()
 	var pauses []float64
 	for round := range rounds {
-		leader, err := cluster.Leader(ctx, -1)
+		leader, err := cluster.Leader(ctx)
 		if err != nil {
 			return err
 		}
@@ -65,6 +64,7 @@ func run(ctx context.Context, binary, dir string, rounds int) error {
 			return fmt.Errorf("%d writes were acknowledged, %d counted", want, v)
 		}
 	}
-	fmt.Printf("\nwrites go on after %.0f ms (median of %d), %.0f ms at most; counts exact\n", measure.Median(pauses), rounds, slices.Max(pauses))
+	fmt.Printf("\nwrites resumed after %.0f ms (median of %d, max %.0f ms); counts exact\n",
+		measure.Median(pauses), rounds, slices.Max(pauses))
 	return nil
 }

@@ -12,12 +12,11 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
-// mostBatch is the largest batch that all products take: an atomic batch of NATS has
-// at most so many messages.
+// maxBatch is the largest batch that all products accept. It is the limit of a NATS atomic batch.
 const mostBatch = 1000
 
-// etcd is a cluster of etcd, whose keys are the counters. The number of a key's puts
-// is its version.
+// etcd is an etcd cluster. Each counter is a key, and its count is the key's version (its number of
+// puts).
 type etcd struct {
 	*measure.Service
 	all *clientv3.Client
@@ -25,7 +24,7 @@ type etcd struct {
 
 func startEtcd(ctx context.Context, b *bench) (cluster, error) {
 	defer measure.RelaxTimers()() // like Quipu's nodes
-	// By itself it takes 128 puts in a transaction.
+	// Raise etcd's default limit of 128 operations per transaction.
 	s, err := measure.StartService(ctx, b.scripts, "etcd", b.dir, members, fmt.Sprint("ETCD_MAX_TXN_OPS=", mostBatch))
 	if err != nil {
 		return nil, err
@@ -81,7 +80,7 @@ func (e etcd) stop() {
 
 type etcdClient struct{ *clientv3.Client }
 
-// value is as long as a count.
+// value has the length of a typical count.
 const value = "1234567"
 
 func (c etcdClient) add(ctx context.Context, names []string) error {

@@ -1,34 +1,24 @@
-// Command peers measures three nodes of Quipu against three of etcd and three of NATS
-// JetStream, all on this machine. Every one of them answers when a majority has
-// synced the write to disk. In each round every load runs once on each of them, in
-// turn, so that a drift of the machine meets all alike. It prints one JSON line a run
-// and a table, and checks after each run that the counters hold what was
-// acknowledged.
+// Command peers compares local three-node clusters of Quipu, etcd and NATS JetStream. All three
+// acknowledge a write after a majority has synced it to disk. Each round runs every load on every
+// product and verifies the counts. The command prints one JSON line per run and a table of medians.
 //
-// What is compared is one more on a counter, the way each product does it best:
+// Each product increments counters in its fastest way:
 //
-//	        one add                               a batch of distinct counters
-//	quipu   INCR                                  a pipeline of INCR
-//	etcd    a put: it can't add, and a read and   a transaction of puts
-//	        a transaction would cost it more
-//	nats    a publish to a stream of counters,    an atomic batch: as many publishes
-//	        replicated three times                under way at once were slower
+//	        single add                    batch of distinct counters
+//	quipu   INCR                          pipeline of INCR
+//	etcd    put (etcd has no increment)   transaction of puts
+//	nats    publish to a counter stream   atomic batch
 //
-// Clients use the product's usual Go libraries, and talk to the member that leads. They
-// share connections, as the libraries mean it: with 50 clients that is faster for all than
-// one each (-own). The clients share the machine's
-// processors with the nodes: what the nodes take of them for an add stands beside the
-// rates, and says more where other work disturbs them. What the clients take stands
-// there too: a load that needs most of the machine measures itself.
+// Clients use each product's usual Go library and connect to the leader. They share connections unless
+// -dedicated is set. Clients and nodes compete for CPU, so the output includes the CPU time per add of
+// both. It also includes the disk's sync latency and the nodes' idle CPU use.
 //
-// A load is written as clients x adds in a batch. Each round also measures bare
-// durable writes, the least that a commit can take, and at the end what the nodes
-// take of the processors while nobody asks anything of them.
+// A load is written as clients x adds per batch.
 //
-//	go build -C bench/peers -o ../../bin/bench-peers . && bin/bench-peers [-rounds 5] [-loads 1x1,50x1,16x1000] [-peers quipu,etcd,nats]
+//	go build -C bench/peers -o ../../bin/bench-peers .
+//	bin/bench-peers [-rounds 5] [-loads 1x1,50x1,16x1000] [-peers quipu,etcd,nats]
 //
-// It is a module of its own, so that its libraries stay out of Quipu's. The servers
-// are built by scripts/etcd.sh and scripts/nats.sh, into the user's cache.
+// This is a separate module, so that its libraries do not become dependencies of Quipu.
 package main
 
 import (
@@ -51,16 +41,16 @@ import (
 func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
-	flag.StringVar(&b.scripts, "scripts", "scripts", "folder of etcd.sh and nats.sh")
-	flag.StringVar(&b.dir, "dir", "", "folder for the data (default: a temporary one)")
+	flag.StringVar(&b.scripts, "scripts", "scripts", "directory containing etcd.sh and nats.sh")
+	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds, each with every load on every product")
-	flag.DurationVar(&b.length, "length", 2*time.Second, "length of a run")
-	flag.BoolVar(&b.own, "own", false, "give each client a connection of its own")
-	flag.DurationVar(&b.idle, "idle", 20*time.Second, "how long the idle nodes are watched; 0: not at all")
-	flag.Func("peers", "what to measure, quipu at least (default quipu,etcd,nats)", func(text string) error {
+	flag.DurationVar(&b.length, "duration", 2*time.Second, "duration of a run")
+	flag.BoolVar(&b.own, "dedicated", false, "give each client a dedicated connection")
+	flag.DurationVar(&b.idle, "idle", 20*time.Second, "duration of the idle measurement; 0 skips it")
+	flag.Func("peers", "comma-separated products to measure (default quipu,etcd,nats)", func(text string) error {
 		b.only = strings.Split(text, ",")
 		if !slices.Contains(b.only, "quipu") {
-			return errors.New("want quipu among them")
+			return errors.New("the list must include quipu")
 		}
 		return nil
 	})
@@ -81,13 +71,13 @@ func main() {
 	})
 }
 
-// members is how many nodes each product has.
+// members is the number of nodes per product.
 const members = 3
 
-// counters is how many there are; every add takes one of them at random.
+// counters is the number of counters that adds choose from.
 const counters = 10_000
 
-// load is clients that each send one batch after another.
+// load describes a closed-loop workload: each client sends one batch at a time.
 type load struct{ clients, batch int }
 
 func parseLoad(text string) (load, error) {
@@ -111,46 +101,44 @@ type bench struct {
 	results             []result
 }
 
-// peer is a product whose nodes run.
+// peer is a running product under test.
 type peer struct {
 	name string
 	cluster
 	acknowledged int64
 }
 
-// cluster is what the products have in common.
+// cluster is implemented once for each product.
 type cluster interface {
-	// connect opens connections to the member that leads.
+	// connect opens n connections to the leader.
 	connect(ctx context.Context, n int) ([]client, error)
-	// total returns what all counters hold together.
+	// total returns the sum of all counters.
 	total(ctx context.Context) (int64, error)
-	// CPUSeconds is what all nodes have used of all processors.
+	// CPUSeconds returns the total CPU time used by the nodes.
 	CPUSeconds() float64
 	stop()
 }
 
-// errNoLeader is what connect returns when there is none.
-var errNoLeader = errors.New("no member leads")
+var errNoLeader = errors.New("the cluster has no leader")
 
-// client is one of the library's. Several goroutines use it unless each has its own.
+// client wraps a product's client library. Goroutines share a client unless -dedicated is set.
 type client interface {
-	// add adds 1 to each of these counters, which are distinct, and returns when that
-	// is durable.
+	// add increments the named counters, which are distinct, and waits until the change is durable.
 	add(ctx context.Context, names []string) error
 	close()
 }
 
-// result is what came of one run.
+// result holds the measurements of one run.
 type result struct {
 	peer                           string
 	load                           load
 	round                          int
 	perSecond, p50Ms, p99Ms, maxMs float64
-	// Processor time an add takes of the nodes, and of the clients.
+	// CPU time per add in the nodes and in the clients.
 	microsPerAdd, clientMicros float64
 }
 
-// disk is the name under which bare durable writes stand among the products.
+// disk is the product name under which disk sync latency is reported.
 const disk = "fdatasync"
 
 func (b *bench) run(ctx context.Context) error {
@@ -187,7 +175,8 @@ func (b *bench) run(ctx context.Context) error {
 				b.results = append(b.results, r)
 				measure.Print("peers", measure.Row{
 					"peer": p.name, "clients": l.clients, "batch": l.batch, "round": round, "addsPerSecond": int(r.perSecond),
-					"p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs, "cpuMicrosPerAdd": r.microsPerAdd, "clientCPUMicrosPerAdd": r.clientMicros, "exact": true,
+					"p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs,
+					"cpuMicrosPerAdd": r.microsPerAdd, "clientCPUMicrosPerAdd": r.clientMicros, "exact": true,
 				})
 			}
 		}
@@ -199,19 +188,20 @@ func (b *bench) run(ctx context.Context) error {
 	return nil
 }
 
-// writeDisk measures bare durable writes for a part of a run's length.
+// measureDisk measures the disk's sync latency.
 func (b *bench) writeDisk(round int) error {
 	took, err := measure.DiskWrites(b.dir, b.length/4)
 	if err != nil {
 		return err
 	}
-	b.results = append(b.results, result{peer: disk, round: round, p50Ms: took.Ms(50), p99Ms: took.Ms(99), maxMs: took.Ms(100)})
-	measure.Print("peers", measure.Row{"peer": disk, "round": round, "p50Ms": took.Ms(50), "p99Ms": took.Ms(99), "maxMs": took.Ms(100)})
+	r := result{peer: disk, round: round, p50Ms: took.Ms(50), p99Ms: took.Ms(99), maxMs: took.Ms(100)}
+	b.results = append(b.results, r)
+	measure.Print("peers", measure.Row{"peer": disk, "round": round, "p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs})
 	return nil
 }
 
-// measure loads one product for the length of a run, and checks its counters. No add
-// is cut off: the outcome of each must be known.
+// measure runs one load on one product and verifies the total. In-flight adds complete, so every
+// outcome is known.
 func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 	connections := 1
 	if b.own {
@@ -260,7 +250,7 @@ func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 	return r, err
 }
 
-// names are those of all counters; a dot parts words for NATS.
+// names holds all counter names. The dot is the token separator in NATS subjects.
 var names = func() []string {
 	all := make([]string, counters)
 	for i := range all {
@@ -269,39 +259,40 @@ var names = func() []string {
 	return all
 }()
 
-// draw returns the names of n counters that lie side by side, from a random one on.
+// randomNames returns n consecutive counter names, starting at a random index.
 func draw(n int) []string {
 	first := rand.IntN(counters - n + 1)
 	return names[first : first+n]
 }
 
-// rest watches the nodes of all products at once while nobody asks anything of them.
+// measureIdle measures the CPU use of all products without client traffic.
 func (b *bench) rest(ctx context.Context) error {
 	if b.idle == 0 {
 		return nil
 	}
-	// What the load has left to do is not idleness.
-	if err := measure.Pause(ctx, b.idle/4); err != nil {
+	// Let background work caused by the load finish first.
+	if err := measure.Sleep(ctx, b.idle/4); err != nil {
 		return err
 	}
 	before, began := make([]float64, len(b.peers)), time.Now()
 	for i, p := range b.peers {
 		before[i] = p.CPUSeconds()
 	}
-	if err := measure.Pause(ctx, b.idle); err != nil {
+	if err := measure.Sleep(ctx, b.idle); err != nil {
 		return err
 	}
 	fmt.Println()
 	for i, p := range b.peers {
-		measure.Print("peers", measure.Row{"peer": p.name, "idleSeconds": b.idle.Seconds(), "percentOfACore": 100 * (p.CPUSeconds() - before[i]) / time.Since(began).Seconds()})
+		percent := 100 * (p.CPUSeconds() - before[i]) / time.Since(began).Seconds()
+		measure.Print("peers", measure.Row{"peer": p.name, "idleSeconds": b.idle.Seconds(), "percentOfACore": percent})
 	}
 	return nil
 }
 
-// table prints medians, and the medians of Quipu's rate in those of the others, round
-// by round.
+// printTable prints the medians, and the median per-round ratio of Quipu's rate to each product's
+// rate.
 func (b *bench) table() {
-	fmt.Printf("\n%-10s %-10s %12s %10s %10s %12s %12s %12s\n", "", "", "adds/s", "p50 ms", "p99 ms", "CPU µs/add", "clients' µs", "quipu/it")
+	fmt.Printf("\n%-21s %12s %10s %10s %12s %12s %12s\n", "", "adds/s", "p50 ms", "p99 ms", "node µs/add", "client µs/add", "quipu/peer")
 	for _, l := range b.loads {
 		quipu := b.of("quipu", l)
 		for _, p := range b.peers {
@@ -319,12 +310,12 @@ func (b *bench) table() {
 	fmt.Printf("%-10s %-10s %12s %10.2f %10.2f\n", "", disk, "",
 		median(bare, func(i int) float64 { return bare[i].p50Ms }), median(bare, func(i int) float64 { return bare[i].p99Ms }))
 	if one := b.of("quipu", load{1, 1}); len(one) == len(bare) {
-		fmt.Printf("\na commit of one client of quipu takes %.1f bare durable writes (medians, round by round)\n",
+		fmt.Printf("\nQuipu's single-client p50 latency is %.1f times one disk sync (median of the rounds)\n",
 			median(one, func(i int) float64 { return one[i].p50Ms / bare[i].p50Ms }))
 	}
 }
 
-// of returns the results of a product at a load, round by round.
+// resultsFor returns a product's results under a load, in round order.
 func (b *bench) of(peer string, l load) []result {
 	var out []result
 	for _, r := range b.results {

@@ -15,11 +15,11 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
-// stream is the one that holds the counters.
+// stream is the name of the JetStream stream that holds the counters.
 const stream = "counts"
 
-// natsCluster is a cluster of NATS with a stream of counters, each a subject. The stream
-// keeps all messages, as by default: to keep the last one of each subject gained nothing.
+// natsCluster is a NATS cluster with one subject per counter. The stream retains all messages, which
+// is the default. Retaining only the last message per subject was no faster.
 type natsCluster struct {
 	*measure.Service
 	all *nats.Conn
@@ -56,7 +56,7 @@ func (n natsCluster) connect(ctx context.Context, count int) ([]client, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The servers are named by their numbers.
+	// scripts/nats.sh names the servers 1, 2 and 3.
 	leader, err := strconv.Atoi(s.CachedInfo().Cluster.Leader)
 	if err != nil {
 		return nil, errNoLeader
@@ -71,8 +71,8 @@ func (n natsCluster) connect(ctx context.Context, count int) ([]client, error) {
 	})
 }
 
-// total reads the last message of every subject. A member that lags may answer: it has
-// caught up when the stream's last message is among them.
+// total sums the last message of every subject. A lagging member may serve the read, so total retries
+// until the result includes the stream's last message.
 func (n natsCluster) total(ctx context.Context) (int64, error) {
 	s, err := n.js.Stream(ctx, stream)
 	if err != nil {
@@ -98,7 +98,7 @@ func (n natsCluster) sum(ctx context.Context) (sum int64, last uint64, err error
 		return 0, 0, err
 	}
 	defer messages.Stop()
-	// While a member catches up it sends newer messages of the same subject.
+	// A member that is catching up may deliver several messages for one subject.
 	values := make(map[string]int64)
 	for {
 		m, err := messages.Next(jetstream.NextContext(ctx))
@@ -171,7 +171,7 @@ func (c natsClient) add(ctx context.Context, names []string) error {
 			return done.Error
 		}
 		if done.Count != len(names) {
-			return errors.New("the batch was cut short: " + string(answer.Data))
+			return errors.New("incomplete batch: " + string(answer.Data))
 		}
 	}
 	return nil

@@ -10,10 +10,10 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
-// quipu is a cluster of Quipu, over the Redis protocol.
+// quipu is a Quipu cluster, accessed over RESP.
 type quipu struct {
 	*measure.Cluster
-	own bool // each client has a connection of its own
+	own bool // one connection per client
 }
 
 func startQuipu(ctx context.Context, b *bench) (cluster, error) {
@@ -22,7 +22,7 @@ func startQuipu(ctx context.Context, b *bench) (cluster, error) {
 }
 
 func (q quipu) connect(ctx context.Context, n int) ([]client, error) {
-	leader, err := q.Leader(ctx, -1)
+	leader, err := q.Leader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +30,9 @@ func (q quipu) connect(ctx context.Context, n int) ([]client, error) {
 		if !q.own {
 			return dialShared(q.Nodes[leader].RESP)
 		}
-		c := redis.NewClient(&redis.Options{Addr: q.Nodes[leader].RESP, MaxRetries: -1, PoolSize: 1, Protocol: 2, DisableIdentity: true, ReadTimeout: time.Minute})
+		c := redis.NewClient(&redis.Options{
+			Addr: q.Nodes[leader].RESP, MaxRetries: -1, PoolSize: 1, Protocol: 2, DisableIdentity: true, ReadTimeout: time.Minute,
+		})
 		return quipuClient{c}, c.Ping(ctx).Err()
 	})
 }
@@ -56,8 +58,7 @@ func (c quipuClient) add(ctx context.Context, names []string) error {
 
 func (c quipuClient) close() { c.Close() }
 
-// sharedQuipu sends what several callers ask for at a time over a few connections, as many
-// as the library opens by itself.
+// sharedQuipu uses valkey-go, which pipelines concurrent calls over a few shared connections.
 type sharedQuipu struct{ valkey.Client }
 
 func dialShared(addr string) (client, error) {
@@ -85,7 +86,7 @@ func (c sharedQuipu) add(ctx context.Context, names []string) error {
 
 func (c sharedQuipu) close() { c.Close() }
 
-// dial opens n connections; none stays open when one of them fails.
+// dial opens n connections. If one fails, dial closes the others.
 func dial(n int, open func() (client, error)) ([]client, error) {
 	var out []client
 	for range n {

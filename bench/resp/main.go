@@ -1,15 +1,17 @@
-// Command resp measures Quipu and redis-server side by side with
-// redis-benchmark INCR: each round runs every server once on every setting, in
-// turn, so that a drift of the machine meets all alike. It prints a table of
-// medians and of the medians of the ratios round by round, one JSON line a run,
-// and checks after each run that the counters hold what was sent.
+// Command resp compares Quipu with Redis using redis-benchmark INCR. Each round runs every load on
+// every server, so that changes in machine speed affect all servers equally. It verifies the counts
+// after each run, and prints one JSON line per run and a table of medians.
 //
-//	go run ./bench/resp -quipu bin/quipu [-rounds 5] [-requests 400000] [-settings 1x1,50x1,50x16,50x128]
+//	go run ./bench/resp -quipu bin/quipu [-rounds 5] [-loads 1x1,50x1,50x16,50x128]
 //
-// The servers are quipu (one node), leader and follower (of three nodes on this
-// machine, through which all requests go), and redis-server with appendfsync always
-// and with none of its persistence. Before one client's commits it measures bare
-// durable writes, the least that each can take.
+// The -servers flag selects from:
+//
+//	quipu         a single node
+//	baseline      a single node that runs the binary given by -baseline
+//	leader        a three-node cluster, accessed through its leader
+//	follower      the same cluster, accessed through a follower
+//	redis-fsync   redis-server with appendfsync always
+//	redis-memory  redis-server without persistence
 package main
 
 import (
@@ -40,40 +42,42 @@ import (
 func main() {
 	var cfg config
 	flag.StringVar(&cfg.quipu, "quipu", "bin/quipu", "the quipu binary")
+	flag.StringVar(&cfg.baseline, "baseline", "", "another quipu binary, for the server named baseline")
 	flag.StringVar(&cfg.redis, "redis", "redis-server", "the redis-server binary")
-	flag.StringVar(&cfg.dir, "dir", "", "folder for the servers' data (default: a temporary one)")
+	flag.StringVar(&cfg.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.IntVar(&cfg.rounds, "rounds", 5, "rounds")
 	flag.IntVar(&cfg.keys, "keys", 100_000, "random keys; 1 is one hot counter")
-	flag.IntVar(&cfg.requests, "requests", 400_000, "requests a run, not pipelined; pipelined runs send more")
-	settings := flag.String("settings", "1x1,50x1,50x16,50x128", "connections x pipeline, comma-separated")
-	servers := flag.String("servers", "quipu,always,none", "servers, comma-separated (quipu, leader, follower, always, none); ratios are to the first of them that is always or quipu")
+	flag.IntVar(&cfg.requests, "requests", 400_000, "requests per unpipelined run; pipelined runs send more")
+	loadSpecs := flag.String("loads", "1x1,50x1,50x16,50x128", "comma-separated loads, as connections x pipeline depth")
+	servers := flag.String("servers", "redis-fsync,quipu,redis-memory",
+		"comma-separated servers: quipu, baseline, leader, follower, redis-fsync, redis-memory; ratios are relative to the first")
 	flag.Parse()
 	measure.Main("resp", func(ctx context.Context) error {
 		return measure.InDir(cfg.dir, func(dir string) error {
 			cfg.dir = dir
-			return cfg.run(ctx, strings.Split(*settings, ","), strings.Split(*servers, ","))
+			return cfg.run(ctx, strings.Split(*loadSpecs, ","), strings.Split(*servers, ","))
 		})
 	})
 }
 
 type config struct {
-	quipu, redis, dir      string
-	rounds, keys, requests int
-	cluster                *measure.Cluster
+	quipu, baseline, redis, dir string
+	rounds, keys, requests      int
+	cluster                     *measure.Cluster
 }
 
-// setting is one way to load a server.
-type setting struct{ connections, pipeline int }
+// load is a number of connections and a pipeline depth.
+type load struct{ connections, pipeline int }
 
-func parseSetting(s string) (setting, error) {
-	var out setting
+func parseLoad(s string) (load, error) {
+	var out load
 	if _, err := fmt.Sscanf(s, "%dx%d", &out.connections, &out.pipeline); err != nil || out.connections < 1 || out.pipeline < 1 {
-		return out, fmt.Errorf("setting %q: want connections x pipeline, like 50x16", s)
+		return out, fmt.Errorf("load %q: want connections x pipeline, like 50x16", s)
 	}
 	return out, nil
 }
 
-func (s setting) String() string { return fmt.Sprintf("%dx%d", s.connections, s.pipeline) }
+func (s load) String() string { return fmt.Sprintf("%dx%d", s.connections, s.pipeline) }
 
 // result is one run, printed as one JSON line.
 type result struct {
@@ -91,10 +95,10 @@ type result struct {
 	Exact       bool    `json:"exact"`
 }
 
-func (c *config) run(ctx context.Context, settings, names []string) error {
-	var loads []setting
-	for _, s := range settings {
-		l, err := parseSetting(s)
+func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
+	var loads []load
+	for _, s := range loadSpecs {
+		l, err := parseLoad(s)
 		if err != nil {
 			return err
 		}
@@ -120,17 +124,17 @@ func (c *config) run(ctx context.Context, settings, names []string) error {
 		}
 		servers = append(servers, s)
 	}
-	rates := make(map[string]map[string][]float64) // setting, server
-	waits := make(map[string][]float64)            // server; of one client, in bare durable writes
+	rates := make(map[string]map[string][]float64) // by load, then server
+	syncRatios := make(map[string][]float64)       // by server: single-client latency divided by disk sync latency
 	for round := range c.rounds {
 		for _, l := range loads {
-			var bare float64
-			if l == (setting{1, 1}) {
-				took, err := measure.DiskWrites(c.dir, bareFor)
+			var syncMs float64
+			if l == (load{1, 1}) {
+				latencies, err := measure.DiskWrites(c.dir, syncProbeDuration)
 				if err != nil {
 					return err
 				}
-				bare = took.Ms(50)
+				syncMs = latencies.Ms(50)
 			}
 			for _, s := range servers {
 				r, err := c.measure(ctx, s, l, round)
@@ -143,62 +147,59 @@ func (c *config) run(ctx context.Context, settings, names []string) error {
 					rates[l.String()] = make(map[string][]float64)
 				}
 				rates[l.String()][s.name] = append(rates[l.String()][s.name], r.PerSecond)
-				if bare > 0 {
-					waits[s.name] = append(waits[s.name], r.P50Ms/bare)
+				if syncMs > 0 {
+					syncRatios[s.name] = append(syncRatios[s.name], r.P50Ms/syncMs)
 				}
 			}
 		}
 	}
-	c.table(loads, names, rates)
-	if len(waits) > 0 {
-		fmt.Println("\none client waits so many bare durable writes for an answer (p50, median of the rounds):")
+	c.printTable(loads, names, rates)
+	if len(syncRatios) > 0 {
+		fmt.Println("\nsingle-client p50 latency, as a multiple of one disk sync (median of the rounds):")
 		for _, n := range names {
-			fmt.Printf("%-10s %.1f\n", n, measure.Median(waits[n]))
+			fmt.Printf("%-14s %.1f\n", n, measure.Median(syncRatios[n]))
 		}
 	}
 	return nil
 }
 
-// bareFor is how long bare durable writes are measured.
-const bareFor = 500 * time.Millisecond
+// syncProbeDuration is how long the disk's sync latency is measured in each round.
+const syncProbeDuration = 500 * time.Millisecond
 
-// table prints medians, and the medians of the ratios to always, or to one node.
-func (c *config) table(loads []setting, names []string, rates map[string]map[string][]float64) {
-	base := "always"
-	if !slices.Contains(names, base) {
-		base = "quipu"
-	}
+// printTable prints the median rates, and the median per-round ratios to the first server.
+func (c *config) printTable(loads []load, names []string, rates map[string]map[string][]float64) {
+	base := names[0]
 	fmt.Printf("\n%-10s", "")
 	for _, n := range names {
 		fmt.Printf(" %14s", n+"/s")
 	}
 	for _, n := range names {
 		if n != base {
-			fmt.Printf(" %16s", n+"/"+base)
+			fmt.Printf(" %24s", n+"/"+base)
 		}
 	}
 	fmt.Println()
 	for _, l := range loads {
-		by := rates[l.String()]
+		byServer := rates[l.String()]
 		fmt.Printf("%-10s", l)
 		for _, n := range names {
-			fmt.Printf(" %14.0f", measure.Median(by[n]))
+			fmt.Printf(" %14.0f", measure.Median(byServer[n]))
 		}
 		for _, n := range names {
-			if n == base || len(by[base]) == 0 {
+			if n == base || len(byServer[base]) == 0 {
 				continue
 			}
-			ratios := make([]float64, len(by[n]))
+			ratios := make([]float64, len(byServer[n]))
 			for i := range ratios {
-				ratios[i] = by[n][i] / by[base][i]
+				ratios[i] = byServer[n][i] / byServer[base][i]
 			}
-			fmt.Printf(" %16.2f", measure.Median(ratios))
+			fmt.Printf(" %24.2f", measure.Median(ratios))
 		}
 		fmt.Println()
 	}
 }
 
-// server is one peer under load.
+// server is a running server under test.
 type server struct {
 	name string
 	addr string
@@ -208,7 +209,7 @@ type server struct {
 
 func (c *config) start(ctx context.Context, name string) (*server, error) {
 	if name == "leader" || name == "follower" {
-		at, err := c.cluster.Leader(ctx, -1)
+		at, err := c.cluster.Leader(ctx)
 		if name == "follower" {
 			at = (at + 1) % len(c.cluster.Nodes)
 		}
@@ -225,18 +226,23 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 	_, port, _ := net.SplitHostPort(addr)
 	var args []string
 	switch name {
-	case "quipu":
+	case "quipu", "baseline":
+		binary := c.quipu
+		if name == "baseline" {
+			binary = c.baseline
+		}
 		http, err := freeport.Addr()
 		if err != nil {
 			return nil, err
 		}
-		args = []string{c.quipu, "serve", "--data", dir, "--node", "bench", "--http", http, "--resp", addr}
-	case "always":
-		args = []string{c.redis, "--port", port, "--bind", "127.0.0.1", "--dir", dir, "--save", "", "--appendonly", "yes", "--appendfsync", "always"}
-	case "none":
-		args = []string{c.redis, "--port", port, "--bind", "127.0.0.1", "--dir", dir, "--save", "", "--appendonly", "no"}
+		args = []string{binary, "serve", "--data", dir, "--node", "bench", "--http", http, "--resp", addr}
+	case "redis-fsync", "redis-memory":
+		args = []string{c.redis, "--port", port, "--bind", "127.0.0.1", "--dir", dir, "--save", ""}
+		if name == "redis-fsync" {
+			args = append(args, "--appendonly", "yes", "--appendfsync", "always")
+		}
 	default:
-		return nil, errors.New("unknown server: want quipu, leader, follower, always or none")
+		return nil, errors.New("unknown server: see -help")
 	}
 	log, err := os.Create(filepath.Join(c.dir, name+".log"))
 	if err != nil {
@@ -264,16 +270,18 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 
 func (s *server) stop() {
 	if s.cmd == nil {
-		return // one of the cluster
+		return // a cluster node, which run stops
 	}
 	s.cmd.Process.Signal(syscall.SIGTERM)
 	s.cmd.Wait()
 	s.log.Close()
 }
 
-var summary = regexp.MustCompile(`(?s)throughput summary: ([0-9.]+) requests per second.*?latency summary \(msec\):\s+avg\s+min\s+p50\s+p95\s+p99\s+max\s+([0-9.]+)\s+([0-9.]+)\s+([0-9.]+)\s+([0-9.]+)\s+([0-9.]+)\s+([0-9.]+)`)
+// summary matches redis-benchmark's throughput, followed by its six latency columns.
+var summary = regexp.MustCompile(`(?s)throughput summary: ([0-9.]+) requests per second.*?` +
+	`latency summary \(msec\):\s+avg\s+min\s+p50\s+p95\s+p99\s+max` + strings.Repeat(`\s+([0-9.]+)`, 6))
 
-func (c *config) measure(ctx context.Context, s *server, l setting, round int) (result, error) {
+func (c *config) measure(ctx context.Context, s *server, l load, round int) (result, error) {
 	requests := c.requests
 	if l.connections == 1 {
 		requests = max(requests/10, 1)
@@ -284,7 +292,7 @@ func (c *config) measure(ctx context.Context, s *server, l setting, round int) (
 		return result{}, err
 	}
 	_, port, _ := net.SplitHostPort(s.addr)
-	args := []string{"-h", "127.0.0.1", "-p", port, "-c", strconv.Itoa(l.connections), "-P", strconv.Itoa(l.pipeline), "-n", strconv.Itoa(requests)}
+	args := []string{"-p", port, "-c", strconv.Itoa(l.connections), "-P", strconv.Itoa(l.pipeline), "-n", strconv.Itoa(requests)}
 	if c.keys > 1 {
 		args = append(args, "-r", strconv.Itoa(c.keys))
 	}
@@ -307,7 +315,7 @@ func (c *config) measure(ctx context.Context, s *server, l setting, round int) (
 		Bench: "resp-incr", Server: s.name, Connections: l.connections, Pipeline: l.pipeline, Keys: c.keys, Round: round, Requests: requests,
 		PerSecond: number(m[1]), P50Ms: number(m[4]), P99Ms: number(m[6]), MaxMs: number(m[7]),
 	}
-	// redis-benchmark may send one pipeline a connection beyond what it counts.
+	// redis-benchmark may send up to one extra pipeline per connection without reporting it.
 	counted := after - before
 	r.Exact = counted >= int64(requests) && counted <= int64(requests+l.connections*l.pipeline)
 	if !r.Exact {

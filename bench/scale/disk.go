@@ -6,7 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dropPageCache empties the system's page cache; false if it may not.
+// dropPageCache empties the Linux page cache and reports whether it succeeded. It requires root.
 func dropPageCache() bool {
 	unix.Sync()
 	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0) == nil

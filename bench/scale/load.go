@@ -16,62 +16,61 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
-// source fills a burst, up to its capacity, with the numbers of the counters to
-// increment; an empty burst ends the connection's work.
+// source appends the indexes of counters to increment to burst, up to its capacity. A burst is sent as
+// one pipeline. An empty burst stops the connection.
 type source func(burst []int) []int
 
-// burstLength is the capacity of fill's bursts.
+// burstLength is the maximum number of counters in one pipeline or MGET.
 const burstLength = 1000
 
-// tally counts operations, and the time bursts of hot names took.
+// tally counts operations, and records the latency of bursts that touch only hot counters.
 type tally struct {
 	ops atomic.Int64
 	hot measure.Latencies
 }
 
-func (t *tally) add(ops int, took time.Duration, hot bool) {
+func (t *tally) add(ops int, elapsed time.Duration, hot bool) {
 	t.ops.Add(int64(ops))
 	if hot {
-		t.hot.Add(took)
+		t.hot.Add(elapsed)
 	}
 }
 
 func (t *tally) total() int64 { return t.ops.Load() }
 
-// timed runs a load for the length of a step.
-func (b *bench) timed(ctx context.Context, took *time.Duration, load func(context.Context) error) error {
+// timed runs load for the duration of a step, and stores the actual duration in elapsed.
+func (b *bench) timed(ctx context.Context, elapsed *time.Duration, load func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, b.step)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	err := load(ctx)
-	*took = time.Since(began)
+	*elapsed = time.Since(start)
 	return err
 }
 
-// random picks names until the context ends: a burst is of hot names only, or,
-// percent of a hundred bursts, of names anywhere.
-func (b *bench) random(ctx context.Context, length, percent int) func(int) source {
+// randomSources returns sources that pick random counters until ctx is done. The given percentage of
+// bursts picks among all counters. The other bursts pick among the hot counters.
+func (b *bench) randomSources(ctx context.Context, length, percent int) func(int) source {
 	return func(worker int) source {
 		rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), uint64(worker)))
 		return func(burst []int) []int {
 			if ctx.Err() != nil {
 				return burst
 			}
-			among := min(hotNames, b.counters)
+			population := min(hotNames, b.counters)
 			if rng.IntN(100) < percent {
-				among = b.counters
+				population = b.counters
 			}
 			for range length {
-				burst = append(burst, rng.IntN(among))
+				burst = append(burst, rng.IntN(population))
 			}
 			return burst
 		}
 	}
 }
 
-// load sends what the connections' sources say, each burst as a pipeline. What
-// was acknowledged is counted in sent, what was sent when the connection broke
-// in maybe.
+// load opens connections that each send the bursts from their own source. It records every increment
+// in b.acknowledged or b.unknown.
 func (b *bench) load(ctx context.Context, connections int, sources func(worker int) source, count *tally) error {
 	var group errgroup.Group
 	for worker := range connections {
@@ -81,13 +80,13 @@ func (b *bench) load(ctx context.Context, connections int, sources func(worker i
 				return err
 			}
 			defer conn.Close()
-			return b.connection(conn, sources(worker), count)
+			return b.runConnection(conn, sources(worker), count)
 		})
 	}
 	return group.Wait()
 }
 
-func (b *bench) connection(conn net.Conn, next source, count *tally) error {
+func (b *bench) runConnection(conn net.Conn, next source, count *tally) error {
 	in := bufio.NewReaderSize(conn, 64<<10)
 	burst, out := make([]int, 0, burstLength), []byte(nil)
 	for {
@@ -100,36 +99,36 @@ func (b *bench) connection(conn net.Conn, next source, count *tally) error {
 			out = appendIncr(out, n)
 			hot = hot && n < hotNames
 		}
-		began := time.Now()
+		start := time.Now()
 		_, err := conn.Write(out)
-		answered := 0
-		for err == nil && answered < len(burst) {
+		replies := 0
+		for err == nil && replies < len(burst) {
 			if err = readCount(in); err == nil {
-				answered++
+				replies++
 			}
 		}
 		for i, n := range burst {
-			if i < answered {
-				atomic.AddUint32(&b.sent[n], 1)
+			if i < replies {
+				atomic.AddUint32(&b.acknowledged[n], 1)
 			} else {
-				atomic.AddUint32(&b.maybe[n], 1)
+				atomic.AddUint32(&b.unknown[n], 1)
 			}
 		}
 		if err != nil {
 			return err
 		}
 		if count != nil {
-			count.add(len(burst), time.Since(began), hot)
+			count.add(len(burst), time.Since(start), hot)
 		}
 	}
 }
 
-// appendName writes a counter's name, 16 bytes.
+// appendName appends the 16-byte name of counter n.
 func appendName(dst []byte, n int) []byte {
 	const digits = 12
-	at := len(dst) + len("cnt:") + digits
+	offset := len(dst) + len("cnt:") + digits
 	dst = append(dst, "cnt:000000000000"...)
-	for i := at - 1; n > 0; i-- {
+	for i := offset - 1; n > 0; i-- {
 		dst[i] = byte('0' + n%10)
 		n /= 10
 	}
@@ -147,12 +146,12 @@ func readCount(in *bufio.Reader) error {
 		return err
 	}
 	if line[0] != ':' {
-		return fmt.Errorf("answer %q", line)
+		return fmt.Errorf("unexpected reply %q", line)
 	}
 	return nil
 }
 
-// check reads every counter and compares it with what was sent.
+// check verifies that every counter is between acknowledged and acknowledged+unknown.
 func (b *bench) check(context.Context) error {
 	conn, err := net.Dial("tcp", b.server.RESP)
 	if err != nil {
@@ -160,7 +159,7 @@ func (b *bench) check(context.Context) error {
 	}
 	defer conn.Close()
 	in := bufio.NewReaderSize(conn, 64<<10)
-	began := time.Now()
+	start := time.Now()
 	total := uint64(0)
 	var out []byte
 	for first := 0; first < b.counters; first += burstLength {
@@ -181,14 +180,14 @@ func (b *bench) check(context.Context) error {
 			if err != nil {
 				return err
 			}
-			sent, maybe := uint64(b.sent[first+i]), uint64(b.maybe[first+i])
-			if value < sent || value > sent+maybe {
-				return fmt.Errorf("counter %d holds %d: %d were acknowledged, %d unknown", first+i, value, sent, maybe)
+			acknowledged, unknown := uint64(b.acknowledged[first+i]), uint64(b.unknown[first+i])
+			if value < acknowledged || value > acknowledged+unknown {
+				return fmt.Errorf("counter %d holds %d: %d were acknowledged, %d unknown", first+i, value, acknowledged, unknown)
 			}
 			total += value
 		}
 	}
-	b.print("check", measure.Row{"exact": true, "total": total, "seconds": time.Since(began).Seconds(), "memory": b.server.Memory()})
+	b.print("check", measure.Row{"exact": true, "total": total, "seconds": time.Since(start).Seconds(), "memory": b.server.Memory()})
 	return nil
 }
 

@@ -1,8 +1,6 @@
-// Command scale measures a node that holds many counters: how fast it fills,
-// the memory it takes, the rate with cold names, the longest pause of
-// acknowledgements while checkpoints run, and the time until it is ready after
-// kill -9 at a bad instant. It drives a quipu binary over the Redis protocol,
-// prints one JSON line a step, and checks every counter at the end.
+// Command scale measures a node that holds more counters than fit in its cache: fill rate, memory use,
+// throughput on cold (uncached) counters, the longest write stall during checkpoints, and worst-case
+// recovery time after SIGKILL. It prints one JSON line per step and verifies every counter.
 //
 //	go run ./bench/scale -quipu bin/quipu [-counters 10000000] [-seconds 20]
 package main
@@ -19,7 +17,7 @@ import (
 func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
-	flag.StringVar(&b.dir, "dir", "", "folder for the data (default: a temporary one)")
+	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.IntVar(&b.counters, "counters", 10_000_000, "counters")
 	seconds := flag.Int("seconds", 20, "seconds of each step under load")
 	flag.Parse()
@@ -38,9 +36,8 @@ type bench struct {
 	counters   int
 	step       time.Duration
 	server     *measure.Node
-	// sent is how often each counter was incremented and acknowledged, by
-	// number; maybe are those whose answer was lost by a kill.
-	sent, maybe []uint32
+	// Increments per counter index. The outcome is unknown if the node was killed before it replied.
+	acknowledged, unknown []uint32
 }
 
 func (b *bench) print(step string, r measure.Row) {
@@ -49,13 +46,13 @@ func (b *bench) print(step string, r measure.Row) {
 }
 
 func (b *bench) run(ctx context.Context) (err error) {
-	b.sent, b.maybe = make([]uint32, b.counters), make([]uint32, b.counters)
+	b.acknowledged, b.unknown = make([]uint32, b.counters), make([]uint32, b.counters)
 	if b.server, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
 		return err
 	}
 	defer func() { b.server.Kill() }()
 	for _, step := range []func(context.Context) error{
-		b.fill, b.hot, b.cold(1), b.cold(100), b.pause, b.crash, b.check,
+		b.fill, b.measureHot, b.coldStep(1), b.coldStep(100), b.measureStalls, b.measureRecovery, b.check,
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -66,7 +63,7 @@ func (b *bench) run(ctx context.Context) (err error) {
 
 // fill creates all counters.
 func (b *bench) fill(ctx context.Context) error {
-	began := time.Now()
+	start := time.Now()
 	err := b.load(ctx, 4, func(worker int) source {
 		next := worker
 		return func(burst []int) []int {
@@ -77,48 +74,49 @@ func (b *bench) fill(ctx context.Context) error {
 			return burst
 		}
 	}, nil)
-	took := time.Since(began)
-	b.print("fill", measure.Row{"seconds": took.Seconds(), "perSecond": float64(b.counters) / took.Seconds(), "memory": b.server.Memory()})
+	elapsed := time.Since(start)
+	b.print("fill", measure.Row{"seconds": elapsed.Seconds(), "perSecond": float64(b.counters) / elapsed.Seconds(), "memory": b.server.Memory()})
 	return err
 }
 
-// hotNames is how many names the steps call hot.
+// hotNames is the size of the working set, which fits in the node's cache.
 const hotNames = 100_000
 
-// hot increments a few names only.
-func (b *bench) hot(ctx context.Context) error { return b.mixed(ctx, "hot", 0) }
+// measureHot increments only hot counters.
+func (b *bench) measureHot(ctx context.Context) error { return b.measureMixed(ctx, "hot", 0) }
 
-// cold increments hot names and, of a hundred, percent of all names.
-func (b *bench) cold(percent int) func(context.Context) error {
-	return func(ctx context.Context) error { return b.mixed(ctx, fmt.Sprintf("cold %d %%", percent), percent) }
+// coldStep returns a step in which the given percentage of bursts picks among all counters.
+func (b *bench) coldStep(percent int) func(context.Context) error {
+	return func(ctx context.Context) error {
+		return b.measureMixed(ctx, fmt.Sprintf("cold %d %%", percent), percent)
+	}
 }
 
-func (b *bench) mixed(ctx context.Context, name string, percent int) error {
+func (b *bench) measureMixed(ctx context.Context, name string, percent int) error {
 	before := b.server.Metrics("quipu_cold_submissions_total", "quipu_checkpoints_total")
-	count, took := &tally{}, time.Duration(0)
-	err := b.timed(ctx, &took, func(ctx context.Context) error {
-		return b.load(ctx, 50, b.random(ctx, 16, percent), count)
+	count, elapsed := &tally{}, time.Duration(0)
+	err := b.timed(ctx, &elapsed, func(ctx context.Context) error {
+		return b.load(ctx, 50, b.randomSources(ctx, 16, percent), count)
 	})
 	after := b.server.Metrics("quipu_cold_submissions_total", "quipu_checkpoints_total")
 	b.print(name, measure.Row{
-		"perSecond": float64(count.total()) / took.Seconds(), "hotP50Ms": count.hot.Ms(50), "hotP99Ms": count.hot.Ms(99),
+		"perSecond": float64(count.total()) / elapsed.Seconds(), "hotP50Ms": count.hot.Ms(50), "hotP99Ms": count.hot.Ms(99),
 		"coldSubmissions": after[0] - before[0], "checkpoints": after[1] - before[1], "memory": b.server.Memory(),
 	})
 	return err
 }
 
-// pause looks for the longest time without an acknowledgement: one connection
-// increments without end while others load the node and checkpoints run. The
-// disk's own longest write of the same run stands beside it.
-func (b *bench) pause(ctx context.Context) error {
+// measureStalls finds the longest write latency on a probe connection while other connections load the
+// node and trigger checkpoints. It also prints the disk's longest sync, for comparison.
+func (b *bench) measureStalls(ctx context.Context) error {
 	for _, percent := range []int{0, 100} {
 		before := b.server.Metrics("quipu_checkpoints_total")
-		alone, count, took := &tally{}, &tally{}, time.Duration(0)
-		err := b.timed(ctx, &took, func(ctx context.Context) error {
-			ended := make(chan error, 1)
-			go func() { ended <- b.load(ctx, 1, b.random(ctx, 1, 0), alone) }()
-			err := b.load(ctx, 16, b.random(ctx, 128, percent), count)
-			if e := <-ended; err == nil {
+		probe, count, elapsed := &tally{}, &tally{}, time.Duration(0)
+		err := b.timed(ctx, &elapsed, func(ctx context.Context) error {
+			done := make(chan error, 1)
+			go func() { done <- b.load(ctx, 1, b.randomSources(ctx, 1, 0), probe) }()
+			err := b.load(ctx, 16, b.randomSources(ctx, 128, percent), count)
+			if e := <-done; err == nil {
 				err = e
 			}
 			return err
@@ -127,56 +125,55 @@ func (b *bench) pause(ctx context.Context) error {
 			return err
 		}
 		after := b.server.Metrics("quipu_checkpoints_total")
-		b.print(fmt.Sprintf("pause, %d %% cold", percent), measure.Row{
-			"perSecond": float64(count.total()) / took.Seconds(), "checkpoints": after[0] - before[0],
-			"oneP50Ms": alone.hot.Ms(50), "oneP999Ms": alone.hot.Ms(99.9), "longestPauseMs": alone.hot.Ms(100), "memory": b.server.Memory(),
+		b.print(fmt.Sprintf("stalls, %d %% cold", percent), measure.Row{
+			"perSecond": float64(count.total()) / elapsed.Seconds(), "checkpoints": after[0] - before[0],
+			"probeP50Ms": probe.hot.Ms(50), "probeP999Ms": probe.hot.Ms(99.9), "probeMaxMs": probe.hot.Ms(100), "memory": b.server.Memory(),
 		})
 	}
 	disk, err := measure.DiskWrites(b.dir, b.step/4)
 	if err != nil {
 		return err
 	}
-	b.print("bare durable 4 KiB write", measure.Row{"p50Ms": disk.Ms(50), "longestMs": disk.Ms(100)})
+	b.print("4 KiB write and sync", measure.Row{"p50Ms": disk.Ms(50), "maxMs": disk.Ms(100)})
 	return nil
 }
 
-// crash kills the node while it writes cold names and a checkpoint runs, drops
-// the page cache, and measures the time until it is ready.
-func (b *bench) crash(ctx context.Context) error {
+// measureRecovery kills the node when it has the most log to replay, drops the page cache, and
+// measures the time until the restarted node is ready.
+func (b *bench) measureRecovery(ctx context.Context) error {
 	for _, percent := range []int{100, 0} {
-		loading, cancel := context.WithCancel(ctx)
-		ended := make(chan error, 1)
-		go func() { ended <- b.load(loading, 50, b.random(loading, 64, percent), &tally{}) }()
-		behind, err := b.untilWorst(ctx)
+		loadCtx, cancel := context.WithCancel(ctx)
+		done := make(chan error, 1)
+		go func() { done <- b.load(loadCtx, 50, b.randomSources(loadCtx, 64, percent), &tally{}) }()
+		backlog, err := b.waitForPeakBacklog(ctx)
 		b.server.Kill()
 		cancel()
-		<-ended // the connections broke
+		<-done // the load fails because the node was killed
 		if err != nil {
 			return err
 		}
 		dropped := dropPageCache()
-		began := time.Now()
+		start := time.Now()
 		if b.server, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
 			return err
 		}
 		b.print(fmt.Sprintf("ready after kill -9, %d %% cold", percent), measure.Row{
-			"seconds": time.Since(began).Seconds(), "logBytes": behind, "pageCacheDropped": dropped, "memory": b.server.Memory(), "log": b.server.LogLine(`.*store open.*`),
+			"seconds": time.Since(start).Seconds(), "logBytes": backlog, "pageCacheDropped": dropped, "memory": b.server.Memory(),
 		})
 	}
 	return nil
 }
 
-// untilWorst waits until most log lies behind the last checkpoint: it watches a
-// few checkpoints, and then returns when nearly as much as was ever seen lies
-// there.
-func (b *bench) untilWorst(ctx context.Context) (behind float64, err error) {
-	most, first := 0.0, b.server.Metrics("quipu_checkpoints_total")[0]
+// waitForPeakBacklog observes three checkpoints, then waits until the log written since the last
+// checkpoint is close to the largest size seen. It returns that size in bytes.
+func (b *bench) waitForPeakBacklog(ctx context.Context) (backlog float64, err error) {
+	peak, first := 0.0, b.server.Metrics("quipu_checkpoints_total")[0]
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline) && ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-		m := b.server.Metrics("quipu_log_behind_bytes", "quipu_checkpoints_total")
-		if m[1] >= first+3 && m[0] >= 0.95*most {
+		m := b.server.Metrics("quipu_log_since_checkpoint_bytes", "quipu_checkpoints_total")
+		if m[1] >= first+3 && m[0] >= 0.95*peak {
 			return m[0], nil
 		}
-		most = max(most, m[0])
+		peak = max(peak, m[0])
 	}
-	return most, ctx.Err()
+	return peak, ctx.Err()
 }

@@ -13,13 +13,13 @@ import (
 	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
-// Cluster is several nodes that count together.
+// Cluster is a Raft cluster of local quipu processes.
 type Cluster struct {
 	Nodes []*Node
 	names []string
 }
 
-// StartCluster starts n nodes and waits until all of them vote.
+// StartCluster starts n nodes and waits until all of them are voters.
 func StartCluster(ctx context.Context, binary, dir string, n int, flags ...string) (*Cluster, error) {
 	c := &Cluster{}
 	peers := make([]string, n)
@@ -31,12 +31,12 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 	}
 	for i, peer := range peers {
 		others := slices.Delete(slices.Clone(peers), i, i+1)
-		mine := append([]string{"--peer", peer, "--join", strings.Join(others, ",")}, flags...)
+		nodeFlags := append([]string{"--peer", peer, "--join", strings.Join(others, ",")}, flags...)
 		if i == 0 {
-			mine = append(mine, "--bootstrap")
+			nodeFlags = append(nodeFlags, "--bootstrap")
 		}
 		name := fmt.Sprint("n", i+1)
-		node, err := newNode(binary, dir, name, mine)
+		node, err := newNode(binary, dir, name, nodeFlags)
 		if err == nil {
 			err = node.launch()
 		}
@@ -46,12 +46,13 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 		c.Nodes, c.names = append(c.Nodes, node), append(c.names, name)
 	}
 	for _, node := range c.Nodes {
-		if err := node.ready(ctx); err != nil {
+		if err := node.waitReady(ctx); err != nil {
 			return nil, errors.Join(err, c.Stop())
 		}
 	}
 	for ctx.Err() == nil {
-		if roles, err := c.roles(c.Nodes[0]); err == nil && len(roles) == n && !slices.Contains(roles, "learner") && slices.Contains(roles, "leader") {
+		roles, err := c.roles(c.Nodes[0])
+		if err == nil && len(roles) == n && !slices.Contains(roles, "learner") && slices.Contains(roles, "leader") {
 			return c, nil
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -59,7 +60,7 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 	return nil, errors.Join(ctx.Err(), c.Stop())
 }
 
-// Stop ends all nodes in order.
+// Stop shuts down all nodes gracefully.
 func (c *Cluster) Stop() error {
 	for _, n := range c.Nodes {
 		n.Stop()
@@ -67,7 +68,7 @@ func (c *Cluster) Stop() error {
 	return nil
 }
 
-// CPUSeconds is what all nodes have used of all processors.
+// CPUSeconds returns the total CPU time used by the nodes.
 func (c *Cluster) CPUSeconds() float64 {
 	sum := 0.0
 	for _, n := range c.Nodes {
@@ -76,16 +77,13 @@ func (c *Cluster) CPUSeconds() float64 {
 	return sum
 }
 
-// Leader returns the place of the node that leads, as another one that lives says.
-func (c *Cluster) Leader(ctx context.Context, except int) (int, error) {
+// Leader waits for a leader and returns its index in Nodes.
+func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	for ctx.Err() == nil {
-		for i, n := range c.Nodes {
-			if i == except {
-				continue
-			}
+		for _, n := range c.Nodes {
 			if roles, err := c.roles(n); err == nil {
-				if at := slices.Index(roles, "leader"); at >= 0 && at != except {
-					return at, nil
+				if index := slices.Index(roles, "leader"); index >= 0 {
+					return index, nil
 				}
 			}
 		}
@@ -94,7 +92,7 @@ func (c *Cluster) Leader(ctx context.Context, except int) (int, error) {
 	return 0, ctx.Err()
 }
 
-// roles returns the members' roles as one of them sees them, in the nodes' order.
+// roles returns the members' roles in the order of Nodes, as reported by the given node.
 func (c *Cluster) roles(from *Node) ([]string, error) {
 	client := http.Client{Timeout: time.Second}
 	r, err := client.Get("http://" + from.HTTP + "/v1/nodes")
@@ -108,8 +106,8 @@ func (c *Cluster) roles(from *Node) ([]string, error) {
 	}
 	roles := make([]string, len(c.names))
 	for _, n := range list.Nodes {
-		if at := slices.Index(c.names, n.Name); at >= 0 {
-			roles[at] = n.Role
+		if index := slices.Index(c.names, n.Name); index >= 0 {
+			roles[index] = n.Role
 		}
 	}
 	return slices.DeleteFunc(roles, func(r string) bool { return r == "" }), nil

@@ -5,14 +5,12 @@ import (
 	"os"
 	"path/filepath"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
-// DiskWrites measures bare durable writes of 4 KiB, one after the other, into a file
-// in dir that was written before: what no store can be faster than.
-func DiskWrites(dir string, span time.Duration) (*Latencies, error) {
-	f, err := os.OpenFile(filepath.Join(dir, "bare"), os.O_CREATE|os.O_RDWR, 0o644)
+// DiskWrites measures sequential 4 KiB writes to a preallocated file in dir, each followed by a sync.
+// Their latency is the lower bound for a durable commit.
+func DiskWrites(dir string, duration time.Duration) (*Latencies, error) {
+	f, err := os.OpenFile(filepath.Join(dir, "sync-probe"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err
 	}
@@ -26,19 +24,19 @@ func DiskWrites(dir string, span time.Duration) (*Latencies, error) {
 		return nil, err
 	}
 	var block [4096]byte
-	took := &Latencies{}
+	latencies := &Latencies{}
 	off := int64(0)
-	for end := time.Now().Add(span); time.Now().Before(end); off = (off + 4096) % size {
-		began := time.Now()
+	for end := time.Now().Add(duration); time.Now().Before(end); off = (off + 4096) % size {
+		start := time.Now()
 		if _, err := f.WriteAt(block[:], off); err != nil {
 			return nil, err
 		}
-		if err := unix.Fdatasync(int(f.Fd())); err != nil {
+		if err := syncData(f); err != nil {
 			return nil, err
 		}
-		took.Add(time.Since(began))
+		latencies.Add(time.Since(start))
 	}
-	return took, nil
+	return latencies, nil
 }
 
 type zeros struct{}

@@ -7,28 +7,28 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// Latencies tells how long operations took. It is safe for concurrent use.
+// Latencies is a latency histogram. The zero value is empty, and it is safe for concurrent use.
 type Latencies struct {
-	mu   sync.Mutex
-	took *hdrhistogram.Histogram
+	mu        sync.Mutex
+	histogram *hdrhistogram.Histogram
 }
 
-// Add adds one operation.
-func (l *Latencies) Add(took time.Duration) {
+// Add records the latency of one operation.
+func (l *Latencies) Add(elapsed time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.took == nil {
-		l.took = hdrhistogram.New(1, int64(time.Minute/time.Microsecond), 3)
+	if l.histogram == nil {
+		l.histogram = hdrhistogram.New(1, int64(time.Minute/time.Microsecond), 3)
 	}
-	l.took.RecordValue(took.Microseconds())
+	l.histogram.RecordValue(elapsed.Microseconds())
 }
 
-// Ms returns a percentile in milliseconds; 100 is the longest.
+// Ms returns a percentile in milliseconds. Percentile 100 is the maximum.
 func (l *Latencies) Ms(percentile float64) float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.took == nil {
+	if l.histogram == nil {
 		return 0
 	}
-	return float64(l.took.ValueAtQuantile(percentile)) / 1000
+	return float64(l.histogram.ValueAtQuantile(percentile)) / 1000
 }

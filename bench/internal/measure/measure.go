@@ -1,6 +1,6 @@
-// Package measure is what the programs of bench/ have in common: they run until
-// they are done or interrupted, start a node, print a JSON line a result, and check
-// that the counters hold what was acknowledged.
+// Package measure contains the code shared by the benchmark programs: starting servers, recording
+// latencies, printing results as JSON lines and reading back counts. CPU and memory readings come from
+// /proc, so they are available only on Linux.
 package measure
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Main runs a program; its context ends with the first signal to stop.
+// Main calls run with a context that SIGINT or SIGTERM cancels, and exits with status 1 if run fails.
 func Main(name string, run func(ctx context.Context) error) {
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx)
@@ -28,22 +28,22 @@ func Main(name string, run func(ctx context.Context) error) {
 	}
 }
 
-// InDir runs do with a folder for data: the one that was given, or one that is
-// removed afterwards.
-func InDir(given string, do func(dir string) error) error {
-	if given != "" {
-		return do(given)
+// InDir calls run with path, or with a temporary directory if path is empty. It removes the temporary
+// directory afterward.
+func InDir(path string, run func(dir string) error) error {
+	if path != "" {
+		return run(path)
 	}
 	dir, err := os.MkdirTemp("", "quipu-bench-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	return do(dir)
+	return run(dir)
 }
 
-// Pause waits, unless the program is to stop.
-func Pause(ctx context.Context, d time.Duration) error {
+// Sleep waits for d or until ctx is done.
+func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -62,7 +62,7 @@ func Print(bench string, row Row) {
 	fmt.Println(string(line))
 }
 
-// Median returns the middle one of the values, 0 if there is none.
+// Median returns the median of values (the upper one for an even count), or 0 if values is empty.
 func Median(values []float64) float64 {
 	if len(values) == 0 {
 		return 0
@@ -70,7 +70,7 @@ func Median(values []float64) float64 {
 	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
-// Total adds up all counters that a server of the Redis protocol holds.
+// Total returns the sum of all counters on the RESP server at addr.
 func Total(ctx context.Context, addr string) (int64, error) {
 	client := redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: time.Minute})
 	defer client.Close()

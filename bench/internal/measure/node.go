@@ -11,29 +11,26 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
 // Node is a quipu process under load.
 type Node struct {
-	// HTTP and RESP are where it listens.
+	// HTTP and RESP are the node's listen addresses.
 	HTTP, RESP string
-	data       string
-	args       []string // of the process
+	dataDir    string
+	args       []string // command line
 	cmd        *exec.Cmd
-	log        string
+	logPath    string
 }
 
-// StartNode starts a node whose data and log lie in dir, with further flags of
-// quipu serve, and waits until it is ready.
+// StartNode runs quipu serve with the additional flags, and waits until the node is ready. The node's
+// data and log are stored under dir.
 func StartNode(ctx context.Context, binary, dir string, flags ...string) (*Node, error) {
 	n, err := newNode(binary, dir, "bench", flags)
 	if err != nil {
@@ -42,29 +39,29 @@ func StartNode(ctx context.Context, binary, dir string, flags ...string) (*Node,
 	return n, n.Start(ctx)
 }
 
-// newNode returns a node that does not run yet.
+// newNode configures a node without starting it.
 func newNode(binary, dir, name string, flags []string) (*Node, error) {
-	n := &Node{data: filepath.Join(dir, name), log: filepath.Join(dir, name+".log")}
+	n := &Node{dataDir: filepath.Join(dir, name), logPath: filepath.Join(dir, name+".log")}
 	for _, addr := range []*string{&n.HTTP, &n.RESP} {
 		var err error
 		if *addr, err = freeport.Addr(); err != nil {
 			return nil, err
 		}
 	}
-	n.args = append([]string{binary, "serve", "--data", n.data, "--node", name, "--http", n.HTTP, "--resp", n.RESP}, flags...)
+	n.args = append([]string{binary, "serve", "--data", n.dataDir, "--node", name, "--http", n.HTTP, "--resp", n.RESP}, flags...)
 	return n, nil
 }
 
-// Start starts the node, or starts it again, and waits until it is ready.
+// Start starts or restarts the node and waits until it is ready.
 func (n *Node) Start(ctx context.Context) error {
 	if err := n.launch(); err != nil {
 		return err
 	}
-	return n.ready(ctx)
+	return n.waitReady(ctx)
 }
 
 func (n *Node) launch() error {
-	out, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	out, err := os.OpenFile(n.logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
@@ -75,18 +72,7 @@ func (n *Node) launch() error {
 	return n.cmd.Start()
 }
 
-// RelaxTimers has processes that the caller starts until restore be woken up to a millisecond
-// late, as quipu up does with nodes: several of them share this machine's processors.
-func RelaxTimers() (restore func()) {
-	runtime.LockOSThread()
-	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0)
-	return func() {
-		unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) // what the thread had first
-		runtime.UnlockOSThread()
-	}
-}
-
-func (n *Node) ready(ctx context.Context) error {
+func (n *Node) waitReady(ctx context.Context) error {
 	for deadline := time.Now().Add(2 * time.Minute); time.Now().Before(deadline) && ctx.Err() == nil; time.Sleep(2 * time.Millisecond) {
 		if r, err := http.Get("http://" + n.HTTP + "/readyz"); err == nil {
 			r.Body.Close()
@@ -99,29 +85,28 @@ func (n *Node) ready(ctx context.Context) error {
 	return errors.New("the node did not become ready: " + n.LogLine(`.*\n?$`))
 }
 
-// Stop ends the node in order.
+// Stop shuts down the node gracefully.
 func (n *Node) Stop() {
 	n.cmd.Process.Signal(syscall.SIGTERM)
 	n.cmd.Wait()
 }
 
-// Kill ends the node as kill -9 does.
+// Kill sends SIGKILL and waits for the node to exit.
 func (n *Node) Kill() {
 	n.cmd.Process.Kill()
 	n.cmd.Wait()
 }
 
-// Rebuild empties the killed node: it gets everything from the others at its next
-// start.
+// Rebuild erases the data of a stopped node, so that it fetches a snapshot when it next starts.
 func (n *Node) Rebuild(ctx context.Context) error {
-	out, err := exec.CommandContext(ctx, n.args[0], "node", "rebuild", "--yes", "--data", n.data).CombinedOutput()
+	out, err := exec.CommandContext(ctx, n.args[0], "node", "rebuild", "--yes", "--data", n.dataDir).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("quipu node rebuild: %w: %s", err, out)
 	}
 	return nil
 }
 
-// Metrics returns the node's metrics of these names; 0 where there is none.
+// Metrics returns the values of the named Prometheus metrics. A missing metric is returned as 0.
 func (n *Node) Metrics(names ...string) []float64 {
 	out := make([]float64, len(names))
 	r, err := http.Get("http://" + n.HTTP + "/metrics")
@@ -140,14 +125,14 @@ func (n *Node) Metrics(names ...string) []float64 {
 	return out
 }
 
-// CPUSeconds is what the node has used of all processors.
+// CPUSeconds returns the CPU time used by the node.
 func (n *Node) CPUSeconds() float64 { return CPUSeconds(n.cmd.Process.Pid) }
 
-// CPUSeconds is what a process has used of all processors; 0 if there is none.
+// CPUSeconds returns the user and system CPU time of a process, or 0 if it does not exist.
 func CPUSeconds(pid int) float64 {
-	const ticksPerSecond = 100 // on every Linux that Go knows
+	const ticksPerSecond = 100 // USER_HZ
 	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	// Its name stands in brackets, and may hold anything.
+	// Skip the command name, which is in parentheses and may contain spaces. See proc(5).
 	fields := strings.Fields(string(data[bytes.LastIndexByte(data, ')')+1:]))
 	if len(fields) < 13 {
 		return 0
@@ -157,7 +142,7 @@ func CPUSeconds(pid int) float64 {
 	return (user + system) / ticksPerSecond
 }
 
-// Memory is what the process holds in memory, now and at most, in MiB.
+// Memory returns the node's current (VmRSSMiB) and peak (VmHWMMiB) resident memory.
 func (n *Node) Memory() map[string]int {
 	out := make(map[string]int)
 	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
@@ -171,8 +156,8 @@ func (n *Node) Memory() map[string]int {
 	return out
 }
 
-// LogLine is the first part of the node's log that matches the expression.
+// LogLine returns the first match of a regular expression in the node's log.
 func (n *Node) LogLine(expression string) string {
-	data, _ := os.ReadFile(n.log)
+	data, _ := os.ReadFile(n.logPath)
 	return string(regexp.MustCompile(expression).Find(data))
 }

@@ -10,17 +10,16 @@ import (
 	"strings"
 )
 
-// Service is somebody else's product that one of the scripts runs.
+// Service is a third-party server cluster started by a script in scripts/.
 type Service struct {
 	// Endpoints are the members' addresses for clients.
 	Endpoints []string
 
 	script, dir string
-	processes   []int
+	pids        []int
 }
 
-// StartService starts the members of scripts/NAME.sh in a folder of its own in dir, with
-// further environment.
+// StartService runs scripts/NAME.sh to start a cluster under dir, adding env to its environment.
 func StartService(ctx context.Context, scripts, name, dir string, members int, env ...string) (*Service, error) {
 	s := &Service{script: filepath.Join(scripts, name+".sh"), dir: filepath.Join(dir, name)}
 	cmd := exec.CommandContext(ctx, s.script, "start", s.dir, strconv.Itoa(members))
@@ -38,21 +37,21 @@ func StartService(ctx context.Context, scripts, name, dir string, members int, e
 			return nil, err
 		}
 		pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-		s.processes = append(s.processes, pid)
+		s.pids = append(s.pids, pid)
 	}
 	return s, nil
 }
 
-// CPUSeconds is what all members have used of all processors.
+// CPUSeconds returns the total CPU time used by the members.
 func (s *Service) CPUSeconds() float64 {
 	sum := 0.0
-	for _, pid := range s.processes {
+	for _, pid := range s.pids {
 		sum += CPUSeconds(pid)
 	}
 	return sum
 }
 
-// Stop ends all members.
+// Stop stops all members.
 func (s *Service) Stop() {
 	if out, err := exec.Command(s.script, "stop", s.dir).CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "%s stop: %v: %s\n", s.script, err, out)

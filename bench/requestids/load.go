@@ -19,12 +19,11 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// load is a way to send adds: connections that each send one request after
-// another.
+// load describes a closed-loop workload: each connection sends one request at a time.
 type load struct {
-	http        bool // else the Redis protocol
+	http        bool // HTTP batches if true, RESP pipelines otherwise
 	connections int
-	adds        int // in a request
+	adds        int // per request
 }
 
 func parseLoad(text string) (load, error) {
@@ -47,24 +46,23 @@ func (l load) String() string {
 // tally counts acknowledged adds.
 type tally struct {
 	adds    atomic.Int64
-	samples *samples // nil: none are taken
+	samples *samples // nil disables sampling
 }
 
-// request is a request that was built beforehand: only its request ids are
-// written anew each time.
+// request is a pre-encoded request. Only its request IDs are rewritten before each send.
 type request struct {
-	data  []byte
-	names []int // the adds' names, as numbers
-	ids   []int // where the text of each add's request id stands
+	data      []byte
+	names     []int // counter index of each add
+	idOffsets []int // offset of each add's request ID in data
 }
 
 const idLength = 36
 
-// requestsBuilt is how many requests of a connection take turns.
-const requestsBuilt = 32
+// requestsPerConnection is the number of pre-encoded requests that a connection cycles through.
+const requestsPerConnection = 32
 
-// run sends requests until the context ends.
-func (l load) run(ctx context.Context, b *bench, keyed bool, t *tally) error {
+// run sends requests until ctx is done.
+func (l load) run(ctx context.Context, b *bench, withIDs bool, t *tally) error {
 	addr := b.node.RESP
 	if l.http {
 		addr = b.node.HTTP
@@ -78,28 +76,28 @@ func (l load) run(ctx context.Context, b *bench, keyed bool, t *tally) error {
 			}
 			defer conn.Close()
 			rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), uint64(worker)))
-			built := make([]request, requestsBuilt)
-			for i := range built {
-				built[i] = l.build(rng, b.names, keyed)
+			requests := make([]request, requestsPerConnection)
+			for i := range requests {
+				requests[i] = l.build(rng, b.names, withIDs)
 			}
 			in := bufio.NewReaderSize(conn, 256<<10)
-			answers := make([]int64, l.adds)
+			valueBuf := make([]int64, l.adds)
 			for n := 0; ctx.Err() == nil; n++ {
-				q := &built[n%len(built)]
-				q.identify(rng)
-				if _, err := conn.Write(q.data); err != nil {
+				req := &requests[n%len(requests)]
+				req.refreshIDs(rng)
+				if _, err := conn.Write(req.data); err != nil {
 					return err
 				}
 				var values []int64
 				if t.samples.due() {
-					values = answers
+					values = valueBuf
 				}
-				if err := l.answer(in, values); err != nil {
+				if err := l.readResponse(in, values); err != nil {
 					return err
 				}
 				t.adds.Add(int64(l.adds))
 				if values != nil {
-					t.samples.take(q, values)
+					t.samples.take(req, values)
 				}
 			}
 			return nil
@@ -108,63 +106,64 @@ func (l load) run(ctx context.Context, b *bench, keyed bool, t *tally) error {
 	return group.Wait()
 }
 
-// build builds a request of adds on random names.
-func (l load) build(rng *rand.Rand, names int, keyed bool) request {
-	var q request
+// build encodes a request of adds to random counters.
+func (l load) build(rng *rand.Rand, names int, withIDs bool) request {
+	var req request
 	id := strings.Repeat("0", idLength)
 	for i := range l.adds {
 		name := rng.IntN(names)
-		q.names = append(q.names, name)
+		req.names = append(req.names, name)
 		switch {
-		case l.http && keyed:
-			q.data = append(q.data, `,{"op":"add","key":"`...)
+		case l.http && withIDs:
+			req.data = append(req.data, `,{"op":"add","key":"`...)
 		case l.http:
-			q.data = append(q.data, `,{"op":"add"`...)
-		case keyed:
-			q.data = append(q.data, "*4\r\n$10\r\nQUIPU.ONCE\r\n$36\r\n"...)
+			req.data = append(req.data, `,{"op":"add"`...)
+		case withIDs:
+			req.data = append(req.data, "*4\r\n$10\r\nQUIPU.ONCE\r\n$36\r\n"...)
 		default:
-			q.data = append(q.data, "*2\r\n"...)
+			req.data = append(req.data, "*2\r\n"...)
 		}
-		if keyed {
-			q.ids = append(q.ids, len(q.data))
-			q.data = append(q.data, id...)
+		if withIDs {
+			req.idOffsets = append(req.idOffsets, len(req.data))
+			req.data = append(req.data, id...)
 		}
 		switch {
-		case l.http && keyed:
-			q.data = fmt.Appendf(q.data, `","name":"%s"}`, nameOf(name))
+		case l.http && withIDs:
+			req.data = fmt.Appendf(req.data, `","name":"%s"}`, counterName(name))
 		case l.http:
-			q.data = fmt.Appendf(q.data, `,"name":"%s"}`, nameOf(name))
-		case keyed:
-			q.data = fmt.Appendf(q.data, "\r\n$4\r\nINCR\r\n$16\r\n%s\r\n", nameOf(name))
+			req.data = fmt.Appendf(req.data, `,"name":"%s"}`, counterName(name))
+		case withIDs:
+			req.data = fmt.Appendf(req.data, "\r\n$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(name))
 		default:
-			q.data = fmt.Appendf(q.data, "$4\r\nINCR\r\n$16\r\n%s\r\n", nameOf(name))
+			req.data = fmt.Appendf(req.data, "$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(name))
 		}
 		if i == 0 && l.http {
-			q.data[0] = '['
+			req.data[0] = '['
 		}
 	}
 	if l.http {
-		q.data = append(q.data, ']')
-		head := fmt.Sprintf("POST /v1/batch HTTP/1.1\r\nHost: bench\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n", len(q.data))
-		q.data = append([]byte(head), q.data...)
-		for i := range q.ids {
-			q.ids[i] += len(head)
+		req.data = append(req.data, ']')
+		const format = "POST /v1/batch HTTP/1.1\r\nHost: bench\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
+		head := fmt.Sprintf(format, len(req.data))
+		req.data = append([]byte(head), req.data...)
+		for i := range req.idOffsets {
+			req.idOffsets[i] += len(head)
 		}
 	}
-	return q
+	return req
 }
 
-func nameOf(n int) string { return fmt.Sprintf("cnt:%012d", n) }
+func counterName(n int) string { return fmt.Sprintf("cnt:%012d", n) }
 
-// identify gives every add a fresh UUIDv7. It is cheap: what the clients take of
-// the processors the node lacks.
-func (q *request) identify(rng *rand.Rand) {
+// refreshIDs gives every add a new UUIDv7. It writes in place because the load generator competes with
+// the node for CPU.
+func (req *request) refreshIDs(rng *rand.Rand) {
 	now := uint64(time.Now().UnixMilli())
-	for _, at := range q.ids {
+	for _, offset := range req.idOffsets {
 		var b [16]byte
 		binary.BigEndian.PutUint64(b[:8], now<<16|7<<12|rng.Uint64()&0xfff)
 		binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)
-		text := q.data[at : at+idLength]
+		text := req.data[offset : offset+idLength]
 		hex.Encode(text, b[:4])
 		hex.Encode(text[9:], b[4:6])
 		hex.Encode(text[14:], b[6:8])
@@ -174,10 +173,11 @@ func (q *request) identify(rng *rand.Rand) {
 	}
 }
 
-// answer reads the answer to a request, and the values in it if they are wanted.
-func (l load) answer(in *bufio.Reader, values []int64) error {
+// readResponse reads the response to one request. If values is not nil, it receives the counter
+// values.
+func (l load) readResponse(in *bufio.Reader, values []int64) error {
 	if l.http {
-		return l.answerHTTP(in, values)
+		return l.readHTTPResponse(in, values)
 	}
 	for i := range l.adds {
 		line, err := in.ReadSlice('\n')
@@ -185,7 +185,7 @@ func (l load) answer(in *bufio.Reader, values []int64) error {
 			return err
 		}
 		if line[0] != ':' {
-			return fmt.Errorf("answer %q", line)
+			return fmt.Errorf("unexpected reply %q", line)
 		}
 		if values != nil {
 			if values[i], err = strconv.ParseInt(string(line[1:len(line)-2]), 10, 64); err != nil {
@@ -196,7 +196,7 @@ func (l load) answer(in *bufio.Reader, values []int64) error {
 	return nil
 }
 
-func (l load) answerHTTP(in *bufio.Reader, values []int64) error {
+func (l load) readHTTPResponse(in *bufio.Reader, values []int64) error {
 	r, err := http.ReadResponse(in, nil)
 	if err != nil {
 		return err
