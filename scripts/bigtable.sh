@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Runs a Bigtable emulator:
-#   bigtable.sh install      builds it and prints its path
-#   bigtable.sh start DIR    starts it if it does not run, and prints its address, for BIGTABLE_EMULATOR_HOST
-#   bigtable.sh stop DIR
-# DIR/endpoints has the address, which stays the same; DIR/1 has pid, log, and from an orderly stop on the tables.
+# Runs a Bigtable emulator locally for make up and the tests.
+#
+#   bigtable.sh install    build the emulator and print its path
+#   bigtable.sh start DIR  start it unless it is running, and print its address for BIGTABLE_EMULATOR_HOST
+#   bigtable.sh stop DIR   stop it and save its tables
+#
+# DIR/endpoints records the address, which is reused on restart. DIR/1 holds the PID, log and tables.
 set -euo pipefail
 binary=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test/bigtable-emulator
 usage() {
@@ -32,7 +34,7 @@ start)
 		echo $! >"$dir/1/pid"
 		until [ -e "$dir/1/address" ]; do
 			if ! kill -0 $! 2>/dev/null; then
-				echo "the Bigtable emulator ended:" >&2
+				echo "the Bigtable emulator exited:" >&2
 				cat "$dir/1/log" >&2
 				exit 1
 			fi

@@ -1,21 +1,23 @@
 #!/usr/bin/env bash
-# Runs Apache Cassandra on this machine, for make up and the tests: cassandra.sh install | start DIR
-# [MEMBERS] | stop DIR. It comes from Maven Central, and needs Java 17 and Maven; a member takes 1 GB
-# of memory. There may be one or three. PORT is the first port (else free ones). SYNC says when a
-# write counts as written: periodic (Cassandra's default: up to 10 s before it is on the disk),
-# batch or group (when it is there); without it that stays as it was. PAXOS is the variant by which
-# conditional writes are decided, v1 (Cassandra's default) or v2. KEYSTORE is a file with a key and its
-# certificate (PEM): with it clients need TLS, a user and a password, at first cassandra and cassandra,
-# and rights; and three members may need some seconds more to form their ring when start has returned.
+# Runs one or three Apache Cassandra servers locally for make up and the tests. Requires Java 17,
+# Maven, and 1 GB of memory per server.
+# Usage: cassandra.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
+#
+#   SYNC      commitlog_sync: periodic, batch or group (default: the previous setting, or periodic).
+#             With periodic, Cassandra acknowledges writes up to 10 s before they are durable.
+#   PAXOS     paxos_variant: v1 (default) or v2.
+#   KEYSTORE  PEM file with a key and certificate. Enables TLS, authorization and passwords (initial
+#             user and password: cassandra). With this option, start may return a few seconds before
+#             three servers have formed their ring.
 set -euo pipefail
-source "$(dirname "$0")/members.sh"
+source "$(dirname "$0")/service.sh"
 cd "$(dirname "$0")/.."
-ports_each=2 # for clients, for other members
-what="Cassandra, which takes a minute or more"
-patience=600 # three on a loaded machine take minutes
-tokens=(-9223372036854775808 -3074457345618258603 3074457345618258602) # the members' places in the ring
+ports_per_member=2 # native protocol, internode
+display_name="Cassandra, which takes a minute or more"
+start_timeout=600 # three servers take minutes on a busy machine
+tokens=(-9223372036854775808 -3074457345618258603 3074457345618258602) # initial_token of each member
 
-# address: drivers tell servers apart by their addresses alone.
+# Each member needs its own IP address, because drivers identify servers by address.
 address() { echo "127.0.0.$1"; }
 
 install() {
@@ -23,53 +25,57 @@ install() {
 	version=$(sed -n '/cassandra-all/,/version/s/.*<version>\(.*\)<.*/\1/p' deploy/cassandra/pom.xml)
 	jars=$cache/cassandra-$version
 	if [ ! -d "$jars" ]; then
-		need java openjdk-17-jre-headless
-		need mvn maven
-		echo "getting Cassandra $version into $cache" >&2
+		require java openjdk-17-jre-headless
+		require mvn maven
+		echo "downloading Cassandra $version into $cache" >&2
 		local work
-		work=$(place)
-		mvn -q -B -f deploy/cassandra/pom.xml dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/made" >&2
-		put "$work" "$jars"
+		work=$(staging_dir)
+		mvn -q -B -f deploy/cassandra/pom.xml dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/output" >&2
+		publish "$work" "$jars"
 	fi
 	echo "$jars"
 }
 
-member() {
-	local home=$dir/$1 n seeds=() sync before access
+start_member() {
+	local home=$dir/$1 n seeds=() sync previous_sync access
 	case $members in
 	1 | 3) ;;
-	*) echo "Cassandra: one member or three, not $members" >&2 && return 2 ;;
+	*) echo "Cassandra: MEMBERS must be 1 or 3, got $members" >&2 && return 2 ;;
 	esac
-	before=$(sed -n 's/^commitlog_sync: //p' "$home/cassandra.yaml" 2>/dev/null || true)
-	case ${SYNC:-${before:-periodic}} in
+	previous_sync=$(sed -n 's/^commitlog_sync: //p' "$home/cassandra.yaml" 2>/dev/null || true)
+	case ${SYNC:-${previous_sync:-periodic}} in
 	periodic) sync='commitlog_sync: periodic\ncommitlog_sync_period: 10000ms' ;;
 	batch) sync='commitlog_sync: batch' ;;
 	group) sync='commitlog_sync: group\ncommitlog_sync_group_window: 1ms' ;;
-	*) echo "SYNC=$SYNC: it is periodic, batch or group" >&2 && return 2 ;;
+	*) echo "SYNC=$SYNC: must be periodic, batch or group" >&2 && return 2 ;;
 	esac
 	access='authenticator: AllowAllAuthenticator\nauthorizer: AllowAllAuthorizer'
 	if [ -n "${KEYSTORE:-}" ]; then
-		access='authenticator: PasswordAuthenticator\nauthorizer: CassandraAuthorizer\nroles_validity: 0ms\npermissions_validity: 0ms\ncredentials_validity: 0ms'
-		access+="\nclient_encryption_options: {enabled: true, optional: false, keystore: '$KEYSTORE', ssl_context_factory: {class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}"
+		access='authenticator: PasswordAuthenticator\nauthorizer: CassandraAuthorizer'
+		access+='\nroles_validity: 0ms\npermissions_validity: 0ms\ncredentials_validity: 0ms'
+		access+="\nclient_encryption_options: {enabled: true, optional: false, keystore: '$KEYSTORE',"
+		access+=" ssl_context_factory: {class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}"
 	fi
 	case ${PAXOS:-v1} in
 	v1 | v2) ;;
-	*) echo "PAXOS=$PAXOS: it is v1 or v2" >&2 && return 2 ;;
+	*) echo "PAXOS=$PAXOS: must be v1 or v2" >&2 && return 2 ;;
 	esac
 	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):${ports[n * 2 - 1]}"); done
-	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|; s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
+	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|" \
+		-e "s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
 		-e "s|@PORT@|${ports[$1 * 2 - 2]}|; s|@STORAGE_PORT@|${ports[$1 * 2 - 1]}|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
-	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.before" # healthy reads the new one
-	run "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" -Dlogback.configurationFile="$PWD/deploy/cassandra/logback.xml" \
+	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.previous" # healthy must not see old lines
+	spawn "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" \
+		-Dlogback.configurationFile="$PWD/deploy/cassandra/logback.xml" \
 		-Dcassandra.config="file://$home/cassandra.yaml" -Dcassandra.storagedir="$home" -Dcassandra.logdir="$home" \
 		-cp "$program/*" org.apache.cassandra.service.CassandraDaemon
 }
 
-# connect opens descriptor 3 to where member N serves clients.
+# connect N opens file descriptor 3 to member N's client port.
 connect() { exec 3<>"/dev/tcp/$(address $1)/${ports[$1 * 2 - 2]}"; }
 
-# request sends a frame of the native protocol, version 4, and prints the text in the answer's
-# body: request OPCODE BODY, both as printf takes them, the body below 256 bytes. The jars bring no cqlsh.
+# request OPCODE BODY sends a native protocol v4 frame and prints the printable bytes of the response.
+# The arguments are printf formats, and BODY is under 256 bytes. The Maven artifacts include no cqlsh.
 request() {
 	local length
 	printf -v length '\\x%02x' "$(printf "$2" | wc -c)"
@@ -78,7 +84,7 @@ request() {
 	timeout 5 head -c $((16#$length)) <&3 | tr -cd '[:print:]'
 }
 
-# ring prints a text with the tokens of those others that member N has in its ring.
+# ring N prints text that contains the tokens of the peers in member N's ring.
 ring() (
 	local startup='\x01' query='\x07'
 	connect "$1" &&
@@ -86,16 +92,17 @@ ring() (
 		request $query '\x00\x00\x00\x1fSELECT tokens FROM system.peers\x00\x01\x00' # at consistency ONE
 )
 
-# healthy says whether clients can connect, and the member sees the others and has them in its ring.
-# It sees a new one seconds earlier, and until then neither lists it nor gives it replicas.
+# healthy N succeeds if member N accepts clients, and all its peers are up and in its ring. A new peer
+# is reported as up several seconds before it joins the ring.
 healthy() {
 	(connect "$1") 2>/dev/null || return 1
-	local n
+	local n peer_tokens=
 	for ((n = 1; n <= members; n++)); do
 		[ "$n" != "$1" ] || continue
 		grep -E ":${ports[n * 2 - 1]} is now (UP|DOWN)" "$dir/$1/log" | tail -n 1 | grep -q 'UP$' || return 1
-		[ -z "${KEYSTORE:-}" ] || continue # it tells only who has the password
-		[[ $(ring "$1" 2>/dev/null) == *"${tokens[n - 1]}"* ]] || return 1
+		[ -z "${KEYSTORE:-}" ] || continue # the query would need TLS and a password
+		[ -n "$peer_tokens" ] || peer_tokens=$(ring "$1" 2>/dev/null)
+		[[ $peer_tokens == *"${tokens[n - 1]}"* ]] || return 1
 	done
 }
 

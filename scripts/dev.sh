@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Runs a cluster in the foreground, and builds and restarts it whenever a source changes: make
-# dev. The first node runs under delve, which listens on DEBUG_PORT. Ctrl-C ends it, or make down.
+# Implements make dev: runs a cluster in the foreground, and rebuilds and restarts it when a source
+# file changes. The first node runs under Delve, which listens on DEBUG_PORT. Stop it with Ctrl-C or
+# make down.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-PATH=$PATH:/usr/sbin # where Debian has balancers
+PATH=$PATH:/usr/sbin # Debian installs HAProxy and NGINX here
 port=${DEBUG_PORT:-40000}
 delve=v1.27.2
 PATH=$PATH:$(go env GOPATH)/bin
@@ -14,17 +15,18 @@ fi
 lb=${LB:-haproxy}
 command -v "$lb" >/dev/null || lb=none
 
-set -m # the cluster is not in our process group: Ctrl-C reaches it through stop, once
-built=$(mktemp)
+# Give the cluster its own process group, so that Ctrl-C signals it only once, through stop.
+set -m
+build_marker=$(mktemp)
 cluster=
 stop() {
 	[ -z "$cluster" ] || kill "$cluster" 2>/dev/null || true
 	[ -z "$cluster" ] || wait "$cluster" || true
 	cluster=
 }
-# look sees whether the cluster has ended. In order: that was make down, and we end too, as
-# where another one runs there (6). Else it has said why, and the next change starts it again.
-look() {
+# check_cluster handles an exit of the cluster. The script also exits after make down (status 0), or if
+# another cluster uses the data directory (status 6). Otherwise the next change restarts the cluster.
+check_cluster() {
 	if [ -n "$cluster" ] && ! kill -0 "$cluster" 2>/dev/null; then
 		local code=0
 		wait "$cluster" || code=$?
@@ -32,22 +34,24 @@ look() {
 		cluster=
 	fi
 }
-trap 'stop; rm -f "$built"' EXIT
+trap 'stop; rm -f "$build_marker"' EXIT
 trap exit INT TERM
 
 while true; do
-	touch "$built"
-	# Without optimizations in our own packages, so that the debugger finds all variables.
+	touch "$build_marker"
+	# Disable optimizations in Quipu's packages, so that the debugger can show all variables.
 	if go build -gcflags 'github.com/quipudb/quipu/...=-N -l' -o bin/quipu ./cmd/quipu; then
-		look
+		check_cluster
 		stop
 		echo "delve listens on 127.0.0.1:$port: dlv connect 127.0.0.1:$port"
-		bin/quipu up --data "${DATA:-data}" --nodes "${COUNTERS:-0}" --lb "$lb" --http-port "${HTTP_PORT:-8080}" --resp-port "${RESP_PORT:-6380}" --peer-port "${PEER_PORT:-7380}" \
+		bin/quipu up --data "${DATA:-data}" --nodes "${COUNTERS:-0}" --lb "$lb" \
+			--http-port "${HTTP_PORT:-8080}" --resp-port "${RESP_PORT:-6380}" --peer-port "${PEER_PORT:-7380}" \
 			--debug "127.0.0.1:$port" &
 		cluster=$!
 	fi
-	until [ -n "$(find . -path ./.git -prune -o -path "./${DATA:-data}" -prune -o \( -name '*.go' -o -name '*.tmpl' -o -name '*.html' -o -name go.mod \) -newer "$built" -print -quit)" ]; do
-		look
+	until [ -n "$(find . -path ./.git -prune -o -path "./${DATA:-data}" -prune -o \
+		\( -name '*.go' -o -name '*.tmpl' -o -name '*.html' -o -name go.mod \) -newer "$build_marker" -print -quit)" ]; do
+		check_cluster
 		sleep 1
 	done
 done

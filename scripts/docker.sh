@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
-# The cluster of compose.yaml. build makes the image quipu, up starts three nodes behind HAProxy
-# and waits until they are ready, down stops them; their volumes stay.
+# Manages the cluster defined in compose.yaml.
+#
+#   docker.sh build  build the quipu image
+#   docker.sh up     start three nodes behind HAProxy and wait until they are ready
+#   docker.sh down   stop the containers and keep their volumes
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -15,22 +18,25 @@ build() {
 	docker build -q -t quipu -f deploy/docker/Dockerfile $context
 }
 
-engine() {
+node_ready() { compose exec -T "$1" /quipu health 2>/dev/null; }
+
+require_engine() {
 	docker info >/dev/null 2>&1 && return
-	echo "no Docker engine answers: start it (service docker start), or install docker.io and docker-compose; make up needs neither" >&2
+	echo "cannot reach Docker: start or install it, or use make up, which does not need Docker" >&2
 	exit 1
 }
 
 case ${1:-} in
 build) build ;;
 up)
-	engine
+	require_engine
 	build
 	compose up -d
 	for _ in $(seq 600); do
-		if compose exec -T n1 /quipu health 2>/dev/null && compose exec -T n2 /quipu health 2>/dev/null && compose exec -T n3 /quipu health 2>/dev/null; then
+		if node_ready n1 && node_ready n2 && node_ready n3; then
 			compose exec -T n1 /quipu node list
-			echo "HTTP http://127.0.0.1:${HTTP_PORT:-8080}, Redis protocol 127.0.0.1:${RESP_PORT:-6380}; make docker-down stops all and keeps the data"
+			echo "HTTP http://127.0.0.1:${HTTP_PORT:-8080}, Redis protocol 127.0.0.1:${RESP_PORT:-6380}"
+			echo "Stop the cluster with make docker-down. The data is kept."
 			exit 0
 		fi
 		sleep 0.2
@@ -39,7 +45,7 @@ up)
 	exit 1
 	;;
 down)
-	engine
+	require_engine
 	compose down
 	;;
 *)

@@ -1,18 +1,15 @@
 #!/usr/bin/env bash
-# gofmt, vet, staticcheck, and that go.mod says what is used, for each of our modules.
+# Runs golangci-lint and checks go.mod in each module, then checks that all code and tests
+# compile for macOS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-unformatted=$(gofmt -l .)
-if [ -n "$unformatted" ]; then
-	echo "gofmt: $unformatted" >&2
-	exit 1
-fi
 for module in . bench/peers; do
 	(
 		cd "$module"
-		go vet ./...
-		go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
-		go mod tidy -diff || { echo "$module/go.mod: run go mod tidy there" >&2; exit 1; }
-		go mod verify
+		go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2 run ./...
+		go mod tidy -diff || { echo "$module/go.mod is not tidy: run go mod tidy in $module" >&2; exit 1; }
 	)
+done
+for tags in "" integration,long,testhooks; do
+	GOOS=darwin GOARCH=arm64 go vet -tags "$tags" ./...
 done

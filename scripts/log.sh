@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Follows the logs of all nodes, of the balancer and of the supervisor, each line with its
-# name before it: make log.
+# Implements make log: follows the logs of the nodes, the load balancer and the supervisor, and
+# prefixes each line with its source.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 logs=("${DATA:-data}"/log/*.log)
 if [ ! -e "${logs[0]}" ]; then
-	echo "there are no logs in ${DATA:-data}/log: make up starts a cluster" >&2
+	echo "no logs in ${DATA:-data}/log: start a cluster with make up" >&2
 	exit 1
 fi
 trap 'kill $(jobs -p) 2>/dev/null' EXIT

@@ -1,70 +1,71 @@
 #!/usr/bin/env bash
-# Starts the whole system in the background: make up. COUNTERS is the number of nodes (as many as
-# the folder holds, or 3), STORE where they count (raft: their own folders; cassandra, bigtable:
-# a server beside them, or CASSANDRA_NODES=3 of them), SYNC when Cassandra acknowledges a write (see
-# cassandra.sh; batch, since all its members may die at once here), DETECT what detects failures
-# (membership, etcd, zookeeper: a server beside them), LB what stands before them (haproxy, nginx,
-# none). What is missing is installed as root; else the script says what to install.
+# Implements make up: starts a cluster and the services it needs in the background. As root, it installs
+# missing packages. The first value of each variable is the default.
+#
+#   COUNTERS         number of nodes (default: the number in the data directory, or 3)
+#   STORE            raft, cassandra or bigtable
+#   DETECT           failure detector: membership, etcd or zookeeper
+#   LB               load balancer: haproxy, nginx or none
+#   CASSANDRA_NODES  1 or 3
+#   SYNC             batch, group or periodic (see cassandra.sh). The default is durable, because
+#                    servers on one machine can all fail at once.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-PATH=$PATH:/usr/sbin # where Debian has balancers
+source scripts/packages.sh
 data=${DATA:-data}
-down="make down" # as it has to be given
+down="make down" # the command that stops this cluster
 [ "$data" = data ] || down+=" DATA=$data"
 store=${STORE:-raft}
 detect=${DETECT:-membership}
 lb=${LB:-haproxy}
 
-# choose refuses a value that is none of the choices: choose NAME VALUE CHOICE…
-choose() {
+# check_choice NAME VALUE CHOICE... exits unless VALUE is one of the choices.
+check_choice() {
 	local name=$1 value=$2 choice
 	shift 2
 	for choice in "$@"; do [ "$value" != "$choice" ] || return 0; done
-	echo "$name=$value: it is one of $*" >&2
+	echo "$name=$value: must be one of $*" >&2
 	exit 2
 }
-choose STORE "$store" raft cassandra bigtable
-choose DETECT "$detect" membership etcd zookeeper
-choose LB "$lb" haproxy nginx none
-choose CASSANDRA_NODES "${CASSANDRA_NODES:-1}" 1 3
+check_choice STORE "$store" raft cassandra bigtable
+check_choice DETECT "$detect" membership etcd zookeeper
+check_choice LB "$lb" haproxy nginx none
+check_choice CASSANDRA_NODES "${CASSANDRA_NODES:-1}" 1 3
 if ! [[ ${COUNTERS:-3} =~ ^[1-9][0-9]?$ ]]; then
-	echo "COUNTERS=$COUNTERS: it is the number of nodes, 1 to 99" >&2
+	echo "COUNTERS=$COUNTERS: the number of nodes must be from 1 to 99" >&2
 	exit 2
 fi
 
-# What runs counts on where it does: nothing is started beside it in vain.
+# If the cluster is already running, do not start services that it would not use.
 if [ -e "$data/cluster.json" ]; then
 	pid=$(sed -n 's/^  "pid": \([0-9]*\),$/\1/p' "$data/cluster.json")
 	if [ "${pid:-0}" -gt 0 ] && kill -0 "$pid" 2>/dev/null; then
-		runs=$(sed -n 's|^  "database": "\([a-z]*\)/.*|\1|p' "$data/cluster.json")
-		if [ "${runs:-raft}" != "$store" ]; then
-			echo "$data: already up with STORE=${runs:-raft}; $down stops it" >&2
+		running_store=$(sed -n 's|^  "database": "\([a-z]*\)/.*|\1|p' "$data/cluster.json")
+		if [ "${running_store:-raft}" != "$store" ]; then
+			echo "$data: already running with STORE=${running_store:-raft}; stop it with $down" >&2
 			exit 1
 		fi
-		watched=$(sed -n 's|^  "detection": "\([a-z]*\)".*|\1|p' "$data/cluster.json")
+		running_detector=$(sed -n 's|^  "detection": "\([a-z]*\)".*|\1|p' "$data/cluster.json")
 	fi
 fi
 
 if [ "$lb" != none ] && ! command -v "$lb" >/dev/null; then
-	packages=("$lb")
-	[ "$lb" != nginx ] || packages+=(libnginx-mod-stream)
-	if [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
-		echo "installing ${packages[*]}"
-		apt-get update -qq
-		DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${packages[@]}" >/dev/null
-		service "$lb" stop >/dev/null 2>&1 || true # the package's own; ours is quipu up's
-	else
-		echo "$lb is missing: install ${packages[*]}, or run make up as root. Going on without a balancer (LB=none)."
+	if ! can_install || ! install_packages "$lb"; then
+		echo "$lb is not installed; starting without a load balancer. Clients connect to the first node."
 		lb=none
 	fi
 fi
+# Without the stream module, quipu up balances HTTP only and says so.
+if [ "$lb" = nginx ] && ! nginx_has_stream && can_install; then
+	install_packages libnginx-mod-stream || true
+fi
 
-trap 'echo "make up failed; '"$down"' stops what runs of it" >&2' ERR
+trap 'echo "make up failed; run '"$down"' to stop any services that it started" >&2' ERR
 database=(--store "$store")
 case $store in
 cassandra)
 	hosts=$(SYNC=${SYNC:-batch} scripts/cassandra.sh start "$data/cassandra" ${CASSANDRA_NODES:-})
-	replicas=${hosts//[^,]/}, # as many as there are servers
+	replicas=${hosts//[^,]/}, # one comma per server
 	database+=(--cassandra-hosts "$hosts" --cassandra-replication ${#replicas})
 	;;
 bigtable)
@@ -73,12 +74,16 @@ bigtable)
 	database+=(--bigtable-project local --bigtable-instance local)
 	;;
 esac
-[ "$store" = raft ] || bin/quipu store init "${database[@]}" --within 5m
+[ "$store" = raft ] || bin/quipu store init "${database[@]}" --timeout 5m
 endpoints=
-if [ "$detect" != membership ] && [ "${watched:-$detect}" = "$detect" ]; then
+if [ "$detect" != membership ] && [ "${running_detector:-$detect}" = "$detect" ]; then
 	endpoints=$("scripts/$detect.sh" start "$data/$detect")
 fi
-bin/quipu up --detach --data "$data" --nodes "${COUNTERS:-0}" --lb "$lb" --http-port "${HTTP_PORT:-8080}" --resp-port "${RESP_PORT:-6380}" --peer-port "${PEER_PORT:-7380}" \
+bin/quipu up --detach --data "$data" --nodes "${COUNTERS:-0}" --lb "$lb" \
+	--http-port "${HTTP_PORT:-8080}" --resp-port "${RESP_PORT:-6380}" --peer-port "${PEER_PORT:-7380}" \
 	"${database[@]}" --detect "$detect" --detect-endpoints "$endpoints"
-[ "$store" = raft ] || echo "${BIGTABLE_EMULATOR_HOST:+BIGTABLE_EMULATOR_HOST=$BIGTABLE_EMULATOR_HOST }bin/quipu store check ${database[*]} looks at the database"
-echo "${down/down/log} shows what happens, $down stops all and keeps the data"
+if [ "$store" != raft ]; then
+	echo "Check the database with:"
+	echo "  ${BIGTABLE_EMULATOR_HOST:+BIGTABLE_EMULATOR_HOST=$BIGTABLE_EMULATOR_HOST }bin/quipu store check ${database[*]}"
+fi
+echo "Follow the logs with ${down/down/log}. Stop the cluster with $down, which keeps the data."

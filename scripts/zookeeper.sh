@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
-# Runs ZooKeeper on this machine, for make up and the tests: zookeeper.sh install | start DIR
-# [MEMBERS] | stop DIR. It comes from Maven Central, and needs Java and Maven. PORT is the first
-# port (else free ones); TICK is in milliseconds: sessions last at least two of them.
+# Runs ZooKeeper locally for make up and the tests. Requires Java and Maven.
+# Usage: zookeeper.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
+#
+# TICK sets tickTime in milliseconds. The minimum session timeout is two ticks.
 set -euo pipefail
-source "$(dirname "$0")/members.sh"
+source "$(dirname "$0")/service.sh"
 version=3.9.5
-ports_each=3
-patience=180
+ports_per_member=3
+start_timeout=180
 
 install() {
 	local jars=$cache/zookeeper-$version
 	if [ ! -d "$jars" ]; then
-		need java default-jre-headless
-		need mvn maven
-		echo "getting ZooKeeper $version into $cache" >&2
+		require java default-jre-headless
+		require mvn maven
+		echo "downloading ZooKeeper $version into $cache" >&2
 		local work
-		work=$(place)
-		# Its own pom leaves out what only its server needs.
+		work=$(staging_dir)
+		# ZooKeeper's POM omits the dependencies that only the server needs.
 		cat >"$work/pom.xml" <<-END
 			<project><modelVersion>4.0.0</modelVersion><groupId>quipu</groupId><artifactId>zookeeper</artifactId><version>1</version><dependencies>
 			<dependency><groupId>org.apache.zookeeper</groupId><artifactId>zookeeper</artifactId><version>$version</version></dependency>
@@ -25,13 +26,13 @@ install() {
 			<dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.13</version></dependency>
 			</dependencies></project>
 		END
-		mvn -q -B -f "$work/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/made" >&2
-		put "$work" "$jars"
+		mvn -q -B -f "$work/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$work/output" >&2
+		publish "$work" "$jars"
 	fi
 	echo "$jars"
 }
 
-member() {
+start_member() {
 	local home=$dir/$1 n
 	{
 		printf '%s\n' "tickTime=${TICK:-1000}" initLimit=20 syncLimit=10 "dataDir=$home/data" maxClientCnxns=0 4lw.commands.whitelist=srvr \
@@ -42,10 +43,10 @@ member() {
 	} >"$home/zoo.cfg"
 	mkdir -p "$home/data"
 	echo "$1" >"$home/data/myid"
-	run "$1" java -Xmx256m -Dzookeeper.admin.enableServer=false -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$program/*" \
+	spawn "$1" java -Xmx256m -Dzookeeper.admin.enableServer=false -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$program/*" \
 		org.apache.zookeeper.server.quorum.QuorumPeerMain "$home/zoo.cfg"
 }
 
-healthy() { ask "${ports[$1 * 3 - 3]}" srvr | grep -q '^Mode:'; }
+healthy() { tcp_request "${ports[$1 * 3 - 3]}" srvr | grep -q '^Mode:'; }
 
 main "$@"

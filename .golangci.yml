@@ -1,0 +1,34 @@
+version: "2"
+
+run:
+  build-tags: [integration, long, testhooks]
+
+linters:
+  default: none
+  enable: [errorlint, gochecknoinits, govet, ineffassign, lll, misspell, revive, staticcheck, unused]
+  settings:
+    errorlint:
+      errorf: false # %v deliberately hides a cause that callers must not match
+    lll:
+      line-length: 140
+    misspell:
+      locale: US
+    revive:
+      rules:
+        - name: package-comments
+        - name: exported
+          arguments: [disable-stuttering-check]
+    staticcheck:
+      checks: [all, -QF*] # QF checks are optional refactorings
+  exclusions:
+    rules:
+      # The table store is due to be replaced, so only the correctness linters apply to it.
+      - path: (tablestore|memtable|cqlproxy|bigtableemulator|bench/cassandra)/
+        linters: [lll, misspell, revive]
+
+formatters:
+  enable: [gofmt]
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0
