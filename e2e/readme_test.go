@@ -1,0 +1,81 @@
+//go:build integration
+
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// TestReadmeTour runs make up and then every command in the README's console blocks, and checks
+// that each command prints the documented output.
+func TestReadmeTour(t *testing.T) {
+	const portsPerProtocol = 4 // the load balancer and three nodes
+	firstPort, err := freeport.Block(3 * portsPerProtocol)
+	if err != nil {
+		t.Fatal(err)
+	}
+	httpPort := strconv.Itoa(firstPort)
+	respPort := strconv.Itoa(firstPort + portsPerProtocol)
+	peerPort := strconv.Itoa(firstPort + 2*portsPerProtocol)
+	// Variables in MAKEFLAGS take precedence over a developer's .env file.
+	makeFlags := []string{
+		"--no-print-directory", "DATA=" + t.TempDir(), "STORE=raft", "DETECT=membership", "LB=haproxy", "COUNTERS=3",
+		"HTTP_PORT=" + httpPort, "RESP_PORT=" + respPort, "PEER_PORT=" + peerPort,
+	}
+	// With --no-raw, redis-cli prints replies as it does on a terminal.
+	adapt := strings.NewReplacer("8080", httpPort, "6380", respPort, "redis-cli", "redis-cli --no-raw")
+	shell := func(command string) (string, error) {
+		cmd := exec.Command("bash", "-c", adapt.Replace(command))
+		cmd.Dir = repo.Path(t, ".")
+		cmd.Env = append(os.Environ(), "MAKEFLAGS="+strings.Join(makeFlags, " "), "QUIPU_SERVER=127.0.0.1:"+httpPort)
+		output, err := cmd.CombinedOutput()
+		return strings.TrimSpace(string(output)), err
+	}
+
+	t.Cleanup(func() {
+		if output, err := shell("make down"); err != nil {
+			t.Errorf("make down: %v\n%s", err, output)
+		}
+	})
+	if output, err := shell("make up"); err != nil {
+		t.Fatalf("make up: %v\n%s", err, output)
+	}
+	// Revisions depend on how many background writes came first.
+	revision := regexp.MustCompile(`"revision":"?\d+`)
+	for _, step := range readTour(t) {
+		got, err := shell(step.command) // Some steps demonstrate an error, so only the output is checked.
+		if revision.ReplaceAllString(got, "") != revision.ReplaceAllString(step.output, "") {
+			t.Errorf("$ %s\ngot (error: %v):\n%s\nwant:\n%s", step.command, err, got, step.output)
+		}
+	}
+}
+
+type tourStep struct{ command, output string }
+
+// readTour parses the README's console blocks, in which commands start with "$ ".
+func readTour(t *testing.T) []tourStep {
+	t.Helper()
+	readme, err := os.ReadFile(repo.Path(t, "README.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var steps []tourStep
+	for _, block := range regexp.MustCompile("(?s)```console(\n.*?)```").FindAllStringSubmatch(string(readme), -1) {
+		for _, text := range strings.Split(block[1], "\n$ ")[1:] {
+			command, output, _ := strings.Cut(text, "\n")
+			steps = append(steps, tourStep{command, strings.TrimSpace(output)})
+		}
+	}
+	if len(steps) == 0 {
+		t.Fatal("README.md has no console commands")
+	}
+	return steps
+}

@@ -1,0 +1,77 @@
+package archtest
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+var (
+	codeBlock   = regexp.MustCompile("(?s)```.*?```")
+	link        = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	heading     = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation = regexp.MustCompile(`[^\pL\pN _-]`)
+)
+
+// TestLinks checks that every relative link in the documentation points to an existing file and
+// heading.
+func TestLinks(t *testing.T) {
+	t.Chdir(repo.Path(t, "."))
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+		pages, err := filepath.Glob(pattern)
+		if err != nil || len(pages) == 0 {
+			t.Fatalf("no pages match %s (error: %v)", pattern, err)
+		}
+		for _, page := range pages {
+			prose, err := readProse(page)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, match := range link.FindAllStringSubmatch(prose, -1) {
+				if err := checkLink(page, match[1]); err != nil {
+					t.Errorf("%s: broken link %s: %v", page, match[1], err)
+				}
+			}
+		}
+	}
+}
+
+func checkLink(page, target string) error {
+	if strings.Contains(target, "://") {
+		return nil
+	}
+	path, anchor, _ := strings.Cut(target, "#")
+	if path != "" {
+		page = filepath.Join(filepath.Dir(page), path)
+	}
+	if anchor == "" {
+		_, err := os.Stat(page)
+		return err
+	}
+	prose, err := readProse(page)
+	if err != nil {
+		return err
+	}
+	for _, match := range heading.FindAllStringSubmatch(prose, -1) {
+		if anchorOf(match[1]) == anchor {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s has no such heading", page)
+}
+
+// anchorOf returns the anchor that GitHub generates for a heading.
+func anchorOf(title string) string {
+	return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
+}
+
+// readProse returns a Markdown file without its code blocks.
+func readProse(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	return codeBlock.ReplaceAllString(string(text), ""), err
+}

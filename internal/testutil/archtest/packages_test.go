@@ -1,0 +1,123 @@
+package archtest
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+const module = "github.com/quipudb/quipu"
+
+// layers lists the product's components from the bottom up. A component is a directory together
+// with its unlisted subdirectories. It may import only its own packages and those of lower layers.
+// Every component may import the root package.
+var layers = [][]string{
+	{"client", "internal/background", "internal/limit", "internal/network", "internal/store"},
+	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
+	{"internal/api", "internal/store/raftstore", "internal/store/tablestore"},
+	{"internal/node", "internal/supervisor"},
+	{"internal/tool"},
+	{"internal/cli"},
+	{"cmd/quipu"},
+}
+
+// testOnly lists the packages, including their subpackages, that the binary must not link.
+var testOnly = []string{
+	module + "/internal/testutil",
+	module + "/internal/lease/leasetest",
+	module + "/internal/store/storetest",
+	"cloud.google.com/go/bigtable/bttest",
+	"github.com/anishathalye/porcupine",
+	"github.com/redis/go-redis",
+	"go.uber.org/goleak",
+	"pgregory.net/rapid",
+}
+
+// TestLayers checks that the packages in the binary import only lower layers.
+func TestLayers(t *testing.T) {
+	for _, pkg := range goList(t, "-deps", "./cmd/quipu") {
+		if !strings.HasPrefix(pkg.ImportPath, module+"/") {
+			continue
+		}
+		component, layer := componentOf(pkg.ImportPath)
+		if component == "" {
+			t.Errorf("%s is in no layer", pkg.ImportPath)
+			continue
+		}
+		for _, path := range pkg.Imports {
+			if imported, importedLayer := componentOf(path); imported != component && importedLayer >= layer {
+				t.Errorf("%s (layer %d) imports %s (layer %d)", pkg.ImportPath, layer, path, importedLayer)
+			}
+		}
+	}
+}
+
+func TestBinaryLinksNoTestCode(t *testing.T) {
+	for _, pkg := range goList(t, "-deps", "./cmd/quipu") {
+		if slices.ContainsFunc(testOnly, func(root string) bool { return isWithin(pkg.ImportPath, root) }) {
+			t.Errorf("the binary links %s", pkg.ImportPath)
+		}
+	}
+}
+
+func TestFileSizes(t *testing.T) {
+	const maxLines = 1000
+	for _, pkg := range goList(t, "./...") {
+		for _, name := range pkg.GoFiles {
+			source, err := os.ReadFile(filepath.Join(pkg.Dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if lines := bytes.Count(source, []byte("\n")); lines > maxLines {
+				t.Errorf("%s/%s has %d lines, want at most %d", pkg.ImportPath, name, lines, maxLines)
+			}
+		}
+	}
+}
+
+// componentOf returns the innermost component that contains a package, and the component's layer.
+// It returns "" and -1 if there is none.
+func componentOf(importPath string) (component string, layer int) {
+	layer = -1
+	for i, dirs := range layers {
+		for _, dir := range dirs {
+			if isWithin(importPath, module+"/"+dir) && len(dir) > len(component) {
+				component, layer = dir, i
+			}
+		}
+	}
+	return component, layer
+}
+
+func isWithin(importPath, root string) bool { return strings.HasPrefix(importPath+"/", root+"/") }
+
+type goPackage struct {
+	ImportPath, Dir  string
+	Imports, GoFiles []string
+}
+
+func goList(t *testing.T, args ...string) []goPackage {
+	t.Helper()
+	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Imports,GoFiles"}, args...)...)
+	cmd.Dir, cmd.Stderr = repo.Path(t, "."), t.Output()
+	output, err := cmd.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var packages []goPackage
+	for decoder := json.NewDecoder(bytes.NewReader(output)); decoder.More(); {
+		var pkg goPackage
+		if err := decoder.Decode(&pkg); err != nil {
+			t.Fatal(err)
+		}
+		packages = append(packages, pkg)
+	}
+	return packages
+}
