@@ -13,28 +13,28 @@ import (
 )
 
 // maxBatch is the largest batch that all products accept. It is the limit of a NATS atomic batch.
-const mostBatch = 1000
+const maxBatch = 1000
 
 // etcd is an etcd cluster. Each counter is a key, and its count is the key's version (its number of
 // puts).
 type etcd struct {
 	*measure.Service
-	all *clientv3.Client
+	admin *clientv3.Client
 }
 
 func startEtcd(ctx context.Context, b *bench) (cluster, error) {
 	defer measure.RelaxTimers()() // like Quipu's nodes
 	// Raise etcd's default limit of 128 operations per transaction.
-	s, err := measure.StartService(ctx, b.scripts, "etcd", b.dir, members, fmt.Sprint("ETCD_MAX_TXN_OPS=", mostBatch))
+	s, err := measure.StartService(ctx, b.scripts, "etcd", b.dir, members, fmt.Sprint("ETCD_MAX_TXN_OPS=", maxBatch))
 	if err != nil {
 		return nil, err
 	}
-	all, err := newEtcdClient(s.Endpoints...)
+	admin, err := newEtcdClient(s.Endpoints...)
 	if err != nil {
 		s.Stop()
 		return nil, err
 	}
-	return etcd{s, all}, nil
+	return etcd{s, admin}, nil
 }
 
 func newEtcdClient(endpoints ...string) (*clientv3.Client, error) {
@@ -43,7 +43,7 @@ func newEtcdClient(endpoints ...string) (*clientv3.Client, error) {
 
 func (e etcd) connect(ctx context.Context, n int) ([]client, error) {
 	for _, endpoint := range e.Endpoints {
-		status, err := e.all.Status(ctx, endpoint)
+		status, err := e.admin.Status(ctx, endpoint)
 		if err != nil {
 			return nil, err
 		}
@@ -62,7 +62,7 @@ func (e etcd) connect(ctx context.Context, n int) ([]client, error) {
 }
 
 func (e etcd) total(ctx context.Context) (int64, error) {
-	r, err := e.all.Get(ctx, "cnt.", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	r, err := e.admin.Get(ctx, "cnt.", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, err
 	}
@@ -74,7 +74,7 @@ func (e etcd) total(ctx context.Context) (int64, error) {
 }
 
 func (e etcd) stop() {
-	e.all.Close()
+	e.admin.Close()
 	e.Service.Stop()
 }
 

@@ -44,12 +44,12 @@ func main() {
 	flag.StringVar(&b.scripts, "scripts", "scripts", "directory containing etcd.sh and nats.sh")
 	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds, each with every load on every product")
-	flag.DurationVar(&b.length, "duration", 2*time.Second, "duration of a run")
-	flag.BoolVar(&b.own, "dedicated", false, "give each client a dedicated connection")
+	flag.DurationVar(&b.duration, "duration", 2*time.Second, "duration of a run")
+	flag.BoolVar(&b.dedicated, "dedicated", false, "give each client a dedicated connection")
 	flag.DurationVar(&b.idle, "idle", 20*time.Second, "duration of the idle measurement; 0 skips it")
 	flag.Func("peers", "comma-separated products to measure (default quipu,etcd,nats)", func(text string) error {
-		b.only = strings.Split(text, ",")
-		if !slices.Contains(b.only, "quipu") {
+		b.products = strings.Split(text, ",")
+		if !slices.Contains(b.products, "quipu") {
 			return errors.New("the list must include quipu")
 		}
 		return nil
@@ -82,8 +82,8 @@ type load struct{ clients, batch int }
 
 func parseLoad(text string) (load, error) {
 	var l load
-	if _, err := fmt.Sscanf(text, "%dx%d", &l.clients, &l.batch); err != nil || l.clients < 1 || l.batch < 1 || l.batch > mostBatch {
-		return l, fmt.Errorf("load %q: want clients x adds in a batch (1 to %d), like 50x1", text, mostBatch)
+	if _, err := fmt.Sscanf(text, "%dx%d", &l.clients, &l.batch); err != nil || l.clients < 1 || l.batch < 1 || l.batch > maxBatch {
+		return l, fmt.Errorf("load %q: want clients x adds in a batch (1 to %d), like 50x1", text, maxBatch)
 	}
 	return l, nil
 }
@@ -93,9 +93,9 @@ func (l load) String() string { return fmt.Sprintf("%dx%d", l.clients, l.batch) 
 type bench struct {
 	quipu, scripts, dir string
 	rounds              int
-	length, idle        time.Duration
-	own                 bool
-	only                []string // the products to measure; nil is all
+	duration, idle      time.Duration
+	dedicated           bool
+	products            []string // the products to measure; nil is all
 	loads               []load
 	peers               []*peer
 	results             []result
@@ -151,7 +151,7 @@ func (b *bench) run(ctx context.Context) error {
 		name  string
 		start func(context.Context, *bench) (cluster, error)
 	}{{"quipu", startQuipu}, {"etcd", startEtcd}, {"nats", startNATS}} {
-		if b.only != nil && !slices.Contains(b.only, start.name) {
+		if b.products != nil && !slices.Contains(b.products, start.name) {
 			continue
 		}
 		c, err := start.start(ctx, b)
@@ -161,7 +161,7 @@ func (b *bench) run(ctx context.Context) error {
 		b.peers = append(b.peers, &peer{name: start.name, cluster: c})
 	}
 	for round := range b.rounds {
-		if err := b.writeDisk(round); err != nil {
+		if err := b.measureDisk(round); err != nil {
 			return err
 		}
 		for _, l := range b.loads {
@@ -181,20 +181,20 @@ func (b *bench) run(ctx context.Context) error {
 			}
 		}
 	}
-	if err := b.rest(ctx); err != nil {
+	if err := b.measureIdle(ctx); err != nil {
 		return err
 	}
-	b.table()
+	b.printTable()
 	return nil
 }
 
 // measureDisk measures the disk's sync latency.
-func (b *bench) writeDisk(round int) error {
-	took, err := measure.DiskWrites(b.dir, b.length/4)
+func (b *bench) measureDisk(round int) error {
+	latencies, err := measure.DiskWrites(b.dir, b.duration/4)
 	if err != nil {
 		return err
 	}
-	r := result{peer: disk, round: round, p50Ms: took.Ms(50), p99Ms: took.Ms(99), maxMs: took.Ms(100)}
+	r := result{peer: disk, round: round, p50Ms: latencies.Ms(50), p99Ms: latencies.Ms(99), maxMs: latencies.Ms(100)}
 	b.results = append(b.results, r)
 	measure.Print("peers", measure.Row{"peer": disk, "round": round, "p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs})
 	return nil
@@ -204,7 +204,7 @@ func (b *bench) writeDisk(round int) error {
 // outcome is known.
 func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 	connections := 1
-	if b.own {
+	if b.dedicated {
 		connections = l.clients
 	}
 	clients, err := p.connect(ctx, connections)
@@ -216,19 +216,19 @@ func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 			c.close()
 		}
 	}()
-	took, adds := &measure.Latencies{}, &atomic.Int64{}
-	cpu, own, began := p.CPUSeconds(), measure.CPUSeconds(os.Getpid()), time.Now()
-	group, sending := errgroup.WithContext(ctx)
+	latencies, adds := &measure.Latencies{}, &atomic.Int64{}
+	cpu, clientCPU, start := p.CPUSeconds(), measure.CPUSeconds(os.Getpid()), time.Now()
+	group, sendCtx := errgroup.WithContext(ctx)
 	for i := range l.clients {
 		c := clients[i%len(clients)]
 		group.Go(func() error {
-			for time.Since(began) < b.length {
-				names := draw(l.batch)
+			for time.Since(start) < b.duration {
+				names := randomNames(l.batch)
 				sent := time.Now()
-				if err := c.add(sending, names); err != nil {
+				if err := c.add(sendCtx, names); err != nil {
 					return err
 				}
-				took.Add(time.Since(sent))
+				latencies.Add(time.Since(sent))
 				adds.Add(int64(l.batch))
 			}
 			return nil
@@ -237,10 +237,10 @@ func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 	if err := group.Wait(); err != nil {
 		return result{}, err
 	}
-	n, seconds := float64(adds.Load()), time.Since(began).Seconds()
+	n, seconds := float64(adds.Load()), time.Since(start).Seconds()
 	r := result{
-		peer: p.name, load: l, perSecond: n / seconds, p50Ms: took.Ms(50), p99Ms: took.Ms(99), maxMs: took.Ms(100),
-		microsPerAdd: (p.CPUSeconds() - cpu) * 1e6 / n, clientMicros: (measure.CPUSeconds(os.Getpid()) - own) * 1e6 / n,
+		peer: p.name, load: l, perSecond: n / seconds, p50Ms: latencies.Ms(50), p99Ms: latencies.Ms(99), maxMs: latencies.Ms(100),
+		microsPerAdd: (p.CPUSeconds() - cpu) * 1e6 / n, clientMicros: (measure.CPUSeconds(os.Getpid()) - clientCPU) * 1e6 / n,
 	}
 	p.acknowledged += adds.Load()
 	total, err := p.total(ctx)
@@ -260,13 +260,13 @@ var names = func() []string {
 }()
 
 // randomNames returns n consecutive counter names, starting at a random index.
-func draw(n int) []string {
+func randomNames(n int) []string {
 	first := rand.IntN(counters - n + 1)
 	return names[first : first+n]
 }
 
 // measureIdle measures the CPU use of all products without client traffic.
-func (b *bench) rest(ctx context.Context) error {
+func (b *bench) measureIdle(ctx context.Context) error {
 	if b.idle == 0 {
 		return nil
 	}
@@ -274,7 +274,7 @@ func (b *bench) rest(ctx context.Context) error {
 	if err := measure.Sleep(ctx, b.idle/4); err != nil {
 		return err
 	}
-	before, began := make([]float64, len(b.peers)), time.Now()
+	before, start := make([]float64, len(b.peers)), time.Now()
 	for i, p := range b.peers {
 		before[i] = p.CPUSeconds()
 	}
@@ -283,7 +283,7 @@ func (b *bench) rest(ctx context.Context) error {
 	}
 	fmt.Println()
 	for i, p := range b.peers {
-		percent := 100 * (p.CPUSeconds() - before[i]) / time.Since(began).Seconds()
+		percent := 100 * (p.CPUSeconds() - before[i]) / time.Since(start).Seconds()
 		measure.Print("peers", measure.Row{"peer": p.name, "idleSeconds": b.idle.Seconds(), "percentOfACore": percent})
 	}
 	return nil
@@ -291,32 +291,32 @@ func (b *bench) rest(ctx context.Context) error {
 
 // printTable prints the medians, and the median per-round ratio of Quipu's rate to each product's
 // rate.
-func (b *bench) table() {
+func (b *bench) printTable() {
 	fmt.Printf("\n%-21s %12s %10s %10s %12s %12s %12s\n", "", "adds/s", "p50 ms", "p99 ms", "node µs/add", "client µs/add", "quipu/peer")
 	for _, l := range b.loads {
-		quipu := b.of("quipu", l)
+		quipu := b.resultsFor("quipu", l)
 		for _, p := range b.peers {
-			mine := b.of(p.name, l)
+			runs := b.resultsFor(p.name, l)
 			fmt.Printf("%-10s %-10s %12.0f %10.2f %10.2f %12.1f %12.1f %12.2f\n", l, p.name,
-				median(mine, func(i int) float64 { return mine[i].perSecond }),
-				median(mine, func(i int) float64 { return mine[i].p50Ms }),
-				median(mine, func(i int) float64 { return mine[i].p99Ms }),
-				median(mine, func(i int) float64 { return mine[i].microsPerAdd }),
-				median(mine, func(i int) float64 { return mine[i].clientMicros }),
-				median(mine, func(i int) float64 { return quipu[i].perSecond / mine[i].perSecond }))
+				median(runs, func(i int) float64 { return runs[i].perSecond }),
+				median(runs, func(i int) float64 { return runs[i].p50Ms }),
+				median(runs, func(i int) float64 { return runs[i].p99Ms }),
+				median(runs, func(i int) float64 { return runs[i].microsPerAdd }),
+				median(runs, func(i int) float64 { return runs[i].clientMicros }),
+				median(runs, func(i int) float64 { return quipu[i].perSecond / runs[i].perSecond }))
 		}
 	}
-	bare := b.of(disk, load{})
+	syncs := b.resultsFor(disk, load{})
 	fmt.Printf("%-10s %-10s %12s %10.2f %10.2f\n", "", disk, "",
-		median(bare, func(i int) float64 { return bare[i].p50Ms }), median(bare, func(i int) float64 { return bare[i].p99Ms }))
-	if one := b.of("quipu", load{1, 1}); len(one) == len(bare) {
+		median(syncs, func(i int) float64 { return syncs[i].p50Ms }), median(syncs, func(i int) float64 { return syncs[i].p99Ms }))
+	if singleClient := b.resultsFor("quipu", load{1, 1}); len(singleClient) == len(syncs) {
 		fmt.Printf("\nQuipu's single-client p50 latency is %.1f times one disk sync (median of the rounds)\n",
-			median(one, func(i int) float64 { return one[i].p50Ms / bare[i].p50Ms }))
+			median(singleClient, func(i int) float64 { return singleClient[i].p50Ms / syncs[i].p50Ms }))
 	}
 }
 
 // resultsFor returns a product's results under a load, in round order.
-func (b *bench) of(peer string, l load) []result {
+func (b *bench) resultsFor(peer string, l load) []result {
 	var out []result
 	for _, r := range b.results {
 		if r.peer == peer && r.load == l {
@@ -326,9 +326,9 @@ func (b *bench) of(peer string, l load) []result {
 	return out
 }
 
-func median(of []result, value func(int) float64) float64 {
-	values := make([]float64, len(of))
-	for i := range of {
+func median(results []result, value func(int) float64) float64 {
+	values := make([]float64, len(results))
+	for i := range results {
 		values[i] = value(i)
 	}
 	return measure.Median(values)

@@ -22,8 +22,8 @@ const stream = "counts"
 // is the default. Retaining only the last message per subject was no faster.
 type natsCluster struct {
 	*measure.Service
-	all *nats.Conn
-	js  jetstream.JetStream
+	admin *nats.Conn
+	js    jetstream.JetStream
 }
 
 func startNATS(ctx context.Context, b *bench) (cluster, error) {
@@ -33,8 +33,8 @@ func startNATS(ctx context.Context, b *bench) (cluster, error) {
 		return nil, err
 	}
 	n := natsCluster{Service: s}
-	if n.all, err = nats.Connect(s.Endpoints[0]); err == nil {
-		n.js, err = jetstream.New(n.all)
+	if n.admin, err = nats.Connect(s.Endpoints[0]); err == nil {
+		n.js, err = jetstream.New(n.admin)
 	}
 	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -111,21 +111,21 @@ func (n natsCluster) sum(ctx context.Context) (sum int64, last uint64, err error
 		if err := json.Unmarshal(m.Data(), &counter); err != nil {
 			return 0, 0, fmt.Errorf("%s holds %q: %w", m.Subject(), m.Data(), err)
 		}
-		about, err := m.Metadata()
+		metadata, err := m.Metadata()
 		if err != nil {
 			return 0, 0, err
 		}
 		sum += counter.Value - values[m.Subject()]
 		values[m.Subject()] = counter.Value
-		if about.NumPending == 0 {
-			return sum, about.Sequence.Stream, nil
+		if metadata.NumPending == 0 {
+			return sum, metadata.Sequence.Stream, nil
 		}
 	}
 }
 
 func (n natsCluster) stop() {
-	if n.all != nil {
-		n.all.Close()
+	if n.admin != nil {
+		n.admin.Close()
 	}
 	n.Service.Stop()
 }
@@ -156,7 +156,7 @@ func (c natsClient) add(ctx context.Context, names []string) error {
 			continue
 		}
 		m.Header["Nats-Batch-Commit"] = []string{"1"}
-		answer, err := c.RequestMsgWithContext(ctx, m)
+		reply, err := c.RequestMsgWithContext(ctx, m)
 		if err != nil {
 			return err
 		}
@@ -164,14 +164,14 @@ func (c natsClient) add(ctx context.Context, names []string) error {
 			Error *jetstream.APIError
 			Count int
 		}
-		if err := json.Unmarshal(answer.Data, &done); err != nil {
+		if err := json.Unmarshal(reply.Data, &done); err != nil {
 			return err
 		}
 		if done.Error != nil {
 			return done.Error
 		}
 		if done.Count != len(names) {
-			return errors.New("incomplete batch: " + string(answer.Data))
+			return errors.New("incomplete batch: " + string(reply.Data))
 		}
 	}
 	return nil

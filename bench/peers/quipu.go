@@ -13,12 +13,12 @@ import (
 // quipu is a Quipu cluster, accessed over RESP.
 type quipu struct {
 	*measure.Cluster
-	own bool // one connection per client
+	dedicated bool // one connection per client
 }
 
 func startQuipu(ctx context.Context, b *bench) (cluster, error) {
 	c, err := measure.StartCluster(ctx, b.quipu, b.dir, members)
-	return quipu{c, b.own}, err
+	return quipu{c, b.dedicated}, err
 }
 
 func (q quipu) connect(ctx context.Context, n int) ([]client, error) {
@@ -27,7 +27,7 @@ func (q quipu) connect(ctx context.Context, n int) ([]client, error) {
 		return nil, err
 	}
 	return dial(n, func() (client, error) {
-		if !q.own {
+		if !q.dedicated {
 			return dialShared(q.Nodes[leader].RESP)
 		}
 		c := redis.NewClient(&redis.Options{
