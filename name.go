@@ -12,7 +12,7 @@ const (
 	// read-only for clients.
 	NodeTenant = "_node"
 	// DefaultItemSet is the name of the item set that POST /items adds to.
-	ItemSet = "items"
+	DefaultItemSet = "items"
 
 	// MaxNameBytes is the maximum length of a tenant, a name or an item.
 	MaxNameBytes = 512
@@ -30,10 +30,10 @@ func ValidateItem(s string) error { return validateText("item", s) }
 
 // IsReserved reports whether tenant begins with an underscore. Such tenants are reserved for Quipu,
 // and clients cannot write to them.
-func Reserved(tenant string) bool { return len(tenant) > 0 && tenant[0] == '_' }
+func IsReserved(tenant string) bool { return len(tenant) > 0 && tenant[0] == '_' }
 
 func validateText(field, s string) error {
-	if PlainText(s) {
+	if IsValidName(s) {
 		return nil
 	}
 	switch {
@@ -51,7 +51,7 @@ func validateText(field, s string) error {
 // IsValidName reports whether s is a valid tenant, name or item: 1 to 512 bytes of UTF-8 without
 // control characters (U+0000 to U+001F and U+007F to U+009F). Unlike the Validate functions, it never
 // allocates.
-func PlainText(s string) bool {
+func IsValidName(s string) bool {
 	if len(s) == 0 || len(s) > MaxNameBytes {
 		return false
 	}

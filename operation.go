@@ -41,7 +41,7 @@ const (
 	// KindImportID records a request ID that was used in another cluster, without changing any value.
 	// Op.Item holds the encoded fingerprint and result of the original operation. Only stores create
 	// this operation, during a migration.
-	KindRemember
+	KindImportID
 
 	kindEnd
 )
@@ -50,7 +50,7 @@ var kindNames = [...]string{
 	KindGet: "get", KindStat: "stat", KindCount: "count", KindHasItem: "hasItem",
 	KindAdd: "add", KindSet: "set", KindReset: "reset", KindDelete: "delete",
 	KindAddItem: "addItem", KindRemoveItem: "removeItem", KindExpire: "expire",
-	KindDropTenant: "dropTenant", KindDropAll: "dropAll", KindSweep: "sweep", KindRemember: "importID",
+	KindDropTenant: "dropTenant", KindDropAll: "dropAll", KindSweep: "sweep", KindImportID: "importID",
 }
 
 // String returns the kind's name as used in the HTTP API.
@@ -65,7 +65,7 @@ func (k Kind) String() string {
 func (k Kind) Valid() bool { return k > 0 && k < kindEnd }
 
 // IsRead reports whether operations of this kind are read-only.
-func (k Kind) Reads() bool { return k >= KindGet && k <= KindHasItem }
+func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem }
 
 // Op is one operation on a counter or item set.
 type Op struct {
@@ -209,7 +209,7 @@ func (op *Op) ID() RequestID {
 
 // IsPlainAdd reports whether op is an add without options. The server can coalesce plain adds to the
 // same counter.
-func (op *Op) Plain() bool { return op.Kind == KindAdd && op.Options == nil }
+func (op *Op) IsPlainAdd() bool { return op.Kind == KindAdd && op.Options == nil }
 
 // Validate returns an [Error] with code [CodeInvalid] if op is malformed. It does not check for
 // reserved tenants.
@@ -252,7 +252,7 @@ func (op *Op) Validate() error {
 }
 
 func (o *Options) validate(k Kind) error {
-	if k.Reads() && !o.ID.IsZero() {
+	if k.IsRead() && !o.ID.IsZero() {
 		return Invalid("key", "is not allowed for %s: reads are always safe to retry", k)
 	}
 	if (o.HasLower || o.HasUpper || o.Saturate) && k != KindAdd {

@@ -153,7 +153,7 @@ func (s *IDSource) Next() RequestID {
 
 // AssignOrdinals sets the Ordinal of each request ID in ops. Operations with the same tenant, name and
 // key are numbered in order, starting at 0. The API servers call it once per request.
-func NumberIDs(ops []Op) {
+func AssignOrdinals(ops []Op) {
 	if len(ops) < 2 {
 		return
 	}

@@ -49,7 +49,7 @@ func TestAssignOrdinals(t *testing.T) {
 			ops[i].Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint("k", rng.IntN(20)), Ordinal: 99}}
 		}
 	}
-	quipu.NumberIDs(ops)
+	quipu.AssignOrdinals(ops)
 	seen := make(map[string]uint32)
 	for i := range ops {
 		if ops[i].Options == nil {

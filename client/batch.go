@@ -70,7 +70,7 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		if wireOps[i], err = newWireOp(&ops[i], c.config.Tenant); err != nil {
 			return nil, fmt.Errorf("operation %d: %w", i, err)
 		}
-		if !ops[i].Kind.Reads() {
+		if !ops[i].Kind.IsRead() {
 			writes++
 		}
 		if wireOps[i].Key != "" {
@@ -126,7 +126,7 @@ func checkOrdinals(ops []quipu.Op, tenant string) error {
 		id.Ordinal = 0
 		numbered[i] = quipu.Op{Tenant: cmp.Or(op.Tenant, tenant), Name: op.Name, Options: &quipu.Options{ID: id}}
 	}
-	quipu.NumberIDs(numbered)
+	quipu.AssignOrdinals(numbered)
 	for i := range ops {
 		if got, want := ops[i].ID().Ordinal, numbered[i].ID().Ordinal; got > 0 && got != want {
 			err := quipu.Invalid("key", "has ordinal %d, but its position implies %d: resend the whole batch", got, want)

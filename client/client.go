@@ -74,7 +74,7 @@ type Config struct {
 	NoIDs bool
 	// OnRetry, if not nil, is called before each retry with the error of the previous attempt. It may
 	// be called concurrently.
-	OnRepeat func(error)
+	OnRetry func(error)
 	// Now is the clock used to generate request IDs (default time.Now).
 	Now func() time.Time
 }
@@ -293,7 +293,7 @@ type Counter struct {
 }
 
 // ListOptions selects a page of counters.
-type List struct {
+type ListOptions struct {
 	// Prefix selects only names that start with it.
 	Prefix string
 	// Limit is the maximum number of counters. Zero selects the server's default.
@@ -310,7 +310,7 @@ type ListPage struct {
 }
 
 // List returns one page of the tenant's counters. Most callers should use [Client.Counters].
-func (c *Client) List(ctx context.Context, opts List) (ListPage, error) {
+func (c *Client) List(ctx context.Context, opts ListOptions) (ListPage, error) {
 	q := url.Values{}
 	if opts.Prefix != "" {
 		q.Set("prefix", opts.Prefix)

@@ -290,7 +290,7 @@ func (f *lossyHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func TestExactlyOnceThroughFaults(t *testing.T) {
 	f := &lossyHandler{next: newAPIHandler(t), dropRequest: 0.1, dropResponse: 0.2}
 	var retries atomic.Int64
-	c := newClient(t, client.Config{Servers: []string{serve(t, f), serve(t, f)}, OnRepeat: func(error) { retries.Add(1) }})
+	c := newClient(t, client.Config{Servers: []string{serve(t, f), serve(t, f)}, OnRetry: func(error) { retries.Add(1) }})
 	const callers, callsPerCaller = 8, 50
 	var wg sync.WaitGroup
 	for range callers {
@@ -388,7 +388,7 @@ func TestErrorResponses(t *testing.T) {
 			w.WriteHeader(row.status)
 			w.Write([]byte(row.body))
 		}))
-		c := newClient(t, client.Config{OnRepeat: func(error) { cancel() }, Servers: []string{server}})
+		c := newClient(t, client.Config{OnRetry: func(error) { cancel() }, Servers: []string{server}})
 		if _, err := c.Add(ctx, "n", 1); !errors.Is(err, row.want) {
 			t.Errorf("%d %s: got %v, want %v", row.status, row.body, err, row.want)
 		}
@@ -428,7 +428,7 @@ func TestStale(t *testing.T) {
 	if n, err := fresh.Count(ctx, "set"); n != 0 || err != nil {
 		t.Errorf("Count: got %d, %v; want 0", n, err)
 	}
-	if page, err := fresh.List(ctx, client.List{Prefix: "h"}); len(page.Counters) != 1 || err != nil {
+	if page, err := fresh.List(ctx, client.ListOptions{Prefix: "h"}); len(page.Counters) != 1 || err != nil {
 		t.Errorf("List: got %+v, %v; want one counter", page, err)
 	}
 	if err := fresh.Ready(ctx); err != nil {

@@ -32,7 +32,7 @@ func (o *outcomeTracker) merge(results []quipu.Result, maybeApplied bool) error 
 	var failure *quipu.Error
 	retryable, applied, unknown := false, false, false
 	for i := range results {
-		r, isWrite := &results[i], !o.ops[i].Kind.Reads()
+		r, isWrite := &results[i], !o.ops[i].Kind.IsRead()
 		if isWrite && r.Code != quipu.CodeOK && o.results != nil && o.results[i].Code == quipu.CodeOK {
 			*r = o.results[i]
 		}
@@ -79,7 +79,7 @@ func severity(e *quipu.Error) int {
 // attempt applied some writes, their results are preserved and the other operations get err's code.
 func (o *outcomeTracker) fail(err error) ([]quipu.Result, error) {
 	for i := range o.results {
-		if o.results[i].Code == quipu.CodeOK && !o.ops[i].Kind.Reads() {
+		if o.results[i].Code == quipu.CodeOK && !o.ops[i].Kind.IsRead() {
 			e := quipu.ErrUnknown
 			errors.As(err, &e)
 			err = o.merge(slices.Repeat([]quipu.Result{{Code: e.Code}}, len(o.ops)), false)

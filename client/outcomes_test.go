@@ -67,7 +67,7 @@ func TestMixedOutcomes(t *testing.T) {
 		responses := strings.Split(row.responses, ", ")
 		ctx, cancel := context.WithCancel(t.Context())
 		server := serve(t, scriptedHandler(&attempts, responses))
-		c := newClient(t, client.Config{NoIDs: !row.ids, Servers: []string{server}, OnRepeat: func(error) {
+		c := newClient(t, client.Config{NoIDs: !row.ids, Servers: []string{server}, OnRetry: func(error) {
 			if int(attempts.Load()) < len(responses) {
 				return
 			}
@@ -118,7 +118,7 @@ func TestLostReads(t *testing.T) {
 		var attempts atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
 		server := serve(t, scriptedHandler(&attempts, []string{"lost"}))
-		c := newClient(t, client.Config{Servers: []string{server}, OnRepeat: func(error) { cancel() }})
+		c := newClient(t, client.Config{Servers: []string{server}, OnRetry: func(error) { cancel() }})
 		if err := read(ctx, c); !errors.Is(err, quipu.ErrNotReady) {
 			t.Errorf("%s: got %v, want ErrNotReady", name, err)
 		}

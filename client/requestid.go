@@ -17,28 +17,28 @@ type UsedID struct {
 	Key     string `json:"key"`
 	Ordinal uint32 `json:"ordinal"`
 	// CachedResult is an opaque encoding of the operation's fingerprint and result.
-	Kept string `json:"cachedResult"`
+	CachedResult string `json:"cachedResult"`
 }
 
 // UsedIDPage is a page of the request IDs that a cluster retains.
-type UsedIDs struct {
+type UsedIDPage struct {
 	IDs []UsedID `json:"ids"`
 	// Cursor selects the next page. It is empty on the last page.
 	Cursor string `json:"cursor"`
 	// RetentionMs is how long the cluster remembers an ID. MaxClockSkewMs is how far an ID's timestamp
 	// may be ahead of the cluster's clock.
-	WindowMs        int64 `json:"retentionMs"`
-	SkewAllowanceMs int64 `json:"maxClockSkewMs"`
+	RetentionMs    int64 `json:"retentionMs"`
+	MaxClockSkewMs int64 `json:"maxClockSkewMs"`
 }
 
 // UsedIDs returns a page of the cluster's retained request IDs, across all tenants and in unspecified
 // order. An empty cursor selects the first page.
-func (c *Client) UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDs, error) {
+func (c *Client) UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDPage, error) {
 	q := url.Values{"limit": {strconv.Itoa(limit)}}
 	if cursor != "" {
 		q.Set("cursor", cursor)
 	}
-	var page UsedIDs
+	var page UsedIDPage
 	err := c.getJSON(ctx, "/v1/request-ids", q, &page)
 	return page, err
 }
@@ -46,7 +46,7 @@ func (c *Client) UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDs
 // ImportIDs imports up to 1,000 request IDs that [Client.UsedIDs] returned from another cluster, so
 // that retries of those operations get their original results. It changes no counter and is safe to
 // retry. It returns the number of new IDs, or -1 if a lost response made that number unknown.
-func (c *Client) Remember(ctx context.Context, ids []UsedID) (imported int, err error) {
+func (c *Client) ImportIDs(ctx context.Context, ids []UsedID) (imported int, err error) {
 	body, err := json.Marshal(struct {
 		IDs []UsedID `json:"ids"`
 	}{ids})

@@ -100,8 +100,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		case <-ctx.Done():
 			return finalErr
 		}
-		if c.config.OnRepeat != nil {
-			c.config.OnRepeat(attemptErr.err)
+		if c.config.OnRetry != nil {
+			c.config.OnRetry(attemptErr.err)
 		}
 		if ctx.Err() != nil {
 			return finalErr

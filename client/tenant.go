@@ -12,7 +12,7 @@ import (
 )
 
 // ErrRejected matches the error returned when the server rejects a change of tenant mode.
-var ErrRefused = errors.New("rejected")
+var ErrRejected = errors.New("rejected")
 
 // ItemSet describes an item set in a listing.
 type ItemSet struct {
@@ -128,4 +128,4 @@ func (c *Client) SetTenantMode(ctx context.Context, mode string) error {
 type rejectedError struct{ reason string }
 
 func (e *rejectedError) Error() string        { return e.reason }
-func (e *rejectedError) Is(target error) bool { return target == ErrRefused }
+func (e *rejectedError) Is(target error) bool { return target == ErrRejected }

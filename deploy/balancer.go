@@ -62,7 +62,7 @@ var ErrNoStreamModule = errors.New("the NGINX stream module is not installed (De
 
 // NGINXError annotates the error of a failed nginx command with the command's output. The result
 // wraps ErrNoStreamModule if that is the cause.
-func ExplainNGINX(err error, output []byte) error {
+func NGINXError(err error, output []byte) error {
 	err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(output))
 	if bytes.Contains(output, []byte(`unknown directive "stream"`)) {
 		return fmt.Errorf("%w: %w", err, ErrNoStreamModule)

@@ -229,13 +229,13 @@ func newFixture(t *testing.T, kind string) *fixture {
 	poll.Until(t, "the load balancer to start", func() bool {
 		select {
 		case <-exited:
-			t.Fatal(ExplainNGINX(errors.New("load balancer exited"), out.Bytes()))
+			t.Fatal(NGINXError(errors.New("load balancer exited"), out.Bytes()))
 		default:
 		}
 		return f.send("GET", "/balancer", "") == http.StatusOK
 	})
 	if kind == "watched nginx" {
-		w := Watch{Balancer: b, Path: path, Interval: 100 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)}
+		w := NGINXWatcher{Balancer: b, Path: path, Interval: 100 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)}
 		w.Reload = func(context.Context) error {
 			f.reloads.Add(1)
 			return cmd.Process.Signal(syscall.SIGHUP)

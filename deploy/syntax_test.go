@@ -41,7 +41,7 @@ func TestConfigSyntax(t *testing.T) {
 					err = errors.New("unexpected warning")
 				}
 				if err != nil {
-					t.Errorf("%s: %v\n%s", tc.check, ExplainNGINX(err, out), text.Bytes())
+					t.Errorf("%s: %v\n%s", tc.check, NGINXError(err, out), text.Bytes())
 				}
 			}
 		})
@@ -59,7 +59,7 @@ func TestMissingStreamModule(t *testing.T) {
 	if err == nil {
 		return // this NGINX has the module compiled in
 	}
-	if err := ExplainNGINX(err, out); !errors.Is(err, ErrNoStreamModule) {
+	if err := NGINXError(err, out); !errors.Is(err, ErrNoStreamModule) {
 		t.Errorf("got %v, want ErrNoStreamModule", err)
 	}
 }

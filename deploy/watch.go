@@ -19,7 +19,7 @@ import (
 //
 // It ignores nodes that refuse connections. NGINX skips those by itself, and every reload risks
 // closing an idle connection just as a client sends a request on it.
-type Watch struct {
+type NGINXWatcher struct {
 	Balancer Balancer
 	// Path is the NGINX configuration file. It is overwritten at startup and after every change.
 	Path string
@@ -35,7 +35,7 @@ type Watch struct {
 const failureThreshold = 5
 
 // Run checks the nodes until ctx is done. It returns an error only if Balancer is invalid.
-func (w *Watch) Run(ctx context.Context) error {
+func (w *NGINXWatcher) Run(ctx context.Context) error {
 	interval := cmp.Or(w.Interval, time.Second)
 	client := &http.Client{Timeout: interval, Transport: &http.Transport{DisableKeepAlives: true}}
 	b := w.Balancer
@@ -107,7 +107,7 @@ func checkReady(ctx context.Context, client *http.Client, n Node) error {
 }
 
 // applyConfig atomically replaces the configuration file and reloads NGINX.
-func (w *Watch) applyConfig(ctx context.Context, config []byte) error {
+func (w *NGINXWatcher) applyConfig(ctx context.Context, config []byte) error {
 	tempPath := w.Path + ".next"
 	if err := os.WriteFile(tempPath, config, 0o644); err != nil {
 		return err

@@ -32,7 +32,7 @@ func TestLeaseService(t *testing.T) {
 			t.Parallel()
 			service := testserver.Start(t, backend, 1)
 			l := newLocalCluster(t)
-			cfg := detection.Config{By: backend, Endpoints: service.Endpoints, TTL: 20 * time.Second}
+			cfg := detection.Config{Backend: backend, Endpoints: service.Endpoints, TTL: 20 * time.Second}
 			l.mustRun("up", "--detach", "--nodes", "3", "--lb", "none", "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
 				"--detect", backend, "--detect-endpoints", strings.Join(cfg.Endpoints, ","), "--lease-ttl", cfg.TTL.String())
 			l.waitForLeases("held")
@@ -118,7 +118,7 @@ func (l *localCluster) startDirectLoad() (stop func()) {
 		servers = append(servers, "http://"+n.HTTP)
 	}
 	c, err := quipuclient.New(quipuclient.Config{Servers: servers, Timeout: time.Minute,
-		OnRepeat: func(err error) { l.t.Errorf("an attempt failed: %v", err) }})
+		OnRetry: func(err error) { l.t.Errorf("an attempt failed: %v", err) }})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -167,7 +167,7 @@ func leaseHolders(t *testing.T, cfg *detection.Config, cluster string) (nodes []
 		t.Fatal(err)
 	}
 	defer service.Close()
-	if _, err := service.Take(t.Context(), lease.Holder{Node: "probe", Incarnation: "1"}, 1); err != nil {
+	if _, err := service.Acquire(t.Context(), lease.Holder{Node: "probe", Incarnation: "1"}, 1); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

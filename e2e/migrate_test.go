@@ -73,7 +73,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatal(err)
 		}
 		waitFor(t, "the counter to be copied", func() error {
-			page, err := target.List(t.Context(), quipuclient.List{Prefix: tc.prefix, Limit: 1})
+			page, err := target.List(t.Context(), quipuclient.ListOptions{Prefix: tc.prefix, Limit: 1})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -79,11 +79,11 @@ func (l *localCluster) signalAndCheckRestart(node int, signal syscall.Signal, lo
 	}
 	l.waitUntil("the node to restart", func() bool { return status().Restarts > before.Restarts })
 	ackedWhileDown := load.acknowledged.Load() - acknowledged
-	var restore *supervisor.Restore
+	var restore *supervisor.RestoreReport
 	l.waitUntil("the supervisor to compare the node counters", func() bool {
 		restore = status().LastRestore
 		return status().State == supervisor.StateReady && restore != nil &&
-			(before.LastRestore == nil || restore.Ended.After(before.LastRestore.Ended))
+			(before.LastRestore == nil || restore.ExitTime.After(before.LastRestore.ExitTime))
 	})
 	for name, value := range restore.Before {
 		if restore.After[name] < value {
@@ -91,7 +91,7 @@ func (l *localCluster) signalAndCheckRestart(node int, signal syscall.Signal, lo
 		}
 	}
 	l.t.Logf("%s, %v: %s; %d adds acknowledged while down; ready after %d ms; requests: %d before, %d after",
-		before.Name, signal, restore.Why, ackedWhileDown, restore.TookMs, restore.Before["requests"], restore.After["requests"])
+		before.Name, signal, restore.ExitReason, ackedWhileDown, restore.DowntimeMs, restore.Before["requests"], restore.After["requests"])
 }
 
 // systemLoad sends adds through the load balancer at a fixed rate.

@@ -187,7 +187,7 @@ func (u *user) do(op quipu.Op, sendOnce bool) (res quipu.Result, known bool) {
 			u.recordError(c.lastError)
 		}
 		switch {
-		case op.Kind.Reads():
+		case op.Kind.IsRead():
 			return quipu.Result{Code: quipu.CodeNotReady}, true // a failed read has no effect
 		case sendOnce:
 			return res, res.Code != quipu.CodeUnknown
@@ -214,7 +214,7 @@ func (c *cluster) verify(w *workload) {
 		if err := w.CheckSum(name, value); err != nil {
 			c.t.Error(err)
 		}
-		acked, sent := w.Sum(name)
+		acked, sent := w.SumBounds(name)
 		totalAcked += acked
 		totalCounted += value
 		totalSent += sent

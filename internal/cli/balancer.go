@@ -50,7 +50,7 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 		if c.Kind != "nginx" {
 			return usageErrorf("--watch is only for nginx; HAProxy checks node readiness itself")
 		}
-		w := deploy.Watch{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+		w := deploy.NGINXWatcher{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 		return w.Run(ctx)
 	}
 	write := b.HAProxy
@@ -67,7 +67,7 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 func (c *balancerCmd) reload(ctx context.Context) error {
 	out, err := exec.CommandContext(ctx, "nginx", "-c", c.Watch, "-s", "reload").CombinedOutput()
 	if err != nil {
-		return deploy.ExplainNGINX(fmt.Errorf("nginx -s reload: %w", err), out)
+		return deploy.NGINXError(fmt.Errorf("nginx -s reload: %w", err), out)
 	}
 	return nil
 }

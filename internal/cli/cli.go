@@ -29,10 +29,10 @@ import (
 const (
 	exitFailure   = 1
 	exitUsage     = 2
-	exitCorrupt   = supervisor.ExitDamage
+	exitCorrupt   = supervisor.ExitCorruption
 	exitNoServer  = 4
-	exitMismatch  = 5                             // bench, simulate or migrate found a wrong count
-	exitPermanent = supervisor.ExitRestartUseless // a restart would fail in the same way
+	exitMismatch  = 5                        // bench, simulate or migrate found a wrong count
+	exitPermanent = supervisor.ExitPermanent // a restart would fail in the same way
 )
 
 // commands is the root of the command tree, in the order that --help shows.

@@ -120,7 +120,7 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 	}
 	return &database{
 		Database: node.Database{
-			Kind: "Cassandra", Place: "cassandra/" + f.Keyspace, Durable: "written at " + f.Consistency,
+			Kind: "Cassandra", Location: "cassandra/" + f.Keyspace, Durability: "written at " + f.Consistency,
 			Open: func(ctx context.Context) (table.Table, error) { return cassandrastore.Open(ctx, cfg) },
 		},
 		init:  func(ctx context.Context) error { return cassandrastore.Init(ctx, cfg) },
@@ -154,7 +154,7 @@ func (f *bigtableFlags) database() *database {
 	}
 	return &database{
 		Database: node.Database{
-			Kind: "Bigtable", Place: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durable: "committed in one cluster",
+			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durability: "committed in one cluster",
 			Open: func(ctx context.Context) (table.Table, error) {
 				t, err := bigtablestore.Open(ctx, cfg)
 				if err != nil {
@@ -201,7 +201,7 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 	if err := db.init(ctx); err != nil {
 		return err
 	}
-	fmt.Printf("%s is ready: quipu serve --store %s …\n", db.Place, c.Store)
+	fmt.Printf("%s is ready: quipu serve --store %s …\n", db.Location, c.Store)
 	return nil
 }
 
@@ -226,8 +226,8 @@ func (c *storeCheckCmd) Run(ctx context.Context) error {
 		fmt.Println(f.Problem + ": " + f.Remedy)
 	}
 	if len(findings) > 0 {
-		return fmt.Errorf("%s may not meet Quipu's requirements", db.Place)
+		return fmt.Errorf("%s may not meet Quipu's requirements", db.Location)
 	}
-	fmt.Printf("%s meets Quipu's requirements\n", db.Place)
+	fmt.Printf("%s meets Quipu's requirements\n", db.Location)
 	return nil
 }

@@ -19,7 +19,7 @@ type detectFlags struct {
 func (f *detectFlags) config() (detection.Config, error) {
 	var files credentialReader
 	c := detection.Config{
-		By: f.Detect, Endpoints: f.DetectEndpoints, TTL: f.LeaseTTL,
+		Backend: f.Detect, Endpoints: f.DetectEndpoints, TTL: f.LeaseTTL,
 		CA: files.read(f.DetectCA), Certificate: files.read(f.DetectCert), Key: files.read(f.DetectKey),
 	}
 	return c, files.err

@@ -127,7 +127,7 @@ func (c *importCmd) importOnce(ctx context.Context, cfg accesslog.Config, p *pro
 	err := importer.Run(ctx)
 	p.clear()
 	switch {
-	case errors.Is(err, accesslog.ErrOtherLog):
+	case errors.Is(err, accesslog.ErrSourceMismatch):
 		return fmt.Errorf("%w; to import it as a separate log, use --source NAME", err)
 	case ctx.Err() != nil:
 		return fmt.Errorf("interrupted at byte %d; run the same command to resume", importer.Offset())

@@ -44,7 +44,7 @@ const maxDifferencesShown = 20
 // Run succeeds only if the final comparison finds the same data in both clusters.
 func (c *migrateCmd) Run(ctx context.Context) error {
 	for _, tenant := range c.Tenant {
-		if quipu.Reserved(tenant) {
+		if quipu.IsReserved(tenant) {
 			return usageErrorf("--tenant %s: reserved tenants cannot be migrated", tenant)
 		}
 	}
@@ -63,7 +63,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	}
 	p, start, shown := newProgress(), time.Now(), 0
 	totals, err := migrate.Run(ctx, migrate.Config{
-		From: from, To: to, Tenants: c.Tenant, Mode: c.Mode, Mirror: c.Mirror, Quiet: c.SettleTime, LeaveIDs: c.SkipRequestIDs,
+		From: from, To: to, Tenants: c.Tenant, Mode: c.Mode, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
 			p.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
 				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.RequestIDs, t.Written)
@@ -73,7 +73,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 				p.printLine("%s", difference)
 			}
 		},
-		OnEmpty: func(tenant string) { p.printLine("tenant %s has no counters and no sets in the source", tenant) },
+		OnEmptyTenant: func(tenant string) { p.printLine("tenant %s has no counters and no sets in the source", tenant) },
 	})
 	p.clear()
 	if shown > maxDifferencesShown {
@@ -82,9 +82,9 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	switch {
 	case ctx.Err() != nil:
 		return errors.New("interrupted; run the same command to resume")
-	case errors.Is(err, migrate.ErrChanged):
+	case errors.Is(err, migrate.ErrMismatch):
 		return &exitError{exitMismatch, fmt.Errorf("%w; stop all writes to both clusters and run again with --mirror", err)}
-	case errors.Is(err, migrate.ErrInTheWay):
+	case errors.Is(err, migrate.ErrConflict):
 		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --mode, --skip-request-ids)", err)
 	case err != nil:
 		return fmt.Errorf("%w; run the same command to resume", err)

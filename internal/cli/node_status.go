@@ -35,7 +35,7 @@ specified, prints the counters of all nodes.`
 }
 
 func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
-	local, localErr := supervisor.ReadStatusNow(c.Data)
+	local, localErr := supervisor.ReadCurrentStatus(c.Data)
 	if c.Name != "" {
 		return c.printNode(ctx, local)
 	}
@@ -53,7 +53,7 @@ func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(local)
 	}
-	return local.Write(os.Stdout)
+	return local.WriteTable(os.Stdout)
 }
 
 // hasFlag reports whether the flag was given on the command line.
@@ -72,9 +72,9 @@ func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status)
 		return err
 	}
 	warnIfStale(&status)
-	var restart *supervisor.Restore
+	var restart *supervisor.RestoreReport
 	if local != nil {
-		restart = local.Of(c.Name).LastRestore
+		restart = local.Program(c.Name).LastRestore
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', tabwriter.AlignRight)
 	if restart == nil {
@@ -84,10 +84,10 @@ func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status)
 		return w.Flush()
 	}
 	fmt.Printf("restored %s in %v, after: %s\n",
-		restart.Ended.Format(time.DateTime), time.Duration(restart.TookMs)*time.Millisecond, restart.Why)
+		restart.ExitTime.Format(time.DateTime), time.Duration(restart.DowntimeMs)*time.Millisecond, restart.ExitReason)
 	fmt.Fprintln(w, "BEFORE\tAFTER\tNOW\t")
 	for _, name := range slices.Sorted(maps.Keys(status.Counters)) {
-		fmt.Fprintf(w, "%s\t%s\t%d\t  %s\n", restart.Before.Tell(name), restart.After.Tell(name), status.Counters[name], name)
+		fmt.Fprintf(w, "%s\t%s\t%d\t  %s\n", restart.Before.Format(name), restart.After.Format(name), status.Counters[name], name)
 	}
 	return w.Flush()
 }

@@ -58,7 +58,7 @@ const drainTimeout = 30 * time.Second
 // Run serves until SIGINT or SIGTERM, and then completes in-flight requests. A second signal
 // terminates the process immediately, which does not lose acknowledged writes.
 func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
-	supervisor.EndWithDebugger()
+	supervisor.ExitWithDebugger()
 	ensureTwoProcs()
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(c.LogLevel)); err != nil {
@@ -86,9 +86,9 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		return err
 	}
 	cfg := node.Config{
-		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, Flush: c.Flush == "on", PortableRESP: c.PortableRESP,
-		Window: c.RequestIDRetention, SkewAllowance: c.MaxClockSkew, Deadline: c.Deadline,
-		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), FreeSpaceFloorBytes: int64(c.MinFreeSpace),
+		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
+		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
+		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
 		ClockOffset: clockOffset, Logger: logger, Version: string(version),
 	}
@@ -105,7 +105,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		// The cluster evicted this node. The other nodes have all committed data, so it can start
 		// over.
 		logger.Warn("rejoining cluster", "reason", rejoin)
-		if err := node.Rejoin(cfg); err != nil {
+		if err := node.PrepareRejoin(cfg); err != nil {
 			return err
 		}
 	}
@@ -167,7 +167,7 @@ func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *sl
 	}
 	systemd.notify("STOPPING=1")
 	if c.ShutdownDelay > 0 {
-		n.Retire()
+		n.MarkNotReady()
 		logger.Info("reporting not ready before shutdown", "delay", c.ShutdownDelay)
 		select {
 		case err := <-n.Failed():
@@ -181,7 +181,7 @@ func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *sl
 
 func printNodeBanner(n *node.Node, version string) {
 	host, port, _ := net.SplitHostPort(n.RESPAddr())
-	location, durability := n.Keeps()
+	location, durability := n.StorageInfo()
 	fmt.Printf(`quipu %s, node %s
   HTTP           http://%s
   Redis protocol %s

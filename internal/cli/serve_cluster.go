@@ -51,12 +51,12 @@ func (f *clusterFlags) config() (node.Cluster, error) {
 // so that supervisors do not restart the node in a loop.
 func explainFailure(err error) error {
 	err = fmt.Errorf("node cannot continue: %w", err)
-	for _, permanentErr := range []error{raftstore.ErrCopy, raftstore.ErrRemoved, raftstore.ErrRefused, node.ErrConfig} {
+	for _, permanentErr := range []error{raftstore.ErrStaleDataDir, raftstore.ErrRemoved, raftstore.ErrRejected, node.ErrConfig} {
 		if errors.Is(err, permanentErr) {
 			return &exitError{exitPermanent, err}
 		}
 	}
-	if errors.Is(err, raftstore.ErrDamaged) {
+	if errors.Is(err, raftstore.ErrCorrupt) {
 		return &exitError{exitCorrupt, err}
 	}
 	return err

@@ -55,7 +55,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 	}
 	dbLocation := "" // empty for the embedded store
 	if db != nil {
-		dbLocation = db.Place
+		dbLocation = db.Location
 		os.Setenv("QUIPU_CASSANDRA_PASSWORD", c.Cassandra.Password) // the nodes inherit it
 	}
 	if supervisor.Running(c.Data) {
@@ -74,13 +74,13 @@ func (c *upCmd) Run(ctx context.Context) error {
 	if err = errors.Join(err, detect.Validate()); err != nil {
 		return err
 	}
-	cfg, err := supervisor.Local{
+	cfg, err := supervisor.LocalCluster{
 		Dir: c.Data, Binary: binary, Nodes: c.Nodes, Balancer: c.LB, Debug: c.Debug,
 		HTTPPort: c.HTTPPort, RESPPort: c.RESPPort, PeerPort: c.PeerPort, Database: dbLocation, Deadline: c.Deadline, Flags: c.nodeArgs(),
 	}.Config()
 	if portErr, ok := errors.AsType[*supervisor.PortError](err); ok {
 		return fmt.Errorf("%w: %s is listening on it; choose other ports with --%s-port (make: %s_PORT in .env)",
-			err, portOwner(portErr.Addr), portErr.Of, strings.ToUpper(portErr.Of))
+			err, portOwner(portErr.Addr), portErr.Protocol, strings.ToUpper(portErr.Protocol))
 	}
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 	if c.Detach {
 		return c.detach(ctx, binary)
 	}
-	cfg.Listen = func(e supervisor.Event) { fmt.Println(e) }
+	cfg.OnEvent = func(e supervisor.Event) { fmt.Println(e) }
 	s, err := supervisor.New(cfg)
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 		for _, n := range status.Nodes {
 			names = append(names, n.Name)
 		}
-		fmt.Println(supervisor.HowToShrink(c.Data, status.HTTP, names, c.Nodes))
+		fmt.Println(supervisor.ShrinkInstructions(c.Data, status.HTTP, names, c.Nodes))
 	}
 	return c.waitReady(ctx, 0, func() error {
 		if !supervisor.Running(c.Data) {
@@ -182,7 +182,7 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
 	cmd := exec.Command(binary, append([]string{"up"}, args...)...)
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = supervisor.Detached()
+	cmd.SysProcAttr = supervisor.DetachedProcAttr()
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -210,13 +210,13 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 			if status.Ready() {
 				return c.printBanner(status)
 			}
-			for name, problem := range status.Troubles() {
+			for name, problem := range status.LastErrors() {
 				if lastProblem[name] != problem {
 					fmt.Fprintf(os.Stderr, "%s: %s\n", name, problem)
 					lastProblem[name] = problem
 				}
 			}
-			if p := status.GivenUp(); p != nil {
+			if p := status.FirstFailed(); p != nil {
 				return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s",
 					p.Name, p.Log, c.Data)
 			}
@@ -228,7 +228,7 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 		case <-time.After(50 * time.Millisecond):
 		case <-timeout:
 			if err == nil {
-				status.Write(os.Stdout)
+				status.WriteTable(os.Stdout)
 			}
 			return fmt.Errorf("cluster is not ready after %v, but keeps running; see %s", startTimeout, filepath.Join(c.Data, "log"))
 		case <-ctx.Done():
@@ -238,7 +238,7 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 }
 
 func (c *upCmd) printBanner(s *supervisor.Status) error {
-	if err := s.Write(os.Stdout); err != nil {
+	if err := s.WriteTable(os.Stdout); err != nil {
 		return err
 	}
 	_, respPort, _ := net.SplitHostPort(s.RESP)

@@ -54,12 +54,12 @@ func TestUpAgain(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("starting cluster: got %q, %v, want the command to wait", out, err)
 	}
-	unreadyNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateNotReady, Trouble: "database unavailable"}
+	unreadyNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateNotReady, LastError: "database unavailable"}
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: append(nodes, unreadyNode)})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("unready node: got %q, %v, want the command to wait", out, err)
 	}
-	failedNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateGaveUp, Log: "n3.log"}
+	failedNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateFailed, Log: "n3.log"}
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: append(nodes, failedNode)})
 	if err == nil || !strings.Contains(err.Error(), "see n3.log") {
 		t.Errorf("failed node: got %q, %v, want an error that names its log", out, err)

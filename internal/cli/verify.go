@@ -21,7 +21,7 @@ func (c *verifyCmd) Run() error {
 	if _, err := os.Stat(c.Dir); err != nil {
 		return err
 	}
-	if !datadir.Holds(c.Dir) {
+	if !datadir.HasNodeData(c.Dir) {
 		return fmt.Errorf("%s is not a node's data directory (quipu up uses the subdirectories n1, n2 and so on)", c.Dir)
 	}
 	r, err := raftstore.Verify(c.Dir)

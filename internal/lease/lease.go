@@ -50,7 +50,7 @@ type Acquirer interface {
 	// node's incarnations. Acquire takes the lease over from a lower epoch, and returns ErrSuperseded
 	// if a higher epoch holds it. After any other error the outcome is unknown, and it is safe to
 	// retry.
-	Take(ctx context.Context, h Holder, epoch uint64) (Lease, error)
+	Acquire(ctx context.Context, h Holder, epoch uint64) (Lease, error)
 }
 
 // Lease is an acquired lease.
@@ -74,7 +74,7 @@ const (
 func Hold(ctx context.Context, acquirer Acquirer, h Holder, epoch uint64) error {
 	for {
 		start := time.Now()
-		l, err := acquirer.Take(ctx, h, epoch)
+		l, err := acquirer.Acquire(ctx, h, epoch)
 		switch {
 		case err == nil:
 			select {

@@ -21,7 +21,7 @@ type diskError struct{ err error }
 // The process should exit after an error. If a disk read failed, the entry may be partly applied in
 // memory. The ledger then fails all further operations, so the partial state reaches neither the disk
 // nor a reader.
-func (l *Ledger) Apply(e *Entry) (status store.Fate, err error) {
+func (l *Ledger) Apply(e *Entry) (status store.ApplyStatus, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.checkUsable(); err != nil {
@@ -42,14 +42,14 @@ func (l *Ledger) Apply(e *Entry) (status store.Fate, err error) {
 			l.applyErr = err
 		}
 	}()
-	if e.Type == EntryVersion && e.Version > Newest {
+	if e.Type == EntryVersion && e.Version > MaxVersion {
 		return 0, fmt.Errorf("entry %d: %w", e.Index, errVersion)
 	}
 	l.meta.index, l.meta.term = e.Index, e.Term
 	if e.Type == EntrySettings {
 		l.meta.settings = e.Settings
 	}
-	l.advanceTime(e.Stamp)
+	l.advanceTime(e.Timestamp)
 	status = store.Applied
 	switch e.Type {
 	case EntryBegin:
@@ -58,7 +58,7 @@ func (l *Ledger) Apply(e *Entry) (status store.Fate, err error) {
 		if l.meta.allows(&e.Change) {
 			l.meta.applyChange(&e.Change, e.ConfState)
 		}
-	case EntryFound:
+	case EntryNewCluster:
 		l.resetCluster()
 	case EntryVersion:
 		l.meta.version = max(l.meta.version, e.Version)
@@ -84,15 +84,15 @@ func (l *Ledger) advanceTime(timestamp int64) {
 	m := &l.meta
 	before := m.time
 	m.time = max(m.time, timestamp)
-	m.horizon = max(m.horizon, m.time-m.settings.WindowMs)
+	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	if !m.hasIDGeneration {
 		m.hasIDGeneration, m.idGenerationStart, m.idGeneration = true, m.time, 2
 	}
-	if age := m.time - m.idGenerationStart; age >= m.settings.WindowMs {
+	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++
 		// Expire both generations only if the log was idle for a full retention period. If the
 		// retention was just shortened, an old generation can still contain recent IDs.
-		if age >= 2*m.settings.WindowMs && m.time-before >= m.settings.WindowMs {
+		if age >= 2*m.settings.RetentionMs && m.time-before >= m.settings.RetentionMs {
 			m.idGeneration++
 		}
 		m.idGenerationStart = m.time
@@ -101,15 +101,15 @@ func (l *Ledger) advanceTime(timestamp int64) {
 
 // beginIncarnation starts an incarnation and ends the node's previous one. It also deletes
 // incarnations that ended before the horizon. It tolerates duplicate entries.
-func (l *Ledger) beginIncarnation(e *Entry) store.Fate {
+func (l *Ledger) beginIncarnation(e *Entry) store.ApplyStatus {
 	if inc := l.meta.incarnations[e.Incarnation]; inc != nil {
 		if inc.ended {
-			return store.Ended
+			return store.Fenced
 		}
 		return store.Duplicate
 	}
 	if e.Member.ID != 0 && !l.meta.register(e) {
-		return store.Ended
+		return store.Fenced
 	}
 	for id, inc := range l.meta.incarnations {
 		switch {
@@ -134,31 +134,31 @@ func (l *Ledger) resetCluster() {
 // endIncarnation marks inc as ended and discards its cached results.
 func (l *Ledger) endIncarnation(inc *incarnation) {
 	inc.ended, inc.endedAt = true, l.meta.time
-	inc.resultCache = [store.KeptResults]cachedResults{}
+	inc.resultCache = [store.MaxCachedResults]cachedResults{}
 	l.current.endedIncarnations = append(l.current.endedIncarnations, inc.id)
 }
 
 // applyBatch applies a batch if it has the next sequence number of a running incarnation.
-func (l *Ledger) applyBatch(e *Entry) store.Fate {
+func (l *Ledger) applyBatch(e *Entry) store.ApplyStatus {
 	inc := l.meta.incarnations[e.Incarnation]
 	b := e.Batch
 	switch {
 	case inc == nil:
-		return store.Ended
-	case e.Number <= inc.lastSequence: // already applied, even if the incarnation has since ended
+		return store.Fenced
+	case e.Sequence <= inc.lastSequence: // already applied, even if the incarnation has since ended
 		b.Results = b.Results[:0]
-		if cached := &inc.resultCache[e.Number%store.KeptResults]; cached.sequence == e.Number {
+		if cached := &inc.resultCache[e.Sequence%store.MaxCachedResults]; cached.sequence == e.Sequence {
 			b.Results = append(b.Results, cached.results...)
 		}
 		return store.Duplicate
 	case inc.ended:
-		return store.Ended
-	case e.Number > inc.lastSequence+1:
+		return store.Fenced
+	case e.Sequence > inc.lastSequence+1:
 		return store.Gap
 	}
 	l.applyRecords(b)
-	inc.lastSequence = e.Number
-	inc.cacheResults(e.Number, b.Results, l.generation)
+	inc.lastSequence = e.Sequence
+	inc.cacheResults(e.Sequence, b.Results, l.generation)
 	return store.Applied
 }
 
@@ -247,7 +247,7 @@ func (l *Ledger) updateChecksum(r *store.Record, res *store.RecordResult) {
 		}
 		h += res.Revision*odd + uint64(res.ExpireAt)
 	}
-	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Refusals.Count())<<40
+	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
 	h = bits.RotateLeft64(h*odd, 31) ^ uint64(res.Value)
 	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*odd, 29) + l.meta.opNumber
 }
@@ -270,12 +270,12 @@ func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 		res.Replayed = true
 		return res
 	}
-	if id.Timed && id.Time() > l.meta.time+l.meta.settings.SkewMs {
+	if id.Timed && id.Time() > l.meta.time+l.meta.settings.MaxClockSkewMs {
 		return l.reject(op, hash, quipu.CodeIDAhead)
 	}
 	res := l.applyOp(op, hash)
 	if res.Code == quipu.CodeOK {
-		use := store.UseOf(op, res)
+		use := store.NewReceipt(op, res)
 		l.recordID(op, hash, &use)
 	}
 	return res
@@ -463,7 +463,7 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		return l.dropTenant(op.Tenant)
 	case quipu.KindDropAll:
 		return l.dropAll()
-	case quipu.KindRemember:
+	case quipu.KindImportID:
 		return quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
 	}
 	v := l.lookup(op.Tenant, op.Name, hash)
@@ -488,7 +488,7 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			res.Code = code
 			return res
 		}
-		res.Delta = store.Added(v.value, value)
+		res.Delta = store.ClampedDelta(v.value, value)
 		l.writeCounter(op, hash, v, o, &res, value)
 	case quipu.KindSet:
 		if v.exists && v.kind == quipu.KindItems {
@@ -632,7 +632,7 @@ func saturateOrReject(bound, int64Limit int64, hasBound, saturate bool) (int64, 
 // requires that prefetch found the counter, the counter has no expiry, and no add overflows. Otherwise
 // it changes nothing and returns false. Its result equals that of the general path.
 func (l *Ledger) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
-	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.More) > 0 || l.hint == noHint {
+	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.ExtraRuns) > 0 || l.hint == noHint {
 		return false
 	}
 	t := l.cachedTenant(r.Op.Tenant)
@@ -682,15 +682,15 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 			appliedEnd = position + accepted
 		}
 		if accepted < times {
-			if out.Refusals == nil {
-				out.Refusals = &store.Refusals{Before: oldRevision}
+			if out.Overflows == nil {
+				out.Overflows = &store.Overflows{PrevRevision: oldRevision}
 			}
-			out.Refusals.Add(position+accepted, times-accepted, delta)
+			out.Overflows.Add(position+accepted, times-accepted, delta)
 		}
 		position += times
 	}
 	applyRun(r.Op.Value, r.Times)
-	for _, run := range r.More {
+	for _, run := range r.ExtraRuns {
 		applyRun(run.Delta, run.Times)
 	}
 	out.Revision = first

@@ -38,7 +38,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 					b.Fatal(err)
 				}
 				tl.sequence++
-				e.Number = tl.sequence
+				e.Sequence = tl.sequence
 				if _, err := tl.tryApply(&e); err != nil {
 					b.Fatal(err)
 				}

@@ -187,7 +187,7 @@ func readTenantAt(r pebble.Reader, key []byte) (tenantState, bool, error) {
 
 func (l *Ledger) cacheTenant(name string, s tenantState) *tenant {
 	name = strings.Clone(name)
-	t := &tenant{tenantState: s, name: name, reserved: quipu.Reserved(name)}
+	t := &tenant{tenantState: s, name: name, reserved: quipu.IsReserved(name)}
 	l.tenants[name] = t
 	return t
 }
@@ -235,7 +235,7 @@ func (l *Ledger) writableTenant(name string) *tenant {
 	case t == nil:
 		// A rollback leaves the new tenant in place, with no names.
 		l.meta.lastTenantID++
-		t = l.cacheTenant(name, tenantState{id: l.meta.lastTenantID, keyspace: l.newKeyspace(quipu.Reserved(name))})
+		t = l.cacheTenant(name, tenantState{id: l.meta.lastTenantID, keyspace: l.newKeyspace(quipu.IsReserved(name))})
 		l.markTenantDirty(t)
 	case l.isFlushed(t):
 		l.markTenantDirty(t)

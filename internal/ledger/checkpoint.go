@@ -214,7 +214,7 @@ func (c *changeSet) finish() {
 		c.records.add(c.results[i].key, appendResultsValue(nil, &c.results[i]))
 	}
 	for _, incarnation := range c.endedIncarnations {
-		for i := range store.KeptResults {
+		for i := range store.MaxCachedResults {
 			c.records.add(appendResultsKey(nil, incarnation, i), nil)
 		}
 	}

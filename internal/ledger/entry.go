@@ -30,7 +30,7 @@ const (
 	EntryMembers
 	// EntryNewCluster clears the membership and ends all incarnations. A restore applies it directly;
 	// it never appears in a log.
-	EntryFound
+	EntryNewCluster
 	// EntryVersion raises the state machine version. See MaxVersion.
 	EntryVersion
 )
@@ -40,21 +40,21 @@ type Entry struct {
 	// Index and Term are the entry's position in the Raft log. They are not encoded.
 	Index, Term uint64
 
-	Type  EntryType
-	Stamp int64 // milliseconds since the Unix epoch
+	Type      EntryType
+	Timestamp int64 // milliseconds since the Unix epoch
 	// Incarnation is set for EntryBatch and EntryBegin.
 	Incarnation [16]byte
-	Number      uint64 // EntryBatch: sequence number within the incarnation, starting at 1
+	Sequence    uint64 // EntryBatch: sequence number within the incarnation, starting at 1
 	Node        string // EntryBegin: node name
 	// Member holds the node's Raft ID and addresses in an EntryBegin. If its ID is 0, the
 	// incarnation is not tied to a member.
 	Member Member
 	// KnownIncarnations lists, in an EntryBegin, the incarnations recorded in the node's data
 	// directory. The ledger uses it to detect a copied or rolled-back directory.
-	Known [][16]byte
+	KnownIncarnations [][16]byte
 	// Change is set for EntryMembers. ConfState is Raft's configuration after the change, and is not
 	// encoded.
-	Change    Change
+	Change    MembershipChange
 	ConfState []byte
 	Settings  Settings     // EntrySettings
 	Version   uint64       // EntryVersion
@@ -66,7 +66,7 @@ type Entry struct {
 type Settings struct {
 	// RetentionMs is how long request IDs are remembered. MaxClockSkewMs is how far a request ID's
 	// timestamp may be ahead of log time. Both are in milliseconds.
-	WindowMs, SkewMs int64
+	RetentionMs, MaxClockSkewMs int64
 }
 
 // Flags for the optional fields of an encoded record.
@@ -101,15 +101,15 @@ const groupAllOrNothing = 1
 // store.AppendOptions, and varints by encoding/binary.
 func AppendEntry(dst []byte, e *Entry) []byte {
 	dst = append(dst, entryFormat, byte(e.Type))
-	dst = binary.AppendVarint(dst, e.Stamp)
+	dst = binary.AppendVarint(dst, e.Timestamp)
 	switch e.Type {
 	case EntryBegin:
 		dst = append(dst, e.Incarnation[:]...)
 		dst = appendText(dst, e.Node)
 		dst = appendMember(dst, &e.Member)
-		dst = binary.AppendUvarint(dst, uint64(len(e.Known)))
-		for i := range e.Known {
-			dst = append(dst, e.Known[i][:]...)
+		dst = binary.AppendUvarint(dst, uint64(len(e.KnownIncarnations)))
+		for i := range e.KnownIncarnations {
+			dst = append(dst, e.KnownIncarnations[i][:]...)
 		}
 	case EntryMembers:
 		dst = binary.AppendUvarint(dst, uint64(len(e.Change.Add)))
@@ -118,13 +118,13 @@ func AppendEntry(dst []byte, e *Entry) []byte {
 		}
 		dst = appendRemovals(dst, e.Change.Remove)
 	case EntrySettings:
-		dst = binary.AppendVarint(dst, e.Settings.WindowMs)
-		dst = binary.AppendVarint(dst, e.Settings.SkewMs)
+		dst = binary.AppendVarint(dst, e.Settings.RetentionMs)
+		dst = binary.AppendVarint(dst, e.Settings.MaxClockSkewMs)
 	case EntryVersion:
 		dst = binary.AppendUvarint(dst, e.Version)
 	case EntryBatch:
 		dst = append(dst, e.Incarnation[:]...)
-		dst = binary.AppendUvarint(dst, e.Number)
+		dst = binary.AppendUvarint(dst, e.Sequence)
 		dst = appendGroups(dst, e.Batch.Groups)
 		dst = binary.AppendUvarint(dst, uint64(len(e.Batch.Records)))
 		tenant := ""
@@ -179,7 +179,7 @@ func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
 	if r.Times != 1 {
 		fields |= recordTimes
 	}
-	if len(r.More) > 0 {
+	if len(r.ExtraRuns) > 0 {
 		fields |= recordRuns
 	}
 	if r.Op.Options != nil {
@@ -200,8 +200,8 @@ func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
 		dst = binary.AppendUvarint(dst, uint64(r.Times))
 	}
 	if fields&recordRuns != 0 {
-		dst = binary.AppendUvarint(dst, uint64(len(r.More)))
-		for _, run := range r.More {
+		dst = binary.AppendUvarint(dst, uint64(len(r.ExtraRuns)))
+		for _, run := range r.ExtraRuns {
 			dst = binary.AppendVarint(dst, run.Delta)
 			dst = binary.AppendUvarint(dst, uint64(run.Times))
 		}
@@ -230,12 +230,12 @@ func DecodeEntry(data []byte, e *Entry) error {
 			version, entryFormat)
 	}
 	index, term, b := e.Index, e.Term, e.Batch
-	*e = Entry{Index: index, Term: term, Type: EntryType(d.byte()), Stamp: d.varint()}
-	if e.Stamp < 0 || e.Stamp >= timestampLimit {
+	*e = Entry{Index: index, Term: term, Type: EntryType(d.byte()), Timestamp: d.varint()}
+	if e.Timestamp < 0 || e.Timestamp >= timestampLimit {
 		d.fail()
 	}
 	switch e.Type {
-	case EntryTime, EntryFound:
+	case EntryTime, EntryNewCluster:
 	case EntryBegin:
 		copy(e.Incarnation[:], d.take(16))
 		e.Node = d.string()
@@ -245,7 +245,7 @@ func DecodeEntry(data []byte, e *Entry) error {
 			if id == nil {
 				break
 			}
-			e.Known = append(e.Known, [16]byte(id))
+			e.KnownIncarnations = append(e.KnownIncarnations, [16]byte(id))
 		}
 	case EntryMembers:
 		for n := d.length(); n > 0 && d.err == nil; n-- {
@@ -253,15 +253,15 @@ func DecodeEntry(data []byte, e *Entry) error {
 		}
 		e.Change.Remove = d.removals()
 	case EntrySettings:
-		e.Settings = Settings{WindowMs: d.varint(), SkewMs: d.varint()}
-		if s := e.Settings; s.WindowMs < 1 || s.WindowMs >= timestampLimit || s.SkewMs < 0 || s.SkewMs >= timestampLimit {
+		e.Settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
+		if s := e.Settings; s.RetentionMs < 1 || s.RetentionMs >= timestampLimit || s.MaxClockSkewMs < 0 || s.MaxClockSkewMs >= timestampLimit {
 			d.fail()
 		}
 	case EntryVersion:
 		e.Version = d.uvarint()
 	case EntryBatch:
 		copy(e.Incarnation[:], d.take(16))
-		e.Number = d.uvarint()
+		e.Sequence = d.uvarint()
 		if b == nil {
 			b = new(store.Batch)
 		}
@@ -433,16 +433,16 @@ func (d *decoder) batch(b *store.Batch) {
 
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
 func canStoreRecord(op *quipu.Op, ops uint64) bool {
-	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindRemember
-	if !op.Kind.Valid() || op.Name == "" && !nameless || ops == 0 || ops > 1 && !op.Plain() || ops > store.MaxFolded ||
+	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindImportID
+	if !op.Kind.Valid() || op.Name == "" && !nameless || ops == 0 || ops > 1 && !op.IsPlainAdd() || ops > store.MaxCoalesced ||
 		len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes {
 		return false
 	}
 	if op.Options == nil {
-		return op.Kind != quipu.KindRemember
+		return op.Kind != quipu.KindImportID
 	}
 	id := op.ID()
-	if op.Kind == quipu.KindRemember && (id.IsZero() || !store.HoldsUse(op)) {
+	if op.Kind == quipu.KindImportID && (id.IsZero() || !store.HasValidReceipt(op)) {
 		return false
 	}
 	return len(id.Key) <= maxIDKeyBytes && (!id.Timed || len(id.Key) == 16)
@@ -450,7 +450,7 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 
 // CanStore reports whether every record of b is valid and fits the storage format. Other batches must
 // not be proposed, because no member could decode them.
-func Holds(b *store.Batch) bool {
+func CanStore(b *store.Batch) bool {
 	for i := range b.Records {
 		if !canStoreRecord(&b.Records[i].Op, uint64(b.Records[i].Ops)) {
 			return false
@@ -462,7 +462,7 @@ func Holds(b *store.Batch) bool {
 // times reads the repeat count of a delta.
 func (d *decoder) times() uint32 {
 	n := d.uvarint()
-	if n == 0 || n > store.MaxFolded {
+	if n == 0 || n > store.MaxCoalesced {
 		d.fail()
 		return 0
 	}

@@ -18,10 +18,10 @@ func seedEntries(f *testing.F) {
 	h := newModelHarness(f, 1)
 	for range 5 {
 		a, _ := h.randomBatch()
-		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Stamp: 5, Number: 7, Batch: a}))
+		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
-	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, Known: [][16]byte{{1}, {2}}}))
-	change := Change{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, ForGood: true}}}
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
+	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: 2}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntrySettings, Settings: Settings{1, 2}}))
@@ -58,7 +58,7 @@ func FuzzApplyEntry(f *testing.F) {
 		}
 		tl := newTestLedger(t, Options{})
 		tl.exec(op(quipu.KindGet, "x", 0))
-		e.Index, e.Term, e.Incarnation, e.Number = 4, 1, [16]byte{1}, 2
+		e.Index, e.Term, e.Incarnation, e.Sequence = 4, 1, [16]byte{1}, 2
 		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
 			return // the entry requires a newer release
 		} else if err != nil {
@@ -66,10 +66,10 @@ func FuzzApplyEntry(f *testing.F) {
 		}
 		if e.Type == EntryBatch && e.Batch.Ops < 1e6 { // the model is too slow for larger batches
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
-			reference := model.New(model.Settings{WindowMs: testRetentionMs, SkewMs: 5_000})
+			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
 			reference.Begin(testStartTime, "n", e.Incarnation)
 			reference.Apply(testStartTime, e.Incarnation, 1, batchOf(op(quipu.KindGet, "x", 0)))
-			reference.Apply(e.Stamp, e.Incarnation, 2, e.Batch)
+			reference.Apply(e.Timestamp, e.Incarnation, 2, e.Batch)
 			for i := range got {
 				if !reflect.DeepEqual(got[i], e.Batch.Results[i]) {
 					t.Fatalf("record %d %s\n got %+v\nwant %+v", i, formatRecord(e.Batch, i), got[i], e.Batch.Results[i])
@@ -98,20 +98,20 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 	for name, e := range map[string]*Entry{
 		"coalesced deletes":      record(op(quipu.KindDelete, "x", 0), 2),
 		"coalesced adds with ID": record(addWithID("k"), 2),
-		"too many adds":          record(add, store.MaxFolded, store.Run{Delta: 1, Times: 1}),
+		"too many adds":          record(add, store.MaxCoalesced, store.Run{Delta: 1, Times: 1}),
 		"empty run":              record(add, 1, store.Run{Delta: 1}),
 		"empty name":             record(op(quipu.KindAdd, "", 1), 1),
 		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
 		"zero retention":         {Type: EntrySettings},
-		"negative timestamp":     {Type: EntryTime, Stamp: -1},
-		"timestamp too large":    {Type: EntryTime, Stamp: math.MaxInt64},
+		"negative timestamp":     {Type: EntryTime, Timestamp: -1},
+		"timestamp too large":    {Type: EntryTime, Timestamp: math.MaxInt64},
 	} {
 		if DecodeEntry(AppendEntry(nil, e), new(Entry)) == nil {
 			t.Errorf("%s: DecodeEntry succeeded, want an error", name)
 		}
 	}
-	largest := record(add, store.MaxFolded-1, store.Run{Delta: 2, Times: 1})
+	largest := record(add, store.MaxCoalesced-1, store.Run{Delta: 2, Times: 1})
 	if err := DecodeEntry(AppendEntry(nil, largest), new(Entry)); err != nil {
 		t.Errorf("decode a record with the maximum number of adds: %v", err)
 	}

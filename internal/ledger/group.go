@@ -49,7 +49,7 @@ func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []st
 func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
 	for i := range records {
 		op := &records[i].Op
-		if op.Kind.Reads() {
+		if op.Kind.IsRead() {
 			continue
 		}
 		writes++
@@ -64,7 +64,7 @@ func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays,
 		case r == nil:
 		case !l.isSameOp(op, r):
 			reused++
-		case l.meta.version < VersionRemember || !r.Alone(op):
+		case l.meta.version < VersionImportID || !r.GroupMayBePartial(op):
 			replays++
 		}
 	}

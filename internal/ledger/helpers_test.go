@@ -53,7 +53,7 @@ func newTestLedger(t testing.TB, opts Options) *testLedger {
 	}
 	tl.open()
 	t.Cleanup(func() { tl.Close() })
-	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: testRetentionMs, SkewMs: 5_000}})
+	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}})
 	tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{1}, Node: "n"})
 	return tl
 }
@@ -68,9 +68,9 @@ func (tl *testLedger) open() {
 }
 
 // tryApply assigns e the next log index and the current timestamp, and applies it.
-func (tl *testLedger) tryApply(e *Entry) (store.Fate, error) {
+func (tl *testLedger) tryApply(e *Entry) (store.ApplyStatus, error) {
 	index, _ := tl.Applied()
-	e.Index, e.Term, e.Stamp = index+1, 1, tl.now
+	e.Index, e.Term, e.Timestamp = index+1, 1, tl.now
 	return tl.Apply(e)
 }
 
@@ -102,7 +102,7 @@ func (tl *testLedger) exec(ops ...quipu.Op) quipu.Result {
 	tl.t.Helper()
 	b := batchOf(ops...)
 	tl.sequence++
-	status, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence, Batch: b})
+	status, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence, Batch: b})
 	if err != nil || status != store.Applied {
 		tl.t.Fatalf("batch %d: got status %v (error %v), want %v", tl.sequence, status, err, store.Applied)
 	}

@@ -132,21 +132,21 @@ func decodeTenantValue(data []byte) (tenantState, error) {
 
 // appendIDValue encodes the value of a request ID: the operation's u64 fingerprint, then its result.
 // The result's time is relative to time, the ID's timestamp.
-func appendIDValue(dst []byte, r *store.Use, time int64) []byte {
-	dst = binary.LittleEndian.AppendUint64(dst, r.Content)
+func appendIDValue(dst []byte, r *store.Receipt, time int64) []byte {
+	dst = binary.LittleEndian.AppendUint64(dst, r.Fingerprint)
 	return appendResult(dst, &r.Result, time, 0)
 }
 
 // maxIDValue is the maximum number of bytes that appendIDValue appends.
 const maxIDValue = 8 + 2 + 6*binary.MaxVarintLen64
 
-func decodeIDValue(data []byte, time int64) (store.Use, error) {
+func decodeIDValue(data []byte, time int64) (store.Receipt, error) {
 	d := decoder{data: data}
 	b := d.take(8)
 	if b == nil {
-		return store.Use{}, d.err
+		return store.Receipt{}, d.err
 	}
-	r := store.Use{Content: binary.LittleEndian.Uint64(b), Result: d.result(time, 0)}
+	r := store.Receipt{Fingerprint: binary.LittleEndian.Uint64(b), Result: d.result(time, 0)}
 	if len(d.data) > 0 {
 		d.fail()
 	}

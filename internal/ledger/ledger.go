@@ -81,15 +81,15 @@ type Options struct {
 	TableBytes int64
 	// DisableCompactions turns off Pebble's background compactions, so that the same calls produce the
 	// same files. It is meant for simulations, which have little state.
-	NoCompactions bool
+	DisableCompactions bool
 	// Logger may be nil.
 	Logger *slog.Logger
 	// OnFatal is called after an unrecoverable storage error. It must terminate the process and not
 	// return. The default panics.
-	Fatal func(error)
+	OnFatal func(error)
 	// OnCorruption is called when a read finds a corrupt block. It must not block. The read itself
 	// returns an error.
-	Damaged func(error)
+	OnCorruption func(error)
 
 	// smallStateAllowance is the most that checkpointDebt discounts, in bytes.
 	smallStateAllowance int64
@@ -113,11 +113,11 @@ func (o *Options) setDefaults() {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.Fatal == nil {
-		o.Fatal = func(err error) { panic(err) }
+	if o.OnFatal == nil {
+		o.OnFatal = func(err error) { panic(err) }
 	}
-	if o.Damaged == nil {
-		o.Damaged = func(error) {}
+	if o.OnCorruption == nil {
+		o.OnCorruption = func(error) {}
 	}
 }
 
@@ -141,7 +141,7 @@ type Ledger struct {
 	lastTenant     *tenant                      // result of the most recent tenant lookup
 	maxIdleTenants int                          // limit on cached tenants that have no cached names
 	afterEviction  struct{ names, tenants int } // cache sizes after the last eviction
-	idLookups      map[string]*store.Use        // request IDs read by Load, nil if absent; cleared when full
+	idLookups      map[string]*store.Receipt    // request IDs read by Load, nil if absent; cleared when full
 	itemLookups    map[itemKey]bool             // set memberships read by Load; cleared when full
 	storedIDs      storedIDIndex
 
@@ -256,7 +256,7 @@ func Open(opts Options) (*Ledger, error) {
 	opts.setDefaults()
 	l := &Ledger{
 		opts: opts, cache: newNameCache(), tenants: make(map[string]*tenant),
-		idLookups: make(map[string]*store.Use), itemLookups: make(map[itemKey]bool),
+		idLookups: make(map[string]*store.Receipt), itemLookups: make(map[itemKey]bool),
 		generation: 1, hint: noHint, maxIdleTenants: 256,
 		cachedExpiries: *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}), openedAt: time.Now(),
 	}
@@ -315,21 +315,21 @@ func recoverPebblePanic(err *error) {
 // pebbleOptions returns the options for a database that is written only by ingestion.
 func pebbleOptions(opts *Options) *pebble.Options {
 	o := &pebble.Options{
-		FS:                          &stateFS{opts.FS, opts.Dir, opts.Fatal},
+		FS:                          &stateFS{opts.FS, opts.Dir, opts.OnFatal},
 		FormatMajorVersion:          pebble.FormatColumnarBlocks,
 		DisableWAL:                  true,
 		CacheSize:                   opts.PebbleCacheBytes,
 		L0CompactionThreshold:       4,
 		L0StopWritesThreshold:       64,
 		MemTableSize:                1 << 20, // never written to
-		Logger:                      pebbleLogger{opts.Logger, opts.Fatal},
+		Logger:                      pebbleLogger{opts.Logger, opts.OnFatal},
 		DisableTableStats:           true,
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 1 },
 		MaxOpenFiles:                1000,
-		DisableAutomaticCompactions: opts.NoCompactions,
+		DisableAutomaticCompactions: opts.DisableCompactions,
 	}
 	o.EventListener = &pebble.EventListener{DataCorruption: func(i pebble.DataCorruptionInfo) {
-		opts.Damaged(fmt.Errorf("%s: %w", i.Path, i.Details))
+		opts.OnCorruption(fmt.Errorf("%s: %w", i.Path, i.Details))
 	}}
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
@@ -408,7 +408,7 @@ func (l *Ledger) LogTime() int64 {
 }
 
 // LastOpNumber returns the number of the last operation applied.
-func (l *Ledger) LastNumber() uint64 {
+func (l *Ledger) LastOpNumber() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.opNumber
@@ -430,27 +430,27 @@ func (l *Ledger) Settings() Settings {
 
 // defaultSettings returns the settings in effect before the first EntrySettings.
 func defaultSettings() Settings {
-	return Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
+	return Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()}
 }
 
 // Stats is a snapshot of a ledger's metrics.
 type Stats struct {
 	AppliedIndex    uint64
 	CheckpointIndex uint64
-	LastNumber      uint64
+	LastOpNumber    uint64
 	// Checksum is the running checksum at AppliedIndex.
 	Checksum uint64
 	// CacheEntries and CacheBytes are the size of the name cache. DirtyBytes is the size of the
 	// current change set.
-	HotEntries, HotBytes, DirtyBytes int64
+	CacheEntries, CacheBytes, DirtyBytes int64
 	// ApplyCacheMisses counts the names, items and request IDs that Apply read from disk.
-	ColdApplies uint64
+	ApplyCacheMisses uint64
 	// Checkpoints counts the checkpoints installed since Open.
 	Checkpoints uint64
 	// CheckpointNanos is the duration of the last checkpoint, or 0 if it failed.
 	CheckpointNanos uint64
 	// MaxLockHoldNanos is the longest time that a checkpoint has held the ledger's lock.
-	LongestHoldNanos uint64
+	MaxLockHoldNanos uint64
 	// DiskBytes is Pebble's disk usage.
 	DiskBytes uint64
 }
@@ -465,10 +465,10 @@ func (l *Ledger) Stats() Stats {
 	defer l.mu.Unlock()
 	s := Stats{
 		AppliedIndex: l.meta.index, CheckpointIndex: l.lastCheckpoint.index,
-		LastNumber: l.meta.opNumber, Checksum: l.meta.checksum,
-		HotEntries: int64(l.cache.count), HotBytes: l.cache.bytes, DirtyBytes: l.current.bytes,
-		ColdApplies: l.stats.cacheMisses, Checkpoints: l.stats.checkpoints,
-		CheckpointNanos: uint64(l.checkpointNanos.Load()), LongestHoldNanos: l.stats.maxLockHold,
+		LastOpNumber: l.meta.opNumber, Checksum: l.meta.checksum,
+		CacheEntries: int64(l.cache.count), CacheBytes: l.cache.bytes, DirtyBytes: l.current.bytes,
+		ApplyCacheMisses: l.stats.cacheMisses, Checkpoints: l.stats.checkpoints,
+		CheckpointNanos: uint64(l.checkpointNanos.Load()), MaxLockHoldNanos: l.stats.maxLockHold,
 	}
 	if l.db != nil {
 		s.DiskBytes = l.db.Metrics().DiskSpaceUsage()
@@ -494,7 +494,7 @@ func (l *Ledger) CheckpointDue() bool { return l.checkpointDue.Load() }
 //
 // Half of CheckpointBytes is available immediately. The other half is released evenly over the
 // duration of the previous checkpoint, so that writers slow down instead of stalling.
-func (l *Ledger) Ahead() bool {
+func (l *Ledger) ShouldThrottle() bool {
 	half := l.opts.CheckpointBytes / 2
 	excess := l.bytesSinceFreeze.Load() - half
 	if excess <= 0 || excess >= half {

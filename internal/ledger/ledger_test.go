@@ -28,7 +28,7 @@ func TestFailedApply(t *testing.T) {
 	errInjected := errors.New("injected read error")
 	tl.onRead = func() error { return errInjected }
 	tl.sequence++
-	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence,
+	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence,
 		Batch: batchOf(op(quipu.KindAdd, "!!", 1), op(quipu.KindAdd, "x", 1))})
 	if !errors.Is(err, errInjected) {
 		t.Fatalf("Apply: got error %v, want %v", err, errInjected)
@@ -123,7 +123,7 @@ func TestShortenRetention(t *testing.T) {
 	tl.exec(add)
 	const retention = testRetentionMs / 10
 	tl.now += retention - 1
-	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: retention, SkewMs: 5_000}})
+	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: retention, MaxClockSkewMs: 5_000}})
 	if got := tl.exec(add); !got.Replayed {
 		t.Errorf("retry within the retention: got %+v, want a replay", got)
 	}
@@ -143,11 +143,11 @@ func TestManyOverflowingAdds(t *testing.T) {
 	b.Reset()
 	const times = 1 << 30
 	b.AddRecord(&add, store.Hash(add.Tenant, add.Name), times, []store.Run{{Delta: -1, Times: 1}, {Delta: 1, Times: times}})
-	tl.apply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence + 1, Batch: b})
+	tl.apply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence + 1, Batch: b})
 	r := &b.Results[0]
-	if got := r.Refusals.Count(); got != 2*times-2 || len(r.Refusals.Ranges) != 2 || r.Value != math.MaxInt64 {
+	if got := r.Overflows.Count(); got != 2*times-2 || len(r.Overflows.Ranges) != 2 || r.Value != math.MaxInt64 {
 		t.Errorf("got %d rejections in %d ranges and value %d, want %d in 2 ranges and MaxInt64",
-			got, len(r.Refusals.Ranges), r.Value, 2*times-2)
+			got, len(r.Overflows.Ranges), r.Value, 2*times-2)
 	}
 }
 

@@ -48,8 +48,8 @@ func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok boo
 		return nil, nil, false, err
 	}
 	var prefix []byte
-	switch req.What {
-	case store.Tenants:
+	switch req.Target {
+	case store.ListTenants:
 		prefix = []byte{prefixTenant}
 	default:
 		t, err := l.readTenant(req.Tenant)
@@ -57,7 +57,7 @@ func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok boo
 			return nil, nil, false, err
 		}
 		prefix = appendNameKey(nil, t.keyspace, "")
-		if req.What == store.Items {
+		if req.Target == store.ListItems {
 			s, err := l.currentState(t, req.Name)
 			if err != nil || s.kind != quipu.KindItems {
 				return nil, nil, false, err
@@ -153,10 +153,10 @@ func (l *Ledger) buildPage(req *store.ListRequest, lower, upper []byte) (page st
 		page.After = name
 		return true, nil
 	}
-	switch req.What {
-	case store.Names:
+	switch req.Target {
+	case store.ListNames:
 		err = l.pageNames(req, it, add)
-	case store.Items:
+	case store.ListItems:
 		err = l.pageItems(req, it, add)
 	default:
 		err = l.pageTenants(req, it, add)
@@ -277,7 +277,7 @@ func (l *Ledger) pageTenants(req *store.ListRequest, it *pebble.Iterator, add pa
 		return add(name, func() (e store.ListEntry, listed bool, err error) {
 			t := l.tenants[name]
 			if t == nil { // decode the tenant without caching it
-				t = &tenant{reserved: quipu.Reserved(name)}
+				t = &tenant{reserved: quipu.IsReserved(name)}
 				if t.tenantState, err = decodeTenantValue(value); err != nil {
 					return e, false, err
 				}

@@ -73,13 +73,13 @@ func TestListTenantsMemory(t *testing.T) {
 	tl.exec(ops...)
 	tl.checkpointAndReopen()
 	tl.exec(ops[:tenants/2]...)
-	if all, _ := tl.listAll(store.ListRequest{What: store.Tenants, Limit: 100}); len(all) != tenants {
+	if all, _ := tl.listAll(store.ListRequest{Target: store.ListTenants, Limit: 100}); len(all) != tenants {
 		t.Errorf("got %d tenants, want %d", len(all), tenants)
 	}
 	if n := len(tl.tenants); n > tenants/2 {
 		t.Errorf("got %d cached tenants after listing, want at most %d", n, tenants/2)
 	}
-	req := store.ListRequest{What: store.Tenants, Limit: 1, After: "t0100"}
+	req := store.ListRequest{Target: store.ListTenants, Limit: 1, After: "t0100"}
 	tl.List(t.Context(), req)
 	if allocs := testing.AllocsPerRun(10, func() { tl.List(t.Context(), req) }); allocs > tenants/4 {
 		t.Errorf("page of one tenant: got %v allocations, want at most %d", allocs, tenants/4)

@@ -16,8 +16,8 @@ type Member struct {
 	// Peer, HTTP and RESP are the member's advertised addresses.
 	Peer, HTTP, RESP string
 	// Incarnation is the member's latest incarnation, which began at log index IncarnationIndex.
-	Incarnation [16]byte
-	BegunAt     uint64
+	Incarnation      [16]byte
+	IncarnationIndex uint64
 }
 
 // Removal describes the removal of a member from the cluster.
@@ -25,11 +25,11 @@ type Removal struct {
 	ID uint64
 	// Permanent is true if an operator removed the member. Otherwise the member was presumed dead, and
 	// rejoins automatically if it returns.
-	ForGood bool
+	Permanent bool
 }
 
 // MembershipChange adds and removes members. It accompanies a Raft configuration change.
-type Change struct {
+type MembershipChange struct {
 	// Add lists the new members. Their IDs must be consecutive, starting at Ledger.NextMemberID.
 	Add    []Member
 	Remove []Removal
@@ -61,7 +61,7 @@ func (m *membership) find(id uint64) *Member {
 
 // allows reports whether c removes only current members, and adds members with the next IDs and unique
 // names.
-func (m *membership) allows(c *Change) bool {
+func (m *membership) allows(c *MembershipChange) bool {
 	names := make(map[string]bool)
 	for i := range m.members {
 		names[m.members[i].Name] = true
@@ -84,7 +84,7 @@ func (m *membership) allows(c *Change) bool {
 
 // applyChange applies a change that allows has accepted. It copies the slices, because readers may
 // still hold the old ones.
-func (m *membership) applyChange(c *Change, state []byte) {
+func (m *membership) applyChange(c *MembershipChange, state []byte) {
 	members := slices.DeleteFunc(slices.Clone(m.members), func(old Member) bool {
 		return slices.ContainsFunc(c.Remove, func(r Removal) bool { return r.ID == old.ID })
 	})
@@ -106,13 +106,13 @@ func (m *membership) register(e *Entry) bool {
 		m.nextID = e.Member.ID + 1
 	}
 	old := m.find(e.Member.ID)
-	if old == nil || old.Name != e.Node || !slices.Contains(e.Known, old.Incarnation) && old.Incarnation != [16]byte{} {
+	if old == nil || old.Name != e.Node || !slices.Contains(e.KnownIncarnations, old.Incarnation) && old.Incarnation != [16]byte{} {
 		return false
 	}
 	m.members = slices.Clone(m.members)
 	member := m.find(e.Member.ID)
 	member.Peer, member.HTTP, member.RESP = e.Member.Peer, e.Member.HTTP, e.Member.RESP
-	member.Incarnation, member.BegunAt = e.Incarnation, e.Index
+	member.Incarnation, member.IncarnationIndex = e.Incarnation, e.Index
 	return true
 }
 
@@ -121,7 +121,7 @@ func (m *membership) encode(dst []byte) []byte {
 	for i := range m.members {
 		dst = appendMember(dst, &m.members[i])
 		dst = append(dst, m.members[i].Incarnation[:]...)
-		dst = binary.AppendUvarint(dst, m.members[i].BegunAt)
+		dst = binary.AppendUvarint(dst, m.members[i].IncarnationIndex)
 	}
 	dst = appendRemovals(dst, m.removals)
 	dst = binary.AppendUvarint(dst, m.nextID)
@@ -132,7 +132,7 @@ func (m *membership) decode(d *decoder) {
 	for range d.length() {
 		member := d.member()
 		copy(member.Incarnation[:], d.take(16))
-		member.BegunAt = d.uvarint()
+		member.IncarnationIndex = d.uvarint()
 		if d.err != nil {
 			return
 		}
@@ -164,14 +164,14 @@ func appendRemovals(dst []byte, rs []Removal) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(rs)))
 	for _, r := range rs {
 		dst = binary.AppendUvarint(dst, r.ID)
-		dst = append(dst, boolByte(r.ForGood))
+		dst = append(dst, boolByte(r.Permanent))
 	}
 	return dst
 }
 
 func (d *decoder) removals() (rs []Removal) {
 	for range d.length() {
-		r := Removal{ID: d.uvarint(), ForGood: d.byte() != 0}
+		r := Removal{ID: d.uvarint(), Permanent: d.byte() != 0}
 		if d.err != nil {
 			return nil
 		}
@@ -212,7 +212,7 @@ func (l *Ledger) Removed(id uint64) (r Removal, ok bool) {
 }
 
 // NextMemberID returns the ID for the next new member.
-func (l *Ledger) NextMember() uint64 {
+func (l *Ledger) NextMemberID() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return max(l.meta.nextID, 1)
@@ -234,7 +234,7 @@ func (l *Ledger) Version() uint64 {
 
 // AllowsChange reports whether c would take effect if it were applied next. The caller checks this
 // before passing the change to Raft.
-func (l *Ledger) Allows(c *Change) bool {
+func (l *Ledger) AllowsChange(c *MembershipChange) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.meta.allows(c)
@@ -258,7 +258,7 @@ func (l *Ledger) ChecksumAt(index uint64) (sum uint64, ok bool) {
 }
 
 // AppendWithTimestamp appends the encoded entry in data to dst, replacing its timestamp.
-func Restamp(dst, data []byte, timestamp int64) []byte {
+func AppendWithTimestamp(dst, data []byte, timestamp int64) []byte {
 	if len(data) < entryTimestampOffset {
 		return append(dst, data...) // malformed; DecodeEntry will reject it
 	}

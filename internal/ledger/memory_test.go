@@ -85,7 +85,7 @@ func TestTenantEviction(t *testing.T) {
 		tl.advanceClock(1)
 	}
 	if n := len(tl.tenants); n > 1000 {
-		t.Errorf("got %d cached tenants (and %d names), want at most 1000", n, tl.Stats().HotEntries)
+		t.Errorf("got %d cached tenants (and %d names), want at most 1000", n, tl.Stats().CacheEntries)
 	}
 	for i := 0; i < tenants; i += 100 {
 		if got := tl.exec(add(i)); !got.Replayed || got.Value != 1 {
@@ -134,7 +134,7 @@ func TestPreloadManyTenants(t *testing.T) {
 		add := op(quipu.KindAdd, "x", 1)
 		add.Tenant = fmt.Sprintf("t%05d", i)
 		tl.exec(add)
-		entries = append(entries, AppendEntry(nil, &Entry{Type: EntryBatch, Stamp: tl.now, Batch: batchOf(add)}))
+		entries = append(entries, AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: tl.now, Batch: batchOf(add)}))
 	}
 	tl.checkpointAndReopen()
 	if err := tl.Preload(entries); err != nil {

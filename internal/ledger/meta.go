@@ -49,7 +49,7 @@ type incarnation struct {
 	lastSequence uint64 // sequence number of the last applied batch
 	ended        bool
 	endedAt      int64
-	resultCache  [store.KeptResults]cachedResults // indexed by sequence number modulo the length
+	resultCache  [store.MaxCachedResults]cachedResults // indexed by sequence number modulo the length
 }
 
 // metaVersion is the version of the on-disk state format.
@@ -64,8 +64,8 @@ func (m *meta) encode(dst []byte) []byte {
 	i(m.time)
 	u(m.opNumber)
 	u(m.checksum)
-	i(m.settings.WindowMs)
-	i(m.settings.SkewMs)
+	i(m.settings.RetentionMs)
+	i(m.settings.MaxClockSkewMs)
 	i(m.horizon)
 	u(m.idGeneration)
 	i(m.idGenerationStart)
@@ -105,12 +105,12 @@ func (m *meta) decode(data []byte) error {
 		return fmt.Errorf("unsupported state format %d (supported: %d)", v, metaVersion)
 	}
 	m.index, m.term, m.time, m.opNumber, m.checksum = d.uvarint(), d.uvarint(), d.varint(), d.uvarint(), d.uvarint()
-	m.settings = Settings{WindowMs: d.varint(), SkewMs: d.varint()}
+	m.settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
 	m.horizon, m.idGeneration, m.idGenerationStart = d.varint(), d.uvarint(), d.varint()
 	m.hasIDGeneration = d.uvarint() != 0
 	m.lastTenantID, m.lastKeyspace, m.lastSetID = d.uvarint(), d.uvarint(), d.uvarint()
 	m.flushKeyspace, m.flushNumber, m.userNames = d.uvarint(), d.uvarint(), d.varint()
-	if m.version = d.uvarint(); m.version > Newest {
+	if m.version = d.uvarint(); m.version > MaxVersion {
 		return errVersion
 	}
 	m.incarnations = make(map[[16]byte]*incarnation)
@@ -133,7 +133,7 @@ func (m *meta) decode(data []byte) error {
 }
 
 // errVersion is returned if the cluster uses a state machine version above MaxVersion.
-var errVersion = fmt.Errorf("unsupported ledger version (supported: up to %d): upgrade to a newer release", Newest)
+var errVersion = fmt.Errorf("unsupported ledger version (supported: up to %d): upgrade to a newer release", MaxVersion)
 
 // loadMeta reads the metadata and cached results from Pebble, or sets the defaults for a new ledger.
 func (l *Ledger) loadMeta() error {
@@ -160,9 +160,9 @@ type Incarnation struct {
 	ID   [16]byte
 	Node string
 	// Index is the log index of the incarnation's EntryBegin.
-	Index uint64
-	Last  uint64 // sequence number of the last applied batch
-	Ended bool
+	Index        uint64
+	LastSequence uint64 // sequence number of the last applied batch
+	Ended        bool
 }
 
 // Incarnations returns the running and recently ended incarnations, in no particular order.
@@ -171,7 +171,7 @@ func (l *Ledger) Incarnations() []Incarnation {
 	defer l.mu.Unlock()
 	var out []Incarnation
 	for id, inc := range l.meta.incarnations {
-		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, Last: inc.lastSequence, Ended: inc.ended})
+		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, LastSequence: inc.lastSequence, Ended: inc.ended})
 	}
 	return out
 }

@@ -45,17 +45,17 @@ func newModelHarness(t testing.TB, seed uint64) *modelHarness {
 func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
 	h := &modelHarness{
 		t: t, rng: rng, fs: vfs.NewCrashableMem(), now: 1_700_000_000_000,
-		model: model.New(model.Settings{WindowMs: testRetentionMs, SkewMs: 5_000}),
+		model: model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}),
 	}
 	h.generator = &storetest.Generator{
-		Rand: rng, Now: func() int64 { return h.now }, Number: h.model.Number, WindowMs: testRetentionMs, Moved: true,
+		Rand: rng, Now: func() int64 { return h.now }, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true,
 	}
 	h.opts = Options{
 		FS: h.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
 	}
 	h.open()
-	h.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: testRetentionMs, SkewMs: 5_000}})
-	h.apply(&Entry{Type: EntryVersion, Version: Newest})
+	h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}})
+	h.apply(&Entry{Type: EntryVersion, Version: MaxVersion})
 	h.beginIncarnation()
 	return h
 }
@@ -72,10 +72,10 @@ func (h *modelHarness) open() {
 
 // apply encodes e, appends it to the log, and applies the decoded entry to the ledger. The caller
 // updates the model.
-func (h *modelHarness) apply(e *Entry) (store.Fate, *store.Batch) {
+func (h *modelHarness) apply(e *Entry) (store.ApplyStatus, *store.Batch) {
 	h.t.Helper()
 	h.index++
-	e.Index, e.Term, e.Stamp = h.index, 1, h.now
+	e.Index, e.Term, e.Timestamp = h.index, 1, h.now
 	data := AppendEntry(nil, e)
 	h.log = append(h.log, data)
 	var decoded Entry
@@ -154,7 +154,7 @@ func (h *modelHarness) applyRandomBatch(i int) {
 	if h.rng.IntN(40) == 0 {
 		incarnation = [16]byte{1, 2, 3}
 	}
-	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Number: sequence, Batch: a})
+	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Sequence: sequence, Batch: a})
 	want := h.model.Apply(h.now, incarnation, sequence, b)
 	if status != want {
 		h.t.Fatalf("step %d: got status %v, want %v", i, status, want)
@@ -173,7 +173,7 @@ func (h *modelHarness) applyRandomBatch(i int) {
 			}
 		}
 	}
-	if got, want := h.ledger.LastNumber(), h.model.Number(); got != want {
+	if got, want := h.ledger.LastOpNumber(), h.model.LastOpNumber(); got != want {
 		h.t.Fatalf("step %d: got operation number %d, want %d", i, got, want)
 	}
 }
@@ -183,7 +183,7 @@ func formatRecord(b *store.Batch, j int) string {
 		return ""
 	}
 	r := b.Records[j]
-	s := fmt.Sprintf("%v %q %q %q %d x%d %v", r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Item, r.Op.Value, r.Times, r.More)
+	s := fmt.Sprintf("%v %q %q %q %d x%d %v", r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Item, r.Op.Value, r.Times, r.ExtraRuns)
 	if r.Op.Options != nil {
 		s += fmt.Sprintf(" %+v", *r.Op.Options)
 	}
@@ -206,7 +206,7 @@ func (h *modelHarness) compare(l *Ledger) {
 		req.Kind = quipu.NameKind(h.rng.IntN(3))
 		h.compareList(l, req)
 		for _, name := range storetest.Names {
-			h.compareList(l, store.ListRequest{What: store.Items, Tenant: tenant, Name: name, Limit: 2})
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
 			ops := []quipu.Op{
 				{Kind: quipu.KindStat, Tenant: tenant, Name: name},
 				{Kind: quipu.KindHasItem, Tenant: tenant, Name: name, Item: "i2"},
@@ -227,7 +227,7 @@ func (h *modelHarness) compare(l *Ledger) {
 			h.t.Fatalf("Random(%q): got %q, ok %v (error %v), want ok %v", tenant, name, ok, err, has)
 		}
 	}
-	h.compareList(l, store.ListRequest{What: store.Tenants, Limit: 3})
+	h.compareList(l, store.ListRequest{Target: store.ListTenants, Limit: 3})
 	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
 	for cursor := ""; ; {
 		page, err := l.UsedIDs(ctx, cursor, 1+h.rng.IntN(20))
@@ -362,8 +362,8 @@ func (h *modelHarness) randomStep(i int) {
 		h.compare(h.ledger)
 	case 6:
 		retention := []int64{testRetentionMs / 20, testRetentionMs, 3 * testRetentionMs}[h.rng.IntN(3)]
-		h.apply(&Entry{Type: EntrySettings, Settings: Settings{WindowMs: retention, SkewMs: 5_000}})
-		h.model.Set(h.now, model.Settings{WindowMs: retention, SkewMs: 5_000})
+		h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: retention, MaxClockSkewMs: 5_000}})
+		h.model.SetSettings(h.now, model.Settings{RetentionMs: retention, MaxClockSkewMs: 5_000})
 	}
 }
 
@@ -431,7 +431,7 @@ func (h *modelHarness) sweep() {
 			b.Add(&ops[i], hash, false)
 		}
 		h.sequence++
-		h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Number: h.sequence, Batch: a})
+		h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a})
 		h.model.Apply(h.now, h.incarnation, h.sequence, b)
 	}
 }

@@ -99,7 +99,7 @@ func (l *Ledger) load(op *quipu.Op, hash uint64) error {
 	if err := l.loadTenant(op.Tenant); err != nil {
 		return err
 	}
-	if op.Kind == quipu.KindRemember {
+	if op.Kind == quipu.KindImportID {
 		return l.loadID(op, hash) // the operation does not access the name
 	}
 	if err := l.loadName(op, hash); err != nil {
@@ -233,8 +233,8 @@ func (l *Ledger) loadID(op *quipu.Op, hash uint64) error {
 		}
 		keys = l.idKeys(op, t.id)
 		return keys
-	}, func(r pebble.Reader, keys [][]byte) ([]*store.Use, error) {
-		out := make([]*store.Use, len(keys))
+	}, func(r pebble.Reader, keys [][]byte) ([]*store.Receipt, error) {
+		out := make([]*store.Receipt, len(keys))
 		for i, key := range keys {
 			var err error
 			if out[i], err = readIDAt(r, key, op.Options.ID.Time()); err != nil {
@@ -242,7 +242,7 @@ func (l *Ledger) loadID(op *quipu.Op, hash uint64) error {
 			}
 		}
 		return out, nil
-	}, func(found []*store.Use) {
+	}, func(found []*store.Receipt) {
 		if len(l.idLookups) >= maxCachedLookups {
 			clear(l.idLookups)
 		}

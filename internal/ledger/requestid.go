@@ -21,7 +21,7 @@ func appendIDKey(dst []byte, op *quipu.Op, tenant uint64, generation uint64) []b
 
 // lookupID returns the receipt stored under op's request ID, or nil if the ID is unused. It reads the
 // disk on a cache miss.
-func (l *Ledger) lookupID(op *quipu.Op, hash uint64) *store.Use {
+func (l *Ledger) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
 	r, known := l.lookupIDInMemory(op, hash)
 	if known {
 		return r
@@ -45,7 +45,7 @@ func (l *Ledger) residentID(op *quipu.Op, hash uint64) bool {
 
 // lookupIDInMemory is like lookupID, but returns known == false instead of reading the disk. hash is
 // the store.Hash of op's tenant and name.
-func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Use, known bool) {
+func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, known bool) {
 	id := &op.Options.ID
 	if id.Timed && id.Time() <= l.meta.horizon {
 		return nil, true // the ID will be rejected as expired
@@ -74,7 +74,7 @@ func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Use, know
 
 // lookupDirtyID looks up a request ID in the change sets. It builds the key only if the hash matches,
 // which almost never happens for a new ID.
-func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Use {
+func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Receipt {
 	id := &op.Options.ID
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c == nil || id.Timed && c.ids.allBefore(id.Key) || !c.ids.mayContain(hash) {
@@ -95,14 +95,14 @@ func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Use {
 }
 
 // lookupLoadedID looks up a request ID among the lookups that Load has cached.
-func (l *Ledger) lookupLoadedID(op *quipu.Op, tenant, generation uint64) (r *store.Use, known bool) {
+func (l *Ledger) lookupLoadedID(op *quipu.Op, tenant, generation uint64) (r *store.Receipt, known bool) {
 	l.scratch = appendIDKey(l.scratch[:0], op, tenant, generation)
 	r, known = l.idLookups[unsafe.String(&l.scratch[0], len(l.scratch))] // the string is not retained
 	return r, known
 }
 
 // readID reads op's request ID from Pebble. It returns nil if the ID is unused.
-func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Use, error) {
+func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Receipt, error) {
 	t, err := l.readTenant(op.Tenant)
 	if err != nil || t == nil {
 		return nil, err
@@ -124,7 +124,7 @@ func (l *Ledger) idKeys(op *quipu.Op, tenant uint64) [][]byte {
 	return [][]byte{appendIDKey(nil, op, tenant, l.meta.idGeneration), appendIDKey(nil, op, tenant, l.meta.idGeneration-1)}
 }
 
-func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Use, error) {
+func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Receipt, error) {
 	data, closer, err := r.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, nil
@@ -141,29 +141,29 @@ func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Use, error) {
 //
 // Below VersionImportID it compares only the native fingerprint, as older releases do. If it also
 // accepted the fingerprints of migrated IDs, a crafted item could make members diverge.
-func (l *Ledger) isSameOp(op *quipu.Op, r *store.Use) bool {
-	if l.meta.version < VersionRemember {
-		return r.Content == store.Content(op)
+func (l *Ledger) isSameOp(op *quipu.Op, r *store.Receipt) bool {
+	if l.meta.version < VersionImportID {
+		return r.Fingerprint == store.Fingerprint(op)
 	}
-	return r.Is(op)
+	return r.Matches(op)
 }
 
 // isIDExpired reports whether op's request ID is too old to deduplicate. The age of an untimed ID is
 // known only for KindImportID, which carries the time of the ID's first use.
 func (l *Ledger) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
-	if !id.Timed && op.Kind == quipu.KindRemember {
-		return store.UseOf(op, quipu.Result{}).Result.Now <= l.meta.time-l.meta.settings.WindowMs
+	if !id.Timed && op.Kind == quipu.KindImportID {
+		return store.NewReceipt(op, quipu.Result{}).Result.Now <= l.meta.time-l.meta.settings.RetentionMs
 	}
 	return id.Timed && id.Time() <= l.meta.horizon
 }
 
 // recordID stores the request ID and result of an applied operation. hash is the store.Hash of op's
 // tenant and name.
-func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Use) {
+func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
 	t := l.writableTenant(op.Tenant)
 	generation := l.meta.idGeneration
-	if r.Result.Now <= l.meta.idGenerationStart && op.Kind == quipu.KindRemember {
+	if r.Result.Now <= l.meta.idGenerationStart && op.Kind == quipu.KindImportID {
 		generation-- // the migrated ID was first used before the current generation
 	}
 	l.scratch = appendIDKey(l.scratch[:0], op, t.id, generation)

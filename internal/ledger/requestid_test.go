@@ -53,7 +53,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 			tl.exec(op(quipu.KindAdd, "x", 0))
 		}
 	}
-	if misses := tl.Stats().ColdApplies; misses > 30 {
+	if misses := tl.Stats().ApplyCacheMisses; misses > 30 {
 		t.Errorf("got %d disk reads for %d new IDs, want at most 30", misses, len(sent))
 	}
 	tl.checkpointAndReopen()
@@ -138,10 +138,10 @@ func TestCachedResultsSurviveRestart(t *testing.T) {
 		b.Add(&o, store.Hash(o.Tenant, o.Name), true)
 	}
 	tl.sequence++
-	entry := Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Number: tl.sequence, Batch: b}
+	entry := Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence, Batch: b}
 	tl.apply(&entry)
 	want := slices.Clone(b.Results)
-	if want[0].Refusals == nil {
+	if want[0].Overflows == nil {
 		t.Fatalf("got %+v, want a rejected add", want[0])
 	}
 	tl.checkpointAndReopen()
@@ -162,7 +162,7 @@ func TestFreezeResults(t *testing.T) {
 	inc.cacheResults(1, results(5), 7)
 	inc.cacheResults(2, results(6), 6)
 	frozen := inc.freezeResults(7, nil)
-	inc.cacheResults(1+store.KeptResults, results(8), 8)
+	inc.cacheResults(1+store.MaxCachedResults, results(8), 8)
 	if len(frozen) != 1 || frozen[0].sequence != 1 || frozen[0].results[0].Value != 5 {
 		t.Errorf("got frozen results %+v, want only batch 1 with value 5", frozen)
 	}
@@ -268,12 +268,12 @@ func TestIDFilter(t *testing.T) {
 // Otherwise members that run an older release would diverge.
 func TestIsSameOpByVersion(t *testing.T) {
 	op := quipu.Op{Kind: quipu.KindAdd, Value: 5, Options: &quipu.Options{}}
-	native, migrated := store.UseOf(&op, quipu.Result{}), store.Use{Content: store.SumContent(op.Kind, op.Value)}
-	for version := uint64(1); version <= VersionRemember; version++ {
+	native, migrated := store.NewReceipt(&op, quipu.Result{}), store.Receipt{Fingerprint: store.SpreadFingerprint(op.Kind, op.Value)}
+	for version := uint64(1); version <= VersionImportID; version++ {
 		l := &Ledger{meta: meta{version: version}}
-		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionRemember) {
+		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionImportID) {
 			t.Errorf("version %d: got native match %v and migrated match %v, want true and %v",
-				version, l.isSameOp(&op, &native), l.isSameOp(&op, &migrated), version >= VersionRemember)
+				version, l.isSameOp(&op, &native), l.isSameOp(&op, &migrated), version >= VersionImportID)
 		}
 	}
 }

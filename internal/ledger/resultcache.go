@@ -23,7 +23,7 @@ type cachedResults struct {
 
 // cacheResults stores a copy of a batch's results, replacing those of the oldest cached batch.
 func (inc *incarnation) cacheResults(sequence uint64, results []store.RecordResult, generation uint32) {
-	k := &inc.resultCache[sequence%store.KeptResults]
+	k := &inc.resultCache[sequence%store.MaxCachedResults]
 	if k.shared {
 		k.results, k.shared = nil, false
 	}
@@ -67,11 +67,11 @@ func appendResultsValue(dst []byte, k *frozenResults) []byte {
 		r := &k.results[i]
 		dst = appendResult(dst, &r.Result, now, revision)
 		now, revision = r.Now, r.Revision
-		overflows := r.Refusals
+		overflows := r.Overflows
 		if overflows == nil {
-			overflows = &store.Refusals{}
+			overflows = &store.Overflows{}
 		}
-		u(overflows.Before)
+		u(overflows.PrevRevision)
 		u(uint64(len(overflows.Ranges)))
 		for _, x := range overflows.Ranges {
 			u(uint64(x.First))
@@ -91,10 +91,10 @@ func (k *cachedResults) decode(data []byte) error {
 		now, revision = r.Now, r.Revision
 		before := d.uvarint()
 		for range d.length() {
-			if r.Refusals == nil {
-				r.Refusals = &store.Refusals{Before: before}
+			if r.Overflows == nil {
+				r.Overflows = &store.Overflows{PrevRevision: before}
 			}
-			r.Refusals.Add(uint32(d.uvarint()), uint32(d.uvarint()), d.varint())
+			r.Overflows.Add(uint32(d.uvarint()), uint32(d.uvarint()), d.varint())
 		}
 		if d.err != nil {
 			break
@@ -115,7 +115,7 @@ func (l *Ledger) loadCachedResults() error {
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		key := it.Key()
-		if len(key) != 18 || key[17] >= store.KeptResults || l.meta.incarnations[[16]byte(key[1:17])] == nil {
+		if len(key) != 18 || key[17] >= store.MaxCachedResults || l.meta.incarnations[[16]byte(key[1:17])] == nil {
 			err = fmt.Errorf("cached batch results have an invalid key or unknown incarnation: %x", key)
 			break
 		}

@@ -24,12 +24,12 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 		}
 		return nil
 	}))
-	l, err := Open(Options{FS: fs, Dir: "state", Fatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
+	l, err := Open(Options{FS: fs, Dir: "state", OnFatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if _, err := l.Apply(&Entry{Type: EntryTime, Index: 1, Term: 1, Stamp: 1}); err != nil {
+	if _, err := l.Apply(&Entry{Type: EntryTime, Index: 1, Term: 1, Timestamp: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := l.Checkpoint(t.Context()); err != nil {

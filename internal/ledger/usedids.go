@@ -13,21 +13,21 @@ import (
 
 // VersionImportID is the first state machine version that supports quipu.KindImportID, which imports a
 // request ID from another cluster.
-const VersionRemember = 3
+const VersionImportID = 3
 
 // UsedIDs returns a page of the retained request IDs in key order. cursor is the Next field of the
 // previous page, or "" for the first page.
 //
 // The scan runs without the lock. This is safe because the in-memory IDs are in append-only chunks and
 // a Pebble iterator is a snapshot.
-func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page store.UsedPage, err error) {
+func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page store.UsedIDPage, err error) {
 	l.mu.Lock()
 	if err := l.checkUsable(); err != nil {
 		l.mu.Unlock()
 		return page, err
 	}
 	m := &l.meta
-	page.WindowMs, page.SkewMs = m.time-m.horizon, m.settings.SkewMs
+	page.RetentionMs, page.MaxClockSkewMs = m.time-m.horizon, m.settings.MaxClockSkewMs
 	// Untimed IDs sort first. Both ranges exclude expired IDs.
 	spans := [2]keyRange{
 		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
@@ -111,7 +111,7 @@ func (s *smallestIDs) addStored(it *pebble.Iterator, span keyRange) error {
 }
 
 // fillIDPage decodes ids into page.IDs.
-func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedPage, ids []encodedID) error {
+func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []encodedID) error {
 	page.IDs = make([]store.UsedID, 0, len(ids))
 	tenants := make([]uint64, len(ids))
 	names := make(map[uint64]string)
@@ -120,7 +120,7 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedPage, ids []enc
 		var err error
 		u.ID, tenants[i], u.Name, err = decodeIDKey(x.key)
 		if err == nil {
-			u.Use, err = decodeIDValue(x.value, u.ID.Time())
+			u.Receipt, err = decodeIDValue(x.value, u.ID.Time())
 		}
 		if err != nil {
 			return err

@@ -47,7 +47,7 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	}
 	defer db.Close()
 	if err := db.CheckLevels(nil); err != nil {
-		_, err = Damage(err)
+		_, err = ClassifyCorruption(err)
 		return Report{}, err
 	}
 	l := &Ledger{opts: opts, db: db}
@@ -56,7 +56,7 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	}
 	v := verifier{db: db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.opNumber}}
 	if err := v.run(); err != nil {
-		_, err = Damage(err)
+		_, err = ClassifyCorruption(err)
 		v.errs = append(v.errs, err)
 	}
 	return v.report, errors.Join(v.errs...)
@@ -64,7 +64,7 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 
 // ClassifyCorruption reports whether err indicates a corrupt, truncated or missing state file. It also
 // returns err, shortened to one line if Pebble identified the corrupt file.
-func Damage(err error) (bool, error) {
+func ClassifyCorruption(err error) (bool, error) {
 	if i := pebble.ExtractDataCorruptionInfo(err); i != nil {
 		return true, fmt.Errorf("%s: %w", i.Path, i.Details)
 	}
@@ -120,7 +120,7 @@ func (v *verifier) run() error {
 }
 
 func (v *verifier) checkTenant(name string, t tenantState) error {
-	if !quipu.Reserved(name) && t.keyspace < v.meta.flushKeyspace {
+	if !quipu.IsReserved(name) && t.keyspace < v.meta.flushKeyspace {
 		return nil // dropped by dropAll
 	}
 	r := TenantReport{Name: name}

@@ -11,4 +11,4 @@ package ledger
 //	3  quipu.KindImportID imports request IDs from other clusters
 //
 // The build tag "previous" lowers MaxVersion by one, for upgrade tests.
-const Newest = 3
+const MaxVersion = 3

@@ -8,7 +8,7 @@ const (
 	// BodyBytes is the maximum size of an HTTP request body.
 	BodyBytes = 16 << 20
 	// TotalBodyBytes limits the total size of in-flight request bodies larger than 64 KiB.
-	BodiesBytes = 1 << 30
+	TotalBodyBytes = 1 << 30
 	// HeaderBytes is the maximum size of an HTTP request's headers.
 	HeaderBytes = 16 << 10
 	// BatchOps is the maximum number of operations in an HTTP batch or a MULTI transaction.
@@ -21,7 +21,7 @@ const (
 	// Connections is the maximum number of open connections per API server.
 	Connections = 10_000
 	// PendingReplyBytes limits the unsent replies of one RESP connection.
-	PendingAnswerBytes = 32 << 20
+	PendingReplyBytes = 32 << 20
 	// Deadline is how long a request waits for its result.
 	Deadline = 5 * time.Second
 	// ListPage is the maximum number of entries in a page of a listing.
@@ -41,9 +41,9 @@ const (
 	InlineBytes = 64 << 10
 
 	// RequestIDRetention is how long a request ID is remembered.
-	Window = 24 * time.Hour
+	RequestIDRetention = 24 * time.Hour
 	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
-	SkewAllowance = 2 * time.Hour
+	MaxClockSkew = 2 * time.Hour
 
 	// The remaining limits apply only to table stores.
 
@@ -56,5 +56,5 @@ const (
 	BucketItems = 1 << 16
 	// CachedPartitions is the number of strict counters, and the number of buckets, whose last known
 	// state a node caches.
-	KnownPartitions = 1 << 16
+	CachedPartitions = 1 << 16
 )

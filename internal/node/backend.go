@@ -20,11 +20,11 @@ type storeBackend interface {
 	StepDown()
 	// Incarnation returns the ID of the node's current incarnation and its epoch, which increases with
 	// each incarnation. The epoch is 0 until the incarnation has started.
-	Life() (incarnation string, epoch uint64)
+	Incarnation() (incarnation string, epoch uint64)
 	// Close closes the store. The caller must have stopped submitting batches.
 	Close() error
 
-	info() httpapi.About
+	info() httpapi.StoreInfo
 	collectors() []collector
 	nodes() []httpapi.Node
 	removeNode(ctx context.Context, name string) error
@@ -44,7 +44,7 @@ func (n *Node) openStore(ctx context.Context) error {
 
 // reject returns an httpapi.ErrRejected for an admin action.
 func reject(action, reason string) error {
-	return fmt.Errorf("%w: %s: %s", httpapi.ErrRefused, action, reason)
+	return fmt.Errorf("%w: %s: %s", httpapi.ErrRejected, action, reason)
 }
 
 // Nodes returns the cluster's nodes with their lease states. It and the methods below implement

@@ -58,14 +58,18 @@ type dispatcher struct{ handler atomic.Pointer[peer.Handler] }
 
 func (d *dispatcher) set(h peer.Handler) { d.handler.Store(&h) }
 
-func (d *dispatcher) Hello(to uint64) []byte             { return (*d.handler.Load()).Hello(to) }
-func (d *dispatcher) Greet(hello []byte) (uint64, error) { return (*d.handler.Load()).Greet(hello) }
-func (d *dispatcher) Refused(to uint64, reason string)   { (*d.handler.Load()).Refused(to, reason) }
+func (d *dispatcher) Hello(to uint64) []byte { return (*d.handler.Load()).Hello(to) }
+func (d *dispatcher) HandleHello(hello []byte) (uint64, error) {
+	return (*d.handler.Load()).HandleHello(hello)
+}
+func (d *dispatcher) HelloRejected(to uint64, reason string) {
+	(*d.handler.Load()).HelloRejected(to, reason)
+}
 func (d *dispatcher) Receive(from uint64, k uint8, p []byte, more bool) {
 	(*d.handler.Load()).Receive(from, k, p, more)
 }
-func (d *dispatcher) Answer(ctx context.Context, request []byte) ([]byte, error) {
-	return (*d.handler.Load()).Answer(ctx, request)
+func (d *dispatcher) HandleCall(ctx context.Context, request []byte) ([]byte, error) {
+	return (*d.handler.Load()).HandleCall(ctx, request)
 }
 
 // advertisedAddrs returns the HTTP and RESP addresses that the node publishes to the cluster.
@@ -80,8 +84,8 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	http, resp := n.advertisedAddrs()
 	cfg := raftstore.Config{
 		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: n.cfg.CacheBytes,
-		FreeSpaceFloorBytes: n.cfg.FreeSpaceFloorBytes, Deadline: n.cfg.Deadline,
-		Window: n.cfg.Window, SkewAllowance: n.cfg.SkewAllowance,
+		MinFreeSpaceBytes: n.cfg.MinFreeSpaceBytes, Deadline: n.cfg.Deadline,
+		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
 		HTTPAddr: http, RESPAddr: resp,
@@ -100,11 +104,11 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		return err
 	}
 	cfg.Transport, cfg.PeerAddr = n.peers, c.peerAddr(n.peers.Addr())
-	cfg.Others = slices.DeleteFunc(slices.Clone(c.Join), func(a string) bool { return a == cfg.PeerAddr })
+	cfg.JoinAddrs = slices.DeleteFunc(slices.Clone(c.Join), func(a string) bool { return a == cfg.PeerAddr })
 	d := new(dispatcher)
-	d.set(&raftstore.Lobby{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Founding: c.Bootstrap})
+	d.set(&raftstore.StartupHandler{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Bootstrap: c.Bootstrap})
 	n.peers.Serve(d)
-	if cfg.Place, err = raftstore.Enter(ctx, cfg, cfg.Others, c.Bootstrap); err != nil {
+	if cfg.Identity, err = raftstore.Join(ctx, cfg, cfg.JoinAddrs, c.Bootstrap); err != nil {
 		return err
 	}
 	st, err := raftstore.Open(cfg)
@@ -113,16 +117,16 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	}
 	n.store = &raftBackend{Store: st, dir: cfg.Dir, peers: n.peers}
 	d.set(st)
-	if len(cfg.Others) > 0 {
+	if len(cfg.JoinAddrs) > 0 {
 		n.background.Start("split cluster check", splitCheckPeriod, func() time.Duration {
-			if err := st.Stray(context.Background()); err != nil {
+			if err := st.CheckSplitCluster(context.Background()); err != nil {
 				n.fail(err)
 				return background.Never
 			}
 			return splitCheckPeriod
 		})
 	}
-	return st.Stray(ctx)
+	return st.CheckSplitCluster(ctx)
 }
 
 // splitCheckPeriod is how often the only member of a cluster checks whether a node in its Join list
@@ -131,4 +135,4 @@ const splitCheckPeriod = 10 * time.Second
 
 // PrepareRejoin discards a stopped node's membership, so that the next New joins the cluster as a new
 // member. Call it after the node has failed because the cluster removed it as dead.
-func Rejoin(cfg Config) error { return raftstore.Leave(cfg.DataDir, cfg.NodeName) }
+func PrepareRejoin(cfg Config) error { return raftstore.Leave(cfg.DataDir, cfg.NodeName) }

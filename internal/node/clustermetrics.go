@@ -13,12 +13,12 @@ func membershipCollector(st *raftstore.Store) collector {
 		s := st.Stats()
 		emit("quipu_leader", "1 if this node is the leader.", gauge, boolToFloat(s.Leader == s.Member))
 		emit("quipu_leader_known", "1 if this node knows the current leader.", gauge, boolToFloat(s.Leader != 0))
-		emit("quipu_leader_changes_total", "Leader changes seen, including a return of the same leader.", counter, float64(s.Leaders))
+		emit("quipu_leader_changes_total", "Leader changes seen, including a return of the same leader.", counter, float64(s.LeaderChanges))
 		emit("quipu_term", "Current Raft term.", gauge, float64(s.Term))
 		emit("quipu_committed_index", "Index of the last entry known to be committed.", gauge, float64(s.Committed))
-		emit("quipu_batches_in_flight", "Batches sent to the leader and not yet completed.", gauge, float64(s.UnderWay))
+		emit("quipu_batches_in_flight", "Batches sent to the leader and not yet completed.", gauge, float64(s.InFlight))
 		emit("quipu_snapshots_installed_total", "Snapshots installed from other nodes.", counter, float64(s.Snapshots))
-		emit("quipu_state_age_seconds", "Upper bound on the staleness of this node's stale reads.", gauge, s.Age.Seconds())
+		emit("quipu_state_age_seconds", "Upper bound on the staleness of this node's stale reads.", gauge, s.Staleness.Seconds())
 		states := map[string]int{"alive": 0, "dead": 0, "unknown": 0}
 		for _, m := range st.Members() {
 			states[m.State]++

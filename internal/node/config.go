@@ -22,11 +22,11 @@ type Config struct {
 	// HTTPAddr and RESPAddr are the addresses to listen on.
 	HTTPAddr, RESPAddr string
 	// AllowFlush enables the Redis commands FLUSHDB and FLUSHALL.
-	Flush bool
+	AllowFlush bool
 	// RequestIDRetention is how long request IDs are remembered.
-	Window time.Duration
+	RequestIDRetention time.Duration
 	// MaxClockSkew is how far in the future a request ID's timestamp may be.
-	SkewAllowance time.Duration
+	MaxClockSkew time.Duration
 	// Deadline is how long a request may wait for its result.
 	Deadline time.Duration
 	// CacheBytes limits the in-memory cache.
@@ -34,7 +34,7 @@ type Config struct {
 	// SegmentBytes is the size of a log segment.
 	SegmentBytes int64
 	// MinFreeSpaceBytes is the free disk space below which writes are rejected.
-	FreeSpaceFloorBytes int64
+	MinFreeSpaceBytes int64
 	// PortableRESP serves the Redis protocol with one goroutine per connection instead of an event
 	// loop.
 	PortableRESP bool
@@ -83,16 +83,16 @@ func (c *Config) validate() error {
 	if c.Deadline == 0 {
 		c.Deadline = limit.Deadline
 	}
-	if c.FreeSpaceFloorBytes == 0 {
-		c.FreeSpaceFloorBytes = DefaultMinFreeSpaceBytes
+	if c.MinFreeSpaceBytes == 0 {
+		c.MinFreeSpaceBytes = DefaultMinFreeSpaceBytes
 	}
 	for _, d := range []struct {
 		name  string
 		value time.Duration
 		min   time.Duration
 	}{
-		{"request-id-retention", cmp.Or(c.Window, limit.Window), time.Second},
-		{"max-clock-skew", c.SkewAllowance, 0},
+		{"request-id-retention", cmp.Or(c.RequestIDRetention, limit.RequestIDRetention), time.Second},
+		{"max-clock-skew", c.MaxClockSkew, 0},
 		{"deadline", c.Deadline, time.Millisecond},
 	} {
 		if d.value < d.min {
@@ -103,7 +103,7 @@ func (c *Config) validate() error {
 		name  string
 		value int64
 	}{
-		{"cache", c.CacheBytes}, {"segment", c.SegmentBytes}, {"min-free-space", c.FreeSpaceFloorBytes},
+		{"cache", c.CacheBytes}, {"segment", c.SegmentBytes}, {"min-free-space", c.MinFreeSpaceBytes},
 	} {
 		if b.value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))

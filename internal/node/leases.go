@@ -106,8 +106,8 @@ func (m *leaseManager) holdIncarnation(ctx context.Context, incarnation string, 
 }
 
 // Acquire implements lease.Acquirer. It wraps the service in order to count and log acquisitions.
-func (m *leaseManager) Take(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
-	l, err := m.service.Take(ctx, h, epoch)
+func (m *leaseManager) Acquire(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
+	l, err := m.service.Acquire(ctx, h, epoch)
 	if err == nil && m.acquisitions.Add(1) > 1 {
 		m.logger.Warn("reacquired lost lease", "incarnation", h.Incarnation)
 	}

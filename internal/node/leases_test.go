@@ -61,7 +61,7 @@ func TestLeaseManager(t *testing.T) {
 	if state := m.state("a"); state != leaseUnknown {
 		t.Errorf("during an outage: got state %s, want %s", state, leaseUnknown)
 	}
-	if _, err := s.Take(t.Context(), successor, 3); err != nil {
+	if _, err := s.Acquire(t.Context(), successor, 3); err != nil {
 		t.Fatal(err)
 	}
 	poll.Until(t, "the node to be superseded", m.superseded.Load)

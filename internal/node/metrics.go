@@ -98,7 +98,7 @@ func poolCollector(p *pool.Pool) collector {
 		emit("quipu_operations_total", "Operations completed by the store.", counter, float64(s.Ops))
 		emit("quipu_records_total", "Records that the operations were coalesced into.", counter, float64(s.Records))
 		emit("quipu_replays_total", "Operations deduplicated by their request ID.", counter, float64(s.Replayed))
-		emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Refused))
+		emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Rejected))
 		emit("quipu_operations_busy_total", "Operations rejected because the queue was full.", counter, float64(s.Busy))
 		emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter, float64(s.Unknown))
 		emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", counter, float64(s.Loads))
@@ -117,12 +117,12 @@ func storageCollector(st *raftstore.Store) collector {
 		emit("quipu_applied_index", "Index of the last entry applied.", gauge, float64(s.Ledger.AppliedIndex))
 		emit("quipu_checkpoint_index", "Index of the last checkpoint.", gauge, float64(s.Ledger.CheckpointIndex))
 		emit("quipu_checkpoints_total", "Checkpoints written.", counter, float64(s.Ledger.Checkpoints))
-		emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.HotEntries))
-		emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.HotBytes))
+		emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.CacheEntries))
+		emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.CacheBytes))
 		emit("quipu_dirty_bytes", "Bytes changed since the last checkpoint.", gauge, float64(s.Ledger.DirtyBytes))
 		emit("quipu_state_disk_bytes", "Bytes of the state on disk.", gauge, float64(s.Ledger.DiskBytes))
 		emit("quipu_apply_cache_misses_total", "Names and request IDs read from disk while applying entries.",
-			counter, float64(s.Ledger.ColdApplies))
+			counter, float64(s.Ledger.ApplyCacheMisses))
 		emit("quipu_disk_full", "1 if writes are rejected because free disk space is low.", gauge, boolToFloat(s.DiskFull))
 	}
 }

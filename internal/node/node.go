@@ -110,7 +110,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 	if n.cfg.Detection.External() {
-		if n.leases, err = newLeaseManager(&n.cfg, n.store.info().Cluster, n.store.Life); err != nil {
+		if n.leases, err = newLeaseManager(&n.cfg, n.store.info().Cluster, n.store.Incarnation); err != nil {
 			return err
 		}
 	}
@@ -201,7 +201,7 @@ func (n *Node) Ready() error {
 
 // MarkNotReady makes readiness checks fail while the node keeps serving. Calling it some time before
 // Stop lets load balancers move traffic away before connections close.
-func (n *Node) Retire() { n.markedNotReady.Store(true) }
+func (n *Node) MarkNotReady() { n.markedNotReady.Store(true) }
 
 // Stop drains and closes the node, in the order given in the package comment. It is idempotent.
 func (n *Node) Stop(ctx context.Context) error {
@@ -254,7 +254,7 @@ func (n *Node) closeComponents(ctx context.Context) error {
 }
 
 // StorageInfo describes, for display, where the node stores data and how writes are made durable.
-func (n *Node) Keeps() (location, durability string) {
+func (n *Node) StorageInfo() (location, durability string) {
 	info := n.store.info()
 	return cmp.Or(info.DataDir, info.Cluster), info.WriteMethod
 }

@@ -18,9 +18,9 @@ type raftBackend struct {
 	peers *peer.Transport // nil for a single node
 }
 
-func (r *raftBackend) info() httpapi.About {
+func (r *raftBackend) info() httpapi.StoreInfo {
 	s := r.Stats()
-	return httpapi.About{
+	return httpapi.StoreInfo{
 		Store: "raft", Cluster: s.Cluster, Incarnation: s.Incarnation, DataDir: r.dir, WriteMethod: s.WriteMethod,
 		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano),
 	}
@@ -47,7 +47,7 @@ func (r *raftBackend) removeNode(ctx context.Context, name string) error {
 }
 
 func (r *raftBackend) transferTo(ctx context.Context, name string) error {
-	return translateRejection(r.Lead(ctx, name))
+	return translateRejection(r.TransferLeadership(ctx, name))
 }
 
 func (r *raftBackend) backup(ctx context.Context, w io.Writer) error { return r.Backup(ctx, w) }
@@ -64,7 +64,7 @@ func (r *raftBackend) setTenantMode(_ context.Context, _, mode string) error {
 
 // translateRejection converts raftstore.ErrRejected to httpapi.ErrRejected.
 func translateRejection(err error) error {
-	if errors.Is(err, raftstore.ErrRefused) {
+	if errors.Is(err, raftstore.ErrRejected) {
 		return rejectedError{err}
 	}
 	return err
@@ -73,4 +73,4 @@ func translateRejection(err error) error {
 // rejectedError makes an error match httpapi.ErrRejected without changing its message.
 type rejectedError struct{ error }
 
-func (rejectedError) Is(target error) bool { return target == httpapi.ErrRefused }
+func (rejectedError) Is(target error) bool { return target == httpapi.ErrRejected }

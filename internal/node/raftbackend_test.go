@@ -12,8 +12,8 @@ import (
 // TestTranslateRejection checks that a store's rejection matches httpapi.ErrRejected and keeps its
 // message.
 func TestTranslateRejection(t *testing.T) {
-	cause := fmt.Errorf("%w: it is the only voter", raftstore.ErrRefused)
-	if err := translateRejection(cause); !errors.Is(err, httpapi.ErrRefused) || err.Error() != cause.Error() {
+	cause := fmt.Errorf("%w: it is the only voter", raftstore.ErrRejected)
+	if err := translateRejection(cause); !errors.Is(err, httpapi.ErrRejected) || err.Error() != cause.Error() {
 		t.Errorf("got %q, want an httpapi.ErrRejected with message %q", err, cause)
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
-		Backend: n.pool, Portable: n.cfg.PortableRESP, Flush: n.cfg.Flush, Separate: n.cfg.Database != nil,
+		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.cfg.AllowFlush, AppliesPerKey: n.cfg.Database != nil,
 		Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 	}
 }
@@ -21,7 +21,7 @@ func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(),
-		Deadline: n.cfg.Deadline, Window: n.cfg.Window, Logger: n.logger,
+		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }
 
@@ -40,7 +40,7 @@ func (n *Node) counterSources() []nodecounter.Source {
 		{Name: "bytes_in", Read: func() uint64 { return n.http.Stats().BytesIn + n.resp.Stats().BytesIn }},
 		{Name: "bytes_out", Read: func() uint64 { return n.http.Stats().BytesOut + n.resp.Stats().BytesOut }},
 		{Name: "replays", Read: func() uint64 { return n.pool.Stats().Replayed }},
-		{Name: "rejected", Read: func() uint64 { return n.pool.Stats().Refused }},
+		{Name: "rejected", Read: func() uint64 { return n.pool.Stats().Rejected }},
 		{Name: "cpu_microseconds", Read: cpuMicroseconds},
 		{Name: "uptime_seconds", Read: func() uint64 { return uint64(time.Since(n.startTime) / time.Second) }},
 	}
@@ -52,12 +52,12 @@ func (n *Node) status(ctx context.Context) (httpapi.NodeStatus, error) {
 	counters, err := n.meter.Counters(ctx, reader)
 	ps := n.pool.Stats()
 	s := httpapi.NodeStatus{
-		Node: n.cfg.NodeName, Version: n.cfg.Version, About: n.store.info(), Ready: true,
+		Node: n.cfg.NodeName, Version: n.cfg.Version, StoreInfo: n.store.info(), Ready: true,
 		HTTP: n.HTTPAddr(), RESP: n.RESPAddr(), Operations: ps.Ops, Queued: ps.QueuedOps,
-		Figures: make([]httpapi.Figure, len(counters)),
+		Counters: make([]httpapi.NodeCounter, len(counters)),
 	}
 	for i, c := range counters {
-		s.Figures[i] = httpapi.Figure(c)
+		s.Counters[i] = httpapi.NodeCounter(c)
 	}
 	if err != nil {
 		s.Reason = "cannot read node counters: " + err.Error()
@@ -80,7 +80,7 @@ func (n *Node) serverCollector() collector {
 		emit("quipu_resp_commands_total", "Redis protocol commands.", counter, float64(r.Commands))
 		emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
 		emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
-		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Refused))
+		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
 		emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
 		emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
 	}

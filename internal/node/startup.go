@@ -29,7 +29,7 @@ func serveStartup(l net.Listener) *startupServer {
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, errStarting.Message, http.StatusServiceUnavailable)
 	})
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { httpapi.Refuse(w, r, errStarting) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { httpapi.WriteError(w, r, errStarting) })
 	s.server = http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Second}
 	s.server.SetKeepAlivesEnabled(false)
 	go func() {

@@ -20,7 +20,7 @@ import (
 type Database struct {
 	// Kind is the product name, Location identifies the instance, and Durability describes how writes
 	// are made durable.
-	Kind, Place, Durable string
+	Kind, Location, Durability string
 	// Open connects to the database.
 	Open func(context.Context) (table.Table, error)
 }
@@ -45,7 +45,7 @@ func (n *Node) openTableStore(ctx context.Context) error {
 	}
 	s, err := tablestore.Open(ctx, t, tablestore.Config{
 		Node: n.cfg.NodeName, About: string(info), Deadline: n.cfg.Deadline, Logger: n.logger,
-		Window: n.cfg.Window, SkewAllowance: n.cfg.SkewAllowance,
+		Window: n.cfg.RequestIDRetention, SkewAllowance: n.cfg.MaxClockSkew,
 		Now: func() time.Time { return time.Now().Add(n.cfg.ClockOffset) },
 	})
 	if err != nil {
@@ -61,9 +61,9 @@ type nodeInfo struct{ HTTP, RESP, Version string }
 // StepDown does nothing, because there is no leader.
 func (t *tableBackend) StepDown() {}
 
-func (t *tableBackend) info() httpapi.About {
-	incarnation, _ := t.Life()
-	return httpapi.About{Store: t.db.Kind, Cluster: t.db.Place, Incarnation: incarnation, WriteMethod: t.db.Durable}
+func (t *tableBackend) info() httpapi.StoreInfo {
+	incarnation, _ := t.Incarnation()
+	return httpapi.StoreInfo{Store: t.db.Kind, Cluster: t.db.Location, Incarnation: incarnation, WriteMethod: t.db.Durability}
 }
 
 func (t *tableBackend) collectors() []collector {
@@ -114,7 +114,7 @@ func (t *tableBackend) nodes() []httpapi.Node {
 				n.State = "alive"
 			}
 		}
-		switch self, _ := t.Life(); {
+		switch self, _ := t.Incarnation(); {
 		case n.Incarnation == self:
 			n.State, n.LastSeenMs = "alive", 0
 		case inc.Ending != 0:
@@ -169,7 +169,7 @@ func (t *tableBackend) setTenantMode(ctx context.Context, tenant, mode string) e
 		err = t.SetMode(ctx, tenant, m)
 	}
 	if errors.Is(err, tablestore.ErrInUse) {
-		return fmt.Errorf("%w: %w", httpapi.ErrRefused, err)
+		return fmt.Errorf("%w: %w", httpapi.ErrRejected, err)
 	}
 	return err
 }

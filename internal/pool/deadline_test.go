@@ -102,7 +102,7 @@ func TestColdDeadline(t *testing.T) {
 		f := newFakeStore()
 		f.cold["x"], f.cold["y"] = true, true
 		f.loads = make(chan struct{})
-		p := newPool(t, f, func(c *Config) { c.Readers = 1 })
+		p := newPool(t, f, func(c *Config) { c.Loaders = 1 })
 		ctx, cancel := context.WithCancel(context.Background())
 		codes := make(chan quipu.Code, 2)
 		for _, name := range []string{"x", "y"} { // x is being loaded, y waits for the loader

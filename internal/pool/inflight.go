@@ -19,7 +19,7 @@ type inflightBatch struct {
 	candidates  []*Submission // taken from the queue for this batch
 	cold        []*Submission // candidates left out because they need a load
 	waiters     []waiter      // candidates included in the batch
-	refs        []store.Place // one for each operation of each waiter
+	refs        []store.OpRef // one for each operation of each waiter
 	ops         int           // total over waiters
 	bytes       int           // total over waiters
 	minDeadline time.Duration // minimum over candidates
@@ -95,7 +95,7 @@ func (f *inflightBatch) add(s *Submission) {
 func (f *inflightBatch) addOps(s *Submission, from, to int, coalesce bool) {
 	for i := from; i < to; i++ {
 		ref := f.batch.Add(&s.Ops[i], s.hashes[i], coalesce)
-		f.batch.Hint(ref, s.hints[i])
+		f.batch.SetHint(ref, s.hints[i])
 		f.refs = append(f.refs, ref)
 	}
 }

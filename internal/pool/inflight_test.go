@@ -224,7 +224,7 @@ func (st *resizableStore) MaxInFlight() int {
 	return maxInFlight
 }
 
-func (st *resizableStore) OnRoom(f func()) { st.notify = f }
+func (st *resizableStore) OnCapacity(f func()) { st.notify = f }
 
 // TestCapacityIncrease checks that a capacity notification dispatches queued submissions without
 // waiting for a batch to complete.

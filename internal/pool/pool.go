@@ -62,7 +62,7 @@ type Config struct {
 	// Deadline is the timeout for submissions that have no deadline (default limit.Deadline).
 	Deadline time.Duration
 	// Loaders is the maximum number of concurrent Store.Load calls (default 4).
-	Readers int
+	Loaders int
 	// Meter, if not nil, can add operations to every batch.
 	Meter Meter
 	// Observe, if not nil, is called for each completed batch, possibly concurrently.
@@ -90,7 +90,7 @@ func (c *Config) setDefaults() error {
 	c.QueueOps = positiveOr(c.QueueOps, limit.QueueOps)
 	c.QueueBytes = positiveOr(c.QueueBytes, limit.QueueBytes)
 	c.EntryBytes = positiveOr(c.EntryBytes, limit.EntryBytes)
-	c.Readers = positiveOr(c.Readers, 4)
+	c.Loaders = positiveOr(c.Loaders, 4)
 	if c.Deadline <= 0 {
 		c.Deadline = limit.Deadline
 	}
@@ -168,14 +168,14 @@ func New(cfg Config) (*Pool, error) {
 		runner = p.ownedRunner
 	}
 	p.committer = runner.Start("pool: commit", background.Never, p.commit)
-	if s, ok := cfg.Store.(store.Roomy); ok {
-		s.OnRoom(func() {
+	if s, ok := cfg.Store.(store.CapacityNotifier); ok {
+		s.OnCapacity(func() {
 			p.capacityVersion.Add(1)
 			p.committer.Wake()
 		})
 	}
 	p.expirer = runner.Start("pool: expire", background.Never, p.expire)
-	for i := range cfg.Readers {
+	for i := range cfg.Loaders {
 		l := &loader{pool: p}
 		l.task = runner.Start(fmt.Sprintf("pool: load %d", i), background.Never, l.step)
 		p.loaders = append(p.loaders, l)

@@ -75,7 +75,7 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			var rr store.RecordResult
 			rr.Old = f.values[r.Op.Name]
 			sum := r.Op.Value * int64(r.Times)
-			for _, run := range r.More {
+			for _, run := range r.ExtraRuns {
 				sum += run.Delta * int64(run.Times)
 			}
 			if f.code == quipu.CodeOK {
@@ -212,7 +212,7 @@ func TestQueueFull(t *testing.T) {
 
 func TestTooLarge(t *testing.T) {
 	f := newFakeStore()
-	opSize := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
 	p := newPool(t, f, func(c *Config) { c.EntryBytes = 2 * opSize })
 	if s := <-submit(p, add("a", 1), add("a", 1)); s.Results[1].Code != quipu.CodeOK {
 		t.Fatalf("at the limit: got %v, want ok", s.Results[1].Code)
@@ -226,7 +226,7 @@ func TestTooLarge(t *testing.T) {
 // It also checks that a submission larger than the whole queue gets a non-retryable code.
 func TestEntryLimitIncludesMeter(t *testing.T) {
 	f := newFakeStore()
-	opSize := store.EncodedBound(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
+	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
 	entry := meterBytes + 2*opSize
 	largest := 0
 	p := newPool(t, f, func(c *Config) {

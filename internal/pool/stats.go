@@ -15,7 +15,7 @@ type Stats struct {
 	Records  uint64 // records in committed batches, after coalescing
 	Replayed uint64 // operations that were retries of an applied request ID
 	Unknown  uint64 // operations whose outcome was unknown to the caller
-	Refused  uint64 // operations whose whole submission was rejected
+	Rejected uint64 // operations whose whole submission was rejected
 	Busy     uint64 // the subset of Rejected caused by a full queue
 	Loads    uint64 // submissions that waited for a disk read
 
@@ -52,7 +52,7 @@ func (p *Pool) Stats() Stats {
 	c := &p.stats
 	s := Stats{
 		Batches: c.batches.Load(), Ops: c.ops.Load(), Records: c.records.Load(), Replayed: c.replayed.Load(),
-		Unknown: c.unknown.Load(), Refused: c.rejected.Load(), Busy: c.busy.Load(), Loads: c.loads.Load(),
+		Unknown: c.unknown.Load(), Rejected: c.rejected.Load(), Busy: c.busy.Load(), Loads: c.loads.Load(),
 	}
 	p.mu.Lock()
 	s.QueuedOps, s.QueuedBytes, s.InFlight = p.usage.ops, p.usage.bytes, len(p.inflight)

@@ -69,10 +69,10 @@ func (s *Submission) prepare() {
 	for i := range s.Ops {
 		op := &s.Ops[i]
 		s.hashes[i] = store.Hash(op.Tenant, op.Name)
-		bytes += store.EncodedBound(op)
+		bytes += store.MaxEncodedOpSize(op)
 	}
 	for i := range s.Groups {
-		bytes += store.GroupBound(&s.Groups[i])
+		bytes += store.MaxEncodedGroupSize(&s.Groups[i])
 	}
 	s.bytes = bytes
 }

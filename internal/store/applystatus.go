@@ -2,11 +2,11 @@ package store
 
 // ApplyStatus is the result of applying a batch from the log. It depends on the batch's incarnation
 // and sequence number.
-type Fate uint8
+type ApplyStatus uint8
 
 const (
 	// Applied means that the batch took effect.
-	Applied Fate = iota + 1
+	Applied ApplyStatus = iota + 1
 	// Duplicate means that the sequence number was already applied. The batch receives the cached
 	// results, unless they have been evicted or the incarnation has ended.
 	Duplicate
@@ -14,11 +14,11 @@ const (
 	// must be resent.
 	Gap
 	// Fenced means that the incarnation has ended. The batch had no effect and never will.
-	Ended
+	Fenced
 )
 
 // String returns the name of the status.
-func (s Fate) String() string {
+func (s ApplyStatus) String() string {
 	switch s {
 	case Applied:
 		return "applied"
@@ -26,7 +26,7 @@ func (s Fate) String() string {
 		return "duplicate"
 	case Gap:
 		return "gap"
-	case Ended:
+	case Fenced:
 		return "fenced"
 	default:
 		return "invalid"
@@ -35,4 +35,4 @@ func (s Fate) String() string {
 
 // MaxCachedResults is the number of recent batches per incarnation whose results are cached. It equals
 // the maximum number of batches in flight.
-const KeptResults = 4
+const MaxCachedResults = 4

@@ -43,9 +43,9 @@ type Record struct {
 	// Ops is the total number of operations in all runs.
 	Ops uint32
 	// Hint is the lookup hint from Store.Resident, or 0 if there is none.
-	Hint   uint32
-	sealed bool // no more adds may be coalesced into this record
-	More   []Run
+	Hint      uint32
+	sealed    bool // no more adds may be coalesced into this record
+	ExtraRuns []Run
 	// sum is the sum of all deltas. It wraps on overflow.
 	sum int64
 }
@@ -81,12 +81,12 @@ type RecordResult struct {
 	quipu.Result
 	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
 	// It is a pointer so that a RecordResult fits in one CPU cache line.
-	Refusals *Refusals
+	Overflows *Overflows
 }
 
 // OpRef locates an operation in a batch. Batch.Result uses it to derive the operation's result from
 // the record's result.
-type Place struct {
+type OpRef struct {
 	record   uint32
 	position uint32
 	// prefixSum is the sum of the record's deltas up to and including this operation.
@@ -94,7 +94,7 @@ type Place struct {
 }
 
 // Record returns the index of the operation's record.
-func (ref Place) Record() int { return int(ref.record) }
+func (ref OpRef) Record() int { return int(ref.record) }
 
 // Reset empties the batch for reuse.
 func (b *Batch) Reset() {
@@ -128,9 +128,9 @@ const (
 // If coalesce is true and op is a plain add, Add merges it into the counter's previous record,
 // provided that no operation in between uses the counter. coalesce must be false for operations in a
 // group.
-func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) Place {
+func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	b.Ops++
-	plain := op.Plain()
+	plain := op.IsPlainAdd()
 	if plain && coalesce {
 		if index, ok := b.coalescer.find(b, hash, op); ok {
 			return b.coalesceInto(index, op.Value)
@@ -145,7 +145,7 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) Place {
 	if op.Item != "" {
 		r.Op.Item = b.copyString(op.Item)
 	}
-	b.Bytes += EncodedBound(op)
+	b.Bytes += MaxEncodedOpSize(op)
 	if op.Options != nil {
 		r.Op.Options = b.copyOptions(op.Options)
 	}
@@ -157,17 +157,17 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) Place {
 	default:
 		b.coalescer.seal(b, hash, op.Tenant, op.Name)
 	}
-	return Place{record: index, prefixSum: op.Value}
+	return OpRef{record: index, prefixSum: op.Value}
 }
 
 // SetHint stores the hint that Store.Resident returned for an operation.
-func (b *Batch) Hint(ref Place, hint uint32) { b.Records[ref.record].Hint = hint }
+func (b *Batch) SetHint(ref OpRef, hint uint32) { b.Records[ref.record].Hint = hint }
 
 // AddRecord appends a record decoded from the log. runs becomes the record's ExtraRuns. Only the
 // options are copied, so the operation's strings must remain valid until Reset. Add must not be called
 // on a batch built with AddRecord.
 func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
-	b.Records = append(b.Records, Record{Op: *op, Hash: hash, Times: times, Ops: times, More: runs})
+	b.Records = append(b.Records, Record{Op: *op, Hash: hash, Times: times, Ops: times, ExtraRuns: runs})
 	r := &b.Records[len(b.Records)-1]
 	if op.Options != nil {
 		r.Op.Options = b.copyOptions(op.Options)
@@ -178,22 +178,22 @@ func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
 		r.sum += run.Delta * int64(run.Times)
 	}
 	b.Ops += int(r.Ops)
-	b.Bytes += EncodedBound(op)
+	b.Bytes += MaxEncodedOpSize(op)
 }
 
-func (b *Batch) coalesceInto(index uint32, delta int64) Place {
+func (b *Batch) coalesceInto(index uint32, delta int64) OpRef {
 	r := &b.Records[index]
-	ref := Place{record: index, position: r.Ops}
+	ref := OpRef{record: index, position: r.Ops}
 	r.Ops++
 	r.sum += delta
 	ref.prefixSum = r.sum
-	switch n := len(r.More); {
+	switch n := len(r.ExtraRuns); {
 	case n == 0 && r.Op.Value == delta:
 		r.Times++
-	case n > 0 && r.More[n-1].Delta == delta:
-		r.More[n-1].Times++
+	case n > 0 && r.ExtraRuns[n-1].Delta == delta:
+		r.ExtraRuns[n-1].Times++
 	default:
-		r.More = append(r.More, Run{Delta: delta, Times: 1})
+		r.ExtraRuns = append(r.ExtraRuns, Run{Delta: delta, Times: 1})
 		b.Bytes += 16
 	}
 	return ref
@@ -201,7 +201,7 @@ func (b *Batch) coalesceInto(index uint32, delta int64) Place {
 
 // Result returns the result of one operation after the store has completed the batch. value must be
 // the operation's Op.Value.
-func (b *Batch) Result(ref Place, value int64) quipu.Result {
+func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 	if b.Code != quipu.CodeOK {
 		return quipu.Result{Code: b.Code}
 	}
@@ -220,17 +220,17 @@ func (b *Batch) Result(ref Place, value int64) quipu.Result {
 	res.Old = res.Value - value
 	res.Delta = value
 	res.Existed = rr.Existed || ref.position > 0
-	if rr.Refusals != nil {
+	if rr.Overflows != nil {
 		// Subtract the rejected adds. Existed needs no correction, because the add that creates a
 		// counter cannot overflow.
-		rejected, streakStart, rejectedSum := rr.Refusals.lookup(ref.position)
+		rejected, streakStart, rejectedSum := rr.Overflows.lookup(ref.position)
 		res.Value -= rejectedSum
 		if !rejected {
 			res.Old = res.Value - value
 			return res
 		}
 		res.Code, res.Old, res.Delta = quipu.CodeOverflow, res.Value, 0
-		if res.Revision = rr.Refusals.Before; streakStart > 0 {
+		if res.Revision = rr.Overflows.PrevRevision; streakStart > 0 {
 			res.Revision = rr.Revision + uint64(streakStart) - 1
 		}
 	}
@@ -279,7 +279,7 @@ func (b *Batch) copyOptions(o *quipu.Options) *quipu.Options {
 
 // AddGroup marks the last g.Count records, starting at g.First, as a group. It copies the watches.
 func (b *Batch) AddGroup(g Group) {
-	b.Bytes += GroupBound(&g)
+	b.Bytes += MaxEncodedGroupSize(&g)
 	if len(g.Watches) > 0 {
 		watches := make([]Watch, len(g.Watches))
 		for i, w := range g.Watches {
@@ -293,7 +293,7 @@ func (b *Batch) AddGroup(g Group) {
 }
 
 // MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry.
-func EncodedBound(op *quipu.Op) int {
+func MaxEncodedOpSize(op *quipu.Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name) + len(op.Item)
 	if op.Options != nil {
 		n += optionsOverhead + len(op.Options.ID.Key)
@@ -303,7 +303,7 @@ func EncodedBound(op *quipu.Op) int {
 
 // MaxEncodedGroupSize returns an upper bound on the number of bytes that g adds to a log entry,
 // excluding its records.
-func GroupBound(g *Group) int {
+func MaxEncodedGroupSize(g *Group) int {
 	n := recordOverhead
 	for i := range g.Watches {
 		n += recordOverhead + len(g.Watches[i].Tenant) + len(g.Watches[i].Name)
@@ -313,7 +313,7 @@ func GroupBound(g *Group) int {
 
 // ClampedDelta returns value - old, clamped to the int64 range. The difference can overflow when a
 // saturating add moves a counter to a distant bound.
-func Added(old, value int64) int64 {
+func ClampedDelta(old, value int64) int64 {
 	d := value - old
 	if (value^old)&(value^d) < 0 {
 		return math.MaxInt64 ^ value>>63

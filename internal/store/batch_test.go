@@ -18,7 +18,7 @@ func TestCoalescedResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var (
 			b    Batch
-			refs []Place
+			refs []OpRef
 			ops  []quipu.Op
 		)
 		b.Reset()
@@ -72,7 +72,7 @@ func (c *counterState) add(delta int64) bool {
 
 // referenceResults runs the operations one at a time in batch order. That order can differ from the
 // order of ops, because coalescing moves an add ahead of operations on other names.
-func referenceResults(ops []quipu.Op, refs []Place, start map[string]int64) []quipu.Result {
+func referenceResults(ops []quipu.Op, refs []OpRef, start map[string]int64) []quipu.Result {
 	order := make([]int, len(ops))
 	for i := range order {
 		order[i] = i
@@ -118,12 +118,12 @@ func apply(b *Batch, start map[string]int64) {
 			state[r.Op.Name] = c
 		}
 		rr := RecordResult{}
-		overflows := &Refusals{Before: c.revision}
+		overflows := &Overflows{PrevRevision: c.revision}
 		rr.Old, rr.Existed = c.value, c.exists
 		if r.Op.Kind == quipu.KindAdd {
 			rr.Revision = revision
 			position := uint32(0)
-			for _, run := range append([]Run{{r.Op.Value, r.Times}}, r.More...) {
+			for _, run := range append([]Run{{r.Op.Value, r.Times}}, r.ExtraRuns...) {
 				for range run.Times {
 					if c.add(run.Delta) {
 						c.revision = revision + uint64(position)
@@ -140,7 +140,7 @@ func apply(b *Batch, start map[string]int64) {
 				}
 			}
 			if overflows.Count() > 0 {
-				rr.Refusals = overflows
+				rr.Overflows = overflows
 			}
 		} else {
 			rr.Revision = c.revision
@@ -159,14 +159,14 @@ func TestManyOverflows(t *testing.T) {
 	b.Reset()
 	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: 1}
 	b.AddRecord(&op, Hash(op.Tenant, op.Name), times, nil)
-	overflows := &Refusals{Before: 7}
+	overflows := &Overflows{PrevRevision: 7}
 	overflows.Add(1, times-1, 1)
 	b.Results = []RecordResult{{
-		Result:   quipu.Result{Existed: true, Value: math.MaxInt64, Old: math.MaxInt64 - 1, Revision: 100},
-		Refusals: overflows,
+		Result:    quipu.Result{Existed: true, Value: math.MaxInt64, Old: math.MaxInt64 - 1, Revision: 100},
+		Overflows: overflows,
 	}}
 	for position := uint32(times - 1000); position < times; position++ {
-		got := b.Result(Place{position: position, prefixSum: int64(position) + 1}, 1)
+		got := b.Result(OpRef{position: position, prefixSum: int64(position) + 1}, 1)
 		want := quipu.Result{Code: quipu.CodeOverflow, Existed: true, Value: math.MaxInt64, Old: math.MaxInt64, Revision: 100}
 		if got != want {
 			t.Fatalf("operation %d: got %+v, want %+v", position, got, want)
@@ -198,7 +198,7 @@ func TestNoCoalescingAcrossWatch(t *testing.T) {
 func TestSpreadCounterResultIsClamped(t *testing.T) {
 	var b Batch
 	b.Reset()
-	var refs []Place
+	var refs []OpRef
 	for _, delta := range []int64{1, 1, 1, -3} {
 		op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: delta}
 		refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true))

@@ -82,11 +82,11 @@ func (t *coalesceTable) find(b *Batch, hash uint64, op *quipu.Op) (uint32, bool)
 		return 0, false
 	}
 	r := t.record(b, s)
-	return s.serial - t.start - 1, !r.sealed && r.Ops < MaxFolded
+	return s.serial - t.start - 1, !r.sealed && r.Ops < MaxCoalesced
 }
 
 // MaxCoalesced is the maximum number of operations in one record.
-const MaxFolded = 1 << 30
+const MaxCoalesced = 1 << 30
 
 func (t *coalesceTable) put(b *Batch, hash uint64, index uint32) {
 	if 2*(t.used+1) > len(t.slots) {

@@ -7,16 +7,16 @@ import (
 
 // Overflows lists the adds in a coalesced record that were rejected with CodeOverflow. These are the
 // adds that would have overflowed if the record's adds had been applied one at a time.
-type Refusals struct {
+type Overflows struct {
 	// Ranges is sorted by position. Use Add to extend it.
-	Ranges []Refused
+	Ranges []OverflowRange
 	// PrevRevision is the counter's revision before the record.
-	Before uint64
+	PrevRevision uint64
 }
 
 // OverflowRange is a range of consecutive rejected adds with the same delta. A record has at most one
 // range per Run, because once an add overflows, so does the rest of its run.
-type Refused struct {
+type OverflowRange struct {
 	First, Count uint32 // First is a zero-based position in the record
 	Delta        int64
 
@@ -26,8 +26,8 @@ type Refused struct {
 }
 
 // Add records count rejected adds starting at position first. Positions must be added in order.
-func (o *Refusals) Add(first, count uint32, delta int64) {
-	next := Refused{First: first, Count: count, Delta: delta, streakStart: first}
+func (o *Overflows) Add(first, count uint32, delta int64) {
+	next := OverflowRange{First: first, Count: count, Delta: delta, streakStart: first}
 	if n := len(o.Ranges); n > 0 {
 		last := &o.Ranges[n-1]
 		adjacent := last.First+last.Count == first
@@ -44,7 +44,7 @@ func (o *Refusals) Add(first, count uint32, delta int64) {
 }
 
 // Count returns the number of rejected adds. The receiver may be nil.
-func (o *Refusals) Count() int {
+func (o *Overflows) Count() int {
 	if o == nil {
 		return 0
 	}
@@ -58,8 +58,8 @@ func (o *Refusals) Count() int {
 // lookup reports whether the add at position was rejected and, if so, the position at which its streak
 // of consecutive rejections starts. rejectedSum is the wrapping sum of all rejected deltas up to and
 // including position.
-func (o *Refusals) lookup(position uint32) (rejected bool, streakStart uint32, rejectedSum int64) {
-	i, found := slices.BinarySearchFunc(o.Ranges, position, func(x Refused, p uint32) int { return cmp.Compare(x.First, p) })
+func (o *Overflows) lookup(position uint32) (rejected bool, streakStart uint32, rejectedSum int64) {
+	i, found := slices.BinarySearchFunc(o.Ranges, position, func(x OverflowRange, p uint32) int { return cmp.Compare(x.First, p) })
 	if !found {
 		if i == 0 {
 			return false, 0, 0

@@ -22,7 +22,7 @@ import (
 // call.
 type Store interface {
 	Reader
-	RequestIDs
+	IDMigrator
 
 	// Submit makes b durable, applies it exactly once and fills in b.Results. If the whole batch is
 	// rejected or its outcome is unknown, Submit sets b.Code instead. It then calls done exactly once.
@@ -70,10 +70,10 @@ type Store interface {
 }
 
 // CapacityNotifier is implemented by stores whose MaxInFlight can grow between batch completions.
-type Roomy interface {
+type CapacityNotifier interface {
 	// OnCapacity registers f to be called after each such increase. It must be called before the first
 	// Submit. f must not block.
-	OnRoom(f func())
+	OnCapacity(f func())
 }
 
 // Reader is the read-only part of a store. All methods are safe for concurrent use.
@@ -99,20 +99,20 @@ type Reader interface {
 }
 
 // ListTarget selects the type of entries that List returns.
-type What uint8
+type ListTarget uint8
 
 const (
 	// ListNames lists the counters and item sets in a tenant.
-	Names What = iota
+	ListNames ListTarget = iota
 	// ListItems lists the items in the set ListRequest.Name.
-	Items
+	ListItems
 	// ListTenants lists the non-empty tenants.
-	Tenants
+	ListTenants
 )
 
 // ListRequest describes the page that List should return.
 type ListRequest struct {
-	What   What
+	Target ListTarget
 	Tenant string
 	// Name is the set whose items are listed.
 	Name string

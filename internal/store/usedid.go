@@ -14,39 +14,39 @@ import (
 
 // IDMigrator exports and imports used request IDs, so that retries remain exactly-once after a
 // migration to another cluster.
-type RequestIDs interface {
+type IDMigrator interface {
 	// UsedIDs returns a page of the request IDs that the store retains, in unspecified order. An empty
 	// cursor selects the first page. The listing is complete if there are no concurrent writes.
-	UsedIDs(ctx context.Context, cursor string, limit int) (UsedPage, error)
+	UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDPage, error)
 
 	// ImportIDs durably records request IDs that were used in another cluster, with their original
 	// timestamps. Afterwards, a retry gets the original result and a different operation with the same
 	// ID is rejected. ImportIDs skips expired and already known IDs, and returns the number of IDs
 	// that it added. After an error, any subset may have been imported, and the caller should resend
 	// all of them.
-	Remember(ctx context.Context, ids []UsedID) (imported int, err error)
+	ImportIDs(ctx context.Context, ids []UsedID) (imported int, err error)
 }
 
 // UsedIDPage is a page of used request IDs.
-type UsedPage struct {
+type UsedIDPage struct {
 	IDs []UsedID
 	// Next is the cursor for the next page, or empty on the last page.
 	Next string
 	// RetentionMs and MaxClockSkewMs are the store's request ID settings.
-	WindowMs, SkewMs int64
+	RetentionMs, MaxClockSkewMs int64
 }
 
 // UsedID is the request ID of an applied operation, together with its receipt.
 type UsedID struct {
 	Tenant, Name string // Name is empty for a tenant-wide operation
 	ID           quipu.RequestID
-	Use
+	Receipt
 }
 
 // Receipt is the data that a store saves with a used request ID in order to handle retries.
-type Use struct {
+type Receipt struct {
 	// Fingerprint identifies the original operation. See Matches.
-	Content uint64
+	Fingerprint uint64
 	// Result is the original result.
 	Result quipu.Result
 }
@@ -68,7 +68,7 @@ const (
 )
 
 // Append appends the encoded receipt to b.
-func (rc *Use) Append(b []byte) []byte {
+func (rc *Receipt) Append(b []byte) []byte {
 	r := &rc.Result
 	flags := byte(r.Kind)
 	if r.Existed {
@@ -80,7 +80,7 @@ func (rc *Use) Append(b []byte) []byte {
 	if r.NotUnique {
 		flags |= flagNotUnique
 	}
-	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Content)
+	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Fingerprint)
 	b = append(b, flags)
 	b = binary.AppendVarint(b, r.Value)
 	b = binary.AppendVarint(b, r.Old)
@@ -91,17 +91,17 @@ func (rc *Use) Append(b []byte) []byte {
 }
 
 // ErrInvalidReceipt is returned when a receipt cannot be decoded.
-var ErrUse = errors.New("request ID receipt is malformed or was written by a newer version")
+var ErrInvalidReceipt = errors.New("request ID receipt is malformed or was written by a newer version")
 
 // ParseReceipt decodes a receipt written by Append. It does not retain data.
-func ParseUse[T string | []byte](data T) (rc Use, err error) {
+func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	const headerSize = 10
 	if len(data) < headerSize || len(data) > headerSize+6*binary.MaxVarintLen64 || data[0] != receiptFormat {
-		return rc, ErrUse
+		return rc, ErrInvalidReceipt
 	}
 	var buf [headerSize + 6*binary.MaxVarintLen64]byte
 	b := buf[:copy(buf[:], data)]
-	rc.Content = binary.LittleEndian.Uint64(b[1:])
+	rc.Fingerprint = binary.LittleEndian.Uint64(b[1:])
 	r, flags := &rc.Result, b[headerSize-1]
 	r.Kind = quipu.NameKind(flags & 3)
 	r.Existed, r.Changed, r.NotUnique = flags&flagExisted != 0, flags&flagChanged != 0, flags&flagNotUnique != 0
@@ -109,7 +109,7 @@ func ParseUse[T string | []byte](data T) (rc Use, err error) {
 	readVarint := func() int64 {
 		v, n := binary.Varint(rest)
 		if n <= 0 {
-			err, n = ErrUse, 0
+			err, n = ErrInvalidReceipt, 0
 		}
 		rest = rest[n:]
 		return v
@@ -117,42 +117,42 @@ func ParseUse[T string | []byte](data T) (rc Use, err error) {
 	r.Value, r.Old, r.Delta = readVarint(), readVarint(), readVarint()
 	revision, n := binary.Uvarint(rest)
 	if n <= 0 {
-		return Use{}, ErrUse
+		return Receipt{}, ErrInvalidReceipt
 	}
 	r.Revision, rest = revision, rest[n:]
 	r.ExpireAt, r.Now = readVarint(), readVarint()
 	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || flags >= flagNotUnique<<1 {
-		return Use{}, ErrUse
+		return Receipt{}, ErrInvalidReceipt
 	}
 	return rc, nil
 }
 
 // importedReceipt returns the receipt in a KindImportID operation, which must satisfy HasValidReceipt.
-func importedReceipt(op *quipu.Op) Use {
-	rc, _ := ParseUse(op.Item)
+func importedReceipt(op *quipu.Op) Receipt {
+	rc, _ := ParseReceipt(op.Item)
 	return rc
 }
 
 // HasValidReceipt reports whether a KindImportID operation contains a well-formed receipt.
-func HoldsUse(op *quipu.Op) bool {
-	_, err := ParseUse(op.Item)
+func HasValidReceipt(op *quipu.Op) bool {
+	_, err := ParseReceipt(op.Item)
 	return err == nil
 }
 
 // NewReceipt returns the receipt for an operation that was applied with result r.
-func UseOf(op *quipu.Op, r quipu.Result) Use {
-	if op.Kind == quipu.KindRemember {
+func NewReceipt(op *quipu.Op, r quipu.Result) Receipt {
+	if op.Kind == quipu.KindImportID {
 		return importedReceipt(op)
 	}
-	return Use{Content(op), r}
+	return Receipt{Fingerprint(op), r}
 }
 
 // Fingerprint hashes an operation's kind, item, value and options, excluding the request ID. Stores
 // use it to distinguish a retry from a different operation with the same ID. Fingerprints are stored,
 // so the computation must never change.
-func Content(op *quipu.Op) uint64 {
-	if op.Kind == quipu.KindRemember {
-		return importedReceipt(op).Content
+func Fingerprint(op *quipu.Op) uint64 {
+	if op.Kind == quipu.KindImportID {
+		return importedReceipt(op).Fingerprint
 	}
 	var buf [128]byte
 	b := append(buf[:0], byte(op.Kind))
@@ -168,7 +168,7 @@ func Content(op *quipu.Op) uint64 {
 // following fingerprints instead, and Receipt.Matches accepts all of them.
 
 // StrictFingerprint converts a stored CellFingerprint to the fingerprint for a Receipt.
-func CellContent(fingerprint uint64) uint64 { return fingerprint ^ 0x9e3779b97f4a7c15 }
+func StrictFingerprint(fingerprint uint64) uint64 { return fingerprint ^ 0x9e3779b97f4a7c15 }
 
 // CellFingerprint returns the hash that a strict counter stores with a request ID. op.Options must not
 // be nil. The computation must never change.
@@ -189,18 +189,18 @@ func CellFingerprint(op *quipu.Op) uint64 {
 }
 
 // SpreadFingerprint returns the fingerprint of an operation on a spread counter.
-func SumContent(kind quipu.Kind, value int64) uint64 {
+func SpreadFingerprint(kind quipu.Kind, value int64) uint64 {
 	return xxhash.Sum64(binary.AppendVarint([]byte{'s', byte(kind)}, value))
 }
 
 // ItemFingerprint returns the fingerprint of an operation on an item set. hashPrefix is the
 // ItemHashPrefix of the item, or empty for an operation on the whole set.
-func ItemContent(kind quipu.Kind, hashPrefix string) uint64 {
+func ItemFingerprint(kind quipu.Kind, hashPrefix string) uint64 {
 	return xxhash.Sum64String("i" + string(rune(kind)) + hashPrefix)
 }
 
 // ItemHashPrefix returns the first 8 hex digits of the item's SHA-256 hash, or "" if item is empty.
-func ItemDigits(item string) string {
+func ItemHashPrefix(item string) string {
 	if item == "" {
 		return ""
 	}
@@ -210,22 +210,22 @@ func ItemDigits(item string) string {
 
 // Matches reports whether op is a retry of the operation that produced the receipt. It compares only
 // the fields that the original store included in the fingerprint.
-func (rc *Use) Is(op *quipu.Op) bool {
+func (rc *Receipt) Matches(op *quipu.Op) bool {
 	switch {
-	case rc.Content == Content(op):
+	case rc.Fingerprint == Fingerprint(op):
 		return true
-	case op.Kind == quipu.KindRemember || op.Options == nil:
+	case op.Kind == quipu.KindImportID || op.Options == nil:
 		return false
 	}
-	return rc.Content == CellContent(CellFingerprint(op)) || rc.Content == SumContent(op.Kind, op.Value) ||
-		rc.Content == ItemContent(op.Kind, ItemDigits(op.Item))
+	return rc.Fingerprint == StrictFingerprint(CellFingerprint(op)) || rc.Fingerprint == SpreadFingerprint(op.Kind, op.Value) ||
+		rc.Fingerprint == ItemFingerprint(op.Kind, ItemHashPrefix(op.Item))
 }
 
 // GroupMayBePartial reports whether other operations in op's atomic group may have been applied
 // without leaving a receipt. This is the case for receipts from a table store's item sets, which save
 // no request ID for an operation that changed nothing.
-func (rc *Use) Alone(op *quipu.Op) bool {
-	return op.Item != "" && rc.Content == ItemContent(op.Kind, ItemDigits(op.Item))
+func (rc *Receipt) GroupMayBePartial(op *quipu.Op) bool {
+	return op.Item != "" && rc.Fingerprint == ItemFingerprint(op.Kind, ItemHashPrefix(op.Item))
 }
 
 // batchSubmitter is the subset of Store that SubmitImportedIDs uses.
@@ -236,7 +236,7 @@ type batchSubmitter interface {
 
 // SubmitImportedIDs implements ImportIDs for log-based stores. It submits one KindImportID operation
 // per ID and waits for the batch.
-func SubmitUsed(ctx context.Context, s batchSubmitter, ids []UsedID) (imported int, err error) {
+func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imported int, err error) {
 	if len(ids) == 0 {
 		return 0, nil
 	}
@@ -245,7 +245,7 @@ func SubmitUsed(ctx context.Context, s batchSubmitter, ids []UsedID) (imported i
 	for i := range ids {
 		u := &ids[i]
 		ops[i] = quipu.Op{
-			Kind: quipu.KindRemember, Tenant: u.Tenant, Name: u.Name,
+			Kind: quipu.KindImportID, Tenant: u.Tenant, Name: u.Name,
 			Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID},
 		}
 		b.Add(&ops[i], Hash(u.Tenant, u.Name), false)

@@ -26,16 +26,16 @@ func TestReceiptMatches(t *testing.T) {
 		{Kind: quipu.KindAdd, Value: 1, Options: withID(quipu.Options{Upper: 5, HasUpper: true})},
 	}
 	for name, fingerprint := range map[string]func(*quipu.Op) uint64{
-		"log":    Content,
-		"strict": func(op *quipu.Op) uint64 { return CellContent(CellFingerprint(op)) },
-		"spread": func(op *quipu.Op) uint64 { return SumContent(op.Kind, op.Value) },
-		"set":    func(op *quipu.Op) uint64 { return ItemContent(op.Kind, ItemDigits(op.Item)) },
+		"log":    Fingerprint,
+		"strict": func(op *quipu.Op) uint64 { return StrictFingerprint(CellFingerprint(op)) },
+		"spread": func(op *quipu.Op) uint64 { return SpreadFingerprint(op.Kind, op.Value) },
+		"set":    func(op *quipu.Op) uint64 { return ItemFingerprint(op.Kind, ItemHashPrefix(op.Item)) },
 	} {
 		for i := range ops {
-			receipt := Use{Content: fingerprint(&ops[i])}
+			receipt := Receipt{Fingerprint: fingerprint(&ops[i])}
 			for j := range ops {
 				want := fingerprint(&ops[i]) == fingerprint(&ops[j]) // some fingerprints ignore bounds or items
-				if got := receipt.Is(&ops[j]); got != want || i == j && !got {
+				if got := receipt.Matches(&ops[j]); got != want || i == j && !got {
 					t.Errorf("%s: receipt of %+v matches %+v: got %v, want %v", name, ops[i], ops[j], got, want)
 				}
 			}
@@ -45,21 +45,21 @@ func TestReceiptMatches(t *testing.T) {
 
 // FuzzParseReceipt checks that ParseReceipt never panics and that valid receipts round-trip.
 func FuzzParseReceipt(f *testing.F) {
-	receipt := Use{7, quipu.Result{
+	receipt := Receipt{7, quipu.Result{
 		Existed: true, Changed: true, NotUnique: true, Kind: quipu.KindCounter, Value: -1, Old: math.MaxInt64, Delta: math.MinInt64,
 		Revision: math.MaxUint64, ExpireAt: 3, Now: 4,
 	}}
-	if got, err := ParseUse(receipt.Append(nil)); err != nil || got != receipt {
+	if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {
 		f.Fatalf("round trip: got %+v, %v; want %+v", got, err, receipt)
 	}
 	f.Add(receipt.Append(nil))
-	f.Add((&Use{}).Append(nil))
+	f.Add((&Receipt{}).Append(nil))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		receipt, err := ParseUse(data)
+		receipt, err := ParseReceipt(data)
 		if err != nil {
 			return
 		}
-		if got, err := ParseUse(receipt.Append(nil)); err != nil || got != receipt {
+		if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {
 			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, receipt)
 		}
 	})

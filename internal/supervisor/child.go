@@ -60,9 +60,9 @@ func (c *child) logPath() string { return filepath.Join(c.supervisor.cfg.Dir, lo
 
 // record records an event for this program and applies update, if not nil, to its status.
 func (c *child) record(eventType EventType, detail string, update func(*ProgramStatus)) {
-	c.supervisor.journal.record(Event{Node: c.Name, What: eventType, Why: detail}, func(status *Status) {
+	c.supervisor.journal.record(Event{Node: c.Name, Type: eventType, Detail: detail}, func(status *Status) {
 		if update != nil {
-			update(status.Of(c.Name))
+			update(status.Program(c.Name))
 		}
 	})
 }
@@ -118,9 +118,9 @@ func (c *child) runOnce(ctx context.Context) (reason string, permanent bool) {
 	select {
 	case <-process.exited:
 		code := process.exitCode()
-		return process.exitReason(), code == ExitRestartUseless || code == ExitDamage
+		return process.exitReason(), code == ExitPermanent || code == ExitCorruption
 	case reason := <-hung:
-		c.record(Hung, reason, nil)
+		c.record(EventHung, reason, nil)
 		process.kill()
 		return "killed after hanging", false
 	case <-ctx.Done():
@@ -137,7 +137,7 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 		c.restartBackoff.Reset()
 	}
 	fail := func(reason string) (time.Duration, bool) {
-		c.record(GaveUp, reason, func(p *ProgramStatus) { p.State = StateGaveUp })
+		c.record(EventFailed, reason, func(p *ProgramStatus) { p.State = StateFailed })
 		return 0, false
 	}
 	if permanent {
@@ -185,8 +185,8 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 			if closedAt.IsZero() {
 				closedAt = probeStart
 			}
-			if time.Since(closedAt) > t.StopLimit {
-				hung <- fmt.Sprintf("closed its port but did not exit within %v", t.StopLimit)
+			if time.Since(closedAt) > t.StopTimeout {
+				hung <- fmt.Sprintf("closed its port but did not exit within %v", t.StopTimeout)
 				return
 			}
 		default:

@@ -15,12 +15,12 @@ import (
 type Event struct {
 	Time time.Time `json:"time"`
 	// Node is the name of the program, or empty if the event concerns the whole cluster.
-	Node string    `json:"node,omitempty"`
-	What EventType `json:"type"`
-	Why  string    `json:"detail,omitempty"`
-	PID  int       `json:"pid,omitempty"`
+	Node   string    `json:"node,omitempty"`
+	Type   EventType `json:"type"`
+	Detail string    `json:"detail,omitempty"`
+	PID    int       `json:"pid,omitempty"`
 	// Restore is set only for EventRestored.
-	Restore *Restore `json:"restore,omitempty"`
+	Restore *RestoreReport `json:"restore,omitempty"`
 }
 
 // EventType identifies the kind of an Event.
@@ -33,15 +33,15 @@ const (
 	EventNotReady   EventType = "not ready"
 	EventSuspected  EventType = "suspected" // the node lost its lease
 	EventAlive      EventType = "alive"     // a suspected node holds a lease again
-	Hung            EventType = "hung"      // the process is unresponsive and will be killed
+	EventHung       EventType = "hung"      // the process is unresponsive and will be killed
 	EventExited     EventType = "exited"
 	EventRestarting EventType = "restarting"
-	Restored        EventType = "restored" // a restarted node is ready; see Event.Restore
-	GaveUp          EventType = "failed"   // the program will not be restarted
+	EventRestored   EventType = "restored" // a restarted node is ready; see Event.Restore
+	EventFailed     EventType = "failed"   // the program will not be restarted
 	EventStopping   EventType = "stopping"
 	EventStopped    EventType = "stopped"
 	EventLeaseError EventType = "lease error" // leases cannot be watched; health checks continue
-	Unwritten       EventType = "log error"   // a log or the status file cannot be written; supervision continues
+	EventLogError   EventType = "log error"   // a log or the status file cannot be written; supervision continues
 )
 
 // maxLogBytes is the size at which a log file is rotated.
@@ -83,18 +83,18 @@ func (j *journal) record(e Event, update func(*Status)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	e.Time = time.Now()
-	e.PID = j.status.Of(e.Node).PID
+	e.PID = j.status.Program(e.Node).PID
 	if update != nil {
 		update(&j.status)
 	}
-	switch p := j.status.Of(e.Node); e.What {
-	case EventExited, Hung, EventNotReady:
-		p.Trouble = e.Why
+	switch p := j.status.Program(e.Node); e.Type {
+	case EventExited, EventHung, EventNotReady:
+		p.LastError = e.Detail
 	case EventReady:
-		p.Trouble = ""
+		p.LastError = ""
 	}
 	if e.PID == 0 {
-		e.PID = j.status.Of(e.Node).PID // the process has just started
+		e.PID = j.status.Program(e.Node).PID // the process has just started
 	}
 	line, err := json.Marshal(&e)
 	if err == nil {
@@ -131,7 +131,7 @@ func (j *journal) rotateLog(logPath string) {
 // fatal, because a full disk must not stop the supervisor. j.mu must be held.
 func (j *journal) reportWriteError(err error) {
 	if err != nil && !j.writeFailed {
-		j.onEvent(Event{Time: time.Now(), What: Unwritten, Why: err.Error()})
+		j.onEvent(Event{Time: time.Now(), Type: EventLogError, Detail: err.Error()})
 	}
 	j.writeFailed = err != nil
 }
@@ -142,7 +142,7 @@ func (e Event) String() string {
 	if subject == "" {
 		subject = "cluster"
 	}
-	return fmt.Sprintf("%s  %-8s %-10s %s", e.Time.Format("15:04:05.000"), subject, e.What, e.Why)
+	return fmt.Sprintf("%s  %-8s %-10s %s", e.Time.Format("15:04:05.000"), subject, e.Type, e.Detail)
 }
 
 // rotate copies a file of at least maxBytes to path+".1" and truncates it, like logrotate's

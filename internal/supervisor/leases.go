@@ -56,7 +56,7 @@ func (s *Supervisor) onLeaseChange(change lease.Change) {
 	if c.leaseState.Swap(leaseHeld) == leaseSuspected {
 		c.record(EventAlive, s.suspicionPolicy().aliveDetail, nil)
 	}
-	s.journal.updateStatus(func(status *Status) { status.Of(c.Name).Incarnation = change.Incarnation })
+	s.journal.updateStatus(func(status *Status) { status.Program(c.Name).Incarnation = change.Incarnation })
 }
 
 // reportLostLeases records EventSuspected for each lease lost since the previous poll. Reporting is
@@ -78,7 +78,7 @@ func (s *Supervisor) watchLeases(ctx context.Context) {
 	}
 	service, err := s.cfg.Detection.Open(cluster, s.cfg.Logger)
 	if err != nil {
-		s.journal.record(Event{What: EventLeaseError, Why: err.Error()}, nil)
+		s.journal.record(Event{Type: EventLeaseError, Detail: err.Error()}, nil)
 		return
 	}
 	defer service.Close()

@@ -16,7 +16,7 @@ import (
 // TestEtcdLeaseLost checks that a node that loses its etcd lease keeps running while it passes health
 // checks, and is killed once it fails them.
 func TestEtcdLeaseLost(t *testing.T) {
-	cfg := detection.Config{By: detection.Etcd, Endpoints: testserver.Start(t, "etcd", 1).Endpoints}
+	cfg := detection.Config{Backend: detection.Etcd, Endpoints: testserver.Start(t, "etcd", 1).Endpoints}
 	timing := testTiming()
 	timing.HealthFailures = 1_000_000
 	dir := t.TempDir()
@@ -30,7 +30,7 @@ func TestEtcdLeaseLost(t *testing.T) {
 	defer service.Close()
 	acquire := func() lease.Lease {
 		t.Helper()
-		l, err := service.Take(t.Context(), lease.Holder{Node: "n2", Incarnation: "1"}, 1)
+		l, err := service.Acquire(t.Context(), lease.Holder{Node: "n2", Incarnation: "1"}, 1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -38,7 +38,7 @@ func TestEtcdLeaseLost(t *testing.T) {
 	}
 	nodeLease := acquire()
 	s.waitForIncarnation("n2", "1")
-	pid := s.status().Of("n2").PID
+	pid := s.status().Program("n2").PID
 	if err := nodeLease.Release(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func TestEtcdLeaseLost(t *testing.T) {
 	if err := nodeLease.Release(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if e := s.expectEvent("n2", Hung, "health checks in a row"); e.PID != pid {
+	if e := s.expectEvent("n2", EventHung, "health checks in a row"); e.PID != pid {
 		t.Errorf("got PID %d, want %d", e.PID, pid)
 	}
 	s.waitForEvent("n2", EventReady)

@@ -26,7 +26,7 @@ import (
 
 // LocalCluster describes a cluster on this machine. Its nodes are named n1, n2 and so on. Each node
 // listens on loopback and has a data directory of the same name under Dir.
-type Local struct {
+type LocalCluster struct {
 	// Dir is the cluster directory. Binary is the path of the quipu executable.
 	Dir, Binary string
 	// Nodes is the number of nodes. Zero means the nodes already in Dir, or three for a new cluster.
@@ -48,7 +48,7 @@ type Local struct {
 	// Flags are additional quipu serve flags for every node.
 	Flags []string
 	// PeerProxy, if not nil, maps a node's peer listen address to the address that other nodes dial.
-	Via func(node, peer string) (string, error)
+	PeerProxy func(node, peer string) (string, error)
 }
 
 const (
@@ -61,9 +61,9 @@ const (
 
 // PortError reports that a port is already in use.
 type PortError struct {
-	Addr string
-	Of   string // http, resp or peer
-	Err  error
+	Addr     string
+	Protocol string // http, resp or peer
+	Err      error
 }
 
 func (e *PortError) Error() string { return fmt.Sprintf("%s: %v", e.Addr, e.Err) }
@@ -71,7 +71,7 @@ func (e *PortError) Unwrap() error { return e.Err }
 
 // Config assigns ports, creates the directories and the load balancer's configuration file, and
 // returns the Config that runs the cluster. If a port is in use, the error is a *PortError.
-func (l Local) Config() (Config, error) {
+func (l LocalCluster) Config() (Config, error) {
 	var err error
 	if l.Dir, err = filepath.Abs(l.Dir); err != nil {
 		return Config{}, err
@@ -84,7 +84,7 @@ func (l Local) Config() (Config, error) {
 	if err != nil {
 		return Config{}, err
 	}
-	if _, err := datadir.MakeDurably(vfs.Default, l.Dir); err != nil {
+	if _, err := datadir.MkdirAllSync(vfs.Default, l.Dir); err != nil {
 		return Config{}, err
 	}
 	if l.Debug != "" {
@@ -103,17 +103,17 @@ func (l Local) Config() (Config, error) {
 	var ports portReservations
 	defer ports.release()
 	programs := slices.Concat(balancers, nodes)
-	http, err := ports.reserve("http", l.HTTPPort, offset, programs, func(name string) string { return prev.Of(name).HTTP })
+	http, err := ports.reserve("http", l.HTTPPort, offset, programs, func(name string) string { return prev.Program(name).HTTP })
 	if err != nil {
 		return Config{}, err
 	}
-	resp, err := ports.reserve("resp", l.RESPPort, offset, programs, func(name string) string { return prev.Of(name).RESP })
+	resp, err := ports.reserve("resp", l.RESPPort, offset, programs, func(name string) string { return prev.Program(name).RESP })
 	if err != nil {
 		return Config{}, err
 	}
 	var peer map[string]string // nil for a single node or a table store
 	if len(nodes) > 1 && l.Database == "" {
-		peer, err = ports.reserve("peer", l.PeerPort, 0, nodes, func(name string) string { return prev.Of(name).Peer })
+		peer, err = ports.reserve("peer", l.PeerPort, 0, nodes, func(name string) string { return prev.Program(name).Peer })
 		if err != nil {
 			return Config{}, err
 		}
@@ -162,7 +162,7 @@ func byNumber(a, b string) int { return cmp.Compare(nodeNumber(a), nodeNumber(b)
 // createNodeDirs creates all data directories before any node starts, so that the next run knows the
 // cluster size even if this run is interrupted. It also removes the directories of surplus nodes that
 // never joined a cluster.
-func (l Local) createNodeDirs(nodes, nodeDirs []string) error {
+func (l LocalCluster) createNodeDirs(nodes, nodeDirs []string) error {
 	if l.Database != "" {
 		return nil
 	}
@@ -178,7 +178,7 @@ func (l Local) createNodeDirs(nodes, nodeDirs []string) error {
 		if _, err := os.Lstat(path); err == nil {
 			continue
 		}
-		if _, err := datadir.MakeDurably(vfs.Default, path); err != nil {
+		if _, err := datadir.MkdirAllSync(vfs.Default, path); err != nil {
 			return err
 		}
 	}
@@ -190,7 +190,7 @@ func (l Local) createNodeDirs(nodes, nodeDirs []string) error {
 //
 // If the user has removed all data directories to start over, loadPreviousRun resets the nodes in the
 // status file and keeps only their addresses.
-func (l Local) loadPreviousRun() (prev *Status, nodeDirs []string, err error) {
+func (l LocalCluster) loadPreviousRun() (prev *Status, nodeDirs []string, err error) {
 	if prev, err = ReadStatus(l.Dir); err != nil {
 		prev = new(Status)
 	}
@@ -218,7 +218,7 @@ func (l Local) loadPreviousRun() (prev *Status, nodeDirs []string, err error) {
 
 // isBootstrapped reports whether any of the nodes is or was a member of a cluster. To be safe, it
 // treats an unreadable directory as a member's.
-func (l Local) isBootstrapped(nodes []string) bool {
+func (l LocalCluster) isBootstrapped(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool {
 		path := filepath.Join(l.Dir, name)
 		if info, err := os.Lstat(path); err == nil && !info.IsDir() {
@@ -232,7 +232,7 @@ func (l Local) isBootstrapped(nodes []string) bool {
 // nodeNames returns the sorted names of the nodes to run. For a bootstrapped cluster they include
 // every node that has a directory or was a member in the previous run, because the cluster expects all
 // its members. The name of a removed node is reused only if l.Nodes asks for more nodes.
-func (l Local) nodeNames(prev *Status, nodeDirs []string) (names []string, err error) {
+func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string, err error) {
 	want, members := l.Nodes, prev.members()
 	switch {
 	case len(nodeDirs) == 0:
@@ -250,10 +250,10 @@ func (l Local) nodeNames(prev *Status, nodeDirs []string) (names []string, err e
 		want = max(defaultNodes, len(nodeDirs)) // the first run was interrupted before bootstrap
 	}
 	switch {
-	case datadir.Holds(l.Dir) && len(names) > 0:
+	case datadir.HasNodeData(l.Dir) && len(names) > 0:
 		return nil, fmt.Errorf("%s contains both cluster nodes (n1, n2, ...) and a single node's data from quipu serve: "+
 			"move the single node's files (NODE, LOCK, wal, state*) to another directory and try again", l.Dir)
-	case datadir.Holds(l.Dir):
+	case datadir.HasNodeData(l.Dir):
 		return nil, fmt.Errorf("%s is the data directory of a single node (quipu serve): choose another directory for the cluster", l.Dir)
 	case want == 0 && len(names) == 0:
 		want = defaultNodes
@@ -268,14 +268,14 @@ func (l Local) nodeNames(prev *Status, nodeDirs []string) (names []string, err e
 	slices.SortFunc(names, byNumber)
 	if want != 0 && want < len(names) {
 		addr := net.JoinHostPort(loopback, strconv.Itoa(l.HTTPPort))
-		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), HowToShrink(l.Dir, addr, names, want))
+		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), ShrinkInstructions(l.Dir, addr, names, want))
 	}
 	return names, nil
 }
 
 // ShrinkInstructions returns the commands that shrink the cluster in dir to size nodes. Starting fewer
 // nodes is not enough, because the missing nodes would remain members and count as dead.
-func HowToShrink(dir, httpAddr string, nodes []string, size int) string {
+func ShrinkInstructions(dir, httpAddr string, nodes []string, size int) string {
 	text := fmt.Sprintf("To shrink the cluster from %d nodes to %d, run these commands while all %[1]d are up:\n", len(nodes), size)
 	var dirs []string
 	for _, name := range slices.Backward(nodes[size:]) {
@@ -286,14 +286,14 @@ func HowToShrink(dir, httpAddr string, nodes []string, size int) string {
 }
 
 // advertisedAddrs returns, for each node, the address that its peers dial.
-func (l Local) advertisedAddrs(peer map[string]string) (map[string]string, error) {
-	if l.Via == nil {
+func (l LocalCluster) advertisedAddrs(peer map[string]string) (map[string]string, error) {
+	if l.PeerProxy == nil {
 		return peer, nil
 	}
 	advertised := make(map[string]string)
 	for name, addr := range peer {
 		var err error
-		if advertised[name], err = l.Via(name, addr); err != nil {
+		if advertised[name], err = l.PeerProxy(name, addr); err != nil {
 			return nil, err
 		}
 	}
@@ -302,7 +302,7 @@ func (l Local) advertisedAddrs(peer map[string]string) (map[string]string, error
 
 // nodeProgram returns the quipu serve command for one node. peer and advertised map all node names to
 // their peer listen addresses and advertised addresses.
-func (l Local) nodeProgram(name, http, resp string, peer, advertised map[string]string) Program {
+func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[string]string) Program {
 	command := []string{l.Binary, "serve", "--data", filepath.Join(l.Dir, name), "--node", name, "--http", http, "--resp", resp}
 	if peer != nil {
 		var joinAddrs []string
@@ -327,7 +327,7 @@ func (l Local) nodeProgram(name, http, resp string, peer, advertised map[string]
 }
 
 // balancerProgram writes the load balancer's configuration file and returns the program that uses it.
-func (l Local) balancerProgram(http, resp string, nodes []Program) (*Program, error) {
+func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Program, error) {
 	temp := filepath.Join(l.Dir, "nginx")
 	b := deploy.Balancer{HTTP: http, RESP: resp, Deadline: l.Deadline, Temp: temp, Foreground: true}
 	for _, n := range nodes {
@@ -357,7 +357,7 @@ func (l Local) balancerProgram(http, resp string, nodes []Program) (*Program, er
 	if l.Balancer == "nginx" {
 		output, err := exec.Command(command[0], append([]string{"-t"}, command[1:]...)...).CombinedOutput()
 		if err != nil {
-			return nil, deploy.ExplainNGINX(errors.New("nginx rejected its configuration"), output)
+			return nil, deploy.NGINXError(errors.New("nginx rejected its configuration"), output)
 		}
 	}
 	return &Program{Name: l.Balancer, Command: command, HTTP: http, RESP: resp, LivePath: "/balancer", ReadyPath: "/balancer"}, nil

@@ -19,7 +19,7 @@ func makeNodes(t *testing.T, dir, names string) {
 		name, unjoined := strings.CutSuffix(name, "-")
 		d, err := datadir.Open(filepath.Join(dir, name), datadir.Options{NodeName: name})
 		if err == nil && !unjoined {
-			err = d.Make(datadir.NewID(), 1)
+			err = d.Init(datadir.NewID(), 1)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -28,7 +28,7 @@ func makeNodes(t *testing.T, dir, names string) {
 	}
 }
 
-func nodeNamesOf(l Local) ([]string, error) {
+func nodeNamesOf(l LocalCluster) ([]string, error) {
 	prev, nodeDirs, err := l.loadPreviousRun()
 	if err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func TestNodeNames(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			makeNodes(t, dir, c.dirs)
-			got, err := nodeNamesOf(Local{Dir: dir, Nodes: c.nodes})
+			got, err := nodeNamesOf(LocalCluster{Dir: dir, Nodes: c.nodes})
 			if err != nil || !slices.Equal(got, strings.Fields(c.want)) {
 				t.Errorf("got %v, %v; want %s", got, err, c.want)
 			}
@@ -71,7 +71,7 @@ func TestNodeNames(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, err := nodeNamesOf(Local{Dir: dir}); err != nil || !slices.Equal(got, []string{"n1", "n2"}) {
+	if got, err := nodeNamesOf(LocalCluster{Dir: dir}); err != nil || !slices.Equal(got, []string{"n1", "n2"}) {
 		t.Errorf("dangling symlinks: got %v, %v; want n1 n2", got, err)
 	}
 	for _, c := range []struct{ dirs, want string }{
@@ -87,11 +87,11 @@ func TestNodeNames(t *testing.T) {
 		if err := prev.write(dir); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := nodeNamesOf(Local{Dir: dir}); (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
+		if got, err := nodeNamesOf(LocalCluster{Dir: dir}); (err != nil) != (c.want == "") || !slices.Equal(got, strings.Fields(c.want)) {
 			t.Errorf("previous members with directories %q: got %v, %v; want %s", c.dirs, got, err, c.want)
 		}
 	}
-	if got, err := nodeNamesOf(Local{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != defaultNodes {
+	if got, err := nodeNamesOf(LocalCluster{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != defaultNodes {
 		t.Errorf("missing directory: got %v, %v; want %d nodes", got, err, defaultNodes)
 	}
 }
@@ -99,7 +99,7 @@ func TestNodeNames(t *testing.T) {
 // TestNodeDirs checks that Config records the cluster size by creating the data directories, creates
 // none if it fails, and removes unused directories when fewer nodes are requested.
 func TestNodeDirs(t *testing.T) {
-	l := Local{Dir: t.TempDir(), Binary: "quipu", Balancer: "none", Nodes: 5}
+	l := LocalCluster{Dir: t.TempDir(), Binary: "quipu", Balancer: "none", Nodes: 5}
 	for _, c := range []struct {
 		nodes, port int
 		want        string
@@ -117,7 +117,7 @@ func TestNodeDirs(t *testing.T) {
 // TestStartOver checks that removing all data directories yields a new cluster, even though the status
 // file still lists the old members.
 func TestStartOver(t *testing.T) {
-	l := Local{Dir: t.TempDir(), Binary: "quipu", Balancer: "none"}
+	l := LocalCluster{Dir: t.TempDir(), Binary: "quipu", Balancer: "none"}
 	prev := Status{Nodes: []*ProgramStatus{{Name: "n1", Member: true}, {Name: "n2", Member: true}}}
 	if err := prev.write(l.Dir); err != nil {
 		t.Fatal(err)
@@ -149,7 +149,7 @@ func TestBalancerTimeout(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "haproxy"), []byte("#!/bin/sh\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	l := Local{Dir: dir, Nodes: 1, Balancer: "haproxy", Deadline: 30 * time.Second}
+	l := LocalCluster{Dir: dir, Nodes: 1, Balancer: "haproxy", Deadline: 30 * time.Second}
 	if _, err := l.Config(); err != nil {
 		t.Fatal(err)
 	}

@@ -28,11 +28,11 @@ func setTimerSlack() { unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Milliseco
 const stateOrphaned = StateStopped
 
 // DetachedProcAttr returns the attributes for a process that must outlive its terminal.
-func Detached() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
+func DetachedProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
 // ExitWithDebugger makes the kernel kill this process when its debugger exits, so that it is not
 // orphaned. It does nothing unless a supervisor started the process under a debugger.
-func EndWithDebugger() {
+func ExitWithDebugger() {
 	if os.Getenv(debuggedEnv) != "" {
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0, 0, 0)
 	}

@@ -32,7 +32,7 @@ func TestSupervisorKilled(t *testing.T) {
 	defer first.Process.Kill()
 	poll.Until(t, "the supervisor to save the node's counters", func() bool {
 		status, err := ReadStatus(dir)
-		return err == nil && status.State == StateReady && status.Of("n1").Counters != nil
+		return err == nil && status.State == StateReady && status.Program("n1").Counters != nil
 	})
 	first.Process.Kill()
 	first.Wait()
@@ -45,16 +45,16 @@ func TestSupervisorKilled(t *testing.T) {
 			t.Fatal("the node outlived its supervisor")
 		}
 	}
-	status, err := ReadStatusNow(dir)
+	status, err := ReadCurrentStatus(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n1 := status.Of("n1"); status.PID != 0 || status.State != StateStopped || n1.PID != 0 || n1.State != StateStopped {
+	if n1 := status.Program("n1"); status.PID != 0 || status.State != StateStopped || n1.PID != 0 || n1.State != StateStopped {
 		t.Errorf("got status %+v and node %+v, want both stopped", status, n1)
 	}
 
 	s := startClusterIn(t, dir, testTiming(), "n1")
-	if e := s.waitForEvent("n1", Restored); e.Restore.Before["requests"] != 55 || e.Restore.After["requests"] != 55 {
+	if e := s.waitForEvent("n1", EventRestored); e.Restore.Before["requests"] != 55 || e.Restore.After["requests"] != 55 {
 		t.Errorf("got report %+v, want 55 requests before and after", e.Restore)
 	}
 }

@@ -13,7 +13,7 @@ func setTimerSlack() {}
 const stateOrphaned = StateUnknown
 
 // DetachedProcAttr returns the attributes for a process that must outlive its terminal.
-func Detached() *syscall.SysProcAttr { return nil }
+func DetachedProcAttr() *syscall.SysProcAttr { return nil }
 
 // ExitWithDebugger is a no-op on this platform.
-func EndWithDebugger() {}
+func ExitWithDebugger() {}

@@ -16,7 +16,7 @@ func setTimerSlack() {}
 const stateOrphaned = StateUnknown
 
 // DetachedProcAttr returns the attributes for a process that must outlive its terminal.
-func Detached() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
+func DetachedProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsid: true} }
 
 // ExitWithDebugger is a no-op on this platform.
-func EndWithDebugger() {}
+func ExitWithDebugger() {}

@@ -18,7 +18,7 @@ import (
 type Counters map[string]int64
 
 // Format returns the named counter in decimal, or "unknown" if c is nil.
-func (c Counters) Tell(name string) string {
+func (c Counters) Format(name string) string {
 	if c == nil {
 		return "unknown"
 	}
@@ -50,7 +50,7 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 	wasReady := !c.readyAt.IsZero() || c.recovery != nil && c.recovery.wasReady
 	rec := &recovery{exitTime: time.Now(), exitReason: reason, wasReady: wasReady, baseline: make(chan Counters, 1)}
 	var savedCounters Counters
-	c.supervisor.journal.updateStatus(func(status *Status) { savedCounters = status.Of(c.Name).Counters })
+	c.supervisor.journal.updateStatus(func(status *Status) { savedCounters = status.Program(c.Name).Counters })
 	c.supervisor.fetchers.Go(func() {
 		// If the exited node was the leader, the others respond only after an election.
 		ctx, cancel := context.WithTimeout(ctx, housekeepingPeriod)
@@ -92,21 +92,21 @@ func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 	}
 	if before == nil && !rec.wasReady {
 		if err == nil {
-			c.supervisor.journal.updateStatus(func(status *Status) { status.Of(c.Name).Counters = after })
+			c.supervisor.journal.updateStatus(func(status *Status) { status.Program(c.Name).Counters = after })
 		}
 		return
 	}
-	r := &Restore{Ended: rec.exitTime, Why: rec.exitReason, TookMs: downtime.Milliseconds(), Before: before, After: after}
+	r := &RestoreReport{ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after}
 	text := "in " + formatDuration(downtime)
 	if err != nil {
 		text += fmt.Sprintf("; cannot read node counters: %v", err)
 	} else {
 		for _, name := range []string{"requests", "operations"} {
-			text += fmt.Sprintf("; %s %s before, %s now", name, before.Tell(name), after.Tell(name))
+			text += fmt.Sprintf("; %s %s before, %s now", name, before.Format(name), after.Format(name))
 		}
 	}
-	c.supervisor.journal.record(Event{Node: c.Name, What: Restored, Why: text, Restore: r}, func(status *Status) {
-		p := status.Of(c.Name)
+	c.supervisor.journal.record(Event{Node: c.Name, Type: EventRestored, Detail: text, Restore: r}, func(status *Status) {
+		p := status.Program(c.Name)
 		p.LastRestore = r
 		if after != nil {
 			p.Counters = after
@@ -121,7 +121,7 @@ func (c *child) doHousekeeping(ctx context.Context) {
 		return
 	}
 	if counters, err := c.fetchCounters(ctx, c.client, c.HTTP); err == nil {
-		c.supervisor.journal.updateStatus(func(status *Status) { status.Of(c.Name).Counters = counters })
+		c.supervisor.journal.updateStatus(func(status *Status) { status.Program(c.Name).Counters = counters })
 	}
 }
 

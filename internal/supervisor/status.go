@@ -56,19 +56,19 @@ type ProgramStatus struct {
 	// Incarnation is the node's latest incarnation seen by the failure detector.
 	Incarnation string `json:"incarnation,omitempty"`
 	// LastError is why the program last exited, hung or became not ready. It is empty while ready.
-	Trouble string `json:"lastError,omitempty"`
+	LastError string `json:"lastError,omitempty"`
 	// Restarts is the number of restarts since the supervisor started.
 	Restarts int `json:"restarts"`
 	// Counters holds the most recently fetched node counters.
-	Counters    Counters `json:"counters,omitempty"`
-	LastRestore *Restore `json:"lastRestore,omitempty"`
+	Counters    Counters       `json:"counters,omitempty"`
+	LastRestore *RestoreReport `json:"lastRestore,omitempty"`
 }
 
 // RestoreReport compares a node's counters before it exited and after it became ready again.
-type Restore struct {
-	Ended  time.Time `json:"exitTime"`
-	Why    string    `json:"exitReason"`
-	TookMs int64     `json:"downtimeMs"` // from exit until ready
+type RestoreReport struct {
+	ExitTime   time.Time `json:"exitTime"`
+	ExitReason string    `json:"exitReason"`
+	DowntimeMs int64     `json:"downtimeMs"` // from exit until ready
 	// Before and After are nil if the counters could not be fetched.
 	Before Counters `json:"before,omitempty"`
 	After  Counters `json:"after,omitempty"`
@@ -83,7 +83,7 @@ const (
 	StateReady    State = "ready"
 	StateNotReady State = "not ready"
 	StateWaiting  State = "waiting" // backing off before a restart
-	StateGaveUp   State = "failed"  // will not be restarted
+	StateFailed   State = "failed"  // will not be restarted
 	StateStopping State = "stopping"
 	StateStopped  State = "stopped"
 	StateUnknown  State = "unknown" // the supervisor was killed, and the process may still be running
@@ -115,7 +115,7 @@ func ReadStatus(dir string) (*Status, error) {
 
 // ReadCurrentStatus is like ReadStatus, but replaces the stale states and PIDs that a killed
 // supervisor leaves behind.
-func ReadStatusNow(dir string) (*Status, error) {
+func ReadCurrentStatus(dir string) (*Status, error) {
 	s, err := ReadStatus(dir)
 	if err != nil || s.PID == 0 || Running(dir) {
 		return s, err
@@ -143,20 +143,20 @@ func (s *Status) allReady() bool {
 }
 
 // LastErrors returns each nonempty LastError, keyed by program name.
-func (s *Status) Troubles() map[string]string {
+func (s *Status) LastErrors() map[string]string {
 	errs := make(map[string]string)
 	for _, p := range s.programs() {
-		if p.Trouble != "" {
-			errs[p.Name] = p.Trouble
+		if p.LastError != "" {
+			errs[p.Name] = p.LastError
 		}
 	}
 	return errs
 }
 
 // FirstFailed returns the first program in StateFailed, or nil.
-func (s *Status) GivenUp() *ProgramStatus {
+func (s *Status) FirstFailed() *ProgramStatus {
 	for _, p := range s.programs() {
-		if p.State == StateGaveUp {
+		if p.State == StateFailed {
 			return p
 		}
 	}
@@ -191,7 +191,7 @@ func Running(dir string) bool {
 	if _, err := os.Stat(filepath.Join(dir, statusFile)); err != nil {
 		return false
 	}
-	if datadir.Holds(dir) {
+	if datadir.HasNodeData(dir) {
 		return false // dir is a single node's data directory, so any lock belongs to that node
 	}
 	lock, err := datadir.Lock(dir)
@@ -230,15 +230,15 @@ func Stop(ctx context.Context, dir string) error {
 }
 
 // WriteTable prints a table with one row per program.
-func (s *Status) Write(w io.Writer) error {
+func (s *Status) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tSTATE\tPROCESS\tHTTP\tREDIS PROTOCOL\tRESTARTS\tLAST RESTORE")
 	for _, p := range s.programs() {
 		restore := "-"
 		if r := p.LastRestore; r != nil {
-			downtime := time.Duration(r.TookMs) * time.Millisecond
+			downtime := time.Duration(r.DowntimeMs) * time.Millisecond
 			restore = fmt.Sprintf("%s in %s: requests %s before, %s after",
-				r.Ended.Format(time.DateTime), formatDuration(downtime), r.Before.Tell("requests"), r.After.Tell("requests"))
+				r.ExitTime.Format(time.DateTime), formatDuration(downtime), r.Before.Format("requests"), r.After.Format("requests"))
 		}
 		process := "-"
 		if p.PID != 0 {
@@ -250,7 +250,7 @@ func (s *Status) Write(w io.Writer) error {
 }
 
 // Program returns the named program's status, or an empty status if the name is unknown.
-func (s *Status) Of(name string) *ProgramStatus {
+func (s *Status) Program(name string) *ProgramStatus {
 	if s.Balancer != nil && s.Balancer.Name == name {
 		return s.Balancer
 	}

@@ -33,8 +33,8 @@ import (
 
 // Exit codes after which a node is not restarted.
 const (
-	ExitDamage         = 3 // the log or the state is corrupt
-	ExitRestartUseless = 6 // any other failure that a restart cannot fix
+	ExitCorruption = 3 // the log or the state is corrupt
+	ExitPermanent  = 6 // any other failure that a restart cannot fix
 )
 
 // Program describes a node or load balancer for the Supervisor to keep running.
@@ -63,8 +63,8 @@ type Config struct {
 	Detection detection.Config
 	// OnEvent, if not nil, is called for each event, never concurrently. It must not wait for the
 	// supervisor.
-	Listen func(Event)
-	Timing Timing
+	OnEvent func(Event)
+	Timing  Timing
 	// Logger, if not nil, receives the lease client's log messages.
 	Logger *slog.Logger
 }
@@ -85,7 +85,7 @@ type Timing struct {
 	MaxRestarts                              int
 	// StopTimeout limits the graceful shutdown of the whole cluster. It also limits the shutdown of a
 	// single process that was signaled from elsewhere.
-	StopLimit time.Duration
+	StopTimeout time.Duration
 }
 
 func (t *Timing) setDefaults() {
@@ -98,7 +98,7 @@ func (t *Timing) setDefaults() {
 		{&t.InitialBackoff, 200 * time.Millisecond},
 		{&t.MaxBackoff, time.Minute},
 		{&t.HealthyAfter, time.Minute},
-		{&t.StopLimit, time.Minute},
+		{&t.StopTimeout, time.Minute},
 	} {
 		if *d.value <= 0 {
 			*d.value = d.fallback
@@ -117,7 +117,7 @@ type Supervisor struct {
 	cfg      Config
 	journal  *journal
 	launcher *launcher
-	members  *memberlease.Members
+	members  *memberlease.Client
 	children []*child       // nodes first
 	fetchers sync.WaitGroup // goroutines that fetch counters for restore reports
 
@@ -135,8 +135,8 @@ func New(cfg Config) (*Supervisor, error) {
 	if err := cfg.Detection.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.Listen == nil {
-		cfg.Listen = func(Event) {}
+	if cfg.OnEvent == nil {
+		cfg.OnEvent = func(Event) {}
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -151,7 +151,7 @@ func New(cfg Config) (*Supervisor, error) {
 	if cfg.Balancer != nil {
 		s.children = append(s.children, newChild(s, cfg.Balancer, false))
 	}
-	s.members = memberlease.NewMembers(newHTTPClient(0), addrs...)
+	s.members = memberlease.NewClient(newHTTPClient(0), addrs...)
 	return s, nil
 }
 
@@ -176,7 +176,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		return fmt.Errorf("%s: %w", s.cfg.Dir, err)
 	}
 	defer lock.Close()
-	if s.journal, err = newJournal(s.cfg.Dir, s.cfg.Listen, s.initialStatus()); err != nil {
+	if s.journal, err = newJournal(s.cfg.Dir, s.cfg.OnEvent, s.initialStatus()); err != nil {
 		return err
 	}
 	defer s.journal.close()
@@ -219,7 +219,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 func (s *Supervisor) initialStatus() Status {
 	status := Status{
 		PID: os.Getpid(), Started: time.Now(), State: StateStarting, Database: s.cfg.Database,
-		Detection: cmp.Or(s.cfg.Detection.By, detection.Membership),
+		Detection: cmp.Or(s.cfg.Detection.Backend, detection.Membership),
 	}
 	prev, err := ReadStatus(s.cfg.Dir)
 	if err != nil || prev.Database != s.cfg.Database {
@@ -231,9 +231,9 @@ func (s *Supervisor) initialStatus() Status {
 			status.Balancer = p
 			continue
 		}
-		p.Counters = prev.Of(c.Name).Counters
-		p.LastRestore = prev.Of(c.Name).LastRestore
-		p.Member = prev.Of(c.Name).Member
+		p.Counters = prev.Program(c.Name).Counters
+		p.LastRestore = prev.Program(c.Name).LastRestore
+		p.Member = prev.Program(c.Name).Member
 		status.Nodes = append(status.Nodes, p)
 	}
 	status.HTTP, status.RESP = status.Nodes[0].HTTP, status.Nodes[0].RESP
@@ -248,7 +248,7 @@ func (s *Supervisor) initialStatus() Status {
 // the cluster tolerate a node failure.
 func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membership, error) {
 	s.reportLostLeases()
-	membership, err := s.members.Ask(ctx)
+	membership, err := s.members.Fetch(ctx)
 	if err == nil {
 		s.saveMembers(membership)
 	}
@@ -266,7 +266,7 @@ func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membershi
 			entryPoint = *s.cfg.Balancer
 		}
 		detail := fmt.Sprintf("HTTP http://%s, Redis protocol %s", entryPoint.HTTP, entryPoint.RESP)
-		s.journal.record(Event{What: EventReady, Why: detail}, nil)
+		s.journal.record(Event{Type: EventReady, Detail: detail}, nil)
 	}
 	return membership, nil
 }
@@ -305,16 +305,16 @@ func hasAllVoters(members []memberlease.Member) bool {
 // stop stops the followers first, so that the cluster serves for as long as possible, then the leader.
 // The load balancer stops last, after it has forwarded all responses.
 func (s *Supervisor) stop() {
-	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Timing.StopLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Timing.StopTimeout)
 	defer cancel()
-	s.journal.record(Event{What: EventStopping, Why: "followers, leader, balancer"}, func(status *Status) {
+	s.journal.record(Event{Type: EventStopping, Detail: "followers, leader, balancer"}, func(status *Status) {
 		status.State = StateStopping
 	})
 	for _, c := range s.children {
 		c.doHousekeeping(ctx) // save the counters while there is still a quorum
 	}
 	leader := ""
-	if membership, err := s.members.Ask(ctx); err == nil {
+	if membership, err := s.members.Fetch(ctx); err == nil {
 		leader = membership.Leader
 		s.saveMembers(membership)
 	}
@@ -323,7 +323,7 @@ func (s *Supervisor) stop() {
 	for _, c := range order {
 		c.stop(ctx)
 	}
-	s.journal.record(Event{What: EventStopped, Why: "data remains in " + s.cfg.Dir}, func(status *Status) {
+	s.journal.record(Event{Type: EventStopped, Detail: "data remains in " + s.cfg.Dir}, func(status *Status) {
 		status.State, status.PID = StateStopped, 0
 	})
 }

@@ -50,7 +50,7 @@ func startClusterWithDetection(t *testing.T, dir string, detect detection.Config
 		s.addrs[name] = freeAddr(t)
 		nodes = append(nodes, fakeProgram(s.dir, name, s.addrs[name]))
 	}
-	supervisor, err := New(Config{Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, Listen: func(e Event) { s.events <- e }})
+	supervisor, err := New(Config{Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, OnEvent: func(e Event) { s.events <- e }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func (s *testCluster) waitForEvent(node string, eventType EventType) Event {
 		select {
 		case e := <-s.events:
 			seen = append(seen, e.String())
-			if e.Node == node && e.What == eventType {
+			if e.Node == node && e.Type == eventType {
 				return e
 			}
 		case <-deadline:
@@ -125,7 +125,7 @@ func (s *testCluster) status() *Status {
 func (s *testCluster) waitForIncarnation(node, incarnation string) {
 	s.t.Helper()
 	poll.Until(s.t, fmt.Sprintf("incarnation %s of %s", incarnation, node), func() bool {
-		return s.status().Of(node).Incarnation == incarnation
+		return s.status().Program(node).Incarnation == incarnation
 	})
 }
 
@@ -133,8 +133,8 @@ func (s *testCluster) waitForIncarnation(node, incarnation string) {
 func (s *testCluster) expectEvent(node string, eventType EventType, detail string) Event {
 	s.t.Helper()
 	e := s.waitForEvent(node, eventType)
-	if !strings.Contains(e.Why, detail) {
-		s.t.Errorf("event %q of node %q: got detail %q, want it to contain %q", eventType, node, e.Why, detail)
+	if !strings.Contains(e.Detail, detail) {
+		s.t.Errorf("event %q of node %q: got detail %q, want it to contain %q", eventType, node, e.Detail, detail)
 	}
 	return e
 }
@@ -146,17 +146,17 @@ func TestRestoreReport(t *testing.T) {
 	s.write("n2.requests", "812")
 	s.waitForEvent("", EventReady)
 	s.write("n2.busy", "")
-	pid := s.status().Of("n2").PID
+	pid := s.status().Program("n2").PID
 	syscall.Kill(pid, syscall.SIGKILL)
 	if e := s.expectEvent("n2", EventExited, "killed"); e.PID != pid {
 		t.Errorf("got PID %d, want %d", e.PID, pid)
 	}
 	s.waitForEvent("n2", EventReady)
-	e := s.expectEvent("n2", Restored, "requests 812 before, 812 now")
+	e := s.expectEvent("n2", EventRestored, "requests 812 before, 812 now")
 	if e.Restore == nil || e.Restore.Before["requests"] != 812 || e.Restore.After["requests"] != 812 {
 		t.Errorf("got report %+v, want 812 requests before and after", e.Restore)
 	}
-	n2 := s.status().Of("n2")
+	n2 := s.status().Program("n2")
 	if n2.State != StateReady || n2.Restarts != 1 || n2.LastRestore == nil || n2.PID == pid || n2.PID == 0 {
 		t.Errorf("got status %+v, want ready with one restart, a restore report and a new PID", n2)
 	}
@@ -173,16 +173,16 @@ func TestRestoreReportWithoutBaseline(t *testing.T) {
 	s := startClusterIn(t, dir, testTiming(), "n1")
 	s.waitForEvent("", EventReady)
 	s.write("n1.requests", "812")
-	syscall.Kill(s.status().Of("n1").PID, syscall.SIGKILL)
+	syscall.Kill(s.status().Program("n1").PID, syscall.SIGKILL)
 	s.waitForEvent("n1", EventExited)
 	if err := os.Remove(mute); err != nil {
 		t.Fatal(err)
 	}
-	if e := s.expectEvent("n1", Restored, "requests unknown before, 812 now"); e.Restore.Before != nil {
+	if e := s.expectEvent("n1", EventRestored, "requests unknown before, 812 now"); e.Restore.Before != nil {
 		t.Errorf("got Before = %v, want nil", e.Restore.Before)
 	}
 	var table strings.Builder
-	if s.status().Write(&table); !strings.Contains(table.String(), "requests unknown before, 812 after") {
+	if s.status().WriteTable(&table); !strings.Contains(table.String(), "requests unknown before, 812 after") {
 		t.Errorf("status table lacks the restore report:\n%s", &table)
 	}
 }
@@ -191,8 +191,8 @@ func TestRestoreReportWithoutBaseline(t *testing.T) {
 func TestHungProcess(t *testing.T) {
 	s := startCluster(t, testTiming(), "n1")
 	s.waitForEvent("", EventReady)
-	syscall.Kill(s.status().Of("n1").PID, syscall.SIGSTOP)
-	s.expectEvent("n1", Hung, "3 health checks")
+	syscall.Kill(s.status().Program("n1").PID, syscall.SIGSTOP)
+	s.expectEvent("n1", EventHung, "3 health checks")
 	s.waitForEvent("n1", EventReady)
 }
 
@@ -200,18 +200,18 @@ func TestHungProcess(t *testing.T) {
 // not considered hung until StopTimeout expires.
 func TestExternalSIGTERM(t *testing.T) {
 	timing := testTiming()
-	timing.StopLimit = 5 * time.Second
+	timing.StopTimeout = 5 * time.Second
 	s := startCluster(t, timing, "n1")
 	s.waitForEvent("", EventReady)
 	s.write("n1.lingers", "")
-	syscall.Kill(s.status().Of("n1").PID, syscall.SIGTERM)
+	syscall.Kill(s.status().Program("n1").PID, syscall.SIGTERM)
 	time.Sleep(3 * time.Duration(timing.HealthFailures) * timing.HealthPeriod) // long enough to be wrongly killed
 	os.Remove(filepath.Join(s.dir, "n1.lingers"))
 	s.expectEvent("n1", EventExited, "exit status 0")
 	s.waitForEvent("n1", EventReady)
 	s.write("n1.lingers", "")
-	syscall.Kill(s.status().Of("n1").PID, syscall.SIGTERM)
-	s.expectEvent("n1", Hung, "closed its port")
+	syscall.Kill(s.status().Program("n1").PID, syscall.SIGTERM)
+	s.expectEvent("n1", EventHung, "closed its port")
 	os.Remove(filepath.Join(s.dir, "n1.lingers"))
 }
 
@@ -230,13 +230,13 @@ func TestSuspectedNode(t *testing.T) {
 	s.waitForIncarnation("n2", "1")
 	setN2State("dead")
 	s.waitForEvent("n2", EventSuspected)
-	pid := s.status().Of("n2").PID
+	pid := s.status().Program("n2").PID
 	s.get("n2", "/unready?reason=still+running") // triggers an event from a later health check
 	if e := s.expectEvent("n2", EventNotReady, "still running"); e.PID != pid {
 		t.Errorf("got PID %d, want the original process %d", e.PID, pid)
 	}
 	syscall.Kill(pid, syscall.SIGSTOP)
-	s.expectEvent("n2", Hung, "1 health checks")
+	s.expectEvent("n2", EventHung, "1 health checks")
 	s.waitForEvent("n2", EventReady)
 }
 
@@ -251,7 +251,7 @@ func TestClusterReady(t *testing.T) {
 	setN3("learner", "1")
 	s := startClusterIn(t, dir, testTiming(), "n1", "n2", "n3")
 	for ready := 0; ready < 3; {
-		if e := <-s.events; e.What == EventReady && e.Node != "" {
+		if e := <-s.events; e.Type == EventReady && e.Node != "" {
 			ready++
 		}
 	}
@@ -291,17 +291,17 @@ func TestExitCodes(t *testing.T) {
 	s := startCluster(t, timing, "n1", "n2", "n3")
 	s.waitForEvent("", EventReady)
 	s.get("n2", "/exit?code=6")
-	s.expectEvent("n2", GaveUp, "would not help")
+	s.expectEvent("n2", EventFailed, "would not help")
 	s.write("n3.exits", "1")
 	s.get("n3", "/exit?code=0") // even a clean exit causes a restart
 	s.expectEvent("n3", EventRestarting, "restart 1 of at most 3")
-	if e := s.waitForEvent("n3", EventExited); e.Why != "exit status 1: the reason" {
-		t.Errorf("got detail %q, want the exit status and the last log line", e.Why)
+	if e := s.waitForEvent("n3", EventExited); e.Detail != "exit status 1: the reason" {
+		t.Errorf("got detail %q, want the exit status and the last log line", e.Detail)
 	}
-	s.waitForEvent("n3", GaveUp)
+	s.waitForEvent("n3", EventFailed)
 	status := s.status()
-	n1, n2, n3 := status.Of("n1"), status.Of("n2"), status.Of("n3")
-	if n1.State != StateReady || n2.State != StateGaveUp || n2.Restarts != 0 || n3.State != StateGaveUp || n3.Restarts != 3 {
+	n1, n2, n3 := status.Program("n1"), status.Program("n2"), status.Program("n3")
+	if n1.State != StateReady || n2.State != StateFailed || n2.Restarts != 0 || n3.State != StateFailed || n3.Restarts != 3 {
 		t.Errorf("got %+v, %+v, %+v; want ready, failed after 0 restarts, failed after 3 restarts", n1, n2, n3)
 	}
 	s.get("n1", "/exit?code=3")
@@ -363,7 +363,7 @@ func TestStopOrder(t *testing.T) {
 	}
 	s.runErr <- nil
 	status := s.status()
-	if n1 := status.Of("n1"); status.State != StateStopped || n1.State != StateStopped || n1.PID != 0 {
+	if n1 := status.Program("n1"); status.State != StateStopped || n1.State != StateStopped || n1.PID != 0 {
 		t.Errorf("got status %+v, want everything stopped", status)
 	}
 }
@@ -371,11 +371,11 @@ func TestStopOrder(t *testing.T) {
 // TestStopKillsHungProcess checks that a process is killed if it does not exit during shutdown.
 func TestStopKillsHungProcess(t *testing.T) {
 	timing := testTiming()
-	timing.StopLimit = 100 * time.Millisecond
+	timing.StopTimeout = 100 * time.Millisecond
 	timing.HealthFailures = 1_000_000 // disable hang detection
 	s := startCluster(t, timing, "n1")
 	s.waitForEvent("", EventReady)
-	syscall.Kill(s.status().Of("n1").PID, syscall.SIGSTOP)
+	syscall.Kill(s.status().Program("n1").PID, syscall.SIGSTOP)
 	s.stop()
 	s.expectEvent("n1", EventStopped, "killed")
 }
@@ -392,7 +392,7 @@ func TestSlowStart(t *testing.T) {
 	}
 	defer listener.Close()
 	events := make(chan Event, 1000)
-	supervisor, err := New(Config{Dir: dir, Timing: timing, Listen: func(e Event) { events <- e },
+	supervisor, err := New(Config{Dir: dir, Timing: timing, OnEvent: func(e Event) { events <- e },
 		Nodes: []Program{{Name: "n1", Command: []string{"sleep", "1000"}, HTTP: listener.Addr().String(), LivePath: "/", ReadyPath: "/"}}})
 	if err != nil {
 		t.Fatal(err)
@@ -402,7 +402,7 @@ func TestSlowStart(t *testing.T) {
 	go func() { runErr <- supervisor.Run(ctx) }()
 	s := &testCluster{t: t, events: events}
 	for _, limit := range []string{"10ms", "20ms", "40ms"} {
-		s.expectEvent("n1", Hung, "within "+limit)
+		s.expectEvent("n1", EventHung, "within "+limit)
 	}
 	cancel()
 	<-runErr

@@ -55,7 +55,7 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 			o.If = quipu.Precondition{Kind: quipu.IfAbsent}
 		}
 	}
-	if !kind.Reads() {
+	if !kind.IsRead() {
 		o.ID = headerID
 	}
 	if j.Key != nil {
@@ -66,7 +66,7 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	if o != (quipu.Options{}) {
 		op.Options = &o
 	}
-	if !kind.Reads() && quipu.Reserved(op.Tenant) {
+	if !kind.IsRead() && quipu.IsReserved(op.Tenant) {
 		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
 	return op, op.Validate()
@@ -95,7 +95,7 @@ func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
 	if err != nil {
 		return nil, err
 	}
-	quipu.NumberIDs(ops)
+	quipu.AssignOrdinals(ops)
 	return ops, nil
 }
 
@@ -139,7 +139,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	}
 	applied, replayed := false, false
 	for i := range results {
-		applied = applied || results[i].Code == quipu.CodeOK && !ops[i].Kind.Reads()
+		applied = applied || results[i].Code == quipu.CodeOK && !ops[i].Kind.IsRead()
 		replayed = replayed || results[i].Replayed
 	}
 	if applied {
@@ -150,7 +150,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 
 // onlyReads reports whether all operations are unconditional reads, which can bypass the log.
 func onlyReads(ops []quipu.Op) bool {
-	return !slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.Reads() || op.Options != nil })
+	return !slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() || op.Options != nil })
 }
 
 // readBatch executes a batch of reads at a single point in time.

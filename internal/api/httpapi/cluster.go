@@ -30,7 +30,7 @@ type Cluster interface {
 
 // ErrRejected is returned by Cluster and Tenants for a change that is not allowed and was not
 // applied. The server responds with status 409.
-var ErrRefused = errors.New("change rejected")
+var ErrRejected = errors.New("change rejected")
 
 // Nodes is the response of GET /v1/nodes.
 type Nodes struct {
@@ -204,7 +204,7 @@ func (s *Server) handleNodeChange(change func(context.Context, string) error) ht
 			err = unknownOutcome(err)
 		}
 		switch {
-		case errors.Is(err, ErrRefused):
+		case errors.Is(err, ErrRejected):
 			writeProblem(w, r, rejectedProblem(err))
 		case err != nil:
 			writeError(w, r, err)

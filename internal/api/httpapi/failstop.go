@@ -26,7 +26,7 @@ type (
 		s *Server
 	}
 	failStopRequestIDs struct {
-		ids store.RequestIDs
+		ids store.IDMigrator
 		s   *Server
 	}
 )
@@ -46,14 +46,14 @@ func (f failStopBackend) List(ctx context.Context, req store.ListRequest) (store
 	return f.Backend.List(ctx, req)
 }
 
-func (f failStopRequestIDs) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedPage, error) {
+func (f failStopRequestIDs) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
 	defer f.s.crashOnPanic()
 	return f.ids.UsedIDs(ctx, cursor, limit)
 }
 
-func (f failStopRequestIDs) Remember(ctx context.Context, ids []store.UsedID) (int, error) {
+func (f failStopRequestIDs) ImportIDs(ctx context.Context, ids []store.UsedID) (int, error) {
 	defer f.s.crashOnPanic()
-	return f.ids.Remember(ctx, ids)
+	return f.ids.ImportIDs(ctx, ids)
 }
 
 // crash terminates the process by panicking on a new goroutine, where net/http cannot recover.

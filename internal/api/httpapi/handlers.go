@@ -41,7 +41,7 @@ func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 	if err := quipu.ValidateTenant(op.Tenant); err != nil {
 		return op, err
 	}
-	if !kind.Reads() && quipu.Reserved(op.Tenant) {
+	if !kind.IsRead() && quipu.IsReserved(op.Tenant) {
 		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
 	return op, nil
@@ -306,7 +306,7 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	quipu.NumberIDs(ops)
+	quipu.AssignOrdinals(ops)
 	results, ok := s.commitAtomic(w, r, ops)
 	if !ok {
 		return
@@ -350,10 +350,10 @@ func primaryFailure(results []quipu.Result) int {
 }
 
 // parseListRequest parses the path and pagination parameters of a list request.
-func parseListRequest(r *http.Request, target store.What, kind quipu.NameKind) (store.ListRequest, error) {
+func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameKind) (store.ListRequest, error) {
 	q := r.URL.Query()
 	req := store.ListRequest{
-		What: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
+		Target: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
 		Prefix: q.Get("prefix"), Kind: kind, Limit: 100,
 	}
 	if t := q.Get("limit"); q.Has("limit") {
@@ -368,13 +368,13 @@ func parseListRequest(r *http.Request, target store.What, kind quipu.NameKind) (
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after)
-	if target == store.Tenants {
+	if target == store.ListTenants {
 		return req, nil
 	}
 	return req, quipu.ValidateTenant(req.Tenant)
 }
 
-func (s *Server) handleList(target store.What, kind quipu.NameKind) http.HandlerFunc {
+func (s *Server) handleList(target store.ListTarget, kind quipu.NameKind) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		req, err := parseListRequest(r, target, kind)
 		if err != nil {
@@ -410,19 +410,19 @@ func (s *Server) handleListItems(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if _, _, ok := s.read(w, r, op); ok {
-		s.handleList(store.Items, quipu.KindNone)(w, r)
+		s.handleList(store.ListItems, quipu.KindNone)(w, r)
 	}
 }
 
-func newListResponse(target store.What, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
+func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
 	names := make([]string, 0, len(page.Entries))
 	for _, e := range page.Entries {
 		names = append(names, e.Name)
 	}
 	switch {
-	case target == store.Tenants:
+	case target == store.ListTenants:
 		return tenantsJSON{names, cursor, age}
-	case target == store.Items:
+	case target == store.ListItems:
 		return itemsJSON{names, cursor, age}
 	case kind == quipu.KindItems:
 		sets := make([]setJSON, 0, len(page.Entries))

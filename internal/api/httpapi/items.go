@@ -41,11 +41,11 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 		if item.ID == "" || item.Tenant == "" {
 			return errValueMissing
 		}
-		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.ItemSet, Item: item.ID}
+		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Item: item.ID}
 		if !id.IsZero() {
 			op.Options = &quipu.Options{ID: id}
 		}
-		if quipu.Reserved(op.Tenant) {
+		if quipu.IsReserved(op.Tenant) {
 			return &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 		}
 		ops = append(ops, op)
@@ -60,7 +60,7 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if len(ops) > 0 {
-		quipu.NumberIDs(ops)
+		quipu.AssignOrdinals(ops)
 		results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
 		if i := primaryFailure(results); i >= 0 {
 			writeProblem(w, r, resultProblem(&results[i]))
@@ -72,7 +72,7 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *Server) handleCountTenantItems(w http.ResponseWriter, r *http.Request) {
-	op := quipu.Op{Kind: quipu.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.ItemSet}
+	op := quipu.Op{Kind: quipu.KindCount, Tenant: r.PathValue("tenant"), Name: quipu.DefaultItemSet}
 	if err := op.Validate(); err != nil {
 		writeError(w, r, err)
 		return

@@ -86,7 +86,7 @@ func (fakeCluster) NodeCounters(_ context.Context, _ store.Reader, node string) 
 
 func (fakeCluster) RemoveNode(_ context.Context, node string) error {
 	if node != "n2" {
-		return fmt.Errorf("%w: node %q not found", ErrRefused, node)
+		return fmt.Errorf("%w: node %q not found", ErrRejected, node)
 	}
 	return nil
 }
@@ -102,8 +102,8 @@ func (fakeCluster) Backup(_ context.Context, w io.Writer) error {
 
 func exampleStatus(context.Context) (NodeStatus, error) {
 	return NodeStatus{
-		Node: "n1", Reason: "starting", About: About{Store: "raft", DataDir: "d", LogTime: "t"},
-		Figures: []Figure{{"requests", 7, 5}},
+		Node: "n1", Reason: "starting", StoreInfo: StoreInfo{Store: "raft", DataDir: "d", LogTime: "t"},
+		Counters: []NodeCounter{{"requests", 7, 5}},
 	}, nil
 }
 
@@ -114,7 +114,7 @@ func (strictTenants) TenantMode(context.Context, string) (string, error) { retur
 
 func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 	if mode != "strict" {
-		return fmt.Errorf("%w: all tenants are strict", ErrRefused)
+		return fmt.Errorf("%w: all tenants are strict", ErrRejected)
 	}
 	return nil
 }

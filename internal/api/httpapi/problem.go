@@ -115,7 +115,7 @@ func writeError(w http.ResponseWriter, r *http.Request, err error) {
 
 // WriteError writes err as an application/problem+json response. Handlers outside this package, such
 // as a node's startup handler, use it to report errors in the API's format.
-func Refuse(w http.ResponseWriter, r *http.Request, err error) { writeError(w, r, err) }
+func WriteError(w http.ResponseWriter, r *http.Request, err error) { writeError(w, r, err) }
 
 func writeNotFound(w http.ResponseWriter, r *http.Request, detail string) {
 	writeProblem(w, r, notFoundProblem(detail))

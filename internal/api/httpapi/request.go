@@ -340,7 +340,7 @@ func (s *Server) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID
 	if id.Timed {
 		start = time.UnixMilli(id.Time())
 	}
-	w.Header().Set("Idempotency-Expires", start.Add(s.cfg.Window).UTC().Format(time.RFC3339))
+	w.Header().Set("Idempotency-Expires", start.Add(s.cfg.RequestIDRetention).UTC().Format(time.RFC3339))
 }
 
 func wantsQuotedInts(r *http.Request) bool { return r.URL.Query().Get("int64") == "string" }

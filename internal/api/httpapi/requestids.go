@@ -55,7 +55,7 @@ func (s *Server) requestIDRoutes() []route {
 }
 
 func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
-	req, err := parseListRequest(r, store.Tenants, quipu.KindNone)
+	req, err := parseListRequest(r, store.ListTenants, quipu.KindNone)
 	if err != nil {
 		writeError(w, r, err)
 		return
@@ -69,7 +69,7 @@ func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
 	}
 	response := usedIDsJSON{
 		IDs: make([]usedIDJSON, len(page.IDs)), Cursor: base64.RawURLEncoding.EncodeToString([]byte(page.Next)),
-		RetentionMs: page.WindowMs, MaxClockSkewMs: page.SkewMs,
+		RetentionMs: page.RetentionMs, MaxClockSkewMs: page.MaxClockSkewMs,
 	}
 	for i := range page.IDs {
 		u := &page.IDs[i]
@@ -84,7 +84,7 @@ func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 	if err = quipu.ValidateTenant(u.Tenant); err == nil && u.Name != "" {
 		err = quipu.ValidateName(u.Name)
 	}
-	if err == nil && quipu.Reserved(u.Tenant) {
+	if err == nil && quipu.IsReserved(u.Tenant) {
 		err = &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
 	if err == nil {
@@ -96,7 +96,7 @@ func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 	u.ID.Ordinal = j.Ordinal
 	cachedResult, err := base64.RawURLEncoding.DecodeString(j.CachedResult)
 	if err == nil {
-		u.Use, err = store.ParseUse(cachedResult)
+		u.Receipt, err = store.ParseReceipt(cachedResult)
 	}
 	if err != nil {
 		return u, quipu.Invalid("cachedResult", "is malformed or was exported by a newer version of Quipu")
@@ -131,7 +131,7 @@ func (s *Server) handleImportRequestIDs(w http.ResponseWriter, r *http.Request) 
 	defer s.importMu.Unlock()
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
-	imported, err := s.cfg.RequestIDs.Remember(ctx, ids)
+	imported, err := s.cfg.RequestIDs.ImportIDs(ctx, ids)
 	if err != nil {
 		writeError(w, r, err)
 		return

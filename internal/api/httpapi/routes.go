@@ -128,7 +128,7 @@ func (s *Server) counterRoutes() []route {
 		{
 			method: "GET", path: counters, id: "listCounters", tag: "counters",
 			summary: "List counters, sorted by name.",
-			handler: s.handleList(store.Names, quipu.KindCounter), query: pageQuery, response: countersJSON{},
+			handler: s.handleList(store.ListNames, quipu.KindCounter), query: pageQuery, response: countersJSON{},
 		},
 	}
 }
@@ -142,7 +142,7 @@ func (s *Server) itemSetRoutes() []route {
 		{
 			method: "GET", path: sets, id: "listSets", tag: "sets",
 			summary: "List sets, sorted by name.",
-			handler: s.handleList(store.Names, quipu.KindItems), query: pageQuery, response: setsJSON{},
+			handler: s.handleList(store.ListNames, quipu.KindItems), query: pageQuery, response: setsJSON{},
 		},
 		{
 			method: "GET", path: set + "/items", id: "listItems", tag: "sets",
@@ -206,7 +206,7 @@ func (s *Server) tenantRoutes() []route {
 		{
 			method: "GET", path: "/v1/tenants", id: "listTenants", tag: "tenants",
 			summary: "List tenants.",
-			handler: s.handleList(store.Tenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{},
+			handler: s.handleList(store.ListTenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{},
 		},
 		{
 			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants",

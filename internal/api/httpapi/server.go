@@ -43,13 +43,13 @@ type Config struct {
 	// Tenants enables the routes that get and set a tenant's mode.
 	Tenants Tenants
 	// RequestIDs enables the routes that export and import request IDs during a migration.
-	RequestIDs store.RequestIDs
+	RequestIDs store.IDMigrator
 	// Metrics and Dashboard, if set, are served at /metrics and /.
 	Metrics, Dashboard http.Handler
 	// Deadline limits how long a request waits for the backend.
 	Deadline time.Duration
 	// RequestIDRetention is used to compute the Idempotency-Expires header.
-	Window time.Duration
+	RequestIDRetention time.Duration
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// TotalBodyBytes limits the total memory held by in-flight request bodies.
@@ -85,14 +85,14 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Deadline <= 0 {
 		cfg.Deadline = limit.Deadline
 	}
-	if cfg.Window <= 0 {
-		cfg.Window = limit.Window
+	if cfg.RequestIDRetention <= 0 {
+		cfg.RequestIDRetention = limit.RequestIDRetention
 	}
 	if cfg.MaxConnections <= 0 {
 		cfg.MaxConnections = limit.OpenConnections()
 	}
 	if cfg.TotalBodyBytes <= 0 {
-		cfg.TotalBodyBytes = limit.BodiesBytes
+		cfg.TotalBodyBytes = limit.TotalBodyBytes
 	}
 	if cfg.ReadTimeout <= 0 {
 		cfg.ReadTimeout = time.Minute

@@ -172,11 +172,11 @@ func (panickingBackend) List(context.Context, store.ListRequest) (store.ListPage
 	panic(panicMessage)
 }
 
-func (panickingBackend) UsedIDs(context.Context, string, int) (store.UsedPage, error) {
+func (panickingBackend) UsedIDs(context.Context, string, int) (store.UsedIDPage, error) {
 	panic(panicMessage)
 }
 
-func (panickingBackend) Remember(context.Context, []store.UsedID) (int, error) { panic(panicMessage) }
+func (panickingBackend) ImportIDs(context.Context, []store.UsedID) (int, error) { panic(panicMessage) }
 
 // TestBackendPanicCrashes checks that a panic in the store terminates the process instead of being
 // recovered by net/http. It covers reads too, since any call may commit other callers' batches.
@@ -185,7 +185,7 @@ func TestBackendPanicCrashes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cachedResult := base64.RawURLEncoding.EncodeToString((&store.Use{}).Append(nil))
+	cachedResult := base64.RawURLEncoding.EncodeToString((&store.Receipt{}).Append(nil))
 	for _, row := range []struct{ method, path, body string }{
 		{"POST", "/v1/tenants/default/counters/c/add", ``},
 		{"POST", "/v1/tenants/default/sets/s/items", `{"items":["a"]}`},

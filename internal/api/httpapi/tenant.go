@@ -65,12 +65,12 @@ func (s *Server) handleSetTenantMode(w http.ResponseWriter, r *http.Request) {
 	}
 	if err == nil {
 		err = s.cfg.Tenants.SetTenantMode(ctx, op.Tenant, body.Mode)
-		if e := (*quipu.Error)(nil); err != nil && !errors.Is(err, ErrRefused) && !errors.As(err, &e) {
+		if e := (*quipu.Error)(nil); err != nil && !errors.Is(err, ErrRejected) && !errors.As(err, &e) {
 			err = unknownOutcome(err) // the database may have applied the change despite the error
 		}
 	}
 	switch {
-	case errors.Is(err, ErrRefused):
+	case errors.Is(err, ErrRejected):
 		writeProblem(w, r, rejectedProblem(err))
 	case err != nil:
 		writeError(w, r, err)

@@ -39,7 +39,7 @@ func TestSetTenantModeOutcome(t *testing.T) {
 	}{
 		{errors.New("no response"), `"outcome":"unknown"`},
 		{context.DeadlineExceeded, `"outcome":"unknown"`},
-		{fmt.Errorf("%w: tenant is in use", ErrRefused), `"outcome":"not_applied"`},
+		{fmt.Errorf("%w: tenant is in use", ErrRejected), `"outcome":"not_applied"`},
 		{quipu.ErrReserved, `"outcome":"not_applied"`},
 	} {
 		tenants.err = row.err

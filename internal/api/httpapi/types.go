@@ -193,18 +193,18 @@ type healthJSON struct {
 type NodeStatus struct {
 	Node    string `json:"node"`
 	Version string `json:"version" doc:"Quipu version."`
-	About
-	Ready      bool     `json:"ready"`
-	Reason     string   `json:"reason,omitempty" doc:"Why the node is not ready, or why this status is incomplete."`
-	HTTP       string   `json:"http" doc:"HTTP listen address."`
-	RESP       string   `json:"resp" doc:"Redis protocol listen address."`
-	Operations uint64   `json:"operations" doc:"Operations since the node started, including updates of node counters."`
-	Queued     int      `json:"queued" doc:"Operations waiting in the queue."`
-	Figures    []Figure `json:"counters" nullable:"false" doc:"Node counters: durable statistics about this node."`
+	StoreInfo
+	Ready      bool          `json:"ready"`
+	Reason     string        `json:"reason,omitempty" doc:"Why the node is not ready, or why this status is incomplete."`
+	HTTP       string        `json:"http" doc:"HTTP listen address."`
+	RESP       string        `json:"resp" doc:"Redis protocol listen address."`
+	Operations uint64        `json:"operations" doc:"Operations since the node started, including updates of node counters."`
+	Queued     int           `json:"queued" doc:"Operations waiting in the queue."`
+	Counters   []NodeCounter `json:"counters" nullable:"false" doc:"Node counters: durable statistics about this node."`
 }
 
 // StoreInfo describes a node's store.
-type About struct {
+type StoreInfo struct {
 	Store       string `json:"store" doc:"'raft' for the embedded store, otherwise the type of database."`
 	Cluster     string `json:"cluster" doc:"Cluster ID or, with a table store, the location of the data in the database."`
 	Incarnation string `json:"incarnation" doc:"ID of the node's current run. Changes on every restart."`
@@ -214,7 +214,7 @@ type About struct {
 }
 
 // NodeCounter is a durable statistic that a node records about itself, such as requests served.
-type Figure struct {
+type NodeCounter struct {
 	Name       string `json:"name"`
 	Lifetime   int64  `json:"lifetime" doc:"Committed total across all restarts of the node."`
 	SinceStart uint64 `json:"sinceStart" doc:"Total since this process started."`

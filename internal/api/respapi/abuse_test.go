@@ -134,10 +134,10 @@ func TestBurstFitsInLogEntry(t *testing.T) {
 			buf = buf[n:]
 			bytes := 0
 			for i := range s.sub.Ops {
-				bytes += store.EncodedBound(&s.sub.Ops[i])
+				bytes += store.MaxEncodedOpSize(&s.sub.Ops[i])
 			}
 			for i := range s.sub.Groups {
-				bytes += store.GroupBound(&s.sub.Groups[i])
+				bytes += store.MaxEncodedGroupSize(&s.sub.Groups[i])
 			}
 			if maxBytes := limit.EntryBytes - 4<<10; bytes > maxBytes { // leave space for node counter updates
 				t.Errorf("%s: got %d bytes for %d operations, want at most %d", row.name, bytes, len(s.sub.Ops), maxBytes)

@@ -76,7 +76,7 @@ func runSMembers(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return s.writeMatches(store.ListRequest{What: store.Items, Name: name}, "*", s.out.set)
+	return s.writeMatches(store.ListRequest{Target: store.ListItems, Name: name}, "*", s.out.set)
 }
 
 // writeMatches writes a reply with all entries that match pattern. writeHeader starts the array or set.
@@ -126,7 +126,7 @@ func runSScan(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return s.scan(args[2], args[3:], store.ListRequest{What: store.Items, Name: name})
+	return s.scan(args[2], args[3:], store.ListRequest{Target: store.ListItems, Name: name})
 }
 
 // scan implements SCAN and SSCAN.
@@ -152,7 +152,7 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 			if count < 1 {
 				return errSyntax
 			}
-		case option == "type" && req.What == store.Names:
+		case option == "type" && req.Target == store.ListNames:
 			switch unsupportedType = false; lowerKeyword(options[i+1]) {
 			case "string":
 				req.Kind = quipu.KindCounter

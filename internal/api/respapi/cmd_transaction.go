@@ -54,7 +54,7 @@ func planExec(s *session, _ [][]byte) string {
 	}
 	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
 	s.sealReplies()
-	perKey := s.server.cfg.Separate && len(s.sub.Ops) > first
+	perKey := s.server.cfg.AppliesPerKey && len(s.sub.Ops) > first
 	if perKey {
 		s.replies[replyIndex].flags |= flagPerKey
 	}
@@ -184,7 +184,7 @@ func planOnce(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	quipu.NumberIDs(s.sub.Ops[first:])
+	quipu.AssignOrdinals(s.sub.Ops[first:])
 	if reportReplay {
 		s.replies[replyIndex].count = len(s.sub.Ops) - first
 		s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1

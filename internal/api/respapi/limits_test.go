@@ -170,8 +170,8 @@ func TestSlowConnections(t *testing.T) {
 		if got := roundTrip(t, fastConn, "GET slow"); got != fmt.Sprintf("$%d %s ", len(want), want) {
 			t.Errorf("GET slow: got %q, want %s", got, want)
 		}
-		if st := s.Stats(); st.Errors != 0 || st.Refused != 0 {
-			t.Errorf("got %d errors and %d rejected connections, want none", st.Errors, st.Refused)
+		if st := s.Stats(); st.Errors != 0 || st.Rejected != 0 {
+			t.Errorf("got %d errors and %d rejected connections, want none", st.Errors, st.Rejected)
 		}
 	})
 }

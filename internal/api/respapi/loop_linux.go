@@ -497,7 +497,7 @@ func (c *loopConn) step() {
 				c.startLinger()
 			}
 			return
-		case len(c.out.buf) > limit.PendingAnswerBytes/4:
+		case len(c.out.buf) > limit.PendingReplyBytes/4:
 			if !c.flush() {
 				return
 			}

@@ -87,7 +87,7 @@ func TestWatchUnreadable(t *testing.T) {
 // SELECT of a later, successful transaction in the same burst.
 func TestRejectedTransactionKeepsLaterSelect(t *testing.T) {
 	forEachMode(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, func(c *Config) { c.Backend, c.Separate = newFaultyKeyBackend(c.Backend), true })
+		addr, _ := startServer(t, portable, func(c *Config) { c.Backend, c.AppliesPerKey = newFaultyKeyBackend(c.Backend), true })
 		c := dial(t, addr)
 		roundTrip(t, c, "MULTI\r\nINCR unsupported\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
 		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "db=db1") {

@@ -94,7 +94,7 @@ func (c *portableConn) serveBursts() error {
 		if barrier != nil {
 			c.runBarrier(barrier, args)
 		}
-		if len(c.out.buf) > limit.PendingAnswerBytes/4 {
+		if len(c.out.buf) > limit.PendingReplyBytes/4 {
 			if err := c.flush(); err != nil {
 				return err
 			}

@@ -55,9 +55,9 @@ type Config struct {
 	// AppliesPerKey must be set if the backend applies the operations of a submission independently
 	// for each key, as a table store does. Transactions are then submitted as explicit groups, which
 	// the backend may reject.
-	Separate bool
+	AppliesPerKey bool
 	// AllowFlush enables FLUSHDB and FLUSHALL.
-	Flush bool
+	AllowFlush bool
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's
@@ -115,10 +115,10 @@ func New(cfg Config) (*Server, error) {
 
 // Stats holds server statistics. All fields except Connections are cumulative.
 type Stats struct {
-	Connections       int    // currently open
-	Accepted, Refused uint64 // connections accepted, and rejected because of MaxConnections
-	Commands, Errors  uint64 // completed commands and error replies
-	BytesIn, BytesOut uint64
+	Connections        int    // currently open
+	Accepted, Rejected uint64 // connections accepted, and rejected because of MaxConnections
+	Commands, Errors   uint64 // completed commands and error replies
+	BytesIn, BytesOut  uint64
 }
 
 type atomicStats struct {
@@ -131,7 +131,7 @@ func (s *Server) Stats() Stats {
 	n := s.numOpen
 	s.mu.Unlock()
 	return Stats{
-		Connections: n, Accepted: s.stats.accepted.Load(), Refused: s.stats.rejected.Load(),
+		Connections: n, Accepted: s.stats.accepted.Load(), Rejected: s.stats.rejected.Load(),
 		Commands: s.stats.commands.Load(), Errors: s.stats.errors.Load(),
 		BytesIn: s.stats.bytesIn.Load(), BytesOut: s.stats.bytesOut.Load(),
 	}

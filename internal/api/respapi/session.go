@@ -312,7 +312,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 // addOp adds an operation on the selected tenant to the burst.
 func (s *session) addOp(op quipu.Op) {
 	op.Tenant = s.tenant
-	if op.Kind.Reads() {
+	if op.Kind.IsRead() {
 		s.hasConsistentRead = s.hasConsistentRead || !s.readOnly
 	} else {
 		s.hasWrite = true
@@ -320,7 +320,7 @@ func (s *session) addOp(op quipu.Op) {
 			op.Options = s.withRequestID(op.Options)
 		}
 	}
-	s.burstBytes += store.EncodedBound(&op)
+	s.burstBytes += store.MaxEncodedOpSize(&op)
 	s.sub.Ops = append(s.sub.Ops, op)
 }
 
@@ -341,7 +341,7 @@ func (s *session) withRequestID(o *quipu.Options) *quipu.Options {
 
 // checkWritable returns an error text if the selected tenant is read-only, and "" otherwise.
 func (s *session) checkWritable() string {
-	if quipu.Reserved(s.tenant) {
+	if quipu.IsReserved(s.tenant) {
 		return codeText(quipu.CodeReserved)
 	}
 	return ""
@@ -350,7 +350,7 @@ func (s *session) checkWritable() string {
 // parseKey validates a key. The returned name shares memory with b.
 func parseKey(b []byte) (name, errText string) {
 	name = unsafeString(b)
-	if !quipu.PlainText(name) {
+	if !quipu.IsValidName(name) {
 		return "", "ERR invalid key: " + strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
 	}
 	return name, ""
@@ -359,7 +359,7 @@ func parseKey(b []byte) (name, errText string) {
 // parseMember is like parseKey for a set member.
 func parseMember(b []byte) (name, errText string) {
 	name = unsafeString(b)
-	if !quipu.PlainText(name) {
+	if !quipu.IsValidName(name) {
 		return "", "ERR invalid member: " + strings.TrimPrefix(quipu.ValidateItem(string(b)).Error(), "item ")
 	}
 	return name, ""
@@ -418,7 +418,7 @@ func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
 // UNKNOWN if the outcome of any operation is unknown.
 func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
-		applied := results[i].Code == quipu.CodeOK && !s.sub.Ops[i].Kind.Reads()
+		applied := results[i].Code == quipu.CodeOK && !s.sub.Ops[i].Kind.IsRead()
 		if results[i].Code == quipu.CodeUnknown || applied && c.Retryable() {
 			c = quipu.CodeUnknown
 			break

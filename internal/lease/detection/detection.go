@@ -39,7 +39,7 @@ const (
 
 // Config configures failure detection. The zero Config selects Membership.
 type Config struct {
-	By        string        // Membership, Etcd or ZooKeeper
+	Backend   string        // Membership, Etcd or ZooKeeper
 	Endpoints []string      // addresses of the etcd or ZooKeeper servers
 	TTL       time.Duration // DefaultTTL if zero
 	// CA verifies the servers. Certificate and Key authenticate the client. All three are optional PEM
@@ -48,7 +48,7 @@ type Config struct {
 }
 
 // External reports whether the backend is an external service, from which nodes must acquire leases.
-func (c *Config) External() bool { return c.By != "" && c.By != Membership }
+func (c *Config) External() bool { return c.Backend != "" && c.Backend != Membership }
 
 // Validate reports all invalid settings, each by its flag name.
 func (c *Config) Validate() error {
@@ -59,11 +59,11 @@ func (c *Config) Validate() error {
 		}
 		return errors.Join(errs...)
 	}
-	if c.By != Etcd && c.By != ZooKeeper {
-		errs = append(errs, fmt.Errorf("detect: %q is not one of %s, %s, %s", c.By, Membership, Etcd, ZooKeeper))
+	if c.Backend != Etcd && c.Backend != ZooKeeper {
+		errs = append(errs, fmt.Errorf("detect: %q is not one of %s, %s, %s", c.Backend, Membership, Etcd, ZooKeeper))
 	}
 	if len(c.Endpoints) == 0 {
-		errs = append(errs, fmt.Errorf("detect-endpoints: required for %s; list its servers as host:port", c.By))
+		errs = append(errs, fmt.Errorf("detect-endpoints: required for %s; list its servers as host:port", c.Backend))
 	}
 	for _, e := range c.Endpoints {
 		if err := c.validateEndpoint(e); err != nil {
@@ -81,7 +81,7 @@ func (c *Config) Validate() error {
 
 func (c *Config) validateEndpoint(endpoint string) error {
 	host := endpoint
-	if c.By == Etcd && strings.Contains(endpoint, "://") {
+	if c.Backend == Etcd && strings.Contains(endpoint, "://") {
 		u, err := url.Parse(endpoint)
 		if err != nil {
 			return err
@@ -131,7 +131,7 @@ func (c *Config) Open(cluster string, logger *slog.Logger) (Service, error) {
 		return nil, err
 	}
 	ttl := cmp.Or(c.TTL, DefaultTTL)
-	if c.By == Etcd {
+	if c.Backend == Etcd {
 		return etcdlease.Open(etcdlease.Config{
 			Endpoints: c.Endpoints, Prefix: rootPath + cluster + "/", TTL: ttl, TLS: tlsConfig, Logger: logger,
 		})

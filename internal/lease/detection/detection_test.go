@@ -13,20 +13,20 @@ func TestValidate(t *testing.T) {
 		want string
 	}{
 		{Config{}, ""},
-		{Config{By: Membership, TTL: time.Hour}, ""}, // the TTL is ignored
-		{Config{By: Membership, Endpoints: []string{"a:1"}}, "detect-endpoints: "},
-		{Config{By: "consul", Endpoints: []string{"a:1"}}, `detect: "consul" is not one of membership, etcd, zookeeper`},
-		{Config{By: Etcd}, "detect-endpoints: required for etcd"},
-		{Config{By: Etcd, Endpoints: []string{"a:1", "http://b:2", "https://c:3"}, TTL: 2 * time.Second}, ""},
-		{Config{By: Etcd, Endpoints: []string{"a"}}, `detect-endpoints: "a": `},
-		{Config{By: Etcd, Endpoints: []string{":2379"}}, `detect-endpoints: ":2379": `},
-		{Config{By: Etcd, Endpoints: []string{"ftp://a:1"}}, `detect-endpoints: "ftp://a:1": `},
-		{Config{By: Etcd, Endpoints: []string{"a:1"}, CA: []byte("x")}, "detect-ca, detect-cert, detect-key: CA file"},
-		{Config{By: Etcd, Endpoints: []string{"a:1"}, Certificate: []byte("x")}, "detect-cert, detect-key: load certificate"},
-		{Config{By: Etcd, Endpoints: []string{"http://a:1"}, CA: []byte("x")}, "certificates require https"},
-		{Config{By: ZooKeeper, Endpoints: []string{"http://a:1"}}, `detect-endpoints: "http://a:1": `},
-		{Config{By: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Millisecond}, "lease-ttl: 1ms is not between 1s and 1m0s"},
-		{Config{By: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Hour}, "lease-ttl: "},
+		{Config{Backend: Membership, TTL: time.Hour}, ""}, // the TTL is ignored
+		{Config{Backend: Membership, Endpoints: []string{"a:1"}}, "detect-endpoints: "},
+		{Config{Backend: "consul", Endpoints: []string{"a:1"}}, `detect: "consul" is not one of membership, etcd, zookeeper`},
+		{Config{Backend: Etcd}, "detect-endpoints: required for etcd"},
+		{Config{Backend: Etcd, Endpoints: []string{"a:1", "http://b:2", "https://c:3"}, TTL: 2 * time.Second}, ""},
+		{Config{Backend: Etcd, Endpoints: []string{"a"}}, `detect-endpoints: "a": `},
+		{Config{Backend: Etcd, Endpoints: []string{":2379"}}, `detect-endpoints: ":2379": `},
+		{Config{Backend: Etcd, Endpoints: []string{"ftp://a:1"}}, `detect-endpoints: "ftp://a:1": `},
+		{Config{Backend: Etcd, Endpoints: []string{"a:1"}, CA: []byte("x")}, "detect-ca, detect-cert, detect-key: CA file"},
+		{Config{Backend: Etcd, Endpoints: []string{"a:1"}, Certificate: []byte("x")}, "detect-cert, detect-key: load certificate"},
+		{Config{Backend: Etcd, Endpoints: []string{"http://a:1"}, CA: []byte("x")}, "certificates require https"},
+		{Config{Backend: ZooKeeper, Endpoints: []string{"http://a:1"}}, `detect-endpoints: "http://a:1": `},
+		{Config{Backend: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Millisecond}, "lease-ttl: 1ms is not between 1s and 1m0s"},
+		{Config{Backend: ZooKeeper, Endpoints: []string{"a:2181"}, TTL: time.Hour}, "lease-ttl: "},
 	} {
 		err := c.cfg.Validate()
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {

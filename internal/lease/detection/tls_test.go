@@ -38,7 +38,7 @@ func TestTLS(t *testing.T) {
 			defer proxy.Close()
 			acquire := func(cfg Config) error {
 				t.Helper()
-				cfg.By, cfg.Endpoints = backend, []string{proxy.Addr()}
+				cfg.Backend, cfg.Endpoints = backend, []string{proxy.Addr()}
 				if err := cfg.Validate(); err != nil {
 					t.Fatal(err)
 				}
@@ -48,7 +48,7 @@ func TestTLS(t *testing.T) {
 				}
 				defer s.Close()
 				for range 20 { // retry like lease.Hold, because an attempt can time out on a busy machine
-					if _, err = s.Take(t.Context(), lease.Holder{Node: "n", Incarnation: "i"}, 1); err == nil || cfg.Certificate == nil {
+					if _, err = s.Acquire(t.Context(), lease.Holder{Node: "n", Incarnation: "i"}, 1); err == nil || cfg.Certificate == nil {
 						break
 					}
 				}

@@ -128,7 +128,7 @@ func (s *Service) list(ctx context.Context) (records []lease.Record, err error) 
 }
 
 // Acquire implements lease.Acquirer.
-func (s *Service) Take(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
+func (s *Service) Acquire(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
 	l := &heldLease{service: s, key: s.prefix + h.Node, lost: make(chan struct{})}
 	err := s.call(ctx, func(ctx context.Context) (err error) {
 		l.id, err = s.putClaim(ctx, l.key, lease.Claim{Incarnation: h.Incarnation, Epoch: epoch})

@@ -24,7 +24,7 @@ type AcquirerHarness struct {
 func RunAcquirer(t *testing.T, open func(t *testing.T) AcquirerHarness) {
 	acquire := func(t *testing.T, s AcquirerHarness, h lease.Holder, epoch uint64) lease.Lease {
 		t.Helper()
-		l, err := s.Acquirer.Take(t.Context(), h, epoch)
+		l, err := s.Acquirer.Acquire(t.Context(), h, epoch)
 		if err != nil {
 			t.Fatalf("acquire lease for %+v: %v", h, err)
 		}
@@ -56,7 +56,7 @@ func RunAcquirer(t *testing.T, open func(t *testing.T) AcquirerHarness) {
 		first := acquire(t, s, a1, 1)
 		second := acquire(t, s, a2, 2)
 		expectLost(t, first)
-		if _, err := s.Acquirer.Take(t.Context(), a1, 1); !errors.Is(err, lease.ErrSuperseded) {
+		if _, err := s.Acquirer.Acquire(t.Context(), a1, 1); !errors.Is(err, lease.ErrSuperseded) {
 			t.Errorf("Acquire by the old incarnation: got %v, want ErrSuperseded", err)
 		}
 		expectNotLost(t, second)
@@ -67,7 +67,7 @@ func RunAcquirer(t *testing.T, open func(t *testing.T) AcquirerHarness) {
 		s.SetPartitioned(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := s.Acquirer.Take(ctx, b1, 1); err == nil || errors.Is(err, lease.ErrSuperseded) {
+		if _, err := s.Acquirer.Acquire(ctx, b1, 1); err == nil || errors.Is(err, lease.ErrSuperseded) {
 			t.Errorf("Acquire during an outage: got %v, want an error other than ErrSuperseded", err)
 		}
 		expectNotLost(t, l)

@@ -15,7 +15,7 @@ func TestMemory(t *testing.T) {
 				Watcher: m,
 				Start: func(h lease.Holder) {
 					epoch++
-					if _, err := m.Take(t.Context(), h, epoch); err != nil {
+					if _, err := m.Acquire(t.Context(), h, epoch); err != nil {
 						t.Fatal(err)
 					}
 				},

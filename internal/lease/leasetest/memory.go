@@ -54,7 +54,7 @@ func (m *Memory) update(f func()) {
 }
 
 // Acquire implements lease.Acquirer.
-func (m *Memory) Take(_ context.Context, h lease.Holder, epoch uint64) (l lease.Lease, err error) {
+func (m *Memory) Acquire(_ context.Context, h lease.Holder, epoch uint64) (l lease.Lease, err error) {
 	m.update(func() {
 		current := m.leases[h.Node]
 		switch {

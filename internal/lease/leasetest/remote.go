@@ -73,7 +73,7 @@ func (r *Remote) watcherHarness(t *testing.T) WatcherHarness {
 			c, proxies := r.newClient(t, clusterID(t))
 			nodes[h] = proxies
 			epoch++
-			if _, err := c.Take(t.Context(), h, epoch); err != nil {
+			if _, err := c.Acquire(t.Context(), h, epoch); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -135,7 +135,7 @@ func (r *Remote) testReacquire(t *testing.T) {
 func (r *Remote) testStalled(t *testing.T) {
 	c, proxies := r.newClient(t, clusterID(t))
 	w := watch(t, c)
-	heldLease, err := c.Take(t.Context(), a1, 1)
+	heldLease, err := c.Acquire(t.Context(), a1, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func (r *Remote) RunDataLoss(t *testing.T, wipe func()) {
 	go lease.Hold(t.Context(), c, a1, 1)
 	w.expect(leaseAcquired(a1))
 	for range 3 { // advance the client's revision beyond that of the restarted service
-		b, err := c.Take(t.Context(), b1, 1)
+		b, err := c.Acquire(t.Context(), b1, 1)
 		if err != nil {
 			t.Fatal(err)
 		}

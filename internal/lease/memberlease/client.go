@@ -45,20 +45,20 @@ const (
 )
 
 // Client fetches a cluster's membership over HTTP. It is safe for concurrent use.
-type Members struct {
+type Client struct {
 	client *http.Client
 	mu     sync.Mutex
 	addrs  []string // in the order to try them; guarded by mu
 }
 
 // NewClient returns a Client for the nodes at the given HTTP addresses (host:port).
-func NewMembers(client *http.Client, addrs ...string) *Members {
-	return &Members{client: client, addrs: slices.Clone(addrs)}
+func NewClient(client *http.Client, addrs ...string) *Client {
+	return &Client{client: client, addrs: slices.Clone(addrs)}
 }
 
 // Fetch returns the membership from the first node that has a reliable view. The next call tries the
 // leader first, because its view is the most recent.
-func (c *Members) Ask(ctx context.Context) (*Membership, error) {
+func (c *Client) Fetch(ctx context.Context) (*Membership, error) {
 	c.mu.Lock()
 	addrs := slices.Clone(c.addrs)
 	c.mu.Unlock()
@@ -84,14 +84,14 @@ func (c *Members) Ask(ctx context.Context) (*Membership, error) {
 	return nil, errors.Join(errs...)
 }
 
-func (c *Members) prefer(addr string) {
+func (c *Client) prefer(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := slices.Index(c.addrs, addr)
 	c.addrs[0], c.addrs[i] = c.addrs[i], c.addrs[0]
 }
 
-func (c *Members) fetchFrom(ctx context.Context, addr string) (*Membership, error) {
+func (c *Client) fetchFrom(ctx context.Context, addr string) (*Membership, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/nodes", nil)

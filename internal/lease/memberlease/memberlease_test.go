@@ -57,9 +57,9 @@ func TestConformance(t *testing.T) {
 		c := &fakeCluster{members: map[string]Member{}}
 		server := httptest.NewServer(c)
 		t.Cleanup(server.Close)
-		members := NewMembers(server.Client(), strings.TrimPrefix(server.URL, "http://"))
+		members := NewClient(server.Client(), strings.TrimPrefix(server.URL, "http://"))
 		return leasetest.WatcherHarness{
-			Watcher: &Watcher{Fetch: members.Ask, Period: time.Millisecond},
+			Watcher: &Watcher{Fetch: members.Fetch, Period: time.Millisecond},
 			Start:   func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: stateAlive}) },
 			Kill:    func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: stateDead}) },
 			SetPartitioned: func(partitioned bool) {
@@ -119,9 +119,9 @@ func TestFetch(t *testing.T) {
 	follower := serve("follower", healthyBody)
 	leader = serve("leader", healthyBody)
 
-	m := NewMembers(http.DefaultClient, broken, leaderless, follower, leader)
+	m := NewClient(http.DefaultClient, broken, leaderless, follower, leader)
 	for range 2 {
-		if membership, err := m.Ask(t.Context()); err != nil || membership.Leader != "l" {
+		if membership, err := m.Fetch(t.Context()); err != nil || membership.Leader != "l" {
 			t.Fatalf("got %+v, %v; want leader l", membership, err)
 		}
 	}
@@ -129,11 +129,11 @@ func TestFetch(t *testing.T) {
 		t.Errorf("got requests to %q, want %q", requests, want)
 	}
 	tableStoreNode := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
-	membership, err := NewMembers(http.DefaultClient, leaderless, tableStoreNode).Ask(t.Context())
+	membership, err := NewClient(http.DefaultClient, leaderless, tableStoreNode).Fetch(t.Context())
 	if err != nil || membership.Nodes[0].Name != "e" {
 		t.Errorf("table store: got %+v, %v; want node e", membership, err)
 	}
-	_, err = NewMembers(http.DefaultClient, broken, leaderless).Ask(t.Context())
+	_, err = NewClient(http.DefaultClient, broken, leaderless).Fetch(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "no known leader") || !strings.Contains(err.Error(), broken) {
 		t.Errorf("got %v, want an error with the cause for each node", err)
 	}

@@ -168,7 +168,7 @@ func (s *Service) pathOf(node string) string {
 }
 
 // Acquire implements lease.Acquirer.
-func (s *Service) Take(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
+func (s *Service) Acquire(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
 	claim := lease.Claim{Incarnation: h.Incarnation, Epoch: epoch}
 	l := &heldLease{service: s, path: s.pathOf(h.Node), claim: claim, lost: make(chan struct{})}
 	if _, err := call(ctx, s, func(c client) (bool, error) { return true, c.update(l.path, l.acquireOps) }); err != nil {

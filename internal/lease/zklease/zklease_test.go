@@ -109,7 +109,7 @@ func TestNameEscaping(t *testing.T) {
 	defer c.Close()
 	names := []string{".", "..", "...", "a b", "%2E", "n1.example.com", "Zürich", "\u00a0", strings.Repeat("é", 127)}
 	for _, name := range names {
-		if _, err := c.Take(t.Context(), lease.Holder{Node: name, Incarnation: "i"}, 1); err != nil {
+		if _, err := c.Acquire(t.Context(), lease.Holder{Node: name, Incarnation: "i"}, 1); err != nil {
 			t.Fatalf("%q: %v", name, err)
 		}
 	}

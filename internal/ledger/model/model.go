@@ -20,7 +20,7 @@ import (
 )
 
 // Settings holds the request ID retention and the max clock skew, in milliseconds.
-type Settings struct{ WindowMs, SkewMs int64 }
+type Settings struct{ RetentionMs, MaxClockSkewMs int64 }
 
 // Model is the reference state machine.
 type Model struct {
@@ -35,7 +35,7 @@ type Model struct {
 	idGeneration      uint64 // number of the current generation; 0 before the first entry
 	incarnations      map[[16]byte]*incarnation
 	current           map[string][16]byte // latest incarnation of each node
-	nameModel         *Single             // the NameModel that wraps this model, or nil
+	nameModel         *NameModel          // the NameModel that wraps this model, or nil
 }
 
 type tenant struct {
@@ -97,7 +97,7 @@ func (m *Model) Begin(timestamp int64, node string, id [16]byte) {
 }
 
 // SetSettings changes the settings and advances log time.
-func (m *Model) Set(timestamp int64, s Settings) {
+func (m *Model) SetSettings(timestamp int64, s Settings) {
 	m.settings = s
 	m.Advance(timestamp)
 }
@@ -106,7 +106,7 @@ func (m *Model) Set(timestamp int64, s Settings) {
 func (m *Model) Advance(timestamp int64) {
 	before := m.time
 	m.time = max(m.time, timestamp)
-	m.horizon = max(m.horizon, m.time-m.settings.WindowMs)
+	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	maps.DeleteFunc(m.timedIDs, func(k idKey, _ idRecord) bool {
 		id := quipu.RequestID{Key: k.key, Timed: true}
 		return id.Time() <= m.horizon
@@ -114,10 +114,10 @@ func (m *Model) Advance(timestamp int64) {
 	if m.idGeneration == 0 {
 		m.idGeneration, m.idGenerationStart = 1, m.time
 	}
-	if age := m.time - m.idGenerationStart; age >= m.settings.WindowMs {
+	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++
 		m.untimedIDs[1] = m.untimedIDs[0]
-		if age >= 2*m.settings.WindowMs && m.time-before >= m.settings.WindowMs {
+		if age >= 2*m.settings.RetentionMs && m.time-before >= m.settings.RetentionMs {
 			m.idGeneration++
 			m.untimedIDs[1] = make(map[idKey]idRecord)
 		}
@@ -128,25 +128,25 @@ func (m *Model) Advance(timestamp int64) {
 
 // Apply applies a batch of incarnation id if it has the next sequence number. It fills b.Results if
 // the status is store.Applied or store.Duplicate.
-func (m *Model) Apply(timestamp int64, id [16]byte, sequence uint64, b *store.Batch) store.Fate {
+func (m *Model) Apply(timestamp int64, id [16]byte, sequence uint64, b *store.Batch) store.ApplyStatus {
 	m.Advance(timestamp)
 	inc := m.incarnations[id]
 	switch {
 	case inc == nil:
-		return store.Ended
+		return store.Fenced
 	case sequence <= inc.lastSequence:
 		b.Results = append(b.Results[:0], inc.results[sequence]...)
 		return store.Duplicate
 	case inc.ended:
-		return store.Ended
+		return store.Fenced
 	case sequence > inc.lastSequence+1:
 		return store.Gap
 	}
 	b.Results = m.applyRecords(b)
 	inc.lastSequence = sequence
 	inc.results[sequence] = slices.Clone(b.Results)
-	if sequence > store.KeptResults {
-		delete(inc.results, sequence-store.KeptResults)
+	if sequence > store.MaxCachedResults {
+		delete(inc.results, sequence-store.MaxCachedResults)
 	}
 	return store.Applied
 }
@@ -181,12 +181,12 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	}
 	out := store.RecordResult{}
 	first := m.opNumber + 1
-	overflows := &store.Refusals{}
+	overflows := &store.Overflows{}
 	if e := m.find(r.Op.Tenant, r.Op.Name); e != nil {
-		overflows.Before = e.revision
+		overflows.PrevRevision = e.revision
 	}
 	position := uint32(0)
-	for _, run := range append([]store.Run{{Delta: r.Op.Value, Times: r.Times}}, r.More...) {
+	for _, run := range append([]store.Run{{Delta: r.Op.Value, Times: r.Times}}, r.ExtraRuns...) {
 		for range run.Times {
 			m.opNumber++
 			op := r.Op
@@ -211,7 +211,7 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 		out.Revision, out.Delta = first, 0
 	}
 	if overflows.Count() > 0 {
-		out.Refusals = overflows
+		out.Overflows = overflows
 	}
 	return out
 }
@@ -231,7 +231,7 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 		return original
 	case status == idOtherOp:
 		return m.reject(op, quipu.CodeIDReused)
-	case id.Timed && id.Time() > m.time+m.settings.SkewMs:
+	case id.Timed && id.Time() > m.time+m.settings.MaxClockSkewMs:
 		return m.reject(op, quipu.CodeIDAhead)
 	case m.nameModel != nil && m.nameModel.atIDLimit():
 		return m.reject(op, quipu.CodeIDsFull)
@@ -247,8 +247,8 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 // known only for KindImportID, which carries the time of the ID's first use.
 func (m *Model) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
-	if !id.Timed && op.Kind == quipu.KindRemember {
-		return store.UseOf(op, quipu.Result{}).Result.Now <= m.time-m.settings.WindowMs
+	if !id.Timed && op.Kind == quipu.KindImportID {
+		return store.NewReceipt(op, quipu.Result{}).Result.Now <= m.time-m.settings.RetentionMs
 	}
 	return id.Timed && id.Time() <= m.horizon
 }
@@ -279,16 +279,16 @@ func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	case !sameOperation(&k.op, op):
 		return idOtherOp, quipu.Result{}
 	}
-	if use := store.UseOf(&k.op, k.result); use.Alone(op) {
+	if use := store.NewReceipt(&k.op, k.result); use.GroupMayBePartial(op) {
 		return idSameOpUngrouped, k.result
 	}
 	return idSameOp, k.result
 }
 
 func sameOperation(a, b *quipu.Op) bool {
-	if a.Kind == quipu.KindRemember || b.Kind == quipu.KindRemember {
-		use := store.UseOf(a, quipu.Result{})
-		return use.Is(b)
+	if a.Kind == quipu.KindImportID || b.Kind == quipu.KindImportID {
+		use := store.NewReceipt(a, quipu.Result{})
+		return use.Matches(b)
 	}
 	x, y := *a.Options, *b.Options
 	x.ID, y.ID = quipu.RequestID{}, quipu.RequestID{}
@@ -300,12 +300,12 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
 	o.ID = quipu.RequestID{}
-	use := store.UseOf(op, res)
+	use := store.NewReceipt(op, res)
 	k := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: use.Result}
 	switch {
 	case id.Timed:
 		m.timedIDs[key] = k
-	case op.Kind == quipu.KindRemember && use.Result.Now <= m.idGenerationStart:
+	case op.Kind == quipu.KindImportID && use.Result.Now <= m.idGenerationStart:
 		m.untimedIDs[1][key] = k // the migrated ID was first used before the current generation
 	default:
 		m.untimedIDs[0][key] = k
@@ -323,7 +323,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	writes, withID, replays, reused := 0, 0, 0, 0
 	for i := range records {
 		op := &records[i].Op
-		if op.Kind.Reads() {
+		if op.Kind.IsRead() {
 			continue
 		}
 		writes++
@@ -509,7 +509,7 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		return m.dropTenant(op.Tenant)
 	case quipu.KindDropAll:
 		return m.dropAll()
-	case quipu.KindRemember:
+	case quipu.KindImportID:
 		return quipu.Result{Now: m.time, Revision: m.opNumber}
 	}
 	if !m.meetsPrecondition(op.Tenant, op.Name, o.If) {
@@ -536,7 +536,7 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		if code != quipu.CodeOK {
 			return m.reject(op, code)
 		}
-		res.Delta = store.Added(res.Old, value)
+		res.Delta = store.ClampedDelta(res.Old, value)
 		return m.writeCounter(op, o, res, value)
 	case quipu.KindSet:
 		if e != nil && e.kind == quipu.KindItems {
@@ -714,7 +714,7 @@ func (m *Model) dropTenant(name string) quipu.Result {
 func (m *Model) dropAll() quipu.Result {
 	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	for name, t := range m.tenants {
-		if !quipu.Reserved(name) {
+		if !quipu.IsReserved(name) {
 			res.Old += int64(len(t.names))
 			t.names = make(map[string]*entry)
 			t.lastRemoval = m.opNumber
@@ -735,14 +735,14 @@ func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 func (m *Model) List(req store.ListRequest) store.ListPage {
 	var entries []store.ListEntry
 	t := m.tenants[req.Tenant]
-	switch req.What {
-	case store.Tenants:
+	switch req.Target {
+	case store.ListTenants:
 		for name, t := range m.tenants {
 			if len(t.names) > 0 {
 				entries = append(entries, store.ListEntry{Name: name})
 			}
 		}
-	case store.Items:
+	case store.ListItems:
 		if e := m.find(req.Tenant, req.Name); e != nil {
 			for item := range e.items {
 				entries = append(entries, store.ListEntry{Name: item})
@@ -808,20 +808,20 @@ func (m *Model) Expired(now int64, limit int) []quipu.Op {
 func (m *Model) Time() int64 { return m.time }
 
 // LastOpNumber returns the number of the last operation applied.
-func (m *Model) Number() uint64 { return m.opNumber }
+func (m *Model) LastOpNumber() uint64 { return m.opNumber }
 
 // UsedIDs returns a page of the retained request IDs. cursor is the Next field of the previous page,
 // or "" for the first page.
-func (m *Model) UsedIDs(cursor string, limit int) store.UsedPage {
+func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	all := make(map[string]store.UsedID)
 	for i, ids := range []map[idKey]idRecord{m.timedIDs, m.untimedIDs[0], m.untimedIDs[1]} {
 		for key, k := range ids {
 			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: i == 0}
-			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Use: store.UseOf(&k.op, k.result)}
+			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&k.op, k.result)}
 			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u
 		}
 	}
-	page := store.UsedPage{WindowMs: m.time - m.horizon, SkewMs: m.settings.SkewMs}
+	page := store.UsedIDPage{RetentionMs: m.time - m.horizon, MaxClockSkewMs: m.settings.MaxClockSkewMs}
 	cursors := slices.Sorted(maps.Keys(all))
 	first, found := slices.BinarySearch(cursors, cursor)
 	if found {
@@ -838,4 +838,4 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedPage {
 }
 
 // IDCount returns the number of retained request IDs.
-func (m *Model) IDs() int { return len(m.timedIDs) + len(m.untimedIDs[0]) + len(m.untimedIDs[1]) }
+func (m *Model) IDCount() int { return len(m.timedIDs) + len(m.untimedIDs[0]) + len(m.untimedIDs[1]) }

@@ -10,7 +10,7 @@ import (
 
 // NameState is the state of one name in a store that has no global log. Each name then has its own log
 // time, operation numbers and request IDs. The zero value is a name that was never used.
-type Name struct {
+type NameState struct {
 	Kind     quipu.NameKind
 	Value    int64 // counter value
 	Revision uint64
@@ -22,8 +22,8 @@ type Name struct {
 	// decreases.
 	Time, Horizon int64
 	// Generation is the current generation of untimed request IDs, which began at GenerationStart.
-	Generation uint64
-	Began      int64
+	Generation      uint64
+	GenerationStart int64
 	// IDs is the number of stored request IDs.
 	IDs int
 }
@@ -39,7 +39,7 @@ type UsedID struct {
 
 // NameModel applies operations to one name in a read-modify-write cycle: call Load with the stored
 // state, Run the batches, and store what Save returns.
-type Single struct {
+type NameModel struct {
 	model        *Model
 	tenant, name string
 	storedIDs    int // number of stored request IDs at Load
@@ -49,12 +49,12 @@ type Single struct {
 
 // Load returns a model of one name that stores at most maxIDs request IDs. used must include every
 // stored request ID that appears in the batches to be run.
-func Load(s Settings, tenantName, name string, n Name, used []UsedID, maxIDs int) *Single {
+func Load(s Settings, tenantName, name string, n NameState, used []UsedID, maxIDs int) *NameModel {
 	m := New(s)
-	nameModel := &Single{model: m, tenant: tenantName, name: name, storedIDs: n.IDs, unloadedIDs: n.IDs, maxIDs: maxIDs}
+	nameModel := &NameModel{model: m, tenant: tenantName, name: name, storedIDs: n.IDs, unloadedIDs: n.IDs, maxIDs: maxIDs}
 	m.nameModel = nameModel
 	m.time, m.opNumber, m.horizon = n.Time, n.Number, n.Horizon
-	m.idGeneration, m.idGenerationStart = n.Generation, n.Began
+	m.idGeneration, m.idGenerationStart = n.Generation, n.GenerationStart
 	t := &tenant{names: make(map[string]*entry), lastRemoval: n.LastRemoval}
 	m.tenants[tenantName] = t
 	if n.Kind != quipu.KindNone {
@@ -77,11 +77,11 @@ func Load(s Settings, tenantName, name string, n Name, used []UsedID, maxIDs int
 }
 
 // Advance advances the name's log time and deletes expired request IDs.
-func (s *Single) Advance(timestamp int64) { s.model.Advance(timestamp) }
+func (s *NameModel) Advance(timestamp int64) { s.model.Advance(timestamp) }
 
 // Run applies a batch and fills b.Results. All records must be for this name. Run first deletes an
 // expired value, because there is no background sweeper.
-func (s *Single) Run(timestamp int64, b *store.Batch) {
+func (s *NameModel) Run(timestamp int64, b *store.Batch) {
 	m := s.model
 	m.Advance(timestamp)
 	for _, op := range m.Expired(m.time, 1) {
@@ -92,17 +92,17 @@ func (s *Single) Run(timestamp int64, b *store.Batch) {
 }
 
 // Read executes read-only operations, like Model.Read.
-func (s *Single) Read(now int64, ops []quipu.Op, results []quipu.Result) {
+func (s *NameModel) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 	s.model.Read(now, ops, results)
 }
 
 // Save returns the name's new state and the request IDs used since Load.
-func (s *Single) Save() (Name, []UsedID) {
+func (s *NameModel) Save() (NameState, []UsedID) {
 	m := s.model
 	t := m.tenants[s.tenant]
-	n := Name{
+	n := NameState{
 		Number: m.opNumber, LastRemoval: t.lastRemoval, Time: m.time, Horizon: m.horizon,
-		Generation: m.idGeneration, Began: m.idGenerationStart, IDs: s.storedIDs,
+		Generation: m.idGeneration, GenerationStart: m.idGenerationStart, IDs: s.storedIDs,
 	}
 	if e := t.names[s.name]; e != nil {
 		n.Kind, n.Value, n.Revision, n.ExpireAt = e.kind, e.value, e.revision, e.expireAt
@@ -121,12 +121,12 @@ func (s *Single) Save() (Name, []UsedID) {
 }
 
 // atIDLimit reports whether the name has reached its limit of request IDs.
-func (s *Single) atIDLimit() bool { return s.unloadedIDs+s.model.IDs() >= s.maxIDs }
+func (s *NameModel) atIDLimit() bool { return s.unloadedIDs+s.model.IDCount() >= s.maxIDs }
 
 // tryBulkAdd applies a record of coalesced adds as a single add, with the same result as applying them
 // one at a time. It returns false if the name is not a counter or if the adds could overflow in any
 // order.
-func (s *Single) tryBulkAdd(r *store.Record) (out store.RecordResult, ok bool) {
+func (s *NameModel) tryBulkAdd(r *store.Record) (out store.RecordResult, ok bool) {
 	m := s.model
 	value := int64(0)
 	if e := m.find(s.tenant, s.name); e != nil {
@@ -153,7 +153,7 @@ func (s *Single) tryBulkAdd(r *store.Record) (out store.RecordResult, ok bool) {
 	if !add(store.Run{Delta: r.Op.Value, Times: r.Times}) {
 		return out, false
 	}
-	for _, run := range r.More {
+	for _, run := range r.ExtraRuns {
 		if !add(run) {
 			return out, false
 		}

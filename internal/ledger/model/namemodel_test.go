@@ -13,7 +13,7 @@ import (
 	"github.com/quipudb/quipu/internal/store/storetest"
 )
 
-var settings = model.Settings{WindowMs: 60_000, SkewMs: 5_000}
+var settings = model.Settings{RetentionMs: 60_000, MaxClockSkewMs: 5_000}
 
 const start = 1_700_000_000_000
 
@@ -38,15 +38,15 @@ func TestNameModelMatchesModel(t *testing.T) {
 				}
 			}
 			now := int64(start)
-			g := &storetest.Generator{Rand: rng, Now: func() int64 { return now }, Number: reference.Number, WindowMs: settings.WindowMs}
-			initial := model.Load(settings, "t", "c", model.Name{}, nil, 0)
+			g := &storetest.Generator{Rand: rng, Now: func() int64 { return now }, LastOpNumber: reference.LastOpNumber, RetentionMs: settings.RetentionMs}
+			initial := model.Load(settings, "t", "c", model.NameState{}, nil, 0)
 			initial.Advance(start)
 			state, _ := initial.Save()
 			ids := make(map[quipu.RequestID]model.UsedID)
 			for step := range 500 {
 				now += int64(rng.IntN(400))
 				if rng.IntN(60) == 0 {
-					now += rng.Int64N(2 * settings.WindowMs)
+					now += rng.Int64N(2 * settings.RetentionMs)
 				}
 				a, b := new(store.Batch), new(store.Batch)
 				addRandomOps(g, rng, a, b)
@@ -81,9 +81,9 @@ func TestNameModelMatchesModel(t *testing.T) {
 				for _, u := range used {
 					ids[u.ID] = u
 				}
-				if state.Number != reference.Number() || state.Time != reference.Time() {
+				if state.Number != reference.LastOpNumber() || state.Time != reference.Time() {
 					t.Fatalf("step %d: got operation number %d at time %d, want %d at %d",
-						step, state.Number, state.Time, reference.Number(), reference.Time())
+						step, state.Number, state.Time, reference.LastOpNumber(), reference.Time())
 				}
 			}
 		})
@@ -121,21 +121,21 @@ func TestNameModelBulkAdd(t *testing.T) {
 	run := func(value int64, times uint32, runs ...store.Run) store.RecordResult {
 		b := new(store.Batch)
 		b.AddRecord(&add, 0, times, runs)
-		s := model.Load(settings, "t", "c", model.Name{Kind: quipu.KindCounter, Value: value, Revision: 3, Number: 7}, nil, 0)
+		s := model.Load(settings, "t", "c", model.NameState{Kind: quipu.KindCounter, Value: value, Revision: 3, Number: 7}, nil, 0)
 		s.Run(start, b)
 		return b.Results[0]
 	}
-	got := run(5, store.MaxFolded-1, store.Run{Delta: -1, Times: 1})
-	if want := int64(5 + 2*(store.MaxFolded-1) - 1); got.Refusals != nil || got.Old != 5 || got.Value != want || got.Revision != 8 {
+	got := run(5, store.MaxCoalesced-1, store.Run{Delta: -1, Times: 1})
+	if want := int64(5 + 2*(store.MaxCoalesced-1) - 1); got.Overflows != nil || got.Old != 5 || got.Value != want || got.Revision != 8 {
 		t.Errorf("largest record: got %+v, want old value 5, value %d, revision 8 and no rejections", got, want)
 	}
 	got = run(math.MaxInt64-3, 3, store.Run{Delta: -5, Times: 1})
-	if got.Refusals.Count() != 2 || got.Value != math.MaxInt64-6 {
+	if got.Overflows.Count() != 2 || got.Value != math.MaxInt64-6 {
 		t.Errorf("near MaxInt64: got %+v, want MaxInt64-6 and 2 rejections", got)
 	}
 	got = run(math.MinInt64, 1, store.Run{Delta: math.MaxInt64, Times: 1}, store.Run{Delta: math.MaxInt64 - 1, Times: 1})
-	if got.Refusals != nil || got.Value != math.MaxInt64 {
-		t.Errorf("across the int64 range: got %+v with rejections %+v, want MaxInt64 and none", got, got.Refusals)
+	if got.Overflows != nil || got.Value != math.MaxInt64 {
+		t.Errorf("across the int64 range: got %+v with rejections %+v, want MaxInt64 and none", got, got.Overflows)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestNameModelIDLimit(t *testing.T) {
 		op := add(key)
 		b.Add(&op, 0, true)
 	}
-	s := model.Load(settings, "t", "c", model.Name{IDs: 5}, nil, 7)
+	s := model.Load(settings, "t", "c", model.NameState{IDs: 5}, nil, 7)
 	s.Run(start, b)
 	for i, want := range []quipu.Code{quipu.CodeOK, quipu.CodeOK, quipu.CodeIDsFull, quipu.CodeOK, quipu.CodeOK} {
 		if got := b.Results[i]; got.Code != want || got.Replayed != (i == 3) {

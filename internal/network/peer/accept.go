@@ -182,7 +182,7 @@ func (t *Transport) receiveMessages(s *session, hello []byte) error {
 	if len(hello) > MaxHelloBytes {
 		return rejectHello(s, fmt.Errorf("hello has %d bytes, the limit is %d", len(hello), MaxHelloBytes))
 	}
-	from, err := t.handler.Greet(hello)
+	from, err := t.handler.HandleHello(hello)
 	if err != nil {
 		return rejectHello(s, err)
 	}

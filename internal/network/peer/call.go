@@ -105,7 +105,7 @@ func (t *Transport) serveCall(s *session, request []byte) error {
 		s.in.next(0)
 	}()
 	defer func() { s.conn.Close(); <-readerDone }()
-	response, err := t.handler.Answer(ctx, request)
+	response, err := t.handler.HandleCall(ctx, request)
 	if err != nil && ctx.Err() != nil {
 		return nil // the outcome is unknown, which the caller infers from the missing response
 	}

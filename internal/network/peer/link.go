@@ -144,7 +144,7 @@ func (l *link) run() {
 		cause := causeOf(err)
 		if errors.As(err, &rejection) {
 			wait = rejectedDelay
-			l.transport.handler.Refused(l.id, string(rejection)) // the handler decides whether to log it
+			l.transport.handler.HelloRejected(l.id, string(rejection)) // the handler decides whether to log it
 		} else if cause != lastCause { // do not log the same failure on every attempt
 			l.transport.Logger.Warn("peer connection failed", "peer", l.id, "addr", l.addr, "error", err)
 		}

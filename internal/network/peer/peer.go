@@ -31,17 +31,17 @@ type Handler interface {
 	Hello(to uint64) []byte
 	// HandleHello validates the hello on an inbound connection and returns the sender's ID. If it
 	// returns an error, the transport sends the error text to the dialer and closes the connection.
-	Greet(hello []byte) (from uint64, err error)
+	HandleHello(hello []byte) (from uint64, err error)
 	// HelloRejected is called when an authenticated peer rejects this node's hello. reason is the text
 	// of the error from the peer's HandleHello.
-	Refused(to uint64, reason string)
+	HelloRejected(to uint64, reason string)
 	// Receive handles a message and takes ownership of payload. Calls for one peer are sequential, and
 	// later messages wait in the socket. If more is true, the next message has already arrived, so the
 	// handler can defer work and process both together.
 	Receive(from uint64, kind uint8, payload []byte, more bool)
 	// HandleCall returns the response to a Call. The caller need not be a cluster member. ctx is
 	// canceled when the caller disconnects.
-	Answer(ctx context.Context, request []byte) ([]byte, error)
+	HandleCall(ctx context.Context, request []byte) ([]byte, error)
 }
 
 // Transport exchanges messages with a node's peers. It is safe for concurrent use.

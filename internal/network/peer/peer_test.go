@@ -54,7 +54,7 @@ type node struct {
 
 func (n *node) Hello(uint64) []byte { return []byte(strconv.FormatUint(n.id, 10)) }
 
-func (n *node) Greet(hello []byte) (uint64, error) {
+func (n *node) HandleHello(hello []byte) (uint64, error) {
 	from, err := strconv.ParseUint(string(hello), 10, 64)
 	if err != nil {
 		return 0, err
@@ -67,7 +67,7 @@ func (n *node) Greet(hello []byte) (uint64, error) {
 	return from, err
 }
 
-func (n *node) Refused(_ uint64, reason string) {
+func (n *node) HelloRejected(_ uint64, reason string) {
 	select {
 	case n.rejections <- reason:
 	default:
@@ -83,7 +83,7 @@ func (n *node) Receive(from uint64, kind uint8, payload []byte, _ bool) {
 	n.inbox <- msg
 }
 
-func (n *node) Answer(ctx context.Context, request []byte) ([]byte, error) {
+func (n *node) HandleCall(ctx context.Context, request []byte) ([]byte, error) {
 	return n.onCall(ctx, request)
 }
 

@@ -340,7 +340,7 @@ type Lister interface {
 func Lifetime(ctx context.Context, l Lister, node string) (map[string]int64, error) {
 	counters := make(map[string]int64)
 	req := store.ListRequest{
-		What: store.Names, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: quipu.KindCounter, Limit: limit.ListPage,
+		Target: store.ListNames, Tenant: quipu.NodeTenant, Prefix: node + "/", Kind: quipu.KindCounter, Limit: limit.ListPage,
 	}
 	for {
 		page, err := l.List(ctx, req)

@@ -119,9 +119,9 @@ func (a *admin) join(c command) response {
 		a.requestCheckpoint()
 		return pendingResponse("waiting for the cluster's first checkpoint")
 	}
-	id := queryLedger(a.replica, (*ledger.Ledger).NextMember)
+	id := queryLedger(a.replica, (*ledger.Ledger).NextMemberID)
 	change := newConfChange(raftpb.ConfChangeAddLearnerNode, id)
-	ledgerChange := ledger.Change{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.JoinKey, Peer: c.Peer}}}
+	ledgerChange := ledger.MembershipChange{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.JoinKey, Peer: c.Peer}}}
 	if old != nil {
 		if reason := a.quorumProblemWithout(old.ID); reason != "" {
 			return pendingResponse(reason)
@@ -149,7 +149,7 @@ func (a *admin) remove(name string) response {
 	if reason := a.quorumProblemWithout(m.ID); reason != "" {
 		return rejectedResponse("%s", reason)
 	}
-	removal := ledger.Change{Remove: []ledger.Removal{{ID: m.ID, ForGood: true}}}
+	removal := ledger.MembershipChange{Remove: []ledger.Removal{{ID: m.ID, Permanent: true}}}
 	a.reconciler.proposeMemberChange(newConfChange(raftpb.ConfChangeRemoveNode, m.ID), &removal)
 	return pendingResponse("the node is being removed")
 }
@@ -198,7 +198,7 @@ func (a *admin) stepDown() {
 }
 
 // ErrRejected indicates that a join, removal or other membership operation is not allowed.
-var ErrRefused = errors.New("rejected")
+var ErrRejected = errors.New("rejected")
 
 const commandPollInterval = 50 * time.Millisecond
 
@@ -210,7 +210,7 @@ func (a *admin) executeUntilDone(ctx context.Context, c command) error {
 		case stateDone:
 			return nil
 		case stateRejected:
-			return fmt.Errorf("%w: %s", ErrRefused, r.Reason)
+			return fmt.Errorf("%w: %s", ErrRejected, r.Reason)
 		}
 		select {
 		case <-ctx.Done():

@@ -55,11 +55,11 @@ func (a *admission) maxInFlight() int {
 	case a.checkpoints.backlogged():
 		return 0
 	case a.leader.lostAt.Load() != nil:
-		return store.KeptResults + 1
+		return store.MaxCachedResults + 1
 	case a.membership.soleVoter.Load(), a.outbox.latency.low.Load():
 		return 1 // pipelining smaller batches would cost more than it gains
 	}
-	return store.KeptResults
+	return store.MaxCachedResults
 }
 
 // ready implements Store.Ready.
@@ -73,7 +73,7 @@ func (a *admission) ready() error {
 	if a.status.diverged.Load() {
 		return errors.New("replicas have diverged and no checksum has a majority")
 	}
-	if leaderless := a.leader.leaderlessFor(); leaderless > a.cfg.LeaderlessAfter || leaderless > 0 && !a.incarnation.active.Load() {
+	if leaderless := a.leader.leaderlessFor(); leaderless > a.cfg.LeaderlessGrace || leaderless > 0 && !a.incarnation.active.Load() {
 		if id, reason, ok := a.handshake.recentRejection(); ok {
 			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}

@@ -132,7 +132,7 @@ func decodeEntry(e *raftpb.Entry, into *ledger.Entry, logger *slog.Logger) error
 
 // applyLocalBatch applies a batch that this node proposed, and completes it unless it must be resent.
 func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int64) error {
-	prop.entry.Index, prop.entry.Term, prop.entry.Stamp = e.GetIndex(), e.GetTerm(), timestamp
+	prop.entry.Index, prop.entry.Term, prop.entry.Timestamp = e.GetIndex(), e.GetTerm(), timestamp
 	status, err := a.replica.ledger.Apply(&prop.entry)
 	switch {
 	case err != nil:
@@ -154,7 +154,7 @@ func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int
 	default: // the incarnation was fenced; see incarnation.handleBeginEntry
 		prop.code = quipu.CodeUnknown
 	}
-	a.outbox.finishApply(prop, a.cfg.Now(), a.cfg.Near)
+	a.outbox.finishApply(prop, a.cfg.Now(), a.cfg.LowLatencyThreshold)
 	a.completer.enqueue(prop, prop.code)
 	return err
 }
@@ -166,7 +166,7 @@ func (a *applier) applyConfChange(e *raftpb.Entry) error {
 	if err != nil {
 		return err
 	}
-	if a.replica.ledger.Allows(&decoded.Change) {
+	if a.replica.ledger.AllowsChange(&decoded.Change) {
 		a.replica.core.mu.Lock()
 		state := a.replica.core.node.ApplyConfChange(change)
 		a.replica.core.mu.Unlock()
@@ -174,7 +174,7 @@ func (a *applier) applyConfChange(e *raftpb.Entry) error {
 			return err
 		}
 	} else {
-		*decoded = ledger.Entry{Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Stamp: decoded.Stamp}
+		*decoded = ledger.Entry{Type: ledger.EntryTime, Index: decoded.Index, Term: decoded.Term, Timestamp: decoded.Timestamp}
 	}
 	if _, err := a.replica.ledger.Apply(decoded); err != nil {
 		return err

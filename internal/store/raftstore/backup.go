@@ -235,7 +235,7 @@ func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, r
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
-	if !dir.New() {
+	if !dir.IsNew() {
 		return fmt.Errorf("data directory %s already belongs to a node; use an empty directory", path)
 	}
 	defer func() {
@@ -244,7 +244,7 @@ func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, r
 		}
 	}()
 	identity := bootstrapIdentity()
-	if err := dir.Make(identity.Cluster, identity.ID); err != nil {
+	if err := dir.Init(identity.Cluster, identity.ID); err != nil {
 		return err
 	}
 	incoming, err := dir.NewState()
@@ -278,7 +278,7 @@ func bootstrapLedger(fs wal.FS, path string, replay func(*ledger.Ledger) error) 
 		}
 	}
 	index, term = state.Applied()
-	if _, err := state.Apply(&ledger.Entry{Type: ledger.EntryFound, Index: index + 1, Term: term}); err != nil {
+	if _, err := state.Apply(&ledger.Entry{Type: ledger.EntryNewCluster, Index: index + 1, Term: term}); err != nil {
 		return 0, 0, err
 	}
 	return state.Checkpoint(context.Background())
@@ -306,7 +306,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 		return info, err
 	}
 	defer old.Close()
-	if old.New() {
+	if old.IsNew() {
 		return info, fmt.Errorf("data directory %s does not belong to a cluster", srcDir)
 	}
 	log, err := wal.Open(old.WAL(), wal.Options{FS: fs})

@@ -16,7 +16,7 @@ import (
 )
 
 func diskConfig(dir, node string) Config {
-	return Config{Dir: dir, NodeName: node, SegmentBytes: 1 << 20, LogBytes: 4 << 20, FreeSpaceFloorBytes: 1}
+	return Config{Dir: dir, NodeName: node, SegmentBytes: 1 << 20, LogBytes: 4 << 20, MinFreeSpaceBytes: 1}
 }
 
 // openAndAdd opens a data directory, adds 1 to "c", adds 5 to "keyed" with the request ID, and closes

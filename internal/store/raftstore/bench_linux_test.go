@@ -171,8 +171,8 @@ func startDiskCluster(b *testing.B) *Store {
 			b.Fatal(err)
 		}
 		b.Cleanup(func() { t.Close() })
-		cfg := Config{Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, FreeSpaceFloorBytes: 1}
-		if cfg.Place, err = Enter(b.Context(), cfg, joinAddrs, false); err != nil {
+		cfg := Config{Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, MinFreeSpaceBytes: 1}
+		if cfg.Identity, err = Join(b.Context(), cfg, joinAddrs, false); err != nil {
 			b.Fatal(err)
 		}
 		s := open(b, cfg)

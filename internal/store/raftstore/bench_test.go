@@ -18,7 +18,7 @@ func BenchmarkBursts(b *testing.B) {
 	for _, burst := range []int{1, 16, 128} {
 		for _, keyed := range []bool{false, true} {
 			b.Run(fmt.Sprintf("burst=%d/keyed=%t", burst, keyed), func(b *testing.B) {
-				s, err := Open(Config{Dir: b.TempDir(), NodeName: "n", FreeSpaceFloorBytes: 1})
+				s, err := Open(Config{Dir: b.TempDir(), NodeName: "n", MinFreeSpaceBytes: 1})
 				if err != nil {
 					b.Fatal(err)
 				}

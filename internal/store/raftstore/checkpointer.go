@@ -104,7 +104,7 @@ func (c *checkpointer) ledgerBacklogged() bool {
 		return false
 	}
 	defer c.replica.mu.RUnlock()
-	return c.replica.ledger.Ahead()
+	return c.replica.ledger.ShouldThrottle()
 }
 
 const (
@@ -122,11 +122,11 @@ func (c *checkpointer) checkFreeSpace() {
 		}
 		return
 	}
-	full := usage.AvailBytes < uint64(c.cfg.FreeSpaceFloorBytes)
+	full := usage.AvailBytes < uint64(c.cfg.MinFreeSpaceBytes)
 	if previous := c.lowSpace.Swap(full); previous != full {
 		if full {
 			c.logger.Error("low disk space; rejecting writes",
-				"dir", c.cfg.Dir, "free", usage.AvailBytes, "min_free", c.cfg.FreeSpaceFloorBytes)
+				"dir", c.cfg.Dir, "free", usage.AvailBytes, "min_free", c.cfg.MinFreeSpaceBytes)
 			c.capacity.notify()
 		} else {
 			c.logger.Info("disk space recovered; accepting writes", "dir", c.cfg.Dir, "free", usage.AvailBytes)
@@ -190,7 +190,7 @@ func (c *checkpointer) checkpoint() error {
 // truncateLog discards the log up to the checkpoint at index. It keeps entries that other members
 // still need, unless the log has grown too large.
 func (c *checkpointer) truncateLog(index, term uint64) (err error) {
-	if limit := c.truncationLimit(index); limit < index && c.replica.log.HeldBytes() < maxRetainedFactor*c.cfg.LogBytes {
+	if limit := c.truncationLimit(index); limit < index && c.replica.log.DiskBytes() < maxRetainedFactor*c.cfg.LogBytes {
 		if index = limit; index < c.replica.log.FirstIndex() {
 			return nil
 		}
@@ -198,7 +198,7 @@ func (c *checkpointer) truncateLog(index, term uint64) (err error) {
 			return fmt.Errorf("truncate log at index %d: %w", index, err)
 		}
 	}
-	if err := c.replica.log.Cut(index, term); err != nil {
+	if err := c.replica.log.Truncate(index, term); err != nil {
 		return fmt.Errorf("truncate log at index %d: %w", index, err)
 	}
 	return nil

@@ -46,16 +46,16 @@ type endpoint struct {
 
 type handler interface {
 	Hello(to uint64) []byte
-	Greet(hello []byte) (uint64, error)
-	Refused(to uint64, reason string)
+	HandleHello(hello []byte) (uint64, error)
+	HelloRejected(to uint64, reason string)
 	Receive(from uint64, kind uint8, payload []byte, more bool)
-	Answer(ctx context.Context, request []byte) ([]byte, error)
+	HandleCall(ctx context.Context, request []byte) ([]byte, error)
 }
 
 func newNetwork() *network { return &network{nodes: make(map[string]*endpoint)} }
 
 func (n *network) listen(t *testing.T, addr string) *endpoint {
-	p := &endpoint{net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &Lobby{Name: addr}}
+	p := &endpoint{net: n, addr: addr, inbox: make(chan func(), 10_000), stop: make(chan struct{}), handler: &StartupHandler{Name: addr}}
 	n.mu.Lock()
 	n.nodes[addr] = p
 	n.mu.Unlock()
@@ -112,9 +112,9 @@ func (p *endpoint) Send(to uint64, kind uint8, payload []byte) {
 		p.net.mu.Lock()
 		h := dst.handler
 		p.net.mu.Unlock()
-		from, err := h.Greet(sender.Hello(to))
+		from, err := h.HandleHello(sender.Hello(to))
 		if err != nil {
-			sender.Refused(to, err.Error())
+			sender.HelloRejected(to, err.Error())
 			return
 		}
 		h.Receive(from, kind, payload, len(dst.inbox) > 0)
@@ -139,7 +139,7 @@ func (p *endpoint) Call(ctx context.Context, addr string, request []byte) ([]byt
 	if unreachable {
 		return nil, errors.New("unreachable")
 	}
-	return h.Answer(ctx, request)
+	return h.HandleCall(ctx, request)
 }
 
 // member is a node of a test cluster.
@@ -153,7 +153,7 @@ type member struct {
 func clusterConfig(name string, fs vfs.FS, ep *endpoint) Config {
 	cfg := testConfig(fs)
 	cfg.NodeName, cfg.PeerAddr, cfg.Transport = name, name, ep
-	cfg.TickEvery = 10 * time.Millisecond
+	cfg.TickInterval = 10 * time.Millisecond
 	cfg.ElectionTicks = 20
 	if os.Getenv("QUIPU_TEST_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", name)
@@ -166,7 +166,7 @@ func (n *network) start(t *testing.T, cfg Config, joinAddrs ...string) *member {
 	t.Helper()
 	ep := cfg.Transport.(*endpoint)
 	var err error
-	if cfg.Place, err = Enter(t.Context(), cfg, joinAddrs, false); err != nil {
+	if cfg.Identity, err = Join(t.Context(), cfg, joinAddrs, false); err != nil {
 		t.Fatal(err)
 	}
 	m := &member{Store: open(t, cfg), endpoint: ep, cfg: cfg}
@@ -282,15 +282,15 @@ func TestNoSecondCluster(t *testing.T) {
 	net := newNetwork()
 	first := net.start(t, clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2")))
 	first.stop()
-	first.endpoint.serve(&Lobby{Name: "n2", Dir: first.cfg.Dir, FS: first.cfg.FS, Founding: true})
+	first.endpoint.serve(&StartupHandler{Name: "n2", Dir: first.cfg.Dir, FS: first.cfg.FS, Bootstrap: true})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // limits Join to one attempt
 	cfg := clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1"))
-	if identity, err := Enter(ctx, cfg, []string{"n2"}, true); err == nil {
+	if identity, err := Join(ctx, cfg, []string{"n2"}, true); err == nil {
 		t.Fatalf("Join: got member %d of cluster %s, want an error", identity.ID, identity.Cluster)
 	}
-	first.endpoint.serve(&Lobby{Name: "n2", Founding: true})
-	if identity, err := Enter(ctx, cfg, []string{"n2"}, true); err != nil || identity.ID != bootstrapID {
+	first.endpoint.serve(&StartupHandler{Name: "n2", Bootstrap: true})
+	if identity, err := Join(ctx, cfg, []string{"n2"}, true); err != nil || identity.ID != bootstrapID {
 		t.Fatalf("Join with no existing cluster: got %+v, %v; want the bootstrap ID", identity, err)
 	}
 }
@@ -303,7 +303,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	first := net.start(t, clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1")))
 	cfg := clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2"))
 	var err error
-	if cfg.Place, err = Enter(t.Context(), cfg, []string{"n1"}, false); err != nil {
+	if cfg.Identity, err = Join(t.Context(), cfg, []string{"n1"}, false); err != nil {
 		t.Fatal(err)
 	}
 	first.stop()
@@ -341,7 +341,7 @@ func TestRejoin(t *testing.T) {
 
 	second := clusterConfig("n2", vfs.NewMem(), net.listen(t, "other"))
 	second.PeerAddr = "other"
-	if _, err := Enter(t.Context(), second, []string{"n1"}, false); !errors.Is(err, ErrRefused) {
+	if _, err := Join(t.Context(), second, []string{"n1"}, false); !errors.Is(err, ErrRejected) {
 		t.Fatalf("Join with a duplicate name: got %v, want ErrRejected", err)
 	}
 }
@@ -349,7 +349,7 @@ func TestRejoin(t *testing.T) {
 // crash stops a member abruptly and discards its unsynced data, like a power failure.
 func (m *member) crash(t *testing.T) {
 	t.Helper()
-	m.endpoint.serve(&Lobby{Name: m.cfg.NodeName})
+	m.endpoint.serve(&StartupHandler{Name: m.cfg.NodeName})
 	m.endpoint.setPartitioned(true)
 	m.lifecycle.closing.Store(true)
 	m.Store.cfg.Background.Close()
@@ -538,12 +538,12 @@ func TestHandshake(t *testing.T) {
 		h := validHello()
 		c.edit(&h)
 		data, _ := json.Marshal(h)
-		id, err := nodes[0].Greet(data)
+		id, err := nodes[0].HandleHello(data)
 		if c.want == "" && (err != nil || id != h.ID) || c.want != "" && (err == nil || !strings.HasPrefix(err.Error(), c.want+":")) {
 			t.Errorf("%s: got ID %d, error %v; want rejection code %q", name, id, err, c.want)
 		}
 	}
-	if _, err := nodes[0].Greet([]byte("{")); err == nil {
+	if _, err := nodes[0].HandleHello([]byte("{")); err == nil {
 		t.Error("a malformed hello was accepted")
 	}
 }
@@ -569,7 +569,7 @@ func TestSlowDisk(t *testing.T) {
 		}
 	}()
 	slowNode := nodes[2]
-	poll.Until(t, "n1 to be the leader", func() bool { return leaderIndex(nodes) == 0 || nodes[0].Lead(t.Context(), "n1") == nil })
+	poll.Until(t, "n1 to be the leader", func() bool { return leaderIndex(nodes) == 0 || nodes[0].TransferLeadership(t.Context(), "n1") == nil })
 	const adds = 50
 	disk.Lock()
 	before := slowNode.pipeline.writer.writes.Load()

@@ -20,7 +20,7 @@ func TestCommitNotifier(t *testing.T) {
 	b.Reset()
 	batch := func(incarnation byte, index uint64) *raftpb.Entry {
 		data := ledger.AppendEntry(nil, &ledger.Entry{
-			Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Number: index, Batch: b,
+			Type: ledger.EntryBatch, Incarnation: [16]byte{incarnation}, Sequence: index, Batch: b,
 		})
 		return &raftpb.Entry{Index: &index, Data: data}
 	}

@@ -27,34 +27,34 @@ type Config struct {
 	// CacheBytes and CheckpointBytes are passed to ledger.Options.
 	CacheBytes, CheckpointBytes int64
 	// MinFreeSpaceBytes is the free disk space below which checkpoints stop and writes are rejected.
-	FreeSpaceFloorBytes int64
+	MinFreeSpaceBytes int64
 	// HandoffOps is the number of operations from which a batch is processed by the background driver
 	// task instead of the submitting goroutine.
-	HandoverOps int
+	HandoffOps int
 	// LowLatencyThreshold is the commit latency below which only one batch is kept in flight while the
 	// next one fills. The default is 1 ms. A negative value always allows several batches.
-	Near time.Duration
+	LowLatencyThreshold time.Duration
 	// RequestIDRetention and MaxClockSkew are proposed as cluster-wide settings at startup. Zero keeps
 	// the cluster's current value.
-	Window, SkewAllowance time.Duration
+	RequestIDRetention, MaxClockSkew time.Duration
 	// Deadline is the timeout for reads whose context has none. After half of it without a leader, the
 	// node rejects requests.
 	Deadline time.Duration
 
 	// Identity is the result of Join. It is used to initialize an empty data directory.
-	Place Place
+	Identity Identity
 	// Transport carries messages to other members. It is nil for a standalone node.
 	Transport Transport
 	// JoinAddrs are peer addresses to probe if no member is reachable at its recorded address.
-	Others []string
+	JoinAddrs []string
 	// PeerAddr, HTTPAddr and RESPAddr are this node's advertised addresses.
 	PeerAddr, HTTPAddr, RESPAddr string
 	// TickInterval is the length of a raft tick. The leader sends a heartbeat every HeartbeatTicks. A
 	// follower starts an election after one to two times ElectionTicks without one.
-	TickEvery                     time.Duration
+	TickInterval                  time.Duration
 	HeartbeatTicks, ElectionTicks int
 	// LeaderlessGrace is how long a node without a leader still reports that it is ready.
-	LeaderlessAfter time.Duration
+	LeaderlessGrace time.Duration
 	// A member counts as unhealthy after HealthInterval without a message. A voter is removed after
 	// DeadAfter further intervals.
 	HealthInterval time.Duration
@@ -75,7 +75,7 @@ type Config struct {
 	ObserveWrite func(bytes int, duration time.Duration)
 	// ObserveApply, if not nil, is called after an entry is applied, except for this node's own
 	// batches, membership changes and replayed entries. It must not retain the entry.
-	ObserveApply func(e *ledger.Entry, status store.Fate)
+	ObserveApply func(e *ledger.Entry, status store.ApplyStatus)
 	// Fatal is called once if the store cannot continue, for example after a failed write or on
 	// corruption. The process must then exit. A restart does not repair ErrCorrupt. The default
 	// panics.
@@ -108,7 +108,7 @@ func (c *Config) applyDefaults() error {
 	}{
 		{"SegmentBytes", &c.SegmentBytes, defaultSegmentBytes},
 		{"LogBytes", &c.LogBytes, defaultLogBytes},
-		{"MinFreeSpaceBytes", &c.FreeSpaceFloorBytes, defaultMinFreeBytes},
+		{"MinFreeSpaceBytes", &c.MinFreeSpaceBytes, defaultMinFreeBytes},
 	} {
 		switch {
 		case *f.value < 0:
@@ -117,24 +117,24 @@ func (c *Config) applyDefaults() error {
 			*f.value = f.fallback
 		}
 	}
-	if c.HandoverOps <= 0 {
-		c.HandoverOps = defaultHandoffOps
+	if c.HandoffOps <= 0 {
+		c.HandoffOps = defaultHandoffOps
 	}
 	for _, d := range []struct {
 		value    *time.Duration
 		fallback time.Duration
 	}{
-		{&c.Deadline, limit.Deadline}, {&c.TickEvery, defaultTick}, {&c.HealthInterval, 10 * time.Second},
+		{&c.Deadline, limit.Deadline}, {&c.TickInterval, defaultTick}, {&c.HealthInterval, 10 * time.Second},
 	} {
 		if *d.value <= 0 {
 			*d.value = d.fallback
 		}
 	}
-	if c.Near == 0 {
-		c.Near = defaultLowLatency
+	if c.LowLatencyThreshold == 0 {
+		c.LowLatencyThreshold = defaultLowLatency
 	}
-	if c.LeaderlessAfter <= 0 {
-		c.LeaderlessAfter = min(2*time.Second, c.Deadline/2) // no later than writes start to be rejected
+	if c.LeaderlessGrace <= 0 {
+		c.LeaderlessGrace = min(2*time.Second, c.Deadline/2) // no later than writes start to be rejected
 	}
 	for _, n := range []struct {
 		value    *int
@@ -147,9 +147,9 @@ func (c *Config) applyDefaults() error {
 	if c.Background == nil {
 		c.Background = background.Goroutines()
 	}
-	if c.Window != 0 && c.Window < time.Second || c.SkewAllowance < 0 {
+	if c.RequestIDRetention != 0 && c.RequestIDRetention < time.Second || c.MaxClockSkew < 0 {
 		errs = append(errs, fmt.Errorf("request ID retention (%v) must be at least 1s, and max clock skew (%v) must not be negative",
-			c.Window, c.SkewAllowance))
+			c.RequestIDRetention, c.MaxClockSkew))
 	}
 	if c.Now == nil {
 		c.Now = time.Now
@@ -165,11 +165,11 @@ func (c *Config) applyDefaults() error {
 
 // overrideSettings returns settings with the configured, nonzero values applied.
 func (c *Config) overrideSettings(settings ledger.Settings) ledger.Settings {
-	if c.Window != 0 {
-		settings.WindowMs = c.Window.Milliseconds()
+	if c.RequestIDRetention != 0 {
+		settings.RetentionMs = c.RequestIDRetention.Milliseconds()
 	}
-	if c.SkewAllowance != 0 {
-		settings.SkewMs = c.SkewAllowance.Milliseconds()
+	if c.MaxClockSkew != 0 {
+		settings.MaxClockSkewMs = c.MaxClockSkew.Milliseconds()
 	}
 	return settings
 }

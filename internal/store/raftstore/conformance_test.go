@@ -38,7 +38,7 @@ func TestConformance(t *testing.T) {
 func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.Subject {
 	faulty := &faultyFS{FS: cfg.FS}
 	cfg.FS = faulty
-	cfg.Now, cfg.Window, cfg.SkewAllowance = suiteCfg.Now, suiteCfg.Window, suiteCfg.SkewAllowance
+	cfg.Now, cfg.RequestIDRetention, cfg.MaxClockSkew = suiteCfg.Now, suiteCfg.RequestIDRetention, suiteCfg.MaxClockSkew
 	cfg.Fatal = func(error) {} // injected faults must not panic
 	s := open(t, cfg)
 	t.Cleanup(func() { s.Close() })
@@ -47,8 +47,8 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 		_, err := applyEntry(s, &ledger.Entry{Type: ledger.EntryBegin, Incarnation: incarnation, Node: node})
 		return err
 	}
-	sub.Apply = func(incarnation [16]byte, number uint64, b *store.Batch) (store.Fate, error) {
-		return applyEntry(s, &ledger.Entry{Type: ledger.EntryBatch, Incarnation: incarnation, Number: number, Batch: b})
+	sub.Apply = func(incarnation [16]byte, number uint64, b *store.Batch) (store.ApplyStatus, error) {
+		return applyEntry(s, &ledger.Entry{Type: ledger.EntryBatch, Incarnation: incarnation, Sequence: number, Batch: b})
 	}
 	sub.Wake = func() {
 		s.sweeper.task.Wake()
@@ -63,11 +63,11 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 }
 
 // applyEntry commits an entry without going through the outbox, and returns its apply status.
-func applyEntry(s *Store, e *ledger.Entry) (status store.Fate, err error) {
-	e.Stamp = s.clock.timestamp()
+func applyEntry(s *Store, e *ledger.Entry) (status store.ApplyStatus, err error) {
+	e.Timestamp = s.clock.timestamp()
 	applied := make(chan struct{})
-	s.cfg.ObserveApply = func(got *ledger.Entry, f store.Fate) {
-		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Number != e.Number {
+	s.cfg.ObserveApply = func(got *ledger.Entry, f store.ApplyStatus) {
+		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Sequence != e.Sequence {
 			return
 		}
 		if e.Batch != nil {
@@ -112,7 +112,7 @@ func (f faultyFile) WriteDurable(p []byte, off int64) error {
 	switch storetest.Fault(f.fs.next.Swap(0)) {
 	case storetest.FailBefore:
 		return errInjected
-	case storetest.LoseAnswer:
+	case storetest.LoseResult:
 		if err := f.File.WriteDurable(p, off); err != nil {
 			return err
 		}

@@ -11,21 +11,21 @@ import (
 
 // ErrCorrupt indicates that the data directory is corrupt, or that the ledger has diverged from the
 // other members'. Restarting does not help.
-var ErrDamaged = errors.New("node data is corrupt")
+var ErrCorrupt = errors.New("node data is corrupt")
 
 // wrapCorruption wraps an error that indicates corruption in ErrCorrupt and adds the remedy. It
 // returns other errors unchanged.
 func wrapCorruption(err error, dir string) error {
-	var logErr *wal.DamageError
-	ledgerCorrupt, err := ledger.Damage(err)
+	var logErr *wal.CorruptionError
+	ledgerCorrupt, err := ledger.ClassifyCorruption(err)
 	switch {
-	case errors.Is(err, ErrDamaged):
+	case errors.Is(err, ErrCorrupt):
 		return err
-	case errors.Is(err, datadir.ErrDamaged):
-		return fmt.Errorf("%w: %w", ErrDamaged, err) // err already includes the remedy
+	case errors.Is(err, datadir.ErrCorrupt):
+		return fmt.Errorf("%w: %w", ErrCorrupt, err) // err already includes the remedy
 	case errors.As(err, &logErr), errors.Is(err, errLogMismatch), errors.Is(err, errDiverged), ledgerCorrupt:
 		return fmt.Errorf("%w: %w; run quipu node rebuild --data %s to refetch the data from the other nodes, "+
-			"or quipu restore to create a new data directory from a backup", ErrDamaged, err, dir)
+			"or quipu restore to create a new data directory from a backup", ErrCorrupt, err, dir)
 	}
 	return err
 }

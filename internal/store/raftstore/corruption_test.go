@@ -57,7 +57,7 @@ func TestCorruptState(t *testing.T) {
 				s.Close()
 			}
 			const remedy = "quipu node rebuild --data data"
-			if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), remedy) || strings.Contains(err.Error(), "\n") {
+			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), remedy) || strings.Contains(err.Error(), "\n") {
 				t.Errorf("got %v, want a one-line ErrCorrupt that mentions %q", err, remedy)
 			}
 		})
@@ -92,7 +92,7 @@ func TestMissingFiles(t *testing.T) {
 			if err == nil {
 				s.Close()
 			}
-			if !errors.Is(err, ErrDamaged) {
+			if !errors.Is(err, ErrCorrupt) {
 				t.Errorf("Open: got %v, want ErrCorrupt", err)
 			}
 		})

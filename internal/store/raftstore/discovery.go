@@ -31,7 +31,7 @@ func (d *discovery) wake() { d.task.Wake() }
 // The ticker triggers it periodically while no leader is known.
 func (d *discovery) step() time.Duration {
 	moved := false
-	for _, addr := range d.cfg.Others {
+	for _, addr := range d.cfg.JoinAddrs {
 		ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 		r, err := sendCommand(ctx, d.cfg.Transport, addr, command{Action: actionIdentify})
 		cancel()
@@ -55,20 +55,20 @@ func (d *discovery) checkSplitCluster(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	results := make(chan error, len(d.cfg.Others))
-	for _, addr := range d.cfg.Others {
+	results := make(chan error, len(d.cfg.JoinAddrs))
+	for _, addr := range d.cfg.JoinAddrs {
 		go func() {
 			r, err := sendCommand(ctx, d.cfg.Transport, addr, command{Action: actionIdentify})
 			if cluster := d.replica.node().Cluster; err == nil && r.HasLeader && r.Cluster != cluster {
 				results <- fmt.Errorf("%w: this node is the only voter of cluster %s, but the join address %s belongs to cluster %s; "+
 					"start one of the two with an empty data directory, or start this node without --join",
-					ErrRefused, cluster, addr, r.Cluster)
+					ErrRejected, cluster, addr, r.Cluster)
 				return
 			}
 			results <- nil
 		}()
 	}
-	for range d.cfg.Others {
+	for range d.cfg.JoinAddrs {
 		if err := <-results; err != nil {
 			return err
 		}

@@ -67,7 +67,7 @@ const rejectionTTL = 10 * time.Second
 func (hs *handshake) hello() []byte {
 	node := hs.replica.node()
 	h := hello{
-		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.Newest,
+		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.MaxVersion,
 		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt,
 	}
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
@@ -105,7 +105,7 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	}
 	if r, removed := hs.replica.ledger.Removed(h.ID); removed {
 		reason := rejectRemoved
-		if r.ForGood {
+		if r.Permanent {
 			reason = rejectRemovedPermanently
 		}
 		return 0, fmt.Errorf("%s: member %d (node %q) no longer belongs to the cluster", reason, h.ID, h.Name)
@@ -121,7 +121,7 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 			continue
 		case m.Name != h.Name:
 			return 0, fmt.Errorf("%s: member %d is node %q, not %q", rejectWrongName, h.ID, m.Name, h.Name)
-		case m.BegunAt > h.ConfirmedAt && !slices.Contains(h.Incarnations, datadir.ID(m.Incarnation)):
+		case m.IncarnationIndex > h.ConfirmedAt && !slices.Contains(h.Incarnations, datadir.ID(m.Incarnation)):
 			return 0, fmt.Errorf("%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
 				rejectStaleDataDir, h.Name)
 		}
@@ -158,12 +158,12 @@ func (hs *handshake) handleRejection(to uint64, reason string) {
 	case rejectRemoved:
 		hs.lifecycle.fail(&RejoinError{reason})
 	case rejectStaleDataDir:
-		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrCopy, reason))
+		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrStaleDataDir, reason))
 	case rejectWrongCluster:
 		// A single rejection may mean that the peer is the misconfigured node.
 		if noQuorum {
 			hs.lifecycle.fail(fmt.Errorf("%w by the other members: %s; use an empty data directory to join that cluster",
-				ErrRefused, reason))
+				ErrRejected, reason))
 		}
 	}
 }

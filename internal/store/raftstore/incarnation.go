@@ -15,7 +15,7 @@ import (
 var (
 	// ErrStaleDataDir indicates that the cluster has seen a newer state of this node than its data
 	// directory holds. The node must not take part in the cluster until it is rebuilt.
-	ErrCopy = errors.New("data directory is a copy or was rolled back")
+	ErrStaleDataDir = errors.New("data directory is a copy or was rolled back")
 	// ErrRemoved indicates that the node is no longer a member of its cluster.
 	ErrRemoved = errors.New("this node was removed from the cluster")
 )
@@ -48,19 +48,19 @@ type incarnation struct {
 
 // begin records a new incarnation in the data directory and proposes its begin entry.
 func (inc *incarnation) begin() error {
-	id, err := inc.replica.dir.Begin()
+	id, err := inc.replica.dir.BeginIncarnation()
 	if err != nil {
 		return err
 	}
 	inc.uid = id
 	node := inc.replica.dir.Node()
 	e := ledger.Entry{
-		Type: ledger.EntryBegin, Incarnation: id, Node: inc.cfg.NodeName, Stamp: inc.clock.timestamp(),
-		Member: ledger.Member{ID: inc.id, Peer: inc.cfg.PeerAddr, HTTP: inc.cfg.HTTPAddr, RESP: inc.cfg.RESPAddr},
-		Known:  [][16]byte{node.Incarnation},
+		Type: ledger.EntryBegin, Incarnation: id, Node: inc.cfg.NodeName, Timestamp: inc.clock.timestamp(),
+		Member:            ledger.Member{ID: inc.id, Peer: inc.cfg.PeerAddr, HTTP: inc.cfg.HTTPAddr, RESP: inc.cfg.RESPAddr},
+		KnownIncarnations: [][16]byte{node.Incarnation},
 	}
 	for _, known := range node.Unconfirmed {
-		e.Known = append(e.Known, known)
+		e.KnownIncarnations = append(e.KnownIncarnations, known)
 	}
 	inc.data = ledger.AppendEntry(nil, &e)
 	inc.propose()
@@ -85,18 +85,18 @@ func (inc *incarnation) propose() {
 
 // handleBeginEntry is called for each applied begin entry that has this node's name. It returns an
 // error if this incarnation has been superseded or rejected.
-func (inc *incarnation) handleBeginEntry(e *ledger.Entry, status store.Fate) error {
+func (inc *incarnation) handleBeginEntry(e *ledger.Entry, status store.ApplyStatus) error {
 	isCurrent := inc.uid == datadir.ID(e.Incarnation)
 	switch {
 	case !isCurrent && status == store.Applied && inc.active.Load():
-		return fmt.Errorf("%w: another process has started as node %q; stop one of them", ErrCopy, e.Node)
+		return fmt.Errorf("%w: another process has started as node %q; stop one of them", ErrStaleDataDir, e.Node)
 	case !isCurrent || status == store.Duplicate && inc.active.Load():
 		return nil
-	case status == store.Ended:
+	case status == store.Fenced:
 		if _, removed := inc.replica.ledger.Removed(inc.id); removed {
 			return ErrRemoved
 		}
-		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrCopy, e.Node)
+		return fmt.Errorf("%w: the cluster has recorded a later start of node %q; run quipu node rebuild", ErrStaleDataDir, e.Node)
 	}
 	inc.activate(e.Index)
 	return nil
@@ -129,7 +129,7 @@ func (inc *incarnation) confirm() error {
 	}
 	inc.replica.mu.RLock()
 	defer inc.replica.mu.RUnlock()
-	err := inc.replica.updateDir(func(d *datadir.Dir) error { return d.Confirm(inc.uid, index) })
+	err := inc.replica.updateDir(func(d *datadir.Dir) error { return d.ConfirmIncarnation(inc.uid, index) })
 	if isNoSpace(err) {
 		// The directory already lists the incarnation as unconfirmed, so it is safe to retry later.
 		inc.mu.Lock()
@@ -140,12 +140,12 @@ func (inc *incarnation) confirm() error {
 	if err != nil {
 		return fmt.Errorf("confirm incarnation: %w", err)
 	}
-	if inc.membership.soleMember.Load() && inc.replica.ledger.Version() < ledger.Newest {
-		e := ledger.Entry{Type: ledger.EntryVersion, Stamp: inc.clock.timestamp(), Version: ledger.Newest}
+	if inc.membership.soleMember.Load() && inc.replica.ledger.Version() < ledger.MaxVersion {
+		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: inc.clock.timestamp(), Version: ledger.MaxVersion}
 		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 	if want := inc.cfg.overrideSettings(inc.replica.ledger.Settings()); inc.replica.ledger.Settings() != want {
-		e := ledger.Entry{Type: ledger.EntrySettings, Stamp: inc.clock.timestamp(), Settings: want}
+		e := ledger.Entry{Type: ledger.EntrySettings, Timestamp: inc.clock.timestamp(), Settings: want}
 		inc.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 	return nil

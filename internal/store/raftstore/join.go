@@ -19,32 +19,32 @@ import (
 
 // StartupHandler is the transport's handler until the store is open. It rejects peer connections, but
 // tells other nodes which cluster this node belongs to.
-type Lobby struct {
+type StartupHandler struct {
 	Name string
 	// Dir is the data directory. FS is its file system; the default is the operating system's.
 	Dir string
 	FS  wal.FS
 	// Bootstrap is true if this node will create a cluster unless it finds one.
-	Founding bool
+	Bootstrap bool
 }
 
 // Hello implements peer.Handler. It returns an empty hello, because a starting node has no peers.
-func (h *Lobby) Hello(uint64) []byte { return []byte("{}") }
+func (h *StartupHandler) Hello(uint64) []byte { return []byte("{}") }
 
 // HandleHello implements peer.Handler. It rejects every peer.
-func (h *Lobby) Greet([]byte) (uint64, error) {
+func (h *StartupHandler) HandleHello([]byte) (uint64, error) {
 	return 0, errors.New(rejectStarting + ": this node is starting")
 }
 
 // HelloRejected implements peer.Handler. It does nothing.
-func (h *Lobby) Refused(uint64, string) {}
+func (h *StartupHandler) HelloRejected(uint64, string) {}
 
 // Receive implements peer.Handler. It drops the message.
-func (h *Lobby) Receive(uint64, uint8, []byte, bool) {}
+func (h *StartupHandler) Receive(uint64, uint8, []byte, bool) {}
 
 // HandleCall implements peer.Handler. It identifies this node, and reports all other commands as
 // pending.
-func (h *Lobby) Answer(_ context.Context, request []byte) ([]byte, error) {
+func (h *StartupHandler) HandleCall(_ context.Context, request []byte) ([]byte, error) {
 	var c command
 	if err := json.Unmarshal(request, &c); err != nil {
 		return nil, fmt.Errorf("malformed command: %w", err)
@@ -60,14 +60,14 @@ func (h *Lobby) Answer(_ context.Context, request []byte) ([]byte, error) {
 	case cluster != datadir.ID{}:
 		r = pendingResponse("this node is starting")
 	}
-	r.Name, r.Cluster, r.Bootstrap = h.Name, cluster, h.Founding
+	r.Name, r.Cluster, r.Bootstrap = h.Name, cluster, h.Bootstrap
 	return json.Marshal(r)
 }
 
 // cluster returns the cluster ID in the data directory, or zero if the node has never had one. A
 // restarting member must report its cluster. Otherwise a node that lost its data directory could
 // bootstrap a second cluster while all other members are restarting.
-func (h *Lobby) cluster() (datadir.ID, error) {
+func (h *StartupHandler) cluster() (datadir.ID, error) {
 	if h.Dir == "" {
 		return datadir.ID{}, nil
 	}
@@ -100,13 +100,13 @@ const (
 // If bootstrap is set, Join creates a new cluster, but only after every address has responded that it
 // has none. A bootstrap node that lost its data directory therefore rejoins instead of creating a
 // second cluster.
-func Enter(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Place, error) {
+func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Identity, error) {
 	if err := cfg.applyDefaults(); err != nil {
-		return Place{}, fmt.Errorf("raft store: %w", err)
+		return Identity{}, fmt.Errorf("raft store: %w", err)
 	}
 	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: nonDefaultFS(cfg.FS), NodeName: cfg.NodeName})
 	if err != nil {
-		return Place{}, wrapCorruption(err, cfg.Dir)
+		return Identity{}, wrapCorruption(err, cfg.Dir)
 	}
 	defer dir.Close()
 	node := dir.Node()
@@ -119,8 +119,8 @@ func Enter(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Pla
 		}
 	}
 	addrs = slices.DeleteFunc(addrs, func(a string) bool { return a == cfg.PeerAddr })
-	if !dir.New() || len(addrs) == 0 {
-		return Place{}, nil
+	if !dir.IsNew() || len(addrs) == 0 {
+		return Identity{}, nil
 	}
 	j := joiner{
 		cfg: &cfg, addrs: addrs, bootstrap: bootstrap, key: node.JoinKey,
@@ -153,20 +153,20 @@ func Rebuild(path, name string) error {
 		return err
 	}
 	defer dir.Close()
-	if dir.Node().Needed {
+	if dir.Node().NeededForQuorum {
 		return fmt.Errorf("%w: the other nodes need node %q for a quorum and may be missing writes that it acknowledged; "+
-			"keep this data directory, and create a new cluster from one of the nodes with quipu node recover", ErrRefused, name)
+			"keep this data directory, and create a new cluster from one of the nodes with quipu node recover", ErrRejected, name)
 	}
 	return dir.Leave()
 }
 
 // Identity identifies a cluster and a member of it. The zero value makes Open bootstrap a new cluster.
-type Place struct {
+type Identity struct {
 	Cluster datadir.ID
 	ID      uint64 // raft ID
 }
 
-func bootstrapIdentity() Place { return Place{datadir.NewID(), bootstrapID} }
+func bootstrapIdentity() Identity { return Identity{datadir.NewID(), bootstrapID} }
 
 // joiner holds the state of a call to Join.
 type joiner struct {
@@ -178,14 +178,14 @@ type joiner struct {
 	lastStatus map[string]string // the last message logged for each address
 }
 
-func (j *joiner) run(ctx context.Context) (Place, error) {
+func (j *joiner) run(ctx context.Context) (Identity, error) {
 	for {
-		if identity, err := j.attempt(ctx); err != nil || identity != (Place{}) {
+		if identity, err := j.attempt(ctx); err != nil || identity != (Identity{}) {
 			return identity, err
 		}
 		select {
 		case <-ctx.Done():
-			return Place{}, fmt.Errorf("could not join a cluster: %s: %w", j.statusSummary(), ctx.Err())
+			return Identity{}, fmt.Errorf("could not join a cluster: %s: %w", j.statusSummary(), ctx.Err())
 		case <-time.After(joinRetryInterval):
 		}
 	}
@@ -193,7 +193,7 @@ func (j *joiner) run(ctx context.Context) (Place, error) {
 
 // attempt asks every address for its cluster, and then asks the cluster's members to add this node. It
 // returns the zero Identity if the caller should try again.
-func (j *joiner) attempt(ctx context.Context) (Place, error) {
+func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 	var cluster datadir.ID
 	var members []string  // addresses that belong to cluster
 	unaffiliated := 0     // nodes that have no cluster and will not bootstrap one first
@@ -213,14 +213,14 @@ func (j *joiner) attempt(ctx context.Context) (Place, error) {
 				unaffiliated++ // among several bootstrap nodes, the lowest name wins
 			}
 		case len(members) > 0 && r.Cluster != cluster:
-			return Place{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
-				ErrRefused, members[0], cluster, addr, r.Cluster)
+			return Identity{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
+				ErrRejected, members[0], cluster, addr, r.Cluster)
 		default:
 			cluster, members = r.Cluster, append(members, addr)
 		}
 	}
 	if mismatches == len(j.addrs) {
-		return Place{}, fmt.Errorf("%w by all join addresses: %w", ErrRefused, mismatchErr)
+		return Identity{}, fmt.Errorf("%w by all join addresses: %w", ErrRejected, mismatchErr)
 	}
 	if j.bootstrap && unaffiliated == len(j.addrs) {
 		return bootstrapIdentity(), nil
@@ -231,21 +231,21 @@ func (j *joiner) attempt(ctx context.Context) (Place, error) {
 		case err != nil:
 			j.logStatus("peer unreachable", addr, err.Error())
 		case r.State == stateRejected:
-			return Place{}, fmt.Errorf("join cluster through %s: %w: %s", addr, ErrRefused, r.Reason)
+			return Identity{}, fmt.Errorf("join cluster through %s: %w: %s", addr, ErrRejected, r.Reason)
 		case r.State == stateDone && r.ID != 0:
-			return Place{r.Cluster, r.ID}, nil
+			return Identity{r.Cluster, r.ID}, nil
 		default:
 			j.logStatus("waiting to join", addr, r.Reason)
 		}
 	}
-	return Place{}, nil
+	return Identity{}, nil
 }
 
 func (j *joiner) send(ctx context.Context, addr, action string) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return sendCommand(ctx, j.cfg.Transport, addr, command{
-		Action: action, Name: j.cfg.NodeName, JoinKey: j.key, Peer: j.cfg.PeerAddr, Version: ledger.Newest,
+		Action: action, Name: j.cfg.NodeName, JoinKey: j.key, Peer: j.cfg.PeerAddr, Version: ledger.MaxVersion,
 		Waited: j.cfg.Now().Sub(j.start),
 	})
 }

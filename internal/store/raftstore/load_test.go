@@ -22,7 +22,7 @@ import (
 // TestLargeLogVolume checks that the store keeps applying entries after several times maxApplyBytes.
 func TestLargeLogVolume(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
-	cfg.SegmentBytes, cfg.LogBytes, cfg.HandoverOps, cfg.CacheBytes = 1<<20, 8<<20, 1<<20, 256<<20
+	cfg.SegmentBytes, cfg.LogBytes, cfg.HandoffOps, cfg.CacheBytes = 1<<20, 8<<20, 1<<20, 256<<20
 	s := open(t, cfg)
 	p := newPool(t, s)
 	var ops []quipu.Op
@@ -42,7 +42,7 @@ func TestLargeLogVolume(t *testing.T) {
 // below and above HandoffOps.
 func TestLoad(t *testing.T) {
 	cfg := Config{
-		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoverOps: 100, FreeSpaceFloorBytes: 1,
+		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoffOps: 100, MinFreeSpaceBytes: 1,
 	}
 	s := open(t, cfg)
 	p := newPool(t, s)

@@ -34,7 +34,7 @@ func (r *localReader) staleness() time.Duration {
 	}
 	// A partitioned leader takes an election timeout to step down, and may already have been replaced
 	// during that time.
-	return max(now.Sub(at), 0) + r.cfg.TickEvery*time.Duration(r.cfg.ElectionTicks)
+	return max(now.Sub(at), 0) + r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
 }
 
 var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}

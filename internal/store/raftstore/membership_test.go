@@ -56,7 +56,7 @@ func TestAllAddressesChange(t *testing.T) {
 	for i, m := range nodes {
 		addr := "moved " + m.cfg.NodeName
 		m.endpoint = net.listen(t, addr)
-		m.cfg.Transport, m.cfg.PeerAddr, m.cfg.Others = m.endpoint, addr, []string{"moved n1", "moved n2", "moved n3"}
+		m.cfg.Transport, m.cfg.PeerAddr, m.cfg.JoinAddrs = m.endpoint, addr, []string{"moved n1", "moved n2", "moved n3"}
 		net.mu.Lock()
 		delete(net.nodes, m.cfg.NodeName)
 		net.mu.Unlock()
@@ -98,7 +98,7 @@ func TestRollback(t *testing.T) {
 	m.crash(t)
 	m.cfg.FS = crashFS{old.(*crashDisk)}
 	m.restart(t)
-	if err := <-failed; !errors.Is(err, ErrCopy) {
+	if err := <-failed; !errors.Is(err, ErrStaleDataDir) {
 		t.Errorf("got fatal error %v, want ErrStaleDataDir", err)
 	}
 	m.stop()
@@ -110,7 +110,7 @@ func TestJoinWithLeaderNotInSnapshot(t *testing.T) {
 	t.Parallel()
 	net := newNetwork()
 	nodes := startCluster(t, net, 3, func(c *Config) { c.LogBytes = 1 << 20 }) // only the first checkpoint is written
-	if err := nodes[0].Lead(t.Context(), "n3"); err != nil {
+	if err := nodes[0].TransferLeadership(t.Context(), "n3"); err != nil {
 		t.Fatal(err)
 	}
 	nodes = append(nodes, net.start(t, clusterConfig("n4", vfs.NewMem(), net.listen(t, "n4")), "n1"))
@@ -128,8 +128,8 @@ func TestJoinRejectsMixedClusters(t *testing.T) {
 		defer net.start(t, clusterConfig(name, vfs.NewMem(), net.listen(t, name))).stop()
 	}
 	cfg := clusterConfig("n", vfs.NewMem(), net.listen(t, "n"))
-	_, err := Enter(t.Context(), cfg, []string{"a", "b"}, false)
-	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "different clusters") {
+	_, err := Join(t.Context(), cfg, []string{"a", "b"}, false)
+	if !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "different clusters") {
 		t.Errorf("Join: got %v, want ErrRejected for different clusters", err)
 	}
 }
@@ -145,7 +145,7 @@ func TestOpenDoesNotConnect(t *testing.T) {
 	m := nodes[2]
 	m.stop()
 	m.endpoint = net.listen(t, m.cfg.PeerAddr) // a new endpoint; the old one still delivers to the closed store
-	m.cfg.Transport, m.cfg.TickEvery, m.cfg.Background = m.endpoint, time.Hour, nil
+	m.cfg.Transport, m.cfg.TickInterval, m.cfg.Background = m.endpoint, time.Hour, nil
 	s := open(t, m.cfg)
 	defer s.Close()
 	peers := func() int {
@@ -268,7 +268,7 @@ func TestNoBootstrapAfterLeave(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = errors.Join(d.Make(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false), d.Leave(), d.Close())
+	err = errors.Join(d.Init(datadir.NewID(), 2), d.MarkReady(), d.SetPeers([]string{"other"}, false), d.Leave(), d.Close())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -286,7 +286,7 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 	for i, m := range nodes {
 		poll.Until(t, "the peer to be recorded in the data directory", func() bool {
 			node := m.replica.node()
-			return len(node.Peers) == 1 && node.Needed == (i == 0)
+			return len(node.Peers) == 1 && node.NeededForQuorum == (i == 0)
 		})
 	}
 	var dirs [2]string // copies of the live directories, as a crash would leave them
@@ -297,7 +297,7 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 		}
 		defer m.stop()
 	}
-	if err := Rebuild(dirs[0], "n1"); !errors.Is(err, ErrRefused) {
+	if err := Rebuild(dirs[0], "n1"); !errors.Is(err, ErrRejected) {
 		t.Errorf("Rebuild of the voter: got %v, want ErrRejected", err)
 	}
 	if err := Rebuild(dirs[1], "n2"); err != nil {

@@ -99,9 +99,9 @@ func (o *outbox) capacity() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(o.proposals) == 0 {
-		return store.KeptResults
+		return store.MaxCachedResults
 	}
-	return store.KeptResults - int(o.lastSeq-o.proposals[0].entry.Number) - 1
+	return store.MaxCachedResults - int(o.lastSeq-o.proposals[0].entry.Sequence) - 1
 }
 
 func (o *outbox) inFlight() int {
@@ -114,7 +114,7 @@ func (o *outbox) inFlight() int {
 func (o *outbox) assignSequence(prop *proposal) {
 	o.mu.Lock()
 	o.lastSeq++
-	prop.entry.Number = o.lastSeq
+	prop.entry.Sequence = o.lastSeq
 	o.mu.Unlock()
 }
 
@@ -160,7 +160,7 @@ func (o *outbox) beginApply(seq uint64) *proposal {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, prop := range o.proposals {
-		if prop.entry.Number == seq {
+		if prop.entry.Sequence == seq {
 			o.applying = prop
 			return prop
 		}

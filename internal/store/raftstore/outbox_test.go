@@ -108,12 +108,12 @@ func TestOutboxCapacity(t *testing.T) {
 	for _, prop := range proposals[1:] {
 		o.finishApply(prop, time.Now(), 0)
 	}
-	if len(proposals) != store.KeptResults || o.capacity() > 0 {
+	if len(proposals) != store.MaxCachedResults || o.capacity() > 0 {
 		t.Errorf("got capacity %d, then %d with only the oldest in flight; want %d, then 0",
-			len(proposals), o.capacity(), store.KeptResults)
+			len(proposals), o.capacity(), store.MaxCachedResults)
 	}
-	if o.finishApply(proposals[0], time.Now(), 0); o.capacity() != store.KeptResults {
-		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.KeptResults)
+	if o.finishApply(proposals[0], time.Now(), 0); o.capacity() != store.MaxCachedResults {
+		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.MaxCachedResults)
 	}
 }
 

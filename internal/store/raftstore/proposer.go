@@ -54,7 +54,7 @@ func (p *proposer) process() bool {
 			continue
 		}
 		p.outbox.assignSequence(prop)
-		prop.entry.Stamp = p.clock.timestamp()
+		prop.entry.Timestamp = p.clock.timestamp()
 		entry, isLeader := ledger.AppendEntry(prop.data[:0], &prop.entry), p.leader.isSelf.Load()
 		prop.data, prop.shared = entry, !isLeader
 		p.outbox.add(prop, p.cfg.Now()) // other goroutines may now resend, complete and recycle prop
@@ -101,7 +101,7 @@ func (p *proposer) resend() {
 // the minimum free space applies.
 func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	switch {
-	case !ledger.Holds(b):
+	case !ledger.CanStore(b):
 		return quipu.CodeInvalid
 	case !p.membership.soleVoter.Load():
 		return quipu.CodeOK

@@ -57,7 +57,7 @@ func (r *reconciler) reconcile() {
 
 // upgradeLedger proposes the newest ledger version that all members support, if it is not in use yet.
 func (r *reconciler) upgradeLedger(st raft.Status) {
-	target := uint64(ledger.Newest)
+	target := uint64(ledger.MaxVersion)
 	for id := range st.Progress {
 		if id != r.id {
 			report, _ := r.peers.report(id)
@@ -66,17 +66,17 @@ func (r *reconciler) upgradeLedger(st raft.Status) {
 	}
 	if current := r.replica.ledgerVersion(); target > current {
 		r.logger.Info("upgrading ledger version", "from", current, "to", target)
-		e := ledger.Entry{Type: ledger.EntryVersion, Stamp: r.clock.timestamp(), Version: target}
+		e := ledger.Entry{Type: ledger.EntryVersion, Timestamp: r.clock.timestamp(), Version: target}
 		r.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
 	}
 }
 
 // nextChange returns the removal of a dead voter, or else the promotion of enough caught-up learners
 // to reach the next odd number of voters, or else nil. Only a removal has a ledger change.
-func (r *reconciler) nextChange(st raft.Status) (*raftpb.ConfChangeV2, *ledger.Change) {
+func (r *reconciler) nextChange(st raft.Status) (*raftpb.ConfChangeV2, *ledger.MembershipChange) {
 	voters := len(st.Config.Voters[0])
 	if id := r.deadVoter(st); id != 0 {
-		return newConfChange(raftpb.ConfChangeRemoveNode, id), &ledger.Change{Remove: []ledger.Removal{{ID: id}}}
+		return newConfChange(raftpb.ConfChangeRemoveNode, id), &ledger.MembershipChange{Remove: []ledger.Removal{{ID: id}}}
 	}
 	var ready []uint64
 	for id, p := range st.Progress {
@@ -138,8 +138,8 @@ func (r *reconciler) stepDown(st raft.Status) {
 
 // proposeMemberChange proposes a raft configuration change and the matching ledger change as one
 // entry.
-func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.Change) {
-	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Stamp: r.clock.timestamp(), Change: *ledgerChange})
+func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
+	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.timestamp(), Change: *ledgerChange})
 	r.proposeConfChange(c)
 }
 

@@ -39,9 +39,9 @@ func (r *replica) openDir() (err error) {
 	if err != nil {
 		return err
 	}
-	if r.dir.New() {
-		identity := r.cfg.Place
-		if identity == (Place{}) {
+	if r.dir.IsNew() {
+		identity := r.cfg.Identity
+		if identity == (Identity{}) {
 			if peers := r.dir.Node().Peers; len(peers) > 0 {
 				return fmt.Errorf("data directory %s: the node is waiting to rejoin its cluster; "+
 					"start it with --peer so that it can contact %s, or use an empty directory",
@@ -49,7 +49,7 @@ func (r *replica) openDir() (err error) {
 			}
 			identity = bootstrapIdentity()
 		}
-		if err := r.dir.Make(identity.Cluster, identity.ID); err != nil {
+		if err := r.dir.Init(identity.Cluster, identity.ID); err != nil {
 			return err
 		}
 	}
@@ -68,7 +68,7 @@ func nonDefaultFS(fs wal.FS) wal.FS {
 // restarted after the snapshot's index.
 func (r *replica) open(id uint64) (err error) {
 	r.log, err = wal.Open(r.dir.WAL(), wal.Options{
-		FS: r.cfg.FS, SegmentBytes: r.cfg.SegmentBytes, FloorBytes: r.cfg.FreeSpaceFloorBytes, Logger: r.cfg.Logger,
+		FS: r.cfg.FS, SegmentBytes: r.cfg.SegmentBytes, MinFreeBytes: r.cfg.MinFreeSpaceBytes, Logger: r.cfg.Logger,
 		Inline: r.cfg.Deterministic,
 	})
 	if err != nil {
@@ -84,7 +84,7 @@ func (r *replica) open(id uint64) (err error) {
 				return fmt.Errorf("restart log after snapshot at index %d: %w", applied, err)
 			}
 		}
-		if err := r.dir.LogRestarted(); err != nil {
+		if err := r.dir.MarkLogRestarted(); err != nil {
 			return err
 		}
 	}
@@ -127,7 +127,7 @@ func (r *replica) openLedger() (*ledger.Ledger, error) {
 	go func() {
 		l, err := ledger.Open(ledger.Options{
 			FS: r.cfg.FS, Dir: r.dir.State(), CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes,
-			Logger: r.cfg.Logger, Fatal: fatal, Damaged: r.lifecycle.fail, NoCompactions: r.cfg.Deterministic,
+			Logger: r.cfg.Logger, OnFatal: fatal, OnCorruption: r.lifecycle.fail, DisableCompactions: r.cfg.Deterministic,
 		})
 		mu.Lock()
 		opened = true
@@ -242,7 +242,7 @@ func (r *replica) checkForRollback(m *message) error {
 	r.core.mu.Unlock()
 	if last := r.log.LastIndex(); m.GetTerm() >= term && m.GetCommit() > last {
 		return fmt.Errorf("%w: this node has acknowledged entry %d, but its log ends at entry %d; run quipu node rebuild",
-			ErrCopy, m.GetCommit(), last)
+			ErrStaleDataDir, m.GetCommit(), last)
 	}
 	return nil
 }

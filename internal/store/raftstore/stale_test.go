@@ -99,7 +99,7 @@ func TestStaleReads(t *testing.T) {
 // before their deadline, even if no further write arrives.
 func TestPartitionRejectsQueuedWrites(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3, func(c *Config) { c.Near, c.Deadline = time.Minute, time.Second })
+	nodes := startCluster(t, newNetwork(), 3, func(c *Config) { c.LowLatencyThreshold, c.Deadline = time.Minute, time.Second })
 	var leader int
 	poll.Until(t, "a leader", func() bool { leader = leaderIndex(nodes); return leader >= 0 })
 	m := nodes[leader]

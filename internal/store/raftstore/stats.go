@@ -23,21 +23,21 @@ type Stats struct {
 	// Term and Committed are raft's current term and commit index.
 	Term, Committed uint64
 	// InFlight is the number of batches that have a sequence number and have not completed.
-	UnderWay int
+	InFlight int
 	// LeaderChanges counts how often a new leader became known. Snapshots counts installed snapshots.
-	Leaders, Snapshots uint64
+	LeaderChanges, Snapshots uint64
 	// Staleness is an upper bound on how far the local state is behind the cluster.
-	Age time.Duration
+	Staleness time.Duration
 }
 
 // Incarnation returns the ID of the current incarnation and the log index at which it began. The index
 // increases with every start of the node, and is 0 until the begin entry has been applied.
-func (s *Store) Life() (incarnation string, beginIndex uint64) {
+func (s *Store) Incarnation() (incarnation string, beginIndex uint64) {
 	s.replica.mu.RLock()
 	defer s.replica.mu.RUnlock()
 	for _, m := range s.replica.ledger.Members() {
 		if m.ID == s.id && s.incarnation.uid == m.Incarnation {
-			beginIndex = m.BegunAt
+			beginIndex = m.IncarnationIndex
 		}
 	}
 	return s.incarnation.uid.String(), beginIndex
@@ -53,22 +53,22 @@ func (s *Store) Stats() Stats {
 	s.replica.core.mu.Unlock()
 	node := s.replica.dir.Node()
 	return Stats{
-		Ledger:       s.replica.ledger.Stats(),
-		Writes:       s.pipeline.writer.writes.Load(),
-		WrittenBytes: s.pipeline.writer.bytes.Load(),
-		LogBytes:     s.checkpoints.backlogBytes.Load(),
-		LogTime:      s.replica.ledger.LogTime(),
-		WriteMethod:  s.replica.log.Method(),
-		DiskFull:     s.checkpoints.diskFull(),
-		Incarnation:  s.incarnation.uid.String(),
-		Cluster:      node.Cluster.String(),
-		Member:       s.id,
-		Leader:       s.leader.id.Load(),
-		Term:         status.GetTerm(),
-		Committed:    status.GetCommit(),
-		UnderWay:     s.pipeline.proposer.outbox.inFlight(),
-		Leaders:      s.leader.changes.Load(),
-		Snapshots:    s.fetcher.installed.Load(),
-		Age:          staleness,
+		Ledger:        s.replica.ledger.Stats(),
+		Writes:        s.pipeline.writer.writes.Load(),
+		WrittenBytes:  s.pipeline.writer.bytes.Load(),
+		LogBytes:      s.checkpoints.backlogBytes.Load(),
+		LogTime:       s.replica.ledger.LogTime(),
+		WriteMethod:   s.replica.log.Method(),
+		DiskFull:      s.checkpoints.diskFull(),
+		Incarnation:   s.incarnation.uid.String(),
+		Cluster:       node.Cluster.String(),
+		Member:        s.id,
+		Leader:        s.leader.id.Load(),
+		Term:          status.GetTerm(),
+		Committed:     status.GetCommit(),
+		InFlight:      s.pipeline.proposer.outbox.inFlight(),
+		LeaderChanges: s.leader.changes.Load(),
+		Snapshots:     s.fetcher.installed.Load(),
+		Staleness:     staleness,
 	}
 }

@@ -56,7 +56,7 @@ type statusReport struct {
 func (x *statusExchange) broadcast() {
 	report := statusReport{
 		Clock: x.clock.now().UnixNano(), DiskFull: x.diskFull(), Fetching: x.fetching(),
-		IsLeader: x.leader.isSelf.Load(), Version: ledger.Newest, Build: x.cfg.Build,
+		IsLeader: x.leader.isSelf.Load(), Version: ledger.MaxVersion, Build: x.cfg.Build,
 	}
 	x.replica.mu.RLock()
 	state := x.replica.ledger

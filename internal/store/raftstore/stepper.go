@@ -78,7 +78,7 @@ func (s *stepper) handleInput(in *raftInput) {
 	case in.forwarded != nil:
 		if s.leader.isSelf.Load() && s.clock.synchronized() {
 			// Failures are not reported. The follower resends after a timeout.
-			entry := ledger.Restamp(nil, in.forwarded, s.clock.timestamp())
+			entry := ledger.AppendWithTimestamp(nil, in.forwarded, s.clock.timestamp())
 			if node.Propose(entry) == nil {
 				s.replica.core.commits.recordForwarded(in.from, entry)
 			}

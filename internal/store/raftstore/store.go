@@ -43,8 +43,8 @@ type Store struct {
 }
 
 var (
-	_ store.Store = (*Store)(nil)
-	_ store.Roomy = (*Store)(nil)
+	_ store.Store            = (*Store)(nil)
+	_ store.CapacityNotifier = (*Store)(nil)
 )
 
 // Submit implements store.Store.
@@ -62,25 +62,25 @@ func (s *Store) MaxInFlight() int { return s.admission.maxInFlight() }
 
 // OnCapacity implements store.CapacityNotifier. f is called when the leader is lost or the store
 // starts to reject writes, so that writes queued behind a stalled batch are rejected promptly.
-func (s *Store) OnRoom(f func()) { s.admission.capacity.callback.Store(&f) }
+func (s *Store) OnCapacity(f func()) { s.admission.capacity.callback.Store(&f) }
 
 // UsedIDs implements store.IDMigrator.
-func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedPage, error) {
+func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
 	if err := s.reads.wait(ctx); err != nil {
-		return store.UsedPage{}, err
+		return store.UsedIDPage{}, err
 	}
-	return readLocal(s.local, func(l *ledger.Ledger) (store.UsedPage, error) { return l.UsedIDs(ctx, cursor, limit) })
+	return readLocal(s.local, func(l *ledger.Ledger) (store.UsedIDPage, error) { return l.UsedIDs(ctx, cursor, limit) })
 }
 
 // ImportIDs implements store.IDMigrator.
-func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (imported int, err error) {
-	if s.replica.ledgerVersion() < ledger.VersionRemember {
+func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
+	if s.replica.ledgerVersion() < ledger.VersionImportID {
 		return 0, &quipu.Error{Code: quipu.CodeNotReady, Message: "some cluster members are too old to import request IDs; upgrade them"}
 	}
 	if s.checkpoints.ledgerBacklogged() {
 		return 0, &quipu.Error{Code: quipu.CodeBusy}
 	}
-	return store.SubmitUsed(ctx, s, ids)
+	return store.SubmitImportedIDs(ctx, s, ids)
 }
 
 // WhenCurrent implements store.Store. It calls done once this node has applied every write that any
@@ -156,7 +156,7 @@ func (s *Store) Ready() error {
 func (s *Store) Err() error { return s.lifecycle.err() }
 
 // IsSoleVoter reports whether this node is the cluster's only voter.
-func (s *Store) Alone() bool { return s.membership.soleVoter.Load() }
+func (s *Store) IsSoleVoter() bool { return s.membership.soleVoter.Load() }
 
 // Members returns the nodes of the cluster, sorted by name.
 func (s *Store) Members() []Member { return s.admin.listMembers() }
@@ -169,7 +169,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 
 // TransferLeadership makes the named node the leader and waits for it to take over. It returns
 // ErrRejected if the node is not a voter.
-func (s *Store) Lead(ctx context.Context, name string) error {
+func (s *Store) TransferLeadership(ctx context.Context, name string) error {
 	return s.admin.executeUntilDone(ctx, command{Action: actionTransfer, Name: name})
 }
 
@@ -181,7 +181,7 @@ func (s *Store) StepDown() {
 // CheckSplitCluster returns ErrRejected if this node is a sole voter while a node at Config.JoinAddrs
 // belongs to a different cluster that has a leader. Writes accepted here would be missing from that
 // cluster. Nodes that do not respond in time are ignored.
-func (s *Store) Stray(ctx context.Context) error {
+func (s *Store) CheckSplitCluster(ctx context.Context) error {
 	return s.discovery.checkSplitCluster(ctx)
 }
 
@@ -189,10 +189,10 @@ func (s *Store) Stray(ctx context.Context) error {
 func (s *Store) Hello(uint64) []byte { return s.handshake.hello() }
 
 // HandleHello implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
-func (s *Store) Greet(data []byte) (from uint64, err error) { return s.handshake.validate(data) }
+func (s *Store) HandleHello(data []byte) (from uint64, err error) { return s.handshake.validate(data) }
 
 // HelloRejected implements peer.Handler. It handles a peer's rejection of this node's hello.
-func (s *Store) Refused(to uint64, reason string) { s.handshake.handleRejection(to, reason) }
+func (s *Store) HelloRejected(to uint64, reason string) { s.handshake.handleRejection(to, reason) }
 
 // Receive implements peer.Handler. It handles a message from a peer.
 func (s *Store) Receive(from uint64, kind uint8, payload []byte, more bool) {
@@ -200,6 +200,6 @@ func (s *Store) Receive(from uint64, kind uint8, payload []byte, more bool) {
 }
 
 // HandleCall implements peer.Handler. It executes an admin command from another node.
-func (s *Store) Answer(ctx context.Context, request []byte) ([]byte, error) {
+func (s *Store) HandleCall(ctx context.Context, request []byte) ([]byte, error) {
 	return s.admin.handleCall(ctx, request)
 }

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func testConfig(fs vfs.FS) Config {
 	return Config{
 		Dir: "data", NodeName: "n", FS: wal.VFS(fs), SegmentBytes: 64 << 10, LogBytes: 32 << 10, CacheBytes: 1 << 20,
-		HandoverOps: 20, FreeSpaceFloorBytes: 1,
+		HandoffOps: 20, MinFreeSpaceBytes: 1,
 	}
 }
 
@@ -68,7 +68,7 @@ func TestReopen(t *testing.T) {
 	var previousIndex uint64
 	for run := range int64(5) {
 		s := open(t, testConfig(fs))
-		incarnation, beginIndex := s.Life()
+		incarnation, beginIndex := s.Incarnation()
 		if beginIndex <= previousIndex || incarnation != s.Stats().Incarnation {
 			t.Fatalf("run %d: got incarnation %s at index %d, want %s after index %d",
 				run, incarnation, beginIndex, s.Stats().Incarnation, previousIndex)
@@ -198,13 +198,13 @@ func (f hookedFile) WriteDurable(p []byte, off int64) error {
 func TestDiskFull(t *testing.T) {
 	mem := vfs.NewMem()
 	cfg := testConfig(mem)
-	cfg.FreeSpaceFloorBytes = 1 << 20
+	cfg.MinFreeSpaceBytes = 1 << 20
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 100 << 20, TotalBytes: 200 << 20})
 	s := open(t, cfg)
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	notified := make(chan struct{}, 1)
-	s.OnRoom(func() { notified <- struct{}{} })
+	s.OnCapacity(func() { notified <- struct{}{} })
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1000, TotalBytes: 200 << 20})
 	s.checkpoints.checkFreeSpace()
 	<-notified // this lets the pool reject its queued writes

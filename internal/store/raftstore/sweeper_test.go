@@ -47,7 +47,7 @@ func TestRejectedSweepBacksOff(t *testing.T) {
 	expires := add("expires", 1, quipu.RequestID{})
 	expires.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: time.Minute.Milliseconds()}}
 	do(t, p, expires)
-	free.Store(uint64(cfg.FreeSpaceFloorBytes)) // enough to admit writes, but not for another segment
+	free.Store(uint64(cfg.MinFreeSpaceBytes)) // enough to admit writes, but not for another segment
 	for do(t, p, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK {
 	}
 	elapsed.Store(int64(time.Hour))

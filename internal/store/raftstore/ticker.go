@@ -44,9 +44,9 @@ func (t *ticker) step() time.Duration {
 	// register the store as the transport's handler first.
 	t.membership.startConnecting()
 	now := t.cfg.Now()
-	elapsed := t.schedule.advance(now, t.cfg.TickEvery)
+	elapsed := t.schedule.advance(now, t.cfg.TickInterval)
 	if elapsed == 0 {
-		return t.schedule.sleep(1, now, t.cfg.TickEvery)
+		return t.schedule.sleep(1, now, t.cfg.TickInterval)
 	}
 	t.tickRaft(t.schedule.raftTicks(elapsed, now), now)
 	if !t.incarnation.active.Load() {

@@ -30,7 +30,7 @@ type tickSchedule struct {
 func (t *tickSchedule) start(step background.Step) {
 	t.lastTick, t.sleepTicks = t.cfg.Now(), 1
 	t.leaderFound.Store(true)
-	t.task = t.cfg.Background.Start("ticker", t.cfg.TickEvery, step)
+	t.task = t.cfg.Background.Start("ticker", t.cfg.TickInterval, step)
 }
 
 // wake records that there is pending work, and wakes the ticker if it is in an idle sleep.
@@ -77,7 +77,7 @@ func (t *tickSchedule) raftTicks(elapsed int, now time.Time) int {
 	if since < 0 {
 		return 0
 	}
-	return min(elapsed, int(since/t.cfg.TickEvery)+1)
+	return min(elapsed, int(since/t.cfg.TickInterval)+1)
 }
 
 // nextDelay returns the delay until the ticker's next step. A busy node runs at every tick. An idle
@@ -89,8 +89,8 @@ func (t *tickSchedule) nextDelay(idle bool) time.Duration {
 	if leader != 0 && idle && t.activity.trySleep() {
 		ticks = t.cfg.HeartbeatTicks
 		if leader != t.id {
-			ticks = max(1, t.cfg.ElectionTicks-2-int(t.peers.leaderSilentFor(now)/t.cfg.TickEvery))
+			ticks = max(1, t.cfg.ElectionTicks-2-int(t.peers.leaderSilentFor(now)/t.cfg.TickInterval))
 		}
 	}
-	return t.sleep(ticks, now, t.cfg.TickEvery)
+	return t.sleep(ticks, now, t.cfg.TickInterval)
 }

@@ -22,7 +22,7 @@ const testLeader = 7
 func newTickHarness(leader uint64) *tickHarness {
 	h := &tickHarness{now: time.Now()}
 	e := env{id: 1, cfg: &Config{
-		TickEvery: 50 * time.Millisecond, ElectionTicks: 10, HeartbeatTicks: 3, Now: func() time.Time { return h.now },
+		TickInterval: 50 * time.Millisecond, ElectionTicks: 10, HeartbeatTicks: 3, Now: func() time.Time { return h.now },
 	}}
 	state := newLeaderState(e.cfg, h.now)
 	state.id.Store(leader)
@@ -30,7 +30,7 @@ func newTickHarness(leader uint64) *tickHarness {
 	h.ticker = &ticker{incarnation: new(incarnation), outbox: new(outbox), reads: new(readIndex), membership: new(membership)}
 	h.ticker.incarnation.active.Store(true)
 	h.lastTick, h.sleepTicks = h.now, 1
-	h.next = h.now.Add(h.cfg.TickEvery)
+	h.next = h.now.Add(h.cfg.TickInterval)
 	return h
 }
 
@@ -38,7 +38,7 @@ func newTickHarness(leader uint64) *tickHarness {
 func (h *tickHarness) run(until time.Time) {
 	for ; !h.next.After(until); h.steps++ {
 		h.now = h.next
-		h.elapsed += h.raftTicks(h.advance(h.now, h.cfg.TickEvery), h.now)
+		h.elapsed += h.raftTicks(h.advance(h.now, h.cfg.TickInterval), h.now)
 		h.next = h.now.Add(h.nextDelay(h.ticker.idle()))
 	}
 	h.now = until
@@ -55,7 +55,7 @@ func TestIdleFollowerTicks(t *testing.T) {
 	h := newTickHarness(testLeader)
 	start := h.now
 	const minute = 1200 // ticks
-	for h.now.Sub(start) < minute*h.cfg.TickEvery {
+	for h.now.Sub(start) < minute*h.cfg.TickInterval {
 		h.heartbeat()
 		lastHeartbeat := h.now
 		silence := 100*time.Millisecond + rand.N(10*time.Millisecond)
@@ -63,7 +63,7 @@ func TestIdleFollowerTicks(t *testing.T) {
 			silence = rand.N(2 * time.Second) // lost heartbeats
 		}
 		h.run(lastHeartbeat.Add(silence))
-		steady := int(h.now.Sub(start)/h.cfg.TickEvery) - int(lastHeartbeat.Sub(start)/h.cfg.TickEvery)
+		steady := int(h.now.Sub(start)/h.cfg.TickInterval) - int(lastHeartbeat.Sub(start)/h.cfg.TickInterval)
 		if steady >= h.cfg.ElectionTicks && h.elapsed != steady || h.elapsed > steady {
 			t.Fatalf("after %v without a heartbeat: got %d ticks, want %d", silence, h.elapsed, steady)
 		}
@@ -107,7 +107,7 @@ func TestTicksAfterPause(t *testing.T) {
 func TestTicksAfterLeaderLoss(t *testing.T) {
 	h := newTickHarness(testLeader)
 	h.heartbeat()
-	h.run(h.now.Add(7*h.cfg.TickEvery + h.cfg.TickEvery/2))
+	h.run(h.now.Add(7*h.cfg.TickInterval + h.cfg.TickInterval/2))
 	h.leader.id.Store(0)
 	lost := h.now
 	h.leader.changedAt.Store(&lost)
@@ -116,7 +116,7 @@ func TestTicksAfterLeaderLoss(t *testing.T) {
 	if h.elapsed > 1 {
 		t.Errorf("got %d ticks right after losing the leader, want at most 1", h.elapsed)
 	}
-	h.run(h.now.Add(5 * h.cfg.TickEvery))
+	h.run(h.now.Add(5 * h.cfg.TickInterval))
 	if h.elapsed < 5 {
 		t.Errorf("got %d ticks without a leader, want at least 5", h.elapsed)
 	}
@@ -128,7 +128,7 @@ func TestTicksAfterLeaderRestart(t *testing.T) {
 	h := newTickHarness(testLeader)
 	h.heartbeat()
 	for range h.cfg.ElectionTicks {
-		h.run(h.now.Add(h.cfg.TickEvery))
+		h.run(h.now.Add(h.cfg.TickInterval))
 		h.peers.markSeen(testLeader, h.now)
 	}
 	if h.elapsed != h.cfg.ElectionTicks {
@@ -140,8 +140,8 @@ func TestTicksAfterLeaderRestart(t *testing.T) {
 func TestActivityWakesTicker(t *testing.T) {
 	h := newTickHarness(testLeader)
 	h.heartbeat()
-	h.run(h.now.Add(2 * h.cfg.TickEvery))
-	if h.next.Sub(h.now) <= h.cfg.TickEvery {
+	h.run(h.now.Add(2 * h.cfg.TickInterval))
+	if h.next.Sub(h.now) <= h.cfg.TickInterval {
 		t.Fatal("the idle ticker is not sleeping")
 	}
 	if !h.activity.record() {
@@ -149,7 +149,7 @@ func TestActivityWakesTicker(t *testing.T) {
 	}
 	h.next = h.now // simulate Wake
 	h.run(h.now)
-	if wait := h.next.Sub(h.now); wait > h.cfg.TickEvery {
+	if wait := h.next.Sub(h.now); wait > h.cfg.TickInterval {
 		t.Errorf("after activity: got delay %v, want at most one tick", wait)
 	}
 	if h.activity.record() {

@@ -23,7 +23,7 @@ func testSequenceNumbers(h *harness) {
 		}
 		h.model.Begin(h.clock.ms.Load(), node, id)
 	}
-	apply := func(incarnation byte, seq uint64, want store.Fate, ops ...quipu.Op) []store.RecordResult {
+	apply := func(incarnation byte, seq uint64, want store.ApplyStatus, ops ...quipu.Op) []store.RecordResult {
 		h.Helper()
 		id := [16]byte{'n', incarnation}
 		a, b := newBatch(ops...), newBatch(ops...)
@@ -71,10 +71,10 @@ func testSequenceNumbers(h *harness) {
 	}
 	checkValue(18)
 	apply(2, 1, store.Applied, add("c", 1))
-	apply(9, 1, store.Ended, add("c", 100)) // unknown incarnation
+	apply(9, 1, store.Fenced, add("c", 100)) // unknown incarnation
 	// A new incarnation fences the node's previous incarnation.
 	begin("peer", 3)
-	apply(1, 7, store.Ended, add("c", 100))
+	apply(1, 7, store.Fenced, add("c", 100))
 	if got := apply(1, 6, store.Duplicate, add("c", 100)); len(got) > 0 { // applied before the fence
 		h.Errorf("fenced incarnation: got results %+v, want none", got)
 	}
@@ -99,11 +99,11 @@ func testFaults(t *testing.T, open Open) {
 	for _, f := range []struct {
 		name  string
 		fault Fault
-	}{{"fail before apply", FailBefore}, {"lose result", LoseAnswer}} {
+	}{{"fail before apply", FailBefore}, {"lose result", LoseResult}} {
 		t.Run(f.name, func(t *testing.T) {
 			h := newHarness(t, open, false)
 			for _, k := range kinds() {
-				if k.Reads() || k == quipu.KindSweep {
+				if k.IsRead() || k == quipu.KindSweep {
 					continue
 				}
 				name := k.String()
@@ -118,16 +118,16 @@ func testFaults(t *testing.T, open Open) {
 				h.subject.Inject(f.fault)
 				commit(h.store, b)
 				outcome := b.Code.Outcome()
-				if outcome == quipu.Applied || f.fault == LoseAnswer && outcome != quipu.Unknown {
+				if outcome == quipu.Applied || f.fault == LoseResult && outcome != quipu.Unknown {
 					t.Fatalf("%v: got batch code %v, want a failure (unknown if the result was lost)", k, b.Code)
 				}
 				h.subject.Restart()
-				if f.fault == LoseAnswer {
+				if f.fault == LoseResult {
 					h.seq++
 					h.model.Apply(h.clock.ms.Load(), batchIncarnation, h.seq, newBatch(opWithID, add("plain", 1)))
 				}
-				if got := h.doOne(opWithID); got.Code != quipu.CodeOK || got.Replayed != (f.fault == LoseAnswer) {
-					t.Fatalf("retry of %v: got %+v, want success with Replayed=%v", k, got, f.fault == LoseAnswer)
+				if got := h.doOne(opWithID); got.Code != quipu.CodeOK || got.Replayed != (f.fault == LoseResult) {
+					t.Fatalf("retry of %v: got %+v, want success with Replayed=%v", k, got, f.fault == LoseResult)
 				}
 				h.checkState(quipu.DefaultTenant, "other")
 			}

@@ -16,12 +16,12 @@ import (
 type Generator struct {
 	Rand *rand.Rand
 	// Now returns the log time in milliseconds. LastOpNumber returns the store's current revision.
-	Now    func() int64
-	Number func() uint64
+	Now          func() int64
+	LastOpNumber func() uint64
 	// RetentionMs is the store's request ID retention.
-	WindowMs int64
+	RetentionMs int64
 	// ImportIDs enables KindImportID operations.
-	Moved bool
+	ImportIDs bool
 
 	ids []quipu.RequestID // recently used
 }
@@ -40,7 +40,7 @@ func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }
 // Op returns a random operation.
 func (g *Generator) Op() quipu.Op {
 	rng := g.Rand
-	if g.Moved && rng.IntN(40) == 0 {
+	if g.ImportIDs && rng.IntN(40) == 0 {
 		return g.importIDOp()
 	}
 	op := quipu.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
@@ -88,14 +88,14 @@ func (g *Generator) importIDOp() quipu.Op {
 	if o.Options == nil {
 		o.Options = new(quipu.Options)
 	}
-	receipt := store.UseOf(&o, quipu.Result{
-		Value: g.Rand.Int64N(100), NotUnique: g.Rand.IntN(2) == 0, Now: g.Now() - g.Rand.Int64N(2*g.WindowMs),
+	receipt := store.NewReceipt(&o, quipu.Result{
+		Value: g.Rand.Int64N(100), NotUnique: g.Rand.IntN(2) == 0, Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
 	})
-	if o.Item != "" && o.Kind != quipu.KindRemember && g.Rand.IntN(2) == 0 {
-		receipt.Content = store.ItemContent(o.Kind, store.ItemDigits(o.Item)) // as exported by a table store
+	if o.Item != "" && o.Kind != quipu.KindImportID && g.Rand.IntN(2) == 0 {
+		receipt.Fingerprint = store.ItemFingerprint(o.Kind, store.ItemHashPrefix(o.Item)) // as exported by a table store
 	}
 	return quipu.Op{
-		Kind: quipu.KindRemember, Tenant: o.Tenant, Name: o.Name,
+		Kind: quipu.KindImportID, Tenant: o.Tenant, Name: o.Name,
 		Item: string(receipt.Append(nil)), Options: &quipu.Options{ID: g.id()},
 	}
 }
@@ -104,7 +104,7 @@ func (g *Generator) addOptions(op *quipu.Op) {
 	rng := g.Rand
 	o := &quipu.Options{}
 	named := op.Name != ""
-	if !op.Kind.Reads() && rng.IntN(3) == 0 {
+	if !op.Kind.IsRead() && rng.IntN(3) == 0 {
 		o.ID = g.id()
 	}
 	if op.Kind == quipu.KindAdd && rng.IntN(3) == 0 {
@@ -135,7 +135,7 @@ func (g *Generator) addOptions(op *quipu.Op) {
 		o.If.Kind = quipu.PreconditionKind(rng.IntN(4))
 		switch o.If.Kind {
 		case quipu.IfRevision, quipu.IfAbsent:
-			if n := g.Number(); n > 0 && rng.IntN(3) > 0 {
+			if n := g.LastOpNumber(); n > 0 && rng.IntN(3) > 0 {
 				o.If.Revision = n - min(n, uint64(rng.IntN(20)))
 			}
 		}
@@ -162,7 +162,7 @@ func (g *Generator) id() quipu.RequestID {
 	if rng.IntN(3) > 0 {
 		timestamp := g.Now() + int64(rng.IntN(8000)) - 1000
 		if rng.IntN(10) == 0 {
-			timestamp = g.Now() - g.WindowMs - int64(rng.IntN(1000))
+			timestamp = g.Now() - g.RetentionMs - int64(rng.IntN(1000))
 		}
 		id = idAt(timestamp, byte(rng.IntN(4)))
 	}
@@ -192,10 +192,10 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		withIDs := rng.IntN(2) == 0
 		for range group.Count {
 			op := g.Op()
-			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindRemember { // never sent in a group
+			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindImportID { // never sent in a group
 				op = quipu.Op{Kind: quipu.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 			}
-			if o := op.Options; group.AllOrNothing && rng.IntN(10) > 0 && !op.Kind.Reads() {
+			if o := op.Options; group.AllOrNothing && rng.IntN(10) > 0 && !op.Kind.IsRead() {
 				c := quipu.Options{}
 				if o != nil {
 					c = *o
@@ -212,7 +212,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 			add(op, false)
 		}
 		if rng.IntN(3) == 0 {
-			n := g.Number()
+			n := g.LastOpNumber()
 			group.Watches = []store.Watch{{Tenant: pick(rng, Tenants), Name: pick(rng, Names),
 				If: quipu.Precondition{Kind: quipu.PreconditionKind(rng.IntN(4)), Revision: n - min(n, uint64(rng.IntN(10)))}}}
 		}
@@ -224,7 +224,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
-		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, Number: h.model.Number, WindowMs: retention.Milliseconds(),
+		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
 	}
 }
 

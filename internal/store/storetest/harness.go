@@ -39,7 +39,7 @@ var batchIncarnation, sweepIncarnation = [16]byte{1}, [16]byte{2}
 func newHarness(t *testing.T, open Open, lossy bool) *harness {
 	h := &harness{T: t, clock: &clock{}}
 	h.clock.ms.Store(epoch)
-	cfg := Config{Now: h.clock.now, Window: retention, SkewAllowance: maxSkew}
+	cfg := Config{Now: h.clock.now, RequestIDRetention: retention, MaxClockSkew: maxSkew}
 	h.subject = open(t, cfg)
 	h.store = h.subject
 	h.short = testing.Short() || h.subject.Slow
@@ -161,7 +161,7 @@ func (h *harness) read(ops ...quipu.Op) []quipu.Result {
 // checkRevision fails the test unless the store's current revision equals the model's.
 func (h *harness) checkRevision(got uint64) {
 	h.Helper()
-	if want := h.model.Number(); got != want {
+	if want := h.model.LastOpNumber(); got != want {
 		h.Fatalf("got store revision %d, want %d", got, want)
 	}
 }
@@ -179,7 +179,7 @@ func (h *harness) advance(d time.Duration) {
 	if h.subject.Wake != nil {
 		h.subject.Wake()
 	}
-	wantRevision := h.model.Number() + uint64(len(expired))
+	wantRevision := h.model.LastOpNumber() + uint64(len(expired))
 	r := make([]quipu.Result, 1)
 	poll.Until(h.T, "expired names to be swept", func() bool {
 		if err := h.store.Read(context.Background(), []quipu.Op{probe}, r); err != nil {
@@ -216,7 +216,7 @@ func (h *harness) checkState(tenants ...string) {
 		for _, e := range h.list(store.ListRequest{Tenant: tenant, Limit: 7}) {
 			h.read(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
 			if e.Kind == quipu.KindItems {
-				h.list(store.ListRequest{What: store.Items, Tenant: tenant, Name: e.Name, Limit: 2})
+				h.list(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Limit: 2})
 			}
 		}
 		name, ok, err := h.store.Random(ctx, tenant)
@@ -253,7 +253,7 @@ func (h *harness) list(req store.ListRequest) []store.ListEntry {
 func describe(b *store.Batch, i int) string {
 	r := &b.Records[i]
 	s := fmt.Sprintf("%v %q %q item %q value %d, %d times, then %v",
-		r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Item, r.Op.Value, r.Times, r.More)
+		r.Op.Kind, r.Op.Tenant, r.Op.Name, r.Op.Item, r.Op.Value, r.Times, r.ExtraRuns)
 	if r.Op.Options != nil {
 		s += fmt.Sprintf(", %+v", *r.Op.Options)
 	}

@@ -24,7 +24,7 @@ func (h *harness) newModelCluster(lag time.Duration) *modelCluster {
 		h.Fatal(err)
 	}
 	c := &modelCluster{
-		Model: model.New(model.Settings{WindowMs: page.WindowMs, SkewMs: page.SkewMs}),
+		Model: model.New(model.Settings{RetentionMs: page.RetentionMs, MaxClockSkewMs: page.MaxClockSkewMs}),
 		now:   func() int64 { return h.clock.now().Add(-lag).UnixMilli() },
 	}
 	c.Begin(c.now(), "remote", batchIncarnation)
@@ -56,7 +56,7 @@ func submitOne(s submitter, o quipu.Op) quipu.Result {
 
 // migrateIDs passes every page from list to importIDs, and returns the number of new IDs.
 func (h *harness) migrateIDs(
-	list func(cursor string) (store.UsedPage, error), importIDs func([]store.UsedID) (int, error),
+	list func(cursor string) (store.UsedIDPage, error), importIDs func([]store.UsedID) (int, error),
 ) (imported int) {
 	h.Helper()
 	for cursor := ""; ; {
@@ -80,8 +80,8 @@ func (h *harness) migrateIDs(
 // the store exports.
 func testImportedIDs(h *harness) {
 	source := h.newModelCluster(0)
-	list := func(cursor string) (store.UsedPage, error) { return source.UsedIDs(cursor, 3), nil }
-	importIDs := func(ids []store.UsedID) (int, error) { return h.store.Remember(h.Context(), ids) }
+	list := func(cursor string) (store.UsedIDPage, error) { return source.UsedIDs(cursor, 3), nil }
+	importIDs := func(ids []store.UsedID) (int, error) { return h.store.ImportIDs(h.Context(), ids) }
 	id := func() option { return withID(h.ids.Next()) }
 	groupIDs := [3]quipu.RequestID{}
 	groupIDs[0] = h.ids.Next()
@@ -142,11 +142,11 @@ func testImportedIDs(h *harness) {
 	partialID := h.ids.Next()
 	withReceipt := addItem("partial", "a", withID(partialID))
 	withoutReceipt := addItem("partial", "b", withID(quipu.RequestID{Key: partialID.Key, Ordinal: 1, Timed: true}))
-	receipt := store.Use{
-		Content: store.ItemContent(withReceipt.Kind, store.ItemDigits(withReceipt.Item)),
-		Result:  quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems},
+	receipt := store.Receipt{
+		Fingerprint: store.ItemFingerprint(withReceipt.Kind, store.ItemHashPrefix(withReceipt.Item)),
+		Result:      quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems},
 	}
-	if _, err := importIDs([]store.UsedID{{Tenant: withReceipt.Tenant, Name: withReceipt.Name, ID: partialID, Use: receipt}}); err != nil {
+	if _, err := importIDs([]store.UsedID{{Tenant: withReceipt.Tenant, Name: withReceipt.Name, ID: partialID, Receipt: receipt}}); err != nil {
 		h.Fatal(err)
 	}
 	b := addGroup(newBatch(), store.Group{AllOrNothing: true}, withReceipt, withoutReceipt)
@@ -175,8 +175,8 @@ func testImportedIDs(h *harness) {
 		}
 		appliedOps = append(appliedOps, o)
 	}
-	list = func(cursor string) (store.UsedPage, error) { return h.store.UsedIDs(h.Context(), cursor, 4) }
-	h.migrateIDs(list, func(ids []store.UsedID) (int, error) { return store.SubmitUsed(h.Context(), target, ids) })
+	list = func(cursor string) (store.UsedIDPage, error) { return h.store.UsedIDs(h.Context(), cursor, 4) }
+	h.migrateIDs(list, func(ids []store.UsedID) (int, error) { return store.SubmitImportedIDs(h.Context(), target, ids) })
 	checkRetries(target)
 	for _, o := range appliedOps {
 		fromStore, fromTarget := store.RecordResult{Result: submitOne(h.store, o)}, store.RecordResult{Result: submitOne(target, o)}
@@ -196,7 +196,7 @@ func testImportedIDRetention(h *harness) {
 		source := h.newModelCluster(lag)
 		submitOne(source, o)
 		page := source.UsedIDs("", 1)
-		n, err := h.store.Remember(h.Context(), page.IDs)
+		n, err := h.store.ImportIDs(h.Context(), page.IDs)
 		want := 1
 		if lag == retention {
 			want = 0

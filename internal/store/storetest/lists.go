@@ -29,17 +29,17 @@ func testLists(h *harness) {
 			for _, kind := range []quipu.NameKind{quipu.KindNone, quipu.KindCounter, quipu.KindItems} {
 				h.list(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}
-			h.list(store.ListRequest{What: store.Tenants, Prefix: prefix, Limit: limit})
+			h.list(store.ListRequest{Target: store.ListTenants, Prefix: prefix, Limit: limit})
 		}
 		for _, after := range []string{"c", "c2", "c20", "c56", "zzz", "\U0010ffff"} {
 			h.list(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
 		}
 		for _, name := range append(names, "c00", "none") {
-			h.list(store.ListRequest{What: store.Items, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
+			h.list(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
 		}
 		h.list(store.ListRequest{Tenant: "none", Limit: limit})
 	}
-	tenants := h.list(store.ListRequest{What: store.Tenants, Limit: 10})
+	tenants := h.list(store.ListRequest{Target: store.ListTenants, Limit: 10})
 	if len(tenants) != 2 || tenants[0].Name != quipu.DefaultTenant || tenants[1].Name != "other" {
 		h.Errorf("got tenants %+v, want default and other", tenants)
 	}
@@ -57,7 +57,7 @@ func testLists(h *harness) {
 		h.Errorf("dropAll deleted %d names, want %d", d.Old, len(names))
 	}
 	h.checkState(quipu.DefaultTenant, "other", "_node")
-	if got := h.list(store.ListRequest{What: store.Tenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {
+	if got := h.list(store.ListRequest{Target: store.ListTenants, Limit: 10}); len(got) != 1 || got[0].Name != "_node" {
 		h.Errorf("after dropAll: got tenants %+v, want only _node", got)
 	}
 }

@@ -37,7 +37,7 @@ func (l *lossyStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	l.seq++
 	for _, delivery := range []struct {
 		seq  uint64
-		want store.Fate
+		want store.ApplyStatus
 	}{{l.seq + 1, store.Gap}, {l.seq, store.Applied}, {l.seq, store.Duplicate}} {
 		b.Results = b.Results[:0]
 		status, err := l.Apply(l.incarnation, delivery.seq, b)

@@ -82,7 +82,7 @@ func (r supportMatrix) column(t *testing.T, name string) map[string]bool {
 // kinds returns all operation kinds except KindImportID, which is tested through ImportIDs.
 func kinds() []quipu.Kind {
 	var all []quipu.Kind
-	for k := quipu.Kind(1); k < quipu.KindRemember; k++ {
+	for k := quipu.Kind(1); k < quipu.KindImportID; k++ {
 		all = append(all, k)
 	}
 	return all

@@ -188,7 +188,7 @@ func (h *harness) checkKind(k quipu.Kind) {
 						stat := h.read(op(quipu.KindStat, name))[0]
 						setPrecondition(&o, pre, stat.Revision)
 					}
-					if k.Reads() && idForm > 0 {
+					if k.IsRead() && idForm > 0 {
 						continue // reads cannot have a request ID
 					}
 					switch idForm {

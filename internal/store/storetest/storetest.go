@@ -27,12 +27,12 @@ type Config struct {
 	// Now is the source of log time. Under Run, it advances only when a case advances it.
 	Now func() time.Time
 	// RequestIDRetention and MaxClockSkew limit how old and how far ahead a request ID may be.
-	Window, SkewAllowance time.Duration
+	RequestIDRetention, MaxClockSkew time.Duration
 }
 
 // Settings returns the equivalent settings for the model.
 func (c Config) Settings() model.Settings {
-	return model.Settings{WindowMs: c.Window.Milliseconds(), SkewMs: c.SkewAllowance.Milliseconds()}
+	return model.Settings{RetentionMs: c.RequestIDRetention.Milliseconds(), MaxClockSkewMs: c.MaxClockSkew.Milliseconds()}
 }
 
 // Fault is a failure to inject into the next submitted batch.
@@ -42,7 +42,7 @@ const (
 	// FailBefore fails the batch without ever applying it.
 	FailBefore Fault = iota + 1
 	// LoseResult applies the batch durably, but reports an unknown outcome.
-	LoseAnswer
+	LoseResult
 )
 
 // Subject is a running store under test, with hooks for the suite. All hooks except Restart must be
@@ -53,7 +53,7 @@ type Subject struct {
 	Begin func(node string, incarnation [16]byte) error
 	// Apply appends b to the log with the given incarnation and sequence number, as if another node
 	// had forwarded it. It fills in b.Results if the batch is applied or has cached results.
-	Apply func(incarnation [16]byte, seq uint64, b *store.Batch) (store.Fate, error)
+	Apply func(incarnation [16]byte, seq uint64, b *store.Batch) (store.ApplyStatus, error)
 	// Inject injects a fault into the next batch.
 	Inject func(Fault)
 	// Restart crashes and reopens the store. A store that is not durable only recovers from any

@@ -23,7 +23,7 @@ import (
 //   - The clock is real, so only the presence of an expiry is compared.
 //   - A name keeps its kind even after deletion, so no case turns a counter into a set or vice versa.
 //   - Whole listings are compared, not individual pages.
-func RunApart(t *testing.T, column string, open Open) {
+func RunTableStore(t *testing.T, column string, open Open) {
 	supported := readMatrix(t).column(t, column)
 	setup := func(t *testing.T) *harness { return newTableHarness(t, open, supported) }
 	for _, c := range []testCase{
@@ -74,7 +74,7 @@ func newTableHarness(t *testing.T, open Open, supported map[string]bool) *harnes
 		kinds:     make(map[[2]string]quipu.NameKind),
 		revisions: make(map[[2]string]uint64),
 	}}
-	cfg := Config{Now: h.clock.now, Window: tableRetention, SkewAllowance: tableMaxSkew}
+	cfg := Config{Now: h.clock.now, RequestIDRetention: tableRetention, MaxClockSkew: tableMaxSkew}
 	h.subject = open(t, cfg)
 	h.store = h.subject
 	h.short = testing.Short() || h.subject.Slow
@@ -103,7 +103,7 @@ type portableResult struct {
 func newPortableResult(r *store.RecordResult) portableResult {
 	switch r.Code {
 	case quipu.CodeOK, quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition:
-		return portableResult{r.Code, r.Replayed, r.Existed, r.Changed, r.ExpireAt != 0, r.Kind, r.Value, r.Old, r.Delta, r.Refusals.Count()}
+		return portableResult{r.Code, r.Replayed, r.Existed, r.Changed, r.ExpireAt != 0, r.Kind, r.Value, r.Old, r.Delta, r.Overflows.Count()}
 	default:
 		return portableResult{code: r.Code} // other failures need not report the name's state
 	}
@@ -416,13 +416,13 @@ func testTableLists(h *harness) {
 				h.list(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}
 		}
-		h.list(store.ListRequest{What: store.Tenants, Limit: limit})
-		h.list(store.ListRequest{What: store.Tenants, Prefix: "o", Limit: limit})
+		h.list(store.ListRequest{Target: store.ListTenants, Limit: limit})
+		h.list(store.ListRequest{Target: store.ListTenants, Prefix: "o", Limit: limit})
 		for _, after := range []string{"c", "c20", "c56", "\U0010ffff"} {
 			h.list(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
 		}
 		for _, name := range append(names, "none") {
-			h.list(store.ListRequest{What: store.Items, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
+			h.list(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
 		}
 		h.list(store.ListRequest{Tenant: "none", Limit: limit})
 	}
@@ -513,8 +513,8 @@ func (h *harness) randomTableStep(g *Generator) {
 
 func (h *harness) tableGenerator(seed uint64) *Generator {
 	return &Generator{
-		Rand: rand.New(rand.NewPCG(seed, 12)), Now: func() int64 { return h.clock.now().UnixMilli() }, Number: h.model.Number,
-		WindowMs: (tableRetention + 10*time.Minute).Milliseconds(),
+		Rand: rand.New(rand.NewPCG(seed, 12)), Now: func() int64 { return h.clock.now().UnixMilli() }, LastOpNumber: h.model.LastOpNumber,
+		RetentionMs: (tableRetention + 10*time.Minute).Milliseconds(),
 	}
 }
 

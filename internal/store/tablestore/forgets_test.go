@@ -53,7 +53,7 @@ func (f *forgetful) open(n int) *Store {
 	if err != nil {
 		f.t.Fatalf("seed %d: open: %v", f.seed, err)
 	}
-	s.sets = items.New(s.table, items.Config{BucketItems: 6, Settings: model.Settings{WindowMs: s.cfg.Window.Milliseconds(), SkewMs: s.cfg.SkewAllowance.Milliseconds()}})
+	s.sets = items.New(s.table, items.Config{BucketItems: 6, Settings: model.Settings{RetentionMs: s.cfg.Window.Milliseconds(), MaxClockSkewMs: s.cfg.SkewAllowance.Milliseconds()}})
 	return s
 }
 
@@ -293,7 +293,7 @@ func forgetsApart(t *testing.T, seed uint64) {
 					f.errorf("%s does not list %v", s.cfg.Node, p)
 				}
 			}
-			if !slices.Contains(f.list(s, store.ListRequest{What: store.Tenants}), tenant) {
+			if !slices.Contains(f.list(s, store.ListRequest{Target: store.ListTenants}), tenant) {
 				f.errorf("%s does not list tenant %v", s.cfg.Node, tenant)
 			}
 		}
@@ -378,7 +378,7 @@ func (f *forgetful) checkSet(p registry.Name) {
 	same := func(when string, want int) {
 		f.t.Helper()
 		for _, s := range f.nodes {
-			all := f.list(s, store.ListRequest{What: store.Items, Tenant: p.Tenant(), Name: p.Name()})
+			all := f.list(s, store.ListRequest{Target: store.ListItems, Tenant: p.Tenant(), Name: p.Name()})
 			if r := f.stat(s, p); int(r.Value) != len(all) || want >= 0 && len(all) != want {
 				f.errorf("%s, %s: %v has %d items and lists %d, want %d", s.cfg.Node, when, p, r.Value, len(all), want)
 				return

@@ -76,7 +76,7 @@ func newJob(b *store.Batch, done func(*store.Batch), late time.Time) *job {
 			p.records = append(p.records, i)
 		}
 		j.owner[i] = p
-		p.reads = p.reads && r.Op.Kind.Reads() && r.Op.Options == nil
+		p.reads = p.reads && r.Op.Kind.IsRead() && r.Op.Options == nil
 		p.makes = cmp.Or(p.makes, creates(r.Op.Kind))
 	}
 	return j
@@ -175,7 +175,7 @@ func (p *part) settle() bool {
 		p.makes = cmp.Or(p.makes, creates(op.Kind))
 		p.either = p.either || creates(op.Kind) != quipu.KindNone && creates(op.Kind) != p.makes
 		p.reads = p.reads && !p.changes(op)
-		p.shared = p.shared && (op.Plain() || !p.changes(op))
+		p.shared = p.shared && (op.IsPlainAdd() || !p.changes(op))
 	}
 	for i := range p.groups {
 		p.groups[i].First, _ = slices.BinarySearch(p.records, p.groups[i].First)
@@ -221,7 +221,7 @@ func (j *job) level(g *store.Group) {
 	doubtful := false
 	for i, r := range results {
 		kind := j.batch.Records[g.First+i].Op.Kind
-		doubtful = doubtful || r.Code.Retryable() || r.Code == quipu.CodeOK && !kind.Reads() && (r.Changed || kind != quipu.KindAddItem)
+		doubtful = doubtful || r.Code.Retryable() || r.Code == quipu.CodeOK && !kind.IsRead() && (r.Changed || kind != quipu.KindAddItem)
 	}
 	uneven := slices.ContainsFunc(results, func(r store.RecordResult) bool { return r.Code != results[0].Code })
 	if !doubtful || !uneven {

@@ -42,7 +42,7 @@ func (j *job) leads(g *store.Group) bool {
 		return false
 	}
 	names := make(map[string]bool, g.Count)
-	reads := first.Kind.Reads()
+	reads := first.Kind.IsRead()
 	for i := g.First; i < g.First+g.Count; i++ {
 		op := &j.batch.Records[i].Op
 		served := op.Options == nil || i == g.First && !reads && *op.Options == quipu.Options{If: op.Options.If}
@@ -53,7 +53,7 @@ func (j *job) leads(g *store.Group) bool {
 		case quipu.KindAddItem:
 			served = served && !reads && i > g.First
 		default:
-			served = served && reads && op.Kind.Reads()
+			served = served && reads && op.Kind.IsRead()
 		}
 		if !served || op.Tenant != first.Tenant || op.Name == "" {
 			return false
@@ -67,7 +67,7 @@ func (j *job) leads(g *store.Group) bool {
 func (j *job) gather() {
 	for _, g := range j.led {
 		first := j.owner[g.First]
-		p := &part{fact: first.fact, job: j, hash: first.hash, led: true, reads: j.batch.Records[g.First].Op.Kind.Reads()}
+		p := &part{fact: first.fact, job: j, hash: first.hash, led: true, reads: j.batch.Records[g.First].Op.Kind.IsRead()}
 		for i := g.First; i < g.First+g.Count; i++ {
 			p.guesses = append(p.guesses, j.owner[i].guesses...)
 			p.records, j.owner[i] = append(p.records, i), p

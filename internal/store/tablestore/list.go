@@ -15,11 +15,11 @@ import (
 // deleted meanwhile is in it or not. Tenants are listed from their first write on,
 // or from when their mode was chosen, also when all of their names were deleted.
 func (s *Store) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	switch req.What {
-	case store.Tenants:
+	switch req.Target {
+	case store.ListTenants:
 		names, more, err := s.names.listed.page(ctx, "", req.Prefix, req.After, req.Limit)
 		return pageOf(names, more), err
-	case store.Items:
+	case store.ListItems:
 		items, more, err := s.sets.List(ctx, registry.NewName(req.Tenant, req.Name), req.Prefix, req.After, req.Limit)
 		return pageOf(items, more), err
 	}

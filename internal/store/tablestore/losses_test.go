@@ -70,7 +70,7 @@ func TestDatabaseForgets(t *testing.T) {
 				t.Errorf("tenant %q: %d names are listed, want %d: %v", tenant, len(page.Entries), want, err)
 			}
 		}
-		if page, err := nodes[2].List(ctx, store.ListRequest{What: store.Tenants, Limit: 10}); err != nil || len(page.Entries) != 4 {
+		if page, err := nodes[2].List(ctx, store.ListRequest{Target: store.ListTenants, Limit: 10}); err != nil || len(page.Entries) != 4 {
 			t.Errorf("tenants: %+v, %v", page.Entries, err)
 		}
 	})
@@ -132,7 +132,7 @@ func TestNamesForgotten(t *testing.T) {
 		do(t, one, elsewhere)
 		elsewhere.Kind = quipu.KindAddItem
 		do(t, one, elsewhere)
-		if page, err := other.List(t.Context(), store.ListRequest{What: store.Tenants, Limit: 10}); err != nil || len(page.Entries) != 2 {
+		if page, err := other.List(t.Context(), store.ListRequest{Target: store.ListTenants, Limit: 10}); err != nil || len(page.Entries) != 2 {
 			t.Errorf("tenants: %+v, %v", page.Entries, err)
 		}
 	})
@@ -155,8 +155,8 @@ func TestListedAnew(t *testing.T) {
 			time.Sleep(time.Minute)
 			do(t, other, op(quipu.KindReset, "c"))
 			do(t, other, add("c", 5))
-			for _, what := range []store.What{store.Names, store.Tenants} {
-				if page, err := one.List(t.Context(), store.ListRequest{What: what, Tenant: quipu.DefaultTenant, Limit: 10}); err != nil || len(page.Entries) != 1 {
+			for _, what := range []store.ListTarget{store.ListNames, store.ListTenants} {
+				if page, err := one.List(t.Context(), store.ListRequest{Target: what, Tenant: quipu.DefaultTenant, Limit: 10}); err != nil || len(page.Entries) != 1 {
 					t.Errorf("%s, %v: %+v, %v", mode, what, page.Entries, err)
 				}
 			}
@@ -175,7 +175,7 @@ func TestMovedForgotten(t *testing.T) {
 		for range 2 {
 			o := add("c", 1)
 			o.Options = &quipu.Options{ID: ids.Next()}
-			if _, err := one.Remember(t.Context(), []store.UsedID{usedElsewhere(o, 1)}); err != nil {
+			if _, err := one.ImportIDs(t.Context(), []store.UsedID{usedElsewhere(o, 1)}); err != nil {
 				t.Fatal(err)
 			}
 			if r := do(t, other, o)[0]; !r.Replayed {

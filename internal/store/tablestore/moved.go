@@ -197,7 +197,7 @@ func (m *moved) writeMark(ctx context.Context) error {
 		m.loss, m.announced = loss, 0 // it may be gone
 	}
 	now := m.now().UnixMilli()
-	valid := m.settings.WindowMs + 2*m.settings.SkewMs + markSpare.Milliseconds()
+	valid := m.settings.RetentionMs + 2*m.settings.MaxClockSkewMs + markSpare.Milliseconds()
 	if m.announced >= now+valid {
 		return nil
 	}
@@ -244,8 +244,8 @@ const findPatience = time.Second
 
 // find returns what is kept of ids of names, nil where there is nothing. If only some can't be
 // read the error tells which; see table.ReadError.
-func (m *moved) find(ctx context.Context, names []registry.Name, ids []quipu.RequestID) ([]*store.Use, error) {
-	f := &finding{found: make([]*store.Use, len(ids)), unread: make(table.ReadErrors, len(ids)), cells: make([]string, len(ids))}
+func (m *moved) find(ctx context.Context, names []registry.Name, ids []quipu.RequestID) ([]*store.Receipt, error) {
+	f := &finding{found: make([]*store.Receipt, len(ids)), unread: make(table.ReadErrors, len(ids)), cells: make([]string, len(ids))}
 	places := make(map[table.Key][]int)
 	for i, id := range ids {
 		var key table.Key
@@ -267,7 +267,7 @@ func (m *moved) find(ctx context.Context, names []registry.Name, ids []quipu.Req
 // finding is one call of find.
 type finding struct {
 	cells  []string // of the ids
-	found  []*store.Use
+	found  []*store.Receipt
 	unread table.ReadErrors
 	partly bool // something is unread
 }
@@ -305,7 +305,7 @@ func (f *finding) look(ctx context.Context, t table.Table, places map[table.Key]
 			case failed != nil:
 				f.unread[i], f.partly = failed, true
 			case there:
-				use, err := store.ParseUse(value)
+				use, err := store.ParseReceipt(value)
 				if err != nil {
 					return nil, err
 				}
@@ -332,12 +332,12 @@ func readPatiently(ctx context.Context, t table.Table, reads []table.Read) ([]ta
 }
 
 // gone reports whether an id is as old as the window: one without a time since its first use.
-func (m *moved) gone(id quipu.RequestID, use *store.Use, now int64) bool {
+func (m *moved) gone(id quipu.RequestID, use *store.Receipt, now int64) bool {
 	at := id.Time()
 	if !id.Timed {
 		at = use.Result.Now
 	}
-	return at <= now-m.settings.WindowMs
+	return at <= now-m.settings.RetentionMs
 }
 
 // put keeps ids, and returns how many were not there before.
@@ -345,18 +345,18 @@ func (m *moved) put(ctx context.Context, ids []store.UsedID) (fresh int, err err
 	var (
 		names []registry.Name
 		keys  []quipu.RequestID
-		uses  []*store.Use
+		uses  []*store.Receipt
 		now   = m.now().UnixMilli()
 	)
 	for i := range ids {
 		u := &ids[i]
 		switch {
-		case u.Name == "", m.gone(u.ID, &u.Use, now):
+		case u.Name == "", m.gone(u.ID, &u.Receipt, now):
 			// What concerns all of a tenant is not served here.
-		case u.ID.Time() > now+m.settings.SkewMs:
+		case u.ID.Time() > now+m.settings.MaxClockSkewMs:
 			return 0, quipu.ErrIDAhead
 		default:
-			names, keys, uses = append(names, registry.NewName(u.Tenant, u.Name)), append(keys, u.ID), append(uses, &u.Use)
+			names, keys, uses = append(names, registry.NewName(u.Tenant, u.Name)), append(keys, u.ID), append(uses, &u.Receipt)
 		}
 	}
 	if len(keys) == 0 {
@@ -421,10 +421,10 @@ func (m *moved) answer(ctx context.Context, b *store.Batch) error {
 			if ids[k].Timed {
 				res.Code = quipu.CodeIDExpired
 			}
-		case use.Is(op):
+		case use.Matches(op):
 			*res = use.Result
 			res.Replayed = true
-			whole[records[k]] = !use.Alone(op)
+			whole[records[k]] = !use.GroupMayBePartial(op)
 		default:
 			res.Code = quipu.CodeIDReused
 		}
@@ -441,7 +441,7 @@ func refusePart(b *store.Batch, g *store.Group, whole []bool) {
 	known, open, code := false, false, quipu.CodeOK
 	for i := g.First; i < g.First+g.Count; i++ {
 		known = known || whole[i]
-		open = open || !b.Records[i].Op.Kind.Reads() && !b.Results[i].Replayed
+		open = open || !b.Records[i].Op.Kind.IsRead() && !b.Results[i].Replayed
 		code = cmp.Or(code, b.Results[i].Code)
 	}
 	if !g.AllOrNothing && len(g.Watches) == 0 || !open || !known && code == quipu.CodeOK {
@@ -463,7 +463,7 @@ func (m *moved) sweep(ctx context.Context, cursor string) (next string, err erro
 		return cursor, err
 	}
 	// Who looks for an id of this time is told that it is too old, whatever his clock.
-	horizon := m.now().Add(-time.Duration(m.settings.WindowMs+2*m.settings.SkewMs)*time.Millisecond - listedFor)
+	horizon := m.now().Add(-time.Duration(m.settings.RetentionMs+2*m.settings.MaxClockSkewMs)*time.Millisecond - listedFor)
 	for _, partition := range partitions {
 		_, minute, ok := parseMoved(partition)
 		if !ok || minute >= uint64(horizon.UnixMilli())/uint64(time.Minute.Milliseconds()) {
@@ -488,7 +488,7 @@ func (m *moved) empty(ctx context.Context, k table.Key, horizon time.Time) error
 		from = cells[len(cells)-1].Name + "\x00"
 		old := table.Write{Key: k, Stamp: m.now().UnixMicro(), Delete: true}
 		for _, c := range cells {
-			use, err := store.ParseUse(c.Value)
+			use, err := store.ParseReceipt(c.Value)
 			if _, minute, _ := parseMoved(k.ID); minute > 0 || err == nil && use.Result.Now < horizon.UnixMilli() {
 				old.Cells = append(old.Cells, c)
 			}
@@ -501,8 +501,8 @@ func (m *moved) empty(ctx context.Context, k table.Key, horizon time.Time) error
 	}
 }
 
-// Remember implements store.RequestIDs.
-func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (fresh int, err error) {
+// ImportIDs implements store.RequestIDs.
+func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (fresh int, err error) {
 	if err := s.moved.announce(ctx); err != nil {
 		return 0, err
 	}

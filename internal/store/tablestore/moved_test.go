@@ -17,7 +17,7 @@ import (
 func usedElsewhere(o quipu.Op, answer int64) store.UsedID {
 	return store.UsedID{
 		Tenant: o.Tenant, Name: o.Name, ID: o.Options.ID,
-		Use: store.Use{Content: store.Content(&o), Result: quipu.Result{Kind: quipu.KindCounter, Value: answer, Delta: o.Value}},
+		Receipt: store.Receipt{Fingerprint: store.Fingerprint(&o), Result: quipu.Result{Kind: quipu.KindCounter, Value: answer, Delta: o.Value}},
 	}
 }
 
@@ -39,7 +39,7 @@ func TestMovedIDsOfAllNodes(t *testing.T) {
 		}
 		taken := make(chan error)
 		go func() {
-			_, err := a.Remember(t.Context(), []store.UsedID{usedElsewhere(moved, 100)})
+			_, err := a.ImportIDs(t.Context(), []store.UsedID{usedElsewhere(moved, 100)})
 			taken <- err
 		}()
 		for ended := false; !ended; {
@@ -143,11 +143,11 @@ func TestMarkInPart(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		if _, err := a.Remember(ctx, used); err == nil {
+		if _, err := a.ImportIDs(ctx, used); err == nil {
 			t.Error("ids were taken though not all nodes look for them")
 		}
 		writable = true
-		if n, err := a.Remember(t.Context(), used); n != 1 || err != nil {
+		if n, err := a.ImportIDs(t.Context(), used); n != 1 || err != nil {
 			t.Fatal(n, err)
 		}
 		if got := do(t, b, moved)[0]; !got.Replayed || got.Value != 100 {
@@ -165,7 +165,7 @@ func TestGroupUnread(t *testing.T) {
 		first, second := op(quipu.KindAddItem, "s"), op(quipu.KindAddItem, "other")
 		first.Item, second.Item = "x", "x"
 		first.Options, second.Options = &quipu.Options{ID: id}, &quipu.Options{ID: id}
-		if _, err := s.Remember(t.Context(), []store.UsedID{usedElsewhere(first, 1), usedElsewhere(second, 1)}); err != nil {
+		if _, err := s.ImportIDs(t.Context(), []store.UsedID{usedElsewhere(first, 1), usedElsewhere(second, 1)}); err != nil {
 			t.Fatal(err)
 		}
 		away := sliceOfMoved(registry.NewName(second.Tenant, second.Name), id.Time())
@@ -206,7 +206,7 @@ func TestMovedIDsAreSwept(t *testing.T) {
 		timed.Options, plain.Options = &quipu.Options{ID: ids.Next()}, &quipu.Options{ID: quipu.RequestID{Key: "plain"}}
 		used := []store.UsedID{usedElsewhere(timed, 1), usedElsewhere(plain, 2)}
 		used[1].Result.Now = time.Now().UnixMilli()
-		if n, err := s.Remember(t.Context(), used); n != 2 || err != nil {
+		if n, err := s.ImportIDs(t.Context(), used); n != 2 || err != nil {
 			t.Fatal(n, err)
 		}
 		left := func() int {
@@ -241,7 +241,7 @@ func TestMovedIDsFarApart(t *testing.T) {
 			o.Options = &quipu.Options{ID: ids.Next()}
 			ops, used = append(ops, o), append(used, usedElsewhere(o, int64(i)))
 		}
-		if n, err := s.Remember(t.Context(), used); n != len(used) || err != nil {
+		if n, err := s.ImportIDs(t.Context(), used); n != len(used) || err != nil {
 			t.Fatal(n, err)
 		}
 		for k, r := range do(t, s, ops[99], ops[0], ops[40], ops[41]) {
@@ -269,7 +269,7 @@ func TestMovedIDsUnknown(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := s.Remember(ctx, []store.UsedID{usedElsewhere(moved, 100)}); !errors.Is(err, quipu.ErrUnknown) {
+		if _, err := s.ImportIDs(ctx, []store.UsedID{usedElsewhere(moved, 100)}); !errors.Is(err, quipu.ErrUnknown) {
 			t.Errorf("%v", err)
 		}
 		db.Fail(nil)

@@ -62,13 +62,13 @@ type unit struct {
 	ops   []quipu.Op
 	group *store.Group
 	want  []quipu.Result
-	at    []store.Place
+	at    []store.OpRef
 }
 
 var modelNode = [16]byte{1}
 
 func newTrial(t *testing.T, seed uint64) *trial {
-	settings := model.Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
+	settings := model.Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()}
 	w := &trial{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), seed: seed, model: model.New(settings), names: make(map[registry.Name]*judged)}
 	w.model.Begin(time.Now().UnixMilli(), "model", modelNode)
 	return w
@@ -306,15 +306,15 @@ func (w *trial) unit(keyed bool) unit {
 		return w.group(tenant)
 	case n < 10 && len(w.sent) > 0: // again, or its id for something else
 		o = pick(w, w.sent...)
-		if other := w.op(o.Tenant, o.Name); w.IntN(4) == 0 && !other.Kind.Reads() && (o.Options.ID.Timed || other.Item == "") {
+		if other := w.op(o.Tenant, o.Name); w.IntN(4) == 0 && !other.Kind.IsRead() && (o.Options.ID.Timed || other.Item == "") {
 			o = withID(other, o.Options.ID)
 		}
-	case n < 17 && !keyed && w.added.Plain(): // one more add to the same counter
+	case n < 17 && !keyed && w.added.IsPlainAdd(): // one more add to the same counter
 		w.added.Value = pick(w, w.added.Value, pick(w, trialValues...))
 		o = w.added
 	default:
 		o = w.op(tenant, pick(w, "a", "b", "c", "d", fmt.Sprint("new", len(w.log)/40)))
-		if !o.Kind.Reads() && (keyed || w.IntN(3) == 0) {
+		if !o.Kind.IsRead() && (keyed || w.IntN(3) == 0) {
 			o = withID(o, w.id(tenant == "strict" && needs(&o) != quipu.KindItems && w.judged(&o).kind == quipu.KindCounter))
 			w.sent = append(w.sent[max(0, len(w.sent)-30):], o)
 		}
@@ -376,8 +376,8 @@ func (w *trial) id(plain bool) quipu.RequestID {
 	if plain && w.IntN(4) == 0 {
 		return id
 	}
-	ms := time.Now().Add(pick(w, 0, 0, 0, 0, 0, 0, -limit.Window-time.Hour, time.Hour-limit.Window, limit.SkewAllowance+time.Hour, limit.SkewAllowance-time.Hour)).UnixMilli()
-	w.moments = append(w.moments, ms+limit.Window.Milliseconds(), ms-limit.SkewAllowance.Milliseconds())
+	ms := time.Now().Add(pick(w, 0, 0, 0, 0, 0, 0, -limit.RequestIDRetention-time.Hour, time.Hour-limit.RequestIDRetention, limit.MaxClockSkew+time.Hour, limit.MaxClockSkew-time.Hour)).UnixMilli()
+	w.moments = append(w.moments, ms+limit.RequestIDRetention.Milliseconds(), ms-limit.MaxClockSkew.Milliseconds())
 	key := binary.BigEndian.AppendUint64(nil, uint64(ms)<<16|7<<12)
 	id.Key, id.Timed = string(binary.BigEndian.AppendUint64(key, 1<<63|uint64(w.Uint32()))), true
 	return id
@@ -426,7 +426,7 @@ func (w *trial) group(tenant string) unit {
 			if needs(&o) == quipu.KindItems {
 				o = quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: name, Value: 1}
 			}
-			if keyed && !o.Kind.Reads() {
+			if keyed && !o.Kind.IsRead() {
 				o = withID(o, w.id(true))
 				if len(w.sent) > 0 && w.IntN(4) == 0 {
 					o = withID(o, pick(w, w.sent...).Options.ID)
@@ -502,7 +502,7 @@ func (w *trial) judgeAll(b *store.Batch, units []unit) {
 // beyond reports whether adds that come together leave 64 bits: a spread tenant refuses them.
 func beyond(r *store.Record) bool {
 	sum, fits := spread.Int128{}, true
-	for _, run := range append([]store.Run{{Delta: r.Op.Value, Times: r.Times}}, r.More...) {
+	for _, run := range append([]store.Run{{Delta: r.Op.Value, Times: r.Times}}, r.ExtraRuns...) {
 		for range run.Times {
 			sum = sum.Add(spread.Int(run.Delta))
 			_, ok := sum.Int64()
@@ -551,12 +551,12 @@ func (w *trial) judge(o quipu.Op) quipu.Result {
 		return res
 	case o.Kind == quipu.KindAdd:
 		k.sum = k.sum.Add(spread.Int(o.Value))
-	case !o.Kind.Reads():
+	case !o.Kind.IsRead():
 		k.sum = spread.Int(o.Value)
 	}
 	var fits bool
 	res.Old, _ = before.Int64()
-	if res.Value, fits = k.sum.Int64(); o.Kind.Reads() && !fits {
+	if res.Value, fits = k.sum.Int64(); o.Kind.IsRead() && !fits {
 		res.Code = quipu.CodeOverflow
 	}
 	if k.sum != before && res.Existed || res.Kind == quipu.KindCounter {

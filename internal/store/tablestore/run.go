@@ -87,7 +87,7 @@ func (s *Store) runReads(ctx context.Context, parts []*part) {
 	for _, p := range parts {
 		for _, i := range p.records {
 			op := p.job.batch.Records[i].Op
-			if !op.Kind.Reads() {
+			if !op.Kind.IsRead() {
 				op = quipu.Op{Kind: quipu.KindStat, Tenant: op.Tenant, Name: op.Name}
 			}
 			ops = append(ops, op)
@@ -102,7 +102,7 @@ func (s *Store) runReads(ctx context.Context, parts []*part) {
 		}
 		for _, i := range p.records {
 			r := &p.job.batch.Records[i]
-			if !r.Op.Kind.Reads() {
+			if !r.Op.Kind.IsRead() {
 				results[0] = misfit(&r.Op, results[0])
 			}
 			p.job.batch.Results[i].Result = results[0]

@@ -35,7 +35,7 @@ func needs(op *quipu.Op) quipu.NameKind {
 // refusal tells why an operation on this name is refused before it runs, CodeOK if it
 // is not. nil stands for all names of a tenant.
 func (p *part) refusal(r *store.Record) quipu.Code {
-	if p == nil || r.Op.Kind == quipu.KindRemember {
+	if p == nil || r.Op.Kind == quipu.KindImportID {
 		return quipu.CodeUnsupported
 	}
 	cell := p.mode == Strict && p.kind != quipu.KindItems && (p.kind == quipu.KindCounter || needs(&r.Op) != quipu.KindItems)
@@ -63,7 +63,7 @@ func (p *part) refusal(r *store.Record) quipu.Code {
 }
 
 // changes reports whether the operation may change the name.
-func (p *part) changes(op *quipu.Op) bool { return !op.Kind.Reads() && p.fits(op) }
+func (p *part) changes(op *quipu.Op) bool { return !op.Kind.IsRead() && p.fits(op) }
 
 // changing is how many of the part's operations may change the name.
 func (p *part) changing() (n int) {

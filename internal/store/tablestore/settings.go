@@ -48,7 +48,7 @@ func agree(ctx context.Context, t table.Table, cfg *Config) error {
 		if len(found[0].Guarded) > 0 {
 			return cfg.adopt(found[0].Guarded, formatOf(t))
 		}
-		window, skew := cmp.Or(cfg.Window, limit.Window), cmp.Or(cfg.SkewAllowance, limit.SkewAllowance)
+		window, skew := cmp.Or(cfg.Window, limit.RequestIDRetention), cmp.Or(cfg.SkewAllowance, limit.MaxClockSkew)
 		_, err = t.Change(ctx, table.Change{
 			Key: settingsKey, If: []table.Cell{{Name: cellWindow}},
 			Set: []table.Cell{{Name: cellWindow, Value: []byte(window.String())}, {Name: cellSkew, Value: []byte(skew.String())}, {Name: cellFormat, Value: []byte(formatOf(t))}},

@@ -125,8 +125,8 @@ type Store struct {
 }
 
 var (
-	_ store.Store = (*Store)(nil)
-	_ store.Roomy = (*Store)(nil)
+	_ store.Store            = (*Store)(nil)
+	_ store.CapacityNotifier = (*Store)(nil)
 )
 
 // Open begins a life of the node in the database, which ends a former one of the same
@@ -155,7 +155,7 @@ func Open(ctx context.Context, t table.Table, cfg Config) (*Store, error) {
 		}
 		counted = logs
 	}
-	settings := model.Settings{WindowMs: cfg.Window.Milliseconds(), SkewMs: cfg.SkewAllowance.Milliseconds()}
+	settings := model.Settings{RetentionMs: cfg.Window.Milliseconds(), MaxClockSkewMs: cfg.SkewAllowance.Milliseconds()}
 	s := &Store{
 		cfg: cfg, table: w, registry: r, logs: logs,
 		spread:   spread.New(counted, r, spread.Config{Window: cfg.Window, SkewAllowance: cfg.SkewAllowance, Now: cfg.Now, Logger: cfg.Logger}),
@@ -218,8 +218,8 @@ func (s *Store) MaxInFlight() int {
 	return s.cfg.InFlight + min(int(s.slow.Load()), mostSlow)
 }
 
-// OnRoom implements store.Roomy.
-func (s *Store) OnRoom(f func()) { s.roomy = f }
+// OnCapacity implements store.Roomy.
+func (s *Store) OnCapacity(f func()) { s.roomy = f }
 
 const (
 	// slowAfter is when a batch counts as slow, mostSlow for how many slow ones there is
@@ -352,8 +352,8 @@ func (s *Store) Ready() error {
 	return s.table.trouble(s.cfg.Deadline)
 }
 
-// Life tells this start of the node, and a number that later starts exceed.
-func (s *Store) Life() (incarnation string, epoch uint64) {
+// Incarnation tells this start of the node, and a number that later starts exceed.
+func (s *Store) Incarnation() (incarnation string, epoch uint64) {
 	self := s.registry.Self()
 	return self.ID.String(), self.Epoch
 }

@@ -127,7 +127,7 @@ func batchSum(r *store.Record) (sum int64, ok bool) {
 		return true
 	}
 	ok = add(r.Op.Value, r.Times)
-	for _, run := range r.More {
+	for _, run := range r.ExtraRuns {
 		ok = ok && add(run.Delta, run.Times)
 	}
 	return sum, ok

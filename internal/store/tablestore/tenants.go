@@ -104,7 +104,7 @@ const sideBySide = 64
 
 // find asks the database for a tenant's mode, and puts the tenant in use if it is to.
 func (t *tenants) find(ctx context.Context, name string, use bool) (Mode, error) {
-	if quipu.Reserved(name) {
+	if quipu.IsReserved(name) {
 		if use {
 			t.used.put(tenant{name, Spread, true})
 		}
@@ -164,7 +164,7 @@ func (t *tenants) take(ctx context.Context, name string) (done func(), err error
 
 // choose gives a tenant its mode, and lists it, so that people see what they have chosen.
 func (t *tenants) choose(ctx context.Context, name string, m Mode) error {
-	if quipu.Reserved(name) {
+	if quipu.IsReserved(name) {
 		return &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
 	if err := t.names.put(ctx, "", []string{name}); err != nil {

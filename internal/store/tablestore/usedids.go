@@ -41,20 +41,20 @@ func movedID(partition string, c table.Cell) ([]store.UsedID, error) {
 	if !ok {
 		return nil, nil // the mark
 	}
-	use, err := store.ParseUse(c.Value)
+	use, err := store.ParseReceipt(c.Value)
 	key := len(c.Name) - 4
 	if err != nil || key <= 0 {
-		return nil, store.ErrUse
+		return nil, store.ErrInvalidReceipt
 	}
 	id := quipu.RequestID{Key: c.Name[:key], Ordinal: binary.BigEndian.Uint32([]byte(c.Name[key:])), Timed: minute > 0}
-	return []store.UsedID{{Tenant: n.Tenant(), Name: n.Name(), ID: id, Use: use}}, nil
+	return []store.UsedID{{Tenant: n.Tenant(), Name: n.Name(), ID: id, Receipt: use}}, nil
 }
 
 // ofSum tells of an operation on a sum what its caller was told.
 func ofSum(n registry.Name, u *spread.Used) store.UsedID {
 	value, _ := u.Value.Int64()
 	r := store.Record{Op: quipu.Op{Kind: u.Kind, Value: value}, Times: 1, Ops: 1}
-	return store.UsedID{Tenant: n.Tenant(), Name: n.Name(), ID: u.ID, Use: store.Use{Content: store.SumContent(u.Kind, value), Result: sumResult(&r, &u.Answer).Result}}
+	return store.UsedID{Tenant: n.Tenant(), Name: n.Name(), ID: u.ID, Receipt: store.Receipt{Fingerprint: store.SpreadFingerprint(u.Kind, value), Result: sumResult(&r, &u.Answer).Result}}
 }
 
 // usedPlace is where a list of request ids has come to.
@@ -93,8 +93,8 @@ func parsePlace(cursor string) (p usedPlace, err error) {
 const usuallyNoted = 5
 
 // UsedIDs implements store.RequestIDs. It looks into all partitions that there are.
-func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedPage, error) {
-	page := store.UsedPage{WindowMs: s.cfg.Window.Milliseconds(), SkewMs: s.cfg.SkewAllowance.Milliseconds()}
+func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
+	page := store.UsedIDPage{RetentionMs: s.cfg.Window.Milliseconds(), MaxClockSkewMs: s.cfg.SkewAllowance.Milliseconds()}
 	at, err := parsePlace(cursor)
 	if err != nil {
 		return page, err
@@ -150,7 +150,7 @@ func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.Us
 		}
 	}
 	now := s.cfg.Now().UnixMilli()
-	page.IDs = slices.DeleteFunc(page.IDs, func(u store.UsedID) bool { return s.moved.gone(u.ID, &u.Use, now) })
+	page.IDs = slices.DeleteFunc(page.IDs, func(u store.UsedID) bool { return s.moved.gone(u.ID, &u.Receipt, now) })
 	if rest.noted < len(noted) {
 		page.Next = rest.encode()
 	}

@@ -88,7 +88,7 @@ func (r *Recorder) Counts() (applied, notApplied, unknown int) {
 
 // SumBounds returns the range of valid values for a counter that started at 0 and was changed only by
 // adds. A valid value includes all acknowledged adds and any subset of the adds with unknown outcome.
-func (r *Recorder) Sum(name string) (lower, upper int64) {
+func (r *Recorder) SumBounds(name string) (lower, upper int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.calls {
@@ -107,7 +107,7 @@ func (r *Recorder) Sum(name string) (lower, upper int64) {
 
 // CheckSum returns an error if value is outside SumBounds.
 func (r *Recorder) CheckSum(name string, value int64) error {
-	if lower, upper := r.Sum(name); value < lower || value > upper {
+	if lower, upper := r.SumBounds(name); value < lower || value > upper {
 		return fmt.Errorf("counter %s: got %d, want %d to %d", name, value, lower, upper)
 	}
 	return nil

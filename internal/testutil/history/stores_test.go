@@ -30,7 +30,7 @@ func TestStoresAreLinearizable(t *testing.T) {
 			defer mu.Unlock()
 			switch rng.IntN(40) {
 			case 0:
-				return memstore.LoseAnswer
+				return memstore.LoseResult
 			case 1:
 				return memstore.FailBefore
 			}
@@ -40,7 +40,7 @@ func TestStoresAreLinearizable(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
 		s, err := raftstore.Open(raftstore.Config{
 			Dir: "data", NodeName: "n", FS: wal.VFS(vfs.NewMem()), SegmentBytes: 64 << 10, LogBytes: 32 << 10, CacheBytes: 1 << 20,
-			HandoverOps: 3, FreeSpaceFloorBytes: 1,
+			HandoffOps: 3, MinFreeSpaceBytes: 1,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -127,7 +127,7 @@ func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, clien
 	}
 	results := make([]quipu.Result, 1)
 	call := r.Invoke(client, op)
-	if op.Kind.Reads() && rng.IntN(2) == 0 {
+	if op.Kind.IsRead() && rng.IntN(2) == 0 {
 		if err := p.Read(context.Background(), []quipu.Op{op}, results); err != nil {
 			panic(err) // no faults are injected into reads
 		}

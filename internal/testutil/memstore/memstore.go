@@ -22,7 +22,7 @@ const (
 	// FailBefore rejects the batch without applying it.
 	FailBefore
 	// LoseResult applies the batch but reports its outcome as unknown.
-	LoseAnswer
+	LoseResult
 )
 
 // Config configures a Store. The zero value is valid.
@@ -53,8 +53,8 @@ func New(cfg Config) *Store {
 		cfg.Now = time.Now
 	}
 	if cfg.Settings == (model.Settings{}) {
-		cfg.Settings.WindowMs = limit.Window.Milliseconds()
-		cfg.Settings.SkewMs = limit.SkewAllowance.Milliseconds()
+		cfg.Settings.RetentionMs = limit.RequestIDRetention.Milliseconds()
+		cfg.Settings.MaxClockSkewMs = limit.MaxClockSkew.Milliseconds()
 	}
 	s := &Store{cfg: cfg, model: model.New(cfg.Settings), incarnation: [16]byte{1}}
 	s.model.Begin(s.now(), "memory", s.incarnation)
@@ -82,7 +82,7 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 	s.sequence++
 	s.model.Apply(s.now(), s.incarnation, s.sequence, b)
 	s.mu.Unlock()
-	if fault == LoseAnswer {
+	if fault == LoseResult {
 		b.Code = quipu.CodeUnknown
 	}
 	done(b)
@@ -112,7 +112,7 @@ func (s *Store) Begin(node string, incarnation [16]byte) {
 }
 
 // Apply applies a batch with the given incarnation and sequence number, as if it came from the log.
-func (s *Store) Apply(incarnation [16]byte, sequence uint64, b *store.Batch) store.Fate {
+func (s *Store) Apply(incarnation [16]byte, sequence uint64, b *store.Batch) store.ApplyStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sweep()
@@ -172,7 +172,7 @@ func (s *Store) Random(_ context.Context, tenant string) (string, bool, error) {
 }
 
 // UsedIDs implements store.Store.
-func (s *Store) UsedIDs(_ context.Context, cursor string, limit int) (store.UsedPage, error) {
+func (s *Store) UsedIDs(_ context.Context, cursor string, limit int) (store.UsedIDPage, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sweep()
@@ -180,6 +180,6 @@ func (s *Store) UsedIDs(_ context.Context, cursor string, limit int) (store.Used
 }
 
 // ImportIDs implements store.Store.
-func (s *Store) Remember(ctx context.Context, ids []store.UsedID) (added int, err error) {
-	return store.SubmitUsed(ctx, s, ids)
+func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (added int, err error) {
+	return store.SubmitImportedIDs(ctx, s, ids)
 }

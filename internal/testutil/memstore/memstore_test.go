@@ -20,12 +20,12 @@ func TestConformance(t *testing.T) {
 		return &storetest.Subject{
 			Store: s,
 			Begin: func(node string, incarnation [16]byte) error { s.Begin(node, incarnation); return nil },
-			Apply: func(incarnation [16]byte, sequence uint64, b *store.Batch) (store.Fate, error) {
+			Apply: func(incarnation [16]byte, sequence uint64, b *store.Batch) (store.ApplyStatus, error) {
 				return s.Apply(incarnation, sequence, b), nil
 			},
 			Inject: func(f storetest.Fault) {
 				fault.Store(int32(map[storetest.Fault]memstore.Fault{
-					storetest.FailBefore: memstore.FailBefore, storetest.LoseAnswer: memstore.LoseAnswer,
+					storetest.FailBefore: memstore.FailBefore, storetest.LoseResult: memstore.LoseResult,
 				}[f]))
 			},
 			Restart: func() {},

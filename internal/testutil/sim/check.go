@@ -24,9 +24,9 @@ func (s *Sim) check() error {
 	first := s.nodes[0].proc.store.Stats().Ledger
 	for _, n := range s.nodes {
 		st := n.proc.store.Stats().Ledger
-		if st.Checksum != first.Checksum || st.LastNumber != first.LastNumber {
+		if st.Checksum != first.Checksum || st.LastOpNumber != first.LastOpNumber {
 			errorf("replicas diverge at entry %d: %s has checksum %x and revision %d, but %s has %x and %d", st.AppliedIndex,
-				s.nodes[0].name, first.Checksum, first.LastNumber, n.name, st.Checksum, st.LastNumber)
+				s.nodes[0].name, first.Checksum, first.LastOpNumber, n.name, st.Checksum, st.LastOpNumber)
 		}
 		for i, name := range s.clients.hotNames {
 			results := make([]quipu.Result, 1)
@@ -39,7 +39,7 @@ func (s *Sim) check() error {
 			if err := s.clients.sums.CheckSum(name, results[0].Value); err != nil {
 				errorf("%s: %v", n.name, err)
 			}
-			if lo, hi := s.clients.sums.Sum(name); i < exactCounters && lo != hi && s.cfg.Store.Window == 0 {
+			if lo, hi := s.clients.sums.SumBounds(name); i < exactCounters && lo != hi && s.cfg.Store.RequestIDRetention == 0 {
 				errorf("%s: got a possible sum of %d to %d, want an exact sum because all adds had request IDs", name, lo, hi)
 			}
 		}
@@ -66,6 +66,6 @@ func verify(disk *disk) error {
 		return err
 	}
 	_, logErr := wal.Verify("data/wal", disk)
-	_, stateErr := ledger.Verify("data/"+cmp.Or(identity.StateFolder, "state"), disk)
+	_, stateErr := ledger.Verify("data/"+cmp.Or(identity.StateDir, "state"), disk)
 	return errors.Join(logErr, stateErr)
 }

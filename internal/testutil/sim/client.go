@@ -99,7 +99,7 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 // newRequestID returns a unique request ID. Most are UUIDv7s, which contain a timestamp.
 func (s *Sim) newRequestID() quipu.RequestID {
 	s.clients.lastID++
-	if s.cfg.Store.Window == 0 && s.chance(20) { // with a short retention, an untimed ID could expire and apply twice
+	if s.cfg.Store.RequestIDRetention == 0 && s.chance(20) { // with a short retention, an untimed ID could expire and apply twice
 		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
 	}
 	var b [16]byte
@@ -167,7 +167,7 @@ func (s *Sim) randomOp(client int, next func()) {
 		}
 	}
 	call := c.linearizable.Invoke(client, op)
-	r := &request{sim: s, client: client, readOnly: op.Kind.Reads(), throughLog: s.chance(40), hasIDs: !op.Kind.Reads() && s.chance(60)}
+	r := &request{sim: s, client: client, readOnly: op.Kind.IsRead(), throughLog: s.chance(40), hasIDs: !op.Kind.IsRead() && s.chance(60)}
 	if r.hasIDs {
 		o := quipu.Options{}
 		if op.Options != nil {
@@ -423,7 +423,7 @@ func (r *request) handleResults(results []quipu.Result) {
 // again. The duplicate is sent either soon or near the end of the request ID retention.
 func (s *Sim) sendDuplicate(r *request, first []quipu.Result) {
 	delay := s.between(0, time.Second)
-	if retention := s.cfg.Store.Window; retention > 0 && s.chance(50) {
+	if retention := s.cfg.Store.RequestIDRetention; retention > 0 && s.chance(50) {
 		delay = s.between(retention-min(retention, 3*time.Second), retention+3*time.Second)
 	}
 	s.after(delay, func() {

@@ -152,7 +152,7 @@ var faultKinds = []faultKind{
 	}},
 	{"transfer", func(s *Sim, n *node) {
 		if n.isServing() {
-			n.proc.store.Lead(canceledCtx, s.nodes[s.rng.IntN(len(s.nodes))].name)
+			n.proc.store.TransferLeadership(canceledCtx, s.nodes[s.rng.IntN(len(s.nodes))].name)
 		}
 	}},
 	{"absence", func(s *Sim, n *node) { // an outage that may be long enough to be declared dead

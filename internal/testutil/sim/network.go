@@ -14,10 +14,10 @@ import (
 // handler mirrors peer.Handler. It is implemented by raftstore.StartupHandler and raftstore.Store.
 type handler interface {
 	Hello(to uint64) []byte
-	Greet(hello []byte) (from uint64, err error)
-	Refused(to uint64, reason string)
+	HandleHello(hello []byte) (from uint64, err error)
+	HelloRejected(to uint64, reason string)
 	Receive(from uint64, kind uint8, payload []byte, more bool)
-	Answer(ctx context.Context, request []byte) ([]byte, error)
+	HandleCall(ctx context.Context, request []byte) ([]byte, error)
 }
 
 // network holds the current network conditions. As in package peer, each node dials each of its peers,
@@ -115,12 +115,12 @@ func (p *process) connect(id uint64, delay time.Duration) {
 				retry(50 * time.Millisecond)
 				return
 			}
-			from, err := peer.handler.Greet(hello)
+			from, err := peer.handler.HandleHello(hello)
 			if err != nil {
 				s.logf("%s rejected hello from %s: %v", peer.node.name, p.node.name, err)
 				s.after(s.latency(), func() {
 					if alive() {
-						p.handler.Refused(id, err.Error())
+						p.handler.HelloRejected(id, err.Error())
 						retry(time.Second)
 					}
 				})
@@ -234,7 +234,7 @@ func (p *process) Call(ctx context.Context, addr string, request []byte) ([]byte
 	if p.dead || peer == nil || s.net.isBlocked(p.node.name, peer.node.name) || lost() {
 		return nil, errUnreachable
 	}
-	response, err := peer.handler.Answer(ctx, request)
+	response, err := peer.handler.HandleCall(ctx, request)
 	if s.net.isBlocked(peer.node.name, p.node.name) || peer.dead || lost() {
 		return nil, errUnreachable
 	}

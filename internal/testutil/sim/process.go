@@ -78,7 +78,7 @@ func (n *node) start() {
 	}
 	n.incarnations++
 	p := &process{node: n, disk: n.disk, links: make(map[uint64]*link), attempts: make(map[*attempt]struct{})}
-	p.handler = &raftstore.Lobby{Name: n.name, Dir: "data", FS: n.disk, Founding: true}
+	p.handler = &raftstore.StartupHandler{Name: n.name, Dir: "data", FS: n.disk, Bootstrap: true}
 	n.proc = p
 	n.disk.beforeWrite, n.disk.afterWrite = p.beforeWrite, p.afterWrite
 	n.sim.logf("%s starting", n.name)
@@ -119,9 +119,9 @@ func (p *process) open() {
 		addrs = append(addrs, o.name)
 	}
 	var err error
-	if cfg.Place, err = raftstore.Enter(canceledCtx, cfg, addrs, true); err == nil {
+	if cfg.Identity, err = raftstore.Join(canceledCtx, cfg, addrs, true); err == nil {
 		p.store, err = raftstore.Open(cfg)
-	} else if errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrRefused) {
+	} else if errors.Is(err, context.Canceled) || errors.Is(err, raftstore.ErrRejected) {
 		s.after(200*time.Millisecond, func() { p.runExclusive(p.open) })
 		return
 	}
@@ -155,7 +155,7 @@ func (p *process) config() raftstore.Config {
 	cfg := *s.cfg.Store
 	cfg.Dir, cfg.NodeName, cfg.PeerAddr = "data", n.name, n.name
 	cfg.FS, cfg.Transport, cfg.Background = p.disk, p, p
-	cfg.FreeSpaceFloorBytes, cfg.Deterministic = minFreeBytes, true
+	cfg.MinFreeSpaceBytes, cfg.Deterministic = minFreeBytes, true
 	cfg.Now, cfg.Fatal = n.now, p.fatal
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	if s.log != nil {
@@ -181,7 +181,7 @@ func (p *process) fatal(err error) {
 	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < removalGrace):
 		wipe := n.removed && !errors.As(err, &rejoin)
 		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(wipe) }) }
-	case errors.Is(err, raftstore.ErrCopy) && n.rolledBack:
+	case errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
 		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(true) }) }
 	default:
 		s.fail("%s exited unexpectedly: %v", n.name, err)
@@ -304,7 +304,7 @@ func (p *process) beforeWrite(op operation, name string) error {
 		}
 		p.failAfterWrite = true
 	}
-	if !p.exclusive && (op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")) && !p.store.Alone() {
+	if !p.exclusive && (op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")) && !p.store.IsSoleVoter() {
 		p.blocked++
 		s.block(s.between(0, 400*time.Microsecond) + p.diskDelay)
 		p.blocked--

@@ -159,13 +159,13 @@ func (s *Sim) randomStoreConfig() *raftstore.Config {
 	cfg := &raftstore.Config{
 		SegmentBytes: pick(32, 64, 128) << 10, LogBytes: pick(128, 512, 2048) << 10,
 		CacheBytes: pick(48, 256, 4096) << 10, CheckpointBytes: pick(64, 256, 1024) << 10,
-		HandoverOps: int(pick(3, 20, 1500)), HealthInterval: time.Duration(pick(2, 5, 10)) * time.Second,
+		HandoffOps: int(pick(3, 20, 1500)), HealthInterval: time.Duration(pick(2, 5, 10)) * time.Second,
 	}
 	if s.rng.IntN(2) == 0 {
-		cfg.Window, cfg.SkewAllowance = time.Duration(pick(5, 15, 40))*time.Second, 10*time.Second
+		cfg.RequestIDRetention, cfg.MaxClockSkew = time.Duration(pick(5, 15, 40))*time.Second, 10*time.Second
 	}
 	if s.cfg.Seed%2 == 0 {
-		cfg.Near = -1 // allow several batches in flight
+		cfg.LowLatencyThreshold = -1 // allow several batches in flight
 	}
 	return cfg
 }

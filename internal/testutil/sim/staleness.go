@@ -40,7 +40,7 @@ func (s *Sim) checkStaleness() {
 			continue
 		}
 		_, staleness := n.proc.store.Stale()
-		last := n.proc.store.Stats().Ledger.LastNumber
+		last := n.proc.store.Stats().Ledger.LastOpNumber
 		for _, ack := range slices.Backward(s.clients.acks) {
 			if ack.revision <= last {
 				break

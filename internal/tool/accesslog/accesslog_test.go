@@ -262,7 +262,7 @@ func TestSourceMismatch(t *testing.T) {
 		"last line modified": changed,
 		"last line extended": append(log[:len(log)-1:len(log)-1], "xx\n"...),
 	} {
-		if err := NewFile(cfg, bytes.NewReader(other)).Run(context.Background()); !errors.Is(err, ErrOtherLog) {
+		if err := NewFile(cfg, bytes.NewReader(other)).Run(context.Background()); !errors.Is(err, ErrSourceMismatch) {
 			t.Errorf("%s: got %v, want ErrSourceMismatch", name, err)
 		}
 	}
@@ -295,7 +295,7 @@ func TestLastAndLongLines(t *testing.T) {
 		t.Fatalf("reimport: got %d lines, want 0", got.Lines)
 	}
 	cfg.LastLine = false
-	if err := NewFile(cfg, strings.NewReader(log+"er\n")).Run(context.Background()); !errors.Is(err, ErrOtherLog) {
+	if err := NewFile(cfg, strings.NewReader(log+"er\n")).Run(context.Background()); !errors.Is(err, ErrSourceMismatch) {
 		t.Fatalf("extended last line: got %v, want ErrSourceMismatch", err)
 	}
 	if got := run(cfg, "the first line is not complete"); got.Lines != 0 {
@@ -378,7 +378,7 @@ func TestTruncatedBetweenReads(t *testing.T) {
 		}
 		log.oldLog, log.readsLeft = oldLog, reads
 		err := im.Run(t.Context())
-		if err != nil && !(errors.Is(err, ErrOtherLog) && im.wasTruncated()) {
+		if err != nil && !(errors.Is(err, ErrSourceMismatch) && im.wasTruncated()) {
 			t.Fatal(err)
 		}
 		oldLines := im.Total().Lines

@@ -107,7 +107,7 @@ func (f *follower) importBatch(ctx context.Context, l *followedFile) (more, unav
 		return more, false, nil
 	case ctx.Err() != nil:
 		return false, false, nil
-	case errors.Is(err, ErrOtherLog) && l.wasTruncated():
+	case errors.Is(err, ErrSourceMismatch) && l.wasTruncated():
 		return false, false, nil // checkRotation will reopen the file as a new source
 	case errors.As(err, &e) && e.Retryable():
 		f.warnOnce(&f.warnedUnavailable, "waiting for the server", err)

@@ -22,7 +22,7 @@ const (
 )
 
 // ErrSourceMismatch means that a log's content does not match the position stored for its source.
-var ErrOtherLog = errors.New("the log differs from the one previously imported under this source")
+var ErrSourceMismatch = errors.New("the log differs from the one previously imported under this source")
 
 // Config configures an Importer. Client and Parser are required.
 type Config struct {
@@ -189,22 +189,22 @@ func (im *Importer) verify() error {
 	if same, err := im.sameFirstLine(); err != nil {
 		return err
 	} else if !same {
-		return fmt.Errorf("%w (%s): its first line differs", ErrOtherLog, im.source)
+		return fmt.Errorf("%w (%s): its first line differs", ErrSourceMismatch, im.source)
 	}
 	if im.offset == 0 {
 		return nil
 	}
 	if im.offset < 0 {
-		return fmt.Errorf("%w: counter %s is negative (%d)", ErrOtherLog, im.offsetName(), im.offset)
+		return fmt.Errorf("%w: counter %s is negative (%d)", ErrSourceMismatch, im.offsetName(), im.offset)
 	}
 	checksum, err := checksumBefore(im.log, im.offset)
 	switch {
 	case errors.Is(err, errNotLineEnd):
-		return fmt.Errorf("%w (%s): imported up to byte %d, but %w", ErrOtherLog, im.source, im.offset, err)
+		return fmt.Errorf("%w (%s): imported up to byte %d, but %w", ErrSourceMismatch, im.source, im.offset, err)
 	case err != nil:
 		return err
 	case checksum != im.checksum:
-		return fmt.Errorf("%w (%s): the line before byte %d differs", ErrOtherLog, im.source, im.offset)
+		return fmt.Errorf("%w (%s): the line before byte %d differs", ErrSourceMismatch, im.source, im.offset)
 	}
 	return nil
 }

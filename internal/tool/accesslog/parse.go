@@ -204,7 +204,7 @@ func jsonField(object map[string]jsontext.Value, name string) (string, bool) {
 // pathName returns the counter name for a path, such as "path/a/b" for "/a/b". It returns pathOther if
 // that would not be a valid name.
 func pathName(path string) string {
-	if name := pathPrefix + strings.TrimPrefix(path, "/"); path != "" && quipu.PlainText(name) {
+	if name := pathPrefix + strings.TrimPrefix(path, "/"); path != "" && quipu.IsValidName(name) {
 		return name
 	}
 	return pathOther

@@ -82,7 +82,7 @@ func (t *tally) addRequest(r Request) {
 		t.count(nameBytes, r.Bytes)
 	}
 	t.count(t.pathCounter(r.Path), 1)
-	if _, ok := t.clients[r.Client]; !ok && quipu.PlainText(r.Client) {
+	if _, ok := t.clients[r.Client]; !ok && quipu.IsValidName(r.Client) {
 		t.clients[r.Client] = struct{}{}
 		t.textBytes += len(r.Client)
 	}

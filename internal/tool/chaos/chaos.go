@@ -41,7 +41,7 @@ const (
 
 // supervisorTiming marks a node healthy quickly, so that injected faults do not look like a crash
 // loop. The shutdown timeout is short because the data is discarded.
-var supervisorTiming = supervisor.Timing{HealthyAfter: time.Second, StopLimit: 10 * time.Second}
+var supervisorTiming = supervisor.Timing{HealthyAfter: time.Second, StopTimeout: 10 * time.Second}
 
 var errInterrupted = errors.New("simulation interrupted before the counts were verified")
 
@@ -64,7 +64,7 @@ type simulation struct {
 	dir         string
 	cluster     supervisor.Config
 	network     *peerNetwork
-	members     *memberlease.Members
+	members     *memberlease.Client
 	state       *sharedState
 	load        *load
 
@@ -106,17 +106,17 @@ func (s *simulation) configure() error {
 		s.Balancer = installedBalancer()
 	}
 	var err error
-	s.cluster, err = supervisor.Local{Dir: s.dir, Binary: s.Binary, Nodes: clusterSize, Balancer: s.Balancer, Via: s.network.addNode}.Config()
+	s.cluster, err = supervisor.LocalCluster{Dir: s.dir, Binary: s.Binary, Nodes: clusterSize, Balancer: s.Balancer, PeerProxy: s.network.addNode}.Config()
 	if err != nil {
 		return err
 	}
 	s.cluster.Timing = supervisorTiming
-	s.cluster.Listen = s.onSupervisorEvent
+	s.cluster.OnEvent = s.onSupervisorEvent
 	var nodeAddrs []string
 	for _, n := range s.cluster.Nodes {
 		nodeAddrs = append(nodeAddrs, n.HTTP)
 	}
-	s.members = memberlease.NewMembers(&http.Client{Timeout: pollTimeout}, nodeAddrs...)
+	s.members = memberlease.NewClient(&http.Client{Timeout: pollTimeout}, nodeAddrs...)
 	writeAddrs := nodeAddrs
 	if s.cluster.Balancer != nil {
 		writeAddrs = []string{s.cluster.Balancer.HTTP}

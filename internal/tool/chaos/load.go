@@ -74,7 +74,7 @@ func (l *load) connect(writeAddrs, readAddrs []string) error {
 	}
 	writer, err := client.New(client.Config{
 		Servers: transport.addrs[:1], Timeout: writeTimeout, HTTPClient: &http.Client{Transport: transport},
-		OnRepeat: func(error) { l.increment(&l.metrics.Retries) },
+		OnRetry: func(error) { l.increment(&l.metrics.Retries) },
 	})
 	if err != nil {
 		return err

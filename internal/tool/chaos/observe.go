@@ -28,12 +28,12 @@ func (s *simulation) onSupervisorEvent(e supervisor.Event) {
 			}
 		})
 	}
-	switch e.What {
-	case supervisor.Hung:
+	switch e.Type {
+	case supervisor.EventHung:
 		s.state.logf(eventInfo, "%s failed its health checks; restarting it", e.Node)
-	case supervisor.GaveUp, supervisor.Unwritten:
-		s.state.logf(eventFault, "%s %s: %s", e.Node, e.What, e.Why)
-	case supervisor.Restored:
+	case supervisor.EventFailed, supervisor.EventLogError:
+		s.state.logf(eventFault, "%s %s: %s", e.Node, e.Type, e.Detail)
+	case supervisor.EventRestored:
 		s.checkRestart(e.Node, e.Restore)
 	}
 }
@@ -66,7 +66,7 @@ func pollLoop(ctx context.Context, poll func(context.Context)) {
 }
 
 func (s *simulation) observeRoles(ctx context.Context) {
-	membership, err := s.members.Ask(ctx)
+	membership, err := s.members.Fetch(ctx)
 	if err != nil {
 		s.state.update(func(snap *snapshot) { snap.Leader = "" })
 		return

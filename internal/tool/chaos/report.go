@@ -76,11 +76,11 @@ func (s *simulation) verify(ctx context.Context) (*Report, error) {
 
 // checkRestart records a restart, and checks that none of the node counters (the node's own
 // statistics, such as requests served) has decreased.
-func (s *simulation) checkRestart(node string, restart *supervisor.Restore) {
+func (s *simulation) checkRestart(node string, restart *supervisor.RestoreReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.restarts++
-	downtime := formatDuration(time.Duration(restart.TookMs) * time.Millisecond)
+	downtime := formatDuration(time.Duration(restart.DowntimeMs) * time.Millisecond)
 	for name, before := range restart.Before {
 		if after, ok := restart.After[name]; restart.After != nil && (!ok || after < before) {
 			s.lostCounters = append(s.lostCounters,

@@ -30,10 +30,10 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 			return fmt.Errorf("list the source's request IDs: %w", err)
 		}
 		ids := slices.DeleteFunc(page.IDs, func(id client.UsedID) bool {
-			return quipu.Reserved(id.Tenant) || id.Tenant == "" || len(m.cfg.Tenants) > 0 && !slices.Contains(m.cfg.Tenants, id.Tenant)
+			return quipu.IsReserved(id.Tenant) || id.Tenant == "" || len(m.cfg.Tenants) > 0 && !slices.Contains(m.cfg.Tenants, id.Tenant)
 		})
 		for chunk := range slices.Chunk(ids, idPageSize) {
-			added, err := m.cfg.To.Remember(ctx, chunk)
+			added, err := m.cfg.To.ImportIDs(ctx, chunk)
 			if err != nil {
 				return fmt.Errorf("import request IDs into the target: %w", err)
 			}
@@ -68,8 +68,8 @@ func (m *migration) checkIDSettings(ctx context.Context) error {
 		setting        string
 		source, target int64
 	}{
-		{"request ID retention", source.WindowMs, target.WindowMs},
-		{"max clock skew", source.SkewAllowanceMs, target.SkewAllowanceMs},
+		{"request ID retention", source.RetentionMs, target.RetentionMs},
+		{"max clock skew", source.MaxClockSkewMs, target.MaxClockSkewMs},
 	} {
 		if s.source != s.target {
 			m.report(fmt.Sprintf("%s is %v in the source, %v in the target", s.setting, duration(s.source), duration(s.target)))

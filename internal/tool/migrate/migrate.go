@@ -45,9 +45,9 @@ type Config struct {
 	// the target.
 	Mirror bool
 	// SkipRequestIDs disables copying request IDs.
-	LeaveIDs bool
+	SkipRequestIDs bool
 	// SettleTime is the delay between the last write and verification.
-	Quiet time.Duration
+	SettleTime time.Duration
 	// StallTimeout is how long Run retries while the target applies no write. Zero means one minute.
 	StallTimeout time.Duration
 	// OnProgress, if not nil, is called for every entry, so it must be fast.
@@ -56,7 +56,7 @@ type Config struct {
 	OnDifference func(string)
 	// OnEmptyTenant, if not nil, is called for each of Tenants that has no data in the source. That is
 	// not an error, but the name may be misspelled.
-	OnEmpty func(tenant string)
+	OnEmptyTenant func(tenant string)
 }
 
 // Phase is a stage of a migration.
@@ -85,9 +85,9 @@ type Totals struct {
 var (
 	// ErrConflict means that the target has conflicting data or settings, or does not support the
 	// source's data. No data was copied.
-	ErrInTheWay = errors.New("the target conflicts with the source")
+	ErrConflict = errors.New("the target conflicts with the source")
 	// ErrMismatch means that verification found differences after the copy.
-	ErrChanged = errors.New("source and target differ")
+	ErrMismatch = errors.New("source and target differ")
 )
 
 // Run performs a migration. It returns a nil error only after verifying that the target matches the
@@ -104,7 +104,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		return m.totals, err
 	}
 	if m.differences > 0 {
-		return m.totals, fmt.Errorf("%w (differences: %d): nothing was written", ErrInTheWay, m.differences)
+		return m.totals, fmt.Errorf("%w (differences: %d): nothing was written", ErrConflict, m.differences)
 	}
 	if err := m.runPass(ctx, Copying); err != nil {
 		return m.totals, err
@@ -113,7 +113,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	m.phase = Waiting
 	m.reportProgress()
 	select {
-	case <-time.After(cfg.Quiet):
+	case <-time.After(cfg.SettleTime):
 	case <-ctx.Done():
 		return m.totals, ctx.Err()
 	}
@@ -125,7 +125,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		// A lost response may have hidden new request IDs. Any writes that used them are in the
 		// source's values by now, so compare the values again.
 		ids := m.totals.RequestIDs
-		m.cfg.LeaveIDs = true
+		m.cfg.SkipRequestIDs = true
 		if err := m.runPass(ctx, Verifying); err != nil {
 			return m.totals, err
 		}
@@ -133,10 +133,10 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	}
 	switch {
 	case m.differences > 0:
-		return m.totals, fmt.Errorf("%w (differences: %d)", ErrChanged, m.differences)
+		return m.totals, fmt.Errorf("%w (differences: %d)", ErrMismatch, m.differences)
 	case m.totals.Tenants != copiedTenants:
 		// A tenant that became empty is no longer listed, so it was not compared.
-		return m.totals, fmt.Errorf("%w: the source had %d tenants and has %d now", ErrChanged, copiedTenants, m.totals.Tenants)
+		return m.totals, fmt.Errorf("%w: the source had %d tenants and has %d now", ErrMismatch, copiedTenants, m.totals.Tenants)
 	}
 	return m.totals, nil
 }
@@ -209,7 +209,7 @@ func (m *migration) runPass(ctx context.Context, phase Phase) error {
 	} else {
 		err := mergeJoin(listTenants(ctx, m.cfg.From), listTenants(ctx, m.cfg.To), func(source, target *entry) error {
 			switch tenant := nameOf(source, target); {
-			case quipu.Reserved(tenant): // reserved tenants are local to each cluster
+			case quipu.IsReserved(tenant): // reserved tenants are local to each cluster
 			case source != nil:
 				return m.visitTenant(ctx, tenant)
 			case m.cfg.Mirror && m.phase != Copying:
@@ -222,7 +222,7 @@ func (m *migration) runPass(ctx context.Context, phase Phase) error {
 		}
 	}
 	err := m.writer.flush(ctx)
-	if err == nil && !m.cfg.LeaveIDs {
+	if err == nil && !m.cfg.SkipRequestIDs {
 		err = m.syncRequestIDs(ctx)
 	}
 	m.reportProgress()
@@ -287,8 +287,8 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	if err != nil {
 		return fmt.Errorf("tenant %s: %w", tenant, err)
 	}
-	if m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmpty != nil && m.totals.Counters+m.totals.Sets == before {
-		m.cfg.OnEmpty(tenant)
+	if m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmptyTenant != nil && m.totals.Counters+m.totals.Sets == before {
+		m.cfg.OnEmptyTenant(tenant)
 	}
 	return nil
 }
@@ -299,8 +299,8 @@ func (m *migration) ensureTenantMode(ctx context.Context) error {
 	if m.cfg.Mode != "" {
 		m.spread = m.cfg.Mode == "spread"
 		err := m.to.SetTenantMode(ctx, m.cfg.Mode)
-		if errors.Is(err, client.ErrRefused) {
-			err = fmt.Errorf("%w: %w", ErrInTheWay, err)
+		if errors.Is(err, client.ErrRejected) {
+			err = fmt.Errorf("%w: %w", ErrConflict, err)
 		}
 		if err != nil {
 			return fmt.Errorf("set mode %s in the target: %w", m.cfg.Mode, err)
@@ -315,7 +315,7 @@ func (m *migration) ensureTenantMode(ctx context.Context) error {
 	sourceMode, err := m.from.TenantMode(ctx)
 	if err == nil && m.spread && sourceMode != targetMode {
 		err = fmt.Errorf("%w: it is %s in the source and would be %s in the target, permanently: choose a mode",
-			ErrInTheWay, sourceMode, targetMode)
+			ErrConflict, sourceMode, targetMode)
 	}
 	return err
 }

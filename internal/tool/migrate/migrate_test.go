@@ -79,7 +79,7 @@ func (strictTenants) TenantMode(context.Context, string) (string, error) { retur
 
 func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 	if mode != "strict" {
-		return httpapi.ErrRefused
+		return httpapi.ErrRejected
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func newEmbedded(t *testing.T) *cluster { return newEmbeddedWithRetention(t, 0) 
 func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 	t.Helper()
 	s, err := raftstore.Open(raftstore.Config{
-		Dir: "data", NodeName: "n", Window: retention, FS: wal.VFS(vfs.NewMem()), CacheBytes: 1 << 20, FreeSpaceFloorBytes: 1,
+		Dir: "data", NodeName: "n", RequestIDRetention: retention, FS: wal.VFS(vfs.NewMem()), CacheBytes: 1 << 20, MinFreeSpaceBytes: 1,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -114,7 +114,7 @@ func (s tableTenants) SetTenantMode(ctx context.Context, tenant, mode string) er
 		err = s.SetMode(ctx, tenant, m)
 	}
 	if errors.Is(err, tablestore.ErrInUse) {
-		return fmt.Errorf("%w: %w", httpapi.ErrRefused, err)
+		return fmt.Errorf("%w: %w", httpapi.ErrRejected, err)
 	}
 	return err
 }
@@ -181,7 +181,7 @@ func (c *cluster) content() map[string]int64 {
 		check(err)
 		tenantClient, err := c.WithTenant(tenant)
 		check(err)
-		if quipu.Reserved(tenant) {
+		if quipu.IsReserved(tenant) {
 			continue
 		}
 		for e, err := range listCounters(ctx, tenantClient) {
@@ -334,10 +334,10 @@ func TestRetentionMismatch(t *testing.T) {
 	diffs := ""
 	cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 	const want = "request ID retention is 24h0m0s in the source, 1h0m0s in the target"
-	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || diffs != want {
+	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrConflict) || diffs != want {
 		t.Errorf("got %v and differences %q, want ErrConflict and %q", err, diffs, want)
 	}
-	cfg.LeaveIDs = true
+	cfg.SkipRequestIDs = true
 	if _, err := Run(t.Context(), cfg); err != nil {
 		t.Error(err)
 	}
@@ -555,7 +555,7 @@ func TestSourceWriteAfterCopy(t *testing.T) {
 				from.mustDo(row.write)
 			}
 		}
-		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || !strings.Contains(diffs+err.Error(), row.want) {
+		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrMismatch) || !strings.Contains(diffs+err.Error(), row.want) {
 			t.Errorf("got %v and differences %q, want ErrMismatch and %q", err, diffs, row.want)
 		}
 	}
@@ -581,7 +581,7 @@ func TestEmptyTenant(t *testing.T) {
 	from.mustDo(set("a", "c", 1), addItem("b", "s", "i"))
 	var empty []string
 	cfg := Config{From: from.Client, To: to.Client, Tenants: []string{"a", "ab", "b"}}
-	cfg.OnEmpty = func(tenant string) { empty = append(empty, tenant) }
+	cfg.OnEmptyTenant = func(tenant string) { empty = append(empty, tenant) }
 	if _, err := Run(t.Context(), cfg); err != nil || !slices.Equal(empty, []string{"ab"}) {
 		t.Errorf("got empty tenants %v, %v; want [ab]", empty, err)
 	}
@@ -651,7 +651,7 @@ func TestDelayedRequestDuringSettle(t *testing.T) {
 			deliverDelayed = nil
 		}
 	}
-	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrChanged) || diffs != "t/a: 2 in the source, 1 in the target" {
+	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrMismatch) || diffs != "t/a: 2 in the source, 1 in the target" {
 		t.Fatalf("got %v and differences %q, want ErrMismatch for t/a", err, diffs)
 	}
 	cfg.Mirror = true
@@ -687,7 +687,7 @@ func TestLostIDImportResponse(t *testing.T) {
 		OnProgress:   func(phase Phase, _ Totals) { verifying = phase == Verifying },
 		OnDifference: func(s string) { diffs += s },
 	})
-	if !errors.Is(err, ErrChanged) || !lost {
+	if !errors.Is(err, ErrMismatch) || !lost {
 		t.Errorf("got %v, differences %q, response lost = %t; want ErrMismatch after a lost response", err, diffs, lost)
 	}
 }
@@ -707,7 +707,7 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 			from.mustDo(del("v", "a"), del("w", "s"))
 			cfg.Mirror = true
 			_, err := Run(t.Context(), cfg)
-			if !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(diffs, "tenant v is only in the target") ||
+			if !errors.Is(err, ErrConflict) || !strings.HasPrefix(diffs, "tenant v is only in the target") ||
 				!strings.Contains(diffs, "\ntenant w is") {
 				t.Errorf("got %v and differences %q, want ErrConflict for tenants v and w", err, diffs)
 			}
@@ -740,7 +740,7 @@ func TestExpiresInOneCluster(t *testing.T) {
 		to.mustDo(ops[1]...)
 		diffs := ""
 		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
-		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrInTheWay) || !strings.HasPrefix(diffs, want) {
+		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrConflict) || !strings.HasPrefix(diffs, want) {
 			t.Errorf("got %v and differences %q, want ErrConflict and %q", err, diffs, want)
 		}
 		cfg.Mirror = true

@@ -24,7 +24,7 @@ type step struct {
 // lifecycle takes a directory through all its transitions. The log and each state are represented by a
 // marker file whose text identifies them.
 var lifecycle = []step{
-	{"init", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Make(ID{1}, 1) }},
+	{"init", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Init(ID{1}, 1) }},
 	{"ready", func(t *testing.T, fs vfs.FS, d *Dir) error {
 		writeFile(t, fs, d.WAL()+"/marker", "log 1")
 		writeFile(t, fs, d.State()+"/marker", "state 1")
@@ -36,8 +36,8 @@ var lifecycle = []step{
 		return d.MarkReady()
 	}},
 	{"peers", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.SetPeers([]string{"b:1"}, false) }},
-	{"begin", func(t *testing.T, fs vfs.FS, d *Dir) error { _, err := d.Begin(); return err }},
-	{"confirm", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Confirm(ID{2}, 9) }},
+	{"begin", func(t *testing.T, fs vfs.FS, d *Dir) error { _, err := d.BeginIncarnation(); return err }},
+	{"confirm", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.ConfirmIncarnation(ID{2}, 9) }},
 	{"abandon incoming state", func(t *testing.T, fs vfs.FS, d *Dir) error {
 		path, err := d.NewState()
 		if err == nil {
@@ -46,10 +46,10 @@ var lifecycle = []step{
 		return err
 	}},
 	{"switch", func(t *testing.T, fs vfs.FS, d *Dir) error { return switchState(t, fs, d, "state 2") }},
-	{"log restarted", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.LogRestarted() }},
+	{"log restarted", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.MarkLogRestarted() }},
 	{"switch again", func(t *testing.T, fs vfs.FS, d *Dir) error { return switchState(t, fs, d, "state 3") }},
 	{"leave", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Leave() }},
-	{"init again", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Make(ID{3}, 2) }},
+	{"init again", func(t *testing.T, fs vfs.FS, d *Dir) error { return d.Init(ID{3}, 2) }},
 }
 
 func switchState(t *testing.T, fs vfs.FS, d *Dir, marker string) error {
@@ -93,7 +93,7 @@ func (s summary) reopened() summary {
 	if !s.Node.Ready {
 		return summary{Node: Node{Name: s.Node.Name, Peers: s.Node.Peers, JoinKey: ID{0xff}}}
 	}
-	s.Dirs = []string{cmp.Or(s.Node.StateFolder, stateDir), walDir} // sorted
+	s.Dirs = []string{cmp.Or(s.Node.StateDir, stateDir), walDir} // sorted
 	return s
 }
 
@@ -258,7 +258,7 @@ func TestCrashDuringRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		startedAt = len(crashes)
-		if err := errors.Join(d.Make(ID{1}, 1), switchState(t, fs, d, "restored"), d.MarkReady(), d.Close()); err != nil {
+		if err := errors.Join(d.Init(ID{1}, 1), switchState(t, fs, d, "restored"), d.MarkReady(), d.Close()); err != nil {
 			t.Fatal(err)
 		}
 		return startedAt

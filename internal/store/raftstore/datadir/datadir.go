@@ -110,7 +110,7 @@ func Open(path string, opts Options) (*Dir, error) {
 			return nil, fmt.Errorf("data directory %s: %w", path, err)
 		}
 		var err error
-		if d.createdDirs, err = MakeDurably(d.fs, path); err != nil {
+		if d.createdDirs, err = MkdirAllSync(d.fs, path); err != nil {
 			return nil, fmt.Errorf("create data directory: %w", err)
 		}
 		_, err = d.fs.Stat(d.fs.PathJoin(path, lockFile))
@@ -130,7 +130,7 @@ func Open(path string, opts Options) (*Dir, error) {
 }
 
 // HasNodeData reports whether path contains a NODE file or a log.
-func Holds(path string) bool {
+func HasNodeData(path string) bool {
 	for _, name := range []string{nodeFile, walDir} {
 		if _, err := os.Stat(filepath.Join(path, name)); err == nil {
 			return true
@@ -173,13 +173,13 @@ func isManagedDir(name string) bool { return name == walDir || stateNumber(name)
 
 // MkdirAllSync creates path and any missing parents, and syncs the parent of each new directory. It
 // returns the directories it created, outermost first.
-func MakeDurably(fsys vfs.FS, path string) (created []string, err error) {
+func MkdirAllSync(fsys vfs.FS, path string) (created []string, err error) {
 	if _, err := fsys.Stat(path); err == nil || !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	parent := fsys.PathDir(path)
 	if parent != path {
-		if created, err = MakeDurably(fsys, parent); err != nil {
+		if created, err = MkdirAllSync(fsys, parent); err != nil {
 			return created, err
 		}
 	}
@@ -233,7 +233,7 @@ func (d *Dir) load(name string, restore bool) error {
 			return fmt.Errorf("sync: %w", err)
 		}
 	}
-	if restore && d.New() && !node.Restoring {
+	if restore && d.IsNew() && !node.Restoring {
 		if err := d.update(func(n *Node) { n.Restoring = true }); err != nil {
 			return err
 		}
@@ -271,7 +271,7 @@ func (d *Dir) removeObsolete() error {
 		return err
 	}
 	for _, sub := range dirs {
-		if !d.New() && (sub == walDir || sub == d.currentStateDir()) {
+		if !d.IsNew() && (sub == walDir || sub == d.currentStateDir()) {
 			continue
 		}
 		if err := d.fs.RemoveAll(d.fs.PathJoin(d.path, sub)); err != nil {
@@ -283,15 +283,15 @@ func (d *Dir) removeObsolete() error {
 
 // IsNew reports whether the directory belongs to no cluster, either because the node never joined one
 // or because it left.
-func (d *Dir) New() bool { return d.Node().Cluster == ID{} }
+func (d *Dir) IsNew() bool { return d.Node().Cluster == ID{} }
 
 // Init assigns a new directory to a cluster under the given Raft ID, and creates empty log and state
 // directories. A crash before MarkReady discards their contents.
-func (d *Dir) Make(cluster ID, raftID uint64) error {
+func (d *Dir) Init(cluster ID, raftID uint64) error {
 	if cluster == (ID{}) || raftID == 0 {
 		return fmt.Errorf("initialize data directory: cluster ID %s and Raft ID %d must both be nonzero", cluster, raftID)
 	}
-	if !d.New() {
+	if !d.IsNew() {
 		return fmt.Errorf("data directory already belongs to cluster %s", d.Node().Cluster)
 	}
 	if err := d.removeObsolete(); err != nil {
@@ -319,7 +319,7 @@ func (d *Dir) MarkReady() error {
 // Leave resets the directory to new and removes the log and state, which must be closed. It keeps the
 // node's name and peer addresses.
 func (d *Dir) Leave() error {
-	if d.New() {
+	if d.IsNew() {
 		return nil
 	}
 	if err := d.update(resetMembership); err != nil {
@@ -367,7 +367,7 @@ func resetMembership(n *Node) {
 }
 
 // BeginIncarnation generates an incarnation ID and durably records it as unconfirmed.
-func (d *Dir) Begin() (ID, error) {
+func (d *Dir) BeginIncarnation() (ID, error) {
 	id := NewID()
 	return id, d.update(func(n *Node) {
 		n.Unconfirmed = append(slices.Clone(n.Unconfirmed), id)
@@ -376,7 +376,7 @@ func (d *Dir) Begin() (ID, error) {
 }
 
 // ConfirmIncarnation records that the log entry that starts incarnation id was applied at index.
-func (d *Dir) Confirm(id ID, index uint64) error {
+func (d *Dir) ConfirmIncarnation(id ID, index uint64) error {
 	return d.update(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil })
 }
 
@@ -392,16 +392,16 @@ func (d *Dir) SetPeers(peers []string, neededForQuorum bool) error {
 			return fmt.Errorf("peer address has %d bytes: the limit is %d", len(p), maxPeerBytes)
 		}
 	}
-	if current := d.Node(); slices.Equal(peers, current.Peers) && neededForQuorum == current.Needed {
+	if current := d.Node(); slices.Equal(peers, current.Peers) && neededForQuorum == current.NeededForQuorum {
 		return nil
 	}
-	return d.update(func(n *Node) { n.Peers, n.Needed = peers, neededForQuorum })
+	return d.update(func(n *Node) { n.Peers, n.NeededForQuorum = peers, neededForQuorum })
 }
 
 // NewState creates an empty directory for an incoming state, such as a snapshot. It removes any
 // earlier incoming state that was not passed to SwitchState.
 func (d *Dir) NewState() (path string, err error) {
-	if d.New() {
+	if d.IsNew() {
 		return "", errors.New("create state directory: data directory belongs to no cluster")
 	}
 	if err := d.removeObsolete(); err != nil {
@@ -432,7 +432,7 @@ func (d *Dir) SwitchState(path string, index, term uint64) error {
 		return fmt.Errorf("sync data directory: %w", err)
 	}
 	err := d.update(func(n *Node) {
-		n.StateFolder, n.LogRestart = d.fs.PathBase(path), &LogPosition{Index: index, Term: term}
+		n.StateDir, n.LogRestart = d.fs.PathBase(path), &LogPosition{Index: index, Term: term}
 	})
 	if err != nil {
 		return err
@@ -443,7 +443,7 @@ func (d *Dir) SwitchState(path string, index, term uint64) error {
 
 // MarkLogRestarted records that the log was restarted at Node.LogRestart. After SwitchState, the
 // caller must not append to the log until it has called this method.
-func (d *Dir) LogRestarted() error {
+func (d *Dir) MarkLogRestarted() error {
 	if d.Node().LogRestart == nil {
 		return nil
 	}
@@ -459,7 +459,7 @@ func (d *Dir) WAL() string { return d.fs.PathJoin(d.path, walDir) }
 // State returns the path of the current state directory. SwitchState changes it.
 func (d *Dir) State() string { return d.fs.PathJoin(d.path, d.currentStateDir()) }
 
-func (d *Dir) currentStateDir() string { return cmp.Or(d.Node().StateFolder, stateDir) }
+func (d *Dir) currentStateDir() string { return cmp.Or(d.Node().StateDir, stateDir) }
 
 // Close releases the lock.
 func (d *Dir) Close() error { return d.lock.Close() }

@@ -25,7 +25,7 @@ func mustOpen(t *testing.T, fs vfs.FS, name string) *Dir {
 func mustInit(t *testing.T, fs vfs.FS, name string) *Dir {
 	t.Helper()
 	d := mustOpen(t, fs, name)
-	if err := d.Make(NewID(), 1); err != nil {
+	if err := d.Init(NewID(), 1); err != nil {
 		t.Fatal(err)
 	}
 	return d
@@ -38,7 +38,7 @@ func TestReopen(t *testing.T) {
 	if err := d.MarkReady(); err != nil {
 		t.Fatal(err)
 	}
-	id, err := d.Begin()
+	id, err := d.BeginIncarnation()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestReopen(t *testing.T) {
 	if n.Cluster != first.Cluster || len(n.Unconfirmed) != 1 || n.Unconfirmed[0] != id {
 		t.Fatalf("after reopening: got %+v, want cluster %s and unconfirmed incarnation %s", n, first.Cluster, id)
 	}
-	if err := d.Confirm(id, 7); err != nil {
+	if err := d.ConfirmIncarnation(id, 7); err != nil {
 		t.Fatal(err)
 	}
 	d.Close()
@@ -180,11 +180,11 @@ func TestDiscard(t *testing.T) {
 	if dirs, err := d.managedDirs(); err != nil || len(dirs) > 0 {
 		t.Errorf("got subdirectories %v, %v, want none", dirs, err)
 	}
-	if err := errors.Join(d.Make(ID{1}, 1), d.MarkReady(), d.Close()); err != nil {
+	if err := errors.Join(d.Init(ID{1}, 1), d.MarkReady(), d.Close()); err != nil {
 		t.Fatal(err)
 	}
 	d = mustOpen(t, fs, "a")
-	if err := d.Discard(); err == nil || d.New() {
+	if err := d.Discard(); err == nil || d.IsNew() {
 		t.Errorf("Discard of a member's directory: got %v and %+v, want an error and no change", err, d.Node())
 	}
 }
@@ -206,13 +206,13 @@ func TestFormat1(t *testing.T) {
 	for range 2 {
 		d := mustOpen(t, fs, "n1")
 		n := d.Node()
-		if d.New() || n.Cluster.String() != "0102030405060708090a0b0c0d0e0f10" || n.ConfirmedAt != 42 || n.Unconfirmed[0][0] != 0xf0 {
+		if d.IsNew() || n.Cluster.String() != "0102030405060708090a0b0c0d0e0f10" || n.ConfirmedAt != 42 || n.Unconfirmed[0][0] != 0xf0 {
 			t.Fatalf("got %+v, want the values in format1", n)
 		}
 		if readFile(fs, d.WAL()+"/x") != "log" || readFile(fs, d.State()+"/x") != "state" {
 			t.Fatal("Open removed the log or state")
 		}
-		if _, err := d.Begin(); err != nil { // rewrites NODE in the current format
+		if _, err := d.BeginIncarnation(); err != nil { // rewrites NODE in the current format
 			t.Fatal(err)
 		}
 		d.Close()
@@ -253,7 +253,7 @@ func TestJoinKey(t *testing.T) {
 	fs := vfs.NewMem()
 	d := mustOpen(t, fs, "a")
 	key := d.Node().JoinKey
-	if !d.New() || key == (ID{}) {
+	if !d.IsNew() || key == (ID{}) {
 		t.Fatalf("got %+v, want a new directory with a join key", d.Node())
 	}
 	d.Close()
@@ -261,19 +261,19 @@ func TestJoinKey(t *testing.T) {
 	if d.Node().JoinKey != key {
 		t.Fatalf("after reopening: got join key %s, want %s", d.Node().JoinKey, key)
 	}
-	if err := d.Make(NewID(), 7); err != nil {
+	if err := d.Init(NewID(), 7); err != nil {
 		t.Fatal(err)
 	}
-	if n := d.Node(); n.JoinKey != (ID{}) || n.RaftID != 7 || d.New() {
+	if n := d.Node(); n.JoinKey != (ID{}) || n.RaftID != 7 || d.IsNew() {
 		t.Fatalf("after Init: got %+v, want a cluster, Raft ID 7 and no join key", n)
 	}
-	if err := d.Make(NewID(), 8); err == nil {
+	if err := d.Init(NewID(), 8); err == nil {
 		t.Fatal("second Init succeeded, want an error")
 	}
 	d.Close()
 	d = mustOpen(t, fs, "a") // MarkReady was never called
 	defer d.Close()
-	if n := d.Node(); !d.New() || n.JoinKey == (ID{}) || n.JoinKey == key || n.RaftID != 0 {
+	if n := d.Node(); !d.IsNew() || n.JoinKey == (ID{}) || n.JoinKey == key || n.RaftID != 0 {
 		t.Fatalf("after interrupted initialization: got %+v, want a new directory with a different join key", n)
 	}
 }
@@ -317,7 +317,7 @@ func TestReadOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.Make(ID{1}, 1); err != nil {
+	if err := d.Init(ID{1}, 1); err != nil {
 		t.Fatal(err)
 	}
 	if err := d.MarkReady(); err != nil {

@@ -65,12 +65,12 @@ type Node struct {
 	Peers []string `json:"peers,omitempty"`
 	// NeededForQuorum is set if, in the last known membership, the other members cannot form a quorum
 	// without this node.
-	Needed bool `json:"needed,omitempty"`
+	NeededForQuorum bool `json:"needed,omitempty"`
 	// JoinKey identifies the node's join request, so that the cluster recognizes retries. It is zero
 	// once the directory belongs to a cluster.
 	JoinKey ID `json:"joinKey,omitzero"`
 	// StateDir is the name of the current state directory. Empty means "state".
-	StateFolder string `json:"stateFolder,omitempty"`
+	StateDir string `json:"stateFolder,omitempty"`
 	// LogRestart is the position at which the log must restart because the state was replaced. It is
 	// nil if no restart is pending.
 	LogRestart *LogPosition `json:"logRestart,omitempty"`
@@ -138,14 +138,14 @@ func readNode(fsys vfs.FS, path string) (Node, error) {
 }
 
 // ErrCorrupt means that NODE is malformed or fails its checksum.
-var ErrDamaged = errors.New("corrupt")
+var ErrCorrupt = errors.New("corrupt")
 
 func decodeNode(data []byte) (Node, error) {
 	const remedy = "restore NODE from a copy, or start with an empty directory"
 	text := string(data)
 	var format int
 	if _, err := fmt.Sscanf(text, nodeMagic+"%d\n", &format); err != nil {
-		return Node{}, fmt.Errorf("NODE is %w: missing prefix %q: %s", ErrDamaged, nodeMagic, remedy)
+		return Node{}, fmt.Errorf("NODE is %w: missing prefix %q: %s", ErrCorrupt, nodeMagic, remedy)
 	}
 	if format > Format {
 		return Node{}, fmt.Errorf("NODE has format %d, but this version supports up to %d: upgrade Quipu", format, Format)
@@ -153,15 +153,15 @@ func decodeNode(data []byte) (Node, error) {
 	lastLine := strings.LastIndex(strings.TrimSuffix(text, "\n"), "\n") + 1
 	var sum uint32
 	if _, err := fmt.Sscanf(text[lastLine:], "crc32c %08x\n", &sum); err != nil || sum != crc32.Checksum(data[:lastLine], castagnoli) {
-		return Node{}, fmt.Errorf("NODE is %w: checksum mismatch: %s", ErrDamaged, remedy)
+		return Node{}, fmt.Errorf("NODE is %w: checksum mismatch: %s", ErrCorrupt, remedy)
 	}
 	lines := strings.SplitN(text[:lastLine], "\n", 3)
 	var n Node
 	if err := json.Unmarshal([]byte(lines[1]), &n); err != nil {
-		return Node{}, fmt.Errorf("NODE is %w: %w: %s", ErrDamaged, err, remedy)
+		return Node{}, fmt.Errorf("NODE is %w: %w: %s", ErrCorrupt, err, remedy)
 	}
-	if n.StateFolder != "" && stateNumber(n.StateFolder) == 0 {
-		return Node{}, fmt.Errorf("NODE is %w: invalid state directory %q: %s", ErrDamaged, n.StateFolder, remedy)
+	if n.StateDir != "" && stateNumber(n.StateDir) == 0 {
+		return Node{}, fmt.Errorf("NODE is %w: invalid state directory %q: %s", ErrCorrupt, n.StateDir, remedy)
 	}
 	return n, nil
 }

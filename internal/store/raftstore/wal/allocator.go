@@ -196,7 +196,7 @@ func (a *allocator) allocate(size int64, small bool) (*segment, error) {
 	spare := from
 	s.name = opts.FS.PathJoin(a.log.dir, segmentName(s.number))
 	if from == "" {
-		minFree := opts.FloorBytes
+		minFree := opts.MinFreeBytes
 		if s.size = size; small {
 			s.size, minFree = padded64(size)+min(smallSegmentBytes, opts.SegmentBytes/2&^(BlockBytes-1)), 0
 		}

@@ -47,7 +47,7 @@ func TestCorruption(t *testing.T) {
 				f.Close()
 				writeAt(t, c, seg.name, []byte{b[0] ^ 0x40}, at)
 				got, err := Open("log", testOptions(VFS(c)))
-				var corruption *DamageError
+				var corruption *CorruptionError
 				switch {
 				case errors.As(err, &corruption):
 					detected++
@@ -97,7 +97,7 @@ func TestStaleFrames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i%10 == 0 {
-			if err := l.Cut(i-5, 1); err != nil {
+			if err := l.Truncate(i-5, 1); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -134,7 +134,7 @@ func TestEntriesDetectsCorruption(t *testing.T) {
 			t.Fatalf("%s: read intact entry: got %d entries, %v, want 1 entry", when, len(got), err)
 		}
 		_, err := l.Entries(1, 4, 1<<20)
-		var corruption *DamageError
+		var corruption *CorruptionError
 		if !errors.As(err, &corruption) || corruption.File != p.segment.name || corruption.Offset != p.off {
 			t.Fatalf("%s: got %v, want corruption in %s at offset %d", when, err, p.segment.name, p.off)
 		}

@@ -165,7 +165,7 @@ func runWorkload(opts Options, rng *rand.Rand, states *history, steps int) error
 				// Truncation is not recorded, because truncated entries may reappear after a crash.
 				truncated := m.clone()
 				truncated.truncate(m.base + 1 + uint64(rng.IntN(len(m.entries))))
-				err = change(nil, func() error { return l.Cut(truncated.base-1, truncated.baseTerm) })
+				err = change(nil, func() error { return l.Truncate(truncated.base-1, truncated.baseTerm) })
 			}
 		case 3:
 			next := m.clone()
@@ -306,7 +306,7 @@ func TestUnsyncedHeader(t *testing.T) {
 		}
 		m.append(State{Term: 1}, e)
 	}
-	if err := l.Cut(6, 1); err != nil { // leaves spare segments
+	if err := l.Truncate(6, 1); err != nil { // leaves spare segments
 		t.Fatal(err)
 	}
 	l.Close()

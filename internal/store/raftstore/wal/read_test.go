@@ -38,7 +38,7 @@ func (f blockingFile) ReadAt(p []byte, off int64) (int, error) {
 // neither recycled nor closed during the read.
 func TestConcurrentRead(t *testing.T) {
 	ops := map[string]func(l *Log) error{
-		"truncate": func(l *Log) error { return l.Cut(l.LastIndex(), 1) },
+		"truncate": func(l *Log) error { return l.Truncate(l.LastIndex(), 1) },
 		"restart":  func(l *Log) error { return l.Restart(1000, 2) },
 		"close":    func(l *Log) error { return l.Close() },
 	}
@@ -106,7 +106,7 @@ func TestDiskBytes(t *testing.T) {
 	defer l.Close()
 	expect := func(want int64) {
 		t.Helper()
-		if got := l.HeldBytes(); got != want {
+		if got := l.DiskBytes(); got != want {
 			t.Fatalf("got %d bytes, want %d", got, want)
 		}
 	}
@@ -117,7 +117,7 @@ func TestDiskBytes(t *testing.T) {
 		}
 	}
 	expect(l.segments[0].size + 6*testSegment) // the first segment fits two entries, the others three
-	if err := l.Cut(8, 1); err != nil {
+	if err := l.Truncate(8, 1); err != nil {
 		t.Fatal(err)
 	}
 	expect(4 * testSegment)

@@ -71,7 +71,7 @@ func listSegments(fsys vfs.FS, dir string) (listing, error) {
 	for i := 1; i < len(files.live); i++ {
 		if s := files.live[i]; s.prevNumber != files.live[i-1].number {
 			missing := fsys.PathJoin(dir, segmentName(s.prevNumber))
-			return listing{}, &DamageError{File: missing, Reason: fmt.Sprintf("segment is missing, but %s refers to it", s.name)}
+			return listing{}, &CorruptionError{File: missing, Reason: fmt.Sprintf("segment is missing, but %s refers to it", s.name)}
 		}
 	}
 	return files, nil
@@ -107,7 +107,7 @@ func readHeader(fsys vfs.FS, name string, number uint64) (s *segment, activated 
 		return nil, false, err
 	}
 	if ok {
-		return nil, false, &DamageError{File: name, Reason: fmt.Sprintf("invalid header followed by a valid frame at offset %d", off)}
+		return nil, false, &CorruptionError{File: name, Reason: fmt.Sprintf("invalid header followed by a valid frame at offset %d", off)}
 	}
 	return s, false, nil
 }
@@ -205,7 +205,7 @@ func scanSegment(
 	}
 	defer file.Close()
 	corruption := func(off int64, format string, args ...any) error {
-		return &DamageError{File: s.name, Offset: off, Reason: fmt.Sprintf(format, args...)}
+		return &CorruptionError{File: s.name, Offset: off, Reason: fmt.Sprintf(format, args...)}
 	}
 	sc := scanResult{end: BlockBytes, confirmedEnd: BlockBytes, prevSum: chainStart(s.number)}
 	if knownEnd > s.size {
@@ -287,7 +287,7 @@ func (l *Log) buildIndex(files listing) (scanResult, error) {
 		if s.firstIndex > l.base+uint64(len(l.locations)) {
 			reason := fmt.Sprintf("segment starts at entry %d, but the previous segment ends at entry %d",
 				s.firstIndex, l.base+uint64(len(l.locations))-1)
-			return scanResult{}, &DamageError{File: s.name, Reason: reason}
+			return scanResult{}, &CorruptionError{File: s.name, Reason: reason}
 		}
 		l.locations = l.locations[:s.firstIndex-l.base]
 		l.state = s.state

@@ -22,7 +22,7 @@ func TestSegmentRecycling(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i%20 == 0 {
-			if err := l.Cut(i-1, 1); err != nil {
+			if err := l.Truncate(i-1, 1); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -66,7 +66,7 @@ func TestNoSpace(t *testing.T) {
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
 	opts := testOptions(fs)
-	opts.FloorBytes = 1 << 20
+	opts.MinFreeBytes = 1 << 20
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 10 << 20, TotalBytes: 20 << 20})
 	l, err := Open("log", opts)
 	if err != nil {
@@ -106,7 +106,7 @@ func TestOpenOnFullDisk(t *testing.T) {
 			fs := VFS(mem)
 			fs.MkdirAll("log", 0o755)
 			opts := testOptions(fs)
-			opts.FloorBytes = 1 << 20
+			opts.MinFreeBytes = 1 << 20
 			setFreeBytes := func(bytes uint64) {
 				mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: bytes, TotalBytes: 20 << 20})
 			}
@@ -210,7 +210,7 @@ func TestFailedReserveKeepsPreparedSegment(t *testing.T) {
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
 	opts := testOptions(fs)
-	opts.FloorBytes = 1 << 20
+	opts.MinFreeBytes = 1 << 20
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 10 << 20, TotalBytes: 20 << 20})
 	l, err := Open("log", opts)
 	if err != nil {
@@ -253,7 +253,7 @@ func TestMissingSpare(t *testing.T) {
 		}
 	}
 	fill()
-	if err := l.Cut(next-5, 1); err != nil {
+	if err := l.Truncate(next-5, 1); err != nil {
 		t.Fatal(err)
 	}
 	names, _ := fs.List("log")

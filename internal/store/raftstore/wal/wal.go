@@ -75,7 +75,7 @@ type Options struct {
 	MaxSpares int
 	// MinFreeBytes is the disk space that must remain free after a segment is created. The small
 	// segments that a member needs in order to start and to vote are exempt.
-	FloorBytes int64
+	MinFreeBytes int64
 	// Inline makes the writer create segments on demand instead of using a background goroutine. Disk
 	// operations then have a deterministic order, which the simulation requires.
 	Inline bool
@@ -98,14 +98,14 @@ var (
 )
 
 // CorruptionError reports that durable data has changed or is missing.
-type DamageError struct {
+type CorruptionError struct {
 	File   string
 	Offset int64
 	Reason string
 }
 
 // Error implements the error interface.
-func (e *DamageError) Error() string {
+func (e *CorruptionError) Error() string {
 	return fmt.Sprintf("log corrupt: %s at offset %d: %s", e.File, e.Offset, e.Reason)
 }
 
@@ -461,7 +461,7 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]Entry, error) {
 		at := p.off - start
 		e := Entry{Term: p.term, Index: lo + uint64(i), Type: p.kind, Data: data[at : at+int64(p.bytes) : at+int64(p.bytes)]}
 		if entrySum(e.Data) != p.sum {
-			return nil, &DamageError{File: seg.name, Offset: p.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
+			return nil, &CorruptionError{File: seg.name, Offset: p.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
 		}
 		entries[i] = e
 	}
@@ -503,7 +503,7 @@ func (l *Log) unpin(s *segment) {
 }
 
 // DiskBytes returns the total size of the live segments, or 0 if the log has no entries.
-func (l *Log) HeldBytes() int64 {
+func (l *Log) DiskBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.locations) == 0 {
@@ -523,7 +523,7 @@ const maxReadBytes = 32 << 20
 // Truncate discards the entries up to and including index, whose term is given, and recycles the
 // segments that contain no later entries. Discarded entries in the remaining segments may reappear
 // when the log is reopened.
-func (l *Log) Cut(index, term uint64) error {
+func (l *Log) Truncate(index, term uint64) error {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()

@@ -135,7 +135,7 @@ func TestRandomOperations(t *testing.T) {
 				if n := len(m.entries); n > 2 {
 					index := m.base + uint64(rng.IntN(n-1))
 					term, _ := l.Term(index)
-					if err := l.Cut(index, term); err != nil {
+					if err := l.Truncate(index, term); err != nil {
 						t.Fatal(err)
 					}
 					m.truncate(index + 1)
@@ -215,7 +215,7 @@ func TestTornWrites(t *testing.T) {
 				if n := len(m.entries); n > 2 {
 					index := m.base + uint64(rng.IntN(n-1))
 					term, _ := l.Term(index)
-					if err := l.Cut(index, term); err != nil {
+					if err := l.Truncate(index, term); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -517,7 +517,7 @@ func BenchmarkAppend(b *testing.B) {
 					b.Fatal(err)
 				}
 				if e[0].Index%4096 == 0 {
-					l.Cut(e[0].Index-1, 1)
+					l.Truncate(e[0].Index-1, 1)
 				}
 				e[0].Index++
 			}
@@ -544,7 +544,7 @@ func TestAppendRejectsInvalidEntries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := l.Cut(2, 2); err != nil {
+	if err := l.Truncate(2, 2); err != nil {
 		t.Fatal(err)
 	}
 	// These entries exceed maxFrameBytes in total. They share one buffer to save memory.

@@ -141,7 +141,7 @@ func (s *Sets) work(ctx context.Context, b *bucket, tasks []*task, now int64) er
 // forget has the change take away a page of the request ids that are too old to be asked
 // for, if there may be enough of them to be worth a look, or no room for others.
 func (s *Sets) forget(ctx context.Context, b *bucket, c *table.Change, now int64) error {
-	window := s.cfg.Settings.WindowMs
+	window := s.cfg.Settings.RetentionMs
 	horizon := max(b.forgotten, now-window)
 	if b.ids == 0 {
 		b.forgotten = horizon

@@ -184,11 +184,11 @@ func (d *deletion) read(ctx context.Context, level []*clearing) error {
 		if c.now = now; d.id.IsZero() {
 			continue
 		}
-		if d.id.Time() <= max(now-d.sets.cfg.Settings.WindowMs, c.forgotten) {
+		if d.id.Time() <= max(now-d.sets.cfg.Settings.RetentionMs, c.forgotten) {
 			return &quipu.Error{Code: quipu.CodeIDExpired}
 		}
 		if c.state, c.removed, c.noted = clearOpen, 0, len(contents[i].Guarded) > 0; !c.noted {
-			if d.id.Time() > now+d.sets.cfg.Settings.SkewMs {
+			if d.id.Time() > now+d.sets.cfg.Settings.MaxClockSkewMs {
 				return &quipu.Error{Code: quipu.CodeIDAhead}
 			}
 			continue

@@ -66,7 +66,7 @@ func (t tree) note(b *bucket) {
 // New returns the item sets of a table.
 func New(t table.Table, cfg Config) *Sets {
 	if cfg.Settings == (model.Settings{}) {
-		cfg.Settings = model.Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
+		cfg.Settings = model.Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()}
 	}
 	if cfg.BucketItems == 0 {
 		cfg.BucketItems = limit.BucketItems
@@ -74,7 +74,7 @@ func New(t table.Table, cfg Config) *Sets {
 	if cfg.MaxIDs == 0 {
 		cfg.MaxIDs = limit.BucketIDs
 	}
-	return &Sets{cfg: cfg, table: t, writer: guard.NewWriter(t), clock: guard.NewClock(t), trees: guard.NewCache[registry.Name, tree](limit.KnownPartitions)}
+	return &Sets{cfg: cfg, table: t, writer: guard.NewWriter(t), clock: guard.NewClock(t), trees: guard.NewCache[registry.Name, tree](limit.CachedPartitions)}
 }
 
 // Op is an operation on a set: KindAddItem, KindRemoveItem, KindHasItem or KindCount.
@@ -88,7 +88,7 @@ type Op struct {
 	ID quipu.RequestID
 }
 
-func (op *Op) changes() bool { return !op.Kind.Reads() }
+func (op *Op) changes() bool { return !op.Kind.IsRead() }
 
 // Answer is what came of an operation.
 type Answer struct {
@@ -304,7 +304,7 @@ func (c *call) count(ctx context.Context) {
 	}
 	for i, a := range slices.Backward(c.answers) {
 		switch {
-		case err != nil && a.Code == quipu.CodeOK && a.Changed && !c.ops[i].Kind.Reads():
+		case err != nil && a.Code == quipu.CodeOK && a.Changed && !c.ops[i].Kind.IsRead():
 			*a = Answer{Code: quipu.CodeUnknown} // it was done, but what to answer is not known
 			continue
 		case err != nil && a.Code == quipu.CodeOK:

@@ -22,7 +22,7 @@ import (
 
 var (
 	name     = registry.NewName("t", "s")
-	settings = model.Settings{WindowMs: 60_000, SkewMs: 5_000}
+	settings = model.Settings{RetentionMs: 60_000, MaxClockSkewMs: 5_000}
 )
 
 const (
@@ -136,7 +136,7 @@ func TestAgainstMap(t *testing.T) {
 						if ops[i].Kind != quipu.KindCount {
 							ops[i].Item = fmt.Sprint("item", rng.IntN(100))
 						}
-						if !ops[i].Kind.Reads() && rng.IntN(3) == 0 {
+						if !ops[i].Kind.IsRead() && rng.IntN(3) == 0 {
 							ops[i].ID = ids.Next()
 						}
 					}

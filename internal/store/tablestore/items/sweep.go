@@ -36,7 +36,7 @@ func (s *Sets) Sweep(ctx context.Context, cursor string) (next string, err error
 // over reports whether a bucket is as if it had never been: a frozen one never is.
 func (s *Sets) over(b *bucket, now int64) bool {
 	age := time.Duration(now-b.changed) * time.Millisecond
-	window := time.Duration(s.cfg.Settings.WindowMs+s.cfg.Settings.SkewMs) * time.Millisecond
+	window := time.Duration(s.cfg.Settings.RetentionMs+s.cfg.Settings.MaxClockSkewMs) * time.Millisecond
 	return b.count == 0 && !b.frozen && age > graveAge+window
 }
 

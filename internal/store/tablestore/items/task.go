@@ -181,14 +181,14 @@ var NotedIDs = guard.Noted{Family: family, From: "t", To: "u", Decode: func(part
 	used := store.UsedID{Tenant: set.Tenant(), Name: set.Name(), ID: id}
 	kind := quipu.Kind(c.Value[1])
 	if kind != quipu.KindDelete {
-		used.Use = store.Use{Content: store.ItemContent(kind, string(c.Value[2:])), Result: quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems}}
+		used.Receipt = store.Receipt{Fingerprint: store.ItemFingerprint(kind, string(c.Value[2:])), Result: quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems}}
 		return []store.UsedID{used}, nil
 	}
 	d := clearing{}
 	if err := d.decode(c.Value); err != nil || path != "" || d.state != clearedAll {
 		return nil, err // the root alone tells when a deletion was done
 	}
-	used.Use = store.Use{Content: store.ItemContent(kind, ""), Result: quipu.Result{Existed: d.removed > 0, Old: d.removed}}
+	used.Receipt = store.Receipt{Fingerprint: store.ItemFingerprint(kind, ""), Result: quipu.Result{Existed: d.removed > 0, Old: d.removed}}
 	return []store.UsedID{used}, nil
 }}
 
@@ -242,13 +242,13 @@ func (t *task) judge(op *Op, b *bucket, now int64, cfg *Config) Answer {
 		}
 	}
 	switch {
-	case op.ID.Time() <= max(now-cfg.Settings.WindowMs, t.horizon, b.forgotten):
+	case op.ID.Time() <= max(now-cfg.Settings.RetentionMs, t.horizon, b.forgotten):
 		return Answer{Code: quipu.CodeIDExpired}
 	case known && bytes.Equal(before, t.what(op.Kind)):
 		return Answer{Changed: true, Replayed: true} // only what changed the set is noted
 	case known:
 		return Answer{Code: quipu.CodeIDReused}
-	case op.ID.Time() > now+cfg.Settings.SkewMs:
+	case op.ID.Time() > now+cfg.Settings.MaxClockSkewMs:
 		return Answer{Code: quipu.CodeIDAhead}
 	default:
 		return Answer{}

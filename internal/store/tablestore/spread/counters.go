@@ -128,10 +128,10 @@ func New(t table.Table, r *registry.Registry, cfg Config) *Counters {
 		cfg.FoldAt = 4
 	}
 	if cfg.Window == 0 {
-		cfg.Window = limit.Window
+		cfg.Window = limit.RequestIDRetention
 	}
 	if cfg.SkewAllowance == 0 {
-		cfg.SkewAllowance = limit.SkewAllowance
+		cfg.SkewAllowance = limit.MaxClockSkew
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now

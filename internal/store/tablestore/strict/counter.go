@@ -126,9 +126,9 @@ func (c *Counters) change(ctx context.Context, n registry.Name, found *counter, 
 	key := n.Key(family)
 	s := found.state
 	if !found.head.Exists() {
-		s.Name = unused(now)
+		s.NameState = unused(now)
 	}
-	s.Name = c.at(now, s.Name)
+	s.NameState = c.at(now, s.NameState)
 	coming := 0
 	keyed(b, func(quipu.RequestID) { coming++ })
 	var change table.Change
@@ -138,11 +138,11 @@ func (c *Counters) change(ctx context.Context, n registry.Name, found *counter, 
 		}
 	}
 
-	ledger := model.Load(c.cfg.Settings, n.Tenant(), n.Name(), s.Name, found.used, c.cfg.MaxIDs)
+	ledger := model.Load(c.cfg.Settings, n.Tenant(), n.Name(), s.NameState, found.used, c.cfg.MaxIDs)
 	ledger.Run(now, b)
 	after, used := ledger.Save()
 	posts := post.Number != 0
-	if !posts && len(used) == 0 && same(&after, &s.Name) {
+	if !posts && len(used) == 0 && same(&after, &s.NameState) {
 		if !read {
 			return nil, errOld
 		}
@@ -167,14 +167,14 @@ func (c *Counters) change(ctx context.Context, n registry.Name, found *counter, 
 	})
 	for i := range used {
 		u := &used[i]
-		kept := store.Use{Content: store.CellFingerprint(&u.Op), Result: u.Result}
+		kept := store.Receipt{Fingerprint: store.CellFingerprint(&u.Op), Result: u.Result}
 		change.Set = append(change.Set, table.Cell{Name: idCells(u.ID, u.Generation)[0], Value: kept.Append(nil)})
 	}
 	if posts {
-		answer := store.Use{Result: b.Results[0].Result}
+		answer := store.Receipt{Result: b.Results[0].Result}
 		change.Set = append(change.Set, table.Cell{Name: post.Cell(), Value: post.Encode(answer.Result.Code, answer.Append(nil))})
 	}
-	s.Name = after
+	s.NameState = after
 	head, err := c.writer.Change(ctx, found.head, s.encode(), change)
 	if err != nil {
 		return nil, err
@@ -183,7 +183,7 @@ func (c *Counters) change(ctx context.Context, n registry.Name, found *counter, 
 }
 
 // at returns a name as it is at a time: the older request ids are forgotten.
-func (c *Counters) at(now int64, n model.Name) model.Name {
+func (c *Counters) at(now int64, n model.NameState) model.NameState {
 	ledger := model.Load(c.cfg.Settings, "", "", n, nil, 0)
 	ledger.Advance(now)
 	n, _ = ledger.Save()
@@ -191,7 +191,7 @@ func (c *Counters) at(now int64, n model.Name) model.Name {
 }
 
 // same reports whether nothing has happened to a name that anybody could see.
-func same(a, b *model.Name) bool {
+func same(a, b *model.NameState) bool {
 	return a.Kind == b.Kind && a.Value == b.Value && a.Revision == b.Revision && a.ExpireAt == b.ExpireAt && a.LastRemoval == b.LastRemoval
 }
 
@@ -205,8 +205,8 @@ const (
 	timesOff = time.Hour
 )
 
-func unused(now int64) model.Name {
-	return model.Name{Number: uint64(now) * 1000, LastRemoval: uint64(now-graveAge.Milliseconds()) * 1000}
+func unused(now int64) model.NameState {
+	return model.NameState{Number: uint64(now) * 1000, LastRemoval: uint64(now-graveAge.Milliseconds()) * 1000}
 }
 
 // told is the highest number that may be told where nothing is written.

@@ -50,7 +50,7 @@ type Counters struct {
 // New returns the strict counters of a table.
 func New(t table.Table, cfg Config) *Counters {
 	if cfg.Settings == (model.Settings{}) {
-		cfg.Settings = model.Settings{WindowMs: limit.Window.Milliseconds(), SkewMs: limit.SkewAllowance.Milliseconds()}
+		cfg.Settings = model.Settings{RetentionMs: limit.RequestIDRetention.Milliseconds(), MaxClockSkewMs: limit.MaxClockSkew.Milliseconds()}
 	}
 	if cfg.MaxIDs == 0 {
 		cfg.MaxIDs = limit.CounterIDs
@@ -59,7 +59,7 @@ func New(t table.Table, cfg Config) *Counters {
 		cfg.Unlist = func(context.Context, []registry.Name) error { return nil }
 	}
 	return &Counters{
-		cfg: cfg, table: t, writer: guard.NewWriter(t), clock: guard.NewClock(t), left: guard.NewCache[registry.Name, memory](limit.KnownPartitions),
+		cfg: cfg, table: t, writer: guard.NewWriter(t), clock: guard.NewClock(t), left: guard.NewCache[registry.Name, memory](limit.CachedPartitions),
 	}
 }
 
@@ -195,7 +195,7 @@ func (c *Counters) Read(ctx context.Context, ops []quipu.Op, results []quipu.Res
 			}
 		default:
 			found.Number = found.told(now)
-			model.Load(c.cfg.Settings, n.Tenant(), n.Name(), found.Name, nil, 0).Read(now, ops[i:i+1], results[i:i+1])
+			model.Load(c.cfg.Settings, n.Tenant(), n.Name(), found.NameState, nil, 0).Read(now, ops[i:i+1], results[i:i+1])
 		}
 	}
 	return nil

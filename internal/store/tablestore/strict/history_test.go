@@ -95,7 +95,7 @@ func act(r *history.Recorder, nodes []*Counters, rng *rand.Rand, ids *quipu.IDSo
 			op.Kind, op.Value = quipu.KindGet, 0
 		}
 	}
-	keyed := !op.Kind.Reads() && rng.IntN(2) == 0
+	keyed := !op.Kind.IsRead() && rng.IntN(2) == 0
 	if keyed {
 		if op.Options == nil {
 			op.Options = &quipu.Options{}
@@ -108,7 +108,7 @@ func act(r *history.Recorder, nodes []*Counters, rng *rand.Rand, ids *quipu.IDSo
 		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+rng.IntN(15))*time.Millisecond)
 		node := nodes[rng.IntN(len(nodes))]
 		var result quipu.Result
-		if op.Kind.Reads() && rng.IntN(2) == 0 {
+		if op.Kind.IsRead() && rng.IntN(2) == 0 {
 			results := make([]quipu.Result, 1)
 			if err := node.Read(ctx, []quipu.Op{op}, results); err != nil {
 				results[0].Code = quipu.CodeDeadline

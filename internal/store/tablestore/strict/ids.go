@@ -85,7 +85,7 @@ func (c *Counters) readIDs(ctx context.Context, key table.Key, generation uint64
 		if err != nil {
 			return nil, err
 		}
-		ids[i].Op, ids[i].Result = operation(b, ids[i].ID, use.Content), use.Result
+		ids[i].Op, ids[i].Result = operation(b, ids[i].ID, use.Fingerprint), use.Result
 		known = append(known, ids[i])
 	}
 	return known, nil
@@ -111,7 +111,7 @@ func (c *Counters) forget(ctx context.Context, key table.Key, s *state, coming i
 		s.forgotten, s.kept = s.Horizon, previous
 		return nil, nil
 	}
-	if s.Horizon-s.forgotten <= c.cfg.Settings.WindowMs/64 && previous == s.kept && s.IDs+coming <= c.cfg.MaxIDs {
+	if s.Horizon-s.forgotten <= c.cfg.Settings.RetentionMs/64 && previous == s.kept && s.IDs+coming <= c.cfg.MaxIDs {
 		return nil, nil
 	}
 	timed, forgotten, err := guard.OldIDs(ctx, c.table, key, s.forgotten, s.Horizon)
@@ -132,8 +132,8 @@ func (c *Counters) forget(ctx context.Context, key table.Key, s *state, coming i
 
 // decodeID reads what a cell keeps of an operation that took an id: a store.Use whose
 // content is the operation's fingerprint.
-func decodeID(data []byte) (store.Use, error) {
-	u, err := store.ParseUse(data)
+func decodeID(data []byte) (store.Receipt, error) {
+	u, err := store.ParseReceipt(data)
 	if err != nil {
 		err = fmt.Errorf("a request id: %w: %w", fields.ErrFormat, err)
 	}
@@ -144,10 +144,10 @@ func decodeID(data []byte) (store.Use, error) {
 var NotedIDs = guard.Noted{Family: family, From: "t", To: "v", Decode: func(partition string, c table.Cell) ([]store.UsedID, error) {
 	n, _ := registry.ParseName(partition)
 	u, err := decodeID(c.Value)
-	u.Content = store.CellContent(u.Content)
+	u.Fingerprint = store.StrictFingerprint(u.Fingerprint)
 	id, ok := guard.ParseIDCell(c.Name)
 	if !ok && len(c.Name) > 13 {
 		id = quipu.RequestID{Key: c.Name[13:], Ordinal: binary.BigEndian.Uint32([]byte(c.Name[9:13]))}
 	}
-	return []store.UsedID{{Tenant: n.Tenant(), Name: n.Name(), ID: id, Use: u}}, err
+	return []store.UsedID{{Tenant: n.Tenant(), Name: n.Name(), ID: id, Receipt: u}}, err
 }}

@@ -90,7 +90,7 @@ func (c *Counters) claim(ctx context.Context, n registry.Name, kind quipu.NameKi
 		}
 		s := found.state
 		if !found.head.Exists() {
-			s.Name = unused(now)
+			s.NameState = unused(now)
 			s.Time = now
 		}
 		if kind == quipu.KindItems {

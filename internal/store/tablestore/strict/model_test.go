@@ -18,12 +18,12 @@ import (
 
 var (
 	name     = registry.NewName("t", "c")
-	settings = model.Settings{WindowMs: 60_000, SkewMs: 5_000}
+	settings = model.Settings{RetentionMs: 60_000, MaxClockSkewMs: 5_000}
 )
 
 // reference is the counter as it must be: the model's state, and all request ids.
 type reference struct {
-	name   model.Name
+	name   model.NameState
 	ids    map[quipu.RequestID]model.UsedID
 	exists bool
 }
@@ -83,13 +83,13 @@ func TestAgainstModel(t *testing.T) {
 				}
 				want := reference{ids: make(map[quipu.RequestID]model.UsedID)}
 				g := &storetest.Generator{
-					Rand: rng, Now: func() int64 { return time.Now().UnixMilli() }, WindowMs: settings.WindowMs,
-					Number: func() uint64 { return want.name.Number },
+					Rand: rng, Now: func() int64 { return time.Now().UnixMilli() }, RetentionMs: settings.RetentionMs,
+					LastOpNumber: func() uint64 { return want.name.Number },
 				}
 				for step := range 300 {
 					time.Sleep(time.Duration(rng.IntN(400)) * time.Millisecond)
 					if rng.IntN(60) == 0 {
-						time.Sleep(time.Duration(rng.Int64N(2*settings.WindowMs)) * time.Millisecond)
+						time.Sleep(time.Duration(rng.Int64N(2*settings.RetentionMs)) * time.Millisecond)
 					}
 					got, b := new(store.Batch), new(store.Batch)
 					fill(g, rng, got, b)

@@ -12,7 +12,7 @@ import (
 // state is what a counter's head holds: the counter, and which of its request ids
 // were taken away.
 type state struct {
-	model.Name
+	model.NameState
 	// forgotten is the time up to which there are no more cells of timed ids, and kept
 	// the first generation of the others that may still have cells. Cells are looked
 	// for from there on only: before lie the traces of those that were deleted.
@@ -37,7 +37,7 @@ func (s *state) encode() []byte {
 	b = binary.AppendUvarint(b, s.Number-s.LastRemoval)
 	b = binary.AppendVarint(b, s.Time)
 	b = binary.AppendVarint(b, s.Time-s.Horizon)
-	b = binary.AppendVarint(b, s.Time-s.Began)
+	b = binary.AppendVarint(b, s.Time-s.GenerationStart)
 	b = binary.AppendUvarint(b, s.Generation)
 	b = binary.AppendUvarint(b, uint64(s.IDs))
 	b = binary.AppendVarint(b, s.Time-s.forgotten)
@@ -54,7 +54,7 @@ func decodeState(data []byte) (state, error) {
 	s.LastRemoval = s.Number - r.Uvarint()
 	s.Time = r.Varint()
 	s.Horizon = s.Time - r.Varint()
-	s.Began = s.Time - r.Varint()
+	s.GenerationStart = s.Time - r.Varint()
 	s.Generation = r.Uvarint()
 	ids := r.Uvarint()
 	s.IDs = int(ids)

@@ -10,10 +10,10 @@ import (
 
 func FuzzState(f *testing.F) {
 	for _, s := range []state{
-		{}, {Name: unused(1_700_000_000_000)},
-		{Name: model.Name{
+		{}, {NameState: unused(1_700_000_000_000)},
+		{NameState: model.NameState{
 			Kind: quipu.KindCounter, Value: math.MinInt64, Revision: 1, ExpireAt: math.MaxInt64, Number: math.MaxUint64, LastRemoval: 5,
-			Time: 1_700_000_000_000, Horizon: 1_600_000_000_000, Generation: 7, Began: 1_700_000_000_000, IDs: 12,
+			Time: 1_700_000_000_000, Horizon: 1_600_000_000_000, Generation: 7, GenerationStart: 1_700_000_000_000, IDs: 12,
 		}, forgotten: -3, kept: 6},
 	} {
 		if got, err := decodeState(s.encode()); err != nil || got != s {

@@ -57,7 +57,7 @@ func (c *Counters) over(found *counter, now int64) bool {
 		since = max(since, found.ExpireAt)
 	}
 	age := time.Duration(now-since) * time.Millisecond
-	window := time.Duration(c.cfg.Settings.WindowMs+c.cfg.Settings.SkewMs) * time.Millisecond
+	window := time.Duration(c.cfg.Settings.RetentionMs+c.cfg.Settings.MaxClockSkewMs) * time.Millisecond
 	return age > graveAge+timesOff+window && found.Number < unused(now).LastRemoval
 }
 

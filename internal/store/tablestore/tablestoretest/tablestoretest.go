@@ -21,11 +21,11 @@ import (
 func Run(t *testing.T, slow bool, open func(t *testing.T) table.Table) {
 	for column, mode := range map[string]tablestore.Mode{"table spread": tablestore.Spread, "table strict": tablestore.Strict} {
 		t.Run(mode.String(), func(t *testing.T) {
-			storetest.RunApart(t, column, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
+			storetest.RunTableStore(t, column, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
 				place := rand.Text()
 				start := func() store.Store {
 					s, err := tablestore.Open(context.Background(), In(place, open(t)), tablestore.Config{
-						Node: "n1", Now: cfg.Now, Window: cfg.Window, SkewAllowance: cfg.SkewAllowance,
+						Node: "n1", Now: cfg.Now, Window: cfg.RequestIDRetention, SkewAllowance: cfg.MaxClockSkew,
 					})
 					if err != nil {
 						t.Fatal(err)
@@ -61,7 +61,7 @@ func (s *strict) Submit(b *store.Batch, done func(*store.Batch)) {
 	for i := range b.Records {
 		op := &b.Records[i].Op
 		tenant := op.Tenant
-		if _, known := s.chosen.Load(tenant); known || op.Kind.Reads() && op.Options == nil || tenant == "" || quipu.Reserved(tenant) {
+		if _, known := s.chosen.Load(tenant); known || op.Kind.IsRead() && op.Options == nil || tenant == "" || quipu.IsReserved(tenant) {
 			continue
 		}
 		if err := s.SetMode(context.Background(), tenant, tablestore.Strict); err != nil {
