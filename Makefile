@@ -77,7 +77,7 @@ test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh
 
 sim: ## Run the deterministic simulation (SECONDS=120), or trace one run (SEED=n)
-	@go test -tags long -v -timeout 0 ./internal/testutil/sim \
+	@go test -C internal/testutil/sim -tags long -timeout 0 \
 		$(if $(SEED),-run 'TestSeed$$' -seed $(SEED),-run TestRandomSeeds -seconds $(or $(SECONDS),120) $(if $(FIRST),-first $(FIRST)))
 
 torture: ## Inject faults into a cluster of real processes (FAULTS=100, SEED=n; needs root)

@@ -16,16 +16,13 @@ import (
 )
 
 var (
-	seedFlag    = flag.Uint64("seed", 0, "seed for TestSeed to replay")
-	secondsFlag = flag.Int("seconds", 0, "duration of TestRandomSeeds")
+	seedFlag    = flag.Uint64("seed", 1, "seed for TestSeed to replay")
+	secondsFlag = flag.Int("seconds", 600, "duration of TestRandomSeeds")
 	firstFlag   = flag.Uint64("first", 0, "first seed for TestRandomSeeds (default: random)")
 )
 
 // TestSeed replays the seed given by -seed and prints its trace.
 func TestSeed(t *testing.T) {
-	if *seedFlag == 0 {
-		t.Skip("requires -seed")
-	}
 	r, err := runSeed(t, Config{Seed: *seedFlag, Log: os.Stdout})
 	fmt.Printf("%+v\n", r)
 	if err != nil {
@@ -35,9 +32,6 @@ func TestSeed(t *testing.T) {
 
 // TestRandomSeeds checks consecutive seeds, starting at -first, until -seconds have passed.
 func TestRandomSeeds(t *testing.T) {
-	if *secondsFlag == 0 {
-		t.Skip("requires -seconds")
-	}
 	end := time.Now().Add(time.Duration(*secondsFlag) * time.Second)
 	seed := *firstFlag
 	if seed == 0 {
