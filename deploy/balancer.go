@@ -45,7 +45,7 @@ type Balancer struct {
 	// ControlSocket is the path of HAProxy's admin socket. It is optional.
 	ControlSocket string
 	// TempDir holds NGINX's temporary files. If it is empty, NGINX uses its built-in paths.
-	Temp string
+	TempDir string
 }
 
 // Node is a backend of the load balancer. HTTP and RESP are host:port addresses.

@@ -181,7 +181,7 @@ func newFixture(t *testing.T, kind string) *fixture {
 	f := &fixture{t: t, http: freeAddr(t), resp: freeAddr(t)}
 	f.client = &http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
 	t.Cleanup(f.client.CloseIdleConnections)
-	b := Balancer{HTTP: f.http, RESP: f.resp, Temp: dir, Deadline: time.Second, Foreground: true}
+	b := Balancer{HTTP: f.http, RESP: f.resp, TempDir: dir, Deadline: time.Second, Foreground: true}
 	for i := range 3 {
 		n := &fakeNode{
 			t: t, name: fmt.Sprintf("n%d", i+1), http: freeAddr(t), resp: freeAddr(t),

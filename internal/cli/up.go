@@ -153,7 +153,7 @@ func (c *upCmd) ignoredSettings(s *supervisor.Status) (differences []string) {
 	if _, port, _ := net.SplitHostPort(s.HTTP); c.HTTPPort != 0 && (hasN1 || s.Balancer != nil) {
 		compare("HTTP port", port, strconv.Itoa(c.HTTPPort))
 	}
-	if _, port, _ := net.SplitHostPort(s.RESP); c.RESPPort != 0 && (hasN1 || s.Balancer != nil) {
+	if _, port, _ := net.SplitHostPort(s.RESP); c.RESPPort != 0 && (hasN1 || s.Balancer != nil) && !s.BalancesHTTPOnly() {
 		compare("Redis protocol port", port, strconv.Itoa(c.RESPPort))
 	}
 	if _, port, _ := net.SplitHostPort(s.Nodes[0].Peer); c.PeerPort != 0 && port != "" && hasN1 {

@@ -78,6 +78,7 @@ func TestUpIgnoredSettings(t *testing.T) {
 	}
 	status := supervisor.Status{PID: 7, State: supervisor.StateReady, HTTP: "127.0.0.1:8080", RESP: "127.0.0.1:6380", Detection: "membership",
 		Nodes: []*supervisor.ProgramStatus{ready("n1"), ready("n2"), ready("n3")}, Balancer: ready("haproxy")}
+	status.Balancer.RESP = status.RESP
 	for _, tc := range []struct {
 		cmd  upCmd
 		want string

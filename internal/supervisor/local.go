@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"net"
@@ -327,40 +328,59 @@ func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[
 }
 
 // balancerProgram writes the load balancer's configuration file and returns the program that uses it.
+// If NGINX lacks its stream module, the program balances HTTP only and has no RESP address.
 func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Program, error) {
-	temp := filepath.Join(l.Dir, "nginx")
-	b := deploy.Balancer{HTTP: http, RESP: resp, Deadline: l.Deadline, Temp: temp, Foreground: true}
+	executable, err := findExecutable(l.Balancer)
+	if err != nil {
+		return nil, err
+	}
+	b := deploy.Balancer{HTTP: http, RESP: resp, Deadline: l.Deadline, Foreground: true}
 	for _, n := range nodes {
 		b.Nodes = append(b.Nodes, deploy.Node{Name: n.Name, HTTP: n.HTTP, RESP: n.RESP})
 	}
 	path := filepath.Join(l.Dir, l.Balancer+".conf")
-	write, command := b.HAProxy, []string{"haproxy", "-db", "-f", path}
+	p := &Program{Name: l.Balancer, HTTP: http, RESP: resp, LivePath: "/balancer", ReadyPath: "/balancer"}
 	if l.Balancer == "nginx" {
-		if err := os.MkdirAll(temp, 0o755); err != nil {
-			return nil, err
+		b.TempDir = filepath.Join(l.Dir, "nginx")
+		p.Command, err = configureNGINX(executable, path, b)
+		if errors.Is(err, deploy.ErrNoStreamModule) {
+			b.HTTPOnly, p.RESP = true, ""
+			p.Command, err = configureNGINX(executable, path, b)
 		}
-		// Run NGINX as a single process, because workers would outlive a killed master.
-		directives := fmt.Sprintf("daemon off; master_process off; pid %q;", filepath.Join(temp, "pid"))
-		write, command = b.NGINX, []string{"nginx", "-e", "stderr", "-c", path, "-g", directives}
+	} else {
+		p.Command = []string{executable, "-db", "-f", path}
+		err = writeConfig(path, b.HAProxy)
 	}
+	if err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// configureNGINX writes the configuration to path, has NGINX validate it, and returns the command
+// that runs NGINX with it.
+func configureNGINX(executable, path string, b deploy.Balancer) ([]string, error) {
+	if err := os.MkdirAll(b.TempDir, 0o755); err != nil {
+		return nil, err
+	}
+	if err := writeConfig(path, b.NGINX); err != nil {
+		return nil, err
+	}
+	// Run NGINX as a single process, because workers would outlive a killed master.
+	directives := fmt.Sprintf("daemon off; master_process off; pid %q;", filepath.Join(b.TempDir, "pid"))
+	args := []string{"-e", "stderr", "-c", path, "-g", directives}
+	if output, err := exec.Command(executable, append([]string{"-t"}, args...)...).CombinedOutput(); err != nil {
+		return nil, deploy.NGINXError(errors.New("nginx rejected its configuration"), output)
+	}
+	return append([]string{executable}, args...), nil
+}
+
+func writeConfig(path string, render func(io.Writer) error) error {
 	var text bytes.Buffer
-	if err := write(&text); err != nil {
-		return nil, err
+	if err := render(&text); err != nil {
+		return err
 	}
-	if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
-		return nil, err
-	}
-	var err error
-	if command[0], err = findExecutable(command[0]); err != nil {
-		return nil, err
-	}
-	if l.Balancer == "nginx" {
-		output, err := exec.Command(command[0], append([]string{"-t"}, command[1:]...)...).CombinedOutput()
-		if err != nil {
-			return nil, deploy.NGINXError(errors.New("nginx rejected its configuration"), output)
-		}
-	}
-	return &Program{Name: l.Balancer, Command: command, HTTP: http, RESP: resp, LivePath: "/balancer", ReadyPath: "/balancer"}, nil
+	return os.WriteFile(path, text.Bytes(), 0o644)
 }
 
 // portReservations keeps ports open until all are assigned, so that no port is assigned twice.

@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -135,6 +136,13 @@ func (s *Status) programs() []*ProgramStatus {
 	return append(slices.Clip(s.Nodes), s.Balancer)
 }
 
+// BalancesHTTPOnly reports whether the load balancer cannot proxy the Redis protocol. In that case
+// s.RESP is the first node's address.
+func (s *Status) BalancesHTTPOnly() bool { return s.Balancer != nil && s.Balancer.RESP == "" }
+
+const httpOnlyNotice = "NGINX balances HTTP only, because its stream module is missing (Debian: libnginx-mod-stream). " +
+	"Connect Redis clients directly to a node."
+
 // Ready reports whether the cluster has finished starting and every program is currently ready.
 func (s *Status) Ready() bool { return s.State == StateReady && s.allReady() }
 
@@ -244,7 +252,10 @@ func (s *Status) WriteTable(w io.Writer) error {
 		if p.PID != 0 {
 			process = strconv.Itoa(p.PID)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\thttp://%s\t%s\t%d\t%s\n", p.Name, p.State, process, p.HTTP, p.RESP, p.Restarts, restore)
+		fmt.Fprintf(t, "%s\t%s\t%s\thttp://%s\t%s\t%d\t%s\n", p.Name, p.State, process, p.HTTP, cmp.Or(p.RESP, "-"), p.Restarts, restore)
+	}
+	if s.BalancesHTTPOnly() {
+		fmt.Fprintln(t, httpOnlyNotice)
 	}
 	return t.Flush()
 }

@@ -238,7 +238,7 @@ func (s *Supervisor) initialStatus() Status {
 	}
 	status.HTTP, status.RESP = status.Nodes[0].HTTP, status.Nodes[0].RESP
 	if status.Balancer != nil {
-		status.HTTP, status.RESP = status.Balancer.HTTP, status.Balancer.RESP
+		status.HTTP, status.RESP = status.Balancer.HTTP, cmp.Or(status.Balancer.RESP, status.RESP)
 	}
 	return status
 }
@@ -265,7 +265,10 @@ func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membershi
 		if s.cfg.Balancer != nil {
 			entryPoint = *s.cfg.Balancer
 		}
-		detail := fmt.Sprintf("HTTP http://%s, Redis protocol %s", entryPoint.HTTP, entryPoint.RESP)
+		detail := fmt.Sprintf("HTTP http://%s, Redis protocol %s", entryPoint.HTTP, cmp.Or(entryPoint.RESP, s.cfg.Nodes[0].RESP))
+		if s.cfg.Balancer != nil && s.cfg.Balancer.RESP == "" {
+			detail += ". " + httpOnlyNotice
+		}
 		s.journal.record(Event{Type: EventReady, Detail: detail}, nil)
 	}
 	return membership, nil

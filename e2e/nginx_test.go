@@ -1,0 +1,60 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/network/freeport"
+)
+
+// TestUpWithoutStreamModule checks that quipu up falls back to balancing HTTP only if NGINX lacks
+// its stream module, says so, and prints a RESP address that works.
+func TestUpWithoutStreamModule(t *testing.T) {
+	nginx, err := exec.LookPath("nginx")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Wrap NGINX in a script that stops it from loading dynamic modules, such as Debian's stream module.
+	bin := t.TempDir()
+	l := newLocalCluster(t, "PATH="+bin+":"+os.Getenv("PATH"))
+	config := filepath.Join(l.dir, "cluster", "nginx.conf")
+	script := fmt.Sprintf("#!/bin/sh\nsed -i /modules-enabled/d %q\nexec %q \"$@\"\n", config, nginx)
+	if err := os.WriteFile(filepath.Join(bin, "nginx"), []byte(script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	respPort, err := freeport.Block(2) // for the load balancer and the node
+	if err != nil {
+		t.Fatal(err)
+	}
+	up := []string{"up", "--detach", "--nodes", "1", "--lb", "nginx", "--http-port", "0", "--resp-port", fmt.Sprint(respPort)}
+	nodeAddr := fmt.Sprint("127.0.0.1:", respPort+1)
+	notice := []string{"balances HTTP only", "libnginx-mod-stream", "Redis protocol " + nodeAddr}
+	checkContains(t, l.mustRun(up...), append(notice, fmt.Sprint("redis-cli -p ", respPort+1))...)
+
+	if s := l.status(); s.HTTP == s.Nodes[0].HTTP {
+		t.Errorf("got the node's HTTP address %s, want the load balancer's", s.HTTP)
+	}
+	l.add(5)
+	client := &rawClient{protocol: "resp", addr: nodeAddr, dial: dialTCP, timeout: waitTimeout}
+	defer client.close()
+	if res, err := client.call(getOp("hits"), ""); err != nil || res.Value != 5 {
+		t.Errorf("GET over RESP: got %+v, %v, want value 5", res, err)
+	}
+	if out := l.mustRun(up...); strings.Contains(out, "ignored") {
+		t.Errorf("repeating the same command reports changed settings:\n%s", out)
+	}
+
+	// The log holds what quipu up prints when it runs in the foreground.
+	l.mustRun("down")
+	log, err := os.ReadFile(filepath.Join(l.dir, "cluster", "log", "up.log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkContains(t, string(log), notice...)
+}
