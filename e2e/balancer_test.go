@@ -154,15 +154,15 @@ func (l *localCluster) leader() (number int) {
 // node does not respond.
 func (l *localCluster) requestCount(node int) uint64 {
 	var status struct {
-		Figures []struct {
+		Counters []struct {
 			Name       string
 			SinceStart uint64
 		}
 	}
 	l.getJSON(l.status().Nodes[node].HTTP, "/v1/status", &status)
-	for _, f := range status.Figures {
-		if f.Name == "requests" {
-			return f.SinceStart
+	for _, counter := range status.Counters {
+		if counter.Name == "requests" {
+			return counter.SinceStart
 		}
 	}
 	return 0

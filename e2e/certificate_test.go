@@ -37,10 +37,10 @@ func TestPeerCertificateRejected(t *testing.T) {
 		flags  []string
 		reason string
 	}{
-		{"certificate from another CA", peerTLSFlags(t, other, time.Hour, ca), "the other side does not accept this node's certificate"},
-		{"trusts another CA", peerTLSFlags(t, ca, time.Hour, other), "this node does not accept the other side's certificate"},
-		{"no certificate", nil, "the other side uses TLS, this node does not"},
-		{"expired certificate", peerTLSFlags(t, ca, -time.Hour, ca), "peer certificate: it expired at"},
+		{"certificate from another CA", peerTLSFlags(t, other, time.Hour, ca), "peer rejected this node's certificate"},
+		{"trusts another CA", peerTLSFlags(t, ca, time.Hour, other), "this node rejected the peer's certificate"},
+		{"no certificate", nil, "the peer uses TLS, but this node does not"},
+		{"expired certificate", peerTLSFlags(t, ca, -time.Hour, ca), "peer certificate expired at"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			joiner := newServer(t)

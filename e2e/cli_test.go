@@ -30,19 +30,19 @@ func (s *server) checkCommands(cases []commandCase) {
 // TestCommands checks the output and exit codes of the client commands.
 func TestCommands(t *testing.T) {
 	s := newServer(t)
-	s.checkCommands([]commandCase{{"get hits", "no server at http://" + s.http + ", start one: quipu serve", 4}})
+	s.checkCommands([]commandCase{{"get hits", "no server at http://" + s.http + "; start one with quipu serve", 4}})
 	s.start()
 	s.checkCommands([]commandCase{
 		{"add hits", "1", 0},
 		{"add hits -- -1", "0", 0},
 		{"add hits -2", "-2", 0},
-		{"add low -2 --lower=-1", "the value would pass its bound", 1},
+		{"add low -2 --lower=-1", "the value would be out of bounds", 1},
 		{"verify .", "in use by process", 1},
 		{"verify nowhere", "no such file", 1},
 		{"add hits 5 --upper 4", "3", 0},
-		{"add hits 5 --upper 4", "the value would pass its bound", 1},
+		{"add hits 5 --upper 4", "the value would be out of bounds", 1},
 		{"get hits", "3", 0},
-		{"get hits --tenant other", `there is no counter "hits" in tenant "other"`, 1},
+		{"get hits --tenant other", `counter "hits" not found in tenant "other"`, 1},
 		{"set hits 9", "9", 0},
 		{"reset hits", "9", 0},
 		{"list", "0\thits", 0},
@@ -51,14 +51,14 @@ func TestCommands(t *testing.T) {
 		{"items count --json", `{"count":2}`, 0},
 		{"items list", "a\nb", 0},
 		{"delete items", "2", 0},
-		{"add gone 5", "5", 0},
-		{"delete gone", "5", 0},
-		{"delete gone", "0", 0},
-		{"get gone", `there is no counter "gone" in tenant "default"`, 1},
+		{"add temp 5", "5", 0},
+		{"delete temp", "5", 0},
+		{"delete temp", "0", 0},
+		{"get temp", `counter "temp" not found in tenant "default"`, 1},
 		{"add hits --tenant _node", "tenants whose name begins with _ can't be written", 1},
 		{"add", "expected \"<name>\"", 2},
 		{"add hits x", "expected a valid 64 bit int", 2},
-		{"bench --batch 0", "--batch 0: it is 1 to 10000", 2},
+		{"bench --batch 0", "--batch is 0, must be between 1 and 10000", 2},
 		{"import - ", "--source NAME", 2},
 		{"import nofile", "no such file", 1},
 		{"health", "", 0},

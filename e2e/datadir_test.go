@@ -24,7 +24,7 @@ func TestUnusableDataDirectory(t *testing.T) {
 	s.kill()
 	checkContains(t, serveAs("other"), `belongs to node "n"`)
 	segment := s.corruptLog()
-	s.mustExit(exitCorruption, "log damaged: "+segment+" at offset 4096")
+	s.mustExit(exitCorruption, "log corrupt: "+segment+" at offset 4096")
 }
 
 // corruptLog flips a bit in the first record of the write-ahead log, and returns the segment's path.

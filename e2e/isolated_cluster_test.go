@@ -52,7 +52,7 @@ func (c *isolatedCluster) addHost() *server {
 	n.startCmd, n.dial = h.start, h.dial
 	h.mountDisk(c.t, n.dir, diskBytes)
 	// A small cache forces checkpoints, which lead to log truncation and snapshot transfers.
-	n.args = append([]string{"--peer", h.addr(peerPort), "--free-space-floor", "16777216", "--cache", "2097152"}, c.args...)
+	n.args = append([]string{"--peer", h.addr(peerPort), "--min-free-space", "16MiB", "--cache", "2MiB"}, c.args...)
 	n.env = []string{"QUIPU_PEER_TOKEN=" + peerToken}
 	log, err := os.Create(filepath.Join(c.t.ArtifactDir(), n.name+".log"))
 	if err != nil {

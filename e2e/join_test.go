@@ -57,15 +57,15 @@ func TestJoinRejected(t *testing.T) {
 	}
 	join("n2", "QUIPU_JOIN="+members).mustBeRejected(`a node named "n2" belongs to the cluster and is alive`)
 	join("n4", "QUIPU_JOIN="+members, "QUIPU_PEER_TOKEN=another token of the same length").
-		mustBeRejected("the other side has another peer token")
+		mustBeRejected("peer token mismatch")
 	join("n4", "QUIPU_JOIN="+listen(1, func(conn net.Conn) {
 		io.ReadFull(conn, make([]byte, len(futureHandshake)))
 		conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
-	})).mustBeRejected("the other side speaks another protocol")
+	})).mustBeRejected("does not speak the Quipu peer protocol")
 	join("n4", "QUIPU_JOIN="+listen(2, func(conn net.Conn) {
 		io.ReadFull(conn, make([]byte, len(futureHandshake)))
 		conn.Write(futureHandshake)
-	})).mustBeRejected("the other side speaks version 99 of the peer protocol, this node version 1")
+	})).mustBeRejected("peer uses protocol version 99, but this node uses version 1")
 
 	// Bootstrap a second cluster, and try to join both.
 	outsider.args = append(outsider.args, "--bootstrap")
@@ -144,7 +144,7 @@ func TestCopiedDataDirectoryRejected(t *testing.T) {
 	n3.kill()
 	for _, tc := range []struct{ dir, reason string }{
 		{otherCluster, "belongs to cluster"},
-		{oldIncarnation, "is a copy or an old state"},
+		{oldIncarnation, "data directory is a copy or was rolled back"},
 		{shortLog, "has acknowledged entry"},
 	} {
 		c.wipe(n3)
@@ -162,7 +162,7 @@ func TestCopiedDataDirectoryRejected(t *testing.T) {
 	copyDir(t, c.dataDir(clone), c.dataDir(n3))
 	n3.start()
 	clone.name = "n3"
-	clone.mustBeRejected("it is a copy, or an old state was restored")
+	clone.mustBeRejected("it is a copy or was rolled back")
 	addOnAllNodes()
 	for _, n := range c.running() {
 		if v := n.get("hits"); v != sent {

@@ -27,7 +27,8 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	origin.start()
 	destination.start()
 
-	const names, setItems = 3000, 1500
+	names, setItems := shortOr(300, 3000), shortOr(100, 1500)
+	lastName := fmt.Sprint("counter/", shortOr(99, 999)) // in lexicographic order
 	source, target := newClient(t, origin), newClient(t, tableNode)
 	var ops []quipu.Op
 	for i := range names {
@@ -65,8 +66,8 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 		signal syscall.Signal
 		prefix string // send the signal once the target has a counter with this prefix
 		code   int
-	}{{syscall.SIGKILL, "", -1}, {syscall.SIGINT, "counter/999", 1}} {
-		cmd := migrate(origin, tableNode, "--mode", "spread", "--quiet", "1h")
+	}{{syscall.SIGKILL, "", -1}, {syscall.SIGINT, lastName, 1}} {
+		cmd := migrate(origin, tableNode, "--mode", "spread", "--settle-time", "1h")
 		var out outputBuffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		if err := cmd.Start(); err != nil {
@@ -88,11 +89,11 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatalf("%v: got exit code %d, want %d:\n%s", tc.signal, got, tc.code, out.String())
 		}
 		if tc.signal == syscall.SIGINT {
-			checkContains(t, out.String(), "the same command goes on")
+			checkContains(t, out.String(), "interrupted; run the same command to resume")
 		}
 	}
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s"), 0,
-		"the same in both: 1 tenants, 3000 counters, 1 sets with 1500 items")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), 0,
+		fmt.Sprintf("source and target match: 1 tenants, %d counters, 1 sets with %d items", names, setItems))
 
 	checkRequest(target, true)
 
@@ -100,10 +101,12 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	if _, err := source.Add(t.Context(), "counter/1", 1); err != nil {
 		t.Fatal(err)
 	}
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s"), 1, "default/counter/1: 2 in the source, 1 in the target")
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--quiet", "0s", "--mirror"), 0, "; 1 written")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), 1,
+		"default/counter/1: 2 in the source, 1 in the target")
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s", "--mirror"), 0, "; 1 written")
 
-	checkOutput(migrate(tableNode, destination, "--quiet", "0s", "--json"), 0, `"counters":3000,"sets":1,"items":1500,"written":4500`)
+	checkOutput(migrate(tableNode, destination, "--settle-time", "0s", "--json"), 0,
+		fmt.Sprintf(`"counters":%d,"sets":1,"items":%d,"written":%d`, names, setItems, names+setItems))
 	checkRequest(newClient(t, destination), true)
 	want, _ := origin.run("list")
 	if got, _ := destination.run("list"); got != want || strings.Count(want, "\n") != names-1 {

@@ -106,7 +106,7 @@ func (s *server) launch(args ...string) {
 	s.out.reset()
 	serve := []string{
 		cmp.Or(s.binary, binary), "serve",
-		"--data", s.dir, "--node", s.name, "--http", s.http, "--resp", s.resp, "--segment", "4194304",
+		"--data", s.dir, "--node", s.name, "--http", s.http, "--resp", s.resp, "--segment", "4MiB",
 	}
 	argv := slices.Concat(s.wrapper, serve, s.args, args)
 	cmd := exec.Command(argv[0], argv[1:]...)

@@ -32,7 +32,7 @@ var tableStores = map[string]func(t *testing.T) (args, env []string){
 // createSchema runs quipu store init.
 func createSchema(t *testing.T, args, env []string) {
 	t.Helper()
-	setUp := exec.Command(binary, append([]string{"store", "init", "--within", "5m"}, args...)...)
+	setUp := exec.Command(binary, append([]string{"store", "init", "--timeout", "5m"}, args...)...)
 	setUp.Env = append(setUp.Environ(), env...)
 	if out, err := setUp.CombinedOutput(); err != nil {
 		t.Fatalf("quipu store init: %v\n%s", err, out)
@@ -160,14 +160,14 @@ func TestTableStoreCommands(t *testing.T) {
 			s.checkCommands([]commandCase{
 				{"tenant set strong --mode strict", "strong is strict", 0},
 				{"add c --tenant strong --upper 1", "1", 0},
-				{"add c --tenant strong --upper 1", "the value would pass its bound", 1},
-				{"add c --upper 1", "does not serve the operation", 1},
+				{"add c --tenant strong --upper 1", "the value would be out of bounds", 1},
+				{"add c --upper 1", "does not support the operation", 1},
 				{"add c", "1", 0},
 				{"tenant set default --mode strict", "before the first write", 1},
 				{"tenant list --json", `{"_node":"spread","default":"spread","strong":"strict"}`, 0},
 				{"items add a b a", "2", 0},
 				{"items count", "2", 0},
-				{"node transfer n1", "no node leads", 1},
+				{"node transfer n1", "store has no leader", 1},
 				{"backup -", "use its own backup", 1},
 				{"health", "", 0},
 			})

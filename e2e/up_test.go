@@ -74,7 +74,7 @@ func TestUpErrors(t *testing.T) {
 	}{
 		"port in use": {
 			args: "--lb none --http-port " + port,
-			want: "choose other ports with --http-port, or, for make, with HTTP_PORT in .env",
+			want: "choose other ports with --http-port (make: HTTP_PORT in .env)",
 		},
 		"invalid port": {
 			args: "--lb none --http-port 99999",
@@ -82,17 +82,17 @@ func TestUpErrors(t *testing.T) {
 		},
 		"overlapping ports": {
 			args: "--lb none --http-port " + freePort + " --resp-port " + freePort,
-			want: "the ports overlap: 127.0.0.1:" + freePort + " is to serve resp",
+			want: "the ports overlap: resp address 127.0.0.1:" + freePort + " is already assigned",
 		},
 		"single node data": {
 			files: []string{"NODE"},
 			args:  "--lb none",
-			want:  "is the folder of a single node",
+			want:  "is the data directory of a single node",
 		},
 		"single node and cluster data": {
 			files: []string{"NODE", "n1/NODE"},
 			args:  "--lb none",
-			want:  "holds the nodes of a cluster, n1 and so on, and beside them the counters of a single node",
+			want:  "contains both cluster nodes (n1, n2, ...) and a single node's data",
 		},
 		"fewer nodes than before": {
 			files: []string{"n1/NODE", "n2/NODE", "n3/NODE"},

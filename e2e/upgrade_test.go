@@ -28,7 +28,7 @@ func TestUpgrade(t *testing.T) {
 	load := c.startWorkload(4, 1)
 	versionRaised := func() bool {
 		for _, n := range c.nodes {
-			if strings.Contains(n.out.String(), "all members know a newer version of the ledger") {
+			if strings.Contains(n.out.String(), "upgrading ledger version") {
 				return true
 			}
 		}
@@ -36,7 +36,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	// Importing request IDs requires the new ledger version.
 	importRequestID := func() error {
-		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"kept":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
+		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
 		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].http+"/v1/request-ids", "application/json", strings.NewReader(body))
 		if err != nil {
 			return err
@@ -69,7 +69,7 @@ func TestUpgrade(t *testing.T) {
 	downgraded.stop()
 	downgraded.binary = previous
 	downgraded.launch()
-	if code := downgraded.wait(); code == 0 || !strings.Contains(downgraded.out.String(), "newer program") {
+	if code := downgraded.wait(); code == 0 || !strings.Contains(downgraded.out.String(), "newer release") {
 		t.Errorf("old binary on upgraded data: got exit code %d, want a version error:\n%s", code, downgraded.out.String())
 	}
 	downgraded.binary = ""

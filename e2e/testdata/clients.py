@@ -45,7 +45,7 @@ for _ in range(2000):
 assert p.execute() == list(range(1, 2001))
 p = r.pipeline()
 p.incr("tx").sadd("s", "x", "y").smembers("s")
-raises(redis.ResponseError, "smembers is not served in MULTI", p.execute)
+raises(redis.ResponseError, "smembers is not supported in MULTI", p.execute)
 assert r.exists("tx", "s") == 0
 assert r.pipeline().incr("tx").sadd("s", "x", "y").execute() == [1, 2]
 with r.pipeline() as p:
