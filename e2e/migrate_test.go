@@ -28,10 +28,9 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	destination.start()
 
 	names, setItems := shortOr(300, 3000), shortOr(100, 1500)
-	lastName := fmt.Sprint("counter/", shortOr(99, 999)) // in lexicographic order
 	source, target := newClient(t, origin), newClient(t, tableNode)
 	var ops []quipu.Op
-	for i := range names {
+	for i := range names - 2 { // two marker counters are added below
 		ops = append(ops, quipu.Op{Kind: quipu.KindSet, Name: fmt.Sprint("counter/", i), Value: int64(i * i)})
 	}
 	for i := range setItems {
@@ -61,20 +60,24 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	}
 	checkOutput(migrate(origin, tableNode), 1, "choose a mode")
 
-	// Kill the migration after its first counter, then interrupt it after its last counter.
+	// Kill the migration after its first counter, then interrupt it after its last counter. Each run
+	// gets a new marker counter, whose arrival in the target shows how far that run has progressed.
 	for _, tc := range []struct {
 		signal syscall.Signal
-		prefix string // send the signal once the target has a counter with this prefix
+		marker string
 		code   int
-	}{{syscall.SIGKILL, "", -1}, {syscall.SIGINT, lastName, 1}} {
+	}{{syscall.SIGKILL, "a-first", -1}, {syscall.SIGINT, "last", 1}} {
+		if _, err := source.Add(t.Context(), tc.marker, 1); err != nil {
+			t.Fatal(err)
+		}
 		cmd := migrate(origin, tableNode, "--mode", "spread", "--settle-time", "1h")
 		var out outputBuffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, "the counter to be copied", func() error {
-			page, err := target.List(t.Context(), quipuclient.ListOptions{Prefix: tc.prefix, Limit: 1})
+		waitFor(t, "the marker to be copied", func() error {
+			page, err := target.List(t.Context(), quipuclient.ListOptions{Prefix: tc.marker, Limit: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
