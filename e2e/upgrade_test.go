@@ -15,7 +15,7 @@ import (
 // TestRollingUpgrade checks that a cluster can be upgraded one node at a time under load. The ledger
 // version must be raised only after all members support it, and the old binary must then fail to
 // start. The build tag "previous" simulates the old binary.
-func TestUpgrade(t *testing.T) {
+func TestRollingUpgrade(t *testing.T) {
 	previous := filepath.Join(t.TempDir(), "quipu-previous")
 	if err := buildBinary(previous, "testhooks,previous"); err != nil {
 		t.Fatal(err)
