@@ -109,7 +109,8 @@ type Options struct {
 	Replace bool
 }
 
-// NameKind is the type of data stored under a name.
+// NameKind is the type of data stored under a name. It is distinct from [Kind], the type of an
+// operation, although the constants of both start with "Kind".
 type NameKind uint8
 
 const (
@@ -172,7 +173,7 @@ type Expiry struct {
 	// immediately unless the resulting time is in the future.
 	Absolute bool
 	Ms       int64
-	// AlsoIfSome requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX GT".
+	// RequireExistingExpiry requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX GT".
 	AlsoIfSome bool
 }
 
@@ -222,7 +223,8 @@ func (op *Op) Validate() error {
 			return err
 		}
 	}
-	if op.Kind < KindDropTenant || op.Kind == KindSweep {
+	needsName := op.Kind < KindDropTenant || op.Kind == KindSweep
+	if needsName {
 		if err := ValidateName(op.Name); err != nil {
 			return err
 		}

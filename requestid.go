@@ -25,10 +25,10 @@ const MaxKeyBytes = 128
 type RequestID struct {
 	// Key is the 16 raw bytes of a UUIDv7, or an opaque key.
 	Key string
-	// Ordinal distinguishes operations in one batch that have the same name and key.
-	// See [AssignOrdinals].
+	// Ordinal distinguishes operations in one client request that have the same name and key. See
+	// [AssignOrdinals].
 	Ordinal uint32
-	// Timed is true if Key is a UUIDv7.
+	// IsUUIDv7 is true if Key is a UUIDv7.
 	Timed bool
 }
 
@@ -41,7 +41,7 @@ func (id RequestID) Time() int64 {
 		return 0
 	}
 	var b [8]byte
-	copy(b[2:], id.Key[:6])
+	copy(b[2:], id.Key[:6]) // the first 48 bits are the timestamp
 	return int64(binary.BigEndian.Uint64(b[:]))
 }
 
@@ -71,7 +71,7 @@ func ParseRequestID(key string) (RequestID, error) {
 		return RequestID{}, Invalid("key", "has %d bytes: must be 1 to %d", len(key), MaxKeyBytes)
 	}
 	for i := 0; i < len(key); i++ {
-		if key[i] < 0x21 || key[i] > 0x7e {
+		if key[i] < '!' || key[i] > '~' {
 			return RequestID{}, Invalid("key", "contains a byte that is not visible ASCII")
 		}
 	}
@@ -92,7 +92,8 @@ func parseUUIDv7(s string) (string, bool) {
 		digitBits |= high | low
 		b[i] = high<<4 | low&15
 	}
-	if digitBits > 15 || b[6]>>4 != 7 || b[8]>>6 != 2 {
+	version, variant := b[6]>>4, b[8]>>6
+	if digitBits > 15 || version != 7 || variant != 0b10 {
 		return "", false
 	}
 	return string(b[:]), true
@@ -120,7 +121,7 @@ var hexDigits = func() (t [256]byte) {
 type IDSource struct {
 	mu   sync.Mutex
 	now  func() time.Time
-	last uint64 // milliseconds<<12 | sequence
+	last uint64 // milliseconds<<12 | counter
 }
 
 // NewIDSource returns an IDSource that uses the given clock, or time.Now if now is nil.
@@ -145,9 +146,11 @@ func (s *IDSource) Next() RequestID {
 	s.mu.Unlock()
 
 	var b [16]byte
-	binary.BigEndian.PutUint64(b[:8], t>>12<<16|7<<12|t&0xfff)
-	rand.Read(b[8:]) // never fails (crypto/rand)
-	b[8] = b[8]&0x3f | 0x80
+	const version = 7
+	ms, counter := t>>12, t&0xfff
+	binary.BigEndian.PutUint64(b[:8], ms<<16|version<<12|counter)
+	rand.Read(b[8:])        // never fails (crypto/rand)
+	b[8] = b[8]&0x3f | 0x80 // set the variant bits to 10
 	return RequestID{Key: string(b[:]), Timed: true}
 }
 

@@ -63,6 +63,8 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		message := fmt.Sprintf("batch has %d operations: the limit is %d", len(ops), MaxBatchOps)
 		return nil, &quipu.Error{Code: quipu.CodeTooLarge, Field: "ops", Message: message}
 	}
+
+	// Encode and validate the operations.
 	wireOps := make([]wireOp, len(ops))
 	writes, withID := 0, 0
 	for i := range ops {
@@ -87,6 +89,8 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 	if err != nil {
 		return nil, err
 	}
+
+	// Build the request.
 	r := request{method: http.MethodPost, path: "/v1/batch", body: body, readOnly: writes == 0, idempotent: withID == writes}
 	switch {
 	case atomic:
@@ -99,6 +103,8 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		// The server applies this key to every write that has no request ID.
 		r.key, r.idempotent = c.ids.Next().String(), true
 	}
+
+	// Send it, merging the results of all attempts.
 	tracker := outcomeTracker{ops: ops, idempotent: r.idempotent}
 	r.handleResponse = func(status int, payload []byte, maybeApplied bool) error {
 		results, err := decodeResults(payload, ops)
@@ -200,7 +206,7 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 	case quipu.IfRevision:
 		r.IfRevision = &o.If.Revision
 	case quipu.IfAbsent:
-		r.IfRevision = new(uint64)
+		r.IfRevision = new(uint64) // revision 0 means that the name must not exist
 		if o.If.Revision != 0 {
 			return quipu.Invalid("precondition", "IfAbsent with a revision is not supported in a batch")
 		}

@@ -9,8 +9,8 @@
 //     safe only with the same request ID.
 //
 // By default, the client gives every write a request ID and retries temporary failures with that ID,
-// trying each server in turn, until Config.Timeout expires. These retries never count twice. Each call
-// generates a new ID, so an application that retries a call itself must supply the ID: see
+// trying each server in turn, until Config.Timeout expires. These retries never apply a write twice.
+// Each call generates a new ID, so an application that retries a call itself must supply the ID: see
 // [Client.NewID].
 //
 // Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
@@ -237,7 +237,7 @@ func (c *Client) updateItems(ctx context.Context, kind quipu.Kind, set string, i
 	changed := 0
 	ops := make([]quipu.Op, 0, min(len(items), MaxBatchOps))
 	for len(items) > 0 {
-		n := 0
+		n := 0 // number of items that fit in the next batch
 		for size := 0; n < min(len(items), MaxBatchOps) && size < itemBatchBytes; n++ {
 			size += itemOverhead + len(c.config.Tenant) + len(set) + len(items[n])
 		}

@@ -255,7 +255,7 @@ func TestNoServer(t *testing.T) {
 	dead := "http://" + l.Addr().String()
 	c := newClient(t, client.Config{Servers: []string{dead, dead}, FailFast: true})
 	_, err = c.Add(context.Background(), "n", 1)
-	e := (*quipu.Error)(nil)
+	var e *quipu.Error
 	if !errors.Is(err, client.ErrNoServer) || !errors.As(err, &e) || e.Outcome() != quipu.NotApplied {
 		t.Fatalf("got %v, want ErrNoServer with outcome not applied", err)
 	}

@@ -80,9 +80,10 @@ func severity(e *quipu.Error) int {
 func (o *outcomeTracker) fail(err error) ([]quipu.Result, error) {
 	for i := range o.results {
 		if o.results[i].Code == quipu.CodeOK && !o.ops[i].Kind.IsRead() {
-			e := quipu.ErrUnknown
-			errors.As(err, &e)
-			err = o.merge(slices.Repeat([]quipu.Result{{Code: e.Code}}, len(o.ops)), false)
+			failure := quipu.ErrUnknown
+			errors.As(err, &failure) // leaves the default if err has no code
+			allFailed := slices.Repeat([]quipu.Result{{Code: failure.Code}}, len(o.ops))
+			err = o.merge(allFailed, false /* maybeApplied */)
 			return o.results, err
 		}
 	}

@@ -43,7 +43,7 @@ func scriptedHandler(attempts *atomic.Int32, responses []string) http.HandlerFun
 // checks that a batch without request IDs is not resent if any part may have been applied.
 func TestMixedOutcomes(t *testing.T) {
 	for _, row := range []struct {
-		ids       bool
+		ids       bool   // whether the client generates request IDs
 		responses string // one per attempt; the call is canceled after the last
 		want      string // the code of each result, or the code of the error
 	}{

@@ -24,6 +24,8 @@ const (
 	maxBackoff     = time.Second
 	// maxResponseBytes limits the response body. The response to a full batch is under 4 MiB.
 	maxResponseBytes = 64 << 20
+	// maxQuotedBytes limits how much of an unrecognized response body an error message includes.
+	maxQuotedBytes = 200
 )
 
 // request is one call, which may take several attempts.
@@ -62,20 +64,23 @@ func (e *attemptError) Unwrap() error { return e.err }
 func (c *Client) send(ctx context.Context, r *request) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
 	defer cancel()
-	maybeApplied, dialFailures := false, 0
+	maybeApplied := false
+	dialFailures := 0 // consecutive
 	delays := backoff.ExponentialBackOff{
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
 	for attempt := 1; ; attempt++ {
 		index := c.current.Load()
 		err := c.attempt(ctx, c.servers[int(index)%len(c.servers)], r, maybeApplied)
-		attemptErr := (*attemptError)(nil)
+		var attemptErr *attemptError
 		if !errors.As(err, &attemptErr) {
 			if e := (*quipu.Error)(nil); maybeApplied && errors.As(err, &e) {
-				return c.finalError(err, true) // err does not cover the earlier attempts
+				return c.finalError(err, maybeApplied) // err does not cover the earlier attempts
 			}
 			return err
 		}
+
+		// The attempt failed temporarily. Decide whether to retry.
 		maybeApplied = maybeApplied || attemptErr.unknown && !r.readOnly
 		if attemptErr.dialFailed {
 			dialFailures++
@@ -112,7 +117,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 // finalError converts the last attempt's error into an error with the correct outcome for the whole
 // call.
 func (c *Client) finalError(err error, maybeApplied bool) error {
-	e := (*quipu.Error)(nil)
+	var e *quipu.Error
 	hasCode := errors.As(err, &e)
 	switch {
 	case maybeApplied && (!hasCode || e.Outcome() != quipu.Unknown):
@@ -124,6 +129,7 @@ func (c *Client) finalError(err error, maybeApplied bool) error {
 	}
 }
 
+// attempt sends r to one server. It returns an *attemptError if a retry may succeed.
 func (c *Client) attempt(ctx context.Context, server string, r *request, maybeApplied bool) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.AttemptTimeout)
 	defer cancel()
@@ -140,7 +146,7 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		op := (*net.OpError)(nil)
+		var op *net.OpError
 		if errors.As(err, &op) && op.Op == "dial" {
 			return &attemptError{err: fmt.Errorf("%w at %s: %w", ErrNoServer, server, unwrapURLError(err)), dialFailed: true}
 		}
@@ -190,7 +196,7 @@ func statusError(status int, payload []byte, cause error) error {
 		}
 		return e
 	}
-	text := strings.TrimSpace(string(payload[:min(len(payload), 200)]))
+	text := strings.TrimSpace(string(payload[:min(len(payload), maxQuotedBytes)]))
 	switch {
 	case status == http.StatusTooManyRequests:
 		return &attemptError{err: &quipu.Error{Code: quipu.CodeBusy, Message: text}}

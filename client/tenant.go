@@ -38,9 +38,12 @@ func (c *Client) Tenants(ctx context.Context) iter.Seq2[string, error] {
 // The page size adapts to the latency of the previous page. A table store reads names one at a time,
 // so a large page could always exceed the server's deadline.
 const (
-	initialPageSize, minPageSize, maxPageSize = 100, 10, 1000
+	initialPageSize = 100
+	minPageSize     = 10
+	maxPageSize     = 1000
 
-	fastPageLatency, slowPageLatency = 50 * time.Millisecond, 500 * time.Millisecond
+	fastPageLatency = 50 * time.Millisecond
+	slowPageLatency = 500 * time.Millisecond
 )
 
 func nextPageSize(size int, latency time.Duration) int {
@@ -72,7 +75,8 @@ func paginate[P, E any](ctx context.Context, c *Client, path, prefix string, ent
 				err = errors.Join(json.Unmarshal(response, &page), json.Unmarshal(response, &next))
 			}
 			if err != nil {
-				yield(*new(E), err)
+				var zero E
+				yield(zero, err)
 				return
 			}
 			size = nextPageSize(size, time.Since(start))

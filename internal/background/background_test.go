@@ -11,37 +11,37 @@ func TestStepsRunAfterDelayOrWake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := Goroutines()
 		var steps atomic.Int32
-		next := atomic.Int64{}
-		next.Store(int64(time.Second))
+		nextDelay := atomic.Int64{}
+		nextDelay.Store(int64(time.Second))
 		task := r.Start("count", time.Second, func() time.Duration {
 			steps.Add(1)
-			return time.Duration(next.Load())
+			return time.Duration(nextDelay.Load())
 		})
-		want := func(n int32) {
+		checkSteps := func(n int32) {
 			t.Helper()
 			synctest.Wait()
 			if got := steps.Load(); got != n {
 				t.Fatalf("got %d steps, want %d", got, n)
 			}
 		}
-		want(0)
+		checkSteps(0)
 		time.Sleep(1500 * time.Millisecond)
-		want(1)
+		checkSteps(1)
 		task.Wake()
-		want(2)
+		checkSteps(2)
 		time.Sleep(999 * time.Millisecond)
-		want(2)
-		next.Store(int64(Never))
+		checkSteps(2)
+		nextDelay.Store(int64(Never))
 		time.Sleep(time.Millisecond)
-		want(3)
+		checkSteps(3)
 		time.Sleep(time.Hour)
-		want(3)
+		checkSteps(3)
 		task.Wake()
-		want(4)
+		checkSteps(4)
 		r.Close()
 		r.Close()
 		task.Wake()
-		want(4)
+		checkSteps(4)
 	})
 }
 
@@ -54,7 +54,8 @@ func TestWakeDuringStep(t *testing.T) {
 		started := make(chan struct{})
 		task = r.Start("wakes itself", 0, func() time.Duration {
 			<-started
-			if steps++; steps < 3 {
+			steps++
+			if steps < 3 {
 				task.Wake()
 			}
 			return Never

@@ -13,14 +13,16 @@ const (
 	HeaderBytes = 16 << 10
 	// BatchOps is the maximum number of operations in an HTTP batch or a MULTI transaction.
 	BatchOps = 10_000
-	// EntryBytes is the maximum size of a log entry, and therefore of a batch.
+	// EntryBytes is the maximum size of a log entry, and therefore of a commit batch.
 	EntryBytes = 4 << 20
-	// QueueBytes and QueueOps limit the operations waiting to be committed.
+	// QueueBytes limits the encoded size of the operations waiting to be committed.
 	QueueBytes = 64 << 20
-	QueueOps   = 1_000_000
+	// QueueOps limits the number of operations waiting to be committed.
+	QueueOps = 1_000_000
 	// Connections is the maximum number of open connections per API server.
 	Connections = 10_000
-	// PendingReplyBytes limits the unsent replies of one RESP connection.
+	// PendingReplyBytes is the budget for the unsent replies of one RESP connection. The connection is
+	// paused at a quarter of the budget, because the last burst or listing can overshoot.
 	PendingReplyBytes = 32 << 20
 	// Deadline is how long a request waits for its result.
 	Deadline = 5 * time.Second
@@ -34,9 +36,10 @@ const (
 	BurstBytes = EntryBytes / 4
 	// MultiBytes limits the memory used by the commands queued in a MULTI transaction.
 	MultiBytes = 16 << 20
-	// CommandBytes and CommandArgs limit the total size and the number of a RESP command's arguments.
+	// CommandBytes limits the total size of a RESP command's arguments.
 	CommandBytes = 16 << 20
-	CommandArgs  = 1 << 20
+	// CommandArgs limits the number of a RESP command's arguments.
+	CommandArgs = 1 << 20
 	// InlineBytes is the maximum length of an inline RESP command.
 	InlineBytes = 64 << 10
 
@@ -47,10 +50,10 @@ const (
 
 	// The remaining limits apply only to table stores.
 
-	// CounterIDs and BucketIDs limit the unexpired request IDs of one strict counter and of one item
-	// set bucket.
+	// CounterIDs limits the unexpired request IDs of one strict counter.
 	CounterIDs = 100_000
-	BucketIDs  = 100_000
+	// BucketIDs limits the unexpired request IDs of one item set bucket.
+	BucketIDs = 100_000
 	// BucketItems is the capacity of an item set bucket. A bucket and its 16 children hold a million
 	// items, so counting them takes 17 cell reads.
 	BucketItems = 1 << 16

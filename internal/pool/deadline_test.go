@@ -31,7 +31,7 @@ func TestDeadlineAfterIdlePeriod(t *testing.T) {
 		if elapsed := time.Since(start); elapsed < time.Second || elapsed > time.Second+minScanInterval {
 			t.Fatalf("expired after %v, want about 1s", elapsed)
 		}
-		(<-f.commits)()
+		f.commitNext()
 	})
 }
 
@@ -49,7 +49,7 @@ func TestZeroCapacity(t *testing.T) {
 		time.Sleep(time.Second / 2)
 		st.capacity.Store(1)
 		start := time.Now()
-		(<-st.completions)()
+		st.completeNext()
 		if s := <-waiting; s.Results[0].Value != 1 || time.Since(start) > capacityPollInterval {
 			t.Fatalf("with capacity 1: got %+v after %v, want value 1 within %v", s.Results[0], time.Since(start), capacityPollInterval)
 		}
@@ -78,6 +78,8 @@ func TestStalledStore(t *testing.T) {
 				counts[(<-s[i]).Results[0].Code]++
 			}
 		}
+		// In each round, 10 submissions expire in the queue and 5 find it full. The exception is the first
+		// round, in which 4 of those 5 are dispatched.
 		want := map[quipu.Code]int{quipu.CodeUnknown: 4, quipu.CodeDeadline: 600 * 10, quipu.CodeBusy: 600*5 - 4}
 		for code, n := range want {
 			if counts[code] != n {
@@ -85,10 +87,10 @@ func TestStalledStore(t *testing.T) {
 			}
 		}
 		for range 4 {
-			(<-f.commits)()
+			f.commitNext()
 		}
 		last := submit(p, add("a", 1))
-		(<-f.commits)()
+		f.commitNext()
 		if s := <-last; s.Results[0].Value != 5 {
 			t.Fatalf("after recovery: got %+v, want value 5", s.Results[0])
 		}
@@ -125,8 +127,8 @@ func TestColdDeadline(t *testing.T) {
 		}
 		start = time.Now()
 		loading, waiting := submit(p, add("x", 1)), submit(p, add("y", 1))
-		for _, e := range []chan *Submission{loading, waiting} {
-			if s := <-e; s.Results[0].Code != quipu.CodeDeadline {
+		for _, ch := range []chan *Submission{loading, waiting} {
+			if s := <-ch; s.Results[0].Code != quipu.CodeDeadline {
 				t.Fatalf("expired submission: got %v, want deadline", s.Results[0].Code)
 			}
 		}
@@ -156,13 +158,13 @@ func TestReuseAfterDeadline(t *testing.T) {
 		}
 		s.Ops[0] = add("b", 7)
 		p.Submit(s)
-		(<-f.commits)()
+		f.commitNext()
 		select {
 		case r := <-results:
 			t.Fatalf("the first batch completed the second submission with %+v", r)
 		default:
 		}
-		(<-f.commits)()
+		f.commitNext()
 		if r := <-results; r.Value != 7 {
 			t.Fatalf("second submission: got %+v, want value 7", r)
 		}
@@ -202,7 +204,7 @@ func TestShutdownWithStalledStore(t *testing.T) {
 				t.Errorf("%s: Done was not called", c.name)
 			}
 		}
-		(<-f.commits)() // the store may complete a batch after Shutdown
+		f.commitNext() // the store may complete a batch after Shutdown
 		if err := p.Shutdown(context.Background()); err != nil {
 			t.Fatalf("second Shutdown: %v", err)
 		}
@@ -280,27 +282,30 @@ func TestManualRunner(t *testing.T) {
 	send("a") // dispatched immediately
 	send("a") // queued
 	send("x") // needs a load
-	(<-f.commits)()
+	f.commitNext()
 	r.advance(0)
-	(<-f.commits)()
+	f.commitNext()
 	r.advance(0)
-	(<-f.commits)()
+	f.commitNext()
 	r.advance(time.Hour)
 	if len(codes) != 3 || f.values["a"] != 2 || f.values["x"] != 1 {
 		t.Fatalf("got codes %v and counters %v, want 3 codes, a=2 and x=1", codes, f.values)
 	}
 	stepsBefore := r.stepCount
-	if r.advance(24 * time.Hour); r.stepCount != stepsBefore {
+	r.advance(24 * time.Hour)
+	if r.stepCount != stepsBefore {
 		t.Fatalf("idle pool ran %d steps in a day, want 0", r.stepCount-stepsBefore)
 	}
 	send("a")
 	send("a")
-	if r.advance(p.cfg.Deadline - 1); len(codes) != 3 {
+	r.advance(p.cfg.Deadline - 1)
+	if len(codes) != 3 {
 		t.Fatalf("before the deadline: got codes %v, want none", codes[3:])
 	}
-	if r.advance(minScanInterval); len(codes) != 5 || codes[3] != quipu.CodeDeadline || codes[4] != quipu.CodeUnknown {
+	r.advance(minScanInterval)
+	if len(codes) != 5 || codes[3] != quipu.CodeDeadline || codes[4] != quipu.CodeUnknown {
 		t.Fatalf("after the deadline: got codes %v, want [deadline unknown]", codes[3:])
 	}
-	(<-f.commits)()
+	f.commitNext()
 	p.Close()
 }

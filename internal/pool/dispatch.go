@@ -39,22 +39,24 @@ func (p *Pool) dispatch(now time.Duration, maxInFlight capacity) time.Duration {
 		return wait
 	}
 	p.dispatching = true
-	f := p.dequeueBatch()
+	ib := p.dequeueBatch()
 	p.mu.Unlock()
 
-	f.build()
+	ib.build()
 	p.mu.Lock()
-	p.register(f)
+	p.register(ib)
 	p.mu.Unlock()
-	if len(f.waiters) > 0 {
-		f.submit(now)
+	if len(ib.waiters) > 0 {
+		ib.submit(now)
 	}
 
 	p.mu.Lock()
 	p.dispatching = false
-	more, inflight := !p.queue.empty(), len(p.inflight)
+	hasQueued := !p.queue.empty()
+	inflight := len(p.inflight)
 	p.mu.Unlock()
-	if maxInFlight := p.storeCapacity().batches; more && (inflight < maxInFlight || maxInFlight == 0) {
+	// The committer must run if another batch can be sent, or to poll a store that has no capacity.
+	if maxInFlight := p.storeCapacity().batches; hasQueued && (inflight < maxInFlight || maxInFlight == 0) {
 		return 0
 	}
 	return background.Never
@@ -99,23 +101,23 @@ func (p *Pool) commit() time.Duration {
 // dequeueBatch moves as many queued submissions as fit in one log entry to a new batch. The caller
 // must hold p.mu.
 func (p *Pool) dequeueBatch() *inflightBatch {
-	var f *inflightBatch
+	var ib *inflightBatch
 	if n := len(p.free); n > 0 {
-		f, p.free = p.free[n-1], p.free[:n-1]
+		ib, p.free = p.free[n-1], p.free[:n-1]
 	} else {
-		f = &inflightBatch{pool: p}
-		f.done = f.complete
+		ib = &inflightBatch{pool: p}
+		ib.done = ib.complete
 	}
-	f.reset()
+	ib.reset()
 	bytes := 0
 	for {
 		s := p.queue.front()
 		if s == nil || bytes+s.bytes > p.entryBytes {
-			return f
+			return ib
 		}
 		bytes += s.bytes
 		p.queue.pop()
-		f.candidates = append(f.candidates, s)
+		ib.candidates = append(ib.candidates, s)
 	}
 }
 
@@ -124,17 +126,17 @@ const meterBytes = 4 << 10
 
 // register adds a built batch to p.inflight and passes its cold submissions to the loaders. The caller
 // must hold p.mu.
-func (p *Pool) register(f *inflightBatch) {
-	p.releaseQueueSpace(f.ops, f.bytes)
-	if len(f.waiters) > 0 {
-		p.inflight = append(p.inflight, f)
+func (p *Pool) register(ib *inflightBatch) {
+	p.releaseQueueSpace(ib.ops, ib.bytes)
+	if len(ib.waiters) > 0 {
+		p.inflight = append(p.inflight, ib)
 	} else {
-		p.free = append(p.free, f)
+		p.free = append(p.free, ib)
 	}
-	for _, s := range f.cold {
+	for _, s := range ib.cold {
 		p.cold.push(s)
 		p.wakeLoader()
 	}
 	// The submissions were invisible to the expirer while the batch was being built.
-	p.scheduleExpiry(f.minDeadline)
+	p.scheduleExpiry(ib.minDeadline)
 }

@@ -30,6 +30,7 @@ func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, res
 	c.Ops, c.Groups = ops, groups
 	c.Deadline, _ = ctx.Deadline()
 	p.Submit(&c.Submission)
+	// Check c.done first, so that a completed call takes priority over a canceled context.
 	select {
 	case <-c.done:
 	default:
@@ -51,4 +52,5 @@ func (p *Pool) release(c *call) {
 	p.calls.Put(c)
 }
 
+// maxRetainedResults is the largest result buffer that a reused call keeps.
 const maxRetainedResults = 16 << 10

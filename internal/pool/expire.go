@@ -46,7 +46,8 @@ func (p *Pool) expire() time.Duration {
 	if now >= p.expiry.nextScan {
 		queued, inflight = p.collectExpired(now)
 	}
-	due, code := p.expiry.nextScan, quipu.CodeDeadline
+	due := p.expiry.nextScan
+	code := quipu.CodeDeadline
 	if p.aborted {
 		code = quipu.CodeNotReady
 	}
@@ -72,6 +73,7 @@ func (p *Pool) expire() time.Duration {
 // batches, and schedules the next scan. The caller must hold p.mu.
 func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission) {
 	next := background.Never
+	// expired also lowers next to the earliest deadline of the unexpired submissions.
 	expired := func(s *Submission, deadline time.Duration) bool {
 		if deadline <= now || p.aborted {
 			return true
@@ -84,7 +86,8 @@ func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission
 		next = min(next, deadline)
 		return false
 	}
-	queued = p.cold.removeIf(expired, p.queue.removeIf(expired, nil))
+	queued = p.queue.removeIf(expired, nil)
+	queued = p.cold.removeIf(expired, queued)
 	for _, s := range queued {
 		p.releaseQueueSpace(len(s.Ops), s.bytes)
 	}

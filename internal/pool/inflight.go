@@ -44,110 +44,117 @@ func (w *waiter) claim() bool { return atomic.CompareAndSwapUint32(&w.claimed, 0
 // pending reports whether the waiter is unclaimed.
 func (w *waiter) pending() bool { return atomic.LoadUint32(&w.claimed) == 0 }
 
-func (f *inflightBatch) reset() {
-	f.batch.Reset()
-	clear(f.candidates)
-	clear(f.cold)
-	clear(f.waiters)
-	f.candidates, f.cold, f.waiters, f.refs = f.candidates[:0], f.cold[:0], f.waiters[:0], f.refs[:0]
-	f.ops, f.bytes, f.minDeadline = 0, 0, background.Never
-	f.requests, f.internalOps = 0, 0
+func (ib *inflightBatch) reset() {
+	ib.batch.Reset()
+	clear(ib.candidates)
+	clear(ib.cold)
+	clear(ib.waiters)
+	ib.candidates = ib.candidates[:0]
+	ib.cold = ib.cold[:0]
+	ib.waiters = ib.waiters[:0]
+	ib.refs = ib.refs[:0]
+	ib.minDeadline = background.Never
+	ib.ops, ib.bytes = 0, 0
+	ib.requests, ib.internalOps = 0, 0
 }
 
 // build adds the candidates to the batch, except for those whose data is not in memory.
-func (f *inflightBatch) build() {
-	for _, s := range f.candidates {
-		f.minDeadline = min(f.minDeadline, s.expiresAt)
-		if !s.loaded && !f.pool.store.Resident(s.Ops, s.hashes, s.hints) {
-			f.cold = append(f.cold, s)
+func (ib *inflightBatch) build() {
+	for _, s := range ib.candidates {
+		ib.minDeadline = min(ib.minDeadline, s.expiresAt)
+		if !s.loaded && !ib.pool.store.Resident(s.Ops, s.hashes, s.hints) {
+			ib.cold = append(ib.cold, s)
 			continue
 		}
-		f.add(s)
+		ib.add(s)
 	}
 }
 
 // add copies a submission's operations into the batch.
-func (f *inflightBatch) add(s *Submission) {
-	f.waiters = append(f.waiters, waiter{s: s, deadline: s.expiresAt, firstRef: uint32(len(f.refs))})
-	f.ops += len(s.Ops)
-	f.bytes += s.bytes
+func (ib *inflightBatch) add(s *Submission) {
+	ib.waiters = append(ib.waiters, waiter{s: s, deadline: s.expiresAt, firstRef: uint32(len(ib.refs))})
+	ib.ops += len(s.Ops)
+	ib.bytes += s.bytes
 	switch {
 	case s.Requests > 0:
-		f.requests += s.Requests
+		ib.requests += s.Requests
 	case s.Requests == 0:
-		f.requests++
+		ib.requests++
 	default:
-		f.internalOps += len(s.Ops)
+		ib.internalOps += len(s.Ops)
 	}
-	next := 0
+
+	// Only operations outside groups may be coalesced.
+	next := 0 // index of the first operation not yet added
 	for i := range s.Groups {
 		g := s.Groups[i]
-		f.addOps(s, next, g.First, true)
-		first := len(f.batch.Records)
-		f.addOps(s, g.First, g.First+g.Count, false)
+		ib.addOps(s, next, g.First, true /* coalesce */)
+		first := len(ib.batch.Records)
+		ib.addOps(s, g.First, g.First+g.Count, false /* coalesce */)
 		next = g.First + g.Count
-		g.First = first
-		f.batch.AddGroup(g)
+		g.First = first // convert from an index into s.Ops to an index into the records
+		ib.batch.AddGroup(g)
 	}
-	f.addOps(s, next, len(s.Ops), true)
+	ib.addOps(s, next, len(s.Ops), true /* coalesce */)
 }
 
-func (f *inflightBatch) addOps(s *Submission, from, to int, coalesce bool) {
+func (ib *inflightBatch) addOps(s *Submission, from, to int, coalesce bool) {
 	for i := from; i < to; i++ {
-		ref := f.batch.Add(&s.Ops[i], s.hashes[i], coalesce)
-		f.batch.SetHint(ref, s.hints[i])
-		f.refs = append(f.refs, ref)
+		ref := ib.batch.Add(&s.Ops[i], s.hashes[i], coalesce)
+		ib.batch.SetHint(ref, s.hints[i])
+		ib.refs = append(ib.refs, ref)
 	}
 }
 
-// submit passes the batch to the store. The caller must not use f afterwards, because f may already
+// submit passes the batch to the store. The caller must not use ib afterwards, because ib may already
 // have been completed and reused.
-func (f *inflightBatch) submit(now time.Duration) {
-	p := f.pool
-	f.started = now
+func (ib *inflightBatch) submit(now time.Duration) {
+	p := ib.pool
+	ib.started = now
 	if p.cfg.Meter != nil {
-		p.cfg.Meter.Append(&f.batch, f.requests, f.ops-f.internalOps)
+		p.cfg.Meter.Append(&ib.batch, ib.requests, ib.ops-ib.internalOps)
 	}
-	p.store.Submit(&f.batch, f.done)
+	p.store.Submit(&ib.batch, ib.done)
 }
 
-// complete is the callback for Store.Submit. It delivers the results and recycles f.
-func (f *inflightBatch) complete(b *store.Batch) {
-	p := f.pool
+// complete is the callback for Store.Submit. It delivers the results and recycles ib.
+func (ib *inflightBatch) complete(b *store.Batch) {
+	p := ib.pool
 	if p.cfg.Meter != nil {
-		p.cfg.Meter.Done(b, f.requests, f.ops-f.internalOps)
+		p.cfg.Meter.Done(b, ib.requests, ib.ops-ib.internalOps)
 	}
 	p.stats.recordBatch(b)
 	now := p.now()
 	if p.cfg.Observe != nil {
-		p.cfg.Observe(b.Ops, len(b.Records), b.Bytes, now-f.started)
+		p.cfg.Observe(b.Ops, len(b.Records), b.Bytes, now-ib.started)
 	}
 	p.mu.Lock()
-	p.linger.start(len(f.waiters)+p.queue.len(), now-f.started, now)
+	p.linger.start(len(ib.waiters)+p.queue.len(), now-ib.started, now)
 	p.mu.Unlock()
-	delivered := f.deliverResults(b)
+	delivered := ib.deliverResults(b)
 
 	p.mu.Lock()
-	i := slices.Index(p.inflight, f)
+	i := slices.Index(p.inflight, ib)
 	if i < 0 {
 		panic("pool: store completed a batch that is not in flight")
 	}
 	p.inflight = slices.Delete(p.inflight, i, i+1)
-	p.free = append(p.free, f)
+	p.free = append(p.free, ib)
 	p.markCompleted(delivered)
-	more := !p.dispatching && !p.queue.empty() && !(p.committerScheduled && p.linger.target > p.queue.len())
+	lingering := p.committerScheduled && p.linger.target > p.queue.len()
+	wakeCommitter := !p.dispatching && !p.queue.empty() && !lingering
 	p.mu.Unlock()
-	if more {
+	if wakeCommitter {
 		p.committer.Wake() // do not build the next batch on the store's goroutine
 	}
 }
 
 // deliverResults completes the submissions that have not expired, and returns their number.
-func (f *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
-	p := f.pool
+func (ib *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
+	p := ib.pool
 	replayed := uint64(0)
-	for i := range f.waiters {
-		w := &f.waiters[i]
+	for i := range ib.waiters {
+		w := &ib.waiters[i]
 		if !w.claim() {
 			continue
 		}
@@ -158,7 +165,7 @@ func (f *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
 			continue
 		}
 		s.resizeResults()
-		refs := f.refs[w.firstRef:]
+		refs := ib.refs[w.firstRef:]
 		for j := range s.Ops {
 			s.Results[j] = b.Result(refs[j], s.Ops[j].Value)
 			if s.Results[j].Replayed {

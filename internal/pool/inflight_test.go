@@ -32,11 +32,18 @@ func newAsyncStore() *asyncStore {
 	return st
 }
 
+// completeNext waits for the next applied batch and completes it.
+func (st *asyncStore) completeNext() {
+	complete := <-st.completions
+	complete()
+}
+
 func (st *asyncStore) MaxInFlight() int { return int(st.capacity.Load()) }
 
 func (st *asyncStore) Submit(b *store.Batch, done func(*store.Batch)) {
 	if n := st.inflight.Add(1); n > st.peak.Load() {
-		if st.peak.Store(n); n == 2 {
+		st.peak.Store(n)
+		if n == 2 {
 			close(st.overlap)
 		}
 	}
@@ -156,7 +163,7 @@ func TestManyInFlight(t *testing.T) {
 	callers.Wait()
 	p.Close()
 	for st.inflight.Load() > 0 { // batches whose submissions have all expired
-		(<-st.completions)()
+		st.completeNext()
 	}
 	close(stop)
 	completers.Wait()
@@ -200,7 +207,7 @@ func TestMaxInFlight(t *testing.T) {
 		t.Fatalf("with capacity 1: got %+v, want 1 in flight and 1 queued", got)
 	}
 	first()
-	(<-st.completions)()
+	st.completeNext()
 	if s := <-done[2]; s.Results[0].Value != 3 {
 		t.Fatalf("third submission: got %+v, want value 3", s.Results[0])
 	}
@@ -237,7 +244,7 @@ func TestCapacityIncrease(t *testing.T) {
 	commitFirst := <-st.commits
 	st.capacity.Store(2)
 	st.notify()
-	(<-st.commits)()
+	st.commitNext()
 	<-second
 	commitFirst()
 	<-first

@@ -4,7 +4,7 @@
 // New submissions queue up while a batch is being committed. The next batch is sent as soon as the
 // store has capacity, or after a short delay if more callers are expected (linger.go). Plain adds to
 // the same counter are coalesced, so a hot counter costs one record per batch. A submission is cold if
-// its data must first be loaded from disk.
+// its data must first be loaded from disk. A [Meter] can add node counter updates to each batch.
 //
 // Invariants:
 //
@@ -291,9 +291,10 @@ func (p *Pool) Close() { p.Shutdown(context.Background()) }
 func (p *Pool) Shutdown(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true
-	p.markCompleted(0)
+	p.markCompleted(0) // closes p.drained if nothing is pending
 	p.mu.Unlock()
 	var err error
+	// Check p.drained first, so that a drained pool reports success even if ctx is done.
 	select {
 	case <-p.drained:
 	default:

@@ -18,15 +18,16 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeStore keeps counters in a map. By default, Submit completes a batch synchronously. If commits is
-// not nil, Submit instead sends it a function that applies and completes the batch.
+// not nil, Submit instead sends a function on that channel. Calling the function applies and completes
+// the batch.
 type fakeStore struct {
 	store.Store // nil; supplies the methods that the tests do not call
 
 	mu          sync.Mutex
 	values      map[string]int64
 	cold        map[string]bool
-	batchSizes  []int // number of operations in each applied batch
-	code        quipu.Code
+	batchSizes  []int      // number of operations in each applied batch
+	code        quipu.Code // status with which every batch completes
 	commits     chan func()
 	maxInFlight int
 	loads       chan struct{} // if not nil, Load blocks until it receives a value
@@ -34,6 +35,12 @@ type fakeStore struct {
 
 func newFakeStore() *fakeStore {
 	return &fakeStore{values: map[string]int64{}, cold: map[string]bool{}, maxInFlight: 1}
+}
+
+// commitNext waits for the next submitted batch, then applies and completes it.
+func (f *fakeStore) commitNext() {
+	commit := <-f.commits
+	commit()
 }
 
 func (f *fakeStore) MaxInFlight() int { return f.maxInFlight }
@@ -74,6 +81,7 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			r := &b.Records[i]
 			var rr store.RecordResult
 			rr.Old = f.values[r.Op.Name]
+			// The deltas of coalesced adds are run-length encoded.
 			sum := r.Op.Value * int64(r.Times)
 			for _, run := range r.ExtraRuns {
 				sum += run.Delta * int64(run.Times)
@@ -177,9 +185,9 @@ func TestGroupCommit(t *testing.T) {
 		done = append(done, submit(p, add("a", 1), add("b", 2)))
 	}
 	first()
-	(<-f.commits)()
-	for i, e := range done {
-		s := <-e
+	f.commitNext()
+	for i, ch := range done {
+		s := <-ch
 		if s.Results[0].Value != int64(i+1) {
 			t.Fatalf("submission %d: got %+v, want first value %d", i, s.Results, i+1)
 		}
@@ -194,15 +202,15 @@ func TestQueueFull(t *testing.T) {
 	f.commits = make(chan func(), 4)
 	p := newPool(t, f, func(c *Config) { c.QueueOps = 3 })
 	first := submit(p, add("a", 1)) // in the batch, not in the queue
-	ok := submit(p, add("a", 1), add("a", 1), add("a", 1))
+	atLimit := submit(p, add("a", 1), add("a", 1), add("a", 1))
 	rejected := <-submit(p, add("a", 1))
 	if r := rejected.Results[0]; r.Code != quipu.CodeBusy || r.Outcome() != quipu.NotApplied {
 		t.Fatalf("above the limit: got %v, want busy", r.Code)
 	}
-	(<-f.commits)()
-	(<-f.commits)()
+	f.commitNext()
+	f.commitNext()
 	<-first
-	if s := <-ok; s.Results[2].Value != 4 {
+	if s := <-atLimit; s.Results[2].Value != 4 {
 		t.Fatalf("at the limit: got %+v, want last value 4", s.Results)
 	}
 	if f.values["a"] != 4 {
@@ -210,6 +218,8 @@ func TestQueueFull(t *testing.T) {
 	}
 }
 
+// TestTooLarge checks that a submission larger than a log entry or the whole queue gets a
+// non-retryable code.
 func TestTooLarge(t *testing.T) {
 	f := newFakeStore()
 	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
@@ -220,31 +230,33 @@ func TestTooLarge(t *testing.T) {
 	if s := <-submit(p, add("a", 1), add("a", 1), add("a", 1)); s.Results[0].Code != quipu.CodeTooLarge {
 		t.Fatalf("above the limit: got %v, want too-large", s.Results[0].Code)
 	}
+	p = newPool(t, f, func(c *Config) { c.QueueOps = 3 })
+	if s := <-submit(p, add("a", 1), add("a", 1), add("a", 1), add("a", 1)); s.Results[0].Code != quipu.CodeTooLarge {
+		t.Fatalf("more than QueueOps operations: got %v, want too-large", s.Results[0].Code)
+	}
 }
 
-// TestEntryLimitIncludesMeter checks that a batch, including the Meter's records, fits in EntryBytes.
-// It also checks that a submission larger than the whole queue gets a non-retryable code.
+// TestEntryLimitIncludesMeter checks that a batch fits in EntryBytes even after Config.Meter has added
+// its node counter records.
 func TestEntryLimitIncludesMeter(t *testing.T) {
 	f := newFakeStore()
 	opSize := store.MaxEncodedOpSize(&quipu.Op{Tenant: quipu.DefaultTenant, Name: "a"})
-	entry := meterBytes + 2*opSize
+	entryBytes := meterBytes + 2*opSize
 	largest := 0
 	p := newPool(t, f, func(c *Config) {
-		c.EntryBytes, c.QueueOps, c.Meter = entry, 3, &appendingMeter{}
+		c.EntryBytes = entryBytes
+		c.QueueOps = 3
+		c.Meter = &appendingMeter{}
 		c.Observe = func(_, _, bytes int, _ time.Duration) { largest = max(largest, bytes) }
 	})
 	if s := <-submit(p, add("a", 1), add("b", 1)); s.Results[1].Code != quipu.CodeOK {
 		t.Fatalf("at the limit: got %v, want ok", s.Results[1].Code)
 	}
-	if largest > entry {
-		t.Fatalf("got a batch of %d bytes, want at most %d", largest, entry)
+	if largest > entryBytes {
+		t.Fatalf("got a batch of %d bytes, want at most %d", largest, entryBytes)
 	}
 	if s := <-submit(p, add("a", 1), add("b", 1), add("c", 1)); s.Results[0].Code != quipu.CodeTooLarge {
 		t.Fatalf("above the limit: got %v, want too-large", s.Results[0].Code)
-	}
-	p = newPool(t, f, func(c *Config) { c.QueueOps = 3 })
-	if s := <-submit(p, add("a", 1), add("a", 1), add("a", 1), add("a", 1)); s.Results[0].Code != quipu.CodeTooLarge {
-		t.Fatalf("more than QueueOps operations: got %v, want too-large", s.Results[0].Code)
 	}
 }
 
@@ -287,11 +299,12 @@ func TestDoWithCanceledContext(t *testing.T) {
 	if results[0].Code != quipu.CodeUnknown {
 		t.Fatalf("in-flight submission: got %v, want unknown", results[0].Code)
 	}
+	// The first batch is still in flight, so the second call stays in the queue.
 	p.Do(ctx, []quipu.Op{add("a", 1)}, nil, results)
 	if results[0].Code != quipu.CodeDeadline {
 		t.Fatalf("queued submission: got %v, want deadline", results[0].Code)
 	}
-	(<-f.commits)()
+	f.commitNext()
 	p.Close()
 	if f.values["a"] != 1 {
 		t.Fatalf("got counter %d, want 1", f.values["a"])
@@ -306,9 +319,9 @@ func TestColdSubmission(t *testing.T) {
 	f.loads = make(chan struct{})
 	p := newPool(t, f, nil)
 	cold := submit(p, add("a", 1), add("x", 1))
-	hot := <-submit(p, add("a", 1))
-	if hot.Results[0].Value != 1 {
-		t.Fatalf("hot submission: got value %d, want 1", hot.Results[0].Value)
+	resident := <-submit(p, add("a", 1))
+	if resident.Results[0].Value != 1 {
+		t.Fatalf("resident submission: got value %d, want 1", resident.Results[0].Value)
 	}
 	f.loads <- struct{}{}
 	if s := <-cold; s.Results[0].Value != 2 || s.Results[1].Value != 1 {
@@ -355,8 +368,8 @@ func TestClose(t *testing.T) {
 			t.Fatal("Close returned while submissions were pending")
 		default:
 		}
-		(<-f.commits)()
-		(<-f.commits)()
+		f.commitNext()
+		f.commitNext()
 		<-closed
 		if s, w := <-inflight, <-waiting; s.Results[0].Value != 1 || w.Results[0].Value != 2 {
 			t.Fatalf("accepted submissions: got %+v and %+v, want values 1 and 2", s.Results[0], w.Results[0])
@@ -364,9 +377,13 @@ func TestClose(t *testing.T) {
 	})
 }
 
+// TestGroupsAreNotCoalesced checks that adds are coalesced neither within a group nor across it.
 func TestGroupsAreNotCoalesced(t *testing.T) {
 	f := newFakeStore()
-	p := newPool(t, f, nil)
+	gotRecords := 0
+	p := newPool(t, f, func(c *Config) {
+		c.Observe = func(_, records, _ int, _ time.Duration) { gotRecords = records }
+	})
 	done := make(chan *Submission, 1)
 	p.Submit(&Submission{
 		Ops:    []quipu.Op{add("a", 1), add("a", 2), add("a", 3), add("a", 4)},
@@ -374,6 +391,9 @@ func TestGroupsAreNotCoalesced(t *testing.T) {
 		Done:   func(s *Submission) { done <- s },
 	})
 	s := <-done
+	if gotRecords != len(s.Ops) {
+		t.Errorf("got %d records, want %d", gotRecords, len(s.Ops))
+	}
 	for i, want := range []int64{1, 3, 6, 10} {
 		if s.Results[i].Value != want {
 			t.Fatalf("operation %d got %d, want %d", i, s.Results[i].Value, want)
@@ -387,7 +407,7 @@ type appendingMeter struct{ appended, completed, batches int }
 func (m *appendingMeter) Append(b *store.Batch, _, ops int) {
 	m.appended += ops
 	op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: "n/ops", Value: int64(ops)}
-	b.Add(&op, store.Hash(op.Tenant, op.Name), true)
+	b.Add(&op, store.Hash(op.Tenant, op.Name), true /* coalesce */)
 }
 func (m *appendingMeter) Done(_ *store.Batch, _, ops int) {
 	m.batches++
@@ -421,7 +441,7 @@ func BenchmarkSubmit(b *testing.B) {
 			for b.Loop() {
 				p.Submit(s)
 			}
-			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*n), "ns/op1")
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*n), "ns/add")
 		})
 	}
 }

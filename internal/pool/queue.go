@@ -27,6 +27,7 @@ func (q *queue) front() *Submission {
 }
 
 func (q *queue) push(s *Submission) {
+	// Reclaim the space before head once it is more than half of a large slice.
 	if q.head > 64 && q.head > len(q.items)/2 {
 		n := copy(q.items, q.items[q.head:])
 		clear(q.items[n:])

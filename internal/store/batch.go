@@ -7,7 +7,8 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Batch is an ordered list of records that are committed together.
+// Batch is a commit batch: an ordered list of records, from any number of clients, that are committed
+// together.
 //
 // The pool builds a batch with Add and passes it to Store.Submit. The store fills in Results, and the
 // pool then calls Result for each operation. Reset prepares the batch for reuse. A Batch is not safe
@@ -116,11 +117,11 @@ func (b *Batch) Reset() {
 
 const maxRetainedArenaBytes = 4 << 20
 
-// Upper bounds on the encoded size of a record (excluding its strings and options) and of its options
-// (excluding the request key).
+// Upper bounds on encoded sizes, in bytes.
 const (
-	recordOverhead  = 48
-	optionsOverhead = 64
+	recordOverhead  = 48 // a record, excluding its strings and options
+	optionsOverhead = 64 // a record's options, excluding RequestID.Key
+	runBytes        = 16 // one element of Record.ExtraRuns
 )
 
 // Add appends a deep copy of op and returns a reference to it. hash must be Hash(op.Tenant, op.Name).
@@ -139,7 +140,8 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	index := uint32(len(b.Records))
 	b.Records = append(b.Records, Record{Hash: hash, Times: 1, Ops: 1})
 	r := &b.Records[index]
-	r.Op.Kind, r.Op.Value, r.sum = op.Kind, op.Value, op.Value
+	r.Op.Kind, r.Op.Value = op.Kind, op.Value
+	r.sum = op.Value
 	r.Op.Tenant = b.internTenant(op.Tenant)
 	r.Op.Name = b.copyString(op.Name)
 	if op.Item != "" {
@@ -194,7 +196,7 @@ func (b *Batch) coalesceInto(index uint32, delta int64) OpRef {
 		r.ExtraRuns[n-1].Times++
 	default:
 		r.ExtraRuns = append(r.ExtraRuns, Run{Delta: delta, Times: 1})
-		b.Bytes += 16
+		b.Bytes += runBytes
 	}
 	return ref
 }
@@ -213,9 +215,10 @@ func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 	res := rr.Result
 	res.Revision += uint64(ref.position)
 	res.Value = rr.Old + ref.prefixSum
+	// A spread counter does not reject an overflowing add, so clamp the value to the int64 range. The
+	// sum has overflowed if its sign differs from the signs of both operands.
 	if rr.NotUnique && (rr.Old^res.Value)&(ref.prefixSum^res.Value) < 0 {
-		// A spread counter does not reject an overflowing add. Clamp the value to the int64 range.
-		res.Value = math.MaxInt64 ^ ref.prefixSum>>63
+		res.Value = limitWithSignOf(ref.prefixSum)
 	}
 	res.Old = res.Value - value
 	res.Delta = value
@@ -229,8 +232,12 @@ func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 			res.Old = res.Value - value
 			return res
 		}
-		res.Code, res.Old, res.Delta = quipu.CodeOverflow, res.Value, 0
-		if res.Revision = rr.Overflows.PrevRevision; streakStart > 0 {
+		res.Code = quipu.CodeOverflow
+		res.Old = res.Value
+		res.Delta = 0
+		// A rejected add reports the revision of the last successful write before it.
+		res.Revision = rr.Overflows.PrevRevision
+		if streakStart > 0 {
 			res.Revision = rr.Revision + uint64(streakStart) - 1
 		}
 	}
@@ -269,6 +276,7 @@ const internedTenants = 4
 
 func (b *Batch) copyOptions(o *quipu.Options) *quipu.Options {
 	if len(b.options) == cap(b.options) {
+		// Start a new chunk, because existing records point into the old chunk.
 		b.options = make([]quipu.Options, 0, min(max(8, 2*cap(b.options)), 1024))
 	}
 	b.options = append(b.options, *o)
@@ -315,8 +323,12 @@ func MaxEncodedGroupSize(g *Group) int {
 // saturating add moves a counter to a distant bound.
 func ClampedDelta(old, value int64) int64 {
 	d := value - old
+	// The subtraction has overflowed if the sign of value differs from the signs of both old and d.
 	if (value^old)&(value^d) < 0 {
-		return math.MaxInt64 ^ value>>63
+		return limitWithSignOf(value)
 	}
 	return d
 }
+
+// limitWithSignOf returns math.MinInt64 if n is negative, and math.MaxInt64 otherwise.
+func limitWithSignOf(n int64) int64 { return math.MaxInt64 ^ n>>63 }

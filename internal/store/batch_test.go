@@ -31,7 +31,7 @@ func TestCoalescedResults(t *testing.T) {
 				op = quipu.Op{Kind: quipu.KindGet, Tenant: op.Tenant, Name: op.Name}
 			}
 			ops = append(ops, op)
-			refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true))
+			refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true /* coalesce */))
 		}
 		start := map[string]int64{"c0": 7, "c1": math.MaxInt64, "c2": math.MinInt64 + 1}
 		apply(&b, start)
@@ -56,7 +56,7 @@ type counterState struct {
 func initialState(start map[string]int64) map[string]*counterState {
 	m := make(map[string]*counterState)
 	for name, v := range start {
-		m[name] = &counterState{v, true, 1}
+		m[name] = &counterState{value: v, exists: true, revision: 1}
 	}
 	return m
 }
@@ -136,7 +136,11 @@ func apply(b *Batch, start map[string]int64) {
 			if r.Ops == 1 {
 				rr.Delta = r.Op.Value
 				if overflows.Count() == 1 {
-					overflows.Ranges, rr.Code, rr.Revision, rr.Delta = nil, quipu.CodeOverflow, c.revision, 0
+					// A record with a single add reports an overflow in its code, not in Overflows.
+					overflows.Ranges = nil
+					rr.Code = quipu.CodeOverflow
+					rr.Revision = c.revision
+					rr.Delta = 0
 				}
 			}
 			if overflows.Count() > 0 {
@@ -182,13 +186,13 @@ func TestNoCoalescingAcrossWatch(t *testing.T) {
 	add := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: 1}
 	other := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "d", Value: 1}
 	h := Hash(add.Tenant, add.Name)
-	b.Add(&add, h, true) // may overflow and leave the revision unchanged
+	b.Add(&add, h, true /* coalesce */) // may overflow and leave the revision unchanged
 	first := len(b.Records)
-	b.Add(&other, Hash(other.Tenant, other.Name), false)
+	b.Add(&other, Hash(other.Tenant, other.Name), false /* coalesce */)
 	watch := Watch{Tenant: add.Tenant, Name: add.Name, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: 1}}
 	b.AddGroup(Group{First: first, Count: 1, Watches: []Watch{watch}})
 	add.Value = -1
-	if p := b.Add(&add, h, true); p.Record() <= first {
+	if p := b.Add(&add, h, true /* coalesce */); p.Record() <= first {
 		t.Errorf("got the add in record %d, want it after the group in record %d", p.Record(), first)
 	}
 }
@@ -201,7 +205,7 @@ func TestSpreadCounterResultIsClamped(t *testing.T) {
 	var refs []OpRef
 	for _, delta := range []int64{1, 1, 1, -3} {
 		op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: delta}
-		refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true))
+		refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true /* coalesce */))
 	}
 	b.Results = []RecordResult{{Result: quipu.Result{NotUnique: true, Old: math.MaxInt64 - 1, Value: math.MaxInt64 - 1}}}
 	for i, want := range []int64{math.MaxInt64, math.MaxInt64, math.MaxInt64, math.MaxInt64 - 1} {

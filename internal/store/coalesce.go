@@ -39,7 +39,8 @@ type coalesceSlot struct {
 // reset empties the table for a new batch. records is the length of the previous batch.
 func (t *coalesceTable) reset(records int) {
 	t.sealAll(records)
-	if t.start = t.floor; t.start > 1<<31 {
+	t.start = t.floor
+	if t.start > 1<<31 { // restart the serial numbers before they can wrap around
 		clear(t.slots)
 		t.start, t.floor = 0, 0
 	}
@@ -88,6 +89,7 @@ func (t *coalesceTable) find(b *Batch, hash uint64, op *quipu.Op) (uint32, bool)
 // MaxCoalesced is the maximum number of operations in one record.
 const MaxCoalesced = 1 << 30
 
+// put makes the record at index the target for later plain adds to its counter.
 func (t *coalesceTable) put(b *Batch, hash uint64, index uint32) {
 	if 2*(t.used+1) > len(t.slots) {
 		t.grow(b)

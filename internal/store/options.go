@@ -62,6 +62,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	}
 	if fields&OptionExpiry != 0 {
 		x := o.Expiry
+		// Bits 0-1 hold the mode, and bits 2-5 hold the condition.
 		bits := byte(x.Mode) | byte(x.Cond)<<2
 		if x.Absolute {
 			bits |= 1 << 6

@@ -67,6 +67,6 @@ func (o *Overflows) lookup(position uint32) (rejected bool, streakStart uint32, 
 		i--
 	}
 	x := &o.Ranges[i]
-	n := min(position-x.First+1, x.Count)
+	n := min(position-x.First+1, x.Count) // rejected adds in this range, up to and including position
 	return position-x.First < x.Count, x.streakStart, x.rejectedSum + x.Delta*int64(n)
 }

@@ -95,16 +95,26 @@ var ErrInvalidReceipt = errors.New("request ID receipt is malformed or was writt
 
 // ParseReceipt decodes a receipt written by Append. It does not retain data.
 func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
-	const headerSize = 10
-	if len(data) < headerSize || len(data) > headerSize+6*binary.MaxVarintLen64 || data[0] != receiptFormat {
+	const (
+		headerSize = 1 + 8 + 1 // format, fingerprint and flags
+		maxSize    = headerSize + 6*binary.MaxVarintLen64
+		kindMask   = 0b11
+	)
+	if len(data) < headerSize || len(data) > maxSize || data[0] != receiptFormat {
 		return rc, ErrInvalidReceipt
 	}
-	var buf [headerSize + 6*binary.MaxVarintLen64]byte
+
+	// Copy data to the stack, so that decoding a string does not allocate.
+	var buf [maxSize]byte
 	b := buf[:copy(buf[:], data)]
 	rc.Fingerprint = binary.LittleEndian.Uint64(b[1:])
-	r, flags := &rc.Result, b[headerSize-1]
-	r.Kind = quipu.NameKind(flags & 3)
-	r.Existed, r.Changed, r.NotUnique = flags&flagExisted != 0, flags&flagChanged != 0, flags&flagNotUnique != 0
+	r := &rc.Result
+	flags := b[headerSize-1]
+	r.Kind = quipu.NameKind(flags & kindMask)
+	r.Existed = flags&flagExisted != 0
+	r.Changed = flags&flagChanged != 0
+	r.NotUnique = flags&flagNotUnique != 0
+
 	rest := b[headerSize:]
 	readVarint := func() int64 {
 		v, n := binary.Varint(rest)
@@ -119,9 +129,11 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	if n <= 0 {
 		return Receipt{}, ErrInvalidReceipt
 	}
-	r.Revision, rest = revision, rest[n:]
+	r.Revision = revision
+	rest = rest[n:]
 	r.ExpireAt, r.Now = readVarint(), readVarint()
-	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || flags >= flagNotUnique<<1 {
+	hasUnknownFlags := flags >= flagNotUnique<<1
+	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || hasUnknownFlags {
 		return Receipt{}, ErrInvalidReceipt
 	}
 	return rc, nil
@@ -158,7 +170,7 @@ func Fingerprint(op *quipu.Op) uint64 {
 	b := append(buf[:0], byte(op.Kind))
 	b = binary.AppendVarint(b, op.Value)
 	if op.Options != nil {
-		b = AppendOptions(b, op.Options, false)
+		b = AppendOptions(b, op.Options, false /* withID */)
 	}
 	b = append(b, op.Item...)
 	return xxhash.Sum64(b)
@@ -240,7 +252,8 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 	if len(ids) == 0 {
 		return 0, nil
 	}
-	ops, b := make([]quipu.Op, len(ids)), new(Batch)
+	ops := make([]quipu.Op, len(ids))
+	b := new(Batch)
 	b.Reset()
 	for i := range ids {
 		u := &ids[i]
@@ -248,7 +261,7 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 			Kind: quipu.KindImportID, Tenant: u.Tenant, Name: u.Name,
 			Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID},
 		}
-		b.Add(&ops[i], Hash(u.Tenant, u.Name), false)
+		b.Add(&ops[i], Hash(u.Tenant, u.Name), false /* coalesce */)
 	}
 	if err := s.Load(ctx, ops); err != nil {
 		return 0, err
@@ -270,6 +283,7 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 				imported++
 			}
 		case quipu.CodeIDExpired, quipu.CodeIDReused:
+			// Skip expired and already known IDs.
 		default:
 			return 0, r.Err()
 		}

@@ -23,27 +23,28 @@ func testSequenceNumbers(h *harness) {
 		}
 		h.model.Begin(h.clock.ms.Load(), node, id)
 	}
+	// apply returns all record results. Index 0 is the probe (see harness).
 	apply := func(incarnation byte, seq uint64, want store.ApplyStatus, ops ...quipu.Op) []store.RecordResult {
 		h.Helper()
 		id := [16]byte{'n', incarnation}
-		a, b := newBatch(ops...), newBatch(ops...)
-		status, err := h.subject.Apply(id, seq, a)
+		storeBatch, modelBatch := newBatch(ops...), newBatch(ops...)
+		status, err := h.subject.Apply(id, seq, storeBatch)
 		if err != nil {
 			h.Fatal(err)
 		}
-		if modelStatus := h.model.Apply(h.clock.ms.Load(), id, seq, b); status != want || modelStatus != want {
+		if modelStatus := h.model.Apply(h.clock.ms.Load(), id, seq, modelBatch); status != want || modelStatus != want {
 			h.Fatalf("batch %d: got %v from the store and %v from the model, want %v", seq, status, modelStatus, want)
 		}
-		if status == store.Applied || status == store.Duplicate && len(b.Results) > 0 {
-			if !slices.EqualFunc(a.Results, b.Results, sameResult) {
-				h.Fatalf("batch %d, %v:\n got %+v\nwant %+v", seq, status, a.Results, b.Results)
+		if status == store.Applied || status == store.Duplicate && len(modelBatch.Results) > 0 {
+			if !slices.EqualFunc(storeBatch.Results, modelBatch.Results, sameResult) {
+				h.Fatalf("batch %d, %v:\n got %+v\nwant %+v", seq, status, storeBatch.Results, modelBatch.Results)
 			}
 		}
-		return a.Results
+		return storeBatch.Results
 	}
 	checkValue := func(want int64) {
 		h.Helper()
-		if v := h.read(get("c"))[0].Value; v != want {
+		if v := h.checkRead(get("c"))[0].Value; v != want {
 			h.Fatalf("got counter %d, want %d", v, want)
 		}
 	}
@@ -101,17 +102,17 @@ func testFaults(t *testing.T, open Open) {
 		fault Fault
 	}{{"fail before apply", FailBefore}, {"lose result", LoseResult}} {
 		t.Run(f.name, func(t *testing.T) {
-			h := newHarness(t, open, false)
+			h := newHarness(t, open, false /* lossy */)
 			for _, k := range kinds() {
 				if k.IsRead() || k == quipu.KindSweep {
 					continue
 				}
 				name := k.String()
-				h.do(set("plain", 0), inTenant("other", set("survivor", 1)))
+				h.doAndCompare(set("plain", 0), inTenant("other", set("survivor", 1)))
 				if k == quipu.KindRemoveItem {
-					h.do(addItem(name, "i"), addItem(name, "j"))
+					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
 				} else if k != quipu.KindAddItem {
-					h.do(set(name, 5))
+					h.doAndCompare(set(name, 5))
 				}
 				opWithID := sampleOp(k, name, withID(h.ids.Next()))
 				b := newBatch(opWithID, add("plain", 1))
@@ -123,6 +124,7 @@ func testFaults(t *testing.T, open Open) {
 				}
 				h.subject.Restart()
 				if f.fault == LoseResult {
+					// The store applied the batch, so the model must apply it too.
 					h.seq++
 					h.model.Apply(h.clock.ms.Load(), batchIncarnation, h.seq, newBatch(opWithID, add("plain", 1)))
 				}
@@ -179,10 +181,13 @@ func testConcurrentReads(h *harness) {
 					return
 				}
 				maxValue := sent.Load()
-				if l, r := results[0].Value, results[1].Value; h.table == nil && l != r || min(l, r) < minValue || max(l, r) > maxValue {
-					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", l, r, minValue, maxValue)
+				left, right := results[0].Value, results[1].Value
+				inconsistent := h.table == nil && left != right
+				if inconsistent || min(left, right) < minValue || max(left, right) > maxValue {
+					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", left, right, minValue, maxValue)
 					return
 				}
+				// Exercise the other read methods, mainly for the race detector.
 				h.store.TryRead(ops, results)
 				h.store.Resident(ops, nil, nil)
 				if err := h.store.Load(ctx, ops); err != nil {
@@ -199,7 +204,7 @@ func testConcurrentReads(h *harness) {
 	}
 	for range rounds {
 		sent.Add(1)
-		h.do(add("left", 1), add("right", 1))
+		h.doAndCompare(add("left", 1), add("right", 1))
 		acked.Add(1)
 	}
 	close(stop)

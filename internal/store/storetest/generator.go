@@ -185,7 +185,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 	}
 	for range 1 + rng.IntN(12) {
 		if rng.IntN(8) > 0 {
-			add(g.Op(), true)
+			add(g.Op(), true /* coalesce */)
 			continue
 		}
 		group := store.Group{First: len(batches[0].Records), Count: 1 + rng.IntN(4), AllOrNothing: rng.IntN(2) == 0}
@@ -195,21 +195,23 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindImportID { // never sent in a group
 				op = quipu.Op{Kind: quipu.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 			}
+			// An atomic group is valid only if all of its writes have an ID or none does. Make most
+			// writes follow this rule.
 			if o := op.Options; group.AllOrNothing && rng.IntN(10) > 0 && !op.Kind.IsRead() {
-				c := quipu.Options{}
+				opts := quipu.Options{}
 				if o != nil {
-					c = *o
+					opts = *o
 				}
-				c.ID = quipu.RequestID{}
+				opts.ID = quipu.RequestID{}
 				if withIDs {
-					c.ID = g.id()
+					opts.ID = g.id()
 				}
 				op.Options = nil
-				if c != (quipu.Options{}) {
-					op.Options = &c
+				if opts != (quipu.Options{}) {
+					op.Options = &opts
 				}
 			}
-			add(op, false)
+			add(op, false /* coalesce */)
 		}
 		if rng.IntN(3) == 0 {
 			n := g.LastOpNumber()
@@ -247,11 +249,11 @@ func testRandom(h *harness) {
 
 func (h *harness) randomStep(g *Generator) {
 	h.Helper()
-	h.advance(time.Duration(g.Rand.IntN(400)) * time.Millisecond)
+	h.advanceAndSweep(time.Duration(g.Rand.IntN(400)) * time.Millisecond)
 	if g.Rand.IntN(60) == 0 {
-		h.advance(time.Duration(g.Rand.Int64N(2*retention.Milliseconds()) * int64(time.Millisecond)))
+		h.advanceAndSweep(time.Duration(g.Rand.Int64N(2*retention.Milliseconds()) * int64(time.Millisecond)))
 	}
 	b := newBatch()
 	g.Batch(b)
-	h.submit(b)
+	h.submitAndCompare(b)
 }

@@ -26,18 +26,18 @@ func testAtomicGroups(h *harness) {
 	const ok, aborted = quipu.CodeOK, quipu.CodeAborted
 	atomic := func(ops ...quipu.Op) []store.RecordResult {
 		h.Helper()
-		return h.submit(addGroup(newBatch(), store.Group{AllOrNothing: true}, ops...))
+		return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true}, ops...))
 	}
 	checkUnchanged := func(label string) {
 		h.Helper()
-		r := h.read(get("a"), get("b"), op(quipu.KindCount, "s"))
+		r := h.checkRead(get("a"), get("b"), op(quipu.KindCount, "s"))
 		if r[0].Value != 1 || r[1].Value != 1 || r[2].Value != 1 {
 			h.Errorf("%s: got a=%d, b=%d, s=%d; want 1 each", label, r[0].Value, r[1].Value, r[2].Value)
 		}
 		h.checkState(quipu.DefaultTenant)
 	}
 	h.checkCodes("all applied", atomic(add("a", 1), addItem("s", "i"), add("b", 1)), ok, ok, ok)
-	h.checkCodes("last operation rejected", atomic(add("a", 1), remove("b"), removeItem("s", "i"), addItem("a", "i")),
+	h.checkCodes("last operation rejected", atomic(add("a", 1), deleteOp("b"), removeItem("s", "i"), addItem("a", "i")),
 		aborted, aborted, aborted, quipu.CodeWrongKind)
 	checkUnchanged("last operation rejected")
 	h.checkCodes("first operation rejected", atomic(add("a", 9, upper(5)), set("b", 1), reset("a")),
@@ -46,13 +46,13 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("overflow", atomic(set("a", math.MaxInt64), add("a", 1), addItem("s", "j")),
 		aborted, quipu.CodeOverflow, aborted)
 	checkUnchanged("overflow")
-	h.checkCodes("expiry rollback", atomic(expireOp("a", withTTL(1)), expireOp("b", withTTL(-1)), add("a", 1, ifAbsent(0))),
+	h.checkCodes("expiry rollback", atomic(expireOp("a", withTTL(1)), expireOp("b", withTTL(-1)), add("a", 1, ifAbsent())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("expiry rollback")
 	h.checkCodes("drop rollback", atomic(op(quipu.KindDropTenant, ""), set("a", 5), add("b", 1, ifExists())),
 		aborted, aborted, quipu.CodePrecondition)
 	checkUnchanged("drop rollback")
-	h.checkCodes("earlier writes are visible", atomic(remove("a"), add("a", 1, ifAbsent(0)), get("a")), ok, ok, ok)
+	h.checkCodes("earlier writes are visible", atomic(deleteOp("a"), add("a", 1, ifAbsent()), get("a")), ok, ok, ok)
 	checkUnchanged("earlier writes are visible")
 
 	id1, id2 := h.ids.Next(), h.ids.Next()
@@ -73,9 +73,9 @@ func testAtomicGroups(h *harness) {
 
 	watched := func(watch store.Watch, ops ...quipu.Op) []store.RecordResult {
 		h.Helper()
-		return h.submit(addGroup(newBatch(), store.Group{AllOrNothing: true, Watches: []store.Watch{watch}}, ops...))
+		return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: true, Watches: []store.Watch{watch}}, ops...))
 	}
-	revision := h.read(get("a"))[0].Revision
+	revision := h.checkRead(get("a"))[0].Revision
 	watch := store.Watch{Tenant: quipu.DefaultTenant, Name: "a", If: quipu.Precondition{Kind: quipu.IfRevision, Revision: revision}}
 	h.checkCodes("watch passes", watched(watch, add("k4", 1, withID(id2)), add("a", 0, withID(id2))), ok, ok)
 	h.checkCodes("watch fails", watched(watch, add("b", 1), add("b", 1)), quipu.CodePrecondition, quipu.CodePrecondition)
@@ -86,10 +86,10 @@ func testAtomicGroups(h *harness) {
 	b := newBatch(add("x", 1))
 	addGroup(b, store.Group{AllOrNothing: true}, add("x", 1), add("x", 1, upper(2)))
 	o := add("x", 10)
-	b.Add(&o, hash(o), true)
+	b.Add(&o, hash(o), true /* coalesce */)
 	addGroup(b, store.Group{AllOrNothing: true}, add("x", 1), add("x", 1))
-	h.checkCodes("several groups", h.submit(b), ok, aborted, quipu.CodeOutOfBounds, ok, ok, ok)
-	if v := h.read(get("x"))[0].Value; v != 13 {
+	h.checkCodes("several groups", h.submitAndCompare(b), ok, aborted, quipu.CodeOutOfBounds, ok, ok, ok)
+	if v := h.checkRead(get("x"))[0].Value; v != 13 {
 		h.Errorf("got x=%d, want 13", v)
 	}
 }
@@ -98,16 +98,16 @@ func testAtomicGroups(h *harness) {
 // affect the others, but a failed watch rejects them all.
 func testNonAtomicGroups(h *harness) {
 	const ok = quipu.CodeOK
-	got := h.submit(addGroup(newBatch(), store.Group{}, add("a", 1), addItem("a", "i"), add("a", 1), get("a")))
+	got := h.submitAndCompare(addGroup(newBatch(), store.Group{}, add("a", 1), addItem("a", "i"), add("a", 1), get("a")))
 	h.checkCodes("one operation rejected", got, ok, quipu.CodeWrongKind, ok, ok)
 	if got[3].Value != 2 {
 		h.Errorf("got a=%d, want 2", got[3].Value)
 	}
 	watch := []store.Watch{{Tenant: quipu.DefaultTenant, Name: "b", If: quipu.Precondition{Kind: quipu.IfAbsent}}}
-	h.checkCodes("watch passes", h.submit(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 1), get("b"))), ok, ok)
-	h.checkCodes("watch fails", h.submit(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 2), get("b"))),
+	h.checkCodes("watch passes", h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 1), get("b"))), ok, ok)
+	h.checkCodes("watch fails", h.submitAndCompare(addGroup(newBatch(), store.Group{Watches: watch}, set("b", 2), get("b"))),
 		quipu.CodePrecondition, quipu.CodePrecondition)
-	if v := h.read(get("b"))[0].Value; v != 1 {
+	if v := h.checkRead(get("b"))[0].Value; v != 1 {
 		h.Errorf("got b=%d, want 1", v)
 	}
 }

@@ -56,23 +56,26 @@ func newHarness(t *testing.T, open Open, lossy bool) *harness {
 // probe reads a name that never exists. See harness.
 var probe = quipu.Op{Kind: quipu.KindGet, Tenant: "probe", Name: "absent"}
 
-// newBatch returns a batch that holds the probe followed by ops, with plain adds coalesced. The first
-// operation's result is therefore at index 1.
+// newBatch returns a batch that holds the probe followed by ops, with plain adds coalesced. Use
+// opResults to get the results without the probe's result.
 func newBatch(ops ...quipu.Op) *store.Batch {
 	b := new(store.Batch)
 	b.Reset()
-	b.Add(&probe, store.Hash(probe.Tenant, probe.Name), false)
+	b.Add(&probe, store.Hash(probe.Tenant, probe.Name), false /* coalesce */)
 	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), true)
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), true /* coalesce */)
 	}
 	return b
 }
+
+// opResults returns the results of a batch from newBatch, without the probe's result.
+func opResults(b *store.Batch) []store.RecordResult { return b.Results[1:] }
 
 // addGroup appends ops to b as a group, and returns b.
 func addGroup(b *store.Batch, g store.Group, ops ...quipu.Op) *store.Batch {
 	g.First, g.Count = len(b.Records), len(ops)
 	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
 	}
 	b.AddGroup(g)
 	return b
@@ -85,9 +88,9 @@ func commit(s store.Store, b *store.Batch) {
 	<-done
 }
 
-// submit runs b on the store and the model, and fails the test if the results differ. It returns the
-// results without the probe's result.
-func (h *harness) submit(b *store.Batch) []store.RecordResult {
+// submitAndCompare runs b on the store and the model, and fails the test if the results differ. It
+// returns one result per record, without the probe's result.
+func (h *harness) submitAndCompare(b *store.Batch) []store.RecordResult {
 	h.Helper()
 	commit(h.store, b)
 	if b.Code != quipu.CodeOK {
@@ -101,7 +104,7 @@ func (h *harness) submit(b *store.Batch) []store.RecordResult {
 	if h.table != nil {
 		logTime = h.clock.now().UnixMilli()
 	} else {
-		h.checkRevision(got[0].Revision - 1)
+		h.checkRevision(got[0].Revision - 1) // the probe itself consumes a revision
 	}
 	h.seq++
 	if status := h.model.Apply(logTime, batchIncarnation, h.seq, b); status != store.Applied {
@@ -124,20 +127,20 @@ func (h *harness) resultsMatch(op *quipu.Op, got, want *store.RecordResult) bool
 	return reflect.DeepEqual(got, want)
 }
 
-// do submits operations as one batch.
-func (h *harness) do(ops ...quipu.Op) []store.RecordResult {
+// doAndCompare calls submitAndCompare with a batch of the given operations.
+func (h *harness) doAndCompare(ops ...quipu.Op) []store.RecordResult {
 	h.Helper()
-	return h.submit(newBatch(ops...))
+	return h.submitAndCompare(newBatch(ops...))
 }
 
-// doOne submits one operation.
+// doOne is like doAndCompare for one operation.
 func (h *harness) doOne(op quipu.Op) quipu.Result {
 	h.Helper()
-	return h.do(op)[0].Result
+	return h.doAndCompare(op)[0].Result
 }
 
-// read runs ops through store.Reader and compares the results with the model.
-func (h *harness) read(ops ...quipu.Op) []quipu.Result {
+// checkRead runs ops through store.Reader, compares the results with the model, and returns them.
+func (h *harness) checkRead(ops ...quipu.Op) []quipu.Result {
 	h.Helper()
 	all := append([]quipu.Op{probe}, ops...)
 	got, want := make([]quipu.Result, len(all)), make([]quipu.Result, len(all))
@@ -166,9 +169,10 @@ func (h *harness) checkRevision(got uint64) {
 	}
 }
 
-// advance advances the clock, waits for the store to sweep the expired names, and sweeps them in the
-// model. Otherwise a sweep could race with later batches and make their revisions unpredictable.
-func (h *harness) advance(d time.Duration) {
+// advanceAndSweep advances the clock, waits for the store to sweep the expired names, and sweeps them
+// in the model. Otherwise a sweep could race with later batches and make their revisions
+// unpredictable.
+func (h *harness) advanceAndSweep(d time.Duration) {
 	h.Helper()
 	h.clock.advance(d)
 	now := h.clock.ms.Load()
@@ -190,7 +194,7 @@ func (h *harness) advance(d time.Duration) {
 	var b store.Batch
 	b.Reset()
 	for i := range expired {
-		b.Add(&expired[i], store.Hash(expired[i].Tenant, expired[i].Name), false)
+		b.Add(&expired[i], store.Hash(expired[i].Tenant, expired[i].Name), false /* coalesce */)
 	}
 	h.sweepSeq++
 	h.model.Apply(now, sweepIncarnation, h.sweepSeq, &b)
@@ -199,7 +203,7 @@ func (h *harness) advance(d time.Duration) {
 	// deletion. One more deletion per tenant makes that revision equal in the store and the model.
 	for i := range expired {
 		if tenant := expired[i].Tenant; i == 0 || tenant != expired[i-1].Tenant {
-			h.do(inTenant(tenant, set("resync", 0)), inTenant(tenant, remove("resync")))
+			h.doAndCompare(inTenant(tenant, set("resync", 0)), inTenant(tenant, deleteOp("resync")))
 		}
 	}
 }
@@ -213,10 +217,10 @@ func (h *harness) checkState(tenants ...string) {
 		if want := h.model.Size(tenant); err != nil || size != want {
 			h.Fatalf("Size(%q): got %d, %v; want %d", tenant, size, err, want)
 		}
-		for _, e := range h.list(store.ListRequest{Tenant: tenant, Limit: 7}) {
-			h.read(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
+		for _, e := range h.checkList(store.ListRequest{Tenant: tenant, Limit: 7}) {
+			h.checkRead(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
 			if e.Kind == quipu.KindItems {
-				h.list(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Limit: 2})
+				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Limit: 2})
 			}
 		}
 		name, ok, err := h.store.Random(ctx, tenant)
@@ -226,8 +230,8 @@ func (h *harness) checkState(tenants ...string) {
 	}
 }
 
-// list returns all entries of a listing, and compares each page with the model.
-func (h *harness) list(req store.ListRequest) []store.ListEntry {
+// checkList returns all entries of a listing, and compares each page with the model.
+func (h *harness) checkList(req store.ListRequest) []store.ListEntry {
 	h.Helper()
 	if h.table != nil {
 		return h.listUnpaged(req)

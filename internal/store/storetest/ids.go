@@ -8,13 +8,20 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// Expected values of Result.Replayed.
+const (
+	isReplay  = true
+	notReplay = false
+)
+
 func hash(o quipu.Op) uint64 { return store.Hash(o.Tenant, o.Name) }
 
 // idAt returns a UUIDv7 with the timestamp ms. n distinguishes IDs with the same timestamp.
 func idAt(ms int64, n byte) quipu.RequestID {
 	var b [16]byte
-	binary.BigEndian.PutUint64(b[:8], uint64(ms)<<16|7<<12)
-	b[8], b[15] = 0x80, n
+	binary.BigEndian.PutUint64(b[:8], uint64(ms)<<16|7<<12) // timestamp and version
+	b[8] = 0x80                                             // variant
+	b[15] = n
 	return quipu.RequestID{Key: string(b[:]), Timed: true}
 }
 
@@ -30,68 +37,68 @@ func testRequestIDs(h *harness) {
 	const ok = quipu.CodeOK
 	for _, id := range []quipu.RequestID{idAt(epoch, 1), {Key: "opaque-key"}} {
 		name := "counts once " + id.String()
-		expect("first attempt", add(name, 2, withID(id)), ok, 2, false)
-		h.do(add(name, 100))
-		expect("retry returns the original result", add(name, 2, withID(id)), ok, 2, true)
-		expect("other delta", add(name, 3, withID(id)), quipu.CodeIDReused, 102, false)
-		expect("other kind", set(name, 2, withID(id)), quipu.CodeIDReused, 102, false)
-		expect("other options", add(name, 2, withID(id), upper(1000)), quipu.CodeIDReused, 102, false)
-		expect("another name", add(name+"'", 2, withID(id)), ok, 2, false)
-		expect("another tenant", inTenant("other", add(name, 2, withID(id))), ok, 2, false)
+		expect("first attempt", add(name, 2, withID(id)), ok, 2, notReplay)
+		h.doAndCompare(add(name, 100))
+		expect("retry returns the original result", add(name, 2, withID(id)), ok, 2, isReplay)
+		expect("other delta", add(name, 3, withID(id)), quipu.CodeIDReused, 102, notReplay)
+		expect("other kind", set(name, 2, withID(id)), quipu.CodeIDReused, 102, notReplay)
+		expect("other options", add(name, 2, withID(id), upper(1000)), quipu.CodeIDReused, 102, notReplay)
+		expect("another name", add(name+"'", 2, withID(id)), ok, 2, notReplay)
+		expect("another tenant", inTenant("other", add(name, 2, withID(id))), ok, 2, notReplay)
 		second := id
 		second.Ordinal = 1
-		expect("another ordinal", add(name, 2, withID(second)), ok, 104, false)
+		expect("another ordinal", add(name, 2, withID(second)), ok, 104, notReplay)
 		// The same ID twice in one batch, interleaved with plain adds.
 		third := id
 		third.Ordinal = 2
-		got := h.do(add(name, 1), add(name, 5, withID(third)), add(name, 1), add(name, 5, withID(third)))
+		got := h.doAndCompare(add(name, 1), add(name, 5, withID(third)), add(name, 1), add(name, 5, withID(third)))
 		if got[1].Value != 110 || got[3].Value != 110 || !got[3].Replayed || got[2].Value != 111 {
 			h.Errorf("same ID twice in a batch: got %+v, want 110, 111 and replayed 110", got)
 		}
 		// A rejected operation does not consume its ID.
 		fourth := id
 		fourth.Ordinal = 3
-		expect("rejected", add(name, 1, withID(fourth), upper(5)), quipu.CodeOutOfBounds, 111, false)
-		expect("ID of the rejected operation is reusable", add(name, 9, withID(fourth)), ok, 120, false)
+		expect("rejected", add(name, 1, withID(fourth), upper(5)), quipu.CodeOutOfBounds, 111, notReplay)
+		expect("ID of the rejected operation is reusable", add(name, 9, withID(fourth)), ok, 120, notReplay)
 		// IDs survive the deletion of their name or tenant.
-		h.do(remove(name))
-		expect("retry after delete", add(name, 2, withID(id)), ok, 2, true)
-		expect("retry did not recreate the counter", get(name), ok, 0, false)
-		h.do(op(quipu.KindDropTenant, ""))
-		expect("retry after dropTenant", add(name, 2, withID(id)), ok, 2, true)
-		h.do(sampleOp(quipu.KindDropAll, ""))
-		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, true)
+		h.doAndCompare(deleteOp(name))
+		expect("retry after delete", add(name, 2, withID(id)), ok, 2, isReplay)
+		expect("retry did not recreate the counter", get(name), ok, 0, notReplay)
+		h.doAndCompare(op(quipu.KindDropTenant, ""))
+		expect("retry after dropTenant", add(name, 2, withID(id)), ok, 2, isReplay)
+		h.doAndCompare(sampleOp(quipu.KindDropAll, ""))
+		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, isReplay)
 		// An applied operation consumes its ID even if it changes nothing.
 		if id.Timed {
-			expect("nothing to reset", reset("nothing", withID(id)), ok, 0, false)
-			h.do(set("nothing", 7))
-			expect("retry after the counter was created", reset("nothing", withID(id)), ok, 0, true)
-			expect("retry did not reset the counter", get("nothing"), ok, 7, false)
+			expect("nothing to reset", reset("nothing", withID(id)), ok, 0, notReplay)
+			h.doAndCompare(set("nothing", 7))
+			expect("retry after the counter was created", reset("nothing", withID(id)), ok, 0, isReplay)
+			expect("retry did not reset the counter", get("nothing"), ok, 7, notReplay)
 		}
 	}
 
 	now := h.clock.ms.Load()
 	cutoff := now - retention.Milliseconds()
-	expect("at the retention cutoff", add("age", 1, withID(idAt(cutoff, 2))), quipu.CodeIDExpired, 0, false)
-	expect("just within retention", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, false)
-	expect("retry", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, true)
-	expect("at the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds(), 2))), ok, 2, false)
-	expect("beyond the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, false)
+	expect("at the retention cutoff", add("age", 1, withID(idAt(cutoff, 2))), quipu.CodeIDExpired, 0, notReplay)
+	expect("just within retention", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, notReplay)
+	expect("retry", add("age", 1, withID(idAt(cutoff+1, 2))), ok, 1, isReplay)
+	expect("at the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds(), 2))), ok, 2, notReplay)
+	expect("beyond the max clock skew", add("age", 1, withID(idAt(now+maxSkew.Milliseconds()+1, 2))), quipu.CodeIDAhead, 2, notReplay)
 
 	// After the retention period, a UUIDv7 is always rejected and never applied again.
 	old := idAt(now, 3)
-	expect("new ID", add("age", 1, withID(old)), ok, 3, false)
-	h.advance(retention - time.Millisecond)
-	expect("last millisecond of retention", add("age", 1, withID(old)), ok, 3, true)
-	h.advance(time.Millisecond)
-	expect("end of retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
-	h.advance(5 * retention)
-	expect("long after retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, false)
+	expect("new ID", add("age", 1, withID(old)), ok, 3, notReplay)
+	h.advanceAndSweep(retention - time.Millisecond)
+	expect("last millisecond of retention", add("age", 1, withID(old)), ok, 3, isReplay)
+	h.advanceAndSweep(time.Millisecond)
+	expect("end of retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, notReplay)
+	h.advanceAndSweep(5 * retention)
+	expect("long after retention", add("age", 1, withID(old)), quipu.CodeIDExpired, 3, notReplay)
 
-	// An opaque key is remembered for at least the retention period, and eventually counts as new.
-	expect("new key", add("age", 1, withKey("key")), ok, 4, false)
-	h.advance(retention)
-	expect("key after one retention period", add("age", 1, withKey("key")), ok, 4, true)
-	h.advance(2 * retention)
-	expect("key after three retention periods", add("age", 1, withKey("key")), ok, 5, false)
+	// An opaque key is remembered for at least the retention period, and is eventually treated as new.
+	expect("new key", add("age", 1, withKey("key")), ok, 4, notReplay)
+	h.advanceAndSweep(retention)
+	expect("key after one retention period", add("age", 1, withKey("key")), ok, 4, isReplay)
+	h.advanceAndSweep(2 * retention)
+	expect("key after three retention periods", add("age", 1, withKey("key")), ok, 5, notReplay)
 }

@@ -48,10 +48,11 @@ type submitter interface {
 func submitOne(s submitter, o quipu.Op) quipu.Result {
 	b, done := newBatch(o), make(chan struct{})
 	s.Submit(b, func(*store.Batch) { close(done) })
-	if <-done; b.Code != quipu.CodeOK {
+	<-done
+	if b.Code != quipu.CodeOK {
 		return quipu.Result{Code: b.Code}
 	}
-	return b.Results[1].Result
+	return opResults(b)[0].Result
 }
 
 // migrateIDs passes every page from list to importIDs, and returns the number of new IDs.
@@ -68,7 +69,8 @@ func (h *harness) migrateIDs(
 		if err != nil {
 			h.Fatal(err)
 		}
-		if imported += n; page.Next == "" {
+		imported += n
+		if page.Next == "" {
 			return imported
 		}
 		cursor = page.Next
@@ -88,12 +90,12 @@ func testImportedIDs(h *harness) {
 	groupIDs[1], groupIDs[2] = groupIDs[0], groupIDs[0]
 	groupIDs[1].Ordinal, groupIDs[2].Ordinal = 1, 2
 	ops := []quipu.Op{
-		add("n", 2, id()), add("n", 5, id(), upper(9)), set("n", 3, id()), reset("n", id()), remove("n", id()),
+		add("n", 2, id()), add("n", 5, id(), upper(9)), set("n", 3, id()), reset("n", id()), deleteOp("n", id()),
 		add("n", 1, withKey("opaque-key")),
 		expireOp("n", id(), withTTL(60_000)), inTenant("t", add("n", -1, id())), add("seven", 7, id()),
 		addItem("s", "a", id()), addItem("s", "a", id()),
 		addItem("s", "b", withID(groupIDs[0])), addItem("s", "c", withID(groupIDs[1])),
-		removeItem("s", "a", id()), remove("deleted", id()),
+		removeItem("s", "a", id()), deleteOp("deleted", id()),
 	}
 	wantResults := make([]quipu.Result, len(ops))
 	for i, o := range ops {
@@ -133,7 +135,8 @@ func testImportedIDs(h *harness) {
 		b := addGroup(newBatch(), store.Group{AllOrNothing: true},
 			addItem("s", "b", withID(groupIDs[0])), addItem("s", "c", withID(groupIDs[last])))
 		commit(h.store, b)
-		if b.Code != quipu.CodeOK || b.Results[1].Code != want || b.Results[2].Code != want || b.Results[1].Replayed != (want == quipu.CodeOK) {
+		r := b.Results // index 0 is the probe
+		if b.Code != quipu.CodeOK || r[1].Code != want || r[2].Code != want || r[1].Replayed != (want == quipu.CodeOK) {
 			h.Errorf("items with ordinals 0 and %d: got %v, %+v; want %v for both", last, b.Code, b.Results, want)
 		}
 	}
@@ -151,7 +154,8 @@ func testImportedIDs(h *harness) {
 	}
 	b := addGroup(newBatch(), store.Group{AllOrNothing: true}, withReceipt, withoutReceipt)
 	commit(h.store, b)
-	if r := b.Results; b.Code != quipu.CodeOK || r[1].Code != quipu.CodeOK || !r[1].Replayed || r[2].Code != quipu.CodeOK || r[2].Replayed {
+	r := b.Results // index 0 is the probe
+	if b.Code != quipu.CodeOK || r[1].Code != quipu.CodeOK || !r[1].Replayed || r[2].Code != quipu.CodeOK || r[2].Replayed {
 		h.Errorf("partly imported group: got %v, %+v; want one replay and one new add", b.Code, r)
 	}
 	if got := submitOne(h.store, add("n", 4, id())); got.Code != quipu.CodeOK || got.Value != 4 || got.Replayed {
@@ -162,12 +166,12 @@ func testImportedIDs(h *harness) {
 	target := h.newModelCluster(0)
 	localOps := []quipu.Op{
 		add("local", 2, id()), add("local", 5, id(), upper(9)), set("local", 3, id()), reset("local", id()),
-		add("local", 4, withKey("local-key")), remove("local", id()),
+		add("local", 4, withKey("local-key")), deleteOp("local", id()),
 		addItem("set", "a", id()), addItem("set", "b", id()), removeItem("set", "a", id()),
 	}
 	var appliedOps []quipu.Op
 	for _, o := range localOps {
-		if !h.canRun(&o, true) {
+		if !h.canRun(&o, true /* onlyOp */) {
 			continue
 		}
 		if got := submitOne(h.store, o); got.Code != quipu.CodeOK {
@@ -192,6 +196,7 @@ func testImportedIDRetention(h *harness) {
 	half := retention / 2
 	timed, opaque := add("timed", 1, withID(idAt(epoch-half.Milliseconds(), 1))), add("plain", 1, withKey("key"))
 	old := add("old", 1, withKey("old"))
+	// half+1 differs from half only because map keys must be distinct.
 	for lag, o := range map[time.Duration]quipu.Op{half: timed, half + 1: opaque, retention: old} {
 		source := h.newModelCluster(lag)
 		submitOne(source, o)
@@ -211,12 +216,12 @@ func testImportedIDRetention(h *harness) {
 			h.Errorf("%s: got %+v, want %v with Replayed=%v", label, got, code, replayed)
 		}
 	}
-	expect("key that was too old to import", old, quipu.CodeOK, false)
+	expect("key that was too old to import", old, quipu.CodeOK, notReplay)
 	h.clock.advance(half - time.Millisecond)
-	expect("UUIDv7 within retention", timed, quipu.CodeOK, true)
-	expect("key within retention", opaque, quipu.CodeOK, true)
+	expect("UUIDv7 within retention", timed, quipu.CodeOK, isReplay)
+	expect("key within retention", opaque, quipu.CodeOK, isReplay)
 	h.clock.advance(time.Millisecond)
-	expect("UUIDv7 after retention", timed, quipu.CodeIDExpired, false)
+	expect("UUIDv7 after retention", timed, quipu.CodeIDExpired, notReplay)
 	h.clock.advance(2 * retention)
-	expect("key after two more retention periods", opaque, quipu.CodeOK, false)
+	expect("key after two more retention periods", opaque, quipu.CodeOK, notReplay)
 }

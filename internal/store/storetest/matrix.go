@@ -17,7 +17,7 @@ type supportMatrix map[string]map[string]bool
 // features are the rows of the matrix that are not operation kinds.
 var features = []string{
 	"request ID", "opaque key", "precondition", "bounds", "expiry", "items with options",
-	"group", "atomic group", "conditional group", "multi-name group", "list", "size",
+	"single-name group", "atomic single-name group", "conditional group", "multi-name group", "list", "size",
 }
 
 // readMatrix parses the support matrix from docs/reference/guarantees.md.
@@ -115,11 +115,11 @@ func testSupportMatrix(h *harness, supported map[string]bool) {
 	check("precondition", code(newBatch(add("f", 1, ifExists()))))
 	check("bounds", code(newBatch(add("f", 1, upper(10)))))
 	check("expiry", code(newBatch(add("f", 1, withTTL(60_000)))))
-	check("items with options", code(newBatch(addItem("items", "i", ifAbsent(0)))))
-	check("group", code(addGroup(newBatch(), store.Group{}, add("f", 1), add("f", 1))))
-	check("atomic group", code(addGroup(newBatch(), store.Group{AllOrNothing: true}, add("f", 1), add("f", 1))))
+	check("items with options", code(newBatch(addItem("items", "i", ifAbsent()))))
+	check("single-name group", code(addGroup(newBatch(), store.Group{}, add("f", 1), add("f", 1))))
+	check("atomic single-name group", code(addGroup(newBatch(), store.Group{AllOrNothing: true}, add("f", 1), add("f", 1))))
 	check("conditional group", code(addGroup(newBatch(), store.Group{AllOrNothing: true},
-		set("guard", 1, ifAbsent(0)), add("g", 1), addItem("items", "i"))))
+		set("guard", 1, ifAbsent()), add("g", 1), addItem("items", "i"))))
 	check("multi-name group", code(addGroup(newBatch(), store.Group{}, add("f", 1), add("g", 1))))
 	_, err := h.store.List(h.Context(), store.ListRequest{Tenant: quipu.DefaultTenant, Limit: 1})
 	check("list", codeOf(err))

@@ -48,7 +48,7 @@ func removeItem(name, id string, opts ...option) quipu.Op {
 
 func get(name string) quipu.Op                      { return op(quipu.KindGet, name) }
 func reset(name string, opts ...option) quipu.Op    { return op(quipu.KindReset, name, opts...) }
-func remove(name string, opts ...option) quipu.Op   { return op(quipu.KindDelete, name, opts...) }
+func deleteOp(name string, opts ...option) quipu.Op { return op(quipu.KindDelete, name, opts...) }
 func expireOp(name string, opts ...option) quipu.Op { return op(quipu.KindExpire, name, opts...) }
 
 func inTenant(tenant string, o quipu.Op) quipu.Op {
@@ -68,7 +68,10 @@ func ifRevision(r uint64) option {
 	return func(o *quipu.Options) { o.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: r} }
 }
 
-func ifAbsent(r uint64) option {
+func ifAbsent() option { return ifAbsentSince(0) }
+
+// ifAbsentSince requires that the name has not existed at any time since revision r.
+func ifAbsentSince(r uint64) option {
 	return func(o *quipu.Options) { o.If = quipu.Precondition{Kind: quipu.IfAbsent, Revision: r} }
 }
 

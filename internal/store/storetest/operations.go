@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // step is an operation and its expected result.
@@ -12,7 +13,7 @@ type step struct {
 	op         quipu.Op
 	code       quipu.Code
 	value, old int64
-	changed    bool
+	changed    bool // for KindHasItem, whether the set contains the item
 }
 
 // testBasicOperations checks sequences of operations against hand-written results. Each sequence has
@@ -23,6 +24,7 @@ func testBasicOperations(h *harness) {
 		name  string
 		steps []step
 	}{
+		// Each step is {operation, code, new value, old value, changed}.
 		{"add and get", []step{
 			{get("n"), ok, 0, 0, false},
 			{add("n", 5), ok, 5, 0, false},
@@ -37,9 +39,9 @@ func testBasicOperations(h *harness) {
 			{get("n"), ok, 0, 0, false},
 		}},
 		{"delete", []step{
-			{remove("n"), ok, 0, 0, false},
+			{deleteOp("n"), ok, 0, 0, false},
 			{set("n", 9), ok, 9, 0, false},
-			{remove("n"), ok, 0, 9, false},
+			{deleteOp("n"), ok, 0, 9, false},
 			{add("n", 1), ok, 1, 0, false},
 		}},
 		{"items", []step{
@@ -53,7 +55,7 @@ func testBasicOperations(h *harness) {
 			{op(quipu.KindCount, "n"), ok, 1, 1, false},
 			{removeItem("n", "b"), ok, 0, 1, true},
 			{op(quipu.KindCount, "n"), ok, 0, 0, false},
-			{add("n", 1), ok, 1, 0, false},
+			{add("n", 1), ok, 1, 0, false}, // an empty set no longer exists, so the name can become a counter
 		}},
 		{"wrong kind", []step{
 			{addItem("n", "a"), ok, 1, 0, true},
@@ -61,7 +63,7 @@ func testBasicOperations(h *harness) {
 			{get("n"), quipu.CodeWrongKind, 1, 1, false},
 			{set("n", 1), quipu.CodeWrongKind, 1, 1, false},
 			{reset("n"), quipu.CodeWrongKind, 1, 1, false},
-			{remove("n", requireKind(quipu.KindCounter)), quipu.CodeWrongKind, 1, 1, false},
+			{deleteOp("n", requireKind(quipu.KindCounter)), quipu.CodeWrongKind, 1, 1, false},
 			{set("n", 7, replace()), ok, 7, 0, false},
 			{addItem("n", "a"), quipu.CodeWrongKind, 7, 7, false},
 			{removeItem("n", "a"), quipu.CodeWrongKind, 7, 7, false},
@@ -93,8 +95,8 @@ func testBasicOperations(h *harness) {
 		}},
 		{"preconditions", []step{
 			{add("n", 1, ifExists()), quipu.CodePrecondition, 0, 0, false},
-			{add("n", 1, ifAbsent(0)), ok, 1, 0, false},
-			{add("n", 1, ifAbsent(0)), quipu.CodePrecondition, 1, 1, false},
+			{add("n", 1, ifAbsent()), ok, 1, 0, false},
+			{add("n", 1, ifAbsent()), quipu.CodePrecondition, 1, 1, false},
 			{add("n", 1, ifExists()), ok, 2, 1, false},
 			{add("n", 1, ifRevision(math.MaxUint64)), quipu.CodePrecondition, 2, 2, false},
 		}},
@@ -110,7 +112,8 @@ func testBasicOperations(h *harness) {
 	} {
 		tenant := "basic: " + c.name
 		for i, s := range c.steps {
-			if s.op.Tenant = tenant; !h.canRun(&s.op, true) {
+			s.op.Tenant = tenant
+			if !h.canRun(&s.op, true /* onlyOp */) {
 				break
 			}
 			got := h.doOne(s.op)
@@ -125,7 +128,7 @@ func testBasicOperations(h *harness) {
 }
 
 // testRevisions checks that a returned revision satisfies a precondition until the next write. It
-// bypasses the model, whose revisions may differ from the store's.
+// bypasses the model, because a table store's revisions differ from the model's.
 func testRevisions(h *harness) {
 	const ok = quipu.CodeOK
 	runOne := func(o quipu.Op) quipu.Result {
@@ -134,7 +137,7 @@ func testRevisions(h *harness) {
 		if b.Code != ok {
 			h.Fatalf("%v: got batch code %v, want ok", o.Kind, b.Code)
 		}
-		return b.Results[1].Result
+		return opResults(b)[0].Result
 	}
 	r := runOne(set("revision", 1)).Revision
 	if got := runOne(add("revision", 1, ifRevision(r))); got.Code != ok || got.Revision <= r {
@@ -146,8 +149,8 @@ func testRevisions(h *harness) {
 	// IfAbsent with a revision detects that the name was created and deleted in the meantime.
 	seen := runOne(get("absent")).Revision
 	runOne(set("absent", 1))
-	runOne(remove("absent"))
-	if got := runOne(set("absent", 1, ifAbsent(seen))); got.Code != quipu.CodePrecondition {
+	runOne(deleteOp("absent"))
+	if got := runOne(set("absent", 1, ifAbsentSince(seen))); got.Code != quipu.CodePrecondition {
 		h.Errorf("set if absent since revision %d: got %+v, want precondition-failed", seen, got)
 	}
 }
@@ -157,66 +160,80 @@ func testEveryKind(h *harness) {
 	for _, k := range kinds() {
 		h.checkKind(k)
 		// Discard all names and IDs to keep the model small.
-		h.do(sampleOp(quipu.KindDropAll, ""))
-		h.advance(2 * retention)
+		h.doAndCompare(sampleOp(quipu.KindDropAll, ""))
+		h.advanceAndSweep(2 * retention)
 	}
 }
+
+// The forms of request ID that checkKind tests.
+const (
+	noID = iota
+	uuidID
+	opaqueID
+	numIDForms
+)
+
+// shortStride makes a short run test only every seventh combination. It shares no factor with the
+// sizes of checkKind's inner loops, so the sample includes each of their values.
+const shortStride = 7
 
 // checkKind compares the store with the model for one kind of operation, across all combinations of
 // options, initial state, precondition and request ID (none, UUIDv7 or opaque key). It retries each
 // operation that has an ID, and then reuses the ID for a different operation.
 func (h *harness) checkKind(k quipu.Kind) {
-	n := 0
+	caseNum := 0
 	for _, variant := range optionVariants(k) {
 		for _, setup := range initialStates {
-			for pre := range numPreconditions {
-				for idForm := range 3 {
-					if n++; h.short && n%7 != 0 {
+			for precondition := range numPreconditions {
+				for idForm := range numIDForms {
+					caseNum++
+					if h.short && caseNum%shortStride != 0 {
 						continue
 					}
-					name := fmt.Sprint("n", n)
+					name := fmt.Sprint("n", caseNum)
 					if !h.canRunAll(setup(name)) {
 						continue
 					}
-					h.do(setup(name)...)
+					h.doAndCompare(setup(name)...)
 					o := sampleOp(k, name, variant...)
 					if k == quipu.KindDropTenant || k == quipu.KindDropAll {
-						if pre > 0 {
+						if precondition > 0 {
 							continue // drops cannot have a precondition
 						}
 					} else {
-						stat := h.read(op(quipu.KindStat, name))[0]
-						setPrecondition(&o, pre, stat.Revision)
+						stat := h.checkRead(op(quipu.KindStat, name))[0]
+						setPrecondition(&o, precondition, stat.Revision)
 					}
-					if k.IsRead() && idForm > 0 {
+					if k.IsRead() && idForm != noID {
 						continue // reads cannot have a request ID
 					}
 					switch idForm {
-					case 1:
+					case uuidID:
 						setID(&o, h.ids.Next())
-					case 2:
-						setID(&o, quipu.RequestID{Key: fmt.Sprint("key", n)})
+					case opaqueID:
+						setID(&o, quipu.RequestID{Key: fmt.Sprint("key", caseNum)})
 					}
-					if !h.canRun(&o, true) {
+					if !h.canRun(&o, true /* onlyOp */) {
 						continue
 					}
-					h.do(o)
-					if idForm > 0 {
-						h.do(o)
+					h.doAndCompare(o)
+					if idForm != noID {
+						h.doAndCompare(o) // retry
 						if o.Name == "" {
-							continue // no different operation can share the scope of a drop's ID
+							continue // IDs are scoped to a name, and a drop has none
 						}
+						// Reuse the ID for a different operation.
 						other := sampleOp(quipu.KindReset, name)
 						if k == quipu.KindReset {
 							other.Kind = quipu.KindDelete
 						}
 						other.Tenant, other.Name = o.Tenant, o.Name
 						setID(&other, o.Options.ID)
-						if h.canRun(&other, true) {
-							h.do(other)
+						if h.canRun(&other, true /* onlyOp */) {
+							h.doAndCompare(other)
 						}
 					}
-					h.read(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"))
+					h.checkRead(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"))
 				}
 			}
 		}
@@ -224,7 +241,7 @@ func (h *harness) checkKind(k quipu.Kind) {
 	h.checkState(quipu.DefaultTenant)
 }
 
-// initialStates return the operations that put a name into each state under test.
+// Each function in initialStates returns the operations that put a name into one state under test.
 var initialStates = []func(name string) []quipu.Op{
 	func(string) []quipu.Op { return nil },
 	func(name string) []quipu.Op { return []quipu.Op{set(name, 5)} },
@@ -285,7 +302,7 @@ func optionVariants(k quipu.Kind) [][]option {
 
 // testCoalescedAdds checks that coalesced adds return the same results as separate adds.
 func testCoalescedAdds(h *harness) {
-	h.do(set("edge", math.MaxInt64-3))
+	h.doAndCompare(set("edge", math.MaxInt64-3))
 	deltas := []int64{1, 1, 1, 1, -2, 5, 1, math.MinInt64, 1, 1}
 	want := []step{
 		{value: math.MaxInt64 - 2}, {value: math.MaxInt64 - 1}, {value: math.MaxInt64},
@@ -293,23 +310,23 @@ func testCoalescedAdds(h *harness) {
 		{value: math.MaxInt64 - 1}, {value: -2}, {value: -1}, {value: 0},
 	}
 	b := newBatch()
-	results := make([]func(i int) quipu.Result, 0, len(deltas))
+	refs := make([]store.OpRef, len(deltas))
 	for i := range deltas {
 		o := add("edge", deltas[i])
-		p := b.Add(&o, hash(o), true)
-		results = append(results, func(i int) quipu.Result { return b.Result(p, deltas[i]) })
+		refs[i] = b.Add(&o, hash(o), true /* coalesce */)
 		if i == 5 { // an add to another counter does not prevent coalescing
 			other := add("other", 1)
-			b.Add(&other, hash(other), true)
+			b.Add(&other, hash(other), true /* coalesce */)
 		}
 	}
-	if len(b.Records) != 3 {
+	if len(b.Records) != 3 { // the probe, "edge" and "other"
 		h.Fatalf("got %d records, want 3", len(b.Records))
 	}
-	first := h.submit(b)[0].Revision
+	first := h.submitAndCompare(b)[0].Revision
+	// Every add consumes a revision, but a rejected add reports that of the last successful add.
 	wantRevision := first - 1
-	for i, result := range results {
-		got := result(i)
+	for i, ref := range refs {
+		got := b.Result(ref, deltas[i])
 		if want[i].code == quipu.CodeOK {
 			wantRevision = first + uint64(i)
 		}
@@ -317,15 +334,15 @@ func testCoalescedAdds(h *harness) {
 			h.Errorf("add %d (delta %d): got %+v, want %v %d at revision %d", i, deltas[i], got, want[i].code, want[i].value, wantRevision)
 		}
 	}
-	// A type mismatch rejects all adds in the record.
-	h.do(addItem("set", "i"))
+	// If the name is an item set, all adds in the record are rejected.
+	h.doAndCompare(addItem("set", "i"))
 	b = newBatch(add("set", 1), add("set", 1), add("set", 1))
-	if got := h.submit(b)[0]; got.Code != quipu.CodeWrongKind || got.Value != 1 {
+	if got := h.submitAndCompare(b)[0]; got.Code != quipu.CodeWrongKind || got.Value != 1 {
 		h.Errorf("coalesced adds on a set: got %+v, want wrong-kind with count 1", got)
 	}
 	// Adds are not coalesced across a read or an add with options.
 	b = newBatch(add("run", 1), add("run", 1), get("run"), add("run", 1), add("run", 1, upper(3)), add("run", 1))
-	got := h.submit(b)
+	got := h.submitAndCompare(b)
 	if len(got) != 5 || got[1].Value != 2 || got[2].Value != 3 || got[3].Code != quipu.CodeOutOfBounds || got[4].Value != 4 {
 		h.Errorf("interrupted adds: got %+v, want 5 records with results 2, 2, 3, out-of-bounds, 4", got)
 	}
@@ -334,7 +351,7 @@ func testCoalescedAdds(h *harness) {
 	for i := range many {
 		many[i] = add("many", int64(i%3))
 	}
-	if got := h.do(many...)[0]; got.Value != 9_999 || got.Existed {
+	if got := h.doAndCompare(many...)[0]; got.Value != 9_999 || got.Existed {
 		h.Errorf("many adds: got %+v, want a new counter with value 9999", got)
 	}
 }

@@ -14,7 +14,7 @@ func testStaleReads(h *harness) {
 	base := h.store
 	h.store = staleStore{base}
 	testLists(h)
-	h.do(inTenant("_node", remove("survivor"))) // left over from testLists
+	h.doAndCompare(inTenant("_node", deleteOp("survivor"))) // left over from testLists
 	h.store = currentStore{staleStore{base}, h}
 	testLists(h)
 }

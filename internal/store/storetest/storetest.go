@@ -89,11 +89,11 @@ func Run(t *testing.T, column string, open Open) {
 			}
 		})
 	}
-	t.Run("support matrix", func(t *testing.T) { testSupportMatrix(newHarness(t, open, false), supported) })
-	t.Run("sequence numbers", func(t *testing.T) { testSequenceNumbers(newHarness(t, open, false)) })
+	t.Run("support matrix", func(t *testing.T) { testSupportMatrix(newHarness(t, open, false /* lossy */), supported) })
+	t.Run("sequence numbers", func(t *testing.T) { testSequenceNumbers(newHarness(t, open, false /* lossy */)) })
 	t.Run("faults", func(t *testing.T) { testFaults(t, open) })
-	t.Run("restart", func(t *testing.T) { testRestart(newHarness(t, open, false)) })
-	t.Run("concurrent", func(t *testing.T) { testConcurrentReads(newHarness(t, open, false)) })
+	t.Run("restart", func(t *testing.T) { testRestart(newHarness(t, open, false /* lossy */)) })
+	t.Run("concurrent", func(t *testing.T) { testConcurrentReads(newHarness(t, open, false /* lossy */)) })
 }
 
 type testCase struct {
@@ -117,8 +117,8 @@ var cases = []testCase{
 	{"request IDs", []string{"add", "request ID"}, testRequestIDs},
 	{"imported request IDs", []string{"request ID"}, testImportedIDs},
 	{"imported request ID retention", []string{"request ID"}, testImportedIDRetention},
-	{"atomic groups", []string{"atomic group"}, testAtomicGroups},
-	{"non-atomic groups", []string{"group"}, testNonAtomicGroups},
+	{"atomic groups", []string{"atomic single-name group"}, testAtomicGroups},
+	{"non-atomic groups", []string{"single-name group"}, testNonAtomicGroups},
 	{"lists", []string{"list"}, testLists},
 	{"stale reads", []string{"list"}, testStaleReads},
 	{"expiry", []string{"expire"}, testExpiry},

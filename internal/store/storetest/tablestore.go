@@ -33,7 +33,7 @@ func RunTableStore(t *testing.T, column string, open Open) {
 		{"running totals", []string{"add"}, testRunningTotals},
 		{"request IDs", []string{"add", "request ID"}, testTableRequestIDs},
 		{"imported request IDs", []string{"request ID"}, testImportedIDs},
-		{"single-name groups", []string{"atomic group"}, testSingleNameGroups},
+		{"single-name groups", []string{"atomic single-name group"}, testSingleNameGroups},
 		{"conditional groups", []string{"conditional group"}, testConditionalGroups},
 		{"atomic item adds", []string{"addItem"}, testAtomicItemAdds},
 		{"lists", []string{"list"}, testTableLists},
@@ -109,16 +109,16 @@ func newPortableResult(r *store.RecordResult) portableResult {
 	}
 }
 
-func (a *tableState) resultsMatch(op *quipu.Op, got, want *store.RecordResult) bool {
+func (table *tableState) resultsMatch(op *quipu.Op, got, want *store.RecordResult) bool {
 	name := [2]string{op.Tenant, op.Name}
 	if got.Code != quipu.CodeOK || got.Replayed {
 		return newPortableResult(got) == newPortableResult(want)
 	}
 	if got.Kind != quipu.KindNone {
-		if got.Revision < a.revisions[name] {
+		if got.Revision < table.revisions[name] {
 			return false
 		}
-		a.revisions[name] = got.Revision
+		table.revisions[name] = got.Revision
 	}
 	return newPortableResult(got) == newPortableResult(want)
 }
@@ -135,8 +135,9 @@ func (h *harness) canRun(o *quipu.Op, onlyOp bool) bool {
 	if h.table == nil {
 		return true
 	}
-	a, name := h.table, [2]string{o.Tenant, o.Name}
-	isSet := a.kinds[name] == quipu.KindItems || o.Options != nil && o.Options.RequireKind == quipu.KindItems
+	table := h.table
+	name := [2]string{o.Tenant, o.Name}
+	isSet := table.kinds[name] == quipu.KindItems || o.Options != nil && o.Options.RequireKind == quipu.KindItems
 	creates := quipu.KindNone
 	switch o.Kind {
 	case quipu.KindAdd, quipu.KindSet:
@@ -150,13 +151,14 @@ func (h *harness) canRun(o *quipu.Op, onlyOp bool) bool {
 	}
 	expires := o.Kind == quipu.KindExpire || o.Kind == quipu.KindSweep
 	huge := max(o.Value, -o.Value) > 1<<40 || o.Value == math.MinInt64
-	if !a.supported[o.Kind.String()] || expires && isSet && !a.supported["items with options"] || huge && !a.supported["bounds"] {
+	// Only counters that support bounds reject overflows as the model does.
+	if !table.supported[o.Kind.String()] || expires && isSet && !table.supported["items with options"] || huge && !table.supported["bounds"] {
 		return false
 	}
-	if opts := o.Options; opts != nil && !a.canUseOptions(o, opts, isSet) {
+	if opts := o.Options; opts != nil && !table.canUseOptions(o, opts, isSet) {
 		return false
 	}
-	if known := a.kinds[name]; creates != quipu.KindNone && known != quipu.KindNone && creates != known {
+	if known := table.kinds[name]; creates != quipu.KindNone && known != quipu.KindNone && creates != known {
 		// The store rejects the change of kind. The model agrees only if the name currently exists.
 		exists := false
 		if onlyOp && (o.Options == nil || !o.Options.Replace) {
@@ -168,15 +170,15 @@ func (h *harness) canRun(o *quipu.Op, onlyOp bool) bool {
 	}
 	switch {
 	case creates != quipu.KindNone:
-		a.kinds[name] = creates
-	case !o.ID().IsZero() && a.kinds[name] == quipu.KindNone:
-		a.kinds[name] = quipu.KindCounter // the store saves the ID in a counter
+		table.kinds[name] = creates
+	case !o.ID().IsZero() && table.kinds[name] == quipu.KindNone:
+		table.kinds[name] = quipu.KindCounter // the store saves the ID in a counter
 	}
 	return true
 }
 
 // canUseOptions reports whether the store supports opts and the result is independent of timing.
-func (a *tableState) canUseOptions(o *quipu.Op, opts *quipu.Options, isSet bool) bool {
+func (table *tableState) canUseOptions(o *quipu.Op, opts *quipu.Options, isSet bool) bool {
 	expiresSoon := opts.Expiry.Ms > 0 && opts.Expiry.Ms < time.Hour.Milliseconds()
 	if opts.Expiry.Absolute {
 		ahead := opts.Expiry.Ms - time.Now().UnixMilli()
@@ -189,7 +191,7 @@ func (a *tableState) canUseOptions(o *quipu.Op, opts *quipu.Options, isSet bool)
 		return false
 	case o.Kind == quipu.KindSet && opts.RequireKind == quipu.KindItems:
 		return false // the result depends on whether the name exists
-	case isSet && !a.supported["items with options"]:
+	case isSet && !table.supported["items with options"]:
 		return *opts == quipu.Options{RequireKind: opts.RequireKind} // testTableRequestIDs covers IDs on sets
 	}
 	for row, needed := range map[string]bool{
@@ -199,7 +201,7 @@ func (a *tableState) canUseOptions(o *quipu.Op, opts *quipu.Options, isSet bool)
 		"bounds":       opts.HasLower || opts.HasUpper || opts.Saturate,
 		"expiry":       opts.Expiry.Mode == quipu.ExpirySet,
 	} {
-		if needed && !a.supported[row] {
+		if needed && !table.supported[row] {
 			return false
 		}
 	}
@@ -220,7 +222,8 @@ func (h *harness) listUnpaged(req store.ListRequest) []store.ListEntry {
 		if len(page.Entries) > req.Limit || page.More && page.After <= after {
 			h.Fatalf("list %+v: page is too long or does not advance: %+v", req, page)
 		}
-		got, after = append(got, page.Entries...), page.After
+		got = append(got, page.Entries...)
+		after = page.After
 		if !page.More {
 			break
 		}
@@ -239,21 +242,23 @@ func (h *harness) listUnpaged(req store.ListRequest) []store.ListEntry {
 // testRunningTotals checks that each add in a batch returns the counter's value after that add.
 func testRunningTotals(h *harness) {
 	b := newBatch()
-	var values []func() int64
-	total := int64(0)
-	for i := range 1000 {
-		o := add("sum", int64(i%7-2))
-		p := b.Add(&o, hash(o), true)
-		values = append(values, func() int64 { return b.Result(p, o.Value).Value })
+	deltas := make([]int64, 1000)
+	refs := make([]store.OpRef, len(deltas))
+	for i := range deltas {
+		deltas[i] = int64(i%7 - 2)
+		o := add("sum", deltas[i])
+		refs[i] = b.Add(&o, hash(o), true /* coalesce */)
 	}
-	h.submit(b)
-	for i, value := range values {
-		if total += int64(i%7 - 2); value() != total {
-			h.Fatalf("add %d: got %d, want %d", i, value(), total)
+	h.submitAndCompare(b)
+	total := int64(0)
+	for i, delta := range deltas {
+		total += delta
+		if got := b.Result(refs[i], delta).Value; got != total {
+			h.Fatalf("add %d: got %d, want %d", i, got, total)
 		}
 	}
 	// Interleave the adds with reads and with an add to another counter.
-	got := h.do(add("sum", 1), get("sum"), add("other", 5), add("sum", 1), get("sum"), get("other"))
+	got := h.doAndCompare(add("sum", 1), get("sum"), add("other", 5), add("sum", 1), get("sum"), get("other"))
 	if got[1].Value != total+1 || got[4].Value != total+2 || got[5].Value != 5 {
 		h.Errorf("reads between adds: got %+v, want values %d, %d and 5", got, total+1, total+2)
 	}
@@ -270,31 +275,31 @@ func testTableRequestIDs(h *harness) {
 	}
 	const ok = quipu.CodeOK
 	id, now := h.ids.Next(), h.clock.now().UnixMilli()
-	expect("first attempt", add("n", 2, withID(id)), ok, 2, false)
-	h.do(add("n", 100))
-	expect("retry returns the original result", add("n", 2, withID(id)), ok, 2, true)
-	expect("other delta", add("n", 3, withID(id)), quipu.CodeIDReused, 0, false)
-	expect("other kind", set("n", 2, withID(id)), quipu.CodeIDReused, 0, false)
-	expect("another name", add("m", 2, withID(id)), ok, 2, false)
-	expect("another tenant", inTenant("other", add("n", 2, withID(id))), ok, 2, false)
+	expect("first attempt", add("n", 2, withID(id)), ok, 2, notReplay)
+	h.doAndCompare(add("n", 100))
+	expect("retry returns the original result", add("n", 2, withID(id)), ok, 2, isReplay)
+	expect("other delta", add("n", 3, withID(id)), quipu.CodeIDReused, 0, notReplay)
+	expect("other kind", set("n", 2, withID(id)), quipu.CodeIDReused, 0, notReplay)
+	expect("another name", add("m", 2, withID(id)), ok, 2, notReplay)
+	expect("another tenant", inTenant("other", add("n", 2, withID(id))), ok, 2, notReplay)
 	second, third := id, id
 	second.Ordinal, third.Ordinal = 1, 2
-	expect("another ordinal", add("n", 2, withID(second)), ok, 104, false)
-	got := h.do(add("n", 1), add("n", 5, withID(third)), add("n", 1), add("n", 5, withID(third)), get("n"))
+	expect("another ordinal", add("n", 2, withID(second)), ok, 104, notReplay)
+	got := h.doAndCompare(add("n", 1), add("n", 5, withID(third)), add("n", 1), add("n", 5, withID(third)), get("n"))
 	if got[1].Value != 110 || got[3].Value != 110 || !got[3].Replayed || got[4].Value != 111 {
 		h.Errorf("same ID twice in a batch: got %+v, want 110, replayed 110 and final value 111", got)
 	}
-	h.do(remove("n"))
-	expect("retry after delete", add("n", 2, withID(id)), ok, 2, true)
-	expect("retry did not recreate the counter", get("n"), ok, 0, false)
-	for _, o := range []quipu.Op{set("s", 5, withID(h.ids.Next())), reset("s", withID(h.ids.Next())), remove("s", withID(h.ids.Next()))} {
-		h.do(set("s", 3))
+	h.doAndCompare(deleteOp("n"))
+	expect("retry after delete", add("n", 2, withID(id)), ok, 2, isReplay)
+	expect("retry did not recreate the counter", get("n"), ok, 0, notReplay)
+	for _, o := range []quipu.Op{set("s", 5, withID(h.ids.Next())), reset("s", withID(h.ids.Next())), deleteOp("s", withID(h.ids.Next()))} {
+		h.doAndCompare(set("s", 3))
 		first := h.doOne(o)
-		h.do(set("s", 7))
+		h.doAndCompare(set("s", 7))
 		if retry := h.doOne(o); !retry.Replayed || retry.Value != first.Value || retry.Old != first.Old {
 			h.Errorf("retry of %v: got %+v, want a replay of %+v", o.Kind, retry, first)
 		}
-		expect("retry had no effect", get("s"), ok, 7, false)
+		expect("retry had no effect", get("s"), ok, 7, notReplay)
 	}
 	// Retrying an addItem or removeItem has no effect, even if the change has since been undone.
 	addID, removeID := h.ids.Next(), h.ids.Next()
@@ -303,7 +308,7 @@ func testTableRequestIDs(h *harness) {
 		for retry := range 2 {
 			b := newBatch(o, item(quipu.KindHasItem, "set", "a"), item(quipu.KindHasItem, "set", "b"))
 			commit(h.store, b)
-			got := b.Results[1:]
+			got := opResults(b)
 			// Each attempt starts with the set {b}. Only the first attempt changes it.
 			want := [2]bool{label == "add" && retry == 0, label == "add" || retry == 1}
 			if !got[0].Changed || got[0].Replayed != (retry == 1) || got[1].Changed != want[0] || got[2].Changed != want[1] {
@@ -313,22 +318,22 @@ func testTableRequestIDs(h *harness) {
 		}
 	}
 	// Retrying the deletion of a set does not remove items that were added later.
-	deleteOp := remove("deleted", withID(h.ids.Next()))
-	commit(h.store, newBatch(remove("deleted", withID(h.ids.Next())), addItem("deleted", "a"), addItem("deleted", "b")))
+	deleteSet := deleteOp("deleted", withID(h.ids.Next()))
+	commit(h.store, newBatch(deleteOp("deleted", withID(h.ids.Next())), addItem("deleted", "a"), addItem("deleted", "b")))
 	for retry := range 2 {
-		b := newBatch(deleteOp, op(quipu.KindCount, "deleted"), addItem("deleted", "c"))
+		b := newBatch(deleteSet, op(quipu.KindCount, "deleted"), addItem("deleted", "c"))
 		commit(h.store, b)
-		r := b.Results[1:]
+		r := opResults(b)
 		if r[0].Code != ok || !r[0].Existed || r[0].Old != 2 || r[0].Replayed != (retry == 1) || r[1].Value != int64(retry) {
 			h.Errorf("delete set, attempt %d: got %+v, want old count 2 and current count %d", retry+1, r, retry)
 		}
 	}
 	const margin = 10 * time.Minute
-	expect("too old", add("age", 1, withID(idAt(now-(tableRetention+margin).Milliseconds(), 1))), quipu.CodeIDExpired, 0, false)
-	expect("old", add("age", 1, withID(idAt(now-(tableRetention-margin).Milliseconds(), 1))), ok, 1, false)
-	expect("retry of an old ID", add("age", 1, withID(idAt(now-(tableRetention-margin).Milliseconds(), 1))), ok, 1, true)
-	expect("ahead", add("age", 1, withID(idAt(now+(tableMaxSkew-margin).Milliseconds(), 1))), ok, 2, false)
-	expect("too far ahead", add("age", 1, withID(idAt(now+(tableMaxSkew+margin).Milliseconds(), 1))), quipu.CodeIDAhead, 0, false)
+	expect("too old", add("age", 1, withID(idAt(now-(tableRetention+margin).Milliseconds(), 1))), quipu.CodeIDExpired, 0, notReplay)
+	expect("old", add("age", 1, withID(idAt(now-(tableRetention-margin).Milliseconds(), 1))), ok, 1, notReplay)
+	expect("retry of an old ID", add("age", 1, withID(idAt(now-(tableRetention-margin).Milliseconds(), 1))), ok, 1, isReplay)
+	expect("ahead", add("age", 1, withID(idAt(now+(tableMaxSkew-margin).Milliseconds(), 1))), ok, 2, notReplay)
+	expect("too far ahead", add("age", 1, withID(idAt(now+(tableMaxSkew+margin).Milliseconds(), 1))), quipu.CodeIDAhead, 0, notReplay)
 }
 
 // testSingleNameGroups checks groups whose operations all use the same name.
@@ -336,7 +341,7 @@ func testSingleNameGroups(h *harness) {
 	const ok, aborted = quipu.CodeOK, quipu.CodeAborted
 	run := func(g store.Group, ops ...quipu.Op) []store.RecordResult {
 		h.Helper()
-		return h.submit(addGroup(newBatch(add("ungrouped", 1)), g, ops...))[1:]
+		return h.submitAndCompare(addGroup(newBatch(add("ungrouped", 1)), g, ops...))[1:] // omit the ungrouped add
 	}
 	atomic := store.Group{AllOrNothing: true}
 	h.checkCodes("all applied", run(atomic, add("a", 1), get("a"), add("a", 2)), ok, ok, ok)
@@ -351,34 +356,35 @@ func testSingleNameGroups(h *harness) {
 		{Tenant: quipu.DefaultTenant, Name: "a", If: quipu.Precondition{Kind: quipu.IfAbsent}},
 	}}
 	h.checkCodes("watch fails", run(watch, set("a", 1), set("a", 2)), quipu.CodePrecondition, quipu.CodePrecondition)
-	if v := h.read(get("a"))[0].Value; v != 5 {
+	if v := h.checkRead(get("a"))[0].Value; v != 5 {
 		h.Errorf("got a=%d, want 5", v)
 	}
 }
 
 // testConditionalGroups checks that a multi-name group whose first operation has a precondition is
-// atomic, and that a read group starting with the same name sees all of its writes.
+// atomic. It also checks that an atomic read sees all of the group's writes if it reads that first
+// operation's counter first.
 func testConditionalGroups(h *harness) {
 	const ok, aborted = quipu.CodeOK, quipu.CodeAborted
 	atomic := store.Group{AllOrNothing: true}
-	h.do(add("a", 5), set("counter", 1), addItem("set", "i"))
-	create := addGroup(newBatch(), atomic, set("guard", 7, ifAbsent(0)), add("a", 1), set("b", 2), addItem("set", "i"), addItem("set", "j"))
-	h.checkCodes("all applied", h.submit(create), ok, ok, ok, ok, ok)
-	conflict := addGroup(newBatch(), atomic, set("guard", 8, ifAbsent(0)), add("a", 1))
-	h.checkCodes("precondition fails", h.submit(conflict), quipu.CodePrecondition, aborted)
+	h.doAndCompare(add("a", 5), set("counter", 1), addItem("set", "i"))
+	create := addGroup(newBatch(), atomic, set("guard", 7, ifAbsent()), add("a", 1), set("b", 2), addItem("set", "i"), addItem("set", "j"))
+	h.checkCodes("all applied", h.submitAndCompare(create), ok, ok, ok, ok, ok)
+	conflict := addGroup(newBatch(), atomic, set("guard", 8, ifAbsent()), add("a", 1))
+	h.checkCodes("precondition fails", h.submitAndCompare(conflict), quipu.CodePrecondition, aborted)
 	b := addGroup(newBatch(), atomic, set("guard", 8, ifExists()), add("a", 1), add("set", 1))
 	commit(h.store, b)
-	h.checkCodes("add to a set", b.Results[1:], aborted, aborted, quipu.CodeWrongKind)
+	h.checkCodes("add to a set", opResults(b), aborted, aborted, quipu.CodeWrongKind)
 	for n := range int64(3) {
 		b := addGroup(newBatch(), atomic, get("guard"), get("b"))
 		commit(h.store, b)
-		if r := b.Results[1:]; r[0].Value != 7+n || r[1].Value != 2+10*n {
+		if r := opResults(b); r[0].Value != 7+n || r[1].Value != 2+10*n {
 			h.Errorf("atomic read: got %+v, want values %d and %d", r, 7+n, 2+10*n)
 		}
-		next := addGroup(newBatch(), atomic, set("guard", 8+n, ifRevision(b.Results[1].Revision)), add("b", 10))
+		next := addGroup(newBatch(), atomic, set("guard", 8+n, ifRevision(opResults(b)[0].Revision)), add("b", 10))
 		for _, want := range []quipu.Code{ok, quipu.CodePrecondition} {
 			commit(h.store, next)
-			if got := next.Results[1].Code; got != want {
+			if got := opResults(next)[0].Code; got != want {
 				h.Errorf("step %d: got %v, want %v", n, got, want)
 			}
 		}
@@ -390,12 +396,12 @@ func testAtomicItemAdds(h *harness) {
 	const ok = quipu.CodeOK
 	atomic := store.Group{AllOrNothing: true}
 	create := addGroup(newBatch(), atomic, addItem("s", "a"), addItem("s", "b"), inTenant("other", addItem("s", "a")), addItem("s", "a"))
-	h.checkCodes("all applied", h.submit(create), ok, ok, ok, ok)
-	h.do(set("counter", 1))
+	h.checkCodes("all applied", h.submitAndCompare(create), ok, ok, ok, ok)
+	h.doAndCompare(set("counter", 1))
 	// Bypass the model, because this rejection does not report the counter's value.
 	b := addGroup(newBatch(), atomic, addItem("s", "c"), addItem("counter", "c"), addItem("t", "c"))
 	commit(h.store, b)
-	h.checkCodes("addItem to a counter", b.Results[1:], quipu.CodeAborted, quipu.CodeWrongKind, quipu.CodeAborted)
+	h.checkCodes("addItem to a counter", opResults(b), quipu.CodeAborted, quipu.CodeWrongKind, quipu.CodeAborted)
 	h.checkState(quipu.DefaultTenant, "other")
 }
 
@@ -409,27 +415,27 @@ func testTableLists(h *harness) {
 	for _, name := range names {
 		ops = append(ops, addItem(name, "i"), addItem(name, name), addItem(name, "j"), inTenant("other", set(name, 1)))
 	}
-	h.do(ops...)
+	h.doAndCompare(ops...)
 	for _, limit := range []int{1, 7, 1000} {
 		for _, prefix := range []string{"", "c", "c1", "é", "\U0010ffff", "none"} {
 			for _, kind := range []quipu.NameKind{quipu.KindNone, quipu.KindCounter, quipu.KindItems} {
-				h.list(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
+				h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}
 		}
-		h.list(store.ListRequest{Target: store.ListTenants, Limit: limit})
-		h.list(store.ListRequest{Target: store.ListTenants, Prefix: "o", Limit: limit})
+		h.checkList(store.ListRequest{Target: store.ListTenants, Limit: limit})
+		h.checkList(store.ListRequest{Target: store.ListTenants, Prefix: "o", Limit: limit})
 		for _, after := range []string{"c", "c20", "c56", "\U0010ffff"} {
-			h.list(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
+			h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, After: after, Limit: limit})
 		}
 		for _, name := range append(names, "none") {
-			h.list(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
+			h.checkList(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: name, Limit: limit})
 		}
-		h.list(store.ListRequest{Tenant: "none", Limit: limit})
+		h.checkList(store.ListRequest{Tenant: "none", Limit: limit})
 	}
 	for i := range 50 {
-		h.do(remove(fmt.Sprintf("c%02d", i)))
+		h.doAndCompare(deleteOp(fmt.Sprintf("c%02d", i)))
 	}
-	h.do(remove("é"), removeItem("~", "i"), removeItem("~", "j"), removeItem("~", "~"))
+	h.doAndCompare(deleteOp("é"), removeItem("~", "i"), removeItem("~", "j"), removeItem("~", "~"))
 	h.checkState(quipu.DefaultTenant, "other", "none")
 }
 
@@ -439,7 +445,7 @@ func testTableExpiry(h *harness) {
 	runOne := func(o quipu.Op) quipu.Result {
 		b := newBatch(o)
 		commit(h.store, b)
-		return b.Results[1].Result
+		return opResults(b)[0].Result
 	}
 	if got := runOne(add("soon", 5, withTTL(100))); got.Code != quipu.CodeOK || got.ExpireAt <= got.Now-1000 {
 		h.Errorf("add with a short TTL: got %+v, want success with an expiry", got)
@@ -473,6 +479,8 @@ var tableTenants = []string{"default", "a", "b"}
 func (h *harness) randomTableStep(g *Generator) {
 	h.Helper()
 	b := newBatch()
+	// random returns a random operation and whether the store can run it. If name is not empty, the
+	// operation uses that tenant and name.
 	random := func(tenant, name string) (quipu.Op, bool) {
 		o := g.Op()
 		if o.Tenant == quipu.NodeTenant {
@@ -486,14 +494,14 @@ func (h *harness) randomTableStep(g *Generator) {
 		}
 		o.Value %= 1000 // spread counters do not reject overflows
 		if opts := o.Options; opts != nil && opts.Expiry.Mode == quipu.ExpirySet && opts.Expiry.Cond >= quipu.ExpiryIfLater {
-			return o, false
+			return o, false // comparing expiries depends on the real clock
 		}
-		return o, h.canRun(&o, false)
+		return o, h.canRun(&o, false /* onlyOp */)
 	}
 	for range 1 + g.Rand.IntN(12) {
-		if !h.table.supported["atomic group"] || g.Rand.IntN(6) > 0 {
+		if !h.table.supported["atomic single-name group"] || g.Rand.IntN(6) > 0 {
 			if o, ok := random("", ""); ok {
-				b.Add(&o, hash(o), true)
+				b.Add(&o, hash(o), true /* coalesce */)
 			}
 			continue
 		}
@@ -508,7 +516,7 @@ func (h *harness) randomTableStep(g *Generator) {
 			addGroup(b, store.Group{AllOrNothing: g.Rand.IntN(2) == 0}, ops...)
 		}
 	}
-	h.submit(b)
+	h.submitAndCompare(b)
 }
 
 func (h *harness) tableGenerator(seed uint64) *Generator {
