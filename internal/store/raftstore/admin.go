@@ -261,7 +261,11 @@ func (a *admin) listMembers() []Member {
 			view.Role = "voter"
 		}
 		if m.ID == a.id {
-			view.State, view.Applied, view.Lag, view.LastSeenMs, view.Version = "alive", applied, committed-applied, 0, a.cfg.Build
+			view.State = "alive"
+			view.Applied = applied
+			view.Lag = committed - applied
+			view.LastSeenMs = 0
+			view.Version = a.cfg.Build
 			continue
 		}
 		report, _ := a.peers.report(m.ID)

@@ -73,7 +73,9 @@ func (a *admission) ready() error {
 	if a.status.diverged.Load() {
 		return errors.New("replicas have diverged and no checksum has a majority")
 	}
-	if leaderless := a.leader.leaderlessFor(); leaderless > a.cfg.LeaderlessGrace || leaderless > 0 && !a.incarnation.active.Load() {
+	leaderless := a.leader.leaderlessFor()
+	// A node that is still starting gets no grace period.
+	if leaderless > a.cfg.LeaderlessGrace || (leaderless > 0 && !a.incarnation.active.Load()) {
 		if id, reason, ok := a.handshake.recentRejection(); ok {
 			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}

@@ -212,6 +212,8 @@ func (a *applier) replay(entries []*raftpb.Entry) error {
 	if err := a.replica.ledger.Preload(data); err != nil {
 		return fmt.Errorf("preload for replay: %w", err)
 	}
+
+	// The decoder takes a buffer from free, fills it and sends it on out. The loop below returns it.
 	const lookahead = 4
 	type decoded struct {
 		entry *ledger.Entry

@@ -145,6 +145,7 @@ func TestFailedRestoreCleansUp(t *testing.T) {
 // TestRestoreKilled checks that Open rejects a directory left behind by a killed restore.
 func TestRestoreKilled(t *testing.T) {
 	dir, killed := t.TempDir(), t.TempDir()
+	// Copy the directory in the middle of the restore, as a kill would leave it.
 	read := readerFunc(func([]byte) (int, error) {
 		return 0, errors.Join(os.CopyFS(killed, os.DirFS(dir)), io.EOF)
 	})

@@ -172,7 +172,7 @@ func startDiskCluster(b *testing.B) *Store {
 		}
 		b.Cleanup(func() { t.Close() })
 		cfg := Config{Dir: b.TempDir(), NodeName: fmt.Sprintf("n%d", i+1), PeerAddr: t.Addr(), Transport: t, MinFreeSpaceBytes: 1}
-		if cfg.Identity, err = Join(b.Context(), cfg, joinAddrs, false); err != nil {
+		if cfg.Identity, err = Join(b.Context(), cfg, joinAddrs, false /* bootstrap */); err != nil {
 			b.Fatal(err)
 		}
 		s := open(b, cfg)

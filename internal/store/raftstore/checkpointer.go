@@ -34,7 +34,7 @@ type checkpointer struct {
 	activity     activityTracker // tracks log writes
 	forced       atomic.Bool     // force was called
 	failed       atomic.Bool     // the last checkpoint failed and must be retried
-	delayResume  bool            // the stalled writer is waiting out one interval; owned by the task
+	delayResume  bool            // keep the writer stalled until the next step; owned by the task
 }
 
 // stallableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
@@ -98,7 +98,8 @@ func (c *checkpointer) backlogged() bool {
 	return c.backlogBytes.Load() >= maxBacklogFactor*c.cfg.LogBytes || c.ledgerBacklogged()
 }
 
-// ledgerBacklogged reports whether the ledger holds too many unsaved changes.
+// ledgerBacklogged reports whether the ledger holds too many unsaved changes. It returns false rather
+// than wait while replica.mu is locked for writing.
 func (c *checkpointer) ledgerBacklogged() bool {
 	if !c.replica.mu.TryRLock() {
 		return false
@@ -138,9 +139,9 @@ func (c *checkpointer) step() time.Duration {
 	c.checkFreeSpace()
 	// A writer that stalls wakes this task at once. Resume it only on every second step, so that the
 	// two do not spin.
-	if !c.writer.stalled() {
-		c.delayResume = false
-	} else if c.delayResume = !c.delayResume; !c.delayResume && !c.lowSpace.Load() {
+	stalled := c.writer.stalled()
+	c.delayResume = stalled && !c.delayResume
+	if stalled && !c.delayResume && !c.lowSpace.Load() {
 		c.writer.resume()
 	}
 	if c.lowSpace.Load() || c.delayResume {
@@ -149,11 +150,10 @@ func (c *checkpointer) step() time.Duration {
 	c.replica.mu.RLock()
 	due := c.due()
 	c.replica.mu.RUnlock()
-	switch {
-	case due:
-	case c.activity.trySleep():
-		return background.Never
-	default:
+	if !due {
+		if c.activity.trySleep() {
+			return background.Never
+		}
 		return spaceCheckInterval // keep checking free space while there are writes
 	}
 	if err := c.checkpoint(); err != nil {
@@ -174,7 +174,8 @@ func (c *checkpointer) checkpoint() error {
 	}
 	bytes := c.coveredBytes
 	index, term, err := c.replica.ledger.Checkpoint(context.Background())
-	if c.failed.Store(err != nil); err != nil {
+	c.failed.Store(err != nil)
+	if err != nil {
 		return err
 	}
 	c.forced.Store(false)
@@ -191,7 +192,8 @@ func (c *checkpointer) checkpoint() error {
 // still need, unless the log has grown too large.
 func (c *checkpointer) truncateLog(index, term uint64) (err error) {
 	if limit := c.truncationLimit(index); limit < index && c.replica.log.DiskBytes() < maxRetainedFactor*c.cfg.LogBytes {
-		if index = limit; index < c.replica.log.FirstIndex() {
+		index = limit
+		if index < c.replica.log.FirstIndex() {
 			return nil
 		}
 		if term, err = c.replica.log.Term(index); err != nil {

@@ -106,7 +106,8 @@ func (c *clock) setVoters(self uint64, ids []uint64) {
 			delete(c.peerClocks, id)
 		}
 	}
-	// Before resume, the voters come from an old checkpoint or from replay, and prove nothing.
+	// A sole voter's clock stays synchronized when voters are added. Having been the sole voter before
+	// resume does not count, because that configuration came from an old checkpoint or from replay.
 	c.synced = c.synced || c.resumed && c.soleVoter
 	c.soleVoter = len(ids) == 1 && ids[0] == self // ids is empty on a joining node
 }
@@ -123,7 +124,9 @@ func median(local time.Duration, others map[uint64]time.Duration) time.Duration 
 	slices.Sort(all)
 	var inliers []time.Duration
 	for i, c := range all {
-		if i > 0 && c-all[i-1] <= outlierThreshold || i+1 < len(all) && all[i+1]-c <= outlierThreshold {
+		nearPrevious := i > 0 && c-all[i-1] <= outlierThreshold
+		nearNext := i+1 < len(all) && all[i+1]-c <= outlierThreshold
+		if nearPrevious || nearNext {
 			inliers = append(inliers, c)
 		}
 	}

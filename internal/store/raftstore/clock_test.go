@@ -46,7 +46,8 @@ func TestClockBeforeFirstReport(t *testing.T) {
 	if got := c.timestamp(); got != 1234 {
 		t.Errorf("after becoming the sole voter: got timestamp %d, want 1234", got)
 	}
-	if c.setVoters(1, []uint64{1, 2, 3}); !c.synchronized() {
+	c.setVoters(1, []uint64{1, 2, 3})
+	if !c.synchronized() {
 		t.Error("the sole voter's clock became unsynchronized when voters were added")
 	}
 }

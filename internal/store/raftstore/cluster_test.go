@@ -166,7 +166,7 @@ func (n *network) start(t *testing.T, cfg Config, joinAddrs ...string) *member {
 	t.Helper()
 	ep := cfg.Transport.(*endpoint)
 	var err error
-	if cfg.Identity, err = Join(t.Context(), cfg, joinAddrs, false); err != nil {
+	if cfg.Identity, err = Join(t.Context(), cfg, joinAddrs, false /* bootstrap */); err != nil {
 		t.Fatal(err)
 	}
 	m := &member{Store: open(t, cfg), endpoint: ep, cfg: cfg}
@@ -286,11 +286,11 @@ func TestNoSecondCluster(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // limits Join to one attempt
 	cfg := clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1"))
-	if identity, err := Join(ctx, cfg, []string{"n2"}, true); err == nil {
+	if identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */); err == nil {
 		t.Fatalf("Join: got member %d of cluster %s, want an error", identity.ID, identity.Cluster)
 	}
 	first.endpoint.serve(&StartupHandler{Name: "n2", Bootstrap: true})
-	if identity, err := Join(ctx, cfg, []string{"n2"}, true); err != nil || identity.ID != bootstrapID {
+	if identity, err := Join(ctx, cfg, []string{"n2"}, true /* bootstrap */); err != nil || identity.ID != bootstrapID {
 		t.Fatalf("Join with no existing cluster: got %+v, %v; want the bootstrap ID", identity, err)
 	}
 }
@@ -303,7 +303,7 @@ func TestJoinAcrossRestart(t *testing.T) {
 	first := net.start(t, clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1")))
 	cfg := clusterConfig("n2", vfs.NewMem(), net.listen(t, "n2"))
 	var err error
-	if cfg.Identity, err = Join(t.Context(), cfg, []string{"n1"}, false); err != nil {
+	if cfg.Identity, err = Join(t.Context(), cfg, []string{"n1"}, false /* bootstrap */); err != nil {
 		t.Fatal(err)
 	}
 	first.stop()
@@ -341,7 +341,7 @@ func TestRejoin(t *testing.T) {
 
 	second := clusterConfig("n2", vfs.NewMem(), net.listen(t, "other"))
 	second.PeerAddr = "other"
-	if _, err := Join(t.Context(), second, []string{"n1"}, false); !errors.Is(err, ErrRejected) {
+	if _, err := Join(t.Context(), second, []string{"n1"}, false /* bootstrap */); !errors.Is(err, ErrRejected) {
 		t.Fatalf("Join with a duplicate name: got %v, want ErrRejected", err)
 	}
 }
@@ -569,7 +569,9 @@ func TestSlowDisk(t *testing.T) {
 		}
 	}()
 	slowNode := nodes[2]
-	poll.Until(t, "n1 to be the leader", func() bool { return leaderIndex(nodes) == 0 || nodes[0].TransferLeadership(t.Context(), "n1") == nil })
+	poll.Until(t, "n1 to be the leader", func() bool {
+		return leaderIndex(nodes) == 0 || nodes[0].TransferLeadership(t.Context(), "n1") == nil
+	})
 	const adds = 50
 	disk.Lock()
 	before := slowNode.pipeline.writer.writes.Load()

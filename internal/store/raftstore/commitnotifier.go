@@ -79,7 +79,9 @@ func (c *commitNotifier) filter(m *message) (flushed, current *message) {
 	switch m.GetType() {
 	case raftpb.MsgApp:
 		// An empty append with no new commit index is a probe for lost entries and must be sent.
-		if len(m.Entries) == 0 && m.GetCommit() > f.latestCommit() && max(f.lastBatchIndex, c.confChangeIndex) <= f.sentCommit {
+		onlyAdvancesCommit := len(m.Entries) == 0 && m.GetCommit() > f.latestCommit()
+		followerWaiting := max(f.lastBatchIndex, c.confChangeIndex) > f.sentCommit
+		if onlyAdvancesCommit && !followerWaiting {
 			f.deferred = m
 			return nil, nil
 		}
@@ -99,7 +101,9 @@ func (f *followerCommits) latestCommit() uint64 {
 }
 
 func (f *followerCommits) flush() (deferred *message) {
-	if deferred, f.deferred = f.deferred, nil; deferred != nil {
+	deferred = f.deferred
+	f.deferred = nil
+	if deferred != nil {
 		f.sentCommit = deferred.GetCommit()
 	}
 	return deferred

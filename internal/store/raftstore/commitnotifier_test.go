@@ -25,6 +25,7 @@ func TestCommitNotifier(t *testing.T) {
 		return &raftpb.Entry{Index: &index, Data: data}
 	}
 	c := newCommitNotifier(0)
+	// expectSent passes m to the notifier and checks what is sent. An empty want means that m is deferred.
 	expectSent := func(m *message, want ...*message) {
 		t.Helper()
 		var got []*message

@@ -24,7 +24,9 @@ func newCompleter() *completer {
 // newProposal returns a proposal for b, reusing a completed one if possible.
 func (c *completer) newProposal(b *store.Batch, done func(*store.Batch)) *proposal {
 	prop := c.free.Get().(*proposal)
-	prop.batch, prop.done, prop.code, prop.shared = b, done, quipu.CodeOK, false
+	prop.batch, prop.done = b, done
+	prop.code = quipu.CodeOK
+	prop.dataRetained = false
 	return prop
 }
 
@@ -54,7 +56,7 @@ func (c *completer) runCallback(prop *proposal) {
 	b, done := prop.batch, prop.done
 	b.Code = prop.code
 	prop.batch, prop.done, prop.entry = nil, nil, ledger.Entry{}
-	if prop.shared || cap(prop.data) > maxReusedBufferBytes {
+	if prop.dataRetained || cap(prop.data) > maxReusedBufferBytes {
 		prop.data = nil
 	}
 	c.free.Put(prop)

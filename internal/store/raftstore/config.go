@@ -28,8 +28,8 @@ type Config struct {
 	CacheBytes, CheckpointBytes int64
 	// MinFreeSpaceBytes is the free disk space below which checkpoints stop and writes are rejected.
 	MinFreeSpaceBytes int64
-	// HandoffOps is the number of operations from which a batch is processed by the background driver
-	// task instead of the submitting goroutine.
+	// A batch with at least BackgroundBatchOps operations is processed by the background driver task
+	// instead of the submitting goroutine.
 	HandoffOps int
 	// LowLatencyThreshold is the commit latency below which only one batch is kept in flight while the
 	// next one fills. The default is 1 ms. A negative value always allows several batches.
@@ -84,12 +84,12 @@ type Config struct {
 }
 
 const (
-	defaultSegmentBytes = 64 << 20
-	defaultLogBytes     = 96 << 20 // replayed in one to two seconds
-	defaultMinFreeBytes = 256 << 20
-	defaultHandoffOps   = 1500
-	defaultTick         = 50 * time.Millisecond
-	defaultLowLatency   = time.Millisecond
+	defaultSegmentBytes       = 64 << 20
+	defaultLogBytes           = 96 << 20 // replayed in one to two seconds
+	defaultMinFreeBytes       = 256 << 20
+	defaultBackgroundBatchOps = 1500
+	defaultTick               = 50 * time.Millisecond
+	defaultLowLatency         = time.Millisecond
 )
 
 // applyDefaults fills in unset fields and reports all invalid ones.
@@ -118,7 +118,7 @@ func (c *Config) applyDefaults() error {
 		}
 	}
 	if c.HandoffOps <= 0 {
-		c.HandoffOps = defaultHandoffOps
+		c.HandoffOps = defaultBackgroundBatchOps
 	}
 	for _, d := range []struct {
 		value    *time.Duration

@@ -66,14 +66,14 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 func applyEntry(s *Store, e *ledger.Entry) (status store.ApplyStatus, err error) {
 	e.Timestamp = s.clock.timestamp()
 	applied := make(chan struct{})
-	s.cfg.ObserveApply = func(got *ledger.Entry, f store.ApplyStatus) {
+	s.cfg.ObserveApply = func(got *ledger.Entry, gotStatus store.ApplyStatus) {
 		if got.Type != e.Type || got.Incarnation != e.Incarnation || got.Sequence != e.Sequence {
 			return
 		}
 		if e.Batch != nil {
 			e.Batch.Results = append(e.Batch.Results[:0], got.Batch.Results...)
 		}
-		status = f
+		status = gotStatus
 		close(applied)
 	}
 	defer func() { s.cfg.ObserveApply = nil }()

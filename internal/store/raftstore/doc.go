@@ -5,6 +5,9 @@
 //
 //   - The ledger is the state machine. A checkpoint persists it, so that the log can be truncated.
 //     A snapshot is a copy of a checkpoint's files.
+//   - A batch is a commit batch (store.Batch), not a client's batch request. An entry is a Raft log
+//     entry, and holds at most one batch.
+//   - A member is a node that belongs to the cluster, as a voter or a learner. Raft ID 0 means none.
 //   - An incarnation is one run of a node, from Open until it closes or crashes. Batches get
 //     consecutive sequence numbers within their incarnation.
 //   - Log time is the replicated clock, advanced by the timestamps of log entries.
@@ -76,7 +79,7 @@
 //	  snapshotFetcher  downloads a snapshot from another member's snapshotServer
 //
 // All recurring work runs as tasks of package background, so that a simulation can run it
-// deterministically.
+// deterministically. A task's step method does one round of work and returns the delay until the next.
 //
 // # Locking
 //

@@ -14,7 +14,7 @@ type freshnessTracker struct {
 	state freshness
 }
 
-// freshness is the commit index that the ledger is catching up to.
+// freshness holds the commit index that the ledger is catching up to, and when it was last up to date.
 type freshness struct {
 	currentAt  time.Time // every entry committed by this time has been applied
 	observedAt time.Time // when commit was observed

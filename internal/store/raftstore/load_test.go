@@ -19,17 +19,22 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// TestLargeLogVolume checks that the store keeps applying entries after several times maxApplyBytes.
+// TestLargeLogVolume checks that the store keeps applying entries after their total size exceeds
+// maxApplyBytes several times over.
 func TestLargeLogVolume(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
-	cfg.SegmentBytes, cfg.LogBytes, cfg.HandoffOps, cfg.CacheBytes = 1<<20, 8<<20, 1<<20, 256<<20
+	cfg.SegmentBytes = 1 << 20
+	cfg.LogBytes = 8 << 20
+	cfg.HandoffOps = 1 << 20
+	cfg.CacheBytes = 256 << 20
 	s := open(t, cfg)
 	p := newPool(t, s)
+	const opsPerBatch, nameBytes = 2000, 100
 	var ops []quipu.Op
-	for i := range 2000 {
-		ops = append(ops, add(fmt.Sprintf("%0100d", i), 1, quipu.RequestID{}))
+	for i := range opsPerBatch {
+		ops = append(ops, add(fmt.Sprintf("%0*d", nameBytes, i), 1, quipu.RequestID{}))
 	}
-	for i := range int64(3 * maxApplyBytes / 200_000) {
+	for i := range int64(3 * maxApplyBytes / (opsPerBatch * nameBytes)) {
 		if r := do(t, p, ops...); r[0].Value != i+1 {
 			t.Fatalf("add: got %+v, want value %d", r[0], i+1)
 		}
@@ -38,9 +43,9 @@ func TestLargeLogVolume(t *testing.T) {
 	s.Close()
 }
 
-// TestLoad checks that totals are exact with many concurrent callers on a real disk, with batches both
-// below and above HandoffOps.
-func TestLoad(t *testing.T) {
+// TestConcurrentWriters checks that totals are exact with many concurrent callers on a real disk, with
+// batches both below and above BackgroundBatchOps.
+func TestConcurrentWriters(t *testing.T) {
 	cfg := Config{
 		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoffOps: 100, MinFreeSpaceBytes: 1,
 	}
@@ -122,15 +127,15 @@ func TestCheckpointBackpressure(t *testing.T) {
 }
 
 // TestFailedCheckpoint checks that while checkpoints fail, writes are rejected once the unsaved
-// changes or the log reach their limit. It also checks that the checkpoint is retried without further
-// writes.
+// changes or the log reach their limit. It also checks that the checkpoint is retried although no
+// write is accepted.
 func TestFailedCheckpoint(t *testing.T) {
 	for name, c := range map[string]struct {
 		checkpointBytes, logBytes int64
 		name                      func(i int) string
 	}{
-		"ledger backlog": {64 << 10, 1 << 30, func(i int) string { return fmt.Sprint(i) }},
-		"log backlog":    {1 << 30, 64 << 10, func(int) string { return "x" }},
+		"unsaved changes": {64 << 10, 1 << 30, func(i int) string { return fmt.Sprint(i) }},
+		"log backlog":     {1 << 30, 64 << 10, func(int) string { return "x" }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var broken atomic.Bool

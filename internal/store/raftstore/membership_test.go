@@ -128,7 +128,7 @@ func TestJoinRejectsMixedClusters(t *testing.T) {
 		defer net.start(t, clusterConfig(name, vfs.NewMem(), net.listen(t, name))).stop()
 	}
 	cfg := clusterConfig("n", vfs.NewMem(), net.listen(t, "n"))
-	_, err := Join(t.Context(), cfg, []string{"a", "b"}, false)
+	_, err := Join(t.Context(), cfg, []string{"a", "b"}, false /* bootstrap */)
 	if !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "different clusters") {
 		t.Errorf("Join: got %v, want ErrRejected for different clusters", err)
 	}

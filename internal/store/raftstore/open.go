@@ -156,9 +156,9 @@ func (s *Store) installSnapshot(path string, index, term uint64) error {
 	s.reads.markLost()
 	s.pipeline.proposer.outbox.markLost()
 	// If the snapshot includes this incarnation's begin entry, the applier will never see that entry.
-	for _, i := range s.replica.ledger.Incarnations() {
-		if i.ID == s.incarnation.uid && !i.Ended {
-			s.incarnation.activate(i.Index)
+	for _, inc := range s.replica.ledger.Incarnations() {
+		if inc.ID == s.incarnation.uid && !inc.Ended {
+			s.incarnation.activate(inc.Index)
 		}
 	}
 	return nil
@@ -179,14 +179,14 @@ func (s *Store) Close() error {
 	s.replica.markClosed()
 	s.pipeline.proposer.abort(quipu.CodeUnknown)
 	s.pipeline.completer.process()
-	s.reads.complete(true)
+	s.reads.complete(true /* expire */)
 	s.replica.mu.Lock()
 	defer s.replica.mu.Unlock()
 	var err error
 	if s.lifecycle.err() == nil {
 		// This acquires checkpointer.mu after replica.mu. It cannot deadlock, because installSnapshot,
 		// which takes them in the normal order, runs only on a task and the tasks have stopped.
-		err = errors.Join(s.checkpoints.finalCheckpoint(), s.replica.log.MarkDurable())
+		err = errors.Join(s.checkpoints.finalCheckpoint(), s.replica.log.ConfirmLastFrame())
 	}
 	return errors.Join(err, s.replica.close())
 }

@@ -20,71 +20,42 @@ type proposal struct {
 	done       func(*store.Batch)
 	code       quipu.Code
 	proposedAt time.Time // when it entered the outbox
-	// shared is true if data may still be read after the batch completes, and so must not be reused.
-	shared bool
+	// dataRetained is true if the transport or raft may still read data after the batch completes. The
+	// buffer must then not be reused.
+	dataRetained bool
 }
 
 // outbox holds this incarnation's in-flight batches: those that have a sequence number and have not
 // completed. They are resent in order to the current leader until this node applies them, even if
-// their callers have timed out. The ledger detects duplicates by sequence number. It is safe for
-// concurrent use.
+// their callers have timed out. The ledger detects duplicates by sequence number. An outbox is safe
+// for concurrent use.
 type outbox struct {
 	mu        sync.Mutex
 	proposals []*proposal
 	// applying is the batch that the applier is working on, if any.
 	applying *proposal
 	lastSeq  uint64 // the last sequence number assigned
-	// lost is true if a batch was dropped or sent to a previous leader, so a resend is due at once.
-	lost        bool
-	sentAt      time.Time
-	resendDelay time.Duration              // time after sentAt at which all batches are resent anyway
-	backoff     backoff.ExponentialBackOff // yields the delays after the first
+	// resendNow is true if a batch was dropped or sent to a previous leader.
+	resendNow   bool
+	timerStart  time.Time
+	resendDelay time.Duration              // the resend timeout, measured from timerStart
+	backoff     backoff.ExponentialBackOff // computes each later resendDelay
 
 	latency latencyEstimator
-}
-
-// latencyEstimator classifies the cluster's commit latency as low or high.
-//
-// Every batch costs each member a write and several context switches, regardless of its size. With low
-// latency, it is best to keep one batch in flight and let the next one fill. With high latency, that
-// would make callers wait too long for other callers' batches.
-//
-// One fast commit proves that latency is low. One slow commit proves nothing, because the machine may
-// be busy or the batch large. Only a long run of slow, small batches switches back to high.
-type latencyEstimator struct {
-	low        atomic.Bool
-	slowStreak int // slow, small batches since the last fast batch
-}
-
-const (
-	highLatencyStreak = 100 // slow, small batches after which latency counts as high
-	smallBatchOps     = 100 // maximum operations in a small batch
-)
-
-// observe records the commit latency of a batch with the given number of operations.
-func (e *latencyEstimator) observe(latency time.Duration, ops int, threshold time.Duration) {
-	switch {
-	case latency < threshold:
-		e.slowStreak = 0
-		e.low.Store(true)
-	case ops <= smallBatchOps:
-		if e.slowStreak++; e.slowStreak >= highLatencyStreak {
-			e.low.Store(false)
-		}
-	}
 }
 
 const (
 	minResendDelay = 500 * time.Millisecond
 	maxResendDelay = 4 * time.Second
-	// lowLatencyResendDelay is the initial delay when only one batch is in flight. It is short because
-	// no later batch can reveal the loss, and all other writes are waiting.
+	// lowLatencyResendDelay is the initial delay when latency is low, so that batches are sent one at
+	// a time. It is short because no later batch will expose a gap in the sequence numbers, and all
+	// other writes are waiting.
 	lowLatencyResendDelay = 100 * time.Millisecond
 )
 
 // resetResendTimer restarts the resend timer and its backoff. o.mu must be held.
 func (o *outbox) resetResendTimer(now time.Time) {
-	o.sentAt, o.resendDelay = now, minResendDelay
+	o.timerStart, o.resendDelay = now, minResendDelay
 	if o.latency.low.Load() {
 		o.resendDelay = lowLatencyResendDelay
 	}
@@ -93,9 +64,9 @@ func (o *outbox) resetResendTimer(now time.Time) {
 	o.backoff.Reset()
 }
 
-// capacity returns how many more batches may get a sequence number. The ledger caches a fixed number
-// of results, and these must reach back to the oldest batch in flight.
-func (o *outbox) capacity() int {
+// freeSlots returns how many more batches may get a sequence number. The ledger caches the results of
+// a fixed number of recent batches, and the oldest in-flight batch must remain one of them.
+func (o *outbox) freeSlots() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(o.proposals) == 0 {
@@ -129,26 +100,27 @@ func (o *outbox) add(prop *proposal, now time.Time) {
 	o.proposals = append(o.proposals, prop)
 }
 
-// markLost makes the next call to dueForResend return all batches.
+// markLost makes the next call to takeResends return all batches.
 func (o *outbox) markLost() {
 	o.mu.Lock()
-	o.lost = len(o.proposals) > 0
+	o.resendNow = len(o.proposals) > 0
 	o.mu.Unlock()
 }
 
-// dueForResend returns the encoded batches in order if it is time to resend them, and otherwise nil.
-func (o *outbox) dueForResend(now time.Time) (entries [][]byte) {
+// takeResends returns nil unless a resend is due. If one is, it restarts the resend timer and returns
+// all encoded batches in order. The batches stay in the outbox.
+func (o *outbox) takeResends(now time.Time) (entries [][]byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.proposals) == 0 || !o.lost && now.Sub(o.sentAt) < o.resendDelay {
+	if len(o.proposals) == 0 || !o.resendNow && now.Sub(o.timerStart) < o.resendDelay {
 		return nil
 	}
-	if !o.lost {
+	if !o.resendNow {
 		o.resendDelay = o.backoff.NextBackOff()
 	}
-	o.lost, o.sentAt = false, now
+	o.resendNow, o.timerStart = false, now
 	for _, prop := range o.proposals {
-		prop.shared = true
+		prop.dataRetained = true
 		entries = append(entries, prop.data)
 	}
 	return entries
@@ -176,11 +148,11 @@ func (o *outbox) cancelApply() {
 }
 
 // finishApply removes an applied proposal and records its latency.
-func (o *outbox) finishApply(prop *proposal, now time.Time, threshold time.Duration) {
+func (o *outbox) finishApply(prop *proposal, now time.Time, lowLatencyThreshold time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.applying = nil
-	o.latency.observe(now.Sub(prop.proposedAt), prop.batch.Ops, threshold)
+	o.latency.observe(now.Sub(prop.proposedAt), prop.batch.Ops, lowLatencyThreshold)
 	for i := range o.proposals {
 		if o.proposals[i] == prop {
 			o.proposals = append(o.proposals[:i], o.proposals[i+1:]...)
@@ -204,4 +176,36 @@ func (o *outbox) drain() (drained []*proposal) {
 	}
 	o.proposals = rest
 	return drained
+}
+
+// latencyEstimator classifies the cluster's commit latency as low or high.
+//
+// Every batch costs each member a write and several context switches, regardless of its size. With low
+// latency, it is best to keep one batch in flight and let the next one fill. With high latency, that
+// would make callers wait too long for other callers' batches.
+//
+// One fast commit proves that latency is low. One slow commit proves nothing, because the machine may
+// be busy or the batch large. Only a long run of slow, small batches switches back to high.
+type latencyEstimator struct {
+	low        atomic.Bool
+	slowStreak int // slow, small batches since the last fast batch
+}
+
+const (
+	highLatencyStreak = 100 // slow, small batches after which latency counts as high
+	smallBatchOps     = 100 // maximum operations in a small batch
+)
+
+// observe records the commit latency of a batch with the given number of operations.
+func (e *latencyEstimator) observe(latency time.Duration, ops int, lowLatencyThreshold time.Duration) {
+	switch {
+	case latency < lowLatencyThreshold:
+		e.slowStreak = 0
+		e.low.Store(true)
+	case ops <= smallBatchOps:
+		e.slowStreak++
+		if e.slowStreak >= highLatencyStreak {
+			e.low.Store(false)
+		}
+	}
 }

@@ -14,14 +14,14 @@ import (
 
 // TestLatencyEstimator checks that large batches and temporary slowness do not change the estimate.
 func TestLatencyEstimator(t *testing.T) {
-	var d latencyEstimator
+	var estimator latencyEstimator
 	lowAfter := func(n int, duration time.Duration, ops int) bool {
 		for range n {
-			d.observe(duration, ops, time.Millisecond)
+			estimator.observe(duration, ops, time.Millisecond)
 		}
-		return d.low.Load()
+		return estimator.low.Load()
 	}
-	if d.low.Load() {
+	if estimator.low.Load() {
 		t.Error("initially: got low latency, want high")
 	}
 	if lowAfter(highLatencyStreak, 5*time.Millisecond, 10_000) {
@@ -78,7 +78,7 @@ func TestResendDuringEncoding(t *testing.T) {
 	do(t, p, add("first", 1, quipu.RequestID{})) // leaves stale bytes in the reused buffer
 	want, sent := s.pipeline.proposer.outbox.lastSeq+1, 0
 	resend := func() {
-		for _, entry := range s.pipeline.proposer.outbox.dueForResend(time.Now().Add(time.Hour)) {
+		for _, entry := range s.pipeline.proposer.outbox.takeResends(time.Now().Add(time.Hour)) {
 			sent++
 			if _, number, _, ok := ledger.PeekBatch(entry); !ok || number != want {
 				t.Errorf("resent batch: got sequence number %d (valid: %v), want %d", number, ok, want)
@@ -99,7 +99,7 @@ func TestResendDuringEncoding(t *testing.T) {
 func TestOutboxCapacity(t *testing.T) {
 	var o outbox
 	var proposals []*proposal
-	for o.capacity() > 0 {
+	for o.freeSlots() > 0 {
 		prop := &proposal{batch: new(store.Batch)}
 		o.assignSequence(prop)
 		o.add(prop, time.Now())
@@ -108,12 +108,13 @@ func TestOutboxCapacity(t *testing.T) {
 	for _, prop := range proposals[1:] {
 		o.finishApply(prop, time.Now(), 0)
 	}
-	if len(proposals) != store.MaxCachedResults || o.capacity() > 0 {
+	if len(proposals) != store.MaxCachedResults || o.freeSlots() > 0 {
 		t.Errorf("got capacity %d, then %d with only the oldest in flight; want %d, then 0",
-			len(proposals), o.capacity(), store.MaxCachedResults)
+			len(proposals), o.freeSlots(), store.MaxCachedResults)
 	}
-	if o.finishApply(proposals[0], time.Now(), 0); o.capacity() != store.MaxCachedResults {
-		t.Errorf("empty outbox: got capacity %d, want %d", o.capacity(), store.MaxCachedResults)
+	o.finishApply(proposals[0], time.Now(), 0)
+	if o.freeSlots() != store.MaxCachedResults {
+		t.Errorf("empty outbox: got capacity %d, want %d", o.freeSlots(), store.MaxCachedResults)
 	}
 }
 
@@ -131,7 +132,7 @@ func TestResendBackoff(t *testing.T) {
 		o.add(prop, now)
 		for i, ms := range delaysMs {
 			now = now.Add(time.Duration(ms) * time.Millisecond)
-			if o.dueForResend(now.Add(-1)) != nil || o.dueForResend(now) == nil {
+			if o.takeResends(now.Add(-1)) != nil || o.takeResends(now) == nil {
 				t.Fatalf("low latency %v: resend %d was not due after exactly %d ms", lowLatency, i+1, ms)
 			}
 		}

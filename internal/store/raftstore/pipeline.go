@@ -84,7 +84,7 @@ func (p *pipeline) drive() {
 
 // driveUntilIdle is the driver task's step.
 func (p *pipeline) driveUntilIdle() time.Duration {
-	for p.runStages(true) {
+	for p.runStages(true /* mayWrite */) {
 	}
 	return background.Never
 }
@@ -108,10 +108,12 @@ func (p *pipeline) runStages(mayWrite bool) bool {
 		}
 		p.router.flush()
 	}
-	worked = mayWrite && p.writer.process() || worked
+	if mayWrite {
+		worked = p.writer.process() || worked
+	}
 	worked = p.applier.process() || worked
 	p.replica.mu.RUnlock()
-	worked = p.reads.complete(false) || worked
+	worked = p.reads.complete(false /* expire */) || worked
 	return p.completer.process() || worked
 }
 
@@ -137,7 +139,7 @@ func (p *pipeline) reset() {
 	p.writer.queue.discard()
 	p.applier.queue.discard()
 	p.stepper.inbox.discard()
-	p.stepper.setLeader(0, false) // the new raft node starts without a leader but does not report that
+	p.stepper.setLeader(0, false /* isSelf */) // the new raft node starts without a leader but does not report that
 }
 
 // halt stops all writing and applying after a failure, and aborts the pending batches.

@@ -39,7 +39,7 @@ func (p *proposer) enqueue(b *store.Batch, done func(*store.Batch)) {
 // Batches stay queued while no leader is known, or while this node is the leader but its clock is not
 // synchronized. Without a sequence number, they can still be rejected as not applied.
 func (p *proposer) process() bool {
-	if p.outbox.capacity() <= 0 || p.leader.id.Load() == 0 || p.leader.isSelf.Load() && !p.clock.synchronized() {
+	if p.outbox.freeSlots() <= 0 || p.leader.id.Load() == 0 || p.leader.isSelf.Load() && !p.clock.synchronized() {
 		return false
 	}
 	proposals := p.queue.claim()
@@ -47,7 +47,7 @@ func (p *proposer) process() bool {
 		return false
 	}
 	n := 0
-	for ; n < len(proposals) && p.outbox.capacity() > 0; n++ {
+	for ; n < len(proposals) && p.outbox.freeSlots() > 0; n++ {
 		prop := proposals[n]
 		if code := p.reserve(prop.batch); code != quipu.CodeOK {
 			p.completer.enqueue(prop, code)
@@ -55,8 +55,10 @@ func (p *proposer) process() bool {
 		}
 		p.outbox.assignSequence(prop)
 		prop.entry.Timestamp = p.clock.timestamp()
-		entry, isLeader := ledger.AppendEntry(prop.data[:0], &prop.entry), p.leader.isSelf.Load()
-		prop.data, prop.shared = entry, !isLeader
+		entry := ledger.AppendEntry(prop.data[:0], &prop.entry)
+		isLeader := p.leader.isSelf.Load()
+		prop.data = entry
+		prop.dataRetained = !isLeader   // raft copies a proposal, but the transport does not
 		p.outbox.add(prop, p.cfg.Now()) // other goroutines may now resend, complete and recycle prop
 		p.propose(entry, isLeader)
 	}
@@ -91,7 +93,7 @@ func (p *proposer) resend() {
 	if p.leader.id.Load() == 0 {
 		return
 	}
-	for _, entry := range p.outbox.dueForResend(p.cfg.Now()) {
+	for _, entry := range p.outbox.takeResends(p.cfg.Now()) {
 		p.propose(entry, p.leader.isSelf.Load())
 	}
 }

@@ -117,8 +117,8 @@ func (r *readIndex) confirm(seq, index uint64) {
 	if seq != r.requestSeq || len(r.requested) == 0 {
 		return // the request was superseded or its reads expired
 	}
-	for _, w := range r.requested {
-		w.index = index
+	for _, read := range r.requested {
+		read.index = index
 	}
 	r.awaitingApply = append(r.awaitingApply, r.requested...)
 	r.requested = nil
@@ -174,14 +174,14 @@ func (r *readIndex) complete(expire bool) (requested bool) {
 	var ready, expired []*pendingRead
 	filter := func(waiting []*pendingRead, hasIndex bool) []*pendingRead {
 		rest := waiting[:0]
-		for _, w := range waiting {
+		for _, read := range waiting {
 			switch {
-			case hasIndex && w.index <= r.appliedIndex:
-				ready = append(ready, w)
-			case expire && (failAll || w.deadline.Before(now)):
-				expired = append(expired, w)
+			case hasIndex && read.index <= r.appliedIndex:
+				ready = append(ready, read)
+			case expire && (failAll || read.deadline.Before(now)):
+				expired = append(expired, read)
 			default:
-				rest = append(rest, w)
+				rest = append(rest, read)
 			}
 		}
 		clear(waiting[len(rest):])
@@ -193,11 +193,11 @@ func (r *readIndex) complete(expire bool) (requested bool) {
 	}
 	needRequest := len(r.queued) > 0 && len(r.requested) == 0
 	r.mu.Unlock()
-	for _, w := range ready {
-		w.done(nil)
+	for _, read := range ready {
+		read.done(nil)
 	}
-	for _, w := range expired {
-		w.done(failure)
+	for _, read := range expired {
+		read.done(failure)
 	}
 	return needRequest && r.request()
 }

@@ -36,6 +36,7 @@ type reconciler struct {
 // the local disk is full, it steps down instead.
 func (r *reconciler) reconcile() {
 	st := r.replica.raftStatus()
+	// Voters[0] holds the current voters. Voters[1] holds the outgoing ones of a joint configuration.
 	if st.RaftState != raft.StateLeader || len(st.Config.Voters[1]) > 0 {
 		return
 	}
@@ -104,7 +105,8 @@ func newConfChange(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChange
 // none, or if the remaining voters would not have a live majority.
 func (r *reconciler) deadVoter(st raft.Status) uint64 {
 	now := r.cfg.Now()
-	dead, alive := []uint64(nil), 0
+	var dead []uint64
+	alive := 0
 	for id := range st.Config.Voters[0] {
 		switch silent := r.peers.silentFor(id, now); {
 		case silent >= r.cfg.HealthInterval*time.Duration(1+r.cfg.DeadAfter):
@@ -124,8 +126,8 @@ func (r *reconciler) deadVoter(st raft.Status) uint64 {
 func (r *reconciler) stepDown(st raft.Status) {
 	best, match := uint64(0), uint64(0)
 	for _, id := range slices.Sorted(maps.Keys(st.Config.Voters[0])) {
-		p, known := r.peers.report(id)
-		if id != r.id && known && !p.DiskFull && st.Progress[id].RecentActive && st.Progress[id].Match > match {
+		report, known := r.peers.report(id)
+		if id != r.id && known && !report.DiskFull && st.Progress[id].RecentActive && st.Progress[id].Match > match {
 			best, match = id, st.Progress[id].Match
 		}
 	}

@@ -103,7 +103,8 @@ func (f *snapshotFetcher) step() time.Duration {
 		return wait
 	}
 	if f.inFlight { // the request timed out
-		if f.retries++; f.retries > maxFetchRetries {
+		f.retries++
+		if f.retries > maxFetchRetries {
 			f.logger.Warn("snapshot fetch timed out", "member", source)
 			return f.reset()
 		}
@@ -128,8 +129,14 @@ func (f *snapshotFetcher) reset() time.Duration {
 	if f.file != nil {
 		f.file.Close()
 	}
-	f.path, f.manifest, f.nextRequest, f.file, f.fetchedBytes = "", chunkHeader{}, fetchRequest{}, nil, 0
-	f.inFlight, f.sendAt, f.retries = false, time.Time{}, 0
+	f.path = ""
+	f.manifest = chunkHeader{}
+	f.nextRequest = fetchRequest{}
+	f.inFlight = false
+	f.sendAt = time.Time{}
+	f.retries = 0
+	f.file = nil
+	f.fetchedBytes = 0
 	f.mu.Lock()
 	f.source, f.response, f.data = 0, nil, nil
 	f.mu.Unlock()
@@ -171,6 +178,8 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 			return false, io.ErrUnexpectedEOF
 		}
 	}
+
+	// Finish the current file if it is complete, along with any empty files that follow it.
 	for f.nextRequest.File < len(f.manifest.Files) && f.nextRequest.Offset >= f.manifest.Files[f.nextRequest.File].Bytes {
 		if err := f.finishFile(); err != nil {
 			return false, err
@@ -204,6 +213,7 @@ func (f *snapshotFetcher) finishFile() error {
 	}
 	err := errors.Join(f.file.Sync(), f.file.Close())
 	f.file = nil
-	f.nextRequest.File, f.nextRequest.Offset = f.nextRequest.File+1, 0
+	f.nextRequest.File++
+	f.nextRequest.Offset = 0
 	return err
 }

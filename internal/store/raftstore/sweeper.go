@@ -109,7 +109,7 @@ func (s *sweeper) sweep(ops []quipu.Op) {
 	b := new(store.Batch)
 	b.Reset()
 	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
 	}
 	s.inFlight.Store(true)
 	s.submit(b, func(b *store.Batch) {

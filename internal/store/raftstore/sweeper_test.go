@@ -48,19 +48,22 @@ func TestRejectedSweepBacksOff(t *testing.T) {
 	expires.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: time.Minute.Milliseconds()}}
 	do(t, p, expires)
 	free.Store(uint64(cfg.MinFreeSpaceBytes)) // enough to admit writes, but not for another segment
+	// Fill the active segment.
 	for do(t, p, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK {
 	}
 	elapsed.Store(int64(time.Hour))
 
 	queries.Store(0)
-	if s.sweeper.step(); queries.Load() == 0 {
+	s.sweeper.step()
+	if queries.Load() == 0 {
 		t.Fatal("test setup: no sweep was attempted")
 	}
 	queries.Store(0)
 	if delay := s.sweeper.step(); delay < sweepInterval || queries.Load() > 0 { // the step triggered by the rejection
 		t.Errorf("got %d immediate attempts and delay %v, want none and at least %v", queries.Load(), delay, sweepInterval)
 	}
-	if s.sweeper.step(); queries.Load() == 0 {
+	s.sweeper.step()
+	if queries.Load() == 0 {
 		t.Error("the sweep was not retried after the delay")
 	}
 }

@@ -49,6 +49,8 @@ func (t *ticker) step() time.Duration {
 		return t.schedule.sleep(1, now, t.cfg.TickInterval)
 	}
 	t.tickRaft(t.schedule.raftTicks(elapsed, now), now)
+
+	// Retry or time out pending requests.
 	if !t.incarnation.active.Load() {
 		t.incarnation.propose()
 	}
@@ -58,7 +60,9 @@ func (t *ticker) step() time.Duration {
 	t.proposer.resend()
 	t.proposer.rejectIfPartitioned()
 	t.reads.request()
-	t.reads.complete(true)
+	t.reads.complete(true /* expire */)
+
+	// Run the periodic work that is due.
 	newLeader := t.schedule.leaderFound.Swap(false)
 	if newLeader || t.schedule.due(elapsed, statusTicks) {
 		t.status.broadcast()

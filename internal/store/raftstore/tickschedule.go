@@ -44,8 +44,10 @@ func (t *tickSchedule) wake() {
 // was paused could not receive messages, so it must not count the pause as its peers' silence.
 func (t *tickSchedule) advance(now time.Time, interval time.Duration) int {
 	n := int(now.Sub(t.lastTick) / interval)
-	if t.late = n > t.sleepTicks; t.late {
-		n, t.lastTick = t.sleepTicks, now
+	t.late = n > t.sleepTicks
+	if t.late {
+		n = t.sleepTicks
+		t.lastTick = now
 	} else {
 		t.lastTick = t.lastTick.Add(time.Duration(n) * interval)
 	}
@@ -73,11 +75,11 @@ func (t *tickSchedule) raftTicks(elapsed int, now time.Time) int {
 	if t.late {
 		elapsed = min(elapsed, 1)
 	}
-	since := t.peers.leaderSilentFor(now) - now.Sub(t.lastTick)
-	if since < 0 {
+	silenceAtLastTick := t.peers.leaderSilentFor(now) - now.Sub(t.lastTick)
+	if silenceAtLastTick < 0 {
 		return 0
 	}
-	return min(elapsed, int(since/t.cfg.TickInterval)+1)
+	return min(elapsed, int(silenceAtLastTick/t.cfg.TickInterval)+1)
 }
 
 // nextDelay returns the delay until the ticker's next step. A busy node runs at every tick. An idle
@@ -89,7 +91,9 @@ func (t *tickSchedule) nextDelay(idle bool) time.Duration {
 	if leader != 0 && idle && t.activity.trySleep() {
 		ticks = t.cfg.HeartbeatTicks
 		if leader != t.id {
-			ticks = max(1, t.cfg.ElectionTicks-2-int(t.peers.leaderSilentFor(now)/t.cfg.TickInterval))
+			const marginTicks = 2 // how long before the election timeout to wake up
+			silentTicks := int(t.peers.leaderSilentFor(now) / t.cfg.TickInterval)
+			ticks = max(1, t.cfg.ElectionTicks-marginTicks-silentTicks)
 		}
 	}
 	return t.sleep(ticks, now, t.cfg.TickInterval)

@@ -93,7 +93,9 @@ func (w *logWriter) process() bool {
 // length.
 func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 	w.entries, w.stored = w.entries[:0], w.stored[:0]
-	state, mustSync, bytes := w.state, false, 0
+	state := w.state
+	mustSync := false
+	bytes := 0
 	for ; n < len(msgs); n++ {
 		m := msgs[n]
 		if len(m.Entries) > 0 && len(w.entries) > 0 {
@@ -175,10 +177,10 @@ func (w *logWriter) resume() {
 // markDelay is how long the log must be idle before a durability mark is written.
 const markDelay = 10 * time.Millisecond
 
-// markStep is the step of the task that calls markDurable.
+// markStep is the step of the task that calls writeMarkIfIdle.
 func (w *logWriter) markStep() time.Duration {
 	w.replica.mu.RLock()
-	retryIn, err := w.markDurable(w.cfg.Now())
+	retryIn, err := w.writeMarkIfIdle(w.cfg.Now())
 	w.replica.mu.RUnlock()
 	if err != nil {
 		w.lifecycle.fail(fmt.Errorf("mark log durable: %w", err))
@@ -190,10 +192,10 @@ func (w *logWriter) markStep() time.Duration {
 	return retryIn
 }
 
-// markDurable records in an idle log that its last write completed. Without the mark, recovery could
-// mistake later corruption of that write for a torn write. It returns the delay after which to try
-// again, or 0 if there is nothing left to mark.
-func (w *logWriter) markDurable(now time.Time) (retryIn time.Duration, err error) {
+// writeMarkIfIdle writes a durability mark, which records that the log's last write completed. Without
+// the mark, recovery could mistake later corruption of that write for a torn write. It returns the
+// delay after which to try again, or 0 if there is nothing left to mark.
+func (w *logWriter) writeMarkIfIdle(now time.Time) (retryIn time.Duration, err error) {
 	if !w.unmarked.Load() {
 		return 0, nil
 	}
@@ -208,5 +210,5 @@ func (w *logWriter) markDurable(now time.Time) (retryIn time.Duration, err error
 	w.unmarked.Store(false)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return 0, w.replica.log.MarkDurable()
+	return 0, w.replica.log.ConfirmLastFrame()
 }

@@ -81,7 +81,8 @@ func summarize(fs vfs.FS, d *Dir) summary {
 		s.Node.Unconfirmed[i] = ID{0xff}
 	}
 	s.Dirs, _ = d.managedDirs()
-	if slices.Sort(s.Dirs); len(s.Dirs) == 0 {
+	slices.Sort(s.Dirs)
+	if len(s.Dirs) == 0 {
 		s.Dirs = nil
 	}
 	s.Log, s.State = readFile(fs, d.WAL()+"/marker"), readFile(fs, d.State()+"/marker")
@@ -106,7 +107,9 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 		op   string
 	}
 	var crashes []crash
-	mem, rng, currentStep := vfs.NewCrashableMem(), rand.New(rand.NewPCG(1, 1)), 0
+	mem := vfs.NewCrashableMem()
+	rng := rand.New(rand.NewPCG(1, 1))
+	currentStep := 0 // 0 is Open, i+1 is lifecycle[i], and the last step is Close
 	fs := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			for _, keep := range []int{0, 50, 100} {

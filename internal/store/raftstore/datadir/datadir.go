@@ -205,6 +205,7 @@ func (d *Dir) loadReadOnly() error {
 // load reads or creates NODE and cleans up after any interrupted operation.
 func (d *Dir) load(name string, restore bool) error {
 	node, err := readNode(d.fs, d.fs.PathJoin(d.path, nodeFile))
+	nodeFileExisted := err == nil
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		if err := d.checkEmpty(); err != nil {
@@ -220,12 +221,13 @@ func (d *Dir) load(name string, restore bool) error {
 			"run the command again, or remove the directory to start without its data")
 	}
 	d.node.Store(&node)
+	// Start over if NODE did not exist, or if the last run stopped between Init and MarkReady.
 	if !node.Ready && node.JoinKey == (ID{}) {
 		if err := d.update(resetMembership); err != nil {
 			return err
 		}
 	}
-	if err == nil {
+	if nodeFileExisted {
 		original := d.Node()
 		d.original = &original
 		// The previous process may have exited after renaming NODE but before syncing the directory.

@@ -11,5 +11,5 @@ import (
 // held until it is closed or the process exits. Open takes the same lock, so no node can use path as
 // its own data directory in the meantime.
 func Lock(path string) (io.Closer, error) {
-	return lockDir(vfs.Default, filepath.Join(path, lockFile), true, false)
+	return lockDir(vfs.Default, filepath.Join(path, lockFile), true /* osFS */, false /* readOnly */)
 }

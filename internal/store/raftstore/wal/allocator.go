@@ -106,7 +106,7 @@ func (a *allocator) prepareInline(size int64) error {
 		return nil
 	}
 	size = max(padded64(size), a.nextSize)
-	s, err := a.allocate(size, false)
+	s, err := a.allocate(size, false /* small */)
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (a *allocator) takePrepared(size int64, allowSmall bool) (*segment, error) 
 		// activated in numerical order.
 		a.discard(s)
 	}
-	return a.allocate(size, true)
+	return a.allocate(size, true /* small */)
 }
 
 func (a *allocator) run() {
@@ -157,7 +157,7 @@ func (a *allocator) run() {
 		}
 		size := a.requestedSize
 		a.allocMu.Unlock()
-		s, err := a.allocate(size, false)
+		s, err := a.allocate(size, false /* small */)
 		a.allocMu.Lock()
 		var tooSmall *segment
 		if err == nil {
@@ -197,11 +197,15 @@ func (a *allocator) allocate(size int64, small bool) (*segment, error) {
 	s.name = opts.FS.PathJoin(a.log.dir, segmentName(s.number))
 	if from == "" {
 		minFree := opts.MinFreeBytes
-		if s.size = size; small {
-			s.size, minFree = padded64(size)+min(smallSegmentBytes, opts.SegmentBytes/2&^(BlockBytes-1)), 0
+		s.size = size
+		if small {
+			halfSegment := (opts.SegmentBytes / 2) &^ (BlockBytes - 1) // rounded down to whole blocks
+			s.size = padded64(size) + min(smallSegmentBytes, halfSegment)
+			minFree = 0
 		}
 		from = s.name + ".tmp"
-		if err := a.zeroFill(from, s.size, minFree, !small && !opts.Inline); err != nil {
+		throttle := !small && !opts.Inline
+		if err := a.zeroFill(from, s.size, minFree, throttle); err != nil {
 			opts.FS.Remove(from)
 			return nil, err
 		}
@@ -250,7 +254,7 @@ const (
 	fillDelay = 20 * time.Millisecond
 )
 
-// zeroFill creates a file of size zero bytes, provided that minFree bytes remain free. It writes the
+// zeroFill creates a file of the given size, provided that minFree bytes remain free. It writes actual
 // zeros, because a durable write to blocks that are merely preallocated costs twice as much. It
 // bypasses the page cache, which would use a tenth of a CPU while the log grows. If throttle is set,
 // it sleeps between chunks to leave disk bandwidth for commits.
@@ -267,9 +271,9 @@ func (a *allocator) zeroFill(name string, size, minFree int64, throttle bool) er
 	direct := f.Fd() != vfs.InvalidFd && setDirect(f.Fd(), true) == nil
 	zeros := alignedBuffer(int(min(cachedChunkBytes, size)))
 	for filled, synced := int64(0), int64(0); filled < size && err == nil; {
-		chunk, unsynced := int64(fillChunkBytes), int64(fillSyncBytes)
+		chunk, syncEvery := int64(fillChunkBytes), int64(fillSyncBytes)
 		if !direct {
-			chunk, unsynced = cachedChunkBytes, cachedChunkBytes
+			chunk, syncEvery = cachedChunkBytes, cachedChunkBytes
 		}
 		n := min(size-filled, chunk)
 		_, err = f.Write(zeros[:n])
@@ -280,8 +284,9 @@ func (a *allocator) zeroFill(name string, size, minFree int64, throttle bool) er
 			}
 		}
 		filled += n
-		if err == nil && (filled-synced >= unsynced || filled == size) {
-			err, synced = f.Sync(), filled
+		if err == nil && (filled-synced >= syncEvery || filled == size) {
+			err = f.Sync()
+			synced = filled
 		}
 		if a.isStopped() {
 			err = ErrClosed
@@ -307,7 +312,10 @@ func (a *allocator) isStopped() bool {
 func (a *allocator) isUrgent(filled, size int64) bool {
 	a.allocMu.Lock()
 	defer a.allocMu.Unlock()
-	return a.waiters > 0 || float64(filled)/float64(size) < float64(a.usedPermille.Load())/1000+1./8
+	const lead = 1.0 / 8
+	filledFraction := float64(filled) / float64(size)
+	usedFraction := float64(a.usedPermille.Load()) / 1000
+	return a.waiters > 0 || filledFraction < usedFraction+lead
 }
 
 // wrapDiskError adds op to a non-nil err, and also wraps ErrNoSpace if the disk or quota is full.

@@ -16,7 +16,7 @@ func TestCorruption(t *testing.T) {
 	mem := vfs.NewMem()
 	fs := VFS(mem)
 	fs.MkdirAll("log", 0o755)
-	l, m := mustOpen(t, fs, "log"), &model{base: 1}
+	l, m := mustOpen(t, fs, "log"), &model{firstIndex: 1}
 	gen := &generator{rng: rand.New(rand.NewPCG(7, 7)), term: 1}
 	for range 60 {
 		st, entries := gen.batch(m)
@@ -25,7 +25,7 @@ func TestCorruption(t *testing.T) {
 		}
 		m.append(st, entries)
 	}
-	if err := l.MarkDurable(); err != nil {
+	if err := l.ConfirmLastFrame(); err != nil {
 		t.Fatal(err)
 	}
 	segments := append([]*segment(nil), l.segments...)
@@ -38,6 +38,7 @@ func TestCorruption(t *testing.T) {
 			limit = end
 		}
 		for off := int64(0); off < limit; off += BlockBytes {
+			// If a frame starts here, these hit its magic, checksum and payload, and the block's last byte.
 			for _, at := range []int64{off + 3, off + 33, off + 50, off + BlockBytes - 1} {
 				c := vfs.NewMem()
 				vfs.Clone(mem, c, "log", "log")

@@ -62,7 +62,7 @@ func runCrashTest(t *testing.T, seed uint64) {
 	root, _ := mem.OpenDir("")
 	root.Sync()
 	rng := rand.New(rand.NewPCG(seed, 11))
-	states := &history{states: []*model{{base: 1}}}
+	states := &history{states: []*model{{firstIndex: 1}}}
 	disk := &crashingFS{mem: mem, rng: rand.New(rand.NewPCG(seed, 12)), span: states.span}
 	opts := testOptions(disk.fs())
 	opts.SegmentBytes = 6 * BlockBytes
@@ -159,19 +159,19 @@ func runWorkload(opts Options, rng *rand.Rand, states *history, steps int) error
 		m := states.latest()
 		switch rng.IntN(14) {
 		case 0:
-			err = change(nil, func() error { return l.MarkDurable() })
+			err = change(nil, func() error { return l.ConfirmLastFrame() })
 		case 1, 2:
 			if len(m.entries) > 1 {
 				// Truncation is not recorded, because truncated entries may reappear after a crash.
 				truncated := m.clone()
-				truncated.truncate(m.base + 1 + uint64(rng.IntN(len(m.entries))))
-				err = change(nil, func() error { return l.Truncate(truncated.base-1, truncated.baseTerm) })
+				truncated.truncate(m.firstIndex + uint64(rng.IntN(len(m.entries))))
+				err = change(nil, func() error { return l.Truncate(truncated.firstIndex-1, truncated.prevTerm) })
 			}
 		case 3:
 			next := m.clone()
 			term++
-			next.restart(m.last()+uint64(rng.IntN(50)), term)
-			err = change(next, func() error { return l.Restart(next.base-1, term) })
+			next.resetTo(m.last()+uint64(rng.IntN(50)), term)
+			err = change(next, func() error { return l.Restart(next.firstIndex-1, term) })
 		case 4:
 			l.Close()
 			var reopened *Log
@@ -218,8 +218,8 @@ func openWithRetry(opts Options) (*Log, error) {
 // checkSuffix is like check, but ignores model entries that the log has truncated.
 func (m *model) checkSuffix(l *Log) error {
 	c := m.clone()
-	if f := l.FirstIndex(); f > c.base && f <= c.last()+1 {
-		c.truncate(f)
+	if f := l.FirstIndex(); f > c.firstIndex && f <= c.last()+1 {
+		c.truncate(f - 1)
 	}
 	return c.check(l)
 }
@@ -258,7 +258,7 @@ func TestFailedFileOperation(t *testing.T) {
 					return nil
 				}))))
 				opts.SegmentBytes = 6 * BlockBytes
-				states := &history{states: []*model{{base: 1}}}
+				states := &history{states: []*model{{firstIndex: 1}}}
 				if err := runWorkload(opts, rand.New(rand.NewPCG(seed, 13)), states, 40); err != nil {
 					t.Fatalf("seed %d, %v at operation %d: %v", seed, failure, n, err)
 				}
@@ -298,7 +298,7 @@ func TestUnsyncedHeader(t *testing.T) {
 	}))))
 	opts.SegmentBytes, opts.Inline = 6*BlockBytes, true
 	l := mustOpenWith(t, opts)
-	m := &model{base: 1}
+	m := &model{firstIndex: 1}
 	for range 8 { // each fills a segment
 		e := []Entry{{Term: 1, Index: m.last() + 1, Data: make([]byte, 5*BlockBytes-100)}}
 		if err := l.Append(State{Term: 1}, e); err != nil {

@@ -110,12 +110,12 @@ func getState(b []byte) State {
 //	40  payload: hard state (24 bytes), then for each entry
 //	      u64 term, u64 index, u8 type, u32 length, data
 type frame struct {
-	kind    frameKind
-	entries uint32
-	payload []byte
-	durable int64
-	prevSum uint64
-	sum     uint64
+	kind         frameKind
+	entries      uint32
+	payload      []byte
+	confirmedEnd int64
+	prevSum      uint64
+	sum          uint64
 }
 
 type frameKind uint8
@@ -181,7 +181,7 @@ func sealFrame(buf []byte, f frame, number uint64, off int64) uint64 {
 	buf[4] = byte(f.kind)
 	le.PutUint32(buf[8:], uint32(len(payload)))
 	le.PutUint32(buf[12:], f.entries)
-	le.PutUint64(buf[16:], uint64(f.durable))
+	le.PutUint64(buf[16:], uint64(f.confirmedEnd))
 	le.PutUint64(buf[24:], f.prevSum)
 	sum := frameSum(number, off, buf, payload)
 	le.PutUint64(buf[32:], sum)
@@ -209,7 +209,7 @@ func decodeFrame(data []byte, number uint64, off int64) (frame, bool) {
 	payload := data[frameHeaderBytes:n]
 	f := frame{
 		kind: frameKind(data[4]), entries: le.Uint32(data[12:]), payload: payload,
-		durable: int64(le.Uint64(data[16:])), prevSum: le.Uint64(data[24:]), sum: le.Uint64(data[32:]),
+		confirmedEnd: int64(le.Uint64(data[16:])), prevSum: le.Uint64(data[24:]), sum: le.Uint64(data[32:]),
 	}
 	if f.kind < frameAppend || f.kind > frameCopy || f.sum != frameSum(number, off, data, payload) {
 		return frame{}, false

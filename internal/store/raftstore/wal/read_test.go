@@ -116,11 +116,11 @@ func TestDiskBytes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	expect(l.segments[0].size + 6*testSegment) // the first segment fits two entries, the others three
+	expect(l.segments[0].size + 6*testSegmentBytes) // the first segment fits two entries, the others three
 	if err := l.Truncate(8, 1); err != nil {
 		t.Fatal(err)
 	}
-	expect(4 * testSegment)
+	expect(4 * testSegmentBytes)
 	if err := l.Restart(100, 2); err != nil {
 		t.Fatal(err)
 	}

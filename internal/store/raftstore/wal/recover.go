@@ -27,7 +27,7 @@ func listSegments(fsys vfs.FS, dir string) (listing, error) {
 	if err != nil {
 		return listing{}, fmt.Errorf("list log directory: %w", err)
 	}
-	slices.Sort(names) // numbers have a fixed width
+	slices.Sort(names) // numbers have a fixed width, so this sorts numerically
 	slices.Reverse(names)
 	var files listing
 	for _, base := range names {
@@ -49,6 +49,7 @@ func listSegments(fsys vfs.FS, dir string) (listing, error) {
 		}
 		files.maxNumber = max(files.maxNumber, number)
 		if n := len(files.live); n > 0 && files.live[n-1].prevNumber == 0 {
+			// A newer segment has no predecessor, so the log starts there.
 			info, err := fsys.Stat(name)
 			if err != nil {
 				return listing{}, err
@@ -237,10 +238,10 @@ func scanSegment(
 		if f.prevSum != sc.prevSum {
 			return scanResult{}, corruption(sc.end, "frame does not chain to the previous frame's checksum")
 		}
-		if f.durable > sc.end {
-			return scanResult{}, corruption(sc.end, "frame confirms offset %d, which is past its own start", f.durable)
+		if f.confirmedEnd > sc.end {
+			return scanResult{}, corruption(sc.end, "frame confirms offset %d, which is past its own start", f.confirmedEnd)
 		}
-		sc.confirmedEnd = max(sc.confirmedEnd, f.durable)
+		sc.confirmedEnd = max(sc.confirmedEnd, f.confirmedEnd)
 		next := sc.end + padded64(int64(frameHeaderBytes+len(f.payload)))
 		if f.kind == frameCopy {
 			// A copy frame is durable before the header is written, so the header confirms it.
@@ -414,7 +415,7 @@ func (l *Log) copyTail(last scanResult) error {
 	size := frameBytes(len(last.tail), bytes)
 	need := int64(size) + BlockBytes
 	// Ask for a small segment, so that neither a full disk nor zero-filling holds up startup.
-	s, err := l.allocator.allocate(need, true)
+	s, err := l.allocator.allocate(need, true /* small */)
 	if err != nil {
 		return err
 	}
@@ -429,10 +430,10 @@ func (l *Log) copyTail(last scanResult) error {
 	if len(l.segments) > 0 {
 		s.prevNumber, s.prevEnd = l.active().number, last.confirmedEnd
 	}
-	off, prev := int64(BlockBytes), chainStart(s.number)
+	off, prevSum := int64(BlockBytes), chainStart(s.number)
 	if len(last.tail) > 0 {
-		l.prevSum = prev
-		prev = l.encode(frameCopy, l.state, last.tail, size, s.number, off)
+		l.prevSum = prevSum
+		prevSum = l.encode(frameCopy, l.state, last.tail, size, s.number, off)
 		if err := s.file.WriteDurable(l.buf[:size], off); err != nil {
 			s.file.Close()
 			return l.fail(s, err)
@@ -444,7 +445,7 @@ func (l *Log) copyTail(last scanResult) error {
 	if err := l.activate(s); err != nil {
 		return err
 	}
-	l.off, l.prevSum = off, prev
+	l.off, l.prevSum = off, prevSum
 	return nil
 }
 

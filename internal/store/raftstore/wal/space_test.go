@@ -117,7 +117,7 @@ func TestOpenOnFullDisk(t *testing.T) {
 			}
 			defer func() { l.Close() }()
 			setFreeBytes(1 << 20)
-			m := &model{base: 1}
+			m := &model{firstIndex: 1}
 			add := func(bytes int) error {
 				e := []Entry{{Term: 1, Index: m.last() + 1, Data: make([]byte, bytes)}}
 				if err := l.Append(State{Term: 1}, e); err != nil {
@@ -138,7 +138,7 @@ func TestOpenOnFullDisk(t *testing.T) {
 			}
 			stop := func() {
 				if !crashed {
-					if err := l.MarkDurable(); err != nil {
+					if err := l.ConfirmLastFrame(); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -217,11 +217,11 @@ func TestFailedReserveKeepsPreparedSegment(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if err := l.waitPrepared(testSegment); err != nil {
+	if err := l.waitPrepared(testSegmentBytes); err != nil {
 		t.Fatal(err)
 	}
 	mem.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 20 << 20})
-	if err := l.Reserve(10 * testSegment); !errors.Is(err, ErrNoSpace) {
+	if err := l.Reserve(10 * testSegmentBytes); !errors.Is(err, ErrNoSpace) {
 		t.Fatalf("reserve a large entry: got %v, want ErrNoSpace", err)
 	}
 	for i := uint64(1); i <= 6; i++ { // more than the first segment holds

@@ -21,7 +21,7 @@
 // Each frame also records how much of the segment was durable before it, which confirms all earlier
 // frames. An invalid frame in the confirmed part is corruption, and Open returns a CorruptionError.
 // An invalid frame after that part is treated as a torn, unacknowledged write and is dropped.
-// MarkDurable confirms the last frame without adding an entry, so that only the last write before a
+// ConfirmLastFrame confirms the last frame without adding an entry, so that only the last write before a
 // crash can be mistaken for a torn write.
 //
 // # Crash recovery
@@ -133,7 +133,7 @@ func locationOf(e *Entry, seg *segment, off int64) location {
 }
 
 // Log is an open write-ahead log. Only one goroutine at a time, the writer, may call Append, Reserve,
-// MarkDurable, Restart and Close. The other methods are safe for concurrent use.
+// ConfirmLastFrame, Restart and Close. The other methods are safe for concurrent use.
 type Log struct {
 	opts Options
 	dir  string
@@ -223,9 +223,9 @@ func (l *Log) Append(st State, entries []Entry) error {
 	return l.write(frameAppend, st, entries, size)
 }
 
-// MarkDurable writes a frame that confirms all earlier frames. It does nothing if the active segment
+// ConfirmLastFrame writes a frame that confirms all earlier frames. It does nothing if the active segment
 // is full, in which case the next segment's header will confirm them.
-func (l *Log) MarkDurable() error {
+func (l *Log) ConfirmLastFrame() error {
 	if err := l.err(); err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (l *Log) encode(kind frameKind, st State, entries []Entry, size int, number
 	n := len(buf)
 	clear(buf[n:size])
 	return sealFrame(buf[:n], frame{
-		kind: kind, entries: uint32(len(entries)), payload: buf[frameHeaderBytes:n], durable: off, prevSum: l.prevSum,
+		kind: kind, entries: uint32(len(entries)), payload: buf[frameHeaderBytes:n], confirmedEnd: off, prevSum: l.prevSum,
 	}, number, off)
 }
 
@@ -343,7 +343,7 @@ func (l *Log) Restart(index, term uint64) error {
 		return err
 	}
 	l.reserved = 0
-	seg, err := l.takePrepared(2*BlockBytes, true)
+	seg, err := l.takePrepared(2*BlockBytes, true /* allowSmall */) // the header and one frame
 	if err != nil {
 		return fmt.Errorf("restart log after entry %d: %w", index, err)
 	}
@@ -457,11 +457,11 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]Entry, error) {
 		}
 	}
 	entries := make([]Entry, len(locations))
-	for i, p := range locations {
-		at := p.off - start
-		e := Entry{Term: p.term, Index: lo + uint64(i), Type: p.kind, Data: data[at : at+int64(p.bytes) : at+int64(p.bytes)]}
-		if entrySum(e.Data) != p.sum {
-			return nil, &CorruptionError{File: seg.name, Offset: p.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
+	for i, loc := range locations {
+		at := loc.off - start
+		e := Entry{Term: loc.term, Index: lo + uint64(i), Type: loc.kind, Data: data[at : at+int64(loc.bytes) : at+int64(loc.bytes)]}
+		if entrySum(e.Data) != loc.sum {
+			return nil, &CorruptionError{File: seg.name, Offset: loc.off, Reason: fmt.Sprintf("checksum mismatch in entry %d", e.Index)}
 		}
 		entries[i] = e
 	}
@@ -497,7 +497,8 @@ func (l *Log) pin(lo, hi, maxBytes uint64) ([]location, error) {
 func (l *Log) unpin(s *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if s.readers--; s.readers == 0 {
+	s.readers--
+	if s.readers == 0 {
 		l.readersDone.Broadcast()
 	}
 }

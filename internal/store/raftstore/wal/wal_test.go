@@ -16,9 +16,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const testSegment = 64 << 10
+const testSegmentBytes = 64 << 10
 
-func testOptions(fs FS) Options { return Options{FS: fs, SegmentBytes: testSegment, MaxSpares: 2} }
+func testOptions(fs FS) Options { return Options{FS: fs, SegmentBytes: testSegmentBytes, MaxSpares: 2} }
 
 func mustOpen(t testing.TB, fs FS, dir string) *Log {
 	t.Helper()
@@ -31,32 +31,33 @@ func mustOpen(t testing.TB, fs FS, dir string) *Log {
 
 // model holds the expected contents of a log.
 type model struct {
-	state    State
-	base     uint64
-	baseTerm uint64
-	entries  []Entry
+	state      State
+	firstIndex uint64
+	prevTerm   uint64
+	entries    []Entry
 }
 
 func (m *model) append(st State, entries []Entry) {
 	m.state = st
 	if len(entries) > 0 {
-		m.entries = append(m.entries[:entries[0].Index-m.base], entries...)
+		m.entries = append(m.entries[:entries[0].Index-m.firstIndex], entries...)
 	}
 }
 
-// truncate discards the entries before base.
-func (m *model) truncate(base uint64) {
-	m.baseTerm = m.entries[base-1-m.base].Term
-	m.entries = slices.Clone(m.entries[base-m.base:])
-	m.base = base
+// truncate discards the entries up to and including index, like Log.Truncate.
+func (m *model) truncate(index uint64) {
+	m.prevTerm = m.entries[index-m.firstIndex].Term
+	m.entries = slices.Clone(m.entries[index+1-m.firstIndex:])
+	m.firstIndex = index + 1
 }
 
-func (m *model) restart(index, term uint64) {
+// resetTo discards all entries and continues after the given entry, like Log.Restart.
+func (m *model) resetTo(index, term uint64) {
 	m.state.Commit = max(m.state.Commit, index)
-	m.base, m.baseTerm, m.entries = index+1, term, nil
+	m.firstIndex, m.prevTerm, m.entries = index+1, term, nil
 }
 
-func (m *model) last() uint64 { return m.base + uint64(len(m.entries)) - 1 }
+func (m *model) last() uint64 { return m.firstIndex + uint64(len(m.entries)) - 1 }
 
 // check compares the log with the model. The log may still contain entries that the model has
 // truncated.
@@ -64,19 +65,19 @@ func (m *model) check(l *Log) error {
 	if got := l.State(); got != m.state {
 		return fmt.Errorf("got state %+v, want %+v", got, m.state)
 	}
-	if l.FirstIndex() > m.base || l.LastIndex() != m.last() {
-		return fmt.Errorf("got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), m.base, m.last())
+	if l.FirstIndex() > m.firstIndex || l.LastIndex() != m.last() {
+		return fmt.Errorf("got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), m.firstIndex, m.last())
 	}
-	if term, err := l.Term(m.base - 1); err != nil || term != m.baseTerm {
-		return fmt.Errorf("term of entry %d: got %d, %v, want %d", m.base-1, term, err, m.baseTerm)
+	if term, err := l.Term(m.firstIndex - 1); err != nil || term != m.prevTerm {
+		return fmt.Errorf("term of entry %d: got %d, %v, want %d", m.firstIndex-1, term, err, m.prevTerm)
 	}
-	for at := m.base; at <= m.last(); {
+	for at := m.firstIndex; at <= m.last(); {
 		got, err := l.Entries(at, m.last()+1, 10_000)
 		if err != nil {
 			return err
 		}
 		for _, e := range got {
-			want := m.entries[e.Index-m.base]
+			want := m.entries[e.Index-m.firstIndex]
 			if e.Index != at || e.Term != want.Term || e.Type != want.Type || !bytes.Equal(e.Data, want.Data) {
 				return fmt.Errorf("entry %d differs from the model", at)
 			}
@@ -128,20 +129,20 @@ func TestRandomOperations(t *testing.T) {
 		gen := &generator{rng: rng, term: 1}
 		fs := VFS(vfs.NewMem())
 		fs.MkdirAll("log", 0o755)
-		l, m := mustOpen(t, fs, "log"), &model{base: 1}
+		l, m := mustOpen(t, fs, "log"), &model{firstIndex: 1}
 		for step := range 300 {
 			switch rng.IntN(20) {
 			case 0:
 				if n := len(m.entries); n > 2 {
-					index := m.base + uint64(rng.IntN(n-1))
+					index := m.firstIndex + uint64(rng.IntN(n-1))
 					term, _ := l.Term(index)
 					if err := l.Truncate(index, term); err != nil {
 						t.Fatal(err)
 					}
-					m.truncate(index + 1)
+					m.truncate(index)
 				}
 			case 1:
-				if err := l.MarkDurable(); err != nil {
+				if err := l.ConfirmLastFrame(); err != nil {
 					t.Fatal(err)
 				}
 			case 2:
@@ -154,7 +155,7 @@ func TestRandomOperations(t *testing.T) {
 				l = mustOpen(t, fs, "log")
 			default:
 				st, entries := gen.batch(m)
-				if len(entries) > 0 && entries[0].Index < m.base {
+				if len(entries) > 0 && entries[0].Index < m.firstIndex {
 					continue
 				}
 				if err := l.Append(st, entries); err != nil {
@@ -185,13 +186,13 @@ func TestTornWrites(t *testing.T) {
 		root, _ := mem.OpenDir("")
 		root.Sync()
 		l := mustOpen(t, fs, "log")
-		gen, m := &generator{rng: rng, term: 1}, &model{base: 1}
+		gen, m := &generator{rng: rng, term: 1}, &model{firstIndex: 1}
 		var next *model // the expected state if the write in flight survives
 		crashes := 0
 		fs.onWrite = func(name string, p []byte, off int64, after bool) {
 			for _, keep := range []int{0, 50, 100} {
 				clone := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: keep, RNG: rng})
-				tears := []string{"none"}
+				tears := []string{"all"}
 				if !after {
 					tears = []string{"none", "first", "prefix", "random", "all but the last"}
 				}
@@ -212,15 +213,16 @@ func TestTornWrites(t *testing.T) {
 			next = nil
 			switch rng.IntN(8) {
 			case 0:
+				// The model keeps the entries, because they may reappear. checkSuffix allows for that.
 				if n := len(m.entries); n > 2 {
-					index := m.base + uint64(rng.IntN(n-1))
+					index := m.firstIndex + uint64(rng.IntN(n-1))
 					term, _ := l.Term(index)
 					if err := l.Truncate(index, term); err != nil {
 						t.Fatal(err)
 					}
 				}
 			case 1:
-				l.MarkDurable()
+				l.ConfirmLastFrame()
 			default:
 				st, entries := gen.batch(m)
 				if len(entries) > 0 && entries[0].Index < l.FirstIndex() {
@@ -265,6 +267,7 @@ func tear(t *testing.T, fs vfs.FS, name string, p []byte, off int64, pattern str
 	for i := range n {
 		written := false
 		switch pattern {
+		case "none", "all": // nothing to add: the write has not started, or has already completed
 		case "first":
 			written = i == 0
 		case "prefix":
@@ -295,16 +298,17 @@ func writeAt(t testing.TB, fs vfs.FS, name string, p []byte, off int64) {
 	}
 }
 
-// hookFS calls onWrite before and after each durable write, and lets fail inject an error.
+// hookFS calls onWrite before and after each durable write. If the fail hook returns an error, the
+// write fails.
 type hookFS struct {
 	FS
 	onWrite func(name string, p []byte, off int64, after bool)
 	fail    func(name string, off int64) error
 }
 
-func (w *hookFS) OpenDurable(name string) (File, error) {
-	f, err := w.FS.OpenDurable(name)
-	return &hookFile{File: f, fs: w, name: name}, err
+func (fs *hookFS) OpenDurable(name string) (File, error) {
+	f, err := fs.FS.OpenDurable(name)
+	return &hookFile{File: f, fs: fs, name: name}, err
 }
 
 type hookFile struct {
@@ -336,11 +340,11 @@ func (f *hookFile) WriteDurable(p []byte, off int64) error {
 func TestFailedWrite(t *testing.T) {
 	for n := 1; n < 30; n++ {
 		mem := VFS(vfs.NewMem())
-		w := &hookFS{FS: mem}
-		w.MkdirAll("log", 0o755)
-		l, m := mustOpen(t, w, "log"), &model{base: 1}
+		fs := &hookFS{FS: mem}
+		fs.MkdirAll("log", 0o755)
+		l, m := mustOpen(t, fs, "log"), &model{firstIndex: 1}
 		left := n
-		w.fail = func(string, int64) error {
+		fs.fail = func(string, int64) error {
 			if left--; left == 0 {
 				return syscall.EIO
 			}
@@ -373,9 +377,13 @@ func TestFailedWrite(t *testing.T) {
 func TestLargeEntry(t *testing.T) {
 	fs := VFS(vfs.NewMem())
 	fs.MkdirAll("log", 0o755)
-	l, m := mustOpen(t, fs, "log"), &model{base: 1}
+	l, m := mustOpen(t, fs, "log"), &model{firstIndex: 1}
 	for i := uint64(1); i < 6; i++ {
-		e := []Entry{{Term: 1, Index: i, Data: bytes.Repeat([]byte{byte(i)}, int(i%2)*3*testSegment+10)}}
+		size := 10
+		if i%2 == 1 { // large and small entries alternate
+			size += 3 * testSegmentBytes
+		}
+		e := []Entry{{Term: 1, Index: i, Data: bytes.Repeat([]byte{byte(i)}, size)}}
 		if err := l.Reserve(len(e[0].Data)); err != nil {
 			t.Fatal(err)
 		}
@@ -398,7 +406,7 @@ func TestDisk(t *testing.T) {
 	dir := t.TempDir()
 	l := mustOpen(t, DiskFS(), dir)
 	t.Logf("write method: %s", l.Method())
-	m := &model{base: 1}
+	m := &model{firstIndex: 1}
 	gen := &generator{rng: rand.New(rand.NewPCG(5, 5)), term: 1}
 	for range 50 {
 		st, entries := gen.batch(m)
@@ -412,6 +420,7 @@ func TestDisk(t *testing.T) {
 		methods[seg] = seg.file.Method()
 	}
 	l.Close()
+	// Rewrite each header in place: an aligned write shows which method the file system supports.
 	for seg := range methods {
 		f, err := DiskFS().OpenDurable(seg.name)
 		if err != nil {
@@ -454,7 +463,7 @@ func FuzzSegment(f *testing.F) {
 		h.encode(data)
 		copy(data[BlockBytes+frameHeaderBytes:], payload)
 		sealFrame(data[BlockBytes:], frame{
-			kind: frameKind(kind), entries: entries, payload: payload, durable: int64(durable), prevSum: chainStart(1),
+			kind: frameKind(kind), entries: entries, payload: payload, confirmedEnd: int64(durable), prevSum: chainStart(1),
 		}, 1, BlockBytes)
 		copy(data[at:], garbage)
 
@@ -471,23 +480,24 @@ func FuzzSegment(f *testing.F) {
 		if err != nil {
 			return
 		}
-		first, last := l.FirstIndex(), l.LastIndex() // may differ from the header's first index
+		openedFirst, openedLast := l.FirstIndex(), l.LastIndex()
 		l.Close()
-		if first != report.FirstIndex || last != report.LastIndex {
-			t.Fatalf("Verify: got entries %d to %d, want %d to %d as from Open", report.FirstIndex, report.LastIndex, first, last)
+		if openedFirst != report.FirstIndex || openedLast != report.LastIndex {
+			t.Fatalf("Verify reports entries %d to %d, but Open reports %d to %d",
+				report.FirstIndex, report.LastIndex, openedFirst, openedLast)
 		}
 		l = mustOpen(t, fs, "log")
 		defer l.Close()
-		if l.FirstIndex() != first || l.LastIndex() != last {
-			t.Fatalf("after reopening: got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), first, last)
+		if l.FirstIndex() != openedFirst || l.LastIndex() != openedLast {
+			t.Fatalf("after reopening: got entries %d to %d, want %d to %d", l.FirstIndex(), l.LastIndex(), openedFirst, openedLast)
 		}
 	})
 }
 
 func BenchmarkAppend(b *testing.B) {
 	dir := b.TempDir()
-	b.Run("bare", func(b *testing.B) {
-		l, err := Open(mkdir(b, dir, "bare"), Options{FS: DiskFS()})
+	b.Run("raw-write", func(b *testing.B) {
+		l, err := Open(mkdir(b, dir, "raw-write"), Options{FS: DiskFS()})
 		if err != nil {
 			b.Fatal(err)
 		}
