@@ -126,3 +126,20 @@ func TestDiskBytes(t *testing.T) {
 	}
 	expect(0)
 }
+
+// TestVerifyCountsFrames checks that Verify counts the frames of all segments.
+func TestVerifyCountsFrames(t *testing.T) {
+	fs := VFS(vfs.NewMem())
+	fs.MkdirAll("log", 0o755)
+	l := mustOpen(t, fs, "log")
+	const appends = 50
+	for range appends {
+		if err := l.Append(State{Term: 1}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	l.Close()
+	if report, err := Verify("log", fs); err != nil || report.Segments < 2 || report.Frames != appends {
+		t.Errorf("got %+v, %v; want %d frames in several segments", report, err, appends)
+	}
+}

@@ -276,7 +276,7 @@ func scanSegment(
 }
 
 // buildIndex scans all live segments and builds the in-memory index of entries. It returns the scan
-// result of the last segment.
+// result of the last segment, except that its frame count covers all segments.
 func (l *Log) buildIndex(files listing) (scanResult, error) {
 	var last scanResult
 	for i, s := range files.live {
@@ -314,6 +314,7 @@ func (l *Log) buildIndex(files listing) (scanResult, error) {
 		if err != nil {
 			return scanResult{}, err
 		}
+		sc.frames += last.frames
 		last = sc
 	}
 	return last, nil
@@ -454,7 +455,7 @@ type Report struct {
 	Segments   int    `json:"segments"`
 	FirstIndex uint64 `json:"firstIndex"`
 	LastIndex  uint64 `json:"lastIndex"`
-	Frames     int    `json:"records"` // in the last segment only
+	Frames     int    `json:"records"`
 	Bytes      int64  `json:"bytes"`
 	// UnconfirmedEntries counts the entries in a valid last frame that no later write confirms. Such a
 	// frame is normal after a crash.
