@@ -72,9 +72,7 @@ func (hs *handshake) hello() []byte {
 	}
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
 	hs.replica.mu.RLock()
-	if hs.replica.log != nil { // nil after a failed snapshot installation
-		h.LogEnd = hs.replica.log.LastIndex() + 1
-	}
+	h.LogEnd = hs.replica.log.LastIndex() + 1
 	hs.replica.mu.RUnlock()
 	data, err := json.Marshal(h)
 	if err != nil {

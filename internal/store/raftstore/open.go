@@ -135,12 +135,19 @@ func (s *Store) beginIncarnation() error {
 
 // installSnapshot replaces the ledger with the snapshot in path and reopens the replica, as after a
 // crash. Queued appends and applies can be dropped, because they have not been acknowledged.
-func (s *Store) installSnapshot(path string, index, term uint64) error {
+// Any error also fails the store.
+func (s *Store) installSnapshot(path string, index, term uint64) (err error) {
 	s.checkpoints.mu.Lock()
 	defer s.checkpoints.mu.Unlock()
 	s.replica.mu.Lock()
 	defer s.pipeline.wake()
 	defer s.replica.mu.Unlock()
+	// Fail before unlocking, so that no other goroutine first reports the closed log or ledger.
+	defer func() {
+		if err != nil {
+			s.lifecycle.fail(fmt.Errorf("install snapshot at index %d: %w", index, err))
+		}
+	}()
 	if applied, _ := s.replica.ledger.Applied(); applied >= index {
 		return nil
 	}

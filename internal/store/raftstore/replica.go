@@ -23,6 +23,7 @@ type replica struct {
 
 	// mu guards the fields below. Users hold it for reading. Installing a snapshot replaces log,
 	// ledger and core while holding both checkpointer.mu and mu, so either lock keeps them stable.
+	// After a failed installation, log and ledger may be closed, but none of the three is nil.
 	mu     sync.RWMutex
 	closed bool
 	log    *wal.Log
@@ -66,17 +67,21 @@ func nonDefaultFS(fs wal.FS) wal.FS {
 
 // open opens the log, the ledger and the raft node. If the ledger came from a snapshot, the log is
 // restarted after the snapshot's index.
-func (r *replica) open(id uint64) (err error) {
-	r.log, err = wal.Open(r.dir.WAL(), wal.Options{
+func (r *replica) open(id uint64) error {
+	log, err := wal.Open(r.dir.WAL(), wal.Options{
 		FS: r.cfg.FS, SegmentBytes: r.cfg.SegmentBytes, MinFreeBytes: r.cfg.MinFreeSpaceBytes, Logger: r.cfg.Logger,
 		Inline: r.cfg.Deterministic,
 	})
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
-	if r.ledger, err = r.openLedger(); err != nil {
+	r.log = log
+	state, err := r.openLedger()
+	if err != nil {
 		return fmt.Errorf("open state: %w", err)
 	}
+	r.ledger = state
+
 	applied, term := r.ledger.Applied()
 	if p := r.dir.Node().LogRestart; p != nil {
 		if !r.logContains(applied, term) {
@@ -94,8 +99,12 @@ func (r *replica) open(id uint64) (err error) {
 	if first := r.log.FirstIndex(); applied+1 < first {
 		return fmt.Errorf("%w: the state ends at entry %d, but the log in %s begins at %d", errLogMismatch, applied, r.dir.WAL(), first)
 	}
-	r.core, err = newRaftCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
-	return err
+	core, err := newRaftCore(id, r.cfg, r.log, r.ledger, r.cfg.Logger)
+	if err != nil {
+		return err
+	}
+	r.core = core
+	return nil
 }
 
 // openLedger opens the ledger on a separate goroutine, because a fatal Pebble error blocks the
@@ -154,7 +163,6 @@ func (r *replica) switchState(path string, index, term uint64) error {
 	if err := errors.Join(r.ledger.Close(), r.log.Close()); err != nil {
 		return err
 	}
-	r.ledger, r.log = nil, nil
 	return r.dir.SwitchState(path, index, term)
 }
 

@@ -18,7 +18,6 @@ import (
 // protocol.
 type snapshotFetcher struct {
 	env
-	lifecycle    *lifecycle
 	replica      *replica
 	router       *router
 	appliedIndex func() uint64
@@ -189,8 +188,7 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 		return false, nil
 	}
 	if err := f.install(f.path, f.manifest.Index, f.manifest.Term); err != nil {
-		f.lifecycle.fail(fmt.Errorf("install snapshot at index %d: %w", f.manifest.Index, err))
-		return true, nil
+		return true, err // install has already failed the store
 	}
 	f.installed.Add(1)
 	f.logger.Info("snapshot installed", "index", f.manifest.Index, "bytes", f.fetchedBytes, "duration", f.cfg.Now().Sub(f.startedAt))

@@ -547,10 +547,14 @@ func (l *Log) Truncate(index, term uint64) error {
 	return l.recycle()
 }
 
-// Method names the mechanism that makes writes durable, such as "O_DIRECT|O_DSYNC".
+// Method names the mechanism that makes writes durable, such as "O_DIRECT|O_DSYNC". It returns "" after
+// Close.
 func (l *Log) Method() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.closed {
+		return ""
+	}
 	return l.segments[len(l.segments)-1].file.Method()
 }
 
