@@ -137,7 +137,7 @@ func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int
 	switch {
 	case err != nil:
 		prop.code = quipu.CodeUnknown
-	case status == store.Applied:
+	case status == store.Applied: // prop.code stays CodeOK
 	case status == store.Duplicate:
 		// The batch was already included in an installed snapshot. The ledger caches the results of
 		// all batches that can be in flight, but only until the incarnation ends.

@@ -197,7 +197,7 @@ func startCluster(t *testing.T, net *network, n int, settings ...func(*Config)) 
 		}
 		nodes = append(nodes, net.start(t, cfg, joinAddrs...))
 	}
-	voters := n - (n+1)%2
+	voters := n - (n+1)%2 // the largest odd number up to n
 	poll.Until(t, "all voters to be promoted and ready", func() bool {
 		for _, m := range nodes {
 			votes := 0
@@ -416,7 +416,7 @@ func TestClusterUnderFaults(t *testing.T) {
 		// Crash or partition the victim while all three nodes are under load.
 		var victim int
 		poll.Until(t, "a leader", func() bool { victim = leaderIndex(nodes); return victim >= 0 })
-		if round%3 == 2 {
+		if round%3 == 2 { // pick a follower instead of the leader
 			victim = (victim + 1) % 3
 		}
 		var wg sync.WaitGroup

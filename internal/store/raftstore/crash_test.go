@@ -283,7 +283,7 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if testing.Short() && len(crashes)%20 != 0 {
-			crashes = append(crashes, crash{})
+			crashes = append(crashes, crash{}) // a placeholder that is counted but not checked
 			return nil
 		}
 		// Capture the acknowledged totals before the disk and the sent totals after it, so that both

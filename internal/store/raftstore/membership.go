@@ -78,7 +78,7 @@ func (ms *membership) refresh() {
 func (ms *membership) persistPeers() {
 	if addrs := ms.unsavedAddrs.Swap(nil); addrs != nil {
 		voters := ms.voterIDs()
-		needed := len(voters) < 3 && slices.Contains(voters, ms.id)
+		needed := len(voters) < 3 && slices.Contains(voters, ms.id) // a majority of one or two voters is all of them
 		err := ms.replica.updateDir(func(d *datadir.Dir) error { return d.SetPeers(*addrs, needed) })
 		switch {
 		case isNoSpace(err):

@@ -37,7 +37,7 @@ type outbox struct {
 	lastSeq  uint64 // the last sequence number assigned
 	// resendNow is true if a batch was dropped or sent to a previous leader.
 	resendNow   bool
-	timerStart  time.Time
+	timerStart  time.Time                  // when the resend timer was last restarted
 	resendDelay time.Duration              // the resend timeout, measured from timerStart
 	backoff     backoff.ExponentialBackOff // computes each later resendDelay
 

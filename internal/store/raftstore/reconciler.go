@@ -86,7 +86,7 @@ func (r *reconciler) nextChange(st raft.Status) (*raftpb.ConfChangeV2, *ledger.M
 		}
 	}
 	slices.Sort(ready)
-	need := 1 + voters%2
+	need := 1 + voters%2 // promotions needed to reach the next odd number
 	if voters+need > maxVoters || len(ready) < need {
 		return nil, nil
 	}

@@ -149,7 +149,7 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 	switch {
 	case c.SessionLost:
 		return false, errors.New("snapshot is no longer available")
-	case f.nextRequest.Session == 0:
+	case f.nextRequest.Session == 0: // c is the manifest
 		if applied := f.appliedIndex(); c.Index <= applied {
 			return true, nil // this node has caught up in the meantime
 		}
@@ -164,7 +164,7 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 		f.manifest, f.startedAt = *c, f.cfg.Now()
 		f.logger.Info("fetching snapshot", "index", c.Index, "files", len(c.Files), "bytes", totalBytes(c.Files))
 		f.nextRequest = fetchRequest{Session: c.Session}
-	default:
+	default: // c is a chunk of the current file
 		if err := f.ensureFile(); err != nil {
 			return false, err
 		}

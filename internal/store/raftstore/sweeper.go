@@ -63,8 +63,8 @@ func (s *sweeper) step() time.Duration {
 		return sweepInterval
 	}
 	if !s.leader.isSelf.Load() {
-		s.nextCheck.Store(math.MinInt64)
-		return background.Never // the ticker wakes the task after an election
+		s.nextCheck.Store(math.MinInt64) // keeps wakeIfDue from waking the task
+		return background.Never          // the ticker wakes the task after an election
 	}
 	s.replica.mu.RLock()
 	ops := s.loadExpired()
@@ -75,7 +75,7 @@ func (s *sweeper) step() time.Duration {
 		return sweepInterval
 	}
 	if !expiring {
-		s.nextCheck.Store(math.MaxInt64)
+		s.nextCheck.Store(math.MaxInt64) // makes wakeIfDue wake the task for any expiry
 		return background.Never
 	}
 	s.nextCheck.Store(expiry)

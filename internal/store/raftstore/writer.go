@@ -103,7 +103,7 @@ func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 				break // m overwrites entries of this write, or the write is full
 			}
 		}
-		if m.Term != nil {
+		if m.Term != nil { // m carries a new hard state
 			next := wal.State{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
 			// A new term or vote must be durable now. A new commit index can wait for the next write.
 			mustSync = mustSync || next.Term != state.Term || next.Vote != state.Vote

@@ -135,7 +135,7 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 		if c.step > 0 && c.step <= len(lifecycle) {
 			name = lifecycle[c.step-1].name
 		}
-		for range 2 {
+		for range 2 { // the second Open checks the result of the first one's cleanup
 			d, err := Open("data", Options{FS: c.disk, NodeName: "a"})
 			if err != nil {
 				t.Fatalf("crash during %q (%s): %v", name, c.op, err)

@@ -139,7 +139,7 @@ func TestEntriesDetectsCorruption(t *testing.T) {
 		if !errors.As(err, &corruption) || corruption.File != p.segment.name || corruption.Offset != p.off {
 			t.Fatalf("%s: got %v, want corruption in %s at offset %d", when, err, p.segment.name, p.off)
 		}
-		writeAt(t, mem, p.segment.name, []byte{1}, p.off+50)
+		writeAt(t, mem, p.segment.name, []byte{1}, p.off+50) // repair the entry
 		l.Close()
 		l = mustOpen(t, fs, "log")
 	}

@@ -79,7 +79,7 @@ func runCrashTest(t *testing.T, seed uint64) {
 		if err := checkRecoversToAny(opts, states); err != nil {
 			t.Fatalf("crash before file operation %s: %v", c.op, err)
 		}
-		if i%7 != 0 {
+		if i%7 != 0 { // to save time, check only a sample of the recoveries
 			continue
 		}
 		for _, c2 := range recoveryFS.crashes {

@@ -27,8 +27,8 @@ func listSegments(fsys vfs.FS, dir string) (listing, error) {
 	if err != nil {
 		return listing{}, fmt.Errorf("list log directory: %w", err)
 	}
-	slices.Sort(names) // numbers have a fixed width, so this sorts numerically
-	slices.Reverse(names)
+	slices.Sort(names)    // numbers have a fixed width, so this sorts numerically
+	slices.Reverse(names) // newest first
 	var files listing
 	for _, base := range names {
 		name := fsys.PathJoin(dir, base)

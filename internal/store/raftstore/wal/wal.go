@@ -591,6 +591,6 @@ func (l *Log) closeFiles() error {
 // alignedBuffer returns n bytes whose address is a multiple of BlockBytes, as O_DIRECT requires.
 func alignedBuffer(n int) []byte {
 	b := make([]byte, n+BlockBytes)
-	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (BlockBytes - 1)
+	skip := -int(uintptr(unsafe.Pointer(&b[0]))) & (BlockBytes - 1) // distance to the next block boundary
 	return b[skip : skip+n : skip+n]
 }

@@ -33,7 +33,7 @@ func mustOpen(t testing.TB, fs FS, dir string) *Log {
 type model struct {
 	state      State
 	firstIndex uint64
-	prevTerm   uint64
+	prevTerm   uint64 // term of entry firstIndex-1
 	entries    []Entry
 }
 
