@@ -30,6 +30,7 @@ func (c *backupCmd) Run(ctx context.Context) error {
 		_, err := io.Copy(os.Stdout, body)
 		return err
 	}
+
 	if _, err := os.Stat(c.File); err == nil {
 		return fmt.Errorf("%s already exists; choose another name", c.File)
 	}
@@ -45,6 +46,7 @@ func (c *backupCmd) Run(ctx context.Context) error {
 	if err := os.Rename(temp.Name(), c.File); err != nil {
 		return err
 	}
+
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(map[string]any{"file": c.File, "bytes": n})
 	}

@@ -46,6 +46,7 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 		}
 		b.Nodes = append(b.Nodes, n)
 	}
+
 	if c.Watch != "" {
 		if c.Kind != "nginx" {
 			return usageErrorf("--watch is only for nginx; HAProxy checks node readiness itself")
@@ -53,6 +54,7 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 		w := deploy.NGINXWatcher{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 		return w.Run(ctx)
 	}
+
 	write := b.HAProxy
 	if c.Kind == "nginx" {
 		write = b.NGINX
@@ -87,6 +89,7 @@ func parseNode(text string, i int) (deploy.Node, error) {
 	if !named {
 		name, rest = fmt.Sprintf("n%d", i+1), text
 	}
+
 	var host, ports string
 	if end := strings.Index(rest, "]"); strings.HasPrefix(rest, "[") && end > 0 {
 		host, ports = rest[1:end], strings.TrimPrefix(rest[end+1:], ":")
@@ -97,6 +100,7 @@ func parseNode(text string, i int) (deploy.Node, error) {
 	if host == "" || strings.Contains(resp, ":") || http == "" && ports != "" {
 		return deploy.Node{}, fmt.Errorf("--nodes: %q is not of the form [NAME=]HOST[:HTTP-PORT[:RESP-PORT]]", text)
 	}
+
 	if http == "" {
 		http = "8080"
 	}

@@ -52,19 +52,23 @@ func (c *benchCmd) Run(ctx context.Context) error {
 	if err := c.checkReady(ctx); err != nil {
 		return err
 	}
-	p := newProgress()
+
+	statusLine := newProgress()
 	report, err := loadgen.Run(ctx, loadgen.Config{
 		Servers: c.Server, Tenant: c.Tenant, Timeout: c.Timeout, API: c.API, RESPAddr: c.RESP,
 		Rate: c.Rate, Duration: c.Duration, Connections: c.Connections, BatchSize: c.Batch, Counters: c.Counters, RequestIDs: c.IDs,
-		OnProgress: func(elapsed time.Duration, adds int64) { p.update("%3.0f s  %d adds/s", elapsed.Seconds(), adds) },
+		OnProgress: func(elapsed time.Duration, adds int64) {
+			statusLine.update("%3.0f s  %d adds/s", elapsed.Seconds(), adds)
+		},
 	})
-	p.clear()
+	statusLine.clear()
 	if errors.Is(err, client.ErrNoServer) {
 		return &exitError{exitNoServer, err}
 	}
 	if err != nil {
 		return err
 	}
+
 	if !c.JSON {
 		fmt.Print(report)
 	} else if err := json.NewEncoder(os.Stdout).Encode(report); err != nil {

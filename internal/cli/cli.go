@@ -138,7 +138,10 @@ func escapeNegativeNumbers(args []string) []string {
 	}
 	var others, negative []string
 	for i, a := range args {
-		if _, err := strconv.ParseInt(a, 10, 64); i >= 2 && err == nil && a[0] == '-' && !strings.HasPrefix(args[i-1], "--") {
+		_, err := strconv.ParseInt(a, 10, 64)
+		isNegative := err == nil && a[0] == '-'
+		// The first two arguments are never amounts, and a number after a flag is that flag's value.
+		if isNegative && i >= 2 && !strings.HasPrefix(args[i-1], "--") {
 			negative = append(negative, a)
 		} else {
 			others = append(others, a)

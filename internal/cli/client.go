@@ -39,9 +39,9 @@ func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
 
 func (f *serverFlags) serverList() string { return strings.Join(f.Server, ", ") }
 
-// explain replaces a connection failure with noServerError. It returns other errors unchanged,
+// explainNoServer replaces a connection failure with noServerError. It returns other errors unchanged,
 // including a connection failure after an attempt that may have been applied.
-func (f *serverFlags) explain(err error) error {
+func (f *serverFlags) explainNoServer(err error) error {
 	if errors.Is(err, client.ErrNoServer) && !errors.Is(err, quipu.ErrUnknown) {
 		return f.noServerError()
 	}
@@ -74,8 +74,9 @@ func (f *serverFlags) send(ctx context.Context, method, path string) (io.ReadClo
 		if resp.StatusCode == http.StatusOK {
 			return resp.Body, nil
 		}
+		const maxErrorBytes = 1 << 20
 		var problem struct{ Detail string }
-		if json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&problem) != nil || problem.Detail == "" {
+		if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
 			problem.Detail = resp.Status
 		}
 		resp.Body.Close()
@@ -112,7 +113,7 @@ func printAll[T any](f *serverFlags, entries iter.Seq2[T, error], format func(T)
 	for entry, err := range entries {
 		switch {
 		case err != nil:
-			return f.explain(err)
+			return f.explainNoServer(err)
 		case f.JSON:
 			err = encoder.Encode(entry)
 		default:
@@ -141,7 +142,7 @@ func (f *tenantFlags) checkReady(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return f.explain(cl.Ready(ctx))
+	return f.explainNoServer(cl.Ready(ctx))
 }
 
 // retryFlags let the user run a write command again without applying the write twice.

@@ -107,6 +107,7 @@ func TestUnknownOutcome(t *testing.T) {
 		if !ok {
 			t.Fatalf("quipu %s: got %q, want a request ID", args, message)
 		}
+		// The retry must not change this newer value.
 		expectOutput(t, "set hits 100", "100")
 		run(t, args+" --request-id="+id, 0)
 		expectOutput(t, "get hits", "100")
@@ -120,7 +121,8 @@ func TestUnknownOutcome(t *testing.T) {
 // from an unreachable server.
 func TestServerAddress(t *testing.T) {
 	const unreachable = "127.0.0.1:1"
-	target, addr := startNode(t), startNode(t)
+	target := startNode(t) // for migrate
+	addr := startNode(t)   // started last, so QUIPU_RESP points at it
 	log := filepath.Join(t.TempDir(), "access.log")
 	if err := os.WriteFile(log, []byte(`h - - [1] "GET / HTTP/1.1" 200 1`+"\n"), 0o644); err != nil {
 		t.Fatal(err)

@@ -74,24 +74,31 @@ func (f *databaseFlags) database(logger *slog.Logger) (*database, error) {
 // lines are visible to all users.
 func (f *databaseFlags) args() []string {
 	args := []string{"--store", f.Store}
-	add := func(flags ...string) {
-		for i := 0; i < len(flags); i += 2 {
-			if flags[i+1] != "" {
-				args = append(args, flags[i], flags[i+1])
-			}
+	addIfSet := func(flag, value string) {
+		if value != "" {
+			args = append(args, flag, value)
 		}
 	}
-	switch c, b := &f.Cassandra, &f.Bigtable; f.Store {
+	switch f.Store {
 	case "cassandra":
-		add("--cassandra-hosts", strings.Join(c.Hosts, ","), "--cassandra-keyspace", c.Keyspace, "--cassandra-consistency", c.Consistency,
-			"--cassandra-datacenter", c.Datacenter, "--cassandra-user", c.User, "--cassandra-password-file", c.PasswordFile,
-			"--cassandra-ca", c.CA, "--cassandra-cert", c.Cert, "--cassandra-key", c.Key, "--cassandra-timeout", c.Timeout.String())
-		if c.TLS {
+		addIfSet("--cassandra-hosts", strings.Join(f.Cassandra.Hosts, ","))
+		addIfSet("--cassandra-keyspace", f.Cassandra.Keyspace)
+		addIfSet("--cassandra-consistency", f.Cassandra.Consistency)
+		addIfSet("--cassandra-datacenter", f.Cassandra.Datacenter)
+		addIfSet("--cassandra-user", f.Cassandra.User)
+		addIfSet("--cassandra-password-file", f.Cassandra.PasswordFile)
+		addIfSet("--cassandra-ca", f.Cassandra.CA)
+		addIfSet("--cassandra-cert", f.Cassandra.Cert)
+		addIfSet("--cassandra-key", f.Cassandra.Key)
+		addIfSet("--cassandra-timeout", f.Cassandra.Timeout.String())
+		if f.Cassandra.TLS {
 			args = append(args, "--cassandra-tls")
 		}
 	case "bigtable":
-		add("--bigtable-project", b.Project, "--bigtable-instance", b.Instance,
-			"--bigtable-table", b.Table, "--bigtable-app-profile", b.AppProfile)
+		addIfSet("--bigtable-project", f.Bigtable.Project)
+		addIfSet("--bigtable-instance", f.Bigtable.Instance)
+		addIfSet("--bigtable-table", f.Bigtable.Table)
+		addIfSet("--bigtable-app-profile", f.Bigtable.AppProfile)
 	}
 	return args
 }

@@ -31,9 +31,11 @@ func (f *detectFlags) args() []string {
 	for _, e := range f.DetectEndpoints {
 		args = append(args, "--detect-endpoints", e)
 	}
-	for _, file := range [][2]string{{"--detect-ca", f.DetectCA}, {"--detect-cert", f.DetectCert}, {"--detect-key", f.DetectKey}} {
-		if file[1] != "" {
-			args = append(args, file[:]...)
+	for _, file := range []struct{ flag, path string }{
+		{"--detect-ca", f.DetectCA}, {"--detect-cert", f.DetectCert}, {"--detect-key", f.DetectKey},
+	} {
+		if file.path != "" {
+			args = append(args, file.flag, file.path)
 		}
 	}
 	return args

@@ -57,6 +57,7 @@ func TestEmptyCredentialFiles(t *testing.T) {
 		for _, kind := range []string{"ca", "cert", "key"} {
 			expectExit(t, serveArgs+" --peer-"+kind+" "+path, exitFailure, "is empty")
 			expectExit(t, serveArgs+" --detect etcd --detect-"+kind+" "+path, exitFailure, "is empty")
+			// The exit code differs because every error in the database flags is a usage error.
 			expectExit(t, "store check --store cassandra --cassandra-hosts 127.0.0.1 --cassandra-tls --cassandra-"+kind+" "+path,
 				exitUsage, "is empty")
 		}

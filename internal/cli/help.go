@@ -37,6 +37,7 @@ func formatValueHelp(v *kong.Value) string {
 	help := strings.TrimSuffix(v.Help, ".")
 	switch {
 	case v.Flag == nil && !v.HasDefault, v.Name == "help", strings.Contains(help, "(default: "):
+		// There is no default to show, or the text already describes it.
 	case v.Required:
 		help += " (required)"
 	case v.IsBool():

@@ -65,12 +65,14 @@ func (c *importCmd) Run(ctx context.Context) error {
 	if c.MaxPaths < 1 {
 		return usageErrorf("--max-paths is %d, must be at least 1", c.MaxPaths)
 	}
+
 	// Fail fast on a wrong address. Once it has started, the importer waits out server failures.
 	if err := c.checkReady(ctx); err != nil {
 		return err
 	}
-	// A table store first completes any interrupted batch, which can take minutes after a failure.
-	// Follow mode uses a short timeout and its own retries, so that it notices rotations meanwhile.
+	// A table store completes any interrupted atomic batch before it accepts the next one, which can
+	// take minutes after a failure. With --follow, the importer instead retries with a short timeout,
+	// so that it still notices log rotations while it waits.
 	timeout := max(c.Timeout, 5*time.Minute)
 	if c.Follow {
 		timeout = c.Timeout
@@ -79,33 +81,36 @@ func (c *importCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p := newProgress()
-	shown := 0
+
+	statusLine := newProgress()
+	numUnparsed := 0
 	cfg := accesslog.Config{
 		Client: cl, Parser: accesslog.Parser{Format: accesslog.Format(c.Format), Fields: fields},
 		Source: c.Source, MaxPaths: c.MaxPaths, LastLine: c.LastLine,
 		OnUnparsed: func(line []byte) {
-			if shown++; shown <= maxUnparsedShown {
-				p.printLine("not parsed: %.200q", line)
+			numUnparsed++
+			if numUnparsed <= maxUnparsedShown {
+				statusLine.printLine("not parsed: %.200q", line)
 			}
 		},
 		OnBatch: func(t accesslog.Totals, _ int64) {
-			p.update("%d lines, %d requests, %d not parsed", t.Lines, t.Requests, t.Unparsed)
+			statusLine.update("%d lines, %d requests, %d not parsed", t.Lines, t.Requests, t.Unparsed)
 		},
 	}
+
 	if c.Follow {
 		if c.File == "-" || c.Source != "" || c.LastLine {
 			return usageErrorf("--follow requires a file, and cannot be combined with --source or --last-line")
 		}
 		err := accesslog.Follow(ctx, cfg, c.File, slog.New(slog.NewTextHandler(os.Stderr, nil)))
-		p.clear()
+		statusLine.clear()
 		return err
 	}
-	return c.importOnce(ctx, cfg, p)
+	return c.importOnce(ctx, cfg, statusLine)
 }
 
 // importOnce imports up to the current end of the log and prints a summary.
-func (c *importCmd) importOnce(ctx context.Context, cfg accesslog.Config, p *progress) error {
+func (c *importCmd) importOnce(ctx context.Context, cfg accesslog.Config, statusLine *progress) error {
 	var importer *accesslog.Importer
 	if c.File == "-" {
 		if c.Source == "" {
@@ -123,16 +128,17 @@ func (c *importCmd) importOnce(ctx context.Context, cfg accesslog.Config, p *pro
 		defer f.Close()
 		importer = accesslog.NewFile(cfg, f)
 	}
+
 	start := time.Now()
 	err := importer.Run(ctx)
-	p.clear()
+	statusLine.clear()
 	switch {
 	case errors.Is(err, accesslog.ErrSourceMismatch):
 		return fmt.Errorf("%w; to import it as a separate log, use --source NAME", err)
 	case ctx.Err() != nil:
 		return fmt.Errorf("interrupted at byte %d; run the same command to resume", importer.Offset())
 	case err != nil:
-		return fmt.Errorf("%w; run the same command to resume", c.explain(err))
+		return fmt.Errorf("%w; run the same command to resume", c.explainNoServer(err))
 	}
 	return c.report(importer, time.Since(start))
 }

@@ -32,11 +32,14 @@ func TestFollowUnreadyServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	var ready atomic.Bool
+	var rejections atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// /readyz always succeeds, so that the command passes its initial check.
 		if ready.Load() || r.URL.Path == "/readyz" {
 			api.Handler().ServeHTTP(w, r)
 			return
 		}
+		rejections.Add(1)
 		w.WriteHeader(http.StatusServiceUnavailable)
 		io.WriteString(w, `{"type":"urn:quipu:problem:not-ready"}`)
 	}))
@@ -47,6 +50,7 @@ func TestFollowUnreadyServer(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	done := make(chan error, 1)
+	// Write three one-line logs, each of which replaces the previous one.
 	for i := range 3 {
 		if i > 0 {
 			if err := os.Rename(path, fmt.Sprint(path, ".", i)); err != nil {
@@ -58,14 +62,23 @@ func TestFollowUnreadyServer(t *testing.T) {
 		}
 		if i == 0 {
 			c := importCmd{File: path, Format: "auto", MaxPaths: 1, Follow: true}
-			c.Server, c.Tenant, c.Timeout = []string{server.URL}, "default", 100*time.Millisecond
+			c.Server = []string{server.URL}
+			c.Tenant = "default"
+			c.Timeout = 100 * time.Millisecond
 			go func() { done <- c.Run(ctx) }()
 		}
 		poll.Until(t, "the importer to log the outage and each rotation", func() bool {
+			if len(done) > 0 {
+				t.Fatalf("the importer exited early: %v", <-done)
+			}
 			log := stderr()
 			return strings.Contains(log, "waiting for the server") && strings.Count(log, "rotated") == i
 		})
+		// The importer logs a rotation before it opens the new file, so wait for its next request.
+		before := rejections.Load()
+		poll.Until(t, "the importer to open the new file", func() bool { return rejections.Load() > before })
 	}
+
 	ready.Store(true)
 	poll.Until(t, "all three files to be counted", func() bool {
 		response := httptest.NewRecorder()

@@ -76,9 +76,9 @@ func (c *itemsListCmd) Run(ctx context.Context) error {
 func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
 	switch {
 	case errors.Is(err, quipu.ErrUnknown):
-		return fmt.Errorf("%w\nthis command is idempotent, so you can run it again without a request ID", err)
+		return fmt.Errorf("%w\nthis command is idempotent, so it is safe to run it again", err)
 	case err != nil:
-		return f.explain(err)
+		return f.explainNoServer(err)
 	case f.JSON:
 		return json.NewEncoder(os.Stdout).Encode(map[string]int64{jsonKey: n})
 	}

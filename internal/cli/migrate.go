@@ -61,24 +61,31 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 			return usageErrorf("%s is in both --from and --to", server)
 		}
 	}
-	p, start, shown := newProgress(), time.Now(), 0
+
+	statusLine := newProgress()
+	start := time.Now()
+	numDifferences := 0
 	totals, err := migrate.Run(ctx, migrate.Config{
 		From: from, To: to, Tenants: c.Tenant, Mode: c.Mode, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
-			p.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
+			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
 				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.RequestIDs, t.Written)
 		},
 		OnDifference: func(difference string) {
-			if shown++; shown <= maxDifferencesShown {
-				p.printLine("%s", difference)
+			numDifferences++
+			if numDifferences <= maxDifferencesShown {
+				statusLine.printLine("%s", difference)
 			}
 		},
-		OnEmptyTenant: func(tenant string) { p.printLine("tenant %s has no counters and no sets in the source", tenant) },
+		OnEmptyTenant: func(tenant string) {
+			statusLine.printLine("tenant %s has no counters and no sets in the source", tenant)
+		},
 	})
-	p.clear()
-	if shown > maxDifferencesShown {
-		p.printLine("… and %d more", shown-maxDifferencesShown)
+	statusLine.clear()
+	if numDifferences > maxDifferencesShown {
+		statusLine.printLine("… and %d more", numDifferences-maxDifferencesShown)
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		return errors.New("interrupted; run the same command to resume")

@@ -41,7 +41,7 @@ func (c *nodeListCmd) Run(ctx context.Context) error {
 	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tLEASE\tLAST SEEN\tENTRIES BEHIND\tHTTP\tREDIS\tPEER\tVERSION")
 	for _, n := range list.Nodes {
 		lastSeen := "-"
-		if n.LastSeenMs >= 0 {
+		if n.LastSeenMs >= 0 { // negative if never seen
 			lastSeen = (time.Duration(n.LastSeenMs) * time.Millisecond).Round(100*time.Millisecond).String() + " ago"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n",

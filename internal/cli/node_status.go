@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -40,7 +39,8 @@ func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 		return c.printNode(ctx, local)
 	}
 	explicitServer := hasFlag(command, "server") || os.Getenv("QUIPU_SERVER") != ""
-	if explicitServer || local == nil || local.PID == 0 {
+	localRunning := local != nil && local.PID != 0
+	if explicitServer || !localRunning {
 		err := c.printAllNodes(ctx)
 		if err == nil {
 			return nil
@@ -72,6 +72,7 @@ func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status)
 		return err
 	}
 	warnIfStale(&status)
+
 	var restart *supervisor.RestoreReport
 	if local != nil {
 		restart = local.Program(c.Name).LastRestore
@@ -111,6 +112,7 @@ func (c *nodeStatusCmd) printAllNodes(ctx context.Context) error {
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(nodes)
 	}
+
 	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', tabwriter.AlignRight)
 	for i := range nodes {
 		fmt.Fprintf(w, "%s\t", nodes[i].Node)
@@ -128,7 +130,8 @@ func (c *nodeStatusCmd) printAllNodes(ctx context.Context) error {
 	return w.Flush()
 }
 
-// nodeCountersPath allows a stale read, so that the command also works on a partitioned server.
+// nodeCountersPath returns the URL path of a node's counters. It requests a stale read, so that the
+// command also works on a partitioned server.
 func nodeCountersPath(node string) string {
 	return "/v1/nodes/" + url.PathEscape(node) + "/counters?consistency=stale"
 }
@@ -136,7 +139,10 @@ func nodeCountersPath(node string) string {
 // warnIfStale prints a warning if the counters are too old for a healthy cluster, which commits them
 // every second, or every ten seconds when idle.
 func warnIfStale(status *httpapi.NodeCounters) {
-	if age := time.Duration(*cmp.Or(status.AgeMs, new(int64))) * time.Millisecond; age >= 10*time.Second {
+	if status.AgeMs == nil {
+		return
+	}
+	if age := time.Duration(*status.AgeMs) * time.Millisecond; age >= 10*time.Second {
 		fmt.Fprintf(os.Stderr, "The server is partitioned from its cluster; these values are %v old.\n", age.Round(time.Second))
 	}
 }

@@ -65,6 +65,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		return err
 	}
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+
 	var err error
 	if c.Node, err = nodeName(c.Node); err != nil {
 		return err
@@ -85,6 +86,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 	if err != nil {
 		return err
 	}
+
 	cfg := node.Config{
 		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
@@ -96,14 +98,15 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		cfg.Database = &db.Database
 		defer runtime.KeepAlive(ballast())
 	}
+
 	for {
 		err := c.serve(ctx, cfg)
-		rejoin := (*raftstore.RejoinError)(nil)
-		if !errors.As(err, &rejoin) {
+		rejoin, ok := errors.AsType[*raftstore.RejoinError](err)
+		if !ok {
 			return err
 		}
-		// The cluster evicted this node. The other nodes have all committed data, so it can start
-		// over.
+		// The cluster removed this node as dead. The other nodes have all committed data, so this node
+		// can safely join again as a new member.
 		logger.Warn("rejoining cluster", "reason", rejoin)
 		if err := node.PrepareRejoin(cfg); err != nil {
 			return err
@@ -138,20 +141,23 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config) error {
 		return err
 	}
 	printNodeBanner(n, cfg.Version)
+
 	failure := c.waitForShutdown(ctx, n, cfg.Logger)
 	if failure != nil && !errors.Is(failure, raftstore.ErrRemoved) {
 		return explainFailure(failure) // exit without further writes; the next start recovers
 	}
+
 	drain := drainTimeout
 	if failure != nil {
 		drain = time.Second // long enough to respond to the request that removed this node
 	}
 	stopCtx, cancel := context.WithTimeout(context.Background(), drain)
 	defer cancel()
-	if err := n.Stop(stopCtx); failure == nil {
-		return err
+	stopErr := n.Stop(stopCtx)
+	if failure != nil {
+		return explainFailure(failure)
 	}
-	return explainFailure(failure)
+	return stopErr
 }
 
 // waitForShutdown returns the node's error if the node fails. Otherwise it waits for ctx to be

@@ -43,7 +43,9 @@ func (f *clusterFlags) config() (node.Cluster, error) {
 		}
 		c.Peers.Token = strings.TrimSpace(string(files.read(f.PeerTokenFile)))
 	}
-	c.Peers.CA, c.Peers.Certificate, c.Peers.Key = files.read(f.PeerCA), files.read(f.PeerCert), files.read(f.PeerKey)
+	c.Peers.CA = files.read(f.PeerCA)
+	c.Peers.Certificate = files.read(f.PeerCert)
+	c.Peers.Key = files.read(f.PeerKey)
 	return c, files.err
 }
 

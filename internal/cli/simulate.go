@@ -36,6 +36,7 @@ func (c *simulateCmd) Run(ctx context.Context) error {
 	if err := errors.Join(checkRange("--rate", c.Rate, 1, 10_000), checkRange("--drop-percent", c.DropPercent, 0, 50)); err != nil {
 		return err
 	}
+
 	unsetQuipuEnv()
 	binary, err := os.Executable()
 	if err != nil {
@@ -45,11 +46,13 @@ func (c *simulateCmd) Run(ctx context.Context) error {
 	if c.LB != "auto" {
 		cfg.Balancer = c.LB
 	}
+
 	// Clean up even if the terminal or the output pipe is closed. With a SIGPIPE handler, a write to
 	// a closed pipe returns an error instead of terminating the process.
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP)
 	defer stop()
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
 	report, err := chaos.Run(ctx, cfg, os.Stdin, os.Stdout)
 	if report != nil {
 		fmt.Print(report)

@@ -31,14 +31,14 @@ func (c *tenantListCmd) Run(ctx context.Context) error {
 	fmt.Fprintln(w, "TENANT\tMODE")
 	for name, err := range cl.Tenants(ctx) {
 		if err != nil {
-			return c.explain(err)
+			return c.explainNoServer(err)
 		}
 		tenant, err := cl.WithTenant(name)
 		if err != nil {
 			return err
 		}
 		if modes[name], err = tenant.TenantMode(ctx); err != nil {
-			return c.explain(err)
+			return c.explainNoServer(err)
 		}
 		fmt.Fprintf(w, "%s\t%s\n", name, modes[name])
 	}
@@ -60,7 +60,7 @@ func (c *tenantSetCmd) Run(ctx context.Context) error {
 		return err
 	}
 	if err := cl.SetTenantMode(ctx, c.Mode); err != nil {
-		return c.explain(err)
+		return c.explainNoServer(err)
 	}
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(httpapi.TenantMode{Mode: c.Mode})
@@ -91,7 +91,7 @@ func (c *tenantDeleteCmd) Run(ctx context.Context) error {
 	}
 	id := c.requestID(cl)
 	if err := cl.DeleteTenant(ctx, id); err != nil {
-		return c.explain(withRetryHint(err, id))
+		return c.explainNoServer(withRetryHint(err, id))
 	}
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(map[string]string{"deleted": c.Name})

@@ -53,7 +53,8 @@ func (p *progress) update(format string, args ...any) {
 		return
 	}
 	fmt.Fprintf(os.Stderr, eraseLine+format, args...)
-	p.visible, p.lastUpdate = true, time.Now()
+	p.visible = true
+	p.lastUpdate = time.Now()
 }
 
 // printLine prints a permanent line, even if standard error is not a terminal.

@@ -58,14 +58,18 @@ func (c *upCmd) Run(ctx context.Context) error {
 		dbLocation = db.Location
 		os.Setenv("QUIPU_CASSANDRA_PASSWORD", c.Cassandra.Password) // the nodes inherit it
 	}
+
 	if supervisor.Running(c.Data) {
 		return c.reportRunning(ctx, dbLocation)
 	}
-	if previous, err := supervisor.ReadStatus(c.Data); err == nil && previous.Database != "" && dbLocation == "" && !hasNodes(c.Data) {
+	previous, err := supervisor.ReadStatus(c.Data)
+	usedDatabase := err == nil && previous.Database != ""
+	if usedDatabase && dbLocation == "" && !hasNodes(c.Data) {
 		store, _, _ := strings.Cut(previous.Database, "/")
 		return usageErrorf("%s: this cluster stores its data in %s, and would start empty with the embedded store; "+
 			"use --store %s (make: STORE=%s) or another directory (--data, make: DATA=)", c.Data, previous.Database, store, store)
 	}
+
 	binary, err := os.Executable()
 	if err != nil {
 		return err
@@ -86,6 +90,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 		return err
 	}
 	cfg.Detection = detect
+
 	if c.Detach {
 		return c.detach(ctx, binary)
 	}
@@ -108,6 +113,7 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 	if err != nil || !c.Detach {
 		return &exitError{exitPermanent, fmt.Errorf("%s: already up; quipu down --data %s stops it", c.Data, c.Data)}
 	}
+
 	fmt.Printf("already up; quipu down --data %s stops it\n", c.Data)
 	if differences := c.ignoredSettings(status); len(differences) > 0 {
 		fmt.Printf("New settings were ignored. The cluster is running with %s. Stop it to change them.\n", strings.Join(differences, "; "))
@@ -119,7 +125,7 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 		}
 		fmt.Println(supervisor.ShrinkInstructions(c.Data, status.HTTP, names, c.Nodes))
 	}
-	return c.waitReady(ctx, 0, func() error {
+	return c.waitReady(ctx, anyPID, func() error {
 		if !supervisor.Running(c.Data) {
 			return fmt.Errorf("%s: cluster stopped before it became ready; start it again", c.Data)
 		}
@@ -149,7 +155,9 @@ func (c *upCmd) ignoredSettings(s *supervisor.Status) (differences []string) {
 	}
 	compare("balancer", balancer, c.LB)
 	compare("failure detection", s.Detection, c.Detect)
-	hasN1 := s.Nodes[0].Name == "n1" // if n1 was removed, no node uses the base ports
+
+	// The port flags give the ports of the load balancer or of node n1, which may have been removed.
+	hasN1 := s.Nodes[0].Name == "n1"
 	if _, port, _ := net.SplitHostPort(s.HTTP); c.HTTPPort != 0 && (hasN1 || s.Balancer != nil) {
 		compare("HTTP port", port, strconv.Itoa(c.HTTPPort))
 	}
@@ -178,6 +186,7 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 		return err
 	}
 	defer log.Close()
+
 	args := append(c.nodeArgs(), "--data", c.Data, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
 		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
 	cmd := exec.Command(binary, append([]string{"up"}, args...)...)
@@ -186,6 +195,7 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
 	return c.waitReady(ctx, cmd.Process.Pid, func() error {
@@ -199,14 +209,17 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 	})
 }
 
-// waitReady waits until the cluster is ready and prints its addresses. If pid is not 0, it ignores
-// status files written by other supervisors. It fails as soon as checkAlive returns an error.
+// anyPID makes waitReady accept the status file of any supervisor.
+const anyPID = 0
+
+// waitReady waits until the supervisor with the given PID reports that the cluster is ready, and
+// prints the cluster's addresses. It fails as soon as checkAlive returns an error.
 func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error) error {
 	timeout := time.After(startTimeout)
 	lastProblem := make(map[string]string) // by process name, to avoid repeating messages
 	for {
 		status, err := supervisor.ReadStatus(c.Data)
-		if err == nil && (status.PID == pid || pid == 0) {
+		if err == nil && (status.PID == pid || pid == anyPID) {
 			if status.Ready() {
 				return c.printBanner(status)
 			}

@@ -19,7 +19,9 @@ import (
 // it would wait.
 func upAgain(t *testing.T, c upCmd, status supervisor.Status, files ...string) (string, error) {
 	t.Helper()
-	c.Data, c.Detach, c.Store = t.TempDir(), true, "raft"
+	c.Data = t.TempDir()
+	c.Detach = true
+	c.Store = "raft"
 	c.Detect = cmp.Or(c.Detect, status.Detection)
 	text, err := json.Marshal(status)
 	if err != nil {
@@ -35,6 +37,7 @@ func upAgain(t *testing.T, c upCmd, status supervisor.Status, files ...string) (
 		t.Fatal(err)
 	}
 	defer lock.Close()
+
 	stdout := captureOutput(t, &os.Stdout)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -50,20 +53,25 @@ func TestUpAgain(t *testing.T) {
 	if err != nil || !strings.Contains(out, "already up") || !strings.Contains(out, "kill -9 77   # node n2") {
 		t.Errorf("ready cluster: got %q, %v, want a banner with the PID of n2", out, err)
 	}
+
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: nodes})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("starting cluster: got %q, %v, want the command to wait", out, err)
 	}
+
 	unreadyNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateNotReady, LastError: "database unavailable"}
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: append(nodes, unreadyNode)})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("unready node: got %q, %v, want the command to wait", out, err)
 	}
+
 	failedNode := &supervisor.ProgramStatus{Name: "n3", State: supervisor.StateFailed, Log: "n3.log"}
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateStarting, Nodes: append(nodes, failedNode)})
 	if err == nil || !strings.Contains(err.Error(), "see n3.log") {
 		t.Errorf("failed node: got %q, %v, want an error that names its log", out, err)
 	}
+
+	// A NODE file marks the data directory of a single node.
 	out, err = upAgain(t, upCmd{}, supervisor.Status{PID: 7, State: supervisor.StateReady, Nodes: nodes}, "NODE")
 	if err == nil || !strings.Contains(err.Error(), "single node") || out != "" {
 		t.Errorf("directory of a single node: got %q, %v, want no output and an error", out, err)
