@@ -3,6 +3,10 @@
 // (etcdlease) or ZooKeeper (zklease). Watchers learn of a failure when the lease ends, whether it
 // expires, is released or is taken over.
 //
+// The incarnation that has a lease is its holder. An epoch is a number that increases with each
+// incarnation of a node. A claim is the value that etcd or ZooKeeper stores for a lease: the holder's
+// incarnation and epoch.
+//
 // An unreachable service is not the same as a lost lease. During an outage no lease is reported as
 // lost, and nodes keep serving. The correctness of counters never depends on leases, which only
 // determine how quickly a failure is noticed.

@@ -89,5 +89,5 @@ func (a *Availability) UnavailableFor() time.Duration {
 	if a.outageStart.IsZero() {
 		return 0
 	}
-	return max(time.Since(a.outageStart), 1)
+	return max(time.Since(a.outageStart), time.Nanosecond) // never 0 during an outage
 }

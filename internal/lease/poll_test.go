@@ -56,11 +56,12 @@ func TestPoll(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		polls := 0
 		list := func(context.Context) ([]Record, error) {
-			switch polls++; polls {
+			polls++
+			switch polls {
 			case 1:
-				return []Record{{Holder{"a", "1"}, 1}}, nil
+				return []Record{{Holder: Holder{"a", "1"}, Revision: 1}}, nil
 			case 5:
-				return nil, nil
+				return nil, nil // the lease has ended
 			}
 			return nil, errors.New("no response")
 		}

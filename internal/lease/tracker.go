@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// maxPastIncarnations is how many past incarnations a Tracker remembers per node. We assume that no
-// snapshot is staler than that many restarts.
+// maxPastIncarnations is how many past incarnations a Tracker remembers per node. A stale snapshot
+// that lists an even older incarnation would be mistaken for a restart.
 const maxPastIncarnations = 8
 
 // Tracker turns successive snapshots of the held leases into Changes, for watchers that poll. The zero
@@ -34,6 +34,7 @@ func (t *Tracker) Update(holders []Holder, notify func(Change)) {
 	for _, h := range holders {
 		history := t.history[h.Node]
 		if i := slices.Index(history, h.Incarnation); i >= 0 && i < len(history)-1 {
+			// A newer incarnation has been seen, so keep the node's previous state.
 			if current, ok := t.holders[h.Node]; ok {
 				next[h.Node] = current
 			}
@@ -43,15 +44,17 @@ func (t *Tracker) Update(holders []Holder, notify func(Change)) {
 	}
 	prev := t.holders
 	t.holders = next
+
+	// Report ended leases before acquired leases.
 	for _, node := range slices.Sorted(maps.Keys(prev)) {
 		if incarnation, ok := next[node]; !ok || incarnation != prev[node] {
-			notify(Change{Holder{node, prev[node]}, false})
+			notify(Change{Holder: Holder{node, prev[node]}, Held: false})
 		}
 	}
 	for _, node := range slices.Sorted(maps.Keys(next)) {
 		if incarnation, ok := prev[node]; !ok || incarnation != next[node] {
 			t.addToHistory(node, next[node])
-			notify(Change{Holder{node, next[node]}, true})
+			notify(Change{Holder: Holder{node, next[node]}, Held: true})
 		}
 	}
 }
@@ -61,14 +64,15 @@ func (t *Tracker) Update(holders []Holder, notify func(Change)) {
 func (t *Tracker) UpdateRecords(records []Record, notify func(Change)) {
 	revisions := make(map[string]int64, len(records))
 	all, unchanged := make([]Holder, 0, len(records)), make([]Holder, 0, len(records))
-	for _, h := range records {
-		revisions[h.Node] = h.Revision
-		all = append(all, h.Holder)
-		if revision, ok := t.revisions[h.Node]; ok && revision == h.Revision {
-			unchanged = append(unchanged, h.Holder)
+	for _, record := range records {
+		revisions[record.Node] = record.Revision
+		all = append(all, record.Holder)
+		if revision, ok := t.revisions[record.Node]; ok && revision == record.Revision {
+			unchanged = append(unchanged, record.Holder)
 		}
 	}
 	t.revisions = revisions
+	// A lease whose revision changed is reported as ended by the first call, and as acquired by the second.
 	t.Update(unchanged, notify)
 	t.Update(all, notify)
 }
@@ -81,7 +85,8 @@ func (t *Tracker) addToHistory(node, incarnation string) {
 	if t.history == nil {
 		t.history = make(map[string][]string)
 	}
-	t.history[node] = append(history[max(0, len(history)-maxPastIncarnations):], incarnation)
+	recent := history[max(0, len(history)-maxPastIncarnations):]
+	t.history[node] = append(recent, incarnation)
 }
 
 // Held returns the incarnation of the node that holds a lease, if one does.

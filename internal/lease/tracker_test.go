@@ -34,7 +34,11 @@ func TestTracker(t *testing.T) {
 		}
 		var changes []string
 		tracker.Update(holders, func(c Change) {
-			changes = append(changes, fmt.Sprintf("%s%s=%s", map[bool]string{true: "+", false: "-"}[c.Held], c.Node, c.Incarnation))
+			sign := "-"
+			if c.Held {
+				sign = "+"
+			}
+			changes = append(changes, fmt.Sprintf("%s%s=%s", sign, c.Node, c.Incarnation))
 		})
 		if want := strings.Fields(step.want); !slices.Equal(changes, want) {
 			t.Errorf("step %d, snapshot %q: got %q, want %q", i, step.snapshot, changes, want)
@@ -48,8 +52,8 @@ func TestUpdateRecords(t *testing.T) {
 	var tracker Tracker
 	a, b, next := Holder{"a", "1"}, Holder{"b", "1"}, Holder{"a", "2"}
 	for i, step := range []struct {
-		records []Record
-		want    []Change
+		records []Record // {holder, revision}
+		want    []Change // {holder, held}
 	}{
 		{[]Record{{a, 5}, {b, 6}}, []Change{{a, true}, {b, true}}},
 		{[]Record{{a, 5}, {b, 6}}, nil},

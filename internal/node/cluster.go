@@ -65,8 +65,8 @@ func (d *dispatcher) HandleHello(hello []byte) (uint64, error) {
 func (d *dispatcher) HelloRejected(to uint64, reason string) {
 	(*d.handler.Load()).HelloRejected(to, reason)
 }
-func (d *dispatcher) Receive(from uint64, k uint8, p []byte, more bool) {
-	(*d.handler.Load()).Receive(from, k, p, more)
+func (d *dispatcher) Receive(from uint64, kind uint8, payload []byte, more bool) {
+	(*d.handler.Load()).Receive(from, kind, payload, more)
 }
 func (d *dispatcher) HandleCall(ctx context.Context, request []byte) ([]byte, error) {
 	return (*d.handler.Load()).HandleCall(ctx, request)
@@ -90,33 +90,39 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
 		HTTPAddr: http, RESPAddr: resp,
 	}
-	c := &n.cfg.Cluster
-	if c.Peers.Listen == "" {
+
+	cluster := &n.cfg.Cluster
+	if cluster.Peers.Listen == "" {
 		st, err := raftstore.Open(cfg)
 		if err == nil {
 			n.store = &raftBackend{Store: st, dir: cfg.Dir}
 		}
 		return err
 	}
-	c.Peers.Logger = n.logger
+
+	// Serve peers before joining, because other starting nodes ask this node whether a cluster exists.
+	cluster.Peers.Logger = n.logger
 	var err error
-	if n.peers, err = peer.Listen(c.Peers); err != nil {
+	if n.peers, err = peer.Listen(cluster.Peers); err != nil {
 		return err
 	}
-	cfg.Transport, cfg.PeerAddr = n.peers, c.peerAddr(n.peers.Addr())
-	cfg.JoinAddrs = slices.DeleteFunc(slices.Clone(c.Join), func(a string) bool { return a == cfg.PeerAddr })
-	d := new(dispatcher)
-	d.set(&raftstore.StartupHandler{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Bootstrap: c.Bootstrap})
-	n.peers.Serve(d)
-	if cfg.Identity, err = raftstore.Join(ctx, cfg, cfg.JoinAddrs, c.Bootstrap); err != nil {
+	cfg.Transport = n.peers
+	cfg.PeerAddr = cluster.peerAddr(n.peers.Addr())
+	cfg.JoinAddrs = slices.DeleteFunc(slices.Clone(cluster.Join), func(a string) bool { return a == cfg.PeerAddr })
+	handler := new(dispatcher)
+	handler.set(&raftstore.StartupHandler{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Bootstrap: cluster.Bootstrap})
+	n.peers.Serve(handler)
+	if cfg.Identity, err = raftstore.Join(ctx, cfg, cfg.JoinAddrs, cluster.Bootstrap); err != nil {
 		return err
 	}
+
 	st, err := raftstore.Open(cfg)
 	if err != nil {
 		return err
 	}
 	n.store = &raftBackend{Store: st, dir: cfg.Dir, peers: n.peers}
-	d.set(st)
+	handler.set(st)
+
 	if len(cfg.JoinAddrs) > 0 {
 		n.background.Start("split cluster check", splitCheckPeriod, func() time.Duration {
 			if err := st.CheckSplitCluster(context.Background()); err != nil {

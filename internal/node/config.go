@@ -45,7 +45,8 @@ type Config struct {
 	Cluster Cluster
 	// Detection selects the failure detection backend.
 	Detection detection.Config
-	// HealthInterval and DeadAfter are passed to raftstore.Config.
+	// A node is marked dead after HealthInterval without contact, and is removed from the voters after
+	// DeadAfter further intervals.
 	HealthInterval time.Duration
 	DeadAfter      int
 	// ClockOffset is added to the wall clock. Tests use it to simulate clock skew.
@@ -74,6 +75,7 @@ func (c *Config) validate() error {
 	if err := validateNodeName(c.NodeName); err != nil {
 		errs = append(errs, fmt.Errorf("node: %w", err))
 	}
+
 	if c.HTTPAddr == "" {
 		c.HTTPAddr = DefaultHTTPAddr
 	}
@@ -86,6 +88,7 @@ func (c *Config) validate() error {
 	if c.MinFreeSpaceBytes == 0 {
 		c.MinFreeSpaceBytes = DefaultMinFreeSpaceBytes
 	}
+
 	for _, d := range []struct {
 		name  string
 		value time.Duration
@@ -109,6 +112,7 @@ func (c *Config) validate() error {
 			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))
 		}
 	}
+
 	if c.Cluster.Peers.Listen != "" {
 		errs = append(errs, c.Cluster.Peers.Validate(), c.Cluster.validate())
 	} else if len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap {

@@ -20,8 +20,12 @@ const (
 	leaseUnknown = "unknown" // the lease service is unavailable
 )
 
-// incarnationPollPeriod is how often a lease holder checks whether its incarnation has changed.
-const incarnationPollPeriod = time.Second
+const (
+	// incarnationPollPeriod is how often a lease holder checks whether its incarnation has changed.
+	incarnationPollPeriod = time.Second
+	// startPollPeriod is how often a node without a lease checks whether an incarnation has started.
+	startPollPeriod = 100 * time.Millisecond
+)
 
 // leaseManager holds this node's lease in etcd or ZooKeeper and watches the leases of all nodes.
 // Requests never wait for it.
@@ -81,7 +85,7 @@ func (m *leaseManager) hold(ctx context.Context) {
 			}
 		}
 		select {
-		case <-time.After(incarnationPollPeriod / 10):
+		case <-time.After(startPollPeriod):
 		case <-ctx.Done():
 			return
 		}
@@ -94,7 +98,10 @@ func (m *leaseManager) holdIncarnation(ctx context.Context, incarnation string, 
 	defer cancel()
 	m.wg.Go(func() {
 		defer cancel()
-		for current, _ := m.incarnation(); current == incarnation; current, _ = m.incarnation() {
+		for {
+			if current, _ := m.incarnation(); current != incarnation {
+				return
+			}
 			select {
 			case <-time.After(incarnationPollPeriod):
 			case <-holdCtx.Done():
@@ -133,7 +140,7 @@ func (m *leaseManager) state(node string) string {
 	if len(m.states) == 0 || m.service.UnavailableFor() > 0 {
 		return leaseUnknown
 	}
-	return cmp.Or(m.states[node], leaseEnded) // a lease that was never seen ended before the watch began
+	return cmp.Or(m.states[node], leaseEnded) // a node missing from m.states has had no lease since the watch began
 }
 
 // collect reports the lease metrics. It does nothing if m is nil.

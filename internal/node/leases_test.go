@@ -51,16 +51,20 @@ func TestLeaseManager(t *testing.T) {
 	if state := m.state("a"); state != leaseUnknown {
 		t.Errorf("before any lease: got state %s, want %s", state, leaseUnknown)
 	}
+
 	epoch.Store(1)
 	expect(lease.Change{Holder: first, Held: true})
 	epoch.Store(2)
-	expect(lease.Change{Holder: first})
+	expect(lease.Change{Holder: first, Held: false})
 	expect(lease.Change{Holder: second, Held: true})
 	poll.Until(t, "the lease to be held", func() bool { return m.state("a") == leaseHeld })
+
 	s.outage = time.Second
 	if state := m.state("a"); state != leaseUnknown {
 		t.Errorf("during an outage: got state %s, want %s", state, leaseUnknown)
 	}
+
+	// Another process with the same node name takes the lease over.
 	if _, err := s.Acquire(t.Context(), successor, 3); err != nil {
 		t.Fatal(err)
 	}
@@ -68,8 +72,9 @@ func TestLeaseManager(t *testing.T) {
 	if err := n.Ready(); err == nil {
 		t.Error("a superseded node is ready, want an error")
 	}
-	expect(lease.Change{Holder: second})
+	expect(lease.Change{Holder: second, Held: false})
 	expect(lease.Change{Holder: successor, Held: true})
+
 	m.close()
 	select {
 	case c := <-changes:

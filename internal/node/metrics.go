@@ -79,7 +79,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	c(func(name, help string, kind prometheus.ValueType, value float64, labels ...string) {
 		var names, values []string
 		for i := 0; i < len(labels); i += 2 {
-			names, values = append(names, labels[i]), append(values, labels[i+1])
+			names = append(names, labels[i])
+			values = append(values, labels[i+1])
 		}
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, names, nil), kind, value, values...)
 	})

@@ -1,8 +1,8 @@
 // Package node assembles a Quipu server from a store, the group commit pool, the node counters and the
 // HTTP and RESP servers. It backs the quipu serve command.
 //
-// Components start bottom-up, so that the API servers never use a component that is not ready. They
-// stop top-down, so that every accepted request gets a response:
+// Each component starts after the components that it uses. They stop in the opposite order, so that
+// every accepted request gets a response:
 //
 //  1. The node reports not ready, so that load balancers stop sending requests, and transfers
 //     leadership if it has it.
@@ -13,8 +13,8 @@
 //  6. The store writes a checkpoint and closes.
 //  7. Background tasks stop.
 //
-// If Stop's context expires first, pending requests complete as unknown or not applied, and the
-// shutdown continues.
+// If Stop's context expires first, pending requests get the outcome "unknown" or "not applied", and
+// the shutdown continues.
 package node
 
 import (
@@ -102,6 +102,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if n.respListener, err = net.Listen("tcp", n.cfg.RESPAddr); err != nil {
 		return fmt.Errorf("listen for RESP: %w", err)
 	}
+
 	n.metrics = newMetrics(n.cfg.Version)
 	startup := serveStartup(n.httpListener)
 	err = n.openStore(ctx)
@@ -114,6 +115,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	n.meter = nodecounter.New(nodecounter.Config{
 		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
 		Periodic: n.cfg.Database != nil, // in a table store, each extra counter in a batch costs a write
@@ -125,12 +127,14 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if n.resp, err = respapi.New(n.respConfig()); err != nil {
 		return err
 	}
 	if n.http, err = httpapi.New(n.httpConfig()); err != nil {
 		return err
 	}
+
 	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), collector(n.leases.collect))
 	for _, c := range n.store.collectors() {
 		n.metrics.registry.MustRegister(c)
@@ -173,8 +177,9 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// Failed returns a channel that receives the node's first fatal error. The process should then exit
-// without calling Stop, because nothing may be written after a failed write.
+// Failed returns a channel that receives the node's first fatal error. Unless that is
+// raftstore.ErrRemoved, the process should exit without calling Stop, because nothing may be written
+// after a failed disk write.
 func (n *Node) Failed() <-chan error { return n.failed }
 
 // HTTPAddr returns the address that the HTTP server is bound to.
@@ -216,8 +221,9 @@ func (n *Node) stop(ctx context.Context) error {
 	shutdowns.Go(func() error { return n.http.Shutdown(ctx) })
 	shutdowns.Go(func() error { return n.resp.Shutdown(ctx) })
 	err := shutdowns.Wait()
-	// All clients have their responses, so only the node counters remain. Use a short timeout, because
-	// they cannot be committed if the other nodes have already stopped.
+
+	// All clients have their responses, so only the node counters remain to be written. Use a short
+	// timeout, because that write cannot commit if the other nodes have already stopped.
 	flushCtx, cancel := context.WithTimeout(ctx, finalFlushTimeout)
 	defer cancel()
 	if n.serving.Load() {
@@ -229,7 +235,7 @@ func (n *Node) stop(ctx context.Context) error {
 	return errors.Join(err, n.closeComponents(flushCtx))
 }
 
-// closeComponents closes, top-down, the components that have been opened.
+// closeComponents closes the components that have been opened, in shutdown order.
 func (n *Node) closeComponents(ctx context.Context) error {
 	if n.pool != nil {
 		n.pool.Shutdown(ctx) // the API servers and the meter have already reported any timeout

@@ -58,7 +58,8 @@ type borrowedListener struct{ net.Listener }
 
 func (borrowedListener) Close() error { return nil }
 
-// Accept reports an expired deadline as net.ErrClosed. http.Server would log a timeout and retry.
+// Accept reports an expired deadline as net.ErrClosed. Otherwise, http.Server would log the timeout
+// and call Accept again.
 func (l borrowedListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if errors.Is(err, os.ErrDeadlineExceeded) {

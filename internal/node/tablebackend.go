@@ -27,6 +27,8 @@ type Database struct {
 
 // tableBackend adapts the table store to storeBackend. There is no leader: each node talks directly to
 // the database and never to other nodes.
+//
+// Package tablestore calls an incarnation a Life. Its Ending field is 0 while it is active.
 type tableBackend struct {
 	*tablestore.Store
 	db Database
@@ -100,6 +102,7 @@ func (t *tableBackend) nodes() []httpapi.Node {
 			latest[inc.Node] = inc
 		}
 	}
+
 	nodes := make([]httpapi.Node, 0, len(latest))
 	for name, inc := range latest {
 		var info nodeInfo
@@ -110,11 +113,13 @@ func (t *tableBackend) nodes() []httpapi.Node {
 		}
 		if !inc.Seen.IsZero() {
 			age := max(time.Since(inc.Seen), 0)
-			if n.LastSeenMs = age.Milliseconds(); age < heartbeatTimeout {
+			n.LastSeenMs = age.Milliseconds()
+			if age < heartbeatTimeout {
 				n.State = "alive"
 			}
 		}
-		switch self, _ := t.Incarnation(); {
+		self, _ := t.Incarnation()
+		switch {
 		case n.Incarnation == self:
 			n.State, n.LastSeenMs = "alive", 0
 		case inc.Ending != 0:

@@ -29,18 +29,23 @@ func testRemoveNode(t *testing.T) {
 		t.Cleanup(func() { s.Close() })
 		return s
 	}
-	first, _, admin := open("duplicate"), open("duplicate"), &tableBackend{Store: open("other")}
+	first := open("duplicate")
+	open("duplicate")
+	admin := &tableBackend{Store: open("other")}
+
 	// Opening the second store ended the first store's incarnation. Once the first store notices, its
 	// next write starts a new incarnation, so that two are active.
-	first.Lives(t.Context())
+	first.Lives(t.Context()) // lists the incarnations, which makes the first store notice
 	for applied := false; !applied; {
 		var b store.Batch
-		b.Add(&quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: 1}, 0, false)
+		const hash, coalesce = 0, false
+		b.Add(&quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: 1}, hash, coalesce)
 		done := make(chan struct{})
 		first.Submit(&b, func(*store.Batch) { close(done) })
 		<-done
 		applied = b.Code == quipu.CodeOK && b.Results[0].Code == quipu.CodeOK
 	}
+
 	activeIncarnations := func() map[string]bool {
 		ids := make(map[string]bool)
 		for _, inc := range admin.Lives(context.Background()) {
@@ -57,6 +62,8 @@ func testRemoveNode(t *testing.T) {
 	if err := admin.removeNode(t.Context(), "duplicate"); err == nil {
 		t.Error("removing a running node succeeded, want an error")
 	}
+
+	// Disconnect both "duplicate" stores, which stops their heartbeats.
 	conns[0].Close()
 	conns[1].Close()
 	time.Sleep(2 * heartbeatTimeout)

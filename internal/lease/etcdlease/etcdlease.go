@@ -157,14 +157,16 @@ func (s *Service) putClaim(ctx context.Context, key string, claim lease.Claim) (
 			kv := resp.Kvs[0]
 			switch current := lease.DecodeClaim(kv.Value); {
 			case current == claim:
-				return clientv3.LeaseID(kv.Lease), nil
+				return clientv3.LeaseID(kv.Lease), nil // an earlier attempt succeeded
 			case current.Epoch > claim.Epoch:
 				return 0, lease.ErrSuperseded
 			}
 			revision = kv.ModRevision
 		}
+
 		if leaseID == 0 {
-			grant, err := s.client.Grant(ctx, int64((s.ttl+time.Second-1)/time.Second))
+			ttlSeconds := int64((s.ttl + time.Second - 1) / time.Second) // rounded up
+			grant, err := s.client.Grant(ctx, ttlSeconds)
 			if err != nil {
 				return 0, err
 			}

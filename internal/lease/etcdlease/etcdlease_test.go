@@ -22,7 +22,8 @@ func open(endpoints []string, cluster string, ttl time.Duration) (*Service, erro
 	return Open(Config{Endpoints: endpoints, Prefix: "/test/" + cluster + "/", TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
-func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
+// newSuite returns the conformance suite for the etcd cluster s.
+func newSuite(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	return &leasetest.Remote{
 		Endpoints: s.Endpoints, TTL: ttl,
 		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
@@ -30,20 +31,21 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 		},
 		Expire: func(t *testing.T, cluster string, h lease.Holder) {
 			t.Helper()
-			s, err := open(s.Endpoints, cluster, ttl)
+			service, err := open(s.Endpoints, cluster, ttl)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer s.Close()
-			resp, err := s.client.Get(t.Context(), s.prefix+h.Node)
+			defer service.Close()
+			resp, err := service.client.Get(t.Context(), service.prefix+h.Node)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, kv := range resp.Kvs {
+				// The key's value, called a claim, names the incarnation that holds the lease.
 				if lease.DecodeClaim(kv.Value).Incarnation != h.Incarnation {
 					continue
 				}
-				if _, err := s.client.Revoke(t.Context(), clientv3.LeaseID(kv.Lease)); err != nil {
+				if _, err := service.client.Revoke(t.Context(), clientv3.LeaseID(kv.Lease)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -52,12 +54,12 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 }
 
 // TestConformance runs the lease conformance suite against a real etcd server.
-func TestConformance(t *testing.T) { remote(testserver.Shared(t, "etcd", 1), 2*time.Second).Run(t) }
+func TestConformance(t *testing.T) { newSuite(testserver.Shared(t, "etcd", 1), 2*time.Second).Run(t) }
 
 // TestLeaderKilled checks that leases survive the loss of the etcd leader.
 func TestLeaderKilled(t *testing.T) {
 	s := testserver.Start(t, "etcd", 3)
-	remote(s, 8*time.Second).RunLeaderKilled(t, func() {
+	newSuite(s, 8*time.Second).RunLeaderKilled(t, func() {
 		for i, endpoint := range s.Endpoints {
 			c, err := open([]string{endpoint}, "", time.Second)
 			if err != nil {
@@ -69,7 +71,7 @@ func TestLeaderKilled(t *testing.T) {
 				t.Fatal(err)
 			}
 			if status.Leader == status.Header.MemberId {
-				s.Kill(t, i+1)
+				s.Kill(t, i+1) // servers are numbered from 1
 				return
 			}
 		}
@@ -80,7 +82,7 @@ func TestLeaderKilled(t *testing.T) {
 // TestDataLoss checks that leases are reacquired after etcd restarts without its data.
 func TestDataLoss(t *testing.T) {
 	s := testserver.Start(t, "etcd", 1)
-	remote(s, 2*time.Second).RunDataLoss(t, func() {
+	newSuite(s, 2*time.Second).RunDataLoss(t, func() {
 		s.Kill(t, 1)
 		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data")); err != nil {
 			t.Fatal(err)

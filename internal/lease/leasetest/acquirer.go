@@ -72,7 +72,7 @@ func RunAcquirer(t *testing.T, open func(t *testing.T) AcquirerHarness) {
 		}
 		expectNotLost(t, l)
 		s.Expire(a1)
-		expectNotLost(t, l)
+		expectNotLost(t, l) // the holder cannot learn of the expiry during the partition
 		s.SetPartitioned(false)
 		expectLost(t, l)
 	})

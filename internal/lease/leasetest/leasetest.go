@@ -140,7 +140,8 @@ func (w *recorder) record(c lease.Change) {
 
 func (w *recorder) next() lease.Change {
 	w.t.Helper()
-	for deadline := time.After(timeout); ; {
+	deadline := time.After(timeout)
+	for {
 		w.mu.Lock()
 		if len(w.changes) > 0 {
 			c := w.changes[0]

@@ -10,7 +10,8 @@ import (
 func TestMemory(t *testing.T) {
 	t.Run("watcher", func(t *testing.T) {
 		RunWatcher(t, func(t *testing.T) WatcherHarness {
-			m, epoch := NewMemory(), uint64(0)
+			m := NewMemory()
+			var epoch uint64
 			return WatcherHarness{
 				Watcher: m,
 				Start: func(h lease.Holder) {

@@ -60,17 +60,18 @@ func (m *Memory) Acquire(_ context.Context, h lease.Holder, epoch uint64) (l lea
 		switch {
 		case m.partitioned:
 			err = errPartitioned
-		case current == nil:
+		case current == nil: // the lease is free
 		case current.epoch > epoch:
 			err = lease.ErrSuperseded
 		case current.holder == h:
 			l = current
-		default:
+		default: // take the lease over
 			m.pendingLost = append(m.pendingLost, current)
 		}
 		if l == nil && err == nil {
 			newLease := &memoryLease{holder: h, epoch: epoch, lost: make(chan struct{}), m: m}
-			m.leases[h.Node], l = newLease, newLease
+			m.leases[h.Node] = newLease
+			l = newLease
 		}
 	})
 	return l, err

@@ -65,7 +65,8 @@ func (r *Remote) Run(t *testing.T) {
 // watcherHarness gives each node its own client, and kills a node by cutting its connections.
 func (r *Remote) watcherHarness(t *testing.T) WatcherHarness {
 	watcher, watcherProxies := r.newClient(t, clusterID(t))
-	epoch, nodes := uint64(0), make(map[lease.Holder]*testserver.Proxies)
+	var epoch uint64
+	nodes := make(map[lease.Holder]*testserver.Proxies)
 	return WatcherHarness{
 		Watcher: watcher,
 		Start: func(h lease.Holder) {

@@ -84,6 +84,7 @@ func (c *Client) Fetch(ctx context.Context) (*Membership, error) {
 	return nil, errors.Join(errs...)
 }
 
+// prefer moves addr, which must be in c.addrs, to the front.
 func (c *Client) prefer(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

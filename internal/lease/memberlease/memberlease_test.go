@@ -87,15 +87,18 @@ func TestUnknownState(t *testing.T) {
 		return changes
 	}
 	a, b := lease.Holder{Node: "a", Incarnation: "1"}, lease.Holder{Node: "b", Incarnation: "1"}
-	if got, want := update(Member{Name: "a", Incarnation: "1", State: stateAlive}, Member{Name: "b", Incarnation: "1", State: "unknown"}),
-		[]lease.Change{{Holder: a, Held: true}}; !slices.Equal(got, want) {
+	got := update(Member{Name: "a", Incarnation: "1", State: stateAlive}, Member{Name: "b", Incarnation: "1", State: "unknown"})
+	if want := []lease.Change{{Holder: a, Held: true}}; !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
+
 	update(Member{Name: "a", Incarnation: "1", State: stateAlive}, Member{Name: "b", Incarnation: "1", State: stateAlive})
 	if got := update(Member{Name: "a", State: "unknown"}, Member{Name: "b", State: "unknown"}); len(got) > 0 {
 		t.Errorf("got %+v, want no changes", got)
 	}
-	if got, want := update(Member{Name: "a", State: "unknown"}), []lease.Change{{Holder: b}}; !slices.Equal(got, want) {
+
+	got = update(Member{Name: "a", State: "unknown"}) // b was removed
+	if want := []lease.Change{{Holder: b, Held: false}}; !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
@@ -128,11 +131,14 @@ func TestFetch(t *testing.T) {
 	if want := []string{"broken", "leaderless", "follower", "leader"}; !slices.Equal(requests, want) {
 		t.Errorf("got requests to %q, want %q", requests, want)
 	}
+
+	// A table store node never has a leader, and must not be skipped.
 	tableStoreNode := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
 	membership, err := NewClient(http.DefaultClient, leaderless, tableStoreNode).Fetch(t.Context())
 	if err != nil || membership.Nodes[0].Name != "e" {
 		t.Errorf("table store: got %+v, %v; want node e", membership, err)
 	}
+
 	_, err = NewClient(http.DefaultClient, broken, leaderless).Fetch(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "no known leader") || !strings.Contains(err.Error(), broken) {
 		t.Errorf("got %v, want an error with the cause for each node", err)

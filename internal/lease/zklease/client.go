@@ -38,6 +38,7 @@ func (c client) list(last snapshot) (snapshot, error) {
 	case *parentStat == last.parentStat:
 		return last, nil
 	}
+
 	current := snapshot{parentStat: *parentStat}
 	for _, name := range names {
 		z, err := c.read(c.parent + "/" + name)
@@ -90,6 +91,7 @@ func (c client) update(path string, plan func(current *znode, session int64) ([]
 		if err != nil {
 			return err
 		}
+
 		current, err := c.read(path)
 		if err != nil {
 			return err
@@ -98,8 +100,11 @@ func (c client) update(path string, plan func(current *znode, session int64) ([]
 		if err != nil || len(ops) == 0 {
 			return err
 		}
+
+		// The conditional write to the parent fails if another update has run since the reads above.
 		_, err = c.Multi(append(ops, &zk.SetDataRequest{Path: c.parent, Version: parentStat.Version})...)
-		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNodeExists) {
+		conflict := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNodeExists)
+		if !conflict {
 			return err
 		}
 	}

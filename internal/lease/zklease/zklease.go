@@ -44,6 +44,9 @@ type Config struct {
 // requestTimeout limits each request. Callers retry.
 const requestTimeout = 3 * time.Second
 
+// anyVersion disables ZooKeeper's version check when deleting a znode.
+const anyVersion = -1
+
 // Service acquires and watches leases in ZooKeeper. It is safe for concurrent use.
 type Service struct {
 	cfg          Config
@@ -74,7 +77,8 @@ func (s *Service) connect() error {
 	if err != nil {
 		return fmt.Errorf("zookeeper: %w", err)
 	}
-	s.current, s.connectTime = client{conn, s.cfg.Parent}, time.Now()
+	s.current = client{conn, s.cfg.Parent}
+	s.connectTime = time.Now()
 	return nil
 }
 
@@ -171,7 +175,8 @@ func (s *Service) pathOf(node string) string {
 func (s *Service) Acquire(ctx context.Context, h lease.Holder, epoch uint64) (lease.Lease, error) {
 	claim := lease.Claim{Incarnation: h.Incarnation, Epoch: epoch}
 	l := &heldLease{service: s, path: s.pathOf(h.Node), claim: claim, lost: make(chan struct{})}
-	if _, err := call(ctx, s, func(c client) (bool, error) { return true, c.update(l.path, l.acquireOps) }); err != nil {
+	_, err := call(ctx, s, func(c client) (struct{}, error) { return struct{}{}, c.update(l.path, l.acquireOps) })
+	if err != nil {
 		return nil, fmt.Errorf("acquire ZooKeeper lease: %w", err)
 	}
 	var monitorCtx context.Context
@@ -197,11 +202,11 @@ func (l *heldLease) acquireOps(current *znode, session int64) (ops []any, err er
 	if current != nil {
 		switch {
 		case current.Claim == l.claim && current.session == session:
-			return nil, nil
+			return nil, nil // an earlier attempt succeeded
 		case current.Epoch > l.claim.Epoch:
 			return nil, lease.ErrSuperseded
 		}
-		ops = append(ops, &zk.DeleteRequest{Path: l.path, Version: -1})
+		ops = append(ops, &zk.DeleteRequest{Path: l.path, Version: anyVersion})
 	}
 	create := &zk.CreateRequest{Path: l.path, Data: l.claim.Encode(), Acl: zk.WorldACL(zk.PermAll), Flags: zk.FlagEphemeral}
 	return append(ops, create), nil
@@ -210,12 +215,12 @@ func (l *heldLease) acquireOps(current *znode, session int64) (ops []any, err er
 // Release implements lease.Lease.
 func (l *heldLease) Release(ctx context.Context) error {
 	l.stop()
-	_, err := call(ctx, l.service, func(c client) (bool, error) {
-		return true, c.update(l.path, func(current *znode, _ int64) ([]any, error) {
+	_, err := call(ctx, l.service, func(c client) (struct{}, error) {
+		return struct{}{}, c.update(l.path, func(current *znode, _ int64) ([]any, error) {
 			if current == nil || current.Claim != l.claim {
 				return nil, nil
 			}
-			return []any{&zk.DeleteRequest{Path: l.path, Version: -1}}, nil
+			return []any{&zk.DeleteRequest{Path: l.path, Version: anyVersion}}, nil
 		})
 	})
 	return err
@@ -242,17 +247,18 @@ func (l *heldLease) monitor(ctx context.Context) {
 	}
 }
 
+// isHeld reports whether the znode contains l's claim and belongs to the current session.
 func (l *heldLease) isHeld(c client) (ok bool, err error) {
-	before := c.SessionID()
+	sessionBefore := c.SessionID()
 	current, err := c.read(l.path)
-	switch after := c.SessionID(); {
+	switch sessionAfter := c.SessionID(); {
 	case err != nil:
 		return false, err
 	case current == nil || current.Claim != l.claim:
 		return false, nil
-	case current.session == after:
+	case current.session == sessionAfter:
 		return true, nil
-	case before != after || after == 0:
+	case sessionBefore != sessionAfter || sessionAfter == 0: // 0 means no session
 		return false, errors.New("session changed during the read")
 	}
 	// The znode belongs to one of our previous sessions, which is no longer renewed.

@@ -26,7 +26,8 @@ func open(endpoints []string, cluster string, ttl time.Duration) (*Service, erro
 	return Open(Config{Endpoints: endpoints, Parent: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
-func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
+// newSuite returns the conformance suite for the ZooKeeper cluster s.
+func newSuite(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	return &leasetest.Remote{
 		Endpoints: s.Endpoints, TTL: ttl,
 		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
@@ -34,15 +35,15 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 		},
 		Expire: func(t *testing.T, cluster string, h lease.Holder) {
 			t.Helper()
-			s, err := open(s.Endpoints, cluster, ttl)
+			service, err := open(s.Endpoints, cluster, ttl)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer s.Close()
-			path := s.pathOf(h.Node)
-			z, err := s.client().read(path)
+			defer service.Close()
+			path := service.pathOf(h.Node)
+			z, err := service.client().read(path)
 			if err == nil && z != nil && z.Incarnation == h.Incarnation {
-				err = s.client().Delete(path, -1)
+				err = service.client().Delete(path, anyVersion)
 			}
 			if err != nil && !errors.Is(err, zk.ErrNoNode) {
 				t.Fatal(err)
@@ -54,16 +55,16 @@ func remote(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 // TestConformance runs the lease conformance suite against a real ZooKeeper server, including the
 // expiry of partitioned clients' sessions.
 func TestConformance(t *testing.T) {
-	remote(testserver.Shared(t, "zookeeper", 1), 2*time.Second).Run(t)
+	newSuite(testserver.Shared(t, "zookeeper", 1), 2*time.Second).Run(t)
 }
 
 // TestLeaderKilled checks that leases survive the loss of the ZooKeeper leader.
 func TestLeaderKilled(t *testing.T) {
 	s := testserver.Start(t, "zookeeper", 3)
-	remote(s, 8*time.Second).RunLeaderKilled(t, func() {
+	newSuite(s, 8*time.Second).RunLeaderKilled(t, func() {
 		for i, endpoint := range s.Endpoints {
 			if strings.Contains(serverStatus(t, endpoint), "Mode: leader") {
-				s.Kill(t, i+1)
+				s.Kill(t, i+1) // servers are numbered from 1
 				return
 			}
 		}
@@ -74,7 +75,7 @@ func TestLeaderKilled(t *testing.T) {
 // TestDataLoss checks that leases are reacquired after ZooKeeper restarts without its data.
 func TestDataLoss(t *testing.T) {
 	s := testserver.Start(t, "zookeeper", 1)
-	remote(s, 2*time.Second).RunDataLoss(t, func() {
+	newSuite(s, 2*time.Second).RunDataLoss(t, func() {
 		s.Kill(t, 1)
 		if err := os.RemoveAll(filepath.Join(s.Dir, "1", "data", "version-2")); err != nil {
 			t.Fatal(err)

@@ -4,8 +4,8 @@
 //
 // Node counters are updated in two ways:
 //
-//   - Write requests and operations are piggybacked on the batch that they count, so after a crash
-//     they agree exactly with the clients' counters. Config.Periodic turns this off.
+//   - The counts of write requests and operations are piggybacked: they are added in the same commit
+//     batch as the writes, so even after a crash they are exact. Config.Periodic turns this off.
 //   - All other statistics are sampled from a Source and flushed in a separate submission. This
 //     happens every second while clients are writing, and otherwise every ten seconds, so that an idle
 //     node rarely writes to disk. A crash loses at most the increase since the last flush.
@@ -57,8 +57,9 @@ type Config struct {
 	// TotalRequests returns the number of read and write requests completed since startup. It must
 	// exclude requests in flight, which may yet be piggybacked and would be counted twice.
 	TotalRequests func() uint64
-	// Periodic flushes requests and operations with the sources instead of piggybacking them. It suits
-	// stores in which each additional counter in a batch is expensive.
+	// Periodic makes the Meter flush the Requests and Operations counters periodically, like the
+	// sources, instead of piggybacking them. It suits stores in which each additional counter in a
+	// commit batch is expensive.
 	Periodic bool
 	// Background runs the flush task and must outlive the Meter. If it is nil, the Meter starts its
 	// own goroutine.
@@ -105,7 +106,8 @@ func newCounterOp(node, name string) counterOp {
 
 func (c *counterOp) add(b *store.Batch, n int) {
 	c.op.Value = int64(n)
-	b.Add(&c.op, c.hash, true)
+	const coalesce = true
+	b.Add(&c.op, c.hash, coalesce)
 }
 
 // sourceState tracks how much of a source's total has been added to its counter.
@@ -132,7 +134,8 @@ func New(cfg Config) *Meter {
 		operations: newCounterOp(cfg.Node, Operations),
 		flushSem:   make(chan struct{}, 1),
 	}
-	m.sub.Requests, m.sub.Done = -1, m.flushDone
+	m.sub.Requests = -1 // an internal submission, not a client request
+	m.sub.Done = m.flushDone
 	sources := []Source{
 		{Name: Starts, Read: func() uint64 { return 1 }},
 		{Name: Requests, Read: m.otherRequests},
@@ -159,11 +162,11 @@ func (m *Meter) Append(b *store.Batch, requests, ops int) {
 // requests are never counted twice.
 func (m *Meter) Done(b *store.Batch, requests, ops int) {
 	switch {
-	case ops == 0:
+	case ops == 0: // no client operations
 	case b.Code.Outcome() != quipu.NotApplied:
 		m.committedOps.Add(uint64(ops))
 	case !m.cfg.Periodic:
-		m.piggybacked.Add(-uint64(requests))
+		m.piggybacked.Add(-uint64(requests)) // subtract, so that otherRequests counts them
 	}
 }
 
@@ -237,7 +240,8 @@ func (m *Meter) step() time.Duration {
 	default:
 		return activePeriod // the previous flush is still in flight
 	}
-	if m.lastFlush.IsZero() || m.committedOps.Load() != m.lastFlushOps || m.cfg.Now().Sub(m.lastFlush) >= idlePeriod {
+	clientsWrote := m.committedOps.Load() != m.lastFlushOps
+	if m.lastFlush.IsZero() || clientsWrote || m.cfg.Now().Sub(m.lastFlush) >= idlePeriod {
 		m.flush()
 	} else {
 		<-m.flushSem
@@ -247,15 +251,18 @@ func (m *Meter) step() time.Duration {
 
 // flush submits each source's increase since the last flush. The caller must hold flushSem.
 func (m *Meter) flush() {
-	m.flushStart, m.flushStartOps = m.cfg.Now(), m.committedOps.Load()
-	m.sub.Ops, m.subSources = m.sub.Ops[:0], m.subSources[:0]
+	m.flushStart = m.cfg.Now()
+	m.flushStartOps = m.committedOps.Load()
+	m.sub.Ops = m.sub.Ops[:0]
+	m.subSources = m.subSources[:0]
 	for i := range m.sources {
 		source := &m.sources[i]
 		source.pendingTotal = max(source.Read(), source.flushedTotal)
 		if delta := source.pendingTotal - source.flushedTotal; delta > 0 {
 			op := source.op
 			op.Value = int64(delta)
-			m.sub.Ops, m.subSources = append(m.sub.Ops, op), append(m.subSources, source)
+			m.sub.Ops = append(m.sub.Ops, op)
+			m.subSources = append(m.subSources, source)
 		}
 	}
 	m.pool.Submit(&m.sub)
@@ -309,6 +316,7 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
 	for _, s := range m.cfg.Sources {
 		counters = append(counters, Counter{Name: s.Name, SinceStart: s.Read()})
 	}
+
 	ops := make([]quipu.Op, len(counters))
 	for i, c := range counters {
 		ops[i] = newCounterOp(m.cfg.Node, c.Name).op
@@ -318,7 +326,9 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
 	if err := r.Read(ctx, ops, results); err != nil {
 		return nil, err
 	}
-	readable, firstErr := counters[:0], error(nil)
+
+	readable := counters[:0]
+	var firstErr error
 	for i, c := range counters {
 		if err := results[i].Err(); err == nil {
 			c.Lifetime = results[i].Value

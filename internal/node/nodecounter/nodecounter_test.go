@@ -37,7 +37,8 @@ func startNode(t *testing.T, s store.Store, sources ...Source) *testNode {
 
 func startNodeWithConfig(t *testing.T, s store.Store, cfg Config) *testNode {
 	n := &testNode{t: t}
-	cfg.Node, cfg.TotalRequests = "n1", n.requests.Load
+	cfg.Node = "n1"
+	cfg.TotalRequests = n.requests.Load
 	n.meter = New(cfg)
 	var err error
 	if n.pool, err = pool.New(pool.Config{Store: s, Meter: n.meter}); err != nil {
@@ -90,6 +91,7 @@ func TestRestart(t *testing.T) {
 				Starts: starts, Requests: 5 * starts, Operations: starts, "errors/http": 3 * starts, "uptime": 5 * starts,
 			})
 		}
+		// "n" is a prefix of "n1", but must not match its counters.
 		if got, err := Lifetime(context.Background(), s, "n"); err != nil || len(got) != 0 {
 			t.Fatalf("unknown node: got %v, %v; want no counters", got, err)
 		}
@@ -138,7 +140,10 @@ func TestFlushInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var batches atomic.Int32
 		var frozen atomic.Bool
-		s := memstore.New(memstore.Config{Fault: func(*store.Batch) memstore.Fault { batches.Add(1); return memstore.NoFault }})
+		s := memstore.New(memstore.Config{Fault: func(*store.Batch) memstore.Fault {
+			batches.Add(1)
+			return memstore.NoFault
+		}})
 		startTime := time.Now()
 		n := startNode(t, s, Source{Name: "uptime", Read: func() uint64 {
 			if frozen.Load() {
@@ -169,14 +174,15 @@ func TestFlushInterval(t *testing.T) {
 // TestRequestsCountedOnce checks that each request is counted exactly once despite rejections,
 // timeouts and concurrent flushes.
 func TestRequestsCountedOnce(t *testing.T) {
+	const numClients, requestsPerClient = 20, 200
 	forEachMode(t, func(t *testing.T, cfg Config) {
 		s := &faultyStore{Store: memstore.New(memstore.Config{})}
 		n := startNodeWithConfig(t, s, cfg)
 		var clients sync.WaitGroup
 		var operations atomic.Int64
-		for range 20 {
+		for range numClients {
 			clients.Go(func() {
-				for range 200 {
+				for range requestsPerClient {
 					if rand.IntN(2) == 0 {
 						n.requests.Add(1) // a read
 					} else if n.add().Outcome() != quipu.NotApplied {
@@ -192,7 +198,7 @@ func TestRequestsCountedOnce(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if maxWant := n.requests.Load() + 20; got[Requests] > int64(maxWant) {
+			if maxWant := n.requests.Load() + numClients; got[Requests] > int64(maxWant) {
 				t.Fatalf("got %d requests, want at most %d", got[Requests], maxWant)
 			}
 		}
@@ -200,7 +206,7 @@ func TestRequestsCountedOnce(t *testing.T) {
 		s.healthy.Store(true)
 		time.Sleep(time.Minute) // let the batches in flight complete
 		n.stop()
-		checkCounters(t, s, map[string]int64{Starts: 1, Requests: 20 * 200, Operations: operations.Load()})
+		checkCounters(t, s, map[string]int64{Starts: 1, Requests: numClients * requestsPerClient, Operations: operations.Load()})
 	})
 }
 
@@ -219,7 +225,7 @@ func TestUnknownRequestIsCountedOnce(t *testing.T) {
 	})
 }
 
-// slowStore delays the completion of client batches by 30 seconds.
+// slowStore delays by 30 seconds the completion of commit batches that start with a client's write.
 type slowStore struct{ store.Store }
 
 func (s *slowStore) MaxInFlight() int { return 4 }
@@ -298,7 +304,12 @@ func TestUnreadableCounter(t *testing.T) {
 	if !errors.Is(err, quipu.ErrOverflow) || !strings.Contains(err.Error(), Operations) {
 		t.Errorf("got error %v, want ErrOverflow for %s", err, Operations)
 	}
-	if want := []Counter{{Requests, 7, 0}, {Starts, 7, 1}, {"uptime", 7, 3}}; !slices.Equal(counters, want) {
+	want := []Counter{
+		{Name: Requests, Lifetime: 7, SinceStart: 0},
+		{Name: Starts, Lifetime: 7, SinceStart: 1},
+		{Name: "uptime", Lifetime: 7, SinceStart: 3},
+	}
+	if !slices.Equal(counters, want) {
 		t.Errorf("got %v, want %v", counters, want)
 	}
 }
