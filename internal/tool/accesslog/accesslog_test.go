@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -47,7 +48,7 @@ func TestParse(t *testing.T) {
 		{auto, `h - - [t] "GET / HTTP/1.1" 600 0`, Request{}, false},
 		{auto, `h - - [t] "GET / HTTP/1.1" 0200 0`, Request{}, false},
 		{auto, `h - - [t] "GET / HTTP/1.1" 200 x`, Request{}, false},
-		{auto, `h - - [t] "GET / HTTP/1.1" 200 17592186044416`, Request{"h", "/", 200, maxSize}, true},
+		{auto, `h - - [t] "GET / HTTP/1.1" 200 17592186044416`, Request{"h", "/", 200, maxResponseBytes}, true},
 		{auto, `h - - [t] "GET / HTTP/1.1" 200 17592186044417`, Request{}, false},
 		{auto, `{"status":200,"path":"/","bytes":9223372036854775807}`, Request{}, false},
 		{auto, `h - - [t] "GET / HTTP/1.1" 200`, Request{}, false},
@@ -147,13 +148,14 @@ func generateLog(n int, seed uint64) (log []byte, want map[string]int64, clients
 	want = make(map[string]int64)
 	seen := make(map[string]bool)
 	for i := range n {
-		want["lines"]++
 		if i%50 == 49 {
 			want["lines/unparsed"]++
 			fmt.Fprintf(&b, "malformed %d\n", i)
 			continue
 		}
-		client, status, size := fmt.Sprintf("10.0.0.%d", rng.IntN(200)), []int{200, 304, 404, 500}[rng.IntN(4)], rng.Int64N(1000)
+		client := fmt.Sprintf("10.0.0.%d", rng.IntN(200))
+		status := []int{200, 304, 404, 500}[rng.IntN(4)]
+		size := rng.Int64N(1000)
 		path := fmt.Sprintf("/p/%d", int(rng.ExpFloat64()*300))
 		seen[client] = true
 		want["requests"]++
@@ -172,9 +174,6 @@ func checkCounters(t *testing.T, cfg Config, want map[string]int64, clients int6
 	t.Helper()
 	ctx := context.Background()
 	for name, n := range want {
-		if name == "lines" {
-			continue
-		}
 		if got, err := cfg.Client.Get(ctx, name); err != nil || got != n {
 			t.Errorf("%s: got %d, %v; want %d", name, got, err, n)
 		}
@@ -189,7 +188,7 @@ func checkCounters(t *testing.T, cfg Config, want map[string]int64, clients int6
 	if paths != want["requests"] {
 		t.Errorf("path counters sum to %d, want %d", paths, want["requests"])
 	}
-	if n, err := cfg.Client.Count(ctx, setClients); err != nil || n != clients {
+	if n, err := cfg.Client.Count(ctx, nameClientSet); err != nil || n != clients {
 		t.Errorf("distinct clients: got %d, %v; want %d", n, err, clients)
 	}
 }
@@ -225,6 +224,7 @@ func TestConcurrentImporters(t *testing.T) {
 	}
 	wg.Wait()
 	checkCounters(t, cfg, want, clients)
+
 	im := NewFile(cfg, bytes.NewReader(log))
 	if err := im.Run(context.Background()); err != nil || im.Total() != (Totals{}) || im.Offset() != int64(len(log)) {
 		t.Fatalf("reimport: got %+v, offset %d, %v; want no lines and offset %d", im.Total(), im.Offset(), err, len(log))
@@ -260,13 +260,14 @@ func TestSourceMismatch(t *testing.T) {
 	for name, other := range map[string][]byte{
 		"truncated":          log[:len(log)/2],
 		"last line modified": changed,
-		"last line extended": append(log[:len(log)-1:len(log)-1], "xx\n"...),
+		"last line extended": slices.Concat(log[:len(log)-1], []byte("xx\n")),
 	} {
 		if err := NewFile(cfg, bytes.NewReader(other)).Run(context.Background()); !errors.Is(err, ErrSourceMismatch) {
 			t.Errorf("%s: got %v, want ErrSourceMismatch", name, err)
 		}
 	}
-	if err := NewFile(cfg, bytes.NewReader(append(log[:len(log):len(log)], "more\n"...))).Run(context.Background()); err != nil {
+	extended := slices.Concat(log, []byte("more\n"))
+	if err := NewFile(cfg, bytes.NewReader(extended)).Run(context.Background()); err != nil {
 		t.Error(err)
 	}
 }
@@ -371,17 +372,22 @@ func TestTruncatedBetweenReads(t *testing.T) {
 	oldLog, newLog := lines(0, 5), lines(100, 120)
 	for reads := 0; ; reads++ {
 		cfg := newConfig(t, startServer(t, 0))
+		// Import the first three of the five old lines.
 		log := &rewrittenLog{oldLog: oldLog[:len(oldLog)*3/5], newLog: newLog, readsLeft: 1 << 30}
 		im := NewFile(cfg, log)
 		if err := im.Run(t.Context()); err != nil || im.Total().Lines != 3 {
 			t.Fatalf("got %d lines, %v; want 3", im.Total().Lines, err)
 		}
-		log.oldLog, log.readsLeft = oldLog, reads
+
+		// Append the other two, and replace the log while they are being imported.
+		log.oldLog = oldLog
+		log.readsLeft = reads
 		err := im.Run(t.Context())
 		if err != nil && !(errors.Is(err, ErrSourceMismatch) && im.wasTruncated()) {
 			t.Fatal(err)
 		}
 		oldLines := im.Total().Lines
+
 		if err := NewFile(cfg, bytes.NewReader(newLog)).Run(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -413,11 +419,12 @@ func TestRealLog(t *testing.T) {
 	if err := NewFile(cfg, bytes.NewReader(log)).Run(context.Background()); err != nil {
 		t.Fatal(err)
 	}
+	const distinctClients = 1753
 	checkCounters(t, cfg, map[string]int64{
 		"requests": 10000, "bytes": 2747282740, "errors": 220, "lines/unparsed": 0,
 		"status/200": 9126, "status/304": 445, "status/404": 213, "status/301": 164,
 		"status/206": 45, "status/500": 3, "status/416": 2, "status/403": 2,
-	}, 1753)
+	}, distinctClients)
 }
 
 // TestSingleUnterminatedLine checks that LastLine counts a log's only line, and only once.

@@ -19,8 +19,8 @@ const (
 )
 
 // Follow imports the log at path as it grows, like tail -F, and returns nil when ctx is done. If the
-// file is truncated or replaced, Follow imports the new content. It keeps reading a replaced file
-// until that has been idle for ten seconds. It waits while the server is unavailable.
+// file is truncated or replaced, Follow imports the new content. It also keeps reading the replaced
+// file until that file has not grown for ten seconds. It waits while the server is unavailable.
 //
 // cfg.Source and cfg.LastLine must not be set, because each file is identified by its own first line
 // and may still grow.
@@ -70,48 +70,51 @@ func (f *follower) poll(ctx context.Context) (more bool, err error) {
 	if err := f.checkRotation(); err != nil {
 		return false, err
 	}
-	stillOpen, unavailable := f.files[:0], false
-	for _, l := range f.files {
+	stillOpen := f.files[:0]
+	unavailable := false // whether the server failed during this poll
+	for _, log := range f.files {
 		if unavailable {
 			// Skip the remaining files. A timeout for each would delay the next rotation check.
-			l.lastActive = time.Now()
-			stillOpen = append(stillOpen, l)
+			log.lastActive = time.Now()
+			stillOpen = append(stillOpen, log)
 			continue
 		}
-		oldOffset, fileHasMore := l.Offset(), false
-		if fileHasMore, unavailable, err = f.importBatch(ctx, l); err != nil {
+		oldOffset := log.Offset()
+		var fileHasMore bool
+		if fileHasMore, unavailable, err = f.importBatch(ctx, log); err != nil {
 			return false, err
 		}
-		if fileHasMore || l.Offset() != oldOffset {
-			l.lastActive = time.Now()
+		if fileHasMore || log.Offset() != oldOffset {
+			log.lastActive = time.Now()
 		}
 		more = more || fileHasMore
-		if l.rotated && time.Since(l.lastActive) > rotationGrace {
-			f.logger.Info("finished importing rotated log", "source", l.Source(), "bytes", l.Offset())
-			l.file.Close()
+		if log.rotated && time.Since(log.lastActive) > rotationGrace {
+			f.logger.Info("finished importing rotated log", "source", log.Source(), "bytes", log.Offset())
+			log.file.Close()
 			continue
 		}
-		stillOpen = append(stillOpen, l)
+		stillOpen = append(stillOpen, log)
 	}
-	f.files, f.warnedUnavailable = stillOpen, unavailable
+	f.files = stillOpen
+	f.warnedUnavailable = unavailable
 	return more, nil
 }
 
-// importBatch imports one batch from l. For a retryable server error it returns unavailable instead of
+// importBatch imports one batch from log. For a retryable server error it returns unavailable instead of
 // the error.
-func (f *follower) importBatch(ctx context.Context, l *followedFile) (more, unavailable bool, err error) {
-	more, err = l.next(ctx)
-	e := (*quipu.Error)(nil)
+func (f *follower) importBatch(ctx context.Context, log *followedFile) (more, unavailable bool, err error) {
+	more, err = log.next(ctx)
+	var e *quipu.Error
 	switch {
 	case err == nil:
 		return more, false, nil
 	case ctx.Err() != nil:
 		return false, false, nil
-	case errors.Is(err, ErrSourceMismatch) && l.wasTruncated():
+	case errors.Is(err, ErrSourceMismatch) && log.wasTruncated():
 		return false, false, nil // checkRotation will reopen the file as a new source
 	case errors.As(err, &e) && e.Retryable():
 		f.warnOnce(&f.warnedUnavailable, "waiting for the server", err)
-		l.lastActive = time.Now() // keep a rotated log open until it is fully imported
+		log.lastActive = time.Now() // keep a rotated log open until it is fully imported
 		return false, true, nil
 	default:
 		return false, false, err
@@ -137,6 +140,7 @@ func (f *follower) checkRotation() error {
 		return err
 	}
 	f.warnedMissing = false
+
 	if n := len(f.files); n > 0 && !f.files[n-1].rotated {
 		current := f.files[n-1]
 		old, err := current.file.Stat()
@@ -147,13 +151,15 @@ func (f *follower) checkRotation() error {
 			return nil
 		}
 		f.logger.Info("the log was rotated", "path", f.path)
-		current.rotated, current.lastActive = true, time.Now()
+		current.rotated = true
+		current.lastActive = time.Now()
 		if os.SameFile(info, old) {
 			// The file was truncated in place, so its old content cannot be read any more.
 			current.file.Close()
 			f.files = f.files[:n-1]
 		}
 	}
+
 	file, err := os.Open(f.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -166,7 +172,7 @@ func (f *follower) checkRotation() error {
 }
 
 func (f *follower) close() {
-	for _, l := range f.files {
-		l.file.Close()
+	for _, log := range f.files {
+		log.file.Close()
 	}
 }

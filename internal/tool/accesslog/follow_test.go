@@ -33,7 +33,8 @@ func (r *faultyTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 // newFaultyConfig starts a server and returns a Config that reaches it through a faultyTransport.
 func newFaultyConfig(t *testing.T) (Config, *faultyTransport) {
 	t.Helper()
-	url, transport := startServer(t, 0), &faultyTransport{}
+	url := startServer(t, 0)
+	transport := &faultyTransport{}
 	cfg := newConfig(t, url)
 	var err error
 	cfg.Client, err = client.New(client.Config{
@@ -87,6 +88,7 @@ func TestRotationDuringOutage(t *testing.T) {
 	appendLines(t, path, 4)
 	transport.down = true
 	poll()
+	// Pretend that the outage has lasted an hour.
 	for _, l := range f.files {
 		l.lastActive = l.lastActive.Add(-time.Hour)
 	}
@@ -106,12 +108,14 @@ func TestRotationDuringOutage(t *testing.T) {
 func TestRotationDuringLongImport(t *testing.T) {
 	cfg := newConfig(t, startServer(t, 0))
 	path := filepath.Join(t.TempDir(), "log")
-	if err := os.WriteFile(path, bytes.Repeat(append(bytes.Repeat([]byte{'x'}, 1<<20), '\n'), 10), 0o644); err != nil {
+	longLine := []byte(strings.Repeat("x", 1<<20) + "\n") // ten of these take several batches
+	if err := os.WriteFile(path, bytes.Repeat(longLine, 10), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	batches := 0
 	cfg.OnBatch = func(Totals, int64) {
-		if batches++; batches <= 2 {
+		batches++
+		if batches <= 2 {
 			rotate(t, path, fmt.Sprint(path, ".", batches))
 			appendLines(t, path, batches)
 		}

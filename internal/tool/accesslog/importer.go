@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxBatchBytes limits how much of the access log one batch reads. maxBatchOps and
-	// maxBatchTextBytes limit its operations, so that they fit in one entry of the server's log.
+	// maxBatchBytes limits how much of the access log one atomic batch covers. maxBatchOps and
+	// maxBatchTextBytes limit its operations, so that they fit in one Raft log entry.
 	maxBatchBytes     = 4 << 20
 	maxBatchOps       = 8_000
 	maxBatchTextBytes = 1 << 20
@@ -153,6 +153,7 @@ func (im *Importer) loadPosition(ctx context.Context) (ok bool, err error) {
 	if err := quipu.ValidateName(im.offsetName()); err != nil {
 		return false, fmt.Errorf("invalid source name: %w", err)
 	}
+
 	results, err := im.cfg.Client.Atomic(ctx, []quipu.Op{
 		{Kind: quipu.KindGet, Name: im.offsetName()},
 		{Kind: quipu.KindGet, Name: im.checksumName()},
@@ -160,17 +161,23 @@ func (im *Importer) loadPosition(ctx context.Context) (ok bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("read import position: %w", err)
 	}
-	im.offset, im.revision, im.checksum = results[0].Value, 0, results[1].Value
-	if results[0].Existed {
-		im.revision = results[0].Revision
+	offset, checksum := results[0], results[1]
+	im.offset = offset.Value
+	im.checksum = checksum.Value
+	im.revision = 0
+	if offset.Existed {
+		im.revision = offset.Revision
 	}
 	if err := im.verify(); err != nil {
 		return false, err
 	}
+
+	// If the stored position is the end of the batch whose outcome was unknown, treat it as applied.
 	if b := im.pending; b != nil && b.end == im.offset && b.checksum == im.checksum {
 		im.reportApplied(b)
 	}
 	im.pending = nil
+
 	im.paths = make(map[string]struct{})
 	for counter, err := range im.cfg.Client.Counters(ctx, pathPrefix) {
 		if err != nil {
@@ -247,6 +254,7 @@ func (im *Importer) importBatch(ctx context.Context) (more bool, err error) {
 			return false, err
 		}
 	}
+
 	results, err := im.cfg.Client.Atomic(ctx, im.opsOf(b))
 	if err != nil {
 		if errors.Is(err, quipu.ErrUnknown) {
@@ -254,7 +262,8 @@ func (im *Importer) importBatch(ctx context.Context) (more bool, err error) {
 		}
 		return false, err
 	}
-	im.offset, im.checksum, im.revision = b.end, b.checksum, results[0].Revision
+	im.offset, im.checksum = b.end, b.checksum
+	im.revision = results[0].Revision // of the offset counter
 	im.reportApplied(b)
 	return true, ctx.Err()
 }
@@ -289,9 +298,13 @@ func (im *Importer) reportApplied(b *batch) {
 // buildBatch returns nil if there is no complete line.
 func (im *Importer) buildBatch(data []byte, atEOF bool) (*batch, error) {
 	b := &batch{tally: newTally(im.paths, im.cfg.MaxPaths)}
-	rest, last := data, []byte(nil)
+	rest := data
+	var lastLine []byte
 	tenantLen := len(im.cfg.Client.Tenant()) // every operation repeats the tenant name
-	for len(rest) > 0 && b.numOps() <= maxBatchOps-maxOpsPerLine && b.textBytes+b.numOps()*tenantLen <= maxBatchTextBytes {
+	hasCapacity := func() bool {
+		return b.numOps() <= maxBatchOps-maxOpsPerLine && b.textBytes+b.numOps()*tenantLen <= maxBatchTextBytes
+	}
+	for len(rest) > 0 && hasCapacity() {
 		line, after, hasNewline := bytes.Cut(rest, []byte{'\n'})
 		if !hasNewline && !(atEOF && im.cfg.LastLine) {
 			break
@@ -302,15 +315,18 @@ func (im *Importer) buildBatch(data []byte, atEOF bool) (*batch, error) {
 			b.addUnparsed()
 			b.unparsedLines = append(b.unparsedLines, line)
 		}
-		last, rest = line, after
+		lastLine = line
+		rest = after
 	}
+
 	switch {
-	case len(rest) < len(data):
-		b.end, b.checksum = im.offset+int64(len(data)-len(rest)), lineChecksum(last)
+	case len(rest) < len(data): // at least one line was consumed
+		b.end = im.offset + int64(len(data)-len(rest))
+		b.checksum = lineChecksum(lastLine)
 		return b, nil
-	case len(data) < maxBatchBytes:
+	case len(data) < maxBatchBytes: // the next line is still incomplete
 		return nil, nil
-	default:
+	default: // one line fills the whole buffer
 		return im.skipLongLine(b)
 	}
 }
@@ -338,6 +354,7 @@ func (im *Importer) skipLongLine(b *batch) (*batch, error) {
 			break
 		}
 	}
+
 	checksum, err := checksumBefore(im.log, end)
 	if err != nil {
 		return nil, err

@@ -73,7 +73,7 @@ func parseCommon(line []byte) (r Request, ok bool) {
 	if !ok || len(host) == 0 {
 		return r, false
 	}
-	_, rest, ok = bytes.Cut(rest, []byte("] \""))
+	_, rest, ok = bytes.Cut(rest, []byte("] \"")) // skip ident, user and time
 	if !ok {
 		return r, false
 	}
@@ -82,6 +82,7 @@ func parseCommon(line []byte) (r Request, ok bool) {
 		return r, false
 	}
 	request := rest[:end]
+
 	rest, ok = bytes.CutPrefix(rest[end+1:], []byte{' '})
 	if !ok {
 		return r, false
@@ -140,13 +141,13 @@ func parseStatus(s string) (int, bool) {
 	return n, err == nil && len(s) == 3 && n >= 100 && n <= 599
 }
 
-// maxSize is the largest plausible response size, 16 TiB. It keeps a batch's sum within 64 bits.
+// maxResponseBytes is the largest plausible response size, 16 TiB. It keeps a batch's sum within 64 bits.
 // Otherwise one corrupt line could make the sum negative, or get its batch rejected forever.
-const maxSize = 1 << 44
+const maxResponseBytes = 1 << 44
 
 func parseSize(s string) (int64, bool) {
 	n, err := strconv.ParseInt(s, 10, 64)
-	return n, err == nil && n >= 0 && n <= maxSize
+	return n, err == nil && n >= 0 && n <= maxResponseBytes
 }
 
 // allowInvalidUTF8 is needed because servers log arbitrary client input, such as user agents.
@@ -191,10 +192,10 @@ func jsonField(object map[string]jsontext.Value, name string) (string, bool) {
 		return jsonField(inner, tail)
 	}
 	switch v.Kind() {
-	case '"':
+	case '"': // a string
 		var s string
 		return s, json.Unmarshal(v, &s, allowInvalidUTF8) == nil
-	case '0':
+	case '0': // a number
 		return string(v), true
 	default:
 		return "", false

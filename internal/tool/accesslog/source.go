@@ -17,9 +17,10 @@ const (
 	checksumBytes = 4 << 10
 )
 
-// sourceID returns the hex SHA-256 of the log's first line, truncated to sourceIDBytes. It returns
-// false if that much has not been written yet. If lastLine is set, the line needs no newline.
-func sourceID(log io.ReaderAt, lastLine bool) (id string, ok bool, err error) {
+// sourceID returns the hex SHA-256 of the log's first line, or of its first sourceIDBytes if the line
+// is longer. It returns false if those bytes have not all been written yet. If allowUnterminated is
+// set, the line needs no newline.
+func sourceID(log io.ReaderAt, allowUnterminated bool) (id string, ok bool, err error) {
 	head := make([]byte, sourceIDBytes)
 	n, err := log.ReadAt(head, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -28,15 +29,15 @@ func sourceID(log io.ReaderAt, lastLine bool) (id string, ok bool, err error) {
 	head = head[:n]
 	if i := bytes.IndexByte(head, '\n'); i >= 0 {
 		head = head[:i]
-	} else if n < sourceIDBytes && !(lastLine && n > 0) {
+	} else if n < sourceIDBytes && !(allowUnterminated && n > 0) {
 		return "", false, nil
 	}
 	sum := sha256.Sum256(head)
 	return hex.EncodeToString(sum[:]), true, nil
 }
 
-// lineChecksum returns 63 bits of the SHA-256 of the last checksumBytes of line, which excludes the
-// newline.
+// lineChecksum returns 63 bits of the SHA-256 of the last checksumBytes of line. The line must not
+// include its newline.
 func lineChecksum(line []byte) int64 {
 	sum := sha256.Sum256(line[max(0, len(line)-checksumBytes):])
 	return int64(binary.BigEndian.Uint64(sum[:8]) >> 1)
@@ -63,7 +64,8 @@ func checksumBefore(log io.ReaderAt, offset int64) (int64, error) {
 			return 0, errNotLineEnd
 		}
 	}
-	return lineChecksum(line[bytes.LastIndexByte(line, '\n')+1:]), nil
+	lineStart := bytes.LastIndexByte(line, '\n') + 1
+	return lineChecksum(line[lineStart:]), nil
 }
 
 // stream implements io.ReaderAt on a reader that cannot seek, such as standard input. It buffers a
@@ -73,8 +75,8 @@ type stream struct {
 	retainBytes int    // bytes to retain before the most recently requested offset
 	start       int64  // offset of window[0]
 	window      []byte // the last bytes read
-	chunk       []byte
-	err         error
+	chunk       []byte // buffer for one read from r
+	err         error  // first error from r, including io.EOF
 }
 
 func newStream(r io.Reader, retainBytes int) *stream {
@@ -104,7 +106,9 @@ func (s *stream) read(p []byte, offset int64, hasEnough func() bool) (int, error
 		s.window = append(s.window, s.chunk[:n]...)
 		s.err = err
 		// Discard old data in large steps, to amortize the cost of copying the rest.
-		if excess := int(min(offset-int64(s.retainBytes)-s.start, int64(len(s.window)))); excess > s.retainBytes {
+		retainFrom := offset - int64(s.retainBytes)
+		excess := int(min(retainFrom-s.start, int64(len(s.window))))
+		if excess > s.retainBytes {
 			s.window = append(s.window[:0], s.window[excess:]...)
 			s.start += int64(excess)
 		}

@@ -51,12 +51,15 @@ func TestTableStore(t *testing.T) {
 				}
 				cfg := newConfig(t, startServerWithStore(t, 0.1, s))
 				cfg.MaxPaths = 50
-				configs, conns = append(configs, cfg), append(conns, conn)
+				configs = append(configs, cfg)
+				conns = append(conns, conn)
 			}
 			for _, conn := range conns {
-				// Inject each of the five kinds of fault into 1 in 2,000 calls.
-				conn.Fail(func(memtable.Call) memtable.Fault { return memtable.Fault(max(0, rand.IntN(2000)-1994)) })
+				// Inject each kind of fault into 1 in 2,000 calls. Fault 0 means no fault.
+				const calls, lastFault = 2000, 5
+				conn.Fail(func(memtable.Call) memtable.Fault { return memtable.Fault(max(0, lastFault-rand.IntN(calls))) })
 			}
+
 			file := &growingLog{log: log}
 			var wg sync.WaitGroup
 			for _, cfg := range configs {
@@ -64,7 +67,8 @@ func TestTableStore(t *testing.T) {
 					for {
 						written := file.size.Add(int64(rand.IntN(len(log) / 60)))
 						ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond+rand.N(400*time.Millisecond))
-						err, timedOut := NewFile(cfg, file).Run(ctx), ctx.Err() != nil
+						err := NewFile(cfg, file).Run(ctx)
+						timedOut := ctx.Err() != nil
 						cancel()
 						if err != nil && !timedOut {
 							t.Errorf("at byte %d: %v", written, err)
@@ -77,6 +81,7 @@ func TestTableStore(t *testing.T) {
 				})
 			}
 			wg.Wait()
+
 			for _, conn := range conns {
 				conn.DeliverAll()
 				conn.Fail(nil)

@@ -8,14 +8,14 @@ import (
 
 // Names of the counters and the item set that an import writes.
 const (
-	nameRequests = "requests"
-	nameErrors   = "errors" // status 400 and above
-	nameBytes    = "bytes"
-	nameUnparsed = "lines/unparsed"
-	setClients   = "clients"
-	statusPrefix = "status/" // status/200 and its class, status/2xx
-	pathPrefix   = "path/"
-	pathOther    = "path/_other"
+	nameRequests  = "requests"
+	nameErrors    = "errors" // status 400 and above
+	nameBytes     = "bytes"
+	nameUnparsed  = "lines/unparsed"
+	nameClientSet = "clients"
+	statusPrefix  = "status/" // status/200 and its class, status/2xx
+	pathPrefix    = "path/"
+	pathOther     = "path/_other"
 )
 
 // tally aggregates the lines of one batch into counter increments and distinct clients.
@@ -113,7 +113,7 @@ func (t *tally) appendTo(ops []quipu.Op) []quipu.Op {
 		ops = append(ops, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: n})
 	}
 	for client := range t.clients {
-		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: setClients, Item: client})
+		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: nameClientSet, Item: client})
 	}
 	return ops
 }

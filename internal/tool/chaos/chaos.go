@@ -88,11 +88,13 @@ func simulate(ctx context.Context, cfg Config, finishEarly <-chan struct{}, rend
 			err = errors.Join(err, os.RemoveAll(s.dir))
 		}
 	}()
+
 	renderCtx, stopRendering := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stopRendering()
 	wg.Go(func() { s.state.renderLoop(renderCtx, render) })
+
 	if err := s.configure(); err != nil {
 		return nil, err
 	}
@@ -106,12 +108,15 @@ func (s *simulation) configure() error {
 		s.Balancer = installedBalancer()
 	}
 	var err error
-	s.cluster, err = supervisor.LocalCluster{Dir: s.dir, Binary: s.Binary, Nodes: clusterSize, Balancer: s.Balancer, PeerProxy: s.network.addNode}.Config()
+	s.cluster, err = supervisor.LocalCluster{
+		Dir: s.dir, Binary: s.Binary, Nodes: clusterSize, Balancer: s.Balancer, PeerProxy: s.network.addNode,
+	}.Config()
 	if err != nil {
 		return err
 	}
 	s.cluster.Timing = supervisorTiming
 	s.cluster.OnEvent = s.onSupervisorEvent
+
 	var nodeAddrs []string
 	for _, n := range s.cluster.Nodes {
 		nodeAddrs = append(nodeAddrs, n.HTTP)
@@ -160,6 +165,7 @@ func (s *simulation) runCluster(ctx context.Context) (*Report, error) {
 		}
 	})
 	wg.Go(func() { s.observe(clusterCtx) })
+
 	report, err := s.runScenario(scenarioCtx)
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -203,6 +209,7 @@ func (s *simulation) runScenario(ctx context.Context) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.state.setPhase(phaseVerifying)
 	s.state.logf(eventInfo, "load finished; verifying the counts on every node")
 	if err := s.waitHealthy(ctx); err != nil {

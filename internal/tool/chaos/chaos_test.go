@@ -116,7 +116,8 @@ func TestCheck(t *testing.T) {
 func TestLoad(t *testing.T) {
 	server := newServer(t)
 	addrs := []string{strings.TrimPrefix(server.Servers()[0], "http://")}
-	l, err := newLoad(500, 20, addrs, addrs)
+	const rate, dropPercent = 500, 20
+	l, err := newLoad(rate, dropPercent, addrs, addrs)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,18 +185,22 @@ func TestPeerNetwork(t *testing.T) {
 			t.Errorf("%s: got echo %v, want %v", description, got, want)
 		}
 	}
+
 	expect("before the partition", old["n1"], true)
 	expect("before the partition", old["n2"], true)
+
 	// Give n1 another PID, so that this process acts as one of its peers.
 	network.isolate("n1", os.Getppid())
 	expect("existing connection to the isolated node", old["n1"], false)
 	expect("new connection to the isolated node", dial("n1"), false)
 	expect("existing connection between other nodes", old["n2"], true)
 	expect("new connection between other nodes", dial("n2"), true)
+
 	// From here on, this process acts as the isolated node.
 	network.isolate("n3", os.Getpid())
 	expect("existing connection from the isolated node", old["n2"], false)
 	expect("new connection from the isolated node", dial("n2"), false)
+
 	network.heal()
 	expect("healed", dial("n1"), true)
 	expect("healed", dial("n2"), true)

@@ -32,6 +32,7 @@ type faultStep struct {
 func (s *simulation) injectFaults(ctx, loadCtx context.Context) error {
 	start := time.Now()
 	interval := clamp(s.Duration/20, time.Second, 3*time.Second)
+	finalQuietPeriod := min(s.Duration/2, 8*time.Second)
 	for i := 0; ; i++ {
 		if err := s.waitHealthy(ctx); err != nil {
 			return err
@@ -42,7 +43,7 @@ func (s *simulation) injectFaults(ctx, loadCtx context.Context) error {
 			return ctx.Err()
 		}
 		// Keep the last seconds free of faults, to show the recovered cluster.
-		if i > 0 && time.Since(start) > s.Duration-min(s.Duration/2, 8*time.Second) {
+		if i > 0 && time.Since(start) > s.Duration-finalQuietPeriod {
 			<-loadCtx.Done()
 			return ctx.Err()
 		}
@@ -56,17 +57,21 @@ func (s *simulation) injectFaults(ctx, loadCtx context.Context) error {
 func (s *simulation) injectFault(ctx, loadCtx context.Context, i int) error {
 	step := faultSchedule[i%len(faultSchedule)]
 	snap, _ := s.state.get()
-	victim, role := *snap.node(snap.Leader), ", the leader,"
+	victim := *snap.node(snap.Leader)
+	roleText := ", the leader,"
 	followers := slices.DeleteFunc(snap.Nodes, func(n nodeStatus) bool { return n.Name == snap.Leader })
 	if !step.onLeader && len(followers) > 0 {
-		victim, role = followers[i/2%len(followers)], ""
+		// About every second step targets a follower, so i/2 varies the choice.
+		victim = followers[i/2%len(followers)]
+		roleText = ""
 	}
 	if victim.PID == 0 {
 		return nil // the node has just exited, or there is no leader
 	}
+
 	s.state.update(func(snap *snapshot) { snap.node(victim.Name).Fault = step.label })
 	defer s.state.update(func(snap *snapshot) { snap.node(victim.Name).Fault = "" })
-	s.state.logf(eventFault, "%s%s %s", victim.Name, role, step.description)
+	s.state.logf(eventFault, "%s%s %s", victim.Name, roleText, step.description)
 	if step.signal == nil {
 		s.partitionNode(loadCtx, victim)
 		return nil

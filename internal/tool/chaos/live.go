@@ -87,18 +87,21 @@ func (l liveView) View() tea.View {
 func (l liveView) draw() string {
 	lines := []string{l.title(), ""}
 	for _, section := range [][]string{l.nodeTable(), l.tenantTable(), l.metricLines()} {
-		lines = append(append(lines, section...), "")
+		lines = append(lines, section...)
+		lines = append(lines, "")
 	}
-	keys := dimStyle.Render("q  stop the load and verify     ctrl+c  quit without verifying")
-	freeRows := max(0, l.height-len(lines)-2)
-	for _, e := range l.snap.Events[max(0, len(l.snap.Events)-freeRows):] {
+
+	footer := []string{"", dimStyle.Render("q  stop the load and verify     ctrl+c  quit without verifying")}
+	freeRows := max(0, l.height-len(lines)-len(footer))
+	for _, e := range lastN(l.snap.Events, freeRows) {
 		lines = append(lines, renderEvent(e))
 		freeRows--
 	}
 	for range freeRows {
 		lines = append(lines, "")
 	}
-	lines = append(lines, "", keys)
+	lines = append(lines, footer...)
+
 	clipStyle := lipgloss.NewStyle().MaxWidth(max(1, l.width))
 	for i := range lines {
 		lines[i] = clipStyle.Render(lines[i])
@@ -154,19 +157,19 @@ func (l liveView) metricLines() []string {
 
 // sparkline draws one bar for each of the last width rates, scaled to the highest rate.
 func sparkline(rates []int, width int) string {
-	rates = rates[max(0, len(rates)-width):]
+	rates = lastN(rates, width)
 	peak := 1
 	for _, r := range rates {
 		peak = max(peak, r)
 	}
-	const levels = "▁▂▃▄▅▆▇█"
+	levels := []rune("▁▂▃▄▅▆▇█")
 	var b strings.Builder
 	for _, r := range rates {
 		if r == 0 {
 			b.WriteByte(' ')
 			continue
 		}
-		b.WriteRune([]rune(levels)[r*7/peak])
+		b.WriteRune(levels[r*(len(levels)-1)/peak])
 	}
 	return b.String()
 }

@@ -54,7 +54,8 @@ type loadMetrics struct {
 // newLoad returns a load that writes to writeAddrs through lossy proxies. Reads for the display go
 // directly to readAddrs. All addresses are HTTP host:port pairs. The caller must close the load.
 func newLoad(rate, dropPercent int, writeAddrs, readAddrs []string) (*load, error) {
-	l := &load{rate: rate, dropPercent: dropPercent, latency: hdrhistogram.New(1, maxLatencyMicros, 2)}
+	const significantDigits = 2
+	l := &load{rate: rate, dropPercent: dropPercent, latency: hdrhistogram.New(1, maxLatencyMicros, significantDigits)}
 	if err := l.connect(writeAddrs, readAddrs); err != nil {
 		l.close()
 		return nil, err
@@ -72,6 +73,7 @@ func (l *load) connect(writeAddrs, readAddrs []string) error {
 		l.proxies = append(l.proxies, proxy)
 		transport.addrs = append(transport.addrs, proxy.Addr())
 	}
+	// The client needs only one address, because the transport replaces it in each request.
 	writer, err := client.New(client.Config{
 		Servers: transport.addrs[:1], Timeout: writeTimeout, HTTPClient: &http.Client{Transport: transport},
 		OnRetry: func(error) { l.increment(&l.metrics.Retries) },
@@ -134,8 +136,10 @@ func (l *load) increment(metric *int64) {
 func (l *load) run(ctx, loadCtx context.Context) {
 	start := time.Now()
 	l.mu.Lock()
-	l.lastAck, l.sending = start, true
+	l.lastAck = start
+	l.sending = true
 	l.mu.Unlock()
+
 	var writes sync.WaitGroup
 	defer writes.Wait()
 	defer l.stopOutageTracking()
@@ -156,7 +160,8 @@ func (l *load) run(ctx, loadCtx context.Context) {
 			defer func() { <-slots }()
 			l.increment(&l.metrics.Sent)
 			// A failed write may or may not have been applied. tenant.check allows for both.
-			if l.tenants[n%len(l.tenants)].write(ctx, n/len(l.tenants)) == nil {
+			tenant := l.tenants[n%len(l.tenants)]
+			if err := tenant.write(ctx, n/len(l.tenants)); err == nil {
 				l.recordAck(time.Since(scheduledAt))
 			}
 		})

@@ -50,7 +50,8 @@ func (n *peerNetwork) isolate(name string, pid int) {
 	for client := range n.conns.Range {
 		clients = append(clients, client.(*net.TCPAddr))
 	}
-	process, ports := &isolatedProcess{pid: pid}, localPorts(pid)
+	process := &isolatedProcess{pid: pid}
+	ports := localPorts(pid)
 	for _, client := range clients {
 		process.ownsConn.Store(client, ports[client.Port])
 	}

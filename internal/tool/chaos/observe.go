@@ -98,7 +98,7 @@ func (s *simulation) sampleMetrics(ctx context.Context) {
 			s.state.update(func(snap *snapshot) {
 				snap.Metrics = metrics
 				snap.Rates = append(snap.Rates, metrics.Rate)
-				snap.Rates = snap.Rates[max(0, len(snap.Rates)-maxRates):]
+				snap.Rates = lastN(snap.Rates, maxRates)
 			})
 		case <-ctx.Done():
 			return

@@ -30,7 +30,7 @@ func newPlainRenderer(w io.Writer, abort func()) func(snapshot) {
 // formatEvents returns one line per retained event, omitting the first skip events of the run.
 func (s *snapshot) formatEvents(skip int) string {
 	var b strings.Builder
-	for _, e := range s.Events[max(0, len(s.Events)-(s.TotalEvents-skip)):] {
+	for _, e := range lastN(s.Events, s.TotalEvents-skip) {
 		fmt.Fprintf(&b, "%s  %s\n", formatElapsed(e.Elapsed), e.Text)
 	}
 	return b.String()

@@ -37,11 +37,12 @@ func (s *simulation) verify(ctx context.Context) (*Report, error) {
 			r.adds.Sent += writes.sent
 			r.adds.Acknowledged += writes.acknowledged
 		}
-		for _, writes := range t.items {
+		for _, writes := range t.items { // an item counts once, however often it was written
 			r.items.Sent += min(writes.sent, 1)
 			r.items.Acknowledged += min(writes.acknowledged, 1)
 		}
 	}
+
 	for i, n := range s.cluster.Nodes {
 		node, err := client.New(client.Config{Servers: []string{n.HTTP}})
 		if err != nil {
@@ -52,10 +53,10 @@ func (s *simulation) verify(ctx context.Context) (*Report, error) {
 		for _, t := range s.load.tenants {
 			totals, tenantMismatches, err := t.check(ctx, node)
 			if err != nil {
-				return nil, fmt.Errorf("read counts from %s: %mismatch", n.Name, err)
+				return nil, fmt.Errorf("read counts from %s: %w", n.Name, err)
 			}
 			mismatches = append(mismatches, tenantMismatches...)
-			if i == 0 {
+			if i == 0 { // the report shows the first node's totals
 				r.adds.Counted += totals.Counters
 				r.items.Counted += totals.Items
 			}
@@ -67,9 +68,11 @@ func (s *simulation) verify(ctx context.Context) (*Report, error) {
 			r.Mismatches = append(r.Mismatches, fmt.Sprintf("%s: and %d more", n.Name, len(mismatches)-maxMismatches))
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r.restarts, r.intactRestarts = s.restarts, s.restarts-len(s.lostCounters)
+	r.restarts = s.restarts
+	r.intactRestarts = s.restarts - len(s.lostCounters)
 	r.Mismatches = append(r.Mismatches, s.lostCounters...)
 	return r, nil
 }
@@ -82,6 +85,7 @@ func (s *simulation) checkRestart(node string, restart *supervisor.RestoreReport
 	s.restarts++
 	downtime := formatDuration(time.Duration(restart.DowntimeMs) * time.Millisecond)
 	for name, before := range restart.Before {
+		// After is nil if the supervisor could not read the counters.
 		if after, ok := restart.After[name]; restart.After != nil && (!ok || after < before) {
 			s.lostCounters = append(s.lostCounters,
 				fmt.Sprintf("%s: node counter %s fell from %d to %d during a restart", node, name, before, after))
@@ -109,7 +113,7 @@ func (r *Report) String() string {
 		fmt.Fprintln(&b, "MISMATCH", mismatch)
 	}
 	switch unknown := r.metrics.Sent - r.metrics.Acknowledged; {
-	case len(r.Mismatches) > 0:
+	case len(r.Mismatches) > 0: // already listed
 	case unknown > 0:
 		fmt.Fprintf(&b, "counts are within bounds on every node; %d writes have an unknown outcome\n", unknown)
 	default:

@@ -113,7 +113,7 @@ func (s *sharedState) setPhase(p phase) {
 func (s *sharedState) logf(kind eventKind, format string, args ...any) {
 	s.update(func(snap *snapshot) {
 		snap.Events = append(snap.Events, event{Elapsed: time.Since(s.start), Kind: kind, Text: fmt.Sprintf(format, args...)})
-		snap.Events = snap.Events[max(0, len(snap.Events)-maxEvents):]
+		snap.Events = lastN(snap.Events, maxEvents)
 		snap.TotalEvents++
 	})
 }
@@ -186,3 +186,6 @@ func (s *snapshot) isHealthy() bool {
 	}
 	return len(s.Nodes) == clusterSize && s.Leader != ""
 }
+
+// lastN returns the last n elements of s, or all of s if it is shorter.
+func lastN[T any](s []T, n int) []T { return s[max(0, len(s)-n):] }

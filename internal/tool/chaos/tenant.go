@@ -99,6 +99,7 @@ func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantT
 	if err != nil {
 		return totals, nil, err
 	}
+
 	values := make(map[string]int64)
 	for counter, err := range c.Counters(ctx, "") {
 		if err != nil {
@@ -115,6 +116,7 @@ func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantT
 		}
 		delete(values, name)
 	}
+
 	inSet := make(map[string]bool)
 	for item, err := range c.Items(ctx, setName) {
 		if err != nil {
@@ -133,6 +135,8 @@ func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantT
 		}
 		delete(inSet, name)
 	}
+
+	// The remaining counters and items are not part of the workload.
 	for name := range values {
 		mismatches = append(mismatches, fmt.Sprintf("%s of %s was never sent", name, t.name))
 	}

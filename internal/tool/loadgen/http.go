@@ -28,7 +28,7 @@ func (h *httpSender) add(ctx context.Context, names []string) (acknowledged, rej
 	}
 	results, err := h.client.Batch(ctx, h.ops)
 	if err != nil {
-		if e := (*quipu.Error)(nil); errors.As(err, &e) && e.Outcome() == quipu.NotApplied {
+		if e, ok := errors.AsType[*quipu.Error](err); ok && e.Outcome() == quipu.NotApplied {
 			rejected = len(names)
 		}
 		return 0, rejected, err

@@ -1,6 +1,8 @@
 // Package loadgen implements the load generator behind quipu bench. It increments counters over
 // HTTP or the Redis protocol, records latencies, and checks the counters' sum afterward.
 //
+// A batch is the adds that one HTTP request or one Redis pipeline carries.
+//
 // With a target rate, batches follow a fixed schedule, and latency is measured from a batch's
 // scheduled time. This avoids coordinated omission, in which a stalled server looks fast because
 // the stall also delays the requests that would have measured it.
@@ -162,8 +164,10 @@ func (g *generator) runWorker(ctx context.Context, s sender) {
 		if ctx.Err() != nil {
 			break
 		}
+
 		for i := range names {
-			names[i] = fmt.Sprintf(counterPrefix+"%d", (firstAdd+int64(i))*counterStride%int64(g.Counters))
+			counter := (firstAdd + int64(i)) * counterStride % int64(g.Counters)
+			names[i] = fmt.Sprintf(counterPrefix+"%d", counter)
 		}
 		g.sent.Add(int64(len(names)))
 		// Wait for the response even if the run ends, so that the outcome is known.
@@ -178,6 +182,7 @@ func (g *generator) runWorker(ctx context.Context, s sender) {
 		}
 		latency.RecordValue(min(max(time.Since(scheduledAt).Microseconds(), 1), maxLatencyMicros))
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.latency.Merge(latency)
@@ -213,13 +218,14 @@ func (g *generator) reportProgress(ctx context.Context) {
 	}
 }
 
-// report must be called after all workers have exited.
+// report summarizes the run. It must be called after all workers have exited.
 func (g *generator) report(elapsed time.Duration, counted int64) *Report {
-	ms := func(percentile float64) float64 { return float64(g.latency.ValueAtQuantile(percentile)) / 1000 }
+	percentileMs := func(percentile float64) float64 { return float64(g.latency.ValueAtQuantile(percentile)) / 1000 }
 	r := &Report{
 		API: g.API, Connections: g.Connections, BatchSize: g.BatchSize, Rate: g.Rate, Seconds: elapsed.Seconds(),
 		Sent: g.sent.Load(), Acknowledged: g.acknowledged.Load(), Rejected: g.rejected.Load(), Unknown: g.unknown.Load(), Counted: counted,
-		P50Ms: ms(50), P90Ms: ms(90), P99Ms: ms(99), P999Ms: ms(99.9), MaxMs: float64(g.latency.Max()) / 1000,
+		P50Ms: percentileMs(50), P90Ms: percentileMs(90), P99Ms: percentileMs(99), P999Ms: percentileMs(99.9),
+		MaxMs: float64(g.latency.Max()) / 1000,
 	}
 	r.PerSecond = float64(r.Acknowledged) / elapsed.Seconds()
 	r.Exact = counted >= r.Acknowledged && counted <= r.Acknowledged+r.Unknown

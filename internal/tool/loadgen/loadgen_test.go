@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// stallingSender acknowledges every add immediately, except that the first batch takes stall.
+// stallingSender acknowledges every add. It delays only the first batch, by the duration stall.
 type stallingSender struct{ stall time.Duration }
 
 func (s *stallingSender) add(_ context.Context, names []string) (acknowledged, rejected int, err error) {
@@ -28,6 +28,7 @@ func TestLatencyIncludesQueuing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &generator{Config: Config{Rate: 200, BatchSize: 2, Counters: 10, Duration: time.Second}, latency: newHistogram()}
 		elapsed := g.runWorkers(t.Context(), []sender{&stallingSender{stall: 800 * time.Millisecond}})
+		// The median batch is scheduled at 500 ms, and waits until the stall ends at 800 ms.
 		if r := g.report(elapsed, 200); r.Acknowledged != 200 || r.P50Ms < 290 || r.P50Ms > 320 {
 			t.Errorf("got %d adds with a median of %v ms, want 200 adds and about 300 ms", r.Acknowledged, r.P50Ms)
 		}

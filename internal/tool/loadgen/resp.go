@@ -84,13 +84,14 @@ func (r *respSender) add(ctx context.Context, names []string) (acknowledged, rej
 		r.close()
 		return 0, 0, err
 	}
+
 	for range names {
 		reply, readErr := r.readReply()
 		switch {
 		case readErr != nil:
 			r.close()
 			return acknowledged, rejected, readErr
-		case strings.HasPrefix(reply, ":"):
+		case strings.HasPrefix(reply, ":"): // an integer reply
 			acknowledged++
 		default:
 			err = errors.New(reply)

@@ -57,15 +57,19 @@ func sameEntry(a, b *entry) bool {
 	return a != nil && b != nil && a.value == b.value && sameExpiry(a, b)
 }
 
+// sameExpiry reports whether neither entry has a TTL, or their TTLs are within ttlToleranceMs.
 func sameExpiry(a, b *entry) bool {
-	var x, y int64
+	var ttlA, ttlB int64
 	if a != nil {
-		x = a.ttlMs
+		ttlA = a.ttlMs
 	}
 	if b != nil {
-		y = b.ttlMs
+		ttlB = b.ttlMs
 	}
-	return x == y || x != 0 && y != 0 && max(x-y, y-x) <= ttlToleranceMs
+	if ttlA == 0 || ttlB == 0 {
+		return ttlA == ttlB
+	}
+	return max(ttlA, ttlB)-min(ttlA, ttlB) <= ttlToleranceMs
 }
 
 // expiresSoon reports whether both entries are absent or about to expire. A difference between such
@@ -120,32 +124,32 @@ func toListing[E any](seq iter.Seq2[E, error], convert func(E) entry) listing {
 // mergeJoin iterates over two listings in step, and calls visit once for each name in either. The
 // entry is nil for a listing that lacks the name.
 func mergeJoin(source, target listing, visit func(source, target *entry) error) error {
-	s, t := newCursor(source, "source"), newCursor(target, "target")
-	defer s.stop()
-	defer t.stop()
-	if err := cmp.Or(s.advance(), t.advance()); err != nil {
+	sourceCursor, targetCursor := newCursor(source, "source"), newCursor(target, "target")
+	defer sourceCursor.stop()
+	defer targetCursor.stop()
+	if err := cmp.Or(sourceCursor.advance(), targetCursor.advance()); err != nil {
 		return err
 	}
-	for s.current != nil || t.current != nil {
-		// Both cursors have reached or passed the name, so anything that visit writes under it cannot
-		// appear in a later page.
-		a, b := s.current, t.current
+	for sourceCursor.current != nil || targetCursor.current != nil {
+		// Visit the smaller of the two current names. Both cursors have reached or passed that name,
+		// so anything that visit writes under it cannot appear in a later page.
+		sourceEntry, targetEntry := sourceCursor.current, targetCursor.current
 		switch {
-		case a == nil || b != nil && b.name < a.name:
-			a = nil
-		case b == nil || a.name < b.name:
-			b = nil
+		case sourceEntry == nil || targetEntry != nil && targetEntry.name < sourceEntry.name:
+			sourceEntry = nil
+		case targetEntry == nil || sourceEntry.name < targetEntry.name:
+			targetEntry = nil
 		}
-		if err := visit(a, b); err != nil {
+		if err := visit(sourceEntry, targetEntry); err != nil {
 			return err
 		}
-		if a != nil {
-			if err := s.advance(); err != nil {
+		if sourceEntry != nil {
+			if err := sourceCursor.advance(); err != nil {
 				return err
 			}
 		}
-		if b != nil {
-			if err := t.advance(); err != nil {
+		if targetEntry != nil {
+			if err := targetCursor.advance(); err != nil {
 				return err
 			}
 		}

@@ -24,30 +24,36 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 		return m.checkIDSettings(ctx)
 	}
 	newIDs := 0
-	for cursor := ""; ; {
+	cursor := ""
+	for {
 		page, err := m.cfg.From.UsedIDs(ctx, cursor, idPageSize)
 		if err != nil {
 			return fmt.Errorf("list the source's request IDs: %w", err)
 		}
 		ids := slices.DeleteFunc(page.IDs, func(id client.UsedID) bool {
-			return quipu.IsReserved(id.Tenant) || id.Tenant == "" || len(m.cfg.Tenants) > 0 && !slices.Contains(m.cfg.Tenants, id.Tenant)
+			selected := len(m.cfg.Tenants) == 0 || slices.Contains(m.cfg.Tenants, id.Tenant)
+			return quipu.IsReserved(id.Tenant) || id.Tenant == "" || !selected
 		})
 		for chunk := range slices.Chunk(ids, idPageSize) {
 			added, err := m.cfg.To.ImportIDs(ctx, chunk)
 			if err != nil {
 				return fmt.Errorf("import request IDs into the target: %w", err)
 			}
-			newIDs += max(added, 0)
-			m.newIDsUnknown = m.newIDsUnknown || added < 0 // negative if a response was lost
+			if added < 0 { // a response was lost
+				m.newIDsUnknown = true
+			} else {
+				newIDs += added
+			}
 		}
 		m.totals.RequestIDs += int64(len(ids))
 		m.reportProgress()
-		if cursor = page.Cursor; cursor == "" {
+		cursor = page.Cursor
+		if cursor == "" {
 			break
 		}
 	}
 	if m.phase == Verifying && newIDs > 0 {
-		m.report(fmt.Sprintf("%d request IDs were used in the source after the copy", newIDs))
+		m.reportDifference(fmt.Sprintf("%d request IDs were used in the source after the copy", newIDs))
 	}
 	return nil
 }
@@ -56,6 +62,7 @@ func (m *migration) syncRequestIDs(ctx context.Context) error {
 // could apply a retry that the source rejects as expired, or reject a retry that the source would
 // replay.
 func (m *migration) checkIDSettings(ctx context.Context) error {
+	// Every page of IDs includes the settings, so request the smallest page.
 	source, err := m.cfg.From.UsedIDs(ctx, "", 1)
 	if err != nil {
 		return fmt.Errorf("read the source's request ID settings: %w", err)
@@ -72,12 +79,13 @@ func (m *migration) checkIDSettings(ctx context.Context) error {
 		{"max clock skew", source.MaxClockSkewMs, target.MaxClockSkewMs},
 	} {
 		if s.source != s.target {
-			m.report(fmt.Sprintf("%s is %v in the source, %v in the target", s.setting, duration(s.source), duration(s.target)))
+			m.reportDifference(fmt.Sprintf("%s is %v in the source, %v in the target",
+				s.setting, roundedDuration(s.source), roundedDuration(s.target)))
 		}
 	}
 	return nil
 }
 
-func duration(ms int64) time.Duration {
+func roundedDuration(ms int64) time.Duration {
 	return (time.Duration(ms) * time.Millisecond).Round(time.Second)
 }

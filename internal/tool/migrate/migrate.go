@@ -39,7 +39,7 @@ type Config struct {
 	// Tenants lists the tenants to migrate. Empty means all tenants of the source.
 	Tenants []string
 	// Mode is the tenants' mode in the target, "spread" or "strict". If it is empty, the target's mode
-	// is kept, and Run fails rather than make a strict tenant spread.
+	// is kept, and Run fails if that would change a tenant from strict to spread mode.
 	Mode string
 	// Mirror makes the migrated tenants identical to the source, by overwriting and deleting data in
 	// the target.
@@ -50,7 +50,7 @@ type Config struct {
 	SettleTime time.Duration
 	// StallTimeout is how long Run retries while the target applies no write. Zero means one minute.
 	StallTimeout time.Duration
-	// OnProgress, if not nil, is called for every entry, so it must be fast.
+	// OnProgress, if not nil, is called for every counter, item set and item, so it must be fast.
 	OnProgress func(Phase, Totals)
 	// OnDifference, if not nil, receives a description of each difference that makes Run fail.
 	OnDifference func(string)
@@ -100,16 +100,19 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	if err := m.detectTargetStore(ctx); err != nil {
 		return m.totals, fmt.Errorf("detect the target's store: %w", err)
 	}
+
 	if err := m.runPass(ctx, Checking); err != nil {
 		return m.totals, err
 	}
 	if m.differences > 0 {
 		return m.totals, fmt.Errorf("%w (differences: %d): nothing was written", ErrConflict, m.differences)
 	}
+
 	if err := m.runPass(ctx, Copying); err != nil {
 		return m.totals, err
 	}
 	copiedTenants := m.totals.Tenants
+
 	m.phase = Waiting
 	m.reportProgress()
 	select {
@@ -117,6 +120,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	case <-ctx.Done():
 		return m.totals, ctx.Err()
 	}
+
 	m.newIDsUnknown = false
 	if err := m.runPass(ctx, Verifying); err != nil {
 		return m.totals, err
@@ -131,6 +135,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		}
 		m.totals.RequestIDs = ids
 	}
+
 	switch {
 	case m.differences > 0:
 		return m.totals, fmt.Errorf("%w (differences: %d)", ErrMismatch, m.differences)
@@ -143,13 +148,13 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 
 // migration holds the state of one Run.
 type migration struct {
-	cfg           Config
-	phase         Phase
-	totals        Totals
-	differences   int
-	writer        writer
-	tableStore    bool // the target is a table store, which does not support TTLs on sets
-	newIDsUnknown bool // a lost response left the number of newly imported request IDs unknown
+	cfg                Config
+	phase              Phase
+	totals             Totals
+	differences        int
+	writer             writer
+	targetIsTableStore bool // the target is a table store, which does not support TTLs on sets
+	newIDsUnknown      bool // a lost response left the number of newly imported request IDs unknown
 
 	// State for the current tenant.
 	tenant     string
@@ -172,24 +177,25 @@ func (m *migration) reportProgress() {
 	}
 }
 
-// detectTargetStore sets m.tableStore. The node counters' tenant is spread only in a table store.
+// detectTargetStore sets m.targetIsTableStore. It reads the mode of quipu.NodeTenant, which is
+// "spread" in a table store and "strict" in the embedded store.
 func (m *migration) detectTargetStore(ctx context.Context) error {
 	nodeTenant, err := m.cfg.To.WithTenant(quipu.NodeTenant)
 	if err != nil {
 		return err
 	}
 	mode, err := nodeTenant.TenantMode(ctx)
-	m.tableStore = mode == "spread"
+	m.targetIsTableStore = mode == "spread"
 	return err
 }
 
 // reportEntry reports a difference for a name in the current tenant.
 func (m *migration) reportEntry(name, format string, args ...any) {
-	m.report(fmt.Sprintf("%s/%s: ", m.tenant, name) + fmt.Sprintf(format, args...))
+	m.reportDifference(fmt.Sprintf("%s/%s: ", m.tenant, name) + fmt.Sprintf(format, args...))
 }
 
-// report records a difference, which makes Run fail after the current pass.
-func (m *migration) report(difference string) {
+// reportDifference records a difference, which makes Run fail after the current pass.
+func (m *migration) reportDifference(difference string) {
 	m.differences++
 	if m.cfg.OnDifference != nil {
 		m.cfg.OnDifference(difference)
@@ -199,7 +205,8 @@ func (m *migration) report(difference string) {
 // runPass visits all data to be migrated. The phase determines whether differences are reported or
 // written to the target.
 func (m *migration) runPass(ctx context.Context, phase Phase) error {
-	m.phase, m.totals = phase, Totals{}
+	m.phase = phase
+	m.totals = Totals{}
 	if len(m.cfg.Tenants) > 0 {
 		for _, tenant := range m.cfg.Tenants {
 			if err := m.visitTenant(ctx, tenant); err != nil {
@@ -221,6 +228,7 @@ func (m *migration) runPass(ctx context.Context, phase Phase) error {
 			return err
 		}
 	}
+
 	err := m.writer.flush(ctx)
 	if err == nil && !m.cfg.SkipRequestIDs {
 		err = m.syncRequestIDs(ctx)
@@ -243,7 +251,7 @@ func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) er
 				return fmt.Errorf("tenant %s: list the target: %w", tenant, err)
 			}
 			if !expiresSoon(nil, &e) {
-				m.report(fmt.Sprintf("tenant %s is only in the target: list the tenants to migrate, and include it to empty it", tenant))
+				m.reportDifference(fmt.Sprintf("tenant %s is only in the target: list the tenants to migrate, and include it to empty it", tenant))
 				return nil
 			}
 		}
@@ -272,7 +280,8 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	if err != nil {
 		return fmt.Errorf("tenant %s: %w", tenant, err)
 	}
-	before := m.totals.Counters + m.totals.Sets
+
+	namesBefore := m.totals.Counters + m.totals.Sets
 	err = mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
 		return m.visitCounter(ctx, source, target)
 	})
@@ -287,7 +296,9 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	if err != nil {
 		return fmt.Errorf("tenant %s: %w", tenant, err)
 	}
-	if m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmptyTenant != nil && m.totals.Counters+m.totals.Sets == before {
+
+	isEmpty := m.totals.Counters+m.totals.Sets == namesBefore
+	if isEmpty && m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmptyTenant != nil {
 		m.cfg.OnEmptyTenant(tenant)
 	}
 	return nil
@@ -337,6 +348,7 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 			}
 		}
 	}
+
 	switch {
 	case sameEntry(source, target):
 		return nil
@@ -351,27 +363,27 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 		opts := m.ifUnchanged(target, expiryOptions(source, target))
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value, Options: opts})
 	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
-		return nil
+		return nil // the difference will be overwritten, or will expire
 	}
 	m.reportEntry(name, "%v in the source, %v in the target", source, target)
 	return nil
 }
 
-// ifUnchanged adds a precondition to o that the target's counter has not changed since it was listed.
-// It keeps a delayed request from an interrupted run from overwriting later updates by clients. Spread
-// tenants do not support preconditions.
-func (m *migration) ifUnchanged(target *entry, o *quipu.Options) *quipu.Options {
+// ifUnchanged returns opts with the precondition that the target's counter has not changed since it
+// was listed. Without it, a delayed request from an interrupted run could overwrite later updates by
+// clients. Spread tenants do not support preconditions, so their opts are returned unchanged.
+func (m *migration) ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
 	if m.spread {
-		return o
+		return opts
 	}
-	if o == nil {
-		o = &quipu.Options{}
+	if opts == nil {
+		opts = &quipu.Options{}
 	}
-	o.If = quipu.Precondition{Kind: quipu.IfAbsent}
+	opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
 	if target != nil {
-		o.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: target.revision}
+		opts.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: target.revision}
 	}
-	return o
+	return opts
 }
 
 // mayWrite reports whether the migration may create, overwrite or delete the target entry.
@@ -390,10 +402,11 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 		m.reportEntry(name, "a set of %d items only in the target", target.value)
 		return nil
 	}
+
 	m.totals.Sets++
 	m.reportProgress()
 	if m.phase == Checking {
-		if m.tableStore && source.ttlMs != 0 {
+		if m.targetIsTableStore && source.ttlMs != 0 {
 			m.reportEntry(name, "is a set with a TTL, which table stores do not support")
 			return nil
 		}
@@ -402,6 +415,8 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 			return m.queueKindCheck(ctx, name, quipu.KindItems)
 		}
 	}
+
+	// Compare the items.
 	targetItems := emptyListing
 	if target != nil {
 		targetItems = listItems(ctx, m.to, name)
@@ -409,17 +424,21 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 	expiring := expiresSoon(source, target)
 	// Removing a set's last item deletes the set and its TTL, so after removals the TTL is set again.
 	removedItems := false
-	err := mergeJoin(listItems(ctx, m.from, name), targetItems, func(source, target *entry) error {
-		removedItems = removedItems || source == nil && m.phase == Copying && m.cfg.Mirror
-		if source != nil {
+	err := mergeJoin(listItems(ctx, m.from, name), targetItems, func(sourceItem, targetItem *entry) error {
+		if sourceItem == nil && m.phase == Copying && m.cfg.Mirror {
+			removedItems = true
+		}
+		if sourceItem != nil {
 			m.totals.Items++
 			m.reportProgress()
 		}
-		return m.visitItem(ctx, name, source, target, expiring)
+		return m.visitItem(ctx, name, sourceItem, targetItem, expiring)
 	})
 	if err != nil {
 		return err
 	}
+
+	// Compare the TTLs.
 	ttlMatches := sameExpiry(source, target) && (!removedItems || source.ttlMs == 0)
 	if ttlMatches || expiring && m.phase != Copying {
 		return nil

@@ -143,7 +143,7 @@ func (c *cluster) mustDo(ops ...quipu.Op) {
 	}
 }
 
-func set(tenant, name string, value int64) quipu.Op {
+func setCounter(tenant, name string, value int64) quipu.Op {
 	return quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: name, Value: value}
 }
 
@@ -151,7 +151,7 @@ func addItem(tenant, set, item string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAddItem, Tenant: tenant, Name: set, Item: item}
 }
 
-func del(tenant, name string) quipu.Op {
+func deleteOp(tenant, name string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindDelete, Tenant: tenant, Name: name}
 }
 
@@ -218,12 +218,12 @@ func fill(c *cluster) Totals {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var ops []quipu.Op
 	for i := range n {
-		ops = append(ops, set("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
+		ops = append(ops, setCounter("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
 			addItem("default", "items", fmt.Sprint("item ", i)))
 	}
 	for i := range 10 {
 		tenant := fmt.Sprintf("t/%d", i)
-		ops = append(ops, set(tenant, "..", int64(i)),
+		ops = append(ops, setCounter(tenant, "..", int64(i)),
 			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)))
 	}
 	c.mustDo(ops...)
@@ -239,7 +239,8 @@ type requests struct {
 // sendRequests runs more than a page of operations with request IDs.
 func sendRequests(c *cluster) *requests {
 	c.t.Helper()
-	ids, r := quipu.NewIDSource(nil), &requests{}
+	ids := quipu.NewIDSource(nil)
+	r := &requests{}
 	appendWithID := func(op quipu.Op) {
 		if op.Options == nil {
 			op.Options = &quipu.Options{}
@@ -260,7 +261,7 @@ func sendRequests(c *cluster) *requests {
 		appendWithID(quipu.Op{Kind: quipu.KindAdd, Tenant: "dedup", Name: fmt.Sprint("cold/", i), Value: 3, Options: bounded})
 		appendWithID(addItem("dedup", "set", fmt.Sprint(i)))
 	}
-	appendWithID(del("dedup", "cold/7"))
+	appendWithID(deleteOp("dedup", "cold/7"))
 	r.results = c.runBatch(r.ops)
 	return r
 }
@@ -284,7 +285,8 @@ func (r *requests) checkReplay(c *cluster) {
 		if alteredOps[i].Item != "" {
 			alteredOps[i].Item += "'"
 		} else {
-			alteredOps[i].Kind, alteredOps[i].Value = quipu.KindAdd, alteredOps[i].Value+1
+			alteredOps[i].Kind = quipu.KindAdd
+			alteredOps[i].Value++
 		}
 	}
 	for i, got := range c.runBatch(r.ops) {
@@ -330,7 +332,7 @@ func TestRequestIDs(t *testing.T) {
 // TestRetentionMismatch checks that different retentions conflict unless request IDs are skipped.
 func TestRetentionMismatch(t *testing.T) {
 	from, to := newEmbedded(t), newEmbeddedWithRetention(t, time.Hour)
-	from.mustDo(set("t", "a", 1))
+	from.mustDo(setCounter("t", "a", 1))
 	diffs := ""
 	cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 	const want = "request ID retention is 24h0m0s in the source, 1h0m0s in the target"
@@ -347,7 +349,11 @@ func TestRetentionMismatch(t *testing.T) {
 var targets = map[string]struct {
 	open func(*testing.T) *cluster
 	mode string
-}{"embedded": {newEmbedded, ""}, "spread": {newTableStore, "spread"}, "strict": {newTableStore, "strict"}}
+}{
+	"embedded": {newEmbedded, ""},
+	"spread":   {newTableStore, "spread"},
+	"strict":   {newTableStore, "strict"},
+}
 
 // TestInterrupted checks that a migration completes correctly after being canceled at ever later
 // points, while both clusters drop requests and responses.
@@ -359,14 +365,15 @@ func TestInterrupted(t *testing.T) {
 			reqs := sendRequests(from)
 			dropRandomly := func(r *http.Request, serve func()) {
 				switch rand.IntN(20) {
-				case 0:
+				case 0: // drop the request
 					panic(http.ErrAbortHandler)
-				case 1:
+				case 1: // drop the response
 					serve()
 					panic(http.ErrAbortHandler)
 				}
 			}
 			from.fault.Store(&dropRandomly)
+
 			interruptions := 0
 			for cancelAfter := int64(1); ; cancelAfter += cancelAfter/2 + 2 {
 				ctx, cancel := context.WithCancel(t.Context())
@@ -392,6 +399,7 @@ func TestInterrupted(t *testing.T) {
 			if interruptions < 3 {
 				t.Errorf("got %d interrupted runs, want at least 3", interruptions)
 			}
+
 			from.fault.Store(nil)
 			to.fault.Store(nil)
 			mustEqual(t, from, to)
@@ -408,7 +416,10 @@ func TestRoundTrip(t *testing.T) {
 		from, to *cluster
 		mode     string
 		ids      int64
-	}{{from, to, "spread", 0}, {to, third, "", want.Written}} { // each write of the first migration leaves a request ID
+	}{
+		{from, to, "spread", 0},
+		{to, third, "", want.Written}, // each write of the first migration leaves a request ID
+	} {
 		totals, err := Run(t.Context(), Config{From: leg.from.Client, To: leg.to.Client, Mode: leg.mode})
 		if err != nil {
 			t.Fatal(err)
@@ -431,27 +442,27 @@ func TestConflicts(t *testing.T) {
 		source, target ops
 		want           string
 	}{
-		{"different value", newEmbedded, "", ops{set("t", "a", 1), set("t", "b", 2)}, ops{set("t", "b", 3)},
+		{"different value", newEmbedded, "", ops{setCounter("t", "a", 1), setCounter("t", "b", 2)}, ops{setCounter("t", "b", 3)},
 			"t/b: 2 in the source, 3 in the target"},
-		{"extra counter", newEmbedded, "", ops{set("t", "a", 1)}, ops{set("t", "b", 3)},
+		{"extra counter", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{setCounter("t", "b", 3)},
 			"t/b: absent in the source, 3 in the target"},
-		{"extra set", newEmbedded, "", ops{set("t", "a", 1)}, ops{addItem("t", "s", "i")},
+		{"extra set", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{addItem("t", "s", "i")},
 			"t/s: a set of 1 items only in the target"},
 		{"extra item", newEmbedded, "", ops{addItem("t", "s", "i")}, ops{addItem("t", "s", "j")},
 			`t/s: item "j" only in the target`},
-		{"set instead of counter", newEmbedded, "", ops{set("t", "a", 1)}, ops{addItem("t", "a", "j")},
+		{"set instead of counter", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{addItem("t", "a", "j")},
 			"t/a: a counter in the source, a set in the target"},
-		{"counter instead of set", newEmbedded, "", ops{addItem("t", "a", "j")}, ops{set("t", "a", 1)},
+		{"counter instead of set", newEmbedded, "", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
 			"t/a: a set in the source, a counter in the target"},
-		{"counter TTL in spread tenant", newTableStore, "spread", ops{withTTL(set("t", "a", 1), time.Hour)}, nil,
+		{"counter TTL in spread tenant", newTableStore, "spread", ops{withTTL(setCounter("t", "a", 1), time.Hour)}, nil,
 			"t/a: has a TTL, which spread tenants do not support"},
 		{"set TTL in table store", newTableStore, "strict", ops{addItem("t", "s", "i"), expire("t", "s", time.Hour)}, nil,
 			"t/s: is a set with a TTL"},
-		{"mode not chosen", newTableStore, "", ops{set("t", "a", 1)}, nil,
+		{"mode not chosen", newTableStore, "", ops{setCounter("t", "a", 1)}, nil,
 			"strict in the source and would be spread in the target"},
-		{"unsupported mode", newEmbedded, "spread", ops{set("t", "a", 1)}, nil,
+		{"unsupported mode", newEmbedded, "spread", ops{setCounter("t", "a", 1)}, nil,
 			"set mode spread in the target"},
-		{"mode already fixed", newTableStore, "strict", ops{set("t", "a", 1)}, ops{set("t", "a", 1)},
+		{"mode already fixed", newTableStore, "strict", ops{setCounter("t", "a", 1)}, ops{setCounter("t", "a", 1)},
 			"chosen before the first write"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -460,7 +471,8 @@ func TestConflicts(t *testing.T) {
 			if len(row.target) > 0 {
 				to.mustDo(row.target...)
 			}
-			before, diffs := to.content(), ""
+			before := to.content()
+			diffs := ""
 			cfg := Config{From: from.Client, To: to.Client, Mode: row.mode, OnDifference: func(s string) { diffs += s + "\n" }}
 			_, err := Run(t.Context(), cfg)
 			if err == nil || !strings.Contains(diffs+err.Error(), row.want) {
@@ -478,14 +490,14 @@ func TestMirror(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), target.open(t)
-			from.mustDo(set("t", "a", 1), set("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
+			from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
 			if target.mode != "" {
 				tenantClient, _ := to.WithTenant("t")
 				if err := tenantClient.SetTenantMode(t.Context(), target.mode); err != nil {
 					t.Fatal(err)
 				}
 			}
-			to.mustDo(set("t", "a", 7), set("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
+			to.mustDo(setCounter("t", "a", 7), setCounter("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
 			if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode, Mirror: true}); err != nil {
 				t.Fatal(err)
 			}
@@ -498,13 +510,14 @@ func TestMirror(t *testing.T) {
 // reported as a difference.
 func TestExpiry(t *testing.T) {
 	from := newEmbedded(t)
-	from.mustDo(set("t", "forever", 1), withTTL(set("t", "hour", 2), time.Hour), withTTL(set("t", "soon", 3), 30*time.Second),
+	from.mustDo(setCounter("t", "forever", 1), withTTL(setCounter("t", "hour", 2), time.Hour),
+		withTTL(setCounter("t", "soon", 3), 30*time.Second),
 		addItem("t", "s", "i"), expire("t", "s", time.Hour))
 	to := newEmbedded(t)
 	cfg := Config{From: from.Client, To: to.Client}
 	cfg.OnProgress = func(phase Phase, _ Totals) {
 		if phase == Waiting {
-			from.mustDo(del("t", "soon"))
+			from.mustDo(deleteOp("t", "soon")) // simulates its expiry
 		}
 	}
 	for range 2 { // the second run has nothing to copy
@@ -541,13 +554,13 @@ func TestSourceWriteAfterCopy(t *testing.T) {
 	}{
 		{quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, "t/a: 2 in the source, 1 in the target"},
 		{addWithID("t", "a", 0, quipu.NewIDSource(nil).Next()), "1 request IDs were used in the source"},
-		{del("t", "a"), "t/a: absent in the source, 1 in the target"},
+		{deleteOp("t", "a"), "t/a: absent in the source, 1 in the target"},
 		{addItem("t", "s", "late"), `t/s: item "late" only in the source`},
-		{set("u", "a", 1), "u/a: 1 in the source, absent in the target"},
-		{del("v", "a"), "the source had 2 tenants and has 1 now"},
+		{setCounter("u", "a", 1), "u/a: 1 in the source, absent in the target"},
+		{deleteOp("v", "a"), "the source had 2 tenants and has 1 now"},
 	} {
 		from, to := newEmbedded(t), newEmbedded(t)
-		from.mustDo(set("t", "a", 1), addItem("t", "s", "i"), set("v", "a", 1))
+		from.mustDo(setCounter("t", "a", 1), addItem("t", "s", "i"), setCounter("v", "a", 1))
 		diffs := ""
 		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 		cfg.OnProgress = func(phase Phase, _ Totals) {
@@ -564,7 +577,7 @@ func TestSourceWriteAfterCopy(t *testing.T) {
 // TestSelectedTenants checks that only the listed tenants are migrated, each with its own mode.
 func TestSelectedTenants(t *testing.T) {
 	from, to := newEmbedded(t), newTableStore(t)
-	from.mustDo(set("a", "c", 1), withTTL(set("b", "c", 2), time.Hour), set("unlisted", "c", 3))
+	from.mustDo(setCounter("a", "c", 1), withTTL(setCounter("b", "c", 2), time.Hour), setCounter("unlisted", "c", 3))
 	for tenant, mode := range map[string]string{"a": "spread", "b": "strict"} {
 		if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: mode, Tenants: []string{tenant}}); err != nil {
 			t.Fatal(err)
@@ -578,7 +591,7 @@ func TestSelectedTenants(t *testing.T) {
 // TestEmptyTenant checks that OnEmptyTenant is called for a listed tenant that the source lacks.
 func TestEmptyTenant(t *testing.T) {
 	from, to := newEmbedded(t), newEmbedded(t)
-	from.mustDo(set("a", "c", 1), addItem("b", "s", "i"))
+	from.mustDo(setCounter("a", "c", 1), addItem("b", "s", "i"))
 	var empty []string
 	cfg := Config{From: from.Client, To: to.Client, Tenants: []string{"a", "ab", "b"}}
 	cfg.OnEmptyTenant = func(tenant string) { empty = append(empty, tenant) }
@@ -590,7 +603,7 @@ func TestEmptyTenant(t *testing.T) {
 // TestOverflowedCounter checks that a sum beyond 64 bits fails the migration instead of being clamped.
 func TestOverflowedCounter(t *testing.T) {
 	from, to := newTableStore(t), newEmbedded(t)
-	from.mustDo(set("t", "a", math.MaxInt64), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1})
+	from.mustDo(setCounter("t", "a", math.MaxInt64), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1})
 	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client}); !errors.Is(err, quipu.ErrOverflow) {
 		t.Errorf("got %v, want ErrOverflow", err)
 	}
@@ -616,9 +629,11 @@ func TestOldRequestIDs(t *testing.T) {
 // run that overwrites a newer value during the settle time.
 func TestDelayedRequestDuringSettle(t *testing.T) {
 	from, to := newEmbedded(t), newTableStore(t)
-	from.mustDo(set("t", "a", 1))
+	from.mustDo(setCounter("t", "a", 1))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
+	// Interrupt the first run, and hold back its write of the value 1.
 	var deliverDelayed func()
 	delayWrite := func(r *http.Request, serve func()) {
 		if r.Method != http.MethodPost {
@@ -642,7 +657,9 @@ func TestDelayedRequestDuringSettle(t *testing.T) {
 		t.Fatalf("interrupted run: got %v, want context.Canceled", err)
 	}
 	to.fault.Store(nil)
-	from.mustDo(set("t", "a", 2))
+
+	// The second run copies the value 2. The delayed write then overwrites it.
+	from.mustDo(setCounter("t", "a", 2))
 	diffs := ""
 	cfg := Config{From: from.Client, To: to.Client, Mode: "spread", OnDifference: func(s string) { diffs += s }}
 	cfg.OnProgress = func(phase Phase, _ Totals) {
@@ -654,6 +671,7 @@ func TestDelayedRequestDuringSettle(t *testing.T) {
 	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrMismatch) || diffs != "t/a: 2 in the source, 1 in the target" {
 		t.Fatalf("got %v and differences %q, want ErrMismatch for t/a", err, diffs)
 	}
+
 	cfg.Mirror = true
 	if _, err := Run(t.Context(), cfg); err != nil {
 		t.Fatal(err)
@@ -665,8 +683,8 @@ func TestDelayedRequestDuringSettle(t *testing.T) {
 // detected, even if the response that reports its request ID as new is lost.
 func TestLostIDImportResponse(t *testing.T) {
 	from, to := newEmbedded(t), newEmbedded(t)
-	from.mustDo(set("t", "a", 1))
-	verifying, wrote, lost := false, false, false
+	from.mustDo(setCounter("t", "a", 1))
+	var verifying, wrote, lost bool
 	write := func(r *http.Request, _ func()) {
 		if verifying && !wrote && r.URL.Path == "/v1/request-ids" {
 			wrote = true
@@ -680,6 +698,7 @@ func TestLostIDImportResponse(t *testing.T) {
 			panic(http.ErrAbortHandler)
 		}
 	}
+
 	from.fault.Store(&write)
 	to.fault.Store(&dropResponse)
 	diffs := ""
@@ -698,13 +717,13 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), target.open(t)
-			from.mustDo(set("t", "a", 1), set("v", "a", 1), addItem("w", "s", "i"))
+			from.mustDo(setCounter("t", "a", 1), setCounter("v", "a", 1), addItem("w", "s", "i"))
 			diffs := ""
 			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode, OnDifference: func(s string) { diffs += s + "\n" }}
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			from.mustDo(del("v", "a"), del("w", "s"))
+			from.mustDo(deleteOp("v", "a"), deleteOp("w", "s"))
 			cfg.Mirror = true
 			_, err := Run(t.Context(), cfg)
 			if !errors.Is(err, ErrConflict) || !strings.HasPrefix(diffs, "tenant v is only in the target") ||
@@ -728,16 +747,23 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 // only one of the clusters.
 func TestExpiresInOneCluster(t *testing.T) {
 	soon := 50 * time.Second
-	for want, ops := range map[string][2][]quipu.Op{
-		"t/a: 2 in the source, 1 that expires in": {{set("t", "a", 2)}, {withTTL(set("t", "a", 1), soon)}},
-		"t/a: 4 that expires in":                  {{withTTL(set("t", "a", 4), soon), set("t", "b", 1)}, {set("t", "a", 3)}},
+	for want, ops := range map[string]struct{ source, target []quipu.Op }{
+		"t/a: 2 in the source, 1 that expires in": {
+			source: []quipu.Op{setCounter("t", "a", 2)},
+			target: []quipu.Op{withTTL(setCounter("t", "a", 1), soon)},
+		},
+		"t/a: 4 that expires in": {
+			source: []quipu.Op{withTTL(setCounter("t", "a", 4), soon), setCounter("t", "b", 1)},
+			target: []quipu.Op{setCounter("t", "a", 3)},
+		},
 		"t/s: a set that never expires in the source, and expires in": {
-			{addItem("t", "s", "i")}, {addItem("t", "s", "i"), expire("t", "s", soon)},
+			source: []quipu.Op{addItem("t", "s", "i")},
+			target: []quipu.Op{addItem("t", "s", "i"), expire("t", "s", soon)},
 		},
 	} {
 		from, to := newEmbedded(t), newEmbedded(t)
-		from.mustDo(ops[0]...)
-		to.mustDo(ops[1]...)
+		from.mustDo(ops.source...)
+		to.mustDo(ops.target...)
 		diffs := ""
 		cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 		if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrConflict) || !strings.HasPrefix(diffs, want) {
@@ -757,13 +783,15 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 	for name, target := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), target.open(t)
-			from.mustDo(set("t", "a", 1), set("t", "b", 1), set("t", "c", 1),
+			from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 1), setCounter("t", "c", 1),
 				addItem("t", "s", "i"), addItem("t", "s", "j"), addItem("t", "u", "i"), addItem("t", "x", "i"))
 			expires := target.mode == "" // only the embedded store supports TTLs on sets
 			if expires {
 				from.mustDo(expire("t", "x", time.Hour))
 			}
 			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode}
+
+			// Hold back the first attempt of each write request, and let its retry through.
 			var deliveries []func()
 			firstAttempt := false
 			delayWrite := func(r *http.Request, serve func()) {
@@ -775,7 +803,8 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 				if r.URL.Path != "/v1/batch" || strings.Contains(string(body), `"op":"get"`) {
 					return
 				}
-				if firstAttempt = !firstAttempt; firstAttempt {
+				firstAttempt = !firstAttempt
+				if firstAttempt {
 					delayedReq := r.Clone(context.Background())
 					delayedReq.Body = io.NopCloser(bytes.NewReader(body))
 					deliveries = append(deliveries, func() { to.deliver(delayedReq) })
@@ -783,17 +812,21 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 				}
 			}
 			to.fault.Store(&delayWrite)
+
+			// Migrate twice, so that the delayed requests also contain overwrites and deletions.
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			from.mustDo(set("t", "a", 2), del("t", "b"),
-				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "j"}, del("t", "u"))
+			from.mustDo(setCounter("t", "a", 2), deleteOp("t", "b"),
+				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "j"}, deleteOp("t", "u"))
 			cfg.Mirror = true
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
 			to.fault.Store(nil)
-			to.mustDo(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, set("t", "b", 5), del("t", "c"),
+
+			// Modify the target as clients would, and then deliver the delayed requests.
+			to.mustDo(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, setCounter("t", "b", 5), deleteOp("t", "c"),
 				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
 			if expires {
 				removeTTL := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
@@ -826,9 +859,9 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 // TestMirrorAllItems checks that a set keeps its TTL when all its items are replaced.
 func TestMirrorAllItems(t *testing.T) {
 	from, to := newEmbedded(t), newEmbedded(t)
-	for item, c := range map[string]*cluster{"z": from, "a": to} {
-		c.mustDo(addItem("t", "s", item), expire("t", "s", time.Hour))
-	}
+	// "a" sorts before "z", so the target's only item is removed first, which deletes the set.
+	from.mustDo(addItem("t", "s", "z"), expire("t", "s", time.Hour))
+	to.mustDo(addItem("t", "s", "a"), expire("t", "s", time.Hour))
 	diffs := ""
 	cfg := Config{From: from.Client, To: to.Client, Mirror: true, OnDifference: func(s string) { diffs += s }}
 	if _, err := Run(t.Context(), cfg); err != nil {
@@ -843,6 +876,7 @@ func TestRetryWithoutID(t *testing.T) {
 	for _, code := range []string{"ids-full", "id-ahead", "id-expired"} {
 		requestsWithID := 0
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			// "key" is the JSON field for an operation's request ID.
 			if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), `"key"`) {
 				requestsWithID++
 				io.WriteString(w, `[{"outcome":"not_applied","error":{"type":"urn:quipu:problem:`+code+`"}}]`)

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// batchOps is the number of operations per call. Each operation has at most three names of 512
-	// bytes, so a batch fits in one log entry.
+	// batchOps is the number of operations per batch request. An operation's tenant, name and item
+	// have at most 512 bytes each, so the request fits in one Raft log entry.
 	batchOps = 1000
 
 	initialBackoff = 20 * time.Millisecond
@@ -43,8 +43,8 @@ func (w *writer) put(ctx context.Context, op quipu.Op) error {
 	return w.flush(ctx)
 }
 
-// flush returns once all queued writes are done. It retries failed and unknown writes, and gives up
-// after stallTimeout without progress.
+// flush returns once all queued writes are done. It retries writes that were rejected temporarily or
+// have an unknown outcome, and gives up after stallTimeout without progress.
 func (w *writer) flush(ctx context.Context) error {
 	delays := backoff.ExponentialBackOff{InitialInterval: initialBackoff, Multiplier: 2, MaxInterval: maxBackoff}
 	lastProgress := time.Now()
@@ -84,24 +84,29 @@ type retrySet struct {
 func (w *writer) send(ctx context.Context) (retrySet, error) {
 	results, err := w.to.Batch(ctx, w.ops)
 	if err != nil {
-		if e := (*quipu.Error)(nil); ctx.Err() != nil || !errors.As(err, &e) || !e.Retryable() {
+		if e, ok := errors.AsType[*quipu.Error](err); ctx.Err() != nil || !ok || !e.Retryable() {
 			return retrySet{}, fmt.Errorf("write to the target: %w", err)
 		}
 		return retrySet{w.ops, err}, nil
 	}
 	var retry retrySet
 	for i := range results {
-		switch op, code := &w.ops[i], results[i].Code; {
+		op, code := &w.ops[i], results[i].Code
+		idRejected := code == quipu.CodeIDsFull || code == quipu.CodeIDAhead || code == quipu.CodeIDExpired
+		switch {
 		case code == quipu.CodeOK:
 		case code == quipu.CodePrecondition:
 			// Another client changed the counter. Verification will report it.
-		case (code == quipu.CodeIDsFull || code == quipu.CodeIDAhead || code == quipu.CodeIDExpired) && !op.Options.ID.IsZero():
-			// A table store runs out of space for IDs when most of a large set is replaced, and our
-			// clock may be wrong. Writing without an ID is better than failing the migration.
+		case idRejected && !op.Options.ID.IsZero():
+			// Either a table store has run out of space for IDs, as happens when most of a large item
+			// set is replaced, or this machine's clock is wrong. Writing without an ID is better than
+			// failing the migration.
 			op.Options.ID = quipu.RequestID{}
-			retry.ops, retry.cause = append(retry.ops, *op), results[i].Err()
+			retry.ops = append(retry.ops, *op)
+			retry.cause = results[i].Err()
 		case code.Retryable():
-			retry.ops, retry.cause = append(retry.ops, *op), results[i].Err()
+			retry.ops = append(retry.ops, *op)
+			retry.cause = results[i].Err()
 		default:
 			return retrySet{}, fmt.Errorf("%s of %s/%s in the target: %w", op.Kind, op.Tenant, op.Name, results[i].Err())
 		}
