@@ -17,8 +17,8 @@ var batchKinds = map[string]quipu.Kind{
 	"expire": quipu.KindExpire, "addItem": quipu.KindAddItem, "removeItem": quipu.KindRemoveItem,
 }
 
-// toOp converts and validates one element of a batch request. headerID is the request's
-// Idempotency-Key, which applies to writes that have no key of their own.
+// toOp converts and validates one element of a batch request. headerID is the request ID from the
+// Idempotency-Key header. It applies to writes that have no request ID of their own.
 func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
@@ -41,30 +41,30 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	case j.Value != nil:
 		return op, quipu.Invalid("value", "is not allowed with %s", j.Op)
 	}
-	var o quipu.Options
-	if err := j.applyBounds(&o); err != nil {
+	var options quipu.Options
+	if err := j.applyBounds(&options); err != nil {
 		return op, err
 	}
 	var err error
-	if o.Expiry, err = j.expiry(); err != nil {
+	if options.Expiry, err = j.expiry(); err != nil {
 		return op, err
 	}
 	if j.IfRevision != nil {
-		o.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: *j.IfRevision}
+		options.If = quipu.Precondition{Kind: quipu.IfRevision, Revision: *j.IfRevision}
 		if *j.IfRevision == 0 {
-			o.If = quipu.Precondition{Kind: quipu.IfAbsent}
+			options.If = quipu.Precondition{Kind: quipu.IfAbsent}
 		}
 	}
 	if !kind.IsRead() {
-		o.ID = headerID
+		options.ID = headerID
 	}
 	if j.Key != nil {
-		if o.ID, err = quipu.ParseRequestID(*j.Key); err != nil {
+		if options.ID, err = quipu.ParseRequestID(*j.Key); err != nil {
 			return op, err
 		}
 	}
-	if o != (quipu.Options{}) {
-		op.Options = &o
+	if options != (quipu.Options{}) {
+		op.Options = &options
 	}
 	if !kind.IsRead() && quipu.IsReserved(op.Tenant) {
 		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
@@ -121,19 +121,20 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	if atomic {
 		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
 	}
+
 	var results []quipu.Result
 	switch {
 	case !atomic && onlyReads(ops):
 		results = s.readBatch(w, r, ops)
-	case r.URL.Query().Has(consistency.name):
-		writeError(w, r, quipu.Invalid(consistency.name, "is not allowed in a batch that writes or is atomic"))
+	case r.URL.Query().Has(consistencyParam.name):
+		writeError(w, r, quipu.Invalid(consistencyParam.name, "is not allowed in a batch that writes or is atomic"))
 		return
 	default:
 		results = s.commit(r, ops, groups)
 	}
+
 	status := http.StatusOK
-	switch failure := primaryFailure(results); {
-	case failure >= 0 && (atomic || isRequestFailure(results)):
+	if failure := primaryFailure(results); failure >= 0 && (atomic || isRequestFailure(results)) {
 		status = statusOf(results[failure].Code)
 		setRetryAfter(w, status)
 	}
@@ -172,6 +173,9 @@ func (s *Server) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.O
 // overload or an unknown outcome. Only then may a non-atomic batch return an error status. If part of
 // the batch was applied, an error status could make a client or load balancer resend it.
 func isRequestFailure(results []quipu.Result) bool {
-	c := results[0].Code
-	return (c.Retryable() || c == quipu.CodeTooLarge) && !slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code != c })
+	code := results[0].Code
+	if !code.Retryable() && code != quipu.CodeTooLarge {
+		return false
+	}
+	return !slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code != code })
 }

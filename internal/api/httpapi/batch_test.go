@@ -38,8 +38,8 @@ func TestMixedOutcomes(t *testing.T) {
 		t.Fatal(err)
 	}
 	const (
-		ok, deadline, busy, full     = quipu.CodeOK, quipu.CodeDeadline, quipu.CodeBusy, quipu.CodeDiskFull
-		unknown, aborted, outOfRange = quipu.CodeUnknown, quipu.CodeAborted, quipu.CodeOverflow
+		ok, deadline, busy, full   = quipu.CodeOK, quipu.CodeDeadline, quipu.CodeBusy, quipu.CodeDiskFull
+		unknown, aborted, overflow = quipu.CodeUnknown, quipu.CodeAborted, quipu.CodeOverflow
 	)
 	for _, row := range []struct {
 		codes         [2]quipu.Code
@@ -54,8 +54,8 @@ func TestMixedOutcomes(t *testing.T) {
 		{[2]quipu.Code{busy, busy}, 429, 429},
 		{[2]quipu.Code{full, full}, 507, 507},
 		{[2]quipu.Code{unknown, unknown}, 504, 504},
-		{[2]quipu.Code{aborted, outOfRange}, 200, 409},
-		{[2]quipu.Code{outOfRange, unknown}, 200, 504},
+		{[2]quipu.Code{aborted, overflow}, 200, 409},
+		{[2]quipu.Code{overflow, unknown}, 200, 504},
 	} {
 		backend.codes = row.codes[:]
 		const ops = `[{"op":"addItem","name":"s","item":"x"},{"op":"addItem","name":"s","item":"y"}]`

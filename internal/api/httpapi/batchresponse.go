@@ -77,7 +77,9 @@ func appendUint(out []byte, n uint64, quoted bool) []byte {
 
 // writeResults writes the response to a batch. It sets Content-Length to avoid chunked encoding.
 func writeResults(w http.ResponseWriter, r *http.Request, status int, ops []quipu.Op, results []quipu.Result) {
-	out, err := appendResults(make([]byte, 0, 112*len(results)+2), ops, results, wantsQuotedInts(r))
+	const typicalResultBytes = 112
+	buf := make([]byte, 0, typicalResultBytes*len(results)+len("[]"))
+	out, err := appendResults(buf, ops, results, wantsQuotedInts(r))
 	if err != nil {
 		writeError(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err})
 		return

@@ -42,7 +42,8 @@ func TestAppendResults(t *testing.T) {
 		}
 	}
 	for range 3000 {
-		ops, results := make([]quipu.Op, random.IntN(5)), []quipu.Result{}
+		ops := make([]quipu.Op, random.IntN(5))
+		var results []quipu.Result
 		rows := make([]resultJSON, len(ops))
 		for i := range ops {
 			for _, kind := range batchKinds {

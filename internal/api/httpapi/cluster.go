@@ -121,10 +121,10 @@ type deadlineWriter struct {
 	started    bool
 }
 
-func (t *deadlineWriter) Write(p []byte) (int, error) {
-	t.started = true
-	t.controller.SetWriteDeadline(time.Now().Add(t.timeout))
-	return t.w.Write(p)
+func (d *deadlineWriter) Write(p []byte) (int, error) {
+	d.started = true
+	d.controller.SetWriteDeadline(time.Now().Add(d.timeout))
+	return d.w.Write(p)
 }
 
 func (s *Server) handleListNodes(w http.ResponseWriter, r *http.Request) {

@@ -9,23 +9,23 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// crashOnPanic must be deferred around every call to the store, including reads, because any call may
-// commit other callers' batches on the calling goroutine. A panic there means that an invariant is
-// broken, and must terminate the process. If net/http recovered it, the node would keep reporting
-// ready but never commit again.
+// crashOnPanic terminates the process if the calling function is panicking. Defer it before every call
+// to the store, including reads, because any call may commit other callers' writes on the calling
+// goroutine. A panic there means that an invariant is broken. If net/http recovered it, the node would
+// keep reporting ready but never commit again.
 func (s *Server) crashOnPanic() {
 	if p := recover(); p != nil {
-		s.crash(p, debug.Stack())
+		s.onPanic(p, debug.Stack())
 	}
 }
 
-// failStopBackend and failStopRequestIDs wrap calls to the store in crashOnPanic.
+// failStopBackend and failStopIDMigrator defer crashOnPanic before they call the store.
 type (
 	failStopBackend struct {
 		Backend
 		s *Server
 	}
-	failStopRequestIDs struct {
+	failStopIDMigrator struct {
 		ids store.IDMigrator
 		s   *Server
 	}
@@ -46,12 +46,12 @@ func (f failStopBackend) List(ctx context.Context, req store.ListRequest) (store
 	return f.Backend.List(ctx, req)
 }
 
-func (f failStopRequestIDs) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
+func (f failStopIDMigrator) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
 	defer f.s.crashOnPanic()
 	return f.ids.UsedIDs(ctx, cursor, limit)
 }
 
-func (f failStopRequestIDs) ImportIDs(ctx context.Context, ids []store.UsedID) (int, error) {
+func (f failStopIDMigrator) ImportIDs(ctx context.Context, ids []store.UsedID) (int, error) {
 	defer f.s.crashOnPanic()
 	return f.ids.ImportIDs(ctx, ids)
 }

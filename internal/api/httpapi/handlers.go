@@ -57,7 +57,7 @@ func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
 	}
 	resp.TTLMs = ttl(r.ExpireAt, r.Now)
 	if r.NotUnique {
-		resp.Unique = new(bool)
+		resp.Unique = new(false)
 	}
 	return resp
 }
@@ -197,7 +197,7 @@ func (s *Server) handleGet(w http.ResponseWriter, r *http.Request) {
 // reader returns the reader for the request's consistency level. For ?consistency=stale, it returns
 // the node's local state and the age of that state, and sets the Age header.
 func (s *Server) reader(w http.ResponseWriter, r *http.Request) (store.Reader, StaleJSON) {
-	if r.URL.Query().Get(consistency.name) != consistency.allowedValue {
+	if r.URL.Query().Get(consistencyParam.name) != consistencyParam.allowedValue {
 		return s.cfg.Backend, StaleJSON{}
 	}
 	local, age := s.cfg.Backend.Stale()
@@ -230,7 +230,7 @@ func newCounter(name string, r *quipu.Result) CounterJSON {
 	return CounterJSON{Name: name, Value: r.Value, Revision: r.Revision, TTLMs: ttl(r.ExpireAt, r.Now)}
 }
 
-// ttl returns the milliseconds left until expireAt, or nil if there is no expiry.
+// ttl returns the milliseconds left until expireAt (at least 1), or nil if there is no expiry.
 func ttl(expireAt, now int64) *int64 {
 	if expireAt == 0 {
 		return nil
@@ -263,8 +263,8 @@ func (s *Server) handleHasItem(w http.ResponseWriter, r *http.Request) {
 	}
 	res, age, ok := s.read(w, r, op)
 	switch {
-	case !ok:
-	case !res.Changed:
+	case !ok: // read has already written the error response
+	case !res.Changed: // for a membership check, Changed means that the item is in the set
 		p := notFoundProblem(fmt.Sprintf("item %q not found in set %q of tenant %q", op.Item, op.Name, op.Tenant))
 		p.StaleJSON = age
 		writeProblem(w, r, p)
@@ -277,9 +277,9 @@ func (s *Server) handleHasItem(w http.ResponseWriter, r *http.Request) {
 func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 	var body addItemsJSON
 	base, err := opFromPath(r, quipu.KindAddItem)
-	var o *quipu.Options
+	var options *quipu.Options
 	if err == nil {
-		o, err = parseWriteHeaders(r)
+		options, err = parseWriteHeaders(r)
 	}
 	if err == nil {
 		err = s.decode(w, r, &body)
@@ -287,6 +287,7 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 	if err == nil && len(body.Items) == 0 {
 		err = quipu.Invalid("items", "is empty")
 	}
+
 	ops := make([]quipu.Op, 0, len(body.Items))
 	for i, item := range body.Items {
 		if err != nil {
@@ -294,11 +295,11 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 		}
 		op := base
 		op.Item = item
-		c := *o
+		itemOptions := *options
 		if i > 0 {
-			c.If = quipu.Precondition{} // check only once: the first add may change the revision
+			itemOptions.If = quipu.Precondition{} // check only once: the first add may change the revision
 		}
-		op.Options = nilIfZero(&c)
+		op.Options = nilIfZero(&itemOptions)
 		ops = append(ops, op)
 		err = op.Validate()
 	}
@@ -306,6 +307,7 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
+
 	quipu.AssignOrdinals(ops)
 	results, ok := s.commitAtomic(w, r, ops)
 	if !ok {
@@ -318,7 +320,7 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 		}
 		replayed = replayed || results[i].Replayed
 	}
-	s.setIdempotencyHeaders(w, o.ID, replayed)
+	s.setIdempotencyHeaders(w, options.ID, replayed)
 	writeJSON(w, r, http.StatusOK, addItemsResponseJSON{added, results[len(results)-1].Value, replayed})
 }
 
@@ -349,17 +351,21 @@ func primaryFailure(results []quipu.Result) int {
 	return primary
 }
 
+// defaultPageSize is the page size of a list request that has no limit parameter.
+const defaultPageSize = 100
+
 // parseListRequest parses the path and pagination parameters of a list request.
 func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameKind) (store.ListRequest, error) {
 	q := r.URL.Query()
 	req := store.ListRequest{
 		Target: target, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"),
-		Prefix: q.Get("prefix"), Kind: kind, Limit: 100,
+		Prefix: q.Get("prefix"), Kind: kind, Limit: defaultPageSize,
 	}
-	if t := q.Get("limit"); q.Has("limit") {
-		n, err := strconv.Atoi(t)
+	if q.Has("limit") {
+		text := q.Get("limit")
+		n, err := strconv.Atoi(text)
 		if err != nil || n < 1 || n > limit.ListPage {
-			return req, quipu.Invalid("limit", "must be between 1 and %d, not %q", limit.ListPage, t)
+			return req, quipu.Invalid("limit", "must be between 1 and %d, not %q", limit.ListPage, text)
 		}
 		req.Limit = n
 	}

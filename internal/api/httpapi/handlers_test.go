@@ -186,7 +186,7 @@ func TestLimits(t *testing.T) {
 	if status, _, _ := doRequest(h, "POST", "/v1/batch", ops(limit.BatchOps+1)); status != 413 {
 		t.Fatalf("batch over the limit: got %d, want 413", status)
 	}
-	pad := func(n int) string { return `{"delta":1` + strings.Repeat(" ", n-11) + "}" }
+	pad := func(n int) string { return `{"delta":1` + strings.Repeat(" ", n-len(`{"delta":1}`)) + "}" }
 	if status, got, _ := doRequest(h, "POST", "/v1/tenants/default/counters/c/add", pad(limit.BodyBytes)); status != 200 {
 		t.Fatalf("body at the limit: got %d %.200s, want 200", status, got)
 	}
@@ -226,7 +226,7 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-func BenchmarkBatch(b *testing.B) {
+func BenchmarkParseBatch(b *testing.B) {
 	var rows []string
 	for i := range 1000 {
 		rows = append(rows, fmt.Sprintf(`{"op":"add","name":"counter-%d","delta":%d}`, i, i))

@@ -6,7 +6,6 @@ import (
 	"strconv"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // Response bodies of POST /items. Clients depend on these exact bytes.
@@ -61,9 +60,8 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 	}
 	if len(ops) > 0 {
 		quipu.AssignOrdinals(ops)
-		results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
-		if i := primaryFailure(results); i >= 0 {
-			writeProblem(w, r, resultProblem(&results[i]))
+		results, ok := s.commitAtomic(w, r, ops)
+		if !ok {
 			return
 		}
 		s.setIdempotencyHeaders(w, id, results[0].Replayed)

@@ -96,6 +96,8 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 			Content:     content("text/plain", &huma.Schema{Type: huma.TypeString}),
 		}
 	}
+
+	// Routes with non-JSON responses, the health check and /openapi.json document no problem responses.
 	if r.raw || r.tag == "node" && r.id != "status" {
 		return op
 	}
@@ -123,7 +125,7 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 	}
 	out.Content = content("application/json", schemaOf(registry, r.response))
 	text := &huma.Schema{Type: huma.TypeString}
-	if slices.Contains(r.query, consistency) {
+	if slices.Contains(r.query, consistencyParam) {
 		out.Headers["Age"] = &huma.Param{Description: "For stale reads, the age of the data in seconds.", Schema: text}
 	}
 	if r.etag {

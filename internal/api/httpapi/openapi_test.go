@@ -91,8 +91,9 @@ func (fakeCluster) RemoveNode(_ context.Context, node string) error {
 	return nil
 }
 
-func (p fakeCluster) TransferTo(ctx context.Context, node string) error {
-	return p.RemoveNode(ctx, node)
+// TransferTo accepts and rejects the same nodes as RemoveNode.
+func (c fakeCluster) TransferTo(ctx context.Context, node string) error {
+	return c.RemoveNode(ctx, node)
 }
 
 func (fakeCluster) Backup(_ context.Context, w io.Writer) error {
@@ -122,15 +123,15 @@ func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 // newFullAPI returns a handler with all optional routes enabled, and its OpenAPI document and schemas.
 func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	t.Helper()
-	ids := memstore.New(memstore.Config{})
-	p, err := pool.New(pool.Config{Store: ids})
+	memStore := memstore.New(memstore.Config{})
+	p, err := pool.New(pool.Config{Store: memStore})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
 	s, err := New(Config{
-		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: ids, Status: exampleStatus,
+		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore, Status: exampleStatus,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -174,8 +175,9 @@ func TestDocumentedRoutes(t *testing.T) {
 	}
 	seen := make(map[string]bool)
 	for _, id := range order {
-		op, example, known := operations[id], examples[id], true
-		if _, known = examples[id]; !known {
+		op := operations[id]
+		example, known := examples[id]
+		if !known {
 			t.Errorf("%s %s has no example", op.Method, op.Path)
 		}
 		if seen[id] || !known {

@@ -67,12 +67,12 @@ func asError(err error) *quipu.Error {
 
 func newProblem(err error) problem {
 	e := asError(err)
-	code := statusOf(e.Code)
+	httpStatus := statusOf(e.Code)
 	if e == errBodyTimeout {
-		code = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
+		httpStatus = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
 	return problem{
-		Type: problemPrefix + e.Code.String(), Title: http.StatusText(code), Status: status(code), Detail: e.Error(), Field: e.Field,
+		Type: problemPrefix + e.Code.String(), Title: http.StatusText(httpStatus), Status: status(httpStatus), Detail: e.Error(), Field: e.Field,
 		Outcome: e.Outcome().String(), Retryable: e.Retryable(),
 	}
 }

@@ -29,7 +29,7 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, 
 	charged := 0
 	release = func() { s.bodyBytes.Add(int64(-charged)) }
 	in := http.MaxBytesReader(w, r.Body, limit.BodyBytes)
-	body = make([]byte, 0, min(max(r.ContentLength+1, 512), smallBodyBytes)) // +1 to reach EOF without growing
+	body = make([]byte, 0, min(max(r.ContentLength+1, bytes.MinRead), smallBodyBytes)) // +1 to reach EOF without growing
 	for {
 		n, err := in.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
@@ -41,15 +41,15 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, 
 		}
 		// Charge the budget as data arrives rather than by Content-Length, and exempt small bodies, so
 		// that a few slow clients cannot lock out the others.
-		newCap := min(2*cap(body), limit.BodyBytes+512)
+		newCap := min(2*cap(body), limit.BodyBytes+bytes.MinRead) // the extra space reveals an oversized body
 		if newCap > smallBodyBytes {
-			if s.bodyBytes.Add(int64(newCap-charged)) > s.cfg.TotalBodyBytes {
-				charged = newCap
+			total := s.bodyBytes.Add(int64(newCap - charged))
+			charged = newCap
+			if total > s.cfg.TotalBodyBytes {
 				return nil, release, &quipu.Error{
 					Code: quipu.CodeBusy, Field: "body", Message: "too many large request bodies in flight; nothing was applied",
 				}
 			}
-			charged = newCap
 		}
 		body = append(make([]byte, 0, newCap), body...)
 	}
@@ -58,8 +58,10 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, 
 // smallBodyBytes is the largest buffer that does not count against Config.TotalBodyBytes.
 const smallBodyBytes = 64 << 10
 
+// bodyError converts an error from reading a request body to an API error. It returns nil for io.EOF.
 func bodyError(err error) error {
-	switch tooLarge := (*http.MaxBytesError)(nil); {
+	var tooLarge *http.MaxBytesError
+	switch {
 	case errors.Is(err, io.EOF):
 		return nil
 	case errors.As(err, &tooLarge):
@@ -122,7 +124,7 @@ func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, 
 		}
 		return quipu.Invalid("body", "must be an array of %s", noun)
 	}
-	d.ReadToken()
+	d.ReadToken() // '['
 	elem := new(T)
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == limit.BatchOps {
@@ -136,13 +138,14 @@ func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, 
 			return err
 		}
 	}
-	d.ReadToken()
+	d.ReadToken() // ']'
 	if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
 		return quipu.Invalid("body", "is malformed: unexpected data after the array")
 	}
 	return nil
 }
 
+// fieldAt returns the name under which errors report the JSON value at p, such as "0/name".
 func fieldAt(p jsontext.Pointer) string {
 	if p == "" {
 		return "body"

@@ -142,7 +142,8 @@ func TestHugeArrays(t *testing.T) {
 		rows := strings.Repeat(row+",", limit.BodyBytes/(len(row)+1)-1)
 		return []byte("[" + rows + row + "]")
 	}
-	ops, items := array(`{"op":"get","name":"x"}`), append(append([]byte(`{"items":`), array(`"x"`)...), '}')
+	ops := array(`{"op":"get","name":"x"}`)
+	items := fmt.Appendf(nil, `{"items":%s}`, array(`"x"`))
 	for name, read := range map[string]func() error{
 		"batch": func() error { _, err := parseBatch(ops, quipu.RequestID{}); return err },
 		"items": func() error { return unmarshal(items, &addItemsJSON{}) },

@@ -43,7 +43,7 @@ func (s *Server) requestIDRoutes() []route {
 		{
 			method: "GET", path: path, id: "listRequestIDs", tag: "migration",
 			summary: "List the retained request IDs in unspecified order.",
-			handler: s.handleListRequestIDs, query: []queryParameter{pageQuery[1], pageQuery[2]}, response: usedIDsJSON{},
+			handler: s.handleListRequestIDs, query: []queryParameter{limitParam, cursorParam}, response: usedIDsJSON{},
 		},
 		{
 			method: "POST", path: path, id: "importRequestIDs", tag: "migration",
@@ -55,6 +55,7 @@ func (s *Server) requestIDRoutes() []route {
 }
 
 func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
+	// Parse the request like a list of tenants, which also has no tenant in its path.
 	req, err := parseListRequest(r, store.ListTenants, quipu.KindNone)
 	if err != nil {
 		writeError(w, r, err)
@@ -73,7 +74,8 @@ func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
 	}
 	for i := range page.IDs {
 		u := &page.IDs[i]
-		response.IDs[i] = usedIDJSON{u.Tenant, u.Name, u.ID.String(), u.ID.Ordinal, base64.RawURLEncoding.EncodeToString(u.Append(nil))}
+		receipt := base64.RawURLEncoding.EncodeToString(u.Append(nil))
+		response.IDs[i] = usedIDJSON{u.Tenant, u.Name, u.ID.String(), u.ID.Ordinal, receipt}
 	}
 	writeJSON(w, r, http.StatusOK, response)
 }

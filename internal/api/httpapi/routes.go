@@ -32,24 +32,27 @@ type queryParameter struct {
 	allowedValue                  string // the only accepted value, or empty to accept any
 }
 
-// consistency is the query parameter that requests a stale read.
-var consistency = queryParameter{
+// consistencyParam is the query parameter that requests a stale read.
+var consistencyParam = queryParameter{
 	name: "consistency", schemaType: "string", allowedValue: "stale",
 	description: "Set to 'stale' to read this node's local state, even without a quorum. The response reports the age of the data.",
 }
 
+// Query parameters of the list routes.
 var (
-	readQuery  = []queryParameter{consistency}
+	prefixParam = queryParameter{name: "prefix", schemaType: "string", description: "Return only names with this prefix."}
+	limitParam  = queryParameter{name: "limit", schemaType: "integer", description: "Maximum entries per page, from 1 to 1000 (default 100)."}
+	cursorParam = queryParameter{name: "cursor", schemaType: "string", description: "Cursor returned with the previous page."}
+)
+
+// The query parameters that each type of route accepts.
+var (
+	readQuery  = []queryParameter{consistencyParam}
 	batchQuery = []queryParameter{
 		{name: "atomic", schemaType: "boolean", description: "Apply either all operations or none."},
-		consistency,
+		consistencyParam,
 	}
-	pageQuery = []queryParameter{
-		{name: "prefix", schemaType: "string", description: "Return only names with this prefix."},
-		{name: "limit", schemaType: "integer", description: "Maximum entries per page, from 1 to 1000 (default 100)."},
-		{name: "cursor", schemaType: "string", description: "Cursor returned with the previous page."},
-		consistency,
-	}
+	pageQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
 )
 
 // Error statuses of writes with and without support for preconditions.
@@ -331,7 +334,7 @@ func (r *route) checkQuery(raw string) error {
 		switch v := values[0]; {
 		case len(values) > 1:
 			return quipu.Invalid(name, "must appear only once, not %d times", len(values))
-		case name == "int64" && v == "string":
+		case name == "int64" && v == "string": // valid on every /v1 route
 		case name == "int64":
 			return quipu.Invalid(name, `must be "string", not %q`, v)
 		case i < 0:

@@ -67,7 +67,7 @@ type Server struct {
 	http       *http.Server
 	openAPIDoc []byte // /openapi.json
 	stats      atomicStats
-	crash      func(p any, stack []byte) // replaced in tests
+	onPanic    func(p any, stack []byte) // the function crash, except in tests
 	bodyBytes  atomic.Int64              // memory charged to cfg.TotalBodyBytes
 	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
 	// they need their own limit.
@@ -106,10 +106,10 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, crash: crash}
+	s := &Server{cfg: cfg, onPanic: crash}
 	s.cfg.Backend = failStopBackend{cfg.Backend, s}
 	if cfg.RequestIDs != nil {
-		s.cfg.RequestIDs = failStopRequestIDs{cfg.RequestIDs, s}
+		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}
 	}
 	s.handler = s.newHandler()
 	s.http = &http.Server{

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -93,8 +94,8 @@ func TestSlowRequests(t *testing.T) {
 }
 
 func isTimeout(err error) bool {
-	ne, ok := err.(net.Error)
-	return ok && ne.Timeout()
+	var netErr net.Error
+	return errors.As(err, &netErr) && netErr.Timeout()
 }
 
 // TestHeaderLimit checks that a header at the size limit is accepted and a larger header is rejected.
@@ -130,7 +131,7 @@ func TestUnreadResponses(t *testing.T) {
 func TestBodyBudget(t *testing.T) {
 	addr, s := startServer(t, Config{TotalBodyBytes: 1 << 20})
 	add := func(size int) int {
-		body := `{"delta":1` + strings.Repeat(" ", size-11) + "}"
+		body := `{"delta":1` + strings.Repeat(" ", size-len(`{"delta":1}`)) + "}"
 		r, err := http.Post("http://"+addr+"/v1/tenants/default/counters/c/add", "application/json", strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
@@ -141,6 +142,7 @@ func TestBodyBudget(t *testing.T) {
 	if status := add(400 << 10); status != 200 {
 		t.Fatalf("large body, budget unused: got %d, want 200", status)
 	}
+	// Send part of a body. The server's buffer doubles to 1 MiB to hold it, which is the whole budget.
 	c := dial(t, addr)
 	fmt.Fprintf(c, "POST /items HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", limit.BodyBytes, strings.Repeat(" ", 600<<10))
 	poll.Until(t, "the unfinished body to exhaust the budget", func() bool { return s.bodyBytes.Load() >= 1<<20 })
@@ -198,7 +200,7 @@ func TestBackendPanicCrashes(t *testing.T) {
 		{"POST", "/v1/request-ids", `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"` + cachedResult + `"}]}`},
 	} {
 		crashed := false
-		s.crash = func(p any, stack []byte) {
+		s.onPanic = func(p any, stack []byte) {
 			crashed = strings.Contains(fmt.Sprint(p), "entry 5") && strings.Contains(string(stack), "panickingBackend")
 			panic(http.ErrAbortHandler)
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// partitionedBackend imitates a node without a quorum: consistent reads fail and stale reads succeed.
-// Writes also succeed, so that the test can set up data.
+// partitionedBackend imitates a node that cannot reach a majority: linearizable reads fail and stale
+// reads succeed. Writes also succeed, so that the test can set up data.
 type partitionedBackend struct{ *pool.Pool }
 
 var errPartitioned = &quipu.Error{Code: quipu.CodeNoMajority, Message: "no reachable peers"}
@@ -24,12 +24,12 @@ func (partitionedBackend) Read(context.Context, []quipu.Op, []quipu.Result) erro
 func (partitionedBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {
 	return store.ListPage{}, errPartitioned
 }
-func (c partitionedBackend) Stale() (store.Reader, time.Duration) {
-	r, _ := c.Pool.Stale()
-	return r, 1500*time.Millisecond + time.Microsecond
+func (b partitionedBackend) Stale() (store.Reader, time.Duration) {
+	r, _ := b.Pool.Stale()
+	return r, 1500*time.Millisecond + time.Microsecond // must be rounded up, to 1501 ms or 2 s
 }
 
-// TestStaleReads checks that a partitioned node rejects consistent reads with the reason, but serves
+// TestStaleReads checks that a partitioned node rejects linearizable reads with the reason, but serves
 // stale reads and reports their age.
 func TestStaleReads(t *testing.T) {
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})

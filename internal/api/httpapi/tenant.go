@@ -41,7 +41,8 @@ func (s *Server) handleGetTenantMode(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	tenant := r.PathValue("tenant")
-	mode, err := "", quipu.ValidateTenant(tenant)
+	var mode string
+	err := quipu.ValidateTenant(tenant)
 	if err == nil {
 		mode, err = s.cfg.Tenants.TenantMode(ctx, tenant)
 	}

@@ -53,7 +53,7 @@ func (ids *itemIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 	if d.PeekKind() != '[' {
 		return errors.New("expected an array")
 	}
-	d.ReadToken()
+	d.ReadToken() // '['
 	for d.PeekKind() != ']' {
 		if len(*ids) == limit.BatchOps {
 			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "items", Message: fmt.Sprintf("items has more than %d entries", limit.BatchOps)}
@@ -111,7 +111,7 @@ type writeResponseJSON struct {
 
 // StaleJSON is embedded in the responses of routes that support stale reads.
 type StaleJSON struct {
-	AgeMs *int64 `json:"ageMs,omitempty" doc:"A stale read includes all writes acknowledged at least this many milliseconds ago."`
+	AgeMs *int64 `json:"ageMs,omitempty" doc:"For a stale read, the age of the data in milliseconds, excluding network and disk delays."`
 }
 
 // CounterJSON describes one counter.

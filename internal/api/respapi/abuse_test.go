@@ -21,7 +21,7 @@ import (
 // TestReadFloodFairness checks that clients that pipeline reads continuously do not starve other
 // clients.
 func TestReadFloodFairness(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		other := dial(t, addr)
 		roundTrip(t, other, "INCR a")
@@ -52,7 +52,7 @@ func TestReadFloodFairness(t *testing.T) {
 // TestRepliesSurviveClose checks that all replies are delivered when the server closes a connection
 // that has unread input.
 func TestRepliesSurviveClose(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		const replies = 100
 		text := strings.Repeat("x", 10_000)
 		unreadInput := strings.Repeat("PING\r\n", 100_000)
@@ -90,14 +90,15 @@ func TestLargePipelinedCommands(t *testing.T) {
 		}
 		return b.String()
 	}
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for _, row := range []struct{ name, commands string }{
 			{"many members of a long key", "SADD " + key + members(7000) + "\r\n"},
 			{"many members with a request ID", "QUIPU.ONCE id SADD " + key + members(6000) + "\r\n"},
 			{"a transaction", "MULTI\r\nSADD " + key + members(7000) + "\r\nEXEC\r\n"},
 		} {
-			if got := roundTrip(t, dial(t, addr), strings.Repeat("SADD "+key+members(1500)+"\r\n"+row.commands, 5)); strings.Contains(got, "-") {
+			pipeline := strings.Repeat("SADD "+key+members(1500)+"\r\n"+row.commands, 5)
+			if got := roundTrip(t, dial(t, addr), pipeline); strings.Contains(got, "-") { // error replies start with "-"
 				t.Errorf("%s: got %.200q, want no error replies", row.name, got)
 			}
 		}
@@ -107,7 +108,7 @@ func TestLargePipelinedCommands(t *testing.T) {
 // TestBurstFitsInLogEntry checks that a burst fits in one log entry if each of its commands and
 // transactions does.
 func TestBurstFitsInLogEntry(t *testing.T) {
-	_, server := startServer(t, true, nil)
+	_, server := startServer(t, true /* portable */, nil)
 	longName := strings.Repeat("n", quipu.MaxNameBytes)
 	sadd := func(key string, members int) string { return "SADD " + key + strings.Repeat(" m", members) + "\r\n" }
 	watch := make([]store.Watch, maxWatches)
@@ -149,9 +150,9 @@ func TestBurstFitsInLogEntry(t *testing.T) {
 // TestMemoryLimits checks the limits on client names and transaction size, which keep a client from
 // exhausting the server's memory.
 func TestMemoryLimits(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
-		longName := strings.Repeat("n", 513)
+		longName := strings.Repeat("n", quipu.MaxNameBytes+1)
 		for _, row := range []struct{ send, want string }{
 			{"CLIENT SETNAME " + longName[1:] + "\r\nCLIENT GETNAME", "+OK $512 " + longName[1:] + " "},
 			{"CLIENT SETNAME " + longName, "-ERR Client names are limited to 512 bytes "},
@@ -174,7 +175,7 @@ func TestMemoryLimits(t *testing.T) {
 
 // TestWatchLimit checks that a WATCH over the limit fails and leaves earlier watches in place.
 func TestWatchLimit(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		watchMax := "WATCH a" + strings.Repeat(" b", maxWatches-1)
 		got := roundTrip(t, dial(t, addr), "SET a 1\r\n"+watchMax+"\r\nWATCH c\r\nINCR a\r\nMULTI\r\nINCR a\r\nEXEC\r\nGET a")
@@ -186,7 +187,7 @@ func TestWatchLimit(t *testing.T) {
 
 // TestCrossProtocolScripting checks that commands in the body of an HTTP request are not executed.
 func TestCrossProtocolScripting(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		roundTrip(t, dial(t, addr), "SET a 1")
 		for _, header := range []string{"POST / HTTP/1.1\r\n", "PUT / HTTP/1.1\r\nHost: 127.0.0.1:6380\r\n"} {
@@ -217,7 +218,7 @@ func (l *exhaustedListener) Accept() (net.Conn, error) {
 
 // TestAcceptRetries checks that the server keeps serving after it runs out of file descriptors.
 func TestAcceptRetries(t *testing.T) {
-	_, s := startServer(t, false, nil)
+	_, s := startServer(t, false /* portable */, nil) // used only for its configuration
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -239,7 +240,7 @@ func TestAcceptRetries(t *testing.T) {
 	}
 }
 
-// stuckBackend imitates a store without a leader: consistent reads block until their deadline.
+// stuckBackend imitates a store without a leader: linearizable reads block until their deadline.
 type stuckBackend struct{ Backend }
 
 func (stuckBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
@@ -257,8 +258,11 @@ func (stuckBackend) List(ctx context.Context, _ store.ListRequest) (store.ListPa
 
 // TestReadDeadline checks that blocked reads fail when Config.Deadline expires.
 func TestReadDeadline(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, func(c *Config) { c.Backend, c.Deadline = stuckBackend{c.Backend}, 10*time.Millisecond })
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		addr, _ := startServer(t, portable, func(c *Config) {
+			c.Backend = stuckBackend{c.Backend}
+			c.Deadline = 10 * time.Millisecond
+		})
 		for _, send := range []string{"GET a", "KEYS *", "SCAN 0", "WATCH a", "SMEMBERS s"} {
 			if got := roundTrip(t, dial(t, addr), send); !strings.HasPrefix(got, "-TRYAGAIN deadline exceeded") {
 				t.Errorf("%s: got %q, want a deadline error", send, got)
@@ -270,7 +274,7 @@ func TestReadDeadline(t *testing.T) {
 // TestWriteFloodFairness checks that a client that pipelines writes continuously does not starve other
 // clients.
 func TestWriteFloodFairness(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		flooder := dial(t, addr)
 		var streams sync.WaitGroup

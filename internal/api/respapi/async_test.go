@@ -22,7 +22,7 @@ func newAsyncBackend(b Backend) Backend {
 // TestAsyncCompletion checks that each client gets its own replies in order when bursts complete while
 // the event loop sleeps. Clients repeatedly connect, and disconnect with a command in flight.
 func TestAsyncCompletion(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		for _, clients := range []int{1, 2, 7} {
 			t.Run(strconv.Itoa(clients), func(t *testing.T) {
 				addr, s := startServer(t, portable, func(c *Config) { c.Backend = newAsyncBackend(c.Backend) })
@@ -46,7 +46,7 @@ func TestAsyncCompletion(t *testing.T) {
 									t.Errorf("client %d: got %q, %v; want %d", i, line, err, want)
 									return
 								}
-								r.ReadString('\n')
+								r.ReadString('\n') // skip the reply to "INCR all"
 							}
 							io.WriteString(c, "INCR all\r\n")
 							c.Close() // without reading the reply

@@ -31,7 +31,7 @@ func (s *session) planAdd(k []byte, delta int64) string {
 	}
 	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}
 	if n := len(s.replies); n > s.sealed && s.replies[n-1].flags == flagAdds {
-		// Consecutive adds share one reply entry, which renders an integer for each add.
+		// Consecutive adds share one pending reply, which renders an integer for each add.
 		s.replies[n-1].count++
 		s.addOp(op)
 		return ""
@@ -186,12 +186,15 @@ func lowerKeyword(b []byte) string {
 	return string(buf[:len(b)])
 }
 
+// planSet implements
+//
+//	SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 func planSet(s *session, args [][]byte) string {
 	name, errText := s.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
-	o := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	opts := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
 	get, keepTTL, hasExpiry := false, false, false
 	for i := 3; i < len(args); i++ {
 		option := lowerKeyword(args[i])
@@ -201,10 +204,10 @@ func planSet(s *session, args [][]byte) string {
 			if option == "xx" {
 				want = quipu.IfExists
 			}
-			if o.If.Kind != quipu.IfAlways && o.If.Kind != want {
+			if opts.If.Kind != quipu.IfAlways && opts.If.Kind != want {
 				return errSyntax
 			}
-			o.If.Kind = want
+			opts.If.Kind = want
 		case "get":
 			get = true
 		case "keepttl":
@@ -212,14 +215,14 @@ func planSet(s *session, args [][]byte) string {
 				return errSyntax
 			}
 			keepTTL = true
-			o.Expiry = quipu.Expiry{}
+			opts.Expiry = quipu.Expiry{}
 		case "ex", "px", "exat", "pxat":
 			if i+1 >= len(args) || keepTTL || hasExpiry {
 				return errSyntax
 			}
 			hasExpiry = true
 			i++
-			if o.Expiry, errText = s.parseExpiry(option, args[i], "set"); errText != "" {
+			if opts.Expiry, errText = s.parseExpiry(option, args[i], "set"); errText != "" {
 				return errText
 			}
 		default:
@@ -232,11 +235,11 @@ func planSet(s *session, args [][]byte) string {
 	}
 	r := reply{render: renderSet, first: len(s.sub.Ops), count: 1}
 	if get {
-		o.RequireKind = quipu.KindCounter
+		opts.RequireKind = quipu.KindCounter
 		r.flags = flagGet
 	}
 	s.addReply(r)
-	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: opts})
 	return ""
 }
 
@@ -337,7 +340,8 @@ func planGetEx(s *session, args [][]byte) string {
 		case "persist":
 			expiry.Mode = quipu.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
-			if i++; i >= len(args) {
+			i++
+			if i >= len(args) {
 				return errSyntax
 			}
 			if expiry, errText = s.parseExpiry(option, args[i], "getex"); errText != "" {
@@ -354,7 +358,8 @@ func planGetEx(s *session, args [][]byte) string {
 	return s.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderGet)
 }
 
-func (s *session) mset(args [][]byte, command string, o *quipu.Options, render renderFunc) string {
+// planSetPairs plans a set operation with the options o for each key-value pair in args.
+func (s *session) planSetPairs(args [][]byte, command string, o *quipu.Options, render renderFunc) string {
 	if len(args)%2 == 0 {
 		return "ERR wrong number of arguments for '" + command + "' command"
 	}
@@ -374,7 +379,7 @@ func (s *session) mset(args [][]byte, command string, o *quipu.Options, render r
 }
 
 func planMSet(s *session, args [][]byte) string {
-	return s.mset(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+	return s.planSetPairs(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
 }
 
 func renderOK(s *session, r *reply, results []quipu.Result) {
@@ -392,14 +397,16 @@ func planIncrEx(s *session, args [][]byte) string {
 		return errText
 	}
 	delta := int64(1)
-	o := &quipu.Options{}
+	opts := &quipu.Options{}
 	hasDelta, enx := false, false
 	for i := 2; i < len(args); i++ {
 		option := lowerKeyword(args[i])
+		// First consume the value of an option that takes an integer.
 		var n int64
 		switch option {
 		case "byint", "lbound", "ubound":
-			if i++; i >= len(args) {
+			i++
+			if i >= len(args) {
 				return errSyntax
 			}
 			var ok bool
@@ -416,23 +423,24 @@ func planIncrEx(s *session, args [][]byte) string {
 		case "byfloat":
 			return "ERR INCREX BYFLOAT is not supported: counters are integers"
 		case "lbound":
-			o.Lower, o.HasLower = n, true
+			opts.Lower, opts.HasLower = n, true
 		case "ubound":
-			o.Upper, o.HasUpper = n, true
+			opts.Upper, opts.HasUpper = n, true
 		case "saturate":
-			o.Saturate = true
+			opts.Saturate = true
 		case "enx":
 			enx = true
 		case "persist":
-			if o.Expiry.Mode != quipu.ExpiryKeep {
+			if opts.Expiry.Mode != quipu.ExpiryKeep {
 				return errSyntax
 			}
-			o.Expiry.Mode = quipu.ExpiryRemove
+			opts.Expiry.Mode = quipu.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
-			if i++; i >= len(args) || o.Expiry.Mode != quipu.ExpiryKeep {
+			i++
+			if i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
 				return errSyntax
 			}
-			if o.Expiry, errText = s.parseExpiry(option, args[i], "increx"); errText != "" {
+			if opts.Expiry, errText = s.parseExpiry(option, args[i], "increx"); errText != "" {
 				return errText
 			}
 		default:
@@ -440,15 +448,15 @@ func planIncrEx(s *session, args [][]byte) string {
 		}
 	}
 	if enx {
-		if o.Expiry.Mode != quipu.ExpirySet {
+		if opts.Expiry.Mode != quipu.ExpirySet {
 			return errSyntax
 		}
-		o.Expiry.Cond = quipu.ExpiryIfNone
+		opts.Expiry.Cond = quipu.ExpiryIfNone
 	}
-	if o.HasLower && o.HasUpper && o.Lower > o.Upper {
+	if opts.HasLower && opts.HasUpper && opts.Lower > opts.Upper {
 		return "ERR LBOUND can't be greater than UBOUND"
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: o}, renderIncrEx)
+	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: opts}, renderIncrEx)
 }
 
 // renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because

@@ -46,7 +46,7 @@ func (s *session) addGroup(g store.Group) {
 func renderMSetNX(s *session, r *reply, results []quipu.Result) {
 	for _, res := range results[r.first : r.first+r.count] {
 		switch res.Code {
-		case quipu.CodeOK, quipu.CodeAborted:
+		case quipu.CodeOK, quipu.CodeAborted: // keep looking for an operation that caused a failure
 		case quipu.CodePrecondition:
 			s.out.int(0)
 			return
@@ -118,13 +118,22 @@ func typeName(k quipu.NameKind) string {
 	}
 }
 
+// Named arguments for planExpire and planTTL.
+const (
+	unitMilliseconds = 1
+	unitSeconds      = 1000
+
+	asDuration = false
+	asUnixTime = true
+)
+
 // planExpire implements EXPIRE and its variants. unitMs is the argument's unit in milliseconds, and
 // absolute is true if the argument is a Unix time rather than a duration.
 func planExpire(unitMs int64, absolute bool) func(*session, [][]byte) string {
 	return func(s *session, args [][]byte) string {
 		command := lowerKeyword(args[0])
 		expiry := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: absolute}
-		nx, xx, gt, lt := false, false, false, false
+		var nx, xx, gt, lt bool
 		for _, a := range args[3:] {
 			switch lowerKeyword(a) {
 			case "nx":
@@ -145,18 +154,20 @@ func planExpire(unitMs int64, absolute bool) func(*session, [][]byte) string {
 		case gt && lt:
 			return "ERR GT and LT options at the same time are not compatible"
 		}
+
 		n, ok := parseInt(args[2])
 		if !ok {
 			return errNotInteger
 		}
 		invalid := "ERR invalid expire time in '" + command + "' command"
-		if unitMs == 1000 && (n > math.MaxInt64/1000 || n < math.MinInt64/1000) {
+		if unitMs == unitSeconds && (n > math.MaxInt64/unitSeconds || n < math.MinInt64/unitSeconds) {
 			return invalid
 		}
 		expiry.Ms = n * unitMs
 		if !absolute && expiry.Ms > math.MaxInt64-s.server.cfg.Now().UnixMilli() {
 			return invalid
 		}
+
 		switch {
 		case nx:
 			expiry.Cond = quipu.ExpiryIfNone
@@ -176,7 +187,8 @@ func planExpire(unitMs int64, absolute bool) func(*session, [][]byte) string {
 	}
 }
 
-// renderChanged writes the number of results that have Changed set.
+// renderChanged writes the number of results whose Changed field is true. For a membership check,
+// Changed means that the item is in the set.
 func renderChanged(s *session, r *reply, results []quipu.Result) {
 	if s.renderIfFailed(r, results) {
 		return
@@ -199,7 +211,14 @@ func planPersist(s *session, args [][]byte) string {
 		Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}}, renderChanged)
 }
 
-// planTTL implements TTL and its variants. The parameters describe the reply, as in planExpire.
+// Special replies of TTL and its variants, as in Redis.
+const (
+	ttlNoExpiry = -1
+	ttlNoKey    = -2
+)
+
+// planTTL implements TTL and its variants. unitMs is the reply's unit in milliseconds, and absolute is
+// true if the reply is a Unix time rather than a duration.
 func planTTL(unitMs int64, absolute bool) func(*session, [][]byte) string {
 	return func(s *session, args [][]byte) string {
 		name, errText := parseKey(args[1])
@@ -212,9 +231,9 @@ func planTTL(unitMs int64, absolute bool) func(*session, [][]byte) string {
 			case res.Code != quipu.CodeOK:
 				s.out.error(codeText(res.Code))
 			case !res.Existed:
-				s.out.int(-2)
+				s.out.int(ttlNoKey)
 			case res.ExpireAt == 0:
-				s.out.int(-1)
+				s.out.int(ttlNoExpiry)
 			default:
 				ms := res.ExpireAt
 				if !absolute {
@@ -271,7 +290,7 @@ func planSMIsMember(s *session, args [][]byte) string {
 		}
 		s.out.array(r.count)
 		for _, res := range results[r.first : r.first+r.count] {
-			if res.Changed {
+			if res.Changed { // the item is in the set
 				s.out.int(1)
 			} else {
 				s.out.int(0)

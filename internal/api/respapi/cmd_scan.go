@@ -10,6 +10,12 @@ import (
 // This file implements the barrier commands that count or list keys and set members. See the
 // command type for the contract of run functions.
 
+const (
+	maxPageSize      = 1000 // names fetched from the store at a time
+	defaultScanCount = 10   // as in Redis
+)
+
+// runDBSize counts the keys of the selected tenant.
 func runDBSize(s *session, _ [][]byte) string {
 	ctx, cancel := s.server.readContext()
 	defer cancel()
@@ -45,7 +51,8 @@ func (s *session) fetchPage(req store.ListRequest) (store.ListPage, error) {
 
 // walk calls visit for each entry of a listing until visit returns false.
 func (s *session) walk(req store.ListRequest, visit func(store.ListEntry) bool) error {
-	req.Tenant, req.Limit = s.tenant, 1000
+	req.Tenant = s.tenant
+	req.Limit = maxPageSize
 	for {
 		page, err := s.fetchPage(req)
 		if err != nil {
@@ -135,7 +142,10 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 	if err != nil {
 		return "ERR invalid cursor"
 	}
-	pattern, count, unsupportedType := "*", int64(10), false
+
+	pattern := "*"
+	count := int64(defaultScanCount)
+	unsupportedType := false
 	for i := 0; i < len(options); i += 2 {
 		option := lowerKeyword(options[i])
 		if i+1 >= len(options) {
@@ -153,7 +163,8 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 				return errSyntax
 			}
 		case option == "type" && req.Target == store.ListNames:
-			switch unsupportedType = false; lowerKeyword(options[i+1]) {
+			unsupportedType = false // the last TYPE option wins
+			switch lowerKeyword(options[i+1]) {
 			case "string":
 				req.Kind = quipu.KindCounter
 			case "set":
@@ -166,11 +177,13 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 		}
 	}
 	if unsupportedType {
+		// No key has this type, so reply with the final cursor and no keys.
 		s.out.array(2)
 		s.out.bulk("0")
 		s.out.array(0)
 		return ""
 	}
+
 	if cursorID != 0 {
 		after, ok := s.server.cursors.lookup(cursorID)
 		if !ok {
@@ -178,12 +191,14 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 		}
 		req.After = after
 	}
-	req.Tenant, req.Limit = s.tenant, int(min(count, 1000))
+	req.Tenant = s.tenant
+	req.Limit = int(min(count, maxPageSize))
 	page, err := s.fetchPage(req)
 	if err != nil {
 		return codeText(readErrorCode(err))
 	}
-	next := uint64(0)
+
+	next := uint64(0) // cursor 0 ends the scan
 	if page.More {
 		next = s.server.cursors.add(page.After)
 	}

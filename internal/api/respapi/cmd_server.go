@@ -85,7 +85,8 @@ func planHello(s *session, args [][]byte) string {
 	for i := 2; i < len(args); i++ {
 		switch lowerKeyword(args[i]) {
 		case "setname":
-			if i++; i >= len(args) {
+			i++
+			if i >= len(args) {
 				return "ERR Syntax error in HELLO option 'setname'"
 			}
 			if errText := validateClientName(args[i]); errText != "" {
@@ -99,6 +100,7 @@ func planHello(s *session, args [][]byte) string {
 		}
 	}
 	s.clientName = name
+	// Switch protocols only when rendering, so that earlier replies in the burst use the old protocol.
 	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
 		s.out.resp3 = resp3
 		w := &s.out
@@ -139,7 +141,11 @@ func planQuit(s *session, _ [][]byte) string {
 }
 
 func planReset(s *session, _ [][]byte) string {
-	s.multi, s.watches, s.tenant, s.clientName, s.readOnly = nil, nil, quipu.DefaultTenant, "", false
+	s.multi = nil
+	s.watches = nil
+	s.tenant = quipu.DefaultTenant
+	s.clientName = ""
+	s.readOnly = false
 	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
 		s.out.resp3 = false
 		s.out.simple("RESET")
@@ -319,6 +325,7 @@ func planCommand(s *session, args [][]byte) string {
 	return unknownSubcommand("COMMAND", args[1])
 }
 
+// writeInfo writes c's element of the COMMAND reply: its name, arity, flags and key positions.
 func (c *command) writeInfo(w *writer) {
 	w.array(6)
 	w.bulk(c.name)

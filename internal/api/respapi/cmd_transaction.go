@@ -39,9 +39,14 @@ func planExec(s *session, _ [][]byte) string {
 	if txn.aborted {
 		return "EXECABORT Transaction discarded because of previous errors."
 	}
+
+	// Planning a command such as SELECT changes the session at once, but the transaction may still fail.
 	tenant, name, readOnly := s.tenant, s.clientName, s.readOnly
 	undo := func() { s.tenant, s.clientName, s.readOnly = tenant, name, readOnly }
-	first, groups := len(s.sub.Ops), len(s.sub.Groups)
+
+	// Plan the queued commands, with their replies nested in the reply to EXEC.
+	first := len(s.sub.Ops)
+	numGroupsBefore := len(s.sub.Groups)
 	replyIndex := len(s.replies)
 	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
 	if len(watches) > 0 {
@@ -54,14 +59,16 @@ func planExec(s *session, _ [][]byte) string {
 	}
 	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
 	s.sealReplies()
+
 	perKey := s.server.cfg.AppliesPerKey && len(s.sub.Ops) > first
 	if perKey {
 		s.replies[replyIndex].flags |= flagPerKey
 	}
-	if len(watches) > 0 || perKey {
+	needsGroup := len(watches) > 0 || perKey
+	if needsGroup {
 		// MSETNX needs its own group to be atomic, and groups cannot be nested.
-		if len(s.sub.Groups) > groups {
-			s.sub.Groups = s.sub.Groups[:groups]
+		if len(s.sub.Groups) > numGroupsBefore {
+			s.sub.Groups = s.sub.Groups[:numGroupsBefore]
 			clear(s.sub.Ops[first:])
 			s.sub.Ops = s.sub.Ops[:first]
 			s.replies = s.replies[:replyIndex]
@@ -70,7 +77,7 @@ func planExec(s *session, _ [][]byte) string {
 		}
 		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, Watches: watches})
 	}
-	if (len(watches) > 0 || perKey) && (s.tenant != tenant || s.clientName != name || s.readOnly != readOnly) {
+	if needsGroup && (s.tenant != tenant || s.clientName != name || s.readOnly != readOnly) {
 		s.undo = undo
 		s.replies[replyIndex].flags |= flagUndo
 	}
@@ -121,6 +128,7 @@ func runWatch(s *session, args [][]byte) string {
 		if errText != "" {
 			return errText
 		}
+		// Copy the name, because the watch outlives the read buffer that the name points into.
 		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: s.tenant, Name: string([]byte(name))})
 	}
 	results := make([]quipu.Result, len(ops))
@@ -171,10 +179,12 @@ func planOnce(s *session, args [][]byte) string {
 		return unknownCommand(inner)
 	case c.flags&cmdWrite == 0 || c.name == "quipu.once":
 		return "ERR QUIPU.ONCE requires a write command, not '" + c.name + "'"
-	case len(inner) < c.minArgs() || c.arity > 0 && len(inner) != c.arity:
+	case !c.acceptsArgCount(len(inner)):
 		return "ERR wrong number of arguments for '" + c.name + "' command"
 	}
-	replyIndex, first := len(s.replies), len(s.sub.Ops)
+
+	replyIndex := len(s.replies)
+	first := len(s.sub.Ops)
 	if reportReplay {
 		s.addReply(reply{render: renderReplayed, first: first})
 	}
@@ -195,10 +205,10 @@ func planOnce(s *session, args [][]byte) string {
 
 // renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
 func renderReplayed(s *session, r *reply, results []quipu.Result) {
-	n := int64(0)
+	replayed := int64(0)
 	for _, res := range results[r.first : r.first+r.count] {
 		if res.Replayed {
-			n = 1
+			replayed = 1
 		}
 	}
 	for _, res := range results[r.first : r.first+r.count] {
@@ -212,6 +222,6 @@ func renderReplayed(s *session, r *reply, results []quipu.Result) {
 		}
 	}
 	s.out.array(2)
-	s.out.int(n)
+	s.out.int(replayed)
 	s.renderNested(r, results)
 }

@@ -30,11 +30,12 @@ const (
 	cmdNoQueue                          // runs immediately inside MULTI instead of being queued
 )
 
-func (c *command) minArgs() int {
+// acceptsArgCount reports whether c can be called with n arguments, including the command name.
+func (c *command) acceptsArgCount(n int) bool {
 	if c.arity < 0 {
-		return -c.arity
+		return n >= -c.arity
 	}
-	return c.arity
+	return n == c.arity
 }
 
 // commandTable maps lowercase names to commands.
@@ -63,14 +64,14 @@ func newCommandTable() commandTable {
 		{name: "exists", arity: -2, flags: cmdRead, plan: planExists, firstKey: 1, lastKey: -1, keyStep: 1},
 		{name: "touch", arity: -2, flags: cmdRead, plan: planExists, firstKey: 1, lastKey: -1, keyStep: 1},
 		{name: "type", arity: 2, flags: cmdRead, plan: planType, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expire", arity: -3, flags: cmdWrite, plan: planExpire(1000, false), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpire", arity: -3, flags: cmdWrite, plan: planExpire(1, false), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expireat", arity: -3, flags: cmdWrite, plan: planExpire(1000, true), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpireat", arity: -3, flags: cmdWrite, plan: planExpire(1, true), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "ttl", arity: 2, flags: cmdRead, plan: planTTL(1000, false), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pttl", arity: 2, flags: cmdRead, plan: planTTL(1, false), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expiretime", arity: 2, flags: cmdRead, plan: planTTL(1000, true), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpiretime", arity: 2, flags: cmdRead, plan: planTTL(1, true), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "expire", arity: -3, flags: cmdWrite, plan: planExpire(unitSeconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "pexpire", arity: -3, flags: cmdWrite, plan: planExpire(unitMilliseconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "expireat", arity: -3, flags: cmdWrite, plan: planExpire(unitSeconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "pexpireat", arity: -3, flags: cmdWrite, plan: planExpire(unitMilliseconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "ttl", arity: 2, flags: cmdRead, plan: planTTL(unitSeconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "pttl", arity: 2, flags: cmdRead, plan: planTTL(unitMilliseconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "expiretime", arity: 2, flags: cmdRead, plan: planTTL(unitSeconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
+		{name: "pexpiretime", arity: 2, flags: cmdRead, plan: planTTL(unitMilliseconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
 		{name: "persist", arity: 2, flags: cmdWrite, plan: planPersist, firstKey: 1, lastKey: 1, keyStep: 1},
 		{name: "sadd", arity: -3, flags: cmdWrite, plan: planSAdd, firstKey: 1, lastKey: 1, keyStep: 1},
 		{name: "srem", arity: -3, flags: cmdWrite, plan: planSRem, firstKey: 1, lastKey: 1, keyStep: 1},
@@ -133,6 +134,13 @@ func (t commandTable) lookup(name []byte) *command {
 	return t[string(lower[:len(name)])]
 }
 
+const (
+	// maxQuotedBytes limits each piece of client input that is quoted in an error reply.
+	maxQuotedBytes = 128
+	// unknownCommandCutoff is the text length at which unknownCommand stops quoting arguments.
+	unknownCommandCutoff = 160
+)
+
 // unknownCommand returns Redis's error text for an unknown command.
 func unknownCommand(args [][]byte) string {
 	var b strings.Builder
@@ -140,7 +148,7 @@ func unknownCommand(args [][]byte) string {
 	b.WriteString(sanitize(args[0]))
 	b.WriteString("', with args beginning with: ")
 	for _, a := range args[1:] {
-		if b.Len() >= 128+32 {
+		if b.Len() >= unknownCommandCutoff {
 			break
 		}
 		b.WriteString("'" + sanitize(a) + "' ")
@@ -150,8 +158,8 @@ func unknownCommand(args [][]byte) string {
 
 // sanitize truncates client input and removes line breaks, so that it can be quoted in an error reply.
 func sanitize(b []byte) string {
-	if len(b) > 128 {
-		b = b[:128]
+	if len(b) > maxQuotedBytes {
+		b = b[:maxQuotedBytes]
 	}
 	return strings.Map(func(r rune) rune {
 		if r == '\r' || r == '\n' {

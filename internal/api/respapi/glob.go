@@ -5,10 +5,12 @@ package respapi
 // never need to be revisited, so the running time is O(len(p) * len(s)).
 func matchGlob(p, s string) bool {
 	// Backtracking state: the pattern after the last '*', and the input that it has not consumed.
-	sawStar, afterStar, rest := false, "", ""
+	var afterStar, rest string
+	sawStar := false
 	for {
 		if p != "" && p[0] == '*' {
-			if p = p[1:]; p == "" {
+			p = p[1:]
+			if p == "" {
 				return true
 			}
 			sawStar, afterStar, rest = true, p, s

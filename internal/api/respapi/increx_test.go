@@ -8,7 +8,7 @@ import (
 // TestIncrEx checks INCREX against the Redis 8.8 documentation. TestMatchesRedis cannot cover it,
 // because Redis 7.0 does not have the command.
 func TestIncrEx(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for _, row := range []struct{ name, send, want string }{
 			{"default increment on a new key", "INCREX a\r\nINCREX a\r\nGET a", "*2 :1 :1 *2 :2 :1 $1 2 "},

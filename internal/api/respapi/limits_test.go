@@ -18,10 +18,10 @@ import (
 // the next command.
 func TestLimits(t *testing.T) {
 	name := func(n int) string { return strings.Repeat("n", n) }
-	bulks := func(args ...string) string { return encodeCommand(args, false) }
+	bulks := func(args ...string) string { return encodeCommand(args, false /* inline */) }
 	// echo returns an inline ECHO command of n bytes, without a line terminator.
 	echo := func(n int) string { return "ECHO " + name(n-len("ECHO ")) }
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for _, row := range []struct {
 			name, send string
@@ -110,7 +110,7 @@ func isReset(err error) bool { return strings.Contains(err.Error(), "connection 
 
 // TestMultiCommandLimit checks that no part of a transaction with too many commands is applied.
 func TestMultiCommandLimit(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for _, row := range []struct {
 			commands int
@@ -135,13 +135,15 @@ func TestSlowConnections(t *testing.T) {
 	if testing.Short() {
 		connections = 200
 	}
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
-		send := encodeCommand([]string{"INCR", "slow"}, false)
+		send := encodeCommand([]string{"INCR", "slow"}, false /* inline */)
+		// Connection i first sends prefixLen(i) bytes: at least one, but never the whole command.
+		prefixLen := func(i int) int { return 1 + i%(len(send)-1) }
 		slowConns := make([]net.Conn, connections)
 		for i := range slowConns {
 			slowConns[i] = dial(t, addr)
-			io.WriteString(slowConns[i], send[:1+i%(len(send)-1)])
+			io.WriteString(slowConns[i], send[:prefixLen(i)])
 		}
 		fastConn := dial(t, addr)
 		for n := range 100 {
@@ -150,12 +152,14 @@ func TestSlowConnections(t *testing.T) {
 			}
 		}
 		var wg sync.WaitGroup
+		abandoned := 0
 		for i, c := range slowConns {
 			switch {
 			case i%3 == 0:
-				c.Close() // abandon the command
+				c.Close()
+				abandoned++
 			default:
-				for pos := 1 + i%(len(send)-1); pos < len(send); pos++ {
+				for pos := prefixLen(i); pos < len(send); pos++ {
 					io.WriteString(c, send[pos:pos+1])
 				}
 				wg.Go(func() {
@@ -166,7 +170,7 @@ func TestSlowConnections(t *testing.T) {
 			}
 		}
 		wg.Wait()
-		want := fmt.Sprint(connections - (connections+2)/3)
+		want := fmt.Sprint(connections - abandoned)
 		if got := roundTrip(t, fastConn, "GET slow"); got != fmt.Sprintf("$%d %s ", len(want), want) {
 			t.Errorf("GET slow: got %q, want %s", got, want)
 		}
@@ -196,7 +200,8 @@ func TestIncrementalParsing(t *testing.T) {
 		t.Fatalf("got %d arguments, %d bytes, error %v; want %d, %d, nil", len(got), n, err, args, len(send))
 	}
 	idle := session{parser: p, args: got}
-	if idle.resetBurst(); cap(idle.parser.args)+cap(idle.args) > 2*maxIdleSliceCap {
+	idle.resetBurst()
+	if cap(idle.parser.args)+cap(idle.args) > 2*maxIdleSliceCap {
 		t.Fatalf("idle session: got capacities %d and %d, want at most %d each", cap(idle.parser.args), cap(idle.args), maxIdleSliceCap)
 	}
 }

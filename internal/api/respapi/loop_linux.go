@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 )
 
@@ -28,6 +27,10 @@ import (
 // sleeping. As an optimization, the goroutine that completes the last in-flight burst writes the reply
 // itself instead of waking the loop (see runInline). This saves a wakeup when there is a single
 // client.
+//
+// A linearizable read that cannot be served at once waits for a catch-up request, which completes
+// when the local store has applied every write acknowledged so far. A lingering connection is being
+// closed gracefully; see lingerTimeout.
 //
 // Sockets are registered with epoll once, edge-triggered for both reading and writing.
 // loopConn.readable and loopConn.blockedSince record their readiness between events.
@@ -93,9 +96,13 @@ type loopConn struct {
 }
 
 const (
-	loopReadBytes    = 4 << 10
-	loopMaxReadBytes = 64 << 10
+	loopReadBytes    = 4 << 10  // initial size of a read buffer
+	loopMaxReadBytes = 64 << 10 // beyond this size, a read buffer grows only to fit one command
 	maxEpollEvents   = 512
+	// lingerPollMs and blockedPollMs are the epoll timeouts while any connection is lingering or is
+	// blocked on a write.
+	lingerPollMs  = 20
+	blockedPollMs = 1000
 	// maxBurstsPerTurn is the number of bursts after which a connection yields to the others. It
 	// matters only for reads, because a burst with a write always ends the connection's turn.
 	maxBurstsPerTurn = 2
@@ -185,7 +192,8 @@ func (l *eventLoop) shutdown(kill bool) {
 // onSubmissionDone is called by the pool when the connection's burst completes.
 func (c *loopConn) onSubmissionDone(*pool.Submission) {
 	c.results = c.sub.Results
-	c.complete(c.loop.inFlight.Add(-1) == 0)
+	lastInFlight := c.loop.inFlight.Add(-1) == 0
+	c.complete(lastInFlight)
 }
 
 // complete returns the connection to the loop. It may be called from any goroutine. If this was the
@@ -238,9 +246,9 @@ func (l *eventLoop) run() {
 		l.resumeYielded()
 		l.submit()
 		l.drainInbox() // the bursts just submitted have usually completed by now
-		l.submit()
+		l.submit()     // resumed connections may have planned more bursts
 		if l.numBlocked > 0 {
-			l.sweepBlocked()
+			l.checkBlocked()
 		}
 		if l.stopping && len(l.conns)+l.numClosedBusy == 0 && l.tryExit() {
 			return
@@ -273,15 +281,16 @@ func (l *eventLoop) tryExit() bool {
 func (l *eventLoop) prepareWait() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.incoming)+len(l.completed)+len(l.yielded) > 0 || l.stopRequested && !l.stopping || l.killRequested && !l.killed {
+	hasWork := len(l.incoming)+len(l.completed)+len(l.yielded) > 0
+	if hasWork || (l.stopRequested && !l.stopping) || (l.killRequested && !l.killed) {
 		return 0
 	}
 	l.sleeping = true
 	switch {
 	case l.numLingering > 0:
-		return 20 // poll, because no event signals that a send queue has drained
+		return lingerPollMs // no event signals that a send queue has drained
 	case l.numBlocked > 0:
-		return 1000
+		return blockedPollMs
 	default:
 		return noTimeout
 	}
@@ -331,7 +340,7 @@ func (l *eventLoop) resumeYielded() {
 }
 
 // submit sends the pending write bursts to the pool. It also makes one catch-up request for all
-// pending consistent reads, which completes when the local store has every write acknowledged so far.
+// pending linearizable reads.
 func (l *eventLoop) submit() {
 	if len(l.pendingWrites) > 0 {
 		l.inFlight.Add(int32(len(l.pendingWrites)))
@@ -362,6 +371,7 @@ func (l *eventLoop) drainInbox() {
 	l.completedBuf, l.completed = l.completed, l.completedBuf[:0]
 	stop, kill := l.stopRequested, l.killRequested
 	l.mu.Unlock()
+
 	for _, c := range incoming {
 		ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLRDHUP | unix.EPOLLET, Fd: int32(c.fd)}
 		l.conns[int32(c.fd)] = c
@@ -374,8 +384,9 @@ func (l *eventLoop) drainInbox() {
 		l.completedBuf[i] = nil
 		c.resume()
 	}
-	if stop && !l.stopping || kill && !l.killed {
-		l.stopping, l.killed = true, kill
+	if (stop && !l.stopping) || (kill && !l.killed) {
+		l.stopping = true
+		l.killed = kill
 		for _, c := range l.conns {
 			c.eof = true
 			if kill {
@@ -387,13 +398,13 @@ func (l *eventLoop) drainInbox() {
 	}
 }
 
-// sweepBlocked closes connections that have been blocked or lingering for too long, and polls the
+// checkBlocked closes connections that have been blocked or lingering for too long, and polls the
 // other lingering connections.
-func (l *eventLoop) sweepBlocked() {
+func (l *eventLoop) checkBlocked() {
 	now := time.Now()
 	for _, c := range l.conns {
 		switch {
-		case c.blockedSince.IsZero():
+		case c.blockedSince.IsZero(): // neither blocked nor lingering
 		case c.lingering && now.Sub(c.blockedSince) > lingerTimeout, now.Sub(c.blockedSince) > l.server.cfg.WriteTimeout:
 			c.close()
 		case c.lingering:
@@ -422,7 +433,8 @@ func (c *loopConn) close() {
 // startLinger begins a graceful close by shutting down the write side. See lingerTimeout.
 func (c *loopConn) startLinger() {
 	unix.Shutdown(c.fd, unix.SHUT_WR)
-	c.lingering, c.blockedSince = true, time.Now()
+	c.lingering = true
+	c.blockedSince = time.Now()
 	c.loop.numBlocked++
 	c.loop.numLingering++
 	c.discardInput()
@@ -431,7 +443,7 @@ func (c *loopConn) startLinger() {
 // discardInput drains a lingering connection. It closes the connection if the client has closed its
 // side, or if there is no more input and all replies have been delivered.
 func (c *loopConn) discardInput() {
-	for range maxBurstsPerTurn {
+	for range maxBurstsPerTurn { // each read counts as a burst, so that a flood cannot starve other connections
 		n, err := unix.Read(c.fd, c.loop.discardBuf[:])
 		switch {
 		case errors.Is(err, unix.EINTR):
@@ -474,7 +486,7 @@ func (c *loopConn) resume() {
 	}
 	switch {
 	case c.awaitingCatchUp && !c.readAfterCatchUp():
-		return
+		return // a disk read is now in flight
 	case c.barrierArgs != nil && c.barrier == nil:
 		c.barrierArgs = nil // the barrier command has already written its reply
 	default:
@@ -485,19 +497,21 @@ func (c *loopConn) resume() {
 
 // step serves the connection until it would block or its turn ends.
 func (c *loopConn) step() {
-	for bursts := 0; !c.busy && !c.closed && !c.yielded && c.blockedSince.IsZero(); {
+	bursts := 0
+	for !c.busy && !c.closed && !c.yielded && c.blockedSince.IsZero() {
 		switch {
 		case c.barrier != nil:
 			c.startBarrier()
 		case c.parseErr != nil:
 			c.out.error("ERR " + c.parseErr.Error())
-			c.parseErr, c.closing = nil, true
+			c.parseErr = nil
+			c.closing = true
 		case c.closing:
 			if c.flush() {
 				c.startLinger()
 			}
 			return
-		case len(c.out.buf) > limit.PendingReplyBytes/4:
+		case len(c.out.buf) > flushThresholdBytes:
 			if !c.flush() {
 				return
 			}
@@ -506,6 +520,8 @@ func (c *loopConn) step() {
 				c.yield()
 			}
 			return
+			// The remaining conditions do the work, in order: start a burst from the buffered input; if
+			// there is none, send the replies; then read more input.
 		case c.start < len(c.in) && c.startBurst():
 			bursts++
 		case !c.flush():
@@ -545,15 +561,15 @@ func (c *loopConn) startBurst() bool {
 	return n > 0 || c.parseErr != nil
 }
 
-// startRead serves a read-only burst from memory if possible. Otherwise, a consistent read waits for
+// startRead serves a read-only burst from memory if possible. Otherwise, a linearizable read waits for
 // the local store to catch up, and a stale read goes to disk.
 func (c *loopConn) startRead() {
 	c.results = slices.Grow(resetSlice(c.results), len(c.sub.Ops))[:len(c.sub.Ops)]
 	clear(c.results)
 	switch {
-	case c.server.reader(!c.hasConsistentRead).TryRead(c.sub.Ops, c.results):
+	case c.server.reader(!c.hasLinearizableRead).TryRead(c.sub.Ops, c.results):
 		c.render(c.results)
-	case c.hasConsistentRead:
+	case c.hasLinearizableRead:
 		c.busy, c.awaitingCatchUp = true, true
 		c.loop.pendingReads = append(c.loop.pendingReads, c)
 	default:
@@ -561,7 +577,7 @@ func (c *loopConn) startRead() {
 	}
 }
 
-// readAfterCatchUp continues a consistent read once the catch-up request has succeeded or failed. It
+// readAfterCatchUp continues a linearizable read once the catch-up request has succeeded or failed. It
 // returns true if c.results is ready, and false if it had to start a disk read.
 func (c *loopConn) readAfterCatchUp() bool {
 	c.awaitingCatchUp = false
@@ -582,7 +598,7 @@ func (c *loopConn) readInBackground() {
 		if err := c.server.read(c.server.localReader, c.sub.Ops, c.results); err != nil {
 			failResults(c.results, err)
 		}
-		c.complete(false)
+		c.complete(false /* lastInFlight */)
 	}()
 }
 
@@ -593,7 +609,7 @@ func (c *loopConn) startBarrier() {
 	c.busy = true
 	go func() {
 		c.runBarrier(barrier, args)
-		c.complete(false)
+		c.complete(false /* lastInFlight */)
 	}()
 }
 
@@ -602,7 +618,9 @@ func (c *loopConn) fill() bool {
 	if c.eof || !c.readable {
 		return false
 	}
-	c.in, c.start = prepareReadBuffer(c.in, c.start, loopReadBytes, c.bufferFilled && cap(c.in) < loopMaxReadBytes), 0
+	grow := c.bufferFilled && cap(c.in) < loopMaxReadBytes
+	c.in = prepareReadBuffer(c.in, c.start, loopReadBytes, grow)
+	c.start = 0
 	space := c.in[len(c.in):cap(c.in)]
 	n, err := unix.Read(c.fd, space)
 	switch {

@@ -3,6 +3,7 @@ package respapi
 import (
 	"bytes"
 	"errors"
+	"math"
 	"strconv"
 
 	"github.com/quipudb/quipu/internal/limit"
@@ -47,7 +48,9 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 		if count > limit.CommandArgs {
 			return args, 0, protocolError("invalid multibulk length")
 		}
-		p.pos, p.remaining, p.args = pos, max(count, 0), p.args[:0]
+		p.pos = pos
+		p.remaining = max(count, 0)
+		p.args = p.args[:0]
 	}
 	for p.remaining > 0 {
 		from, to, err := parseBulk(buf, p.pos)
@@ -55,7 +58,8 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 			return args, 0, err
 		}
 		p.args = append(p.args, span{int32(from), int32(to)})
-		p.pos, p.remaining = to+2, p.remaining-1
+		p.pos = to + len("\r\n")
+		p.remaining--
 	}
 	for _, a := range p.args {
 		args = append(args, buf[a.from:a.to:a.to])
@@ -80,7 +84,8 @@ func parseBulk(buf []byte, pos int) (from, to int, err error) {
 	if n < 0 || n > limit.CommandBytes {
 		return 0, 0, protocolError("invalid bulk length")
 	}
-	if to = from + n; to+2 > len(buf) {
+	to = from + n
+	if to+len("\r\n") > len(buf) {
 		if to > limit.CommandBytes {
 			return 0, 0, protocolError("too big command")
 		}
@@ -96,8 +101,8 @@ func incompleteOrTooBig(n int) error {
 	return errIncomplete
 }
 
-// maxLengthDigits limits the size of a length prefix. Redis allows up to 64 KiB.
-const maxLengthDigits = 32
+// maxLengthDigits limits the number of digits in a length prefix.
+const maxLengthDigits = 11
 
 // parseLength parses a CRLF-terminated number at buf[pos:] and returns it with the offset of the next
 // line. It returns errInvalid if the number is malformed.
@@ -109,14 +114,14 @@ func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, er
 	}
 	start := i
 	for ; i < len(buf) && buf[i] >= '0' && buf[i] <= '9'; i++ {
-		if i-start > 10 {
+		if i-start >= maxLengthDigits {
 			return 0, 0, errInvalid
 		}
 		n = n*10 + int(buf[i]-'0')
 	}
 	switch {
-	case i+1 >= len(buf):
-		if i < len(buf) && buf[i] != '\r' || i-pos > maxLengthDigits {
+	case i+1 >= len(buf): // the CRLF has not fully arrived
+		if i < len(buf) && buf[i] != '\r' {
 			return 0, 0, errInvalid
 		}
 		return 0, 0, errIncomplete
@@ -126,7 +131,7 @@ func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, er
 	if negative {
 		n = -n
 	}
-	return n, i + 2, nil
+	return n, i + len("\r\n"), nil
 }
 
 // parseInline parses an inline command: one line of words, with Redis's quoting rules.
@@ -168,10 +173,11 @@ func splitLine(line []byte, args [][]byte) ([][]byte, bool) {
 					switch {
 					case line[i] == quote:
 						if i+1 < len(line) && !isSpace(line[i+1]) {
-							return args, false
+							return args, false // a closing quote must end the word
 						}
 						closed = true
 					case line[i] == '\\' && quote == '"' && i+3 < len(line) && line[i+1] == 'x' && isHex(line[i+2]) && isHex(line[i+3]):
+						// A hex escape, \xNN.
 						v, _ := strconv.ParseUint(string(line[i+2:i+4]), 16, 8)
 						word = append(word, byte(v))
 						i += 3
@@ -226,7 +232,7 @@ func unescape(c byte) byte {
 
 // parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
 func parseInt(b []byte) (int64, bool) {
-	if len(b) == 0 || len(b) > 20 {
+	if len(b) == 0 || len(b) > len("-9223372036854775808") {
 		return 0, false
 	}
 	i, negative := 0, b[0] == '-'
@@ -239,7 +245,7 @@ func parseInt(b []byte) (int64, bool) {
 	var v uint64
 	for ; i < len(b); i++ {
 		d := b[i] - '0'
-		if d > 9 || v > (1<<64-1-uint64(d))/10 {
+		if d > 9 || v > (math.MaxUint64-uint64(d))/10 { // not a digit, or v would overflow
 			return 0, false
 		}
 		v = v*10 + uint64(d)

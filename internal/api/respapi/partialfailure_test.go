@@ -52,7 +52,7 @@ func TestMixedOutcomes(t *testing.T) {
 		tryAgain = "-TRYAGAIN deadline exceeded; the command was not applied "
 		unknown  = "-UNKNOWN the command may have been applied; retry with the same request ID "
 	)
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = newFaultyKeyBackend(c.Backend) })
 		for _, row := range []struct{ send, want string }{
 			{"MSET late 1 late 2", tryAgain},
@@ -74,7 +74,7 @@ func TestMixedOutcomes(t *testing.T) {
 // TestWatchUnreadable checks that WATCH fails for a key that cannot be read, instead of treating the
 // key as absent.
 func TestWatchUnreadable(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = newFaultyKeyBackend(c.Backend) })
 		const want = "-ERR increment or decrement would overflow +OK +QUEUED *1 :1 "
 		if got := roundTrip(t, dial(t, addr), "WATCH a huge\r\nMULTI\r\nINCR a\r\nEXEC"); got != want {
@@ -86,8 +86,11 @@ func TestWatchUnreadable(t *testing.T) {
 // TestRejectedTransactionKeepsLaterSelect checks that a rejected transaction does not revert the
 // SELECT of a later, successful transaction in the same burst.
 func TestRejectedTransactionKeepsLaterSelect(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, func(c *Config) { c.Backend, c.AppliesPerKey = newFaultyKeyBackend(c.Backend), true })
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		addr, _ := startServer(t, portable, func(c *Config) {
+			c.Backend = newFaultyKeyBackend(c.Backend)
+			c.AppliesPerKey = true
+		})
 		c := dial(t, addr)
 		roundTrip(t, c, "MULTI\r\nINCR unsupported\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
 		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "db=db1") {

@@ -13,7 +13,9 @@ import (
 )
 
 const (
-	portableReadBytes = 16 << 10
+	portableReadBytes = 16 << 10 // initial size of a read buffer
+	// flushThresholdBytes is the size above which buffered replies are sent before the next burst.
+	flushThresholdBytes = limit.PendingReplyBytes / 4
 	// maxIdleBufferBytes is the largest read or write buffer that an idle connection retains.
 	maxIdleBufferBytes = 1 << 20
 )
@@ -37,7 +39,8 @@ func newPortableConn(s *Server, nc net.Conn, id int64) *portableConn {
 	return c
 }
 
-// stopReading makes the connection close after it has replied to the commands already read.
+// stopReading makes the connection close after it has replied to the commands already read. It sets a
+// deadline in the past, which also interrupts a blocked read.
 func (c *portableConn) stopReading() { c.nc.SetReadDeadline(time.Unix(1, 0)) }
 
 func (c *portableConn) serve() {
@@ -74,7 +77,8 @@ func (c *portableConn) linger() {
 
 // fill blocks until it has read at least one byte.
 func (c *portableConn) fill() error {
-	c.in, c.start = prepareReadBuffer(c.in, c.start, portableReadBytes, false), 0
+	c.in = prepareReadBuffer(c.in, c.start, portableReadBytes, false /* grow */)
+	c.start = 0
 	n, err := c.nc.Read(c.in[len(c.in):cap(c.in)])
 	c.in = c.in[:len(c.in)+n]
 	c.server.stats.bytesIn.Add(uint64(n))
@@ -94,7 +98,7 @@ func (c *portableConn) serveBursts() error {
 		if barrier != nil {
 			c.runBarrier(barrier, args)
 		}
-		if len(c.out.buf) > limit.PendingReplyBytes/4 {
+		if len(c.out.buf) > flushThresholdBytes {
 			if err := c.flush(); err != nil {
 				return err
 			}
@@ -117,7 +121,7 @@ func (c *portableConn) executeBurst() {
 		c.render(nil)
 	case onlyReads:
 		results := make([]quipu.Result, len(c.sub.Ops))
-		if err := c.server.read(c.server.reader(!c.hasConsistentRead), c.sub.Ops, results); err != nil {
+		if err := c.server.read(c.server.reader(!c.hasLinearizableRead), c.sub.Ops, results); err != nil {
 			failResults(results, err)
 		}
 		c.render(results)

@@ -85,13 +85,18 @@ func (c *testClient) do(cmd []string, inline, unordered bool) (string, error) {
 	return readReply(c.r, unordered)
 }
 
+// exists sends EXISTS for the keys and returns the reply.
+func (c *testClient) exists(keys []string) (string, error) {
+	return c.do(append([]string{"EXISTS"}, keys...), false /* inline */, false /* unordered */)
+}
+
 // scanAll repeats a SCAN or SSCAN until the cursor, cmd[cursorIndex], is 0. It returns the sorted
 // distinct entries, or the server's error reply.
 func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 	cmd = slices.Clone(cmd)
 	seen := make(map[string]bool)
 	for {
-		if _, err := io.WriteString(c.conn, encodeCommand(cmd, false)); err != nil {
+		if _, err := io.WriteString(c.conn, encodeCommand(cmd, false /* inline */)); err != nil {
 			return "", err
 		}
 		line, err := c.r.ReadString('\n')
@@ -114,7 +119,8 @@ func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 			}
 			seen[entry] = true
 		}
-		if cmd[cursorIndex] = strings.Fields(cursor)[1]; cmd[cursorIndex] == "0" {
+		cmd[cursorIndex] = strings.Fields(cursor)[1] // skip the bulk string's length
+		if cmd[cursorIndex] == "0" {
 			return fmt.Sprint(slices.Sorted(maps.Keys(seen))), nil
 		}
 	}
@@ -145,7 +151,7 @@ func TestMatchesRedis(t *testing.T) {
 	if testing.Short() {
 		commands = 3000
 	}
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		quipu, _ := startServer(t, portable, nil)
 		for seed := range uint64(3) {
 			compareServers(t, [2]string{quipu, redis}, seed, commands)
@@ -184,14 +190,16 @@ func compareServers(t *testing.T, addrs [2]string, seed uint64, commands int) {
 					seed, n, cmd, got[0], got[1], strings.Join(history[max(0, len(history)-25):], "\n"))
 			}
 		}
+
+		// Track the transaction state, and skip the commands for which the servers are known to differ.
 		switch name {
 		case "MULTI":
 			inMulti = true
 		case "EXEC", "DISCARD":
-			watched = watched && !inMulti
+			watched = watched && !inMulti // outside MULTI, the command fails and the watches remain
 			inMulti = false
 		case "UNWATCH":
-			watched = watched && inMulti
+			watched = watched && inMulti // inside MULTI, the command is only queued
 		case "MSETNX":
 			if inMulti && watched {
 				continue // Quipu rejects MSETNX in a transaction with watches
@@ -199,7 +207,7 @@ func compareServers(t *testing.T, addrs [2]string, seed uint64, commands int) {
 		case "WATCH":
 			if len(cmd) > 1 && !inMulti {
 				// Watch only existing keys. With an absent key, Quipu may abort when Redis does not.
-				existing, err := clients[1].do(append([]string{"EXISTS"}, cmd[1:]...), false, false)
+				existing, err := clients[1].exists(cmd[1:])
 				if err != nil || existing != fmt.Sprintf(":%d\r\n", len(cmd)-1) {
 					continue
 				}
@@ -210,13 +218,15 @@ func compareServers(t *testing.T, addrs [2]string, seed uint64, commands int) {
 				continue // Quipu rejects barrier commands in MULTI
 			}
 			// Redis counts expired keys until they are accessed, so access every key first.
-			compare(func(c *testClient) (string, error) { return c.do(append([]string{"EXISTS"}, allKeys...), false, false) })
+			compare(func(c *testClient) (string, error) { return c.exists(allKeys) })
 		case "KEYS", "SMEMBERS", "SCAN", "SSCAN", "TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME":
 			if inMulti {
 				continue // barrier commands are rejected, and timesAreClose cannot compare nested replies
 			}
 		}
-		switch inline := gen.rng.IntN(4) == 0; name {
+
+		inline := gen.rng.IntN(4) == 0
+		switch name {
 		case "SCAN":
 			compare(func(c *testClient) (string, error) { return c.scanAll(cmd, 1) })
 		case "SSCAN":

@@ -152,7 +152,7 @@ func (s *Server) readContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), s.cfg.Deadline)
 }
 
-// reader returns the reader for stale or for consistent reads.
+// reader returns the reader for stale or for linearizable reads.
 func (s *Server) reader(stale bool) store.Reader {
 	if stale {
 		return s.localReader
@@ -182,7 +182,8 @@ func (s *Server) Serve(l net.Listener) error {
 	if err := s.startLoop(); err != nil {
 		return err
 	}
-	for warned := false; ; {
+	warned := false // warn only once for consecutive failures
+	for {
 		nc, err := l.Accept()
 		if err != nil {
 			s.mu.Lock()
@@ -241,7 +242,7 @@ func (s *Server) startLoop() error {
 	s.loop = l
 	s.wg.Go(l.run)
 	if s.stopping {
-		l.shutdown(false)
+		l.shutdown(false /* kill */)
 	}
 	return nil
 }
@@ -307,7 +308,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	loop := s.loop
 	s.mu.Unlock()
 	if loop != nil {
-		loop.shutdown(false)
+		loop.shutdown(false /* kill */)
 	}
 	done := make(chan struct{})
 	go func() {
@@ -324,7 +325,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		}
 		s.mu.Unlock()
 		if loop != nil {
-			loop.shutdown(true)
+			loop.shutdown(true /* kill */)
 		}
 		<-done
 		return ctx.Err()
@@ -338,7 +339,7 @@ type cursorTable struct {
 	lastID uint64
 	slots  [maxCursors]struct {
 		cursor uint64
-		slots  string
+		after  string // the scan resumes after this position
 	}
 }
 
@@ -350,7 +351,8 @@ func (c *cursorTable) add(after string) uint64 {
 	defer c.mu.Unlock()
 	c.lastID++
 	slot := &c.slots[c.lastID%maxCursors]
-	slot.cursor, slot.slots = c.lastID, after
+	slot.cursor = c.lastID
+	slot.after = after
 	return c.lastID
 }
 
@@ -358,5 +360,5 @@ func (c *cursorTable) lookup(cursor uint64) (string, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	slot := &c.slots[cursor%maxCursors]
-	return slot.slots, slot.cursor == cursor
+	return slot.after, slot.cursor == cursor
 }

@@ -73,8 +73,8 @@ func startServer(t testing.TB, portable bool, configure func(*Config)) (addr str
 	return l.Addr().String(), s
 }
 
-// forEachMode runs test with the event loop and with a goroutine per connection.
-func forEachMode(t *testing.T, test func(t *testing.T, portable bool)) {
+// forEachIOModel runs test with the event loop and with a goroutine per connection.
+func forEachIOModel(t *testing.T, test func(t *testing.T, portable bool)) {
 	t.Run("loop", func(t *testing.T) { test(t, false) })
 	t.Run("portable", func(t *testing.T) { test(t, true) })
 }
@@ -136,7 +136,7 @@ func encodeCommand(cmd []string, inline bool) string {
 
 // TestCommands checks the replies to short pipelines, each of which starts with an empty database.
 func TestCommands(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for _, row := range []struct{ send, want string }{
 			{"INCR a\r\nGET a\r\nINCR a", ":1 $1 1 :2 "},
@@ -183,6 +183,7 @@ func TestCommands(t *testing.T) {
 			{"QUIPU.ONCE k1 GET a", "-ERR QUIPU.ONCE requires a write command, not 'get' "},
 			{"MSET k1 1 k2 2 x 3\r\nDBSIZE\r\nSCAN 0 MATCH k* COUNT 100\r\nKEYS x*", "+OK :3 *2 $1 0 *2 $2 k1 $2 k2 *1 $1 x "},
 			{"SELECT _node\r\nINCR a\r\nSELECT 0", "+OK -ERR tenants whose names begin with _ are read-only +OK "},
+			{"HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'setname' "},
 			{"FOO a b", "-ERR unknown command 'FOO', with args beginning with: 'a' 'b'  "},
 			{"EXPIRE a 10\r\nINCR a\r\nEXPIRE a 10 NX\r\nEXPIRE a 5 GT\r\nEXPIRE a 20 GT\r\nEXPIRE a -1\r\nEXISTS a", ":0 :1 :1 :0 :1 :1 :0 "},
 		} {
@@ -196,7 +197,7 @@ func TestCommands(t *testing.T) {
 
 // TestFragmentedInput checks that replies do not depend on how the input is split into writes.
 func TestFragmentedInput(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		const send = "*2\r\n$4\r\nINCR\r\n$1\r\na\r\nINCR a\r\n*3\r\n$4\r\nSADD\r\n$1\r\ns\r\n$2\r\n\xc3\xa9\r\n*1\r\n$4\r\nPING\r\n"
 		for _, size := range []int{1, 2, 3, 7, 1000} {
@@ -214,7 +215,7 @@ func TestFragmentedInput(t *testing.T) {
 
 // TestProtocolErrors checks that malformed input gets Redis's error text and closes the connection.
 func TestProtocolErrors(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
 		for _, row := range []struct{ send, want string }{
 			{"*1\r\n$-1\r\n", "-ERR Protocol error: invalid bulk length\r\n"},
@@ -239,7 +240,7 @@ func TestProtocolErrors(t *testing.T) {
 
 // TestLongPipeline checks that every command in a pipeline of about 10 MB gets a reply.
 func TestLongPipeline(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		c := dial(t, addr)
 		const n = 300_000
@@ -267,7 +268,7 @@ func TestLongPipeline(t *testing.T) {
 
 // TestTooManyConnections checks that a connection over the limit gets an error and is closed.
 func TestTooManyConnections(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, func(c *Config) { c.MaxConnections = 2 })
 		for range 2 {
 			roundTrip(t, dial(t, addr), "PING")
@@ -282,21 +283,22 @@ func TestTooManyConnections(t *testing.T) {
 // TestConcurrent checks that counts are exact when many connections pipeline a mix of increments,
 // reads and barrier commands.
 func TestConcurrent(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
-		const conns, rounds, burst = 40, 50, 16
+		const conns, rounds, hotIncrs = 40, 50, 14
 		var wg sync.WaitGroup
 		for i := range conns {
 			c := dial(t, addr)
 			wg.Go(func() {
-				send := strings.Repeat("INCR hot\r\n", burst-2) + fmt.Sprintf("GET own%d\r\nINCR own%d\r\n", i, i)
+				send := strings.Repeat("INCR hot\r\n", hotIncrs) + fmt.Sprintf("GET own%d\r\nINCR own%d\r\n", i, i)
 				if i%10 == 0 {
 					send += "DBSIZE\r\n"
 				}
 				r := bufio.NewReader(c)
 				for n := range rounds {
 					io.WriteString(c, send)
-					for range burst - 2 {
+					// Skip the replies to "INCR hot" and to GET, whose reply has a second line unless it is null.
+					for range hotIncrs {
 						r.ReadString('\n')
 					}
 					if line, _ := r.ReadString('\n'); line != "$-1\r\n" {
@@ -307,13 +309,13 @@ func TestConcurrent(t *testing.T) {
 						return
 					}
 					if i%10 == 0 {
-						r.ReadString('\n')
+						r.ReadString('\n') // skip the reply to DBSIZE
 					}
 				}
 			})
 		}
 		wg.Wait()
-		want := strconv.Itoa(conns * rounds * (burst - 2))
+		want := strconv.Itoa(conns * rounds * hotIncrs)
 		if got := roundTrip(t, dial(t, addr), "GET hot"); got != fmt.Sprintf("$%d %s ", len(want), want) {
 			t.Fatalf("got %q, want %s", got, want)
 		}
@@ -323,7 +325,7 @@ func TestConcurrent(t *testing.T) {
 // TestUnreadReplies checks that a client that never reads its replies is throttled and eventually
 // disconnected, without blocking other clients.
 func TestUnreadReplies(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, func(c *Config) { c.WriteTimeout = time.Second })
 		c := dial(t, addr)
 		writeErr := make(chan error, 1)
@@ -351,7 +353,7 @@ func TestUnreadReplies(t *testing.T) {
 // TestShutdown checks that Shutdown cleanly closes an idle connection and a connection that has sent
 // part of a command.
 func TestShutdown(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
 		idle, partial := dial(t, addr), dial(t, addr)
 		roundTrip(t, idle, "INCR a")
@@ -374,7 +376,7 @@ func TestShutdown(t *testing.T) {
 
 // TestHalfClosed checks that a client that closes its write side still gets all its replies.
 func TestHalfClosed(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		for range 50 {
 			c := dial(t, addr)

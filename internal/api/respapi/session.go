@@ -23,13 +23,13 @@ type session struct {
 	out        writer
 
 	// State of the current burst.
-	sub               pool.Submission // planned operations
-	replies           []reply         // pending replies, in command order
-	hasWrite          bool
-	hasConsistentRead bool // at least one read must not be stale
-	numCommands       int  // number of commands not yet added to the server's statistics
-	burstBytes        int  // estimated size, limited by limit.BurstBytes
-	renderIndex       int  // index of the reply being rendered
+	sub                 pool.Submission // planned operations
+	replies             []reply         // pending replies, in command order
+	hasWrite            bool
+	hasLinearizableRead bool // at least one read must not be stale
+	numCommands         int  // number of commands not yet added to the server's statistics
+	burstBytes          int  // estimated size, limited by limit.BurstBytes
+	renderIndex         int  // index of the reply being rendered
 
 	readOnly bool // set by READONLY to allow stale reads
 
@@ -119,14 +119,22 @@ func unsafeString(b []byte) string {
 
 // resetBurst clears the burst state, and releases slices that a large command has grown.
 func (s *session) resetBurst() {
-	s.sub.Ops, s.sub.Groups = resetSlice(s.sub.Ops), resetSlice(s.sub.Groups)
+	s.sub.Ops = resetSlice(s.sub.Ops)
+	s.sub.Groups = resetSlice(s.sub.Groups)
+	s.sub.Results = resetSlice(s.sub.Results)
 	s.optionsSlab = resetSlice(s.optionsSlab)
-	s.replies, s.args, s.sub.Results = resetSlice(s.replies), resetSlice(s.args), resetSlice(s.sub.Results)
-	if s.parser.pos == 0 {
+	s.replies = resetSlice(s.replies)
+	s.args = resetSlice(s.args)
+	if s.parser.pos == 0 { // otherwise the parser is in the middle of a command
 		s.parser.args = resetSlice(s.parser.args)
 	}
-	s.hasWrite, s.hasConsistentRead, s.undo = false, false, nil
-	s.numCommands, s.sealed, s.burstBytes = 0, 0, 0
+
+	s.hasWrite = false
+	s.hasLinearizableRead = false
+	s.undo = nil
+	s.numCommands = 0
+	s.sealed = 0
+	s.burstBytes = 0
 }
 
 // maxIdleSliceCap is the largest slice capacity that an idle connection retains.
@@ -147,7 +155,7 @@ func resetSlice[T any](list []T) []T {
 // protocolError. The caller must execute the burst in every case.
 func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
-	for !s.closing && s.undo == nil && len(s.sub.Ops) < limit.BatchOps && len(s.replies) < limit.BatchOps && s.burstBytes < limit.BurstBytes {
+	for !s.closing && s.undo == nil && !s.burstFull() {
 		var size int
 		args, size, err = s.parser.parse(buf[n:], s.args[:0])
 		if err != nil {
@@ -165,6 +173,11 @@ func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte,
 	return n, nil, nil, nil
 }
 
+// burstFull reports whether the burst has reached its limit of operations, replies or bytes.
+func (s *session) burstFull() bool {
+	return len(s.sub.Ops) >= limit.BatchOps || len(s.replies) >= limit.BatchOps || s.burstBytes >= limit.BurstBytes
+}
+
 // needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry. Such
 // a command must start a new burst, or it could be rejected as too large only because of the commands
 // before it.
@@ -172,13 +185,16 @@ func (s *session) needsOwnBurst(args [][]byte, bytes int) bool {
 	if s.multi != nil {
 		return s.multi.args+len(s.watches) > maxSharedMultiArgs || s.multi.bytes > limit.BurstBytes
 	}
-	if len(args) <= 8 {
+	const (
+		fewArgs     = 8 // with so few arguments, the overhead per operation is negligible
+		maxKeyIndex = 5 // the first key is at or before this argument, even after a QUIPU.ONCE prefix
+	)
+	if len(args) <= fewArgs {
 		return bytes > limit.BurstBytes/2
 	}
-	// Each argument may become an operation that repeats the key. The key is among the first
-	// arguments, even after a QUIPU.ONCE prefix.
+	// Each argument may become an operation that repeats the key.
 	keyLen := 0
-	for _, a := range args[1:6] {
+	for _, a := range args[1 : maxKeyIndex+1] {
 		keyLen = max(keyLen, len(a))
 	}
 	return bytes+len(args)*(2*argOverhead+len(s.tenant)+keyLen) > limit.BurstBytes
@@ -220,7 +236,7 @@ func (s *session) plan(args [][]byte) planStatus {
 		s.reject(unknownCommand(args))
 		return planned
 	}
-	if len(args) < c.minArgs() || c.arity > 0 && len(args) != c.arity {
+	if !c.acceptsArgCount(len(args)) {
 		s.reject("ERR wrong number of arguments for '" + c.name + "' command")
 		return planned
 	}
@@ -313,7 +329,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 func (s *session) addOp(op quipu.Op) {
 	op.Tenant = s.tenant
 	if op.Kind.IsRead() {
-		s.hasConsistentRead = s.hasConsistentRead || !s.readOnly
+		s.hasLinearizableRead = s.hasLinearizableRead || !s.readOnly
 	} else {
 		s.hasWrite = true
 		if !s.requestID.IsZero() {
@@ -328,7 +344,8 @@ func (s *session) addOp(op quipu.Op) {
 func (s *session) withRequestID(o *quipu.Options) *quipu.Options {
 	if len(s.optionsSlab) == cap(s.optionsSlab) {
 		// Start a new slab without copying. Earlier operations still point into the old slab.
-		s.optionsSlab = make([]quipu.Options, 0, min(max(4, 2*cap(s.optionsSlab)), 128))
+		const minSlabLen, maxSlabLen = 4, 128
+		s.optionsSlab = make([]quipu.Options, 0, min(max(minSlabLen, 2*cap(s.optionsSlab)), maxSlabLen))
 	}
 	s.optionsSlab = append(s.optionsSlab, quipu.Options{})
 	c := &s.optionsSlab[len(s.optionsSlab)-1]
@@ -366,8 +383,8 @@ func parseMember(b []byte) (name, errText string) {
 }
 
 // recordCommands adds the burst's commands to the server's statistics. It must not run before the
-// burst completes. The node counters count a write with its batch, and treat any excess in these
-// statistics as reads, so an in-flight write would be counted twice.
+// burst completes. The node counters count writes when the pool commits them, and assume that all
+// other commands in these statistics are reads. A write recorded early would count as both.
 func (s *session) recordCommands() {
 	s.server.stats.commands.Add(uint64(s.numCommands))
 	s.numCommands = 0

@@ -9,8 +9,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// partitionedBackend imitates a node without a quorum: consistent reads fail, and its local state is
-// an hour old. Writes succeed, so that the test can set up data.
+// partitionedBackend imitates a node that cannot reach a majority: linearizable reads fail, and its
+// local state is an hour old. Writes succeed, so that the test can set up data.
 type partitionedBackend struct{ Backend }
 
 func (partitionedBackend) TryRead([]quipu.Op, []quipu.Result) bool { return false }
@@ -27,16 +27,17 @@ func (partitionedBackend) Read(context.Context, []quipu.Op, []quipu.Result) erro
 func (partitionedBackend) List(context.Context, store.ListRequest) (store.ListPage, error) {
 	return store.ListPage{}, quipu.ErrNoMajority
 }
-func (c partitionedBackend) Stale() (store.Reader, time.Duration) {
-	r, _ := c.Backend.Stale()
-	return r, time.Hour - time.Microsecond
+func (b partitionedBackend) Stale() (store.Reader, time.Duration) {
+	r, _ := b.Backend.Stale()
+	return r, time.Hour - time.Microsecond // QUIPU.AGE must round this up
 }
 
 // TestReadOnly checks that a partitioned node serves reads only after READONLY, and that QUIPU.AGE
 // reports the age of its data.
 func TestReadOnly(t *testing.T) {
+	// Expected replies end in a space, because roundTrip replaces each CRLF with one.
 	const tryAgain = "-TRYAGAIN this node cannot reach a majority of the cluster; the command was not applied "
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, func(c *Config) { c.Backend = partitionedBackend{c.Backend} })
 		roundTrip(t, dial(t, addr), "MSET a 5 b 6\r\nSADD s x")
 		for _, row := range []struct{ send, want string }{
@@ -51,10 +52,7 @@ func TestReadOnly(t *testing.T) {
 			{"GET a\r\nREADONLY", tryAgain + "+OK "},
 			{"READONLY\r\nDBSIZE\r\nREADWRITE\r\nGET a", "+OK :3 +OK " + tryAgain},
 			{"READONLY\r\nDBSIZE\r\nRESET\r\nGET a", "+OK :3 +RESET " + tryAgain},
-			{
-				"QUIPU.AGE\r\nHELLO 3 SETNAME\r\nQUIPU.AGE x",
-				":3600000 -ERR Syntax error in HELLO option 'setname' -ERR wrong number of arguments for 'quipu.age' command ",
-			},
+			{"QUIPU.AGE\r\nQUIPU.AGE x", ":3600000 -ERR wrong number of arguments for 'quipu.age' command "},
 		} {
 			if got := roundTrip(t, dial(t, addr), row.send); got != row.want {
 				t.Errorf("sent %q\n got %q\nwant %q", row.send, got, row.want)

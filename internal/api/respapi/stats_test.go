@@ -11,11 +11,15 @@ import (
 // TestCommandsCountedOnCompletion checks that Stats excludes in-flight commands. The node counters
 // depend on this; see session.recordCommands.
 func TestCommandsCountedOnCompletion(t *testing.T) {
-	forEachMode(t, func(t *testing.T, portable bool) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
 		submitted := make(chan func())
 		addr, s := startServer(t, portable, func(c *Config) {
 			next := c.Backend
-			c.Backend = interceptBackend{next, func(s *pool.Submission) { go func() { submitted <- func() { next.Submit(s) } }() }}
+			// Hold each submission until the test releases it.
+			c.Backend = interceptBackend{next, func(sub *pool.Submission) {
+				release := func() { next.Submit(sub) }
+				go func() { submitted <- release }()
+			}}
 		})
 		c := dial(t, addr)
 		if _, err := io.WriteString(c, "INCR a\r\nGET a\r\n"); err != nil {

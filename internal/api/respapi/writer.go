@@ -85,9 +85,10 @@ func (w *writer) dict(n int) {
 	w.array(2 * n)
 }
 
+// verbatim writes s as a verbatim string of plain text. In RESP2, it is a bulk string.
 func (w *writer) verbatim(s string) {
 	if w.resp3 {
-		w.number('=', int64(len(s)+4))
+		w.number('=', int64(len("txt:")+len(s)))
 		w.buf = append(w.buf, "txt:"...)
 		w.buf = append(w.buf, s...)
 		w.buf = append(w.buf, '\r', '\n')

@@ -22,12 +22,14 @@ const (
 	firstPort = 10_000
 	// endPort is the default start of the ephemeral range on Linux. Other systems start higher.
 	endPort = 32_768
+	// maxAttempts limits the number of random ports or blocks that are tried.
+	maxAttempts = 1000
 )
 
 // Listen listens on a free port.
 func Listen() (net.Listener, error) {
 	var err error
-	for range 1000 {
+	for range maxAttempts {
 		port := firstPort + rand.IntN(endPort-firstPort)
 		if err = reserve(port); err != nil {
 			continue
@@ -52,7 +54,7 @@ func Addr() (string, error) {
 // Block returns the first of n consecutive free ports.
 func Block(n int) (int, error) {
 	var err error
-	for range 1000 {
+	for range maxAttempts {
 		base := firstPort + rand.IntN(endPort-firstPort-n)
 		if err = reserveAll(base, n); err == nil {
 			return base, nil

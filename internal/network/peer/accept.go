@@ -5,11 +5,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"github.com/cenkalti/backoff/v5"
 	"io"
 	"net"
 	"slices"
 	"time"
+
+	"github.com/cenkalti/backoff/v5"
 )
 
 const (
@@ -135,7 +136,8 @@ func (t *Transport) warnThrottled(msg string, args ...any) {
 	if throttled {
 		t.suppressed++
 	} else {
-		t.lastWarning, t.suppressed = time.Now(), 0
+		t.lastWarning = time.Now()
+		t.suppressed = 0
 	}
 	t.mu.Unlock()
 	if !throttled {
@@ -149,7 +151,7 @@ func (t *Transport) serveConn(conn net.Conn) error {
 	tuneSocket(conn, t.WriteTimeout)
 	s, err := t.authenticateInbound(conn)
 	switch {
-	case err == io.EOF: // a port probe, such as a TCP health check
+	case errors.Is(err, io.EOF): // a port probe, such as a TCP health check
 		return nil
 	case err != nil:
 		return fmt.Errorf("handshake: %w", err)
@@ -178,6 +180,7 @@ func (t *Transport) authenticateInbound(conn net.Conn) (*session, error) {
 	return listenerHandshake(conn, t.Token)
 }
 
+// receiveMessages responds to a hello, then passes messages to the Handler until the connection closes.
 func (t *Transport) receiveMessages(s *session, hello []byte) error {
 	if len(hello) > MaxHelloBytes {
 		return rejectHello(s, fmt.Errorf("hello has %d bytes, the limit is %d", len(hello), MaxHelloBytes))

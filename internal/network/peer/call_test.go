@@ -35,7 +35,7 @@ func TestCall(t *testing.T) {
 					t.Errorf("Call(%.10q): got %.20q, %v, want an echo", request, response, err)
 				}
 			}
-			if _, err := call("fail"); err != RemoteError("handler failed") {
+			if _, err := call("fail"); !errors.Is(err, RemoteError("handler failed")) {
 				t.Errorf("failing handler: got %v, want its error as a RemoteError", err)
 			}
 			if response, err := call("largest"); err != nil || len(response) != MaxMessageBytes {

@@ -5,11 +5,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"log/slog"
 	"net"
 	"syscall"
 	"time"
+
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
 // Config configures a Transport. Nodes authenticate with mutual TLS, a shared token, or both. Without
@@ -85,13 +86,14 @@ func (c Config) resolve() (settings, error) {
 	}
 	s := settings{Config: c}
 	var err error
-	switch given := [3]bool{len(c.CA) > 0, len(c.Certificate) > 0, len(c.Key) > 0}; given {
-	case [3]bool{}:
+	hasCA, hasCert, hasKey := len(c.CA) > 0, len(c.Certificate) > 0, len(c.Key) > 0
+	switch {
+	case !hasCA && !hasCert && !hasKey:
 		if c.Token == "" && c.Listen != "" && !isLoopback(c.Listen) {
 			errs = append(errs, fmt.Errorf("peer address %s would accept unauthenticated writes: "+
 				"set a peer token, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
 		}
-	case [3]bool{true, true, true}:
+	case hasCA && hasCert && hasKey:
 		if s.serverTLS, s.clientTLS, err = c.tlsConfigs(); err != nil {
 			errs = append(errs, err)
 		}
@@ -175,7 +177,8 @@ func (s *settings) authenticateOutbound(conn net.Conn, addr string) (*session, e
 
 // writeDeadline returns the deadline for a write of the given size that starts now.
 func (s *settings) writeDeadline(bytes int) time.Time {
-	return time.Now().Add(s.WriteTimeout + time.Duration(bytes)*time.Second>>20)
+	const bytesPerExtraSecond = 1 << 20
+	return time.Now().Add(s.WriteTimeout + time.Duration(bytes)*time.Second/bytesPerExtraSecond)
 }
 
 // keepAlive returns the TCP keepalive settings that detect a dead peer on an idle connection.

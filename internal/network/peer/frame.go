@@ -96,7 +96,7 @@ const readBufferBytes = 64 << 10
 func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	header, err := f.r.Peek(headerBytes)
 	if err != nil {
-		if err == io.EOF && len(header) > 0 {
+		if errors.Is(err, io.EOF) && len(header) > 0 {
 			err = io.ErrUnexpectedEOF
 		}
 		return 0, nil, err
@@ -132,7 +132,8 @@ func (f *frameReader) more() bool {
 func readPayload(r io.Reader, size int) ([]byte, error) {
 	const initialBytes = 64 << 10
 	payload := make([]byte, min(size, initialBytes))
-	for have := 0; ; {
+	have := 0
+	for {
 		n, err := io.ReadFull(r, payload[have:])
 		if err != nil {
 			if err == io.EOF {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
@@ -51,7 +52,7 @@ func TestCorruptFrames(t *testing.T) {
 				}
 			}
 			check("unchanged", data, len(sent))
-			var ends []int
+			var ends []int // ends[i] is the offset just after frame i
 			for i := range sent {
 				ends = append(ends, len(encodeFrames(key, sent[:i+1]...)))
 			}
@@ -75,7 +76,7 @@ func TestCorruptFrames(t *testing.T) {
 // TestMore checks that more returns true only if the next frame is completely buffered.
 func TestMore(t *testing.T) {
 	data := encodeFrames(nil, message{1, []byte("one")}, message{2, []byte("three")})
-	for end := headerBytes + 3; end <= len(data); end++ {
+	for end := headerBytes + len("one"); end <= len(data); end++ {
 		r := readerOf(data[:end], nil)
 		if _, _, err := r.next(1000); err != nil {
 			t.Fatal(err)
@@ -90,7 +91,7 @@ func TestMore(t *testing.T) {
 func TestLengthFieldDoesNotAllocate(t *testing.T) {
 	for _, size := range []uint32{MaxMessageBytes, MaxMessageBytes + 1, math.MaxUint32} {
 		data := encodeFrames(nil, message{1, make([]byte, 100)})
-		data[0], data[1], data[2], data[3] = byte(size), byte(size>>8), byte(size>>16), byte(size>>24)
+		binary.LittleEndian.PutUint32(data, size) // overwrite the length field
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		_, _, err := readerOf(data, nil).next(MaxMessageBytes)
@@ -141,7 +142,7 @@ func FuzzHandshake(f *testing.F) {
 // it, or if a recorded handshake is replayed.
 func TestReflectionAndReplay(t *testing.T) {
 	const token = "a token of 16 bytes or more"
-	for range 500 { // repeat so that some proofs start with 1, the success byte
+	for range 500 { // repeat so that some proofs start with the byte proofAccepted
 		var mirror bytes.Buffer
 		if _, err := dialerHandshake(splitConn{&mirror, &mirror, scriptedConn{}}, token); err == nil {
 			t.Fatal("dialer accepted its own reflected handshake")
@@ -155,7 +156,7 @@ func TestReflectionAndReplay(t *testing.T) {
 	if _, err := listenerHandshake(splitConn{io.TeeReader(listener, &recording), listener, scriptedConn{}}, token); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listenerHandshake(scriptedConn{&recording}, token); err != errToken {
+	if _, err := listenerHandshake(scriptedConn{&recording}, token); !errors.Is(err, errToken) {
 		t.Errorf("replayed handshake: got %v, want %v", err, errToken)
 	}
 }

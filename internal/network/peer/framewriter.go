@@ -62,7 +62,8 @@ func (w *frameWriter) encodeBatch() {
 	if cap(w.scratch) < need {
 		w.scratch = make([]byte, 0, need) // must not be reallocated below, because buffers alias it
 	}
-	scratch, start := w.scratch[:0], 0
+	scratch := w.scratch[:0]
+	start := 0 // scratch[start:] has not been added to w.buffers yet
 	w.buffers = w.buffers[:0]
 	for _, m := range w.batch {
 		scratch = w.tagger.appendHeader(scratch, m.kind, m.payload)
@@ -93,7 +94,8 @@ func (w *frameWriter) finishBatch() {
 	w.link.stats.sentBytes.Add(uint64(len(w.batch)*headerBytes + w.bytes))
 	clear(w.batch)
 	clear(w.buffers)
-	w.batch, w.unwritten = w.batch[:0], nil
+	w.batch = w.batch[:0]
+	w.unwritten = nil
 }
 
 // writeNonblocking writes as much of the batch as the socket accepts immediately, and reports whether

@@ -20,7 +20,7 @@ import (
 //	dialer   → preamble: magic, protocol version, 32-byte nonce
 //	listener → preamble with its own nonce
 //	dialer   → proof
-//	listener → 1 and its proof, or 0 if the dialer's proof is wrong
+//	listener → proofAccepted and its own proof, or proofRejected
 //
 // A proof is derived from the token and both preambles with HMAC-SHA-256. The nonces prevent replay,
 // and a different label for each side prevents reflection. The listener sends its proof only to an
@@ -29,7 +29,12 @@ import (
 const (
 	magic           = "quipu-peer"
 	protocolVersion = 1
-	preambleBytes   = len(magic) + 2 + sha256.Size
+	versionBytes    = 2
+	nonceBytes      = 32
+	preambleBytes   = len(magic) + versionBytes + nonceBytes
+
+	proofRejected = 0
+	proofAccepted = 1
 )
 
 // ErrMismatch matches errors caused by an incompatible protocol, token or TLS configuration. Retrying
@@ -67,8 +72,9 @@ func (s *session) write(kind uint8, payload []byte) error {
 
 func newPreamble() []byte {
 	b := make([]byte, preambleBytes)
-	binary.BigEndian.PutUint16(b[copy(b, magic):], protocolVersion)
-	rand.Read(b[len(magic)+2:]) // never fails (crypto/rand)
+	copy(b, magic)
+	binary.BigEndian.PutUint16(b[len(magic):], protocolVersion)
+	rand.Read(b[len(magic)+versionBytes:]) // never fails (crypto/rand)
 	return b
 }
 
@@ -182,7 +188,7 @@ func dialerHandshake(stream net.Conn, token string) (*session, error) {
 	if _, err := io.ReadFull(stream, response[:1]); err != nil {
 		return nil, err
 	}
-	if response[0] != 1 {
+	if response[0] != proofAccepted {
 		return nil, errToken
 	}
 	if _, err := io.ReadFull(stream, response[1:]); err != nil {
@@ -215,10 +221,10 @@ func listenerHandshake(stream net.Conn, token string) (*session, error) {
 		return nil, err
 	}
 	if !hmac.Equal(proof[:], s.dialerProof) {
-		stream.Write([]byte{0})
+		stream.Write([]byte{proofRejected})
 		return nil, errToken
 	}
-	if _, err := stream.Write(append([]byte{1}, s.listenerProof...)); err != nil {
+	if _, err := stream.Write(append([]byte{proofAccepted}, s.listenerProof...)); err != nil {
 		return nil, err
 	}
 	return newSession(stream, s.listenerKey, s.dialerKey), nil

@@ -25,7 +25,7 @@ func TestAuthenticationFailures(t *testing.T) {
 	ca := testcert.NewAuthority(t)
 	good, other := configWithCert(t, ca), configWithCert(t, testcert.NewAuthority(t))
 	token := func(c Config, token string) Config { c.Token = token; return c }
-	serverOnly := func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[:1] }
+	serverOnly := func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }
 	wrongAddress := func(c *x509.Certificate) { c.IPAddresses = []net.IP{{127, 0, 0, 2}} }
 	notYetValid := func(c *x509.Certificate) {
 		c.NotBefore, c.NotAfter = time.Now().Add(24*time.Hour), time.Now().Add(48*time.Hour)
@@ -203,7 +203,7 @@ func TestSlowHandshakes(t *testing.T) {
 	}
 
 	c := listen(t, 3, Config{HandshakeTimeout: 10 * time.Millisecond}).serve()
-	if _, err := dial(t, c).Read(make([]byte, 1)); err != io.EOF {
+	if _, err := dial(t, c).Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 		t.Errorf("Read on an idle connection: got %v, want EOF", err)
 	}
 }

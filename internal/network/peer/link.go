@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"github.com/cenkalti/backoff/v5"
 	"net"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cenkalti/backoff/v5"
 )
 
 // A link redials with jittered exponential backoff, or after a fixed delay if its hello was rejected.
@@ -84,7 +85,8 @@ func (l *link) dequeue(w *frameWriter) bool {
 		bytes += size
 		n++
 	}
-	w.batch, w.bytes = append(w.batch[:0], l.queue[:n]...), bytes
+	w.batch = append(w.batch[:0], l.queue[:n]...)
+	w.bytes = bytes
 	l.queue = slices.Delete(l.queue, 0, n)
 	l.bytes -= bytes
 	return n > 0
@@ -129,9 +131,10 @@ func (l *link) run() {
 		dialTime := time.Since(start)
 		if err == nil {
 			l.transport.Logger.Info("connected to peer", "peer", l.id, "addr", l.addr)
-			start, lastCause = time.Now(), ""
+			connectedAt := time.Now()
+			lastCause = ""
 			err = l.serve(w)
-			if time.Since(start) >= stableAfter {
+			if time.Since(connectedAt) >= stableAfter {
 				redial.Reset()
 			}
 		}
@@ -235,7 +238,8 @@ func (l *link) serve(w *frameWriter) error {
 	defer w.conn.Close()
 
 	l.mu.Lock()
-	l.writer, l.since = w, time.Now()
+	l.writer = w
+	l.since = time.Now()
 	l.mu.Unlock()
 	defer l.disconnect()
 	for {
@@ -270,7 +274,8 @@ func (l *link) drain(w *frameWriter) error {
 func (l *link) disconnect() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.writer, l.since = nil, time.Now()
+	l.writer = nil
+	l.since = time.Now()
 	l.stats.dropped.Add(uint64(len(l.queue)))
 	clear(l.queue)
 	l.queue, l.bytes = l.queue[:0], 0

@@ -2,10 +2,11 @@ package peer
 
 import (
 	"fmt"
-	"github.com/quipudb/quipu/internal/testutil/poll"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // TestHungPeer checks that if a peer stops reading, the sender does not block, drops messages and
@@ -50,6 +51,7 @@ func TestHungPeer(t *testing.T) {
 	}
 }
 
+// TestFullQueue checks that a full queue drops the newest messages. It numbers messages by their kind.
 func TestFullQueue(t *testing.T) {
 	cases := []struct {
 		name           string
@@ -95,6 +97,7 @@ func TestCloseWhileBusy(t *testing.T) {
 				cfg := cfg
 				cfg.Listen = peers[uint64(i+1)]
 				n := listen(t, uint64(i+1), cfg)
+				// Echo each message. Its kind is the number of echoes that remain.
 				n.onReceive = func(msg delivery) {
 					if msg.kind > 0 {
 						n.Send(msg.from, msg.kind-1, msg.payload)
@@ -147,7 +150,8 @@ func BenchmarkRoundTrip(b *testing.B) {
 				for _, n := range nodes {
 					n.onReceive = func(msg delivery) {
 						if n.id == 1 {
-							if left--; left == 0 {
+							left--
+							if left == 0 {
 								done <- struct{}{}
 								return
 							}

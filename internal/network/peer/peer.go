@@ -112,6 +112,8 @@ func (t *Transport) SetPeers(peers map[uint64]string) {
 	defer t.mu.Unlock()
 	previous := *t.peers.Load()
 	var next []*link
+
+	// Keep the links whose address is unchanged, and stop the others.
 	for _, l := range previous {
 		addr, ok := peers[l.id]
 		if ok && addr == l.addr {
@@ -123,6 +125,8 @@ func (t *Transport) SetPeers(peers map[uint64]string) {
 			s.conn.Close()
 		}
 	}
+
+	// Start the missing links. A peer that is already known keeps its statistics.
 	for id, addr := range peers {
 		if findLink(next, id) != nil {
 			continue

@@ -39,7 +39,7 @@ type delivery struct {
 }
 
 // node is a Transport with a test Handler. It uses its ID as the hello and records the messages it
-// receives.
+// receives. The transport does not interpret a message's kind, so tests use it as an arbitrary label.
 type node struct {
 	*Transport
 	id         uint64
@@ -179,8 +179,9 @@ func TestThreeNodes(t *testing.T) {
 			}
 			sent := func() bool { return nodes[0].Stats()[0].SentMessages+nodes[0].Stats()[1].SentMessages == 2 }
 			poll.Until(t, "SentMessages to update", sent) // a message may arrive before the sender counts it
+			const frameBytes = uint64(headerBytes + len("hello"))
 			for _, s := range nodes[0].Stats() {
-				if s.SentMessages != 1 || s.ReceivedMessages != 1 || s.SentBytes != headerBytes+5 || s.ReceivedBytes != headerBytes+5 ||
+				if s.SentMessages != 1 || s.ReceivedMessages != 1 || s.SentBytes != frameBytes || s.ReceivedBytes != frameBytes ||
 					s.Dropped != 0 || !s.Connected || s.LastReceived.IsZero() || s.Since.IsZero() {
 					t.Errorf("got %+v, want a connected peer with one message in each direction", s)
 				}
@@ -202,6 +203,7 @@ func TestOrder(t *testing.T) {
 				wg.Go(func() {
 					rng := rand.New(rand.NewPCG(1, uint64(s)))
 					for i := range perSender {
+						// The kind identifies the goroutine. The payload is the 8-byte index i, then filler.
 						size := 8 + rng.IntN(200)
 						if rng.IntN(50) == 0 {
 							size = 8 + rng.IntN(300<<10)

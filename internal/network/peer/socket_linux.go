@@ -21,6 +21,7 @@ func (w *frameWriter) tryWrite() bool {
 	if w.raw.Write(w.writevFunc) != nil {
 		return false
 	}
+	// Remove the written bytes from w.unwritten.
 	n := w.written
 	for n > 0 && n >= len(w.unwritten[0]) {
 		n -= len(w.unwritten[0])

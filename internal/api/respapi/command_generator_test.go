@@ -5,6 +5,7 @@ package respapi
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 )
 
@@ -13,13 +14,18 @@ import (
 // set.
 type commandGenerator struct {
 	rng *rand.Rand
-	// lastTTL is the last TTL generated, in seconds. TTLs increase in large steps, so that comparing
-	// two expiry times gives the same result on both servers.
+	// lastTTL is the last value of nextTTL. Generated TTLs are far apart, so that comparing two expiry
+	// times gives the same result on both servers despite differences in timing.
 	lastTTL int
 }
 
-// allKeys lists every key in generated commands. The last two are only incremented, read and deleted.
-var allKeys = []string{"a", "b", "c", "d", "s1", "s2", "s3", "none", "w1", "w2"}
+var (
+	// generalKeys can appear in any command.
+	generalKeys = []string{"a", "b", "c", "d", "s1", "s2", "s3", "name"}
+	// plainCounterKeys are only incremented, read and deleted, so they never expire or become sets.
+	plainCounterKeys = []string{"w1", "w2"}
+	allKeys          = slices.Concat(generalKeys, plainCounterKeys)
+)
 
 func (g *commandGenerator) nextTTL() string {
 	g.lastTTL += 10
@@ -28,12 +34,14 @@ func (g *commandGenerator) nextTTL() string {
 
 func (g *commandGenerator) nextTTLMs() string { return g.nextTTL() + "000" }
 
+// next returns a random command, which may be invalid.
 func (g *commandGenerator) next() []string {
 	rng := g.rng
 	pick := func(choices ...string) string { return choices[rng.IntN(len(choices))] }
+	// counter and set sometimes return a key of the other type, to provoke WRONGTYPE errors.
 	counter := func() string { return pick("a", "b", "c", "d", "s1") }
 	set := func() string { return pick("s1", "s2", "s3", "s2", "s3", "a") }
-	anyKey := func() string { return pick(allKeys[:8]...) }
+	anyKey := func() string { return pick(generalKeys...) }
 	member := func() string { return pick("x", "y", "z", "1", "2", "\xc3\xa9", "a long member of a set") }
 	delta := func() string {
 		return pick("1", "-1", "5", "100", "-7", "0", "9223372036854775807", "-9223372036854775808",
@@ -46,14 +54,35 @@ func (g *commandGenerator) next() []string {
 	unixTimeMs := func() string {
 		return pick("4102444800000", "4102444801234", "1", "-5", "x", "9223372036854775807")
 	}
+	expireCondition := func() string { return pick("NX", "XX", "GT", "LT") }
+
+	// upTo returns 1 to n results of f.
 	upTo := func(f func() string, n int) (out []string) {
 		for range 1 + rng.IntN(n) {
 			out = append(out, f())
 		}
 		return out
 	}
+	// optional returns one result of f or, half of the time, none.
+	optional := func(f func() string) []string {
+		args := upTo(f, 1)
+		if rng.IntN(2) == 1 {
+			return nil
+		}
+		return args
+	}
+	// randomPrefix returns the first minLen words of cmd, and a random number of the words after them.
+	randomPrefix := func(minLen int, cmd ...string) []string { return cmd[:minLen+rng.IntN(len(cmd)-minLen+1)] }
+	// withSomeOptions appends a random prefix of the name-value pairs in options to cmd.
+	withSomeOptions := func(cmd []string, options ...string) []string {
+		pairs := rng.IntN(len(options)/2 + 1)
+		return append(cmd, options[:2*pairs]...)
+	}
 	concat := func(head []string, tail ...string) []string { return append(head, tail...) }
-	switch rng.IntN(46) {
+
+	// A case with two numbers is twice as likely. The default case takes the last number.
+	const numCases = 46
+	switch rng.IntN(numCases) {
 	case 0, 1:
 		return []string{pick("INCR", "decr"), counter()}
 	case 2, 3:
@@ -83,7 +112,7 @@ func (g *commandGenerator) next() []string {
 	case 15:
 		return []string{"TYPE", anyKey()}
 	case 16:
-		return concat([]string{"EXPIREAT", anyKey(), unixTime()}, upTo(func() string { return pick("NX", "XX", "GT", "LT") }, 1)[rng.IntN(2):]...)
+		return concat([]string{"EXPIREAT", anyKey(), unixTime()}, optional(expireCondition)...)
 	case 17:
 		return concat([]string{"PEXPIREAT", anyKey(), unixTimeMs()}, upTo(func() string { return pick("NX", "XX", "GT", "LT", "bad") }, 2)...)
 	case 18:
@@ -103,23 +132,24 @@ func (g *commandGenerator) next() []string {
 	case 26:
 		return []string{"SMEMBERS", set()}
 	case 27:
-		return []string{"DBSIZE", "x"}[:1+rng.IntN(2)]
+		return randomPrefix(1, "DBSIZE", "x")
 	case 28:
 		return []string{"KEYS", pick("*", "s*", "[ab]", "?", "n*e", "\\a")}
 	case 29:
 		return []string{pick("MULTI", "MULTI", "EXEC", "EXEC", "DISCARD")}
 	case 30:
-		return [][]string{{"UNWATCH"}, {"WATCH"}, concat([]string{"WATCH"}, upTo(anyKey, 2)...)}[rng.IntN(3)]
+		choices := [][]string{{"UNWATCH"}, {"WATCH"}, concat([]string{"WATCH"}, upTo(anyKey, 2)...)}
+		return choices[rng.IntN(len(choices))]
 	case 31:
-		return []string{"GETEX", anyKey(), pick("PERSIST", "EXAT"), pick("4102444800", "1")}[:2+rng.IntN(3)]
+		return randomPrefix(2, "GETEX", anyKey(), pick("PERSIST", "EXAT"), pick("4102444800", "1"))
 	case 32:
 		name := pick("PING", "ECHO", "INCR", "INCRBY", "SET", "GET", "SADD", "EXPIREAT", "MSET", "SETNX", "EXISTS")
-		return []string{name, "a", "1", "2"}[:1+rng.IntN(4)]
+		return randomPrefix(1, name, "a", "1", "2") // often the wrong number of arguments
 	case 33:
-		return []string{pick("INCR", "DEL", "GET", "GETDEL", "TYPE"), pick("w1", "w2")}
+		return []string{pick("INCR", "DEL", "GET", "GETDEL", "TYPE"), pick(plainCounterKeys...)}
 	case 34, 35:
-		return concat([]string{pick("EXPIRE", "PEXPIRE"), anyKey(), g.nextTTL() + "000"},
-			upTo(func() string { return pick("NX", "XX", "GT", "LT") }, 1)[rng.IntN(2):]...)
+		// EXPIRE, like SETEX below, reads the milliseconds as seconds, which only makes the TTL longer.
+		return concat([]string{pick("EXPIRE", "PEXPIRE"), anyKey(), g.nextTTLMs()}, optional(expireCondition)...)
 	case 36:
 		return []string{"SET", counter(), value(), "EX", g.nextTTL()}
 	case 37:
@@ -133,10 +163,10 @@ func (g *commandGenerator) next() []string {
 			return pick("MATCH", "COUNT", "TYPE", "s*", "[ab]", "1", "3", "0", "x", "set", "string", "hash")
 		}, 6)...)
 	case 42:
-		cmd := []string{"SCAN", "0", "COUNT", fmt.Sprint(1 + rng.IntN(5)), "MATCH", pick("*", "s*", "?"), "TYPE", pick("string", "set")}
-		return cmd[:2+2*rng.IntN(4)]
+		return withSomeOptions([]string{"SCAN", "0"},
+			"COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "s*", "?"), "TYPE", pick("string", "set"))
 	case 43:
-		return []string{"SSCAN", anyKey(), "0", "COUNT", fmt.Sprint(1 + rng.IntN(5)), "MATCH", pick("*", "a*", "[0-9]")}[:3+2*rng.IntN(3)]
+		return withSomeOptions([]string{"SSCAN", anyKey(), "0"}, "COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "a*", "[0-9]"))
 	case 44:
 		return concat([]string{"SET", pick("b", "c", "d"), value()}, upTo(func() string { return pick("NX", "XX", "GET", "KEEPTTL") }, 3)...)
 	default:
