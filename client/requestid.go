@@ -16,8 +16,8 @@ type UsedID struct {
 	Name    string `json:"name"`
 	Key     string `json:"key"`
 	Ordinal uint32 `json:"ordinal"`
-	// CachedResult is an opaque encoding of the operation's fingerprint and result.
-	CachedResult string `json:"cachedResult"`
+	// Receipt is an opaque encoding of the operation's fingerprint and result.
+	Receipt string `json:"receipt"`
 }
 
 // UsedIDPage is a page of the request IDs that a cluster retains.

@@ -36,7 +36,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	// Importing request IDs requires the new ledger version.
 	importRequestID := func() error {
-		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
+		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
 		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].http+"/v1/request-ids", "application/json", strings.NewReader(body))
 		if err != nil {
 			return err

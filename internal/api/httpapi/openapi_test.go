@@ -48,8 +48,8 @@ var examples = map[string]struct {
 	"listRequestIDs": {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
 	"importRequestIDs": {
 		"/v1/request-ids",
-		`{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"AQEAAAAAAAAAAQIAAgAAAA"}]}`,
-		`/v1/request-ids {"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"x"}]}`,
+		`{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"AQEAAAAAAAAAAQIAAgAAAA"}]}`,
+		`/v1/request-ids {"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"x"}]}`,
 	},
 	"status":             {"/v1/status", ``, ``},
 	"postItems":          {"/items", `[{"id":"item1","tenant":"test"}]`, `/items [{"id":"item1"}]`},

@@ -15,11 +15,11 @@ import (
 // usedIDJSON is the request ID of an applied operation, in the form that quipu migrate copies between
 // clusters.
 type usedIDJSON struct {
-	Tenant       string `json:"tenant" minLength:"1"`
-	Name         string `json:"name" doc:"Counter or set. Empty for an operation on the entire tenant."`
-	Key          string `json:"key" minLength:"1" doc:"Request ID as sent by the client."`
-	Ordinal      uint32 `json:"ordinal" doc:"Zero-based index among the operations with this name and key."`
-	CachedResult string `json:"cachedResult" minLength:"1" doc:"Opaque record of the operation and its result."`
+	Tenant  string `json:"tenant" minLength:"1"`
+	Name    string `json:"name" doc:"Counter or set. Empty for an operation on the entire tenant."`
+	Key     string `json:"key" minLength:"1" doc:"Request ID as sent by the client."`
+	Ordinal uint32 `json:"ordinal" doc:"Zero-based index among the operations with this name and key."`
+	Receipt string `json:"receipt" minLength:"1" doc:"Opaque record of the operation and its result."`
 }
 
 type usedIDsJSON struct {
@@ -96,12 +96,12 @@ func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 		return u, err
 	}
 	u.ID.Ordinal = j.Ordinal
-	cachedResult, err := base64.RawURLEncoding.DecodeString(j.CachedResult)
+	receipt, err := base64.RawURLEncoding.DecodeString(j.Receipt)
 	if err == nil {
-		u.Receipt, err = store.ParseReceipt(cachedResult)
+		u.Receipt, err = store.ParseReceipt(receipt)
 	}
 	if err != nil {
-		return u, quipu.Invalid("cachedResult", "is malformed or was exported by a newer version of Quipu")
+		return u, quipu.Invalid("receipt", "is malformed or was exported by a newer version of Quipu")
 	}
 	return u, nil
 }

@@ -187,7 +187,7 @@ func TestBackendPanicCrashes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cachedResult := base64.RawURLEncoding.EncodeToString((&store.Receipt{}).Append(nil))
+	receipt := base64.RawURLEncoding.EncodeToString((&store.Receipt{}).Append(nil))
 	for _, row := range []struct{ method, path, body string }{
 		{"POST", "/v1/tenants/default/counters/c/add", ``},
 		{"POST", "/v1/tenants/default/sets/s/items", `{"items":["a"]}`},
@@ -197,7 +197,7 @@ func TestBackendPanicCrashes(t *testing.T) {
 		{"GET", "/v1/tenants/default/counters", ``},
 		{"POST", "/v1/batch", `[{"op":"get","name":"c"}]`},
 		{"GET", "/v1/request-ids", ``},
-		{"POST", "/v1/request-ids", `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"cachedResult":"` + cachedResult + `"}]}`},
+		{"POST", "/v1/request-ids", `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"` + receipt + `"}]}`},
 	} {
 		crashed := false
 		s.onPanic = func(p any, stack []byte) {
