@@ -11,6 +11,17 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// This file applies log entries. Each layer calls the next:
+//
+//   - Apply advances log time and dispatches on the type of the log entry.
+//   - applyBatch uses the sequence number to skip duplicate and out-of-order batches.
+//   - applyRecords loops over the batch. Groups and adds without options have their own paths.
+//   - applyOnce uses the request ID to skip a retried operation.
+//   - applyOp executes one operation on the name cache.
+//
+// A parameter named hash is the store.Hash of the tenant and name. A hint is a guess at a name's cache
+// index, which saves a hash table lookup if it is right.
+
 // diskError is the panic value that aborts an operation after a failed read. Apply and readAll recover
 // it and return the error.
 type diskError struct{ err error }
@@ -42,6 +53,8 @@ func (l *Ledger) Apply(e *Entry) (status store.ApplyStatus, err error) {
 			l.applyErr = err
 		}
 	}()
+
+	// Reject an unsupported version before changing any state.
 	if e.Type == EntryVersion && e.Version > MaxVersion {
 		return 0, fmt.Errorf("entry %d: %w", e.Index, errVersion)
 	}
@@ -72,8 +85,8 @@ func (l *Ledger) Apply(e *Entry) (status store.ApplyStatus, err error) {
 	return status, nil
 }
 
-// One eviction pass scans at most evictScanBase cache entries, plus evictScanPerInsert for each entry
-// added since the previous pass.
+// One eviction pass scans at most evictScanBase cache entries, plus evictScanPerInsert for each name
+// cached since the previous pass.
 const (
 	evictScanBase      = 1 << 14
 	evictScanPerInsert = 4
@@ -86,7 +99,9 @@ func (l *Ledger) advanceTime(timestamp int64) {
 	m.time = max(m.time, timestamp)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	if !m.hasIDGeneration {
-		m.hasIDGeneration, m.idGenerationStart, m.idGeneration = true, m.time, 2
+		m.hasIDGeneration = true
+		m.idGenerationStart = m.time
+		m.idGeneration = 2 // lookups also check the previous generation
 	}
 	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++
@@ -197,6 +212,7 @@ func (l *Ledger) applyRecords(b *store.Batch) {
 		r := &b.Records[i]
 		switch {
 		case l.tryFastAdd(r, &b.Results[i]):
+			// The fast path applied the record.
 		case r.Ops > 1:
 			l.applyCoalesced(r, &b.Results[i])
 		default:
@@ -212,9 +228,9 @@ func (l *Ledger) applyRecords(b *store.Batch) {
 	}
 }
 
-// prefetch loads the memory that the records' lookups need into the CPU cache. It reads all index
-// slots and then all entries, so that the cache misses overlap. It stores each name's likely cache
-// index in l.hints.
+// prefetch loads the memory that the records' lookups need into the CPU cache. It reads all hash table
+// slots first and all cache entries second, so that the CPU cache misses overlap. It stores each
+// name's likely cache index in l.hints.
 func (l *Ledger) prefetch(records []store.Record) {
 	for i := range records {
 		l.hints[i] = noHint
@@ -239,17 +255,17 @@ func (l *Ledger) prefetch(records []store.Record) {
 // updateChecksum mixes a record's operation number, name, result code and value into the running
 // checksum. From version 2 on, it also covers the tenant name, revision and expiry.
 func (l *Ledger) updateChecksum(r *store.Record, res *store.RecordResult) {
-	const odd = 0x9e3779b97f4a7c15
+	const multiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 	h := xxhash.Sum64String(r.Op.Name)
 	if l.meta.version >= 2 {
 		if r.Op.Tenant != quipu.DefaultTenant {
 			h ^= bits.RotateLeft64(xxhash.Sum64String(r.Op.Tenant), 17)
 		}
-		h += res.Revision*odd + uint64(res.ExpireAt)
+		h += res.Revision*multiplier + uint64(res.ExpireAt)
 	}
 	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
-	h = bits.RotateLeft64(h*odd, 31) ^ uint64(res.Value)
-	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*odd, 29) + l.meta.opNumber
+	h = bits.RotateLeft64(h*multiplier, 31) ^ uint64(res.Value)
+	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*multiplier, 29) + l.meta.opNumber
 }
 
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
@@ -262,11 +278,11 @@ func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 	if l.isIDExpired(op) {
 		return l.reject(op, hash, quipu.CodeIDExpired)
 	}
-	if r := l.lookupID(op, hash); r != nil {
-		if !l.isSameOp(op, r) {
+	if stored := l.lookupID(op, hash); stored != nil {
+		if !l.isSameOp(op, stored) {
 			return l.reject(op, hash, quipu.CodeIDReused)
 		}
-		res := r.Result
+		res := stored.Result
 		res.Replayed = true
 		return res
 	}
@@ -275,15 +291,15 @@ func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 	}
 	res := l.applyOp(op, hash)
 	if res.Code == quipu.CodeOK {
-		use := store.NewReceipt(op, res)
-		l.recordID(op, hash, &use)
+		receipt := store.NewReceipt(op, res)
+		l.recordID(op, hash, &receipt)
 	}
 	return res
 }
 
 // nameView is the state of a name as an operation sees it. An expired name does not exist.
 type nameView struct {
-	tenant *tenant     // nil if the tenant is missing or flushed
+	tenant *tenant     // nil if the tenant is missing or was dropped by dropAll
 	index  uint32      // cache index of entry
 	entry  *cacheEntry // nil only if tenant is nil
 	nameState
@@ -296,13 +312,13 @@ func (l *Ledger) lookup(tenantName, name string, hash uint64) nameView {
 	if err != nil {
 		panic(diskError{err})
 	}
-	if t == nil || l.isFlushed(t) {
+	if t == nil || l.isDropped(t) {
 		return nameView{}
 	}
-	o, ok := l.cache.owner(t)
+	ownerIndex, ok := l.cache.owner(t)
 	index := l.hint
-	if !ok || index == noHint || !l.cache.matches(index, hash, o, name) {
-		index, ok = l.cache.find(hash, o, name)
+	if !ok || index == noHint || !l.cache.matches(index, hash, ownerIndex, name) {
+		index, ok = l.cache.find(hash, ownerIndex, name)
 	}
 	if !ok {
 		var s nameState
@@ -329,13 +345,16 @@ func (l *Ledger) viewOf(t *tenant, index uint32) nameView {
 
 func (l *Ledger) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt <= l.meta.time }
 
-// isFlushed reports whether dropAll has dropped the tenant's keyspace.
-func (l *Ledger) isFlushed(t *tenant) bool { return !t.reserved && t.keyspace < l.meta.flushKeyspace }
+// isDropped reports whether dropAll has dropped the tenant's keyspace, and the tenant has not been
+// written to since. Such a tenant has no names, whatever its nameCount says.
+func (l *Ledger) isDropped(t *tenant) bool {
+	return !t.reserved && t.keyspace < l.meta.firstLiveKeyspace
+}
 
 // lastRemoval returns the number of the last operation that removed one of the tenant's names.
 func (l *Ledger) lastRemoval(t *tenant) uint64 {
-	if l.isFlushed(t) {
-		return max(t.lastRemoval, l.meta.flushNumber)
+	if l.isDropped(t) {
+		return max(t.lastRemoval, l.meta.lastDropAll)
 	}
 	return t.lastRemoval
 }
@@ -367,7 +386,7 @@ func (l *Ledger) removeName(t *tenant, index uint32) {
 	if !t.reserved {
 		l.addUserNames(-1)
 	}
-	l.recordNameChange(e)
+	l.trackNameChange(e)
 }
 
 // createName turns the cache entry of an absent name into an empty counter or item set.
@@ -384,13 +403,13 @@ func (l *Ledger) createName(t *tenant, index uint32, kind quipu.NameKind) *cache
 	if !t.reserved {
 		l.addUserNames(1)
 	}
-	l.recordNameChange(e)
+	l.trackNameChange(e)
 	return e
 }
 
 func (l *Ledger) addUserNames(n int64) {
 	l.meta.userNames += n
-	if l.recordUndo {
+	if l.undoEnabled {
 		l.undoLog = append(l.undoLog, func() { l.meta.userNames -= n })
 	}
 }
@@ -399,7 +418,11 @@ func (l *Ledger) addUserNames(n int64) {
 func (l *Ledger) currentResult(v *nameView) quipu.Result {
 	res := quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
 	if v.exists {
-		res.Existed, res.Kind, res.Value, res.Old, res.Revision, res.ExpireAt = true, v.kind, v.value, v.value, v.revision, v.expireAt
+		res.Existed = true
+		res.Kind = v.kind
+		res.Value, res.Old = v.value, v.value
+		res.Revision = v.revision
+		res.ExpireAt = v.expireAt
 	}
 	return res
 }
@@ -454,9 +477,9 @@ var noOptions quipu.Options
 
 // applyOp applies op as operation l.meta.opNumber. It ignores the request ID.
 func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
-	o := op.Options
-	if o == nil {
-		o = &noOptions
+	opts := op.Options
+	if opts == nil {
+		opts = &noOptions
 	}
 	switch op.Kind {
 	case quipu.KindDropTenant:
@@ -464,63 +487,64 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	case quipu.KindDropAll:
 		return l.dropAll()
 	case quipu.KindImportID:
-		return quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
+		return quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber} // applyOnce records the ID
 	}
-	v := l.lookup(op.Tenant, op.Name, hash)
-	res := l.currentResult(&v)
-	if o.If.Kind != quipu.IfAlways && !l.meetsPrecondition(&v, op.Tenant, o.If) {
+	view := l.lookup(op.Tenant, op.Name, hash)
+	res := l.currentResult(&view)
+	if opts.If.Kind != quipu.IfAlways && !l.meetsPrecondition(&view, op.Tenant, opts.If) {
 		res.Code = quipu.CodePrecondition
 		return res
 	}
-	if v.exists {
-		if k := requiredKind(op); k != quipu.KindNone && v.kind != k || o.RequireKind != quipu.KindNone && v.kind != o.RequireKind {
+	if view.exists {
+		if k := requiredKind(op); k != quipu.KindNone && view.kind != k || opts.RequireKind != quipu.KindNone && view.kind != opts.RequireKind {
 			res.Code = quipu.CodeWrongKind
 			return res
 		}
 	}
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
+		// res already holds the result.
 	case quipu.KindHasItem:
-		res.Changed = v.exists && l.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item)
+		res.Changed = view.exists && l.hasItem(setKey{view.tenant.keyspace, view.set}, op.Item)
 	case quipu.KindAdd:
-		value, code := addWithinBounds(v.value, op.Value, o)
+		value, code := addWithinBounds(view.value, op.Value, opts)
 		if code != quipu.CodeOK {
 			res.Code = code
 			return res
 		}
-		res.Delta = store.ClampedDelta(v.value, value)
-		l.writeCounter(op, hash, v, o, &res, value)
+		res.Delta = store.ClampedDelta(view.value, value)
+		l.writeCounter(op, hash, view, opts, &res, value)
 	case quipu.KindSet:
-		if v.exists && v.kind == quipu.KindItems {
-			l.removeName(v.tenant, v.index)
-			v.exists, v.nameState = false, nameState{}
+		if view.exists && view.kind == quipu.KindItems {
+			l.removeName(view.tenant, view.index)
+			view.exists, view.nameState = false, nameState{}
 			res.Old = 0
 		}
-		l.writeCounter(op, hash, v, o, &res, op.Value)
+		l.writeCounter(op, hash, view, opts, &res, op.Value)
 	case quipu.KindReset:
-		if v.exists {
-			l.writeCounter(op, hash, v, o, &res, 0)
+		if view.exists {
+			l.writeCounter(op, hash, view, opts, &res, 0)
 		} else {
-			l.prepareWrite(op, hash, v)
+			l.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
 		}
 	case quipu.KindDelete:
-		v = l.prepareWrite(op, hash, v)
-		if v.exists {
-			l.removeName(v.tenant, v.index)
+		view = l.prepareWrite(op, hash, view)
+		if view.exists {
+			l.removeName(view.tenant, view.index)
 			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, l.meta.opNumber
 		}
 	case quipu.KindAddItem:
-		l.addItem(op, l.prepareWrite(op, hash, v), &res)
+		l.addItem(op, l.prepareWrite(op, hash, view), &res)
 	case quipu.KindRemoveItem:
-		l.removeItem(op, l.prepareWrite(op, hash, v), &res)
+		l.removeItem(op, l.prepareWrite(op, hash, view), &res)
 	case quipu.KindExpire:
-		v = l.prepareWrite(op, hash, v)
-		if v.exists {
-			l.applyExpire(v, o, &res)
+		view = l.prepareWrite(op, hash, view)
+		if view.exists {
+			l.applyExpire(view, opts, &res)
 		}
 	case quipu.KindSweep:
-		if v.entry != nil && v.entry.kind != quipu.KindNone && !v.exists {
-			l.removeName(v.tenant, v.index)
+		if view.entry != nil && view.entry.kind != quipu.KindNone && !view.exists { // stored but expired
+			l.removeName(view.tenant, view.index)
 			res.Changed = true
 		}
 	default:
@@ -540,11 +564,14 @@ func (l *Ledger) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Op
 	}
 	e.value, e.revision = value, l.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
-		if at, set := l.newExpiry(o.Expiry, l.cache.expireAt(e)); set {
-			l.setExpiry(v.index, at)
+		if expireAt, update := l.newExpiry(o.Expiry, l.cache.expireAt(e)); update {
+			l.setExpiry(v.index, expireAt)
 		}
 	}
-	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, l.meta.opNumber, l.cache.expireAt(e)
+	res.Kind = quipu.KindCounter
+	res.Value = value
+	res.Revision = l.meta.opNumber
+	res.ExpireAt = l.cache.expireAt(e)
 	if l.isExpired(res.ExpireAt) {
 		l.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
@@ -552,33 +579,34 @@ func (l *Ledger) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Op
 }
 
 func (l *Ledger) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) {
-	at, set := l.newExpiry(o.Expiry, v.expireAt)
-	if !set || o.Expiry.Mode == quipu.ExpiryRemove && v.expireAt == 0 {
+	expireAt, update := l.newExpiry(o.Expiry, v.expireAt)
+	if !update || o.Expiry.Mode == quipu.ExpiryRemove && v.expireAt == 0 {
 		return
 	}
 	e := l.markDirty(v.index)
-	l.setExpiry(v.index, at)
+	l.setExpiry(v.index, expireAt)
 	e.revision = l.meta.opNumber
-	res.Changed, res.Revision, res.ExpireAt = true, l.meta.opNumber, at
-	if l.isExpired(at) {
+	res.Changed, res.Revision, res.ExpireAt = true, l.meta.opNumber, expireAt
+	if l.isExpired(expireAt) {
 		l.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
-// newExpiry evaluates x against the current expiry. If set is true, the expiry becomes at, with 0
-// meaning none.
-func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
+// newExpiry evaluates x against the current expiry. If update is true, the expiry must be changed to
+// expireAt, where 0 means none.
+func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
 	switch x.Mode {
 	case quipu.ExpiryKeep:
 		return 0, false
 	case quipu.ExpiryRemove:
 		return 0, true
 	}
-	at = x.Ms
+	expireAt = x.Ms
 	if !x.Absolute {
-		if at = l.meta.time + x.Ms; x.Ms > 0 && at < l.meta.time {
-			at = math.MaxInt64
+		expireAt = l.meta.time + x.Ms
+		if x.Ms > 0 && expireAt < l.meta.time { // overflow
+			expireAt = math.MaxInt64
 		}
 	}
 	if x.AlsoIfSome && current == 0 {
@@ -586,17 +614,17 @@ func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
 	}
 	switch x.Cond {
 	case quipu.ExpiryIfNone:
-		set = current == 0
+		update = current == 0
 	case quipu.ExpiryIfSome:
-		set = current != 0
+		update = current != 0
 	case quipu.ExpiryIfLater:
-		set = current != 0 && at > current
+		update = current != 0 && expireAt > current
 	case quipu.ExpiryIfSooner:
-		set = current == 0 || at < current
+		update = current == 0 || expireAt < current
 	default:
-		set = true
+		update = true
 	}
-	return max(at, 1), set // 0 would mean no expiry
+	return max(expireAt, 1), update // 0 would mean no expiry
 }
 
 // addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
@@ -636,11 +664,11 @@ func (l *Ledger) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 		return false
 	}
 	t := l.cachedTenant(r.Op.Tenant)
-	if t == nil || l.isFlushed(t) {
+	if t == nil || l.isDropped(t) {
 		return false
 	}
-	o, ok := l.cache.owner(t)
-	if !ok || !l.cache.matches(l.hint, r.Hash, o, r.Op.Name) {
+	ownerIndex, ok := l.cache.owner(t)
+	if !ok || !l.cache.matches(l.hint, r.Hash, ownerIndex, r.Op.Name) {
 		return false
 	}
 	e := l.cache.entry(l.hint)
@@ -673,8 +701,9 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 		return
 	}
 	oldRevision := v.revision
-	value, appliedEnd := v.value, uint32(0) // appliedEnd is the position after the last applied add
-	position := uint32(0)
+	value := v.value
+	position := uint32(0)   // number of adds processed
+	appliedEnd := uint32(0) // position after the last add that did not overflow
 	applyRun := func(delta int64, times uint32) {
 		accepted := addsBeforeOverflow(value, delta, times)
 		value += delta * int64(accepted)
@@ -694,7 +723,7 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 		applyRun(run.Delta, run.Times)
 	}
 	out.Revision = first
-	if appliedEnd == 0 {
+	if appliedEnd == 0 { // every add overflowed
 		return
 	}
 	v = l.prepareWrite(&r.Op, r.Hash, v)
@@ -711,6 +740,7 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 // addsBeforeOverflow returns how often delta can be added to value without overflow, up to times. Once
 // one add of a run overflows, the remaining adds do too.
 func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
+	// Divide the distance to the int64 limit, which always fits in a uint64, by the size of delta.
 	var maxAdds uint64
 	switch {
 	case delta > 0:
@@ -732,19 +762,23 @@ func (l *Ledger) dropTenant(name string) quipu.Result {
 		l.addUserNames(-t.nameCount)
 	}
 	l.dropKeyspace(t.keyspace)
-	t.keyspace, t.nameCount, t.lastRemoval = l.newKeyspace(t.reserved), 0, l.meta.opNumber
+	t.keyspace = l.newKeyspace(t.reserved)
+	t.nameCount = 0
+	t.lastRemoval = l.meta.opNumber
 	return res
 }
 
-// dropAll removes the names of all non-reserved tenants in constant time, by raising flushKeyspace
+// dropAll removes the names of all non-reserved tenants in constant time, by raising firstLiveKeyspace
 // above their keyspaces. Each tenant gets a new keyspace on its next write.
 func (l *Ledger) dropAll() quipu.Result {
 	m := &l.meta
 	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: m.userNames}
-	if l.recordUndo {
-		keyspace, number, names := m.flushKeyspace, m.flushNumber, m.userNames
-		l.undoLog = append(l.undoLog, func() { m.flushKeyspace, m.flushNumber, m.userNames = keyspace, number, names })
+	if l.undoEnabled {
+		keyspace, number, names := m.firstLiveKeyspace, m.lastDropAll, m.userNames
+		l.undoLog = append(l.undoLog, func() { m.firstLiveKeyspace, m.lastDropAll, m.userNames = keyspace, number, names })
 	}
-	m.flushKeyspace, m.flushNumber, m.userNames = m.lastKeyspace+1, m.opNumber, 0
+	m.firstLiveKeyspace = m.lastKeyspace + 1
+	m.lastDropAll = m.opNumber
+	m.userNames = 0
 	return res
 }

@@ -27,7 +27,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 				for j := range ops {
 					ops[j].Name = fmt.Sprintf("key:%012d", rand.IntN(names))
 				}
-				entries[i] = AppendEntry(nil, &Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Batch: batchOf(ops[:]...)})
+				entries[i] = AppendEntry(nil, &Entry{Type: EntryBatch, Incarnation: testIncarnation, Batch: batchOf(ops[:]...)})
 			}
 			var e Entry
 			for i := 0; b.Loop(); i++ {

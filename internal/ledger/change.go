@@ -11,11 +11,20 @@ import (
 	"github.com/quipudb/quipu"
 )
 
+// This file holds the primitives with which operations read and modify names, tenants and items. A
+// read tries memory first and then Pebble. A modification is listed in the current change set, for the
+// next checkpoint. Within an all-or-nothing group, it also appends its inverse to l.undoLog.
+//
+// The methods in this file require l.mu.
+
+// btreeDegree is the degree of a change set's B-trees of names and items.
+const btreeDegree = 32
+
 // markDirty moves a cache entry into the current change set. It must be called before the entry is
 // modified, because it first copies the old value if the running checkpoint needs it.
 func (l *Ledger) markDirty(index uint32) *cacheEntry {
 	e := l.cache.entry(index)
-	if l.recordUndo {
+	if l.undoEnabled {
 		before := l.cache.state(e)
 		l.undoLog = append(l.undoLog, func() { l.cache.setState(l.cache.entry(index), before) })
 	}
@@ -23,10 +32,10 @@ func (l *Ledger) markDirty(index uint32) *cacheEntry {
 		return e
 	}
 	if l.frozen != nil && e.generation == l.frozen.generation && e.flags&entryCopied == 0 {
-		l.frozen.copyEntry(l.cache, e)
+		l.frozen.copyCacheEntry(l.cache, e)
 	}
 	e.generation = l.generation
-	l.current.entries = append(l.current.entries, index)
+	l.current.dirtyIndexes = append(l.current.dirtyIndexes, index)
 	l.current.bytes += dirtyNameBytes
 	if e.longName != 0 {
 		l.current.bytes += int64(e.nameLen)
@@ -41,7 +50,7 @@ func (l *Ledger) setExpiry(index uint32, expireAt int64) {
 	if before == expireAt {
 		return
 	}
-	if l.recordUndo {
+	if l.undoEnabled {
 		l.undoLog = append(l.undoLog, func() { l.moveExpiry(l.cache.entry(index), before) })
 	}
 	l.moveExpiry(e, expireAt)
@@ -71,12 +80,12 @@ func (l *Ledger) expiringNameOf(e *cacheEntry, expireAt int64) expiringName {
 	return expiringName{expireAt, l.cache.keyspace(e), l.cache.name(e), l.cache.tenant(e)}
 }
 
-// recordNameChange records that a name was created or removed, so that List visits it.
-func (l *Ledger) recordNameChange(e *cacheEntry) {
+// trackNameChange records that a name was created or removed, so that List visits it.
+func (l *Ledger) trackNameChange(e *cacheEntry) {
 	keyspace := l.cache.keyspace(e)
 	names := l.current.names[keyspace]
 	if names == nil {
-		names = btree.NewMap[string, struct{}](32)
+		names = btree.NewMap[string, struct{}](btreeDegree)
 		l.current.names[keyspace] = names
 		l.current.bytes += treeBytes
 	}
@@ -102,7 +111,7 @@ func (l *Ledger) findCached(t *tenant, hash uint64, name string) (uint32, bool) 
 }
 
 // isFullyCached reports whether all of the tenant's names are cached. If so, a cache miss proves that
-// a name does not exist. The tenant must not be flushed.
+// a name does not exist. The caller must have checked isDropped.
 func (l *Ledger) isFullyCached(t *tenant) bool {
 	if t.nameCount == 0 {
 		return true
@@ -124,7 +133,7 @@ func (l *Ledger) cacheName(hash uint64, t *tenant, name string, s nameState) uin
 func (l *Ledger) onEvict(e *cacheEntry) {
 	if expireAt := l.cache.expireAt(e); expireAt != 0 {
 		l.cachedExpiries.Delete(l.expiringNameOf(e, expireAt))
-		l.lowerStoredExpiry(expireAt)
+		l.updateMinStoredExpiry(expireAt)
 	}
 }
 
@@ -196,20 +205,24 @@ func (l *Ledger) cacheTenant(name string, s tenantState) *tenant {
 // length grows with the number of insertions since the last call, so that eviction keeps up with
 // bursts of new names.
 func (l *Ledger) evict() {
-	names, tenants := max(l.cache.count-l.afterEviction.names, 0), max(len(l.tenants)-l.afterEviction.tenants, 0)
+	newNames := max(l.cache.count-l.afterEviction.names, 0)
+	newTenants := max(len(l.tenants)-l.afterEviction.tenants, 0)
 	defer func() { l.afterEviction.names, l.afterEviction.tenants = l.cache.count, len(l.tenants) }()
-	l.cache.evict(l.opts.CacheBytes, evictScanBase+evictScanPerInsert*names, l.onEvict)
+	l.cache.evict(l.opts.CacheBytes, evictScanBase+evictScanPerInsert*newNames, l.onEvict)
+
+	// A tenant is busy, and must stay cached, if it has cached names or belongs to a change set.
 	busy := len(l.cache.ownerByKeyspace) + l.current.tenants.Len()
 	if l.frozen != nil {
 		busy += l.frozen.tenants.Len()
 	}
-	idle := len(l.tenants) - busy // lower bound on the number of evictable tenants
-	if idle <= max(l.maxIdleTenants, busy/8) {
+	idle := len(l.tenants) - busy              // lower bound on the number of evictable tenants
+	if idle <= max(l.maxIdleTenants, busy/8) { // too few idle tenants to be worth a scan
 		return
 	}
 	scanned := 0
 	for name, t := range l.tenants { // random order is safe: eviction never affects results
-		if scanned++; scanned > evictScanBase/4+evictScanPerInsert*tenants || idle <= l.maxIdleTenants {
+		scanned++
+		if scanned > evictScanBase/4+evictScanPerInsert*newTenants || idle <= l.maxIdleTenants {
 			return
 		}
 		_, hasNames := l.cache.ownerByKeyspace[t.keyspace]
@@ -224,8 +237,8 @@ func (l *Ledger) evict() {
 	}
 }
 
-// writableTenant returns the tenant for a write. It creates a missing tenant and assigns a new
-// keyspace to a flushed one.
+// writableTenant returns the tenant for a write. It creates a missing tenant, and assigns a new
+// keyspace to a tenant that dropAll has dropped.
 func (l *Ledger) writableTenant(name string) *tenant {
 	t, err := l.readTenant(name)
 	if err != nil {
@@ -237,7 +250,7 @@ func (l *Ledger) writableTenant(name string) *tenant {
 		l.meta.lastTenantID++
 		t = l.cacheTenant(name, tenantState{id: l.meta.lastTenantID, keyspace: l.newKeyspace(quipu.IsReserved(name))})
 		l.markTenantDirty(t)
-	case l.isFlushed(t):
+	case l.isDropped(t):
 		l.markTenantDirty(t)
 		t.lastRemoval = l.lastRemoval(t)
 		t.keyspace, t.nameCount = l.newKeyspace(t.reserved), 0
@@ -255,7 +268,7 @@ func (l *Ledger) newKeyspace(reserved bool) uint64 {
 
 // markTenantDirty adds t to the current change set. It must be called before t is modified.
 func (l *Ledger) markTenantDirty(t *tenant) {
-	if l.recordUndo {
+	if l.undoEnabled {
 		before := t.tenantState
 		l.undoLog = append(l.undoLog, func() { t.tenantState = before })
 	}
@@ -268,7 +281,7 @@ func (l *Ledger) markTenantDirty(t *tenant) {
 
 // dropKeyspace schedules a range deletion of the keyspace for the next checkpoint.
 func (l *Ledger) dropKeyspace(keyspace uint64) {
-	if l.recordUndo {
+	if l.undoEnabled {
 		n := len(l.current.droppedKeyspaces)
 		l.undoLog = append(l.undoLog, func() { l.current.droppedKeyspaces = l.current.droppedKeyspaces[:n] })
 	}
@@ -278,7 +291,7 @@ func (l *Ledger) dropKeyspace(keyspace uint64) {
 
 // dropSet schedules a range deletion of the set's items for the next checkpoint.
 func (l *Ledger) dropSet(k setKey) {
-	if l.recordUndo {
+	if l.undoEnabled {
 		n := len(l.current.droppedSets)
 		l.undoLog = append(l.undoLog, func() { l.current.droppedSets = l.current.droppedSets[:n] })
 	}
@@ -341,7 +354,7 @@ func readItemAt(r pebble.Reader, key []byte) (bool, error) {
 func (l *Ledger) setItem(k setKey, item string, has bool) {
 	set := l.current.items[k]
 	if set == nil {
-		set = btree.NewMap[string, bool](32)
+		set = btree.NewMap[string, bool](btreeDegree)
 		l.current.items[k] = set
 		l.current.bytes += treeBytes
 	}
@@ -351,7 +364,7 @@ func (l *Ledger) setItem(k setKey, item string, has bool) {
 	if !replaced {
 		l.current.bytes += bytes
 	}
-	if l.recordUndo {
+	if l.undoEnabled {
 		l.undoLog = append(l.undoLog, func() {
 			if replaced {
 				set.Set(item, before)

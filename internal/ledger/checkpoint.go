@@ -5,64 +5,51 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"math/bits"
 	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// copyEntry appends a cache entry's current state and its expiry index updates to c.records.
-func (c *changeSet) copyEntry(cache *nameCache, e *cacheEntry) {
-	extra, s, keyspace, name := cache.extra(e), cache.state(e), cache.keyspace(e), cache.name(e)
-	c.key = appendNameKey(c.key[:0], keyspace, name)
-	if s.kind == 0 {
-		c.records.add(c.key, nil)
-	} else {
-		c.value = appendNameValue(c.value[:0], &s)
-		c.records.add(c.key, c.value)
-	}
-	if extra.indexedExpiry != 0 && extra.indexedExpiry != extra.expireAt {
-		c.records.add(appendExpiryKey(nil, extra.indexedExpiry, keyspace, name), nil)
-	}
-	if extra.expireAt != 0 {
-		c.records.add(appendExpiryKey(nil, extra.expireAt, keyspace, name), []byte(cache.tenant(e).name))
-		c.minExpiry = min(c.minExpiry, extra.expireAt)
-	}
-	e.flags |= entryCopied
-	// The expiry index will have this value once the checkpoint is installed.
-	extra.indexedExpiry = extra.expireAt
-	cache.setExtra(e, extra)
-}
-
-// keyRange is [start, end).
-type keyRange struct{ start, end []byte }
-
-// copyChunk is the number of cache entries that a checkpoint processes per lock acquisition.
-const copyChunk = 4096
-
-// Checkpoint makes all applied entries durable and returns the index and term of the last one. It may
-// run concurrently with Apply, but not with another Checkpoint.
+// This file implements checkpoints. Apply changes only memory, and lists its changes in the current
+// change set. A checkpoint writes them to Pebble as of one log index, while Apply continues:
 //
-// After an error, the previous checkpoint remains valid and no data is lost. The next call retries the
-// failed checkpoint, so it does not include entries applied in the meantime.
+//  1. freeze sets the change set aside ("freezes" it) and gives Apply a new, empty one.
+//  2. copyFrozen copies the values of the changed names out of the name cache, because the change set
+//     holds only their cache indexes. If Apply is about to modify a name that has not been copied yet,
+//     markDirty copies it first (copy-on-write).
+//  3. buildSortedKVs adds the other changes and sorts the resulting key-value pairs.
+//  4. checkpointTables writes the pairs and the request IDs to sstables (Pebble's sorted data files).
+//     Pebble ingests these files in one atomic step, which commits the checkpoint.
+//  5. completeCheckpoint marks the cache entries clean, so that they can be evicted.
+//
+// Steps 1, 2 and 5 hold the ledger's lock for short periods. Steps 3 and 4 run without it.
+
+// Checkpoint makes all applied log entries durable and returns the index and term of the last one. It
+// may run concurrently with Apply, but not with another Checkpoint.
+//
+// After an error, the previous checkpoint remains valid and no data is lost. The next call is a retry,
+// which covers only the log entries of the failed attempt.
 func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error) {
 	start := time.Now()
-	c, db, err := l.freeze()
+	changes, db, err := l.freeze()
 	if err != nil {
 		return 0, 0, err
 	}
-	defer l.dbRefs.Done()
-	l.copyFrozen(c)
+	defer l.releaseDB()
+
+	l.copyFrozen(changes)
+	changes.buildSortedKVs()
+
 	tables := checkpointTables{ledger: l, format: db.TableFormat()}
-	c.finish()
-	err = tables.writeState(ctx, &c.records, c.points, c.rangeDeletes)
-	var runs []idRun
+	err = tables.writeState(ctx, &changes.kvs, changes.sortedKVs, changes.rangeDeletes)
+	var idSummaries []idSummary
 	if err == nil {
-		runs, err = tables.writeIDs(ctx, &c.ids)
+		idSummaries, err = tables.writeIDs(ctx, &changes.ids)
 	}
 	if err == nil {
 		err = db.Ingest(ctx, tables.paths)
@@ -71,14 +58,16 @@ func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error)
 		for _, p := range tables.paths {
 			l.opts.FS.Remove(p)
 		}
-		l.checkpointNanos.Store(0)
-		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", c.index, err)
+		l.checkpointNanos.Store(0) // turns off the gradual slowdown in ShouldThrottle
+		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", changes.index, err)
 	}
-	l.completeCheckpoint(c, runs, time.Since(start))
-	if err := l.purgeExpiredIDs(ctx, db, c); err != nil {
+
+	// The checkpoint is now durable.
+	l.completeCheckpoint(changes, idSummaries, time.Since(start))
+	if err := l.purgeExpiredIDs(ctx, db, changes); err != nil {
 		l.opts.Logger.Warn("failed to purge expired request IDs; retrying at the next checkpoint", "error", err)
 	}
-	return c.index, c.term, nil
+	return changes.index, changes.term, nil
 }
 
 // Snapshot writes the last checkpoint to dir, which must not exist, and returns its index and term.
@@ -93,7 +82,7 @@ func (l *Ledger) Snapshot(dir string) (index, term uint64, err error) {
 	db := l.acquireDB()
 	index, term = l.lastCheckpoint.index, l.lastCheckpoint.term
 	l.mu.Unlock()
-	defer l.dbRefs.Done()
+	defer l.releaseDB()
 	if err := writeSnapshot(db, dir); err != nil {
 		return 0, 0, fmt.Errorf("snapshot at entry %d: %w", index, err)
 	}
@@ -102,11 +91,11 @@ func (l *Ledger) Snapshot(dir string) (index, term uint64, err error) {
 
 func writeSnapshot(db *pebble.DB, dir string) (err error) {
 	defer recoverPebblePanic(&err)
-	return db.Checkpoint(dir)
+	return db.Checkpoint(dir) // Pebble's term for a snapshot directory is "checkpoint"
 }
 
-// withTimedLock calls f with l.mu held and records the longest hold time.
-func (l *Ledger) withTimedLock(f func()) {
+// withMeasuredLock calls f with l.mu held, and updates the metric for the longest hold time.
+func (l *Ledger) withMeasuredLock(f func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	start := time.Now()
@@ -115,19 +104,23 @@ func (l *Ledger) withTimedLock(f func()) {
 }
 
 // freeze freezes the current change set and starts a new one. If a failed checkpoint left a frozen
-// change set, freeze returns that instead. On success the caller must call l.dbRefs.Done.
+// change set, freeze returns that instead. On success the caller must call l.releaseDB.
 func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
-	l.withTimedLock(func() {
+	l.withMeasuredLock(func() {
 		if err = l.checkUsable(); err != nil {
 			return
 		}
 		db = l.acquireDB()
-		if c = l.frozen; c != nil {
+		if l.frozen != nil {
+			c = l.frozen
 			return
 		}
+
+		// Capture the metadata, cached results and tenants now, because Apply modifies them in place.
 		c = l.current
 		m := &l.meta
-		c.index, c.term, c.meta = m.index, m.term, m.encode(nil)
+		c.index, c.term = m.index, m.term
+		c.meta = m.encode(nil)
 		c.horizon, c.idGeneration = m.horizon, m.idGeneration
 		for _, inc := range m.incarnations {
 			c.results = inc.freezeResults(c.generation, c.results)
@@ -136,41 +129,77 @@ func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
 			c.frozenTenants = append(c.frozenTenants, frozenTenant{name, t.tenantState})
 			return true
 		})
-		for _, keyspace := range c.droppedKeyspaces {
-			c.rangeDeletes = append(c.rangeDeletes,
-				keyRange{numberKey(prefixName, keyspace), numberKeyEnd(prefixName, keyspace)},
-				keyRange{numberKey(prefixItem, keyspace), numberKeyEnd(prefixItem, keyspace)})
-		}
-		for _, k := range c.droppedSets {
-			c.rangeDeletes = append(c.rangeDeletes,
-				keyRange{appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, "")})
-		}
-		if m.flushKeyspace > 0 {
-			c.rangeDeletes = append(c.rangeDeletes,
-				keyRange{numberKey(prefixName, 0), numberKey(prefixName, m.flushKeyspace)},
-				keyRange{numberKey(prefixItem, 0), numberKey(prefixItem, m.flushKeyspace)})
-		}
+		c.addRangeDeletes(m.firstLiveKeyspace)
+
+		// Direct all later changes to a new change set.
 		l.frozen = c
 		l.frozenAt.Store(int64(time.Since(l.openedAt)))
 		l.generation++
-		l.current = newChangeSet(l.generation, c.ids.used)
+		l.current = newChangeSet(l.generation, c.ids.count) // expect as many request IDs as last time
 		l.updateBackpressure()
 	})
 	return c, db, err
 }
 
+// addRangeDeletes adds the key ranges of dropped tenants, of deleted item sets, and of the keyspaces
+// below firstLiveKeyspace to c.rangeDeletes.
+func (c *changeSet) addRangeDeletes(firstLiveKeyspace uint64) {
+	deleteRange := func(start, end []byte) { c.rangeDeletes = append(c.rangeDeletes, keyRange{start, end}) }
+	for _, keyspace := range c.droppedKeyspaces {
+		deleteRange(numberKey(prefixName, keyspace), numberKeyEnd(prefixName, keyspace))
+		deleteRange(numberKey(prefixItem, keyspace), numberKeyEnd(prefixItem, keyspace))
+	}
+	for _, k := range c.droppedSets {
+		deleteRange(appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, ""))
+	}
+	if firstLiveKeyspace > 0 { // there has been a dropAll
+		deleteRange(numberKey(prefixName, 0), numberKey(prefixName, firstLiveKeyspace))
+		deleteRange(numberKey(prefixItem, 0), numberKey(prefixItem, firstLiveKeyspace))
+	}
+}
+
+// namesPerLock is the number of cached names that a checkpoint processes per lock acquisition.
+const namesPerLock = 4096
+
 // copyFrozen copies the frozen cache entries that markDirty has not already copied.
 func (l *Ledger) copyFrozen(c *changeSet) {
-	sortDistinct(c.entries) // visit the entries in memory order
-	for at := 0; at < len(c.entries); at += copyChunk {
-		l.withTimedLock(func() {
-			for _, n := range c.entries[at:min(at+copyChunk, len(c.entries))] {
-				if e := l.cache.entry(n); e.generation == c.generation && e.flags&entryCopied == 0 {
-					c.copyEntry(l.cache, e)
+	sortDistinct(c.dirtyIndexes) // visit the cache entries in memory order
+	for chunk := range slices.Chunk(c.dirtyIndexes, namesPerLock) {
+		l.withMeasuredLock(func() {
+			for _, index := range chunk {
+				if e := l.cache.entry(index); e.generation == c.generation && e.flags&entryCopied == 0 {
+					c.copyCacheEntry(l.cache, e)
 				}
 			}
 		})
 	}
+}
+
+// copyCacheEntry appends the Pebble updates for one changed name to c.kvs, and marks its cache entry as
+// copied. The ledger's lock must be held.
+func (c *changeSet) copyCacheEntry(cache *nameCache, e *cacheEntry) {
+	keyspace, name := cache.keyspace(e), cache.name(e)
+	c.keyBuf = appendNameKey(c.keyBuf[:0], keyspace, name)
+	if state := cache.state(e); state.kind == quipu.KindNone {
+		c.kvs.addDeletion(c.keyBuf)
+	} else {
+		c.valueBuf = appendNameValue(c.valueBuf[:0], &state)
+		c.kvs.add(c.keyBuf, c.valueBuf)
+	}
+
+	// The expiry index is keyed by time, so a changed expiry needs its old key deleted.
+	extra := cache.extra(e)
+	if extra.indexedExpiry != 0 && extra.indexedExpiry != extra.expireAt {
+		c.kvs.addDeletion(appendExpiryKey(nil, extra.indexedExpiry, keyspace, name))
+	}
+	if extra.expireAt != 0 {
+		c.kvs.add(appendExpiryKey(nil, extra.expireAt, keyspace, name), []byte(cache.tenant(e).name))
+		c.minExpiry = min(c.minExpiry, extra.expireAt)
+	}
+	extra.indexedExpiry = extra.expireAt // the index will match once the checkpoint is installed
+	cache.setExtra(e, extra)
+
+	e.flags |= entryCopied
 }
 
 // sortDistinct sorts distinct numbers with a bitmap, about ten times faster than a comparison sort
@@ -183,72 +212,84 @@ func sortDistinct(numbers []uint32) {
 	for _, n := range numbers {
 		bitmap[n/64] |= 1 << (n % 64)
 	}
-	sorted := numbers[:0]
+	sorted := numbers[:0] // appending overwrites numbers in place
 	for i, word := range bitmap {
-		for ; word != 0; word &= word - 1 {
+		for ; word != 0; word &= word - 1 { // clears the lowest set bit
 			sorted = append(sorted, uint32(i*64+bits.TrailingZeros64(word)))
 		}
 	}
 }
 
-// finish adds the metadata, items, cached results and tenants to c.records. It then builds c.points,
-// which is sorted, has one record per key, and omits keys covered by a range deletion. Request IDs are
-// written separately.
-func (c *changeSet) finish() {
-	if c.points != nil { // already done by a failed checkpoint
+// buildSortedKVs adds the metadata, items, cached results and tenants to c.kvs, and then sorts it.
+// Request IDs are written separately.
+func (c *changeSet) buildSortedKVs() {
+	if c.sortedKVs != nil { // already done by a failed checkpoint
 		return
 	}
-	c.records.add([]byte{prefixMeta}, c.meta)
+	c.kvs.add([]byte{prefixMeta}, c.meta)
 	for k, set := range c.items {
 		set.Scan(func(item string, has bool) bool {
-			var value []byte
+			c.keyBuf = appendItemKey(c.keyBuf[:0], k.keyspace, k.set, item)
 			if has {
-				value = []byte{}
+				c.kvs.add(c.keyBuf, []byte{}) // an item is a key with an empty value
+			} else {
+				c.kvs.addDeletion(c.keyBuf)
 			}
-			c.key = appendItemKey(c.key[:0], k.keyspace, k.set, item)
-			c.records.add(c.key, value)
 			return true
 		})
 	}
 	for i := range c.results {
-		c.records.add(c.results[i].key, appendResultsValue(nil, &c.results[i]))
+		c.kvs.add(c.results[i].key, appendResultsValue(nil, &c.results[i]))
 	}
 	for _, incarnation := range c.endedIncarnations {
 		for i := range store.MaxCachedResults {
-			c.records.add(appendResultsKey(nil, incarnation, i), nil)
+			c.kvs.addDeletion(appendResultsKey(nil, incarnation, i))
 		}
 	}
 	for i := range c.frozenTenants {
 		t := &c.frozenTenants[i]
-		c.records.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
+		c.kvs.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
 	}
 	for key := range c.staleExpiryKeys {
-		c.records.add([]byte(key), nil)
+		c.kvs.addDeletion([]byte(key))
 	}
+	c.sortKVs()
+}
 
-	points := make([]recordRef, 0, len(c.entries)+len(c.frozenTenants)+1)
-	for at := range c.records.positions() {
-		key, _ := c.records.at(at)
-		points = append(points, recordRef{abbreviateKey(key), at})
+// sortKVs sets c.sortedKVs to the pairs of c.kvs in key order, as an sstable requires. It keeps one
+// pair per key and omits the keys that a range deletion covers.
+func (c *changeSet) sortKVs() {
+	refs := make([]kvRef, 0, len(c.dirtyIndexes)+len(c.frozenTenants)+1)
+	for pos := range c.kvs.positions() {
+		key, _ := c.kvs.at(pos)
+		refs = append(refs, kvRef{abbreviateKey(key), pos})
 	}
-	c.records.sort(points, 0)
+	const commonPrefixLen = 0
+	c.kvs.sort(refs, commonPrefixLen)
+
 	c.rangeDeletes = mergeRanges(c.rangeDeletes)
 	rangeDeletes := rangeFinder(c.rangeDeletes)
-	c.points = points[:0]
-	var last []byte
-	for _, p := range points {
-		key, value := c.records.at(p.pos)
+	c.sortedKVs = refs[:0] // filter in place
+	var prevKey []byte
+	for _, ref := range refs {
+		key, value := c.kvs.at(ref.pos)
+		isDeletion := value == nil
 		switch {
 		case rangeDeletes.contains(key):
-		case !bytes.Equal(key, last):
-			c.points = append(c.points, p)
-			last = key
-		case value != nil:
-			// An expiry index key can be both deleted as stale and set again. The set wins.
-			c.points[len(c.points)-1] = p
+		// Omit the key: its keyspace or item set was dropped after it was written.
+		case !bytes.Equal(key, prevKey):
+			c.sortedKVs = append(c.sortedKVs, ref)
+			prevKey = key
+		case !isDeletion:
+			// An expiry index key can be both deleted as stale and written again. Keep the write
+			// and drop the deletion.
+			c.sortedKVs[len(c.sortedKVs)-1] = ref
 		}
 	}
 }
+
+// keyRange is [start, end).
+type keyRange struct{ start, end []byte }
 
 // mergeRanges sorts ranges and joins those that overlap.
 func mergeRanges(ranges []keyRange) []keyRange {
@@ -282,35 +323,35 @@ func (r rangeFinder) contains(key []byte) bool {
 	return i > 0 && bytes.Compare(key, r[i-1].end) < 0
 }
 
-// completeCheckpoint marks the frozen entries clean and releases the frozen change set, after Pebble
-// has ingested it.
-func (l *Ledger) completeCheckpoint(c *changeSet, runs []idRun, elapsed time.Duration) {
-	l.withTimedLock(func() {
-		l.checkpointEpoch++
+// completeCheckpoint marks c's cache entries clean and releases c, after Pebble has ingested it.
+// idSummaries describes the timed request IDs that were written.
+func (l *Ledger) completeCheckpoint(c *changeSet, idSummaries []idSummary, elapsed time.Duration) {
+	l.withMeasuredLock(func() {
+		l.installedCheckpoints++
 		l.lastCheckpoint.index, l.lastCheckpoint.term = c.index, c.term
 		l.stats.checkpoints++
 		l.checkpointNanos.Store(int64(elapsed))
-		l.storedIDs.add(runs)
-		// The checkpoint may have invalidated earlier lookups.
+		l.storedIDs.add(idSummaries)
+		// Cached reads from Pebble may now be out of date.
 		clear(l.itemLookups)
 		clear(l.idLookups)
 	})
-	for at := 0; at < len(c.entries); at += copyChunk {
-		l.withTimedLock(func() {
-			for _, n := range c.entries[at:min(at+copyChunk, len(c.entries))] {
-				e := l.cache.entry(n)
+	for chunk := range slices.Chunk(c.dirtyIndexes, namesPerLock) {
+		l.withMeasuredLock(func() {
+			for _, index := range chunk {
+				e := l.cache.entry(index)
 				e.flags &^= entryCopied
-				if e.generation == c.generation {
-					e.generation = 0
+				if e.generation == c.generation { // not modified since the freeze
+					e.generation = cleanGeneration
 				}
 			}
 		})
 	}
-	l.withTimedLock(func() {
+	l.withMeasuredLock(func() {
 		l.frozen = nil
 		l.updateBackpressure()
-		if c.minExpiry != math.MaxInt64 {
-			l.lowerStoredExpiry(c.minExpiry)
+		if c.minExpiry != never {
+			l.updateMinStoredExpiry(c.minExpiry)
 		}
 		l.updateNextExpiry()
 	})

@@ -51,7 +51,8 @@ func TestSortDistinct(t *testing.T) {
 			numbers[i] = uint32(v)
 		}
 		want := slices.Sorted(slices.Values(numbers))
-		if sortDistinct(numbers); !slices.Equal(numbers, want) {
+		sortDistinct(numbers)
+		if !slices.Equal(numbers, want) {
 			t.Errorf("%d numbers: got %v, want %v", n, numbers, want)
 		}
 	}

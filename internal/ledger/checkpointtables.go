@@ -54,9 +54,10 @@ func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), wo), nil
 }
 
-// writeState writes sorted point records and range deletions to as many sstables as needed.
+// writeState writes sorted key-value pairs and range deletions to as many sstables as needed. As in
+// Pebble, a point is a write or deletion of a single key.
 func (t *checkpointTables) writeState(
-	ctx context.Context, state *recordBuffer, points []recordRef, rangeDeletes []keyRange,
+	ctx context.Context, state *kvBuffer, points []kvRef, rangeDeletes []keyRange,
 ) (err error) {
 	for len(points) > 0 || len(rangeDeletes) > 0 {
 		if err := ctx.Err(); err != nil {
@@ -72,9 +73,9 @@ func (t *checkpointTables) writeState(
 // writeStateTable writes one sstable and returns the remaining points and range deletions. It splits a
 // range deletion that extends past the end of the table.
 func (t *checkpointTables) writeStateTable(
-	state *recordBuffer, points []recordRef, rangeDeletes []keyRange,
-) ([]recordRef, []keyRange, error) {
-	w, err := t.create(true)
+	state *kvBuffer, points []kvRef, rangeDeletes []keyRange,
+) ([]kvRef, []keyRange, error) {
+	w, err := t.create(true /* filter */)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -113,58 +114,64 @@ func (t *checkpointTables) writeStateTable(
 // minIDsPerTable is the number of new request IDs that justifies a separate sstable.
 const minIDsPerTable = 4096
 
-// writeIDs writes the request IDs and returns one idRun for each time bucket of timed IDs.
+// writeIDs writes the request IDs and returns one idSummary for each time bucket of timed IDs.
 //
 // Most timed IDs sort after all stored IDs of their bucket. They get separate sstables, which overlap
 // no existing table. Pebble therefore ingests them into its lowest level and never rewrites them, and
 // expiring them only deletes whole files.
-func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (runs []idRun, err error) {
+func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summaries []idSummary, err error) {
 	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(prefixUntimed), nil); err != nil {
 		return nil, err
 	}
 	refs := ids.sortedRefs(prefixTimed)
 	uuid := func(i int) string { // the result aliases ids
 		key, _ := ids.at(refs[i].pos)
-		return unsafeString(key[1:17])
+		return unsafeString(key[1 : 1+uuidBytes])
 	}
-	run := 0 // index of the run being written
+	current := 0 // index of the summary for the bucket being written
 	addToFilter := func(key []byte) {
-		id := unsafeString(key[1:17])
-		for id > runs[run].maxID {
-			run++
+		id := unsafeString(key[1 : 1+uuidBytes])
+		for id > summaries[current].maxID {
+			current++
 		}
-		runs[run].filter.add(id)
+		summaries[current].filter.add(id)
 	}
-	written := 0
+
+	written := 0 // refs[:written] are already in sstables
 	for from, to := 0, 0; from < len(refs); from = to {
-		bucket, distinct := refs[from].abbrev>>(16+bucketBits), 1
-		for to = from + 1; to < len(refs) && refs[to].abbrev>>(16+bucketBits) == bucket; to++ {
+		// Find the next bucket, refs[from:to], and count its UUIDs to size its Bloom filter.
+		bucket := refs[from].abbrev >> bucketShift
+		distinct := 1
+		for to = from + 1; to < len(refs) && refs[to].abbrev>>bucketShift == bucket; to++ {
 			if refs[to].abbrev != refs[to-1].abbrev { // an estimate: distinct IDs rarely share an abbreviation
 				distinct++
 			}
 		}
-		runs = append(runs, idRun{
+		summaries = append(summaries, idSummary{
 			minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: newIDFilter(distinct),
 		})
+
+		// refs[firstNew:to] sort after the bucket's stored IDs. If there are enough of them, write all
+		// earlier IDs first, so that refs[firstNew:to] get their own sstables.
 		maxStored := t.ledger.storedIDs.maxID(bucket)
 		firstNew := from + sort.Search(to-from, func(i int) bool { return uuid(from+i) > maxStored })
 		if to-firstNew < minIDsPerTable {
 			continue
 		}
-		for _, part := range [][]recordRef{refs[written:firstNew], refs[firstNew:to]} {
+		for _, part := range [][]kvRef{refs[written:firstNew], refs[firstNew:to]} {
 			if err := t.writeIDTables(ctx, ids, part, addToFilter); err != nil {
 				return nil, err
 			}
 		}
 		written = to
 	}
-	return runs, t.writeIDTables(ctx, ids, refs[written:], addToFilter)
+	return summaries, t.writeIDTables(ctx, ids, refs[written:], addToFilter)
 }
 
-// writeIDTables writes the sorted records to as many sstables as needed. For timed IDs it calls
+// writeIDTables writes the sorted request IDs to as many sstables as needed. For timed IDs it calls
 // addToFilter with each key. For untimed IDs, addToFilter is nil.
 func (t *checkpointTables) writeIDTables(
-	ctx context.Context, ids *idTable, refs []recordRef, addToFilter func(key []byte),
+	ctx context.Context, ids *idTable, refs []kvRef, addToFilter func(key []byte),
 ) error {
 	for len(refs) > 0 {
 		if err := ctx.Err(); err != nil {
@@ -177,7 +184,8 @@ func (t *checkpointTables) writeIDTables(
 		for size := int64(0); len(refs) > 0 && size < t.ledger.opts.TableBytes && err == nil; refs = refs[1:] {
 			key, value := ids.at(refs[0].pos)
 			size += int64(len(key) + len(value))
-			if err = w.Set(key, value); addToFilter != nil {
+			err = w.Set(key, value)
+			if addToFilter != nil {
 				addToFilter(key)
 			}
 		}

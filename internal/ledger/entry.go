@@ -165,9 +165,9 @@ func appendGroups(dst []byte, groups []store.Group) []byte {
 	return dst
 }
 
-func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
+func appendRecord(dst []byte, r *store.Record, includeTenant bool) []byte {
 	fields := byte(0)
-	if tenant {
+	if includeTenant {
 		fields |= recordTenant
 	}
 	if r.Op.Item != "" {
@@ -186,7 +186,7 @@ func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
 		fields |= recordOptions
 	}
 	dst = append(dst, byte(r.Op.Kind), fields)
-	if tenant {
+	if includeTenant {
 		dst = appendText(dst, r.Op.Tenant)
 	}
 	dst = appendText(dst, r.Op.Name)
@@ -207,7 +207,7 @@ func appendRecord(dst []byte, r *store.Record, tenant bool) []byte {
 		}
 	}
 	if fields&recordOptions != 0 {
-		dst = store.AppendOptions(dst, r.Op.Options, true)
+		dst = store.AppendOptions(dst, r.Op.Options, true /* withID */)
 	}
 	return dst
 }
@@ -334,7 +334,7 @@ func (d *decoder) uvarint() uint64 {
 
 func (d *decoder) varint() int64 {
 	v := d.uvarint()
-	return int64(v>>1) ^ -int64(v&1)
+	return int64(v>>1) ^ -int64(v&1) // zigzag decoding, as in binary.Varint
 }
 
 // length reads a length and checks that it does not exceed the remaining data.
@@ -342,9 +342,9 @@ func (d *decoder) length() int { return d.count(1) }
 
 // count reads an element count and checks it against the remaining data, given the minimum size of an
 // element.
-func (d *decoder) count(bytes int) int {
+func (d *decoder) count(minElementBytes int) int {
 	n := d.uvarint()
-	if n > uint64(len(d.data)/bytes) {
+	if n > uint64(len(d.data)/minElementBytes) {
 		d.fail()
 		return 0
 	}
@@ -365,10 +365,11 @@ func (d *decoder) string() string { return string(d.take(d.length())) }
 
 // groups reads a batch's groups. It also returns the record index at which the last group ends.
 func (d *decoder) groups() (groups []store.Group, end int) {
-	for range d.count(4) {
+	const minGroupBytes, minWatchBytes = 4, 4
+	for range d.count(minGroupBytes) {
 		g := store.Group{First: end + int(d.uvarint()&math.MaxUint32), Count: int(d.uvarint() & math.MaxUint32)}
 		g.AllOrNothing = d.byte()&groupAllOrNothing != 0
-		for range d.count(4) {
+		for range d.count(minWatchBytes) {
 			g.Watches = append(g.Watches, store.Watch{Tenant: d.text(), Name: d.text(), If: d.precondition()})
 			if d.err != nil {
 				return nil, 0
@@ -406,7 +407,8 @@ func (d *decoder) batch(b *store.Batch) {
 		ops := uint64(times)
 		var runs []store.Run
 		if fields&recordRuns != 0 {
-			runs = make([]store.Run, d.count(2))
+			const minRunBytes = 2
+			runs = make([]store.Run, d.count(minRunBytes))
 			for j := range runs {
 				runs[j] = store.Run{Delta: d.varint(), Times: d.times()}
 				ops += uint64(runs[j].Times)
@@ -434,8 +436,13 @@ func (d *decoder) batch(b *store.Batch) {
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
 func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindImportID
-	if !op.Kind.Valid() || op.Name == "" && !nameless || ops == 0 || ops > 1 && !op.IsPlainAdd() || ops > store.MaxCoalesced ||
-		len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes {
+	if !op.Kind.Valid() || op.Name == "" && !nameless {
+		return false
+	}
+	if ops == 0 || ops > 1 && !op.IsPlainAdd() || ops > store.MaxCoalesced {
+		return false
+	}
+	if len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes {
 		return false
 	}
 	if op.Options == nil {
@@ -445,7 +452,7 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	if op.Kind == quipu.KindImportID && (id.IsZero() || !store.HasValidReceipt(op)) {
 		return false
 	}
-	return len(id.Key) <= maxIDKeyBytes && (!id.Timed || len(id.Key) == 16)
+	return len(id.Key) <= maxIDKeyBytes && (!id.Timed || len(id.Key) == uuidBytes)
 }
 
 // CanStore reports whether every record of b is valid and fits the storage format. Other batches must
@@ -478,6 +485,7 @@ func (d *decoder) precondition() quipu.Precondition {
 	return p
 }
 
+// options decodes the format of store.AppendOptions into o.
 func (d *decoder) options(o *quipu.Options) {
 	*o = quipu.Options{}
 	b := d.take(2)

@@ -58,7 +58,8 @@ func FuzzApplyEntry(f *testing.F) {
 		}
 		tl := newTestLedger(t, Options{})
 		tl.exec(op(quipu.KindGet, "x", 0))
-		e.Index, e.Term, e.Incarnation, e.Sequence = 4, 1, [16]byte{1}, 2
+		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
+		e.Incarnation, e.Sequence = testIncarnation, 2
 		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
 			return // the entry requires a newer release
 		} else if err != nil {

@@ -12,8 +12,11 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// expiringName identifies a cached name that has an expiry. Uncached names are found through the
-// expiry index in Pebble.
+// This file finds the names that are due for a sweep. An expired name is invisible at once, but stays
+// in storage until a write or a sweep operation removes it. Two indexes order names by expiry:
+// l.cachedExpiries for cached names, and the expiry index in Pebble for all others.
+
+// expiringName identifies a cached name that has an expiry.
 type expiringName struct {
 	expireAt int64
 	keyspace uint64
@@ -68,14 +71,17 @@ func (l *Ledger) firstStoredExpiry() (int64, error) {
 }
 
 func parseExpiryKey(key []byte) (expireAt int64, keyspace uint64, name []byte, ok bool) {
-	if len(key) < 17 {
+	const timeOffset, keyspaceOffset, nameOffset = 1, 1 + 8, 1 + 8 + 8
+	if len(key) < nameOffset {
 		return 0, 0, nil, false
 	}
-	return int64(binary.BigEndian.Uint64(key[1:])), binary.BigEndian.Uint64(key[9:]), key[17:], true
+	expireAt = int64(binary.BigEndian.Uint64(key[timeOffset:]))
+	keyspace = binary.BigEndian.Uint64(key[keyspaceOffset:])
+	return expireAt, keyspace, key[nameOffset:], true
 }
 
-// lowerStoredExpiry records that a name in Pebble, which may be uncached, expires at expireAt.
-func (l *Ledger) lowerStoredExpiry(expireAt int64) {
+// updateMinStoredExpiry records that a name in Pebble, which may be uncached, expires at expireAt.
+func (l *Ledger) updateMinStoredExpiry(expireAt int64) {
 	if expireAt <= l.minStoredExpiry {
 		l.minStoredExpiry, l.sweepCursor = expireAt, nil
 	}
@@ -113,7 +119,7 @@ func (l *Ledger) sweepsInMemory(now int64, limit int) (ops []quipu.Op) {
 		if x.expireAt > now {
 			break
 		}
-		if x.tenant.keyspace == x.keyspace && !l.isFlushed(x.tenant) {
+		if x.tenant.keyspace == x.keyspace && !l.isDropped(x.tenant) {
 			ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: x.tenant.name, Name: x.name})
 		} else {
 			dropped = append(dropped, x)
@@ -138,6 +144,7 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 	}
 	defer it.Close()
 	nextExpiry, nextCursor := never, []byte(nil) // where the next call resumes
+	// Stale index keys enlarge the change set, so do not scan while it is full.
 	hasCapacity := l.checkpointDebt() < l.opts.CheckpointBytes
 	for scanned, ok := 0, it.First(); ok; scanned, ok = scanned+1, it.Next() {
 		expireAt, keyspace, name, valid := parseExpiryKey(it.Key())
@@ -145,7 +152,7 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 			return ops, ErrMalformed
 		}
 		if expireAt > now || len(ops) == limit || scanned == maxSweepScan || !hasCapacity || ctx.Err() != nil {
-			if nextExpiry == never {
+			if nextExpiry == never { // otherwise resume at the first name returned, which is still due
 				nextExpiry, nextCursor = expireAt, bytes.Clone(it.Key())
 			}
 			break
@@ -155,7 +162,7 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 		if err != nil {
 			return ops, err
 		}
-		if t == nil || t.keyspace != keyspace || l.isFlushed(t) {
+		if t == nil || t.keyspace != keyspace || l.isDropped(t) {
 			if _, known := l.current.staleExpiryKeys[string(it.Key())]; !known {
 				l.current.staleExpiryKeys[string(it.Key())] = struct{}{}
 				l.current.bytes += dirtyItemBytes + int64(len(it.Key()))

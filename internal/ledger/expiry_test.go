@@ -58,10 +58,13 @@ func TestSweepDroppedNames(t *testing.T) {
 				if ops, err := tl.DueSweeps(t.Context(), tl.now, 10); len(ops) > 0 || err != nil {
 					t.Fatalf("got %d sweeps (error %v), want 0", len(ops), err)
 				}
-				if n := cached - tl.Ledger.cachedExpiries.Len() + len(tl.current.staleExpiryKeys) - stale; n > maxSweepScan {
+				removedFromCache := cached - tl.Ledger.cachedExpiries.Len()
+				markedStale := len(tl.current.staleExpiryKeys) - stale
+				if n := removedFromCache + markedStale; n > maxSweepScan {
 					t.Fatalf("one call scanned %d names, want at most %d", n, maxSweepScan)
 				}
-				if calls++; calls > 10 {
+				calls++
+				if calls > 10 {
 					t.Fatalf("expiries are still due after %d calls", calls)
 				}
 			}

@@ -61,7 +61,7 @@ func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays,
 			continue // an expired ID counts as neither replayed nor reused
 		}
 		switch r := l.lookupID(op, records[i].Hash); {
-		case r == nil:
+		case r == nil: // the ID is unused
 		case !l.isSameOp(op, r):
 			reused++
 		case l.meta.version < VersionImportID || !r.GroupMayBePartial(op):
@@ -74,7 +74,7 @@ func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays,
 // applyAtomic applies all of the operations, or none of them if one is rejected.
 func (l *Ledger) applyAtomic(records []store.Record, results []store.RecordResult) {
 	before := l.meta.opNumber
-	l.recordUndo, l.undoLog = true, l.undoLog[:0]
+	l.undoEnabled, l.undoLog = true, l.undoLog[:0]
 	failed := -1
 	for i := range records {
 		l.meta.opNumber++
@@ -84,7 +84,7 @@ func (l *Ledger) applyAtomic(records []store.Record, results []store.RecordResul
 			break
 		}
 	}
-	l.recordUndo = false
+	l.undoEnabled = false
 	if failed >= 0 {
 		code := results[failed].Code
 		l.rollBack()

@@ -29,13 +29,17 @@ type testLedger struct {
 
 const testStartTime = 1_700_000_000_000
 
+// testIncarnation is the incarnation that newTestLedger begins.
+var testIncarnation = [16]byte{1}
+
 func newTestLedger(t testing.TB, opts Options) *testLedger {
 	tl := &testLedger{t: t, now: testStartTime, opts: opts}
 	tl.opts.Dir = "state"
 	tl.opts.FS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		hook := &tl.onRead
+		var hook *func() error
 		switch {
 		case op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, ".sst"):
+			hook = &tl.onRead
 		case op.Kind == errorfs.OpFileWrite && (strings.HasSuffix(op.Path, ".tmp") || strings.HasPrefix(op.Path, "snapshot")):
 			hook = &tl.onWrite
 		default:
@@ -54,7 +58,7 @@ func newTestLedger(t testing.TB, opts Options) *testLedger {
 	tl.open()
 	t.Cleanup(func() { tl.Close() })
 	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}})
-	tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{1}, Node: "n"})
+	tl.apply(&Entry{Type: EntryBegin, Incarnation: testIncarnation, Node: "n"})
 	return tl
 }
 
@@ -92,7 +96,7 @@ func batchOf(ops ...quipu.Op) *store.Batch {
 	b := new(store.Batch)
 	b.Reset()
 	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
 	}
 	return b
 }
@@ -102,7 +106,7 @@ func (tl *testLedger) exec(ops ...quipu.Op) quipu.Result {
 	tl.t.Helper()
 	b := batchOf(ops...)
 	tl.sequence++
-	status, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence, Batch: b})
+	status, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence, Batch: b})
 	if err != nil || status != store.Applied {
 		tl.t.Fatalf("batch %d: got status %v (error %v), want %v", tl.sequence, status, err, store.Applied)
 	}

@@ -12,9 +12,9 @@ import (
 // idTable is an open-addressing hash table of the request IDs in one change set and their results.
 // Keys and values are already encoded for Pebble.
 type idTable struct {
-	recordBuffer
+	kvBuffer
 	slots       []slot // length is a power of two; at most 3/4 full
-	used        int
+	count       int
 	maxUUIDHigh uint64 // largest upper 64 bits of any timed ID in the table
 }
 
@@ -23,7 +23,8 @@ const idSlotBytes = 16
 
 // newIDTable returns an empty table sized for capacity request IDs.
 func newIDTable(capacity int) idTable {
-	return idTable{slots: make([]slot, 1<<bits.Len(uint(max(capacity, 48)*4/3)))}
+	const minCapacity = 48
+	return idTable{slots: make([]slot, 1<<bits.Len(uint(max(capacity, minCapacity)*4/3)))}
 }
 
 // idHash hashes a request ID for idTable. nameHash is the store.Hash of the tenant and name. Its
@@ -44,7 +45,7 @@ func idHash(id *quipu.RequestID, nameHash uint64) uint64 {
 
 // splitUUID returns the upper and lower 64 bits of a 16-byte UUID.
 func splitUUID(uuid string) (high, low uint64) {
-	_ = uuid[15]
+	_ = uuid[15] // bounds check for the unsafe slice
 	b := unsafe.Slice(unsafe.StringData(uuid), 16)
 	return binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
 }
@@ -85,17 +86,17 @@ func (t *idTable) get(hash uint64, key []byte) []byte {
 	return nil
 }
 
-// add inserts a key, which must be absent, and returns the position of its record.
+// add inserts a key, which must be absent, and returns its position in the buffer.
 func (t *idTable) add(hash uint64, key, value []byte) (pos uint32) {
-	if 4*(t.used+1) > 3*len(t.slots) {
+	if 4*(t.count+1) > 3*len(t.slots) {
 		t.grow()
 	}
-	pos = t.recordBuffer.add(key, value)
+	pos = t.kvBuffer.add(key, value)
 	t.put(slot{tag: uint32(hash >> 32), ref: pos + 1})
 	return pos
 }
 
-// undoAdd hides a record from get and sortedRefs by zeroing its key prefix.
+// undoAdd hides a pair from get and sortedRefs by zeroing its key prefix.
 func (t *idTable) undoAdd(pos uint32) {
 	key, _ := t.at(pos)
 	key[0] = 0
@@ -108,12 +109,12 @@ func (t *idTable) put(s slot) {
 		i = (i + 1) & mask
 	}
 	t.slots[i] = s
-	t.used++
+	t.count++
 }
 
 func (t *idTable) grow() {
 	old := t.slots
-	t.slots, t.used = make([]slot, 2*len(old)), 0
+	t.slots, t.count = make([]slot, 2*len(old)), 0
 	for _, s := range old {
 		if s.ref != 0 {
 			t.put(s)
@@ -134,15 +135,16 @@ func (t *idTable) allBefore(uuid string) bool {
 	return t.maxUUIDHigh < high
 }
 
-// sortedRefs returns the records whose keys start with prefix, in key order. Each abbreviated key
-// holds the eight bytes after the prefix.
-func (t *idTable) sortedRefs(prefix byte) []recordRef {
-	var out []recordRef
+// sortedRefs returns the pairs whose keys start with prefix, in key order. Each abbreviated key holds
+// the eight bytes after the prefix.
+func (t *idTable) sortedRefs(prefix byte) []kvRef {
+	var out []kvRef
 	for pos := range t.positions() {
 		if key, _ := t.at(pos); key[0] == prefix {
-			out = append(out, recordRef{abbreviateKey(key[1:]), pos})
+			out = append(out, kvRef{abbreviateKey(key[1:]), pos})
 		}
 	}
-	t.sort(out, 1)
+	const commonPrefixLen = 1
+	t.sort(out, commonPrefixLen)
 	return out
 }

@@ -38,6 +38,18 @@ const (
 // tenants form one range for dropAll to delete.
 const reservedKeyspaceBit = uint64(1) << 63
 
+// A UUIDv7 starts with a 48-bit timestamp in Unix milliseconds.
+const (
+	uuidBytes     = 16
+	uuidTimeBytes = 6
+	uuidTimeShift = 64 - 8*uuidTimeBytes // position of the timestamp in the UUID's upper 64 bits
+)
+
+// timedKeyStart returns the lower bound of the keys of timed request IDs with the given timestamp.
+func timedKeyStart(ms uint64) []byte {
+	return numberKey(prefixTimed, ms<<uuidTimeShift)[:1+uuidTimeBytes]
+}
+
 func appendNameKey(dst []byte, keyspace uint64, name string) []byte {
 	dst = append(dst, prefixName)
 	dst = binary.BigEndian.AppendUint64(dst, keyspace)
@@ -130,23 +142,23 @@ func decodeTenantValue(data []byte) (tenantState, error) {
 	return s, d.err
 }
 
-// appendIDValue encodes the value of a request ID: the operation's u64 fingerprint, then its result.
-// The result's time is relative to time, the ID's timestamp.
-func appendIDValue(dst []byte, r *store.Receipt, time int64) []byte {
+// appendIDValue encodes a request ID's receipt: the operation's u64 fingerprint, then its result. The
+// result's time is stored relative to idTime, the ID's timestamp.
+func appendIDValue(dst []byte, r *store.Receipt, idTime int64) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, r.Fingerprint)
-	return appendResult(dst, &r.Result, time, 0)
+	return appendResult(dst, &r.Result, idTime, 0)
 }
 
-// maxIDValue is the maximum number of bytes that appendIDValue appends.
-const maxIDValue = 8 + 2 + 6*binary.MaxVarintLen64
+// maxIDValueBytes is the maximum number of bytes that appendIDValue appends.
+const maxIDValueBytes = 8 + 2 + 6*binary.MaxVarintLen64
 
-func decodeIDValue(data []byte, time int64) (store.Receipt, error) {
+func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
 	d := decoder{data: data}
 	b := d.take(8)
 	if b == nil {
 		return store.Receipt{}, d.err
 	}
-	r := store.Receipt{Fingerprint: binary.LittleEndian.Uint64(b), Result: d.result(time, 0)}
+	r := store.Receipt{Fingerprint: binary.LittleEndian.Uint64(b), Result: d.result(idTime, 0)}
 	if len(d.data) > 0 {
 		d.fail()
 	}
@@ -219,7 +231,8 @@ func (d *decoder) result(now int64, revision uint64) quipu.Result {
 		r.Code, r.NotUnique = quipu.Code(code&^codeNotUnique), code&codeNotUnique != 0
 	}
 	r.Value, r.Delta = d.varint(), d.varint()
-	if r.Old = r.Value - r.Delta; flags&resultOld != 0 {
+	r.Old = r.Value - r.Delta
+	if flags&resultOld != 0 {
 		r.Old = d.varint()
 	}
 	if flags&resultExpiry != 0 {

@@ -10,14 +10,18 @@
 // # Terms
 //
 //   - A name is a counter or an item set within a tenant, like a key in Redis.
+//   - A log entry ([Entry]) is one element of the Raft log. A cache entry holds one name in memory,
+//     and its cache index is its position in the name cache.
 //   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant
 //     assigns it a new keyspace.
 //   - An incarnation is one run of a node. Its batches have consecutive sequence numbers.
 //   - Log time is the largest entry timestamp applied so far, in Unix milliseconds.
 //   - A timed request ID is a UUIDv7. It expires when the horizon, which trails log time by the
-//     retention, reaches its timestamp. All other IDs are untimed and expire in ID generations.
-//   - A change set holds the changes between two checkpoints and has a generation number. Apply writes
-//     to the current change set, while a checkpoint writes the frozen one to disk.
+//     retention, reaches its timestamp. All other IDs are untimed. They are grouped into ID
+//     generations by when they were used, and a whole generation expires at once.
+//   - A change set holds the changes between two checkpoints. Apply writes to the current change set,
+//     while a checkpoint writes the frozen one to disk. Change sets are numbered by their own
+//     generation, which is unrelated to ID generations.
 //
 // # Storage
 //
@@ -39,8 +43,8 @@
 //
 // # Locking
 //
-// One mutex guards the in-memory state. Apply holds it for a whole entry, reads for a whole call, and
-// Checkpoint for short periods. Apply reads the disk only for data that Load has not cached.
+// One mutex guards the in-memory state. Apply holds it for a whole log entry, reads for a whole call,
+// and Checkpoint for short periods. Apply reads the disk only for data that Load has not cached.
 package ledger
 
 import (
@@ -99,16 +103,18 @@ func (o *Options) setDefaults() {
 	if o.FS == nil {
 		o.FS = vfs.Default
 	}
-	for _, d := range []struct {
-		value    *int64
-		fallback int64
-	}{{&o.CacheBytes, 512 << 20}, {&o.CheckpointBytes, 0}, {&o.PebbleCacheBytes, 64 << 20}, {&o.TableBytes, 32 << 20}} {
-		if *d.value <= 0 {
-			*d.value = d.fallback
-		}
+	if o.CacheBytes <= 0 {
+		o.CacheBytes = 512 << 20
 	}
-	if o.CheckpointBytes == 0 {
-		o.CheckpointBytes, o.smallStateAllowance = o.CacheBytes/11, o.CacheBytes/6
+	if o.CheckpointBytes <= 0 {
+		o.CheckpointBytes = o.CacheBytes / 11
+		o.smallStateAllowance = o.CacheBytes / 6
+	}
+	if o.PebbleCacheBytes <= 0 {
+		o.PebbleCacheBytes = 64 << 20
+	}
+	if o.TableBytes <= 0 {
+		o.TableBytes = 32 << 20
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -146,11 +152,11 @@ type Ledger struct {
 	storedIDs      storedIDIndex
 
 	// Changes that are not yet in Pebble.
-	current    *changeSet // changes since the last freeze
-	frozen     *changeSet // changes that a checkpoint is writing, or nil
-	generation uint32     // generation of current
-	undoLog    []func()   // undo actions of the running all-or-nothing group, newest last
-	recordUndo bool       // whether changes must be recorded in undoLog
+	current     *changeSet // changes since the last freeze
+	frozen      *changeSet // changes that a checkpoint is writing, or nil
+	generation  uint32     // generation of current
+	undoLog     []func()   // undo actions of the running all-or-nothing group, newest last
+	undoEnabled bool       // whether changes must be recorded in undoLog
 
 	// Expiry.
 	cachedExpiries  btree.BTreeG[expiringName] // cached names that have an expiry, soonest first
@@ -159,9 +165,9 @@ type Ledger struct {
 	nextExpiry      atomic.Int64
 
 	// Checkpoints.
-	checkpointEpoch uint64 // number of checkpoints installed since Open
-	lastCheckpoint  struct{ index, term uint64 }
-	purgedIDs       struct{ bucket, generation uint64 } // progress of purgeExpiredIDs; owned by Checkpoint
+	installedCheckpoints uint64 // number of checkpoints installed since Open
+	lastCheckpoint       struct{ index, term uint64 }
+	purgedIDs            struct{ bucket, generation uint64 } // progress of purgeExpiredIDs; owned by Checkpoint
 
 	// Backpressure.
 	checkpointDue    atomic.Bool
@@ -188,7 +194,7 @@ type tenantState struct {
 type tenant struct {
 	tenantState
 	name            string
-	reserved        bool
+	reserved        bool   // the name starts with "_", so dropAll skips the tenant
 	owner           uint32 // likely index in nameCache.owners; validated by nameCache.owner
 	dirtyGeneration uint32 // generation of the last change set that lists the tenant
 }
@@ -197,11 +203,11 @@ type tenant struct {
 type changeSet struct {
 	generation uint32
 	// bytes estimates the memory that the changes use.
-	bytes   int64
-	entries []uint32 // cache indexes of the dirty entries
-	tenants btree.Map[string, *tenant]
-	items   map[setKey]*btree.Map[string, bool] // true if added, false if removed
-	ids     idTable
+	bytes        int64
+	dirtyIndexes []uint32 // cache indexes of the changed names
+	tenants      btree.Map[string, *tenant]
+	items        map[setKey]*btree.Map[string, bool] // true if added, false if removed
+	ids          idTable
 	// names holds the created and removed names of each keyspace, for List.
 	names             map[uint64]*btree.Map[string, struct{}]
 	droppedKeyspaces  []uint64
@@ -212,17 +218,17 @@ type changeSet struct {
 	staleExpiryKeys map[string]struct{}
 
 	// The checkpoint fills in the remaining fields.
-	meta          []byte
-	index, term   uint64
-	horizon       int64        // request ID horizon at index
-	idGeneration  uint64       // generation of untimed request IDs at index
-	records       recordBuffer // keys and values to write, as of index
-	points        []recordRef  // records in key order
-	minExpiry     int64        // earliest expiry of the entries, or math.MaxInt64
-	key, value    []byte       // scratch
-	frozenTenants []frozenTenant
-	results       []frozenResults
-	rangeDeletes  []keyRange
+	meta             []byte
+	index, term      uint64
+	horizon          int64    // request ID horizon at index
+	idGeneration     uint64   // generation of untimed request IDs at index
+	kvs              kvBuffer // keys and values to write, as of index
+	sortedKVs        []kvRef  // kvs in key order
+	minExpiry        int64    // earliest expiry of the changed names, or math.MaxInt64
+	keyBuf, valueBuf []byte   // reusable encoding buffers
+	frozenTenants    []frozenTenant
+	results          []frozenResults
+	rangeDeletes     []keyRange
 }
 
 // setKey identifies an item set.
@@ -255,10 +261,16 @@ func newChangeSet(generation uint32, ids int) *changeSet {
 func Open(opts Options) (*Ledger, error) {
 	opts.setDefaults()
 	l := &Ledger{
-		opts: opts, cache: newNameCache(), tenants: make(map[string]*tenant),
-		idLookups: make(map[string]*store.Receipt), itemLookups: make(map[itemKey]bool),
-		generation: 1, hint: noHint, maxIdleTenants: 256,
-		cachedExpiries: *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}), openedAt: time.Now(),
+		opts:           opts,
+		cache:          newNameCache(),
+		tenants:        make(map[string]*tenant),
+		maxIdleTenants: 256,
+		idLookups:      make(map[string]*store.Receipt),
+		itemLookups:    make(map[itemKey]bool),
+		generation:     cleanGeneration + 1,
+		cachedExpiries: *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}),
+		openedAt:       time.Now(),
+		hint:           noHint,
 	}
 	db, err := openPebble(&opts)
 	if err != nil {
@@ -332,7 +344,7 @@ func pebbleOptions(opts *Options) *pebble.Options {
 		opts.OnCorruption(fmt.Errorf("%s: %w", i.Path, i.Details))
 	}}
 	for i := range o.Levels {
-		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // bits per key
 		o.Levels[i].FilterType = pebble.TableFilter
 	}
 	return o
@@ -370,11 +382,14 @@ func (l *Ledger) Close() error {
 }
 
 // acquireDB returns the database for use without the lock. The caller must hold l.mu, must have called
-// checkUsable, and must call l.dbRefs.Done when finished.
+// checkUsable, and must call l.releaseDB when finished.
 func (l *Ledger) acquireDB() *pebble.DB {
 	l.dbRefs.Add(1)
 	return l.db
 }
+
+// releaseDB ends a use of the database that began with acquireDB. It does not require l.mu.
+func (l *Ledger) releaseDB() { l.dbRefs.Done() }
 
 var errClosed = errors.New("ledger is closed")
 
@@ -497,18 +512,24 @@ func (l *Ledger) CheckpointDue() bool { return l.checkpointDue.Load() }
 func (l *Ledger) ShouldThrottle() bool {
 	half := l.opts.CheckpointBytes / 2
 	excess := l.bytesSinceFreeze.Load() - half
-	if excess <= 0 || excess >= half {
-		return excess > 0
+	if excess <= 0 {
+		return false
+	}
+	if excess >= half {
+		return true
 	}
 	elapsed := time.Since(l.openedAt) - time.Duration(l.frozenAt.Load())
-	return float64(excess)/float64(half) > float64(elapsed)/float64(l.checkpointNanos.Load())
+	used := float64(excess) / float64(half)
+	released := float64(elapsed) / float64(l.checkpointNanos.Load()) // +Inf without a previous duration
+	return used > released
 }
 
 // updateBackpressure publishes the values that CheckpointDue and ShouldThrottle read. l.mu must be
 // held.
 func (l *Ledger) updateBackpressure() {
-	debt, sinceFreeze := l.checkpointDebt(), int64(0)
+	debt := l.checkpointDebt()
 	l.checkpointDue.Store(l.frozen == nil && debt >= l.opts.CheckpointBytes)
+	sinceFreeze := int64(0)
 	if l.frozen != nil {
 		sinceFreeze = debt
 	}
@@ -525,7 +546,7 @@ const cleanNameRestartBytes = 9
 // state has few names, so dirty names are discounted by an allowance that shrinks as the state grows.
 // A million frequently updated names are then written only once per several million updates.
 func (l *Ledger) checkpointDebt() int64 {
-	nameBytes := int64(len(l.current.entries)) * dirtyNameBytes
+	nameBytes := int64(len(l.current.dirtyIndexes)) * dirtyNameBytes
 	allowance := l.opts.smallStateAllowance - cleanNameRestartBytes*l.meta.userNames
 	return l.current.bytes - max(min(nameBytes, allowance), 0)
 }

@@ -28,7 +28,7 @@ func TestFailedApply(t *testing.T) {
 	errInjected := errors.New("injected read error")
 	tl.onRead = func() error { return errInjected }
 	tl.sequence++
-	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence,
+	_, err := tl.tryApply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence,
 		Batch: batchOf(op(quipu.KindAdd, "!!", 1), op(quipu.KindAdd, "x", 1))})
 	if !errors.Is(err, errInjected) {
 		t.Fatalf("Apply: got error %v, want %v", err, errInjected)
@@ -82,14 +82,16 @@ func TestCloseDuringIO(t *testing.T) {
 			tl.addFiller()
 			tl.exec(op(quipu.KindSet, "x", 5))
 			tl.checkpointAndReopen()
-			tl.read(op(quipu.KindGet, "!", 0))
+			tl.read(op(quipu.KindGet, "!", 0)) // cache the tenant
 			closed := make(chan error, 1)
 			startClose := func() error {
 				go func() { closed <- tl.Close() }()
 				return poll.Within(poll.Timeout, tl.checkClosing)
 			}
-			if tl.onRead = startClose; name == "checkpoint" || name == "snapshot" {
-				tl.onRead, tl.onWrite = nil, startClose
+			if name == "checkpoint" || name == "snapshot" {
+				tl.onWrite = startClose
+			} else {
+				tl.onRead = startClose
 			}
 			if err := call(tl.Ledger); err != nil && !errors.Is(err, errClosed) {
 				t.Error(err)
@@ -139,11 +141,13 @@ func TestShortenRetention(t *testing.T) {
 func TestManyOverflowingAdds(t *testing.T) {
 	tl := newTestLedger(t, Options{})
 	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-1))
-	add, b := op(quipu.KindAdd, "x", 1), new(store.Batch)
+	add := op(quipu.KindAdd, "x", 1)
+	b := new(store.Batch)
 	b.Reset()
 	const times = 1 << 30
+	// In each of the two long runs of +1, only the first add fits.
 	b.AddRecord(&add, store.Hash(add.Tenant, add.Name), times, []store.Run{{Delta: -1, Times: 1}, {Delta: 1, Times: times}})
-	tl.apply(&Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence + 1, Batch: b})
+	tl.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + 1, Batch: b})
 	r := &b.Results[0]
 	if got := r.Overflows.Count(); got != 2*times-2 || len(r.Overflows.Ranges) != 2 || r.Value != math.MaxInt64 {
 		t.Errorf("got %d rejections in %d ranges and value %d, want %d in 2 ranges and MaxInt64",

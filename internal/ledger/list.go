@@ -30,10 +30,12 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (store.ListPag
 		maxScan = maxPageScan
 	}
 	err = warmBlockCache(ctx, db, lower, upper, maxScan)
-	l.dbRefs.Done()
+	l.releaseDB()
 	if err != nil {
 		return store.ListPage{}, err
 	}
+
+	// Recompute the bounds: the tenant or item set may have been dropped while the lock was released.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if lower, upper, ok, err = l.listBounds(&req); err != nil || !ok {
@@ -53,7 +55,7 @@ func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok boo
 		prefix = []byte{prefixTenant}
 	default:
 		t, err := l.readTenant(req.Tenant)
-		if err != nil || t == nil || l.isFlushed(t) {
+		if err != nil || t == nil || l.isDropped(t) {
 			return nil, nil, false, err
 		}
 		prefix = appendNameKey(nil, t.keyspace, "")
@@ -188,14 +190,15 @@ func mergeKeys[V any](
 	}
 	stored := it.First()
 	for stored || valid[0] || valid[1] {
+		// Find the smallest key among the iterators. On a tie, Pebble's key is kept.
 		name, inPebble := "", stored
 		if stored {
 			name = string(it.Key()[prefixLen:])
 		}
-		first := !stored
+		needCandidate := !stored
 		for i := range treeIters {
-			if valid[i] && (first || treeIters[i].Key() < name) {
-				name, inPebble, first = treeIters[i].Key(), false, false
+			if valid[i] && (needCandidate || treeIters[i].Key() < name) {
+				name, inPebble, needCandidate = treeIters[i].Key(), false, false
 			}
 		}
 		var value []byte
@@ -206,6 +209,7 @@ func mergeKeys[V any](
 		if err != nil || !more {
 			return err
 		}
+		// Advance every iterator that is at this key.
 		for i := range treeIters {
 			if valid[i] && treeIters[i].Key() == name {
 				valid[i] = treeIters[i].Next() && strings.HasPrefix(treeIters[i].Key(), req.Prefix)
@@ -282,7 +286,7 @@ func (l *Ledger) pageTenants(req *store.ListRequest, it *pebble.Iterator, add pa
 					return e, false, err
 				}
 			}
-			return store.ListEntry{Name: name}, t.nameCount > 0 && !l.isFlushed(t), nil
+			return store.ListEntry{Name: name}, t.nameCount > 0 && !l.isDropped(t), nil
 		})
 	})
 }
@@ -295,7 +299,7 @@ func (l *Ledger) Size(_ context.Context, tenantName string) (int64, error) {
 		return 0, err
 	}
 	t, err := l.readTenant(tenantName)
-	if err != nil || t == nil || l.isFlushed(t) {
+	if err != nil || t == nil || l.isDropped(t) {
 		return 0, err
 	}
 	return t.nameCount, nil
@@ -308,7 +312,8 @@ const randomSampleSize = 1000
 // 1,000 names. In a larger tenant, Random picks among the 1,000 names after a random cached name.
 func (l *Ledger) Random(ctx context.Context, tenantName string) (string, bool, error) {
 	req := store.ListRequest{Tenant: tenantName, Limit: randomSampleSize, After: l.randomStart(tenantName)}
-	for canWrap := req.After != ""; ; {
+	canWrap := req.After != ""
+	for {
 		page, err := l.List(ctx, req)
 		switch n := len(page.Entries); {
 		case err != nil:
@@ -333,7 +338,8 @@ func (l *Ledger) randomStart(tenantName string) string {
 	if t == nil || t.nameCount <= randomSampleSize || l.cache.entries.next == 0 {
 		return ""
 	}
-	for range 100 {
+	const maxTries = 100
+	for range maxTries {
 		if e := l.cache.entry(rand.Uint32N(l.cache.entries.next)); e.flags&entryLive != 0 && l.cache.keyspace(e) == t.keyspace {
 			return strings.Clone(l.cache.name(e))
 		}

@@ -106,10 +106,13 @@ func (m *membership) register(e *Entry) bool {
 		m.nextID = e.Member.ID + 1
 	}
 	old := m.find(e.Member.ID)
-	if old == nil || old.Name != e.Node || !slices.Contains(e.KnownIncarnations, old.Incarnation) && old.Incarnation != [16]byte{} {
+	if old == nil || old.Name != e.Node {
 		return false
 	}
-	m.members = slices.Clone(m.members)
+	if !slices.Contains(e.KnownIncarnations, old.Incarnation) && old.Incarnation != [16]byte{} {
+		return false
+	}
+	m.members = slices.Clone(m.members) // readers may still hold the old slice
 	member := m.find(e.Member.ID)
 	member.Peer, member.HTTP, member.RESP = e.Member.Peer, e.Member.HTTP, e.Member.RESP
 	member.Incarnation, member.IncarnationIndex = e.Incarnation, e.Index

@@ -82,7 +82,7 @@ func TestTenantEviction(t *testing.T) {
 		}
 	}
 	for range 20 {
-		tl.advanceClock(1)
+		tl.advanceClock(1) // each log entry triggers one eviction pass
 	}
 	if n := len(tl.tenants); n > 1000 {
 		t.Errorf("got %d cached tenants (and %d names), want at most 1000", n, tl.Stats().CacheEntries)

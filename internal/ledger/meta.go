@@ -32,8 +32,8 @@ type meta struct {
 	// The most recently assigned identifiers.
 	lastTenantID, lastKeyspace, lastSetID uint64
 
-	// The last dropAll was operation flushNumber. It dropped all keyspaces below flushKeyspace.
-	flushKeyspace, flushNumber uint64
+	// The last dropAll was operation lastDropAll. It dropped all keyspaces below firstLiveKeyspace.
+	firstLiveKeyspace, lastDropAll uint64
 
 	userNames    int64  // number of names in all non-reserved tenants
 	version      uint64 // state machine version; see MaxVersion
@@ -56,45 +56,37 @@ type incarnation struct {
 const metaVersion = 2
 
 func (m *meta) encode(dst []byte) []byte {
-	u := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
-	i := func(v int64) { dst = binary.AppendVarint(dst, v) }
+	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
+	putVarint := func(v int64) { dst = binary.AppendVarint(dst, v) }
 	dst = append(dst, metaVersion)
-	u(m.index)
-	u(m.term)
-	i(m.time)
-	u(m.opNumber)
-	u(m.checksum)
-	i(m.settings.RetentionMs)
-	i(m.settings.MaxClockSkewMs)
-	i(m.horizon)
-	u(m.idGeneration)
-	i(m.idGenerationStart)
-	if m.hasIDGeneration {
-		u(1)
-	} else {
-		u(0)
-	}
-	u(m.lastTenantID)
-	u(m.lastKeyspace)
-	u(m.lastSetID)
-	u(m.flushKeyspace)
-	u(m.flushNumber)
-	i(m.userNames)
-	u(m.version)
-	u(uint64(len(m.incarnations)))
+	putUvarint(m.index)
+	putUvarint(m.term)
+	putVarint(m.time)
+	putUvarint(m.opNumber)
+	putUvarint(m.checksum)
+	putVarint(m.settings.RetentionMs)
+	putVarint(m.settings.MaxClockSkewMs)
+	putVarint(m.horizon)
+	putUvarint(m.idGeneration)
+	putVarint(m.idGenerationStart)
+	putUvarint(uint64(boolByte(m.hasIDGeneration)))
+	putUvarint(m.lastTenantID)
+	putUvarint(m.lastKeyspace)
+	putUvarint(m.lastSetID)
+	putUvarint(m.firstLiveKeyspace)
+	putUvarint(m.lastDropAll)
+	putVarint(m.userNames)
+	putUvarint(m.version)
+	putUvarint(uint64(len(m.incarnations)))
 	ids := slices.SortedFunc(maps.Keys(m.incarnations), func(a, b [16]byte) int { return slices.Compare(a[:], b[:]) })
 	for _, id := range ids {
 		inc := m.incarnations[id]
 		dst = append(dst, id[:]...)
 		dst = appendText(dst, inc.node)
-		u(inc.index)
-		u(inc.lastSequence)
-		if inc.ended {
-			u(1)
-		} else {
-			u(0)
-		}
-		i(inc.endedAt)
+		putUvarint(inc.index)
+		putUvarint(inc.lastSequence)
+		putUvarint(uint64(boolByte(inc.ended)))
+		putVarint(inc.endedAt)
 	}
 	return m.membership.encode(dst)
 }
@@ -104,13 +96,24 @@ func (m *meta) decode(data []byte) error {
 	if v := d.byte(); v != metaVersion && d.err == nil {
 		return fmt.Errorf("unsupported state format %d (supported: %d)", v, metaVersion)
 	}
-	m.index, m.term, m.time, m.opNumber, m.checksum = d.uvarint(), d.uvarint(), d.varint(), d.uvarint(), d.uvarint()
+	m.index = d.uvarint()
+	m.term = d.uvarint()
+	m.time = d.varint()
+	m.opNumber = d.uvarint()
+	m.checksum = d.uvarint()
 	m.settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
-	m.horizon, m.idGeneration, m.idGenerationStart = d.varint(), d.uvarint(), d.varint()
+	m.horizon = d.varint()
+	m.idGeneration = d.uvarint()
+	m.idGenerationStart = d.varint()
 	m.hasIDGeneration = d.uvarint() != 0
-	m.lastTenantID, m.lastKeyspace, m.lastSetID = d.uvarint(), d.uvarint(), d.uvarint()
-	m.flushKeyspace, m.flushNumber, m.userNames = d.uvarint(), d.uvarint(), d.varint()
-	if m.version = d.uvarint(); m.version > MaxVersion {
+	m.lastTenantID = d.uvarint()
+	m.lastKeyspace = d.uvarint()
+	m.lastSetID = d.uvarint()
+	m.firstLiveKeyspace = d.uvarint()
+	m.lastDropAll = d.uvarint()
+	m.userNames = d.varint()
+	m.version = d.uvarint()
+	if m.version > MaxVersion {
 		return errVersion
 	}
 	m.incarnations = make(map[[16]byte]*incarnation)

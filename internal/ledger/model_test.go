@@ -133,19 +133,19 @@ func (h *modelHarness) randomBatch() (a, b *store.Batch) {
 
 // applyRandomBatch applies a random batch to the ledger and the model, and compares the results. Some
 // batches have a repeated or skipped sequence number, or an unknown incarnation.
-func (h *modelHarness) applyRandomBatch(i int) {
+func (h *modelHarness) applyRandomBatch(step int) {
 	h.t.Helper()
 	h.now += int64(h.rng.IntN(400))
 	if h.rng.IntN(60) == 0 {
 		h.now += int64(h.rng.IntN(testRetentionMs * 2))
 	}
-	a, b := h.randomBatch()
+	ledgerBatch, modelBatch := h.randomBatch()
 	sequence := h.sequence + 1
 	switch h.rng.IntN(30) {
 	case 0:
-		sequence++
+		sequence++ // leave a gap
 	case 1:
-		sequence -= min(sequence, uint64(h.rng.IntN(3)))
+		sequence -= min(sequence, uint64(h.rng.IntN(3))) // possibly a duplicate
 	}
 	if sequence == 0 {
 		sequence = 1
@@ -154,27 +154,27 @@ func (h *modelHarness) applyRandomBatch(i int) {
 	if h.rng.IntN(40) == 0 {
 		incarnation = [16]byte{1, 2, 3}
 	}
-	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Sequence: sequence, Batch: a})
-	want := h.model.Apply(h.now, incarnation, sequence, b)
+	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: incarnation, Sequence: sequence, Batch: ledgerBatch})
+	want := h.model.Apply(h.now, incarnation, sequence, modelBatch)
 	if status != want {
-		h.t.Fatalf("step %d: got status %v, want %v", i, status, want)
+		h.t.Fatalf("step %d: got status %v, want %v", step, status, want)
 	}
 	if status == store.Applied {
 		h.sequence = sequence
 	}
 	if status == store.Applied || status == store.Duplicate {
-		if len(applied.Results) != len(b.Results) {
-			h.t.Fatalf("step %d: got %d results, want %d", i, len(applied.Results), len(b.Results))
+		if len(applied.Results) != len(modelBatch.Results) {
+			h.t.Fatalf("step %d: got %d results, want %d", step, len(applied.Results), len(modelBatch.Results))
 		}
-		for j := range b.Results {
-			if !reflect.DeepEqual(applied.Results[j], b.Results[j]) {
+		for j := range modelBatch.Results {
+			if !reflect.DeepEqual(applied.Results[j], modelBatch.Results[j]) {
 				h.t.Fatalf("step %d, %v, record %d %s\n got %+v\nwant %+v",
-					i, status, j, formatRecord(b, j), applied.Results[j], b.Results[j])
+					step, status, j, formatRecord(modelBatch, j), applied.Results[j], modelBatch.Results[j])
 			}
 		}
 	}
 	if got, want := h.ledger.LastOpNumber(), h.model.LastOpNumber(); got != want {
-		h.t.Fatalf("step %d: got operation number %d, want %d", i, got, want)
+		h.t.Fatalf("step %d: got operation number %d, want %d", step, got, want)
 	}
 }
 
@@ -228,6 +228,11 @@ func (h *modelHarness) compare(l *Ledger) {
 		}
 	}
 	h.compareList(l, store.ListRequest{Target: store.ListTenants, Limit: 3})
+	h.compareUsedIDs(ctx, l)
+}
+
+func (h *modelHarness) compareUsedIDs(ctx context.Context, l *Ledger) {
+	h.t.Helper()
 	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
 	for cursor := ""; ; {
 		page, err := l.UsedIDs(ctx, cursor, 1+h.rng.IntN(20))
@@ -313,7 +318,7 @@ func (h *modelHarness) checkFullyCached() {
 		}
 	}
 	for name, t := range l.tenants {
-		if l.isFlushed(t) || !l.isFullyCached(t) {
+		if l.isDropped(t) || !l.isFullyCached(t) {
 			continue
 		}
 		it, err := l.db.NewIter(&pebble.IterOptions{
@@ -427,8 +432,8 @@ func (h *modelHarness) sweep() {
 		b.Reset()
 		for i := range ops {
 			hash := store.Hash(ops[i].Tenant, ops[i].Name)
-			a.Add(&ops[i], hash, false)
-			b.Add(&ops[i], hash, false)
+			a.Add(&ops[i], hash, false /* coalesce */)
+			b.Add(&ops[i], hash, false /* coalesce */)
 		}
 		h.sequence++
 		h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a})

@@ -7,6 +7,10 @@ import (
 	"github.com/quipudb/quipu"
 )
 
+// This file implements the name cache, which holds recently used and changed names. A lookup goes from
+// the name's hash to a shard, to a slot in that shard's hash table, and from there to a cacheEntry.
+// Here, "entry" means a cache entry, and its "index" is its position in nameCache.entries.
+
 // nameState is the persistent state of a counter or item set.
 type nameState struct {
 	value    int64 // counter value or item count
@@ -16,16 +20,16 @@ type nameState struct {
 	kind     quipu.NameKind // KindNone: the name is known to be absent
 }
 
-// cacheEntry is a cached name. It fills one CPU cache line, so a lookup costs two cache misses: one
-// for the index slot and one for the entry. It contains no pointers, so the garbage collector need not
-// scan it. Rarely used data is in nameCache.extras and nameCache.longNames.
+// cacheEntry is a cached name. It fills one CPU cache line, so a lookup costs two CPU cache misses:
+// one for the hash table slot and one for the entry. It contains no pointers, so the garbage collector
+// need not scan it. Rarely used data is in nameCache.extras and nameCache.longNames.
 //
 // Entries never move, so change sets refer to them by index.
 type cacheEntry struct {
 	value    int64
 	revision uint64
 	hash     uint64
-	// generation identifies the entry's change set (current or frozen). It is 0 if the entry is clean.
+	// generation identifies the entry's change set (current or frozen), or is cleanGeneration.
 	generation uint32
 	owner      uint32 // index in nameCache.owners
 	extra      uint32 // index in nameCache.extras plus 1, or 0 for none
@@ -35,6 +39,9 @@ type cacheEntry struct {
 	nameLen    uint16
 	inlineName [inlineNameBytes]byte
 }
+
+// cleanGeneration marks a cache entry that is in no change set, and so is identical to Pebble.
+const cleanGeneration = 0
 
 // inlineNameBytes is the length of the longest name that fits in a cacheEntry.
 const inlineNameBytes = 20
@@ -105,7 +112,7 @@ type indexShard struct {
 // slot is a hash table slot of an indexShard or an idTable.
 type slot struct {
 	tag uint32 // bits of the hash
-	ref uint32 // entry index or record position plus 1; 0 if empty; tombstone if deleted
+	ref uint32 // 1 + the cache index or kvBuffer position; 0 if empty; tombstone if deleted
 }
 
 const (
@@ -360,7 +367,8 @@ func (c *nameCache) remove(index uint32) {
 	}
 	o := &c.owners[e.owner]
 	o.names -= countIfExists(e.kind)
-	if o.entries--; o.entries == 0 {
+	o.entries--
+	if o.entries == 0 {
 		delete(c.ownerByKeyspace, o.keyspace)
 		c.bytes -= ownerBytes + int64(len(o.tenant.name))
 		c.freeOwners = append(c.freeOwners, e.owner)
@@ -380,7 +388,8 @@ func (c *nameCache) evict(budget int64, maxScan int, onEvict func(*cacheEntry)) 
 		c.clockHand++
 		e := c.entry(index)
 		switch {
-		case e.flags&entryLive == 0 || e.generation != 0:
+		case e.flags&entryLive == 0 || e.generation != cleanGeneration:
+			// Skip free and dirty entries.
 		case e.flags&entryReferenced != 0:
 			e.flags &^= entryReferenced
 		default:

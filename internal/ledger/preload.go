@@ -27,12 +27,13 @@ type uncachedName struct {
 // nameKeyOffset is the offset of the name in its Pebble key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
 
-// Preload caches the names that the encoded entries use, to speed up log replay. It reads them in
+// Preload caches the names that the encoded log entries use, to speed up log replay. It reads them in
 // parallel and in key order, whereas Apply would read them one by one in log order. Apply reads any
 // names that Preload misses. No other method may run concurrently with Preload.
 func (l *Ledger) Preload(entries [][]byte) error {
 	shards := split(entries, runtime.GOMAXPROCS(0))
-	names, missingTenants := make([][]uncachedName, len(shards)), make([]map[string]bool, len(shards))
+	names := make([][]uncachedName, len(shards))
+	missingTenants := make([]map[string]bool, len(shards))
 	list := func(i int) (err error) {
 		names[i], missingTenants[i], err = l.uncachedNames(shards[i])
 		return err
@@ -119,7 +120,7 @@ func (l *Ledger) uncachedNames(entries [][]byte) (names []uncachedName, missingT
 		if t == nil && !missingTenants[op.Tenant] {
 			missingTenants[strings.Clone(op.Tenant)] = true
 		}
-		if t == nil || l.isFlushed(t) || t.nameCount == 0 {
+		if t == nil || l.isDropped(t) || t.nameCount == 0 {
 			return
 		}
 		if _, ok := l.cache.candidate(hash); ok || !seen.add(hash) {

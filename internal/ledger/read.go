@@ -12,6 +12,10 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// This file serves reads and keeps disk I/O out of Apply, which holds the ledger's lock. Callers first
+// ask whether an operation's data is in memory (Resident). If it is not, they fetch it without the lock
+// (Load, LoadBatch). Skipping these steps affects only speed.
+
 // Resident reports whether the operations can be applied without reading the disk. A hash collision
 // causes a false positive once in billions of names, which only costs Apply a read.
 //
@@ -54,7 +58,7 @@ func (l *Ledger) resident(op *quipu.Op, hash uint64) (index uint32, ok bool) {
 	if op.Options != nil && !op.Options.ID.IsZero() && !l.residentID(op, hash) {
 		return noHint, false
 	}
-	if op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || l.isFlushed(t) {
+	if op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || l.isDropped(t) {
 		return noHint, true
 	}
 	if op.Item == "" {
@@ -122,28 +126,30 @@ func (l *Ledger) load(op *quipu.Op, hash uint64) error {
 //  2. read, without the lock.
 //  3. install, with the lock held, to cache the result.
 //
-// Two events during step 2 invalidate the result and cause a retry. An entry may change the keys,
-// because a dropped tenant gets a new keyspace and a recreated set gets a new ID. Or a checkpoint may
+// Two events during step 2 invalidate the result and cause a retry. Apply may change the keys, because
+// a dropped tenant gets a new keyspace and a recreated item set gets a new ID. Or a checkpoint may
 // overwrite the values.
 func loadUnlocked[T any](
 	l *Ledger, missingKeys func() [][]byte, read func(r pebble.Reader, keys [][]byte) (T, error), install func(T),
 ) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for keys := missingKeys(); ; {
+	keys := missingKeys()
+	for {
 		if err := l.checkUsable(); err != nil || len(keys) == 0 {
 			return err
 		}
-		db, epoch := l.acquireDB(), l.checkpointEpoch
+		db := l.acquireDB()
+		checkpointsBefore := l.installedCheckpoints
 		l.mu.Unlock()
 		v, err := read(db, keys)
-		l.dbRefs.Done()
+		l.releaseDB()
 		l.mu.Lock()
 		if err != nil {
 			return err
 		}
 		currentKeys := missingKeys()
-		if epoch == l.checkpointEpoch && slices.EqualFunc(keys, currentKeys, bytes.Equal) {
+		if checkpointsBefore == l.installedCheckpoints && slices.EqualFunc(keys, currentKeys, bytes.Equal) {
 			install(v)
 			return nil
 		}
@@ -175,7 +181,7 @@ func (l *Ledger) loadName(op *quipu.Op, hash uint64) error {
 	var t *tenant // set by the first callback
 	return loadUnlocked(l, func() [][]byte {
 		var ok bool
-		if t, ok = l.tenants[op.Tenant]; !ok || l.isFlushed(t) {
+		if t, ok = l.tenants[op.Tenant]; !ok || l.isDropped(t) {
 			return nil
 		}
 		if _, ok := l.findCached(t, hash, op.Name); ok || l.isFullyCached(t) {
@@ -195,7 +201,7 @@ func (l *Ledger) loadItem(op *quipu.Op, hash uint64) error {
 	var set setKey // set by the first callback
 	return loadUnlocked(l, func() [][]byte {
 		t, ok := l.tenants[op.Tenant]
-		if !ok || l.isFlushed(t) {
+		if !ok || l.isDropped(t) {
 			return nil
 		}
 		index, ok := l.findCached(t, hash, op.Name)
@@ -309,6 +315,7 @@ func (l *Ledger) readAll(now int64, ops []quipu.Op, results []quipu.Result) (err
 func (l *Ledger) LoadBatch(b *store.Batch) error {
 	prefetchEnd := 0
 	for i := 0; ; i++ {
+		// Under the lock, advance i to the next record that is not resident. Then load that record.
 		l.mu.Lock()
 		for i < len(b.Records) {
 			if i == prefetchEnd {

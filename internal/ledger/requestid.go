@@ -10,13 +10,25 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// This file stores and looks up request IDs. A lookup tries these sources in order:
+//
+//  1. the change sets, which hold the IDs used since the last checkpoint (idtable.go);
+//  2. for a timed ID, l.storedIDs, which can usually prove that it is not in Pebble (storedids.go);
+//  3. l.idLookups, which holds the IDs that Load has read from Pebble;
+//  4. Pebble.
+//
+// An untimed ID is looked up under two keys: for the current and for the previous ID generation.
+
+// noIDGeneration is the generation argument for a timed ID, whose key has no generation.
+const noIDGeneration = 0
+
 // appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation.
-func appendIDKey(dst []byte, op *quipu.Op, tenant uint64, generation uint64) []byte {
+func appendIDKey(dst []byte, op *quipu.Op, tenantID uint64, generation uint64) []byte {
 	id := &op.Options.ID
 	if id.Timed {
-		return appendTimedKey(dst, id.Key, id.Ordinal, tenant, op.Name)
+		return appendTimedKey(dst, id.Key, id.Ordinal, tenantID, op.Name)
 	}
-	return appendUntimedKey(dst, generation, tenant, id.Ordinal, id.Key, op.Name)
+	return appendUntimedKey(dst, generation, tenantID, id.Ordinal, id.Key, op.Name)
 }
 
 // lookupID returns the receipt stored under op's request ID, or nil if the ID is unused. It reads the
@@ -62,7 +74,7 @@ func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, 
 		if !l.storedIDs.mayContain(id.Key) {
 			return nil, true
 		}
-		return l.lookupLoadedID(op, t.id, 0)
+		return l.lookupLoadedID(op, t.id, noIDGeneration)
 	}
 	current, currentKnown := l.lookupLoadedID(op, t.id, l.meta.idGeneration)
 	if current != nil {
@@ -74,14 +86,14 @@ func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, 
 
 // lookupDirtyID looks up a request ID in the change sets. It builds the key only if the hash matches,
 // which almost never happens for a new ID.
-func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Receipt {
+func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenantID uint64) *store.Receipt {
 	id := &op.Options.ID
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c == nil || id.Timed && c.ids.allBefore(id.Key) || !c.ids.mayContain(hash) {
 			continue
 		}
 		for _, generation := range [...]uint64{l.meta.idGeneration, l.meta.idGeneration - 1} {
-			l.scratch = appendIDKey(l.scratch[:0], op, tenant, generation)
+			l.scratch = appendIDKey(l.scratch[:0], op, tenantID, generation)
 			if value := c.ids.get(hash, l.scratch); value != nil {
 				r, err := decodeIDValue(value, id.Time())
 				if err != nil {
@@ -95,8 +107,8 @@ func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenant uint64) *store.Receipt
 }
 
 // lookupLoadedID looks up a request ID among the lookups that Load has cached.
-func (l *Ledger) lookupLoadedID(op *quipu.Op, tenant, generation uint64) (r *store.Receipt, known bool) {
-	l.scratch = appendIDKey(l.scratch[:0], op, tenant, generation)
+func (l *Ledger) lookupLoadedID(op *quipu.Op, tenantID, generation uint64) (r *store.Receipt, known bool) {
+	l.scratch = appendIDKey(l.scratch[:0], op, tenantID, generation)
 	r, known = l.idLookups[unsafe.String(&l.scratch[0], len(l.scratch))] // the string is not retained
 	return r, known
 }
@@ -108,23 +120,23 @@ func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Receipt, error) {
 		return nil, err
 	}
 	for _, key := range l.idKeys(op, t.id) {
-		rec, err := readIDAt(r, key, op.Options.ID.Time())
-		if rec != nil || err != nil {
-			return rec, err
+		receipt, err := readIDAt(r, key, op.Options.ID.Time())
+		if receipt != nil || err != nil {
+			return receipt, err
 		}
 	}
 	return nil, nil
 }
 
 // idKeys returns the keys under which op's request ID may be stored.
-func (l *Ledger) idKeys(op *quipu.Op, tenant uint64) [][]byte {
+func (l *Ledger) idKeys(op *quipu.Op, tenantID uint64) [][]byte {
 	if op.Options.ID.Timed {
-		return [][]byte{appendIDKey(nil, op, tenant, 0)}
+		return [][]byte{appendIDKey(nil, op, tenantID, noIDGeneration)}
 	}
-	return [][]byte{appendIDKey(nil, op, tenant, l.meta.idGeneration), appendIDKey(nil, op, tenant, l.meta.idGeneration-1)}
+	return [][]byte{appendIDKey(nil, op, tenantID, l.meta.idGeneration), appendIDKey(nil, op, tenantID, l.meta.idGeneration-1)}
 }
 
-func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Receipt, error) {
+func readIDAt(r pebble.Reader, key []byte, idTime int64) (*store.Receipt, error) {
 	data, closer, err := r.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil, nil
@@ -133,8 +145,8 @@ func readIDAt(r pebble.Reader, key []byte, time int64) (*store.Receipt, error) {
 		return nil, err
 	}
 	defer closer.Close()
-	rec, err := decodeIDValue(data, time)
-	return &rec, err
+	receipt, err := decodeIDValue(data, idTime)
+	return &receipt, err
 }
 
 // isSameOp reports whether op is the operation that first used the request ID.
@@ -167,19 +179,19 @@ func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
 		generation-- // the migrated ID was first used before the current generation
 	}
 	l.scratch = appendIDKey(l.scratch[:0], op, t.id, generation)
-	var value [maxIDValue]byte
+	var value [maxIDValueBytes]byte
 	v := appendIDValue(value[:0], r, op.Options.ID.Time())
 	c := l.current
 	id := &op.Options.ID
-	at := c.ids.add(idHash(id, hash), l.scratch, v)
+	pos := c.ids.add(idHash(id, hash), l.scratch, v)
 	if id.Timed {
 		c.ids.observeUUID(id.Key)
 	}
-	bytes := int64(recordBytes(l.scratch, v) + idSlotBytes)
+	bytes := int64(kvBytes(l.scratch, v) + idSlotBytes)
 	c.bytes += bytes
-	if l.recordUndo {
+	if l.undoEnabled {
 		l.undoLog = append(l.undoLog, func() {
-			c.ids.undoAdd(at)
+			c.ids.undoAdd(pos)
 			c.bytes -= bytes
 		})
 	}

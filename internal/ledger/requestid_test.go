@@ -17,8 +17,8 @@ import (
 // addWithTimedID returns an add whose request ID is a random UUIDv7 with the given timestamp.
 func addWithTimedID(rng *rand.Rand, name string, time int64) quipu.Op {
 	var b [16]byte
-	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff)
-	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)
+	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff) // timestamp, version 7
+	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)                    // variant 2
 	return op(quipu.KindAdd, name, 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), Timed: true}})
 }
 
@@ -90,6 +90,8 @@ func TestPurgeExpiredIDs(t *testing.T) {
 	}
 	before := tl.now
 	tl.checkpointAndReopen()
+	// The reopened ledger has lost the log entries applied during the checkpoint. Rewind and redo the
+	// retries, as log replay would.
 	tl.now, tl.sequence = before, 1
 	for _, o := range []quipu.Op{timed, untimed} {
 		if r := tl.exec(o); !r.Replayed {
@@ -135,10 +137,10 @@ func TestCachedResultsSurviveRestart(t *testing.T) {
 	b.Reset()
 	for _, o := range []quipu.Op{op(quipu.KindAdd, "x", 2), op(quipu.KindAdd, "x", 1), op(quipu.KindAdd, "x", -7),
 		op(quipu.KindAdd, "y", 1), itemOp(quipu.KindAddItem, "y", "i"), op(quipu.KindDelete, "y", 0), op(quipu.KindReset, "z", 0)} {
-		b.Add(&o, store.Hash(o.Tenant, o.Name), true)
+		b.Add(&o, store.Hash(o.Tenant, o.Name), true /* coalesce */)
 	}
 	tl.sequence++
-	entry := Entry{Type: EntryBatch, Incarnation: [16]byte{1}, Sequence: tl.sequence, Batch: b}
+	entry := Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence, Batch: b}
 	tl.apply(&entry)
 	want := slices.Clone(b.Results)
 	if want[0].Overflows == nil {
@@ -159,10 +161,11 @@ func TestFreezeResults(t *testing.T) {
 	results := func(value int64) []store.RecordResult {
 		return []store.RecordResult{{Result: quipu.Result{Value: value}}}
 	}
-	inc.cacheResults(1, results(5), 7)
-	inc.cacheResults(2, results(6), 6)
-	frozen := inc.freezeResults(7, nil)
-	inc.cacheResults(1+store.MaxCachedResults, results(8), 8)
+	const frozenGeneration = 7
+	inc.cacheResults(1, results(5), frozenGeneration)
+	inc.cacheResults(2, results(6), frozenGeneration-1)
+	frozen := inc.freezeResults(frozenGeneration, nil)
+	inc.cacheResults(1+store.MaxCachedResults, results(8), frozenGeneration+1) // reuses the slot of batch 1
 	if len(frozen) != 1 || frozen[0].sequence != 1 || frozen[0].results[0].Value != 5 {
 		t.Errorf("got frozen results %+v, want only batch 1 with value 5", frozen)
 	}
@@ -220,15 +223,15 @@ func TestStoredIDsAreBounded(t *testing.T) {
 		if i%100 == 0 {
 			size = 1 << 20
 		}
-		run := idRun{minID: id, maxID: id, filter: newIDFilter(size)}
+		run := idSummary{minID: id, maxID: id, filter: newIDFilter(size)}
 		run.filter.add(id)
-		s.add([]idRun{run})
+		s.add([]idSummary{run})
 		ids = append(ids, id)
 	}
 	bytes := 0
 	for _, bucket := range s.buckets {
-		for i := range bucket.runs {
-			bytes += bucket.runs[i].bytes()
+		for i := range bucket.summaries {
+			bytes += bucket.summaries[i].bytes()
 		}
 	}
 	if s.bytes != bytes || bytes > maxFilterBytes || len(s.buckets) > maxBuckets {
@@ -268,7 +271,8 @@ func TestIDFilter(t *testing.T) {
 // Otherwise members that run an older release would diverge.
 func TestIsSameOpByVersion(t *testing.T) {
 	op := quipu.Op{Kind: quipu.KindAdd, Value: 5, Options: &quipu.Options{}}
-	native, migrated := store.NewReceipt(&op, quipu.Result{}), store.Receipt{Fingerprint: store.SpreadFingerprint(op.Kind, op.Value)}
+	native := store.NewReceipt(&op, quipu.Result{})
+	migrated := store.Receipt{Fingerprint: store.SpreadFingerprint(op.Kind, op.Value)}
 	for version := uint64(1); version <= VersionImportID; version++ {
 		l := &Ledger{meta: meta{version: version}}
 		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionImportID) {

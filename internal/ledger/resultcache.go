@@ -23,11 +23,13 @@ type cachedResults struct {
 
 // cacheResults stores a copy of a batch's results, replacing those of the oldest cached batch.
 func (inc *incarnation) cacheResults(sequence uint64, results []store.RecordResult, generation uint32) {
-	k := &inc.resultCache[sequence%store.MaxCachedResults]
-	if k.shared {
-		k.results, k.shared = nil, false
+	cached := &inc.resultCache[sequence%store.MaxCachedResults]
+	if cached.shared {
+		cached.results, cached.shared = nil, false
 	}
-	k.sequence, k.results, k.generation = sequence, append(k.results[:0], results...), generation
+	cached.sequence = sequence
+	cached.results = append(cached.results[:0], results...)
+	cached.generation = generation
 }
 
 // frozenResults is a checkpoint's reference to the cached results of one batch.
@@ -40,9 +42,9 @@ type frozenResults struct {
 // freezeResults appends the results cached in the given generation to out and marks them shared.
 func (inc *incarnation) freezeResults(generation uint32, out []frozenResults) []frozenResults {
 	for i := range inc.resultCache {
-		if k := &inc.resultCache[i]; k.generation == generation && k.sequence != 0 {
-			k.shared = true
-			out = append(out, frozenResults{appendResultsKey(nil, inc.id, i), k.sequence, k.results})
+		if cached := &inc.resultCache[i]; cached.generation == generation && cached.sequence != 0 {
+			cached.shared = true
+			out = append(out, frozenResults{appendResultsKey(nil, inc.id, i), cached.sequence, cached.results})
 		}
 	}
 	return out
@@ -58,33 +60,33 @@ func appendResultsKey(dst []byte, incarnation [16]byte, slot int) []byte {
 //	  the result, relative to the previous one (see appendResult)
 //	  uvarint revision before the record (0 if no coalesced add was rejected)
 //	  uvarint number of rejected ranges, each: uvarint first, uvarint count, varint delta
-func appendResultsValue(dst []byte, k *frozenResults) []byte {
-	u := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
-	u(k.sequence)
-	u(uint64(len(k.results)))
+func appendResultsValue(dst []byte, cached *frozenResults) []byte {
+	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
+	putUvarint(cached.sequence)
+	putUvarint(uint64(len(cached.results)))
 	now, revision := int64(0), uint64(0)
-	for i := range k.results {
-		r := &k.results[i]
+	for i := range cached.results {
+		r := &cached.results[i]
 		dst = appendResult(dst, &r.Result, now, revision)
 		now, revision = r.Now, r.Revision
 		overflows := r.Overflows
 		if overflows == nil {
 			overflows = &store.Overflows{}
 		}
-		u(overflows.PrevRevision)
-		u(uint64(len(overflows.Ranges)))
+		putUvarint(overflows.PrevRevision)
+		putUvarint(uint64(len(overflows.Ranges)))
 		for _, x := range overflows.Ranges {
-			u(uint64(x.First))
-			u(uint64(x.Count))
+			putUvarint(uint64(x.First))
+			putUvarint(uint64(x.Count))
 			dst = binary.AppendVarint(dst, x.Delta)
 		}
 	}
 	return dst
 }
 
-func (k *cachedResults) decode(data []byte) error {
+func (cached *cachedResults) decode(data []byte) error {
 	d := decoder{data: data}
-	k.sequence = d.uvarint()
+	cached.sequence = d.uvarint()
 	now, revision := int64(0), uint64(0)
 	for range d.length() {
 		r := store.RecordResult{Result: d.result(now, revision)}
@@ -99,7 +101,7 @@ func (k *cachedResults) decode(data []byte) error {
 		if d.err != nil {
 			break
 		}
-		k.results = append(k.results, r)
+		cached.results = append(cached.results, r)
 	}
 	if d.err != nil || len(d.data) > 0 {
 		return errors.New("malformed cached batch results")
@@ -114,12 +116,17 @@ func (l *Ledger) loadCachedResults() error {
 		return err
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		const slotOffset = 1 + 16 // after the prefix and the incarnation
 		key := it.Key()
-		if len(key) != 18 || key[17] >= store.MaxCachedResults || l.meta.incarnations[[16]byte(key[1:17])] == nil {
+		var inc *incarnation
+		if len(key) == slotOffset+1 && key[slotOffset] < store.MaxCachedResults {
+			inc = l.meta.incarnations[[16]byte(key[1:slotOffset])]
+		}
+		if inc == nil {
 			err = fmt.Errorf("cached batch results have an invalid key or unknown incarnation: %x", key)
 			break
 		}
-		err = l.meta.incarnations[[16]byte(key[1:17])].resultCache[key[17]].decode(it.Value())
+		err = inc.resultCache[key[slotOffset]].decode(it.Value())
 	}
 	return errors.Join(err, it.Error(), it.Close())
 }

@@ -19,7 +19,8 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 		if !strings.HasPrefix(op.Path, "copy") || op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose {
 			return nil
 		}
-		if countdown--; countdown == 0 {
+		countdown--
+		if countdown == 0 {
 			return errInjected
 		}
 		return nil
@@ -38,7 +39,7 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 	for n := 1; ; n++ {
 		countdown = n
 		index, _, err := l.Snapshot(fmt.Sprint("copy-", n))
-		if countdown > 0 {
+		if countdown > 0 { // Snapshot makes fewer than n writes
 			if err != nil || index != 1 {
 				t.Fatalf("without a fault: got index %d (error %v), want 1", index, err)
 			}

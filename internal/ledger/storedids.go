@@ -24,14 +24,14 @@ type storedIDIndex struct {
 }
 
 // idBucket summarizes the stored IDs of one time bucket. Any ID up to maxUnfiltered may be in Pebble.
-// The runs cover all later IDs, up to maxID.
+// The summaries cover all later IDs, up to maxID.
 type idBucket struct {
 	maxUnfiltered, maxID string
-	runs                 []idRun
+	summaries            []idSummary
 }
 
-// idRun summarizes the IDs that one checkpoint wrote to one bucket.
-type idRun struct {
+// idSummary describes the IDs that one checkpoint wrote to one bucket.
+type idSummary struct {
 	minID, maxID string
 	filter       idFilter
 }
@@ -39,10 +39,12 @@ type idRun struct {
 const (
 	// A bucket spans 1<<bucketBits milliseconds, about 65 seconds.
 	bucketBits = 16
+	// bucketShift converts the upper 64 bits of a UUIDv7 to its bucket.
+	bucketShift = uuidTimeShift + bucketBits
 	// maxFilterBytes limits the memory of all filters. It is enough for 16 million IDs.
 	maxFilterBytes = 32 << 20
-	// idRunBytes is the memory cost of an idRun, excluding its filter.
-	idRunBytes = 128
+	// idSummaryBytes is the memory cost of an idSummary, excluding its filter.
+	idSummaryBytes = 128
 	// maxBuckets limits the number of buckets. It is enough for three days.
 	maxBuckets = 4096
 )
@@ -50,12 +52,12 @@ const (
 // bucketOf returns the time bucket of a UUIDv7.
 func bucketOf(uuid string) uint64 {
 	high, _ := splitUUID(uuid)
-	return high >> (16 + bucketBits)
+	return high >> bucketShift
 }
 
 // bucketStart returns the lower bound of a bucket's keys in Pebble.
 func bucketStart(bucket uint64) []byte {
-	return numberKey(prefixTimed, bucket<<(16+bucketBits))[:7]
+	return timedKeyStart(bucket << bucketBits)
 }
 
 // mayContain reports whether the ID may be in Pebble. It has no false negatives.
@@ -68,8 +70,8 @@ func (s *storedIDIndex) mayContain(uuid string) bool {
 	if bucket == nil || uuid > bucket.maxID {
 		return false
 	}
-	for i := len(bucket.runs) - 1; i >= 0; i-- {
-		if r := &bucket.runs[i]; uuid >= r.minID && uuid <= r.maxID && r.filter.mayContain(uuid) {
+	for i := len(bucket.summaries) - 1; i >= 0; i-- {
+		if summary := &bucket.summaries[i]; uuid >= summary.minID && uuid <= summary.maxID && summary.filter.mayContain(uuid) {
 			return true
 		}
 	}
@@ -87,13 +89,14 @@ func (s *storedIDIndex) maxID(bucket uint64) string {
 // load initializes the index with the largest stored ID of each bucket from the given log time on. The
 // max clock skew keeps the number of such buckets small.
 func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
-	s.firstBucket, s.buckets = uint64(max(time, 0))>>bucketBits, make(map[uint64]*idBucket)
+	s.firstBucket = uint64(max(time, 0)) >> bucketBits
+	s.buckets = make(map[uint64]*idBucket)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{prefixTimed + 1}})
 	if err != nil {
 		return err
 	}
 	for ok := it.Last(); ok; {
-		uuid := string(it.Key()[1:17])
+		uuid := string(it.Key()[1 : 1+uuidBytes])
 		s.buckets[bucketOf(uuid)] = &idBucket{maxUnfiltered: uuid, maxID: uuid}
 		ok = it.SeekLT(bucketStart(bucketOf(uuid)))
 	}
@@ -101,9 +104,9 @@ func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
 }
 
 // add records the IDs that a checkpoint wrote, and then enforces the memory limits.
-func (s *storedIDIndex) add(runs []idRun) {
-	for _, r := range runs {
-		n := bucketOf(r.minID)
+func (s *storedIDIndex) add(summaries []idSummary) {
+	for _, summary := range summaries {
+		n := bucketOf(summary.minID)
 		if n < s.firstBucket {
 			continue
 		}
@@ -112,13 +115,15 @@ func (s *storedIDIndex) add(runs []idRun) {
 			bucket = new(idBucket)
 			s.buckets[n] = bucket
 		}
-		bucket.maxID = max(bucket.maxID, r.maxID)
-		bucket.runs = append(bucket.runs, r)
-		s.bytes += r.bytes()
+		bucket.maxID = max(bucket.maxID, summary.maxID)
+		bucket.summaries = append(bucket.summaries, summary)
+		s.bytes += summary.bytes()
 	}
 	if s.bytes <= maxFilterBytes && len(s.buckets) <= maxBuckets {
 		return
 	}
+
+	// Drop whole buckets and then filters, oldest first.
 	numbers := make([]uint64, 0, len(s.buckets))
 	for n := range s.buckets {
 		numbers = append(numbers, n)
@@ -127,7 +132,8 @@ func (s *storedIDIndex) add(runs []idRun) {
 	for len(numbers) > maxBuckets {
 		s.dropFilters(s.buckets[numbers[0]])
 		delete(s.buckets, numbers[0])
-		s.firstBucket, numbers = numbers[0]+1, numbers[1:]
+		s.firstBucket = numbers[0] + 1
+		numbers = numbers[1:]
 	}
 	for _, n := range numbers {
 		if s.bytes <= maxFilterBytes {
@@ -139,10 +145,10 @@ func (s *storedIDIndex) add(runs []idRun) {
 
 // dropFilters frees a bucket's filters.
 func (s *storedIDIndex) dropFilters(bucket *idBucket) {
-	for i := range bucket.runs {
-		s.bytes -= bucket.runs[i].bytes()
+	for i := range bucket.summaries {
+		s.bytes -= bucket.summaries[i].bytes()
 	}
-	bucket.runs, bucket.maxUnfiltered = nil, bucket.maxID
+	bucket.summaries, bucket.maxUnfiltered = nil, bucket.maxID
 }
 
 // dropBefore removes the buckets before n, whose IDs have expired.
@@ -156,7 +162,7 @@ func (s *storedIDIndex) dropBefore(n uint64) {
 	s.firstBucket = max(s.firstBucket, n)
 }
 
-func (r *idRun) bytes() int { return idRunBytes + 8*len(r.filter) }
+func (summary *idSummary) bytes() int { return idSummaryBytes + 8*len(summary.filter) }
 
 // idFilter is a blocked Bloom filter of UUIDs: all bits of one UUID are in one CPU cache line. The
 // false positive rate is about 0.1%.
@@ -172,12 +178,15 @@ func newIDFilter(ids int) idFilter {
 	return make(idFilter, (ids*filterBitsPerID/64/filterBlockWords+1)*filterBlockWords)
 }
 
-// locate returns the block for a UUID and a hash that selects bits in the block. The hash is not
-// seeded, so that simulations are reproducible.
+// locate returns the block for a UUID and a hash that selects bits in the block. Each probe consumes
+// nine bits of the hash: three select a word, and six a bit in that word. The hash is not seeded, so
+// that simulations are reproducible.
 func (f idFilter) locate(uuid string) (block []uint64, probes uint64) {
 	high, low := splitUUID(uuid)
 	h := mix(high^0x9e3779b97f4a7c15, low^0xbf58476d1ce4e5b9)
-	at := h >> 32 * uint64(len(f)/filterBlockWords) >> 32 * filterBlockWords
+	numBlocks := uint64(len(f) / filterBlockWords)
+	blockIndex := ((h >> 32) * numBlocks) >> 32 // scales 32 bits of h to [0, numBlocks) without dividing
+	at := blockIndex * filterBlockWords
 	return f[at : at+filterBlockWords], mix(h, 0x94d049bb133111eb)
 }
 
@@ -205,7 +214,7 @@ func (f idFilter) mayContain(uuid string) bool {
 // IDs in between. If a crash interrupts it, a later call removes the remainder.
 func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
 	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket > l.purgedIDs.bucket {
-		l.withTimedLock(func() { l.storedIDs.dropBefore(bucket) })
+		l.withMeasuredLock(func() { l.storedIDs.dropBefore(bucket) })
 		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixTimed}, End: bucketStart(bucket)}); err != nil {
 			return err
 		}

@@ -31,9 +31,9 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 	// Untimed IDs sort first. Both ranges exclude expired IDs.
 	spans := [2]keyRange{
 		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
-		{numberKey(prefixTimed, uint64(max(m.horizon+1, 0))<<16)[:7], []byte{prefixTimed + 1}},
+		{timedKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixTimed + 1}},
 	}
-	var ids recordBuffer
+	var ids kvBuffer
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c != nil {
 			ids.chunks = append(ids.chunks, c.ids.chunks...)
@@ -41,18 +41,18 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 	}
 	it, err := l.acquireDB().NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: spans[0].start, UpperBound: spans[1].end})
 	l.mu.Unlock()
-	defer l.dbRefs.Done()
+	defer l.releaseDB()
 	if err != nil {
 		return page, err
 	}
 	defer it.Close()
 
-	smallest := smallestIDs{limit: limit + 1}
+	smallest := smallestIDs{limit: limit + 1} // the extra ID shows whether there is a next page
 	for _, span := range spans {
 		if cursor >= string(span.start) {
-			span.start = append([]byte(cursor), 0)
+			span.start = append([]byte(cursor), 0) // the smallest key after the cursor
 		}
-		smallest.addRecords(&ids, span)
+		smallest.addBuffered(&ids, span)
 		if err := smallest.addStored(it, span); err != nil {
 			return page, err
 		}
@@ -93,10 +93,10 @@ func (s *smallestIDs) add(key, value []byte, mustCopy bool) {
 	s.ids = slices.Insert(s.ids, at, encodedID{key, value})
 }
 
-func (s *smallestIDs) addRecords(r *recordBuffer, span keyRange) {
-	for at := range r.positions() {
-		if key, value := r.at(at); bytes.Compare(key, span.start) >= 0 && bytes.Compare(key, span.end) < 0 {
-			s.add(key, value, false)
+func (s *smallestIDs) addBuffered(r *kvBuffer, span keyRange) {
+	for pos := range r.positions() {
+		if key, value := r.at(pos); bytes.Compare(key, span.start) >= 0 && bytes.Compare(key, span.end) < 0 {
+			s.add(key, value, false /* mustCopy */)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func (s *smallestIDs) addRecords(r *recordBuffer, span keyRange) {
 func (s *smallestIDs) addStored(it *pebble.Iterator, span keyRange) error {
 	ok := it.SeekGE(span.start)
 	for n := 0; ok && n < s.limit && bytes.Compare(it.Key(), span.end) < 0; n++ {
-		s.add(it.Key(), it.Value(), true)
+		s.add(it.Key(), it.Value(), true /* mustCopy */)
 		ok = it.Next()
 	}
 	return it.Error()
@@ -140,8 +140,9 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 // decodeIDKey is the reverse of appendTimedKey and appendUntimedKey.
 func decodeIDKey(key []byte) (id quipu.RequestID, tenant uint64, name string, err error) {
 	d := decoder{data: key}
-	if id.Timed = d.byte() == prefixTimed; id.Timed {
-		id.Key = string(d.take(16))
+	id.Timed = d.byte() == prefixTimed
+	if id.Timed {
+		id.Key = string(d.take(uuidBytes))
 	} else {
 		d.take(8) // the generation
 	}
@@ -171,7 +172,7 @@ func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string
 	}
 	db := l.acquireDB()
 	l.mu.Unlock()
-	defer l.dbRefs.Done()
+	defer l.releaseDB()
 	if remaining == 0 {
 		return nil
 	}

@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-// TestUsedIDsDuringApply checks that UsedIDs lists all request IDs that existed at its first page,
-// while entries are applied and checkpoints run concurrently.
+// TestUsedIDsDuringApply checks that UsedIDs lists at least as many request IDs as existed before its
+// first page, while log entries are applied and checkpoints run concurrently.
 func TestUsedIDsDuringApply(t *testing.T) {
-	tl, rng := newTestLedger(t, Options{}), rand.New(rand.NewPCG(1, 2))
+	tl := newTestLedger(t, Options{})
+	rng := rand.New(rand.NewPCG(1, 2))
 	var applied atomic.Int64
 	var wg sync.WaitGroup
 	var done atomic.Bool

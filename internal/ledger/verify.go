@@ -119,16 +119,17 @@ func (v *verifier) run() error {
 	return err
 }
 
-func (v *verifier) checkTenant(name string, t tenantState) error {
-	if !quipu.IsReserved(name) && t.keyspace < v.meta.flushKeyspace {
+func (v *verifier) checkTenant(tenantName string, t tenantState) error {
+	if !quipu.IsReserved(tenantName) && t.keyspace < v.meta.firstLiveKeyspace {
 		return nil // dropped by dropAll
 	}
-	r := TenantReport{Name: name}
+	r := TenantReport{Name: tenantName}
 	names := int64(0)
 	err := v.scan(numberKey(prefixName, t.keyspace), numberKeyEnd(prefixName, t.keyspace), func(key, value []byte) error {
+		name := key[nameKeyOffset:]
 		s, err := decodeNameValue(value)
 		if err != nil {
-			return fmt.Errorf("name %q of tenant %q: %w", key[9:], name, err)
+			return fmt.Errorf("name %q of tenant %q: %w", name, tenantName, err)
 		}
 		names++
 		if s.kind == quipu.KindItems {
@@ -138,7 +139,7 @@ func (v *verifier) checkTenant(name string, t tenantState) error {
 				return err
 			}
 			if n != s.value {
-				v.errorf("set %q of tenant %q has %d items, but its stored count is %d", key[9:], name, n, s.value)
+				v.errorf("set %q of tenant %q has %d items, but its stored count is %d", name, tenantName, n, s.value)
 			}
 			r.Items += n
 		} else {
@@ -146,9 +147,9 @@ func (v *verifier) checkTenant(name string, t tenantState) error {
 			r.Sum += s.value
 		}
 		if s.expireAt != 0 {
-			_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, t.keyspace, string(key[9:])))
+			_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, t.keyspace, string(name)))
 			if err != nil {
-				v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index: %w", key[9:], name, s.expireAt, err)
+				v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index: %w", name, tenantName, s.expireAt, err)
 			} else {
 				closer.Close()
 			}
@@ -156,7 +157,7 @@ func (v *verifier) checkTenant(name string, t tenantState) error {
 		return nil
 	})
 	if names != t.nameCount {
-		v.errorf("tenant %q has %d names, but its stored count is %d", name, names, t.nameCount)
+		v.errorf("tenant %q has %d names, but its stored count is %d", tenantName, names, t.nameCount)
 	}
 	v.report.Names += names
 	v.report.Items += r.Items

@@ -117,6 +117,7 @@ func (m *Model) Advance(timestamp int64) {
 	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++
 		m.untimedIDs[1] = m.untimedIDs[0]
+		// After the log was idle for a full retention period, both generations may have expired.
 		if age >= 2*m.settings.RetentionMs && m.time-before >= m.settings.RetentionMs {
 			m.idGeneration++
 			m.untimedIDs[1] = make(map[idKey]idRecord)
@@ -204,7 +205,7 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 			position++
 		}
 	}
-	if out.Code == quipu.CodeOverflow { // an overflow rejects only the first add, not the record
+	if out.Code == quipu.CodeOverflow { // the code is the first add's; overflows are reported per add instead
 		out.Code = quipu.CodeOK
 	}
 	if out.Code == quipu.CodeOK {
@@ -267,28 +268,28 @@ const (
 func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
-	k, ok := m.timedIDs[key]
+	stored, ok := m.timedIDs[key]
 	if !id.Timed {
-		if k, ok = m.untimedIDs[0][key]; !ok {
-			k, ok = m.untimedIDs[1][key]
+		if stored, ok = m.untimedIDs[0][key]; !ok {
+			stored, ok = m.untimedIDs[1][key]
 		}
 	}
 	switch {
 	case !ok:
 		return idUnused, quipu.Result{}
-	case !sameOperation(&k.op, op):
+	case !sameOperation(&stored.op, op):
 		return idOtherOp, quipu.Result{}
 	}
-	if use := store.NewReceipt(&k.op, k.result); use.GroupMayBePartial(op) {
-		return idSameOpUngrouped, k.result
+	if receipt := store.NewReceipt(&stored.op, stored.result); receipt.GroupMayBePartial(op) {
+		return idSameOpUngrouped, stored.result
 	}
-	return idSameOp, k.result
+	return idSameOp, stored.result
 }
 
 func sameOperation(a, b *quipu.Op) bool {
 	if a.Kind == quipu.KindImportID || b.Kind == quipu.KindImportID {
-		use := store.NewReceipt(a, quipu.Result{})
-		return use.Matches(b)
+		receipt := store.NewReceipt(a, quipu.Result{})
+		return receipt.Matches(b)
 	}
 	x, y := *a.Options, *b.Options
 	x.ID, y.ID = quipu.RequestID{}, quipu.RequestID{}
@@ -300,15 +301,15 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	key := idKey{strings.Clone(op.Tenant), strings.Clone(op.Name), strings.Clone(id.Key), id.Ordinal}
 	o := *op.Options
 	o.ID = quipu.RequestID{}
-	use := store.NewReceipt(op, res)
-	k := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: use.Result}
+	receipt := store.NewReceipt(op, res)
+	stored := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: receipt.Result}
 	switch {
 	case id.Timed:
-		m.timedIDs[key] = k
-	case op.Kind == quipu.KindImportID && use.Result.Now <= m.idGenerationStart:
-		m.untimedIDs[1][key] = k // the migrated ID was first used before the current generation
+		m.timedIDs[key] = stored
+	case op.Kind == quipu.KindImportID && receipt.Result.Now <= m.idGenerationStart:
+		m.untimedIDs[1][key] = stored // the migrated ID was first used before the current generation
 	default:
-		m.untimedIDs[0][key] = k
+		m.untimedIDs[0][key] = stored
 	}
 }
 
@@ -332,7 +333,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 			if m.isIDExpired(op) {
 				continue // an expired ID counts as neither replayed nor reused
 			}
-			switch k, _ := m.lookupID(op); k {
+			switch status, _ := m.lookupID(op); status {
 			case idSameOp:
 				replays++
 			case idOtherOp:
@@ -364,6 +365,8 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 		}
 		return
 	}
+
+	// Apply all operations, and roll back at the first rejection.
 	before := m.snapshot()
 	for i := range records {
 		m.opNumber++
@@ -372,9 +375,8 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 			continue
 		}
 		failed := results[i].Code
-		number := m.opNumber
 		m.restore(before)
-		m.opNumber = number - uint64(i) - 1
+		m.opNumber = before.opNumber
 		for j := range records {
 			m.opNumber++
 			code := quipu.CodeAborted
@@ -392,13 +394,13 @@ func (m *Model) snapshot() *Model {
 	c := *m
 	c.tenants = make(map[string]*tenant, len(m.tenants))
 	for name, t := range m.tenants {
-		u := &tenant{names: make(map[string]*entry, len(t.names)), lastRemoval: t.lastRemoval}
+		tenantCopy := &tenant{names: make(map[string]*entry, len(t.names)), lastRemoval: t.lastRemoval}
 		for n, e := range t.names {
-			f := *e
-			f.items = maps.Clone(e.items)
-			u.names[n] = &f
+			entryCopy := *e
+			entryCopy.items = maps.Clone(e.items)
+			tenantCopy.names[n] = &entryCopy
 		}
-		c.tenants[name] = u
+		c.tenants[name] = tenantCopy
 	}
 	c.timedIDs = maps.Clone(m.timedIDs)
 	c.untimedIDs = [2]map[idKey]idRecord{maps.Clone(m.untimedIDs[0]), maps.Clone(m.untimedIDs[1])}
@@ -464,12 +466,17 @@ func (m *Model) meetsPrecondition(tenantName, name string, p quipu.Precondition)
 func (m *Model) currentResult(op *quipu.Op) quipu.Result {
 	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	if e := m.find(op.Tenant, op.Name); e != nil {
-		res.Existed, res.Kind, res.Value, res.Revision, res.ExpireAt = true, e.kind, e.size(), e.revision, e.expireAt
+		res.Existed = true
+		res.Kind = e.kind
+		res.Value = e.size()
+		res.Revision = e.revision
+		res.ExpireAt = e.expireAt
 		res.Old = res.Value
 	}
 	return res
 }
 
+// size returns a counter's value or a set's item count.
 func (e *entry) size() int64 {
 	if e.kind == quipu.KindItems {
 		return int64(len(e.items))
@@ -589,16 +596,16 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		if e == nil {
 			return res
 		}
-		at, set := m.newExpiry(o.Expiry, e.expireAt)
+		expireAt, update := m.newExpiry(o.Expiry, e.expireAt)
 		switch {
-		case !set:
+		case !update:
 			return res
 		case o.Expiry.Mode == quipu.ExpiryRemove && e.expireAt == 0:
 			return res
 		}
 		res.Changed = true
-		e.revision, e.expireAt = m.opNumber, at
-		res.Revision, res.ExpireAt = m.opNumber, at
+		e.revision, e.expireAt = m.opNumber, expireAt
+		res.Revision, res.ExpireAt = m.opNumber, expireAt
 		if m.expired(e) {
 			m.remove(t, op.Name)
 			res.Kind, res.ExpireAt = quipu.KindNone, 0
@@ -625,8 +632,8 @@ func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, v
 		t.names[strings.Clone(op.Name)] = e
 	}
 	e.value, e.revision = value, m.opNumber
-	if at, set := m.newExpiry(o.Expiry, e.expireAt); set {
-		e.expireAt = at
+	if expireAt, update := m.newExpiry(o.Expiry, e.expireAt); update {
+		e.expireAt = expireAt
 	}
 	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, m.opNumber, e.expireAt
 	if m.expired(e) {
@@ -636,19 +643,20 @@ func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, v
 	return res
 }
 
-// newExpiry evaluates x against the current expiry. If set is true, the expiry becomes at, with 0
-// meaning none.
-func (m *Model) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
+// newExpiry evaluates x against the current expiry. If update is true, the expiry must be changed to
+// expireAt, where 0 means none.
+func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
 	switch x.Mode {
 	case quipu.ExpiryKeep:
 		return 0, false
 	case quipu.ExpiryRemove:
 		return 0, true
 	}
-	at = x.Ms
+	expireAt = x.Ms
 	if !x.Absolute {
-		if at = m.time + x.Ms; x.Ms > 0 && at < m.time {
-			at = math.MaxInt64
+		expireAt = m.time + x.Ms
+		if x.Ms > 0 && expireAt < m.time { // overflow
+			expireAt = math.MaxInt64
 		}
 	}
 	if x.AlsoIfSome && current == 0 {
@@ -656,20 +664,20 @@ func (m *Model) newExpiry(x quipu.Expiry, current int64) (at int64, set bool) {
 	}
 	switch x.Cond {
 	case quipu.ExpiryIfNone:
-		set = current == 0
+		update = current == 0
 	case quipu.ExpiryIfSome:
-		set = current != 0
+		update = current != 0
 	case quipu.ExpiryIfLater:
-		set = current != 0 && at > current
+		update = current != 0 && expireAt > current
 	case quipu.ExpiryIfSooner:
-		set = current == 0 || at < current
+		update = current == 0 || expireAt < current
 	default:
-		set = true
+		update = true
 	}
-	if at <= 0 {
-		at = 1 // 0 would mean no expiry
+	if expireAt <= 0 {
+		expireAt = 1 // 0 would mean no expiry
 	}
-	return at, set
+	return expireAt, update
 }
 
 // addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
@@ -815,9 +823,9 @@ func (m *Model) LastOpNumber() uint64 { return m.opNumber }
 func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	all := make(map[string]store.UsedID)
 	for i, ids := range []map[idKey]idRecord{m.timedIDs, m.untimedIDs[0], m.untimedIDs[1]} {
-		for key, k := range ids {
+		for key, stored := range ids {
 			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: i == 0}
-			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&k.op, k.result)}
+			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
 			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u
 		}
 	}
@@ -831,7 +839,8 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 		if len(page.IDs) == limit {
 			return page
 		}
-		page.IDs, page.Next = append(page.IDs, all[next]), next
+		page.IDs = append(page.IDs, all[next])
+		page.Next = next
 	}
 	page.Next = ""
 	return page

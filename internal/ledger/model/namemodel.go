@@ -49,22 +49,22 @@ type NameModel struct {
 
 // Load returns a model of one name that stores at most maxIDs request IDs. used must include every
 // stored request ID that appears in the batches to be run.
-func Load(s Settings, tenantName, name string, n NameState, used []UsedID, maxIDs int) *NameModel {
+func Load(s Settings, tenantName, name string, state NameState, used []UsedID, maxIDs int) *NameModel {
 	m := New(s)
-	nameModel := &NameModel{model: m, tenant: tenantName, name: name, storedIDs: n.IDs, unloadedIDs: n.IDs, maxIDs: maxIDs}
+	nameModel := &NameModel{model: m, tenant: tenantName, name: name, storedIDs: state.IDs, unloadedIDs: state.IDs, maxIDs: maxIDs}
 	m.nameModel = nameModel
-	m.time, m.opNumber, m.horizon = n.Time, n.Number, n.Horizon
-	m.idGeneration, m.idGenerationStart = n.Generation, n.GenerationStart
-	t := &tenant{names: make(map[string]*entry), lastRemoval: n.LastRemoval}
+	m.time, m.opNumber, m.horizon = state.Time, state.Number, state.Horizon
+	m.idGeneration, m.idGenerationStart = state.Generation, state.GenerationStart
+	t := &tenant{names: make(map[string]*entry), lastRemoval: state.LastRemoval}
 	m.tenants[tenantName] = t
-	if n.Kind != quipu.KindNone {
-		t.names[name] = &entry{kind: n.Kind, value: n.Value, revision: n.Revision, expireAt: n.ExpireAt}
+	if state.Kind != quipu.KindNone {
+		t.names[name] = &entry{kind: state.Kind, value: state.Value, revision: state.Revision, expireAt: state.ExpireAt}
 	}
 	for _, u := range used {
 		key := idKey{tenantName, name, u.ID.Key, u.ID.Ordinal}
 		ids := m.timedIDs
 		if !u.ID.Timed {
-			age := n.Generation - u.Generation
+			age := state.Generation - u.Generation
 			if age > 1 {
 				continue // expired
 			}
@@ -100,24 +100,24 @@ func (s *NameModel) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 func (s *NameModel) Save() (NameState, []UsedID) {
 	m := s.model
 	t := m.tenants[s.tenant]
-	n := NameState{
+	state := NameState{
 		Number: m.opNumber, LastRemoval: t.lastRemoval, Time: m.time, Horizon: m.horizon,
 		Generation: m.idGeneration, GenerationStart: m.idGenerationStart, IDs: s.storedIDs,
 	}
 	if e := t.names[s.name]; e != nil {
-		n.Kind, n.Value, n.Revision, n.ExpireAt = e.kind, e.value, e.revision, e.expireAt
+		state.Kind, state.Value, state.Revision, state.ExpireAt = e.kind, e.value, e.revision, e.expireAt
 	}
 	var used []UsedID
 	for timed, ids := range map[bool]map[idKey]idRecord{true: m.timedIDs, false: m.untimedIDs[0]} {
-		for key, k := range ids {
-			if !k.loaded {
+		for key, stored := range ids {
+			if !stored.loaded {
 				id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: timed}
-				used = append(used, UsedID{ID: id, Generation: m.idGeneration, Op: k.op, Result: k.result})
+				used = append(used, UsedID{ID: id, Generation: m.idGeneration, Op: stored.op, Result: stored.result})
 			}
 		}
 	}
-	n.IDs += len(used)
-	return n, used
+	state.IDs += len(used)
+	return state, used
 }
 
 // atIDLimit reports whether the name has reached its limit of request IDs.

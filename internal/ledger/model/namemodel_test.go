@@ -38,7 +38,9 @@ func TestNameModelMatchesModel(t *testing.T) {
 				}
 			}
 			now := int64(start)
-			g := &storetest.Generator{Rand: rng, Now: func() int64 { return now }, LastOpNumber: reference.LastOpNumber, RetentionMs: settings.RetentionMs}
+			g := &storetest.Generator{
+				Rand: rng, Now: func() int64 { return now }, LastOpNumber: reference.LastOpNumber, RetentionMs: settings.RetentionMs,
+			}
 			initial := model.Load(settings, "t", "c", model.NameState{}, nil, 0)
 			initial.Advance(start)
 			state, _ := initial.Save()
@@ -51,14 +53,16 @@ func TestNameModelMatchesModel(t *testing.T) {
 				a, b := new(store.Batch), new(store.Batch)
 				addRandomOps(g, rng, a, b)
 
+				// NameModel.Run sweeps an expired value itself, so do the same for the reference.
 				reference.Advance(now)
 				if sweep := reference.Expired(now, 1); len(sweep) > 0 {
 					s := new(store.Batch)
-					s.Add(&sweep[0], 0, false)
+					s.Add(&sweep[0], 0, false /* coalesce */)
 					apply(now, s)
 				}
 				apply(now, a)
 
+				// Load only the stored request IDs that the batch uses.
 				var known []model.UsedID
 				seen := make(map[quipu.RequestID]bool)
 				for i := range b.Records {
@@ -152,9 +156,10 @@ func TestNameModelIDLimit(t *testing.T) {
 	b := new(store.Batch)
 	for _, key := range []string{"a", "b", "c", "a", ""} {
 		op := add(key)
-		b.Add(&op, 0, true)
+		b.Add(&op, 0, true /* coalesce */)
 	}
-	s := model.Load(settings, "t", "c", model.NameState{IDs: 5}, nil, 7)
+	const maxIDs = 7 // allows two new IDs
+	s := model.Load(settings, "t", "c", model.NameState{IDs: 5}, nil, maxIDs)
 	s.Run(start, b)
 	for i, want := range []quipu.Code{quipu.CodeOK, quipu.CodeOK, quipu.CodeIDsFull, quipu.CodeOK, quipu.CodeOK} {
 		if got := b.Results[i]; got.Code != want || got.Replayed != (i == 3) {

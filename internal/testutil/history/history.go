@@ -224,7 +224,8 @@ func step(s state, op *quipu.Op) (state, quipu.Result) {
 		return s, quipu.Result{Value: s.count(), Changed: !has}
 	case quipu.KindRemoveItem:
 		if has {
-			if s.items = removeLine(s.items, line); s.items == "" {
+			s.items = removeLine(s.items, line)
+			if s.items == "" { // an empty set does not exist
 				s = state{}
 			}
 		}

@@ -99,14 +99,14 @@ func checkLinearizable(t *testing.T, s store.Store) {
 func runRandomOp(p *pool.Pool, r *history.Recorder, rng *rand.Rand, round, client int) {
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("sum", round), Kind: quipu.KindAdd, Value: int64(1 + rng.IntN(3))}
 	switch n := rng.IntN(20); {
-	case n < 4:
+	case n < 4: // keep the add
 	case n < 6:
 		op.Kind, op.Value = quipu.KindGet, 0
 	default:
 		// CheckSum requires that only adds change the "sum" counter, so use other names.
 		op.Name, op.Value = fmt.Sprint("c", rng.IntN(2), " ", round), 1
 		switch n {
-		case 6, 7, 8:
+		case 6, 7, 8: // keep the add
 		case 9:
 			op.Options = &quipu.Options{HasUpper: true, Upper: 3}
 		case 10:

@@ -98,7 +98,7 @@ func (s *Store) sweep() {
 	var b store.Batch
 	b.Reset()
 	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false)
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
 	}
 	s.sequence++
 	s.model.Apply(s.model.Time(), s.incarnation, s.sequence, &b)

@@ -15,13 +15,14 @@ package mutant
 import (
 	"encoding/json"
 	"fmt"
-	"github.com/quipudb/quipu/internal/testutil/repo"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 // Mutant is a set of source edits that introduce a bug. It is compiled with the go command's -overlay

@@ -49,7 +49,7 @@ func (s *Sim) check() error {
 	}
 	for _, n := range s.nodes {
 		p := n.proc
-		p.runExclusive(func() { p.kill(false) })
+		p.runExclusive(func() { p.kill(withoutPowerLoss) })
 		p.release()
 		if err := verify(n.disk); err != nil {
 			errorf("verify disk of %s: %v", n.name, err)

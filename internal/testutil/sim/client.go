@@ -30,9 +30,9 @@ type clients struct {
 }
 
 func (c *clients) counts() (applied, notApplied, unknown int) {
-	a, n, u := c.linearizable.Counts()
-	b, m, v := c.sums.Counts()
-	return a + b, n + m, u + v
+	applied, notApplied, unknown = c.linearizable.Counts()
+	sumApplied, sumNotApplied, sumUnknown := c.sums.Counts()
+	return applied + sumApplied, notApplied + sumNotApplied, unknown + sumUnknown
 }
 
 // request is a list of operations that a client sends, with retries, until it gets a final result.
@@ -99,13 +99,15 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 // newRequestID returns a unique request ID. Most are UUIDv7s, which contain a timestamp.
 func (s *Sim) newRequestID() quipu.RequestID {
 	s.clients.lastID++
-	if s.cfg.Store.RequestIDRetention == 0 && s.chance(20) { // with a short retention, an untimed ID could expire and apply twice
+	// Use untimed IDs only with the default retention. With a short one, they could expire, and a retry
+	// would then be applied twice.
+	if s.cfg.Store.RequestIDRetention == 0 && s.chance(20) {
 		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
 	}
 	var b [16]byte
 	ms := uint64(epoch.Add(s.now).UnixMilli())
-	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)
-	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID)
+	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)            // timestamp, version 7
+	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID) // variant 2
 	return quipu.RequestID{Key: string(b[:]), Timed: true}
 }
 
@@ -148,7 +150,7 @@ func (s *Sim) randomOp(client int, next func()) {
 	round := int(s.now / (1500 * time.Millisecond))
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: quipu.KindAdd, Value: 1}
 	switch n := s.rng.IntN(20); {
-	case n < 6:
+	case n < 6: // keep the plain add
 	case n < 8:
 		op.Options = &quipu.Options{HasUpper: true, Upper: 3}
 	case n < 9:
@@ -394,7 +396,8 @@ func (r *request) handleResults(results []quipu.Result) {
 	case code == quipu.CodeIDExpired:
 		// The outcome of an earlier attempt can no longer be resolved.
 		for i := range results {
-			if results[i].Code = quipu.CodeNotReady; r.maybeApplied {
+			results[i].Code = quipu.CodeNotReady // reported as not applied
+			if r.maybeApplied {
 				results[i].Code = quipu.CodeUnknown
 			}
 		}
@@ -434,9 +437,10 @@ func (s *Sim) sendDuplicate(r *request, first []quipu.Result) {
 		s.startRequest(duplicate, func(results []quipu.Result) {
 			for i, got := range results {
 				switch {
-				case first[i].Code != quipu.CodeOK:
+				case first[i].Code != quipu.CodeOK: // a rejected operation leaves no receipt to replay
 				case got.Code.Retryable(): // the request ID has expired
 				case got.Code == quipu.CodeOK && got.Replayed && got.Value == first[i].Value && got.Revision == first[i].Revision:
+					// A correct replay.
 				default:
 					s.fail("duplicate request for %s after %v: got %+v, want a replay of %+v", r.ops[i].Name, s.now-r.start, got, first[i])
 				}

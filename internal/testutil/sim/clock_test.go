@@ -5,6 +5,7 @@ import (
 	"time"
 )
 
+// TestMakeTime checks that the wall clock and monotonic readings are independent.
 func TestMakeTime(t *testing.T) {
 	before := makeTime(epoch, time.Second)
 	after := makeTime(epoch.Add(-5*time.Hour+time.Millisecond), 3*time.Second)

@@ -48,7 +48,10 @@ const (
 	opDurable  // wal.File.WriteDurable
 )
 
-const sectorBytes = 512
+const (
+	sectorBytes = 512
+	diskBytes   = 1 << 40
+)
 
 // inode holds both the current and the synced contents of a file or directory.
 type inode struct {
@@ -61,7 +64,7 @@ type inode struct {
 var _ wal.FS = (*disk)(nil)
 
 func newDisk() *disk {
-	d := &disk{locked: make(map[string]bool), freeBytes: 1 << 40}
+	d := &disk{locked: make(map[string]bool), freeBytes: diskBytes}
 	d.root = d.newDir()
 	return d
 }
@@ -105,20 +108,22 @@ func (c *crash) survives(i *inode, key string) bool {
 	return xxhash.Sum64String(fmt.Sprint(c.seed, i.serial, key))%100 < uint64(c.keepPercent)
 }
 
+// copy returns a deep copy of a file or directory, with only the unsynced changes that survive.
 func (c *crash) copy(i *inode) *inode {
 	if n := c.copies[i]; n != nil {
 		return n
 	}
 	n := &inode{serial: i.serial}
 	c.copies[i] = n
-	if i.entries != nil {
+	if i.entries != nil { // a directory
 		entries := i.entries
 		if c.keepPercent < 100 {
 			entries = maps.Clone(i.syncedEntries)
 			renamed := make(map[*inode]bool)
 			for name, e := range i.entries {
 				if e != i.syncedEntries[name] && c.survives(i, name) {
-					entries[name], renamed[e] = e, true
+					entries[name] = e
+					renamed[e] = true
 				}
 			}
 			// Rename is atomic, so a file whose new name survived loses its old name.
@@ -131,9 +136,12 @@ func (c *crash) copy(i *inode) *inode {
 		n.syncedEntries = maps.Clone(n.entries)
 		return n
 	}
+
+	// A file keeps its synced data, overwritten by the dirty sectors that survive.
 	n.data = slices.Clone(i.syncedData)
 	for at := i.dirtyStart &^ (sectorBytes - 1); at < i.dirtyEnd; at += sectorBytes {
-		if end := min(at+sectorBytes, len(i.data)); c.survives(i, strconv.Itoa(at)) {
+		if c.survives(i, strconv.Itoa(at)) {
+			end := min(at+sectorBytes, len(i.data))
 			n.data = append(n.data, make([]byte, max(0, end-len(n.data)))...)
 			copy(n.data[at:end], i.data[at:end])
 		}
@@ -390,7 +398,7 @@ func (d *disk) Stat(name string) (vfs.FileInfo, error) {
 
 // GetDiskUsage implements vfs.FS.
 func (d *disk) GetDiskUsage(string) (vfs.DiskUsage, error) {
-	return vfs.DiskUsage{AvailBytes: d.freeBytes, TotalBytes: 1 << 40, UsedBytes: 1<<40 - d.freeBytes}, nil
+	return vfs.DiskUsage{AvailBytes: d.freeBytes, TotalBytes: diskBytes, UsedBytes: diskBytes - d.freeBytes}, nil
 }
 
 // PathBase, PathJoin, PathDir and Unwrap implement vfs.FS.
@@ -504,7 +512,7 @@ func (f *file) sync() {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
 	i := f.inode
-	if i.entries != nil {
+	if i.entries != nil { // a directory
 		i.syncedEntries = maps.Clone(i.entries)
 		return
 	}

@@ -31,8 +31,8 @@ func (f *faults) String() string {
 
 // faultKinds lists all kinds of faults. Each is injected on a random running node.
 var faultKinds = []faultKind{
-	{"kill", func(s *Sim, n *node) { n.crash(false, 5*time.Second) }},
-	{"power", func(s *Sim, n *node) { n.crash(true, 5*time.Second) }},
+	{"kill", func(s *Sim, n *node) { n.crash(withoutPowerLoss, 5*time.Second) }},
+	{"power", func(s *Sim, n *node) { n.crash(withPowerLoss, 5*time.Second) }},
 	{"blackout", func(s *Sim, _ *node) {
 		for _, n := range s.nodes {
 			n.crash(s.chance(70), time.Second)
@@ -49,7 +49,8 @@ var faultKinds = []faultKind{
 		s.after(s.between(time.Second, 5*time.Second), n.start)
 	}},
 	{"failing-sync", func(s *Sim, n *node) {
-		n.proc.failAt, n.proc.failLate = n.proc.writes+1+s.rng.IntN(80), s.chance(50)
+		n.proc.failAt = n.proc.writes + 1 + s.rng.IntN(80)
+		n.proc.failLate = s.chance(50)
 	}},
 	{"slow-disk", func(s *Sim, n *node) {
 		p := n.proc
@@ -57,7 +58,8 @@ var faultKinds = []faultKind{
 		s.after(s.between(0, 5*time.Second), func() { p.diskDelay = 0 })
 	}},
 	{"full-disk", func(s *Sim, n *node) {
-		n.disk.freeBytes, n.disk.full = minFreeBytes/2, s.chance(30)
+		n.disk.freeBytes = minFreeBytes / 2
+		n.disk.full = s.chance(30)
 		if n.disk.full {
 			n.disk.freeBytes = 0
 		}
@@ -84,7 +86,7 @@ var faultKinds = []faultKind{
 		s.healLater()
 	}},
 	{"partition", func(s *Sim, _ *node) {
-		side := s.rng.IntN(1 << len(s.nodes))
+		side := s.rng.IntN(1 << len(s.nodes)) // bit i is the side of node i
 		for i, a := range s.nodes {
 			for j, b := range s.nodes {
 				if side>>i&1 != side>>j&1 {
@@ -116,7 +118,7 @@ var faultKinds = []faultKind{
 			if s.faults.stopped {
 				return
 			}
-			n.crash(true, 2*time.Millisecond) // restart before it hears from the new leader
+			n.crash(withPowerLoss, 2*time.Millisecond) // restart before it hears from the new leader
 			s.after(time.Millisecond, func() {
 				if !s.faults.stopped {
 					clear(s.net.blocked)
@@ -127,8 +129,11 @@ var faultKinds = []faultKind{
 		s.healLater()
 	}},
 	{"bad-network", func(s *Sim, _ *node) {
-		s.net.dropRate, s.net.duplicateRate, s.net.reorderRate = s.rng.IntN(200), s.rng.IntN(100), s.rng.IntN(200)
-		s.net.latency, s.net.jitter = s.between(0, 30*time.Millisecond), s.between(0, 60*time.Millisecond)
+		s.net.dropRate = s.rng.IntN(200)
+		s.net.duplicateRate = s.rng.IntN(100)
+		s.net.reorderRate = s.rng.IntN(200)
+		s.net.latency = s.between(0, 30*time.Millisecond)
+		s.net.jitter = s.between(0, 60*time.Millisecond)
 		s.after(s.between(0, 6*time.Second), s.resetNetworkQuality)
 	}},
 	{"clock", func(s *Sim, n *node) {
@@ -157,26 +162,27 @@ var faultKinds = []faultKind{
 	}},
 	{"absence", func(s *Sim, n *node) { // an outage that may be long enough to be declared dead
 		if s.healthy() {
-			n.crash(true, 0)
+			n.crash(withPowerLoss, noRestart)
 			s.after(s.between(time.Second, 7*s.cfg.Store.HealthInterval), n.start)
 		}
 	}},
 	{"lost-disk", func(s *Sim, n *node) {
 		if s.canLoseDisk() {
-			n.crash(true, 0)
-			s.after(s.between(0, time.Second), func() { n.rejoin(true) })
+			n.crash(withPowerLoss, noRestart)
+			s.after(s.between(0, time.Second), func() { n.rejoin(true /* wipe */) })
 		}
 	}},
 	{"old-disk", func(s *Sim, n *node) { // an operator restores an old image of the machine
 		if !s.canLoseDisk() {
 			return
 		}
-		image, incarnations := n.disk.crashClone(false, s.rng), n.incarnations
+		image := n.disk.crashClone(withoutPowerLoss, s.rng)
+		incarnations := n.incarnations
 		s.after(s.between(0, 10*time.Second), func() {
 			// The cluster can detect the rollback only if the node has restarted since the copy and
 			// the nodes that saw that restart are available.
 			if n.incarnations > incarnations && s.canLoseDisk() && !s.faults.stopped {
-				n.crash(false, 0)
+				n.crash(withoutPowerLoss, noRestart)
 				n.disk, n.rolledBack = image, true
 				s.after(s.between(0, time.Second), n.start)
 			}
@@ -185,7 +191,8 @@ var faultKinds = []faultKind{
 	{"removal", func(s *Sim, n *node) {
 		if s.healthy() {
 			n.removed = true
-			s.removeMember(n.name, 20)
+			const retries = 20
+			s.removeMember(n.name, retries)
 		}
 	}},
 }
@@ -199,13 +206,13 @@ func (s *Sim) canLoseDisk() bool {
 // startFaults selects the kinds of faults for this run and starts injecting them.
 func (s *Sim) startFaults() {
 	f := &s.faults
-	chosen := faultKinds
 	if len(s.cfg.Faults) > 0 {
-		chosen = slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(s.cfg.Faults, k.name) })
-		f.kinds = chosen
+		f.kinds = slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool { return !slices.Contains(s.cfg.Faults, k.name) })
 	} else {
-		for _, at := range s.rng.Perm(len(chosen))[:1+s.rng.IntN(8)] {
-			f.kinds = append(f.kinds, chosen[at])
+		const maxKinds = 8
+		order := s.rng.Perm(len(faultKinds))
+		for _, i := range order[:1+s.rng.IntN(maxKinds)] {
+			f.kinds = append(f.kinds, faultKinds[i])
 		}
 	}
 	f.duration = s.between(10*time.Second, 40*time.Second)
@@ -215,7 +222,8 @@ func (s *Sim) startFaults() {
 		if f.stopped {
 			return
 		}
-		k, n := f.kinds[s.rng.IntN(len(f.kinds))], s.nodes[s.rng.IntN(len(s.nodes))]
+		k := f.kinds[s.rng.IntN(len(f.kinds))]
+		n := s.nodes[s.rng.IntN(len(s.nodes))]
 		if n.proc != nil {
 			s.logf("fault: %s, %s", k.name, n.name)
 			s.addToDigest(uint64(len(k.name)))
@@ -304,7 +312,14 @@ func (s *Sim) heal() {
 	s.logf("network healed")
 }
 
-// crash kills the node's process and schedules a restart within restartWithin, unless that is 0.
+// Arguments for crash, kill and crashClone.
+const (
+	withPowerLoss    = true  // unsynced data may be lost
+	withoutPowerLoss = false // only the process dies
+	noRestart        = 0
+)
+
+// crash kills the node's process and schedules a restart within restartWithin, unless that is noRestart.
 func (n *node) crash(powerLoss bool, restartWithin time.Duration) {
 	if n.proc == nil || n.sim.faults.stopped {
 		return
@@ -316,7 +331,7 @@ func (n *node) crash(powerLoss bool, restartWithin time.Duration) {
 }
 
 func (n *node) freeDiskSpace() {
-	n.disk.freeBytes, n.disk.full = 1<<40, false
+	n.disk.freeBytes, n.disk.full = diskBytes, false
 	n.lastDisruption = n.sim.now
 }
 

@@ -41,7 +41,9 @@ func TestRandomSeeds(t *testing.T) {
 	var virtual time.Duration
 	for ; time.Now().Before(end); seed++ {
 		r, err := runSeed(t, Config{Seed: seed})
-		runs, steps, virtual = runs+1, steps+int(r.Steps), virtual+r.VirtualTime
+		runs++
+		steps += int(r.Steps)
+		virtual += r.VirtualTime
 		if err != nil {
 			fmt.Println()
 			t.Fatalf("%v\n%+v\n%s", err, r, replayHint(seed))

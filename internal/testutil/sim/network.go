@@ -88,7 +88,8 @@ func (p *process) SetPeers(peers map[uint64]string) {
 	}
 }
 
-// connect dials a peer after delay, and retries until it succeeds.
+// connect dials a peer after delay, and retries until it succeeds. The three nested events are the
+// dial, the arrival of the hello, and the arrival of the response.
 func (p *process) connect(id uint64, delay time.Duration) {
 	s, out := p.node.sim, p.links[id]
 	if out == nil || out.dialing {

@@ -130,7 +130,7 @@ func (p *process) open() {
 		return
 	case err != nil && (p.diskFailed || n.disk.full || n.disk.freeBytes < minFreeBytes):
 		s.logf("%s could not start: %v", n.name, err)
-		p.kill(false)
+		p.kill(withoutPowerLoss)
 		s.after(time.Second, n.start)
 		return
 	case err != nil:
@@ -176,17 +176,17 @@ func (p *process) fatal(err error) {
 	restart := func() { s.after(s.between(time.Millisecond, time.Second), n.start) }
 	var rejoin *raftstore.RejoinError
 	switch {
-	case p.diskFailed:
-	case n.disk.full && errors.Is(err, syscall.ENOSPC):
+	case p.diskFailed: // explained by an injected I/O error
+	case n.disk.full && errors.Is(err, syscall.ENOSPC): // explained by a full disk
 	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < removalGrace):
 		wipe := n.removed && !errors.As(err, &rejoin)
 		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(wipe) }) }
 	case errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
-		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(true) }) }
+		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(true /* wipe */) }) }
 	default:
 		s.fail("%s exited unexpectedly: %v", n.name, err)
 	}
-	p.kill(false)
+	p.kill(withoutPowerLoss)
 	restart()
 	if strings.HasPrefix(err.Error(), "state database: ") {
 		p.unclosable, p.exclusive = true, false // control must not return to Pebble after a fatal error
@@ -270,7 +270,9 @@ func (p *process) stop() {
 			if p.dead {
 				return
 			}
-			p.dead, n.proc, n.lastDisruption = true, nil, s.now
+			p.dead = true
+			n.proc = nil
+			n.lastDisruption = s.now
 			p.abortAttempts()
 			p.disk.beforeWrite, p.disk.afterWrite = nil, nil
 			if err != nil && !p.diskFailed && !n.disk.full && n.disk.freeBytes > minFreeBytes {
@@ -294,17 +296,22 @@ func (p *process) beforeWrite(op operation, name string) error {
 		p.stateWrites++
 	}
 	if p.writes == p.crashAt || p.stateWrites == p.stateCrashAt && isStateFile(name) {
-		p.kill(true)
+		p.kill(withPowerLoss)
 		return nil
 	}
-	if p.failAt > 0 && p.writes >= p.failAt && (op == opSync || op == opDurable) && !(p.store == nil && isStateFile(name)) {
+	isSync := op == opSync || op == opDurable
+	openingPebble := p.store == nil && isStateFile(name) // must not fail; see isStateFile
+	if p.failAt > 0 && p.writes >= p.failAt && isSync && !openingPebble {
 		p.failAt, p.diskFailed = 0, true
 		if op == opSync || !p.failLate {
 			return fmt.Errorf("%s: %w", name, errDisk)
 		}
 		p.failAfterWrite = true
 	}
-	if !p.exclusive && (op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")) && !p.store.IsSoleVoter() {
+
+	// Log writes and the creation of checkpoint files take virtual time, during which other events run.
+	takesTime := op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")
+	if !p.exclusive && takesTime && !p.store.IsSoleVoter() {
 		p.blocked++
 		s.block(s.between(0, 400*time.Microsecond) + p.diskDelay)
 		p.blocked--
@@ -384,7 +391,8 @@ func (t *task) run() {
 		return
 	}
 	t.proc.steps++
-	t.pending, t.running, t.wakePending = false, true, false
+	t.pending, t.wakePending = false, false
+	t.running = true
 	d := t.step()
 	t.running = false
 	if t.wakePending {

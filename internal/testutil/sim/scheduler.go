@@ -86,6 +86,11 @@ func (s *scheduler) runUntil(end time.Duration, done func() bool) bool {
 	return false
 }
 
+// runFor runs events for d of virtual time, or until the run fails.
+func (s *scheduler) runFor(d time.Duration) {
+	s.runUntil(s.now+d, func() bool { return false })
+}
+
 func (s *scheduler) step() {
 	e := heap.Pop(&s.events).(event)
 	s.now = max(s.now, e.at)

@@ -77,7 +77,7 @@ func Run(cfg Config) (Report, error) {
 	if cfg.Store == nil {
 		s.cfg.Store = s.randomStoreConfig()
 	}
-	nodes := 3 + 2*(s.rng.IntN(4)/3)
+	nodes := []int{3, 3, 3, 5}[s.rng.IntN(4)]
 	if cfg.Seed%8 == 5 { // 1, 2 and 4 nodes expose fewer bugs than 3 and 5, so they get fewer seeds
 		nodes = []int{1, 2, 4}[cfg.Seed/8%3]
 	}
@@ -103,6 +103,7 @@ func Run(cfg Config) (Report, error) {
 	return r, err
 }
 
+// run executes the four phases that the package comment describes.
 func (s *Sim) run() error {
 	const bootstrapTimeout, settleTimeout = 60 * time.Second, 120 * time.Second
 	if !s.runUntil(bootstrapTimeout, s.healthy) {
@@ -110,9 +111,11 @@ func (s *Sim) run() error {
 	}
 	s.startClients()
 	s.startFaults()
-	s.runUntil(s.now+s.faults.duration, func() bool { return false })
+	s.runFor(s.faults.duration)
+
+	// Without faults, the cluster must recover.
 	s.after(0, s.stopFaults)
-	s.runUntil(s.now+time.Second, func() bool { return false })
+	s.runFor(time.Second)
 	if !s.runUntil(s.now+settleTimeout, s.settled) {
 		return s.firstFailure("%v after the last fault: %s", settleTimeout, s.unsettledReason())
 	}
@@ -122,14 +125,14 @@ func (s *Sim) run() error {
 	}
 	// Once all TTLs have expired, an idle cluster should do little more than exchange heartbeats.
 	const idleSeconds, maxStepsPerSecond = 5, 30
-	s.runUntil(s.now+maxTTL, func() bool { return false })
+	s.runFor(maxTTL)
 	if reason := s.unhealthyReason(); reason != "" {
 		return s.firstFailure("idle cluster: %s", reason)
 	}
 	for _, n := range s.nodes {
 		n.proc.steps = 0
 	}
-	s.runUntil(s.now+idleSeconds*time.Second, func() bool { return false })
+	s.runFor(idleSeconds * time.Second)
 	if reason := s.unhealthyReason(); reason != "" {
 		return s.firstFailure("idle cluster: %s", reason)
 	}

@@ -4,10 +4,11 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
-	"github.com/quipudb/quipu/internal/testutil/mutant"
 	"strings"
 	"testing"
 	"testing/cryptotest"
+
+	"github.com/quipudb/quipu/internal/testutil/mutant"
 )
 
 var faultsFlag = flag.String("faults", "", "comma-separated kinds of faults to inject (default: chosen by the seed)")

@@ -9,29 +9,29 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestRecordBuffer checks that records are read back unchanged and sort by key, including keys with
+// TestKVBuffer checks that pairs are read back unchanged and sort by key, including keys with
 // long common prefixes and trailing zeros.
-func TestRecordBuffer(t *testing.T) {
+func TestKVBuffer(t *testing.T) {
 	key := rapid.Custom(func(t *rapid.T) []byte {
 		prefix := strings.Repeat("a", rapid.IntRange(0, 20).Draw(t, "prefix"))
 		return append([]byte(prefix), rapid.SliceOfN(rapid.SampledFrom([]byte{0, 1, 'a', 255}), 0, 12).Draw(t, "suffix")...)
 	})
 	rapid.Check(t, func(t *rapid.T) {
-		var r recordBuffer
+		var r kvBuffer
 		var want [][]byte
-		var refs []recordRef
+		var refs []kvRef
 		for _, k := range rapid.SliceOfN(key, 0, 100).Draw(t, "keys") {
 			value := [][]byte{nil, {}, k}[len(k)%3]
 			pos := r.add(k, value)
 			gotKey, gotValue := r.at(pos)
 			if !bytes.Equal(gotKey, k) || !bytes.Equal(gotValue, value) || (gotValue == nil) != (value == nil) {
-				t.Fatalf("got record %q: %q, want %q: %q", gotKey, gotValue, k, value)
+				t.Fatalf("got pair %q: %q, want %q: %q", gotKey, gotValue, k, value)
 			}
 			want = append(want, k)
-			refs = append(refs, recordRef{abbreviateKey(k), pos})
+			refs = append(refs, kvRef{abbreviateKey(k), pos})
 		}
 		all := slices.Collect(r.positions())
-		if !slices.EqualFunc(all, refs, func(pos uint32, p recordRef) bool { return pos == p.pos }) {
+		if !slices.EqualFunc(all, refs, func(pos uint32, p kvRef) bool { return pos == p.pos }) {
 			t.Fatalf("got positions %v, want those of %v", all, refs)
 		}
 		r.sort(refs, 0)
@@ -44,17 +44,17 @@ func TestRecordBuffer(t *testing.T) {
 	})
 }
 
-// TestLargeRecords checks that a record may be larger than a chunk.
-func TestLargeRecords(t *testing.T) {
-	var r recordBuffer
+// TestKVBufferLargePairs checks that a pair may be larger than a chunk.
+func TestKVBufferLargePairs(t *testing.T) {
+	var r kvBuffer
 	var refs []uint32
-	for _, n := range []int{1, recordChunkBytes - 100, 3 * recordChunkBytes, 2, recordChunkBytes, 3} {
+	for _, n := range []int{1, kvChunkBytes - 100, 3 * kvChunkBytes, 2, kvChunkBytes, 3} {
 		refs = append(refs, r.add([]byte{byte(n)}, make([]byte, n)))
 	}
 	if got := slices.Collect(r.positions()); !slices.Equal(got, refs) {
 		t.Errorf("got positions %v, want %v", got, refs)
 	}
-	if _, value := r.at(refs[2]); len(value) != 3*recordChunkBytes {
-		t.Errorf("got a value of %d bytes, want %d", len(value), 3*recordChunkBytes)
+	if _, value := r.at(refs[2]); len(value) != 3*kvChunkBytes {
+		t.Errorf("got a value of %d bytes, want %d", len(value), 3*kvChunkBytes)
 	}
 }
