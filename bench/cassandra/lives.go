@@ -102,8 +102,9 @@ func (b *bench) reads(ctx context.Context, tenant, when string) error {
 	}
 	fresh, restarted := took["fresh"], took["restarted"]
 	b.print("lives", measure.Row{
-		"when": when, "freshP50Ms": fresh.Ms(50), "restartedP50Ms": restarted.Ms(50), "freshP99Ms": fresh.Ms(99), "restartedP99Ms": restarted.Ms(99),
-		"ratioP50": restarted.Ms(50) / fresh.Ms(50), "exact": true,
+		"when": when, "freshP50Ms": fresh.PercentileMs(50), "restartedP50Ms": restarted.PercentileMs(50),
+		"freshP99Ms": fresh.PercentileMs(99), "restartedP99Ms": restarted.PercentileMs(99),
+		"ratioP50": restarted.PercentileMs(50) / fresh.PercentileMs(50), "exact": true,
 	})
 	return nil
 }

@@ -91,7 +91,7 @@ func (b *bench) load(ctx context.Context, s *side, clients, n int) (result, erro
 	}
 	count, seconds := float64(adds.Load()), time.Since(began).Seconds()
 	r := result{
-		perSecond: count / seconds, p50Ms: took.Ms(50), p99Ms: took.Ms(99),
+		perSecond: count / seconds, p50Ms: took.PercentileMs(50), p99Ms: took.PercentileMs(99),
 		cassandraMicros: (b.cassandra.CPUSeconds() - cassandra) * 1e6 / count, nodeMicros: (nodeSeconds() - node) * 1e6 / count,
 	}
 	r.unknown = lost.Load()

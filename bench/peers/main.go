@@ -135,7 +135,7 @@ type result struct {
 	round                          int
 	perSecond, p50Ms, p99Ms, maxMs float64
 	// CPU time per add in the nodes and in the clients.
-	microsPerAdd, clientMicros float64
+	nodeMicros, clientMicros float64
 }
 
 // disk is the product name under which disk sync latency is reported.
@@ -147,26 +147,27 @@ func (b *bench) run(ctx context.Context) error {
 			p.stop()
 		}
 	}()
-	for _, start := range []struct {
+	for _, product := range []struct {
 		name  string
 		start func(context.Context, *bench) (cluster, error)
 	}{{"quipu", startQuipu}, {"etcd", startEtcd}, {"nats", startNATS}} {
-		if b.products != nil && !slices.Contains(b.products, start.name) {
+		if b.products != nil && !slices.Contains(b.products, product.name) {
 			continue
 		}
-		c, err := start.start(ctx, b)
+		c, err := product.start(ctx, b)
 		if err != nil {
-			return fmt.Errorf("start %s: %w", start.name, err)
+			return fmt.Errorf("start %s: %w", product.name, err)
 		}
-		b.peers = append(b.peers, &peer{name: start.name, cluster: c})
+		b.peers = append(b.peers, &peer{name: product.name, cluster: c})
 	}
+
 	for round := range b.rounds {
 		if err := b.measureDisk(round); err != nil {
 			return err
 		}
 		for _, l := range b.loads {
 			for i := range b.peers {
-				p := b.peers[(round+i)%len(b.peers)]
+				p := b.peers[(round+i)%len(b.peers)] // a different product goes first in each round
 				r, err := b.measure(ctx, p, l)
 				if err != nil {
 					return fmt.Errorf("%s at %s: %w", p.name, l, err)
@@ -176,11 +177,12 @@ func (b *bench) run(ctx context.Context) error {
 				measure.Print("peers", measure.Row{
 					"peer": p.name, "clients": l.clients, "batch": l.batch, "round": round, "addsPerSecond": int(r.perSecond),
 					"p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs,
-					"cpuMicrosPerAdd": r.microsPerAdd, "clientCPUMicrosPerAdd": r.clientMicros, "exact": true,
+					"cpuMicrosPerAdd": r.nodeMicros, "clientCPUMicrosPerAdd": r.clientMicros, "exact": true,
 				})
 			}
 		}
 	}
+
 	if err := b.measureIdle(ctx); err != nil {
 		return err
 	}
@@ -194,7 +196,10 @@ func (b *bench) measureDisk(round int) error {
 	if err != nil {
 		return err
 	}
-	r := result{peer: disk, round: round, p50Ms: latencies.Ms(50), p99Ms: latencies.Ms(99), maxMs: latencies.Ms(100)}
+	r := result{
+		peer: disk, round: round,
+		p50Ms: latencies.PercentileMs(50), p99Ms: latencies.PercentileMs(99), maxMs: latencies.PercentileMs(100),
+	}
 	b.results = append(b.results, r)
 	measure.Print("peers", measure.Row{"peer": disk, "round": round, "p50Ms": r.p50Ms, "p99Ms": r.p99Ms, "maxMs": r.maxMs})
 	return nil
@@ -216,8 +221,12 @@ func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 			c.close()
 		}
 	}()
-	latencies, adds := &measure.Latencies{}, &atomic.Int64{}
-	cpu, clientCPU, start := p.CPUSeconds(), measure.CPUSeconds(os.Getpid()), time.Now()
+
+	var latencies measure.Latencies
+	var adds atomic.Int64
+	nodeCPUBefore := p.CPUSeconds()
+	clientCPUBefore := measure.CPUSeconds(os.Getpid())
+	start := time.Now()
 	group, sendCtx := errgroup.WithContext(ctx)
 	for i := range l.clients {
 		c := clients[i%len(clients)]
@@ -237,11 +246,15 @@ func (b *bench) measure(ctx context.Context, p *peer, l load) (result, error) {
 	if err := group.Wait(); err != nil {
 		return result{}, err
 	}
-	n, seconds := float64(adds.Load()), time.Since(start).Seconds()
+
+	n := float64(adds.Load())
 	r := result{
-		peer: p.name, load: l, perSecond: n / seconds, p50Ms: latencies.Ms(50), p99Ms: latencies.Ms(99), maxMs: latencies.Ms(100),
-		microsPerAdd: (p.CPUSeconds() - cpu) * 1e6 / n, clientMicros: (measure.CPUSeconds(os.Getpid()) - clientCPU) * 1e6 / n,
+		peer: p.name, load: l, perSecond: n / time.Since(start).Seconds(),
+		p50Ms: latencies.PercentileMs(50), p99Ms: latencies.PercentileMs(99), maxMs: latencies.PercentileMs(100),
+		nodeMicros:   (p.CPUSeconds() - nodeCPUBefore) * 1e6 / n,
+		clientMicros: (measure.CPUSeconds(os.Getpid()) - clientCPUBefore) * 1e6 / n,
 	}
+
 	p.acknowledged += adds.Load()
 	total, err := p.total(ctx)
 	if err == nil && total != p.acknowledged {
@@ -274,7 +287,8 @@ func (b *bench) measureIdle(ctx context.Context) error {
 	if err := measure.Sleep(ctx, b.idle/4); err != nil {
 		return err
 	}
-	before, start := make([]float64, len(b.peers)), time.Now()
+	before := make([]float64, len(b.peers))
+	start := time.Now()
 	for i, p := range b.peers {
 		before[i] = p.CPUSeconds()
 	}
@@ -301,7 +315,7 @@ func (b *bench) printTable() {
 				median(runs, func(i int) float64 { return runs[i].perSecond }),
 				median(runs, func(i int) float64 { return runs[i].p50Ms }),
 				median(runs, func(i int) float64 { return runs[i].p99Ms }),
-				median(runs, func(i int) float64 { return runs[i].microsPerAdd }),
+				median(runs, func(i int) float64 { return runs[i].nodeMicros }),
 				median(runs, func(i int) float64 { return runs[i].clientMicros }),
 				median(runs, func(i int) float64 { return quipu[i].perSecond / runs[i].perSecond }))
 		}
@@ -309,7 +323,7 @@ func (b *bench) printTable() {
 	syncs := b.resultsFor(disk, load{})
 	fmt.Printf("%-10s %-10s %12s %10.2f %10.2f\n", "", disk, "",
 		median(syncs, func(i int) float64 { return syncs[i].p50Ms }), median(syncs, func(i int) float64 { return syncs[i].p99Ms }))
-	if singleClient := b.resultsFor("quipu", load{1, 1}); len(singleClient) == len(syncs) {
+	if singleClient := b.resultsFor("quipu", load{clients: 1, batch: 1}); len(singleClient) == len(syncs) {
 		fmt.Printf("\nQuipu's single-client p50 latency is %.1f times one disk sync (median of the rounds)\n",
 			median(singleClient, func(i int) float64 { return singleClient[i].p50Ms / syncs[i].p50Ms }))
 	}
@@ -326,6 +340,7 @@ func (b *bench) resultsFor(peer string, l load) []result {
 	return out
 }
 
+// median returns the median of value(i) over the indexes of results.
 func median(results []result, value func(int) float64) float64 {
 	values := make([]float64, len(results))
 	for i := range results {

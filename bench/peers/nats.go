@@ -88,6 +88,7 @@ func (n natsCluster) total(ctx context.Context) (int64, error) {
 	return 0, ctx.Err()
 }
 
+// sum returns the sum of the counters and the stream sequence number of the last message it read.
 func (n natsCluster) sum(ctx context.Context) (sum int64, last uint64, err error) {
 	c, err := n.js.OrderedConsumer(ctx, stream, jetstream.OrderedConsumerConfig{DeliverPolicy: jetstream.DeliverLastPerSubjectPolicy})
 	if err != nil {
@@ -144,6 +145,8 @@ func (c natsClient) add(ctx context.Context, names []string) error {
 		_, err := c.js.PublishMsg(ctx, message(names[0]))
 		return err
 	}
+
+	// Send an atomic batch. Its last message commits it, and only that message gets a reply.
 	id := nuid.Next()
 	for i, name := range names {
 		m := message(name)

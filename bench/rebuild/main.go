@@ -28,7 +28,7 @@ func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
 	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
-	flag.IntVar(&b.counters, "counters", 1_000_000, "counters")
+	flag.IntVar(&b.counters, "counters", 1_000_000, "number of counters to create")
 	flag.IntVar(&b.clients, "clients", 50, "clients that load the leader")
 	flag.IntVar(&b.rounds, "rounds", 5, "number of rebuilds; 0 measures only the idle cluster")
 	flag.DurationVar(&b.steady, "steady", 3*time.Second, "duration of the measurements before and after a rebuild")
@@ -104,7 +104,8 @@ func (b *bench) measureIdle(ctx context.Context) error {
 	if err := measure.Sleep(ctx, b.idle/4); err != nil {
 		return err
 	}
-	before, start := b.cluster.CPUSeconds(), time.Now()
+	before := b.cluster.CPUSeconds()
+	start := time.Now()
 	if err := measure.Sleep(ctx, b.idle); err != nil {
 		return err
 	}
@@ -136,16 +137,21 @@ func (b *bench) rebuild(ctx context.Context) error {
 // runRounds returns each round's throughput drop in percent, with and without a rebuild.
 func (b *bench) runRounds(ctx context.Context) (rebuildDrops, controlDrops []float64, err error) {
 	node := b.cluster.Nodes[(b.leader+1)%len(b.cluster.Nodes)]
+	erase := func() error {
+		node.Kill()
+		return node.Rebuild(ctx)
+	}
+	restart := func() error { return node.Start(ctx) }
+	doNothing := func() error { return nil }
+
 	for range b.rounds {
-		drop, elapsed, err := b.measureDrop(ctx, "rebuild", func() error {
-			node.Kill()
-			return node.Rebuild(ctx)
-		}, func() error { return node.Start(ctx) })
+		drop, elapsed, err := b.measureDrop(ctx, "rebuild", erase, restart)
 		if err != nil {
 			return nil, nil, err
 		}
 		rebuildDrops = append(rebuildDrops, drop)
-		drop, _, err = b.measureDrop(ctx, "control", func() error { return nil }, func() error { return measure.Sleep(ctx, elapsed) })
+
+		drop, _, err = b.measureDrop(ctx, "control", doNothing, func() error { return measure.Sleep(ctx, elapsed) })
 		if err != nil {
 			return nil, nil, err
 		}
@@ -154,8 +160,9 @@ func (b *bench) runRounds(ctx context.Context) (rebuildDrops, controlDrops []flo
 	return rebuildDrops, controlDrops, nil
 }
 
-// measureDrop calls prepare and then run. It returns the drop in throughput during run, relative to
-// the mean throughput before prepare and after run, and the duration of run.
+// measureDrop calls prepare and then run. It returns the percentage by which throughput dropped during
+// run, and the duration of run. The baseline is the mean of the throughput before prepare and after
+// run.
 func (b *bench) measureDrop(ctx context.Context, step string, prepare, run func() error) (float64, time.Duration, error) {
 	steady := func() error { return measure.Sleep(ctx, b.steady) }
 	before, err := b.rate(steady)
@@ -184,9 +191,10 @@ func (b *bench) measureDrop(ctx context.Context, step string, prepare, run func(
 
 // rate returns the acknowledged adds per second during run.
 func (b *bench) rate(run func() error) (float64, error) {
-	adds, start := b.acknowledged.Load(), time.Now()
+	before := b.acknowledged.Load()
+	start := time.Now()
 	err := run()
-	return float64(b.acknowledged.Load()-adds) / time.Since(start).Seconds(), err
+	return float64(b.acknowledged.Load()-before) / time.Since(start).Seconds(), err
 }
 
 // load increments random counters until ctx is done. In-flight adds complete, so every outcome is

@@ -52,11 +52,11 @@ type tally struct {
 // request is a pre-encoded request. Only its request IDs are rewritten before each send.
 type request struct {
 	data      []byte
-	names     []int // counter index of each add
+	counters  []int // counter index of each add
 	idOffsets []int // offset of each add's request ID in data
 }
 
-const idLength = 36
+const idLength = 36 // a UUID in text form
 
 // requestsPerConnection is the number of pre-encoded requests that a connection cycles through.
 const requestsPerConnection = 32
@@ -78,8 +78,9 @@ func (l load) run(ctx context.Context, b *bench, withIDs bool, t *tally) error {
 			rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), uint64(worker)))
 			requests := make([]request, requestsPerConnection)
 			for i := range requests {
-				requests[i] = l.build(rng, b.names, withIDs)
+				requests[i] = l.build(rng, b.counters, withIDs)
 			}
+
 			in := bufio.NewReaderSize(conn, 256<<10)
 			valueBuf := make([]int64, l.adds)
 			for n := 0; ctx.Err() == nil; n++ {
@@ -107,12 +108,13 @@ func (l load) run(ctx context.Context, b *bench, withIDs bool, t *tally) error {
 }
 
 // build encodes a request of adds to random counters.
-func (l load) build(rng *rand.Rand, names int, withIDs bool) request {
+func (l load) build(rng *rand.Rand, counters int, withIDs bool) request {
 	var req request
 	id := strings.Repeat("0", idLength)
 	for i := range l.adds {
-		name := rng.IntN(names)
-		req.names = append(req.names, name)
+		counter := rng.IntN(counters)
+		req.counters = append(req.counters, counter)
+		// Encode the text before the request ID, a placeholder for the ID, and the text after it.
 		switch {
 		case l.http && withIDs:
 			req.data = append(req.data, `,{"op":"add","key":"`...)
@@ -129,16 +131,16 @@ func (l load) build(rng *rand.Rand, names int, withIDs bool) request {
 		}
 		switch {
 		case l.http && withIDs:
-			req.data = fmt.Appendf(req.data, `","name":"%s"}`, counterName(name))
+			req.data = fmt.Appendf(req.data, `","name":"%s"}`, counterName(counter))
 		case l.http:
-			req.data = fmt.Appendf(req.data, `,"name":"%s"}`, counterName(name))
+			req.data = fmt.Appendf(req.data, `,"name":"%s"}`, counterName(counter))
 		case withIDs:
-			req.data = fmt.Appendf(req.data, "\r\n$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(name))
+			req.data = fmt.Appendf(req.data, "\r\n$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(counter))
 		default:
-			req.data = fmt.Appendf(req.data, "$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(name))
+			req.data = fmt.Appendf(req.data, "$4\r\nINCR\r\n$16\r\n%s\r\n", counterName(counter))
 		}
 		if i == 0 && l.http {
-			req.data[0] = '['
+			req.data[0] = '[' // replaces the leading comma
 		}
 	}
 	if l.http {
@@ -160,9 +162,12 @@ func counterName(n int) string { return fmt.Sprintf("cnt:%012d", n) }
 func (req *request) refreshIDs(rng *rand.Rand) {
 	now := uint64(time.Now().UnixMilli())
 	for _, offset := range req.idOffsets {
+		// RFC 9562: 48 bits of Unix milliseconds, the version, 12 random bits, the variant, 62 random bits.
+		const version, variant = 7, 0b10
 		var b [16]byte
-		binary.BigEndian.PutUint64(b[:8], now<<16|7<<12|rng.Uint64()&0xfff)
-		binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)
+		binary.BigEndian.PutUint64(b[:8], now<<16|version<<12|rng.Uint64()&0xfff)
+		binary.BigEndian.PutUint64(b[8:], variant<<62|rng.Uint64()>>2)
+
 		text := req.data[offset : offset+idLength]
 		hex.Encode(text, b[:4])
 		hex.Encode(text[9:], b[4:6])

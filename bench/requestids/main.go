@@ -27,7 +27,7 @@ func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
 	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
-	flag.IntVar(&b.names, "counters", 100_000, "number of counters")
+	flag.IntVar(&b.counters, "counters", 100_000, "number of counters")
 	flag.IntVar(&b.rounds, "rounds", 5, "number of rounds; each runs every load with and without IDs")
 	flag.DurationVar(&b.duration, "duration", 3*time.Second, "duration of a run")
 	loads := flag.String("loads", "50x1,50x16,http8x1000", "comma-separated loads; -ids uses the last")
@@ -48,7 +48,7 @@ func main() {
 			}
 			defer b.node.Stop()
 			if *ids > 0 {
-				return b.fill(ctx, *ids)
+				return b.soak(ctx, *ids)
 			}
 			return b.compare(ctx)
 		})
@@ -57,7 +57,7 @@ func main() {
 
 type bench struct {
 	quipu, dir          string
-	names, rounds       int
+	counters, rounds    int
 	duration, retention time.Duration
 	loads               []load
 	node                *measure.Node
@@ -67,13 +67,14 @@ type bench struct {
 // compare runs every load with and without IDs. Runs alternate, so that changes in machine speed
 // affect both equally.
 func (b *bench) compare(ctx context.Context) error {
-	results := make(map[load]map[bool][]runResult)
+	results := make(map[load]map[bool][]runResult) // by load, then by whether request IDs were used
 	for _, l := range b.loads {
 		results[l] = make(map[bool][]runResult)
 	}
 	for round := range b.rounds {
 		for _, l := range b.loads {
-			for _, withIDs := range []bool{round%2 == 1, round%2 == 0} {
+			idsFirst := round%2 == 1
+			for _, withIDs := range []bool{idsFirst, !idsFirst} {
 				r, err := b.run(ctx, l, withIDs)
 				if err != nil {
 					return fmt.Errorf("%s: %w", l, err)
@@ -96,12 +97,14 @@ type runResult struct{ perSecond, cpuMicros float64 }
 func (b *bench) run(ctx context.Context, l load, withIDs bool) (runResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.duration)
 	defer cancel()
-	cpu, start := b.node.CPUSeconds(), time.Now()
+	cpuBefore := b.node.CPUSeconds()
+	start := time.Now()
 	t := &tally{}
 	err := l.run(ctx, b, withIDs, t)
-	adds, elapsed := float64(t.adds.Load()), time.Since(start)
+	adds := float64(t.adds.Load())
+	elapsed := time.Since(start)
 	b.acknowledged += t.adds.Load()
-	return runResult{perSecond: adds / elapsed.Seconds(), cpuMicros: (b.node.CPUSeconds() - cpu) * 1e6 / adds}, err
+	return runResult{perSecond: adds / elapsed.Seconds(), cpuMicros: (b.node.CPUSeconds() - cpuBefore) * 1e6 / adds}, err
 }
 
 // printTable prints the median rates, and the median per-round cost of an add with an ID relative to
@@ -109,15 +112,16 @@ func (b *bench) run(ctx context.Context, l load, withIDs bool) (runResult, error
 func (b *bench) printTable(results map[load]map[bool][]runResult) {
 	fmt.Printf("\n%-12s %12s %12s %12s %12s\n", "", "no ID/s", "with ID/s", "time ratio", "CPU ratio")
 	for _, l := range b.loads {
-		var rates [2][]float64
-		var times, cpus []float64
+		var plainRates, idRates, timeRatios, cpuRatios []float64
 		for i, plain := range results[l][false] {
 			withIDs := results[l][true][i]
-			rates[0], rates[1] = append(rates[0], plain.perSecond), append(rates[1], withIDs.perSecond)
-			times, cpus = append(times, plain.perSecond/withIDs.perSecond), append(cpus, withIDs.cpuMicros/plain.cpuMicros)
+			plainRates = append(plainRates, plain.perSecond)
+			idRates = append(idRates, withIDs.perSecond)
+			timeRatios = append(timeRatios, plain.perSecond/withIDs.perSecond)
+			cpuRatios = append(cpuRatios, withIDs.cpuMicros/plain.cpuMicros)
 		}
 		fmt.Printf("%-12s %12.0f %12.0f %12.2f %12.2f\n", l,
-			measure.Median(rates[0]), measure.Median(rates[1]), measure.Median(times), measure.Median(cpus))
+			measure.Median(plainRates), measure.Median(idRates), measure.Median(timeRatios), measure.Median(cpuRatios))
 	}
 }
 

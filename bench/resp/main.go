@@ -45,8 +45,8 @@ func main() {
 	flag.StringVar(&cfg.baseline, "baseline", "", "another quipu binary, for the server named baseline")
 	flag.StringVar(&cfg.redis, "redis", "redis-server", "the redis-server binary")
 	flag.StringVar(&cfg.dir, "dir", "", "data directory (default: a temporary directory)")
-	flag.IntVar(&cfg.rounds, "rounds", 5, "rounds")
-	flag.IntVar(&cfg.keys, "keys", 100_000, "random keys; 1 is one hot counter")
+	flag.IntVar(&cfg.rounds, "rounds", 5, "number of rounds; each runs every load on every server")
+	flag.IntVar(&cfg.keys, "keys", 100_000, "number of counters to choose from at random")
 	flag.IntVar(&cfg.requests, "requests", 400_000, "requests per unpipelined run; pipelined runs send more")
 	loadSpecs := flag.String("loads", "1x1,50x1,50x16,50x128", "comma-separated loads, as connections x pipeline depth")
 	servers := flag.String("servers", "redis-fsync,quipu,redis-memory",
@@ -77,7 +77,7 @@ func parseLoad(s string) (load, error) {
 	return out, nil
 }
 
-func (s load) String() string { return fmt.Sprintf("%dx%d", s.connections, s.pipeline) }
+func (l load) String() string { return fmt.Sprintf("%dx%d", l.connections, l.pipeline) }
 
 // result is one run, printed as one JSON line.
 type result struct {
@@ -104,6 +104,7 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 		}
 		loads = append(loads, l)
 	}
+
 	if slices.Contains(names, "leader") || slices.Contains(names, "follower") {
 		var err error
 		if c.cluster, err = measure.StartCluster(ctx, c.quipu, c.dir, 3); err != nil {
@@ -124,17 +125,18 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 		}
 		servers = append(servers, s)
 	}
+
 	rates := make(map[string]map[string][]float64) // by load, then server
 	syncRatios := make(map[string][]float64)       // by server: single-client latency divided by disk sync latency
 	for round := range c.rounds {
 		for _, l := range loads {
 			var syncMs float64
-			if l == (load{1, 1}) {
+			if l == (load{connections: 1, pipeline: 1}) {
 				latencies, err := measure.DiskWrites(c.dir, syncProbeDuration)
 				if err != nil {
 					return err
 				}
-				syncMs = latencies.Ms(50)
+				syncMs = latencies.PercentileMs(50)
 			}
 			for _, s := range servers {
 				r, err := c.measure(ctx, s, l, round)
@@ -153,6 +155,7 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 			}
 		}
 	}
+
 	c.printTable(loads, names, rates)
 	if len(syncRatios) > 0 {
 		fmt.Println("\nsingle-client p50 latency, as a multiple of one disk sync (median of the rounds):")
@@ -207,14 +210,17 @@ type server struct {
 	log  *os.File
 }
 
+// start starts the named server and waits until it responds. For leader and follower, it selects a
+// node of the running cluster instead.
 func (c *config) start(ctx context.Context, name string) (*server, error) {
 	if name == "leader" || name == "follower" {
-		at, err := c.cluster.Leader(ctx)
+		index, err := c.cluster.Leader(ctx)
 		if name == "follower" {
-			at = (at + 1) % len(c.cluster.Nodes)
+			index = (index + 1) % len(c.cluster.Nodes)
 		}
-		return &server{name: name, addr: c.cluster.Nodes[at].RESP}, err
+		return &server{name: name, addr: c.cluster.Nodes[index].RESP}, err
 	}
+
 	dir := filepath.Join(c.dir, name)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -244,6 +250,7 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 	default:
 		return nil, errors.New("unknown server: see -help")
 	}
+
 	log, err := os.Create(filepath.Join(c.dir, name+".log"))
 	if err != nil {
 		return nil, err
@@ -253,6 +260,7 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	client := redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1})
 	defer client.Close()
 	for deadline := time.Now().Add(30 * time.Second); ; {
@@ -281,7 +289,9 @@ func (s *server) stop() {
 var summary = regexp.MustCompile(`(?s)throughput summary: ([0-9.]+) requests per second.*?` +
 	`latency summary \(msec\):\s+avg\s+min\s+p50\s+p95\s+p99\s+max` + strings.Repeat(`\s+([0-9.]+)`, 6))
 
+// measure runs redis-benchmark once and verifies the server's total.
 func (c *config) measure(ctx context.Context, s *server, l load, round int) (result, error) {
+	// Scale the number of requests, so that slow loads do not run much longer than fast loads.
 	requests := c.requests
 	if l.connections == 1 {
 		requests = max(requests/10, 1)
@@ -291,6 +301,7 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 	if err != nil {
 		return result{}, err
 	}
+
 	_, port, _ := net.SplitHostPort(s.addr)
 	args := []string{"-p", port, "-c", strconv.Itoa(l.connections), "-P", strconv.Itoa(l.pipeline), "-n", strconv.Itoa(requests)}
 	if c.keys > 1 {
@@ -307,13 +318,15 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 	if m == nil {
 		return result{}, fmt.Errorf("redis-benchmark printed no summary: %s", tail(&out))
 	}
+
 	after, err := measure.Total(ctx, s.addr)
 	if err != nil {
 		return result{}, err
 	}
+	const throughput, p50, p99, maxLatency = 1, 4, 6, 7 // capture groups of summary
 	r := result{
 		Bench: "resp-incr", Server: s.name, Connections: l.connections, Pipeline: l.pipeline, Keys: c.keys, Round: round, Requests: requests,
-		PerSecond: number(m[1]), P50Ms: number(m[4]), P99Ms: number(m[6]), MaxMs: number(m[7]),
+		PerSecond: number(m[throughput]), P50Ms: number(m[p50]), P99Ms: number(m[p99]), MaxMs: number(m[maxLatency]),
 	}
 	// redis-benchmark may send up to one extra pipeline per connection without reporting it.
 	counted := after - before

@@ -9,5 +9,6 @@ import (
 // dropPageCache empties the Linux page cache and reports whether it succeeded. It requires root.
 func dropPageCache() bool {
 	unix.Sync()
-	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0) == nil
+	const pagesAndInodes = "3"
+	return os.WriteFile("/proc/sys/vm/drop_caches", []byte(pagesAndInodes), 0) == nil
 }

@@ -16,97 +16,108 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
-// source appends the indexes of counters to increment to burst, up to its capacity. A burst is sent as
-// one pipeline. An empty burst stops the connection.
+// A source appends counter indexes to burst, up to its capacity. A burst is the list of counters that
+// one RESP pipeline increments. Returning an empty burst stops the connection.
 type source func(burst []int) []int
 
-// burstLength is the maximum number of counters in one pipeline or MGET.
-const burstLength = 1000
+// maxBurstLength is the maximum number of counters in one pipeline or MGET.
+const maxBurstLength = 1000
 
-// tally counts operations, and records the latency of bursts that touch only hot counters.
-type tally struct {
-	ops atomic.Int64
-	hot measure.Latencies
+// loadStats counts operations, and records the latency of bursts that touch only hot counters.
+type loadStats struct {
+	ops          atomic.Int64
+	hotLatencies measure.Latencies
 }
 
-func (t *tally) add(ops int, elapsed time.Duration, hot bool) {
+func (t *loadStats) add(ops int, elapsed time.Duration, hot bool) {
 	t.ops.Add(int64(ops))
 	if hot {
-		t.hot.Add(elapsed)
+		t.hotLatencies.Add(elapsed)
 	}
 }
 
-func (t *tally) total() int64 { return t.ops.Load() }
+func (t *loadStats) total() int64 { return t.ops.Load() }
 
-// timed runs load for the duration of a step, and stores the actual duration in elapsed.
-func (b *bench) timed(ctx context.Context, elapsed *time.Duration, load func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, b.step)
+// runForStepDuration calls run with a context that expires after b.stepDuration, and returns how long
+// the call took.
+func (b *bench) runForStepDuration(ctx context.Context, run func(context.Context) error) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.stepDuration)
 	defer cancel()
 	start := time.Now()
-	err := load(ctx)
-	*elapsed = time.Since(start)
-	return err
+	err := run(ctx)
+	return time.Since(start), err
 }
 
-// randomSources returns sources that pick random counters until ctx is done. The given percentage of
-// bursts picks among all counters. The other bursts pick among the hot counters.
-func (b *bench) randomSources(ctx context.Context, length, percent int) func(int) source {
-	return func(worker int) source {
+// workload describes increments of random counters.
+type workload struct {
+	connections   int
+	pipelineDepth int
+	coldPercent   int // percentage of bursts that use any counter, not only the hot counters
+}
+
+// runWorkload runs w until ctx is done.
+func (b *bench) runWorkload(ctx context.Context, w workload, stats *loadStats) error {
+	newSource := func(worker int) source {
 		rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), uint64(worker)))
 		return func(burst []int) []int {
 			if ctx.Err() != nil {
 				return burst
 			}
-			population := min(hotNames, b.counters)
-			if rng.IntN(100) < percent {
+			population := min(hotCounters, b.counters)
+			if rng.IntN(100) < w.coldPercent {
 				population = b.counters
 			}
-			for range length {
+			for range w.pipelineDepth {
 				burst = append(burst, rng.IntN(population))
 			}
 			return burst
 		}
 	}
+	return b.runConnections(w.connections, newSource, stats)
 }
 
-// load opens connections that each send the bursts from their own source. It records every increment
-// in b.acknowledged or b.unknown.
-func (b *bench) load(ctx context.Context, connections int, sources func(worker int) source, count *tally) error {
+// runConnections opens connections that each send the bursts from their own source. It records every
+// increment in b.acknowledged or b.unknown. stats may be nil.
+func (b *bench) runConnections(connections int, newSource func(worker int) source, stats *loadStats) error {
 	var group errgroup.Group
 	for worker := range connections {
 		group.Go(func() error {
-			conn, err := net.Dial("tcp", b.server.RESP)
+			conn, err := net.Dial("tcp", b.node.RESP)
 			if err != nil {
 				return err
 			}
 			defer conn.Close()
-			return b.runConnection(conn, sources(worker), count)
+			return b.runConnection(conn, newSource(worker), stats)
 		})
 	}
 	return group.Wait()
 }
 
-func (b *bench) runConnection(conn net.Conn, next source, count *tally) error {
+func (b *bench) runConnection(conn net.Conn, next source, stats *loadStats) error {
 	in := bufio.NewReaderSize(conn, 64<<10)
-	burst, out := make([]int, 0, burstLength), []byte(nil)
+	burst := make([]int, 0, maxBurstLength)
+	var out []byte
 	for {
-		if burst = next(burst[:0]); len(burst) == 0 {
+		burst = next(burst[:0])
+		if len(burst) == 0 {
 			return nil
 		}
 		hot := true
 		out = out[:0]
 		for _, n := range burst {
 			out = appendIncr(out, n)
-			hot = hot && n < hotNames
+			hot = hot && n < hotCounters
 		}
+
 		start := time.Now()
 		_, err := conn.Write(out)
 		replies := 0
 		for err == nil && replies < len(burst) {
-			if err = readCount(in); err == nil {
+			if err = skipIntegerReply(in); err == nil {
 				replies++
 			}
 		}
+
 		for i, n := range burst {
 			if i < replies {
 				atomic.AddUint32(&b.acknowledged[n], 1)
@@ -117,18 +128,16 @@ func (b *bench) runConnection(conn net.Conn, next source, count *tally) error {
 		if err != nil {
 			return err
 		}
-		if count != nil {
-			count.add(len(burst), time.Since(start), hot)
+		if stats != nil {
+			stats.add(len(burst), time.Since(start), hot)
 		}
 	}
 }
 
 // appendName appends the 16-byte name of counter n.
 func appendName(dst []byte, n int) []byte {
-	const digits = 12
-	offset := len(dst) + len("cnt:") + digits
 	dst = append(dst, "cnt:000000000000"...)
-	for i := offset - 1; n > 0; i-- {
+	for i := len(dst) - 1; n > 0; i-- {
 		dst[i] = byte('0' + n%10)
 		n /= 10
 	}
@@ -140,7 +149,7 @@ func appendIncr(dst []byte, n int) []byte {
 	return append(appendName(dst, n), '\r', '\n')
 }
 
-func readCount(in *bufio.Reader) error {
+func skipIntegerReply(in *bufio.Reader) error {
 	line, err := in.ReadSlice('\n')
 	if err != nil {
 		return err
@@ -153,7 +162,7 @@ func readCount(in *bufio.Reader) error {
 
 // check verifies that every counter is between acknowledged and acknowledged+unknown.
 func (b *bench) check(context.Context) error {
-	conn, err := net.Dial("tcp", b.server.RESP)
+	conn, err := net.Dial("tcp", b.node.RESP)
 	if err != nil {
 		return err
 	}
@@ -162,8 +171,8 @@ func (b *bench) check(context.Context) error {
 	start := time.Now()
 	total := uint64(0)
 	var out []byte
-	for first := 0; first < b.counters; first += burstLength {
-		n := min(burstLength, b.counters-first)
+	for first := 0; first < b.counters; first += maxBurstLength {
+		n := min(maxBurstLength, b.counters-first)
 		out = fmt.Appendf(out[:0], "*%d\r\n$4\r\nMGET\r\n", n+1)
 		for i := range n {
 			out = append(out, "$16\r\n"...)
@@ -187,7 +196,7 @@ func (b *bench) check(context.Context) error {
 			total += value
 		}
 	}
-	b.print("check", measure.Row{"exact": true, "total": total, "seconds": time.Since(start).Seconds(), "memory": b.server.Memory()})
+	b.print("check", measure.Row{"exact": true, "total": total, "seconds": time.Since(start).Seconds(), "memory": b.node.Memory()})
 	return nil
 }
 

@@ -18,10 +18,10 @@ func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
 	flag.StringVar(&b.dir, "dir", "", "data directory (default: a temporary directory)")
-	flag.IntVar(&b.counters, "counters", 10_000_000, "counters")
-	seconds := flag.Int("seconds", 20, "seconds of each step under load")
+	flag.IntVar(&b.counters, "counters", 10_000_000, "number of counters to create")
+	seconds := flag.Int("seconds", 20, "duration of each load step, in seconds")
 	flag.Parse()
-	b.step = time.Duration(*seconds) * time.Second
+	b.stepDuration = time.Duration(*seconds) * time.Second
 	measure.Main("scale", func(ctx context.Context) error {
 		return measure.InDir(b.dir, func(dir string) error {
 			b.dir = dir
@@ -30,27 +30,36 @@ func main() {
 	})
 }
 
+// Names of the node's metrics.
+const (
+	checkpointsMetric     = "quipu_checkpoints_total"
+	coldSubmissionsMetric = "quipu_cold_submissions_total"
+	backlogMetric         = "quipu_log_since_checkpoint_bytes"
+)
+
 // bench is one run of all steps.
 type bench struct {
-	quipu, dir string
-	counters   int
-	step       time.Duration
-	server     *measure.Node
-	// Increments per counter index. The outcome is unknown if the node was killed before it replied.
+	quipu, dir   string
+	counters     int
+	stepDuration time.Duration
+	node         *measure.Node
+	// The number of increments to each counter, by outcome. The outcome is unknown if the node was
+	// killed before it replied.
 	acknowledged, unknown []uint32
 }
 
-func (b *bench) print(step string, r measure.Row) {
-	r["step"], r["counters"] = step, b.counters
+func (b *bench) print(stepName string, r measure.Row) {
+	r["step"] = stepName
+	r["counters"] = b.counters
 	measure.Print("scale", r)
 }
 
 func (b *bench) run(ctx context.Context) (err error) {
 	b.acknowledged, b.unknown = make([]uint32, b.counters), make([]uint32, b.counters)
-	if b.server, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
+	if b.node, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
 		return err
 	}
-	defer func() { b.server.Kill() }()
+	defer func() { b.node.Kill() }()
 	for _, step := range []func(context.Context) error{
 		b.fill, b.measureHot, b.coldStep(1), b.coldStep(100), b.measureStalls, b.measureRecovery, b.check,
 	} {
@@ -63,45 +72,53 @@ func (b *bench) run(ctx context.Context) (err error) {
 
 // fill creates all counters.
 func (b *bench) fill(ctx context.Context) error {
+	const connections = 4
 	start := time.Now()
-	err := b.load(ctx, 4, func(worker int) source {
+	err := b.runConnections(connections, func(worker int) source {
 		next := worker
 		return func(burst []int) []int {
 			for len(burst) < cap(burst) && next < b.counters {
 				burst = append(burst, next)
-				next += 4
+				next += connections
 			}
 			return burst
 		}
 	}, nil)
 	elapsed := time.Since(start)
-	b.print("fill", measure.Row{"seconds": elapsed.Seconds(), "perSecond": float64(b.counters) / elapsed.Seconds(), "memory": b.server.Memory()})
+	b.print("fill", measure.Row{
+		"seconds": elapsed.Seconds(), "perSecond": float64(b.counters) / elapsed.Seconds(), "memory": b.node.Memory(),
+	})
 	return err
 }
 
-// hotNames is the size of the working set, which fits in the node's cache.
-const hotNames = 100_000
+// hotCounters is the size of the working set, which fits in the node's cache.
+const hotCounters = 100_000
 
 // measureHot increments only hot counters.
 func (b *bench) measureHot(ctx context.Context) error { return b.measureMixed(ctx, "hot", 0) }
 
-// coldStep returns a step in which the given percentage of bursts picks among all counters.
-func (b *bench) coldStep(percent int) func(context.Context) error {
+// coldStep returns a step in which the given percentage of bursts use any counter, not only the hot
+// counters.
+func (b *bench) coldStep(coldPercent int) func(context.Context) error {
 	return func(ctx context.Context) error {
-		return b.measureMixed(ctx, fmt.Sprintf("cold %d %%", percent), percent)
+		return b.measureMixed(ctx, fmt.Sprintf("cold %d %%", coldPercent), coldPercent)
 	}
 }
 
-func (b *bench) measureMixed(ctx context.Context, name string, percent int) error {
-	before := b.server.Metrics("quipu_cold_submissions_total", "quipu_checkpoints_total")
-	count, elapsed := &tally{}, time.Duration(0)
-	err := b.timed(ctx, &elapsed, func(ctx context.Context) error {
-		return b.load(ctx, 50, b.randomSources(ctx, 16, percent), count)
+func (b *bench) measureMixed(ctx context.Context, name string, coldPercent int) error {
+	before := b.node.Metrics()
+	stats := &loadStats{}
+	elapsed, err := b.runForStepDuration(ctx, func(ctx context.Context) error {
+		return b.runWorkload(ctx, workload{connections: 50, pipelineDepth: 16, coldPercent: coldPercent}, stats)
 	})
-	after := b.server.Metrics("quipu_cold_submissions_total", "quipu_checkpoints_total")
+	after := b.node.Metrics()
 	b.print(name, measure.Row{
-		"perSecond": float64(count.total()) / elapsed.Seconds(), "hotP50Ms": count.hot.Ms(50), "hotP99Ms": count.hot.Ms(99),
-		"coldSubmissions": after[0] - before[0], "checkpoints": after[1] - before[1], "memory": b.server.Memory(),
+		"perSecond":       float64(stats.total()) / elapsed.Seconds(),
+		"hotP50Ms":        stats.hotLatencies.PercentileMs(50),
+		"hotP99Ms":        stats.hotLatencies.PercentileMs(99),
+		"coldSubmissions": after[coldSubmissionsMetric] - before[coldSubmissionsMetric],
+		"checkpoints":     after[checkpointsMetric] - before[checkpointsMetric],
+		"memory":          b.node.Memory(),
 	})
 	return err
 }
@@ -109,71 +126,83 @@ func (b *bench) measureMixed(ctx context.Context, name string, percent int) erro
 // measureStalls finds the longest write latency on a probe connection while other connections load the
 // node and trigger checkpoints. It also prints the disk's longest sync, for comparison.
 func (b *bench) measureStalls(ctx context.Context) error {
-	for _, percent := range []int{0, 100} {
-		before := b.server.Metrics("quipu_checkpoints_total")
-		probe, count, elapsed := &tally{}, &tally{}, time.Duration(0)
-		err := b.timed(ctx, &elapsed, func(ctx context.Context) error {
+	for _, coldPercent := range []int{0, 100} {
+		before := b.node.Metrics()
+		probe, stats := &loadStats{}, &loadStats{}
+		elapsed, err := b.runForStepDuration(ctx, func(ctx context.Context) error {
 			done := make(chan error, 1)
-			go func() { done <- b.load(ctx, 1, b.randomSources(ctx, 1, 0), probe) }()
-			err := b.load(ctx, 16, b.randomSources(ctx, 128, percent), count)
-			if e := <-done; err == nil {
-				err = e
+			go func() { done <- b.runWorkload(ctx, workload{connections: 1, pipelineDepth: 1}, probe) }()
+			err := b.runWorkload(ctx, workload{connections: 16, pipelineDepth: 128, coldPercent: coldPercent}, stats)
+			if probeErr := <-done; err == nil {
+				err = probeErr
 			}
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		after := b.server.Metrics("quipu_checkpoints_total")
-		b.print(fmt.Sprintf("stalls, %d %% cold", percent), measure.Row{
-			"perSecond": float64(count.total()) / elapsed.Seconds(), "checkpoints": after[0] - before[0],
-			"probeP50Ms": probe.hot.Ms(50), "probeP999Ms": probe.hot.Ms(99.9), "probeMaxMs": probe.hot.Ms(100), "memory": b.server.Memory(),
+		after := b.node.Metrics()
+		b.print(fmt.Sprintf("stalls, %d %% cold", coldPercent), measure.Row{
+			"perSecond":   float64(stats.total()) / elapsed.Seconds(),
+			"checkpoints": after[checkpointsMetric] - before[checkpointsMetric],
+			"probeP50Ms":  probe.hotLatencies.PercentileMs(50),
+			"probeP999Ms": probe.hotLatencies.PercentileMs(99.9),
+			"probeMaxMs":  probe.hotLatencies.PercentileMs(100),
+			"memory":      b.node.Memory(),
 		})
 	}
-	disk, err := measure.DiskWrites(b.dir, b.step/4)
+
+	disk, err := measure.DiskWrites(b.dir, b.stepDuration/4)
 	if err != nil {
 		return err
 	}
-	b.print("4 KiB write and sync", measure.Row{"p50Ms": disk.Ms(50), "maxMs": disk.Ms(100)})
+	b.print("4 KiB write and sync", measure.Row{"p50Ms": disk.PercentileMs(50), "maxMs": disk.PercentileMs(100)})
 	return nil
 }
 
 // measureRecovery kills the node when it has the most log to replay, drops the page cache, and
 // measures the time until the restarted node is ready.
 func (b *bench) measureRecovery(ctx context.Context) error {
-	for _, percent := range []int{100, 0} {
+	for _, coldPercent := range []int{100, 0} {
 		loadCtx, cancel := context.WithCancel(ctx)
 		done := make(chan error, 1)
-		go func() { done <- b.load(loadCtx, 50, b.randomSources(loadCtx, 64, percent), &tally{}) }()
+		w := workload{connections: 50, pipelineDepth: 64, coldPercent: coldPercent}
+		go func() { done <- b.runWorkload(loadCtx, w, &loadStats{}) }()
 		backlog, err := b.waitForPeakBacklog(ctx)
-		b.server.Kill()
+		b.node.Kill()
 		cancel()
 		<-done // the load fails because the node was killed
 		if err != nil {
 			return err
 		}
+
 		dropped := dropPageCache()
 		start := time.Now()
-		if b.server, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
+		if b.node, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
 			return err
 		}
-		b.print(fmt.Sprintf("ready after kill -9, %d %% cold", percent), measure.Row{
-			"seconds": time.Since(start).Seconds(), "logBytes": backlog, "pageCacheDropped": dropped, "memory": b.server.Memory(),
+		b.print(fmt.Sprintf("ready after kill -9, %d %% cold", coldPercent), measure.Row{
+			"seconds": time.Since(start).Seconds(), "logBytes": backlog, "pageCacheDropped": dropped, "memory": b.node.Memory(),
 		})
 	}
 	return nil
 }
 
-// waitForPeakBacklog observes three checkpoints, then waits until the log written since the last
-// checkpoint is close to the largest size seen. It returns that size in bytes.
+// waitForPeakBacklog observes three checkpoints, then waits until the backlog (the log written since
+// the last checkpoint) is close to the largest seen. It gives up after 20 seconds. In either case it
+// returns the current backlog in bytes.
 func (b *bench) waitForPeakBacklog(ctx context.Context) (backlog float64, err error) {
-	peak, first := 0.0, b.server.Metrics("quipu_checkpoints_total")[0]
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline) && ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-		m := b.server.Metrics("quipu_log_since_checkpoint_bytes", "quipu_checkpoints_total")
-		if m[1] >= first+3 && m[0] >= 0.95*peak {
-			return m[0], nil
+	var peak float64
+	wantCheckpoints := b.node.Metrics()[checkpointsMetric] + 3
+	deadline := time.Now().Add(20 * time.Second)
+	for time.Now().Before(deadline) && ctx.Err() == nil {
+		metrics := b.node.Metrics()
+		backlog = metrics[backlogMetric]
+		if metrics[checkpointsMetric] >= wantCheckpoints && backlog >= 0.95*peak {
+			return backlog, nil
 		}
-		peak = max(peak, m[0])
+		peak = max(peak, backlog)
+		time.Sleep(5 * time.Millisecond)
 	}
-	return peak, ctx.Err()
+	return backlog, ctx.Err()
 }

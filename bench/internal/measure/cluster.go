@@ -16,7 +16,7 @@ import (
 // Cluster is a Raft cluster of local quipu processes.
 type Cluster struct {
 	Nodes []*Node
-	names []string
+	names []string // node names, in the order of Nodes
 }
 
 // StartCluster starts n nodes and waits until all of them are voters.
@@ -29,6 +29,7 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 			return nil, err
 		}
 	}
+
 	for i, peer := range peers {
 		others := slices.Delete(slices.Clone(peers), i, i+1)
 		nodeFlags := append([]string{"--peer", peer, "--join", strings.Join(others, ",")}, flags...)
@@ -38,13 +39,15 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 		name := fmt.Sprint("n", i+1)
 		node, err := newNode(binary, dir, name, nodeFlags)
 		if err == nil {
-			err = node.launch()
+			err = node.startAsync()
 		}
 		if err != nil {
 			return nil, errors.Join(err, c.Stop())
 		}
-		c.Nodes, c.names = append(c.Nodes, node), append(c.names, name)
+		c.Nodes = append(c.Nodes, node)
+		c.names = append(c.names, name)
 	}
+
 	for _, node := range c.Nodes {
 		if err := node.waitReady(ctx); err != nil {
 			return nil, errors.Join(err, c.Stop())
@@ -60,7 +63,7 @@ func StartCluster(ctx context.Context, binary, dir string, n int, flags ...strin
 	return nil, errors.Join(ctx.Err(), c.Stop())
 }
 
-// Stop shuts down all nodes gracefully.
+// Stop shuts down all nodes gracefully. It always returns nil.
 func (c *Cluster) Stop() error {
 	for _, n := range c.Nodes {
 		n.Stop()
@@ -92,7 +95,8 @@ func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	return 0, ctx.Err()
 }
 
-// roles returns the members' roles in the order of Nodes, as reported by the given node.
+// roles returns the nodes' roles in the order of Nodes, as reported by the given node. It omits nodes
+// that have not joined yet.
 func (c *Cluster) roles(from *Node) ([]string, error) {
 	client := http.Client{Timeout: time.Second}
 	r, err := client.Get("http://" + from.HTTP + "/v1/nodes")

@@ -16,6 +16,7 @@ func DiskWrites(dir string, duration time.Duration) (*Latencies, error) {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+
 	const size = 64 << 20
 	if _, err := io.CopyN(f, zeros{}, size); err != nil {
 		return nil, err
@@ -23,10 +24,11 @@ func DiskWrites(dir string, duration time.Duration) (*Latencies, error) {
 	if err := f.Sync(); err != nil {
 		return nil, err
 	}
+
 	var block [4096]byte
 	latencies := &Latencies{}
 	off := int64(0)
-	for end := time.Now().Add(duration); time.Now().Before(end); off = (off + 4096) % size {
+	for end := time.Now().Add(duration); time.Now().Before(end); {
 		start := time.Now()
 		if _, err := f.WriteAt(block[:], off); err != nil {
 			return nil, err
@@ -35,6 +37,7 @@ func DiskWrites(dir string, duration time.Duration) (*Latencies, error) {
 			return nil, err
 		}
 		latencies.Add(time.Since(start))
+		off = (off + int64(len(block))) % size
 	}
 	return latencies, nil
 }

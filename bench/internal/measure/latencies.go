@@ -18,13 +18,14 @@ func (l *Latencies) Add(elapsed time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.histogram == nil {
-		l.histogram = hdrhistogram.New(1, int64(time.Minute/time.Microsecond), 3)
+		const significantDigits = 3
+		l.histogram = hdrhistogram.New(1, time.Minute.Microseconds(), significantDigits)
 	}
 	l.histogram.RecordValue(elapsed.Microseconds())
 }
 
-// Ms returns a percentile in milliseconds. Percentile 100 is the maximum.
-func (l *Latencies) Ms(percentile float64) float64 {
+// PercentileMs returns a percentile in milliseconds. Percentile 100 is the maximum.
+func (l *Latencies) PercentileMs(percentile float64) float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.histogram == nil {

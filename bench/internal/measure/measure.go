@@ -80,8 +80,8 @@ func Total(ctx context.Context, addr string) (int64, error) {
 		if err != nil {
 			return 0, fmt.Errorf("scan: %w", err)
 		}
-		for keys := range slices.Chunk(keys, 1000) {
-			values, err := client.MGet(ctx, keys...).Result()
+		for chunk := range slices.Chunk(keys, 1000) {
+			values, err := client.MGet(ctx, chunk...).Result()
 			if err != nil {
 				return 0, fmt.Errorf("mget: %w", err)
 			}
@@ -91,8 +91,9 @@ func Total(ctx context.Context, addr string) (int64, error) {
 				total += n
 			}
 		}
-		if cursor = next; cursor == 0 {
+		if next == 0 {
 			return total, nil
 		}
+		cursor = next
 	}
 }

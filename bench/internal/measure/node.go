@@ -54,13 +54,13 @@ func newNode(binary, dir, name string, flags []string) (*Node, error) {
 
 // Start starts or restarts the node and waits until it is ready.
 func (n *Node) Start(ctx context.Context) error {
-	if err := n.launch(); err != nil {
+	if err := n.startAsync(); err != nil {
 		return err
 	}
 	return n.waitReady(ctx)
 }
 
-func (n *Node) launch() error {
+func (n *Node) startAsync() error {
 	out, err := os.OpenFile(n.logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -73,16 +73,19 @@ func (n *Node) launch() error {
 }
 
 func (n *Node) waitReady(ctx context.Context) error {
-	for deadline := time.Now().Add(2 * time.Minute); time.Now().Before(deadline) && ctx.Err() == nil; time.Sleep(2 * time.Millisecond) {
+	deadline := time.Now().Add(2 * time.Minute)
+	for time.Now().Before(deadline) && ctx.Err() == nil {
 		if r, err := http.Get("http://" + n.HTTP + "/readyz"); err == nil {
 			r.Body.Close()
 			if r.StatusCode == http.StatusOK {
 				return nil
 			}
 		}
+		time.Sleep(2 * time.Millisecond)
 	}
 	n.Kill()
-	return errors.New("the node did not become ready: " + n.LogLine(`.*\n?$`))
+	const lastLine = `.*\n?$`
+	return errors.New("the node did not become ready: " + n.LogLine(lastLine))
 }
 
 // Stop shuts down the node gracefully.
@@ -106,9 +109,9 @@ func (n *Node) Rebuild(ctx context.Context) error {
 	return nil
 }
 
-// Metrics returns the values of the named Prometheus metrics. A missing metric is returned as 0.
-func (n *Node) Metrics(names ...string) []float64 {
-	out := make([]float64, len(names))
+// Metrics returns the node's Prometheus metrics by name. The map is empty if the node does not respond.
+func (n *Node) Metrics() map[string]float64 {
+	out := make(map[string]float64)
 	r, err := http.Get("http://" + n.HTTP + "/metrics")
 	if err != nil {
 		return out
@@ -116,10 +119,8 @@ func (n *Node) Metrics(names ...string) []float64 {
 	defer r.Body.Close()
 	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
 		name, value, _ := strings.Cut(lines.Text(), " ")
-		for i := range names {
-			if name == names[i] {
-				out[i], _ = strconv.ParseFloat(value, 64)
-			}
+		if name != "#" {
+			out[name], _ = strconv.ParseFloat(value, 64)
 		}
 	}
 	return out
@@ -134,11 +135,12 @@ func CPUSeconds(pid int) float64 {
 	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	// Skip the command name, which is in parentheses and may contain spaces. See proc(5).
 	fields := strings.Fields(string(data[bytes.LastIndexByte(data, ')')+1:]))
-	if len(fields) < 13 {
+	const utime, stime = 11, 12 // indexes in fields
+	if len(fields) <= stime {
 		return 0
 	}
-	user, _ := strconv.ParseFloat(fields[11], 64)
-	system, _ := strconv.ParseFloat(fields[12], 64)
+	user, _ := strconv.ParseFloat(fields[utime], 64)
+	system, _ := strconv.ParseFloat(fields[stime], 64)
 	return (user + system) / ticksPerSecond
 }
 

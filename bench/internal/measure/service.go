@@ -23,7 +23,8 @@ type Service struct {
 func StartService(ctx context.Context, scripts, name, dir string, members int, env ...string) (*Service, error) {
 	s := &Service{script: filepath.Join(scripts, name+".sh"), dir: filepath.Join(dir, name)}
 	cmd := exec.CommandContext(ctx, s.script, "start", s.dir, strconv.Itoa(members))
-	cmd.Env, cmd.Stderr = append(os.Environ(), env...), os.Stderr
+	cmd.Env = append(os.Environ(), env...)
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		s.Stop()

@@ -17,33 +17,41 @@ import (
 // maxMemoryMiB is the memory that a node may use, regardless of how many request IDs it retains.
 const maxMemoryMiB = 1024
 
-// fill sends the given number of adds with request IDs, and prints the node's metrics every second. It
-// then checks memory use, deduplication and the total.
-func (b *bench) fill(ctx context.Context, ids int64) error {
+// soak sends at least the given number of adds with request IDs, and prints the node's metrics every
+// second. It then checks memory use, deduplication and the total.
+func (b *bench) soak(ctx context.Context, ids int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	t := &tally{samples: &samples{}}
 	l := b.loads[len(b.loads)-1]
 	done := make(chan error, 1)
 	start := time.Now()
-	go func() { done <- l.run(ctx, b, true, t) }()
+	const withIDs = true
+	go func() { done <- l.run(ctx, b, withIDs, t) }()
+
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var err error
-	for before, last := int64(0), start; ctx.Err() == nil; {
+	var previousAdds int64
+	previousTick := start
+	for ctx.Err() == nil {
 		select {
 		case err = <-done:
 			cancel()
-			done <- err
+			done <- err // received again after the loop
 		case now := <-ticker.C:
 			adds := t.adds.Load()
-			m := b.node.Metrics("quipu_dirty_bytes", "quipu_checkpoints_total", "quipu_state_disk_bytes", "quipu_log_since_checkpoint_bytes")
+			metrics := b.node.Metrics()
 			measure.Print("requestids", measure.Row{
 				"second": int(now.Sub(start).Seconds()), "ids": adds, "memory": b.node.Memory(),
-				"idsPerSecond": int(float64(adds-before) / now.Sub(last).Seconds()),
-				"dirtyMiB":     int(m[0]) >> 20, "checkpoints": m[1], "stateMiB": int(m[2]) >> 20, "logBehindMiB": int(m[3]) >> 20,
+				"idsPerSecond": int(float64(adds-previousAdds) / now.Sub(previousTick).Seconds()),
+				"dirtyMiB":     int(metrics["quipu_dirty_bytes"]) >> 20,
+				"checkpoints":  metrics["quipu_checkpoints_total"],
+				"stateMiB":     int(metrics["quipu_state_disk_bytes"]) >> 20,
+				"logBehindMiB": int(metrics["quipu_log_since_checkpoint_bytes"]) >> 20,
 			})
-			if before, last = adds, now; adds >= ids {
+			previousAdds, previousTick = adds, now
+			if adds >= ids {
 				cancel()
 			}
 		}
@@ -51,6 +59,7 @@ func (b *bench) fill(ctx context.Context, ids int64) error {
 	if err = <-done; err != nil {
 		return err
 	}
+
 	b.acknowledged = t.adds.Load()
 	memory := b.node.Memory()
 	measure.Print("requestids", measure.Row{
@@ -73,10 +82,10 @@ type samples struct {
 }
 
 type sample struct {
-	at    time.Time
-	id    string
-	name  int
-	value int64
+	at      time.Time
+	id      string
+	counter int
+	value   int64
 }
 
 const samplePeriodMs = 20
@@ -94,9 +103,10 @@ func (s *samples) due() bool {
 func (s *samples) take(req *request, values []int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := len(s.list) % len(req.idOffsets)
-	at := req.idOffsets[i]
-	s.list = append(s.list, sample{at: time.Now(), id: string(req.data[at : at+idLength]), name: req.names[i], value: values[i]})
+	i := len(s.list) % len(req.idOffsets) // rotate through the positions in a request
+	offset := req.idOffsets[i]
+	id := string(req.data[offset : offset+idLength])
+	s.list = append(s.list, sample{at: time.Now(), id: id, counter: req.counters[i], value: values[i]})
 }
 
 // replay resends the sampled adds. An add within the retention period must return its original result,
@@ -111,7 +121,8 @@ func (b *bench) replay(ctx context.Context, list []sample) error {
 		if age > b.retention-margin && age < b.retention+margin {
 			continue
 		}
-		reply, err := client.Do(ctx, "QUIPU.ONCE", s.id, "REPLAYED", "INCR", counterName(s.name)).Int64Slice()
+		// With REPLAYED, the reply is a pair: 1 for a replay, and the counter's value.
+		reply, err := client.Do(ctx, "QUIPU.ONCE", s.id, "REPLAYED", "INCR", counterName(s.counter)).Int64Slice()
 		switch {
 		case age > b.retention:
 			if err == nil || !strings.HasPrefix(err.Error(), "IDEXPIRED") {
