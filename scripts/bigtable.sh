@@ -15,6 +15,7 @@ usage() {
 
 install() { (cd "$(dirname "$0")/.." && go build -o "$binary" ./internal/testutil/bigtableemulator/serve); }
 
+# running DIR succeeds if the process in DIR/pid is an emulator that uses DIR.
 running() { tr '\0' ' ' 2>/dev/null <"/proc/$(cat "$1/pid" 2>/dev/null || echo none)/cmdline" | grep -qF -- "-dir $1 "; }
 
 case ${1:-} in

@@ -12,7 +12,7 @@
 set -euo pipefail
 source "$(dirname "$0")/service.sh"
 cd "$(dirname "$0")/.."
-ports_per_member=2 # native protocol, internode
+port_names=(client internode)
 display_name="Cassandra, which takes a minute or more"
 start_timeout=600 # three servers take minutes on a busy machine
 tokens=(-9223372036854775808 -3074457345618258603 3074457345618258602) # initial_token of each member
@@ -60,11 +60,11 @@ start_member() {
 	v1 | v2) ;;
 	*) echo "PAXOS=$PAXOS: must be v1 or v2" >&2 && return 2 ;;
 	esac
-	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):${ports[n * 2 - 1]}"); done
+	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):$(port $n internode)"); done
 	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|" \
 		-e "s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
-		-e "s|@PORT@|${ports[$1 * 2 - 2]}|; s|@STORAGE_PORT@|${ports[$1 * 2 - 1]}|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
-	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.previous" # healthy must not see old lines
+		-e "s|@PORT@|$(port $1 client)|; s|@STORAGE_PORT@|$(port $1 internode)|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
+	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.previous" # `healthy` must not see old lines
 	spawn "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" \
 		-Dlogback.configurationFile="$PWD/deploy/cassandra/logback.xml" \
 		-Dcassandra.config="file://$home/cassandra.yaml" -Dcassandra.storagedir="$home" -Dcassandra.logdir="$home" \
@@ -72,7 +72,7 @@ start_member() {
 }
 
 # connect N opens file descriptor 3 to member N's client port.
-connect() { exec 3<>"/dev/tcp/$(address $1)/${ports[$1 * 2 - 2]}"; }
+connect() { exec 3<>"/dev/tcp/$(address $1)/$(port $1 client)"; }
 
 # request OPCODE BODY sends a native protocol v4 frame and prints the printable bytes of the response.
 # The arguments are printf formats, and BODY is under 256 bytes. The Maven artifacts include no cqlsh.
@@ -80,6 +80,7 @@ request() {
 	local length
 	printf -v length '\\x%02x' "$(printf "$2" | wc -c)"
 	printf "\x04\x00\x00\x00$1\x00\x00\x00$length$2" >&3 # version, flags, stream, opcode, length, body
+	# The last 4 bytes of the 9-byte response header are the length of the body.
 	length=$(timeout 5 head -c 9 <&3 | od -An -j5 -tx1 | tr -d ' ') || return
 	timeout 5 head -c $((16#$length)) <&3 | tr -cd '[:print:]'
 }
@@ -99,7 +100,7 @@ healthy() {
 	local n peer_tokens=
 	for ((n = 1; n <= members; n++)); do
 		[ "$n" != "$1" ] || continue
-		grep -E ":${ports[n * 2 - 1]} is now (UP|DOWN)" "$dir/$1/log" | tail -n 1 | grep -q 'UP$' || return 1
+		grep -E ":$(port $n internode) is now (UP|DOWN)" "$dir/$1/log" | tail -n 1 | grep -q 'UP$' || return 1
 		[ -z "${KEYSTORE:-}" ] || continue # the query would need TLS and a password
 		[ -n "$peer_tokens" ] || peer_tokens=$(ring "$1" 2>/dev/null)
 		[[ $peer_tokens == *"${tokens[n - 1]}"* ]] || return 1

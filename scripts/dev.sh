@@ -49,6 +49,8 @@ while true; do
 			--debug "127.0.0.1:$port" &
 		cluster=$!
 	fi
+
+	# Wait until a source file is newer than the last build.
 	until [ -n "$(find . -path ./.git -prune -o -path "./${DATA:-data}" -prune -o \
 		\( -name '*.go' -o -name '*.tmpl' -o -name '*.html' -o -name go.mod \) -newer "$build_marker" -print -quit)" ]; do
 		check_cluster

@@ -11,9 +11,9 @@
 # The sourcing script defines:
 #
 #   install           the install command
-#   start_member N    starts member N with spawn, using $program, $dir, $members and $ports
+#   start_member N    starts member N with spawn, using $program, $dir, $members and port
 #   healthy N         succeeds if member N is serving
-#   ports_per_member  the number of ports; a member's first port is for clients
+#   port_names        an array that names each port of a member, starting with client
 #
 # It may also define start_timeout (seconds), display_name and the function address.
 shopt -s inherit_errexit
@@ -69,6 +69,14 @@ free_ports() {
 # address N prints the IP address of member N.
 address() { echo 127.0.0.1; }
 
+# port N NAME prints the port of member N that port_names calls NAME.
+port() {
+	local i first=$((($1 - 1) * ${#port_names[@]}))
+	for i in "${!port_names[@]}"; do
+		if [ "${port_names[i]}" = "$2" ]; then echo "${ports[first + i]}"; fi
+	done
+}
+
 # tcp_request PORT TEXT sends TEXT to a loopback port and prints the response.
 tcp_request() { (exec 3<>"/dev/tcp/127.0.0.1/$1" && printf "$2" >&3 && timeout 5 cat <&3) 2>/dev/null; }
 
@@ -82,12 +90,13 @@ spawn() {
 	shift
 	nohup "$@" >>"$home/log" 2>&1 </dev/null &
 	echo $! >"$home/pid"
-	# Wait for exec. Until then the child has this script's command line, so running would fail.
+	# Wait for exec. Until then the child has this script's command line, and `running` would fail.
 	local tries=500
 	until running "$home" || ! kill -0 $! 2>/dev/null || [ $((tries--)) -eq 0 ]; do sleep 0.01; done
 }
 
 start() {
+	local ports_per_member=${#port_names[@]}
 	mkdir -p "$1"
 	dir=$(cd "$1" && pwd)
 	if [ ! -e "$dir/ports" ]; then
@@ -100,16 +109,18 @@ start() {
 		echo "$1 has $members members, not $2: omit the number, or delete the directory and its data" >&2
 		return 2
 	fi
+
 	program=$(install)
 	local n endpoints=() announced=
 	for ((n = 1; n <= members; n++)); do
 		mkdir -p "$dir/$n"
-		endpoints+=("$(address $n):${ports[(n - 1) * ports_per_member]}")
+		endpoints+=("$(address $n):$(port $n client)")
 		running "$dir/$n" && continue
 		[ -n "$announced" ] || echo "starting ${display_name:-$(basename "$0" .sh)}" >&2
 		announced=yes
 		start_member $n
 	done
+
 	for ((n = 1; n <= members; n++)); do
 		local deadline=$((SECONDS + ${start_timeout:-60}))
 		until healthy $n; do
@@ -124,6 +135,7 @@ start() {
 	(IFS=, && echo "${endpoints[*]}") | tee "$dir/endpoints"
 }
 
+# stop DIR sends SIGTERM to all members, and SIGKILL to any that still runs after 10 seconds.
 stop() {
 	local home
 	[ -d "$1" ] || return 0

@@ -6,7 +6,7 @@
 set -euo pipefail
 source "$(dirname "$0")/service.sh"
 version=3.9.5
-ports_per_member=3
+port_names=(client quorum election)
 start_timeout=180
 
 install() {
@@ -36,9 +36,9 @@ start_member() {
 	local home=$dir/$1 n
 	{
 		printf '%s\n' "tickTime=${TICK:-1000}" initLimit=20 syncLimit=10 "dataDir=$home/data" maxClientCnxns=0 4lw.commands.whitelist=srvr \
-			clientPortAddress=127.0.0.1 "clientPort=${ports[$1 * 3 - 3]}" autopurge.purgeInterval=24
+			clientPortAddress=127.0.0.1 "clientPort=$(port $1 client)" autopurge.purgeInterval=24
 		for ((n = 1; members > 1 && n <= members; n++)); do
-			echo "server.$n=127.0.0.1:${ports[n * 3 - 2]}:${ports[n * 3 - 1]}"
+			echo "server.$n=127.0.0.1:$(port $n quorum):$(port $n election)"
 		done
 	} >"$home/zoo.cfg"
 	mkdir -p "$home/data"
@@ -47,6 +47,6 @@ start_member() {
 		org.apache.zookeeper.server.quorum.QuorumPeerMain "$home/zoo.cfg"
 }
 
-healthy() { tcp_request "${ports[$1 * 3 - 3]}" srvr | grep -q '^Mode:'; }
+healthy() { tcp_request "$(port $1 client)" srvr | grep -q '^Mode:'; }
 
 main "$@"

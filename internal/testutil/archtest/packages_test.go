@@ -106,7 +106,8 @@ type goPackage struct {
 func goList(t *testing.T, args ...string) []goPackage {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Dir,Imports,GoFiles"}, args...)...)
-	cmd.Dir, cmd.Stderr = repo.Path(t, "."), t.Output()
+	cmd.Dir = repo.Path(t, ".")
+	cmd.Stderr = t.Output()
 	output, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)

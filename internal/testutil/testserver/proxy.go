@@ -14,7 +14,8 @@ type Proxies struct {
 	proxies []*faultproxy.Proxy
 }
 
-// NewProxies starts an open proxy to each endpoint. The proxies close when the test ends.
+// NewProxies starts a proxy to each endpoint. The proxies forward traffic until Set changes their
+// state, and close when the test ends.
 func NewProxies(t testing.TB, endpoints []string) *Proxies {
 	t.Helper()
 	var group Proxies

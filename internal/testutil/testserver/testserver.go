@@ -1,7 +1,7 @@
 // Package testserver runs Cassandra, etcd and ZooKeeper for integration tests. Tests that start a
 // server belong in files with the build tag integration. They fail if the server cannot start.
 //
-// Each server is installed and run by scripts/NAME.sh, which has two commands:
+// Each server is installed and run by scripts/NAME.sh. This package uses two of its commands:
 //
 //	start DIR [MEMBERS]  start the members that are not running, on their previous ports; wait until
 //	                     they respond; write DIR/endpoints and DIR/1/pid, DIR/2/pid, ...
@@ -35,7 +35,7 @@ type Server struct {
 
 	script      string
 	env         []string
-	reaper      *exec.Cmd
+	reaper      *exec.Cmd // see startReaper
 	reaperStdin io.Closer // closing it makes the reaper stop the server
 }
 
@@ -58,6 +58,7 @@ func Start(t testing.TB, name string, members int, env ...string) *Server {
 	return s
 }
 
+// shared holds the result of starting each shared server, keyed by the arguments of Shared.
 var shared struct {
 	sync.Mutex
 	servers map[string]*Server
@@ -77,6 +78,8 @@ func Shared(t testing.TB, name string, members int, env ...string) *Server {
 	if shared.servers == nil {
 		t.Fatal("TestMain must call testserver.Main")
 	}
+
+	// Prefer a server that is already running, if it has the requested number of members.
 	for _, dir := range filepath.SplitList(os.Getenv("QUIPU_" + strings.ToUpper(name))) {
 		endpoints, err := readEndpoints(dir)
 		if err != nil {
@@ -86,6 +89,7 @@ func Shared(t testing.TB, name string, members int, env ...string) *Server {
 			return &Server{Dir: dir, Endpoints: endpoints, script: script, env: env}
 		}
 	}
+
 	key := fmt.Sprint(name, members, env)
 	if shared.servers[key] == nil && shared.errs[key] == nil {
 		shared.servers[key], shared.errs[key] = start(script, members, env)
@@ -102,7 +106,7 @@ func Main(m *testing.M) int {
 	code := m.Run()
 	for _, s := range shared.servers {
 		if s == nil {
-			continue
+			continue // it failed to start
 		}
 		if err := s.stop(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
