@@ -30,10 +30,10 @@ import (
 // fakeNode imitates a node's HTTP and RESP listeners, with faults that the test controls. Every write
 // has a unique name in its body, so that duplicate deliveries can be detected.
 type fakeNode struct {
-	t          *testing.T
-	name       string
-	http, resp string
-	writes     *sync.Map // write name to delivery count (*atomic.Int64); shared by all nodes
+	t                  *testing.T
+	name               string
+	httpAddr, respAddr string
+	writes             *sync.Map // write name to delivery count (*atomic.Int64); shared by all nodes
 
 	// handler serves all requests except health checks. If it is nil, the status is 200.
 	handler          atomic.Pointer[http.HandlerFunc]
@@ -92,7 +92,7 @@ func (n *fakeNode) start() {
 	n.t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, addr := range []string{n.http, n.resp} {
+	for _, addr := range []string{n.httpAddr, n.respAddr} {
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
 			n.t.Fatal(err)
@@ -148,15 +148,17 @@ func (n *fakeNode) kill() {
 
 // fixture is a real load balancer in front of three fake nodes.
 type fixture struct {
-	t             *testing.T
-	http, resp    string
-	haproxySocket string // path of the admin socket; empty for NGINX
-	reloads       atomic.Int64
-	nodes         []*fakeNode
-	writes        sync.Map
-	writeSeq      atomic.Int64
-	client        *http.Client
+	t                  *testing.T
+	httpAddr, respAddr string
+	haproxySocket      string // path of the admin socket; empty for NGINX
+	reloads            atomic.Int64
+	nodes              []*fakeNode
+	writes             sync.Map
+	writeSeq           atomic.Int64
+	client             *http.Client
 }
+
+func (f *fixture) isHAProxy() bool { return f.haproxySocket != "" }
 
 func freeAddr(t *testing.T) string {
 	t.Helper()
@@ -178,20 +180,24 @@ func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture)) {
 // an NGINXWatcher.
 func newFixture(t *testing.T, kind string) *fixture {
 	dir := t.TempDir()
-	f := &fixture{t: t, http: freeAddr(t), resp: freeAddr(t)}
+	f := &fixture{t: t, httpAddr: freeAddr(t), respAddr: freeAddr(t)}
 	f.client = &http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
 	t.Cleanup(f.client.CloseIdleConnections)
-	b := Balancer{HTTP: f.http, RESP: f.resp, TempDir: dir, Deadline: time.Second, Foreground: true}
+
+	// Start the nodes.
+	b := Balancer{HTTP: f.httpAddr, RESP: f.respAddr, TempDir: dir, Deadline: time.Second, Foreground: true}
 	for i := range 3 {
 		n := &fakeNode{
-			t: t, name: fmt.Sprintf("n%d", i+1), http: freeAddr(t), resp: freeAddr(t),
+			t: t, name: fmt.Sprintf("n%d", i+1), httpAddr: freeAddr(t), respAddr: freeAddr(t),
 			writes: &f.writes, conns: map[net.Conn]bool{},
 		}
 		n.start()
 		t.Cleanup(n.kill)
 		f.nodes = append(f.nodes, n)
-		b.Nodes = append(b.Nodes, Node{n.name, n.http, n.resp})
+		b.Nodes = append(b.Nodes, Node{n.name, n.httpAddr, n.respAddr})
 	}
+
+	// Write the configuration.
 	path := filepath.Join(dir, "balancer.conf")
 	var text, out bytes.Buffer
 	cmd := exec.Command("nginx", "-e", "stderr", "-g", "daemon off; master_process off; pid "+path+".pid;", "-c", path)
@@ -202,7 +208,8 @@ func newFixture(t *testing.T, kind string) *fixture {
 	case "haproxy":
 		f.haproxySocket = filepath.Join(dir, "control")
 		b.ControlSocket = f.haproxySocket
-		cmd, write = exec.Command("haproxy", "-db", "-f", path), b.HAProxy
+		cmd = exec.Command("haproxy", "-db", "-f", path)
+		write = b.HAProxy
 	}
 	if err := write(&text); err != nil {
 		t.Fatal(err)
@@ -210,6 +217,8 @@ func newFixture(t *testing.T, kind string) *fixture {
 	if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
+	// Start the load balancer.
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -234,6 +243,7 @@ func newFixture(t *testing.T, kind string) *fixture {
 		}
 		return f.send("GET", "/balancer", "") == http.StatusOK
 	})
+
 	if kind == "watched nginx" {
 		w := NGINXWatcher{Balancer: b, Path: path, Interval: 100 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)}
 		w.Reload = func(context.Context) error {
@@ -252,8 +262,9 @@ func newFixture(t *testing.T, kind string) *fixture {
 	return f
 }
 
-// send sends a request through the load balancer and returns the status, or 0 if the connection
-// fails. The Idempotency-Key may be empty.
+// send sends a request through the load balancer and returns the status, or 0 if the connection fails.
+// key is the Idempotency-Key, and may be empty. A status of 502 or above fails the test unless the
+// body reports an unknown outcome.
 func (f *fixture) send(method, path, key string) int {
 	status, _ := f.sendTracked(method, path, key)
 	return status
@@ -266,7 +277,7 @@ func (f *fixture) sendTracked(method, path, key string) (status int, name string
 		name = fmt.Sprintf("%s %d ", method, f.writeSeq.Add(1))
 		body = strings.NewReader(name + padding)
 	}
-	req, err := http.NewRequest(method, "http://"+f.http+path, body)
+	req, err := http.NewRequest(method, "http://"+f.httpAddr+path, body)
 	if err != nil {
 		f.t.Error(err)
 		return 0, name
@@ -284,7 +295,7 @@ func (f *fixture) sendTracked(method, path, key string) (status int, name string
 	if err != nil {
 		return 0, name
 	}
-	if resp.StatusCode >= 502 {
+	if resp.StatusCode >= http.StatusBadGateway {
 		var problem struct{ Type, Outcome string }
 		err := json.Unmarshal(response, &problem)
 		if err != nil || problem.Outcome != "unknown" || problem.Type != "urn:quipu:problem:unknown" {
@@ -312,9 +323,11 @@ func (f *fixture) serverState(backend, node string) string {
 	defer c.Close()
 	io.WriteString(c, "show stat\n")
 	stats, _ := io.ReadAll(c)
+	const backendColumn, serverColumn, statusColumn = 0, 1, 17
 	for line := range strings.Lines(string(stats)) {
-		if fields := strings.Split(line, ","); len(fields) > 17 && fields[0] == backend && fields[1] == node {
-			return fields[17]
+		fields := strings.Split(line, ",")
+		if len(fields) > statusColumn && fields[backendColumn] == backend && fields[serverColumn] == node {
+			return fields[statusColumn]
 		}
 	}
 	return ""

@@ -16,7 +16,9 @@ import (
 // TestConfigSyntax checks that HAProxy and NGINX accept the generated configurations without warnings.
 func TestConfigSyntax(t *testing.T) {
 	allOptions := testBalancer()
-	allOptions.ControlSocket, allOptions.TempDir, allOptions.User = filepath.Join(t.TempDir(), "control"), t.TempDir(), "daemon"
+	allOptions.ControlSocket = filepath.Join(t.TempDir(), "control")
+	allOptions.TempDir = t.TempDir()
+	allOptions.User = "daemon"
 	hostnames := testBalancer()
 	hostnames.Nodes = []Node{{"a", "localhost:18081", "localhost:16381"}}
 	for name, b := range map[string]Balancer{"defaults": testBalancer(), "all options": allOptions, "hostnames": hostnames} {

@@ -22,10 +22,12 @@ import (
 
 // isLostResponse reports whether status means that the node's response was lost. On a reused client
 // connection, HAProxy closes the connection instead of responding 502.
+// The status is then 0.
 func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
-// TestLostResponse checks what happens when a node reads a request and closes the connection. Reads
-// and writes with an Idempotency-Key must be retried. Other writes must be delivered only once.
+// TestLostResponse checks what happens when a node reads a request and closes the connection. The load
+// balancer must retry all reads, and writes that have an Idempotency-Key. Other writes must be
+// delivered only once.
 func TestLostResponse(t *testing.T) {
 	forEachBalancer(t, func(t *testing.T, f *fixture) {
 		for _, c := range []struct {
@@ -88,6 +90,7 @@ func TestNodeCrash(t *testing.T) {
 				})
 			}
 		}
+
 		increasedBy := func(count *atomic.Int64, n int64) func() bool {
 			baseline := count.Load()
 			return func() bool { return count.Load() >= baseline+n }
@@ -104,6 +107,7 @@ func TestNodeCrash(t *testing.T) {
 			n.start()
 			poll.Until(t, "load on the restarted node", increasedBy(&n.served, 50))
 		}
+
 		stop()
 		load.Wait()
 		t.Logf("%d requests, of which %d plain writes failed as unknown", sent.Load(), failed.Load())
@@ -125,6 +129,7 @@ func TestOverload(t *testing.T) {
 				t.Fatalf("request %d: got status %d, want 429", i, status)
 			}
 		}
+
 		served := make(map[string]int64)
 		for _, n := range f.nodes {
 			n.setHandler(nil)
@@ -190,7 +195,7 @@ func TestNoNodeReady(t *testing.T) {
 		for _, n := range f.nodes {
 			n.unready.Store(true)
 		}
-		if f.haproxySocket != "" {
+		if f.isHAProxy() {
 			for _, n := range f.nodes {
 				poll.Until(t, "the node to be marked down", func() bool { return f.serverState("http", n.name) == "DOWN" })
 			}
@@ -201,6 +206,7 @@ func TestNoNodeReady(t *testing.T) {
 		if status := f.send("GET", "/", ""); status != http.StatusOK {
 			t.Errorf("GET: got status %d, want 200", status)
 		}
+
 		for _, n := range f.nodes {
 			n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 				w.WriteHeader(http.StatusServiceUnavailable)
@@ -227,7 +233,7 @@ func TestHungNode(t *testing.T) {
 				t.Errorf("while a node hangs: got status %d, want 200", status)
 			}
 		}
-		if f.haproxySocket != "" {
+		if f.isHAProxy() {
 			poll.Until(t, "the node to be marked down", func() bool { return f.serverState("http", n.name) == "DOWN" })
 			received := n.received.Load()
 			for range 30 {
@@ -239,6 +245,7 @@ func TestHungNode(t *testing.T) {
 				t.Error("the hung node still receives requests")
 			}
 		}
+
 		n.hangUntil.Store(nil)
 		close(hang)
 		served := n.served.Load()
@@ -254,7 +261,7 @@ type respClient struct {
 
 func (f *fixture) dialRESP() *respClient {
 	f.t.Helper()
-	c, err := net.Dial("tcp", f.resp)
+	c, err := net.Dial("tcp", f.respAddr)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -286,6 +293,7 @@ func TestRESP(t *testing.T) {
 		if len(clients) != 3 {
 			t.Fatalf("three connections reached %d nodes, want 3", len(clients))
 		}
+
 		f.nodes[0].kill()
 		checkClosed(clients["n1"])
 		for range 5 {
@@ -293,7 +301,7 @@ func TestRESP(t *testing.T) {
 				t.Error("a new connection reached the dead node")
 			}
 		}
-		if f.haproxySocket == "" {
+		if !f.isHAProxy() {
 			return // NGINX has no readiness checks
 		}
 		f.nodes[1].unready.Store(true)
@@ -323,6 +331,7 @@ func TestRESPNoNodeReady(t *testing.T) {
 			t.Errorf("read from %s: got %v, want an open connection", c.node, err)
 		}
 	}
+
 	hang := make(chan struct{})
 	defer close(hang)
 	f.nodes[0].hangUntil.Store(&hang)

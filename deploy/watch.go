@@ -44,6 +44,7 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 	errorLogged := false
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
+
 	for {
 		var checks sync.WaitGroup
 		for i, n := range b.Nodes {
@@ -63,6 +64,7 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		b.Excluded = nil
 		for i, n := range b.Nodes {
 			if failures[i] >= failureThreshold {
@@ -74,14 +76,15 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 			return err
 		}
 		if !bytes.Equal(config.Bytes(), activeConfig) {
-			switch err := w.applyConfig(ctx, config.Bytes()); {
-			case err == nil:
-				activeConfig, errorLogged = config.Bytes(), false
-			case !errorLogged:
+			if err := w.applyConfig(ctx, config.Bytes()); err == nil {
+				activeConfig = config.Bytes()
+				errorLogged = false
+			} else if !errorLogged {
 				errorLogged = true
 				w.Logger.Error("NGINX configuration update failed; retrying", "error", err)
 			}
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

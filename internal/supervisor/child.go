@@ -158,7 +158,8 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 	t := &c.supervisor.cfg.Timing
 	defer c.client.CloseIdleConnections()
-	responded, failures := false, 0
+	responded := false     // the process has passed at least one health check
+	failures := 0          // consecutive failed health checks
 	var closedAt time.Time // when the process started refusing connections
 	var lastHousekeeping time.Time
 	for {
@@ -169,10 +170,13 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 		}
 		switch {
 		case err == nil:
-			responded, failures, closedAt = true, 0, time.Time{}
+			responded = true
+			failures = 0
+			closedAt = time.Time{}
 			c.startTimeout = t.StartTimeout
 			c.checkReadiness(ctx)
 		case c.UnderDebugger:
+			// The process may be paused at a breakpoint.
 		case !responded:
 			if time.Since(c.process.startTime) > c.startTimeout {
 				hung <- fmt.Sprintf("no response within %v of starting: %v", c.startTimeout, err)
@@ -191,15 +195,18 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 			}
 		default:
 			failures++
-			if failures >= t.HealthFailures || c.leaseState.Load() == leaseSuspected && failures >= c.supervisor.suspicionPolicy().maxFailures {
+			suspected := c.leaseState.Load() == leaseSuspected
+			if failures >= t.HealthFailures || (suspected && failures >= c.supervisor.suspicionPolicy().maxFailures) {
 				hung <- fmt.Sprintf("failed %d health checks in a row: %v", failures, err)
 				return
 			}
 		}
+
 		if time.Since(lastHousekeeping) > housekeepingPeriod {
 			c.doHousekeeping(ctx)
 			lastHousekeeping = time.Now()
 		}
+
 		period := t.HealthPeriod
 		if c.readyAt.IsZero() { // probe a new process more often, to notice quickly when it is ready
 			period = min(period, period/20+time.Since(c.process.startTime)/20)
@@ -215,11 +222,12 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 // checkReadiness probes the readiness endpoint and records an event if the result has changed.
 func (c *child) checkReadiness(ctx context.Context) {
 	err := c.probe(ctx, c.ReadyPath)
-	if ctx.Err() != nil || (err == nil) == c.ready.Load() {
+	ready := err == nil
+	if ctx.Err() != nil || ready == c.ready.Load() {
 		return
 	}
-	c.ready.Store(err == nil)
-	if err != nil {
+	c.ready.Store(ready)
+	if !ready {
 		c.record(EventNotReady, err.Error(), func(p *ProgramStatus) { p.State = StateNotReady })
 		return
 	}

@@ -57,6 +57,7 @@ func fakeNode(path, addr string) int {
 		n, _ := strconv.ParseInt(string(text), 10, 64)
 		return n
 	}
+
 	http.HandleFunc("/livez", func(http.ResponseWriter, *http.Request) {})
 	http.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if notReadyReason != "" {
@@ -85,6 +86,7 @@ func fakeNode(path, addr string) int {
 		}
 		fmt.Fprintf(w, `{"counters":{"requests":%d}}`, count(r.PathValue("node")))
 	})
+
 	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer cancel()
 	server := &http.Server{Addr: addr}
@@ -96,8 +98,11 @@ func fakeNode(path, addr string) int {
 		fmt.Println(err)
 		return 1
 	}
-	for err := error(nil); err == nil; _, err = os.Stat(path + ".lingers") {
+	for {
 		time.Sleep(time.Millisecond)
+		if _, err := os.Stat(path + ".lingers"); err != nil {
+			break
+		}
 	}
 	return 0
 }

@@ -83,19 +83,21 @@ func (j *journal) record(e Event, update func(*Status)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	e.Time = time.Now()
-	e.PID = j.status.Program(e.Node).PID
+	e.PID = j.status.Program(e.Node).PID // read first, because update clears the PID on exit
 	if update != nil {
 		update(&j.status)
 	}
-	switch p := j.status.Program(e.Node); e.Type {
+	p := j.status.Program(e.Node)
+	switch e.Type {
 	case EventExited, EventHung, EventNotReady:
 		p.LastError = e.Detail
 	case EventReady:
 		p.LastError = ""
 	}
 	if e.PID == 0 {
-		e.PID = j.status.Program(e.Node).PID // the process has just started
+		e.PID = p.PID // the process has just started
 	}
+
 	line, err := json.Marshal(&e)
 	if err == nil {
 		_, err = j.events.Write(append(line, '\n'))

@@ -42,7 +42,7 @@ func (s *Supervisor) suspicionPolicy() *suspicionPolicy {
 }
 
 // onLeaseChange handles a notification from the failure detector. A lost lease alone never kills a
-// node. It only lowers the number of failed health checks that do.
+// node. It only lowers the number of failed health checks after which the node is killed.
 func (s *Supervisor) onLeaseChange(change lease.Change) {
 	i := slices.IndexFunc(s.children, func(c *child) bool { return c.isNode && c.Name == change.Node })
 	if i < 0 {

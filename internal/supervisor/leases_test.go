@@ -18,7 +18,7 @@ import (
 func TestEtcdLeaseLost(t *testing.T) {
 	cfg := detection.Config{Backend: detection.Etcd, Endpoints: testserver.Start(t, "etcd", 1).Endpoints}
 	timing := testTiming()
-	timing.HealthFailures = 1_000_000
+	timing.HealthFailures = 1_000_000 // only suspicion can get the node killed
 	dir := t.TempDir()
 	s := startClusterWithDetection(t, dir, cfg, timing, "n1", "n2")
 	s.waitForEvent("", EventReady)

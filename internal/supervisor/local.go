@@ -88,6 +88,8 @@ func (l LocalCluster) Config() (Config, error) {
 	if _, err := datadir.MkdirAllSync(vfs.Default, l.Dir); err != nil {
 		return Config{}, err
 	}
+
+	// Check that the required executables exist.
 	if l.Debug != "" {
 		if _, err := exec.LookPath(debugger); err != nil {
 			return Config{}, fmt.Errorf("--debug: %w: go install github.com/go-delve/delve/cmd/dlv@latest", err)
@@ -99,8 +101,11 @@ func (l LocalCluster) Config() (Config, error) {
 		if _, err := findExecutable(l.Balancer); err != nil {
 			return Config{}, fmt.Errorf("%w: install it or use --lb none", err)
 		}
-		balancers, offset = []string{l.Balancer}, 1
+		balancers = []string{l.Balancer}
+		offset = 1
 	}
+
+	// Assign the addresses. Each map is keyed by program name.
 	var ports portReservations
 	defer ports.release()
 	programs := slices.Concat(balancers, nodes)
@@ -123,6 +128,7 @@ func (l LocalCluster) Config() (Config, error) {
 	if err != nil {
 		return Config{}, err
 	}
+
 	cfg := Config{Dir: l.Dir, Database: l.Database}
 	for _, name := range nodes {
 		cfg.Nodes = append(cfg.Nodes, l.nodeProgram(name, http[name], resp[name], peer, advertised))
@@ -167,10 +173,11 @@ func (l LocalCluster) createNodeDirs(nodes, nodeDirs []string) error {
 	if l.Database != "" {
 		return nil
 	}
+	isData := func(e fs.DirEntry) bool { return e.Name() != "NODE" && e.Name() != "LOCK" }
 	for _, name := range nodeDirs {
 		path := filepath.Join(l.Dir, name)
-		if entries, err := os.ReadDir(path); err == nil && !slices.Contains(nodes, name) &&
-			!slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "NODE" && e.Name() != "LOCK" }) {
+		entries, err := os.ReadDir(path)
+		if err == nil && !slices.Contains(nodes, name) && !slices.ContainsFunc(entries, isData) {
 			os.RemoveAll(path)
 		}
 	}
@@ -226,7 +233,10 @@ func (l LocalCluster) isBootstrapped(nodes []string) bool {
 			return true // a link to a disk that may not be mounted
 		}
 		node, err := datadir.Read(vfs.Default, path)
-		return !errors.Is(err, fs.ErrNotExist) && (err != nil || node.Cluster != datadir.ID{} || len(node.Peers) > 0)
+		if errors.Is(err, fs.ErrNotExist) {
+			return false
+		}
+		return err != nil || node.Cluster != datadir.ID{} || len(node.Peers) > 0
 	})
 }
 
@@ -234,9 +244,12 @@ func (l LocalCluster) isBootstrapped(nodes []string) bool {
 // every node that has a directory or was a member in the previous run, because the cluster expects all
 // its members. The name of a removed node is reused only if l.Nodes asks for more nodes.
 func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string, err error) {
-	want, members := l.Nodes, prev.members()
+	want := l.Nodes
+	members := prev.members()
+
+	// Start with the nodes that the existing cluster requires.
 	switch {
-	case len(nodeDirs) == 0:
+	case len(nodeDirs) == 0: // a new cluster, or one that uses a table store
 	case l.isBootstrapped(nodeDirs):
 		names = slices.Clone(nodeDirs)
 		for _, name := range members {
@@ -250,6 +263,7 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 	case want == 0:
 		want = max(defaultNodes, len(nodeDirs)) // the first run was interrupted before bootstrap
 	}
+
 	switch {
 	case datadir.HasNodeData(l.Dir) && len(names) > 0:
 		return nil, fmt.Errorf("%s contains both cluster nodes (n1, n2, ...) and a single node's data from quipu serve: "+
@@ -261,6 +275,8 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 	case want < 0:
 		return nil, fmt.Errorf("nodes: %d is negative", want)
 	}
+
+	// Add the lowest unused names until there are enough nodes.
 	for number := 1; len(names) < want; number++ {
 		if name := nodeName(number); !slices.Contains(names, name) {
 			names = append(names, name)
@@ -344,7 +360,8 @@ func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Prog
 		b.TempDir = filepath.Join(l.Dir, "nginx")
 		p.Command, err = configureNGINX(executable, path, b)
 		if errors.Is(err, deploy.ErrNoStreamModule) {
-			b.HTTPOnly, p.RESP = true, ""
+			b.HTTPOnly = true
+			p.RESP = ""
 			p.Command, err = configureNGINX(executable, path, b)
 		}
 	} else {
@@ -404,7 +421,8 @@ func (p *portReservations) reserve(
 			addr = net.JoinHostPort(loopback, strconv.Itoa(portOf(name, base, offset)))
 		}
 		l, err := listen(addr)
-		switch hasAddr := func(l net.Listener) bool { return l.Addr().String() == addr }; {
+		hasAddr := func(reserved net.Listener) bool { return reserved.Addr().String() == addr }
+		switch {
 		case err == nil:
 		case slices.ContainsFunc(*p, hasAddr):
 			return nil, fmt.Errorf("the ports overlap: %s address %s is already assigned; "+
@@ -434,10 +452,12 @@ func listen(addr string) (net.Listener, error) {
 	if addr == "" {
 		return freeport.Listen()
 	}
-	for deadline := time.Now().Add(portReleaseTimeout); ; time.Sleep(10 * time.Millisecond) {
+	deadline := time.Now().Add(portReleaseTimeout)
+	for {
 		l, err := net.Listen("tcp", addr)
 		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
 			return l, err
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }

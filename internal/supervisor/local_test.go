@@ -65,6 +65,8 @@ func TestNodeNames(t *testing.T) {
 			}
 		})
 	}
+
+	// Dangling symlinks count as node directories.
 	dir := t.TempDir()
 	for _, f := range []string{"n1", "n2"} {
 		if err := os.Symlink(filepath.Join(t.TempDir(), "not mounted"), filepath.Join(dir, f)); err != nil {
@@ -74,6 +76,8 @@ func TestNodeNames(t *testing.T) {
 	if got, err := nodeNamesOf(LocalCluster{Dir: dir}); err != nil || !slices.Equal(got, []string{"n1", "n2"}) {
 		t.Errorf("dangling symlinks: got %v, %v; want n1 n2", got, err)
 	}
+
+	// The status file lists n1, n2 and n3 as members. An empty want means an error.
 	for _, c := range []struct{ dirs, want string }{
 		{"n1 n3", "n1 n2 n3"}, // n2 lost its directory, and n4 was removed
 		{"", "n1 n2 n3"},      // starting over
@@ -91,6 +95,7 @@ func TestNodeNames(t *testing.T) {
 			t.Errorf("previous members with directories %q: got %v, %v; want %s", c.dirs, got, err, c.want)
 		}
 	}
+
 	if got, err := nodeNamesOf(LocalCluster{Dir: filepath.Join(t.TempDir(), "new")}); err != nil || len(got) != defaultNodes {
 		t.Errorf("missing directory: got %v, %v; want %d nodes", got, err, defaultNodes)
 	}
@@ -102,8 +107,14 @@ func TestNodeDirs(t *testing.T) {
 	l := LocalCluster{Dir: t.TempDir(), Binary: "quipu", Balancer: "none", Nodes: 5}
 	for _, c := range []struct {
 		nodes, port int
-		want        string
-	}{{5, 99999, ""}, {5, 0, "n1 n2 n3 n4 n5"}, {0, 0, "n1 n2 n3 n4 n5"}, {1, 0, "n1"}, {0, 0, "n1 n2 n3"}} {
+		want        string // the node directories; empty if Config must fail
+	}{ // The steps run in order, on the same directory.
+		{nodes: 5, port: 99999},
+		{nodes: 5, want: "n1 n2 n3 n4 n5"},
+		{nodes: 0, want: "n1 n2 n3 n4 n5"},
+		{nodes: 1, want: "n1"},
+		{nodes: 0, want: "n1 n2 n3"}, // never bootstrapped, so the default size is the minimum
+	} {
 		l.Nodes, l.HTTPPort = c.nodes, c.port
 		if _, err := l.Config(); (err != nil) != (c.want == "") {
 			t.Error(err)

@@ -20,7 +20,8 @@ func TestSupervisorKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, addr := t.TempDir(), freeAddr(t)
+	dir := t.TempDir()
+	addr := freeAddr(t)
 	if err := os.WriteFile(filepath.Join(dir, "n1.requests"), []byte("55"), 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ type recovery struct {
 	exitTime   time.Time
 	exitReason string
 	wasReady   bool          // the node has been ready before, so it has state to restore
-	baseline   chan Counters // receives the counters at exit once; the value is nil if they are unknown
+	baseline   chan Counters // receives one value: the node counters at exit, or nil if they are unknown
 }
 
 // beginRecovery starts fetching the exited node's counters from the other nodes. If no node responds,
@@ -55,7 +55,7 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 		// If the exited node was the leader, the others respond only after an election.
 		ctx, cancel := context.WithTimeout(ctx, housekeepingPeriod)
 		defer cancel()
-		client := newHTTPClient(0)
+		client := newHTTPClient(noTimeout)
 		defer client.CloseIdleConnections()
 		for _, peer := range c.supervisor.children {
 			if !peer.isNode || peer == c || !peer.ready.Load() {
@@ -90,12 +90,14 @@ func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	if before == nil && !rec.wasReady {
 		if err == nil {
 			c.supervisor.journal.updateStatus(func(status *Status) { status.Program(c.Name).Counters = after })
 		}
 		return
 	}
+
 	r := &RestoreReport{ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after}
 	text := "in " + formatDuration(downtime)
 	if err != nil {

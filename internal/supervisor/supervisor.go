@@ -151,9 +151,12 @@ func New(cfg Config) (*Supervisor, error) {
 	if cfg.Balancer != nil {
 		s.children = append(s.children, newChild(s, cfg.Balancer, false))
 	}
-	s.members = memberlease.NewClient(newHTTPClient(0), addrs...)
+	s.members = memberlease.NewClient(newHTTPClient(noTimeout), addrs...)
 	return s, nil
 }
+
+// noTimeout is the timeout of an HTTP client whose requests are limited only by their contexts.
+const noTimeout = 0
 
 // newHTTPClient returns a client for local processes, which ignores proxy settings. It reuses its
 // connection, so that a node at its connection limit still passes health checks.
@@ -202,6 +205,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		watcher := memberlease.Watcher{Fetch: s.pollMembership, Period: s.cfg.Timing.HealthPeriod}
 		watcher.Watch(runCtx, onChange)
 	})
+
 	nodes.Wait() // until ctx is done or all nodes have failed
 	err = nil
 	if ctx.Err() == nil {
@@ -238,7 +242,8 @@ func (s *Supervisor) initialStatus() Status {
 	}
 	status.HTTP, status.RESP = status.Nodes[0].HTTP, status.Nodes[0].RESP
 	if status.Balancer != nil {
-		status.HTTP, status.RESP = status.Balancer.HTTP, cmp.Or(status.Balancer.RESP, status.RESP)
+		status.HTTP = status.Balancer.HTTP
+		status.RESP = cmp.Or(status.Balancer.RESP, status.RESP)
 	}
 	return status
 }
@@ -256,7 +261,8 @@ func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membershi
 		return membership, err
 	}
 	s.journal.updateStatus(func(status *Status) {
-		if s.readyAnnounced = status.allReady(); s.readyAnnounced {
+		s.readyAnnounced = status.allReady()
+		if s.readyAnnounced {
 			status.State = StateReady
 		}
 	})
@@ -286,7 +292,8 @@ func (s *Supervisor) saveMembers(membership *memberlease.Membership) {
 	s.journal.maybeUpdateStatus(func(status *Status) (changed bool) {
 		for _, n := range status.Nodes {
 			if member := isMember(n.Name); member != n.Member {
-				n.Member, changed = member, true
+				n.Member = member
+				changed = true
 			}
 		}
 		return changed
@@ -302,7 +309,12 @@ func hasAllVoters(members []memberlease.Member) bool {
 			voters++
 		}
 	}
-	return voters >= min(len(members)-1+len(members)%2, 5)
+	const maxVoters = 5
+	target := min(len(members), maxVoters)
+	if target%2 == 0 {
+		target--
+	}
+	return voters >= target
 }
 
 // stop stops the followers first, so that the cluster serves for as long as possible, then the leader.
@@ -331,6 +343,7 @@ func (s *Supervisor) stop() {
 	})
 }
 
+// stopRank orders the children for shutdown. Lower ranks stop first.
 func (c *child) stopRank(leader string) int {
 	switch {
 	case !c.isNode:

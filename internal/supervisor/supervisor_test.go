@@ -82,7 +82,8 @@ func freeAddr(t *testing.T) string {
 func (s *testCluster) waitForEvent(node string, eventType EventType) Event {
 	s.t.Helper()
 	var seen []string
-	for deadline := time.After(poll.Timeout); ; {
+	deadline := time.After(poll.Timeout)
+	for {
 		select {
 		case e := <-s.events:
 			seen = append(seen, e.String())
@@ -100,11 +101,12 @@ func (s *testCluster) get(node, path string) {
 	resp, err := http.Get("http://" + s.addrs[node] + path)
 	if err == nil {
 		resp.Body.Close()
-	} else if !strings.HasPrefix(path, "/exit") {
+	} else if !strings.HasPrefix(path, "/exit") { // a node that exits sends no response
 		s.t.Fatal(err)
 	}
 }
 
+// write writes a file in the cluster directory. See fakeNode for the files that control a node.
 func (s *testCluster) write(name, text string) {
 	s.t.Helper()
 	if err := os.WriteFile(filepath.Join(s.dir, name), []byte(text), 0o644); err != nil {
@@ -182,7 +184,8 @@ func TestRestoreReportWithoutBaseline(t *testing.T) {
 		t.Errorf("got Before = %v, want nil", e.Restore.Before)
 	}
 	var table strings.Builder
-	if s.status().WriteTable(&table); !strings.Contains(table.String(), "requests unknown before, 812 after") {
+	s.status().WriteTable(&table)
+	if !strings.Contains(table.String(), "requests unknown before, 812 after") {
 		t.Errorf("status table lacks the restore report:\n%s", &table)
 	}
 }
@@ -209,6 +212,8 @@ func TestExternalSIGTERM(t *testing.T) {
 	os.Remove(filepath.Join(s.dir, "n1.lingers"))
 	s.expectEvent("n1", EventExited, "exit status 0")
 	s.waitForEvent("n1", EventReady)
+
+	// This time the process never exits.
 	s.write("n1.lingers", "")
 	syscall.Kill(s.status().Program("n1").PID, syscall.SIGTERM)
 	s.expectEvent("n1", EventHung, "closed its port")
@@ -219,7 +224,7 @@ func TestExternalSIGTERM(t *testing.T) {
 // health checks, and is killed after the first failed check.
 func TestSuspectedNode(t *testing.T) {
 	timing := testTiming()
-	timing.HealthFailures = 1_000_000
+	timing.HealthFailures = 1_000_000 // only suspicion can get the node killed
 	s := startCluster(t, timing, "n1", "n2")
 	setN2State := func(n2 string) {
 		setMembership(t, s.dir, memberlease.Membership{Leader: "n1", Nodes: []memberlease.Member{
@@ -283,8 +288,9 @@ func TestHasAllVoters(t *testing.T) {
 	}
 }
 
-// TestExitCodes checks that exit codes 3 and 6 fail a node immediately, that other codes fail it after
-// MaxRestarts restarts, and that Run returns only when all nodes have failed.
+// TestExitCodes checks that ExitCorruption (3) and ExitPermanent (6) fail a node immediately, that
+// other codes fail it after MaxRestarts restarts, and that Run returns only when all nodes have
+// failed.
 func TestExitCodes(t *testing.T) {
 	timing := testTiming()
 	timing.MaxRestarts = 3
@@ -310,7 +316,7 @@ func TestExitCodes(t *testing.T) {
 		if !errors.Is(err, ErrAllNodesFailed) {
 			t.Errorf("Run returned %v, want %v", err, ErrAllNodesFailed)
 		}
-		s.runErr <- err
+		s.runErr <- err // the test's cleanup also receives it
 	case <-time.After(poll.Timeout):
 		t.Error("Run did not return after all nodes failed")
 	}
@@ -332,7 +338,8 @@ func TestRestartBackoff(t *testing.T) {
 	var delays []time.Duration
 	exitAfter := func(readyFor time.Duration) bool {
 		c.readyAt = time.Now().Add(-readyFor)
-		delay, restart := c.scheduleRestart(false)
+		const permanent = false
+		delay, restart := c.scheduleRestart(permanent)
 		delays = append(delays, delay/time.Second)
 		return restart
 	}
@@ -340,8 +347,8 @@ func TestRestartBackoff(t *testing.T) {
 	exitAfter(0)
 	exitAfter(0)
 	exitAfter(time.Second)
-	exitAfter(2 * time.Minute)
-	for exitAfter(0) {
+	exitAfter(2 * time.Minute) // longer than HealthyAfter
+	for exitAfter(0) {         // until the program fails, which records a delay of 0
 	}
 	if want := []time.Duration{1, 2, 4, 5, 1, 2, 4, 5, 5, 0}; !slices.Equal(delays, want) {
 		t.Errorf("got delays of %d seconds, want %d", delays, want)
@@ -361,7 +368,7 @@ func TestStopOrder(t *testing.T) {
 	if err := <-s.runErr; err != nil {
 		t.Errorf("Run returned %v", err)
 	}
-	s.runErr <- nil
+	s.runErr <- nil // the test's cleanup also receives it
 	status := s.status()
 	if n1 := status.Program("n1"); status.State != StateStopped || n1.State != StateStopped || n1.PID != 0 {
 		t.Errorf("got status %+v, want everything stopped", status)
