@@ -23,7 +23,7 @@ type openLoopLoad struct {
 	client     *http.Client
 	url        string
 	ids        *quipu.IDSource
-	sent       atomic.Int64 // writes
+	sent       atomic.Int64 // adds only
 	maxLatency atomic.Int64 // nanoseconds
 
 	mu       sync.Mutex
@@ -54,6 +54,7 @@ func (load *openLoopLoad) call(add bool) {
 	if err != nil {
 		panic(err) // the method and URL are always valid
 	}
+
 	start := time.Now()
 	resp, err := load.client.Do(req)
 	message := ""
@@ -66,7 +67,9 @@ func (load *openLoopLoad) call(add bool) {
 			message = fmt.Sprintf("%s %s: %s %v", req.Method, resp.Status, body, err)
 		}
 	}
-	for latency := int64(time.Since(start)); ; {
+
+	latency := int64(time.Since(start))
+	for {
 		current := load.maxLatency.Load()
 		if latency <= current || load.maxLatency.CompareAndSwap(current, latency) {
 			break
@@ -80,15 +83,16 @@ func (load *openLoopLoad) call(add bool) {
 }
 
 // TestLoadBalancerFailover checks that a load balancer hides the crash of a follower or the leader
-// from reads and from writes with request IDs. Every write must count once, and the restarted node
-// must receive traffic again.
+// from reads and from writes with request IDs. Every write must be applied exactly once, and the
+// restarted node must receive traffic again.
 func TestLoadBalancerFailover(t *testing.T) {
 	for _, lb := range []string{"haproxy", "nginx"} {
 		t.Run(lb, func(t *testing.T) {
 			l := newLocalCluster(t)
 			l.mustRun("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
-			l.add(0)
+			l.add(0) // waits until the cluster accepts writes
 			l.waitForVoters(3)
+
 			load := &openLoopLoad{url: "http://" + l.status().HTTP, ids: quipu.NewIDSource(nil), failures: map[string]int{},
 				client: &http.Client{Timeout: time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: 1000}}}
 			ctx, stop := context.WithCancel(t.Context())
@@ -97,6 +101,8 @@ func TestLoadBalancerFailover(t *testing.T) {
 				defer close(done)
 				load.run(ctx)
 			}()
+
+			// Kill a follower and the leader in turn.
 			for round := range 4 {
 				leader := l.leader()
 				victim := leader
@@ -114,6 +120,7 @@ func TestLoadBalancerFailover(t *testing.T) {
 				l.waitUntil("the node to receive traffic", func() bool { return l.requestCount(victim) > baseline+100 })
 				t.Logf("killed n%d (leader n%d): max latency %v", victim+1, leader+1, time.Duration(load.maxLatency.Load()))
 			}
+
 			stop()
 			<-done
 			for message, n := range load.failures {
@@ -139,8 +146,9 @@ func (l *localCluster) waitForVoters(n int) {
 }
 
 // leader waits for a leader and returns its index in localStatus.Nodes.
-func (l *localCluster) leader() (number int) {
+func (l *localCluster) leader() int {
 	l.t.Helper()
+	var number int // nodes are named n1, n2, ...
 	l.waitUntil("a leader", func() bool {
 		var m membership
 		l.getJSON(l.status().HTTP, "/v1/nodes", &m)

@@ -38,7 +38,7 @@ func (l *localCluster) checkNoRestarts(before localStatus) {
 }
 
 // TestCassandraServerKilled checks that counting continues while two of three Cassandra servers are
-// killed one at a time, and that every add with a request ID counts once.
+// killed one at a time, and that every add with a request ID is applied once.
 func TestCassandraServerKilled(t *testing.T) {
 	s := testserver.Shared(t, "cassandra", 3)
 	l, load := startOnCassandra(t, s.Endpoints, "3")
@@ -58,13 +58,13 @@ func TestCassandraServerKilled(t *testing.T) {
 
 // TestCassandraOutage checks that nodes survive write timeouts and two 30-second outages of Cassandra.
 // During an outage, adds must return an error instead of hanging. Afterwards the nodes must recover
-// without a restart, and every add with a request ID must count once.
+// without a restart, and every add with a request ID must be applied once.
 func TestCassandraOutage(t *testing.T) {
 	tcpProxies := testserver.NewProxies(t, testserver.Shared(t, "cassandra", 1).Endpoints)
 	var injectTimeouts atomic.Bool
 	var timeouts atomic.Int64
 	proxy, err := cqlproxy.Start(tcpProxies.Endpoints[0], func(statements []string) cqlproxy.Fault {
-		if !injectTimeouts.Load() || strings.HasPrefix(statements[0], "SELECT") || rand.IntN(20) > 0 {
+		if !injectTimeouts.Load() || strings.HasPrefix(statements[0], "SELECT") || rand.IntN(20) > 0 { // fail 1 in 20 writes
 			return cqlproxy.None
 		}
 		timeouts.Add(1)

@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
+//nolint:gochecknoinits // Cassandra is registered only under this file's build tag.
 func init() {
 	tableStores["cassandra"] = func(t *testing.T) (args, env []string) {
 		return cassandraFlags(testserver.Shared(t, "cassandra", 1).Endpoints, "1"), nil
@@ -37,11 +38,11 @@ func TestCassandraMisconfigured(t *testing.T) {
 		args := []string{"--store", "cassandra", "--cassandra-hosts", tc.hosts, "--cassandra-keyspace", tc.keyspace}
 		s := newServer(t)
 		s.args = args
-		s.launch()
+		s.startAsync()
 		if s.waitReady() {
 			t.Fatalf("%s: node became ready, want it to exit", tc.name)
 		}
-		if code := s.wait(); code != 1 || !strings.Contains(s.out.String(), tc.wantServe) {
+		if code := s.wait(); code != exitFailure || !strings.Contains(s.out.String(), tc.wantServe) {
 			t.Errorf("%s: quipu serve: got exit code %d, want 1 and %q:\n%s", tc.name, code, tc.wantServe, s.out.String())
 		}
 		out, err := exec.Command(binary, append([]string{"store", "check"}, args...)...).CombinedOutput()

@@ -10,12 +10,13 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
-// peerTLSFlags returns the flags for a node that presents a certificate from issuer and trusts the
-// authority trusted.
+// peerTLSFlags returns a node's peer TLS flags. issuer signs the node's certificate, and trusted is
+// the CA against which the node verifies its peers.
 func peerTLSFlags(t *testing.T, issuer *testcert.Authority, validFor time.Duration, trusted *testcert.Authority) []string {
 	t.Helper()
 	cert, key := issuer.Issue(t, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(validFor) })
-	flags, dir := []string(nil), t.TempDir()
+	var flags []string
+	dir := t.TempDir()
 	for flag, content := range map[string][]byte{"--peer-ca": trusted.PEM, "--peer-cert": cert, "--peer-key": key} {
 		path := filepath.Join(dir, flag)
 		if err := os.WriteFile(path, content, 0o600); err != nil {
@@ -30,7 +31,8 @@ func peerTLSFlags(t *testing.T, issuer *testcert.Authority, validFor time.Durati
 // exits with the reason instead of retrying forever.
 func TestPeerCertificateRejected(t *testing.T) {
 	ca, other := testcert.NewAuthority(t), testcert.NewAuthority(t)
-	member, addr := newServer(t), freeAddr(t)
+	member := newServer(t)
+	addr := freeAddr(t)
 	member.start(append(peerTLSFlags(t, ca, time.Hour, ca), "--peer", addr, "--join", addr, "--bootstrap")...)
 	for _, tc := range []struct {
 		name   string
@@ -48,6 +50,8 @@ func TestPeerCertificateRejected(t *testing.T) {
 			joiner.mustBeRejected(tc.reason, append(tc.flags, "--peer", freeAddr(t), "--join", addr)...)
 		})
 	}
+
+	// A node with a valid certificate can join.
 	joiner := newServer(t)
 	joiner.name = "joiner"
 	joiner.start(append(peerTLSFlags(t, ca, time.Hour, ca), "--peer", freeAddr(t), "--join", addr)...)

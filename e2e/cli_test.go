@@ -30,7 +30,7 @@ func (s *server) checkCommands(cases []commandCase) {
 // TestCommands checks the output and exit codes of the client commands.
 func TestCommands(t *testing.T) {
 	s := newServer(t)
-	s.checkCommands([]commandCase{{"get hits", "no server at http://" + s.http + "; start one with quipu serve", 4}})
+	s.checkCommands([]commandCase{{"get hits", "no server at http://" + s.httpAddr + "; start one with quipu serve", 4}})
 	s.start()
 	s.checkCommands([]commandCase{
 		{"add hits", "1", 0},
@@ -78,7 +78,7 @@ func TestCommands(t *testing.T) {
 func TestPortInUse(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	newServer(t).mustExit(1, "choose another address with --http or QUIPU_HTTP", "--http", s.http)
+	newServer(t).mustExit(exitFailure, "choose another address with --http or QUIPU_HTTP", "--http", s.httpAddr)
 }
 
 // TestSettingPrecedence checks that flags override the environment, which overrides .env, which
@@ -87,13 +87,15 @@ func TestSettingPrecedence(t *testing.T) {
 	s := newServer(t)
 	s.start()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, ".env"), []byte("QUIPU_TENANT=fromfile\nQUIPU_SERVER=http://"+s.http+"\n"), 0o644); err != nil {
+	settings := "QUIPU_TENANT=fromfile\nQUIPU_SERVER=http://" + s.httpAddr + "\n"
+	if err := os.WriteFile(filepath.Join(dir, ".env"), []byte(settings), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	add := func(env []string, args ...string) {
 		t.Helper()
 		cmd := exec.Command(binary, append([]string{"add", "n"}, args...)...)
-		cmd.Dir, cmd.Env = dir, env
+		cmd.Dir = dir
+		cmd.Env = env
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
@@ -119,7 +121,7 @@ func TestBench(t *testing.T) {
 		"--api resp --rate 5000 --batch 10",
 		"--api resp --rate 0 --ids",
 	} {
-		command := "bench --json --duration 500ms --connections 8 --tenant load --server http://" + s.http + " " + args
+		command := "bench --json --duration 500ms --connections 8 --tenant load --server http://" + s.httpAddr + " " + args
 		out, code := s.run(strings.Fields(command)...)
 		var r struct {
 			Acknowledged, Counted int64

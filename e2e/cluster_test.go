@@ -19,7 +19,8 @@ type cluster struct {
 // bootstraps the cluster, and later nodes join it.
 func (c *cluster) startNode() *server {
 	c.t.Helper()
-	n, addr := newServer(c.t), freeAddr(c.t)
+	n := newServer(c.t)
+	addr := freeAddr(c.t)
 	n.name = fmt.Sprint("n", len(c.nodes)+1)
 	if len(c.nodes) == 0 {
 		c.joinAddr = addr
@@ -35,7 +36,7 @@ func (c *cluster) startNode() *server {
 func (c *cluster) startAll() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		n.launch()
+		n.startAsync()
 	}
 	c.waitAllReady()
 	c.waitForVoters(len(c.nodes))

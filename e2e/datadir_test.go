@@ -27,7 +27,7 @@ func TestUnusableDataDirectory(t *testing.T) {
 	s.mustExit(exitCorruption, "log corrupt: "+segment+" at offset 4096")
 }
 
-// corruptLog flips a bit in the first record of the write-ahead log, and returns the segment's path.
+// corruptLog flips a bit in the first frame of the write-ahead log, and returns the segment's path.
 func (s *server) corruptLog() (segment string) {
 	s.t.Helper()
 	segments, _ := filepath.Glob(filepath.Join(s.dir, "wal", "*.wal"))
@@ -36,7 +36,7 @@ func (s *server) corruptLog() (segment string) {
 		s.t.Fatal(err)
 	}
 	defer f.Close()
-	const offset = 4096 + 50 // the first record follows a 4096-byte segment header
+	const offset = 4096 + 50 // the first frame follows a 4096-byte segment header
 	b := make([]byte, 1)
 	f.ReadAt(b, offset)
 	f.WriteAt([]byte{b[0] ^ 1}, offset)

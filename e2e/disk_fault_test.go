@@ -24,12 +24,12 @@ func TestDiskErrors(t *testing.T) {
 			s.start()
 			s.kill() // leaves an initialized data directory
 			s.wrapper = append([]string{"strace", "-D"}, straceArgs("error=EIO:when="+when)...)
-			s.launch()
+			s.startAsync()
 			l := &shutdownLoad{}
 			if s.waitReady() {
 				l = s.startShutdownLoad(3, math.MaxInt64, nil)
 			}
-			if code := s.wait(); code != 1 {
+			if code := s.wait(); code != exitFailure {
 				t.Errorf("got exit code %d, want 1", code)
 			}
 			l.wg.Wait()
@@ -37,6 +37,7 @@ func TestDiskErrors(t *testing.T) {
 			if n := l.truncated.Load(); n > 0 {
 				t.Errorf("got %d truncated responses, want 0", n)
 			}
+
 			s.wrapper = nil
 			s.start()
 			for protocol := range l.sent {

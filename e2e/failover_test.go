@@ -24,7 +24,7 @@ func TestLeaderFailover(t *testing.T) {
 		name         string
 		inject, heal func(*server)
 	}{
-		{"kill -9", func(n *server) { n.kill() }, func(n *server) { n.launch() }},
+		{"kill -9", func(n *server) { n.kill() }, func(n *server) { n.startAsync() }},
 		{"hang", func(n *server) { n.signal(syscall.SIGSTOP) }, func(n *server) { n.signal(syscall.SIGCONT) }},
 		{"partition", c.isolate, func(*server) { c.network.setLinks(nil) }},
 	} {
@@ -41,17 +41,19 @@ func TestLeaderFailover(t *testing.T) {
 					defer client.close()
 					markStarted := sync.OnceFunc(started.Done)
 					defer markStarted()
-					for last := false; !last; markStarted() {
+					for last := false; !last; {
 						last = injected.Load() // the last call starts after the fault
 						if res, err := client.call(addOp("hits", 1), ""); err != nil || res.Code != quipu.CodeOK {
 							t.Errorf("%s: %s add on %s: got %v, %v, want success: %s", fault.name, protocol, n.name, res.Code, err, client.lastError)
 							return
 						}
 						acked.Add(1)
+						markStarted()
 					}
 				})
 			}
 		}
+
 		started.Wait()
 		fault.inject(leader)
 		injected.Store(true)
@@ -67,11 +69,12 @@ func TestLeaderFailover(t *testing.T) {
 	}
 }
 
-// TestDeadNodeRejoins checks that a node that is declared dead loses its vote, and that it rejoins
-// automatically under load when it restarts.
+// TestDeadNodeRejoins checks that a node that is declared dead is removed from the voters, and that it
+// rejoins automatically under load when it restarts.
 func TestDeadNodeRejoins(t *testing.T) {
 	c := startIsolatedCluster(t, 3, "--health-interval", "500ms", "--dead-after", "1")
-	load := c.startWorkload(6, 1)
+	const clients, seed = 6, 1
+	load := c.startWorkload(clients, seed)
 	for _, n := range []*server{c.leader(), c.others(c.leader())[0]} {
 		n.kill()
 		c.waitForVoters(2)
@@ -86,7 +89,7 @@ func TestDeadNodeRejoins(t *testing.T) {
 }
 
 // TestMinorityPartition checks that an isolated node rejects writes and linearizable reads but serves
-// stale reads, that the majority stays available, and that retries after the partition count once.
+// stale reads, that the majority stays available, and that retries after the partition are applied once.
 func TestMinorityPartition(t *testing.T) {
 	c := startIsolatedCluster(t, 3, "--deadline", "1s")
 	for _, role := range []string{"leader", "follower"} {
@@ -106,6 +109,8 @@ func TestMinorityPartition(t *testing.T) {
 			}
 			return nil
 		})
+
+		// The isolated node rejects writes and linearizable reads.
 		ids := quipu.NewIDSource(nil)
 		pendingWrites := map[string]quipu.Op{} // writes sent to the isolated node, by request ID
 		for _, protocol := range []string{"http", "resp"} {
@@ -127,6 +132,8 @@ func TestMinorityPartition(t *testing.T) {
 				}
 			}
 		}
+
+		// It still serves stale reads, and the majority still accepts writes.
 		waitFor(t, "the majority to elect a leader", func() error {
 			for _, n := range majority {
 				if v, err := n.membership(); err != nil || v.Leader == "" || v.Leader == isolatedNode.name {
@@ -144,6 +151,8 @@ func TestMinorityPartition(t *testing.T) {
 		if err := majority[1].add("hits", ""); err != nil {
 			t.Errorf("add on the majority side: %v", err)
 		}
+
+		// After the partition heals, each retried write is applied once.
 		c.network.setLinks(nil)
 		c.waitAllReady()
 		retryClient := majority[0].newRawClient("http")

@@ -20,7 +20,7 @@ import (
 // would count twice.
 func (s *server) newGoRedisClient(t *testing.T, protocol, db int) *redis.Client {
 	t.Helper()
-	c := redis.NewClient(&redis.Options{Addr: s.resp, Protocol: protocol, DB: db, MaxRetries: -1})
+	c := redis.NewClient(&redis.Options{Addr: s.respAddr, Protocol: protocol, DB: db, MaxRetries: -1})
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -287,7 +287,10 @@ func testGoRedisConcurrent(t *testing.T, _ *server, c *redis.Client) {
 				}); err != nil {
 					t.Error(err)
 				}
-				for i%10 == 0 {
+				if i%10 != 0 {
+					continue // use WATCH only in every tenth round
+				}
+				for {
 					err := c.Watch(ctx, func(tx *redis.Tx) error {
 						v, err := tx.Get(ctx, "watched").Int64()
 						if err != nil && !errors.Is(err, redis.Nil) {

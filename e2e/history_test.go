@@ -19,7 +19,7 @@ import (
 // linearizable when a single node is repeatedly killed and restarted.
 func TestLinearizableAcrossKills(t *testing.T) {
 	cycles := shortOr(2, 12)
-	const seed = 7
+	const seed, clients = 7, 6
 	rng := rand.New(rand.NewPCG(seed, 0))
 	s := newServer(t)
 	s.start()
@@ -32,7 +32,7 @@ func TestLinearizableAcrossKills(t *testing.T) {
 		reached := make(chan struct{})
 		target := int64(50 + rng.IntN(500))
 		var wg sync.WaitGroup
-		for client := range 6 {
+		for client := range clients {
 			rng := rand.New(rand.NewPCG(uint64(cycle), uint64(client)))
 			c := s.newRawClient([]string{"http", "resp"}[client%2])
 			wg.Go(func() {
@@ -54,14 +54,17 @@ func TestLinearizableAcrossKills(t *testing.T) {
 				}
 			})
 		}
+
 		<-reached
 		s.kill()
 		wg.Wait()
 		s.start()
+
+		// Read the final values, as two additional clients.
 		for i, protocol := range []string{"http", "resp"} {
 			c := s.newRawClient(protocol)
 			for _, name := range names {
-				call := recorder.Invoke(6+i, getOp(name))
+				call := recorder.Invoke(clients+i, getOp(name))
 				res, err := c.call(getOp(name), "")
 				if err != nil {
 					t.Fatal(err)
@@ -82,9 +85,11 @@ func TestLinearizableAcrossKills(t *testing.T) {
 }
 
 // TestLostRequestsAndResponses checks counting through a lossy proxy. With request IDs and retries,
-// every add counts exactly once. Without them, an add counts exactly if its request was delivered.
+// every add is applied exactly once. Without them, an add is applied if and only if its request was
+// delivered.
 func TestLostRequestsAndResponses(t *testing.T) {
-	calls := shortOr(60, 300)
+	const clients = 4
+	calls := shortOr(60, 300) // per client
 	s := newServer(t)
 	s.start()
 	for _, protocol := range []string{"http", "resp"} {
@@ -92,9 +97,10 @@ func TestLostRequestsAndResponses(t *testing.T) {
 			direct := s.newRawClient(protocol)
 			defer direct.close()
 			t.Run("with request IDs", func(t *testing.T) {
-				p := newLossyProxy(t, direct.addr, 1)
+				const seed = 1
+				p := newLossyProxy(t, direct.addr, seed)
 				var wg sync.WaitGroup
-				for client := range 4 {
+				for client := range clients {
 					c := s.newRawClient(protocol)
 					c.addr = p.Addr()
 					wg.Go(func() {
@@ -117,18 +123,19 @@ func TestLostRequestsAndResponses(t *testing.T) {
 				requests, responses := p.lostRequests.Load(), p.lostResponses.Load()
 				t.Logf("%d requests and %d responses were lost", requests, responses)
 				res, err := direct.call(getOp("once-"+protocol), "")
-				if err != nil || res.Value != int64(4*calls) {
-					t.Fatalf("got value %d, %v, want %d", res.Value, err, 4*calls)
+				if err != nil || res.Value != int64(clients*calls) {
+					t.Fatalf("got value %d, %v, want %d", res.Value, err, clients*calls)
 				}
 				if requests == 0 || responses == 0 {
 					t.Fatal("want at least one lost request and one lost response")
 				}
 			})
 			t.Run("without request IDs", func(t *testing.T) {
-				p := newLossyProxy(t, direct.addr, 2)
+				const seed = 2
+				p := newLossyProxy(t, direct.addr, seed)
 				var acked atomic.Int64
 				var wg sync.WaitGroup
-				for range 4 {
+				for range clients {
 					c := s.newRawClient(protocol)
 					c.addr = p.Addr()
 					wg.Go(func() {
@@ -146,9 +153,9 @@ func TestLostRequestsAndResponses(t *testing.T) {
 				wg.Wait()
 				lost := p.lostResponses.Load()
 				res, err := direct.call(getOp("plain-"+protocol), "")
-				if want := acked.Load() + lost; err != nil || res.Value != want || want >= int64(4*calls) {
+				if want := acked.Load() + lost; err != nil || res.Value != want || want >= int64(clients*calls) {
 					t.Fatalf("got value %d, %v, want %d acknowledged + %d lost responses, and less than the %d sent",
-						res.Value, err, acked.Load(), lost, 4*calls)
+						res.Value, err, acked.Load(), lost, clients*calls)
 				}
 			})
 		})

@@ -16,13 +16,11 @@ import (
 // TestImportUnderKills checks that three concurrent importers count each line of an access log exactly
 // once while the importers and the server are killed and restarted.
 func TestImportUnderKills(t *testing.T) {
-	n, kills := 400_000, 6
-	if testing.Short() {
-		n, kills = 50_000, 2
-	}
+	lines := shortOr(50_000, 400_000)
+	kills := shortOr(2, 6)
 	s := newServer(t)
 	s.start()
-	importUnderKills(t, n, kills, s)
+	importUnderKills(t, lines, kills, s)
 }
 
 // TestImportIntoTableStore is like TestImportUnderKills, with three nodes that share a table store.
@@ -30,7 +28,8 @@ func TestImportIntoTableStore(t *testing.T) {
 	for name, setUp := range tableStores {
 		t.Run(name, func(t *testing.T) {
 			args, env := setUp(t)
-			importUnderKills(t, shortOr(4_000, 20_000), 2, startTableStoreNodes(t, args, env, 3)...)
+			const kills = 2
+			importUnderKills(t, shortOr(4_000, 20_000), kills, startTableStoreNodes(t, args, env, 3)...)
 		})
 	}
 }
@@ -39,12 +38,14 @@ func TestImportIntoTableStore(t *testing.T) {
 // kills a node the given number of times, and kills importers at random.
 func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 	log := writeAccessLog(t, n)
+
+	// Restart each importer until it succeeds.
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	for i := range 3 {
 		wg.Go(func() {
 			for {
-				cmd := exec.Command(binary, "import", log, "--server", "http://"+nodes[i%len(nodes)].http)
+				cmd := exec.Command(binary, "import", log, "--server", "http://"+nodes[i%len(nodes)].httpAddr)
 				cmd.Dir = t.TempDir()
 				if err := cmd.Start(); err != nil {
 					t.Error(err)
@@ -72,6 +73,7 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 			}
 		})
 	}
+
 	for i := range kills {
 		time.Sleep(100*time.Millisecond + rand.N(400*time.Millisecond))
 		nodes[i%len(nodes)].kill()
@@ -86,6 +88,8 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 		<-done
 		t.Fatal("import did not finish within five minutes")
 	}
+
+	// The expected values follow from writeAccessLog.
 	s := nodes[0]
 	for name, want := range map[string]int{"requests": n, "errors": n / 10, "status/5xx": n / 10, "status/200": n - n/10, "bytes": 10 * n} {
 		if out, _ := s.run("get", name); out != fmt.Sprint(want) {
@@ -110,7 +114,7 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 }
 
 // writeAccessLog writes a log of n requests from 500 clients to 3,000 paths, and returns its path.
-// Every tenth request has status 500.
+// Every response has 10 bytes, and every tenth has status 500.
 func writeAccessLog(t *testing.T, n int) string {
 	t.Helper()
 	var b bytes.Buffer

@@ -48,7 +48,8 @@ func (c *isolatedCluster) addHost() *server {
 	h := c.network.newHost(c.t, byte(len(c.nodes)+1))
 	n := newServer(c.t)
 	c.hosts[n] = h
-	n.name, n.http, n.resp = fmt.Sprint("n", h.id), "127.0.0.1:8080", "127.0.0.1:6380"
+	n.name = fmt.Sprint("n", h.id)
+	n.httpAddr, n.respAddr = "127.0.0.1:8080", "127.0.0.1:6380" // each host has its own loopback interface
 	n.startCmd, n.dial = h.start, h.dial
 	h.mountDisk(c.t, n.dir, diskBytes)
 	// A small cache forces checkpoints, which lead to log truncation and snapshot transfers.
@@ -62,7 +63,7 @@ func (c *isolatedCluster) addHost() *server {
 	n.out.file = log
 	c.nodes = append(c.nodes, n)
 	for _, n := range c.nodes { // takes effect at each node's next start
-		n.env = append(n.env[:1], "QUIPU_JOIN="+c.joinAddrs())
+		n.env = append(n.env[:1], "QUIPU_JOIN="+c.joinAddrs()) // env[0] is the peer token
 	}
 	if h.id == 1 {
 		n.args = append(n.args, "--bootstrap")

@@ -26,6 +26,7 @@ func TestJoinRejected(t *testing.T) {
 	members := c.joinAddrs()
 	joiner := c.addHost()
 	outsider := c.addHost()
+	// listen runs a fake peer on the outsider's host and returns its address.
 	listen := func(port int, handle func(net.Conn)) string {
 		var l net.Listener
 		var err error
@@ -50,9 +51,11 @@ func TestJoinRejected(t *testing.T) {
 	// A peer handshake from a future version: the protocol name, version 99, and a 32-byte nonce.
 	futureHandshake := append([]byte("quipu-peer\x00\x63"), make([]byte, 32)...)
 
+	// join resets the joiner and gives it a new name and environment. It does not start it.
 	join := func(name string, env ...string) *server {
 		c.wipe(joiner)
-		joiner.name, joiner.env = name, append([]string{"QUIPU_PEER_TOKEN=" + peerToken}, env...)
+		joiner.name = name
+		joiner.env = append([]string{"QUIPU_PEER_TOKEN=" + peerToken}, env...)
 		return joiner
 	}
 	join("n2", "QUIPU_JOIN="+members).mustBeRejected(`a node named "n2" belongs to the cluster and is alive`)
@@ -114,7 +117,7 @@ func TestCopiedDataDirectoryRejected(t *testing.T) {
 	for _, n := range c.nodes {
 		n.kill()
 		c.wipe(n)
-		n.launch()
+		n.startAsync()
 	}
 	c.waitAllReady()
 	c.waitForVoters(3)
@@ -142,6 +145,7 @@ func TestCopiedDataDirectoryRejected(t *testing.T) {
 	n3.mustBeReady()
 	addOnAllNodes()
 	n3.kill()
+
 	for _, tc := range []struct{ dir, reason string }{
 		{otherCluster, "belongs to cluster"},
 		{oldIncarnation, "data directory is a copy or was rolled back"},

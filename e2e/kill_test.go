@@ -17,7 +17,7 @@ import (
 )
 
 // TestKillCycles checks that a single node loses no acknowledged add when it is killed under load
-// at random moments, and that retries with request IDs count exactly once. QUIPU_KILL_CYCLES
+// at random moments, and that retries with request IDs are applied exactly once. QUIPU_KILL_CYCLES
 // overrides the number of kills.
 func TestKillCycles(t *testing.T) {
 	cycles := shortOr(5, 40)
@@ -50,8 +50,9 @@ func TestClusterKills(t *testing.T) {
 		c.startNode()
 	}
 	c.waitForVoters(3)
-	load := c.startWorkload(6, randomSeed(t))
-	crash := func(n *server) {
+	const clients = 6
+	load := c.startWorkload(clients, randomSeed(t))
+	killAndRestart := func(n *server) {
 		n.kill()
 		load.waitForAcks(100)
 		n.start()
@@ -59,8 +60,8 @@ func TestClusterKills(t *testing.T) {
 	}
 	load.waitForAcks(100)
 	for range shortOr(1, 3) {
-		crash(c.leader())
-		crash(c.others(c.leader())[0])
+		killAndRestart(c.leader())
+		killAndRestart(c.others(c.leader())[0])
 		for _, n := range c.nodes {
 			n.kill()
 		}
@@ -134,7 +135,7 @@ func (l *killLoad) runWithIDs(ctx context.Context, s *server) {
 // runPipelined sends pipelined INCR commands until ctx is done or the connection breaks.
 func (l *killLoad) runPipelined(ctx context.Context, s *server) {
 	const depth = 16
-	conn, err := s.dial(s.resp)
+	conn, err := s.dial(s.respAddr)
 	if err != nil {
 		return
 	}

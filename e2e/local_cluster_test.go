@@ -43,7 +43,8 @@ type localStatus struct {
 func (l *localCluster) run(args ...string) (string, error) {
 	registerSources()
 	cmd := exec.Command(binary, append(args, "--data", filepath.Join(l.dir, "cluster"))...)
-	cmd.Dir, cmd.Env = l.dir, append(os.Environ(), l.env...)
+	cmd.Dir = l.dir
+	cmd.Env = append(os.Environ(), l.env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

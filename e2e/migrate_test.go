@@ -40,6 +40,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 		t.Fatal(err)
 	}
 	// This request is retried after each migration, and must return its original result.
+	// The counter starts at 2*2, so that result is 9.
 	request := quipu.Op{Kind: quipu.KindAdd, Name: "counter/2", Value: 5, Options: &quipu.Options{ID: source.NewID()}}
 	checkRequest := func(c *quipuclient.Client, replayed bool) {
 		t.Helper()
@@ -47,9 +48,12 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Errorf("got %+v, %v, want value 9 and Replayed %v", got, err, replayed)
 		}
 	}
-	checkRequest(source, false)
+	const firstAttempt, replay = false, true
+	checkRequest(source, firstAttempt)
+
 	migrate := func(from, to *server, flags ...string) *exec.Cmd {
-		return exec.Command(binary, append([]string{"migrate", "--from", "http://" + from.http, "--to", "http://" + to.http}, flags...)...)
+		args := []string{"migrate", "--from", "http://" + from.httpAddr, "--to", "http://" + to.httpAddr}
+		return exec.Command(binary, append(args, flags...)...)
 	}
 	checkOutput := func(cmd *exec.Cmd, code int, want string) {
 		t.Helper()
@@ -58,7 +62,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatalf("%v: got exit code %d, want %d and %q:\n%s", cmd.Args[1:], got, code, want, out)
 		}
 	}
-	checkOutput(migrate(origin, tableNode), 1, "choose a mode")
+	checkOutput(migrate(origin, tableNode), exitFailure, "choose a mode")
 
 	// Kill the migration after its first counter, then interrupt it after its last counter. Each run
 	// gets a new marker counter, whose arrival in the target shows how far that run has progressed.
@@ -66,10 +70,11 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 		signal syscall.Signal
 		marker string
 		code   int
-	}{{syscall.SIGKILL, "a-first", -1}, {syscall.SIGINT, "last", 1}} {
+	}{{syscall.SIGKILL, "a-first", exitBySignal}, {syscall.SIGINT, "last", exitFailure}} {
 		if _, err := source.Add(t.Context(), tc.marker, 1); err != nil {
 			t.Fatal(err)
 		}
+		// The long settle time keeps the migration running until it is signaled.
 		cmd := migrate(origin, tableNode, "--mode", "spread", "--settle-time", "1h")
 		var out outputBuffer
 		cmd.Stdout, cmd.Stderr = &out, &out
@@ -98,19 +103,20 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), 0,
 		fmt.Sprintf("source and target match: 1 tenants, %d counters, 1 sets with %d items", names, setItems))
 
-	checkRequest(target, true)
+	checkRequest(target, replay)
 
 	// A later write to the source is reported as a difference, and --mirror copies it.
 	if _, err := source.Add(t.Context(), "counter/1", 1); err != nil {
 		t.Fatal(err)
 	}
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), 1,
+	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), exitFailure,
 		"default/counter/1: 2 in the source, 1 in the target")
 	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s", "--mirror"), 0, "; 1 written")
 
+	// Migrate back to a new node with the embedded store.
 	checkOutput(migrate(tableNode, destination, "--settle-time", "0s", "--json"), 0,
 		fmt.Sprintf(`"counters":%d,"sets":1,"items":%d,"written":%d`, names, setItems, names+setItems))
-	checkRequest(newClient(t, destination), true)
+	checkRequest(newClient(t, destination), replay)
 	want, _ := origin.run("list")
 	if got, _ := destination.run("list"); got != want || strings.Count(want, "\n") != names-1 {
 		t.Errorf("quipu list differs after the round trip: got %d bytes, want %d", len(got), len(want))
@@ -118,7 +124,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 }
 
 func newClient(t *testing.T, s *server) *quipuclient.Client {
-	c, err := quipuclient.New(quipuclient.Config{Servers: []string{"http://" + s.http}})
+	c, err := quipuclient.New(quipuclient.Config{Servers: []string{"http://" + s.httpAddr}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -115,6 +115,7 @@ func (nw *network) newHost(t *testing.T, id byte) *host {
 	if err := <-created; err != nil {
 		t.Fatalf("create virtual host (requires root): %v", err)
 	}
+
 	nw.mu.Lock()
 	nw.hosts[id] = h
 	nw.mu.Unlock()
@@ -148,6 +149,7 @@ func (h *host) unshare() (err error) {
 		return fmt.Errorf("keep mounts private: %w", err)
 	}
 	h.threadID = unix.Gettid()
+
 	if h.netNS, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return err
 	}
@@ -160,6 +162,8 @@ func (h *host) unshare() (err error) {
 		return err
 	}
 	defer unix.Close(socket)
+
+	// Configure the interfaces with the ioctls described in netdevice(7).
 	var errs []error
 	set := func(fd int, device string, request uint, value func(*unix.Ifreq)) {
 		r, err := unix.NewIfreq(device)
@@ -221,8 +225,7 @@ func (h *host) mountDisk(t *testing.T, dir string, size int64) {
 	}
 }
 
-// resizeDisk changes the size of the tmpfs at dir, but not below its current usage. A size of 0
-// therefore makes the disk full.
+// resizeDisk changes the size of the tmpfs at dir, but not below its current usage.
 func (h *host) resizeDisk(t *testing.T, dir string, size int64) {
 	t.Helper()
 	var err error
@@ -238,6 +241,12 @@ func (h *host) resizeDisk(t *testing.T, dir string, size int64) {
 	}
 }
 
+// fillDisk leaves the tmpfs at dir without free space, by shrinking it to its current usage.
+func (h *host) fillDisk(t *testing.T, dir string) {
+	t.Helper()
+	h.resizeDisk(t, dir, 0)
+}
+
 // path translates a path on the host into a path that the test process can open.
 func (h *host) path(name string) string {
 	return filepath.Join(fmt.Sprintf("/proc/self/task/%d/root", h.threadID), name)
@@ -248,6 +257,8 @@ func (h *host) path(name string) string {
 func TestVirtualNetwork(t *testing.T) {
 	nw := newNetwork()
 	a, b := nw.newHost(t, 1), nw.newHost(t, 2)
+
+	// Host b echoes its input in upper case.
 	var l net.Listener
 	var err error
 	b.do(func() { l, err = net.Listen("tcp", b.addr(80)) })
@@ -274,6 +285,7 @@ func TestVirtualNetwork(t *testing.T) {
 			}()
 		}
 	}()
+
 	c, err := a.dial(b.addr(80))
 	if err != nil {
 		t.Fatal(err)
@@ -298,6 +310,7 @@ func TestVirtualNetwork(t *testing.T) {
 			t.Errorf("%s link: got %q, %v, want HELLO", name, got, err)
 		}
 	}
+
 	nw.setLinks(map[route]link{{2, 1}: {blocked: true}})
 	if got, err := roundTrip("lost", 200*time.Millisecond); err == nil {
 		t.Errorf("blocked link: got %q, want a timeout", got)

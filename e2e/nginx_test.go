@@ -13,8 +13,8 @@ import (
 	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
-// TestUpWithoutStreamModule checks that quipu up falls back to balancing HTTP only if NGINX lacks
-// its stream module, says so, and prints a RESP address that works.
+// TestUpWithoutStreamModule checks quipu up with an NGINX that lacks its stream module. It must still
+// balance HTTP, report that RESP is not balanced, and print a RESP address that works.
 func TestUpWithoutStreamModule(t *testing.T) {
 	nginx, err := exec.LookPath("nginx")
 	if err != nil {

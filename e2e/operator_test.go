@@ -38,6 +38,8 @@ func TestGrowAndShrink(t *testing.T) {
 		baseline := acked.Load()
 		poll.Until(t, "50 more adds", func() bool { return acked.Load() >= baseline+50 })
 	}
+
+	// Grow.
 	second := c.startNode()
 	stopSecond := startClients(second)
 	c.startNode()
@@ -47,15 +49,20 @@ func TestGrowAndShrink(t *testing.T) {
 	c.startNode()
 	c.waitForVoters(5)
 	waitForProgress()
+
+	// Shrink.
 	for len(c.nodes) > 1 {
 		last := c.nodes[len(c.nodes)-1]
 		if last == second {
 			stopSecond()
 		}
-		target := []*server{first, last}[len(c.nodes)%2] // every other node is asked to remove itself
+		target := first
+		if len(c.nodes)%2 == 1 {
+			target = last // every second node is asked to remove itself
+		}
 		target.mustRun("node", "remove", last.name)
-		if code := last.wait(); code != exitPermanent {
-			t.Errorf("removed node %s: got exit code %d, want %d", last.name, code, exitPermanent)
+		if code := last.wait(); code != exitDoNotRestart {
+			t.Errorf("removed node %s: got exit code %d, want %d", last.name, code, exitDoNotRestart)
 		}
 		c.nodes = c.nodes[:len(c.nodes)-1]
 		waitForProgress()
@@ -83,6 +90,7 @@ func TestOperatorProcedures(t *testing.T) {
 	third.mustRun("add", "hits", "4")
 	checkContains(t, third.mustRun("node", "status"), "  requests\n") // works without quipu up
 
+	// Rebuild a corrupt node.
 	third.kill()
 	third.corruptLog()
 	third.mustExit(exitCorruption, "quipu node rebuild --data "+third.dir)
@@ -98,6 +106,7 @@ func TestOperatorProcedures(t *testing.T) {
 	singleNode.stop()
 	singleNode.mustBeRejected("belongs to cluster", "--peer", freeAddr(t), "--join", c.joinAddr)
 
+	// Lose the whole cluster. The backup predates the second add, but a node's data includes it.
 	for _, n := range c.nodes {
 		n.kill()
 	}

@@ -22,7 +22,7 @@ func TestSingleCPU(t *testing.T) {
 	s := newServer(t)
 	s.startCmd = startOnSingleCPU
 	s.start()
-	resp, err := s.client.Get("http://" + s.http + "/metrics")
+	resp, err := s.client.Get("http://" + s.httpAddr + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,11 +56,11 @@ func startOnSingleCPU(cmd *exec.Cmd) error {
 func TestPortOwner(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	owner := fmt.Sprintf("process %d (quipu)", s.cmd.Process.Pid)
-	newServer(t).mustExit(1, owner, "--http", s.http)
-	_, port, _ := net.SplitHostPort(s.http)
+	wantOutput := fmt.Sprintf("process %d (quipu)", s.cmd.Process.Pid)
+	newServer(t).mustExit(exitFailure, wantOutput, "--http", s.httpAddr)
+	_, port, _ := net.SplitHostPort(s.httpAddr)
 	out, _ := newLocalCluster(t).run("up", "--lb", "none", "--http-port", port)
-	checkContains(t, out, owner)
+	checkContains(t, out, wantOutput)
 }
 
 // TestSystemdNotify checks that a node sends the sd_notify ready, watchdog and stopping messages.

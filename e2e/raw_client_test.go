@@ -33,9 +33,9 @@ var errNotSent = errors.New("not sent")
 
 // newRawClient returns a client for "http" or "resp". It connects on first use.
 func (s *server) newRawClient(protocol string) *rawClient {
-	addr := s.http
+	addr := s.httpAddr
 	if protocol == "resp" {
-		addr = s.resp
+		addr = s.respAddr
 	}
 	return &rawClient{protocol: protocol, addr: addr, dial: s.dial, timeout: 30 * time.Second}
 }
@@ -64,7 +64,8 @@ func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 		if err != nil {
 			return quipu.Result{}, fmt.Errorf("%w: %w", errNotSent, err)
 		}
-		c.conn, c.reader = conn, bufio.NewReader(c)
+		c.conn = conn
+		c.reader = bufio.NewReader(c)
 	}
 	c.conn.SetDeadline(time.Now().Add(c.timeout))
 	c.bytesRead = 0
@@ -125,17 +126,16 @@ func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
 	}
 	switch {
 	case resp.StatusCode == http.StatusOK:
+		// A counter has a value and an item set has a count. The other field is 0.
 		return quipu.Result{Value: response.Value + response.Count, Changed: response.Changed, Replayed: response.Replayed}, nil
 	case resp.StatusCode == http.StatusNotFound:
-		return quipu.Result{}, nil
+		return quipu.Result{}, nil // a missing name reads as 0
 	}
 	c.lastError = string(body)
-	switch {
-	case response.Outcome == quipu.NotApplied.String():
+	if response.Outcome == quipu.NotApplied.String() {
 		return quipu.Result{Code: quipu.CodeNotReady}, nil
-	default:
-		return quipu.Result{Code: quipu.CodeUnknown}, nil
 	}
+	return quipu.Result{Code: quipu.CodeUnknown}, nil
 }
 
 // respRequest encodes op as an inline command. KindAddItem is not supported, because SADD does not
@@ -168,12 +168,12 @@ func (c *rawClient) readRESPReply() (quipu.Result, error) {
 	case strings.HasPrefix(line, "-TRYAGAIN"), strings.HasPrefix(line, "-BUSY"):
 		return quipu.Result{Code: quipu.CodeNotReady}, nil
 	case line == "$-1":
-		return quipu.Result{}, nil
+		return quipu.Result{}, nil // a missing name reads as 0
 	case strings.HasPrefix(line, "$"):
 		if line, err = c.reader.ReadString('\n'); err != nil {
 			return quipu.Result{}, err
 		}
-		line = ":" + strings.TrimSpace(line)
+		line = ":" + strings.TrimSpace(line) // parse the bulk string as an integer reply
 	}
 	if !strings.HasPrefix(line, ":") {
 		return quipu.Result{}, fmt.Errorf("got reply %q, want an integer", line)

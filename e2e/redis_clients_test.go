@@ -34,7 +34,7 @@ func TestRedisPy(t *testing.T) {
 			s.start()
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
-			_, port, _ := net.SplitHostPort(s.resp)
+			_, port, _ := net.SplitHostPort(s.respAddr)
 			cmd := exec.CommandContext(ctx, python, "testdata/clients.py", port, fmt.Sprint(protocol))
 			var stderr bytes.Buffer
 			cmd.Stderr = &stderr
@@ -49,9 +49,12 @@ func TestRedisPy(t *testing.T) {
 			if err := cmd.Start(); err != nil {
 				t.Fatal(err)
 			}
+
+			// The script prints a command for the test on each line, and waits for "continue".
 			lastLine := ""
 			for lines := bufio.NewScanner(out); lines.Scan(); {
-				switch lastLine = lines.Text(); lastLine {
+				lastLine = lines.Text()
+				switch lastLine {
 				case "kill":
 					s.kill()
 				case "start":
@@ -70,7 +73,7 @@ func TestRedisPy(t *testing.T) {
 func TestRedisTools(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	_, port, _ := net.SplitHostPort(s.resp)
+	_, port, _ := net.SplitHostPort(s.respAddr)
 	cli := func(args ...string) string {
 		t.Helper()
 		out, err := exec.Command("redis-cli", append([]string{"-p", port}, args...)...).CombinedOutput()
@@ -95,6 +98,7 @@ func TestRedisTools(t *testing.T) {
 	if out, err := benchmark.CombinedOutput(); err != nil {
 		t.Fatalf("redis-benchmark: %v\n%s", err, out)
 	}
+	// Without -r, redis-benchmark uses its key pattern literally.
 	if v := s.get("counter:__rand_int__"); v < 20000 || v > 20000+20*8 {
 		t.Fatalf("got %d increments, want 20000 plus at most one pipeline per connection", v)
 	}

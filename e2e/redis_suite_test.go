@@ -72,7 +72,8 @@ func readSkips(t *testing.T) skipList {
 	if err != nil {
 		t.Fatal(err)
 	}
-	skips, reason := make(skipList), ""
+	skips := make(skipList)
+	reason := ""
 	for n, line := range strings.Split(string(data), "\n") {
 		if line == "" || line[0] == '#' {
 			continue
@@ -130,7 +131,8 @@ func parseSuite(out []byte) (r suiteResult) {
 // of the skip list must name an existing test, and the results must match
 // docs/reference/redis-suite.md.
 func TestRedisSuite(t *testing.T) {
-	dir, skips := suiteDir(t), readSkips(t)
+	dir := suiteDir(t)
+	skips := readSkips(t)
 	results := make([]suiteResult, len(suiteUnits))
 	t.Run("units", func(t *testing.T) {
 		for i, unit := range suiteUnits {
@@ -139,9 +141,9 @@ func TestRedisSuite(t *testing.T) {
 				s := newServer(t)
 				s.dir = memoryDir(t)
 				s.start()
-				addr := s.resp
+				addr := s.respAddr
 				if unit.needsProxy {
-					addr = startStringProxy(t, s.resp)
+					addr = startStringProxy(t, s.respAddr)
 				}
 				results[i] = runSuite(t, dir, addr, unit.name, skips[unit.name])
 			})
@@ -192,6 +194,7 @@ func runSuite(t *testing.T, dir, addr, unit string, skipped []skippedTest) suite
 	if err := os.WriteFile(list, []byte(strings.Join(names, "\n")), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	host, port, _ := net.SplitHostPort(addr)
 	firstPort, err := freeport.Block(suitePorts + 1)
 	if err != nil {
@@ -208,9 +211,10 @@ func runSuite(t *testing.T, dir, addr, unit string, skipped []skippedTest) suite
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	out, err := cmd.CombinedOutput()
+
 	r := parseSuite(out)
 	for _, s := range skipped {
-		if s.name[0] != '/' && !slices.Contains(r.skipped, s.name) {
+		if s.name[0] != '/' && !slices.Contains(r.skipped, s.name) { // a leading slash marks a regular expression
 			t.Errorf("skip list entry %q matches no test in %s", s.name, unit)
 		}
 	}
@@ -238,7 +242,9 @@ func suiteDoc(skips skipList, results []suiteResult) []byte {
 	var b bytes.Buffer
 	passed, skipped, excluded := 0, 0, 0
 	for _, r := range results {
-		passed, skipped, excluded = passed+len(r.passed), skipped+len(r.skipped), excluded+len(r.excluded)
+		passed += len(r.passed)
+		skipped += len(r.skipped)
+		excluded += len(r.excluded)
 	}
 	fmt.Fprintf(&b, suiteDocHeader, passed, skipped, excluded)
 	for i, u := range suiteUnits {

@@ -22,21 +22,23 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// Exit codes of quipu serve that tell a supervisor not to restart the process.
+// Exit codes of the quipu binary, as returned by server.wait.
 const (
-	exitCorruption = 3
-	exitPermanent  = 6
+	exitBySignal     = -1
+	exitFailure      = 1
+	exitCorruption   = 3
+	exitDoNotRestart = 6 // a failure that a restart cannot fix
 )
 
 // server is a quipu serve process. It keeps its addresses and data directory across restarts.
 type server struct {
-	t          *testing.T
-	binary     string // overrides the binary built by TestMain
-	name       string
-	dir        string
-	http, resp string   // listen addresses
-	args, env  []string // passed at every start
-	wrapper    []string // command prefix, such as strace and its flags
+	t                  *testing.T
+	binary             string // overrides the binary built by TestMain
+	name               string
+	dir                string
+	httpAddr, respAddr string   // listen addresses
+	args, env          []string // passed at every start
+	wrapper            []string // command prefix, such as strace and its flags
 
 	// startCmd and dial can be replaced to run the server in another network namespace.
 	startCmd func(*exec.Cmd) error
@@ -44,7 +46,7 @@ type server struct {
 
 	out    outputBuffer // stdout and stderr since the last start
 	client *http.Client
-	cmd    *exec.Cmd     // set by launch, cleared by wait
+	cmd    *exec.Cmd     // set by startAsync, cleared by wait
 	exited chan struct{} // closed when the process has exited
 	err    error         // result of cmd.Wait, valid once exited is closed
 }
@@ -82,7 +84,7 @@ func (o *outputBuffer) reset() {
 func newServer(t *testing.T) *server {
 	registerSources()
 	s := &server{
-		t: t, name: "n", dir: t.TempDir(), http: freeAddr(t), resp: freeAddr(t),
+		t: t, name: "n", dir: t.TempDir(), httpAddr: freeAddr(t), respAddr: freeAddr(t),
 		startCmd: (*exec.Cmd).Start, dial: dialTCP,
 	}
 	s.client = &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
@@ -96,39 +98,43 @@ func newServer(t *testing.T) *server {
 // start starts the process and waits until it is ready.
 func (s *server) start(args ...string) {
 	s.t.Helper()
-	s.launch(args...)
+	s.startAsync(args...)
 	s.mustBeReady()
 }
 
-// launch starts the process without waiting for it to become ready.
-func (s *server) launch(args ...string) {
+// startAsync starts the process without waiting for it to become ready.
+func (s *server) startAsync(args ...string) {
 	s.t.Helper()
 	s.out.reset()
 	serve := []string{
 		cmp.Or(s.binary, binary), "serve",
-		"--data", s.dir, "--node", s.name, "--http", s.http, "--resp", s.resp, "--segment", "4MiB",
+		"--data", s.dir, "--node", s.name, "--http", s.httpAddr, "--resp", s.respAddr, "--segment", "4MiB",
 	}
 	argv := slices.Concat(s.wrapper, serve, s.args, args)
 	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
+	cmd.Dir = s.dir
+	cmd.Env = append(os.Environ(), s.env...)
 	cmd.Stdout, cmd.Stderr = &s.out, &s.out
 	if err := s.startCmd(cmd); err != nil {
 		s.t.Fatal(err)
 	}
-	s.cmd, s.exited = cmd, make(chan struct{})
+	s.cmd = cmd
+	s.exited = make(chan struct{})
 	go func() {
 		s.err = cmd.Wait()
 		close(s.exited)
 	}()
 }
 
-// wait waits for the process to exit and returns its exit code, or -1 if a signal terminated it.
+// wait waits for the process to exit and returns its exit code, or exitBySignal.
 func (s *server) wait() int {
 	<-s.exited
 	s.cmd = nil
-	if exit := (*exec.ExitError)(nil); errors.As(s.err, &exit) {
+	var exit *exec.ExitError
+	if errors.As(s.err, &exit) {
 		return exit.ExitCode()
-	} else if s.err != nil {
+	}
+	if s.err != nil {
 		s.t.Error(s.err)
 	}
 	return 0
@@ -179,24 +185,24 @@ func (s *server) waitReady() (ready bool) {
 	return ready
 }
 
-// mustBeRejected starts the process and checks that it prints reason and exits with exitPermanent.
+// mustBeRejected starts the process and checks that it prints reason and exits with exitDoNotRestart.
 func (s *server) mustBeRejected(reason string, args ...string) {
 	s.t.Helper()
-	s.mustExit(exitPermanent, reason, args...)
+	s.mustExit(exitDoNotRestart, reason, args...)
 }
 
-// mustExit starts the process and checks that it prints reason and exits with the code want.
-func (s *server) mustExit(want int, reason string, args ...string) {
+// mustExit starts the process and checks that it prints wantOutput and exits with wantCode.
+func (s *server) mustExit(wantCode int, wantOutput string, args ...string) {
 	s.t.Helper()
-	s.launch(args...)
+	s.startAsync(args...)
 	select {
 	case <-s.exited:
 	case <-time.After(waitTimeout):
-		s.t.Fatalf("%s is still running, want exit code %d\n%s", s.name, want, s.out.String())
+		s.t.Fatalf("%s is still running, want exit code %d\n%s", s.name, wantCode, s.out.String())
 	}
 	code := s.wait()
-	if out := s.out.String(); code != want || !strings.Contains(out, reason) {
-		s.t.Errorf("%s: got exit code %d, want %d and output containing %q:\n%s", s.name, code, want, reason, out)
+	if out := s.out.String(); code != wantCode || !strings.Contains(out, wantOutput) {
+		s.t.Errorf("%s: got exit code %d, want %d and output containing %q:\n%s", s.name, code, wantCode, wantOutput, out)
 	}
 }
 
@@ -209,7 +215,7 @@ func (s *server) mustBeReady() {
 
 // add increments a counter over HTTP, without retrying. The request ID may be empty.
 func (s *server) add(name, id string) error {
-	url := "http://" + s.http + "/v1/tenants/default/counters/" + name + "/add"
+	url := "http://" + s.httpAddr + "/v1/tenants/default/counters/" + name + "/add"
 	req, err := http.NewRequest(http.MethodPost, url, strings.NewReader("{}"))
 	if err != nil {
 		return err
@@ -223,7 +229,7 @@ func (s *server) add(name, id string) error {
 
 // call is like do, for a request without a body.
 func (s *server) call(method, path string, response any) error {
-	req, err := http.NewRequest(method, "http://"+s.http+path, nil)
+	req, err := http.NewRequest(method, "http://"+s.httpAddr+path, nil)
 	if err != nil {
 		return err
 	}
@@ -254,7 +260,7 @@ func (s *server) do(req *http.Request, response any) error {
 // get returns the value of a counter, or 0 if the counter does not exist.
 func (s *server) get(name string) int64 {
 	s.t.Helper()
-	resp, err := s.client.Get("http://" + s.http + "/v1/tenants/default/counters/" + name)
+	resp, err := s.client.Get("http://" + s.httpAddr + "/v1/tenants/default/counters/" + name)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -274,11 +280,13 @@ func (s *server) run(args ...string) (out string, code int) {
 	s.t.Helper()
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = s.dir
-	cmd.Env = append(os.Environ(), "QUIPU_SERVER=http://"+s.http, "QUIPU_RESP="+s.resp)
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER=http://"+s.httpAddr, "QUIPU_RESP="+s.respAddr)
 	b, err := cmd.CombinedOutput()
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
+	var exit *exec.ExitError
+	if errors.As(err, &exit) {
 		return string(b), exit.ExitCode()
-	} else if err != nil {
+	}
+	if err != nil {
 		s.t.Fatal(err)
 	}
 	return strings.TrimSpace(string(b)), 0

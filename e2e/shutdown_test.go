@@ -22,7 +22,7 @@ type shutdownLoad struct {
 }
 
 // startShutdownLoad starts the given number of clients per protocol. Each sends adds until its
-// connection breaks. The channel reached is closed after target responses.
+// connection breaks. When the number of responses equals target, the reached channel is closed.
 func (s *server) startShutdownLoad(clients int, target int64, reached chan struct{}) *shutdownLoad {
 	l := &shutdownLoad{sent: map[string]*atomic.Int64{}, acked: map[string]*atomic.Int64{}}
 	for _, protocol := range []string{"http", "resp"} {
@@ -77,6 +77,7 @@ func TestGracefulShutdown(t *testing.T) {
 		if n := l.truncated.Load(); n > 0 {
 			t.Errorf("cycle %d: got %d truncated responses, want 0", cycle, n)
 		}
+
 		s.start()
 		for protocol := range l.sent {
 			acked := l.acked[protocol].Load()
@@ -84,7 +85,7 @@ func TestGracefulShutdown(t *testing.T) {
 			if v := s.get(protocol); v != total[protocol] {
 				t.Errorf("cycle %d: %s: got value %d, want %d (%d of %d adds acknowledged in this cycle)",
 					cycle, protocol, v, total[protocol], acked, l.sent[protocol].Load())
-				total[protocol] = v
+				total[protocol] = v // keeps later cycles from reporting the same difference
 			}
 		}
 		s.kill()
@@ -107,7 +108,7 @@ func TestShutdownDelay(t *testing.T) {
 		t.Errorf("add during the delay: got %q and exit code %d, want 1 and exit code 0", out, code)
 	}
 	s.cmd.Process.Signal(syscall.SIGTERM)
-	if code := s.wait(); code != -1 {
+	if code := s.wait(); code != exitBySignal {
 		t.Errorf("got exit code %d, want termination by the signal", code)
 	}
 }

@@ -65,6 +65,7 @@ func (proxy *stringProxy) rewriteRequest(args []string) {
 	if len(args) == 0 {
 		return
 	}
+	// The values are args[first], args[first+step] and so on. Most commands have only one.
 	first, step := 0, len(args)
 	switch strings.ToLower(args[0]) {
 	case "set", "setnx", "getset":
@@ -85,7 +86,8 @@ func (proxy *stringProxy) rewriteRequest(args []string) {
 		n, ok := proxy.placeholders[args[i]]
 		if !ok {
 			n = strconv.Itoa(firstPlaceholder + len(proxy.placeholders))
-			proxy.placeholders[args[i]], proxy.originals[n] = n, args[i]
+			proxy.placeholders[args[i]] = n
+			proxy.originals[n] = args[i]
 		}
 		args[i] = n
 	}
@@ -136,15 +138,15 @@ func (m *respMessage) read(r *bufio.Reader) error {
 		m.lines = append(m.lines, line)
 		n, _ := strconv.Atoi(strings.TrimSpace(line[1:]))
 		switch line[0] {
-		case '*', '~', '>':
+		case '*', '~', '>': // array, set, push
 			remaining += max(n, 0)
-		case '%':
+		case '%': // map
 			remaining += 2 * n
-		case '$':
+		case '$': // bulk string
 			if n < 0 {
-				break
+				break // null
 			}
-			body := make([]byte, n+2)
+			body := make([]byte, n+len("\r\n"))
 			if _, err := io.ReadFull(r, body); err != nil {
 				return err
 			}
@@ -162,7 +164,8 @@ func (m *respMessage) expandInline() {
 	}
 	m.lines = append(m.lines[:0], fmt.Sprintf("*%d\r\n", len(words)))
 	for _, word := range words {
-		m.lines, m.bulks = append(m.lines, "$"), append(m.bulks, word)
+		m.lines = append(m.lines, "$") // write fills in the length
+		m.bulks = append(m.bulks, word)
 	}
 }
 
@@ -182,7 +185,7 @@ func (m *respMessage) write(w *bufio.Writer) {
 func TestStringProxy(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	c, err := net.Dial("tcp", startStringProxy(t, s.resp))
+	c, err := net.Dial("tcp", startStringProxy(t, s.respAddr))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
-// systems covers every pair of table store, lease service and load balancer.
+// systems lists combinations of a table store, a lease service and a load balancer. Any two choices
+// appear together in some combination.
 var systems = []struct{ database, detect, balancer string }{
 	{"cassandra", "etcd", "haproxy"},
 	{"cassandra", "zookeeper", "nginx"},
@@ -28,7 +29,7 @@ var systems = []struct{ database, detect, balancer string }{
 
 // TestSystem checks a complete quipu up deployment under load. One node is killed, one hangs and one
 // is shut down. Each must be restarted with its node counters intact, and every add with a request ID
-// must count once. Only the long tier runs more than the first configuration.
+// must be applied once. Only the long tier runs more than the first configuration.
 func TestSystem(t *testing.T) {
 	configs := systems[:1]
 	if longTier {
@@ -73,7 +74,8 @@ func (l *localCluster) signalAndCheckRestart(node int, signal syscall.Signal, lo
 		}
 		return s.Nodes[node]
 	}
-	before, acknowledged := status(), load.acknowledged.Load()
+	before := status()
+	acknowledged := load.acknowledged.Load()
 	if err := syscall.Kill(before.PID, signal); err != nil {
 		l.t.Fatal(err)
 	}
@@ -134,6 +136,7 @@ func (l *localCluster) startSystemLoad() *systemLoad {
 	if err != nil {
 		l.t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var calls sync.WaitGroup
 	slots := make(chan struct{}, systemLoadMaxInFlight)
@@ -185,7 +188,8 @@ func (s *systemLoad) addPlain(c *quipuclient.Client) {
 // waitForAcks waits until n more adds with request IDs have been acknowledged.
 func (s *systemLoad) waitForAcks(n int64) {
 	s.cluster.t.Helper()
-	target, start := s.acknowledged.Load()+n, time.Now()
+	target := s.acknowledged.Load() + n
+	start := time.Now()
 	s.cluster.waitUntil(fmt.Sprint(n, " more acknowledgments"), func() bool { return s.acknowledged.Load() >= target })
 	s.cluster.t.Logf("%d more adds acknowledged after %v", n, time.Since(start).Round(time.Second/10))
 }

@@ -50,8 +50,10 @@ func startTableStoreNodes(t *testing.T, args, env []string, size int) []*server 
 	}
 	for i, n := range nodes {
 		offset := []string{"0", "1h", "-1h"}[i%3]
-		n.name, n.args, n.env = fmt.Sprint("n", i+1), args, slices.Concat(env, []string{"QUIPU_TEST_CLOCK_OFFSET=" + offset})
-		n.launch()
+		n.name = fmt.Sprint("n", i+1)
+		n.args = args
+		n.env = slices.Concat(env, []string{"QUIPU_TEST_CLOCK_OFFSET=" + offset})
+		n.startAsync()
 	}
 	for _, n := range nodes {
 		n.mustBeReady()
@@ -60,7 +62,7 @@ func startTableStoreNodes(t *testing.T, args, env []string, size int) []*server 
 }
 
 // TestTableStoreKills checks that three nodes sharing a table store lose no acknowledged add when they
-// are killed in turn, and that a retry with a request ID counts once even on a different node.
+// are killed in turn, and that a retry with a request ID is applied once even on a different node.
 func TestTableStoreKills(t *testing.T) {
 	for name, setUp := range tableStores {
 		t.Run(name, func(t *testing.T) {
@@ -126,7 +128,7 @@ func TestTableStoreContention(t *testing.T) {
 func (s *server) pipeline(commands int, command func(i int) string) (last int) {
 	s.t.Helper()
 	const depth = 500
-	c, err := net.Dial("tcp", s.resp)
+	c, err := net.Dial("tcp", s.respAddr)
 	if err != nil {
 		s.t.Error(err)
 		return 0

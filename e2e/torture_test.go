@@ -6,12 +6,16 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 )
+
+// progressAcks is the number of acknowledgments that shows that the cluster is available.
+const progressAcks = 50
 
 // TestTorture injects a random sequence of faults into a cluster under load. It checks that operations
 // succeed whenever a quorum exists, that the history is linearizable, and that every data directory
@@ -20,32 +24,37 @@ import (
 // QUIPU_FAULTS sets the number of faults (default 10). QUIPU_SEED reproduces their sequence, but not
 // the timing of the processes.
 func TestTorture(t *testing.T) {
-	faults, seed := 10, randomSeed(t)
+	faults := 10
+	seed := randomSeed(t)
 	if n, err := strconv.Atoi(os.Getenv("QUIPU_FAULTS")); err == nil {
 		faults = n
 	}
 	rng := rand.New(rand.NewPCG(seed, 0))
 	var args []string
 	if rng.IntN(2) == 0 {
-		args = strings.Fields("--health-interval 1s --dead-after 1") // most faults then last long enough to remove a voter
+		// Detect failures quickly, so that most faults cause a voter's removal.
+		args = strings.Fields("--health-interval 1s --dead-after 1")
 	}
 	nem := &nemesis{isolatedCluster: startIsolatedCluster(t, 3, args...), rng: rng}
 	t.Logf("%d faults, node flags %v, node logs in %s", faults, args, t.ArtifactDir())
-	nem.load = nem.startWorkload(8, seed)
-	var order []int
+	const clients = 8
+	nem.load = nem.startWorkload(clients, seed)
+
+	var order []int // each kind of fault runs once before any repeats
 	for i := range faults {
 		if len(order) == 0 {
 			order = nem.rng.Perm(len(faultKinds))
 		}
 		kind := faultKinds[order[0]]
 		order = order[1:]
-		nem.load.waitForAcks(50)
-		nem.load.takeMaxGap()
+		nem.load.waitForAcks(progressAcks)
+		nem.load.takeLongestOutage() // resets the measurement
 		name := kind.name
 		if nem.rng.IntN(5) == 0 {
 			name += " + lossy network"
 			nem.network.setDefaultLink(link{loss: 0.02, duplication: 0.02, delay: time.Duration(nem.rng.IntN(10)) * time.Millisecond})
 		}
+
 		start := time.Now()
 		kind.run(nem)
 		healedAt := time.Now()
@@ -53,7 +62,7 @@ func TestTorture(t *testing.T) {
 		nem.network.setDefaultLink(link{})
 		nem.waitForRecovery()
 		t.Logf("%3d/%d  %-44s %5.1f s, recovered in %4.1f s, longest outage %4.1f s", i+1, faults, name,
-			healedAt.Sub(start).Seconds(), time.Since(healedAt).Seconds(), nem.load.takeMaxGap().Seconds())
+			healedAt.Sub(start).Seconds(), time.Since(healedAt).Seconds(), nem.load.takeLongestOutage().Seconds())
 	}
 	nem.verify(nem.load)
 }
@@ -65,8 +74,8 @@ type nemesis struct {
 	rng  *rand.Rand
 }
 
-// waitForRecovery waits until the cluster has three ready voters and will keep them. A member that was
-// unreachable can still lose its vote after the network heals, until the leader hears from it.
+// waitForRecovery waits until the cluster has three ready voters and no removal is pending. Even after
+// the network heals, a node can be removed from the voters until the leader hears from it.
 func (nem *nemesis) waitForRecovery() {
 	nem.t.Helper()
 	healedAt := time.Now()
@@ -84,7 +93,7 @@ func (nem *nemesis) waitForRecovery() {
 		}
 		return nil
 	})
-	nem.load.waitForAcks(50) // lets any removal that was already proposed take effect
+	nem.load.waitForAcks(progressAcks) // lets any removal that was already proposed take effect
 	nem.waitForVoters(3)
 	nem.waitAllReady()
 }
@@ -98,7 +107,7 @@ func (nem *nemesis) holdFault() {
 		duration += 6 * time.Second // exceeds the peer and client timeouts
 	}
 	timer := time.After(duration)
-	nem.load.waitForAcks(50)
+	nem.load.waitForAcks(progressAcks)
 	<-timer
 }
 
@@ -119,22 +128,25 @@ var faultKinds = []struct {
 	name string
 	run  func(*nemesis)
 }{
-	{"kill the leader", func(nem *nemesis) { nem.crash(nem.leader()) }},
-	{"kill a follower", func(nem *nemesis) { nem.crash(nem.randomFollower()) }},
+	{"kill the leader", func(nem *nemesis) { nem.killAndRestart(nem.leader()) }},
+	{"kill a follower", func(nem *nemesis) { nem.killAndRestart(nem.randomFollower()) }},
 	{"kill all nodes", func(nem *nemesis) {
-		for _, n := range nem.running() {
-			defer n.launch()
+		nodes := nem.running()
+		for _, n := range nodes {
 			n.kill()
 		}
+		for _, n := range slices.Backward(nodes) {
+			n.startAsync()
+		}
 	}},
-	{"suspend the leader", func(nem *nemesis) { nem.hang(nem.leader()) }},
-	{"suspend a follower", func(nem *nemesis) { nem.hang(nem.randomFollower()) }},
+	{"suspend the leader", func(nem *nemesis) { nem.suspendAndResume(nem.leader()) }},
+	{"suspend a follower", func(nem *nemesis) { nem.suspendAndResume(nem.randomFollower()) }},
 	{"rolling restart", func(nem *nemesis) {
 		for _, n := range nem.running() {
 			n.stop()
 			nem.holdFault()
 			n.start()
-			nem.waitForVoters(3) // the node may have lost its vote while it was down
+			nem.waitForVoters(3) // it may have been removed from the voters while it was down
 		}
 	}},
 	{"isolate the leader", func(nem *nemesis) { nem.isolate(nem.leader()); nem.holdFault() }},
@@ -150,6 +162,7 @@ var faultKinds = []struct {
 		nem.holdFault()
 	}},
 	{"bridge partition", func(nem *nemesis) {
+		// Two nodes cannot reach each other, but both can reach the third.
 		bridge := nem.randomNode()
 		rest := nem.others(bridge)
 		nem.partition(rest[:1], rest[1:])
@@ -164,23 +177,25 @@ var faultKinds = []struct {
 		nem.holdFault()
 	}},
 	{"slow disk", func(nem *nemesis) {
-		detach := nem.randomNode().injectDiskFault(fmt.Sprint("delay_enter=", 5_000+nem.rng.IntN(100_000))) // µs
+		// This strace rule delays every write and sync, by a number of microseconds.
+		detach := nem.randomNode().injectDiskFault(fmt.Sprint("delay_enter=", 5_000+nem.rng.IntN(100_000)))
 		defer detach()
 		nem.holdFault()
 	}},
 	{"disk I/O error", func(nem *nemesis) {
 		n := nem.randomNode()
+		// This strace rule fails every write and sync.
 		detach := n.injectDiskFault("error=EIO:when=1+")
 		defer detach()
-		if code := n.wait(); code != 1 {
+		if code := n.wait(); code != exitFailure {
 			nem.t.Errorf("%s after a failed write: got exit code %d, want 1", n.name, code)
 		}
 		nem.holdFault()
-		n.launch()
+		n.startAsync()
 	}},
 	{"full disk", func(nem *nemesis) {
 		n := nem.randomNode()
-		nem.hosts[n].resizeDisk(nem.t, n.dir, 0)
+		nem.hosts[n].fillDisk(nem.t, n.dir)
 		nem.holdFault()
 		nem.hosts[n].resizeDisk(nem.t, n.dir, diskBytes)
 	}},
@@ -188,7 +203,7 @@ var faultKinds = []struct {
 		n := nem.randomNode()
 		n.kill()
 		nem.wipe(n)
-		n.launch()
+		n.startAsync()
 		nem.holdFault()
 		n.mustBeReady()
 		nem.waitForVoters(3)
@@ -201,9 +216,9 @@ var faultKinds = []struct {
 		n.start()
 		nem.transferLeadership(n)
 		nem.holdFault()
-		n.env = n.env[:len(n.env)-1]
+		n.env = n.env[:len(n.env)-1] // removes the offset
 		n.kill()
-		n.launch()
+		n.startAsync()
 	}},
 	{"leadership transfers", func(nem *nemesis) {
 		for range 3 {
@@ -216,7 +231,7 @@ var faultKinds = []struct {
 		}
 		newNodes := nem.nodes[3:]
 		for _, n := range newNodes {
-			n.launch()
+			n.startAsync()
 		}
 		nem.waitForVoters(5)
 		nem.holdFault()
@@ -227,15 +242,15 @@ var faultKinds = []struct {
 	}},
 }
 
-// crash kills a node and restarts it after holdFault.
-func (nem *nemesis) crash(n *server) {
+// killAndRestart kills a node and restarts it after holdFault.
+func (nem *nemesis) killAndRestart(n *server) {
 	n.kill()
 	nem.holdFault()
-	n.launch()
+	n.startAsync()
 }
 
-// hang suspends a node for the duration of holdFault.
-func (nem *nemesis) hang(n *server) {
+// suspendAndResume suspends a node for the duration of holdFault.
+func (nem *nemesis) suspendAndResume(n *server) {
 	n.signal(syscall.SIGSTOP)
 	nem.holdFault()
 	n.signal(syscall.SIGCONT)
@@ -255,17 +270,18 @@ func (nem *nemesis) remove(n *server) {
 	waitFor(nem.t, "the removal of "+n.name, func() error {
 		return nem.leader().call("DELETE", "/v1/nodes/"+n.name, new(any))
 	})
-	if code := n.wait(); code != exitPermanent {
-		nem.t.Errorf("removed node %s: got exit code %d, want %d", n.name, code, exitPermanent)
+	if code := n.wait(); code != exitDoNotRestart {
+		nem.t.Errorf("removed node %s: got exit code %d, want %d", n.name, code, exitDoNotRestart)
 	}
 	nem.wipe(n)
 }
 
-// takeMaxGap returns the longest time without an acknowledgment, and resets the measurement.
-func (w *workload) takeMaxGap() time.Duration {
+// takeLongestOutage returns the longest time without an acknowledgment, and resets the measurement.
+func (w *workload) takeLongestOutage() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	gap := max(w.maxGap, time.Since(w.lastAck))
-	w.maxGap, w.lastAck = 0, time.Now()
+	gap := max(w.longestOutage, time.Since(w.lastAck))
+	w.longestOutage = 0
+	w.lastAck = time.Now()
 	return gap
 }

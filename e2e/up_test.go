@@ -132,6 +132,8 @@ func TestUpSecondSignal(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	context.AfterFunc(ctx, func() { cmd.Process.Kill() })
+
+	// Send the first SIGTERM when the cluster is ready, and read until the shutdown begins.
 	var pid int
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		line := lines.Text()
@@ -151,6 +153,7 @@ func TestUpSecondSignal(t *testing.T) {
 			break
 		}
 	}
+
 	exited := make(chan error)
 	go func() { exited <- cmd.Wait() }()
 	for {

@@ -25,7 +25,8 @@ func TestRollingUpgrade(t *testing.T) {
 		c.addHost().binary = previous
 	}
 	c.startAll()
-	load := c.startWorkload(4, 1)
+	const clients, seed = 4, 1
+	load := c.startWorkload(clients, seed)
 	versionRaised := func() bool {
 		for _, n := range c.nodes {
 			if strings.Contains(n.out.String(), "upgrading ledger version") {
@@ -37,7 +38,7 @@ func TestRollingUpgrade(t *testing.T) {
 	// Importing request IDs requires the new ledger version.
 	importRequestID := func() error {
 		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
-		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].http+"/v1/request-ids", "application/json", strings.NewReader(body))
+		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].httpAddr+"/v1/request-ids", "application/json", strings.NewReader(body))
 		if err != nil {
 			return err
 		}
@@ -47,6 +48,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return nil
 	}
+
 	for i, n := range c.nodes {
 		if err := importRequestID(); err == nil || !strings.HasPrefix(err.Error(), "503") {
 			t.Errorf("import with %d of %d nodes upgraded: got %v, want status 503", i, len(c.nodes), err)
@@ -68,7 +70,7 @@ func TestRollingUpgrade(t *testing.T) {
 	downgraded := c.nodes[0]
 	downgraded.stop()
 	downgraded.binary = previous
-	downgraded.launch()
+	downgraded.startAsync()
 	if code := downgraded.wait(); code == 0 || !strings.Contains(downgraded.out.String(), "newer release") {
 		t.Errorf("old binary on upgraded data: got exit code %d, want a version error:\n%s", code, downgraded.out.String())
 	}

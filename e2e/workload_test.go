@@ -25,14 +25,14 @@ type workload struct {
 	done chan struct{} // closed by stop
 	wg   sync.WaitGroup
 
-	mu         sync.Mutex // guards the fields below
-	acked      int64
-	lastAck    time.Time
-	maxGap     time.Duration // longest time between acknowledgments since takeMaxGap
-	lastError  string
-	generation int
-	ops        int // operations in the current generation
-	unknownOps int // operations in the current generation whose outcome remains unknown
+	mu            sync.Mutex // guards the fields below
+	acked         int64
+	lastAck       time.Time
+	longestOutage time.Duration // longest time between acknowledgments since takeLongestOutage
+	lastError     string
+	generation    int
+	ops           int // operations in the current generation
+	unknownOps    int // operations in the current generation whose outcome remains unknown
 }
 
 const (
@@ -47,14 +47,14 @@ func (c *cluster) startWorkload(clients int, seed uint64) *workload {
 	w := &workload{t: c.t, done: make(chan struct{}), lastAck: time.Now()}
 	ids := quipu.NewIDSource(nil)
 	for i := range clients {
-		u := &user{workload: w, id: i, ids: ids, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
+		wc := &workloadClient{workload: w, id: i, ids: ids, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
 		for _, n := range c.nodes {
 			client := n.newRawClient([]string{"http", "resp"}[i%2])
 			client.timeout = 6 * time.Second
-			u.nodes = append(u.nodes, client)
+			wc.nodes = append(wc.nodes, client)
 		}
-		u.firstNode = i / 2 % len(u.nodes)
-		w.wg.Go(u.run)
+		wc.firstNode = i / 2 % len(wc.nodes) // each node gets an HTTP client and a RESP client in turn
+		w.wg.Go(wc.run)
 	}
 	return w
 }
@@ -63,7 +63,8 @@ func (w *workload) recordAck() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
-	w.maxGap, w.lastAck = max(w.maxGap, now.Sub(w.lastAck)), now
+	w.longestOutage = max(w.longestOutage, now.Sub(w.lastAck))
+	w.lastAck = now
 	w.acked++
 }
 
@@ -113,8 +114,8 @@ func (w *workload) stop() {
 	w.wg.Wait()
 }
 
-// user is one sequential client of a workload.
-type user struct {
+// workloadClient is one sequential client of a workload.
+type workloadClient struct {
 	*workload
 	id        int
 	ids       *quipu.IDSource
@@ -123,9 +124,9 @@ type user struct {
 	firstNode int          // index of the node to try first
 }
 
-func (u *user) run() {
+func (wc *workloadClient) run() {
 	defer func() {
-		for _, c := range u.nodes {
+		for _, c := range wc.nodes {
 			c.close()
 		}
 	}()
@@ -133,65 +134,70 @@ func (u *user) run() {
 	defer ticker.Stop()
 	for {
 		select {
-		case <-u.done:
+		case <-wc.done:
 			return
-		case <-u.t.Context().Done():
+		case <-wc.t.Context().Done():
 			return
 		case <-ticker.C:
 		}
-		op, sendOnce := u.nextOp()
-		call := u.Invoke(u.id, op)
-		if res, known := u.do(op, sendOnce); known {
+		op, sendOnce := wc.nextOp()
+		call := wc.Invoke(wc.id, op)
+		if res, known := wc.do(op, sendOnce); known {
 			call.Return(res)
 		} else {
-			u.recordUnknown()
+			wc.recordUnknown()
 		}
 	}
 }
 
 // nextOp returns a random operation, and whether to send it only once, without a request ID.
-func (u *user) nextOp() (op quipu.Op, sendOnce bool) {
-	n := u.assignGeneration()
+func (wc *workloadClient) nextOp() (op quipu.Op, sendOnce bool) {
+	n := wc.assignGeneration()
 	name, set := fmt.Sprint("c", n), fmt.Sprint("s", n)
-	switch p := u.rng.IntN(20); {
+	// Out of 20 operations, 5 read the counter, 1 counts the items, and 1 adds an item if the protocol
+	// is HTTP. The rest add to the counter, 2 or 3 of them without a request ID.
+	switch p := wc.rng.IntN(20); {
 	case p < 5:
 		return getOp(name), true
 	case p == 5:
 		return countOp(set), true
-	case p == 6 && u.nodes[0].protocol == "http":
-		return quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Item: fmt.Sprint("i", u.rng.IntN(50))}, false
+	case p == 6 && wc.nodes[0].protocol == "http":
+		return quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Item: fmt.Sprint("i", wc.rng.IntN(50))}, false
 	default:
-		return addOp(name, int64(1+u.rng.IntN(3))), p < 9
+		sendOnce = p < 9
+		return addOp(name, int64(1+wc.rng.IntN(3))), sendOnce
 	}
 }
 
 // do sends op, and retries it until it succeeds unless sendOnce is set. It reports whether the outcome
 // is known.
-func (u *user) do(op quipu.Op, sendOnce bool) (res quipu.Result, known bool) {
+func (wc *workloadClient) do(op quipu.Op, sendOnce bool) (res quipu.Result, known bool) {
 	id := ""
 	if !sendOnce {
-		id = u.ids.Next().String()
+		id = wc.ids.Next().String()
 	}
-	for node := u.firstNode; ; node++ {
-		c := u.nodes[node%len(u.nodes)]
+	for node := wc.firstNode; ; node++ {
+		c := wc.nodes[node%len(wc.nodes)]
 		res, err := c.call(op, id)
 		switch {
 		case err == nil && res.Code == quipu.CodeOK:
-			u.recordAck()
+			wc.recordAck()
 			return res, true
 		case errors.Is(err, errNotSent):
-			res.Code = quipu.CodeNotReady
+			res.Code = quipu.CodeNotReady // not applied
 		case err != nil:
-			u.recordError(err.Error())
+			wc.recordError(err.Error())
 		default:
-			u.recordError(c.lastError)
+			wc.recordError(c.lastError)
 		}
+
+		// The attempt failed. Only writes with a request ID are retried.
 		switch {
 		case op.Kind.IsRead():
 			return quipu.Result{Code: quipu.CodeNotReady}, true // a failed read has no effect
 		case sendOnce:
 			return res, res.Code != quipu.CodeUnknown
-		case u.t.Context().Err() != nil:
+		case wc.t.Context().Err() != nil:
 			return res, false
 		}
 		if errors.Is(err, errNotSent) {
@@ -206,11 +212,12 @@ func (c *cluster) verify(w *workload) {
 	c.t.Helper()
 	w.waitForAcks(1)
 	w.stop()
+
 	var totalAcked, totalCounted, totalSent int64
 	for generation := range w.generation + 1 {
 		name := fmt.Sprint("c", generation)
 		value := c.readFromAllNodes(w, getOp(name))
-		c.readFromAllNodes(w, countOp(fmt.Sprint("s", generation)))
+		c.readFromAllNodes(w, countOp(fmt.Sprint("s", generation))) // checked as part of the history
 		if err := w.CheckSum(name, value); err != nil {
 			c.t.Error(err)
 		}
@@ -225,6 +232,7 @@ func (c *cluster) verify(w *workload) {
 	if err := w.Check(time.Minute); err != nil {
 		c.t.Error(err)
 	}
+
 	for _, n := range c.running() {
 		n.stop()
 		var out outputBuffer
@@ -243,7 +251,7 @@ func (c *cluster) verify(w *workload) {
 // history, and returns the last value.
 func (c *cluster) readFromAllNodes(w *workload, op quipu.Op) (value int64) {
 	c.t.Helper()
-	const firstClientID = 1000 // above the IDs of the workload's users
+	const firstClientID = 1000 // above the IDs of the workload's clients
 	for i, n := range c.running() {
 		client := n.newRawClient([]string{"http", "resp"}[i%2])
 		call := w.Invoke(firstClientID+i, op)
