@@ -174,7 +174,7 @@ type Expiry struct {
 	Absolute bool
 	Ms       int64
 	// RequireExistingExpiry requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX GT".
-	AlsoIfSome bool
+	RequireExistingExpiry bool
 }
 
 // PreconditionKind selects the check that a Precondition performs.

@@ -29,7 +29,7 @@ type RequestID struct {
 	// [AssignOrdinals].
 	Ordinal uint32
 	// IsUUIDv7 is true if Key is a UUIDv7.
-	Timed bool
+	IsUUIDv7 bool
 }
 
 // IsZero reports whether id is empty.
@@ -37,7 +37,7 @@ func (id RequestID) IsZero() bool { return id.Key == "" }
 
 // Time returns the timestamp of a UUIDv7 in milliseconds since the Unix epoch, or 0 for an opaque key.
 func (id RequestID) Time() int64 {
-	if !id.Timed {
+	if !id.IsUUIDv7 {
 		return 0
 	}
 	var b [8]byte
@@ -47,7 +47,7 @@ func (id RequestID) Time() int64 {
 
 // String returns the key in the text form that [ParseRequestID] accepts.
 func (id RequestID) String() string {
-	if !id.Timed {
+	if !id.IsUUIDv7 {
 		return id.Key
 	}
 	var b [36]byte
@@ -65,7 +65,7 @@ func (id RequestID) String() string {
 // returned ID has ordinal 0. Any other input yields an [Error] with code [CodeInvalid].
 func ParseRequestID(key string) (RequestID, error) {
 	if raw, ok := parseUUIDv7(key); ok {
-		return RequestID{Key: raw, Timed: true}, nil
+		return RequestID{Key: raw, IsUUIDv7: true}, nil
 	}
 	if key == "" || len(key) > MaxKeyBytes {
 		return RequestID{}, Invalid("key", "has %d bytes: must be 1 to %d", len(key), MaxKeyBytes)
@@ -151,7 +151,7 @@ func (s *IDSource) Next() RequestID {
 	binary.BigEndian.PutUint64(b[:8], ms<<16|version<<12|counter)
 	rand.Read(b[8:])        // never fails (crypto/rand)
 	b[8] = b[8]&0x3f | 0x80 // set the variant bits to 10
-	return RequestID{Key: string(b[:]), Timed: true}
+	return RequestID{Key: string(b[:]), IsUUIDv7: true}
 }
 
 // AssignOrdinals sets the Ordinal of each request ID in ops. Operations with the same tenant, name and

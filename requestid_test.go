@@ -28,7 +28,7 @@ func TestParseRequestID(t *testing.T) {
 		"missing dash":  text[:8] + "0" + text[9:],
 		"too short":     text[:35],
 	} {
-		if got, err := quipu.ParseRequestID(key); err != nil || got.Timed || got.Key != key {
+		if got, err := quipu.ParseRequestID(key); err != nil || got.IsUUIDv7 || got.Key != key {
 			t.Errorf("%s: got %+v, %v; want opaque key %q", name, got, err, key)
 		}
 	}

@@ -220,7 +220,7 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 	case e.Mode == quipu.ExpiryRemove:
 		r.Expiry = "remove"
 		return nil
-	case e.Absolute || e.AlsoIfSome || e.Cond > quipu.ExpiryIfNone:
+	case e.Absolute || e.RequireExistingExpiry || e.Cond > quipu.ExpiryIfNone:
 		return quipu.Invalid("expiry", "must be a TTL with ExpiryAlways or ExpiryIfNone in a batch")
 	case e.Cond == quipu.ExpiryIfNone:
 		r.Expiry = "ifNone"

@@ -286,7 +286,7 @@ func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 		res.Replayed = true
 		return res
 	}
-	if id.Timed && id.Time() > l.meta.time+l.meta.settings.MaxClockSkewMs {
+	if id.IsUUIDv7 && id.Time() > l.meta.time+l.meta.settings.MaxClockSkewMs {
 		return l.reject(op, hash, quipu.CodeIDAhead)
 	}
 	res := l.applyOp(op, hash)
@@ -609,7 +609,7 @@ func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (expireAt int64, updat
 			expireAt = math.MaxInt64
 		}
 	}
-	if x.AlsoIfSome && current == 0 {
+	if x.RequireExistingExpiry && current == 0 {
 		return 0, false
 	}
 	switch x.Cond {

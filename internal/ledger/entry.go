@@ -452,7 +452,7 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	if op.Kind == quipu.KindImportID && (id.IsZero() || !store.HasValidReceipt(op)) {
 		return false
 	}
-	return len(id.Key) <= maxIDKeyBytes && (!id.Timed || len(id.Key) == uuidBytes)
+	return len(id.Key) <= maxIDKeyBytes && (!id.IsUUIDv7 || len(id.Key) == uuidBytes)
 }
 
 // CanStore reports whether every record of b is valid and fits the storage format. Other batches must
@@ -496,7 +496,7 @@ func (d *decoder) options(o *quipu.Options) {
 	if fields&store.OptionKey != 0 {
 		o.ID.Key = d.text()
 		o.ID.Ordinal = uint32(d.uvarint())
-		o.ID.Timed = fields&store.OptionTimed != 0
+		o.ID.IsUUIDv7 = fields&store.OptionUUIDv7 != 0
 	}
 	if fields&store.OptionLower != 0 {
 		o.HasLower, o.Lower = true, d.varint()
@@ -509,7 +509,7 @@ func (d *decoder) options(o *quipu.Options) {
 		bits := d.byte()
 		o.Expiry = quipu.Expiry{
 			Mode: quipu.ExpiryMode(bits & 3), Cond: quipu.ExpiryCond(bits >> 2 & 7),
-			Absolute: bits&(1<<6) != 0, AlsoIfSome: bits&(1<<7) != 0, Ms: d.varint(),
+			Absolute: bits&(1<<6) != 0, RequireExistingExpiry: bits&(1<<7) != 0, Ms: d.varint(),
 		}
 		if o.Expiry.Mode > quipu.ExpiryRemove || o.Expiry.Cond > quipu.ExpiryIfSooner {
 			d.fail()

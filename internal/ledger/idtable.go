@@ -31,7 +31,7 @@ func newIDTable(capacity int) idTable {
 // random seed keeps clients from forcing collisions.
 func idHash(id *quipu.RequestID, nameHash uint64) uint64 {
 	var high, low uint64
-	if id.Timed {
+	if id.IsUUIDv7 {
 		high, low = splitUUID(id.Key)
 	} else {
 		for rest := id.Key; rest != ""; rest = rest[min(8, len(rest)):] {

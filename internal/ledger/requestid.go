@@ -25,7 +25,7 @@ const noIDGeneration = 0
 // appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation.
 func appendIDKey(dst []byte, op *quipu.Op, tenantID uint64, generation uint64) []byte {
 	id := &op.Options.ID
-	if id.Timed {
+	if id.IsUUIDv7 {
 		return appendTimedKey(dst, id.Key, id.Ordinal, tenantID, op.Name)
 	}
 	return appendUntimedKey(dst, generation, tenantID, id.Ordinal, id.Key, op.Name)
@@ -48,7 +48,7 @@ func (l *Ledger) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
 
 // residentID reports whether lookupID can run without reading the disk.
 func (l *Ledger) residentID(op *quipu.Op, hash uint64) bool {
-	if id := &op.Options.ID; id.Timed && !l.storedIDs.mayContain(id.Key) {
+	if id := &op.Options.ID; id.IsUUIDv7 && !l.storedIDs.mayContain(id.Key) {
 		return true
 	}
 	_, known := l.lookupIDInMemory(op, hash)
@@ -59,7 +59,7 @@ func (l *Ledger) residentID(op *quipu.Op, hash uint64) bool {
 // the store.Hash of op's tenant and name.
 func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, known bool) {
 	id := &op.Options.ID
-	if id.Timed && id.Time() <= l.meta.horizon {
+	if id.IsUUIDv7 && id.Time() <= l.meta.horizon {
 		return nil, true // the ID will be rejected as expired
 	}
 	t := l.cachedTenant(op.Tenant)
@@ -70,7 +70,7 @@ func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, 
 	if r = l.lookupDirtyID(op, hash, t.id); r != nil {
 		return r, true
 	}
-	if id.Timed {
+	if id.IsUUIDv7 {
 		if !l.storedIDs.mayContain(id.Key) {
 			return nil, true
 		}
@@ -89,7 +89,7 @@ func (l *Ledger) lookupIDInMemory(op *quipu.Op, hash uint64) (r *store.Receipt, 
 func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenantID uint64) *store.Receipt {
 	id := &op.Options.ID
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
-		if c == nil || id.Timed && c.ids.allBefore(id.Key) || !c.ids.mayContain(hash) {
+		if c == nil || id.IsUUIDv7 && c.ids.allBefore(id.Key) || !c.ids.mayContain(hash) {
 			continue
 		}
 		for _, generation := range [...]uint64{l.meta.idGeneration, l.meta.idGeneration - 1} {
@@ -130,7 +130,7 @@ func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Receipt, error) {
 
 // idKeys returns the keys under which op's request ID may be stored.
 func (l *Ledger) idKeys(op *quipu.Op, tenantID uint64) [][]byte {
-	if op.Options.ID.Timed {
+	if op.Options.ID.IsUUIDv7 {
 		return [][]byte{appendIDKey(nil, op, tenantID, noIDGeneration)}
 	}
 	return [][]byte{appendIDKey(nil, op, tenantID, l.meta.idGeneration), appendIDKey(nil, op, tenantID, l.meta.idGeneration-1)}
@@ -164,10 +164,10 @@ func (l *Ledger) isSameOp(op *quipu.Op, r *store.Receipt) bool {
 // known only for KindImportID, which carries the time of the ID's first use.
 func (l *Ledger) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
-	if !id.Timed && op.Kind == quipu.KindImportID {
+	if !id.IsUUIDv7 && op.Kind == quipu.KindImportID {
 		return store.NewReceipt(op, quipu.Result{}).Result.Now <= l.meta.time-l.meta.settings.RetentionMs
 	}
-	return id.Timed && id.Time() <= l.meta.horizon
+	return id.IsUUIDv7 && id.Time() <= l.meta.horizon
 }
 
 // recordID stores the request ID and result of an applied operation. hash is the store.Hash of op's
@@ -184,7 +184,7 @@ func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
 	c := l.current
 	id := &op.Options.ID
 	pos := c.ids.add(idHash(id, hash), l.scratch, v)
-	if id.Timed {
+	if id.IsUUIDv7 {
 		c.ids.observeUUID(id.Key)
 	}
 	bytes := int64(kvBytes(l.scratch, v) + idSlotBytes)

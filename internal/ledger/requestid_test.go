@@ -19,7 +19,7 @@ func addWithTimedID(rng *rand.Rand, name string, time int64) quipu.Op {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff) // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)                    // variant 2
-	return op(quipu.KindAdd, name, 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), Timed: true}})
+	return op(quipu.KindAdd, name, 1, quipu.Options{ID: quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}})
 }
 
 // TestNewIDsAvoidDisk checks that new request IDs rarely cause a disk read, even if one client's clock

@@ -140,14 +140,14 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 // decodeIDKey is the reverse of appendTimedKey and appendUntimedKey.
 func decodeIDKey(key []byte) (id quipu.RequestID, tenant uint64, name string, err error) {
 	d := decoder{data: key}
-	id.Timed = d.byte() == prefixTimed
-	if id.Timed {
+	id.IsUUIDv7 = d.byte() == prefixTimed
+	if id.IsUUIDv7 {
 		id.Key = string(d.take(uuidBytes))
 	} else {
 		d.take(8) // the generation
 	}
 	id.Ordinal, tenant = uint32(d.uvarint()), d.uvarint()
-	if !id.Timed {
+	if !id.IsUUIDv7 {
 		id.Key = string(d.take(int(d.byte())))
 	}
 	return id, tenant, string(d.data), d.err

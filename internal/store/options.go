@@ -9,7 +9,7 @@ import (
 // Bits in the field mask of encoded options.
 const (
 	OptionKey = 1 << iota
-	OptionTimed
+	OptionUUIDv7
 	OptionLower
 	OptionUpper
 	OptionSaturate
@@ -39,7 +39,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 		}
 	}
 	set(OptionKey, withID && !o.ID.IsZero())
-	set(OptionTimed, withID && o.ID.Timed)
+	set(OptionUUIDv7, withID && o.ID.IsUUIDv7)
 	set(OptionLower, o.HasLower)
 	set(OptionUpper, o.HasUpper)
 	set(OptionSaturate, o.Saturate)
@@ -67,7 +67,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 		if x.Absolute {
 			bits |= 1 << 6
 		}
-		if x.AlsoIfSome {
+		if x.RequireExistingExpiry {
 			bits |= 1 << 7
 		}
 		dst = append(dst, bits)

@@ -187,7 +187,7 @@ func StrictFingerprint(fingerprint uint64) uint64 { return fingerprint ^ 0x9e377
 func CellFingerprint(op *quipu.Op) uint64 {
 	o := op.Options
 	flags := uint16(o.If.Kind) | uint16(o.RequireKind)<<3 | uint16(o.Expiry.Mode)<<5 | uint16(o.Expiry.Cond)<<7
-	for i, on := range []bool{o.HasLower, o.HasUpper, o.Saturate, o.Replace, o.Expiry.Absolute, o.Expiry.AlsoIfSome} {
+	for i, on := range []bool{o.HasLower, o.HasUpper, o.Saturate, o.Replace, o.Expiry.Absolute, o.Expiry.RequireExistingExpiry} {
 		if on {
 			flags |= 1 << (10 + i)
 		}

@@ -336,11 +336,11 @@ func (s *Server) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID
 	if replayed {
 		w.Header().Set("Idempotency-Replayed", "true")
 	}
-	if id.IsZero() || replayed && !id.Timed {
+	if id.IsZero() || replayed && !id.IsUUIDv7 {
 		return
 	}
 	start := s.cfg.Now()
-	if id.Timed {
+	if id.IsUUIDv7 {
 		start = time.UnixMilli(id.Time())
 	}
 	w.Header().Set("Idempotency-Expires", start.Add(s.cfg.RequestIDRetention).UTC().Format(time.RFC3339))

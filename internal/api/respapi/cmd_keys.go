@@ -178,7 +178,7 @@ func planExpire(unitMs int64, absolute bool) func(*session, [][]byte) string {
 		case xx:
 			expiry.Cond = quipu.ExpiryIfSome
 		}
-		expiry.AlsoIfSome = xx && (gt || lt)
+		expiry.RequireExistingExpiry = xx && (gt || lt)
 		name, errText := s.writableKey(args[1])
 		if errText != "" {
 			return errText

@@ -108,7 +108,7 @@ func (m *Model) Advance(timestamp int64) {
 	m.time = max(m.time, timestamp)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	maps.DeleteFunc(m.timedIDs, func(k idKey, _ idRecord) bool {
-		id := quipu.RequestID{Key: k.key, Timed: true}
+		id := quipu.RequestID{Key: k.key, IsUUIDv7: true}
 		return id.Time() <= m.horizon
 	})
 	if m.idGeneration == 0 {
@@ -232,7 +232,7 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 		return original
 	case status == idOtherOp:
 		return m.reject(op, quipu.CodeIDReused)
-	case id.Timed && id.Time() > m.time+m.settings.MaxClockSkewMs:
+	case id.IsUUIDv7 && id.Time() > m.time+m.settings.MaxClockSkewMs:
 		return m.reject(op, quipu.CodeIDAhead)
 	case m.nameModel != nil && m.nameModel.atIDLimit():
 		return m.reject(op, quipu.CodeIDsFull)
@@ -248,10 +248,10 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 // known only for KindImportID, which carries the time of the ID's first use.
 func (m *Model) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
-	if !id.Timed && op.Kind == quipu.KindImportID {
+	if !id.IsUUIDv7 && op.Kind == quipu.KindImportID {
 		return store.NewReceipt(op, quipu.Result{}).Result.Now <= m.time-m.settings.RetentionMs
 	}
-	return id.Timed && id.Time() <= m.horizon
+	return id.IsUUIDv7 && id.Time() <= m.horizon
 }
 
 // idStatus is the outcome of a request ID lookup.
@@ -269,7 +269,7 @@ func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
 	stored, ok := m.timedIDs[key]
-	if !id.Timed {
+	if !id.IsUUIDv7 {
 		if stored, ok = m.untimedIDs[0][key]; !ok {
 			stored, ok = m.untimedIDs[1][key]
 		}
@@ -304,7 +304,7 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	receipt := store.NewReceipt(op, res)
 	stored := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: receipt.Result}
 	switch {
-	case id.Timed:
+	case id.IsUUIDv7:
 		m.timedIDs[key] = stored
 	case op.Kind == quipu.KindImportID && receipt.Result.Now <= m.idGenerationStart:
 		m.untimedIDs[1][key] = stored // the migrated ID was first used before the current generation
@@ -659,7 +659,7 @@ func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update
 			expireAt = math.MaxInt64
 		}
 	}
-	if x.AlsoIfSome && current == 0 {
+	if x.RequireExistingExpiry && current == 0 {
 		return 0, false
 	}
 	switch x.Cond {
@@ -824,7 +824,7 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	all := make(map[string]store.UsedID)
 	for i, ids := range []map[idKey]idRecord{m.timedIDs, m.untimedIDs[0], m.untimedIDs[1]} {
 		for key, stored := range ids {
-			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: i == 0}
+			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
 			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
 			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u
 		}

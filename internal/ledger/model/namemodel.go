@@ -63,7 +63,7 @@ func Load(s Settings, tenantName, name string, state NameState, used []UsedID, m
 	for _, u := range used {
 		key := idKey{tenantName, name, u.ID.Key, u.ID.Ordinal}
 		ids := m.timedIDs
-		if !u.ID.Timed {
+		if !u.ID.IsUUIDv7 {
 			age := state.Generation - u.Generation
 			if age > 1 {
 				continue // expired
@@ -111,7 +111,7 @@ func (s *NameModel) Save() (NameState, []UsedID) {
 	for timed, ids := range map[bool]map[idKey]idRecord{true: m.timedIDs, false: m.untimedIDs[0]} {
 		for key, stored := range ids {
 			if !stored.loaded {
-				id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, Timed: timed}
+				id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: timed}
 				used = append(used, UsedID{ID: id, Generation: m.idGeneration, Op: stored.op, Result: stored.result})
 			}
 		}

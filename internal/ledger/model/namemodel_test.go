@@ -68,7 +68,7 @@ func TestNameModelMatchesModel(t *testing.T) {
 				for i := range b.Records {
 					id := b.Records[i].Op.ID()
 					used, ok := ids[id]
-					if ok && !seen[id] && (id.Timed || used.Generation+1 >= state.Generation) {
+					if ok && !seen[id] && (id.IsUUIDv7 || used.Generation+1 >= state.Generation) {
 						known = append(known, used)
 					}
 					seen[id] = true

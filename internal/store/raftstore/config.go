@@ -30,7 +30,7 @@ type Config struct {
 	MinFreeSpaceBytes int64
 	// A batch with at least BackgroundBatchOps operations is processed by the background driver task
 	// instead of the submitting goroutine.
-	HandoffOps int
+	BackgroundBatchOps int
 	// LowLatencyThreshold is the commit latency below which only one batch is kept in flight while the
 	// next one fills. The default is 1 ms. A negative value always allows several batches.
 	LowLatencyThreshold time.Duration
@@ -117,8 +117,8 @@ func (c *Config) applyDefaults() error {
 			*f.value = f.fallback
 		}
 	}
-	if c.HandoffOps <= 0 {
-		c.HandoffOps = defaultBackgroundBatchOps
+	if c.BackgroundBatchOps <= 0 {
+		c.BackgroundBatchOps = defaultBackgroundBatchOps
 	}
 	for _, d := range []struct {
 		value    *time.Duration

@@ -25,7 +25,7 @@ func TestLargeLogVolume(t *testing.T) {
 	cfg := testConfig(vfs.NewMem())
 	cfg.SegmentBytes = 1 << 20
 	cfg.LogBytes = 8 << 20
-	cfg.HandoffOps = 1 << 20
+	cfg.BackgroundBatchOps = 1 << 20
 	cfg.CacheBytes = 256 << 20
 	s := open(t, cfg)
 	p := newPool(t, s)
@@ -47,7 +47,7 @@ func TestLargeLogVolume(t *testing.T) {
 // batches both below and above BackgroundBatchOps.
 func TestConcurrentWriters(t *testing.T) {
 	cfg := Config{
-		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, HandoffOps: 100, MinFreeSpaceBytes: 1,
+		Dir: t.TempDir(), NodeName: "n", SegmentBytes: 1 << 20, LogBytes: 4 << 20, BackgroundBatchOps: 100, MinFreeSpaceBytes: 1,
 	}
 	s := open(t, cfg)
 	p := newPool(t, s)

@@ -48,7 +48,7 @@ func (p *pipeline) start() {
 func (p *pipeline) submit(b *store.Batch, done func(*store.Batch)) {
 	p.proposer.enqueue(b, done)
 	p.schedule.wake()
-	if b.Ops >= p.cfg.HandoffOps {
+	if b.Ops >= p.cfg.BackgroundBatchOps {
 		p.wake()
 		return
 	}

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func testConfig(fs vfs.FS) Config {
 	return Config{
 		Dir: "data", NodeName: "n", FS: wal.VFS(fs), SegmentBytes: 64 << 10, LogBytes: 32 << 10, CacheBytes: 1 << 20,
-		HandoffOps: 20, MinFreeSpaceBytes: 1,
+		BackgroundBatchOps: 20, MinFreeSpaceBytes: 1,
 	}
 }
 

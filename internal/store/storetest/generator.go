@@ -121,7 +121,7 @@ func (g *Generator) addOptions(op *quipu.Op) {
 	if op.Kind == quipu.KindExpire || canExpire && rng.IntN(3) == 0 {
 		o.Expiry = quipu.Expiry{
 			Mode: quipu.ExpirySet, Cond: quipu.ExpiryCond(rng.IntN(5)),
-			Ms: int64(rng.IntN(8000) - 500), AlsoIfSome: rng.IntN(8) == 0,
+			Ms: int64(rng.IntN(8000) - 500), RequireExistingExpiry: rng.IntN(8) == 0,
 		}
 		switch rng.IntN(5) {
 		case 0:

@@ -22,7 +22,7 @@ func idAt(ms int64, n byte) quipu.RequestID {
 	binary.BigEndian.PutUint64(b[:8], uint64(ms)<<16|7<<12) // timestamp and version
 	b[8] = 0x80                                             // variant
 	b[15] = n
-	return quipu.RequestID{Key: string(b[:]), Timed: true}
+	return quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}
 }
 
 // testRequestIDs checks that an operation with a request ID is applied once within the retention
@@ -69,7 +69,7 @@ func testRequestIDs(h *harness) {
 		h.doAndCompare(sampleOp(quipu.KindDropAll, ""))
 		expect("retry after dropAll", add(name, 2, withID(id)), ok, 2, isReplay)
 		// An applied operation consumes its ID even if it changes nothing.
-		if id.Timed {
+		if id.IsUUIDv7 {
 			expect("nothing to reset", reset("nothing", withID(id)), ok, 0, notReplay)
 			h.doAndCompare(set("nothing", 7))
 			expect("retry after the counter was created", reset("nothing", withID(id)), ok, 0, isReplay)

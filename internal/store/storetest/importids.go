@@ -144,7 +144,7 @@ func testImportedIDs(h *harness) {
 	// the set.
 	partialID := h.ids.Next()
 	withReceipt := addItem("partial", "a", withID(partialID))
-	withoutReceipt := addItem("partial", "b", withID(quipu.RequestID{Key: partialID.Key, Ordinal: 1, Timed: true}))
+	withoutReceipt := addItem("partial", "b", withID(quipu.RequestID{Key: partialID.Key, Ordinal: 1, IsUUIDv7: true}))
 	receipt := store.Receipt{
 		Fingerprint: store.ItemFingerprint(withReceipt.Kind, store.ItemHashPrefix(withReceipt.Item)),
 		Result:      quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems},

@@ -293,7 +293,7 @@ func optionVariants(k quipu.Kind) [][]option {
 		for cond := quipu.ExpiryIfNone; cond <= quipu.ExpiryIfSooner; cond++ {
 			for _, ms := range []int64{5_000_000, 15_000_000} {
 				v = append(v, []option{withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Cond: cond, Ms: ms})},
-					[]option{withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, AlsoIfSome: true})})
+					[]option{withExpiry(quipu.Expiry{Mode: quipu.ExpirySet, Cond: cond, Ms: epoch + ms, Absolute: true, RequireExistingExpiry: true})})
 			}
 		}
 	}

@@ -196,7 +196,7 @@ func (table *tableState) canUseOptions(o *quipu.Op, opts *quipu.Options, isSet b
 	}
 	for row, needed := range map[string]bool{
 		"request ID":   !opts.ID.IsZero(),
-		"opaque key":   !opts.ID.IsZero() && !opts.ID.Timed,
+		"opaque key":   !opts.ID.IsZero() && !opts.ID.IsUUIDv7,
 		"precondition": opts.If.Kind != quipu.IfAlways,
 		"bounds":       opts.HasLower || opts.HasUpper || opts.Saturate,
 		"expiry":       opts.Expiry.Mode == quipu.ExpirySet,

@@ -334,7 +334,7 @@ func readPatiently(ctx context.Context, t table.Table, reads []table.Read) ([]ta
 // gone reports whether an id is as old as the window: one without a time since its first use.
 func (m *moved) gone(id quipu.RequestID, use *store.Receipt, now int64) bool {
 	at := id.Time()
-	if !id.Timed {
+	if !id.IsUUIDv7 {
 		at = use.Result.Now
 	}
 	return at <= now-m.settings.RetentionMs
@@ -418,7 +418,7 @@ func (m *moved) answer(ctx context.Context, b *store.Batch) error {
 			res.Code = quipu.CodeDeadline // others need not wait for it
 		case use == nil:
 		case m.gone(ids[k], use, now):
-			if ids[k].Timed {
+			if ids[k].IsUUIDv7 {
 				res.Code = quipu.CodeIDExpired
 			}
 		case use.Matches(op):

@@ -109,7 +109,7 @@ func (w *trial) pass() {
 		time.Sleep(time.Duration(w.IntN(2000)) * time.Millisecond)
 	}
 	if n < 5 { // of an id that is no UUIDv7 nobody knows when it is forgotten
-		w.sent = slices.DeleteFunc(w.sent, func(o quipu.Op) bool { return !o.Options.ID.Timed })
+		w.sent = slices.DeleteFunc(w.sent, func(o quipu.Op) bool { return !o.Options.ID.IsUUIDv7 })
 	}
 	near := func(at int64) bool { return time.Until(time.UnixMilli(at)).Abs() < 3*time.Minute }
 	for slices.ContainsFunc(w.moments, near) {
@@ -280,7 +280,7 @@ func (w *trial) units(hard bool) (units []unit) {
 	unfit := func(o quipu.Op) bool {
 		made, there := names[registry.NameOf(&o)]
 		k, now := creates(o.Kind), w.judged(&o)
-		plain := !o.ID().IsZero() && !o.ID().Timed
+		plain := !o.ID().IsZero() && !o.ID().IsUUIDv7
 		return now.vague || plain && now.kind == quipu.KindItems || there && (hard || o.Name[0] == 'l') || // a led group has no place among others on its names
 			now.kind == quipu.KindNone && k != quipu.KindNone && made != quipu.KindNone && k != made // nobody knows who is first
 	}
@@ -306,7 +306,7 @@ func (w *trial) unit(keyed bool) unit {
 		return w.group(tenant)
 	case n < 10 && len(w.sent) > 0: // again, or its id for something else
 		o = pick(w, w.sent...)
-		if other := w.op(o.Tenant, o.Name); w.IntN(4) == 0 && !other.Kind.IsRead() && (o.Options.ID.Timed || other.Item == "") {
+		if other := w.op(o.Tenant, o.Name); w.IntN(4) == 0 && !other.Kind.IsRead() && (o.Options.ID.IsUUIDv7 || other.Item == "") {
 			o = withID(other, o.Options.ID)
 		}
 	case n < 17 && !keyed && w.added.IsPlainAdd(): // one more add to the same counter
@@ -379,7 +379,7 @@ func (w *trial) id(plain bool) quipu.RequestID {
 	ms := time.Now().Add(pick(w, 0, 0, 0, 0, 0, 0, -limit.RequestIDRetention-time.Hour, time.Hour-limit.RequestIDRetention, limit.MaxClockSkew+time.Hour, limit.MaxClockSkew-time.Hour)).UnixMilli()
 	w.moments = append(w.moments, ms+limit.RequestIDRetention.Milliseconds(), ms-limit.MaxClockSkew.Milliseconds())
 	key := binary.BigEndian.AppendUint64(nil, uint64(ms)<<16|7<<12)
-	id.Key, id.Timed = string(binary.BigEndian.AppendUint64(key, 1<<63|uint64(w.Uint32()))), true
+	id.Key, id.IsUUIDv7 = string(binary.BigEndian.AppendUint64(key, 1<<63|uint64(w.Uint32()))), true
 	return id
 }
 

@@ -56,7 +56,7 @@ func (p *part) refusal(r *store.Record) quipu.Code {
 		return quipu.CodeUnsupported // that there be no expiry may be asked for
 	case r.Op.Kind == quipu.KindSet && o.RequireKind == quipu.KindItems:
 		return quipu.CodeWrongKind
-	case !o.ID.IsZero() && !o.ID.Timed:
+	case !o.ID.IsZero() && !o.ID.IsUUIDv7:
 		return quipu.CodeUnsupported // the id must tell its own age
 	}
 	return quipu.CodeOK

@@ -46,7 +46,7 @@ func movedID(partition string, c table.Cell) ([]store.UsedID, error) {
 	if err != nil || key <= 0 {
 		return nil, store.ErrInvalidReceipt
 	}
-	id := quipu.RequestID{Key: c.Name[:key], Ordinal: binary.BigEndian.Uint32([]byte(c.Name[key:])), Timed: minute > 0}
+	id := quipu.RequestID{Key: c.Name[:key], Ordinal: binary.BigEndian.Uint32([]byte(c.Name[key:])), IsUUIDv7: minute > 0}
 	return []store.UsedID{{Tenant: n.Tenant(), Name: n.Name(), ID: id, Receipt: use}}, nil
 }
 

@@ -40,7 +40,7 @@ func TestStoresAreLinearizable(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
 		s, err := raftstore.Open(raftstore.Config{
 			Dir: "data", NodeName: "n", FS: wal.VFS(vfs.NewMem()), SegmentBytes: 64 << 10, LogBytes: 32 << 10, CacheBytes: 1 << 20,
-			HandoffOps: 3, MinFreeSpaceBytes: 1,
+			BackgroundBatchOps: 3, MinFreeSpaceBytes: 1,
 		})
 		if err != nil {
 			t.Fatal(err)

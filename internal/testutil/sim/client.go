@@ -108,7 +108,7 @@ func (s *Sim) newRequestID() quipu.RequestID {
 	ms := uint64(epoch.Add(s.now).UnixMilli())
 	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)            // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID) // variant 2
-	return quipu.RequestID{Key: string(b[:]), Timed: true}
+	return quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}
 }
 
 // There are hotCounters hot counters. The first exactCounters of them receive only adds with request

@@ -27,7 +27,7 @@ func ParseIDCell(name string) (id quipu.RequestID, ok bool) {
 	if len(name) != 21 || name[0] != 't' {
 		return id, false
 	}
-	return quipu.RequestID{Key: name[1:17], Ordinal: binary.BigEndian.Uint32([]byte(name[17:])), Timed: true}, true
+	return quipu.RequestID{Key: name[1:17], Ordinal: binary.BigEndian.Uint32([]byte(name[17:])), IsUUIDv7: true}, true
 }
 
 // Noted says where a package notes request ids, for who lists them all: in which cells of
@@ -51,7 +51,7 @@ func OldIDs(ctx context.Context, t table.Table, key table.Key, forgotten, horizo
 	if err != nil || len(cells) < Page {
 		return cells, max(forgotten, horizon), err
 	}
-	last := quipu.RequestID{Key: cells[Page-1][1:17], Timed: true}
+	last := quipu.RequestID{Key: cells[Page-1][1:17], IsUUIDv7: true}
 	return cells, last.Time() - 1, nil // there may be more of that time
 }
 

@@ -193,7 +193,7 @@ func (c *call) tasks(first int) (tasks []*task, end int) {
 		case op.Kind == quipu.KindCount:
 			continue
 		case op.Kind != quipu.KindAddItem && op.Kind != quipu.KindRemoveItem && op.Kind != quipu.KindHasItem,
-			!op.ID.IsZero() && !op.ID.Timed:
+			!op.ID.IsZero() && !op.ID.IsUUIDv7:
 			answer.Code = quipu.CodeUnsupported
 			continue
 		}

@@ -89,7 +89,7 @@ func (c *Counters) judge(op *Op, h *head, used usedIDs) (a Answer, ok bool) {
 	if op.ID.IsZero() || h.kind == itemsKind { // of a set its caller has to hear that it is one
 		return a, true
 	}
-	if !op.ID.Timed {
+	if !op.ID.IsUUIDv7 {
 		return Answer{Code: quipu.CodeUnsupported}, false
 	}
 	id, now := cellOf(op.ID), c.cfg.Now()
@@ -122,7 +122,7 @@ func (c *Counters) findIDs(ctx context.Context, n registry.Name, at *looked, ops
 	var reads []table.Read
 	var cells []idCell
 	for _, k := range some {
-		if id := cellOf(ops[k].ID); ops[k].ID.Timed && used[id] == nil && id.slice() >= at.head.horizon {
+		if id := cellOf(ops[k].ID); ops[k].ID.IsUUIDv7 && used[id] == nil && id.slice() >= at.head.horizon {
 			name := string(id[:])
 			reads = append(reads, table.Read{Key: sliceKey(n, id.slice()), From: name, To: name + "\x00", Plain: true})
 			cells = append(cells, id)
@@ -229,7 +229,7 @@ type Used struct {
 
 func (r *record) used(id idCell) Used {
 	return Used{
-		ID:   quipu.RequestID{Key: string(id[:16]), Ordinal: binary.BigEndian.Uint32(id[16:]), Timed: true},
+		ID:   quipu.RequestID{Key: string(id[:16]), Ordinal: binary.BigEndian.Uint32(id[16:]), IsUUIDv7: true},
 		Kind: r.kind, Value: r.value, Answer: Answer{Before: r.before, After: r.after},
 	}
 }

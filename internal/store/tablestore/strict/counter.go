@@ -158,7 +158,7 @@ func (c *Counters) change(ctx context.Context, n registry.Name, found *counter, 
 		known[found.used[i].ID] = true
 	}
 	keyed(b, func(id quipu.RequestID) {
-		if known[id] || id.Timed && id.Time() <= after.Horizon {
+		if known[id] || id.IsUUIDv7 && id.Time() <= after.Horizon {
 			return
 		}
 		for _, cell := range idCells(id, after.Generation) {

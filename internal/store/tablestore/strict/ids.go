@@ -32,7 +32,7 @@ func untimedFrom(generation uint64) string {
 // idCells are the cells in which an id may be.
 func idCells(id quipu.RequestID, generation uint64) []string {
 	switch {
-	case id.Timed:
+	case id.IsUUIDv7:
 		return []string{guard.IDCell(id)}
 	case generation == 0:
 		return nil

@@ -36,7 +36,7 @@ func (r *reference) run(now int64, b *store.Batch) {
 	}
 	var known []model.UsedID
 	keyed(b, func(id quipu.RequestID) {
-		if u, ok := r.ids[id]; ok && (id.Timed || u.Generation+1 >= r.name.Generation) {
+		if u, ok := r.ids[id]; ok && (id.IsUUIDv7 || u.Generation+1 >= r.name.Generation) {
 			known = append(known, u)
 		}
 	})
