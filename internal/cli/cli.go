@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"strconv"
@@ -76,7 +77,10 @@ func Run(args []string, version string) int {
 		fmt.Fprintln(os.Stderr, "quipu:", err)
 		return exitFailure
 	}
-	kongplete.Complete(parser) // does nothing unless a completion script started this process
+	if len(args) > 0 && args[0] == completeCommand {
+		kongplete.Complete(parser)
+		return 0
+	}
 
 	// Load does not override variables that are already set.
 	if err := godotenv.Load(); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -112,6 +116,9 @@ func newParser() (*kong.Kong, error) {
 		kong.ValueFormatter(formatValueHelp),
 		kong.ExplicitGroups(helpGroups),
 		kong.PostBuild(setPlaceholders),
+		kong.TypeMapper(reflect.TypeFor[string](), kong.MapperFunc(decodeString)),
+		kong.TypeMapper(reflect.TypeFor[int](), kong.MapperFunc(decodeDecimal)),
+		kong.TypeMapper(reflect.TypeFor[int64](), kong.MapperFunc(decodeDecimal)),
 		helpVars,
 	)
 }
@@ -141,7 +148,7 @@ func escapeNegativeNumbers(args []string) []string {
 		_, err := strconv.ParseInt(a, 10, 64)
 		isNegative := err == nil && a[0] == '-'
 		// The first two arguments are never amounts, and a number after a flag is that flag's value.
-		if isNegative && i >= 2 && !strings.HasPrefix(args[i-1], "--") {
+		if isNegative && i >= 2 && !expectsValue(args[i-1]) {
 			negative = append(negative, a)
 		} else {
 			others = append(others, a)
@@ -151,6 +158,12 @@ func escapeNegativeNumbers(args []string) []string {
 		return args
 	}
 	return slices.Concat(others, []string{"--"}, negative)
+}
+
+// expectsValue reports whether arg is a flag whose value is the next argument. --json is the only
+// boolean flag of the commands that take numbers as arguments.
+func expectsValue(arg string) bool {
+	return strings.HasPrefix(arg, "--") && !strings.Contains(arg, "=") && arg != "--json"
 }
 
 // exitError carries an exit code other than 1.

@@ -88,6 +88,7 @@ func TestCompletion(t *testing.T) {
 		"quipu nonsense":        "",
 	} {
 		t.Setenv("COMP_LINE", line)
-		expectOutput(t, "", want)
+		expectOutput(t, completeCommand, want)
 	}
+	expectOutput(t, "version", "quipu v1.2.3") // other commands ignore COMP_LINE
 }

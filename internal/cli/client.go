@@ -24,9 +24,12 @@ type serverFlags struct {
 	JSON    bool          `help:"Print the result as JSON."`
 }
 
-// clientFor returns a client for the tenant. Unlike client.New, it rejects an empty name, so that
-// an unset shell variable cannot make a command such as tenant delete act on the default tenant.
+// clientFor returns a client for the tenant. Unlike client.New, it rejects an empty tenant or server
+// list, so that an unset shell variable cannot make a command such as tenant delete act on a default.
 func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
+	if len(f.Server) == 0 {
+		return nil, usageErrorf("--server (or QUIPU_SERVER) is empty, must be host:port or a URL")
+	}
 	if err := quipu.ValidateTenant(tenant); err != nil {
 		return nil, &exitError{exitUsage, err}
 	}

@@ -35,6 +35,39 @@ func TestAdd(t *testing.T) {
 	poll.Until(t, "the counter to expire", func() bool { return run(t, "list", 0) == "" })
 }
 
+// TestNumbers checks that numbers are decimal, and may be negative in any position.
+func TestNumbers(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "add n 010 --upper 010", "10")
+	expectOutput(t, "set n 08", "8")
+	expectOutput(t, "add n -010 --lower -2", "-2")
+	expectOutput(t, "add n --lower=-3 -1", "-3")
+	expectExit(t, "add n --json -1", 0, `"value":-4`)
+	for _, args := range []string{"0x10", "1_0", "9223372036854775808", "--upper"} {
+		expectExit(t, "add n "+args, exitUsage, "decimal integer")
+	}
+	expectOutput(t, "get n", "-4")
+}
+
+// TestInvalidUTF8 checks that invalid names and items are rejected instead of being merged.
+func TestInvalidUTF8(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "items add caf\ufffd", "1")
+	for _, args := range []string{"add caf\xe9", "items add caf\xe9", "items remove caf\xe9", "add n --tenant caf\xe9"} {
+		if out, err := quipuCommand(t, args).CombinedOutput(); err == nil || !strings.Contains(string(out), "UTF-8") {
+			t.Errorf("quipu %q: got %q, %v, want an error about UTF-8", args, out, err)
+		}
+	}
+	expectOutput(t, "items list", "caf\ufffd")
+	expectOutput(t, "list", "")
+}
+
+// TestEmptyServer checks that an empty --server does not fall back to the default address.
+func TestEmptyServer(t *testing.T) {
+	expectExit(t, `get n --server ""`, exitUsage, "is empty")
+	expectExit(t, `node list --server ""`, exitUsage, "is empty")
+}
+
 // TestItemsRemove checks that items remove counts only items that were in the selected set.
 func TestItemsRemove(t *testing.T) {
 	startNode(t)

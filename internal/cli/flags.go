@@ -6,22 +6,48 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"reflect"
+	"strconv"
 	"strings"
 
+	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize"
 
 	"github.com/quipudb/quipu"
 )
 
-// byteSize is a flag value such as 256MiB, 1.5GB or 4096.
+// decodeString stores an argument unchanged. Kong's decoder replaces invalid UTF-8 with U+FFFD, which
+// would make different names equal before they are validated.
+func decodeString(ctx *kong.DecodeContext, target reflect.Value) error {
+	token, err := ctx.Scan.PopValue("string")
+	if err != nil {
+		return err
+	}
+	target.SetString(fmt.Sprint(token.Value))
+	return nil
+}
+
+// decodeDecimal parses an integer in base 10. Kong's decoder would read "010" as octal.
+func decodeDecimal(ctx *kong.DecodeContext, target reflect.Value) error {
+	token := ctx.Scan.Pop() // PopValue would reject a negative number as a flag
+	n, err := strconv.ParseInt(fmt.Sprint(token.Value), 10, target.Type().Bits())
+	if err != nil {
+		return fmt.Errorf("expected a %d-bit decimal integer, got %q", target.Type().Bits(), token)
+	}
+	target.SetInt(n)
+	return nil
+}
+
+// byteSize is a flag value such as 256MiB, 1.5GB or 4096. It rejects 0, which node.Config would
+// replace with a default.
 type byteSize int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (s *byteSize) UnmarshalText(text []byte) error {
 	n, err := humanize.ParseBytes(string(text))
 	// ParseBytes ignores commas, so it would read "1,5GiB" as 15 GiB.
-	if err != nil || n > math.MaxInt64 || strings.Contains(string(text), ",") {
-		return fmt.Errorf("invalid size %q: use a value such as 256MiB that is at least 0 and less than 8EiB", text)
+	if err != nil || n == 0 || n > math.MaxInt64 || strings.Contains(string(text), ",") {
+		return fmt.Errorf("invalid size %q: use a value such as 256MiB that is at least 1 byte and less than 8EiB", text)
 	}
 	*s = byteSize(n)
 	return nil
