@@ -269,8 +269,33 @@ func (s *Server) newHandler() http.Handler {
 	for _, r := range table {
 		mux.HandleFunc(r.method+" "+r.path, r.withQueryCheck())
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { handleUnmatched(w, r, mux) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		if !serveSlashName(w, r, mux) {
+			handleUnmatched(w, r, mux)
+		}
+	})
 	return s.withStats(requireCleanPath(mux))
+}
+
+// serveSlashName serves a request whose path contains the tenant, name or item "/", and reports whether
+// it found a route. http.ServeMux does not match the segment %2F against a wildcard, so the route is
+// looked up with a placeholder for that segment.
+func serveSlashName(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) bool {
+	probe := *r
+	probe.URL = &url.URL{Path: strings.NewReplacer("%2F", "_", "%2f", "_").Replace(r.URL.EscapedPath())}
+	handler, pattern := mux.Handler(&probe)
+	if !strings.Contains(pattern, "{") {
+		return false
+	}
+	segments := strings.Split(r.URL.EscapedPath(), "/")
+	for i, part := range strings.Split(pattern, "/") {
+		if strings.HasPrefix(part, "{") {
+			value, _ := url.PathUnescape(segments[i]) // EscapedPath is always valid
+			r.SetPathValue(strings.Trim(part, "{}"), value)
+		}
+	}
+	handler.ServeHTTP(w, r)
+	return true
 }
 
 // requireCleanPath rejects paths with empty, "." or ".." segments. http.ServeMux would redirect them
