@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -40,6 +41,9 @@ func (c *Client) UsedIDs(ctx context.Context, cursor string, limit int) (UsedIDP
 	}
 	var page UsedIDPage
 	err := c.getJSON(ctx, "/v1/request-ids", q, &page)
+	if err == nil && page.RetentionMs == 0 {
+		return UsedIDPage{}, errors.New("the server lists request IDs in an unsupported format; upgrade it")
+	}
 	return page, err
 }
 
