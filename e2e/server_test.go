@@ -268,6 +268,9 @@ func (s *server) get(name string) int64 {
 	if resp.StatusCode == http.StatusNotFound {
 		return 0
 	}
+	if resp.StatusCode != http.StatusOK {
+		s.t.Fatalf("get %s: got status %s, want 200", name, resp.Status)
+	}
 	var response struct{ Value int64 }
 	if err := json.NewDecoder(resp.Body).Decode(&response); err != nil {
 		s.t.Fatal(err)

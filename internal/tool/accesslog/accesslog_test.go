@@ -215,7 +215,7 @@ func TestConcurrentImporters(t *testing.T) {
 				if err == nil {
 					return
 				}
-				if ctx.Err() == nil {
+				if deadline, _ := ctx.Deadline(); time.Now().Before(deadline) {
 					t.Error(err)
 					return
 				}
