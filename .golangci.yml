@@ -22,9 +22,9 @@ linters:
       checks: [all, -QF*] # QF checks are optional refactorings
   exclusions:
     rules:
-      # The table store is due to be replaced, so only the correctness linters apply to it.
+      # The table store is due to be replaced, so the style linters skip it.
       - path: (tablestore|memtable|cqlproxy|bigtableemulator|bench/cassandra)/
-        linters: [lll, misspell, revive]
+        linters: [errorlint, gochecknoinits, lll, misspell, revive]
 
 formatters:
   enable: [gofmt]

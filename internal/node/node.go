@@ -122,7 +122,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	})
 	n.pool, err = pool.New(pool.Config{
 		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline,
-		Meter: n.meter, Observe: n.metrics.observeBatch, Logger: n.logger,
+		Meter: n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err

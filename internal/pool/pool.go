@@ -39,7 +39,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,8 +67,7 @@ type Config struct {
 	// Observe, if not nil, is called for each completed batch, possibly concurrently.
 	Observe func(ops, records, bytes int, latency time.Duration)
 	// Now is the clock used for deadlines (default time.Now).
-	Now    func() time.Time
-	Logger *slog.Logger
+	Now func() time.Time
 }
 
 // Meter adds node counter updates to batches, so that write statistics are committed together with the
@@ -99,9 +97,6 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Now == nil {
 		c.Now = time.Now
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	return nil
 }

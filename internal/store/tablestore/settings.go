@@ -82,7 +82,7 @@ func (c *Config) adopt(cells []table.Cell, format string) error {
 			mine = &c.SkewAllowance
 		}
 		if *mine != 0 && *mine != value {
-			return fmt.Errorf("%s: it is %v for all nodes that count here, not %v", map[string]string{cellWindow: "window", cellSkew: "skew-allowance"}[cell.Name], value, *mine)
+			return fmt.Errorf("%s: it is %v for all nodes that count here, not %v", map[string]string{cellWindow: "request-id-retention", cellSkew: "max-clock-skew"}[cell.Name], value, *mine)
 		}
 		*mine = value
 	}

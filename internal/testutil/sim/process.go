@@ -137,7 +137,7 @@ func (p *process) open() {
 		s.fail("%s failed to start without a disk fault: %v", n.name, err)
 		return
 	}
-	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Logger: cfg.Logger})
+	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now})
 	if err != nil {
 		s.fail("%s: %v", n.name, err)
 		return
