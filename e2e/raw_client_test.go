@@ -24,7 +24,7 @@ type rawClient struct {
 	timeout   time.Duration // for each call
 	conn      net.Conn
 	reader    *bufio.Reader
-	bytesRead int    // bytes received of the current response
+	bytesRead int    // bytes of the current response read so far
 	lastError string // text of the most recent error response
 }
 
@@ -54,10 +54,12 @@ func (c *rawClient) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// call sends op and returns its result. The request ID may be empty. After any error other than
-// errNotSent, the outcome is unknown and the connection is closed.
+// call sends op and returns its result. The request ID may be empty. errNotSent comes with a zero
+// Result. After any other error, the outcome is unknown and the connection is closed.
 //
 // The result code only distinguishes outcomes: CodeOK, CodeNotReady for not applied, and CodeUnknown.
+// Over RESP, only TRYAGAIN and BUSY count as not applied. Other rejections, such as IDREUSED, are
+// returned as an error with CodeUnknown.
 func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 	if c.conn == nil {
 		conn, err := c.dial(c.addr)
@@ -85,6 +87,7 @@ func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 	return res, nil
 }
 
+// httpRequest encodes op. Any kind other than KindGet, KindCount and KindAddItem is sent as an add.
 func httpRequest(op quipu.Op, id string) string {
 	const tenant = "/v1/tenants/default/"
 	head, body := "", ""
@@ -138,8 +141,8 @@ func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
 	return quipu.Result{Code: quipu.CodeUnknown}, nil
 }
 
-// respRequest encodes op as an inline command. KindAddItem is not supported, because SADD does not
-// return the size of the set.
+// respRequest encodes op as an inline command. Any kind other than KindGet and KindCount is sent as
+// INCRBY. Tests must send KindAddItem over HTTP, because SADD does not return the size of the set.
 func respRequest(op quipu.Op, id string) string {
 	switch {
 	case op.Kind == quipu.KindGet:

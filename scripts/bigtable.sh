@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a Bigtable emulator locally for make up and the tests.
+# Runs a Bigtable emulator locally for "make up" and the tests.
 #
 #   bigtable.sh install    build the emulator and print its path
 #   bigtable.sh start DIR  start it unless it is running, and print its address for BIGTABLE_EMULATOR_HOST

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs one or three Apache Cassandra servers locally for make up and the tests. Requires Java 17,
+# Runs one or three Apache Cassandra servers locally for "make up" and the tests. Requires Java 17,
 # Maven, and 1 GB of memory per server.
 # Usage: cassandra.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
 #

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Implements make dev: runs a cluster in the foreground, and rebuilds and restarts it when a source
+# Implements "make dev": runs a cluster in the foreground, and rebuilds and restarts it when a source
 # file changes. The first node runs under Delve, which listens on DEBUG_PORT. Stop it with Ctrl-C or
-# make down.
+# "make down".
 set -euo pipefail
 cd "$(dirname "$0")/.."
 PATH=$PATH:/usr/sbin # Debian installs HAProxy and NGINX here
@@ -24,7 +24,7 @@ stop() {
 	[ -z "$cluster" ] || wait "$cluster" || true
 	cluster=
 }
-# check_cluster handles an exit of the cluster. The script also exits after make down (status 0), or if
+# check_cluster handles an exit of the cluster. The script also exits after "make down" (status 0), or if
 # another cluster uses the data directory (status 6). Otherwise the next change restarts the cluster.
 check_cluster() {
 	if [ -n "$cluster" ] && ! kill -0 "$cluster" 2>/dev/null; then

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Implements make down: stops the nodes, then the other services that make up started. Keeps all data.
+# Implements "make down": stops the nodes, then the other services that "make up" started. Keeps all data.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 data=${DATA:-data}

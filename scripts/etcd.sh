@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs etcd locally for make up and the tests. It is built from its Go module.
+# Runs etcd locally for "make up" and the tests. It is built from its Go module.
 # Usage: etcd.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
 #
 # HEARTBEAT and ELECTION set its timing in milliseconds. The minimum lease TTL is 1.5 * ELECTION.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Implements make log: follows the logs of the nodes, the load balancer and the supervisor, and
+# Implements "make log": follows the logs of the nodes, the load balancer and the supervisor, and
 # prefixes each line with its source.
 set -euo pipefail
 cd "$(dirname "$0")/.."

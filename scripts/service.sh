@@ -16,6 +16,13 @@
 #   port_names        an array that names each port of a member, starting with client
 #
 # It may also define start_timeout (seconds), display_name and the function address.
+#
+# Those functions can use the helpers below and these variables:
+#
+#   cache             the directory that holds installed services
+#   dir               the absolute path of DIR (not set for the install command)
+#   members           the number of members (set by start)
+#   program           the path that install printed: an executable or a directory of JARs (set by start)
 shopt -s inherit_errexit
 source "$(dirname "${BASH_SOURCE[0]}")/packages.sh"
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Implements make up: starts a cluster and the services it needs in the background. As root, it installs
+# Implements "make up": starts a cluster and the services it needs in the background. As root, it installs
 # missing packages. The first value of each variable is the default.
 #
 #   COUNTERS         number of nodes (default: the number in the data directory, or 3)
@@ -55,7 +55,7 @@ if [ "$lb" != none ] && ! command -v "$lb" >/dev/null; then
 		lb=none
 	fi
 fi
-# Without the stream module, quipu up balances HTTP only and says so.
+# Without the stream module, "quipu up" balances HTTP only and says so.
 if [ "$lb" = nginx ] && ! nginx_has_stream && can_install; then
 	install_packages libnginx-mod-stream || true
 fi

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Runs ZooKeeper locally for make up and the tests. Requires Java and Maven.
+# Runs ZooKeeper locally for "make up" and the tests. Requires Java and Maven.
 # Usage: zookeeper.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
 #
 # TICK sets tickTime in milliseconds. The minimum session timeout is two ticks.
+#
+# service.sh calls install, start_member and healthy. It provides the helper functions, and $cache,
+# $dir, $members and $program (here, the directory of JARs).
 set -euo pipefail
 source "$(dirname "$0")/service.sh"
 version=3.9.5
@@ -12,7 +15,7 @@ start_timeout=180
 install() {
 	local jars=$cache/zookeeper-$version
 	if [ ! -d "$jars" ]; then
-		require java default-jre-headless
+		require java default-jre-headless # the command, and the Debian package that provides it
 		require mvn maven
 		echo "downloading ZooKeeper $version into $cache" >&2
 		local work
@@ -32,6 +35,7 @@ install() {
 	echo "$jars"
 }
 
+# start_member N writes the configuration of member N and starts it.
 start_member() {
 	local home=$dir/$1 n
 	{

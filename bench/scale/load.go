@@ -160,7 +160,8 @@ func skipIntegerReply(in *bufio.Reader) error {
 	return nil
 }
 
-// check verifies that every counter is between acknowledged and acknowledged+unknown.
+// check verifies that every counter includes all its acknowledged increments, plus at most those with
+// an unknown outcome.
 func (b *bench) check(context.Context) error {
 	conn, err := net.Dial("tcp", b.node.RESP)
 	if err != nil {

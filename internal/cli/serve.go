@@ -105,8 +105,8 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		if !ok {
 			return err
 		}
-		// The cluster removed this node as dead. The other nodes have all committed data, so this node
-		// can safely join again as a new member.
+		// The cluster evicted this node because it was unreachable. The other nodes have all committed
+		// data, so this node can safely join again as a new member.
 		logger.Warn("rejoining cluster", "reason", rejoin)
 		if err := node.PrepareRejoin(cfg); err != nil {
 			return err

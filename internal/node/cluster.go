@@ -139,6 +139,6 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 // belongs to a different cluster.
 const splitCheckPeriod = 10 * time.Second
 
-// PrepareRejoin discards a stopped node's membership, so that the next New joins the cluster as a new
-// member. Call it after the node has failed because the cluster removed it as dead.
+// PrepareRejoin erases a stopped node's data and membership, so that the next New joins the cluster as
+// a new member. Call it after the node has failed because the cluster evicted it.
 func PrepareRejoin(cfg Config) error { return raftstore.Leave(cfg.DataDir, cfg.NodeName) }

@@ -45,8 +45,8 @@ type Config struct {
 	Cluster Cluster
 	// Detection selects the failure detection backend.
 	Detection detection.Config
-	// A node is marked dead after HealthInterval without contact, and is removed from the voters after
-	// DeadAfter further intervals.
+	// A node is marked dead after HealthInterval without contact. A voter is evicted from the cluster
+	// after DeadAfter further intervals.
 	HealthInterval time.Duration
 	DeadAfter      int
 	// ClockOffset is added to the wall clock. Tests use it to simulate clock skew.

@@ -3,8 +3,9 @@
 //
 // The supervisor restarts a process that exits, with exponential backoff, and kills and restarts a
 // process that fails its health checks. It appends each event to events.jsonl and keeps the current
-// state in cluster.json. After a restart it reports the downtime and the node counters (see package
-// nodecounter) before and after, which shows that the node's state was restored.
+// state in cluster.json. After a restart it records a restore report: the downtime, and the node
+// counters (see package nodecounter) before and after. The report shows that the node kept its state,
+// and is unrelated to restoring a backup.
 //
 // Correctness does not depend on the supervisor: it is safe to kill a node at any time, even by
 // mistake. On Linux the children die with the supervisor, so the next run finds their ports and data

@@ -68,7 +68,7 @@ func (n *Node) startAsync() error {
 	defer out.Close()
 	n.cmd = exec.Command(n.args[0], n.args[1:]...)
 	n.cmd.Stdout, n.cmd.Stderr = out, out
-	defer RelaxTimers()()
+	defer RelaxTimers()() // give the node the same timer slack as under "quipu up"
 	return n.cmd.Start()
 }
 
@@ -144,7 +144,8 @@ func CPUSeconds(pid int) float64 {
 	return (user + system) / ticksPerSecond
 }
 
-// Memory returns the node's current (VmRSSMiB) and peak (VmHWMMiB) resident memory.
+// Memory returns the node's resident memory in MiB. The key "VmRSSMiB" holds the current size, and
+// "VmHWMMiB" the peak.
 func (n *Node) Memory() map[string]int {
 	out := make(map[string]int)
 	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))

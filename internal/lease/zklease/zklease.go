@@ -82,8 +82,9 @@ func (s *Service) connect() error {
 	return nil
 }
 
-// maybeReconnect replaces the connection after an outage of twice the TTL. The library would retry
-// forever, but a server that has lost its data rejects any client that has seen a newer transaction.
+// maybeReconnect replaces the connection after an outage of twice the TTL. A server that has lost its
+// data rejects any client that has seen a newer transaction, so the library's own reconnection
+// attempts would fail forever.
 func (s *Service) maybeReconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,9 +15,9 @@ import (
 
 const module = "github.com/quipudb/quipu"
 
-// layers lists the product's components from the bottom up. A component is a directory together
-// with its unlisted subdirectories. It may import only its own packages and those of lower layers.
-// Every component may import the root package.
+// layers lists the product's components from the bottom up. A component is a directory and its
+// subdirectories, except those listed separately. It may import only its own packages and those of
+// lower layers. Every component may import the root package.
 var layers = [][]string{
 	{"client", "internal/background", "internal/limit", "internal/network", "internal/store"},
 	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
@@ -67,6 +67,7 @@ func TestBinaryLinksNoTestCode(t *testing.T) {
 	}
 }
 
+// TestFileSizes checks that no Go file, other than tests, has more than 1,000 lines.
 func TestFileSizes(t *testing.T) {
 	const maxLines = 1000
 	for _, pkg := range goList(t, "./...") {

@@ -99,13 +99,13 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 // newRequestID returns a unique request ID. Most are UUIDv7s, which contain a timestamp.
 func (s *Sim) newRequestID() quipu.RequestID {
 	s.clients.lastID++
-	// Use untimed IDs only with the default retention. With a short one, they could expire, and a retry
-	// would then be applied twice.
+	// Use opaque keys only with the default retention. With a short retention, the cluster could
+	// forget a key and apply its retry a second time.
 	if s.cfg.Store.RequestIDRetention == 0 && s.chance(20) {
 		return quipu.RequestID{Key: fmt.Sprint("key-", s.clients.lastID)}
 	}
 	var b [16]byte
-	ms := uint64(epoch.Add(s.now).UnixMilli())
+	ms := uint64(runStartTime.Add(s.now).UnixMilli())
 	binary.BigEndian.PutUint64(b[:], ms<<16|7<<12)            // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|s.clients.lastID) // variant 2
 	return quipu.RequestID{Key: string(b[:]), IsUUIDv7: true}
@@ -260,7 +260,7 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 // after a disruption it may lag further. Log time stalls if too few clocks are reachable to outvote a
 // wrong clock, and from the loss of a leader until its successor has heard from another node.
 func (s *Sim) checkLogTime(ms int64, name string) {
-	off := time.UnixMilli(ms).Sub(epoch.Add(s.now))
+	off := time.UnixMilli(ms).Sub(runStartTime.Add(s.now))
 	if off > clockTolerance || off < -clockTolerance && s.now-s.lastDisruption() > 2*clockTolerance {
 		s.fail("log time in a result for %s is off by %v, want at most %v", name, off, clockTolerance)
 	}

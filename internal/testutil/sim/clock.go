@@ -5,8 +5,8 @@ import (
 	"unsafe"
 )
 
-// epoch is the wall clock time at the start of a run.
-var epoch = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+// runStartTime is the wall clock time at the start of a run.
+var runStartTime = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // makeTime returns a time with independent wall and monotonic clock readings, like the result of
 // time.Now. This lets the simulation step the wall clock without affecting elapsed time. Package time

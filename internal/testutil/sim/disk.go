@@ -427,7 +427,7 @@ func (i fileInfo) Size() int64            { return i.bytes }
 func (i fileInfo) IsDir() bool            { return i.isDir }
 func (i fileInfo) Sys() any               { return nil }
 func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
-func (i fileInfo) ModTime() time.Time     { return epoch }
+func (i fileInfo) ModTime() time.Time     { return runStartTime }
 func (i fileInfo) Mode() os.FileMode {
 	if i.isDir {
 		return os.ModeDir | 0o755

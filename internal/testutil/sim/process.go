@@ -66,7 +66,7 @@ type process struct {
 }
 
 func (n *node) now() time.Time {
-	return makeTime(epoch.Add(n.sim.now+n.clockOffset), n.sim.now)
+	return makeTime(runStartTime.Add(n.sim.now+n.clockOffset), n.sim.now)
 }
 
 func (n *node) isServing() bool { return n.proc != nil && !n.proc.dead && n.proc.pool != nil }
@@ -178,7 +178,7 @@ func (p *process) fatal(err error) {
 	switch {
 	case p.diskFailed: // explained by an injected I/O error
 	case n.disk.full && errors.Is(err, syscall.ENOSPC): // explained by a full disk
-	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < removalGrace):
+	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < evictionGrace):
 		wipe := n.removed && !errors.As(err, &rejoin)
 		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(wipe) }) }
 	case errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
@@ -194,9 +194,8 @@ func (p *process) fatal(err error) {
 	}
 }
 
-// removalGrace is how long after a disruption a node may legitimately learn that it was declared dead
-// and removed.
-const removalGrace = time.Minute
+// evictionGrace is how long after a disruption a node may legitimately learn that it was evicted.
+const evictionGrace = time.Minute
 
 // rejoin restarts the node without its membership. If wipe is set, it replaces the disk as an operator
 // would. Otherwise it resets the data directory as the server does.

@@ -79,8 +79,8 @@ func TestPathName(t *testing.T) {
 		"/a/b": "path/a/b", "/": "path/", "*": "path/*", "//a": "path//a",
 		"": pathOther, "/\n": pathOther, "/" + strings.Repeat("a", 508): pathOther,
 	} {
-		if got := pathName(path); got != want {
-			t.Errorf("pathName(%q) = %q, want %q", path, got, want)
+		if got := counterNameForPath(path); got != want {
+			t.Errorf("counterNameForPath(%q) = %q, want %q", path, got, want)
 		}
 	}
 }

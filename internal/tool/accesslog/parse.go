@@ -1,8 +1,8 @@
 // Package accesslog implements quipu import, which counts the requests in web server access logs.
 //
-// A source is the identity of one log file, and its position records how much of it has been imported.
-// The position is stored on the server and advances in the same atomic batch as the counts. Each line
-// is therefore counted exactly once, regardless of crashes, retries and request ID retention. See
+// Each log file is a source, with a position that records how much of it has been imported. The
+// position is stored on the server and advances in the same atomic batch as the counts. Each line is
+// therefore counted exactly once, regardless of crashes, retries and request ID retention. See
 // [Importer].
 package accesslog
 
@@ -116,8 +116,8 @@ func indexClosingQuote(s []byte) int {
 	return -1
 }
 
-// requestPath extracts the path from a request line, "METHOD TARGET VERSION". Input without a method,
-// such as the bytes of a TLS handshake, is treated as the target.
+// requestPath extracts the path from a request line, "METHOD TARGET VERSION". Input without a space,
+// such as stray bytes of a TLS handshake, is treated as the target.
 func requestPath(request []byte) string {
 	target := request
 	if _, after, ok := bytes.Cut(request, []byte{' '}); ok {
@@ -202,9 +202,9 @@ func jsonField(object map[string]jsontext.Value, name string) (string, bool) {
 	}
 }
 
-// pathName returns the counter name for a path, such as "path/a/b" for "/a/b". It returns pathOther if
-// that would not be a valid name.
-func pathName(path string) string {
+// counterNameForPath returns the counter name for a path, such as "path/a/b" for "/a/b". It returns
+// pathOther if the path is empty or the name would not be valid.
+func counterNameForPath(path string) string {
 	if name := pathPrefix + strings.TrimPrefix(path, "/"); path != "" && quipu.IsValidName(name) {
 		return name
 	}

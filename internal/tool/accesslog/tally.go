@@ -91,7 +91,7 @@ func (t *tally) addRequest(r Request) {
 // pathCounter returns the name of the counter for path. Once there are maxPaths path counters, new
 // paths share pathOther, so the path counters always sum to the number of requests.
 func (t *tally) pathCounter(path string) string {
-	name := pathName(path)
+	name := counterNameForPath(path)
 	if name == pathOther {
 		return name
 	}

@@ -4,7 +4,8 @@
 // The nodes are real processes run by package supervisor, and the load balancer uses the production
 // configuration. Every write has a request ID, and a proxy drops some responses to force retries.
 // At the end, every counter and item on every node is compared with the acknowledged writes.
-//
+// One run of the demo is called a simulation. It is unrelated to the deterministic simulation tests in
+// package sim. A simulation does not need root. It removes its temporary directory unless it fails.
 // A simulation does not need root. It removes its temporary directory unless it fails.
 package chaos
 

@@ -21,8 +21,8 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// newServer starts an in-memory HTTP server and returns a client for it.
-func newServer(t *testing.T) *client.Client {
+// startServerAndClient starts an HTTP server with an in-memory store and returns a client for it.
+func startServerAndClient(t *testing.T) *client.Client {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
@@ -52,13 +52,13 @@ func TestCheck(t *testing.T) {
 		want       string
 	}{
 		"exact":           {},
-		"unknown outcome": {clientOnly: func(t *tenant) { t.adds[0].sent++; t.items[0].sent++ }},
+		"unknown outcome": {clientOnly: func(tn *tenant) { tn.adds[0].sent++; tn.items[0].sent++ }},
 		"lost add": {
-			clientOnly: func(t *tenant) { t.adds[0] = tally{sent: 2, acknowledged: 2} },
+			clientOnly: func(tn *tenant) { tn.adds[0] = tally{sent: 2, acknowledged: 2} },
 			want:       "hits/0 of blog is 1, with 2 sent and 2 acknowledged",
 		},
 		"lost item": {
-			clientOnly: func(t *tenant) { t.items[0] = tally{sent: 1, acknowledged: 1} },
+			clientOnly: func(tn *tenant) { tn.items[0] = tally{sent: 1, acknowledged: 1} },
 			want:       "visitor-00000 of blog was acknowledged but is missing",
 		},
 		"duplicated add": {
@@ -79,8 +79,8 @@ func TestCheck(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			server := newServer(t)
-			blog, err := newTenant("blog", server, server)
+			apiClient := startServerAndClient(t)
+			blog, err := newTenant("blog", apiClient, apiClient) // one client both writes and reads
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -104,7 +104,7 @@ func TestCheck(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			_, mismatches, err := blog.check(t.Context(), server)
+			_, mismatches, err := blog.check(t.Context(), apiClient)
 			if got := strings.Join(mismatches, "\n"); got != c.want || err != nil {
 				t.Errorf("got %q, %v, want %q", got, err, c.want)
 			}
@@ -114,14 +114,15 @@ func TestCheck(t *testing.T) {
 
 // TestLoad checks that adds and items are counted exactly once although responses are dropped.
 func TestLoad(t *testing.T) {
-	server := newServer(t)
-	addrs := []string{strings.TrimPrefix(server.Servers()[0], "http://")}
+	apiClient := startServerAndClient(t)
+	addrs := []string{strings.TrimPrefix(apiClient.Servers()[0], "http://")}
 	const rate, dropPercent = 500, 20
-	l, err := newLoad(rate, dropPercent, addrs, addrs)
+	l, err := newLoad(rate, dropPercent, addrs, addrs) // writes and reads go to the same server
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.close()
+	// Canceling loadCtx stops new writes, but lets those in flight finish.
 	loadCtx, stopLoad := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.run(t.Context(), loadCtx) })
@@ -132,7 +133,7 @@ func TestLoad(t *testing.T) {
 		t.Errorf("got %+v, want all writes acknowledged, some responses dropped, and a retry for each drop", m)
 	}
 	for _, tenant := range l.tenants {
-		totals, mismatches, err := tenant.check(t.Context(), server)
+		totals, mismatches, err := tenant.check(t.Context(), apiClient)
 		if len(mismatches) > 0 || err != nil || totals.Counters == 0 || totals.Items == 0 {
 			t.Errorf("got %+v, %q, %v, want nonzero totals and no mismatches", totals, mismatches, err)
 		}
@@ -189,7 +190,8 @@ func TestPeerNetwork(t *testing.T) {
 	expect("before the partition", old["n1"], true)
 	expect("before the partition", old["n2"], true)
 
-	// Give n1 another PID, so that this process acts as one of its peers.
+	// The proxies identify the dialing node by its PID, and this process dials every connection.
+	// Isolate n1 under a different PID, so that this process acts as one of its peers.
 	network.isolate("n1", os.Getppid())
 	expect("existing connection to the isolated node", old["n1"], false)
 	expect("new connection to the isolated node", dial("n1"), false)

@@ -126,8 +126,9 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		return m.totals, err
 	}
 	if m.newIDsUnknown && m.differences == 0 {
-		// A lost response may have hidden new request IDs. Any writes that used them are in the
-		// source's values by now, so compare the values again.
+		// If the response to an import of request IDs was lost, some IDs may have been new to the
+		// target without being reported. Any writes that used them are in the source's values by now,
+		// so compare the values again.
 		ids := m.totals.RequestIDs
 		m.cfg.SkipRequestIDs = true
 		if err := m.runPass(ctx, Verifying); err != nil {
@@ -163,8 +164,8 @@ type migration struct {
 	kindChecks []kindCheck
 }
 
-// kindCheck is a name that is missing from the target's listing of the given kind. It may still exist
-// there as the other kind.
+// kindCheck is a name that the target does not list under the given kind (counter or item set). The
+// name may still exist there as the other kind.
 type kindCheck struct {
 	name string
 	kind quipu.NameKind
