@@ -22,7 +22,8 @@ const (
 	// CodeIDReused means that the request ID was already used for a different operation on the name,
 	// or that an atomic batch mixes used and new request IDs.
 	CodeIDReused Code = 5
-	// CodeIDExpired means that the request ID is older than the retention period.
+	// CodeIDExpired means that the request ID is older than the retention period. A write gets this
+	// code only with a UUIDv7, because an old opaque key is treated as new.
 	CodeIDExpired Code = 6
 	// CodeIDAhead means that the request ID's timestamp is ahead of log time by more than the max
 	// clock skew.

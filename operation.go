@@ -173,7 +173,7 @@ type Expiry struct {
 	// immediately unless the resulting time is in the future.
 	Absolute bool
 	Ms       int64
-	// RequireExistingExpiry requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX GT".
+	// RequireExistingExpiry requires ExpiryIfSome in addition to Cond, as in "EXPIRE key 10 XX LT".
 	RequireExistingExpiry bool
 }
 

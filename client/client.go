@@ -179,9 +179,10 @@ func (c *Client) WithTenant(tenant string) (*Client, error) {
 // read from its local state, which is faster and works during a network partition. This applies to
 // Get, Count, listings, and non-atomic batches that contain only gets.
 //
-// The results include every write acknowledged more than maxAge ago. If a node's state is older, the
-// client tries the next server. Nodes round the age up to whole seconds, and a healthy node may report
-// 2s, so maxAge should be at least that.
+// The results include every write acknowledged more than maxAge+D ago, where D is the time that the
+// leader's last message took to reach the node. If a node reports an age above maxAge, the client
+// tries the next server. Nodes round the age up to whole seconds, and a healthy node may report 2s, so
+// maxAge should be at least that.
 func (c *Client) WithStale(maxAge time.Duration) *Client {
 	d := *c
 	d.stale, d.maxAge = true, maxAge

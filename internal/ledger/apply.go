@@ -27,7 +27,8 @@ import (
 type diskError struct{ err error }
 
 // Apply applies the next log entry. For a batch whose status is store.Applied or store.Duplicate, it
-// fills e.Batch.Results in record order.
+// fills e.Batch.Results in record order. The results of a duplicate are empty if they are no longer
+// cached.
 //
 // The process should exit after an error. If a disk read failed, the entry may be partly applied in
 // memory. The ledger then fails all further operations, so the partial state reaches neither the disk

@@ -17,7 +17,7 @@
 //   - An incarnation is one run of a node. Its batches have consecutive sequence numbers.
 //   - Log time is the largest entry timestamp applied so far, in Unix milliseconds.
 //   - A timed request ID is a UUIDv7. It expires when the horizon, which trails log time by the
-//     retention, reaches its timestamp. All other IDs are untimed. They are grouped into ID
+//     retention, reaches its timestamp. An opaque key is an untimed ID. These are grouped into ID
 //     generations by when they were used, and a whole generation expires at once.
 //   - A change set holds the changes between two checkpoints. Apply writes to the current change set,
 //     while a checkpoint writes the frozen one to disk. Change sets are numbered by their own

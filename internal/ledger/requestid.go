@@ -151,8 +151,9 @@ func readIDAt(r pebble.Reader, key []byte, idTime int64) (*store.Receipt, error)
 
 // isSameOp reports whether op is the operation that first used the request ID.
 //
-// Below VersionImportID it compares only the native fingerprint, as older releases do. If it also
-// accepted the fingerprints of migrated IDs, a crafted item could make members diverge.
+// Receipt.Matches also accepts the fingerprints of migrated IDs, which older releases do not. Below
+// VersionImportID, such releases may be in the cluster, so only store.Fingerprint is compared.
+// Otherwise, an item crafted to match a fingerprint could make the members diverge.
 func (l *Ledger) isSameOp(op *quipu.Op, r *store.Receipt) bool {
 	if l.meta.version < VersionImportID {
 		return r.Fingerprint == store.Fingerprint(op)

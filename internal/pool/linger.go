@@ -8,7 +8,7 @@ import "time"
 // A closed-loop client sends its next request as soon as it gets a result. Without a delay, the first
 // such client would get a batch to itself while all the others wait, although a batch of one operation
 // costs about as much as a batch of fifty. The pool lingers only if MaxInFlight is 1 and commits take
-// at least lingerThreshold. If the callers do not return in time, it skips lingering for an
+// at least lingerThreshold. If the callers do not submit again in time, it skips lingering for an
 // exponentially growing number of batches.
 //
 // All fields are guarded by Pool.mu.

@@ -24,8 +24,8 @@ func newSlowPool(t *testing.T) (*fakeStore, *Pool) {
 	return f, p
 }
 
-// TestLinger checks that closed-loop callers with slightly different think times end up in the same
-// batches.
+// TestLinger checks that lingering (briefly delaying a batch) gathers callers into the same batches.
+// Each caller waits for its result, pauses for a slightly different time, and submits again.
 func TestLinger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, p := newSlowPool(t)
@@ -52,14 +52,15 @@ func TestLinger(t *testing.T) {
 	})
 }
 
-// TestLingerBacksOff checks that if callers do not return, lingering adds at most maxLinger and soon
-// becomes rare.
+// TestLingerBacksOff checks that if callers do not submit again, lingering adds at most maxLinger and
+// soon becomes rare.
 func TestLingerBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, p := newSlowPool(t)
 		var delayed int
 		for range 500 {
-			first := submit(p, add("a", 1)) // the other two share the next batch
+			// first commits alone. second and third share the next batch.
+			first := submit(p, add("a", 1))
 			second, third := submit(p, add("a", 1)), submit(p, add("a", 1))
 			<-first
 			<-second
@@ -79,8 +80,8 @@ func TestLingerBacksOff(t *testing.T) {
 	})
 }
 
-// TestLingerWithSlowCaller checks that a fast caller is not throttled by a caller whose think time is
-// longer than a commit.
+// TestLingerWithSlowCaller checks that a fast caller is not throttled by a caller that pauses between
+// submissions for longer than a commit takes.
 func TestLingerWithSlowCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, p := newSlowPool(t)
@@ -105,6 +106,7 @@ func TestLingerWithSlowCaller(t *testing.T) {
 func TestCloseWhileLingering(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, p := newSlowPool(t)
+		// The second and third adds share a batch, so the pool expects two callers and delays the fourth add.
 		all := []chan *Submission{submit(p, add("a", 1)), submit(p, add("a", 1)), submit(p, add("a", 1))}
 		for _, s := range all {
 			<-s

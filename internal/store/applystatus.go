@@ -13,7 +13,8 @@ const (
 	// Gap means that the previous sequence number has not been applied. The batch had no effect and
 	// must be resent.
 	Gap
-	// Fenced means that the incarnation has ended. The batch had no effect and never will.
+	// Fenced means that the incarnation has ended or is unknown. The batch had no effect and never
+	// will.
 	Fenced
 )
 

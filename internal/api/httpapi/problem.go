@@ -14,11 +14,11 @@ import (
 
 const problemPrefix = "urn:quipu:problem:"
 
-// status is an HTTP status code. It is encoded as a JSON number even with ?int64=string.
-type status int
+// jsonStatus is an HTTP status code. It is encoded as a JSON number even with ?int64=string.
+type jsonStatus int
 
 // MarshalJSONTo implements json.MarshalerTo.
-func (s status) MarshalJSONTo(e *jsontext.Encoder) error {
+func (s jsonStatus) MarshalJSONTo(e *jsontext.Encoder) error {
 	return e.WriteValue(strconv.AppendInt(nil, int64(s), 10))
 }
 
@@ -35,7 +35,7 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeInvalid:      http.StatusBadRequest,
 	quipu.CodeReserved:     http.StatusForbidden,
 	quipu.CodeTooLarge:     http.StatusRequestEntityTooLarge,
-	quipu.CodeUnsupported:  http.StatusUnprocessableEntity, // nothing is wrong with the server
+	quipu.CodeUnsupported:  http.StatusUnprocessableEntity, // not 501, because a 5xx suggests a server fault
 	quipu.CodeIDsFull:      http.StatusConflict,
 	quipu.CodeBusy:         http.StatusTooManyRequests,
 	quipu.CodeNotReady:     http.StatusServiceUnavailable,
@@ -52,7 +52,9 @@ func statusOf(c quipu.Code) int {
 	return http.StatusInternalServerError
 }
 
-// asError converts err to a *quipu.Error, assigning a code if it has none.
+// asError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a
+// context timeout, and CodeNotReady otherwise. Both mean "not applied", so the error of a change that
+// may have taken effect must already have a code; see unknownOutcome.
 func asError(err error) *quipu.Error {
 	e := (*quipu.Error)(nil)
 	switch {
@@ -72,13 +74,13 @@ func newProblem(err error) problem {
 		httpStatus = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client
 	}
 	return problem{
-		Type: problemPrefix + e.Code.String(), Title: http.StatusText(httpStatus), Status: status(httpStatus), Detail: e.Error(), Field: e.Field,
-		Outcome: e.Outcome().String(), Retryable: e.Retryable(),
+		Type: problemPrefix + e.Code.String(), Title: http.StatusText(httpStatus), Status: jsonStatus(httpStatus),
+		Detail: e.Error(), Field: e.Field, Outcome: e.Outcome().String(), Retryable: e.Retryable(),
 	}
 }
 
-// resultProblem describes a failed operation. If the state of the counter or set caused the failure,
-// the problem includes that state.
+// resultProblem describes a failed operation. If the name's state caused the failure, the problem
+// includes the revision (if the name exists) and the value (unless the name is an item set).
 func resultProblem(r *quipu.Result) problem {
 	p := newProblem(r.Err())
 	switch r.Code {

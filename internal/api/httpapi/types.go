@@ -222,14 +222,14 @@ type NodeCounter struct {
 
 // problem is an RFC 9457 error response with Quipu's extension fields.
 type problem struct {
-	Type      string `json:"type" doc:"Stable identifier: 'urn:quipu:problem:' followed by the error code."`
-	Title     string `json:"title"`
-	Status    status `json:"status"`
-	Detail    string `json:"detail,omitempty"`
-	Field     string `json:"field,omitempty" doc:"The field, header or parameter that caused the error."`
-	Outcome   string `json:"outcome" enum:"not_applied,unknown" doc:"'unknown' means that the request may have been applied."`
-	Retryable bool   `json:"retryable" doc:"Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID."`
-	// Value and Revision are the current state of the counter or set, if that state caused the error.
+	Type      string     `json:"type" doc:"Stable identifier: 'urn:quipu:problem:' followed by the error code."`
+	Title     string     `json:"title"`
+	Status    jsonStatus `json:"status"`
+	Detail    string     `json:"detail,omitempty"`
+	Field     string     `json:"field,omitempty" doc:"The field, header or parameter that caused the error."`
+	Outcome   string     `json:"outcome" enum:"not_applied,unknown" doc:"'unknown' means that the request may have been applied."`
+	Retryable bool       `json:"retryable" doc:"Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID."`
+	// Value and Revision describe the name if its state caused the error. An item set has no Value.
 	Value    *int64  `json:"value,omitempty"`
 	Revision *uint64 `json:"revision,omitempty"`
 	StaleJSON

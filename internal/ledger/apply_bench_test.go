@@ -11,21 +11,22 @@ import (
 // BenchmarkFollowerApply measures the ledger's work for a batch proposed by another node: DecodeEntry,
 // LoadBatch and Apply.
 func BenchmarkFollowerApply(b *testing.B) {
-	for _, names := range []int{10_000, 1_000_000} {
-		b.Run(fmt.Sprint(names), func(b *testing.B) {
-			const adds = 3000
+	for _, numNames := range []int{10_000, 1_000_000} {
+		b.Run(fmt.Sprint(numNames), func(b *testing.B) {
+			const addsPerBatch = 3000
 			tl := newTestLedger(b, Options{TableBytes: 1 << 30})
-			var ops [adds]quipu.Op
-			for i := 0; i < names; i += adds {
+			var ops [addsPerBatch]quipu.Op
+			// Create every name before measuring.
+			for i := 0; i < numNames; i += addsPerBatch {
 				for j := range ops {
-					ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", (i+j)%names), 1)
+					ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", (i+j)%numNames), 1)
 				}
 				tl.exec(ops[:]...)
 			}
 			entries := make([][]byte, 1000)
 			for i := range entries {
 				for j := range ops {
-					ops[j].Name = fmt.Sprintf("key:%012d", rand.IntN(names))
+					ops[j].Name = fmt.Sprintf("key:%012d", rand.IntN(numNames))
 				}
 				entries[i] = AppendEntry(nil, &Entry{Type: EntryBatch, Incarnation: testIncarnation, Batch: batchOf(ops[:]...)})
 			}
@@ -43,7 +44,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/adds, "ns/add")
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/addsPerBatch, "ns/add")
 		})
 	}
 }
