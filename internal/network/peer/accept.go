@@ -210,7 +210,7 @@ func (t *Transport) receiveMessages(s *session, hello []byte) error {
 			return nil // an ordinary disconnect
 		}
 		source.stats.recordReceive(len(payload))
-		t.handler.Receive(from, kind, payload, s.in.more())
+		t.handler.Receive(from, kind, payload, s.in.hasBufferedFrame())
 	}
 }
 

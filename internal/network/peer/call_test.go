@@ -12,7 +12,7 @@ import (
 func TestCall(t *testing.T) {
 	for name, cfg := range authModes(t) {
 		t.Run(name, func(t *testing.T) {
-			n := listen(t, 1, cfg)
+			n := listen(t, 1 /* id */, cfg)
 			n.onCall = func(_ context.Context, request []byte) ([]byte, error) {
 				switch {
 				case string(request) == "fail":
@@ -58,7 +58,7 @@ func TestCall(t *testing.T) {
 // TestCallErrors checks that Call distinguishes a request that was not sent from a request whose
 // outcome is unknown.
 func TestCallErrors(t *testing.T) {
-	n := listen(t, 1, Config{})
+	n := listen(t, 1 /* id */, Config{})
 	started, canceled := make(chan struct{}, maxCalls), make(chan struct{}, maxCalls)
 	n.onCall = func(ctx context.Context, _ []byte) ([]byte, error) {
 		started <- struct{}{}

@@ -117,8 +117,8 @@ func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	return kind, payload, nil
 }
 
-// more reports whether a complete frame is buffered.
-func (f *frameReader) more() bool {
+// hasBufferedFrame reports whether a complete frame is buffered.
+func (f *frameReader) hasBufferedFrame() bool {
 	have := f.r.Buffered()
 	if have < headerBytes {
 		return false

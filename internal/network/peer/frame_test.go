@@ -18,6 +18,7 @@ func readerOf(data []byte, key []byte) *frameReader {
 	return &frameReader{r: bufio.NewReaderSize(bytes.NewReader(data), readBufferBytes), tagger: newTagger(key)}
 }
 
+// encodeFrames frames the messages. Each frame's tag is a MAC under key, or a checksum if key is nil.
 func encodeFrames(key []byte, messages ...message) []byte {
 	tags := newTagger(key)
 	var b []byte
@@ -28,10 +29,10 @@ func encodeFrames(key []byte, messages ...message) []byte {
 }
 
 // TestCorruptFrames checks that the reader returns exactly the frames before the first flipped bit or
-// the first dropped, duplicated or reordered frame.
+// the first dropped, duplicated or truncated frame.
 func TestCorruptFrames(t *testing.T) {
 	sent := []message{{1, []byte("one")}, {2, nil}, {3, []byte("three")}, {3, []byte("three")}}
-	for name, key := range map[string][]byte{"checksum": nil, "key": make([]byte, sha256.Size)} {
+	for name, key := range map[string][]byte{"checksum": nil, "mac": make([]byte, sha256.Size)} {
 		t.Run(name, func(t *testing.T) {
 			data := encodeFrames(key, sent...)
 			check := func(description string, data []byte, wantFrames int) {
@@ -46,7 +47,7 @@ func TestCorruptFrames(t *testing.T) {
 						return
 					}
 					if i >= len(sent) || kind != sent[i].kind || !bytes.Equal(payload, sent[i].payload) {
-						t.Errorf("%s: frame %d: got kind %d and payload %q, which were not sent", description, i, kind, payload)
+						t.Errorf("%s: frame %d: got kind %d and payload %q, unexpected at this position", description, i, kind, payload)
 						return
 					}
 				}
@@ -67,22 +68,22 @@ func TestCorruptFrames(t *testing.T) {
 			}
 			check("second frame dropped", append(bytes.Clone(data[:ends[0]]), data[ends[1]:]...), 1)
 			check("first frame duplicated", append(bytes.Clone(data[:ends[0]]), data...), 1)
-			check("identical frames reordered", append(bytes.Clone(data[:ends[1]]), data[ends[2]:]...), 2)
+			check("first of two identical frames dropped", append(bytes.Clone(data[:ends[1]]), data[ends[2]:]...), 2)
 			check("truncated", data[:len(data)-1], len(sent)-1)
 		})
 	}
 }
 
-// TestMore checks that more returns true only if the next frame is completely buffered.
-func TestMore(t *testing.T) {
+// TestHasBufferedFrame checks that hasBufferedFrame returns true only if the next frame is completely buffered.
+func TestHasBufferedFrame(t *testing.T) {
 	data := encodeFrames(nil, message{1, []byte("one")}, message{2, []byte("three")})
 	for end := headerBytes + len("one"); end <= len(data); end++ {
 		r := readerOf(data[:end], nil)
 		if _, _, err := r.next(1000); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.more(); got != (end == len(data)) {
-			t.Errorf("more with %d of %d bytes: got %v, want %v", end, len(data), got, !got)
+		if got := r.hasBufferedFrame(); got != (end == len(data)) {
+			t.Errorf("hasBufferedFrame with %d of %d bytes: got %v, want %v", end, len(data), got, !got)
 		}
 	}
 }
@@ -142,7 +143,9 @@ func FuzzHandshake(f *testing.F) {
 // it, or if a recorded handshake is replayed.
 func TestReflectionAndReplay(t *testing.T) {
 	const token = "a token of 16 bytes or more"
-	for range 500 { // repeat so that some proofs start with the byte proofAccepted
+	// The dialer reads the first byte of its reflected proof as the listener's verdict. Repeat so that
+	// this random byte is sometimes proofAccepted.
+	for range 500 {
 		var mirror bytes.Buffer
 		if _, err := dialerHandshake(splitConn{&mirror, &mirror, scriptedConn{}}, token); err == nil {
 			t.Fatal("dialer accepted its own reflected handshake")
@@ -168,8 +171,8 @@ type splitConn struct {
 	scriptedConn
 }
 
-func (b splitConn) Read(p []byte) (int, error)  { return b.in.Read(p) }
-func (b splitConn) Write(p []byte) (int, error) { return b.out.Write(p) }
+func (c splitConn) Read(p []byte) (int, error)  { return c.in.Read(p) }
+func (c splitConn) Write(p []byte) (int, error) { return c.out.Write(p) }
 
 // scriptedConn is a net.Conn that reads fixed data and discards writes.
 type scriptedConn struct{ io.Reader }

@@ -9,6 +9,9 @@
 // connections that its peers dialed. Both sides authenticate first (see handshake.go). The dialer then
 // identifies itself in a hello message, which the listener's Handler accepts or rejects.
 //
+// Each message travels in a frame with an integrity tag. The tag is a message authentication code
+// (MAC) if a token is configured, and a checksum otherwise.
+//
 // To keep latency low, the common path has no handoff between goroutines. The caller of Flush writes
 // to the socket, and the goroutine that reads a message also runs the Handler. A background goroutine
 // writes only the data that the socket does not accept immediately.

@@ -224,8 +224,9 @@ func (a *admin) executeUntilDone(ctx context.Context, c command) error {
 type Member struct {
 	Name string
 	ID   uint64
-	// Role is "leader", "voter" or "learner". State is "alive", "dead", or "unknown" if the member has
-	// not been seen since this node started.
+	// Role is "leader", "voter" or "learner". State is "alive" if the member sent a message in the
+	// last three seconds, "unknown" if it has sent none since this node started, and otherwise "dead".
+	// State does not depend on Config.DeadAfter.
 	Role, State      string
 	Peer, HTTP, RESP string
 	// Incarnation is the ID of the member's latest incarnation.

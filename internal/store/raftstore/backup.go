@@ -230,7 +230,7 @@ func verifyChecksums(list io.Reader, sums map[string]string) error {
 // On error, everything that was written is removed. If the process is killed midway, Open rejects the
 // directory and another call to bootstrapDir starts over.
 func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, replay func(*ledger.Ledger) error) (err error) {
-	dir, err := datadir.Open(path, datadir.Options{FS: nonDefaultFS(fs), NodeName: name, Restore: true})
+	dir, err := datadir.Open(path, datadir.Options{FS: dataDirFS(fs), NodeName: name, Restore: true})
 	if err != nil {
 		return err
 	}

@@ -19,13 +19,13 @@ func diskConfig(dir, node string) Config {
 	return Config{Dir: dir, NodeName: node, SegmentBytes: 1 << 20, LogBytes: 4 << 20, MinFreeSpaceBytes: 1}
 }
 
-// openAndAdd opens a data directory, adds 1 to "c", adds 5 to "keyed" with the request ID, and closes
+// openAndAdd opens a data directory, adds 1 to "c", adds 5 to "withID" with the request ID, and closes
 // the store. It returns the value of "c" and the result of the second add.
-func openAndAdd(t *testing.T, dir, node string, id quipu.RequestID) (value int64, keyed quipu.Result) {
+func openAndAdd(t *testing.T, dir, node string, id quipu.RequestID) (value int64, withID quipu.Result) {
 	t.Helper()
 	s := open(t, diskConfig(dir, node))
 	p := newPool(t, s)
-	r := do(t, p, add("c", 1, quipu.RequestID{}), add("keyed", 5, id))
+	r := do(t, p, add("c", 1, quipu.RequestID{}), add("withID", 5, id))
 	p.Close()
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -42,7 +42,7 @@ func TestBackup(t *testing.T) {
 	for range 100 {
 		do(t, p, add("c", 1, quipu.RequestID{}))
 	}
-	do(t, p, add("keyed", 5, id))
+	do(t, p, add("withID", 5, id))
 	var backup bytes.Buffer
 	if err := s.Backup(t.Context(), &backup); err != nil {
 		t.Fatal(err)
@@ -58,15 +58,16 @@ func TestBackup(t *testing.T) {
 	if err != nil || info.Node != "a" {
 		t.Fatalf("Restore: got %+v, %v; want a backup of node a", info, err)
 	}
-	if v, keyed := openAndAdd(t, dir+"/b", "b", id); v != 101 || !keyed.Replayed || keyed.Value != 5 {
-		t.Errorf("after restore: got c = %d and retry result %+v, want 101 and a replayed 5", v, keyed)
+	// c is the 100 restored adds plus one from openAndAdd. The add after the backup is not included.
+	if v, withID := openAndAdd(t, dir+"/b", "b", id); v != 101 || !withID.Replayed || withID.Value != 5 {
+		t.Errorf("after restore: got c = %d and retry result %+v, want 101 and a replayed 5", v, withID)
 	}
 	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/b", "b"); err == nil {
 		t.Error("Restore overwrote an existing data directory")
 	}
 
 	flipped := bytes.Clone(backup.Bytes())
-	flipped[bytes.Index(flipped, []byte("[Options]"))] ^= 1
+	flipped[bytes.Index(flipped, []byte("[Options]"))] ^= 1 // corrupt Pebble's OPTIONS file
 	for name, c := range map[string]struct {
 		data []byte
 		want string // acceptable error substrings, separated by |
@@ -90,8 +91,8 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-// TestBackupAfterFailedCheckpoint checks that a backup includes writes made after a failed checkpoint,
-// although the retry of that checkpoint does not cover them.
+// TestBackupAfterFailedCheckpoint checks that a backup includes writes made after a failed checkpoint.
+// A retried checkpoint keeps its original index, so Backup must write another one.
 func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, diskConfig(dir+"/a", "a"))
@@ -172,8 +173,8 @@ func TestRecover(t *testing.T) {
 	if err != nil || info.Node.Name != "a" {
 		t.Fatalf("Recover: got %+v, %v; want node a", info, err)
 	}
-	if v, keyed := openAndAdd(t, dir+"/b", "b", id); v != 2 || !keyed.Replayed {
-		t.Errorf("recovered directory: got c = %d and retry result %+v, want 2 and a replay", v, keyed)
+	if v, withID := openAndAdd(t, dir+"/b", "b", id); v != 2 || !withID.Replayed {
+		t.Errorf("recovered directory: got c = %d and retry result %+v, want 2 and a replay", v, withID)
 	}
 	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 2 {
 		t.Errorf("original directory: got c = %d, want 2", v)

@@ -15,14 +15,17 @@ import (
 // catchUpCache holds entries for followers that lag behind the in-memory tail of the log.
 //
 // Raft asks for entries while raftCore.mu is held, and a disk read at that point would stall every
-// commit. So a cache miss tells raft that there is nothing to send yet. The catchUpReader then reads
-// the entries and prompts raft to retry. Only applied entries are cached, and those are never
-// overwritten in the log. The cache is guarded by raftCore.mu.
+// commit. A cache miss therefore returns raft.ErrCompacted. Raft then asks for a snapshot, which
+// raftLog.Snapshot withholds, so the follower is sent nothing. Meanwhile the catchUpReader reads the
+// entries and prompts raft to retry.
+//
+// Only applied entries are cached, and those are never overwritten in the log. The cache is guarded by
+// raftCore.mu.
 type catchUpCache struct {
 	misses []uint64          // first indexes of the ranges that need to be read
 	ranges [][]*raftpb.Entry // the most recently read ranges
-	// justMissed is true if the last lookup was a miss. Raft asks for a snapshot next, which must be
-	// withheld because the follower does not need one.
+	// justMissed is true if the last lookup was a miss. It makes raftLog.Snapshot withhold the
+	// snapshot.
 	justMissed bool
 }
 
@@ -31,12 +34,13 @@ const (
 	catchUpReadBytes = 4 << 20
 	// maxCatchUpRanges limits both the cached ranges and the pending reads.
 	maxCatchUpRanges = 4
-	// catchUpTTL is how long the cache is kept after the last read.
+	// catchUpTTL is how long the cache is kept after a successful read. If a later step finds that all
+	// of its ranges were truncated, the cache is kept until the reader is woken again.
 	catchUpTTL = 10 * time.Second
 )
 
-// entries returns cached entries of [lo, hi). On a miss, it schedules a read and returns
-// raft.ErrCompacted.
+// entries returns cached entries of [lo, hi). On a miss, it returns raft.ErrCompacted and records the
+// miss, unless maxCatchUpRanges misses are already pending. The stepper then wakes the catchUpReader.
 func (cache *catchUpCache) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	for _, entries := range cache.ranges {
 		if first := entries[0].GetIndex(); lo >= first && lo < first+uint64(len(entries)) {
@@ -92,10 +96,11 @@ func (r *catchUpReader) step() time.Duration {
 	var failure error
 	for _, lo := range misses {
 		entries, err := core.storage.read(lo, end, catchUpReadBytes)
+		// An error is harmless if the range has been truncated: the follower then gets a snapshot.
 		switch {
 		case err == nil:
 			ranges = append(ranges, entries)
-		case lo >= r.replica.log.FirstIndex(): // otherwise the log was truncated and the follower needs a snapshot
+		case lo >= r.replica.log.FirstIndex(): // the range is still in the log
 			failure = fmt.Errorf("read log for lagging follower: %w", err)
 		}
 	}

@@ -21,7 +21,7 @@ type checkpointer struct {
 	replica          *replica
 	peers            *peerTable
 	capacity         *capacitySignal
-	writer           stallableWriter
+	writer           pausableWriter
 	minSnapshotIndex func(limit uint64) uint64 // snapshotServer.minIndex
 
 	task background.Task
@@ -34,12 +34,12 @@ type checkpointer struct {
 	activity     activityTracker // tracks log writes
 	forced       atomic.Bool     // force was called
 	failed       atomic.Bool     // the last checkpoint failed and must be retried
-	delayResume  bool            // keep the writer stalled until the next step; owned by the task
+	delayResume  bool            // keep the writer paused until the next step; owned by the task
 }
 
-// stallableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
-type stallableWriter interface {
-	stalled() bool
+// pausableWriter is the part of logWriter that the checkpointer uses to recover from a full disk.
+type pausableWriter interface {
+	isOutOfSpace() bool
 	resume()
 }
 
@@ -137,11 +137,11 @@ func (c *checkpointer) checkFreeSpace() {
 
 func (c *checkpointer) step() time.Duration {
 	c.checkFreeSpace()
-	// A writer that stalls wakes this task at once. Resume it only on every second step, so that the
-	// two do not spin.
-	stalled := c.writer.stalled()
-	c.delayResume = stalled && !c.delayResume
-	if stalled && !c.delayResume && !c.lowSpace.Load() {
+	// A writer that runs out of space wakes this task at once. Resume it only on every second step, so
+	// that the two do not wake each other in a busy loop.
+	paused := c.writer.isOutOfSpace()
+	c.delayResume = paused && !c.delayResume
+	if paused && !c.delayResume && !c.lowSpace.Load() {
 		c.writer.resume()
 	}
 	if c.lowSpace.Load() || c.delayResume {

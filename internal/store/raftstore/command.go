@@ -20,7 +20,7 @@ type command struct {
 	JoinKey datadir.ID    `json:"key"`               // identifies retries of the same join
 	Peer    string        `json:"peer,omitempty"`    // its peer address
 	Version uint64        `json:"version,omitempty"` // newest ledger version that it supports
-	Waited  time.Duration `json:"waited,omitempty"`  // how long it has been trying to join
+	Waited  time.Duration `json:"waited,omitempty"`  // time spent trying to join; admin.join uses it to detect name conflicts
 
 	Forwarded bool `json:"passed,omitempty"` // prevents forwarding a second time
 }

@@ -43,7 +43,7 @@ type Config struct {
 
 	// Identity is the result of Join. It is used to initialize an empty data directory.
 	Identity Identity
-	// Transport carries messages to other members. It is nil for a standalone node.
+	// Transport carries messages to other members. It may be nil for a single node.
 	Transport Transport
 	// JoinAddrs are peer addresses to probe if no member is reachable at its recorded address.
 	JoinAddrs []string
@@ -55,8 +55,9 @@ type Config struct {
 	HeartbeatTicks, ElectionTicks int
 	// LeaderlessGrace is how long a node without a leader still reports that it is ready.
 	LeaderlessGrace time.Duration
-	// A member counts as unhealthy after HealthInterval without a message. A voter is removed after
-	// DeadAfter further intervals.
+	// A member counts as unhealthy after HealthInterval without a message. After DeadAfter further
+	// intervals, the leader removes an unhealthy voter, provided that a majority of the remaining
+	// voters is healthy. The removed node may rejoin. The defaults are 10s and 4.
 	HealthInterval time.Duration
 	DeadAfter      int
 	// Background runs the store's tasks. Store.Close closes it.

@@ -51,7 +51,7 @@ func (d *discovery) step() time.Duration {
 // checkSplitCluster implements Store.CheckSplitCluster.
 func (d *discovery) checkSplitCluster(ctx context.Context) error {
 	if !d.membership.soleVoter.Load() {
-		return nil // such a node cannot accept writes without its own peers
+		return nil // only a sole voter can accept writes without reaching its peers
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()

@@ -1,5 +1,8 @@
-// Package raftstore implements the embedded store: a ledger replicated by a Raft log with one, three
-// or five voters. Every node satisfies the contract of package store, whether or not it is the leader.
+// Package raftstore implements the embedded store: a ledger replicated by a Raft log. Every node
+// satisfies the contract of package store, whether or not it is the leader.
+//
+// A cluster has at most five voters. The leader promotes learners only to reach an odd number of
+// voters, but removing a voter can leave two or four.
 //
 // # Terms
 //
@@ -7,11 +10,21 @@
 //     A snapshot is a copy of a checkpoint's files.
 //   - A batch is a commit batch (store.Batch), not a client's batch request. An entry is a Raft log
 //     entry, and holds at most one batch.
-//   - A member is a node that belongs to the cluster, as a voter or a learner. Raft ID 0 means none.
+//   - A member is a node that belongs to the cluster, as a voter or a learner. Its peers are the other
+//     members. Raft ID 0 means none.
+//   - A sole voter is the only voter of its cluster, which may also have learners. A single node has
+//     no peers at all.
 //   - An incarnation is one run of a node, from Open until it closes or crashes. Batches get
 //     consecutive sequence numbers within their incarnation.
+//   - A begin entry registers an incarnation in the log. The incarnation is active, and may accept
+//     writes, once its node has applied that entry. It is confirmed once the node has also saved the
+//     entry's index in NODE, the data directory's metadata file.
+//   - The ledger version selects the rules for applying entries. The leader raises it once all
+//     members support the new version.
 //   - Log time is the replicated clock, advanced by the timestamps of log entries.
-//   - To drive the pipeline is to run its stages on the calling goroutine.
+//   - A tick is Raft's unit of time, and lasts Config.TickInterval.
+//   - A node is partitioned once it has known no leader for half of Config.Deadline.
+//   - To drive the pipeline (see below) is to run its stages on the calling goroutine.
 //
 // # Invariants
 //
@@ -23,7 +36,8 @@
 //     has applied it.
 //  4. The log is truncated only up to the index of the last durable checkpoint.
 //  5. Nothing is written after a failed log write. In-flight batches complete with an unknown outcome
-//     and the process exits (Config.Fatal). The next start runs normal recovery.
+//     and the process exits (Config.Fatal). The next start runs normal recovery. A write that is
+//     rejected for lack of space has changed nothing, so it is retried instead.
 //
 // # Write path
 //
@@ -80,6 +94,8 @@
 //
 // All recurring work runs as tasks of package background, so that a simulation can run it
 // deterministically. A task's step method does one round of work and returns the delay until the next.
+// Waking a task cuts that delay short. These steps are unrelated to the stepper, which is named after
+// raft's Step method.
 //
 // # Locking
 //

@@ -43,7 +43,7 @@ func (h *StartupHandler) HelloRejected(uint64, string) {}
 func (h *StartupHandler) Receive(uint64, uint8, []byte, bool) {}
 
 // HandleCall implements peer.Handler. It identifies this node, and reports all other commands as
-// pending.
+// pending. While the node is rejoining its cluster, every command fails.
 func (h *StartupHandler) HandleCall(_ context.Context, request []byte) ([]byte, error) {
 	var c command
 	if err := json.Unmarshal(request, &c); err != nil {
@@ -67,6 +67,9 @@ func (h *StartupHandler) HandleCall(_ context.Context, request []byte) ([]byte, 
 // cluster returns the cluster ID in the data directory, or zero if the node has never had one. A
 // restarting member must report its cluster. Otherwise a node that lost its data directory could
 // bootstrap a second cluster while all other members are restarting.
+//
+// For the same reason, cluster returns an error on a node that is rejoining. Such a node has erased
+// its cluster ID, but must not claim that there is no cluster.
 func (h *StartupHandler) cluster() (datadir.ID, error) {
 	if h.Dir == "" {
 		return datadir.ID{}, nil
@@ -97,14 +100,15 @@ const (
 // ctx expires. It returns the zero Identity if the directory is already initialized or there are no
 // addresses.
 //
-// If bootstrap is set, Join creates a new cluster, but only after every address has responded that it
-// has none. A bootstrap node that lost its data directory therefore rejoins instead of creating a
+// If bootstrap is set, Join may instead return the Identity of a new cluster, which Open then creates.
+// It does so only if every address responds that it has no cluster, and no other bootstrap node has a
+// lower name. A bootstrap node that lost its data directory therefore rejoins instead of creating a
 // second cluster.
 func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Identity, error) {
 	if err := cfg.applyDefaults(); err != nil {
 		return Identity{}, fmt.Errorf("raft store: %w", err)
 	}
-	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: nonDefaultFS(cfg.FS), NodeName: cfg.NodeName})
+	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: dataDirFS(cfg.FS), NodeName: cfg.NodeName})
 	if err != nil {
 		return Identity{}, wrapCorruption(err, cfg.Dir)
 	}
@@ -112,7 +116,7 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 	node := dir.Node()
 	addrs = slices.Clone(addrs)
 	for _, addr := range node.Peers {
-		// The node left a cluster in order to rejoin it.
+		// Saved peers mean that the node was a member, so it must not bootstrap.
 		bootstrap = false
 		if !slices.Contains(addrs, addr) {
 			addrs = append(addrs, addr)
@@ -123,7 +127,7 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 		return Identity{}, nil
 	}
 	j := joiner{
-		cfg: &cfg, addrs: addrs, bootstrap: bootstrap, key: node.JoinKey,
+		cfg: &cfg, addrs: addrs, bootstrap: bootstrap, joinKey: node.JoinKey,
 		start: cfg.Now(), lastStatus: make(map[string]string),
 	}
 	identity, err := j.run(ctx)
@@ -134,7 +138,7 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 }
 
 // Leave erases a data directory's identity and data, so that the node can join again. Only the node's
-// name and its peers' addresses are kept.
+// name and its peers' addresses are kept. Leave does not contact the cluster.
 func Leave(path, name string) error {
 	dir, err := datadir.Open(path, datadir.Options{NodeName: name})
 	if err != nil {
@@ -143,10 +147,12 @@ func Leave(path, name string) error {
 	return errors.Join(dir.Leave(), dir.Close())
 }
 
-// Rebuild is like Leave, but returns ErrRejected if the other members need this node for a quorum.
-// They could then not elect a leader to readmit it, and might be missing writes that it acknowledged.
-// The check uses the NODE file, because the log and the ledger may be corrupt or may end before the
-// node's promotion.
+// Rebuild erases a data directory like Leave, so that the next start fetches the data from the other
+// members. It returns ErrRejected if those members need this node for a quorum. Without it, they
+// cannot elect a leader to readmit it, and they may be missing writes that it acknowledged.
+//
+// The check uses the directory's metadata file (NODE), because the log and the ledger may be corrupt
+// or may end before the node's promotion to voter.
 func Rebuild(path, name string) error {
 	dir, err := datadir.Open(path, datadir.Options{NodeName: name})
 	if err != nil {
@@ -160,12 +166,14 @@ func Rebuild(path, name string) error {
 	return dir.Leave()
 }
 
-// Identity identifies a cluster and a member of it. The zero value makes Open bootstrap a new cluster.
+// Identity identifies a cluster and a member of it. Open uses it only to initialize an empty data
+// directory. In that case, the zero value makes Open bootstrap a new cluster.
 type Identity struct {
 	Cluster datadir.ID
 	ID      uint64 // raft ID
 }
 
+// bootstrapIdentity returns the Identity of the first member of a new cluster.
 func bootstrapIdentity() Identity { return Identity{datadir.NewID(), bootstrapID} }
 
 // joiner holds the state of a call to Join.
@@ -173,8 +181,8 @@ type joiner struct {
 	cfg        *Config
 	addrs      []string
 	bootstrap  bool
-	key        datadir.ID
-	start      time.Time
+	joinKey    datadir.ID        // lets the leader recognize retries of this join
+	start      time.Time         // origin of command.Waited
 	lastStatus map[string]string // the last message logged for each address
 }
 
@@ -195,9 +203,9 @@ func (j *joiner) run(ctx context.Context) (Identity, error) {
 // returns the zero Identity if the caller should try again.
 func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 	var cluster datadir.ID
-	var members []string  // addresses that belong to cluster
-	unaffiliated := 0     // nodes that have no cluster and will not bootstrap one first
-	var mismatchErr error // the last error from a node with incompatible peer settings
+	var members []string    // addresses that belong to cluster
+	bootstrapApprovals := 0 // nodes that have no cluster and will not bootstrap one first
+	var mismatchErr error   // the last error from a node with incompatible peer settings
 	mismatches := 0
 	for _, addr := range j.addrs {
 		r, err := j.send(ctx, addr, actionIdentify)
@@ -206,11 +214,12 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 			mismatchErr = fmt.Errorf("node at %s: %w", addr, err)
 			mismatches++
 			j.logStatus("peer configuration mismatch", addr, err.Error())
-		case err != nil:
+		case err != nil: // the node is unreachable or returned an error, as it does while rejoining
 			j.logStatus("peer unreachable", addr, err.Error())
 		case r.Cluster == datadir.ID{}:
+			// Among several bootstrap nodes, the lowest name wins.
 			if !r.Bootstrap || j.cfg.NodeName < r.Name {
-				unaffiliated++ // among several bootstrap nodes, the lowest name wins
+				bootstrapApprovals++
 			}
 		case len(members) > 0 && r.Cluster != cluster:
 			return Identity{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
@@ -222,7 +231,7 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 	if mismatches == len(j.addrs) {
 		return Identity{}, fmt.Errorf("%w by all join addresses: %w", ErrRejected, mismatchErr)
 	}
-	if j.bootstrap && unaffiliated == len(j.addrs) {
+	if j.bootstrap && bootstrapApprovals == len(j.addrs) {
 		return bootstrapIdentity(), nil
 	}
 	for _, addr := range members {
@@ -245,7 +254,7 @@ func (j *joiner) send(ctx context.Context, addr, action string) (response, error
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return sendCommand(ctx, j.cfg.Transport, addr, command{
-		Action: action, Name: j.cfg.NodeName, JoinKey: j.key, Peer: j.cfg.PeerAddr, Version: ledger.MaxVersion,
+		Action: action, Name: j.cfg.NodeName, JoinKey: j.joinKey, Peer: j.cfg.PeerAddr, Version: ledger.MaxVersion,
 		Waited: j.cfg.Now().Sub(j.start),
 	})
 }

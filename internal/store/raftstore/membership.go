@@ -19,10 +19,10 @@ type membership struct {
 	replica   *replica
 	clock     *clock
 
-	soleVoter    atomic.Bool              // this node is the only voter; there may be learners
-	soleMember   atomic.Bool              // there are no other members at all
-	connecting   atomic.Bool              // the transport may open connections
-	unsavedAddrs atomic.Pointer[[]string] // peer addresses that persistPeers has yet to write
+	soleVoter        atomic.Bool              // this node is the only voter; there may be learners
+	soleMember       atomic.Bool              // there are no other members at all
+	connecting       atomic.Bool              // the transport may open connections
+	unsavedPeerAddrs atomic.Pointer[[]string] // peer addresses that savePeerAddrs has yet to write
 
 	refreshMu sync.Mutex // serializes refresh, so that the latest configuration wins
 
@@ -70,19 +70,19 @@ func (ms *membership) refresh() {
 	if ms.connecting.Load() {
 		ms.cfg.Transport.SetPeers(addrs)
 	}
-	ms.unsavedAddrs.Store(&peerAddrs)
+	ms.unsavedPeerAddrs.Store(&peerAddrs)
 }
 
-// persistPeers saves a changed configuration in the data directory: the peers' addresses, and whether
+// savePeerAddrs saves a changed configuration in the data directory: the peers' addresses, and whether
 // they need this node for a quorum. Join and Rebuild use both without opening the ledger.
-func (ms *membership) persistPeers() {
-	if addrs := ms.unsavedAddrs.Swap(nil); addrs != nil {
+func (ms *membership) savePeerAddrs() {
+	if addrs := ms.unsavedPeerAddrs.Swap(nil); addrs != nil {
 		voters := ms.voterIDs()
 		needed := len(voters) < 3 && slices.Contains(voters, ms.id) // a majority of one or two voters is all of them
 		err := ms.replica.updateDir(func(d *datadir.Dir) error { return d.SetPeers(*addrs, needed) })
 		switch {
 		case isNoSpace(err):
-			ms.unsavedAddrs.CompareAndSwap(nil, addrs) // retry at the next tick
+			ms.unsavedPeerAddrs.CompareAndSwap(nil, addrs) // retry at the next tick
 		case err != nil:
 			ms.lifecycle.fail(err)
 		}

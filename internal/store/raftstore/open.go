@@ -106,7 +106,7 @@ func (s *Store) replayLog() error {
 	if s.membership.soleVoter.Load() {
 		s.pipeline.stepper.inbox.put(raftInput{call: campaign})
 		s.pipeline.drain()
-		if s.pipeline.writer.stalled() {
+		if s.pipeline.writer.isOutOfSpace() {
 			return fmt.Errorf("elect: %w", wal.ErrNoSpace)
 		}
 		if s.lifecycle.err() == nil && !s.leader.isSelf.Load() {
@@ -186,7 +186,7 @@ func (s *Store) Close() error {
 	s.replica.markClosed()
 	s.pipeline.proposer.abort(quipu.CodeUnknown)
 	s.pipeline.completer.process()
-	s.reads.complete(true /* expire */)
+	s.reads.complete(true /* checkTimeouts */)
 	s.replica.mu.Lock()
 	defer s.replica.mu.Unlock()
 	var err error

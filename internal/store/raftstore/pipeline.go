@@ -104,7 +104,7 @@ func (p *pipeline) runStages(mayWrite bool) bool {
 		worked = true
 		if p.stepper.leaderChanged.CompareAndSwap(true, false) {
 			p.proposer.resend()
-			p.reads.request()
+			p.reads.requestIndex()
 		}
 		p.router.flush()
 	}
@@ -113,7 +113,7 @@ func (p *pipeline) runStages(mayWrite bool) bool {
 	}
 	worked = p.applier.process() || worked
 	p.replica.mu.RUnlock()
-	worked = p.reads.complete(false /* expire */) || worked
+	worked = p.reads.complete(false /* checkTimeouts */) || worked
 	return p.completer.process() || worked
 }
 
@@ -127,7 +127,7 @@ func (p *pipeline) drain() {
 			p.applier.queue.idle() && p.completer.queue.idle()
 		p.replica.mu.Unlock()
 		p.wake() // goroutines that failed to get the read lock left their work queued
-		if idle || p.writer.stalled() {
+		if idle || p.writer.isOutOfSpace() {
 			return
 		}
 	}

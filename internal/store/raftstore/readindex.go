@@ -62,13 +62,14 @@ func (r *readIndex) enqueue(timeout time.Duration, done func(error)) {
 	r.queued = append(r.queued, &pendingRead{deadline: r.cfg.Now().Add(timeout), done: done})
 	r.mu.Unlock()
 	r.schedule.wake()
-	r.request()
+	r.requestIndex()
 	r.driver.driveUnlessInCallback()
 }
 
-// request asks for a read index for the queued reads, unless a request is already in flight. If it
-// returns true, the caller must drive the pipeline to send the request.
-func (r *readIndex) request() bool {
+// requestIndex asks for a read index for the queued reads. It does nothing if no leader is known, or
+// if a request is in flight that is neither lost nor timed out. If it returns true, the caller must
+// drive the pipeline to send the request.
+func (r *readIndex) requestIndex() bool {
 	now := r.cfg.Now()
 	r.mu.Lock()
 	inFlight := len(r.requested) > 0
@@ -103,7 +104,7 @@ func (r *readIndex) handleReadState(token []byte, index uint64) {
 	}
 }
 
-// markLost makes the next call to request replace the request in flight.
+// markLost makes the next call to requestIndex replace the request in flight.
 func (r *readIndex) markLost() {
 	r.mu.Lock()
 	r.lost = true
@@ -153,24 +154,25 @@ func (r *readIndex) lastApplied() uint64 {
 	return r.appliedIndex
 }
 
-// complete finishes the reads whose index has been applied. If expire is set, it also fails reads that
-// are past their deadline, or all remaining reads if the node is partitioned. It always fails them
-// once the store has stopped.
+// complete finishes the reads whose index has been applied. If checkTimeouts is set, it also fails
+// reads that are past their deadline, or all remaining reads if the node is partitioned. Once the
+// store has stopped, it always fails all remaining reads.
 //
-// It then calls request for any queued reads, and returns true if the caller must drive the pipeline.
-func (r *readIndex) complete(expire bool) (requested bool) {
+// It then calls requestIndex for any queued reads, and returns true if the caller must drive the
+// pipeline.
+func (r *readIndex) complete(checkTimeouts bool) (requested bool) {
 	failure := errNoMajority
 	failAll := r.lifecycle.stopped()
 	if failAll {
-		expire, failure = true, errStopped
+		checkTimeouts, failure = true, errStopped
 	}
 	r.mu.Lock()
-	if len(r.awaitingApply) == 0 && !expire {
+	if len(r.awaitingApply) == 0 && !checkTimeouts {
 		r.mu.Unlock()
 		return false
 	}
 	now := r.cfg.Now()
-	failAll = failAll || expire && r.leader.partitioned()
+	failAll = failAll || checkTimeouts && r.leader.partitioned()
 	var ready, expired []*pendingRead
 	filter := func(waiting []*pendingRead, hasIndex bool) []*pendingRead {
 		rest := waiting[:0]
@@ -178,7 +180,7 @@ func (r *readIndex) complete(expire bool) (requested bool) {
 			switch {
 			case hasIndex && read.index <= r.appliedIndex:
 				ready = append(ready, read)
-			case expire && (failAll || read.deadline.Before(now)):
+			case checkTimeouts && (failAll || read.deadline.Before(now)):
 				expired = append(expired, read)
 			default:
 				rest = append(rest, read)
@@ -188,7 +190,7 @@ func (r *readIndex) complete(expire bool) (requested bool) {
 		return rest
 	}
 	r.awaitingApply = filter(r.awaitingApply, true)
-	if expire {
+	if checkTimeouts {
 		r.queued, r.requested = filter(r.queued, false), filter(r.requested, false)
 	}
 	needRequest := len(r.queued) > 0 && len(r.requested) == 0
@@ -199,7 +201,7 @@ func (r *readIndex) complete(expire bool) (requested bool) {
 	for _, read := range expired {
 		read.done(failure)
 	}
-	return needRequest && r.request()
+	return needRequest && r.requestIndex()
 }
 
 // errStopped fails reads after the store has failed or started to close.

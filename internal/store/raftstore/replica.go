@@ -36,7 +36,7 @@ type replica struct {
 
 // openDir locks the data directory and initializes it if it is new.
 func (r *replica) openDir() (err error) {
-	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: nonDefaultFS(r.cfg.FS), NodeName: r.cfg.NodeName})
+	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: dataDirFS(r.cfg.FS), NodeName: r.cfg.NodeName})
 	if err != nil {
 		return err
 	}
@@ -57,8 +57,9 @@ func (r *replica) openDir() (err error) {
 	return removeOutgoing(r.cfg.FS, r.cfg.Dir)
 }
 
-// nonDefaultFS returns fs, or nil if it is the operating system's file system, as datadir expects.
-func nonDefaultFS(fs wal.FS) wal.FS {
+// dataDirFS converts fs to a value for datadir.Options.FS, in which nil stands for the operating
+// system's file system.
+func dataDirFS(fs wal.FS) wal.FS {
 	if fs == wal.DiskFS() {
 		return nil
 	}

@@ -17,15 +17,15 @@ import (
 // pace. It repeats a request if the response is lost. Meanwhile the leader retains the log after the
 // snapshot, up to a size limit.
 //
-// The files are written to a new directory. Once they are durable, one atomic rename makes them the
-// current state. A crash leaves either the old state or the complete new one.
+// The files are written to a new directory. Once they are durable, an atomic update of the NODE file
+// makes them the current state. A crash leaves either the old state or the complete new one.
 
 const (
 	// chunkBytes is the maximum amount of file data in one response.
 	chunkBytes = 512 << 10
 	// fetchTimeout is how long to wait for a response before repeating the request.
 	fetchTimeout = 2 * time.Second
-	// maxFetchRetries is how often a request is repeated before the transfer is abandoned.
+	// maxFetchRetries is how many times a request is repeated before the transfer is abandoned.
 	maxFetchRetries = 10
 	// maxFetchRate, in bytes per second, keeps a transfer from slowing down the cluster.
 	maxFetchRate = 64 << 20

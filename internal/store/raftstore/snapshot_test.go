@@ -48,7 +48,7 @@ func TestFailedSnapshotInstall(t *testing.T) {
 			s.Members()
 			s.Hello(0)
 			s.pipeline.drive()
-			s.pipeline.writer.markStep()
+			s.pipeline.writer.runConfirmTask()
 			s.checkpoints.step()
 			s.sweeper.step()
 			if _, err := readCounter(t.Context(), s.local.Read); err == nil {

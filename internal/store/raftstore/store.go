@@ -103,8 +103,8 @@ func (s *Store) Load(ctx context.Context, ops []quipu.Op) error {
 	return s.replica.ledger.Load(ctx, ops)
 }
 
-// TryRead implements store.Reader. It always returns false in a cluster, where reads need a read
-// index.
+// TryRead implements store.Reader. It always returns false if the node has peers, because reads must
+// then wait for a read index.
 func (s *Store) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 	return s.membership.soleMember.Load() && s.local.TryRead(ops, results)
 }

@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// sweepInterval is the delay that the sweeper requests between sweeps.
-	sweepInterval = 10 * time.Millisecond
-	// maxSweepOps is the maximum number of names that one sweep removes.
+	// minSweepDelay is the minimum wait when there is nothing to sweep, and the retry delay after a
+	// failure. Successful sweep batches run back to back.
+	minSweepDelay = 10 * time.Millisecond
+	// maxSweepOps is the maximum number of names that one sweep batch removes.
 	maxSweepOps = 1_000
 )
 
@@ -29,25 +30,27 @@ type sweeper struct {
 	checkpoints *checkpointer
 	submit      func(*store.Batch, func(*store.Batch))
 
-	task      background.Task
-	nextCheck atomic.Int64 // log time of the next scheduled step
-	inFlight  atomic.Bool  // a sweep batch has been submitted and has not completed
-	// lastFailed delays the next sweep, because an immediate retry would fail too.
+	task background.Task
+	// wakeThreshold is a log time. An earlier expiry makes wakeIfDue wake the task. It is the next
+	// known expiry, math.MaxInt64 if there is none, or math.MinInt64 on a follower.
+	wakeThreshold atomic.Int64
+	inFlight      atomic.Bool // a sweep batch has been submitted and has not completed
+	// lastFailed delays the next sweep batch, because an immediate retry would fail too.
 	lastFailed atomic.Bool
 	closed     atomic.Bool
 }
 
 func (s *sweeper) start() {
-	s.task = s.cfg.Background.Start("sweeper", sweepInterval, s.step)
+	s.task = s.cfg.Background.Start("sweeper", minSweepDelay, s.step)
 }
 
 func (s *sweeper) wake() { s.task.Wake() }
 
-// wakeIfDue wakes the sweeper if a name expires before its next step. It is cheap enough for the write
-// path.
+// wakeIfDue wakes the sweeper if a name expires before the sweeper's next run. It is cheap enough for
+// the write path.
 func (s *sweeper) wakeIfDue() {
-	if expiry, ok := s.replica.ledger.NextExpiry(); ok && expiry < s.nextCheck.Load() {
-		s.nextCheck.Store(expiry)
+	if expiry, ok := s.replica.ledger.NextExpiry(); ok && expiry < s.wakeThreshold.Load() {
+		s.wakeThreshold.Store(expiry)
 		s.task.Wake()
 	}
 }
@@ -57,14 +60,14 @@ func (s *sweeper) close() { s.closed.Store(true) }
 
 func (s *sweeper) step() time.Duration {
 	if s.closed.Load() || s.inFlight.Load() {
-		return background.Never // the batch's callback wakes the task
+		return background.Never // if a batch is in flight, its callback wakes the task
 	}
 	if s.lastFailed.Swap(false) {
-		return sweepInterval
+		return minSweepDelay
 	}
 	if !s.leader.isSelf.Load() {
-		s.nextCheck.Store(math.MinInt64) // keeps wakeIfDue from waking the task
-		return background.Never          // the ticker wakes the task after an election
+		s.wakeThreshold.Store(math.MinInt64) // keeps wakeIfDue from waking the task
+		return background.Never              // the ticker wakes the task after an election
 	}
 	s.replica.mu.RLock()
 	ops := s.loadExpired()
@@ -72,19 +75,20 @@ func (s *sweeper) step() time.Duration {
 	s.replica.mu.RUnlock()
 	if len(ops) > 0 {
 		s.sweep(ops)
-		return sweepInterval
+		return minSweepDelay
 	}
 	if !expiring {
-		s.nextCheck.Store(math.MaxInt64) // makes wakeIfDue wake the task for any expiry
+		s.wakeThreshold.Store(math.MaxInt64) // makes wakeIfDue wake the task for any expiry
 		return background.Never
 	}
-	s.nextCheck.Store(expiry)
+	s.wakeThreshold.Store(expiry)
 	wait := min(max(expiry-s.clock.timestamp(), 0), time.Hour.Milliseconds())
-	return max(time.Duration(wait)*time.Millisecond, sweepInterval)
+	return max(time.Duration(wait)*time.Millisecond, minSweepDelay)
 }
 
-// loadExpired returns operations that remove expired names, and loads those names into memory. The
-// caller holds replica.mu.
+// loadExpired returns operations that remove expired names, and loads those names into memory. It
+// returns nil if writes are being rejected or paused, or after a read error, which it logs. The caller
+// holds replica.mu.
 func (s *sweeper) loadExpired() []quipu.Op {
 	now := s.clock.timestamp()
 	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now {

@@ -59,8 +59,8 @@ func TestRejectedSweepBacksOff(t *testing.T) {
 		t.Fatal("test setup: no sweep was attempted")
 	}
 	queries.Store(0)
-	if delay := s.sweeper.step(); delay < sweepInterval || queries.Load() > 0 { // the step triggered by the rejection
-		t.Errorf("got %d immediate attempts and delay %v, want none and at least %v", queries.Load(), delay, sweepInterval)
+	if delay := s.sweeper.step(); delay < minSweepDelay || queries.Load() > 0 { // the step triggered by the rejection
+		t.Errorf("got %d immediate attempts and delay %v, want none and at least %v", queries.Load(), delay, minSweepDelay)
 	}
 	s.sweeper.step()
 	if queries.Load() == 0 {

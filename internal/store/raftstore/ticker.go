@@ -6,7 +6,8 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 )
 
-// Intervals of the periodic work, in ticks. An idle node runs it up to one sleep late; see tickSchedule.
+// Intervals of the periodic work, in ticks. An idle node wakes up only every few ticks (see
+// tickSchedule), so it may run this work a few ticks late.
 const (
 	statusTicks    = 20 // status reports
 	reconcileTicks = 10 // membership reconciliation, on the leader
@@ -36,47 +37,52 @@ type ticker struct {
 
 func (t *ticker) start() { t.schedule.start(t.step) }
 
+// step does the work for the ticks that have elapsed, and returns the delay until the next step.
 func (t *ticker) step() time.Duration {
 	if t.lifecycle.failure.Load() != nil {
 		return background.Never
 	}
-	// Open must not connect: the transport gets its hello from the store, and Open's caller has to
-	// register the store as the transport's handler first.
+	// Connect here rather than in Open. The transport gets its hello message from the store, so Open's
+	// caller must first register the store as the transport's handler.
 	t.membership.startConnecting()
 	now := t.cfg.Now()
-	elapsed := t.schedule.advance(now, t.cfg.TickInterval)
-	if elapsed == 0 {
-		return t.schedule.sleep(1, now, t.cfg.TickInterval)
+	elapsedTicks := t.schedule.advance(now, t.cfg.TickInterval)
+	if elapsedTicks == 0 { // woken before the next tick was due
+		return t.schedule.scheduleAfter(1, now, t.cfg.TickInterval)
 	}
-	t.tickRaft(t.schedule.raftTicks(elapsed, now), now)
+	// A follower may pass fewer ticks to raft than have elapsed, to avoid a needless election.
+	t.tickRaft(t.schedule.raftTicks(elapsedTicks, now), now)
 
-	// Retry or time out pending requests.
+	// Finish registering the incarnation: resend its begin entry until that is applied, then save the
+	// entry's index in the data directory.
 	if !t.incarnation.active.Load() {
 		t.incarnation.propose()
 	}
 	if err := t.incarnation.confirm(); err != nil {
 		t.lifecycle.fail(err)
 	}
+
+	// Retry or time out pending writes and reads.
 	t.proposer.resend()
 	t.proposer.rejectIfPartitioned()
-	t.reads.request()
-	t.reads.complete(true /* expire */)
+	t.reads.requestIndex()
+	t.reads.complete(true /* checkTimeouts */)
 
 	// Run the periodic work that is due.
 	newLeader := t.schedule.leaderFound.Swap(false)
-	if newLeader || t.schedule.due(elapsed, statusTicks) {
+	if newLeader || t.schedule.due(elapsedTicks, statusTicks) {
 		t.status.broadcast()
 	}
 	if newLeader {
 		t.sweeper.wake()
 	}
-	if t.leader.id.Load() == 0 && t.schedule.due(elapsed, discoveryTicks) {
+	if t.leader.id.Load() == 0 && t.schedule.due(elapsedTicks, discoveryTicks) {
 		t.discovery.wake()
 	}
-	if t.schedule.due(elapsed, reconcileTicks) && t.leader.isSelf.Load() {
+	if t.schedule.due(elapsedTicks, reconcileTicks) && t.leader.isSelf.Load() {
 		t.reconciler.reconcile()
 	}
-	t.membership.persistPeers()
+	t.membership.savePeerAddrs()
 	t.router.flush()
 	t.driver.drive()
 	return t.schedule.nextDelay(t.idle())
@@ -85,5 +91,5 @@ func (t *ticker) step() time.Duration {
 // idle reports whether there is nothing that the ticker may have to retry or time out.
 func (t *ticker) idle() bool {
 	return t.incarnation.confirmed() && t.outbox.inFlight() == 0 && t.reads.idle() &&
-		t.membership.unsavedAddrs.Load() == nil
+		t.membership.unsavedPeerAddrs.Load() == nil
 }

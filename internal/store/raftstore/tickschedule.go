@@ -55,9 +55,9 @@ func (t *tickSchedule) advance(now time.Time, interval time.Duration) int {
 	return n
 }
 
-// sleep plans the next step for the given number of ticks after the latest tick, and returns the delay
-// until then.
-func (t *tickSchedule) sleep(ticks int, now time.Time, interval time.Duration) time.Duration {
+// scheduleAfter plans the next step for the given number of ticks after the latest tick, and returns
+// the delay until then.
+func (t *tickSchedule) scheduleAfter(ticks int, now time.Time, interval time.Duration) time.Duration {
 	t.sleepTicks = ticks
 	return max(t.lastTick.Add(time.Duration(ticks)*interval).Sub(now), 0)
 }
@@ -96,5 +96,5 @@ func (t *tickSchedule) nextDelay(idle bool) time.Duration {
 			ticks = max(1, t.cfg.ElectionTicks-marginTicks-silentTicks)
 		}
 	}
-	return t.sleep(ticks, now, t.cfg.TickInterval)
+	return t.scheduleAfter(ticks, now, t.cfg.TickInterval)
 }

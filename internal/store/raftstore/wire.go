@@ -105,7 +105,7 @@ func (w *wiring) wirePipeline() {
 	writer := &logWriter{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, inbox: w.inbox,
 		checkpoints: w.checkpoints, driver: w.pipeline,
-		epoch: w.clock.started,
+		startTime: w.clock.started,
 	}
 	*w.checkpoints = checkpointer{
 		env: w.env, replica: w.replica, peers: w.peers, capacity: w.capacity, writer: writer,

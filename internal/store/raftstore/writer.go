@@ -13,8 +13,18 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
 )
 
-// logWriter is the third pipeline stage. It makes raft's entries and hard state durable, then
-// delivers the acknowledgments that depend on them.
+// logWriter is the third pipeline stage. It makes raft's entries and hard state durable, then delivers
+// the acknowledgments that depend on them.
+//
+// When the log becomes idle, the writer confirms the last write by appending a durability mark: a
+// frame without entries, which proves that the write completed. Otherwise recovery could mistake
+// later corruption of that write for a torn write, and drop it.
+//
+// Three mechanisms protect the log:
+//
+//   - replica.mu, held for reading, keeps the log from being closed or replaced.
+//   - The claim on queue admits one goroutine at a time, so appends stay in order.
+//   - mu serializes that goroutine with the proposer, which calls reserve without the claim.
 type logWriter struct {
 	env
 	lifecycle   *lifecycle
@@ -23,23 +33,23 @@ type logWriter struct {
 	inbox       *combiningQueue[raftInput]
 	checkpoints *checkpointer
 	driver      driver
-	epoch       time.Time // origin of lastWrite
+	startTime   time.Time // origin of lastWrite
 
-	queue    combiningQueue[*message]
-	markTask background.Task // runs markStep
+	queue       combiningQueue[*message]
+	confirmTask background.Task // runs runConfirmTask
 
-	// mu serializes appends, reservations and durability marks on the log.
+	// mu serializes calls to the log's Append, Reserve and ConfirmLastFrame methods.
 	mu sync.Mutex
 
 	// Owned by the goroutine that has claimed the queue.
-	state   wal.State       // raft's latest hard state
-	entries []wal.Entry     // reused buffer for one write
-	stored  []*raftpb.Entry // the same entries in raft's representation
+	state       wal.State       // raft's latest hard state
+	entries     []wal.Entry     // reused buffer for one write
+	raftEntries []*raftpb.Entry // the same entries in raft's representation
 
-	outOfSpace atomic.Bool  // see stalled
-	slow       atomic.Bool  // the last write took longer than slowWrite
-	unmarked   atomic.Bool  // the log was written after the last durability mark
-	lastWrite  atomic.Int64 // nanoseconds since epoch
+	outOfSpace  atomic.Bool  // appends are paused until resume is called
+	slow        atomic.Bool  // the last write took longer than slowWrite
+	unconfirmed atomic.Bool  // the last write has not been confirmed yet
+	lastWrite   atomic.Int64 // nanoseconds since startTime
 
 	writes, bytes atomic.Uint64 // totals for Stats
 }
@@ -47,16 +57,17 @@ type logWriter struct {
 const (
 	// maxWriteBytes is the size beyond which no more messages are added to a write.
 	maxWriteBytes = 8 << 20
-	// slowWrite is the write latency above which callers leave writes to the driver task. An API
-	// server goroutine that waits for the disk cannot read from its connections.
+	// Callers normally write the log themselves. If a write takes longer than slowWrite, the driver
+	// task takes over, so that callers can keep reading from their connections.
 	slowWrite = 5 * time.Millisecond
 )
 
 func (w *logWriter) start() {
-	w.markTask = w.cfg.Background.Start("durability mark", background.Never, w.markStep)
+	w.confirmTask = w.cfg.Background.Start("durability mark", background.Never, w.runConfirmTask)
 }
 
-// process writes and acknowledges all queued append requests, and reports whether there were any.
+// process writes and acknowledges the queued append requests, and reports whether it attempted any. It
+// does nothing while the log is out of space.
 func (w *logWriter) process() bool {
 	if w.outOfSpace.Load() {
 		return false
@@ -66,13 +77,13 @@ func (w *logWriter) process() bool {
 		return false
 	}
 	for len(msgs) > 0 {
-		n, err := w.writeGroup(msgs)
+		n, err := w.writePrefix(msgs)
 		if errors.Is(err, wal.ErrNoSpace) {
 			// Nothing was written or acknowledged, so a retry is safe. The other members continue
 			// without this node until it has space.
 			w.outOfSpace.Store(true)
-			w.queue.requeue(msgs)
-			w.checkpoints.wake() // it polls for free space and calls resume
+			w.queue.requeue(msgs) // also releases the claim
+			w.checkpoints.wake()  // it polls for free space and calls resume
 			return true
 		}
 		if err != nil {
@@ -89,10 +100,10 @@ func (w *logWriter) process() bool {
 	return true
 }
 
-// writeGroup persists a prefix of msgs with at most one durable write, and returns the prefix's
+// writePrefix persists a prefix of msgs with at most one durable write, and returns the prefix's
 // length.
-func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
-	w.entries, w.stored = w.entries[:0], w.stored[:0]
+func (w *logWriter) writePrefix(msgs []*message) (n int, err error) {
+	w.entries, w.raftEntries = w.entries[:0], w.raftEntries[:0]
 	state := w.state
 	mustSync := false
 	bytes := 0
@@ -111,7 +122,7 @@ func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 		}
 		for _, e := range m.Entries {
 			w.entries = append(w.entries, wal.Entry{Term: e.GetTerm(), Index: e.GetIndex(), Type: uint8(e.GetType()), Data: e.Data})
-			w.stored = append(w.stored, e)
+			w.raftEntries = append(w.raftEntries, e)
 			bytes += len(e.Data)
 		}
 	}
@@ -130,9 +141,9 @@ func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 	now := w.cfg.Now()
 	duration := now.Sub(start)
 	w.slow.Store(duration > slowWrite)
-	w.lastWrite.Store(int64(now.Sub(w.epoch)))
-	if !w.unmarked.Load() && !w.unmarked.Swap(true) {
-		w.markTask.Wake()
+	w.lastWrite.Store(int64(now.Sub(w.startTime)))
+	if !w.unconfirmed.Load() && !w.unconfirmed.Swap(true) {
+		w.confirmTask.Wake()
 	}
 	w.writes.Add(1)
 	w.bytes.Add(uint64(bytes))
@@ -141,13 +152,14 @@ func (w *logWriter) writeGroup(msgs []*message) (n int, err error) {
 		w.cfg.ObserveWrite(written, duration)
 	}
 	w.checkpoints.recordWrite(written)
-	if len(w.stored) > 0 {
-		w.inbox.put(raftInput{stored: append([]*raftpb.Entry(nil), w.stored...)})
+	if len(w.raftEntries) > 0 {
+		w.inbox.put(raftInput{stored: append([]*raftpb.Entry(nil), w.raftEntries...)})
 	}
 	return n, nil
 }
 
-// acknowledge delivers the responses that raft attached to m, which must be durable by now.
+// acknowledge delivers the responses that raft attached to m. The entries, term and vote in m must
+// already be durable.
 func (w *logWriter) acknowledge(m *message) {
 	for _, r := range m.GetResponses() {
 		if r.GetTo() == w.id {
@@ -165,49 +177,48 @@ func (w *logWriter) reserve(bytes int) error {
 	return w.replica.log.Reserve(bytes)
 }
 
-// stalled reports whether the writer has stopped because the log is out of space.
-func (w *logWriter) stalled() bool { return w.outOfSpace.Load() }
+// isOutOfSpace reports whether appends are paused because the disk is full.
+func (w *logWriter) isOutOfSpace() bool { return w.outOfSpace.Load() }
 
-// resume makes a stalled writer try again.
+// resume retries the queued appends after the log ran out of space.
 func (w *logWriter) resume() {
 	w.outOfSpace.Store(false)
 	w.driver.wake()
 }
 
-// markDelay is how long the log must be idle before a durability mark is written.
-const markDelay = 10 * time.Millisecond
+// confirmDelay is how long the log must be idle before its last write is confirmed.
+const confirmDelay = 10 * time.Millisecond
 
-// markStep is the step of the task that calls writeMarkIfIdle.
-func (w *logWriter) markStep() time.Duration {
+// runConfirmTask is the step of the task that confirms the last write once the log is idle.
+func (w *logWriter) runConfirmTask() time.Duration {
 	w.replica.mu.RLock()
-	retryIn, err := w.writeMarkIfIdle(w.cfg.Now())
+	retryIn, err := w.confirmIfIdle(w.cfg.Now())
 	w.replica.mu.RUnlock()
 	if err != nil {
 		w.lifecycle.fail(fmt.Errorf("mark log durable: %w", err))
 	}
 	w.driver.drive() // process any appends that arrived while the queue was claimed
 	if retryIn == 0 {
-		return background.Never // the next write wakes it
+		return background.Never // the next write wakes the task
 	}
 	return retryIn
 }
 
-// writeMarkIfIdle writes a durability mark, which records that the log's last write completed. Without
-// the mark, recovery could mistake later corruption of that write for a torn write. It returns the
-// delay after which to try again, or 0 if there is nothing left to mark.
-func (w *logWriter) writeMarkIfIdle(now time.Time) (retryIn time.Duration, err error) {
-	if !w.unmarked.Load() {
+// confirmIfIdle confirms the last write if the log has been idle for confirmDelay. It returns the
+// delay after which to try again, or 0 if there is nothing left to confirm.
+func (w *logWriter) confirmIfIdle(now time.Time) (retryIn time.Duration, err error) {
+	if !w.unconfirmed.Load() {
 		return 0, nil
 	}
-	if idle := now.Sub(w.epoch) - time.Duration(w.lastWrite.Load()); idle < markDelay {
-		return markDelay - max(idle, 0), nil
+	if idle := now.Sub(w.startTime) - time.Duration(w.lastWrite.Load()); idle < confirmDelay {
+		return confirmDelay - max(idle, 0), nil
 	}
-	// Claim the queue to keep other goroutines from writing.
+	// The log is not idle if an append is queued or in progress.
 	if !w.queue.claimIfIdle() {
-		return markDelay, nil
+		return confirmDelay, nil
 	}
 	defer w.queue.release()
-	w.unmarked.Store(false)
+	w.unconfirmed.Store(false)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return 0, w.replica.log.ConfirmLastFrame()

@@ -54,11 +54,11 @@ type Node struct {
 	Ready bool `json:"ready"`
 	// Restoring is set while a restore is in progress. See Options.Restore.
 	Restoring bool `json:"restoring,omitempty"`
-	// Incarnation is the last incarnation whose start entry this node saw applied, and ConfirmedAt is
+	// Incarnation is the last incarnation whose begin entry this node saw applied, and ConfirmedAt is
 	// that entry's index. Both are zero if there is none.
 	Incarnation ID     `json:"incarnation"`
 	ConfirmedAt uint64 `json:"confirmedAt"`
-	// Unconfirmed lists the incarnations started since then. Their start entries may or may not be in
+	// Unconfirmed lists the incarnations started since then. Their begin entries may or may not be in
 	// the log.
 	Unconfirmed []ID `json:"unconfirmed"`
 	// Peers holds the last known addresses of the other members.

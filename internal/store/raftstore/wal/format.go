@@ -122,7 +122,8 @@ type frameKind uint8
 
 const (
 	frameAppend frameKind = iota + 1
-	// frameMark has no entries. It only confirms the frames before it.
+	// frameMark is written by ConfirmLastFrame. It has no entries and only confirms the frames before
+	// it.
 	frameMark
 	// frameCopy holds the unconfirmed entries that Open copied from the previous segment. It is
 	// written before the header, so it does not prove that the segment was activated.

@@ -382,7 +382,7 @@ func (l *Log) keepSpares(files listing) {
 	}
 }
 
-// resumeSegment prepares to append to the last segment. The block written last, a mark frame or the
+// resumeSegment prepares to append to the last segment. The block written last, a frameMark or the
 // header, may exist only in the page cache. It is rewritten durably with the same bytes before any
 // later frame or segment can depend on it.
 func (l *Log) resumeSegment(last scanResult) error {
