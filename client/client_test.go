@@ -264,6 +264,21 @@ func TestNoServer(t *testing.T) {
 	if v, err := c.Add(context.Background(), "n", 1); v != 1 || err != nil {
 		t.Fatalf("failover: got %d, %v; want 1", v, err)
 	}
+
+	// If one server responds and the other is down, the error comes from the server that responded.
+	unready := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, `{"type":"urn:quipu:problem:no-majority"}`, http.StatusServiceUnavailable)
+	}))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	c = newClient(t, client.Config{Servers: []string{unready, dead}, OnRetry: func(err error) {
+		if errors.Is(err, client.ErrNoServer) {
+			cancel()
+		}
+	}})
+	if _, err := c.Add(ctx, "n", 1); !errors.Is(err, quipu.ErrNoMajority) {
+		t.Fatalf("got %v, want ErrNoMajority", err)
+	}
 }
 
 // lossyHandler randomly closes the connection, either before or after it has served the request.

@@ -66,6 +66,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	defer cancel()
 	maybeApplied := false
 	dialFailures := 0 // consecutive
+	var cause error   // the attempt error to report
 	delays := backoff.ExponentialBackOff{
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
@@ -87,7 +88,11 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		} else {
 			dialFailures = 0
 		}
-		finalErr := c.finalError(attemptErr.err, maybeApplied)
+		// Prefer the error from a reachable server, unless every server has since become unreachable.
+		if cause == nil || !attemptErr.dialFailed || dialFailures >= len(c.servers) {
+			cause = attemptErr.err
+		}
+		finalErr := c.finalError(cause, maybeApplied)
 		switch {
 		case attemptErr.unknown && !r.idempotent:
 			return finalErr
@@ -114,7 +119,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	}
 }
 
-// finalError converts the last attempt's error into an error with the correct outcome for the whole
+// finalError converts an attempt's error into an error with the correct outcome for the whole
 // call.
 func (c *Client) finalError(err error, maybeApplied bool) error {
 	var e *quipu.Error
