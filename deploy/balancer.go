@@ -64,7 +64,8 @@ var ErrNoStreamModule = errors.New("the NGINX stream module is not installed (De
 // wraps ErrNoStreamModule if that is the cause.
 func NGINXError(err error, output []byte) error {
 	err = fmt.Errorf("%w: %s", err, bytes.TrimSpace(output))
-	if bytes.Contains(output, []byte(`unknown directive "stream"`)) {
+	// The module is either not configured, or configured but its file cannot be loaded.
+	if bytes.Contains(output, []byte(`unknown directive "stream"`)) || bytes.Contains(output, []byte("ngx_stream_module.so")) {
 		return fmt.Errorf("%w: %w", err, ErrNoStreamModule)
 	}
 	return err
