@@ -160,7 +160,7 @@ func (c *importCmd) report(importer *accesslog.Importer, elapsed time.Duration) 
 	}
 	fmt.Printf("counted %d lines in %.1f s: %d requests, %d errors, %d bytes, %d lines not parsed\n",
 		t.Lines, elapsed.Seconds(), t.Requests, t.Errors, t.Bytes, t.Unparsed)
-	fmt.Printf("imported up to byte %d (source %.16s)\n", importer.Offset(), importer.Source())
+	fmt.Printf("imported up to byte %d (source %s)\n", importer.Offset(), importer.Source())
 	if remainingBytes > 0 {
 		fmt.Printf("skipped a final line of %d bytes that has no newline; use --last-line to count it\n", remainingBytes)
 	}

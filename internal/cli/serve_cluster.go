@@ -14,7 +14,7 @@ import (
 // clusterFlags configure membership and the connections between nodes.
 type clusterFlags struct {
 	Peer      string   `help:"Listen address for other nodes; omit it to run a single node." env:"QUIPU_PEER" placeholder:"ADDR"`
-	Join      []string `help:"Peer addresses of the cluster to join if the data directory is empty." env:"QUIPU_JOIN" placeholder:"ADDR"`
+	Join      []string `help:"Peer addresses of other nodes, used to join or find the cluster." env:"QUIPU_JOIN" placeholder:"ADDR"`
 	Bootstrap bool     `help:"Create a cluster if neither this node nor any --join node is in one. Set on one node." env:"QUIPU_BOOTSTRAP"`
 
 	AdvertisePeer string `help:"Address that other nodes dial (default: --peer)." env:"QUIPU_ADVERTISE_PEER" placeholder:"ADDR"`
@@ -28,7 +28,7 @@ type clusterFlags struct {
 	PeerKey       string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
 
 	HealthInterval time.Duration `help:"Time without contact after which a node is marked dead." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
-	DeadAfter      int           `help:"Further health intervals until a dead node loses its vote." env:"QUIPU_DEAD_AFTER" default:"4"`
+	DeadAfter      int           `help:"Further health intervals until a dead node is evicted." env:"QUIPU_DEAD_AFTER" default:"4"`
 }
 
 func (f *clusterFlags) config() (node.Cluster, error) {

@@ -98,7 +98,7 @@ func (l LocalCluster) Config() (Config, error) {
 	var balancers []string // the load balancer's name, if there is one
 	offset := 0            // offset of n1's port from the base port
 	if l.Balancer != "none" {
-		if _, err := findExecutable(l.Balancer); err != nil {
+		if _, err := FindExecutable(l.Balancer); err != nil {
 			return Config{}, fmt.Errorf("%w: install it or use --lb none", err)
 		}
 		balancers = []string{l.Balancer}
@@ -141,9 +141,9 @@ func (l LocalCluster) Config() (Config, error) {
 	return cfg, l.createNodeDirs(nodes, nodeDirs)
 }
 
-// findExecutable is like exec.LookPath, but also tries /usr/sbin. Debian installs load balancers
+// FindExecutable is like exec.LookPath, but also tries /usr/sbin. Debian installs load balancers
 // there, and only root has it on the PATH.
-func findExecutable(name string) (string, error) {
+func FindExecutable(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	if err != nil {
 		if path, e := exec.LookPath("/usr/sbin/" + name); e == nil {
@@ -346,7 +346,7 @@ func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[
 // balancerProgram writes the load balancer's configuration file and returns the program that uses it.
 // If NGINX lacks its stream module, the program balances HTTP only and has no RESP address.
 func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Program, error) {
-	executable, err := findExecutable(l.Balancer)
+	executable, err := FindExecutable(l.Balancer)
 	if err != nil {
 		return nil, err
 	}

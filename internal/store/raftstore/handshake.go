@@ -98,7 +98,7 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 		return 0, errors.New(rejectStarting + ": the connecting node has not opened its data directory")
 	}
 	if cluster := hs.replica.node().Cluster; h.Cluster != cluster {
-		return 0, fmt.Errorf("%s: this node belongs to cluster %s, not %s; check the addresses given with --join",
+		return 0, fmt.Errorf("%s: one node belongs to cluster %s and the other to %s; check the addresses given with --join",
 			rejectWrongCluster, cluster, h.Cluster)
 	}
 	if r, removed := hs.replica.ledger.Removed(h.ID); removed {

@@ -194,7 +194,8 @@ func jsonField(object map[string]jsontext.Value, name string) (string, bool) {
 	switch v.Kind() {
 	case '"': // a string
 		var s string
-		return s, json.Unmarshal(v, &s, allowInvalidUTF8) == nil
+		err := json.Unmarshal(v, &s, allowInvalidUTF8)
+		return s, err == nil
 	case '0': // a number
 		return string(v), true
 	default:

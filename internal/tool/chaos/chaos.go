@@ -15,7 +15,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"sync"
 	"time"
 
@@ -140,7 +139,7 @@ func (s *simulation) configure() error {
 
 func installedBalancer() string {
 	for _, name := range []string{"haproxy", "nginx"} {
-		if _, err := exec.LookPath(name); err == nil {
+		if _, err := supervisor.FindExecutable(name); err == nil {
 			return name
 		}
 	}
