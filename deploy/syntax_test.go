@@ -54,15 +54,17 @@ func TestConfigSyntax(t *testing.T) {
 // module.
 func TestMissingStreamModule(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "nginx.conf")
-	if err := os.WriteFile(path, []byte("events {}\nstream {}\n"), 0o644); err != nil { // loads no modules
-		t.Fatal(err)
-	}
-	out, err := exec.Command("nginx", "-t", "-e", "stderr", "-g", "pid "+path+".pid;", "-c", path).CombinedOutput()
-	if err == nil {
-		return // this NGINX has the module compiled in
-	}
-	if err := NGINXError(err, out); !errors.Is(err, ErrNoStreamModule) {
-		t.Errorf("got %v, want ErrNoStreamModule", err)
+	for _, modules := range []string{"", "load_module /missing/ngx_stream_module.so;\n"} {
+		if err := os.WriteFile(path, []byte(modules+"events {}\nstream {}\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		out, err := exec.Command("nginx", "-t", "-e", "stderr", "-g", "pid "+path+".pid;", "-c", path).CombinedOutput()
+		if err == nil {
+			continue // this NGINX has the module compiled in
+		}
+		if err := NGINXError(err, out); !errors.Is(err, ErrNoStreamModule) {
+			t.Errorf("modules %q: got %v, want ErrNoStreamModule", modules, err)
+		}
 	}
 }
 
