@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"cloud.google.com/go/bigtable"
+	"github.com/cenkalti/backoff/v5"
 
 	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
@@ -126,7 +127,8 @@ func (t *Table) Settle(ctx context.Context, r table.Read) ([]table.Cell, error) 
 // replaceVersion keeps what is under way from taking effect. An attempt that is lost and
 // arrives later only has a change that is then under way look again.
 func (t *Table) replaceVersion(ctx context.Context, row string) error {
-	for pause := 10 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	delays := backoff.ExponentialBackOff{InitialInterval: 10 * time.Millisecond, MaxInterval: time.Second, Multiplier: 2}
+	for {
 		m := bigtable.NewMutation()
 		newVersion(m)
 		err := t.rows.Apply(ctx, row, m)
@@ -136,7 +138,7 @@ func (t *Table) replaceVersion(ctx context.Context, row string) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(pause):
+		case <-time.After(delays.NextBackOff()):
 		}
 	}
 }
