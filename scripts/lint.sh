@@ -3,6 +3,9 @@
 # compile for macOS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# The default cache is shared between checkouts, and its results refer to files by absolute path.
+# Lint would then fail after another checkout has been deleted.
+export GOLANGCI_LINT_CACHE=$PWD/.run/lint-cache
 for module in . bench/peers; do
 	(
 		cd "$module"
