@@ -93,11 +93,11 @@ var codeTexts = map[Code]struct{ name, text string }{
 		"bounds, preconditions, expiry and non-UUIDv7 request IDs require a strict tenant " +
 		"(run quipu tenant set NAME --mode strict before the tenant's first write)"},
 	CodeIDsFull:    {"ids-full", "the name has too many request IDs within the retention period"},
-	CodeBusy:       {"busy", "the node's queue is full, nothing was applied"},
-	CodeNotReady:   {"not-ready", "the node is not ready (see /readyz), nothing was applied"},
-	CodeDiskFull:   {"disk-full", "free disk space is below the minimum, nothing was applied"},
-	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent, nothing was applied"},
-	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster, nothing was applied"},
+	CodeBusy:       {"busy", "the node's queue is full; nothing was applied"},
+	CodeNotReady:   {"not-ready", "the node is not ready (see /readyz); nothing was applied"},
+	CodeDiskFull:   {"disk-full", "free disk space is below the minimum; nothing was applied"},
+	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
+	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
 	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
 }
 

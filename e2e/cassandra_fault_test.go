@@ -27,7 +27,7 @@ func startOnCassandra(t *testing.T, endpoints []string, replicas string) (*local
 	return l, l.startSystemLoad()
 }
 
-// checkNoRestarts checks that every node still has the process it had in before.
+// checkNoRestarts checks that every node has the same PID as in the earlier status.
 func (l *localCluster) checkNoRestarts(before localStatus) {
 	l.t.Helper()
 	for i, n := range l.status().Nodes {
@@ -110,8 +110,8 @@ func TestCassandraOutage(t *testing.T) {
 }
 
 // TestCassandraLosesRecentWrites kills the only Cassandra server, which by default acknowledges writes
-// before syncing them. It checks that a surviving node restores its lost adds, and that the other
-// nodes still see all of its adds after that node is killed too.
+// before syncing them. It checks that the writing node rewrites the adds that Cassandra lost, and that
+// the other nodes still see all adds after the writing node is killed too.
 func TestCassandraLosesRecentWrites(t *testing.T) {
 	s := testserver.Shared(t, "cassandra", 1)
 	l, load := startOnCassandra(t, s.Endpoints, "1")

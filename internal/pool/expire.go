@@ -19,7 +19,8 @@ type expirySchedule struct {
 	canceled map[*Submission]struct{}
 }
 
-// minScanInterval is the minimum time between scans. A submission can expire this much too late.
+// minScanInterval is the minimum time between scans. A submission can expire up to this long after
+// its deadline.
 const minScanInterval = 20 * time.Millisecond
 
 // scheduleExpiry ensures that the expirer scans at the given deadline. It must be called whenever a
@@ -37,8 +38,9 @@ func (p *Pool) scheduleExpiry(deadline time.Duration) {
 	}
 }
 
-// expire is the expirer's step. It fails the submissions whose deadline has passed. A queued
-// submission is not applied. An in-flight submission has an unknown outcome, and its batch continues.
+// expire fails the submissions whose deadline has passed, and returns the delay until the next scan.
+// A queued submission is not applied. An in-flight submission has an unknown outcome, and its batch
+// continues.
 func (p *Pool) expire() time.Duration {
 	now := p.now()
 	var queued, inflight []*Submission
@@ -96,9 +98,9 @@ func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission
 			l.cancel() // the loader fails the submission
 		}
 	}
-	for _, f := range p.inflight {
-		for i := range f.waiters {
-			if w := &f.waiters[i]; w.pending() && expired(w.s, w.deadline) && w.claim() {
+	for _, batch := range p.inflight {
+		for i := range batch.waiters {
+			if w := &batch.waiters[i]; w.pending() && expired(w.s, w.deadline) && w.claim() {
 				inflight = append(inflight, w.s)
 			}
 		}

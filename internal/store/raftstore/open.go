@@ -116,7 +116,7 @@ func (s *Store) replayLog() error {
 	return s.lifecycle.err()
 }
 
-// beginIncarnation starts to register the incarnation. On a sole voter it also completes the
+// beginIncarnation starts registering the incarnation. On a sole voter it also completes the
 // registration; otherwise the ticker does.
 func (s *Store) beginIncarnation() error {
 	if err := s.incarnation.begin(); err != nil {
@@ -192,7 +192,7 @@ func (s *Store) Close() error {
 	var err error
 	if s.lifecycle.err() == nil {
 		// This acquires checkpointer.mu after replica.mu. It cannot deadlock, because installSnapshot,
-		// which takes them in the normal order, runs only on a task and the tasks have stopped.
+		// which takes them in the normal order, runs only in background tasks, which have stopped.
 		err = errors.Join(s.checkpoints.finalCheckpoint(), s.replica.log.ConfirmLastFrame())
 	}
 	return errors.Join(err, s.replica.close())

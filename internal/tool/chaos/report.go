@@ -93,7 +93,7 @@ func (s *simulation) checkRestart(node string, restart *supervisor.RestoreReport
 			return
 		}
 	}
-	s.state.logf(eventRecovery, "%s recovered after %s with its request count of %s",
+	s.state.logf(eventRecovery, "%s recovered after %s with its request counter restored to %s",
 		node, downtime, humanize.Comma(restart.After["requests"]))
 }
 
