@@ -25,8 +25,8 @@ const MaxKeyBytes = 128
 type RequestID struct {
 	// Key is the 16 raw bytes of a UUIDv7, or an opaque key.
 	Key string
-	// Ordinal distinguishes operations in one client request that have the same name and key. See
-	// [AssignOrdinals].
+	// Ordinal distinguishes the writes to one name that share the ID of a whole request. The server sets
+	// it, and clients must leave it 0. See [AssignOrdinals].
 	Ordinal uint32
 	// IsUUIDv7 is true if Key is a UUIDv7.
 	IsUUIDv7 bool
@@ -155,7 +155,8 @@ func (s *IDSource) Next() RequestID {
 }
 
 // AssignOrdinals sets the Ordinal of each request ID in ops. Operations with the same tenant, name and
-// key are numbered in order, starting at 0. The API servers call it once per request.
+// key are numbered in order, starting at 0. The API servers call it on the writes that share the ID of
+// an HTTP request or Redis command. A write that has an ID of its own is not numbered.
 func AssignOrdinals(ops []Op) {
 	if len(ops) < 2 {
 		return

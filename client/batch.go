@@ -1,13 +1,11 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/quipudb/quipu"
@@ -34,8 +32,8 @@ func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 // The supported kinds are KindGet, KindAdd, KindSet, KindReset, KindDelete, KindExpire, KindAddItem
 // and KindRemoveItem.
 //
-// Operations with the same name and request ID are distinguished by their order. To retry such
-// operations, resend the whole batch.
+// A request ID identifies one write to a name, even within a batch. A second, identical write with that
+// ID is a replay, and a different write fails with CodeIDReused.
 func (c *Client) Batch(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
 	results, err := c.batch(ctx, ops, false)
 	if opErr := (*opError)(nil); errors.As(err, &opErr) {
@@ -79,9 +77,6 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 			withID++
 		}
 	}
-	if err := checkOrdinals(ops, c.config.Tenant); err != nil {
-		return nil, err
-	}
 	if atomic && withID > 0 && withID < writes {
 		return nil, quipu.Invalid("key", "must be set on all writes in an atomic batch, or on none")
 	}
@@ -118,28 +113,6 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 		return tracker.fail(err)
 	}
 	return tracker.results, err
-}
-
-// checkOrdinals rejects explicit ordinals that differ from those the server will assign. Ordinals are
-// not sent, so the server would mistake such an operation for a retry of a different operation.
-func checkOrdinals(ops []quipu.Op, tenant string) error {
-	if !slices.ContainsFunc(ops, func(op quipu.Op) bool { return op.ID().Ordinal > 0 }) {
-		return nil
-	}
-	numbered := make([]quipu.Op, len(ops))
-	for i := range ops {
-		op, id := &ops[i], ops[i].ID()
-		id.Ordinal = 0
-		numbered[i] = quipu.Op{Tenant: cmp.Or(op.Tenant, tenant), Name: op.Name, Options: &quipu.Options{ID: id}}
-	}
-	quipu.AssignOrdinals(numbered)
-	for i := range ops {
-		if got, want := ops[i].ID().Ordinal, numbered[i].ID().Ordinal; got > 0 && got != want {
-			err := quipu.Invalid("key", "has ordinal %d, but its position implies %d: resend the whole batch", got, want)
-			return fmt.Errorf("operation %d: %w", i, err)
-		}
-	}
-	return nil
 }
 
 // wireOp is the JSON form of an operation in POST /v1/batch.
@@ -194,6 +167,9 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 	}
 	if o.Saturate {
 		r.Overflow = "saturate"
+	}
+	if o.ID.Ordinal != 0 {
+		return quipu.Invalid("key", "has ordinal %d: only the server assigns ordinals; give each write its own request ID", o.ID.Ordinal)
 	}
 	if !o.ID.IsZero() {
 		r.Key = o.ID.String()

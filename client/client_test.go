@@ -486,24 +486,32 @@ func TestTenants(t *testing.T) {
 	}
 }
 
-// TestOrdinals checks that the client rejects an ordinal that does not match the operation's position.
-// The server would treat that operation as a retry and not apply it.
-func TestOrdinals(t *testing.T) {
-	ctx := context.Background()
+// TestDuplicateIDs checks that writes with the same explicit request ID are applied once, and that
+// writes without one are each applied.
+func TestDuplicateIDs(t *testing.T) {
+	ctx := t.Context()
 	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
 	id := c.NewID()
-	add := func(ordinal uint32) quipu.Op {
-		id.Ordinal = ordinal
-		return quipu.Op{Kind: quipu.KindAdd, Name: "n", Value: 1, Options: &quipu.Options{ID: id}}
+	add := func(name string, delta int64, id quipu.RequestID) quipu.Op {
+		return quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: &quipu.Options{ID: id}}
 	}
-	if _, err := c.Do(ctx, add(0)); err != nil {
-		t.Fatal(err)
+	var noID quipu.RequestID
+	results, err := c.Batch(ctx, []quipu.Op{add("b", 7, id), add("b", 1, noID), add("b", 7, id), add("b", 1, noID), add("b", 8, id)})
+	if err != nil || !results[2].Replayed || results[3].Value != 9 || results[4].Code != quipu.CodeIDReused {
+		t.Errorf("batch: got %+v, %v; want a replay, value 9 and id-reused as the last results", results, err)
 	}
-	if r, err := c.Do(ctx, add(1)); !errors.Is(err, quipu.ErrInvalid) {
-		t.Errorf("ordinal 1 alone: got %+v, %v; want ErrInvalid", r, err)
+	if _, err := c.Atomic(ctx, []quipu.Op{add("a", 7, id), add("a", 8, id)}); !errors.Is(err, quipu.ErrIDReused) {
+		t.Errorf("atomic batch with different deltas: got %v, want ErrIDReused", err)
 	}
-	results, err := c.Batch(ctx, []quipu.Op{add(0), add(1)})
-	if err != nil || !results[0].Replayed || results[1].Replayed || results[1].Value != 2 {
-		t.Errorf("ordinals 0 and 1: got %+v, %v; want a replay, then value 2", results, err)
+	results, err = c.Atomic(ctx, []quipu.Op{add("a", 7, id), add("a", 7, id)})
+	if err != nil || results[0].Replayed || !results[1].Replayed || results[1].Value != 7 {
+		t.Errorf("atomic batch: got %+v, %v; want value 7 and its replay", results, err)
+	}
+
+	// Ordinals are not sent, so the server would treat this operation as a retry.
+	second := id
+	second.Ordinal = 1
+	if results, err := c.Batch(ctx, []quipu.Op{add("o", 1, id), add("o", 1, second)}); !errors.Is(err, quipu.ErrInvalid) {
+		t.Errorf("explicit ordinal: got %+v, %v; want ErrInvalid", results, err)
 	}
 }

@@ -78,14 +78,15 @@ const minOpBytes = 24
 // parseBatch decodes and validates the body of a batch request.
 func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
 	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
+	hasOwnKey := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", opJSON{Tenant: quipu.DefaultTenant}, func(i int, elem *opJSON) error {
 		op, err := elem.toOp(headerID)
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
 			return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%d/%s", i, e.Field), Message: fmt.Sprintf("operation %d: %s", i, e.Error())}
 		}
-		ops = append(ops, op)
+		ops, hasOwnKey = append(ops, op), append(hasOwnKey, elem.Key != nil)
 		return err
-	})
+	}, rejectUnknownFields)
 	if err == nil {
 		err = rejectNulls(body)
 	}
@@ -95,8 +96,35 @@ func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
 	if err != nil {
 		return nil, err
 	}
-	quipu.AssignOrdinals(ops)
+	assignHeaderOrdinals(ops, hasOwnKey, headerID)
 	return ops, nil
+}
+
+// assignHeaderOrdinals numbers the writes that take their request ID from the Idempotency-Key header, so
+// that each of them is applied. A write with its own key keeps ordinal 0, so a second write with that key
+// on the same name is a retry. If such a key equals the header, the numbering on its name starts at 1.
+func assignHeaderOrdinals(ops []quipu.Op, hasOwnKey []bool, headerID quipu.RequestID) {
+	if headerID.IsZero() {
+		return
+	}
+	type scope struct{ tenant, name string }
+	zeroTaken := make(map[scope]bool)
+	numbered := make([]quipu.Op, 0, len(ops)) // shares the Options of ops
+	for i, op := range ops {
+		switch {
+		case op.ID() != headerID:
+		case hasOwnKey[i]:
+			zeroTaken[scope{op.Tenant, op.Name}] = true
+		default:
+			numbered = append(numbered, op)
+		}
+	}
+	quipu.AssignOrdinals(numbered)
+	for _, op := range numbered {
+		if zeroTaken[scope{op.Tenant, op.Name}] {
+			op.Options.ID.Ordinal++
+		}
+	}
 }
 
 func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
@@ -138,15 +166,26 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		status = statusOf(results[failure].Code)
 		setRetryAfter(w, status)
 	}
-	applied, replayed := false, false
+	s.setBatchIdempotencyHeaders(w, headerID, ops, results)
+	writeResults(w, r, status, ops, results)
+}
+
+// setBatchIdempotencyHeaders is setIdempotencyHeaders for a batch, which can mix new writes and replays.
+// The batch as a whole is a replay only if it applied no new write.
+func (s *Server) setBatchIdempotencyHeaders(w http.ResponseWriter, headerID quipu.RequestID, ops []quipu.Op, results []quipu.Result) {
+	applied, replayed := false, true
 	for i := range results {
-		applied = applied || results[i].Code == quipu.CodeOK && !ops[i].Kind.IsRead()
-		replayed = replayed || results[i].Replayed
+		if results[i].Code != quipu.CodeOK || ops[i].Kind.IsRead() {
+			continue
+		}
+		applied, replayed = true, replayed && results[i].Replayed
+		if results[i].Replayed && !headerID.IsUUIDv7 && ops[i].ID().Key == headerID.Key {
+			headerID = quipu.RequestID{} // the time of its first use is unknown
+		}
 	}
 	if applied {
 		s.setIdempotencyHeaders(w, headerID, replayed)
 	}
-	writeResults(w, r, status, ops, results)
 }
 
 // onlyReads reports whether all operations are unconditional reads, which can bypass the log.

@@ -59,6 +59,13 @@ func TestItemsAPI(t *testing.T) {
 		{"GET", "/items/test/count", "", 200, `{"count":1}`},
 		{"POST", "/items", `[{"id":"item2","tenant":"test"},{"id":"item2","tenant":"other"}]`, 200, `{"message":"Success"}`},
 		{"GET", "/items/test/count", "", 200, `{"count":2}`},
+		{"POST", "/items", `[{"ID":"lamp","tenant":"shop"},{"ID":"desk","tenant":"shop"}]`, 200, `{"message":"Success"}`},
+		{"GET", "/items/shop/count", "", 200, `{"count":2}`},
+		{"POST", "/items", `[{"Id":"Lamp","Tenant":"shop"},{"id":"sofa","TENANT":"shop","color":"red"}]`, 200, `{"message":"Success"}`},
+		{"POST", "/items", `[{"id":"rug","tenat":"shop"}]`, 400, `{"message":"both values are required"}`},
+		{"GET", "/items/shop/count", "", 200, `{"count":4}`},
+		{"POST", "/items", `[{"id":"/","tenant":"/"}]`, 200, `{"message":"Success"}`},
+		{"GET", "/items/%2F/count", "", 200, `{"count":1}`},
 	} {
 		status, got, _ := doRequest(h, row.method, row.path, row.body)
 		if status != row.status || got != row.want {
@@ -105,6 +112,10 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/v1/tenants/default/counters/a%2Fb", "", nil, 200, `"name":"a/b"`},
 		{"POST", "/v1/tenants/%2F/counters/%2f/add", "", nil, 200, `"value":1`},
 		{"GET", "/v1/tenants/%2F/counters/%2F", "", nil, 200, `"name":"/","value":1`},
+		{"POST", "/v1/tenants/%2F/counters/%2F/add?int64=string", `{"delta":4}`, nil, 200, `"value":"5"`},
+		{"PUT", "/v1/tenants/%2F/sets/%2E/items/%2F", "", nil, 200, `"changed":true`},
+		{"GET", "/v1/tenants/%2F/sets/%2E/items", "", nil, 200, `{"items":["/"]`},
+		{"DELETE", "/v1/tenants/%2F/sets/%2E", "", nil, 200, `"old":1`},
 		{"GET", "/v1/tenants/_/counters/_", "", nil, 404, `not found`},
 		{"DELETE", "/v1/tenants/%2F/counters/%2F", "", nil, 200, ``},
 		{"GET", "/v1/tenants/default/counters?prefix=a&limit=1", "", nil, 200, `{"counters":[{"name":"a/b","value":1`},

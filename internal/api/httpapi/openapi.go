@@ -132,7 +132,7 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 		out.Headers["ETag"] = &huma.Param{Description: "Revision of the counter or set, in quotes.", Schema: text}
 	}
 	if r.writes {
-		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "'true' if the request ID had already been applied.", Schema: text}
+		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "'true' if the request only repeated applied writes.", Schema: text}
 		out.Headers["Idempotency-Expires"] = &huma.Param{Description: "The request ID is retained at least until this time.", Schema: text}
 	}
 	return out

@@ -116,8 +116,8 @@ func rejectNulls(body []byte) error {
 // decodeArray decodes a JSON array one element at a time and calls visit for each. It fails as soon as
 // the array exceeds limit.BatchOps elements. The value passed to visit is reused, and is reset to
 // defaults before each element. noun is the plural name of the elements, for error messages.
-func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, elem *T) error) error {
-	d := jsontext.NewDecoder(bytes.NewBuffer(body), rejectUnknownFields)
+func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, elem *T) error, opts ...json.Options) error {
+	d := jsontext.NewDecoder(bytes.NewBuffer(body), opts...)
 	if d.PeekKind() != '[' {
 		if _, err := d.ReadValue(); err != nil {
 			return decodeError(err)

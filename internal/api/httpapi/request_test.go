@@ -44,6 +44,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		{"null body", "POST", c + "/add", `null`, nil, "body"},
 		{"null in a batch", "POST", "/v1/batch", `[{"op":"add","name":"c","upper":null}]`, nil, "0/upper"},
 		{"null operation", "POST", "/v1/batch", `[null]`, nil, "0/op"},
+		{"two spellings of id", "POST", "/items", `[{"id":"a","ID":"b","tenant":"t"}]`, nil, "0/ID"},
 		{"null body on /items", "POST", "/items", `null`, nil, "body"},
 		{"non-boolean atomic", "POST", "/v1/batch?atomic=1", batch, nil, "atomic"},
 		{"atomic without a value", "POST", "/v1/batch?atomic", batch, nil, "atomic"},
@@ -126,6 +127,9 @@ func TestIdempotencyHeaders(t *testing.T) {
 		{"first use in a batch", "/v1/batch", `[{"op":"add","name":"b"}]`, 200, "", true},
 		{"rejected operation does not use the ID", "/v1/batch", `[{"op":"add","name":"d","upper":0}]`, 200, "", false},
 		{"replay in a batch", "/v1/batch", `[{"op":"add","name":"b"}]`, 200, "true", false},
+		{"partial replay", "/v1/batch", `[{"op":"add","name":"b"},{"op":"add","name":"d"}]`, 200, "", false},
+		{"duplicate key", "/v1/batch", `[{"op":"add","name":"e"},{"op":"add","name":"e","key":"j"},{"op":"add","name":"e","key":"j"}]`,
+			200, "", true},
 	} {
 		status, got, header := doRequest(h, "POST", row.path, row.body, "Idempotency-Key", "k")
 		replayed, expires := header.Get("Idempotency-Replayed"), header.Get("Idempotency-Expires")

@@ -76,7 +76,7 @@ type opJSON struct {
 	Delta      *int64  `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
 	Value      *int64  `json:"value,omitempty" doc:"For set: the new value."`
 	Item       string  `json:"item,omitempty" doc:"For addItem and removeItem."`
-	Key        *string `json:"key,omitempty" doc:"Request ID of this operation. Overrides the Idempotency-Key header."`
+	Key        *string `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
 	IfRevision *uint64 `json:"ifRevision,omitempty" doc:"Apply only at this revision. 0 requires that the name does not exist."`
 	BoundsJSON
 	ExpiryJSON
@@ -175,10 +175,13 @@ type memberJSON struct {
 	StaleJSON
 }
 
-// itemJSON is one element of the body of POST /items.
+// itemJSON is one element of the body of POST /items. Unlike the /v1 routes, that route ignores the case
+// of field names and ignores unknown fields, as encoding/json does. A typo is still an error, because
+// both fields are required.
 type itemJSON struct {
-	ID     string `json:"id" minLength:"1"`
-	Tenant string `json:"tenant" minLength:"1"`
+	_      struct{} `additionalProperties:"true"`
+	ID     string   `json:"id,case:ignore" minLength:"1"`
+	Tenant string   `json:"tenant,case:ignore" minLength:"1"`
 }
 
 type messageJSON struct {

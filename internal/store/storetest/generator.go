@@ -190,6 +190,7 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		}
 		group := store.Group{First: len(batches[0].Records), Count: 1 + rng.IntN(4), AllOrNothing: rng.IntN(2) == 0}
 		withIDs := rng.IntN(2) == 0
+		var ops []quipu.Op
 		for range group.Count {
 			op := g.Op()
 			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindImportID { // never sent in a group
@@ -211,6 +212,10 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 					op.Options = &opts
 				}
 			}
+			if len(ops) > 0 && rng.IntN(5) == 0 {
+				op = g.duplicate(pick(rng, ops))
+			}
+			ops = append(ops, op)
 			add(op, false /* coalesce */)
 		}
 		if rng.IntN(3) == 0 {
@@ -222,6 +227,14 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 			b.AddGroup(group)
 		}
 	}
+}
+
+// duplicate returns an operation with op's name and request ID. It is usually identical to op.
+func (g *Generator) duplicate(op quipu.Op) quipu.Op {
+	if op.Kind == quipu.KindAdd && g.Rand.IntN(3) == 0 {
+		op.Value = pick(g.Rand, deltas)
+	}
+	return op
 }
 
 func (h *harness) generator(seed uint64) *Generator {

@@ -1,6 +1,7 @@
 package storetest
 
 import (
+	"fmt"
 	"math"
 
 	"github.com/quipudb/quipu"
@@ -91,6 +92,35 @@ func testAtomicGroups(h *harness) {
 	h.checkCodes("several groups", h.submitAndCompare(b), ok, aborted, quipu.CodeOutOfBounds, ok, ok, ok)
 	if v := h.checkRead(get("x"))[0].Value; v != 13 {
 		h.Errorf("got x=%d, want 13", v)
+	}
+}
+
+// testDuplicateIDsInGroups checks groups that contain the same request ID twice on one name.
+func testDuplicateIDsInGroups(h *harness) {
+	const ok, reused = quipu.CodeOK, quipu.CodeIDReused
+	for i, id := range []quipu.RequestID{h.ids.Next(), {Key: "opaque-key"}} {
+		name := fmt.Sprint("n", i)
+		run := func(atomic bool, ops ...quipu.Op) []store.RecordResult {
+			h.Helper()
+			return h.submitAndCompare(addGroup(newBatch(), store.Group{AllOrNothing: atomic}, ops...))
+		}
+		event, different := add(name, 7, withID(id)), add(name, 8, withID(id))
+		other := add(name, 1, withID(h.ids.Next()))
+		h.checkCodes("different operations", run(true, different, event), quipu.CodeAborted, reused)
+		for attempt := range 2 {
+			got := run(true, event, other, event)
+			h.checkCodes("identical operations", got, ok, ok, ok)
+			if got[0].Replayed != (attempt == 1) || !got[2].Replayed || got[2].Value != 7 {
+				h.Errorf("attempt %d: got %+v, want the last operation to replay value 7", attempt+1, got)
+			}
+		}
+		h.checkCodes("non-atomic", run(false, event, different, event), ok, reused, ok)
+		if got := h.doOne(event); !got.Replayed {
+			h.Errorf("retry outside a group: got %+v, want a replay", got)
+		}
+		if v := h.checkRead(get(name))[0].Value; v != 8 {
+			h.Errorf("got %s=%d, want 8", name, v)
+		}
 	}
 }
 

@@ -119,6 +119,7 @@ var cases = []testCase{
 	{"imported request ID retention", []string{"request ID"}, testImportedIDRetention},
 	{"atomic groups", []string{"atomic single-name group"}, testAtomicGroups},
 	{"non-atomic groups", []string{"single-name group"}, testNonAtomicGroups},
+	{"duplicate request IDs in groups", []string{"atomic single-name group", "opaque key"}, testDuplicateIDsInGroups},
 	{"lists", []string{"list"}, testLists},
 	{"stale reads", []string{"list"}, testStaleReads},
 	{"expiry", []string{"expire"}, testExpiry},

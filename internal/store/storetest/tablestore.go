@@ -34,6 +34,7 @@ func RunTableStore(t *testing.T, column string, open Open) {
 		{"request IDs", []string{"add", "request ID"}, testTableRequestIDs},
 		{"imported request IDs", []string{"request ID"}, testImportedIDs},
 		{"single-name groups", []string{"atomic single-name group"}, testSingleNameGroups},
+		{"duplicate request IDs in groups", []string{"atomic single-name group", "opaque key"}, testDuplicateIDsInGroups},
 		{"conditional groups", []string{"conditional group"}, testConditionalGroups},
 		{"atomic item adds", []string{"addItem"}, testAtomicItemAdds},
 		{"lists", []string{"list"}, testTableLists},
