@@ -17,7 +17,7 @@ type cluster struct {
 
 // startNode starts a node on the loopback interface and waits until it is ready. The first node
 // bootstraps the cluster, and later nodes join it.
-func (c *cluster) startNode() *server {
+func (c *cluster) startNode(flags ...string) *server {
 	c.t.Helper()
 	n := newServer(c.t)
 	addr := freeAddr(c.t)
@@ -27,6 +27,7 @@ func (c *cluster) startNode() *server {
 		n.args = []string{"--bootstrap"}
 	}
 	n.args = append(n.args, "--peer", addr, "--join", c.joinAddr)
+	n.args = append(n.args, flags...)
 	c.nodes = append(c.nodes, n)
 	n.start()
 	return n

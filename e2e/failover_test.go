@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/quipudb/quipu"
 )
@@ -66,25 +65,6 @@ func TestLeaderFailover(t *testing.T) {
 				t.Errorf("%s: got value %d on %s, want %d", fault.name, v, n.name, want)
 			}
 		}
-	}
-}
-
-// TestDeadNodeRejoins checks that a node that is declared dead is removed from the voters, and that it
-// rejoins automatically under load when it restarts.
-func TestDeadNodeRejoins(t *testing.T) {
-	c := startIsolatedCluster(t, 3, "--health-interval", "500ms", "--dead-after", "1")
-	const clients, seed = 6, 1
-	load := c.startWorkload(clients, seed)
-	for _, n := range []*server{c.leader(), c.others(c.leader())[0]} {
-		n.kill()
-		c.waitForVoters(2)
-		load.waitForAcks(50)
-		n.start()
-		c.waitForVoters(3)
-	}
-	load.stop()
-	if err := load.Check(time.Minute); err != nil {
-		t.Error(err)
 	}
 }
 

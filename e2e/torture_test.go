@@ -32,7 +32,7 @@ func TestTorture(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	var args []string
 	if rng.IntN(2) == 0 {
-		// Detect failures quickly, so that most faults cause a voter's removal.
+		// Detect failures quickly, so that most faults last long enough for an eviction.
 		args = strings.Fields("--health-interval 1s --dead-after 1")
 	}
 	nem := &nemesis{isolatedCluster: startIsolatedCluster(t, 3, args...), rng: rng}
@@ -74,26 +74,11 @@ type nemesis struct {
 	rng  *rand.Rand
 }
 
-// waitForRecovery waits until the cluster has three ready voters and no removal is pending. Even after
-// the network heals, a node can be removed from the voters until the leader hears from it.
+// waitForRecovery waits until the cluster has three ready voters and accepts writes.
 func (nem *nemesis) waitForRecovery() {
 	nem.t.Helper()
-	healedAt := time.Now()
 	nem.waitAllReady()
-	waitFor(nem.t, "the leader to hear from every member", func() error {
-		since := time.Since(healedAt).Milliseconds()
-		v, err := nem.leader().membership()
-		if err != nil {
-			return err
-		}
-		for _, n := range v.Nodes {
-			if n.LastSeenMs < 0 || n.LastSeenMs >= since {
-				return fmt.Errorf("%s was last seen %d ms ago", n.Name, n.LastSeenMs)
-			}
-		}
-		return nil
-	})
-	nem.load.waitForAcks(progressAcks) // lets any removal that was already proposed take effect
+	nem.load.waitForAcks(progressAcks)
 	nem.waitForVoters(3)
 	nem.waitAllReady()
 }
@@ -146,7 +131,6 @@ var faultKinds = []struct {
 			n.stop()
 			nem.holdFault()
 			n.start()
-			nem.waitForVoters(3) // it may have been removed from the voters while it was down
 		}
 	}},
 	{"isolate the leader", func(nem *nemesis) { nem.isolate(nem.leader()); nem.holdFault() }},

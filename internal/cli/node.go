@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -22,7 +23,7 @@ type nodeCmd struct {
 	Status   nodeStatusCmd   `cmd:"" help:"Print node counters, or the state of the local cluster."`
 	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node."`
 	Remove   nodeRemoveCmd   `cmd:"" help:"Permanently remove a node from the cluster."`
-	Rebuild  nodeRebuildCmd  `cmd:"" help:"Erase a corrupt node's data so that it resyncs from its peers."`
+	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a corrupt node so that it resyncs from its peers."`
 	Recover  nodeRecoverCmd  `cmd:"" help:"Bootstrap a new cluster from one node after losing a majority."`
 }
 
@@ -88,7 +89,7 @@ type nodeRebuildCmd struct {
 	Yes  bool   `help:"Do not ask for confirmation."`
 }
 
-// Run erases the node's state and log. The node rejoins its cluster when it next starts.
+// Run sets the node's state and log aside. The node rejoins its cluster when it next starts.
 func (c *nodeRebuildCmd) Run(ctx context.Context) error {
 	node, err := datadir.Read(wal.DiskFS(), c.Data)
 	if err != nil {
@@ -97,7 +98,7 @@ func (c *nodeRebuildCmd) Run(ctx context.Context) error {
 	if len(node.Peers) == 0 {
 		return fmt.Errorf("cannot rebuild node %s: it has no peers, so its data directory is the only copy", node.Name)
 	}
-	question := fmt.Sprintf("Erase the state and log of node %s in %s? It will resync from %s.",
+	question := fmt.Sprintf("Replace the state and log of node %s in %s? It will resync from %s.",
 		node.Name, c.Data, strings.Join(node.Peers, ", "))
 	if !c.Yes && !confirm(ctx, question) {
 		return errNotConfirmed
@@ -105,6 +106,7 @@ func (c *nodeRebuildCmd) Run(ctx context.Context) error {
 	if err := raftstore.Rebuild(c.Data, node.Name); err != nil {
 		return err
 	}
+	fmt.Printf("The old data stays in %s until the node has caught up.\n", filepath.Join(c.Data, datadir.BeforeRebuildDir))
 	fmt.Printf("Start the node as before to rejoin the cluster: quipu serve --data %s --node %s --peer …\n", c.Data, node.Name)
 	return nil
 }

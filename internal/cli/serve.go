@@ -98,20 +98,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		cfg.Database = &db.Database
 		defer runtime.KeepAlive(ballast())
 	}
-
-	for {
-		err := c.serve(ctx, cfg)
-		rejoin, ok := errors.AsType[*raftstore.RejoinError](err)
-		if !ok {
-			return err
-		}
-		// The cluster evicted this node because it was unreachable. The other nodes have all committed
-		// data, so this node can safely join again as a new member.
-		logger.Warn("rejoining cluster", "reason", rejoin)
-		if err := node.PrepareRejoin(cfg); err != nil {
-			return err
-		}
-	}
+	return c.serve(ctx, cfg)
 }
 
 // ensureTwoProcs raises the default GOMAXPROCS to 2 on a single-CPU machine, so that goroutines keep

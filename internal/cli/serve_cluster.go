@@ -27,8 +27,8 @@ type clusterFlags struct {
 	PeerCert      string `help:"PEM certificate of this node." env:"QUIPU_PEER_CERT" type:"existingfile"`
 	PeerKey       string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
 
-	HealthInterval time.Duration `help:"Time without contact after which a node is marked dead." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
-	DeadAfter      int           `help:"Further health intervals until a dead node is evicted." env:"QUIPU_DEAD_AFTER" default:"4"`
+	HealthInterval time.Duration `help:"Time without contact after which a node is unhealthy." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
+	DeadAfter      int           `help:"Further intervals until a voter may be evicted; 0 disables eviction." env:"QUIPU_DEAD_AFTER" default:"4"`
 }
 
 func (f *clusterFlags) config() (node.Cluster, error) {

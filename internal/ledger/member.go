@@ -23,8 +23,8 @@ type Member struct {
 // Removal describes the removal of a member from the cluster.
 type Removal struct {
 	ID uint64
-	// Permanent is true if an operator removed the member. Otherwise the member was presumed dead, and
-	// rejoins automatically if it returns.
+	// Permanent is true if an operator removed the member. Otherwise a new member with the same name
+	// replaced it.
 	Permanent bool
 }
 

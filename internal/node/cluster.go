@@ -138,7 +138,3 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 // splitCheckPeriod is how often the only member of a cluster checks whether a node in its Join list
 // belongs to a different cluster.
 const splitCheckPeriod = 10 * time.Second
-
-// PrepareRejoin erases a stopped node's data and membership, so that the next New joins the cluster as
-// a new member. Call it after the node has failed because the cluster evicted it.
-func PrepareRejoin(cfg Config) error { return raftstore.Leave(cfg.DataDir, cfg.NodeName) }

@@ -45,8 +45,8 @@ type Config struct {
 	Cluster Cluster
 	// Detection selects the failure detection backend.
 	Detection detection.Config
-	// A node is marked dead after HealthInterval without contact. A voter is evicted from the cluster
-	// after DeadAfter further intervals.
+	// A node is unhealthy after HealthInterval without contact. A voter may be evicted after DeadAfter
+	// further intervals. A DeadAfter of zero disables eviction.
 	HealthInterval time.Duration
 	DeadAfter      int
 	// ClockOffset is added to the wall clock. Tests use it to simulate clock skew.
@@ -97,6 +97,7 @@ func (c *Config) validate() error {
 		{"request-id-retention", cmp.Or(c.RequestIDRetention, limit.RequestIDRetention), time.Second},
 		{"max-clock-skew", c.MaxClockSkew, 0},
 		{"deadline", c.Deadline, time.Millisecond},
+		{"health-interval", c.HealthInterval, 0},
 	} {
 		if d.value < d.min {
 			errs = append(errs, fmt.Errorf("%s: %v is below the minimum of %v", d.name, d.value, d.min))
@@ -111,6 +112,9 @@ func (c *Config) validate() error {
 		if b.value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))
 		}
+	}
+	if c.DeadAfter < 0 {
+		errs = append(errs, fmt.Errorf("dead-after: %d is negative; use 0 to disable eviction", c.DeadAfter))
 	}
 
 	if c.Cluster.Peers.Listen != "" {

@@ -56,8 +56,8 @@ type Config struct {
 	// LeaderlessGrace is how long a node without a leader still reports that it is ready.
 	LeaderlessGrace time.Duration
 	// A member counts as unhealthy after HealthInterval without a message. After DeadAfter further
-	// intervals, the leader removes an unhealthy voter, provided that a majority of the remaining
-	// voters is healthy. The removed node may rejoin. The defaults are 10s and 4.
+	// intervals, the leader may evict an unhealthy voter; see planVoterChange. HealthInterval defaults to
+	// 10s. A DeadAfter of zero disables eviction.
 	HealthInterval time.Duration
 	DeadAfter      int
 	// Background runs the store's tasks. Store.Close closes it.
@@ -140,7 +140,7 @@ func (c *Config) applyDefaults() error {
 	for _, n := range []struct {
 		value    *int
 		fallback int
-	}{{&c.HeartbeatTicks, 3}, {&c.ElectionTicks, 10}, {&c.DeadAfter, 4}} {
+	}{{&c.HeartbeatTicks, 3}, {&c.ElectionTicks, 10}} {
 		if *n.value <= 0 {
 			*n.value = n.fallback
 		}

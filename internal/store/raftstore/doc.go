@@ -1,8 +1,9 @@
 // Package raftstore implements the embedded store: a ledger replicated by a Raft log. Every node
 // satisfies the contract of package store, whether or not it is the leader.
 //
-// A cluster has at most five voters. The leader promotes learners only to reach an odd number of
-// voters, but removing a voter can leave two or four.
+// A cluster has at most five voters. The leader promotes learners and evicts dead voters only to reach
+// three or five voters, or to replace a dead voter with a learner. Removing a voter can leave two or
+// four. An evicted voter becomes a learner, and keeps its identity and its data.
 //
 // # Terms
 //
@@ -38,6 +39,7 @@
 //  5. Nothing is written after a failed log write. In-flight batches complete with an unknown outcome
 //     and the process exits (Config.Fatal). The next start runs normal recovery. A write that is
 //     rejected for lack of space has changed nothing, so it is retried instead.
+//  6. A node deletes its state only after the state that replaces it is durable.
 //
 // # Write path
 //
@@ -83,7 +85,7 @@
 //	  handshake        validates connecting peers
 //	  router, receiver outgoing and incoming messages
 //	  statusExchange   exchanges clocks, progress and checksums
-//	  reconciler       removes dead voters and promotes learners
+//	  reconciler       evicts dead voters and promotes learners
 //	  admin            join, remove and leadership transfer commands
 //	Maintenance
 //	  ticker           raft ticks, retries and timeouts, paced by tickSchedule

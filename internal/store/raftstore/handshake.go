@@ -154,7 +154,8 @@ func (hs *handshake) handleRejection(to uint64, reason string) {
 	case rejectRemovedPermanently:
 		hs.lifecycle.fail(fmt.Errorf("%w permanently: %s; use an empty data directory to join as a new node", ErrRemoved, reason))
 	case rejectRemoved:
-		hs.lifecycle.fail(&RejoinError{reason})
+		hs.lifecycle.fail(fmt.Errorf("%w: %s; another data directory has joined under this name; "+
+			"start the node with that directory, or run quipu node rebuild on this one", ErrRemoved, reason))
 	case rejectStaleDataDir:
 		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrStaleDataDir, reason))
 	case rejectWrongCluster:
@@ -189,15 +190,3 @@ func (hs *handshake) recentRejection() (id uint64, reason string, ok bool) {
 	}
 	return 0, "", false
 }
-
-// RejoinError indicates that the cluster removed this node because it appeared dead. The node may call
-// Leave and then join again.
-type RejoinError struct{ reason string }
-
-// Error implements error.
-func (e *RejoinError) Error() string {
-	return "this node was removed as unresponsive and must rejoin the cluster: " + e.reason
-}
-
-// Is makes a RejoinError match ErrRemoved.
-func (e *RejoinError) Is(target error) bool { return errors.Is(target, ErrRemoved) }

@@ -68,7 +68,7 @@ func (h *StartupHandler) HandleCall(_ context.Context, request []byte) ([]byte, 
 // restarting member must report its cluster. Otherwise a node that lost its data directory could
 // bootstrap a second cluster while all other members are restarting.
 //
-// For the same reason, cluster returns an error on a node that is rejoining. Such a node has erased
+// For the same reason, cluster returns an error on a node that is rejoining. Such a node has dropped
 // its cluster ID, but must not claim that there is no cluster.
 func (h *StartupHandler) cluster() (datadir.ID, error) {
 	if h.Dir == "" {
@@ -137,19 +137,11 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 	return identity, err
 }
 
-// Leave erases a data directory's identity and data, so that the node can join again. Only the node's
-// name and its peers' addresses are kept. Leave does not contact the cluster.
-func Leave(path, name string) error {
-	dir, err := datadir.Open(path, datadir.Options{NodeName: name})
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Leave(), dir.Close())
-}
-
-// Rebuild erases a data directory like Leave, so that the next start fetches the data from the other
-// members. It returns ErrRejected if those members need this node for a quorum. Without it, they
-// cannot elect a leader to readmit it, and they may be missing writes that it acknowledged.
+// Rebuild resets a data directory, so that the next start fetches the data from the other members. The
+// old data is kept until then; see datadir.Dir.Leave. Rebuild does not contact the cluster.
+//
+// It returns ErrRejected if the other members need this node for a quorum. Without it, they cannot
+// elect a leader to readmit it, and they may be missing writes that it acknowledged.
 //
 // The check uses the directory's metadata file (NODE), because the log and the ledger may be corrupt
 // or may end before the node's promotion to voter.

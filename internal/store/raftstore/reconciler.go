@@ -13,13 +13,16 @@ import (
 )
 
 const (
+	// minVoters is the number of voters below which the leader evicts none. Fewer voters tolerate no
+	// failure.
+	minVoters = 3
 	// maxVoters is the maximum number of voters. Further members stay learners.
 	maxVoters = 5
 	// maxPromotionLag is how many entries a learner may be behind and still be promoted.
 	maxPromotionLag = 1000
 )
 
-// reconciler makes the leader's changes to the cluster: it removes dead voters, promotes learners,
+// reconciler makes the leader's changes to the cluster: it evicts dead voters, promotes learners,
 // upgrades the ledger version and gives up leadership. It keeps no state between calls.
 type reconciler struct {
 	env
@@ -32,12 +35,10 @@ type reconciler struct {
 	diskFull func() bool
 }
 
-// reconcile proposes at most one membership change. It does nothing during a joint configuration. If
-// the local disk is full, it steps down instead.
+// reconcile proposes at most one membership change. If the local disk is full, it steps down instead.
 func (r *reconciler) reconcile() {
 	st := r.replica.raftStatus()
-	// Voters[0] holds the current voters. Voters[1] holds the outgoing ones of a joint configuration.
-	if st.RaftState != raft.StateLeader || len(st.Config.Voters[1]) > 0 {
+	if !canChangeMembers(st) {
 		return
 	}
 	if r.diskFull() {
@@ -45,15 +46,19 @@ func (r *reconciler) reconcile() {
 		return
 	}
 	r.upgradeLedger(st)
-	change, ledgerChange := r.nextChange(st)
-	if change == nil {
-		return
-	}
-	if ledgerChange != nil {
-		r.proposeMemberChange(change, ledgerChange)
-		return
-	}
-	r.proposeConfChange(change)
+	// Decide while raft is locked, so that no other change can take effect between the decision and
+	// the proposal. Raft drops the proposal if another change is pending.
+	r.inbox.put(raftInput{call: func(node *raft.RawNode) {
+		if change := r.nextChange(node.Status()); change != nil {
+			r.proposeConfChange(node, change)
+		}
+	}})
+}
+
+// canChangeMembers reports whether this node is the leader and the configuration is not joint.
+func canChangeMembers(st raft.Status) bool {
+	// Voters[0] holds the current voters. Voters[1] holds the outgoing ones of a joint configuration.
+	return st.RaftState == raft.StateLeader && len(st.Config.Voters[1]) == 0
 }
 
 // upgradeLedger proposes the newest ledger version that all members support, if it is not in use yet.
@@ -72,25 +77,51 @@ func (r *reconciler) upgradeLedger(st raft.Status) {
 	}
 }
 
-// nextChange returns the removal of a dead voter, or else the promotion of enough caught-up learners
-// to reach the next odd number of voters, or else nil. Only a removal has a ledger change.
-func (r *reconciler) nextChange(st raft.Status) (*raftpb.ConfChangeV2, *ledger.MembershipChange) {
-	voters := len(st.Config.Voters[0])
-	if id := r.deadVoter(st); id != 0 {
-		return newConfChange(raftpb.ConfChangeRemoveNode, id), &ledger.MembershipChange{Remove: []ledger.Removal{{ID: id}}}
+// nextChange returns the evictions and promotions that are due, or nil.
+//
+// An evicted voter becomes a learner. It remains a member and keeps its data, so it stays visible while
+// it is down, and catches up like any other follower when it returns.
+func (r *reconciler) nextChange(st raft.Status) *raftpb.ConfChangeV2 {
+	if !canChangeMembers(st) {
+		return nil
 	}
-	var ready []uint64
-	for id, p := range st.Progress {
-		if p.IsLearner && p.State == tracker.StateReplicate && p.RecentActive && p.Match+maxPromotionLag >= st.Applied {
+	var dead, ready []uint64
+	now, electionTimeout := r.cfg.Now(), r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
+	for _, id := range slices.Sorted(maps.Keys(st.Progress)) {
+		p, silent := st.Progress[id], r.peers.silentFor(id, now)
+		switch {
+		case !p.IsLearner && r.cfg.DeadAfter > 0 && int64(silent/r.cfg.HealthInterval) > int64(r.cfg.DeadAfter):
+			dead = append(dead, id)
+		case p.IsLearner && p.State == tracker.StateReplicate && silent < electionTimeout && p.Match+maxPromotionLag >= st.Applied:
 			ready = append(ready, id)
 		}
 	}
-	slices.Sort(ready)
-	need := 1 + voters%2 // promotions needed to reach the next odd number
-	if voters+need > maxVoters || len(ready) < need {
-		return nil, nil
+	evict, promote := planVoterChange(len(st.Config.Voters[0]), len(dead), len(ready))
+	if evict+promote == 0 {
+		return nil
 	}
-	return newConfChange(raftpb.ConfChangeAddNode, ready[:need]...), nil
+	change := newConfChange(raftpb.ConfChangeAddNode, ready[:promote]...)
+	change.Changes = append(change.Changes, newConfChange(raftpb.ConfChangeAddLearnerNode, dead[:evict]...).Changes...)
+	return change
+}
+
+// planVoterChange returns how many of the dead voters to evict and how many of the caught-up learners to
+// promote, in one atomic change.
+//
+// A learner replaces a dead voter if possible. Otherwise the number of voters moves only to an odd
+// number. Four voters need the same majority as five, so evicting one of five would gain nothing and
+// would keep that node from helping to form a majority when it returns.
+func planVoterChange(voters, dead, ready int) (evict, promote int) {
+	step := 1 + voters%2 // distance to the next odd number
+	switch {
+	case ready >= step && voters+step <= maxVoters:
+		return 0, step
+	case dead > 0 && ready > 0:
+		return 1, 1
+	case dead >= step && voters-step >= minVoters:
+		return step, 0
+	}
+	return 0, 0
 }
 
 func newConfChange(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChangeV2 {
@@ -99,26 +130,6 @@ func newConfChange(kind raftpb.ConfChangeType, ids ...uint64) *raftpb.ConfChange
 		c.Changes = append(c.Changes, &raftpb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(id)})
 	}
 	return c
-}
-
-// deadVoter returns a voter that has been silent long enough to be removed. It returns 0 if there is
-// none, or if the remaining voters would not have a live majority.
-func (r *reconciler) deadVoter(st raft.Status) uint64 {
-	now := r.cfg.Now()
-	var dead []uint64
-	alive := 0
-	for id := range st.Config.Voters[0] {
-		switch silent := r.peers.silentFor(id, now); {
-		case silent >= r.cfg.HealthInterval*time.Duration(1+r.cfg.DeadAfter):
-			dead = append(dead, id)
-		case silent < r.cfg.HealthInterval:
-			alive++
-		}
-	}
-	if len(dead) == 0 || alive <= (len(st.Config.Voters[0])-1)/2 {
-		return 0
-	}
-	return slices.Min(dead)
 }
 
 // stepDown transfers leadership to the most up-to-date active voter whose disk is not full, if there
@@ -142,10 +153,10 @@ func (r *reconciler) stepDown(st raft.Status) {
 // entry.
 func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
 	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.timestamp(), Change: *ledgerChange})
-	r.proposeConfChange(c)
+	r.inbox.put(raftInput{call: func(node *raft.RawNode) { r.proposeConfChange(node, c) }})
 }
 
-func (r *reconciler) proposeConfChange(c *raftpb.ConfChangeV2) {
+func (r *reconciler) proposeConfChange(node *raft.RawNode, c *raftpb.ConfChangeV2) {
 	r.logger.Info("proposing membership change", "change", raftpb.ConfChangesToString(c.Changes))
-	r.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.ProposeConfChange(c) }})
+	_ = node.ProposeConfChange(c)
 }

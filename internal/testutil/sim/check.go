@@ -59,6 +59,23 @@ func (s *Sim) check() error {
 	return errors.Join(errs...)
 }
 
+// watchMembership periodically checks that the cluster, left to itself, keeps all its members and at
+// least three voters. It ends when an operator drops a member, which may legitimately leave fewer.
+func (s *Sim) watchMembership() {
+	if s.faults.memberDropped {
+		return
+	}
+	for _, n := range s.nodes {
+		if !n.isServing() || n.proc.store.Ready() != nil { // a starting node may have an outdated view
+			continue
+		}
+		if members := n.proc.store.Members(); len(members) != len(s.nodes) || n.voters() < min(3, s.wantVoters()) {
+			s.fail("%s sees %d members and %d voters in a cluster of %d nodes", n.name, len(members), n.voters(), len(s.nodes))
+		}
+	}
+	s.after(250*time.Millisecond, s.watchMembership)
+}
+
 // verify checks a node's disk for corruption, like "quipu verify".
 func verify(disk *disk) error {
 	identity, err := datadir.Read(disk, "data")

@@ -13,6 +13,7 @@ type faults struct {
 	kinds          []faultKind
 	duration       time.Duration // length of the fault phase
 	stopped        bool
+	memberDropped  bool          // an operator has removed a member or replaced its disk
 	lastClockFault time.Duration // when a clock was last wrong; MaxInt64 while one still is
 }
 
@@ -166,10 +167,17 @@ var faultKinds = []faultKind{
 			s.after(s.between(time.Second, 7*s.cfg.Store.HealthInterval), n.start)
 		}
 	}},
+	{"sequential-loss", func(s *Sim, _ *node) { // long outages that overlap and end in any order
+		evictionTime := time.Duration(1+s.cfg.Store.DeadAfter) * s.cfg.Store.HealthInterval
+		for i, index := range s.rng.Perm(len(s.nodes))[:len(s.nodes)/2+1] {
+			n := s.nodes[index]
+			s.after(time.Duration(i)*s.between(0, evictionTime), func() { n.crash(withPowerLoss, 4*evictionTime) })
+		}
+	}},
 	{"lost-disk", func(s *Sim, n *node) {
 		if s.canLoseDisk() {
 			n.crash(withPowerLoss, noRestart)
-			s.after(s.between(0, time.Second), func() { n.rejoin(true /* wipe */) })
+			s.after(s.between(0, time.Second), n.replaceDisk)
 		}
 	}},
 	{"old-disk", func(s *Sim, n *node) { // an operator restores an old image of the machine
@@ -190,7 +198,7 @@ var faultKinds = []faultKind{
 	}},
 	{"removal", func(s *Sim, n *node) {
 		if s.healthy() {
-			n.removed = true
+			n.removed, s.faults.memberDropped = true, true
 			const retries = 20
 			s.removeMember(n.name, retries)
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store/raftstore"
-	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
 // node is a simulated machine. Its disk and clock outlive its processes.
@@ -174,15 +173,11 @@ func (p *process) fatal(err error) {
 	}
 	s.logf("%s exiting: %v", n.name, err)
 	restart := func() { s.after(s.between(time.Millisecond, time.Second), n.start) }
-	var rejoin *raftstore.RejoinError
 	switch {
 	case p.diskFailed: // explained by an injected I/O error
 	case n.disk.full && errors.Is(err, syscall.ENOSPC): // explained by a full disk
-	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || s.now-n.lastDisruption < evictionGrace):
-		wipe := n.removed && !errors.As(err, &rejoin)
-		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(wipe) }) }
-	case errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
-		restart = func() { s.after(s.between(time.Millisecond, time.Second), func() { n.rejoin(true /* wipe */) }) }
+	case errors.Is(err, raftstore.ErrRemoved) && (n.removed || n.rolledBack), errors.Is(err, raftstore.ErrStaleDataDir) && n.rolledBack:
+		restart = func() { s.after(s.between(time.Millisecond, time.Second), n.replaceDisk) }
 	default:
 		s.fail("%s exited unexpectedly: %v", n.name, err)
 	}
@@ -194,26 +189,13 @@ func (p *process) fatal(err error) {
 	}
 }
 
-// evictionGrace is how long after a disruption a node may legitimately learn that it was evicted.
-const evictionGrace = time.Minute
-
-// rejoin restarts the node without its membership. If wipe is set, it replaces the disk as an operator
-// would. Otherwise it resets the data directory as the server does.
-func (n *node) rejoin(wipe bool) {
+// replaceDisk starts a stopped node with an empty disk, as an operator would.
+func (n *node) replaceDisk() {
 	if n.proc != nil {
 		return
 	}
-	if wipe {
-		n.disk, n.removed, n.rolledBack = newDisk(), false, false
-	} else {
-		dir, err := datadir.Open("data", datadir.Options{FS: n.disk, NodeName: n.name})
-		if err == nil {
-			err = errors.Join(dir.Leave(), dir.Close())
-		}
-		if err != nil {
-			n.sim.fail("%s failed to reset its data directory: %v", n.name, err)
-		}
-	}
+	n.disk, n.removed, n.rolledBack = newDisk(), false, false
+	n.sim.faults.memberDropped = true
 	n.start()
 }
 

@@ -111,6 +111,7 @@ func (s *Sim) run() error {
 	}
 	s.startClients()
 	s.startFaults()
+	s.after(0, s.watchMembership)
 	s.runFor(s.faults.duration)
 
 	// Without faults, the cluster must recover.
@@ -163,6 +164,7 @@ func (s *Sim) randomStoreConfig() *raftstore.Config {
 		SegmentBytes: pick(32, 64, 128) << 10, LogBytes: pick(128, 512, 2048) << 10,
 		CacheBytes: pick(48, 256, 4096) << 10, CheckpointBytes: pick(64, 256, 1024) << 10,
 		BackgroundBatchOps: int(pick(3, 20, 1500)), HealthInterval: time.Duration(pick(2, 5, 10)) * time.Second,
+		DeadAfter: 1 + int(s.cfg.Seed%3),
 	}
 	if s.rng.IntN(2) == 0 {
 		cfg.RequestIDRetention, cfg.MaxClockSkew = time.Duration(pick(5, 15, 40))*time.Second, 10*time.Second

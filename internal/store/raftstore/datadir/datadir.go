@@ -5,6 +5,8 @@
 //	DIR/wal/    the write-ahead log (package wal)
 //	DIR/state/  the state (package ledger); state-2/ and so on after installing snapshots
 //
+// After Leave, DIR/before-rebuild/ holds the previous NODE, log and state until they are replaced.
+//
 // NODE is replaced atomically by a rename, and determines which other contents are valid:
 //
 //   - A directory is new (it belongs to no cluster), initializing (after Init) or ready (after
@@ -221,6 +223,11 @@ func (d *Dir) load(name string, restore bool) error {
 			"run the command again, or remove the directory to start without its data")
 	}
 	d.node.Store(&node)
+	if node.Leaving {
+		if err := d.finishLeave(); err != nil {
+			return fmt.Errorf("finish interrupted rebuild: %w", err)
+		}
+	}
 	// Start over if NODE did not exist, or if the last run stopped between Init and MarkReady.
 	if !node.Ready && node.JoinKey == (ID{}) {
 		if err := d.update(resetMembership); err != nil {
@@ -318,19 +325,6 @@ func (d *Dir) MarkReady() error {
 	return d.update(func(n *Node) { n.Ready, n.Restoring = true, false })
 }
 
-// Leave resets the directory to new and removes the log and state, which must be closed. It keeps the
-// node's name and peer addresses.
-func (d *Dir) Leave() error {
-	if d.IsNew() {
-		return nil
-	}
-	if err := d.update(resetMembership); err != nil {
-		return err
-	}
-	d.removeObsolete() // on failure, Init or the next Open retries
-	return nil
-}
-
 // Discard undoes all changes made to a new directory since Open. Call it after a failed
 // initialization, so that a later start does not bootstrap an empty cluster from the leftovers. It
 // fails if the directory already belonged to a cluster. Only Close may be called afterward.
@@ -365,7 +359,7 @@ func (d *Dir) Discard() error {
 }
 
 func resetMembership(n *Node) {
-	*n = Node{Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring}
+	*n = Node{Name: n.Name, Peers: n.Peers, JoinKey: NewID(), Restoring: n.Restoring, LeftCluster: n.LeftCluster}
 }
 
 // BeginIncarnation generates an incarnation ID and durably records it as unconfirmed.
@@ -377,9 +371,15 @@ func (d *Dir) BeginIncarnation() (ID, error) {
 	})
 }
 
-// ConfirmIncarnation records that the log entry that starts incarnation id was applied at index.
+// ConfirmIncarnation records that the log entry that starts incarnation id was applied at index. The log
+// and state then durably hold all earlier writes of the cluster, so it also removes the data that Leave
+// set aside, if that came from the same cluster.
 func (d *Dir) ConfirmIncarnation(id ID, index uint64) error {
-	return d.update(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil })
+	if err := d.update(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil }); err != nil {
+		return err
+	}
+	d.removeReplacedData() // on failure, the next incarnation retries
+	return nil
 }
 
 // SetPeers records the addresses of the other members, in any order, and whether they need this node's
@@ -472,20 +472,21 @@ func (d *Dir) update(edit func(*Node)) error {
 	defer d.updateMu.Unlock()
 	node := d.Node()
 	edit(&node)
-	if err := d.write(node); err != nil {
+	if err := writeNode(d.fs, d.path, node); err != nil {
 		return fmt.Errorf("write NODE: %w", err)
 	}
 	d.node.Store(&node)
 	return nil
 }
 
-func (d *Dir) write(node Node) error {
-	path := d.fs.PathJoin(d.path, nodeFile)
+// writeNode atomically and durably replaces NODE in dir.
+func writeNode(fsys vfs.FS, dir string, node Node) error {
+	path := fsys.PathJoin(dir, nodeFile)
 	data, err := encodeNode(node)
 	if err != nil {
 		return err
 	}
-	f, err := d.fs.Create(path+".tmp", vfs.WriteCategoryUnspecified)
+	f, err := fsys.Create(path+".tmp", vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
@@ -499,8 +500,8 @@ func (d *Dir) write(node Node) error {
 	if err != nil {
 		return err
 	}
-	if err = d.fs.Rename(path+".tmp", path); err == nil {
-		err = syncDir(d.fs, d.path)
+	if err = fsys.Rename(path+".tmp", path); err == nil {
+		err = syncDir(fsys, dir)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)

@@ -45,8 +45,8 @@ func (id *ID) UnmarshalText(text []byte) error {
 
 // Node is the content of the NODE file.
 type Node struct {
-	// Cluster is zero if the directory belongs to no cluster. In that case only Name, Peers, JoinKey
-	// and Restoring may be set.
+	// Cluster is zero if the directory belongs to no cluster. In that case only Name, Peers, JoinKey,
+	// Restoring and LeftCluster may be set.
 	Cluster ID     `json:"cluster"`
 	RaftID  uint64 `json:"raftId"`
 	Name    string `json:"name"`
@@ -54,6 +54,10 @@ type Node struct {
 	Ready bool `json:"ready"`
 	// Restoring is set while a restore is in progress. See Options.Restore.
 	Restoring bool `json:"restoring,omitempty"`
+	// Leaving is set while Leave moves the log and state to BeforeRebuildDir.
+	Leaving bool `json:"leaving,omitempty"`
+	// LeftCluster is the cluster whose data is in BeforeRebuildDir, or zero if there is no such data.
+	LeftCluster ID `json:"leftCluster,omitzero"`
 	// Incarnation is the last incarnation whose begin entry this node saw applied, and ConfirmedAt is
 	// that entry's index. Both are zero if there is none.
 	Incarnation ID     `json:"incarnation"`
