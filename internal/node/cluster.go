@@ -65,6 +65,9 @@ func (d *dispatcher) HandleHello(hello []byte) (uint64, error) {
 func (d *dispatcher) HelloRejected(to uint64, reason string) {
 	(*d.handler.Load()).HelloRejected(to, reason)
 }
+func (d *dispatcher) ConnectionChanged(from uint64, connected bool) {
+	(*d.handler.Load()).ConnectionChanged(from, connected)
+}
 func (d *dispatcher) Receive(from uint64, kind uint8, payload []byte, more bool) {
 	(*d.handler.Load()).Receive(from, kind, payload, more)
 }

@@ -198,6 +198,8 @@ func (t *Transport) receiveMessages(s *session, hello []byte) error {
 		return err
 	}
 	s.clearDeadline()
+	t.handler.ConnectionChanged(from, true)
+	defer t.handler.ConnectionChanged(from, false)
 	if l := findLink(*t.peers.Load(), from); l != nil {
 		l.retryNow()
 	}

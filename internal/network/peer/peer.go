@@ -38,6 +38,9 @@ type Handler interface {
 	// HelloRejected is called when an authenticated peer rejects this node's hello. reason is the text
 	// of the error from the peer's HandleHello.
 	HelloRejected(to uint64, reason string)
+	// ConnectionChanged is called before the first message of a peer's connection and after the last.
+	// Calls for one peer are sequential.
+	ConnectionChanged(from uint64, connected bool)
 	// Receive handles a message and takes ownership of payload. Calls for one peer are sequential, and
 	// later messages wait in the socket. If more is true, the next message has already arrived, so the
 	// handler can defer work and process both together.

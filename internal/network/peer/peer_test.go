@@ -49,6 +49,7 @@ type node struct {
 	mu        sync.Mutex
 	onHello   func(from uint64) error
 	onReceive func(delivery) // if set, messages go here instead of inbox
+	onChange  func(from uint64, connected bool)
 	onCall    func(context.Context, []byte) ([]byte, error)
 }
 
@@ -71,6 +72,12 @@ func (n *node) HelloRejected(_ uint64, reason string) {
 	select {
 	case n.rejections <- reason:
 	default:
+	}
+}
+
+func (n *node) ConnectionChanged(from uint64, connected bool) {
+	if n.onChange != nil {
+		n.onChange(from, connected)
 	}
 }
 
@@ -236,6 +243,22 @@ func TestOrder(t *testing.T) {
 				t.Errorf("got %d dropped messages, want 0", s.Dropped)
 			}
 		})
+	}
+}
+
+// TestConnectionChanged checks that a peer's messages arrive between the two notifications.
+func TestConnectionChanged(t *testing.T) {
+	a, b := listen(t, 1, Config{}).serve(), listen(t, 2, Config{})
+	events := make(chan string, 10)
+	b.onChange = func(from uint64, connected bool) { events <- fmt.Sprint(from, " connected: ", connected) }
+	b.onReceive = func(d delivery) { events <- string(d.payload) }
+	connectAll(t, a, b.serve())
+	a.Send(2, 0, []byte("message"))
+	a.Close()
+	for _, want := range []string{"1 connected: true", "message", "1 connected: false"} {
+		if got := await(t, want, events); got != want {
+			t.Fatalf("got event %q, want %q", got, want)
+		}
 	}
 }
 

@@ -71,6 +71,7 @@ func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, log
 		MaxInflightBytes:          32 << 20,
 		CheckQuorum:               true,
 		PreVote:                   true,
+		ReadOnlyOption:            raft.ReadOnlySafe, // failover rules out lease-based reads
 		StepDownOnRemoval:         true,
 		DisableProposalForwarding: true,
 		Logger:                    raftLogger{logger},

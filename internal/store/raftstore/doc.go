@@ -80,6 +80,7 @@
 //	  localReader      reads the local ledger; freshnessTracker bounds its staleness
 //	Cluster
 //	  leaderState      the current leader
+//	  failover         starts an election early if the leader's connection closes
 //	  membership       the voters and the peers' addresses; discovery finds peers that moved
 //	  peerTable        when each peer was last seen, and what it reported
 //	  handshake        validates connecting peers

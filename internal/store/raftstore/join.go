@@ -39,6 +39,9 @@ func (h *StartupHandler) HandleHello([]byte) (uint64, error) {
 // HelloRejected implements peer.Handler. It does nothing.
 func (h *StartupHandler) HelloRejected(uint64, string) {}
 
+// ConnectionChanged implements peer.Handler. It does nothing.
+func (h *StartupHandler) ConnectionChanged(uint64, bool) {}
+
 // Receive implements peer.Handler. It drops the message.
 func (h *StartupHandler) Receive(uint64, uint8, []byte, bool) {}
 

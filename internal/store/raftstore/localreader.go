@@ -32,9 +32,9 @@ func (r *localReader) staleness() time.Duration {
 		at = time.UnixMilli(r.replica.ledger.LogTime())
 		r.replica.mu.RUnlock()
 	}
-	// A partitioned leader takes an election timeout to step down, and may already have been replaced
-	// during that time.
-	return max(now.Sub(at), 0) + r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
+	// A partitioned leader takes up to two election timeouts to step down. A failover can replace it at
+	// the very start of that time.
+	return max(now.Sub(at), 0) + 2*r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
 }
 
 var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}

@@ -78,6 +78,7 @@ func (s *Store) open() (err error) {
 	}
 	if s.cfg.Transport != nil {
 		s.discovery.start()
+		s.failover.start()
 		s.ticker.start()
 	}
 	last, _ := s.replica.ledger.Applied()

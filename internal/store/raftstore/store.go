@@ -33,6 +33,7 @@ type Store struct {
 	handshake  *handshake
 	receiver   *receiver
 	admin      *admin
+	failover   *failover
 
 	// Maintenance.
 	ticker      *ticker
@@ -193,6 +194,11 @@ func (s *Store) HandleHello(data []byte) (from uint64, err error) { return s.han
 
 // HelloRejected implements peer.Handler. It handles a peer's rejection of this node's hello.
 func (s *Store) HelloRejected(to uint64, reason string) { s.handshake.handleRejection(to, reason) }
+
+// ConnectionChanged implements peer.Handler. It starts an early election if the leader has disconnected.
+func (s *Store) ConnectionChanged(from uint64, connected bool) {
+	s.failover.connectionChanged(from, connected)
+}
 
 // Receive implements peer.Handler. It handles a message from a peer.
 func (s *Store) Receive(from uint64, kind uint8, payload []byte, more bool) {

@@ -162,6 +162,7 @@ func (w *wiring) wireCluster() {
 		peers: w.peers, freshness: w.freshness, inbox: w.inbox, reconciler: reconciler, driver: w.pipeline,
 		requestCheckpoint: w.checkpoints.force,
 	}
+	w.failover = &failover{env: w.env, leader: w.leader, membership: w.membership, inbox: w.inbox, driver: w.pipeline}
 	proposer := w.pipeline.proposer
 	w.ticker = &ticker{
 		env: w.env, lifecycle: w.lifecycle, schedule: w.schedule, incarnation: w.incarnation, leader: w.leader,

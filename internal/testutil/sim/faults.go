@@ -97,6 +97,22 @@ var faultKinds = []faultKind{
 		}
 		s.healLater()
 	}},
+	{"connection-reset", func(s *Sim, _ *node) { // the leader looks dead to some nodes, but keeps running
+		leader := s.leader()
+		if leader == nil {
+			return
+		}
+		lasting := s.chance(50)
+		for _, n := range s.nodes {
+			if s.chance(70) {
+				leader.proc.resetConnection(n)
+				if lasting {
+					s.blockRoute(leader, n)
+				}
+			}
+		}
+		s.healLater()
+	}},
 	{"bridge", func(s *Sim, n *node) { // only n can reach both sides of the partition
 		for i, a := range s.nodes {
 			for j, b := range s.nodes {

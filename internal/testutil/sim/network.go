@@ -16,6 +16,7 @@ type handler interface {
 	Hello(to uint64) []byte
 	HandleHello(hello []byte) (from uint64, err error)
 	HelloRejected(to uint64, reason string)
+	ConnectionChanged(from uint64, connected bool)
 	Receive(from uint64, kind uint8, payload []byte, more bool)
 	HandleCall(ctx context.Context, request []byte) ([]byte, error)
 }
@@ -129,6 +130,7 @@ func (p *process) connect(id uint64, delay time.Duration) {
 			}
 			c := &connection{from: p, to: peer, senderID: from}
 			peer.accepted = append(slices.DeleteFunc(peer.accepted, func(c *connection) bool { return c.closed }), c)
+			peer.handler.ConnectionChanged(from, true)
 			s.after(s.latency(), func() {
 				out.dialing = false
 				if alive() {
@@ -137,6 +139,34 @@ func (p *process) connect(id uint64, delay time.Duration) {
 			})
 		})
 	})
+}
+
+// resetConnection closes the connection from p to a node. The receiver notices after the messages in
+// flight, unless the route is blocked now. If p is still running, it redials.
+func (p *process) resetConnection(to *node) {
+	s := p.node.sim
+	for _, id := range slices.Sorted(maps.Keys(p.links)) {
+		out := p.links[id]
+		c := out.connection
+		if out.addr != to.name || c == nil || c.closed || s.net.isBlocked(p.node.name, to.name) {
+			continue
+		}
+		out.connection = nil
+		s.after(max(c.lastArrival-s.now, 0)+s.latency(), func() {
+			if !c.closed && !c.to.dead {
+				c.closed = true
+				c.to.handler.ConnectionChanged(c.senderID, false)
+			}
+			p.connect(id, 10*time.Millisecond)
+		})
+	}
+}
+
+// resetConnections closes all connections from p, as the operating system does when a process exits.
+func (p *process) resetConnections() {
+	for _, n := range p.node.sim.nodes {
+		p.resetConnection(n)
+	}
 }
 
 // Send implements raftstore.Transport.

@@ -211,6 +211,9 @@ func (p *process) kill(powerLoss bool) {
 	n.proc = nil
 	n.lastDisruption = s.now
 	p.abortAttempts()
+	if !powerLoss {
+		p.resetConnections()
+	}
 	s.after(0, p.release)
 }
 
@@ -255,6 +258,7 @@ func (p *process) stop() {
 			n.proc = nil
 			n.lastDisruption = s.now
 			p.abortAttempts()
+			p.resetConnections()
 			p.disk.beforeWrite, p.disk.afterWrite = nil, nil
 			if err != nil && !p.diskFailed && !n.disk.full && n.disk.freeBytes > minFreeBytes {
 				s.fail("%s failed to shut down cleanly: %v", n.name, err)

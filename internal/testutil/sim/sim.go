@@ -72,23 +72,12 @@ type Sim struct {
 // Run simulates one cluster. An error describes the safety or liveness property that the nodes
 // violated.
 func Run(cfg Config) (Report, error) {
-	s := &Sim{cfg: cfg, log: cfg.Log, rng: rand.New(rand.NewPCG(cfg.Seed, 0x71756970))}
-	s.net = network{latency: 100 * time.Microsecond, jitter: 200 * time.Microsecond, blocked: make(map[route]struct{})}
-	if cfg.Store == nil {
-		s.cfg.Store = s.randomStoreConfig()
-	}
+	s := newSim(cfg)
 	nodes := []int{3, 3, 3, 5}[s.rng.IntN(4)]
 	if cfg.Seed%8 == 5 { // 1, 2 and 4 nodes expose fewer bugs than 3 and 5, so they get fewer seeds
 		nodes = []int{1, 2, 4}[cfg.Seed/8%3]
 	}
-	for i := range nodes {
-		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk(), clockWrongUntil: -time.Hour})
-	}
-	s.after(0, func() {
-		for _, n := range s.nodes {
-			n.start()
-		}
-	})
+	s.startNodes(nodes)
 	err := s.run()
 	s.close()
 	r := Report{
@@ -101,6 +90,27 @@ func Run(cfg Config) (Report, error) {
 	r.Retries = s.clients.retries
 	r.Applied, r.NotApplied, r.Unknown = s.clients.counts()
 	return r, err
+}
+
+func newSim(cfg Config) *Sim {
+	s := &Sim{cfg: cfg, log: cfg.Log, rng: rand.New(rand.NewPCG(cfg.Seed, 0x71756970))}
+	s.net = network{latency: 100 * time.Microsecond, jitter: 200 * time.Microsecond, blocked: make(map[route]struct{})}
+	if cfg.Store == nil {
+		s.cfg.Store = s.randomStoreConfig()
+	}
+	return s
+}
+
+// startNodes creates the machines and schedules their start.
+func (s *Sim) startNodes(count int) {
+	for i := range count {
+		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk(), clockWrongUntil: -time.Hour})
+	}
+	s.after(0, func() {
+		for _, n := range s.nodes {
+			n.start()
+		}
+	})
 }
 
 // run executes the four phases that the package comment describes.

@@ -1,0 +1,108 @@
+package raftstore
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"go.etcd.io/raft/v3"
+
+	"github.com/quipudb/quipu/internal/background"
+)
+
+// failover starts an election early if the leader's connection closes, as it does when the leader's
+// process exits. Counted in ticks from the disconnection:
+//
+//   - During the first tick, a leader that is still running can reconnect, which cancels the failover. A
+//     restarted node does not connect that soon; see ticker.step.
+//   - After one tick, the voter forgets the leader, so that it grants pre-votes.
+//   - From the second tick on, the voters take turns to campaign, one per tick in the order of their IDs.
+//     This avoids split votes, and covers a voter that is down or whose log is behind.
+//
+// A campaign starts with a pre-vote, which voters that still have a leader ignore. One broken connection
+// therefore cannot change the term. After ElectionTicks, raft's randomized timeout takes over.
+//
+// Forgetting the leader ends its lease early. Nothing may depend on that lease for safety.
+type failover struct {
+	env
+	leader     *leaderState
+	membership *membership
+	inbox      *combiningQueue[raftInput]
+	driver     driver
+
+	task background.Task
+
+	mu   sync.Mutex
+	lost lostLeader // zero unless a failover is running
+}
+
+// lostLeader describes a leader whose connection has closed.
+type lostLeader struct {
+	id, term uint64
+	at       time.Time
+	ticks    int // ticks since at that have been handled
+}
+
+func (f *failover) start() { f.task = f.cfg.Background.Start("failover", background.Never, f.step) }
+
+// connectionChanged starts or cancels a failover if the peer is the leader.
+func (f *failover) connectionChanged(from uint64, connected bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case connected && from == f.lost.id && f.lost.ticks == 0:
+		f.lost = lostLeader{}
+	case !connected && from == f.leader.id.Load():
+		f.lost = lostLeader{id: from, term: f.leader.term.Load(), at: f.cfg.Now()}
+		f.task.Wake()
+	}
+}
+
+// step handles the next tick of the failover, if it is due.
+func (f *failover) step() time.Duration {
+	lost, wait := f.advance()
+	if wait > 0 {
+		return wait
+	}
+	candidates := slices.DeleteFunc(slices.Clone(f.membership.voterIDs()), func(id uint64) bool { return id == lost.id })
+	if !slices.Contains(candidates, f.id) {
+		f.cancel(lost)
+		return 0
+	}
+	f.inbox.put(raftInput{call: func(node *raft.RawNode) {
+		switch st := node.BasicStatus(); {
+		case st.GetTerm() != lost.term, lost.ticks > 1 && st.Lead != raft.None:
+			f.cancel(lost) // an election has begun, or the leader is back
+		case lost.ticks == 1:
+			f.logger.Info("leader disconnected", "member", lost.id)
+			_ = node.ForgetLeader()
+		case candidates[(lost.ticks-2)%len(candidates)] == f.id:
+			campaign(node)
+		}
+	}})
+	f.driver.drive()
+	return 0
+}
+
+// advance counts the next tick and returns the new state, or returns how long to wait for that tick.
+func (f *failover) advance() (lost lostLeader, wait time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.lost.id == 0 || f.lost.ticks == f.cfg.ElectionTicks {
+		return lostLeader{}, background.Never
+	}
+	if wait := f.lost.at.Add(time.Duration(f.lost.ticks+1) * f.cfg.TickInterval).Sub(f.cfg.Now()); wait > 0 {
+		return lostLeader{}, wait
+	}
+	f.lost.ticks++
+	return f.lost, 0
+}
+
+// cancel ends the given failover, unless a later one has replaced it.
+func (f *failover) cancel(lost lostLeader) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.lost.at.Equal(lost.at) {
+		f.lost = lostLeader{}
+	}
+}
