@@ -54,9 +54,11 @@ func planExec(s *session, _ [][]byte) string {
 		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
 		s.sub.Ops[first].Tenant = watches[0].Tenant
 	}
+	s.inGroup = len(watches) > 0
 	for _, args := range txn.commands {
 		s.appendCommand(s.server.commands.lookup(args[0]), args)
 	}
+	s.inGroup = false
 	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
 	s.sealReplies()
 
@@ -185,6 +187,7 @@ func planOnce(s *session, args [][]byte) string {
 
 	replyIndex := len(s.replies)
 	first := len(s.sub.Ops)
+	numGroupsBefore := len(s.sub.Groups)
 	if reportReplay {
 		s.addReply(reply{render: renderReplayed, first: first})
 	}
@@ -195,6 +198,12 @@ func planOnce(s *session, args [][]byte) string {
 		return errText
 	}
 	quipu.AssignOrdinals(s.sub.Ops[first:])
+	// Make a command with several writes atomic, so that IDREUSED on one of them rejects them all. This is
+	// impossible if the store applies each key independently, or if the group would be nested.
+	canGroup := !s.server.cfg.AppliesPerKey && !s.inGroup && len(s.sub.Groups) == numGroupsBefore
+	if n := len(s.sub.Ops) - first; n > 1 && canGroup {
+		s.addGroup(store.Group{First: first, Count: n, AllOrNothing: true})
+	}
 	if reportReplay {
 		s.replies[replyIndex].count = len(s.sub.Ops) - first
 		s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1

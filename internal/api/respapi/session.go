@@ -42,6 +42,7 @@ type session struct {
 	closing bool // close the connection after sending the pending replies
 
 	requestID quipu.RequestID // set while planning the command inside QUIPU.ONCE
+	inGroup   bool            // set while planning a transaction that is submitted as a group
 	// optionsSlab stores the options created by withRequestID, to avoid an allocation per operation.
 	optionsSlab []quipu.Options
 	sealed      int // later adds must not be merged into replies[:sealed]

@@ -1,0 +1,60 @@
+package respapi
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// TestRepeatedRequestID checks commands that repeat a request ID in one pipeline or transaction. Each
+// script is sent twice, and the second attempt must change nothing.
+func TestRepeatedRequestID(t *testing.T) {
+	const reused = "-IDREUSED the request ID was already used for a different operation on this key"
+	for _, row := range []struct {
+		commands     string // separated by semicolons
+		want         []string
+		check, state string
+	}{
+		{"QUIPU.ONCE k INCRBY a 7;QUIPU.ONCE j INCR a;QUIPU.ONCE k REPLAYED INCRBY a 7",
+			[]string{":7", ":8", "*2 :1 :7"}, "GET a", "$1 8 "},
+		{"QUIPU.ONCE k INCRBY a 7;QUIPU.ONCE k INCRBY a 8;QUIPU.ONCE k DEL a",
+			[]string{":7", reused, reused}, "GET a", "$1 7 "},
+		{"QUIPU.ONCE k INCR a;QUIPU.ONCE k INCR b;SELECT 1;QUIPU.ONCE k INCRBY a 2;SELECT 0",
+			[]string{":1", ":1", "+OK", ":2", "+OK"}, "MGET a b", "*2 $1 1 $1 1 "},
+		{"QUIPU.ONCE k SADD s a b;QUIPU.ONCE j SREM s a b;QUIPU.ONCE k SADD s a b",
+			[]string{":2", ":2", ":2"}, "SCARD s", ":0 "},
+		{"QUIPU.ONCE k SADD s a;QUIPU.ONCE k SADD s b c;QUIPU.ONCE k SADD s a b",
+			[]string{":1", reused, reused}, "SCARD s", ":1 "},
+		{"QUIPU.ONCE k MSET a 1 b 1;QUIPU.ONCE k MSET c 2 a 2;QUIPU.ONCE j INCR d;QUIPU.ONCE k DEL d b",
+			[]string{"+OK", reused, ":1", reused}, "MGET a b c d", "*4 $1 1 $1 1 $-1 $1 1 "},
+		{"QUIPU.ONCE k INCR a;QUIPU.ONCE j SADD a x y", []string{":1", "-" + errWrongType}, "GET a", "$1 1 "},
+	} {
+		for _, inMulti := range []bool{false, true} {
+			script, want := row.commands, strings.Join(row.want, " ")+" "
+			if n := len(row.want); inMulti {
+				script = "MULTI;" + script + ";EXEC"
+				want = "+OK " + strings.Repeat("+QUEUED ", n) + "*" + strconv.Itoa(n) + " " + want
+			}
+			addr, _ := startServer(t, false /* portable */, nil)
+			c := dial(t, addr)
+			for attempt := range 2 {
+				if got := roundTrip(t, c, strings.ReplaceAll(script, ";", "\r\n")); got != want {
+					t.Errorf("%s, attempt %d:\n got %s\nwant %s", script, attempt+1, got, want)
+				}
+				if got := roundTrip(t, c, row.check); got != row.state {
+					t.Errorf("%s after %s: got %q, want %q", row.check, script, got, row.state)
+				}
+			}
+		}
+	}
+}
+
+// TestRequestIDAfterWatch checks repeated request IDs in a transaction that is itself a group.
+func TestRequestIDAfterWatch(t *testing.T) {
+	addr, _ := startServer(t, false /* portable */, nil)
+	const script = "WATCH w;MULTI;QUIPU.ONCE k INCRBY a 7;QUIPU.ONCE k SADD s a b;QUIPU.ONCE k INCRBY a 7;EXEC;GET a"
+	const want = "+OK +OK +QUEUED +QUEUED +QUEUED *3 :7 :2 :7 $1 7 "
+	if got := roundTrip(t, dial(t, addr), strings.ReplaceAll(script, ";", "\r\n")); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
