@@ -72,12 +72,12 @@ func (n *Node) status(ctx context.Context) (httpapi.NodeStatus, error) {
 func (n *Node) serverCollector() collector {
 	return func(emit emitFunc) {
 		h, r := n.http.Stats(), n.resp.Stats()
-		emit("quipu_http_requests_total", "HTTP requests.", counter, float64(h.Requests))
+		emit("quipu_http_requests_total", "HTTP requests, except health checks and monitoring.", counter, float64(h.Requests))
 		emit("quipu_http_client_errors_total", "HTTP responses with status 4xx.", counter, float64(h.ClientErrors))
 		emit("quipu_http_server_errors_total", "HTTP responses with status 5xx.", counter, float64(h.ServerErrors))
 		emit("quipu_http_received_bytes_total", "Bytes of HTTP bodies received.", counter, float64(h.BytesIn))
 		emit("quipu_http_sent_bytes_total", "Bytes of HTTP bodies sent.", counter, float64(h.BytesOut))
-		emit("quipu_resp_commands_total", "Redis protocol commands.", counter, float64(r.Commands))
+		emit("quipu_resp_commands_total", "Redis protocol commands, except PING.", counter, float64(r.Commands))
 		emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
 		emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
 		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))

@@ -68,12 +68,12 @@ func (s *Server) clusterRoutes() []route {
 		{
 			method: "GET", path: "/v1/nodes", id: "listNodes", tag: "cluster",
 			summary: "List the cluster's nodes as seen by this node.",
-			handler: s.handleListNodes, response: Nodes{},
+			handler: s.handleListNodes, response: Nodes{}, monitoring: true,
 		},
 		{
 			method: "GET", path: node + "/counters", id: "nodeCounters", tag: "cluster",
 			summary: "Read the node counters of a live or dead node.",
-			handler: s.handleNodeCounters, query: readQuery, response: NodeCounters{},
+			handler: s.handleNodeCounters, query: readQuery, response: NodeCounters{}, monitoring: true,
 			errorStatuses: []int{http.StatusNotFound},
 		},
 		{

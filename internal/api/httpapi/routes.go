@@ -24,6 +24,7 @@ type route struct {
 	writes            bool  // accepts Idempotency-Key, If-Match and If-None-Match
 	noPreconditions   bool  // a write that does not accept If-Match or If-None-Match
 	etag              bool  // the response has an ETag header
+	monitoring        bool  // a health check or status request, which Stats does not count
 	errorStatuses     []int // in addition to commonErrorStatuses
 }
 
@@ -79,14 +80,14 @@ func (s *Server) routeTable() []route {
 		table = append(table, route{
 			method: "GET", path: "/metrics", id: "metrics", tag: "node",
 			summary: "Get Prometheus metrics.",
-			handler: s.cfg.Metrics.ServeHTTP, raw: true,
+			handler: s.cfg.Metrics.ServeHTTP, raw: true, monitoring: true,
 		})
 	}
 	if s.cfg.Dashboard != nil {
 		table = append(table, route{
 			method: "GET", path: "/{$}", id: "dashboard", tag: "node",
 			summary: "Get the HTML status page.",
-			handler: s.cfg.Dashboard.ServeHTTP, raw: true,
+			handler: s.cfg.Dashboard.ServeHTTP, raw: true, monitoring: true,
 		})
 	}
 	return table
@@ -236,23 +237,23 @@ func (s *Server) statusRoutes() []route {
 		{
 			method: "GET", path: "/v1/status", id: "status", tag: "node",
 			summary: "Get the node's status and node counters.",
-			handler: s.handleStatus, response: NodeStatus{},
+			handler: s.handleStatus, response: NodeStatus{}, monitoring: true,
 			errorStatuses: []int{http.StatusNotFound},
 		},
 		{
 			method: "GET", path: "/health", id: "health", tag: "node",
 			summary: "Liveness check (JSON).",
-			handler: s.handleHealth, response: healthJSON{},
+			handler: s.handleHealth, response: healthJSON{}, monitoring: true,
 		},
 		{
 			method: "GET", path: "/livez", id: "livez", tag: "node",
 			summary: "Liveness check (plain text).",
-			handler: s.handleLivez, raw: true,
+			handler: s.handleLivez, raw: true, monitoring: true,
 		},
 		{
 			method: "GET", path: "/readyz", id: "readyz", tag: "node",
 			summary: "Readiness check: 200 if the node can serve requests, otherwise 503.",
-			handler: s.handleReadyz, raw: true,
+			handler: s.handleReadyz, raw: true, monitoring: true,
 		},
 		{
 			method: "GET", path: "/openapi.json", id: "openapi", tag: "node",
@@ -266,15 +267,18 @@ func (s *Server) newHandler() http.Handler {
 	table := s.routeTable()
 	s.openAPIDoc = buildOpenAPI(table)
 	mux := http.NewServeMux()
+	uncounted := make(map[string]bool)
 	for _, r := range table {
-		mux.HandleFunc(r.method+" "+r.path, r.withQueryCheck())
+		pattern := r.method + " " + r.path
+		mux.HandleFunc(pattern, r.withQueryCheck())
+		uncounted[pattern] = r.monitoring
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if !serveSlashName(w, r, mux) {
 			handleUnmatched(w, r, mux)
 		}
 	})
-	return s.withStats(requireCleanPath(mux))
+	return s.withStats(requireCleanPath(mux), uncounted)
 }
 
 // serveSlashName serves a request whose path contains the tenant, name or item "/", and reports whether

@@ -146,7 +146,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Stats holds cumulative totals since the server was created.
+// Stats holds cumulative totals since the server was created. It excludes health checks and monitoring.
 type Stats struct {
 	Requests     uint64
 	ClientErrors uint64 // 4xx
@@ -196,12 +196,15 @@ func (c *limitConn) Close() error {
 	return c.Conn.Close()
 }
 
-// withStats wraps next to record every request in s.stats.
-func (s *Server) withStats(next http.Handler) http.Handler {
+// withStats wraps next to record requests in s.stats, except those whose mux pattern is in uncounted.
+func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		cw := &countingWriter{ResponseWriter: w, status: http.StatusOK}
 		next.ServeHTTP(cw, r)
+		if uncounted[r.Pattern] {
+			return
+		}
 		s.stats.requests.Add(1)
 		s.stats.micros.Add(uint64(time.Since(start).Microseconds()))
 		s.stats.bytesOut.Add(uint64(cw.bytes))

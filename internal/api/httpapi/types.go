@@ -219,7 +219,7 @@ type StoreInfo struct {
 // NodeCounter is a durable statistic that a node records about itself, such as requests served.
 type NodeCounter struct {
 	Name       string `json:"name"`
-	Lifetime   int64  `json:"lifetime" doc:"Committed total across all restarts of the node."`
+	Lifetime   int64  `json:"lifetime" doc:"Total across all restarts of the node, including counts that are not yet durable."`
 	SinceStart uint64 `json:"sinceStart" doc:"Total since this process started."`
 }
 

@@ -28,6 +28,7 @@ const (
 	cmdWrite   commandFlags = 1 << iota // modifies data
 	cmdRead                             // only reads data
 	cmdNoQueue                          // runs immediately inside MULTI instead of being queued
+	cmdProbe                            // a health check, which does not count as a client request
 )
 
 // acceptsArgCount reports whether c can be called with n arguments, including the command name.
@@ -95,7 +96,7 @@ func newCommandTable() commandTable {
 		{name: "readonly", arity: 1, plan: planReadOnly(true)},
 		{name: "readwrite", arity: 1, plan: planReadOnly(false)},
 		{name: "quipu.age", arity: 1, plan: planAge},
-		{name: "ping", arity: -1, plan: planPing},
+		{name: "ping", arity: -1, flags: cmdProbe, plan: planPing},
 		{name: "echo", arity: 2, plan: planEcho},
 		{name: "select", arity: 2, plan: planSelect},
 		{name: "hello", arity: -1, plan: planHello},

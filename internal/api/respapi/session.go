@@ -247,7 +247,9 @@ func (s *session) plan(args [][]byte) planStatus {
 	if c.run != nil {
 		return needsBarrier
 	}
-	s.numCommands++
+	if c.flags&cmdProbe == 0 {
+		s.numCommands++
+	}
 	s.appendCommand(c, args)
 	return planned
 }

@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -71,20 +72,24 @@ type Config struct {
 
 // Meter maintains the counters of one node. It is safe for concurrent use.
 type Meter struct {
-	cfg          Config
-	ownRunner    background.Runner // set only if cfg.Background is nil
-	requests     counterOp         // requests and operations are used only by Append
-	operations   counterOp
-	piggybacked  atomic.Uint64 // requests piggybacked on batches that were not rejected
-	committedOps atomic.Uint64 // client operations in batches that were not rejected
+	cfg            Config
+	ownRunner      background.Runner // set only if cfg.Background is nil
+	sources        []*sourceState    // the slice is fixed by New
+	requests       counterOp         // requests and operations are used only by Append
+	operations     counterOp
+	piggybacked    atomic.Uint64 // requests piggybacked on batches that were not rejected
+	piggybackedOps atomic.Uint64 // operations piggybacked on batches that were not rejected
+	committedOps   atomic.Uint64 // client operations in completed batches that were not rejected
+
+	earlierMu sync.Mutex
+	earlier   map[string]int64 // by counter, the best known lower bound on the total of earlier runs
 
 	pool     *pool.Pool
 	stopping atomic.Bool
 
-	// flushSem is a semaphore that guards the fields below. It is acquired before flush and released
-	// by flushDone, possibly on another goroutine.
+	// flushSem is a semaphore that guards the fields below and the state of the sources. It is acquired
+	// before flush and released by flushDone, possibly on another goroutine.
 	flushSem      chan struct{}
-	sources       []sourceState
 	sub           pool.Submission
 	subSources    []*sourceState // the source of each operation in sub
 	lastFlush     time.Time      // start of the last successful flush
@@ -115,7 +120,9 @@ type sourceState struct {
 	Source
 	counterOp
 	flushedTotal uint64 // the total as of the last completed flush
-	pendingTotal uint64 // the total that the flush in flight brings the counter up to
+	// pendingTotal is the total that the flush in flight brings the counter up to, or flushedTotal if there
+	// is none. It may be read without flushSem.
+	pendingTotal atomic.Uint64
 }
 
 var _ pool.Meter = (*Meter)(nil)
@@ -132,6 +139,7 @@ func New(cfg Config) *Meter {
 		cfg:        cfg,
 		requests:   newCounterOp(cfg.Node, Requests),
 		operations: newCounterOp(cfg.Node, Operations),
+		earlier:    make(map[string]int64),
 		flushSem:   make(chan struct{}, 1),
 	}
 	m.sub.Requests = -1 // an internal submission, not a client request
@@ -144,7 +152,7 @@ func New(cfg Config) *Meter {
 		sources = append(sources, Source{Name: Operations, Read: m.committedOps.Load})
 	}
 	for _, s := range append(sources, cfg.Sources...) {
-		m.sources = append(m.sources, sourceState{Source: s, counterOp: newCounterOp(cfg.Node, s.Name)})
+		m.sources = append(m.sources, &sourceState{Source: s, counterOp: newCounterOp(cfg.Node, s.Name)})
 	}
 	return m
 }
@@ -155,6 +163,7 @@ func (m *Meter) Append(b *store.Batch, requests, ops int) {
 		m.requests.add(b, requests)
 		m.operations.add(b, ops)
 		m.piggybacked.Add(uint64(requests))
+		m.piggybackedOps.Add(uint64(ops))
 	}
 }
 
@@ -167,6 +176,7 @@ func (m *Meter) Done(b *store.Batch, requests, ops int) {
 		m.committedOps.Add(uint64(ops))
 	case !m.cfg.Periodic:
 		m.piggybacked.Add(-uint64(requests)) // subtract, so that otherRequests counts them
+		m.piggybackedOps.Add(-uint64(ops))
 	}
 }
 
@@ -255,10 +265,10 @@ func (m *Meter) flush() {
 	m.flushStartOps = m.committedOps.Load()
 	m.sub.Ops = m.sub.Ops[:0]
 	m.subSources = m.subSources[:0]
-	for i := range m.sources {
-		source := &m.sources[i]
-		source.pendingTotal = max(source.Read(), source.flushedTotal)
-		if delta := source.pendingTotal - source.flushedTotal; delta > 0 {
+	for _, source := range m.sources {
+		total := max(source.Read(), source.flushedTotal)
+		source.pendingTotal.Store(total)
+		if delta := total - source.flushedTotal; delta > 0 {
 			op := source.op
 			op.Value = int64(delta)
 			m.sub.Ops = append(m.sub.Ops, op)
@@ -276,9 +286,10 @@ func (m *Meter) flushDone(s *pool.Submission) {
 	for i, source := range m.subSources {
 		if code := s.Results[i].Code; code.Outcome() == quipu.NotApplied {
 			rejection = code
+			source.pendingTotal.Store(source.flushedTotal)
 			continue
 		}
-		source.flushedTotal = source.pendingTotal
+		source.flushedTotal = source.pendingTotal.Load()
 	}
 	if rejection == quipu.CodeOK {
 		m.lastFlush, m.lastFlushOps = m.flushStart, m.flushStartOps
@@ -291,7 +302,8 @@ func (m *Meter) flushDone(s *pool.Submission) {
 // Counter is the current value of a node counter.
 type Counter struct {
 	Name string
-	// Lifetime is the committed total over all incarnations. SinceStart is this process's count.
+	// Lifetime is the total over all runs of the node. It includes all of SinceStart, this process's
+	// count, even the part that has not been flushed yet.
 	Lifetime   int64
 	SinceStart uint64
 }
@@ -331,13 +343,37 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
 	var firstErr error
 	for i, c := range counters {
 		if err := results[i].Err(); err == nil {
-			c.Lifetime = results[i].Value
+			c.Lifetime = max(results[i].Value, m.earlierTotal(c.Name, results[i].Value)+int64(c.SinceStart))
 			readable = append(readable, c)
 		} else if firstErr == nil {
 			firstErr = fmt.Errorf("%s: %w", c.Name, err)
 		}
 	}
 	return readable, firstErr
+}
+
+// earlierTotal returns the part of a counter that earlier runs of the node contributed, given a value
+// that was just read from the store.
+//
+// That value contains at most the amount that this process has submitted. The difference is therefore a
+// lower bound, and is exact unless an update is in flight or was lost. The largest bound is the best.
+func (m *Meter) earlierTotal(name string, stored int64) int64 {
+	var submitted uint64
+	switch name {
+	case Requests:
+		submitted = m.piggybacked.Load()
+	case Operations:
+		submitted = m.piggybackedOps.Load()
+	}
+	for _, source := range m.sources {
+		if source.Name == name {
+			submitted += source.pendingTotal.Load()
+		}
+	}
+	m.earlierMu.Lock()
+	defer m.earlierMu.Unlock()
+	m.earlier[name] = max(m.earlier[name], stored-int64(submitted))
+	return m.earlier[name]
 }
 
 // Lister lists counters for Lifetime. Stores and pools implement it.

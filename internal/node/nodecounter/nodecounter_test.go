@@ -210,6 +210,47 @@ func TestRequestsCountedOnce(t *testing.T) {
 	})
 }
 
+// TestLifetimeIncludesUnflushed checks that Counters reports the total of earlier runs plus the count
+// since startup, while flushes are pending, in flight or rejected.
+func TestLifetimeIncludesUnflushed(t *testing.T) {
+	forEachMode(t, func(t *testing.T, cfg Config) {
+		s := &faultyStore{Store: memstore.New(memstore.Config{})}
+		var bytes atomic.Uint64
+		cfg.Sources = []Source{{Name: "bytes", Read: bytes.Load}}
+		earlier := map[string]int64{}
+		for range 2 {
+			s.healthy.Store(false)
+			bytes.Store(0)
+			n := startNodeWithConfig(t, s, cfg)
+			for range 1000 {
+				n.requests.Add(1) // a read
+				bytes.Add(10)
+				time.Sleep(time.Duration(rand.IntN(40)) * time.Millisecond)
+				if rand.IntN(10) == 0 && n.add() == quipu.CodeUnknown {
+					time.Sleep(10 * time.Second) // let the batch complete
+				}
+				synctest.Wait()
+				counters, err := n.meter.Counters(t.Context(), s)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, c := range counters {
+					if want := earlier[c.Name] + int64(c.SinceStart); c.Lifetime != want {
+						t.Errorf("got %+v, want lifetime %d", c, want)
+					}
+				}
+				if t.Failed() {
+					break
+				}
+			}
+			s.healthy.Store(true)
+			time.Sleep(time.Minute)
+			n.stop()
+			earlier, _ = Lifetime(t.Context(), s, "n1")
+		}
+	})
+}
+
 // TestUnknownRequestIsCountedOnce checks that a flush does not count a request again after it has
 // timed out while its batch is still in flight.
 func TestUnknownRequestIsCountedOnce(t *testing.T) {
@@ -306,8 +347,8 @@ func TestUnreadableCounter(t *testing.T) {
 	}
 	want := []Counter{
 		{Name: Requests, Lifetime: 7, SinceStart: 0},
-		{Name: Starts, Lifetime: 7, SinceStart: 1},
-		{Name: "uptime", Lifetime: 7, SinceStart: 3},
+		{Name: Starts, Lifetime: 8, SinceStart: 1},
+		{Name: "uptime", Lifetime: 10, SinceStart: 3},
 	}
 	if !slices.Equal(counters, want) {
 		t.Errorf("got %v, want %v", counters, want)
