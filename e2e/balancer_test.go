@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/quipudb/quipu"
 )
 
@@ -131,6 +133,34 @@ func TestLoadBalancerFailover(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestScanThroughHAProxy checks concurrent scans by a client whose pooled connections lead to different
+// nodes. It also checks that the balancer's health checks do not count as requests.
+func TestScanThroughHAProxy(t *testing.T) {
+	l := newLocalCluster(t)
+	l.mustRun("up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0")
+	l.waitForVoters(3)
+	for node := range 3 {
+		if got := l.requestCount(node); got != 0 {
+			t.Errorf("n%d: got %d requests before the first client, want 0", node+1, got)
+		}
+	}
+
+	c := redis.NewClient(&redis.Options{
+		Addr: l.status().RESP, PoolSize: 12, PoolFIFO: true, MaxRetries: -1, ReadTimeout: time.Minute, ConnMaxLifetime: time.Second,
+	})
+	defer c.Close()
+	keys, members := fillForScan(t, c)
+	l.waitUntil("every node to serve scans", func() bool {
+		var scans sync.WaitGroup
+		for range 40 {
+			scans.Go(func() { checkScan(t, []*redis.Client{c}, "set", members) })
+			scans.Go(func() { checkScan(t, []*redis.Client{c}, "", keys) })
+		}
+		scans.Wait()
+		return t.Failed() || min(l.requestCount(0), l.requestCount(1), l.requestCount(2)) > 100
+	})
 }
 
 // TestUpWithLoadBalancer is like TestUp, but switches between the load balancers.

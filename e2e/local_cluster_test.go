@@ -32,6 +32,7 @@ type localStatus struct {
 	PID   int
 	State string
 	HTTP  string
+	RESP  string
 	Nodes []struct {
 		PID, Restarts int
 		State         string

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store/raftstore"
@@ -53,8 +54,11 @@ func (c *Cluster) validate() error {
 }
 
 // dispatcher is a peer.Handler that forwards to a replaceable handler: the startup handler at first,
-// and the store once it is open.
-type dispatcher struct{ handler atomic.Pointer[peer.Handler] }
+// and the store once it is open. It passes calls about scan cursors to the cursor table instead.
+type dispatcher struct {
+	handler atomic.Pointer[peer.Handler]
+	cursors *cursor.Table
+}
 
 func (d *dispatcher) set(h peer.Handler) { d.handler.Store(&h) }
 
@@ -72,7 +76,24 @@ func (d *dispatcher) Receive(from uint64, kind uint8, payload []byte, more bool)
 	(*d.handler.Load()).Receive(from, kind, payload, more)
 }
 func (d *dispatcher) HandleCall(ctx context.Context, request []byte) ([]byte, error) {
+	if response, ok := d.cursors.HandleCall(request); ok {
+		return response, nil
+	}
 	return (*d.handler.Load()).HandleCall(ctx, request)
+}
+
+// cursorPeers implements cursor.Peers. It may be used once the node's store is open.
+type cursorPeers struct {
+	*peer.Transport
+	node *Node
+}
+
+func (p cursorPeers) Addrs() map[string]string {
+	addrs := make(map[string]string)
+	for _, n := range p.node.store.nodes() {
+		addrs[n.Name] = n.Peer
+	}
+	return addrs
 }
 
 // advertisedAddrs returns the HTTP and RESP addresses that the node publishes to the cluster.
@@ -112,7 +133,8 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	cfg.Transport = n.peers
 	cfg.PeerAddr = cluster.peerAddr(n.peers.Addr())
 	cfg.JoinAddrs = slices.DeleteFunc(slices.Clone(cluster.Join), func(a string) bool { return a == cfg.PeerAddr })
-	handler := new(dispatcher)
+	n.cursors = cursor.NewTable(n.cfg.NodeName, cursorPeers{n.peers, n})
+	handler := &dispatcher{cursors: n.cursors}
 	handler.set(&raftstore.StartupHandler{Name: n.cfg.NodeName, Dir: n.cfg.DataDir, Bootstrap: cluster.Bootstrap})
 	n.peers.Serve(handler)
 	if cfg.Identity, err = raftstore.Join(ctx, cfg, cfg.JoinAddrs, cluster.Bootstrap); err != nil {

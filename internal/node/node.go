@@ -32,6 +32,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/api/respapi"
+	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
@@ -56,8 +57,9 @@ type Node struct {
 	http  *httpapi.Server
 	resp  *respapi.Server
 
-	peers  *peer.Transport // nil for a single node or a table store
-	leases *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
+	cursors *cursor.Table   // nil if peers is nil
+	peers   *peer.Transport // nil for a single node or a table store
+	leases  *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
 
 	httpListener, respListener net.Listener
 

@@ -4,6 +4,7 @@ import (
 	"strconv"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -137,8 +138,8 @@ func runSScan(s *session, args [][]byte) string {
 }
 
 // scan implements SCAN and SSCAN.
-func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) string {
-	cursorID, err := strconv.ParseUint(string(cursor), 10, 64)
+func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest) string {
+	cursorID, err := strconv.ParseUint(string(cursorArg), 10, 64)
 	if err != nil {
 		return "ERR invalid cursor"
 	}
@@ -176,21 +177,21 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 			return errSyntax
 		}
 	}
+
+	scan := cursor.Scan{Tenant: s.tenant, Set: req.Name}
+	if cursorID != 0 {
+		ctx, cancel := s.server.readContext()
+		defer cancel()
+		if req.After, err = s.server.cfg.Cursors.Resolve(ctx, scan, cursorID); err != nil {
+			return "ERR invalid cursor: " + err.Error()
+		}
+	}
 	if unsupportedType {
 		// No key has this type, so reply with the final cursor and no keys.
-		s.out.array(2)
-		s.out.bulk("0")
-		s.out.array(0)
+		s.writeScanPage(0, nil)
 		return ""
 	}
 
-	if cursorID != 0 {
-		after, ok := s.server.cursors.lookup(cursorID)
-		if !ok {
-			return "ERR invalid cursor: unknown or expired; restart the scan from 0"
-		}
-		req.After = after
-	}
 	req.Tenant = s.tenant
 	req.Limit = int(min(count, maxPageSize))
 	page, err := s.fetchPage(req)
@@ -200,7 +201,7 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 
 	next := uint64(0) // cursor 0 ends the scan
 	if page.More {
-		next = s.server.cursors.add(page.After)
+		next = s.server.cfg.Cursors.Issue(scan, page.After)
 	}
 	var matches []string
 	for _, e := range page.Entries {
@@ -208,11 +209,15 @@ func (s *session) scan(cursor []byte, options [][]byte, req store.ListRequest) s
 			matches = append(matches, e.Name)
 		}
 	}
+	s.writeScanPage(next, matches)
+	return ""
+}
+
+func (s *session) writeScanPage(next uint64, names []string) {
 	s.out.array(2)
 	s.out.bulk(strconv.FormatUint(next, 10))
-	s.out.array(len(matches))
-	for _, n := range matches {
+	s.out.array(len(names))
+	for _, n := range names {
 		s.out.bulk(n)
 	}
-	return ""
 }

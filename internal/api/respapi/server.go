@@ -32,6 +32,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -56,6 +57,8 @@ type Config struct {
 	// for each key, as a table store does. Transactions are then submitted as explicit groups, which
 	// the backend may reject.
 	AppliesPerKey bool
+	// Cursors holds the cursors of SCAN and SSCAN. If it is nil, only this server's cursors are valid.
+	Cursors *cursor.Table
 	// AllowFlush enables FLUSHDB and FLUSHALL.
 	AllowFlush bool
 	// MaxConnections limits the number of open connections.
@@ -76,7 +79,6 @@ type Server struct {
 	cfg         Config
 	localReader store.Reader // reads this node's state, which may be stale
 	commands    commandTable
-	cursors     cursorTable
 	stats       atomicStats
 
 	mu       sync.Mutex // guards the fields below
@@ -103,6 +105,9 @@ func New(cfg Config) (*Server, error) {
 	if cfg.WriteTimeout <= 0 {
 		cfg.WriteTimeout = 30 * time.Second
 	}
+	if cfg.Cursors == nil {
+		cfg.Cursors = cursor.NewTable(cfg.Node, nil)
+	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
@@ -117,7 +122,7 @@ func New(cfg Config) (*Server, error) {
 type Stats struct {
 	Connections        int    // currently open
 	Accepted, Rejected uint64 // connections accepted, and rejected because of MaxConnections
-	Commands, Errors   uint64 // completed commands and error replies
+	Commands, Errors   uint64 // completed commands other than PING, and error replies
 	BytesIn, BytesOut  uint64
 }
 
@@ -330,35 +335,4 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		<-done
 		return ctx.Err()
 	}
-}
-
-// cursorTable maps the numeric SCAN cursors that Redis clients expect to the store's string positions.
-// It is a ring buffer shared by all connections.
-type cursorTable struct {
-	mu     sync.Mutex
-	lastID uint64
-	slots  [maxCursors]struct {
-		cursor uint64
-		after  string // the scan resumes after this position
-	}
-}
-
-// maxCursors is the number of recent cursors that stay valid.
-const maxCursors = 4096
-
-func (c *cursorTable) add(after string) uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.lastID++
-	slot := &c.slots[c.lastID%maxCursors]
-	slot.cursor = c.lastID
-	slot.after = after
-	return c.lastID
-}
-
-func (c *cursorTable) lookup(cursor uint64) (string, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	slot := &c.slots[cursor%maxCursors]
-	return slot.after, slot.cursor == cursor
 }

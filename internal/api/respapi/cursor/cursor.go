@@ -1,0 +1,185 @@
+// Package cursor maps the integer cursors of SCAN and SSCAN to positions in a listing.
+//
+// A position is a name of up to 512 bytes, which does not fit in the integer that Redis clients expect.
+// The node that issues a cursor therefore keeps the position in memory, and other nodes ask it over the
+// peer port. A cursor has 53 bits, so that it is exact even in clients that parse it as a float64:
+//
+//	48 bits  a random handle
+//	 5 bits  the issuer's tag, which is a hash of its node name
+//
+// Nodes can have the same tag, and are then asked in turn. Handles are random rather than sequential, so
+// that a cursor from another node or from before a restart is unknown instead of naming another position.
+// Such a cursor matches one of the at most 2^15 entries of a table with a probability of at most 2^-33.
+package cursor
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+	"strings"
+	"sync"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+const (
+	cursorBits = 53
+	numTags    = 1 << 5
+
+	// retained is the minimum number of unused cursors, and of used cursors, that a Table keeps.
+	retained = 1 << 13
+
+	// maxCallsPerTag limits the concurrent calls to one issuer. The 15 other members of the largest cluster
+	// together stay below the 64 calls that a peer port accepts.
+	maxCallsPerTag = 4
+
+	// callPrefix starts a request to resolve a cursor. The fields of a key follow, as big-endian integers.
+	// The response is the position, or empty if the cursor is unknown.
+	callPrefix = "cursor/1:"
+)
+
+// Errors returned by Table.Resolve. They are sent to clients.
+var (
+	errUnknown = errors.New("it has expired or belongs to another scan; restart the scan from 0")
+	errNoPeers = errors.New("this node did not issue it and has no peers to ask; send all pages of a scan to the same node")
+)
+
+// Peers gives a Table access to the other nodes of its cluster. It must be safe for concurrent use.
+type Peers interface {
+	// Addrs returns the peer addresses of the cluster's nodes, by name. It may include this node.
+	Addrs() map[string]string
+	// Call passes request to Table.HandleCall on the node at addr, and returns the response.
+	Call(ctx context.Context, addr string, request []byte) ([]byte, error)
+}
+
+// Scan identifies a listing. A cursor is valid only for the listing that it was issued for.
+type Scan struct {
+	Tenant string
+	Set    string // empty for the tenant's keys
+}
+
+// key identifies a position. Nodes exchange keys, so all processes must compute the same scanHash.
+type key struct{ cursor, scanHash uint64 }
+
+func newKey(cursor uint64, scan Scan) key {
+	return key{cursor, xxhash.Sum64String(scan.Tenant + "\x00" + scan.Set)} // names cannot contain NUL
+}
+
+// Table issues and resolves the cursors of one node. It is safe for concurrent use.
+type Table struct {
+	node      string
+	peers     Peers                  // nil if the node has no peer port
+	callSlots [numTags]chan struct{} // separate semaphores, so that a hung node delays only its own cursors
+
+	mu sync.Mutex
+	// A cursor moves from unused to used when it is first resolved, and is then needed only for retries.
+	// A scan has one unused cursor at a time, so a fast scan does not evict the cursor of a slow scan.
+	unused, used positions
+}
+
+// NewTable returns an empty table for the named node. If peers is nil, only this node's cursors resolve.
+func NewTable(node string, peers Peers) *Table {
+	t := &Table{node: node, peers: peers}
+	for i := range t.callSlots {
+		t.callSlots[i] = make(chan struct{}, maxCallsPerTag)
+	}
+	return t
+}
+
+func tagOf(node string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(node))) % numTags }
+
+// Issue returns a new, nonzero cursor for a position in scan. The position must not be empty.
+func (t *Table) Issue(scan Scan, position string) uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for {
+		k := newKey(rand.Uint64N(1<<cursorBits/numTags)*numTags+tagOf(t.node), scan)
+		if k.cursor != 0 && t.unused.get(k) == "" && t.used.get(k) == "" {
+			t.unused.put(k, strings.Clone(position))
+			return k.cursor
+		}
+	}
+}
+
+// Resolve returns the position of a cursor that any node issued for scan.
+func (t *Table) Resolve(ctx context.Context, scan Scan, cursor uint64) (position string, err error) {
+	k, tag := newKey(cursor, scan), cursor%numTags
+	if position := t.lookup(k); position != "" {
+		return position, nil
+	}
+	if t.peers == nil {
+		if tag != tagOf(t.node) {
+			return "", errNoPeers
+		}
+		return "", errUnknown
+	}
+	err = errUnknown
+	for node, addr := range t.peers.Addrs() {
+		if node == t.node || tagOf(node) != tag {
+			continue
+		}
+		switch response, callErr := t.call(ctx, addr, k); {
+		case callErr != nil:
+			err = fmt.Errorf("node %q, which issued it, did not respond; retry, or restart the scan from 0", node)
+		case len(response) > 0:
+			return string(response), nil
+		}
+	}
+	return "", err
+}
+
+// call asks the node at addr to resolve k.
+func (t *Table) call(ctx context.Context, addr string, k key) ([]byte, error) {
+	slots := t.callSlots[k.cursor%numTags]
+	select {
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	request := binary.BigEndian.AppendUint64([]byte(callPrefix), k.cursor)
+	return t.peers.Call(ctx, addr, binary.BigEndian.AppendUint64(request, k.scanHash))
+}
+
+// HandleCall responds to another node's request to resolve a cursor. It returns false for any other
+// request.
+func (t *Table) HandleCall(request []byte) (response []byte, ok bool) {
+	fields, ok := bytes.CutPrefix(request, []byte(callPrefix))
+	if !ok || len(fields) != 16 {
+		return nil, false
+	}
+	return []byte(t.lookup(key{binary.BigEndian.Uint64(fields), binary.BigEndian.Uint64(fields[8:])})), true
+}
+
+// lookup returns the position of one of this node's cursors, or "", and marks the cursor as used.
+func (t *Table) lookup(k key) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if position := t.unused.get(k); position != "" {
+		t.unused.delete(k)
+		t.used.put(k, position)
+	}
+	return t.used.get(k)
+}
+
+// positions is a map that keeps at least its retained newest entries, and at most twice as many.
+type positions struct{ current, previous map[key]string }
+
+func (p *positions) get(k key) string { return cmp.Or(p.current[k], p.previous[k]) }
+
+func (p *positions) put(k key, position string) {
+	if p.current == nil || len(p.current) == retained {
+		p.previous, p.current = p.current, make(map[key]string)
+	}
+	p.current[k] = position
+}
+
+func (p *positions) delete(k key) {
+	delete(p.current, k)
+	delete(p.previous, k)
+}
