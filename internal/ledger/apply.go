@@ -76,6 +76,8 @@ func (l *Ledger) Apply(e *Entry) (status store.ApplyStatus, err error) {
 		l.resetCluster()
 	case EntryVersion:
 		l.meta.version = max(l.meta.version, e.Version)
+	case EntryRewind:
+		l.rewindTime(e.Rewind)
 	case EntryBatch:
 		status = l.applyBatch(e)
 	}
@@ -97,7 +99,7 @@ const (
 func (l *Ledger) advanceTime(timestamp int64) {
 	m := &l.meta
 	before := m.time
-	m.time = max(m.time, timestamp)
+	m.time = max(m.time, timestamp-m.rewind)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	if !m.hasIDGeneration {
 		m.hasIDGeneration = true

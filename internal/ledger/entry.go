@@ -33,9 +33,12 @@ const (
 	EntryNewCluster
 	// EntryVersion raises the state machine version. See MaxVersion.
 	EntryVersion
+	// EntryRewind sets log time back. See rewind.go.
+	EntryRewind
 )
 
-// Entry is a decoded log entry. Every entry advances log time to Timestamp, if that is later.
+// Entry is a decoded log entry. Every entry advances log time to Timestamp minus the total rewind, if
+// that is later.
 type Entry struct {
 	// Index and Term are the entry's position in the Raft log. They are not encoded.
 	Index, Term uint64
@@ -58,6 +61,7 @@ type Entry struct {
 	ConfState []byte
 	Settings  Settings     // EntrySettings
 	Version   uint64       // EntryVersion
+	Rewind    int64        // EntryRewind: the new total rewind, in milliseconds
 	Batch     *store.Batch // EntryBatch
 }
 
@@ -88,6 +92,7 @@ const groupAllOrNothing = 1
 //	members   list of member, list of (uvarint ID, u8 permanent)
 //	settings  varint retention, varint max clock skew
 //	version   uvarint version
+//	rewind    varint total rewind
 //	batch     16-byte incarnation, uvarint sequence number, list of group, list of record
 //
 //	member    uvarint ID, text name, 16-byte join key, text peer, HTTP and RESP addresses
@@ -122,6 +127,8 @@ func AppendEntry(dst []byte, e *Entry) []byte {
 		dst = binary.AppendVarint(dst, e.Settings.MaxClockSkewMs)
 	case EntryVersion:
 		dst = binary.AppendUvarint(dst, e.Version)
+	case EntryRewind:
+		dst = binary.AppendVarint(dst, e.Rewind)
 	case EntryBatch:
 		dst = append(dst, e.Incarnation[:]...)
 		dst = binary.AppendUvarint(dst, e.Sequence)
@@ -259,6 +266,10 @@ func DecodeEntry(data []byte, e *Entry) error {
 		}
 	case EntryVersion:
 		e.Version = d.uvarint()
+	case EntryRewind:
+		if e.Rewind = d.varint(); e.Rewind < 0 || e.Rewind >= timestampLimit {
+			d.fail()
+		}
 	case EntryBatch:
 		copy(e.Incarnation[:], d.take(16))
 		e.Sequence = d.uvarint()

@@ -24,6 +24,7 @@ func seedEntries(f *testing.F) {
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryVersion, Version: 2}))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryRewind, Timestamp: 9, Rewind: 5}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntrySettings, Settings: Settings{1, 2}}))
 	h.ledger.Close()
 }

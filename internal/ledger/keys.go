@@ -17,7 +17,7 @@ import (
 //	tenant               't' name
 //	expiry index         'x' u64 expiry, u64 keyspace, name
 //	untimed request ID   'y' u64 generation, uvarint ordinal, uvarint tenant ID, u8 length, key, name
-//	timed request ID     'z' 16-byte UUIDv7, uvarint ordinal, uvarint tenant ID, name
+//	timed request ID     'z' 16-byte UUIDv7, uvarint generation<<32 | ordinal, uvarint tenant ID, name
 //
 // Request IDs sort last, so that they can be written to separate sstables.
 //
@@ -74,9 +74,9 @@ func appendExpiryKey(dst []byte, at int64, keyspace uint64, name string) []byte 
 	return append(dst, name...)
 }
 
-func appendTimedKey(dst []byte, uuid string, ordinal uint32, tenant uint64, name string) []byte {
+func appendTimedKey(dst []byte, generation, tenant uint64, ordinal uint32, uuid, name string) []byte {
 	dst = append(append(dst, prefixTimed), uuid...)
-	dst = binary.AppendUvarint(dst, uint64(ordinal))
+	dst = binary.AppendUvarint(dst, generation<<32|uint64(ordinal))
 	dst = binary.AppendUvarint(dst, tenant)
 	return append(dst, name...)
 }

@@ -15,7 +15,8 @@
 //   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant
 //     assigns it a new keyspace.
 //   - An incarnation is one run of a node. Its batches have consecutive sequence numbers.
-//   - Log time is the largest entry timestamp applied so far, in Unix milliseconds.
+//   - Log time is the largest entry timestamp applied so far minus the total rewind, in Unix
+//     milliseconds. Only a rewind, which repairs the effect of a wrong clock, sets it back.
 //   - A timed request ID is a UUIDv7. It expires when the horizon, which trails log time by the
 //     retention, reaches its timestamp. An opaque key is an untimed ID. These are grouped into ID
 //     generations by when they were used, and a whole generation expires at once.
@@ -415,7 +416,7 @@ func (l *Ledger) CheckpointIndex() (index, term uint64) {
 	return l.lastCheckpoint.index, l.lastCheckpoint.term
 }
 
-// LogTime returns the largest entry timestamp applied so far, in Unix milliseconds.
+// LogTime returns log time in Unix milliseconds.
 func (l *Ledger) LogTime() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

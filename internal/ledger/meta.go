@@ -23,6 +23,9 @@ type meta struct {
 	settings    Settings
 	horizon     int64 // timed request IDs at or before this time have expired
 
+	rewind          int64 // total time by which log time has been set back
+	rewoundHorizons rewoundHorizons
+
 	// Untimed request IDs are recorded in the current ID generation, and expire when it has advanced
 	// twice. A generation lasts at least one retention period.
 	idGeneration      uint64
@@ -53,7 +56,7 @@ type incarnation struct {
 }
 
 // metaVersion is the version of the on-disk state format.
-const metaVersion = 2
+const metaVersion = 3
 
 func (m *meta) encode(dst []byte) []byte {
 	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
@@ -67,6 +70,11 @@ func (m *meta) encode(dst []byte) []byte {
 	putVarint(m.settings.RetentionMs)
 	putVarint(m.settings.MaxClockSkewMs)
 	putVarint(m.horizon)
+	putVarint(m.rewind)
+	putUvarint(uint64(len(m.rewoundHorizons)))
+	for _, horizon := range m.rewoundHorizons {
+		putVarint(horizon)
+	}
 	putUvarint(m.idGeneration)
 	putVarint(m.idGenerationStart)
 	putUvarint(uint64(boolByte(m.hasIDGeneration)))
@@ -103,6 +111,10 @@ func (m *meta) decode(data []byte) error {
 	m.checksum = d.uvarint()
 	m.settings = Settings{RetentionMs: d.varint(), MaxClockSkewMs: d.varint()}
 	m.horizon = d.varint()
+	m.rewind = d.varint()
+	for range d.length() {
+		m.rewoundHorizons = append(m.rewoundHorizons, d.varint())
+	}
 	m.idGeneration = d.uvarint()
 	m.idGenerationStart = d.varint()
 	m.hasIDGeneration = d.uvarint() != 0

@@ -28,7 +28,8 @@ type modelHarness struct {
 	model  *model.Model
 
 	index       uint64
-	now         int64
+	now         int64 // timestamp for the next entry
+	rewind      int64 // total rewind
 	incarnation [16]byte
 	sequence    uint64
 	generator   *storetest.Generator
@@ -48,7 +49,7 @@ func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
 		model: model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}),
 	}
 	h.generator = &storetest.Generator{
-		Rand: rng, Now: func() int64 { return h.now }, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true,
+		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true,
 	}
 	h.opts = Options{
 		FS: h.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
@@ -59,6 +60,8 @@ func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
 	h.beginIncarnation()
 	return h
 }
+
+func (h *modelHarness) logTime() int64 { return h.now - h.rewind }
 
 func (h *modelHarness) open() {
 	h.t.Helper()
@@ -369,6 +372,16 @@ func (h *modelHarness) randomStep(i int) {
 		retention := []int64{testRetentionMs / 20, testRetentionMs, 3 * testRetentionMs}[h.rng.IntN(3)]
 		h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: retention, MaxClockSkewMs: 5_000}})
 		h.model.SetSettings(h.now, model.Settings{RetentionMs: retention, MaxClockSkewMs: 5_000})
+	case 7:
+		// Half of the rewinds undo a jump, which uncovers request IDs that were just forgotten.
+		delta := int64(h.rng.IntN(4 * testRetentionMs))
+		if h.rng.IntN(2) == 0 {
+			h.now += delta
+			h.applyRandomBatch(i)
+		}
+		h.rewind += delta
+		h.apply(&Entry{Type: EntryRewind, Rewind: h.rewind})
+		h.model.Rewind(h.now, h.rewind)
 	}
 }
 
@@ -417,12 +430,12 @@ func (h *modelHarness) sweep() {
 	h.t.Helper()
 	h.now += 2000
 	for range 10 {
-		ops, err := h.ledger.DueSweeps(context.Background(), h.now, 5)
+		ops, err := h.ledger.DueSweeps(context.Background(), h.logTime(), 5)
 		if err != nil {
 			h.t.Fatal(err)
 		}
 		if len(ops) == 0 {
-			if expired := h.model.Expired(h.now, 100); len(expired) > 0 {
+			if expired := h.model.Expired(h.logTime(), 100); len(expired) > 0 {
 				h.t.Fatalf("DueSweeps: got no sweeps, want %+v", expired)
 			}
 			return

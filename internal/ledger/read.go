@@ -259,7 +259,7 @@ func (l *Ledger) loadID(op *quipu.Op, hash uint64) error {
 }
 
 // TryRead executes read-only operations at a single point in time. It returns false if that would
-// require a disk read. now is the timestamp that the leader would assign, and is reported in
+// require a disk read. now is the timestamp that the leader would assign, and determines
 // Result.Now for computing TTLs. Whether a name has expired depends only on log time.
 func (l *Ledger) TryRead(now int64, ops []quipu.Op, results []quipu.Result) bool {
 	l.mu.Lock()
@@ -299,7 +299,7 @@ func (l *Ledger) readAll(now int64, ops []quipu.Op, results []quipu.Result) (err
 	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	now = max(now, l.meta.time)
+	now = max(now-l.meta.rewind, l.meta.time)
 	names := l.cache.count
 	for i := range ops {
 		results[i] = l.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))

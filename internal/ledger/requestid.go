@@ -19,14 +19,15 @@ import (
 //
 // An untimed ID is looked up under two keys: for the current and for the previous ID generation.
 
-// noIDGeneration is the generation argument for a timed ID, whose key has no generation.
+// noIDGeneration is the generation argument for a timed ID, which does not use ID generations.
 const noIDGeneration = 0
 
-// appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation.
-func appendIDKey(dst []byte, op *quipu.Op, tenantID uint64, generation uint64) []byte {
+// appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation. l.mu must be
+// held.
+func (l *Ledger) appendIDKey(dst []byte, op *quipu.Op, tenantID uint64, generation uint64) []byte {
 	id := &op.Options.ID
 	if id.IsUUIDv7 {
-		return appendTimedKey(dst, id.Key, id.Ordinal, tenantID, op.Name)
+		return appendTimedKey(dst, l.meta.rewoundHorizons.generation(id.Time()), tenantID, id.Ordinal, id.Key, op.Name)
 	}
 	return appendUntimedKey(dst, generation, tenantID, id.Ordinal, id.Key, op.Name)
 }
@@ -93,7 +94,7 @@ func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenantID uint64) *store.Recei
 			continue
 		}
 		for _, generation := range [...]uint64{l.meta.idGeneration, l.meta.idGeneration - 1} {
-			l.scratch = appendIDKey(l.scratch[:0], op, tenantID, generation)
+			l.scratch = l.appendIDKey(l.scratch[:0], op, tenantID, generation)
 			if value := c.ids.get(hash, l.scratch); value != nil {
 				r, err := decodeIDValue(value, id.Time())
 				if err != nil {
@@ -108,7 +109,7 @@ func (l *Ledger) lookupDirtyID(op *quipu.Op, hash, tenantID uint64) *store.Recei
 
 // lookupLoadedID looks up a request ID among the lookups that Load has cached.
 func (l *Ledger) lookupLoadedID(op *quipu.Op, tenantID, generation uint64) (r *store.Receipt, known bool) {
-	l.scratch = appendIDKey(l.scratch[:0], op, tenantID, generation)
+	l.scratch = l.appendIDKey(l.scratch[:0], op, tenantID, generation)
 	r, known = l.idLookups[unsafe.String(&l.scratch[0], len(l.scratch))] // the string is not retained
 	return r, known
 }
@@ -131,9 +132,10 @@ func (l *Ledger) readID(r pebble.Reader, op *quipu.Op) (*store.Receipt, error) {
 // idKeys returns the keys under which op's request ID may be stored.
 func (l *Ledger) idKeys(op *quipu.Op, tenantID uint64) [][]byte {
 	if op.Options.ID.IsUUIDv7 {
-		return [][]byte{appendIDKey(nil, op, tenantID, noIDGeneration)}
+		return [][]byte{l.appendIDKey(nil, op, tenantID, noIDGeneration)}
 	}
-	return [][]byte{appendIDKey(nil, op, tenantID, l.meta.idGeneration), appendIDKey(nil, op, tenantID, l.meta.idGeneration-1)}
+	current := l.meta.idGeneration
+	return [][]byte{l.appendIDKey(nil, op, tenantID, current), l.appendIDKey(nil, op, tenantID, current-1)}
 }
 
 func readIDAt(r pebble.Reader, key []byte, idTime int64) (*store.Receipt, error) {
@@ -179,7 +181,7 @@ func (l *Ledger) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
 	if r.Result.Now <= l.meta.idGenerationStart && op.Kind == quipu.KindImportID {
 		generation-- // the migrated ID was first used before the current generation
 	}
-	l.scratch = appendIDKey(l.scratch[:0], op, t.id, generation)
+	l.scratch = l.appendIDKey(l.scratch[:0], op, t.id, generation)
 	var value [maxIDValueBytes]byte
 	v := appendIDValue(value[:0], r, op.Options.ID.Time())
 	c := l.current

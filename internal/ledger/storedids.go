@@ -209,11 +209,26 @@ func (f idFilter) mayContain(uuid string) bool {
 	return true
 }
 
+// reloadStoredIDs rebuilds l.storedIDs if a rewind has moved log time before its first bucket. Until
+// then, every new ID is looked up in Pebble. Only Checkpoint may call it.
+func (l *Ledger) reloadStoredIDs(db *pebble.DB) (err error) {
+	l.withMeasuredLock(func() {
+		if uint64(l.meta.time)>>bucketBits >= l.storedIDs.firstBucket {
+			return
+		}
+		var index storedIDIndex
+		if err = index.load(db, l.meta.time); err == nil {
+			l.storedIDs = index
+		}
+	})
+	return err
+}
+
 // purgeExpiredIDs excises expired request IDs from Pebble without reading them. It uses the horizon of
 // the installed checkpoint c, not the current horizon, because replaying the log after c may need the
 // IDs in between. If a crash interrupts it, a later call removes the remainder.
 func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
-	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket > l.purgedIDs.bucket {
+	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket != l.purgedIDs.bucket { // lower after a rewind
 		l.withMeasuredLock(func() { l.storedIDs.dropBefore(bucket) })
 		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixTimed}, End: bucketStart(bucket)}); err != nil {
 			return err
@@ -227,5 +242,5 @@ func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSe
 		}
 		l.purgedIDs.generation = first
 	}
-	return nil
+	return l.reloadStoredIDs(db)
 }

@@ -33,6 +33,7 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
 		{timedKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixTimed + 1}},
 	}
+	rewound := m.rewoundHorizons
 	var ids kvBuffer
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c != nil {
@@ -61,7 +62,7 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 		smallest.ids = smallest.ids[:limit]
 		page.Next = string(smallest.ids[limit-1].key)
 	}
-	err = l.fillIDPage(ctx, &page, smallest.ids)
+	err = l.fillIDPage(ctx, &page, smallest.ids, rewound)
 	return page, err
 }
 
@@ -110,22 +111,25 @@ func (s *smallestIDs) addStored(it *pebble.Iterator, span keyRange) error {
 	return it.Error()
 }
 
-// fillIDPage decodes ids into page.IDs.
-func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []encodedID) error {
+// fillIDPage decodes ids into page.IDs. It omits the IDs that were forgotten before a rewind.
+func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []encodedID, rewound rewoundHorizons) error {
 	page.IDs = make([]store.UsedID, 0, len(ids))
-	tenants := make([]uint64, len(ids))
+	tenants := make([]uint64, 0, len(ids))
 	names := make(map[uint64]string)
-	for i, x := range ids {
-		var u store.UsedID
-		var err error
-		u.ID, tenants[i], u.Name, err = decodeIDKey(x.key)
+	for _, x := range ids {
+		id, generation, tenant, name, err := decodeIDKey(x.key)
+		u := store.UsedID{ID: id, Name: name}
 		if err == nil {
 			u.Receipt, err = decodeIDValue(x.value, u.ID.Time())
 		}
 		if err != nil {
 			return err
 		}
-		names[tenants[i]] = ""
+		if id.IsUUIDv7 && generation != rewound.generation(id.Time()) {
+			continue
+		}
+		names[tenant] = ""
+		tenants = append(tenants, tenant)
 		page.IDs = append(page.IDs, u)
 	}
 	if err := l.resolveTenantNames(ctx, names); err != nil {
@@ -137,8 +141,9 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 	return nil
 }
 
-// decodeIDKey is the reverse of appendTimedKey and appendUntimedKey.
-func decodeIDKey(key []byte) (id quipu.RequestID, tenant uint64, name string, err error) {
+// decodeIDKey is the reverse of appendTimedKey and appendUntimedKey. It returns the generation only for
+// a timed ID.
+func decodeIDKey(key []byte) (id quipu.RequestID, generation, tenant uint64, name string, err error) {
 	d := decoder{data: key}
 	id.IsUUIDv7 = d.byte() == prefixTimed
 	if id.IsUUIDv7 {
@@ -146,11 +151,12 @@ func decodeIDKey(key []byte) (id quipu.RequestID, tenant uint64, name string, er
 	} else {
 		d.take(8) // the generation
 	}
-	id.Ordinal, tenant = uint32(d.uvarint()), d.uvarint()
+	ordinal := d.uvarint()
+	id.Ordinal, generation, tenant = uint32(ordinal), ordinal>>32, d.uvarint()
 	if !id.IsUUIDv7 {
 		id.Key = string(d.take(int(d.byte())))
 	}
-	return id, tenant, string(d.data), d.err
+	return id, generation, tenant, string(d.data), d.err
 }
 
 // resolveTenantNames sets each value in names to the name of the tenant with that ID.

@@ -28,6 +28,7 @@ type Model struct {
 	time              int64  // log time
 	opNumber          uint64 // number of the last operation
 	horizon           int64  // timed request IDs at or before this time have expired
+	rewind            int64  // total time by which log time has been set back
 	tenants           map[string]*tenant
 	timedIDs          map[idKey]idRecord
 	untimedIDs        [2]map[idKey]idRecord // the current and the previous generation
@@ -105,7 +106,7 @@ func (m *Model) SetSettings(timestamp int64, s Settings) {
 // Advance advances log time and deletes expired request IDs.
 func (m *Model) Advance(timestamp int64) {
 	before := m.time
-	m.time = max(m.time, timestamp)
+	m.time = max(m.time, timestamp-m.rewind)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
 	maps.DeleteFunc(m.timedIDs, func(k idKey, _ idRecord) bool {
 		id := quipu.RequestID{Key: k.key, IsUUIDv7: true}
@@ -125,6 +126,23 @@ func (m *Model) Advance(timestamp int64) {
 		m.untimedIDs[0] = make(map[idKey]idRecord)
 		m.idGenerationStart = m.time
 	}
+}
+
+// Rewind advances log time, and then sets it back until all rewinds add up to total.
+func (m *Model) Rewind(timestamp, total int64) {
+	m.Advance(timestamp)
+	delta := min(total-m.rewind, m.time)
+	if delta <= 0 {
+		return
+	}
+	m.opNumber++
+	for _, op := range m.Expired(m.time, math.MaxInt) {
+		m.applyOp(&op)
+	}
+	m.rewind += delta
+	m.time -= delta
+	m.horizon = min(m.horizon, m.time)
+	m.idGenerationStart = min(m.idGenerationStart, m.time)
 }
 
 // Apply applies a batch of incarnation id if it has the next sequence number. It fills b.Results if
@@ -735,7 +753,7 @@ func (m *Model) dropAll() quipu.Result {
 func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 	for i := range ops {
 		results[i] = m.applyOp(&ops[i])
-		results[i].Now = max(now, m.time)
+		results[i].Now = max(now-m.rewind, m.time)
 	}
 }
 
