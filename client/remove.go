@@ -21,10 +21,13 @@ func (c *Client) DeleteTenant(ctx context.Context, id quipu.RequestID) error {
 		return quipu.Invalid("key", "is required to delete a tenant")
 	}
 	return c.send(ctx, &request{method: http.MethodDelete, path: c.tenantPath(), key: id.String(), idempotent: true,
-		handleResponse: func(status int, payload []byte, _ bool) error {
-			if status != http.StatusOK {
-				return statusError(status, payload, nil)
-			}
-			return nil
-		}})
+		handleResponse: expectOK})
+}
+
+// expectOK handles a response whose body is not needed.
+func expectOK(status int, payload []byte, _ bool) error {
+	if status != http.StatusOK {
+		return statusError(status, payload, nil)
+	}
+	return nil
 }

@@ -54,6 +54,7 @@ type commands struct {
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in an access log, each exactly once."`
 
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
+	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`
 	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready."`
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file."`
 	Restore  restoreCmd  `cmd:"" group:"admin" help:"Create a new cluster's data directory from a backup."`

@@ -31,7 +31,7 @@ func TestVersion(t *testing.T) { expectOutput(t, "--version", "quipu v1.2.3") }
 
 // TestHelp checks that the top-level help is short, and that serve's help has groups and defaults.
 func TestHelp(t *testing.T) {
-	if help := run(t, "--help", 0); strings.Count(help, "\n") >= 40 {
+	if help := run(t, "--help", 0); strings.Count(help, "\n") > 40 {
 		t.Errorf("got\n%s\nwant at most 40 lines", help)
 	}
 	help := strings.Join(strings.Fields(run(t, "serve --help", 0)), " ")

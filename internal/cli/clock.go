@@ -1,8 +1,75 @@
-//go:build !testhooks
-
 package cli
 
-import "time"
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
 
-// testClockOffset returns 0. Only builds with the testhooks tag can shift a node's clock.
-func testClockOffset() (time.Duration, error) { return 0, nil }
+	"github.com/quipudb/quipu"
+)
+
+type clockCmd struct {
+	Status clockStatusCmd `cmd:"" help:"Compare log time with the wall clock."`
+	Reset  clockResetCmd  `cmd:"" help:"Set log time to the wall clock."`
+}
+
+type clockStatusCmd struct{ serverFlags }
+
+// Run prints the server's view of the clocks.
+func (c *clockStatusCmd) Run(ctx context.Context) error {
+	if c.JSON {
+		return c.printResponse(ctx, http.MethodGet, "/v1/clock")
+	}
+	cl, err := c.clientFor(quipu.DefaultTenant)
+	if err != nil {
+		return err
+	}
+	clock, err := cl.Clock(ctx)
+	if err != nil {
+		return c.explainNoServer(err)
+	}
+	fmt.Printf("log time    %s\nwall clock  %s\n", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
+	if clock.Warning != "" {
+		fmt.Println("warning:", clock.Warning)
+	}
+	return nil
+}
+
+type clockResetCmd struct {
+	serverFlags
+	Yes bool `help:"Do not ask for confirmation."`
+}
+
+// Help returns the long description for --help.
+func (*clockResetCmd) Help() string {
+	return "Use this command if a wrong clock has left log time ahead or behind, or to confirm a downtime that " +
+		"exceeds --max-downtime. Correct the nodes' wall clocks first. Data that has expired stays lost."
+}
+
+// Run returns once the reset is committed.
+func (c *clockResetCmd) Run(ctx context.Context) error {
+	cl, err := c.clientFor(quipu.DefaultTenant)
+	if err != nil {
+		return err
+	}
+	clock, err := cl.Clock(ctx)
+	if err != nil {
+		return c.explainNoServer(err)
+	}
+	question := fmt.Sprintf("Set log time from %s to %s?", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
+	if gap := clock.WallTime.Sub(clock.LogTime); gap > time.Second {
+		question += " Everything that expires in between will be deleted."
+	}
+	if !c.Yes && !confirm(ctx, question) {
+		return errNotConfirmed
+	}
+	if err := cl.ResetClock(ctx); err != nil {
+		return c.explainNoServer(err)
+	}
+	if c.JSON {
+		return c.printResponse(ctx, http.MethodGet, "/v1/clock")
+	}
+	fmt.Println("Log time agrees with the wall clock.")
+	return nil
+}

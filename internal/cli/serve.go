@@ -20,6 +20,8 @@ type serveCmd struct {
 	Node     string `help:"Node name (default: the hostname)." env:"QUIPU_NODE"`
 	LogLevel string `help:"Minimum log level." env:"QUIPU_LOG_LEVEL" enum:"debug,info,warn,error" default:"info"`
 
+	MaxDowntime time.Duration `help:"Longest downtime of the cluster that needs no confirmation." env:"QUIPU_MAX_DOWNTIME" default:"720h"`
+
 	apiFlags       `embed:"" group:"api"`
 	requestIDFlags `embed:"" group:"request-ids"`
 	storageFlags   `embed:"" group:"storage"`
@@ -92,7 +94,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
 		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
-		ClockOffset: clockOffset, Logger: logger, Version: string(version),
+		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger, Version: string(version),
 	}
 	if db != nil {
 		cfg.Database = &db.Database

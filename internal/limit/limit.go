@@ -47,6 +47,8 @@ const (
 	RequestIDRetention = 24 * time.Hour
 	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
 	MaxClockSkew = 2 * time.Hour
+	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
+	MaxDowntime = 30 * 24 * time.Hour
 
 	// The remaining limits apply only to table stores.
 

@@ -29,6 +29,8 @@ type storeBackend interface {
 	nodes() []httpapi.Node
 	removeNode(ctx context.Context, name string) error
 	transferTo(ctx context.Context, name string) error
+	clock() (httpapi.Clock, error)
+	resetClock(ctx context.Context) error
 	backup(ctx context.Context, w io.Writer) error
 	tenantMode(ctx context.Context, tenant string) (string, error)
 	setTenantMode(ctx context.Context, tenant, mode string) error
@@ -71,6 +73,12 @@ func (n *Node) RemoveNode(ctx context.Context, name string) error {
 func (n *Node) TransferTo(ctx context.Context, name string) error {
 	return n.store.transferTo(ctx, name)
 }
+
+// Clock compares log time with the wall clocks.
+func (n *Node) Clock() (httpapi.Clock, error) { return n.store.clock() }
+
+// ResetClock sets log time to the wall clocks.
+func (n *Node) ResetClock(ctx context.Context) error { return n.store.resetClock(ctx) }
 
 // Backup writes a backup to w that includes every write acknowledged before the call.
 func (n *Node) Backup(ctx context.Context, w io.Writer) error { return n.store.backup(ctx, w) }

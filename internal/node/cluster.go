@@ -109,7 +109,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	cfg := raftstore.Config{
 		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: n.cfg.CacheBytes,
 		MinFreeSpaceBytes: n.cfg.MinFreeSpaceBytes, Deadline: n.cfg.Deadline,
-		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
+		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
 		HTTPAddr: http, RESPAddr: resp,

@@ -30,6 +30,16 @@ func membershipCollector(st *raftstore.Store) collector {
 	}
 }
 
+// clockCollector reports how the wall clocks differ from log time.
+func clockCollector(st *raftstore.Store) collector {
+	return func(emit emitFunc) {
+		c := st.Clock()
+		emit("quipu_clock_steps_total", "Steps of this node's wall clock by a second or more.", counter, float64(c.Steps))
+		emit("quipu_clock_offset_seconds", "This node's wall clock minus log time.", gauge, c.LocalTime.Sub(c.LogTime).Seconds())
+		emit("quipu_clock_warning", "1 if a wall clock or log time needs to be corrected.", gauge, boolToFloat(c.Warning != ""))
+	}
+}
+
 // peerCollector reports traffic per peer. It reports nothing if t is nil.
 func peerCollector(st *raftstore.Store, t *peer.Transport) collector {
 	return func(emit emitFunc) {

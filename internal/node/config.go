@@ -27,6 +27,8 @@ type Config struct {
 	RequestIDRetention time.Duration
 	// MaxClockSkew is how far in the future a request ID's timestamp may be.
 	MaxClockSkew time.Duration
+	// MaxDowntime is how long the whole cluster may be down before its restart needs confirmation.
+	MaxDowntime time.Duration
 	// Deadline is how long a request may wait for its result.
 	Deadline time.Duration
 	// CacheBytes limits the in-memory cache.
@@ -49,8 +51,9 @@ type Config struct {
 	// further intervals. A DeadAfter of zero disables eviction.
 	HealthInterval time.Duration
 	DeadAfter      int
-	// ClockOffset is added to the wall clock. Tests use it to simulate clock skew.
-	ClockOffset time.Duration
+	// ClockOffset, if not nil, returns an amount to add to the wall clock. Tests use it to simulate a
+	// wrong clock.
+	ClockOffset func() time.Duration
 	Logger      *slog.Logger
 	Version     string
 }
@@ -96,6 +99,7 @@ func (c *Config) validate() error {
 	}{
 		{"request-id-retention", cmp.Or(c.RequestIDRetention, limit.RequestIDRetention), time.Second},
 		{"max-clock-skew", c.MaxClockSkew, 0},
+		{"max-downtime", cmp.Or(c.MaxDowntime, limit.MaxDowntime), time.Minute},
 		{"deadline", c.Deadline, time.Millisecond},
 		{"health-interval", c.HealthInterval, 0},
 	} {
@@ -149,4 +153,12 @@ func validateNodeName(name string) error {
 		return errors.New("name must not contain a slash")
 	}
 	return nil
+}
+
+// now returns the wall clock, shifted by ClockOffset.
+func (c *Config) now() time.Time {
+	if c.ClockOffset == nil {
+		return time.Now()
+	}
+	return time.Now().Add(c.ClockOffset())
 }

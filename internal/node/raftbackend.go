@@ -22,12 +22,12 @@ func (r *raftBackend) info() httpapi.StoreInfo {
 	s := r.Stats()
 	return httpapi.StoreInfo{
 		Store: "raft", Cluster: s.Cluster, Incarnation: s.Incarnation, DataDir: r.dir, WriteMethod: s.WriteMethod,
-		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano),
+		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano), Warning: r.Clock().Warning,
 	}
 }
 
 func (r *raftBackend) collectors() []collector {
-	return []collector{storageCollector(r.Store), membershipCollector(r.Store), peerCollector(r.Store, r.peers)}
+	return []collector{storageCollector(r.Store), clockCollector(r.Store), membershipCollector(r.Store), peerCollector(r.Store, r.peers)}
 }
 
 func (r *raftBackend) nodes() []httpapi.Node {
@@ -48,6 +48,16 @@ func (r *raftBackend) removeNode(ctx context.Context, name string) error {
 
 func (r *raftBackend) transferTo(ctx context.Context, name string) error {
 	return translateRejection(r.TransferLeadership(ctx, name))
+}
+
+func (r *raftBackend) clock() (httpapi.Clock, error) {
+	c := r.Clock()
+	const precision = time.Millisecond
+	return httpapi.Clock{LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning}, nil
+}
+
+func (r *raftBackend) resetClock(ctx context.Context) error {
+	return translateRejection(r.ResetClock(ctx))
 }
 
 func (r *raftBackend) backup(ctx context.Context, w io.Writer) error { return r.Backup(ctx, w) }

@@ -48,7 +48,7 @@ func (n *Node) openTableStore(ctx context.Context) error {
 	s, err := tablestore.Open(ctx, t, tablestore.Config{
 		Node: n.cfg.NodeName, About: string(info), Deadline: n.cfg.Deadline, Logger: n.logger,
 		Window: n.cfg.RequestIDRetention, SkewAllowance: n.cfg.MaxClockSkew,
-		Now: func() time.Time { return time.Now().Add(n.cfg.ClockOffset) },
+		Now: n.cfg.now,
 	})
 	if err != nil {
 		return err
@@ -157,6 +157,14 @@ func (t *tableBackend) removeNode(ctx context.Context, name string) error {
 
 func (t *tableBackend) transferTo(context.Context, string) error {
 	return reject("transfer leadership", "the "+t.db.Kind+" store has no leader")
+}
+
+func (t *tableBackend) clock() (httpapi.Clock, error) {
+	return httpapi.Clock{}, reject("read log time", "the "+t.db.Kind+" store has no cluster-wide clock")
+}
+
+func (t *tableBackend) resetClock(context.Context) error {
+	return reject("reset log time", "the "+t.db.Kind+" store has no cluster-wide clock")
 }
 
 func (t *tableBackend) backup(context.Context, io.Writer) error {

@@ -13,7 +13,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Cluster backs the /v1/nodes and /v1/backup routes. It must be safe for concurrent use.
+// Cluster backs the /v1/nodes, /v1/clock and /v1/backup routes. It must be safe for concurrent use.
 type Cluster interface {
 	// Nodes returns the cluster's nodes, sorted by name.
 	Nodes() []Node
@@ -24,6 +24,10 @@ type Cluster interface {
 	RemoveNode(ctx context.Context, node string) error
 	// TransferTo makes a node the leader, and waits for the transfer to complete.
 	TransferTo(ctx context.Context, node string) error
+	// Clock compares log time with the wall clocks.
+	Clock() (Clock, error)
+	// ResetClock sets log time to the wall clocks, and waits for the change to take effect.
+	ResetClock(ctx context.Context) error
 	// Backup writes a backup that includes every write acknowledged before the call.
 	Backup(ctx context.Context, w io.Writer) error
 }
@@ -86,6 +90,18 @@ func (s *Server) clusterRoutes() []route {
 			method: "POST", path: node + "/transfer", id: "transferLeadership", tag: "cluster",
 			summary: "Make a node the leader.",
 			handler: s.handleNodeChange(s.cfg.Cluster.TransferTo), response: nodeChangeJSON{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "GET", path: "/v1/clock", id: "getClock", tag: "cluster",
+			summary: "Compare log time with the wall clock.",
+			handler: s.handleClock, response: Clock{},
+			errorStatuses: []int{http.StatusConflict},
+		},
+		{
+			method: "POST", path: "/v1/clock/reset", id: "resetClock", tag: "cluster",
+			summary: "Set log time to the wall clock. Moving it forward expires data.",
+			handler: s.handleResetClock, response: Clock{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
@@ -193,23 +209,52 @@ func writeNodeNotFound(w http.ResponseWriter, r *http.Request, name string) {
 // idempotent: a change that is already in effect succeeds.
 func (s *Server) handleNodeChange(change func(context.Context, string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
-		defer cancel()
 		name := r.PathValue("node")
-		err := func() error {
-			defer s.crashOnPanic()
-			return change(ctx, name)
-		}()
-		if errors.Is(err, context.DeadlineExceeded) {
-			err = unknownOutcome(err)
-		}
-		switch {
-		case errors.Is(err, ErrRejected):
-			writeProblem(w, r, rejectedProblem(err))
-		case err != nil:
-			writeError(w, r, err)
-		default:
-			writeJSON(w, r, http.StatusOK, nodeChangeJSON{name})
-		}
+		err := s.changeCluster(r, func(ctx context.Context) error { return change(ctx, name) })
+		writeClusterResult(w, r, nodeChangeJSON{name}, err)
 	}
+}
+
+// changeCluster runs a change within the request deadline.
+func (s *Server) changeCluster(r *http.Request, change func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
+	defer cancel()
+	defer s.crashOnPanic()
+	err := change(ctx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return unknownOutcome(err)
+	}
+	return err
+}
+
+// writeClusterResult writes the error of a Cluster method, or response if err is nil.
+func writeClusterResult(w http.ResponseWriter, r *http.Request, response any, err error) {
+	switch {
+	case errors.Is(err, ErrRejected):
+		writeProblem(w, r, rejectedProblem(err))
+	case err != nil:
+		writeError(w, r, err)
+	default:
+		writeJSON(w, r, http.StatusOK, response)
+	}
+}
+
+// Clock is the response of GET /v1/clock and POST /v1/clock/reset.
+type Clock struct {
+	LogTime  time.Time `json:"logTime" doc:"The cluster's clock, which expires counters, sets and request IDs."`
+	WallTime time.Time `json:"wallTime" doc:"The median of the voters' wall clocks."`
+	Warning  string    `json:"warning,omitempty" doc:"A problem that needs an operator, and its remedy."`
+}
+
+func (s *Server) handleClock(w http.ResponseWriter, r *http.Request) {
+	clock, err := s.cfg.Cluster.Clock()
+	writeClusterResult(w, r, clock, err)
+}
+
+func (s *Server) handleResetClock(w http.ResponseWriter, r *http.Request) {
+	if err := s.changeCluster(r, s.cfg.Cluster.ResetClock); err != nil {
+		writeClusterResult(w, r, nil, err)
+		return
+	}
+	s.handleClock(w, r)
 }

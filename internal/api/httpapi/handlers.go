@@ -20,6 +20,12 @@ func (s *Server) handleReadyz(w http.ResponseWriter, _ *http.Request) {
 		return
 	}
 	w.Write([]byte("ready\n"))
+	// A clock problem affects all nodes at once, so failing the check would only cause an outage.
+	if s.cfg.Cluster != nil {
+		if clock, _ := s.cfg.Cluster.Clock(); clock.Warning != "" {
+			w.Write([]byte("warning: " + clock.Warning + "\n"))
+		}
+	}
 }
 
 func (s *Server) handleStatus(w http.ResponseWriter, r *http.Request) {

@@ -58,6 +58,8 @@ var examples = map[string]struct {
 	"nodeCounters":       {"/v1/nodes/n1/counters?consistency=stale", ``, `/v1/nodes/n9/counters`},
 	"removeNode":         {"/v1/nodes/n2", ``, `/v1/nodes/n9`},
 	"transferLeadership": {"/v1/nodes/n2/transfer", ``, `/v1/nodes/n9/transfer`},
+	"getClock":           {"/v1/clock", ``, ``},
+	"resetClock":         {"/v1/clock/reset", ``, ``},
 	"backup":             {"/v1/backup", ``, ``},
 	"health":             {"/health", ``, ``},
 	"livez":              {"/livez", ``, ``},
@@ -95,6 +97,10 @@ func (fakeCluster) RemoveNode(_ context.Context, node string) error {
 func (c fakeCluster) TransferTo(ctx context.Context, node string) error {
 	return c.RemoveNode(ctx, node)
 }
+
+func (fakeCluster) Clock() (Clock, error) { return Clock{}, nil }
+
+func (fakeCluster) ResetClock(context.Context) error { return nil }
 
 func (fakeCluster) Backup(_ context.Context, w io.Writer) error {
 	_, err := io.WriteString(w, "archive")

@@ -214,6 +214,7 @@ type StoreInfo struct {
 	DataDir     string `json:"dataDir,omitempty"`
 	WriteMethod string `json:"writeMethod" doc:"How writes are made durable."`
 	LogTime     string `json:"logTime,omitempty" doc:"The replicated clock that expires counters, sets and request IDs."`
+	Warning     string `json:"warning,omitempty" doc:"A problem with the clocks that needs an operator."`
 }
 
 // NodeCounter is a durable statistic that a node records about itself, such as requests served.

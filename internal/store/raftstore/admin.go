@@ -29,6 +29,7 @@ type admin struct {
 	reconciler        *reconciler
 	driver            driver
 	requestCheckpoint func()
+	resetClock        func() response
 }
 
 // maxMembers is the maximum number of members, including learners.
@@ -59,6 +60,8 @@ func (a *admin) execute(ctx context.Context, c command) response {
 			return a.remove(c.Name)
 		case actionTransfer:
 			return a.transferLeadership(c.Name)
+		case actionResetClock:
+			return a.resetClock()
 		}
 		return rejectedResponse("unknown command %q", c.Action)
 	}
@@ -214,7 +217,7 @@ func (a *admin) executeUntilDone(ctx context.Context, c command) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s node %q: still pending and may complete later: %s: %w", c.Action, c.Name, r.Reason, ctx.Err())
+			return fmt.Errorf("%s: still pending and may complete later: %s: %w", c, r.Reason, ctx.Err())
 		case <-time.After(commandPollInterval):
 		}
 	}

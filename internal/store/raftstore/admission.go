@@ -23,12 +23,14 @@ type admission struct {
 	checkpoints *checkpointer
 	outbox      *outbox
 	capacity    *capacitySignal
+	clock       *clock
+	timekeeper  *timekeeper
 }
 
 // check returns CodeOK if the node accepts writes, and otherwise the code to reject them with.
 func (a *admission) check() quipu.Code {
 	switch {
-	case a.lifecycle.stopped(), !a.incarnation.active.Load():
+	case a.lifecycle.stopped(), !a.incarnation.active.Load(), !a.clock.synced.Load():
 		return quipu.CodeNotReady
 	case a.checkpoints.diskFull():
 		return quipu.CodeDiskFull
@@ -80,6 +82,9 @@ func (a *admission) ready() error {
 			return fmt.Errorf("no leader is known; member %d rejected this node: %s", id, reason)
 		}
 		return errors.New("no leader is known: a majority of the voters is unreachable")
+	}
+	if err := a.timekeeper.ready(); err != nil {
+		return err
 	}
 	if !a.incarnation.active.Load() {
 		return errors.New("the node is catching up with its cluster")

@@ -3,125 +3,174 @@ package raftstore
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // clock supplies the timestamps of log entries. They drive expiry and request ID retention, so they
-// must not follow one machine's wall clock when it jumps.
+// must not follow a wall clock when it steps. The clock therefore only counts elapsed time. It
+// continues from the log's last timestamp or from the clock of a running peer, and the timekeeper makes
+// all other adjustments.
 //
-// On a sole voter, the clock follows the monotonic clock and slews toward the wall clock by at most 1%
-// of the elapsed time. It never stops, jumps or runs backward.
-//
-// In a cluster, the clock is the median of the voters' wall clocks, which they exchange in status
-// reports. Peers' readings are extrapolated with the monotonic clock, so a local jump affects only one
-// input of the median. The ledger ensures that log time never decreases. Until the first reading from
-// a peer arrives, the clock continues from the log's last timestamp, because a node that has just
-// started cannot know whether its own clock is right.
+// The clock never runs backward. After a rewind, it stays ahead of log time by ledger.Rewind.
 //
 // It is safe for concurrent use.
 type clock struct {
-	mu         sync.Mutex
-	now        func() time.Time
-	started    time.Time     // carries the monotonic reading
-	lastUpdate time.Duration // time since started at the last update
-	value      time.Duration // the clock's value at the last update, since the Unix epoch
-	// peerClocks holds the other voters' wall clocks, extrapolated back to started.
-	peerClocks map[uint64]time.Duration
-	soleVoter  bool // this node is the only voter
-	resumed    bool // resume has been called
-	synced     bool // another voter has reported its clock, or this node was the sole voter
+	cfg     *Config
+	started time.Time // carries the monotonic reading
+	// synced is set once the clock accounts for the time that the node was down. Until then, its value
+	// is only a lower bound.
+	synced atomic.Bool
+
+	mu sync.Mutex
+	// These are readings as of the last update.
+	value     time.Time
+	wall      time.Time     // the local wall clock
+	monotonic time.Duration // time since started
+	suspended time.Duration // Config.Suspended
+	uptime    time.Duration // time since started, including suspends
+
+	correction time.Duration // the amount that remains to be slewed
+	steps      uint64        // number of wall clock steps
+	lastStep   time.Duration
+	peers      map[uint64]peerClock
 }
 
-// init starts the clock at the wall clock.
-func (c *clock) init(now func() time.Time) {
-	c.now, c.started = now, now()
-	c.value = sinceEpoch(c.started)
-	c.peerClocks = make(map[uint64]time.Duration)
-	c.soleVoter = true
+// peerClock is the wall clock that a peer reported at the given uptime of this node.
+type peerClock struct {
+	wall   time.Time
+	uptime time.Duration
 }
 
-// resume continues the clock from the log's last timestamp. A sole voter keeps its current value if
-// that is later.
-func (c *clock) resume(timestamp int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	// Consume the time elapsed so far, so that it is not added to the timestamp later. A joining node
-	// may have waited a long time for its snapshot.
-	uptime := c.now().Sub(c.started)
-	c.value += max(uptime-c.lastUpdate, 0)
-	c.lastUpdate = max(c.lastUpdate, uptime)
-	last := time.Duration(timestamp) * time.Millisecond
-	if c.soleVoter {
-		last = max(c.value, last)
+const (
+	// slewDivisor limits a correction to 1/slewDivisor of the elapsed time.
+	slewDivisor = 100
+	// minStep is the smallest change of the wall clock that is reported as a step.
+	minStep = time.Second
+)
+
+func newClock(cfg *Config) *clock {
+	now := cfg.Now()
+	return &clock{
+		cfg: cfg, started: now, value: time.UnixMilli(0), wall: now.Round(0).Add(cfg.ClockOffset()),
+		suspended: cfg.Suspended(), peers: make(map[uint64]peerClock),
 	}
-	c.value, c.resumed = last, true
 }
 
-// synchronized reports whether the clock reflects real time, rather than only continuing from the log.
-// A cluster member cannot tell on its own how long the whole cluster was down.
-func (c *clock) synchronized() bool {
+// lock acquires c.mu and updates the readings.
+func (c *clock) lock() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.synced || c.soleVoter
+	now := c.cfg.Now()
+	wall := now.Round(0).Add(c.cfg.ClockOffset()) // Round strips the monotonic reading
+	elapsed := max(now.Sub(c.started)-c.monotonic, 0)
+	step := wall.Sub(c.wall) - elapsed
+	c.wall = wall
+	c.monotonic += elapsed
+	if step >= minStep {
+		// The monotonic clock stops while the machine is suspended, which looks like a forward step.
+		previous := c.suspended
+		c.suspended = c.cfg.Suspended()
+		if slept := min(c.suspended-previous, step); slept > 0 && slept <= c.cfg.MaxDowntime {
+			elapsed, step = elapsed+slept, step-slept
+		}
+	}
+	if step.Abs() >= minStep {
+		c.steps, c.lastStep = c.steps+1, step
+	}
+	slew := min(max(c.correction, -elapsed/slewDivisor), elapsed/slewDivisor)
+	c.correction -= slew
+	c.value = c.value.Add(elapsed + slew)
+	c.uptime += elapsed
 }
-
-func sinceEpoch(t time.Time) time.Duration { return time.Duration(t.UnixNano()) }
-
-// slewDivisor limits the correction toward the wall clock to 1/slewDivisor of the elapsed time.
-const slewDivisor = 100
 
 // timestamp returns the clock's value in milliseconds since the Unix epoch.
 func (c *clock) timestamp() int64 {
-	c.mu.Lock()
+	c.lock()
 	defer c.mu.Unlock()
-	t := c.now()
-	uptime := t.Sub(c.started)
-	elapsed := max(uptime-c.lastUpdate, 0)
-	c.lastUpdate = max(c.lastUpdate, uptime)
-	c.value += elapsed
-	switch {
-	case len(c.peerClocks) > 0:
-		c.value = uptime + median(sinceEpoch(t)-uptime, c.peerClocks)
-	case c.soleVoter:
-		maxSlew := elapsed / slewDivisor
-		c.value += min(max(sinceEpoch(t)-c.value, -maxSlew), maxSlew)
+	return c.value.UnixMilli()
+}
+
+// advanceTo moves the clock to t, if that is later.
+func (c *clock) advanceTo(t time.Time) {
+	c.lock()
+	defer c.mu.Unlock()
+	if t.After(c.value) {
+		c.value = t
 	}
-	return c.value.Milliseconds()
 }
 
-// observePeer records another voter's wall clock.
-func (c *clock) observePeer(from uint64, reading time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.peerClocks[from] = reading - c.now().Sub(c.started)
-	c.synced = true
+// syncTo is like advanceTo, but also marks the clock as synchronized.
+func (c *clock) syncTo(t time.Time) {
+	c.advanceTo(t)
+	c.synced.Store(true)
 }
 
-// setVoters sets the current voters and discards other members' readings. self need not be a voter.
-func (c *clock) setVoters(self uint64, ids []uint64) {
-	c.mu.Lock()
+// slew starts to correct the clock by d. It replaces any unfinished correction.
+func (c *clock) slew(d time.Duration) {
+	c.lock()
 	defer c.mu.Unlock()
-	for id := range c.peerClocks {
-		if !slices.Contains(ids, id) {
-			delete(c.peerClocks, id)
+	c.correction = d
+}
+
+// report returns the wall clock and the timestamp for a status report. The timestamp is 0 if the clock
+// is not synchronized.
+func (c *clock) report() (wall time.Time, timestamp int64) {
+	c.lock()
+	defer c.mu.Unlock()
+	if !c.synced.Load() {
+		return c.wall, 0
+	}
+	return c.wall, c.value.UnixMilli()
+}
+
+// observePeer handles the values from a peer's report. A node that has just started continues from any
+// running peer, so that restarts never depend on a wall clock while one node keeps running. After that,
+// the node only catches up with the leader.
+func (c *clock) observePeer(from uint64, wall time.Time, timestamp int64, isLeader bool) {
+	if timestamp != 0 && (isLeader || !c.synced.Load()) {
+		c.syncTo(time.UnixMilli(timestamp))
+	}
+	c.lock()
+	defer c.mu.Unlock()
+	c.peers[from] = peerClock{wall, c.uptime}
+}
+
+// clockReading compares the clock with the wall clocks at one instant.
+type clockReading struct {
+	value time.Time
+	// local is this node's wall clock minus log time. voters holds the same for each voter whose clock
+	// is known.
+	local    time.Duration
+	voters   []time.Duration
+	steps    uint64
+	lastStep time.Duration
+}
+
+// read compares log time with the wall clocks. It discards the reports of peers that are not alive.
+func (c *clock) read(self uint64, voters []uint64, rewind time.Duration) clockReading {
+	c.lock()
+	defer c.mu.Unlock()
+	logTime := c.value.Add(-rewind)
+	r := clockReading{value: c.value, local: c.wall.Sub(logTime), steps: c.steps, lastStep: c.lastStep}
+	if slices.Contains(voters, self) {
+		r.voters = append(r.voters, r.local)
+	}
+	for id, peer := range c.peers {
+		if age := c.uptime - peer.uptime; age >= aliveTimeout {
+			delete(c.peers, id)
+		} else if slices.Contains(voters, id) {
+			r.voters = append(r.voters, peer.wall.Add(age).Sub(logTime))
 		}
 	}
-	// A sole voter's clock stays synchronized when voters are added. Having been the sole voter before
-	// resume does not count, because that configuration came from an old checkpoint or from replay.
-	c.synced = c.synced || c.resumed && c.soleVoter
-	c.soleVoter = len(ids) == 1 && ids[0] == self // ids is empty on a joining node
+	return r
 }
 
 // outlierThreshold is the distance from all other clocks beyond which a clock is ignored.
 const outlierThreshold = time.Hour
 
 // median returns the lower median of the clocks. It ignores outliers, unless all clocks are outliers.
-func median(local time.Duration, others map[uint64]time.Duration) time.Duration {
-	all := []time.Duration{local}
-	for _, c := range others {
-		all = append(all, c)
-	}
-	slices.Sort(all)
+func median(clocks []time.Duration) time.Duration {
+	all := slices.Sorted(slices.Values(clocks))
 	var inliers []time.Duration
 	for i, c := range all {
 		nearPrevious := i > 0 && c-all[i-1] <= outlierThreshold

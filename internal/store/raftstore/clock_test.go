@@ -1,97 +1,164 @@
 package raftstore
 
 import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // TestClockMedian checks that a minority of wrong clocks does not affect the median.
 func TestClockMedian(t *testing.T) {
 	const base = 1_000_000 * time.Second
 	for name, test := range map[string]struct {
-		local  time.Duration
-		others map[uint64]time.Duration
+		clocks []time.Duration
 		want   time.Duration
 	}{
-		"all correct":             {base + 2, map[uint64]time.Duration{2: base, 3: base + 1}, base + 1},
-		"local ahead":             {base + 5*time.Hour, map[uint64]time.Duration{2: base, 3: base + 1}, base},
-		"local behind":            {base - 5*time.Hour, map[uint64]time.Duration{2: base, 3: base + 1}, base},
-		"peer ahead":              {base, map[uint64]time.Duration{2: base + 5*time.Hour, 3: base + 1}, base},
-		"two clocks, local ahead": {base + 5*time.Hour, map[uint64]time.Duration{2: base}, base},
-		"two clocks, peer ahead":  {base, map[uint64]time.Duration{2: base + 5*time.Hour}, base},
+		"all correct":             {[]time.Duration{base + 2, base, base + 1}, base + 1},
+		"local ahead":             {[]time.Duration{base + 5*time.Hour, base, base + 1}, base},
+		"local behind":            {[]time.Duration{base - 5*time.Hour, base, base + 1}, base},
+		"peer ahead":              {[]time.Duration{base, base + 5*time.Hour, base + 1}, base},
+		"two clocks, local ahead": {[]time.Duration{base + 5*time.Hour, base}, base},
+		"two clocks, peer ahead":  {[]time.Duration{base, base + 5*time.Hour}, base},
 		"five clocks, two slightly behind": {
-			base, map[uint64]time.Duration{2: base - 40*time.Minute, 3: base - 30*time.Minute, 4: base + 1, 5: base + 2}, base,
+			[]time.Duration{base, base - 40*time.Minute, base - 30*time.Minute, base + 1, base + 2}, base,
 		},
 	} {
-		if got := median(test.local, test.others); got != test.want {
+		if got := median(test.clocks); got != test.want {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
 		}
 	}
 }
 
-// TestClockBeforeFirstReport checks that a restarted member continues from log time and ignores its
-// wall clock.
-func TestClockBeforeFirstReport(t *testing.T) {
-	var c clock
+// fakeTime is the time of a machine whose wall clock can step, and which can be suspended.
+type fakeTime struct{ awake, suspended, offset atomic.Int64 }
+
+func (f *fakeTime) install(cfg *Config) {
 	start := time.Now()
-	c.init(func() time.Time { return start.Add(5 * time.Hour) })
-	c.setVoters(1, []uint64{1}) // the configuration in an old checkpoint
-	c.setVoters(1, []uint64{1, 2, 3})
-	c.resume(1234)
-	if got := c.timestamp(); got != 1234 || c.synchronized() {
-		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
-	}
-	c.setVoters(1, []uint64{1})
-	c.resume(1234)
-	if got := c.timestamp(); got != 1234 {
-		t.Errorf("after becoming the sole voter: got timestamp %d, want 1234", got)
-	}
-	c.setVoters(1, []uint64{1, 2, 3})
-	if !c.synchronized() {
-		t.Error("the sole voter's clock became unsynchronized when voters were added")
+	cfg.Now = func() time.Time { return start.Add(time.Duration(f.awake.Load())) }
+	cfg.Suspended = func() time.Duration { return time.Duration(f.suspended.Load()) }
+	cfg.ClockOffset = func() time.Duration { return time.Duration(f.offset.Load() + f.suspended.Load()) }
+}
+
+// TestClockSteps checks how much log time passes on a single node in the 100 seconds after an event.
+func TestClockSteps(t *testing.T) {
+	const period, year = 100 * time.Second, 365 * 24 * time.Hour
+	for name, test := range map[string]struct {
+		step, suspend, want time.Duration
+		steps               uint64
+		warns               bool
+	}{
+		"nothing":             {want: period},
+		"forward step":        {step: year, want: period, steps: 1, warns: true},
+		"backward step":       {step: -year, want: period, steps: 1, warns: true},
+		"small forward step":  {step: 30 * time.Second, want: period + period/100, steps: 1},
+		"small backward step": {step: -30 * time.Second, want: period - period/100, steps: 1},
+		"drift":               {step: 200 * time.Millisecond, want: period + 200*time.Millisecond},
+		"suspend":             {suspend: 8 * time.Hour, want: period + 8*time.Hour},
+		"suspend and step":    {suspend: time.Hour, step: year, want: period + time.Hour, steps: 1, warns: true},
+		"implausible suspend": {suspend: year, want: period, steps: 1, warns: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var machine fakeTime
+			cfg := testConfig(vfs.NewMem())
+			cfg.Background, cfg.Deterministic = noopRunner{}, true
+			machine.install(&cfg)
+			s := open(t, cfg)
+			defer s.Close()
+			before := s.Clock().LogTime
+			machine.offset.Add(int64(test.step))
+			machine.suspended.Add(int64(test.suspend))
+			for range period / timekeeperPeriod {
+				s.timekeeper.step()
+				machine.awake.Add(int64(timekeeperPeriod))
+			}
+			after := s.Clock()
+			if got := after.LogTime.Sub(before); got != test.want || after.Steps != test.steps || (after.Warning != "") != test.warns {
+				t.Errorf("got %v, %d steps and warning %q; want %v, %d steps and a warning: %v",
+					got, after.Steps, after.Warning, test.want, test.steps, test.warns)
+			}
+		})
 	}
 }
 
-// TestClockOfLearner checks that a learner in a one-voter cluster does not trust its wall clock when
-// it is promoted.
-func TestClockOfLearner(t *testing.T) {
-	var c clock
-	start := time.Now()
-	c.init(func() time.Time { return start.Add(5 * time.Hour) })
-	c.setVoters(2, []uint64{1})
-	c.resume(1234)
-	c.setVoters(2, []uint64{1, 2, 3})
-	if got := c.timestamp(); got != 1234 || c.synchronized() {
-		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
+// TestClusterClockRepair restarts a whole cluster with wrong clocks, and resets log time through a
+// follower.
+func TestClusterClockRepair(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	nodes := startCluster(t, newNetwork(), 3)
+	var offsets [3]atomic.Int64
+	setClocks := func(offset time.Duration) {
+		for i := range offsets {
+			offsets[i].Store(int64(offset))
+		}
 	}
-}
-
-// TestClockOfJoiner checks that a new member uses its snapshot's log time until a peer reports its
-// clock.
-func TestClockOfJoiner(t *testing.T) {
-	var c clock
-	start := time.Now()
-	c.init(func() time.Time { return start.Add(5 * time.Hour) })
-	c.setVoters(1, nil)
-	c.resume(0)
-	c.setVoters(1, []uint64{1, 2, 3})
-	c.resume(1234)
-	if got := c.timestamp(); got != 1234 || c.synchronized() {
-		t.Errorf("got timestamp %d, synchronized %v; want 1234, false", got, c.synchronized())
+	restartAll := func(offset time.Duration) {
+		for _, m := range nodes {
+			m.stop()
+		}
+		setClocks(offset)
+		for i, m := range nodes {
+			m.cfg.ClockOffset = func() time.Duration { return time.Duration(offsets[i].Load()) }
+			m.restart(t)
+		}
 	}
-}
+	waitForAll := func(what string, ok func(*Store) bool) {
+		t.Helper()
+		for _, m := range nodes {
+			poll.Until(t, what, func() bool { return ok(m.Store) })
+		}
+	}
+	expectLogTime := func(offset time.Duration) {
+		t.Helper()
+		waitForAll(fmt.Sprint("log time to be ahead by ", offset), func(s *Store) bool {
+			return s.Ready() == nil && (time.Until(s.Clock().LogTime)-offset).Abs() < time.Hour
+		})
+	}
+	reset := func() error { return nodes[(leaderIndex(nodes)+1)%len(nodes)].ResetClock(t.Context()) }
 
-// TestClockOfLateJoiner checks that the time spent waiting for a snapshot is not added to its log
-// time.
-func TestClockOfLateJoiner(t *testing.T) {
-	var c clock
-	now := time.Now()
-	c.init(func() time.Time { return now })
-	c.setVoters(1, nil)
-	now = now.Add(time.Minute) // waiting for the snapshot
-	c.resume(1234)
-	now = now.Add(time.Second)
-	if got := c.timestamp(); got != 2234 {
-		t.Errorf("got timestamp %d, want 2234", got)
+	restartAll(40 * day)
+	waitForAll("a request for confirmation", func(s *Store) bool {
+		err := s.Ready()
+		return err != nil && strings.Contains(err.Error(), "--max-downtime")
+	})
+	if err := reset(); err != nil {
+		t.Fatal(err)
+	}
+	expectLogTime(40 * day)
+
+	restartAll(0)
+	expectLogTime(40 * day)
+	offsets[0].Store(int64(day))
+	waitForAll("a warning", func(s *Store) bool { return s.Clock().Warning != "" })
+	poll.Until(t, "the leader to see the wrong clock", func() bool {
+		i := leaderIndex(nodes)
+		if i < 0 {
+			return false
+		}
+		clocks := nodes[i].timekeeper.state().voters
+		return slices.Max(clocks)-slices.Min(clocks) > time.Hour
+	})
+	if err := reset(); !errors.Is(err, ErrRejected) {
+		t.Errorf("reset while the clocks disagree: got %v, want ErrRejected", err)
+	}
+	setClocks(0)
+	poll.Until(t, "a reset", func() bool { return reset() == nil })
+	expectLogTime(0)
+	restartAll(0)
+	expectLogTime(0)
+	if r := do(t, nodes[0].pool, add("c", 1, quipu.NewIDSource(time.Now).Next())); r[0].Code != quipu.CodeOK {
+		t.Errorf("add with a new UUIDv7: got %v, want OK", r[0].Code)
+	}
+	for _, m := range nodes {
+		m.stop()
 	}
 }

@@ -253,7 +253,7 @@ func TestRequestIDsAfterLongOutage(t *testing.T) {
 	var tries atomic.Int64
 	var wg sync.WaitGroup
 	for _, m := range nodes {
-		m.cfg.ClockOffset = outage
+		m.cfg.ClockOffset = func() time.Duration { return outage }
 		m.restart(t)
 		wg.Go(func() {
 			r := do(t, m.pool, add("c", 1, ids.Next()))

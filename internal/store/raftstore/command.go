@@ -9,7 +9,7 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
-// command is a request from another node to query or change the membership. Followers forward
+// command is a request from another node to query or change the cluster. Followers forward
 // changes to the leader. Commands are idempotent and the leader never blocks on them: it responds
 // with statePending until the change has taken effect, and the sender polls.
 type command struct {
@@ -25,12 +25,22 @@ type command struct {
 	Forwarded bool `json:"passed,omitempty"` // prevents forwarding a second time
 }
 
+// String describes the command for error messages.
+func (c command) String() string {
+	if c.Name == "" {
+		return c.Action
+	}
+	return fmt.Sprintf("%s node %q", c.Action, c.Name)
+}
+
 // Values of command.Action.
 const (
 	actionIdentify = "who"    // return the receiver's cluster and raft ID
 	actionJoin     = "join"   // add the named node
 	actionRemove   = "remove" // remove the named node permanently
 	actionTransfer = "lead"   // transfer leadership to the named node
+
+	actionResetClock = "reset clock" // set log time to the wall clocks
 )
 
 // response is the result of a command.

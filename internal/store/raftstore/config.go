@@ -37,6 +37,9 @@ type Config struct {
 	// RequestIDRetention and MaxClockSkew are proposed as cluster-wide settings at startup. Zero keeps
 	// the cluster's current value.
 	RequestIDRetention, MaxClockSkew time.Duration
+	// MaxDowntime is the longest gap between log time and the wall clocks that a restarted cluster
+	// accepts without Store.ResetClock. The default is 30 days.
+	MaxDowntime time.Duration
 	// Deadline is the timeout for reads whose context has none. After half of it without a leader, the
 	// node rejects requests.
 	Deadline time.Duration
@@ -69,9 +72,12 @@ type Config struct {
 	Build string
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
-	// ClockOffset is added to the wall clock to simulate clock skew in tests. It does not affect
-	// durations.
-	ClockOffset time.Duration
+	// Suspended returns the total time that the machine has been suspended, which the monotonic clock
+	// does not count. The default asks the operating system.
+	Suspended func() time.Duration
+	// ClockOffset, if not nil, returns an amount that is added to the wall clock. Tests use it to
+	// simulate a wrong clock. It does not affect durations.
+	ClockOffset func() time.Duration
 	// ObserveWrite, if not nil, is called after each durable log write.
 	ObserveWrite func(bytes int, duration time.Duration)
 	// ObserveApply, if not nil, is called after an entry is applied, except for this node's own
@@ -125,6 +131,7 @@ func (c *Config) applyDefaults() error {
 		value    *time.Duration
 		fallback time.Duration
 	}{
+		{&c.MaxDowntime, limit.MaxDowntime},
 		{&c.Deadline, limit.Deadline}, {&c.TickInterval, defaultTick}, {&c.HealthInterval, 10 * time.Second},
 	} {
 		if *d.value <= 0 {
@@ -152,9 +159,7 @@ func (c *Config) applyDefaults() error {
 		errs = append(errs, fmt.Errorf("request ID retention (%v) must be at least 1s, and max clock skew (%v) must not be negative",
 			c.RequestIDRetention, c.MaxClockSkew))
 	}
-	if c.Now == nil {
-		c.Now = time.Now
-	}
+	c.applyClockDefaults()
 	if c.Fatal == nil {
 		c.Fatal = func(err error) { panic(err) }
 	}
@@ -162,6 +167,18 @@ func (c *Config) applyDefaults() error {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	return errors.Join(errs...)
+}
+
+func (c *Config) applyClockDefaults() {
+	if c.Now == nil {
+		c.Now = time.Now
+	}
+	if c.Suspended == nil {
+		c.Suspended = suspendedTime
+	}
+	if c.ClockOffset == nil {
+		c.ClockOffset = func() time.Duration { return 0 }
+	}
 }
 
 // overrideSettings returns settings with the configured, nonzero values applied.

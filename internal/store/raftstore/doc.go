@@ -22,7 +22,8 @@
 //     entry's index in NODE, the data directory's metadata file.
 //   - The ledger version selects the rules for applying entries. The leader raises it once all
 //     members support the new version.
-//   - Log time is the replicated clock, advanced by the timestamps of log entries.
+//   - Log time is the replicated clock, advanced by the timestamps of log entries. A rewind sets it
+//     back after a wrong clock has moved it ahead.
 //   - A tick is Raft's unit of time, and lasts Config.TickInterval.
 //   - A node is partitioned once it has known no leader for half of Config.Deadline.
 //   - To drive the pipeline (see below) is to run its stages on the calling goroutine.
@@ -92,6 +93,7 @@
 //	  ticker           raft ticks, retries and timeouts, paced by tickSchedule
 //	  checkpointer     checkpoints, log truncation and free space checks
 //	  sweeper          removes expired names
+//	  timekeeper       compares log time with the wall clocks, and resets it
 //	  catchUpReader    reads old entries for lagging followers
 //	  snapshotFetcher  downloads a snapshot from another member's snapshotServer
 //

@@ -17,7 +17,6 @@ type membership struct {
 	env
 	lifecycle *lifecycle
 	replica   *replica
-	clock     *clock
 
 	soleVoter        atomic.Bool              // this node is the only voter; there may be learners
 	soleMember       atomic.Bool              // there are no other members at all
@@ -32,7 +31,7 @@ type membership struct {
 	announced map[uint64]string
 }
 
-// refresh reloads the configuration from the ledger and updates the clock and the transport. The
+// refresh reloads the configuration from the ledger and updates the transport. The
 // caller must keep the ledger from being replaced, normally by holding replica.mu.
 func (ms *membership) refresh() {
 	ms.refreshMu.Lock()
@@ -63,7 +62,6 @@ func (ms *membership) refresh() {
 	voters = slices.Compact(voters)
 	ms.soleVoter.Store(len(voters) == 1 && voters[0] == ms.id)
 	ms.soleMember.Store(ms.soleVoter.Load() && len(cs.Learners) == 0)
-	ms.clock.setVoters(ms.id, voters)
 	ms.mu.Lock()
 	ms.voters = voters
 	ms.mu.Unlock()

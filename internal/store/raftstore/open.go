@@ -13,8 +13,8 @@ import (
 // Open opens the data directory, replays the log and begins a new incarnation. An empty directory is
 // initialized with cfg.Identity, or bootstraps a new cluster if that is zero.
 //
-// A single node accepts writes as soon as Open returns. A cluster member does so once Ready returns
-// nil.
+// A single node accepts writes as soon as Open returns, unless it was down for longer than
+// cfg.MaxDowntime. A cluster member does so once Ready returns nil.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.applyDefaults(); err != nil {
 		return nil, fmt.Errorf("raft store: %w", err)
@@ -68,9 +68,9 @@ func (s *Store) open() (err error) {
 	if err := s.replica.dir.MarkReady(); err != nil {
 		return err
 	}
-	s.clock.resume(s.replica.ledger.LogTime())
 	s.checkpoints.start()
 	s.sweeper.start()
+	s.timekeeper.start()
 	s.fetcher.start()
 	s.server.start()
 	if err := s.beginIncarnation(); err != nil {
@@ -159,7 +159,6 @@ func (s *Store) installSnapshot(path string, index, term uint64) (err error) {
 	if err := s.openReplica(); err != nil {
 		return err
 	}
-	s.clock.resume(s.replica.ledger.LogTime())
 	s.reads.setApplied(s.replica.ledger.Applied())
 	s.reads.markLost()
 	s.pipeline.proposer.outbox.markLost()

@@ -36,10 +36,10 @@ func (p *proposer) enqueue(b *store.Batch, done func(*store.Batch)) {
 // process assigns sequence numbers to as many queued batches as the outbox can hold, and proposes
 // them. It reports whether there was any work.
 //
-// Batches stay queued while no leader is known, or while this node is the leader but its clock is not
-// synchronized. Without a sequence number, they can still be rejected as not applied.
+// Batches stay queued while no leader is known. Without a sequence number, they can still be rejected as
+// not applied.
 func (p *proposer) process() bool {
-	if p.outbox.freeSlots() <= 0 || p.leader.id.Load() == 0 || p.leader.isSelf.Load() && !p.clock.synchronized() {
+	if p.outbox.freeSlots() <= 0 || p.leader.id.Load() == 0 {
 		return false
 	}
 	proposals := p.queue.claim()

@@ -37,7 +37,10 @@ type statusExchange struct {
 // statusReport is the message that every member periodically sends to all others, independently of
 // raft's heartbeats. It is encoded as JSON so that different releases can interoperate.
 type statusReport struct {
-	Clock    int64  `json:"clock"` // nanoseconds since the Unix epoch
+	// WallClock and Timestamp are the results of clock.report, in milliseconds since the Unix epoch.
+	WallClock int64 `json:"wall"`
+	Timestamp int64 `json:"timestamp,omitempty"`
+
 	Applied  uint64 `json:"applied"`
 	DiskFull bool   `json:"full,omitempty"`
 	Fetching bool   `json:"fetching,omitempty"` // a snapshot transfer is running
@@ -54,8 +57,9 @@ type statusReport struct {
 
 // broadcast sends this node's status report to all peers.
 func (x *statusExchange) broadcast() {
+	wall, timestamp := x.clock.report()
 	report := statusReport{
-		Clock: x.clock.now().UnixNano(), DiskFull: x.diskFull(), Fetching: x.fetching(),
+		WallClock: wall.UnixMilli(), Timestamp: timestamp, DiskFull: x.diskFull(), Fetching: x.fetching(),
 		IsLeader: x.leader.isSelf.Load(), Version: ledger.MaxVersion, Build: x.cfg.Build,
 	}
 	x.replica.mu.RLock()
@@ -97,8 +101,9 @@ func (x *statusExchange) receive(from uint64, data []byte) {
 		x.checksumIndex.Store(report.ChecksumIndex)
 		x.freshness.observeCommit(report.Applied, x.leader.term.Load(), x.cfg.Now())
 	}
-	if slices.Contains(x.membership.voterIDs(), from) {
-		x.clock.observePeer(from, time.Duration(report.Clock))
+	x.clock.observePeer(from, time.UnixMilli(report.WallClock), report.Timestamp, from == x.leader.id.Load())
+	if report.Timestamp == 0 && x.clock.synced.Load() {
+		x.broadcast() // the peer has just started, and rejects writes until it has this node's clock
 	}
 	if x.leader.isSelf.Load() && !report.Fetching {
 		// If raft is waiting for this peer to install a snapshot, the peer has either finished or

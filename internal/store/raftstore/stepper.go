@@ -76,7 +76,7 @@ func (s *stepper) handleInput(in *raftInput) {
 			s.outbox.markLost() // leadership was lost or too much is uncommitted; resend later
 		}
 	case in.forwarded != nil:
-		if s.leader.isSelf.Load() && s.clock.synchronized() {
+		if s.leader.isSelf.Load() && s.clock.synced.Load() {
 			// Failures are not reported. The follower resends after a timeout.
 			entry := ledger.AppendWithTimestamp(nil, in.forwarded, s.clock.timestamp())
 			if node.Propose(entry) == nil {

@@ -39,6 +39,7 @@ type Store struct {
 	ticker      *ticker
 	checkpoints *checkpointer
 	sweeper     *sweeper
+	timekeeper  *timekeeper
 	fetcher     *snapshotFetcher
 	server      *snapshotServer
 }
@@ -172,6 +173,15 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 // ErrRejected if the node is not a voter.
 func (s *Store) TransferLeadership(ctx context.Context, name string) error {
 	return s.admin.executeUntilDone(ctx, command{Action: actionTransfer, Name: name})
+}
+
+// Clock compares log time with the wall clocks.
+func (s *Store) Clock() ClockStatus { return s.timekeeper.status() }
+
+// ResetClock sets log time to the median of the voters' wall clocks, forward or backward, and waits
+// until the change is committed. It is idempotent. It returns ErrRejected if those clocks disagree.
+func (s *Store) ResetClock(ctx context.Context) error {
+	return s.admin.executeUntilDone(ctx, command{Action: actionResetClock})
 }
 
 // StepDown starts a leadership transfer if this node is the leader. Call it before a shutdown.

@@ -72,6 +72,7 @@ func (s *sweeper) step() time.Duration {
 	s.replica.mu.RLock()
 	ops := s.loadExpired()
 	expiry, expiring := s.replica.ledger.NextExpiry()
+	now := s.logTime()
 	s.replica.mu.RUnlock()
 	if len(ops) > 0 {
 		s.sweep(ops)
@@ -82,15 +83,18 @@ func (s *sweeper) step() time.Duration {
 		return background.Never
 	}
 	s.wakeThreshold.Store(expiry)
-	wait := min(max(expiry-s.clock.timestamp(), 0), time.Hour.Milliseconds())
+	wait := min(max(expiry-now, 0), time.Hour.Milliseconds())
 	return max(time.Duration(wait)*time.Millisecond, minSweepDelay)
 }
+
+// logTime returns the log time that a new entry would have. The caller holds replica.mu.
+func (s *sweeper) logTime() int64 { return s.clock.timestamp() - s.replica.ledger.Rewind() }
 
 // loadExpired returns operations that remove expired names, and loads those names into memory. It
 // returns nil if writes are being rejected or paused, or after a read error, which it logs. The caller
 // holds replica.mu.
 func (s *sweeper) loadExpired() []quipu.Op {
-	now := s.clock.timestamp()
+	now := s.logTime()
 	if expiry, ok := s.replica.ledger.NextExpiry(); !ok || expiry > now {
 		return nil
 	}

@@ -18,8 +18,7 @@ func (s *Store) wire(start time.Time) {
 	// These are referenced by components that they depend on, so they are filled in later.
 	s.pipeline, s.checkpoints = new(pipeline), new(checkpointer)
 
-	s.clock = new(clock)
-	s.clock.init(func() time.Time { return s.cfg.Now().Add(s.cfg.ClockOffset) })
+	s.clock = newClock(s.cfg)
 	s.leader = newLeaderState(s.cfg, start)
 	w := wiring{Store: s, inbox: new(combiningQueue[raftInput]), outbox: new(outbox), capacity: new(capacitySignal)}
 	w.peers = newPeerTable(s.env, s.leader)
@@ -50,7 +49,7 @@ type wiring struct {
 
 func (w *wiring) wireIdentity() {
 	w.membership = &membership{
-		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock,
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica,
 		announced: make(map[uint64]string),
 	}
 	w.incarnation = &incarnation{
@@ -92,10 +91,15 @@ func (w *wiring) wireAdmission() {
 		capacity:     w.capacity,
 		appliedIndex: w.reads.lastApplied, diskFull: w.checkpoints.diskFull, fetching: w.fetcher.running,
 	}
+	w.timekeeper = &timekeeper{
+		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
+		reads: w.reads, router: w.router, schedule: w.schedule,
+		wakeSweep: func() { w.sweeper.wake() },
+	}
 	w.admission = &admission{
 		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
 		membership: w.membership, handshake: w.handshake, status: w.status, checkpoints: w.checkpoints,
-		outbox: w.outbox, capacity: w.capacity,
+		outbox: w.outbox, capacity: w.capacity, clock: w.clock, timekeeper: w.timekeeper,
 	}
 }
 
@@ -160,7 +164,7 @@ func (w *wiring) wireCluster() {
 	w.admin = &admin{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, membership: w.membership,
 		peers: w.peers, freshness: w.freshness, inbox: w.inbox, reconciler: reconciler, driver: w.pipeline,
-		requestCheckpoint: w.checkpoints.force,
+		requestCheckpoint: w.checkpoints.force, resetClock: w.timekeeper.reset,
 	}
 	w.failover = &failover{env: w.env, leader: w.leader, membership: w.membership, inbox: w.inbox, driver: w.pipeline}
 	proposer := w.pipeline.proposer

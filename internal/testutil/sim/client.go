@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
@@ -217,8 +218,8 @@ func (s *Sim) exerciseOverflow(client int, next func()) {
 	})
 }
 
-// clockTolerance is how far log time may differ from true time. Log time follows the median of the
-// nodes' clocks, which are exchanged once per second.
+// clockTolerance is how far log time may differ from true time. Nodes exchange their clocks once per
+// second.
 const clockTolerance = 5 * time.Second
 
 const maxTTL = 15 * time.Second
@@ -238,16 +239,20 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 		if created.Code != quipu.CodeOK {
 			return
 		}
-		s.checkLogTime(created.Now, name)
+		s.checkLogTime(r, created.Now)
 		s.after(s.between(0, 2*ttl), func() {
 			get := []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: name}}
 			read := &request{sim: s, client: client, readOnly: true, throughLog: s.chance(50), ops: get}
 			s.startRequest(read, func(results []quipu.Result) {
 				if got := results[0]; got.Code == quipu.CodeOK {
-					s.checkLogTime(got.Now, name)
+					s.checkLogTime(read, got.Now)
+					if !got.Existed {
+						s.checkNotEarly(name, r.start, ttl)
+					}
 					// A read that bypasses the log may see an expired counter until an entry advances
-					// log time.
-					if exists := got.Now < created.ExpireAt; got.Existed != exists && (exists || read.throughLog) {
+					// log time. A counter stays expired if log time is set back.
+					exists := got.Now < created.ExpireAt
+					if got.Existed && !exists && read.throughLog || !got.Existed && exists && s.logTimeTrustedSince(r.start) {
 						s.fail("%s expires at %d; at %d got exists=%v, want %v", name, created.ExpireAt, got.Now, got.Existed, exists)
 					}
 				}
@@ -257,12 +262,14 @@ func (s *Sim) exerciseExpiry(client int, next func()) {
 }
 
 // checkLogTime checks that the log time in a result is within clockTolerance of true time. Shortly
-// after a disruption it may lag further. Log time stalls if too few clocks are reachable to outvote a
-// wrong clock, and from the loss of a leader until its successor has heard from another node.
-func (s *Sim) checkLogTime(ms int64, name string) {
+// after a disruption it may lag further, because a restarted node first continues from its log.
+func (s *Sim) checkLogTime(r *request, ms int64) {
+	if !s.logTimeTrustedSince(r.start) {
+		return
+	}
 	off := time.UnixMilli(ms).Sub(runStartTime.Add(s.now))
 	if off > clockTolerance || off < -clockTolerance && s.now-s.lastDisruption() > 2*clockTolerance {
-		s.fail("log time in a result for %s is off by %v, want at most %v", name, off, clockTolerance)
+		s.fail("log time in a result for %s is off by %v, want at most %v", r.ops[0].Name, off, clockTolerance)
 	}
 }
 
@@ -394,6 +401,8 @@ func (r *request) handleResults(results []quipu.Result) {
 	case code.Retryable():
 		retry = true
 	case code == quipu.CodeIDExpired:
+		minted := time.UnixMilli(r.ops[0].ID().Time()).Sub(runStartTime)
+		s.checkNotEarly("a request ID", minted, cmp.Or(s.cfg.Store.RequestIDRetention, limit.RequestIDRetention))
 		// The outcome of an earlier attempt can no longer be resolved.
 		for i := range results {
 			results[i].Code = quipu.CodeNotReady // reported as not applied
@@ -401,9 +410,8 @@ func (r *request) handleResults(results []quipu.Result) {
 				results[i].Code = quipu.CodeUnknown
 			}
 		}
-	case code == quipu.CodeIDAhead && s.now-s.faults.lastClockFault <= 2*clockTolerance:
-		// Log time may stall while one of two voters has a wrong clock. See checkLogTime.
-		retry = true
+	case code == quipu.CodeIDAhead && !s.logTimeTrustedSince(r.start):
+		retry = true // log time is behind until it is reset
 	case code != quipu.CodeOK && r.maybeApplied:
 		// The failure applies only to this attempt and does not consume the request ID. An earlier
 		// attempt may still be applied.

@@ -27,3 +27,95 @@ func makeTime(wall time.Time, monotonic time.Duration) time.Time {
 	}
 	return *(*time.Time)(unsafe.Pointer(&t))
 }
+
+// clockFaults tracks what wrong wall clocks may have done to log time.
+//
+// They must have no effect while the cluster runs. But if a majority of the voters restarts, the nodes
+// have to measure the downtime with their wall clocks. If one is wrong at that time, log time is
+// suspect until an operator has reset it.
+type clockFaults struct {
+	watching     bool
+	wrongUntil   time.Duration // when the last wrong clock is corrected
+	suspect      bool
+	suspectUntil time.Duration // when log time was last suspect
+}
+
+// clockReportDelay is how long a node may keep using what a peer reported about its clocks.
+const clockReportDelay = 4 * time.Second
+
+// stepClocks steps the wall clock of n, and of any number of other nodes, forward or backward.
+func (s *Sim) stepClocks(n *node) {
+	const day = 24 * time.Hour
+	// An offset between a day and the max downtime could make a restarted cluster forget opaque keys.
+	ranges := [][2]time.Duration{{0, 100 * time.Millisecond}, {0, time.Minute}, {0, 6 * time.Hour}, {60 * day, 400 * day}}
+	r := ranges[s.rng.IntN(len(ranges))]
+	offset, duration := s.between(r[0], r[1]), s.between(0, 10*time.Second)
+	if s.chance(40) {
+		offset = -offset
+	}
+	share := s.rng.IntN(150)
+	for _, o := range s.nodes {
+		if o == n || s.chance(share) {
+			o.clockOffset = offset
+			s.logf("clock offset of %s is %v", o.name, offset)
+			s.after(duration, func() { o.clockOffset = 0 })
+		}
+	}
+	c := &s.faults.clock
+	c.wrongUntil = max(c.wrongUntil, s.now+duration)
+	if !c.watching {
+		c.watching = true
+		s.watchClocks()
+	}
+}
+
+// watchClocks periodically checks for restarts, and resets a suspect log time once all clocks are
+// right.
+func (s *Sim) watchClocks() {
+	s.after(50*time.Millisecond, s.watchClocks)
+	s.noteRestarts()
+	c := &s.faults.clock
+	if !c.suspect || s.now <= c.wrongUntil+clockReportDelay {
+		return
+	}
+	if n := s.leader(); n != nil {
+		err := n.proc.store.ResetClock(canceledCtx)
+		s.logf("resetting log time through %s: %v", n.name, err)
+		c.suspect, c.suspectUntil = err != nil, s.now
+	}
+}
+
+// noteRestarts marks log time as suspect if a clock is wrong while a majority of the voters may be
+// restarting.
+func (s *Sim) noteRestarts() {
+	restarting, voters := 0, s.wantVoters()
+	for _, n := range s.nodes {
+		if n.isServing() {
+			n.proc.wasReady = n.proc.wasReady || n.proc.store.Ready() == nil
+			if v := n.voters(); v > 0 {
+				voters = min(voters, v)
+			}
+		}
+		if !n.isServing() || !n.proc.wasReady {
+			restarting++
+		}
+	}
+	if c := &s.faults.clock; restarting > voters/2 && s.now <= c.wrongUntil+clockReportDelay && c.watching {
+		c.suspect = true
+	}
+}
+
+// logTimeTrustedSince reports whether log time must have followed true time since the given time.
+func (s *Sim) logTimeTrustedSince(since time.Duration) bool {
+	c := &s.faults.clock
+	return !c.suspect && (c.suspectUntil == 0 || since > c.suspectUntil+clockReportDelay)
+}
+
+// checkNotEarly checks that something that was created at or after start has reached the end of its
+// lifetime in true time.
+func (s *Sim) checkNotEarly(what string, start, lifetime time.Duration) {
+	const slack = time.Second // for slewing and network delays
+	if age := s.now - start; age < lifetime-slack && s.logTimeTrustedSince(start) {
+		s.fail("%s expired after %v, want at least %v", what, age, lifetime)
+	}
+}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -10,11 +9,11 @@ import (
 // faults holds the fault injection state. Each seed enables only a few kinds of faults, so that
 // particular combinations occur often (swarm testing).
 type faults struct {
-	kinds          []faultKind
-	duration       time.Duration // length of the fault phase
-	stopped        bool
-	memberDropped  bool          // an operator has removed a member or replaced its disk
-	lastClockFault time.Duration // when a clock was last wrong; MaxInt64 while one still is
+	kinds         []faultKind
+	duration      time.Duration // length of the fault phase
+	stopped       bool
+	memberDropped bool // an operator has removed a member or replaced its disk
+	clock         clockFaults
 }
 
 type faultKind struct {
@@ -153,25 +152,7 @@ var faultKinds = []faultKind{
 		s.net.jitter = s.between(0, 60*time.Millisecond)
 		s.after(s.between(0, 6*time.Second), s.resetNetworkQuality)
 	}},
-	{"clock", func(s *Sim, n *node) {
-		// Keep a majority of the clocks correct, as log time requires. A recently fixed clock still
-		// counts as wrong, because peers use a partitioned node's last reported time.
-		wrong := 0
-		for _, o := range s.nodes {
-			if o != n && o.clockWrongUntil > s.now-20*time.Second {
-				wrong++
-			}
-		}
-		if wrong >= (len(s.nodes)-1)/2 {
-			return
-		}
-		maxOffset := []time.Duration{100 * time.Millisecond, time.Minute, 6 * time.Hour}[s.rng.IntN(3)]
-		n.clockOffset = s.between(-maxOffset, maxOffset)
-		s.logf("clock offset of %s is %v", n.name, n.clockOffset)
-		s.faults.lastClockFault = math.MaxInt64
-		n.clockWrongUntil = s.now + s.between(0, 10*time.Second)
-		s.after(n.clockWrongUntil-s.now, func() { n.clockOffset = 0; s.onClockFixed() })
-	}},
+	{"clock", (*Sim).stepClocks},
 	{"transfer", func(s *Sim, n *node) {
 		if n.isServing() {
 			n.proc.store.TransferLeadership(canceledCtx, s.nodes[s.rng.IntN(len(s.nodes))].name)
@@ -272,7 +253,7 @@ func (s *Sim) stopFaults() {
 		}
 		s.after(s.between(0, time.Second), n.start)
 	}
-	s.onClockFixed()
+	s.faults.clock.wrongUntil = min(s.faults.clock.wrongUntil, s.now)
 	s.after(2*time.Second, func() { s.clients.stopping = true })
 }
 
@@ -282,19 +263,11 @@ func (s *Sim) resetNetworkQuality() {
 }
 
 // lastDisruption returns the time of the last fault that could have stalled log time.
-func (s *Sim) lastDisruption() time.Duration {
-	last := s.faults.lastClockFault
+func (s *Sim) lastDisruption() (last time.Duration) {
 	for _, n := range s.nodes {
 		last = max(last, n.lastDisruption)
 	}
 	return last
-}
-
-// onClockFixed records the end of the clock faults once all clocks are correct.
-func (s *Sim) onClockFixed() {
-	if !slices.ContainsFunc(s.nodes, func(n *node) bool { return n.clockOffset != 0 }) {
-		s.faults.lastClockFault = s.now
-	}
 }
 
 // blockRoute drops all traffic in one direction until the network heals.

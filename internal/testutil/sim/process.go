@@ -17,14 +17,12 @@ import (
 
 // node is a simulated machine. Its disk and clock outlive its processes.
 type node struct {
-	sim         *Sim
-	name        string // also its network address
-	disk        *disk
-	clockOffset time.Duration // wall clock minus true time
-	proc        *process      // nil while no process runs
-	// clockWrongUntil is when the latest clock fault ends, or far in the past if there was none.
-	clockWrongUntil time.Duration
-	incarnations    int
+	sim          *Sim
+	name         string // also its network address
+	disk         *disk
+	clockOffset  time.Duration // wall clock minus true time
+	proc         *process      // nil while no process runs
+	incarnations int
 	// lastDisruption is when the other nodes last had a reason to consider this node dead.
 	lastDisruption time.Duration
 	removed        bool // an operator asked to remove it from the cluster
@@ -45,6 +43,7 @@ type process struct {
 	steps      int         // number of task steps run
 	onVote     func(*node) // if set, called once when the process next grants a vote
 	attempts   map[*attempt]struct{}
+	wasReady   bool // the store has been seen ready
 	dead       bool // the process has exited and has no further visible effects
 	unclosable bool // Pebble hit a fatal error, so the store cannot be closed
 	// blocked counts the coroutines that are waiting for the disk. While exclusive is set, disk
@@ -113,6 +112,7 @@ var canceledCtx = func() context.Context {
 func (p *process) open() {
 	s, n := p.node.sim, p.node
 	cfg := p.config()
+	s.noteRestarts()
 	var addrs []string
 	for _, o := range s.nodes {
 		addrs = append(addrs, o.name)
@@ -156,6 +156,7 @@ func (p *process) config() raftstore.Config {
 	cfg.FS, cfg.Transport, cfg.Background = p.disk, p, p
 	cfg.MinFreeSpaceBytes, cfg.Deterministic = minFreeBytes, true
 	cfg.Now, cfg.Fatal = n.now, p.fatal
+	cfg.Suspended = func() time.Duration { return 0 }
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	if s.log != nil {
 		opts := &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: s.useVirtualTime}

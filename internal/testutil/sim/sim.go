@@ -104,7 +104,7 @@ func newSim(cfg Config) *Sim {
 // startNodes creates the machines and schedules their start.
 func (s *Sim) startNodes(count int) {
 	for i := range count {
-		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk(), clockWrongUntil: -time.Hour})
+		s.nodes = append(s.nodes, &node{sim: s, name: fmt.Sprintf("n%d", i+1), disk: newDisk()})
 	}
 	s.after(0, func() {
 		for _, n := range s.nodes {
@@ -244,6 +244,9 @@ func (s *Sim) unsettledReason() string {
 	}
 	if reason := s.unhealthyReason(); reason != "" {
 		return reason
+	}
+	if s.faults.clock.suspect {
+		return "log time has not been reset"
 	}
 	for _, n := range s.nodes[1:] {
 		a, b := s.nodes[0].proc.store.Stats(), n.proc.store.Stats()

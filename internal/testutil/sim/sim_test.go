@@ -60,6 +60,16 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestClockSeeds combines wrong clocks with restarts, which the seeds of TestSeeds rarely do.
+func TestClockSeeds(t *testing.T) {
+	faults := []string{"clock", "blackout", "rolling-restart", "transfer"}
+	for seed := uint64(1); seed <= 5; seed++ {
+		if r, err := runSeed(t, Config{Seed: seed, Faults: faults}); err != nil {
+			t.Errorf("%v\n%+v", err, r)
+		}
+	}
+}
+
 func replayHint(seed uint64) string {
 	return fmt.Sprintf("replay: make sim SEED=%d", seed)
 }

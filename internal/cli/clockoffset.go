@@ -1,0 +1,8 @@
+//go:build !testhooks
+
+package cli
+
+import "time"
+
+// testClockOffset returns nil. Only builds with the testhooks tag can shift a node's clock.
+func testClockOffset() (func() time.Duration, error) { return nil, nil }

@@ -1,0 +1,29 @@
+//go:build testhooks
+
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+)
+
+// testClockOffset lets end-to-end tests shift a node's wall clock by a duration such as 90s or -3h.
+// QUIPU_TEST_CLOCK_OFFSET holds a fixed offset. QUIPU_TEST_CLOCK_FILE names a file that holds the
+// current offset, so that a test can step the clock of a running node.
+func testClockOffset() (func() time.Duration, error) {
+	if path := os.Getenv("QUIPU_TEST_CLOCK_FILE"); path != "" {
+		return func() time.Duration {
+			text, _ := os.ReadFile(path)
+			offset, _ := time.ParseDuration(strings.TrimSpace(string(text))) // 0 if the file is missing or invalid
+			return offset
+		}, nil
+	}
+	offset, err := time.ParseDuration(cmp.Or(os.Getenv("QUIPU_TEST_CLOCK_OFFSET"), "0"))
+	if err != nil {
+		return nil, fmt.Errorf("QUIPU_TEST_CLOCK_OFFSET: %w", err)
+	}
+	return func() time.Duration { return offset }, nil
+}

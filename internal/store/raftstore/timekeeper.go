@@ -1,0 +1,249 @@
+package raftstore
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger"
+)
+
+// timekeeper is the task that compares log time with the median of the voters' wall clocks. That median
+// affects the clock in only three cases:
+//
+//   - If no node has kept running, the leader uses it to measure the downtime, up to Config.MaxDowntime.
+//   - A difference of up to maxCorrection is slewed away.
+//   - An operator resets log time.
+//
+// Any other difference is only reported.
+type timekeeper struct {
+	env
+	replica    *replica
+	clock      *clock
+	leader     *leaderState
+	membership *membership
+	reads      *readIndex
+	router     *router
+	schedule   *tickSchedule
+	wakeSweep  func()
+
+	// Owned by the task.
+	loggedSteps uint64
+	logged      clockProblem
+}
+
+const (
+	// maxCorrection is the largest difference from the wall clocks that is attributed to drift.
+	maxCorrection = time.Minute
+	// resetTolerance is the difference from the wall clocks below which a reset has nothing to do.
+	resetTolerance = time.Second
+	// maxSweepLag is how far the sweeper may be behind at a rewind, which removes all expired names in
+	// one entry.
+	maxSweepLag      = 5 * time.Second
+	timekeeperPeriod = time.Second
+)
+
+// clockState is the timekeeper's view of the clocks.
+type clockState struct {
+	clockReading
+	synced bool
+	// offset is the median of the known wall clocks minus log time.
+	offset time.Duration
+	// majority and complete tell whether the clocks of most voters, and of all voters, are known.
+	majority, complete bool
+
+	rewind        time.Duration
+	lastTimestamp int64 // 0 in a new cluster
+	sweepLag      time.Duration
+}
+
+func (s *clockState) logTime() time.Time { return s.value.Add(-s.rewind) }
+
+func (k *timekeeper) state() clockState {
+	s := clockState{synced: k.clock.synced.Load()}
+	k.replica.mu.RLock()
+	l := k.replica.ledger
+	s.rewind, s.lastTimestamp = time.Duration(l.Rewind())*time.Millisecond, l.LastTimestamp()
+	expiry, expiring := l.NextExpiry()
+	k.replica.mu.RUnlock()
+
+	k.clock.advanceTo(time.UnixMilli(s.lastTimestamp))
+	voters := k.membership.voterIDs()
+	s.clockReading = k.clock.read(k.id, voters, s.rewind)
+	s.majority, s.complete = len(s.voters) > len(voters)/2, len(s.voters) == len(voters)
+	s.offset = s.local
+	if len(s.voters) > 0 {
+		s.offset = median(s.voters)
+	}
+	if expiring && expiry < s.logTime().UnixMilli() {
+		s.sweepLag = s.logTime().Sub(time.UnixMilli(expiry))
+	}
+	return s
+}
+
+// start runs the first step at once, which synchronizes the clock of a sole voter.
+func (k *timekeeper) start() { k.cfg.Background.Start("timekeeper", k.step(), k.step) }
+
+func (k *timekeeper) step() time.Duration {
+	leading := k.leading()
+	s := k.state()
+	if !s.synced && leading && k.canMeasureDowntime(&s) && k.problem(&s) != downtimeUnconfirmed {
+		if s.lastTimestamp != 0 && s.offset > 0 {
+			k.logger.Info("log time resumed", "downtime", s.offset.Round(time.Millisecond))
+		}
+		k.advance(&s)
+		s = k.state()
+	}
+	k.log(&s)
+	if !s.synced {
+		return k.cfg.TickInterval
+	}
+	if s.majority && s.offset.Abs() <= maxCorrection {
+		k.clock.slew(s.offset)
+	}
+	if s.sweepLag > 0 {
+		k.wakeSweep() // the sweeper's timer does not notice a jump of the clock
+	}
+	return timekeeperPeriod
+}
+
+// leading reports whether this node is the leader and has applied the entries of all earlier leaders.
+func (k *timekeeper) leading() bool {
+	return k.leader.isSelf.Load() && k.reads.hasApplied(&freshness{term: k.leader.term.Load()})
+}
+
+// canMeasureDowntime reports whether the leader has waited long enough for the other voters. One that
+// has kept running would synchronize the clock, and any other could outvote a wrong clock.
+func (k *timekeeper) canMeasureDowntime(s *clockState) bool {
+	return s.complete || s.majority && k.cfg.Now().Sub(*k.leader.changedAt.Load()) >= aliveTimeout
+}
+
+// advance moves the leader's clock forward to the wall clocks, and notifies the followers.
+func (k *timekeeper) advance(s *clockState) {
+	k.clock.syncTo(s.value.Add(s.offset))
+	k.schedule.leaderFound.Store(true)
+}
+
+// reset runs on the leader and sets log time to the wall clocks. Like other commands, it is repeated
+// until it is done. A repeated rewind has no further effect, because the entry holds the total.
+func (k *timekeeper) reset() response {
+	leading := k.leading()
+	s := k.state()
+	if !leading || !s.majority || !s.synced && k.problem(&s) != downtimeUnconfirmed {
+		return pendingResponse("waiting for the other voters")
+	}
+	if spread := slices.Max(s.voters) - slices.Min(s.voters); spread > maxCorrection || spread < 0 /* overflow */ {
+		return rejectedResponse("the voters' wall clocks differ by more than %v; correct them first", maxCorrection)
+	}
+	e := ledger.Entry{Type: ledger.EntryTime}
+	switch {
+	case s.offset < -resetTolerance:
+		if s.sweepLag > maxSweepLag {
+			return pendingResponse("waiting for expired counters to be removed")
+		}
+		e = ledger.Entry{Type: ledger.EntryRewind, Rewind: (s.rewind - s.offset).Milliseconds()}
+	case s.offset > resetTolerance || !s.synced:
+		k.advance(&s)
+	case s.value.Sub(time.UnixMilli(s.lastTimestamp)) <= maxCorrection: // the log has recorded the time
+		return response{State: stateDone}
+	}
+	if s.offset.Abs() > resetTolerance {
+		k.logger.Warn("resetting log time", "from", s.logTime().UTC(), "to", s.logTime().Add(s.offset).UTC())
+	}
+	k.clock.slew(0)
+	e.Timestamp = k.clock.timestamp()
+	k.router.proposeIdempotent(ledger.AppendEntry(nil, &e))
+	return pendingResponse("log time is being reset")
+}
+
+// clockProblem is a condition that needs an operator. Its value is the log message.
+type clockProblem string
+
+const (
+	noClockProblem      clockProblem = ""
+	downtimeUnconfirmed clockProblem = "downtime needs confirmation"
+	logTimeDiffers      clockProblem = "log time differs from the wall clock"
+	localClockDiffers   clockProblem = "wall clock differs from the other nodes"
+)
+
+func (k *timekeeper) problem(s *clockState) clockProblem {
+	switch {
+	case !s.synced && s.majority && s.lastTimestamp != 0 && s.offset > k.cfg.MaxDowntime:
+		return downtimeUnconfirmed
+	case !s.synced:
+		return noClockProblem
+	case s.offset.Abs() > maxCorrection:
+		return logTimeDiffers
+	case s.local.Abs() > maxCorrection:
+		return localClockDiffers
+	}
+	return noClockProblem
+}
+
+// warning describes the current problem and its remedy. It returns "" if there is none.
+func (k *timekeeper) warning(s *clockState) string {
+	relation := func(d time.Duration) string {
+		if d < 0 {
+			return d.Abs().Round(time.Second).String() + " behind"
+		}
+		return d.Round(time.Second).String() + " ahead of"
+	}
+	switch k.problem(s) {
+	case downtimeUnconfirmed:
+		return fmt.Sprintf("the wall clock is %s log time, which exceeds --max-downtime (%v); "+
+			"correct the clock or, if it is right, run quipu clock reset", relation(s.offset), k.cfg.MaxDowntime)
+	case logTimeDiffers:
+		return fmt.Sprintf("the wall clock is %s log time; correct the clock or, if it is right, run quipu clock reset",
+			relation(s.offset))
+	case localClockDiffers:
+		return fmt.Sprintf("this node's wall clock is %s the other nodes' clocks; correct it", relation(s.local))
+	}
+	return ""
+}
+
+// log reports new steps of the wall clock and changes of the problem.
+func (k *timekeeper) log(s *clockState) {
+	if s.steps != k.loggedSteps {
+		k.loggedSteps = s.steps
+		k.logger.Warn("wall clock stepped", "step", s.lastStep.Round(time.Millisecond))
+	}
+	switch problem := k.problem(s); problem {
+	case k.logged:
+	case noClockProblem:
+		k.logged = problem
+		k.logger.Info("log time agrees with the wall clock")
+	default:
+		k.logged = problem
+		k.logger.Warn(string(problem), "log_time", s.logTime().UTC(), "detail", k.warning(s))
+	}
+}
+
+// ready returns nil if the clock is synchronized, and otherwise the reason.
+func (k *timekeeper) ready() error {
+	if k.clock.synced.Load() {
+		return nil
+	}
+	if s := k.state(); k.problem(&s) == downtimeUnconfirmed {
+		return errors.New(k.warning(&s))
+	}
+	return errors.New("waiting for the other nodes' clocks")
+}
+
+// ClockStatus compares log time with the wall clocks.
+type ClockStatus struct {
+	// LogTime is the log time that a new entry would have. WallTime is the median of the voters' wall
+	// clocks, and LocalTime is this node's wall clock.
+	LogTime, WallTime, LocalTime time.Time
+	// Steps counts the steps of this node's wall clock since Open.
+	Steps uint64
+	// Warning describes a problem that needs an operator, or is empty.
+	Warning string
+}
+
+// status implements Store.Clock.
+func (k *timekeeper) status() ClockStatus {
+	s := k.state()
+	t := s.logTime()
+	return ClockStatus{LogTime: t, WallTime: t.Add(s.offset), LocalTime: t.Add(s.local), Steps: s.steps, Warning: k.warning(&s)}
+}
