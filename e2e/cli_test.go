@@ -59,7 +59,9 @@ func TestCommands(t *testing.T) {
 		{"add", "expected \"<name>\"", 2},
 		{"add hits x", "expected a 64-bit decimal integer", 2},
 		{"bench --batch 0", "--batch is 0, must be between 1 and 10000", 2},
-		{"import - ", "--source NAME", 2},
+		{"import --follow -", "--follow requires files", 2},
+		{"import --source x a b", "--source names one log", 2},
+		{"import --format nosuch a", "unknown format", 2},
 		{"import nofile", "no such file", 1},
 		{"health", "", 0},
 	})

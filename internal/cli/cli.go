@@ -51,7 +51,7 @@ type commands struct {
 	List   listCmd   `cmd:"" group:"data" help:"List counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
 	Tenant tenantCmd `cmd:"" group:"data" help:"List, configure or delete tenants."`
-	Import importCmd `cmd:"" group:"data" help:"Count the requests in an access log, each exactly once."`
+	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
 	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`

@@ -7,68 +7,106 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/tool/accesslog"
 )
 
 type importCmd struct {
 	tenantFlags
-	File     string `arg:"" help:"Access log, or - for standard input (requires --source)."`
-	Format   string `help:"Log format; common includes combined." enum:"auto,common,json" default:"auto"`
-	Source   string `help:"Name under which progress is stored (default: a hash of the first line)."`
-	MaxPaths int    `help:"Maximum number of per-path counters; further paths count as path/_other." default:"1000"`
-	Follow   bool   `help:"Keep importing as the log grows and is rotated, like tail -F."`
-	LastLine bool   `help:"Count a final line that has no newline. The log must not grow afterward."`
+	Files  []string          `arg:"" name:"file" sep:"none" help:"Access logs, which may be compressed with gzip or zstd; - is standard input."`
+	Format string            `help:"Name of a log format, or an NGINX log_format string." default:"auto"`
+	Field  map[string]string `help:"JSON key for status, path, bytes or client, as in status=response.code."`
 
-	Field map[string]string `help:"Override the JSON key for status, path, bytes or client, as in status=response.code."`
+	DryRun        bool   `help:"Parse the logs and print their totals, without contacting a server."`
+	Follow        bool   `help:"Keep importing as the logs grow and are rotated, like tail -F."`
+	AllowUnparsed bool   `help:"Count any number of malformed lines in lines/unparsed, instead of stopping."`
+	LastLine      bool   `help:"Count a final request that has no newline, even if the line may be incomplete."`
+	MaxPaths      int    `help:"Maximum number of per-path counters; further paths count as path/_other." default:"1000"`
+	Source        string `help:"Count the log under this name, separately from any import of it under another name." placeholder:"NAME"`
 }
 
 func (*importCmd) Help() string {
 	return `Updates these counters in the tenant: requests, status/CODE, status/2xx and so on, errors (status
 400 and above), bytes, lines/unparsed and path/PATH. Adds client addresses to the item set "clients".
 
-No line is counted twice, even if you import the log again later, run several importers at once, or
-kill the importer or the server.`
+A log is recognized by its content. No line is counted twice, even if you import the log again after it
+was renamed or compressed, run several importers at once, or kill the importer or the server.
+
+These formats are detected, also inside CRI, Docker json-file and syslog lines: ` + strings.Join(accesslog.FormatNames(), ", ") + `.
+If a log does not match its format, the import fails without counting it.`
 }
 
 // maxUnparsedShown is the number of unparsable lines that are printed as examples.
 const maxUnparsedShown = 3
 
-// jsonFields applies --field to the default JSON keys.
-func (c *importCmd) jsonFields() (accesslog.Fields, error) {
-	fields := accesslog.DefaultFields
-	for field, key := range c.Field {
-		switch field {
-		case "status":
-			fields.Status = key
-		case "path":
-			fields.Path = key
-		case "bytes":
-			fields.Bytes = key
-		case "client":
-			fields.Client = key
-		default:
-			return fields, usageErrorf("--field: unknown field %q; use status, path, bytes or client", field)
-		}
+func (c *importCmd) checkFlags() error {
+	stdin := slices.Index(c.Files, "-")
+	switch {
+	case c.MaxPaths < 1:
+		return usageErrorf("--max-paths is %d, must be at least 1", c.MaxPaths)
+	case c.Follow && (stdin >= 0 || c.Source != "" || c.LastLine || c.DryRun):
+		return usageErrorf("--follow requires files, and cannot be combined with --source, --last-line or --dry-run")
+	case stdin >= 0 && slices.Contains(c.Files[stdin+1:], "-"):
+		return usageErrorf("standard input can be read only once")
+	case c.Source != "" && len(c.Files) > 1:
+		return usageErrorf("--source names one log, but there are %d files", len(c.Files))
 	}
-	return fields, nil
+	if err := quipu.ValidateName("source/" + c.Source + "/offset"); err != nil {
+		return usageErrorf("--source: %v", err)
+	}
+	return nil
 }
 
-// Run imports the log. Without --follow, it succeeds only if every complete line has been counted.
+// Run imports the logs. Without --follow, it succeeds only if every complete line has been counted.
 func (c *importCmd) Run(ctx context.Context) error {
-	fields, err := c.jsonFields()
-	if err != nil {
+	if err := c.checkFlags(); err != nil {
 		return err
 	}
-	if c.MaxPaths < 1 {
-		return usageErrorf("--max-paths is %d, must be at least 1", c.MaxPaths)
+	format, err := accesslog.ParseFormat(c.Format, c.Field)
+	if err != nil {
+		return usageErrorf("%v", err)
 	}
+	statusLine := newProgress()
+	defer statusLine.clear()
+	var total accesslog.Totals
+	numUnparsed := 0
+	cfg := accesslog.Config{
+		Format: format, Source: c.Source, MaxPaths: c.MaxPaths, LastLine: c.LastLine, AllowUnparsed: c.AllowUnparsed,
+		OnFormat: func(log, format string) {
+			if !c.JSON {
+				statusLine.printLine("%s: format %s", log, format)
+			}
+		},
+		OnUnparsed: func(log string, number int64, line string) {
+			if numUnparsed++; numUnparsed <= maxUnparsedShown {
+				statusLine.printLine("%s:%d: not parsed: %.200q", log, number, line)
+			}
+		},
+		OnBatch: func(t accesslog.Totals) {
+			total.Add(t)
+			statusLine.update("%d lines, %d requests, %d not parsed", total.Lines, total.Requests, total.Unparsed)
+		},
+	}
+	if !c.DryRun {
+		if cfg.Client, err = c.connect(ctx); err != nil {
+			return err
+		}
+	}
+	if c.Follow {
+		return accesslog.Follow(ctx, cfg, c.Files, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	}
+	return c.importAll(ctx, cfg, statusLine)
+}
 
+func (c *importCmd) connect(ctx context.Context) (*client.Client, error) {
 	// Fail fast on a wrong address. Once it has started, the importer waits out server failures.
 	if err := c.checkReady(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	// A table store completes any interrupted atomic batch before it accepts the next one, which can
 	// take minutes after a failure. With --follow, the importer instead retries with a short timeout,
@@ -77,92 +115,64 @@ func (c *importCmd) Run(ctx context.Context) error {
 	if c.Follow {
 		timeout = c.Timeout
 	}
-	cl, err := client.New(client.Config{Servers: c.Server, Tenant: c.Tenant, Timeout: timeout, FailFast: c.Follow, NoIDs: true})
-	if err != nil {
-		return err
-	}
-
-	statusLine := newProgress()
-	numUnparsed := 0
-	cfg := accesslog.Config{
-		Client: cl, Parser: accesslog.Parser{Format: accesslog.Format(c.Format), Fields: fields},
-		Source: c.Source, MaxPaths: c.MaxPaths, LastLine: c.LastLine,
-		OnUnparsed: func(line []byte) {
-			numUnparsed++
-			if numUnparsed <= maxUnparsedShown {
-				statusLine.printLine("not parsed: %.200q", line)
-			}
-		},
-		OnBatch: func(t accesslog.Totals, _ int64) {
-			statusLine.update("%d lines, %d requests, %d not parsed", t.Lines, t.Requests, t.Unparsed)
-		},
-	}
-
-	if c.Follow {
-		if c.File == "-" || c.Source != "" || c.LastLine {
-			return usageErrorf("--follow requires a file, and cannot be combined with --source or --last-line")
-		}
-		err := accesslog.Follow(ctx, cfg, c.File, slog.New(slog.NewTextHandler(os.Stderr, nil)))
-		statusLine.clear()
-		return err
-	}
-	return c.importOnce(ctx, cfg, statusLine)
+	return client.New(client.Config{Servers: c.Server, Tenant: c.Tenant, Timeout: timeout, FailFast: c.Follow, NoIDs: true})
 }
 
-// importOnce imports up to the current end of the log and prints a summary.
-func (c *importCmd) importOnce(ctx context.Context, cfg accesslog.Config, statusLine *progress) error {
-	var importer *accesslog.Importer
-	if c.File == "-" {
-		if c.Source == "" {
-			return usageErrorf("reading standard input requires --source NAME, under which progress is stored")
-		}
+// importAll imports each log up to its current end. A bad log does not keep the others from being imported.
+func (c *importCmd) importAll(ctx context.Context, cfg accesslog.Config, statusLine *progress) error {
+	var errs []error
+	for _, file := range c.Files {
+		start := time.Now()
+		var summary accesslog.Summary
 		var err error
-		if importer, err = accesslog.NewStream(cfg, os.Stdin); err != nil {
-			return err
+		if file == "-" {
+			file = "standard input"
+			summary, err = accesslog.ImportStream(ctx, cfg, file, os.Stdin)
+		} else {
+			summary, err = accesslog.ImportFile(ctx, cfg, file)
 		}
-	} else {
-		f, err := os.Open(c.File)
-		if err != nil {
-			return err
+		statusLine.clear()
+		if err == nil || summary.Lines > 0 {
+			errs = append(errs, c.report(file, summary, time.Since(start)))
 		}
-		defer f.Close()
-		importer = accesslog.NewFile(cfg, f)
+		_, fromServer := errors.AsType[*quipu.Error](err)
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return errors.Join(append(errs, errors.New("interrupted; run the same command to resume"))...)
+		case fromServer:
+			return errors.Join(append(errs, fmt.Errorf("%w; run the same command to resume", c.explainNoServer(err)))...)
+		case errors.Is(err, accesslog.ErrSourceMismatch):
+			err = fmt.Errorf("%w; to count all of it as a separate log, use --source with a new name", err)
+		}
+		errs = append(errs, err)
 	}
-
-	start := time.Now()
-	err := importer.Run(ctx)
-	statusLine.clear()
-	switch {
-	case errors.Is(err, accesslog.ErrSourceMismatch):
-		return fmt.Errorf("%w; to import it as a separate log, use --source NAME", err)
-	case ctx.Err() != nil:
-		return fmt.Errorf("interrupted at byte %d; run the same command to resume", importer.Offset())
-	case err != nil:
-		return fmt.Errorf("%w; run the same command to resume", c.explainNoServer(err))
-	}
-	return c.report(importer, time.Since(start))
+	return errors.Join(errs...)
 }
 
-func (c *importCmd) report(importer *accesslog.Importer, elapsed time.Duration) error {
-	var remainingBytes int64
-	if info, err := os.Stat(c.File); err == nil && c.File != "-" {
-		remainingBytes = max(0, info.Size()-importer.Offset())
-	}
-	t := importer.Total()
+func (c *importCmd) report(file string, s accesslog.Summary, elapsed time.Duration) error {
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(struct {
-			accesslog.Totals
-			Source    string  `json:"source"`
-			Offset    int64   `json:"offset"`
-			LeftBytes int64   `json:"leftBytes"`
-			Seconds   float64 `json:"seconds"`
-		}{t, importer.Source(), importer.Offset(), remainingBytes, elapsed.Seconds()})
+			File string `json:"file"`
+			accesslog.Summary
+			DryRun  bool    `json:"dryRun,omitempty"`
+			Seconds float64 `json:"seconds"`
+		}{file, s, c.DryRun, elapsed.Seconds()})
 	}
-	fmt.Printf("counted %d lines in %.1f s: %d requests, %d errors, %d bytes, %d lines not parsed\n",
-		t.Lines, elapsed.Seconds(), t.Requests, t.Errors, t.Bytes, t.Unparsed)
-	fmt.Printf("imported up to byte %d (source %s)\n", importer.Offset(), importer.Source())
-	if remainingBytes > 0 {
-		fmt.Printf("skipped a final line of %d bytes that has no newline; use --last-line to count it\n", remainingBytes)
+	verb := "counted"
+	if c.DryRun {
+		verb = "dry run: read"
+	}
+	fmt.Printf("%s: %s %d lines in %.1f s: %d requests, %d errors, %d bytes, %d lines not parsed\n",
+		file, verb, s.Lines, elapsed.Seconds(), s.Requests, s.Errors, s.Bytes, s.Unparsed)
+	switch {
+	case s.Shorter:
+		fmt.Printf("%s: skipped as an earlier copy of a longer log that is already imported (source %s)\n", file, s.Source)
+	case s.Source != "" && !c.DryRun:
+		fmt.Printf("%s: imported up to byte %d (source %s)\n", file, s.Offset, s.Source)
+	}
+	if s.LeftBytes > 0 {
+		fmt.Printf("%s: skipped a final line of %d bytes that has no newline and may be incomplete; "+
+			"if it is a whole request, use --last-line to count it\n", file, s.LeftBytes)
 	}
 	return nil
 }

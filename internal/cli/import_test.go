@@ -61,7 +61,7 @@ func TestFollowUnreadyServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i == 0 {
-			c := importCmd{File: path, Format: "auto", MaxPaths: 1, Follow: true}
+			c := importCmd{Files: []string{path}, Format: "auto", MaxPaths: 1, Follow: true}
 			c.Server = []string{server.URL}
 			c.Tenant = "default"
 			c.Timeout = 100 * time.Millisecond

@@ -1,7 +1,7 @@
 package accesslog
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,356 +11,295 @@ import (
 	"github.com/quipudb/quipu/client"
 )
 
-const (
-	// maxBatchBytes limits how much of the access log one atomic batch covers. maxBatchOps and
-	// maxBatchTextBytes limit its operations, so that they fit in one Raft log entry.
-	maxBatchBytes     = 4 << 20
-	maxBatchOps       = 8_000
-	maxBatchTextBytes = 1 << 20
-	// maxOpsPerLine is an upper bound on the operations that one line adds to a batch.
-	maxOpsPerLine = 8
-)
-
-// ErrSourceMismatch means that a log's content does not match the position stored for its source.
-var ErrSourceMismatch = errors.New("the log differs from the one previously imported under this source")
-
-// Config configures an Importer. Client and Parser are required.
+// Config configures an import.
 type Config struct {
 	// Client determines the server and tenant. It need not send request IDs, because the precondition
-	// on the position already makes retries safe.
+	// on the position already makes retries safe. If Client is nil, the import is a dry run: it parses
+	// and validates the whole log, as if none of it had been imported.
 	Client *client.Client
-	Parser Parser
-	// Source identifies the log. It defaults to a hash of the first line, and is required for a
-	// stream.
+	Format Format
+	// Source, if not empty, replaces the source ID that is derived from the log's content.
 	Source string
 	// MaxPaths limits the number of paths with their own counter. Zero means 1,000.
 	MaxPaths int
-	// LastLine counts a final line that has no newline. The log must not grow afterwards.
+	// LastLine counts a final request that has no newline, even if the line may be incomplete.
 	LastLine bool
-	// OnBatch, if not nil, is called after each batch with the running totals and the new offset.
-	OnBatch func(total Totals, offset int64)
-	// OnUnparsed, if not nil, is called for each malformed line after its batch is applied. The line
-	// is valid only during the call.
-	OnUnparsed func(line []byte)
+	// AllowUnparsed counts any number of malformed lines, instead of taking them for a wrong format.
+	AllowUnparsed bool
+
+	// OnFormat, if not nil, is called once for each log that has new requests.
+	OnFormat func(log, format string)
+	// OnBatch, if not nil, is called with the totals of each applied batch.
+	OnBatch func(Totals)
+	// OnUnparsed, if not nil, is called for each line that was counted as unparsed.
+	OnUnparsed func(log string, number int64, line string)
 }
 
-// Importer counts the lines of one log. It is not safe for concurrent use, but any number of
-// importers, in any processes, may import the same log concurrently.
+// Summary describes the import of one log.
+type Summary struct {
+	// Totals covers the lines that this import, rather than any other, has counted.
+	Totals
+	Format string `json:"format"` // empty if there were no new requests
+	Source string `json:"source"` // empty if the log has no complete line
+	// Offset is the number of normalized bytes of the source that have been imported.
+	Offset int64 `json:"offset"`
+	// LeftBytes is the length of a last line that has no newline and was not counted.
+	LeftBytes int `json:"leftBytes"`
+	// Shorter means that the log is taken to be an earlier copy of a longer log that was imported before.
+	Shorter bool `json:"shorter"`
+}
+
+// ImportFile imports the log at path up to its current end. The log may be compressed, or a named pipe.
+// Any number of imports, in any processes, may read the same log concurrently. The summary is valid
+// even after an error.
+func ImportFile(ctx context.Context, cfg Config, path string) (Summary, error) {
+	in, err := openFile(ctx, path)
+	if err != nil {
+		return Summary{}, err
+	}
+	defer in.close()
+	return newImporter(cfg, in).run(ctx)
+}
+
+// ImportStream is like ImportFile, for a stream that starts at the beginning of a log. If it returns before
+// the end of the stream, one call of r.Read may still be in progress.
+func ImportStream(ctx context.Context, cfg Config, name string, r io.Reader) (Summary, error) {
+	in := openStream(name, r)
+	defer in.close()
+	return newImporter(cfg, in).run(ctx)
+}
+
+// importer counts the lines of one log.
 //
-// The position is stored in two counters: source/<id>/offset is the number of bytes imported, and
-// source/<id>/check is a checksum of the last imported line. Each atomic batch advances the position
-// with a compare-and-swap and adds the counts of the lines it covers, so exactly one batch counts each
-// line. If the compare-and-swap fails, the importer reloads the position and continues from there.
-type Importer struct {
-	cfg      Config
-	log      io.ReaderAt
-	isStream bool // a stream cannot seek back far, and cannot be truncated
-	// readLines is like log.ReadAt, but may return early once it has a complete line.
-	readLines func(p []byte, offset int64) (int, error)
-	source    string
+// Each atomic batch advances the source's position with a compare-and-swap and adds the counts of the
+// lines it covers, so exactly one batch counts each line. If the compare-and-swap fails or its outcome is
+// unknown, the importer reloads the position and continues from there.
+type importer struct {
+	window
+	cfg       Config
+	name      string
+	following bool   // the caller keeps reading after the current end of the log
+	format    string // set once a sample has been validated
 
-	// The position and path counters, cached from the server.
-	offset      int64
-	checksum    int64  // checksum of the line that ends at offset
-	revision    uint64 // revision of the offset counter, or 0 if it does not exist
-	paths       map[string]struct{}
-	loaded      bool // the cached state is valid
-	everMatched bool // the log has matched the stored position at least once
+	source *source // nil until the log is identified
+	stale  bool    // source must be reloaded
+	// verified means that the log has been read up to the source's offset, and matches the source.
+	verified bool
+	paths    map[string]struct{} // the existing path counters, or nil if they must be reloaded
 
-	pending *batch // the last batch, if its outcome is unknown
+	unknown *batch // the last batch, if its outcome is unknown
 	total   Totals
-	buffer  []byte
-	ops     []quipu.Op
 }
 
-// batch holds the counts for a range of lines, and the position after them.
+// batch holds the counts for a range of records.
 type batch struct {
 	*tally
-	end           int64
-	checksum      int64
-	unparsedLines [][]byte // slices of the importer's buffer
+	sourceID string
+	last     line
+	unparsed []line
 }
 
-// NewFile returns an importer of a log that can be read at any offset.
-func NewFile(cfg Config, log io.ReaderAt) *Importer {
-	return newImporter(cfg, log, log.ReadAt)
+func newImporter(cfg Config, in *input) *importer {
+	cfg.MaxPaths = cmp.Or(max(cfg.MaxPaths, 0), 1000)
+	return &importer{cfg: cfg, name: in.name, stale: true, window: window{
+		scanner: scanner{r: in}, parser: newParser(cfg.Format), canGrow: in.canGrow, forceLastLine: cfg.LastLine,
+	}}
 }
 
-// NewStream returns an importer for a log that cannot seek. The stream must start at the beginning of
-// the log, and lines that were already imported are skipped. cfg.Source is required.
-func NewStream(cfg Config, r io.Reader) (*Importer, error) {
-	if cfg.Source == "" {
-		return nil, errors.New("a stream requires a source name")
-	}
-	s := newStream(r, maxBatchBytes)
-	im := newImporter(cfg, s, s.readLines)
-	im.isStream = true
-	return im, nil
-}
+// expectsMore reports whether this import may still read lines after those in the window.
+func (im *importer) expectsMore() bool { return !im.atEOF || im.following && !im.isFinished() }
 
-func newImporter(cfg Config, log io.ReaderAt, readLines func([]byte, int64) (int, error)) *Importer {
-	if cfg.MaxPaths <= 0 {
-		cfg.MaxPaths = 1000
-	}
-	return &Importer{cfg: cfg, log: log, readLines: readLines, source: cfg.Source, buffer: make([]byte, maxBatchBytes)}
-}
-
-// Total returns the totals of the lines that this importer, rather than any other, has counted.
-func (im *Importer) Total() Totals { return im.total }
-
-// Source returns the source ID. A derived ID is empty until the log's first line is complete.
-func (im *Importer) Source() string { return im.source }
-
-// Offset returns the number of bytes of the log that have been imported.
-func (im *Importer) Offset() int64 { return im.offset }
-
-// Run imports until it reaches the end of the log or ctx is done. It may be called again after the log
-// has grown, or after a retryable error.
-func (im *Importer) Run(ctx context.Context) error {
+func (im *importer) run(ctx context.Context) (Summary, error) {
 	for {
-		if more, err := im.next(ctx); err != nil || !more {
-			return err
+		more, err := im.step(ctx)
+		if e, ok := errors.AsType[*formatError](err); ok && !e.conclusive && !im.atEOF {
+			more, err = true, nil
+		}
+		switch {
+		case err != nil || more:
+		case im.truncated:
+			err = fmt.Errorf("%w; import its rotated copy and run the command again", errTruncated)
+		case len(im.head) == 0 && im.summary().LeftBytes > 0 && (im.isFinished() || im.cfg.LastLine):
+			l, _ := im.scanner.unterminated()
+			err = &formatError{problem: "the only line is not a complete request", example: l, fix: "check the log and --format"}
+		}
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return im.summary(), fmt.Errorf("%s: %w", im.name, err)
+		}
+		if !more {
+			return im.summary(), nil
 		}
 	}
 }
 
-// next loads the position if necessary and imports one batch. It returns false at the end of the log.
-func (im *Importer) next(ctx context.Context) (more bool, err error) {
-	if !im.loaded {
-		if ok, err := im.loadPosition(ctx); err != nil || !ok {
-			return false, err
-		}
+func (im *importer) summary() Summary {
+	s := Summary{Totals: im.total, Format: im.format}
+	l, ok := im.scanner.unterminated()
+	if im.source != nil {
+		s.Source, s.Offset, s.Shorter = im.source.id, im.source.offset, im.atEOF && l.end() < im.source.offset
 	}
-	more, err = im.importBatch(ctx)
-	if err == nil {
-		return more, nil
+	if ok && im.atEOF && !l.isComment() && (im.stale || l.start >= s.Offset) {
+		s.LeftBytes = len(l.text)
 	}
-	im.loaded = false
-	if ctx.Err() == nil && (errors.Is(err, quipu.ErrPrecondition) || errors.Is(err, quipu.ErrUnknown)) {
-		return true, nil // the position has or may have changed, so reload it and continue
-	}
-	return false, err
+	return s
 }
 
-// loadPosition reads the position and the existing path counters from the server. It returns false if
-// the source ID cannot be derived yet, because the log's first line is incomplete.
-func (im *Importer) loadPosition(ctx context.Context) (ok bool, err error) {
-	if im.source == "" {
-		if im.source, ok, err = sourceID(im.log, im.cfg.LastLine); err != nil || !ok {
-			return false, err
-		}
-	}
-	if err := quipu.ValidateName(im.offsetName()); err != nil {
-		return false, fmt.Errorf("invalid source name: %w", err)
-	}
-
-	results, err := im.cfg.Client.Atomic(ctx, []quipu.Op{
-		{Kind: quipu.KindGet, Name: im.offsetName()},
-		{Kind: quipu.KindGet, Name: im.checksumName()},
-	})
-	if err != nil {
-		return false, fmt.Errorf("read import position: %w", err)
-	}
-	offset, checksum := results[0], results[1]
-	im.offset = offset.Value
-	im.checksum = checksum.Value
-	im.revision = 0
-	if offset.Existed {
-		im.revision = offset.Revision
-	}
-	if err := im.verify(); err != nil {
+// step reads more of the log and commits at most one batch. It returns false if it has nothing more to do
+// until the log grows. It may be called again after any error.
+func (im *importer) step(ctx context.Context) (more bool, err error) {
+	before := im.headSum()
+	if err := im.fill(); err != nil {
 		return false, err
 	}
+	// A longer head may show that the log belongs to another source.
+	im.stale = im.stale || im.headSum() != before && im.cfg.Client != nil
+	if im.stale {
+		if err := im.loadSource(ctx); err != nil || im.stale {
+			return err == nil && !im.atEOF, err
+		}
+	}
+	if err := im.skipImported(); err != nil {
+		return false, err
+	}
+	records, err := im.validate()
+	if err != nil || len(records) == 0 {
+		return err == nil && !im.atEOF, err
+	}
+	if err := im.commit(ctx, records); err != nil {
+		im.stale, im.paths = true, nil
+		if ctx.Err() != nil || !errors.Is(err, quipu.ErrPrecondition) && !errors.Is(err, quipu.ErrUnknown) {
+			return false, err
+		}
+	}
+	return true, nil
+}
 
-	// If the stored position is the end of the batch whose outcome was unknown, treat it as applied.
-	if b := im.pending; b != nil && b.end == im.offset && b.checksum == im.checksum {
+func (im *importer) headSum() uint64 {
+	if len(im.head) == 0 {
+		return 0
+	}
+	return im.head[len(im.head)-1].sum
+}
+
+// loadSource identifies the log and reads its position. It leaves im.stale set if that needs more lines.
+func (im *importer) loadSource(ctx context.Context) error {
+	s, err := findSource(ctx, im.cfg.Client, im.cfg.Source, im.head)
+	if s == nil {
+		return err
+	}
+	switch old := im.source; {
+	case im.canRewind():
+		im.next, im.verified = 0, s.offset == 0
+	case s.id != old.id || s.offset < old.offset:
+		return fmt.Errorf("the position of source %s was deleted or moved back during the import", old.id)
+	case s.offset != old.offset || s.sum != old.sum:
+		im.verified = false
+	}
+	im.source, im.stale = s, false
+
+	// If the position is the end of the batch whose outcome was unknown, treat that batch as applied.
+	if b := im.unknown; b != nil && b.sourceID == s.id && b.last.end() == s.offset && b.last.sum == s.sum {
 		im.reportApplied(b)
 	}
-	im.pending = nil
+	im.unknown = nil
+	return nil
+}
 
+// skipImported passes over the records that the source covers, and checks that they match it.
+func (im *importer) skipImported() error {
+	s := im.source
+	for ; im.next < len(im.records); im.next++ {
+		r := &im.records[im.next]
+		if !s.covers(r) {
+			if !im.verified {
+				return s.mismatch(r)
+			}
+			break
+		}
+		if mark, ok := s.marks[r.index]; ok && r.terminated && mark != markOf(r.sum) {
+			return s.mismatch(r)
+		}
+		if r.end() >= s.offset {
+			if !s.endsAt(r) {
+				return s.mismatch(r)
+			}
+			im.verified = true
+		}
+	}
+	return nil
+}
+
+// commit counts as many of the records as fit in one batch. They must be the first pending records.
+func (im *importer) commit(ctx context.Context, records []record) error {
+	if err := im.loadPaths(ctx); err != nil {
+		return err
+	}
+	s, c := im.source, im.cfg.Client
+	b := &batch{tally: newTally(im.paths, im.cfg.MaxPaths), sourceID: s.id}
+	tenantLen := 0
+	if c != nil {
+		tenantLen = len(c.Tenant())
+	}
+	n := 0
+	for ; n < len(records) && b.hasCapacity(tenantLen); n++ {
+		if r := &records[n]; r.kind == kindRequest {
+			b.addRequest(&r.request)
+		} else if r.kind != kindIgnored {
+			b.addUnparsed()
+			b.unparsed = append(b.unparsed, r.line)
+		}
+	}
+	last := &records[n-1]
+	b.last = last.line
+
+	marks := s.newMarks(im.head, records[:n])
+	if c != nil {
+		results, err := c.Atomic(ctx, b.appendTo(s.advance(last, marks)))
+		if errors.Is(err, quipu.ErrUnknown) {
+			im.unknown = b
+		}
+		if err != nil {
+			return err
+		}
+		s.revision = results[0].Revision // of the offset counter
+	}
+	s.offset, s.sum = last.end(), last.sum
+	for _, item := range marks {
+		s.addMarks(item)
+	}
+	im.next += n
+	im.reportApplied(b)
+	return nil
+}
+
+func (im *importer) loadPaths(ctx context.Context) error {
+	if im.paths != nil {
+		return nil
+	}
 	im.paths = make(map[string]struct{})
+	if im.cfg.Client == nil {
+		return nil
+	}
 	for counter, err := range im.cfg.Client.Counters(ctx, pathPrefix) {
 		if err != nil {
-			return false, fmt.Errorf("list path counters: %w", err)
+			return fmt.Errorf("list path counters: %w", err)
 		}
 		if counter.Name != pathOther {
 			im.paths[counter.Name] = struct{}{}
 		}
 	}
-	im.loaded, im.everMatched = true, true
-	return true, nil
-}
-
-// verify returns ErrSourceMismatch unless the log matches the source ID and the position.
-func (im *Importer) verify() error {
-	if same, err := im.sameFirstLine(); err != nil {
-		return err
-	} else if !same {
-		return fmt.Errorf("%w (%s): its first line differs", ErrSourceMismatch, im.source)
-	}
-	if im.offset == 0 {
-		return nil
-	}
-	if im.offset < 0 {
-		return fmt.Errorf("%w: counter %s is negative (%d)", ErrSourceMismatch, im.offsetName(), im.offset)
-	}
-	checksum, err := checksumBefore(im.log, im.offset)
-	switch {
-	case errors.Is(err, errNotLineEnd):
-		return fmt.Errorf("%w (%s): imported up to byte %d, but %w", ErrSourceMismatch, im.source, im.offset, err)
-	case err != nil:
-		return err
-	case checksum != im.checksum:
-		return fmt.Errorf("%w (%s): the line before byte %d differs", ErrSourceMismatch, im.source, im.offset)
-	}
 	return nil
 }
 
-// sameFirstLine reports whether the log's first line still hashes to the source ID. It returns true if
-// the ID was not derived from the first line.
-func (im *Importer) sameFirstLine() (bool, error) {
-	if im.cfg.Source != "" || im.source == "" {
-		return true, nil
-	}
-	id, ok, err := sourceID(im.log, im.cfg.LastLine)
-	return ok && id == im.source, err
-}
-
-// wasTruncated reports whether an ErrSourceMismatch arose because the log was truncated in place after
-// this importer opened it, rather than because it never matched.
-func (im *Importer) wasTruncated() bool {
-	same, err := im.sameFirstLine()
-	return im.everMatched || err == nil && !same
-}
-
-func (im *Importer) offsetName() string   { return "source/" + im.source + "/offset" }
-func (im *Importer) checksumName() string { return "source/" + im.source + "/check" }
-
-// importBatch reads and commits one batch. It returns false at the end of the log.
-func (im *Importer) importBatch(ctx context.Context) (more bool, err error) {
-	n, err := im.readLines(im.buffer, im.offset)
-	atEOF := errors.Is(err, io.EOF)
-	if err != nil && !atEOF {
-		return false, err
-	}
-	b, err := im.buildBatch(im.buffer[:n], atEOF)
-	if err != nil || b == nil {
-		return false, err
-	}
-	if !im.isStream {
-		// The file may have been truncated and then grown past the offset before the read. The batch
-		// would then come from the middle of a new log, whose first lines would be skipped.
-		if err := im.verify(); err != nil {
-			return false, err
-		}
-	}
-
-	results, err := im.cfg.Client.Atomic(ctx, im.opsOf(b))
-	if err != nil {
-		if errors.Is(err, quipu.ErrUnknown) {
-			im.pending = b
-		}
-		return false, err
-	}
-	im.offset, im.checksum = b.end, b.checksum
-	im.revision = results[0].Revision // of the offset counter
-	im.reportApplied(b)
-	return true, ctx.Err()
-}
-
-// opsOf returns the batch's operations. The first is the compare-and-swap on the offset.
-func (im *Importer) opsOf(b *batch) []quipu.Op {
-	opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: im.revision}}
-	if im.revision == 0 {
-		opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
-	}
-	im.ops = append(im.ops[:0],
-		quipu.Op{Kind: quipu.KindSet, Name: im.offsetName(), Value: b.end, Options: opts},
-		quipu.Op{Kind: quipu.KindSet, Name: im.checksumName(), Value: b.checksum})
-	im.ops = b.appendTo(im.ops)
-	return im.ops
-}
-
 // reportApplied adds an applied batch to the totals and invokes the callbacks.
-func (im *Importer) reportApplied(b *batch) {
-	im.total.add(b.totals)
+func (im *importer) reportApplied(b *batch) {
+	im.total.Add(b.totals)
 	if im.cfg.OnUnparsed != nil {
-		for _, line := range b.unparsedLines {
-			im.cfg.OnUnparsed(line)
+		for _, l := range b.unparsed {
+			im.cfg.OnUnparsed(im.name, l.number, l.text)
 		}
 	}
 	if im.cfg.OnBatch != nil {
-		im.cfg.OnBatch(im.total, b.end)
+		im.cfg.OnBatch(b.totals)
 	}
-}
-
-// buildBatch tallies as many complete lines of data as fit in one batch. data starts at im.offset.
-// buildBatch returns nil if there is no complete line.
-func (im *Importer) buildBatch(data []byte, atEOF bool) (*batch, error) {
-	b := &batch{tally: newTally(im.paths, im.cfg.MaxPaths)}
-	rest := data
-	var lastLine []byte
-	tenantLen := len(im.cfg.Client.Tenant()) // every operation repeats the tenant name
-	hasCapacity := func() bool {
-		return b.numOps() <= maxBatchOps-maxOpsPerLine && b.textBytes+b.numOps()*tenantLen <= maxBatchTextBytes
-	}
-	for len(rest) > 0 && hasCapacity() {
-		line, after, hasNewline := bytes.Cut(rest, []byte{'\n'})
-		if !hasNewline && !(atEOF && im.cfg.LastLine) {
-			break
-		}
-		if r, ok := im.cfg.Parser.Parse(line); ok {
-			b.addRequest(r)
-		} else {
-			b.addUnparsed()
-			b.unparsedLines = append(b.unparsedLines, line)
-		}
-		lastLine = line
-		rest = after
-	}
-
-	switch {
-	case len(rest) < len(data): // at least one line was consumed
-		b.end = im.offset + int64(len(data)-len(rest))
-		b.checksum = lineChecksum(lastLine)
-		return b, nil
-	case len(data) < maxBatchBytes: // the next line is still incomplete
-		return nil, nil
-	default: // one line fills the whole buffer
-		return im.skipLongLine(b)
-	}
-}
-
-// skipLongLine finds the end of a line longer than maxBatchBytes and counts it as malformed.
-func (im *Importer) skipLongLine(b *batch) (*batch, error) {
-	end := im.offset
-	for {
-		n, err := im.readLines(im.buffer, end)
-		if i := bytes.IndexByte(im.buffer[:n], '\n'); i >= 0 {
-			end += int64(i) + 1
-			break
-		}
-		end += int64(n)
-		if err == nil {
-			continue
-		}
-		if !errors.Is(err, io.EOF) {
-			return nil, err
-		}
-		if !im.cfg.LastLine {
-			return nil, nil // the line is still incomplete
-		}
-		if n == 0 {
-			break
-		}
-	}
-
-	checksum, err := checksumBefore(im.log, end)
-	if err != nil {
-		return nil, err
-	}
-	b.addUnparsed()
-	b.unparsedLines = append(b.unparsedLines, []byte("(a line of more than 4 MiB)"))
-	b.end, b.checksum = end, checksum
-	return b, nil
 }

@@ -1,128 +1,197 @@
 package accesslog
 
 import (
-	"bytes"
-	"crypto/sha256"
+	"context"
+	"encoding/base64"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
+	"math/bits"
+	"strconv"
+	"strings"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 )
 
-const (
-	// sourceIDBytes is the longest prefix of the first line that is hashed into a source ID.
-	sourceIDBytes = 4 << 10
-	// checksumBytes is the longest suffix of a line that is hashed into its checksum.
-	checksumBytes = 4 << 10
-)
+// A log is identified only by its content, because names, inodes and compression all change. The server
+// stores a source for each log:
+//
+//	source/<id>/offset  counter   number of normalized bytes that were imported
+//	source/<id>/check   counter   checksum of those bytes
+//	source/<id>/marks   item set  checksums up to each line of the head, and up to some later lines
+//
+// The ID is the checksum up to the first line that is not a comment. If that source's head differs from the
+// log at line n, the source belongs to another log, and the next candidate ID is the checksum up to line n.
+// Marks never change, so every copy of a log visits the same candidates and arrives at the same source.
+//
+// A log that matches a source as far as both go is taken to be the same log. If two logs start alike, the
+// one that is first to be imported past the common lines keeps the source. The other then differs from it
+// and is counted from its start, so the common lines count twice in total, as they should.
+//
+// A difference after the head is more likely a damaged or edited copy than another log. Counting it from
+// the start would double the counts, so it is an error.
 
-// sourceID returns the hex SHA-256 of the log's first line, or of its first sourceIDBytes if the line
-// is longer. It returns false if those bytes have not all been written yet. If allowUnterminated is
-// set, the line needs no newline.
-func sourceID(log io.ReaderAt, allowUnterminated bool) (id string, ok bool, err error) {
-	head := make([]byte, sourceIDBytes)
-	n, err := log.ReadAt(head, 0)
-	if err != nil && !errors.Is(err, io.EOF) {
-		return "", false, err
+// headLines is the number of lines, excluding comments, in a log's head. Their marks fit in one item.
+const headLines = 60
+
+// ErrSourceMismatch means that a log starts like a source, or was given its name, but differs from it.
+var ErrSourceMismatch = errors.New("the log differs from the one previously imported")
+
+// source is the stored state of one log.
+type source struct {
+	id       string
+	offset   int64
+	sum      uint64
+	revision uint64 // of the offset counter, or 0 if it does not exist
+	// marks maps the index of a line to its mark. The head's marks have no gaps.
+	marks map[int64]string
+}
+
+func (s *source) name(suffix string) string { return "source/" + s.id + "/" + suffix }
+
+// markLen is the length of a mark, which encodes 48 bits of a checksum.
+const markLen = 8
+
+func markOf(sum uint64) string {
+	return base64.RawURLEncoding.EncodeToString(binary.LittleEndian.AppendUint64(nil, sum)[:6])
+}
+
+// isMarked reports whether the line with this index, which is after the head, gets a mark. There are four
+// marks for each doubling of the log. They verify a copy that ends before the source's offset.
+func isMarked(index int64) bool {
+	return bits.Len64(uint64(index))-bits.TrailingZeros64(uint64(index)) <= 3
+}
+
+// loadSource reads a source. It reads the marks last, so they cover at least the lines before the offset.
+func loadSource(ctx context.Context, c *client.Client, id string) (*source, error) {
+	s := &source{id: id, marks: make(map[int64]string)}
+	if c == nil {
+		return s, nil
 	}
-	head = head[:n]
-	if i := bytes.IndexByte(head, '\n'); i >= 0 {
-		head = head[:i]
-	} else if n < sourceIDBytes && !(allowUnterminated && n > 0) {
-		return "", false, nil
-	}
-	sum := sha256.Sum256(head)
-	return hex.EncodeToString(sum[:]), true, nil
-}
-
-// lineChecksum returns 63 bits of the SHA-256 of the last checksumBytes of line. The line must not
-// include its newline.
-func lineChecksum(line []byte) int64 {
-	sum := sha256.Sum256(line[max(0, len(line)-checksumBytes):])
-	return int64(binary.BigEndian.Uint64(sum[:8]) >> 1)
-}
-
-// errNotLineEnd means that an offset is not at the end of a line, so it came from a different log.
-var errNotLineEnd = errors.New("no line ends there")
-
-// checksumBefore returns the checksum of the line that ends at offset.
-func checksumBefore(log io.ReaderAt, offset int64) (int64, error) {
-	// Read two extra bytes: this line's newline and the previous line's.
-	start := max(0, offset-checksumBytes-2)
-	tail := make([]byte, offset-start)
-	if n, err := log.ReadAt(tail, start); n < len(tail) {
-		if errors.Is(err, io.EOF) {
-			return 0, fmt.Errorf("%w: the log is shorter", errNotLineEnd)
-		}
-		return 0, err
-	}
-	line, hasNewline := bytes.CutSuffix(tail, []byte{'\n'})
-	if !hasNewline {
-		// A line without a newline is valid only if it is still the end of the log.
-		if n, _ := log.ReadAt(make([]byte, 1), offset); n != 0 {
-			return 0, errNotLineEnd
-		}
-	}
-	lineStart := bytes.LastIndexByte(line, '\n') + 1
-	return lineChecksum(line[lineStart:]), nil
-}
-
-// stream implements io.ReaderAt on a reader that cannot seek, such as standard input. It buffers a
-// sliding window that is large enough to reread one batch.
-type stream struct {
-	r           io.Reader
-	retainBytes int    // bytes to retain before the most recently requested offset
-	start       int64  // offset of window[0]
-	window      []byte // the last bytes read
-	chunk       []byte // buffer for one read from r
-	err         error  // first error from r, including io.EOF
-}
-
-func newStream(r io.Reader, retainBytes int) *stream {
-	return &stream{r: r, retainBytes: retainBytes, chunk: make([]byte, 256<<10)}
-}
-
-// ReadAt implements io.ReaderAt. It fails if offset is before the window.
-func (s *stream) ReadAt(p []byte, offset int64) (int, error) {
-	return s.read(p, offset, func() bool { return s.buffered(offset) >= len(p) })
-}
-
-// readLines is like ReadAt, but returns as soon as it has a complete line, so that the lines of a slow
-// stream are counted as they arrive.
-func (s *stream) readLines(p []byte, offset int64) (int, error) {
-	return s.read(p, offset, func() bool {
-		n := s.buffered(offset)
-		return n >= len(p) || n > 0 && bytes.IndexByte(s.window[offset-s.start:], '\n') >= 0
+	results, err := c.Atomic(ctx, []quipu.Op{
+		{Kind: quipu.KindGet, Name: s.name("offset")},
+		{Kind: quipu.KindGet, Name: s.name("check")},
 	})
+	if err != nil {
+		return nil, fmt.Errorf("read import position: %w", err)
+	}
+	if !results[0].Existed {
+		return s, nil
+	}
+	s.offset, s.revision, s.sum = results[0].Value, results[0].Revision, uint64(results[1].Value)
+	if s.offset < 0 {
+		return nil, fmt.Errorf("%w: counter %s is negative (%d)", ErrSourceMismatch, s.name("offset"), s.offset)
+	}
+	for item, err := range c.Items(ctx, s.name("marks")) {
+		if err != nil {
+			return nil, fmt.Errorf("read import position: %w", err)
+		}
+		s.addMarks(item)
+	}
+	return s, nil
 }
 
-func (s *stream) read(p []byte, offset int64, hasEnough func() bool) (int, error) {
-	if offset < s.start {
-		return 0, fmt.Errorf("cannot seek back to offset %d in standard input", offset)
+// addMarks decodes an item, "INDEX:MARKS", which holds the marks of consecutive lines.
+func (s *source) addMarks(item string) {
+	first, marks, _ := strings.Cut(item, ":")
+	for index, _ := strconv.ParseInt(first, 10, 64); len(marks) >= markLen; index++ {
+		s.marks[index], marks = marks[:markLen], marks[markLen:]
 	}
-	for s.err == nil && !hasEnough() {
-		n, err := s.r.Read(s.chunk)
-		s.window = append(s.window, s.chunk[:n]...)
-		s.err = err
-		// Discard old data in large steps, to amortize the cost of copying the rest.
-		retainFrom := offset - int64(s.retainBytes)
-		excess := int(min(retainFrom-s.start, int64(len(s.window))))
-		if excess > s.retainBytes {
-			s.window = append(s.window[:0], s.window[excess:]...)
-			s.start += int64(excess)
+}
+
+// newMarks returns the items to store with a batch of records. An item for the head repeats the earlier
+// marks, so that a reader of a partly applied batch in a table store sees no gap.
+func (s *source) newMarks(head, batch []record) (items []string) {
+	item := "0:"
+	isNew := false
+	for i := range head {
+		if r := &head[i]; r.terminated && r.index <= batch[len(batch)-1].index {
+			item += markOf(r.sum)
+			isNew = s.marks[r.index] == ""
 		}
 	}
-	if s.buffered(offset) <= 0 {
-		return 0, s.err
+	if isNew {
+		items = append(items, item)
 	}
-	n := copy(p, s.window[offset-s.start:])
-	if n < len(p) {
-		return n, s.err
+	for i := range batch {
+		if r := &batch[i]; r.index >= headLines && r.terminated && isMarked(r.index) {
+			items = append(items, fmt.Sprintf("%d:%s", r.index, markOf(r.sum)))
+		}
 	}
-	return n, nil
+	return items
 }
 
-// buffered returns the number of bytes in the window at or after offset. It is negative if offset is
-// beyond the window.
-func (s *stream) buffered(offset int64) int { return int(s.start + int64(len(s.window)) - offset) }
+// covers reports whether the line was imported. That includes a line that has grown since it was counted.
+func (s *source) covers(r *record) bool { return r.start < s.offset }
+
+// endsAt reports whether the imported bytes end within the line and match the log.
+func (s *source) endsAt(r *record) bool {
+	return s.covers(r) && s.offset <= r.end() && extendSum(r.prevSum, r.text[:s.offset-r.start-1]) == s.sum
+}
+
+// firstDifference returns the index of the first line of head that differs from the source, or -1.
+func (s *source) firstDifference(head []record) int {
+	var end int64 // of the previous line
+	for i := range head {
+		r := &head[i]
+		mark, ok := s.marks[r.index]
+		if !ok {
+			// The source has at most one more line, which had no newline when it was counted.
+			if s.offset > end && !s.endsAt(r) {
+				return i
+			}
+			break
+		}
+		if mark != markOf(r.sum) {
+			return i
+		}
+		end = r.end()
+	}
+	return -1
+}
+
+// findSource returns the source of the log that starts with head. If name is not empty, it is the only
+// candidate. findSource returns nil if the result depends on a line that may be incomplete.
+func findSource(ctx context.Context, c *client.Client, name string, head []record) (*source, error) {
+	for i := 0; i < len(head) && !head[i].tentative; {
+		id := name
+		if id == "" {
+			id = fmt.Sprintf("%016x", head[i].sum)
+		}
+		s, err := loadSource(ctx, c, id)
+		if err != nil {
+			return nil, err
+		}
+		differs := s.firstDifference(head)
+		if differs < 0 {
+			return s, nil
+		}
+		if differs <= i || name != "" && !head[differs].tentative {
+			return nil, s.mismatch(&head[differs])
+		}
+		i = differs
+	}
+	return nil, nil
+}
+
+func (s *source) mismatch(r *record) error {
+	return fmt.Errorf("%w as source %s, at or before line %d", ErrSourceMismatch, s.id, r.number)
+}
+
+// advance returns the operations that move the position to the end of a record. The first is the
+// compare-and-swap.
+func (s *source) advance(last *record, marks []string) []quipu.Op {
+	opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: s.revision}}
+	if s.revision == 0 {
+		opts.If = quipu.Precondition{Kind: quipu.IfAbsent}
+	}
+	ops := []quipu.Op{
+		{Kind: quipu.KindSet, Name: s.name("offset"), Value: last.end(), Options: opts},
+		{Kind: quipu.KindSet, Name: s.name("check"), Value: int64(last.sum)},
+	}
+	for _, item := range marks {
+		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: s.name("marks"), Item: item})
+	}
+	return ops
+}

@@ -67,7 +67,7 @@ func TestTableStore(t *testing.T) {
 					for {
 						written := file.size.Add(int64(rand.IntN(len(log) / 60)))
 						ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond+rand.N(400*time.Millisecond))
-						err := NewFile(cfg, file).Run(ctx)
+						_, err := importAt(ctx, cfg, file)
 						timedOut := ctx.Err() != nil
 						cancel()
 						if err != nil && !timedOut {
@@ -87,9 +87,8 @@ func TestTableStore(t *testing.T) {
 				conn.Fail(nil)
 			}
 			checkCounters(t, configs[0], want, clients)
-			im := NewFile(configs[1], bytes.NewReader(log))
-			if err := im.Run(t.Context()); err != nil || im.Total() != (Totals{}) || im.Offset() != int64(len(log)) {
-				t.Fatalf("reimport: got %+v, offset %d, %v; want no lines and offset %d", im.Total(), im.Offset(), err, len(log))
+			if s := mustImport(t, configs[1], string(log), 0); s.Offset != int64(len(log)) {
+				t.Errorf("reimport: got offset %d, want %d", s.Offset, len(log))
 			}
 		})
 	}

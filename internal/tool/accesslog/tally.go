@@ -2,6 +2,7 @@ package accesslog
 
 import (
 	"strconv"
+	"strings"
 
 	"github.com/quipudb/quipu"
 )
@@ -18,20 +19,14 @@ const (
 	pathOther     = "path/_other"
 )
 
-// tally aggregates the lines of one batch into counter increments and distinct clients.
-type tally struct {
-	adds    map[string]int64
-	clients map[string]struct{}
-	// paths is the set of existing path counters. It is shared with the Importer, and the tally adds
-	// new paths to it.
-	paths    map[string]struct{}
-	maxPaths int
-	// textBytes is the total length of the keys of adds and clients, used to limit the batch size.
-	textBytes int
-	totals    Totals
-}
+// maxBatchOps and maxBatchTextBytes limit a batch's operations on paths and clients, so that the batch fits
+// in one Raft log entry. They leave capacity for a thousand status counters and the position.
+const (
+	maxBatchOps       = 8_000
+	maxBatchTextBytes = 1 << 20
+)
 
-// Totals summarizes the lines that an importer has counted.
+// Totals summarizes the lines that an import has counted.
 type Totals struct {
 	Lines    int64 `json:"lines"`
 	Requests int64 `json:"requests"`
@@ -40,7 +35,8 @@ type Totals struct {
 	Bytes    int64 `json:"bytes"`
 }
 
-func (t *Totals) add(o Totals) {
+// Add adds o to t.
+func (t *Totals) Add(o Totals) {
 	t.Lines += o.Lines
 	t.Requests += o.Requests
 	t.Unparsed += o.Unparsed
@@ -48,69 +44,90 @@ func (t *Totals) add(o Totals) {
 	t.Bytes += o.Bytes
 }
 
-func newTally(paths map[string]struct{}, maxPaths int) *tally {
-	return &tally{adds: make(map[string]int64), clients: make(map[string]struct{}), paths: paths, maxPaths: maxPaths}
+// tally aggregates the lines of one batch into counter increments and distinct clients.
+type tally struct {
+	totals   Totals
+	byStatus [1000]int64
+	byPath   map[string]int64 // by counter name
+	clients  map[string]struct{}
+	// paths is the set of existing path counters. It is shared with the importer, and the tally adds
+	// new paths to it.
+	paths    map[string]struct{}
+	maxPaths int
+	// textBytes is the total length of the keys of byPath and clients.
+	textBytes int
 }
 
-func (t *tally) count(name string, n int64) {
-	oldLen := len(t.adds)
-	t.adds[name] += n
-	if len(t.adds) != oldLen {
-		t.textBytes += len(name)
-	}
+func newTally(paths map[string]struct{}, maxPaths int) *tally {
+	return &tally{byPath: make(map[string]int64), clients: make(map[string]struct{}), paths: paths, maxPaths: maxPaths}
+}
+
+// hasCapacity reports whether another line fits. Every operation repeats the tenant name.
+func (t *tally) hasCapacity(tenantLen int) bool {
+	ops := len(t.byPath) + len(t.clients)
+	return ops < maxBatchOps && t.textBytes+ops*tenantLen < maxBatchTextBytes
 }
 
 func (t *tally) addUnparsed() {
 	t.totals.Lines++
 	t.totals.Unparsed++
-	t.count(nameUnparsed, 1)
 }
 
-func (t *tally) addRequest(r Request) {
+func (t *tally) addRequest(r *request) {
 	t.totals.Lines++
 	t.totals.Requests++
-	t.count(nameRequests, 1)
-	status := strconv.Itoa(r.Status)
-	t.count(statusPrefix+status, 1)
-	t.count(statusPrefix+status[:1]+"xx", 1)
-	if r.Status >= 400 {
+	t.totals.Bytes += r.bytes
+	t.byStatus[r.status]++
+	if r.status >= 400 {
 		t.totals.Errors++
-		t.count(nameErrors, 1)
 	}
-	if r.Bytes > 0 {
-		t.totals.Bytes += r.Bytes
-		t.count(nameBytes, r.Bytes)
+	name, numPaths := t.pathCounter(r.path), len(t.byPath)
+	if t.byPath[name]++; len(t.byPath) > numPaths {
+		t.textBytes += len(name)
 	}
-	t.count(t.pathCounter(r.Path), 1)
-	if _, ok := t.clients[r.Client]; !ok && quipu.IsValidName(r.Client) {
-		t.clients[r.Client] = struct{}{}
-		t.textBytes += len(r.Client)
+	if _, ok := t.clients[r.client]; !ok && quipu.IsValidName(r.client) {
+		t.clients[r.client] = struct{}{}
+		t.textBytes += len(r.client)
 	}
 }
 
-// pathCounter returns the name of the counter for path. Once there are maxPaths path counters, new
-// paths share pathOther, so the path counters always sum to the number of requests.
+// pathCounter returns the name of the counter for path, such as "path/a/b" for "/a/b". It returns pathOther
+// if the name would not be valid or there are already maxPaths path counters, so the path counters always
+// sum to the number of requests.
 func (t *tally) pathCounter(path string) string {
-	name := counterNameForPath(path)
-	if name == pathOther {
+	name := pathPrefix + strings.TrimPrefix(path, "/")
+	if _, ok := t.paths[name]; ok && path != "" {
 		return name
 	}
-	if _, ok := t.paths[name]; ok {
-		return name
-	}
-	if len(t.paths) >= t.maxPaths {
+	if path == "" || len(t.paths) >= t.maxPaths || !quipu.IsValidName(name) {
 		return pathOther
 	}
 	t.paths[name] = struct{}{}
 	return name
 }
 
-// numOps returns the number of operations that appendTo appends.
-func (t *tally) numOps() int { return len(t.adds) + len(t.clients) }
-
 func (t *tally) appendTo(ops []quipu.Op) []quipu.Op {
-	for name, n := range t.adds {
-		ops = append(ops, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: n})
+	add := func(name string, n int64) {
+		if n > 0 {
+			ops = append(ops, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: n})
+		}
+	}
+	add(nameRequests, t.totals.Requests)
+	add(nameErrors, t.totals.Errors)
+	add(nameBytes, t.totals.Bytes)
+	add(nameUnparsed, t.totals.Unparsed)
+	var byClass [10]int64
+	for status, n := range t.byStatus {
+		if n > 0 {
+			add(statusPrefix+strconv.Itoa(status), n)
+			byClass[status/100] += n
+		}
+	}
+	for class, n := range byClass {
+		add(statusPrefix+strconv.Itoa(class)+"xx", n)
+	}
+	for name, n := range t.byPath {
+		add(name, n)
 	}
 	for client := range t.clients {
 		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: nameClientSet, Item: client})

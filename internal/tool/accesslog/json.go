@@ -1,0 +1,117 @@
+package accesslog
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// jsonKeys lists the keys that may hold each field, in order of preference. A dot selects a nested key.
+type jsonKeys [numFields][]string
+
+// lenientJSON is needed because servers log arbitrary client input, and write objects from templates.
+var lenientJSON = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+
+// jsonObject holds the members of a log line. Nested objects are flattened on demand.
+type jsonObject map[string]jsontext.Value
+
+// parseJSONObject returns nil if the line is not a JSON object.
+func parseJSONObject(line string) jsonObject {
+	var o jsonObject
+	if !strings.HasPrefix(strings.TrimLeft(line, " \t"), "{") || json.Unmarshal([]byte(line), &o, lenientJSON) != nil {
+		return nil
+	}
+	return o
+}
+
+// flatten replaces the object under key, if there is one, with its members.
+func (o jsonObject) flatten(key string) bool {
+	var inner jsonObject
+	if v := o[key]; v.Kind() != '{' || json.Unmarshal(v, &inner, lenientJSON) != nil {
+		return false
+	}
+	delete(o, key)
+	for name, v := range inner {
+		o[key+"."+name] = v
+	}
+	return true
+}
+
+// get returns a string, a number, null or a list of strings as text.
+func (o jsonObject) get(key string) (string, bool) {
+	for i := range len(key) {
+		if key[i] == '.' {
+			o.flatten(key[:i])
+		}
+	}
+	switch v := o[key]; v.Kind() {
+	case '"', 'n':
+		var s string
+		err := json.Unmarshal(v, &s, lenientJSON)
+		return s, err == nil
+	case '0':
+		return string(v), true
+	case '[': // Caddy logs each header as a list
+		var list []string
+		err := json.Unmarshal(v, &list, lenientJSON)
+		return strings.Join(list, ","), err == nil
+	default:
+		return "", false
+	}
+}
+
+// first returns the value of the first key that is present.
+func (o jsonObject) first(keys []string) (key, value string, ok bool) {
+	for _, key := range keys {
+		if value, ok := o.get(key); ok {
+			return key, value, true
+		}
+	}
+	return "", "", false
+}
+
+func (keys *jsonKeys) match(o jsonObject, r *request) bool {
+	// Caddy's error and proxy loggers repeat the request and the status of an access log entry.
+	if logger, _ := o.get("logger"); strings.HasPrefix(logger, "http.") && !strings.HasPrefix(logger, "http.log.access") {
+		return false
+	}
+	for f := fieldStatus; f < numFields; f++ {
+		key, value, ok := o.first(keys[f])
+		switch {
+		case !ok && (f == fieldStatus || f == fieldPath), ok && !r.set(f, value):
+			return false
+		case !ok:
+			r.suspect[f] = len(keys[f]) > 0
+		case f == fieldPath && (key != "request" || isHostname(value)): // a request line can hold any bytes
+			r.suspect[f] = !strings.HasPrefix(r.path, "/") && !isUnset(r.path) && r.path != "*"
+		}
+	}
+	return true
+}
+
+var (
+	statusKeyHint = regexp.MustCompile(`(?i)status|code`)
+	bytesKeyHint  = regexp.MustCompile(`(?i)byte|size|len|sent`)
+)
+
+// guessKey returns a key that seems to hold the field, or "".
+func (o jsonObject) guessKey(f field) string {
+	for slices.ContainsFunc(slices.Collect(maps.Keys(o)), o.flatten) {
+		// Each pass flattens one nested object.
+	}
+	for _, key := range slices.Concat(anyJSONKeys[f], slices.Sorted(maps.Keys(o))) {
+		value, _ := o.get(key)
+		switch {
+		case f == fieldStatus && len(value) == 3 && isDigits(value) && statusKeyHint.MatchString(key),
+			f == fieldPath && strings.HasPrefix(requestPath(value), "/"),
+			f == fieldBytes && isDigits(value) && bytesKeyHint.MatchString(key),
+			f == fieldClient && firstAddress(value) != "":
+			return key
+		}
+	}
+	return ""
+}
