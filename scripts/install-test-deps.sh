@@ -17,6 +17,7 @@ require systemd-analyze systemd
 require haproxy haproxy
 require nginx nginx
 nginx_has_stream || install_packages libnginx-mod-stream
+require logrotate logrotate
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
