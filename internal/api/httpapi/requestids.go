@@ -26,7 +26,7 @@ type usedIDsJSON struct {
 	IDs            []usedIDJSON `json:"ids" nullable:"false"`
 	Cursor         string       `json:"cursor" doc:"Empty on the last page."`
 	RetentionMs    int64        `json:"retentionMs" doc:"Request ID retention in milliseconds."`
-	MaxClockSkewMs int64        `json:"maxClockSkewMs" doc:"How far a request ID's timestamp may be ahead of the cluster's clock, in milliseconds."`
+	MaxClockSkewMs int64        `json:"maxClockSkewMs" doc:"How far a request ID may be ahead of the cluster's clock, in milliseconds."`
 }
 
 type importRequestJSON struct {
