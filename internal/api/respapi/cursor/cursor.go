@@ -7,7 +7,7 @@
 //	48 bits  a random handle
 //	 5 bits  the issuer's tag, which is a hash of its node name
 //
-// Nodes can have the same tag, and are then asked in turn. Handles are random rather than sequential, so
+// Nodes can have the same tag, and are then all asked. Handles are random rather than sequential, so
 // that a cursor from another node or from before a restart is unknown instead of naming another position.
 // Such a cursor matches one of the at most 2^15 entries of a table with a probability of at most 2^-33.
 package cursor
@@ -20,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -34,9 +35,9 @@ const (
 	// retained is the minimum number of unused cursors, and of used cursors, that a Table keeps.
 	retained = 1 << 13
 
-	// maxCallsPerTag limits the concurrent calls to one issuer. The 15 other members of the largest cluster
+	// maxCallsPerNode limits the concurrent calls to one issuer. The 15 other members of the largest cluster
 	// together stay below the 64 calls that a peer port accepts.
-	maxCallsPerTag = 4
+	maxCallsPerNode = 4
 
 	// callPrefix starts a request to resolve a cursor. The fields of a key follow, as big-endian integers.
 	// The response is the position, or empty if the cursor is unknown.
@@ -72,11 +73,12 @@ func newKey(cursor uint64, scan Scan) key {
 
 // Table issues and resolves the cursors of one node. It is safe for concurrent use.
 type Table struct {
-	node      string
-	peers     Peers                  // nil if the node has no peer port
-	callSlots [numTags]chan struct{} // separate semaphores, so that a hung node delays only its own cursors
+	node  string
+	peers Peers // nil if the node has no peer port
 
 	mu sync.Mutex
+	// callSlots has a semaphore for each node, so that a hung node delays only its own cursors.
+	callSlots map[string]chan struct{}
 	// A cursor moves from unused to used when it is first resolved, and is then needed only for retries.
 	// A scan has one unused cursor at a time, so a fast scan does not evict the cursor of a slow scan.
 	unused, used positions
@@ -84,11 +86,7 @@ type Table struct {
 
 // NewTable returns an empty table for the named node. If peers is nil, only this node's cursors resolve.
 func NewTable(node string, peers Peers) *Table {
-	t := &Table{node: node, peers: peers}
-	for i := range t.callSlots {
-		t.callSlots[i] = make(chan struct{}, maxCallsPerTag)
-	}
-	return t
+	return &Table{node: node, peers: peers, callSlots: make(map[string]chan struct{})}
 }
 
 func tagOf(node string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(node))) % numTags }
@@ -108,34 +106,65 @@ func (t *Table) Issue(scan Scan, position string) uint64 {
 
 // Resolve returns the position of a cursor that any node issued for scan.
 func (t *Table) Resolve(ctx context.Context, scan Scan, cursor uint64) (position string, err error) {
-	k, tag := newKey(cursor, scan), cursor%numTags
+	k := newKey(cursor, scan)
 	if position := t.lookup(k); position != "" {
 		return position, nil
 	}
 	if t.peers == nil {
-		if tag != tagOf(t.node) {
+		if cursor%numTags != tagOf(t.node) {
 			return "", errNoPeers
 		}
 		return "", errUnknown
 	}
-	err = errUnknown
-	for node, addr := range t.peers.Addrs() {
-		if node == t.node || tagOf(node) != tag {
-			continue
+	return t.askPeers(ctx, k)
+}
+
+// askPeers asks every other node that has the cursor's tag to resolve k. The calls are concurrent, so
+// that a hung node cannot hide the response of the issuer.
+func (t *Table) askPeers(ctx context.Context, k key) (position string, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		node     string
+		position []byte
+		err      error
+	}
+	addrs := t.peers.Addrs()
+	results, calls := make(chan result, len(addrs)), 0
+	for node, addr := range addrs {
+		if node != t.node && tagOf(node) == k.cursor%numTags {
+			calls++
+			go func() {
+				position, err := t.call(ctx, t.slotsOf(node, addrs), addr, k)
+				results <- result{node, position, err}
+			}()
 		}
-		switch response, callErr := t.call(ctx, addr, k); {
-		case callErr != nil:
-			err = fmt.Errorf("node %q, which issued it, did not respond; retry, or restart the scan from 0", node)
-		case len(response) > 0:
-			return string(response), nil
+	}
+	err = errUnknown
+	for range calls {
+		switch r := <-results; {
+		case r.err != nil:
+			err = fmt.Errorf("node %q, which may have issued it, did not respond; retry, or restart the scan from 0", r.node)
+		case len(r.position) > 0:
+			return string(r.position), nil
 		}
 	}
 	return "", err
 }
 
-// call asks the node at addr to resolve k.
-func (t *Table) call(ctx context.Context, addr string, k key) ([]byte, error) {
-	slots := t.callSlots[k.cursor%numTags]
+// slotsOf returns the semaphore of a node. It drops the semaphores of nodes that are no longer in addrs.
+func (t *Table) slotsOf(node string, addrs map[string]string) chan struct{} {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.callSlots[node] == nil {
+		maps.DeleteFunc(t.callSlots, func(node string, _ chan struct{}) bool { return addrs[node] == "" })
+		t.callSlots[node] = make(chan struct{}, maxCallsPerNode)
+	}
+	return t.callSlots[node]
+}
+
+// call waits for a free slot and asks the node at addr to resolve k.
+func (t *Table) call(ctx context.Context, slots chan struct{}, addr string, k key) ([]byte, error) {
 	select {
 	case slots <- struct{}{}:
 		defer func() { <-slots }()

@@ -118,16 +118,21 @@ func TestEviction(t *testing.T) {
 }
 
 // TestHungIssuer checks that calls to a hung node are limited, end at the deadline, and do not delay the
-// cursors of other nodes.
+// cursors of other nodes, even of a node with the same tag.
 func TestHungIssuer(t *testing.T) {
+	sameTag := "n4"
+	for i := 5; tagOf(sameTag) != tagOf("n2"); i++ {
+		sameTag = fmt.Sprint("n", i)
+	}
 	synctest.Test(t, func(t *testing.T) {
-		c := newTestCluster("n1", "n2", "n3")
-		lost, healthy := c.tables["n2"].Issue(scan, "lost"), c.tables["n3"].Issue(scan, "healthy")
+		c := newTestCluster("n1", "n2", "n3", sameTag)
+		lost := c.tables["n2"].Issue(scan, "lost")
 		c.tables["n2"] = nil
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		var calls sync.WaitGroup
-		for range 3 * maxCallsPerTag {
+		defer calls.Wait()
+		for range 3 * maxCallsPerNode {
 			calls.Go(func() {
 				if got, err := c.tables["n1"].Resolve(ctx, scan, lost); err == nil || !strings.Contains(err.Error(), `node "n2"`) {
 					t.Errorf("got %q, %v; want an error that names n2", got, err)
@@ -135,11 +140,16 @@ func TestHungIssuer(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		checkResolve(t, c.tables["n1"], scan, healthy, "healthy")
-		if n := c.hungCalls.Load(); n != maxCallsPerTag || ctx.Err() != nil {
-			t.Errorf("got %d calls and context error %v, want %d calls before the deadline", n, ctx.Err(), maxCallsPerTag)
+		for _, node := range []string{"n3", sameTag} {
+			for range 20 { // nodes are asked in random order
+				if got, err := c.tables["n1"].Resolve(ctx, scan, c.tables[node].Issue(scan, node)); got != node {
+					t.Fatalf("cursor of %s: got %q, %v; want its position", node, got, err)
+				}
+			}
 		}
-		calls.Wait()
+		if n := c.hungCalls.Load(); n != maxCallsPerNode || ctx.Err() != nil {
+			t.Errorf("got %d calls and context error %v, want %d calls before the deadline", n, ctx.Err(), maxCallsPerNode)
+		}
 	})
 }
 
