@@ -58,3 +58,35 @@ func TestRequestIDAfterWatch(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// TestPartlyAppliedCommand checks the reply to a command that reuses a request ID in one part and cannot
+// be made atomic. IDREUSED would wrongly tell the client that nothing was applied.
+func TestPartlyAppliedCommand(t *testing.T) {
+	const (
+		reason = "IDREUSED the request ID was already used for a different operation on this key "
+		reused = "-" + reason
+		partly = "-UNKNOWN the command was only partly applied: " + reason
+	)
+	for _, row := range []struct{ first, second, want, check, state string }{
+		{"SADD s a", "SADD s b c", partly, "SCARD s", ":2 "},
+		{"SADD s a", "REPLAYED SADD s b c", partly, "SCARD s", ":2 "},
+		{"INCR a", "MSET b 2 a 2", partly, "MGET a b", "*2 $1 1 $1 2 "},
+		{"SADD s a b", "SADD s a c", reused, "SCARD s", ":2 "}, // a replay applies nothing
+	} {
+		for _, perKey := range []bool{false, true} {
+			addr, _ := startServer(t, false /* portable */, func(c *Config) { c.AppliesPerKey = perKey })
+			c := dial(t, addr)
+			roundTrip(t, c, "QUIPU.ONCE k "+row.first)
+			script, want := "QUIPU.ONCE k "+row.second, row.want
+			if !perKey {
+				script, want = "WATCH w\r\nMULTI\r\n"+script+"\r\nEXEC", "+OK +OK +QUEUED *1 "+want
+			}
+			if got := roundTrip(t, c, script); got != want {
+				t.Errorf("%q after %s:\n got %s\nwant %s", script, row.first, got, want)
+			}
+			if got := roundTrip(t, c, row.check); got != row.state {
+				t.Errorf("%s after %q: got %q, want %q", row.check, script, got, row.state)
+			}
+		}
+	}
+}

@@ -433,18 +433,22 @@ func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
 
 // renderFailure writes the error reply of a command in which an operation failed with code c.
 //
-// With Config.AppliesPerKey, the command's other operations may have been applied. BUSY or TRYAGAIN
-// would then wrongly tell the client that a retry is safe, so the reply is UNKNOWN instead. It is also
-// UNKNOWN if the outcome of any operation is unknown.
+// With Config.AppliesPerKey or after WATCH, the command's other operations may have been applied. The
+// usual reply would then wrongly tell the client that nothing changed, so the reply is UNKNOWN instead.
+// It is also UNKNOWN if the outcome of any operation is unknown.
 func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
+	prefix := ""
 	for i := r.first; i < r.first+r.count; i++ {
 		applied := results[i].Code == quipu.CodeOK && !s.sub.Ops[i].Kind.IsRead()
 		if results[i].Code == quipu.CodeUnknown || applied && c.Retryable() {
-			c = quipu.CodeUnknown
-			break
+			s.out.error(codeText(quipu.CodeUnknown))
+			return
+		}
+		if applied && !results[i].Replayed {
+			prefix = "UNKNOWN the command was only partly applied: "
 		}
 	}
-	s.out.error(codeText(c))
+	s.out.error(prefix + codeText(c))
 }
 
 // classifyBurst reports whether the burst has operations, and whether they can be served by a read
