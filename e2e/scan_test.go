@@ -92,7 +92,7 @@ func TestScanThroughAnyNode(t *testing.T) {
 
 	issuer.kill()
 	c.leader()
-	checkCursorRejected(t, clients[0], "", keyCursor, `node "n3", which issued it, did not respond`)
+	checkCursorRejected(t, clients[0], "", keyCursor, `node "n3", which may have issued it, did not respond`)
 	issuer.start()
 	clients[2] = issuer.newGoRedisClient(t, 2, 0)
 	checkScan(t, clients, "", keys)
