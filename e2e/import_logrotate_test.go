@@ -26,7 +26,8 @@ import (
 func TestImportRotatedLogs(t *testing.T) {
 	s := newServer(t)
 	s.start()
-	for name, start := range map[string]func(*importRun, string) webServer{"nginx": startLoggingNGINX, "haproxy": startLoggingHAProxy} {
+	servers := map[string]func(*importRun, string) webServer{"nginx": startLoggingNGINX, "haproxy": startLoggingHAProxy}
+	for name, start := range servers {
 		t.Run(name, func(t *testing.T) {
 			r, addr := newImportRun(t, s, name), freeAddr(t)
 			web := start(r, addr)

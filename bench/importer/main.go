@@ -77,7 +77,9 @@ func writeLogs(dir, sample string, copies int) (int64, error) {
 		return 0, err
 	}
 	log, err := io.ReadAll(r)
-	err = errors.Join(err, os.WriteFile(filepath.Join(dir, "file"), log, 0o644), os.WriteFile(filepath.Join(dir, "gzip"), compressed, 0o644))
+	for name, data := range map[string][]byte{"file": log, "gzip": compressed} {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), data, 0o644))
+	}
 	return int64(bytes.Count(log, []byte{'\n'})), err
 }
 

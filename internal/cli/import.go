@@ -18,7 +18,7 @@ import (
 
 type importCmd struct {
 	tenantFlags
-	Files  []string          `arg:"" name:"file" sep:"none" help:"Access logs, which may be compressed with gzip or zstd; - is standard input."`
+	Files  []string          `arg:"" name:"file" sep:"none" help:"Access logs (plain, gzip or zstd), or - for standard input."`
 	Format string            `help:"Name of a log format, or an NGINX log_format string." default:"auto"`
 	Field  map[string]string `help:"JSON key for status, path, bytes or client, as in status=response.code."`
 

@@ -20,6 +20,8 @@ const (
 
 var fieldNames = [numFields]string{fieldStatus: "status", fieldPath: "path", fieldBytes: "bytes", fieldClient: "client"}
 
+func (f field) isRequired() bool { return f == fieldStatus || f == fieldPath }
+
 // request is a parsed log line.
 type request struct {
 	client string // empty if unknown
@@ -42,6 +44,7 @@ func (r *request) set(f field, value string) bool {
 	switch f {
 	case fieldStatus:
 		if isUnset(value) || value == "-1" { // HAProxy logs -1 if it sent no response
+			r.suspect[f] = true
 			return true
 		}
 		n, err := strconv.ParseUint(value, 10, 16)
@@ -56,6 +59,7 @@ func (r *request) set(f field, value string) bool {
 		return err == nil && n >= 0 && n <= maxResponseBytes
 	case fieldPath:
 		r.path = requestPath(value)
+		r.suspect[f] = !strings.HasPrefix(r.path, "/") && r.path != "*"
 	case fieldClient:
 		r.client = firstAddress(value)
 		r.suspect[f] = r.client == "" && !isUnset(value) && !isAnonymous(value)

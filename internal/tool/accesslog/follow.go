@@ -27,12 +27,12 @@ const (
 	// scanInterval is how often the log's directory is searched for rotated copies.
 	scanInterval = time.Second
 	// startupEvidence is the number of mismatched lines that stops Follow before it has counted a request.
-	// Fewer lines may be a banner.
+	// With fewer lines, and after a rotation, it waits for more.
 	startupEvidence = 5
 )
 
 // rotatedSuffix matches the numbers and dates that rotation adds to a file name.
-var rotatedSuffix = regexp.MustCompile(`^[.-]\d[\d._-]*(\.gz|\.zst)?$`)
+var rotatedSuffix = regexp.MustCompile(`^(\.\d{1,3}|[.-]\d{4}-?\d\d-?\d\d[\d._-]*)(\.gz|\.zst)?$`)
 
 // Follow imports the logs at paths as they grow, like tail -F, and returns nil when ctx is done. If a file
 // is truncated or replaced, Follow imports the new content, and keeps reading the replaced file until that
@@ -207,6 +207,9 @@ func (f *follower) openRotatedCopies(ctx context.Context) {
 		info, err := entry.Info()
 		if err != nil || !info.Mode().IsRegular() || !info.ModTime().After(f.started) {
 			continue
+		}
+		if info.Size() < magicBytes {
+			continue // an archive that is being created would be taken for an uncompressed log
 		}
 		isOpen := func(l *followedFile) bool { return l.in.canGrow && !l.truncated && os.SameFile(l.in.info, info) }
 		unchanged := func(old os.FileInfo) bool {

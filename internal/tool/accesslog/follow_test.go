@@ -251,6 +251,7 @@ func TestFollowCopyTruncate(t *testing.T) {
 			t.Fatal(err)
 		}
 		appendText(t, f.path+".api", requestLines(901, 902))
+		appendText(t, f.path+"-8080", requestLines(902, 903))
 		for i := range 3 {
 			appendText(t, f.path, requestLines(100*i, 100*i+70))
 			f.expect(time.Second, int64(100*i+70))
@@ -262,7 +263,12 @@ func TestFollowCopyTruncate(t *testing.T) {
 			if name := fmt.Sprint(f.path, ".", i); i == 0 {
 				appendText(t, name, string(content))
 			} else {
-				appendText(t, name+".gz", gzipped(string(content)))
+				// The follower sees the archive while it is empty and while it is incomplete.
+				archive := gzipped(string(content))
+				for _, part := range []string{"", archive[:100], archive[100:]} {
+					appendText(t, name+".gz", part)
+					f.openRotatedCopies(t.Context())
+				}
 			}
 			if f.truncate(0); holes {
 				f.truncate(len(content))
@@ -343,6 +349,8 @@ func TestFollowStopsBeforeRun(t *testing.T) {
 func TestFollowWrongFormat(t *testing.T) {
 	f := newFollowTest(t)
 	f.cfg.Format = mustFormat(t, "haproxy", "")
+	appendText(t, f.path, strings.Repeat("a banner is not a mismatch\n", 2*startupEvidence))
+	f.expect(0, 0)
 	appendText(t, f.path, requestLines(0, startupEvidence))
 	if _, err := f.poll(t.Context()); err == nil || !strings.Contains(err.Error(), "--format combined") {
 		t.Errorf("got %v, want an error that suggests the right format", err)

@@ -155,7 +155,7 @@ func ParseFormat(spec string, fields map[string]string) (Format, error) {
 			return f, fmt.Errorf("--field: unknown field %q; use status, path, bytes or client", name)
 		case fields[name] != "":
 			keys[i], f.overridden[i] = []string{fields[name]}, true
-		case i == fieldStatus || i == fieldPath:
+		case i.isRequired():
 			return f, fmt.Errorf("--field: %s needs a key", name)
 		default:
 			keys[i] = nil

@@ -62,6 +62,7 @@ var detectedLines = []struct{ log, want string }{
 	{"\uFEFF" + plain + "\r\n\n# comment", plainAs},
 	{"\x00\x00" + plain + "\x00\x00" + plain, plainAs + "; " + plainAs},
 	{`::1 - a [user [t] "GET /?q HTTP/1.1" 304 -`, "::1 / 304 0"},
+	{`::1 - user - - [t] "GET / HTTP/1.1" 401 1`, "::1 / 401 1"},
 	{`host.example ident frank [t] "GET /with space HTTP/1.0" 400 1`, "host.example /with space 400 1"},
 	{`h - - [t] "GET /\" 500 9 \\" 400 1 "\"" "-"`, `h /\" 500 9 \\ 400 1`},
 	{`h - - [t] "\x16\x03\x01" 400 226`, `h \x16\x03\x01 400 226`},
@@ -104,6 +105,7 @@ var detectedLines = []struct{ log, want string }{
 	// W3C.
 	{"#Fields: c-ip cs-uri-stem sc-status sc-bytes\n1.2.3.4 /a 200 5\n1.2.3.4 /a 200 5 7\n" +
 		"#Fields: sc-bytes sc-status cs(User-Agent) cs-uri-stem\n7\t404\ta b\t/b", plainAs + "; malformed; - /b 404 7"},
+	{"#Fields: cs(Cookie) cs-uri-stem sc-status\na, /b, 200", "- /b, 200 0"},
 	{"#Fields: c-ip cs-uri-stem\n1.2.3.4 /a", "malformed"},
 
 	// JSON.
@@ -113,6 +115,7 @@ var detectedLines = []struct{ log, want string }{
 	{`{"remote_addr":"1.2.3.4","request":"GET /a?q HTTP/1.1","status":"200","body_bytes_sent":"5","a":1,"a":2}`, plainAs},
 	{`{"status":"","path":"/a b","bytes":null,"client":"2026-10-14T10:06:35Z"}`, "- /a b 0 0"},
 	{"{\"status\":200,\"path\":\"/\xff?\xfe\"}", "- /\uFFFD 200 0"},
+	{`{"status":200,"path":"/\\x\x22","agent":"\x5C"}`, `- /\x\x22 200 0`},
 	{`{"status":200}`, "malformed"},
 	{`{"status":200.5,"path":"/"}`, "malformed"},
 	{`{"status":200,"path":"/","bytes":-1}`, "malformed"},
@@ -156,6 +159,7 @@ func TestExplicitFormat(t *testing.T) {
 			"5.5.5.5, 6.6.6.6 502, 404 : 200 200 99 5 https://h/a?q 1.2.3.4", plainAs},
 		{"log_format main escape=json '{\"s\":$status,'\n  '\"u\":\"$uri$is_args$args\",\"x\":\"$a$b\"}';", "",
 			`{"s":200,"u":"/a?q","x":"\"}"}`, "- /a 200 0"},
+		{`$uri $status`, "", `/a, 200`, "- /a, 200 0"},
 		{`$status "$request" end`, "", `200 "GET / HTTP/1.1" end and more`, "malformed"},
 	} {
 		if got := describe(t, newParser(mustFormat(t, test.spec, test.fields)), test.log); got != test.want {

@@ -16,13 +16,22 @@ type jsonKeys [numFields][]string
 // lenientJSON is needed because servers log arbitrary client input, and write objects from templates.
 var lenientJSON = json.JoinOptions(jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 
+var hexEscapes = strings.NewReplacer(`\\`, `\\`, `\x`, `\\x`)
+
 // jsonObject holds the members of a log line. Nested objects are flattened on demand.
 type jsonObject map[string]jsontext.Value
 
 // parseJSONObject returns nil if the line is not a JSON object.
 func parseJSONObject(line string) jsonObject {
+	if !strings.HasPrefix(strings.TrimLeft(line, " \t"), "{") {
+		return nil
+	}
+	// Without escape=json, NGINX writes a quote as \x22, which is not valid JSON.
+	if strings.Contains(line, `\x`) {
+		line = hexEscapes.Replace(line)
+	}
 	var o jsonObject
-	if !strings.HasPrefix(strings.TrimLeft(line, " \t"), "{") || json.Unmarshal([]byte(line), &o, lenientJSON) != nil {
+	if json.Unmarshal([]byte(line), &o, lenientJSON) != nil {
 		return nil
 	}
 	return o
@@ -65,13 +74,13 @@ func (o jsonObject) get(key string) (string, bool) {
 }
 
 // first returns the value of the first key that is present.
-func (o jsonObject) first(keys []string) (key, value string, ok bool) {
+func (o jsonObject) first(keys []string) (string, bool) {
 	for _, key := range keys {
 		if value, ok := o.get(key); ok {
-			return key, value, true
+			return value, true
 		}
 	}
-	return "", "", false
+	return "", false
 }
 
 func (keys *jsonKeys) match(o jsonObject, r *request) bool {
@@ -80,14 +89,11 @@ func (keys *jsonKeys) match(o jsonObject, r *request) bool {
 		return false
 	}
 	for f := fieldStatus; f < numFields; f++ {
-		key, value, ok := o.first(keys[f])
-		switch {
-		case !ok && (f == fieldStatus || f == fieldPath), ok && !r.set(f, value):
+		switch value, ok := o.first(keys[f]); {
+		case !ok && f.isRequired(), ok && !r.set(f, value):
 			return false
 		case !ok:
 			r.suspect[f] = len(keys[f]) > 0
-		case f == fieldPath && (key != "request" || isHostname(value)): // a request line can hold any bytes
-			r.suspect[f] = !strings.HasPrefix(r.path, "/") && !isUnset(r.path) && r.path != "*"
 		}
 	}
 	return true

@@ -41,7 +41,7 @@ var variables = map[string]variable{
 	"remote_addr_port":  {field: fieldClient, parse: parseAddressPort},
 	"host_uri":          {field: fieldPath, rank: 1, parse: parseHostAndURI},
 	"truncated_request": {field: fieldPath, parse: parseTruncatedRequest},
-	"ident_user":        {parse: validator(isIdentAndUser)},
+	"ident_user":        {parse: parseIdentAndUser},
 	"virtual_host":      {parse: validator(isVirtualHost)},
 	"number":            {parse: validator(func(s string) bool { return s == "-" || isDigits(s) })},
 	"timers":            {parse: validator(func(s string) bool { return strings.Count(s, "/") == 4 })},
@@ -78,12 +78,12 @@ func parseTruncatedRequest(r *request, value string) bool {
 	return !strings.Contains(value, `"`) && r.set(fieldPath, value)
 }
 
-// isIdentAndUser validates Apache's "%l %u". A user name may contain spaces, but must not absorb the
+// parseIdentAndUser validates Apache's "%l %u". A user name may contain spaces, but must not absorb the
 // client address of a line that has additional leading fields.
-func isIdentAndUser(s string) bool {
+func parseIdentAndUser(r *request, s string) bool {
 	ident, user, ok := strings.Cut(s, " ")
 	if ident == "-" {
-		return ok && !strings.HasSuffix(user, "- -")
+		return ok && (!strings.HasSuffix(user, "- -") || !isHostname(r.client))
 	}
 	return ok && !strings.Contains(user, " ") && firstAddress(ident) == ""
 }
@@ -179,7 +179,7 @@ func (p *pattern) match(line string, whole bool, r *request) bool {
 		}
 		value := rest
 		if rest = ""; suffix != "" {
-			end := valueEnd(value, suffix, s.spaces)
+			end := s.valueEnd(value, suffix)
 			if end < 0 {
 				return false
 			}
@@ -194,8 +194,9 @@ func (p *pattern) match(line string, whole bool, r *request) bool {
 }
 
 // valueEnd returns the index of the occurrence of suffix that ends a value, or -1. It passes over escaped
-// quotes, the given number of spaces, and the spaces in NGINX's lists, "a, b" and "a : b".
-func valueEnd(s, suffix string, spaces int) int {
+// quotes, the variable's own spaces, and the spaces in NGINX's lists, "a, b" and "a : b".
+func (v *variable) valueEnd(s, suffix string) int {
+	spaces, isList := v.spaces, suffix == " " && v.field != fieldPath
 	for from := 0; ; {
 		i := strings.Index(s[from:], suffix)
 		if i < 0 {
@@ -207,8 +208,8 @@ func valueEnd(s, suffix string, spaces int) int {
 		case suffix[0] == '"' && (i-len(strings.TrimRight(s[:i], `\`)))%2 == 1:
 		case suffix == " " && spaces > 0:
 			spaces--
-		case suffix == " " && i > 0 && s[i-1] == ',':
-		case suffix == " " && strings.HasPrefix(s[i:], " : "):
+		case isList && i > 0 && s[i-1] == ',':
+		case isList && strings.HasPrefix(s[i:], " : "):
 			from = i + len(" : ")
 		default:
 			return i
@@ -223,8 +224,8 @@ var w3cColumns = map[string]string{
 
 // w3cHeader describes the lines after a #Fields directive.
 type w3cHeader struct {
-	columns      int
-	tabs, spaces *pattern // CloudFront separates values with tabs, and IIS with spaces
+	columns int
+	pattern *pattern // separates values with tabs
 }
 
 // parseW3CHeader returns nil if the list lacks the status or the path.
@@ -236,18 +237,16 @@ func parseW3CHeader(list string) *w3cHeader {
 			columns[i] = "$" + name
 		}
 	}
-	tabs, err := compilePattern(strings.Join(columns, "\t"))
+	p, err := compilePattern(strings.Join(columns, "\t"))
 	if err != nil {
 		return nil
 	}
-	spaces, _ := compilePattern(strings.Join(columns, " "))
-	return &w3cHeader{columns: len(columns), tabs: tabs, spaces: spaces}
+	return &w3cHeader{columns: len(columns), pattern: p}
 }
 
 func (h *w3cHeader) match(line string, r *request) bool {
-	if strings.Count(line, "\t") == h.columns-1 {
-		return h.tabs.match(line, true, r)
+	if !strings.Contains(line, "\t") { // CloudFront separates values with tabs, and IIS with spaces
+		line = strings.ReplaceAll(strings.TrimRight(line, " "), " ", "\t")
 	}
-	line = strings.TrimRight(line, " ")
-	return strings.Count(line, " ") == h.columns-1 && h.spaces.match(line, true, r)
+	return strings.Count(line, "\t") == h.columns-1 && h.pattern.match(line, true, r)
 }

@@ -3,6 +3,7 @@ package accesslog
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -21,7 +22,7 @@ const (
 type formatError struct {
 	problem, fix string
 	example      line
-	// lines is the number of lines that show the problem.
+	// lines is the number of lines that show the problem, excluding a banner.
 	lines int
 	// conclusive is false if more lines could still show that the format is right.
 	conclusive bool
@@ -99,11 +100,14 @@ func (im *importer) beforeMalformedRun(records []record) ([]record, *formatError
 	}
 }
 
+// requestHint matches a method or a status, which tells a request in an unknown format from a banner.
+var requestHint = regexp.MustCompile(`\b(?:GET|HEAD|POST|PUT|HTTP|[1-5]\d\d)\b`)
+
 // checkSample returns an error if the records suggest that the format or a field is wrong.
 func (im *importer) checkSample(records []record) *formatError {
-	var requests, malformed int
+	var requests, malformed, banner int
 	var suspect [numFields]int
-	var firstRequest, firstMalformed *record
+	var firstRequest, firstMalformed, firstInBanner *record
 	for i := range records {
 		if r := &records[i]; r.kind == kindRequest {
 			requests++
@@ -115,16 +119,22 @@ func (im *importer) checkSample(records []record) *formatError {
 			}
 		} else if im.isUnexpected(r) {
 			malformed++
-			firstMalformed = cmp.Or(firstMalformed, r)
+			if requests == 0 && !requestHint.MatchString(r.message.text) {
+				banner++
+				firstInBanner = cmp.Or(firstInBanner, r)
+			} else {
+				firstMalformed = cmp.Or(firstMalformed, r)
+			}
 		}
 	}
 
 	isExplicit := im.cfg.Format.formats != nil
-	if !im.cfg.AllowUnparsed && (requests == 0 || malformed > requests && (malformed >= fewLines || isExplicit)) {
-		example := cmp.Or(firstMalformed, &records[0])
+	isMostlyMalformed := malformed-banner > requests && (malformed-banner >= fewLines || isExplicit)
+	if !im.cfg.AllowUnparsed && (requests == 0 || isMostlyMalformed) {
+		example := cmp.Or(firstMalformed, firstInBanner, &records[0])
 		return &formatError{
 			problem: fmt.Sprintf("%d of %d sampled lines are not requests in the expected format", len(records)-requests, len(records)),
-			example: example.line, fix: im.suggestFormat(example), lines: malformed,
+			example: example.line, fix: im.suggestFormat(example), lines: malformed - banner,
 		}
 	}
 	for f := fieldStatus; f < numFields; f++ {
@@ -159,23 +169,27 @@ func (im *importer) suggestFormat(r *record) string {
 }
 
 // suggestField returns the likely fix for a field that is suspect in every line. It returns "" if the log
-// simply lacks an optional field.
+// simply lacks an optional field, or holds nothing but invalid or aborted requests.
 func (im *importer) suggestField(f field, r *record) string {
-	keys := im.parser.formatOf(&r.message).keys
-	if keys == nil {
-		return "pass a log_format string to --format in which $remote_addr, if present, is at the client's IP address"
+	format := im.parser.formatOf(&r.message)
+	chosenByUser := format.custom || im.cfg.Format.overridden[f]
+	fix, guess, present := "pass --format a log_format string that has this field in the right place", "", true
+	if format.keys != nil {
+		object := parseJSONObject(r.message.text)
+		_, present = object.first(format.keys[f])
+		guess = object.guessKey(f)
+		fix = fmt.Sprintf("use --field %s=%s", fieldNames[f], cmp.Or(guess, "KEY"))
 	}
-	object := parseJSONObject(r.message.text)
-	_, _, present := object.first(keys[f])
-	guess := object.guessKey(f)
-	if guess == "" && !present && !im.cfg.Format.overridden[f] {
+	switch {
+	case f.isRequired() && im.cfg.AllowUnparsed, !chosenByUser && guess == "" && (f.isRequired() || !present):
 		return ""
+	case f.isRequired():
+		return fix + ", or use --allow-unparsed to count the lines as they are"
+	case format.keys != nil:
+		return fix + fmt.Sprintf(", or --field %s= to import without this field", fieldNames[f])
+	default:
+		return fix + ", or omits it"
 	}
-	fix := fmt.Sprintf("use --field %s=%s", fieldNames[f], cmp.Or(guess, "KEY"))
-	if f != fieldPath {
-		fix += fmt.Sprintf(", or --field %s= to import without this field", fieldNames[f])
-	}
-	return fix
 }
 
 // reportFormat records the format of the first request, if there is one.

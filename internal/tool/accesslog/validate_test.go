@@ -43,6 +43,9 @@ func TestMismatchChangesNothing(t *testing.T) {
 		{"auto", "", "1.2.3.4|200|/a", "line 1: `1.2.3.4|200|/a`\n  pass the server's log_format"},
 		{"auto", "", "2026/10/14 10:06:35 [error] 7#7: failed", "not requests"},
 		{"auto", "", criTime + "stderr F 1.2.3.4|200|/a", "not requests"},
+		{"auto", "", `{"status":200,"request":"7f3a","uri":"/a"}`, "use --field path=uri"},
+		{`$remote_addr $status $rest "$request" $end`, "", plain, `valid "status" field`},
+		{`$remote_addr - - [$request] $rest $x $y $status $end`, "", plain, `valid "path" field`},
 		{"$remote_addr|$status|$uri", "", "shop.example|200|/a", `valid "client" field`},
 	} {
 		for _, lines := range []int{1, 8, 2 * maxMalformedRun} {
@@ -56,6 +59,7 @@ func TestMismatchChangesNothing(t *testing.T) {
 		t.Error("a stream without any request: got no error")
 	}
 	mustFail(t, base, strings.Repeat(plain+"\nother\nother\n", fewLines), "20 of 30 sampled lines")
+	mustFail(t, base, strings.Repeat("GET|/a\n", fewLines)+plain+"\n", "10 of 11 sampled lines")
 	checkUnchanged(t, base)
 }
 
@@ -106,9 +110,11 @@ func TestToleratedLines(t *testing.T) {
 		log                string
 		requests, unparsed int64
 	}{
-		"short run": {requestLines(0, 200) + strings.Repeat("junk\n", maxMalformedRun-1) + requestLines(0, 1), 201, maxMalformedRun - 1},
-		"error log": {strings.Repeat("2026/10/14 10:06:35 [error] 7#7: failed\n", 500) + requestLines(0, 1), 1, 500},
-		"stderr":    {strings.Repeat(strings.Repeat(criTime+"stderr F trace\n", 500)+cri, 2), 2, 1000},
+		"short run":        {requestLines(0, 200) + strings.Repeat("junk\n", maxMalformedRun-1) + requestLines(0, 1), 201, maxMalformedRun - 1},
+		"banner":           {strings.Repeat("welcome\n", 40) + requestLines(0, 2), 2, 40},
+		"no valid request": {`192.0.2.1 - - [t] "\x16\x03" - 10` + "\n", 1, 0},
+		"error log":        {strings.Repeat("2026/10/14 10:06:35 [error] 7#7: failed\n", 500) + requestLines(0, 1), 1, 500},
+		"stderr":           {strings.Repeat(strings.Repeat(criTime+"stderr F trace\n", 500)+cri, 2), 2, 1000},
 		"long lines": {strings.Repeat("x", 2*maxLineBytes) + "\n" + strings.Repeat("y", maxLineBytes+1) + "\n" +
 			strings.Replace(requestLines(0, 2), "agent", strings.Repeat("z", 1<<20), 1), 2, 2},
 	} {
