@@ -189,8 +189,8 @@ func (a *allocator) allocate(size int64, small bool) (*segment, error) {
 	a.maxNumber++
 	s := &segment{header: header{number: a.maxNumber}, size: opts.SegmentBytes}
 	var from string
-	if n := len(a.spares); n > 0 && size <= opts.SegmentBytes {
-		from, a.spares = a.spares[n-1], a.spares[:n-1]
+	if len(a.spares) > 0 && size <= opts.SegmentBytes {
+		from, a.spares = a.spares[0], a.spares[1:] // oldest first, so that no spare keeps old entries forever
 	}
 	a.allocMu.Unlock()
 	spare := from

@@ -3,6 +3,7 @@ package wal
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -30,6 +31,44 @@ func TestSegmentRecycling(t *testing.T) {
 	names, _ := fs.List("log")
 	if len(names) > 8 {
 		t.Fatalf("got files %v, want at most 8", names)
+	}
+}
+
+// TestSparesAreOverwritten checks that truncated entries do not stay in a spare while the log is written.
+func TestSparesAreOverwritten(t *testing.T) {
+	fs := VFS(vfs.NewMem())
+	fs.MkdirAll("log", 0o755)
+	opts := testOptions(fs)
+	opts.Inline = true
+	l, err := Open("log", opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	const perSegment = testSegmentBytes / BlockBytes
+	for i := uint64(1); i <= 12*perSegment; i++ {
+		data, early := []byte("secret"), i <= 5*perSegment
+		if !early {
+			data = []byte("public")
+		}
+		err := l.Append(State{Term: 1}, []Entry{{Term: 1, Index: i, Data: data}})
+		if err == nil && !early {
+			err = l.Truncate(i, 1)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	names, _ := fs.List("log")
+	for _, name := range names {
+		f, err := fs.Open("log/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if data, err := io.ReadAll(f); err != nil || strings.Contains(string(data), "secret") {
+			t.Errorf("%s still holds a truncated entry (read error: %v)", name, err)
+		}
+		f.Close()
 	}
 }
 
