@@ -87,6 +87,7 @@ func TestOperatorProcedures(t *testing.T) {
 	first.mustRun("node", "transfer", "n2")
 	backup := filepath.Join(t.TempDir(), "backup.tar")
 	third.mustRun("backup", backup)
+	checkContains(t, third.mustRun("verify", backup), "default: 1 counters (sum 3)")
 	third.mustRun("add", "hits", "4")
 	checkContains(t, third.mustRun("node", "status"), "  requests\n") // works without quipu up
 

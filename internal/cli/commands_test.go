@@ -100,6 +100,26 @@ func TestTenantDelete(t *testing.T) {
 	expectOutput(t, "get hits", "1")
 }
 
+// TestVerifyBackup checks the summary of a valid backup, and the exit codes for invalid and missing files.
+func TestVerifyBackup(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "add hits 7", "7")
+	expectOutput(t, "add hits --tenant shop", "1")
+	run(t, "tenant delete shop --yes", 0)
+	path := filepath.Join(t.TempDir(), "backup.tar")
+	run(t, "backup "+path, 0)
+	if out := run(t, "verify "+path, 0); !strings.Contains(out, "default: 1 counters (sum 7)") || strings.Contains(out, "shop") {
+		t.Errorf("got %q, want a summary of the default tenant only", out)
+	}
+	expectExit(t, "verify --json "+path, 0, `"requestIds": 3`)
+	expectExit(t, "verify "+path+".missing", exitFailure, "no such file")
+	expectExit(t, "verify -", exitCorrupt, "invalid backup")
+	if err := os.Truncate(path, 2000); err != nil {
+		t.Fatal(err)
+	}
+	expectExit(t, "verify "+path, exitCorrupt, "truncated")
+}
+
 // TestUnknownOutcome checks that a write whose responses are all lost prints its request ID, and
 // that a retry with that ID does not apply the write again.
 func TestUnknownOutcome(t *testing.T) {

@@ -380,7 +380,9 @@ func (l *Ledger) removeName(t *tenant, index uint32) {
 	e := l.markDirty(index)
 	if e.kind == quipu.KindItems {
 		l.dropSet(l.setOf(e))
+		l.current.removals += e.value
 	}
+	l.current.removals++
 	l.setExpiry(index, 0)
 	l.cache.setState(e, nameState{})
 	l.markTenantDirty(t)
@@ -765,6 +767,9 @@ func (l *Ledger) dropTenant(name string) quipu.Result {
 		l.addUserNames(-t.nameCount)
 	}
 	l.dropKeyspace(t.keyspace)
+	if t.nameCount > 0 {
+		l.current.removals += manyRemovals
+	}
 	t.keyspace = l.newKeyspace(t.reserved)
 	t.nameCount = 0
 	t.lastRemoval = l.meta.opNumber
@@ -779,6 +784,9 @@ func (l *Ledger) dropAll() quipu.Result {
 	if l.undoEnabled {
 		keyspace, number, names := m.firstLiveKeyspace, m.lastDropAll, m.userNames
 		l.undoLog = append(l.undoLog, func() { m.firstLiveKeyspace, m.lastDropAll, m.userNames = keyspace, number, names })
+	}
+	if m.userNames > 0 {
+		l.current.removals += manyRemovals
 	}
 	m.firstLiveKeyspace = m.lastKeyspace + 1
 	m.lastDropAll = m.opNumber

@@ -398,6 +398,7 @@ func (l *Ledger) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	}
 	e := l.markDirty(v.index)
 	l.setItem(l.setOf(e), op.Item, false)
+	l.current.removals++
 	e.value--
 	e.revision = l.meta.opNumber
 	res.Changed, res.Value, res.Revision = true, e.value, e.revision

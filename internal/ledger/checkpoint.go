@@ -129,7 +129,10 @@ func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
 			c.frozenTenants = append(c.frozenTenants, frozenTenant{name, t.tenantState})
 			return true
 		})
-		c.addRangeDeletes(m.firstLiveKeyspace)
+		if m.firstLiveKeyspace != l.savedFirstLiveKeyspace {
+			c.firstLiveKeyspace = m.firstLiveKeyspace
+		}
+		c.addRangeDeletes()
 
 		// Direct all later changes to a new change set.
 		l.frozen = c
@@ -142,8 +145,8 @@ func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
 }
 
 // addRangeDeletes adds the key ranges of dropped tenants, of deleted item sets, and of the keyspaces
-// below firstLiveKeyspace to c.rangeDeletes.
-func (c *changeSet) addRangeDeletes(firstLiveKeyspace uint64) {
+// below c.firstLiveKeyspace to c.rangeDeletes.
+func (c *changeSet) addRangeDeletes() {
 	deleteRange := func(start, end []byte) { c.rangeDeletes = append(c.rangeDeletes, keyRange{start, end}) }
 	for _, keyspace := range c.droppedKeyspaces {
 		deleteRange(numberKey(prefixName, keyspace), numberKeyEnd(prefixName, keyspace))
@@ -152,9 +155,9 @@ func (c *changeSet) addRangeDeletes(firstLiveKeyspace uint64) {
 	for _, k := range c.droppedSets {
 		deleteRange(appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, ""))
 	}
-	if firstLiveKeyspace > 0 { // there has been a dropAll
-		deleteRange(numberKey(prefixName, 0), numberKey(prefixName, firstLiveKeyspace))
-		deleteRange(numberKey(prefixItem, 0), numberKey(prefixItem, firstLiveKeyspace))
+	if c.firstLiveKeyspace > 0 {
+		deleteRange(numberKey(prefixName, 0), numberKey(prefixName, c.firstLiveKeyspace))
+		deleteRange(numberKey(prefixItem, 0), numberKey(prefixItem, c.firstLiveKeyspace))
 	}
 }
 
@@ -250,9 +253,6 @@ func (c *changeSet) buildSortedKVs() {
 		t := &c.frozenTenants[i]
 		c.kvs.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
 	}
-	for key := range c.staleExpiryKeys {
-		c.kvs.addDeletion([]byte(key))
-	}
 	c.sortKVs()
 }
 
@@ -272,18 +272,10 @@ func (c *changeSet) sortKVs() {
 	c.sortedKVs = refs[:0] // filter in place
 	var prevKey []byte
 	for _, ref := range refs {
-		key, value := c.kvs.at(ref.pos)
-		isDeletion := value == nil
-		switch {
-		case rangeDeletes.contains(key):
-		// Omit the key: its keyspace or item set was dropped after it was written.
-		case !bytes.Equal(key, prevKey):
+		// A range deletion covers a key if its keyspace or item set was dropped after it was written.
+		if key, _ := c.kvs.at(ref.pos); !rangeDeletes.contains(key) && !bytes.Equal(key, prevKey) {
 			c.sortedKVs = append(c.sortedKVs, ref)
 			prevKey = key
-		case !isDeletion:
-			// An expiry index key can be both deleted as stale and written again. Keep the write
-			// and drop the deletion.
-			c.sortedKVs[len(c.sortedKVs)-1] = ref
 		}
 	}
 }
@@ -332,6 +324,10 @@ func (l *Ledger) completeCheckpoint(c *changeSet, idSummaries []idSummary, elaps
 		l.stats.checkpoints++
 		l.checkpointNanos.Store(int64(elapsed))
 		l.storedIDs.add(idSummaries)
+		if len(c.droppedKeyspaces) > 0 || c.firstLiveKeyspace > 0 {
+			l.savedFirstLiveKeyspace = max(l.savedFirstLiveKeyspace, c.firstLiveKeyspace)
+			l.dropCheckpoints++
+		}
 		// Cached reads from Pebble may now be out of date.
 		clear(l.itemLookups)
 		clear(l.idLookups)

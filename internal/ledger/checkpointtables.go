@@ -13,15 +13,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// tempTableFormat is the file name format of sstables that have not been ingested yet.
-const tempTableFormat = "checkpoint-%04d.tmp"
+// tempTableExt ends the names of sstables that have not been ingested yet.
+const tempTableExt = ".tmp"
 
-// removeTempTables removes the sstables of an interrupted checkpoint.
+// removeTempTables removes the sstables of an interrupted checkpoint or Reclaim call.
 func removeTempTables(opts *Options) error {
 	names, err := opts.FS.List(opts.Dir)
 	for _, name := range names {
-		var n int
-		if _, scanErr := fmt.Sscanf(name, tempTableFormat, &n); scanErr == nil && err == nil {
+		if strings.HasSuffix(name, tempTableExt) && err == nil {
 			err = opts.FS.Remove(opts.FS.PathJoin(opts.Dir, name))
 		}
 	}
@@ -39,17 +38,26 @@ type checkpointTables struct {
 // create starts the next sstable, with a Bloom filter if filter is true.
 func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
 	opts := &t.ledger.opts
-	path := opts.FS.PathJoin(opts.Dir, fmt.Sprintf(tempTableFormat, len(t.paths)))
+	path := opts.FS.PathJoin(opts.Dir, fmt.Sprintf("checkpoint-%04d%s", len(t.paths), tempTableExt))
 	t.paths = append(t.paths, path)
-	f, err := opts.FS.Create(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return nil, err
-	}
-	po := pebbleOptions(opts)
-	po.EnsureDefaults()
-	wo := po.MakeWriterOptions(0, t.format)
+	wo := writerOptions(opts, t.format)
 	if !filter {
 		wo.FilterPolicy = pebble.NoFilterPolicy
+	}
+	return createTable(opts.FS, path, wo)
+}
+
+func writerOptions(opts *Options, format sstable.TableFormat) sstable.WriterOptions {
+	po := pebbleOptions(opts)
+	po.EnsureDefaults()
+	return po.MakeWriterOptions(0, format)
+}
+
+// createTable starts an sstable. Closing the writer syncs the file.
+func createTable(fs vfs.FS, path string, wo sstable.WriterOptions) (*sstable.Writer, error) {
+	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return nil, err
 	}
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), wo), nil
 }

@@ -106,7 +106,6 @@ func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) ([]quipu.O
 		ops, err = l.sweepsInPebble(ctx, now, limit, ops)
 	}
 	l.updateNextExpiry()
-	l.updateBackpressure()
 	return ops, err
 }
 
@@ -131,8 +130,8 @@ func (l *Ledger) sweepsInMemory(now int64, limit int) (ops []quipu.Op) {
 	return ops
 }
 
-// sweepsInPebble appends sweep operations for expired names that are not cached. It also schedules the
-// index keys of dropped names for deletion by the next checkpoint.
+// sweepsInPebble appends sweep operations for expired names that are not cached. It skips the
+// index keys of dropped names, which Reclaim deletes.
 func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops []quipu.Op) ([]quipu.Op, error) {
 	from := l.sweepCursor
 	if from == nil {
@@ -144,14 +143,12 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 	}
 	defer it.Close()
 	nextExpiry, nextCursor := never, []byte(nil) // where the next call resumes
-	// Stale index keys enlarge the change set, so do not scan while it is full.
-	hasCapacity := l.checkpointDebt() < l.opts.CheckpointBytes
 	for scanned, ok := 0, it.First(); ok; scanned, ok = scanned+1, it.Next() {
 		expireAt, keyspace, name, valid := parseExpiryKey(it.Key())
 		if !valid {
 			return ops, ErrMalformed
 		}
-		if expireAt > now || len(ops) == limit || scanned == maxSweepScan || !hasCapacity || ctx.Err() != nil {
+		if expireAt > now || len(ops) == limit || scanned == maxSweepScan || ctx.Err() != nil {
 			if nextExpiry == never { // otherwise resume at the first name returned, which is still due
 				nextExpiry, nextCursor = expireAt, bytes.Clone(it.Key())
 			}
@@ -163,10 +160,6 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 			return ops, err
 		}
 		if t == nil || t.keyspace != keyspace || l.isDropped(t) {
-			if _, known := l.current.staleExpiryKeys[string(it.Key())]; !known {
-				l.current.staleExpiryKeys[string(it.Key())] = struct{}{}
-				l.current.bytes += dirtyItemBytes + int64(len(it.Key()))
-			}
 			continue
 		}
 		// sweepsInMemory handles cached names, whose expiry may have changed.

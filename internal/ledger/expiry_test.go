@@ -40,7 +40,7 @@ func TestSweepAfterReadError(t *testing.T) {
 }
 
 // TestSweepDroppedNames checks that DueSweeps does bounded work per call when the names of a dropped
-// tenant expire, and that it eventually removes them from the expiry index.
+// tenant expire, and that Reclaim removes them from the expiry index.
 func TestSweepDroppedNames(t *testing.T) {
 	const names = 2*maxSweepScan + 5
 	for _, where := range []string{"in memory", "in Pebble"} {
@@ -54,13 +54,11 @@ func TestSweepDroppedNames(t *testing.T) {
 			tl.now += 10
 			calls := 0
 			for due, ok := tl.NextExpiry(); ok && due <= tl.now; due, ok = tl.NextExpiry() {
-				cached, stale := tl.Ledger.cachedExpiries.Len(), len(tl.current.staleExpiryKeys)
+				cached := tl.Ledger.cachedExpiries.Len()
 				if ops, err := tl.DueSweeps(t.Context(), tl.now, 10); len(ops) > 0 || err != nil {
 					t.Fatalf("got %d sweeps (error %v), want 0", len(ops), err)
 				}
-				removedFromCache := cached - tl.Ledger.cachedExpiries.Len()
-				markedStale := len(tl.current.staleExpiryKeys) - stale
-				if n := removedFromCache + markedStale; n > maxSweepScan {
+				if n := cached - tl.Ledger.cachedExpiries.Len(); n > maxSweepScan {
 					t.Fatalf("one call scanned %d names, want at most %d", n, maxSweepScan)
 				}
 				calls++
@@ -68,8 +66,12 @@ func TestSweepDroppedNames(t *testing.T) {
 					t.Fatalf("expiries are still due after %d calls", calls)
 				}
 			}
+			if want := names/maxSweepScan + 1; calls < want {
+				t.Errorf("got %d calls, want at least %d", calls, want)
+			}
 			tl.checkpointAndReopen()
-			if at, err := tl.firstStoredExpiry(); where == "in Pebble" && at != never || err != nil {
+			reclaimAll(t, tl.Ledger, false)
+			if at, err := tl.firstStoredExpiry(); at != never || err != nil {
 				t.Errorf("got an expiry at %d (error %v), want an empty index", at, err)
 			}
 		})

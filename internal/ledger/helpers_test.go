@@ -35,6 +35,7 @@ var testIncarnation = [16]byte{1}
 func newTestLedger(t testing.TB, opts Options) *testLedger {
 	tl := &testLedger{t: t, now: testStartTime, opts: opts}
 	tl.opts.Dir = "state"
+	tl.opts.DisableCompactions = true // Pebble's background reads would trigger onRead
 	tl.opts.FS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		var hook *func() error
 		switch {

@@ -34,6 +34,9 @@ const (
 	prefixTimed   = 'z'
 )
 
+// nameData spans all keys except the request IDs.
+var nameData = keyRange{[]byte{0}, []byte{prefixUntimed}}
+
 // reservedKeyspaceBit is set in the keyspaces of reserved tenants, so that the keyspaces of all other
 // tenants form one range for dropAll to delete.
 const reservedKeyspaceBit = uint64(1) << 63

@@ -5,7 +5,8 @@
 //
 // The Raft store applies each entry once and in order, schedules checkpoints, truncates the log after
 // them, delays writes while [Ledger.ShouldThrottle] is true, and proposes the operations that
-// [Ledger.DueSweeps] returns. Disk space, clocks and leadership are also its responsibility.
+// [Ledger.DueSweeps] returns. It calls [Ledger.Reclaim] to free the space of deleted data. Free disk
+// space, clocks and leadership are also its responsibility.
 //
 // # Terms
 //
@@ -84,7 +85,7 @@ type Options struct {
 	PebbleCacheBytes int64
 	// TableBytes is the target size of a checkpoint's sstables (default 32 MiB).
 	TableBytes int64
-	// DisableCompactions turns off Pebble's background compactions, so that the same calls produce the
+	// DisableCompactions turns off Pebble's compactions and other background reads, so that the same calls produce the
 	// same files. It is meant for simulations, which have little state.
 	DisableCompactions bool
 	// Logger may be nil.
@@ -170,6 +171,12 @@ type Ledger struct {
 	lastCheckpoint       struct{ index, term uint64 }
 	purgedIDs            struct{ bucket, generation uint64 } // progress of purgeExpiredIDs; owned by Checkpoint
 
+	// Reclamation.
+	savedFirstLiveKeyspace uint64 // meta.firstLiveKeyspace as of the last checkpoint
+	// dropCheckpoints counts the checkpoints that dropped a tenant. The checkpoint found by Open counts too.
+	dropCheckpoints uint64
+	reclaim         reclaimState
+
 	// Backpressure.
 	checkpointDue    atomic.Bool
 	bytesSinceFreeze atomic.Int64 // checkpointDebt while frozen is set, otherwise 0
@@ -214,22 +221,23 @@ type changeSet struct {
 	droppedKeyspaces  []uint64
 	droppedSets       []setKey
 	endedIncarnations [][16]byte
-
-	// staleExpiryKeys holds the expiry index keys of dropped names.
-	staleExpiryKeys map[string]struct{}
+	// removals counts the removed names and items. A dropped tenant counts as manyRemovals, because the
+	// number of its items is unknown. A rollback does not lower the count.
+	removals int64
 
 	// The checkpoint fills in the remaining fields.
-	meta             []byte
-	index, term      uint64
-	horizon          int64    // request ID horizon at index
-	idGeneration     uint64   // generation of untimed request IDs at index
-	kvs              kvBuffer // keys and values to write, as of index
-	sortedKVs        []kvRef  // kvs in key order
-	minExpiry        int64    // earliest expiry of the changed names, or math.MaxInt64
-	keyBuf, valueBuf []byte   // reusable encoding buffers
-	frozenTenants    []frozenTenant
-	results          []frozenResults
-	rangeDeletes     []keyRange
+	meta              []byte
+	index, term       uint64
+	horizon           int64    // request ID horizon at index
+	idGeneration      uint64   // generation of untimed request IDs at index
+	kvs               kvBuffer // keys and values to write, as of index
+	sortedKVs         []kvRef  // kvs in key order
+	firstLiveKeyspace uint64   // meta.firstLiveKeyspace if a dropAll has raised it, otherwise 0
+	minExpiry         int64    // earliest expiry of the changed names, or math.MaxInt64
+	keyBuf, valueBuf  []byte   // reusable encoding buffers
+	frozenTenants     []frozenTenant
+	results           []frozenResults
+	rangeDeletes      []keyRange
 }
 
 // setKey identifies an item set.
@@ -249,12 +257,11 @@ type frozenTenant struct {
 // newChangeSet returns an empty change set with capacity for the given number of request IDs.
 func newChangeSet(generation uint32, ids int) *changeSet {
 	return &changeSet{
-		generation:      generation,
-		items:           make(map[setKey]*btree.Map[string, bool]),
-		ids:             newIDTable(ids),
-		names:           make(map[uint64]*btree.Map[string, struct{}]),
-		staleExpiryKeys: make(map[string]struct{}),
-		minExpiry:       math.MaxInt64,
+		generation: generation,
+		items:      make(map[setKey]*btree.Map[string, bool]),
+		ids:        newIDTable(ids),
+		names:      make(map[uint64]*btree.Map[string, struct{}]),
+		minExpiry:  math.MaxInt64,
 	}
 }
 
@@ -288,6 +295,7 @@ func Open(opts Options) (*Ledger, error) {
 	}
 	l.current = newChangeSet(l.generation, 0)
 	l.lastCheckpoint.index, l.lastCheckpoint.term = l.meta.index, l.meta.term
+	l.savedFirstLiveKeyspace, l.dropCheckpoints = l.meta.firstLiveKeyspace, 1
 	if l.minStoredExpiry, err = l.firstStoredExpiry(); err != nil {
 		db.Close()
 		return nil, err
@@ -336,7 +344,7 @@ func pebbleOptions(opts *Options) *pebble.Options {
 		L0StopWritesThreshold:       64,
 		MemTableSize:                1 << 20, // never written to
 		Logger:                      pebbleLogger{opts.Logger, opts.OnFatal},
-		DisableTableStats:           true,
+		DisableTableStats:           opts.DisableCompactions, // Reclaim needs them
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 1 },
 		MaxOpenFiles:                1000,
 		DisableAutomaticCompactions: opts.DisableCompactions,
@@ -467,12 +475,15 @@ type Stats struct {
 	CheckpointNanos uint64
 	// MaxLockHoldNanos is the longest time that a checkpoint has held the ledger's lock.
 	MaxLockHoldNanos uint64
+	// ReclaimCompactions counts the compactions that Reclaim has requested since Open.
+	ReclaimCompactions uint64
 	// DiskBytes is Pebble's disk usage.
 	DiskBytes uint64
 }
 
 type statCounters struct {
 	cacheMisses, checkpoints, maxLockHold uint64 // guarded by mu
+	reclaimCompactions                    atomic.Uint64
 }
 
 // Stats returns the current metrics.
@@ -485,6 +496,7 @@ func (l *Ledger) Stats() Stats {
 		CacheEntries: int64(l.cache.count), CacheBytes: l.cache.bytes, DirtyBytes: l.current.bytes,
 		ApplyCacheMisses: l.stats.cacheMisses, Checkpoints: l.stats.checkpoints,
 		CheckpointNanos: uint64(l.checkpointNanos.Load()), MaxLockHoldNanos: l.stats.maxLockHold,
+		ReclaimCompactions: l.stats.reclaimCompactions.Load(),
 	}
 	if l.db != nil {
 		s.DiskBytes = l.db.Metrics().DiskSpaceUsage()

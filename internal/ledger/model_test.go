@@ -382,6 +382,8 @@ func (h *modelHarness) randomStep(i int) {
 		h.rewind += delta
 		h.apply(&Entry{Type: EntryRewind, Rewind: h.rewind})
 		h.model.Rewind(h.now, h.rewind)
+	case 8:
+		reclaimAll(h.t, h.ledger, true /* exhaustive */)
 	}
 }
 

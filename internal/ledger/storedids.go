@@ -224,6 +224,14 @@ func (l *Ledger) reloadStoredIDs(db *pebble.DB) (err error) {
 	return err
 }
 
+// expiredIDs returns the key ranges that purgeExpiredIDs would excise after a checkpoint of m.
+func (m *meta) expiredIDs() [2]keyRange {
+	return [2]keyRange{
+		{[]byte{prefixUntimed}, numberKey(prefixUntimed, max(m.idGeneration, 1)-1)},
+		{[]byte{prefixTimed}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
+	}
+}
+
 // purgeExpiredIDs excises expired request IDs from Pebble without reading them. It uses the horizon of
 // the installed checkpoint c, not the current horizon, because replaying the log after c may need the
 // IDs in between. If a crash interrupts it, a later call removes the remainder.

@@ -28,12 +28,7 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 	}
 	m := &l.meta
 	page.RetentionMs, page.MaxClockSkewMs = m.time-m.horizon, m.settings.MaxClockSkewMs
-	// Untimed IDs sort first. Both ranges exclude expired IDs.
-	spans := [2]keyRange{
-		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
-		{timedKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixTimed + 1}},
-	}
-	rewound := m.rewoundHorizons
+	spans, rewound := m.retainedIDs(), m.rewoundHorizons
 	var ids kvBuffer
 	for _, c := range [...]*changeSet{l.current, l.frozen} {
 		if c != nil {
@@ -64,6 +59,14 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 	}
 	err = l.fillIDPage(ctx, &page, smallest.ids, rewound)
 	return page, err
+}
+
+// retainedIDs returns the key ranges of the request IDs that have not expired, in key order.
+func (m *meta) retainedIDs() [2]keyRange {
+	return [2]keyRange{
+		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
+		{timedKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixTimed + 1}},
+	}
 }
 
 // smallestIDs collects the request IDs with the smallest distinct keys, up to limit.

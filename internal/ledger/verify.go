@@ -37,29 +37,40 @@ type TenantReport struct {
 // returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	defer recoverPebblePanic(&err) // Pebble reports missing files through OnFatal, which panics
-	opts := Options{FS: fs, Dir: dir}
-	opts.setDefaults()
-	po := pebbleOptions(&opts)
-	po.ReadOnly = true
-	db, err := pebble.Open(dir, po)
+	l, err := openReadOnly(dir, fs)
 	if err != nil {
-		return Report{}, err
-	}
-	defer db.Close()
-	if err := db.CheckLevels(nil); err != nil {
 		_, err = ClassifyCorruption(err)
 		return Report{}, err
 	}
-	l := &Ledger{opts: opts, db: db}
-	if err := l.loadMeta(); err != nil {
+	defer l.Close()
+	if err := l.db.CheckLevels(nil); err != nil {
+		_, err = ClassifyCorruption(err)
 		return Report{}, err
 	}
-	v := verifier{db: db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.opNumber}}
+	v := verifier{db: l.db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.opNumber}}
 	if err := v.run(); err != nil {
 		_, err = ClassifyCorruption(err)
 		v.errs = append(v.errs, err)
 	}
 	return v.report, errors.Join(v.errs...)
+}
+
+// openReadOnly returns a Ledger that has only its options, database and metadata. The caller must defer
+// recoverPebblePanic.
+func openReadOnly(dir string, fs vfs.FS) (*Ledger, error) {
+	l := &Ledger{opts: Options{FS: fs, Dir: dir, PebbleCacheBytes: 8 << 20}}
+	l.opts.setDefaults()
+	po := pebbleOptions(&l.opts)
+	po.ReadOnly = true
+	var err error
+	if l.db, err = pebble.Open(dir, po); err != nil {
+		return nil, err
+	}
+	if err := l.loadMeta(); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
 }
 
 // ClassifyCorruption reports whether err indicates a corrupt, truncated or missing state file. It also
@@ -85,18 +96,33 @@ func (v *verifier) errorf(format string, args ...any) {
 	}
 }
 
-func (v *verifier) scan(lower, upper []byte, fn func(key, value []byte) error) error {
-	it, err := v.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+// errStopScan ends a scan early, without an error.
+var errStopScan = errors.New("stop the scan")
+
+// scan calls fn with each key and value in span, until fn returns an error.
+func scan(db *pebble.DB, span keyRange, fn func(key, value []byte) error) error {
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: span.start, UpperBound: span.end})
 	if err != nil {
 		return err
 	}
 	for ok := it.First(); ok; ok = it.Next() {
-		if err := fn(it.Key(), it.Value()); err != nil {
+		value, err := it.ValueAndErr()
+		if err == nil {
+			err = fn(it.Key(), value)
+		}
+		if errors.Is(err, errStopScan) {
+			break
+		}
+		if err != nil {
 			it.Close()
 			return err
 		}
 	}
-	return errors.Join(it.Error(), it.Close())
+	return it.Close() // also returns the error that ended the iteration
+}
+
+func (v *verifier) scan(lower, upper []byte, fn func(key, value []byte) error) error {
+	return scan(v.db, keyRange{lower, upper}, fn)
 }
 
 func (v *verifier) run() error {

@@ -118,6 +118,8 @@ func storageCollector(st *raftstore.Store) collector {
 		emit("quipu_applied_index", "Index of the last entry applied.", gauge, float64(s.Ledger.AppliedIndex))
 		emit("quipu_checkpoint_index", "Index of the last checkpoint.", gauge, float64(s.Ledger.CheckpointIndex))
 		emit("quipu_checkpoints_total", "Checkpoints written.", counter, float64(s.Ledger.Checkpoints))
+		emit("quipu_reclaim_compactions_total", "Compactions started to free the space of deleted data.", counter,
+			float64(s.Ledger.ReclaimCompactions))
 		emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.CacheEntries))
 		emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.CacheBytes))
 		emit("quipu_dirty_bytes", "Bytes changed since the last checkpoint.", gauge, float64(s.Ledger.DirtyBytes))

@@ -1,37 +1,19 @@
 package raftstore
 
 import (
-	"archive/tar"
-	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
+	"os"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
-)
-
-// A backup is a tar archive with these files, in order:
-//
-//	BACKUP      BackupInfo as JSON
-//	state/...   the files of a snapshot
-//	SHA256SUMS  checksums in the format of sha256sum; an archive without them is incomplete
-const (
-	backupHeaderFile   = "BACKUP"
-	backupChecksumFile = "SHA256SUMS"
-	backupStateDir     = "state/"
-	backupFormat       = 1
 )
 
 // BackupInfo describes a backup.
@@ -42,11 +24,10 @@ type BackupInfo struct {
 	// Entry is the index of the last log entry in the backup.
 	Entry   uint64    `json:"entry"`
 	LogTime time.Time `json:"logTime"`
-	Bytes   int64     `json:"bytes"`
 }
 
-// Backup writes a consistent backup to w that includes every write acknowledged before the call. The
-// node keeps serving in the meantime.
+// Backup writes a consistent backup to w that includes every write acknowledged before the call, and no
+// deleted or expired data. The node keeps serving in the meantime.
 func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	if err := s.reads.wait(ctx); err != nil {
 		return err
@@ -80,148 +61,40 @@ func (c *checkpointer) backupSnapshot() (path string, info BackupInfo, err error
 	return path, info, err
 }
 
-// writeBackup writes the snapshot in path to w as a backup archive.
-func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info BackupInfo) error {
-	names, err := fs.List(path)
-	if err != nil {
-		return err
-	}
-	slices.Sort(names)
-	sizes := make(map[string]int64)
-	for _, name := range names {
-		file, err := fs.Stat(fs.PathJoin(path, name))
-		if err != nil {
-			return err
-		}
-		sizes[name] = file.Size()
-		info.Bytes += file.Size()
-	}
-	out := tar.NewWriter(w)
-	var sums bytes.Buffer
-	add := func(name string, size int64, from io.Reader) error {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		sum := sha256.New()
-		err := out.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: size, ModTime: info.LogTime})
-		if err == nil {
-			_, err = io.CopyN(io.MultiWriter(out, sum), from, size)
-		}
-		if err != nil {
-			return fmt.Errorf("back up %s: %w", name, err)
-		}
-		fmt.Fprintf(&sums, "%x  %s\n", sum.Sum(nil), name)
-		return nil
-	}
-	header, err := json.MarshalIndent(info, "", "  ")
-	if err != nil {
-		return err
-	}
-	if err := add(backupHeaderFile, int64(len(header)), bytes.NewReader(header)); err != nil {
-		return err
-	}
-	for _, name := range names {
-		f, err := fs.Open(fs.PathJoin(path, name))
-		if err != nil {
-			return err
-		}
-		err = add(backupStateDir+name, sizes[name], f)
-		f.Close()
-		if err != nil {
-			return err
-		}
-	}
-	trailer := bytes.Clone(sums.Bytes())
-	return errors.Join(add(backupChecksumFile, int64(len(trailer)), bytes.NewReader(trailer)), out.Close())
-}
-
 // Restore creates a data directory at path, which must be empty or missing, from a backup. The named
 // node becomes the only member of a new cluster that has the backup's counters, item sets and request
 // IDs.
 func Restore(from io.Reader, path, name string) (info BackupInfo, err error) {
 	fs := wal.DiskFS()
 	err = bootstrapDir(fs, path, name, func(stateDir string) error {
-		info, err = readBackup(from, fs, stateDir)
+		info, err = readBackup(context.Background(), from, fs, stateDir)
 		return err
 	}, nil)
 	return info, err
 }
 
-// readBackup extracts a backup's snapshot into stateDir and verifies the checksums.
-func readBackup(from io.Reader, fs vfs.FS, stateDir string) (info BackupInfo, err error) {
-	in := tar.NewReader(from)
-	sums := make(map[string]string)
-	for {
-		h, err := in.Next()
-		if errors.Is(err, io.EOF) {
-			return info, errors.New("backup is incomplete: unexpected end of archive")
-		}
-		if err != nil {
-			return info, fmt.Errorf("read backup: %w", err)
-		}
-		name, inState := bytes.CutPrefix([]byte(h.Name), []byte(backupStateDir))
-		switch {
-		case h.Name == backupHeaderFile && len(sums) == 0:
-			header, err := io.ReadAll(io.LimitReader(in, 1<<20))
-			if err != nil {
-				return info, fmt.Errorf("read backup: %w", err)
-			}
-			if err := json.Unmarshal(header, &info); err != nil {
-				return info, fmt.Errorf("malformed backup header: %w", err)
-			}
-			if info.Format > backupFormat {
-				return info, fmt.Errorf("backup has format %d, but this release supports at most %d; use a newer release",
-					info.Format, backupFormat)
-			}
-			sums[h.Name] = sha256Hex(bytes.NewReader(header))
-		case len(sums) == 0:
-			return info, errors.New("not a Quipu backup")
-		case h.Name == backupChecksumFile:
-			return info, verifyChecksums(in, sums)
-		case inState && fs.PathBase(string(name)) == string(name):
-			if sums[h.Name], err = restoreFile(in, fs, fs.PathJoin(stateDir, string(name))); err != nil {
-				return info, fmt.Errorf("restore %s: %w", h.Name, err)
-			}
-		default:
-			return info, fmt.Errorf("unexpected file %q in backup", h.Name)
-		}
-	}
+// BackupReport describes a backup checked by VerifyBackup.
+type BackupReport struct {
+	Backup BackupInfo    `json:"backup"`
+	State  ledger.Report `json:"state"`
 }
 
-func sha256Hex(r io.Reader) string {
-	sum := sha256.New()
-	io.Copy(sum, r) // r is in memory and cannot fail
-	return hex.EncodeToString(sum.Sum(nil))
-}
-
-// restoreFile writes a file durably and returns its checksum.
-func restoreFile(from io.Reader, fs vfs.FS, path string) (string, error) {
-	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)
+// VerifyBackup checks a backup's checksum and the invariants of its state. It needs space for a copy of
+// the state in the system's temporary directory. If a check fails, the error wraps ErrInvalidBackup.
+func VerifyBackup(ctx context.Context, from io.Reader) (r BackupReport, err error) {
+	dir, err := os.MkdirTemp("", "quipu-verify-")
 	if err != nil {
-		return "", err
+		return r, err
 	}
-	sum := sha256.New()
-	_, err = io.Copy(io.MultiWriter(f, sum), from)
-	return hex.EncodeToString(sum.Sum(nil)), errors.Join(err, f.Sync(), f.Close())
-}
-
-// verifyChecksums compares the checksums of the extracted files with the SHA256SUMS list.
-func verifyChecksums(list io.Reader, sums map[string]string) error {
-	data, err := io.ReadAll(list)
-	if err != nil {
-		return fmt.Errorf("read backup: %w", err)
+	defer os.RemoveAll(dir)
+	fs := wal.DiskFS()
+	if r.Backup, err = readBackup(ctx, from, fs, dir); err != nil {
+		return r, err
 	}
-	for line := range bytes.Lines(data) {
-		sum, name, ok := bytes.Cut(bytes.TrimSpace(line), []byte("  "))
-		if got := sums[string(name)]; !ok || got != string(sum) {
-			return fmt.Errorf("backup is corrupt: %s has checksum %s, want %s", name, got, sum)
-		}
-		delete(sums, string(name))
+	if r.State, err = ledger.Verify(dir, fs); err != nil {
+		return r, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
-	if len(sums) > 0 {
-		return errors.New("backup is corrupt: some files are missing from its checksum list")
-	}
-	return nil
+	return r, nil
 }
 
 // bootstrapDir creates the data directory for the first node of a new cluster. fill writes the

@@ -66,25 +66,8 @@ func TestBackup(t *testing.T) {
 		t.Error("Restore overwrote an existing data directory")
 	}
 
-	flipped := bytes.Clone(backup.Bytes())
-	flipped[bytes.Index(flipped, []byte("[Options]"))] ^= 1 // corrupt Pebble's OPTIONS file
-	for name, c := range map[string]struct {
-		data []byte
-		want string // acceptable error substrings, separated by |
-	}{
-		"truncated":      {backup.Bytes()[:backup.Len()/2], "read backup|incomplete|restore"},
-		"bit flip":       {flipped, "corrupt"},
-		"not a tar file": {[]byte(strings.Repeat("x", 2000)), "read backup"},
-		"empty":          {nil, "incomplete"},
-	} {
-		_, err := Restore(bytes.NewReader(c.data), dir+"/"+name, "b")
-		found := false
-		for _, want := range strings.Split(c.want, "|") {
-			found = found || err != nil && strings.Contains(err.Error(), want)
-		}
-		if !found {
-			t.Errorf("%s: got error %v, want one of %q", name, err, c.want)
-		}
+	if _, err := Restore(bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, ErrInvalidBackup) {
+		t.Errorf("Restore of a truncated backup: got %v, want %v", err, ErrInvalidBackup)
 	}
 	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
 		t.Errorf("Restore after a failed attempt: %v", err)

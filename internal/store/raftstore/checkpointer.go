@@ -82,6 +82,19 @@ func (c *checkpointer) force() {
 	c.task.Wake()
 }
 
+// request asks for a checkpoint that covers index, and reports whether the caller should wait and call it
+// again. It returns false once that checkpoint exists, or if checkpoints are failing or the disk is full.
+func (c *checkpointer) request(index uint64) (pending bool) {
+	forced := c.forced.Load() // read first: a checkpoint clears it after it has raised its index
+	if c.replica.checkpointIndex() >= index || c.failed.Load() || c.diskFull() {
+		return false
+	}
+	if !forced {
+		c.force()
+	}
+	return true
+}
+
 func (c *checkpointer) due() bool {
 	return c.failed.Load() || c.forced.Load() || c.backlogBytes.Load() >= c.cfg.LogBytes || c.replica.ledger.CheckpointDue()
 }
@@ -204,6 +217,16 @@ func (c *checkpointer) truncateLog(index, term uint64) (err error) {
 		return fmt.Errorf("truncate log at index %d: %w", index, err)
 	}
 	return nil
+}
+
+// retryTruncate discards the log that the last checkpoint had to keep for other members, if they no longer
+// need it. It does nothing while c.mu is held, because a task must not wait for another task.
+func (c *checkpointer) retryTruncate() error {
+	if !c.mu.TryLock() {
+		return nil
+	}
+	defer c.mu.Unlock()
+	return c.truncateLog(c.replica.ledger.CheckpointIndex())
 }
 
 // maxRetainedFactor times Config.LogBytes bounds the log that is kept for lagging members.

@@ -26,6 +26,9 @@ type Config struct {
 	LogBytes int64
 	// CacheBytes and CheckpointBytes are passed to ledger.Options.
 	CacheBytes, CheckpointBytes int64
+	// ReclaimInterval is how often the node looks for deleted data whose disk space it can free. The
+	// default is 30s.
+	ReclaimInterval time.Duration
 	// MinFreeSpaceBytes is the free disk space below which checkpoints stop and writes are rejected.
 	MinFreeSpaceBytes int64
 	// A batch with at least BackgroundBatchOps operations is processed by the background driver task
@@ -133,6 +136,7 @@ func (c *Config) applyDefaults() error {
 	}{
 		{&c.MaxDowntime, limit.MaxDowntime},
 		{&c.Deadline, limit.Deadline}, {&c.TickInterval, defaultTick}, {&c.HealthInterval, 10 * time.Second},
+		{&c.ReclaimInterval, 30 * time.Second},
 	} {
 		if *d.value <= 0 {
 			*d.value = d.fallback

@@ -94,6 +94,7 @@
 //	  checkpointer     checkpoints, log truncation and free space checks
 //	  sweeper          removes expired names
 //	  timekeeper       compares log time with the wall clocks, and resets it
+//	  reclaimer        frees the disk space of deleted data
 //	  catchUpReader    reads old entries for lagging followers
 //	  snapshotFetcher  downloads a snapshot from another member's snapshotServer
 //

@@ -71,6 +71,7 @@ func (s *Store) open() (err error) {
 	s.checkpoints.start()
 	s.sweeper.start()
 	s.timekeeper.start()
+	s.reclaimer.start()
 	s.fetcher.start()
 	s.server.start()
 	if err := s.beginIncarnation(); err != nil {

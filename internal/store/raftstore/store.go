@@ -40,6 +40,7 @@ type Store struct {
 	checkpoints *checkpointer
 	sweeper     *sweeper
 	timekeeper  *timekeeper
+	reclaimer   *reclaimer
 	fetcher     *snapshotFetcher
 	server      *snapshotServer
 }

@@ -120,6 +120,7 @@ func (w *wiring) wirePipeline() {
 		checkpoints: w.checkpoints,
 		submit:      w.Submit,
 	}
+	w.reclaimer = &reclaimer{env: w.env, lifecycle: w.lifecycle, replica: w.replica, checkpoints: w.checkpoints}
 	proposer := &proposer{
 		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, clock: w.clock, leader: w.leader,
 		membership: w.membership, router: w.router, inbox: w.inbox, outbox: w.outbox, completer: completer,

@@ -174,7 +174,7 @@ func (s *Sim) randomStoreConfig() *raftstore.Config {
 		SegmentBytes: pick(32, 64, 128) << 10, LogBytes: pick(128, 512, 2048) << 10,
 		CacheBytes: pick(48, 256, 4096) << 10, CheckpointBytes: pick(64, 256, 1024) << 10,
 		BackgroundBatchOps: int(pick(3, 20, 1500)), HealthInterval: time.Duration(pick(2, 5, 10)) * time.Second,
-		DeadAfter: 1 + int(s.cfg.Seed%3),
+		DeadAfter: 1 + int(s.cfg.Seed%3), ReclaimInterval: 3 * time.Second,
 	}
 	if s.rng.IntN(2) == 0 {
 		cfg.RequestIDRetention, cfg.MaxClockSkew = time.Duration(pick(5, 15, 40))*time.Second, 10*time.Second

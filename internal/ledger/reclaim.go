@@ -1,0 +1,272 @@
+package ledger
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+)
+
+// This file frees the disk space of deleted data. Pebble does so only as a side effect of further
+// writes, which may never come. Deleted data leaves the disk in three stages:
+//
+//  1. A checkpoint writes tombstones for it. HasUnsavedGarbage tells the caller when to start one.
+//  2. If a tenant was dropped, a scan writes tombstones for its keys in the expiry index. That index is
+//     ordered by time, so no range deletion can cover them.
+//  3. Compactions merge the tombstones into the lowest level, which drops them along with the data.
+//
+// The work to do is derived from Pebble's files, so it survives restarts and travels with snapshots.
+// None of it changes what the ledger reads, and members do it independently.
+
+const (
+	// A span of keys is compacted if it is smaller than smallSpanBytes, or if at least one part in
+	// garbageDivisor is garbage. The work is therefore small, or proportional to the deleted data.
+	smallSpanBytes = 8 << 20
+	garbageDivisor = 10
+	// manyRemovals is the number of removed names and items that justifies a checkpoint in a large state.
+	manyRemovals = 1000
+	// expiryKeysPerStep is the number of expiry index keys that one call of Reclaim scans.
+	expiryKeysPerStep = 100_000
+	// maxCompactWait limits how long one call of Reclaim waits for a compaction, and so delays Close.
+	// Pebble runs its own compactions first, and may have a long backlog.
+	maxCompactWait = 10 * time.Second
+)
+
+// isWorthCompacting reports whether the garbage in a span of total bytes justifies rewriting the span.
+func isWorthCompacting(garbage, total uint64) bool {
+	return total < smallSpanBytes || garbage >= total/garbageDivisor
+}
+
+// reclaimState is the progress of Reclaim, which owns it.
+type reclaimState struct {
+	scannedDrops uint64 // Ledger.dropCheckpoints when the last scan of the expiry index began
+	expiryCursor []byte // next key to scan, or nil between scans
+	running      bool   // the last call returned true; no new scan begins, so that compaction gets its turn
+	// The running pass compacts the tables that have keys up to this sequence number, so that it ends
+	// even if deletions continue. It is 0 between passes.
+	passLimit pebble.SeqNum
+	// The kinds of garbage that the running pass removes.
+	tombstones, excised bool
+}
+
+// HasUnsavedGarbage reports whether a checkpoint would let enough space be freed to justify its cost.
+// If exhaustive is true, any amount is enough.
+func (l *Ledger) HasUnsavedGarbage(exhaustive bool) (bool, error) {
+	l.mu.Lock()
+	if err := l.checkUsable(); err != nil {
+		l.mu.Unlock()
+		return false, err
+	}
+	removals, expired := l.current.removals, l.meta.expiredIDs()
+	db := l.acquireDB()
+	l.mu.Unlock()
+	defer l.releaseDB()
+
+	if removals > 0 {
+		size, err := db.EstimateDiskUsage(nameData.start, nameData.end)
+		if err != nil || exhaustive || removals >= manyRemovals || size < smallSpanBytes {
+			return err == nil, err
+		}
+	}
+	for _, span := range expired {
+		found := false
+		err := scan(db, span, func(_, _ []byte) error { found = true; return errStopScan })
+		if err != nil {
+			return false, err
+		}
+		if !found {
+			continue
+		}
+		garbage, err := db.EstimateDiskUsage(span.start, span.end)
+		if err != nil || exhaustive || isWorthCompacting(garbage, db.Metrics().Table.Local.LiveSize) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// Reclaim does a bounded part of the work of freeing the space of data that checkpoints have deleted.
+// It reports whether the caller should call it again soon. Unless exhaustive is true, it leaves garbage
+// that is small in relation to the live data around it.
+//
+// Reclaim may run concurrently with all other methods, but not with itself. It holds no lock during
+// I/O. With Options.DisableCompactions, it only scans the expiry index.
+func (l *Ledger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err error) {
+	l.mu.Lock()
+	if err := l.checkUsable(); err != nil {
+		l.mu.Unlock()
+		return false, err
+	}
+	drops, firstLiveKeyspace := l.dropCheckpoints, l.savedFirstLiveKeyspace
+	db := l.acquireDB()
+	l.mu.Unlock()
+	defer l.releaseDB()
+
+	r := &l.reclaim
+	if r.expiryCursor == nil && r.scannedDrops != drops && !r.running {
+		r.expiryCursor, r.scannedDrops = []byte{prefixExpiry}, drops
+	}
+	r.running = true
+	if r.expiryCursor != nil {
+		return true, l.deleteStaleExpiries(ctx, db, firstLiveKeyspace)
+	}
+	if !l.opts.DisableCompactions {
+		more, err = l.compactNext(ctx, db, exhaustive)
+	}
+	if !more || err != nil {
+		r.running, r.passLimit = false, 0
+	}
+	return more, err
+}
+
+// deleteStaleExpiries scans the next part of the expiry index and deletes the keys of dropped tenants.
+// It cannot conflict with a checkpoint, because such keys are never written again.
+func (l *Ledger) deleteStaleExpiries(ctx context.Context, db *pebble.DB, firstLiveKeyspace uint64) error {
+	var stale kvBuffer
+	var next []byte
+	filter, scanned := newExpiryFilter(db, firstLiveKeyspace), 0
+	err := scan(db, keyRange{l.reclaim.expiryCursor, []byte{prefixExpiry + 1}}, func(key, value []byte) error {
+		if scanned++; scanned > expiryKeysPerStep {
+			next = bytes.Clone(key)
+			return errStopScan
+		}
+		isStale, err := filter.isStale(key, value)
+		if isStale {
+			stale.addDeletion(key)
+		}
+		return err
+	})
+	if err == nil && len(stale.chunks) > 0 {
+		err = l.ingestTable(ctx, db, func(w *sstable.Writer) error {
+			for pos := range stale.positions() {
+				key, _ := stale.at(pos)
+				if err := w.Delete(key); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("delete expiry index keys of dropped tenants: %w", err)
+	}
+	l.reclaim.expiryCursor = next
+	return nil
+}
+
+// expiryFilter recognizes the expiry index keys of dropped tenants. It reads only checkpointed state,
+// so that the index stays complete for the state that a restart would find.
+type expiryFilter struct {
+	db                *pebble.DB
+	firstLiveKeyspace uint64
+	dropped           map[uint64]bool // by keyspace
+}
+
+func newExpiryFilter(db *pebble.DB, firstLiveKeyspace uint64) *expiryFilter {
+	return &expiryFilter{db, firstLiveKeyspace, make(map[uint64]bool)}
+}
+
+func (f *expiryFilter) isStale(key, tenantName []byte) (bool, error) {
+	_, keyspace, _, ok := parseExpiryKey(key)
+	if !ok {
+		return false, ErrMalformed
+	}
+	dropped, known := f.dropped[keyspace]
+	if !known {
+		t, _, err := readTenantAt(f.db, appendTenantKey(nil, string(tenantName)))
+		if err != nil {
+			return false, err
+		}
+		dropped = t.keyspace != keyspace || keyspace < f.firstLiveKeyspace
+		f.dropped[keyspace] = dropped
+	}
+	return dropped, nil
+}
+
+// compactNext moves one table with garbage toward the lowest level, or rewrites it if it is there. It
+// returns false if no such table is left, or if a new pass is not worth its cost.
+func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool) (more bool, err error) {
+	levels, err := db.SSTables()
+	if err != nil {
+		return false, err
+	}
+	tables := slices.Concat(levels...)
+	if slices.ContainsFunc(tables, lacksStats) {
+		return true, nil // Pebble is still loading them in the background
+	}
+	r := &l.reclaim
+	if r.passLimit == 0 {
+		if err := r.beginPass(db, tables, exhaustive); err != nil {
+			return false, err
+		}
+	}
+	// Taking the upper levels first lets the lower ones be rewritten only once.
+	i := slices.IndexFunc(tables, func(t pebble.SSTableInfo) bool {
+		return t.SmallestSeqNum <= r.passLimit && (r.tombstones && t.TableStats.NumDeletions > 0 || r.excised && t.Virtual)
+	})
+	if i < 0 {
+		return false, nil
+	}
+	// Pebble compacts whole tables, so one key selects the table.
+	start := tables[i].Smallest.UserKey
+	end := append(bytes.Clone(start), 0)
+	if i >= len(tables)-len(levels[len(levels)-1]) {
+		// Pebble rewrites a table in the lowest level only to merge another table into it. Deleting
+		// range keys provides such a table and changes nothing, because the ledger has no range keys.
+		err = l.ingestTable(ctx, db, func(w *sstable.Writer) error { return w.RangeKeyDelete(start, end) })
+	}
+	if err == nil {
+		l.stats.reclaimCompactions.Add(1)
+		ctx, cancel := context.WithTimeout(ctx, maxCompactWait)
+		defer cancel()
+		err = db.Compact(ctx, start, end, false /* parallelize */)
+	}
+	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+		return false, fmt.Errorf("compact table %s: %w", tables[i].FileNum, err)
+	}
+	return true, nil
+}
+
+func lacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTableInfo{}.TableStats }
+
+// beginPass decides which kinds of garbage are worth removing. Excised garbage consists of the expired
+// request IDs in files that also hold retained IDs. Pebble calls the remainder of such a file virtual.
+func (r *reclaimState) beginPass(db *pebble.DB, tables []pebble.SSTableInfo, exhaustive bool) error {
+	nameBytes, err := db.EstimateDiskUsage(nameData.start, nameData.end)
+	if err != nil {
+		return err
+	}
+	deleted := uint64(0)
+	for i := range tables {
+		t := &tables[i]
+		deleted += t.TableStats.PointDeletionsBytesEstimate + t.TableStats.RangeDeletionsBytesEstimate
+		r.passLimit = max(r.passLimit, t.LargestSeqNum, 1)
+	}
+	m := db.Metrics()
+	excised := m.Table.BackingTableSize - min(m.VirtualSize(), m.Table.BackingTableSize)
+	r.tombstones = exhaustive || isWorthCompacting(deleted, nameBytes)
+	r.excised = exhaustive || isWorthCompacting(excised, m.Table.Local.LiveSize)
+	return nil
+}
+
+// ingestTable adds one sstable to Pebble, outside of a checkpoint.
+func (l *Ledger) ingestTable(ctx context.Context, db *pebble.DB, fill func(*sstable.Writer) error) error {
+	path := l.opts.FS.PathJoin(l.opts.Dir, "reclaim"+tempTableExt)
+	l.opts.FS.Remove(path) // a leftover file may be a hard link to a table that is in use
+	w, err := createTable(l.opts.FS, path, writerOptions(&l.opts, db.TableFormat()))
+	if err != nil {
+		return err
+	}
+	if err = errors.Join(fill(w), w.Close()); err == nil {
+		err = db.Ingest(ctx, []string{path})
+	}
+	if err != nil {
+		l.opts.FS.Remove(path)
+	}
+	return err
+}

@@ -1,0 +1,346 @@
+package ledger
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/sstdump"
+)
+
+// newCompactingLedger is like newTestLedger, but enables compactions.
+func newCompactingLedger(t *testing.T, opts Options) *testLedger {
+	tl := newTestLedger(t, opts)
+	tl.opts.DisableCompactions = false
+	tl.checkpointAndReopen()
+	return tl
+}
+
+// reclaimAll calls Reclaim until it is done.
+func reclaimAll(t testing.TB, l *Ledger, exhaustive bool) {
+	t.Helper()
+	poll.Until(t, "Reclaim to finish", func() bool {
+		more, err := l.Reclaim(t.Context(), exhaustive)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return !more
+	})
+}
+
+func (tl *testLedger) checkpoint() {
+	tl.t.Helper()
+	if _, _, err := tl.Checkpoint(tl.t.Context()); err != nil {
+		tl.t.Fatal(err)
+	}
+}
+
+// reclaimRound does what the Raft store does periodically, and reports whether that included a
+// checkpoint or a compaction.
+func (tl *testLedger) reclaimRound(exhaustive bool) (worked bool) {
+	tl.t.Helper()
+	before := tl.Stats().ReclaimCompactions
+	due, err := tl.HasUnsavedGarbage(exhaustive)
+	if err != nil {
+		tl.t.Fatal(err)
+	}
+	if due {
+		tl.checkpoint()
+	}
+	reclaimAll(tl.t, tl.Ledger, exhaustive)
+	return due || tl.Stats().ReclaimCompactions != before
+}
+
+// onDisk returns how often text occurs in the keys and values of the ledger's files.
+func (tl *testLedger) onDisk(text string) (n int) {
+	tl.t.Helper()
+	poll.UntilNoError(tl.t, "readable files", func() error {
+		m := tl.db.Metrics()
+		if m.Compact.NumInProgress > 0 || m.Table.ObsoleteCount > 0 || m.Table.ZombieCount > 0 {
+			return errors.New("files are still being replaced")
+		}
+		content, _, err := sstdump.Dir(tl.opts.FS, tl.opts.Dir)
+		n = strings.Count(content, text)
+		return err
+	})
+	return n
+}
+
+// longName returns an incompressible name of about 200 bytes.
+func longName(prefix string, i int) string {
+	name := fmt.Sprintf("%s%06d/", prefix, i)
+	for range 3 {
+		name += fmt.Sprintf("%x", sha256.Sum256([]byte(name)))
+	}
+	return name
+}
+
+func (tl *testLedger) execLong(kind quipu.Kind, prefix string, from, to int) {
+	tl.t.Helper()
+	var ops []quipu.Op
+	for i := from; i < to; i++ {
+		ops = append(ops, op(kind, longName(prefix, i), 0))
+	}
+	for chunk := range slices.Chunk(ops, 1000) {
+		tl.exec(chunk...)
+	}
+}
+
+// TestReclaimInLargeState checks that small deletions do not make Reclaim rewrite a large state, that an
+// exhaustive round removes them, and that a large deletion is reclaimed at once.
+func TestReclaimInLargeState(t *testing.T) {
+	const names = 50_000
+	tl := newCompactingLedger(t, Options{TableBytes: 1 << 20})
+	tl.execLong(quipu.KindSet, "name", 0, names)
+	tl.checkpoint()
+	if size := tl.db.Metrics().Table.Local.LiveSize; size < smallSpanBytes {
+		t.Fatalf("test setup: the state has only %d bytes", size)
+	}
+
+	tl.execLong(quipu.KindDelete, "name", 0, 1)
+	if tl.reclaimRound(false) {
+		t.Error("one deletion caused a checkpoint or a compaction")
+	}
+	tl.checkpoint()
+	if tl.reclaimRound(false) {
+		t.Error("one checkpointed deletion caused a compaction")
+	}
+	tl.reclaimRound(true)
+	if n := tl.onDisk(longName("name", 0)); n > 0 {
+		t.Errorf("after an exhaustive round: got the deleted name %d times", n)
+	}
+
+	tl.execLong(quipu.KindDelete, "name", 1, names/5)
+	tl.reclaimRound(false)
+	if got, want := tl.onDisk("name0"), names-names/5; got != want {
+		t.Errorf("after deleting a fifth: got %d names on disk, want %d", got, want)
+	}
+
+	// A tenant and a set are each removed by a range deletion.
+	for _, remove := range []quipu.Op{{Kind: quipu.KindDropTenant, Tenant: "shop"}, op(quipu.KindDelete, "set", 0)} {
+		var ops []quipu.Op
+		for i := range names / 5 {
+			ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Tenant: remove.Tenant, Name: "set", Item: longName("item", i)})
+		}
+		tl.exec(ops...)
+		tl.checkpoint()
+		tl.exec(remove)
+		tl.reclaimRound(false)
+		if n := tl.onDisk("item0"); n > 0 {
+			t.Errorf("after %v: got %d items on disk", remove.Kind, n)
+		}
+	}
+	if tl.reclaimRound(true) {
+		t.Error("a round without garbage wrote files")
+	}
+}
+
+// TestReclaimEnds checks that the checkpoints after a dropAll do not create new work for Reclaim.
+func TestReclaimEnds(t *testing.T) {
+	tl := newCompactingLedger(t, Options{})
+	tl.exec(expiringCounters(100, 1000)...)
+	tl.checkpoint()
+	tl.exec(op(quipu.KindDropAll, "", 0))
+	if !tl.reclaimRound(false) || tl.onDisk("c0000") > 0 {
+		t.Fatal("the dropped names were not reclaimed")
+	}
+	for _, checkpoint := range []func(){tl.checkpoint, tl.checkpointAndReopen, tl.checkpoint} {
+		tl.exec(op(quipu.KindAdd, "live", 1))
+		checkpoint()
+		if tl.reclaimRound(true) {
+			t.Fatal("a round without garbage wrote files")
+		}
+	}
+}
+
+// TestReclaimTombstones checks that Reclaim removes tombstones that Pebble has placed in its lowest level.
+// They contain deleted names too.
+func TestReclaimTombstones(t *testing.T) {
+	tl := newTestLedger(t, Options{TableBytes: 1 << 20})
+	tl.execLong(quipu.KindSet, "name", 0, 100)
+	tl.execLong(quipu.KindDelete, "name", 0, 1)
+	tl.opts.DisableCompactions = false
+	tl.checkpointAndReopen() // the first table goes to the lowest level
+	if n := tl.onDisk(longName("name", 0)); n != 1 {
+		t.Fatalf("test setup: got %d tombstones, want 1", n)
+	}
+	tl.reclaimRound(false)
+	if n := tl.onDisk("name0"); n != 99 {
+		t.Errorf("got %d names on disk, want 99", n)
+	}
+}
+
+// TestExpiredIDsLeaveDisk checks that a request ID keeps the name of a deleted counter in the state and in
+// exports until the ID expires, and no longer.
+func TestExpiredIDsLeaveDisk(t *testing.T) {
+	tl := newCompactingLedger(t, Options{TableBytes: 1 << 20})
+	withID := func(name string, id quipu.RequestID) quipu.Op {
+		return op(quipu.KindAdd, name, 1, quipu.Options{ID: id})
+	}
+	timed := func() quipu.RequestID {
+		return quipu.NewIDSource(func() time.Time { return time.UnixMilli(tl.now) }).Next()
+	}
+	expect := func(when string, want int) {
+		t.Helper()
+		if got := strings.Count(tl.export(), "secret"); got != want {
+			t.Errorf("%s: got %d names in the export, want %d", when, got, want)
+		}
+		tl.reclaimRound(false)
+		if got := tl.onDisk("secret"); got != want {
+			t.Errorf("%s: got %d names on disk, want %d", when, got, want)
+		}
+	}
+	const longRetentionMs = 10 * testRetentionMs // much longer than a bucket
+	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: longRetentionMs}})
+	tl.exec(withID("secret", timed()), withID("secret", quipu.RequestID{Key: "key"}), op(quipu.KindDropTenant, "", 0))
+	tl.advanceClock(longRetentionMs / 2)
+	retained := withID("live", timed()) // shares a file with the first ID
+	tl.exec(retained)
+	tl.checkpoint()
+	expect("within the retention", 2)
+
+	tl.advanceClock(longRetentionMs * 3 / 4)
+	tl.reclaimRound(false)
+	expect("after the retention", 1)
+	if r := tl.exec(retained); !r.Replayed {
+		t.Errorf("retry: got %+v, want a replay", r)
+	}
+	tl.advanceClock(longRetentionMs)
+	tl.reclaimRound(false)
+	expect("after two retention periods", 0)
+}
+
+// export returns the decoded export of the last checkpoint.
+func (tl *testLedger) export() string {
+	tl.t.Helper()
+	fs := exportAndImport(tl.t, tl.Ledger)
+	content, _, err := sstdump.Dir(fs, "state")
+	if err != nil {
+		tl.t.Fatal(err)
+	}
+	return content
+}
+
+// exportAndImport returns a file system whose directory "state" holds the imported export of l's last
+// checkpoint.
+func exportAndImport(t testing.TB, l *Ledger) vfs.FS {
+	t.Helper()
+	if _, _, err := l.Snapshot("export"); err != nil {
+		t.Fatal(err)
+	}
+	defer l.opts.FS.RemoveAll("export")
+	fs := vfs.NewMem()
+	var paths []string
+	err := Export(t.Context(), "export", l.opts.FS, func(table []byte) error {
+		paths = append(paths, fmt.Sprint("table-", len(paths)))
+		f, err := fs.Create(paths[len(paths)-1], vfs.WriteCategoryUnspecified)
+		if err != nil {
+			return err
+		}
+		_, err = f.Write(table)
+		return errors.Join(err, f.Close())
+	})
+	if err == nil {
+		err = Import(t.Context(), "state", fs, paths)
+	}
+	if err == nil {
+		_, err = Verify("state", fs)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fs
+}
+
+// TestExportAgainstModel checks that an imported export matches the model once both have no expired names.
+func TestExportAgainstModel(t *testing.T) {
+	for seed := range uint64(10) {
+		h := newModelHarness(t, seed)
+		for i := range 60 {
+			h.randomStep(i)
+		}
+		if _, _, err := h.ledger.Checkpoint(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		fs := exportAndImport(t, h.ledger)
+		if r, _ := Verify("state", fs); r.RequestIDs != int64(len(h.model.UsedIDs("", math.MaxInt).IDs)) {
+			t.Errorf("seed %d: got %d request IDs, want only those that the model retains", seed, r.RequestIDs)
+		}
+		imported, err := Open(Options{FS: fs, Dir: "state"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.now = h.ledger.LogTime()
+		if expired := h.model.Expired(h.now, 1000); len(expired) > 0 {
+			h.model.Apply(h.now, h.incarnation, h.sequence+1, batchOf(expired...))
+		}
+		h.compare(imported)
+		imported.Close()
+		h.ledger.Close()
+	}
+}
+
+// TestExportOmitsExpiredNames checks the bookkeeping for names that have expired but have not been swept.
+func TestExportOmitsExpiredNames(t *testing.T) {
+	tl := newCompactingLedger(t, Options{})
+	tl.exec(expiringCounters(3, 10)...)
+	seen := tl.exec(op(quipu.KindSet, "live", 7, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 11}})).Revision
+	tl.advanceClock(10)
+	tl.checkpoint()
+	tl.opts.FS = exportAndImport(t, tl.Ledger)
+	tl.Close()
+	tl.open()
+	if due, _ := tl.NextExpiry(); due != tl.now+1 {
+		t.Errorf("got the next expiry at %d, want %d", due, tl.now+1)
+	}
+	unchanged := quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: seen}}
+	if r := tl.exec(op(quipu.KindSet, "c000000", 1, unchanged)); r.Code != quipu.CodePrecondition {
+		t.Errorf("write if nothing was removed: got %+v, want a failed precondition", r)
+	}
+	if r := tl.exec(op(quipu.KindDropAll, "", 0)); r.Old != 1 {
+		t.Errorf("got %d names, want 1", r.Old)
+	}
+}
+
+// TestReclaimDuringWrites checks that compactions that run concurrently with checkpoints lose no update,
+// and that a round ends although deletions continue.
+func TestReclaimDuringWrites(t *testing.T) {
+	tl := newCompactingLedger(t, Options{})
+	done := make(chan error)
+	var checkpoints atomic.Int64
+	go func() {
+		var err error
+		for rounds := 0; (rounds < 20 || checkpoints.Load() < 100) && err == nil; {
+			var more bool
+			if more, err = tl.Reclaim(t.Context(), true); !more {
+				rounds++
+			}
+		}
+		done <- err
+	}()
+	for n := int64(1); ; n++ {
+		tl.exec(op(quipu.KindAdd, "a", 1), op(quipu.KindDelete, fmt.Sprint("b", n-1), 0), op(quipu.KindSet, fmt.Sprint("b", n), 1))
+		tl.checkpoint()
+		checkpoints.Add(1)
+		select {
+		case err := <-done:
+			tl.Close()
+			r, verifyErr := Verify(tl.opts.Dir, tl.opts.FS)
+			if err := errors.Join(err, verifyErr); err != nil || r.Names != 2 || r.Tenants[0].Sum != n+1 {
+				t.Errorf("got %+v, %v; want 2 names with the sum %d", r, err, n+1)
+			}
+			return
+		default:
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package raftstore
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu"
+)
+
+// smallBackup returns a backup of one counter with the value 5 and one request ID.
+func smallBackup(t testing.TB) []byte {
+	s := open(t, testConfig(vfs.NewMem()))
+	defer s.Close()
+	p := newPool(t, s)
+	defer p.Close()
+	do(t, p, add("c", 5, quipu.NewIDSource(nil).Next()))
+	var backup bytes.Buffer
+	if err := s.Backup(t.Context(), &backup); err != nil {
+		t.Fatal(err)
+	}
+	return backup.Bytes()
+}
+
+func readBackupInMemory(t *testing.T, data []byte) error {
+	fs := vfs.NewMem()
+	if err := fs.MkdirAll("state", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	_, err := readBackup(t.Context(), bytes.NewReader(data), fs, "state")
+	return err
+}
+
+// TestCorruptBackup checks that a change to any byte and a truncation to any length are detected.
+func TestCorruptBackup(t *testing.T) {
+	backup := smallBackup(t)
+	for i := range backup {
+		if err := readBackupInMemory(t, backup[:i]); !errors.Is(err, ErrInvalidBackup) {
+			t.Fatalf("first %d of %d bytes: got %v, want %v", i, len(backup), err, ErrInvalidBackup)
+		}
+		mask := byte(1) << (i % 8)
+		backup[i] ^= mask
+		if err := readBackupInMemory(t, backup); !errors.Is(err, ErrInvalidBackup) {
+			t.Fatalf("byte %d xor %#x: got %v, want %v", i, mask, err, ErrInvalidBackup)
+		}
+		backup[i] ^= mask
+	}
+}
+
+// TestVerifyBackup checks the report for a valid backup, and the error for each kind of invalid file.
+func TestVerifyBackup(t *testing.T) {
+	backup := smallBackup(t)
+	r, err := VerifyBackup(t.Context(), bytes.NewReader(backup))
+	if err != nil || r.Backup.Node != "n" || r.State.Index != r.Backup.Entry || r.State.RequestIDs != 1 ||
+		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum != 5 {
+		t.Errorf("got %+v, %v; want a backup of node n with the sum 5 and one request ID", r, err)
+	}
+
+	archive := func(name, content string) []byte {
+		var b bytes.Buffer
+		w := tar.NewWriter(&b)
+		w.WriteHeader(&tar.Header{Name: name, Size: int64(len(content))})
+		io.WriteString(w, content)
+		w.Close()
+		return b.Bytes()
+	}
+	for name, c := range map[string]struct {
+		data []byte
+		want string
+	}{
+		"empty":         {nil, "does not start with the header"},
+		"text":          {bytes.Repeat([]byte("x"), 2000), "does not start with the header"},
+		"other archive": {archive("notes", "text"), "does not start with the header"},
+		"old format":    {archive(backupHeaderFile, `{"format":1}`), "has format 1"},
+		"new format":    {archive(backupHeaderFile, `{"format":3}`), "has format 3"},
+		"no checksum":   {archive(backupHeaderFile, `{"format":2}`), "truncated"},
+		"truncated":     {backup[:len(backup)/2], "truncated"},
+		"extra byte":    {append(bytes.Clone(backup), 0), "unexpected data"},
+		"changed":       {bytes.Replace(backup, []byte(`"node": "n"`), []byte(`"node": "m"`), 1), "checksum mismatch"},
+	} {
+		_, err := VerifyBackup(t.Context(), bytes.NewReader(c.data))
+		if !errors.Is(err, ErrInvalidBackup) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want an invalid backup and %q", name, err, c.want)
+		}
+	}
+
+	errRead := errors.New("injected read error")
+	for _, n := range []int{0, len(backup) / 2} {
+		_, err = VerifyBackup(t.Context(), io.MultiReader(bytes.NewReader(backup[:n]), iotest.ErrReader(errRead)))
+		if !errors.Is(err, errRead) || errors.Is(err, ErrInvalidBackup) {
+			t.Errorf("read error after %d bytes: got %v, want only %v", n, err, errRead)
+		}
+	}
+}

@@ -1,0 +1,93 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger"
+)
+
+const (
+	// exhaustiveInterval is how often a round removes all deleted data, however little there is.
+	exhaustiveInterval = 24 * time.Hour
+	// After each step, the reclaimer waits reclaimPauseFactor times as long as the step took, and at
+	// least minReclaimPause. It is therefore busy for at most a fifth of the time.
+	reclaimPauseFactor = 4
+	minReclaimPause    = 10 * time.Millisecond
+)
+
+// reclaimer frees the disk space of deleted and expired data, even if no further writes arrive. It runs
+// on every member. A round starts every Config.ReclaimInterval: it requests a checkpoint if that saves
+// enough deletions, and then calls ledger.Reclaim until that is done. A round that finds nothing to do
+// writes nothing.
+type reclaimer struct {
+	env
+	lifecycle   *lifecycle
+	replica     *replica
+	checkpoints *checkpointer
+
+	// Owned by the task.
+	running        bool   // a round has begun
+	exhaustive     bool   // the round removes all deleted data
+	awaitedIndex   uint64 // log index that a checkpoint must cover before the round continues
+	lastExhaustive time.Time
+}
+
+func (r *reclaimer) start() {
+	r.lastExhaustive = r.cfg.Now()
+	r.cfg.Background.Start("reclaimer", r.cfg.ReclaimInterval, r.step)
+}
+
+func (r *reclaimer) step() time.Duration {
+	start := r.cfg.Now()
+	if !r.running {
+		r.exhaustive = start.Sub(r.lastExhaustive) >= exhaustiveInterval
+	}
+	// Holding replica.mu during a compaction would block writes behind a snapshot installation. Instead,
+	// the installation closes this ledger, and the next round uses the new one.
+	l := r.ledger()
+	more, err := r.advance(l)
+	r.running = more && err == nil
+	switch {
+	case err != nil && l == r.ledger() && r.lifecycle.err() == nil:
+		r.logger.Warn("cannot reclaim disk space", "error", err, "retry_in", r.cfg.ReclaimInterval)
+	case err == nil && !more && r.exhaustive:
+		r.lastExhaustive = start
+	}
+	pause := max(reclaimPauseFactor*r.cfg.Now().Sub(start), minReclaimPause)
+	if r.running {
+		return pause
+	}
+	return max(pause, r.cfg.ReclaimInterval)
+}
+
+func (r *reclaimer) ledger() *ledger.Ledger {
+	return queryLedger(r.replica, func(l *ledger.Ledger) *ledger.Ledger { return l })
+}
+
+// advance does the next part of a round, and reports whether there is more to do.
+func (r *reclaimer) advance(l *ledger.Ledger) (more bool, err error) {
+	if err := r.lifecycle.err(); err != nil {
+		return false, err
+	}
+	if !r.running {
+		if err := r.beginRound(l); err != nil {
+			return false, err
+		}
+	}
+	if r.checkpoints.request(r.awaitedIndex) {
+		return true, nil
+	}
+	return l.Reclaim(context.Background(), r.exhaustive)
+}
+
+// beginRound truncates the log as far as possible, and decides whether the round needs a checkpoint.
+func (r *reclaimer) beginRound(l *ledger.Ledger) error {
+	due, err := l.HasUnsavedGarbage(r.exhaustive)
+	r.awaitedIndex = 0
+	if due {
+		r.awaitedIndex, _ = l.Applied()
+	}
+	return errors.Join(err, r.checkpoints.retryTruncate())
+}
