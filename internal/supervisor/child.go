@@ -28,13 +28,14 @@ type child struct {
 	client     *http.Client
 
 	// These fields are owned by run, and by stop after run returns. While monitorHealth is running,
-	// it owns startTimeout, recovery and readyAt.
+	// it owns startTimeout, recovery, readyAt and slowStartNoted.
 	process        *process // nil while the program is not running
 	restarts       int      // restarts since the program was last healthy
 	restartBackoff backoff.ExponentialBackOff
 	startTimeout   time.Duration
 	recovery       *recovery // set from a node's exit until it is ready again
 	readyAt        time.Time // when the current process first became ready, or zero
+	slowStartNoted bool      // an event has recorded why the current process is not ready yet
 
 	ready      atomic.Bool
 	leaseState atomic.Int32
@@ -98,7 +99,7 @@ func (c *child) run(ctx context.Context) {
 // runOnce starts a process and waits until it exits or ctx is done. It returns the reason for the
 // exit, and whether the exit code indicates a permanent failure.
 func (c *child) runOnce(ctx context.Context) (reason string, permanent bool) {
-	c.readyAt = time.Time{}
+	c.readyAt, c.slowStartNoted = time.Time{}, false
 	c.leaseState.Store(leaseUnknown)
 	process, err := c.supervisor.launcher.start(c.Program, c.logPath())
 	if err != nil {
@@ -219,10 +220,18 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 	}
 }
 
+// slowStart is how long a new process may be not ready before the reason is reported. The process may be
+// waiting for an operator, for example to confirm a long downtime.
+const slowStart = 10 * time.Second
+
 // checkReadiness probes the readiness endpoint and records an event if the result has changed.
 func (c *child) checkReadiness(ctx context.Context) {
 	err := c.probe(ctx, c.ReadyPath)
 	ready := err == nil
+	if !ready && ctx.Err() == nil && c.readyAt.IsZero() && !c.slowStartNoted && time.Since(c.process.startTime) >= slowStart {
+		c.slowStartNoted = true
+		c.record(EventNotReady, err.Error(), func(*ProgramStatus) {})
+	}
 	if ctx.Err() != nil || ready == c.ready.Load() {
 		return
 	}

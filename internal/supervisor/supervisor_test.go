@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -449,5 +450,29 @@ func TestRotate(t *testing.T) {
 		if string(current) != step.current || string(rotated) != step.rotated {
 			t.Errorf("after appending %q: got %q and %q, want %q and %q", step.add, current, rotated, step.current, step.rotated)
 		}
+	}
+}
+
+// TestSlowStartReason checks that the supervisor reports once why a process does not become ready.
+func TestSlowStartReason(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "needs confirmation", http.StatusServiceUnavailable)
+	}))
+	defer server.Close()
+	s, err := New(Config{Nodes: []Program{{Name: "n", HTTP: server.Listener.Addr().String(), ReadyPath: "/"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var details []string
+	s.journal, err = newJournal(t.TempDir(), func(e Event) { details = append(details, e.Detail) }, s.initialStatus())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := s.children[0]
+	c.client, c.process = server.Client(), &process{startTime: time.Now().Add(-slowStart)}
+	c.checkReadiness(t.Context())
+	c.checkReadiness(t.Context())
+	if len(details) != 1 || !strings.Contains(details[0], "needs confirmation") {
+		t.Errorf("got events %q, want one with the reason", details)
 	}
 }
