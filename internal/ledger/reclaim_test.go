@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu"
@@ -177,6 +178,21 @@ func TestReclaimTombstones(t *testing.T) {
 	tl.reclaimRound(false)
 	if n := tl.onDisk("name0"); n != 99 {
 		t.Errorf("got %d names on disk, want 99", n)
+	}
+
+	// A crash can leave the table that forces such a rewrite in the state. It must hide nothing.
+	err := tl.ingestTable(t.Context(), tl.db, func(w *sstable.Writer) error {
+		return w.RangeKeyDelete(nameData.start, nameData.end)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	tl.checkpointAndReopen()
+	if n := strings.Count(tl.export(), "name0"); n != 99 {
+		t.Errorf("after an interrupted rewrite: got %d names, want 99", n)
+	}
+	if tl.reclaimRound(true) {
+		t.Error("a round without garbage wrote files")
 	}
 }
 
