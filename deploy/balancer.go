@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"text/template"
 	"time"
@@ -44,6 +45,9 @@ type Balancer struct {
 	User string
 	// ControlSocket is the path of HAProxy's admin socket. It is optional.
 	ControlSocket string
+	// RelaySocket is the path of a Unix socket through which HAProxy connects to itself. If it is empty,
+	// HAProxy uses an abstract socket, which requires Linux.
+	RelaySocket string
 	// TempDir holds NGINX's temporary files. If it is empty, NGINX uses its built-in paths.
 	TempDir string
 }
@@ -128,6 +132,22 @@ func validateAddress(field, addr string) error {
 // ReadTimeout returns how long to wait for a node's response. It exceeds Deadline, so that the client
 // receives the node's own timeout response.
 func (b Balancer) ReadTimeout() time.Duration { return b.Deadline + time.Second }
+
+// BackupTimeout returns how long to wait for the data of a backup. A node has to prepare the backup
+// first, and Deadline does not apply to that.
+func (b Balancer) BackupTimeout() time.Duration { return max(b.ReadTimeout(), 10*time.Minute) }
+
+// RelayTimeout returns how long HAProxy waits for its own response. It covers queuing, connecting and
+// the node's response.
+func (b Balancer) RelayTimeout() time.Duration { return 3 * b.ReadTimeout() }
+
+// RelayAddress returns the address at which HAProxy connects to itself, in HAProxy's syntax.
+func (b Balancer) RelayAddress() string {
+	if b.RelaySocket != "" {
+		return strconv.Quote("unix@" + b.RelaySocket)
+	}
+	return "abns@quipu-" + b.HTTP
+}
 
 // HasHostnames reports whether any node's address needs DNS resolution.
 func (b Balancer) HasHostnames() bool {

@@ -146,6 +146,9 @@ func (n *fakeNode) kill() {
 	clear(n.conns)
 }
 
+// haproxyMaxConn is HAProxy's limit on connections. It is just above the point where the relay is bypassed.
+const haproxyMaxConn = 4100
+
 // fixture is a real load balancer in front of three fake nodes.
 type fixture struct {
 	t                  *testing.T
@@ -179,13 +182,18 @@ func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture)) {
 // newFixture starts a load balancer. The kind is "haproxy", "nginx", or "watched nginx" for NGINX with
 // an NGINXWatcher.
 func newFixture(t *testing.T, kind string) *fixture {
+	return newFixtureWithDeadline(t, kind, time.Second)
+}
+
+// newFixtureWithDeadline is like newFixture, for nodes with the given operation deadline.
+func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *fixture {
 	dir := t.TempDir()
 	f := &fixture{t: t, httpAddr: freeAddr(t), respAddr: freeAddr(t)}
 	f.client = &http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 100}}
 	t.Cleanup(f.client.CloseIdleConnections)
 
 	// Start the nodes.
-	b := Balancer{HTTP: f.httpAddr, RESP: f.respAddr, TempDir: dir, Deadline: time.Second, Foreground: true}
+	b := Balancer{HTTP: f.httpAddr, RESP: f.respAddr, TempDir: dir, Deadline: deadline, Foreground: true}
 	for i := range 3 {
 		n := &fakeNode{
 			t: t, name: fmt.Sprintf("n%d", i+1), httpAddr: freeAddr(t), respAddr: freeAddr(t),
@@ -208,7 +216,7 @@ func newFixture(t *testing.T, kind string) *fixture {
 	case "haproxy":
 		f.haproxySocket = filepath.Join(dir, "control")
 		b.ControlSocket = f.haproxySocket
-		cmd = exec.Command("haproxy", "-db", "-f", path)
+		cmd = exec.Command("haproxy", "-db", "-n", fmt.Sprint(haproxyMaxConn), "-f", path)
 		write = b.HAProxy
 	}
 	if err := write(&text); err != nil {
@@ -314,17 +322,21 @@ func (f *fixture) deliveries(name string) int64 {
 	return count.(*atomic.Int64).Load()
 }
 
-// serverState returns HAProxy's status for a node, such as "UP" or "DOWN".
-func (f *fixture) serverState(backend, node string) string {
+// control sends a command to HAProxy's admin socket. It returns the response, or "" on failure.
+func (f *fixture) control(command string) string {
 	c, err := net.Dial("unix", f.haproxySocket)
 	if err != nil {
 		return ""
 	}
 	defer c.Close()
-	io.WriteString(c, "show stat\n")
-	stats, _ := io.ReadAll(c)
+	fmt.Fprintln(c, command)
+	return readAll(c)
+}
+
+// serverState returns HAProxy's status for a node, such as "UP" or "DOWN".
+func (f *fixture) serverState(backend, node string) string {
 	const backendColumn, serverColumn, statusColumn = 0, 1, 17
-	for line := range strings.Lines(string(stats)) {
+	for line := range strings.Lines(f.control("show stat")) {
 		fields := strings.Split(line, ",")
 		if len(fields) > statusColumn && fields[backendColumn] == backend && fields[serverColumn] == node {
 			return fields[statusColumn]

@@ -253,6 +253,120 @@ func TestHungNode(t *testing.T) {
 	})
 }
 
+// TestHungNodeDoesNotHoldRequests checks that retryable requests leave a hung node without waiting for
+// the nodes' deadline, which is longer than the test here. Plain writes must stay where they are.
+func TestHungNodeDoesNotHoldRequests(t *testing.T) {
+	for _, kind := range []string{"haproxy", "nginx"} {
+		t.Run(kind, func(t *testing.T) {
+			f := newFixtureWithDeadline(t, kind, time.Hour)
+			n := f.nodes[1]
+			hang := make(chan struct{})
+			resume := sync.OnceFunc(func() { n.hangUntil.Store(nil); close(hang) })
+			var plain, retryable sync.WaitGroup
+			defer plain.Wait()
+			defer resume()
+			sendAll := func(wg *sync.WaitGroup, method, key string) {
+				for range 2 * len(f.nodes) {
+					wg.Go(func() {
+						status, name := f.sendTracked(method, "/", key)
+						if status != http.StatusOK || name != "" && key == "" && f.deliveries(name) != 1 {
+							t.Errorf("%s with key %q: got status %d and %d deliveries", method, key, status, f.deliveries(name))
+						}
+					})
+				}
+			}
+
+			n.hangUntil.Store(&hang)
+			sendAll(&plain, "POST", "")
+			sendAll(&retryable, "GET", "")
+			sendAll(&retryable, "POST", "k")
+			retryable.Wait()
+			if n.received.Load() == 0 {
+				t.Error("the hung node received no requests")
+			}
+			if f.isHAProxy() {
+				poll.Until(t, "the node to be marked down", func() bool { return f.serverState("http", n.name) == "DOWN" })
+				for range 6 {
+					if f.dialRESP().node == n.name {
+						t.Error("a new RESP connection reached the hung node")
+					}
+				}
+			}
+		})
+	}
+}
+
+// TestManyConnections checks that HAProxy still serves and retries requests when idle clients hold all
+// its other connections, so that it cannot connect to itself.
+func TestManyConnections(t *testing.T) {
+	f := newFixture(t, "haproxy") // f.client now holds a connection that has not used the relay
+	for range haproxyMaxConn {
+		c, err := net.Dial("tcp", f.httpAddr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+	}
+	full := fmt.Sprintf("CurrConns: %d\n", haproxyMaxConn)
+	poll.Until(t, "HAProxy to reach its limit", func() bool { return strings.Contains(f.control("show info"), full) })
+	f.nodes[0].setHandler(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	for range 2 * len(f.nodes) {
+		if status := f.send("POST", "/", "k"); status != http.StatusOK {
+			t.Fatalf("got status %d, want 200", status)
+		}
+	}
+}
+
+// TestSlowRequests checks that requests succeed if every node needs a long time for them. Large requests
+// and backups must be sent only once, and a backup may take longer than the deadline.
+func TestSlowRequests(t *testing.T) {
+	for _, kind := range []string{"haproxy", "nginx"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			const deadline = 4 * time.Second
+			f := newFixtureWithDeadline(t, kind, deadline)
+			var backups, batches atomic.Int64
+			for _, n := range f.nodes {
+				n.setHandler(func(_ http.ResponseWriter, r *http.Request) {
+					switch r.URL.Path {
+					case "/v1/backup":
+						backups.Add(1)
+						time.Sleep(deadline)
+					case "/v1/batch":
+						batches.Add(1)
+					}
+					time.Sleep(1600 * time.Millisecond)
+				})
+			}
+			var requests sync.WaitGroup
+			for _, c := range []struct{ method, path, key string }{
+				{"GET", "/", ""}, {"POST", "/", "k"}, {"POST", "/", ""}, {"GET", "/v1/backup", ""},
+			} {
+				requests.Go(func() {
+					if status := f.send(c.method, c.path, c.key); status != http.StatusOK {
+						t.Errorf("%+v: got status %d, want 200", c, status)
+					}
+				})
+			}
+			large := strings.Repeat("x", 1<<20)
+			for _, body := range []io.Reader{strings.NewReader(large), io.MultiReader(strings.NewReader(large))} { // sized and chunked
+				requests.Go(func() {
+					req, _ := http.NewRequest("POST", "http://"+f.httpAddr+"/v1/batch", body)
+					req.Header.Set("Idempotency-Key", "k")
+					resp, err := f.client.Do(req)
+					if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
+						t.Errorf("large batch: got %v, %v, want status 200", resp, err)
+					}
+				})
+			}
+			requests.Wait()
+			if backups.Load() != 1 || batches.Load() != 2 {
+				t.Errorf("got %d backup requests and %d batches, want 1 and 2", backups.Load(), batches.Load())
+			}
+		})
+	}
+}
+
 // respClient is a RESP connection through the load balancer, with the name of the node it reached.
 type respClient struct {
 	net.Conn

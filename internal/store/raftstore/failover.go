@@ -33,7 +33,7 @@ type failover struct {
 	task background.Task
 
 	mu   sync.Mutex
-	lost lostLeader // zero unless a failover is running
+	lost lostLeader // the latest failover; zero if there is none or it was canceled
 }
 
 // lostLeader describes a leader whose connection has closed.
