@@ -95,7 +95,7 @@ fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 bench: ## Compare one node with Redis (needs redis-server and redis-benchmark)
 	@scripts/bench.sh
 
-bench-cluster: ## Compare three nodes with one, and measure failover time
+bench-cluster: ## Compare three nodes with one, and measure stalls after node failures
 	@scripts/bench.sh -servers quipu,leader,follower
 	@go run ./bench/failover -quipu bin/quipu
 

@@ -1,8 +1,12 @@
-// Command failover measures how long writes stall after the leader of a three-node cluster is killed.
-// Each round sends SIGKILL to the leader, times a write through another node, and verifies the count.
-// It prints one JSON line per round, then the median.
+// Command failover measures how long clients of a three-node cluster stall when a node fails:
 //
-//	go run ./bench/failover -quipu bin/quipu [-rounds 20]
+//   - It sends SIGKILL to the leader and times a write through another node.
+//   - It sends SIGSTOP to a follower or the leader, and records the slowest read and the slowest write
+//     with a request ID through a load balancer, which must be installed.
+//
+// Every round verifies the count and prints one JSON line. Every scenario ends with a summary.
+//
+//	go run ./bench/failover -quipu bin/quipu [-rounds 20] [-lb haproxy]
 package main
 
 import (
@@ -18,19 +22,40 @@ import (
 
 func main() {
 	binary := flag.String("quipu", "bin/quipu", "the quipu binary")
-	rounds := flag.Int("rounds", 20, "number of times to kill the leader")
+	rounds := flag.Int("rounds", 20, "number of rounds of each scenario")
+	lb := flag.String("lb", "haproxy", "load balancer for the hung node scenarios: haproxy, nginx, or none to skip them")
 	flag.Parse()
 	measure.Main("failover", func(ctx context.Context) error {
-		return measure.InDir("", func(dir string) error { return run(ctx, *binary, dir, *rounds) })
+		return measure.InDir("", func(dir string) error { return run(ctx, *binary, dir, *lb, *rounds) })
 	})
 }
 
-func run(ctx context.Context, binary, dir string, rounds int) error {
+func run(ctx context.Context, binary, dir, lb string, rounds int) error {
+	if rounds < 1 {
+		return fmt.Errorf("-rounds is %d, but must be at least 1", rounds)
+	}
 	cluster, err := measure.StartCluster(ctx, binary, dir, 3)
 	if err != nil {
 		return err
 	}
 	defer cluster.Stop()
+	if err := killLeaders(ctx, cluster, rounds); err != nil || lb == "none" {
+		return err
+	}
+	url, stop, err := startBalancer(ctx, lb, dir, cluster)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	for _, role := range []string{"follower", "leader"} {
+		if err := hangNodes(ctx, cluster, url, role, rounds); err != nil {
+			return fmt.Errorf("hung %s: %w", role, err)
+		}
+	}
+	return nil
+}
+
+func killLeaders(ctx context.Context, cluster *measure.Cluster, rounds int) error {
 	var pauses []float64
 	for round := range rounds {
 		leader, err := cluster.Leader(ctx)
@@ -52,7 +77,7 @@ func run(ctx context.Context, binary, dir string, rounds int) error {
 		}
 		pause := time.Since(killed)
 		pauses = append(pauses, float64(pause.Milliseconds()))
-		measure.Print("failover", measure.Row{"round": round, "pauseMs": pause.Milliseconds()})
+		measure.Print("failover", measure.Row{"fault": "killed leader", "round": round, "pauseMs": pause.Milliseconds()})
 		if err := cluster.Nodes[leader].Start(ctx); err != nil {
 			return err
 		}
@@ -64,7 +89,11 @@ func run(ctx context.Context, binary, dir string, rounds int) error {
 			return fmt.Errorf("%d writes were acknowledged, %d counted", want, v)
 		}
 	}
-	fmt.Printf("\nwrites resumed after %.0f ms (median of %d, max %.0f ms); counts exact\n",
-		measure.Median(pauses), rounds, slices.Max(pauses))
+	fmt.Printf("killed leader: writes stall for %s; counts exact\n", summarize(pauses))
 	return nil
+}
+
+// summarize describes durations in milliseconds.
+func summarize(ms []float64) string {
+	return fmt.Sprintf("%.0f ms (median of %d, max %.0f ms)", measure.Median(ms), len(ms), slices.Max(ms))
 }

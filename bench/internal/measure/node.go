@@ -94,6 +94,9 @@ func (n *Node) Stop() {
 	n.cmd.Wait()
 }
 
+// Signal sends a signal to the node's process.
+func (n *Node) Signal(sig os.Signal) error { return n.cmd.Process.Signal(sig) }
+
 // Kill sends SIGKILL and waits for the node to exit.
 func (n *Node) Kill() {
 	n.cmd.Process.Kill()
