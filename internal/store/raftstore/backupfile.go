@@ -17,7 +17,7 @@ import (
 	"github.com/quipudb/quipu/internal/ledger"
 )
 
-// A backup is a tar archive with these files, in order:
+// A backup is a USTAR archive with these files, in order:
 //
 //	BACKUP            BackupInfo as JSON
 //	state/000001.sst  the sstables from ledger.Export, numbered consecutively
@@ -55,7 +55,7 @@ func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info 
 	sum := sha256.New()
 	out := tar.NewWriter(io.MultiWriter(w, sum))
 	begin := func(name string, size int) error {
-		return out.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(size), ModTime: info.LogTime})
+		return out.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(size), Format: tar.FormatUSTAR})
 	}
 	add := func(name string, data []byte) error {
 		err := begin(name, len(data))
@@ -140,6 +140,8 @@ func (s *backupSource) extract(save func(table io.Reader) error) (BackupInfo, er
 		var h *tar.Header
 		switch h, err = in.Next(); {
 		case err != nil:
+		case h.Format != tar.FormatUSTAR: // other formats allow sparse files, which expand without limit
+			err = invalidBackup("the file is corrupt: archive member %q is not in USTAR format", h.Name)
 		case h.Name == backupChecksumFile:
 			return info, s.checkTrailer()
 		case h.Name == fmt.Sprintf(backupTableFormat, n) && h.Typeflag == tar.TypeReg:

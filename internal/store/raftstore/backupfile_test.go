@@ -98,3 +98,28 @@ func TestVerifyBackup(t *testing.T) {
 		}
 	}
 }
+
+// TestSparseBackup checks that a small hostile file cannot fill the disk. A sparse member of a tar archive
+// expands to any number of zeros.
+func TestSparseBackup(t *testing.T) {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	const header = `{"format":2}`
+	w.WriteHeader(&tar.Header{Name: backupHeaderFile, Size: int64(len(header))})
+	io.WriteString(w, header)
+	// The writer omits records that start with GNU.sparse, so they are renamed afterward.
+	w.WriteHeader(&tar.Header{Name: "state/000001.sst", PAXRecords: map[string]string{
+		"XXX.sparse.major": "0", "XXX.sparse.minor": "1", "XXX.sparse.numblocks": "0", "XXX.sparse.size": "1000000",
+	}})
+	w.Close()
+	archive := bytes.ReplaceAll(b.Bytes(), []byte("XXX."), []byte("GNU."))
+
+	fs := vfs.NewMem()
+	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, ""); !errors.Is(err, ErrInvalidBackup) {
+		t.Errorf("got %v, want %v", err, ErrInvalidBackup)
+	}
+	if names, _ := fs.List(""); len(names) > 0 {
+		info, _ := fs.Stat(names[0])
+		t.Errorf("an archive of %d bytes created a file of %d bytes", len(archive), info.Size())
+	}
+}
