@@ -32,8 +32,8 @@ const (
 	manyRemovals = 1000
 	// expiryKeysPerStep is the number of expiry index keys that one call of Reclaim scans.
 	expiryKeysPerStep = 100_000
-	// maxCompactWait limits how long one call of Reclaim waits for a compaction, and so delays Close.
-	// Pebble runs its own compactions first, and may have a long backlog.
+	// maxCompactWait limits how long one call of Reclaim waits for a compaction. Pebble runs its own
+	// compactions first, and may have a long backlog. Close also waits for a compaction that has started.
 	maxCompactWait = 10 * time.Second
 )
 
@@ -212,6 +212,12 @@ func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool
 	if i < 0 {
 		return false, nil
 	}
+	// A compaction that fills the disk fails, and can make writes to the log and the manifest fail too.
+	needed := compactionOutputBytes(levels, &tables[i])
+	if usage, err := l.opts.FS.GetDiskUsage(l.opts.Dir); err == nil && usage.AvailBytes < needed {
+		return false, fmt.Errorf("compacting table %s needs about %d bytes of free disk space, but only %d are available",
+			tables[i].FileNum, needed, usage.AvailBytes)
+	}
 	// Pebble compacts whole tables, so one key selects the table.
 	start := tables[i].Smallest.UserKey
 	end := append(bytes.Clone(start), 0)
@@ -232,6 +238,32 @@ func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool
 	return true, nil
 }
 
+// compactionOutputBytes estimates the size of the files that a compaction of t writes before it can remove
+// any file. Pebble merges t with the overlapping tables of the next level, which may be the whole state.
+func compactionOutputBytes(levels [][]pebble.SSTableInfo, t *pebble.SSTableInfo) uint64 {
+	level := slices.IndexFunc(levels, func(tables []pebble.SSTableInfo) bool {
+		return slices.ContainsFunc(tables, func(other pebble.SSTableInfo) bool { return other.FileNum == t.FileNum })
+	})
+	input := t.Size
+	for _, tables := range levels[level+1:] {
+		for i := range tables {
+			if bytes.Compare(tables[i].Smallest.UserKey, t.Largest.UserKey) <= 0 &&
+				bytes.Compare(tables[i].Largest.UserKey, t.Smallest.UserKey) >= 0 {
+				input += tables[i].Size
+			}
+		}
+		if len(tables) > 0 {
+			break
+		}
+	}
+	return input - min(deletedBytes(t), input)
+}
+
+// deletedBytes estimates the space that the tombstones of t free.
+func deletedBytes(t *pebble.SSTableInfo) uint64 {
+	return t.TableStats.PointDeletionsBytesEstimate + t.TableStats.RangeDeletionsBytesEstimate
+}
+
 func lacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTableInfo{}.TableStats }
 
 // beginPass decides which kinds of garbage are worth removing. Excised garbage consists of the expired
@@ -243,9 +275,8 @@ func (r *reclaimState) beginPass(db *pebble.DB, tables []pebble.SSTableInfo, exh
 	}
 	deleted := uint64(0)
 	for i := range tables {
-		t := &tables[i]
-		deleted += t.TableStats.PointDeletionsBytesEstimate + t.TableStats.RangeDeletionsBytesEstimate
-		r.passLimit = max(r.passLimit, t.LargestSeqNum, 1)
+		deleted += deletedBytes(&tables[i])
+		r.passLimit = max(r.passLimit, tables[i].LargestSeqNum, 1)
 	}
 	m := db.Metrics()
 	excised := m.Table.BackingTableSize - min(m.VirtualSize(), m.Table.BackingTableSize)

@@ -146,6 +146,55 @@ func TestReclaimInLargeState(t *testing.T) {
 	}
 }
 
+// freeSpaceFS reports a fixed amount of free space.
+type freeSpaceFS struct {
+	vfs.FS
+	free *atomic.Uint64
+}
+
+func (fs freeSpaceFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: fs.free.Load()}, nil
+}
+
+// TestReclaimOnNearlyFullDisk checks that Reclaim starts only the compactions whose output fits on the disk.
+func TestReclaimOnNearlyFullDisk(t *testing.T) {
+	const names = 5000
+	var free atomic.Uint64
+	tl := newTestLedger(t, Options{TableBytes: 100 << 10})
+	tl.opts.FS, tl.opts.DisableCompactions = freeSpaceFS{tl.opts.FS, &free}, false
+	tl.execLong(quipu.KindSet, "name", 0, names)
+	tl.checkpointAndReopen()
+	size := tl.db.Metrics().Table.Local.LiveSize
+	free.Store(size / 2)
+
+	// The table of this checkpoint spans all names, so its compaction rewrites the whole state.
+	tl.execLong(quipu.KindDelete, "name", 0, 1)
+	tl.checkpoint()
+	var err error
+	poll.Until(t, "Reclaim to finish", func() (done bool) {
+		var more bool
+		more, err = tl.Reclaim(t.Context(), true)
+		return !more
+	})
+	if n := tl.Stats().ReclaimCompactions; n > 0 || err == nil || !strings.Contains(err.Error(), "free disk space") {
+		t.Errorf("got %d compactions and the error %v, want only an error about free disk space", n, err)
+	}
+
+	free.Store(2 * size)
+	tl.reclaimRound(true)
+	if n := tl.onDisk("name0"); n != names-1 {
+		t.Errorf("with enough space: got %d names on disk, want %d", n, names-1)
+	}
+
+	// Removing most of the state needs little space.
+	free.Store(size / 2)
+	tl.exec(op(quipu.KindDropTenant, "", 0))
+	tl.reclaimRound(false)
+	if n := tl.onDisk("name0"); n > 0 {
+		t.Errorf("after dropping the tenant: got %d names on disk", n)
+	}
+}
+
 // TestReclaimEnds checks that the checkpoints after a dropAll do not create new work for Reclaim.
 func TestReclaimEnds(t *testing.T) {
 	tl := newCompactingLedger(t, Options{})
