@@ -12,7 +12,8 @@ import (
 // continues from the log's last timestamp or from the clock of a running peer, and the timekeeper makes
 // all other adjustments.
 //
-// The clock never runs backward. After a rewind, it stays ahead of log time by ledger.Rewind.
+// Only a follower that is ahead of its leader sets the clock back. After a rewind, the clock stays
+// ahead of log time by ledger.Rewind.
 //
 // It is safe for concurrent use.
 type clock struct {
@@ -125,19 +126,31 @@ func (c *clock) report() (wall time.Time, timestamp int64) {
 
 // observePeer handles the values from a peer's report. A node that has just started continues from any
 // running peer, so that restarts never depend on a wall clock while one node keeps running. After that,
-// the node only catches up with the leader.
+// the node follows only the leader.
 func (c *clock) observePeer(from uint64, wall time.Time, timestamp int64, isLeader bool) {
-	if timestamp != 0 && (isLeader || !c.synced.Load()) {
-		c.syncTo(time.UnixMilli(timestamp))
-	}
 	c.lock()
 	defer c.mu.Unlock()
 	c.peers[from] = peerClock{wall, c.uptime}
+	if timestamp == 0 || !isLeader && c.synced.Load() {
+		return
+	}
+	reported := time.UnixMilli(timestamp)
+	// A node that stayed ahead would make log time jump when it becomes the leader. The wall clocks
+	// distinguish that from a delayed report.
+	latest := reported.Add(max(c.wall.Sub(wall), 0))
+	if reported.After(c.value) {
+		c.value = reported
+	} else if isLeader && c.value.Sub(latest) >= minStep {
+		c.value = latest
+	}
+	c.synced.Store(true)
 }
 
 // clockReading compares the clock with the wall clocks at one instant.
 type clockReading struct {
 	value time.Time
+	// synced is read together with the peers' clocks, so it is true if one of them has kept running.
+	synced bool
 	// local is this node's wall clock minus log time. voters holds the same for each voter whose clock
 	// is known.
 	local    time.Duration
@@ -151,7 +164,9 @@ func (c *clock) read(self uint64, voters []uint64, rewind time.Duration) clockRe
 	c.lock()
 	defer c.mu.Unlock()
 	logTime := c.value.Add(-rewind)
-	r := clockReading{value: c.value, local: c.wall.Sub(logTime), steps: c.steps, lastStep: c.lastStep}
+	r := clockReading{
+		value: c.value, synced: c.synced.Load(), local: c.wall.Sub(logTime), steps: c.steps, lastStep: c.lastStep,
+	}
 	if slices.Contains(voters, self) {
 		r.voters = append(r.voters, r.local)
 	}

@@ -89,6 +89,60 @@ func TestClockSteps(t *testing.T) {
 	}
 }
 
+// TestClockFollowsLeader checks how a running follower adjusts its clock to a peer's report. Each
+// duration is relative to true time.
+func TestClockFollowsLeader(t *testing.T) {
+	const hour = time.Hour
+	for name, test := range map[string]struct {
+		local, reported, delay, localWall, want time.Duration
+		fromFollower                            bool
+	}{
+		"behind the leader":                  {reported: hour, want: hour},
+		"ahead of the leader":                {local: hour, want: 0},
+		"ahead, with a wall clock behind":    {local: hour, localWall: -48 * hour, want: 0},
+		"delayed report":                     {delay: hour, want: 0},
+		"ahead, with a delayed report":       {local: hour, delay: time.Minute, want: 0},
+		"ahead of a peer that does not lead": {local: hour, fromFollower: true, want: hour},
+	} {
+		var machine fakeTime
+		var cfg Config
+		machine.install(&cfg)
+		machine.offset.Store(int64(test.localWall))
+		c, now := newClock(&cfg), cfg.Now().Round(0)
+		c.syncTo(now.Add(test.local))
+		sent := now.Add(-test.delay)
+		c.observePeer(2, sent, sent.Add(test.reported).UnixMilli(), !test.fromFollower)
+		if got := time.UnixMilli(c.timestamp()).Sub(now).Round(time.Second); got != test.want {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
+	}
+}
+
+// TestPeerReportDuringTimekeeperStep checks that a restarted leader does not measure a downtime if a
+// running peer's report arrives in the middle of a step.
+func TestPeerReportDuringTimekeeperStep(t *testing.T) {
+	cfg := testConfig(vfs.NewMem())
+	cfg.Background, cfg.Deterministic = noopRunner{}, true
+	var offset time.Duration
+	var interrupt func()
+	cfg.ClockOffset = func() time.Duration {
+		if f := interrupt; f != nil {
+			interrupt = nil
+			f()
+		}
+		return offset
+	}
+	s := open(t, cfg)
+	defer s.Close()
+	offset = 48 * time.Hour
+	s.clock.synced.Store(false)
+	interrupt = func() { s.clock.synced.Store(true) } // runs when the step first reads the clock
+	s.timekeeper.step()
+	if ahead := time.Until(s.Clock().LogTime); ahead > time.Hour {
+		t.Errorf("log time is ahead by %v", ahead)
+	}
+}
+
 // TestClusterClockRepair restarts a whole cluster with wrong clocks, and resets log time through a
 // follower.
 func TestClusterClockRepair(t *testing.T) {

@@ -25,16 +25,20 @@ func (r *localReader) staleness() time.Duration {
 	}
 	now := r.cfg.Now()
 	at := r.freshness.currentAsOf()
+	age := now.Sub(at)
 	if at.IsZero() {
 		// No leader has been seen since startup. The ledger has every write that was acknowledged
-		// before the timestamp of its last entry.
+		// before the timestamp of its last entry. Only the wall clock knows the downtime, but it may be
+		// behind log time.
 		r.replica.mu.RLock()
-		at = time.UnixMilli(r.replica.ledger.LogTime())
+		l := r.replica.ledger
+		elapsed := time.Duration(r.clock.timestamp()-l.LastTimestamp()) * time.Millisecond
+		age = max(now.Sub(time.UnixMilli(l.LogTime())), elapsed)
 		r.replica.mu.RUnlock()
 	}
 	// A partitioned leader takes up to two election timeouts to step down. A failover can replace it at
 	// the very start of that time.
-	return max(now.Sub(at), 0) + 2*r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
+	return max(age, 0) + 2*r.cfg.TickInterval*time.Duration(r.cfg.ElectionTicks)
 }
 
 var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node has just joined its cluster and has no data yet"}

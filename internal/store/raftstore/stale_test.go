@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -87,11 +88,15 @@ func TestStaleReads(t *testing.T) {
 	last := nodes[2]
 	last.setPartitionedAndDrain(true)
 	last.stop()
+	// Its wall clock is behind, which must not hide the time that passes after the restart.
+	var skipped atomic.Int64
+	last.cfg.Now = func() time.Time { return time.Now().Add(time.Duration(skipped.Load()) - 48*time.Hour) }
 	last.cfg.Background = nil
 	last.Store = open(t, last.cfg)
 	last.pool = newPool(t, last.Store)
-	if v, staleness := staleRead(last); v != value || staleness > time.Hour {
-		t.Fatalf("stale read after a restart: got %d with staleness %v, want %d with at most 1h", v, staleness, value)
+	skipped.Store(int64(time.Minute))
+	if v, staleness := staleRead(last); v != value || staleness < time.Minute || staleness > time.Hour {
+		t.Fatalf("stale read after a restart: got %d with staleness %v, want %d with 1m to 1h", v, staleness, value)
 	}
 }
 

@@ -47,7 +47,6 @@ const (
 // clockState is the timekeeper's view of the clocks.
 type clockState struct {
 	clockReading
-	synced bool
 	// offset is the median of the known wall clocks minus log time.
 	offset time.Duration
 	// majority and complete tell whether the clocks of most voters, and of all voters, are known.
@@ -61,7 +60,7 @@ type clockState struct {
 func (s *clockState) logTime() time.Time { return s.value.Add(-s.rewind) }
 
 func (k *timekeeper) state() clockState {
-	s := clockState{synced: k.clock.synced.Load()}
+	var s clockState
 	k.replica.mu.RLock()
 	l := k.replica.ledger
 	s.rewind, s.lastTimestamp = time.Duration(l.Rewind())*time.Millisecond, l.LastTimestamp()
