@@ -89,6 +89,11 @@ func TestClockAheadAtStartup(t *testing.T) {
 	s.restartWithClock(2 * day)
 	s.mustBeReady()
 	s.addEventually("hits", "while-ahead")
+	for _, args := range [][]string{{"clock", "status"}, {"clock", "reset", "--yes"}} {
+		if out := s.mustRun(args...); !strings.Contains(out, "differs from this machine's") {
+			t.Errorf("%v does not warn about the server's wall clock:\n%s", args, out)
+		}
+	}
 	s.restartWithClock(0)
 	s.mustBeReady()
 

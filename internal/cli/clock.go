@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -33,7 +34,17 @@ func (c *clockStatusCmd) Run(ctx context.Context) error {
 	if clock.Warning != "" {
 		fmt.Println("warning:", clock.Warning)
 	}
+	warnIfLocalClockDiffers(clock.WallTime)
 	return nil
+}
+
+// warnIfLocalClockDiffers compares the servers' wall clock with this machine's. Servers whose clocks are
+// all wrong cannot notice that themselves.
+func warnIfLocalClockDiffers(servers time.Time) {
+	if d := time.Since(servers).Abs(); d > time.Minute {
+		fmt.Fprintf(os.Stderr, "warning: the servers' wall clock differs from this machine's by %v; "+
+			"if the servers are wrong, correct their clocks before a reset\n", d.Round(time.Second))
+	}
 }
 
 type clockResetCmd struct {
@@ -57,6 +68,7 @@ func (c *clockResetCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return c.explainNoServer(err)
 	}
+	warnIfLocalClockDiffers(clock.WallTime)
 	question := fmt.Sprintf("Set log time from %s to %s?", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
 	if gap := clock.WallTime.Sub(clock.LogTime); gap > time.Second {
 		question += " Everything that expires in between will be deleted."
