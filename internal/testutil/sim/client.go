@@ -425,18 +425,27 @@ func (r *request) handleResults(results []quipu.Result) {
 		return
 	}
 	r.done(results)
-	if r.hasIDs && code == quipu.CodeOK && s.chance(10) {
-		s.sendDuplicate(r, results)
+	if r.hasIDs && code == quipu.CodeOK {
+		if !results[0].Replayed && s.logTimeTrustedSince(r.start) {
+			s.faults.clock.afterReset = func() { s.sendDuplicate(r, results, 0) }
+		}
+		if s.chance(10) {
+			s.sendDuplicate(r, results, s.duplicateDelay())
+		}
 	}
 }
 
-// sendDuplicate resends a completed request, as a proxy might, and checks that it is not applied
-// again. The duplicate is sent either soon or near the end of the request ID retention.
-func (s *Sim) sendDuplicate(r *request, first []quipu.Result) {
-	delay := s.between(0, time.Second)
+// duplicateDelay returns either a short delay or one that ends near the end of the request ID retention.
+func (s *Sim) duplicateDelay() time.Duration {
 	if retention := s.cfg.Store.RequestIDRetention; retention > 0 && s.chance(50) {
-		delay = s.between(retention-min(retention, 3*time.Second), retention+3*time.Second)
+		return s.between(retention-min(retention, 3*time.Second), retention+3*time.Second)
 	}
+	return s.between(0, time.Second)
+}
+
+// sendDuplicate resends a completed request after a delay, as a proxy might, and checks that it is not
+// applied again.
+func (s *Sim) sendDuplicate(r *request, first []quipu.Result, delay time.Duration) {
 	s.after(delay, func() {
 		if s.clients.stopping {
 			return

@@ -38,6 +38,8 @@ type clockFaults struct {
 	wrongUntil   time.Duration // when the last wrong clock is corrected
 	suspect      bool
 	suspectUntil time.Duration // when log time was last suspect
+	// afterReset resends the last request that was applied before log time became suspect.
+	afterReset func()
 }
 
 // clockReportDelay is how long a node may keep using what a peer reported about its clocks.
@@ -56,11 +58,28 @@ func (s *Sim) stepClocks(n *node) {
 	share := s.rng.IntN(150)
 	for _, o := range s.nodes {
 		if o == n || s.chance(share) {
-			o.clockOffset = offset
-			s.logf("clock offset of %s is %v", o.name, offset)
-			s.after(duration, func() { o.clockOffset = 0 })
+			s.shiftClock(o, offset, duration)
 		}
 	}
+}
+
+// restartWithClocksAhead moves log time ahead, so that the operator has to rewind it.
+func (s *Sim) restartWithClocksAhead(*node) {
+	if s.faults.clock.suspect {
+		return // another restart would postpone the reset
+	}
+	offset := s.between(time.Minute, 6*time.Hour)
+	for _, n := range s.nodes {
+		s.shiftClock(n, offset, 3*time.Second)
+		n.crash(withoutPowerLoss, time.Second)
+	}
+}
+
+// shiftClock makes the wall clock of n wrong for the given duration.
+func (s *Sim) shiftClock(n *node, offset, duration time.Duration) {
+	n.clockOffset = offset
+	s.logf("clock offset of %s is %v", n.name, offset)
+	s.after(duration, func() { n.clockOffset = 0 })
 	c := &s.faults.clock
 	c.wrongUntil = max(c.wrongUntil, s.now+duration)
 	if !c.watching {
@@ -82,6 +101,9 @@ func (s *Sim) watchClocks() {
 		err := n.proc.store.ResetClock(canceledCtx)
 		s.logf("resetting log time through %s: %v", n.name, err)
 		c.suspect, c.suspectUntil = err != nil, s.now
+		if err == nil && c.afterReset != nil {
+			c.afterReset()
+		}
 	}
 }
 

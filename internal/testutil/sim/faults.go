@@ -153,6 +153,7 @@ var faultKinds = []faultKind{
 		s.after(s.between(0, 6*time.Second), s.resetNetworkQuality)
 	}},
 	{"clock", (*Sim).stepClocks},
+	{"restart-ahead", (*Sim).restartWithClocksAhead},
 	{"transfer", func(s *Sim, n *node) {
 		if n.isServing() {
 			n.proc.store.TransferLeadership(canceledCtx, s.nodes[s.rng.IntN(len(s.nodes))].name)

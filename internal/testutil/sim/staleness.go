@@ -31,7 +31,7 @@ const propagationSlack = 10 * time.Millisecond
 // propagationSlack. It is also skipped with clock faults, because a restarted node uses its wall clock
 // to estimate how long it was down.
 func (s *Sim) checkStaleness() {
-	exempt := []string{"bad-network", "slow-disk", "clock"}
+	exempt := []string{"bad-network", "slow-disk", "clock", "restart-ahead"}
 	if slices.ContainsFunc(s.faults.kinds, func(k faultKind) bool { return slices.Contains(exempt, k.name) }) {
 		return
 	}
