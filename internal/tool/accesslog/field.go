@@ -35,6 +35,15 @@ type request struct {
 	openEnded bool
 }
 
+func (r *request) numSuspect() (n int) {
+	for _, isSuspect := range r.suspect {
+		if isSuspect {
+			n++
+		}
+	}
+	return n
+}
+
 // maxResponseBytes is the largest plausible response size, 16 TiB. It keeps a batch's sum within 64 bits.
 // Otherwise one corrupt line could make the sum negative, or get its batch rejected forever.
 const maxResponseBytes = 1 << 44

@@ -15,14 +15,15 @@ type format struct {
 	name    string
 	pattern *pattern
 	keys    *jsonKeys
-	w3c     bool // the log's own #Fields directives describe its lines
-	custom  bool // the user supplied the pattern, so a line must match all of it
+	marker  string // if not empty, a JSON key that every line must have
+	w3c     bool   // the log's own #Fields directives describe its lines
+	custom  bool   // the user supplied the pattern, so a line must match all of it
 }
 
 const (
 	commonPattern  = `$remote_host $ident_user [$time] "$request" $status $body_bytes_sent`
 	combinedFields = ` "$http_referer" "$http_user_agent"`
-	haproxyPattern = `$remote_addr:$remote_port [$time] $frontend $backend $timers $status $bytes_sent $details"`
+	haproxyPattern = `$remote_addr:$remote_port [$time] $frontend $backend $timers $status $bytes_sent $details "`
 	envoyPattern   = `$number $bytes_sent $number $number "$http_x_forwarded_for" $details`
 )
 
@@ -31,41 +32,45 @@ const (
 var builtinFormats = []format{
 	textFormat("combined", commonPattern+combinedFields),
 	textFormat("ingress-nginx", commonPattern+combinedFields+` $number $request_time [$upstream] $details`),
+	textFormat("ingress-nginx", // older versions
+		`$remote_host - [$address] - $user [$time] "$request" $status $body_bytes_sent`),
 	textFormat("common", commonPattern),
 	textFormat("vhost_combined", `$virtual_host `+commonPattern),
 	textFormat("haproxy", haproxyPattern+`$request"`),
 	textFormat("haproxy", haproxyPattern+`$truncated_request`), // HAProxy truncates long lines
 	textFormat("envoy", `[$time] "$request" $status $flags `+envoyPattern),
 	textFormat("envoy", `[$time] "$request" $status $flags $details $termination "$failure" `+envoyPattern), // Istio
+	textFormat("envoy", `[$time] "$request" $status $flags "$failure" `+envoyPattern),                       // older Istio
+	textFormat("envoy", `[$time] "$request" $status $flags "$policy" "$failure" `+envoyPattern),             // Istio with Mixer
 	textFormat("alb", `$type $time $elb $remote_addr:$remote_port $target $request_time $target_time $response_time `+
 		`$status $number $number $bytes_sent "$request" $details`),
 	{name: "w3c", w3c: true},
-	{name: "caddy", keys: &caddyKeys},
-	{name: "traefik", keys: &traefikKeys},
+	{name: "caddy", keys: &anyJSONKeys, marker: "request.uri"},
+	{name: "traefik", keys: &anyJSONKeys, marker: "DownstreamStatus"},
 	{name: "json", keys: &anyJSONKeys},
 }
 
-var (
-	caddyKeys = jsonKeys{
-		fieldStatus: {"status"},
-		fieldPath:   {"request.uri"},
-		fieldBytes:  {"size"},
-		fieldClient: {"request.client_ip", "request.remote_ip", "request.remote_addr"},
-	}
-	traefikKeys = jsonKeys{
-		fieldStatus: {"DownstreamStatus"},
-		fieldPath:   {"RequestPath"},
-		fieldBytes:  {"DownstreamContentSize"},
-		fieldClient: {"ClientHost", "ClientAddr"},
-	}
-	// anyJSONKeys adds the names of NGINX's and Envoy's variables, which most JSON logs use as keys.
-	anyJSONKeys = mergeKeys(jsonKeys{
-		fieldStatus: {"status", "status_code", "response_code"},
-		fieldPath:   {"path", "request_uri", "request", "uri", "url"},
-		fieldBytes:  {"bytes", "body_bytes_sent", "bytes_sent"},
-		fieldClient: {"client", "remote_addr", "client_ip", "remote_ip"},
-	}, caddyKeys, traefikKeys)
-)
+// anyJSONKeys lists the names of NGINX's and Envoy's variables, which most JSON logs use as keys, and their
+// usual synonyms. The keys of Caddy, Traefik and Google Cloud Logging follow.
+var anyJSONKeys = jsonKeys{
+	fieldStatus: {
+		"status", "status_code", "response_code", "response_status", "http_status", "response",
+		"DownstreamStatus", "httpRequest.status",
+	},
+	fieldPath: {
+		"path", "request_uri", "request_path", "request", "uri", "url",
+		"request.uri", "RequestPath", "httpRequest.requestUrl",
+	},
+	fieldBytes: {
+		"bytes", "body_bytes_sent", "bytes_sent", "response_size",
+		"size", "DownstreamContentSize", "httpRequest.responseSize",
+	},
+	fieldClient: {
+		"client", "remote_addr", "client_ip", "clientip", "remote_ip",
+		"x_forwarded_for", "http_x_forwarded_for", "downstream_remote_address",
+		"request.client_ip", "request.remote_ip", "request.remote_addr", "ClientHost", "ClientAddr", "httpRequest.remoteIp",
+	},
+}
 
 // serverMessages matches lines that servers mix into access logs, but that are not requests. They count
 // as unparsed, but are no evidence of a wrong format.
@@ -90,15 +95,6 @@ func textFormat(name, text string) format {
 		panic(err)
 	}
 	return format{name: name, pattern: p}
-}
-
-func mergeKeys(all ...jsonKeys) (merged jsonKeys) {
-	for _, keys := range all {
-		for f := range keys {
-			merged[f] = append(merged[f], keys[f]...)
-		}
-	}
-	return merged
 }
 
 // Format selects the line formats that an import accepts. The zero value accepts all built-in formats.
@@ -129,6 +125,9 @@ func ParseFormat(spec string, fields map[string]string) (Format, error) {
 	var f Format
 	if strings.Contains(spec, "$") {
 		p, err := compilePattern(unquoteLogFormat(spec))
+		if err == nil {
+			err = p.checkSpelling()
+		}
 		if err != nil {
 			return f, fmt.Errorf("--format: %w", err)
 		}
@@ -164,14 +163,14 @@ func ParseFormat(spec string, fields map[string]string) (Format, error) {
 	return f, nil
 }
 
-var singleQuoted = regexp.MustCompile(`'([^']*)'`)
+var quotedString = regexp.MustCompile(`'([^']*)'|"((?:[^"\\]|\\.)*)"`)
 
 // unquoteLogFormat accepts a log_format string alone, or the directive as it appears in nginx.conf.
 func unquoteLogFormat(spec string) string {
 	if s := strings.TrimSpace(spec); strings.HasPrefix(s, "log_format ") || strings.HasPrefix(s, "'") {
 		spec = ""
-		for _, part := range singleQuoted.FindAllStringSubmatch(s, -1) {
-			spec += part[1]
+		for _, part := range quotedString.FindAllStringSubmatch(s, -1) {
+			spec += part[1] + part[2]
 		}
 	}
 	return strings.NewReplacer(`\t`, "\t", `\"`, `"`).Replace(spec)
@@ -193,7 +192,17 @@ func newParser(f Format) *parser {
 // parse parses m into r. If that requires removing a syslog header, parse removes it from m, even if the
 // rest is not a request.
 func (p *parser) parse(m *message, r *request) bool {
-	return p.match(m, r) || m.removeHeader() && p.match(m, r)
+	if !p.match(m, r) {
+		return m.removeHeader() && p.match(m, r)
+	}
+	// The first variable of a pattern can absorb a header, which makes its value implausible.
+	if r.numSuspect() > 0 {
+		inner, other := *m, request{}
+		if inner.removeHeader() && p.match(&inner, &other) && other.numSuspect() < r.numSuspect() {
+			*m, *r = inner, other
+		}
+	}
+	return true
 }
 
 func (p *parser) match(m *message, r *request) bool {
@@ -214,7 +223,8 @@ func (f *format) match(m *message, object jsonObject, r *request) bool {
 	*r = request{}
 	switch {
 	case f.keys != nil:
-		return object != nil && f.keys.match(object, r)
+		_, hasMarker := object.get(f.marker)
+		return object != nil && (hasMarker || f.marker == "") && f.keys.match(object, r)
 	case f.w3c:
 		return m.w3c != nil && m.w3c.match(m.text, r)
 	case f.custom:

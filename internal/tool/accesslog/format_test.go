@@ -95,11 +95,15 @@ var detectedLines = []struct{ log, want string }{
 	{"1.2.3.4:80" + haproxy + `200 +5 - - ---- 4/4/1/1/0 0/0 {a b|c} {} "GET https://h/a HTTP/2.0"`, plainAs},
 	{"2001:db8::7:80" + haproxy + `-1 0 - - CR-- 4/4/1/1/0 0/0 "<BADREQ>"`, "2001:db8::7 <BADREQ> 0 0"},
 	{"unix:1" + haproxy + `200 5 - - ---- 4/4/1/1/0 0/0 "GET /a?truncat`, "- /a 200 5"},
+	{"1.2.3.4:80" + haproxy + `200 5 id="7" - ---- 4/4/1/1/0 0/0 "GET /a HTTP/1.1"`, plainAs},
+	{"1.2.3.4 - [1.2.3.4]" + tail + ` "-" "agent" 80 0.1 [shop-80] 10.0.0.1:80 5 0.1 200 id`, plainAs},
 	{"1.2.3.4:80 [14/Oct/2026:10:09:34.120] front pool/n1 0/0/5007 212 -- 0/0/0/0/3 0/0", "message"},
 	{"1.2.3.4:80 [14/Oct/2026:10:09:34.120] front/1: SSL handshake failure", "message"},
 	{"Oct  4 10:00:00 lb haproxy[7]: Server pool/n1 is DOWN, reason: Layer4 timeout", "message"},
 	{`[t] "GET /a HTTP/2" 0 DC 9 5 7 - "1.2.3.4,10.0.0.1" "agent" "id" "host" "-"`, "1.2.3.4 /a 0 5"},
 	{`[t] "GET /a HTTP/2" 200 - via_upstream - "-" 9 5 7 6 "-" "agent" "id" "host" "10.0.0.1:80" out`, "- /a 200 5"},
+	{`[t] "GET /a HTTP/2" 200 - "-" 9 5 7 6 "1.2.3.4" "agent" "id" "host" "10.0.0.1:80" out`, plainAs},
+	{`[t] "GET /a HTTP/2" 200 - "-" "-" 9 5 7 6 "1.2.3.4" "agent" "id" "host" "10.0.0.1:80" out`, plainAs},
 	{`h2 t app/x 2001:db8::7:80 - -1 -1 -1 460 - 9 5 "GET https://h:443/a HTTP/2.0" "agent" -`, "2001:db8::7 /a 460 5"},
 
 	// W3C.
@@ -114,6 +118,14 @@ var detectedLines = []struct{ log, want string }{
 	{`{"ClientAddr":"[::1]:5","DownstreamContentSize":5,"DownstreamStatus":200,"OriginStatus":0,"RequestPath":"/a?q"}`, "::1 /a 200 5"},
 	{`{"remote_addr":"1.2.3.4","request":"GET /a?q HTTP/1.1","status":"200","body_bytes_sent":"5","a":1,"a":2}`, plainAs},
 	{`{"status":"","path":"/a b","bytes":null,"client":"2026-10-14T10:06:35Z"}`, "- /a b 0 0"},
+	{`{"remote_ip":"1.2.3.4","request":"GET /a HTTP/1.1","response":200,"bytes":5}`, plainAs},
+	{`{"clientip":"1.2.3.4","request_path":"/a","http_status":200,"response_size":5}`, plainAs},
+	{`{"httpRequest":{"remoteIp":"1.2.3.4","requestUrl":"https://h/a","status":200,"responseSize":"5"}}`, plainAs},
+	{`{"downstream_remote_address":"1.2.3.4:80","path":"/a","response_code":200,"bytes_sent":5}`, plainAs},
+	{`{"remote_addr":"1.2.3.4","request":{"uri":"/a"},"status":200,"bytes_sent":5}`, plainAs},
+	{`{"remote_addr":"1.2.3.4","request":"GET","uri":"/a","status":200,"bytes_sent":5}`, plainAs},
+	{`{"client":"app","remote_addr":"1.2.3.4","path":"","uri":"/a","status":200,"bytes_sent":5}`, plainAs},
+	{`{"remote_addr":"","x_forwarded_for":"1.2.3.4","path":"/a","status":200,"bytes_sent":5}`, plainAs},
 	{"{\"status\":200,\"path\":\"/\xff?\xfe\"}", "- /\uFFFD 200 0"},
 	{`{"status":200,"path":"/\\x\x22","agent":"\x5C"}`, `- /\x\x22 200 0`},
 	{`{"status":200}`, "malformed"},
@@ -127,6 +139,9 @@ var detectedLines = []struct{ log, want string }{
 	{"2026-10-14T10:00:00.5+02:00 web nginx: " + plain, plainAs},
 	{`<134>1 2026-10-14T10:00:00Z web nginx 7 - [a b="\] "][c] ` + "\uFEFF" + plain, plainAs},
 	{"<134>1 2026-10-14T10:00:00Z web nginx - - - " + plain, plainAs},
+	{"<134>1 2026-10-14T10:00:00Z web nginx - - -  " + plain, plainAs},
+	{"Oct  4 10:00:00 web local0.info nginx[7]: " + plain, plainAs},
+	{"Oct  4 10:00:00 web nginx: message repeated 5 times: [ " + plain + ` "-" "agent"]`, "malformed"},
 	{criTime + plain, plainAs},
 	{criTime + "stdout P " + plain + "\n" + criTime + "stderr F 2026/10/14 10:06:35 [error] 7#7: failed\n" +
 		criTime + "stdout P 1\n" + criTime + "stdout F 2\n" + criTime + "stdout F " + plain, "message; " + plainAs + "12; " + plainAs},
@@ -146,6 +161,38 @@ func TestDetect(t *testing.T) {
 	}
 }
 
+// TestWrappedFormats checks that a wrapper does not change the meaning of any request.
+func TestWrappedFormats(t *testing.T) {
+	const custom = `$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent`
+	prefix := func(p string) func(string) string { return func(line string) string { return p + line } }
+	for name, wrap := range map[string]func(string) string{
+		"CRI":      prefix(criTime + "stdout F "),
+		"RFC 3164": prefix("Oct 14 10:00:00 web server[7]: "),
+		"RFC 5424": prefix("<134>1 2026-10-14T10:00:00Z web server 7 - - "),
+		"Docker":   func(line string) string { return fmt.Sprintf(`{"log":%q,"stream":"stdout"}`, line+"\n") },
+	} {
+		for _, test := range []struct{ spec, log string }{
+			{"auto", plain},
+			{"auto", caddyLog},
+			{"auto", `h2 t app/x 1.2.3.4:80 - -1 -1 -1 200 - 9 5 "GET https://h:443/a HTTP/2.0" "agent" -`},
+			{"auto", "#Version: 1.0\n#Fields: date c-ip cs-uri-stem sc-status sc-bytes\n2026-10-14 1.2.3.4 /a 200 5"},
+			{"auto", "#Fields: c-ip cs-uri-stem sc-status sc-bytes\n1.2.3.4\t/a\t200\t5"},
+			{custom, plain},
+			{"$remote_addr|$uri|$status|$bytes_sent", "1.2.3.4|/a|200|5"},
+			{"$uri|$status|$bytes_sent|$remote_addr", "/a|200|5|1.2.3.4"},
+			{"$time_iso8601 $remote_addr $uri $status $bytes_sent", criTime + "1.2.3.4 /a 200 5"},
+		} {
+			var log string
+			for line := range strings.SplitSeq(test.log, "\n") {
+				log += wrap(line) + "\n"
+			}
+			if got := describe(t, newParser(mustFormat(t, test.spec, "")), log); got != plainAs {
+				t.Errorf("%s, --format %q: %q: got %q, want %q", name, test.spec, log, got, plainAs)
+			}
+		}
+	}
+}
+
 func TestExplicitFormat(t *testing.T) {
 	for _, test := range []struct{ spec, fields, log, want string }{
 		{"common", "", plain + ` "-" "agent"`, plainAs},
@@ -160,6 +207,8 @@ func TestExplicitFormat(t *testing.T) {
 		{"log_format main escape=json '{\"s\":$status,'\n  '\"u\":\"$uri$is_args$args\",\"x\":\"$a$b\"}';", "",
 			`{"s":200,"u":"/a?q","x":"\"}"}`, "- /a 200 0"},
 		{`$uri $status`, "", `/a, 200`, "- /a, 200 0"},
+		{`log_format main "$uri \"$status\"" ' $bytes_sent';`, "", `/a "200" 5`, "- /a 200 5"},
+		{`$uri$is_args$query_string $status $upstream_addr $bytes_received`, "", `/a?q 200 10.0.0.1:80 9`, "- /a 200 0"},
 		{`$status "$request" end`, "", `200 "GET / HTTP/1.1" end and more`, "malformed"},
 	} {
 		if got := describe(t, newParser(mustFormat(t, test.spec, test.fields)), test.log); got != test.want {
@@ -174,6 +223,10 @@ func TestInvalidFormat(t *testing.T) {
 		{"$remote_addr $status", "", "needs $status and one of $request"},
 		{"$request $status$body_bytes_sent", "", "no text separates $status from $body_bytes_sent"},
 		{"combined", "bytes=size", "only to JSON"},
+		{"$remote_addr $uri $status $body_byte_sent", "", "$body_byte_sent is not counted; use $body_bytes_sent"},
+		{"$remote_addr $uri $status $size", "", "$size is not counted"},
+		{"$remote_adr $uri $status $bytes_sent", "", "$remote_adr is not counted; use $remote_addr"},
+		{"$client_ip $uri $status $bytes_sent", "", "$client_ip is not counted"},
 		{"auto", "size=bytes", `unknown field "size"`},
 		{"auto", "=bytes", `unknown field ""`},
 		{"auto", "status=", "status needs a key"},

@@ -73,14 +73,24 @@ func (o jsonObject) get(key string) (string, bool) {
 	}
 }
 
-// first returns the value of the first key that is present.
-func (o jsonObject) first(keys []string) (string, bool) {
+// find returns the value of the first key that is present. For the path and the client, it prefers the first
+// plausible value, because keys such as "request" and "client" have other meanings in some logs.
+func (o jsonObject) find(f field, keys []string) (first string, found bool) {
 	for _, key := range keys {
-		if value, ok := o.get(key); ok {
+		value, ok := o.get(key)
+		if ok && (f == fieldStatus || f == fieldBytes || resembles(f, value)) {
 			return value, true
 		}
+		if ok && !found {
+			first, found = value, true
+		}
 	}
-	return "", false
+	return first, found
+}
+
+// resembles reports whether f is the path or the client, and value is plausible for it.
+func resembles(f field, value string) bool {
+	return f == fieldPath && strings.HasPrefix(requestPath(value), "/") || f == fieldClient && firstAddress(value) != ""
 }
 
 func (keys *jsonKeys) match(o jsonObject, r *request) bool {
@@ -89,7 +99,7 @@ func (keys *jsonKeys) match(o jsonObject, r *request) bool {
 		return false
 	}
 	for f := fieldStatus; f < numFields; f++ {
-		switch value, ok := o.first(keys[f]); {
+		switch value, ok := o.find(f, keys[f]); {
 		case !ok && f.isRequired(), ok && !r.set(f, value):
 			return false
 		case !ok:
@@ -113,9 +123,8 @@ func (o jsonObject) guessKey(f field) string {
 		value, _ := o.get(key)
 		switch {
 		case f == fieldStatus && len(value) == 3 && isDigits(value) && statusKeyHint.MatchString(key),
-			f == fieldPath && strings.HasPrefix(requestPath(value), "/"),
 			f == fieldBytes && isDigits(value) && bytesKeyHint.MatchString(key),
-			f == fieldClient && firstAddress(value) != "":
+			resembles(f, value):
 			return key
 		}
 	}

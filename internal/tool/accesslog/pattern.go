@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -79,13 +80,13 @@ func parseTruncatedRequest(r *request, value string) bool {
 }
 
 // parseIdentAndUser validates Apache's "%l %u". A user name may contain spaces, but must not absorb the
-// client address of a line that has additional leading fields.
+// client address of a line that has additional leading fields, or syslog's "message repeated 5 times:".
 func parseIdentAndUser(r *request, s string) bool {
 	ident, user, ok := strings.Cut(s, " ")
 	if ident == "-" {
 		return ok && (!strings.HasSuffix(user, "- -") || !isHostname(r.client))
 	}
-	return ok && !strings.Contains(user, " ") && firstAddress(ident) == ""
+	return ok && !strings.ContainsAny(user, " :") && firstAddress(ident) == ""
 }
 
 // isVirtualHost accepts a name, or anything with a port. A bare address could be a client.
@@ -119,6 +120,7 @@ var patternRewrites = strings.NewReplacer(
 	"$http_host$request_uri", "$host_uri",
 	"$server_name$request_uri", "$host_uri",
 	"$uri$is_args$args", "$uri",
+	"$uri$is_args$query_string", "$uri",
 )
 
 func compilePattern(text string) (*pattern, error) {
@@ -155,6 +157,31 @@ func compilePattern(text string) (*pattern, error) {
 		return nil, errors.New("it needs $status and one of $request, $request_uri and $uri")
 	}
 	return p, nil
+}
+
+// lookalikes matches names that were probably meant to be the variable for an optional field.
+var lookalikes = map[string]*regexp.Regexp{
+	"body_bytes_sent": regexp.MustCompile(`(?i)byte|size|sent$`),
+	"remote_addr":     regexp.MustCompile(`(?i)add?r|(^|_|client|remote)ip$|^client$`),
+}
+
+// otherPeer matches variables that describe the server, an upstream server or the request body.
+var otherPeer = regexp.MustCompile(`^(upstream|server|proxy)_|received`)
+
+// checkSpelling rejects an unknown variable that seems to stand for a counted one. Ignoring the variable
+// would consume the log without counting the field.
+func (p *pattern) checkSpelling() error {
+	for name, lookalike := range lookalikes {
+		if slices.ContainsFunc(p.steps, func(s step) bool { return s.field == variables[name].field && s.rank == 0 }) {
+			continue
+		}
+		for _, s := range p.steps {
+			if _, known := variables[s.name]; !known && lookalike.MatchString(s.name) && !otherPeer.MatchString(s.name) {
+				return fmt.Errorf("$%s is not counted; use $%s to count the field, or $other to ignore it", s.name, name)
+			}
+		}
+	}
+	return nil
 }
 
 // match parses a line into r. If whole is set, the line must match the entire pattern. Otherwise anything

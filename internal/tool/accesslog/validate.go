@@ -176,7 +176,7 @@ func (im *importer) suggestField(f field, r *record) string {
 	fix, guess, present := "pass --format a log_format string that has this field in the right place", "", true
 	if format.keys != nil {
 		object := parseJSONObject(r.message.text)
-		_, present = object.first(format.keys[f])
+		_, present = object.find(f, format.keys[f])
 		guess = object.guessKey(f)
 		fix = fmt.Sprintf("use --field %s=%s", fieldNames[f], cmp.Or(guess, "KEY"))
 	}

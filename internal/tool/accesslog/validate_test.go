@@ -43,7 +43,7 @@ func TestMismatchChangesNothing(t *testing.T) {
 		{"auto", "", "1.2.3.4|200|/a", "line 1: `1.2.3.4|200|/a`\n  pass the server's log_format"},
 		{"auto", "", "2026/10/14 10:06:35 [error] 7#7: failed", "not requests"},
 		{"auto", "", criTime + "stderr F 1.2.3.4|200|/a", "not requests"},
-		{"auto", "", `{"status":200,"request":"7f3a","uri":"/a"}`, "use --field path=uri"},
+		{"auto", "", `{"status":200,"request":"7f3a","target":"/a"}`, "use --field path=target"},
 		{`$remote_addr $status $rest "$request" $end`, "", plain, `valid "status" field`},
 		{`$remote_addr - - [$request] $rest $x $y $status $end`, "", plain, `valid "path" field`},
 		{"$remote_addr|$status|$uri", "", "shop.example|200|/a", `valid "client" field`},

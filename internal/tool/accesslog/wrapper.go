@@ -20,9 +20,10 @@ var headers = []struct {
 	prefix *regexp.Regexp
 }{
 	// RFC 5424.
-	{"syslog", regexp.MustCompile(`^(?:<\d+>)?1 \S+ \S+ \S+ \S+ \S+ (?:-|(?:\[(?:[^\]\\]|\\.)*\])+) \x{FEFF}?`)},
-	// RFC 3164, in which the host is optional, and the same with an RFC 3339 time.
-	{"syslog", regexp.MustCompile(`^(?:<\d+>)?(?:[A-Z][a-z]{2} [ \d]?\d [\d:.]+|\d{4}-\d\d-\d\dT\S+) (?:\S+ )??[^\s:]+: +`)},
+	{"syslog", regexp.MustCompile(`^(?:<\d+>)?1 \S+ \S+ \S+ \S+ \S+ (?:-|(?:\[(?:[^\]\\]|\\.)*\])+) +\x{FEFF}?`)},
+	// RFC 3164, in which the host is optional, and the same with an RFC 3339 time. BusyBox adds the facility.
+	{"syslog", regexp.MustCompile(`^(?:<\d+>)?(?:[A-Z][a-z]{2} [ \d]?\d [\d:.]+|\d{4}-\d\d-\d\dT\S+) ` +
+		`(?:\S+ )??(?:[a-z\d]+\.[a-z]+ )?[^\s:]+: +`)},
 	// The option --timestamps of docker logs and kubectl logs.
 	{"timestamped lines", regexp.MustCompile(`^\d{4}-\d\d-\d\dT\S+ `)},
 }
@@ -61,12 +62,27 @@ func (u *unwrapper) readComment(text string) {
 // unwrap returns the message of a line. An unterminated line will be unwrapped again, so it leaves the
 // state unchanged.
 func (u *unwrapper) unwrap(l *line) message {
+	m := u.unwrapContainer(l)
+	m.w3c = u.w3c
+	// A comment in a wrapper becomes an empty message.
+	if inner := m; !m.fragment && strings.IndexByte(m.text, '#') >= 0 {
+		if inner.removeHeader(); strings.HasPrefix(inner.text, "#") {
+			if m.text = ""; l.terminated {
+				u.readComment(inner.text)
+			}
+		}
+	}
+	return m
+}
+
+// unwrapContainer removes the wrapper of a container runtime, if there is one, and joins fragments.
+func (u *unwrapper) unwrapContainer(l *line) message {
 	m, ok := unwrapCRI(l.text)
 	if !ok {
 		m, ok = unwrapDocker(l.text)
 	}
 	if !ok {
-		return message{text: l.text, w3c: u.w3c}
+		return message{text: l.text}
 	}
 	fragments := &u.stdout
 	if m.stderr {
