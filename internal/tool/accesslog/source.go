@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -32,8 +33,12 @@ import (
 // A difference after the head is more likely a damaged or edited copy than another log. Counting it from
 // the start would double the counts, so it is an error.
 
-// headLines is the number of lines, excluding comments, in a log's head. Their marks fit in one item.
-const headLines = 60
+// A log's head consists of its first lines, excluding comments. It ends after headLines distinct lines,
+// because repeated lines such as health checks do not tell logs apart, or after maxHeadLines in total.
+const (
+	headLines    = 60
+	maxHeadLines = 1000
+)
 
 // ErrSourceMismatch means that a log starts like a source, or was given its name, but differs from it.
 var ErrSourceMismatch = errors.New("the log differs from the one previously imported")
@@ -52,6 +57,9 @@ func (s *source) name(suffix string) string { return "source/" + s.id + "/" + su
 
 // markLen is the length of a mark, which encodes 48 bits of a checksum.
 const markLen = 8
+
+// marksPerItem keeps an item within the length limit.
+const marksPerItem = 60
 
 func markOf(sum uint64) string {
 	return base64.RawURLEncoding.EncodeToString(binary.LittleEndian.AppendUint64(nil, sum)[:6])
@@ -101,21 +109,22 @@ func (s *source) addMarks(item string) {
 }
 
 // newMarks returns the items to store with a batch of records. An item for the head repeats the earlier
-// marks, so that a reader of a partly applied batch in a table store sees no gap.
+// marks of its chunk, so that a reader of a partly applied batch in a table store sees no gap in the chunk.
 func (s *source) newMarks(head, batch []record) (items []string) {
-	item := "0:"
-	isNew := false
-	for i := range head {
-		if r := &head[i]; r.terminated && r.index <= batch[len(batch)-1].index {
-			item += markOf(r.sum)
-			isNew = s.marks[r.index] == ""
+	for chunk := range slices.Chunk(head, marksPerItem) {
+		item, isNew := fmt.Sprintf("%d:", chunk[0].index), false
+		for i := range chunk {
+			if r := &chunk[i]; r.terminated && r.index <= batch[len(batch)-1].index {
+				item += markOf(r.sum)
+				isNew = s.marks[r.index] == ""
+			}
+		}
+		if isNew {
+			items = append(items, item)
 		}
 	}
-	if isNew {
-		items = append(items, item)
-	}
 	for i := range batch {
-		if r := &batch[i]; r.index >= headLines && r.terminated && isMarked(r.index) {
+		if r := &batch[i]; !r.inHead && r.terminated && isMarked(r.index) {
 			items = append(items, fmt.Sprintf("%d:%s", r.index, markOf(r.sum)))
 		}
 	}

@@ -219,3 +219,19 @@ func TestDamagedArchive(t *testing.T) {
 	}
 	checkUnchanged(t, cfg)
 }
+
+// TestRepeatedFirstLines checks that identical lines, such as health checks, do not use up the head.
+func TestRepeatedFirstLines(t *testing.T) {
+	base := newConfig(t, startServer(t, 0))
+	for _, pairs := range []int{35, 450} {
+		cfg, shared := withTenant(t, base), strings.Repeat(requestLines(0, 2), pairs)
+		mustImport(t, cfg, shared[:len(shared)/2], int64(pairs))
+		logs := []string{shared + requestLines(10, 15), shared + requestLines(20, 24), shared + requestLines(100, 200)}
+		for range 2 {
+			for _, log := range logs {
+				mustPipe(t, cfg, log)
+			}
+		}
+		checkRequests(t, cfg, int64(3*2*pairs+5+4+100), 0)
+	}
+}

@@ -28,7 +28,8 @@ const (
 // record is a line that is not a comment.
 type record struct {
 	line
-	index int64 // number of records before this one
+	index  int64 // number of records before this one
+	inHead bool
 	// tentative marks an unterminated line that is safe to count, but must not identify the log. The
 	// line may still grow, which would change the source ID.
 	tentative bool
@@ -44,10 +45,11 @@ type window struct {
 	unwrapper unwrapper
 	parser    *parser
 
-	records []record
-	next    int      // records[next:] are not counted yet
-	head    []record // copies of the first headLines records
-	count   int64    // number of terminated records so far
+	records  []record
+	next     int      // records[next:] are not counted yet
+	head     []record // copies of the first records, which identify the log
+	distinct int      // number of distinct terminated lines in the head
+	count    int64    // number of terminated records so far
 
 	atEOF     bool // the last read reached the current end of the log
 	truncated bool // the file was truncated, so the log has ended
@@ -80,7 +82,7 @@ func (w *window) fill() error {
 	w.records, w.head = withoutUnterminated(w.records), withoutUnterminated(w.head)
 	w.next = min(w.next, len(w.records))
 	// Within the head, the log can still turn out to be a new source, which is counted from its start.
-	if w.next > 0 && w.records[w.next-1].index >= headLines {
+	if w.next > 0 && !w.records[w.next-1].inHead {
 		w.records, w.next = slices.Delete(w.records, 0, w.next), 0
 	}
 
@@ -118,12 +120,17 @@ func (w *window) addLine(l line) {
 }
 
 func (w *window) add(r record) {
+	r.inHead = w.distinct < headLines && r.index < maxHeadLines
 	w.records = append(w.records, r)
-	if r.index < headLines {
-		added := &w.records[len(w.records)-1]
-		w.parse(added)
-		w.head = append(w.head, *added)
+	if !r.inHead {
+		return
 	}
+	if r.terminated && !slices.ContainsFunc(w.head, func(h record) bool { return h.text == r.text }) {
+		w.distinct++
+	}
+	added := &w.records[len(w.records)-1]
+	w.parse(added)
+	w.head = append(w.head, *added)
 }
 
 // addUnterminated adds a last line that has no newline, if it is a request and more text would not change
