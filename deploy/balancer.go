@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"text/template"
 	"time"
@@ -45,9 +44,6 @@ type Balancer struct {
 	User string
 	// ControlSocket is the path of HAProxy's admin socket. It is optional.
 	ControlSocket string
-	// RelaySocket is the path of a Unix socket through which HAProxy connects to itself. If it is empty,
-	// HAProxy uses an abstract socket, which requires Linux.
-	RelaySocket string
 	// TempDir holds NGINX's temporary files. If it is empty, NGINX uses its built-in paths.
 	TempDir string
 }
@@ -137,17 +133,13 @@ func (b Balancer) ReadTimeout() time.Duration { return b.Deadline + time.Second 
 // first, and Deadline does not apply to that.
 func (b Balancer) BackupTimeout() time.Duration { return max(b.ReadTimeout(), 10*time.Minute) }
 
-// RelayTimeout returns how long HAProxy waits for its own response. It covers queuing, connecting and
-// the node's response.
-func (b Balancer) RelayTimeout() time.Duration { return 3 * b.ReadTimeout() }
+// AttemptTimeout returns how long a small retryable request waits for one node before it is sent to
+// another. It is longer than a leader election.
+func (b Balancer) AttemptTimeout() time.Duration { return 1200 * time.Millisecond }
 
-// RelayAddress returns the address at which HAProxy connects to itself, in HAProxy's syntax.
-func (b Balancer) RelayAddress() string {
-	if b.RelaySocket != "" {
-		return strconv.Quote("unix@" + b.RelaySocket)
-	}
-	return "abns@quipu-" + b.HTTP
-}
+// QuickRetries returns how often HAProxy retries after AttemptTimeout. The attempts together outlast
+// Deadline.
+func (b Balancer) QuickRetries() int { return max(3, int(b.Deadline/b.AttemptTimeout())) }
 
 // HasHostnames reports whether any node's address needs DNS resolution.
 func (b Balancer) HasHostnames() bool {

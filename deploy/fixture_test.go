@@ -146,9 +146,6 @@ func (n *fakeNode) kill() {
 	clear(n.conns)
 }
 
-// haproxyMaxConn is HAProxy's limit on connections. It is just above the point where the relay is bypassed.
-const haproxyMaxConn = 4100
-
 // fixture is a real load balancer in front of three fake nodes.
 type fixture struct {
 	t                  *testing.T
@@ -216,7 +213,7 @@ func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *
 	case "haproxy":
 		f.haproxySocket = filepath.Join(dir, "control")
 		b.ControlSocket = f.haproxySocket
-		cmd = exec.Command("haproxy", "-db", "-n", fmt.Sprint(haproxyMaxConn), "-f", path)
+		cmd = exec.Command("haproxy", "-db", "-f", path)
 		write = b.HAProxy
 	}
 	if err := write(&text); err != nil {
@@ -322,21 +319,17 @@ func (f *fixture) deliveries(name string) int64 {
 	return count.(*atomic.Int64).Load()
 }
 
-// control sends a command to HAProxy's admin socket. It returns the response, or "" on failure.
-func (f *fixture) control(command string) string {
+// serverState returns HAProxy's status for a node, such as "UP" or "DOWN".
+func (f *fixture) serverState(backend, node string) string {
 	c, err := net.Dial("unix", f.haproxySocket)
 	if err != nil {
 		return ""
 	}
 	defer c.Close()
-	fmt.Fprintln(c, command)
-	return readAll(c)
-}
-
-// serverState returns HAProxy's status for a node, such as "UP" or "DOWN".
-func (f *fixture) serverState(backend, node string) string {
+	io.WriteString(c, "show stat\n")
+	stats, _ := io.ReadAll(c)
 	const backendColumn, serverColumn, statusColumn = 0, 1, 17
-	for line := range strings.Lines(f.control("show stat")) {
+	for line := range strings.Lines(string(stats)) {
 		fields := strings.Split(line, ",")
 		if len(fields) > statusColumn && fields[backendColumn] == backend && fields[serverColumn] == node {
 			return fields[statusColumn]

@@ -17,7 +17,6 @@ import (
 func TestConfigSyntax(t *testing.T) {
 	allOptions := testBalancer()
 	allOptions.ControlSocket = filepath.Join(t.TempDir(), "control")
-	allOptions.RelaySocket = filepath.Join(t.TempDir(), "relay socket")
 	allOptions.TempDir = t.TempDir()
 	allOptions.User = "daemon"
 	hostnames := testBalancer()

@@ -20,6 +20,9 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
+// counterPath is a route whose retryable requests have a short timeout for each attempt.
+const counterPath = "/v1/tenants/t/counters/a%2Fb"
+
 // isLostResponse reports whether status means that the node's response was lost. On a reused client
 // connection, HAProxy closes the connection instead of responding 502.
 // The status is then 0.
@@ -73,7 +76,7 @@ func TestNodeCrash(t *testing.T) {
 			for range 2 {
 				load.Go(func() {
 					for ctx.Err() == nil {
-						status, name := f.sendTracked(c.method, "/", c.key)
+						status, name := f.sendTracked(c.method, counterPath, c.key)
 						sent.Add(1)
 						plain := c.method != "GET" && c.key == ""
 						switch {
@@ -160,7 +163,7 @@ func TestRetryOn503(t *testing.T) {
 				io.WriteString(w, `{"type":"urn:quipu:problem:unknown","outcome":"unknown"}`)
 			})
 			for range 6 {
-				if status := f.send(method, "/", ""); status != http.StatusOK {
+				if status := f.send(method, counterPath, ""); status != http.StatusOK {
 					t.Errorf("%s: got status %d, want 200", method, status)
 				}
 			}
@@ -268,7 +271,7 @@ func TestHungNodeDoesNotHoldRequests(t *testing.T) {
 			sendAll := func(wg *sync.WaitGroup, method, key string) {
 				for range 2 * len(f.nodes) {
 					wg.Go(func() {
-						status, name := f.sendTracked(method, "/", key)
+						status, name := f.sendTracked(method, counterPath, key)
 						if status != http.StatusOK || name != "" && key == "" && f.deliveries(name) != 1 {
 							t.Errorf("%s with key %q: got status %d and %d deliveries", method, key, status, f.deliveries(name))
 						}
@@ -296,75 +299,105 @@ func TestHungNodeDoesNotHoldRequests(t *testing.T) {
 	}
 }
 
-// TestManyConnections checks that HAProxy still serves and retries requests when idle clients hold all
-// its other connections, so that it cannot connect to itself.
-func TestManyConnections(t *testing.T) {
-	f := newFixture(t, "haproxy") // f.client now holds a connection that has not used the relay
-	for range haproxyMaxConn {
-		c, err := net.Dial("tcp", f.httpAddr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
+// TestRetriesExhausted checks that a write to which no node responds is tried for longer than the nodes'
+// deadline, and then fails with an unknown outcome.
+func TestRetriesExhausted(t *testing.T) {
+	t.Parallel()
+	const deadline = 5 * time.Second
+	f := newFixtureWithDeadline(t, "haproxy", deadline)
+	for _, n := range f.nodes {
+		n.setHandler(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	}
-	full := fmt.Sprintf("CurrConns: %d\n", haproxyMaxConn)
-	poll.Until(t, "HAProxy to reach its limit", func() bool { return strings.Contains(f.control("show info"), full) })
-	f.nodes[0].setHandler(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-	for range 2 * len(f.nodes) {
-		if status := f.send("POST", "/", "k"); status != http.StatusOK {
-			t.Fatalf("got status %d, want 200", status)
-		}
+	start := time.Now()
+	status := f.send("POST", counterPath, "k") // also checks the outcome
+	if status == http.StatusServiceUnavailable {
+		t.Skip("the machine is so slow that every node failed its health checks")
+	}
+	if elapsed := time.Since(start); status != http.StatusGatewayTimeout || elapsed < deadline {
+		t.Errorf("got status %d after %v, want 504 after at least %v", status, elapsed, deadline)
 	}
 }
 
-// TestSlowRequests checks that requests succeed if every node needs a long time for them. Large requests
-// and backups must be sent only once, and a backup may take longer than the deadline.
+// TestSlowRequests checks that the short timeout does not apply to requests that may be slow. They must
+// be delivered once, and a pause within the response must not cut it.
 func TestSlowRequests(t *testing.T) {
+	t.Parallel()
+	large := strings.Repeat("x", 1<<20)
 	for _, kind := range []string{"haproxy", "nginx"} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			const deadline = 4 * time.Second
-			f := newFixtureWithDeadline(t, kind, deadline)
-			var backups, batches atomic.Int64
+			f := newFixtureWithDeadline(t, kind, time.Minute)
+			type request struct {
+				method, path, key string
+				body              io.Reader
+			}
+			requests := []request{
+				{"POST", counterPath, "", nil},
+				{"GET", "/v1/backup", "", nil},
+				{"POST", "/v1/batch", "k", strings.NewReader(large)},
+				{"POST", "/v1/batch", "k", io.MultiReader(strings.NewReader(large))}, // chunked
+			}
+			if f.isHAProxy() { // NGINX gives these the full timeout only on the second attempt
+				for _, path := range []string{"tenants", "tenants/t/counters", "tenants/t/sets/s/items", "request-ids"} {
+					requests = append(requests, request{"GET", "/v1/" + path + "?limit=1", "", nil})
+				}
+				requests = append(requests, request{"DELETE", "/v1/nodes/n1", "k", nil})
+			}
+			var deliveries atomic.Int64
 			for _, n := range f.nodes {
-				n.setHandler(func(_ http.ResponseWriter, r *http.Request) {
-					switch r.URL.Path {
-					case "/v1/backup":
-						backups.Add(1)
-						time.Sleep(deadline)
-					case "/v1/batch":
-						batches.Add(1)
-					}
-					time.Sleep(1600 * time.Millisecond)
-				})
-			}
-			var requests sync.WaitGroup
-			for _, c := range []struct{ method, path, key string }{
-				{"GET", "/", ""}, {"POST", "/", "k"}, {"POST", "/", ""}, {"GET", "/v1/backup", ""},
-			} {
-				requests.Go(func() {
-					if status := f.send(c.method, c.path, c.key); status != http.StatusOK {
-						t.Errorf("%+v: got status %d, want 200", c, status)
+				n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
+					deliveries.Add(1)
+					for _, part := range []string{"first ", "second"} {
+						time.Sleep(Balancer{}.AttemptTimeout() * 3 / 2)
+						io.WriteString(w, part)
+						w.(http.Flusher).Flush()
 					}
 				})
 			}
-			large := strings.Repeat("x", 1<<20)
-			for _, body := range []io.Reader{strings.NewReader(large), io.MultiReader(strings.NewReader(large))} { // sized and chunked
-				requests.Go(func() {
-					req, _ := http.NewRequest("POST", "http://"+f.httpAddr+"/v1/batch", body)
-					req.Header.Set("Idempotency-Key", "k")
+			var clients sync.WaitGroup
+			for _, c := range requests {
+				clients.Go(func() {
+					req, _ := http.NewRequest(c.method, "http://"+f.httpAddr+c.path, c.body)
+					if c.key != "" {
+						req.Header.Set("Idempotency-Key", c.key)
+					}
 					resp, err := f.client.Do(req)
-					if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
-						t.Errorf("large batch: got %v, %v, want status 200", resp, err)
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					defer resp.Body.Close()
+					if got := readAll(resp.Body); got != "first second" {
+						t.Errorf("%s %s: got response %q, want both parts", c.method, c.path, got)
 					}
 				})
 			}
-			requests.Wait()
-			if backups.Load() != 1 || batches.Load() != 2 {
-				t.Errorf("got %d backup requests and %d batches, want 1 and 2", backups.Load(), batches.Load())
+			clients.Wait()
+			if got := deliveries.Load(); got != int64(len(requests)) {
+				t.Errorf("got %d deliveries, want %d", got, len(requests))
 			}
 		})
 	}
+}
+
+// TestSlowReader checks that the short timeout does not cut a response while the client is not reading.
+func TestSlowReader(t *testing.T) {
+	t.Parallel()
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		response := make([]byte, 32<<20) // more than the sockets buffer
+		for _, n := range f.nodes {
+			n.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.Write(response) })
+		}
+		resp, err := f.client.Get("http://" + f.httpAddr + counterPath)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		time.Sleep(2 * Balancer{}.AttemptTimeout())
+		if n, err := io.Copy(io.Discard, resp.Body); err != nil || n != int64(len(response)) {
+			t.Errorf("got %d bytes and error %v, want %d bytes", n, err, len(response))
+		}
+	})
 }
 
 // respClient is a RESP connection through the load balancer, with the name of the node it reached.

@@ -20,8 +20,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// openLoopLoad sends HTTP requests at a fixed rate, regardless of their latency, up to a limit on the
-// requests in flight. Without that limit, a busy machine builds up a backlog that never clears.
+// openLoopLoad sends HTTP requests at a fixed rate, regardless of their latency.
 type openLoopLoad struct {
 	client     *http.Client
 	url        string
@@ -38,13 +37,8 @@ type openLoopLoad struct {
 func (load *openLoopLoad) run(ctx context.Context) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	inFlight := make(chan struct{}, 200)
 	for n := 0; ctx.Err() == nil; n++ {
-		inFlight <- struct{}{}
-		calls.Go(func() {
-			load.call(n%2 == 0)
-			<-inFlight
-		})
+		calls.Go(func() { load.call(n%2 == 0) })
 		if n%10 == 9 {
 			time.Sleep(10 * time.Millisecond)
 		}

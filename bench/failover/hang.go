@@ -40,7 +40,7 @@ func startBalancer(ctx context.Context, kind, dir string, cluster *measure.Clust
 	if err != nil {
 		return "", nil, fmt.Errorf("%w: install it or use -lb none", err)
 	}
-	b := deploy.Balancer{Foreground: true, HTTPOnly: true, TempDir: dir, RelaySocket: filepath.Join(dir, "relay")}
+	b := deploy.Balancer{Foreground: true, HTTPOnly: true, TempDir: dir}
 	for _, addr := range []*string{&b.HTTP, &b.RESP} {
 		if *addr, err = freeport.Addr(); err != nil {
 			return "", nil, err

@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -366,9 +365,6 @@ func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Prog
 			p.Command, err = configureNGINX(executable, path, b)
 		}
 	} else {
-		if runtime.GOOS != "linux" {
-			b.RelaySocket = filepath.Join(l.Dir, "haproxy.sock")
-		}
 		p.Command = []string{executable, "-db", "-f", path}
 		err = writeConfig(path, b.HAProxy)
 	}
