@@ -19,3 +19,17 @@ func TestPlanVoterChange(t *testing.T) {
 		}
 	}
 }
+
+// TestPlanVoterChangeWithoutMajority checks that a leader that has not heard from a majority changes
+// nothing. After a long pause every peer looks dead, and evicting the wrong two would end the quorum.
+func TestPlanVoterChangeWithoutMajority(t *testing.T) {
+	for voters := 2; voters <= maxVoters; voters++ {
+		for dead := (voters + 1) / 2; dead < voters; dead++ {
+			for ready := range 4 {
+				if evict, promote := planVoterChange(voters, dead, ready); evict+promote != 0 {
+					t.Errorf("%d voters, %d dead, %d ready learners: evicts %d and promotes %d", voters, dead, ready, evict, promote)
+				}
+			}
+		}
+	}
+}
