@@ -187,7 +187,10 @@ func (a *admin) transferLeadership(name string) response {
 		return response{State: stateDone}
 	}
 	if _, isVoter := a.replica.raftStatus().Config.Voters.IDs()[m.ID]; !isVoter {
-		return rejectedResponse("node %q is not a voter yet", name)
+		return rejectedResponse("node %q is not a voter", name)
+	}
+	if a.peers.silentFor(m.ID, a.cfg.Now()) >= aliveTimeout {
+		return rejectedResponse("node %q is dead", name) // raft would drop writes during each attempt
 	}
 	a.inbox.put(raftInput{call: func(node *raft.RawNode) { node.TransferLeader(m.ID) }})
 	return pendingResponse("transferring leadership")
@@ -228,7 +231,8 @@ type Member struct {
 	Name string
 	ID   uint64
 	// Role is "leader", "voter" or "learner". State is "alive" if the member sent a message in the
-	// last three seconds, "unknown" if it has sent none since this node started, and otherwise "dead".
+	// last three seconds, and otherwise "dead". A member that has sent none since this node started is
+	// "unknown" while it is joining, and for three seconds after the start or a leader change.
 	// State does not depend on Config.DeadAfter.
 	Role, State      string
 	Peer, HTTP, RESP string
@@ -281,6 +285,8 @@ func (a *admin) listMembers() []Member {
 			if now.Sub(at) < aliveTimeout {
 				view.State, view.Lag = "alive", report.lag
 			}
+		} else if m.IncarnationIndex > 0 && a.peers.silentFor(m.ID, now) >= aliveTimeout {
+			view.State = "dead" // it failed before this node started
 		}
 	}
 	slices.SortFunc(out, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })

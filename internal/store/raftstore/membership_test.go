@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"errors"
 	"os"
 	"strings"
@@ -40,6 +41,27 @@ func TestPartitionedNode(t *testing.T) {
 	poll.Until(t, "the node to be ready", func() bool { return victim.Ready() == nil })
 	if r := do(t, victim.pool, add("c", 1, quipu.RequestID{})); r[0].Value != 1 {
 		t.Errorf("add after reconnecting: got %+v, want value 1", r[0])
+	}
+}
+
+// TestDeadMember checks that a dead member is listed as dead even by nodes that have restarted since it
+// failed. A transfer of leadership to it must be rejected, because each attempt blocks writes.
+func TestDeadMember(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 3)
+	nodes[2].stop()
+	for _, m := range nodes[:2] {
+		m.stop()
+		m.restart(t)
+		defer m.stop()
+	}
+	for _, m := range nodes[:2] {
+		poll.Until(t, "n3 to be listed as dead", func() bool { return m.Members()[2].State == "dead" })
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), poll.Timeout)
+	defer cancel()
+	if err := nodes[0].TransferLeadership(ctx, "n3"); !errors.Is(err, ErrRejected) {
+		t.Errorf("transfer to n3: got %v, want ErrRejected", err)
 	}
 }
 

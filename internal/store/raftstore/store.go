@@ -171,7 +171,7 @@ func (s *Store) Remove(ctx context.Context, name string) error {
 }
 
 // TransferLeadership makes the named node the leader and waits for it to take over. It returns
-// ErrRejected if the node is not a voter.
+// ErrRejected if the node is dead or not a voter.
 func (s *Store) TransferLeadership(ctx context.Context, name string) error {
 	return s.admin.executeUntilDone(ctx, command{Action: actionTransfer, Name: name})
 }
