@@ -28,7 +28,7 @@ type clusterFlags struct {
 	PeerKey       string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
 
 	HealthInterval time.Duration `help:"Time without contact after which a node is unhealthy." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
-	DeadAfter      int           `help:"Further intervals until a voter may be evicted; 0 disables eviction." env:"QUIPU_DEAD_AFTER" default:"4"`
+	DeadAfter      int           `help:"Further intervals until a voter is evicted; 0 disables eviction." env:"QUIPU_DEAD_AFTER" default:"4"`
 }
 
 func (f *clusterFlags) config() (node.Cluster, error) {

@@ -126,7 +126,7 @@ func (s *backupSource) Read(p []byte) (n int, err error) {
 	}
 	s.sum.Write(p[:n])
 	s.bytes += int64(n)
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		s.err = err
 	}
 	return n, err
