@@ -95,7 +95,7 @@ const (
 	evictScanPerInsert = 4
 )
 
-// advanceTime advances log time, the request ID horizon and the generation of untimed IDs.
+// advanceTime advances log time, the request ID horizon and the generation of opaque keys.
 func (l *Ledger) advanceTime(timestamp int64) {
 	m := &l.meta
 	before := m.time

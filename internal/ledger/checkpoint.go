@@ -316,7 +316,7 @@ func (r rangeFinder) contains(key []byte) bool {
 }
 
 // completeCheckpoint marks c's cache entries clean and releases c, after Pebble has ingested it.
-// idSummaries describes the timed request IDs that were written.
+// idSummaries describes the UUIDv7s that were written.
 func (l *Ledger) completeCheckpoint(c *changeSet, idSummaries []idSummary, elapsed time.Duration) {
 	l.withMeasuredLock(func() {
 		l.installedCheckpoints++

@@ -122,16 +122,16 @@ func (t *checkpointTables) writeStateTable(
 // minIDsPerTable is the number of new request IDs that justifies a separate sstable.
 const minIDsPerTable = 4096
 
-// writeIDs writes the request IDs and returns one idSummary for each time bucket of timed IDs.
+// writeIDs writes the request IDs and returns one idSummary for each time bucket of UUIDv7s.
 //
-// Most timed IDs sort after all stored IDs of their bucket. They get separate sstables, which overlap
+// Most UUIDv7s sort after all stored IDs of their bucket. They get separate sstables, which overlap
 // no existing table. Pebble therefore ingests them into its lowest level and never rewrites them, and
 // expiring them only deletes whole files.
 func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summaries []idSummary, err error) {
-	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(prefixUntimed), nil); err != nil {
+	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(prefixOpaque), nil); err != nil {
 		return nil, err
 	}
-	refs := ids.sortedRefs(prefixTimed)
+	refs := ids.sortedRefs(prefixUUID)
 	uuid := func(i int) string { // the result aliases ids
 		key, _ := ids.at(refs[i].pos)
 		return unsafeString(key[1 : 1+uuidBytes])
@@ -176,8 +176,8 @@ func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summarie
 	return summaries, t.writeIDTables(ctx, ids, refs[written:], addToFilter)
 }
 
-// writeIDTables writes the sorted request IDs to as many sstables as needed. For timed IDs it calls
-// addToFilter with each key. For untimed IDs, addToFilter is nil.
+// writeIDTables writes the sorted request IDs to as many sstables as needed. For UUIDv7s it calls
+// addToFilter with each key. For opaque keys, addToFilter is nil.
 func (t *checkpointTables) writeIDTables(
 	ctx context.Context, ids *idTable, refs []kvRef, addToFilter func(key []byte),
 ) error {
@@ -185,7 +185,7 @@ func (t *checkpointTables) writeIDTables(
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		w, err := t.create(addToFilter == nil) // timed IDs use idFilter instead of Pebble's filter
+		w, err := t.create(addToFilter == nil) // UUIDv7s use idFilter instead of Pebble's filter
 		if err != nil {
 			return err
 		}

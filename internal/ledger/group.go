@@ -45,8 +45,9 @@ func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []st
 }
 
 // countGroupIDs counts a group's writes, the writes that have a request ID, the retries of applied
-// operations, and the writes whose ID was used for a different operation. It does not count the retry
-// of an item operation migrated from a table store, which may not have kept the group's other IDs.
+// operations, and the writes whose ID was used for a different operation. The retry of an item
+// operation that was migrated from a table store is excluded from replays, because that store may not
+// have recorded the group's other IDs.
 func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
 	for i := range records {
 		op := &records[i].Op

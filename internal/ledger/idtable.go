@@ -15,7 +15,7 @@ type idTable struct {
 	kvBuffer
 	slots       []slot // length is a power of two; at most 3/4 full
 	count       int
-	maxUUIDHigh uint64 // largest upper 64 bits of any timed ID in the table
+	maxUUIDHigh uint64 // largest upper 64 bits of any UUIDv7 in the table
 }
 
 // idSlotBytes is the approximate memory cost of the slots per request ID.
@@ -122,13 +122,13 @@ func (t *idTable) grow() {
 	}
 }
 
-// observeUUID updates maxUUIDHigh. It must be called for every timed ID that is added.
+// observeUUID updates maxUUIDHigh. It must be called for every UUIDv7 that is added.
 func (t *idTable) observeUUID(uuid string) {
 	high, _ := splitUUID(uuid)
 	t.maxUUIDHigh = max(t.maxUUIDHigh, high)
 }
 
-// allBefore reports whether all timed IDs in the table sort before uuid. This is usually true of the
+// allBefore reports whether all UUIDv7s in the table sort before uuid. This is usually true of the
 // frozen table, and saves a lookup.
 func (t *idTable) allBefore(uuid string) bool {
 	high, _ := splitUUID(uuid)

@@ -16,8 +16,8 @@ import (
 //	metadata             'm' (see meta.go)
 //	tenant               't' name
 //	expiry index         'x' u64 expiry, u64 keyspace, name
-//	untimed request ID   'y' u64 generation, uvarint ordinal, uvarint tenant ID, u8 length, key, name
-//	timed request ID     'z' 16-byte UUIDv7, uvarint generation<<32 | ordinal, uvarint tenant ID, name
+//	opaque key           'y' u64 generation, uvarint ordinal, uvarint tenant ID, u8 length, key, name
+//	UUIDv7 request ID    'z' 16-byte UUIDv7, uvarint generation<<32 | ordinal, uvarint tenant ID, name
 //
 // Request IDs sort last, so that they can be written to separate sstables.
 //
@@ -30,12 +30,12 @@ const (
 	prefixMeta    = 'm'
 	prefixTenant  = 't'
 	prefixExpiry  = 'x'
-	prefixUntimed = 'y'
-	prefixTimed   = 'z'
+	prefixOpaque  = 'y'
+	prefixUUID    = 'z'
 )
 
 // nameData spans all keys except the request IDs.
-var nameData = keyRange{[]byte{0}, []byte{prefixUntimed}}
+var nameData = keyRange{[]byte{0}, []byte{prefixOpaque}}
 
 // reservedKeyspaceBit is set in the keyspaces of reserved tenants, so that the keyspaces of all other
 // tenants form one range for dropAll to delete.
@@ -48,9 +48,9 @@ const (
 	uuidTimeShift = 64 - 8*uuidTimeBytes // position of the timestamp in the UUID's upper 64 bits
 )
 
-// timedKeyStart returns the lower bound of the keys of timed request IDs with the given timestamp.
-func timedKeyStart(ms uint64) []byte {
-	return numberKey(prefixTimed, ms<<uuidTimeShift)[:1+uuidTimeBytes]
+// uuidKeyStart returns the lower bound of the keys of UUIDv7s with the given timestamp.
+func uuidKeyStart(ms uint64) []byte {
+	return numberKey(prefixUUID, ms<<uuidTimeShift)[:1+uuidTimeBytes]
 }
 
 func appendNameKey(dst []byte, keyspace uint64, name string) []byte {
@@ -77,15 +77,15 @@ func appendExpiryKey(dst []byte, at int64, keyspace uint64, name string) []byte 
 	return append(dst, name...)
 }
 
-func appendTimedKey(dst []byte, generation, tenant uint64, ordinal uint32, uuid, name string) []byte {
-	dst = append(append(dst, prefixTimed), uuid...)
+func appendUUIDKey(dst []byte, generation, tenant uint64, ordinal uint32, uuid, name string) []byte {
+	dst = append(append(dst, prefixUUID), uuid...)
 	dst = binary.AppendUvarint(dst, generation<<32|uint64(ordinal))
 	dst = binary.AppendUvarint(dst, tenant)
 	return append(dst, name...)
 }
 
-func appendUntimedKey(dst []byte, generation, tenant uint64, ordinal uint32, key, name string) []byte {
-	dst = append(dst, prefixUntimed)
+func appendOpaqueKey(dst []byte, generation, tenant uint64, ordinal uint32, key, name string) []byte {
+	dst = append(dst, prefixOpaque)
 	dst = binary.BigEndian.AppendUint64(dst, generation)
 	dst = binary.AppendUvarint(dst, uint64(ordinal))
 	dst = binary.AppendUvarint(dst, tenant)

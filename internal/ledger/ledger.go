@@ -18,8 +18,8 @@
 //   - An incarnation is one run of a node. Its batches have consecutive sequence numbers.
 //   - Log time is the largest entry timestamp applied so far minus the total rewind, in Unix
 //     milliseconds. Only a rewind, which repairs the effect of a wrong clock, sets it back.
-//   - A timed request ID is a UUIDv7. It expires when the horizon, which trails log time by the
-//     retention, reaches its timestamp. An opaque key is an untimed ID. These are grouped into ID
+//   - A UUIDv7 request ID expires when the horizon, which trails log time by the retention, reaches
+//     its timestamp. Any other request ID is an opaque key. Opaque keys are grouped into ID
 //     generations by when they were used, and a whole generation expires at once.
 //   - A change set holds the changes between two checkpoints. Apply writes to the current change set,
 //     while a checkpoint writes the frozen one to disk. Change sets are numbered by their own
@@ -229,7 +229,7 @@ type changeSet struct {
 	meta              []byte
 	index, term       uint64
 	horizon           int64    // request ID horizon at index
-	idGeneration      uint64   // generation of untimed request IDs at index
+	idGeneration      uint64   // generation of opaque keys at index
 	kvs               kvBuffer // keys and values to write, as of index
 	sortedKVs         []kvRef  // kvs in key order
 	firstLiveKeyspace uint64   // meta.firstLiveKeyspace if a dropAll has raised it, otherwise 0

@@ -116,7 +116,7 @@ func (tl *testLedger) checkClosing() error {
 	return nil
 }
 
-// TestShortenRetention checks that an untimed request ID is remembered for at least the new retention
+// TestShortenRetention checks that an opaque key is remembered for at least the new retention
 // after the retention is greatly reduced.
 func TestShortenRetention(t *testing.T) {
 	tl := newTestLedger(t, Options{})

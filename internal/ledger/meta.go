@@ -21,12 +21,12 @@ type meta struct {
 	opNumber    uint64 // number of the last operation
 	checksum    uint64
 	settings    Settings
-	horizon     int64 // timed request IDs at or before this time have expired
+	horizon     int64 // UUIDv7s at or before this time have expired
 
 	rewind          int64 // total time by which log time has been set back
 	rewoundHorizons rewoundHorizons
 
-	// Untimed request IDs are recorded in the current ID generation, and expire when it has advanced
+	// Opaque keys are recorded in the current ID generation, and expire when it has advanced
 	// twice. A generation lasts at least one retention period.
 	idGeneration      uint64
 	idGenerationStart int64

@@ -55,7 +55,7 @@ func (l *Ledger) resident(op *quipu.Op, hash uint64) (index uint32, ok bool) {
 	if t == nil {
 		return noHint, false
 	}
-	if op.Options != nil && !op.Options.ID.IsZero() && !l.residentID(op, hash) {
+	if op.Options != nil && !op.Options.ID.IsZero() && !l.isIDResident(op, hash) {
 		return noHint, false
 	}
 	if op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || l.isDropped(t) {

@@ -252,7 +252,7 @@ func TestExpiredIDsLeaveDisk(t *testing.T) {
 	withID := func(name string, id quipu.RequestID) quipu.Op {
 		return op(quipu.KindAdd, name, 1, quipu.Options{ID: id})
 	}
-	timed := func() quipu.RequestID {
+	newUUID := func() quipu.RequestID {
 		return quipu.NewIDSource(func() time.Time { return time.UnixMilli(tl.now) }).Next()
 	}
 	expect := func(when string, want int) {
@@ -267,9 +267,9 @@ func TestExpiredIDsLeaveDisk(t *testing.T) {
 	}
 	const longRetentionMs = 10 * testRetentionMs // much longer than a bucket
 	tl.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: longRetentionMs}})
-	tl.exec(withID("secret", timed()), withID("secret", quipu.RequestID{Key: "key"}), op(quipu.KindDropTenant, "", 0))
+	tl.exec(withID("secret", newUUID()), withID("secret", quipu.RequestID{Key: "key"}), op(quipu.KindDropTenant, "", 0))
 	tl.advanceClock(longRetentionMs / 2)
-	retained := withID("live", timed()) // shares a file with the first ID
+	retained := withID("live", newUUID()) // shares a file with the first ID
 	tl.exec(retained)
 	tl.checkpoint()
 	expect("within the retention", 2)

@@ -13,23 +13,23 @@ import (
 // This file stores and looks up request IDs. A lookup tries these sources in order:
 //
 //  1. the change sets, which hold the IDs used since the last checkpoint (idtable.go);
-//  2. for a timed ID, l.storedIDs, which can usually prove that it is not in Pebble (storedids.go);
+//  2. for a UUIDv7, l.storedIDs, which can usually prove that it is not in Pebble (storedids.go);
 //  3. l.idLookups, which holds the IDs that Load has read from Pebble;
 //  4. Pebble.
 //
-// An untimed ID is looked up under two keys: for the current and for the previous ID generation.
+// An opaque key is looked up in both the current and the previous ID generation.
 
-// noIDGeneration is the generation argument for a timed ID, which does not use ID generations.
+// noIDGeneration is the generation argument for a UUIDv7, which does not use ID generations.
 const noIDGeneration = 0
 
-// appendIDKey appends the Pebble key of op's request ID. Timed IDs ignore generation. l.mu must be
+// appendIDKey appends the Pebble key of op's request ID. UUIDv7s ignore generation. l.mu must be
 // held.
 func (l *Ledger) appendIDKey(dst []byte, op *quipu.Op, tenantID uint64, generation uint64) []byte {
 	id := &op.Options.ID
 	if id.IsUUIDv7 {
-		return appendTimedKey(dst, l.meta.rewoundHorizons.generation(id.Time()), tenantID, id.Ordinal, id.Key, op.Name)
+		return appendUUIDKey(dst, l.meta.rewoundHorizons.generation(id.Time()), tenantID, id.Ordinal, id.Key, op.Name)
 	}
-	return appendUntimedKey(dst, generation, tenantID, id.Ordinal, id.Key, op.Name)
+	return appendOpaqueKey(dst, generation, tenantID, id.Ordinal, id.Key, op.Name)
 }
 
 // lookupID returns the receipt stored under op's request ID, or nil if the ID is unused. It reads the
@@ -47,8 +47,8 @@ func (l *Ledger) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
 	return r
 }
 
-// residentID reports whether lookupID can run without reading the disk.
-func (l *Ledger) residentID(op *quipu.Op, hash uint64) bool {
+// isIDResident reports whether lookupID can run without reading the disk.
+func (l *Ledger) isIDResident(op *quipu.Op, hash uint64) bool {
 	if id := &op.Options.ID; id.IsUUIDv7 && !l.storedIDs.mayContain(id.Key) {
 		return true
 	}
@@ -153,8 +153,8 @@ func readIDAt(r pebble.Reader, key []byte, idTime int64) (*store.Receipt, error)
 
 // isSameOp reports whether op is the operation that first used the request ID.
 //
-// Receipt.Matches also accepts the fingerprints of migrated IDs, which older releases do not. Below
-// VersionImportID, such releases may be in the cluster, so only store.Fingerprint is compared.
+// Receipt.Matches also accepts the fingerprints of migrated IDs, but a member that predates
+// VersionImportID does not. Until the cluster reaches that version, only store.Fingerprint is compared.
 // Otherwise, an item crafted to match a fingerprint could make the members diverge.
 func (l *Ledger) isSameOp(op *quipu.Op, r *store.Receipt) bool {
 	if l.meta.version < VersionImportID {
@@ -163,7 +163,7 @@ func (l *Ledger) isSameOp(op *quipu.Op, r *store.Receipt) bool {
 	return r.Matches(op)
 }
 
-// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an untimed ID is
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
 // known only for KindImportID, which carries the time of the ID's first use.
 func (l *Ledger) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()

@@ -14,8 +14,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// addWithTimedID returns an add whose request ID is a random UUIDv7 with the given timestamp.
-func addWithTimedID(rng *rand.Rand, name string, time int64) quipu.Op {
+// addWithUUID returns an add whose request ID is a random UUIDv7 with the given timestamp.
+func addWithUUID(rng *rand.Rand, name string, time int64) quipu.Op {
 	var b [16]byte
 	binary.BigEndian.PutUint64(b[:], uint64(time)<<16|7<<12|rng.Uint64()&0xfff) // timestamp, version 7
 	binary.BigEndian.PutUint64(b[8:], 2<<62|rng.Uint64()>>2)                    // variant 2
@@ -39,7 +39,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 				if rng.IntN(50) == 0 {
 					time += clockSkewMs
 				}
-				ops = append(ops, addWithTimedID(rng, "x", time))
+				ops = append(ops, addWithUUID(rng, "x", time))
 			}
 			tl.exec(ops...)
 			sent = append(sent, ops...)
@@ -73,14 +73,14 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 func TestPurgeExpiredIDs(t *testing.T) {
 	tl := newTestLedger(t, Options{})
 	rng := rand.New(rand.NewPCG(1, 2))
-	timed := addWithTimedID(rng, "x", tl.now)
-	untimed := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
-	tl.exec(timed, untimed)
+	withUUID := addWithUUID(rng, "x", tl.now)
+	opaque := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
+	tl.exec(withUUID, opaque)
 	tl.checkpointAndReopen()
 
 	// During the next checkpoint, both operations are retried and then their IDs expire.
 	tl.onWrite = func() error {
-		if r := tl.exec(timed, untimed); !r.Replayed {
+		if r := tl.exec(withUUID, opaque); !r.Replayed {
 			t.Errorf("retry within the retention: got %+v, want Replayed", r)
 		}
 		for range 5 {
@@ -93,7 +93,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 	// The reopened ledger has lost the log entries applied during the checkpoint. Rewind and redo the
 	// retries, as log replay would.
 	tl.now, tl.sequence = before, 1
-	for _, o := range []quipu.Op{timed, untimed} {
+	for _, o := range []quipu.Op{withUUID, opaque} {
 		if r := tl.exec(o); !r.Replayed {
 			t.Fatalf("retry during log replay: got %+v, want Replayed", r)
 		}
@@ -180,7 +180,7 @@ func TestIDTable(t *testing.T) {
 		if i%1000 == 0 {
 			hash = 0
 		}
-		prefix := []byte{prefixUntimed, prefixTimed}[rng.IntN(2)]
+		prefix := []byte{prefixOpaque, prefixUUID}[rng.IntN(2)]
 		key := fmt.Sprintf("%c%08d%d%s", prefix, rng.IntN(1000), i, make([]byte, rng.IntN(50)))
 		value := fmt.Sprint("value", i)
 		at := table.add(hash, []byte(key), []byte(value))
@@ -197,7 +197,7 @@ func TestIDTable(t *testing.T) {
 		}
 	}
 	var got []string
-	for _, prefix := range []byte{prefixUntimed, prefixTimed} {
+	for _, prefix := range []byte{prefixOpaque, prefixUUID} {
 		for _, p := range table.sortedRefs(prefix) {
 			key, value := table.at(p.pos)
 			if want[string(key)] != string(value) {
@@ -218,7 +218,7 @@ func TestStoredIDsAreBounded(t *testing.T) {
 	s := storedIDIndex{buckets: make(map[uint64]*idBucket)}
 	var ids []string
 	for i := range int64(maxBuckets + 100) {
-		id := addWithTimedID(rng, "x", i<<bucketBits).Options.ID.Key
+		id := addWithUUID(rng, "x", i<<bucketBits).Options.ID.Key
 		size := 1
 		if i%100 == 0 {
 			size = 1 << 20
@@ -243,7 +243,7 @@ func TestStoredIDsAreBounded(t *testing.T) {
 			t.Fatalf("mayContain for stored ID %d: got false, want true", i)
 		}
 	}
-	if later := addWithTimedID(rng, "x", (maxBuckets+200)<<bucketBits).Options.ID.Key; s.mayContain(later) {
+	if later := addWithUUID(rng, "x", (maxBuckets+200)<<bucketBits).Options.ID.Key; s.mayContain(later) {
 		t.Error("mayContain for a new ID: got true, want false")
 	}
 }
@@ -254,11 +254,11 @@ func TestIDFilter(t *testing.T) {
 	const ids = 20_000
 	f := newIDFilter(ids)
 	for range ids {
-		f.add(addWithTimedID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)
+		f.add(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)
 	}
 	falsePositives := 0
 	for range ids {
-		if f.mayContain(addWithTimedID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key) {
+		if f.mayContain(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key) {
 			falsePositives++
 		}
 	}

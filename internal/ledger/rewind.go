@@ -83,7 +83,7 @@ func (l *Ledger) removeExpired() {
 // rewoundHorizons lists the horizon before each rewind that moved the horizon back. It is append-only.
 type rewoundHorizons []int64
 
-// generation returns the generation in the key of a timed ID with the given timestamp.
+// generation returns the generation in the key of a UUIDv7 with the given timestamp.
 //
 // When the horizon moves back, it uncovers forgotten IDs. Some replicas have purged those IDs and
 // others have not, so no replica may find them. Each rewind therefore starts a new generation for the

@@ -7,7 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// storedIDIndex summarizes the timed request IDs in Pebble, so that checking a new ID rarely reads the
+// storedIDIndex summarizes the UUIDv7s in Pebble, so that checking a new ID rarely reads the
 // disk.
 //
 // A new ID usually sorts after all stored IDs. A single maximum would not be enough, because one
@@ -57,7 +57,7 @@ func bucketOf(uuid string) uint64 {
 
 // bucketStart returns the lower bound of a bucket's keys in Pebble.
 func bucketStart(bucket uint64) []byte {
-	return timedKeyStart(bucket << bucketBits)
+	return uuidKeyStart(bucket << bucketBits)
 }
 
 // mayContain reports whether the ID may be in Pebble. It has no false negatives.
@@ -91,7 +91,7 @@ func (s *storedIDIndex) maxID(bucket uint64) string {
 func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
 	s.firstBucket = uint64(max(time, 0)) >> bucketBits
 	s.buckets = make(map[uint64]*idBucket)
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{prefixTimed + 1}})
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{prefixUUID + 1}})
 	if err != nil {
 		return err
 	}
@@ -227,8 +227,8 @@ func (l *Ledger) reloadStoredIDs(db *pebble.DB) (err error) {
 // expiredIDs returns the key ranges that purgeExpiredIDs would excise after a checkpoint of m.
 func (m *meta) expiredIDs() [2]keyRange {
 	return [2]keyRange{
-		{[]byte{prefixUntimed}, numberKey(prefixUntimed, max(m.idGeneration, 1)-1)},
-		{[]byte{prefixTimed}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
+		{[]byte{prefixOpaque}, numberKey(prefixOpaque, max(m.idGeneration, 1)-1)},
+		{[]byte{prefixUUID}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
 	}
 }
 
@@ -238,14 +238,14 @@ func (m *meta) expiredIDs() [2]keyRange {
 func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
 	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket != l.purgedIDs.bucket { // lower after a rewind
 		l.withMeasuredLock(func() { l.storedIDs.dropBefore(bucket) })
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixTimed}, End: bucketStart(bucket)}); err != nil {
+		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixUUID}, End: bucketStart(bucket)}); err != nil {
 			return err
 		}
 		l.purgedIDs.bucket = bucket
 	}
-	// Keep the current and the previous generation of untimed IDs.
+	// Keep the current and the previous generation of opaque keys.
 	if first := max(c.idGeneration, 1) - 1; first > l.purgedIDs.generation {
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixUntimed}, End: numberKey(prefixUntimed, first)}); err != nil {
+		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixOpaque}, End: numberKey(prefixOpaque, first)}); err != nil {
 			return err
 		}
 		l.purgedIDs.generation = first

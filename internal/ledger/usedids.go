@@ -64,8 +64,8 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 // retainedIDs returns the key ranges of the request IDs that have not expired, in key order.
 func (m *meta) retainedIDs() [2]keyRange {
 	return [2]keyRange{
-		{numberKey(prefixUntimed, max(m.idGeneration, 1)-1), []byte{prefixUntimed + 1}},
-		{timedKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixTimed + 1}},
+		{numberKey(prefixOpaque, max(m.idGeneration, 1)-1), []byte{prefixOpaque + 1}},
+		{uuidKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixUUID + 1}},
 	}
 }
 
@@ -144,11 +144,11 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 	return nil
 }
 
-// decodeIDKey is the reverse of appendTimedKey and appendUntimedKey. It returns the generation only for
-// a timed ID.
+// decodeIDKey is the reverse of appendUUIDKey and appendOpaqueKey. It returns the generation only for
+// a UUIDv7.
 func decodeIDKey(key []byte) (id quipu.RequestID, generation, tenant uint64, name string, err error) {
 	d := decoder{data: key}
-	id.IsUUIDv7 = d.byte() == prefixTimed
+	id.IsUUIDv7 = d.byte() == prefixUUID
 	if id.IsUUIDv7 {
 		id.Key = string(d.take(uuidBytes))
 	} else {

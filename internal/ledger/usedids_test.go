@@ -36,7 +36,7 @@ func TestUsedIDsDuringApply(t *testing.T) {
 		}
 	})
 	for i := range 3000 {
-		tl.exec(addWithTimedID(rng, "n", testStartTime))
+		tl.exec(addWithUUID(rng, "n", testStartTime))
 		applied.Add(1)
 		if i%500 == 499 {
 			if _, _, err := tl.Checkpoint(t.Context()); err != nil {

@@ -133,7 +133,7 @@ func (v *verifier) run() error {
 		}
 		return v.checkTenant(string(key[1:]), t)
 	})
-	for _, prefix := range []byte{prefixTimed, prefixUntimed} {
+	for _, prefix := range []byte{prefixUUID, prefixOpaque} {
 		if err == nil {
 			err = v.scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) error {
 				v.report.RequestIDs++

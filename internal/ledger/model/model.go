@@ -27,11 +27,11 @@ type Model struct {
 	settings          Settings
 	time              int64  // log time
 	opNumber          uint64 // number of the last operation
-	horizon           int64  // timed request IDs at or before this time have expired
+	horizon           int64  // UUIDv7s at or before this time have expired
 	rewind            int64  // total time by which log time has been set back
 	tenants           map[string]*tenant
-	timedIDs          map[idKey]idRecord
-	untimedIDs        [2]map[idKey]idRecord // the current and the previous generation
+	uuidIDs           map[idKey]idRecord
+	opaqueIDs         [2]map[idKey]idRecord // the current and the previous generation
 	idGenerationStart int64
 	idGeneration      uint64 // number of the current generation; 0 before the first entry
 	incarnations      map[[16]byte]*incarnation
@@ -79,8 +79,8 @@ func New(s Settings) *Model {
 		settings:     s,
 		horizon:      math.MinInt64,
 		tenants:      make(map[string]*tenant),
-		timedIDs:     make(map[idKey]idRecord),
-		untimedIDs:   [2]map[idKey]idRecord{make(map[idKey]idRecord), make(map[idKey]idRecord)},
+		uuidIDs:      make(map[idKey]idRecord),
+		opaqueIDs:    [2]map[idKey]idRecord{make(map[idKey]idRecord), make(map[idKey]idRecord)},
 		incarnations: make(map[[16]byte]*incarnation),
 		current:      make(map[string][16]byte),
 	}
@@ -108,7 +108,7 @@ func (m *Model) Advance(timestamp int64) {
 	before := m.time
 	m.time = max(m.time, timestamp-m.rewind)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
-	maps.DeleteFunc(m.timedIDs, func(k idKey, _ idRecord) bool {
+	maps.DeleteFunc(m.uuidIDs, func(k idKey, _ idRecord) bool {
 		id := quipu.RequestID{Key: k.key, IsUUIDv7: true}
 		return id.Time() <= m.horizon
 	})
@@ -117,13 +117,13 @@ func (m *Model) Advance(timestamp int64) {
 	}
 	if age := m.time - m.idGenerationStart; age >= m.settings.RetentionMs {
 		m.idGeneration++
-		m.untimedIDs[1] = m.untimedIDs[0]
+		m.opaqueIDs[1] = m.opaqueIDs[0]
 		// After the log was idle for a full retention period, both generations may have expired.
 		if age >= 2*m.settings.RetentionMs && m.time-before >= m.settings.RetentionMs {
 			m.idGeneration++
-			m.untimedIDs[1] = make(map[idKey]idRecord)
+			m.opaqueIDs[1] = make(map[idKey]idRecord)
 		}
-		m.untimedIDs[0] = make(map[idKey]idRecord)
+		m.opaqueIDs[0] = make(map[idKey]idRecord)
 		m.idGenerationStart = m.time
 	}
 }
@@ -262,7 +262,7 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 	return res
 }
 
-// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an untimed ID is
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
 // known only for KindImportID, which carries the time of the ID's first use.
 func (m *Model) isIDExpired(op *quipu.Op) bool {
 	id := op.ID()
@@ -286,10 +286,10 @@ const (
 func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
-	stored, ok := m.timedIDs[key]
+	stored, ok := m.uuidIDs[key]
 	if !id.IsUUIDv7 {
-		if stored, ok = m.untimedIDs[0][key]; !ok {
-			stored, ok = m.untimedIDs[1][key]
+		if stored, ok = m.opaqueIDs[0][key]; !ok {
+			stored, ok = m.opaqueIDs[1][key]
 		}
 	}
 	switch {
@@ -323,11 +323,11 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	stored := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: receipt.Result}
 	switch {
 	case id.IsUUIDv7:
-		m.timedIDs[key] = stored
+		m.uuidIDs[key] = stored
 	case op.Kind == quipu.KindImportID && receipt.Result.Now <= m.idGenerationStart:
-		m.untimedIDs[1][key] = stored // the migrated ID was first used before the current generation
+		m.opaqueIDs[1][key] = stored // the migrated ID was first used before the current generation
 	default:
-		m.untimedIDs[0][key] = stored
+		m.opaqueIDs[0][key] = stored
 	}
 }
 
@@ -420,13 +420,13 @@ func (m *Model) snapshot() *Model {
 		}
 		c.tenants[name] = tenantCopy
 	}
-	c.timedIDs = maps.Clone(m.timedIDs)
-	c.untimedIDs = [2]map[idKey]idRecord{maps.Clone(m.untimedIDs[0]), maps.Clone(m.untimedIDs[1])}
+	c.uuidIDs = maps.Clone(m.uuidIDs)
+	c.opaqueIDs = [2]map[idKey]idRecord{maps.Clone(m.opaqueIDs[0]), maps.Clone(m.opaqueIDs[1])}
 	return &c
 }
 
 func (m *Model) restore(c *Model) {
-	m.tenants, m.timedIDs, m.untimedIDs = c.tenants, c.timedIDs, c.untimedIDs
+	m.tenants, m.uuidIDs, m.opaqueIDs = c.tenants, c.uuidIDs, c.opaqueIDs
 }
 
 // find returns a name's entry, or nil if the name is absent or has expired.
@@ -840,7 +840,7 @@ func (m *Model) LastOpNumber() uint64 { return m.opNumber }
 // or "" for the first page.
 func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	all := make(map[string]store.UsedID)
-	for i, ids := range []map[idKey]idRecord{m.timedIDs, m.untimedIDs[0], m.untimedIDs[1]} {
+	for i, ids := range []map[idKey]idRecord{m.uuidIDs, m.opaqueIDs[0], m.opaqueIDs[1]} {
 		for key, stored := range ids {
 			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
 			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
@@ -865,4 +865,4 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 }
 
 // IDCount returns the number of retained request IDs.
-func (m *Model) IDCount() int { return len(m.timedIDs) + len(m.untimedIDs[0]) + len(m.untimedIDs[1]) }
+func (m *Model) IDCount() int { return len(m.uuidIDs) + len(m.opaqueIDs[0]) + len(m.opaqueIDs[1]) }

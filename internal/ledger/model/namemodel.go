@@ -18,10 +18,10 @@ type NameState struct {
 
 	// Number is the number of the last operation, and LastRemoval that of the last deletion.
 	Number, LastRemoval uint64
-	// Time is the name's log time. Timed request IDs at or before Horizon have expired. Neither value
+	// Time is the name's log time. UUIDv7s at or before Horizon have expired. Neither value
 	// decreases.
 	Time, Horizon int64
-	// Generation is the current generation of untimed request IDs, which began at GenerationStart.
+	// Generation is the current generation of opaque keys, which began at GenerationStart.
 	Generation      uint64
 	GenerationStart int64
 	// IDs is the number of stored request IDs.
@@ -31,7 +31,7 @@ type NameState struct {
 // UsedID is a request ID with the operation that used it and the result.
 type UsedID struct {
 	ID quipu.RequestID
-	// Generation is the generation in which an untimed ID was used.
+	// Generation is the generation in which an opaque key was used.
 	Generation uint64
 	Op         quipu.Op // includes all options except the ID
 	Result     quipu.Result
@@ -62,13 +62,13 @@ func Load(s Settings, tenantName, name string, state NameState, used []UsedID, m
 	}
 	for _, u := range used {
 		key := idKey{tenantName, name, u.ID.Key, u.ID.Ordinal}
-		ids := m.timedIDs
+		ids := m.uuidIDs
 		if !u.ID.IsUUIDv7 {
 			age := state.Generation - u.Generation
 			if age > 1 {
 				continue // expired
 			}
-			ids = m.untimedIDs[age]
+			ids = m.opaqueIDs[age]
 		}
 		ids[key] = idRecord{op: u.Op, result: u.Result, loaded: true}
 		nameModel.unloadedIDs--
@@ -108,10 +108,10 @@ func (s *NameModel) Save() (NameState, []UsedID) {
 		state.Kind, state.Value, state.Revision, state.ExpireAt = e.kind, e.value, e.revision, e.expireAt
 	}
 	var used []UsedID
-	for timed, ids := range map[bool]map[idKey]idRecord{true: m.timedIDs, false: m.untimedIDs[0]} {
+	for isUUID, ids := range map[bool]map[idKey]idRecord{true: m.uuidIDs, false: m.opaqueIDs[0]} {
 		for key, stored := range ids {
 			if !stored.loaded {
-				id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: timed}
+				id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: isUUID}
 				used = append(used, UsedID{ID: id, Generation: m.idGeneration, Op: stored.op, Result: stored.result})
 			}
 		}

@@ -194,10 +194,10 @@ func testImportedIDs(h *harness) {
 // testImportedIDRetention checks that an imported ID's retention period starts at its original use.
 func testImportedIDRetention(h *harness) {
 	half := retention / 2
-	timed, opaque := add("timed", 1, withID(idAt(epoch-half.Milliseconds(), 1))), add("plain", 1, withKey("key"))
+	uuid, opaque := add("uuid", 1, withID(idAt(epoch-half.Milliseconds(), 1))), add("plain", 1, withKey("key"))
 	old := add("old", 1, withKey("old"))
 	// half+1 differs from half only because map keys must be distinct.
-	for lag, o := range map[time.Duration]quipu.Op{half: timed, half + 1: opaque, retention: old} {
+	for lag, o := range map[time.Duration]quipu.Op{half: uuid, half + 1: opaque, retention: old} {
 		source := h.newModelCluster(lag)
 		submitOne(source, o)
 		page := source.UsedIDs("", 1)
@@ -218,10 +218,10 @@ func testImportedIDRetention(h *harness) {
 	}
 	expect("key that was too old to import", old, quipu.CodeOK, notReplay)
 	h.clock.advance(half - time.Millisecond)
-	expect("UUIDv7 within retention", timed, quipu.CodeOK, isReplay)
+	expect("UUIDv7 within retention", uuid, quipu.CodeOK, isReplay)
 	expect("key within retention", opaque, quipu.CodeOK, isReplay)
 	h.clock.advance(time.Millisecond)
-	expect("UUIDv7 after retention", timed, quipu.CodeIDExpired, notReplay)
+	expect("UUIDv7 after retention", uuid, quipu.CodeIDExpired, notReplay)
 	h.clock.advance(2 * retention)
 	expect("key after two more retention periods", opaque, quipu.CodeOK, notReplay)
 }
