@@ -63,13 +63,18 @@ func (s *Sim) stepClocks(n *node) {
 	}
 }
 
-// restartWithClocksAhead moves log time ahead, so that the operator has to rewind it.
-func (s *Sim) restartWithClocksAhead(*node) {
+// restartWithClocksAhead restarts either n, which must not affect log time in a cluster, or all nodes,
+// which moves log time ahead until the operator rewinds it.
+func (s *Sim) restartWithClocksAhead(n *node) {
 	if s.faults.clock.suspect {
 		return // another restart would postpone the reset
 	}
 	offset := s.between(time.Minute, 6*time.Hour)
-	for _, n := range s.nodes {
+	nodes := s.nodes
+	if s.chance(50) {
+		nodes = []*node{n}
+	}
+	for _, n := range nodes {
 		s.shiftClock(n, offset, 3*time.Second)
 		n.crash(withoutPowerLoss, time.Second)
 	}
