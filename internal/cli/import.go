@@ -19,15 +19,15 @@ import (
 type importCmd struct {
 	tenantFlags
 	Files  []string          `arg:"" name:"file" sep:"none" help:"Access logs (plain, gzip or zstd), or - for standard input."`
-	Format string            `help:"Name of a log format, or an NGINX log_format string." default:"auto"`
-	Field  map[string]string `help:"JSON key for status, path, bytes or client, as in status=response.code."`
+	Format string            `help:"Name of a log format, or an NGINX log_format string." default:"auto" placeholder:"FORMAT"`
+	Field  map[string]string `help:"JSON key for status, path, bytes or client, as in status=response.code." placeholder:"FIELD=KEY"`
 
 	DryRun        bool   `help:"Parse the logs and print their totals, without contacting a server."`
 	Follow        bool   `help:"Keep importing as the logs grow and are rotated, like tail -F."`
 	AllowUnparsed bool   `help:"Count any number of malformed lines in lines/unparsed, instead of stopping."`
 	LastLine      bool   `help:"Count a final request that has no newline, even if the line may be incomplete."`
 	MaxPaths      int    `help:"Maximum number of per-path counters; further paths count as path/_other." default:"1000"`
-	Source        string `help:"Count the log under this name, separately from any import of it under another name." placeholder:"NAME"`
+	Source        string `help:"Name for the log's position; each name counts it again (default: from the content)." placeholder:"NAME"`
 }
 
 func (*importCmd) Help() string {

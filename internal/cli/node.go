@@ -23,7 +23,7 @@ type nodeCmd struct {
 	Status   nodeStatusCmd   `cmd:"" help:"Print node counters, or the state of the local cluster."`
 	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node."`
 	Remove   nodeRemoveCmd   `cmd:"" help:"Permanently remove a node from the cluster."`
-	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a corrupt node so that it resyncs from its peers."`
+	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a stopped node so that it resyncs from its peers."`
 	Recover  nodeRecoverCmd  `cmd:"" help:"Bootstrap a new cluster from one node after losing a majority."`
 }
 
