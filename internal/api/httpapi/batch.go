@@ -127,6 +127,17 @@ func assignHeaderOrdinals(ops []quipu.Op, hasOwnKey []bool, headerID quipu.Reque
 	}
 }
 
+// checkAtomicKeys rejects an atomic batch in which only some writes have a request ID. A retry of such a
+// batch could be neither replayed nor applied as a whole.
+func checkAtomicKeys(ops []quipu.Op) error {
+	hasID := slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() && !op.ID().IsZero() })
+	missing := slices.IndexFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() && op.ID().IsZero() })
+	if hasID && missing >= 0 {
+		return quipu.Invalid(fmt.Sprintf("%d/key", missing), "is missing: set it on all writes in an atomic batch, or on none")
+	}
+	return nil
+}
+
 func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	headerID, err := parseBatchHeaders(r)
 	if err != nil {
@@ -147,6 +158,10 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	var groups []store.Group
 	atomic := r.URL.Query().Get("atomic") == "true"
 	if atomic {
+		if err := checkAtomicKeys(ops); err != nil {
+			writeError(w, r, err)
+			return
+		}
 		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
 	}
 

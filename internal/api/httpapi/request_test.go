@@ -46,6 +46,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		{"null operation", "POST", "/v1/batch", `[null]`, nil, "0/op"},
 		{"two spellings of id", "POST", "/items", `[{"id":"a","ID":"b","tenant":"t"}]`, nil, "0/ID"},
 		{"null body on /items", "POST", "/items", `null`, nil, "body"},
+		{"atomic batch with some keys", "POST", "/v1/batch?atomic=true",
+			`[{"op":"add","name":"c","key":"k"},{"op":"get","name":"c"},{"op":"add","name":"c"}]`, nil, "2/key"},
 		{"non-boolean atomic", "POST", "/v1/batch?atomic=1", batch, nil, "atomic"},
 		{"atomic without a value", "POST", "/v1/batch?atomic", batch, nil, "atomic"},
 		{"atomic twice", "POST", "/v1/batch?atomic=true&atomic=false", batch, nil, "atomic"},
