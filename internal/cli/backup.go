@@ -74,13 +74,16 @@ func (c *restoreCmd) Run() (err error) {
 	}
 	defer in.Close()
 	info, err := raftstore.Restore(newProgressReader(in), c.Data, c.Node)
+	if errors.Is(err, raftstore.ErrInvalidBackup) {
+		return &exitError{exitCorrupt, err}
+	}
 	if err != nil {
 		return err
 	}
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(info)
 	}
-	fmt.Printf("Restored cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
+	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
 	fmt.Printf("Start it as the first node of a new cluster: quipu serve --data %s --node %s\n", c.Data, c.Node)
 	return nil
 }

@@ -118,6 +118,7 @@ func TestVerifyBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	expectExit(t, "verify "+path, exitCorrupt, "truncated")
+	expectExit(t, "restore "+path+" --node n1 --data "+t.TempDir(), exitCorrupt, "truncated")
 }
 
 // TestUnknownOutcome checks that a write whose responses are all lost prints its request ID, and
