@@ -97,6 +97,9 @@ func TestOpenErrors(t *testing.T) {
 		{"newer format", "a", func(t *testing.T, fs vfs.FS) {
 			editNodeFile(t, fs, func(s string) string { return strings.Replace(s, "quipu-node 2", "quipu-node 3", 1) })
 		}, "format 3"},
+		{"older format", "a", func(t *testing.T, fs vfs.FS) {
+			writeFile(t, fs, "data/NODE", "quipu-node 1\n{}\n")
+		}, "format 1"},
 		{"flipped bit", "a", func(t *testing.T, fs vfs.FS) {
 			editNodeFile(t, fs, func(s string) string { return strings.Replace(s, `"name":"a"`, `"name":"c"`, 1) })
 		}, "checksum"},
@@ -147,7 +150,7 @@ func TestClusterDirectory(t *testing.T) {
 	if err := os.Mkdir(dir+"/n2", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	writeFile(t, vfs.Default, dir+"/n2/NODE", format1)
+	writeFile(t, vfs.Default, dir+"/n2/NODE", "")
 	_, err := Open(dir, Options{NodeName: "a"})
 	if want := "quipu up --data " + dir; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want an error with %q", err, want)
@@ -186,36 +189,6 @@ func TestDiscard(t *testing.T) {
 	d = mustOpen(t, fs, "a")
 	if err := d.Discard(); err == nil || d.IsNew() {
 		t.Errorf("Discard of a member's directory: got %v and %+v, want an error and no change", err, d.Node())
-	}
-}
-
-// format1 is a NODE file in format 1.
-const format1 = `quipu-node 1
-{"cluster":"0102030405060708090a0b0c0d0e0f10","raftId":1,"name":"n1","ready":true,` +
-	`"incarnation":"a0a1a2a3a4a5a6a7a8a9aaabacadaeaf","confirmedAt":42,"unconfirmed":["f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0"]}
-crc32c 9c6ab5ce
-`
-
-func TestFormat1(t *testing.T) {
-	fs := vfs.NewMem()
-	fs.MkdirAll("data/wal", 0o755)
-	fs.MkdirAll("data/state", 0o755)
-	writeFile(t, fs, "data/NODE", format1)
-	writeFile(t, fs, "data/wal/x", "log")
-	writeFile(t, fs, "data/state/x", "state")
-	for range 2 {
-		d := mustOpen(t, fs, "n1")
-		n := d.Node()
-		if d.IsNew() || n.Cluster.String() != "0102030405060708090a0b0c0d0e0f10" || n.ConfirmedAt != 42 || n.Unconfirmed[0][0] != 0xf0 {
-			t.Fatalf("got %+v, want the values in format1", n)
-		}
-		if readFile(fs, d.WAL()+"/x") != "log" || readFile(fs, d.State()+"/x") != "state" {
-			t.Fatal("Open removed the log or state")
-		}
-		if _, err := d.BeginIncarnation(); err != nil { // rewrites NODE in the current format
-			t.Fatal(err)
-		}
-		d.Close()
 	}
 }
 
@@ -383,7 +356,7 @@ func TestInUse(t *testing.T) {
 func FuzzDecodeNode(f *testing.F) {
 	data, _ := encodeNode(Node{Name: "a", Unconfirmed: []ID{{1}}})
 	f.Add(data)
-	f.Add([]byte("quipu-node 1\n{}\ncrc32c 00000000\n"))
+	f.Add([]byte("quipu-node 2\n{}\ncrc32c 00000000\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		n, err := decodeNode(data)
 		if err != nil {

@@ -14,8 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Format is the version of NODE that this package writes. Older versions can still be read. In format
-// 1, a directory always belonged to a cluster and kept its state in "state".
+// Format is the version of NODE that this package reads and writes.
 const Format = 2
 
 // ID is a random 16-byte identifier of a cluster, an incarnation or a join request.
@@ -153,6 +152,9 @@ func decodeNode(data []byte) (Node, error) {
 	}
 	if format > Format {
 		return Node{}, fmt.Errorf("NODE has format %d, but this version supports up to %d: upgrade Quipu", format, Format)
+	}
+	if format < Format {
+		return Node{}, fmt.Errorf("NODE has format %d, but this version requires %d: start with an empty directory", format, Format)
 	}
 	lastLine := strings.LastIndex(strings.TrimSuffix(text, "\n"), "\n") + 1
 	var sum uint32
