@@ -36,13 +36,16 @@ func describe(m message) string {
 	return fmt.Sprintf("message of kind %d, %d bytes", m.kind, len(m.payload))
 }
 
-// isVote reports whether a message grants a vote.
-func isVote(m message) bool {
+// grantedVote returns the term in which a message grants a vote, or 0 for any other message.
+func grantedVote(m message) (term uint64) {
 	if m.kind != kindRaft {
-		return false
+		return 0
 	}
 	r := new(raftpb.Message)
-	return proto.Unmarshal(m.payload, r) == nil && r.GetType() == raftpb.MsgVoteResp && !r.GetReject()
+	if proto.Unmarshal(m.payload, r) != nil || r.GetType() != raftpb.MsgVoteResp || r.GetReject() {
+		return 0
+	}
+	return r.GetTerm()
 }
 
 func describeResults(ops []quipu.Op, results []quipu.Result) string {

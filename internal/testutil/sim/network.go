@@ -200,10 +200,12 @@ func (p *process) Flush() {
 
 // transmit schedules the delivery of a message, which may be dropped, reordered or duplicated.
 func (s *Sim) transmit(c *connection, m message) {
-	if c != nil && c.from.onVote != nil && isVote(m) {
-		onVote, candidate := c.from.onVote, c.to.node
-		c.from.onVote = nil
-		s.after(0, func() { onVote(candidate) })
+	if term := grantedVote(m); term != 0 && c != nil {
+		c.from.node.votedTerm = term
+		if onVote := c.from.onVote; onVote != nil {
+			c.from.onVote = nil
+			s.after(0, func() { onVote(c.to.node) })
+		}
 	}
 	chance := func(rate int) bool { return rate > 0 && s.rng.IntN(1000) < rate }
 	if c == nil || chance(s.net.dropRate) {

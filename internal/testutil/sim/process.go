@@ -27,6 +27,9 @@ type node struct {
 	lastDisruption time.Duration
 	removed        bool // an operator asked to remove it from the cluster
 	rolledBack     bool // its disk was replaced by an old copy
+	// votedTerm is the term of the last vote that the node sent. The node must not forget that term in
+	// a crash, or it could vote twice.
+	votedTerm uint64
 }
 
 // process is one incarnation of a node. It holds the store and the pool, and acts as their transport
@@ -143,6 +146,9 @@ func (p *process) open() {
 	}
 	p.handler = p.store
 	st := p.store.Stats()
+	if st.Term < n.votedTerm && !n.rolledBack {
+		s.fail("%s voted in term %d, but restarted in term %d", n.name, n.votedTerm, st.Term)
+	}
 	s.addToDigest(st.Member, st.Ledger.AppliedIndex, st.Ledger.Checksum)
 	s.logf("%s opened as member %d at entry %d", n.name, st.Member, st.Ledger.AppliedIndex)
 }
@@ -195,7 +201,7 @@ func (n *node) replaceDisk() {
 	if n.proc != nil {
 		return
 	}
-	n.disk, n.removed, n.rolledBack = newDisk(), false, false
+	n.disk, n.removed, n.rolledBack, n.votedTerm = newDisk(), false, false, 0
 	n.sim.faults.memberDropped = true
 	n.start()
 }
