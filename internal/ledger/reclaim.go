@@ -15,7 +15,7 @@ import (
 // This file frees the disk space of deleted data. Pebble does so only as a side effect of further
 // writes, which may never come. Deleted data leaves the disk in three stages:
 //
-//  1. A checkpoint writes tombstones for it. HasUnsavedGarbage tells the caller when to start one.
+//  1. A checkpoint writes tombstones for it. HasUnsavedGarbage reports when to start one.
 //  2. If a tenant was dropped, a scan writes tombstones for its keys in the expiry index. That index is
 //     ordered by time, so no range deletion can cover them.
 //  3. Compactions merge the tombstones into the lowest level, which drops them along with the data.

@@ -434,7 +434,7 @@ func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
 // renderFailure writes the error reply of a command in which an operation failed with code c.
 //
 // With Config.AppliesPerKey or after WATCH, the command's other operations may have been applied. The
-// usual reply would then wrongly tell the client that nothing changed, so the reply is UNKNOWN instead.
+// usual reply would then wrongly imply that nothing changed, so the reply is UNKNOWN instead.
 // It is also UNKNOWN if the outcome of any operation is unknown.
 func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
 	prefix := ""

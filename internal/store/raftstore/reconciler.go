@@ -115,7 +115,7 @@ func planVoterChange(voters, dead, ready int) (evict, promote int) {
 	step := 1 + voters%2 // distance to the next odd number
 	switch {
 	case voters-dead <= voters/2:
-		return 0, 0 // the leader itself was paused or cut off, so it cannot tell which voters are dead
+		return 0, 0 // the leader itself was paused or cut off, so it cannot know which voters are dead
 	case ready >= step && voters+step <= maxVoters:
 		return 0, step
 	case dead > 0 && ready > 0:

@@ -49,7 +49,7 @@ type clockState struct {
 	clockReading
 	// offset is the median of the known wall clocks minus log time.
 	offset time.Duration
-	// majority and complete tell whether the clocks of most voters, and of all voters, are known.
+	// majority and complete report whether the clocks of most voters, and of all voters, are known.
 	majority, complete bool
 
 	rewind        time.Duration

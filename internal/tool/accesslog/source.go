@@ -34,7 +34,7 @@ import (
 // the start would double the counts, so it is an error.
 
 // A log's head consists of its first lines, excluding comments. It ends after headLines distinct lines,
-// because repeated lines such as health checks do not tell logs apart, or after maxHeadLines in total.
+// because repeated lines such as health checks do not distinguish logs, or after maxHeadLines in total.
 const (
 	headLines    = 60
 	maxHeadLines = 1000

@@ -100,7 +100,7 @@ func (im *importer) beforeMalformedRun(records []record) ([]record, *formatError
 	}
 }
 
-// requestHint matches a method or a status, which tells a request in an unknown format from a banner.
+// requestHint matches a method or a status, which distinguishes a request in an unknown format from a banner.
 var requestHint = regexp.MustCompile(`\b(?:GET|HEAD|POST|PUT|HTTP|[1-5]\d\d)\b`)
 
 // checkSample returns an error if the records suggest that the format or a field is wrong.
