@@ -34,9 +34,13 @@ func TestHungPeer(t *testing.T) {
 				a.Flush()
 				return !a.Stats()[0].Connected
 			})
-			if s := a.Stats()[0]; s.Dropped == 0 {
-				t.Errorf("got %+v, want some dropped messages", s)
-			}
+			// The queue may have been empty when the write timed out. Send until a message is dropped, either
+			// because the link is down or because the next connection fills up too.
+			poll.Until(t, "a message to be dropped", func() bool {
+				a.Send(2, 0, make([]byte, 100<<10))
+				a.Flush()
+				return a.Stats()[0].Dropped > 0
+			})
 			once.Do(func() { close(release) })
 			poll.Until(t, "delivery to resume", func() bool {
 				a.sendAndFlush(2, 9, "again")
