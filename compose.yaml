@@ -6,7 +6,7 @@ x-node: &node
 
 x-environment: &environment
   # Shared secret that authenticates the nodes to each other. The peer ports are not published.
-  QUIPU_PEER_TOKEN: ${QUIPU_PEER_TOKEN:-for-the-nodes-of-this-file-only}
+  QUIPU_PEER_SECRET: ${QUIPU_PEER_SECRET:-for-the-nodes-of-this-file-only}
 
 services:
   n1:

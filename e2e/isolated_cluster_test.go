@@ -21,9 +21,9 @@ type isolatedCluster struct {
 }
 
 const (
-	peerPort  = 7000
-	peerToken = "only for the tests of this cluster"
-	diskBytes = 1 << 30
+	peerPort   = 7000
+	peerSecret = "only for the tests of this cluster"
+	diskBytes  = 1 << 30
 )
 
 // newIsolatedCluster returns a cluster without nodes.
@@ -54,7 +54,7 @@ func (c *isolatedCluster) addHost() *server {
 	h.mountDisk(c.t, n.dir, diskBytes)
 	// A small cache forces checkpoints, which lead to log truncation and snapshot transfers.
 	n.args = append([]string{"--peer", h.addr(peerPort), "--min-free-space", "16MiB", "--cache", "2MiB"}, c.args...)
-	n.env = []string{"QUIPU_PEER_TOKEN=" + peerToken}
+	n.env = []string{"QUIPU_PEER_SECRET=" + peerSecret}
 	log, err := os.Create(filepath.Join(c.t.ArtifactDir(), n.name+".log"))
 	if err != nil {
 		c.t.Fatal(err)
@@ -63,7 +63,7 @@ func (c *isolatedCluster) addHost() *server {
 	n.out.file = log
 	c.nodes = append(c.nodes, n)
 	for _, n := range c.nodes { // takes effect at each node's next start
-		n.env = append(n.env[:1], "QUIPU_JOIN="+c.joinAddrs()) // env[0] is the peer token
+		n.env = append(n.env[:1], "QUIPU_JOIN="+c.joinAddrs()) // env[0] is the peer secret
 	}
 	if h.id == 1 {
 		n.args = append(n.args, "--bootstrap")

@@ -55,12 +55,12 @@ func TestJoinRejected(t *testing.T) {
 	join := func(name string, env ...string) *server {
 		c.wipe(joiner)
 		joiner.name = name
-		joiner.env = append([]string{"QUIPU_PEER_TOKEN=" + peerToken}, env...)
+		joiner.env = append([]string{"QUIPU_PEER_SECRET=" + peerSecret}, env...)
 		return joiner
 	}
 	join("n2", "QUIPU_JOIN="+members).mustBeRejected(`a node named "n2" belongs to the cluster and is alive`)
-	join("n4", "QUIPU_JOIN="+members, "QUIPU_PEER_TOKEN=another token of the same length").
-		mustBeRejected("peer token mismatch")
+	join("n4", "QUIPU_JOIN="+members, "QUIPU_PEER_SECRET=another secret of the same length").
+		mustBeRejected("peer secret mismatch")
 	join("n4", "QUIPU_JOIN="+listen(1, func(conn net.Conn) {
 		io.ReadFull(conn, make([]byte, len(futureHandshake)))
 		conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
@@ -72,7 +72,7 @@ func TestJoinRejected(t *testing.T) {
 
 	// Bootstrap a second cluster, and try to join both.
 	outsider.args = append(outsider.args, "--bootstrap")
-	outsider.env = []string{"QUIPU_PEER_TOKEN=" + peerToken, "QUIPU_JOIN=" + c.hosts[outsider].addr(peerPort)}
+	outsider.env = []string{"QUIPU_PEER_SECRET=" + peerSecret, "QUIPU_JOIN=" + c.hosts[outsider].addr(peerPort)}
 	outsider.start()
 	join("n4", "QUIPU_JOIN="+members+","+c.hosts[outsider].addr(peerPort)).mustBeRejected("belong to different clusters")
 

@@ -45,7 +45,7 @@ func TestInvalidFlags(t *testing.T) {
 	expectExit(t, "serve", exitUsage, "invalid size")
 }
 
-// TestEmptyCredentialFiles checks that an empty certificate, key or token file is an error, instead
+// TestEmptyCredentialFiles checks that an empty certificate, key or secret file is an error, instead
 // of disabling authentication or falling back to the system roots.
 func TestEmptyCredentialFiles(t *testing.T) {
 	for _, contents := range []string{"", "\n"} {
@@ -53,7 +53,7 @@ func TestEmptyCredentialFiles(t *testing.T) {
 		if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		expectExit(t, serveArgs+" --peer-token-file "+path, exitFailure, "is empty")
+		expectExit(t, serveArgs+" --peer-secret-file "+path, exitFailure, "is empty")
 		for _, kind := range []string{"ca", "cert", "key"} {
 			expectExit(t, serveArgs+" --peer-"+kind+" "+path, exitFailure, "is empty")
 			expectExit(t, serveArgs+" --detect etcd --detect-"+kind+" "+path, exitFailure, "is empty")

@@ -21,11 +21,11 @@ type clusterFlags struct {
 	AdvertiseHTTP string `help:"HTTP address in node lists (default: --http)." env:"QUIPU_ADVERTISE_HTTP" placeholder:"ADDR"`
 	AdvertiseRESP string `help:"Redis protocol address in node lists (default: --resp)." env:"QUIPU_ADVERTISE_RESP" placeholder:"ADDR"`
 
-	PeerToken     string `help:"Shared secret of 16 or more characters; prefer the variable." env:"QUIPU_PEER_TOKEN" placeholder:"TOKEN"`
-	PeerTokenFile string `help:"File containing the shared secret." env:"QUIPU_PEER_TOKEN_FILE" type:"existingfile"`
-	PeerCA        string `help:"PEM CA certificate for mutual TLS between nodes." env:"QUIPU_PEER_CA" type:"existingfile"`
-	PeerCert      string `help:"PEM certificate of this node." env:"QUIPU_PEER_CERT" type:"existingfile"`
-	PeerKey       string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
+	PeerSecret     string `help:"Shared secret of 16 or more characters; prefer the variable." env:"QUIPU_PEER_SECRET" placeholder:"SECRET"`
+	PeerSecretFile string `help:"File containing the shared secret." env:"QUIPU_PEER_SECRET_FILE" type:"existingfile"`
+	PeerCA         string `help:"PEM CA certificate for mutual TLS between nodes." env:"QUIPU_PEER_CA" type:"existingfile"`
+	PeerCert       string `help:"PEM certificate of this node." env:"QUIPU_PEER_CERT" type:"existingfile"`
+	PeerKey        string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
 
 	HealthInterval time.Duration `help:"Time without contact after which a node is unhealthy." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
 	DeadAfter      int           `help:"Further intervals until a voter is evicted; 0 disables eviction." env:"QUIPU_DEAD_AFTER" default:"4"`
@@ -33,15 +33,15 @@ type clusterFlags struct {
 
 func (f *clusterFlags) config() (node.Cluster, error) {
 	c := node.Cluster{
-		Peers: peer.Config{Listen: f.Peer, Token: f.PeerToken}, Join: f.Join, Bootstrap: f.Bootstrap,
+		Peers: peer.Config{Listen: f.Peer, Token: f.PeerSecret}, Join: f.Join, Bootstrap: f.Bootstrap,
 		AdvertisePeer: f.AdvertisePeer, AdvertiseHTTP: f.AdvertiseHTTP, AdvertiseRESP: f.AdvertiseRESP,
 	}
 	var files credentialReader
-	if f.PeerTokenFile != "" {
-		if f.PeerToken != "" {
-			return c, errors.New("use --peer-token or --peer-token-file, not both")
+	if f.PeerSecretFile != "" {
+		if f.PeerSecret != "" {
+			return c, errors.New("use --peer-secret or --peer-secret-file, not both")
 		}
-		c.Peers.Token = strings.TrimSpace(string(files.read(f.PeerTokenFile)))
+		c.Peers.Token = strings.TrimSpace(string(files.read(f.PeerSecretFile)))
 	}
 	c.Peers.CA = files.read(f.PeerCA)
 	c.Peers.Certificate = files.read(f.PeerCert)

@@ -174,7 +174,7 @@ func TestBalancerTimeout(t *testing.T) {
 // could make them join another cluster.
 func TestEnvironment(t *testing.T) {
 	for _, name := range []string{
-		"QUIPU_DEADLINE", "QUIPU_PEER_TOKEN", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER",
+		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER",
 	} {
 		t.Setenv(name, "set here")
 	}
@@ -185,7 +185,7 @@ func TestEnvironment(t *testing.T) {
 		}
 	}
 	slices.Sort(got)
-	if want := []string{"QUIPU_DEADLINE", "QUIPU_PEER_TOKEN"}; !slices.Equal(got, want) {
+	if want := []string{"QUIPU_DEADLINE", "QUIPU_PEER_SECRET"}; !slices.Equal(got, want) {
 		t.Errorf("nodes inherit %v, want %v", got, want)
 	}
 }

@@ -82,7 +82,7 @@ func (c Config) resolve() (settings, error) {
 		errs = append(errs, errors.New("peer: queue limits and timeouts must not be negative"))
 	}
 	if n := len(c.Token); n > 0 && n < minTokenBytes {
-		errs = append(errs, fmt.Errorf("peer token is too short: got %d bytes, use at least %d random bytes", n, minTokenBytes))
+		errs = append(errs, fmt.Errorf("peer secret is too short: got %d bytes, use at least %d random bytes", n, minTokenBytes))
 	}
 	s := settings{Config: c}
 	var err error
@@ -91,7 +91,7 @@ func (c Config) resolve() (settings, error) {
 	case !hasCA && !hasCert && !hasKey:
 		if c.Token == "" && c.Listen != "" && !isLoopback(c.Listen) {
 			errs = append(errs, fmt.Errorf("peer address %s would accept unauthenticated writes: "+
-				"set a peer token, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
+				"set a peer secret, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
 		}
 	case hasCA && hasCert && hasKey:
 		if s.serverTLS, s.clientTLS, err = c.tlsConfigs(); err != nil {
@@ -143,7 +143,7 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	dialer := net.Dialer{Timeout: dialTimeout, KeepAliveConfig: s.keepAlive()}
 	dialer.ControlContext = func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
 		if s.authDisabled() && !isLoopback(resolved) {
-			return errors.New("only loopback addresses are allowed without a peer token or TLS")
+			return errors.New("only loopback addresses are allowed without a peer secret or TLS")
 		}
 		return nil
 	}

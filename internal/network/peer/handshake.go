@@ -51,7 +51,7 @@ const (
 	errNotQuipu = mismatchError("remote address does not speak the Quipu peer protocol")
 	errNotTLS   = mismatchError("this node uses TLS, but the peer does not")
 	errUsesTLS  = mismatchError("the peer uses TLS, but this node does not")
-	errToken    = mismatchError("peer token mismatch")
+	errToken    = mismatchError("peer secret mismatch")
 )
 
 // session is an authenticated connection.

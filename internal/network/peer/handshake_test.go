@@ -39,10 +39,10 @@ func TestAuthenticationFailures(t *testing.T) {
 		want             string // substring of the dialer's error
 		transient        bool   // a retry may succeed, so the error is not ErrMismatch
 	}{
-		{"wrong token", Config{Token: secret + "!"}, Config{Token: secret}, "token mismatch", false},
-		{"dialer has no token", Config{}, Config{Token: secret}, "token mismatch", false},
-		{"listener has no token", Config{Token: secret}, Config{}, "token mismatch", false},
-		{"TLS with wrong token", token(good, secret+"!"), token(good, secret), "token mismatch", false},
+		{"wrong token", Config{Token: secret + "!"}, Config{Token: secret}, "secret mismatch", false},
+		{"dialer has no token", Config{}, Config{Token: secret}, "secret mismatch", false},
+		{"listener has no token", Config{Token: secret}, Config{}, "secret mismatch", false},
+		{"TLS with wrong token", token(good, secret+"!"), token(good, secret), "secret mismatch", false},
 		{"dialer certificate untrusted", untrusted, good, "rejected this node's certificate", false},
 		{"dialer certificate for servers only", configWithCert(t, ca, serverOnly), good, "rejected this node's certificate", false},
 		{"dialer certificate not yet valid", configWithCert(t, ca, notYetValid), good, "this node's certificate is not valid", true},
