@@ -37,10 +37,14 @@ import (
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/reload"
 )
 
 // finalFlushTimeout is how long Stop waits for the node counters to be flushed.
 const finalFlushTimeout = time.Second
+
+// fileReloadInterval is how often the node checks its tokens and certificates for changes.
+const fileReloadInterval = time.Second
 
 // Node is a Quipu server. Call New, then Start, then Stop.
 type Node struct {
@@ -50,6 +54,9 @@ type Node struct {
 	metrics   *metrics
 
 	background background.Runner
+
+	files        *reload.Watcher // tokens and certificates
+	stopWatching context.CancelFunc
 
 	store storeBackend
 	pool  *pool.Pool
@@ -80,12 +87,25 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, configError{err}
 	}
 	n := &Node{cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1)}
+	n.watchFiles()
 	if err := n.open(ctx); err != nil {
 		n.closeComponents(context.Background())
 		return nil, err
 	}
 	return n, nil
 }
+
+// watchFiles starts reloading the values that are added to n.files, until the node closes.
+func (n *Node) watchFiles() {
+	var ctx context.Context
+	ctx, n.stopWatching = context.WithCancel(context.Background())
+	n.files = reload.NewWatcher(n.logger)
+	go n.files.Run(ctx, fileReloadInterval)
+}
+
+// ReloadFiles rereads the tokens and certificates now, instead of at the next periodic check. If a file
+// is invalid, the node logs the reason and keeps the previous version.
+func (n *Node) ReloadFiles() { n.files.Reload() }
 
 // ErrConfig matches errors caused by an invalid Config, which a restart cannot fix.
 var ErrConfig = errors.New("invalid configuration")
@@ -253,6 +273,7 @@ func (n *Node) closeComponents(ctx context.Context) error {
 		err = errors.Join(err, n.peers.Close())
 	}
 	n.background.Close()
+	n.stopWatching()
 	for _, l := range []net.Listener{n.httpListener, n.respListener} {
 		if l != nil {
 			l.Close() // may already have been closed by its server

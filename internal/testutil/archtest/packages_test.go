@@ -19,6 +19,7 @@ const module = "github.com/quipudb/quipu"
 // subdirectories, except those listed separately. It may import only its own packages and those of
 // lower layers. Every component may import the root package.
 var layers = [][]string{
+	{"internal/reload"},
 	{"client", "internal/background", "internal/limit", "internal/network", "internal/store"},
 	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/api", "internal/store/raftstore", "internal/store/tablestore"},
