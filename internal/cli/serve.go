@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,12 +23,13 @@ type serveCmd struct {
 
 	MaxDowntime time.Duration `help:"Longest downtime of the cluster that needs no confirmation." env:"QUIPU_MAX_DOWNTIME" default:"720h"`
 
-	apiFlags       `embed:"" group:"api"`
-	requestIDFlags `embed:"" group:"request-ids"`
-	storageFlags   `embed:"" group:"storage"`
-	clusterFlags   `embed:"" group:"cluster"`
-	detectFlags    `embed:"" group:"detect"`
-	databaseFlags  `embed:""`
+	apiFlags         `embed:"" group:"api"`
+	certificateFlags `embed:"" group:"api"`
+	requestIDFlags   `embed:"" group:"request-ids"`
+	storageFlags     `embed:"" group:"storage"`
+	clusterFlags     `embed:"" group:"cluster"`
+	detectFlags      `embed:"" group:"detect"`
+	databaseFlags    `embed:""`
 }
 
 // apiFlags configure the HTTP and Redis protocol servers.
@@ -38,6 +40,12 @@ type apiFlags struct {
 	PortableRESP  bool          `help:"Use a goroutine per Redis connection instead of an event loop." env:"QUIPU_PORTABLE_RESP"`
 	Deadline      time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 	ShutdownDelay time.Duration `help:"Time to keep serving after SIGTERM while /readyz fails." env:"QUIPU_SHUTDOWN_DELAY" default:"0s"`
+}
+
+// certificateFlags enable TLS for HTTP and the Redis protocol.
+type certificateFlags struct {
+	TLSCert string `help:"PEM certificate chain; enables TLS for HTTP and the Redis protocol." env:"QUIPU_TLS_CERT" placeholder:"FILE"`
+	TLSKey  string `help:"PEM key of --tls-cert." env:"QUIPU_TLS_KEY" placeholder:"FILE"`
 }
 
 // requestIDFlags configure deduplication. Zero values keep the cluster's current settings.
@@ -95,6 +103,7 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
 		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger, Version: string(version),
+		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey,
 	}
 	if db != nil {
 		cfg.Database = &db.Database
@@ -154,7 +163,7 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config) error {
 func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *slog.Logger) error {
 	systemd := newSystemdNotifier()
 	systemd.notify("READY=1")
-	go systemd.runWatchdog(ctx, n.HTTPAddr())
+	go systemd.runWatchdog(ctx, n.HTTPURL())
 	select {
 	case err := <-n.Failed():
 		return err
@@ -175,16 +184,30 @@ func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *sl
 }
 
 func printNodeBanner(n *node.Node, version string) {
-	host, port, _ := net.SplitHostPort(n.RESPAddr())
 	location, durability := n.StorageInfo()
 	fmt.Printf(`quipu %s, node %s
-  HTTP           http://%s
+  HTTP           %s
   Redis protocol %s
   counters in    %s (%s)
-try
-  curl -X POST http://%s/v1/tenants/default/counters/hits/add -d '{"delta":5}'
-  redis-cli -h %s -p %s incr hits
-`, version, n.Name(), n.HTTPAddr(), n.RESPAddr(), location, durability, n.HTTPAddr(), host, port)
+`, version, n.Name(), n.HTTPURL(), n.RESPAddr(), location, durability)
+	printExamples(n.HTTPURL(), n.RESPAddr())
+}
+
+// printExamples prints commands that increment a counter over each protocol.
+func printExamples(httpURL, respAddr string) {
+	host, port, _ := net.SplitHostPort(respAddr)
+	curl, redisCLI := "curl", "redis-cli"
+	if strings.HasPrefix(httpURL, "https:") {
+		curl += " --cacert CA-FILE"
+		redisCLI += " --tls --cacert CA-FILE"
+	}
+	if host != "127.0.0.1" {
+		redisCLI += " -h " + host
+	}
+	fmt.Printf(`try
+  %s -X POST %s/v1/tenants/default/counters/hits/add -d '{"delta":5}'
+  %s -p %s incr hits
+`, curl, httpURL, redisCLI, port)
 }
 
 // nodeName returns name, or the hostname if name is empty.

@@ -8,6 +8,8 @@ import (
 	"os"
 	"strconv"
 	"time"
+
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
 // systemdNotifier reports the node's state to systemd; see sd_notify(3). It ignores errors, because
@@ -36,20 +38,20 @@ func (n *systemdNotifier) notify(state string) {
 	}
 }
 
-// runWatchdog sends watchdog keep-alives for as long as /livez at addr succeeds. It returns when ctx
-// is canceled.
-func (n *systemdNotifier) runWatchdog(ctx context.Context, addr string) {
+// runWatchdog sends watchdog keep-alives for as long as /livez at baseURL succeeds. It returns when
+// ctx is canceled.
+func (n *systemdNotifier) runWatchdog(ctx context.Context, baseURL string) {
 	if n.conn == nil || n.watchdog <= 0 {
 		return
 	}
 	period := n.watchdog / 3
 	// Reuse one connection, so that a node at its connection limit is not considered dead.
-	client := &http.Client{Timeout: period, Transport: new(http.Transport)}
+	client := &http.Client{Timeout: period, Transport: &http.Transport{TLSClientConfig: tlsconfig.Probe()}}
 	defer client.CloseIdleConnections()
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
 	for {
-		if resp, err := client.Get("http://" + addr + "/livez"); err == nil {
+		if resp, err := client.Get(baseURL + "/livez"); err == nil {
 			io.Copy(io.Discard, resp.Body)
 			resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {

@@ -21,6 +21,9 @@ type Config struct {
 	NodeName string
 	// HTTPAddr and RESPAddr are the addresses to listen on.
 	HTTPAddr, RESPAddr string
+	// TLSCertFile and TLSKeyFile are the paths of a PEM certificate chain and its key. If they are set,
+	// HTTP and RESP require TLS. The files are reloaded when they change.
+	TLSCertFile, TLSKeyFile string
 	// AllowFlush enables the Redis commands FLUSHDB and FLUSHALL.
 	AllowFlush bool
 	// RequestIDRetention is how long request IDs are remembered.

@@ -20,6 +20,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -69,6 +70,7 @@ type Node struct {
 	leases  *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
 
 	httpListener, respListener net.Listener
+	tls                        *tls.Config // nil without TLS
 
 	serving        atomic.Bool
 	markedNotReady atomic.Bool
@@ -126,7 +128,10 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 
 	n.metrics = newMetrics(n.cfg.Version)
-	startup := serveStartup(n.httpListener)
+	if err := n.loadCertificate(); err != nil {
+		return configError{err}
+	}
+	startup := serveStartup(n.httpListener, n.tls)
 	err = n.openStore(ctx)
 	startup.stop(n.httpListener)
 	if err != nil {

@@ -14,13 +14,14 @@ func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
 		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.cfg.AllowFlush, AppliesPerKey: n.cfg.Database != nil,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
+		TLS: n.tls,
 	}
 }
 
 func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
-		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(),
+		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), TLS: n.tls,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }

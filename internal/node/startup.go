@@ -2,7 +2,9 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -22,7 +24,8 @@ type startupServer struct {
 
 var errStarting = &quipu.Error{Code: quipu.CodeNotReady, Message: "the node is starting"}
 
-func serveStartup(l net.Listener) *startupServer {
+// serveStartup starts a startupServer on l. It uses TLS unless tlsConfig is nil.
+func serveStartup(l net.Listener, tlsConfig *tls.Config) *startupServer {
 	s := &startupServer{done: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("ok\n")) })
@@ -31,10 +34,15 @@ func serveStartup(l net.Listener) *startupServer {
 	})
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { httpapi.WriteError(w, r, errStarting) })
 	s.server = http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Second}
+	s.server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug) // failed handshakes
 	s.server.SetKeepAlivesEnabled(false)
+	l = borrowedListener{l}
+	if tlsConfig != nil {
+		l = tls.NewListener(l, tlsConfig)
+	}
 	go func() {
 		defer close(s.done)
-		s.server.Serve(borrowedListener{l})
+		s.server.Serve(l)
 	}()
 	return s
 }

@@ -16,7 +16,7 @@ func TestStartupServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := serveStartup(l)
+	s := serveStartup(l, nil)
 	defer s.stop(l)
 	for path, want := range map[string]string{
 		"/livez":                                "ok\n",

@@ -9,6 +9,7 @@ package httpapi
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -50,6 +51,10 @@ type Config struct {
 	Deadline time.Duration
 	// RequestIDRetention is used to compute the Idempotency-Expires header.
 	RequestIDRetention time.Duration
+	// TLS, if not nil, is required of every connection. It must not offer HTTP/2, because
+	// MaxConnections would then no longer limit the number of concurrent requests. The handshake has
+	// the same time limit as a request header.
+	TLS *tls.Config
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// TotalBodyBytes limits the total memory held by in-flight request bodies.
@@ -129,7 +134,11 @@ func (s *Server) Handler() http.Handler { return s.handler }
 
 // Serve accepts connections on l. It returns nil after Shutdown.
 func (s *Server) Serve(l net.Listener) error {
-	err := s.http.Serve(&limitListener{Listener: l, slots: make(chan struct{}, s.cfg.MaxConnections)})
+	l = &limitListener{Listener: l, slots: make(chan struct{}, s.cfg.MaxConnections)}
+	if s.cfg.TLS != nil {
+		l = tls.NewListener(l, s.cfg.TLS) // outermost, because net/http looks for a *tls.Conn
+	}
+	err := s.http.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}

@@ -23,14 +23,18 @@ const (
 // portableConn serves one connection on a dedicated goroutine.
 type portableConn struct {
 	session
-	nc    net.Conn
+	// nc is the TCP connection, for deadlines and Close. Data goes through stream, which is nc or the
+	// TLS connection on top of it. Closing a TLS connection could block on a client that does not read.
+	nc     net.Conn
+	stream io.ReadWriter
+
 	in    []byte        // read buffer
 	start int           // offset of the first unprocessed byte of in
 	done  chan struct{} // signaled when the pool completes the current burst
 }
 
 func newPortableConn(s *Server, nc net.Conn, id int64) *portableConn {
-	c := &portableConn{nc: nc, done: make(chan struct{}, 1)}
+	c := &portableConn{nc: nc, stream: nc, done: make(chan struct{}, 1)}
 	c.session = s.newSession(id, nc.RemoteAddr().String())
 	c.sub.Done = func(*pool.Submission) { c.done <- struct{}{} }
 	if tc, ok := nc.(*net.TCPConn); ok {
@@ -45,6 +49,9 @@ func (c *portableConn) stopReading() { c.nc.SetReadDeadline(time.Unix(1, 0)) }
 
 func (c *portableConn) serve() {
 	defer c.nc.Close()
+	if c.server.cfg.TLS != nil && !c.handshake() {
+		return
+	}
 	for !c.closing {
 		if err := c.fill(); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -67,7 +74,7 @@ func (c *portableConn) serve() {
 // linger half-closes the connection and discards input until the client closes too, or until
 // lingerTimeout expires.
 func (c *portableConn) linger() {
-	tc, ok := c.nc.(*net.TCPConn)
+	tc, ok := c.stream.(interface{ CloseWrite() error })
 	if !ok || tc.CloseWrite() != nil {
 		return
 	}
@@ -79,7 +86,7 @@ func (c *portableConn) linger() {
 func (c *portableConn) fill() error {
 	c.in = prepareReadBuffer(c.in, c.start, portableReadBytes, false /* grow */)
 	c.start = 0
-	n, err := c.nc.Read(c.in[len(c.in):cap(c.in)])
+	n, err := c.stream.Read(c.in[len(c.in):cap(c.in)])
 	c.in = c.in[:len(c.in)+n]
 	c.server.stats.bytesIn.Add(uint64(n))
 	if n > 0 {
@@ -139,7 +146,7 @@ func (c *portableConn) flush() error {
 		return nil
 	}
 	c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout))
-	n, err := c.nc.Write(c.out.buf)
+	n, err := c.stream.Write(c.out.buf)
 	c.server.stats.bytesOut.Add(uint64(n))
 	c.out.reset()
 	c.resetBurst()

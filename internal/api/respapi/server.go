@@ -16,12 +16,13 @@
 // after the preceding burst has completed.
 //
 // On Linux, one event loop serves all connections (loop_linux.go). On other systems, or with
-// Config.Portable, each connection has a goroutine (portable.go). Both use the session type for all
-// command handling.
+// Config.Portable or Config.TLS, each connection has a goroutine (portable.go). Both use the session
+// type for all command handling.
 package respapi
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
@@ -53,6 +54,10 @@ type Config struct {
 	Backend Backend
 	// Portable selects a goroutine per connection instead of the Linux event loop.
 	Portable bool
+	// TLS, if not nil, is required of every connection, and implies Portable. HandshakeTimeout limits
+	// the handshake.
+	TLS              *tls.Config
+	HandshakeTimeout time.Duration
 	// AppliesPerKey must be set if the backend applies the operations of a submission independently
 	// for each key, as a table store does. Transactions are then submitted as explicit groups, which
 	// the backend may reject.
@@ -104,6 +109,9 @@ func New(cfg Config) (*Server, error) {
 	}
 	if cfg.WriteTimeout <= 0 {
 		cfg.WriteTimeout = 30 * time.Second
+	}
+	if cfg.HandshakeTimeout <= 0 {
+		cfg.HandshakeTimeout = 10 * time.Second
 	}
 	if cfg.Cursors == nil {
 		cfg.Cursors = cursor.NewTable(cfg.Node, nil)
@@ -232,7 +240,7 @@ const lingerTimeout = time.Second
 
 // startLoop starts the event loop, unless it is disabled or unsupported on this system.
 func (s *Server) startLoop() error {
-	if s.cfg.Portable {
+	if s.cfg.Portable || s.cfg.TLS != nil {
 		return nil
 	}
 	l, err := newEventLoop(s)
@@ -266,6 +274,8 @@ func (s *Server) accept(nc net.Conn) {
 		s.mu.Unlock()
 		if full {
 			s.stats.rejected.Add(1)
+		}
+		if full && s.cfg.TLS == nil { // with TLS, a reply would need a handshake
 			nc.SetWriteDeadline(time.Now().Add(time.Second))
 			io.WriteString(nc, "-ERR max number of clients reached\r\n")
 		}

@@ -1,0 +1,30 @@
+package respapi
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+)
+
+// handshake performs the TLS handshake and switches the connection to the encrypted stream. It
+// reports whether the handshake succeeded within Config.HandshakeTimeout.
+func (c *portableConn) handshake() bool {
+	cfg := &c.server.cfg
+	// Use a context, because setting a deadline could undo stopReading.
+	ctx, cancel := context.WithTimeout(context.Background(), cfg.HandshakeTimeout)
+	defer cancel()
+	conn := tls.Server(c.nc, cfg.TLS)
+	err := conn.HandshakeContext(ctx)
+	if err == nil {
+		c.stream = conn
+		return true
+	}
+	cfg.Logger.Debug("TLS handshake failed", "client", c.nc.RemoteAddr().String(), "error", err)
+	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil {
+		// The client is not speaking TLS. The send buffer is empty, so the write does not block.
+		io.WriteString(c.nc, "-ERR this port requires TLS (redis-cli: --tls)\r\n")
+		c.linger()
+	}
+	return false
+}
