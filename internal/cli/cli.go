@@ -1,5 +1,5 @@
-// Package cli implements the quipu command. It translates flags, environment variables and the .env
-// file into the Config structs of other packages, and translates errors into exit codes.
+// Package cli implements the quipu command. It translates flags, environment variables, the .env file
+// and the configuration file into the Config structs of other packages, and errors into exit codes.
 //
 // Each command is a struct that github.com/alecthomas/kong fills in according to its field tags. Kong
 // calls the struct's Run method to execute the command, and its optional Help method for the long
@@ -85,11 +85,14 @@ func Run(args []string, version string) int {
 
 	// Load does not override variables that are already set.
 	if err := godotenv.Load(); err != nil && !errors.Is(err, os.ErrNotExist) {
-		fmt.Fprintln(os.Stderr, "quipu: .env:", err)
+		printFatal(requestedLogFormat(args), fmt.Errorf(".env: %w", err))
 		return exitUsage
 	}
 	command, err := parser.Parse(escapeNegativeNumbers(expandAliases(args)))
-	if err != nil {
+	if err != nil && requestedLogFormat(args) == "json" {
+		printFatal("json", err)
+		return exitUsage
+	} else if err != nil {
 		parser.Errorf("%s", err)
 		fmt.Fprintln(os.Stderr, "see: quipu --help")
 		return exitUsage
@@ -100,7 +103,11 @@ func Run(args []string, version string) int {
 	context.AfterFunc(ctx, stop) // let a second signal terminate the process
 	command.BindTo(ctx, (*context.Context)(nil))
 	if err := command.Run(resolveVersion(version)); err != nil {
-		fmt.Fprintln(os.Stderr, "quipu:", err)
+		format := "text"
+		if command.Command() == "serve" {
+			format = selectedServe(command).LogFormat
+		}
+		printFatal(format, err)
 		if exit, ok := errors.AsType[*exitError](err); ok {
 			return exit.code
 		}

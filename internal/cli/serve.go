@@ -7,10 +7,13 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/signal"
 	"runtime"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/quipudb/quipu/internal/node"
 	"github.com/quipudb/quipu/internal/store/raftstore"
@@ -18,8 +21,10 @@ import (
 )
 
 type serveCmd struct {
-	Node     string `help:"Node name (default: the hostname)." env:"QUIPU_NODE"`
-	LogLevel string `help:"Minimum log level." env:"QUIPU_LOG_LEVEL" enum:"debug,info,warn,error" default:"info"`
+	Config    string `help:"YAML file whose keys are these flags; SIGHUP reloads it." env:"QUIPU_CONFIG" placeholder:"FILE"`
+	Node      string `help:"Node name (default: the hostname)." env:"QUIPU_NODE"`
+	LogLevel  string `help:"Minimum log level." env:"QUIPU_LOG_LEVEL" enum:"debug,info,warn,error" default:"info" reload:""`
+	LogFormat string `help:"Log format." env:"QUIPU_LOG_FORMAT" enum:"text,json" default:"text"`
 
 	MaxDowntime time.Duration `help:"Longest downtime of the cluster that needs no confirmation." env:"QUIPU_MAX_DOWNTIME" default:"720h"`
 
@@ -36,7 +41,7 @@ type serveCmd struct {
 type apiFlags struct {
 	HTTP          string        `help:"HTTP listen address." env:"QUIPU_HTTP" default:"127.0.0.1:8080" placeholder:"ADDR"`
 	RESP          string        `help:"Redis protocol listen address." env:"QUIPU_RESP" default:"127.0.0.1:6380" placeholder:"ADDR"`
-	Flush         string        `help:"Allow FLUSHDB and FLUSHALL." env:"QUIPU_FLUSH" enum:"on,off" default:"on"`
+	Flush         string        `help:"Allow FLUSHDB and FLUSHALL." env:"QUIPU_FLUSH" enum:"on,off" default:"on" reload:""`
 	PortableRESP  bool          `help:"Use a goroutine per Redis connection instead of an event loop." env:"QUIPU_PORTABLE_RESP"`
 	Deadline      time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 	ShutdownDelay time.Duration `help:"Time to keep serving after SIGTERM while /readyz fails." env:"QUIPU_SHUTDOWN_DELAY" default:"0s"`
@@ -66,35 +71,68 @@ type storageFlags struct {
 const drainTimeout = 30 * time.Second
 
 // Run serves until SIGINT or SIGTERM, and then completes in-flight requests. A second signal
-// terminates the process immediately, which does not lose acknowledged writes.
-func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
+// terminates the process immediately, which does not lose acknowledged writes. SIGHUP reloads the
+// configuration.
+func (c *serveCmd) Run(ctx context.Context, command *kong.Context, version buildVersion) error {
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP) // never undone, so that SIGHUP cannot interrupt a shutdown
 	supervisor.ExitWithDebugger()
 	ensureTwoProcs()
-	var level slog.Level
-	if err := level.UnmarshalText([]byte(c.LogLevel)); err != nil {
+	if err := c.complete(command); err != nil {
 		return err
 	}
-	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
+	level := new(slog.LevelVar)
+	level.Set(c.level())
+	logger := newLogger(c.LogFormat, level)
+	captureLibraryLogs(logger)
 
-	var err error
-	if c.Node, err = nodeName(c.Node); err != nil {
-		return err
-	}
-	cluster, err := c.clusterFlags.config()
+	cfg, err := c.nodeConfig(logger)
 	if err != nil {
 		return err
+	}
+	if cfg.Database != nil {
+		defer runtime.KeepAlive(ballast())
+	}
+	r := &reloader{started: command, level: level, logger: logger, current: command, config: cfg}
+	go r.run(ctx, hangups)
+	cfg.Version, cfg.ReloadFailed = string(version), r.failed.Load
+	return c.serve(ctx, cfg, r)
+}
+
+// complete fills in the flags from the configuration file, and the default node name.
+func (c *serveCmd) complete(command *kong.Context) (err error) {
+	if c.Config != "" {
+		if err := applyConfigFile(command, c.Config); err != nil {
+			return &exitError{exitUsage, err}
+		}
+	}
+	c.Node, err = nodeName(c.Node)
+	return err
+}
+
+func (c *serveCmd) level() slog.Level {
+	var level slog.Level
+	level.UnmarshalText([]byte(c.LogLevel)) // the flag's enum allows only valid names
+	return level
+}
+
+// nodeConfig translates the flags. It runs again for each reload, so it must have no side effects.
+func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
+	cluster, err := c.clusterFlags.config()
+	if err != nil {
+		return node.Config{}, err
 	}
 	detect, err := c.detectFlags.config()
 	if err != nil {
-		return err
+		return node.Config{}, err
 	}
 	db, err := c.databaseFlags.database(logger)
 	if err != nil {
-		return &exitError{exitUsage, err}
+		return node.Config{}, &exitError{exitUsage, err}
 	}
 	clockOffset, err := testClockOffset()
 	if err != nil {
-		return err
+		return node.Config{}, err
 	}
 
 	cfg := node.Config{
@@ -102,14 +140,13 @@ func (c *serveCmd) Run(ctx context.Context, version buildVersion) error {
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
 		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
-		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger, Version: string(version),
+		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger,
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey,
 	}
 	if db != nil {
 		cfg.Database = &db.Database
-		defer runtime.KeepAlive(ballast())
 	}
-	return c.serve(ctx, cfg)
+	return cfg, nil
 }
 
 // ensureTwoProcs raises the default GOMAXPROCS to 2 on a single-CPU machine, so that goroutines keep
@@ -127,7 +164,7 @@ func ensureTwoProcs() {
 func ballast() []byte { return make([]byte, 64<<20) }
 
 // serve starts a node and runs it until it fails or ctx is canceled.
-func (c *serveCmd) serve(ctx context.Context, cfg node.Config) error {
+func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader) error {
 	n, err := node.New(ctx, cfg)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -135,10 +172,15 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config) error {
 		}
 		return c.explainAddrInUse(explainFailure(err))
 	}
+	r.attach(n)
 	if err := n.Start(ctx); err != nil {
 		return err
 	}
-	printNodeBanner(n, cfg.Version)
+	if c.LogFormat == "json" { // log collectors often merge standard output into the log
+		cfg.Logger.Info("node started", "node", n.Name(), "version", cfg.Version, "http", n.HTTPAddr(), "resp", n.RESPAddr())
+	} else {
+		printNodeBanner(n, cfg.Version)
+	}
 
 	failure := c.waitForShutdown(ctx, n, cfg.Logger)
 	if failure != nil && !errors.Is(failure, raftstore.ErrRemoved) {

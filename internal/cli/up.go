@@ -9,11 +9,15 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
+
+	"github.com/charmbracelet/x/term"
 
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/supervisor"
@@ -99,7 +103,26 @@ func (c *upCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return s.Run(ctx)
+	return s.Run(cancelOnTerminalClose(ctx))
+}
+
+// cancelOnTerminalClose handles SIGHUP. It cancels the returned context if the terminal on standard
+// output was closed. Any other SIGHUP asks for a reload, which needs no action: the nodes have no
+// configuration file, and they poll their token file and certificates.
+func cancelOnTerminalClose(ctx context.Context) context.Context {
+	hadTerminal := term.IsTerminal(os.Stdout.Fd())
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for range hangups {
+			if hadTerminal && !term.IsTerminal(os.Stdout.Fd()) {
+				return
+			}
+		}
+	}()
+	return ctx
 }
 
 // reportRunning handles quipu up on a cluster that is already running. With --detach and the same

@@ -57,8 +57,10 @@ type Config struct {
 	// ClockOffset, if not nil, returns an amount to add to the wall clock. Tests use it to simulate a
 	// wrong clock.
 	ClockOffset func() time.Duration
-	Logger      *slog.Logger
-	Version     string
+	// ReloadFailed, if not nil, reports whether the last reload of the configuration was rejected.
+	ReloadFailed func() bool
+	Logger       *slog.Logger
+	Version      string
 }
 
 // Default values for Config.

@@ -72,6 +72,7 @@ type Node struct {
 	httpListener, respListener net.Listener
 	tls                        *tls.Config // nil without TLS
 
+	allowFlush     atomic.Bool // see Reconfigure
 	serving        atomic.Bool
 	markedNotReady atomic.Bool
 	stopping       atomic.Bool
@@ -162,10 +163,11 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), collector(n.leases.collect))
+	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect))
 	for _, c := range n.store.collectors() {
 		n.metrics.registry.MustRegister(c)
 	}
+	n.Reconfigure(n.cfg)
 	return nil
 }
 

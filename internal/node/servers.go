@@ -12,7 +12,7 @@ import (
 
 func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
-		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.cfg.AllowFlush, AppliesPerKey: n.cfg.Database != nil,
+		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load, AppliesPerKey: n.cfg.Database != nil,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 		TLS: n.tls,
 	}

@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -84,7 +85,9 @@ func (l *launcher) start(p *Program, logPath string) (*process, error) {
 // childEnv returns the supervisor's environment, so that settings such as QUIPU_DEADLINE apply to all
 // nodes. It omits per-node settings and the systemd variables meant for the supervisor.
 func childEnv() []string {
-	excluded := []string{"QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_"}
+	excluded := []string{
+		"QUIPU_CONFIG=", "QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_",
+	}
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return slices.ContainsFunc(excluded, func(prefix string) bool { return strings.HasPrefix(v, prefix) })
 	})
@@ -123,9 +126,18 @@ func (p *process) exitReason() string {
 		return "unexpected exit status 0"
 	}
 	if last := lastLine(p.logPath, p.logOffset); last != "" && p.exitCode() >= 0 {
-		return fmt.Sprintf("%v: %s", p.err, last)
+		return fmt.Sprintf("%v: %s", p.err, errorText(last))
 	}
 	return p.err.Error()
+}
+
+// errorText returns the error of a log line in JSON format, and any other line unchanged.
+func errorText(line string) string {
+	var record struct{ Error string }
+	if json.Unmarshal([]byte(line), &record) != nil || record.Error == "" {
+		return line
+	}
+	return strings.ReplaceAll(record.Error, "\n", "; ")
 }
 
 // lastLine returns the file's last line after the given offset, or "" if there is none.

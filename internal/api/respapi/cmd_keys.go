@@ -325,7 +325,7 @@ func planFlushDB(s *session, args [][]byte) string {
 	if errText := validateFlushArgs(args); errText != "" {
 		return errText
 	}
-	if !s.server.cfg.AllowFlush {
+	if !s.server.cfg.AllowFlush() {
 		return errFlushDisabled
 	}
 	if errText := s.checkWritable(); errText != "" {
@@ -338,7 +338,7 @@ func planFlushAll(s *session, args [][]byte) string {
 	if errText := validateFlushArgs(args); errText != "" {
 		return errText
 	}
-	if !s.server.cfg.AllowFlush {
+	if !s.server.cfg.AllowFlush() {
 		return errFlushDisabled
 	}
 	s.planSingle(quipu.Op{Kind: quipu.KindDropAll}, renderOK)

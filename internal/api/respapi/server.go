@@ -64,8 +64,8 @@ type Config struct {
 	AppliesPerKey bool
 	// Cursors holds the cursors of SCAN and SSCAN. If it is nil, only this server's cursors are valid.
 	Cursors *cursor.Table
-	// AllowFlush enables FLUSHDB and FLUSHALL.
-	AllowFlush bool
+	// AllowFlush reports whether FLUSHDB and FLUSHALL are enabled. If it is nil, they are not.
+	AllowFlush func() bool
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's
@@ -115,6 +115,9 @@ func New(cfg Config) (*Server, error) {
 	}
 	if cfg.Cursors == nil {
 		cfg.Cursors = cursor.NewTable(cfg.Node, nil)
+	}
+	if cfg.AllowFlush == nil {
+		cfg.AllowFlush = func() bool { return false }
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now

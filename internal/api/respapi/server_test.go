@@ -47,7 +47,7 @@ func startServer(t testing.TB, portable bool, configure func(*Config)) (addr str
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := Config{Backend: p, AllowFlush: true, Portable: portable}
+	cfg := Config{Backend: p, AllowFlush: func() bool { return true }, Portable: portable}
 	if configure != nil {
 		configure(&cfg)
 	}

@@ -1,0 +1,31 @@
+# An example for quipu serve --config. Each key is a flag in quipu serve --help, and every flag works
+# here. Flags and QUIPU_ variables override this file. SIGHUP applies the settings marked "reloadable".
+#
+# As it is, this file runs a single node on the loopback interface. A line that starts with "#" and no
+# space is an optional setting.
+
+# The node's name. The default is the hostname.
+#node: db1
+data: /var/lib/quipu
+
+http: 127.0.0.1:8080
+resp: 127.0.0.1:6380
+# Reject FLUSHDB, FLUSHALL and the deletion of tenants. Reloadable.
+flush: off
+# Keep serving for this long after SIGTERM, so that load balancers can move traffic away.
+shutdown-delay: 3s
+
+# Reject writes when the disk has less free space.
+min-free-space: 1GiB
+
+# debug, info, warn or error. Reloadable.
+log-level: info
+# text or json.
+log-format: json
+
+# A cluster. Set bootstrap on one node only.
+#peer: 10.0.0.1:7380
+#join:
+#  - 10.0.0.2:7380
+#  - 10.0.0.3:7380
+#bootstrap: true

@@ -1,0 +1,25 @@
+package node
+
+// ValidateConfig returns the error that New would return for an invalid cfg.
+func ValidateConfig(cfg Config) error { return cfg.validate() }
+
+// Reconfigure applies the settings of cfg that can change while the node runs, and ignores the others.
+// The caller must have checked cfg with ValidateConfig. It is safe to call while the node serves requests.
+//
+// To make a setting reloadable, apply it here and add the tag reload:"" to its flag.
+func (n *Node) Reconfigure(cfg Config) {
+	n.allowFlush.Store(cfg.AllowFlush)
+}
+
+// reloadCollector reports whether the last reload of each file succeeded.
+func (n *Node) reloadCollector() collector {
+	return func(emit emitFunc) {
+		status := n.files.Status()
+		if n.cfg.ReloadFailed != nil {
+			status["configuration"] = !n.cfg.ReloadFailed()
+		}
+		for file, ok := range status {
+			emit("quipu_reload_success", "1 if the last reload of the file succeeded.", gauge, boolToFloat(ok), "file", file)
+		}
+	}
+}
