@@ -42,6 +42,13 @@ const (
 	// when old IDs expire.
 	CodeIDsFull Code = 13
 
+	// The following codes are rejections by access control. The operation was not applied.
+
+	// CodeUnauthenticated means that the token is missing, unknown, revoked or expired.
+	CodeUnauthenticated Code = 24
+	// CodeForbidden means that the token or the node's configuration does not allow the operation.
+	CodeForbidden Code = 25
+
 	// The following codes are temporary failures. The operation was not applied, and a retry may
 	// succeed.
 
@@ -99,6 +106,9 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
 	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
 	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
+
+	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
+	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
 }
 
 // String returns the code's stable short name, such as "out-of-bounds". HTTP error responses use the
@@ -177,4 +187,7 @@ var (
 	ErrDeadline     = &Error{Code: CodeDeadline}
 	ErrNoMajority   = &Error{Code: CodeNoMajority}
 	ErrUnknown      = &Error{Code: CodeUnknown}
+
+	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
+	ErrForbidden       = &Error{Code: CodeForbidden}
 )

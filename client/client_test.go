@@ -31,7 +31,7 @@ func newAPIHandler(t *testing.T) http.Handler {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
-	s, err := httpapi.New(httpapi.Config{Backend: p})
+	s, err := httpapi.New(httpapi.Config{Backend: p, AllowFlush: func() bool { return true }})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -101,7 +101,7 @@ func httpRequest(op quipu.Op, id string) string {
 	default:
 		head, body = "POST "+tenant+"counters/"+op.Name+"/add", fmt.Sprintf(`{"delta":%d}`, op.Value)
 	}
-	head += " HTTP/1.1\r\nHost: quipu\r\n"
+	head += " HTTP/1.1\r\nHost: localhost\r\n"
 	if id != "" {
 		head += "Idempotency-Key: " + id + "\r\n"
 	}

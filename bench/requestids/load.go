@@ -145,7 +145,7 @@ func (l load) build(rng *rand.Rand, counters int, withIDs bool) request {
 	}
 	if l.http {
 		req.data = append(req.data, ']')
-		const format = "POST /v1/batch HTTP/1.1\r\nHost: bench\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
+		const format = "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
 		head := fmt.Sprintf(format, len(req.data))
 		req.data = append([]byte(head), req.data...)
 		for i := range req.idOffsets {

@@ -54,6 +54,7 @@ type commands struct {
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
+	Token    tokenCmd    `cmd:"" group:"admin" help:"Create, list or revoke access tokens."`
 	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`
 	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready."`
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file."`
@@ -64,8 +65,8 @@ type commands struct {
 	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`
 	Bench    benchCmd    `cmd:"" group:"admin" help:"Measure a server's throughput and latency."`
 
-	Completion completionCmd `cmd:"" help:"Print a completion script for bash, zsh or fish." group:"other"`
-	Version    versionCmd    `cmd:"" help:"Print the version." group:"other"`
+	Completion completionCmd `cmd:"" group:"admin" help:"Print a completion script for bash, zsh or fish."`
+	Version    versionCmd    `cmd:"" group:"admin" help:"Print the version."`
 }
 
 // Run executes a command line, given without the program name, and returns its exit code. If

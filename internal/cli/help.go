@@ -12,10 +12,10 @@ import (
 var helpGroups = []kong.Group{
 	{Key: "run", Title: "Servers:"},
 	{Key: "data", Title: "Data:"},
-	{Key: "admin", Title: "Administration:"},
-	{Key: "other", Title: "Other:"},
+	{Key: "admin", Title: "Administration and tools:"},
 
 	{Key: "api", Title: "Client API:"},
+	{Key: "access", Title: "Access control:"},
 	{Key: "request-ids", Title: "Request IDs:"},
 	{Key: "storage", Title: "Storage:"},
 	{Key: "cluster", Title: "Cluster:"},

@@ -30,6 +30,7 @@ type serveCmd struct {
 
 	apiFlags         `embed:"" group:"api"`
 	certificateFlags `embed:"" group:"api"`
+	accessFlags      `embed:"" group:"access"`
 	requestIDFlags   `embed:"" group:"request-ids"`
 	storageFlags     `embed:"" group:"storage"`
 	clusterFlags     `embed:"" group:"cluster"`
@@ -41,7 +42,7 @@ type serveCmd struct {
 type apiFlags struct {
 	HTTP          string        `help:"HTTP listen address." env:"QUIPU_HTTP" default:"127.0.0.1:8080" placeholder:"ADDR"`
 	RESP          string        `help:"Redis protocol listen address." env:"QUIPU_RESP" default:"127.0.0.1:6380" placeholder:"ADDR"`
-	Flush         string        `help:"Allow FLUSHDB and FLUSHALL." env:"QUIPU_FLUSH" enum:"on,off" default:"on" reload:""`
+	Flush         string        `help:"Allow FLUSHDB, FLUSHALL and tenant deletion." env:"QUIPU_FLUSH" enum:"on,off" default:"on" reload:""`
 	PortableRESP  bool          `help:"Use a goroutine per Redis connection instead of an event loop." env:"QUIPU_PORTABLE_RESP"`
 	Deadline      time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 	ShutdownDelay time.Duration `help:"Time to keep serving after SIGTERM while /readyz fails." env:"QUIPU_SHUTDOWN_DELAY" default:"0s"`
@@ -141,7 +142,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
 		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger,
-		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey,
+		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
 	}
 	if db != nil {
 		cfg.Database = &db.Database

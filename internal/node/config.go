@@ -24,7 +24,9 @@ type Config struct {
 	// TLSCertFile and TLSKeyFile are the paths of a PEM certificate chain and its key. If they are set,
 	// HTTP and RESP require TLS. The files are reloaded when they change.
 	TLSCertFile, TLSKeyFile string
-	// AllowFlush enables the Redis commands FLUSHDB and FLUSHALL.
+	// Access configures authentication.
+	Access Access
+	// AllowFlush enables tenant deletion and the Redis commands FLUSHDB and FLUSHALL.
 	AllowFlush bool
 	// RequestIDRetention is how long request IDs are remembered.
 	RequestIDRetention time.Duration

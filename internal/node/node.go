@@ -34,6 +34,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
@@ -59,6 +60,7 @@ type Node struct {
 	files        *reload.Watcher // tokens and certificates
 	stopWatching context.CancelFunc
 
+	guard *auth.Guard
 	store storeBackend
 	pool  *pool.Pool
 	meter *nodecounter.Meter
@@ -127,6 +129,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if n.respListener, err = net.Listen("tcp", n.cfg.RESPAddr); err != nil {
 		return fmt.Errorf("listen for RESP: %w", err)
 	}
+	if err := n.openGuard(); err != nil {
+		return err
+	}
 
 	n.metrics = newMetrics(n.cfg.Version)
 	if err := n.loadCertificate(); err != nil {
@@ -163,7 +168,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect))
+	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect), collector(n.collectAccess))
 	for _, c := range n.store.collectors() {
 		n.metrics.registry.MustRegister(c)
 	}

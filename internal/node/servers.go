@@ -12,6 +12,7 @@ import (
 
 func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
+		Auth:    n.guard,
 		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load, AppliesPerKey: n.cfg.Database != nil,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 		TLS: n.tls,
@@ -20,6 +21,7 @@ func (n *Node) respConfig() respapi.Config {
 
 func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
+		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load, Profiling: true,
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), TLS: n.tls,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,

@@ -176,6 +176,10 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		results = s.commit(r, ops, groups)
 	}
 
+	if isDenial(results[0].Code) { // a denial applies to the whole batch
+		writeProblem(w, r, resultProblem(&results[0]))
+		return
+	}
 	status := http.StatusOK
 	if failure := primaryFailure(results); failure >= 0 && (atomic || isRequestFailure(results)) {
 		status = statusOf(results[failure].Code)

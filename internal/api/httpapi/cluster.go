@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -70,42 +71,42 @@ func (s *Server) clusterRoutes() []route {
 	const node = "/v1/nodes/{node}"
 	return []route{
 		{
-			method: "GET", path: "/v1/nodes", id: "listNodes", tag: "cluster",
+			method: "GET", path: "/v1/nodes", id: "listNodes", tag: "cluster", rule: auth.Monitor,
 			summary: "List the cluster's nodes as seen by this node.",
 			handler: s.handleListNodes, response: Nodes{}, monitoring: true,
 		},
 		{
-			method: "GET", path: node + "/counters", id: "nodeCounters", tag: "cluster",
+			method: "GET", path: node + "/counters", id: "nodeCounters", tag: "cluster", rule: auth.Monitor,
 			summary: "Read the node counters of a live or dead node.",
 			handler: s.handleNodeCounters, query: readQuery, response: NodeCounters{}, monitoring: true,
 			errorStatuses: []int{http.StatusNotFound},
 		},
 		{
-			method: "DELETE", path: node, id: "removeNode", tag: "cluster",
+			method: "DELETE", path: node, id: "removeNode", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Permanently remove a node from the cluster.",
 			handler: s.handleRemoveNode, response: nodeChangeJSON{},
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
 		{
-			method: "POST", path: node + "/transfer", id: "transferLeadership", tag: "cluster",
+			method: "POST", path: node + "/transfer", id: "transferLeadership", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Make a node the leader.",
 			handler: s.handleNodeChange(s.cfg.Cluster.TransferTo), response: nodeChangeJSON{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
-			method: "GET", path: "/v1/clock", id: "getClock", tag: "cluster",
+			method: "GET", path: "/v1/clock", id: "getClock", tag: "cluster", rule: auth.Monitor,
 			summary: "Compare log time with the wall clock.",
 			handler: s.handleClock, response: Clock{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
-			method: "POST", path: "/v1/clock/reset", id: "resetClock", tag: "cluster",
+			method: "POST", path: "/v1/clock/reset", id: "resetClock", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Set log time to the wall clock. Moving it forward expires data.",
 			handler: s.handleResetClock, response: Clock{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
-			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster",
+			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Download a consistent backup as a tar archive for quipu restore.",
 			handler: s.handleBackup, raw: true,
 		},
@@ -116,7 +117,7 @@ func (s *Server) clusterRoutes() []route {
 // the response. Restoring a truncated backup fails.
 func (s *Server) handleBackup(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/x-tar")
-	out := &deadlineWriter{w: w, controller: http.NewResponseController(w), timeout: s.cfg.ReadTimeout}
+	out := &deadlineWriter{w: adminWriter{w, r}, controller: http.NewResponseController(w), timeout: s.cfg.ReadTimeout}
 	err := s.cfg.Cluster.Backup(r.Context(), out)
 	switch {
 	case err == nil:
@@ -126,6 +127,19 @@ func (s *Server) handleBackup(w http.ResponseWriter, r *http.Request) {
 		s.cfg.Logger.Error("backup aborted", "error", err)
 		panic(http.ErrAbortHandler)
 	}
+}
+
+// adminWriter fails once the token of a request no longer allows administration. It stops a download.
+type adminWriter struct {
+	w io.Writer
+	r *http.Request
+}
+
+func (a adminWriter) Write(p []byte) (int, error) {
+	if err := authorize(a.r.Context(), auth.ClusterAdmin, ""); err != nil {
+		return 0, err
+	}
+	return a.w.Write(p)
 }
 
 // deadlineWriter renews the write deadline before each write, so that a backup can take any amount of

@@ -13,15 +13,21 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-func (s *Server) handleReadyz(w http.ResponseWriter, _ *http.Request) {
+// handleReadyz needs no token, but gives reasons only to callers that may monitor the node.
+func (s *Server) handleReadyz(w http.ResponseWriter, r *http.Request) {
+	detailed := s.mayMonitor(r)
 	if err := s.cfg.Ready(); err != nil {
+		text := "not ready"
+		if detailed {
+			text += ": " + err.Error()
+		}
 		w.Header().Set("Retry-After", "1")
-		http.Error(w, "not ready: "+err.Error(), http.StatusServiceUnavailable)
+		http.Error(w, text, http.StatusServiceUnavailable)
 		return
 	}
 	w.Write([]byte("ready\n"))
 	// A clock problem affects all nodes at once, so failing the check would only cause an outage.
-	if s.cfg.Cluster != nil {
+	if s.cfg.Cluster != nil && detailed {
 		if clock, _ := s.cfg.Cluster.Clock(); clock.Warning != "" {
 			w.Write([]byte("warning: " + clock.Warning + "\n"))
 		}
@@ -153,6 +159,10 @@ func (s *Server) handleItemWrite(kind quipu.Kind) http.HandlerFunc {
 }
 
 func (s *Server) handleDropTenant(w http.ResponseWriter, r *http.Request) {
+	if s.cfg.AllowFlush == nil || !s.cfg.AllowFlush() {
+		writeError(w, r, forbidden("deleting tenants is disabled on this node (--flush=off)"))
+		return
+	}
 	s.serveWrite(w, r, quipu.KindDropTenant, &struct{}{}, func(*quipu.Op) error { return nil })
 }
 

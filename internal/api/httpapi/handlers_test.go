@@ -22,7 +22,7 @@ func newTestHandler(t testing.TB) http.Handler {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	s, err := New(Config{Backend: p})
+	s, err := New(Config{Backend: p, AllowFlush: allowFlush})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -254,3 +254,5 @@ func BenchmarkParseBatch(b *testing.B) {
 		}
 	}
 }
+
+func allowFlush() bool { return true }

@@ -137,7 +137,8 @@ func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
 	s, err := New(Config{
-		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore, Status: exampleStatus,
+		AllowFlush: allowFlush,
+		Backend:    p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore, Status: exampleStatus,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -43,6 +43,9 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeDeadline:     http.StatusServiceUnavailable,
 	quipu.CodeNoMajority:   http.StatusServiceUnavailable,
 	quipu.CodeUnknown:      http.StatusGatewayTimeout,
+
+	quipu.CodeUnauthenticated: http.StatusUnauthorized,
+	quipu.CodeForbidden:       http.StatusForbidden,
 }
 
 func statusOf(c quipu.Code) int {
@@ -98,6 +101,7 @@ func resultProblem(r *quipu.Result) problem {
 func writeProblem(w http.ResponseWriter, r *http.Request, p problem) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	setRetryAfter(w, int(p.Status))
+	setChallenge(w, int(p.Status))
 	body, _ := json.Marshal(p, json.StringifyNumbers(wantsQuotedInts(r))) // cannot fail for these field types
 	w.WriteHeader(int(p.Status))
 	w.Write(append(body, '\n'))

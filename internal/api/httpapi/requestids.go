@@ -8,6 +8,7 @@ import (
 	"net/http"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -41,12 +42,12 @@ func (s *Server) requestIDRoutes() []route {
 	const path = "/v1/request-ids"
 	return []route{
 		{
-			method: "GET", path: path, id: "listRequestIDs", tag: "migration",
+			method: "GET", path: path, id: "listRequestIDs", tag: "migration", rule: auth.ClusterAdmin,
 			summary: "List the retained request IDs in unspecified order.",
 			handler: s.handleListRequestIDs, query: []queryParameter{limitParam, cursorParam}, response: usedIDsJSON{},
 		},
 		{
-			method: "POST", path: path, id: "importRequestIDs", tag: "migration",
+			method: "POST", path: path, id: "importRequestIDs", tag: "migration", rule: auth.ClusterAdmin,
 			summary: "Import request IDs from another cluster without applying their operations.",
 			handler: s.handleImportRequestIDs, request: importRequestJSON{}, response: importResponseJSON{},
 			errorStatuses: []int{http.StatusForbidden, http.StatusConflict},
@@ -122,6 +123,9 @@ func (s *Server) handleImportRequestIDs(w http.ResponseWriter, r *http.Request) 
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
 			err = &quipu.Error{Code: e.Code, Field: fmt.Sprintf("ids/%d/%s", i, e.Field), Message: fmt.Sprintf("request ID %d: %s", i, e.Error())}
 		}
+	}
+	if err == nil {
+		err = authorize(r.Context(), auth.ClusterAdmin, "") // the body may have arrived slowly
 	}
 	if err == nil && !s.importMu.TryLock() {
 		err = &quipu.Error{Code: quipu.CodeBusy, Message: "another request ID import is in progress on this node; retry later"}

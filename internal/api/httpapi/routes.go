@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -17,6 +18,7 @@ type route struct {
 	method, path      string // in http.ServeMux pattern syntax
 	id, summary       string // OpenAPI operationId and summary
 	tag               string // OpenAPI tag
+	rule              auth.Rule
 	handler           http.HandlerFunc
 	query             []queryParameter
 	request, response any   // zero values of the JSON body types, or nil for no body
@@ -25,6 +27,7 @@ type route struct {
 	noPreconditions   bool  // a write that does not accept If-Match or If-None-Match
 	etag              bool  // the response has an ETag header
 	monitoring        bool  // a health check or status request, which Stats does not count
+	undocumented      bool  // omitted from /openapi.json
 	errorStatuses     []int // in addition to commonErrorStatuses
 }
 
@@ -76,16 +79,19 @@ func (s *Server) routeTable() []route {
 	if s.cfg.RequestIDs != nil {
 		table = append(table, s.requestIDRoutes()...)
 	}
+	if s.cfg.Profiling {
+		table = append(table, pprofRoutes()...)
+	}
 	if s.cfg.Metrics != nil {
 		table = append(table, route{
-			method: "GET", path: "/metrics", id: "metrics", tag: "node",
+			method: "GET", path: "/metrics", id: "metrics", tag: "node", rule: auth.Monitor,
 			summary: "Get Prometheus metrics.",
 			handler: s.cfg.Metrics.ServeHTTP, raw: true, monitoring: true,
 		})
 	}
 	if s.cfg.Dashboard != nil {
 		table = append(table, route{
-			method: "GET", path: "/{$}", id: "dashboard", tag: "node",
+			method: "GET", path: "/{$}", id: "dashboard", tag: "node", rule: auth.Monitor,
 			summary: "Get the HTML status page.",
 			handler: s.cfg.Dashboard.ServeHTTP, raw: true, monitoring: true,
 		})
@@ -100,37 +106,37 @@ func (s *Server) counterRoutes() []route {
 	)
 	return []route{
 		{
-			method: "POST", path: counter + "/add", id: "addToCounter", tag: "counters",
+			method: "POST", path: counter + "/add", id: "addToCounter", tag: "counters", rule: auth.TenantWrite,
 			summary: "Add to a counter. A new counter starts at 0.",
 			handler: s.handleAdd, request: addJSON{}, response: writeResponseJSON{},
 			writes: true, etag: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "POST", path: counter + "/reset", id: "resetCounter", tag: "counters",
+			method: "POST", path: counter + "/reset", id: "resetCounter", tag: "counters", rule: auth.TenantWrite,
 			summary: "Set a counter to 0 and return its previous value.",
 			handler: s.handleReset, request: resetJSON{}, response: writeResponseJSON{},
 			writes: true, etag: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "GET", path: counter, id: "getCounter", tag: "counters",
+			method: "GET", path: counter, id: "getCounter", tag: "counters", rule: auth.TenantRead,
 			summary: "Read a counter.",
 			handler: s.handleGet, query: readQuery, response: counterResponseJSON{}, etag: true,
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
 		{
-			method: "PUT", path: counter, id: "setCounter", tag: "counters",
+			method: "PUT", path: counter, id: "setCounter", tag: "counters", rule: auth.TenantWrite,
 			summary: "Set a counter.",
 			handler: s.handleSet, request: putJSON{}, response: writeResponseJSON{},
 			writes: true, etag: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "DELETE", path: counter, id: "deleteCounter", tag: "counters",
+			method: "DELETE", path: counter, id: "deleteCounter", tag: "counters", rule: auth.TenantWrite,
 			summary: "Delete a counter.",
 			handler: s.handleDelete(quipu.KindCounter), response: writeResponseJSON{},
 			writes: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "GET", path: counters, id: "listCounters", tag: "counters",
+			method: "GET", path: counters, id: "listCounters", tag: "counters", rule: auth.TenantRead,
 			summary: "List counters, sorted by name.",
 			handler: s.handleList(store.ListNames, quipu.KindCounter), query: pageQuery, response: countersJSON{},
 		},
@@ -144,60 +150,60 @@ func (s *Server) itemSetRoutes() []route {
 	)
 	return []route{
 		{
-			method: "GET", path: sets, id: "listSets", tag: "sets",
+			method: "GET", path: sets, id: "listSets", tag: "sets", rule: auth.TenantRead,
 			summary: "List sets, sorted by name.",
 			handler: s.handleList(store.ListNames, quipu.KindItems), query: pageQuery, response: setsJSON{},
 		},
 		{
-			method: "GET", path: set + "/items", id: "listItems", tag: "sets",
+			method: "GET", path: set + "/items", id: "listItems", tag: "sets", rule: auth.TenantRead,
 			summary: "List the items of a set in sorted order.",
 			handler: s.handleListItems, query: pageQuery, response: itemsJSON{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
-			method: "POST", path: set + "/items", id: "addItems", tag: "sets",
+			method: "POST", path: set + "/items", id: "addItems", tag: "sets", rule: auth.TenantWrite,
 			summary: "Atomically add items to a set. Duplicates count once.",
 			handler: s.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{},
 			writes: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "PUT", path: set + "/items/{item}", id: "addItem", tag: "sets",
+			method: "PUT", path: set + "/items/{item}", id: "addItem", tag: "sets", rule: auth.TenantWrite,
 			summary: "Add one item.",
 			handler: s.handleItemWrite(quipu.KindAddItem), response: writeResponseJSON{},
 			writes: true, etag: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "DELETE", path: set + "/items/{item}", id: "removeItem", tag: "sets",
+			method: "DELETE", path: set + "/items/{item}", id: "removeItem", tag: "sets", rule: auth.TenantWrite,
 			summary: "Remove one item.",
 			handler: s.handleItemWrite(quipu.KindRemoveItem), response: writeResponseJSON{},
 			writes: true, etag: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "GET", path: set + "/items/{item}", id: "hasItem", tag: "sets",
+			method: "GET", path: set + "/items/{item}", id: "hasItem", tag: "sets", rule: auth.TenantRead,
 			summary: "Check whether an item is in the set.",
 			handler: s.handleHasItem, query: readQuery, response: memberJSON{},
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
 		{
-			method: "GET", path: set + "/count", id: "countItems", tag: "sets",
+			method: "GET", path: set + "/count", id: "countItems", tag: "sets", rule: auth.TenantRead,
 			summary: "Count a set's distinct items.",
 			handler: s.handleCountItems, query: readQuery, response: countJSON{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{
-			method: "DELETE", path: set, id: "deleteSet", tag: "sets",
+			method: "DELETE", path: set, id: "deleteSet", tag: "sets", rule: auth.TenantWrite,
 			summary: "Delete a set.",
 			handler: s.handleDelete(quipu.KindItems), response: writeResponseJSON{},
 			writes: true, errorStatuses: writeErrors,
 		},
 		{
-			method: "POST", path: "/items", id: "postItems", tag: "items",
+			method: "POST", path: "/items", id: "postItems", tag: "items", rule: auth.AnyWriter,
 			summary: "Atomically add each item to the set named 'items' in its tenant.",
 			handler: s.handlePostItems, request: []itemJSON{}, response: messageJSON{},
 			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
 		},
 		{
-			method: "GET", path: "/items/{tenant}/count", id: "countTenantItems", tag: "items",
+			method: "GET", path: "/items/{tenant}/count", id: "countTenantItems", tag: "items", rule: auth.TenantRead,
 			summary: "Count the distinct items of a tenant.",
 			handler: s.handleCountTenantItems, query: readQuery, response: countJSON{},
 			errorStatuses: []int{http.StatusConflict},
@@ -208,12 +214,12 @@ func (s *Server) itemSetRoutes() []route {
 func (s *Server) tenantRoutes() []route {
 	return []route{
 		{
-			method: "GET", path: "/v1/tenants", id: "listTenants", tag: "tenants",
+			method: "GET", path: "/v1/tenants", id: "listTenants", tag: "tenants", rule: auth.AnyToken,
 			summary: "List tenants.",
 			handler: s.handleList(store.ListTenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{},
 		},
 		{
-			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants",
+			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants", rule: auth.TenantAdmin,
 			summary: "Delete all counters and sets of a tenant.",
 			handler: s.handleDropTenant, response: writeResponseJSON{},
 			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
@@ -224,7 +230,7 @@ func (s *Server) tenantRoutes() []route {
 func (s *Server) batchRoutes() []route {
 	return []route{
 		{
-			method: "POST", path: "/v1/batch", id: "batch", tag: "batch",
+			method: "POST", path: "/v1/batch", id: "batch", tag: "batch", rule: auth.AnyToken,
 			summary: "Run up to 10,000 operations in order, independently or atomically.",
 			handler: s.handleBatch, query: batchQuery, request: []opJSON{}, response: []resultJSON{},
 			writes: true, noPreconditions: true, errorStatuses: writeErrors,
@@ -235,28 +241,28 @@ func (s *Server) batchRoutes() []route {
 func (s *Server) statusRoutes() []route {
 	return []route{
 		{
-			method: "GET", path: "/v1/status", id: "status", tag: "node",
+			method: "GET", path: "/v1/status", id: "status", tag: "node", rule: auth.Monitor,
 			summary: "Get the node's status and node counters.",
 			handler: s.handleStatus, response: NodeStatus{}, monitoring: true,
 			errorStatuses: []int{http.StatusNotFound},
 		},
 		{
-			method: "GET", path: "/health", id: "health", tag: "node",
+			method: "GET", path: "/health", id: "health", tag: "node", rule: auth.Public,
 			summary: "Liveness check (JSON).",
 			handler: s.handleHealth, response: healthJSON{}, monitoring: true,
 		},
 		{
-			method: "GET", path: "/livez", id: "livez", tag: "node",
+			method: "GET", path: "/livez", id: "livez", tag: "node", rule: auth.Public,
 			summary: "Liveness check (plain text).",
 			handler: s.handleLivez, raw: true, monitoring: true,
 		},
 		{
-			method: "GET", path: "/readyz", id: "readyz", tag: "node",
+			method: "GET", path: "/readyz", id: "readyz", tag: "node", rule: auth.Public,
 			summary: "Readiness check: 200 if the node can serve requests, otherwise 503.",
 			handler: s.handleReadyz, raw: true, monitoring: true,
 		},
 		{
-			method: "GET", path: "/openapi.json", id: "openapi", tag: "node",
+			method: "GET", path: "/openapi.json", id: "openapi", tag: "node", rule: auth.AnyToken,
 			summary: "Get this OpenAPI document.",
 			handler: s.handleOpenAPI, response: map[string]any{},
 		},
@@ -265,17 +271,18 @@ func (s *Server) statusRoutes() []route {
 
 func (s *Server) newHandler() http.Handler {
 	table := s.routeTable()
-	s.openAPIDoc = buildOpenAPI(table)
+	s.openAPIDoc = buildOpenAPI(slices.DeleteFunc(slices.Clone(table), func(r route) bool { return r.undocumented }))
 	mux := http.NewServeMux()
 	uncounted := make(map[string]bool)
 	for _, r := range table {
 		pattern := r.method + " " + r.path
-		mux.HandleFunc(pattern, r.withQueryCheck())
+		mux.HandleFunc(pattern, s.withAccessCheck(r.rule, r.id, r.withQueryCheck()))
 		uncounted[pattern] = r.monitoring
 	}
+	unmatched := s.withAccessCheck(auth.AnyToken, "unknown", func(w http.ResponseWriter, r *http.Request) { handleUnmatched(w, r, mux) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if !serveSlashName(w, r, mux) {
-			handleUnmatched(w, r, mux)
+			unmatched(w, r)
 		}
 	})
 	return s.withStats(requireCleanPath(mux), uncounted)
@@ -307,7 +314,7 @@ func serveSlashName(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) 
 // tenant.
 func requireCleanPath(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if p := r.URL.EscapedPath(); p != "" && path.Clean(p) != p {
+		if p := r.URL.EscapedPath(); p != "" && p != pprofIndex && path.Clean(p) != p {
 			writeError(w, r, quipu.Invalid("path", `must not contain empty, "." or ".." segments; encode the dots of such a name as %%2E`))
 			return
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -35,6 +36,15 @@ type Backend interface {
 // Config configures a Server. Only Backend is required.
 type Config struct {
 	Backend Backend
+	// Auth authenticates requests. If it is nil, every client is an administrator.
+	Auth *auth.Guard
+	// AllowedHosts lists the names, besides IP addresses, that the Host header may have while
+	// authentication is off. If it is nil or contains "*", any name is allowed.
+	AllowedHosts []string
+	// AllowFlush reports whether tenants may be deleted. If it is nil, they may not.
+	AllowFlush func() bool
+	// Profiling enables the routes under /debug/pprof/.
+	Profiling bool
 	// Ready returns nil if the node can serve requests, and the reason otherwise.
 	Ready func() error
 	// Status returns the response of GET /v1/status.
@@ -84,6 +94,9 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Backend == nil {
 		return nil, errors.New("httpapi: Config.Backend is required")
 	}
+	if cfg.Auth == nil {
+		cfg.Auth = auth.NewGuard(auth.Config{})
+	}
 	if cfg.Ready == nil {
 		cfg.Ready = func() error { return nil }
 	}
@@ -112,7 +125,7 @@ func New(cfg Config) (*Server, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	s := &Server{cfg: cfg, onPanic: crash}
-	s.cfg.Backend = failStopBackend{cfg.Backend, s}
+	s.cfg.Backend = newCheckedBackend(failStopBackend{cfg.Backend, s})
 	if cfg.RequestIDs != nil {
 		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}
 	}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 )
 
 // Tenants backs the routes that get and set a tenant's mode. It must be safe for concurrent use.
@@ -24,12 +25,12 @@ type TenantMode struct {
 func (s *Server) tenantModeRoutes() []route {
 	return []route{
 		{
-			method: "GET", path: tenantPath, id: "getTenant", tag: "tenants",
+			method: "GET", path: tenantPath, id: "getTenant", tag: "tenants", rule: auth.TenantRead,
 			summary: "Get a tenant's mode.",
 			handler: s.handleGetTenantMode, response: TenantMode{},
 		},
 		{
-			method: "PUT", path: tenantPath, id: "setTenant", tag: "tenants",
+			method: "PUT", path: tenantPath, id: "setTenant", tag: "tenants", rule: auth.TenantAdmin,
 			summary: "Set a tenant's mode. Allowed only before the first write to the tenant.",
 			handler: s.handleSetTenantMode, request: TenantMode{}, response: TenantMode{},
 			errorStatuses: unconditionalWriteErrors,
@@ -63,6 +64,9 @@ func (s *Server) handleSetTenantMode(w http.ResponseWriter, r *http.Request) {
 	}
 	if err == nil && body.Mode != "spread" && body.Mode != "strict" {
 		err = quipu.Invalid("mode", "must be spread or strict, not %q", body.Mode)
+	}
+	if err == nil {
+		err = authorize(ctx, auth.TenantAdmin, op.Tenant) // the body may have arrived slowly
 	}
 	if err == nil {
 		err = s.cfg.Tenants.SetTenantMode(ctx, op.Tenant, body.Mode)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 )
 
 // This file implements connection and server commands, such as HELLO, CONFIG and INFO.
@@ -44,22 +45,27 @@ func planPing(s *session, args [][]byte) string {
 
 func planEcho(s *session, args [][]byte) string { return s.replyBulk(string(args[1])) }
 
-// planSelect implements SELECT, which accepts a database number or a tenant name.
+// planSelect implements SELECT, which accepts a database number or a tenant name. Database 0 is the
+// token's first tenant.
 func planSelect(s *session, args [][]byte) string {
 	name := string(args[1])
+	named := true
 	if n, ok := parseInt(args[1]); ok {
 		if n < 0 || n > maxDatabase {
 			return "ERR DB index is out of range"
 		}
-		name = quipu.DefaultTenant
-		if n > 0 {
+		name, named = s.caller.FirstTenant(), n > 0
+		if named {
 			name = "db" + strconv.FormatInt(n, 10)
 		}
 	}
 	if err := quipu.ValidateTenant(name); err != nil {
 		return "ERR invalid DB index"
 	}
-	s.tenant = name
+	if errText := s.authorize(auth.TenantRead, "select", name); errText != "" {
+		return errText
+	}
+	s.tenant, s.tenantNamed = name, named
 	return s.replySimple("OK")
 }
 
@@ -81,25 +87,9 @@ func planHello(s *session, args [][]byte) string {
 			return "NOPROTO unsupported protocol version"
 		}
 	}
-	name := s.clientName
-	for i := 2; i < len(args); i++ {
-		switch lowerKeyword(args[i]) {
-		case "setname":
-			i++
-			if i >= len(args) {
-				return "ERR Syntax error in HELLO option 'setname'"
-			}
-			if errText := validateClientName(args[i]); errText != "" {
-				return errText
-			}
-			name = string(args[i])
-		case "auth":
-			return errNoAuth
-		default:
-			return "ERR Syntax error in HELLO option '" + sanitize(args[i]) + "'"
-		}
+	if errText := s.applyHelloOptions(args[min(2, len(args)):]); errText != "" {
+		return errText
 	}
-	s.clientName = name
 	// Switch protocols only when rendering, so that earlier replies in the burst use the old protocol.
 	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
 		s.out.resp3 = resp3
@@ -127,13 +117,38 @@ func planHello(s *session, args [][]byte) string {
 	return ""
 }
 
+// applyHelloOptions applies the AUTH and SETNAME options of HELLO. It changes nothing if it fails.
+func (s *session) applyHelloOptions(options [][]byte) string {
+	name := s.clientName
+	var secret []byte
+	hasAuth := false
+	for len(options) > 0 {
+		switch option := lowerKeyword(options[0]); {
+		case option == "setname" && len(options) >= 2:
+			if errText := validateClientName(options[1]); errText != "" {
+				return errText
+			}
+			name, options = string(options[1]), options[2:]
+		case option == "auth" && len(options) >= 3:
+			secret, hasAuth, options = options[2], true, options[3:]
+		default:
+			return "ERR Syntax error in HELLO option '" + sanitize(options[0]) + "'"
+		}
+	}
+	if hasAuth {
+		if errText := s.login("hello", secret); errText != "" {
+			return errText
+		}
+	}
+	if !s.caller.Authenticated() {
+		return errHelloNoAuth
+	}
+	s.clientName = name
+	return ""
+}
+
 // redisVersion is the Redis version that the server emulates and reports to clients.
 const redisVersion = "7.0.15"
-
-const errNoAuth = "ERR AUTH <password> called without any password configured for the default user. " +
-	"Are you sure your configuration is correct?"
-
-func planAuth(*session, [][]byte) string { return errNoAuth }
 
 func planQuit(s *session, _ [][]byte) string {
 	s.closing = true
@@ -143,9 +158,8 @@ func planQuit(s *session, _ [][]byte) string {
 func planReset(s *session, _ [][]byte) string {
 	s.multi = nil
 	s.watches = nil
-	s.tenant = quipu.DefaultTenant
-	s.clientName = ""
-	s.readOnly = false
+	s.settings = settings{tenant: quipu.DefaultTenant}
+	s.caller.Logout()
 	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
 		s.out.resp3 = false
 		s.out.simple("RESET")
@@ -336,22 +350,26 @@ func (c *command) writeInfo(w *writer) {
 	} else {
 		w.simple("readonly")
 	}
-	w.int(int64(c.firstKey))
-	w.int(int64(c.lastKey))
-	w.int(int64(c.keyStep))
+	w.int(int64(c.keys.first))
+	w.int(int64(c.keys.last))
+	w.int(int64(c.keys.step))
 }
 
+// runInfo implements INFO. The node's statistics include the traffic of all tenants, so they require the
+// same access as the metrics.
 func runInfo(s *session, _ [][]byte) string {
-	st := s.server.Stats()
 	var b strings.Builder
 	fmt.Fprintf(&b, "# Server\r\nredis_version:%s\r\nquipu_version:%s\r\nquipu_node:%s\r\n"+
 		"redis_mode:standalone\r\nos:%s\r\narch_bits:64\r\ntcp_port:%s\r\n\r\n",
 		redisVersion, s.server.cfg.Version, s.server.cfg.Node, runtime.GOOS, s.server.port())
-	fmt.Fprintf(&b, "# Clients\r\nconnected_clients:%d\r\n\r\n", st.Connections)
 	fmt.Fprintf(&b, "# Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n")
-	fmt.Fprintf(&b, "# Stats\r\ntotal_connections_received:%d\r\ntotal_commands_processed:%d\r\n"+
-		"total_net_input_bytes:%d\r\ntotal_net_output_bytes:%d\r\ntotal_error_replies:%d\r\n\r\n",
-		st.Accepted, st.Commands, st.BytesIn, st.BytesOut, st.Errors)
+	if s.caller.Check(auth.Monitor, "") == quipu.CodeOK {
+		st := s.server.Stats()
+		fmt.Fprintf(&b, "# Clients\r\nconnected_clients:%d\r\n\r\n", st.Connections)
+		fmt.Fprintf(&b, "# Stats\r\ntotal_connections_received:%d\r\ntotal_commands_processed:%d\r\n"+
+			"total_net_input_bytes:%d\r\ntotal_net_output_bytes:%d\r\ntotal_error_replies:%d\r\n\r\n",
+			st.Accepted, st.Commands, st.BytesIn, st.BytesOut, st.Errors)
+	}
 	fmt.Fprintf(&b, "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n# Keyspace\r\n")
 	ctx, cancel := s.server.readContext()
 	defer cancel()

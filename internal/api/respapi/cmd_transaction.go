@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -41,24 +42,27 @@ func planExec(s *session, _ [][]byte) string {
 	}
 
 	// Planning a command such as SELECT changes the session at once, but the transaction may still fail.
-	tenant, name, readOnly := s.tenant, s.clientName, s.readOnly
-	undo := func() { s.tenant, s.clientName, s.readOnly = tenant, name, readOnly }
+	before := s.settings
+	undo := func() { s.settings = before }
 
 	// Plan the queued commands, with their replies nested in the reply to EXEC.
 	first := len(s.sub.Ops)
 	numGroupsBefore := len(s.sub.Groups)
 	replyIndex := len(s.replies)
+	discard := func() { // appendCommand removes the operations and replies
+		s.sub.Groups = s.sub.Groups[:numGroupsBefore]
+		undo()
+	}
 	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
 	if len(watches) > 0 {
 		s.replies[replyIndex].flags = flagWatched
 		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
 		s.sub.Ops[first].Tenant = watches[0].Tenant
 	}
-	s.inGroup = len(watches) > 0
-	for _, args := range txn.commands {
-		s.appendCommand(s.server.commands.lookup(args[0]), args)
+	if errText := s.planQueued(txn, watches); errText != "" {
+		discard()
+		return execAbortPrefix + errText
 	}
-	s.inGroup = false
 	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
 	s.sealReplies()
 
@@ -70,20 +74,32 @@ func planExec(s *session, _ [][]byte) string {
 	if needsGroup {
 		// MSETNX needs its own group to be atomic, and groups cannot be nested.
 		if len(s.sub.Groups) > numGroupsBefore {
-			s.sub.Groups = s.sub.Groups[:numGroupsBefore]
-			clear(s.sub.Ops[first:])
-			s.sub.Ops = s.sub.Ops[:first]
-			s.replies = s.replies[:replyIndex]
-			undo()
+			discard()
 			return "ERR MSETNX is not supported in MULTI after WATCH or with a table store"
 		}
 		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, Watches: watches})
 	}
-	if needsGroup && (s.tenant != tenant || s.clientName != name || s.readOnly != readOnly) {
+	if needsGroup && s.settings != before {
 		s.undo = undo
 		s.replies[replyIndex].flags |= flagUndo
 	}
 	return ""
+}
+
+// planQueued plans the commands of a transaction. It checks access again, because the token may have
+// changed since WATCH or MULTI. It returns an error text if any part of the transaction is denied.
+func (s *session) planQueued(txn *transaction, watches []store.Watch) string {
+	for _, w := range watches {
+		if errText := s.authorize(auth.TenantRead, "watch", w.Tenant); errText != "" {
+			return errText
+		}
+	}
+	s.inExec, s.inGroup, s.denial = true, len(watches) > 0, ""
+	for i := 0; i < len(txn.commands) && s.denial == ""; i++ {
+		s.appendCommand(s.server.commands.lookup(txn.commands[i][0]), txn.commands[i])
+	}
+	s.inExec, s.inGroup = false, false
+	return s.denial
 }
 
 func renderExec(s *session, r *reply, results []quipu.Result) {
@@ -192,7 +208,7 @@ func planOnce(s *session, args [][]byte) string {
 		s.addReply(reply{render: renderReplayed, first: first})
 	}
 	s.requestID = id
-	errText := c.plan(s, inner)
+	errText := s.planNested(c, inner)
 	s.requestID = quipu.RequestID{}
 	if errText != "" {
 		return errText

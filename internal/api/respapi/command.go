@@ -3,6 +3,8 @@ package respapi
 import (
 	"sort"
 	"strings"
+
+	"github.com/quipudb/quipu/internal/auth"
 )
 
 // command describes a Redis command. Exactly one of plan and run is set. Both return the text of an
@@ -13,14 +15,19 @@ type command struct {
 	// if it is only a minimum.
 	arity int
 	flags commandFlags
+	// rule is the access that the command requires. subRules overrides it for some subcommands.
+	rule     auth.Rule
+	subRules map[string]auth.Rule
 	// plan appends the command's operations and reply to the current burst. It must not block.
 	plan func(s *session, args [][]byte) string
 	// run executes a barrier command and writes its reply. It may block.
 	run func(s *session, args [][]byte) string
 
-	// Positions of the key arguments, as reported by COMMAND.
-	firstKey, lastKey, keyStep int
+	keys keySpec
 }
+
+// keySpec holds the positions of a command's key arguments, as reported by COMMAND.
+type keySpec struct{ first, last, step int }
 
 type commandFlags int
 
@@ -43,72 +50,73 @@ func (c *command) acceptsArgCount(n int) bool {
 type commandTable map[string]*command
 
 func newCommandTable() commandTable {
+	oneKey := keySpec{1, 1, 1}
 	commands := []*command{
-		{name: "incr", arity: 2, flags: cmdWrite, plan: planIncr, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "decr", arity: 2, flags: cmdWrite, plan: planDecr, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "incrby", arity: 3, flags: cmdWrite, plan: planIncrBy, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "decrby", arity: 3, flags: cmdWrite, plan: planDecrBy, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "increx", arity: -2, flags: cmdWrite, plan: planIncrEx, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "get", arity: 2, flags: cmdRead, plan: planGet, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "set", arity: -3, flags: cmdWrite, plan: planSet, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "setnx", arity: 3, flags: cmdWrite, plan: planSetNX, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "setex", arity: 4, flags: cmdWrite, plan: planSetEx, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "psetex", arity: 4, flags: cmdWrite, plan: planPSetEx, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "getset", arity: 3, flags: cmdWrite, plan: planGetSet, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "getdel", arity: 2, flags: cmdWrite, plan: planGetDel, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "getex", arity: -2, flags: cmdWrite, plan: planGetEx, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "mget", arity: -2, flags: cmdRead, plan: planMGet, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "mset", arity: -3, flags: cmdWrite, plan: planMSet, firstKey: 1, lastKey: -1, keyStep: 2},
-		{name: "msetnx", arity: -3, flags: cmdWrite, plan: planMSetNX, firstKey: 1, lastKey: -1, keyStep: 2},
-		{name: "del", arity: -2, flags: cmdWrite, plan: planDel, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "unlink", arity: -2, flags: cmdWrite, plan: planDel, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "exists", arity: -2, flags: cmdRead, plan: planExists, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "touch", arity: -2, flags: cmdRead, plan: planExists, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "type", arity: 2, flags: cmdRead, plan: planType, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expire", arity: -3, flags: cmdWrite, plan: planExpire(unitSeconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpire", arity: -3, flags: cmdWrite, plan: planExpire(unitMilliseconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expireat", arity: -3, flags: cmdWrite, plan: planExpire(unitSeconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpireat", arity: -3, flags: cmdWrite, plan: planExpire(unitMilliseconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "ttl", arity: 2, flags: cmdRead, plan: planTTL(unitSeconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pttl", arity: 2, flags: cmdRead, plan: planTTL(unitMilliseconds, asDuration), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "expiretime", arity: 2, flags: cmdRead, plan: planTTL(unitSeconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "pexpiretime", arity: 2, flags: cmdRead, plan: planTTL(unitMilliseconds, asUnixTime), firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "persist", arity: 2, flags: cmdWrite, plan: planPersist, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "sadd", arity: -3, flags: cmdWrite, plan: planSAdd, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "srem", arity: -3, flags: cmdWrite, plan: planSRem, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "scard", arity: 2, flags: cmdRead, plan: planSCard, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "sismember", arity: 3, flags: cmdRead, plan: planSIsMember, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "smismember", arity: -3, flags: cmdRead, plan: planSMIsMember, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "smembers", arity: 2, flags: cmdRead, run: runSMembers, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "sscan", arity: -3, flags: cmdRead, run: runSScan, firstKey: 1, lastKey: 1, keyStep: 1},
-		{name: "scan", arity: -2, flags: cmdRead, run: runScan},
-		{name: "keys", arity: 2, flags: cmdRead, run: runKeys},
-		{name: "randomkey", arity: 1, flags: cmdRead, run: runRandomKey},
-		{name: "dbsize", arity: 1, flags: cmdRead, run: runDBSize},
-		{name: "flushdb", arity: -1, flags: cmdWrite, plan: planFlushDB},
-		{name: "flushall", arity: -1, flags: cmdWrite, plan: planFlushAll},
-		{name: "multi", arity: 1, flags: cmdNoQueue, plan: planMulti},
-		{name: "exec", arity: 1, flags: cmdNoQueue, plan: planExec},
-		{name: "discard", arity: 1, flags: cmdNoQueue, plan: planDiscard},
-		{name: "watch", arity: -2, flags: cmdNoQueue, run: runWatch, firstKey: 1, lastKey: -1, keyStep: 1},
-		{name: "unwatch", arity: 1, plan: planUnwatch},
-		{name: "quipu.once", arity: -3, flags: cmdWrite, plan: planOnce, firstKey: 3, lastKey: 3, keyStep: 1},
-		{name: "readonly", arity: 1, plan: planReadOnly(true)},
-		{name: "readwrite", arity: 1, plan: planReadOnly(false)},
-		{name: "quipu.age", arity: 1, plan: planAge},
-		{name: "ping", arity: -1, flags: cmdProbe, plan: planPing},
-		{name: "echo", arity: 2, plan: planEcho},
-		{name: "select", arity: 2, plan: planSelect},
-		{name: "hello", arity: -1, plan: planHello},
-		{name: "quit", arity: -1, flags: cmdNoQueue, plan: planQuit},
-		{name: "reset", arity: 1, flags: cmdNoQueue, plan: planReset},
-		{name: "auth", arity: -2, plan: planAuth},
-		{name: "time", arity: 1, plan: planTime},
-		{name: "client", arity: -2, plan: planClient},
-		{name: "config", arity: -2, plan: planConfig},
-		{name: "function", arity: -2, plan: planFunction},
-		{name: "info", arity: -1, run: runInfo},
-		{name: "command", arity: -1, plan: planCommand},
+		{name: "incr", arity: 2, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncr, keys: oneKey},
+		{name: "decr", arity: 2, rule: auth.TenantWrite, flags: cmdWrite, plan: planDecr, keys: oneKey},
+		{name: "incrby", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncrBy, keys: oneKey},
+		{name: "decrby", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planDecrBy, keys: oneKey},
+		{name: "increx", arity: -2, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncrEx, keys: oneKey},
+		{name: "get", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planGet, keys: oneKey},
+		{name: "set", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSet, keys: oneKey},
+		{name: "setnx", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSetNX, keys: oneKey},
+		{name: "setex", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planSetEx, keys: oneKey},
+		{name: "psetex", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planPSetEx, keys: oneKey},
+		{name: "getset", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planGetSet, keys: oneKey},
+		{name: "getdel", arity: 2, rule: auth.TenantWrite, flags: cmdWrite, plan: planGetDel, keys: oneKey},
+		{name: "getex", arity: -2, rule: auth.TenantWrite, flags: cmdWrite, plan: planGetEx, keys: oneKey},
+		{name: "mget", arity: -2, rule: auth.TenantRead, flags: cmdRead, plan: planMGet, keys: keySpec{1, -1, 1}},
+		{name: "mset", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planMSet, keys: keySpec{1, -1, 2}},
+		{name: "msetnx", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planMSetNX, keys: keySpec{1, -1, 2}},
+		{name: "del", arity: -2, rule: auth.TenantWrite, flags: cmdWrite, plan: planDel, keys: keySpec{1, -1, 1}},
+		{name: "unlink", arity: -2, rule: auth.TenantWrite, flags: cmdWrite, plan: planDel, keys: keySpec{1, -1, 1}},
+		{name: "exists", arity: -2, rule: auth.TenantRead, flags: cmdRead, plan: planExists, keys: keySpec{1, -1, 1}},
+		{name: "touch", arity: -2, rule: auth.TenantRead, flags: cmdRead, plan: planExists, keys: keySpec{1, -1, 1}},
+		{name: "type", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planType, keys: oneKey},
+		{name: "expire", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitSeconds, asDuration), keys: oneKey},
+		{name: "pexpire", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitMilliseconds, asDuration), keys: oneKey},
+		{name: "expireat", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitSeconds, asUnixTime), keys: oneKey},
+		{name: "pexpireat", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitMilliseconds, asUnixTime), keys: oneKey},
+		{name: "ttl", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planTTL(unitSeconds, asDuration), keys: oneKey},
+		{name: "pttl", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planTTL(unitMilliseconds, asDuration), keys: oneKey},
+		{name: "expiretime", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planTTL(unitSeconds, asUnixTime), keys: oneKey},
+		{name: "pexpiretime", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planTTL(unitMilliseconds, asUnixTime), keys: oneKey},
+		{name: "persist", arity: 2, rule: auth.TenantWrite, flags: cmdWrite, plan: planPersist, keys: oneKey},
+		{name: "sadd", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSAdd, keys: oneKey},
+		{name: "srem", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSRem, keys: oneKey},
+		{name: "scard", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planSCard, keys: oneKey},
+		{name: "sismember", arity: 3, rule: auth.TenantRead, flags: cmdRead, plan: planSIsMember, keys: oneKey},
+		{name: "smismember", arity: -3, rule: auth.TenantRead, flags: cmdRead, plan: planSMIsMember, keys: oneKey},
+		{name: "smembers", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runSMembers, keys: oneKey},
+		{name: "sscan", arity: -3, rule: auth.TenantRead, flags: cmdRead, run: runSScan, keys: oneKey},
+		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, run: runScan},
+		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runKeys},
+		{name: "randomkey", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runRandomKey},
+		{name: "dbsize", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runDBSize},
+		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, plan: planFlushDB},
+		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, plan: planFlushAll},
+		{name: "multi", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planMulti},
+		{name: "exec", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planExec},
+		{name: "discard", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planDiscard},
+		{name: "watch", arity: -2, rule: auth.TenantRead, flags: cmdNoQueue, run: runWatch, keys: keySpec{1, -1, 1}},
+		{name: "unwatch", arity: 1, rule: auth.AnyToken, plan: planUnwatch},
+		{name: "quipu.once", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planOnce, keys: keySpec{3, 3, 1}},
+		{name: "readonly", arity: 1, rule: auth.AnyToken, plan: planReadOnly(true)},
+		{name: "readwrite", arity: 1, rule: auth.AnyToken, plan: planReadOnly(false)},
+		{name: "quipu.age", arity: 1, rule: auth.AnyToken, plan: planAge},
+		{name: "ping", arity: -1, rule: auth.AnyToken, flags: cmdProbe, plan: planPing},
+		{name: "echo", arity: 2, rule: auth.AnyToken, plan: planEcho},
+		{name: "select", arity: 2, rule: auth.AnyToken, plan: planSelect},
+		{name: "hello", arity: -1, rule: auth.Public, plan: planHello},
+		{name: "quit", arity: -1, rule: auth.Public, flags: cmdNoQueue, plan: planQuit},
+		{name: "reset", arity: 1, rule: auth.Public, flags: cmdNoQueue, plan: planReset},
+		{name: "auth", arity: -2, rule: auth.Public, plan: planAuth},
+		{name: "time", arity: 1, rule: auth.AnyToken, plan: planTime},
+		{name: "client", arity: -2, rule: auth.AnyToken, plan: planClient},
+		{name: "config", arity: -2, rule: auth.ClusterAdmin, subRules: map[string]auth.Rule{"get": auth.AnyToken}, plan: planConfig},
+		{name: "function", arity: -2, rule: auth.ClusterAdmin, plan: planFunction},
+		{name: "info", arity: -1, rule: auth.TenantRead, run: runInfo},
+		{name: "command", arity: -1, rule: auth.AnyToken, plan: planCommand},
 	}
 	m := make(commandTable, len(commands))
 	for _, c := range commands {

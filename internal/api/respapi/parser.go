@@ -24,7 +24,16 @@ type parser struct {
 	pos       int    // bytes of the current command parsed so far; 0 between commands
 	remaining int    // number of arguments still to parse
 	args      []span // arguments parsed so far
+
+	unauthenticated bool // apply the limits below
 }
+
+// Limits for a command of an unauthenticated client. As in Redis, they keep such a client from making the
+// server buffer large commands.
+const (
+	maxUnauthenticatedArgs  = 10
+	maxUnauthenticatedBytes = 16 << 10
+)
 
 // span is the byte range of an argument, relative to the start of its command.
 type span struct{ from, to int32 }
@@ -48,12 +57,18 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 		if count > limit.CommandArgs {
 			return args, 0, protocolError("invalid multibulk length")
 		}
+		if p.unauthenticated && count > maxUnauthenticatedArgs {
+			return args, 0, protocolError("unauthenticated multibulk length")
+		}
 		p.pos = pos
 		p.remaining = max(count, 0)
 		p.args = p.args[:0]
 	}
 	for p.remaining > 0 {
 		from, to, err := parseBulk(buf, p.pos)
+		if p.unauthenticated && to > maxUnauthenticatedBytes {
+			return args, 0, protocolError("unauthenticated bulk length")
+		}
 		if err != nil {
 			return args, 0, err
 		}
@@ -69,7 +84,8 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 	return args, n, nil
 }
 
-// parseBulk parses the bulk string at buf[pos:] and returns the range of its contents.
+// parseBulk parses the bulk string at buf[pos:] and returns the range of its contents. It
+// also returns the range with errIncomplete if the length has arrived.
 func parseBulk(buf []byte, pos int) (from, to int, err error) {
 	if pos >= len(buf) {
 		return 0, 0, incompleteOrTooBig(len(buf))
@@ -89,7 +105,7 @@ func parseBulk(buf []byte, pos int) (from, to int, err error) {
 		if to > limit.CommandBytes {
 			return 0, 0, protocolError("too big command")
 		}
-		return 0, 0, errIncomplete
+		return from, to, errIncomplete
 	}
 	return from, to, nil
 }

@@ -34,6 +34,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -52,6 +53,8 @@ type Backend interface {
 // Config configures a Server. Only Backend is required.
 type Config struct {
 	Backend Backend
+	// Auth authenticates connections. If it is nil, every client is an administrator.
+	Auth *auth.Guard
 	// Portable selects a goroutine per connection instead of the Linux event loop.
 	Portable bool
 	// TLS, if not nil, is required of every connection, and implies Portable. HandshakeTimeout limits
@@ -100,6 +103,9 @@ type Server struct {
 func New(cfg Config) (*Server, error) {
 	if cfg.Backend == nil {
 		return nil, errors.New("respapi: Config.Backend is required")
+	}
+	if cfg.Auth == nil {
+		cfg.Auth = auth.NewGuard(auth.Config{})
 	}
 	if cfg.MaxConnections <= 0 {
 		cfg.MaxConnections = limit.OpenConnections()

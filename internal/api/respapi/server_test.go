@@ -183,7 +183,7 @@ func TestCommands(t *testing.T) {
 			{"QUIPU.ONCE k1 GET a", "-ERR QUIPU.ONCE requires a write command, not 'get' "},
 			{"MSET k1 1 k2 2 x 3\r\nDBSIZE\r\nSCAN 0 MATCH k* COUNT 100\r\nKEYS x*", "+OK :3 *2 $1 0 *2 $2 k1 $2 k2 *1 $1 x "},
 			{"SELECT _node\r\nINCR a\r\nSELECT 0", "+OK -ERR tenants whose names begin with _ are read-only +OK "},
-			{"HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'setname' "},
+			{"HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'SETNAME' "},
 			{"FOO a b", "-ERR unknown command 'FOO', with args beginning with: 'a' 'b'  "},
 			{"EXPIRE a 10\r\nINCR a\r\nEXPIRE a 10 NX\r\nEXPIRE a 5 GT\r\nEXPIRE a 20 GT\r\nEXPIRE a -1\r\nEXISTS a", ":0 :1 :1 :0 :1 :1 :0 "},
 		} {

@@ -6,6 +6,7 @@ import (
 	"unsafe"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
@@ -15,12 +16,12 @@ import (
 // the current burst (see the package comment). It does no network I/O and is not safe for concurrent
 // use.
 type session struct {
-	server     *Server
-	id         int64
-	addr       string
-	clientName string
-	tenant     string
-	out        writer
+	server *Server
+	id     int64
+	addr   string
+	caller auth.Caller
+	out    writer
+	settings
 
 	// State of the current burst.
 	sub                 pool.Submission // planned operations
@@ -30,8 +31,9 @@ type session struct {
 	numCommands         int  // number of commands not yet added to the server's statistics
 	burstBytes          int  // estimated size, limited by limit.BurstBytes
 	renderIndex         int  // index of the reply being rendered
-
-	readOnly bool // set by READONLY to allow stale reads
+	// hasFlush is set if the burst has a FLUSHDB or FLUSHALL to audit. Setting it ends the burst, so that a
+	// later AUTH cannot change the token in the audit log.
+	hasFlush bool
 
 	multi   *transaction // nil outside MULTI
 	watches []store.Watch
@@ -42,6 +44,8 @@ type session struct {
 	closing bool // close the connection after sending the pending replies
 
 	requestID quipu.RequestID // set while planning the command inside QUIPU.ONCE
+	inExec    bool            // set while planning the commands of a transaction
+	denial    string          // the last access error, which aborts the transaction being planned
 	inGroup   bool            // set while planning a transaction that is submitted as a group
 	// optionsSlab stores the options created by withRequestID, to avoid an allocation per operation.
 	optionsSlab []quipu.Options
@@ -51,8 +55,19 @@ type session struct {
 	args        [][]byte
 }
 
+// settings holds the session state that commands inside a transaction can change.
+type settings struct {
+	tenant      string
+	tenantNamed bool // SELECT chose a tenant other than database 0, so AUTH must not change it
+	clientName  string
+	readOnly    bool // set by READONLY to allow stale reads
+}
+
 func (s *Server) newSession(id int64, addr string) session {
-	return session{server: s, id: id, addr: addr, tenant: quipu.DefaultTenant, out: writer{errors: &s.stats.errors}}
+	return session{
+		server: s, id: id, addr: addr, caller: s.cfg.Auth.NewCaller(addr),
+		settings: settings{tenant: quipu.DefaultTenant}, out: writer{errors: &s.stats.errors},
+	}
 }
 
 // reply is a pending reply, which is rendered when the burst's results are available.
@@ -156,8 +171,10 @@ func resetSlice[T any](list []T) []T {
 // protocolError. The caller must execute the burst in every case.
 func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
-	for !s.closing && s.undo == nil && !s.burstFull() {
+	s.caller.Refresh()
+	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() {
 		var size int
+		s.parser.unauthenticated = !s.caller.Authenticated()
 		args, size, err = s.parser.parse(buf[n:], s.args[:0])
 		if err != nil {
 			return n, nil, nil, err
@@ -232,6 +249,9 @@ func (s *session) plan(args [][]byte) planStatus {
 		s.closing = true
 		return planned
 	}
+	if !s.admit(c, args) {
+		return planned
+	}
 	if c == nil {
 		s.server.stats.unknownCommands.Add(1)
 		s.reject(unknownCommand(args))
@@ -277,7 +297,11 @@ func (s *session) lookup(word []byte) *command {
 // removes the partial plan and adds an error reply instead.
 func (s *session) appendCommand(c *command, args [][]byte) {
 	ops, replies := len(s.sub.Ops), len(s.replies)
-	if text := c.plan(s, args); text != "" {
+	plan := s.planAudited // admit has checked the command
+	if s.inExec {
+		plan = s.planNested
+	}
+	if text := plan(c, args); text != "" {
 		clear(s.sub.Ops[ops:])
 		s.sub.Ops, s.replies = s.sub.Ops[:ops], s.replies[:replies]
 		s.replyError(text)
@@ -385,12 +409,15 @@ func parseMember(b []byte) (name, errText string) {
 	return name, ""
 }
 
-// recordCommands adds the burst's commands to the server's statistics. It must not run before the
+// recordCommands adds the burst to the server's statistics and audit log. It must not run before the
 // burst completes. The node counters count writes when the pool commits them, and assume that all
 // other commands in these statistics are reads. A write recorded early would count as both.
 func (s *session) recordCommands() {
 	s.server.stats.commands.Add(uint64(s.numCommands))
 	s.numCommands = 0
+	if s.hasFlush {
+		s.auditFlushes()
+	}
 }
 
 // render writes the burst's replies.

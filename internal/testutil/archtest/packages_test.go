@@ -20,7 +20,7 @@ const module = "github.com/quipudb/quipu"
 // lower layers. Every component may import the root package.
 var layers = [][]string{
 	{"internal/reload"},
-	{"client", "internal/background", "internal/limit", "internal/network", "internal/store"},
+	{"client", "internal/auth", "internal/background", "internal/limit", "internal/network", "internal/store"},
 	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/api", "internal/store/raftstore", "internal/store/tablestore"},
 	{"internal/node", "internal/supervisor"},

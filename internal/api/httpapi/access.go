@@ -1,0 +1,167 @@
+package httpapi
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
+)
+
+// Access is checked twice. withAccessCheck applies the route's rule before the body is read.
+// checkedBackend then checks each operation and listing, whichever handler produced it.
+
+// withAccessCheck returns a handler that calls next only if the request meets rule. action names the
+// route in the audit log.
+func (s *Server) withAccessCheck(rule auth.Rule, action string, next http.HandlerFunc) http.HandlerFunc {
+	if rule == auth.Public {
+		return next
+	}
+	return func(w http.ResponseWriter, r *http.Request) {
+		a := &access{Caller: s.identify(r), action: action, target: r.URL.EscapedPath()}
+		if err := s.checkRequest(r, &a.Caller, rule); err != nil {
+			a.Denied(err.Code, a.action, a.target)
+			writeError(w, r, err)
+			return
+		}
+		r = r.WithContext(context.WithValue(r.Context(), accessKey{}, a))
+		if rule.IsAdmin() {
+			serveAudited(w, r, a, next)
+			return
+		}
+		next(w, r)
+	}
+}
+
+// access holds the caller and audit fields of one request. It is stored in the request's context.
+type access struct {
+	auth.Caller
+	action, target string
+}
+
+type accessKey struct{}
+
+// identify returns the caller of a request. It accepts a bearer token (RFC 6750), or a token as the
+// password of Basic authentication (RFC 7617) with any user name.
+func (s *Server) identify(r *http.Request) auth.Caller {
+	caller := s.cfg.Auth.NewCaller(r.RemoteAddr)
+	if values := r.Header["Authorization"]; s.cfg.Auth.Enabled() && len(values) == 1 {
+		if scheme, secret, _ := strings.Cut(values[0], " "); strings.EqualFold(scheme, "Bearer") {
+			caller.Login(strings.TrimLeft(secret, " "))
+		} else if _, password, ok := r.BasicAuth(); ok {
+			caller.Login(password)
+		}
+	}
+	return caller
+}
+
+// crossOrigin has no trusted origins.
+var crossOrigin http.CrossOriginProtection
+
+// checkRequest returns an error if a request does not meet rule, or if another site may have made a
+// browser send it.
+func (s *Server) checkRequest(r *http.Request, caller *auth.Caller, rule auth.Rule) *quipu.Error {
+	// A browser attaches its cached Basic credentials to cross-site requests, so this applies with tokens too.
+	if crossOrigin.Check(r) != nil {
+		return forbidden("cross-origin requests from browsers cannot write")
+	}
+	if !s.cfg.Auth.Enabled() && !s.isAllowedHost(r.Host) {
+		return forbidden("the Host header " + strconv.Quote(r.Host) + " is not allowed without authentication: " +
+			"use an IP address, or start the node with --allowed-hosts or --auth-file")
+	}
+	switch code := caller.Check(rule, r.PathValue("tenant")); code {
+	case quipu.CodeOK:
+		return nil
+	case quipu.CodeForbidden:
+		return forbidden("this request requires " + rule.Requirement())
+	default:
+		return &quipu.Error{Code: code}
+	}
+}
+
+func forbidden(message string) *quipu.Error {
+	return &quipu.Error{Code: quipu.CodeForbidden, Message: message}
+}
+
+// isAllowedHost defends against DNS rebinding, in which an attacker points the name of a web page at
+// this server. The attack needs a name, and browsers always send it.
+func (s *Server) isAllowedHost(host string) bool {
+	if s.cfg.AllowedHosts == nil || host == "" {
+		return true
+	}
+	host = hostName(host)
+	if slices.ContainsFunc(s.cfg.AllowedHosts, func(allowed string) bool {
+		return allowed == "*" || strings.EqualFold(hostName(allowed), host)
+	}) {
+		return true
+	}
+	_, err := netip.ParseAddr(host)
+	return err == nil
+}
+
+// hostName removes the port, IPv6 brackets and final dot from an address.
+func hostName(addr string) string {
+	if host, _, err := net.SplitHostPort(addr); err == nil {
+		addr = host
+	}
+	return strings.TrimSuffix(strings.Trim(addr, "[]"), ".")
+}
+
+// mayMonitor reports whether the response of a public route may include details about the node.
+func (s *Server) mayMonitor(r *http.Request) bool {
+	caller := s.identify(r)
+	return s.checkRequest(r, &caller, auth.Monitor) == nil
+}
+
+// setChallenge sets the WWW-Authenticate header if status requires it. Basic makes browsers prompt.
+func setChallenge(w http.ResponseWriter, status int) {
+	if status == http.StatusUnauthorized {
+		w.Header()["Www-Authenticate"] = []string{`Bearer realm="Quipu"`, `Basic realm="Quipu"`}
+	}
+}
+
+// serveAudited serves an administrative action, and logs it when its response starts. A client therefore
+// cannot delay the record of a backup by reading slowly.
+func serveAudited(w http.ResponseWriter, r *http.Request, a *access, next http.HandlerFunc) {
+	aborted := true
+	defer func() {
+		if aborted {
+			a.Audit(a.action, a.target, "aborted")
+		}
+	}()
+	audited := &auditWriter{ResponseWriter: w, access: a}
+	next(audited, r)
+	audited.log(http.StatusOK) // in case the response is empty
+	aborted = false
+}
+
+type auditWriter struct {
+	http.ResponseWriter
+	access *access
+	logged bool
+}
+
+func (w *auditWriter) log(status int) {
+	if !w.logged {
+		w.logged = true
+		w.access.Audit(w.access.action, w.access.target, strconv.Itoa(status))
+	}
+}
+
+func (w *auditWriter) WriteHeader(status int) {
+	w.log(status)
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *auditWriter) Write(p []byte) (int, error) {
+	w.log(http.StatusOK)
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap gives http.ResponseController access to the underlying writer.
+func (w *auditWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -1,0 +1,143 @@
+package httpapi
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// authorize returns an error unless the caller of the request that ctx belongs to meets rule now. The
+// token may have changed since the request arrived, because a client can send a body slowly.
+func authorize(ctx context.Context, rule auth.Rule, tenant string) error {
+	return currentAccess(ctx).require(rule, tenant)
+}
+
+// authorizeOps is like authorize for a list of operations. One forbidden operation rejects them all.
+func authorizeOps(ctx context.Context, ops []quipu.Op) error {
+	a := currentAccess(ctx)
+	for i := range ops {
+		if err := a.require(auth.RuleFor(ops[i].Kind), ops[i].Tenant); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// currentAccess returns the request's refreshed access, or nil if ctx has not passed withAccessCheck.
+func currentAccess(ctx context.Context) *access {
+	a, _ := ctx.Value(accessKey{}).(*access)
+	if a != nil {
+		a.Refresh()
+	}
+	return a
+}
+
+func (a *access) require(rule auth.Rule, tenant string) error {
+	if a == nil {
+		return quipu.ErrUnauthenticated
+	}
+	code := a.Check(rule, tenant)
+	if code == quipu.CodeOK {
+		return nil
+	}
+	a.Denied(code, a.action, a.target)
+	return &quipu.Error{Code: code}
+}
+
+func isDenial(code quipu.Code) bool {
+	return code == quipu.CodeUnauthenticated || code == quipu.CodeForbidden
+}
+
+// checkedBackend is a Backend that permits only what the caller in each call's context may do.
+type checkedBackend struct {
+	checkedReader
+	backend Backend
+}
+
+func newCheckedBackend(b Backend) Backend { return checkedBackend{checkedReader{b}, b} }
+
+func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+	if err := authorizeOps(ctx, ops); err != nil {
+		code := asError(err).Code
+		for i := range results {
+			results[i] = quipu.Result{Code: code}
+		}
+		return
+	}
+	b.backend.Do(ctx, ops, groups, results)
+}
+
+func (b checkedBackend) Stale() (store.Reader, time.Duration) {
+	reader, age := b.backend.Stale()
+	return checkedReader{reader}, age
+}
+
+// checkedReader does not embed its reader, so that a new method cannot bypass the check.
+type checkedReader struct{ reader store.Reader }
+
+// TryRead always fails, because it has no context to identify the caller.
+func (checkedReader) TryRead([]quipu.Op, []quipu.Result) bool { return false }
+
+func (r checkedReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	if err := authorizeOps(ctx, ops); err != nil {
+		return err
+	}
+	return r.reader.Read(ctx, ops, results)
+}
+
+func (r checkedReader) Size(ctx context.Context, tenant string) (int64, error) {
+	if err := authorize(ctx, auth.TenantRead, tenant); err != nil {
+		return 0, err
+	}
+	return r.reader.Size(ctx, tenant)
+}
+
+func (r checkedReader) Random(ctx context.Context, tenant string) (string, bool, error) {
+	if err := authorize(ctx, auth.TenantRead, tenant); err != nil {
+		return "", false, err
+	}
+	return r.reader.Random(ctx, tenant)
+}
+
+func (r checkedReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
+	rule := auth.TenantRead
+	if req.Target == store.ListTenants {
+		rule = auth.AnyToken
+	}
+	a := currentAccess(ctx)
+	if err := a.require(rule, req.Tenant); err != nil {
+		return store.ListPage{}, err
+	}
+	if tenants, all := a.Tenants(); req.Target == store.ListTenants && !all {
+		return r.listTenants(ctx, req, tenants)
+	}
+	return r.reader.List(ctx, req)
+}
+
+// listTenants lists those of the sorted tenants that are not empty. It looks up each of them instead of
+// filtering a page of all tenants, whose length and cursor would reveal the others.
+func (r checkedReader) listTenants(ctx context.Context, req store.ListRequest, tenants []string) (store.ListPage, error) {
+	var page store.ListPage
+	for _, tenant := range tenants {
+		if tenant <= req.After || !strings.HasPrefix(tenant, req.Prefix) {
+			continue
+		}
+		if len(page.Entries) == req.Limit {
+			page.More = true
+			break
+		}
+		// A name sorts before all other names that it is a prefix of.
+		first, err := r.reader.List(ctx, store.ListRequest{Target: store.ListTenants, Prefix: tenant, Limit: 1})
+		if err != nil {
+			return store.ListPage{}, err
+		}
+		if len(first.Entries) > 0 && first.Entries[0].Name == tenant {
+			page.Entries, page.After = append(page.Entries, first.Entries[0]), tenant
+		}
+	}
+	return page, nil
+}

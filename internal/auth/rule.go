@@ -1,0 +1,66 @@
+package auth
+
+import "github.com/quipudb/quipu"
+
+// Rule is the access that a route or command requires. The zero Rule denies everyone.
+type Rule uint8
+
+const (
+	// Public requires no token.
+	Public Rule = iota + 1
+	// AnyToken requires a valid token. If the request accesses tenants, each access must be checked too.
+	AnyToken
+	// AnyWriter is like AnyToken, and requires the write permission.
+	AnyWriter
+	// TenantRead requires the read permission for the tenant.
+	TenantRead
+	// TenantWrite requires the write permission for the tenant.
+	TenantWrite
+	// TenantAdmin requires the admin permission for the tenant.
+	TenantAdmin
+	// Monitor requires the read permission for quipu.NodeTenant, which holds the nodes' statistics.
+	Monitor
+	// ClusterAdmin requires the admin permission for all tenants.
+	ClusterAdmin
+)
+
+// IsAdmin reports whether the rule protects an administrative action, which must be audited.
+func (r Rule) IsAdmin() bool { return r == TenantAdmin || r == ClusterAdmin }
+
+// RuleFor returns the rule for an operation. Kinds that only stores create get the zero Rule.
+func RuleFor(kind quipu.Kind) Rule {
+	switch kind {
+	case quipu.KindGet, quipu.KindStat, quipu.KindCount, quipu.KindHasItem:
+		return TenantRead
+	case quipu.KindAdd, quipu.KindSet, quipu.KindReset, quipu.KindDelete, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindExpire:
+		return TenantWrite
+	case quipu.KindDropTenant:
+		return TenantAdmin
+	case quipu.KindDropAll:
+		return ClusterAdmin
+	}
+	return 0
+}
+
+// Requirement describes the rule for error messages and documentation, as in "a valid token".
+func (r Rule) Requirement() string {
+	switch r {
+	case Public:
+		return "no token"
+	case AnyToken:
+		return "a valid token"
+	case AnyWriter:
+		return "a token with the write permission"
+	case TenantRead:
+		return "a token with the read permission for the tenant"
+	case TenantWrite:
+		return "a token with the write permission for the tenant"
+	case TenantAdmin:
+		return "a token with the admin permission for the tenant"
+	case Monitor:
+		return "a token with the read permission for the tenant " + quipu.NodeTenant
+	case ClusterAdmin:
+		return "a token with the admin permission for all tenants"
+	}
+	return "an access rule, which is missing"
+}
