@@ -53,8 +53,8 @@ func (c *isolatedCluster) addHost() *server {
 	n.startCmd, n.dial = h.start, h.dial
 	h.mountDisk(c.t, n.dir, diskBytes)
 	// A small cache forces checkpoints, which lead to log truncation and snapshot transfers.
-	n.args = append([]string{"--peer", h.addr(peerPort), "--min-free-space", "16MiB", "--cache", "2MiB"}, c.args...)
-	n.env = []string{"QUIPU_PEER_SECRET=" + peerSecret}
+	n.args = append([]string{"--peer", h.addr(peerPort), "--min-free-space", "16MiB"}, c.args...)
+	n.env = []string{fmt.Sprint("QUIPU_TEST_CACHE_BYTES=", 2<<20), "QUIPU_PEER_SECRET=" + peerSecret}
 	log, err := os.Create(filepath.Join(c.t.ArtifactDir(), n.name+".log"))
 	if err != nil {
 		c.t.Fatal(err)

@@ -35,7 +35,7 @@ func TestHelp(t *testing.T) {
 		t.Errorf("got\n%s\nwant at most 40 lines", help)
 	}
 	help := strings.Join(strings.Fields(run(t, "serve --help", 0)), " ")
-	for _, want := range []string{"Storage: --data=DIR", "--cache=SIZE", "(default: 512MiB). [$QUIPU_CACHE]", "24h for a new cluster"} {
+	for _, want := range []string{"Storage: --data=DIR", "--segment=SIZE", "(default: 64MiB). [$QUIPU_SEGMENT]", "24h for a new cluster"} {
 		if !strings.Contains(help, want) {
 			t.Errorf("got %q, want it to contain %q", help, want)
 		}

@@ -26,7 +26,7 @@ func TestByteSize(t *testing.T) {
 // TestInvalidFlags checks that invalid values are usage errors that name the problem.
 func TestInvalidFlags(t *testing.T) {
 	for args, want := range map[string]string{
-		"serve --cache=-1MiB":         "invalid size",
+		"serve --memory-limit=-1MiB":  "invalid size",
 		"serve --segment 8EiB":        "invalid size",
 		"serve --min-free-space lots": "invalid size",
 		"add hits --ttl=-1s":          "at least 1ms",
@@ -41,7 +41,7 @@ func TestInvalidFlags(t *testing.T) {
 	} {
 		expectExit(t, args, exitUsage, want)
 	}
-	t.Setenv("QUIPU_CACHE", "-1")
+	t.Setenv("QUIPU_MEMORY_LIMIT", "-1")
 	expectExit(t, "serve", exitUsage, "invalid size")
 }
 

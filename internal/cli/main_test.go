@@ -71,7 +71,7 @@ func expectExit(t *testing.T, args string, wantCode int, want string) {
 }
 
 // serveArgs runs a small single node on free ports.
-const serveArgs = "serve --node n1 --http 127.0.0.1:0 --resp 127.0.0.1:0 --cache 16MiB --segment 1MiB --min-free-space 1MB"
+const serveArgs = "serve --node n1 --http 127.0.0.1:0 --resp 127.0.0.1:0 --segment 1MiB --min-free-space 1MB"
 
 // startNode runs a node until the test ends, and points QUIPU_SERVER and QUIPU_RESP at it. It
 // returns the node's HTTP address as host:port.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/node"
 	"github.com/quipudb/quipu/internal/store/raftstore"
 	"github.com/quipudb/quipu/internal/supervisor"
@@ -63,7 +64,7 @@ type requestIDFlags struct {
 // storageFlags configure the node's use of disk and memory.
 type storageFlags struct {
 	Data         string   `help:"Data directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
-	Cache        byteSize `help:"Memory for frequently used counters." env:"QUIPU_CACHE" default:"512MiB"`
+	MemoryLimit  byteSize `help:"Memory for caches and requests (default: 80% of the cgroup limit, or half of RAM)." env:"QUIPU_MEMORY_LIMIT"`
 	Segment      byteSize `help:"Size of a write-ahead log segment; a multiple of 4KiB." env:"QUIPU_SEGMENT" default:"64MiB"`
 	MinFreeSpace byteSize `help:"Free disk space below which writes are rejected." env:"QUIPU_MIN_FREE_SPACE" default:"256MiB"`
 }
@@ -91,8 +92,10 @@ func (c *serveCmd) Run(ctx context.Context, command *kong.Context, version build
 	if err != nil {
 		return err
 	}
+	shares := limit.DivideMemory(cfg.MemoryBytes)
+	limitGoRuntime(shares)
 	if cfg.Database != nil {
-		defer runtime.KeepAlive(ballast())
+		defer runtime.KeepAlive(ballast(shares.Ballast))
 	}
 	r := &reloader{started: command, level: level, logger: logger, current: command, config: cfg}
 	go r.run(ctx, hangups)
@@ -135,11 +138,15 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 	if err != nil {
 		return node.Config{}, err
 	}
+	memory, err := memoryLimit(c.MemoryLimit, 1)
+	if err != nil {
+		return node.Config{}, err
+	}
 
 	cfg := node.Config{
 		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
-		CacheBytes: int64(c.Cache), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
+		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
 		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger,
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
@@ -159,10 +166,10 @@ func ensureTwoProcs() {
 	}
 }
 
-// ballast returns an allocation that keeps garbage collections at least 64 MiB apart. It is never
+// ballast returns an allocation that keeps garbage collections at least size bytes apart. It is never
 // touched, so it uses no physical memory. Database drivers allocate heavily but have a small live
 // heap; without the ballast, collection took an eighth of a node's CPU time.
-func ballast() []byte { return make([]byte, 64<<20) }
+func ballast(size int64) []byte { return make([]byte, size) }
 
 // serve starts a node and runs it until it fails or ctx is canceled.
 func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader) error {

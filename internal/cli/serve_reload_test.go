@@ -179,7 +179,7 @@ func TestFatalErrorsInJSON(t *testing.T) {
 	writeConfig(t, path, "nod: a\nlog-format: json\nflush: 1")
 	for args, code := range map[string]int{
 		"--log-format json --nonsense":        exitUsage,
-		"--cache x --log-format=json":         exitUsage,
+		"--segment x --log-format=json":       exitUsage,
 		"--config " + path:                    exitUsage,
 		"--log-format json --config /missing": exitUsage,
 		"--log-format json --deadline=-1s":    exitPermanent,

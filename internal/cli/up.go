@@ -35,6 +35,8 @@ type upCmd struct {
 
 	Deadline time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 
+	MemoryLimit byteSize `help:"Memory for all nodes together (default: 80% of the cgroup limit, or half of RAM)." env:"QUIPU_MEMORY_LIMIT"`
+
 	detectFlags   `embed:"" group:"detect"`
 	databaseFlags `embed:""`
 }
@@ -83,6 +85,8 @@ func (c *upCmd) Run(ctx context.Context) error {
 		return err
 	}
 	cfg, err := supervisor.LocalCluster{
+		MemoryBytes: func(nodes int) (int64, error) { return memoryLimit(c.MemoryLimit, nodes) },
+
 		Dir: c.Data, Binary: binary, Nodes: c.Nodes, Balancer: c.LB, Debug: c.Debug,
 		HTTPPort: c.HTTPPort, RESPPort: c.RESPPort, PeerPort: c.PeerPort, Database: dbLocation, Deadline: c.Deadline, Flags: c.nodeArgs(),
 	}.Config()
@@ -212,6 +216,9 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 
 	args := append(c.nodeArgs(), "--data", c.Data, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
 		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
+	if c.MemoryLimit != 0 {
+		args = append(args, "--memory-limit", fmt.Sprint(c.MemoryLimit))
+	}
 	cmd := exec.Command(binary, append([]string{"up"}, args...)...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = supervisor.DetachedProcAttr()

@@ -323,7 +323,7 @@ func (l *Ledger) completeCheckpoint(c *changeSet, idSummaries []idSummary, elaps
 		l.lastCheckpoint.index, l.lastCheckpoint.term = c.index, c.term
 		l.stats.checkpoints++
 		l.checkpointNanos.Store(int64(elapsed))
-		l.storedIDs.add(idSummaries)
+		l.storedIDs.add(idSummaries, int(l.opts.IDFilterBytes))
 		if len(c.droppedKeyspaces) > 0 || c.firstLiveKeyspace > 0 {
 			l.savedFirstLiveKeyspace = max(l.savedFirstLiveKeyspace, c.firstLiveKeyspace)
 			l.dropCheckpoints++

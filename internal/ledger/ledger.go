@@ -79,10 +79,12 @@ type Options struct {
 	CacheBytes int64
 	// CheckpointBytes is the memory that changes may use before CheckpointDue returns true. A restart
 	// rereads one to two times this amount. The default is CacheBytes/11, plus an allowance if the
-	// state has few names (see checkpointDebt).
+	// state has few names (see checkpointDebt). Both stop growing at a CacheBytes of 512 MiB.
 	CheckpointBytes int64
 	// PebbleCacheBytes is the size of Pebble's block cache (default 64 MiB).
 	PebbleCacheBytes int64
+	// IDFilterBytes limits the filters over stored request IDs (default 32 MiB, for 16 million IDs).
+	IDFilterBytes int64
 	// TableBytes is the target size of a checkpoint's sstables (default 32 MiB).
 	TableBytes int64
 	// DisableCompactions turns off Pebble's compactions and other background reads, so that the same calls produce the
@@ -109,11 +111,15 @@ func (o *Options) setDefaults() {
 		o.CacheBytes = 512 << 20
 	}
 	if o.CheckpointBytes <= 0 {
-		o.CheckpointBytes = o.CacheBytes / 11
-		o.smallStateAllowance = o.CacheBytes / 6
+		base := min(o.CacheBytes, 512<<20) // a larger cache must not make restarts slower
+		o.CheckpointBytes = base / 11
+		o.smallStateAllowance = base / 6
 	}
 	if o.PebbleCacheBytes <= 0 {
 		o.PebbleCacheBytes = 64 << 20
+	}
+	if o.IDFilterBytes <= 0 {
+		o.IDFilterBytes = 32 << 20
 	}
 	if o.TableBytes <= 0 {
 		o.TableBytes = 32 << 20

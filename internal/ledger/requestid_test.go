@@ -215,6 +215,7 @@ func TestIDTable(t *testing.T) {
 // negatives.
 func TestStoredIDsAreBounded(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
+	const maxFilterBytes = 32 << 20
 	s := storedIDIndex{buckets: make(map[uint64]*idBucket)}
 	var ids []string
 	for i := range int64(maxBuckets + 100) {
@@ -225,7 +226,7 @@ func TestStoredIDsAreBounded(t *testing.T) {
 		}
 		run := idSummary{minID: id, maxID: id, filter: newIDFilter(size)}
 		run.filter.add(id)
-		s.add([]idSummary{run})
+		s.add([]idSummary{run}, maxFilterBytes)
 		ids = append(ids, id)
 	}
 	bytes := 0

@@ -41,8 +41,6 @@ const (
 	bucketBits = 16
 	// bucketShift converts the upper 64 bits of a UUIDv7 to its bucket.
 	bucketShift = uuidTimeShift + bucketBits
-	// maxFilterBytes limits the memory of all filters. It is enough for 16 million IDs.
-	maxFilterBytes = 32 << 20
 	// idSummaryBytes is the memory cost of an idSummary, excluding its filter.
 	idSummaryBytes = 128
 	// maxBuckets limits the number of buckets. It is enough for three days.
@@ -104,7 +102,7 @@ func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
 }
 
 // add records the IDs that a checkpoint wrote, and then enforces the memory limits.
-func (s *storedIDIndex) add(summaries []idSummary) {
+func (s *storedIDIndex) add(summaries []idSummary, maxBytes int) {
 	for _, summary := range summaries {
 		n := bucketOf(summary.minID)
 		if n < s.firstBucket {
@@ -119,7 +117,7 @@ func (s *storedIDIndex) add(summaries []idSummary) {
 		bucket.summaries = append(bucket.summaries, summary)
 		s.bytes += summary.bytes()
 	}
-	if s.bytes <= maxFilterBytes && len(s.buckets) <= maxBuckets {
+	if s.bytes <= maxBytes && len(s.buckets) <= maxBuckets {
 		return
 	}
 
@@ -136,7 +134,7 @@ func (s *storedIDIndex) add(summaries []idSummary) {
 		numbers = numbers[1:]
 	}
 	for _, n := range numbers {
-		if s.bytes <= maxFilterBytes {
+		if s.bytes <= maxBytes {
 			return
 		}
 		s.dropFilters(s.buckets[n])

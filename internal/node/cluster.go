@@ -106,8 +106,10 @@ func (n *Node) advertisedAddrs() (http, resp string) {
 func (n *Node) openRaftStore(ctx context.Context) error {
 	n.metrics.registry.MustRegister(n.metrics.writeLatency) // only the embedded store reports log writes
 	http, resp := n.advertisedAddrs()
+	memory := n.cfg.memory()
 	cfg := raftstore.Config{
-		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: n.cfg.CacheBytes,
+		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: cmp.Or(n.cfg.CacheBytes, memory.NameCache),
+		BlockCacheBytes: memory.BlockCache, IDFilterBytes: memory.IDFilters, LogCacheBytes: memory.LogCache,
 		MinFreeSpaceBytes: n.cfg.MinFreeSpaceBytes, Deadline: n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
@@ -126,6 +128,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 
 	// Serve peers before joining, because other starting nodes ask this node whether a cluster exists.
 	cluster.Peers.Logger = n.logger
+	cluster.Peers.QueueBytes = int(memory.PeerQueue)
 	var err error
 	if n.peers, err = peer.Listen(cluster.Peers); err != nil {
 		return err

@@ -36,7 +36,9 @@ type Config struct {
 	MaxDowntime time.Duration
 	// Deadline is how long a request may wait for its result.
 	Deadline time.Duration
-	// CacheBytes limits the in-memory cache.
+	// MemoryBytes is the memory limit, which limit.DivideMemory divides among caches, queues and requests.
+	MemoryBytes int64
+	// CacheBytes, if not zero, overrides the size of the name cache. Tests use it to force checkpoints.
 	CacheBytes int64
 	// SegmentBytes is the size of a log segment.
 	SegmentBytes int64
@@ -95,6 +97,10 @@ func (c *Config) validate() error {
 	if c.Deadline == 0 {
 		c.Deadline = limit.Deadline
 	}
+	c.MemoryBytes = cmp.Or(c.MemoryBytes, limit.DefaultMemoryBytes)
+	if c.MemoryBytes < limit.MinMemoryBytes {
+		errs = append(errs, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
+	}
 	if c.MinFreeSpaceBytes == 0 {
 		c.MinFreeSpaceBytes = DefaultMinFreeSpaceBytes
 	}
@@ -118,7 +124,7 @@ func (c *Config) validate() error {
 		name  string
 		value int64
 	}{
-		{"cache", c.CacheBytes}, {"segment", c.SegmentBytes}, {"min-free-space", c.MinFreeSpaceBytes},
+		{"segment", c.SegmentBytes}, {"min-free-space", c.MinFreeSpaceBytes},
 	} {
 		if b.value < 0 {
 			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))
@@ -161,6 +167,9 @@ func validateNodeName(name string) error {
 	}
 	return nil
 }
+
+// memory returns the division of the memory limit.
+func (c *Config) memory() limit.Memory { return limit.DivideMemory(c.MemoryBytes) }
 
 // now returns the wall clock, shifted by ClockOffset.
 func (c *Config) now() time.Time {

@@ -154,7 +154,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		Periodic: n.cfg.Database != nil, // in a table store, each extra counter in a batch costs a write
 	})
 	n.pool, err = pool.New(pool.Config{
-		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline,
+		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(n.cfg.memory().CommitQueue),
 		Meter: n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/deploy"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
@@ -46,6 +47,8 @@ type LocalCluster struct {
 	// Deadline is the nodes' request deadline, from which the load balancer's timeouts are derived.
 	// Zero means limit.Deadline.
 	Deadline time.Duration
+	// MemoryBytes, if not nil, returns the memory limit that the given number of nodes share equally.
+	MemoryBytes func(nodes int) (int64, error)
 	// Flags are additional quipu serve flags for every node.
 	Flags []string
 	// PeerProxy, if not nil, maps a node's peer listen address to the address that other nodes dial.
@@ -128,6 +131,12 @@ func (l LocalCluster) Config() (Config, error) {
 	if err != nil {
 		return Config{}, err
 	}
+
+	memoryFlags, err := l.memoryFlags(len(nodes))
+	if err != nil {
+		return Config{}, err
+	}
+	l.Flags = slices.Concat(l.Flags, memoryFlags)
 
 	cfg := Config{Dir: l.Dir, Database: l.Database}
 	for _, name := range nodes {
@@ -315,6 +324,21 @@ func (l LocalCluster) advertisedAddrs(peer map[string]string) (map[string]string
 		}
 	}
 	return advertised, nil
+}
+
+// memoryFlags returns the quipu serve flags that give a node its share of the memory limit.
+func (l LocalCluster) memoryFlags(nodes int) ([]string, error) {
+	if l.MemoryBytes == nil {
+		return nil, nil
+	}
+	total, err := l.MemoryBytes(nodes)
+	if err != nil {
+		return nil, err
+	}
+	if minimum := int64(nodes) * limit.MinMemoryBytes; total < minimum {
+		return nil, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB for %d nodes", total>>20, minimum>>20, nodes)
+	}
+	return []string{"--memory-limit", fmt.Sprint(total / int64(nodes))}, nil
 }
 
 // nodeProgram returns the quipu serve command for one node. peer and advertised map all node names to

@@ -24,8 +24,11 @@ type Config struct {
 	SegmentBytes int64
 	// LogBytes is the amount of new log that triggers a checkpoint. It bounds the restart time.
 	LogBytes int64
-	// CacheBytes and CheckpointBytes are passed to ledger.Options.
-	CacheBytes, CheckpointBytes int64
+	// CacheBytes, CheckpointBytes, BlockCacheBytes and IDFilterBytes are passed to ledger.Options.
+	CacheBytes, CheckpointBytes, BlockCacheBytes, IDFilterBytes int64
+	// LogCacheBytes is how much recent log a cluster member keeps in memory for followers that lag
+	// slightly. The default is 16 MiB.
+	LogCacheBytes int64
 	// ReclaimInterval is how often the node looks for deleted data whose disk space it can free. The
 	// default is 30s.
 	ReclaimInterval time.Duration
@@ -96,6 +99,7 @@ type Config struct {
 const (
 	defaultSegmentBytes       = 64 << 20
 	defaultLogBytes           = 96 << 20 // replayed in one to two seconds
+	defaultLogCacheBytes      = 16 << 20
 	defaultMinFreeBytes       = 256 << 20
 	defaultBackgroundBatchOps = 1500
 	defaultTick               = 50 * time.Millisecond
@@ -118,6 +122,7 @@ func (c *Config) applyDefaults() error {
 	}{
 		{"SegmentBytes", &c.SegmentBytes, defaultSegmentBytes},
 		{"LogBytes", &c.LogBytes, defaultLogBytes},
+		{"LogCacheBytes", &c.LogCacheBytes, defaultLogCacheBytes},
 		{"MinFreeSpaceBytes", &c.MinFreeSpaceBytes, defaultMinFreeBytes},
 	} {
 		switch {

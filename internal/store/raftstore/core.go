@@ -34,9 +34,6 @@ const (
 	maxAppendBytes = 1 << 20
 	// maxUncommittedBytes bounds the leader's uncommitted entries.
 	maxUncommittedBytes = 64 << 20
-	// tailCacheBytes is how much recent log a cluster member keeps in memory for followers that lag
-	// slightly.
-	tailCacheBytes = 16 << 20
 )
 
 func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger *slog.Logger) (*raftCore, error) {
@@ -47,7 +44,7 @@ func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, log
 	}
 	storage := &raftLog{log: log, members: members, applied: applied}
 	if cfg.Transport != nil {
-		storage.maxTailBytes = tailCacheBytes
+		storage.maxTailBytes = int(cfg.LogCacheBytes)
 	}
 	storage.snapshot = func() (*raftpb.Snapshot, error) {
 		index, term := state.CheckpointIndex()

@@ -137,6 +137,7 @@ func (r *replica) openLedger() (*ledger.Ledger, error) {
 	go func() {
 		l, err := ledger.Open(ledger.Options{
 			FS: r.cfg.FS, Dir: r.dir.State(), CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes,
+			PebbleCacheBytes: r.cfg.BlockCacheBytes, IDFilterBytes: r.cfg.IDFilterBytes,
 			Logger: r.cfg.Logger, OnFatal: fatal, OnCorruption: r.lifecycle.fail, DisableCompactions: r.cfg.Deterministic,
 		})
 		mu.Lock()

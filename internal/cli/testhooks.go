@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -26,4 +27,11 @@ func testClockOffset() (func() time.Duration, error) {
 		return nil, fmt.Errorf("QUIPU_TEST_CLOCK_OFFSET: %w", err)
 	}
 	return func() time.Duration { return offset }, nil
+}
+
+// testCacheBytes returns QUIPU_TEST_CACHE_BYTES, which lets end-to-end tests force frequent checkpoints
+// with a tiny name cache. It returns 0 if the variable is not set.
+func testCacheBytes() int64 {
+	n, _ := strconv.ParseInt(os.Getenv("QUIPU_TEST_CACHE_BYTES"), 10, 64)
+	return n
 }

@@ -1,0 +1,49 @@
+package limit
+
+const (
+	// MinMemoryBytes is the lowest memory limit of a node.
+	MinMemoryBytes = 128 << 20
+	// DefaultMemoryBytes is the memory limit of a node or server that is created without a limit.
+	// The quipu command derives its default from the machine instead.
+	DefaultMemoryBytes = 2 << 30
+)
+
+// Memory is the division of a node's memory limit. All fields are in bytes. The parts add up to less
+// than the limit, which leaves space for checkpoints, log entries in flight and garbage.
+type Memory struct {
+	// Connections holds client connections and their small requests. LargeRequests holds the other
+	// requests and responses. Package budget enforces both.
+	Connections, LargeRequests int64
+	// NameCache holds frequently used counters. It also determines the size of a checkpoint.
+	NameCache int64
+	// BlockCache holds blocks of the state's files, and IDFilters holds filters over stored request IDs.
+	BlockCache, IDFilters int64
+	// LogCache holds recent log entries for followers.
+	LogCache int64
+	// CommitQueue limits the encoded operations that wait for a commit.
+	CommitQueue int64
+	// PeerQueue limits the messages that wait to be sent to one peer.
+	PeerQueue int64
+	// Ballast is the minimum allocation between two garbage collections with a table store.
+	Ballast int64
+	// GoRuntime is the soft memory limit of the Go runtime. It excludes the block cache and half of the
+	// name cache, because the block cache and short names can be stored outside the Go heap.
+	GoRuntime int64
+}
+
+// DivideMemory divides a memory limit of total bytes.
+func DivideMemory(total int64) Memory {
+	m := Memory{
+		Connections:   total / 8,
+		LargeRequests: total / 4,
+		NameCache:     total / 4,
+		BlockCache:    total / 32,
+		IDFilters:     total / 64,
+		LogCache:      min(total/64, 16<<20),
+		CommitQueue:   min(max(total/32, 2*EntryBytes), QueueBytes),
+		PeerQueue:     min(max(total/32, 4*EntryBytes), 64<<20),
+		Ballast:       min(total/16, 64<<20),
+	}
+	m.GoRuntime = total - m.BlockCache - m.NameCache/2
+	return m
+}
