@@ -15,6 +15,9 @@ const (
 	BatchOps = 10_000
 	// EntryBytes is the maximum size of a log entry, and therefore of a commit batch.
 	EntryBytes = 4 << 20
+	// BatchBytes limits the encoded size of a commit batch that holds several requests. It bounds the time
+	// for which one batch delays the requests of other tenants.
+	BatchBytes = 256 << 10
 	// QueueBytes limits the encoded size of the operations waiting to be committed.
 	QueueBytes = 64 << 20
 	// QueueOps limits the number of operations waiting to be committed.

@@ -36,6 +36,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
@@ -153,9 +154,14 @@ func (n *Node) open(ctx context.Context) (err error) {
 		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
 		Periodic: n.cfg.Database != nil, // in a table store, each extra counter in a batch costs a write
 	})
+	batchBytes := limit.BatchBytes
+	if n.cfg.Database != nil {
+		batchBytes = limit.EntryBytes // a table store needs large batches to make up for its latency
+	}
 	n.pool, err = pool.New(pool.Config{
 		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(n.cfg.memory().CommitQueue),
-		Meter: n.meter, Observe: n.metrics.observeBatch,
+		BatchBytes: batchBytes,
+		Meter:      n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err

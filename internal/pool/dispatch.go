@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // capacity is a snapshot of the store's MaxInFlight.
@@ -39,7 +40,7 @@ func (p *Pool) dispatch(now time.Duration, maxInFlight capacity) time.Duration {
 		return wait
 	}
 	p.dispatching = true
-	ib := p.dequeueBatch()
+	ib := p.dequeueBatch(p.windowFull(maxInFlight.batches))
 	p.mu.Unlock()
 
 	ib.build()
@@ -73,10 +74,28 @@ func (p *Pool) dispatchDelay(now time.Duration, maxInFlight int) time.Duration {
 		return capacityPollInterval
 	case p.dispatching || len(p.inflight) >= maxInFlight:
 		return background.Never
+	case p.queue.front().isLarge() && p.windowFull(maxInFlight):
+		return background.Never
 	case maxInFlight == 1 && !p.closed:
 		return p.linger.delay(p.queue.len(), now)
 	}
 	return 0
+}
+
+// windowBatches is the number of full batches that may be in flight before only small batches are sent.
+const windowBatches = 2
+
+// windowFull reports whether so many bytes are in flight that the next batch must be small. The log is
+// first in, first out, so these bytes delay every later write on every node. The caller must hold p.mu.
+func (p *Pool) windowFull(maxInFlight int) bool {
+	if maxInFlight > store.MaxCachedResults {
+		return false // the store has no shared log, or it needs the batches in order to reject them
+	}
+	bytes := 0
+	for _, ib := range p.inflight {
+		bytes += ib.bytes
+	}
+	return bytes >= windowBatches*p.cfg.BatchBytes
 }
 
 // scheduleCommitter wakes the committer if the delay returned by dispatch requires it.
@@ -98,9 +117,9 @@ func (p *Pool) commit() time.Duration {
 	}
 }
 
-// dequeueBatch moves as many queued submissions as fit in one log entry to a new batch. The caller
-// must hold p.mu.
-func (p *Pool) dequeueBatch() *inflightBatch {
+// dequeueBatch moves the front submission to a new batch, and then as many more as fit in
+// Config.BatchBytes, or in smallBytes if the window is full. The caller must hold p.mu.
+func (p *Pool) dequeueBatch(windowFull bool) *inflightBatch {
 	var ib *inflightBatch
 	if n := len(p.free); n > 0 {
 		ib, p.free = p.free[n-1], p.free[:n-1]
@@ -109,16 +128,22 @@ func (p *Pool) dequeueBatch() *inflightBatch {
 		ib.done = ib.complete
 	}
 	ib.reset()
-	bytes := 0
-	for {
-		s := p.queue.front()
-		if s == nil || bytes+s.bytes > p.entryBytes {
-			return ib
+	space := min(p.cfg.BatchBytes, p.entryBytes)
+	if windowFull {
+		space = min(space, smallBytes)
+	}
+	for s := p.queue.front(); s != nil; s = p.queue.front() {
+		if s.bytes > space && len(ib.candidates) > 0 {
+			if !windowFull {
+				p.queue.commitToFront() // or a steady stream of small submissions would start every batch
+			}
+			break
 		}
-		bytes += s.bytes
+		space -= s.bytes
 		p.queue.pop()
 		ib.candidates = append(ib.candidates, s)
 	}
+	return ib
 }
 
 // meterBytes is the space reserved in each batch for the Meter's records.

@@ -88,8 +88,9 @@ func (p *Pool) collectExpired(now time.Duration) (queued, inflight []*Submission
 		next = min(next, deadline)
 		return false
 	}
-	queued = p.queue.removeIf(expired, nil)
-	queued = p.cold.removeIf(expired, queued)
+	expiredInQueue := func(s *Submission) bool { return expired(s, s.expiresAt) }
+	queued = p.queue.removeIf(expiredInQueue, nil)
+	queued = p.cold.removeIf(expiredInQueue, queued)
 	for _, s := range queued {
 		p.releaseQueueSpace(len(s.Ops), s.bytes)
 	}

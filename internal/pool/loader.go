@@ -29,17 +29,32 @@ func (p *Pool) wakeLoader() {
 	}
 }
 
+// canLoadLarge reports whether a loader may start on a large submission. Half of the loaders are reserved
+// for small submissions. The caller must hold p.mu.
+func (p *Pool) canLoadLarge() bool {
+	large := 0
+	for _, l := range p.loaders {
+		if l.current != nil && l.current.isLarge() {
+			large++
+		}
+	}
+	return 2*large < len(p.loaders)
+}
+
 // step loads the data for one cold submission and requeues the submission.
 func (l *loader) step() time.Duration {
 	p := l.pool
 	p.mu.Lock()
 	s := p.cold.front()
-	if s == nil {
+	if s == nil || s.isLarge() && !p.canLoadLarge() {
 		p.idleLoaders = append(p.idleLoaders, l)
 		p.mu.Unlock()
 		return background.Never
 	}
 	p.cold.pop()
+	if !p.cold.empty() {
+		p.wakeLoader() // loaders may have gone idle while s blocked the queue
+	}
 	// The expirer cancels ctx at the submission's deadline. context.WithDeadline would use the real
 	// clock instead of Config.Now.
 	ctx, cancel := context.WithCancel(context.Background())

@@ -6,16 +6,20 @@
 // the same counter are coalesced, so a hot counter costs one record per batch. A submission is cold if
 // its data must first be loaded from disk. A [Meter] can add node counter updates to each batch.
 //
+// Tenants share the pool fairly. Each tenant has its own flow in a fair queue (queue.go). Batches and the
+// bytes in flight are kept small, because a submission cannot overtake a batch that has been sent.
+//
 // Invariants:
 //
 //  1. Every submission completes exactly once. Either each operation gets its own result, or the whole
 //     submission is rejected (not applied), or its outcome is unknown.
-//  2. A submission is never split across batches. Submissions are batched in arrival order, except
-//     that a cold submission can be overtaken. A caller that needs ordering must wait for each
-//     submission before it sends the next.
+//  2. A submission is never split across batches. The submissions of one flow are batched in arrival
+//     order, except that a cold submission can be overtaken. A caller that needs ordering must wait
+//     for each submission before it sends the next.
 //  3. A batch holds copies of the operations. A submission can therefore expire with an unknown
 //     outcome, and be reused, while its batch is still in flight.
-//  4. The queue is limited in operations and bytes. Excess submissions fail with CodeBusy.
+//  4. The queue is limited in operations and bytes. If it is full, the newest submissions of the
+//     longest flow fail with CodeBusy.
 //  5. Batches are passed to the store one at a time, within its current MaxInFlight. They may complete
 //     in any order and on any goroutine.
 //
@@ -23,7 +27,7 @@
 //
 //  1. Submit queues or rejects it. If the store has capacity and no other goroutine is dispatching,
 //     the calling goroutine becomes the dispatcher.
-//  2. The dispatcher dequeues as many submissions as fit in one log entry. Cold submissions go to the
+//  2. The dispatcher dequeues as many submissions as fit in one batch. Cold submissions go to the
 //     loaders (loader.go), which requeue them after the load.
 //  3. The dispatcher copies the rest into a batch and submits it. The store may write and apply the
 //     batch on the same goroutine, which avoids a context switch.
@@ -58,6 +62,8 @@ type Config struct {
 	// QueueOps and QueueBytes limit the queue, and EntryBytes limits a batch. The defaults are in
 	// package limit.
 	QueueOps, QueueBytes, EntryBytes int
+	// BatchBytes limits a batch of several submissions (default limit.BatchBytes).
+	BatchBytes int
 	// Deadline is the timeout for submissions that have no deadline (default limit.Deadline).
 	Deadline time.Duration
 	// Loaders is the maximum number of concurrent Store.Load calls (default 4).
@@ -88,6 +94,7 @@ func (c *Config) setDefaults() error {
 	c.QueueOps = positiveOr(c.QueueOps, limit.QueueOps)
 	c.QueueBytes = positiveOr(c.QueueBytes, limit.QueueBytes)
 	c.EntryBytes = positiveOr(c.EntryBytes, limit.EntryBytes)
+	c.BatchBytes = positiveOr(c.BatchBytes, limit.BatchBytes)
 	c.Loaders = positiveOr(c.Loaders, 4)
 	if c.Deadline <= 0 {
 		c.Deadline = limit.Deadline
@@ -124,8 +131,8 @@ type Pool struct {
 	capacityVersion atomic.Uint32 // incremented by each capacity notification from the store
 
 	mu                 sync.Mutex // guards this group of fields
-	queue              queue
-	cold               queue // submissions waiting for a loader
+	queue              fairQueue
+	cold               fairQueue // submissions waiting for a loader
 	usage              queueUsage
 	pending            int  // accepted submissions whose Done has not returned
 	dispatching        bool // a goroutine is building or submitting a batch
@@ -190,11 +197,7 @@ func (p *Pool) Submit(s *Submission) {
 	s.expiresAt = p.deadlineFor(s, now)
 	maxInFlight := p.storeCapacity()
 	p.mu.Lock()
-	if code, queued := p.admit(s); !queued {
-		p.mu.Unlock()
-		p.completeWithCode(s, code)
-		return
-	}
+	p.enqueue(s)
 	p.scheduleCommitter(p.dispatch(now, maxInFlight))
 }
 
@@ -208,11 +211,7 @@ func (p *Pool) SubmitAll(ss []*Submission) {
 	maxInFlight := p.storeCapacity()
 	p.mu.Lock()
 	for _, s := range ss {
-		if code, queued := p.admit(s); !queued {
-			p.mu.Unlock()
-			p.completeWithCode(s, code)
-			p.mu.Lock()
-		}
+		p.enqueue(s)
 	}
 	p.scheduleCommitter(p.dispatch(now, maxInFlight))
 }
@@ -223,6 +222,51 @@ func (p *Pool) deadlineFor(s *Submission, now time.Duration) time.Duration {
 		return now + p.cfg.Deadline
 	}
 	return s.Deadline.Sub(p.started)
+}
+
+// enqueue queues or rejects s. The caller must hold p.mu, which enqueue releases while it completes a
+// submission.
+func (p *Pool) enqueue(s *Submission) {
+	for {
+		code, queued := p.admit(s)
+		if queued {
+			return
+		}
+		rejected := s
+		if code == quipu.CodeBusy {
+			rejected = p.dropFromLongestFlow(s)
+		}
+		p.mu.Unlock()
+		p.completeWithCode(rejected, code)
+		p.mu.Lock()
+		if rejected == s {
+			return
+		}
+		p.markCompleted(1)
+	}
+}
+
+// dropFromLongestFlow chooses the submission to reject when s does not fit in the queue. It removes and
+// returns the newest submission of the longest flow, or returns s if s would make its own flow the longest.
+// This is longest queue drop (B. Suter et al., "Design considerations for supporting TCP with per-flow
+// queueing", INFOCOM 1998). The caller must hold p.mu.
+func (p *Pool) dropFromLongestFlow(s *Submission) *Submission {
+	flowBytes := func(id flowID) int { return p.queue.flowBytes(id) + p.cold.flowBytes(id) }
+	longest := flowBytes(s.flow) + s.bytes
+	var from *fairQueue
+	var f *flow
+	for _, q := range [...]*fairQueue{&p.queue, &p.cold} {
+		if candidate := q.longestFlow(); candidate != nil && flowBytes(candidate.last.flow) > longest {
+			from, f, longest = q, candidate, flowBytes(candidate.last.flow)
+		}
+	}
+	if f == nil {
+		return s
+	}
+	dropped := f.last
+	from.remove(f, dropped)
+	p.releaseQueueSpace(len(dropped.Ops), dropped.bytes)
+	return dropped
 }
 
 // admit queues s, or returns the code with which s must complete immediately. The caller must hold

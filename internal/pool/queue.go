@@ -1,60 +1,178 @@
 package pool
 
-import "time"
+import (
+	"cmp"
+	"container/heap"
+	"slices"
+)
 
-// queue is a slice-backed FIFO queue of submissions.
-type queue struct {
-	items []queueEntry
-	head  int
+// fairQueue orders submissions by self-clocked fair queuing (S. J. Golestani, "A self-clocked fair
+// queueing scheme for broadband applications", INFOCOM 1994).
+//
+// Each flow is a FIFO queue. Its first submission has a finish tag: the virtual time at which it became
+// first, plus its size in bytes. The smallest tag is dequeued next and becomes the virtual time. Flows
+// with a backlog therefore get equal shares of the bytes, and a small submission of an idle flow
+// overtakes the large submissions of all other flows. Unlike deficit round robin, this needs no quantum,
+// which would have to suit sizes from 50 bytes to 4 MiB.
+//
+// An empty flow needs no state, so memory is bounded by the peak number of queued submissions, not by the
+// number of tenants. The zero value is an empty queue.
+type fairQueue struct {
+	flows       map[flowID]*flow // only looked up, so that the order is deterministic
+	byFinish    flowHeap
+	free        []*flow
+	virtualTime uint64
+	tagged      uint64 // number of finish tags assigned
+	length      int
 }
 
-// queueEntry holds a copy of the deadline, so that the expirer's scan reads memory sequentially.
-type queueEntry struct {
-	s        *Submission
-	deadline time.Duration
+// flowID identifies a flow. It is the hash of a tenant, or sharedFlow.
+type flowID uint64
+
+// sharedFlow holds all submissions that span several tenants. If such a submission joined the flow of one
+// of its tenants, a client could choose a new flow for each submission, or fill another tenant's flow.
+const sharedFlow flowID = 0
+
+// flow is a non-empty list of submissions, linked through Submission.prev and Submission.next.
+type flow struct {
+	first, last *Submission
+	bytes       int
+	finish      uint64 // finish tag of first
+	serial      uint64 // orders equal finish tags by age
+	index       int    // in fairQueue.byFinish
 }
 
-func (q *queue) empty() bool { return q.head == len(q.items) }
+func (q *fairQueue) empty() bool { return q.length == 0 }
 
-func (q *queue) len() int { return len(q.items) - q.head }
+func (q *fairQueue) len() int { return q.length }
 
-// front returns the oldest submission, or nil if the queue is empty.
-func (q *queue) front() *Submission {
+// front returns the next submission, or nil if the queue is empty.
+func (q *fairQueue) front() *Submission {
 	if q.empty() {
 		return nil
 	}
-	return q.items[q.head].s
+	return q.byFinish[0].first
 }
 
-func (q *queue) push(s *Submission) {
-	// Reclaim the space before head once it is more than half of a large slice.
-	if q.head > 64 && q.head > len(q.items)/2 {
-		n := copy(q.items, q.items[q.head:])
-		clear(q.items[n:])
-		q.items, q.head = q.items[:n], 0
+func (q *fairQueue) push(s *Submission) {
+	q.length++
+	if f := q.flows[s.flow]; f != nil {
+		s.prev, f.last.next, f.last = f.last, s, s
+		f.bytes += s.bytes
+		return
 	}
-	q.items = append(q.items, queueEntry{s, s.expiresAt})
+	var f *flow
+	if n := len(q.free); n > 0 {
+		f, q.free = q.free[n-1], q.free[:n-1]
+	} else {
+		f = new(flow)
+	}
+	if q.flows == nil {
+		q.flows = make(map[flowID]*flow)
+	}
+	*f = flow{first: s, last: s, bytes: s.bytes}
+	q.flows[s.flow] = f
+	q.tag(f)
+	heap.Push(&q.byFinish, f)
 }
 
-func (q *queue) pop() {
-	q.items[q.head] = queueEntry{}
-	q.head++
-	if q.empty() {
-		q.items, q.head = q.items[:0], 0
+// tag assigns the finish tag of f's first submission.
+func (q *fairQueue) tag(f *flow) {
+	q.tagged++
+	f.finish, f.serial = q.virtualTime+uint64(f.first.bytes), q.tagged
+}
+
+// commitToFront advances the virtual time to the front submission, so that no later submission can
+// overtake it. The queue must not be empty.
+func (q *fairQueue) commitToFront() { q.virtualTime = q.byFinish[0].finish }
+
+// pop removes the front submission. The queue must not be empty.
+func (q *fairQueue) pop() {
+	q.commitToFront()
+	f := q.byFinish[0]
+	q.remove(f, f.first)
+}
+
+// remove removes s from its flow f.
+func (q *fairQueue) remove(f *flow, s *Submission) {
+	q.length--
+	f.bytes -= s.bytes
+	prev, next := s.prev, s.next
+	s.prev, s.next = nil, nil
+	if next != nil {
+		next.prev = prev
+	} else {
+		f.last = prev
 	}
+	if prev != nil {
+		prev.next = next
+		return
+	}
+	if f.first = next; next != nil {
+		q.tag(f)
+		heap.Fix(&q.byFinish, f.index)
+		return
+	}
+	heap.Remove(&q.byFinish, f.index)
+	delete(q.flows, s.flow)
+	q.free = append(q.free, f)
 }
 
 // removeIf removes the submissions for which match returns true and appends them to out.
-func (q *queue) removeIf(match func(*Submission, time.Duration) bool, out []*Submission) []*Submission {
-	remaining := q.items[:q.head]
-	for _, e := range q.items[q.head:] {
-		if match(e.s, e.deadline) {
-			out = append(out, e.s)
-		} else {
-			remaining = append(remaining, e)
+func (q *fairQueue) removeIf(match func(*Submission) bool, out []*Submission) []*Submission {
+	start := len(out)
+	for _, f := range q.byFinish {
+		for s := f.first; s != nil; s = s.next {
+			if match(s) {
+				out = append(out, s)
+			}
 		}
 	}
-	clear(q.items[len(remaining):])
-	q.items = remaining
+	for _, s := range out[start:] {
+		q.remove(q.flows[s.flow], s)
+	}
 	return out
+}
+
+// flowBytes returns the total size of a flow's submissions.
+func (q *fairQueue) flowBytes(id flowID) int {
+	if f := q.flows[id]; f != nil {
+		return f.bytes
+	}
+	return 0
+}
+
+// longestFlow returns the flow with the most bytes, or nil if the queue is empty.
+func (q *fairQueue) longestFlow() *flow {
+	if q.empty() {
+		return nil
+	}
+	return slices.MaxFunc(q.byFinish, func(a, b *flow) int { return cmp.Compare(a.bytes, b.bytes) })
+}
+
+// flowHeap implements heap.Interface.
+type flowHeap []*flow
+
+func (h flowHeap) Len() int { return len(h) }
+
+func (h flowHeap) Less(i, j int) bool {
+	return h[i].finish < h[j].finish || h[i].finish == h[j].finish && h[i].serial < h[j].serial
+}
+
+func (h flowHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *flowHeap) Push(x any) {
+	f := x.(*flow)
+	f.index = len(*h)
+	*h = append(*h, f)
+}
+
+func (h *flowHeap) Pop() any {
+	last := len(*h) - 1
+	f := (*h)[last]
+	*h = (*h)[:last]
+	return f
 }

@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"hash/maphash"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -37,7 +38,16 @@ type Submission struct {
 	bytes     int           // upper bound on the encoded size
 	expiresAt time.Duration // on the pool's clock
 	loaded    bool          // Store.Load has succeeded
+
+	flow       flowID
+	prev, next *Submission // neighbors in the flow, while the submission is queued
 }
+
+// smallBytes is the largest size of a small submission, about 500 adds. The pool keeps a loader and a batch
+// available for small submissions while large ones wait.
+const smallBytes = 32 << 10
+
+func (s *Submission) isLarge() bool { return s.bytes > smallBytes }
 
 // fillResults sets every result to the given code.
 func (s *Submission) fillResults(code quipu.Code) {
@@ -54,7 +64,7 @@ func (s *Submission) resizeResults() {
 	s.Results = s.Results[:len(s.Ops)]
 }
 
-// prepare computes the submission's hashes and size. It runs before Pool.mu is acquired.
+// prepare computes the submission's hashes, size and flow. It runs before Pool.mu is acquired.
 func (s *Submission) prepare() {
 	if cap(s.hashes) < len(s.Ops) {
 		s.hashes = make([]uint64, len(s.Ops), max(len(s.Ops), 16))
@@ -75,4 +85,21 @@ func (s *Submission) prepare() {
 		bytes += store.MaxEncodedGroupSize(&s.Groups[i])
 	}
 	s.bytes = bytes
+	s.flow = flowOf(s.Ops)
+}
+
+// flowSeed is random, so that clients cannot craft a tenant name that shares another tenant's flow.
+var flowSeed = maphash.MakeSeed()
+
+func flowOf(ops []quipu.Op) flowID {
+	if len(ops) == 0 {
+		return sharedFlow
+	}
+	tenant := ops[0].Tenant
+	for i := 1; i < len(ops); i++ {
+		if ops[i].Tenant != tenant {
+			return sharedFlow
+		}
+	}
+	return flowID(maphash.String(flowSeed, tenant))
 }

@@ -1,0 +1,179 @@
+package pool
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// largeOps is the size of the largest HTTP batch.
+const largeOps = 10_000
+
+// adds returns n adds to a counter that has the name of its tenant.
+func adds(tenant string, n int) []quipu.Op {
+	return slices.Repeat([]quipu.Op{{Kind: quipu.KindAdd, Tenant: tenant, Name: tenant, Value: 1}}, n)
+}
+
+// fairnessTest runs f in a synctest bubble, with a store that commits only on request.
+func fairnessTest(t *testing.T, maxInFlight int, edit func(*Config), f func(*testing.T, *fakeStore, *Pool)) {
+	synctest.Test(t, func(t *testing.T) {
+		st := newFakeStore()
+		st.commits, st.maxInFlight = make(chan func(), 64), maxInFlight
+		f(t, st, newPool(t, st, edit))
+	})
+}
+
+// commitBatches commits the next n batches, and waits for the pool to react to each.
+func (f *fakeStore) commitBatches(n int) {
+	for range n {
+		f.commitNext()
+		synctest.Wait()
+	}
+}
+
+func TestSmallSubmissionOvertakesBacklog(t *testing.T) {
+	for name, noisy := range map[string]func(i int) []quipu.Op{
+		"one tenant":              func(int) []quipu.Op { return adds("noisy", largeOps) },
+		"a new tenant each time":  func(i int) []quipu.Op { return adds(fmt.Sprint("noisy", i), largeOps) },
+		"the quiet tenant, first": func(int) []quipu.Op { return append(adds("quiet", 1), adds("noisy", largeOps-1)...) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+				for i := range 8 {
+					submit(p, noisy(i)...)
+				}
+				submit(p, adds("quiet", 1)...)
+				st.commitBatches(3)
+				if want := []int{largeOps, 1, largeOps}; !slices.Equal(st.batchSizes, want) {
+					t.Errorf("got batch sizes %v, want %v", st.batchSizes, want)
+				}
+			})
+		})
+	}
+}
+
+// TestEqualShares checks that backlogged tenants get equal shares, whatever the size and number of their
+// submissions. Operations of other tenants do not give tenant c more than one share.
+func TestEqualShares(t *testing.T) {
+	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+		for i := range 20 {
+			submit(p, adds("a", 2000)...)
+			submit(p, append(adds(fmt.Sprint("x", i), 1), adds("c", 2000)...)...)
+		}
+		for range 400 {
+			submit(p, adds("b", 100)...)
+		}
+		st.commitBatches(12)
+		a, b, c := st.values["a"], st.values["b"], st.values["c"]
+		if max(a, b, c)-min(a, b, c) > 2*2000 || min(a, b, c) < 10_000 {
+			t.Errorf("got shares %d, %d and %d, want them within two submissions of each other", a, b, c)
+		}
+	})
+}
+
+func TestLargeSubmissionIsNotStarved(t *testing.T) {
+	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+		submit(p, adds("small", 1)...)
+		submit(p, adds("large", largeOps)...)
+		for range 3 {
+			submit(p, adds("small", 1)...)
+			st.commitNext()
+		}
+		if st.values["large"] != largeOps {
+			t.Errorf("got batch sizes %v, want the large submission among them", st.batchSizes)
+		}
+	})
+}
+
+// TestWindow checks that large submissions cannot occupy all batches in flight.
+func TestWindow(t *testing.T) {
+	fairnessTest(t, store.MaxCachedResults, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+		for range 8 {
+			submit(p, adds("noisy", largeOps)...)
+		}
+		for range 2 {
+			submit(p, adds("quiet", 1)...)
+			synctest.Wait()
+		}
+		st.commitBatches(10)
+		if want := []int{largeOps, 1, 1, largeOps}; !slices.Equal(st.batchSizes[:4], want) {
+			t.Errorf("got batch sizes %v, want them to start with %v", st.batchSizes, want)
+		}
+	})
+}
+
+func TestFullQueueRejectsLongestFlow(t *testing.T) {
+	for _, cold := range []bool{false, true} {
+		t.Run(fmt.Sprint("cold=", cold), func(t *testing.T) {
+			edit := func(c *Config) { c.QueueOps, c.Loaders = 30, 1 }
+			fairnessTest(t, 1, edit, func(t *testing.T, st *fakeStore, p *Pool) {
+				st.cold["noisy"], st.loads = cold, make(chan struct{})
+				var noisy []chan *Submission
+				for range 6 {
+					noisy = append(noisy, submit(p, adds("noisy", 10)...))
+					synctest.Wait()
+				}
+				quiet := submit(p, adds("quiet", 1)...)
+				close(st.loads)
+				for synctest.Wait(); p.Stats().QueuedOps+p.Stats().InFlight > 0; {
+					st.commitBatches(1)
+				}
+				if code := (<-quiet).Results[0].Code; code != quipu.CodeOK {
+					t.Errorf("quiet tenant: got %v, want ok", code)
+				}
+				var codes []string
+				for _, done := range noisy {
+					codes = append(codes, (<-done).Results[0].Code.String())
+				}
+				want := "ok ok ok busy busy busy" // the first submission is in flight
+				if cold {
+					want = "ok ok busy busy busy busy"
+				}
+				if got := strings.Join(codes, " "); got != want || st.values["noisy"] != int64(10*strings.Count(want, "ok")) {
+					t.Errorf("noisy tenant: got %s and value %d, want %s", got, st.values["noisy"], want)
+				}
+			})
+		})
+	}
+}
+
+func TestLoaderIsReservedForSmallSubmissions(t *testing.T) {
+	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
+		st.cold["noisy"], st.cold["quiet"], st.loads = true, true, make(chan struct{})
+		defer close(st.loads)
+		for range 8 {
+			submit(p, adds("noisy", largeOps)...)
+		}
+		synctest.Wait()
+		submit(p, adds("quiet", 1)...)
+		synctest.Wait()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if !slices.ContainsFunc(p.loaders, func(l *loader) bool { return l.current != nil && len(l.current.Ops) == 1 }) {
+			t.Error("no loader is loading the quiet tenant's submission")
+		}
+	})
+}
+
+func TestIdleTenantsUseNoMemory(t *testing.T) {
+	p := newPool(t, nopStore{}, nil)
+	s := &Submission{Ops: adds("t", 1), Done: func(*Submission) {}}
+	tenants := make([]string, 1000)
+	for i := range tenants {
+		tenants[i] = fmt.Sprint("t", i)
+	}
+	i := 0
+	allocs := testing.AllocsPerRun(len(tenants)-1, func() {
+		s.Ops[0].Tenant = tenants[i]
+		i++
+		p.Submit(s)
+	})
+	if allocs > 0 || len(p.queue.flows) > 0 || len(p.queue.free) > 1 {
+		t.Errorf("got %v allocations per submission, %d flows and %d free flows", allocs, len(p.queue.flows), len(p.queue.free))
+	}
+}
