@@ -78,12 +78,13 @@ func TestEqualShares(t *testing.T) {
 
 func TestLargeSubmissionIsNotStarved(t *testing.T) {
 	fairnessTest(t, 1, nil, func(t *testing.T, st *fakeStore, p *Pool) {
-		submit(p, adds("small", 1)...)
+		p.Submit(&Submission{Ops: adds("small", 1), Done: func(s *Submission) {
+			if s.Results[0].Code == quipu.CodeOK {
+				p.Submit(s) // ready before every batch
+			}
+		}})
 		submit(p, adds("large", largeOps)...)
-		for range 3 {
-			submit(p, adds("small", 1)...)
-			st.commitNext()
-		}
+		st.commitBatches(3)
 		if st.values["large"] != largeOps {
 			t.Errorf("got batch sizes %v, want the large submission among them", st.batchSizes)
 		}

@@ -76,7 +76,9 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 const minOpBytes = 24
 
 // parseBatch decodes and validates the body of a batch request.
-func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
+func (s *Server) parseBatch(ctx context.Context, body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
+	ticket := s.newDecodeTicket()
+	defer ticket.release()
 	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
 	hasOwnKey := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", opJSON{Tenant: quipu.DefaultTenant}, func(i int, elem *opJSON) error {
@@ -85,7 +87,10 @@ func parseBatch(body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
 			return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%d/%s", i, e.Field), Message: fmt.Sprintf("operation %d: %s", i, e.Error())}
 		}
 		ops, hasOwnKey = append(ops, op), append(hasOwnKey, elem.Key != nil)
-		return err
+		if err != nil {
+			return err
+		}
+		return ticket.pace(ctx, i, &op)
 	}, rejectUnknownFields)
 	if err == nil {
 		err = rejectNulls(body)
@@ -150,7 +155,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	ops, err := parseBatch(body, headerID)
+	ops, err := s.parseBatch(r.Context(), body, headerID)
 	if err != nil {
 		writeError(w, r, err)
 		return

@@ -229,7 +229,7 @@ func TestStatuses(t *testing.T) {
 func FuzzBatch(f *testing.F) {
 	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"key":"k"}]`))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		ops, err := parseBatch(body, quipu.RequestID{})
+		ops, err := parseTestBatch(body)
 		if err != nil {
 			return
 		}
@@ -249,7 +249,7 @@ func BenchmarkParseBatch(b *testing.B) {
 	body := []byte("[" + strings.Join(rows, ",") + "]")
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := parseBatch(body, quipu.RequestID{}); err != nil {
+		if _, err := parseTestBatch(body); err != nil {
 			b.Fatal(err)
 		}
 	}

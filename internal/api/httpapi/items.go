@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strconv"
@@ -22,6 +23,31 @@ func writeRawJSON(w http.ResponseWriter, status int, body string) {
 	w.Write([]byte(body))
 }
 
+// parseItems decodes and validates the body of POST /items.
+func (s *Server) parseItems(ctx context.Context, body []byte, id quipu.RequestID) ([]quipu.Op, error) {
+	ticket := s.newDecodeTicket()
+	defer ticket.release()
+	var ops []quipu.Op
+	err := decodeArray(body, "items", itemJSON{}, func(i int, item *itemJSON) error {
+		if item.ID == "" || item.Tenant == "" {
+			return errValueMissing
+		}
+		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Item: item.ID}
+		if !id.IsZero() {
+			op.Options = &quipu.Options{ID: id}
+		}
+		if quipu.IsReserved(op.Tenant) {
+			return &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
+		}
+		ops = append(ops, op)
+		if err := op.Validate(); err != nil {
+			return err
+		}
+		return ticket.pace(ctx, i, &op)
+	})
+	return ops, err
+}
+
 // handlePostItems atomically adds each item to the set quipu.DefaultItemSet in the item's tenant.
 func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 	id, err := parseBatchHeaders(r)
@@ -35,21 +61,7 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	var ops []quipu.Op
-	err = decodeArray(body, "items", itemJSON{}, func(_ int, item *itemJSON) error {
-		if item.ID == "" || item.Tenant == "" {
-			return errValueMissing
-		}
-		op := quipu.Op{Kind: quipu.KindAddItem, Tenant: item.Tenant, Name: quipu.DefaultItemSet, Item: item.ID}
-		if !id.IsZero() {
-			op.Options = &quipu.Options{ID: id}
-		}
-		if quipu.IsReserved(op.Tenant) {
-			return &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
-		}
-		ops = append(ops, op)
-		return op.Validate()
-	})
+	ops, err := s.parseItems(r.Context(), body, id)
 	if errors.Is(err, errValueMissing) {
 		writeRawJSON(w, http.StatusBadRequest, itemsMissingValueBody)
 		return

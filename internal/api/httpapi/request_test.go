@@ -151,7 +151,7 @@ func TestHugeArrays(t *testing.T) {
 	ops := array(`{"op":"get","name":"x"}`)
 	items := fmt.Appendf(nil, `{"items":%s}`, array(`"x"`))
 	for name, read := range map[string]func() error{
-		"batch": func() error { _, err := parseBatch(ops, quipu.RequestID{}); return err },
+		"batch": func() error { _, err := parseTestBatch(ops); return err },
 		"items": func() error { return unmarshal(items, &addItemsJSON{}) },
 	} {
 		var before, after runtime.MemStats

@@ -84,6 +84,7 @@ type Server struct {
 	stats      atomicStats
 	onPanic    func(p any, stack []byte) // the function crash, except in tests
 	bodyBytes  atomic.Int64              // memory charged to cfg.TotalBodyBytes
+	decodeGate *decodeGate
 	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
 	// they need their own limit.
 	importMu sync.Mutex
@@ -124,7 +125,7 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	s := &Server{cfg: cfg, onPanic: crash}
+	s := &Server{cfg: cfg, onPanic: crash, decodeGate: newDecodeGate()}
 	s.cfg.Backend = newCheckedBackend(failStopBackend{cfg.Backend, s})
 	if cfg.RequestIDs != nil {
 		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}

@@ -47,12 +47,13 @@ type eventLoop struct {
 	pendingReads  []*loopConn         // connections that need a catch-up request in this iteration
 	completedBuf  []*loopConn         // swapped with completed to avoid allocation
 	yielded       []*loopConn         // connections to resume in the next iteration
-	stopping      bool                // stopRequested has been handled
-	killed        bool                // killRequested has been handled
-	numClosedBusy int                 // number of closed connections that still have work in flight
-	numBlocked    int                 // number of connections that are blocked on a write or lingering
-	numLingering  int                 // number of lingering connections
-	discardBuf    [64 << 10]byte      // receives the input of lingering connections
+	share         loopShare
+	stopping      bool           // stopRequested has been handled
+	killed        bool           // killRequested has been handled
+	numClosedBusy int            // number of closed connections that still have work in flight
+	numBlocked    int            // number of connections that are blocked on a write or lingering
+	numLingering  int            // number of lingering connections
+	discardBuf    [64 << 10]byte // receives the input of lingering connections
 
 	inFlight atomic.Int32 // number of bursts submitted to the pool and not yet completed
 
@@ -240,10 +241,11 @@ func (l *eventLoop) run() {
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			l.server.cfg.Logger.Error("epoll_wait failed", "error", err)
 		}
+		l.share.reset()
+		l.resumeYielded() // first, so that new input cannot take the share of the connections that waited
 		for i := range max(n, 0) {
 			l.handleEvent(&events[i])
 		}
-		l.resumeYielded()
 		l.submit()
 		l.drainInbox() // the bursts just submitted have usually completed by now
 		l.submit()     // resumed connections may have planned more bursts
@@ -515,7 +517,7 @@ func (c *loopConn) step() {
 			if !c.flush() {
 				return
 			}
-		case bursts == maxBurstsPerTurn:
+		case bursts == maxBurstsPerTurn, !c.loop.share.allows(c.tenant, len(c.in)-c.start):
 			if c.flush() {
 				c.yield()
 			}
@@ -540,6 +542,7 @@ func (c *loopConn) step() {
 func (c *loopConn) startBurst() bool {
 	n, barrier, args, err := c.planBurst(c.in[c.start:])
 	c.start += n
+	c.loop.share.charge(c.tenant, n)
 	c.barrier = barrier
 	if barrier != nil {
 		c.barrierArgs = args

@@ -1,0 +1,87 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quipudb/quipu"
+)
+
+// newGateServer returns a server that can only parse requests. Its gate has one slot.
+func newGateServer() *Server {
+	s := &Server{cfg: Config{Deadline: time.Minute}, decodeGate: newDecodeGate()}
+	s.decodeGate.shared = make(chan struct{}, 1)
+	return s
+}
+
+func parseTestBatch(body []byte) ([]quipu.Op, error) {
+	return newGateServer().parseBatch(context.Background(), body, quipu.RequestID{})
+}
+
+// jsonArray returns a JSON array with n copies of element.
+func jsonArray(element string, n int) []byte {
+	return []byte("[" + strings.Join(slices.Repeat([]string{element}, n), ",") + "]")
+}
+
+func TestDecodeGateAlternatesTenants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newGateServer()
+		turns := make(chan string)
+		for _, tenant := range []string{"n", "n", "n", "q"} {
+			go func() {
+				ticket := s.newDecodeTicket()
+				defer ticket.release()
+				for turn := 1; turn <= 2; turn++ {
+					if err := ticket.pace(t.Context(), turn*decodeSlice, &quipu.Op{Tenant: tenant}); err != nil {
+						t.Error(err)
+					}
+					turns <- tenant
+				}
+			}()
+			synctest.Wait()
+		}
+		got := ""
+		for range 8 {
+			got += <-turns
+			synctest.Wait()
+		}
+		if want := "nqnqnnnn"; got != want || len(s.decodeGate.tenants) > 0 {
+			t.Errorf("got turns %s and %d remaining tenants, want %s and none", got, len(s.decodeGate.tenants), want)
+		}
+	})
+}
+
+// TestDecodeGateDelaysOnlyLargeRequests also checks that failed requests return their slots.
+func TestDecodeGateDelaysOnlyLargeRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := newGateServer(), t.Context()
+		for element, parse := range map[string]func(context.Context, []byte, quipu.RequestID) ([]quipu.Op, error){
+			`{"op":"add","tenant":"t","name":"c"}`: s.parseBatch,
+			`{"id":"i","tenant":"t"}`:              s.parseItems,
+		} {
+			holder := s.newDecodeTicket()
+			if err := holder.pace(ctx, decodeSlice, &quipu.Op{Tenant: "t"}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := parse(ctx, jsonArray(element, decodeSlice), quipu.RequestID{}); err != nil {
+				t.Errorf("small request: %v", err)
+			}
+			large := jsonArray(element, 3*decodeSlice)
+			if _, err := parse(ctx, large, quipu.RequestID{}); !errors.Is(err, quipu.ErrBusy) {
+				t.Errorf("large request while the slot is taken: got %v, want busy", err)
+			}
+			holder.release()
+			if _, err := parse(ctx, large[:len(large)-5], quipu.RequestID{}); !errors.Is(err, quipu.ErrInvalid) {
+				t.Errorf("truncated request: got %v, want invalid", err)
+			}
+			if ops, err := parse(ctx, large, quipu.RequestID{}); len(ops) != 3*decodeSlice || len(s.decodeGate.tenants) > 0 {
+				t.Errorf("got %d operations, error %v and %d remaining tenants", len(ops), err, len(s.decodeGate.tenants))
+			}
+		}
+	})
+}

@@ -1,0 +1,75 @@
+package respapi
+
+import (
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/pool"
+)
+
+// roundRecorder records the number of operations that the event loop submits at once.
+type roundRecorder struct {
+	Backend
+	mu     sync.Mutex
+	rounds []int
+}
+
+func (r *roundRecorder) SubmitAll(ss []*pool.Submission) {
+	ops := 0
+	for _, s := range ss {
+		ops += len(s.Ops)
+	}
+	r.mu.Lock()
+	r.rounds = append(r.rounds, ops)
+	r.mu.Unlock()
+	r.Backend.SubmitAll(ss)
+}
+
+// TestLoopLimitsWorkPerIteration checks that the work of one iteration does not grow with the number of
+// connections that send long pipelines, and that all of them are served.
+func TestLoopLimitsWorkPerIteration(t *testing.T) {
+	recorder := new(roundRecorder)
+	addr, _ := startServer(t, false, func(c *Config) { recorder.Backend, c.Backend = c.Backend, recorder })
+	const connections, commands = 16, 2000
+	command := "SET " + strings.Repeat("k", 100) + " 1\r\n"
+	var conns []net.Conn
+	for range connections {
+		conns = append(conns, dial(t, addr))
+	}
+	var wg sync.WaitGroup
+	for _, c := range conns {
+		wg.Go(func() {
+			io.WriteString(c, strings.Repeat(command, commands))
+			if _, err := io.ReadFull(c, make([]byte, commands*len("+OK\r\n"))); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	recorder.mu.Lock()
+	defer recorder.mu.Unlock()
+	bound := (tenantShareBytes + loopMaxReadBytes + connections*shortInputBytes) / len(command)
+	if got := slices.Max(recorder.rounds); got > bound {
+		t.Errorf("got %d operations in one iteration, want at most %d", got, bound)
+	}
+}
+
+func TestLoopShare(t *testing.T) {
+	var s loopShare
+	const long = shortInputBytes + 1
+	s.charge("a", tenantShareBytes)
+	if s.allows("a", long) || !s.allows("b", long) {
+		t.Error("want the share of tenant a, and no other, to be used up")
+	}
+	s.charge("b", totalShareBytes)
+	if s.allows("c", long) || !s.allows("a", shortInputBytes) {
+		t.Error("want only short input to be allowed after the total share is used up")
+	}
+	if s.reset(); !s.allows("a", long) {
+		t.Error("want a new share after reset")
+	}
+}
