@@ -41,7 +41,7 @@ func TestPeerCertificateRejected(t *testing.T) {
 	}{
 		{"certificate from another CA", peerTLSFlags(t, other, time.Hour, ca), "peer rejected this node's certificate"},
 		{"trusts another CA", peerTLSFlags(t, ca, time.Hour, other), "this node rejected the peer's certificate"},
-		{"no certificate", nil, "the peer uses TLS, but this node does not"},
+		{"no certificate", nil, "the peer uses peer certificates, but this node uses no peer credentials"},
 		{"expired certificate", peerTLSFlags(t, ca, -time.Hour, ca), "peer certificate expired at"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

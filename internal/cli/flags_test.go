@@ -53,9 +53,11 @@ func TestEmptyCredentialFiles(t *testing.T) {
 		if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		expectExit(t, serveArgs+" --peer-secret-file "+path, exitFailure, "is empty")
+		expectExit(t, serveArgs+" --peer-secret-file "+path, exitPermanent, "peer secret has 0 bytes")
+		expectExit(t, serveArgs+" --peer-ca "+path+" --peer-cert "+path+" --peer-key "+path, exitPermanent, path)
 		for _, kind := range []string{"ca", "cert", "key"} {
-			expectExit(t, serveArgs+" --peer-"+kind+" "+path, exitFailure, "is empty")
+			expectExit(t, serveArgs+" --peer-"+kind+" "+path, exitPermanent, "must be set together")
+			expectExit(t, serveArgs+" --peer-secret x --peer-"+kind+" "+path, exitPermanent, "not both")
 			expectExit(t, serveArgs+" --detect etcd --detect-"+kind+" "+path, exitFailure, "is empty")
 			// The exit code differs because every error in the database flags is a usage error.
 			expectExit(t, "store check --store cassandra --cassandra-hosts 127.0.0.1 --cassandra-tls --cassandra-"+kind+" "+path,

@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu/internal/network/peer"
@@ -21,9 +20,9 @@ type clusterFlags struct {
 	AdvertiseHTTP string `help:"HTTP address in node lists (default: --http)." env:"QUIPU_ADVERTISE_HTTP" placeholder:"ADDR"`
 	AdvertiseRESP string `help:"Redis protocol address in node lists (default: --resp)." env:"QUIPU_ADVERTISE_RESP" placeholder:"ADDR"`
 
-	PeerSecret     string `help:"Shared secret of 16 or more characters; prefer the variable." env:"QUIPU_PEER_SECRET" placeholder:"SECRET"`
+	PeerSecret     string `help:"Secret shared by all nodes; prefer the variable or a file." env:"QUIPU_PEER_SECRET" placeholder:"SECRET"`
 	PeerSecretFile string `help:"File containing the shared secret." env:"QUIPU_PEER_SECRET_FILE" type:"existingfile"`
-	PeerCA         string `help:"PEM CA certificate for mutual TLS between nodes." env:"QUIPU_PEER_CA" type:"existingfile"`
+	PeerCA         string `help:"PEM CA certificate of the nodes, instead of a secret." env:"QUIPU_PEER_CA" type:"existingfile"`
 	PeerCert       string `help:"PEM certificate of this node." env:"QUIPU_PEER_CERT" type:"existingfile"`
 	PeerKey        string `help:"PEM key of this node." env:"QUIPU_PEER_KEY" type:"existingfile"`
 
@@ -33,20 +32,34 @@ type clusterFlags struct {
 
 func (f *clusterFlags) config() (node.Cluster, error) {
 	c := node.Cluster{
-		Peers: peer.Config{Listen: f.Peer, Token: f.PeerSecret}, Join: f.Join, Bootstrap: f.Bootstrap,
+		Peers: peer.Config{Listen: f.Peer}, Join: f.Join, Bootstrap: f.Bootstrap,
 		AdvertisePeer: f.AdvertisePeer, AdvertiseHTTP: f.AdvertiseHTTP, AdvertiseRESP: f.AdvertiseRESP,
 	}
-	var files credentialReader
-	if f.PeerSecretFile != "" {
-		if f.PeerSecret != "" {
-			return c, errors.New("use --peer-secret or --peer-secret-file, not both")
-		}
-		c.Peers.Token = strings.TrimSpace(string(files.read(f.PeerSecretFile)))
+	var err error
+	if c.Peers.Credentials, err = f.credentials(); err != nil {
+		return c, &exitError{exitPermanent, err}
 	}
-	c.Peers.CA = files.read(f.PeerCA)
-	c.Peers.Certificate = files.read(f.PeerCert)
-	c.Peers.Key = files.read(f.PeerKey)
-	return c, files.err
+	return c, nil
+}
+
+// credentials returns nil if the flags specify neither a secret nor certificates.
+func (f *clusterFlags) credentials() (*peer.Credentials, error) {
+	anyCertFlag := f.PeerCA != "" || f.PeerCert != "" || f.PeerKey != ""
+	switch {
+	case f.PeerSecret != "" && f.PeerSecretFile != "":
+		return nil, errors.New("use --peer-secret or --peer-secret-file, not both")
+	case anyCertFlag && (f.PeerSecret != "" || f.PeerSecretFile != ""):
+		return nil, errors.New("use a peer secret or peer certificates, not both")
+	case f.PeerSecret != "":
+		return peer.SecretCredentials(f.PeerSecret)
+	case f.PeerSecretFile != "":
+		return peer.LoadSecret(f.PeerSecretFile)
+	case !anyCertFlag:
+		return nil, nil
+	case f.PeerCA == "" || f.PeerCert == "" || f.PeerKey == "":
+		return nil, errors.New("--peer-ca, --peer-cert and --peer-key must be set together")
+	}
+	return peer.LoadCertificates(f.PeerCA, f.PeerCert, f.PeerKey)
 }
 
 // explainFailure wraps a fatal node error. Errors that a restart cannot fix get distinct exit codes,

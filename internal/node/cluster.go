@@ -129,6 +129,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	// Serve peers before joining, because other starting nodes ask this node whether a cluster exists.
 	cluster.Peers.Logger = n.logger
 	cluster.Peers.QueueBytes = int(memory.PeerQueue)
+	cluster.Peers.Credentials.Watch(n.files)
 	var err error
 	if n.peers, err = peer.Listen(cluster.Peers); err != nil {
 		return err

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -15,7 +14,8 @@ import (
 
 const (
 	// maxHandshakes limits unauthenticated connections. At the limit the oldest is closed, since a
-	// legitimate handshake takes only milliseconds.
+	// legitimate handshake takes only milliseconds. HandshakeTimeout limits their duration, and
+	// crypto/tls limits their memory by rejecting handshake messages over 256 KiB.
 	maxHandshakes = 64
 	// maxSenders limits the number of peers that send to this node.
 	maxSenders = 64
@@ -149,7 +149,7 @@ func (t *Transport) warnThrottled(msg string, args ...any) {
 func (t *Transport) serveConn(conn net.Conn) error {
 	conn.SetDeadline(time.Now().Add(t.HandshakeTimeout))
 	tuneSocket(conn, t.WriteTimeout)
-	s, err := t.authenticateInbound(conn)
+	s, err := t.Credentials.identity().listenerHandshake(conn)
 	switch {
 	case errors.Is(err, io.EOF): // a port probe, such as a TCP health check
 		return nil
@@ -157,6 +157,9 @@ func (t *Transport) serveConn(conn net.Conn) error {
 		return fmt.Errorf("handshake: %w", err)
 	}
 	t.endHandshake(conn)
+	if err := s.write(kindAccepted, nil); err != nil {
+		return err
+	}
 	kind, payload, err := s.in.next(MaxRequestBytes)
 	if err != nil {
 		return err
@@ -168,16 +171,6 @@ func (t *Transport) serveConn(conn net.Conn) error {
 		return t.serveCall(s, payload)
 	}
 	return fmt.Errorf("first frame has unknown kind %d", kind)
-}
-
-func (t *Transport) authenticateInbound(conn net.Conn) (*session, error) {
-	if t.serverTLS != nil {
-		var err error
-		if conn, err = startTLS(tls.Server(&tlsBuffer{Conn: conn}, t.serverTLS)); err != nil {
-			return nil, err
-		}
-	}
-	return listenerHandshake(conn, t.Token)
 }
 
 // receiveMessages responds to a hello, then passes messages to the Handler until the connection closes.
@@ -206,14 +199,20 @@ func (t *Transport) receiveMessages(s *session, hello []byte) error {
 	for {
 		kind, payload, err := s.in.next(MaxMessageBytes)
 		if err != nil {
-			if errors.Is(err, errCorrupt) || errors.Is(err, errTooLarge) {
+			if isCorrupt(err) || errors.Is(err, errTooLarge) {
 				return err
 			}
 			return nil // an ordinary disconnect
 		}
 		source.stats.recordReceive(len(payload))
-		t.handler.Receive(from, kind, payload, s.in.hasBufferedFrame())
+		t.handler.Receive(from, kind, payload, s.frameArrived())
 	}
+}
+
+// isCorrupt reports whether a read failed because crypto/tls rejected the incoming data.
+func isCorrupt(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "local error"
 }
 
 func rejectHello(s *session, reason error) error {

@@ -103,3 +103,15 @@ func TestCallErrors(t *testing.T) {
 		}
 	})
 }
+
+// BenchmarkCall measures an empty call, which is dominated by connecting and the TLS handshake.
+func BenchmarkCall(b *testing.B) {
+	n := listen(b, 1 /* id */, configWithSecret())
+	n.onCall = func(context.Context, []byte) ([]byte, error) { return nil, nil }
+	n.serve()
+	for b.Loop() {
+		if _, err := n.Call(b.Context(), n.Addr(), nil); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

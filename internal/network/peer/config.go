@@ -2,31 +2,21 @@ package peer
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"syscall"
 	"time"
-
-	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
-// Config configures a Transport. Nodes authenticate with mutual TLS, a shared token, or both. Without
-// authentication, only loopback addresses are allowed.
+// Config configures a Transport.
 type Config struct {
 	// Listen is the address on which to accept peers. The Call function does not need it.
 	Listen string
-
-	// CA, Certificate and Key are PEM data that enable mutual TLS. Set all three or none. Use a CA
-	// dedicated to the cluster, because any certificate it signs grants access. The certificate must
-	// allow both client and server authentication, and must name the address that peers dial.
-	CA, Certificate, Key []byte
-	// Token is a secret of at least 16 bytes that all nodes share. It is never transmitted. It
-	// authenticates both sides and protects messages from tampering, but does not encrypt them. Use
-	// TLS if the network may be eavesdropped.
-	Token string
+	// Credentials authenticate the nodes. If nil, any local process can act as a peer, so the transport
+	// listens on and dials only loopback addresses.
+	Credentials *Credentials
 
 	// QueueBytes and QueueMessages limit each peer's send queue. The defaults are 64 MiB and 10,000.
 	QueueBytes, QueueMessages int
@@ -45,8 +35,6 @@ const (
 	defaultQueueMessages    = 10_000
 	defaultHandshakeTimeout = 5 * time.Second
 	defaultWriteTimeout     = 5 * time.Second
-	// minTokenBytes guards against offline brute force by an attacker who records a handshake.
-	minTokenBytes = 16
 )
 
 // Validate reports all invalid or unsafe settings.
@@ -56,10 +44,7 @@ func (c Config) Validate() error {
 }
 
 // settings is a validated Config with defaults applied.
-type settings struct {
-	Config
-	serverTLS, clientTLS *tls.Config // nil without TLS
-}
+type settings struct{ Config }
 
 func (c Config) resolve() (settings, error) {
 	var errs []error
@@ -81,48 +66,12 @@ func (c Config) resolve() (settings, error) {
 	if c.QueueBytes < 0 || c.QueueMessages < 0 || c.HandshakeTimeout < 0 || c.WriteTimeout < 0 {
 		errs = append(errs, errors.New("peer: queue limits and timeouts must not be negative"))
 	}
-	if n := len(c.Token); n > 0 && n < minTokenBytes {
-		errs = append(errs, fmt.Errorf("peer secret is too short: got %d bytes, use at least %d random bytes", n, minTokenBytes))
+	if c.Credentials == nil && c.Listen != "" && !isLoopback(c.Listen) {
+		errs = append(errs, fmt.Errorf("peer address %s would accept unauthenticated writes: "+
+			"set a peer secret, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
 	}
-	s := settings{Config: c}
-	var err error
-	hasCA, hasCert, hasKey := len(c.CA) > 0, len(c.Certificate) > 0, len(c.Key) > 0
-	switch {
-	case !hasCA && !hasCert && !hasKey:
-		if c.Token == "" && c.Listen != "" && !isLoopback(c.Listen) {
-			errs = append(errs, fmt.Errorf("peer address %s would accept unauthenticated writes: "+
-				"set a peer secret, or a certificate, key and CA, or listen on 127.0.0.1", c.Listen))
-		}
-	case hasCA && hasCert && hasKey:
-		if s.serverTLS, s.clientTLS, err = c.tlsConfigs(); err != nil {
-			errs = append(errs, err)
-		}
-	default:
-		errs = append(errs, errors.New("peer TLS: certificate, key and CA must be set together"))
-	}
-	return s, errors.Join(errs...)
+	return settings{c}, errors.Join(errs...)
 }
-
-func (c Config) tlsConfigs() (server, client *tls.Config, err error) {
-	client, err = tlsconfig.Client(c.CA, c.Certificate, c.Key)
-	if err != nil {
-		return nil, nil, fmt.Errorf("peer TLS: %w", err)
-	}
-	if expiry := client.Certificates[0].Leaf.NotAfter; time.Now().After(expiry) {
-		return nil, nil, fmt.Errorf("peer certificate expired at %s", expiry.Format(time.RFC3339))
-	}
-	client.MinVersion = tls.VersionTLS13
-	// Small initial records help browsers, but here they only add per-record overhead.
-	client.DynamicRecordSizingDisabled = true
-	server = &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: client.Certificates,
-		ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: client.RootCAs, SessionTicketsDisabled: true,
-	}
-	return server, client, nil
-}
-
-// authDisabled reports whether neither a token nor TLS is configured.
-func (s *settings) authDisabled() bool { return s.Token == "" && s.clientTLS == nil }
 
 // isLoopback reports whether addr names localhost or a loopback IP address. It does not resolve other
 // names, because their addresses can change.
@@ -138,12 +87,13 @@ func isLoopback(addr string) bool {
 // faster than waiting for retransmissions.
 const dialTimeout = time.Second
 
-// dial connects to addr and authenticates. The handshake deadline is still set on return.
+// dial connects to addr and authenticates. It resolves addr on every call, so a peer's IP address may
+// change. The handshake deadline is still set on return.
 func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	dialer := net.Dialer{Timeout: dialTimeout, KeepAliveConfig: s.keepAlive()}
 	dialer.ControlContext = func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
-		if s.authDisabled() && !isLoopback(resolved) {
-			return errors.New("only loopback addresses are allowed without a peer secret or TLS")
+		if s.Credentials == nil && !isLoopback(resolved) {
+			return errors.New("only loopback addresses are allowed without a peer secret or certificates")
 		}
 		return nil
 	}
@@ -153,26 +103,15 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	sess, err := s.authenticateOutbound(conn, addr)
+	conn.SetDeadline(time.Now().Add(s.HandshakeTimeout))
+	tuneSocket(conn, s.WriteTimeout)
+	host, _, _ := net.SplitHostPort(addr) // cannot fail after a successful dial
+	sess, err := s.Credentials.identity().dialerHandshake(conn, host)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
 	}
 	return sess, nil
-}
-
-func (s *settings) authenticateOutbound(conn net.Conn, addr string) (*session, error) {
-	conn.SetDeadline(time.Now().Add(s.HandshakeTimeout))
-	tuneSocket(conn, s.WriteTimeout)
-	if s.clientTLS != nil {
-		config := s.clientTLS.Clone()
-		config.ServerName, _, _ = net.SplitHostPort(addr) // cannot fail after a successful dial
-		var err error
-		if conn, err = startTLS(tls.Client(&tlsBuffer{Conn: conn}, config)); err != nil {
-			return nil, err
-		}
-	}
-	return dialerHandshake(conn, s.Token)
 }
 
 // writeDeadline returns the deadline for a write of the given size that starts now.

@@ -2,19 +2,11 @@ package peer
 
 import (
 	"context"
-	"crypto/x509"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 func TestValidate(t *testing.T) {
-	good := configWithCert(t, testcert.NewAuthority(t))
-	expired := configWithCert(t, testcert.NewAuthority(t), func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
-	with := func(f func(*Config)) Config { c := good; f(&c); return c }
-	const token = "0123456789abcdef"
 	cases := []struct {
 		name string
 		cfg  Config
@@ -27,14 +19,7 @@ func TestValidate(t *testing.T) {
 		{"wildcard address without auth", Config{Listen: ":7000"}, "peer secret"},
 		{"LAN address without auth", Config{Listen: "10.0.0.1:7000"}, "peer secret"},
 		{"host name without auth", Config{Listen: "node1:7000"}, "peer secret"},
-		{"token", Config{Listen: ":7000", Token: token}, ""},
-		{"short token", Config{Listen: ":7000", Token: token[1:]}, "15 bytes"},
-		{"TLS", with(func(c *Config) { c.Listen = ":7000" }), ""},
-		{"no key", with(func(c *Config) { c.Key = nil }), "together"},
-		{"no CA", with(func(c *Config) { c.CA = nil }), "together"},
-		{"invalid CA", with(func(c *Config) { c.CA = []byte("x") }), "CA"},
-		{"mismatched key", with(func(c *Config) { c.Key = expired.Key }), "private key"},
-		{"expired", expired, "expired"},
+		{"wildcard address with auth", Config{Listen: ":7000", Credentials: testSecret()}, ""},
 		{"negative timeout", Config{WriteTimeout: -1}, "negative"},
 		{"multiple errors", Config{Listen: ":7000", QueueBytes: -1}, "negative"},
 	}
@@ -50,7 +35,7 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestDialRequiresAuth checks that only loopback addresses can be dialed without a token or TLS.
+// TestDialRequiresAuth checks that only loopback addresses can be dialed without credentials.
 func TestDialRequiresAuth(t *testing.T) {
 	_, err := Call(context.Background(), Config{}, "192.0.2.1:7000", nil)
 	if err == nil || !strings.Contains(err.Error(), "only loopback") {

@@ -3,8 +3,8 @@ package peer
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
-	"encoding/binary"
 	"errors"
 	"io"
 	"log/slog"
@@ -24,33 +24,34 @@ import (
 func TestAuthenticationFailures(t *testing.T) {
 	ca := testcert.NewAuthority(t)
 	good, other := configWithCert(t, ca), configWithCert(t, testcert.NewAuthority(t))
-	token := func(c Config, token string) Config { c.Token = token; return c }
 	serverOnly := func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} }
 	wrongAddress := func(c *x509.Certificate) { c.IPAddresses = []net.IP{{127, 0, 0, 2}} }
 	notYetValid := func(c *x509.Certificate) {
 		c.NotBefore, c.NotAfter = time.Now().Add(24*time.Hour), time.Now().Add(48*time.Hour)
 	}
-	const secret = "a token of 16 bytes or more"
-	untrusted := other
-	untrusted.CA = good.CA
+	otherCA := testcert.NewAuthority(t)
+	cert, key := otherCA.Issue(t)
+	untrusted := configFromFiles(t, writeFiles(t, ca.PEM, cert, key))
+	secret, otherSecret := configWithSecret(), Config{Credentials: otherTestSecret()}
 	cases := []struct {
 		name             string
 		dialer, listener Config
 		want             string // substring of the dialer's error
 		transient        bool   // a retry may succeed, so the error is not ErrMismatch
 	}{
-		{"wrong token", Config{Token: secret + "!"}, Config{Token: secret}, "secret mismatch", false},
-		{"dialer has no token", Config{}, Config{Token: secret}, "secret mismatch", false},
-		{"listener has no token", Config{Token: secret}, Config{}, "secret mismatch", false},
-		{"TLS with wrong token", token(good, secret+"!"), token(good, secret), "secret mismatch", false},
+		{"wrong secret", otherSecret, secret, "peer secret mismatch", false},
+		{"dialer has no secret", Config{}, secret, "the peer uses a peer secret, but this node uses no peer credentials", false},
+		{"listener has no secret", secret, Config{}, "the peer uses no peer credentials, but this node uses a peer secret", false},
+		{"dialer has the wrong secret and skips verification", skipVerification(otherSecret), secret, "peer secret mismatch", false},
+		{"dialer has no secret and skips verification", skipVerification(Config{}), secret, "peer secret mismatch", false},
 		{"dialer certificate untrusted", untrusted, good, "rejected this node's certificate", false},
 		{"dialer certificate for servers only", configWithCert(t, ca, serverOnly), good, "rejected this node's certificate", false},
 		{"dialer certificate not yet valid", configWithCert(t, ca, notYetValid), good, "this node's certificate is not valid", true},
 		{"listener certificate untrusted", good, other, "unknown authority", false},
 		{"listener certificate for wrong address", good, configWithCert(t, ca, wrongAddress), "127.0.0.2", false},
 		{"listener certificate not yet valid", good, configWithCert(t, ca, notYetValid), "not valid yet", true},
-		{"only dialer uses TLS", good, Config{}, "this node uses TLS", false},
-		{"only listener uses TLS", Config{}, good, "the peer uses TLS", false},
+		{"only dialer uses certificates", good, secret, "the peer uses a peer secret, but this node uses peer certificates", false},
+		{"only listener uses certificates", secret, good, "the peer uses peer certificates, but this node uses a peer secret", false},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -71,6 +72,18 @@ func TestAuthenticationFailures(t *testing.T) {
 	}
 }
 
+// skipVerification returns the Config of an attacker, which accepts any listener and always presents its
+// certificate.
+func skipVerification(cfg Config) Config {
+	id := *cfg.Credentials.identity()
+	id.config = id.config.Clone()
+	id.config.InsecureSkipVerify = true
+	id.config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return &id.config.Certificates[0], nil
+	}
+	return Config{Credentials: &Credentials{fixed: &id}}
+}
+
 // syncBuffer is a bytes.Buffer that is safe for concurrent use.
 type syncBuffer struct {
 	mu sync.Mutex
@@ -89,46 +102,118 @@ func (b *syncBuffer) String() string {
 	return b.b.String()
 }
 
-func TestVersionMismatch(t *testing.T) {
-	newer := func() []byte {
-		o := newPreamble()
-		binary.BigEndian.PutUint16(o[len(magic):], protocolVersion+1)
-		return o
+// version1Preamble starts a connection in version 1 of the protocol, which did not require TLS.
+var version1Preamble = "quipu-peer\x00\x01" + strings.Repeat("\x00", 32)
+
+// withProtocols returns the TLS configuration of a node without credentials, with other ALPN protocols.
+func withProtocols(names ...string) *tls.Config {
+	config := anonymousIdentity().config.Clone()
+	config.NextProtos = names
+	return config
+}
+
+// TestListenerUsesOtherProtocol checks the dialer's error for each kind of incompatible server.
+func TestListenerUsesOtherProtocol(t *testing.T) {
+	reply := func(text string) func(net.Conn) { return func(conn net.Conn) { io.WriteString(conn, text) } }
+	serveTLS := func(config *tls.Config) func(net.Conn) {
+		return func(conn net.Conn) { tls.Server(conn, config).Handshake() }
 	}
-	t.Run("dialer", func(t *testing.T) {
-		var log syncBuffer
-		n := listen(t, 1, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).serve()
-		conn := dial(t, n)
-		conn.Write(newer())
-		response, err := io.ReadAll(conn)
-		if err != nil || len(response) != preambleBytes || checkVersion(response) != nil {
-			t.Errorf("got %q, %v, want a preamble with the listener's version", response, err)
-		}
-		poll.Until(t, "a warning", func() bool { return strings.Contains(log.String(), "protocol version 2") })
-	})
-	t.Run("listener", func(t *testing.T) {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		var served sync.WaitGroup
-		defer served.Wait()
-		served.Go(func() {
-			conn, err := l.Accept()
+	webServer := &tls.Config{Certificates: configWithCert(t, testcert.NewAuthority(t)).Credentials.identity().config.Certificates}
+	tls12 := withProtocols(protocolName)
+	tls12.MinVersion, tls12.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
+	for _, c := range []struct {
+		name  string
+		serve func(net.Conn)
+		want  error
+	}{
+		{"HTTP", reply("HTTP/1.1 400 Bad Request\r\n\r\n"), errNotQuipu},
+		{"Redis", reply("-ERR unknown command\r\n"), errNotQuipu},
+		{"version 1", reply(version1Preamble), errOldProtocol},
+		{"version 3", serveTLS(withProtocols("quipu-peer/3")), errOtherProtocol},
+		{"trusted, without ALPN", serveTLS(withProtocols()), errOtherProtocol},
+		{"HTTPS", serveTLS(webServer), errOtherProtocol},
+		{"TLS 1.2", serveTLS(tls12), errOtherProtocol},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
-				return
+				t.Fatal(err)
 			}
-			defer conn.Close()
-			io.ReadFull(conn, make([]byte, preambleBytes))
-			conn.Write(newer())
+			var served sync.WaitGroup
+			defer served.Wait()
+			defer l.Close()
+			served.Go(func() {
+				if conn, err := l.Accept(); err == nil {
+					defer conn.Close()
+					c.serve(conn)
+					io.Copy(io.Discard, conn)
+				}
+			})
+			_, err = Call(context.Background(), Config{}, l.Addr().String(), nil)
+			if !errors.Is(err, ErrNotSent) || !errors.Is(err, c.want) {
+				t.Errorf("Call: got %v, want ErrNotSent and %q", err, c.want)
+			}
 		})
-		_, err = Call(context.Background(), Config{}, l.Addr().String(), nil)
-		if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), "protocol version 2") {
-			t.Errorf("Call: got %v, want ErrNotSent with the peer's version", err)
+	}
+}
+
+// TestDialerUsesOtherProtocol checks the listener's warning for each kind of incompatible client.
+func TestDialerUsesOtherProtocol(t *testing.T) {
+	send := func(text string) func(net.Conn) { return func(conn net.Conn) { io.WriteString(conn, text) } }
+	dialTLS := func(config *tls.Config) func(net.Conn) {
+		return func(conn net.Conn) { tls.Client(conn, config).Handshake() }
+	}
+	noCertificate := withProtocols(protocolName)
+	noCertificate.Certificates = nil
+	// A handshake record with the start of a ClientHello whose declared length is 16 MiB.
+	const oversizedHello = "\x16\x03\x01\x00\x04\x01\xff\xff\xff"
+	for _, c := range []struct {
+		name    string
+		connect func(net.Conn)
+		want    string
+	}{
+		{"HTTP", send("GET / HTTP/1.1\r\n\r\n"), errNotQuipu.Error()},
+		{"version 1", send(version1Preamble), errOldProtocol.Error()},
+		{"version 3", dialTLS(withProtocols("quipu-peer/3")), "quipu-peer/3"},
+		{"without ALPN", dialTLS(withProtocols()), errOtherProtocol.Error()},
+		{"without a certificate", dialTLS(noCertificate), "provide a certificate"},
+		{"oversized handshake", send(oversizedHello), "exceeds maximum"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var log syncBuffer
+			conn := dial(t, listen(t, 1, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).serve())
+			c.connect(conn)
+			poll.Until(t, "a warning", func() bool { return log.String() != "" })
+			if !strings.Contains(log.String(), c.want) {
+				t.Errorf("got %q, want a warning with %q", log.String(), c.want)
+			}
+		})
+	}
+}
+
+// FuzzHandshake checks that neither side accepts a peer that does not know the secret.
+func FuzzHandshake(f *testing.F) {
+	id := testSecret().identity()
+	f.Add([]byte(version1Preamble))
+	f.Add([]byte("\x15\x03\x03\x00\x02\x02\x2a")) // a bad_certificate alert
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if _, err := id.listenerHandshake(&memoryConn{in: bytes.NewReader(data)}); err == nil {
+			t.Fatal("listener accepted a dialer without the secret")
+		}
+		if _, err := id.dialerHandshake(&memoryConn{in: bytes.NewReader(data)}, "localhost"); err == nil {
+			t.Fatal("dialer accepted a listener without the secret")
 		}
 	})
 }
+
+// memoryConn is a net.Conn that reads from in and discards writes.
+type memoryConn struct {
+	net.Conn
+	in io.Reader
+}
+
+func (c *memoryConn) Read(p []byte) (int, error)  { return c.in.Read(p) }
+func (c *memoryConn) Write(p []byte) (int, error) { return len(p), nil }
 
 func dial(t testing.TB, n *node) net.Conn {
 	t.Helper()
@@ -151,9 +236,10 @@ func TestGarbage(t *testing.T) {
 			logged.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			a, b := listen(t, 1, cfg).serve(), listen(t, 2, logged).serve()
 			connectAll(t, a, b)
+			start := time.Now()
 			for _, text := range []string{
 				"GET / HTTP/1.1\r\nHost: quipu\r\n\r\n", "*1\r\n$4\r\nPING\r\n", strings.Repeat("\x00", 1000), strings.Repeat("\xff", 100_000),
-				magic + strings.Repeat("x", 1000), string(newPreamble()) + strings.Repeat("x", 1000), "\x16\x03\x01\x02\x00\x01",
+				version1Preamble, "\x16\x03\x01\x02\x00\x01",
 			} {
 				conn := dial(t, b)
 				io.WriteString(conn, text)
@@ -175,8 +261,8 @@ func TestGarbage(t *testing.T) {
 			if msg := await(t, "a message", b.inbox); msg.kind != 7 {
 				t.Errorf("got %+v, want kind 7", msg)
 			}
-			if n := strings.Count(log.String(), "inbound peer connection failed"); n != 1 {
-				t.Errorf("got %d warnings, want 1:\n%s", n, log.String())
+			if n := strings.Count(log.String(), "inbound peer connection failed"); n < 1 || n > 1+int(time.Since(start)/warningInterval) {
+				t.Errorf("got %d warnings, want one per interval:\n%s", n, log.String())
 			}
 		})
 	}
@@ -189,7 +275,7 @@ func TestSlowHandshakes(t *testing.T) {
 	var conns []net.Conn
 	for i := range 3 * maxHandshakes {
 		conn := dial(t, a)
-		io.WriteString(conn, magic[:i%len(magic)])
+		io.WriteString(conn, "\x16\x03\x01\x02\x00\x01"[:i%7])
 		conns = append(conns, conn)
 	}
 	b := listen(t, 2, Config{}).serve()

@@ -6,11 +6,9 @@
 // use before it is a member.
 //
 // Message connections are unidirectional: a node dials each peer to send, and receives on the
-// connections that its peers dialed. Both sides authenticate first (see handshake.go). The dialer then
-// identifies itself in a hello message, which the listener's Handler accepts or rejects.
-//
-// Each message travels in a frame with an integrity tag. The tag is a message authentication code
-// (MAC) if a token is configured, and a checksum otherwise.
+// connections that its peers dialed. Every connection uses TLS 1.3 with certificates on both sides (see
+// Credentials). The dialer then identifies itself in a hello message, which the listener's Handler accepts
+// or rejects.
 //
 // To keep latency low, the common path has no handoff between goroutines. The caller of Flush writes
 // to the socket, and the goroutine that reads a message also runs the Handler. A background goroutine

@@ -155,12 +155,10 @@ func (n *node) sendAndFlush(to uint64, kind uint8, text string) {
 
 // authModes returns a Config for each authentication mode.
 func authModes(t testing.TB) map[string]Config {
-	ca := testcert.NewAuthority(t)
 	return map[string]Config{
-		"loopback":      {},
-		"token":         {Token: "a token of 16 bytes or more"},
-		"TLS":           configWithCert(t, ca),
-		"TLS and token": func() Config { c := configWithCert(t, ca); c.Token = "a token of 16 bytes or more"; return c }(),
+		"loopback":     {},
+		"secret":       configWithSecret(),
+		"certificates": configWithCert(t, testcert.NewAuthority(t)),
 	}
 }
 
@@ -303,6 +301,7 @@ func TestRestart(t *testing.T) {
 		b.sendAndFlush(1, 1, "response")
 		await(t, "a message", a.inbox)
 	}
+	poll.Until(t, "SentMessages to update", func() bool { return a.Stats()[0].SentMessages >= 5 })
 	if s := a.Stats()[0]; s.Dropped != 5 || s.SentMessages != 5 || s.LastError == "" {
 		t.Errorf("got %+v, want 5 dropped, 5 sent and a last error", s)
 	}

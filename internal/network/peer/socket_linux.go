@@ -16,29 +16,12 @@ func rawConn(conn net.Conn) syscall.RawConn {
 	return raw
 }
 
-// tryWrite makes one nonblocking write of w.unwritten and reports whether it wrote everything.
-func (w *frameWriter) tryWrite() bool {
-	if w.raw.Write(w.writevFunc) != nil {
-		return false
+// writeFD makes one nonblocking write, and removes the written bytes from w.unwritten.
+func (w *frameWriter) writeFD(fd uintptr) bool {
+	if n, err := unix.Write(int(fd), w.unwritten); err == nil { // writeBlocking will report any error
+		w.unwritten = w.unwritten[n:]
 	}
-	// Remove the written bytes from w.unwritten.
-	n := w.written
-	for n > 0 && n >= len(w.unwritten[0]) {
-		n -= len(w.unwritten[0])
-		w.unwritten = w.unwritten[1:]
-		if len(w.unwritten) == 0 {
-			return true
-		}
-	}
-	if n > 0 {
-		w.unwritten[0] = w.unwritten[0][n:]
-	}
-	return false
-}
-
-func (w *frameWriter) writev(fd uintptr) bool {
-	w.written, _ = unix.Writev(int(fd), w.unwritten) // writeBlocking will report any error
-	return true                                      // do not wait for the socket to become writable
+	return true // do not wait for the socket to become writable
 }
 
 // tuneSocket keeps the TCP retransmission timeout between 50 ms and 1 s, and drops the connection if

@@ -11,8 +11,6 @@ import (
 // rawConn returns nil on this platform, so the link's goroutine does all the writing.
 func rawConn(net.Conn) syscall.RawConn { return nil }
 
-func (w *frameWriter) tryWrite() bool { return false }
-
-func (w *frameWriter) writev(uintptr) bool { return true }
+func (w *frameWriter) writeFD(uintptr) bool { return true }
 
 func tuneSocket(net.Conn, time.Duration) {}
