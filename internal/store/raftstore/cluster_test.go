@@ -534,6 +534,7 @@ func TestHandshake(t *testing.T) {
 		"unknown log end":   {func(h *hello) { h.LogEnd = 0 }, ""},
 		"wrong cluster":     {func(h *hello) { h.Cluster = datadir.NewID() }, rejectWrongCluster},
 		"wrong name":        {func(h *hello) { h.Name = "x" }, rejectWrongName},
+		"wrong recipient":   {func(h *hello) { h.To = 3 }, rejectWrongRecipient},
 	} {
 		h := validHello()
 		c.edit(&h)

@@ -32,6 +32,7 @@ type hello struct {
 	ID      uint64     `json:"id"`
 	Name    string     `json:"name"`
 	Peer    string     `json:"peer"` // the sender's peer address
+	To      uint64     `json:"to"`   // the member that the sender means to reach
 	// Incarnations lists the last confirmed incarnation in the sender's data directory, followed by
 	// any unconfirmed ones.
 	Incarnations []datadir.ID `json:"known"`
@@ -50,6 +51,7 @@ const (
 	rejectRemovedPermanently = "removed for good"
 	rejectStaleDataDir       = "copy"
 	rejectWrongName          = "other name"
+	rejectWrongRecipient     = "other recipient"
 	rejectOldVersion         = "too old"
 	rejectStarting           = "not yet"
 )
@@ -63,12 +65,12 @@ type rejection struct {
 // rejectionTTL is how long a rejection stays relevant. A rejected node reconnects every second.
 const rejectionTTL = 10 * time.Second
 
-// hello returns this node's encoded hello.
-func (hs *handshake) hello() []byte {
+// hello returns this node's encoded hello to the given member.
+func (hs *handshake) hello(to uint64) []byte {
 	node := hs.replica.node()
 	h := hello{
 		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.MaxVersion,
-		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt,
+		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt, To: to,
 	}
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
 	hs.replica.mu.RLock()
@@ -133,6 +135,11 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	// Accept unknown members and addresses, because the local ledger may be behind or empty.
 	if hs.membership.announce(h.ID, h.Peer, ledgerAddr) {
 		hs.membership.refresh()
+	}
+	// An outdated DNS record can lead to a node that has taken over the recipient's IP address. The
+	// rejection makes the sender dial again, instead of keeping a connection to the wrong node.
+	if self := hs.replica.node(); h.To != self.RaftID {
+		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)", rejectWrongRecipient, h.To, self.RaftID, self.Name)
 	}
 	return h.ID, nil
 }

@@ -198,7 +198,7 @@ func (s *Store) CheckSplitCluster(ctx context.Context) error {
 }
 
 // Hello implements peer.Handler. It returns the message that identifies this node to a peer.
-func (s *Store) Hello(uint64) []byte { return s.handshake.hello() }
+func (s *Store) Hello(to uint64) []byte { return s.handshake.hello(to) }
 
 // HandleHello implements peer.Handler. It validates a peer's hello and returns the peer's raft ID.
 func (s *Store) HandleHello(data []byte) (from uint64, err error) { return s.handshake.validate(data) }
