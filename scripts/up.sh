@@ -60,6 +60,7 @@ if [ "$lb" = nginx ] && ! nginx_has_stream && can_install; then
 	install_packages libnginx-mod-stream || true
 fi
 
+umask 077 # the services below keep their data next to Quipu's
 trap 'echo "make up failed; run '"$down"' to stop any services that it started" >&2' ERR
 database=(--store "$store")
 case $store in

@@ -99,6 +99,9 @@ func Run(args []string, version string) int {
 		return exitUsage
 	}
 
+	if command.Selected().Name != "balancer" { // its output is for a load balancer that may run as another user
+		makeNewFilesPrivate()
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // let a second signal terminate the process

@@ -205,7 +205,7 @@ func (c *upCmd) nodeArgs() []string {
 // detach reruns this command as a background process and waits until the cluster is ready.
 func (c *upCmd) detach(ctx context.Context, binary string) error {
 	path := filepath.Join(c.Data, "log", "up.log")
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
 	log, err := os.Create(path)

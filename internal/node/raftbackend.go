@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
+	"os"
 	"time"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
@@ -84,3 +86,12 @@ func translateRejection(err error) error {
 type rejectedError struct{ error }
 
 func (rejectedError) Is(target error) bool { return target == httpapi.ErrRejected }
+
+// warnIfShared logs a warning if other users can replace the files in an existing data directory. The
+// node does not change the mode, because the directory may belong to another user or a volume manager.
+// Read access needs no warning, because the files and subdirectories that the node creates are private.
+func warnIfShared(logger *slog.Logger, dir string) {
+	if info, err := os.Stat(dir); err == nil && info.Mode()&0o022 != 0 {
+		logger.Warn("data directory is writable by other users", "dir", dir, "mode", info.Mode().String())
+	}
+}

@@ -60,7 +60,7 @@ type journal struct {
 }
 
 func newJournal(dir string, onEvent func(Event), status Status) (*journal, error) {
-	events, err := os.OpenFile(filepath.Join(dir, eventsFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	events, err := os.OpenFile(filepath.Join(dir, eventsFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}

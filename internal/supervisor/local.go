@@ -401,7 +401,7 @@ func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Prog
 // configureNGINX writes the configuration to path, has NGINX validate it, and returns the command
 // that runs NGINX with it.
 func configureNGINX(executable, path string, b deploy.Balancer) ([]string, error) {
-	if err := os.MkdirAll(b.TempDir, 0o755); err != nil {
+	if err := os.MkdirAll(b.TempDir, 0o700); err != nil {
 		return nil, err
 	}
 	if err := writeConfig(path, b.NGINX); err != nil {
@@ -421,7 +421,7 @@ func writeConfig(path string, render func(io.Writer) error) error {
 	if err := render(&text); err != nil {
 		return err
 	}
-	return os.WriteFile(path, text.Bytes(), 0o644)
+	return os.WriteFile(path, text.Bytes(), 0o600)
 }
 
 // portReservations keeps ports open until all are assigned, so that no port is assigned twice.

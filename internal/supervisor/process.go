@@ -53,7 +53,7 @@ type process struct {
 // start runs the program and appends its output directly to logPath. With a pipe, a stalled supervisor
 // would block the nodes.
 func (l *launcher) start(p *Program, logPath string) (*process, error) {
-	out, err := os.OpenFile(logPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	out, err := os.OpenFile(logPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}

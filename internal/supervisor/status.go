@@ -188,7 +188,7 @@ func (s *Status) write(dir string) error {
 		return err
 	}
 	path := filepath.Join(dir, statusFile)
-	if err := os.WriteFile(path+".new", append(data, '\n'), 0o644); err != nil {
+	if err := os.WriteFile(path+".new", append(data, '\n'), 0o600); err != nil {
 		return err
 	}
 	return os.Rename(path+".new", path)

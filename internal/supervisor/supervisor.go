@@ -172,7 +172,7 @@ func newHTTPClient(timeout time.Duration) *http.Client {
 // Run starts all programs and keeps them running until ctx is done. It then stops them and returns
 // nil. It returns an error if it cannot set up the cluster directory or if all nodes fail.
 func (s *Supervisor) Run(ctx context.Context) error {
-	if err := os.MkdirAll(filepath.Join(s.cfg.Dir, logDir), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(s.cfg.Dir, logDir), 0o700); err != nil {
 		return err
 	}
 	lock, err := datadir.Lock(s.cfg.Dir)

@@ -55,7 +55,7 @@ func writeBackup(ctx context.Context, w io.Writer, fs vfs.FS, path string, info 
 	sum := sha256.New()
 	out := tar.NewWriter(io.MultiWriter(w, sum))
 	begin := func(name string, size int) error {
-		return out.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(size), Format: tar.FormatUSTAR})
+		return out.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(size), Format: tar.FormatUSTAR})
 	}
 	add := func(name string, data []byte) error {
 		err := begin(name, len(data))

@@ -185,7 +185,7 @@ func MkdirAllSync(fsys vfs.FS, path string) (created []string, err error) {
 			return created, err
 		}
 	}
-	if err := fsys.MkdirAll(path, 0o755); err != nil {
+	if err := fsys.MkdirAll(path, 0o700); err != nil {
 		return created, err
 	}
 	return append(created, path), syncDir(fsys, parent)
@@ -307,7 +307,7 @@ func (d *Dir) Init(cluster ID, raftID uint64) error {
 		return err
 	}
 	for _, path := range []string{d.WAL(), d.State()} {
-		if err := d.fs.MkdirAll(path, 0o755); err != nil {
+		if err := d.fs.MkdirAll(path, 0o700); err != nil {
 			return fmt.Errorf("create log or state directory: %w", err)
 		}
 	}
@@ -410,7 +410,7 @@ func (d *Dir) NewState() (path string, err error) {
 		return "", err
 	}
 	path = d.incomingStatePath()
-	if err := d.fs.MkdirAll(path, 0o755); err != nil {
+	if err := d.fs.MkdirAll(path, 0o700); err != nil {
 		return "", fmt.Errorf("create state directory: %w", err)
 	}
 	return path, nil

@@ -37,7 +37,7 @@ func (d *Dir) Leave() error {
 // finishLeave moves the data and then resets NODE. It can be repeated after a crash at any point.
 func (d *Dir) finishLeave() error {
 	kept := d.fs.PathJoin(d.path, BeforeRebuildDir)
-	if err := d.fs.MkdirAll(kept, 0o755); err != nil {
+	if err := d.fs.MkdirAll(kept, 0o700); err != nil {
 		return err
 	}
 	if err := syncDir(d.fs, d.path); err != nil {
