@@ -50,6 +50,9 @@ func (c *Cluster) validate() error {
 	if ip := net.ParseIP(host); c.AdvertisePeer == "" && (host == "" || ip != nil && ip.IsUnspecified()) {
 		return fmt.Errorf("peer: other nodes cannot connect to %s: set --advertise-peer to a reachable address", c.Peers.Listen)
 	}
+	if host, _, _ := net.SplitHostPort(c.AdvertisePeer); c.AdvertisePeer != "" && host == "" {
+		return fmt.Errorf("advertise-peer: %q is not of the form HOST:PORT", c.AdvertisePeer)
+	}
 	return nil
 }
 
@@ -105,6 +108,7 @@ func (n *Node) advertisedAddrs() (http, resp string) {
 // is not yet a member, joins or bootstraps the cluster.
 func (n *Node) openRaftStore(ctx context.Context) error {
 	n.metrics.registry.MustRegister(n.metrics.writeLatency) // only the embedded store reports log writes
+	warnIfShared(n.logger, n.cfg.DataDir)
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.memory()
 	cfg := raftstore.Config{
@@ -127,11 +131,9 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	}
 
 	// Serve peers before joining, because other starting nodes ask this node whether a cluster exists.
-	cluster.Peers.Logger = n.logger
 	cluster.Peers.QueueBytes = int(memory.PeerQueue)
-	cluster.Peers.Credentials.Watch(n.files)
-	var err error
-	if n.peers, err = peer.Listen(cluster.Peers); err != nil {
+	err := n.listenForPeers(ctx)
+	if err != nil {
 		return err
 	}
 	cfg.Transport = n.peers
@@ -162,6 +164,22 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		})
 	}
 	return st.CheckSplitCluster(ctx)
+}
+
+// listenForPeers opens the peer port once the node's listen and advertised addresses resolve.
+func (n *Node) listenForPeers(ctx context.Context) (err error) {
+	cluster := &n.cfg.Cluster
+	cluster.Peers.Logger = n.logger
+	cluster.Peers.Credentials.Watch(n.files)
+	if cluster.AdvertisePeer != "" {
+		if err := n.waitUntilResolvable(ctx, cluster.AdvertisePeer); err != nil {
+			return fmt.Errorf("advertise-peer: %w", err)
+		}
+	}
+	n.peers, err = waitForOwnName(ctx, n.logger, cluster.Peers.Listen, func() (*peer.Transport, error) {
+		return peer.Listen(ctx, cluster.Peers)
+	})
+	return err
 }
 
 // splitCheckPeriod is how often the only member of a cluster checks whether a node in its Join list

@@ -124,10 +124,10 @@ func (e configError) Unwrap() error        { return e.error }
 
 func (n *Node) open(ctx context.Context) (err error) {
 	// Listen first, so that a port conflict is detected before the data directory is modified.
-	if n.httpListener, err = net.Listen("tcp", n.cfg.HTTPAddr); err != nil {
+	if n.httpListener, err = n.listen(ctx, n.cfg.HTTPAddr); err != nil {
 		return fmt.Errorf("listen for HTTP: %w", err)
 	}
-	if n.respListener, err = net.Listen("tcp", n.cfg.RESPAddr); err != nil {
+	if n.respListener, err = n.listen(ctx, n.cfg.RESPAddr); err != nil {
 		return fmt.Errorf("listen for RESP: %w", err)
 	}
 	if err := n.openGuard(); err != nil {

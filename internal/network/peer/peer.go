@@ -65,8 +65,9 @@ type Transport struct {
 	inbound
 }
 
-// Listen opens the peer port. The transport handles no connections until Serve is called.
-func Listen(cfg Config) (*Transport, error) {
+// Listen opens the peer port. The transport handles no connections until Serve is called. ctx limits only
+// the lookup of the listen address.
+func Listen(ctx context.Context, cfg Config) (*Transport, error) {
 	s, err := cfg.resolve()
 	if err != nil {
 		return nil, err
@@ -75,7 +76,7 @@ func Listen(cfg Config) (*Transport, error) {
 		return nil, errors.New("peer: listen address is required")
 	}
 	lc := net.ListenConfig{KeepAliveConfig: s.keepAlive()}
-	listener, err := lc.Listen(context.Background(), "tcp", cfg.Listen)
+	listener, err := lc.Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen for peers: %w", err)
 	}

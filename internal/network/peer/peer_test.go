@@ -106,7 +106,7 @@ func listen(t testing.TB, id uint64, cfg Config) *node {
 	if cfg.Listen == "" {
 		cfg.Listen = "127.0.0.1:0"
 	}
-	tr, err := Listen(cfg)
+	tr, err := Listen(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -166,7 +166,7 @@ func startDiskCluster(b *testing.B) *Store {
 	var stores []*Store
 	var joinAddrs []string
 	for i := range 3 {
-		t, err := peer.Listen(peer.Config{Listen: "127.0.0.1:0"})
+		t, err := peer.Listen(b.Context(), peer.Config{Listen: "127.0.0.1:0"})
 		if err != nil {
 			b.Fatal(err)
 		}
