@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, redis-py and the Redis source go into the user's cache directory.
+# etcd, ZooKeeper, Cassandra, Helm, redis-py and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -26,6 +26,7 @@ require dpkg-source dpkg-dev # unpacks the Redis source
 for server in etcd zookeeper cassandra; do
 	"$(dirname "$0")/$server.sh" install >/dev/null
 done
+"$(dirname "$0")/tool.sh" helm version >/dev/null
 
 # Downloads are staged and then renamed, so that the cache never holds a partial installation.
 work=$(mktemp -d "$cache/staging.XXXXXX")
