@@ -15,7 +15,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo deve
 RACE_PACKAGES := ./internal/api/respapi ./internal/background ./internal/ledger ./internal/network/... \
 	./internal/node/nodecounter ./internal/pool ./internal/store/... ./internal/testutil/history ./internal/testutil/memstore
 
-.PHONY: help build up down log dev simulate clean-data docker-up docker-down \
+.PHONY: help build release up down log dev simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture mutants fuzz \
 	bench bench-cluster bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra
 
@@ -27,6 +27,9 @@ help:
 build: ## Build bin/quipu
 	@echo "building bin/quipu" >&2
 	@go build -ldflags "-X main.version=$(VERSION)" -o bin/quipu ./cmd/quipu
+
+release: ## Build static binaries for Linux and macOS, with checksums, into dist/
+	@VERSION=$(VERSION) scripts/tool.sh goreleaser release --snapshot --clean
 
 up: build ## Start a local cluster (COUNTERS=3 STORE=raft DETECT=membership LB=haproxy)
 	@scripts/up.sh
@@ -66,6 +69,8 @@ test-integration: ## Also test with real servers and Docker (needs root; install
 test-long: build ## Run the full matrices, mutants and soak tests (needs root; takes hours)
 	scripts/test-integration.sh -tags integration,long -timeout 4h ./...
 	go run ./bench/requestids -quipu bin/quipu -ids 100000000
+	@$(MAKE) --no-print-directory release
+	scripts/test-release.sh $(VERSION)
 
 lint: ## Run golangci-lint, check go.mod, and compile for macOS
 	@scripts/lint.sh

@@ -1,0 +1,26 @@
+# Used by "make release", which sets VERSION. It builds into dist/ and publishes nothing.
+version: 2
+project_name: quipu
+
+builds:
+  - main: ./cmd/quipu
+    env: [CGO_ENABLED=0]
+    goos: [linux, darwin]
+    goarch: [amd64, arm64]
+    flags: [-trimpath]
+    ldflags: ["-s -w -X main.version={{ .Version }}"]
+    mod_timestamp: "{{ .CommitTimestamp }}"
+
+archives:
+  - formats: [tar.gz]
+    files: [LICENSE, README.md, CHANGELOG.md]
+
+checksum:
+  name_template: checksums.txt
+
+# Snapshot mode needs neither a tag nor a remote.
+snapshot:
+  version_template: "{{ .Env.VERSION }}"
+
+release:
+  disable: true
