@@ -14,6 +14,9 @@ type Guard struct {
 	logger *slog.Logger
 	now    func() time.Time
 
+	// unrestricted is the token of every caller if authentication is off, and nil otherwise.
+	unrestricted *entry
+
 	failures, denials atomic.Uint64
 	failureLog        logLimiter
 }
@@ -35,14 +38,15 @@ func NewGuard(cfg Config) *Guard {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Guard{tokens: cfg.Tokens, logger: cfg.Logger, now: cfg.Now}
+	g := &Guard{tokens: cfg.Tokens, logger: cfg.Logger, now: cfg.Now}
+	if !g.Enabled() {
+		g.unrestricted = &entry{Token: Token{Name: "-", AllTenants: true}, level: Admin.level()} // "-" is not a valid name
+	}
+	return g
 }
 
 // Enabled reports whether authentication is on.
 func (g *Guard) Enabled() bool { return g.tokens != nil }
-
-// unrestricted is the token of every caller while authentication is off. Its name is not a valid name.
-var unrestricted = &entry{Token: Token{Name: "-", AllTenants: true}, level: Admin.level()}
 
 // Caller is the client of one HTTP request or RESP connection. It is not safe for concurrent use.
 type Caller struct {
@@ -56,9 +60,7 @@ type Caller struct {
 
 // NewCaller returns the Caller for a client at the given network address, without a token.
 func (g *Guard) NewCaller(addr string) Caller {
-	c := Caller{guard: g, addr: addr}
-	c.Logout()
-	return c
+	return Caller{guard: g, addr: addr, token: g.unrestricted}
 }
 
 // Login makes c use the token with the given secret, and reports whether the secret is valid. If it is
@@ -83,12 +85,7 @@ func (c *Caller) Login(secret string) bool {
 }
 
 // Logout returns c to its initial state.
-func (c *Caller) Logout() {
-	c.token, c.set, c.rejected = nil, nil, ""
-	if !c.guard.Enabled() {
-		c.token = unrestricted
-	}
-}
+func (c *Caller) Logout() { *c = c.guard.NewCaller(c.addr) }
 
 // Refresh applies changes to c's token. If the token was revoked or has expired, c is unauthenticated
 // until the next Login. Refresh usually costs one atomic load, and a clock read if the token expires.

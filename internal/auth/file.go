@@ -90,7 +90,7 @@ func indexOf(tokens []Token, name string) int {
 	return slices.IndexFunc(tokens, func(t Token) bool { return t.Name == name })
 }
 
-// updateFile replaces a file's tokens with the result of change. A missing file has no tokens.
+// updateFile replaces a file's tokens with the result of change. A missing or empty file has no tokens.
 func updateFile(path string, change func([]Token) ([]Token, error)) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file that nodes read, not the link
@@ -106,7 +106,14 @@ func updateFile(path string, change func([]Token) ([]Token, error)) error {
 	}
 	defer lock.Close()
 
-	tokens, err := ReadFile(path)
+	var tokens []Token
+	old, err := os.Stat(path)
+	if err == nil {
+		copyOwner(lock, old) // best effort, so that root does not lock out the owner by creating the lock file
+		if old.Size() > 0 {
+			tokens, err = ReadFile(path)
+		}
+	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -117,22 +124,22 @@ func updateFile(path string, change func([]Token) ([]Token, error)) error {
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(path, append(data, '\n')); err != nil {
+	if err := replaceFile(path, append(data, '\n'), old); err != nil {
 		return err
 	}
 	return dir.Sync()
 }
 
-// replaceFile atomically replaces or creates a file. It keeps the mode and owner of an existing file: a
-// node that could no longer read the file would keep its old tokens, including a revoked token.
-func replaceFile(path string, data []byte) error {
+// replaceFile atomically replaces or creates a file. It keeps the mode and owner of old, unless old is nil:
+// a node that could no longer read the file would keep its previous tokens, including a revoked token.
+func replaceFile(path string, data []byte, old fs.FileInfo) error {
 	temp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(temp.Name()) // fails after the rename
 	_, err = temp.Write(data)
-	if old, statErr := os.Stat(path); statErr == nil {
+	if old != nil {
 		err = errors.Join(err, copyOwner(temp, old), temp.Chmod(old.Mode().Perm()))
 	}
 	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {

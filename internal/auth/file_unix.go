@@ -5,17 +5,15 @@ package auth
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"syscall"
 )
 
 // lockFile creates a file if necessary, and waits for an exclusive lock on it. The token file cannot be
-// the lock, because each update replaces it. The lock file is empty and readable by all, so that root
-// does not lock out the owner of the token file by creating it.
-func lockFile(path string) (io.Closer, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|os.O_CREATE, 0o644)
+// the lock, because each update replaces it.
+func lockFile(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}

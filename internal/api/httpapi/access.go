@@ -96,7 +96,7 @@ func (s *Server) isAllowedHost(host string) bool {
 	}
 	host = hostName(host)
 	if slices.ContainsFunc(s.cfg.AllowedHosts, func(allowed string) bool {
-		return allowed == "*" || strings.EqualFold(hostName(allowed), host)
+		return allowed == "*" || host != "" && strings.EqualFold(hostName(allowed), host)
 	}) {
 		return true
 	}

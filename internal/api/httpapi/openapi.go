@@ -11,6 +11,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 )
 
@@ -21,8 +22,8 @@ var commonErrorStatuses = []int{
 }
 
 // buildOpenAPI returns the OpenAPI 3.1 document for routes. The huma library derives the schemas from
-// the Go types; see docs/decisions/0002.
-func buildOpenAPI(routes []route) []byte {
+// the Go types; see docs/decisions/0002. needsToken is true if authentication is on.
+func buildOpenAPI(routes []route, needsToken bool) []byte {
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
@@ -31,10 +32,20 @@ func buildOpenAPI(routes []route) []byte {
 			Description: "Durable counters and sets of distinct items. Every acknowledged increment is counted exactly once. " +
 				"Add the query parameter int64=string to a /v1 route to receive integers as strings.",
 		},
-		Components: &huma.Components{Schemas: registry},
+		Components: &huma.Components{Schemas: registry, SecuritySchemes: map[string]*huma.SecurityScheme{
+			"bearer": {Type: "http", Scheme: "bearer", Description: "A token from quipu token create."},
+			"basic":  {Type: "http", Scheme: "basic", Description: "The password is a token. The user name is ignored."},
+		}},
 	}
-	for i := range routes {
-		doc.AddOperation(routes[i].operation(registry))
+	for _, r := range routes {
+		if r.undocumented {
+			continue
+		}
+		op := r.operation(registry)
+		if needsToken && r.rule != auth.Public {
+			op.Security = []map[string][]string{{"bearer": {}}, {"basic": {}}}
+		}
+		doc.AddOperation(op)
 	}
 	body, err := json.Marshal(doc)
 	if err != nil {
@@ -90,9 +101,14 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		}
 	}
 	op.Responses["200"] = r.successResponse(registry)
+	if r.rule != auth.Public {
+		op.Description = "With authentication, this requires " + r.rule.Requirement() + "."
+		op.Responses["401"] = r.errorResponse(registry, http.StatusUnauthorized)
+		op.Responses["403"] = r.errorResponse(registry, http.StatusForbidden)
+	}
 	if r.id == "readyz" {
 		op.Responses["503"] = &huma.Response{
-			Description: "The node is not ready. The body gives the reason.",
+			Description: "The node is not ready. The body gives the reason if the caller may read /metrics.",
 			Content:     content("text/plain", &huma.Schema{Type: huma.TypeString}),
 		}
 	}

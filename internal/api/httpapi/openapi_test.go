@@ -126,8 +126,8 @@ func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
 	return nil
 }
 
-// newFullAPI returns a handler with all optional routes enabled, and its OpenAPI document and schemas.
-func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
+// fullConfig returns a configuration with an empty store and all documented routes enabled.
+func fullConfig(t *testing.T) Config {
 	t.Helper()
 	memStore := memstore.New(memstore.Config{})
 	p, err := pool.New(pool.Config{Store: memStore})
@@ -136,10 +136,16 @@ func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	}
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
-	s, err := New(Config{
-		AllowFlush: allowFlush,
-		Backend:    p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore, Status: exampleStatus,
-	})
+	return Config{
+		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore,
+		Status: exampleStatus, AllowFlush: allowFlush,
+	}
+}
+
+// newFullAPI returns a handler with all documented routes enabled, and its OpenAPI document and schemas.
+func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
+	t.Helper()
+	s, err := New(fullConfig(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func (s *Server) requestIDRoutes() []route {
 			method: "POST", path: path, id: "importRequestIDs", tag: "migration", rule: auth.ClusterAdmin,
 			summary: "Import request IDs from another cluster without applying their operations.",
 			handler: s.handleImportRequestIDs, request: importRequestJSON{}, response: importResponseJSON{},
-			errorStatuses: []int{http.StatusForbidden, http.StatusConflict},
+			errorStatuses: []int{http.StatusConflict},
 		},
 	}
 }

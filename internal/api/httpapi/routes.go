@@ -61,8 +61,8 @@ var (
 
 // Error statuses of writes with and without support for preconditions.
 var (
-	writeErrors              = []int{http.StatusForbidden, http.StatusConflict, http.StatusPreconditionFailed, http.StatusUnprocessableEntity}
-	unconditionalWriteErrors = []int{http.StatusForbidden, http.StatusConflict, http.StatusUnprocessableEntity}
+	writeErrors              = []int{http.StatusConflict, http.StatusPreconditionFailed, http.StatusUnprocessableEntity}
+	unconditionalWriteErrors = []int{http.StatusConflict, http.StatusUnprocessableEntity}
 )
 
 const tenantPath = "/v1/tenants/{tenant}"
@@ -269,9 +269,8 @@ func (s *Server) statusRoutes() []route {
 	}
 }
 
-func (s *Server) newHandler() http.Handler {
-	table := s.routeTable()
-	s.openAPIDoc = buildOpenAPI(slices.DeleteFunc(slices.Clone(table), func(r route) bool { return r.undocumented }))
+func (s *Server) newHandler(table []route) http.Handler {
+	s.openAPIDoc = buildOpenAPI(table, s.cfg.Auth.Enabled())
 	mux := http.NewServeMux()
 	uncounted := make(map[string]bool)
 	for _, r := range table {

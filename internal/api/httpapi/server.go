@@ -130,7 +130,7 @@ func New(cfg Config) (*Server, error) {
 	if cfg.RequestIDs != nil {
 		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}
 	}
-	s.handler = s.newHandler()
+	s.handler = s.newHandler(s.routeTable())
 	s.http = &http.Server{
 		Handler:           s.handler,
 		ReadHeaderTimeout: min(10*time.Second, cfg.ReadTimeout),

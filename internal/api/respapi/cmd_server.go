@@ -141,6 +141,7 @@ func (s *session) applyHelloOptions(options [][]byte) string {
 		}
 	}
 	if !s.caller.Authenticated() {
+		s.caller.Denied(quipu.CodeUnauthenticated, "hello", "")
 		return errHelloNoAuth
 	}
 	s.clientName = name

@@ -32,6 +32,7 @@ var layers = [][]string{
 // testOnly lists the packages, including their subpackages, that the binary must not link.
 var testOnly = []string{
 	module + "/internal/testutil",
+	module + "/internal/auth/authtest",
 	module + "/internal/lease/leasetest",
 	module + "/internal/store/storetest",
 	"cloud.google.com/go/bigtable/bttest",
