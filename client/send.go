@@ -147,7 +147,11 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 		req.Header.Set("Content-Type", "application/json")
 	}
 	if r.key != "" {
-		req.Header.Set("Idempotency-Key", r.key)
+		key := r.key
+		if key[0] == '"' {
+			key = `"` + key + `"` // the server removes one pair of quotes
+		}
+		req.Header.Set("Idempotency-Key", key)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {

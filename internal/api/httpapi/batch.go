@@ -24,7 +24,7 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	if !ok {
 		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %q", j.Op)
 	}
-	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: j.Item}
+	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: string(j.Item)}
 	switch {
 	case kind == quipu.KindAdd && j.Delta == nil:
 		op.Value = 1

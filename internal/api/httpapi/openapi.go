@@ -12,7 +12,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/quipudb/quipu/internal/auth"
-	"github.com/quipudb/quipu/internal/limit"
 )
 
 // commonErrorStatuses can be returned by any route that calls the store.
@@ -30,6 +29,7 @@ func buildOpenAPI(routes []route, needsToken bool) []byte {
 		Info: &huma.Info{
 			Title: "Quipu", Version: "1", License: &huma.License{Name: "Apache-2.0", Identifier: "Apache-2.0"},
 			Description: "Durable counters and sets of distinct items. Every acknowledged increment is counted exactly once. " +
+				"Write integers without a fraction or exponent. " +
 				"Add the query parameter int64=string to a /v1 route to receive integers as strings.",
 		},
 		Components: &huma.Components{Schemas: registry, SecuritySchemes: map[string]*huma.SecurityScheme{
@@ -90,15 +90,14 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		if !r.noPreconditions {
 			op.Parameters = append(op.Parameters,
 				headerParam("If-Match", "Apply only if the counter or set has this revision. Use * to require only that it exists."),
-				headerParam("If-None-Match", "Must be *. Apply only if the counter or set does not exist."))
+				headerParam("If-None-Match", "Apply only if the counter or set does not exist. Not allowed with If-Match."))
 		}
 	}
+	for _, p := range op.Parameters {
+		constrainParameter(p)
+	}
 	if r.request != nil {
-		op.RequestBody = &huma.RequestBody{
-			Description: "At most " + strconv.Itoa(limit.BodyBytes>>20) + " MiB. Unknown and duplicate fields are rejected.",
-			Required:    reflect.TypeOf(r.request).Kind() == reflect.Slice,
-			Content:     content("application/json", schemaOf(registry, r.request)),
-		}
+		op.RequestBody = r.requestBody(registry)
 	}
 	op.Responses["200"] = r.successResponse(registry)
 	if r.rule != auth.Public {
@@ -113,8 +112,8 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		}
 	}
 
-	// Routes with non-JSON responses, the health check and /openapi.json document no problem responses.
-	if r.raw || r.tag == "node" && r.id != "status" {
+	// The probes, metrics, status page and /openapi.json do not call the store.
+	if r.tag == "node" && r.id != "status" {
 		return op
 	}
 	for _, status := range append(r.errorStatuses, commonErrorStatuses...) {

@@ -163,6 +163,9 @@ func decodeError(err error) error {
 		if errors.Is(err, json.ErrUnknownName) {
 			return quipu.Invalid(field, "is not a known field")
 		}
+		if errors.Is(err, errEmptyString) {
+			return quipu.Invalid(field, "must not be empty; omit it or provide a value")
+		}
 		if expected := typeNames[kindOf(se.GoType)]; expected != "" {
 			return quipu.Invalid(field, "is malformed: expected %s", expected)
 		}
@@ -179,6 +182,7 @@ func decodeError(err error) error {
 var typeNames = map[reflect.Kind]string{
 	reflect.Int64:  "an integer from -9223372036854775808 to 9223372036854775807",
 	reflect.Uint64: "an integer from 0 to 18446744073709551615",
+	reflect.Uint32: "an integer from 0 to 4294967295",
 	reflect.String: "a string",
 	reflect.Slice:  "an array",
 	reflect.Struct: "an object",
@@ -253,13 +257,22 @@ func singleHeader(r *http.Request, name string) (value string, present bool, err
 	}
 }
 
+// unquote removes one pair of double quotes from around a header value. Any other quote is part of the
+// value; otherwise, different request IDs would become equal.
+func unquote(value string) string {
+	if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
+		return value[1 : len(value)-1]
+	}
+	return value
+}
+
 // parseRequestID parses the Idempotency-Key header. It returns the zero ID if the header is absent.
 func parseRequestID(r *http.Request) (quipu.RequestID, error) {
 	key, present, err := singleHeader(r, "Idempotency-Key")
 	if !present || err != nil {
 		return quipu.RequestID{}, err
 	}
-	id, err := quipu.ParseRequestID(strings.Trim(key, `"`))
+	id, err := quipu.ParseRequestID(unquote(key))
 	if e := (*quipu.Error)(nil); errors.As(err, &e) {
 		// Name the header in the message: "key is ..." becomes "Idempotency-Key is ...".
 		message := "Idempotency-Key " + strings.TrimPrefix(e.Message, e.Field+" ")
@@ -284,7 +297,7 @@ func parsePrecondition(r *http.Request) (quipu.Precondition, error) {
 	case match == "*":
 		return quipu.Precondition{Kind: quipu.IfExists}, nil
 	case hasMatch:
-		n, err := strconv.ParseUint(strings.Trim(match, `"`), 10, 64)
+		n, err := strconv.ParseUint(unquote(match), 10, 64)
 		if err != nil {
 			return p, quipu.Invalid("If-Match", "must be a quoted revision or *, not %q", match)
 		}

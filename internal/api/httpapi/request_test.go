@@ -27,6 +27,11 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 	}{
 		{"empty key", "POST", c + "/add", "", []string{"Idempotency-Key", ""}, "Idempotency-Key"},
 		{"empty quoted key", "POST", c + "/add", "", []string{"Idempotency-Key", `""`}, "Idempotency-Key"},
+		{"unbalanced quote", "POST", c + "/add", "", []string{"If-Match", `"1`}, "If-Match"},
+		{"empty expiry", "POST", c + "/add", `{"expiry":""}`, nil, "expiry"},
+		{"empty overflow", "POST", c + "/add", `{"overflow":""}`, nil, "overflow"},
+		{"empty item", "POST", "/v1/batch", `[{"op":"add","name":"c","item":""}]`, nil, "0/item"},
+		{"bad consistency on /items", "GET", "/items/t/count?other=1&consistency=x", "", nil, "consistency"},
 		{"two keys", "POST", c + "/add", "", []string{"Idempotency-Key", "a", "Idempotency-Key", "b"}, "Idempotency-Key"},
 		{"empty key on /items", "POST", "/items", item, []string{"Idempotency-Key", ""}, "Idempotency-Key"},
 		{"empty key in a batch", "POST", "/v1/batch", `[{"op":"add","name":"c","key":""}]`, nil, "0/key"},

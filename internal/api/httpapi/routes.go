@@ -342,10 +342,11 @@ func handleUnmatched(w http.ResponseWriter, r *http.Request, mux *http.ServeMux)
 	})
 }
 
-// withQueryCheck returns the route's handler. For /v1 routes, it first rejects unknown or invalid
-// query parameters. For example, a batch with ?atomic=1 must not silently run as non-atomic.
+// withQueryCheck returns the route's handler, preceded by a check for invalid query parameters. For
+// example, a batch with ?atomic=1 must not silently run as non-atomic. Only /v1 routes reject unknown
+// parameters.
 func (r *route) withQueryCheck() http.HandlerFunc {
-	if !strings.HasPrefix(r.path, "/v1/") {
+	if !r.isV1() && r.query == nil {
 		return r.handler
 	}
 	return func(w http.ResponseWriter, req *http.Request) {
@@ -359,6 +360,8 @@ func (r *route) withQueryCheck() http.HandlerFunc {
 	}
 }
 
+func (r *route) isV1() bool { return strings.HasPrefix(r.path, "/v1/") }
+
 func (r *route) checkQuery(raw string) error {
 	query, err := url.ParseQuery(raw)
 	if err != nil {
@@ -367,6 +370,7 @@ func (r *route) checkQuery(raw string) error {
 	for name, values := range query {
 		i := slices.IndexFunc(r.query, func(q queryParameter) bool { return q.name == name })
 		switch v := values[0]; {
+		case i < 0 && !r.isV1():
 		case len(values) > 1:
 			return quipu.Invalid(name, "must appear only once, not %d times", len(values))
 		case name == "int64" && v == "string": // valid on every /v1 route

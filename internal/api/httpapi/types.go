@@ -15,17 +15,31 @@ import (
 // and the schemas in /openapi.json. Pointer fields distinguish an omitted value from zero. Embedded
 // types are exported because huma ignores the fields of unexported embedded types.
 
+// nonEmpty is an optional string field. Decoding rejects "", which would look like an omitted field.
+type nonEmpty string
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (s *nonEmpty) UnmarshalText(text []byte) error {
+	if len(text) == 0 {
+		return errEmptyString
+	}
+	*s = nonEmpty(text)
+	return nil
+}
+
+var errEmptyString = errors.New("empty string")
+
 // ExpiryJSON holds the expiry options of a write.
 type ExpiryJSON struct {
-	TTLMs  *int64 `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
-	Expiry string `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"How to update the TTL. Default: 'set' with ttlMs, else 'keep'."`
+	TTLMs  *int64   `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
+	Expiry nonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"How to update the TTL. Default: 'set' with ttlMs, else 'keep'."`
 }
 
 // BoundsJSON holds the bounds of an add.
 type BoundsJSON struct {
-	Lower    *int64 `json:"lower,omitempty" doc:"Inclusive lower bound on the new value."`
-	Upper    *int64 `json:"upper,omitempty" doc:"Inclusive upper bound on the new value."`
-	Overflow string `json:"overflow,omitempty" enum:"reject,saturate" doc:"Reject an out-of-bounds add (default), or stop at the bound."`
+	Lower    *int64   `json:"lower,omitempty" doc:"Inclusive lower bound on the new value. Must not exceed upper."`
+	Upper    *int64   `json:"upper,omitempty" doc:"Inclusive upper bound on the new value."`
+	Overflow nonEmpty `json:"overflow,omitempty" enum:"reject,saturate" doc:"Reject an out-of-bounds add (default), or stop at the bound."`
 }
 
 type addJSON struct {
@@ -70,14 +84,14 @@ func (ids *itemIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 
 // opJSON is one operation of a batch.
 type opJSON struct {
-	Op         string  `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
-	Tenant     string  `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
-	Name       string  `json:"name" minLength:"1" doc:"Name of the counter or set, 1 to 512 bytes."`
-	Delta      *int64  `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
-	Value      *int64  `json:"value,omitempty" doc:"For set: the new value."`
-	Item       string  `json:"item,omitempty" doc:"For addItem and removeItem."`
-	Key        *string `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
-	IfRevision *uint64 `json:"ifRevision,omitempty" doc:"Apply only at this revision. 0 requires that the name does not exist."`
+	Op         string   `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
+	Tenant     string   `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
+	Name       string   `json:"name" minLength:"1" doc:"Name of the counter or set, 1 to 512 bytes."`
+	Delta      *int64   `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
+	Value      *int64   `json:"value,omitempty" doc:"For set: the new value."`
+	Item       nonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
+	Key        *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
+	IfRevision *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 requires that the name does not exist."`
 	BoundsJSON
 	ExpiryJSON
 }

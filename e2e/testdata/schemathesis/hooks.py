@@ -1,0 +1,40 @@
+"""Findings of Schemathesis that are not mismatches. Each is matched as narrowly as possible."""
+
+import re
+
+import schemathesis
+from schemathesis.openapi.checks import RejectedPositiveData
+
+# Rules that OpenAPI cannot express, by the detail of the 400 response.
+INEXPRESSIBLE = [
+    r"lower -?\d+ is above upper",  # compares two fields
+    r"If-None-Match cannot be combined with If-Match",  # relates two headers
+    r"consistency is not allowed in a batch that writes or is atomic",  # relates the query to the body
+    r"key is missing: set it on all writes in an atomic batch",  # relates the query to the body
+    r"(tenant|name|item) has \d+ bytes",  # maxLength counts characters, but the limit is in bytes
+    r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
+    r"receipt is malformed",  # opaque; only a server can produce a valid one
+]
+
+
+@schemathesis.hook
+def map_body(ctx, body):
+    """Writes 5.0 as 5. JSON Schema equates them, but the server rejects floats, which may have been rounded."""
+    return without_zero_fractions(body)
+
+
+def without_zero_fractions(value):
+    if isinstance(value, dict):
+        return {key: without_zero_fractions(member) for key, member in value.items()}
+    if isinstance(value, list):
+        return [without_zero_fractions(element) for element in value]
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
+@schemathesis.hook
+def filter_failure(ctx, failure, case, response):
+    """Returns False to accept a finding."""
+    if isinstance(failure, RejectedPositiveData) and response.status_code == 400:
+        detail = response.json().get("detail", "")
+        return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
+    return True
