@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, Helm, redis-py and the Redis source go into the user's cache directory.
+# etcd, ZooKeeper, Cassandra, Helm, redis-py, Schemathesis and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -18,6 +18,7 @@ require haproxy haproxy
 require nginx nginx
 nginx_has_stream || install_packages libnginx-mod-stream
 require logrotate logrotate
+require promtool prometheus
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
@@ -55,16 +56,22 @@ if [ ! -e "$cache/redis-$redis/runtest" ]; then
 	mv "$work/redis-$redis" "$cache/"
 fi
 
-# A virtual environment cannot be moved, so install redis-py into a plain directory and add a
-# wrapper script that sets PYTHONPATH.
-py=$cache/redis-py-$redis_py
-if [ ! -x "$py/bin/python" ]; then
-	echo "downloading redis-py $redis_py into $cache" >&2
-	/usr/bin/python3 -m venv "$work/venv"
+# install_python NAME PIP_ARGS... installs Python packages as $cache/NAME/bin/python. A virtual environment
+# cannot be moved, so it installs them into a plain directory and adds a wrapper that sets PYTHONPATH.
+install_python() {
+	local py=$cache/$1
+	[ ! -x "$py/bin/python" ] || return 0
+	echo "downloading $1 into $cache" >&2
+	[ -e "$work/venv" ] || /usr/bin/python3 -m venv "$work/venv"
 	mkdir "$work/py" "$work/py/bin"
-	"$work/venv/bin/pip" install --quiet --disable-pip-version-check --target "$work/py/lib" "redis==$redis_py"
+	"$work/venv/bin/pip" install --quiet --disable-pip-version-check --target "$work/py/lib" "${@:2}"
 	printf '#!/bin/sh\nPYTHONPATH="%s" exec /usr/bin/python3 "$@"\n' "$py/lib" >"$work/py/bin/python"
 	chmod +x "$work/py/bin/python"
 	rm -rf "$py"
 	mv "$work/py" "$py"
-fi
+}
+install_python "redis-py-$redis_py" "redis==$redis_py"
+
+# The directory is named after the pinned versions, so that a change to any of them takes effect.
+requirements=$(dirname "$0")/../e2e/testdata/schemathesis/requirements.txt
+install_python "schemathesis-$(sha256sum <"$requirements" | cut -c1-12)" --no-deps --requirement "$requirements"

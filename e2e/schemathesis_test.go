@@ -1,0 +1,54 @@
+//go:build integration
+
+package e2e
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// TestSchemathesis checks /openapi.json against a real node with requests that Schemathesis generates from
+// it. The integration tier uses a fixed seed. The long tier uses a new seed and many more examples.
+func TestSchemathesis(t *testing.T) {
+	dir := repo.Path(t, "e2e/testdata/schemathesis")
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	contents := make(map[string][]byte) // reading each file also makes the test cache depend on it
+	for _, name := range []string{"requirements.txt", "schemathesis.toml", "hooks.py"} {
+		if contents[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hash := sha256.Sum256(contents["requirements.txt"])
+	python := filepath.Join(cache, "quipu-test", fmt.Sprintf("schemathesis-%x", hash[:6]), "bin", "python")
+	if _, err := os.Stat(python); err != nil {
+		t.Fatalf("Schemathesis not found: %v; run scripts/install-test-deps.sh", err)
+	}
+
+	seed, examples := uint64(1), 10
+	if longTier {
+		seed, examples = randomSeed(t), 300
+	}
+	n := startSecuredNode(t)
+	cmd := exec.CommandContext(t.Context(), python, "-m", "schemathesis.cli", "--config-file", filepath.Join(dir, "schemathesis.toml"),
+		"run", n.url+"/openapi.json", "--tls-verify", n.caPEM, "--header", "Authorization: Bearer "+n.token,
+		"--seed", fmt.Sprint(seed), "--max-examples", fmt.Sprint(examples), "--no-color")
+	cmd.Dir = t.TempDir()
+	if err := os.WriteFile(filepath.Join(cmd.Dir, "hooks.py"), contents["hooks.py"], 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd.Env = append(os.Environ(), "PYTHONHASHSEED=0", "NO_PROXY=127.0.0.1")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("Schemathesis: %v\n%s\nnode:\n%s", err, out, n.out.String())
+	}
+	t.Logf("%s", out)
+}
