@@ -7,10 +7,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/quipudb/quipu/internal/supervisor"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// terminalWithInput returns a pseudoterminal on which input has been typed.
-func terminalWithInput(t *testing.T, input string) *os.File {
+// openTerminal returns both ends of a new pseudoterminal.
+func openTerminal(t *testing.T) (master, terminal *os.File) {
 	t.Helper()
 	open := func(path string) *os.File {
 		file, err := os.OpenFile(path, os.O_RDWR|unix.O_NOCTTY, 0)
@@ -20,7 +23,7 @@ func terminalWithInput(t *testing.T, input string) *os.File {
 		t.Cleanup(func() { file.Close() })
 		return file
 	}
-	master := open("/dev/ptmx")
+	master = open("/dev/ptmx")
 	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0); err != nil { // unlockpt(3)
 		t.Fatal(err)
 	}
@@ -28,7 +31,13 @@ func terminalWithInput(t *testing.T, input string) *os.File {
 	if err != nil {
 		t.Fatal(err)
 	}
-	terminal := open(fmt.Sprint("/dev/pts/", number))
+	return master, open(fmt.Sprint("/dev/pts/", number))
+}
+
+// terminalWithInput returns a pseudoterminal on which input has been typed.
+func terminalWithInput(t *testing.T, input string) *os.File {
+	t.Helper()
+	master, terminal := openTerminal(t)
 	if _, err := master.WriteString(input); err != nil {
 		t.Fatal(err)
 	}
@@ -50,4 +59,46 @@ func TestTenantDeletePrompt(t *testing.T) {
 			t.Errorf("input %q: got deleted = %v, want %v", input, deleted, wantDeleted)
 		}
 	}
+}
+
+// TestUpHangup checks that quipu up survives SIGHUP, but stops gracefully if its terminal was closed. It also
+// checks that a node that logs in JSON format starts, and ignores the supervisor's QUIPU_CONFIG.
+func TestUpHangup(t *testing.T) {
+	t.Setenv("QUIPU_CONFIG", "missing.yaml")
+	t.Setenv("QUIPU_LOG_FORMAT", "json")
+	t.Setenv("QUIPU_SEGMENT", "1MiB")
+	master, terminal := openTerminal(t)
+	dir := t.TempDir()
+	cmd := quipuCommand(t, "up --nodes 1 --lb none --http-port 0 --resp-port 0 --peer-port 0 --data "+dir)
+	cmd.Stdout = terminal
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	waitForNodeOtherThan := func(oldPID int) (pid int) {
+		poll.Until(t, "a ready node", func() bool {
+			status, err := supervisor.ReadStatus(dir)
+			if err == nil && status.Ready() {
+				pid = status.Nodes[0].PID
+			}
+			return pid != 0 && pid != oldPID
+		})
+		return pid
+	}
+	pid := waitForNodeOtherThan(0)
+	cmd.Process.Signal(unix.SIGHUP)
+	unix.Kill(pid, unix.SIGKILL)
+	waitForNodeOtherThan(pid) // only a running supervisor restarts the node
+
+	master.Close()
+	cmd.Process.Signal(unix.SIGHUP)
+	if err := cmd.Wait(); err != nil {
+		t.Errorf("after the terminal was closed: got %v, want a graceful exit", err)
+	}
+}
+
+// TestUpExplainsJSONError checks that the supervisor extracts the error from a node's log in JSON format.
+func TestUpExplainsJSONError(t *testing.T) {
+	t.Setenv("QUIPU_LOG_FORMAT", "json")
+	expectExit(t, "up --nodes 1 --lb none --http-port 0 --resp-port 0 --peer-port 0 --deadline 1ns", exitFailure,
+		"exit status 6: node cannot continue: deadline: 1ns is below the minimum")
 }

@@ -174,7 +174,7 @@ func TestBalancerTimeout(t *testing.T) {
 // could make them join another cluster.
 func TestEnvironment(t *testing.T) {
 	for _, name := range []string{
-		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER",
+		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER", "QUIPU_CONFIG",
 	} {
 		t.Setenv(name, "set here")
 	}
