@@ -109,6 +109,7 @@ func (n *Node) advertisedAddrs() (http, resp string) {
 func (n *Node) openRaftStore(ctx context.Context) error {
 	n.metrics.registry.MustRegister(n.metrics.writeLatency) // only the embedded store reports log writes
 	warnIfShared(n.logger, n.cfg.DataDir)
+	n.metrics.registry.MustRegister(diskCollector(n.cfg.DataDir, n.cfg.MinFreeSpaceBytes))
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.memory()
 	cfg := raftstore.Config{

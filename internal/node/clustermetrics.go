@@ -20,10 +20,17 @@ func membershipCollector(st *raftstore.Store) collector {
 		emit("quipu_snapshots_installed_total", "Snapshots installed from other nodes.", counter, float64(s.Snapshots))
 		emit("quipu_state_age_seconds", "Upper bound on the staleness of this node's stale reads.", gauge, s.Staleness.Seconds())
 		states := map[string]int{"alive": 0, "dead": 0, "unknown": 0}
+		var voters, healthyVoters float64
 		for _, m := range st.Members() {
 			states[m.State]++
+			if m.Role != "learner" {
+				voters++
+				healthyVoters += boolToFloat(m.State == "alive")
+			}
 			emit("quipu_member_lag_entries", "Replication lag of a member at last contact.", gauge, float64(m.Lag), "node", m.Name)
 		}
+		emit("quipu_voters", "Members that vote, including the leader.", gauge, voters)
+		emit("quipu_voters_healthy", "Voters in contact with this node, including itself.", gauge, healthyVoters)
 		for state, n := range states {
 			emit("quipu_members", "Cluster members by state, as seen by this node.", gauge, float64(n), "state", state)
 		}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -20,6 +21,9 @@ type metrics struct {
 	commitLatency prometheus.Histogram
 	batchOps      prometheus.Histogram
 	batchRecords  prometheus.Histogram
+
+	httpLatency                       *prometheus.HistogramVec
+	respReadLatency, respWriteLatency prometheus.Observer
 }
 
 func newMetrics(version string) *metrics {
@@ -42,11 +46,19 @@ func newMetrics(version string) *metrics {
 			Buckets: prometheus.ExponentialBuckets(1, 4, 10),
 		}),
 	}
+	requestBuckets := []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
+	m.httpLatency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "quipu_http_request_duration_seconds", Help: "Time from an HTTP request's headers to its response.", Buckets: requestBuckets,
+	}, []string{"route"})
+	respLatency := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "quipu_resp_burst_duration_seconds", Help: "Time to execute the Redis commands that arrived together.", Buckets: requestBuckets,
+	}, []string{"kind"})
+	m.respReadLatency, m.respWriteLatency = respLatency.WithLabelValues("read"), respLatency.WithLabelValues("write")
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "quipu_build_info", Help: "Always 1, labeled with the build version.", ConstLabels: prometheus.Labels{"version": version},
 	})
 	build.Set(1)
-	m.registry.MustRegister(m.commitLatency, m.batchOps, m.batchRecords, build,
+	m.registry.MustRegister(m.commitLatency, m.batchOps, m.batchRecords, m.httpLatency, respLatency, build,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
 }
@@ -59,6 +71,18 @@ func (m *metrics) observeBatch(ops, records, _ int, latency time.Duration) {
 	m.commitLatency.Observe(latency.Seconds())
 	m.batchOps.Observe(float64(ops))
 	m.batchRecords.Observe(float64(records))
+}
+
+func (m *metrics) observeRequest(route string, latency time.Duration) {
+	m.httpLatency.WithLabelValues(route).Observe(latency.Seconds())
+}
+
+func (m *metrics) observeBurst(hasWrite bool, latency time.Duration) {
+	if hasWrite {
+		m.respWriteLatency.Observe(latency.Seconds())
+	} else {
+		m.respReadLatency.Observe(latency.Seconds())
+	}
 }
 
 func (m *metrics) handler() http.Handler {
@@ -127,6 +151,19 @@ func storageCollector(st *raftstore.Store) collector {
 		emit("quipu_apply_cache_misses_total", "Names and request IDs read from disk while applying entries.",
 			counter, float64(s.Ledger.ApplyCacheMisses))
 		emit("quipu_disk_full", "1 if writes are rejected because free disk space is low.", gauge, boolToFloat(s.DiskFull))
+	}
+}
+
+// diskCollector reports the space on the file system of dir, or nothing if that cannot be determined.
+func diskCollector(dir string, minFreeBytes int64) collector {
+	return func(emit emitFunc) {
+		usage, err := vfs.Default.GetDiskUsage(dir)
+		if err != nil {
+			return // the store logs this error
+		}
+		emit("quipu_disk_free_bytes", "Space available on the data directory's file system.", gauge, float64(usage.AvailBytes))
+		emit("quipu_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(usage.TotalBytes))
+		emit("quipu_disk_min_free_bytes", "Free space below which writes are rejected.", gauge, float64(minFreeBytes))
 	}
 }
 

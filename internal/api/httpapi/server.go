@@ -57,6 +57,9 @@ type Config struct {
 	RequestIDs store.IDMigrator
 	// Metrics and Dashboard, if set, are served at /metrics and /.
 	Metrics, Dashboard http.Handler
+	// Observe, if set, receives the duration of each request that Stats counts. pattern is the route's
+	// method and path template, or "other". Observe must be safe for concurrent use.
+	Observe func(pattern string, d time.Duration)
 	// Deadline limits how long a request waits for the backend.
 	Deadline time.Duration
 	// RequestIDRetention is used to compute the Idempotency-Expires header.
@@ -219,17 +222,27 @@ func (c *limitConn) Close() error {
 	return c.Conn.Close()
 }
 
-// withStats wraps next to record requests in s.stats, except those whose mux pattern is in uncounted.
+// withStats wraps next to record requests in s.stats, except those whose mux pattern is true in
+// uncounted, which has an entry for every route.
 func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		cw := &countingWriter{ResponseWriter: w, status: http.StatusOK}
 		next.ServeHTTP(cw, r)
-		if uncounted[r.Pattern] {
+		skip, matched := uncounted[r.Pattern]
+		if skip {
 			return
 		}
+		elapsed := time.Since(start)
+		if s.cfg.Observe != nil {
+			pattern := "other"
+			if matched {
+				pattern = r.Pattern
+			}
+			s.cfg.Observe(pattern, elapsed)
+		}
 		s.stats.requests.Add(1)
-		s.stats.micros.Add(uint64(time.Since(start).Microseconds()))
+		s.stats.micros.Add(uint64(elapsed.Microseconds()))
 		s.stats.bytesOut.Add(uint64(cw.bytes))
 		s.stats.bytesIn.Add(uint64(max(r.ContentLength, 0)))
 		switch {

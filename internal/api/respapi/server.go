@@ -69,6 +69,9 @@ type Config struct {
 	Cursors *cursor.Table
 	// AllowFlush reports whether FLUSHDB and FLUSHALL are enabled. If it is nil, they are not.
 	AllowFlush func() bool
+	// Observe, if set, receives the time from parsing a burst until its results are available, for each
+	// burst that has operations. It must be safe for concurrent use and must not block.
+	Observe func(hasWrite bool, d time.Duration)
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's

@@ -3,6 +3,7 @@ package respapi
 import (
 	"slices"
 	"strings"
+	"time"
 	"unsafe"
 
 	"github.com/quipudb/quipu"
@@ -26,6 +27,7 @@ type session struct {
 	// State of the current burst.
 	sub                 pool.Submission // planned operations
 	replies             []reply         // pending replies, in command order
+	burstStart          time.Time
 	hasWrite            bool
 	hasLinearizableRead bool // at least one read must not be stale
 	numCommands         int  // number of commands not yet added to the server's statistics
@@ -171,6 +173,9 @@ func resetSlice[T any](list []T) []T {
 // protocolError. The caller must execute the burst in every case.
 func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
+	if len(buf) > 0 {
+		s.burstStart = time.Now()
+	}
 	s.caller.Refresh()
 	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() {
 		var size int
@@ -423,6 +428,9 @@ func (s *session) recordCommands() {
 // render writes the burst's replies.
 func (s *session) render(results []quipu.Result) {
 	s.recordCommands()
+	if observe := s.server.cfg.Observe; observe != nil && len(s.sub.Ops) > 0 {
+		observe(s.hasWrite, time.Since(s.burstStart))
+	}
 	for i := 0; i < len(s.replies); i++ {
 		r := &s.replies[i]
 		s.renderIndex = i

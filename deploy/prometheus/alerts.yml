@@ -1,0 +1,141 @@
+# Alert rules for Quipu. docs/guides/runbook.md explains each alert, and alerts_test.yml tests it.
+#
+# The rules expect the job name "quipu". The nodes of a cluster must differ only in the label "instance".
+# If one job scrapes several clusters, give each cluster a label of its own, as prometheus.yml does.
+groups:
+  - name: quipu
+    rules:
+      - alert: QuipuNodeDown
+        expr: up{job="quipu"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunodedown
+
+      - alert: QuipuAllNodesDown
+        expr: max without (instance) (up{job="quipu"}) == 0 or absent(up{job="quipu"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape any node."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuallnodesdown
+
+      - alert: QuipuNoLeader
+        expr: quipu_leader_known == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader and rejects writes."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunoleader
+
+      - alert: QuipuNoFaultTolerance
+        expr: |
+          max without (instance) (quipu_voters_healthy)
+            <= floor(max without (instance) (quipu_voters > 1) / 2) + 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The failure of one more voter would stop the cluster."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunofaulttolerance
+
+      - alert: QuipuDiskLow
+        expr: quipu_disk_free_bytes - quipu_disk_min_free_bytes < 0.1 * quipu_disk_size_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can use less than 10% more of its disk."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudisklow
+
+      - alert: QuipuDiskFull
+        expr: quipu_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes for lack of disk space."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudiskfull
+
+      - alert: QuipuClockSkew
+        expr: |
+          max without (instance) (quipu_clock_offset_seconds) - min without (instance) (quipu_clock_offset_seconds) > 5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The wall clocks of the nodes differ by more than 5 seconds."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockskew
+
+      - alert: QuipuClockWrong
+        expr: quipu_clock_warning == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that a wall clock or log time is wrong."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockwrong
+
+      - alert: QuipuHTTPErrors
+        expr: rate(quipu_http_server_errors_total[5m]) / rate(quipu_http_requests_total[5m]) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than 5% of the HTTP requests to {{ $labels.instance }} get a 5xx status."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttperrors
+
+      - alert: QuipuUnknownOutcomes
+        expr: rate(quipu_operations_unknown_total[5m]) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes on {{ $labels.instance }} keep ending with an unknown outcome."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuunknownoutcomes
+
+      - alert: QuipuHTTPLatency
+        expr: |
+          histogram_quantile(0.99,
+            sum without (route) (rate(quipu_http_request_duration_seconds_bucket{route!~"GET /v1/backup|.* /debug/.*"}[5m]))
+          ) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of HTTP latency on {{ $labels.instance }} is above 500 ms."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttplatency
+
+      - alert: QuipuRESPLatency
+        expr: |
+          histogram_quantile(0.99, sum without (kind) (rate(quipu_resp_burst_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of Redis protocol latency on {{ $labels.instance }} is above 500 ms."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuresplatency
+
+      - alert: QuipuOverloaded
+        expr: rate(quipu_operations_busy_total[5m]) > 0 or rate(quipu_resp_rejected_connections_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps rejecting operations or connections because it is busy."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
+
+      - alert: QuipuReloadFailed
+        expr: quipu_reload_success == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload its {{ $labels.file }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipureloadfailed
+
+      - alert: QuipuCertificateExpiring
+        expr: quipu_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipucertificateexpiring
+
+      - alert: QuipuAuthFailures
+        expr: rate(quipu_auth_failures_total[5m]) + rate(quipu_auth_denials_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects more than 6 requests a minute for their credentials."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuauthfailures

@@ -1,0 +1,400 @@
+# Unit tests for alerts.yml: promtool test rules alerts_test.yml
+# Each alert has a case in which it fires, and a similar case in which it does not.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: QuipuNodeDown fires
+    interval: 1m
+    input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 0x40
+    alert_rule_test:
+      - alertname: QuipuNodeDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: Prometheus cannot scrape a.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunodedown
+  - name: QuipuNodeDown is quiet
+    interval: 1m
+    input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 1x28 0 0 1x10
+    alert_rule_test:
+      - {alertname: QuipuNodeDown, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuAllNodesDown fires
+    interval: 1m
+    input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 0x40
+      - series: 'up{job="quipu",instance="b"}'
+        values: 0x40
+    alert_rule_test:
+      - alertname: QuipuAllNodesDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical}
+            exp_annotations:
+              summary: Prometheus cannot scrape any node.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuallnodesdown
+  - name: QuipuAllNodesDown is quiet
+    interval: 1m
+    input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 0x40
+      - series: 'up{job="quipu",instance="b"}'
+        values: 1x40
+    alert_rule_test:
+      - {alertname: QuipuAllNodesDown, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuNoLeader fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_leader_known{job="quipu",instance="a"}'
+        values: 0x40
+    alert_rule_test:
+      - alertname: QuipuNoLeader
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: a knows no leader and rejects writes.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunoleader
+  - name: QuipuNoLeader is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_leader_known{job="quipu",instance="a"}'
+        values: 1x29 0 1x10
+    alert_rule_test:
+      - {alertname: QuipuNoLeader, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuNoFaultTolerance fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 3x40
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 2x40
+    alert_rule_test:
+      - alertname: QuipuNoFaultTolerance
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical}
+            exp_annotations:
+              summary: The failure of one more voter would stop the cluster.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunofaulttolerance
+  - name: QuipuNoFaultTolerance is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 5x40
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 4x40
+      - series: 'quipu_voters{job="quipu",instance="single",cluster="single"}'
+        values: 1x40
+      - series: 'quipu_voters_healthy{job="quipu",instance="single",cluster="single"}'
+        values: 1x40
+    alert_rule_test:
+      - {alertname: QuipuNoFaultTolerance, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuDiskLow fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_disk_free_bytes{job="quipu",instance="a"}'
+        values: 14x40
+      - series: 'quipu_disk_min_free_bytes{job="quipu",instance="a"}'
+        values: 5x40
+      - series: 'quipu_disk_size_bytes{job="quipu",instance="a"}'
+        values: 100x40
+    alert_rule_test:
+      - alertname: QuipuDiskLow
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: a can use less than 10% more of its disk.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudisklow
+  - name: QuipuDiskLow is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_disk_free_bytes{job="quipu",instance="a"}'
+        values: 16x40
+      - series: 'quipu_disk_min_free_bytes{job="quipu",instance="a"}'
+        values: 5x40
+      - series: 'quipu_disk_size_bytes{job="quipu",instance="a"}'
+        values: 100x40
+    alert_rule_test:
+      - {alertname: QuipuDiskLow, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuDiskFull fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_disk_full{job="quipu",instance="a"}'
+        values: 1x40
+    alert_rule_test:
+      - alertname: QuipuDiskFull
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: a rejects writes for lack of disk space.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudiskfull
+  - name: QuipuDiskFull is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_disk_full{job="quipu",instance="a"}'
+        values: 0x40
+    alert_rule_test:
+      - {alertname: QuipuDiskFull, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuClockSkew fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_clock_offset_seconds{job="quipu",instance="a"}'
+        values: 3x40
+      - series: 'quipu_clock_offset_seconds{job="quipu",instance="b"}'
+        values: -3x40
+    alert_rule_test:
+      - alertname: QuipuClockSkew
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning}
+            exp_annotations:
+              summary: The wall clocks of the nodes differ by more than 5 seconds.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockskew
+  - name: QuipuClockSkew is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_clock_offset_seconds{job="quipu",instance="a"}'
+        values: 30x40
+      - series: 'quipu_clock_offset_seconds{job="quipu",instance="b"}'
+        values: 26x40
+    alert_rule_test:
+      - {alertname: QuipuClockSkew, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuClockWrong fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_clock_warning{job="quipu",instance="a"}'
+        values: 1x40
+    alert_rule_test:
+      - alertname: QuipuClockWrong
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: a reports that a wall clock or log time is wrong.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockwrong
+  - name: QuipuClockWrong is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_clock_warning{job="quipu",instance="a"}'
+        values: 0x40
+    alert_rule_test:
+      - {alertname: QuipuClockWrong, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuHTTPErrors fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_http_server_errors_total{job="quipu",instance="a"}'
+        values: 0+6x40
+      - series: 'quipu_http_requests_total{job="quipu",instance="a"}'
+        values: 0+100x40
+    alert_rule_test:
+      - alertname: QuipuHTTPErrors
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: More than 5% of the HTTP requests to a get a 5xx status.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttperrors
+  - name: QuipuHTTPErrors is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_http_server_errors_total{job="quipu",instance="a"}'
+        values: 0+4x40
+      - series: 'quipu_http_requests_total{job="quipu",instance="a"}'
+        values: 0+100x40
+      - series: 'quipu_http_server_errors_total{job="quipu",instance="b"}'
+        values: 9x40
+      - series: 'quipu_http_requests_total{job="quipu",instance="b"}'
+        values: 9x40
+    alert_rule_test:
+      - {alertname: QuipuHTTPErrors, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuUnknownOutcomes fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_operations_unknown_total{job="quipu",instance="a"}'
+        values: 0+1x40
+    alert_rule_test:
+      - alertname: QuipuUnknownOutcomes
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a}
+            exp_annotations:
+              summary: Writes on a keep ending with an unknown outcome.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuunknownoutcomes
+  - name: QuipuUnknownOutcomes is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_operations_unknown_total{job="quipu",instance="a"}'
+        values: 0x26 500x13
+    alert_rule_test:
+      - {alertname: QuipuUnknownOutcomes, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuHTTPLatency fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="0.5"}'
+        values: 0+98x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="1"}'
+        values: 0+100x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="+Inf"}'
+        values: 0+100x40
+    alert_rule_test:
+      - alertname: QuipuHTTPLatency
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: The 99th percentile of HTTP latency on a is above 500 ms.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttplatency
+  - name: QuipuHTTPLatency is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="0.5"}'
+        values: 0+100x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="1"}'
+        values: 0+100x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="POST /v1/batch",le="+Inf"}'
+        values: 0+100x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="GET /v1/backup",le="0.5"}'
+        values: 0x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="GET /v1/backup",le="1"}'
+        values: 0x40
+      - series: 'quipu_http_request_duration_seconds_bucket{job="quipu",instance="a",route="GET /v1/backup",le="+Inf"}'
+        values: 0+9x40
+    alert_rule_test:
+      - {alertname: QuipuHTTPLatency, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuRESPLatency fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="0.5"}'
+        values: 0+98x40
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="1"}'
+        values: 0+100x40
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="+Inf"}'
+        values: 0+100x40
+    alert_rule_test:
+      - alertname: QuipuRESPLatency
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: The 99th percentile of Redis protocol latency on a is above 500 ms.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuresplatency
+  - name: QuipuRESPLatency is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="0.5"}'
+        values: 0+995x40
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="1"}'
+        values: 0+1000x40
+      - series: 'quipu_resp_burst_duration_seconds_bucket{job="quipu",instance="a",kind="write",le="+Inf"}'
+        values: 0+1000x40
+    alert_rule_test:
+      - {alertname: QuipuRESPLatency, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuOverloaded fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_operations_busy_total{job="quipu",instance="a"}'
+        values: 0+1x40
+    alert_rule_test:
+      - alertname: QuipuOverloaded
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: a keeps rejecting operations or connections because it is busy.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
+  - name: QuipuOverloaded is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_operations_busy_total{job="quipu",instance="a"}'
+        values: 0x26 500x13
+      - series: 'quipu_resp_rejected_connections_total{job="quipu",instance="a"}'
+        values: 7x40
+    alert_rule_test:
+      - {alertname: QuipuOverloaded, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuReloadFailed fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_reload_success{job="quipu",instance="a",file="auth file"}'
+        values: 0x40
+    alert_rule_test:
+      - alertname: QuipuReloadFailed
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a, file: auth file}
+            exp_annotations:
+              summary: a cannot reload its auth file.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipureloadfailed
+  - name: QuipuReloadFailed is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_reload_success{job="quipu",instance="a",file="auth file"}'
+        values: 0x20 1x19
+    alert_rule_test:
+      - {alertname: QuipuReloadFailed, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuCertificateExpiring fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_tls_certificate_expiry_timestamp_seconds{job="quipu",instance="a"}'
+        values: 1123200x40
+    alert_rule_test:
+      - alertname: QuipuCertificateExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: The TLS certificate of a expires within 14 days.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipucertificateexpiring
+  - name: QuipuCertificateExpiring is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_tls_certificate_expiry_timestamp_seconds{job="quipu",instance="a"}'
+        values: 1296000x40
+    alert_rule_test:
+      - {alertname: QuipuCertificateExpiring, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuAuthFailures fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_auth_failures_total{job="quipu",instance="a"}'
+        values: 0+4x40
+      - series: 'quipu_auth_denials_total{job="quipu",instance="a"}'
+        values: 0+4x40
+    alert_rule_test:
+      - alertname: QuipuAuthFailures
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: a rejects more than 6 requests a minute for their credentials.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuauthfailures
+  - name: QuipuAuthFailures is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_auth_failures_total{job="quipu",instance="a"}'
+        values: 0+4x40
+      - series: 'quipu_auth_denials_total{job="quipu",instance="a"}'
+        values: 9x40
+    alert_rule_test:
+      - {alertname: QuipuAuthFailures, eval_time: 30m, exp_alerts: []}

@@ -1,0 +1,125 @@
+//go:build integration
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+func readRepoFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(repo.Path(t, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func promtool(t *testing.T, stdin string, args ...string) {
+	t.Helper()
+	cmd := exec.Command("promtool", args...)
+	cmd.Stdin = strings.NewReader(stdin)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("promtool %s: %v (scripts/install-test-deps.sh installs it)\n%s", args, err, out)
+	}
+}
+
+// TestAlertRules runs the unit tests of the alert rules, and checks that each alert has both kinds of test
+// and a complete runbook entry.
+func TestAlertRules(t *testing.T) {
+	promtool(t, "", "test", "rules", repo.Path(t, "deploy/prometheus/alerts_test.yml"))
+	tests, runbook := readRepoFile(t, "deploy/prometheus/alerts_test.yml"), readRepoFile(t, "docs/guides/runbook.md")
+	rules := strings.Split(readRepoFile(t, "deploy/prometheus/alerts.yml"), "- alert: ")[1:]
+	if entries := strings.Count(runbook, "\n## "); entries != len(rules) {
+		t.Errorf("the runbook has %d entries for %d alerts", entries, len(rules))
+	}
+	for _, rule := range rules {
+		name, _, _ := strings.Cut(rule, "\n")
+		_, entry, _ := strings.Cut(runbook, "\n## "+name+"\n")
+		entry, _, _ = strings.Cut(entry, "\n## ")
+		for _, c := range []struct{ text, want string }{
+			{tests, name + " fires\n"}, {tests, name + " is quiet\n"}, {rule, "runbook.md#" + strings.ToLower(name) + "\n"},
+			{entry, "**Meaning.**"}, {entry, "**Diagnosis.**"}, {entry, "**Remedy.**"},
+		} {
+			if !strings.Contains(c.text, c.want) {
+				t.Errorf("%s: %q is missing", name, c.want)
+			}
+		}
+	}
+}
+
+// TestExportedMetrics checks that a node's metrics are well formed and documented, and that they include
+// every metric that the alert rules and the runbook use.
+func TestExportedMetrics(t *testing.T) {
+	n := startSecuredNode(t)
+	if _, err := n.request(http.MethodPost, "/v1/tenants/t/counters/c/add"); err != nil {
+		t.Fatal(err)
+	}
+	metrics, err := n.request(http.MethodGet, "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	promtool(t, metrics, "check", "metrics")
+
+	metricName := regexp.MustCompile(`\bquipu_\w+`)
+	for _, name := range metricName.FindAllString(readRepoFile(t, "deploy/prometheus/alerts.yml"), -1) {
+		if !regexp.MustCompile(`(?m)^` + name + `[ {]`).MatchString(metrics) {
+			t.Errorf("alerts.yml uses %s, which the node does not export", name)
+		}
+	}
+	reference := readRepoFile(t, "docs/reference/metrics.md")
+	for _, match := range regexp.MustCompile(`# TYPE (quipu_\w+)`).FindAllStringSubmatch(metrics, -1) {
+		if !strings.Contains(reference, "`"+match[1]+"`") {
+			t.Errorf("metrics.md does not list %s", match[1])
+		}
+	}
+	for _, name := range metricName.FindAllString(readRepoFile(t, "docs/guides/runbook.md"), -1) {
+		if !strings.Contains(metrics, "\n"+name) && !strings.Contains(reference, "`"+name+"`") {
+			t.Errorf("the runbook uses %s, which does not exist", name)
+		}
+	}
+}
+
+// TestPrometheusScrape runs Prometheus with the example configuration. It must scrape with a token over
+// TLS, and evaluate the rules. One alert is bound to be pending: the test certificate is valid for only an hour.
+func TestPrometheusScrape(t *testing.T) {
+	n := startSecuredNode(t)
+	n.writeFile("quipu.token", []byte(n.createToken("prometheus", "--permission=read", "--tenant=_node")+"\n"))
+	n.writeFile("alerts.yml", []byte(readRepoFile(t, "deploy/prometheus/alerts.yml")))
+	config := strings.NewReplacer("db1:8080, db2:8080, db3:8080", n.httpAddr, "15s", "1s").
+		Replace(readRepoFile(t, "deploy/prometheus/prometheus.yml"))
+	addr := freeAddr(t)
+	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file", n.writeFile("prometheus.yml", []byte(config)),
+		"--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr, "--log.level", "warn")
+	cmd.Stderr = t.Output()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { cmd.Wait() }) // the end of the test's context kills the process
+
+	const query = `ALERTS{alertname="QuipuCertificateExpiring",cluster="production"}`
+	waitFor(t, query, func() error {
+		resp, err := http.Get("http://" + addr + "/api/v1/query?query=" + url.QueryEscape(query))
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		var response struct{ Data struct{ Result []any } }
+		if err := json.Unmarshal(body, &response); err != nil || len(response.Data.Result) != 1 {
+			return fmt.Errorf("got %s", body)
+		}
+		return nil
+	})
+}
