@@ -143,18 +143,26 @@ func (f *configFile) apply(key, value *yaml.Node) error {
 	flag.Set = overridden // kong checks that a file exists only while the flag is not set
 	decoded := reflect.New(flag.Target.Type()).Elem()
 	if err := flag.Parse(kong.Scan().PushTyped(text, kong.FlagValueToken), decoded); err != nil {
-		// The decoder's error would quote the value of a setting that was indented by mistake.
-		for _, child := range value.Content {
-			if f.flags[child.Value] != nil {
-				return fmt.Errorf("%s: invalid value; check the indentation of %s on line %d", flag.Name, child.Value, child.Line)
-			}
-		}
-		return fmt.Errorf("%s: %w", flag.Name, errors.Unwrap(err))
+		return fmt.Errorf("%s: %w", flag.Name, f.redact(errors.Unwrap(err), value))
 	}
 	if !overridden {
 		flag.Apply(decoded)
 	}
 	return nil
+}
+
+// redact replaces a decoder's error if it may quote a secret: one that was given in place of a path, or
+// that belongs to a setting that was indented by mistake.
+func (f *configFile) redact(err error, value *yaml.Node) error {
+	if pathErr, ok := errors.AsType[*os.PathError](err); ok {
+		return pathErr.Err
+	}
+	for _, child := range value.Content {
+		if f.flags[child.Value] != nil {
+			return fmt.Errorf("invalid value; check the indentation of %s on line %d", child.Value, child.Line)
+		}
+	}
+	return err
 }
 
 // isOverridden reports whether the command line or the environment sets the flag.

@@ -136,7 +136,7 @@ func TestConfigErrors(t *testing.T) {
 		"dead-after: 0x10":                        ":1: dead-after: expected a 64-bit decimal integer",
 		"deadline: 5":                             ":1: deadline: expected duration", // although it is overridden
 		"bootstrap: maybe":                        ":1: bootstrap: bool value must be",
-		"peer-ca: /missing":                       ":1: peer-ca: stat /missing",
+		"peer-secret-file: hunter":                ":1: peer-secret-file: no such file",
 		"node:":                                   ":1: node: missing value",
 		"node: ~":                                 ":1: node: missing value",
 		"join:\n- a\n-":                           ":1: join: line 3: missing value",
