@@ -41,6 +41,9 @@ const (
 	// CodeIDsFull means that the name has reached its limit of request IDs. New IDs are accepted again
 	// when old IDs expire.
 	CodeIDsFull Code = 13
+	// CodeTooManyNames means that the write would create a name in a tenant that has reached its limit
+	// of names.
+	CodeTooManyNames Code = 14
 
 	// The following codes are rejections by access control. The operation was not applied.
 
@@ -62,6 +65,8 @@ const (
 	CodeDeadline Code = 35
 	// CodeNoMajority means that the node cannot reach a majority of its cluster.
 	CodeNoMajority Code = 36
+	// CodeRateLimited means that the tenant has exceeded its limit of operations per second.
+	CodeRateLimited Code = 37
 
 	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
@@ -93,6 +98,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeIDExpired:    {"id-expired", "the request ID is older than the retention period; if it is new, see quipu clock status"},
 	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status"},
 	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
+	CodeTooManyNames: {"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names"},
+	CodeRateLimited:  {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
 	CodeInvalid:      {"invalid", "the request is malformed"},
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
 	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
@@ -181,6 +188,8 @@ var (
 	ErrTooLarge     = &Error{Code: CodeTooLarge}
 	ErrUnsupported  = &Error{Code: CodeUnsupported}
 	ErrIDsFull      = &Error{Code: CodeIDsFull}
+	ErrTooManyNames = &Error{Code: CodeTooManyNames}
+	ErrRateLimited  = &Error{Code: CodeRateLimited}
 	ErrBusy         = &Error{Code: CodeBusy}
 	ErrNotReady     = &Error{Code: CodeNotReady}
 	ErrDiskFull     = &Error{Code: CodeDiskFull}

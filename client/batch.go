@@ -18,8 +18,10 @@ import (
 // KindGet. ExpireAt holds the remaining TTL in milliseconds instead of a timestamp. The other fields
 // are zero.
 func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
-	results, err := c.Batch(ctx, []quipu.Op{op})
-	if err != nil {
+	results, err := c.batch(ctx, []quipu.Op{op}, false)
+	if opErr, ok := errors.AsType[*opError](err); ok && opErr.err.Code == quipu.CodeTooManyNames {
+		return results[0], opErr.err // the message names the tenant and the limit
+	} else if err != nil && !ok {
 		return quipu.Result{}, err
 	}
 	return results[0], results[0].Err()
@@ -102,7 +104,7 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 	// Send it, merging the results of all attempts.
 	tracker := outcomeTracker{ops: ops, idempotent: r.idempotent}
 	r.handleResponse = func(status int, payload []byte, maybeApplied bool) error {
-		results, err := decodeResults(payload, ops)
+		results, err := decodeResults(payload, ops, &tracker.nameLimitMessage)
 		if err != nil {
 			return statusError(status, payload, err)
 		}
@@ -208,8 +210,9 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 }
 
 // decodeResults parses the response to a batch. It fails unless the body is an array with one result
-// per operation. Any other body is an error response or does not come from Quipu.
-func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
+// per operation. Any other body is an error response or does not come from Quipu. It stores the server's
+// message for the first operation that exceeded a name limit in nameLimitMessage.
+func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]quipu.Result, error) {
 	var wireResults []struct {
 		Outcome  string `json:"outcome"`
 		Value    int64  `json:"value"`
@@ -221,7 +224,8 @@ func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
 		Exists   bool   `json:"exists"`
 		TTLMs    int64  `json:"ttlMs"`
 		Error    *struct {
-			Type string `json:"type"`
+			Type   string `json:"type"`
+			Detail string `json:"detail"`
 		} `json:"error"`
 	}
 	if err := json.Unmarshal(payload, &wireResults); err != nil {
@@ -243,6 +247,9 @@ func decodeResults(payload []byte, ops []quipu.Op) ([]quipu.Result, error) {
 		switch {
 		case r.Error != nil:
 			out.Code = codeOf(r.Error.Type)
+			if out.Code == quipu.CodeTooManyNames && *nameLimitMessage == "" {
+				*nameLimitMessage = r.Error.Detail
+			}
 		case r.Outcome != quipu.Applied.String():
 			out.Code = quipu.CodeUnknown
 		}

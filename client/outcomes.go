@@ -14,6 +14,8 @@ type outcomeTracker struct {
 	// idempotent is true if the batch is safe to deliver twice.
 	idempotent bool
 	results    []quipu.Result // nil before the first response
+
+	nameLimitMessage string // from the server
 }
 
 // opError is the failure of an individual operation, as opposed to a failure of the whole request.
@@ -41,6 +43,9 @@ func (o *outcomeTracker) merge(results []quipu.Result, maybeApplied bool) error 
 			continue
 		}
 		e := &quipu.Error{Code: r.Code}
+		if r.Code == quipu.CodeTooManyNames {
+			e.Message = o.nameLimitMessage
+		}
 		retryable = retryable || r.Code.Retryable()
 		if isWrite && maybeApplied && r.Outcome() == quipu.NotApplied {
 			e = &quipu.Error{Code: quipu.CodeUnknown, Cause: e}

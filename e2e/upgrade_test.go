@@ -3,7 +3,7 @@
 package e2e
 
 import (
-	"errors"
+	"fmt"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -20,7 +20,7 @@ func TestRollingUpgrade(t *testing.T) {
 	if err := buildBinary(previous, "testhooks,previous"); err != nil {
 		t.Fatal(err)
 	}
-	c := newIsolatedCluster(t)
+	c := newIsolatedCluster(t, "--tenant-max-names", "limited=1")
 	for range 3 {
 		c.addHost().binary = previous
 	}
@@ -35,23 +35,23 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return false
 	}
-	// Importing request IDs requires the new ledger version.
-	importRequestID := func() error {
-		const body = `{"ids":[{"tenant":"t","name":"n","key":"k","ordinal":0,"receipt":"AQEAAAAAAAAAAQIAAgAAAA"}]}`
-		resp, err := c.nodes[0].client.Post("http://"+c.nodes[0].httpAddr+"/v1/request-ids", "application/json", strings.NewReader(body))
+	// Name limits require the new ledger version. An old member could not decode a batch that has them.
+	names := 0
+	isLimited := func() bool {
+		names++
+		url := fmt.Sprintf("http://%s/v1/tenants/limited/counters/c%d/add", c.nodes[0].httpAddr, names)
+		resp, err := c.nodes[0].client.Post(url, "application/json", nil)
 		if err != nil {
-			return err
+			return false
 		}
 		defer resp.Body.Close()
-		if resp.StatusCode != http.StatusOK {
-			return errors.New(resp.Status)
-		}
-		return nil
+		return resp.StatusCode == http.StatusConflict
 	}
+	isLimited() // creates the only name that the limit allows
 
 	for i, n := range c.nodes {
-		if err := importRequestID(); err == nil || !strings.HasPrefix(err.Error(), "503") {
-			t.Errorf("import with %d of %d nodes upgraded: got %v, want status 503", i, len(c.nodes), err)
+		if isLimited() {
+			t.Errorf("the name limit took effect with %d of %d nodes upgraded", i, len(c.nodes))
 		}
 		load.waitForAcks(100)
 		if versionRaised() {
@@ -64,7 +64,7 @@ func TestRollingUpgrade(t *testing.T) {
 		c.waitForVoters(3)
 	}
 	poll.Until(t, "the ledger version to be raised", versionRaised)
-	waitFor(t, "the import to succeed", importRequestID)
+	poll.Until(t, "the name limit to take effect", isLimited)
 	load.waitForAcks(100)
 
 	downgraded := c.nodes[0]

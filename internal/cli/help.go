@@ -17,6 +17,7 @@ var helpGroups = []kong.Group{
 	{Key: "api", Title: "Client API:"},
 	{Key: "access", Title: "Access control:"},
 	{Key: "request-ids", Title: "Request IDs:"},
+	{Key: "tenants", Title: "Tenant limits (such as acme=5000,batch=unlimited,*=1000):"},
 	{Key: "storage", Title: "Storage:"},
 	{Key: "cluster", Title: "Cluster:"},
 	{Key: "detect", Title: "Failure detection:"},

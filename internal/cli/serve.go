@@ -33,6 +33,7 @@ type serveCmd struct {
 	certificateFlags `embed:"" group:"api"`
 	accessFlags      `embed:"" group:"access"`
 	requestIDFlags   `embed:"" group:"request-ids"`
+	tenantLimitFlags `embed:"" group:"tenants"`
 	storageFlags     `embed:"" group:"storage"`
 	clusterFlags     `embed:"" group:"cluster"`
 	detectFlags      `embed:"" group:"detect"`
@@ -149,6 +150,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
 		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger,
+		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
 	}
 	if db != nil {

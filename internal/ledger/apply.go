@@ -188,6 +188,8 @@ const noHint = ^uint32(0)
 
 // applyRecords applies the batch's records in order and fills b.Results.
 func (l *Ledger) applyRecords(b *store.Batch) {
+	l.maxNames = b.MaxNames
+	defer func() { l.maxNames = nil }()
 	n := len(b.Records)
 	if cap(b.Results) < n {
 		b.Results = make([]store.RecordResult, n)
@@ -506,6 +508,10 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			return res
 		}
 	}
+	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && l.exceedsMaxNames(op.Tenant, &view) {
+		res.Code = quipu.CodeTooManyNames
+		return res
+	}
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		// res already holds the result.
@@ -703,6 +709,10 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	defer func() { l.meta.opNumber = first + uint64(r.Ops) - 1 }()
 	if v.exists && v.kind != quipu.KindCounter {
 		out.Code = quipu.CodeWrongKind
+		return
+	}
+	if l.exceedsMaxNames(r.Op.Tenant, &v) {
+		out.Code = quipu.CodeTooManyNames
 		return
 	}
 	oldRevision := v.revision

@@ -81,6 +81,7 @@ const (
 	recordTimes
 	recordRuns
 	recordOptions
+	recordMaxNames // from VersionMaxNames on
 )
 
 const groupAllOrNothing = 1
@@ -98,12 +99,12 @@ const groupAllOrNothing = 1
 //	member    uvarint ID, text name, 16-byte join key, text peer, HTTP and RESP addresses
 //	group     uvarint offset from the end of the previous group, uvarint count, u8 flags,
 //	          list of watches (text tenant, text name, precondition)
-//	record    u8 kind, u8 flags, [text tenant], text name, [text item], [varint value],
-//	          [uvarint times], [list of (varint delta, uvarint times)], [options]
+//	record    u8 kind, u8 flags, [text tenant], [uvarint max names], text name, [text item],
+//	          [varint value], [uvarint times], [list of (varint delta, uvarint times)], [options]
 //
 // A text or list starts with its length as a uvarint. A field in brackets is present if its flag is
-// set. A record without a tenant inherits the tenant of the previous record. Options are encoded by
-// store.AppendOptions, and varints by encoding/binary.
+// set. A record without a tenant inherits the tenant of the previous record. Max names is the
+// tenant's limit for the whole batch. Options are encoded by store.AppendOptions, and varints by encoding/binary.
 func AppendEntry(dst []byte, e *Entry) []byte {
 	dst = append(dst, entryFormat, byte(e.Type))
 	dst = binary.AppendVarint(dst, e.Timestamp)
@@ -137,7 +138,11 @@ func AppendEntry(dst []byte, e *Entry) []byte {
 		tenant := ""
 		for i := range e.Batch.Records {
 			r := &e.Batch.Records[i]
-			dst = appendRecord(dst, r, i == 0 || r.Op.Tenant != tenant)
+			includeTenant, maxNames := i == 0 || r.Op.Tenant != tenant, int64(0)
+			if includeTenant && e.Batch.MaxNames != nil {
+				maxNames = e.Batch.MaxNames(r.Op.Tenant)
+			}
+			dst = appendRecord(dst, r, includeTenant, maxNames)
 			tenant = r.Op.Tenant
 		}
 	}
@@ -172,10 +177,13 @@ func appendGroups(dst []byte, groups []store.Group) []byte {
 	return dst
 }
 
-func appendRecord(dst []byte, r *store.Record, includeTenant bool) []byte {
+func appendRecord(dst []byte, r *store.Record, includeTenant bool, maxNames int64) []byte {
 	fields := byte(0)
 	if includeTenant {
 		fields |= recordTenant
+	}
+	if maxNames > 0 {
+		fields |= recordMaxNames
 	}
 	if r.Op.Item != "" {
 		fields |= recordItem
@@ -195,6 +203,9 @@ func appendRecord(dst []byte, r *store.Record, includeTenant bool) []byte {
 	dst = append(dst, byte(r.Op.Kind), fields)
 	if includeTenant {
 		dst = appendText(dst, r.Op.Tenant)
+	}
+	if fields&recordMaxNames != 0 {
+		dst = binary.AppendUvarint(dst, uint64(maxNames))
 	}
 	dst = appendText(dst, r.Op.Name)
 	if fields&recordItem != 0 {
@@ -396,6 +407,7 @@ func (d *decoder) batch(b *store.Batch) {
 	groups, end := d.groups()
 	n := d.length()
 	tenant := ""
+	var maxNames decodedMaxNames
 	var options quipu.Options // reused; AddRecord makes a copy
 	for i := 0; i < n && d.err == nil; i++ {
 		var op quipu.Op
@@ -403,6 +415,13 @@ func (d *decoder) batch(b *store.Batch) {
 		fields := d.byte()
 		if fields&recordTenant != 0 {
 			tenant = d.text()
+		}
+		if fields&recordMaxNames != 0 {
+			if maxNames == nil {
+				maxNames = make(decodedMaxNames)
+				b.MaxNames = maxNames.get
+			}
+			maxNames[tenant] = int64(d.uvarint() & math.MaxInt64)
 		}
 		op.Tenant, op.Name = tenant, d.text()
 		if fields&recordItem != 0 {

@@ -149,6 +149,8 @@ type Ledger struct {
 	stats     statCounters
 	scratch   []byte // reusable key buffer
 
+	maxNames func(tenant string) int64 // MaxNames of the batch being applied
+
 	// Caches.
 	cache          *nameCache
 	tenants        map[string]*tenant

@@ -49,7 +49,7 @@ func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
 		model: model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}),
 	}
 	h.generator = &storetest.Generator{
-		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true,
+		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true, MaxNames: true,
 	}
 	h.opts = Options{
 		FS: h.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,

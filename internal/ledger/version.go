@@ -9,6 +9,7 @@ package ledger
 //	1  initial version
 //	2  the running checksum also covers the tenant name, revision and expiry
 //	3  quipu.KindImportID imports request IDs from other clusters
+//	4  a batch can carry limits on the number of names per tenant
 //
 // The build tag "previous" lowers MaxVersion by one, for upgrade tests.
-const MaxVersion = 3
+const MaxVersion = 4

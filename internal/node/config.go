@@ -40,6 +40,9 @@ type Config struct {
 	MemoryBytes int64
 	// CacheBytes, if not zero, overrides the size of the name cache. Tests use it to force checkpoints.
 	CacheBytes int64
+	// TenantRateLimit limits each tenant's operations per second on this node. TenantMaxNames limits the
+	// number of names up to which a write through this node can fill a tenant.
+	TenantRateLimit, TenantMaxNames limit.PerTenant
 	// SegmentBytes is the size of a log segment.
 	SegmentBytes int64
 	// MinFreeSpaceBytes is the free disk space below which writes are rejected.
@@ -80,6 +83,9 @@ func (c *Config) validate() error {
 	var errs []error
 	if c.Database != nil && (c.Cluster.Peers.Listen != "" || len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap) {
 		errs = append(errs, fmt.Errorf("peer, join, bootstrap: not supported with the %s store", c.Database.Kind))
+	}
+	if c.Database != nil && len(c.TenantMaxNames) > 0 {
+		errs = append(errs, fmt.Errorf("tenant-max-names: not supported with the %s store", c.Database.Kind))
 	}
 	if c.DataDir == "" && c.Database == nil {
 		errs = append(errs, errors.New("data: a data directory is required"))

@@ -20,3 +20,10 @@ func TestNodeNames(t *testing.T) {
 		}
 	}
 }
+
+func TestNameLimitNeedsEmbeddedStore(t *testing.T) {
+	cfg := Config{NodeName: "n", Database: &Database{Kind: "cassandra"}, TenantMaxNames: map[string]int64{"a": 1}}
+	if err := cfg.validate(); err == nil || !strings.Contains(err.Error(), "tenant-max-names: not supported with the cassandra store") {
+		t.Errorf("got %v, want the name limit to be rejected", err)
+	}
+}

@@ -173,3 +173,13 @@ func boolToFloat(b bool) float64 {
 	}
 	return 0
 }
+
+// tenantLimitCollector reports the rejections by per-tenant limits. The metric has no tenant label, because
+// clients can create any number of tenants.
+func (n *Node) tenantLimitCollector() collector {
+	return func(emit emitFunc) {
+		const name, help = "quipu_tenant_limit_rejections_total", "Operations rejected by a per-tenant limit."
+		emit(name, help, counter, float64(n.limits.RateLimited()), "limit", "rate")
+		emit(name, help, counter, float64(n.pool.Stats().TooManyNames), "limit", "names")
+	}
+}

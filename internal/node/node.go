@@ -68,6 +68,8 @@ type Node struct {
 	http  *httpapi.Server
 	resp  *respapi.Server
 
+	limits limit.Tenants
+
 	cursors *cursor.Table   // nil if peers is nil
 	peers   *peer.Transport // nil for a single node or a table store
 	leases  *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
@@ -161,7 +163,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	n.pool, err = pool.New(pool.Config{
 		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(n.cfg.memory().CommitQueue),
 		BatchBytes: batchBytes,
-		Meter:      n.meter, Observe: n.metrics.observeBatch,
+		Limits:     &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err
@@ -174,7 +176,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	n.metrics.registry.MustRegister(poolCollector(n.pool), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect), collector(n.collectAccess))
+	n.metrics.registry.MustRegister(poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect), collector(n.collectAccess))
 	for _, c := range n.store.collectors() {
 		n.metrics.registry.MustRegister(c)
 	}

@@ -9,6 +9,7 @@ func ValidateConfig(cfg Config) error { return cfg.validate() }
 // To make a setting reloadable, apply it here and add the tag reload:"" to its flag.
 func (n *Node) Reconfigure(cfg Config) {
 	n.allowFlush.Store(cfg.AllowFlush)
+	n.limits.Set(cfg.TenantRateLimit, cfg.TenantMaxNames)
 }
 
 // reloadCollector reports whether the last reload of each file succeeded.

@@ -14,6 +14,7 @@ func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
 		Auth:    n.guard,
 		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load, AppliesPerKey: n.cfg.Database != nil,
+		Limits:  &n.limits,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 		Observe: n.metrics.observeBurst,
 		TLS:     n.tls,
@@ -25,6 +26,7 @@ func (n *Node) httpConfig() httpapi.Config {
 		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load, Profiling: true,
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
+		Limits:   &n.limits,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }

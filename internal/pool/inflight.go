@@ -46,6 +46,7 @@ func (w *waiter) pending() bool { return atomic.LoadUint32(&w.claimed) == 0 }
 
 func (ib *inflightBatch) reset() {
 	ib.batch.Reset()
+	ib.batch.MaxNames = ib.pool.cfg.Limits.MaxNames()
 	clear(ib.candidates)
 	clear(ib.cold)
 	clear(ib.waiters)
@@ -170,6 +171,9 @@ func (ib *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
 			s.Results[j] = b.Result(refs[j], s.Ops[j].Value)
 			if s.Results[j].Replayed {
 				replayed++
+			}
+			if s.Results[j].Code == quipu.CodeTooManyNames {
+				p.stats.tooManyNames.Add(1)
 			}
 		}
 		s.Done(s)

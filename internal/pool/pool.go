@@ -68,6 +68,8 @@ type Config struct {
 	Deadline time.Duration
 	// Loaders is the maximum number of concurrent Store.Load calls (default 4).
 	Loaders int
+	// Limits, if not nil, supplies the name limits of each batch.
+	Limits *limit.Tenants
 	// Meter, if not nil, can add operations to every batch.
 	Meter Meter
 	// Observe, if not nil, is called for each completed batch, possibly concurrently.

@@ -19,13 +19,15 @@ type Stats struct {
 	Busy     uint64 // the subset of Rejected caused by a full queue
 	Loads    uint64 // submissions that waited for a disk read
 
+	TooManyNames uint64 // operations rejected by a tenant's name limit
+
 	QueuedOps   int
 	QueuedBytes int
 	InFlight    int
 }
 
 type counters struct {
-	batches, ops, records, replayed, unknown, rejected, busy, loads atomic.Uint64
+	batches, ops, records, replayed, unknown, rejected, busy, loads, tooManyNames atomic.Uint64
 }
 
 func (c *counters) recordFailure(code quipu.Code, ops int) {
@@ -53,6 +55,7 @@ func (p *Pool) Stats() Stats {
 	s := Stats{
 		Batches: c.batches.Load(), Ops: c.ops.Load(), Records: c.records.Load(), Replayed: c.replayed.Load(),
 		Unknown: c.unknown.Load(), Rejected: c.rejected.Load(), Busy: c.busy.Load(), Loads: c.loads.Load(),
+		TooManyNames: c.tooManyNames.Load(),
 	}
 	p.mu.Lock()
 	s.QueuedOps, s.QueuedBytes, s.InFlight = p.usage.ops, p.usage.bytes, len(p.inflight)

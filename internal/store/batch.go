@@ -17,6 +17,10 @@ type Batch struct {
 	Records []Record
 	// Groups holds non-overlapping ranges of Records, sorted by First.
 	Groups []Group
+	// MaxNames, if not nil, returns a tenant's limit of names, or 0 for no limit. An operation that would
+	// create a name beyond the limit fails with CodeTooManyNames. The function's results must never
+	// change. It must be set before the first Add. Table stores ignore it.
+	MaxNames func(tenant string) int64
 	// Results has one element per record after the store has completed the batch.
 	Results []RecordResult
 	// Code is CodeOK unless the whole batch was rejected or has an unknown outcome. In that case
@@ -104,7 +108,7 @@ func (b *Batch) Reset() {
 	b.Records = b.Records[:0]
 	b.Groups = b.Groups[:0]
 	b.Results = b.Results[:0]
-	b.Code = quipu.CodeOK
+	b.Code, b.MaxNames = quipu.CodeOK, nil
 	b.Ops, b.Bytes = 0, 0
 	// Reuse the arena unless it has grown unusually large. Callers must therefore not retain any of
 	// the batch's strings.
@@ -156,10 +160,22 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 		b.coalescer.put(b, hash, index)
 	case op.Kind >= quipu.KindDropTenant:
 		b.coalescer.sealAll(len(b.Records)) // the operation may affect any name
+	case b.MaxNames != nil && mayRemoveName(op) && b.MaxNames(op.Tenant) > 0:
+		b.coalescer.sealAll(len(b.Records)) // a later add may succeed although an earlier one was rejected
 	default:
 		b.coalescer.seal(b, hash, op.Tenant, op.Name)
 	}
 	return OpRef{record: index, prefixSum: op.Value}
+}
+
+// mayRemoveName reports whether op can lower the number of names in its tenant. Any write that does not
+// create its name removes the name if it has expired, and an expiry in the past removes a name at once.
+func mayRemoveName(op *quipu.Op) bool {
+	switch op.Kind {
+	case quipu.KindAdd, quipu.KindSet, quipu.KindAddItem:
+		return op.Options != nil && op.Options.Expiry.Mode == quipu.ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
+	}
+	return !op.Kind.IsRead()
 }
 
 // SetHint stores the hint that Store.Resident returned for an operation.

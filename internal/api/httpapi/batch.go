@@ -171,18 +171,20 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	}
 
 	var results []quipu.Result
-	switch {
-	case !atomic && onlyReads(ops):
-		results = s.readBatch(w, r, ops)
-	case r.URL.Query().Has(consistencyParam.name):
+	switch readOnly := !atomic && onlyReads(ops); {
+	case !readOnly && r.URL.Query().Has(consistencyParam.name):
 		writeError(w, r, quipu.Invalid(consistencyParam.name, "is not allowed in a batch that writes or is atomic"))
 		return
+	case !s.withinRateLimit(w, r, ops...):
+		return
+	case readOnly:
+		results = s.readBatch(w, r, ops)
 	default:
 		results = s.commit(r, ops, groups)
 	}
 
 	if isDenial(results[0].Code) { // a denial applies to the whole batch
-		writeProblem(w, r, resultProblem(&results[0]))
+		writeProblem(w, r, resultProblem(s.cfg.Limits, &ops[0], &results[0]))
 		return
 	}
 	status := http.StatusOK
@@ -191,7 +193,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		setRetryAfter(w, status)
 	}
 	s.setBatchIdempotencyHeaders(w, headerID, ops, results)
-	writeResults(w, r, status, ops, results)
+	s.writeResults(w, r, status, ops, results)
 }
 
 // setBatchIdempotencyHeaders is setIdempotencyHeaders for a batch, which can mix new writes and replays.

@@ -14,21 +14,21 @@ import (
 //
 // The encoder is written by hand because reflection over thousands of results costs as much as the
 // rest of the request. Errors are rare, so they still go through json.Marshal.
-func appendResults(out []byte, ops []quipu.Op, results []quipu.Result, quoted bool) ([]byte, error) {
+func (s *Server) appendResults(out []byte, ops []quipu.Op, results []quipu.Result, quoted bool) ([]byte, error) {
 	out = append(out, '[')
 	for i := range results {
 		if i > 0 {
 			out = append(out, ',')
 		}
 		var err error
-		if out, err = appendResult(out, &ops[i], &results[i], quoted); err != nil {
+		if out, err = s.appendResult(out, &ops[i], &results[i], quoted); err != nil {
 			return out, err
 		}
 	}
 	return append(out, ']', '\n'), nil
 }
 
-func appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted bool) ([]byte, error) {
+func (s *Server) appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted bool) ([]byte, error) {
 	resp := newWriteResponse(op, r)
 	out = append(out, `{"outcome":"`...)
 	out = append(out, r.Outcome().String()...)
@@ -52,7 +52,7 @@ func appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted bool) ([]byt
 		out = strconv.AppendBool(append(out, `,"unique":`...), *resp.Unique)
 	}
 	if r.Code != quipu.CodeOK {
-		body, err := json.Marshal(resultProblem(r), json.StringifyNumbers(quoted))
+		body, err := json.Marshal(resultProblem(s.cfg.Limits, op, r), json.StringifyNumbers(quoted))
 		if err != nil {
 			return out, err
 		}
@@ -76,10 +76,10 @@ func appendUint(out []byte, n uint64, quoted bool) []byte {
 }
 
 // writeResults writes the response to a batch. It sets Content-Length to avoid chunked encoding.
-func writeResults(w http.ResponseWriter, r *http.Request, status int, ops []quipu.Op, results []quipu.Result) {
+func (s *Server) writeResults(w http.ResponseWriter, r *http.Request, status int, ops []quipu.Op, results []quipu.Result) {
 	const typicalResultBytes = 112
 	buf := make([]byte, 0, typicalResultBytes*len(results)+len("[]"))
-	out, err := appendResults(buf, ops, results, wantsQuotedInts(r))
+	out, err := s.appendResults(buf, ops, results, wantsQuotedInts(r))
 	if err != nil {
 		writeError(w, r, &quipu.Error{Code: quipu.CodeUnknown, Message: "cannot encode the response", Cause: err})
 		return

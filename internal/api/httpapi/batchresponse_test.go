@@ -21,7 +21,7 @@ func newResultJSON(op *quipu.Op, r *quipu.Result) resultJSON {
 		out.Exists = &r.Existed
 	}
 	if r.Code != quipu.CodeOK {
-		p := resultProblem(r)
+		p := resultProblem(nil, op, r)
 		out.Error = &p
 	}
 	return out
@@ -65,7 +65,7 @@ func TestAppendResults(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, err := appendResults(nil, ops, results, quoted)
+			got, err := new(Server).appendResults(nil, ops, results, quoted)
 			if err != nil || string(got) != string(want)+"\n" {
 				t.Fatalf("got %s, %v\nwant %s", got, err, want)
 			}

@@ -89,9 +89,12 @@ func (s *Server) executeWrite(w http.ResponseWriter, r *http.Request, op quipu.O
 		writeError(w, r, err)
 		return
 	}
+	if !s.withinRateLimit(w, r, op) {
+		return
+	}
 	res := &s.commit(r, []quipu.Op{op}, nil)[0]
 	if res.Code != quipu.CodeOK {
-		writeProblem(w, r, resultProblem(res))
+		writeProblem(w, r, resultProblem(s.cfg.Limits, &op, res))
 		return
 	}
 	s.setIdempotencyHeaders(w, op.ID(), res.Replayed)
@@ -224,6 +227,9 @@ func (s *Server) reader(w http.ResponseWriter, r *http.Request) (store.Reader, S
 
 // read executes one read operation. On failure, it writes the error response and ok is false.
 func (s *Server) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (res quipu.Result, age StaleJSON, ok bool) {
+	if !s.withinRateLimit(w, r, op) {
+		return res, age, false
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()
 	reader, age := s.reader(w, r)
@@ -234,7 +240,7 @@ func (s *Server) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (res 
 		return res, age, false
 	}
 	if results[0].Code != quipu.CodeOK {
-		p := resultProblem(&results[0])
+		p := resultProblem(s.cfg.Limits, &op, &results[0])
 		p.StaleJSON = age
 		writeProblem(w, r, p)
 		return res, age, false
@@ -342,9 +348,12 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 
 // commitAtomic commits ops atomically. On failure, it writes the error response and returns false.
 func (s *Server) commitAtomic(w http.ResponseWriter, r *http.Request, ops []quipu.Op) ([]quipu.Result, bool) {
+	if !s.withinRateLimit(w, r, ops...) {
+		return nil, false
+	}
 	results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
 	if i := primaryFailure(results); i >= 0 {
-		writeProblem(w, r, resultProblem(&results[i]))
+		writeProblem(w, r, resultProblem(s.cfg.Limits, &ops[i], &results[i]))
 		return nil, false
 	}
 	return results, true
@@ -401,6 +410,10 @@ func (s *Server) handleList(target store.ListTarget, kind quipu.NameKind) http.H
 		req, err := parseListRequest(r, target, kind)
 		if err != nil {
 			writeError(w, r, err)
+			return
+		}
+		// A page counts as one operation. handleListItems has already paid for its page.
+		if target == store.ListNames && !s.withinRateLimit(w, r, quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant}) {
 			return
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)

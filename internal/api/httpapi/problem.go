@@ -10,6 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 )
 
 const problemPrefix = "urn:quipu:problem:"
@@ -37,6 +38,8 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeTooLarge:     http.StatusRequestEntityTooLarge,
 	quipu.CodeUnsupported:  http.StatusUnprocessableEntity, // not 501, because a 5xx suggests a server fault
 	quipu.CodeIDsFull:      http.StatusConflict,
+	quipu.CodeTooManyNames: http.StatusConflict,
+	quipu.CodeRateLimited:  http.StatusTooManyRequests,
 	quipu.CodeBusy:         http.StatusTooManyRequests,
 	quipu.CodeNotReady:     http.StatusServiceUnavailable,
 	quipu.CodeDiskFull:     http.StatusInsufficientStorage,
@@ -84,9 +87,11 @@ func newProblem(err error) problem {
 
 // resultProblem describes a failed operation. If the name's state caused the failure, the problem
 // includes the revision (if the name exists) and the value (unless the name is an item set).
-func resultProblem(r *quipu.Result) problem {
+func resultProblem(limits *limit.Tenants, op *quipu.Op, r *quipu.Result) problem {
 	p := newProblem(r.Err())
 	switch r.Code {
+	case quipu.CodeTooManyNames:
+		p.Detail = limits.TooManyNames(op.Tenant)
 	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition:
 		if r.Kind == quipu.KindCounter || !r.Existed {
 			p.Value = &r.Value
@@ -107,11 +112,14 @@ func writeProblem(w http.ResponseWriter, r *http.Request, p problem) {
 	w.Write(append(body, '\n'))
 }
 
-// setRetryAfter sets the Retry-After header if status indicates a transient condition.
+// setRetryAfter sets the Retry-After header if status indicates a transient condition, unless the
+// header is already set.
 func setRetryAfter(w http.ResponseWriter, status int) {
 	switch status {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusInsufficientStorage:
-		w.Header().Set("Retry-After", "1")
+		if w.Header().Get("Retry-After") == "" {
+			w.Header().Set("Retry-After", "1")
+		}
 	}
 }
 

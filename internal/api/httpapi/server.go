@@ -60,6 +60,8 @@ type Config struct {
 	// Observe, if set, receives the duration of each request that Stats counts. pattern is the route's
 	// method and path template, or "other". Observe must be safe for concurrent use.
 	Observe func(pattern string, d time.Duration)
+	// Limits, if not nil, holds the per-tenant limits. The server enforces the rate limit.
+	Limits *limit.Tenants
 	// Deadline limits how long a request waits for the backend.
 	Deadline time.Duration
 	// RequestIDRetention is used to compute the Idempotency-Expires header.

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file implements the Redis string commands, which operate on counters.
@@ -48,7 +49,7 @@ func (s *session) sealReplies() { s.sealed = len(s.replies) }
 func renderAdds(s *session, r *reply, results []quipu.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
 		if c := results[i].Code; c != quipu.CodeOK {
-			s.out.error(codeText(c))
+			s.out.error(s.failureText(c, r))
 			continue
 		}
 		s.out.int(results[i].Value)
@@ -81,7 +82,7 @@ func planDecrBy(s *session, args [][]byte) string {
 func renderCount(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	if res.Code != quipu.CodeOK {
-		s.out.error(codeText(res.Code))
+		s.out.error(s.failureText(res.Code, r))
 		return
 	}
 	s.out.int(res.Value)
@@ -92,7 +93,7 @@ func renderGet(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	switch {
 	case res.Code != quipu.CodeOK:
-		s.out.error(codeText(res.Code))
+		s.out.error(s.failureText(res.Code, r))
 	case !res.Existed:
 		s.out.null()
 	default:
@@ -105,7 +106,7 @@ func renderOld(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	switch {
 	case res.Code != quipu.CodeOK:
-		s.out.error(codeText(res.Code))
+		s.out.error(s.failureText(res.Code, r))
 	case !res.Existed:
 		s.out.null()
 	default:
@@ -250,7 +251,7 @@ func renderSet(s *session, r *reply, results []quipu.Result) {
 	case get && res.Kind == quipu.KindItems && res.Code == quipu.CodePrecondition:
 		s.out.error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
-		s.out.error(codeText(res.Code))
+		s.out.error(s.failureText(res.Code, r))
 	case get && res.Existed:
 		s.out.bulkInt(res.Old)
 	case get || res.Code == quipu.CodePrecondition:
@@ -280,7 +281,7 @@ func renderSetNX(s *session, r *reply, results []quipu.Result) {
 	case quipu.CodePrecondition:
 		s.out.int(0)
 	default:
-		s.out.error(codeText(c))
+		s.out.error(s.failureText(c, r))
 	}
 }
 
@@ -379,7 +380,13 @@ func (s *session) planSetPairs(args [][]byte, command string, o *quipu.Options, 
 }
 
 func planMSet(s *session, args [][]byte) string {
-	return s.planSetPairs(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+	first := len(s.sub.Ops)
+	errText := s.planSetPairs(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+	// Only a name limit can reject some of the keys. Groups cannot be nested.
+	if errText == "" && !s.inGroup && s.server.cfg.Limits.MaxNamesOf(s.tenant) > 0 {
+		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, AllOrNothing: true})
+	}
+	return errText
 }
 
 func renderOK(s *session, r *reply, results []quipu.Result) {
@@ -469,6 +476,6 @@ func renderIncrEx(s *session, r *reply, results []quipu.Result) {
 		s.out.int(res.Value)
 		s.out.int(res.Delta)
 	default:
-		s.out.error(codeText(res.Code))
+		s.out.error(s.failureText(res.Code, r))
 	}
 }

@@ -51,7 +51,7 @@ func renderMSetNX(s *session, r *reply, results []quipu.Result) {
 			s.out.int(0)
 			return
 		default:
-			s.out.error(codeText(res.Code))
+			s.out.error(s.failureText(res.Code, r))
 			return
 		}
 	}
@@ -229,7 +229,7 @@ func planTTL(unitMs int64, absolute bool) func(*session, [][]byte) string {
 			res := &results[r.first]
 			switch {
 			case res.Code != quipu.CodeOK:
-				s.out.error(codeText(res.Code))
+				s.out.error(s.failureText(res.Code, r))
 			case !res.Existed:
 				s.out.int(ttlNoKey)
 			case res.ExpireAt == 0:

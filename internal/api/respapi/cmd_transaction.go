@@ -117,7 +117,7 @@ func renderExec(s *session, r *reply, results []quipu.Result) {
 			return
 		default:
 			s.rollBack(r)
-			s.out.error(codeText(c))
+			s.out.error(s.failureText(c, r))
 			return
 		}
 	}

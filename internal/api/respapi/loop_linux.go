@@ -554,6 +554,7 @@ func (c *loopConn) startBurst() bool {
 	switch {
 	case !hasOps:
 		c.render(nil)
+	case c.rejectIfRateLimited():
 	case onlyReads:
 		c.startRead()
 	default:

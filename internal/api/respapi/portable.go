@@ -126,6 +126,7 @@ func (c *portableConn) executeBurst() {
 	switch {
 	case !hasOps:
 		c.render(nil)
+	case c.rejectIfRateLimited():
 	case onlyReads:
 		results := make([]quipu.Result, len(c.sub.Ops))
 		if err := c.server.read(c.server.reader(!c.hasLinearizableRead), c.sub.Ops, results); err != nil {

@@ -72,6 +72,8 @@ type Config struct {
 	// Observe, if set, receives the time from parsing a burst until its results are available, for each
 	// burst that has operations. It must be safe for concurrent use and must not block.
 	Observe func(hasWrite bool, d time.Duration)
+	// Limits, if not nil, holds the per-tenant limits. The server enforces the rate limit.
+	Limits *limit.Tenants
 	// MaxConnections limits the number of open connections.
 	MaxConnections int
 	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's

@@ -37,6 +37,8 @@ type session struct {
 	// later AUTH cannot change the token in the audit log.
 	hasFlush bool
 
+	rateLimitText string // the error reply for the last burst that exceeded a rate limit
+
 	multi   *transaction // nil outside MULTI
 	watches []store.Watch
 	// undo reverts the session changes, such as SELECT, of a transaction that the store may still
@@ -227,7 +229,7 @@ func (s *session) needsOwnBurst(args [][]byte, bytes int) bool {
 func (s *session) runBarrier(barrier *command, args [][]byte) {
 	s.server.stats.commands.Add(1)
 	start := len(s.out.buf)
-	if errText := barrier.run(s, args); errText != "" {
+	if errText := s.runWithinRateLimit(barrier, args); errText != "" {
 		s.out.buf = s.out.buf[:start]
 		s.out.error(errText)
 	}
@@ -457,13 +459,16 @@ func renderRaw(s *session, r *reply, _ []quipu.Result)    { s.out.buf = append(s
 
 // renderIfFailed writes an error reply and returns true if any operation of r failed.
 func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
-	for i := r.first; i < r.first+r.count; i++ {
-		if c := results[i].Code; c != quipu.CodeOK {
-			s.renderFailure(c, r, results)
-			return true
+	code := quipu.CodeOK
+	for _, res := range results[r.first : r.first+r.count] {
+		if code == quipu.CodeOK || code == quipu.CodeAborted && res.Code != quipu.CodeOK { // prefer the cause of an abort
+			code = res.Code
 		}
 	}
-	return false
+	if code != quipu.CodeOK {
+		s.renderFailure(code, r, results)
+	}
+	return code != quipu.CodeOK
 }
 
 // renderFailure writes the error reply of a command in which an operation failed with code c.
@@ -483,7 +488,7 @@ func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) 
 			prefix = "UNKNOWN the command was only partly applied: "
 		}
 	}
-	s.out.error(prefix + codeText(c))
+	s.out.error(prefix + s.failureText(c, r))
 }
 
 // classifyBurst reports whether the burst has operations, and whether they can be served by a read

@@ -36,6 +36,7 @@ type Model struct {
 	idGeneration      uint64 // number of the current generation; 0 before the first entry
 	incarnations      map[[16]byte]*incarnation
 	current           map[string][16]byte // latest incarnation of each node
+	maxNames          func(string) int64  // MaxNames of the batch being applied
 	nameModel         *NameModel          // the NameModel that wraps this model, or nil
 }
 
@@ -171,6 +172,8 @@ func (m *Model) Apply(timestamp int64, id [16]byte, sequence uint64, b *store.Ba
 }
 
 func (m *Model) applyRecords(b *store.Batch) []store.RecordResult {
+	m.maxNames = b.MaxNames
+	defer func() { m.maxNames = nil }()
 	results := make([]store.RecordResult, len(b.Records))
 	groups := b.Groups
 	for i := 0; i < len(b.Records); {
@@ -550,6 +553,9 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 			return m.reject(op, quipu.CodeWrongKind)
 		}
 	}
+	if m.exceedsMaxNames(op) {
+		return m.reject(op, quipu.CodeTooManyNames)
+	}
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		return res
@@ -639,6 +645,22 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	default:
 		return m.reject(op, quipu.CodeInvalid)
 	}
+}
+
+// exceedsMaxNames reports whether op would create a name beyond its tenant's limit. Other names count
+// until they are swept, even if they have expired.
+func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
+	creates := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem
+	t := m.tenants[op.Tenant]
+	if m.maxNames == nil || t == nil || !creates || m.find(op.Tenant, op.Name) != nil {
+		return false
+	}
+	after := int64(len(t.names))
+	if t.names[op.Name] == nil {
+		after++
+	}
+	limit := m.maxNames(op.Tenant)
+	return limit > 0 && after > limit
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.

@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -25,6 +26,8 @@ type Store struct {
 	pipeline  *pipeline
 	reads     *readIndex
 	local     *localReader
+
+	maxNamesSupported atomic.Bool
 
 	// Cluster.
 	leader     *leaderState
@@ -57,7 +60,19 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 		done(b)
 		return
 	}
+	if b.MaxNames != nil && !s.supportsMaxNames() {
+		b.MaxNames = nil
+	}
 	s.pipeline.submit(b, done)
+}
+
+// supportsMaxNames reports whether all members can apply a batch that has name limits. The version never
+// falls, so the ledger's lock is needed only until the cluster is upgraded.
+func (s *Store) supportsMaxNames() bool {
+	if !s.maxNamesSupported.Load() && s.replica.ledgerVersion() >= ledger.VersionMaxNames {
+		s.maxNamesSupported.Store(true)
+	}
+	return s.maxNamesSupported.Load()
 }
 
 // MaxInFlight implements store.Store.

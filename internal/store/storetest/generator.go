@@ -22,6 +22,8 @@ type Generator struct {
 	RetentionMs int64
 	// ImportIDs enables KindImportID operations.
 	ImportIDs bool
+	// MaxNames enables name limits in half of the batches.
+	MaxNames bool
 
 	ids []quipu.RequestID // recently used
 }
@@ -177,6 +179,15 @@ func (g *Generator) id() quipu.RequestID {
 // identical contents.
 func (g *Generator) Batch(batches ...*store.Batch) {
 	rng := g.Rand
+	if g.MaxNames && rng.IntN(2) == 0 {
+		limits := make(map[string]int64)
+		for _, tenant := range Tenants {
+			limits[tenant] = rng.Int64N(30)
+		}
+		for _, b := range batches {
+			b.MaxNames = func(tenant string) int64 { return limits[tenant] }
+		}
+	}
 	add := func(op quipu.Op, coalesce bool) {
 		h := store.Hash(op.Tenant, op.Name)
 		for _, b := range batches {
@@ -240,6 +251,7 @@ func (g *Generator) duplicate(op quipu.Op) quipu.Op {
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
 		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
+		MaxNames: h.table == nil,
 	}
 }
 

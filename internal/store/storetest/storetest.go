@@ -123,6 +123,7 @@ var cases = []testCase{
 	{"lists", []string{"list"}, testLists},
 	{"stale reads", []string{"list"}, testStaleReads},
 	{"expiry", []string{"expire"}, testExpiry},
+	{"name limit", []string{"expire"}, testNameLimit},
 	{"random", nil, testRandom},
 }
 

@@ -90,7 +90,9 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 		s.exerciseOverflow(client, next)
 	case n < 8:
 		s.exerciseExpiry(client, next)
-	case n < 35:
+	case n < 13:
+		s.exerciseNameLimit(client, next)
+	case n < 38:
 		s.addToHotCounters(client, next)
 	default:
 		s.randomOp(client, next)

@@ -139,7 +139,7 @@ func (p *process) open() {
 		s.fail("%s failed to start without a disk fault: %v", n.name, err)
 		return
 	}
-	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now})
+	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits()})
 	if err != nil {
 		s.fail("%s: %v", n.name, err)
 		return

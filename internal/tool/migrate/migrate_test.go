@@ -22,6 +22,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/raftstore"
@@ -39,19 +40,21 @@ type cluster struct {
 	fault atomic.Pointer[func(r *http.Request, serve func())]
 	// deliver serves a request and discards the response.
 	deliver func(*http.Request)
+	limits  *limit.Tenants
 }
 
 func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 	t.Helper()
-	p, err := pool.New(pool.Config{Store: s})
+	limits := new(limit.Tenants)
+	p, err := pool.New(pool.Config{Store: s, Limits: limits})
 	if err != nil {
 		t.Fatal(err)
 	}
-	api, err := httpapi.New(httpapi.Config{Backend: p, Tenants: tenants, RequestIDs: s, Deadline: time.Minute})
+	api, err := httpapi.New(httpapi.Config{Backend: p, Tenants: tenants, RequestIDs: s, Deadline: time.Minute, Limits: limits})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, deliver: func(r *http.Request) { api.Handler().ServeHTTP(httptest.NewRecorder(), r) }}
+	c := &cluster{t: t, limits: limits, deliver: func(r *http.Request) { api.Handler().ServeHTTP(httptest.NewRecorder(), r) }}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if fault := c.fault.Load(); fault != nil {
 			(*fault)(r, func() { c.deliver(r) })

@@ -1,0 +1,89 @@
+package httpapi
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+)
+
+func newLimitedHandler(t *testing.T, rates, maxNames limit.PerTenant, cfg Config) http.Handler {
+	t.Helper()
+	cfg.Limits = new(limit.Tenants)
+	cfg.Limits.Set(rates, maxNames)
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{}), Limits: cfg.Limits})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	cfg.Backend = p
+	s, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s.Handler()
+}
+
+// TestRateLimit checks that each kind of request is charged once, and is rejected without any effect.
+func TestRateLimit(t *testing.T) {
+	for _, row := range []struct{ method, path, body, retryAfter string }{
+		{"POST", "/v1/tenants/a/counters/c/add", "", "1"},
+		{"GET", "/v1/tenants/a/sets/s/items", "", "1"},
+		{"GET", "/v1/tenants/a/counters?consistency=stale", "", "1"},
+		{"GET", "/items/a/count", "", "1"},
+		{"POST", "/v1/tenants/a/sets/s/items", `{"items":["x","y"]}`, "2"},
+		{"POST", "/items", `[{"id":"x","tenant":"free"},{"id":"x","tenant":"a"}]`, "1"},
+		{"POST", "/v1/batch", `[{"op":"add","tenant":"free","name":"c"},{"op":"add","tenant":"a","name":"c"}]`, "1"},
+		{"POST", "/v1/batch", string(jsonArray(`{"op":"get","tenant":"a","name":"c"}`, 7)), "7"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newLimitedHandler(t, limit.PerTenant{"a": 1}, nil, Config{})
+			if status, body, _ := doRequest(h, row.method, row.path, row.body); status != http.StatusOK {
+				t.Fatalf("%v: got %d %s, want 200", row, status, body)
+			}
+			_, before, _ := doRequest(h, "GET", "/v1/tenants/free/counters", "")
+			status, body, header := doRequest(h, row.method, row.path, row.body)
+			if status != http.StatusTooManyRequests || header.Get("Retry-After") != row.retryAfter ||
+				!strings.Contains(body, `tenant \"a\" has exceeded its limit of 1 `) || !strings.Contains(body, `"not_applied"`) {
+				t.Errorf("%v: got %d, Retry-After %q, %s", row, status, header.Get("Retry-After"), body)
+			}
+			if _, after, _ := doRequest(h, "GET", "/v1/tenants/free/counters", ""); after != before {
+				t.Errorf("%v: the rejected request changed %s to %s", row, before, after)
+			}
+			wait, _ := time.ParseDuration(row.retryAfter + "s")
+			time.Sleep(wait)
+			if status, body, _ := doRequest(h, row.method, row.path, row.body); status != http.StatusOK {
+				t.Errorf("%v, after Retry-After: got %d %s, want 200", row, status, body)
+			}
+		})
+	}
+}
+
+func TestNameLimit(t *testing.T) {
+	h := newLimitedHandler(t, nil, limit.PerTenant{"a": 1}, Config{})
+	const message = `tenant \"a\" has reached its limit of 1 names`
+	const batch = `[{"op":"add","tenant":"a","name":"c"},{"op":"add","tenant":"a","name":"new"}]`
+	for _, row := range []struct {
+		method, path, body string
+		status             int
+		want               string
+	}{
+		{"POST", "/v1/tenants/a/counters/c/add", "", 200, `"value":1`},
+		{"POST", "/v1/tenants/a/counters/new/add", "", 409, message},
+		{"POST", "/items", `[{"id":"x","tenant":"free"},{"id":"x","tenant":"a"}]`, 409, message},
+		{"GET", "/items/free/count", "", 200, `{"count":0}`},
+		{"POST", "/v1/batch?atomic=true", batch, 409, message},
+		{"POST", "/v1/batch", batch, 200, message},
+		{"GET", "/v1/tenants/a/counters/c", "", 200, `"value":2`},
+		{"GET", "/v1/tenants/a/counters/new", "", 404, "not-found"},
+	} {
+		if status, body, _ := doRequest(h, row.method, row.path, row.body); status != row.status || !strings.Contains(body, row.want) {
+			t.Errorf("%v: got %d %s", row, status, body)
+		}
+	}
+}

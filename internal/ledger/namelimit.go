@@ -1,0 +1,26 @@
+package ledger
+
+import "github.com/quipudb/quipu"
+
+// VersionMaxNames is the first state machine version that can decode store.Batch.MaxNames. Batches must not
+// have name limits until the cluster has reached it.
+const VersionMaxNames = 4
+
+// exceedsMaxNames reports whether creating the name v would take its tenant beyond the limit that the
+// current batch carries. Expired names count until they are swept, except for v itself.
+func (l *Ledger) exceedsMaxNames(tenantName string, v *nameView) bool {
+	if v.exists || v.tenant == nil || l.maxNames == nil {
+		return false
+	}
+	others := v.tenant.nameCount
+	if v.entry.kind != quipu.KindNone {
+		others--
+	}
+	limit := l.maxNames(tenantName)
+	return limit > 0 && others >= limit
+}
+
+// decodedMaxNames holds the name limits of a decoded batch.
+type decodedMaxNames map[string]int64
+
+func (m decodedMaxNames) get(tenant string) int64 { return m[tenant] }

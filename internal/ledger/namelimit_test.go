@@ -1,0 +1,29 @@
+package ledger
+
+import (
+	"testing"
+
+	"github.com/quipudb/quipu"
+)
+
+// TestMaxNamesWithUnsweptNames checks that an expired name counts until it is swept or written, whether or
+// not it is cached.
+func TestMaxNamesWithUnsweptNames(t *testing.T) {
+	for _, reopen := range []bool{false, true} {
+		tl := newTestLedger(t, Options{})
+		ttl := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 10}}
+		tl.exec(op(quipu.KindAdd, "a", 1, ttl), op(quipu.KindAdd, "b", 1, ttl))
+		tl.advanceClock(10)
+		if reopen {
+			tl.checkpointAndReopen()
+		}
+		b := batchOf(op(quipu.KindAdd, "c", 1), op(quipu.KindAdd, "a", 1), op(quipu.KindSweep, "b", 0), op(quipu.KindAdd, "c", 1))
+		b.MaxNames = func(string) int64 { return 2 }
+		tl.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + 1, Batch: b})
+		for i, want := range []quipu.Code{quipu.CodeTooManyNames, quipu.CodeOK, quipu.CodeOK, quipu.CodeOK} {
+			if got := b.Results[i].Code; got != want {
+				t.Errorf("reopen %v, operation %d: got %v, want %v", reopen, i, got, want)
+			}
+		}
+	}
+}
