@@ -17,7 +17,7 @@ RACE_PACKAGES := ./internal/api/respapi ./internal/background ./internal/ledger 
 
 .PHONY: help build release up down log dev simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture mutants fuzz \
-	bench bench-cluster bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra
+	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5) ":"} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
@@ -107,6 +107,9 @@ bench-cluster: ## Compare three nodes with one, and measure stalls after node fa
 bench-peers: build ## Compare three nodes with etcd and NATS JetStream
 	@go build -C bench/peers -o ../../bin/bench-peers .
 	@bin/bench-peers
+
+bench-fairness: build ## Measure how much a noisy tenant delays a quiet tenant
+	@go run ./bench/fairness -quipu bin/quipu
 
 bench-import: build ## Measure the import of a file, a gzip file and a pipe
 	@go run ./bench/importer -quipu bin/quipu

@@ -18,6 +18,12 @@ shutdown-delay: 3s
 # Reject writes when the disk has less free space.
 min-free-space: 1GiB
 
+# Per-tenant limits on operations per second, and on counters plus sets. Reloadable.
+#tenant-rate-limit:
+#  acme: 5000
+#  "*": 1000
+#tenant-max-names: 100000
+
 # debug, info, warn or error. Reloadable.
 log-level: info
 # text or json.
