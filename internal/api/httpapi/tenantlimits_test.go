@@ -7,14 +7,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-func newLimitedHandler(t *testing.T, rates, maxNames limit.PerTenant, cfg Config) http.Handler {
+func newLimitedHandler(t *testing.T, rates, maxNames limit.PerTenant) http.Handler {
 	t.Helper()
-	cfg.Limits = new(limit.Tenants)
+	cfg := Config{Limits: new(limit.Tenants)}
 	cfg.Limits.Set(rates, maxNames)
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{}), Limits: cfg.Limits})
 	if err != nil {
@@ -42,7 +43,7 @@ func TestRateLimit(t *testing.T) {
 		{"POST", "/v1/batch", string(jsonArray(`{"op":"get","tenant":"a","name":"c"}`, 7)), "7"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newLimitedHandler(t, limit.PerTenant{"a": 1}, nil, Config{})
+			h := newLimitedHandler(t, limit.PerTenant{"a": 1}, nil)
 			if status, body, _ := doRequest(h, row.method, row.path, row.body); status != http.StatusOK {
 				t.Fatalf("%v: got %d %s, want 200", row, status, body)
 			}
@@ -65,7 +66,7 @@ func TestRateLimit(t *testing.T) {
 }
 
 func TestNameLimit(t *testing.T) {
-	h := newLimitedHandler(t, nil, limit.PerTenant{"a": 1}, Config{})
+	h := newLimitedHandler(t, nil, limit.PerTenant{"a": 1})
 	const message = `tenant \"a\" has reached its limit of 1 names`
 	const batch = `[{"op":"add","tenant":"a","name":"c"},{"op":"add","tenant":"a","name":"new"}]`
 	for _, row := range []struct {
@@ -84,6 +85,22 @@ func TestNameLimit(t *testing.T) {
 	} {
 		if status, body, _ := doRequest(h, row.method, row.path, row.body); status != row.status || !strings.Contains(body, row.want) {
 			t.Errorf("%v: got %d %s", row, status, body)
+		}
+	}
+}
+
+// TestForbiddenRequestsAreNotCharged checks that a token can neither use up nor observe another tenant's limit.
+func TestForbiddenRequestsAreNotCharged(t *testing.T) {
+	limits := new(limit.Tenants)
+	limits.Set(limit.PerTenant{"other": 1}, nil)
+	s := newSecuredServer(t, authtest.New(t), func(c *Config) { c.Limits = limits })
+	batch := string(jsonArray(`{"op":"add","tenant":"other","name":"c"}`, 1000))
+	for i, row := range []struct {
+		caller string
+		status int
+	}{{"write-t", 403}, {"write-all", 200}, {"write-t", 403}, {"write-all", 429}} {
+		if status, body, _ := s.do(row.caller, "POST", "/v1/batch", batch); status != row.status {
+			t.Errorf("request %d by %s: got %d %.100s, want %d", i, row.caller, status, body, row.status)
 		}
 	}
 }
