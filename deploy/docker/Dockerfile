@@ -4,6 +4,7 @@ FROM scratch
 COPY --chown=65532:65532 data /data
 COPY quipu /quipu
 USER 65532:65532
+# These addresses are not loopback, so the node starts only with QUIPU_AUTH_FILE or QUIPU_INSECURE=true.
 ENV QUIPU_DATA=/data QUIPU_HTTP=:8080 QUIPU_RESP=:6380 QUIPU_SHUTDOWN_DELAY=3s
 VOLUME /data
 EXPOSE 8080 6380 7400

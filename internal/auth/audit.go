@@ -15,17 +15,21 @@ func (c *Caller) Audit(action, target, result string) {
 	c.log(slog.LevelInfo, "admin action", action, target, slog.String("result", result))
 }
 
-// Denied counts a request that failed with code, a result of Check, and logs it unless the log is being
-// flooded. Each token has its own limit, so that one client cannot hide the attempts of another token.
-func (c *Caller) Denied(code quipu.Code, action, target string) {
-	message, limiter, count := "authentication failed", &c.guard.failureLog, &c.guard.failures
+// Denied counts a request that did not meet rule, and logs it unless the log is being flooded. code is the
+// result of Check. Each token has its own limits, so that one client cannot hide the attempts of another.
+func (c *Caller) Denied(code quipu.Code, rule Rule, action, target string) {
+	message, limits, count := "authentication failed", &c.guard.anonymousLog, &c.guard.failures
 	if code == quipu.CodeForbidden {
 		message, count = "access denied", &c.guard.denials
 		if c.token != nil {
-			limiter = &c.token.denials
+			limits = &c.token.denialLog
 		}
 	}
 	count.Add(1)
+	limiter := &limits.other
+	if rule.IsAdmin() {
+		limiter = &limits.admin
+	}
 	if suppressed, ok := limiter.allow(c.guard.now()); ok {
 		c.log(slog.LevelWarn, message, action, target, slog.Int("suppressed", suppressed))
 	}
@@ -60,6 +64,9 @@ const (
 	logWindow        = time.Minute
 	recordsPerWindow = 20
 )
+
+// logLimits limits administrative actions separately, so that a misconfigured application cannot hide them.
+type logLimits struct{ admin, other logLimiter }
 
 // logLimiter allows recordsPerWindow log records in each logWindow. The zero value is ready for use.
 type logLimiter struct {

@@ -18,7 +18,7 @@ type Guard struct {
 	unrestricted *entry
 
 	failures, denials atomic.Uint64
-	failureLog        logLimiter
+	anonymousLog      logLimits
 }
 
 // Config configures a Guard. With the zero Config, authentication is off.

@@ -71,24 +71,32 @@ func TestRefresh(t *testing.T) {
 	expect("with a new secret for the same name", quipu.CodeUnauthenticated)
 }
 
-// TestLogFlood checks that a flood of failures is counted but not logged, and hides no other token's denial.
+// TestLogFlood checks that a flood of failures is counted but not logged, and hides neither the denials
+// of another token nor administrative actions.
 func TestLogFlood(t *testing.T) {
 	f := authtest.New(t)
 	anonymous, noisy := f.Guard.NewCaller("client:2"), login(t, f, "read-other")
 	for range 1000 {
-		anonymous.Denied(quipu.CodeUnauthenticated, "auth", f.Secret("unknown"))
-		noisy.Denied(quipu.CodeForbidden, "incr", "t")
+		anonymous.Denied(quipu.CodeUnauthenticated, auth.AnyToken, "auth", f.Secret("unknown"))
+		noisy.Denied(quipu.CodeForbidden, auth.TenantWrite, "incr", "t")
 	}
-	login(t, f, "read-t").Denied(quipu.CodeForbidden, "flushdb", "t")
+	login(t, f, "read-t").Denied(quipu.CodeForbidden, auth.TenantWrite, "del", "t")
+	noisy.Denied(quipu.CodeForbidden, auth.TenantAdmin, "flushdb", "t")
+	anonymous.Denied(quipu.CodeUnauthenticated, auth.ClusterAdmin, "backup", "")
 	log := f.TakeLog()
-	if strings.Count(log, "\n") != 41 || !strings.Contains(log, `msg="access denied" action=flushdb target=t token=read-t client=client:1`) {
-		t.Errorf("got log\n%s\nwant 20 records for each flood, and the denied flushdb", log)
+	if got := strings.Count(log, "\n"); got != 43 {
+		t.Errorf("got %d records, want 20 for each flood and 3 others:\n%s", got, log)
 	}
-	if got, want := f.Guard.Stats(), (auth.Stats{Failures: 1000, Denials: 1001}); got != want {
+	for _, want := range []string{"action=del target=t token=read-t client=client:1", "action=flushdb", "action=backup"} {
+		if !strings.Contains(log, want) {
+			t.Errorf("the log lacks %q", want)
+		}
+	}
+	if got, want := f.Guard.Stats(), (auth.Stats{Failures: 1001, Denials: 1002}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	f.Advance(time.Minute + 1)
-	anonymous.Denied(quipu.CodeUnauthenticated, "auth", "")
+	anonymous.Denied(quipu.CodeUnauthenticated, auth.AnyToken, "auth", "")
 	if log := f.TakeLog(); !strings.Contains(log, "suppressed=980") {
 		t.Errorf("got log %q, want the number of suppressed records", log)
 	}

@@ -20,7 +20,7 @@ type entry struct {
 	hash          [sha256.Size]byte
 	level         int
 	sortedTenants []string
-	denials       logLimiter
+	denialLog     logLimits
 }
 
 // NewSet validates tokens and returns them as a Set. Names and hashes must be unique.

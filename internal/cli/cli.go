@@ -59,7 +59,7 @@ type commands struct {
 	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready."`
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file."`
 	Restore  restoreCmd  `cmd:"" group:"admin" help:"Create a new cluster's data directory from a backup."`
-	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup or a stopped node's data directory for corruption."`
+	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup or a stopped node's data for corruption."`
 	Migrate  migrateCmd  `cmd:"" group:"admin" help:"Copy all data from one running cluster to another."`
 	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a Cassandra or Bigtable store."`
 	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`

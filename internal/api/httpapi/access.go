@@ -25,7 +25,7 @@ func (s *Server) withAccessCheck(rule auth.Rule, action string, next http.Handle
 	return func(w http.ResponseWriter, r *http.Request) {
 		a := &access{Caller: s.identify(r), action: action, target: r.URL.EscapedPath()}
 		if err := s.checkRequest(r, &a.Caller, rule); err != nil {
-			a.Denied(err.Code, a.action, a.target)
+			a.Denied(err.Code, rule, a.action, a.target)
 			writeError(w, r, err)
 			return
 		}

@@ -44,7 +44,7 @@ func (a *access) require(rule auth.Rule, tenant string) error {
 	if code == quipu.CodeOK {
 		return nil
 	}
-	a.Denied(code, a.action, a.target)
+	a.Denied(code, rule, a.action, a.target)
 	return &quipu.Error{Code: code}
 }
 

@@ -26,7 +26,7 @@ func (s *session) authorize(rule auth.Rule, action, tenant string) string {
 	if code == quipu.CodeOK {
 		return ""
 	}
-	s.caller.Denied(code, action, tenant)
+	s.caller.Denied(code, rule, action, tenant)
 	s.denial = errNoAuth
 	if code == quipu.CodeForbidden {
 		s.denial = "NOPERM this user has no permissions to run the '" + action + "' command: it requires " + rule.Requirement()
@@ -122,7 +122,7 @@ func (s *session) login(action string, secret []byte) string {
 		s.denial = "ERR AUTH is not allowed in MULTI"
 		return s.denial
 	case !s.caller.Login(unsafeString(secret)):
-		s.caller.Denied(quipu.CodeUnauthenticated, action, "")
+		s.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, action, "")
 		return errWrongPass
 	}
 	if !s.tenantNamed {

@@ -141,7 +141,7 @@ func (s *session) applyHelloOptions(options [][]byte) string {
 		}
 	}
 	if !s.caller.Authenticated() {
-		s.caller.Denied(quipu.CodeUnauthenticated, "hello", "")
+		s.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, "hello", "")
 		return errHelloNoAuth
 	}
 	s.clientName = name
