@@ -1,35 +1,23 @@
 package freeport
 
 import (
-	"slices"
-	"sync"
+	"errors"
+	"syscall"
 	"testing"
 )
 
-// TestPortsAreReserved checks that no port is returned twice, even if nothing listens on it.
+// TestPortsAreReserved checks that a port cannot be returned twice, even if nothing listens on it.
+//
+// It reserves only a few ports, because the tests of other packages share the range.
 func TestPortsAreReserved(t *testing.T) {
-	var mu sync.Mutex
-	var ports []int
-	var wg sync.WaitGroup
-	for range 10 {
-		wg.Go(func() {
-			for range 20 {
-				base, err := Block(40)
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				mu.Lock()
-				for port := base; port < base+40; port++ {
-					ports = append(ports, port)
-				}
-				mu.Unlock()
-			}
-		})
+	const n = 3
+	base, err := Block(n)
+	if err != nil {
+		t.Fatal(err)
 	}
-	wg.Wait()
-	slices.Sort(ports)
-	if n := len(slices.Compact(slices.Clone(ports))); n != len(ports) {
-		t.Errorf("got %d distinct ports, want %d", n, len(ports))
+	for port := base; port < base+n; port++ {
+		if err := reserveAll(port, 1); !errors.Is(err, syscall.EADDRINUSE) {
+			t.Errorf("reserve port %d again: got %v, want EADDRINUSE", port, err)
+		}
 	}
 }
