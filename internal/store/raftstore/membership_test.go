@@ -3,7 +3,6 @@ package raftstore
 import (
 	"context"
 	"errors"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -311,18 +310,16 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 			return len(node.Peers) == 1 && node.NeededForQuorum == (i == 0)
 		})
 	}
-	var dirs [2]string // copies of the live directories, as a crash would leave them
-	for i, m := range nodes {
-		dirs[i] = t.TempDir()
-		if err := os.CopyFS(dirs[i], os.DirFS(m.cfg.Dir)); err != nil {
+	for _, m := range nodes {
+		m.pool.Close()
+		if err := m.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		defer m.stop()
 	}
-	if err := Rebuild(dirs[0], "n1"); !errors.Is(err, ErrRejected) {
+	if err := Rebuild(nodes[0].cfg.Dir, "n1"); !errors.Is(err, ErrRejected) {
 		t.Errorf("Rebuild of the voter: got %v, want ErrRejected", err)
 	}
-	if err := Rebuild(dirs[1], "n2"); err != nil {
+	if err := Rebuild(nodes[1].cfg.Dir, "n2"); err != nil {
 		t.Errorf("Rebuild of the learner: %v", err)
 	}
 }
@@ -356,7 +353,9 @@ func TestRepeatedManifestRequest(t *testing.T) {
 // TestQueuedReadsNeedNoExtraDrive checks that a goroutine that completes reads also sends the read
 // index request for the queued reads. Another goroutine may not drive the pipeline for a long time.
 func TestQueuedReadsNeedNoExtraDrive(t *testing.T) {
-	s := open(t, testConfig(vfs.NewMem()))
+	cfg := testConfig(vfs.NewMem())
+	cfg.Background = noopRunner{} // a background task could take over part of the work
+	s := open(t, cfg)
 	defer s.Close()
 	results := make(chan error, 2)
 	done := func(err error) { results <- err }
