@@ -31,7 +31,9 @@ func TestImportRotatedLogs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r, addr := newImportRun(t, s, name), freeAddr(t)
 			web := start(r, addr)
-			config := fmt.Sprintf("%s/access.log {\nrotate 20\ncreate\ncompress\ndelaycompress\npostrotate\n%s\nendscript\n}\n", r.dir, web.reopen)
+			// The directive "create" would move the new log aside if the server created it first.
+			const format = "%s {\nrotate 20\nnocreate\ncompress\ndelaycompress\npostrotate\ntouch %[1]s\n%s\nendscript\n}\n"
+			config := fmt.Sprintf(format, filepath.Join(r.dir, "access.log"), web.reopen)
 			r.must(os.WriteFile(filepath.Join(r.dir, "logrotate.conf"), []byte(config), 0o644))
 
 			var want importCase
