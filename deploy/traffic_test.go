@@ -308,11 +308,14 @@ func TestRetriesExhausted(t *testing.T) {
 	for _, n := range f.nodes {
 		n.setHandler(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	}
-	start := time.Now()
-	status := f.send("POST", counterPath, "k") // also checks the outcome
-	if status == http.StatusServiceUnavailable {
-		t.Skip("the machine is so slow that every node failed its health checks")
-	}
+	var start time.Time
+	var status int
+	// On a busy machine, all nodes can fail their health checks during the request. The status is then 503.
+	poll.Until(t, "a status other than 503", func() bool {
+		start = time.Now()
+		status = f.send("POST", counterPath, "k") // also checks the outcome
+		return status != http.StatusServiceUnavailable
+	})
 	if elapsed := time.Since(start); status != http.StatusGatewayTimeout || elapsed < deadline {
 		t.Errorf("got status %d after %v, want 504 after at least %v", status, elapsed, deadline)
 	}
