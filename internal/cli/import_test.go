@@ -65,7 +65,13 @@ func TestFollowUnreadyServer(t *testing.T) {
 			c.Server = []string{server.URL}
 			c.Tenant = "default"
 			c.Timeout = 100 * time.Millisecond
-			go func() { done <- c.Run(ctx) }()
+			go func() {
+				err := c.Run(ctx)
+				for err != nil && rejections.Load() == 0 && ctx.Err() == nil { // the initial check timed out
+					err = c.Run(ctx)
+				}
+				done <- err
+			}()
 		}
 		poll.Until(t, "the importer to log the outage and each rotation", func() bool {
 			if len(done) > 0 {
