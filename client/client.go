@@ -13,12 +13,18 @@
 // Each call generates a new ID, so an application that retries a call itself must supply the ID: see
 // [Client.NewID].
 //
+// If the servers require a token or TLS, set Config.Token and Config.TLS. A rejected token is never
+// retried, and the error matches [quipu.ErrUnauthenticated] or [quipu.ErrForbidden]. If an earlier
+// attempt of the same call may have been applied, the error also matches [quipu.ErrUnknown], and the
+// outcome is unknown.
+//
 // Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
 // IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
 package client
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"iter"
 	"net"
@@ -47,18 +53,25 @@ const (
 	defaultAttemptTimeout = 7 * time.Second // longer than the server's default deadline of 5s
 )
 
-// ErrNoServer is wrapped by the error of a call that could not connect to a server.
+// ErrNoServer is wrapped by the error of a call that could not connect to a server. That includes a
+// failed TLS handshake.
 var ErrNoServer = errors.New("no server")
 
 // Config configures a Client. The zero value is valid.
 type Config struct {
 	// Servers lists the nodes of one cluster (default [DefaultServer]). Each address is an http or
-	// https base URL, or host:port, which implies http. The client uses one server until it fails,
-	// then switches to the next.
+	// https base URL, or host:port, which implies http unless TLS is set. The client uses one server
+	// until it fails, then switches to the next.
 	Servers []string
+	// Token is the access token, if the servers require one. It is sent only to Servers: the client
+	// follows no redirects, and uses a proxy from the environment only for https.
+	Token string
+	// TLS configures https, for example to trust a private CA. If it is set, http URLs are rejected.
+	// If it is nil, https URLs are verified against the system's CAs.
+	TLS *tls.Config
 	// Tenant is used for operations that do not specify one (default [quipu.DefaultTenant]).
 	Tenant string
-	// HTTPClient, if not nil, replaces the default HTTP client.
+	// HTTPClient, if not nil, replaces the default HTTP client. It cannot be combined with TLS.
 	HTTPClient *http.Client
 	// Timeout limits a call, including all retries (default 30s). After a timeout, the error reports
 	// whether the outcome is unknown or not applied.
@@ -88,12 +101,21 @@ type Client struct {
 	current *atomic.Uint32 // index of the server in use, modulo len(servers); shared with derived clients
 	stale   bool           // allow stale reads, up to maxAge old
 	maxAge  time.Duration
+	// authorization is the Authorization header, or nil. It is a pointer, and config.Token is cleared,
+	// so that printing a Client does not reveal the token.
+	authorization *string
 }
 
-// New returns a client without connecting to a server. If the tenant or a server address is invalid,
-// the error matches [quipu.ErrInvalid].
+// New returns a client without connecting to a server. If the configuration is invalid, the error
+// matches [quipu.ErrInvalid].
 func New(config Config) (*Client, error) {
-	c := &Client{config: config, http: config.HTTPClient, ids: quipu.NewIDSource(config.Now), current: new(atomic.Uint32)}
+	if err := config.validateSecurity(); err != nil {
+		return nil, err
+	}
+	c := &Client{config: config, http: newHTTPClient(&config), ids: quipu.NewIDSource(config.Now), current: new(atomic.Uint32)}
+	if config.Token != "" {
+		c.authorization, c.config.Token = new("Bearer "+config.Token), ""
+	}
 	if c.config.Tenant == "" {
 		c.config.Tenant = quipu.DefaultTenant
 	}
@@ -108,34 +130,30 @@ func New(config Config) (*Client, error) {
 	}
 	servers := config.Servers
 	if len(servers) == 0 {
-		servers = []string{DefaultServer}
+		servers = []string{strings.TrimPrefix(DefaultServer, "http://")}
 	}
 	for _, s := range servers {
-		base, err := baseURL(s)
+		base, err := baseURL(s, config.TLS != nil)
 		if err != nil {
 			return nil, err
 		}
 		c.servers = append(c.servers, base)
 	}
-	if c.http == nil {
-		c.http = &http.Client{Transport: &http.Transport{
-			Proxy:               http.ProxyFromEnvironment,
-			DialContext:         (&net.Dialer{Timeout: 2 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-			MaxIdleConnsPerHost: 1024,
-			IdleConnTimeout:     60 * time.Second,
-			DisableCompression:  true,
-		}}
-	}
 	return c, nil
 }
 
 // baseURL converts an element of Config.Servers to a URL without a trailing slash.
-func baseURL(address string) (string, error) {
+func baseURL(address string, requireTLS bool) (string, error) {
+	if strings.Contains(address, "@") { // omit the address, because it may include a password
+		return "", quipu.Invalid("server", "address must not contain a user name or password: pass the token separately")
+	}
 	invalid := func(reason string) (string, error) {
 		return "", quipu.Invalid("server", "address %q %s: use host:port or a URL such as %s", address, reason, DefaultServer)
 	}
 	base, hasScheme := address, strings.Contains(address, "://")
-	if !hasScheme {
+	if !hasScheme && requireTLS {
+		base = "https://" + address
+	} else if !hasScheme {
 		base = "http://" + address
 	}
 	u, err := url.Parse(base)
@@ -144,6 +162,8 @@ func baseURL(address string) (string, error) {
 		return invalid("is malformed")
 	case u.Scheme != "http" && u.Scheme != "https":
 		return invalid("has an unsupported scheme")
+	case u.Scheme == "http" && requireTLS:
+		return "", quipu.Invalid("server", "address %q is not encrypted, but TLS is configured: use https or remove the TLS settings", address)
 	case u.Host == "":
 		return invalid("has no host")
 	case strings.ContainsAny(address, "?#"):

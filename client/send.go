@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -52,6 +51,8 @@ type attemptError struct {
 	unknown bool
 	// dialFailed is true if no connection was established.
 	dialFailed bool
+	// tlsMismatch is true if the server has no TLS or an untrusted certificate. It implies dialFailed.
+	tlsMismatch bool
 	// retryAfter is the delay from the Retry-After header, or 0.
 	retryAfter time.Duration
 }
@@ -65,14 +66,14 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
 	defer cancel()
 	maybeApplied := false
-	dialFailures := 0 // consecutive
-	var cause error   // the attempt error to report
+	dialFailures, tlsMismatches := 0, 0 // consecutive
+	var cause error                     // the attempt error to report
 	delays := backoff.ExponentialBackOff{
 		InitialInterval: initialBackoff, MaxInterval: maxBackoff, Multiplier: 2, RandomizationFactor: 0.5,
 	}
 	for attempt := 1; ; attempt++ {
 		index := c.current.Load()
-		err := c.attempt(ctx, c.servers[int(index)%len(c.servers)], r, maybeApplied)
+		err := c.attempt(ctx, c.servers[int(index)%len(c.servers)], r, &maybeApplied)
 		var attemptErr *attemptError
 		if !errors.As(err, &attemptErr) {
 			if e := (*quipu.Error)(nil); maybeApplied && errors.As(err, &e) {
@@ -83,11 +84,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 
 		// The attempt failed temporarily. Decide whether to retry.
 		maybeApplied = maybeApplied || attemptErr.unknown && !r.readOnly
-		if attemptErr.dialFailed {
-			dialFailures++
-		} else {
-			dialFailures = 0
-		}
+		dialFailures = countStreak(dialFailures, attemptErr.dialFailed)
+		tlsMismatches = countStreak(tlsMismatches, attemptErr.tlsMismatch)
 		// Prefer the error from a reachable server, unless every server has since become unreachable.
 		if cause == nil || !attemptErr.dialFailed || dialFailures >= len(c.servers) {
 			cause = attemptErr.err
@@ -97,6 +95,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		case attemptErr.unknown && !r.idempotent:
 			return finalErr
 		case dialFailures >= len(c.servers) && c.config.FailFast:
+			return finalErr
+		case tlsMismatches >= len(c.servers) && !maybeApplied: // waiting does not fix a configuration
 			return finalErr
 		}
 		// Switch to the next server, unless a concurrent call already has.
@@ -119,6 +119,14 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	}
 }
 
+// countStreak returns n+1 if the streak continues, and otherwise 0.
+func countStreak(n int, continues bool) int {
+	if continues {
+		return n + 1
+	}
+	return 0
+}
+
 // finalError converts an attempt's error into an error with the correct outcome for the whole
 // call.
 func (c *Client) finalError(err error, maybeApplied bool) error {
@@ -134,15 +142,21 @@ func (c *Client) finalError(err error, maybeApplied bool) error {
 	}
 }
 
-// attempt sends r to one server. It returns an *attemptError if a retry may succeed.
-func (c *Client) attempt(ctx context.Context, server string, r *request, maybeApplied bool) error {
+// attempt sends r to one server. It returns an *attemptError if a retry may succeed. It sets
+// *maybeApplied if a load balancer reports an earlier attempt of its own.
+func (c *Client) attempt(ctx context.Context, server string, r *request, maybeApplied *bool) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.AttemptTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, r.method, server+r.path, bytes.NewReader(r.body))
 	if err != nil {
 		return quipu.Invalid("request", "cannot be created: %v", err)
 	}
-	req.GetBody = nil // stop net/http from silently retrying requests that have an Idempotency-Key
+	// Stop net/http from silently retrying a request that has an Idempotency-Key, which would hide that
+	// the first attempt may have been applied. It retries only if it can recreate the body.
+	req.GetBody = nil
+	if r.key != "" && len(r.body) == 0 {
+		req.Body = io.NopCloser(http.NoBody)
+	}
 	if len(r.body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -153,13 +167,9 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 		}
 		req.Header.Set("Idempotency-Key", key)
 	}
-	resp, err := c.http.Do(req)
+	resp, err := c.roundTrip(server, req)
 	if err != nil {
-		var op *net.OpError
-		if errors.As(err, &op) && op.Op == "dial" {
-			return &attemptError{err: fmt.Errorf("%w at %s: %w", ErrNoServer, server, unwrapURLError(err)), dialFailed: true}
-		}
-		return &attemptError{err: fmt.Errorf("no response from %s: %w", server, unwrapURLError(err)), unknown: true}
+		return err
 	}
 	defer resp.Body.Close()
 	payload, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
@@ -170,7 +180,10 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 		message := fmt.Sprintf("data from %s is up to %ds old: the limit is %v", server, age, c.maxAge)
 		return &attemptError{err: &quipu.Error{Code: quipu.CodeNotReady, Message: message}}
 	}
-	err = r.handleResponse(resp.StatusCode, payload, maybeApplied)
+	if r.key != "" && resp.Header.Get("Quipu-Retried") != "" {
+		*maybeApplied = true // a rejection describes only the load balancer's last attempt
+	}
+	err = r.handleResponse(resp.StatusCode, payload, *maybeApplied)
 	if attemptErr := (*attemptError)(nil); errors.As(err, &attemptErr) {
 		if n, perr := strconv.Atoi(resp.Header.Get("Retry-After")); perr == nil && n > 0 {
 			attemptErr.retryAfter = time.Duration(n) * time.Second
@@ -207,6 +220,10 @@ func statusError(status int, payload []byte, cause error) error {
 	}
 	text := strings.TrimSpace(string(payload[:min(len(payload), maxQuotedBytes)]))
 	switch {
+	case status == http.StatusUnauthorized:
+		return &quipu.Error{Code: quipu.CodeUnauthenticated, Message: fmt.Sprintf("status %d: %s", status, text)}
+	case status == http.StatusForbidden:
+		return &quipu.Error{Code: quipu.CodeForbidden, Message: fmt.Sprintf("status %d: %s", status, text)}
 	case status == http.StatusTooManyRequests:
 		return &attemptError{err: &quipu.Error{Code: quipu.CodeBusy, Message: text}}
 	case status == http.StatusOK:
