@@ -31,6 +31,8 @@ type Balancer struct {
 	// HTTP and RESP are the addresses that clients connect to.
 	HTTP, RESP string
 	Nodes      []Node
+	// TLS is nil if the nodes do not use TLS.
+	TLS *TLS
 	// HTTPOnly omits RESP from the NGINX configuration, so that it works without the stream module.
 	HTTPOnly bool
 	// Excluded names the nodes that NGINX must not use. It is ignored if it lists every node.
@@ -52,7 +54,12 @@ type Balancer struct {
 type Node struct{ Name, HTTP, RESP string }
 
 // HAProxy writes a configuration for HAProxy.
-func (b Balancer) HAProxy(w io.Writer) error { return b.render(w, "haproxy", haproxyTemplate) }
+func (b Balancer) HAProxy(w io.Writer) error {
+	if err := b.TLS.checkHAProxyKey(); err != nil {
+		return err
+	}
+	return b.render(w, "haproxy", haproxyTemplate)
+}
 
 // NGINX writes a configuration for NGINX.
 func (b Balancer) NGINX(w io.Writer) error { return b.render(w, "nginx", nginxTemplate) }
@@ -89,7 +96,7 @@ func (b *Balancer) validate() error {
 	if len(b.Nodes) == 0 {
 		return errors.New("nodes: at least one node is required")
 	}
-	errs := []error{validateAddress("http", b.HTTP), validateAddress("resp", b.RESP), validateName("user", b.User)}
+	errs := []error{validateAddress("http", b.HTTP), validateAddress("resp", b.RESP), validateName("user", b.User), b.TLS.validate()}
 	names := make(map[string]bool)
 	for _, n := range b.Nodes {
 		errs = append(errs, validateAddress("nodes", n.HTTP), validateAddress("nodes", n.RESP))
@@ -175,6 +182,14 @@ func (b Balancer) DownParameter(n Node) string {
 		return " down"
 	}
 	return ""
+}
+
+// URL returns the base URL of a node's HTTP API.
+func (b Balancer) URL(n Node) string {
+	if b.TLS != nil {
+		return "https://" + n.HTTP
+	}
+	return "http://" + n.HTTP
 }
 
 // HTTPPort returns the port that HAProxy uses for the node's health checks.

@@ -41,7 +41,7 @@ func TestComposeConfig(t *testing.T) {
 	}
 	const path = "docker/haproxy.cfg"
 	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want.Bytes()) {
-		t.Errorf("%s is not up to date (%v): go run ./cmd/quipu balancer haproxy --nodes n1,n2,n3 >deploy/%s", path, err, path)
+		t.Errorf("%s is not up to date (%v): go run ./cmd/quipu balancer haproxy --nodes n1,n2,n3 --insecure >deploy/%s", path, err, path)
 	}
 }
 
@@ -57,6 +57,9 @@ func TestValidation(t *testing.T) {
 		"invalid name":       {func(b *Balancer) { b.Nodes[1].Name = "n 1" }, `name "n 1"`},
 		"empty name":         {func(b *Balancer) { b.Nodes[1].Name = "" }, "a name is empty"},
 		"invalid user":       {func(b *Balancer) { b.User = "a b" }, `user: name "a b"`},
+		"key path":           {func(b *Balancer) { b.TLS = &TLS{"/a.crt", "/b.key", "/ca", "db"} }, "key to be in /a.key"},
+		"CA path":            {func(b *Balancer) { b.TLS = &TLS{"/a.crt", "/a.key", `/ca" verify none "`, "db"} }, "tls-ca: "},
+		"IP as server name":  {func(b *Balancer) { b.TLS = &TLS{"/a.crt", "/a.key", "/ca", "10.0.0.1"} }, "not a DNS name"},
 		"injected directive": {func(b *Balancer) { b.Nodes[0].RESP = "a;b:1" }, `nodes: "a;b:1"`},
 	} {
 		t.Run(name, func(t *testing.T) {

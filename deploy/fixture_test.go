@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,6 +26,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 // fakeNode imitates a node's HTTP and RESP listeners, with faults that the test controls. Every write
@@ -38,6 +40,7 @@ type fakeNode struct {
 	// handler serves all requests except health checks. If it is nil, the status is 200.
 	handler          atomic.Pointer[http.HandlerFunc]
 	hangUntil        atomic.Pointer[chan struct{}] // if set, all requests block until the channel is closed
+	tls              atomic.Pointer[tls.Config]    // of the HTTP listener; nil without TLS
 	unready          atomic.Bool
 	received, served atomic.Int64 // request counts, excluding health checks
 
@@ -100,7 +103,13 @@ func (n *fakeNode) start() {
 		n.listeners = append(n.listeners, l)
 	}
 	server := &http.Server{Handler: n, ConnState: func(c net.Conn, cs http.ConnState) { n.trackConn(c, cs != http.StateClosed) }}
-	go server.Serve(n.listeners[0])
+	server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug) // failed handshakes
+	l := n.listeners[0]
+	if n.tls.Load() != nil {
+		current := func(*tls.ClientHelloInfo) (*tls.Config, error) { return n.tls.Load(), nil }
+		l = tls.NewListener(l, &tls.Config{GetConfigForClient: current})
+	}
+	go server.Serve(l)
 	go n.serveRESP(n.listeners[1])
 }
 
@@ -140,6 +149,9 @@ func (n *fakeNode) kill() {
 	}
 	n.listeners = nil
 	for c := range n.conns {
+		if tc, ok := c.(*tls.Conn); ok {
+			c = tc.NetConn()
+		}
 		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
 	}
@@ -150,7 +162,9 @@ func (n *fakeNode) kill() {
 type fixture struct {
 	t                  *testing.T
 	httpAddr, respAddr string
-	haproxySocket      string // path of the admin socket; empty for NGINX
+	url                string              // base URL of httpAddr
+	ca                 *testcert.Authority // nil without TLS
+	haproxySocket      string              // path of the admin socket; empty for NGINX
 	reloads            atomic.Int64
 	nodes              []*fakeNode
 	writes             sync.Map
@@ -176,8 +190,15 @@ func forEachBalancer(t *testing.T, test func(t *testing.T, f *fixture)) {
 	}
 }
 
+// forEachBalancerAndTLS is like forEachBalancer, but also runs test with TLS.
+func forEachBalancerAndTLS(t *testing.T, test func(t *testing.T, f *fixture)) {
+	for _, kind := range []string{"haproxy", "nginx", "haproxy with TLS", "nginx with TLS"} {
+		t.Run(kind, func(t *testing.T) { test(t, newFixture(t, kind)) })
+	}
+}
+
 // newFixture starts a load balancer. The kind is "haproxy", "nginx", or "watched nginx" for NGINX with
-// an NGINXWatcher.
+// an NGINXWatcher. The suffix " with TLS" enables TLS for HTTP.
 func newFixture(t *testing.T, kind string) *fixture {
 	return newFixtureWithDeadline(t, kind, time.Second)
 }
@@ -191,10 +212,18 @@ func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *
 
 	// Start the nodes.
 	b := Balancer{HTTP: f.httpAddr, RESP: f.respAddr, TempDir: dir, Deadline: deadline, Foreground: true}
+	f.url = "http://" + f.httpAddr
+	kind, useTLS := strings.CutSuffix(kind, " with TLS")
+	if useTLS {
+		b.TLS = f.enableTLS(dir)
+	}
 	for i := range 3 {
 		n := &fakeNode{
 			t: t, name: fmt.Sprintf("n%d", i+1), httpAddr: freeAddr(t), respAddr: freeAddr(t),
 			writes: &f.writes, conns: map[net.Conn]bool{},
+		}
+		if useTLS {
+			n.tls.Store(f.ca.ServerConfig(t, withName(nodeName)))
 		}
 		n.start()
 		t.Cleanup(n.kill)
@@ -282,7 +311,7 @@ func (f *fixture) sendTracked(method, path, key string) (status int, name string
 		name = fmt.Sprintf("%s %d ", method, f.writeSeq.Add(1))
 		body = strings.NewReader(name + padding)
 	}
-	req, err := http.NewRequest(method, "http://"+f.httpAddr+path, body)
+	req, err := http.NewRequest(method, f.url+path, body)
 	if err != nil {
 		f.t.Error(err)
 		return 0, name

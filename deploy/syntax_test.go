@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
 // TestConfigSyntax checks that HAProxy and NGINX accept the generated configurations without warnings.
@@ -19,6 +21,12 @@ func TestConfigSyntax(t *testing.T) {
 	allOptions.ControlSocket = filepath.Join(t.TempDir(), "control")
 	allOptions.TempDir = t.TempDir()
 	allOptions.User = "daemon"
+	dir := filepath.Join(t.TempDir(), "a b#c;'d") // must be quoted
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	files := testcert.NewAuthority(t).WriteFiles(t, dir)
+	allOptions.TLS = &TLS{CertFile: files.Cert, KeyFile: files.Key, CAFile: files.CA, ServerName: nodeName}
 	hostnames := testBalancer()
 	hostnames.Nodes = []Node{{"a", "localhost:18081", "localhost:16381"}}
 	for name, b := range map[string]Balancer{"defaults": testBalancer(), "all options": allOptions, "hostnames": hostnames} {

@@ -32,7 +32,7 @@ func isLostResponse(status int) bool { return status == http.StatusBadGateway ||
 // balancer must retry all reads, and writes that have an Idempotency-Key. Other writes must be
 // delivered only once.
 func TestLostResponse(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, f *fixture) {
+	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		for _, c := range []struct {
 			method, key string
 			wantRetry   bool
@@ -154,7 +154,7 @@ func TestOverload(t *testing.T) {
 // TestRetryOn503 checks that a request is retried on another node if a node passes its health check
 // but responds 503, which can happen just after a restart.
 func TestRetryOn503(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, f *fixture) {
+	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		for i, method := range []string{"POST", "DELETE", "GET"} { // a different node fails for each method
 			rejections := new(atomic.Int64)
 			f.nodes[i].setHandler(func(w http.ResponseWriter, _ *http.Request) {
@@ -178,7 +178,7 @@ func TestRetryOn503(t *testing.T) {
 // TestRetryOnRefusedConnection checks that every kind of request reaches the last live node when the
 // other two refuse connections.
 func TestRetryOnRefusedConnection(t *testing.T) {
-	forEachBalancer(t, func(t *testing.T, f *fixture) {
+	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
 		f.nodes[0].kill()
 		f.nodes[1].kill()
 		for _, method := range []string{"PUT", "POST", "DELETE", "GET"} {

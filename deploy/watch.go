@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -25,6 +26,8 @@ type NGINXWatcher struct {
 	Path string
 	// Reload makes NGINX reload the file.
 	Reload func(context.Context) error
+	// TLS verifies the nodes if Balancer.TLS is set.
+	TLS *tls.Config
 	// Interval is the time between checks, and the timeout of each check. The default is 1s.
 	Interval time.Duration
 	Logger   *slog.Logger
@@ -37,7 +40,7 @@ const failureThreshold = 5
 // Run checks the nodes until ctx is done. It returns an error only if Balancer is invalid.
 func (w *NGINXWatcher) Run(ctx context.Context) error {
 	interval := cmp.Or(w.Interval, time.Second)
-	client := &http.Client{Timeout: interval, Transport: &http.Transport{DisableKeepAlives: true}}
+	client := &http.Client{Timeout: interval, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: w.TLS}}
 	b := w.Balancer
 	failures := make([]int, len(b.Nodes)) // consecutive failed checks per node
 	var activeConfig []byte
@@ -49,7 +52,7 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 		var checks sync.WaitGroup
 		for i, n := range b.Nodes {
 			checks.Go(func() {
-				err := checkReady(ctx, client, n)
+				err := checkReady(ctx, client, b.URL(n))
 				if err == nil {
 					failures[i] = 0
 				} else if !errors.Is(err, syscall.ECONNREFUSED) {
@@ -93,8 +96,8 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 }
 
 // checkReady returns nil if the node's readiness check succeeds.
-func checkReady(ctx context.Context, client *http.Client, n Node) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+"/readyz", nil)
+func checkReady(ctx context.Context, client *http.Client, baseURL string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/readyz", nil)
 	if err != nil {
 		return err
 	}
