@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -21,6 +22,10 @@ type balancerCmd struct {
 	User     string        `help:"User and group that the load balancer switches to if started as root."`
 	Deadline time.Duration `help:"The --deadline setting of the nodes." env:"QUIPU_DEADLINE" default:"5s"`
 	Watch    string        `help:"NGINX only: keep this configuration file in sync with node readiness." placeholder:"FILE"`
+
+	AssumeTokens     bool `help:"Do not contact the nodes to confirm that they require tokens." group:"credentials"`
+	Insecure         bool `help:"Allow listening beyond loopback without tokens." env:"QUIPU_INSECURE" group:"credentials"`
+	balancerTLSFlags `embed:"" group:"credentials"`
 }
 
 func (*balancerCmd) Help() string {
@@ -33,36 +38,60 @@ HAProxy checks node readiness itself. NGINX cannot, so run this command as root 
 
   quipu balancer nginx --nodes db1,db2,db3 --user www-data --watch /etc/nginx/nginx.conf
 
-NGINX needs its stream module (Debian package libnginx-mod-stream).`
+NGINX needs its stream module (Debian package libnginx-mod-stream).
+
+To listen beyond loopback, the nodes must require tokens, and this command asks them to confirm that.
+The load balancer itself needs no token.
+
+If the nodes use TLS, pass --tls-cert, --tls-key and --tls-ca. HTTP is then decrypted, so that it can
+be retried, and encrypted again for the nodes. The Redis protocol passes through encrypted.`
 }
 
 // Run prints the configuration, or keeps it up to date until SIGINT or SIGTERM.
 func (c *balancerCmd) Run(ctx context.Context) error {
-	b := deploy.Balancer{HTTP: withWildcardHost(c.HTTP), RESP: withWildcardHost(c.RESP), User: c.User, Deadline: c.Deadline}
-	for i, text := range c.Nodes {
-		n, err := parseNode(text, i)
-		if err != nil {
-			return &exitError{exitUsage, err}
-		}
-		b.Nodes = append(b.Nodes, n)
+	if c.Watch != "" && c.Kind != "nginx" {
+		return usageErrorf("--watch is only for nginx; HAProxy checks node readiness itself")
 	}
-
-	if c.Watch != "" {
-		if c.Kind != "nginx" {
-			return usageErrorf("--watch is only for nginx; HAProxy checks node readiness itself")
-		}
-		w := deploy.NGINXWatcher{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
-		return w.Run(ctx)
+	b, err := c.balancer()
+	if err != nil {
+		return &exitError{exitUsage, err}
 	}
-
 	write := b.HAProxy
 	if c.Kind == "nginx" {
 		write = b.NGINX
 	}
-	if err := write(os.Stdout); err != nil {
+	var config bytes.Buffer
+	if err := write(&config); err != nil {
 		return &exitError{exitUsage, err}
 	}
-	return nil
+	if exposed := !isLoopback(b.HTTP) || !isLoopback(b.RESP); exposed && !c.Insecure && !c.AssumeTokens {
+		if err := checkTokensRequired(ctx, b); err != nil {
+			return err
+		}
+	}
+	if c.Watch == "" {
+		_, err := config.WriteTo(os.Stdout)
+		return err
+	}
+
+	w := deploy.NGINXWatcher{Balancer: b, Path: c.Watch, Reload: c.reload, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+	if w.TLS, err = trustFor(b.TLS).tlsConfig(); err != nil {
+		return &exitError{exitUsage, err}
+	}
+	return w.Run(ctx)
+}
+
+func (c *balancerCmd) balancer() (b deploy.Balancer, err error) {
+	b = deploy.Balancer{HTTP: withWildcardHost(c.HTTP), RESP: withWildcardHost(c.RESP), User: c.User, Deadline: c.Deadline}
+	for i, text := range c.Nodes {
+		n, err := parseNode(text, i)
+		if err != nil {
+			return b, err
+		}
+		b.Nodes = append(b.Nodes, n)
+	}
+	b.TLS, err = c.files()
+	return b, err
 }
 
 // reload signals the running NGINX to reread the watched configuration file.

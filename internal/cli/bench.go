@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
+	"net/url"
 	"os"
 	"time"
 
@@ -15,7 +19,7 @@ import (
 type benchCmd struct {
 	tenantFlags
 	API         string        `help:"Protocol to benchmark." enum:"http,resp" default:"http"`
-	RESP        string        `help:"Redis protocol address, for --api resp." env:"QUIPU_RESP" default:"127.0.0.1:6380" placeholder:"ADDR"`
+	RESP        string        `help:"Address for --api resp (default: port 6380 of the first server)." env:"QUIPU_RESP" placeholder:"ADDR"`
 	Rate        int           `help:"Adds per second; 0 sends as fast as the server responds." default:"1000"`
 	Duration    time.Duration `help:"Duration of the load." default:"10s"`
 	Connections int           `help:"Number of concurrent connections." default:"50"`
@@ -27,7 +31,7 @@ type benchCmd struct {
 func (*benchCmd) Help() string {
 	return `With a nonzero --rate, latency is measured from the time at which each request was scheduled, so
 it includes queuing during server stalls. Adds with an unknown outcome are retried only over HTTP
-with --ids.
+with --ids. The Redis protocol uses TLS if the first server does.
 
 The counters are read before and after the run. The exit code is 5 if they grew by less than the
 acknowledged adds, or by more than the adds that may have been applied.`
@@ -45,6 +49,30 @@ func (c *benchCmd) validate() error {
 	)
 }
 
+func (c *benchCmd) config() (loadgen.Config, error) {
+	base, err := c.endpoint().clientConfig()
+	if err != nil {
+		return loadgen.Config{}, err
+	}
+	cl, err := client.New(base)
+	if err != nil {
+		return loadgen.Config{}, err
+	}
+	first, err := url.Parse(cl.Servers()[0])
+	if err != nil {
+		return loadgen.Config{}, err
+	}
+	cfg := loadgen.Config{
+		Servers: c.Server, Token: base.Token, TLS: base.TLS, Tenant: c.Tenant, Timeout: c.Timeout,
+		API: c.API, RESPAddr: cmp.Or(c.RESP, net.JoinHostPort(first.Hostname(), "6380")),
+		Rate: c.Rate, Duration: c.Duration, Connections: c.Connections, BatchSize: c.Batch, Counters: c.Counters, RequestIDs: c.IDs,
+	}
+	if first.Scheme == "https" {
+		cfg.RESPTLS = cmp.Or(base.TLS, new(tls.Config))
+	}
+	return cfg, nil
+}
+
 func (c *benchCmd) Run(ctx context.Context) error {
 	if err := c.validate(); err != nil {
 		return err
@@ -53,20 +81,22 @@ func (c *benchCmd) Run(ctx context.Context) error {
 		return err
 	}
 
-	statusLine := newProgress()
-	report, err := loadgen.Run(ctx, loadgen.Config{
-		Servers: c.Server, Tenant: c.Tenant, Timeout: c.Timeout, API: c.API, RESPAddr: c.RESP,
-		Rate: c.Rate, Duration: c.Duration, Connections: c.Connections, BatchSize: c.Batch, Counters: c.Counters, RequestIDs: c.IDs,
-		OnProgress: func(elapsed time.Duration, adds int64) {
-			statusLine.update("%3.0f s  %d adds/s", elapsed.Seconds(), adds)
-		},
-	})
-	statusLine.clear()
-	if errors.Is(err, client.ErrNoServer) {
-		return &exitError{exitNoServer, err}
-	}
+	cfg, err := c.config()
 	if err != nil {
 		return err
+	}
+	statusLine := newProgress()
+	cfg.OnProgress = func(elapsed time.Duration, adds int64) {
+		statusLine.update("%3.0f s  %d adds/s", elapsed.Seconds(), adds)
+	}
+	report, err := loadgen.Run(ctx, cfg)
+	statusLine.clear()
+	if err != nil {
+		e := c.endpoint()
+		if c.API == "resp" && errors.Is(err, client.ErrNoServer) { // checkReady has reached --server
+			e.servers, e.serverFlag = []string{cfg.RESPAddr}, "resp"
+		}
+		return e.explain(err)
 	}
 
 	if !c.JSON {

@@ -10,7 +10,6 @@ import (
 	"iter"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -22,70 +21,47 @@ type serverFlags struct {
 	Server  []string      `help:"Servers, as host:port or URL." env:"QUIPU_SERVER" default:"127.0.0.1:8080" placeholder:"ADDR"`
 	Timeout time.Duration `help:"Time limit for a request, including its retries." default:"10s"`
 	JSON    bool          `help:"Print the result as JSON."`
+
+	credentialFlags `embed:"" envprefix:"QUIPU_" group:"credentials"`
+}
+
+func (f *serverFlags) endpoint() endpoint {
+	return endpoint{credentialFlags: f.credentialFlags, servers: f.Server, serverFlag: "server"}
 }
 
 // clientFor returns a client for the tenant. Unlike client.New, it rejects an empty tenant or server
 // list, so that an unset shell variable cannot make a command such as tenant delete act on a default.
 func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
-	if len(f.Server) == 0 {
-		return nil, usageErrorf("--server (or QUIPU_SERVER) is empty, must be host:port or a URL")
-	}
 	if err := quipu.ValidateTenant(tenant); err != nil {
 		return nil, &exitError{exitUsage, err}
 	}
-	cl, err := client.New(client.Config{Servers: f.Server, Tenant: tenant, Timeout: f.Timeout, FailFast: true})
-	if err != nil {
-		return nil, &exitError{exitUsage, err}
-	}
-	return cl, nil
+	return f.endpoint().newClient(client.Config{Tenant: tenant, Timeout: f.Timeout, FailFast: true})
 }
 
-func (f *serverFlags) serverList() string { return strings.Join(f.Server, ", ") }
+// explain adds a remedy to a client's error; see endpoint.explain.
+func (f *serverFlags) explain(err error) error { return f.endpoint().explain(err) }
 
-// explainNoServer replaces a connection failure with noServerError. It returns other errors unchanged,
-// including a connection failure after an attempt that may have been applied.
-func (f *serverFlags) explainNoServer(err error) error {
-	if errors.Is(err, client.ErrNoServer) && !errors.Is(err, quipu.ErrUnknown) {
-		return f.noServerError()
-	}
-	return err
-}
-
-func (f *serverFlags) noServerError() error {
-	return &exitError{exitNoServer, fmt.Errorf("no server at %s; start one with quipu serve, or set --server or QUIPU_SERVER", f.serverList())}
-}
-
-// send makes an administrative request that package client does not support. It tries the servers
-// in order until one responds, and returns the body if the status is 200. It does not apply
-// --timeout, because a backup can take arbitrarily long.
+// send makes an administrative request for which package client has no method, and returns the body
+// if the status is 200. It does not apply --timeout, because a backup can take arbitrarily long.
 func (f *serverFlags) send(ctx context.Context, method, path string) (io.ReadCloser, error) {
-	cl, err := f.clientFor(quipu.DefaultTenant) // converts the addresses to base URLs
+	cl, err := f.clientFor(quipu.DefaultTenant)
 	if err != nil {
 		return nil, err
 	}
-	var errs []error
-	for _, baseURL := range cl.Servers() {
-		req, err := http.NewRequestWithContext(ctx, method, baseURL+path, nil)
-		if err != nil {
-			return nil, err
-		}
-		resp, err := http.DefaultClient.Do(req)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		if resp.StatusCode == http.StatusOK {
-			return resp.Body, nil
-		}
-		const maxErrorBytes = 1 << 20
-		var problem struct{ Detail string }
-		if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
-			problem.Detail = resp.Status
-		}
-		resp.Body.Close()
-		return nil, fmt.Errorf("%s %s: %s", method, path, problem.Detail)
+	resp, err := cl.Send(ctx, method, path)
+	if err != nil {
+		return nil, f.explain(err)
 	}
-	return nil, fmt.Errorf("%w: %w", f.noServerError(), errors.Join(errs...))
+	if resp.StatusCode == http.StatusOK {
+		return resp.Body, nil
+	}
+	defer resp.Body.Close()
+	const maxErrorBytes = 1 << 20
+	var problem struct{ Detail string }
+	if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
+		return nil, f.explain(&quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("%s %s: %s", method, path, resp.Status)})
+	}
+	return nil, fmt.Errorf("%s %s: %s", method, path, problem.Detail)
 }
 
 // call is like send, but applies --timeout and decodes the JSON body into response.
@@ -116,7 +92,7 @@ func printAll[T any](f *serverFlags, entries iter.Seq2[T, error], format func(T)
 	for entry, err := range entries {
 		switch {
 		case err != nil:
-			return f.explainNoServer(err)
+			return f.explain(err)
 		case f.JSON:
 			err = encoder.Encode(entry)
 		default:
@@ -145,7 +121,7 @@ func (f *tenantFlags) checkReady(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return f.explainNoServer(cl.Ready(ctx))
+	return f.explain(cl.Ready(ctx))
 }
 
 // retryFlags let the user run a write command again without applying the write twice.

@@ -28,7 +28,7 @@ func (c *clockStatusCmd) Run(ctx context.Context) error {
 	}
 	clock, err := cl.Clock(ctx)
 	if err != nil {
-		return c.explainNoServer(err)
+		return c.explain(err)
 	}
 	fmt.Printf("log time    %s\nwall clock  %s\n", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
 	if clock.Warning != "" {
@@ -66,7 +66,7 @@ func (c *clockResetCmd) Run(ctx context.Context) error {
 	}
 	clock, err := cl.Clock(ctx)
 	if err != nil {
-		return c.explainNoServer(err)
+		return c.explain(err)
 	}
 	warnIfLocalClockDiffers(clock.WallTime)
 	question := fmt.Sprintf("Set log time from %s to %s?", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
@@ -77,7 +77,7 @@ func (c *clockResetCmd) Run(ctx context.Context) error {
 		return errNotConfirmed
 	}
 	if err := cl.ResetClock(ctx); err != nil {
-		return c.explainNoServer(err)
+		return c.explain(err)
 	}
 	if c.JSON {
 		return c.printResponse(ctx, http.MethodGet, "/v1/clock")

@@ -50,7 +50,7 @@ func (c *getCmd) Run(ctx context.Context) error {
 	op := quipu.Op{Kind: quipu.KindGet, Name: c.Name}
 	result, err := cl.Do(ctx, op)
 	if err != nil {
-		return c.explainNoServer(err)
+		return c.explain(err)
 	}
 	if !result.Existed {
 		return fmt.Errorf("counter %q not found in tenant %q", c.Name, cl.Tenant())
@@ -119,7 +119,7 @@ func (f *writeFlags) write(ctx context.Context, op quipu.Op) error {
 	op.Options.ID = f.requestID(cl)
 	result, err := cl.Do(ctx, op)
 	if err != nil {
-		return f.explainNoServer(withRetryHint(err, op.Options.ID))
+		return f.explain(withRetryHint(err, op.Options.ID))
 	}
 	return f.printResult(op, result)
 }

@@ -14,6 +14,7 @@ var helpGroups = []kong.Group{
 	{Key: "data", Title: "Data:"},
 	{Key: "admin", Title: "Administration and tools:"},
 
+	{Key: "credentials", Title: "Tokens and TLS:"},
 	{Key: "api", Title: "Client API:"},
 	{Key: "access", Title: "Access control:"},
 	{Key: "request-ids", Title: "Request IDs:"},

@@ -98,7 +98,7 @@ func (c *importCmd) Run(ctx context.Context) error {
 		}
 	}
 	if c.Follow {
-		return accesslog.Follow(ctx, cfg, c.Files, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		return c.explain(accesslog.Follow(ctx, cfg, c.Files, slog.New(slog.NewTextHandler(os.Stderr, nil))))
 	}
 	return c.importAll(ctx, cfg, statusLine)
 }
@@ -115,7 +115,7 @@ func (c *importCmd) connect(ctx context.Context) (*client.Client, error) {
 	if c.Follow {
 		timeout = c.Timeout
 	}
-	return client.New(client.Config{Servers: c.Server, Tenant: c.Tenant, Timeout: timeout, FailFast: c.Follow, NoIDs: true})
+	return c.endpoint().newClient(client.Config{Tenant: c.Tenant, Timeout: timeout, FailFast: c.Follow, NoIDs: true})
 }
 
 // importAll imports each log up to its current end. A bad log does not keep the others from being imported.
@@ -140,7 +140,7 @@ func (c *importCmd) importAll(ctx context.Context, cfg accesslog.Config, statusL
 		case err != nil && ctx.Err() != nil:
 			return errors.Join(append(errs, errors.New("interrupted; run the same command to resume"))...)
 		case fromServer:
-			return errors.Join(append(errs, fmt.Errorf("%w; run the same command to resume", c.explainNoServer(err)))...)
+			return errors.Join(append(errs, c.explain(fmt.Errorf("%w; run the same command to resume", err)))...)
 		case errors.Is(err, accesslog.ErrSourceMismatch):
 			err = fmt.Errorf("%w; to count all of it as a separate log, use --source with a new name", err)
 		}

@@ -78,7 +78,7 @@ func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
 	case errors.Is(err, quipu.ErrUnknown):
 		return fmt.Errorf("%w\nthis command is idempotent, so it is safe to run it again", err)
 	case err != nil:
-		return f.explainNoServer(err)
+		return f.explain(err)
 	case f.JSON:
 		return json.NewEncoder(os.Stdout).Encode(map[string]int64{jsonKey: n})
 	}

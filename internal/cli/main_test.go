@@ -75,9 +75,12 @@ const serveArgs = "serve --node n1 --http 127.0.0.1:0 --resp 127.0.0.1:0 --segme
 
 // startNode runs a node until the test ends, and points QUIPU_SERVER and QUIPU_RESP at it. It
 // returns the node's HTTP address as host:port.
-func startNode(t *testing.T) (httpAddr string) {
+func startNode(t *testing.T) (httpAddr string) { return startNodeWithFlags(t, "") }
+
+// startNodeWithFlags is like startNode, with further flags for quipu serve.
+func startNodeWithFlags(t *testing.T, flags string) (httpAddr string) {
 	t.Helper()
-	cmd := quipuCommand(t, serveArgs)
+	cmd := quipuCommand(t, serveArgs+" "+flags)
 	cmd.Stderr = t.Output()
 	banner, err := cmd.StdoutPipe()
 	if err != nil {
@@ -88,7 +91,7 @@ func startNode(t *testing.T) (httpAddr string) {
 	}
 	t.Cleanup(func() { cmd.Wait() }) // the end of the test's context kills the process
 	for lines := bufio.NewScanner(banner); lines.Scan(); {
-		if _, addr, ok := strings.Cut(lines.Text(), "http://"); ok {
+		if _, addr, ok := strings.Cut(lines.Text(), "://"); ok {
 			httpAddr = addr
 		}
 		if _, respAddr, ok := strings.Cut(lines.Text(), "Redis protocol "); ok {

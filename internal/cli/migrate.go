@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -24,6 +23,9 @@ type migrateCmd struct {
 	SettleTime     time.Duration `help:"Delay between the last write and the final comparison." default:"10s"`
 	SkipRequestIDs bool          `name:"skip-request-ids" help:"Do not copy request IDs. A retry sent to the target then counts again."`
 	JSON           bool          `help:"Print the report as JSON."`
+
+	Source credentialFlags `embed:"" prefix:"from-" envprefix:"QUIPU_FROM_" group:"credentials"`
+	Target credentialFlags `embed:"" prefix:"to-" envprefix:"QUIPU_TO_" group:"credentials"`
 }
 
 func (*migrateCmd) Help() string {
@@ -35,7 +37,10 @@ and nothing is written. After copying, the clusters are compared. To resume an i
 migration, run the same command again.
 
 To shorten the downtime, migrate once while the source is live. Then stop the writes, and migrate
-again with --mirror to copy the changes.`
+again with --mirror to copy the changes.
+
+Each cluster has its own token and TLS flags. QUIPU_TOKEN is not used, so that one cluster never
+receives the other's token.`
 }
 
 // maxDifferencesShown is the number of differences that are listed individually.
@@ -48,11 +53,11 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 			return usageErrorf("--tenant %s: reserved tenants cannot be migrated", tenant)
 		}
 	}
-	from, err := connectCluster(ctx, "--from", c.From)
+	from, err := connectCluster(ctx, endpoint{credentialFlags: c.Source, servers: c.From, serverFlag: "from", prefix: "from-"})
 	if err != nil {
 		return err
 	}
-	to, err := connectCluster(ctx, "--to", c.To)
+	to, err := connectCluster(ctx, endpoint{credentialFlags: c.Target, servers: c.To, serverFlag: "to", prefix: "to-"})
 	if err != nil {
 		return err
 	}
@@ -93,6 +98,8 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 		return &exitError{exitMismatch, fmt.Errorf("%w; stop all writes to both clusters and run again with --mirror", err)}
 	case errors.Is(err, migrate.ErrConflict):
 		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --mode, --skip-request-ids)", err)
+	case errors.Is(err, quipu.ErrForbidden):
+		return fmt.Errorf("%w; both tokens need the admin permission for all tenants", err)
 	case err != nil:
 		return fmt.Errorf("%w; run the same command to resume", err)
 	case c.JSON:
@@ -106,15 +113,19 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	return nil
 }
 
-// connectCluster checks that one of the servers is ready and returns a client for them. The flag
-// name is used in errors.
-func connectCluster(ctx context.Context, flag string, servers []string) (*client.Client, error) {
-	probe, err := client.New(client.Config{Servers: servers, Timeout: 10 * time.Second, FailFast: true})
+// connectCluster checks that one of the servers is ready and accepts the token, and returns a client
+// for them.
+func connectCluster(ctx context.Context, e endpoint) (*client.Client, error) {
+	probe, err := e.newClient(client.Config{Timeout: 10 * time.Second, FailFast: true})
 	if err != nil {
-		return nil, usageErrorf("%s: %w", flag, err)
+		return nil, fmt.Errorf("--%s: %w", e.serverFlag, err)
 	}
 	if err := probe.Ready(ctx); err != nil {
-		return nil, &exitError{exitNoServer, fmt.Errorf("%s %s: %w", flag, strings.Join(servers, ","), err)}
+		return nil, &exitError{exitNoServer, fmt.Errorf("--%s: %w", e.serverFlag, e.explain(err))}
 	}
-	return client.New(client.Config{Servers: servers, Timeout: time.Minute, NoIDs: true})
+	// Readiness needs no token. Any other error of this request is left for the migration to report.
+	if _, err := probe.TenantMode(ctx); errors.Is(err, quipu.ErrUnauthenticated) {
+		return nil, fmt.Errorf("--%s: %w", e.serverFlag, e.explain(err))
+	}
+	return e.newClient(client.Config{Timeout: time.Minute, NoIDs: true})
 }

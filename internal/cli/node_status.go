@@ -27,7 +27,8 @@ type nodeStatusCmd struct {
 
 func (*nodeStatusCmd) Help() string {
 	return `With a name, prints that node's counters, even if the node is down, and their values before and
-after its last restart by quipu up.
+after its last restart by quipu up. If quipu up is running and no server is specified, it asks that
+cluster.
 
 Without a name, prints the processes that quipu up is running. If there are none, or if a server is
 specified, prints the counters of all nodes.`
@@ -35,11 +36,14 @@ specified, prints the counters of all nodes.`
 
 func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 	local, localErr := supervisor.ReadCurrentStatus(c.Data)
-	if c.Name != "" {
-		return c.printNode(ctx, local)
-	}
 	explicitServer := hasFlag(command, "server") || os.Getenv("QUIPU_SERVER") != ""
 	localRunning := local != nil && local.PID != 0
+	if c.Name != "" {
+		if localRunning && !explicitServer {
+			c.useLocalCluster(local)
+		}
+		return c.printNode(ctx, local)
+	}
 	if explicitServer || !localRunning {
 		err := c.printAllNodes(ctx)
 		if err == nil {
@@ -54,6 +58,14 @@ func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 		return json.NewEncoder(os.Stdout).Encode(local)
 	}
 	return local.WriteTable(os.Stdout)
+}
+
+// useLocalCluster makes the command connect to the cluster that quipu up is running.
+func (c *nodeStatusCmd) useLocalCluster(local *supervisor.Status) {
+	c.Server, c.trustFlags = []string{local.URL(local.HTTP)}, trustFor(local.TLS)
+	for _, n := range local.Nodes { // in case the first address is down
+		c.Server = append(c.Server, local.URL(n.HTTP))
+	}
 }
 
 // hasFlag reports whether the flag was given on the command line.

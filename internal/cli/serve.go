@@ -189,7 +189,7 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader) erro
 	if c.LogFormat == "json" { // log collectors often merge standard output into the log
 		cfg.Logger.Info("node started", "node", n.Name(), "version", cfg.Version, "http", n.HTTPAddr(), "resp", n.RESPAddr())
 	} else {
-		printNodeBanner(n, cfg.Version)
+		printNodeBanner(n, cfg.Version, cfg.Access.AuthFile != "")
 	}
 
 	failure := c.waitForShutdown(ctx, n, cfg.Logger)
@@ -235,23 +235,27 @@ func (c *serveCmd) waitForShutdown(ctx context.Context, n *node.Node, logger *sl
 	return nil
 }
 
-func printNodeBanner(n *node.Node, version string) {
+func printNodeBanner(n *node.Node, version string, needsToken bool) {
 	location, durability := n.StorageInfo()
 	fmt.Printf(`quipu %s, node %s
   HTTP           %s
   Redis protocol %s
   counters in    %s (%s)
 `, version, n.Name(), n.HTTPURL(), n.RESPAddr(), location, durability)
-	printExamples(n.HTTPURL(), n.RESPAddr())
+	printExamples(n.HTTPURL(), n.RESPAddr(), needsToken)
 }
 
 // printExamples prints commands that increment a counter over each protocol.
-func printExamples(httpURL, respAddr string) {
+func printExamples(httpURL, respAddr string, needsToken bool) {
 	host, port, _ := net.SplitHostPort(respAddr)
 	curl, redisCLI := "curl", "redis-cli"
 	if strings.HasPrefix(httpURL, "https:") {
 		curl += " --cacert CA-FILE"
 		redisCLI += " --tls --cacert CA-FILE"
+	}
+	if needsToken {
+		curl += ` -H "Authorization: Bearer $QUIPU_TOKEN"`
+		redisCLI = "REDISCLI_AUTH=$QUIPU_TOKEN " + redisCLI
 	}
 	if host != "127.0.0.1" {
 		redisCLI += " -h " + host

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/charmbracelet/x/term"
@@ -31,14 +32,14 @@ func (c *tenantListCmd) Run(ctx context.Context) error {
 	fmt.Fprintln(w, "TENANT\tMODE")
 	for name, err := range cl.Tenants(ctx) {
 		if err != nil {
-			return c.explainNoServer(err)
+			return c.explain(err)
 		}
 		tenant, err := cl.WithTenant(name)
 		if err != nil {
 			return err
 		}
 		if modes[name], err = tenant.TenantMode(ctx); err != nil {
-			return c.explainNoServer(err)
+			return c.explain(err)
 		}
 		fmt.Fprintf(w, "%s\t%s\n", name, modes[name])
 	}
@@ -60,7 +61,7 @@ func (c *tenantSetCmd) Run(ctx context.Context) error {
 		return err
 	}
 	if err := cl.SetTenantMode(ctx, c.Mode); err != nil {
-		return c.explainNoServer(err)
+		return c.explain(err)
 	}
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(httpapi.TenantMode{Mode: c.Mode})
@@ -85,13 +86,13 @@ func (c *tenantDeleteCmd) Run(ctx context.Context) error {
 		if !term.IsTerminal(os.Stdin.Fd()) {
 			return usageErrorf("deleting tenant %q cannot be undone; confirm with --yes", c.Name)
 		}
-		if !confirm(ctx, fmt.Sprintf("Permanently delete all data of tenant %q at %s?", c.Name, c.serverList())) {
+		if !confirm(ctx, fmt.Sprintf("Permanently delete all data of tenant %q at %s?", c.Name, strings.Join(c.Server, ", "))) {
 			return errNotConfirmed
 		}
 	}
 	id := c.requestID(cl)
 	if err := cl.DeleteTenant(ctx, id); err != nil {
-		return c.explainNoServer(withRetryHint(err, id))
+		return c.explain(withRetryHint(err, id))
 	}
 	if c.JSON {
 		return json.NewEncoder(os.Stdout).Encode(map[string]string{"deleted": c.Name})

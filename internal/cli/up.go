@@ -30,21 +30,23 @@ type upCmd struct {
 	HTTPPort int    `help:"HTTP port for clients; nodes use the following ports. 0 picks free ports." default:"8080" placeholder:"PORT"`
 	RESPPort int    `help:"Redis protocol port for clients, assigned like --http-port." default:"6380" placeholder:"PORT"`
 	PeerPort int    `help:"Peer port of the first node." default:"7380" placeholder:"PORT"`
-	Debug    string `help:"Run the first node under the Delve debugger, listening on this address." placeholder:"ADDR"`
+	Debug    string `help:"Run the first node under the Delve debugger, on this loopback address." placeholder:"ADDR"`
 	Detach   bool   `help:"Run in the background, and return once the cluster is ready." short:"d"`
 
 	Deadline time.Duration `help:"Time limit for each request." env:"QUIPU_DEADLINE" default:"5s"`
 
 	MemoryLimit byteSize `help:"Memory for all nodes together (default: 80% of the cgroup limit, or half of RAM)." env:"QUIPU_MEMORY_LIMIT"`
 
-	detectFlags   `embed:"" group:"detect"`
-	databaseFlags `embed:""`
+	upSecurityFlags `embed:"" group:"credentials"`
+	detectFlags     `embed:"" group:"detect"`
+	databaseFlags   `embed:""`
 }
 
 func (*upCmd) Help() string {
 	return `Starts the nodes and a load balancer as local processes, and restarts any that exit or hang.
 Events are printed and appended to DIR/events.jsonl. The current state is in DIR/cluster.json, and
-process logs are in DIR/log.
+process logs are in DIR/log. All processes listen only on 127.0.0.1. To serve other machines, use
+quipu serve and quipu balancer.
 
 SIGTERM or Ctrl-C shuts down gracefully. A second signal exits immediately, which does not lose
 acknowledged writes. Use quipu down to stop a cluster that runs in the background.`
@@ -55,6 +57,13 @@ const startTimeout = 2 * time.Minute
 
 // Run keeps the cluster running until SIGINT or SIGTERM.
 func (c *upCmd) Run(ctx context.Context) error {
+	if c.Debug != "" && !isLoopback(c.Debug) {
+		return usageErrorf("--debug is %s, must be a loopback address: the debugger lets any client run code", c.Debug)
+	}
+	security, err := c.security()
+	if err != nil {
+		return &exitError{exitUsage, err}
+	}
 	db, err := c.databaseFlags.database(slog.New(slog.DiscardHandler))
 	if err != nil {
 		return &exitError{exitUsage, err}
@@ -66,7 +75,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 	}
 
 	if supervisor.Running(c.Data) {
-		return c.reportRunning(ctx, dbLocation)
+		return c.reportRunning(ctx, dbLocation, security)
 	}
 	previous, err := supervisor.ReadStatus(c.Data)
 	usedDatabase := err == nil && previous.Database != ""
@@ -87,7 +96,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 	cfg, err := supervisor.LocalCluster{
 		MemoryBytes: func(nodes int) (int64, error) { return memoryLimit(c.MemoryLimit, nodes) },
 
-		Dir: c.Data, Binary: binary, Nodes: c.Nodes, Balancer: c.LB, Debug: c.Debug,
+		Dir: c.Data, Binary: binary, Nodes: c.Nodes, Balancer: c.LB, Debug: c.Debug, Security: security,
 		HTTPPort: c.HTTPPort, RESPPort: c.RESPPort, PeerPort: c.PeerPort, Database: dbLocation, Deadline: c.Deadline, Flags: c.nodeArgs(),
 	}.Config()
 	if portErr, ok := errors.AsType[*supervisor.PortError](err); ok {
@@ -100,7 +109,7 @@ func (c *upCmd) Run(ctx context.Context) error {
 	cfg.Detection = detect
 
 	if c.Detach {
-		return c.detach(ctx, binary)
+		return c.detach(ctx, binary, security)
 	}
 	cfg.OnEvent = func(e supervisor.Event) { fmt.Println(e) }
 	s, err := supervisor.New(cfg)
@@ -129,13 +138,17 @@ func cancelOnTerminalClose(ctx context.Context) context.Context {
 	return ctx
 }
 
-// reportRunning handles quipu up on a cluster that is already running. With --detach and the same
-// database location, it lists the ignored settings and waits for readiness. Otherwise it fails.
-func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
+// reportRunning handles quipu up on a cluster that is already running. With --detach, the same
+// database location and all requested protection, it lists the ignored settings and waits for
+// readiness. Otherwise it fails.
+func (c *upCmd) reportRunning(ctx context.Context, dbLocation string, security supervisor.Security) error {
 	status, err := supervisor.ReadStatus(c.Data)
 	if err == nil && status.Database != dbLocation {
 		return fmt.Errorf("%s: already up, using %s; quipu down --data %s stops it",
 			c.Data, cmp.Or(status.Database, "the embedded store"), c.Data)
+	}
+	if err == nil && (security.AuthFile != "" && security.AuthFile != status.AuthFile || security.TLS != nil && status.TLS == nil) {
+		return fmt.Errorf("%s: already up without the requested token file or TLS; quipu down --data %s stops it", c.Data, c.Data)
 	}
 	if err != nil || !c.Detach {
 		return &exitError{exitPermanent, fmt.Errorf("%s: already up; quipu down --data %s stops it", c.Data, c.Data)}
@@ -150,7 +163,7 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 		for _, n := range status.Nodes {
 			names = append(names, n.Name)
 		}
-		fmt.Println(supervisor.ShrinkInstructions(c.Data, status.HTTP, names, c.Nodes))
+		fmt.Println(supervisor.ShrinkInstructions(c.Data, status.URL(status.HTTP), names, c.Nodes))
 	}
 	return c.waitReady(ctx, anyPID, func() error {
 		if !supervisor.Running(c.Data) {
@@ -203,7 +216,7 @@ func (c *upCmd) nodeArgs() []string {
 }
 
 // detach reruns this command as a background process and waits until the cluster is ready.
-func (c *upCmd) detach(ctx context.Context, binary string) error {
+func (c *upCmd) detach(ctx context.Context, binary string, security supervisor.Security) error {
 	path := filepath.Join(c.Data, "log", "up.log")
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -219,8 +232,9 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 	if c.MemoryLimit != 0 {
 		args = append(args, "--memory-limit", fmt.Sprint(c.MemoryLimit))
 	}
-	cmd := exec.Command(binary, append([]string{"up"}, args...)...)
-	cmd.Stdout, cmd.Stderr = log, log
+	securityArgs, env := detachedSecurity(security)
+	cmd := exec.Command(binary, slices.Concat([]string{"up"}, args, securityArgs)...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = env, log, log
 	cmd.SysProcAttr = supervisor.DetachedProcAttr()
 	if err := cmd.Start(); err != nil {
 		return err
@@ -284,15 +298,12 @@ func (c *upCmd) printBanner(s *supervisor.Status) error {
 	if err := s.WriteTable(os.Stdout); err != nil {
 		return err
 	}
-	_, respPort, _ := net.SplitHostPort(s.RESP)
 	fmt.Printf(`
-  HTTP           http://%s
+  HTTP           %s
   Redis protocol %s
   data and logs  %s
-try
-  curl -X POST http://%s/v1/tenants/default/counters/hits/add -d '{"delta":5}'
-  redis-cli -p %s incr hits
-`, s.HTTP, s.RESP, c.Data, s.HTTP, respPort)
+`, s.URL(s.HTTP), s.RESP, c.Data)
+	printExamples(s.URL(s.HTTP), s.RESP, s.AuthFile != "")
 	// A node that is waiting for a restart has PID 0, and "kill -9 0" would kill the user's shell.
 	if i := slices.IndexFunc(s.Nodes, func(n *supervisor.ProgramStatus) bool { return n.PID != 0 }); i >= 0 {
 		fmt.Printf("  kill -9 %d   # node %s restarts without losing a count\n", s.Nodes[i].PID, s.Nodes[i].Name)

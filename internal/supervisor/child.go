@@ -25,7 +25,8 @@ type child struct {
 	*Program
 	supervisor *Supervisor
 	isNode     bool
-	client     *http.Client
+	// probeClient is for health checks, and client is for all other requests.
+	probeClient, client *http.Client
 
 	// These fields are owned by run, and by stop after run returns. While monitorHealth is running,
 	// it owns startTimeout, recovery, readyAt and slowStartNoted.
@@ -52,7 +53,8 @@ const (
 func newChild(s *Supervisor, p *Program, isNode bool) *child {
 	t := &s.cfg.Timing
 	return &child{
-		Program: p, supervisor: s, isNode: isNode, client: newHTTPClient(t.HealthPeriod), startTimeout: t.StartTimeout,
+		Program: p, supervisor: s, isNode: isNode, startTimeout: t.StartTimeout,
+		probeClient: newProbeClient(t.HealthPeriod), client: s.newAPIClient(t.HealthPeriod),
 		restartBackoff: backoff.ExponentialBackOff{InitialInterval: t.InitialBackoff, Multiplier: 2, MaxInterval: t.MaxBackoff},
 	}
 }
@@ -158,6 +160,7 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 // reason on hung and returns.
 func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 	t := &c.supervisor.cfg.Timing
+	defer c.probeClient.CloseIdleConnections()
 	defer c.client.CloseIdleConnections()
 	responded := false     // the process has passed at least one health check
 	failures := 0          // consecutive failed health checks
@@ -256,11 +259,11 @@ func (c *child) checkReadiness(ctx context.Context) {
 // probe sends a GET request to the process. Unless the status is 200, it returns an error that
 // includes the response body.
 func (c *child) probe(ctx context.Context, path string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.HTTP+path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.supervisor.url(c.HTTP)+path, nil)
 	if err != nil {
 		return err
 	}
-	resp, err := c.client.Do(req)
+	resp, err := c.probeClient.Do(req)
 	if err != nil {
 		return err
 	}

@@ -87,11 +87,11 @@ func (s *Supervisor) watchLeases(ctx context.Context) {
 
 // waitForClusterID polls the nodes until one of them returns the cluster ID or ctx is done.
 func (s *Supervisor) waitForClusterID(ctx context.Context) (string, error) {
-	client := newHTTPClient(s.cfg.Timing.HealthPeriod)
+	client := s.newAPIClient(s.cfg.Timing.HealthPeriod)
 	defer client.CloseIdleConnections()
 	for {
 		for _, n := range s.cfg.Nodes {
-			if id, err := fetchClusterID(ctx, client, n.HTTP); err == nil {
+			if id, err := fetchClusterID(ctx, client, s.url(n.HTTP)); err == nil {
 				return id, nil
 			}
 		}
@@ -103,8 +103,8 @@ func (s *Supervisor) waitForClusterID(ctx context.Context) (string, error) {
 	}
 }
 
-func fetchClusterID(ctx context.Context, client *http.Client, addr string) (string, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/status", nil)
+func fetchClusterID(ctx context.Context, client *http.Client, baseURL string) (string, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/v1/status", nil)
 	if err != nil {
 		return "", err
 	}

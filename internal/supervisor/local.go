@@ -49,6 +49,8 @@ type LocalCluster struct {
 	Deadline time.Duration
 	// MemoryBytes, if not nil, returns the memory limit that the given number of nodes share equally.
 	MemoryBytes func(nodes int) (int64, error)
+	// Security configures tokens and TLS.
+	Security Security
 	// Flags are additional quipu serve flags for every node.
 	Flags []string
 	// PeerProxy, if not nil, maps a node's peer listen address to the address that other nodes dial.
@@ -138,7 +140,7 @@ func (l LocalCluster) Config() (Config, error) {
 	}
 	l.Flags = slices.Concat(l.Flags, memoryFlags)
 
-	cfg := Config{Dir: l.Dir, Database: l.Database}
+	cfg := Config{Dir: l.Dir, Database: l.Database, Security: l.Security}
 	for _, name := range nodes {
 		cfg.Nodes = append(cfg.Nodes, l.nodeProgram(name, http[name], resp[name], peer, advertised))
 	}
@@ -293,19 +295,19 @@ func (l LocalCluster) nodeNames(prev *Status, nodeDirs []string) (names []string
 	}
 	slices.SortFunc(names, byNumber)
 	if want != 0 && want < len(names) {
-		addr := net.JoinHostPort(loopback, strconv.Itoa(l.HTTPPort))
-		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), ShrinkInstructions(l.Dir, addr, names, want))
+		url := l.Security.url(net.JoinHostPort(loopback, strconv.Itoa(l.HTTPPort)))
+		return nil, fmt.Errorf("%s holds %d nodes. %s", l.Dir, len(names), ShrinkInstructions(l.Dir, url, names, want))
 	}
 	return names, nil
 }
 
 // ShrinkInstructions returns the commands that shrink the cluster in dir to size nodes. Starting fewer
 // nodes is not enough, because the missing nodes would remain members and count as dead.
-func ShrinkInstructions(dir, httpAddr string, nodes []string, size int) string {
+func ShrinkInstructions(dir, httpURL string, nodes []string, size int) string {
 	text := fmt.Sprintf("To shrink the cluster from %d nodes to %d, run these commands while all %[1]d are up:\n", len(nodes), size)
 	var dirs []string
 	for _, name := range slices.Backward(nodes[size:]) {
-		text += fmt.Sprintf("  quipu node remove %s --server http://%s\n", name, httpAddr)
+		text += fmt.Sprintf("  quipu node remove %s --server %s\n", name, httpURL)
 		dirs = append(dirs, filepath.Join(dir, name))
 	}
 	return text + fmt.Sprintf("  quipu down --data %s\n  rm -r %s\nThen start it with --nodes %d.", dir, strings.Join(dirs, " "), size)
@@ -357,7 +359,7 @@ func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[
 			command = append(command, "--bootstrap") // has no effect if the cluster already exists
 		}
 	}
-	command = append(command, l.Flags...)
+	command = slices.Concat(command, l.Security.NodeArgs(), l.Flags)
 	p := Program{Name: name, Command: command, HTTP: http, RESP: resp, Peer: peer[name], LivePath: "/livez", ReadyPath: "/readyz"}
 	if l.Debug != "" && name == "n1" {
 		p.UnderDebugger = true
@@ -374,7 +376,7 @@ func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Prog
 	if err != nil {
 		return nil, err
 	}
-	b := deploy.Balancer{HTTP: http, RESP: resp, Deadline: l.Deadline, Foreground: true}
+	b := deploy.Balancer{HTTP: http, RESP: resp, TLS: l.Security.TLS, Deadline: l.Deadline, Foreground: true}
 	for _, n := range nodes {
 		b.Nodes = append(b.Nodes, deploy.Node{Name: n.Name, HTTP: n.HTTP, RESP: n.RESP})
 	}
@@ -390,7 +392,9 @@ func (l LocalCluster) balancerProgram(http, resp string, nodes []Program) (*Prog
 		}
 	} else {
 		p.Command = []string{executable, "-db", "-f", path}
-		err = writeConfig(path, b.HAProxy)
+		if b.TLS, err = linkKeyPair(b.TLS, filepath.Join(l.Dir, "haproxy")); err == nil {
+			err = writeConfig(path, b.HAProxy)
+		}
 	}
 	if err != nil {
 		return nil, err

@@ -55,7 +55,7 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 		// If the exited node was the leader, the others respond only after an election.
 		ctx, cancel := context.WithTimeout(ctx, housekeepingPeriod)
 		defer cancel()
-		client := newHTTPClient(noTimeout)
+		client := c.supervisor.newAPIClient(noTimeout)
 		defer client.CloseIdleConnections()
 		for _, peer := range c.supervisor.children {
 			if !peer.isNode || peer == c || !peer.ready.Load() {
@@ -76,7 +76,7 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 	downtime := time.Since(rec.exitTime)
 	before := <-rec.baseline // beginRecovery's fetch has a timeout
-	client := newHTTPClient(housekeepingPeriod)
+	client := c.supervisor.newAPIClient(housekeepingPeriod)
 	defer client.CloseIdleConnections()
 	after, err := c.fetchCounters(ctx, client, c.HTTP)
 	for deadline := time.Now().Add(restoreReportTimeout); err != nil && time.Now().Before(deadline); {
@@ -129,7 +129,7 @@ func (c *child) doHousekeeping(ctx context.Context) {
 
 // fetchCounters fetches c's node counters from the node at addr, which may be any cluster member.
 func (c *child) fetchCounters(ctx context.Context, client *http.Client, addr string) (Counters, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/nodes/"+url.PathEscape(c.Name)+"/counters", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.supervisor.url(addr)+"/v1/nodes/"+url.PathEscape(c.Name)+"/counters", nil)
 	if err != nil {
 		return nil, err
 	}

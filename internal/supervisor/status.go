@@ -16,6 +16,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/quipudb/quipu/deploy"
 	"github.com/quipudb/quipu/internal/store/raftstore/datadir"
 )
 
@@ -36,6 +37,9 @@ type Status struct {
 	Database string `json:"database,omitempty"`
 	// Detection is the failure detection backend: membership, etcd or zookeeper.
 	Detection string `json:"detection"`
+	// AuthFile and TLS are the settings of the same names in Security.
+	AuthFile string      `json:"authFile,omitempty"`
+	TLS      *deploy.TLS `json:"tls,omitempty"`
 	// HTTP and RESP are the client addresses: the load balancer's, or else the first node's.
 	HTTP     string           `json:"http"`
 	RESP     string           `json:"resp"`
@@ -135,6 +139,9 @@ func (s *Status) programs() []*ProgramStatus {
 	}
 	return append(slices.Clip(s.Nodes), s.Balancer)
 }
+
+// URL returns the base URL for one of the cluster's HTTP addresses.
+func (s *Status) URL(addr string) string { return Security{TLS: s.TLS}.url(addr) }
 
 // BalancesHTTPOnly reports whether the load balancer cannot proxy the Redis protocol. In that case
 // s.RESP is the first node's address.
@@ -252,7 +259,7 @@ func (s *Status) WriteTable(w io.Writer) error {
 		if p.PID != 0 {
 			process = strconv.Itoa(p.PID)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\thttp://%s\t%s\t%d\t%s\n", p.Name, p.State, process, p.HTTP, cmp.Or(p.RESP, "-"), p.Restarts, restore)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\n", p.Name, p.State, process, s.URL(p.HTTP), cmp.Or(p.RESP, "-"), p.Restarts, restore)
 	}
 	if s.BalancesHTTPOnly() {
 		fmt.Fprintln(t, httpOnlyNotice)

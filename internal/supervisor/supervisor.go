@@ -18,8 +18,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -62,6 +60,8 @@ type Config struct {
 	Database string
 	// Detection selects the failure detection backend. It must match the nodes' setting.
 	Detection detection.Config
+	// Security describes how to connect to the programs.
+	Security Security
 	// OnEvent, if not nil, is called for each event, never concurrently. It must not wait for the
 	// supervisor.
 	OnEvent func(Event)
@@ -152,21 +152,8 @@ func New(cfg Config) (*Supervisor, error) {
 	if cfg.Balancer != nil {
 		s.children = append(s.children, newChild(s, cfg.Balancer, false))
 	}
-	s.members = memberlease.NewClient(newHTTPClient(noTimeout), addrs...)
+	s.members = memberlease.NewClient(s.newAPIClient(noTimeout), cfg.Security.scheme(), addrs)
 	return s, nil
-}
-
-// noTimeout is the timeout of an HTTP client whose requests are limited only by their contexts.
-const noTimeout = 0
-
-// newHTTPClient returns a client for local processes, which ignores proxy settings. It reuses its
-// connection, so that a node at its connection limit still passes health checks.
-func newHTTPClient(timeout time.Duration) *http.Client {
-	return &http.Client{Timeout: timeout, Transport: &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
-		MaxIdleConnsPerHost: 1,
-		DisableCompression:  true,
-	}}
 }
 
 // Run starts all programs and keeps them running until ctx is done. It then stops them and returns
@@ -225,6 +212,7 @@ func (s *Supervisor) initialStatus() Status {
 	status := Status{
 		PID: os.Getpid(), Started: time.Now(), State: StateStarting, Database: s.cfg.Database,
 		Detection: cmp.Or(s.cfg.Detection.Backend, detection.Membership),
+		TLS:       s.cfg.Security.TLS, AuthFile: s.cfg.Security.AuthFile,
 	}
 	prev, err := ReadStatus(s.cfg.Dir)
 	if err != nil || prev.Database != s.cfg.Database {
@@ -272,7 +260,7 @@ func (s *Supervisor) pollMembership(ctx context.Context) (*memberlease.Membershi
 		if s.cfg.Balancer != nil {
 			entryPoint = *s.cfg.Balancer
 		}
-		detail := fmt.Sprintf("HTTP http://%s, Redis protocol %s", entryPoint.HTTP, cmp.Or(entryPoint.RESP, s.cfg.Nodes[0].RESP))
+		detail := fmt.Sprintf("HTTP %s, Redis protocol %s", s.url(entryPoint.HTTP), cmp.Or(entryPoint.RESP, s.cfg.Nodes[0].RESP))
 		if s.cfg.Balancer != nil && s.cfg.Balancer.RESP == "" {
 			detail += ". " + httpOnlyNotice
 		}

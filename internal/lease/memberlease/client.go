@@ -47,13 +47,15 @@ const (
 // Client fetches a cluster's membership over HTTP. It is safe for concurrent use.
 type Client struct {
 	client *http.Client
+	scheme string
 	mu     sync.Mutex
 	addrs  []string // in the order to try them; guarded by mu
 }
 
-// NewClient returns a Client for the nodes at the given HTTP addresses (host:port).
-func NewClient(client *http.Client, addrs ...string) *Client {
-	return &Client{client: client, addrs: slices.Clone(addrs)}
+// NewClient returns a Client for the nodes at the given HTTP addresses (host:port). The scheme is
+// http or https.
+func NewClient(client *http.Client, scheme string, addrs []string) *Client {
+	return &Client{client: client, scheme: scheme, addrs: slices.Clone(addrs)}
 }
 
 // Fetch returns the membership from the first node that has a reliable view. The next call tries the
@@ -95,7 +97,7 @@ func (c *Client) prefer(addr string) {
 func (c *Client) fetchFrom(ctx context.Context, addr string) (*Membership, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/nodes", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.scheme+"://"+addr+"/v1/nodes", nil)
 	if err != nil {
 		return nil, err
 	}

@@ -57,7 +57,7 @@ func TestConformance(t *testing.T) {
 		c := &fakeCluster{members: map[string]Member{}}
 		server := httptest.NewServer(c)
 		t.Cleanup(server.Close)
-		members := NewClient(server.Client(), strings.TrimPrefix(server.URL, "http://"))
+		members := NewClient(server.Client(), "http", []string{server.Listener.Addr().String()})
 		return leasetest.WatcherHarness{
 			Watcher: &Watcher{Fetch: members.Fetch, Period: time.Millisecond},
 			Start:   func(h lease.Holder) { c.set(Member{Name: h.Node, Incarnation: h.Incarnation, State: stateAlive}) },
@@ -122,7 +122,7 @@ func TestFetch(t *testing.T) {
 	follower := serve("follower", healthyBody)
 	leader = serve("leader", healthyBody)
 
-	m := NewClient(http.DefaultClient, broken, leaderless, follower, leader)
+	m := NewClient(http.DefaultClient, "http", []string{broken, leaderless, follower, leader})
 	for range 2 {
 		if membership, err := m.Fetch(t.Context()); err != nil || membership.Leader != "l" {
 			t.Fatalf("got %+v, %v; want leader l", membership, err)
@@ -134,12 +134,12 @@ func TestFetch(t *testing.T) {
 
 	// A table store node never has a leader, and must not be skipped.
 	tableStoreNode := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
-	membership, err := NewClient(http.DefaultClient, leaderless, tableStoreNode).Fetch(t.Context())
+	membership, err := NewClient(http.DefaultClient, "http", []string{leaderless, tableStoreNode}).Fetch(t.Context())
 	if err != nil || membership.Nodes[0].Name != "e" {
 		t.Errorf("table store: got %+v, %v; want node e", membership, err)
 	}
 
-	_, err = NewClient(http.DefaultClient, broken, leaderless).Fetch(t.Context())
+	_, err = NewClient(http.DefaultClient, "http", []string{broken, leaderless}).Fetch(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "no known leader") || !strings.Contains(err.Error(), broken) {
 		t.Errorf("got %v, want an error with the cause for each node", err)
 	}

@@ -121,7 +121,7 @@ func (s *simulation) configure() error {
 	for _, n := range s.cluster.Nodes {
 		nodeAddrs = append(nodeAddrs, n.HTTP)
 	}
-	s.members = memberlease.NewClient(&http.Client{Timeout: pollTimeout}, nodeAddrs...)
+	s.members = memberlease.NewClient(&http.Client{Timeout: pollTimeout}, "http", nodeAddrs)
 	writeAddrs := nodeAddrs
 	if s.cluster.Balancer != nil {
 		writeAddrs = []string{s.cluster.Balancer.HTTP}

@@ -10,6 +10,7 @@ package loadgen
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -37,6 +38,10 @@ type Config struct {
 	Timeout  time.Duration // time limit for an HTTP request, including retries
 	API      string        // "http" or "resp"
 	RESPAddr string        // host:port, used if API is "resp"
+
+	Token   string      // access token for both protocols, or empty
+	TLS     *tls.Config // as in client.Config
+	RESPTLS *tls.Config // nil if RESP does not use TLS
 
 	Rate        int           // adds per second, or 0 for no limit
 	Duration    time.Duration // how long to start new batches
@@ -98,12 +103,14 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, maxLatencyMicros, 3) }
 
 func (g *generator) newClient() (*client.Client, error) {
-	return client.New(client.Config{Servers: g.Servers, Tenant: g.Tenant, Timeout: g.Timeout, FailFast: true, NoIDs: true})
+	return client.New(client.Config{
+		Servers: g.Servers, Token: g.Token, TLS: g.TLS, Tenant: g.Tenant, Timeout: g.Timeout, FailFast: true, NoIDs: true,
+	})
 }
 
 func (g *generator) connect(ctx context.Context) (sender, error) {
 	if g.API == "resp" {
-		return dialRESP(ctx, g.RESPAddr, g.Tenant, g.RequestIDs)
+		return dialRESP(ctx, &g.Config)
 	}
 	cl, err := g.newClient()
 	if err != nil {

@@ -3,6 +3,7 @@ package loadgen
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -17,35 +18,51 @@ import (
 // respSender pipelines INCR commands on one Redis protocol connection, and reconnects after an I/O
 // error. It only understands single-line replies.
 type respSender struct {
-	addr, tenant string
-	ids          *quipu.IDSource // nil if request IDs are disabled
-	conn         net.Conn        // nil while disconnected
-	in           *bufio.Reader
-	out          []byte
+	cfg  *Config
+	ids  *quipu.IDSource // nil if request IDs are disabled
+	conn net.Conn        // nil while disconnected
+	in   *bufio.Reader
+	out  []byte
 }
 
-func dialRESP(ctx context.Context, addr, tenant string, ids bool) (*respSender, error) {
-	r := &respSender{addr: addr, tenant: tenant}
-	if ids {
+func dialRESP(ctx context.Context, cfg *Config) (*respSender, error) {
+	r := &respSender{cfg: cfg}
+	if cfg.RequestIDs {
 		r.ids = quipu.NewIDSource(nil)
 	}
 	return r, r.dial(ctx)
 }
 
 func (r *respSender) dial(ctx context.Context) error {
-	conn, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", r.addr)
+	dialer := &net.Dialer{Timeout: 5 * time.Second}
+	dial := dialer.DialContext
+	if r.cfg.RESPTLS != nil {
+		dial = (&tls.Dialer{NetDialer: dialer, Config: r.cfg.RESPTLS}).DialContext
+	}
+	conn, err := dial(ctx, "tcp", r.cfg.RESPAddr)
 	if err != nil {
-		return fmt.Errorf("%w at %s: %w", client.ErrNoServer, r.addr, err)
+		return fmt.Errorf("%w at %s: %w", client.ErrNoServer, r.cfg.RESPAddr, err)
 	}
 	r.conn, r.in = conn, bufio.NewReaderSize(conn, 64<<10)
-	r.out = appendCommand(r.out[:0], "SELECT", r.tenant)
-	if _, err := conn.Write(r.out); err != nil {
-		r.close()
-		return err
+	if r.cfg.Token != "" {
+		if err := r.expectOK("AUTH", r.cfg.Token); err != nil {
+			// A server that does not know AUTH repeats its argument.
+			return errors.New(strings.ReplaceAll(err.Error(), r.cfg.Token, "[token]"))
+		}
 	}
-	reply, err := r.readReply()
+	return r.expectOK("SELECT", r.cfg.Tenant)
+}
+
+// expectOK sends a command, and closes the connection unless the reply is OK.
+func (r *respSender) expectOK(command, arg string) error {
+	r.out = appendCommand(r.out[:0], command, arg)
+	_, err := r.conn.Write(r.out)
+	var reply string
+	if err == nil {
+		reply, err = r.readReply()
+	}
 	if err == nil && reply != "+OK" {
-		err = errors.New("SELECT: " + reply)
+		err = errors.New(command + ": " + reply)
 	}
 	if err != nil {
 		r.close()

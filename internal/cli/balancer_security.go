@@ -1,0 +1,146 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/deploy"
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
+)
+
+// balancerTLSFlags configure TLS for a load balancer and its connections to the nodes.
+type balancerTLSFlags struct {
+	certificateFlags
+	TLSCA         string `name:"tls-ca" help:"PEM CA that verifies the nodes; required with --tls-cert." env:"QUIPU_TLS_CA" placeholder:"FILE"`
+	TLSServerName string `help:"DNS name in every node's certificate (default: the first in --tls-cert)." env:"QUIPU_TLS_SERVER_NAME"`
+}
+
+// files returns the TLS settings with absolute paths, or nil without a certificate. It reads the
+// certificate only if it needs the default server name, so the paths may be those of another machine.
+func (f *balancerTLSFlags) files() (*deploy.TLS, error) {
+	switch {
+	case f.TLSCert == "" && f.TLSKey == "":
+		return nil, nil
+	case f.TLSCert == "" || f.TLSKey == "":
+		return nil, errors.New("set both --tls-cert and --tls-key, or neither")
+	case f.TLSCA == "":
+		return nil, errors.New("--tls-ca is required to verify the nodes; for a self-signed certificate, pass the certificate itself")
+	}
+	t := &deploy.TLS{CertFile: f.TLSCert, KeyFile: f.TLSKey, CAFile: f.TLSCA, ServerName: f.TLSServerName}
+	for _, path := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
+		var err error
+		if *path, err = filepath.Abs(*path); err != nil {
+			return nil, err
+		}
+	}
+	if t.ServerName != "" {
+		return t, nil
+	}
+	pair, err := readKeyPair(t)
+	if err != nil {
+		return nil, err
+	}
+	if len(pair.Leaf.DNSNames) == 0 {
+		return nil, fmt.Errorf("%s has no DNS name, and load balancers cannot verify IP addresses: add a name such as localhost", f.TLSCert)
+	}
+	t.ServerName = strings.Replace(pair.Leaf.DNSNames[0], "*", "quipu", 1) // any label matches a wildcard
+	return t, nil
+}
+
+func readKeyPair(t *deploy.TLS) (*tls.Certificate, error) {
+	var files credentialReader
+	chain, key := files.read(t.CertFile), files.read(t.KeyFile)
+	if files.err != nil {
+		return nil, files.err
+	}
+	return tlsconfig.ParseKeyPair(chain, key)
+}
+
+// trustFor returns the flags that verify nodes as the load balancer does. t may be nil.
+func trustFor(t *deploy.TLS) trustFlags {
+	if t == nil {
+		return trustFlags{}
+	}
+	return trustFlags{TLSCA: t.CAFile, TLSServerName: t.ServerName}
+}
+
+// verifyKeyPair checks that a client with the given configuration would accept the certificate.
+func verifyKeyPair(t *deploy.TLS, config *tls.Config) error {
+	pair, err := readKeyPair(t)
+	if err != nil {
+		return err
+	}
+	options := x509.VerifyOptions{DNSName: config.ServerName, Roots: config.RootCAs, Intermediates: x509.NewCertPool()}
+	for _, der := range pair.Certificate[1:] {
+		if cert, err := x509.ParseCertificate(der); err == nil { // ParseKeyPair has checked it
+			options.Intermediates.AddCert(cert)
+		}
+	}
+	if _, err := pair.Leaf.Verify(options); err != nil {
+		return fmt.Errorf("verify %s against %s: %w", t.CertFile, t.CAFile, err)
+	}
+	return nil
+}
+
+// isLoopback reports whether a listen address accepts connections only from this machine.
+func isLoopback(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	ip, _ := netip.ParseAddr(host) // the zero Addr is not a loopback address
+	return host == "localhost" || ip.IsLoopback()
+}
+
+// checkTokensRequired returns an error unless every node rejects a request without a token. A node on
+// loopback may run without tokens, and a load balancer would expose it to the network.
+func checkTokensRequired(ctx context.Context, b deploy.Balancer) error {
+	const remedy = "pass --insecure on a trusted network"
+	for _, n := range b.Nodes {
+		e := endpoint{credentialFlags: credentialFlags{trustFlags: trustFor(b.TLS)}, servers: []string{b.URL(n)}, serverFlag: "nodes"}
+		cl, err := e.newClient(client.Config{})
+		if err != nil {
+			return err
+		}
+		status, err := statusWithoutToken(ctx, cl)
+		switch {
+		case status == http.StatusUnauthorized:
+			continue
+		case status == http.StatusOK, status == http.StatusForbidden: // only a node without tokens checks Host
+			return usageErrorf("node %s does not require tokens, so every client of the load balancer would be an administrator: "+
+				"start the node with --auth-file, listen on 127.0.0.1 with --http and --resp, or %s", n.HTTP, remedy)
+		case e.findTLSServer() != "":
+			return usageErrorf("node %s requires TLS: pass --tls-cert, --tls-key and --tls-ca", n.HTTP)
+		case err == nil:
+			err = fmt.Errorf("status %d", status)
+		}
+		return &exitError{exitNoServer, fmt.Errorf("cannot confirm that node %s requires tokens: %w\n"+
+			"start the node first, pass --assume-tokens to skip this check, or %s", n.HTTP, err, remedy)}
+	}
+	return nil
+}
+
+// statusWithoutToken returns the HTTP status of a request that needs a token if the node has any.
+func statusWithoutToken(ctx context.Context, cl *client.Client) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	defer cl.CloseIdle()
+	resp, err := cl.Send(ctx, http.MethodGet, "/v1/status")
+	switch {
+	case errors.Is(err, quipu.ErrUnauthenticated):
+		return http.StatusUnauthorized, nil
+	case errors.Is(err, quipu.ErrForbidden):
+		return http.StatusForbidden, nil
+	case err != nil:
+		return 0, err
+	}
+	return resp.StatusCode, resp.Body.Close()
+}

@@ -1,0 +1,190 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/network/tlsconfig"
+)
+
+// trustFlags say how to verify a server's certificate. Embed them with an envprefix tag.
+type trustFlags struct {
+	TLSCA         string `name:"tls-ca" help:"PEM CA that verifies the servers (default: the system's CAs)." env:"TLS_CA" placeholder:"FILE"`
+	TLSServerName string `help:"Name in the servers' certificates (default: the host of each server)." env:"TLS_SERVER_NAME"`
+}
+
+// tlsConfig returns nil if neither flag is set.
+func (f trustFlags) tlsConfig() (*tls.Config, error) {
+	if f == (trustFlags{}) {
+		return nil, nil
+	}
+	var files credentialReader
+	config, err := tlsconfig.Client(files.read(f.TLSCA), nil, nil)
+	if files.err != nil {
+		return nil, files.err
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", f.TLSCA, err)
+	}
+	config.ServerName = f.TLSServerName
+	return config, nil
+}
+
+// tokenFlags supply an access token. Embed them with an envprefix tag.
+type tokenFlags struct {
+	Token     string `help:"Access token; prefer the variable or the file." env:"TOKEN" placeholder:"TOKEN"`
+	TokenFile string `help:"File containing the access token." env:"TOKEN_FILE" placeholder:"FILE"`
+}
+
+// token returns the token, or "" if there is none. prefix is the flags' prefix, such as "from-".
+func (f *tokenFlags) token(prefix string) (string, error) {
+	token, path := f.Token, f.TokenFile
+	if token != "" && path != "" {
+		// A flag overrides the variable of the other flag, as it overrides its own.
+		tokenInEnv, pathInEnv := token == os.Getenv(envName(prefix+"token")), path == os.Getenv(envName(prefix+"token-file"))
+		switch {
+		case tokenInEnv == pathInEnv:
+			return "", fmt.Errorf("use --%stoken or --%[1]stoken-file, not both", prefix)
+		case pathInEnv:
+			path = ""
+		}
+	}
+	if path == "" {
+		return token, nil
+	}
+	var files credentialReader
+	token = strings.TrimSpace(string(files.read(path)))
+	if pathErr, ok := errors.AsType[*os.PathError](files.err); ok {
+		files.err = pathErr.Err // omit the path, which may be a token that was given to the wrong flag
+	}
+	if files.err != nil {
+		return "", fmt.Errorf("--%stoken-file: %w", prefix, files.err)
+	}
+	return token, nil
+}
+
+// envName returns the environment variable of a flag.
+func envName(flag string) string {
+	return "QUIPU_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
+// credentialFlags are shared by all commands that contact a server. Embed them with an envprefix tag.
+type credentialFlags struct {
+	tokenFlags
+	trustFlags
+}
+
+// endpoint is a cluster that a command connects to.
+type endpoint struct {
+	credentialFlags
+	servers []string
+	// serverFlag is the flag that lists the servers, and prefix is the prefix of the credential flags.
+	serverFlag, prefix string
+}
+
+// clientConfig returns a configuration with the servers and the credentials.
+func (e endpoint) clientConfig() (client.Config, error) {
+	token, tokenErr := e.token(e.prefix)
+	tlsConfig, tlsErr := e.tlsConfig()
+	if err := errors.Join(tokenErr, tlsErr); err != nil {
+		return client.Config{}, &exitError{exitUsage, err}
+	}
+	return client.Config{Servers: e.servers, Token: token, TLS: tlsConfig}, nil
+}
+
+// newClient returns a client with the endpoint's servers and credentials, and config's other settings.
+func (e endpoint) newClient(config client.Config) (*client.Client, error) {
+	if len(e.servers) == 0 {
+		return nil, usageErrorf("--%s is empty, must be host:port or a URL", e.serverFlag)
+	}
+	base, err := e.clientConfig()
+	if err != nil {
+		return nil, err
+	}
+	config.Servers, config.Token, config.TLS = base.Servers, base.Token, base.TLS
+	cl, err := client.New(config)
+	if err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	return cl, nil
+}
+
+// explain adds a remedy to an error that was caused by the address, the token or the TLS settings. A
+// connection failure gets the exit code exitNoServer, unless an earlier attempt may have been applied.
+func (e endpoint) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	if remedy := e.remedy(err); remedy != "" {
+		err = fmt.Errorf("%w\n%s", err, remedy)
+	}
+	if !errors.Is(err, client.ErrNoServer) || errors.Is(err, quipu.ErrUnknown) {
+		return err
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		err = fmt.Errorf("no server at %s; start one with quipu serve, or set --%s", strings.Join(e.servers, ", "), e.serverFlag)
+	}
+	return &exitError{exitNoServer, err}
+}
+
+func (e endpoint) remedy(err error) string {
+	_, unknownCA := errors.AsType[x509.UnknownAuthorityError](err)
+	_, wrongName := errors.AsType[x509.HostnameError](err)
+	_, unverified := errors.AsType[*tls.CertificateVerificationError](err)
+	switch {
+	case errors.Is(err, quipu.ErrUnauthenticated) && e.tokenFlags == tokenFlags{}:
+		return fmt.Sprintf("pass a token in %s or with --%stoken-file", envName(e.prefix+"token"), e.prefix)
+	case errors.Is(err, quipu.ErrUnauthenticated):
+		return "the token may be mistyped, expired or revoked; see quipu token list"
+	case errors.Is(err, quipu.ErrForbidden) && e.tokenFlags != tokenFlags{}:
+		return "check the token's permissions and tenants with quipu token list"
+	case wrongName:
+		return fmt.Sprintf("connect by a name that is in the certificate, or pass that name with --%stls-server-name", e.prefix)
+	case unknownCA:
+		return fmt.Sprintf("pass the CA that issued the server's certificate with --%stls-ca or %s", e.prefix, envName(e.prefix+"tls-ca"))
+	case unverified:
+		return fmt.Sprintf("check the server's certificate, this machine's clock and --%stls-ca", e.prefix)
+	case errors.Is(err, http.ErrSchemeMismatch):
+		return fmt.Sprintf("the server does not use TLS: use an http:// address, without --%stls-ca", e.prefix)
+	case errors.Is(err, client.ErrNoServer):
+		return ""
+	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
+		if host := e.findTLSServer(); host != "" {
+			return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --%stls-ca for a private CA", e.serverFlag, host, e.prefix)
+		}
+	}
+	return ""
+}
+
+// findTLSServer returns the first server that is addressed with http but completes a TLS handshake, or
+// "". The response to plain HTTP cannot show this, because HAProxy just closes the connection.
+func (e endpoint) findTLSServer() (host string) {
+	cl, err := e.newClient(client.Config{})
+	if err != nil {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	dialer := tls.Dialer{NetDialer: new(net.Dialer), Config: tlsconfig.Probe()}
+	for _, server := range cl.Servers() {
+		if u, err := url.Parse(server); err == nil && u.Scheme == "http" {
+			if conn, err := dialer.DialContext(ctx, "tcp", u.Host); err == nil {
+				conn.Close()
+				return u.Host
+			}
+		}
+	}
+	return ""
+}

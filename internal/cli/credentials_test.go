@@ -1,0 +1,144 @@
+package cli
+
+import (
+	"crypto/x509"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/testutil/testcert"
+)
+
+// secureFiles are the files of a node with tokens and TLS.
+type secureFiles struct {
+	testcert.Files
+	authFile string
+	// admin and reader are the paths of files that hold a token. The reader has only the default tenant.
+	admin, reader string
+}
+
+func newSecureFiles(t *testing.T) secureFiles {
+	dir := t.TempDir()
+	f := secureFiles{
+		Files:    testcert.NewAuthority(t).WriteFiles(t, dir, func(c *x509.Certificate) { c.DNSNames = []string{"quipu.test"} }),
+		authFile: filepath.Join(dir, "tokens.json"), admin: filepath.Join(dir, "admin"), reader: filepath.Join(dir, "reader"),
+	}
+	for path, token := range map[string]auth.Token{
+		f.admin:  {Name: "admin", Permission: auth.Admin, AllTenants: true},
+		f.reader: {Name: "reader", Permission: auth.Read, Tenants: []string{"default"}},
+	} {
+		secret, err := auth.Create(f.authFile, token)
+		if err == nil {
+			err = os.WriteFile(path, []byte(secret+"\n"), 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return f
+}
+
+func (f secureFiles) serveFlags() string {
+	return " --auth-file " + f.authFile + " --tls-cert " + f.Cert + " --tls-key " + f.Key
+}
+
+func readToken(t *testing.T, path string) string {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(data))
+}
+
+// TestCredentials checks every way of contacting a server with valid, missing and wrong credentials.
+func TestCredentials(t *testing.T) {
+	f, other := newSecureFiles(t), newSecureFiles(t)
+	target := startNodeWithFlags(t, other.serveFlags())
+	addr := startNodeWithFlags(t, f.serveFlags())
+	log := filepath.Join(t.TempDir(), "access.log")
+	if err := os.WriteFile(log, []byte(`h - - [1] "GET / HTTP/1.1" 200 1`+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	const bench = "bench --duration 50ms --connections 2"
+	ca, admin := " --tls-ca "+f.CA, " --token-file "+f.admin
+	run(t, "health"+ca, 0)
+	for _, args := range []string{"add hits", "clock status", "node list", "backup file", "import " + log, bench, bench + " --api resp"} {
+		run(t, args+ca+admin, 0)
+		expectExit(t, args+ca, exitFailure, "pass a token in QUIPU_TOKEN")
+		expectExit(t, args+admin+" --tls-ca "+other.CA, exitNoServer, "pass the CA")
+		expectExit(t, args+admin, exitFailure, "use --server https://"+addr)
+	}
+	expectExit(t, "get hits --tls-server-name other.test"+ca+admin, exitNoServer, "--tls-server-name")
+	expectOutput(t, "get hits --tls-server-name quipu.test"+ca+admin, "1")
+
+	migrate := "migrate --settle-time 1ms --from " + addr + " --from-tls-ca " + f.CA + " --from-token-file " + f.admin +
+		" --to " + target + " --to-tls-ca " + other.CA
+	expectExit(t, migrate, exitFailure, "QUIPU_TO_TOKEN")
+	t.Setenv("QUIPU_TO_TOKEN", readToken(t, other.admin))
+	expectExit(t, migrate, 0, "source and target match")
+
+	t.Setenv("QUIPU_TLS_CA", f.CA)
+	wrong := readToken(t, other.admin)
+	t.Setenv("QUIPU_TOKEN", wrong)
+	expectOutput(t, "get hits"+admin, "1") // the flag overrides the variable
+	expectExit(t, "add hits --token-file "+f.reader, exitFailure, "check the token's permissions")
+	for args, code := range map[string]int{
+		"get hits": exitFailure, "get hits --token-file " + wrong: exitUsage, "get hits --server https://:" + wrong + "@" + addr: exitUsage,
+		"get hits --token x" + admin: exitUsage, "get --help": 0,
+	} {
+		if out := run(t, args, code); strings.Contains(out, wrong) {
+			t.Errorf("quipu %s: the output contains the token: %s", args, out)
+		}
+	}
+}
+
+func TestServerWithoutTLS(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	expectExit(t, "get hits --server https://"+server.Listener.Addr().String(), exitNoServer, "does not use TLS")
+}
+
+// TestBalancerRequiresTokens checks that quipu balancer does not expose nodes without tokens by accident.
+func TestBalancerRequiresTokens(t *testing.T) {
+	f := newSecureFiles(t)
+	open, secure := startNode(t), startNodeWithFlags(t, f.serveFlags())
+	withTLS := " --tls-cert " + f.Cert + " --tls-key " + f.Key + " --tls-ca " + f.CA
+	const loopback = " --http 127.0.0.1:80 --resp [::1]:81"
+	for _, tc := range []struct {
+		args string
+		code int
+		want string
+	}{
+		{"haproxy --nodes " + open, exitUsage, "does not require tokens"},
+		{"nginx --watch file --nodes " + open, exitUsage, "does not require tokens"},
+		{"haproxy --http 127.0.0.1:80 --nodes " + open, exitUsage, "does not require tokens"},
+		{"haproxy --nodes " + open + loopback, 0, "bind 127.0.0.1:80"},
+		{"haproxy --insecure --nodes " + open, 0, "bind 0.0.0.0:8080"},
+		{"haproxy --nodes " + secure, exitUsage, "requires TLS"},
+		{"haproxy --nodes " + secure + withTLS, 0, "verifyhost quipu.test"},
+		{"nginx --nodes " + secure + ",127.0.0.1:1" + withTLS, exitNoServer, "cannot confirm"},
+		{"nginx --assume-tokens --nodes 127.0.0.1:1" + withTLS, 0, "proxy_ssl_name quipu.test"},
+	} {
+		expectExit(t, "balancer "+tc.args, tc.code, tc.want)
+	}
+}
+
+// TestUpSecurityErrors checks that quipu up rejects settings with which its cluster could not work.
+func TestUpSecurityErrors(t *testing.T) {
+	f, other := newSecureFiles(t), newSecureFiles(t)
+	pair := "--tls-cert " + f.Cert + " --tls-key " + f.Key
+	for args, want := range map[string]string{
+		"--auth-file " + f.authFile:                               "the supervisor needs a token",
+		"--auth-file " + f.authFile + " --token-file " + f.reader: "the supervisor needs a token",
+		"--tls-cert " + f.Cert:                                    "set both",
+		pair:                                                      "--tls-ca is required",
+		pair + " --tls-ca " + other.CA:                            "unknown authority",
+		"--debug :40000":                                          "must be a loopback address",
+	} {
+		expectExit(t, "up --lb none --http-port 0 --resp-port 0 --peer-port 0 "+args, exitUsage, want)
+	}
+}
