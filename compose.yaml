@@ -1,4 +1,7 @@
 # Three nodes behind HAProxy. Run make docker-up, which also builds the quipu image.
+#
+# This cluster has no tokens, so its ports are published only on 127.0.0.1. To publish them on another
+# address, add deploy/docker/compose.tokens.yaml, which requires tokens.
 x-node: &node
   image: quipu
   restart: unless-stopped
@@ -7,6 +10,9 @@ x-node: &node
 x-environment: &environment
   # Shared secret that authenticates the nodes to each other. The peer ports are not published.
   QUIPU_PEER_SECRET: ${QUIPU_PEER_SECRET:-for-the-nodes-of-this-file-only}
+  # Only the containers of this file and the loopback interface can reach the nodes.
+  QUIPU_INSECURE: "true"
+  QUIPU_ALLOWED_HOSTS: balancer
 
 services:
   n1:
@@ -50,8 +56,8 @@ services:
     image: ${HAPROXY_IMAGE:-haproxy:2.6}
     restart: unless-stopped
     ports:
-      - ${HTTP_PORT:-8080}:8080
-      - ${RESP_PORT:-6380}:6380
+      - 127.0.0.1:${HTTP_PORT:-8080}:8080
+      - 127.0.0.1:${RESP_PORT:-6380}:6380
     volumes:
       - ./deploy/docker/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro
 

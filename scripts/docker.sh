@@ -34,7 +34,7 @@ up)
 	compose up -d
 	for _ in $(seq 600); do
 		if node_ready n1 && node_ready n2 && node_ready n3; then
-			compose exec -T n1 /quipu node list
+			compose exec -T n1 /quipu node list 2>/dev/null || true # fails if the nodes require a token
 			echo "HTTP http://127.0.0.1:${HTTP_PORT:-8080}, Redis protocol 127.0.0.1:${RESP_PORT:-6380}"
 			echo "Stop the cluster with make docker-down. The data is kept."
 			exit 0

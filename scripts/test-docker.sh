@@ -86,4 +86,17 @@ echo "down and up keep the data"
 scripts/docker.sh down
 scripts/docker.sh up
 expect 7 quipu get hits
+echo "another address is published only with tokens"
+public_ip=127.0.0.2
+public() { in_netns bin/image/quipu "$@" --server "http://$public_ip:8080" --timeout 1m; }
+exit_code() { "$@" >/dev/null 2>&1 && echo 0 || echo $?; }
+expect 4 exit_code public get hits
+mkdir "$work/auth"
+token=$(bin/image/quipu token create root --auth-file "$work/auth/tokens.json" --permission admin --all-tenants)
+chown -R 65532 "$work/auth"
+export COMPOSE_FILE=compose.yaml:deploy/docker/compose.tokens.yaml AUTH_DIR=$work/auth PUBLISH_IP=$public_ip
+scripts/docker.sh up
+QUIPU_TOKEN=$token wait_until "the balancer is ready" public get hits
+QUIPU_TOKEN=$token expect 7 public get hits
+expect 1 exit_code public get hits
 echo "ok"
