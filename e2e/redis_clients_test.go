@@ -17,9 +17,9 @@ import (
 	"time"
 )
 
-// TestRedisPy checks that the unmodified redis-py client works over RESP2 and RESP3, and reconnects
-// after the node is killed and restarted. The assertions are in testdata/clients.py.
-func TestRedisPy(t *testing.T) {
+// redisPyPython returns the path of a Python interpreter that has redis-py.
+func redisPyPython(t *testing.T) string {
+	t.Helper()
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		t.Fatal(err)
@@ -28,6 +28,13 @@ func TestRedisPy(t *testing.T) {
 	if _, err := os.Stat(python); err != nil {
 		t.Fatalf("redis-py not found: %v; run scripts/install-test-deps.sh", err)
 	}
+	return python
+}
+
+// TestRedisPy checks that the unmodified redis-py client works over RESP2 and RESP3, and reconnects
+// after the node is killed and restarted. The assertions are in testdata/clients.py.
+func TestRedisPy(t *testing.T) {
+	python := redisPyPython(t)
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprintf("resp%d", protocol), func(t *testing.T) {
 			s := newServer(t)
