@@ -12,6 +12,9 @@
 //	follower      the same cluster, accessed through a follower
 //	redis-fsync   redis-server with appendfsync always
 //	redis-memory  redis-server without persistence
+//
+// The suffix +tokens makes quipu or a Redis server require a token or password, and +tls makes it use
+// TLS, as in quipu+tokens+tls. With -api http, the load comes from quipu bench, and a pipeline is a batch.
 package main
 
 import (
@@ -37,6 +40,7 @@ import (
 
 	"github.com/quipudb/quipu/bench/internal/measure"
 	"github.com/quipudb/quipu/internal/network/freeport"
+	"github.com/quipudb/quipu/internal/tool/loadgen"
 )
 
 func main() {
@@ -48,9 +52,12 @@ func main() {
 	flag.IntVar(&cfg.rounds, "rounds", 5, "number of rounds; each runs every load on every server")
 	flag.IntVar(&cfg.keys, "keys", 100_000, "number of counters to choose from at random")
 	flag.IntVar(&cfg.requests, "requests", 400_000, "requests per unpipelined run; pipelined runs send more")
+	flag.StringVar(&cfg.api, "api", "resp", "resp, or http for single Quipu nodes")
+	flag.DurationVar(&cfg.duration, "duration", 2*time.Second, "duration of each run with -api http")
 	loadSpecs := flag.String("loads", "1x1,50x1,50x16,50x128", "comma-separated loads, as connections x pipeline depth")
 	servers := flag.String("servers", "redis-fsync,quipu,redis-memory",
-		"comma-separated servers: quipu, baseline, leader, follower, redis-fsync, redis-memory; ratios are relative to the first")
+		"comma-separated servers: quipu, baseline, leader, follower, redis-fsync, redis-memory, "+
+			"with optional suffixes +tokens and +tls; ratios are relative to the first")
 	flag.Parse()
 	measure.Main("resp", func(ctx context.Context) error {
 		return measure.InDir(cfg.dir, func(dir string) error {
@@ -63,6 +70,8 @@ func main() {
 type config struct {
 	quipu, baseline, redis, dir string
 	rounds, keys, requests      int
+	api                         string
+	duration                    time.Duration
 	cluster                     *measure.Cluster
 }
 
@@ -126,6 +135,10 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 		servers = append(servers, s)
 	}
 
+	measureOnce := map[string]func(context.Context, *server, load, int) (result, error){"resp": c.measure, "http": c.measureHTTP}[c.api]
+	if measureOnce == nil {
+		return fmt.Errorf("api %q: want resp or http", c.api)
+	}
 	rates := make(map[string]map[string][]float64) // by load, then server
 	syncRatios := make(map[string][]float64)       // by server: single-client latency divided by disk sync latency
 	for round := range c.rounds {
@@ -139,7 +152,7 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 				syncMs = latencies.PercentileMs(50)
 			}
 			for _, s := range servers {
-				r, err := c.measure(ctx, s, l, round)
+				r, err := measureOnce(ctx, s, l, round)
 				if err != nil {
 					return fmt.Errorf("%s at %s: %w", s.name, l, err)
 				}
@@ -174,11 +187,11 @@ func (c *config) printTable(loads []load, names []string, rates map[string]map[s
 	base := names[0]
 	fmt.Printf("\n%-10s", "")
 	for _, n := range names {
-		fmt.Printf(" %14s", n+"/s")
+		fmt.Printf(" %18s", n+"/s")
 	}
 	for _, n := range names {
 		if n != base {
-			fmt.Printf(" %24s", n+"/"+base)
+			fmt.Printf(" %30s", n+"/"+base)
 		}
 	}
 	fmt.Println()
@@ -186,7 +199,7 @@ func (c *config) printTable(loads []load, names []string, rates map[string]map[s
 		byServer := rates[l.String()]
 		fmt.Printf("%-10s", l)
 		for _, n := range names {
-			fmt.Printf(" %14.0f", measure.Median(byServer[n]))
+			fmt.Printf(" %18.0f", measure.Median(byServer[n]))
 		}
 		for _, n := range names {
 			if n == base || len(byServer[base]) == 0 {
@@ -196,7 +209,7 @@ func (c *config) printTable(loads []load, names []string, rates map[string]map[s
 			for i := range ratios {
 				ratios[i] = byServer[n][i] / byServer[base][i]
 			}
-			fmt.Printf(" %24.2f", measure.Median(ratios))
+			fmt.Printf(" %30.2f", measure.Median(ratios))
 		}
 		fmt.Println()
 	}
@@ -206,8 +219,10 @@ func (c *config) printTable(loads []load, names []string, rates map[string]map[s
 type server struct {
 	name string
 	addr string
-	cmd  *exec.Cmd
-	log  *os.File
+	http string // empty unless the server is a single Quipu node
+	security
+	cmd *exec.Cmd
+	log *os.File
 }
 
 // start starts the named server and waits until it responds. For leader and follower, it selects a
@@ -230,21 +245,26 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 		return nil, err
 	}
 	_, port, _ := net.SplitHostPort(addr)
+	s := &server{name: name, addr: addr}
+	kind, suffixes, _ := strings.Cut(name, "+")
+	if s.security, err = newSecurity(ctx, dir, suffixes); err != nil {
+		return nil, err
+	}
 	var args []string
-	switch name {
+	switch kind {
 	case "quipu", "baseline":
 		binary := c.quipu
-		if name == "baseline" {
+		if kind == "baseline" {
 			binary = c.baseline
 		}
-		http, err := freeport.Addr()
-		if err != nil {
+		if s.http, err = freeport.Addr(); err != nil {
 			return nil, err
 		}
-		args = []string{binary, "serve", "--data", dir, "--node", "bench", "--http", http, "--resp", addr}
+		args = []string{binary, "serve", "--data", filepath.Join(dir, "data"), "--node", "bench", "--http", s.http, "--resp", addr}
+		args = append(args, s.quipuArgs()...)
 	case "redis-fsync", "redis-memory":
-		args = []string{c.redis, "--port", port, "--bind", "127.0.0.1", "--dir", dir, "--save", ""}
-		if name == "redis-fsync" {
+		args = append([]string{c.redis, "--bind", "127.0.0.1", "--dir", dir, "--save", ""}, s.redisArgs(port)...)
+		if kind == "redis-fsync" {
 			args = append(args, "--appendonly", "yes", "--appendfsync", "always")
 		}
 	default:
@@ -255,13 +275,13 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{name: name, addr: addr, log: log, cmd: exec.Command(args[0], args[1:]...)}
+	s.log, s.cmd = log, exec.Command(args[0], args[1:]...)
 	s.cmd.Stdout, s.cmd.Stderr = log, log
 	if err := s.cmd.Start(); err != nil {
 		return nil, err
 	}
 
-	client := redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1})
+	client := redis.NewClient(s.redisOptions())
 	defer client.Close()
 	for deadline := time.Now().Add(30 * time.Second); ; {
 		err := client.Ping(ctx).Err()
@@ -274,6 +294,10 @@ func (c *config) start(ctx context.Context, name string) (*server, error) {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
+}
+
+func (s *server) redisOptions() *redis.Options {
+	return &redis.Options{Addr: s.addr, Password: s.token, TLSConfig: s.tls, MaxRetries: -1, ReadTimeout: time.Minute}
 }
 
 func (s *server) stop() {
@@ -297,7 +321,7 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 		requests = max(requests/10, 1)
 	}
 	requests *= min(l.pipeline, 16)
-	before, err := measure.Total(ctx, s.addr)
+	before, err := measure.TotalWith(ctx, s.redisOptions())
 	if err != nil {
 		return result{}, err
 	}
@@ -307,7 +331,7 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 	if c.keys > 1 {
 		args = append(args, "-r", strconv.Itoa(c.keys))
 	}
-	args = append(args, "-t", "incr")
+	args = append(append(args, s.benchmarkArgs()...), "-t", "incr")
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, "redis-benchmark", args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
@@ -319,7 +343,7 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 		return result{}, fmt.Errorf("redis-benchmark printed no summary: %s", tail(&out))
 	}
 
-	after, err := measure.Total(ctx, s.addr)
+	after, err := measure.TotalWith(ctx, s.redisOptions())
 	if err != nil {
 		return result{}, err
 	}
@@ -335,6 +359,27 @@ func (c *config) measure(ctx context.Context, s *server, l load, round int) (res
 		return r, fmt.Errorf("sent %d, counted %d", requests, counted)
 	}
 	return r, nil
+}
+
+// measureHTTP runs quipu bench once, which verifies the server's total itself.
+func (c *config) measureHTTP(ctx context.Context, s *server, l load, round int) (result, error) {
+	if s.http == "" {
+		return result{}, errors.New("-api http supports only quipu and baseline")
+	}
+	cmd := exec.CommandContext(ctx, c.quipu, "bench", "--json", "--server", s.http, "--token", s.token, "--tls-ca", s.certFile,
+		"--rate", "0", "--duration", c.duration.String(), "--counters", strconv.Itoa(c.keys),
+		"--connections", strconv.Itoa(l.connections), "--batch", strconv.Itoa(l.pipeline))
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	var report loadgen.Report
+	if err := errors.Join(err, json.Unmarshal(out, &report)); err != nil {
+		return result{}, fmt.Errorf("quipu bench: %w", err)
+	}
+	return result{
+		Bench: "http-add", Server: s.name, Connections: l.connections, Pipeline: l.pipeline, Keys: c.keys, Round: round,
+		Requests: int(report.Sent), PerSecond: report.PerSecond, P50Ms: report.P50Ms, P99Ms: report.P99Ms, MaxMs: report.MaxMs,
+		Exact: report.Exact,
+	}, nil
 }
 
 func number(s string) float64 {

@@ -72,7 +72,12 @@ func Median(values []float64) float64 {
 
 // Total returns the sum of all counters on the RESP server at addr.
 func Total(ctx context.Context, addr string) (int64, error) {
-	client := redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: time.Minute})
+	return TotalWith(ctx, &redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: time.Minute})
+}
+
+// TotalWith is like Total, for a server that needs further options, such as a password.
+func TotalWith(ctx context.Context, options *redis.Options) (int64, error) {
+	client := redis.NewClient(options)
 	defer client.Close()
 	total, cursor := int64(0), uint64(0)
 	for {
