@@ -14,6 +14,9 @@ import (
 	"github.com/quipudb/quipu/bench/internal/measure"
 )
 
+// memoryFlag gives the node a name cache of 512 MiB on any machine.
+const memoryFlag = "--memory-limit=2GiB"
+
 func main() {
 	var b bench
 	flag.StringVar(&b.quipu, "quipu", "bin/quipu", "the quipu binary")
@@ -56,7 +59,7 @@ func (b *bench) print(stepName string, r measure.Row) {
 
 func (b *bench) run(ctx context.Context) (err error) {
 	b.acknowledged, b.unknown = make([]uint32, b.counters), make([]uint32, b.counters)
-	if b.node, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
+	if b.node, err = measure.StartNode(ctx, b.quipu, b.dir, memoryFlag); err != nil {
 		return err
 	}
 	defer func() { b.node.Kill() }()
@@ -178,7 +181,7 @@ func (b *bench) measureRecovery(ctx context.Context) error {
 
 		dropped := dropPageCache()
 		start := time.Now()
-		if b.node, err = measure.StartNode(ctx, b.quipu, b.dir); err != nil {
+		if b.node, err = measure.StartNode(ctx, b.quipu, b.dir, memoryFlag); err != nil {
 			return err
 		}
 		b.print(fmt.Sprintf("ready after kill -9, %d %% cold", coldPercent), measure.Row{

@@ -109,7 +109,9 @@ groups:
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuresplatency
 
       - alert: QuipuOverloaded
-        expr: rate(quipu_operations_busy_total[5m]) > 0 or rate(quipu_resp_rejected_connections_total[5m]) > 0
+        expr: >
+          rate(quipu_operations_busy_total[5m]) > 0 or rate(quipu_resp_rejected_connections_total[5m]) > 0
+          or rate(quipu_memory_rejections_total[5m]) > 0 or rate(quipu_memory_evictions_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

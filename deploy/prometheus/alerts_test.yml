@@ -322,6 +322,25 @@ tests:
             exp_annotations:
               summary: a keeps rejecting operations or connections because it is busy.
               runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
+  - name: QuipuOverloaded fires for memory
+    interval: 1m
+    input_series:
+      - series: 'quipu_memory_rejections_total{job="quipu",instance="a"}'
+        values: 0+1x40
+      - series: 'quipu_memory_evictions_total{job="quipu",instance="b"}'
+        values: 0+1x40
+    alert_rule_test:
+      - alertname: QuipuOverloaded
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: a keeps rejecting operations or connections because it is busy.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
+          - exp_labels: {job: quipu, severity: warning, instance: b}
+            exp_annotations:
+              summary: b keeps rejecting operations or connections because it is busy.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
   - name: QuipuOverloaded is quiet
     interval: 1m
     input_series:

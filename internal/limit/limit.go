@@ -7,8 +7,6 @@ import "time"
 const (
 	// BodyBytes is the maximum size of an HTTP request body.
 	BodyBytes = 16 << 20
-	// TotalBodyBytes limits the total size of in-flight request bodies larger than 64 KiB.
-	TotalBodyBytes = 1 << 30
 	// HeaderBytes is the maximum size of an HTTP request's headers.
 	HeaderBytes = 16 << 10
 	// BatchOps is the maximum number of operations in an HTTP batch or a MULTI transaction.
@@ -24,9 +22,6 @@ const (
 	QueueOps = 1_000_000
 	// Connections is the maximum number of open connections per API server.
 	Connections = 10_000
-	// PendingReplyBytes is the budget for the unsent replies of one RESP connection. The connection is
-	// paused at a quarter of the budget, because the last burst or listing can overshoot.
-	PendingReplyBytes = 32 << 20
 	// Deadline is how long a request waits for its result.
 	Deadline = 5 * time.Second
 	// ListPage is the maximum number of entries in a page of a listing.

@@ -37,6 +37,7 @@ import (
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
@@ -61,7 +62,9 @@ type Node struct {
 	files        *reload.Watcher // tokens and certificates
 	stopWatching context.CancelFunc
 
-	guard *auth.Guard
+	guard  *auth.Guard
+	memory *budget.Budget // shared by all client connections
+
 	store storeBackend
 	pool  *pool.Pool
 	meter *nodecounter.Meter
@@ -140,7 +143,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err := n.loadCertificate(); err != nil {
 		return configError{err}
 	}
-	startup := serveStartup(n.httpListener, n.tls)
+	shares := n.cfg.memory()
+	n.memory = budget.New(budget.Config{ConnectionBytes: shares.Connections, LargeBytes: shares.LargeRequests, Wait: n.cfg.Deadline})
+	startup := serveStartup(n.httpListener, n.memory, n.tls)
 	err = n.openStore(ctx)
 	startup.stop(n.httpListener)
 	if err != nil {
@@ -161,9 +166,8 @@ func (n *Node) open(ctx context.Context) (err error) {
 		batchBytes = limit.EntryBytes // a table store needs large batches to make up for its latency
 	}
 	n.pool, err = pool.New(pool.Config{
-		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(n.cfg.memory().CommitQueue),
-		BatchBytes: batchBytes,
-		Limits:     &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
+		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(shares.CommitQueue),
+		BatchBytes: batchBytes, Limits: &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err
@@ -176,7 +180,10 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	n.metrics.registry.MustRegister(poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.reloadCollector(), collector(n.leases.collect), collector(n.collectAccess))
+	n.metrics.registry.MustRegister(
+		poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.memoryCollector(), n.reloadCollector(),
+		collector(n.leases.collect), collector(n.collectAccess),
+	)
 	for _, c := range n.store.collectors() {
 		n.metrics.registry.MustRegister(c)
 	}

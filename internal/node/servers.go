@@ -16,8 +16,7 @@ func (n *Node) respConfig() respapi.Config {
 		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load, AppliesPerKey: n.cfg.Database != nil,
 		Limits:  &n.limits,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
-		Observe: n.metrics.observeBurst,
-		TLS:     n.tls,
+		Observe: n.metrics.observeBurst, TLS: n.tls, Memory: n.memory,
 	}
 }
 
@@ -26,7 +25,7 @@ func (n *Node) httpConfig() httpapi.Config {
 		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load, Profiling: true,
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, Tenants: n, RequestIDs: n.store,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
-		Limits:   &n.limits,
+		Limits: &n.limits, Memory: n.memory,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
 	}
 }
@@ -89,5 +88,20 @@ func (n *Node) serverCollector() collector {
 		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
 		emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
 		emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
+	}
+}
+
+// memoryCollector reports the memory limit and the use of the budget for connections.
+func (n *Node) memoryCollector() collector {
+	return func(emit emitFunc) {
+		s := n.memory.Stats()
+		emit("quipu_memory_limit_bytes", "The node's memory limit.", gauge, float64(n.cfg.MemoryBytes))
+		emit("quipu_memory_connections_bytes", "Memory reserved by connections and small requests.", gauge, float64(s.Connections.Used))
+		emit("quipu_memory_connections_limit_bytes", "Memory for connections and small requests.", gauge, float64(s.Connections.Capacity))
+		emit("quipu_memory_large_requests_bytes", "Memory reserved by large requests.", gauge, float64(s.Large.Used))
+		emit("quipu_memory_large_requests_limit_bytes", "Memory for large requests.", gauge, float64(s.Large.Capacity))
+		emit("quipu_memory_waiting_requests", "Requests that are waiting for memory.", gauge, float64(s.Waiting))
+		emit("quipu_memory_rejections_total", "Requests rejected for lack of memory.", counter, float64(s.Rejections))
+		emit("quipu_memory_evictions_total", "Connections closed to free memory or a connection slot.", counter, float64(s.Evictions))
 	}
 }

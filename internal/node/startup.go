@@ -12,6 +12,8 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 )
 
 // startupServer serves the HTTP port while the node recovers its data directory or waits to join a
@@ -25,7 +27,7 @@ type startupServer struct {
 var errStarting = &quipu.Error{Code: quipu.CodeNotReady, Message: "the node is starting"}
 
 // serveStartup starts a startupServer on l. It uses TLS unless tlsConfig is nil.
-func serveStartup(l net.Listener, tlsConfig *tls.Config) *startupServer {
+func serveStartup(l net.Listener, memory *budget.Budget, tlsConfig *tls.Config) *startupServer {
 	s := &startupServer{done: make(chan struct{})}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("ok\n")) })
@@ -36,13 +38,9 @@ func serveStartup(l net.Listener, tlsConfig *tls.Config) *startupServer {
 	s.server = http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Second}
 	s.server.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug) // failed handshakes
 	s.server.SetKeepAlivesEnabled(false)
-	l = borrowedListener{l}
-	if tlsConfig != nil {
-		l = tls.NewListener(l, tlsConfig)
-	}
 	go func() {
 		defer close(s.done)
-		s.server.Serve(l)
+		httpapi.Serve(&s.server, borrowedListener{l}, memory, limit.OpenConnections(), tlsConfig)
 	}()
 	return s
 }

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/limit/budget"
 )
 
 // TestStartupServer checks that a starting node is live but not ready, and that it rejects API
@@ -16,7 +18,7 @@ func TestStartupServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := serveStartup(l, nil)
+	s := serveStartup(l, budget.New(budget.Config{}), nil)
 	defer s.stop(l)
 	for path, want := range map[string]string{
 		"/livez":                                "ok\n",

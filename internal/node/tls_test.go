@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
@@ -118,7 +119,7 @@ func TestStartupServerTLS(t *testing.T) {
 	}
 	defer l.Close()
 	ca := testcert.NewAuthority(t)
-	defer serveStartup(l, ca.ServerConfig(t)).stop(l)
+	defer serveStartup(l, budget.New(budget.Config{}), ca.ServerConfig(t)).stop(l)
 	if got := getTLS(t, ca, "https://"+l.Addr().String()+"/livez"); got != "ok\n" {
 		t.Errorf("got %q, want ok", got)
 	}

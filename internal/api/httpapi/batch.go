@@ -22,7 +22,7 @@ var batchKinds = map[string]quipu.Kind{
 func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
-		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %q", j.Op)
+		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %.64q", j.Op)
 	}
 	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: string(j.Item)}
 	switch {
@@ -149,8 +149,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	body, release, err := s.readBody(w, r)
-	defer release()
+	body, err := readBody(w, r)
 	if err != nil {
 		writeError(w, r, err)
 		return

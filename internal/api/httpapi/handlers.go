@@ -379,7 +379,8 @@ func primaryFailure(results []quipu.Result) int {
 // defaultPageSize is the page size of a list request that has no limit parameter.
 const defaultPageSize = 100
 
-// parseListRequest parses the path and pagination parameters of a list request.
+// parseListRequest parses the path and pagination parameters of a list request, and reserves the memory
+// for the page.
 func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameKind) (store.ListRequest, error) {
 	q := r.URL.Query()
 	req := store.ListRequest{
@@ -399,6 +400,9 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after)
+	if err := connOf(r).reserve(req.Limit * nameBytes); err != nil {
+		return req, err
+	}
 	if target == store.ListTenants {
 		return req, nil
 	}

@@ -55,8 +55,7 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	body, release, err := s.readBody(w, r)
-	defer release()
+	body, err := readBody(w, r)
 	if err != nil {
 		writeError(w, r, err)
 		return

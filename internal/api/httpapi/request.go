@@ -22,41 +22,50 @@ import (
 // errBodyTimeout means that the body did not arrive within Config.ReadTimeout. The client may retry.
 var errBodyTimeout = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Message: "timed out reading the body; nothing was applied"}
 
-// readBody reads the request body. It enforces the size limit of one body and the memory budget shared
-// by all in-flight bodies. The caller must call release, even after an error, to return the body's
-// share of the budget.
-func (s *Server) readBody(w http.ResponseWriter, r *http.Request) (body []byte, release func(), err error) {
-	charged := 0
-	release = func() { s.bodyBytes.Add(int64(-charged)) }
-	in := http.MaxBytesReader(w, r.Body, limit.BodyBytes)
-	body = make([]byte, 0, min(max(r.ContentLength+1, bytes.MinRead), smallBodyBytes)) // +1 to reach EOF without growing
+// readBody reads the request body, and reserves the memory to decode and execute it.
+func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
+	c := connOf(r)
+	c.stalled()
+	body, err := readAll(c, http.MaxBytesReader(w, r.Body, limit.BodyBytes), r.ContentLength)
+	c.working()
+	if err == nil {
+		err = c.reserve(decodedBytes(body))
+	}
+	if err != nil {
+		c.release() // the client may take long to receive the error
+		return nil, err
+	}
+	return body, nil
+}
+
+// readAll reads a body of the given length, which is negative if unknown. The buffer doubles as data arrives,
+// so that a header alone reserves little. Beyond smallBodyBytes, a body of known length is reserved at once.
+// Concurrent uploads then wait their turn, instead of each holding a part of the memory.
+func readAll(c *conn, in io.Reader, length int64) ([]byte, error) {
+	const firstBytes, smallBodyBytes = 4 << 10, 32 << 10
+	maxSize := limit.BodyBytes + 1 // the extra byte reveals the end, or an oversized body
+	if length >= 0 {
+		maxSize = int(min(length, limit.BodyBytes)) + 1
+	}
+	var body []byte
 	for {
+		if len(body) == cap(body) {
+			size := max(2*cap(body), firstBytes)
+			if size >= maxSize-1 || size > smallBodyBytes && length >= 0 {
+				size = max(maxSize, cap(body)+1)
+			}
+			if err := c.reserve((size - cap(body)) * bodyFactor); err != nil {
+				return nil, err
+			}
+			body = append(make([]byte, 0, size), body...)
+		}
 		n, err := in.Read(body[len(body):cap(body)])
 		body = body[:len(body)+n]
 		if err != nil {
-			return body, release, bodyError(err)
+			return body, bodyError(err)
 		}
-		if len(body) < cap(body) {
-			continue
-		}
-		// Charge the budget as data arrives rather than by Content-Length, and exempt small bodies, so
-		// that a few slow clients cannot lock out the others.
-		newCap := min(2*cap(body), limit.BodyBytes+bytes.MinRead) // the extra space reveals an oversized body
-		if newCap > smallBodyBytes {
-			total := s.bodyBytes.Add(int64(newCap - charged))
-			charged = newCap
-			if total > s.cfg.TotalBodyBytes {
-				return nil, release, &quipu.Error{
-					Code: quipu.CodeBusy, Field: "body", Message: "too many large request bodies in flight; nothing was applied",
-				}
-			}
-		}
-		body = append(make([]byte, 0, newCap), body...)
 	}
 }
-
-// smallBodyBytes is the largest buffer that does not count against Config.TotalBodyBytes.
-const smallBodyBytes = 64 << 10
 
 // bodyError converts an error from reading a request body to an API error. It returns nil for io.EOF.
 func bodyError(err error) error {
@@ -76,8 +85,7 @@ func bodyError(err error) error {
 // decode reads a JSON body into v. It rejects unknown and duplicate fields, nulls, invalid UTF-8 and
 // out-of-range integers. An empty body leaves v unchanged.
 func (s *Server) decode(w http.ResponseWriter, r *http.Request, v any) error {
-	body, release, err := s.readBody(w, r)
-	defer release()
+	body, err := readBody(w, r)
 	if err != nil || len(body) == 0 {
 		return err
 	}
@@ -145,12 +153,13 @@ func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, 
 	return nil
 }
 
-// fieldAt returns the name under which errors report the JSON value at p, such as "0/name".
+// fieldAt returns the name under which errors report the JSON value at p, such as "0/name". It
+// truncates the name, because an unknown field can be as long as the body.
 func fieldAt(p jsontext.Pointer) string {
 	if p == "" {
 		return "body"
 	}
-	return strings.TrimPrefix(string(p), "/")
+	return fmt.Sprintf("%.128s", strings.TrimPrefix(string(p), "/"))
 }
 
 // decodeError converts a JSON decoding error to a *quipu.Error that names the offending field.
@@ -169,13 +178,13 @@ func decodeError(err error) error {
 		if expected := typeNames[kindOf(se.GoType)]; expected != "" {
 			return quipu.Invalid(field, "is malformed: expected %s", expected)
 		}
-		return quipu.Invalid(field, "is malformed: %v", err)
+		return quipu.Invalid(field, "is malformed: %.256v", err)
 	}
 	field := "body"
 	if te := (*jsontext.SyntacticError)(nil); errors.As(err, &te) {
 		field = fieldAt(te.JSONPointer)
 	}
-	return quipu.Invalid(field, "is malformed: %v", err)
+	return quipu.Invalid(field, "is malformed: %.256v", err)
 }
 
 // typeNames describes the JSON value expected for each kind of Go type.
@@ -223,7 +232,7 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 		}
 		return out, nil
 	default:
-		return out, quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %q", mode)
+		return out, quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %.64q", mode)
 	}
 }
 
@@ -239,7 +248,7 @@ func (b BoundsJSON) applyBounds(o *quipu.Options) error {
 	case "saturate":
 		o.Saturate = true
 	default:
-		return quipu.Invalid("overflow", "must be reject or saturate, not %q", b.Overflow)
+		return quipu.Invalid("overflow", "must be reject or saturate, not %.64q", b.Overflow)
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
@@ -31,7 +33,15 @@ type usedIDsJSON struct {
 }
 
 type importRequestJSON struct {
-	IDs []usedIDJSON `json:"ids" nullable:"false" minItems:"1" maxItems:"1000"`
+	IDs importedIDs `json:"ids" nullable:"false" minItems:"1" maxItems:"1000"`
+}
+
+// importedIDs is a list of request IDs. Decoding fails as soon as it exceeds limit.ListPage elements.
+type importedIDs []usedIDJSON
+
+// UnmarshalJSONFrom implements json.UnmarshalerFrom.
+func (ids *importedIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	return decodeList(d, (*[]usedIDJSON)(ids), "ids", limit.ListPage)
 }
 
 type importResponseJSON struct {
@@ -110,12 +120,8 @@ func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 func (s *Server) handleImportRequestIDs(w http.ResponseWriter, r *http.Request) {
 	var body importRequestJSON
 	err := s.decode(w, r, &body)
-	switch n := len(body.IDs); {
-	case err != nil:
-	case n == 0:
+	if err == nil && len(body.IDs) == 0 {
 		err = quipu.Invalid("ids", "is empty")
-	case n > limit.ListPage:
-		err = &quipu.Error{Code: quipu.CodeTooLarge, Field: "ids", Message: fmt.Sprintf("ids has %d entries; the limit is %d", n, limit.ListPage)}
 	}
 	ids := make([]store.UsedID, len(body.IDs))
 	for i := 0; i < len(ids) && err == nil; i++ {

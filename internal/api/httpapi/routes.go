@@ -86,7 +86,7 @@ func (s *Server) routeTable() []route {
 		table = append(table, route{
 			method: "GET", path: "/metrics", id: "metrics", tag: "node", rule: auth.Monitor,
 			summary: "Get Prometheus metrics.",
-			handler: s.cfg.Metrics.ServeHTTP, raw: true, monitoring: true,
+			handler: oneAtATime(s.cfg.Metrics), raw: true, monitoring: true,
 		})
 	}
 	if s.cfg.Dashboard != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -70,10 +71,10 @@ type Config struct {
 	// MaxConnections would then no longer limit the number of concurrent requests. The handshake has
 	// the same time limit as a request header.
 	TLS *tls.Config
-	// MaxConnections limits the number of open connections.
+	// MaxConnections limits the number of open connections. At the limit, a new connection evicts another.
 	MaxConnections int
-	// TotalBodyBytes limits the total memory held by in-flight request bodies.
-	TotalBodyBytes int64
+	// Memory bounds the memory of connections. If it is nil, the server has a default budget of its own.
+	Memory *budget.Budget
 	// ReadTimeout and WriteTimeout have the same meaning as in http.Server.
 	ReadTimeout, WriteTimeout time.Duration
 	Now                       func() time.Time
@@ -88,7 +89,6 @@ type Server struct {
 	openAPIDoc []byte // /openapi.json
 	stats      atomicStats
 	onPanic    func(p any, stack []byte) // the function crash, except in tests
-	bodyBytes  atomic.Int64              // memory charged to cfg.TotalBodyBytes
 	decodeGate *decodeGate
 	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
 	// they need their own limit.
@@ -115,8 +115,8 @@ func New(cfg Config) (*Server, error) {
 	if cfg.MaxConnections <= 0 {
 		cfg.MaxConnections = limit.OpenConnections()
 	}
-	if cfg.TotalBodyBytes <= 0 {
-		cfg.TotalBodyBytes = limit.TotalBodyBytes
+	if cfg.Memory == nil {
+		cfg.Memory = budget.New(budget.Config{})
 	}
 	if cfg.ReadTimeout <= 0 {
 		cfg.ReadTimeout = time.Minute
@@ -142,7 +142,6 @@ func New(cfg Config) (*Server, error) {
 		ReadTimeout:       cfg.ReadTimeout,
 		WriteTimeout:      cfg.WriteTimeout,
 		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    limit.HeaderBytes - 4<<10, // net/http allows an extra 4 KiB
 		ErrorLog:          slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
 	return s, nil
@@ -153,11 +152,7 @@ func (s *Server) Handler() http.Handler { return s.handler }
 
 // Serve accepts connections on l. It returns nil after Shutdown.
 func (s *Server) Serve(l net.Listener) error {
-	l = &limitListener{Listener: l, slots: make(chan struct{}, s.cfg.MaxConnections)}
-	if s.cfg.TLS != nil {
-		l = tls.NewListener(l, s.cfg.TLS) // outermost, because net/http looks for a *tls.Conn
-	}
-	err := s.http.Serve(l)
+	err := Serve(s.http, l, s.cfg.Memory, s.cfg.MaxConnections, s.cfg.TLS)
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
@@ -197,39 +192,15 @@ func (s *Server) Stats() Stats {
 	}
 }
 
-// limitListener limits the number of open connections to cap(slots). Further connections wait in the
-// kernel's accept queue.
-type limitListener struct {
-	net.Listener
-	slots chan struct{}
-}
-
-func (l *limitListener) Accept() (net.Conn, error) {
-	l.slots <- struct{}{}
-	c, err := l.Listener.Accept()
-	if err != nil {
-		<-l.slots
-		return nil, err
-	}
-	return &limitConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
-}
-
-type limitConn struct {
-	net.Conn
-	release func()
-}
-
-func (c *limitConn) Close() error {
-	c.release()
-	return c.Conn.Close()
-}
-
 // withStats wraps next to record requests in s.stats, except those whose mux pattern is true in
 // uncounted, which has an entry for every route.
 func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
-		cw := &countingWriter{ResponseWriter: w, status: http.StatusOK}
+		c := connOf(r)
+		c.startRequest()
+		defer c.stalled() // net/http now sends the rest of the response and discards the rest of the body
+		cw := &countingWriter{ResponseWriter: w, conn: c, status: http.StatusOK}
 		next.ServeHTTP(cw, r)
 		skip, matched := uncounted[r.Pattern]
 		if skip {
@@ -258,6 +229,7 @@ func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Ha
 
 type countingWriter struct {
 	http.ResponseWriter
+	conn   *conn
 	status int
 	bytes  int
 }
@@ -268,6 +240,8 @@ func (w *countingWriter) WriteHeader(status int) {
 }
 
 func (w *countingWriter) Write(p []byte) (int, error) {
+	w.conn.stalled()
+	defer w.conn.working()
 	n, err := w.ResponseWriter.Write(p)
 	w.bytes += n
 	return n, err

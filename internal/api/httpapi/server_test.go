@@ -46,6 +46,10 @@ func startServer(t *testing.T, cfg Config) (addr string, s *Server) {
 			t.Error(err)
 		}
 		p.Close()
+		poll.Until(t, "all memory to be released", func() bool {
+			stats := s.cfg.Memory.Stats()
+			return stats.Connections.Used == 0 && stats.Large.Used == 0 && stats.Waiting == 0
+		})
 	})
 	return l.Addr().String(), s
 }
@@ -123,39 +127,6 @@ func TestUnreadResponses(t *testing.T) {
 		} else if err != nil {
 			return // the server closed the connection
 		}
-	}
-}
-
-// TestBodyBudget checks that large bodies are rejected only while the shared memory budget is
-// exhausted, and that small bodies are always accepted.
-func TestBodyBudget(t *testing.T) {
-	addr, s := startServer(t, Config{TotalBodyBytes: 1 << 20})
-	add := func(size int) int {
-		body := `{"delta":1` + strings.Repeat(" ", size-len(`{"delta":1}`)) + "}"
-		r, err := http.Post("http://"+addr+"/v1/tenants/default/counters/c/add", "application/json", strings.NewReader(body))
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Body.Close()
-		return r.StatusCode
-	}
-	if status := add(400 << 10); status != 200 {
-		t.Fatalf("large body, budget unused: got %d, want 200", status)
-	}
-	// Send part of a body. The server's buffer doubles to 1 MiB to hold it, which is the whole budget.
-	c := dial(t, addr)
-	fmt.Fprintf(c, "POST /items HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", limit.BodyBytes, strings.Repeat(" ", 600<<10))
-	poll.Until(t, "the unfinished body to exhaust the budget", func() bool { return s.bodyBytes.Load() >= 1<<20 })
-	if status := add(400 << 10); status != http.StatusTooManyRequests {
-		t.Errorf("large body, budget exhausted: got %d, want 429", status)
-	}
-	if status := add(1 << 10); status != 200 {
-		t.Errorf("small body, budget exhausted: got %d, want 200", status)
-	}
-	c.Close()
-	poll.Until(t, "the budget to be released", func() bool { return s.bodyBytes.Load() == 0 })
-	if status := add(400 << 10); status != 200 {
-		t.Errorf("large body, budget released: got %d, want 200", status)
 	}
 }
 

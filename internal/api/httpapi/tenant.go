@@ -63,7 +63,7 @@ func (s *Server) handleSetTenantMode(w http.ResponseWriter, r *http.Request) {
 		err = s.decode(w, r, &body)
 	}
 	if err == nil && body.Mode != "spread" && body.Mode != "strict" {
-		err = quipu.Invalid("mode", "must be spread or strict, not %q", body.Mode)
+		err = quipu.Invalid("mode", "must be spread or strict, not %.64q", body.Mode)
 	}
 	if err == nil {
 		err = authorize(ctx, auth.TenantAdmin, op.Tenant) // the body may have arrived slowly

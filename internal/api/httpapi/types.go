@@ -64,19 +64,24 @@ type itemIDs []string
 
 // UnmarshalJSONFrom implements json.UnmarshalerFrom.
 func (ids *itemIDs) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	return decodeList(d, (*[]string)(ids), "items", limit.BatchOps)
+}
+
+// decodeList decodes the array in the named field, and fails as soon as it exceeds maxLen elements.
+func decodeList[T any](d *jsontext.Decoder, list *[]T, field string, maxLen int) error {
 	if d.PeekKind() != '[' {
 		return errors.New("expected an array")
 	}
 	d.ReadToken() // '['
 	for d.PeekKind() != ']' {
-		if len(*ids) == limit.BatchOps {
-			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "items", Message: fmt.Sprintf("items has more than %d entries", limit.BatchOps)}
+		if len(*list) == maxLen {
+			return &quipu.Error{Code: quipu.CodeTooLarge, Field: field, Message: fmt.Sprintf("%s has more than %d entries", field, maxLen)}
 		}
-		id := ""
-		if err := json.UnmarshalDecode(d, &id); err != nil {
+		var element T
+		if err := json.UnmarshalDecode(d, &element); err != nil {
 			return err
 		}
-		*ids = append(*ids, id)
+		*list = append(*list, element)
 	}
 	_, err := d.ReadToken()
 	return err

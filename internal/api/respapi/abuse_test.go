@@ -125,7 +125,12 @@ func TestBurstFitsInLogEntry(t *testing.T) {
 		{"a transaction in a long tenant", longName, "MULTI\r\n" + strings.Repeat("INCR c\r\n", 7000) + "EXEC\r\n", nil},
 		{"a transaction with watches", longName, "MULTI\r\n" + sadd(longName, 2100) + "EXEC\r\n", watch},
 	} {
-		s := server.newSession(1, "")
+		account, err := server.accounts.Open(0, func() {})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer account.Close()
+		s := server.newSession(1, "", account)
 		s.tenant, s.watches = row.tenant, row.watches
 		for buf := []byte(sadd(longName, 900) + row.commands); len(buf) > 0; {
 			n, _, _, err := s.planBurst(buf)

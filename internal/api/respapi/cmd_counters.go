@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"math"
+	"slices"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -124,6 +125,7 @@ func planGet(s *session, args [][]byte) string {
 
 func planMGet(s *session, args [][]byte) string {
 	s.addReply(reply{render: renderMGet, first: len(s.sub.Ops), count: len(args) - 1})
+	s.sub.Ops = slices.Grow(s.sub.Ops, len(args)-1)
 	for _, a := range args[1:] {
 		name, errText := parseKey(a)
 		if errText != "" {

@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"math"
+	"slices"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -61,6 +62,7 @@ func renderMSetNX(s *session, r *reply, results []quipu.Result) {
 // planPerKey plans a command that has one operation per key.
 func (s *session) planPerKey(keys [][]byte, kind quipu.Kind, render renderFunc) string {
 	s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(keys)})
+	s.sub.Ops = slices.Grow(s.sub.Ops, len(keys))
 	for _, k := range keys {
 		name, errText := parseKey(k)
 		if errText != "" {
@@ -255,6 +257,7 @@ func (s *session) planPerMember(args [][]byte, kind quipu.Kind, render renderFun
 		return errText
 	}
 	s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args) - 2})
+	s.sub.Ops = slices.Grow(s.sub.Ops, len(args)-2)
 	for _, a := range args[2:] {
 		member, errText := parseMember(a)
 		if errText != "" {

@@ -1,6 +1,7 @@
 package respapi
 
 import (
+	"slices"
 	"strconv"
 
 	"github.com/quipudb/quipu"
@@ -50,32 +51,11 @@ func (s *session) fetchPage(req store.ListRequest) (store.ListPage, error) {
 	return s.reader().List(ctx, req)
 }
 
-// walk calls visit for each entry of a listing until visit returns false.
-func (s *session) walk(req store.ListRequest, visit func(store.ListEntry) bool) error {
-	req.Tenant = s.tenant
-	req.Limit = maxPageSize
-	for {
-		page, err := s.fetchPage(req)
-		if err != nil {
-			return err
-		}
-		for _, e := range page.Entries {
-			if !visit(e) {
-				return nil
-			}
-		}
-		if !page.More {
-			return nil
-		}
-		req.After = page.After
-	}
-}
-
 // maxListEntries limits the size of a KEYS or SMEMBERS reply.
 const maxListEntries = 1_000_000
 
 func runKeys(s *session, args [][]byte) string {
-	pattern := string(args[1])
+	pattern := unsafeString(args[1])
 	return s.writeMatches(store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, s.out.array)
 }
 
@@ -89,24 +69,48 @@ func runSMembers(s *session, args [][]byte) string {
 
 // writeMatches writes a reply with all entries that match pattern. writeHeader starts the array or set.
 func (s *session) writeMatches(req store.ListRequest, pattern string, writeHeader func(int)) string {
-	var matches []string
-	err := s.walk(req, func(e store.ListEntry) bool {
-		if matchGlob(pattern, e.Name) {
-			matches = append(matches, e.Name)
+	req.Tenant, req.Limit = s.tenant, maxPageSize
+	fetchBytes := pageBytes(req.Limit) + len(req.Prefix)
+	if err := s.growReply(0, fetchBytes); err != nil {
+		return memoryErrorText(err)
+	}
+	start, count := len(s.out.buf), 0
+	for more := true; more; {
+		page, err := s.fetchPage(req)
+		if err != nil {
+			return codeText(readErrorCode(err))
 		}
-		return len(matches) <= maxListEntries
-	})
-	switch {
-	case err != nil:
-		return codeText(readErrorCode(err))
-	case len(matches) > maxListEntries:
-		return "ERR the reply would exceed 1000000 entries; use SCAN or SSCAN"
+		names, size := matchNames(page, pattern)
+		if count += len(names); count > maxListEntries {
+			return "ERR the reply would exceed 1000000 entries; use SCAN or SSCAN"
+		}
+		if err := s.growReply(size, fetchBytes); err != nil {
+			return memoryErrorText(err)
+		}
+		for _, name := range names {
+			s.out.bulk(name)
+		}
+		more, req.After = page.More, page.After
 	}
-	writeHeader(len(matches))
-	for _, n := range matches {
-		s.out.bulk(n)
-	}
+	// The count is known only now, so move the header in front of the entries.
+	end := len(s.out.buf)
+	writeHeader(count)
+	header := slices.Clone(s.out.buf[end:])
+	s.out.buf = slices.Insert(s.out.buf[:end], start, header...)
 	return ""
+}
+
+// matchNames returns the names in page that match pattern, and an upper bound on the size of a reply that
+// lists them.
+func matchNames(page store.ListPage, pattern string) (names []string, replyBytes int) {
+	replyBytes = 64 // the header and a cursor
+	for _, e := range page.Entries {
+		if matchGlob(pattern, e.Name) {
+			names = append(names, e.Name)
+			replyBytes += len("$512\r\n\r\n") + len(e.Name)
+		}
+	}
+	return names, replyBytes
 }
 
 // parseSetKey validates a key and checks that it is an item set or does not exist.
@@ -154,7 +158,7 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 		}
 		switch {
 		case option == "match":
-			pattern = string(options[i+1])
+			pattern = unsafeString(options[i+1])
 		case option == "count":
 			var ok bool
 			if count, ok = parseInt(options[i+1]); !ok {
@@ -194,6 +198,9 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 
 	req.Tenant = s.tenant
 	req.Limit = int(min(count, maxPageSize))
+	if err := s.growReply(0, 2*pageBytes(req.Limit)); err != nil { // the page and the reply
+		return memoryErrorText(err)
+	}
 	page, err := s.fetchPage(req)
 	if err != nil {
 		return codeText(readErrorCode(err))
@@ -203,12 +210,7 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 	if page.More {
 		next = s.server.cfg.Cursors.Issue(scan, page.After)
 	}
-	var matches []string
-	for _, e := range page.Entries {
-		if matchGlob(pattern, e.Name) {
-			matches = append(matches, e.Name)
-		}
-	}
+	matches, _ := matchNames(page, pattern)
 	s.writeScanPage(next, matches)
 	return ""
 }

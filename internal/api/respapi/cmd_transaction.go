@@ -158,7 +158,11 @@ func runWatch(s *session, args [][]byte) string {
 			return codeText(c) // the key's revision is unknown
 		}
 	}
+	if len(s.watches) == 0 {
+		s.watchedBytes = 0
+	}
 	for i := range ops {
+		s.watchedBytes += watchBytes + len(ops[i].Tenant) + len(ops[i].Name)
 		w := store.Watch{Tenant: ops[i].Tenant, Name: ops[i].Name, If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: results[i].Revision}}
 		if results[i].Existed {
 			w.If.Kind = quipu.IfRevision

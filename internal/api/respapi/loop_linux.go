@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -13,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 )
 
@@ -53,6 +52,8 @@ type eventLoop struct {
 	numClosedBusy int            // number of closed connections that still have work in flight
 	numBlocked    int            // number of connections that are blocked on a write or lingering
 	numLingering  int            // number of lingering connections
+	timeout       int            // of the current epoll_wait
+	nextTrim      time.Time      // when to call trimConns; zero if no connection needs it
 	discardBuf    [64 << 10]byte // receives the input of lingering connections
 
 	inFlight atomic.Int32 // number of bursts submitted to the pool and not yet completed
@@ -61,6 +62,7 @@ type eventLoop struct {
 	mu            sync.Mutex
 	incoming      []*loopConn // newly accepted connections
 	completed     []*loopConn // connections whose in-flight work has completed
+	evicted       []*loopConn // connections to close for the memory budget
 	sleeping      bool        // the loop is in, or about to enter, a blocking epoll_wait
 	stopRequested bool
 	killRequested bool
@@ -71,19 +73,18 @@ type eventLoop struct {
 // to the work in flight.
 type loopConn struct {
 	session
-	loop         *eventLoop
-	fd           int
-	in           []byte // read buffer
-	start        int    // offset of the first unprocessed byte of in
-	bufferFilled bool   // the last read filled the buffer
-	readable     bool   // epoll reported input that has not been fully read
-	hangup       bool   // the client closed its side, or the connection failed
-	eof          bool   // no more input will be read
-	closed       bool   // fd is closed; work may still be in flight
-	lingering    bool   // the write side is shut down; see lingerTimeout
-	busy         bool   // a burst or barrier command is in flight
-	yielded      bool   // the connection is in loop.yielded
-	results      []quipu.Result
+	loop      *eventLoop
+	fd        int
+	readable  bool // epoll reported input that has not been fully read
+	hangup    bool // the client closed its side, or the connection failed
+	eof       bool // no more input will be read
+	closed    bool // fd is closed; work may still be in flight
+	lingering bool // the write side is shut down; see lingerTimeout
+	busy      bool // a burst or barrier command is in flight
+	yielded   bool // the connection is in loop.yielded
+
+	awaitingMemory bool  // the connection is busy waiting for a reservation
+	memoryErr      error // result of that reservation
 
 	awaitingCatchUp bool  // a read burst is waiting for the local store to catch up with the cluster
 	catchUpErr      error // result of the last catch-up request
@@ -97,9 +98,7 @@ type loopConn struct {
 }
 
 const (
-	loopReadBytes    = 4 << 10  // initial size of a read buffer
-	loopMaxReadBytes = 64 << 10 // beyond this size, a read buffer grows only to fit one command
-	maxEpollEvents   = 512
+	maxEpollEvents = 512
 	// lingerPollMs and blockedPollMs are the epoll timeouts while any connection is lingering or is
 	// blocked on a write.
 	lingerPollMs  = 20
@@ -134,24 +133,25 @@ func (l *eventLoop) closeFDs() {
 }
 
 // adopt moves a connection from the net package to the loop by duplicating its file descriptor and
-// closing nc. If that is not possible, it returns false and leaves nc open.
-func (l *eventLoop) adopt(nc net.Conn, id int64) bool {
+// closing nc. It returns a function that evicts the connection. If adoption is not possible, it returns
+// nil and leaves nc open.
+func (l *eventLoop) adopt(nc net.Conn, id int64, account *budget.Account) (evict func()) {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
-		return false
+		return nil
 	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
-		return false
+		return nil
 	}
 	fd := -1
 	if cerr := raw.Control(func(netFD uintptr) {
 		fd, err = unix.FcntlInt(netFD, unix.F_DUPFD_CLOEXEC, 0)
 	}); cerr != nil || err != nil {
-		return false
+		return nil
 	}
 	c := &loopConn{loop: l, fd: fd}
-	c.session = l.server.newSession(id, nc.RemoteAddr().String())
+	c.session = l.server.newSession(id, nc.RemoteAddr().String(), account)
 	c.sub.Done = c.onSubmissionDone
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	nc.Close()
@@ -159,12 +159,20 @@ func (l *eventLoop) adopt(nc net.Conn, id int64) bool {
 	if l.exited || l.stopRequested {
 		l.mu.Unlock()
 		unix.Close(fd)
-		l.server.connClosed()
-		return true
+		l.server.connClosed(account)
+		return func() {}
 	}
 	l.incoming = append(l.incoming, c)
 	l.wakeAndUnlock()
-	return true
+	return c.evict
+}
+
+// evict asks the loop to close the connection. It may be called from any goroutine.
+func (c *loopConn) evict() {
+	l := c.loop
+	l.mu.Lock()
+	l.evicted = append(l.evicted, c)
+	l.wakeAndUnlock() // a loop that has exited is not sleeping
 }
 
 // wakeAndUnlock wakes the loop if it is sleeping, and releases l.mu, which the caller must hold.
@@ -192,7 +200,6 @@ func (l *eventLoop) shutdown(kill bool) {
 
 // onSubmissionDone is called by the pool when the connection's burst completes.
 func (c *loopConn) onSubmissionDone(*pool.Submission) {
-	c.results = c.sub.Results
 	lastInFlight := c.loop.inFlight.Add(-1) == 0
 	c.complete(lastInFlight)
 }
@@ -218,7 +225,8 @@ func (c *loopConn) complete(lastInFlight bool) {
 func (l *eventLoop) runInline() {
 	l.drainInbox()
 	l.submit()
-	if l.prepareWait() != noTimeout || l.stopping {
+	timeout := l.prepareWait()
+	if sooner := timeout != noTimeout && (l.timeout == noTimeout || timeout < l.timeout); sooner || l.stopping {
 		l.mu.Lock()
 		l.sleeping = true // the loop is still in epoll_wait with its old timeout
 		l.wakeAndUnlock()
@@ -234,6 +242,7 @@ func (l *eventLoop) run() {
 	defer l.runMu.Unlock()
 	for {
 		timeout := l.prepareWait()
+		l.timeout = timeout
 		l.runMu.Unlock()
 		n, err := unix.EpollWait(l.epollFD, events[:], timeout)
 		l.runMu.Lock()
@@ -251,6 +260,9 @@ func (l *eventLoop) run() {
 		l.submit()     // resumed connections may have planned more bursts
 		if l.numBlocked > 0 {
 			l.checkBlocked()
+		}
+		if !l.nextTrim.IsZero() && time.Now().After(l.nextTrim) {
+			l.trimConns()
 		}
 		if l.stopping && len(l.conns)+l.numClosedBusy == 0 && l.tryExit() {
 			return
@@ -283,7 +295,7 @@ func (l *eventLoop) tryExit() bool {
 func (l *eventLoop) prepareWait() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	hasWork := len(l.incoming)+len(l.completed)+len(l.yielded) > 0
+	hasWork := len(l.incoming)+len(l.completed)+len(l.evicted)+len(l.yielded) > 0
 	if hasWork || (l.stopRequested && !l.stopping) || (l.killRequested && !l.killed) {
 		return 0
 	}
@@ -291,6 +303,8 @@ func (l *eventLoop) prepareWait() int {
 	switch {
 	case l.numLingering > 0:
 		return lingerPollMs // no event signals that a send queue has drained
+	case !l.nextTrim.IsZero():
+		return int(trimInterval.Milliseconds())
 	case l.numBlocked > 0:
 		return blockedPollMs
 	default:
@@ -368,8 +382,8 @@ func (l *eventLoop) submit() {
 func (l *eventLoop) drainInbox() {
 	l.mu.Lock()
 	l.sleeping = false
-	incoming := l.incoming
-	l.incoming = nil
+	incoming, evicted := l.incoming, l.evicted
+	l.incoming, l.evicted = nil, nil
 	l.completedBuf, l.completed = l.completed, l.completedBuf[:0]
 	stop, kill := l.stopRequested, l.killRequested
 	l.mu.Unlock()
@@ -385,6 +399,11 @@ func (l *eventLoop) drainInbox() {
 	for i, c := range l.completedBuf {
 		l.completedBuf[i] = nil
 		c.resume()
+	}
+	for _, c := range evicted {
+		if !c.closed {
+			c.close()
+		}
 	}
 	if (stop && !l.stopping) || (kill && !l.killed) {
 		l.stopping = true
@@ -415,6 +434,22 @@ func (l *eventLoop) checkBlocked() {
 	}
 }
 
+// trimConns frees the spare buffers of inactive connections.
+func (l *eventLoop) trimConns() {
+	l.nextTrim = time.Time{}
+	for _, c := range l.conns {
+		if c.busy || c.trimIfInactive() {
+			l.scheduleTrim()
+		}
+	}
+}
+
+func (l *eventLoop) scheduleTrim() {
+	if l.nextTrim.IsZero() {
+		l.nextTrim = time.Now().Add(trimInterval)
+	}
+}
+
 // close closes the socket. If work is in flight, the connection counts as open until that work
 // completes.
 func (c *loopConn) close() {
@@ -427,9 +462,12 @@ func (c *loopConn) close() {
 	unix.Close(c.fd) // also removes it from the epoll set
 	if c.busy {
 		c.loop.numClosedBusy++
+		if c.awaitingMemory {
+			c.account.Close() // ends the wait
+		}
 		return
 	}
-	c.server.connClosed()
+	c.server.connClosed(c.account)
 }
 
 // startLinger begins a graceful close by shutting down the write side. See lingerTimeout.
@@ -483,22 +521,57 @@ func (c *loopConn) resume() {
 	if c.closed {
 		c.recordCommands()
 		c.loop.numClosedBusy--
-		c.server.connClosed()
+		c.server.connClosed(c.account)
 		return
 	}
 	switch {
+	case c.awaitingMemory:
+		c.awaitingMemory = false
+		if c.memoryErr != nil {
+			c.closeForMemory(c.memoryErr)
+		}
 	case c.awaitingCatchUp && !c.readAfterCatchUp():
 		return // a disk read is now in flight
 	case c.barrierArgs != nil && c.barrier == nil:
 		c.barrierArgs = nil // the barrier command has already written its reply
-	default:
+		c.flush()           // now, so that no further listing is built for a client that has gone
+	case len(c.results) > 0:
 		c.render(c.results)
+	default:
+		c.render(c.sub.Results)
 	}
 	c.step()
 }
 
-// step serves the connection until it would block or its turn ends.
+// step serves the connection until it would block or its turn ends, and reports its state to the budget.
 func (c *loopConn) step() {
+	if c.busy {
+		return
+	}
+	c.advance()
+	switch {
+	case c.closed || c.awaitingMemory:
+		return
+	case c.busy:
+		c.account.Working()
+	case !c.blockedSince.IsZero() || c.start < len(c.in):
+		c.account.Stalled()
+	}
+	if c.trimmable() {
+		c.loop.scheduleTrim()
+	}
+}
+
+// waitForMemory handles errNeedsMemory. The connection is not read until the reservation completes.
+func (c *loopConn) waitForMemory() {
+	c.busy, c.awaitingMemory = true, true
+	c.account.ReserveAsync(c.trimBeforeWait(), func(err error) {
+		c.memoryErr = err
+		c.complete(false /* lastInFlight */)
+	})
+}
+
+func (c *loopConn) advance() {
 	bursts := 0
 	for !c.busy && !c.closed && !c.yielded && c.blockedSince.IsZero() {
 		switch {
@@ -541,6 +614,14 @@ func (c *loopConn) step() {
 // input is needed.
 func (c *loopConn) startBurst() bool {
 	n, barrier, args, err := c.planBurst(c.in[c.start:])
+	if errors.Is(err, errNeedsMemory) {
+		if len(c.out.buf) == 0 {
+			c.waitForMemory()
+		} else if c.flush() {
+			c.yield()
+		}
+		return true
+	}
 	c.start += n
 	c.loop.share.charge(c.tenant, n)
 	c.barrier = barrier
@@ -568,8 +649,7 @@ func (c *loopConn) startBurst() bool {
 // startRead serves a read-only burst from memory if possible. Otherwise, a linearizable read waits for
 // the local store to catch up, and a stale read goes to disk.
 func (c *loopConn) startRead() {
-	c.results = slices.Grow(resetSlice(c.results), len(c.sub.Ops))[:len(c.sub.Ops)]
-	clear(c.results)
+	c.readResults()
 	switch {
 	case c.server.reader(!c.hasLinearizableRead).TryRead(c.sub.Ops, c.results):
 		c.render(c.results)
@@ -622,10 +702,11 @@ func (c *loopConn) fill() bool {
 	if c.eof || !c.readable {
 		return false
 	}
-	grow := c.bufferFilled && cap(c.in) < loopMaxReadBytes
-	c.in = prepareReadBuffer(c.in, c.start, loopReadBytes, grow)
-	c.start = 0
-	space := c.in[len(c.in):cap(c.in)]
+	space, err := c.readSpace()
+	if err != nil {
+		c.waitForMemory()
+		return false
+	}
 	n, err := unix.Read(c.fd, space)
 	switch {
 	case errors.Is(err, unix.EINTR):
@@ -637,9 +718,7 @@ func (c *loopConn) fill() bool {
 		c.eof = true
 		return false
 	}
-	c.in = c.in[:len(c.in)+n]
-	c.server.stats.bytesIn.Add(uint64(n))
-	c.bufferFilled = n == len(space)
+	c.received(n)
 	if !c.bufferFilled && !c.hangup {
 		c.readable = false // a short read drained the socket, so new data raises a new event
 	}
@@ -665,8 +744,9 @@ func (c *loopConn) flush() bool {
 		c.written += n
 		c.server.stats.bytesOut.Add(uint64(n))
 	}
-	c.written = 0
-	c.out.reset()
-	c.resetBurst()
+	if c.written > 0 {
+		c.written = 0
+		c.repliesSent()
+	}
 	return true
 }

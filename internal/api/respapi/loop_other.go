@@ -5,6 +5,8 @@ package respapi
 import (
 	"errors"
 	"net"
+
+	"github.com/quipudb/quipu/internal/limit/budget"
 )
 
 // eventLoop is a stub. Outside Linux, every connection is a portableConn.
@@ -12,6 +14,6 @@ type eventLoop struct{}
 
 func newEventLoop(*Server) (*eventLoop, error) { return nil, errors.ErrUnsupported }
 
-func (*eventLoop) adopt(net.Conn, int64) bool { return false }
-func (*eventLoop) shutdown(bool)              {}
-func (*eventLoop) run()                       {}
+func (*eventLoop) adopt(net.Conn, int64, *budget.Account) func() { return nil }
+func (*eventLoop) shutdown(bool)                                 {}
+func (*eventLoop) run()                                          {}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math"
+	"slices"
 	"strconv"
 
 	"github.com/quipudb/quipu/internal/limit"
@@ -76,6 +77,7 @@ func (p *parser) parse(buf []byte, args [][]byte) ([][]byte, int, error) {
 		p.pos = to + len("\r\n")
 		p.remaining--
 	}
+	args = slices.Grow(args, len(p.args))
 	for _, a := range p.args {
 		args = append(args, buf[a.from:a.to:a.to])
 	}
@@ -152,7 +154,7 @@ func parseLength(buf []byte, pos int, errInvalid protocolError) (n, next int, er
 
 // parseInline parses an inline command: one line of words, with Redis's quoting rules.
 func parseInline(buf []byte, args [][]byte) ([][]byte, int, error) {
-	end := bytes.IndexByte(buf, '\n')
+	end := bytes.IndexByte(buf[:min(len(buf), limit.InlineBytes+1)], '\n')
 	if end < 0 {
 		if len(buf) > limit.InlineBytes {
 			return args, 0, protocolError("too big inline request")

@@ -5,20 +5,15 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync/atomic"
 	"time"
 
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-const (
-	portableReadBytes = 16 << 10 // initial size of a read buffer
-	// flushThresholdBytes is the size above which buffered replies are sent before the next burst.
-	flushThresholdBytes = limit.PendingReplyBytes / 4
-	// maxIdleBufferBytes is the largest read or write buffer that an idle connection retains.
-	maxIdleBufferBytes = 1 << 20
-)
+// flushThresholdBytes is the size above which buffered replies are sent before the next burst.
+const flushThresholdBytes = 256 << 10
 
 // portableConn serves one connection on a dedicated goroutine.
 type portableConn struct {
@@ -28,14 +23,14 @@ type portableConn struct {
 	nc     net.Conn
 	stream io.ReadWriter
 
-	in    []byte        // read buffer
-	start int           // offset of the first unprocessed byte of in
-	done  chan struct{} // signaled when the pool completes the current burst
+	stopped       atomic.Bool   // stopReading was called
+	trimScheduled bool          // the read deadline is set, so that fill calls trimIfInactive
+	done          chan struct{} // signaled when the pool completes the current burst
 }
 
-func newPortableConn(s *Server, nc net.Conn, id int64) *portableConn {
+func newPortableConn(s *Server, nc net.Conn, id int64, account *budget.Account) *portableConn {
 	c := &portableConn{nc: nc, stream: nc, done: make(chan struct{}, 1)}
-	c.session = s.newSession(id, nc.RemoteAddr().String())
+	c.session = s.newSession(id, nc.RemoteAddr().String(), account)
 	c.sub.Done = func(*pool.Submission) { c.done <- struct{}{} }
 	if tc, ok := nc.(*net.TCPConn); ok {
 		tc.SetNoDelay(true)
@@ -45,7 +40,10 @@ func newPortableConn(s *Server, nc net.Conn, id int64) *portableConn {
 
 // stopReading makes the connection close after it has replied to the commands already read. It sets a
 // deadline in the past, which also interrupts a blocked read.
-func (c *portableConn) stopReading() { c.nc.SetReadDeadline(time.Unix(1, 0)) }
+func (c *portableConn) stopReading() {
+	c.stopped.Store(true)
+	c.nc.SetReadDeadline(time.Unix(1, 0))
+}
 
 func (c *portableConn) serve() {
 	defer c.nc.Close()
@@ -82,17 +80,51 @@ func (c *portableConn) linger() {
 	io.Copy(io.Discard, c.nc)
 }
 
-// fill blocks until it has read at least one byte.
+// fill blocks until it has read at least one byte, or has set c.closing for lack of memory.
 func (c *portableConn) fill() error {
-	c.in = prepareReadBuffer(c.in, c.start, portableReadBytes, false /* grow */)
-	c.start = 0
-	n, err := c.stream.Read(c.in[len(c.in):cap(c.in)])
-	c.in = c.in[:len(c.in)+n]
-	c.server.stats.bytesIn.Add(uint64(n))
-	if n > 0 {
-		return nil
+	if c.start < len(c.in) {
+		c.account.Stalled()
 	}
-	return err
+	for !c.closing {
+		space, err := c.readSpace()
+		if err != nil {
+			c.waitForMemory()
+			continue
+		}
+		if !c.trimScheduled && c.trimmable() {
+			c.scheduleTrim(true)
+		}
+		n, err := c.stream.Read(space)
+		if n > 0 {
+			c.received(n)
+			return nil
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) || c.stopped.Load() {
+			return err
+		}
+		c.scheduleTrim(c.trimIfInactive())
+	}
+	return nil
+}
+
+// scheduleTrim sets or clears the read deadline, without undoing stopReading.
+func (c *portableConn) scheduleTrim(on bool) {
+	c.trimScheduled = on
+	var deadline time.Time
+	if on {
+		deadline = time.Now().Add(trimInterval)
+	}
+	c.nc.SetReadDeadline(deadline)
+	if c.stopped.Load() {
+		c.stopReading()
+	}
+}
+
+// waitForMemory handles errNeedsMemory.
+func (c *portableConn) waitForMemory() {
+	if err := c.account.Reserve(c.trimBeforeWait()); err != nil {
+		c.closeForMemory(err)
+	}
 }
 
 // serveBursts executes all complete commands in the read buffer. It returns errIncomplete when there
@@ -100,12 +132,24 @@ func (c *portableConn) fill() error {
 func (c *portableConn) serveBursts() error {
 	for !c.closing {
 		n, barrier, args, err := c.planBurst(c.in[c.start:])
+		if errors.Is(err, errNeedsMemory) {
+			if len(c.out.buf) == 0 {
+				c.waitForMemory()
+			} else if err := c.flush(); err != nil {
+				return err
+			}
+			continue
+		}
 		c.start += n
+		if len(c.replies) > 0 || barrier != nil { // a flush follows, which ends this state
+			c.account.Working()
+		}
 		c.executeBurst()
 		if barrier != nil {
 			c.runBarrier(barrier, args)
 		}
-		if len(c.out.buf) > flushThresholdBytes {
+		// Flush after a barrier, so that no further listing is built for a client that has gone.
+		if barrier != nil || len(c.out.buf) > flushThresholdBytes {
 			if err := c.flush(); err != nil {
 				return err
 			}
@@ -128,7 +172,7 @@ func (c *portableConn) executeBurst() {
 		c.render(nil)
 	case c.rejectIfRateLimited():
 	case onlyReads:
-		results := make([]quipu.Result, len(c.sub.Ops))
+		results := c.readResults()
 		if err := c.server.read(c.server.reader(!c.hasLinearizableRead), c.sub.Ops, results); err != nil {
 			failResults(results, err)
 		}
@@ -146,10 +190,13 @@ func (c *portableConn) flush() error {
 	if len(c.out.buf) == 0 {
 		return nil
 	}
+	if len(c.out.buf) > flushThresholdBytes {
+		c.trim() // the write may block for long
+	}
+	c.account.Stalled()
 	c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout))
 	n, err := c.stream.Write(c.out.buf)
 	c.server.stats.bytesOut.Add(uint64(n))
-	c.out.reset()
-	c.resetBurst()
+	c.repliesSent()
 	return err
 }

@@ -36,6 +36,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -74,7 +75,9 @@ type Config struct {
 	Observe func(hasWrite bool, d time.Duration)
 	// Limits, if not nil, holds the per-tenant limits. The server enforces the rate limit.
 	Limits *limit.Tenants
-	// MaxConnections limits the number of open connections.
+	// Memory bounds the memory of connections. If it is nil, the server has a default budget of its own.
+	Memory *budget.Budget
+	// MaxConnections limits the number of open connections. At the limit, a new connection evicts another.
 	MaxConnections int
 	// Deadline limits the wait for a read or for one page of a listing. Writes use the backend's
 	// deadline.
@@ -93,6 +96,7 @@ type Server struct {
 	localReader store.Reader // reads this node's state, which may be stale
 	commands    commandTable
 	stats       atomicStats
+	accounts    *budget.Group
 
 	mu       sync.Mutex // guards the fields below
 	listener net.Listener
@@ -114,6 +118,9 @@ func New(cfg Config) (*Server, error) {
 	}
 	if cfg.MaxConnections <= 0 {
 		cfg.MaxConnections = limit.OpenConnections()
+	}
+	if cfg.Memory == nil {
+		cfg.Memory = budget.New(budget.Config{})
 	}
 	if cfg.Deadline <= 0 {
 		cfg.Deadline = limit.Deadline
@@ -137,13 +144,16 @@ func New(cfg Config) (*Server, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	localReader, _ := cfg.Backend.Stale()
-	return &Server{cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{})}, nil
+	return &Server{
+		cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{}),
+		accounts: cfg.Memory.NewGroup(cfg.MaxConnections),
+	}, nil
 }
 
 // Stats holds server statistics. All fields except Connections are cumulative.
 type Stats struct {
 	Connections        int    // currently open
-	Accepted, Rejected uint64 // connections accepted, and rejected because of MaxConnections
+	Accepted, Rejected uint64 // connections accepted, and rejected because none could be evicted
 	Commands, Errors   uint64 // completed commands other than PING, and error replies
 	BytesIn, BytesOut  uint64
 }
@@ -274,25 +284,35 @@ func (s *Server) startLoop() error {
 	return nil
 }
 
-// connClosed records that one of the event loop's connections has closed.
-func (s *Server) connClosed() {
+// connClosed records that a connection has closed and has no work in flight.
+func (s *Server) connClosed(account *budget.Account) {
+	account.Close()
 	s.mu.Lock()
 	s.numOpen--
 	s.mu.Unlock()
 }
 
+// accept starts serving a connection. If it has to wait for memory or a slot, further connections wait in
+// the kernel's accept queue.
 func (s *Server) accept(nc net.Conn) {
-	s.mu.Lock()
-	full := s.numOpen >= s.cfg.MaxConnections
-	if full || s.stopping {
-		s.mu.Unlock()
-		if full {
-			s.stats.rejected.Add(1)
-		}
-		if full && s.cfg.TLS == nil { // with TLS, a reply would need a handshake
+	closer := make(chan func(), 1) // how to evict the connection is known only after it has been adopted
+	account, err := s.accounts.Open(s.connBytes(), func() { (<-closer)() })
+	if err != nil {
+		s.stats.rejected.Add(1)
+		if s.cfg.TLS == nil { // with TLS, a reply would need a handshake
 			nc.SetWriteDeadline(time.Now().Add(time.Second))
 			io.WriteString(nc, "-ERR max number of clients reached\r\n")
 		}
+		nc.Close()
+		return
+	}
+	closeConn := func() { nc.Close() }
+	defer func() { closer <- closeConn }()
+
+	s.mu.Lock()
+	if s.stopping {
+		s.mu.Unlock()
+		account.Close()
 		nc.Close()
 		return
 	}
@@ -301,10 +321,13 @@ func (s *Server) accept(nc net.Conn) {
 	id, loop := s.lastID, s.loop
 	s.mu.Unlock()
 	s.stats.accepted.Add(1)
-	if loop != nil && loop.adopt(nc, id) {
-		return
+	if loop != nil {
+		if evict := loop.adopt(nc, id, account); evict != nil {
+			closeConn = evict
+			return
+		}
 	}
-	c := newPortableConn(s, nc, id)
+	c := newPortableConn(s, nc, id, account)
 	s.mu.Lock()
 	s.conns[c] = struct{}{}
 	s.wg.Add(1)
@@ -317,8 +340,8 @@ func (s *Server) accept(nc net.Conn) {
 		c.serve()
 		s.mu.Lock()
 		delete(s.conns, c)
-		s.numOpen--
 		s.mu.Unlock()
+		s.connClosed(account)
 	}()
 }
 

@@ -69,6 +69,10 @@ func startServer(t testing.TB, portable bool, configure func(*Config)) (addr str
 			t.Error(err)
 		}
 		p.Close()
+		poll.Until(t, "all memory to be released", func() bool {
+			stats := s.cfg.Memory.Stats()
+			return stats.Connections.Used == 0 && stats.Large.Used == 0 && stats.Waiting == 0
+		})
 	})
 	return l.Addr().String(), s
 }
@@ -262,20 +266,6 @@ func TestLongPipeline(t *testing.T) {
 		}
 		if last != ":300000\r\n" {
 			t.Fatalf("last reply: got %q, want %d", last, n)
-		}
-	})
-}
-
-// TestTooManyConnections checks that a connection over the limit gets an error and is closed.
-func TestTooManyConnections(t *testing.T) {
-	forEachIOModel(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, func(c *Config) { c.MaxConnections = 2 })
-		for range 2 {
-			roundTrip(t, dial(t, addr), "PING")
-		}
-		got, _ := io.ReadAll(dial(t, addr))
-		if want := "-ERR max number of clients reached\r\n"; string(got) != want {
-			t.Fatalf("got %q, want %q", got, want)
 		}
 	})
 }

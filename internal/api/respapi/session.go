@@ -9,6 +9,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -24,7 +25,19 @@ type session struct {
 	out    writer
 	settings
 
+	in           []byte // read buffer
+	start        int    // offset of the first unprocessed byte of in
+	bufferFilled bool   // the last read filled the buffer
+
+	// Memory accounting; see memory.go.
+	account      *budget.Account
+	promised     int  // memory that the current burst needs so far
+	wanted       int  // the reservation to wait for after errNeedsMemory
+	watchedBytes int  // memory of watches, if there are any
+	active       bool // replies were sent since the last call to trimIfInactive
+
 	// State of the current burst.
+	results             []quipu.Result  // results of a read-only burst
 	sub                 pool.Submission // planned operations
 	replies             []reply         // pending replies, in command order
 	burstStart          time.Time
@@ -67,9 +80,9 @@ type settings struct {
 	readOnly    bool // set by READONLY to allow stale reads
 }
 
-func (s *Server) newSession(id int64, addr string) session {
+func (s *Server) newSession(id int64, addr string, account *budget.Account) session {
 	return session{
-		server: s, id: id, addr: addr, caller: s.cfg.Auth.NewCaller(addr),
+		server: s, id: id, addr: addr, account: account, caller: s.cfg.Auth.NewCaller(addr),
 		settings: settings{tenant: quipu.DefaultTenant}, out: writer{errors: &s.stats.errors},
 	}
 }
@@ -101,6 +114,7 @@ type transaction struct {
 	commands [][][]byte
 	args     int  // total number of arguments
 	bytes    int  // total size, including argOverhead
+	reserved int  // memory for the commands and for executing them
 	aborted  bool // a command could not be queued, so EXEC will fail
 }
 
@@ -142,6 +156,7 @@ func (s *session) resetBurst() {
 	s.sub.Ops = resetSlice(s.sub.Ops)
 	s.sub.Groups = resetSlice(s.sub.Groups)
 	s.sub.Results = resetSlice(s.sub.Results)
+	s.results = resetSlice(s.results)
 	s.optionsSlab = resetSlice(s.optionsSlab)
 	s.replies = resetSlice(s.replies)
 	s.args = resetSlice(s.args)
@@ -157,7 +172,7 @@ func (s *session) resetBurst() {
 	s.burstBytes = 0
 }
 
-// maxIdleSliceCap is the largest slice capacity that an idle connection retains.
+// maxIdleSliceCap is the largest slice capacity that a connection retains between bursts.
 const maxIdleSliceCap = 4096
 
 // resetSlice empties list for reuse, or returns nil if it is too large to retain.
@@ -172,14 +187,26 @@ func resetSlice[T any](list []T) []T {
 // planBurst starts a new burst from the complete commands at the start of buf, and returns the number
 // of bytes consumed. If it stops at a barrier command, it consumes that command too and returns it
 // with its arguments. If it stops at input that it cannot parse, it returns errIncomplete or a
-// protocolError. The caller must execute the burst in every case.
+// protocolError. If there is no memory for the first command, it returns errNeedsMemory and the burst
+// is empty. The caller must execute the burst in every other case.
 func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
 	if len(buf) > 0 {
 		s.burstStart = time.Now()
 	}
+	s.promised = s.footprint() + inputBytes(buf)
 	s.caller.Refresh()
 	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() {
+		if n == len(buf) {
+			return n, nil, nil, errIncomplete
+		}
+		s.promised += commandBytes(maxArgs(buf[n:]))
+		if err := s.tryReserve(s.promised); err != nil {
+			if n > 0 {
+				break
+			}
+			return 0, nil, nil, err
+		}
 		var size int
 		s.parser.unauthenticated = !s.caller.Authenticated()
 		args, size, err = s.parser.parse(buf[n:], s.args[:0])
@@ -228,25 +255,15 @@ func (s *session) needsOwnBurst(args [][]byte, bytes int) bool {
 // runBarrier executes a barrier command and writes its reply. It may block.
 func (s *session) runBarrier(barrier *command, args [][]byte) {
 	s.server.stats.commands.Add(1)
+	if err := s.account.Reserve(s.footprint() + barrierBytes); err != nil {
+		s.closeForMemory(err)
+		return
+	}
 	start := len(s.out.buf)
 	if errText := s.runWithinRateLimit(barrier, args); errText != "" {
-		s.out.buf = s.out.buf[:start]
+		s.out.buf = slices.Clone(s.out.buf[:start]) // frees a partial listing
 		s.out.error(errText)
 	}
-}
-
-// prepareReadBuffer moves the unprocessed bytes in[start:] to the front and ensures that there is free
-// capacity. It replaces an empty, oversized buffer with one of initialCap bytes, and doubles the
-// buffer if it is full or grow is true.
-func prepareReadBuffer(in []byte, start, initialCap int, grow bool) []byte {
-	in = in[:copy(in, in[start:])]
-	switch {
-	case cap(in) == 0, len(in) == 0 && cap(in) > maxIdleBufferBytes:
-		return make([]byte, 0, initialCap)
-	case len(in) == cap(in), grow:
-		return append(make([]byte, 0, 2*cap(in)), in...)
-	}
-	return in
 }
 
 // plan validates a command and adds it to the burst or to the open transaction.
@@ -266,6 +283,10 @@ func (s *session) plan(args [][]byte) planStatus {
 	}
 	if !c.acceptsArgCount(len(args)) {
 		s.reject("ERR wrong number of arguments for '" + c.name + "' command")
+		return planned
+	}
+	if len(args) > maxWriteArgs && c.flags&cmdWrite != 0 {
+		s.reject(codeText(quipu.CodeTooLarge)) // without planning it, which would take more memory than reserved
 		return planned
 	}
 	if s.multi != nil && c.flags&cmdNoQueue == 0 {
@@ -318,7 +339,7 @@ func (s *session) appendCommand(c *command, args [][]byte) {
 // reject adds an error reply and aborts the open transaction, if any.
 func (s *session) reject(text string) {
 	if s.multi != nil {
-		s.multi.aborted, s.multi.commands = true, nil
+		s.multi.aborted, s.multi.commands, s.multi.reserved = true, nil, 0
 	}
 	s.replyError(text)
 }
@@ -327,6 +348,7 @@ func (s *session) replyError(text string) { s.addReply(reply{render: renderError
 
 func (s *session) addReply(r reply) {
 	s.burstBytes += len(r.text)
+	s.promised += 2 * len(r.text)
 	s.replies = append(s.replies, r)
 }
 
@@ -349,6 +371,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 	default:
 		s.multi.args += len(args)
 		s.multi.bytes += bytes
+		s.promiseToTransaction(c, len(args), bytes)
 		argsCopy := make([][]byte, len(args))
 		for i, a := range args {
 			argsCopy[i] = slices.Clone(a)
@@ -495,6 +518,13 @@ func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) 
 // instead of a submission to the pool.
 func (s *session) classifyBurst() (hasOps, onlyReads bool) {
 	return len(s.sub.Ops) > 0, !s.hasWrite && len(s.sub.Groups) == 0
+}
+
+// readResults returns zeroed results for a read-only burst.
+func (s *session) readResults() []quipu.Result {
+	s.results = slices.Grow(s.results[:0], len(s.sub.Ops))[:len(s.sub.Ops)]
+	clear(s.results)
+	return s.results
 }
 
 // reader returns the reader for the session's consistency level.

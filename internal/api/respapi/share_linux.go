@@ -9,9 +9,9 @@ type loopShare struct {
 }
 
 const (
-	shortInputBytes = loopReadBytes
+	shortInputBytes = 4 << 10
 	// tenantShareBytes and totalShareBytes are the limits for one tenant and for all tenants.
-	tenantShareBytes = loopMaxReadBytes / 2
+	tenantShareBytes = maxPipelineReadBytes / 2
 	totalShareBytes  = 4 * tenantShareBytes
 )
 

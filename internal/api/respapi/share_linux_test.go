@@ -52,7 +52,7 @@ func TestLoopLimitsWorkPerIteration(t *testing.T) {
 	wg.Wait()
 	recorder.mu.Lock()
 	defer recorder.mu.Unlock()
-	bound := (tenantShareBytes + loopMaxReadBytes + connections*shortInputBytes) / len(command)
+	bound := (tenantShareBytes + maxPipelineReadBytes + connections*shortInputBytes) / len(command)
 	if got := slices.Max(recorder.rounds); got > bound {
 		t.Errorf("got %d operations in one iteration, want at most %d", got, bound)
 	}

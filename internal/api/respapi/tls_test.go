@@ -57,7 +57,7 @@ func TestTLSSilentClients(t *testing.T) {
 	for range 4 {
 		dial(t, addr)
 	}
-	poll.Until(t, "three rejected connections", func() bool { return s.Stats().Rejected == 3 })
+	poll.Until(t, "three evicted connections", func() bool { return s.cfg.Memory.Stats().Evictions == 3 })
 	if err := s.Shutdown(t.Context()); err != nil {
 		t.Error(err)
 	}

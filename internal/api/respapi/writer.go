@@ -96,11 +96,3 @@ func (w *writer) verbatim(s string) {
 	}
 	w.bulk(s)
 }
-
-// reset empties the buffer, and releases it if it is too large to retain.
-func (w *writer) reset() {
-	if cap(w.buf) > maxIdleBufferBytes {
-		w.buf = nil
-	}
-	w.buf = w.buf[:0]
-}

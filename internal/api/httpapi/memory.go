@@ -1,0 +1,244 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"maps"
+	"net"
+	"net/http"
+	"sync"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
+)
+
+// This file connects the server to the memory budget. A connection reserves memory for the header as it
+// arrives. Handlers add to the reservation before they read a body or fetch a list. The reservation is
+// released when the response has been sent.
+
+// Estimates of memory use, in bytes.
+const (
+	connBytes = 24 << 10 // the goroutine stacks and buffers of net/http
+	// headerFactor is the memory per byte of a header. Short lines cost the most, because each becomes a
+	// map entry.
+	headerFactor = 16
+	// keptBytes is the reservation that an idle connection may keep, so that small requests take no lock.
+	keptBytes = 8 << 10
+	// bodyFactor is the memory per byte of a body: the body, the decoded strings and the decoder's buffers.
+	bodyFactor = 4
+	// nameBytes covers an entry of a list: the entry, and its escaped JSON in two buffers.
+	nameBytes = 4 * quipu.MaxNameBytes
+)
+
+// decodedBytes estimates the memory that depends on the number of values in a JSON body: the operations,
+// their results and the response. Values beyond those of a full batch are rejected or skipped.
+func decodedBytes(body []byte) int {
+	const usedValueBytes, skippedValueBytes = 320, 48
+	values := bytes.Count(body, []byte(`"`))/2 + bytes.Count(body, []byte(`{`)) + bytes.Count(body, []byte(`[`))
+	used := min(values, 5*limit.BatchOps)
+	return used*usedValueBytes + (values-used)*skippedValueBytes
+}
+
+// Serve runs server on l, and charges its connections to memory. It admits up to maxConnections, and
+// requires TLS unless tlsConfig is nil. It sets the server's header limit and connection hooks.
+func Serve(server *http.Server, l net.Listener, memory *budget.Budget, maxConnections int, tlsConfig *tls.Config) error {
+	server.MaxHeaderBytes = limit.HeaderBytes - 4<<10 // net/http allows an extra 4 KiB
+	server.ConnContext = func(ctx context.Context, nc net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, unwrapConn(nc))
+	}
+	server.ConnState = func(nc net.Conn, state http.ConnState) {
+		switch state {
+		case http.StateIdle:
+			unwrapConn(nc).finishRequest()
+		case http.StateClosed:
+			unwrapConn(nc).account.Close()
+		}
+	}
+	accounted := &listener{Listener: l, group: memory.NewGroup(maxConnections), connBytes: connBytes, bufferBytes: 4 << 10}
+	if tlsConfig == nil {
+		return server.Serve(accounted)
+	}
+	accounted.connBytes += budget.TLSBytes
+	accounted.bufferBytes = limit.HeaderBytes
+	return server.Serve(tls.NewListener(accounted, tlsConfig)) // outermost, because net/http looks for a *tls.Conn
+}
+
+// listener opens an account for each connection. If that has to wait, further connections wait in the
+// kernel's accept queue.
+type listener struct {
+	net.Listener
+	group       *budget.Group
+	connBytes   int
+	bufferBytes int // how much of a header can be read ahead
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	for {
+		nc, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		account, err := l.group.Open(l.connBytes, func() { nc.Close() })
+		if err == nil {
+			return &conn{Conn: nc, account: account, bufferBytes: l.bufferBytes}, nil
+		}
+		nc.Close()
+	}
+}
+
+// conn is a connection with an account. It serves one request at a time. Methods that handlers call do
+// nothing on a nil conn, which is the conn of a request that did not come through Serve.
+type conn struct {
+	net.Conn
+	account     *budget.Account
+	bufferBytes int
+
+	mu          sync.Mutex // net/http also reads on a background goroutine
+	inRequest   bool       // the header is complete
+	headerBytes int        // bytes that may belong to the current header
+	lastRead    int        // size of the last read
+	extraBytes  int        // the handler's part of the reservation
+}
+
+type connKey struct{}
+
+func connOf(r *http.Request) *conn {
+	c, _ := r.Context().Value(connKey{}).(*conn)
+	return c
+}
+
+func unwrapConn(nc net.Conn) *conn {
+	if t, ok := nc.(*tls.Conn); ok {
+		nc = t.NetConn()
+	}
+	return nc.(*conn)
+}
+
+// Read reserves memory for header bytes before net/http parses them.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n == 0 {
+		return n, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastRead = n
+	if c.inRequest {
+		return n, err
+	}
+	c.account.Stalled()
+	c.headerBytes = min(c.headerBytes+n, limit.HeaderBytes)
+	if c.account.Reserve(c.headerBytes*headerFactor) != nil {
+		c.Conn.Close()
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
+// CloseWrite lets net/http deliver an error response to a client that is still sending.
+func (c *conn) CloseWrite() error {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+		return tcp.CloseWrite()
+	}
+	return nil
+}
+
+func (c *conn) startRequest() {
+	if c != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.inRequest = true
+		c.account.Working()
+	}
+}
+
+// finishRequest releases the request's memory. The last read may have included the start of the next
+// header, which net/http parses without another read, so that part stays reserved.
+func (c *conn) finishRequest() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inRequest, c.extraBytes = false, 0
+	c.headerBytes = min(c.lastRead, c.bufferBytes)
+	c.account.Idle()
+	c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
+	if c.account.Reserve(c.headerBytes*headerFactor) != nil {
+		c.Conn.Close()
+	}
+}
+
+// stalled and working record whether the handler waits for the client.
+func (c *conn) stalled() {
+	if c != nil {
+		c.account.Stalled()
+	}
+}
+
+func (c *conn) working() {
+	if c != nil {
+		c.account.Working()
+	}
+}
+
+// reserve adds n bytes to the request's reservation. It may wait. Its error has the outcome "not applied",
+// so handlers must call it before they change anything.
+func (c *conn) reserve(n int) error {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch err := c.account.Reserve(c.headerBytes*headerFactor + c.extraBytes + n); {
+	case errors.Is(err, budget.ErrTooLarge):
+		return &quipu.Error{Code: quipu.CodeTooLarge, Message: err.Error()}
+	case err != nil:
+		return &quipu.Error{Code: quipu.CodeBusy, Message: err.Error() + "; nothing was applied"}
+	}
+	c.extraBytes += n
+	return nil
+}
+
+// release undoes reserve. The handler must no longer refer to the memory.
+func (c *conn) release() {
+	if c != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.extraBytes = 0
+		c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
+	}
+}
+
+// oneAtATime serializes the calls to a handler that needs much more memory than its response, such as the
+// metrics handler. Its requests then count as small, and are served even if large requests are not. The
+// response is buffered, so that a slow client does not delay the others.
+func oneAtATime(next http.Handler) http.HandlerFunc {
+	var mu sync.Mutex
+	return func(w http.ResponseWriter, r *http.Request) {
+		buffer := &bufferedWriter{header: make(http.Header), status: http.StatusOK}
+		err := func() error {
+			mu.Lock()
+			defer mu.Unlock()
+			next.ServeHTTP(buffer, r)
+			return connOf(r).reserve(buffer.Cap())
+		}()
+		if err != nil {
+			writeError(w, r, err)
+			return
+		}
+		maps.Copy(w.Header(), buffer.header)
+		w.WriteHeader(buffer.status)
+		w.Write(buffer.Bytes())
+	}
+}
+
+// bufferedWriter is an http.ResponseWriter that keeps the response in memory.
+type bufferedWriter struct {
+	bytes.Buffer
+	header http.Header
+	status int
+}
+
+func (w *bufferedWriter) Header() http.Header    { return w.header }
+func (w *bufferedWriter) WriteHeader(status int) { w.status = status }

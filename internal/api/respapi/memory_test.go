@@ -1,0 +1,176 @@
+package respapi
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/limit/budget"
+	"github.com/quipudb/quipu/internal/testutil/poll"
+)
+
+const testLargeBytes = 4 << 20
+
+// startWithBudget starts a server with a small budget. A reservation waits for at most wait. A connection
+// is evicted only for memory that it still holds after it has been trimmed.
+func startWithBudget(t *testing.T, portable bool, wait time.Duration) (addr string, b *budget.Budget) {
+	b = budget.New(budget.Config{LargeBytes: testLargeBytes, Wait: wait, Stall: 3 * trimInterval})
+	addr, _ = startServer(t, portable, func(c *Config) { c.Memory = b })
+	return addr, b
+}
+
+// holdLargeShare reserves the entire large share for a connection that cannot be evicted.
+func holdLargeShare(t *testing.T, b *budget.Budget) *budget.Account {
+	t.Helper()
+	a, err := b.NewGroup(1).Open(0, func() {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(a.Close)
+	a.Working()
+	poll.UntilNoError(t, "the large share", func() error { return a.Reserve(testLargeBytes) })
+	return a
+}
+
+// TestMemoryBackpressure checks that commands wait for memory and are then applied once, and that small
+// commands do not wait.
+func TestMemoryBackpressure(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		addr, b := startWithBudget(t, portable, time.Hour)
+		holder := holdLargeShare(t, b)
+		c := dial(t, addr)
+		io.WriteString(c, "INCR a\r\nEXISTS"+strings.Repeat(" a", 2000)+"\r\nINCR a\r\n")
+		poll.Until(t, "the command to wait", func() bool { return b.Stats().Waiting == 1 })
+		if got := roundTrip(t, dial(t, addr), "INCR a"); got != ":2 " {
+			t.Errorf("small command: got %q, want 2", got)
+		}
+		holder.Close()
+		if got, want := roundTrip(t, c, ""), ":1 :2000 :3 "; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
+
+// TestMemoryRejection checks that neither a command without memory nor the commands after it are applied.
+func TestMemoryRejection(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		addr, b := startWithBudget(t, portable, time.Millisecond)
+		holdLargeShare(t, b)
+		for i, row := range []struct{ send, want string }{
+			{"DEL" + strings.Repeat(" a", 2000), "-BUSY "},
+			{"MULTI\r\n" + strings.Repeat("INCR a\r\n", 2000) + "EXEC", "-BUSY "},
+			{"DEL" + strings.Repeat(" a", 30_000), "-ERR the request needs more memory"},
+		} {
+			c := dial(t, addr)
+			io.WriteString(c, "INCR a\r\n"+row.send+"\r\nINCR a\r\n")
+			got, err := io.ReadAll(c)
+			lines := strings.Split(strings.TrimSpace(string(got)), "\r\n")
+			if last := lines[len(lines)-1]; err != nil || lines[0] != fmt.Sprint(":", i+1) || !strings.HasPrefix(last, row.want) {
+				t.Errorf("%.20q: got %q ... %q and error %v, want %d ... %q", row.send, lines[0], last, err, i+1, row.want)
+			}
+		}
+		if got := roundTrip(t, dial(t, addr), "KEYS *\r\nGET a"); !strings.HasPrefix(got, "-BUSY ") || !strings.HasSuffix(got, " $1 3 ") {
+			t.Errorf("got %q, want BUSY for the listing, and then 3", got)
+		}
+	})
+}
+
+// TestStalledConnectionsAreEvicted checks that each way to hold memory is charged, and that the holder is
+// closed when the memory is needed.
+func TestStalledConnectionsAreEvicted(t *testing.T) {
+	longKeys := strings.Repeat(" "+strings.Repeat("k", 500), 100)
+	for name, send := range map[string]string{
+		"unfinished argument": "*2\r\n$4\r\nECHO\r\n$1000000\r\n" + strings.Repeat("x", 500_000),
+		"unfinished command":  "*100000\r\n" + strings.Repeat("$0\r\n\r\n", 5000),
+		"transaction":         "MULTI\r\n" + strings.Repeat("DEL"+longKeys+"\r\n", 10),
+		"watches":             strings.Repeat("WATCH"+longKeys+"\r\n", 10),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			forEachIOModel(t, func(t *testing.T, portable bool) {
+				addr, b := startWithBudget(t, portable, time.Hour)
+				c := dial(t, addr)
+				io.WriteString(c, send)
+				poll.Until(t, "an eviction", func() bool {
+					holdLargeShare(t, b).Close()
+					return b.Stats().Evictions == 1
+				})
+				if _, err := io.Copy(io.Discard, c); err != nil && !isReset(err) {
+					t.Errorf("got %v, want the server to close the connection", err)
+				}
+			})
+		})
+	}
+}
+
+// TestIdleConnectionReleasesMemory checks that a connection keeps almost nothing after a large command.
+func TestIdleConnectionReleasesMemory(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		addr, b := startWithBudget(t, portable, time.Hour)
+		c := dial(t, addr)
+		roundTrip(t, c, "MGET"+strings.Repeat(" a", 4000)+"\r\nKEYS *")
+		poll.Until(t, "the buffers to be freed", func() bool {
+			s := b.Stats()
+			return s.Large.Used == 0 && s.Connections.Used <= portableConnBytes+keptBytes
+		})
+		if got := roundTrip(t, c, "INCR a"); got != ":1 " {
+			t.Errorf("got %q, want 1", got)
+		}
+	})
+}
+
+// TestConnectionLimit checks that a new connection takes the slot of a stalled or idle connection.
+func TestConnectionLimit(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		for _, send := range []string{"", "\r\n", "*0\r\n", "*2\r\n$4\r\nINCR", "MULTI\r\n", "PING\r\n"} {
+			addr, s := startServer(t, portable, func(c *Config) { c.MaxConnections = 1 })
+			stalled := dial(t, addr)
+			io.WriteString(stalled, send)
+			poll.Until(t, "the server to read", func() bool { return s.Stats().BytesIn == uint64(len(send)) })
+			if got := roundTrip(t, dial(t, addr), "INCR a"); got != ":1 " {
+				t.Errorf("after %q: got %q on a new connection, want 1", send, got)
+			}
+			if _, err := io.Copy(io.Discard, stalled); err != nil && !isReset(err) {
+				t.Errorf("after %q: got %v, want the server to close the connection", send, err)
+			}
+		}
+	})
+}
+
+// TestServerReplyEstimate checks serverReplyBytes against the reply that grows with the command table.
+func TestServerReplyEstimate(t *testing.T) {
+	addr, _ := startServer(t, true /* portable */, nil)
+	if n := len(roundTrip(t, dial(t, addr), "COMMAND")); 2*n > serverReplyBytes {
+		t.Errorf("got a reply of %d bytes, want at most half of %d", n, serverReplyBytes)
+	}
+}
+
+// TestLongInlineCommandAfterLargeCommand checks that the inline limit also applies to a line that arrives
+// in one read, as it can after the read buffer has grown.
+func TestLongInlineCommandAfterLargeCommand(t *testing.T) {
+	if _, _, err := new(parser).parse([]byte(strings.Repeat("a ", limit.InlineBytes)+"\n"), nil); err == nil {
+		t.Error("got no error, want a protocol error")
+	}
+}
+
+// TestUnreadReplyIsEvicted checks that a client that does not read loses its connection when the memory is
+// needed.
+func TestUnreadReplyIsEvicted(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		const size = limit.CommandBytes - 100 // more than the socket buffers hold
+		b := budget.New(budget.Config{LargeBytes: 64 << 20, Wait: time.Hour, Stall: time.Millisecond})
+		addr, _ := startServer(t, portable, func(c *Config) { c.Memory, c.WriteTimeout = b, time.Hour })
+		c := dial(t, addr)
+		io.WriteString(c, encodeCommand([]string{"ECHO", strings.Repeat("x", size)}, false /* inline */))
+		if _, err := bufio.NewReader(c).ReadString('\n'); err != nil {
+			t.Fatal(err)
+		}
+		if err := holdLargeShare(t, b).Reserve(64 << 20); err != nil || b.Stats().Evictions != 1 {
+			t.Errorf("got error %v and %+v, want one eviction", err, b.Stats())
+		}
+	})
+}

@@ -1,0 +1,208 @@
+package budget
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Group holds the connections of one server. It is safe for concurrent use.
+type Group struct {
+	budget *Budget
+	max    int
+
+	open, evicted int // guarded by budget.mu; open includes evicted
+}
+
+// NewGroup returns a group of up to maxConnections. Evicted connections may briefly exceed that number
+// by an eighth.
+func (b *Budget) NewGroup(maxConnections int) *Group { return &Group{budget: b, max: maxConnections} }
+
+// Open returns the account of a new connection, which costs fixedBytes in addition to its reservation.
+// If necessary, it evicts another connection. It returns ErrBusy if there is no connection to evict
+// for Config.Wait.
+//
+// To evict the new connection, the budget calls closeConn on a new goroutine, possibly after
+// Account.Close. The account starts as stalled.
+func (g *Group) Open(fixedBytes int, closeConn func()) (*Account, error) {
+	b := g.budget
+	a := &Account{budget: b, group: g, fixed: int64(fixedBytes), closeConn: closeConn}
+	// Polling is enough, because only a server's accept loop waits here.
+	for start := b.now(); !g.admit(a); time.Sleep(time.Millisecond) {
+		if b.now()-start >= b.cfg.Wait {
+			return nil, ErrBusy
+		}
+	}
+	return a, nil
+}
+
+func (g *Group) admit(a *Account) bool {
+	b := g.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.balance() // connections may have stopped working since the last change
+	if g.open-g.evicted >= g.max && !b.evict(b.smallVictim(g)) {
+		return false
+	}
+	if g.open > g.max+g.max/8 || !b.small.fits(a.fixed) {
+		return false
+	}
+	g.open++
+	a.since.Store(int64(b.now()))
+	a.index = len(b.accounts)
+	b.accounts = append(b.accounts, a)
+	b.charge(a, 1)
+	return true
+}
+
+// Account is one connection's part of a Budget. Its methods may be called from any goroutine, but the
+// calls that change the reservation must not overlap.
+type Account struct {
+	budget    *Budget
+	group     *Group
+	fixed     int64
+	closeConn func()
+
+	reserved atomic.Int64 // bytes; written with budget.mu held
+
+	// The connection writes these fields without a lock. Times are on the clock of Budget.now.
+	state      atomic.Int32
+	since      atomic.Int64 // when the current stall or idle period began
+	stalledFor atomic.Int64 // total of the earlier stalls since the connection was idle
+
+	// Guarded by budget.mu.
+	index           int // in budget.accounts
+	waiter          *waiter
+	evicted, closed bool
+}
+
+const (
+	stateStalled = iota
+	stateIdle
+	stateWorking
+)
+
+// Stalled records that the connection waits for its client in the middle of a request or response.
+// Repeated calls do not restart the clock, so a client gains nothing by sending one byte at a time.
+func (a *Account) Stalled() {
+	if a.state.Load() != stateStalled {
+		a.since.Store(int64(a.budget.now()))
+		a.state.Store(stateStalled)
+	}
+}
+
+// Idle records that the connection has sent a response and waits for the next request.
+func (a *Account) Idle() {
+	a.since.Store(int64(a.budget.now()))
+	a.stalledFor.Store(0)
+	a.state.Store(stateIdle)
+}
+
+// Working records that the server is executing a request. The connection is not evicted meanwhile,
+// unless it waits for a reservation.
+func (a *Account) Working() {
+	if a.state.Swap(stateWorking) == stateStalled {
+		a.stalledFor.Add(int64(a.budget.now()) - a.since.Load())
+	}
+}
+
+// Reserved returns the size of the reservation in bytes.
+func (a *Account) Reserved() int { return int(a.reserved.Load()) }
+
+// TryReserve raises the reservation to at least bytes if that needs no wait, and reports whether it did.
+func (a *Account) TryReserve(bytes int) bool {
+	if bytes <= a.Reserved() {
+		return true
+	}
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	granted, _ := a.grow(int64(bytes))
+	return granted
+}
+
+// Reserve raises the reservation to at least bytes, and may wait for Config.Wait. It returns ErrBusy or
+// ErrTooLarge if it fails. The reservation is then unchanged, and the caller should release it soon.
+func (a *Account) Reserve(bytes int) error {
+	if a.TryReserve(bytes) {
+		return nil
+	}
+	result := make(chan error, 1)
+	a.ReserveAsync(bytes, func(err error) { result <- err })
+	return <-result
+}
+
+// ReserveAsync is like Reserve, but passes the result to done. It calls done exactly once, perhaps
+// before it returns. done must not block or call this package.
+func (a *Account) ReserveAsync(bytes int, done func(error)) {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch granted, err := a.grow(int64(bytes)); {
+	case granted:
+		done(nil)
+	case err != nil:
+		b.rejections++
+		done(err)
+	default:
+		s, missing := b.missing(a, int64(bytes))
+		b.enqueue(a, &waiter{share: s, bytes: int64(bytes), missing: missing, since: b.now(), done: done})
+	}
+}
+
+// grow raises the reservation if the memory is free. It returns an error if a wait could not help.
+func (a *Account) grow(bytes int64) (granted bool, err error) {
+	b := a.budget
+	switch {
+	case bytes <= a.reserved.Load():
+		return true, nil
+	case bytes > max(2*b.large.capacity, SmallBytes):
+		return false, ErrTooLarge
+	case a.evicted || a.closed:
+		return false, ErrBusy
+	}
+	// Do not overtake a smaller waiter, or reservations that grow in small steps could starve it.
+	if s, missing := b.missing(a, bytes); !s.fits(missing) || len(s.waiters) > 0 && s.waiters[0].waiter.bytes <= bytes {
+		return false, nil
+	}
+	b.resize(a, bytes)
+	b.balance()
+	return true, nil
+}
+
+// Shrink lowers the reservation to at most bytes.
+func (a *Account) Shrink(bytes int) {
+	if bytes >= a.Reserved() {
+		return
+	}
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !a.closed {
+		b.resize(a, int64(bytes))
+		b.balance()
+	}
+}
+
+// Close releases the account's memory and its slot. It is idempotent.
+func (a *Account) Close() {
+	b := a.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if a.closed {
+		return
+	}
+	a.closed = true
+	if a.waiter != nil {
+		b.finish(a, ErrBusy)
+	}
+	b.charge(a, -1)
+	a.group.open--
+	if a.evicted {
+		a.group.evicted--
+	}
+	last := len(b.accounts) - 1
+	b.accounts[a.index] = b.accounts[last]
+	b.accounts[a.index].index = a.index
+	b.accounts[last] = nil
+	b.accounts = b.accounts[:last]
+	b.balance()
+}

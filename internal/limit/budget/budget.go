@@ -1,0 +1,342 @@
+// Package budget bounds the memory that client connections hold, across all API servers of a node.
+//
+// Each connection has an Account. The connection reserves an estimate of its memory before it
+// allocates, and reports whether it is waiting for its client. The budget has two shares, so that large
+// requests cannot crowd out small requests or idle connections:
+//
+//   - The connection share holds the fixed cost of every connection, and reservations of up to
+//     SmallBytes. When it is nearly full, connections are evicted at once (see smallVictim). The same
+//     happens when a server has reached its number of connections.
+//   - The large share holds all other reservations. A reservation that does not fit waits, and the
+//     smallest goes first. Meanwhile, connections whose clients have stalled for too long are evicted.
+//     If the waiting connections themselves hold the missing memory, the largest is rejected, which
+//     prevents deadlock.
+//
+// To evict a connection is to close it. Its memory stays reserved until it closes its Account.
+// A connection whose request is being executed is not evicted.
+//
+// A reservation is kept until Shrink, so a connection that repeats similar requests takes no lock.
+package budget
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quipudb/quipu/internal/limit"
+)
+
+// SmallBytes is the largest reservation that is charged to the connection share.
+const SmallBytes = 256 << 10
+
+// TLSBytes estimates the buffers and state of a TLS connection.
+const TLSBytes = 48 << 10
+
+// Errors of a reservation.
+var (
+	// ErrBusy means that the memory is not available now.
+	ErrBusy = errors.New("the node's memory for requests is in use")
+	// ErrTooLarge means that the memory would not be available even on an idle node.
+	ErrTooLarge = errors.New("the request needs more memory than the node's --memory-limit allows")
+)
+
+// Config configures a Budget. All fields have defaults.
+type Config struct {
+	// ConnectionBytes and LargeBytes are the sizes of the two shares. A reservation may be up to twice
+	// LargeBytes, and then has the large share to itself.
+	ConnectionBytes, LargeBytes int64
+	// Wait is how long a reservation may wait (default limit.Deadline).
+	Wait time.Duration
+	// Stall is how long in total a large reservation may wait for its client before it can be evicted.
+	// The default is 2s.
+	Stall time.Duration
+}
+
+// Budget is the memory that the connections of a node share. It is safe for concurrent use.
+type Budget struct {
+	cfg       Config
+	start     time.Time
+	contended atomic.Bool // large has waiters
+
+	mu           sync.Mutex // guards the fields below, and those of Group and Account that say so
+	small, large share
+	accounts     []*Account
+	ticking      bool // a call to tick is scheduled
+	evictions    uint64
+	rejections   uint64
+}
+
+type share struct {
+	capacity, used int64
+	evicted        int64      // the part of used that evicted accounts have yet to release
+	waiters        []*Account // sorted by waiter.bytes
+}
+
+// waiter is a reservation that waits for memory.
+type waiter struct {
+	share   *share
+	bytes   int64 // the requested size of the reservation
+	missing int64 // the amount by which share.used would grow
+	since   time.Duration
+	done    func(error)
+}
+
+// New returns an unused Budget. It does not need to be closed.
+func New(cfg Config) *Budget {
+	defaults := limit.DivideMemory(limit.DefaultMemoryBytes)
+	cfg.Wait = cmp.Or(cfg.Wait, limit.Deadline)
+	cfg.Stall = cmp.Or(cfg.Stall, 2*time.Second)
+	return &Budget{
+		cfg: cfg, start: time.Now(),
+		small: share{capacity: cmp.Or(cfg.ConnectionBytes, defaults.Connections)},
+		large: share{capacity: cmp.Or(cfg.LargeBytes, defaults.LargeRequests)},
+	}
+}
+
+// Stats is a snapshot of a Budget.
+type Stats struct {
+	Connections, Large Usage
+	Waiting            int    // reservations that are waiting now
+	Evictions          uint64 // connections closed so far to free memory or a connection slot
+	Rejections         uint64 // reservations that have failed so far
+}
+
+// Usage is the state of one share, in bytes.
+type Usage struct{ Used, Capacity int64 }
+
+// Stats returns the current statistics.
+func (b *Budget) Stats() Stats {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return Stats{
+		Connections: Usage{b.small.used, b.small.capacity}, Large: Usage{b.large.used, b.large.capacity},
+		Waiting: len(b.small.waiters) + len(b.large.waiters), Evictions: b.evictions, Rejections: b.rejections,
+	}
+}
+
+// Contended reports whether large reservations are waiting. Connections should then release buffers
+// that they keep only for reuse. It takes no lock.
+func (b *Budget) Contended() bool { return b.contended.Load() }
+
+func (b *Budget) now() time.Duration { return time.Since(b.start) }
+
+// The remaining methods require b.mu, except for tick.
+
+// charges returns the amounts that a would take from each share with a reservation of the given size.
+func (b *Budget) charges(a *Account, bytes int64) (small, large int64) {
+	if bytes <= SmallBytes {
+		return a.fixed + bytes, 0
+	}
+	return a.fixed, min(bytes, b.large.capacity)
+}
+
+// charge adds a's charges to the shares if sign is 1, and removes them if sign is -1.
+func (b *Budget) charge(a *Account, sign int64) {
+	small, large := b.charges(a, a.reserved.Load())
+	b.small.used += sign * small
+	b.large.used += sign * large
+	if a.evicted {
+		b.small.evicted += sign * small
+		b.large.evicted += sign * large
+	}
+}
+
+// resize sets the size of a's reservation.
+func (b *Budget) resize(a *Account, bytes int64) {
+	if a.reserved.Load() <= SmallBytes && bytes > SmallBytes {
+		a.stalledFor.Store(0)
+		a.since.Store(int64(b.now()))
+	}
+	b.charge(a, -1)
+	a.reserved.Store(bytes)
+	b.charge(a, 1)
+}
+
+// missing returns the share from which a larger reservation takes memory, and the amount.
+func (b *Budget) missing(a *Account, bytes int64) (*share, int64) {
+	oldSmall, oldLarge := b.charges(a, a.reserved.Load())
+	small, large := b.charges(a, bytes)
+	if large > 0 {
+		return &b.large, large - oldLarge
+	}
+	return &b.small, small - oldSmall
+}
+
+func (s *share) fits(bytes int64) bool { return s.used+bytes <= s.capacity }
+
+// enqueue makes a wait for memory.
+func (b *Budget) enqueue(a *Account, w *waiter) {
+	a.waiter = w
+	i, _ := slices.BinarySearchFunc(w.share.waiters, w.bytes+1, func(other *Account, bytes int64) int {
+		return cmp.Compare(other.waiter.bytes, bytes)
+	})
+	w.share.waiters = slices.Insert(w.share.waiters, i, a) // after the waiters of the same size
+	if !b.ticking {
+		b.ticking = true
+		time.AfterFunc(tickInterval, b.tick)
+	}
+	b.breakDeadlock()
+	b.balance()
+}
+
+// finish ends a's wait. It grants the reservation if err is nil.
+func (b *Budget) finish(a *Account, err error) {
+	w := a.waiter
+	a.waiter = nil
+	i := slices.Index(w.share.waiters, a)
+	w.share.waiters = slices.Delete(w.share.waiters, i, i+1)
+	a.since.Add(int64(b.now() - w.since)) // the client did not cause this delay
+	if err == nil {
+		b.resize(a, w.bytes)
+	} else {
+		b.rejections++
+	}
+	w.done(err)
+}
+
+// balance runs after every change. It grants the reservations that fit, and keeps an eighth of the
+// connection share free, so that small requests rarely wait for an evicted connection to close.
+func (b *Budget) balance() {
+	for _, s := range []*share{&b.large, &b.small} {
+		for len(s.waiters) > 0 && s.fits(s.waiters[0].waiter.missing) {
+			b.finish(s.waiters[0], nil)
+		}
+	}
+	for b.small.used-b.small.evicted > b.small.capacity/8*7 {
+		if !b.evict(b.smallVictim(nil)) {
+			break
+		}
+	}
+	if contended := len(b.large.waiters) > 0; contended != b.contended.Load() {
+		b.contended.Store(contended)
+	}
+}
+
+// breakDeadlock rejects the largest waiters until the first waiter no longer depends on memory that
+// other waiters hold. The remaining holders finish their requests or are evicted.
+func (b *Budget) breakDeadlock() {
+	for len(b.large.waiters) > 1 {
+		var held, most int64
+		var largest *Account
+		for _, a := range b.large.waiters {
+			_, large := b.charges(a, a.reserved.Load())
+			if held += large; large >= most {
+				largest, most = a, large
+			}
+		}
+		if held+b.large.waiters[0].waiter.missing <= b.large.capacity {
+			return
+		}
+		b.finish(largest, ErrBusy)
+	}
+}
+
+// tickInterval is how often timeouts are checked while reservations are waiting.
+const tickInterval = 20 * time.Millisecond
+
+// tick rejects reservations that have waited too long, and evicts stalled connections for the others.
+func (b *Budget) tick() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := b.now()
+	for _, a := range slices.Concat(b.small.waiters, b.large.waiters) {
+		if now-a.waiter.since >= b.cfg.Wait {
+			b.finish(a, ErrBusy)
+		}
+	}
+	b.breakDeadlock()
+	b.balance()
+	// Evict for all waiters at once. Otherwise a stream of smaller waiters would hide the larger ones.
+	var missing int64
+	for _, a := range b.large.waiters {
+		missing += a.waiter.missing
+	}
+	for missing > 0 && !b.large.fits(missing-b.large.evicted) {
+		if !b.evict(b.largeVictim()) {
+			break
+		}
+	}
+	if b.ticking = len(b.small.waiters)+len(b.large.waiters) > 0; b.ticking {
+		time.AfterFunc(tickInterval, b.tick)
+	}
+}
+
+// evict closes a's connection. It returns false if a is nil.
+func (b *Budget) evict(a *Account) bool {
+	if a == nil {
+		return false
+	}
+	b.charge(a, -1)
+	a.evicted = true
+	b.charge(a, 1)
+	a.group.evicted++
+	b.evictions++
+	if a.waiter != nil {
+		b.finish(a, ErrBusy)
+	}
+	go a.closeConn()
+	return true
+}
+
+// candidates finds the account with the largest product of size and age.
+type candidates struct {
+	worst *Account
+	score float64
+	bytes int64 // total size
+}
+
+func (c *candidates) add(a *Account, bytes int64, age time.Duration) {
+	c.bytes += bytes
+	if score := float64(bytes) * float64(age); c.worst == nil || score > c.score {
+		c.worst, c.score = a, score
+	}
+}
+
+// smallVictim returns the connection to evict for the connection share or, if g is not nil, for a slot
+// in g. It returns nil if all connections are working.
+//
+// It prefers stalled connections, so that slow clients cannot displace a pool of idle connections. The
+// exception is when nearly all connections are idle. The few stalled connections are then likely to be
+// new or in the middle of an ordinary request.
+func (b *Budget) smallVictim(g *Group) *Account {
+	var stalled, idle candidates
+	now := b.now()
+	for _, a := range b.accounts {
+		if a.evicted || g != nil && a.group != g {
+			continue
+		}
+		bytes, _ := b.charges(a, a.reserved.Load())
+		switch state := a.state.Load(); {
+		case a.waiter != nil:
+			stalled.add(a, bytes, now-a.waiter.since)
+		case state == stateStalled:
+			stalled.add(a, bytes, now-time.Duration(a.since.Load()))
+		case state == stateIdle:
+			idle.add(a, bytes, now-time.Duration(a.since.Load()))
+		}
+	}
+	if stalled.bytes >= idle.bytes/8 {
+		return cmp.Or(stalled.worst, idle.worst)
+	}
+	return idle.worst
+}
+
+// largeVictim returns the connection to evict for the large share, or nil if no client has stalled for
+// long enough.
+func (b *Budget) largeVictim() *Account {
+	var stalled candidates
+	now := b.now()
+	for _, a := range b.accounts {
+		bytes := a.reserved.Load()
+		if bytes <= SmallBytes || a.evicted || a.waiter != nil || a.state.Load() == stateWorking {
+			continue
+		}
+		if age := now - time.Duration(a.since.Load()-a.stalledFor.Load()); age >= b.cfg.Stall {
+			stalled.add(a, bytes, age)
+		}
+	}
+	return stalled.worst
+}
