@@ -62,6 +62,7 @@ func (t *decodeTicket) pace(ctx context.Context, i int, op *quipu.Op) error {
 	}
 	if t.holding {
 		<-t.gate.shared
+		runtime.Gosched() // the remaining CPU may be busy applying a batch
 	} else {
 		// A caller must not be able to occupy the slots of a tenant that it cannot access.
 		if a := currentAccess(ctx); a == nil || a.Check(auth.RuleFor(op.Kind), op.Tenant) == quipu.CodeOK {
