@@ -278,7 +278,9 @@ func (s *Server) newHandler(table []route) http.Handler {
 		mux.HandleFunc(pattern, s.withAccessCheck(r.rule, r.id, r.withQueryCheck()))
 		uncounted[pattern] = r.monitoring
 	}
-	unmatched := s.withAccessCheck(auth.AnyToken, "unknown", func(w http.ResponseWriter, r *http.Request) { handleUnmatched(w, r, mux) })
+	unmatched := s.withAccessCheck(auth.AnyToken, "unknown", func(w http.ResponseWriter, r *http.Request) {
+		handleUnmatched(w, r, mux)
+	})
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		if !serveSlashName(w, r, mux) {
 			unmatched(w, r)

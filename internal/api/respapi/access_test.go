@@ -231,7 +231,10 @@ func TestAccessScripts(t *testing.T) {
 			{"auth $write-t", "+OK", change(auth.Write, "other")}, {"incr k; select 0; incr k", "-NOPERM +OK :1", nil}, inTenants(0, 1),
 		},
 		"SELECT in MULTI": {
-			{"auth $write-t; incr j; multi; msetnx k 1; select other; incr k; exec; incr j", "+OK :1 +OK +QUEUED +QUEUED +QUEUED -EXECABORT :2", nil},
+			{
+				"auth $write-t; incr j; multi; msetnx k 1; select other; incr k; exec; incr j",
+				"+OK :1 +OK +QUEUED +QUEUED +QUEUED -EXECABORT :2", nil,
+			},
 			inTenants(0, 0),
 		},
 		"login in MULTI": {
@@ -355,7 +358,8 @@ func TestFlushAudit(t *testing.T) {
 			}
 		}
 		s.send(t, c, "auth $admin-t; flushdb; auth $admin-all; flushall; flushall bad; reset")
-		expect(record("flushdb", "t", "admin-t", "ok"), record("flushall", `""`, "admin-all", "ok"), record("flushall", "default", "admin-all", "rejected"))
+		expect(record("flushdb", "t", "admin-t", "ok"), record("flushall", `""`, "admin-all", "ok"),
+			record("flushall", "default", "admin-all", "rejected"))
 		s.send(t, c, "auth $admin-t; watch k; incr k; multi; flushdb; exec")
 		expect(record("flushdb", "t", "admin-t", "precondition-failed"))
 		io.WriteString(c, "flushdb\r\n")
