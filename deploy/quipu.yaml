@@ -24,6 +24,14 @@ min-free-space: 1GiB
 #  "*": 1000
 #tenant-max-names: 100000
 
+# Memory for caches and requests. The default depends on the cgroup or the machine.
+#memory-limit: 2GiB
+
+# Tokens and TLS, for nodes that other machines can reach. Changes to these files need no restart.
+#auth-file: /etc/quipu/tokens.json
+#tls-cert: /etc/quipu/tls.crt
+#tls-key: /etc/quipu/tls.key
+
 # debug, info, warn or error. Reloadable.
 log-level: info
 # text or json.
@@ -35,3 +43,4 @@ log-format: json
 #  - 10.0.0.2:7380
 #  - 10.0.0.3:7380
 #bootstrap: true
+#peer-secret-file: /etc/quipu/peer-secret

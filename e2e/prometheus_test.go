@@ -10,8 +10,10 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/quipudb/quipu/internal/testutil/repo"
@@ -88,6 +90,27 @@ func TestExportedMetrics(t *testing.T) {
 		if !strings.Contains(metrics, "\n"+name) && !strings.Contains(reference, "`"+name+"`") {
 			t.Errorf("the runbook uses %s, which does not exist", name)
 		}
+	}
+}
+
+// TestReloadMetric checks that the metric follows the state of a watched file, and that the node keeps its
+// tokens while their file is invalid.
+func TestReloadMetric(t *testing.T) {
+	n := startSecuredNode(t)
+	valid, err := os.ReadFile(filepath.Join(n.filesDir, "tokens.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for want, content := range [][]byte{[]byte("{"), valid} {
+		n.writeFile("tokens.json", content)
+		n.signal(syscall.SIGHUP)
+		sample := fmt.Sprintf(`quipu_reload_success{file="auth file"} %d`, want)
+		waitFor(t, sample, func() error {
+			if metrics, err := n.request(http.MethodGet, "/metrics"); err != nil || !strings.Contains(metrics, sample) {
+				return fmt.Errorf("got %v and:\n%s", err, metrics)
+			}
+			return nil
+		})
 	}
 }
 

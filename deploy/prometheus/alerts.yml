@@ -118,6 +118,16 @@ groups:
           summary: "{{ $labels.instance }} keeps rejecting operations or connections because it is busy."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
 
+      - alert: QuipuMemoryHigh
+        expr: |
+          quipu_memory_connections_bytes / quipu_memory_connections_limit_bytes > 0.75
+          or quipu_memory_waiting_requests > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of memory for connections or requests."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipumemoryhigh
+
       - alert: QuipuReloadFailed
         expr: quipu_reload_success == 0
         for: 5m

@@ -351,6 +351,39 @@ tests:
     alert_rule_test:
       - {alertname: QuipuOverloaded, eval_time: 30m, exp_alerts: []}
 
+  - name: QuipuMemoryHigh fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_memory_connections_bytes{job="quipu",instance="a"}'
+        values: 76x40
+      - series: 'quipu_memory_connections_limit_bytes{job="quipu",instance="a"}'
+        values: 100x40
+      - series: 'quipu_memory_waiting_requests{job="quipu",instance="b"}'
+        values: 1x40
+    alert_rule_test:
+      - alertname: QuipuMemoryHigh
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a}
+            exp_annotations:
+              summary: a is running out of memory for connections or requests.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipumemoryhigh
+          - exp_labels: {job: quipu, severity: warning, instance: b}
+            exp_annotations:
+              summary: b is running out of memory for connections or requests.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipumemoryhigh
+  - name: QuipuMemoryHigh is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_memory_connections_bytes{job="quipu",instance="a"}'
+        values: 74x40
+      - series: 'quipu_memory_connections_limit_bytes{job="quipu",instance="a"}'
+        values: 100x40
+      - series: 'quipu_memory_waiting_requests{job="quipu",instance="b"}'
+        values: 0x25 9x14
+    alert_rule_test:
+      - {alertname: QuipuMemoryHigh, eval_time: 30m, exp_alerts: []}
+
   - name: QuipuReloadFailed fires
     interval: 1m
     input_series:
