@@ -75,7 +75,8 @@ func TestUntrustedNode(t *testing.T) {
 			}
 			if f.isHAProxy() {
 				poll.Until(t, "the health checks to fail", func() bool {
-					return f.serverState("http", "n1") == "DOWN" && f.serverState("http", "n2") == "DOWN" && f.serverState("http", "n3") == "UP"
+					return f.serverState("http", "n1") == "DOWN" && f.serverState("http", "n2") == "DOWN" && f.serverState("http", "n3") == "UP" &&
+						f.serverState("resp", "n1") == "DOWN" && f.serverState("resp", "n3") == "UP"
 				})
 			}
 			for range 6 {

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -158,8 +157,8 @@ func (e endpoint) remedy(err error) string {
 		return fmt.Sprintf("check the server's certificate, this machine's clock and --%stls-ca", e.prefix)
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Sprintf("the server does not use TLS: use an http:// address, without --%stls-ca", e.prefix)
-	case errors.Is(err, client.ErrNoServer):
-		return ""
+	case errors.Is(err, client.ErrNoServer), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+		return "" // do not wait for a hung server again
 	case errors.Is(err, quipu.ErrInvalid), errors.Is(err, quipu.ErrNotReady), errors.Is(err, quipu.ErrUnknown):
 		if host := e.findTLSServer(); host != "" {
 			return fmt.Sprintf("the server requires TLS: use --%s https://%s, and --%stls-ca for a private CA", e.serverFlag, host, e.prefix)
@@ -175,9 +174,9 @@ func (e endpoint) findTLSServer() (host string) {
 	if err != nil {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	dialer := tls.Dialer{NetDialer: new(net.Dialer), Config: tlsconfig.Probe()}
+	dialer := tls.Dialer{Config: tlsconfig.Probe()}
 	for _, server := range cl.Servers() {
 		if u, err := url.Parse(server); err == nil && u.Scheme == "http" {
 			if conn, err := dialer.DialContext(ctx, "tcp", u.Host); err == nil {

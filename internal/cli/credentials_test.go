@@ -2,14 +2,17 @@ package cli
 
 import (
 	"crypto/x509"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
 
@@ -65,13 +68,13 @@ func TestCredentials(t *testing.T) {
 	}
 	const bench = "bench --duration 50ms --connections 2"
 	ca, admin := " --tls-ca "+f.CA, " --token-file "+f.admin
-	run(t, "health"+ca, 0)
 	for _, args := range []string{"add hits", "clock status", "node list", "backup file", "import " + log, bench, bench + " --api resp"} {
 		run(t, args+ca+admin, 0)
 		expectExit(t, args+ca, exitFailure, "pass a token in QUIPU_TOKEN")
 		expectExit(t, args+admin+" --tls-ca "+other.CA, exitNoServer, "pass the CA")
 		expectExit(t, args+admin, exitFailure, "use --server https://"+addr)
 	}
+	run(t, "health"+ca, 0)
 	expectExit(t, "get hits --tls-server-name other.test"+ca+admin, exitNoServer, "--tls-server-name")
 	expectOutput(t, "get hits --tls-server-name quipu.test"+ca+admin, "1")
 
@@ -100,6 +103,20 @@ func TestServerWithoutTLS(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	expectExit(t, "get hits --server https://"+server.Listener.Addr().String(), exitNoServer, "does not use TLS")
+}
+
+// TestWatchdogWithTLS checks that the systemd watchdog accepts a node whose certificate it cannot verify.
+func TestWatchdogWithTLS(t *testing.T) {
+	node := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(node.Close)
+	systemd, conn := net.Pipe()
+	defer systemd.Close()
+	go (&systemdNotifier{conn: conn, watchdog: poll.Timeout}).runWatchdog(t.Context(), node.URL)
+	systemd.SetDeadline(time.Now().Add(poll.Timeout))
+	message := make([]byte, 100)
+	if n, err := systemd.Read(message); string(message[:n]) != "WATCHDOG=1" {
+		t.Errorf("got %q, %v; want a keep-alive", message[:n], err)
+	}
 }
 
 // TestBalancerRequiresTokens checks that quipu balancer does not expose nodes without tokens by accident.

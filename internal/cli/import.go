@@ -140,7 +140,7 @@ func (c *importCmd) importAll(ctx context.Context, cfg accesslog.Config, statusL
 		case err != nil && ctx.Err() != nil:
 			return errors.Join(append(errs, errors.New("interrupted; run the same command to resume"))...)
 		case fromServer:
-			return errors.Join(append(errs, c.explain(fmt.Errorf("%w; run the same command to resume", err)))...)
+			return errors.Join(append(errs, fmt.Errorf("%w; run the same command to resume", c.explain(err)))...)
 		case errors.Is(err, accesslog.ErrSourceMismatch):
 			err = fmt.Errorf("%w; to count all of it as a separate log, use --source with a new name", err)
 		}
