@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 func TestCall(t *testing.T) {
@@ -81,6 +83,11 @@ func TestCallErrors(t *testing.T) {
 		}
 	})
 	t.Run("call limit and close", func(t *testing.T) {
+		poll.Until(t, "the canceled call to release its slot", func() bool {
+			n.Transport.mu.Lock()
+			defer n.Transport.mu.Unlock()
+			return n.calls == 0
+		})
 		var calls sync.WaitGroup
 		for range maxCalls {
 			calls.Go(func() {
@@ -88,8 +95,6 @@ func TestCallErrors(t *testing.T) {
 					t.Errorf("call in flight during Close: got %v, want ErrNoResponse", err)
 				}
 			})
-		}
-		for range maxCalls {
 			await(t, "a call", started)
 		}
 		_, err := Call(context.Background(), Config{}, n.Addr(), nil)

@@ -111,6 +111,7 @@ func TestCloseWhileBusy(t *testing.T) {
 				nodes[i], peers[n.id] = n, n.Addr()
 			}
 			for i := range nodes {
+				peers[uint64(i+1)] = reusableAddr(t)
 				startNode(i)
 			}
 			for _, n := range nodes {

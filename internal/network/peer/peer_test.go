@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testcert"
 )
@@ -112,6 +113,16 @@ func listen(t testing.TB, id uint64, cfg Config) *node {
 	}
 	t.Cleanup(func() { tr.Close() })
 	return &node{Transport: tr, id: id, inbox: make(chan delivery, 100_000), rejections: make(chan string, 100)}
+}
+
+// reusableAddr returns an address that stays free while its node restarts.
+func reusableAddr(t testing.TB) string {
+	t.Helper()
+	addr, err := freeport.Addr()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return addr
 }
 
 func (n *node) serve() *node {
@@ -285,7 +296,7 @@ func TestLargestMessage(t *testing.T) {
 
 // TestRestart checks that a link reconnects to a restarted peer and drops messages while it is down.
 func TestRestart(t *testing.T) {
-	a, b := listen(t, 1, Config{}).serve(), listen(t, 2, Config{}).serve()
+	a, b := listen(t, 1, Config{}).serve(), listen(t, 2, Config{Listen: reusableAddr(t)}).serve()
 	connectAll(t, a, b)
 	for range 5 {
 		addr := b.Addr()
@@ -313,7 +324,8 @@ func TestPeersChange(t *testing.T) {
 	b.sendAndFlush(1, 0, "x")
 	await(t, "a message", a.inbox)
 
-	// Node 2 has moved to another address.
+	// Node 2 has moved to another address. If it kept running at both, they would compete for one connection.
+	b.Close()
 	a.SetPeers(map[uint64]string{2: c.Addr()})
 	a.waitConnected(t)
 	a.sendAndFlush(2, 0, "y")
