@@ -63,7 +63,7 @@ func (c *isolatedCluster) addHost() *server {
 	n.out.file = log
 	c.nodes = append(c.nodes, n)
 	for _, n := range c.nodes { // takes effect at each node's next start
-		n.env = append(n.env[:1], "QUIPU_JOIN="+c.joinAddrs()) // env[0] is the peer secret
+		n.env = append(n.env[:2], "QUIPU_JOIN="+c.joinAddrs()) // keep the cache size and the peer secret
 	}
 	if h.id == 1 {
 		n.args = append(n.args, "--bootstrap")
