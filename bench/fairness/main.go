@@ -160,7 +160,7 @@ func (s *scenario) probe(ctx context.Context, d time.Duration, phase string, row
 		return err
 	}
 	defer c.close()
-	const name, pause = "probe", 3 * time.Millisecond
+	const name, interval = "probe", 3 * time.Millisecond
 	calls := []func() error{
 		func() error { return c.add(1, func(dst []byte, _ int) []byte { return append(dst, name...) }) },
 		func() error { return c.get(name) },
@@ -173,7 +173,7 @@ func (s *scenario) probe(ctx context.Context, d time.Duration, phase string, row
 				return err
 			}
 			latencies[i].Add(time.Since(start))
-			if err := measure.Sleep(ctx, pause); err != nil {
+			if err := measure.Sleep(ctx, interval); err != nil {
 				return err
 			}
 		}
