@@ -32,7 +32,7 @@ var errEmptyString = errors.New("empty string")
 // ExpiryJSON holds the expiry options of a write.
 type ExpiryJSON struct {
 	TTLMs  *int64   `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
-	Expiry nonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"How to update the TTL. Default: 'set' with ttlMs, else 'keep'."`
+	Expiry nonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"TTL update. Default: 'set' with ttlMs, else 'keep'."`
 }
 
 // BoundsJSON holds the bounds of an add.
@@ -96,7 +96,7 @@ type opJSON struct {
 	Value      *int64   `json:"value,omitempty" doc:"For set: the new value."`
 	Item       nonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
 	Key        *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
-	IfRevision *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 requires that the name does not exist."`
+	IfRevision *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
 	BoundsJSON
 	ExpiryJSON
 }
