@@ -101,7 +101,7 @@ func TestAccessDenied(t *testing.T) {
 			requests int64
 			outcome  quipu.Outcome
 		}{
-			"first attempt": {1, quipu.NotApplied}, "from a proxy": {1, quipu.NotApplied}, "after 503": {2, quipu.NotApplied},
+			"first attempt": {1, quipu.NotApplied}, "from a proxy": {1, quipu.NotApplied}, "after 429": {2, quipu.NotApplied},
 			"after a lost response": {2, quipu.Unknown}, "after a load balancer's retry": {1, quipu.Unknown},
 		} {
 			var requests atomic.Int64
@@ -112,8 +112,8 @@ func TestAccessDenied(t *testing.T) {
 				switch first := requests.Add(1) == 1; {
 				case history == "from a proxy":
 					http.Error(w, "denied", status)
-				case history == "after 503" && first:
-					httpapi.WriteError(w, r, quipu.ErrNotReady)
+				case history == "after 429" && first:
+					http.Error(w, "busy", http.StatusTooManyRequests)
 				case history == "after a lost response" && first:
 					panic(http.ErrAbortHandler)
 				case history == "after a load balancer's retry":
