@@ -151,9 +151,10 @@ func (c *Caller) Tenants() (tenants []string, all bool) {
 	return c.token.sortedTenants, c.token.AllTenants
 }
 
-// FirstTenant returns the first tenant of c's token, or quipu.DefaultTenant if it has no list of tenants.
-func (c *Caller) FirstTenant() string {
-	if c.token == nil || c.token.AllTenants {
+// DefaultTenant returns the tenant of c's token if it has exactly one, and quipu.DefaultTenant otherwise. It
+// does not choose from a list, because a change to the list would then redirect writes to another tenant.
+func (c *Caller) DefaultTenant() string {
+	if c.token == nil || len(c.token.Tenants) != 1 {
 		return quipu.DefaultTenant
 	}
 	return c.token.Tenants[0]

@@ -48,7 +48,7 @@ type Token struct {
 	// Name identifies the token in logs.
 	Name       string     `json:"name"`
 	Permission Permission `json:"permission"`
-	// Exactly one of Tenants and AllTenants is set. The first tenant is the token's RESP database 0.
+	// Exactly one of Tenants and AllTenants is set.
 	Tenants    []string `json:"tenants,omitempty"`
 	AllTenants bool     `json:"allTenants,omitzero"`
 	// Expires is the time from which the token is rejected, or zero if it never expires.

@@ -50,6 +50,9 @@ func (s *session) admit(c *command, args [][]byte) bool {
 	rule, name := auth.AnyToken, "unknown" // never log an unknown command, which may be a misplaced token
 	if c != nil {
 		rule, name = c.ruleFor(args), c.name
+		if s.multi != nil && s.multi.hasSelect && c.flags&cmdNoQueue == 0 {
+			rule = auth.AnyToken // the tenant is known only to EXEC, which checks the command
+		}
 	}
 	errText := s.authorize(rule, name, s.tenant)
 	if errText == "" {
@@ -123,10 +126,12 @@ func (s *session) login(action string, secret []byte) string {
 		return s.denial
 	case !s.caller.Login(unsafeString(secret)):
 		s.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, action, "")
+		s.loginDenied = true
 		return errWrongPass
 	}
+	s.loginDenied = false
 	if !s.tenantNamed {
-		s.tenant = s.caller.FirstTenant()
+		s.tenant, s.selectDenied = s.caller.DefaultTenant(), false
 	}
 	return ""
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -204,17 +205,37 @@ func TestAccessScripts(t *testing.T) {
 		return step{commands: inspect, want: fmt.Sprintf("+OK +OK :%d +OK :%d +OK :0", t, other)}
 	}
 	scripts := map[string][]step{
-		"database 0 is the first tenant": {
-			{"auth user $write-t; incr k; select 0; incr k; select default; select 1; incr k", "+OK :1 +OK :2 -NOPERM -NOPERM :3", nil},
+		"database 0 is the only tenant": {
+			{"auth user $write-t; incr k; select 0; incr k; select default; select 1", "+OK :1 +OK :2 -NOPERM -NOPERM", nil},
 			inTenants(1, 0),
+		},
+		"the order of tenants has no effect": {
+			{"auth $write-t", "+OK", change(auth.Write, "other", "t")},
+			{"incr k; reset; auth $write-t; incr k; select 0", ":1 +RESET +OK -NOPERM -NOPERM", change(auth.Write, "other", "default")},
+			{"reset; auth $write-t; incr j; select default; get j", "+RESET +OK :1 +OK $1 1", nil}, inTenants(1, 0),
+		},
+		"writes after a denied SELECT": {
+			{"auth $write-t; select other; incr k; exists k; select 0; incr j", "+OK -NOPERM -NOPERM :0 +OK :1", nil},
+			{"select 1; multi; sadd k a; exec; auth $write-other; incr j", "-NOPERM +OK +QUEUED *1 -NOPERM +OK :1", nil},
+			inTenants(0, 0),
+		},
+		"writes after a failed login": {
+			{"auth $write-t; auth $unknown; select 0; incr k; exists k", "+OK -WRONGPASS +OK -NOAUTH :0", nil},
+			{"auth $write-t; hello 2 auth u $unknown; incr k", "+OK -WRONGPASS -NOAUTH", nil},
+			{"auth $write-t; incr j", "+OK :1", nil}, inTenants(0, 0),
+		},
+		"SELECT in MULTI leaves a forbidden tenant": {
+			{"", "", change(auth.Write, "other", "t")},
+			{"auth $write-t; multi; select t; incr k; exec", "+OK +OK +QUEUED +QUEUED *2 +OK :1", nil},
+			{"auth $read-t; multi; select t; incr k; exec", "+OK +OK +QUEUED +QUEUED -EXECABORT", nil}, inTenants(1, 0),
 		},
 		"pipeline across tokens": {
 			{"incr k; auth $write-t; incr k; auth $write-other; incr k; reset; incr k", "-NOAUTH +OK :1 +OK :1 +RESET -NOAUTH", nil},
 			inTenants(1, 1),
 		},
 		"a named tenant stays selected": {{"auth $write-t; select t; auth $write-other; incr k", "+OK +OK +OK -NOPERM", nil}, inTenants(0, 0)},
-		"a failed login keeps the token": {
-			{"auth $write-t; auth $unknown; auth a b c; hello 2 auth u $write-other bad; incr k", "+OK -WRONGPASS -ERR -ERR :1", nil},
+		"a malformed login keeps the token": {
+			{"auth $write-t; auth a b c; hello 2 auth u $write-other bad; incr k", "+OK -ERR -ERR :1", nil},
 			inTenants(1, 0),
 		},
 		"misplaced secrets": {{"$admin-all; auht $admin-all; auth $write-t; select $admin-all", "-NOAUTH -NOAUTH +OK -NOPERM", nil}},
@@ -266,6 +287,18 @@ func TestAccessScripts(t *testing.T) {
 			})
 		}
 	})
+}
+
+// TestNoWriteAfterDeniedSelect checks that every command that writes to the selected tenant is rejected.
+func TestNoWriteAfterDeniedSelect(t *testing.T) {
+	s := startSecuredServer(t, false /* portable */)
+	c := dial(t, s.addr)
+	s.send(t, c, "auth $admin-t; select other")
+	for _, call := range slices.Concat(accessCases[authtest.Writers], accessCases[authtest.TenantAdmins]) {
+		if got := s.send(t, c, call); !strings.HasPrefix(got, "-NOPERM the last SELECT") {
+			t.Errorf("%s: got %q, want a denial", call, got)
+		}
+	}
 }
 
 // exchange sends input, and returns the first word of each of the next n lines.

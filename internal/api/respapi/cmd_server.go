@@ -46,7 +46,7 @@ func planPing(s *session, args [][]byte) string {
 func planEcho(s *session, args [][]byte) string { return s.replyBulk(string(args[1])) }
 
 // planSelect implements SELECT, which accepts a database number or a tenant name. Database 0 is the
-// token's first tenant.
+// caller's default tenant.
 func planSelect(s *session, args [][]byte) string {
 	name := string(args[1])
 	named := true
@@ -54,7 +54,7 @@ func planSelect(s *session, args [][]byte) string {
 		if n < 0 || n > maxDatabase {
 			return "ERR DB index is out of range"
 		}
-		name, named = s.caller.FirstTenant(), n > 0
+		name, named = s.caller.DefaultTenant(), n > 0
 		if named {
 			name = "db" + strconv.FormatInt(n, 10)
 		}
@@ -63,9 +63,10 @@ func planSelect(s *session, args [][]byte) string {
 		return "ERR invalid DB index"
 	}
 	if errText := s.authorize(auth.TenantRead, "select", name); errText != "" {
+		s.selectDenied = true
 		return errText
 	}
-	s.tenant, s.tenantNamed = name, named
+	s.tenant, s.tenantNamed, s.selectDenied = name, named, false
 	return s.replySimple("OK")
 }
 

@@ -78,6 +78,10 @@ type settings struct {
 	tenantNamed bool // SELECT chose a tenant other than database 0, so AUTH must not change it
 	clientName  string
 	readOnly    bool // set by READONLY to allow stale reads
+
+	// These are set if the last AUTH or SELECT was denied. Writes then fail, because a client may have
+	// pipelined them for another tenant.
+	loginDenied, selectDenied bool
 }
 
 func (s *Server) newSession(id int64, addr string, account *budget.Account) session {
@@ -116,6 +120,8 @@ type transaction struct {
 	bytes    int  // total size, including argOverhead
 	reserved int  // memory for the commands and for executing them
 	aborted  bool // a command could not be queued, so EXEC will fail
+
+	hasSelect bool // SELECT is among the commands
 }
 
 // argOverhead is the estimated cost of an argument in bytes, in addition to its length. It covers both
@@ -371,6 +377,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 	default:
 		s.multi.args += len(args)
 		s.multi.bytes += bytes
+		s.multi.hasSelect = s.multi.hasSelect || c.name == "select"
 		s.promiseToTransaction(c, len(args), bytes)
 		argsCopy := make([][]byte, len(args))
 		for i, a := range args {
@@ -413,9 +420,14 @@ func (s *session) withRequestID(o *quipu.Options) *quipu.Options {
 	return c
 }
 
-// checkWritable returns an error text if the selected tenant is read-only, and "" otherwise.
+// checkWritable returns an error text if the session cannot write to the selected tenant, and "" otherwise.
 func (s *session) checkWritable() string {
-	if quipu.IsReserved(s.tenant) {
+	switch {
+	case s.loginDenied:
+		return "NOAUTH the last AUTH failed; writes are rejected until AUTH succeeds"
+	case s.selectDenied:
+		return "NOPERM the last SELECT was denied; writes are rejected until SELECT succeeds"
+	case quipu.IsReserved(s.tenant):
 		return codeText(quipu.CodeReserved)
 	}
 	return ""
