@@ -100,7 +100,7 @@ func TestTokenFileReload(t *testing.T) {
 		}
 		return secret
 	}
-	shop, monitor := create("shop", auth.Write, "shop", "empty"), create("monitor", auth.Read, "_node")
+	shop, monitor := create("shop", auth.Write, "shop"), create("monitor", auth.Read, "_node")
 	n := startWithAccess(t, Access{AuthFile: path, Insecure: true})
 	conn, err := net.Dial("tcp", n.RESPAddr())
 	if err != nil {
