@@ -319,6 +319,11 @@ func requireCleanPath(next http.Handler) http.Handler {
 			writeError(w, r, quipu.Invalid("path", `must not contain empty, "." or ".." segments; encode the dots of such a name as %%2E`))
 			return
 		}
+		// If a path has a character that should have been encoded, net/url also decodes %2F into a separator.
+		if raw := r.URL.RawPath; raw != "" && strings.Count(raw, "/") != strings.Count(r.URL.EscapedPath(), "/") {
+			writeError(w, r, quipu.Invalid("path", "contains %%2F, so all other special characters must be percent-encoded too"))
+			return
+		}
 		next.ServeHTTP(w, r)
 	})
 }
