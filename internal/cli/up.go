@@ -111,6 +111,9 @@ func (c *upCmd) Run(ctx context.Context) error {
 	if c.Detach {
 		return c.detach(ctx, binary, security)
 	}
+	if security.AuthFile != "" {
+		ensurePeerSecret()
+	}
 	cfg.OnEvent = func(e supervisor.Event) { fmt.Println(e) }
 	s, err := supervisor.New(cfg)
 	if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -60,6 +61,14 @@ func checkSupervisorToken(authFile, token string) error {
 	}
 	return errors.New("the supervisor needs " + auth.Monitor.Requirement() + ": pass it with --token-file or QUIPU_TOKEN. To create one:\n" +
 		"  quipu token create supervisor --auth-file " + authFile + " --permission read --tenant " + quipu.NodeTenant + " >supervisor.token")
+}
+
+// ensurePeerSecret puts a random peer secret into the environment, which the nodes inherit, unless it already
+// has peer credentials. Otherwise any local user could join the cluster, and use its data without a token.
+func ensurePeerSecret() {
+	if os.Getenv("QUIPU_PEER_SECRET")+os.Getenv("QUIPU_PEER_SECRET_FILE")+os.Getenv("QUIPU_PEER_CERT") == "" {
+		os.Setenv("QUIPU_PEER_SECRET", rand.Text())
+	}
 }
 
 // detachedSecurity returns the flags and the environment for a background quipu up. The token is in the

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -47,6 +48,35 @@ func TestExposedAddresses(t *testing.T) {
 			t.Errorf("%+v: %v", row, err)
 		} else if row.wantErr != "" && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), row.wantErr) || statErr == nil) {
 			t.Errorf("%+v: got %v, want a configuration error and no data directory", row, err)
+		}
+	}
+}
+
+// TestOpenPeerPort checks the warning about a peer port that bypasses the tokens.
+func TestOpenPeerPort(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tokens.json")
+	os.WriteFile(path, []byte(`{"tokens":[]}`), 0o600)
+	for _, row := range []struct {
+		authFile, peer string
+		want           bool
+	}{{path, "127.0.0.1:0", true}, {path, "", false}, {"", "127.0.0.1:0", false}} {
+		logFile, err := os.Create(filepath.Join(t.TempDir(), "log"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer logFile.Close()
+		cfg := Config{
+			NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0",
+			Access: Access{AuthFile: row.authFile}, Logger: slog.New(slog.NewTextHandler(logFile, nil)),
+		}
+		cfg.Cluster.Peers.Listen = row.peer
+		n, err := New(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n.Stop(context.Background())
+		if log, _ := os.ReadFile(logFile.Name()); strings.Contains(string(log), "--peer-secret-file") != row.want {
+			t.Errorf("%+v: got log %q", row, log)
 		}
 	}
 }
