@@ -341,18 +341,25 @@ func (l *eventLoop) handleEvent(ev *unix.EpollEvent) {
 	c.step()
 }
 
-// resumeYielded gives another turn to the connections that yielded.
+// resumeYielded gives another turn to the connections that yielded. A connection that uses part of the share
+// and yields again moves behind those that got none, or it could take the share in every iteration.
 func (l *eventLoop) resumeYielded() {
 	yielded := l.yielded
 	l.yielded = nil
+	served := yielded[:0]
 	for _, c := range yielded {
 		c.yielded = false
+		used := l.share.bytes
 		if c.lingering && !c.closed {
 			c.discardInput()
 		} else {
 			c.step()
 		}
+		if c.yielded && l.share.bytes > used {
+			l.yielded, served = l.yielded[:len(l.yielded)-1], append(served, c)
+		}
 	}
+	l.yielded = append(l.yielded, served...)
 }
 
 // submit sends the pending write bursts to the pool. It also makes one catch-up request for all

@@ -2,7 +2,7 @@ package respapi
 
 // loopShare limits the pipelined input that the event loop plans in one iteration, so that the iteration
 // stays short however many connections send long pipelines. A connection that exceeds the limit yields.
-// Connections resume in the order in which they yielded. Short input is exempt.
+// Such connections take turns; see resumeYielded. Short input is exempt.
 type loopShare struct {
 	bytes    int
 	byTenant map[string]int

@@ -3,11 +3,13 @@ package respapi
 import (
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 )
 
@@ -55,6 +57,40 @@ func TestLoopLimitsWorkPerIteration(t *testing.T) {
 	bound := (tenantShareBytes + maxPipelineReadBytes + connections*shortInputBytes) / len(command)
 	if got := slices.Max(recorder.rounds); got > bound {
 		t.Errorf("got %d operations in one iteration, want at most %d", got, bound)
+	}
+}
+
+// TestYieldedConnectionsTakeTurns checks that a connection with endless input cannot use up the share in every
+// iteration. Its commands need no commit, so the connection never leaves the list of yielded connections.
+func TestYieldedConnectionsTakeTurns(t *testing.T) {
+	_, server := startServer(t, true, nil)
+	discard, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer discard.Close()
+	const connections = 3
+	l := &eventLoop{server: server}
+	var conns []*loopConn
+	for range connections {
+		account, err := server.accounts.Open(loopConnBytes, func() {})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer account.Close()
+		c := &loopConn{session: server.newSession(0, "", account), loop: l, fd: int(discard.Fd())}
+		c.in = []byte(strings.Repeat("PING\r\n", 2*connections*limit.BatchOps))
+		c.yield()
+		conns = append(conns, c)
+	}
+	for range connections {
+		l.share.reset()
+		l.resumeYielded()
+	}
+	for i, c := range conns {
+		if c.start == 0 {
+			t.Errorf("connection %d was not served in %d iterations", i, connections)
+		}
 	}
 }
 
