@@ -2,6 +2,8 @@ package pool
 
 import (
 	"fmt"
+	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -159,6 +161,66 @@ func TestLoaderIsReservedForSmallSubmissions(t *testing.T) {
 			t.Error("no loader is loading the quiet tenant's submission")
 		}
 	})
+}
+
+// TestRandomLoad combines all sizes up to a full log entry with cold names, a full queue and batches that
+// complete out of order. The fake clock stands still, so a lost wake-up leaves a submission pending.
+func TestRandomLoad(t *testing.T) {
+	const entryBytes = 16 * smallBytes
+	edit := func(c *Config) { c.EntryBytes, c.BatchBytes, c.QueueBytes = entryBytes, 2*smallBytes, 2*entryBytes }
+	maxOps := entryBytes / store.MaxEncodedOpSize(&adds("a", 1)[0])
+	for seed := range 15 {
+		rng := rand.New(rand.NewPCG(uint64(seed), 0))
+		fairnessTest(t, 1+seed%(store.MaxCachedResults+1), edit, func(t *testing.T, st *fakeStore, p *Pool) {
+			st.loads = make(chan struct{})
+			var inFlight []func()
+			// progress completes a random load or batch, and reports whether there was one.
+			progress := func() bool {
+				for synctest.Wait(); len(st.commits) > 0; {
+					inFlight = append(inFlight, <-st.commits)
+				}
+				if i := rng.IntN(len(inFlight) + 1); i < len(inFlight) {
+					inFlight[i]()
+					inFlight = slices.Delete(inFlight, i, i+1)
+					return true
+				}
+				select {
+				case st.loads <- struct{}{}:
+					return true
+				default:
+					return len(inFlight) > 0
+				}
+			}
+			var submitted []chan *Submission
+			for range 60 {
+				tenant := string(rune('a' + rng.IntN(4)))
+				synctest.Wait()
+				st.mu.Lock()
+				st.cold[tenant] = rng.IntN(3) == 0
+				st.mu.Unlock()
+				submitted = append(submitted, submit(p, adds(tenant, maxOps>>rng.IntN(8))...))
+				if rng.IntN(2) == 0 {
+					progress()
+				}
+			}
+			for progress() {
+			}
+			want := make(map[string]int64)
+			for i, done := range submitted {
+				if len(done) == 0 {
+					t.Fatalf("seed %d: submission %d is stalled", seed, i)
+				}
+				if s := <-done; s.Results[0].Code == quipu.CodeOK {
+					want[s.Ops[0].Name] += int64(len(s.Ops))
+				} else if s.Results[0].Code != quipu.CodeBusy {
+					t.Errorf("seed %d: submission %d: got %v, want ok or busy", seed, i, s.Results[0].Code)
+				}
+			}
+			if stats := p.Stats(); !maps.Equal(st.values, want) || stats.QueuedOps != 0 || stats.QueuedBytes != 0 {
+				t.Errorf("seed %d: got values %v and %+v, want %v and an empty queue", seed, st.values, stats, want)
+			}
+		})
+	}
 }
 
 func TestIdleTenantsUseNoMemory(t *testing.T) {
