@@ -97,6 +97,9 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		cfg.StallTimeout = time.Minute
 	}
 	m := &migration{cfg: cfg, writer: writer{to: cfg.To, stallTimeout: cfg.StallTimeout}}
+	if err := m.checkAllTenantsVisible(ctx); err != nil {
+		return m.totals, err
+	}
 	if err := m.detectTargetStore(ctx); err != nil {
 		return m.totals, fmt.Errorf("detect the target's store: %w", err)
 	}
@@ -176,6 +179,21 @@ func (m *migration) reportProgress() {
 	if m.cfg.OnProgress != nil {
 		m.cfg.OnProgress(m.phase, m.totals)
 	}
+}
+
+// checkAllTenantsVisible returns an error if all tenants are to be migrated and a token may not see them
+// all. A listing omits the tenants that its token lacks, so verification would not notice them.
+func (m *migration) checkAllTenantsVisible(ctx context.Context) error {
+	if len(m.cfg.Tenants) > 0 {
+		return nil
+	}
+	// Listing request IDs requires a token for all tenants.
+	for _, c := range []*client.Client{m.cfg.From, m.cfg.To} {
+		if _, err := c.UsedIDs(ctx, "", 1); err != nil {
+			return fmt.Errorf("check access to all tenants at %s: %w", c.Servers()[0], err)
+		}
+	}
+	return nil
 }
 
 // detectTargetStore sets m.targetIsTableStore. It reads the mode of quipu.NodeTenant, which is

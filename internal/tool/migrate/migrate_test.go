@@ -39,8 +39,9 @@ type cluster struct {
 	// drop the request, or call serve and then panic to drop the response.
 	fault atomic.Pointer[func(r *http.Request, serve func())]
 	// deliver serves a request and discards the response.
-	deliver func(*http.Request)
-	limits  *limit.Tenants
+	deliver   func(*http.Request)
+	limits    *limit.Tenants
+	apiConfig httpapi.Config
 }
 
 func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
@@ -50,11 +51,12 @@ func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	api, err := httpapi.New(httpapi.Config{Backend: p, Tenants: tenants, RequestIDs: s, Deadline: time.Minute, Limits: limits})
+	cfg := httpapi.Config{Backend: p, Tenants: tenants, RequestIDs: s, Deadline: time.Minute, Limits: limits}
+	api, err := httpapi.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cluster{t: t, limits: limits, deliver: func(r *http.Request) { api.Handler().ServeHTTP(httptest.NewRecorder(), r) }}
+	c := &cluster{t: t, limits: limits, apiConfig: cfg, deliver: func(r *http.Request) { api.Handler().ServeHTTP(httptest.NewRecorder(), r) }}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if fault := c.fault.Load(); fault != nil {
 			(*fault)(r, func() { c.deliver(r) })
