@@ -171,10 +171,11 @@ func TestBalancerTimeout(t *testing.T) {
 }
 
 // TestEnvironment checks that nodes inherit cluster-wide settings but not per-node settings, which
-// could make them join another cluster.
+// could make them join another cluster, and not the user's tokens.
 func TestEnvironment(t *testing.T) {
 	for _, name := range []string{
 		"QUIPU_DEADLINE", "QUIPU_PEER_SECRET", "QUIPU_PEER", "QUIPU_JOIN", "QUIPU_BOOTSTRAP", "QUIPU_ADVERTISE_PEER", "QUIPU_CONFIG",
+		"QUIPU_TOKEN", "QUIPU_FROM_TOKEN", "QUIPU_TO_TOKEN",
 	} {
 		t.Setenv(name, "set here")
 	}

@@ -83,10 +83,11 @@ func (l *launcher) start(p *Program, logPath string) (*process, error) {
 }
 
 // childEnv returns the supervisor's environment, so that settings such as QUIPU_DEADLINE apply to all
-// nodes. It omits per-node settings and the systemd variables meant for the supervisor.
+// nodes. It omits per-node settings, the systemd variables meant for the supervisor, and access tokens.
 func childEnv() []string {
 	excluded := []string{
 		"QUIPU_CONFIG=", "QUIPU_PEER=", "QUIPU_JOIN=", "QUIPU_BOOTSTRAP=", "QUIPU_ADVERTISE_", "NOTIFY_SOCKET=", "WATCHDOG_",
+		"QUIPU_TOKEN=", "QUIPU_FROM_TOKEN=", "QUIPU_TO_TOKEN=",
 	}
 	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return slices.ContainsFunc(excluded, func(prefix string) bool { return strings.HasPrefix(v, prefix) })
