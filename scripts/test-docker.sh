@@ -95,6 +95,8 @@ mkdir "$work/auth"
 token=$(bin/image/quipu token create root --auth-file "$work/auth/tokens.json" --permission admin --all-tenants)
 chown -R 65532 "$work/auth"
 export COMPOSE_FILE=compose.yaml:deploy/docker/compose.tokens.yaml AUTH_DIR=$work/auth PUBLISH_IP=$public_ip
+QUIPU_PEER_SECRET='' expect 1 exit_code docker-compose config
+export QUIPU_PEER_SECRET=a-secret-for-this-test-only
 scripts/docker.sh up
 QUIPU_TOKEN=$token wait_until "the balancer is ready" public get hits
 QUIPU_TOKEN=$token expect 7 public get hits
