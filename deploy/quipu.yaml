@@ -1,8 +1,8 @@
 # An example for quipu serve --config. Each key is a flag in quipu serve --help, and every flag works
 # here. Flags and QUIPU_ variables override this file. SIGHUP applies the settings marked "reloadable".
 #
-# As it is, this file runs a single node on the loopback interface. A line that starts with "#" and no
-# space is an optional setting.
+# As it is, this file runs a single node on the loopback interface. To enable an optional setting,
+# remove the "#" before its key.
 
 # The node's name. The default is the hostname.
 #node: db1

@@ -2,7 +2,7 @@
 #
 #   quipu token create prometheus --auth-file tokens.json --permission read --tenant _node >quipu.token
 #
-# Paths are relative to this file.
+# Then copy tokens.json to every node. Paths are relative to this file.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -14,6 +14,8 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: quipu-ca.pem
+      # If the nodes' certificate does not include the host names in targets, give a name that it does include.
+      #server_name: quipu.example
     authorization:
       credentials_file: quipu.token
     static_configs:
