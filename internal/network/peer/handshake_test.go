@@ -3,6 +3,7 @@ package peer
 import (
 	"bytes"
 	"context"
+	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -67,6 +68,40 @@ func TestAuthenticationFailures(t *testing.T) {
 			_, err := a.Call(context.Background(), b.Addr(), nil)
 			if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), c.want) || errors.Is(err, ErrMismatch) == c.transient {
 				t.Errorf("Call: got %v, want ErrNotSent with %q (ErrMismatch: %v)", err, c.want, !c.transient)
+			}
+		})
+	}
+}
+
+// TestForgedCertificates checks that an attacker without the CA key is rejected as a dialer and as a
+// listener, even if it has a node's certificate, or the key of that certificate for signing others.
+func TestForgedCertificates(t *testing.T) {
+	genuine := testSecret().identity().config.Certificates[0]
+	_, key, _ := ed25519.GenerateKey(nil)
+	forge := func(issuer x509.Certificate, issuerKey ed25519.PrivateKey) []byte {
+		issuer.PublicKey = issuerKey.Public()
+		cert, err := createCertificate(genuine.Leaf, key, &issuer, issuerKey)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return cert.Raw
+	}
+	for name, chain := range map[string][][]byte{
+		"no certificate":          nil,
+		"self-signed":             {forge(*genuine.Leaf, key)},
+		"same CA name":            {forge(x509.Certificate{Subject: genuine.Leaf.Issuer}, key)},
+		"signed by a node":        {forge(*genuine.Leaf, genuine.PrivateKey.(ed25519.PrivateKey)), genuine.Leaf.Raw},
+		"certificate without key": genuine.Certificate,
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := skipVerification(configWithSecret())
+			config := cfg.Credentials.fixed.config
+			config.Certificates, config.ClientAuth = []tls.Certificate{{Certificate: chain, PrivateKey: key}}, tls.NoClientCert
+			attacker, victim := listen(t, 1, cfg).serve(), listen(t, 2, configWithSecret()).serve()
+			_, inbound := attacker.Call(t.Context(), victim.Addr(), nil)
+			_, outbound := victim.Call(t.Context(), attacker.Addr(), nil)
+			if !errors.Is(inbound, ErrNotSent) || !errors.Is(outbound, ErrNotSent) {
+				t.Errorf("calls to and from the node: got %v and %v, want ErrNotSent", inbound, outbound)
 			}
 		})
 	}
