@@ -295,6 +295,26 @@ func TestNoSecondCluster(t *testing.T) {
 	}
 }
 
+// TestBootstrapWithStaleAddress checks that one node cannot approve a bootstrap twice. An outdated DNS
+// record of a member can lead to another node, which may have lost its data directory too.
+func TestBootstrapWithStaleAddress(t *testing.T) {
+	t.Parallel()
+	net := newNetwork()
+	for _, addr := range []string{"n2", "n3"} {
+		net.listen(t, addr).serve(&StartupHandler{Name: "n2", Bootstrap: true})
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // limits Join to one attempt
+	cfg := clusterConfig("n1", vfs.NewMem(), net.listen(t, "n1"))
+	_, err := Join(ctx, cfg, []string{"n2", "n3"}, true /* bootstrap */)
+	if err == nil || !strings.Contains(err.Error(), `n2 also leads to node "n2"`) {
+		t.Errorf("Join: got %v, want an error that names both addresses", err)
+	}
+	if _, err := Join(ctx, cfg, []string{"n2", "n2"}, true /* bootstrap */); err != nil {
+		t.Errorf("Join with a repeated address: %v", err)
+	}
+}
+
 // TestJoinAcrossRestart checks that a node that was added before the leader restarted still starts
 // from a snapshot, although the restart makes entry 1 reappear in the leader's log.
 func TestJoinAcrossRestart(t *testing.T) {

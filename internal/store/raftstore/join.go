@@ -104,9 +104,9 @@ const (
 // addresses.
 //
 // If bootstrap is set, Join may instead return the Identity of a new cluster, which Open then creates.
-// It does so only if every address responds that it has no cluster, and no other bootstrap node has a
-// lower name. A bootstrap node that lost its data directory therefore rejoins instead of creating a
-// second cluster.
+// It does so only if every address leads to a different node that has no cluster, and no other bootstrap
+// node has a lower name. A bootstrap node that lost its data directory therefore rejoins instead of
+// creating a second cluster.
 func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Identity, error) {
 	if err := cfg.applyDefaults(); err != nil {
 		return Identity{}, fmt.Errorf("raft store: %w", err)
@@ -117,20 +117,20 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 	}
 	defer dir.Close()
 	node := dir.Node()
-	addrs = slices.Clone(addrs)
-	for _, addr := range node.Peers {
-		// Saved peers mean that the node was a member, so it must not bootstrap.
+	if len(node.Peers) > 0 { // the node was a member
 		bootstrap = false
-		if !slices.Contains(addrs, addr) {
-			addrs = append(addrs, addr)
+	}
+	var others []string
+	for _, addr := range slices.Concat(addrs, node.Peers) {
+		if addr != cfg.PeerAddr && !slices.Contains(others, addr) {
+			others = append(others, addr)
 		}
 	}
-	addrs = slices.DeleteFunc(addrs, func(a string) bool { return a == cfg.PeerAddr })
-	if !dir.IsNew() || len(addrs) == 0 {
+	if !dir.IsNew() || len(others) == 0 {
 		return Identity{}, nil
 	}
 	j := joiner{
-		cfg: &cfg, addrs: addrs, bootstrap: bootstrap, joinKey: node.JoinKey,
+		cfg: &cfg, addrs: others, bootstrap: bootstrap, joinKey: node.JoinKey,
 		start: cfg.Now(), lastStatus: make(map[string]string),
 	}
 	identity, err := j.run(ctx)
@@ -198,10 +198,11 @@ func (j *joiner) run(ctx context.Context) (Identity, error) {
 // returns the zero Identity if the caller should try again.
 func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 	var cluster datadir.ID
-	var members []string    // addresses that belong to cluster
-	bootstrapApprovals := 0 // nodes that have no cluster and will not bootstrap one first
-	var mismatchErr error   // the last error from a node with incompatible peer settings
+	var members []string  // addresses that belong to cluster
+	var mismatchErr error // the last error from a node with incompatible peer settings
 	mismatches := 0
+	// The addresses, by name, of the nodes that have no cluster and will not bootstrap one first.
+	approvals := make(map[string]string)
 	for _, addr := range j.addrs {
 		r, err := j.send(ctx, addr, actionIdentify)
 		switch {
@@ -211,10 +212,12 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 			j.logStatus("peer configuration mismatch", addr, err.Error())
 		case err != nil: // the node is unreachable or returned an error, as it does while rejoining
 			j.logStatus("peer unreachable", addr, err.Error())
+		case r.Cluster == datadir.ID{} && approvals[r.Name] != "": // an outdated DNS record may hide a member
+			j.logStatus("two join addresses lead to one node", addr, fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name))
 		case r.Cluster == datadir.ID{}:
 			// Among several bootstrap nodes, the lowest name wins.
 			if !r.Bootstrap || j.cfg.NodeName < r.Name {
-				bootstrapApprovals++
+				approvals[r.Name] = addr
 			}
 		case len(members) > 0 && r.Cluster != cluster:
 			return Identity{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
@@ -226,7 +229,7 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 	if mismatches == len(j.addrs) {
 		return Identity{}, fmt.Errorf("%w by all join addresses: %w", ErrRejected, mismatchErr)
 	}
-	if j.bootstrap && bootstrapApprovals == len(j.addrs) {
+	if j.bootstrap && len(approvals) == len(j.addrs) {
 		return bootstrapIdentity(), nil
 	}
 	for _, addr := range members {
