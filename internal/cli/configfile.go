@@ -139,7 +139,10 @@ func (f *configFile) apply(key, value *yaml.Node) error {
 		return fmt.Errorf("%s: must be one of %s", flag.Name, strings.Join(flag.EnumSlice(), ", "))
 	}
 
-	overridden := f.isOverridden(flag)
+	overridden, err := f.isOverridden(flag, text)
+	if err != nil {
+		return fmt.Errorf("%s: %w", flag.Name, err)
+	}
 	flag.Set = overridden // kong checks that a file exists only while the flag is not set
 	decoded := reflect.New(flag.Target.Type()).Elem()
 	if err := flag.Parse(kong.Scan().PushTyped(text, kong.FlagValueToken), decoded); err != nil {
@@ -165,13 +168,21 @@ func (f *configFile) redact(err error, value *yaml.Node) error {
 	return err
 }
 
-// isOverridden reports whether the command line or the environment sets the flag.
-func (f *configFile) isOverridden(flag *kong.Flag) bool {
-	return slices.ContainsFunc(f.command.Path, func(p *kong.Path) bool { return p.Flag == flag }) ||
-		slices.ContainsFunc(flag.Envs, func(name string) bool {
-			_, ok := os.LookupEnv(name)
-			return ok
-		})
+// isOverridden reports whether the command line or the environment sets the flag. It returns an error if
+// an empty variable would discard the file's text. Templates often produce such variables by accident,
+// and the node would then run without its tokens or TLS.
+func (f *configFile) isOverridden(flag *kong.Flag, text string) (bool, error) {
+	if slices.ContainsFunc(f.command.Path, func(p *kong.Path) bool { return p.Flag == flag }) {
+		return true, nil
+	}
+	for _, name := range flag.Envs {
+		if value, ok := os.LookupEnv(name); ok && value == "" && text != "" {
+			return true, fmt.Errorf("%s is empty and would override this value; unset it, or remove the key", name)
+		} else if ok {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 var plausibleKey = regexp.MustCompile(`^[A-Za-z_.-]{1,40}$`)

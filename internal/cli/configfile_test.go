@@ -113,10 +113,20 @@ func TestConfigPrecedence(t *testing.T) {
 	ca := repo.Path(t, "go.mod")
 	t.Setenv("QUIPU_NODE", "env")
 	t.Setenv("QUIPU_DATA", "env")
-	t.Setenv("QUIPU_PEER", "")
 	t.Setenv("QUIPU_BOOTSTRAP", "false")
-	expectSameFlags(t, text, []string{"--node=flag", "--join=flag", "--peer-ca", ca},
+	expectSameFlags(t, text, []string{"--node=flag", "--peer=", "--join=flag", "--peer-ca", ca},
 		[]string{"--node=flag", "--data=env", "--http=file", "--peer=", "--join=flag", "--bootstrap=false", "--peer-ca", ca})
+}
+
+// TestConfigEmptyVariable checks that an empty variable cannot silently turn off a setting of the file.
+func TestConfigEmptyVariable(t *testing.T) {
+	t.Setenv("QUIPU_AUTH_FILE", "")
+	const want = ":1: auth-file: QUIPU_AUTH_FILE is empty"
+	if _, err := parseServe(t, "auth-file: tokens.json"); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got error %v, want %q", err, want)
+	}
+	expectSameFlags(t, "auth-file: tokens.json", []string{"--auth-file="}, nil)
+	expectSameFlags(t, `auth-file: ""`, nil, nil)
 }
 
 // TestConfigErrors checks that each error has a location and a remedy, and that none contains the secret.

@@ -65,9 +65,10 @@ func (r *reloader) reload() {
 	if r.node != nil {
 		r.node.Reconfigure(config)
 	}
-	// Log at the more verbose of the old and new levels, so that a change of level is itself visible.
+	// Log at the more verbose of the old and new levels, so that a change of level is itself visible. Never
+	// hide the warning, because the setting that has no effect yet may be the token file.
 	level := selectedServe(command).level()
-	r.level.Set(min(level, r.level.Level()))
+	r.level.Set(min(level, r.level.Level(), slog.LevelWarn))
 	r.logger.Info("configuration reloaded", "changed", changedFlags(r.current, command, true))
 	if names := changedFlags(r.started, command, false); len(names) > 0 {
 		r.logger.Warn("changed settings need a restart", "settings", names)

@@ -132,6 +132,9 @@ func TestReload(t *testing.T) {
 	// The file is rejected by its parser, and then by the node's validation.
 	reload("flush: on\nlog-level: error\nnod: a", `quipu.yaml:3: unknown key \"nod\"`)
 	reload("flush: on\nlog-level: error\ndeadline: -1s", "deadline: -1s is below the minimum")
+	reload("flush: on\nauth-file: /missing", `"error":"auth-file: open /missing`)
+	reload("flush: on\ntls-cert: /missing", "set both or neither")
+	reload("flush: on\ntls-cert: /missing\ntls-key: /missing", "tls-key: open /missing")
 	n.expectFlush(false)
 	n.expectPage("/metrics", `quipu_reload_success{file="configuration"} 0`)
 
@@ -142,6 +145,7 @@ func TestReload(t *testing.T) {
 
 	reload("deadline: 9s\nlog-level: error", `"changed":["log-level"]`)
 	n.expect(`"settings":["deadline"]`) // the restart is still pending
+	reload("insecure: true\nlog-level: error", `"settings":["insecure"]`)
 	n.signal(syscall.SIGTERM)
 	if err := n.cmd.Wait(); err != nil {
 		t.Fatal(err)

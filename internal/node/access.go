@@ -19,17 +19,29 @@ type Access struct {
 	AllowedHosts []string
 }
 
+// readTokens reads the token file. It returns nil if there is none.
+func (a *Access) readTokens() (*reload.Value[auth.Set], error) {
+	if a.AuthFile == "" {
+		return nil, nil
+	}
+	tokens, err := reload.New(func(contents [][]byte) (*auth.Set, error) { return auth.Parse(contents[0]) }, a.AuthFile)
+	if err != nil {
+		return nil, fmt.Errorf("auth-file: %w; see quipu token create --help", err)
+	}
+	return tokens, nil
+}
+
 // openGuard loads the token file and sets n.guard. Without a token file, it checks that the listeners may
 // run without authentication. It uses their bound addresses, because a host name can resolve to anything.
 func (n *Node) openGuard() error {
 	cfg := auth.Config{Logger: n.logger}
-	if path := n.cfg.Access.AuthFile; path != "" {
-		tokens, err := reload.New(func(contents [][]byte) (*auth.Set, error) { return auth.Parse(contents[0]) }, path)
-		if err != nil {
-			return configError{fmt.Errorf("auth-file: %w; see quipu token create --help", err)}
-		}
+	tokens, err := n.cfg.Access.readTokens()
+	if err != nil {
+		return configError{err}
+	}
+	if tokens != nil {
 		if tokens.Load().Len() == 0 {
-			n.logger.Warn("the token file has no tokens; all clients will be rejected", "file", path)
+			n.logger.Warn("the token file has no tokens; all clients will be rejected", "file", n.cfg.Access.AuthFile)
 		}
 		if peers := &n.cfg.Cluster.Peers; peers.Listen != "" && peers.Credentials == nil {
 			n.logger.Warn("local users can bypass the tokens through the peer port; set --peer-secret-file", "address", peers.Listen)

@@ -1,7 +1,14 @@
 package node
 
-// ValidateConfig returns the error that New would return for an invalid cfg.
-func ValidateConfig(cfg Config) error { return cfg.validate() }
+import "errors"
+
+// ValidateConfig returns the errors that New would return for invalid settings, tokens or certificates.
+// It does not check whether the node can or may listen on its addresses.
+func ValidateConfig(cfg Config) error {
+	_, tokensErr := cfg.Access.readTokens()
+	_, certificateErr := cfg.readCertificate()
+	return errors.Join(cfg.validate(), tokensErr, certificateErr)
+}
 
 // Reconfigure applies the settings of cfg that can change while the node runs, and ignores the others.
 // The caller must have checked cfg with ValidateConfig. It is safe to call while the node serves requests.

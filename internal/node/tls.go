@@ -9,21 +9,29 @@ import (
 	"github.com/quipudb/quipu/internal/reload"
 )
 
-// loadCertificate sets n.tls if a certificate is configured. A reloaded certificate applies to new
-// connections, and open connections are not interrupted.
-func (n *Node) loadCertificate() error {
-	certFile, keyFile := n.cfg.TLSCertFile, n.cfg.TLSKeyFile
-	if certFile == "" && keyFile == "" {
-		return nil
+// readCertificate reads the certificate for HTTP and RESP. It returns nil if there is none.
+func (c *Config) readCertificate() (*reload.Value[tls.Certificate], error) {
+	if c.TLSCertFile == "" && c.TLSKeyFile == "" {
+		return nil, nil
 	}
-	if certFile == "" || keyFile == "" {
-		return errors.New("tls-cert, tls-key: set both or neither")
+	if c.TLSCertFile == "" || c.TLSKeyFile == "" {
+		return nil, errors.New("tls-cert, tls-key: set both or neither")
 	}
 	certificate, err := reload.New(func(contents [][]byte) (*tls.Certificate, error) {
 		return tlsconfig.ParseKeyPair(contents[0], contents[1])
-	}, certFile, keyFile)
+	}, c.TLSCertFile, c.TLSKeyFile)
 	if err != nil {
-		return fmt.Errorf("tls-cert, tls-key: %w", err)
+		return nil, fmt.Errorf("tls-cert, tls-key: %w", err)
+	}
+	return certificate, nil
+}
+
+// loadCertificate sets n.tls if a certificate is configured. A reloaded certificate applies to new
+// connections, and open connections are not interrupted.
+func (n *Node) loadCertificate() error {
+	certificate, err := n.cfg.readCertificate()
+	if certificate == nil {
+		return err
 	}
 	n.files.Add("TLS certificate", certificate)
 	n.tls = tlsconfig.Server(certificate.Load)
