@@ -97,7 +97,11 @@ func TestForgedCertificates(t *testing.T) {
 			cfg := skipVerification(configWithSecret())
 			config := cfg.Credentials.fixed.config
 			config.Certificates, config.ClientAuth = []tls.Certificate{{Certificate: chain, PrivateKey: key}}, tls.NoClientCert
-			attacker, victim := listen(t, 1, cfg).serve(), listen(t, 2, configWithSecret()).serve()
+			attacker, victim := listen(t, 1, cfg), listen(t, 2, configWithSecret())
+			for _, n := range []*node{attacker, victim} {
+				n.onCall = func(context.Context, []byte) ([]byte, error) { return nil, nil }
+				n.serve()
+			}
 			_, inbound := attacker.Call(t.Context(), victim.Addr(), nil)
 			_, outbound := victim.Call(t.Context(), attacker.Addr(), nil)
 			if !errors.Is(inbound, ErrNotSent) || !errors.Is(outbound, ErrNotSent) {
