@@ -91,7 +91,7 @@ var (
 	unknownAnchor   = regexp.MustCompile(`unknown anchor '(.*)' referenced`)
 )
 
-const quoteHint = "put quotes around text that starts with a symbol such as *, & or !"
+const quoteHint = "put quotes around text that starts with a symbol such as *, ! or &"
 
 // syntaxError rewrites an error of the YAML parser. The parser takes an unquoted value that starts with
 // an asterisk for an alias, and repeats it in the error even though it may be a secret.

@@ -297,7 +297,7 @@ func TestRevocationStopsBackup(t *testing.T) {
 	r.SetBasicAuth("", f.Secret("revoked"))
 	defer func() {
 		p, log := recover(), f.TakeLog()
-		if p != http.ErrAbortHandler || w.Body.String() != "first" || !strings.Contains(log, "result=aborted") {
+		if err, _ := p.(error); !errors.Is(err, http.ErrAbortHandler) || w.Body.String() != "first" || !strings.Contains(log, "result=aborted") {
 			t.Errorf("got panic %v, body %q and log %q; want an aborted backup", p, w.Body, log)
 		}
 	}()

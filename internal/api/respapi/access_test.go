@@ -3,6 +3,7 @@ package respapi
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -107,7 +108,7 @@ func (s securedServer) send(t *testing.T, c net.Conn, commands string) string {
 	for buf := make([]byte, 4096); !strings.HasSuffix(string(out), end); {
 		n, err := c.Read(buf)
 		out = append(out, buf[:n]...)
-		if err == io.EOF {
+		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
 			t.Fatalf("%s: read failed after %q: %v", commands, out, err)
@@ -190,7 +191,7 @@ func (s securedServer) checkAccess(t *testing.T, c net.Conn, call, caller string
 	}
 }
 
-// TestAccessScripts runs dialogues on one connection. The first word of each error is compared.
+// TestAccessScripts runs scripts on one connection. The first word of each error is compared.
 func TestAccessScripts(t *testing.T) {
 	type step struct {
 		commands, want string
