@@ -55,10 +55,6 @@ func startSecureCluster(t *testing.T, lb string) *secureCluster {
 		"--auth-file", c.authFile, "--token", c.monitorToken, "--tls-cert", c.files.Cert, "--tls-key", c.files.Key, "--tls-ca", c.files.CA)
 	c.httpAddr, c.respAddr = c.status().HTTP, c.status().RESP
 	checkContains(t, banner, "https://"+c.httpAddr)
-	log, err := os.ReadFile(filepath.Join(c.dir, "cluster", "log", "n1.log"))
-	if err != nil || strings.Contains(string(log), "bypass the tokens") {
-		t.Errorf("got log %q, %v; want no warning about the peer port", log, err)
-	}
 	return c
 }
 

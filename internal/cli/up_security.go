@@ -64,7 +64,7 @@ func checkSupervisorToken(authFile, token string) error {
 }
 
 // ensurePeerSecret puts a random peer secret into the environment, which the nodes inherit, unless it already
-// has peer credentials. Otherwise any local user could join the cluster, and use its data without a token.
+// has peer credentials. Nodes with tokens require them.
 func ensurePeerSecret() {
 	if os.Getenv("QUIPU_PEER_SECRET")+os.Getenv("QUIPU_PEER_SECRET_FILE")+os.Getenv("QUIPU_PEER_CERT") == "" {
 		os.Setenv("QUIPU_PEER_SECRET", rand.Text())

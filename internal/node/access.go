@@ -43,9 +43,6 @@ func (n *Node) openGuard() error {
 		if tokens.Load().Len() == 0 {
 			n.logger.Warn("the token file has no tokens; all clients will be rejected", "file", n.cfg.Access.AuthFile)
 		}
-		if peers := &n.cfg.Cluster.Peers; peers.Listen != "" && peers.Credentials == nil {
-			n.logger.Warn("local users can bypass the tokens through the peer port; set --peer-secret-file", "address", peers.Listen)
-		}
 		n.files.Add("auth file", tokens)
 		cfg.Tokens = tokens.Load
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -52,32 +51,12 @@ func TestExposedAddresses(t *testing.T) {
 	}
 }
 
-// TestOpenPeerPort checks the warning about a peer port that bypasses the tokens.
-func TestOpenPeerPort(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "tokens.json")
-	os.WriteFile(path, []byte(`{"tokens":[]}`), 0o600)
-	for _, row := range []struct {
-		authFile, peer string
-		want           bool
-	}{{path, "127.0.0.1:0", true}, {path, "", false}, {"", "127.0.0.1:0", false}} {
-		logFile, err := os.Create(filepath.Join(t.TempDir(), "log"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer logFile.Close()
-		cfg := Config{
-			NodeName: "n", DataDir: t.TempDir(), HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0",
-			Access: Access{AuthFile: row.authFile}, Logger: slog.New(slog.NewTextHandler(logFile, nil)),
-		}
-		cfg.Cluster.Peers.Listen = row.peer
-		n, err := New(t.Context(), cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		n.Stop(context.Background())
-		if log, _ := os.ReadFile(logFile.Name()); strings.Contains(string(log), "--peer-secret-file") != row.want {
-			t.Errorf("%+v: got log %q", row, log)
-		}
+// TestTokensRequirePeerCredentials checks that the peer port cannot be left open as a way around the tokens.
+func TestTokensRequirePeerCredentials(t *testing.T) {
+	cfg := Config{NodeName: "n", DataDir: t.TempDir(), Access: Access{AuthFile: "tokens.json"}}
+	cfg.Cluster.Peers.Listen = "127.0.0.1:0"
+	if _, err := New(t.Context(), cfg); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "--peer-secret-file") {
+		t.Errorf("got %v, want a configuration error that asks for a peer secret", err)
 	}
 }
 

@@ -142,6 +142,9 @@ func (c *Config) validate() error {
 
 	if c.Cluster.Peers.Listen != "" {
 		errs = append(errs, c.Cluster.Peers.Validate(), c.Cluster.validate())
+		if c.Access.AuthFile != "" && c.Cluster.Peers.Credentials == nil {
+			errs = append(errs, errors.New("auth-file: any local user could join the cluster and bypass the tokens: set --peer-secret-file"))
+		}
 	} else if len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap {
 		errs = append(errs, errors.New("join, bootstrap: a peer address is required: set --peer"))
 	}
