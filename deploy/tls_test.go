@@ -125,26 +125,31 @@ func TestHeadersPassThrough(t *testing.T) {
 // one node applies a write and crashes, and the next has already revoked the token.
 func TestRejectionAfterRetry(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
-		var loseResponse atomic.Bool
+		var nextFault atomic.Value
 		for _, n := range f.nodes {
-			n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
-				if loseResponse.Swap(false) {
+			n.setHandler(func(w http.ResponseWriter, r *http.Request) {
+				switch nextFault.Swap("none") {
+				case "crash":
 					panic(http.ErrAbortHandler)
+				case "hang":
+					<-r.Context().Done()
 				}
 				w.WriteHeader(http.StatusUnauthorized)
 			})
 		}
-		isMarked := func(lose bool) bool {
-			loseResponse.Store(lose)
-			req, _ := http.NewRequest("POST", f.url+counterPath, nil)
-			req.Header.Set("Idempotency-Key", "k")
-			resp := f.do(req)
-			return resp.StatusCode == http.StatusUnauthorized && resp.Header.Get("Quipu-Retried") == "true"
-		}
-		// Poll, because a slow machine can cause a retry.
-		poll.Until(t, "an unmarked response to a first attempt", func() bool { return !isMarked(false) })
-		if !isMarked(true) {
-			t.Error("got no 401 with Quipu-Retried after a lost response")
+		// Poll, because a slow machine can cause a retry, or a response from the load balancer itself.
+		for _, fault := range []string{"none", "crash", "hang"} {
+			poll.Until(t, "the expected 401 after the fault "+fault, func() bool {
+				nextFault.Store(fault)
+				req, _ := http.NewRequest("POST", f.url+counterPath, nil)
+				req.Header.Set("Idempotency-Key", "k")
+				resp := f.do(req)
+				rejected, marked := resp.StatusCode == http.StatusUnauthorized, resp.Header.Get("Quipu-Retried") == "true"
+				if rejected && !marked && fault != "none" {
+					t.Fatalf("%s: got 401 without Quipu-Retried", fault)
+				}
+				return rejected && marked == (fault != "none")
+			})
 		}
 	})
 }
