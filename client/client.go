@@ -64,7 +64,8 @@ type Config struct {
 	// until it fails, then switches to the next.
 	Servers []string
 	// Token is the access token, if the servers require one. It is sent only to Servers: the client
-	// follows no redirects, and uses a proxy from the environment only for https.
+	// follows no redirects, and uses a proxy from the environment only for https. Over http, the token
+	// is not encrypted.
 	Token string
 	// TLS configures https, for example to trust a private CA. If it is set, http URLs are rejected.
 	// If it is nil, https URLs are verified against the system's CAs.
