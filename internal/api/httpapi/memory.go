@@ -99,7 +99,7 @@ type conn struct {
 	mu          sync.Mutex // net/http also reads on a background goroutine
 	inRequest   bool       // the header is complete
 	headerBytes int        // bytes that may belong to the current header
-	lastRead    int        // size of the last read
+	readAhead   int        // bytes that may belong to the next header
 	extraBytes  int        // the handler's part of the reservation
 }
 
@@ -125,10 +125,11 @@ func (c *conn) Read(p []byte) (int, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastRead = n
 	if c.inRequest {
+		c.readAhead += n
 		return n, err
 	}
+	c.readAhead = n // the earlier bytes did not complete the header
 	c.account.Stalled()
 	c.headerBytes = min(c.headerBytes+n, limit.HeaderBytes)
 	if c.account.Reserve(c.headerBytes*headerFactor) != nil {
@@ -146,12 +147,48 @@ func (c *conn) CloseWrite() error {
 	return nil
 }
 
-func (c *conn) startRequest() {
+// startRequest lowers the reservation to that of the parsed header. Read could not distinguish the header
+// from the start of the body.
+func (c *conn) startRequest(r *http.Request) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inRequest = true
+	c.account.Working()
+	if c.headerBytes*headerFactor > keptBytes {
+		c.headerBytes = min(c.headerBytes, headerSize(r))
+		c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
+	}
+}
+
+// headerSize returns the approximate size of r's header in bytes.
+func headerSize(r *http.Request) int {
+	n := len(r.Method) + len(r.RequestURI) + len(r.Host)
+	for name, values := range r.Header {
+		for _, value := range values {
+			n += len(name) + len(": \r\n") + len(value)
+		}
+	}
+	for name := range r.Trailer {
+		n += len(name) + len(": \r\n")
+	}
+	return n
+}
+
+func (c *conn) authenticated() {
+	if c != nil {
+		c.account.Authenticated()
+	}
+}
+
+// bodyRead records that n of the bytes read so far were a body, and not the start of the next header.
+func (c *conn) bodyRead(n int) {
 	if c != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.inRequest = true
-		c.account.Working()
+		c.readAhead = max(c.readAhead-n, 0)
 	}
 }
 
@@ -161,7 +198,8 @@ func (c *conn) finishRequest() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.inRequest, c.extraBytes = false, 0
-	c.headerBytes = min(c.lastRead, c.bufferBytes)
+	c.readAhead = min(c.readAhead, c.bufferBytes)
+	c.headerBytes = c.readAhead
 	c.account.Idle()
 	c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
 	if c.account.Reserve(c.headerBytes*headerFactor) != nil {
@@ -218,8 +256,14 @@ func oneAtATime(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		buffer := &bufferedWriter{header: make(http.Header), status: http.StatusOK}
 		err := func() error {
+			// The queue must be evictable, or it could hold the memory that the current request waits for.
+			connOf(r).stalled()
 			mu.Lock()
 			defer mu.Unlock()
+			connOf(r).working()
+			if err := r.Context().Err(); err != nil {
+				return err
+			}
 			next.ServeHTTP(buffer, r)
 			return connOf(r).reserve(buffer.Cap())
 		}()

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -113,7 +114,7 @@ func TestPipelinedHeaderIsCharged(t *testing.T) {
 	c := dial(t, addr)
 	checkExchange(t, c, paddedAdd(2)+header, http.StatusOK, "")
 	poll.Until(t, "only the header to be charged", func() bool {
-		return s.cfg.Memory.Stats().Connections.Used == int64(connBytes+len(paddedAdd(2)+header)*headerFactor)
+		return s.cfg.Memory.Stats().Connections.Used == int64(connBytes+(len(paddedAdd(2)+header)-len("{}"))*headerFactor)
 	})
 }
 
@@ -135,4 +136,46 @@ func TestErrorsDoNotEchoLargeValues(t *testing.T) {
 			t.Errorf("%s: got status %d and %d bytes, want 400 and at most 2 KiB", row.body, status, len(body))
 		}
 	}
+}
+
+// TestBodyIsNotChargedAsHeader checks that a connection keeps little memory after a request with a body.
+func TestBodyIsNotChargedAsHeader(t *testing.T) {
+	addr, s := startServer(t, Config{})
+	checkExchange(t, dial(t, addr), paddedAdd(3<<10), http.StatusOK, "")
+	poll.Until(t, "the memory to be released", func() bool {
+		return s.cfg.Memory.Stats().Connections.Used <= connBytes+keptBytes
+	})
+}
+
+// TestAnonymousClientsDoNotEvict checks that clients without a token take each other's slots.
+func TestAnonymousClientsDoNotEvict(t *testing.T) {
+	f := authtest.New(t)
+	addr, _ := startServer(t, Config{Auth: f.Guard, MaxConnections: 8})
+	const get = "GET /v1/tenants HTTP/1.1\r\nHost: localhost\r\n"
+	c, withToken := dial(t, addr), get+"Authorization: Bearer "+f.Secret("read-t")+"\r\n\r\n"
+	checkExchange(t, c, withToken, http.StatusOK, "")
+	for range 10 {
+		checkExchange(t, dial(t, addr), get+"\r\n", http.StatusUnauthorized, "")
+		checkExchange(t, dial(t, addr), "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", http.StatusOK, "")
+	}
+	checkExchange(t, c, withToken, http.StatusOK, "")
+}
+
+// TestQueuedScrapeIsEvicted checks that requests that wait for the metrics handler cannot block new connections.
+func TestQueuedScrapeIsEvicted(t *testing.T) {
+	started, release := make(chan struct{}, 2), make(chan struct{})
+	defer close(release)
+	b := budget.New(budget.Config{Wait: time.Hour})
+	addr, _ := startServer(t, Config{Memory: b, MaxConnections: 2, Metrics: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		started <- struct{}{}
+		<-release
+	})})
+	const get = "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n"
+	io.WriteString(dial(t, addr), get)
+	<-started
+	io.WriteString(dial(t, addr), get)
+	poll.Until(t, "the server to read", func() bool {
+		return b.Stats().Connections.Used == int64(2*(connBytes+len(get)*headerFactor))
+	})
+	checkExchange(t, dial(t, addr), paddedAdd(2), http.StatusOK, `"value":1,`)
 }

@@ -29,6 +29,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := readAll(c, http.MaxBytesReader(w, r.Body, limit.BodyBytes), r.ContentLength)
 	c.working()
 	if err == nil {
+		c.bodyRead(len(body))
 		err = c.reserve(decodedBytes(body))
 	}
 	if err != nil {

@@ -198,7 +198,7 @@ func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Ha
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		start := time.Now()
 		c := connOf(r)
-		c.startRequest()
+		c.startRequest(r)
 		defer c.stalled() // net/http now sends the rest of the response and discards the rest of the body
 		cw := &countingWriter{ResponseWriter: w, conn: c, status: http.StatusOK}
 		next.ServeHTTP(cw, r)

@@ -130,6 +130,7 @@ func (s *session) login(action string, secret []byte) string {
 		return errWrongPass
 	}
 	s.loginDenied = false
+	s.account.Authenticated()
 	if !s.tenantNamed {
 		s.tenant, s.selectDenied = s.caller.DefaultTenant(), false
 	}

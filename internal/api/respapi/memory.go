@@ -175,7 +175,7 @@ func (s *session) repliesSent() {
 	s.out.buf = s.out.buf[:0]
 	s.resetBurst()
 	s.active = true
-	if s.account.Reserved() > budget.SmallBytes && s.server.cfg.Memory.Contended() {
+	if s.trimmable() && s.account.Contended() {
 		s.trim()
 	}
 	if s.multi == nil && len(s.watches) == 0 {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu/internal/auth/authtest"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -31,6 +32,7 @@ func holdLargeShare(t *testing.T, b *budget.Budget) *budget.Account {
 		t.Fatal(err)
 	}
 	t.Cleanup(a.Close)
+	a.Authenticated()
 	a.Working()
 	poll.UntilNoError(t, "the large share", func() error { return a.Reserve(testLargeBytes) })
 	return a
@@ -171,6 +173,49 @@ func TestUnreadReplyIsEvicted(t *testing.T) {
 		}
 		if err := holdLargeShare(t, b).Reserve(64 << 20); err != nil || b.Stats().Evictions != 1 {
 			t.Errorf("got error %v and %+v, want one eviction", err, b.Stats())
+		}
+	})
+}
+
+// TestPipelinesAreNotEvicted checks that clients whose pipelines do not all fit in memory take turns.
+func TestPipelinesAreNotEvicted(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		const clients, rounds, depth = 100, 3, 200
+		b := budget.New(budget.Config{ConnectionBytes: 8 << 20, Wait: time.Hour})
+		addr, _ := startServer(t, portable, func(c *Config) { c.Memory = b })
+		var conns []*bufio.ReadWriter
+		for range clients {
+			c := dial(t, addr)
+			conns = append(conns, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)))
+		}
+		for range rounds {
+			for _, c := range conns {
+				c.WriteString(strings.Repeat("INCR a\r\n", depth))
+				c.Flush()
+			}
+			for _, c := range conns {
+				for range depth {
+					if line, err := c.ReadString('\n'); err != nil || line[0] != ':' {
+						t.Fatalf("got %q, error %v and %+v, want an integer", line, err, b.Stats())
+					}
+				}
+			}
+		}
+	})
+}
+
+// TestAnonymousClientsDoNotEvict checks that clients without a token take each other's slots.
+func TestAnonymousClientsDoNotEvict(t *testing.T) {
+	forEachIOModel(t, func(t *testing.T, portable bool) {
+		s := securedServer{Fixture: authtest.New(t)}
+		s.addr, _ = startServer(t, portable, func(c *Config) { c.Auth, c.MaxConnections = s.Guard, 4 })
+		c := dial(t, s.addr)
+		s.send(t, c, "auth $read-t; watch a")
+		for range 10 {
+			s.send(t, dial(t, s.addr), "ping")
+		}
+		if got := s.send(t, c, "unwatch"); got != "+OK" {
+			t.Errorf("got %q, want OK", got)
 		}
 	})
 }

@@ -202,6 +202,9 @@ func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte,
 	}
 	s.promised = s.footprint() + inputBytes(buf)
 	s.caller.Refresh()
+	if s.caller.Authenticated() {
+		s.account.Authenticated()
+	}
 	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() {
 		if n == len(buf) {
 			return n, nil, nil, errIncomplete

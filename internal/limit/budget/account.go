@@ -22,10 +22,11 @@ func (b *Budget) NewGroup(maxConnections int) *Group { return &Group{budget: b, 
 // for Config.Wait.
 //
 // To evict the new connection, the budget calls closeConn on a new goroutine, possibly after
-// Account.Close. The account starts as stalled.
+// Account.Close. The account starts as stalled and anonymous.
 func (g *Group) Open(fixedBytes int, closeConn func()) (*Account, error) {
 	b := g.budget
 	a := &Account{budget: b, group: g, fixed: int64(fixedBytes), closeConn: closeConn}
+	a.anonymous.Store(true)
 	// Polling is enough, because only a server's accept loop waits here.
 	for start := b.now(); !g.admit(a); time.Sleep(time.Millisecond) {
 		if b.now()-start >= b.cfg.Wait {
@@ -39,7 +40,7 @@ func (g *Group) admit(a *Account) bool {
 	b := g.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.balance() // connections may have stopped working since the last change
+	b.evictForSmall()
 	if g.open-g.evicted >= g.max && !b.evict(b.smallVictim(g)) {
 		return false
 	}
@@ -51,6 +52,7 @@ func (g *Group) admit(a *Account) bool {
 	a.index = len(b.accounts)
 	b.accounts = append(b.accounts, a)
 	b.charge(a, 1)
+	b.balance()
 	return true
 }
 
@@ -66,6 +68,7 @@ type Account struct {
 
 	// The connection writes these fields without a lock. Times are on the clock of Budget.now.
 	state      atomic.Int32
+	anonymous  atomic.Bool
 	since      atomic.Int64 // when the current stall or idle period began
 	stalledFor atomic.Int64 // total of the earlier stalls since the connection was idle
 
@@ -103,6 +106,23 @@ func (a *Account) Working() {
 	if a.state.Swap(stateWorking) == stateStalled {
 		a.stalledFor.Add(int64(a.budget.now()) - a.since.Load())
 	}
+}
+
+// Authenticated records that the client has sent a request with a valid token, or needs no token. Until
+// then, the connection is anonymous.
+func (a *Account) Authenticated() {
+	if a.anonymous.Load() {
+		a.anonymous.Store(false)
+	}
+}
+
+// Contended reports whether the share that holds the reservation is short of memory. The connection should
+// then release buffers that it keeps only for reuse. It takes no lock.
+func (a *Account) Contended() bool {
+	if a.Reserved() > SmallBytes {
+		return a.budget.large.contended.Load()
+	}
+	return a.budget.small.contended.Load()
 }
 
 // Reserved returns the size of the reservation in bytes.

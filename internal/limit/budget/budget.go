@@ -5,15 +5,16 @@
 // requests cannot crowd out small requests or idle connections:
 //
 //   - The connection share holds the fixed cost of every connection, and reservations of up to
-//     SmallBytes. When it is nearly full, connections are evicted at once (see smallVictim). The same
-//     happens when a server has reached its number of connections.
+//     SmallBytes. A reservation that does not fit waits for executing requests to finish. If other
+//     connections hold nearly all of the share, some are evicted (see smallVictim). The same happens
+//     when a server has reached its number of connections.
 //   - The large share holds all other reservations. A reservation that does not fit waits, and the
 //     smallest goes first. Meanwhile, connections whose clients have stalled for too long are evicted.
 //     If the waiting connections themselves hold the missing memory, the largest is rejected, which
 //     prevents deadlock.
 //
 // To evict a connection is to close it. Its memory stays reserved until it closes its Account.
-// A connection whose request is being executed is not evicted.
+// A connection whose request is being executed is not evicted. Anonymous connections are evicted first.
 //
 // A reservation is kept until Shrink, so a connection that repeats similar requests takes no lock.
 package budget
@@ -57,9 +58,8 @@ type Config struct {
 
 // Budget is the memory that the connections of a node share. It is safe for concurrent use.
 type Budget struct {
-	cfg       Config
-	start     time.Time
-	contended atomic.Bool // large has waiters
+	cfg   Config
+	start time.Time
 
 	mu           sync.Mutex // guards the fields below, and those of Group and Account that say so
 	small, large share
@@ -73,6 +73,8 @@ type share struct {
 	capacity, used int64
 	evicted        int64      // the part of used that evicted accounts have yet to release
 	waiters        []*Account // sorted by waiter.bytes
+
+	contended atomic.Bool // see Account.Contended; read without Budget.mu
 }
 
 // waiter is a reservation that waits for memory.
@@ -116,10 +118,6 @@ func (b *Budget) Stats() Stats {
 		Waiting: len(b.small.waiters) + len(b.large.waiters), Evictions: b.evictions, Rejections: b.rejections,
 	}
 }
-
-// Contended reports whether large reservations are waiting. Connections should then release buffers
-// that they keep only for reuse. It takes no lock.
-func (b *Budget) Contended() bool { return b.contended.Load() }
 
 func (b *Budget) now() time.Duration { return time.Since(b.start) }
 
@@ -197,22 +195,52 @@ func (b *Budget) finish(a *Account, err error) {
 	w.done(err)
 }
 
-// balance runs after every change. It grants the reservations that fit, and keeps an eighth of the
-// connection share free, so that small requests rarely wait for an evicted connection to close.
+// balance runs after every change. It grants the reservations that fit.
 func (b *Budget) balance() {
 	for _, s := range []*share{&b.large, &b.small} {
 		for len(s.waiters) > 0 && s.fits(s.waiters[0].waiter.missing) {
 			b.finish(s.waiters[0], nil)
 		}
 	}
-	for b.small.used-b.small.evicted > b.small.capacity/8*7 {
+	b.large.setContended(len(b.large.waiters) > 0)
+	b.small.setContended(b.small.used > b.small.capacity/4*3)
+}
+
+func (s *share) setContended(contended bool) {
+	if contended != s.contended.Load() { // a needless store would slow down the readers
+		s.contended.Store(contended)
+	}
+}
+
+// evictForSmall evicts connections until an eighth of the connection share is free or belongs to requests
+// in progress. Those requests release their memory soon, so a busy node applies backpressure instead.
+func (b *Budget) evictForSmall() {
+	maxBytes := b.small.capacity / 8 * 7
+	if b.small.used-b.small.evicted <= maxBytes {
+		return
+	}
+	now := b.now()
+	for _, a := range b.accounts {
+		if b.isProgressing(a, now) {
+			small, _ := b.charges(a, a.reserved.Load())
+			maxBytes += small - a.fixed
+		}
+	}
+	for b.small.used-b.small.evicted > maxBytes {
 		if !b.evict(b.smallVictim(nil)) {
 			break
 		}
 	}
-	if contended := len(b.large.waiters) > 0; contended != b.contended.Load() {
-		b.contended.Store(contended)
+}
+
+// isProgressing reports whether a's request is executing, or has waited for its client so briefly that it is
+// probably in an ordinary read or write.
+func (b *Budget) isProgressing(a *Account, now time.Duration) bool {
+	if a.evicted || a.waiter != nil || a.anonymous.Load() {
+		return false
 	}
+	state := a.state.Load()
+	return state == stateWorking || state == stateStalled && now-time.Duration(a.since.Load()) < b.cfg.Stall/8
 }
 
 // breakDeadlock rejects the largest waiters until the first waiter no longer depends on memory that
@@ -249,10 +277,13 @@ func (b *Budget) tick() {
 	}
 	b.breakDeadlock()
 	b.balance()
+	b.evictForSmall()
 	// Evict for all waiters at once. Otherwise a stream of smaller waiters would hide the larger ones.
 	var missing int64
 	for _, a := range b.large.waiters {
-		missing += a.waiter.missing
+		if !a.anonymous.Load() {
+			missing += a.waiter.missing
+		}
 	}
 	for missing > 0 && !b.large.fits(missing-b.large.evicted) {
 		if !b.evict(b.largeVictim()) {
@@ -285,10 +316,12 @@ func (b *Budget) evict(a *Account) bool {
 type candidates struct {
 	worst *Account
 	score float64
+	count int
 	bytes int64 // total size
 }
 
 func (c *candidates) add(a *Account, bytes int64, age time.Duration) {
+	c.count++
 	c.bytes += bytes
 	if score := float64(bytes) * float64(age); c.worst == nil || score > c.score {
 		c.worst, c.score = a, score
@@ -298,34 +331,43 @@ func (c *candidates) add(a *Account, bytes int64, age time.Duration) {
 // smallVictim returns the connection to evict for the connection share or, if g is not nil, for a slot
 // in g. It returns nil if all connections are working.
 //
-// It prefers stalled connections, so that slow clients cannot displace a pool of idle connections. The
-// exception is when nearly all connections are idle. The few stalled connections are then likely to be
+// It prefers anonymous connections, and then stalled connections, so that neither can displace a pool of
+// idle connections. It makes an exception if there are only a few of them. They are then likely to be
 // new or in the middle of an ordinary request.
 func (b *Budget) smallVictim(g *Group) *Account {
-	var stalled, idle candidates
+	var anonymous, stalled, idle candidates
 	now := b.now()
 	for _, a := range b.accounts {
 		if a.evicted || g != nil && a.group != g {
 			continue
 		}
-		bytes, _ := b.charges(a, a.reserved.Load())
+		class, since := &stalled, time.Duration(a.since.Load())
 		switch state := a.state.Load(); {
 		case a.waiter != nil:
-			stalled.add(a, bytes, now-a.waiter.since)
-		case state == stateStalled:
-			stalled.add(a, bytes, now-time.Duration(a.since.Load()))
+			since = a.waiter.since
+		case state == stateWorking:
+			continue
 		case state == stateIdle:
-			idle.add(a, bytes, now-time.Duration(a.since.Load()))
+			class = &idle
+		}
+		bytes, _ := b.charges(a, a.reserved.Load())
+		class.add(a, bytes, now-since)
+		if a.anonymous.Load() {
+			anonymous.add(a, bytes, now-since)
 		}
 	}
-	if stalled.bytes >= idle.bytes/8 {
+	switch {
+	case anonymous.bytes > (stalled.bytes+idle.bytes)/8, anonymous.count > (stalled.count+idle.count)/8:
+		return anonymous.worst
+	case stalled.bytes >= idle.bytes/8:
 		return cmp.Or(stalled.worst, idle.worst)
+	default:
+		return idle.worst
 	}
-	return idle.worst
 }
 
 // largeVictim returns the connection to evict for the large share, or nil if no client has stalled for
-// long enough.
+// long enough. For an anonymous client, any stall is long enough.
 func (b *Budget) largeVictim() *Account {
 	var stalled candidates
 	now := b.now()
@@ -334,7 +376,7 @@ func (b *Budget) largeVictim() *Account {
 		if bytes <= SmallBytes || a.evicted || a.waiter != nil || a.state.Load() == stateWorking {
 			continue
 		}
-		if age := now - time.Duration(a.since.Load()-a.stalledFor.Load()); age >= b.cfg.Stall {
+		if age := now - time.Duration(a.since.Load()-a.stalledFor.Load()); age >= b.cfg.Stall || a.anonymous.Load() {
 			stalled.add(a, bytes, age)
 		}
 	}

@@ -22,6 +22,8 @@ type testBudget struct {
 	t     *testing.T
 	group *Group
 	conns []*testConn
+
+	anonymous bool // open does not authenticate connections
 }
 
 // testConn is a connection that closes its account when it is evicted.
@@ -40,12 +42,12 @@ func runBudgetTest(t *testing.T, maxConnections int, test func(*testing.T, *test
 			c.Close()
 		}
 		synctest.Wait()
-		for _, s := range []share{b.small, b.large} {
-			if s.used != 0 || s.evicted != 0 || len(s.waiters) != 0 {
+		for _, s := range []*share{&b.small, &b.large} {
+			if s.used != 0 || s.evicted != 0 || len(s.waiters) != 0 || s.contended.Load() {
 				t.Errorf("got %+v after closing all accounts, want an unused share", s)
 			}
 		}
-		if g := b.group; g.open != 0 || g.evicted != 0 || len(b.accounts) != 0 || b.Contended() {
+		if g := b.group; g.open != 0 || g.evicted != 0 || len(b.accounts) != 0 {
 			t.Errorf("got %d open and %d evicted connections and %d accounts, want none", g.open, g.evicted, len(b.accounts))
 		}
 	})
@@ -66,6 +68,9 @@ func (b *testBudget) open(bytes int, setState func(*Account)) *testConn {
 	}
 	c.Account = account
 	close(opened)
+	if !b.anonymous {
+		c.Authenticated()
+	}
 	if err := c.Reserve(bytes); err != nil {
 		b.t.Fatal(err)
 	}
@@ -88,7 +93,7 @@ func TestSmallestWaiterGoesFirst(t *testing.T) {
 		holder := b.open(8*mib, working)
 		larger, smaller := b.open(0, working).reserveAsync(6*mib), b.open(0, working).reserveAsync(3*mib)
 		b.open(SmallBytes, working) // a small reservation does not wait
-		if !b.Contended() || len(larger)+len(smaller) > 0 {
+		if !holder.Contended() || len(larger)+len(smaller) > 0 {
 			t.Fatal("reservations did not wait for a full share")
 		}
 		holder.Shrink(0)
@@ -198,6 +203,65 @@ func TestIdleConnectionsEvictEachOther(t *testing.T) {
 		b.open(0, idle)
 		if fresh.evicted.Load() || b.conns[0].evicted.Load() || !b.conns[1].evicted.Load() || !b.conns[2].evicted.Load() {
 			t.Error("got the wrong victims, want the least recently used connections")
+		}
+	})
+}
+
+// TestAnonymousConnectionsEvictEachOther checks that a flood without tokens displaces no older connection
+// that has a token, whether slots or memory run out.
+func TestAnonymousConnectionsEvictEachOther(t *testing.T) {
+	for _, row := range []struct{ slots, bytes int }{{20, 0}, {1000, SmallBytes}} {
+		for _, state := range []func(*Account){idle, stalled} {
+			runBudgetTest(t, row.slots, func(t *testing.T, b *testBudget) {
+				pooled, download := b.open(SmallBytes, idle), b.open(SmallBytes, stalled)
+				b.anonymous = true
+				for range 100 {
+					b.open(row.bytes, state)
+				}
+				if pooled.evicted.Load() || download.evicted.Load() {
+					t.Errorf("%+v: an authenticated connection was evicted", row)
+				}
+			})
+		}
+	}
+}
+
+func TestAnonymousLargeReservations(t *testing.T) {
+	runBudgetTest(t, 100, func(t *testing.T, b *testBudget) {
+		upload, other := b.open(4*mib, stalled), b.open(0, working)
+		b.anonymous = true
+		if err := b.open(0, working).Reserve(8 * mib); !errors.Is(err, ErrBusy) || upload.evicted.Load() {
+			t.Errorf("anonymous waiter: got %v and %+v, want ErrBusy and no eviction", err, b.Stats())
+		}
+		upload.Working()
+		b.open(4*mib, stalled)
+		start := time.Now()
+		if err := other.Reserve(4 * mib); err != nil || time.Since(start) >= testStall/2 {
+			t.Errorf("got %v after %v, want the memory of the anonymous holder at once", err, time.Since(start))
+		}
+	})
+}
+
+// TestBusyConnectionsWait checks that executing requests cause backpressure, and no eviction.
+func TestBusyConnectionsWait(t *testing.T) {
+	runBudgetTest(t, 100, func(t *testing.T, b *testBudget) {
+		pooled, last := b.open(0, idle), b.open(0, working)
+		for range 8*mib/SmallBytes - 1 {
+			b.open(SmallBytes, working)
+		}
+		granted := last.reserveAsync(SmallBytes)
+		for _, state := range []func(*Account){working, stalled, working} { // a brief stall does not count
+			for _, c := range b.conns[2:] {
+				state(c.Account)
+			}
+			time.Sleep(testStall / 10)
+		}
+		if len(granted) > 0 || !pooled.Contended() {
+			t.Fatalf("got %+v, want a full share", b.Stats())
+		}
+		b.conns[2].Shrink(0)
+		if err := <-granted; err != nil || b.Stats().Evictions != 0 {
+			t.Errorf("got %v and %+v, want a reservation and no eviction", err, b.Stats())
 		}
 	})
 }
