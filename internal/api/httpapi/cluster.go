@@ -108,7 +108,7 @@ func (s *Server) clusterRoutes() []route {
 		{
 			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Download a consistent backup as a tar archive for quipu restore.",
-			handler: s.handleBackup, raw: true,
+			handler: limitDownloads("backups", s.handleBackup), raw: true,
 		},
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"net/http"
@@ -245,6 +246,25 @@ func (c *conn) release() {
 		defer c.mu.Unlock()
 		c.extraBytes = 0
 		c.account.Shrink(max(c.headerBytes*headerFactor, keptBytes))
+	}
+}
+
+// maxDownloads limits the backups, and separately the profiles, in progress. Their memory is not charged to
+// the budget.
+const maxDownloads = 4
+
+// limitDownloads rejects a request while maxDownloads calls to next are in progress. kind is a plural noun
+// for the error message.
+func limitDownloads(kind string, next http.HandlerFunc) http.HandlerFunc {
+	slots := make(chan struct{}, maxDownloads)
+	return func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+			next(w, r)
+		default:
+			writeError(w, r, &quipu.Error{Code: quipu.CodeBusy, Message: fmt.Sprintf("%d %s are already in progress", maxDownloads, kind)})
+		}
 	}
 }
 

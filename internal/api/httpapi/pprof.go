@@ -18,7 +18,7 @@ func pprofRoutes() []route {
 		},
 		{
 			method: "GET", path: pprofIndex + "{profile}", id: "pprof", rule: auth.ClusterAdmin,
-			handler: handleProfile, raw: true, monitoring: true, undocumented: true,
+			handler: limitDownloads("profiles", handleProfile), raw: true, monitoring: true, undocumented: true,
 		},
 	}
 }
