@@ -12,8 +12,9 @@ export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CA
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
 # Packages whose short tests also run under the race detector.
-RACE_PACKAGES := ./internal/api/respapi ./internal/background ./internal/ledger ./internal/network/... \
-	./internal/node/nodecounter ./internal/pool ./internal/store/... ./internal/testutil/history ./internal/testutil/memstore
+RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./internal/ledger ./internal/limit/... \
+	./internal/network/... ./internal/node/... ./internal/pool ./internal/reload ./internal/store/... \
+	./internal/testutil/history ./internal/testutil/memstore
 
 .PHONY: help build release up down log dev simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture mutants fuzz \

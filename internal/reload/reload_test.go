@@ -1,6 +1,7 @@
 package reload
 
 import (
+	"context"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -54,7 +55,6 @@ func TestWatcher(t *testing.T) {
 		var log strings.Builder
 		w := NewWatcher(slog.New(slog.NewTextHandler(&log, nil)))
 		w.Add("sum", sum)
-		go w.Run(t.Context(), time.Second)
 
 		for _, step := range []struct {
 			name   string
@@ -71,8 +71,9 @@ func TestWatcher(t *testing.T) {
 		} {
 			log.Reset()
 			step.change()
-			time.Sleep(3 * time.Second)
-			synctest.Wait()
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			w.Run(ctx, time.Second)
+			cancel()
 			if got, ok := *sum.Load(), w.Status()["sum"]; got != step.want || ok != step.ok {
 				t.Errorf("%s: got value %d and status %v, want %d and %v", step.name, got, ok, step.want, step.ok)
 			}
