@@ -14,8 +14,9 @@ import (
 
 const (
 	// batchOps is the number of operations per batch request. An operation's tenant, name and item
-	// have at most 512 bytes each, so the request fits in one Raft log entry.
-	batchOps = 1000
+	// have at most 512 bytes each, so the request fits in one Raft log entry. A batch must also finish
+	// within the target's deadline, or every retry times out. A table store needs seconds for 1,000 items.
+	batchOps = 200
 
 	initialBackoff = 20 * time.Millisecond
 	maxBackoff     = time.Second
