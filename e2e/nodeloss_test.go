@@ -136,6 +136,8 @@ func TestEviction(t *testing.T) {
 	c := startLoopbackCluster(t, 5, quickEviction...)
 	const clients, seed = 4, 1
 	load := c.startWorkload(clients, seed)
+	load.waitForAcks(50)
+	c.waitForVoters(5) // a node that was slow while the load started may have been evicted
 	lost := []*server{c.leader()}
 	lost = append(lost, c.others(lost[0])[:2]...)
 	lost[0].kill()

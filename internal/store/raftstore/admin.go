@@ -246,6 +246,15 @@ type Member struct {
 	Version    string
 }
 
+// listedVoters returns the voters to report. A joint configuration still needs a majority of the old voters.
+// Reporting the new voters before it ends would suggest that the cluster can already lose the old ones.
+func listedVoters(cs *raftpb.ConfState) []uint64 {
+	if old := cs.GetVotersOutgoing(); len(old) > 0 {
+		return old
+	}
+	return cs.GetVoters()
+}
+
 // listMembers implements Store.Members.
 func (a *admin) listMembers() []Member {
 	a.replica.mu.RLock()
@@ -255,6 +264,7 @@ func (a *admin) listMembers() []Member {
 	a.replica.mu.RUnlock()
 	leader, now := a.leader.id.Load(), a.cfg.Now()
 	committed := max(applied, a.freshness.commitIndex())
+	voters := listedVoters(cs)
 	out := make([]Member, len(members))
 	for i, m := range members {
 		view := &out[i]
@@ -265,7 +275,7 @@ func (a *admin) listMembers() []Member {
 		switch {
 		case m.ID == leader:
 			view.Role = "leader"
-		case slices.Contains(cs.GetVoters(), m.ID):
+		case slices.Contains(voters, m.ID):
 			view.Role = "voter"
 		}
 		if m.ID == a.id {
