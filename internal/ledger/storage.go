@@ -1,0 +1,55 @@
+package ledger
+
+import (
+	"context"
+)
+
+// Storage is the ordered key-value store that holds a ledger's state. It is safe for concurrent use.
+//
+// A read has two steps, so that the ledger never waits for I/O while it holds its lock. Fetch or FetchRange
+// does the I/O and returns a view. The ledger then takes its lock and reads the view. A view is live: it
+// reflects every Write that has returned, even if that Write started after the fetch.
+type Storage interface {
+	// Fetch prepares to read the given keys, which may contain duplicates. The caller must not modify the keys
+	// until it has closed the view.
+	Fetch(ctx context.Context, keys [][]byte) (KeyView, error)
+
+	// FetchRange prepares to read about the first limit pairs in r. The range lies within one key family, that
+	// is, all of its keys start with the same byte.
+	FetchRange(ctx context.Context, r KeyRange, limit int) (RangeView, error)
+
+	// MayContainID reports whether a request ID with this 16-byte UUIDv7 may be stored. It has no false
+	// negatives and does no I/O.
+	MayContainID(uuid string) bool
+
+	// Write applies w atomically and durably. Calls are sequential. w is valid only until Write returns.
+	Write(ctx context.Context, w *WriteSet) error
+}
+
+// KeyView is a live view of the keys that were passed to Storage.Fetch. It must be closed soon, because it
+// may prevent the storage from freeing memory.
+type KeyView interface {
+	// Value returns the value of the key at index i, or nil if the key is absent. An empty value is not nil. The
+	// value is valid until the next call on the view, and must not be modified.
+	Value(i int) ([]byte, error)
+	Close()
+}
+
+// RangeView is a live view of the start of the range that was passed to Storage.FetchRange. It must be
+// closed soon, because it may prevent the storage from freeing memory.
+type RangeView interface {
+	// Scan calls visit for each pair in key order, as of a single point in time, until visit returns false.
+	// The slices are valid only during the call. visit must not call the storage or its views.
+	//
+	// If Scan reaches the end of the fetched part before the end of the range, it returns the key at which the
+	// next fetch must start, which is greater than the start of the range. Otherwise next is nil. The
+	// fetched part may contain no pairs.
+	Scan(visit func(key, value []byte) bool) (next []byte, err error)
+	Close()
+}
+
+// KeyRange is the keys from Start up to, but not including, End.
+type KeyRange struct{ Start, End []byte }
+
+// WriteSet holds the changes between two checkpoints.
+type WriteSet struct{}
