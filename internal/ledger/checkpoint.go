@@ -149,15 +149,15 @@ func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
 func (c *changeSet) addRangeDeletes() {
 	deleteRange := func(start, end []byte) { c.rangeDeletes = append(c.rangeDeletes, keyRange{start, end}) }
 	for _, keyspace := range c.droppedKeyspaces {
-		deleteRange(numberKey(prefixName, keyspace), numberKeyEnd(prefixName, keyspace))
-		deleteRange(numberKey(prefixItem, keyspace), numberKeyEnd(prefixItem, keyspace))
+		deleteRange(numberKey(PrefixName, keyspace), numberKeyEnd(PrefixName, keyspace))
+		deleteRange(numberKey(PrefixItem, keyspace), numberKeyEnd(PrefixItem, keyspace))
 	}
 	for _, k := range c.droppedSets {
 		deleteRange(appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, ""))
 	}
 	if c.firstLiveKeyspace > 0 {
-		deleteRange(numberKey(prefixName, 0), numberKey(prefixName, c.firstLiveKeyspace))
-		deleteRange(numberKey(prefixItem, 0), numberKey(prefixItem, c.firstLiveKeyspace))
+		deleteRange(numberKey(PrefixName, 0), numberKey(PrefixName, c.firstLiveKeyspace))
+		deleteRange(numberKey(PrefixItem, 0), numberKey(PrefixItem, c.firstLiveKeyspace))
 	}
 }
 
@@ -229,7 +229,7 @@ func (c *changeSet) buildSortedKVs() {
 	if c.sortedKVs != nil { // already done by a failed checkpoint
 		return
 	}
-	c.kvs.add([]byte{prefixMeta}, c.meta)
+	c.kvs.add([]byte{PrefixMeta}, c.meta)
 	for k, set := range c.items {
 		set.Scan(func(item string, has bool) bool {
 			c.keyBuf = appendItemKey(c.keyBuf[:0], k.keyspace, k.set, item)

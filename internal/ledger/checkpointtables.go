@@ -128,10 +128,10 @@ const minIDsPerTable = 4096
 // no existing table. Pebble therefore ingests them into its lowest level and never rewrites them, and
 // expiring them only deletes whole files.
 func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summaries []idSummary, err error) {
-	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(prefixOpaque), nil); err != nil {
+	if err := t.writeIDTables(ctx, ids, ids.sortedRefs(PrefixOpaque), nil); err != nil {
 		return nil, err
 	}
-	refs := ids.sortedRefs(prefixUUID)
+	refs := ids.sortedRefs(PrefixUUID)
 	uuid := func(i int) string { // the result aliases ids
 		key, _ := ids.at(refs[i].pos)
 		return unsafeString(key[1 : 1+uuidBytes])

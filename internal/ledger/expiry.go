@@ -55,7 +55,7 @@ func (l *Ledger) NextExpiry() (due int64, ok bool) {
 
 // firstStoredExpiry returns the earliest time in the expiry index, or never if the index is empty.
 func (l *Ledger) firstStoredExpiry() (int64, error) {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{prefixExpiry}, UpperBound: []byte{prefixExpiry + 1}})
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixExpiry}, UpperBound: []byte{PrefixExpiry + 1}})
 	if err != nil {
 		return 0, err
 	}
@@ -137,7 +137,7 @@ func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops [
 	if from == nil {
 		from = appendExpiryKey(nil, l.minStoredExpiry, 0, "")
 	}
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: []byte{prefixExpiry + 1}})
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: []byte{PrefixExpiry + 1}})
 	if err != nil {
 		return ops, err
 	}

@@ -123,7 +123,7 @@ func (e *exporter) filterID(key, value []byte) ([]byte, bool, error) {
 // precede the items, metadata and tenants that depend on them.
 func (e *exporter) filterNameData(key, value []byte) ([]byte, bool, error) {
 	switch key[0] {
-	case prefixName:
+	case PrefixName:
 		s, err := decodeNameValue(value)
 		if err != nil || !e.ledger.isExpired(s.expireAt) {
 			return value, true, err
@@ -138,16 +138,16 @@ func (e *exporter) filterNameData(key, value []byte) ([]byte, bool, error) {
 			e.expiredSets[setKey{keyspace, s.set}] = true
 		}
 		return nil, false, nil
-	case prefixItem:
+	case PrefixItem:
 		set := setKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[1+8:])}
 		return value, !e.expiredSets[set], nil
-	case prefixResults:
+	case PrefixResults:
 		return nil, false, nil // a new cluster ends all incarnations
-	case prefixMeta:
+	case PrefixMeta:
 		return e.ledger.meta.encode(nil), true, nil
-	case prefixTenant:
+	case PrefixTenant:
 		return e.filterTenant(key, value)
-	case prefixExpiry:
+	case PrefixExpiry:
 		expireAt, _, _, _ := parseExpiryKey(key)
 		stale, err := e.expiries.isStale(key, value)
 		return value, !stale && !e.ledger.isExpired(expireAt), err

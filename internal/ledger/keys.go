@@ -8,7 +8,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Key prefixes in Pebble. Fixed-width integers are big-endian, so that keys sort numerically.
+// Key prefixes. The keys with one prefix form a key family. Fixed-width integers are big-endian, so that
+// keys sort numerically.
 //
 //	counter or item set  'c' u64 keyspace, name
 //	item                 'i' u64 keyspace, u64 set ID, item
@@ -24,18 +25,18 @@ import (
 // A keyspace holds the names of one tenant. Dropping the tenant range-deletes the keyspace and assigns
 // a new one. Keyspaces, set IDs and tenant IDs are never reused.
 const (
-	prefixName    = 'c'
-	prefixItem    = 'i'
-	prefixResults = 'k'
-	prefixMeta    = 'm'
-	prefixTenant  = 't'
-	prefixExpiry  = 'x'
-	prefixOpaque  = 'y'
-	prefixUUID    = 'z'
+	PrefixName    = 'c'
+	PrefixItem    = 'i'
+	PrefixResults = 'k'
+	PrefixMeta    = 'm'
+	PrefixTenant  = 't'
+	PrefixExpiry  = 'x'
+	PrefixOpaque  = 'y'
+	PrefixUUID    = 'z'
 )
 
 // nameData spans all keys except the request IDs.
-var nameData = keyRange{[]byte{0}, []byte{prefixOpaque}}
+var nameData = keyRange{[]byte{0}, []byte{PrefixOpaque}}
 
 // reservedKeyspaceBit is set in the keyspaces of reserved tenants, so that the keyspaces of all other
 // tenants form one range for dropAll to delete.
@@ -50,42 +51,42 @@ const (
 
 // uuidKeyStart returns the lower bound of the keys of UUIDv7s with the given timestamp.
 func uuidKeyStart(ms uint64) []byte {
-	return numberKey(prefixUUID, ms<<uuidTimeShift)[:1+uuidTimeBytes]
+	return numberKey(PrefixUUID, ms<<uuidTimeShift)[:1+uuidTimeBytes]
 }
 
 func appendNameKey(dst []byte, keyspace uint64, name string) []byte {
-	dst = append(dst, prefixName)
+	dst = append(dst, PrefixName)
 	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	return append(dst, name...)
 }
 
 func appendItemKey(dst []byte, keyspace, set uint64, item string) []byte {
-	dst = append(dst, prefixItem)
+	dst = append(dst, PrefixItem)
 	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	dst = binary.BigEndian.AppendUint64(dst, set)
 	return append(dst, item...)
 }
 
 func appendTenantKey(dst []byte, name string) []byte {
-	return append(append(dst, prefixTenant), name...)
+	return append(append(dst, PrefixTenant), name...)
 }
 
 func appendExpiryKey(dst []byte, at int64, keyspace uint64, name string) []byte {
-	dst = append(dst, prefixExpiry)
+	dst = append(dst, PrefixExpiry)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(at))
 	dst = binary.BigEndian.AppendUint64(dst, keyspace)
 	return append(dst, name...)
 }
 
 func appendUUIDKey(dst []byte, generation, tenant uint64, ordinal uint32, uuid, name string) []byte {
-	dst = append(append(dst, prefixUUID), uuid...)
+	dst = append(append(dst, PrefixUUID), uuid...)
 	dst = binary.AppendUvarint(dst, generation<<32|uint64(ordinal))
 	dst = binary.AppendUvarint(dst, tenant)
 	return append(dst, name...)
 }
 
 func appendOpaqueKey(dst []byte, generation, tenant uint64, ordinal uint32, key, name string) []byte {
-	dst = append(dst, prefixOpaque)
+	dst = append(dst, PrefixOpaque)
 	dst = binary.BigEndian.AppendUint64(dst, generation)
 	dst = binary.AppendUvarint(dst, uint64(ordinal))
 	dst = binary.AppendUvarint(dst, tenant)
@@ -126,6 +127,19 @@ func decodeNameValue(data []byte) (nameState, error) {
 		d.fail()
 	}
 	return s, d.err
+}
+
+// nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
+const nameKeyOffset = 1 + 8
+
+// ParseName decodes a pair of the family PrefixName. count is the value of a counter or the number of items
+// in a set. ok is false if the pair is malformed, belongs to another family or is a deletion.
+func ParseName(key, value []byte) (name string, count int64, ok bool) {
+	s, err := decodeNameValue(value)
+	if err != nil || len(key) < nameKeyOffset || key[0] != PrefixName {
+		return "", 0, false
+	}
+	return string(key[nameKeyOffset:]), s.value, true
 }
 
 // appendTenantValue encodes a tenant as four uvarints: ID, keyspace, name count, last removal.

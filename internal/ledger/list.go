@@ -52,7 +52,7 @@ func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok boo
 	var prefix []byte
 	switch req.Target {
 	case store.ListTenants:
-		prefix = []byte{prefixTenant}
+		prefix = []byte{PrefixTenant}
 	default:
 		t, err := l.readTenant(req.Tenant)
 		if err != nil || t == nil || l.isDropped(t) {

@@ -153,7 +153,7 @@ var errVersion = fmt.Errorf("unsupported ledger version (supported: up to %d): u
 // loadMeta reads the metadata and cached results from Pebble, or sets the defaults for a new ledger.
 func (l *Ledger) loadMeta() error {
 	l.meta = meta{version: 1, settings: defaultSettings(), horizon: math.MinInt64, incarnations: make(map[[16]byte]*incarnation)}
-	data, closer, err := l.db.Get([]byte{prefixMeta})
+	data, closer, err := l.db.Get([]byte{PrefixMeta})
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
 	}

@@ -325,7 +325,7 @@ func (h *modelHarness) checkFullyCached() {
 			continue
 		}
 		it, err := l.db.NewIter(&pebble.IterOptions{
-			LowerBound: numberKey(prefixName, t.keyspace), UpperBound: numberKeyEnd(prefixName, t.keyspace),
+			LowerBound: numberKey(PrefixName, t.keyspace), UpperBound: numberKeyEnd(PrefixName, t.keyspace),
 		})
 		if err != nil {
 			h.t.Fatal(err)

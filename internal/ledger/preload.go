@@ -24,9 +24,6 @@ type uncachedName struct {
 	state  nameState
 }
 
-// nameKeyOffset is the offset of the name in its Pebble key, after the prefix and the keyspace.
-const nameKeyOffset = 1 + 8
-
 // Preload caches the names that the encoded log entries use, to speed up log replay. It reads them in
 // parallel and in key order, whereas Apply would read them one by one in log order. Apply reads any
 // names that Preload misses. No other method may run concurrently with Preload.
@@ -222,7 +219,7 @@ func (l *Ledger) readSorted(names []uncachedName) error {
 
 // readOrdered reads the state of the names at the given indexes, which must be in key order.
 func (l *Ledger) readOrdered(names []uncachedName, indexes []uint32) error {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{prefixName}, UpperBound: []byte{prefixName + 1}})
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixName}, UpperBound: []byte{PrefixName + 1}})
 	if err != nil {
 		return err
 	}

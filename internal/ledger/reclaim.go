@@ -109,7 +109,7 @@ func (l *Ledger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err e
 
 	r := &l.reclaim
 	if r.expiryCursor == nil && r.scannedDrops != drops && !r.running {
-		r.expiryCursor, r.scannedDrops = []byte{prefixExpiry}, drops
+		r.expiryCursor, r.scannedDrops = []byte{PrefixExpiry}, drops
 	}
 	r.running = true
 	if r.expiryCursor != nil {
@@ -130,7 +130,7 @@ func (l *Ledger) deleteStaleExpiries(ctx context.Context, db *pebble.DB, firstLi
 	var stale kvBuffer
 	var next []byte
 	filter, scanned := newExpiryFilter(db, firstLiveKeyspace), 0
-	err := scan(db, keyRange{l.reclaim.expiryCursor, []byte{prefixExpiry + 1}}, func(key, value []byte) error {
+	err := scan(db, keyRange{l.reclaim.expiryCursor, []byte{PrefixExpiry + 1}}, func(key, value []byte) error {
 		if scanned++; scanned > expiryKeysPerStep {
 			next = bytes.Clone(key)
 			return errStopScan

@@ -180,7 +180,7 @@ func TestIDTable(t *testing.T) {
 		if i%1000 == 0 {
 			hash = 0
 		}
-		prefix := []byte{prefixOpaque, prefixUUID}[rng.IntN(2)]
+		prefix := []byte{PrefixOpaque, PrefixUUID}[rng.IntN(2)]
 		key := fmt.Sprintf("%c%08d%d%s", prefix, rng.IntN(1000), i, make([]byte, rng.IntN(50)))
 		value := fmt.Sprint("value", i)
 		at := table.add(hash, []byte(key), []byte(value))
@@ -197,7 +197,7 @@ func TestIDTable(t *testing.T) {
 		}
 	}
 	var got []string
-	for _, prefix := range []byte{prefixOpaque, prefixUUID} {
+	for _, prefix := range []byte{PrefixOpaque, PrefixUUID} {
 		for _, p := range table.sortedRefs(prefix) {
 			key, value := table.at(p.pos)
 			if want[string(key)] != string(value) {

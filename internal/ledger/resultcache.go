@@ -51,22 +51,33 @@ func (inc *incarnation) freezeResults(generation uint32, out []frozenResults) []
 }
 
 func appendResultsKey(dst []byte, incarnation [16]byte, slot int) []byte {
-	return append(append(append(dst, prefixResults), incarnation[:]...), byte(slot))
+	return append(append(append(dst, PrefixResults), incarnation[:]...), byte(slot))
 }
 
-// appendResultsValue encodes the results of a batch:
+// appendResultsValue encodes the cached results of a batch: its uvarint sequence number, then the results.
+func appendResultsValue(dst []byte, cached *frozenResults) []byte {
+	return AppendResults(binary.AppendUvarint(dst, cached.sequence), cached.results)
+}
+
+func (cached *cachedResults) decode(data []byte) (err error) {
+	d := decoder{data: data}
+	cached.sequence = d.uvarint()
+	cached.results, err = DecodeResults(d.data)
+	return err
+}
+
+// AppendResults appends the encoding of a batch's results to dst. The format is:
 //
-//	uvarint sequence number, uvarint number of results, then for each result:
+//	uvarint number of results, then for each result:
 //	  the result, relative to the previous one (see appendResult)
 //	  uvarint revision before the record (0 if no coalesced add was rejected)
 //	  uvarint number of rejected ranges, each: uvarint first, uvarint count, varint delta
-func appendResultsValue(dst []byte, cached *frozenResults) []byte {
+func AppendResults(dst []byte, results []store.RecordResult) []byte {
 	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
-	putUvarint(cached.sequence)
-	putUvarint(uint64(len(cached.results)))
+	putUvarint(uint64(len(results)))
 	now, revision := int64(0), uint64(0)
-	for i := range cached.results {
-		r := &cached.results[i]
+	for i := range results {
+		r := &results[i]
 		dst = appendResult(dst, &r.Result, now, revision)
 		now, revision = r.Now, r.Revision
 		overflows := r.Overflows
@@ -84,11 +95,15 @@ func appendResultsValue(dst []byte, cached *frozenResults) []byte {
 	return dst
 }
 
-func (cached *cachedResults) decode(data []byte) error {
+// DecodeResults is the reverse of AppendResults. It returns an error unless data holds exactly one encoding.
+// The results do not alias data.
+func DecodeResults(data []byte) ([]store.RecordResult, error) {
+	const minResultBytes = 7
 	d := decoder{data: data}
-	cached.sequence = d.uvarint()
+	n := d.count(minResultBytes)
+	results := make([]store.RecordResult, 0, n)
 	now, revision := int64(0), uint64(0)
-	for range d.length() {
+	for range n {
 		r := store.RecordResult{Result: d.result(now, revision)}
 		now, revision = r.Now, r.Revision
 		before := d.uvarint()
@@ -101,17 +116,17 @@ func (cached *cachedResults) decode(data []byte) error {
 		if d.err != nil {
 			break
 		}
-		cached.results = append(cached.results, r)
+		results = append(results, r)
 	}
 	if d.err != nil || len(d.data) > 0 {
-		return errors.New("malformed cached batch results")
+		return nil, errors.New("malformed batch results")
 	}
-	return nil
+	return results, nil
 }
 
 // loadCachedResults reads the cached results of all incarnations from Pebble.
 func (l *Ledger) loadCachedResults() error {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{prefixResults}, UpperBound: []byte{prefixResults + 1}})
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixResults}, UpperBound: []byte{PrefixResults + 1}})
 	if err != nil {
 		return err
 	}

@@ -62,7 +62,7 @@ func (l *Ledger) removeExpired() {
 	})
 	// The index may be out of date, but a sweep does not affect a name that has not expired.
 	it, err := l.db.NewIter(&pebble.IterOptions{
-		LowerBound: []byte{prefixExpiry}, UpperBound: numberKeyEnd(prefixExpiry, uint64(l.meta.time)),
+		LowerBound: []byte{PrefixExpiry}, UpperBound: numberKeyEnd(PrefixExpiry, uint64(l.meta.time)),
 	})
 	if err != nil {
 		panic(diskError{err})

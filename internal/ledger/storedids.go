@@ -89,7 +89,7 @@ func (s *storedIDIndex) maxID(bucket uint64) string {
 func (s *storedIDIndex) load(db *pebble.DB, time int64) error {
 	s.firstBucket = uint64(max(time, 0)) >> bucketBits
 	s.buckets = make(map[uint64]*idBucket)
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{prefixUUID + 1}})
+	it, err := db.NewIter(&pebble.IterOptions{LowerBound: bucketStart(s.firstBucket), UpperBound: []byte{PrefixUUID + 1}})
 	if err != nil {
 		return err
 	}
@@ -225,8 +225,8 @@ func (l *Ledger) reloadStoredIDs(db *pebble.DB) (err error) {
 // expiredIDs returns the key ranges that purgeExpiredIDs would excise after a checkpoint of m.
 func (m *meta) expiredIDs() [2]keyRange {
 	return [2]keyRange{
-		{[]byte{prefixOpaque}, numberKey(prefixOpaque, max(m.idGeneration, 1)-1)},
-		{[]byte{prefixUUID}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
+		{[]byte{PrefixOpaque}, numberKey(PrefixOpaque, max(m.idGeneration, 1)-1)},
+		{[]byte{PrefixUUID}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
 	}
 }
 
@@ -236,14 +236,14 @@ func (m *meta) expiredIDs() [2]keyRange {
 func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
 	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket != l.purgedIDs.bucket { // lower after a rewind
 		l.withMeasuredLock(func() { l.storedIDs.dropBefore(bucket) })
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixUUID}, End: bucketStart(bucket)}); err != nil {
+		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixUUID}, End: bucketStart(bucket)}); err != nil {
 			return err
 		}
 		l.purgedIDs.bucket = bucket
 	}
 	// Keep the current and the previous generation of opaque keys.
 	if first := max(c.idGeneration, 1) - 1; first > l.purgedIDs.generation {
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{prefixOpaque}, End: numberKey(prefixOpaque, first)}); err != nil {
+		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixOpaque}, End: numberKey(PrefixOpaque, first)}); err != nil {
 			return err
 		}
 		l.purgedIDs.generation = first

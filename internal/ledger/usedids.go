@@ -64,8 +64,8 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 // retainedIDs returns the key ranges of the request IDs that have not expired, in key order.
 func (m *meta) retainedIDs() [2]keyRange {
 	return [2]keyRange{
-		{numberKey(prefixOpaque, max(m.idGeneration, 1)-1), []byte{prefixOpaque + 1}},
-		{uuidKeyStart(uint64(max(m.horizon+1, 0))), []byte{prefixUUID + 1}},
+		{numberKey(PrefixOpaque, max(m.idGeneration, 1)-1), []byte{PrefixOpaque + 1}},
+		{uuidKeyStart(uint64(max(m.horizon+1, 0))), []byte{PrefixUUID + 1}},
 	}
 }
 
@@ -148,7 +148,7 @@ func (l *Ledger) fillIDPage(ctx context.Context, page *store.UsedIDPage, ids []e
 // a UUIDv7.
 func decodeIDKey(key []byte) (id quipu.RequestID, generation, tenant uint64, name string, err error) {
 	d := decoder{data: key}
-	id.IsUUIDv7 = d.byte() == prefixUUID
+	id.IsUUIDv7 = d.byte() == PrefixUUID
 	if id.IsUUIDv7 {
 		id.Key = string(d.take(uuidBytes))
 	} else {
@@ -185,7 +185,7 @@ func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string
 	if remaining == 0 {
 		return nil
 	}
-	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: []byte{prefixTenant}, UpperBound: []byte{prefixTenant + 1}})
+	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: []byte{PrefixTenant}, UpperBound: []byte{PrefixTenant + 1}})
 	if err != nil {
 		return err
 	}

@@ -126,14 +126,14 @@ func (v *verifier) scan(lower, upper []byte, fn func(key, value []byte) error) e
 }
 
 func (v *verifier) run() error {
-	err := v.scan([]byte{prefixTenant}, []byte{prefixTenant + 1}, func(key, value []byte) error {
+	err := v.scan([]byte{PrefixTenant}, []byte{PrefixTenant + 1}, func(key, value []byte) error {
 		t, err := decodeTenantValue(value)
 		if err != nil {
 			return fmt.Errorf("tenant %q: %w", key[1:], err)
 		}
 		return v.checkTenant(string(key[1:]), t)
 	})
-	for _, prefix := range []byte{prefixUUID, prefixOpaque} {
+	for _, prefix := range []byte{PrefixUUID, PrefixOpaque} {
 		if err == nil {
 			err = v.scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) error {
 				v.report.RequestIDs++
@@ -151,7 +151,7 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 	}
 	r := TenantReport{Name: tenantName}
 	names := int64(0)
-	err := v.scan(numberKey(prefixName, t.keyspace), numberKeyEnd(prefixName, t.keyspace), func(key, value []byte) error {
+	err := v.scan(numberKey(PrefixName, t.keyspace), numberKeyEnd(PrefixName, t.keyspace), func(key, value []byte) error {
 		name := key[nameKeyOffset:]
 		s, err := decodeNameValue(value)
 		if err != nil {
@@ -194,7 +194,7 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 }
 
 func (v *verifier) countItems(keyspace, set uint64) (n int64, err error) {
-	upper := binary.BigEndian.AppendUint64(numberKey(prefixItem, keyspace), set+1)
+	upper := binary.BigEndian.AppendUint64(numberKey(PrefixItem, keyspace), set+1)
 	err = v.scan(appendItemKey(nil, keyspace, set, ""), upper, func([]byte, []byte) error {
 		n++
 		return nil
