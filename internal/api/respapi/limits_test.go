@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/testutil/redistest"
 )
 
 // TestLimits checks that a command at each protocol limit is accepted and that a command over the
@@ -18,7 +19,7 @@ import (
 // the next command.
 func TestLimits(t *testing.T) {
 	name := func(n int) string { return strings.Repeat("n", n) }
-	bulks := func(args ...string) string { return encodeCommand(args, false /* inline */) }
+	bulks := func(args ...string) string { return redistest.EncodeCommand(args, false /* inline */) }
 	// echo returns an inline ECHO command of n bytes, without a line terminator.
 	echo := func(n int) string { return "ECHO " + name(n-len("ECHO ")) }
 	forEachIOModel(t, func(t *testing.T, portable bool) {
@@ -137,7 +138,7 @@ func TestSlowConnections(t *testing.T) {
 	}
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
-		send := encodeCommand([]string{"INCR", "slow"}, false /* inline */)
+		send := redistest.EncodeCommand([]string{"INCR", "slow"}, false /* inline */)
 		// Connection i first sends prefixLen(i) bytes: at least one, but never the whole command.
 		prefixLen := func(i int) int { return 1 + i%(len(send)-1) }
 		slowConns := make([]net.Conn, connections)

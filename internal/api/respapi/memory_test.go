@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/redistest"
 )
 
 const testLargeBytes = 4 << 20
@@ -167,7 +168,7 @@ func TestUnreadReplyIsEvicted(t *testing.T) {
 		b := budget.New(budget.Config{LargeBytes: 64 << 20, Wait: time.Hour, Stall: time.Millisecond})
 		addr, _ := startServer(t, portable, func(c *Config) { c.Memory, c.WriteTimeout = b, time.Hour })
 		c := dial(t, addr)
-		io.WriteString(c, encodeCommand([]string{"ECHO", strings.Repeat("x", size)}, false /* inline */))
+		io.WriteString(c, redistest.EncodeCommand([]string{"ECHO", strings.Repeat("x", size)}, false /* inline */))
 		if _, err := bufio.NewReader(c).ReadString('\n'); err != nil {
 			t.Fatal(err)
 		}

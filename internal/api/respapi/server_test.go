@@ -113,31 +113,6 @@ func roundTrip(t testing.TB, c net.Conn, lines string) string {
 	return strings.ReplaceAll(strings.TrimSuffix(out.String(), "$7\r\n--end--\r\n"), "\r\n", " ")
 }
 
-// encodeCommand encodes cmd as an array of bulk strings, or as an inline command. The inline form
-// hex-escapes some bytes to exercise the parser.
-func encodeCommand(cmd []string, inline bool) string {
-	var b strings.Builder
-	if !inline {
-		fmt.Fprintf(&b, "*%d\r\n", len(cmd))
-		for _, a := range cmd {
-			fmt.Fprintf(&b, "$%d\r\n%s\r\n", len(a), a)
-		}
-		return b.String()
-	}
-	for _, a := range cmd {
-		b.WriteString(" \"")
-		for i := range len(a) {
-			if a[i] == 'a' || a[i] > 'z' {
-				fmt.Fprintf(&b, "\\x%02x", a[i])
-			} else {
-				b.WriteByte(a[i])
-			}
-		}
-		b.WriteByte('"')
-	}
-	return b.String() + "\r\n"
-}
-
 // TestCommands checks the replies to short pipelines, each of which starts with an empty database.
 func TestCommands(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {

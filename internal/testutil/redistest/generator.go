@@ -1,6 +1,4 @@
-//go:build integration
-
-package respapi
+package redistest
 
 import (
 	"fmt"
