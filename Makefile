@@ -91,7 +91,7 @@ torture: ## Inject faults into a cluster of real processes (FAULTS=100, SEED=n; 
 		-tags integration -timeout 0 -run '^TestTorture$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 mutants: ## Check that the tests catch each known bug
-	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/store/tablestore/spread
+	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/store/...
 
 fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 	@scripts/fuzz.sh
