@@ -16,6 +16,8 @@ const (
 	// BatchBytes limits the encoded size of a commit batch that holds several requests. It bounds the time
 	// for which one batch delays the requests of other tenants.
 	BatchBytes = 256 << 10
+	// ShardBatchBytes replaces EntryBytes in a table store. It limits an atomic batch or a transaction.
+	ShardBatchBytes = 512 << 10
 	// QueueBytes limits the encoded size of the operations waiting to be committed.
 	QueueBytes = 64 << 20
 	// QueueOps limits the number of operations waiting to be committed.

@@ -159,15 +159,15 @@ func (n *Node) open(ctx context.Context) (err error) {
 
 	n.meter = nodecounter.New(nodecounter.Config{
 		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
-		Periodic: n.cfg.Database != nil, // in a table store, each extra counter in a batch costs a write
 	})
-	batchBytes := limit.BatchBytes
+	batchBytes, meter := limit.BatchBytes, pool.Meter(n.meter)
 	if n.cfg.Database != nil {
+		meter = nil
 		batchBytes = limit.EntryBytes // a table store needs large batches to make up for its latency
 	}
 	n.pool, err = pool.New(pool.Config{
 		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(shares.CommitQueue),
-		BatchBytes: batchBytes, Limits: &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
+		BatchBytes: batchBytes, Limits: &n.limits, Meter: meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err

@@ -29,19 +29,24 @@ func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, res
 	c := p.calls.Get().(*call)
 	c.Ops, c.Groups = ops, groups
 	c.Deadline, _ = ctx.Deadline()
-	p.Submit(&c.Submission)
-	// Check c.done first, so that a completed call takes priority over a canceled context.
-	select {
-	case <-c.done:
-	default:
-		select {
-		case <-c.done:
-		case <-ctx.Done():
-			p.cancel(&c.Submission, c.done)
-		}
-	}
+	p.submitAndWait(ctx, &c.Submission, c.done)
 	copy(results, c.Results)
 	p.release(c)
+}
+
+// submitAndWait submits s and waits until s.Done signals on done. It cancels s if ctx is done first.
+func (p *Pool) submitAndWait(ctx context.Context, s *Submission, done <-chan struct{}) {
+	p.Submit(s)
+	// Check done first, so that a completed call takes priority over a canceled context.
+	select {
+	case <-done:
+	default:
+		select {
+		case <-done:
+		case <-ctx.Done():
+			p.cancel(s, done)
+		}
+	}
 }
 
 func (p *Pool) release(c *call) {

@@ -124,7 +124,7 @@ func (ib *inflightBatch) complete(b *store.Batch) {
 	if p.cfg.Meter != nil {
 		p.cfg.Meter.Done(b, ib.requests, ib.ops-ib.internalOps)
 	}
-	p.stats.recordBatch(b)
+	p.stats.recordBatch(b, ib.ops-ib.internalOps)
 	now := p.now()
 	if p.cfg.Observe != nil {
 		p.cfg.Observe(b.Ops, len(b.Records), b.Bytes, now-ib.started)

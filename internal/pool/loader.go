@@ -70,7 +70,7 @@ func (l *loader) step() time.Duration {
 	if err != nil {
 		p.releaseQueueSpace(len(s.Ops), s.bytes)
 		p.mu.Unlock()
-		p.completeWithCode(s, loadErrorCode(err))
+		p.completeWithCode(s, errorCode(err))
 		p.mu.Lock()
 		p.markCompleted(1)
 		p.mu.Unlock()
@@ -85,7 +85,8 @@ func (l *loader) step() time.Duration {
 	return background.Never
 }
 
-func loadErrorCode(err error) quipu.Code {
+// errorCode returns the code of a store's error. An error without a code counts as not applied.
+func errorCode(err error) quipu.Code {
 	if e := (*quipu.Error)(nil); errors.As(err, &e) {
 		return e.Code
 	}

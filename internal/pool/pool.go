@@ -9,7 +9,9 @@
 // Tenants share the pool fairly. Each tenant has its own flow in a fair queue (queue.go). Batches and the
 // bytes in flight are kept small, because a submission cannot overtake a batch that has been sent.
 //
-// Invariants:
+// A sharded store has one Pool per shard, and a [Router] in front of them (router.go).
+//
+// Invariants of a Pool:
 //
 //  1. Every submission completes exactly once. Either each operation gets its own result, or the whole
 //     submission is rejected (not applied), or its outcome is unknown.

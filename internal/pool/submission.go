@@ -9,8 +9,8 @@ import (
 )
 
 // Submission is a list of operations that one caller commits together, such as an HTTP request or a
-// burst of pipelined RESP commands. It is never split across batches. Its operations run
-// consecutively, except that coalescing can reorder plain adds.
+// burst of pipelined RESP commands. A Pool never splits it across batches, but a [Router] may. Its
+// operations run consecutively, except that coalescing can reorder plain adds.
 //
 // The caller fills in Ops, Done and any optional fields, and calls Pool.Submit. It must not modify the
 // submission or any memory it refers to until Done is called. It may then reuse the submission.
@@ -38,6 +38,8 @@ type Submission struct {
 	bytes     int           // upper bound on the encoded size
 	expiresAt time.Duration // on the pool's clock
 	loaded    bool          // Store.Load has succeeded
+	failure   quipu.Code    // set if the submission failed as a whole
+	shard     int           // used by Router.SubmitAll
 
 	flow       flowID
 	prev, next *Submission // neighbors in the flow, while the submission is queued
@@ -51,6 +53,7 @@ func (s *Submission) isLarge() bool { return s.bytes > smallBytes }
 
 // fillResults sets every result to the given code.
 func (s *Submission) fillResults(code quipu.Code) {
+	s.failure = code
 	s.resizeResults()
 	for i := range s.Results {
 		s.Results[i] = quipu.Result{Code: code}
@@ -74,7 +77,7 @@ func (s *Submission) prepare() {
 	}
 	s.hashes, s.hints = s.hashes[:len(s.Ops)], s.hints[:len(s.Ops)]
 	clear(s.hints)
-	s.loaded = false
+	s.loaded, s.failure = false, quipu.CodeOK
 	bytes := 0
 	for i := range s.Ops {
 		op := &s.Ops[i]

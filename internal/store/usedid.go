@@ -43,6 +43,14 @@ type UsedID struct {
 	Receipt
 }
 
+// ImportOp returns the KindImportID operation that records u.
+func (u *UsedID) ImportOp() quipu.Op {
+	return quipu.Op{
+		Kind: quipu.KindImportID, Tenant: u.Tenant, Name: u.Name,
+		Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID},
+	}
+}
+
 // Receipt is the data that a store saves with a used request ID in order to handle retries.
 type Receipt struct {
 	// Fingerprint identifies the original operation. See Matches.
@@ -247,7 +255,7 @@ type batchSubmitter interface {
 }
 
 // SubmitImportedIDs implements ImportIDs for log-based stores. It submits one KindImportID operation
-// per ID and waits for the batch.
+// per ID and waits for the batch. If an ID is rejected, the count of the other IDs accompanies the error.
 func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imported int, err error) {
 	if len(ids) == 0 {
 		return 0, nil
@@ -256,12 +264,8 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 	b := new(Batch)
 	b.Reset()
 	for i := range ids {
-		u := &ids[i]
-		ops[i] = quipu.Op{
-			Kind: quipu.KindImportID, Tenant: u.Tenant, Name: u.Name,
-			Item: string(u.Append(nil)), Options: &quipu.Options{ID: u.ID},
-		}
-		b.Add(&ops[i], Hash(u.Tenant, u.Name), false /* coalesce */)
+		ops[i] = ids[i].ImportOp()
+		b.Add(&ops[i], Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
 	}
 	if err := s.Load(ctx, ops); err != nil {
 		return 0, err
@@ -285,8 +289,8 @@ func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imp
 		case quipu.CodeIDExpired, quipu.CodeIDReused:
 			// Skip expired and already known IDs.
 		default:
-			return 0, r.Err()
+			err = r.Err()
 		}
 	}
-	return imported, nil
+	return imported, err
 }

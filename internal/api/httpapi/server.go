@@ -25,7 +25,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Backend executes the server's operations. It is implemented by *pool.Pool.
+// Backend executes the server's operations. It is implemented by *pool.Pool and *pool.Router.
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
 	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)

@@ -41,8 +41,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Backend executes the server's operations. It is implemented by *pool.Pool, which documents the
-// methods.
+// Backend executes the server's operations. It is implemented by *pool.Pool and *pool.Router, which
+// document the methods.
 type Backend interface {
 	Submit(s *pool.Submission)
 	SubmitAll(ss []*pool.Submission)

@@ -5,7 +5,8 @@
 // Node counters are updated in two ways:
 //
 //   - The counts of write requests and operations are piggybacked: they are added in the same commit
-//     batch as the writes, so even after a crash they are exact. Config.Periodic turns this off.
+//     batch as the writes, so even after a crash they are exact. This requires that the Meter is the
+//     pool's pool.Meter. Otherwise, as in a sharded store, they are treated like the other statistics.
 //   - All other statistics are sampled from a Source and flushed in a separate submission. This
 //     happens every second while clients are writing, and otherwise every ten seconds, so that an idle
 //     node rarely writes to disk. A crash loses at most the increase since the last flush.
@@ -58,16 +59,19 @@ type Config struct {
 	// TotalRequests returns the number of read and write requests completed since startup. It must
 	// exclude requests in flight, which may yet be piggybacked and would be counted twice.
 	TotalRequests func() uint64
-	// Periodic makes the Meter flush the Requests and Operations counters periodically, like the
-	// sources, instead of piggybacking them. It suits stores in which each additional counter in a
-	// commit batch is expensive.
-	Periodic bool
 	// Background runs the flush task and must outlive the Meter. If it is nil, the Meter starts its
 	// own goroutine.
 	Background background.Runner
 	// Now is the clock, time.Now if nil.
 	Now    func() time.Time
 	Logger *slog.Logger
+}
+
+// Pool commits the node counters and counts the clients' operations. It is implemented by *pool.Pool and
+// *pool.Router.
+type Pool interface {
+	Submit(s *pool.Submission)
+	Stats() pool.Stats
 }
 
 // Meter maintains the counters of one node. It is safe for concurrent use.
@@ -79,12 +83,11 @@ type Meter struct {
 	operations     counterOp
 	piggybacked    atomic.Uint64 // requests piggybacked on batches that were not rejected
 	piggybackedOps atomic.Uint64 // operations piggybacked on batches that were not rejected
-	committedOps   atomic.Uint64 // client operations in completed batches that were not rejected
 
 	earlierMu sync.Mutex
 	earlier   map[string]int64 // by counter, the best known lower bound on the total of earlier runs
 
-	pool     *pool.Pool
+	pool     Pool
 	stopping atomic.Bool
 
 	// flushSem is a semaphore that guards the fields below and the state of the sources. It is acquired
@@ -147,9 +150,7 @@ func New(cfg Config) *Meter {
 	sources := []Source{
 		{Name: Starts, Read: func() uint64 { return 1 }},
 		{Name: Requests, Read: m.otherRequests},
-	}
-	if cfg.Periodic {
-		sources = append(sources, Source{Name: Operations, Read: m.committedOps.Load})
+		{Name: Operations, Read: m.otherOps},
 	}
 	for _, s := range append(sources, cfg.Sources...) {
 		m.sources = append(m.sources, &sourceState{Source: s, counterOp: newCounterOp(cfg.Node, s.Name)})
@@ -159,7 +160,7 @@ func New(cfg Config) *Meter {
 
 // Append implements pool.Meter.
 func (m *Meter) Append(b *store.Batch, requests, ops int) {
-	if ops > 0 && !m.cfg.Periodic {
+	if ops > 0 {
 		m.requests.add(b, requests)
 		m.operations.add(b, ops)
 		m.piggybacked.Add(uint64(requests))
@@ -170,14 +171,19 @@ func (m *Meter) Append(b *store.Batch, requests, ops int) {
 // Done implements pool.Meter. A batch with an unknown outcome is treated as applied, so that its
 // requests are never counted twice.
 func (m *Meter) Done(b *store.Batch, requests, ops int) {
-	switch {
-	case ops == 0: // no client operations
-	case b.Code.Outcome() != quipu.NotApplied:
-		m.committedOps.Add(uint64(ops))
-	case !m.cfg.Periodic:
+	if ops > 0 && b.Code.Outcome() == quipu.NotApplied {
 		m.piggybacked.Add(-uint64(requests)) // subtract, so that otherRequests counts them
 		m.piggybackedOps.Add(-uint64(ops))
 	}
+}
+
+// committedOps returns the number of client operations in completed batches that were not rejected.
+func (m *Meter) committedOps() uint64 { return m.pool.Stats().ClientOps }
+
+// otherOps returns the number of committed operations that were not piggybacked, which is all or none of them.
+func (m *Meter) otherOps() uint64 {
+	total := m.committedOps() // read first: an operation is piggybacked before it is committed
+	return total - min(total, m.piggybackedOps.Load())
 }
 
 // otherRequests returns the number of requests that were not piggybacked, that is, reads and rejected
@@ -194,7 +200,7 @@ func (m *Meter) otherRequests() uint64 {
 }
 
 // Start begins flushing the sources through p. The first flush increments Starts.
-func (m *Meter) Start(p *pool.Pool) {
+func (m *Meter) Start(p Pool) {
 	m.pool = p
 	runner := m.cfg.Background
 	if runner == nil {
@@ -250,7 +256,7 @@ func (m *Meter) step() time.Duration {
 	default:
 		return activePeriod // the previous flush is still in flight
 	}
-	clientsWrote := m.committedOps.Load() != m.lastFlushOps
+	clientsWrote := m.committedOps() != m.lastFlushOps
 	if m.lastFlush.IsZero() || clientsWrote || m.cfg.Now().Sub(m.lastFlush) >= idlePeriod {
 		m.flush()
 	} else {
@@ -262,7 +268,7 @@ func (m *Meter) step() time.Duration {
 // flush submits each source's increase since the last flush. The caller must hold flushSem.
 func (m *Meter) flush() {
 	m.flushStart = m.cfg.Now()
-	m.flushStartOps = m.committedOps.Load()
+	m.flushStartOps = m.committedOps()
 	m.sub.Ops = m.sub.Ops[:0]
 	m.subSources = m.subSources[:0]
 	for _, source := range m.sources {
@@ -314,7 +320,7 @@ type Reader interface {
 }
 
 // Counters returns this node's counters. It omits any counter that cannot be read, and then also
-// returns an error that names the first such counter.
+// returns an error that names the first such counter. Start must have been called.
 func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
 	requests := m.piggybacked.Load()
 	if m.cfg.TotalRequests != nil {
@@ -322,7 +328,7 @@ func (m *Meter) Counters(ctx context.Context, r Reader) ([]Counter, error) {
 	}
 	counters := []Counter{
 		{Name: Requests, SinceStart: requests},
-		{Name: Operations, SinceStart: m.committedOps.Load()},
+		{Name: Operations, SinceStart: m.committedOps()},
 		{Name: Starts, SinceStart: 1},
 	}
 	for _, s := range m.cfg.Sources {

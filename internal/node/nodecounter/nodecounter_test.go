@@ -18,6 +18,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/memshards"
 	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
@@ -25,24 +26,41 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testNode is a Meter attached to a pool. Like the API servers, it counts a request on completion.
 type testNode struct {
-	t        *testing.T
-	meter    *Meter
-	pool     *pool.Pool
+	t     *testing.T
+	meter *Meter
+	pool  interface {
+		Pool
+		Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+		Shutdown(ctx context.Context) error
+		Close()
+	}
 	requests atomic.Uint64
 }
 
 func startNode(t *testing.T, s store.Store, sources ...Source) *testNode {
-	return startNodeWithConfig(t, s, Config{Sources: sources})
+	return startNodeWithConfig(t, s, testConfig{Config: Config{Sources: sources}})
 }
 
-func startNodeWithConfig(t *testing.T, s store.Store, cfg Config) *testNode {
+type testConfig struct {
+	Config
+	sharded bool // use a router, whose pools have no Meter
+}
+
+func startNodeWithConfig(t *testing.T, s store.Store, cfg testConfig) *testNode {
 	n := &testNode{t: t}
 	cfg.Node = "n1"
 	cfg.TotalRequests = n.requests.Load
-	n.meter = New(cfg)
-	var err error
-	if n.pool, err = pool.New(pool.Config{Store: s, Meter: n.meter}); err != nil {
+	n.meter = New(cfg.Config)
+	poolConfig := pool.Config{Store: s, Meter: n.meter}
+	if cfg.sharded {
+		poolConfig.Meter = nil
+	}
+	p, err := pool.New(poolConfig)
+	if err != nil {
 		t.Fatal(err)
+	}
+	if n.pool = p; cfg.sharded {
+		n.pool = pool.NewRouter([]*pool.Pool{p}, func(string) int { return 0 })
 	}
 	n.meter.Start(n.pool)
 	return n
@@ -64,7 +82,7 @@ func (n *testNode) add() quipu.Code {
 	return results[0].Code
 }
 
-func checkCounters(t *testing.T, s store.Store, counters map[string]int64) {
+func checkCounters(t *testing.T, s Lister, counters map[string]int64) {
 	t.Helper()
 	got, err := Lifetime(context.Background(), s, "n1")
 	if err != nil {
@@ -98,39 +116,35 @@ func TestRestart(t *testing.T) {
 	})
 }
 
-// forEachMode runs test with and without Config.Periodic.
-func forEachMode(t *testing.T, test func(t *testing.T, cfg Config)) {
-	for name, periodic := range map[string]bool{"piggybacked": false, "periodic": true} {
+// forEachMode runs test with a pool and with a router.
+func forEachMode(t *testing.T, test func(t *testing.T, cfg testConfig)) {
+	for name, sharded := range map[string]bool{"piggybacked": false, "sharded": true} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(t, Config{Periodic: periodic}) })
+			synctest.Test(t, func(t *testing.T) { test(t, testConfig{sharded: sharded}) })
 		})
 	}
 }
 
-// TestPeriodic checks that Config.Periodic keeps node counters out of the clients' batches.
-func TestPeriodic(t *testing.T) {
+// TestSplitSubmission checks that a request and its operations count once, however many shards they reach,
+// and that the operations of a rejected piece do not count.
+func TestSplitSubmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var nodeRecords atomic.Int32
-		s := memstore.New(memstore.Config{Fault: func(b *store.Batch) memstore.Fault {
-			for i := range b.Records {
-				if b.Records[i].Op.Tenant == quipu.NodeTenant {
-					nodeRecords.Add(1)
-				}
-			}
-			return memstore.NoFault
-		}})
-		n := startNodeWithConfig(t, s, Config{Periodic: true})
-		defer n.stop()
+		shards := memshards.New(t, nil)
+		meter := New(Config{Node: "n1", TotalRequests: func() uint64 { return 1 }})
+		meter.Start(shards)
+		defer meter.Stop(context.Background())
 		synctest.Wait()
-		nodeRecords.Store(0)
-		for range 10 {
-			n.add()
+		shards.Inject(1, memstore.FailBefore)
+		shards.Inject(2, memstore.LoseResult)
+		ops := []quipu.Op{
+			{Kind: quipu.KindAdd, Tenant: "t0", Name: "a"},
+			{Kind: quipu.KindAdd, Tenant: "t1", Name: "a"},
+			{Kind: quipu.KindAdd, Tenant: "t2", Name: "a"},
+			{Kind: quipu.KindDropAll},
 		}
-		if nodeRecords.Load() > 0 {
-			t.Errorf("got %d node counter records in client batches, want 0", nodeRecords.Load())
-		}
+		shards.Do(t.Context(), ops, nil, make([]quipu.Result, len(ops)))
 		time.Sleep(2 * activePeriod)
-		checkCounters(t, s, map[string]int64{Starts: 1, Requests: 10, Operations: 10})
+		checkCounters(t, shards, map[string]int64{Starts: 1, Requests: 1, Operations: 3})
 	})
 }
 
@@ -175,7 +189,7 @@ func TestFlushInterval(t *testing.T) {
 // timeouts and concurrent flushes.
 func TestRequestsCountedOnce(t *testing.T) {
 	const numClients, requestsPerClient = 20, 200
-	forEachMode(t, func(t *testing.T, cfg Config) {
+	forEachMode(t, func(t *testing.T, cfg testConfig) {
 		s := &faultyStore{Store: memstore.New(memstore.Config{})}
 		n := startNodeWithConfig(t, s, cfg)
 		var clients sync.WaitGroup
@@ -213,7 +227,7 @@ func TestRequestsCountedOnce(t *testing.T) {
 // TestLifetimeIncludesUnflushed checks that Counters reports the total of earlier runs plus the count
 // since startup, while flushes are pending, in flight or rejected.
 func TestLifetimeIncludesUnflushed(t *testing.T) {
-	forEachMode(t, func(t *testing.T, cfg Config) {
+	forEachMode(t, func(t *testing.T, cfg testConfig) {
 		s := &faultyStore{Store: memstore.New(memstore.Config{})}
 		var bytes atomic.Uint64
 		cfg.Sources = []Source{{Name: "bytes", Read: bytes.Load}}
@@ -254,7 +268,7 @@ func TestLifetimeIncludesUnflushed(t *testing.T) {
 // TestUnknownRequestIsCountedOnce checks that a flush does not count a request again after it has
 // timed out while its batch is still in flight.
 func TestUnknownRequestIsCountedOnce(t *testing.T) {
-	forEachMode(t, func(t *testing.T, cfg Config) {
+	forEachMode(t, func(t *testing.T, cfg testConfig) {
 		s := &slowStore{memstore.New(memstore.Config{})}
 		n := startNodeWithConfig(t, s, cfg)
 		if code := n.add(); code != quipu.CodeUnknown {
@@ -341,6 +355,7 @@ func (s *stalledStore) Submit(b *store.Batch, done func(*store.Batch)) {
 // TestUnreadableCounter checks that an unreadable counter is omitted rather than reported as 0.
 func TestUnreadableCounter(t *testing.T) {
 	m := New(Config{Node: "n1", Sources: []Source{{Name: "uptime", Read: func() uint64 { return 3 }}}})
+	m.pool = memshards.New(t, nil) // without Start, so that nothing is flushed
 	counters, err := m.Counters(t.Context(), partialReader{})
 	if !errors.Is(err, quipu.ErrOverflow) || !strings.Contains(err.Error(), Operations) {
 		t.Errorf("got error %v, want ErrOverflow for %s", err, Operations)

@@ -1,0 +1,206 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// maxFanOut is the number of shards that one read or import uses concurrently.
+const maxFanOut = 16
+
+// noShard is the shard of operations that do not lie in a single shard.
+const noShard = -1
+
+// fanOut calls f for the shards 0 to n-1. It returns the first error, which also cancels the other calls.
+func fanOut(ctx context.Context, n int, f func(ctx context.Context, shard int) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxFanOut)
+	for shard := range n {
+		g.Go(func() error { return f(ctx, shard) })
+	}
+	return g.Wait()
+}
+
+// shardedReader implements store.Reader with one reader per shard.
+type shardedReader struct {
+	shards  []store.Reader
+	shardOf func(tenant string) int
+}
+
+// commonShard returns the shard that holds all of ops, or noShard.
+func (r *shardedReader) commonShard(ops []quipu.Op) int {
+	shard := 0
+	for i := range ops {
+		switch {
+		case ops[i].Kind == quipu.KindDropAll:
+			return noShard
+		case i == 0:
+			shard = r.shardOf(ops[i].Tenant)
+		case ops[i].Tenant != ops[i-1].Tenant && r.shardOf(ops[i].Tenant) != shard:
+			return noShard
+		}
+	}
+	return shard
+}
+
+// TryRead implements [store.Reader]. It returns false if ops span shards.
+func (r *shardedReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+	shard := r.commonShard(ops)
+	return shard != noShard && r.shards[shard].TryRead(ops, results)
+}
+
+// Read implements [store.Reader]. Each shard is read at its own point in time. The whole read fails if one of
+// its shards fails.
+func (r *shardedReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	if shard := r.commonShard(ops); shard != noShard {
+		return r.shards[shard].Read(ctx, ops, results)
+	}
+	pieces := make([]piece, len(r.shards))
+	for i := range ops {
+		p := &pieces[r.shardOf(ops[i].Tenant)]
+		p.ops, p.indexes = append(p.ops, ops[i]), append(p.indexes, i)
+	}
+	return fanOut(ctx, len(pieces), func(ctx context.Context, shard int) error {
+		p := &pieces[shard]
+		if len(p.ops) == 0 {
+			return nil
+		}
+		p.results = make([]quipu.Result, len(p.ops))
+		if err := r.shards[shard].Read(ctx, p.ops, p.results); err != nil {
+			return err
+		}
+		for i, index := range p.indexes {
+			results[index] = p.results[i]
+		}
+		return nil
+	})
+}
+
+// List implements [store.Reader]. A list of tenants needs every shard, and reads each at its own point in time.
+func (r *shardedReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
+	if req.Target != store.ListTenants {
+		return r.shards[r.shardOf(req.Tenant)].List(ctx, req)
+	}
+	var mu sync.Mutex
+	var merged store.ListPage
+	err := fanOut(ctx, len(r.shards), func(ctx context.Context, shard int) error {
+		page, err := r.shards[shard].List(ctx, req)
+		if err == nil {
+			mu.Lock()
+			defer mu.Unlock()
+			mergeTenantPage(&merged, page, req.Limit)
+		}
+		return err
+	})
+	if err != nil {
+		return store.ListPage{}, err
+	}
+	return merged, nil
+}
+
+// mergeTenantPage merges page into dst. An incomplete page covers only the tenants up to its After, so the
+// merged page must end there too. Otherwise the next page would skip tenants of that shard.
+func mergeTenantPage(dst *store.ListPage, page store.ListPage, limit int) {
+	if page.More && (!dst.More || page.After < dst.After) {
+		dst.More, dst.After = true, page.After
+	}
+	dst.Now = max(dst.Now, page.Now)
+	dst.Entries = slices.DeleteFunc(append(dst.Entries, page.Entries...), func(e store.ListEntry) bool {
+		return dst.More && e.Name > dst.After
+	})
+	slices.SortFunc(dst.Entries, func(a, b store.ListEntry) int { return cmp.Compare(a.Name, b.Name) })
+	if len(dst.Entries) > limit {
+		dst.Entries, dst.More, dst.After = dst.Entries[:limit], true, dst.Entries[limit-1].Name
+	}
+}
+
+// Size implements [store.Reader].
+func (r *shardedReader) Size(ctx context.Context, tenant string) (int64, error) {
+	return r.shards[r.shardOf(tenant)].Size(ctx, tenant)
+}
+
+// Random implements [store.Reader].
+func (r *shardedReader) Random(ctx context.Context, tenant string) (string, bool, error) {
+	return r.shards[r.shardOf(tenant)].Random(ctx, tenant)
+}
+
+// UsedIDs implements [store.IDMigrator]. It lists one shard after another. A cursor consists of a shard's
+// number, a colon and that shard's cursor.
+func (r *Router) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
+	number, cursor, ok := strings.Cut(cmp.Or(cursor, "0:"), ":")
+	shard, err := strconv.Atoi(number)
+	if !ok || err != nil || shard < 0 || shard >= len(r.pools) {
+		return store.UsedIDPage{}, quipu.Invalid("cursor", "is malformed")
+	}
+	for {
+		page, err := r.pools[shard].store.UsedIDs(ctx, cursor, limit)
+		if err != nil {
+			return store.UsedIDPage{}, err
+		}
+		if cursor = page.Next; cursor == "" {
+			shard++
+		}
+		if shard == len(r.pools) {
+			return page, nil
+		}
+		if len(page.IDs) > 0 || cursor != "" {
+			page.Next = strconv.Itoa(shard) + ":" + cursor
+			return page, nil
+		}
+	}
+}
+
+// ImportIDs implements [store.IDMigrator]. If it fails after it may have imported some of the IDs, the error
+// has CodeUnknown.
+func (r *Router) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
+	byShard := make([][]store.UsedID, len(r.pools))
+	for _, id := range ids {
+		shard := r.shardOf(id.Tenant)
+		byShard[shard] = append(byShard[shard], id)
+	}
+	// One shard's failure must not cancel the others, because that would make their outcome unknown.
+	counts, errs := make([]int, len(r.pools)), make([]error, len(r.pools))
+	fanOut(ctx, len(r.pools), func(_ context.Context, shard int) error {
+		counts[shard], errs[shard] = r.importShardIDs(ctx, shard, byShard[shard])
+		return nil
+	})
+	unknown := false
+	for shard, shardErr := range errs {
+		imported += counts[shard]
+		err = cmp.Or(err, shardErr)
+		unknown = unknown || shardErr != nil && errorCode(shardErr) == quipu.CodeUnknown
+	}
+	if err != nil && (imported > 0 || unknown) {
+		err = &quipu.Error{Code: quipu.CodeUnknown, Message: "some request IDs may have been imported; resend all of them", Cause: err}
+	}
+	return imported, err
+}
+
+// importShardIDs imports ids in chunks that fit in a batch. The count is valid even after an error.
+func (r *Router) importShardIDs(ctx context.Context, shard int, ids []store.UsedID) (imported int, err error) {
+	for len(ids) > 0 {
+		n, size := 0, 0
+		for ; n < len(ids); n++ {
+			op := ids[n].ImportOp()
+			if size += store.MaxEncodedOpSize(&op); size > r.limits.Bytes && n > 0 {
+				break
+			}
+		}
+		count, err := r.pools[shard].store.ImportIDs(ctx, ids[:n])
+		imported += count
+		if err != nil {
+			return imported, err
+		}
+		ids = ids[n:]
+	}
+	return imported, nil
+}

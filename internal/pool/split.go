@@ -1,0 +1,137 @@
+package pool
+
+import (
+	"context"
+	"sync"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// piece is a part of a submission that lies in one shard and fits in one batch.
+type piece struct {
+	ops     []quipu.Op
+	groups  []store.Group
+	indexes []int // the position of each operation in the submission
+	bytes   int
+	results []quipu.Result
+}
+
+// isDropAll reports whether the piece is one shard's copy of a KindDropAll, which never shares a piece.
+func (p *piece) isDropAll() bool { return p.ops[0].Kind == quipu.KindDropAll }
+
+// commitSplit commits s in pieces and fills in s.Results, which must have one element per operation. The
+// shards proceed concurrently, so a stalled shard does not use up the deadline of the others.
+func (r *Router) commitSplit(ctx context.Context, s *Submission) {
+	template := Submission{Requests: s.Requests, Deadline: s.Deadline}
+	if cfg := &r.pools[0].cfg; template.Deadline.IsZero() {
+		template.Deadline = cfg.Now().Add(cfg.Deadline)
+	}
+	byShard := r.split(s)
+	var wg sync.WaitGroup
+	for shard, pieces := range byShard {
+		if len(pieces) > 0 {
+			wg.Go(func() { r.commitPieces(ctx, shard, pieces, &template) })
+		}
+	}
+	wg.Wait()
+
+	for shard, pieces := range byShard {
+		for _, p := range pieces {
+			for i, index := range p.indexes {
+				if p.isDropAll() && shard > 0 {
+					mergeDropAll(&s.Results[index], p.results[i])
+				} else {
+					s.Results[index] = p.results[i]
+				}
+			}
+		}
+	}
+}
+
+// split divides s into pieces, in order for each shard. It leaves out the groups that violate the limits and
+// sets their results.
+func (r *Router) split(s *Submission) (byShard [][]*piece) {
+	byShard = make([][]*piece, len(r.pools))
+	groups := s.Groups
+	for first := 0; first < len(s.Ops); {
+		// The next unit is a group or a single operation.
+		ops, group := s.Ops[first:first+1], groups[:0]
+		if len(groups) > 0 && groups[0].First == first {
+			ops, group, groups = s.Ops[first:first+groups[0].Count], groups[:1], groups[1:]
+		}
+		switch err := r.limits.Check(ops, group); {
+		case len(ops) == 0:
+		case len(group) == 0 && ops[0].Kind == quipu.KindDropAll:
+			for shard := range byShard {
+				byShard[shard] = append(byShard[shard], &piece{ops: ops, indexes: []int{first}})
+			}
+		case err != nil:
+			code := errorCode(err)
+			r.pools[0].stats.recordFailure(code, len(ops))
+			for i := range ops {
+				s.Results[first+i] = quipu.Result{Code: code}
+			}
+		default:
+			shard := r.shardOf(ops[0].Tenant)
+			byShard[shard] = r.appendUnit(byShard[shard], first, ops, group)
+		}
+		first += len(ops)
+	}
+	return byShard
+}
+
+// appendUnit adds ops, which start at index first of the submission, to the last piece or to a new piece.
+// group has at most one element.
+func (r *Router) appendUnit(pieces []*piece, first int, ops []quipu.Op, group []store.Group) []*piece {
+	size := encodedSize(ops, group)
+	if n := len(pieces); n == 0 || pieces[n-1].isDropAll() || pieces[n-1].bytes+size > r.limits.Bytes {
+		pieces = append(pieces, new(piece))
+	}
+	p := pieces[len(pieces)-1]
+	for _, g := range group {
+		g.First = len(p.ops)
+		p.groups = append(p.groups, g)
+	}
+	p.ops = append(p.ops, ops...)
+	for i := range ops {
+		p.indexes = append(p.indexes, first+i)
+	}
+	p.bytes += size
+	return pieces
+}
+
+// commitPieces commits one shard's pieces one at a time, with the Requests and Deadline of template. Once a
+// piece has failed as a whole, the later pieces are not sent, because they would overtake its retry.
+func (r *Router) commitPieces(ctx context.Context, shard int, pieces []*piece, template *Submission) {
+	pool, failure := r.pools[shard], quipu.CodeOK
+	for _, p := range pieces {
+		s := &Submission{Ops: p.ops, Groups: p.groups, Requests: template.Requests, Deadline: template.Deadline}
+		if p.isDropAll() && shard > 0 {
+			s.Requests = -1 // count the client's operation only once
+		}
+		expired := ctx.Err() != nil || !pool.cfg.Now().Before(s.Deadline)
+		if failure == quipu.CodeUnknown || failure == quipu.CodeOK && expired {
+			failure = quipu.CodeDeadline // this piece is certainly not applied, and a retry may succeed
+		}
+		done := make(chan struct{}, 1)
+		s.Done = func(*Submission) { done <- struct{}{} }
+		if failure == quipu.CodeOK {
+			pool.submitAndWait(ctx, s, done)
+		} else {
+			pool.completeWithCode(s, failure)
+		}
+		p.results, failure = s.Results, s.failure
+	}
+}
+
+// mergeDropAll adds one more shard's result of a KindDropAll to total. If the shards' outcomes differ, the
+// outcome is unknown.
+func mergeDropAll(total *quipu.Result, r quipu.Result) {
+	if total.Outcome() != r.Outcome() {
+		*total = quipu.Result{Code: quipu.CodeUnknown}
+		return
+	}
+	total.Old += r.Old
+	total.Replayed = total.Replayed && r.Replayed
+}
