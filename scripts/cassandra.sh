@@ -3,9 +3,9 @@
 # Maven, and 1 GB of memory per server.
 # Usage: cassandra.sh install | start DIR [MEMBERS] | stop DIR (see service.sh)
 #
-#   SYNC      commitlog_sync: periodic, batch or group (default: the previous setting, or periodic).
+#   SYNC      commitlog_sync: periodic, batch or group (default: the previous setting, or batch).
 #             With periodic, Cassandra acknowledges writes up to 10 s before they are durable.
-#   PAXOS     paxos_variant: v1 (default) or v2.
+#   PAXOS     paxos_variant: v1 or v2 (default).
 #   KEYSTORE  PEM file with a key and certificate. Enables TLS, authorization and passwords (initial
 #             user and password: cassandra). With this option, start may return a few seconds before
 #             three servers have formed their ring.
@@ -37,13 +37,13 @@ install() {
 }
 
 start_member() {
-	local home=$dir/$1 n seeds=() sync previous_sync access
+	local home=$dir/$1 n seeds=() sync previous_sync paxos access
 	case $members in
 	1 | 3) ;;
 	*) echo "Cassandra: MEMBERS must be 1 or 3, got $members" >&2 && return 2 ;;
 	esac
 	previous_sync=$(sed -n 's/^commitlog_sync: //p' "$home/cassandra.yaml" 2>/dev/null || true)
-	case ${SYNC:-${previous_sync:-periodic}} in
+	case ${SYNC:-${previous_sync:-batch}} in
 	periodic) sync='commitlog_sync: periodic\ncommitlog_sync_period: 10000ms' ;;
 	batch) sync='commitlog_sync: batch' ;;
 	group) sync='commitlog_sync: group\ncommitlog_sync_group_window: 1ms' ;;
@@ -56,13 +56,14 @@ start_member() {
 		access+="\nclient_encryption_options: {enabled: true, optional: false, keystore: '$KEYSTORE',"
 		access+=" ssl_context_factory: {class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}"
 	fi
-	case ${PAXOS:-v1} in
-	v1 | v2) ;;
+	case ${PAXOS:-v2} in
+	v1) paxos='paxos_variant: v1' ;;
+	v2) paxos='paxos_variant: v2\npaxos_state_purging: repaired' ;;
 	*) echo "PAXOS=$PAXOS: must be v1 or v2" >&2 && return 2 ;;
 	esac
 	for ((n = 1; n <= members; n++)); do seeds+=("$(address $n):$(port $n internode)"); done
 	sed -e "s|@TOKEN@|${tokens[$1 - 1]}|; s|@SEEDS@|$(IFS=, && echo "${seeds[*]}")|; s|@DIR@|$home|" \
-		-e "s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|${PAXOS:-v1}|; s|@ACCESS@|$access|" \
+		-e "s|@ADDRESS@|$(address $1)|; s|@SYNC@|$sync|; s|@PAXOS@|$paxos|; s|@ACCESS@|$access|" \
 		-e "s|@PORT@|$(port $1 client)|; s|@STORAGE_PORT@|$(port $1 internode)|" deploy/cassandra/cassandra.yaml >"$home/cassandra.yaml"
 	[ ! -e "$home/log" ] || mv "$home/log" "$home/log.previous" # `healthy` must not see old lines
 	spawn "$1" java @deploy/cassandra/jvm.options -javaagent:"$(echo "$program"/jamm-*.jar)" \

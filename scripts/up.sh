@@ -65,7 +65,7 @@ trap 'echo "make up failed; run '"$down"' to stop any services that it started" 
 database=(--store "$store")
 case $store in
 cassandra)
-	hosts=$(SYNC=${SYNC:-batch} scripts/cassandra.sh start "$data/cassandra" ${CASSANDRA_NODES:-})
+	hosts=$(scripts/cassandra.sh start "$data/cassandra" ${CASSANDRA_NODES:-})
 	replicas=${hosts//[^,]/}, # one comma per server
 	database+=(--cassandra-hosts "$hosts" --cassandra-replication ${#replicas})
 	;;

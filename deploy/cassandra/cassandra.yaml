@@ -45,4 +45,6 @@ counter_cache_size: 1MiB
 
 # The default mode, periodic, acknowledges writes up to ten seconds before syncing them.
 @SYNC@
-paxos_variant: @PAXOS@
+# Paxos v2 needs half the round trips of v1. With paxos_state_purging: repaired, its state has no TTL.
+# Quipu uses only a few partitions for transactions, so that state stays small without repairs.
+@PAXOS@
