@@ -36,7 +36,8 @@ const (
 	CodeReserved Code = 10
 	// CodeTooLarge means that a size limit was exceeded.
 	CodeTooLarge Code = 11
-	// CodeUnsupported means that the store or the tenant's mode does not support the operation.
+	// CodeUnsupported means that the store does not support the request, such as an atomic batch that
+	// spans tenants on a table store.
 	CodeUnsupported Code = 12
 	// CodeIDsFull means that the name has reached its limit of request IDs. New IDs are accepted again
 	// when old IDs expire.
@@ -103,16 +104,14 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeInvalid:      {"invalid", "the request is malformed"},
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
 	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
-	CodeUnsupported: {"unsupported", "this store does not support the operation; " +
-		"bounds, preconditions, expiry and non-UUIDv7 request IDs require a strict tenant " +
-		"(run quipu tenant set NAME --mode strict before the tenant's first write)"},
-	CodeIDsFull:    {"ids-full", "the name has too many request IDs within the retention period"},
-	CodeBusy:       {"busy", "the node's queue is full; nothing was applied"},
-	CodeNotReady:   {"not-ready", "the node is not ready (see /readyz); nothing was applied"},
-	CodeDiskFull:   {"disk-full", "free disk space is below the minimum; nothing was applied"},
-	CodeDeadline:   {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
-	CodeNoMajority: {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
-	CodeUnknown:    {"unknown", "the outcome is unknown: retry with the same request ID"},
+	CodeUnsupported:  {"unsupported", "this store does not support the request"},
+	CodeIDsFull:      {"ids-full", "the name has too many request IDs within the retention period"},
+	CodeBusy:         {"busy", "the node's queue is full; nothing was applied"},
+	CodeNotReady:     {"not-ready", "the node is not ready (see /readyz); nothing was applied"},
+	CodeDiskFull:     {"disk-full", "free disk space is below the minimum; nothing was applied"},
+	CodeDeadline:     {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
+	CodeNoMajority:   {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
+	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request ID"},
 
 	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
 	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},

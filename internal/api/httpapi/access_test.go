@@ -16,6 +16,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/auth/authtest"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -125,6 +126,8 @@ type untouchable struct {
 	store.IDMigrator
 	http.Handler
 }
+
+func (untouchable) AtomicLimits() pool.AtomicLimits { return pool.AtomicLimits{} }
 
 func (u untouchable) Stale() (store.Reader, time.Duration) { return u, 0 }
 

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -162,11 +163,11 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 	var groups []store.Group
 	atomic := r.URL.Query().Get("atomic") == "true"
 	if atomic {
-		if err := checkAtomicKeys(ops); err != nil {
+		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
+		if err := cmp.Or(checkAtomicKeys(ops), s.cfg.Backend.AtomicLimits().Check(ops, groups)); err != nil {
 			writeError(w, r, err)
 			return
 		}
-		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
 	}
 
 	var results []quipu.Result
@@ -218,7 +219,7 @@ func onlyReads(ops []quipu.Op) bool {
 	return !slices.ContainsFunc(ops, func(op quipu.Op) bool { return !op.Kind.IsRead() || op.Options != nil })
 }
 
-// readBatch executes a batch of reads at a single point in time.
+// readBatch executes a batch of reads. Each tenant is read at a single point in time.
 func (s *Server) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.Op) []quipu.Result {
 	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
 	defer cancel()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -71,6 +72,8 @@ func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.G
 	b.backend.Do(ctx, ops, groups, results)
 }
 
+func (b checkedBackend) AtomicLimits() pool.AtomicLimits { return b.backend.AtomicLimits() }
+
 func (b checkedBackend) Stale() (store.Reader, time.Duration) {
 	reader, age := b.backend.Stale()
 	return checkedReader{reader}, age
@@ -130,13 +133,12 @@ func (r checkedReader) listTenants(ctx context.Context, req store.ListRequest, t
 			page.More = true
 			break
 		}
-		// A name sorts before all other names that it is a prefix of.
-		first, err := r.reader.List(ctx, store.ListRequest{Target: store.ListTenants, Prefix: tenant, Limit: 1})
+		size, err := r.reader.Size(ctx, tenant) // unlike a list of tenants, this needs only the tenant's shard
 		if err != nil {
 			return store.ListPage{}, err
 		}
-		if len(first.Entries) > 0 && first.Entries[0].Name == tenant {
-			page.Entries, page.After = append(page.Entries, first.Entries[0]), tenant
+		if size > 0 {
+			page.Entries, page.After = append(page.Entries, store.ListEntry{Name: tenant}), tenant
 		}
 	}
 	return page, nil

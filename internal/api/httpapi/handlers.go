@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -348,15 +349,32 @@ func (s *Server) handleAddItems(w http.ResponseWriter, r *http.Request) {
 
 // commitAtomic commits ops atomically. On failure, it writes the error response and returns false.
 func (s *Server) commitAtomic(w http.ResponseWriter, r *http.Request, ops []quipu.Op) ([]quipu.Result, bool) {
+	groups := []store.Group{{Count: len(ops), AllOrNothing: true}}
+	if err := s.cfg.Backend.AtomicLimits().Check(ops, groups); err != nil {
+		writeError(w, r, err)
+		return nil, false
+	}
+	return s.commitGroups(w, r, ops, groups)
+}
+
+// commitGroups commits writes in atomic groups. Unless all of them succeed, it writes the error response
+// and returns false. If only some succeed, the outcome of the request is unknown.
+func (s *Server) commitGroups(w http.ResponseWriter, r *http.Request, ops []quipu.Op, groups []store.Group) ([]quipu.Result, bool) {
 	if !s.withinRateLimit(w, r, ops...) {
 		return nil, false
 	}
-	results := s.commit(r, ops, []store.Group{{Count: len(ops), AllOrNothing: true}})
-	if i := primaryFailure(results); i >= 0 {
-		writeProblem(w, r, resultProblem(s.cfg.Limits, &ops[i], &results[i]))
-		return nil, false
+	results := s.commit(r, ops, groups)
+	i := primaryFailure(results)
+	if i < 0 {
+		return results, true
 	}
-	return results, true
+	p := resultProblem(s.cfg.Limits, &ops[i], &results[i])
+	if slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code == quipu.CodeOK }) {
+		p = newProblem(&quipu.Error{Code: quipu.CodeUnknown, Message: fmt.Sprintf(
+			"the request was applied in part and is safe to retry: tenant %q failed with %s", ops[i].Tenant, results[i].Code)})
+	}
+	writeProblem(w, r, p)
+	return nil, false
 }
 
 // primaryFailure returns the index of the result that best explains a failed batch, or -1 if all

@@ -4,9 +4,13 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Response bodies of POST /items. Clients depend on these exact bytes.
@@ -48,7 +52,30 @@ func (s *Server) parseItems(ctx context.Context, body []byte, id quipu.RequestID
 	return ops, err
 }
 
-// handlePostItems atomically adds each item to the set quipu.DefaultItemSet in the item's tenant.
+// groupItems divides the operations of POST /items into as few atomic groups as the limits allow, and may
+// reorder ops by tenant. The groups depend only on the request, so a retry replays or applies each of them
+// as a whole.
+func groupItems(ops []quipu.Op, limits pool.AtomicLimits) []store.Group {
+	if !limits.Sharded {
+		return []store.Group{{Count: len(ops), AllOrNothing: true}}
+	}
+	slices.SortStableFunc(ops, func(a, b quipu.Op) int { return strings.Compare(a.Tenant, b.Tenant) })
+	var groups []store.Group
+	space := 0 // left in the last group
+	for i := range ops {
+		size := store.MaxEncodedOpSize(&ops[i])
+		if size > space || ops[i].Tenant != ops[i-1].Tenant {
+			g := store.Group{First: i, AllOrNothing: true}
+			groups, space = append(groups, g), limits.Bytes-store.MaxEncodedGroupSize(&g)
+		}
+		groups[len(groups)-1].Count++
+		space -= size
+	}
+	return groups
+}
+
+// handlePostItems adds each item to the set quipu.DefaultItemSet in the item's tenant. The request is atomic
+// unless the store is sharded.
 func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 	id, err := parseBatchHeaders(r)
 	if err != nil {
@@ -71,11 +98,11 @@ func (s *Server) handlePostItems(w http.ResponseWriter, r *http.Request) {
 	}
 	if len(ops) > 0 {
 		quipu.AssignOrdinals(ops)
-		results, ok := s.commitAtomic(w, r, ops)
+		results, ok := s.commitGroups(w, r, ops, groupItems(ops, s.cfg.Backend.AtomicLimits()))
 		if !ok {
 			return
 		}
-		s.setIdempotencyHeaders(w, id, results[0].Replayed)
+		s.setBatchIdempotencyHeaders(w, id, ops, results)
 	}
 	writeRawJSON(w, http.StatusOK, itemsSuccessBody)
 }

@@ -53,7 +53,8 @@ var (
 var (
 	readQuery  = []queryParameter{consistencyParam}
 	batchQuery = []queryParameter{
-		{name: "atomic", schemaType: "boolean", description: "Apply either all operations or none."},
+		{name: "atomic", schemaType: "boolean", description: "Apply either all operations or none. " +
+			"With a table store, the batch is limited to one tenant and 512 KiB."},
 		consistencyParam,
 	}
 	pageQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
@@ -162,7 +163,7 @@ func (s *Server) itemSetRoutes() []route {
 		},
 		{
 			method: "POST", path: set + "/items", id: "addItems", tag: "sets", rule: auth.TenantWrite,
-			summary: "Atomically add items to a set. Duplicates count once.",
+			summary: "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
 			handler: s.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{},
 			writes: true, errorStatuses: writeErrors,
 		},
@@ -198,7 +199,7 @@ func (s *Server) itemSetRoutes() []route {
 		},
 		{
 			method: "POST", path: "/items", id: "postItems", tag: "items", rule: auth.AnyWriter,
-			summary: "Atomically add each item to the set named 'items' in its tenant.",
+			summary: "Add each item to the set named 'items' in its tenant: atomically, or per tenant with a table store.",
 			handler: s.handlePostItems, request: []itemJSON{}, response: messageJSON{},
 			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
 		},

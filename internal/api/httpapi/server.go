@@ -22,6 +22,7 @@ import (
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -29,6 +30,8 @@ import (
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
 	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+	// AtomicLimits returns the limits on a group.
+	AtomicLimits() pool.AtomicLimits
 	store.Reader
 	// Stale returns a reader of the node's local state, and the age of that state.
 	Stale() (store.Reader, time.Duration)

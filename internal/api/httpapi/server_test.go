@@ -135,6 +135,8 @@ type panickingBackend struct{ Backend }
 
 const panicMessage = "the ledger is at entry 5, not 6"
 
+func (panickingBackend) AtomicLimits() pool.AtomicLimits { return pool.AtomicLimits{} }
+
 func (panickingBackend) Do(context.Context, []quipu.Op, []store.Group, []quipu.Result) {
 	panic(panicMessage)
 }
