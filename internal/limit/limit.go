@@ -33,7 +33,9 @@ const (
 	LoopReads = 128
 	// BurstBytes limits the encoded operations and the replies of a burst, the pipelined RESP commands
 	// that are submitted together. A command that could reach the limit by itself starts a new burst.
-	BurstBytes = EntryBytes / 4
+	BurstBytes = EntryBytes / BurstsPerBatch
+	// BurstsPerBatch leaves space in a batch for the command that takes a burst beyond its limit.
+	BurstsPerBatch = 4
 	// MultiBytes limits the memory used by the commands queued in a MULTI transaction.
 	MultiBytes = 16 << 20
 	// CommandBytes limits the total size of a RESP command's arguments.

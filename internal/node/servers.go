@@ -13,7 +13,7 @@ import (
 func (n *Node) respConfig() respapi.Config {
 	return respapi.Config{
 		Auth:    n.guard,
-		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load, AppliesPerKey: n.cfg.Database != nil,
+		Backend: n.pool, Portable: n.cfg.PortableRESP, AllowFlush: n.allowFlush.Load,
 		Limits:  &n.limits,
 		Cursors: n.cursors, Deadline: n.cfg.Deadline, Node: n.cfg.NodeName, Version: n.cfg.Version, Logger: n.logger,
 		Observe: n.metrics.observeBurst, TLS: n.tls, Memory: n.memory,

@@ -41,6 +41,7 @@ func planMSetNX(s *session, args [][]byte) string {
 
 // addGroup marks a range of the burst's operations as a group. Groups cannot be nested.
 func (s *session) addGroup(g store.Group) {
+	s.burstBytes += store.MaxEncodedGroupSize(&g)
 	s.sub.Groups = append(s.sub.Groups, g)
 }
 

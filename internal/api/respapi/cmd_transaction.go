@@ -27,10 +27,9 @@ func planDiscard(s *session, _ [][]byte) string {
 	return ""
 }
 
-// planExec adds the queued commands to the burst. The operations of one submission are normally
-// applied without interleaving, so an explicit group is needed only for watches or with
-// Config.AppliesPerKey. If there are watches, the group starts with an extra read, whose result shows
-// whether a watched key has changed.
+// planExec adds the queued commands to the burst. A burst's operations on one tenant are applied
+// without interleaving, so an explicit group is needed only for watches. That group starts with an extra
+// read, whose result shows whether a watched key has changed.
 func planExec(s *session, _ [][]byte) string {
 	if s.multi == nil {
 		return "ERR EXEC without MULTI"
@@ -49,10 +48,6 @@ func planExec(s *session, _ [][]byte) string {
 	first := len(s.sub.Ops)
 	numGroupsBefore := len(s.sub.Groups)
 	replyIndex := len(s.replies)
-	discard := func() { // appendCommand removes the operations and replies
-		s.sub.Groups = s.sub.Groups[:numGroupsBefore]
-		undo()
-	}
 	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
 	if len(watches) > 0 {
 		s.replies[replyIndex].flags = flagWatched
@@ -60,26 +55,25 @@ func planExec(s *session, _ [][]byte) string {
 		s.sub.Ops[first].Tenant = watches[0].Tenant
 	}
 	if errText := s.planQueued(txn, watches); errText != "" {
-		discard()
+		undo()
 		return execAbortPrefix + errText
 	}
 	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
 	s.sealReplies()
 
-	perKey := s.server.cfg.AppliesPerKey && len(s.sub.Ops) > first
-	if perKey {
-		s.replies[replyIndex].flags |= flagPerKey
-	}
-	needsGroup := len(watches) > 0 || perKey
-	if needsGroup {
+	if len(watches) > 0 {
 		// MSETNX needs its own group to be atomic, and groups cannot be nested.
 		if len(s.sub.Groups) > numGroupsBefore {
-			discard()
-			return "ERR MSETNX is not supported in MULTI after WATCH or with a table store"
+			undo()
+			return "ERR MSETNX is not supported in MULTI after WATCH"
 		}
 		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, Watches: watches})
 	}
-	if needsGroup && s.settings != before {
+	if err := s.server.atomic.Check(s.sub.Ops[first:], s.sub.Groups[numGroupsBefore:]); err != nil {
+		undo()
+		return execAbortPrefix + "ERR " + err.Error()
+	}
+	if len(watches) > 0 && s.settings != before {
 		s.undo = undo
 		s.replies[replyIndex].flags |= flagUndo
 	}
@@ -103,11 +97,6 @@ func (s *session) planQueued(txn *transaction, watches []store.Watch) string {
 }
 
 func renderExec(s *session, r *reply, results []quipu.Result) {
-	if r.flags&flagPerKey != 0 && results[r.first].Code == quipu.CodeUnsupported {
-		s.rollBack(r)
-		s.out.error("ERR this store supports only transactions on one key of a strict tenant")
-		return
-	}
 	if r.flags&flagWatched != 0 {
 		switch c := results[r.first].Code; c {
 		case quipu.CodeOK:
@@ -219,8 +208,8 @@ func planOnce(s *session, args [][]byte) string {
 	}
 	quipu.AssignOrdinals(s.sub.Ops[first:])
 	// Make a command with several writes atomic, so that IDREUSED on one of them rejects them all. This is
-	// impossible if the store applies each key independently, or if the group would be nested.
-	canGroup := !s.server.cfg.AppliesPerKey && !s.inGroup && len(s.sub.Groups) == numGroupsBefore
+	// impossible if the group would be nested.
+	canGroup := !s.inGroup && len(s.sub.Groups) == numGroupsBefore
 	if n := len(s.sub.Ops) - first; n > 1 && canGroup {
 		s.addGroup(store.Group{First: first, Count: n, AllOrNothing: true})
 	}

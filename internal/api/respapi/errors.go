@@ -30,15 +30,14 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeInvalid:      "ERR the operation is malformed",
 	quipu.CodeReserved:     "ERR tenants whose names begin with _ are read-only",
 	quipu.CodeTooLarge:     "ERR the command or transaction is too large for one log entry",
-	quipu.CodeUnsupported: "ERR operation not supported by this store; bounds, conditions, expiry and custom request IDs " +
-		"require a strict tenant (run 'quipu tenant set NAME --mode strict' before its first write)",
-	quipu.CodeIDsFull:    "IDSFULL this key has reached its limit of retained request IDs",
-	quipu.CodeBusy:       "BUSY the node's queue is full; the command was not applied",
-	quipu.CodeNotReady:   "TRYAGAIN the node is not ready; the command was not applied",
-	quipu.CodeDiskFull:   "TRYAGAIN free disk space is below the minimum; the command was not applied",
-	quipu.CodeDeadline:   "TRYAGAIN deadline exceeded; the command was not applied",
-	quipu.CodeNoMajority: "TRYAGAIN this node cannot reach a majority of the cluster; the command was not applied",
-	quipu.CodeUnknown:    "UNKNOWN the command may have been applied; retry with the same request ID",
+	quipu.CodeUnsupported:  "ERR a transaction is limited to one tenant on a table store",
+	quipu.CodeIDsFull:      "IDSFULL this key has reached its limit of retained request IDs",
+	quipu.CodeBusy:         "BUSY the node's queue is full; the command was not applied",
+	quipu.CodeNotReady:     "TRYAGAIN the node is not ready; the command was not applied",
+	quipu.CodeDiskFull:     "TRYAGAIN free disk space is below the minimum; the command was not applied",
+	quipu.CodeDeadline:     "TRYAGAIN deadline exceeded; the command was not applied",
+	quipu.CodeNoMajority:   "TRYAGAIN this node cannot reach a majority of the cluster; the command was not applied",
+	quipu.CodeUnknown:      "UNKNOWN the command may have been applied; retry with the same request ID",
 }
 
 // readErrorCode converts an error from a store.Reader to a result code.

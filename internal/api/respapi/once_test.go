@@ -73,20 +73,15 @@ func TestPartlyAppliedCommand(t *testing.T) {
 		{"INCR a", "MSET b 2 a 2", partly, "MGET a b", "*2 $1 1 $1 2 "},
 		{"SADD s a b", "SADD s a c", reused, "SCARD s", ":2 "}, // a replay applies nothing
 	} {
-		for _, perKey := range []bool{false, true} {
-			addr, _ := startServer(t, false /* portable */, func(c *Config) { c.AppliesPerKey = perKey })
-			c := dial(t, addr)
-			roundTrip(t, c, "QUIPU.ONCE k "+row.first)
-			script, want := "QUIPU.ONCE k "+row.second, row.want
-			if !perKey {
-				script, want = "WATCH w\r\nMULTI\r\n"+script+"\r\nEXEC", "+OK +OK +QUEUED *1 "+want
-			}
-			if got := roundTrip(t, c, script); got != want {
-				t.Errorf("%q after %s:\n got %s\nwant %s", script, row.first, got, want)
-			}
-			if got := roundTrip(t, c, row.check); got != row.state {
-				t.Errorf("%s after %q: got %q, want %q", row.check, script, got, row.state)
-			}
+		addr, _ := startServer(t, false /* portable */, nil)
+		c := dial(t, addr)
+		roundTrip(t, c, "QUIPU.ONCE k "+row.first)
+		script, want := "WATCH w\r\nMULTI\r\nQUIPU.ONCE k "+row.second+"\r\nEXEC", "+OK +OK +QUEUED *1 "+row.want
+		if got := roundTrip(t, c, script); got != want {
+			t.Errorf("%q after %s:\n got %s\nwant %s", script, row.first, got, want)
+		}
+		if got := roundTrip(t, c, row.check); got != row.state {
+			t.Errorf("%s after %q: got %q, want %q", row.check, script, got, row.state)
 		}
 	}
 }

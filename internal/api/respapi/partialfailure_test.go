@@ -9,8 +9,8 @@ import (
 	"github.com/quipudb/quipu/internal/pool"
 )
 
-// faultyKeyBackend fails the operations on the keys in faultyKeys. It imitates a table store, in which
-// the operations of one command can fail independently.
+// faultyKeyBackend fails the operations on the keys in faultyKeys. It checks the replies when the
+// operations of one command fail independently.
 type faultyKeyBackend struct{ interceptBackend }
 
 func newFaultyKeyBackend(b Backend) Backend {
@@ -34,7 +34,7 @@ func (b faultyKeyBackend) Read(ctx context.Context, ops []quipu.Op, results []qu
 }
 
 var faultyKeys = map[string]quipu.Code{
-	"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow, "unsupported": quipu.CodeUnsupported,
+	"late": quipu.CodeDeadline, "lost": quipu.CodeUnknown, "huge": quipu.CodeOverflow,
 }
 
 func injectFaults(ops []quipu.Op, results []quipu.Result) {
@@ -87,12 +87,9 @@ func TestWatchUnreadable(t *testing.T) {
 // SELECT of a later, successful transaction in the same burst.
 func TestRejectedTransactionKeepsLaterSelect(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
-		addr, _ := startServer(t, portable, func(c *Config) {
-			c.Backend = newFaultyKeyBackend(c.Backend)
-			c.AppliesPerKey = true
-		})
+		addr, _ := startServer(t, portable, nil)
 		c := dial(t, addr)
-		roundTrip(t, c, "MULTI\r\nINCR unsupported\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
+		roundTrip(t, c, "WATCH a\r\nINCR a\r\nMULTI\r\nSELECT 2\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
 		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "db=db1") {
 			t.Errorf("CLIENT INFO: got %q, want db=db1", got)
 		}

@@ -46,6 +46,7 @@ import (
 type Backend interface {
 	Submit(s *pool.Submission)
 	SubmitAll(ss []*pool.Submission)
+	AtomicLimits() pool.AtomicLimits
 	store.Reader
 	Stale() (store.Reader, time.Duration)
 	WhenCurrent(timeout time.Duration, done func(error))
@@ -62,10 +63,6 @@ type Config struct {
 	// the handshake.
 	TLS              *tls.Config
 	HandshakeTimeout time.Duration
-	// AppliesPerKey must be set if the backend applies the operations of a submission independently
-	// for each key, as a table store does. Transactions are then submitted as explicit groups, which
-	// the backend may reject.
-	AppliesPerKey bool
 	// Cursors holds the cursors of SCAN and SSCAN. If it is nil, only this server's cursors are valid.
 	Cursors *cursor.Table
 	// AllowFlush reports whether FLUSHDB and FLUSHALL are enabled. If it is nil, they are not.
@@ -94,6 +91,8 @@ type Config struct {
 type Server struct {
 	cfg         Config
 	localReader store.Reader // reads this node's state, which may be stale
+	atomic      pool.AtomicLimits
+	burstBytes  int // like limit.BurstBytes, for the size of the backend's batches
 	commands    commandTable
 	stats       atomicStats
 	accounts    *budget.Group
@@ -144,10 +143,15 @@ func New(cfg Config) (*Server, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	localReader, _ := cfg.Backend.Stale()
-	return &Server{
+	s := &Server{
 		cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{}),
-		accounts: cfg.Memory.NewGroup(cfg.MaxConnections),
-	}, nil
+		accounts: cfg.Memory.NewGroup(cfg.MaxConnections), atomic: cfg.Backend.AtomicLimits(), burstBytes: limit.BurstBytes,
+	}
+	if s.atomic.Sharded {
+		// Every burst must fit in one batch. Otherwise the router could split it in the middle of a command.
+		s.burstBytes = s.atomic.Bytes / limit.BurstsPerBatch
+	}
+	return s, nil
 }
 
 // Stats holds server statistics. All fields except Connections are cumulative.

@@ -152,7 +152,7 @@ func TestCommands(t *testing.T) {
 			{"WATCH w\r\nMULTI\r\nSELECT 1\r\nEXEC\r\nINCR there\r\nSELECT 0\r\nGET there", "+OK +OK +QUEUED *1 +OK :1 +OK $-1 "},
 			{
 				"WATCH w\r\nMULTI\r\nSELECT 1\r\nMSETNX a 1\r\nEXEC\r\nINCR here\r\nSELECT 0\r\nGET here",
-				"+OK +OK +QUEUED +QUEUED -ERR MSETNX is not supported in MULTI after WATCH or with a table store :1 +OK $1 1 ",
+				"+OK +OK +QUEUED +QUEUED -ERR MSETNX is not supported in MULTI after WATCH :1 +OK $1 1 ",
 			},
 			{"INCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7\r\nINCREX a BYINT 5 UBOUND 7 SATURATE", "*2 :5 :5 *2 :5 :0 *2 :7 :2 "},
 			{

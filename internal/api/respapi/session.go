@@ -44,7 +44,7 @@ type session struct {
 	hasWrite            bool
 	hasLinearizableRead bool // at least one read must not be stale
 	numCommands         int  // number of commands not yet added to the server's statistics
-	burstBytes          int  // estimated size, limited by limit.BurstBytes
+	burstBytes          int  // estimated size, limited by Server.burstBytes
 	renderIndex         int  // index of the reply being rendered
 	// hasFlush is set if the burst has a FLUSHDB or FLUSHALL to audit. Setting it ends the burst, so that a
 	// later AUTH cannot change the token in the audit log.
@@ -109,7 +109,6 @@ const (
 	flagGet     = 1 << iota // SET with the GET option
 	flagAdds                // a run of adds, which the next add may extend
 	flagWatched             // EXEC after WATCH
-	flagPerKey              // EXEC with Config.AppliesPerKey
 	flagUndo                // the EXEC that set session.undo; a burst can contain several
 )
 
@@ -128,10 +127,9 @@ type transaction struct {
 // memory and the encoding of an operation in a log entry.
 const argOverhead = 64
 
-// maxSharedMultiArgs is the maximum number of arguments and watches in a transaction that shares a log
-// entry with other commands. It assumes the worst case: each becomes an operation whose tenant, key,
-// member and request ID have the maximum length.
-const maxSharedMultiArgs = (limit.EntryBytes - 2*limit.BurstBytes) / (2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes)
+// maxOpBytes bounds the encoded size of an operation whose tenant, key, member and request ID have the
+// maximum length.
+const maxOpBytes = 2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes
 
 // cachedCommand caches the last command lookup, because pipelines usually repeat one command.
 type cachedCommand struct {
@@ -236,29 +234,31 @@ func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte,
 
 // burstFull reports whether the burst has reached its limit of operations, replies or bytes.
 func (s *session) burstFull() bool {
-	return len(s.sub.Ops) >= limit.BatchOps || len(s.replies) >= limit.BatchOps || s.burstBytes >= limit.BurstBytes
+	return len(s.sub.Ops) >= limit.BatchOps || len(s.replies) >= limit.BatchOps || s.burstBytes >= s.server.burstBytes
 }
 
 // needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry. Such
 // a command must start a new burst, or it could be rejected as too large only because of the commands
 // before it.
 func (s *session) needsOwnBurst(args [][]byte, bytes int) bool {
+	burstBytes := s.server.burstBytes
 	if s.multi != nil {
-		return s.multi.args+len(s.watches) > maxSharedMultiArgs || s.multi.bytes > limit.BurstBytes
+		// In the worst case, each argument and each watch becomes an operation of the maximum size.
+		return (s.multi.args+len(s.watches))*maxOpBytes > (limit.BurstsPerBatch-2)*burstBytes || s.multi.bytes > burstBytes
 	}
 	const (
 		fewArgs     = 8 // with so few arguments, the overhead per operation is negligible
 		maxKeyIndex = 5 // the first key is at or before this argument, even after a QUIPU.ONCE prefix
 	)
 	if len(args) <= fewArgs {
-		return bytes > limit.BurstBytes/2
+		return bytes > burstBytes/2
 	}
 	// Each argument may become an operation that repeats the key.
 	keyLen := 0
 	for _, a := range args[1 : maxKeyIndex+1] {
 		keyLen = max(keyLen, len(a))
 	}
-	return bytes+len(args)*(2*argOverhead+len(s.tenant)+keyLen) > limit.BurstBytes
+	return bytes+len(args)*(2*argOverhead+len(s.tenant)+keyLen) > burstBytes
 }
 
 // runBarrier executes a barrier command and writes its reply. It may block.
@@ -330,17 +330,24 @@ func (s *session) lookup(word []byte) *command {
 	return c
 }
 
-// appendCommand adds a command's operations and reply to the burst. If the arguments are invalid, it
-// removes the partial plan and adds an error reply instead.
+// appendCommand adds a command's operations and reply to the burst. If the command is invalid or too
+// large, it removes the partial plan and adds an error reply instead.
 func (s *session) appendCommand(c *command, args [][]byte) {
-	ops, replies := len(s.sub.Ops), len(s.replies)
+	ops, groups, replies, hadWrite := len(s.sub.Ops), len(s.sub.Groups), len(s.replies), s.hasWrite
 	plan := s.planAudited // admit has checked the command
 	if s.inExec {
 		plan = s.planNested
 	}
-	if text := plan(c, args); text != "" {
+	text := plan(c, args)
+	// A read has no size limit, because a large read gets a burst of its own, which needs no batch.
+	if text == "" && len(s.sub.Ops) > ops+1 && c.flags&cmdWrite != 0 && !s.inExec {
+		if err := s.server.atomic.Check(s.sub.Ops[ops:], s.sub.Groups[groups:]); err != nil {
+			text = "ERR " + err.Error()
+		}
+	}
+	if text != "" {
 		clear(s.sub.Ops[ops:])
-		s.sub.Ops, s.replies = s.sub.Ops[:ops], s.replies[:replies]
+		s.sub.Ops, s.sub.Groups, s.replies, s.hasWrite = s.sub.Ops[:ops], s.sub.Groups[:groups], s.replies[:replies], hadWrite
 		s.replyError(text)
 	}
 }
@@ -511,7 +518,7 @@ func (s *session) renderIfFailed(r *reply, results []quipu.Result) bool {
 
 // renderFailure writes the error reply of a command in which an operation failed with code c.
 //
-// With Config.AppliesPerKey or after WATCH, the command's other operations may have been applied. The
+// After WATCH, the command's other operations may have been applied. The
 // usual reply would then wrongly imply that nothing changed, so the reply is UNKNOWN instead.
 // It is also UNKNOWN if the outcome of any operation is unknown.
 func (s *session) renderFailure(c quipu.Code, r *reply, results []quipu.Result) {
