@@ -108,9 +108,8 @@ func (c *importCmd) connect(ctx context.Context) (*client.Client, error) {
 	if err := c.checkReady(ctx); err != nil {
 		return nil, err
 	}
-	// A table store completes any interrupted atomic batch before it accepts the next one, which can
-	// take minutes after a failure. With --follow, the importer instead retries with a short timeout,
-	// so that it still notices log rotations while it waits.
+	// With --follow, the importer retries with a short timeout, so that it still notices log rotations
+	// while it waits.
 	timeout := max(c.Timeout, 5*time.Minute)
 	if c.Follow {
 		timeout = c.Timeout

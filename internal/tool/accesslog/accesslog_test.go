@@ -35,7 +35,12 @@ func startServerWithStore(t *testing.T, lossRate float64, s store.Store) string 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
-	api, err := httpapi.New(httpapi.Config{Backend: p})
+	return startServerWithBackend(t, lossRate, p)
+}
+
+func startServerWithBackend(t *testing.T, lossRate float64, backend httpapi.Backend) string {
+	t.Helper()
+	api, err := httpapi.New(httpapi.Config{Backend: backend})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +273,7 @@ func TestTruncatedBetweenReads(t *testing.T) {
 
 // TestPathCounter checks the mapping from request paths to counter names.
 func TestPathCounter(t *testing.T) {
-	tally := newTally(map[string]struct{}{"path/": {}}, 10)
+	tally := newTally("t", nil, map[string]struct{}{"path/": {}}, 10)
 	for path, want := range map[string]string{
 		"/a/b": "path/a/b", "/": "path/", "*": "path/*", "//a": "path//a",
 		"": pathOther, "/\n": pathOther, "/" + strings.Repeat("a", 508): pathOther,

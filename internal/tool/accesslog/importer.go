@@ -235,13 +235,15 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 		return err
 	}
 	s, c := im.source, im.cfg.Client
-	b := &batch{tally: newTally(im.paths, im.cfg.MaxPaths), sourceID: s.id}
-	tenantLen := 0
+	tenant := quipu.DefaultTenant
 	if c != nil {
-		tenantLen = len(c.Tenant())
+		tenant = c.Tenant()
 	}
+	// The position after all of the records is at least as large as the position after some of them.
+	maxPosition := s.advance(&records[len(records)-1], s.newMarks(im.head, records))
+	b := &batch{tally: newTally(tenant, maxPosition, im.paths, im.cfg.MaxPaths), sourceID: s.id}
 	n := 0
-	for ; n < len(records) && b.hasCapacity(tenantLen); n++ {
+	for ; n < len(records) && b.hasCapacity(); n++ {
 		if r := &records[n]; r.kind == kindRequest {
 			b.addRequest(&r.request)
 		} else if r.kind != kindIgnored {

@@ -108,20 +108,17 @@ func (s *source) addMarks(item string) {
 	}
 }
 
-// newMarks returns the items to store with a batch of records. An item for the head repeats the earlier
-// marks of its chunk, so that a reader of a partly applied batch in a table store sees no gap in the chunk.
+// newMarks returns the items to store with a batch of records.
 func (s *source) newMarks(head, batch []record) (items []string) {
-	for chunk := range slices.Chunk(head, marksPerItem) {
-		item, isNew := fmt.Sprintf("%d:", chunk[0].index), false
+	unmarked := slices.DeleteFunc(slices.Clone(head), func(r record) bool {
+		return !r.terminated || r.index > batch[len(batch)-1].index || s.marks[r.index] != ""
+	})
+	for chunk := range slices.Chunk(unmarked, marksPerItem) { // consecutive lines, because marks have no gaps
+		item := fmt.Sprintf("%d:", chunk[0].index)
 		for i := range chunk {
-			if r := &chunk[i]; r.terminated && r.index <= batch[len(batch)-1].index {
-				item += markOf(r.sum)
-				isNew = s.marks[r.index] == ""
-			}
+			item += markOf(chunk[i].sum)
 		}
-		if isNew {
-			items = append(items, item)
-		}
+		items = append(items, item)
 	}
 	for i := range batch {
 		if r := &batch[i]; !r.inHead && r.terminated && isMarked(r.index) {

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Names of the counters and the item set that an import writes.
@@ -19,12 +21,16 @@ const (
 	pathOther     = "path/_other"
 )
 
-// maxBatchOps and maxBatchTextBytes limit a batch's operations on paths and clients, so that the batch fits
-// in one Raft log entry. They leave capacity for a thousand status counters and the position.
-const (
-	maxBatchOps       = 8_000
-	maxBatchTextBytes = 1 << 20
-)
+// opBytes returns an upper bound on the encoded size of an operation, in which the client may include a
+// request ID.
+func opBytes(tenant, name, item string) int {
+	const uuidBytes = 36
+	return store.MaxEncodedOpSize(&quipu.Op{Tenant: tenant, Name: name, Item: item, Options: &quipu.Options{}}) + uuidBytes
+}
+
+// reservedOps is the number of operations of the maximum size that a tally reserves: for the totals, the
+// status classes, and the status, path and client of the line that fills the batch.
+const reservedOps = 4 + 10 + 3
 
 // Totals summarizes the lines that an import has counted.
 type Totals struct {
@@ -54,19 +60,25 @@ type tally struct {
 	// new paths to it.
 	paths    map[string]struct{}
 	maxPaths int
-	// textBytes is the total length of the keys of byPath and clients.
-	textBytes int
+	tenant   string
+	// space is the number of encoded bytes left in the batch. It keeps an atomic batch within the limit of
+	// every store, and thereby also within limit.BatchOps.
+	space int
 }
 
-func newTally(paths map[string]struct{}, maxPaths int) *tally {
-	return &tally{byPath: make(map[string]int64), clients: make(map[string]struct{}), paths: paths, maxPaths: maxPaths}
+// newTally returns an empty tally for a batch that also holds the operations in position.
+func newTally(tenant string, position []quipu.Op, paths map[string]struct{}, maxPaths int) *tally {
+	t := &tally{byPath: make(map[string]int64), clients: make(map[string]struct{}), paths: paths, maxPaths: maxPaths, tenant: tenant}
+	t.space = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{})
+	t.space -= reservedOps * (opBytes(tenant, nameClientSet, "") + quipu.MaxNameBytes)
+	for _, op := range position {
+		t.space -= opBytes(tenant, op.Name, op.Item)
+	}
+	return t
 }
 
-// hasCapacity reports whether another line fits. Every operation repeats the tenant name.
-func (t *tally) hasCapacity(tenantLen int) bool {
-	ops := len(t.byPath) + len(t.clients)
-	return ops < maxBatchOps && t.textBytes+ops*tenantLen < maxBatchTextBytes
-}
+// hasCapacity reports whether another line fits.
+func (t *tally) hasCapacity() bool { return t.space > 0 }
 
 func (t *tally) addUnparsed() {
 	t.totals.Lines++
@@ -77,17 +89,19 @@ func (t *tally) addRequest(r *request) {
 	t.totals.Lines++
 	t.totals.Requests++
 	t.totals.Bytes += r.bytes
-	t.byStatus[r.status]++
+	if t.byStatus[r.status]++; t.byStatus[r.status] == 1 {
+		t.space -= opBytes(t.tenant, statusPrefix+"999", "")
+	}
 	if r.status >= 400 {
 		t.totals.Errors++
 	}
 	name, numPaths := t.pathCounter(r.path), len(t.byPath)
 	if t.byPath[name]++; len(t.byPath) > numPaths {
-		t.textBytes += len(name)
+		t.space -= opBytes(t.tenant, name, "")
 	}
 	if _, ok := t.clients[r.client]; !ok && quipu.IsValidName(r.client) {
 		t.clients[r.client] = struct{}{}
-		t.textBytes += len(r.client)
+		t.space -= opBytes(t.tenant, nameClientSet, r.client)
 	}
 }
 
