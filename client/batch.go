@@ -29,7 +29,8 @@ func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 
 // Batch runs up to [MaxBatchOps] operations in order. They succeed or fail independently, so the
 // caller must check each result. A result accounts for all of the client's attempts. Batch returns an
-// error only if the whole call failed, and the error's outcome then applies to every operation.
+// error only if the whole call failed, and the error's outcome then applies to every operation. With a
+// table store, the order holds within each tenant, and other calls may interleave with a large batch.
 //
 // The supported kinds are KindGet, KindAdd, KindSet, KindReset, KindDelete, KindExpire, KindAddItem
 // and KindRemoveItem.
@@ -46,7 +47,8 @@ func (c *Client) Batch(ctx context.Context, ops []quipu.Op) ([]quipu.Result, err
 
 // Atomic is like [Client.Batch], but applies either all operations or none. If an operation is
 // rejected, Atomic returns its error, and the results show which operation it was. If any write has an
-// explicit request ID, all writes must have one.
+// explicit request ID, all writes must have one. With a table store, the operations must be in one
+// tenant ([quipu.ErrUnsupported]) and fit in 512 KiB ([quipu.ErrTooLarge]).
 func (c *Client) Atomic(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
 	results, err := c.batch(ctx, ops, true)
 	if opErr := (*opError)(nil); errors.As(err, &opErr) {

@@ -255,8 +255,13 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 }
 
 // updateItems applies one operation of the given kind per item, and returns how many changed the set.
-func (c *Client) updateItems(ctx context.Context, kind quipu.Kind, set string, items []string) (int, error) {
-	changed := 0
+// An error that follows a change has an unknown outcome.
+func (c *Client) updateItems(ctx context.Context, kind quipu.Kind, set string, items []string) (changed int, err error) {
+	defer func() {
+		if err != nil && changed > 0 && !errors.Is(err, quipu.ErrUnknown) {
+			err = &quipu.Error{Code: quipu.CodeUnknown, Message: "some items were updated, but the rest failed", Cause: err}
+		}
+	}()
 	ops := make([]quipu.Op, 0, min(len(items), MaxBatchOps))
 	for len(items) > 0 {
 		n := 0 // number of items that fit in the next batch
