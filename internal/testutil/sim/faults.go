@@ -77,8 +77,16 @@ var faultKinds = []faultKind{
 	}},
 	{"left-behind", func(s *Sim, n *node) {
 		// Isolate the node until the others truncate their logs. It must then catch up from a snapshot
-		// while it still has batches in flight.
-		s.isolate(n)
+		// while it still has batches in flight. Its outbound routes fail a little later, so that some of
+		// those batches are committed without its knowledge.
+		for _, o := range s.nodes {
+			s.blockRoute(o, n)
+		}
+		s.after(s.between(0, 200*time.Millisecond), func() {
+			if !s.faults.stopped {
+				s.isolate(n)
+			}
+		})
 		s.after(s.cfg.Store.HealthInterval+s.between(time.Second, 4*time.Second), s.heal)
 	}},
 	{"one-way", func(s *Sim, n *node) {

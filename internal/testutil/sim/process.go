@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
@@ -139,7 +140,7 @@ func (p *process) open() {
 		s.fail("%s failed to start without a disk fault: %v", n.name, err)
 		return
 	}
-	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits()})
+	p.pool, err = pool.New(pool.Config{Store: p.store, Background: p, Now: n.now, Limits: newTenantLimits(), Meter: outcomeChecker{p}})
 	if err != nil {
 		s.fail("%s: %v", n.name, err)
 		return
@@ -222,6 +223,22 @@ func (p *process) kill(powerLoss bool) {
 		p.resetConnections()
 	}
 	s.after(0, p.release)
+}
+
+// outcomeChecker is a pool.Meter that checks that a running store learns the results of all of its batches, even
+// after their clients have timed out.
+type outcomeChecker struct{ p *process }
+
+func (outcomeChecker) Append(*store.Batch, int, int) {}
+
+func (c outcomeChecker) Done(b *store.Batch, _, _ int) {
+	if s := c.p.node.sim; b.Code == quipu.CodeUnknown {
+		s.after(0, func() {
+			if !c.p.dead {
+				s.fail("live node %s completed a batch with an unknown outcome", c.p.node.name)
+			}
+		})
+	}
 }
 
 // abortAttempts gives all waiting clients an unknown outcome, as a broken connection would.
