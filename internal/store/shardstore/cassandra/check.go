@@ -49,8 +49,8 @@ func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 	return slices.Concat(found, replicationFindings(cfg, ks, counts), unsafe, warnings, t.tableFindings(ctx)), nil
 }
 
-// requireSafeSettings fails if the settings are unsafe, and logs the lesser problems.
-func (t *Table) requireSafeSettings(ctx context.Context) error {
+// requireUsable fails if the settings are unsafe or the user may not write. It logs the lesser problems.
+func (t *Table) requireUsable(ctx context.Context) error {
 	ks, err := t.readKeyspace(ctx)
 	if err != nil {
 		return err
@@ -61,6 +61,10 @@ func (t *Table) requireSafeSettings(ctx context.Context) error {
 	}
 	for _, warning := range warnings {
 		t.cfg.Logger.Warn("Cassandra configuration needs attention", "problem", warning.Problem, "remedy", warning.Remedy)
+	}
+	// Other errors of the transaction may be temporary.
+	if err := t.tryTransaction(ctx); hasCode(err, gocql.ErrCodeUnauthorized) {
+		return t.diagnose(err)
 	}
 	return ctx.Err() // a canceled probe has verified nothing
 }
@@ -293,9 +297,14 @@ func (t *Table) tableFindings(ctx context.Context) (found findings) {
 				"table %s has read_repair %s, which can copy part of a transaction", qualified, options.readRepair)
 		}
 	}
-	// There is no shard -1, so this transaction changes nothing.
-	if _, err := t.Acquire(ctx, -1, 0, table.Token{}, nil); err != nil {
+	if err := retry(ctx, func() error { return t.tryTransaction(ctx) }); err != nil {
 		found = append(found, t.diagnose(err))
 	}
 	return found
+}
+
+// tryTransaction runs a transaction that changes nothing, because no shard has a negative number.
+func (t *Table) tryTransaction(ctx context.Context) error {
+	_, err := t.Acquire(ctx, -1, 0, table.Token{}, nil)
+	return err
 }

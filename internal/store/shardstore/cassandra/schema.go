@@ -12,6 +12,7 @@ import (
 	"time"
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
+	"github.com/cenkalti/backoff/v5"
 
 	"github.com/quipudb/quipu/internal/store/shardstore/table"
 )
@@ -105,23 +106,32 @@ func Init(ctx context.Context, cfg Config, layout table.Layout) error {
 			return wrap("create a head", err)
 		}
 	}
-	return wrap("store the layout", t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET ready = true WHERE id = 0 IF EXISTS"))
-}
-
-// execIdempotent executes a statement of Init. It retries timeouts, which concurrent calls cause by
-// contending in Paxos.
-func (t *Table) execIdempotent(ctx context.Context, statement string, args ...any) error {
-	return retryTimeouts(func() error { return t.session.Query(t.cql(statement), args...).ExecContext(ctx) })
-}
-
-func retryTimeouts(request func() error) error {
-	const maxAttempts = 10
-	for attempt := 1; ; attempt++ {
-		err := request()
-		if attempt == maxAttempts || !hasCode(err, gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout, gocql.ErrCodeCASWriteUnknown) {
-			return err
-		}
+	if err := t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET ready = true WHERE id = 0 IF EXISTS"); err != nil {
+		return wrap("store the layout", err)
 	}
+	// Unlike a quorum read, a Paxos v2 transaction succeeds if the ring has far fewer servers than replicas.
+	if _, err := t.loadLayout(ctx); err != nil {
+		return t.diagnose(err)
+	}
+	return nil
+}
+
+// execIdempotent executes a statement of Init, with retries.
+func (t *Table) execIdempotent(ctx context.Context, statement string, args ...any) error {
+	return retry(ctx, func() error { return t.session.Query(t.cql(statement), args...).ExecContext(ctx) })
+}
+
+// retry repeats a request after the errors that concurrent calls can cause: a timeout from contention in
+// Paxos, or an invalid request if the coordinator has not received a schema change yet.
+func retry(ctx context.Context, request func() error) error {
+	_, err := backoff.Retry(ctx, func() (none struct{}, err error) {
+		err = request()
+		if !hasCode(err, gocql.ErrCodeWriteTimeout, gocql.ErrCodeReadTimeout, gocql.ErrCodeCASWriteUnknown, gocql.ErrCodeInvalid) {
+			err = backoff.Permanent(err)
+		}
+		return none, err
+	}, backoff.WithMaxTries(6))
+	return err
 }
 
 func hasCode(err error, codes ...int) bool {
@@ -193,7 +203,7 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 	if err != nil {
 		return stored, wrap("store the layout", err)
 	}
-	err = retryTimeouts(func() error {
+	err = retry(ctx, func() error {
 		stored, _, err = t.scanLayout(ctx, t.session.Query(t.cql(selectLayout)).Consistency(t.serial))
 		return err
 	})
@@ -248,7 +258,8 @@ func (t *Table) loadLayout(ctx context.Context) (table.Layout, error) {
 		return table.Layout{}, t.errUninitialized()
 	}
 	layout, ready, err := t.scanLayout(ctx, t.session.Query(t.cql(selectLayout)))
-	if errors.Is(err, gocql.ErrNotFound) || err == nil && !ready {
+	// The request is invalid if the table is listed, but its creation has not finished.
+	if errors.Is(err, gocql.ErrNotFound) || hasCode(err, gocql.ErrCodeInvalid) || err == nil && !ready {
 		err = t.errUninitialized()
 	}
 	return layout, err

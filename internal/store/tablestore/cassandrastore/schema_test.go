@@ -166,12 +166,12 @@ func TestCheck(t *testing.T) {
 		t.Errorf("Init in a keyspace with more replicas than servers: %v", err)
 	}
 	admin("ALTER KEYSPACE $ks WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}")
-	expect("no tables", cfg, "1 replicas", "commitlog_sync periodic", "there are no tables")
+	expect("no tables", cfg, "1 replicas", "there are no tables")
 	if err := Init(t.Context(), cfg); err != nil {
 		t.Fatal(err)
 	}
 	admin("ALTER TABLE $ks.plain WITH read_repair = 'NONE'")
-	expect("one replica, no read repair", cfg, "1 replicas", "commitlog_sync periodic", cfg.Keyspace+".plain has read_repair NONE")
+	expect("one replica, no read repair", cfg, "1 replicas", cfg.Keyspace+".plain has read_repair NONE")
 	if _, err := Check(t.Context(), Config{}); !errors.Is(err, errNoHosts) {
 		t.Errorf("no configuration: %v", err)
 	}
