@@ -62,8 +62,9 @@ type cleaner struct {
 // database by pausing between calls. Garbage is deleted after one to two grace periods, so the calls must continue
 // while the shard is idle. If nothing is due, only the first call does I/O. A former owner may call Clean safely.
 //
-// flushed is a result of Flush that has been committed in the shard's head. now is the database's time in Unix
-// milliseconds. It must have been read after that commit, because the grace period starts at now.
+// flushed is the timestamp of a record that is committed as flushed in the shard's head. now is the database's time
+// in Unix milliseconds. It must have been read after that commit, because the grace period starts at now. The time of
+// the last record is not suitable, because it jumps after an outage.
 func (s *Store) Clean(ctx context.Context, flushed, now int64) (more bool, err error) {
 	c := &s.cleaner
 	c.mu.Lock()
@@ -101,6 +102,9 @@ func (s *Store) cleanStep(ctx context.Context, flushed, now int64) (err error) {
 		}
 		if err != nil {
 			return err
+		}
+		if c.Row != nil {
+			break // a large partition is read at one page per step
 		}
 	}
 	return s.saveProgress(ctx, now)

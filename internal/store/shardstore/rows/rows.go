@@ -204,6 +204,9 @@ func (s *Store) Apply(c *Changes) {
 		l.set(dropKey(c.Timestamp, r), entry{value: []byte{tagValue}, timestamp: c.Timestamp})
 	}
 	for _, r := range c.Dropped {
+		if bytes.Compare(r.Start, r.End) >= 0 {
+			continue // r.Start may be a live key
+		}
 		addDropTask(r)
 		// Deleting the range leaves a tombstone in each bucket. A marker next to it makes the purge merge that
 		// tombstone with its neighbors, and until then limits the number of tombstones in a page.
@@ -214,7 +217,7 @@ func (s *Store) Apply(c *Changes) {
 		if r.End[0] == family {
 			r.End = sliceOf(r.End).start() // only whole slices are dropped
 		}
-		if bytes.Compare(r.End, s.expired[family]) > 0 {
+		if bytes.Compare(r.End, maxKey(r.Start, s.expired[family])) > 0 {
 			s.expired[family] = bytes.Clone(r.End)
 			addDropTask(r)
 		}
