@@ -1,7 +1,6 @@
 package ledger
 
 import (
-	"fmt"
 	"math"
 	"math/bits"
 
@@ -13,7 +12,7 @@ import (
 
 // This file applies log entries. Each layer calls the next:
 //
-//   - Apply advances log time and dispatches on the type of the log entry.
+//   - apply advances log time and dispatches on the type of the log entry.
 //   - applyBatch uses the sequence number to skip duplicate and out-of-order batches.
 //   - applyRecords loops over the batch. Groups and adds without options have their own paths.
 //   - applyOnce uses the request ID to skip a retried operation.
@@ -22,82 +21,62 @@ import (
 // A parameter named hash is the store.Hash of the tenant and name. A hint is a guess at a name's cache
 // index, which saves a hash table lookup if it is right.
 
-// diskError is the panic value that aborts an operation after a failed read. Apply and readAll recover
-// it and return the error.
-type diskError struct{ err error }
+// machine is the deterministic state machine. It implements the semantics of entries and operations, and
+// owns the metadata. It reaches all other state through the cache. Ledger.mu guards it.
+type machine struct {
+	meta      meta
+	cache     *cache
+	checksums *checksumRing             // nil unless replicas compare their checksums
+	maxNames  func(tenant string) int64 // MaxNames of the batch being applied
 
-// Apply applies the next log entry. For a batch whose status is store.Applied or store.Duplicate, it
-// fills e.Batch.Results in record order. The results of a duplicate are empty if they are no longer
-// cached.
-//
-// The process should exit after an error. If a disk read failed, the entry may be partly applied in
-// memory. The ledger then fails all further operations, so the partial state reaches neither the disk
-// nor a reader.
-func (l *Ledger) Apply(e *Entry) (status store.ApplyStatus, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.checkUsable(); err != nil {
-		return 0, err
-	}
-	if e.Index != l.meta.index+1 {
-		return 0, fmt.Errorf("entry %d is out of order: applied index is %d", e.Index, l.meta.index)
-	}
-	defer func() {
-		if p := recover(); p != nil {
-			d, ok := p.(diskError)
-			if !ok {
-				// A caller such as net/http may recover the panic, so disable the ledger first.
-				l.applyErr = fmt.Errorf("panic while applying entry %d: %v", e.Index, p)
-				panic(p)
-			}
-			err = fmt.Errorf("read the state for entry %d: %w", e.Index, d.err)
-			l.applyErr = err
-		}
-	}()
-
-	// Reject an unsupported version before changing any state.
-	if e.Type == EntryVersion && e.Version > MaxVersion {
-		return 0, fmt.Errorf("entry %d: %w", e.Index, errVersion)
-	}
-	l.meta.index, l.meta.term = e.Index, e.Term
-	if e.Type == EntrySettings {
-		l.meta.settings = e.Settings
-	}
-	l.advanceTime(e.Timestamp)
-	status = store.Applied
-	switch e.Type {
-	case EntryBegin:
-		status = l.beginIncarnation(e)
-	case EntryMembers:
-		if l.meta.allows(&e.Change) {
-			l.meta.applyChange(&e.Change, e.ConfState)
-		}
-	case EntryNewCluster:
-		l.resetCluster()
-	case EntryVersion:
-		l.meta.version = max(l.meta.version, e.Version)
-	case EntryRewind:
-		l.rewindTime(e.Rewind)
-	case EntryBatch:
-		status = l.applyBatch(e)
-	}
-	l.checksums.record(l.meta.index, l.meta.checksum)
-	l.evict()
-	l.updateBackpressure()
-	l.updateNextExpiry()
-	return status, nil
+	// Prefetching.
+	prefetchSink uint64                // keeps the compiler from removing prefetch loads
+	hints        [prefetchWidth]uint32 // likely cache indexes of the prefetched records' names
+	hint         uint32                // the hint for the record being applied
 }
 
-// One eviction pass scans at most evictScanBase cache entries, plus evictScanPerInsert for each name
-// cached since the previous pass.
-const (
-	evictScanBase      = 1 << 14
-	evictScanPerInsert = 4
-)
+// apply applies the next log entry. It panics with a storageError if it cannot read the storage.
+func (sm *machine) apply(e *Entry) store.ApplyStatus {
+	sm.meta.index, sm.meta.term = e.Index, e.Term
+	if e.Type == EntrySettings {
+		sm.meta.settings = e.Settings
+	}
+	sm.advanceTime(e.Timestamp)
+	status := store.Applied
+	switch e.Type {
+	case EntryBegin:
+		status = sm.beginIncarnation(e)
+	case EntryMembers:
+		if sm.meta.allows(&e.Change) {
+			sm.meta.applyChange(&e.Change, e.ConfState)
+		}
+	case EntryNewCluster:
+		sm.resetCluster()
+	case EntryVersion:
+		sm.meta.version = max(sm.meta.version, e.Version)
+	case EntryRewind:
+		sm.rewindTime(e.Rewind)
+	case EntryBatch:
+		status = sm.applyBatch(e)
+	}
+	if sm.checksums != nil {
+		sm.checksums.record(sm.meta.index, sm.meta.checksum)
+	}
+	return status
+}
+
+// read executes read-only operations without a log entry. Their data must be cached.
+func (sm *machine) read(now int64, ops []quipu.Op, results []quipu.Result) {
+	now = max(now-sm.meta.rewind, sm.meta.time)
+	for i := range ops {
+		results[i] = sm.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
+		results[i].Now = now
+	}
+}
 
 // advanceTime advances log time, the request ID horizon and the generation of opaque keys.
-func (l *Ledger) advanceTime(timestamp int64) {
-	m := &l.meta
+func (sm *machine) advanceTime(timestamp int64) {
+	m := &sm.meta
 	before := m.time
 	m.time = max(m.time, timestamp-m.rewind)
 	m.horizon = max(m.horizon, m.time-m.settings.RetentionMs)
@@ -119,46 +98,46 @@ func (l *Ledger) advanceTime(timestamp int64) {
 
 // beginIncarnation starts an incarnation and ends the node's previous one. It also deletes
 // incarnations that ended before the horizon. It tolerates duplicate entries.
-func (l *Ledger) beginIncarnation(e *Entry) store.ApplyStatus {
-	if inc := l.meta.incarnations[e.Incarnation]; inc != nil {
+func (sm *machine) beginIncarnation(e *Entry) store.ApplyStatus {
+	if inc := sm.meta.incarnations[e.Incarnation]; inc != nil {
 		if inc.ended {
 			return store.Fenced
 		}
 		return store.Duplicate
 	}
-	if e.Member.ID != 0 && !l.meta.register(e) {
+	if e.Member.ID != 0 && !sm.meta.register(e) {
 		return store.Fenced
 	}
-	for id, inc := range l.meta.incarnations {
+	for id, inc := range sm.meta.incarnations {
 		switch {
 		case inc.node == e.Node && !inc.ended:
-			l.endIncarnation(inc)
-		case inc.ended && inc.endedAt <= l.meta.horizon:
-			delete(l.meta.incarnations, id)
+			sm.endIncarnation(inc)
+		case inc.ended && inc.endedAt <= sm.meta.horizon:
+			delete(sm.meta.incarnations, id)
 		}
 	}
-	l.meta.incarnations[e.Incarnation] = &incarnation{id: e.Incarnation, node: e.Node, index: e.Index}
+	sm.meta.incarnations[e.Incarnation] = &incarnation{id: e.Incarnation, node: e.Node, index: e.Index}
 	return store.Applied
 }
 
 // resetCluster ends all incarnations and clears the membership. It keeps names and request IDs.
-func (l *Ledger) resetCluster() {
-	for _, inc := range l.meta.incarnations {
-		l.endIncarnation(inc)
+func (sm *machine) resetCluster() {
+	for _, inc := range sm.meta.incarnations {
+		sm.endIncarnation(inc)
 	}
-	l.meta.membership = membership{}
+	sm.meta.membership = membership{}
 }
 
 // endIncarnation marks inc as ended and discards its cached results.
-func (l *Ledger) endIncarnation(inc *incarnation) {
-	inc.ended, inc.endedAt = true, l.meta.time
+func (sm *machine) endIncarnation(inc *incarnation) {
+	inc.ended, inc.endedAt = true, sm.meta.time
 	inc.resultCache = [store.MaxCachedResults]cachedResults{}
-	l.current.endedIncarnations = append(l.current.endedIncarnations, inc.id)
+	sm.cache.current.endedIncarnations = append(sm.cache.current.endedIncarnations, inc.id)
 }
 
 // applyBatch applies a batch if it has the next sequence number of a running incarnation.
-func (l *Ledger) applyBatch(e *Entry) store.ApplyStatus {
-	inc := l.meta.incarnations[e.Incarnation]
+func (sm *machine) applyBatch(e *Entry) store.ApplyStatus {
+	inc := sm.meta.incarnations[e.Incarnation]
 	b := e.Batch
 	switch {
 	case inc == nil:
@@ -174,9 +153,9 @@ func (l *Ledger) applyBatch(e *Entry) store.ApplyStatus {
 	case e.Sequence > inc.lastSequence+1:
 		return store.Gap
 	}
-	l.applyRecords(b)
+	sm.applyRecords(b)
 	inc.lastSequence = e.Sequence
-	inc.cacheResults(e.Sequence, b.Results, l.generation)
+	inc.cacheResults(e.Sequence, b.Results, sm.cache.generation)
 	return store.Applied
 }
 
@@ -187,9 +166,9 @@ const prefetchWidth = 32
 const noHint = ^uint32(0)
 
 // applyRecords applies the batch's records in order and fills b.Results.
-func (l *Ledger) applyRecords(b *store.Batch) {
-	l.maxNames = b.MaxNames
-	defer func() { l.maxNames = nil }()
+func (sm *machine) applyRecords(b *store.Batch) {
+	sm.maxNames = b.MaxNames
+	defer func() { sm.maxNames = nil }()
 	n := len(b.Records)
 	if cap(b.Results) < n {
 		b.Results = make([]store.RecordResult, n)
@@ -200,15 +179,15 @@ func (l *Ledger) applyRecords(b *store.Batch) {
 	for i := 0; i < n; {
 		if i >= end {
 			first, end = i, min(i+prefetchWidth, n)
-			l.prefetch(b.Records[first:end])
+			sm.prefetch(b.Records[first:end])
 		}
-		l.hint = l.hints[i-first]
+		sm.hint = sm.hints[i-first]
 		if len(groups) > 0 && groups[0].First == i {
 			g := &groups[0]
 			groups = groups[1:]
-			l.applyGroup(g, b.Records[i:i+g.Count], b.Results[i:i+g.Count])
+			sm.applyGroup(g, b.Records[i:i+g.Count], b.Results[i:i+g.Count])
 			for j := i; j < i+g.Count; j++ {
-				l.updateChecksum(&b.Records[j], &b.Results[j])
+				sm.updateChecksum(&b.Records[j], &b.Results[j])
 			}
 			i += g.Count
 			continue
@@ -216,53 +195,53 @@ func (l *Ledger) applyRecords(b *store.Batch) {
 		b.Results[i] = store.RecordResult{}
 		r := &b.Records[i]
 		switch {
-		case l.tryFastAdd(r, &b.Results[i]):
+		case sm.tryFastAdd(r, &b.Results[i]):
 			// The fast path applied the record.
 		case r.Ops > 1:
-			l.applyCoalesced(r, &b.Results[i])
+			sm.applyCoalesced(r, &b.Results[i])
 		default:
-			l.meta.opNumber++
+			sm.meta.opNumber++
 			if r.Op.Options == nil {
-				b.Results[i].Result = l.applyOp(&r.Op, r.Hash)
+				b.Results[i].Result = sm.applyOp(&r.Op, r.Hash)
 			} else {
-				b.Results[i].Result = l.applyOnce(&r.Op, r.Hash)
+				b.Results[i].Result = sm.applyOnce(&r.Op, r.Hash)
 			}
 		}
-		l.updateChecksum(r, &b.Results[i])
+		sm.updateChecksum(r, &b.Results[i])
 		i++
 	}
 }
 
 // prefetch loads the memory that the records' lookups need into the CPU cache. It reads all hash table
 // slots first and all cache entries second, so that the CPU cache misses overlap. It stores each
-// name's likely cache index in l.hints.
-func (l *Ledger) prefetch(records []store.Record) {
+// name's likely cache index in sm.hints.
+func (sm *machine) prefetch(records []store.Record) {
 	for i := range records {
-		l.hints[i] = noHint
-		if h := records[i].Hint; h != 0 && l.cache.entries.has(h-1) {
-			l.hints[i] = h - 1 // from Resident or LoadBatch; may be out of date
-		} else if index, ok := l.cache.candidate(records[i].Hash); ok {
-			l.hints[i] = index
+		sm.hints[i] = noHint
+		if h := records[i].Hint; h != 0 && sm.cache.names.entries.has(h-1) {
+			sm.hints[i] = h - 1 // from Resident or LoadBatch; may be out of date
+		} else if index, ok := sm.cache.names.candidate(records[i].Hash); ok {
+			sm.hints[i] = index
 		}
 	}
 	sink := uint64(0)
-	for i, index := range l.hints[:len(records)] {
+	for i, index := range sm.hints[:len(records)] {
 		if index != noHint {
-			sink ^= l.cache.entry(index).hash
+			sink ^= sm.cache.names.entry(index).hash
 		}
 		if o := records[i].Op.Options; o != nil && !o.ID.IsZero() {
-			sink ^= l.current.ids.prefetch(idHash(&o.ID, records[i].Hash))
+			sink ^= sm.cache.current.ids.prefetch(idHash(&o.ID, records[i].Hash))
 		}
 	}
-	l.prefetchSink = sink
+	sm.prefetchSink = sink
 }
 
 // updateChecksum mixes a record's operation number, name, result code and value into the running
 // checksum. From version 2 on, it also covers the tenant name, revision and expiry.
-func (l *Ledger) updateChecksum(r *store.Record, res *store.RecordResult) {
+func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
 	const multiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 	h := xxhash.Sum64String(r.Op.Name)
-	if l.meta.version >= 2 {
+	if sm.meta.version >= 2 {
 		if r.Op.Tenant != quipu.DefaultTenant {
 			h ^= bits.RotateLeft64(xxhash.Sum64String(r.Op.Tenant), 17)
 		}
@@ -270,34 +249,34 @@ func (l *Ledger) updateChecksum(r *store.Record, res *store.RecordResult) {
 	}
 	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
 	h = bits.RotateLeft64(h*multiplier, 31) ^ uint64(res.Value)
-	l.meta.checksum = bits.RotateLeft64((l.meta.checksum^h)*multiplier, 29) + l.meta.opNumber
+	sm.meta.checksum = bits.RotateLeft64((sm.meta.checksum^h)*multiplier, 29) + sm.meta.opNumber
 }
 
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
-func (l *Ledger) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
+func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 	id := op.ID()
 	if id.IsZero() {
-		return l.applyOp(op, hash)
+		return sm.applyOp(op, hash)
 	}
-	if l.isIDExpired(op) {
-		return l.reject(op, hash, quipu.CodeIDExpired)
+	if sm.isIDExpired(op) {
+		return sm.reject(op, hash, quipu.CodeIDExpired)
 	}
-	if stored := l.lookupID(op, hash); stored != nil {
-		if !l.isSameOp(op, stored) {
-			return l.reject(op, hash, quipu.CodeIDReused)
+	if stored := sm.cache.lookupID(op, hash); stored != nil {
+		if !sm.isSameOp(op, stored) {
+			return sm.reject(op, hash, quipu.CodeIDReused)
 		}
 		res := stored.Result
 		res.Replayed = true
 		return res
 	}
-	if id.IsUUIDv7 && id.Time() > l.meta.time+l.meta.settings.MaxClockSkewMs {
-		return l.reject(op, hash, quipu.CodeIDAhead)
+	if id.IsUUIDv7 && id.Time() > sm.meta.time+sm.meta.settings.MaxClockSkewMs {
+		return sm.reject(op, hash, quipu.CodeIDAhead)
 	}
-	res := l.applyOp(op, hash)
+	res := sm.applyOp(op, hash)
 	if res.Code == quipu.CodeOK {
 		receipt := store.NewReceipt(op, res)
-		l.recordID(op, hash, &receipt)
+		sm.recordID(op, hash, &receipt)
 	}
 	return res
 }
@@ -311,119 +290,93 @@ type nameView struct {
 	exists bool
 }
 
-// lookup returns the state of a name. It reads the disk on a cache miss.
-func (l *Ledger) lookup(tenantName, name string, hash uint64) nameView {
-	t, err := l.readTenant(tenantName)
-	if err != nil {
-		panic(diskError{err})
-	}
-	if t == nil || l.isDropped(t) {
+// lookup returns the state of a name. It reads the storage on a cache miss.
+func (sm *machine) lookup(tenantName, name string, hash uint64) nameView {
+	t := sm.cache.tenant(tenantName)
+	if t == nil || sm.meta.isDropped(t) {
 		return nameView{}
 	}
-	ownerIndex, ok := l.cache.owner(t)
-	index := l.hint
-	if !ok || index == noHint || !l.cache.matches(index, hash, ownerIndex, name) {
-		index, ok = l.cache.find(hash, ownerIndex, name)
-	}
-	if !ok {
-		var s nameState
-		if !l.isFullyCached(t) {
-			if s, err = l.readName(t.keyspace, name); err != nil {
-				panic(diskError{err})
-			}
-			l.stats.cacheMisses++
-		}
-		index = l.cacheName(hash, t, name, s)
-	}
-	return l.viewOf(t, index)
+	return sm.viewOf(t, sm.cache.name(t, name, hash, sm.hint))
 }
 
-func (l *Ledger) viewOf(t *tenant, index uint32) nameView {
-	e := l.cache.entry(index)
+func (sm *machine) viewOf(t *tenant, index uint32) nameView {
+	e := sm.cache.names.entry(index)
 	e.flags |= entryReferenced
 	v := nameView{tenant: t, index: index, entry: e}
-	if e.kind != quipu.KindNone && !l.isExpired(l.cache.expireAt(e)) {
-		v.nameState, v.exists = l.cache.state(e), true
+	if e.kind != quipu.KindNone && !sm.meta.isExpired(sm.cache.names.expireAt(e)) {
+		v.nameState, v.exists = sm.cache.names.state(e), true
 	}
 	return v
 }
 
-func (l *Ledger) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt <= l.meta.time }
-
-// isDropped reports whether dropAll has dropped the tenant's keyspace, and the tenant has not been
-// written to since. Such a tenant has no names, whatever its nameCount says.
-func (l *Ledger) isDropped(t *tenant) bool {
-	return !t.reserved && t.keyspace < l.meta.firstLiveKeyspace
-}
-
 // lastRemoval returns the number of the last operation that removed one of the tenant's names.
-func (l *Ledger) lastRemoval(t *tenant) uint64 {
-	if l.isDropped(t) {
-		return max(t.lastRemoval, l.meta.lastDropAll)
+func (sm *machine) lastRemoval(t *tenant) uint64 {
+	if sm.meta.isDropped(t) {
+		return max(t.lastRemoval, sm.meta.lastDropAll)
 	}
 	return t.lastRemoval
 }
 
 // prepareWrite creates the name's tenant and cache entry if needed, and removes an expired value.
-func (l *Ledger) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView {
-	t := l.writableTenant(op.Tenant)
+func (sm *machine) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView {
+	t := sm.writableTenant(op.Tenant)
 	if v.entry == nil {
-		v = l.lookup(op.Tenant, op.Name, hash)
+		v = sm.lookup(op.Tenant, op.Name, hash)
 	}
 	if v.entry.kind != quipu.KindNone && !v.exists {
-		l.removeName(t, v.index)
+		sm.removeName(t, v.index)
 	}
 	v.tenant = t
 	return v
 }
 
 // removeName deletes a name. Its cache entry remains and records the absence.
-func (l *Ledger) removeName(t *tenant, index uint32) {
-	e := l.markDirty(index)
+func (sm *machine) removeName(t *tenant, index uint32) {
+	e := sm.cache.markDirty(index)
 	if e.kind == quipu.KindItems {
-		l.dropSet(l.setOf(e))
-		l.current.removals += e.value
+		sm.cache.dropSet(sm.cache.setOf(e))
+		sm.cache.current.removals += e.value
 	}
-	l.current.removals++
-	l.setExpiry(index, 0)
-	l.cache.setState(e, nameState{})
-	l.markTenantDirty(t)
+	sm.cache.current.removals++
+	sm.cache.setExpiry(index, 0)
+	sm.cache.names.setState(e, nameState{})
+	sm.cache.markTenantDirty(t)
 	t.nameCount--
-	t.lastRemoval = l.meta.opNumber
+	t.lastRemoval = sm.meta.opNumber
 	if !t.reserved {
-		l.addUserNames(-1)
+		sm.addUserNames(-1)
 	}
-	l.trackNameChange(e)
+	sm.cache.trackNameChange(e)
 }
 
 // createName turns the cache entry of an absent name into an empty counter or item set.
-func (l *Ledger) createName(t *tenant, index uint32, kind quipu.NameKind) *cacheEntry {
-	e := l.markDirty(index)
+func (sm *machine) createName(t *tenant, index uint32, kind quipu.NameKind) *cacheEntry {
+	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
 	if kind == quipu.KindItems {
-		l.meta.lastSetID++
-		s.set = l.meta.lastSetID
+		sm.meta.lastSetID++
+		s.set = sm.meta.lastSetID
 	}
-	l.cache.setState(e, s)
-	l.markTenantDirty(t)
+	sm.cache.names.setState(e, s)
+	sm.cache.markTenantDirty(t)
 	t.nameCount++
 	if !t.reserved {
-		l.addUserNames(1)
+		sm.addUserNames(1)
 	}
-	l.trackNameChange(e)
+	sm.cache.trackNameChange(e)
 	return e
 }
 
-func (l *Ledger) addUserNames(n int64) {
-	l.meta.userNames += n
-	if l.undoEnabled {
-		l.undoLog = append(l.undoLog, func() { l.meta.userNames -= n })
+func (sm *machine) addUserNames(n int64) {
+	sm.meta.userNames += n
+	if sm.cache.undoEnabled {
+		sm.cache.undoLog = append(sm.cache.undoLog, func() { sm.meta.userNames -= n })
 	}
 }
 
 // currentResult returns a result that describes the name's current state.
-func (l *Ledger) currentResult(v *nameView) quipu.Result {
-	res := quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber}
+func (sm *machine) currentResult(v *nameView) quipu.Result {
+	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
 	if v.exists {
 		res.Existed = true
 		res.Kind = v.kind
@@ -435,14 +388,14 @@ func (l *Ledger) currentResult(v *nameView) quipu.Result {
 }
 
 // reject returns a result with the given code and the current state of the operation's name.
-func (l *Ledger) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
-	v := l.lookup(op.Tenant, op.Name, hash)
-	res := l.currentResult(&v)
+func (sm *machine) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
+	v := sm.lookup(op.Tenant, op.Name, hash)
+	res := sm.currentResult(&v)
 	res.Code = code
 	return res
 }
 
-func (l *Ledger) meetsPrecondition(v *nameView, tenantName string, p quipu.Precondition) bool {
+func (sm *machine) meetsPrecondition(v *nameView, tenantName string, p quipu.Precondition) bool {
 	switch p.Kind {
 	case quipu.IfRevision:
 		return v.exists && v.revision == p.Revision
@@ -455,11 +408,8 @@ func (l *Ledger) meetsPrecondition(v *nameView, tenantName string, p quipu.Preco
 		if p.Revision == 0 {
 			return true
 		}
-		t, err := l.readTenant(tenantName)
-		if err != nil {
-			panic(diskError{err})
-		}
-		return t == nil || l.lastRemoval(t) <= p.Revision
+		t := sm.cache.tenant(tenantName)
+		return t == nil || sm.lastRemoval(t) <= p.Revision
 	default:
 		return true
 	}
@@ -482,23 +432,23 @@ func requiredKind(op *quipu.Op) quipu.NameKind {
 
 var noOptions quipu.Options
 
-// applyOp applies op as operation l.meta.opNumber. It ignores the request ID.
-func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
+// applyOp applies op as operation sm.meta.opNumber. It ignores the request ID.
+func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	opts := op.Options
 	if opts == nil {
 		opts = &noOptions
 	}
 	switch op.Kind {
 	case quipu.KindDropTenant:
-		return l.dropTenant(op.Tenant)
+		return sm.dropTenant(op.Tenant)
 	case quipu.KindDropAll:
-		return l.dropAll()
+		return sm.dropAll()
 	case quipu.KindImportID:
-		return quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber} // applyOnce records the ID
+		return quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber} // applyOnce records the ID
 	}
-	view := l.lookup(op.Tenant, op.Name, hash)
-	res := l.currentResult(&view)
-	if opts.If.Kind != quipu.IfAlways && !l.meetsPrecondition(&view, op.Tenant, opts.If) {
+	view := sm.lookup(op.Tenant, op.Name, hash)
+	res := sm.currentResult(&view)
+	if opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(&view, op.Tenant, opts.If) {
 		res.Code = quipu.CodePrecondition
 		return res
 	}
@@ -508,7 +458,7 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			return res
 		}
 	}
-	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && l.exceedsMaxNames(op.Tenant, &view) {
+	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && sm.exceedsMaxNames(op.Tenant, &view) {
 		res.Code = quipu.CodeTooManyNames
 		return res
 	}
@@ -516,7 +466,7 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		// res already holds the result.
 	case quipu.KindHasItem:
-		res.Changed = view.exists && l.hasItem(setKey{view.tenant.keyspace, view.set}, op.Item)
+		res.Changed = view.exists && sm.cache.hasItem(setKey{view.tenant.keyspace, view.set}, op.Item)
 	case quipu.KindAdd:
 		value, code := addWithinBounds(view.value, op.Value, opts)
 		if code != quipu.CodeOK {
@@ -524,38 +474,38 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			return res
 		}
 		res.Delta = store.ClampedDelta(view.value, value)
-		l.writeCounter(op, hash, view, opts, &res, value)
+		sm.writeCounter(op, hash, view, opts, &res, value)
 	case quipu.KindSet:
 		if view.exists && view.kind == quipu.KindItems {
-			l.removeName(view.tenant, view.index)
+			sm.removeName(view.tenant, view.index)
 			view.exists, view.nameState = false, nameState{}
 			res.Old = 0
 		}
-		l.writeCounter(op, hash, view, opts, &res, op.Value)
+		sm.writeCounter(op, hash, view, opts, &res, op.Value)
 	case quipu.KindReset:
 		if view.exists {
-			l.writeCounter(op, hash, view, opts, &res, 0)
+			sm.writeCounter(op, hash, view, opts, &res, 0)
 		} else {
-			l.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
+			sm.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
 		}
 	case quipu.KindDelete:
-		view = l.prepareWrite(op, hash, view)
+		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
-			l.removeName(view.tenant, view.index)
-			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, l.meta.opNumber
+			sm.removeName(view.tenant, view.index)
+			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, sm.meta.opNumber
 		}
 	case quipu.KindAddItem:
-		l.addItem(op, l.prepareWrite(op, hash, view), &res)
+		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
 	case quipu.KindRemoveItem:
-		l.removeItem(op, l.prepareWrite(op, hash, view), &res)
+		sm.removeItem(op, sm.prepareWrite(op, hash, view), &res)
 	case quipu.KindExpire:
-		view = l.prepareWrite(op, hash, view)
+		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
-			l.applyExpire(view, opts, &res)
+			sm.applyExpire(view, opts, &res)
 		}
 	case quipu.KindSweep:
 		if view.entry != nil && view.entry.kind != quipu.KindNone && !view.exists { // stored but expired
-			l.removeName(view.tenant, view.index)
+			sm.removeName(view.tenant, view.index)
 			res.Changed = true
 		}
 	default:
@@ -565,48 +515,48 @@ func (l *Ledger) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (l *Ledger) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value int64) {
-	v = l.prepareWrite(op, hash, v)
+func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value int64) {
+	v = sm.prepareWrite(op, hash, v)
 	var e *cacheEntry
 	if v.exists {
-		e = l.markDirty(v.index)
+		e = sm.cache.markDirty(v.index)
 	} else {
-		e = l.createName(v.tenant, v.index, quipu.KindCounter)
+		e = sm.createName(v.tenant, v.index, quipu.KindCounter)
 	}
-	e.value, e.revision = value, l.meta.opNumber
+	e.value, e.revision = value, sm.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
-		if expireAt, update := l.newExpiry(o.Expiry, l.cache.expireAt(e)); update {
-			l.setExpiry(v.index, expireAt)
+		if expireAt, update := sm.newExpiry(o.Expiry, sm.cache.names.expireAt(e)); update {
+			sm.cache.setExpiry(v.index, expireAt)
 		}
 	}
 	res.Kind = quipu.KindCounter
 	res.Value = value
-	res.Revision = l.meta.opNumber
-	res.ExpireAt = l.cache.expireAt(e)
-	if l.isExpired(res.ExpireAt) {
-		l.removeName(v.tenant, v.index)
+	res.Revision = sm.meta.opNumber
+	res.ExpireAt = sm.cache.names.expireAt(e)
+	if sm.meta.isExpired(res.ExpireAt) {
+		sm.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
-func (l *Ledger) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) {
-	expireAt, update := l.newExpiry(o.Expiry, v.expireAt)
+func (sm *machine) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) {
+	expireAt, update := sm.newExpiry(o.Expiry, v.expireAt)
 	if !update || o.Expiry.Mode == quipu.ExpiryRemove && v.expireAt == 0 {
 		return
 	}
-	e := l.markDirty(v.index)
-	l.setExpiry(v.index, expireAt)
-	e.revision = l.meta.opNumber
-	res.Changed, res.Revision, res.ExpireAt = true, l.meta.opNumber, expireAt
-	if l.isExpired(expireAt) {
-		l.removeName(v.tenant, v.index)
+	e := sm.cache.markDirty(v.index)
+	sm.cache.setExpiry(v.index, expireAt)
+	e.revision = sm.meta.opNumber
+	res.Changed, res.Revision, res.ExpireAt = true, sm.meta.opNumber, expireAt
+	if sm.meta.isExpired(expireAt) {
+		sm.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
 }
 
 // newExpiry evaluates x against the current expiry. If update is true, the expiry must be changed to
 // expireAt, where 0 means none.
-func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
+func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update bool) {
 	switch x.Mode {
 	case quipu.ExpiryKeep:
 		return 0, false
@@ -615,8 +565,8 @@ func (l *Ledger) newExpiry(x quipu.Expiry, current int64) (expireAt int64, updat
 	}
 	expireAt = x.Ms
 	if !x.Absolute {
-		expireAt = l.meta.time + x.Ms
-		if x.Ms > 0 && expireAt < l.meta.time { // overflow
+		expireAt = sm.meta.time + x.Ms
+		if x.Ms > 0 && expireAt < sm.meta.time { // overflow
 			expireAt = math.MaxInt64
 		}
 	}
@@ -670,30 +620,30 @@ func saturateOrReject(bound, int64Limit int64, hasBound, saturate bool) (int64, 
 // tryFastAdd is the fast path for the most common record: adds with a single delta and no options. It
 // requires that prefetch found the counter, the counter has no expiry, and no add overflows. Otherwise
 // it changes nothing and returns false. Its result equals that of the general path.
-func (l *Ledger) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
-	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.ExtraRuns) > 0 || l.hint == noHint {
+func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
+	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.ExtraRuns) > 0 || sm.hint == noHint {
 		return false
 	}
-	t := l.cachedTenant(r.Op.Tenant)
-	if t == nil || l.isDropped(t) {
+	t := sm.cache.cachedTenant(r.Op.Tenant)
+	if t == nil || sm.meta.isDropped(t) {
 		return false
 	}
-	ownerIndex, ok := l.cache.owner(t)
-	if !ok || !l.cache.matches(l.hint, r.Hash, ownerIndex, r.Op.Name) {
+	ownerIndex, ok := sm.cache.names.owner(t)
+	if !ok || !sm.cache.names.matches(sm.hint, r.Hash, ownerIndex, r.Op.Name) {
 		return false
 	}
-	e := l.cache.entry(l.hint)
+	e := sm.cache.names.entry(sm.hint)
 	if e.kind != quipu.KindCounter || e.extra != 0 || addsBeforeOverflow(e.value, r.Op.Value, r.Times) != r.Times {
 		return false
 	}
-	first := l.meta.opNumber + 1
-	l.meta.opNumber += uint64(r.Times)
-	e = l.markDirty(l.hint)
+	first := sm.meta.opNumber + 1
+	sm.meta.opNumber += uint64(r.Times)
+	e = sm.cache.markDirty(sm.hint)
 	e.flags |= entryReferenced
 	old := e.value
 	e.value += r.Op.Value * int64(r.Times)
-	e.revision = l.meta.opNumber
-	out.Result = quipu.Result{Existed: true, Kind: quipu.KindCounter, Value: e.value, Old: old, Revision: first, Now: l.meta.time}
+	e.revision = sm.meta.opNumber
+	out.Result = quipu.Result{Existed: true, Kind: quipu.KindCounter, Value: e.value, Old: old, Revision: first, Now: sm.meta.time}
 	if r.Times == 1 {
 		out.Delta = r.Op.Value // coalesced adds share no single Delta
 	}
@@ -701,17 +651,17 @@ func (l *Ledger) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 }
 
 // applyCoalesced applies a record of coalesced adds, one run of equal deltas at a time.
-func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
-	first := l.meta.opNumber + 1
-	l.meta.opNumber = first // side effects are attributed to the first add
-	v := l.lookup(r.Op.Tenant, r.Op.Name, r.Hash)
-	out.Result = l.currentResult(&v)
-	defer func() { l.meta.opNumber = first + uint64(r.Ops) - 1 }()
+func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
+	first := sm.meta.opNumber + 1
+	sm.meta.opNumber = first // side effects are attributed to the first add
+	v := sm.lookup(r.Op.Tenant, r.Op.Name, r.Hash)
+	out.Result = sm.currentResult(&v)
+	defer func() { sm.meta.opNumber = first + uint64(r.Ops) - 1 }()
 	if v.exists && v.kind != quipu.KindCounter {
 		out.Code = quipu.CodeWrongKind
 		return
 	}
-	if l.exceedsMaxNames(r.Op.Tenant, &v) {
+	if sm.exceedsMaxNames(r.Op.Tenant, &v) {
 		out.Code = quipu.CodeTooManyNames
 		return
 	}
@@ -741,15 +691,15 @@ func (l *Ledger) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	if appliedEnd == 0 { // every add overflowed
 		return
 	}
-	v = l.prepareWrite(&r.Op, r.Hash, v)
+	v = sm.prepareWrite(&r.Op, r.Hash, v)
 	var e *cacheEntry
 	if v.exists {
-		e = l.markDirty(v.index)
+		e = sm.cache.markDirty(v.index)
 	} else {
-		e = l.createName(v.tenant, v.index, quipu.KindCounter)
+		e = sm.createName(v.tenant, v.index, quipu.KindCounter)
 	}
 	e.value, e.revision = value, first+uint64(appliedEnd)-1
-	out.Kind, out.Value, out.ExpireAt = quipu.KindCounter, value, l.cache.expireAt(e)
+	out.Kind, out.Value, out.ExpireAt = quipu.KindCounter, value, sm.cache.names.expireAt(e)
 }
 
 // addsBeforeOverflow returns how often delta can be added to value without overflow, up to times. Once
@@ -769,37 +719,127 @@ func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
 }
 
 // dropTenant removes all names of a tenant in constant time.
-func (l *Ledger) dropTenant(name string) quipu.Result {
-	t := l.writableTenant(name)
-	res := quipu.Result{Now: l.meta.time, Revision: l.meta.opNumber, Old: t.nameCount}
-	l.markTenantDirty(t)
+func (sm *machine) dropTenant(name string) quipu.Result {
+	t := sm.writableTenant(name)
+	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: t.nameCount}
+	sm.cache.markTenantDirty(t)
 	if !t.reserved {
-		l.addUserNames(-t.nameCount)
+		sm.addUserNames(-t.nameCount)
 	}
-	l.dropKeyspace(t.keyspace)
+	sm.cache.dropKeyspace(t.keyspace)
 	if t.nameCount > 0 {
-		l.current.removals += manyRemovals
+		sm.cache.current.removals += manyRemovals
 	}
-	t.keyspace = l.newKeyspace(t.reserved)
+	t.keyspace = sm.newKeyspace(t.reserved)
 	t.nameCount = 0
-	t.lastRemoval = l.meta.opNumber
+	t.lastRemoval = sm.meta.opNumber
 	return res
 }
 
 // dropAll removes the names of all non-reserved tenants in constant time, by raising firstLiveKeyspace
 // above their keyspaces. Each tenant gets a new keyspace on its next write.
-func (l *Ledger) dropAll() quipu.Result {
-	m := &l.meta
+func (sm *machine) dropAll() quipu.Result {
+	m := &sm.meta
 	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: m.userNames}
-	if l.undoEnabled {
+	if sm.cache.undoEnabled {
 		keyspace, number, names := m.firstLiveKeyspace, m.lastDropAll, m.userNames
-		l.undoLog = append(l.undoLog, func() { m.firstLiveKeyspace, m.lastDropAll, m.userNames = keyspace, number, names })
+		sm.cache.undoLog = append(sm.cache.undoLog, func() { m.firstLiveKeyspace, m.lastDropAll, m.userNames = keyspace, number, names })
 	}
 	if m.userNames > 0 {
-		l.current.removals += manyRemovals
+		sm.cache.current.removals += manyRemovals
 	}
 	m.firstLiveKeyspace = m.lastKeyspace + 1
 	m.lastDropAll = m.opNumber
 	m.userNames = 0
 	return res
+}
+
+// writableTenant returns the tenant for a write. It creates a missing tenant, and assigns a new
+// keyspace to a tenant that dropAll has dropped.
+func (sm *machine) writableTenant(name string) *tenant {
+	t := sm.cache.tenant(name)
+	switch {
+	case t == nil:
+		// A rollback leaves the new tenant in place, with no names.
+		sm.meta.lastTenantID++
+		t = sm.cache.cacheTenant(name, tenantState{id: sm.meta.lastTenantID, keyspace: sm.newKeyspace(quipu.IsReserved(name))})
+		sm.cache.markTenantDirty(t)
+	case sm.meta.isDropped(t):
+		sm.cache.markTenantDirty(t)
+		t.lastRemoval = sm.lastRemoval(t)
+		t.keyspace, t.nameCount = sm.newKeyspace(t.reserved), 0
+	}
+	return t
+}
+
+func (sm *machine) newKeyspace(reserved bool) uint64 {
+	sm.meta.lastKeyspace++
+	if reserved {
+		return sm.meta.lastKeyspace | reservedKeyspaceBit
+	}
+	return sm.meta.lastKeyspace
+}
+
+func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
+	var e *cacheEntry
+	switch {
+	case !v.exists:
+		e = sm.createName(v.tenant, v.index, quipu.KindItems)
+	case sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item):
+		return
+	default:
+		e = sm.cache.markDirty(v.index)
+	}
+	sm.cache.setItem(sm.cache.setOf(e), op.Item, true)
+	e.value++
+	e.revision = sm.meta.opNumber
+	res.Changed, res.Kind, res.Value, res.Revision = true, quipu.KindItems, e.value, e.revision
+}
+
+func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
+	if !v.exists || !sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item) {
+		return
+	}
+	e := sm.cache.markDirty(v.index)
+	sm.cache.setItem(sm.cache.setOf(e), op.Item, false)
+	sm.cache.current.removals++
+	e.value--
+	e.revision = sm.meta.opNumber
+	res.Changed, res.Value, res.Revision = true, e.value, e.revision
+	if e.value == 0 {
+		sm.removeName(v.tenant, v.index)
+		res.Kind, res.ExpireAt = quipu.KindNone, 0
+	}
+}
+
+// isSameOp reports whether op is the operation that first used the request ID.
+//
+// Receipt.Matches also accepts the fingerprints of migrated IDs, but a member that predates
+// VersionImportID does not. Until the cluster reaches that version, only store.Fingerprint is compared.
+// Otherwise, an item crafted to match a fingerprint could make the members diverge.
+func (sm *machine) isSameOp(op *quipu.Op, r *store.Receipt) bool {
+	if sm.meta.version < VersionImportID {
+		return r.Fingerprint == store.Fingerprint(op)
+	}
+	return r.Matches(op)
+}
+
+// isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is
+// known only for KindImportID, which carries the time of the ID's first use.
+func (sm *machine) isIDExpired(op *quipu.Op) bool {
+	id := op.ID()
+	if !id.IsUUIDv7 && op.Kind == quipu.KindImportID {
+		return store.NewReceipt(op, quipu.Result{}).Result.Now <= sm.meta.time-sm.meta.settings.RetentionMs
+	}
+	return id.IsUUIDv7 && id.Time() <= sm.meta.horizon
+}
+
+// recordID stores the request ID and result of an applied operation.
+func (sm *machine) recordID(op *quipu.Op, hash uint64, r *store.Receipt) {
+	t := sm.writableTenant(op.Tenant)
+	generation := sm.meta.idGeneration
+	if r.Result.Now <= sm.meta.idGenerationStart && op.Kind == quipu.KindImportID {
+		generation-- // the migrated ID was first used before the current generation
+	}
+	sm.cache.addID(op, hash, t.id, generation, r)
 }

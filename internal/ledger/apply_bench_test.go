@@ -14,7 +14,7 @@ func BenchmarkFollowerApply(b *testing.B) {
 	for _, numNames := range []int{10_000, 1_000_000} {
 		b.Run(fmt.Sprint(numNames), func(b *testing.B) {
 			const addsPerBatch = 3000
-			tl := newTestLedger(b, Options{TableBytes: 1 << 30})
+			tl := newTestLedger(b, DiskOptions{TableBytes: 1 << 30})
 			var ops [addsPerBatch]quipu.Op
 			// Create every name before measuring.
 			for i := 0; i < numNames; i += addsPerBatch {

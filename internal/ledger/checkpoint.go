@@ -1,97 +1,83 @@
 package ledger
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"math/bits"
 	"slices"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // This file implements checkpoints. Apply changes only memory, and lists its changes in the current
-// change set. A checkpoint writes them to Pebble as of one log index, while Apply continues:
+// change set. A checkpoint writes them to the storage as of one log index, while Apply continues:
 //
-//  1. freeze sets the change set aside ("freezes" it) and gives Apply a new, empty one.
-//  2. copyFrozen copies the values of the changed names out of the name cache, because the change set
+//  1. cache.freeze sets the change set aside ("freezes" it) and gives Apply a new, empty one.
+//  2. cache.copyFrozen copies the values of the changed names into the WriteSet, because the change set
 //     holds only their cache indexes. If Apply is about to modify a name that has not been copied yet,
 //     markDirty copies it first (copy-on-write).
-//  3. buildSortedKVs adds the other changes and sorts the resulting key-value pairs.
-//  4. checkpointTables writes the pairs and the request IDs to sstables (Pebble's sorted data files).
-//     Pebble ingests these files in one atomic step, which commits the checkpoint.
+//  3. WriteSet.finish adds the other changes.
+//  4. Storage.Write commits the checkpoint.
 //  5. completeCheckpoint marks the cache entries clean, so that they can be evicted.
 //
 // Steps 1, 2 and 5 hold the ledger's lock for short periods. Steps 3 and 4 run without it.
 
-// Checkpoint makes all applied log entries durable and returns the index and term of the last one. It
-// may run concurrently with Apply, but not with another Checkpoint.
+// Checkpoint makes all applied log entries durable with one Storage.Write, and returns the index and term of
+// the last one. Its cost is proportional to the changes since the previous checkpoint. It may run
+// concurrently with all other methods, but not with another Checkpoint.
 //
-// After an error, the previous checkpoint remains valid and no data is lost. The next call is a retry,
-// which covers only the log entries of the failed attempt.
+// After an error, the ledger remains usable and no data is lost. The next call is a retry, which writes the
+// same WriteSet and so covers only the log entries of the failed attempt.
 func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error) {
 	start := time.Now()
-	changes, db, err := l.freeze()
-	if err != nil {
-		return 0, 0, err
-	}
-	defer l.releaseDB()
-
-	l.copyFrozen(changes)
-	changes.buildSortedKVs()
-
-	tables := checkpointTables{ledger: l, format: db.TableFormat()}
-	err = tables.writeState(ctx, &changes.kvs, changes.sortedKVs, changes.rangeDeletes)
-	var idSummaries []idSummary
-	if err == nil {
-		idSummaries, err = tables.writeIDs(ctx, &changes.ids)
-	}
-	if err == nil {
-		err = db.Ingest(ctx, tables.paths)
-	}
-	if err != nil {
-		for _, p := range tables.paths {
-			l.opts.FS.Remove(p)
+	var changes *changeSet
+	l.withMeasuredLock(func() {
+		if err = l.acquireStorage(); err != nil {
+			return
 		}
-		l.checkpointNanos.Store(0) // turns off the gradual slowdown in ShouldThrottle
-		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", changes.index, err)
-	}
-
-	// The checkpoint is now durable.
-	l.completeCheckpoint(changes, idSummaries, time.Since(start))
-	if err := l.purgeExpiredIDs(ctx, db, changes); err != nil {
-		l.opts.Logger.Warn("failed to purge expired request IDs; retrying at the next checkpoint", "error", err)
-	}
-	return changes.index, changes.term, nil
-}
-
-// Snapshot writes the last checkpoint to dir, which must not exist, and returns its index and term.
-// Open can read the result. The sstables are hard-linked, not copied. Snapshot must not run
-// concurrently with Checkpoint.
-func (l *Ledger) Snapshot(dir string) (index, term uint64, err error) {
-	l.mu.Lock()
-	if err := l.checkUsable(); err != nil {
-		l.mu.Unlock()
+		if l.cache.frozen == nil {
+			l.cache.freeze(!l.opts.rewindable)
+			l.frozenAt.Store(int64(time.Since(l.openedAt)))
+			l.updateBackpressure()
+		}
+		changes = l.cache.frozen
+	})
+	if err != nil {
 		return 0, 0, err
 	}
-	db := l.acquireDB()
-	index, term = l.lastCheckpoint.index, l.lastCheckpoint.term
-	l.mu.Unlock()
-	defer l.releaseDB()
-	if err := writeSnapshot(db, dir); err != nil {
-		return 0, 0, fmt.Errorf("snapshot at entry %d: %w", index, err)
+	defer l.releaseStorage()
+
+	if len(changes.dirtyIndexes) > namesPerLock {
+		sortDistinct(changes.dirtyIndexes) // visit the cache entries in memory order
 	}
-	return index, term, nil
+	for chunk := range slices.Chunk(changes.dirtyIndexes, namesPerLock) {
+		l.withMeasuredLock(func() { l.cache.copyFrozen(chunk) })
+	}
+	w := changes.writes
+	w.finish()
+	if err := l.storage.Write(ctx, w); err != nil {
+		l.checkpointNanos.Store(0) // turns off the gradual slowdown in ShouldThrottle
+		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", w.saved.index, err)
+	}
+	l.checkpointNanos.Store(int64(time.Since(start)))
+	l.completeCheckpoint(changes)
+	return w.saved.index, w.saved.term, nil
 }
 
-func writeSnapshot(db *pebble.DB, dir string) (err error) {
-	defer recoverPebblePanic(&err)
-	return db.Checkpoint(dir) // Pebble's term for a snapshot directory is "checkpoint"
+// completeCheckpoint marks the frozen changes clean, after the storage has written them.
+func (l *Ledger) completeCheckpoint(changes *changeSet) {
+	l.withMeasuredLock(func() {
+		l.checkpoints++
+		l.cache.saved = changes.writes.saved
+		l.cache.clearLookups() // the frozen changes may have made them out of date
+	})
+	for chunk := range slices.Chunk(changes.dirtyIndexes, namesPerLock) {
+		l.withMeasuredLock(func() { l.cache.markClean(chunk) })
+	}
+	l.withMeasuredLock(func() {
+		l.cache.releaseFrozen()
+		l.evict()
+		l.updateBackpressure()
+	})
 }
 
 // withMeasuredLock calls f with l.mu held, and updates the metric for the longest hold time.
@@ -100,109 +86,56 @@ func (l *Ledger) withMeasuredLock(f func()) {
 	defer l.mu.Unlock()
 	start := time.Now()
 	f()
-	l.stats.maxLockHold = max(l.stats.maxLockHold, uint64(time.Since(start)))
-}
-
-// freeze freezes the current change set and starts a new one. If a failed checkpoint left a frozen
-// change set, freeze returns that instead. On success the caller must call l.releaseDB.
-func (l *Ledger) freeze() (c *changeSet, db *pebble.DB, err error) {
-	l.withMeasuredLock(func() {
-		if err = l.checkUsable(); err != nil {
-			return
-		}
-		db = l.acquireDB()
-		if l.frozen != nil {
-			c = l.frozen
-			return
-		}
-
-		// Capture the metadata, cached results and tenants now, because Apply modifies them in place.
-		c = l.current
-		m := &l.meta
-		c.index, c.term = m.index, m.term
-		c.meta = m.encode(nil)
-		c.horizon, c.idGeneration = m.horizon, m.idGeneration
-		for _, inc := range m.incarnations {
-			c.results = inc.freezeResults(c.generation, c.results)
-		}
-		c.tenants.Scan(func(name string, t *tenant) bool {
-			c.frozenTenants = append(c.frozenTenants, frozenTenant{name, t.tenantState})
-			return true
-		})
-		if m.firstLiveKeyspace != l.savedFirstLiveKeyspace {
-			c.firstLiveKeyspace = m.firstLiveKeyspace
-		}
-		c.addRangeDeletes()
-
-		// Direct all later changes to a new change set.
-		l.frozen = c
-		l.frozenAt.Store(int64(time.Since(l.openedAt)))
-		l.generation++
-		l.current = newChangeSet(l.generation, c.ids.count) // expect as many request IDs as last time
-		l.updateBackpressure()
-	})
-	return c, db, err
-}
-
-// addRangeDeletes adds the key ranges of dropped tenants, of deleted item sets, and of the keyspaces
-// below c.firstLiveKeyspace to c.rangeDeletes.
-func (c *changeSet) addRangeDeletes() {
-	deleteRange := func(start, end []byte) { c.rangeDeletes = append(c.rangeDeletes, keyRange{start, end}) }
-	for _, keyspace := range c.droppedKeyspaces {
-		deleteRange(numberKey(PrefixName, keyspace), numberKeyEnd(PrefixName, keyspace))
-		deleteRange(numberKey(PrefixItem, keyspace), numberKeyEnd(PrefixItem, keyspace))
-	}
-	for _, k := range c.droppedSets {
-		deleteRange(appendItemKey(nil, k.keyspace, k.set, ""), appendItemKey(nil, k.keyspace, k.set+1, ""))
-	}
-	if c.firstLiveKeyspace > 0 {
-		deleteRange(numberKey(PrefixName, 0), numberKey(PrefixName, c.firstLiveKeyspace))
-		deleteRange(numberKey(PrefixItem, 0), numberKey(PrefixItem, c.firstLiveKeyspace))
-	}
+	l.maxLockHold = max(l.maxLockHold, uint64(time.Since(start)))
 }
 
 // namesPerLock is the number of cached names that a checkpoint processes per lock acquisition.
 const namesPerLock = 4096
 
-// copyFrozen copies the frozen cache entries that markDirty has not already copied.
-func (l *Ledger) copyFrozen(c *changeSet) {
-	sortDistinct(c.dirtyIndexes) // visit the cache entries in memory order
-	for chunk := range slices.Chunk(c.dirtyIndexes, namesPerLock) {
-		l.withMeasuredLock(func() {
-			for _, index := range chunk {
-				if e := l.cache.entry(index); e.generation == c.generation && e.flags&entryCopied == 0 {
-					c.copyCacheEntry(l.cache, e)
-				}
-			}
-		})
+// freeze freezes the current change set and starts a new one. If advanceSwept is true, it first raises
+// meta.sweptBefore as far as possible.
+func (c *cache) freeze(advanceSwept bool) {
+	if advanceSwept {
+		// A later write can only set an expiry after the current log time.
+		c.meta.sweptBefore = max(c.meta.sweptBefore, min(c.nextExpiry(), c.meta.time))
+	}
+	c.frozen = c.current
+	c.frozen.writes = newWriteSet(c.frozen, c.meta, &c.saved)
+	if c.generation++; c.generation == cleanGeneration { // wraps after months of checkpoints per commit
+		c.generation++
+	}
+	c.current = newChangeSet(c.generation, c.frozen.ids.count) // expect as many request IDs as last time
+}
+
+// copyFrozen copies the given frozen cache entries, unless markDirty has already done so.
+func (c *cache) copyFrozen(indexes []uint32) {
+	for _, index := range indexes {
+		if e := c.names.entry(index); e.generation == c.frozen.generation && e.flags&entryCopied == 0 {
+			c.frozen.writes.addName(c.names, e)
+		}
 	}
 }
 
-// copyCacheEntry appends the Pebble updates for one changed name to c.kvs, and marks its cache entry as
-// copied. The ledger's lock must be held.
-func (c *changeSet) copyCacheEntry(cache *nameCache, e *cacheEntry) {
-	keyspace, name := cache.keyspace(e), cache.name(e)
-	c.keyBuf = appendNameKey(c.keyBuf[:0], keyspace, name)
-	if state := cache.state(e); state.kind == quipu.KindNone {
-		c.kvs.addDeletion(c.keyBuf)
-	} else {
-		c.valueBuf = appendNameValue(c.valueBuf[:0], &state)
-		c.kvs.add(c.keyBuf, c.valueBuf)
+// markClean removes the given cache entries from the frozen change set.
+func (c *cache) markClean(indexes []uint32) {
+	for _, index := range indexes {
+		e := c.names.entry(index)
+		e.flags &^= entryCopied
+		if e.generation == c.frozen.generation { // not modified since the freeze
+			e.generation = cleanGeneration
+		}
 	}
+}
 
-	// The expiry index is keyed by time, so a changed expiry needs its old key deleted.
-	extra := cache.extra(e)
-	if extra.indexedExpiry != 0 && extra.indexedExpiry != extra.expireAt {
-		c.kvs.addDeletion(appendExpiryKey(nil, extra.indexedExpiry, keyspace, name))
-	}
-	if extra.expireAt != 0 {
-		c.kvs.add(appendExpiryKey(nil, extra.expireAt, keyspace, name), []byte(cache.tenant(e).name))
-		c.minExpiry = min(c.minExpiry, extra.expireAt)
-	}
-	extra.indexedExpiry = extra.expireAt // the index will match once the checkpoint is installed
-	cache.setExtra(e, extra)
-
-	e.flags |= entryCopied
+// releaseFrozen marks the tenants of the frozen change set clean, and discards the change set.
+func (c *cache) releaseFrozen() {
+	c.frozen.tenants.Scan(func(_ string, t *tenant) bool {
+		if t.dirtyGeneration == c.frozen.generation {
+			t.dirtyGeneration = cleanGeneration
+		}
+		return true
+	})
+	c.frozen = nil
 }
 
 // sortDistinct sorts distinct numbers with a bitmap, about ten times faster than a comparison sort
@@ -223,132 +156,52 @@ func sortDistinct(numbers []uint32) {
 	}
 }
 
-// buildSortedKVs adds the metadata, items, cached results and tenants to c.kvs, and then sorts it.
-// Request IDs are written separately.
-func (c *changeSet) buildSortedKVs() {
-	if c.sortedKVs != nil { // already done by a failed checkpoint
-		return
-	}
-	c.kvs.add([]byte{PrefixMeta}, c.meta)
-	for k, set := range c.items {
-		set.Scan(func(item string, has bool) bool {
-			c.keyBuf = appendItemKey(c.keyBuf[:0], k.keyspace, k.set, item)
-			if has {
-				c.kvs.add(c.keyBuf, []byte{}) // an item is a key with an empty value
-			} else {
-				c.kvs.addDeletion(c.keyBuf)
-			}
-			return true
-		})
-	}
-	for i := range c.results {
-		c.kvs.add(c.results[i].key, appendResultsValue(nil, &c.results[i]))
-	}
-	for _, incarnation := range c.endedIncarnations {
-		for i := range store.MaxCachedResults {
-			c.kvs.addDeletion(appendResultsKey(nil, incarnation, i))
-		}
-	}
-	for i := range c.frozenTenants {
-		t := &c.frozenTenants[i]
-		c.kvs.add(appendTenantKey(nil, t.name), appendTenantValue(nil, &t.tenantState))
-	}
-	c.sortKVs()
-}
+// CheckpointDue reports whether enough has changed that the caller should start a checkpoint.
+func (l *Ledger) CheckpointDue() bool { return l.checkpointDue.Load() }
 
-// sortKVs sets c.sortedKVs to the pairs of c.kvs in key order, as an sstable requires. It keeps one
-// pair per key and omits the keys that a range deletion covers.
-func (c *changeSet) sortKVs() {
-	refs := make([]kvRef, 0, len(c.dirtyIndexes)+len(c.frozenTenants)+1)
-	for pos := range c.kvs.positions() {
-		key, _ := c.kvs.at(pos)
-		refs = append(refs, kvRef{abbreviateKey(key), pos})
+// ShouldThrottle reports whether changes are outpacing the running checkpoint. Callers should delay
+// new entries while it returns true. It takes no lock.
+//
+// Half of CheckpointBytes is available immediately. The other half is released evenly over the
+// duration of the previous checkpoint, so that writers slow down instead of stalling.
+func (l *Ledger) ShouldThrottle() bool {
+	half := l.opts.CheckpointBytes / 2
+	excess := l.bytesSinceFreeze.Load() - half
+	if excess <= 0 {
+		return false
 	}
-	const commonPrefixLen = 0
-	c.kvs.sort(refs, commonPrefixLen)
-
-	c.rangeDeletes = mergeRanges(c.rangeDeletes)
-	rangeDeletes := rangeFinder(c.rangeDeletes)
-	c.sortedKVs = refs[:0] // filter in place
-	var prevKey []byte
-	for _, ref := range refs {
-		// A range deletion covers a key if its keyspace or item set was dropped after it was written.
-		if key, _ := c.kvs.at(ref.pos); !rangeDeletes.contains(key) && !bytes.Equal(key, prevKey) {
-			c.sortedKVs = append(c.sortedKVs, ref)
-			prevKey = key
-		}
-	}
-}
-
-// keyRange is [start, end).
-type keyRange struct{ start, end []byte }
-
-// mergeRanges sorts ranges and joins those that overlap.
-func mergeRanges(ranges []keyRange) []keyRange {
-	slices.SortFunc(ranges, func(a, b keyRange) int {
-		return cmp.Or(bytes.Compare(a.start, b.start), bytes.Compare(a.end, b.end))
-	})
-	var out []keyRange
-	for _, r := range ranges {
-		if bytes.Compare(r.start, r.end) >= 0 {
-			continue
-		}
-		if n := len(out); n > 0 && bytes.Compare(r.start, out[n-1].end) <= 0 {
-			if bytes.Compare(r.end, out[n-1].end) > 0 {
-				out[n-1].end = r.end
-			}
-			continue
-		}
-		out = append(out, r)
-	}
-	return out
-}
-
-// rangeFinder finds keys in sorted ranges that do not overlap.
-type rangeFinder []keyRange
-
-func (r rangeFinder) contains(key []byte) bool {
-	i, found := slices.BinarySearchFunc(r, key, func(x keyRange, key []byte) int { return bytes.Compare(x.start, key) })
-	if found {
+	if excess >= half {
 		return true
 	}
-	return i > 0 && bytes.Compare(key, r[i-1].end) < 0
+	elapsed := time.Since(l.openedAt) - time.Duration(l.frozenAt.Load())
+	used := float64(excess) / float64(half)
+	released := float64(elapsed) / float64(l.checkpointNanos.Load()) // +Inf without a previous duration
+	return used > released
 }
 
-// completeCheckpoint marks c's cache entries clean and releases c, after Pebble has ingested it.
-// idSummaries describes the UUIDv7s that were written.
-func (l *Ledger) completeCheckpoint(c *changeSet, idSummaries []idSummary, elapsed time.Duration) {
-	l.withMeasuredLock(func() {
-		l.installedCheckpoints++
-		l.lastCheckpoint.index, l.lastCheckpoint.term = c.index, c.term
-		l.stats.checkpoints++
-		l.checkpointNanos.Store(int64(elapsed))
-		l.storedIDs.add(idSummaries, int(l.opts.IDFilterBytes))
-		if len(c.droppedKeyspaces) > 0 || c.firstLiveKeyspace > 0 {
-			l.savedFirstLiveKeyspace = max(l.savedFirstLiveKeyspace, c.firstLiveKeyspace)
-			l.dropCheckpoints++
-		}
-		// Cached reads from Pebble may now be out of date.
-		clear(l.itemLookups)
-		clear(l.idLookups)
-	})
-	for chunk := range slices.Chunk(c.dirtyIndexes, namesPerLock) {
-		l.withMeasuredLock(func() {
-			for _, index := range chunk {
-				e := l.cache.entry(index)
-				e.flags &^= entryCopied
-				if e.generation == c.generation { // not modified since the freeze
-					e.generation = cleanGeneration
-				}
-			}
-		})
+// updateBackpressure publishes the values that CheckpointDue and ShouldThrottle read. l.mu must be
+// held.
+func (l *Ledger) updateBackpressure() {
+	debt := l.checkpointDebt()
+	l.checkpointDue.Store(l.cache.frozen == nil && debt >= l.opts.CheckpointBytes)
+	sinceFreeze := int64(0)
+	if l.cache.frozen != nil {
+		sinceFreeze = debt
 	}
-	l.withMeasuredLock(func() {
-		l.frozen = nil
-		l.updateBackpressure()
-		if c.minExpiry != never {
-			l.updateMinStoredExpiry(c.minExpiry)
-		}
-		l.updateNextExpiry()
-	})
+	l.bytesSinceFreeze.Store(sinceFreeze)
+}
+
+// cleanNameRestartBytes is the restart cost of one unchanged name, expressed as the number of dirty
+// bytes that cost the same.
+const cleanNameRestartBytes = 9
+
+// checkpointDebt returns the size of the current change set, for comparison with CheckpointBytes.
+//
+// A restart rereads the changed names, which touches nearly every block of names. That is cheap if the
+// state has few names, so dirty names are discounted by an allowance that shrinks as the state grows.
+// A million frequently updated names are then written only once per several million updates.
+func (l *Ledger) checkpointDebt() int64 {
+	nameBytes := int64(len(l.cache.current.dirtyIndexes)) * dirtyNameBytes
+	allowance := l.opts.smallStateAllowance - cleanNameRestartBytes*l.meta.userNames
+	return l.cache.current.bytes - max(min(nameBytes, allowance), 0)
 }

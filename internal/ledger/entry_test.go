@@ -57,7 +57,7 @@ func FuzzApplyEntry(f *testing.F) {
 		if DecodeEntry(data, &e) != nil {
 			return
 		}
-		tl := newTestLedger(t, Options{})
+		tl := newTestLedger(t, DiskOptions{})
 		tl.exec(op(quipu.KindGet, "x", 0))
 		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
 		e.Incarnation, e.Sequence = testIncarnation, 2

@@ -5,8 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
-
-	"github.com/cockroachdb/pebble/v2"
+	"strings"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -14,7 +13,7 @@ import (
 
 // This file finds the names that are due for a sweep. An expired name is invisible at once, but stays
 // in storage until a write or a sweep operation removes it. Two indexes order names by expiry:
-// l.cachedExpiries for cached names, and the expiry index in Pebble for all others.
+// cache.cachedExpiries for cached names, and the expiry index in the storage for all others.
 
 // expiringName identifies a cached name that has an expiry.
 type expiringName struct {
@@ -37,13 +36,13 @@ func lessExpiring(a, b expiringName) bool {
 
 const never = int64(math.MaxInt64)
 
-// updateNextExpiry publishes the value that NextExpiry returns. l.mu must be held.
-func (l *Ledger) updateNextExpiry() {
-	next := l.minStoredExpiry
-	if first, ok := l.cachedExpiries.Min(); ok {
+// nextExpiry returns a lower bound on the expiry of all names, or never.
+func (c *cache) nextExpiry() int64 {
+	next := c.minStoredExpiry
+	if first, ok := c.cachedExpiries.Min(); ok {
 		next = min(next, first.expireAt)
 	}
-	l.nextExpiry.Store(next)
+	return next
 }
 
 // NextExpiry returns a lower bound on the log time of the next expiry, or false if no name has an
@@ -53,21 +52,27 @@ func (l *Ledger) NextExpiry() (due int64, ok bool) {
 	return due, due != never
 }
 
-// firstStoredExpiry returns the earliest time in the expiry index, or never if the index is empty.
-func (l *Ledger) firstStoredExpiry() (int64, error) {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixExpiry}, UpperBound: []byte{PrefixExpiry + 1}})
-	if err != nil {
-		return 0, err
+// firstStoredExpiry returns a lower bound on the times in the expiry index that are not before from, or never
+// if there are none. It makes one fetch.
+func firstStoredExpiry(ctx context.Context, storage Storage, from int64) (int64, error) {
+	first := never
+	next, err := scanPart(ctx, storage, expiriesFrom(numberKey(PrefixExpiry, uint64(from))), 1, func(key, _ []byte) error {
+		first = expiryTime(key)
+		return errStopScan
+	})
+	if next != nil {
+		first = expiryTime(next)
 	}
-	defer it.Close()
-	if !it.First() {
-		return never, it.Error()
-	}
-	expireAt, _, _, ok := parseExpiryKey(it.Key())
-	if !ok {
-		return 0, ErrMalformed
-	}
-	return expireAt, nil
+	return first, err
+}
+
+// expiriesFrom returns the part of the expiry index that begins at start.
+func expiriesFrom(start []byte) KeyRange { return KeyRange{start, []byte{PrefixExpiry + 1}} }
+
+// expiryTime returns a lower bound on the times of the expiry index keys from position on. position need not
+// be a complete key.
+func expiryTime(position []byte) int64 {
+	return int64(min(abbreviateKey(position[1:]), uint64(never)))
 }
 
 func parseExpiryKey(key []byte) (expireAt int64, keyspace uint64, name []byte, ok bool) {
@@ -80,10 +85,29 @@ func parseExpiryKey(key []byte) (expireAt int64, keyspace uint64, name []byte, o
 	return expireAt, keyspace, key[nameOffset:], true
 }
 
-// updateMinStoredExpiry records that a name in Pebble, which may be uncached, expires at expireAt.
-func (l *Ledger) updateMinStoredExpiry(expireAt int64) {
-	if expireAt <= l.minStoredExpiry {
-		l.minStoredExpiry, l.sweepCursor = expireAt, nil
+// updateMinStoredExpiry records that an uncached name expires at expireAt.
+func (c *cache) updateMinStoredExpiry(expireAt int64) {
+	if expireAt <= c.minStoredExpiry && expireAt >= c.meta.sweptBefore { // an earlier name has been dropped
+		c.minStoredExpiry, c.sweepCursor = expireAt, nil
+	}
+}
+
+// sweepStart returns a lower bound on the expiry index keys of uncached names.
+func (c *cache) sweepStart() []byte {
+	if c.sweepCursor != nil {
+		return c.sweepCursor
+	}
+	return numberKey(PrefixExpiry, uint64(c.minStoredExpiry))
+}
+
+// advanceSweep records that no uncached name has an index key in [from, to). A nil to is the end of the index.
+func (c *cache) advanceSweep(from, to []byte) {
+	switch start := c.sweepStart(); {
+	case bytes.Compare(start, from) < 0: // a name before from has been evicted since the scan began
+	case to == nil:
+		c.minStoredExpiry, c.sweepCursor = never, nil
+	case bytes.Compare(to, start) > 0:
+		c.minStoredExpiry, c.sweepCursor = expiryTime(to), to
 	}
 }
 
@@ -92,85 +116,109 @@ func (l *Ledger) updateMinStoredExpiry(expireAt int64) {
 const maxSweepScan = 10_000
 
 // DueSweeps returns up to limit sweep operations, which delete names that expire at or before now. It
-// may read the disk. More sweeps may be due as long as NextExpiry is not after now. An uncached name
-// is returned by every call until it has been loaded.
-func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) ([]quipu.Op, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.checkUsable(); err != nil {
+// may read the storage. More sweeps may be due as long as NextExpiry is not after now, even if there are no
+// operations. An uncached name is returned by every call until it has been loaded.
+func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) (ops []quipu.Op, err error) {
+	var from []byte // fixed by the first attempt, so that evictions do not restart the scan
+	err = l.load(ctx, func(ld *loader) (err error) {
+		c := l.cache
+		ops = c.cachedSweeps(now, limit)
+		if c.minStoredExpiry <= now && len(ops) < limit {
+			if from == nil {
+				from = c.sweepStart()
+			}
+			ops, err = c.storedSweeps(ld, from, now, limit, ops)
+		}
+		l.nextExpiry.Store(c.nextExpiry())
+		return err
+	})
+	if err != nil {
 		return nil, err
 	}
-	ops := l.sweepsInMemory(now, limit)
-	var err error
-	if l.minStoredExpiry <= now && len(ops) < limit {
-		ops, err = l.sweepsInPebble(ctx, now, limit, ops)
-	}
-	l.updateNextExpiry()
-	return ops, err
+	return ops, nil
 }
 
-// sweepsInMemory returns sweep operations for expired names in the cache.
-func (l *Ledger) sweepsInMemory(now int64, limit int) (ops []quipu.Op) {
+func sweepOp(tenant, name string) quipu.Op {
+	return quipu.Op{Kind: quipu.KindSweep, Tenant: tenant, Name: name}
+}
+
+// cachedSweeps returns sweep operations for expired names in the cache.
+func (c *cache) cachedSweeps(now int64, limit int) (ops []quipu.Op) {
 	var dropped []expiringName // names in dropped keyspaces, which need no sweep
-	it := l.cachedExpiries.Iter()
+	it := c.cachedExpiries.Iter()
 	for scanned := 0; scanned < maxSweepScan && len(ops) < limit && it.Next(); scanned++ {
 		x := it.Item()
 		if x.expireAt > now {
 			break
 		}
-		if x.tenant.keyspace == x.keyspace && !l.isDropped(x.tenant) {
-			ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: x.tenant.name, Name: x.name})
+		if x.tenant.keyspace == x.keyspace && !c.meta.isDropped(x.tenant) {
+			ops = append(ops, sweepOp(x.tenant.name, x.name))
 		} else {
 			dropped = append(dropped, x)
 		}
 	}
 	for _, x := range dropped {
-		l.cachedExpiries.Delete(x)
+		c.cachedExpiries.Delete(x)
 	}
 	return ops
 }
 
-// sweepsInPebble appends sweep operations for expired names that are not cached. It skips the
-// index keys of dropped names, which Reclaim deletes.
-func (l *Ledger) sweepsInPebble(ctx context.Context, now int64, limit int, ops []quipu.Op) ([]quipu.Op, error) {
-	from := l.sweepCursor
-	if from == nil {
-		from = appendExpiryKey(nil, l.minStoredExpiry, 0, "")
+// storedSweeps appends sweep operations for expired names that are not cached, by scanning the expiry index at
+// from. It skips the index keys of dropped names. The result is incomplete if it requests data from ld.
+func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops []quipu.Op) ([]quipu.Op, error) {
+	var resume []byte // where the next call resumes: at the first name returned, which is still due
+	resumeAt := func(key []byte) {
+		if resume == nil {
+			resume = bytes.Clone(key)
+		}
 	}
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: []byte{PrefixExpiry + 1}})
-	if err != nil {
-		return ops, err
-	}
-	defer it.Close()
-	nextExpiry, nextCursor := never, []byte(nil) // where the next call resumes
-	for scanned, ok := 0, it.First(); ok; scanned, ok = scanned+1, it.Next() {
-		expireAt, keyspace, name, valid := parseExpiryKey(it.Key())
+	scanned := 0
+	next, err := ld.scan(expiriesFrom(from), func(key, value []byte) error {
+		expireAt, keyspace, name, valid := parseExpiryKey(key)
 		if !valid {
-			return ops, ErrMalformed
+			return ErrMalformed
 		}
-		if expireAt > now || len(ops) == limit || scanned == maxSweepScan || ctx.Err() != nil {
-			if nextExpiry == never { // otherwise resume at the first name returned, which is still due
-				nextExpiry, nextCursor = expireAt, bytes.Clone(it.Key())
-			}
-			break
+		if scanned++; expireAt > now || len(ops) == limit || scanned > maxSweepScan {
+			resumeAt(key)
+			return errStopScan
 		}
-		tenantName := string(it.Value())
-		t, err := l.readTenant(tenantName)
-		if err != nil {
-			return ops, err
+		t, _ := c.hasTenant(string(value), &ld.missing)
+		if t == nil || t.keyspace != keyspace || c.meta.isDropped(t) {
+			return nil
 		}
-		if t == nil || t.keyspace != keyspace || l.isDropped(t) {
-			continue
+		// cachedSweeps handles cached names, whose expiry may have changed.
+		if _, cached := c.findCached(t, store.Hash(t.name, string(name)), string(name)); !cached {
+			ops = append(ops, sweepOp(t.name, string(name)))
+			resumeAt(key)
 		}
-		// sweepsInMemory handles cached names, whose expiry may have changed.
-		if _, cached := l.findCached(t, store.Hash(tenantName, string(name)), string(name)); !cached {
-			ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: tenantName, Name: string(name)})
-			nextExpiry = min(nextExpiry, expireAt)
-		}
+		return nil
+	})
+	switch {
+	case err != nil || len(ld.missing.keys) > 0:
+	case next != nil && expiryTime(next) <= now && len(ops) < limit && len(ld.parts) < maxParts:
+		ld.requestPart(next, limit+1, maxSweepScan)
+	default:
+		resumeAt(next)
+		c.advanceSweep(from, resume)
 	}
-	if err := it.Error(); err != nil {
-		return ops, err
-	}
-	l.minStoredExpiry, l.sweepCursor = nextExpiry, nextCursor
-	return ops, nil
+	return ops, err
+}
+
+// allSweeps returns sweep operations for all expired names, and possibly for other names, which a sweep does
+// not affect. It reads the storage while the lock is held.
+func (c *cache) allSweeps() (ops []quipu.Op) {
+	c.cachedExpiries.Scan(func(x expiringName) bool {
+		if c.meta.isExpired(x.expireAt) {
+			ops = append(ops, sweepOp(x.tenant.name, strings.Clone(x.name)))
+		}
+		return c.meta.isExpired(x.expireAt)
+	})
+	due := KeyRange{[]byte{PrefixExpiry}, numberKeyEnd(PrefixExpiry, uint64(c.meta.time))}
+	err := scanAll(context.Background(), c.storage, due, func(key, value []byte) error {
+		if _, _, name, valid := parseExpiryKey(key); valid {
+			ops = append(ops, sweepOp(string(value), string(name)))
+		}
+		return nil
+	})
+	return must(ops, err)
 }

@@ -19,7 +19,7 @@ func expiringCounters(names int, ttl int64) (ops []quipu.Op) {
 
 // TestSweepAfterReadError checks that expired names remain due after DueSweeps fails to read them.
 func TestSweepAfterReadError(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	tl.exec(expiringCounters(100, 10)...)
 	tl.addFiller()
 	tl.checkpointAndReopen()
@@ -45,7 +45,7 @@ func TestSweepDroppedNames(t *testing.T) {
 	const names = 2*maxSweepScan + 5
 	for _, where := range []string{"in memory", "in Pebble"} {
 		t.Run(where, func(t *testing.T) {
-			tl := newTestLedger(t, Options{TableBytes: 1 << 20})
+			tl := newTestLedger(t, DiskOptions{TableBytes: 1 << 20})
 			tl.exec(expiringCounters(names, 10)...)
 			if where == "in Pebble" {
 				tl.checkpointAndReopen()
@@ -54,11 +54,11 @@ func TestSweepDroppedNames(t *testing.T) {
 			tl.now += 10
 			calls := 0
 			for due, ok := tl.NextExpiry(); ok && due <= tl.now; due, ok = tl.NextExpiry() {
-				cached := tl.Ledger.cachedExpiries.Len()
+				cached := tl.cache.cachedExpiries.Len()
 				if ops, err := tl.DueSweeps(t.Context(), tl.now, 10); len(ops) > 0 || err != nil {
 					t.Fatalf("got %d sweeps (error %v), want 0", len(ops), err)
 				}
-				if n := cached - tl.Ledger.cachedExpiries.Len(); n > maxSweepScan {
+				if n := cached - tl.cache.cachedExpiries.Len(); n > maxSweepScan {
 					t.Fatalf("one call scanned %d names, want at most %d", n, maxSweepScan)
 				}
 				calls++
@@ -70,8 +70,8 @@ func TestSweepDroppedNames(t *testing.T) {
 				t.Errorf("got %d calls, want at least %d", calls, want)
 			}
 			tl.checkpointAndReopen()
-			reclaimAll(t, tl.Ledger, false)
-			if at, err := tl.firstStoredExpiry(); at != never || err != nil {
+			reclaimAll(t, tl.DiskLedger, false)
+			if at, err := firstStoredExpiry(t.Context(), tl.disk, 0); at != never || err != nil {
 				t.Errorf("got an expiry at %d (error %v), want an empty index", at, err)
 			}
 		})

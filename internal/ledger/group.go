@@ -7,15 +7,15 @@ import (
 
 // applyGroup applies a group of records as a transaction. It checks the request IDs first and then the
 // watches. See "Groups" in docs/reference/semantics.md.
-func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []store.RecordResult) {
+func (sm *machine) applyGroup(g *store.Group, records []store.Record, results []store.RecordResult) {
 	clear(results)
 	rejectAll := func(code quipu.Code) {
 		for i := range records {
-			l.meta.opNumber++
-			results[i].Result = l.reject(&records[i].Op, records[i].Hash, code)
+			sm.meta.opNumber++
+			results[i].Result = sm.reject(&records[i].Op, records[i].Hash, code)
 		}
 	}
-	writes, withID, replays, reused := l.countGroupIDs(records)
+	writes, withID, replays, reused := sm.countGroupIDs(records)
 	replay := writes > 0 && replays == writes
 	switch {
 	case g.AllOrNothing && withID > 0 && withID < writes:
@@ -27,8 +27,8 @@ func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []st
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			v := l.lookup(w.Tenant, w.Name, store.Hash(w.Tenant, w.Name))
-			if !l.meetsPrecondition(&v, w.Tenant, w.If) {
+			v := sm.lookup(w.Tenant, w.Name, store.Hash(w.Tenant, w.Name))
+			if !sm.meetsPrecondition(&v, w.Tenant, w.If) {
 				rejectAll(quipu.CodePrecondition)
 				return
 			}
@@ -36,19 +36,19 @@ func (l *Ledger) applyGroup(g *store.Group, records []store.Record, results []st
 	}
 	if !g.AllOrNothing || replay {
 		for i := range records {
-			l.meta.opNumber++
-			results[i].Result = l.applyOnce(&records[i].Op, records[i].Hash)
+			sm.meta.opNumber++
+			results[i].Result = sm.applyOnce(&records[i].Op, records[i].Hash)
 		}
 		return
 	}
-	l.applyAtomic(records, results)
+	sm.applyAtomic(records, results)
 }
 
 // countGroupIDs counts a group's writes, the writes that have a request ID, the retries of applied
 // operations, and the writes whose ID was used for a different operation. The retry of an item
 // operation that was migrated from a table store is excluded from replays, because that store may not
 // have recorded the group's other IDs.
-func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
+func (sm *machine) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
 	for i := range records {
 		op := &records[i].Op
 		if op.Kind.IsRead() {
@@ -59,14 +59,14 @@ func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays,
 			continue
 		}
 		withID++
-		if l.isIDExpired(op) {
+		if sm.isIDExpired(op) {
 			continue // an expired ID counts as neither replayed nor reused
 		}
-		switch r := l.lookupID(op, records[i].Hash); {
+		switch r := sm.cache.lookupID(op, records[i].Hash); {
 		case r == nil: // the ID is unused
-		case !l.isSameOp(op, r):
+		case !sm.isSameOp(op, r):
 			reused++
-		case l.meta.version < VersionImportID || !r.GroupMayBePartial(op):
+		case sm.meta.version < VersionImportID || !r.GroupMayBePartial(op):
 			replays++
 		}
 	}
@@ -74,32 +74,32 @@ func (l *Ledger) countGroupIDs(records []store.Record) (writes, withID, replays,
 }
 
 // applyAtomic applies all of the operations, or none of them if one is rejected.
-func (l *Ledger) applyAtomic(records []store.Record, results []store.RecordResult) {
-	before := l.meta.opNumber
-	l.undoEnabled, l.undoLog = true, l.undoLog[:0]
+func (sm *machine) applyAtomic(records []store.Record, results []store.RecordResult) {
+	before := sm.meta.opNumber
+	sm.cache.undoEnabled, sm.cache.undoLog = true, sm.cache.undoLog[:0]
 	failed := -1
 	for i := range records {
-		l.meta.opNumber++
-		results[i].Result = l.applyOnce(&records[i].Op, records[i].Hash)
+		sm.meta.opNumber++
+		results[i].Result = sm.applyOnce(&records[i].Op, records[i].Hash)
 		if results[i].Code != quipu.CodeOK {
 			failed = i
 			break
 		}
 	}
-	l.undoEnabled = false
+	sm.cache.undoEnabled = false
 	if failed >= 0 {
 		code := results[failed].Code
-		l.rollBack()
-		l.meta.opNumber = before
+		sm.cache.rollBack()
+		sm.meta.opNumber = before
 		for i := range records {
-			l.meta.opNumber++
+			sm.meta.opNumber++
 			c := quipu.CodeAborted
 			if i == failed {
 				c = code
 			}
-			results[i].Result = l.reject(&records[i].Op, records[i].Hash, c)
+			results[i].Result = sm.reject(&records[i].Op, records[i].Hash, c)
 		}
 	}
-	clear(l.undoLog)
-	l.undoLog = l.undoLog[:0]
+	clear(sm.cache.undoLog)
+	sm.cache.undoLog = sm.cache.undoLog[:0]
 }

@@ -16,9 +16,9 @@ import (
 // testLedger is a Ledger on an in-memory file system, with helpers that apply entries and inject
 // faults.
 type testLedger struct {
-	*Ledger
+	*DiskLedger
 	t           testing.TB
-	opts        Options
+	opts        DiskOptions
 	now         int64  // timestamp for the next entry
 	sequence    uint64 // sequence number of the last batch
 	fillerCount int    // number of addFiller calls
@@ -32,7 +32,7 @@ const testStartTime = 1_700_000_000_000
 // testIncarnation is the incarnation that newTestLedger begins.
 var testIncarnation = [16]byte{1}
 
-func newTestLedger(t testing.TB, opts Options) *testLedger {
+func newTestLedger(t testing.TB, opts DiskOptions) *testLedger {
 	tl := &testLedger{t: t, now: testStartTime, opts: opts}
 	tl.opts.Dir = "state"
 	tl.opts.DisableCompactions = true // Pebble's background reads would trigger onRead
@@ -69,7 +69,7 @@ func (tl *testLedger) open() {
 	if err != nil {
 		tl.t.Fatal(err)
 	}
-	tl.Ledger = l
+	tl.DiskLedger = l
 }
 
 // tryApply assigns e the next log index and the current timestamp, and applies it.

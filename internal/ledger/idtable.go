@@ -10,7 +10,7 @@ import (
 )
 
 // idTable is an open-addressing hash table of the request IDs in one change set and their results.
-// Keys and values are already encoded for Pebble.
+// Keys and values are already encoded for the storage.
 type idTable struct {
 	kvBuffer
 	slots       []slot // length is a power of two; at most 3/4 full
@@ -96,10 +96,13 @@ func (t *idTable) add(hash uint64, key, value []byte) (pos uint32) {
 	return pos
 }
 
-// undoAdd hides a pair from get and sortedRefs by zeroing its key prefix.
+// undonePrefix replaces the key prefix of a pair that was rolled back. It belongs to no key family.
+const undonePrefix = 0
+
+// undoAdd hides a pair from get and sortedRefs.
 func (t *idTable) undoAdd(pos uint32) {
 	key, _ := t.at(pos)
-	key[0] = 0
+	key[0] = undonePrefix
 }
 
 func (t *idTable) put(s slot) {

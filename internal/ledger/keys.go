@@ -3,6 +3,7 @@ package ledger
 import (
 	"encoding/binary"
 	"math"
+	"unsafe"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -36,7 +37,7 @@ const (
 )
 
 // nameData spans all keys except the request IDs.
-var nameData = keyRange{[]byte{0}, []byte{PrefixOpaque}}
+var nameData = KeyRange{[]byte{0}, []byte{PrefixOpaque}}
 
 // reservedKeyspaceBit is set in the keyspaces of reserved tenants, so that the keyspaces of all other
 // tenants form one range for dropAll to delete.
@@ -94,6 +95,12 @@ func appendOpaqueKey(dst []byte, generation, tenant uint64, ordinal uint32, key,
 	dst = append(dst, key...)
 	return append(dst, name...)
 }
+
+// family returns the range of all keys with the given prefix.
+func family(prefix byte) KeyRange { return KeyRange{[]byte{prefix}, []byte{prefix + 1}} }
+
+// keyspaceOf returns the keyspace in the key of a name or an item.
+func keyspaceOf(key []byte) uint64 { return binary.BigEndian.Uint64(key[1:]) }
 
 // numberKey returns the smallest key that starts with prefix and n.
 func numberKey(prefix byte, n uint64) []byte {
@@ -258,3 +265,6 @@ func (d *decoder) result(now int64, revision uint64) quipu.Result {
 	r.Now, r.Revision = now+d.varint(), revision+uint64(d.varint())
 	return r
 }
+
+// unsafeString returns a string that shares b's memory.
+func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }

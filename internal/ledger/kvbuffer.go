@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// kvBuffer is an append-only buffer of key-value pairs for Pebble. Pairs are packed into large
+// kvBuffer is an append-only buffer of key-value pairs. Pairs are packed into large
 // chunks, so they need no individual allocation and no scanning by the garbage collector. Each pair
 // is padded to a multiple of kvAlign:
 //
@@ -24,6 +24,7 @@ const (
 	kvHeaderBytes     = 8
 	kvAlign           = 8
 	kvChunkBytes      = 1 << 20
+	kvFirstChunkBytes = 1 << 10
 	positionsPerChunk = kvChunkBytes / kvAlign
 )
 
@@ -39,9 +40,16 @@ func (buf *kvBuffer) add(key, value []byte) (pos uint32) {
 		if last == math.MaxUint32/positionsPerChunk {
 			panic("ledger: more than 32 GiB have changed since the last checkpoint")
 		}
-		buf.chunks = append(buf.chunks, make([]byte, 0, kvChunkBytes))
+		buf.chunks = append(buf.chunks, nil)
 	}
 	chunk := buf.chunks[last]
+	if len(chunk)+size > cap(chunk) {
+		capacity := kvChunkBytes
+		if last == 0 { // the first chunk grows in steps, so that a small buffer stays small
+			capacity = min(max(4*cap(chunk), kvFirstChunkBytes), kvChunkBytes)
+		}
+		chunk = append(make([]byte, 0, max(capacity, len(chunk)+size)), chunk...)
+	}
 	pos = uint32(last*positionsPerChunk + len(chunk)/kvAlign)
 	end := len(chunk) + size
 	chunk = binary.LittleEndian.AppendUint32(chunk, uint32(len(key)))
@@ -51,11 +59,11 @@ func (buf *kvBuffer) add(key, value []byte) (pos uint32) {
 	}
 	chunk = binary.LittleEndian.AppendUint32(chunk, length)
 	chunk = append(append(chunk, key...), value...)
-	buf.chunks[last] = slices.Grow(chunk, end-len(chunk))[:end] // add the padding
+	buf.chunks[last] = chunk[:end] // add the padding
 	return pos
 }
 
-// addDeletion appends a pair that deletes key from Pebble.
+// addDeletion appends a pair that deletes key.
 func (buf *kvBuffer) addDeletion(key []byte) { buf.add(key, nil) }
 
 // at returns the pair at pos. The slices alias the buffer.

@@ -17,7 +17,7 @@ import (
 
 // TestFailedApply checks that a partly applied entry reaches neither a checkpoint nor a reader.
 func TestFailedApply(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	tl.addFiller()
 	tl.exec(op(quipu.KindSet, "x", 5))
 	tl.checkpointAndReopen()
@@ -68,17 +68,17 @@ func TestFailedApply(t *testing.T) {
 func TestCloseDuringIO(t *testing.T) {
 	ctx := context.Background()
 	x := op(quipu.KindGet, "x", 0)
-	for name, call := range map[string]func(*Ledger) error{
-		"load": func(l *Ledger) error { return l.Load(ctx, []quipu.Op{x}) },
-		"list": func(l *Ledger) error {
+	for name, call := range map[string]func(*DiskLedger) error{
+		"load": func(l *DiskLedger) error { return l.Load(ctx, []quipu.Op{x}) },
+		"list": func(l *DiskLedger) error {
 			_, err := l.List(ctx, store.ListRequest{Tenant: x.Tenant, Limit: 10, After: "w"})
 			return err
 		},
-		"checkpoint": func(l *Ledger) error { _, _, err := l.Checkpoint(ctx); return err },
-		"snapshot":   func(l *Ledger) error { _, _, err := l.Snapshot("snapshot"); return err },
+		"checkpoint": func(l *DiskLedger) error { _, _, err := l.Checkpoint(ctx); return err },
+		"snapshot":   func(l *DiskLedger) error { _, _, err := l.Snapshot("snapshot"); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
-			tl := newTestLedger(t, Options{})
+			tl := newTestLedger(t, DiskOptions{})
 			tl.addFiller()
 			tl.exec(op(quipu.KindSet, "x", 5))
 			tl.checkpointAndReopen()
@@ -93,13 +93,13 @@ func TestCloseDuringIO(t *testing.T) {
 			} else {
 				tl.onRead = startClose
 			}
-			if err := call(tl.Ledger); err != nil && !errors.Is(err, errClosed) {
+			if err := call(tl.DiskLedger); err != nil && !errors.Is(err, errClosed) {
 				t.Error(err)
 			}
 			if err := <-closed; err != nil {
 				t.Error(err)
 			}
-			if err := call(tl.Ledger); !errors.Is(err, errClosed) {
+			if err := call(tl.DiskLedger); !errors.Is(err, errClosed) {
 				t.Errorf("after Close: got error %v, want %v", err, errClosed)
 			}
 		})
@@ -110,7 +110,7 @@ func TestCloseDuringIO(t *testing.T) {
 func (tl *testLedger) checkClosing() error {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
-	if tl.db != nil {
+	if !tl.closed {
 		return errors.New("ledger is still open")
 	}
 	return nil
@@ -119,7 +119,7 @@ func (tl *testLedger) checkClosing() error {
 // TestShortenRetention checks that an opaque key is remembered for at least the new retention
 // after the retention is greatly reduced.
 func TestShortenRetention(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	add := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
 	tl.advanceClock(testRetentionMs - 1)
 	tl.exec(add)
@@ -139,7 +139,7 @@ func TestShortenRetention(t *testing.T) {
 // TestManyOverflowingAdds checks that billions of rejected adds are recorded as a few ranges instead
 // of one at a time.
 func TestManyOverflowingAdds(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-1))
 	add := op(quipu.KindAdd, "x", 1)
 	b := new(store.Batch)
@@ -157,7 +157,7 @@ func TestManyOverflowingAdds(t *testing.T) {
 
 // TestOpenRemovesTempTables checks that Open deletes the sstables of an interrupted checkpoint.
 func TestOpenRemovesTempTables(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	tl.addFiller()
 	tl.Close()
 	fs := tl.opts.FS
@@ -177,7 +177,7 @@ func TestOpenRemovesTempTables(t *testing.T) {
 
 // TestApplyRejectsWrongFirstIndex checks that an empty ledger accepts only entry 1.
 func TestApplyRejectsWrongFirstIndex(t *testing.T) {
-	l, err := Open(Options{FS: vfs.NewMem(), Dir: "state"})
+	l, err := Open(DiskOptions{FS: vfs.NewMem(), Dir: "state"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,10 +3,11 @@ package ledger
 import (
 	"bytes"
 	"context"
+	"errors"
 	"math/rand/v2"
+	"slices"
 	"strings"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/tidwall/btree"
 
 	"github.com/quipudb/quipu"
@@ -14,79 +15,111 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// List returns one page of names, items or tenants as of a single point in time. To keep the lock hold
-// short, it first scans the range without the lock to warm Pebble's block cache.
-func (l *Ledger) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	l.mu.Lock()
-	lower, upper, ok, err := l.listBounds(&req)
-	if err != nil || !ok {
-		l.mu.Unlock()
-		return store.ListPage{}, err
-	}
-	db := l.acquireDB()
-	l.mu.Unlock()
-	maxScan := req.Limit
-	if req.Kind != quipu.KindNone {
-		maxScan = maxPageScan
-	}
-	err = warmBlockCache(ctx, db, lower, upper, maxScan)
-	l.releaseDB()
+// List returns one page of names, items or tenants as of a single point in time. The work per call is
+// bounded, so a page may have fewer entries than the limit although more follow.
+func (l *Ledger) List(ctx context.Context, req store.ListRequest) (page store.ListPage, err error) {
+	err = l.load(ctx, func(ld *loader) (err error) {
+		page = store.ListPage{}
+		// Each attempt resolves the source again, because the tenant or item set may have been dropped.
+		if source := l.cache.listSource(&req, &ld.missing); source != nil {
+			page, err = buildPage(ld, &req, source, l.meta.time)
+		}
+		return err
+	})
 	if err != nil {
 		return store.ListPage{}, err
 	}
-
-	// Recompute the bounds: the tenant or item set may have been dropped while the lock was released.
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if lower, upper, ok, err = l.listBounds(&req); err != nil || !ok {
-		return store.ListPage{}, err
-	}
-	return l.buildPage(&req, lower, upper)
+	return page, nil
 }
 
-// listBounds returns the key range for req, or false if the range is empty. l.mu must be held.
-func (l *Ledger) listBounds(req *store.ListRequest) (lower, upper []byte, ok bool, err error) {
-	if err := l.checkUsable(); err != nil {
-		return nil, nil, false, err
-	}
-	var prefix []byte
-	switch req.Target {
-	case store.ListTenants:
-		prefix = []byte{PrefixTenant}
-	default:
-		t, err := l.readTenant(req.Tenant)
-		if err != nil || t == nil || l.isDropped(t) {
-			return nil, nil, false, err
+// listSource describes the keys that a list is built from. It is valid while the ledger's lock is held.
+type listSource struct {
+	prefix []byte // the part of each key before the listed name
+	// changed iterates over the names that the frozen and the current change set have added or removed.
+	changed [2]nameIter
+	// entry returns the list entry for a name, and whether it belongs in the list. value is the name's stored
+	// value, or nil.
+	entry func(name string, value []byte) (e store.ListEntry, listed bool, err error)
+}
+
+// nameIter iterates over the keys of a btree.Map.
+type nameIter interface {
+	Seek(name string) bool
+	Next() bool
+	Key() string
+}
+
+// changedNames returns iterators over the given tree of each change set. An iterator is nil if there is no tree.
+func changedNames[V any](c *cache, tree func(*changeSet) *btree.Map[string, V]) (iters [2]nameIter) {
+	for i, changes := range [...]*changeSet{c.frozen, c.current} {
+		if changes != nil && tree(changes) != nil {
+			it := tree(changes).Iter()
+			iters[i] = &it
 		}
-		prefix = appendNameKey(nil, t.keyspace, "")
-		if req.Target == store.ListItems {
-			s, err := l.currentState(t, req.Name)
-			if err != nil || s.kind != quipu.KindItems {
-				return nil, nil, false, err
+	}
+	return iters
+}
+
+// listSource returns the source for req. It returns nil if the list is empty or it has added to missing.
+func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSource {
+	if req.Target == store.ListTenants {
+		return c.tenantSource()
+	}
+	t, _ := c.hasTenant(req.Tenant, missing)
+	if t == nil || c.meta.isDropped(t) {
+		return nil
+	}
+	if req.Target == store.ListNames {
+		return c.nameSource(t, req.Kind)
+	}
+	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), missing)
+	if e == nil || e.kind != quipu.KindItems || c.meta.isExpired(c.names.expireAt(e)) {
+		return nil
+	}
+	return c.itemSource(c.setOf(e))
+}
+
+func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
+	return &listSource{
+		prefix:  appendNameKey(nil, t.keyspace, ""),
+		changed: changedNames(c, func(s *changeSet) *btree.Map[string, struct{}] { return s.names[t.keyspace] }),
+		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
+			var s nameState
+			if index, ok := c.findCached(t, store.Hash(t.name, name), name); ok {
+				s = c.names.state(c.names.entry(index))
+			} else if value != nil {
+				s, err = decodeNameValue(value)
 			}
-			prefix = appendItemKey(nil, t.keyspace, s.set, "")
-		}
+			listed = s.kind != quipu.KindNone && !c.meta.isExpired(s.expireAt) && (kind == quipu.KindNone || s.kind == kind)
+			return store.ListEntry{Name: name, Kind: s.kind, Value: s.value, Revision: s.revision, ExpireAt: s.expireAt}, listed, err
+		},
 	}
-	lower = append(append([]byte(nil), prefix...), max(req.Prefix, successor(req.After))...)
-	upper = prefixEnd(append(append([]byte(nil), prefix...), req.Prefix...))
-	return lower, upper, upper == nil || bytes.Compare(lower, upper) < 0, nil
 }
 
-// currentState returns a name's state without caching it. An expired name has the zero state.
-func (l *Ledger) currentState(t *tenant, name string) (nameState, error) {
-	var s nameState
-	if index, ok := l.findCached(t, store.Hash(t.name, name), name); ok {
-		s = l.cache.state(l.cache.entry(index))
-	} else {
-		var err error
-		if s, err = l.readName(t.keyspace, name); err != nil {
-			return s, err
-		}
+func (c *cache) itemSource(set setKey) *listSource {
+	return &listSource{
+		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
+		changed: changedNames(c, func(s *changeSet) *btree.Map[string, bool] { return s.items[set] }),
+		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
+			has, changed := c.changedItem(set, item)
+			return store.ListEntry{Name: item}, has || !changed && value != nil, nil
+		},
 	}
-	if l.isExpired(s.expireAt) {
-		return nameState{}, nil
+}
+
+func (c *cache) tenantSource() *listSource {
+	return &listSource{
+		prefix:  []byte{PrefixTenant},
+		changed: changedNames(c, func(s *changeSet) *btree.Map[string, *tenant] { return &s.tenants }),
+		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
+			t := c.tenants[name]
+			if t == nil { // decode the tenant without caching it
+				t = &tenant{reserved: quipu.IsReserved(name)}
+				t.tenantState, err = decodeTenantValue(value)
+			}
+			return store.ListEntry{Name: name}, t.nameCount > 0 && !c.meta.isDropped(t), err
+		},
 	}
-	return s, nil
 }
 
 // successor returns the smallest string greater than s, or "" if s is empty.
@@ -109,200 +142,127 @@ func prefixEnd(prefix []byte) []byte {
 	return nil
 }
 
-// warmBlockCache scans the start of a key range, so that Pebble caches its blocks.
-func warmBlockCache(ctx context.Context, db *pebble.DB, lower, upper []byte, maxScan int) error {
-	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return err
-	}
-	defer it.Close()
-	n := 0
-	for ok := it.First(); ok && n <= maxScan; ok = it.Next() {
-		n++
-	}
-	return it.Error()
-}
-
 // maxPageScan limits the keys scanned for one page, so that a selective filter does not block Apply
 // for long. At the limit the page ends early, and the next page continues the scan.
 const maxPageScan = 4 * limit.ListPage
 
-// buildPage merges the keys in Pebble with the changes in memory. l.mu must be held.
-func (l *Ledger) buildPage(req *store.ListRequest, lower, upper []byte) (page store.ListPage, err error) {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return page, err
+// buildPage merges the stored keys with the changes in memory. The page is incomplete if it requests data from
+// ld. The ledger's lock must be held.
+func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (store.ListPage, error) {
+	from := max(req.Prefix, successor(req.After))
+	r := KeyRange{slices.Concat(source.prefix, []byte(from)), prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix)))}
+	if bytes.Compare(r.Start, r.End) >= 0 {
+		return store.ListPage{}, nil
 	}
-	defer it.Close()
-	page.Now = l.meta.time
-	scanned, last := 0, ""
-	add := func(name string, entry func() (store.ListEntry, bool, error)) (bool, error) {
-		if scanned == maxPageScan {
-			page.More, page.After = true, last
-			return false, nil
-		}
-		scanned++
-		last = name
-		e, listed, err := entry()
-		switch {
-		case err != nil || !listed:
-			return true, err
-		case len(page.Entries) == req.Limit:
-			page.More = true
-			return false, nil
-		}
-		page.Entries = append(page.Entries, e)
-		page.After = name
-		return true, nil
-	}
-	switch req.Target {
-	case store.ListNames:
-		err = l.pageNames(req, it, add)
-	case store.ListItems:
-		err = l.pageItems(req, it, add)
-	default:
-		err = l.pageTenants(req, it, add)
-	}
-	return page, err
-}
-
-// pageAddFunc offers a name to the page being built and reports whether the scan should continue. It
-// calls entry to get the list entry and to learn whether the name belongs in the list.
-type pageAddFunc func(name string, entry func() (store.ListEntry, bool, error)) (more bool, err error)
-
-// mergeKeys visits the union of the iterator's keys and the trees' keys in req's range, in order,
-// until visit returns false. It strips prefixLen bytes from the iterator's keys. If a key is in
-// Pebble, stored is true and value is its value there.
-func mergeKeys[V any](
-	req *store.ListRequest, it *pebble.Iterator, prefixLen int, trees [2]*btree.Map[string, V],
-	visit func(name string, value []byte, stored bool) (bool, error),
-) error {
-	var (
-		from      = max(req.Prefix, successor(req.After))
-		treeIters [2]btree.MapIter[string, V]
-		valid     [2]bool // whether treeIters[i] is positioned within the range
-	)
-	for i, tree := range trees {
-		if tree != nil {
-			treeIters[i] = tree.Iter()
-			valid[i] = treeIters[i].Seek(from) && strings.HasPrefix(treeIters[i].Key(), req.Prefix)
+	b := pageBuilder{req: req, source: source, changed: source.changed, page: store.ListPage{Now: now}}
+	for i, it := range b.changed {
+		if it != nil && !it.Seek(from) {
+			b.changed[i] = nil
 		}
 	}
-	stored := it.First()
-	for stored || valid[0] || valid[1] {
-		// Find the smallest key among the iterators. On a tie, Pebble's key is kept.
-		name, inPebble := "", stored
-		if stored {
-			name = string(it.Key()[prefixLen:])
-		}
-		needCandidate := !stored
-		for i := range treeIters {
-			if valid[i] && (needCandidate || treeIters[i].Key() < name) {
-				name, inPebble, needCandidate = treeIters[i].Key(), false, false
-			}
-		}
-		var value []byte
-		if inPebble {
-			value = it.Value()
-		}
-		more, err := visit(name, value, inPebble)
-		if err != nil || !more {
+	next, err := ld.scan(r, func(key, value []byte) error {
+		name := string(key[len(source.prefix):])
+		if err := b.addChanged(&name); err != nil {
 			return err
 		}
-		// Advance every iterator that is at this key.
-		for i := range treeIters {
-			if valid[i] && treeIters[i].Key() == name {
-				valid[i] = treeIters[i].Next() && strings.HasPrefix(treeIters[i].Key(), req.Prefix)
-			}
+		if value == nil {
+			value = []byte{} // nil means that the name is not stored
 		}
-		if inPebble {
-			stored = it.Next()
-		}
-	}
-	return it.Error()
-}
-
-// fromChangeSets returns the given part of the frozen and of the current change set, in that order.
-// The first element is nil if nothing is frozen.
-func fromChangeSets[T any](l *Ledger, part func(*changeSet) *T) [2]*T {
-	out := [2]*T{nil, part(l.current)}
-	if l.frozen != nil {
-		out[0] = part(l.frozen)
-	}
-	return out
-}
-
-func (l *Ledger) pageNames(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
-	t := l.tenants[req.Tenant]
-	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, struct{}] { return c.names[t.keyspace] })
-	return mergeKeys(req, it, len(appendNameKey(nil, 0, "")), trees, func(name string, value []byte, stored bool) (bool, error) {
-		return add(name, func() (e store.ListEntry, listed bool, err error) {
-			var s nameState
-			if index, ok := l.findCached(t, store.Hash(t.name, name), name); ok {
-				s = l.cache.state(l.cache.entry(index))
-			} else if stored {
-				if s, err = decodeNameValue(value); err != nil {
-					return e, false, err
-				}
-			}
-			if s.kind == quipu.KindNone || l.isExpired(s.expireAt) || req.Kind != quipu.KindNone && s.kind != req.Kind {
-				return e, false, nil
-			}
-			return store.ListEntry{Name: name, Kind: s.kind, Value: s.value, Revision: s.revision, ExpireAt: s.expireAt}, true, nil
-		})
+		return b.add(name, value)
 	})
+	if err != nil || b.page.More {
+		return b.page, err
+	}
+
+	// The stored keys before end have been added. A nil end is the end of the list.
+	var end *string
+	if next != nil {
+		name := string(next[len(source.prefix):])
+		end = &name
+	}
+	if err := b.addChanged(end); err != nil && !errors.Is(err, errStopScan) {
+		return b.page, err
+	}
+	if b.page.More || end == nil {
+		return b.page, nil
+	}
+	if len(ld.parts) >= maxParts {
+		// The storage may have skipped many deleted keys, and then resumes after the last of them.
+		if skipped, ok := strings.CutSuffix(*end, "\x00"); ok {
+			b.last = max(b.last, skipped)
+		}
+		if b.last > req.After {
+			b.page.More, b.page.After = true, b.last
+			return b.page, nil
+		}
+	}
+	ld.requestPart(next, req.Limit+1, maxPageScan)
+	return b.page, nil
 }
 
-func (l *Ledger) pageItems(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
-	t := l.tenants[req.Tenant]
-	s, err := l.currentState(t, req.Name)
-	if err != nil {
+// pageBuilder adds names to a page, in order. Its methods return errStopScan once the page is complete.
+type pageBuilder struct {
+	req     *store.ListRequest
+	source  *listSource
+	changed [2]nameIter // positioned at the next changed names; nil at the end
+	page    store.ListPage
+	scanned int
+	last    string // the last name scanned
+}
+
+// addChanged adds the changed names before end, or all of them if end is nil. They are not stored.
+func (b *pageBuilder) addChanged(end *string) error {
+	for {
+		name, found := "", false
+		for _, it := range b.changed {
+			if it != nil && (!found || it.Key() < name) {
+				name, found = it.Key(), true
+			}
+		}
+		if !found || end != nil && name >= *end || !strings.HasPrefix(name, b.req.Prefix) {
+			return nil
+		}
+		if err := b.add(name, nil); err != nil {
+			return err
+		}
+	}
+}
+
+// add adds a name if it belongs in the list, and moves the iterators past it.
+func (b *pageBuilder) add(name string, value []byte) error {
+	if b.scanned == maxPageScan {
+		b.page.More, b.page.After = true, b.last
+		return errStopScan
+	}
+	b.scanned++
+	b.last = name
+	for i, it := range b.changed {
+		if it != nil && it.Key() == name && !it.Next() {
+			b.changed[i] = nil
+		}
+	}
+	e, listed, err := b.source.entry(name, value)
+	switch {
+	case err != nil || !listed:
 		return err
+	case len(b.page.Entries) == b.req.Limit:
+		b.page.More = true
+		return errStopScan
 	}
-	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, bool] { return c.items[setKey{t.keyspace, s.set}] })
-	return mergeKeys(req, it, len(appendItemKey(nil, 0, 0, "")), trees, func(item string, _ []byte, stored bool) (bool, error) {
-		return add(item, func() (store.ListEntry, bool, error) {
-			has := stored
-			for _, tree := range trees { // the current change set overrides the frozen one
-				if tree != nil {
-					if h, ok := tree.Get(item); ok {
-						has = h
-					}
-				}
-			}
-			return store.ListEntry{Name: item}, has, nil
-		})
-	})
-}
-
-func (l *Ledger) pageTenants(req *store.ListRequest, it *pebble.Iterator, add pageAddFunc) error {
-	trees := fromChangeSets(l, func(c *changeSet) *btree.Map[string, *tenant] { return &c.tenants })
-	return mergeKeys(req, it, len(appendTenantKey(nil, "")), trees, func(name string, value []byte, _ bool) (bool, error) {
-		return add(name, func() (e store.ListEntry, listed bool, err error) {
-			t := l.tenants[name]
-			if t == nil { // decode the tenant without caching it
-				t = &tenant{reserved: quipu.IsReserved(name)}
-				if t.tenantState, err = decodeTenantValue(value); err != nil {
-					return e, false, err
-				}
-			}
-			return store.ListEntry{Name: name}, t.nameCount > 0 && !l.isDropped(t), nil
-		})
-	})
+	b.page.Entries = append(b.page.Entries, e)
+	b.page.After = name
+	return nil
 }
 
 // Size returns the number of names in a tenant, including expired names that have not been swept.
-func (l *Ledger) Size(_ context.Context, tenantName string) (int64, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.checkUsable(); err != nil {
-		return 0, err
-	}
-	t, err := l.readTenant(tenantName)
-	if err != nil || t == nil || l.isDropped(t) {
-		return 0, err
-	}
-	return t.nameCount, nil
+func (l *Ledger) Size(ctx context.Context, tenantName string) (size int64, err error) {
+	err = l.load(ctx, func(ld *loader) error {
+		if t, _ := l.cache.hasTenant(tenantName, &ld.missing); t != nil && !l.meta.isDropped(t) {
+			size = t.nameCount
+		}
+		return nil
+	})
+	return size, err
 }
 
 // randomSampleSize is the maximum number of names from which Random picks.
@@ -334,14 +294,14 @@ func (l *Ledger) Random(ctx context.Context, tenantName string) (string, bool, e
 func (l *Ledger) randomStart(tenantName string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t := l.tenants[tenantName]
-	if t == nil || t.nameCount <= randomSampleSize || l.cache.entries.next == 0 {
+	t, names := l.cache.tenants[tenantName], l.cache.names
+	if t == nil || t.nameCount <= randomSampleSize || names.entries.next == 0 {
 		return ""
 	}
 	const maxTries = 100
 	for range maxTries {
-		if e := l.cache.entry(rand.Uint32N(l.cache.entries.next)); e.flags&entryLive != 0 && l.cache.keyspace(e) == t.keyspace {
-			return strings.Clone(l.cache.name(e))
+		if e := names.entry(rand.Uint32N(names.entries.next)); e.flags&entryLive != 0 && names.keyspace(e) == t.keyspace {
+			return strings.Clone(names.name(e))
 		}
 	}
 	return ""

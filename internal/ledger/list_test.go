@@ -33,7 +33,7 @@ func (tl *testLedger) listAll(req store.ListRequest) (all []string, pages int) {
 // TestListScanLimit checks that a page scans at most maxPageScan names when few of them match, whether
 // they are in memory, in Pebble or deleted.
 func TestListScanLimit(t *testing.T) {
-	tl := newTestLedger(t, Options{TableBytes: 1 << 20})
+	tl := newTestLedger(t, DiskOptions{TableBytes: 1 << 20})
 	const names = 3 * maxPageScan
 	var ops []quipu.Op
 	for i := range names {
@@ -62,7 +62,7 @@ func TestListScanLimit(t *testing.T) {
 
 // TestListTenantsMemory checks that listing tenants neither caches them nor copies the cached ones.
 func TestListTenantsMemory(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	const tenants = 1000
 	var ops []quipu.Op
 	for i := range tenants {
@@ -76,7 +76,7 @@ func TestListTenantsMemory(t *testing.T) {
 	if all, _ := tl.listAll(store.ListRequest{Target: store.ListTenants, Limit: 100}); len(all) != tenants {
 		t.Errorf("got %d tenants, want %d", len(all), tenants)
 	}
-	if n := len(tl.tenants); n > tenants/2 {
+	if n := len(tl.cache.tenants); n > tenants/2 {
 		t.Errorf("got %d cached tenants after listing, want at most %d", n, tenants/2)
 	}
 	req := store.ListRequest{Target: store.ListTenants, Limit: 1, After: "t0100"}

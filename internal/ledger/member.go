@@ -253,10 +253,10 @@ func (s *checksumRing) record(index, sum uint64) {
 
 // ChecksumAt returns the running checksum after the entry at index. It returns false if the entry has
 // not been applied or is too old.
-func (l *Ledger) ChecksumAt(index uint64) (sum uint64, ok bool) {
+func (l *DiskLedger) ChecksumAt(index uint64) (sum uint64, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	at := &l.checksums[index%uint64(len(l.checksums))]
+	at := &l.machine.checksums[index%uint64(len(l.machine.checksums))]
 	return at.sum, at.index == index && index != 0
 }
 

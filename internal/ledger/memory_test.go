@@ -44,8 +44,8 @@ func TestDirtyBytesEstimate(t *testing.T) {
 		"tenants dropped": func(i int) []quipu.Op { return []quipu.Op{op(quipu.KindDropTenant, "", 0)} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			tl := newTestLedger(t, Options{})
-			heapBefore, estimateBefore := liveHeapBytes(), tl.current.bytes
+			tl := newTestLedger(t, DiskOptions{})
+			heapBefore, estimateBefore := liveHeapBytes(), tl.cache.current.bytes
 			for i := 0; i < ops; i += 100 {
 				var batch []quipu.Op
 				for j := i; j < i+100; j++ {
@@ -53,7 +53,7 @@ func TestDirtyBytesEstimate(t *testing.T) {
 				}
 				tl.exec(batch...)
 			}
-			actual, estimate := liveHeapBytes()-heapBefore, tl.current.bytes-estimateBefore
+			actual, estimate := liveHeapBytes()-heapBefore, tl.cache.current.bytes-estimateBefore
 			t.Logf("%d bytes per change, estimated %d", actual/ops, estimate/ops)
 			if actual > 2*estimate {
 				t.Errorf("got %d bytes per change, want at most twice the estimate of %d", actual/ops, estimate/ops)
@@ -64,7 +64,7 @@ func TestDirtyBytesEstimate(t *testing.T) {
 
 // TestTenantEviction checks that tenants are evicted from a small cache and are reloaded intact.
 func TestTenantEviction(t *testing.T) {
-	tl := newTestLedger(t, Options{CacheBytes: 64 << 10, TableBytes: 1 << 20})
+	tl := newTestLedger(t, DiskOptions{Options: Options{CacheBytes: 64 << 10}, TableBytes: 1 << 20})
 	add := func(i int) quipu.Op {
 		o := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
 		o.Tenant = fmt.Sprintf("t%05d", i)
@@ -84,7 +84,7 @@ func TestTenantEviction(t *testing.T) {
 	for range 20 {
 		tl.advanceClock(1) // each log entry triggers one eviction pass
 	}
-	if n := len(tl.tenants); n > 1000 {
+	if n := len(tl.cache.tenants); n > 1000 {
 		t.Errorf("got %d cached tenants (and %d names), want at most 1000", n, tl.Stats().CacheEntries)
 	}
 	for i := 0; i < tenants; i += 100 {
@@ -107,7 +107,7 @@ func TestEvictionKeepsUp(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tl := newTestLedger(t, Options{CacheBytes: 64 << 10, TableBytes: 1 << 20})
+			tl := newTestLedger(t, DiskOptions{Options: Options{CacheBytes: 64 << 10}, TableBytes: 1 << 20})
 			for i := range entries {
 				ops := make([]quipu.Op, namesPerEntry)
 				for j := range ops {
@@ -118,7 +118,7 @@ func TestEvictionKeepsUp(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if names, tenants := tl.cache.count, len(tl.tenants); names > 2*namesPerEntry || tenants > 3*namesPerEntry {
+			if names, tenants := tl.cache.names.count, len(tl.cache.tenants); names > 2*namesPerEntry || tenants > 3*namesPerEntry {
 				t.Errorf("got %d cached names and %d tenants, want at most %d and %d", names, tenants, 2*namesPerEntry, 3*namesPerEntry)
 			}
 		})
@@ -128,7 +128,7 @@ func TestEvictionKeepsUp(t *testing.T) {
 // TestPreloadManyTenants checks that Preload does not evict a tenant that a cached name refers to,
 // even if it loads more than maxIdleTenants.
 func TestPreloadManyTenants(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	var entries [][]byte
 	for i := range 2000 {
 		add := op(quipu.KindAdd, "x", 1)
@@ -140,8 +140,8 @@ func TestPreloadManyTenants(t *testing.T) {
 	if err := tl.Preload(entries); err != nil {
 		t.Fatal(err)
 	}
-	for _, o := range tl.cache.owners[1:] {
-		if tl.tenants[o.tenant.name] != o.tenant {
+	for _, o := range tl.cache.names.owners[1:] {
+		if tl.cache.tenants[o.tenant.name] != o.tenant {
 			t.Fatalf("a cached name refers to evicted tenant %q", o.tenant.name)
 		}
 	}

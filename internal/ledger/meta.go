@@ -1,14 +1,13 @@
 package ledger
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -42,6 +41,10 @@ type meta struct {
 	version      uint64 // state machine version; see MaxVersion
 	incarnations map[[16]byte]*incarnation
 	membership
+
+	// No live name has a key in the expiry index before sweptBefore, and none ever will. Checkpoints raise
+	// it. It is 0 if the ledger supports rewinds, and is then not encoded.
+	sweptBefore int64
 }
 
 // incarnation is one run of a node. Its sequence numbers let the ledger detect duplicate batches.
@@ -96,7 +99,11 @@ func (m *meta) encode(dst []byte) []byte {
 		putUvarint(uint64(boolByte(inc.ended)))
 		putVarint(inc.endedAt)
 	}
-	return m.membership.encode(dst)
+	dst = m.membership.encode(dst)
+	if m.sweptBefore != 0 {
+		putVarint(m.sweptBefore)
+	}
+	return dst
 }
 
 func (m *meta) decode(data []byte) error {
@@ -141,6 +148,9 @@ func (m *meta) decode(data []byte) error {
 		m.incarnations[id] = inc
 	}
 	m.membership.decode(&d)
+	if len(d.data) > 0 {
+		m.sweptBefore = d.varint()
+	}
 	if d.err != nil || len(d.data) > 0 {
 		return errors.New("malformed ledger metadata")
 	}
@@ -150,25 +160,25 @@ func (m *meta) decode(data []byte) error {
 // errVersion is returned if the cluster uses a state machine version above MaxVersion.
 var errVersion = fmt.Errorf("unsupported ledger version (supported: up to %d): upgrade to a newer release", MaxVersion)
 
-// loadMeta reads the metadata and cached results from Pebble, or sets the defaults for a new ledger.
-func (l *Ledger) loadMeta() error {
-	l.meta = meta{version: 1, settings: defaultSettings(), horizon: math.MinInt64, incarnations: make(map[[16]byte]*incarnation)}
-	data, closer, err := l.db.Get([]byte{PrefixMeta})
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil
+// loadMeta reads the metadata and cached results, or returns the defaults if the storage is empty.
+func loadMeta(ctx context.Context, storage Storage) (m meta, found bool, err error) {
+	m = meta{version: 1, settings: defaultSettings(), horizon: math.MinInt64, incarnations: make(map[[16]byte]*incarnation)}
+	data, err := fetchValue(ctx, storage, []byte{PrefixMeta})
+	if err != nil || data == nil {
+		return m, false, err
 	}
-	if err != nil {
-		return fmt.Errorf("read %s: %w", l.opts.Dir, err)
+	if err := m.decode(data); err != nil {
+		return m, true, err
 	}
-	defer closer.Close()
-	if err := l.meta.decode(data); err != nil {
-		return fmt.Errorf("read %s: %w", l.opts.Dir, err)
-	}
-	if err := l.loadCachedResults(); err != nil {
-		return fmt.Errorf("read %s: %w", l.opts.Dir, err)
-	}
-	return nil
+	err = m.loadCachedResults(ctx, storage)
+	return m, true, err
 }
+
+func (m *meta) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt <= m.time }
+
+// isDropped reports whether dropAll has dropped the tenant's keyspace, and the tenant has not been
+// written to since. Such a tenant has no names, whatever its nameCount says.
+func (m *meta) isDropped(t *tenant) bool { return !t.reserved && t.keyspace < m.firstLiveKeyspace }
 
 // Incarnation describes one run of a node.
 type Incarnation struct {
@@ -189,4 +199,16 @@ func (l *Ledger) Incarnations() []Incarnation {
 		out = append(out, Incarnation{ID: id, Node: inc.node, Index: inc.index, LastSequence: inc.lastSequence, Ended: inc.ended})
 	}
 	return out
+}
+
+// ForgetIncarnation deletes an incarnation and its cached results, outside of the log. All later batches of
+// the incarnation are store.Fenced, even those that were applied before. The caller must never begin the
+// incarnation again, because its sequence numbers would start over. An unknown id is ignored.
+func (l *Ledger) ForgetIncarnation(id [16]byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if inc := l.meta.incarnations[id]; inc != nil {
+		l.machine.endIncarnation(inc)
+		delete(l.meta.incarnations, id)
+	}
 }

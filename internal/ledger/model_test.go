@@ -23,8 +23,8 @@ type modelHarness struct {
 	t      testing.TB
 	rng    *rand.Rand
 	fs     *vfs.MemFS
-	opts   Options
-	ledger *Ledger
+	opts   DiskOptions
+	ledger *DiskLedger
 	model  *model.Model
 
 	index       uint64
@@ -51,8 +51,8 @@ func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
 	h.generator = &storetest.Generator{
 		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true, MaxNames: true,
 	}
-	h.opts = Options{
-		FS: h.fs, Dir: "state", CacheBytes: 6 << 10, CheckpointBytes: 1 << 20, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
+	h.opts = DiskOptions{
+		FS: h.fs, Dir: "state", Options: Options{CacheBytes: 6 << 10, CheckpointBytes: 1 << 20}, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
 	}
 	h.open()
 	h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}})
@@ -69,7 +69,7 @@ func (h *modelHarness) open() {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	l.maxIdleTenants = 0
+	l.cache.maxIdleTenants = 0
 	h.ledger = l
 }
 
@@ -110,7 +110,7 @@ func (h *modelHarness) reopen() {
 	replay(h.t, h.ledger, h.log)
 }
 
-func replay(t testing.TB, l *Ledger, log [][]byte) {
+func replay(t testing.TB, l *DiskLedger, log [][]byte) {
 	t.Helper()
 	from, _ := l.Applied()
 	for i := from; i < uint64(len(log)); i++ {
@@ -194,7 +194,7 @@ func formatRecord(b *store.Batch, j int) string {
 }
 
 // compare checks that all readable state of l matches the model.
-func (h *modelHarness) compare(l *Ledger) {
+func (h *modelHarness) compare(l *DiskLedger) {
 	h.t.Helper()
 	ctx := context.Background()
 	for _, tenant := range storetest.Tenants {
@@ -234,7 +234,7 @@ func (h *modelHarness) compare(l *Ledger) {
 	h.compareUsedIDs(ctx, l)
 }
 
-func (h *modelHarness) compareUsedIDs(ctx context.Context, l *Ledger) {
+func (h *modelHarness) compareUsedIDs(ctx context.Context, l *DiskLedger) {
 	h.t.Helper()
 	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
 	for cursor := ""; ; {
@@ -260,7 +260,7 @@ func (h *modelHarness) compareUsedIDs(ctx context.Context, l *Ledger) {
 	}
 }
 
-func (h *modelHarness) compareList(l *Ledger, req store.ListRequest) {
+func (h *modelHarness) compareList(l *DiskLedger, req store.ListRequest) {
 	h.t.Helper()
 	for {
 		got, err := l.List(context.Background(), req)
@@ -315,16 +315,16 @@ func (h *modelHarness) checkFullyCached() {
 	h.t.Helper()
 	l := h.ledger
 	inMemory := make(map[string]bool) // by Pebble key
-	for index := range l.cache.entries.next {
-		if e := l.cache.entry(index); e.flags&entryLive != 0 {
-			inMemory[string(appendNameKey(nil, l.cache.keyspace(e), l.cache.name(e)))] = true
+	for index := range l.cache.names.entries.next {
+		if e := l.cache.names.entry(index); e.flags&entryLive != 0 {
+			inMemory[string(appendNameKey(nil, l.cache.names.keyspace(e), l.cache.names.name(e)))] = true
 		}
 	}
-	for name, t := range l.tenants {
-		if l.isDropped(t) || !l.isFullyCached(t) {
+	for name, t := range l.cache.tenants {
+		if l.meta.isDropped(t) || !l.cache.isFullyCached(t) {
 			continue
 		}
-		it, err := l.db.NewIter(&pebble.IterOptions{
+		it, err := l.disk.db.NewIter(&pebble.IterOptions{
 			LowerBound: numberKey(PrefixName, t.keyspace), UpperBound: numberKeyEnd(PrefixName, t.keyspace),
 		})
 		if err != nil {

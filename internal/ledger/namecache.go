@@ -40,7 +40,7 @@ type cacheEntry struct {
 	inlineName [inlineNameBytes]byte
 }
 
-// cleanGeneration marks a cache entry that is in no change set, and so is identical to Pebble.
+// cleanGeneration marks a cache entry that is in no change set, and so is identical to the storage.
 const cleanGeneration = 0
 
 // inlineNameBytes is the length of the longest name that fits in a cacheEntry.
@@ -61,7 +61,7 @@ const (
 type entryExtra struct {
 	expireAt int64
 	set      uint64
-	// indexedExpiry is the name's time in Pebble's expiry index, or 0 for none. It already reflects
+	// indexedExpiry is the name's time in the expiry index, or 0 for none. It already reflects
 	// the running checkpoint.
 	indexedExpiry int64
 }
@@ -131,9 +131,9 @@ func tagOf(hash uint64) uint32 { return uint32(hash >> (64 - indexShardBits - 32
 func newNameCache() *nameCache {
 	c := &nameCache{owners: make([]owner, 1), ownerByKeyspace: make(map[uint64]uint32)}
 	c.entries.allocChunks = c.allocEntryChunks
-	slots := make([]slot, indexShards*initialSlots)
+	empty := make([]slot, 1) // shared, because insert grows a shard before it uses the only slot
 	for i := range c.shards {
-		c.shards[i].slots = slots[i*initialSlots : (i+1)*initialSlots : (i+1)*initialSlots]
+		c.shards[i].slots = empty
 	}
 	return c
 }
@@ -335,7 +335,7 @@ func (shard *indexShard) put(hash uint64, index uint32) {
 // grow rehashes a shard to remove its tombstones, and doubles it if more than half of it is live.
 func (c *nameCache) grow(shard *indexShard) {
 	old := shard.slots
-	size := len(old)
+	size := max(len(old), initialSlots)
 	if 2*shard.live > size {
 		size *= 2
 	}
@@ -380,7 +380,8 @@ func (c *nameCache) remove(index uint32) {
 // evict removes clean entries that were not recently used, until the cache fits in budget bytes or
 // maxScan entries have been examined. It calls onEvict before each removal.
 func (c *nameCache) evict(budget int64, maxScan int, onEvict func(*cacheEntry)) {
-	for ; c.bytes > budget && maxScan > 0 && c.entries.next > 0; maxScan-- {
+	maxScan = min(maxScan, 2*int(c.entries.next)) // two rounds find every entry that can be evicted
+	for ; c.bytes > budget && maxScan > 0; maxScan-- {
 		if c.clockHand >= c.entries.next {
 			c.clockHand = 0
 		}

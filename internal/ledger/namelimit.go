@@ -8,15 +8,15 @@ const VersionMaxNames = 4
 
 // exceedsMaxNames reports whether creating the name v would take its tenant beyond the limit that the
 // current batch carries. Expired names count until they are swept, except for v itself.
-func (l *Ledger) exceedsMaxNames(tenantName string, v *nameView) bool {
-	if v.exists || v.tenant == nil || l.maxNames == nil {
+func (sm *machine) exceedsMaxNames(tenantName string, v *nameView) bool {
+	if v.exists || v.tenant == nil || sm.maxNames == nil {
 		return false
 	}
 	others := v.tenant.nameCount
 	if v.entry.kind != quipu.KindNone {
 		others--
 	}
-	limit := l.maxNames(tenantName)
+	limit := sm.maxNames(tenantName)
 	return limit > 0 && others >= limit
 }
 

@@ -10,7 +10,7 @@ import (
 // not it is cached.
 func TestMaxNamesWithUnsweptNames(t *testing.T) {
 	for _, reopen := range []bool{false, true} {
-		tl := newTestLedger(t, Options{})
+		tl := newTestLedger(t, DiskOptions{})
 		ttl := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 10}}
 		tl.exec(op(quipu.KindAdd, "a", 1, ttl), op(quipu.KindAdd, "b", 1, ttl))
 		tl.advanceClock(10)

@@ -20,7 +20,7 @@ import (
 )
 
 // newCompactingLedger is like newTestLedger, but enables compactions.
-func newCompactingLedger(t *testing.T, opts Options) *testLedger {
+func newCompactingLedger(t *testing.T, opts DiskOptions) *testLedger {
 	tl := newTestLedger(t, opts)
 	tl.opts.DisableCompactions = false
 	tl.checkpointAndReopen()
@@ -28,7 +28,7 @@ func newCompactingLedger(t *testing.T, opts Options) *testLedger {
 }
 
 // reclaimAll calls Reclaim until it is done.
-func reclaimAll(t testing.TB, l *Ledger, exhaustive bool) {
+func reclaimAll(t testing.TB, l *DiskLedger, exhaustive bool) {
 	t.Helper()
 	poll.Until(t, "Reclaim to finish", func() bool {
 		more, err := l.Reclaim(t.Context(), exhaustive)
@@ -58,7 +58,7 @@ func (tl *testLedger) reclaimRound(exhaustive bool) (worked bool) {
 	if due {
 		tl.checkpoint()
 	}
-	reclaimAll(tl.t, tl.Ledger, exhaustive)
+	reclaimAll(tl.t, tl.DiskLedger, exhaustive)
 	return due || tl.Stats().ReclaimCompactions != before
 }
 
@@ -66,7 +66,7 @@ func (tl *testLedger) reclaimRound(exhaustive bool) (worked bool) {
 func (tl *testLedger) onDisk(text string) (n int) {
 	tl.t.Helper()
 	poll.UntilNoError(tl.t, "readable files", func() error {
-		m := tl.db.Metrics()
+		m := tl.disk.db.Metrics()
 		if m.Compact.NumInProgress > 0 || m.Table.ObsoleteCount > 0 || m.Table.ZombieCount > 0 {
 			return errors.New("files are still being replaced")
 		}
@@ -101,10 +101,10 @@ func (tl *testLedger) execLong(kind quipu.Kind, prefix string, from, to int) {
 // exhaustive round removes them, and that a large deletion is reclaimed at once.
 func TestReclaimInLargeState(t *testing.T) {
 	const names = 50_000
-	tl := newCompactingLedger(t, Options{TableBytes: 1 << 20})
+	tl := newCompactingLedger(t, DiskOptions{TableBytes: 1 << 20})
 	tl.execLong(quipu.KindSet, "name", 0, names)
 	tl.checkpoint()
-	if size := tl.db.Metrics().Table.Local.LiveSize; size < smallSpanBytes {
+	if size := tl.disk.db.Metrics().Table.Local.LiveSize; size < smallSpanBytes {
 		t.Fatalf("test setup: the state has only %d bytes", size)
 	}
 
@@ -160,11 +160,11 @@ func (fs freeSpaceFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 func TestReclaimOnNearlyFullDisk(t *testing.T) {
 	const names = 5000
 	var free atomic.Uint64
-	tl := newTestLedger(t, Options{TableBytes: 100 << 10})
+	tl := newTestLedger(t, DiskOptions{TableBytes: 100 << 10})
 	tl.opts.FS, tl.opts.DisableCompactions = freeSpaceFS{tl.opts.FS, &free}, false
 	tl.execLong(quipu.KindSet, "name", 0, names)
 	tl.checkpointAndReopen()
-	size := tl.db.Metrics().Table.Local.LiveSize
+	size := tl.disk.db.Metrics().Table.Local.LiveSize
 	free.Store(size / 2)
 
 	// The table of this checkpoint spans all names, so its compaction rewrites the whole state.
@@ -197,7 +197,7 @@ func TestReclaimOnNearlyFullDisk(t *testing.T) {
 
 // TestReclaimEnds checks that the checkpoints after a dropAll do not create new work for Reclaim.
 func TestReclaimEnds(t *testing.T) {
-	tl := newCompactingLedger(t, Options{})
+	tl := newCompactingLedger(t, DiskOptions{})
 	tl.exec(expiringCounters(100, 1000)...)
 	tl.checkpoint()
 	tl.exec(op(quipu.KindDropAll, "", 0))
@@ -216,7 +216,7 @@ func TestReclaimEnds(t *testing.T) {
 // TestReclaimTombstones checks that Reclaim removes tombstones that Pebble has placed in its lowest level.
 // They contain deleted names too.
 func TestReclaimTombstones(t *testing.T) {
-	tl := newTestLedger(t, Options{TableBytes: 1 << 20})
+	tl := newTestLedger(t, DiskOptions{TableBytes: 1 << 20})
 	tl.execLong(quipu.KindSet, "name", 0, 100)
 	tl.execLong(quipu.KindDelete, "name", 0, 1)
 	tl.opts.DisableCompactions = false
@@ -230,8 +230,8 @@ func TestReclaimTombstones(t *testing.T) {
 	}
 
 	// A crash can leave the table that forces such a rewrite in the state. It must hide nothing.
-	err := tl.ingestTable(t.Context(), tl.db, func(w *sstable.Writer) error {
-		return w.RangeKeyDelete(nameData.start, nameData.end)
+	err := tl.disk.ingestTable(t.Context(), func(w *sstable.Writer) error {
+		return w.RangeKeyDelete(nameData.Start, nameData.End)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -248,7 +248,7 @@ func TestReclaimTombstones(t *testing.T) {
 // TestExpiredIDsLeaveDisk checks that a request ID keeps the name of a deleted counter in the state and in
 // exports until the ID expires, and no longer.
 func TestExpiredIDsLeaveDisk(t *testing.T) {
-	tl := newCompactingLedger(t, Options{TableBytes: 1 << 20})
+	tl := newCompactingLedger(t, DiskOptions{TableBytes: 1 << 20})
 	withID := func(name string, id quipu.RequestID) quipu.Op {
 		return op(quipu.KindAdd, name, 1, quipu.Options{ID: id})
 	}
@@ -288,7 +288,7 @@ func TestExpiredIDsLeaveDisk(t *testing.T) {
 // export returns the decoded export of the last checkpoint.
 func (tl *testLedger) export() string {
 	tl.t.Helper()
-	fs := exportAndImport(tl.t, tl.Ledger)
+	fs := exportAndImport(tl.t, tl.DiskLedger)
 	content, _, err := sstdump.Dir(fs, "state")
 	if err != nil {
 		tl.t.Fatal(err)
@@ -298,15 +298,15 @@ func (tl *testLedger) export() string {
 
 // exportAndImport returns a file system whose directory "state" holds the imported export of l's last
 // checkpoint.
-func exportAndImport(t testing.TB, l *Ledger) vfs.FS {
+func exportAndImport(t testing.TB, l *DiskLedger) vfs.FS {
 	t.Helper()
 	if _, _, err := l.Snapshot("export"); err != nil {
 		t.Fatal(err)
 	}
-	defer l.opts.FS.RemoveAll("export")
+	defer l.disk.opts.FS.RemoveAll("export")
 	fs := vfs.NewMem()
 	var paths []string
-	err := Export(t.Context(), "export", l.opts.FS, func(table []byte) error {
+	err := Export(t.Context(), "export", l.disk.opts.FS, func(table []byte) error {
 		paths = append(paths, fmt.Sprint("table-", len(paths)))
 		f, err := fs.Create(paths[len(paths)-1], vfs.WriteCategoryUnspecified)
 		if err != nil {
@@ -341,7 +341,7 @@ func TestExportAgainstModel(t *testing.T) {
 		if r, _ := Verify("state", fs); r.RequestIDs != int64(len(h.model.UsedIDs("", math.MaxInt).IDs)) {
 			t.Errorf("seed %d: got %d request IDs, want only those that the model retains", seed, r.RequestIDs)
 		}
-		imported, err := Open(Options{FS: fs, Dir: "state"})
+		imported, err := Open(DiskOptions{FS: fs, Dir: "state"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -357,12 +357,12 @@ func TestExportAgainstModel(t *testing.T) {
 
 // TestExportOmitsExpiredNames checks the bookkeeping for names that have expired but have not been swept.
 func TestExportOmitsExpiredNames(t *testing.T) {
-	tl := newCompactingLedger(t, Options{})
+	tl := newCompactingLedger(t, DiskOptions{})
 	tl.exec(expiringCounters(3, 10)...)
 	seen := tl.exec(op(quipu.KindSet, "live", 7, quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 11}})).Revision
 	tl.advanceClock(10)
 	tl.checkpoint()
-	tl.opts.FS = exportAndImport(t, tl.Ledger)
+	tl.opts.FS = exportAndImport(t, tl.DiskLedger)
 	tl.Close()
 	tl.open()
 	if due, _ := tl.NextExpiry(); due != tl.now+1 {
@@ -380,7 +380,7 @@ func TestExportOmitsExpiredNames(t *testing.T) {
 // TestReclaimDuringWrites checks that compactions that run concurrently with checkpoints lose no update,
 // and that a round ends although deletions continue.
 func TestReclaimDuringWrites(t *testing.T) {
-	tl := newCompactingLedger(t, Options{})
+	tl := newCompactingLedger(t, DiskOptions{})
 	done := make(chan error)
 	var checkpoints atomic.Int64
 	go func() {

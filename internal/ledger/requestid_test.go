@@ -25,7 +25,7 @@ func addWithUUID(rng *rand.Rand, name string, time int64) quipu.Op {
 // TestNewIDsAvoidDisk checks that new request IDs rarely cause a disk read, even if one client's clock
 // is ahead, and that retries are still detected after a restart.
 func TestNewIDsAvoidDisk(t *testing.T) {
-	tl := newTestLedger(t, Options{TableBytes: 32 << 10})
+	tl := newTestLedger(t, DiskOptions{TableBytes: 32 << 10})
 	rng := rand.New(rand.NewPCG(1, 2))
 	const clockSkewMs = 4_000 // several checkpoints ahead, but within the max clock skew
 	tl.exec(op(quipu.KindSet, "x", 0))
@@ -71,7 +71,7 @@ func TestNewIDsAvoidDisk(t *testing.T) {
 // TestPurgeExpiredIDs checks that expired request IDs are deleted from disk, but only once log replay
 // can no longer need them.
 func TestPurgeExpiredIDs(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	rng := rand.New(rand.NewPCG(1, 2))
 	withUUID := addWithUUID(rng, "x", tl.now)
 	opaque := op(quipu.KindAdd, "x", 1, quipu.Options{ID: quipu.RequestID{Key: "key"}})
@@ -114,7 +114,7 @@ func TestPurgeExpiredIDs(t *testing.T) {
 // TestEndedIncarnation checks that old incarnations are deleted with their cached results. Open would
 // fail if the results remained.
 func TestEndedIncarnation(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	tl.exec(op(quipu.KindAdd, "x", 1))
 	tl.checkpointAndReopen()
 	for i := range byte(3) {
@@ -130,7 +130,7 @@ func TestEndedIncarnation(t *testing.T) {
 // TestCachedResultsSurviveRestart checks that a duplicate batch returns its original results after a
 // restart, including the rejections within a coalesced record.
 func TestCachedResultsSurviveRestart(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	withTTL := quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1e6}}
 	tl.exec(op(quipu.KindSet, "x", math.MaxInt64-2), op(quipu.KindSet, "y", 5, withTTL))
 	b := new(store.Batch)
@@ -275,7 +275,7 @@ func TestIsSameOpByVersion(t *testing.T) {
 	native := store.NewReceipt(&op, quipu.Result{})
 	migrated := store.Receipt{Fingerprint: store.SpreadFingerprint(op.Kind, op.Value)}
 	for version := uint64(1); version <= VersionImportID; version++ {
-		l := &Ledger{meta: meta{version: version}}
+		l := &machine{meta: meta{version: version}}
 		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionImportID) {
 			t.Errorf("version %d: got native match %v and migrated match %v, want true and %v",
 				version, l.isSameOp(&op, &native), l.isSameOp(&op, &migrated), version >= VersionImportID)

@@ -1,11 +1,10 @@
 package ledger
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -124,24 +123,17 @@ func DecodeResults(data []byte) ([]store.RecordResult, error) {
 	return results, nil
 }
 
-// loadCachedResults reads the cached results of all incarnations from Pebble.
-func (l *Ledger) loadCachedResults() error {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixResults}, UpperBound: []byte{PrefixResults + 1}})
-	if err != nil {
-		return err
-	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
+// loadCachedResults reads the cached results of all incarnations.
+func (m *meta) loadCachedResults(ctx context.Context, storage Storage) error {
+	return scanAll(ctx, storage, family(PrefixResults), func(key, value []byte) error {
 		const slotOffset = 1 + 16 // after the prefix and the incarnation
-		key := it.Key()
 		var inc *incarnation
 		if len(key) == slotOffset+1 && key[slotOffset] < store.MaxCachedResults {
-			inc = l.meta.incarnations[[16]byte(key[1:slotOffset])]
+			inc = m.incarnations[[16]byte(key[1:slotOffset])]
 		}
 		if inc == nil {
-			err = fmt.Errorf("cached batch results have an invalid key or unknown incarnation: %x", key)
-			break
+			return fmt.Errorf("cached batch results have an invalid key or unknown incarnation: %x", key)
 		}
-		err = inc.resultCache[key[slotOffset]].decode(it.Value())
-	}
-	return errors.Join(err, it.Error(), it.Close())
+		return inc.resultCache[key[slotOffset]].decode(value)
+	})
 }

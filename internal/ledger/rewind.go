@@ -1,13 +1,6 @@
 package ledger
 
-import (
-	"strings"
-
-	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/store"
-)
+import "github.com/quipudb/quipu/internal/store"
 
 // This file sets log time back after a wrong clock has moved it ahead.
 //
@@ -30,14 +23,14 @@ func (l *Ledger) LastTimestamp() int64 {
 }
 
 // rewindTime raises the total rewind to the given value. A duplicate entry changes nothing.
-func (l *Ledger) rewindTime(total int64) {
-	m := &l.meta
+func (sm *machine) rewindTime(total int64) {
+	m := &sm.meta
 	delta := min(total-m.rewind, m.time)
 	if delta <= 0 {
 		return
 	}
 	m.opNumber++
-	l.removeExpired() // otherwise these names would become visible again
+	sm.removeExpired() // otherwise these names would become visible again
 	m.rewind += delta
 	m.time -= delta
 	m.idGenerationStart = min(m.idGenerationStart, m.time)
@@ -49,34 +42,10 @@ func (l *Ledger) rewindTime(total int64) {
 }
 
 // removeExpired removes all expired names that have not been swept yet.
-func (l *Ledger) removeExpired() {
-	var ops []quipu.Op
-	sweep := func(tenant, name string) {
-		ops = append(ops, quipu.Op{Kind: quipu.KindSweep, Tenant: tenant, Name: name})
-	}
-	l.cachedExpiries.Scan(func(x expiringName) bool {
-		if l.isExpired(x.expireAt) {
-			sweep(x.tenant.name, strings.Clone(x.name))
-		}
-		return l.isExpired(x.expireAt)
-	})
-	// The index may be out of date, but a sweep does not affect a name that has not expired.
-	it, err := l.db.NewIter(&pebble.IterOptions{
-		LowerBound: []byte{PrefixExpiry}, UpperBound: numberKeyEnd(PrefixExpiry, uint64(l.meta.time)),
-	})
-	if err != nil {
-		panic(diskError{err})
-	}
-	for ok := it.First(); ok; ok = it.Next() {
-		if _, _, name, valid := parseExpiryKey(it.Key()); valid {
-			sweep(string(it.Value()), string(name))
-		}
-	}
-	if err := it.Close(); err != nil {
-		panic(diskError{err})
-	}
+func (sm *machine) removeExpired() {
+	ops := sm.cache.allSweeps()
 	for i := range ops {
-		l.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
+		sm.applyOp(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name))
 	}
 }
 

@@ -22,7 +22,7 @@ func TestRewind(t *testing.T) {
 	}
 	for checkpoints := range 1 << 3 { // each bit enables one checkpoint
 		t.Run(fmt.Sprintf("checkpoints=%03b", checkpoints), func(t *testing.T) {
-			l := newTestLedger(t, Options{})
+			l := newTestLedger(t, DiskOptions{})
 			checkpoint := func(bit int) {
 				if checkpoints>>bit&1 != 0 {
 					l.checkpointAndReopen()
@@ -72,7 +72,7 @@ func TestRewind(t *testing.T) {
 // TestRewindRestoresIDIndex checks that new request IDs need no disk read once a checkpoint has followed
 // a rewind.
 func TestRewindRestoresIDIndex(t *testing.T) {
-	l := newTestLedger(t, Options{})
+	l := newTestLedger(t, DiskOptions{})
 	const jump = 100 * testRetentionMs
 	l.now += jump
 	for _, e := range []Entry{{Type: EntryTime}, {Type: EntryRewind, Rewind: jump}} {
@@ -82,7 +82,7 @@ func TestRewindRestoresIDIndex(t *testing.T) {
 		}
 	}
 	uuid := binary.BigEndian.AppendUint64(nil, (testStartTime+1)<<16)
-	if l.storedIDs.mayContain(string(append(uuid, make([]byte, 8)...))) {
+	if l.disk.MayContainID(string(append(uuid, make([]byte, 8)...))) {
 		t.Error("the index cannot rule out a new ID")
 	}
 }

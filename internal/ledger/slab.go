@@ -13,10 +13,10 @@ type slab[T any] struct {
 }
 
 const (
-	chunkLength = 1 << 12
+	chunkLength = 1 << 9
 	// maxChunksPerAlloc limits one allocChunks call. The slab doubles until it reaches this step size,
 	// so that small slabs stay small.
-	maxChunksPerAlloc = 64
+	maxChunksPerAlloc = 512
 )
 
 func (s *slab[T]) at(n uint32) *T { return &s.chunks[n/chunkLength][n%chunkLength] }

@@ -25,7 +25,7 @@ func TestSnapshotOnFailingDisk(t *testing.T) {
 		}
 		return nil
 	}))
-	l, err := Open(Options{FS: fs, Dir: "state", OnFatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
+	l, err := Open(DiskOptions{FS: fs, Dir: "state", OnFatal: func(err error) { t.Errorf("unexpected fatal error: %v", err) }})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,14 +1,17 @@
 package ledger
 
 import (
+	"bytes"
 	"context"
+	"errors"
 )
 
 // Storage is the ordered key-value store that holds a ledger's state. It is safe for concurrent use.
 //
 // A read has two steps, so that the ledger never waits for I/O while it holds its lock. Fetch or FetchRange
 // does the I/O and returns a view. The ledger then takes its lock and reads the view. A view is live: it
-// reflects every Write that has returned, even if that Write started after the fetch.
+// reflects every Write that has returned, even if that Write started after the fetch. While a Write
+// is running, a view may return the old or the new value of each key in its write set.
 type Storage interface {
 	// Fetch prepares to read the given keys, which may contain duplicates. The caller must not modify the keys
 	// until it has closed the view.
@@ -51,5 +54,57 @@ type RangeView interface {
 // KeyRange is the keys from Start up to, but not including, End.
 type KeyRange struct{ Start, End []byte }
 
-// WriteSet holds the changes between two checkpoints.
-type WriteSet struct{}
+// fetchValue returns a copy of one key's value, or nil if the key is absent.
+func fetchValue(ctx context.Context, storage Storage, key []byte) ([]byte, error) {
+	view, err := storage.Fetch(ctx, [][]byte{key})
+	if err != nil {
+		return nil, err
+	}
+	defer view.Close()
+	value, err := view.Value(0)
+	return bytes.Clone(value), err
+}
+
+// errStopScan ends a scan early, without an error.
+var errStopScan = errors.New("stop the scan")
+
+// visitFunc receives the pairs of a scan. It returns errStopScan or another error to end the scan.
+type visitFunc func(key, value []byte) error
+
+// scanView is like view.Scan, but also returns the error of visit.
+func scanView(view RangeView, visit visitFunc) (next []byte, err error) {
+	var visitErr error
+	next, err = view.Scan(func(key, value []byte) bool {
+		visitErr = visit(key, value)
+		return visitErr == nil
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case errors.Is(visitErr, errStopScan):
+		return nil, nil
+	case visitErr != nil:
+		return nil, visitErr
+	}
+	return bytes.Clone(next), nil
+}
+
+// scanPart fetches and visits about the first limit pairs in r. It returns the start of the remainder, or nil
+// if the scan has ended.
+func scanPart(ctx context.Context, storage Storage, r KeyRange, limit int, visit visitFunc) (next []byte, err error) {
+	view, err := storage.FetchRange(ctx, r, limit)
+	if err != nil {
+		return nil, err
+	}
+	defer view.Close()
+	return scanView(view, visit)
+}
+
+// scanAll visits all pairs in r. Different parts of the range may be read at different times.
+func scanAll(ctx context.Context, storage Storage, r KeyRange, visit visitFunc) (err error) {
+	const pairsPerFetch = 4096
+	for r.Start != nil && err == nil {
+		r.Start, err = scanPart(ctx, storage, r, pairsPerFetch, visit)
+	}
+	return err
+}

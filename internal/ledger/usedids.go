@@ -5,8 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -15,56 +13,68 @@ import (
 // request ID from another cluster.
 const VersionImportID = 3
 
-// UsedIDs returns a page of the retained request IDs in key order. cursor is the Next field of the
-// previous page, or "" for the first page.
+// UsedIDs returns a page of up to limit retained request IDs in key order. cursor is the Next field of the
+// previous page, or "" for the first page. The work per call is bounded, so a page may be empty although more
+// IDs follow.
 //
-// The scan runs without the lock. This is safe because the in-memory IDs are in append-only chunks and
-// a Pebble iterator is a snapshot.
+// The scan runs without the lock. This is safe because the in-memory IDs are in append-only chunks, and an ID
+// that was not in those chunks at the start is in the storage.
 func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page store.UsedIDPage, err error) {
-	l.mu.Lock()
-	if err := l.checkUsable(); err != nil {
-		l.mu.Unlock()
-		return page, err
-	}
-	m := &l.meta
-	page.RetentionMs, page.MaxClockSkewMs = m.time-m.horizon, m.settings.MaxClockSkewMs
-	spans, rewound := m.retainedIDs(), m.rewoundHorizons
-	var ids kvBuffer
-	for _, c := range [...]*changeSet{l.current, l.frozen} {
-		if c != nil {
-			ids.chunks = append(ids.chunks, c.ids.chunks...)
+	var (
+		spans    [2]KeyRange
+		rewound  rewoundHorizons
+		buffered kvBuffer
+		ids      []encodedID
+	)
+	err = l.withStorage(func() {
+		m := l.meta
+		page.RetentionMs, page.MaxClockSkewMs = m.time-m.horizon, m.settings.MaxClockSkewMs
+		spans, rewound = m.retainedIDs(), m.rewoundHorizons
+		for _, changes := range [...]*changeSet{l.cache.current, l.cache.frozen} {
+			if changes != nil {
+				buffered.chunks = append(buffered.chunks, changes.ids.chunks...)
+			}
 		}
+	}, func() (err error) {
+		ids, page.Next, err = firstIDs(ctx, l.storage, &buffered, spans, cursor, limit)
+		return err
+	})
+	if err == nil {
+		err = l.fillIDPage(ctx, &page, ids, rewound)
 	}
-	it, err := l.acquireDB().NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: spans[0].start, UpperBound: spans[1].end})
-	l.mu.Unlock()
-	defer l.releaseDB()
-	if err != nil {
-		return page, err
-	}
-	defer it.Close()
-
-	smallest := smallestIDs{limit: limit + 1} // the extra ID shows whether there is a next page
-	for _, span := range spans {
-		if cursor >= string(span.start) {
-			span.start = append([]byte(cursor), 0) // the smallest key after the cursor
-		}
-		smallest.addBuffered(&ids, span)
-		if err := smallest.addStored(it, span); err != nil {
-			return page, err
-		}
-	}
-	if len(smallest.ids) > limit {
-		smallest.ids = smallest.ids[:limit]
-		page.Next = string(smallest.ids[limit-1].key)
-	}
-	err = l.fillIDPage(ctx, &page, smallest.ids, rewound)
 	return page, err
 }
 
+// firstIDs returns up to limit IDs within spans whose keys are not before from, and the key at which the next
+// page starts. That key is empty if no IDs follow.
+func firstIDs(
+	ctx context.Context, storage Storage, buffered *kvBuffer, spans [2]KeyRange, from string, limit int,
+) (ids []encodedID, next string, err error) {
+	smallest := smallestIDs{limit: limit + 1} // the extra ID shows whether there is a next page
+	for _, span := range spans {
+		span.Start = []byte(max(string(span.Start), from))
+		if bytes.Compare(span.Start, span.End) >= 0 || len(smallest.ids) > limit || next != "" {
+			continue
+		}
+		unread, err := smallest.addStored(ctx, storage, span)
+		if err != nil {
+			return nil, "", err
+		}
+		if unread != nil {
+			span.End, next = unread, string(unread)
+		}
+		smallest.addBuffered(buffered, span)
+	}
+	if len(smallest.ids) > limit {
+		return smallest.ids[:limit], string(smallest.ids[limit].key), nil
+	}
+	return smallest.ids, next, nil
+}
+
 // retainedIDs returns the key ranges of the request IDs that have not expired, in key order.
-func (m *meta) retainedIDs() [2]keyRange {
-	return [2]keyRange{
-		{numberKey(PrefixOpaque, max(m.idGeneration, 1)-1), []byte{PrefixOpaque + 1}},
+func (m *meta) retainedIDs() [2]KeyRange {
+	return [2]KeyRange{
+		{numberKey(PrefixOpaque, firstLiveIDGeneration(m.idGeneration)), []byte{PrefixOpaque + 1}},
 		{uuidKeyStart(uint64(max(m.horizon+1, 0))), []byte{PrefixUUID + 1}},
 	}
 }
@@ -75,7 +85,7 @@ type smallestIDs struct {
 	ids   []encodedID // sorted by key
 }
 
-// encodedID is a request ID in its Pebble encoding.
+// encodedID is a request ID in its storage encoding.
 type encodedID struct{ key, value []byte }
 
 // add inserts an ID if it is among the smallest so far. If mustCopy is true, it copies key and value.
@@ -97,21 +107,26 @@ func (s *smallestIDs) add(key, value []byte, mustCopy bool) {
 	s.ids = slices.Insert(s.ids, at, encodedID{key, value})
 }
 
-func (s *smallestIDs) addBuffered(r *kvBuffer, span keyRange) {
+func (s *smallestIDs) addBuffered(r *kvBuffer, span KeyRange) {
 	for pos := range r.positions() {
-		if key, value := r.at(pos); bytes.Compare(key, span.start) >= 0 && bytes.Compare(key, span.end) < 0 {
+		if key, value := r.at(pos); bytes.Compare(key, span.Start) >= 0 && bytes.Compare(key, span.End) < 0 {
 			s.add(key, value, false /* mustCopy */)
 		}
 	}
 }
 
-func (s *smallestIDs) addStored(it *pebble.Iterator, span keyRange) error {
-	ok := it.SeekGE(span.start)
-	for n := 0; ok && n < s.limit && bytes.Compare(it.Key(), span.end) < 0; n++ {
-		s.add(it.Key(), it.Value(), true /* mustCopy */)
-		ok = it.Next()
+// addStored adds the first stored IDs of span, which must follow all IDs in s. If it gives up before s is full,
+// it returns the start of the unread part.
+func (s *smallestIDs) addStored(ctx context.Context, storage Storage, span KeyRange) (unread []byte, err error) {
+	for fetches := 0; fetches < maxParts && span.Start != nil && err == nil; fetches++ {
+		span.Start, err = scanPart(ctx, storage, span, s.limit, func(key, value []byte) error {
+			if s.add(key, value, true /* mustCopy */); len(s.ids) == s.limit {
+				return errStopScan
+			}
+			return nil
+		})
 	}
-	return it.Error()
+	return span.Start, err
 }
 
 // fillIDPage decodes ids into page.IDs. It omits the IDs that were forgotten before a rewind.
@@ -171,31 +186,20 @@ func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string
 			remaining--
 		}
 	}
-	l.mu.Lock()
-	if err := l.checkUsable(); err != nil {
-		l.mu.Unlock()
-		return err
-	}
-	for name, t := range l.tenants {
-		resolve(t.id, name)
-	}
-	db := l.acquireDB()
-	l.mu.Unlock()
-	defer l.releaseDB()
-	if remaining == 0 {
-		return nil
-	}
-	it, err := db.NewIterWithContext(ctx, &pebble.IterOptions{LowerBound: []byte{PrefixTenant}, UpperBound: []byte{PrefixTenant + 1}})
-	if err != nil {
-		return err
-	}
-	defer it.Close()
-	for ok := it.First(); ok && remaining > 0; ok = it.Next() {
-		t, err := decodeTenantValue(it.Value())
-		if err != nil {
-			return err
+	return l.withStorage(func() {
+		for name, t := range l.cache.tenants {
+			resolve(t.id, name)
 		}
-		resolve(t.id, string(it.Key()[1:]))
-	}
-	return it.Error()
+	}, func() error {
+		if remaining == 0 {
+			return nil
+		}
+		return scanAll(ctx, l.storage, family(PrefixTenant), func(key, value []byte) error {
+			t, err := decodeTenantValue(value)
+			if resolve(t.id, string(key[1:])); err == nil && remaining == 0 {
+				return errStopScan
+			}
+			return err
+		})
+	})
 }

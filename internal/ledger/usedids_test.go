@@ -10,7 +10,7 @@ import (
 // TestUsedIDsDuringApply checks that UsedIDs lists at least as many request IDs as existed before its
 // first page, while log entries are applied and checkpoints run concurrently.
 func TestUsedIDsDuringApply(t *testing.T) {
-	tl := newTestLedger(t, Options{})
+	tl := newTestLedger(t, DiskOptions{})
 	rng := rand.New(rand.NewPCG(1, 2))
 	var applied atomic.Int64
 	var wg sync.WaitGroup

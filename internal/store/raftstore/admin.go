@@ -122,7 +122,7 @@ func (a *admin) join(c command) response {
 		a.requestCheckpoint()
 		return pendingResponse("waiting for the cluster's first checkpoint")
 	}
-	id := queryLedger(a.replica, (*ledger.Ledger).NextMemberID)
+	id := queryLedger(a.replica, (*ledger.DiskLedger).NextMemberID)
 	change := newConfChange(raftpb.ConfChangeAddLearnerNode, id)
 	ledgerChange := ledger.MembershipChange{Add: []ledger.Member{{ID: id, Name: c.Name, JoinKey: c.JoinKey, Peer: c.Peer}}}
 	if old != nil {

@@ -32,7 +32,7 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	if err := s.reads.wait(ctx); err != nil {
 		return err
 	}
-	applied := queryLedger(s.replica, func(l *ledger.Ledger) uint64 { index, _ := l.Applied(); return index })
+	applied := queryLedger(s.replica, func(l *ledger.DiskLedger) uint64 { index, _ := l.Applied(); return index })
 	// If an earlier checkpoint failed, the first call only completes it, at its original index.
 	for checkpointed := uint64(0); checkpointed < applied; {
 		if err := s.checkpoints.checkpoint(); err != nil {
@@ -102,7 +102,7 @@ func VerifyBackup(ctx context.Context, from io.Reader) (r BackupReport, err erro
 //
 // On error, everything that was written is removed. If the process is killed midway, Open rejects the
 // directory and another call to bootstrapDir starts over.
-func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, replay func(*ledger.Ledger) error) (err error) {
+func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, replay func(*ledger.DiskLedger) error) (err error) {
 	dir, err := datadir.Open(path, datadir.Options{FS: dataDirFS(fs), NodeName: name, Restore: true})
 	if err != nil {
 		return err
@@ -139,8 +139,8 @@ func bootstrapDir(fs wal.FS, path, name string, fill func(state string) error, r
 
 // bootstrapLedger resets the membership of the ledger in path for a new cluster. It returns the index
 // and term of the resulting checkpoint.
-func bootstrapLedger(fs wal.FS, path string, replay func(*ledger.Ledger) error) (index, term uint64, err error) {
-	state, err := ledger.Open(ledger.Options{FS: fs, Dir: path})
+func bootstrapLedger(fs wal.FS, path string, replay func(*ledger.DiskLedger) error) (index, term uint64, err error) {
+	state, err := ledger.Open(ledger.DiskOptions{FS: fs, Dir: path})
 	if err != nil {
 		return 0, 0, fmt.Errorf("open state: %w", err)
 	}
@@ -188,7 +188,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 	}
 	defer log.Close()
 	fill := func(stateDir string) error {
-		l, err := ledger.Open(ledger.Options{FS: fs, Dir: old.State()})
+		l, err := ledger.Open(ledger.DiskOptions{FS: fs, Dir: old.State()})
 		if err != nil {
 			return fmt.Errorf("open state: %w", err)
 		}
@@ -199,7 +199,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 		_, _, err = l.Snapshot(stateDir)
 		return err
 	}
-	replay := func(l *ledger.Ledger) error {
+	replay := func(l *ledger.DiskLedger) error {
 		err := applyLog(l, log)
 		info.Entry, _ = l.Applied()
 		info.LogTime = time.UnixMilli(l.LogTime()).UTC()
@@ -210,7 +210,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 
 // applyLog applies all log entries that the ledger is missing, whether or not they are committed. That
 // includes membership changes, because the ledger ignores batches from unknown members.
-func applyLog(l *ledger.Ledger, log *wal.Log) error {
+func applyLog(l *ledger.DiskLedger, log *wal.Log) error {
 	decoded := new(ledger.Entry)
 	applied, _ := l.Applied()
 	for next := applied + 1; next <= log.LastIndex(); {

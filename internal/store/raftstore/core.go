@@ -36,7 +36,7 @@ const (
 	maxUncommittedBytes = 64 << 20
 )
 
-func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.Ledger, logger *slog.Logger) (*raftCore, error) {
+func newRaftCore(id uint64, cfg *Config, log *wal.Log, state *ledger.DiskLedger, logger *slog.Logger) (*raftCore, error) {
 	applied, _ := state.Applied()
 	members, err := confState(state, id)
 	if err != nil {
@@ -85,7 +85,7 @@ const bootstrapID = 1
 // confState returns the raft configuration stored in the ledger. Until the first membership change,
 // the bootstrap node is the only voter. A node that has joined but has no state yet gets an empty
 // configuration.
-func confState(state *ledger.Ledger, id uint64) (*raftpb.ConfState, error) {
+func confState(state *ledger.DiskLedger, id uint64) (*raftpb.ConfState, error) {
 	data := state.ConfState()
 	if applied, _ := state.Applied(); len(data) == 0 && (applied > 0 || id == bootstrapID) {
 		return &raftpb.ConfState{Voters: []uint64{bootstrapID}}, nil

@@ -45,7 +45,7 @@ var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node h
 
 // readLocal calls read with the ledger. It returns errNoStateYet on a new member that is still waiting
 // for its first snapshot.
-func readLocal[T any](r *localReader, read func(*ledger.Ledger) (T, error)) (T, error) {
+func readLocal[T any](r *localReader, read func(*ledger.DiskLedger) (T, error)) (T, error) {
 	r.replica.mu.RLock()
 	defer r.replica.mu.RUnlock()
 	if applied, _ := r.replica.ledger.Applied(); applied == 0 {
@@ -65,7 +65,7 @@ func (r *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
 
 // Read implements store.Reader.
 func (r *localReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
-	_, err := readLocal(r, func(l *ledger.Ledger) (struct{}, error) {
+	_, err := readLocal(r, func(l *ledger.DiskLedger) (struct{}, error) {
 		return struct{}{}, l.Read(ctx, r.clock.timestamp(), ops, results)
 	})
 	return err
@@ -73,17 +73,17 @@ func (r *localReader) Read(ctx context.Context, ops []quipu.Op, results []quipu.
 
 // List implements store.Reader.
 func (r *localReader) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return readLocal(r, func(l *ledger.Ledger) (store.ListPage, error) { return l.List(ctx, req) })
+	return readLocal(r, func(l *ledger.DiskLedger) (store.ListPage, error) { return l.List(ctx, req) })
 }
 
 // Size implements store.Reader.
 func (r *localReader) Size(ctx context.Context, tenant string) (int64, error) {
-	return readLocal(r, func(l *ledger.Ledger) (int64, error) { return l.Size(ctx, tenant) })
+	return readLocal(r, func(l *ledger.DiskLedger) (int64, error) { return l.Size(ctx, tenant) })
 }
 
 // Random implements store.Reader.
 func (r *localReader) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
-	name, err = readLocal(r, func(l *ledger.Ledger) (name string, err error) {
+	name, err = readLocal(r, func(l *ledger.DiskLedger) (name string, err error) {
 		name, ok, err = l.Random(ctx, tenant)
 		return name, err
 	})

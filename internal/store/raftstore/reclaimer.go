@@ -62,12 +62,12 @@ func (r *reclaimer) step() time.Duration {
 	return max(pause, r.cfg.ReclaimInterval)
 }
 
-func (r *reclaimer) ledger() *ledger.Ledger {
-	return queryLedger(r.replica, func(l *ledger.Ledger) *ledger.Ledger { return l })
+func (r *reclaimer) ledger() *ledger.DiskLedger {
+	return queryLedger(r.replica, func(l *ledger.DiskLedger) *ledger.DiskLedger { return l })
 }
 
 // advance does the next part of a round, and reports whether there is more to do.
-func (r *reclaimer) advance(l *ledger.Ledger) (more bool, err error) {
+func (r *reclaimer) advance(l *ledger.DiskLedger) (more bool, err error) {
 	if err := r.lifecycle.err(); err != nil {
 		return false, err
 	}
@@ -83,7 +83,7 @@ func (r *reclaimer) advance(l *ledger.Ledger) (more bool, err error) {
 }
 
 // beginRound truncates the log as far as possible, and decides whether the round needs a checkpoint.
-func (r *reclaimer) beginRound(l *ledger.Ledger) error {
+func (r *reclaimer) beginRound(l *ledger.DiskLedger) error {
 	due, err := l.HasUnsavedGarbage(r.exhaustive)
 	r.awaitedIndex = 0
 	if due {

@@ -27,7 +27,7 @@ type replica struct {
 	mu     sync.RWMutex
 	closed bool
 	log    *wal.Log
-	ledger *ledger.Ledger
+	ledger *ledger.DiskLedger
 	core   *raftCore
 
 	dirMu sync.Mutex // guards the node metadata in dir
@@ -111,9 +111,9 @@ func (r *replica) open(id uint64) error {
 // openLedger opens the ledger on a separate goroutine, because a fatal Pebble error blocks the
 // goroutine that encounters it forever. Such an error is returned if it occurs while opening, and
 // fails the store if it occurs later.
-func (r *replica) openLedger() (*ledger.Ledger, error) {
+func (r *replica) openLedger() (*ledger.DiskLedger, error) {
 	type result struct {
-		ledger *ledger.Ledger
+		ledger *ledger.DiskLedger
 		err    error
 	}
 	var (
@@ -135,9 +135,9 @@ func (r *replica) openLedger() (*ledger.Ledger, error) {
 		select {}
 	}
 	go func() {
-		l, err := ledger.Open(ledger.Options{
-			FS: r.cfg.FS, Dir: r.dir.State(), CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes,
-			PebbleCacheBytes: r.cfg.BlockCacheBytes, IDFilterBytes: r.cfg.IDFilterBytes,
+		l, err := ledger.Open(ledger.DiskOptions{
+			Options: ledger.Options{CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes},
+			FS:      r.cfg.FS, Dir: r.dir.State(), PebbleCacheBytes: r.cfg.BlockCacheBytes, IDFilterBytes: r.cfg.IDFilterBytes,
 			Logger: r.cfg.Logger, OnFatal: fatal, OnCorruption: r.lifecycle.fail, DisableCompactions: r.cfg.Deterministic,
 		})
 		mu.Lock()
@@ -210,17 +210,17 @@ func isNoSpace(err error) bool {
 }
 
 // queryLedger returns the result of query, which runs with r.mu held for reading.
-func queryLedger[T any](r *replica, query func(*ledger.Ledger) T) T {
+func queryLedger[T any](r *replica, query func(*ledger.DiskLedger) T) T {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return query(r.ledger)
 }
 
-func (r *replica) members() []ledger.Member { return queryLedger(r, (*ledger.Ledger).Members) }
-func (r *replica) ledgerVersion() uint64    { return queryLedger(r, (*ledger.Ledger).Version) }
+func (r *replica) members() []ledger.Member { return queryLedger(r, (*ledger.DiskLedger).Members) }
+func (r *replica) ledgerVersion() uint64    { return queryLedger(r, (*ledger.DiskLedger).Version) }
 
 func (r *replica) checkpointIndex() uint64 {
-	return queryLedger(r, func(l *ledger.Ledger) uint64 { index, _ := l.CheckpointIndex(); return index })
+	return queryLedger(r, func(l *ledger.DiskLedger) uint64 { index, _ := l.CheckpointIndex(); return index })
 }
 
 func (r *replica) firstIndex() uint64 {

@@ -87,7 +87,7 @@ func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.Us
 	if err := s.reads.wait(ctx); err != nil {
 		return store.UsedIDPage{}, err
 	}
-	return readLocal(s.local, func(l *ledger.Ledger) (store.UsedIDPage, error) { return l.UsedIDs(ctx, cursor, limit) })
+	return readLocal(s.local, func(l *ledger.DiskLedger) (store.UsedIDPage, error) { return l.UsedIDs(ctx, cursor, limit) })
 }
 
 // ImportIDs implements store.IDMigrator.

@@ -13,11 +13,38 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
+// Write implements Storage. It writes the pairs and the request IDs to sstables (Pebble's sorted data files).
+// Pebble ingests these files in one atomic step.
+func (s *pebbleStorage) Write(ctx context.Context, w *WriteSet) error {
+	tables := checkpointTables{storage: s, format: s.db.TableFormat()}
+	err := tables.writeState(ctx, &w.kvs, w.sortedRefs(), w.Dropped())
+	var idSummaries []idSummary
+	if err == nil {
+		idSummaries, err = tables.writeIDs(ctx, &w.changes.ids)
+	}
+	if err == nil {
+		err = s.db.Ingest(ctx, tables.paths)
+	}
+	if err != nil {
+		for _, p := range tables.paths {
+			s.opts.FS.Remove(p)
+		}
+		return err
+	}
+	s.updateStoredIDs(func(index *storedIDIndex) { index.add(idSummaries, int(s.opts.IDFilterBytes)) })
+	checkpoint := &pebbleCheckpoint{saved: w.saved, drops: s.last.Load().drops}
+	if w.dropsTenant {
+		checkpoint.drops++
+	}
+	s.last.Store(checkpoint)
+	return nil
+}
+
 // tempTableExt ends the names of sstables that have not been ingested yet.
 const tempTableExt = ".tmp"
 
 // removeTempTables removes the sstables of an interrupted checkpoint or Reclaim call.
-func removeTempTables(opts *Options) error {
+func removeTempTables(opts *DiskOptions) error {
 	names, err := opts.FS.List(opts.Dir)
 	for _, name := range names {
 		if strings.HasSuffix(name, tempTableExt) && err == nil {
@@ -28,16 +55,16 @@ func removeTempTables(opts *Options) error {
 }
 
 // checkpointTables writes the sstables of one checkpoint. The tables do not overlap and are split at
-// about Options.TableBytes.
+// about DiskOptions.TableBytes.
 type checkpointTables struct {
-	ledger *Ledger
-	format sstable.TableFormat
-	paths  []string
+	storage *pebbleStorage
+	format  sstable.TableFormat
+	paths   []string
 }
 
 // create starts the next sstable, with a Bloom filter if filter is true.
 func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
-	opts := &t.ledger.opts
+	opts := &t.storage.opts
 	path := opts.FS.PathJoin(opts.Dir, fmt.Sprintf("checkpoint-%04d%s", len(t.paths), tempTableExt))
 	t.paths = append(t.paths, path)
 	wo := writerOptions(opts, t.format)
@@ -47,7 +74,7 @@ func (t *checkpointTables) create(filter bool) (*sstable.Writer, error) {
 	return createTable(opts.FS, path, wo)
 }
 
-func writerOptions(opts *Options, format sstable.TableFormat) sstable.WriterOptions {
+func writerOptions(opts *DiskOptions, format sstable.TableFormat) sstable.WriterOptions {
 	po := pebbleOptions(opts)
 	po.EnsureDefaults()
 	return po.MakeWriterOptions(0, format)
@@ -65,7 +92,7 @@ func createTable(fs vfs.FS, path string, wo sstable.WriterOptions) (*sstable.Wri
 // writeState writes sorted key-value pairs and range deletions to as many sstables as needed. As in
 // Pebble, a point is a write or deletion of a single key.
 func (t *checkpointTables) writeState(
-	ctx context.Context, state *kvBuffer, points []kvRef, rangeDeletes []keyRange,
+	ctx context.Context, state *kvBuffer, points []kvRef, rangeDeletes []KeyRange,
 ) (err error) {
 	for len(points) > 0 || len(rangeDeletes) > 0 {
 		if err := ctx.Err(); err != nil {
@@ -81,13 +108,13 @@ func (t *checkpointTables) writeState(
 // writeStateTable writes one sstable and returns the remaining points and range deletions. It splits a
 // range deletion that extends past the end of the table.
 func (t *checkpointTables) writeStateTable(
-	state *kvBuffer, points []kvRef, rangeDeletes []keyRange,
-) ([]kvRef, []keyRange, error) {
+	state *kvBuffer, points []kvRef, rangeDeletes []KeyRange,
+) ([]kvRef, []KeyRange, error) {
 	w, err := t.create(true /* filter */)
 	if err != nil {
 		return nil, nil, err
 	}
-	for size := int64(0); len(points) > 0 && size < t.ledger.opts.TableBytes && err == nil; points = points[1:] {
+	for size := int64(0); len(points) > 0 && size < t.storage.opts.TableBytes && err == nil; points = points[1:] {
 		key, value := state.at(points[0].pos)
 		size += int64(len(key) + len(value))
 		if value == nil {
@@ -102,15 +129,15 @@ func (t *checkpointTables) writeStateTable(
 	}
 	for len(rangeDeletes) > 0 && err == nil {
 		d := rangeDeletes[0]
-		if end != nil && bytes.Compare(d.start, end) >= 0 {
+		if end != nil && bytes.Compare(d.Start, end) >= 0 {
 			break
 		}
-		if end != nil && bytes.Compare(d.end, end) > 0 {
-			err = w.DeleteRange(d.start, end)
-			rangeDeletes = append([]keyRange{{end, d.end}}, rangeDeletes[1:]...)
+		if end != nil && bytes.Compare(d.End, end) > 0 {
+			err = w.DeleteRange(d.Start, end)
+			rangeDeletes = append([]KeyRange{{end, d.End}}, rangeDeletes[1:]...)
 			break
 		}
-		err = w.DeleteRange(d.start, d.end)
+		err = w.DeleteRange(d.Start, d.End)
 		rangeDeletes = rangeDeletes[1:]
 	}
 	if cerr := w.Close(); err == nil {
@@ -161,7 +188,7 @@ func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summarie
 
 		// refs[firstNew:to] sort after the bucket's stored IDs. If there are enough of them, write all
 		// earlier IDs first, so that refs[firstNew:to] get their own sstables.
-		maxStored := t.ledger.storedIDs.maxID(bucket)
+		maxStored := t.storage.storedIDs.Load().maxID(bucket)
 		firstNew := from + sort.Search(to-from, func(i int) bool { return uuid(from+i) > maxStored })
 		if to-firstNew < minIDsPerTable {
 			continue
@@ -189,7 +216,7 @@ func (t *checkpointTables) writeIDTables(
 		if err != nil {
 			return err
 		}
-		for size := int64(0); len(refs) > 0 && size < t.ledger.opts.TableBytes && err == nil; refs = refs[1:] {
+		for size := int64(0); len(refs) > 0 && size < t.storage.opts.TableBytes && err == nil; refs = refs[1:] {
 			key, value := ids.at(refs[0].pos)
 			size += int64(len(key) + len(value))
 			err = w.Set(key, value)

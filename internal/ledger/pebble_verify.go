@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,17 +38,17 @@ type TenantReport struct {
 // returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	defer recoverPebblePanic(&err) // Pebble reports missing files through OnFatal, which panics
-	l, err := openReadOnly(dir, fs)
+	s, m, err := openReadOnly(context.Background(), dir, fs)
 	if err != nil {
 		_, err = ClassifyCorruption(err)
 		return Report{}, err
 	}
-	defer l.Close()
-	if err := l.db.CheckLevels(nil); err != nil {
+	defer s.db.Close()
+	if err := s.db.CheckLevels(nil); err != nil {
 		_, err = ClassifyCorruption(err)
 		return Report{}, err
 	}
-	v := verifier{db: l.db, meta: &l.meta, report: Report{Index: l.meta.index, LogTime: l.meta.time, LastNumber: l.meta.opNumber}}
+	v := verifier{db: s.db, meta: m, report: Report{Index: m.index, LogTime: m.time, LastNumber: m.opNumber}}
 	if err := v.run(); err != nil {
 		_, err = ClassifyCorruption(err)
 		v.errs = append(v.errs, err)
@@ -55,22 +56,23 @@ func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	return v.report, errors.Join(v.errs...)
 }
 
-// openReadOnly returns a Ledger that has only its options, database and metadata. The caller must defer
-// recoverPebblePanic.
-func openReadOnly(dir string, fs vfs.FS) (*Ledger, error) {
-	l := &Ledger{opts: Options{FS: fs, Dir: dir, PebbleCacheBytes: 8 << 20}}
-	l.opts.setDefaults()
-	po := pebbleOptions(&l.opts)
+// openReadOnly opens the state in dir and reads its metadata. The caller must defer recoverPebblePanic, and must
+// close the database.
+func openReadOnly(ctx context.Context, dir string, fs vfs.FS) (*pebbleStorage, *meta, error) {
+	s := &pebbleStorage{opts: DiskOptions{FS: fs, Dir: dir, PebbleCacheBytes: 8 << 20}}
+	s.opts.setDefaults()
+	po := pebbleOptions(&s.opts)
 	po.ReadOnly = true
 	var err error
-	if l.db, err = pebble.Open(dir, po); err != nil {
-		return nil, err
+	if s.db, err = pebble.Open(dir, po); err != nil {
+		return nil, nil, err
 	}
-	if err := l.loadMeta(); err != nil {
-		l.Close()
-		return nil, err
+	m, _, err := loadMeta(ctx, s)
+	if err != nil {
+		s.db.Close()
+		return nil, nil, fmt.Errorf("read %s: %w", dir, err)
 	}
-	return l, nil
+	return s, &m, nil
 }
 
 // ClassifyCorruption reports whether err indicates a corrupt, truncated or missing state file. It also
@@ -96,33 +98,8 @@ func (v *verifier) errorf(format string, args ...any) {
 	}
 }
 
-// errStopScan ends a scan early, without an error.
-var errStopScan = errors.New("stop the scan")
-
-// scan calls fn with each key and value in span, until fn returns an error.
-func scan(db *pebble.DB, span keyRange, fn func(key, value []byte) error) error {
-	it, err := db.NewIter(&pebble.IterOptions{LowerBound: span.start, UpperBound: span.end})
-	if err != nil {
-		return err
-	}
-	for ok := it.First(); ok; ok = it.Next() {
-		value, err := it.ValueAndErr()
-		if err == nil {
-			err = fn(it.Key(), value)
-		}
-		if errors.Is(err, errStopScan) {
-			break
-		}
-		if err != nil {
-			it.Close()
-			return err
-		}
-	}
-	return it.Close() // also returns the error that ended the iteration
-}
-
 func (v *verifier) scan(lower, upper []byte, fn func(key, value []byte) error) error {
-	return scan(v.db, keyRange{lower, upper}, fn)
+	return scan(v.db, KeyRange{lower, upper}, fn)
 }
 
 func (v *verifier) run() error {

@@ -3,13 +3,14 @@ package ledger
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
+	"maps"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
-	"unsafe"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -27,7 +28,7 @@ type uncachedName struct {
 // Preload caches the names that the encoded log entries use, to speed up log replay. It reads them in
 // parallel and in key order, whereas Apply would read them one by one in log order. Apply reads any
 // names that Preload misses. No other method may run concurrently with Preload.
-func (l *Ledger) Preload(entries [][]byte) error {
+func (l *DiskLedger) Preload(entries [][]byte) error {
 	shards := split(entries, runtime.GOMAXPROCS(0))
 	names := make([][]uncachedName, len(shards))
 	missingTenants := make([]map[string]bool, len(shards))
@@ -39,21 +40,27 @@ func (l *Ledger) Preload(entries [][]byte) error {
 		return err
 	}
 	// A name's key contains its tenant's keyspace, so load the missing tenants and list again.
-	loadedTenant := false
-	for _, tenants := range missingTenants {
-		for name := range tenants {
-			if err := l.loadTenant(name); err != nil {
-				return err
-			}
-			loadedTenant = loadedTenant || l.tenants[name] != nil
+	var tenants []quipu.Op
+	for _, missing := range missingTenants {
+		for _, name := range slices.Sorted(maps.Keys(missing)) {
+			tenants = append(tenants, quipu.Op{Kind: quipu.KindStat, Tenant: name})
 		}
 	}
-	if loadedTenant {
+	l.cache.pins++ // the listed names point to tenants that eviction could remove
+	defer func() {
+		l.cache.pins--
+		l.evict()
+	}()
+	cachedTenants := len(l.cache.tenants)
+	if err := l.Load(context.Background(), tenants); err != nil {
+		return err
+	}
+	if len(l.cache.tenants) > cachedTenants {
 		if err := runParallel(len(shards), list); err != nil {
 			return err
 		}
 	}
-	if err := runParallel(len(shards), func(i int) error { return l.readSorted(names[i]) }); err != nil {
+	if err := runParallel(len(shards), func(i int) error { return l.disk.readSorted(names[i]) }); err != nil {
 		return err
 	}
 	l.cacheNames(names)
@@ -106,21 +113,21 @@ func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 
 // uncachedNames returns the distinct names and tenants in entries that are not cached. It does not
 // modify the ledger, so calls may run concurrently.
-func (l *Ledger) uncachedNames(entries [][]byte) (names []uncachedName, missingTenants map[string]bool, err error) {
+func (l *DiskLedger) uncachedNames(entries [][]byte) (names []uncachedName, missingTenants map[string]bool, err error) {
 	missingTenants = make(map[string]bool)
 	var (
 		chunk []byte // backing array for the keys
 		seen  hashSet
 	)
 	err = forEachOp(entries, func(op *quipu.Op, hash uint64) {
-		t := l.tenants[op.Tenant]
+		t := l.cache.tenants[op.Tenant]
 		if t == nil && !missingTenants[op.Tenant] {
 			missingTenants[strings.Clone(op.Tenant)] = true
 		}
-		if t == nil || l.isDropped(t) || t.nameCount == 0 {
+		if t == nil || l.meta.isDropped(t) || t.nameCount == 0 {
 			return
 		}
-		if _, ok := l.cache.candidate(hash); ok || !seen.add(hash) {
+		if _, ok := l.cache.names.candidate(hash); ok || !seen.add(hash) {
 			return // a name skipped because of a hash collision is read by Apply
 		}
 		if cap(chunk)-len(chunk) < nameKeyOffset+len(op.Name) {
@@ -210,16 +217,16 @@ func sortedOrder(names []uncachedName) []uint32 {
 const readersPerCPU = 4
 
 // readSorted reads the state of each name from Pebble, in key order.
-func (l *Ledger) readSorted(names []uncachedName) error {
+func (s *pebbleStorage) readSorted(names []uncachedName) error {
 	order := sortedOrder(names)
 	return runParallel(readersPerCPU, func(i int) error {
-		return l.readOrdered(names, order[i*len(order)/readersPerCPU:(i+1)*len(order)/readersPerCPU])
+		return s.readOrdered(names, order[i*len(order)/readersPerCPU:(i+1)*len(order)/readersPerCPU])
 	})
 }
 
 // readOrdered reads the state of the names at the given indexes, which must be in key order.
-func (l *Ledger) readOrdered(names []uncachedName, indexes []uint32) error {
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixName}, UpperBound: []byte{PrefixName + 1}})
+func (s *pebbleStorage) readOrdered(names []uncachedName, indexes []uint32) error {
+	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{PrefixName}, UpperBound: []byte{PrefixName + 1}})
 	if err != nil {
 		return err
 	}
@@ -243,23 +250,17 @@ func (l *Ledger) readOrdered(names []uncachedName, indexes []uint32) error {
 	return it.Error()
 }
 
-// cacheNames caches the names of all shards. It evicts only at the end, because the remaining names
-// point to tenants that eviction could remove.
-func (l *Ledger) cacheNames(shards [][]uncachedName) {
+// cacheNames caches the names of all shards.
+func (l *DiskLedger) cacheNames(shards [][]uncachedName) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, names := range shards {
 		for i := range names {
 			n := &names[i]
 			name := unsafeString(n.key[nameKeyOffset:]) // cacheName makes a copy
-			if _, cached := l.findCached(n.tenant, n.hash, name); !cached {
-				l.cacheName(n.hash, n.tenant, name, n.state)
+			if _, cached := l.cache.findCached(n.tenant, n.hash, name); !cached {
+				l.cache.cacheName(n.hash, n.tenant, name, n.state)
 			}
 		}
 	}
-	l.evict()
-	l.updateNextExpiry()
 }
-
-// unsafeString returns a string that shares b's memory.
-func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }

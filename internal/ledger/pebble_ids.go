@@ -207,46 +207,62 @@ func (f idFilter) mayContain(uuid string) bool {
 	return true
 }
 
-// reloadStoredIDs rebuilds l.storedIDs if a rewind has moved log time before its first bucket. Until
-// then, every new ID is looked up in Pebble. Only Checkpoint may call it.
-func (l *Ledger) reloadStoredIDs(db *pebble.DB) (err error) {
-	l.withMeasuredLock(func() {
-		if uint64(l.meta.time)>>bucketBits >= l.storedIDs.firstBucket {
-			return
-		}
-		var index storedIDIndex
-		if err = index.load(db, l.meta.time); err == nil {
-			l.storedIDs = index
-		}
-	})
+// MayContainID implements Storage.
+func (s *pebbleStorage) MayContainID(uuid string) bool { return s.storedIDs.Load().mayContain(uuid) }
+
+// loadStoredIDs replaces s.storedIDs with an index that starts at the given log time.
+func (s *pebbleStorage) loadStoredIDs(time int64) error {
+	index := new(storedIDIndex)
+	err := index.load(s.db, time)
+	if err == nil {
+		s.storedIDs.Store(index)
+	}
 	return err
 }
 
+// updateStoredIDs replaces s.storedIDs with a modified copy, so that MayContainID needs no lock. The copy
+// shares the summaries, which are only appended to.
+func (s *pebbleStorage) updateStoredIDs(update func(*storedIDIndex)) {
+	old := s.storedIDs.Load()
+	index := &storedIDIndex{firstBucket: old.firstBucket, buckets: make(map[uint64]*idBucket, len(old.buckets)), bytes: old.bytes}
+	for n, bucket := range old.buckets {
+		clone := *bucket
+		index.buckets[n] = &clone
+	}
+	update(index)
+	s.storedIDs.Store(index)
+}
+
 // expiredIDs returns the key ranges that purgeExpiredIDs would excise after a checkpoint of m.
-func (m *meta) expiredIDs() [2]keyRange {
-	return [2]keyRange{
-		{[]byte{PrefixOpaque}, numberKey(PrefixOpaque, max(m.idGeneration, 1)-1)},
+func (m *meta) expiredIDs() [2]KeyRange {
+	return [2]KeyRange{
+		{[]byte{PrefixOpaque}, numberKey(PrefixOpaque, firstLiveIDGeneration(m.idGeneration))},
 		{[]byte{PrefixUUID}, bucketStart(uint64(max(m.horizon, 0)) >> bucketBits)},
 	}
 }
 
 // purgeExpiredIDs excises expired request IDs from Pebble without reading them. It uses the horizon of
-// the installed checkpoint c, not the current horizon, because replaying the log after c may need the
+// the last checkpoint, not the current horizon, because replaying the log after it may need the
 // IDs in between. If a crash interrupts it, a later call removes the remainder.
-func (l *Ledger) purgeExpiredIDs(ctx context.Context, db *pebble.DB, c *changeSet) error {
-	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket != l.purgedIDs.bucket { // lower after a rewind
-		l.withMeasuredLock(func() { l.storedIDs.dropBefore(bucket) })
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixUUID}, End: bucketStart(bucket)}); err != nil {
+func (s *pebbleStorage) purgeExpiredIDs(ctx context.Context) error {
+	c := s.last.Load()
+	if bucket := uint64(max(c.horizon, 0)) >> bucketBits; bucket != s.purgedIDs.bucket { // lower after a rewind
+		s.updateStoredIDs(func(index *storedIDIndex) { index.dropBefore(bucket) })
+		if err := s.db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixUUID}, End: bucketStart(bucket)}); err != nil {
 			return err
 		}
-		l.purgedIDs.bucket = bucket
+		s.purgedIDs.bucket = bucket
 	}
 	// Keep the current and the previous generation of opaque keys.
-	if first := max(c.idGeneration, 1) - 1; first > l.purgedIDs.generation {
-		if err := db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixOpaque}, End: numberKey(PrefixOpaque, first)}); err != nil {
+	if first := firstLiveIDGeneration(c.idGeneration); first > s.purgedIDs.generation {
+		if err := s.db.Excise(ctx, pebble.KeyRange{Start: []byte{PrefixOpaque}, End: numberKey(PrefixOpaque, first)}); err != nil {
 			return err
 		}
-		l.purgedIDs.generation = first
+		s.purgedIDs.generation = first
 	}
-	return l.reloadStoredIDs(db)
+	// If a rewind has moved log time before the first bucket, every new ID is looked up until the index is rebuilt.
+	if uint64(c.time)>>bucketBits < s.storedIDs.Load().firstBucket {
+		return s.loadStoredIDs(c.time)
+	}
+	return nil
 }

@@ -22,17 +22,17 @@ const exportTableBytes = 8 << 20
 // tenants with neither names nor request IDs, and the cached results of batches.
 func Export(ctx context.Context, dir string, fs vfs.FS, emit func(table []byte) error) (err error) {
 	defer recoverPebblePanic(&err)
-	l, err := openReadOnly(dir, fs)
+	s, m, err := openReadOnly(ctx, dir, fs)
 	if err != nil {
 		return err
 	}
-	defer l.Close()
+	defer s.db.Close()
 	e := exporter{
-		ledger: l, emit: emit, expiries: newExpiryFilter(l.db, l.meta.firstLiveKeyspace),
+		storage: s, meta: m, emit: emit, expiries: newExpiryFilter(s.db, m.firstLiveKeyspace),
 		tenantsWithIDs: make(map[uint64]bool), expiredNames: make(map[uint64]int64), expiredSets: make(map[setKey]bool),
 	}
 	// The request IDs come first, because they determine which tenants are needed.
-	for _, span := range l.meta.retainedIDs() {
+	for _, span := range m.retainedIDs() {
 		if err := e.copySpan(ctx, span, e.filterID); err != nil {
 			return err
 		}
@@ -44,7 +44,7 @@ func Export(ctx context.Context, dir string, fs vfs.FS, emit func(table []byte) 
 // They must be durable.
 func Import(ctx context.Context, dir string, fs vfs.FS, tables []string) (err error) {
 	defer recoverPebblePanic(&err)
-	opts := Options{FS: fs, Dir: dir, DisableCompactions: true}
+	opts := DiskOptions{FS: fs, Dir: dir, DisableCompactions: true}
 	opts.setDefaults()
 	db, err := openPebble(&opts)
 	if err != nil {
@@ -55,7 +55,8 @@ func Import(ctx context.Context, dir string, fs vfs.FS, tables []string) (err er
 
 // exporter holds the state of one Export call.
 type exporter struct {
-	ledger   *Ledger
+	storage  *pebbleStorage
+	meta     *meta
 	emit     func(table []byte) error
 	expiries *expiryFilter
 
@@ -68,7 +69,7 @@ type exporter struct {
 type exportFilter func(key, value []byte) (exported []byte, keep bool, err error)
 
 // copySpan emits the keys of span that filter keeps.
-func (e *exporter) copySpan(ctx context.Context, span keyRange, filter exportFilter) error {
+func (e *exporter) copySpan(ctx context.Context, span KeyRange, filter exportFilter) error {
 	var (
 		table objstorage.MemObj
 		w     *sstable.Writer
@@ -85,13 +86,13 @@ func (e *exporter) copySpan(ctx context.Context, span keyRange, filter exportFil
 		table, w, size = objstorage.MemObj{}, nil, 0
 		return err
 	}
-	err := scan(e.ledger.db, span, func(key, value []byte) error {
+	err := scan(e.storage.db, span, func(key, value []byte) error {
 		value, keep, err := filter(key, value)
 		if err != nil || !keep {
 			return errors.Join(err, ctx.Err())
 		}
 		if w == nil {
-			w = sstable.NewWriter(&table, writerOptions(&e.ledger.opts, e.ledger.db.TableFormat()))
+			w = sstable.NewWriter(&table, writerOptions(&e.storage.opts, e.storage.db.TableFormat()))
 		}
 		if err := w.Set(key, value); err != nil {
 			return err
@@ -112,7 +113,7 @@ func (e *exporter) copySpan(ctx context.Context, span keyRange, filter exportFil
 
 func (e *exporter) filterID(key, value []byte) ([]byte, bool, error) {
 	id, generation, tenant, _, err := decodeIDKey(key)
-	if err != nil || id.IsUUIDv7 && generation != e.ledger.meta.rewoundHorizons.generation(id.Time()) {
+	if err != nil || id.IsUUIDv7 && generation != e.meta.rewoundHorizons.generation(id.Time()) {
 		return nil, false, err // the ID was forgotten before a rewind
 	}
 	e.tenantsWithIDs[tenant] = true
@@ -125,32 +126,32 @@ func (e *exporter) filterNameData(key, value []byte) ([]byte, bool, error) {
 	switch key[0] {
 	case PrefixName:
 		s, err := decodeNameValue(value)
-		if err != nil || !e.ledger.isExpired(s.expireAt) {
+		if err != nil || !e.meta.isExpired(s.expireAt) {
 			return value, true, err
 		}
-		keyspace := binary.BigEndian.Uint64(key[1:])
+		keyspace := keyspaceOf(key)
 		e.expiredNames[keyspace]++
-		e.ledger.meta.opNumber++
+		e.meta.opNumber++
 		if keyspace&reservedKeyspaceBit == 0 {
-			e.ledger.meta.userNames--
+			e.meta.userNames--
 		}
 		if s.set != 0 {
 			e.expiredSets[setKey{keyspace, s.set}] = true
 		}
 		return nil, false, nil
 	case PrefixItem:
-		set := setKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[1+8:])}
+		set := setKey{keyspaceOf(key), binary.BigEndian.Uint64(key[1+8:])}
 		return value, !e.expiredSets[set], nil
 	case PrefixResults:
 		return nil, false, nil // a new cluster ends all incarnations
 	case PrefixMeta:
-		return e.ledger.meta.encode(nil), true, nil
+		return e.meta.encode(nil), true, nil
 	case PrefixTenant:
 		return e.filterTenant(key, value)
 	case PrefixExpiry:
 		expireAt, _, _, _ := parseExpiryKey(key)
 		stale, err := e.expiries.isStale(key, value)
-		return value, !stale && !e.ledger.isExpired(expireAt), err
+		return value, !stale && !e.meta.isExpired(expireAt), err
 	}
 	return value, true, nil
 }
@@ -162,8 +163,8 @@ func (e *exporter) filterTenant(key, value []byte) ([]byte, bool, error) {
 	}
 	if n := e.expiredNames[t.keyspace]; n > 0 {
 		t.nameCount -= n
-		t.lastRemoval = e.ledger.meta.opNumber
+		t.lastRemoval = e.meta.opNumber
 	}
-	hasNames := t.nameCount > 0 && t.keyspace >= e.ledger.meta.firstLiveKeyspace
+	hasNames := t.nameCount > 0 && t.keyspace >= e.meta.firstLiveKeyspace
 	return appendTenantValue(nil, &t), hasNames || e.tenantsWithIDs[t.id], nil
 }

@@ -44,7 +44,7 @@ func isWorthCompacting(garbage, total uint64) bool {
 
 // reclaimState is the progress of Reclaim, which owns it.
 type reclaimState struct {
-	scannedDrops uint64 // Ledger.dropCheckpoints when the last scan of the expiry index began
+	scannedDrops uint64 // pebbleCheckpoint.drops when the last scan of the expiry index began
 	expiryCursor []byte // next key to scan, or nil between scans
 	running      bool   // the last call returned true; no new scan begins, so that compaction gets its turn
 	// The running pass compacts the tables that have keys up to this sequence number, so that it ends
@@ -56,19 +56,20 @@ type reclaimState struct {
 
 // HasUnsavedGarbage reports whether a checkpoint would let enough space be freed to justify its cost.
 // If exhaustive is true, any amount is enough.
-func (l *Ledger) HasUnsavedGarbage(exhaustive bool) (bool, error) {
-	l.mu.Lock()
-	if err := l.checkUsable(); err != nil {
-		l.mu.Unlock()
-		return false, err
-	}
-	removals, expired := l.current.removals, l.meta.expiredIDs()
-	db := l.acquireDB()
-	l.mu.Unlock()
-	defer l.releaseDB()
+func (l *DiskLedger) HasUnsavedGarbage(exhaustive bool) (has bool, err error) {
+	var removals int64
+	var expired [2]KeyRange
+	err = l.withStorage(func() { removals, expired = l.cache.current.removals, l.meta.expiredIDs() }, func() error {
+		has, err = isWorthCheckpoint(l.disk.db, removals, expired, exhaustive)
+		return err
+	})
+	return has, err
+}
 
+// isWorthCheckpoint implements HasUnsavedGarbage, given the number of removals and the expired request IDs.
+func isWorthCheckpoint(db *pebble.DB, removals int64, expired [2]KeyRange, exhaustive bool) (bool, error) {
 	if removals > 0 {
-		size, err := db.EstimateDiskUsage(nameData.start, nameData.end)
+		size, err := db.EstimateDiskUsage(nameData.Start, nameData.End)
 		if err != nil || exhaustive || removals >= manyRemovals || size < smallSpanBytes {
 			return err == nil, err
 		}
@@ -82,7 +83,7 @@ func (l *Ledger) HasUnsavedGarbage(exhaustive bool) (bool, error) {
 		if !found {
 			continue
 		}
-		garbage, err := db.EstimateDiskUsage(span.start, span.end)
+		garbage, err := db.EstimateDiskUsage(span.Start, span.End)
 		if err != nil || exhaustive || isWorthCompacting(garbage, db.Metrics().Table.Local.LiveSize) {
 			return err == nil, err
 		}
@@ -95,28 +96,27 @@ func (l *Ledger) HasUnsavedGarbage(exhaustive bool) (bool, error) {
 // that is small in relation to the live data around it.
 //
 // Reclaim may run concurrently with all other methods, but not with itself. It holds no lock during
-// I/O. With Options.DisableCompactions, it only scans the expiry index.
-func (l *Ledger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err error) {
-	l.mu.Lock()
-	if err := l.checkUsable(); err != nil {
-		l.mu.Unlock()
-		return false, err
-	}
-	drops, firstLiveKeyspace := l.dropCheckpoints, l.savedFirstLiveKeyspace
-	db := l.acquireDB()
-	l.mu.Unlock()
-	defer l.releaseDB()
+// I/O. With DiskOptions.DisableCompactions, it only scans the expiry index.
+func (l *DiskLedger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err error) {
+	err = l.withStorage(func() {}, func() error {
+		more, err = l.disk.reclaimStep(ctx, exhaustive)
+		return err
+	})
+	return more, err
+}
 
-	r := &l.reclaim
-	if r.expiryCursor == nil && r.scannedDrops != drops && !r.running {
-		r.expiryCursor, r.scannedDrops = []byte{PrefixExpiry}, drops
+func (s *pebbleStorage) reclaimStep(ctx context.Context, exhaustive bool) (more bool, err error) {
+	last := s.last.Load()
+	r := &s.reclaim
+	if r.expiryCursor == nil && r.scannedDrops != last.drops && !r.running {
+		r.expiryCursor, r.scannedDrops = []byte{PrefixExpiry}, last.drops
 	}
 	r.running = true
 	if r.expiryCursor != nil {
-		return true, l.deleteStaleExpiries(ctx, db, firstLiveKeyspace)
+		return true, s.deleteStaleExpiries(ctx, last.firstLiveKeyspace)
 	}
-	if !l.opts.DisableCompactions {
-		more, err = l.compactNext(ctx, db, exhaustive)
+	if !s.opts.DisableCompactions {
+		more, err = s.compactNext(ctx, exhaustive)
 	}
 	if !more || err != nil {
 		r.running, r.passLimit = false, 0
@@ -126,11 +126,11 @@ func (l *Ledger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err e
 
 // deleteStaleExpiries scans the next part of the expiry index and deletes the keys of dropped tenants.
 // It cannot conflict with a checkpoint, because such keys are never written again.
-func (l *Ledger) deleteStaleExpiries(ctx context.Context, db *pebble.DB, firstLiveKeyspace uint64) error {
+func (s *pebbleStorage) deleteStaleExpiries(ctx context.Context, firstLiveKeyspace uint64) error {
 	var stale kvBuffer
 	var next []byte
-	filter, scanned := newExpiryFilter(db, firstLiveKeyspace), 0
-	err := scan(db, keyRange{l.reclaim.expiryCursor, []byte{PrefixExpiry + 1}}, func(key, value []byte) error {
+	filter, scanned := newExpiryFilter(s.db, firstLiveKeyspace), 0
+	err := scan(s.db, KeyRange{s.reclaim.expiryCursor, []byte{PrefixExpiry + 1}}, func(key, value []byte) error {
 		if scanned++; scanned > expiryKeysPerStep {
 			next = bytes.Clone(key)
 			return errStopScan
@@ -142,7 +142,7 @@ func (l *Ledger) deleteStaleExpiries(ctx context.Context, db *pebble.DB, firstLi
 		return err
 	})
 	if err == nil && len(stale.chunks) > 0 {
-		err = l.ingestTable(ctx, db, func(w *sstable.Writer) error {
+		err = s.ingestTable(ctx, func(w *sstable.Writer) error {
 			for pos := range stale.positions() {
 				key, _ := stale.at(pos)
 				if err := w.Delete(key); err != nil {
@@ -155,7 +155,7 @@ func (l *Ledger) deleteStaleExpiries(ctx context.Context, db *pebble.DB, firstLi
 	if err != nil {
 		return fmt.Errorf("delete expiry index keys of dropped tenants: %w", err)
 	}
-	l.reclaim.expiryCursor = next
+	s.reclaim.expiryCursor = next
 	return nil
 }
 
@@ -178,7 +178,11 @@ func (f *expiryFilter) isStale(key, tenantName []byte) (bool, error) {
 	}
 	dropped, known := f.dropped[keyspace]
 	if !known {
-		t, _, err := readTenantAt(f.db, appendTenantKey(nil, string(tenantName)))
+		var t tenantState
+		value, err := get(f.db, appendTenantKey(nil, string(tenantName)))
+		if value != nil && err == nil {
+			t, err = decodeTenantValue(value)
+		}
 		if err != nil {
 			return false, err
 		}
@@ -190,8 +194,8 @@ func (f *expiryFilter) isStale(key, tenantName []byte) (bool, error) {
 
 // compactNext moves one table with garbage toward the lowest level, or rewrites it if it is there. It
 // returns false if no such table is left, or if a new pass is not worth its cost.
-func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool) (more bool, err error) {
-	levels, err := db.SSTables()
+func (s *pebbleStorage) compactNext(ctx context.Context, exhaustive bool) (more bool, err error) {
+	levels, err := s.db.SSTables()
 	if err != nil {
 		return false, err
 	}
@@ -199,9 +203,9 @@ func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool
 	if slices.ContainsFunc(tables, lacksStats) {
 		return true, nil // Pebble is still loading them in the background
 	}
-	r := &l.reclaim
+	r := &s.reclaim
 	if r.passLimit == 0 {
-		if err := r.beginPass(db, tables, exhaustive); err != nil {
+		if err := r.beginPass(s.db, tables, exhaustive); err != nil {
 			return false, err
 		}
 	}
@@ -214,7 +218,7 @@ func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool
 	}
 	// A compaction that fills the disk fails, and can make writes to the log and the manifest fail too.
 	needed := compactionOutputBytes(levels, &tables[i])
-	if usage, err := l.opts.FS.GetDiskUsage(l.opts.Dir); err == nil && usage.AvailBytes < needed {
+	if usage, err := s.opts.FS.GetDiskUsage(s.opts.Dir); err == nil && usage.AvailBytes < needed {
 		return false, fmt.Errorf("compacting table %s needs about %d bytes of free disk space, but only %d are available",
 			tables[i].FileNum, needed, usage.AvailBytes)
 	}
@@ -224,13 +228,13 @@ func (l *Ledger) compactNext(ctx context.Context, db *pebble.DB, exhaustive bool
 	if i >= len(tables)-len(levels[len(levels)-1]) {
 		// Pebble rewrites a table in the lowest level only to merge another table into it. Deleting
 		// range keys provides such a table and changes nothing, because the ledger has no range keys.
-		err = l.ingestTable(ctx, db, func(w *sstable.Writer) error { return w.RangeKeyDelete(start, end) })
+		err = s.ingestTable(ctx, func(w *sstable.Writer) error { return w.RangeKeyDelete(start, end) })
 	}
 	if err == nil {
-		l.stats.reclaimCompactions.Add(1)
+		s.reclaimCompactions.Add(1)
 		ctx, cancel := context.WithTimeout(ctx, maxCompactWait)
 		defer cancel()
-		err = db.Compact(ctx, start, end, false /* parallelize */)
+		err = s.db.Compact(ctx, start, end, false /* parallelize */)
 	}
 	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		return false, fmt.Errorf("compact table %s: %w", tables[i].FileNum, err)
@@ -269,7 +273,7 @@ func lacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTab
 // beginPass decides which kinds of garbage are worth removing. Excised garbage consists of the expired
 // request IDs in files that also hold retained IDs. Pebble calls the remainder of such a file virtual.
 func (r *reclaimState) beginPass(db *pebble.DB, tables []pebble.SSTableInfo, exhaustive bool) error {
-	nameBytes, err := db.EstimateDiskUsage(nameData.start, nameData.end)
+	nameBytes, err := db.EstimateDiskUsage(nameData.Start, nameData.End)
 	if err != nil {
 		return err
 	}
@@ -286,18 +290,18 @@ func (r *reclaimState) beginPass(db *pebble.DB, tables []pebble.SSTableInfo, exh
 }
 
 // ingestTable adds one sstable to Pebble, outside of a checkpoint.
-func (l *Ledger) ingestTable(ctx context.Context, db *pebble.DB, fill func(*sstable.Writer) error) error {
-	path := l.opts.FS.PathJoin(l.opts.Dir, "reclaim"+tempTableExt)
-	l.opts.FS.Remove(path) // a leftover file may be a hard link to a table that is in use
-	w, err := createTable(l.opts.FS, path, writerOptions(&l.opts, db.TableFormat()))
+func (s *pebbleStorage) ingestTable(ctx context.Context, fill func(*sstable.Writer) error) error {
+	path := s.opts.FS.PathJoin(s.opts.Dir, "reclaim"+tempTableExt)
+	s.opts.FS.Remove(path) // a leftover file may be a hard link to a table that is in use
+	w, err := createTable(s.opts.FS, path, writerOptions(&s.opts, s.db.TableFormat()))
 	if err != nil {
 		return err
 	}
 	if err = errors.Join(fill(w), w.Close()); err == nil {
-		err = db.Ingest(ctx, []string{path})
+		err = s.db.Ingest(ctx, []string{path})
 	}
 	if err != nil {
-		l.opts.FS.Remove(path)
+		s.opts.FS.Remove(path)
 	}
 	return err
 }

@@ -1,0 +1,542 @@
+package ledger
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/btree"
+
+	"github.com/quipudb/quipu"
+)
+
+// cache is a write-back cache of the storage, through which the state machine reads and modifies names,
+// tenants, items and request IDs. A read tries memory first and then the storage. A modification is listed
+// in the current change set, for the next checkpoint. Within an all-or-nothing group, it also appends its
+// inverse to undoLog. Ledger.mu guards the cache.
+type cache struct {
+	storage Storage
+	meta    *meta  // owned by the state machine; the cache modifies only sweptBefore
+	saved   saved  // describes the last checkpoint
+	misses  uint64 // number of names, items and request IDs that were read under the lock
+	scratch []byte // reusable key buffer
+
+	// Clean and changed data.
+	names      *nameCache
+	tenants    map[string]*tenant
+	lastTenant *tenant // result of the most recent tenant lookup
+	// lookups holds stored values by key, or nil for an absent key: items, request IDs and absent tenants.
+	// The change sets and tenants take precedence over it. Every checkpoint clears it.
+	lookups     map[string][]byte
+	lookupBytes int64
+
+	// Eviction.
+	maxBytes       int64                        // limit on names.bytes
+	maxIdleTenants int                          // limit on cached tenants that have no cached names
+	afterEviction  struct{ names, tenants int } // cache sizes after the last eviction
+	pins           int                          // nothing is evicted while it is positive
+
+	// Changes that are not yet in the storage.
+	current     *changeSet // changes since the last freeze
+	frozen      *changeSet // changes that a checkpoint is writing, or nil
+	generation  uint32     // generation of current
+	undoLog     []func()   // undo actions of the running all-or-nothing group, newest last
+	undoEnabled bool       // whether changes must be recorded in undoLog
+
+	// Expiry.
+	cachedExpiries  btree.BTreeG[expiringName] // cached names that have an expiry, soonest first
+	minStoredExpiry int64                      // lower bound on the expiry of uncached names
+	sweepCursor     []byte                     // expiry index key to resume from; nil means minStoredExpiry
+}
+
+// saved is a copy of some of the metadata as of a checkpoint. Identifiers only grow, so all data under a
+// larger tenant ID, set ID or ID generation is in the change sets.
+type saved struct {
+	index, term                           uint64
+	time, horizon                         int64
+	lastTenantID, lastSetID, idGeneration uint64
+	firstLiveKeyspace                     uint64
+}
+
+func (m *meta) saved() saved {
+	return saved{
+		index: m.index, term: m.term, time: m.time, horizon: m.horizon, lastTenantID: m.lastTenantID,
+		lastSetID: m.lastSetID, idGeneration: m.idGeneration, firstLiveKeyspace: m.firstLiveKeyspace,
+	}
+}
+
+// newCache returns an empty cache of a storage whose last checkpoint has the metadata m.
+func newCache(storage Storage, m *meta, maxBytes int64) *cache {
+	const generation = cleanGeneration + 1
+	return &cache{
+		storage: storage, meta: m, saved: m.saved(),
+		names: newNameCache(), tenants: make(map[string]*tenant),
+		maxBytes: maxBytes, maxIdleTenants: 256,
+		current: newChangeSet(generation, 0), generation: generation,
+		cachedExpiries:  *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}),
+		minStoredExpiry: never,
+	}
+}
+
+// tenantState is the persistent state of a tenant.
+type tenantState struct {
+	id          uint64 // never reused, even after a drop
+	keyspace    uint64 // replaced when the tenant is dropped
+	nameCount   int64
+	lastRemoval uint64 // number of the last operation that removed a name
+}
+
+// tenant is a cached tenant.
+type tenant struct {
+	tenantState
+	name            string
+	reserved        bool   // the name starts with "_", so dropAll skips the tenant
+	owner           uint32 // likely index in nameCache.owners; validated by nameCache.owner
+	dirtyGeneration uint32 // generation of the last change set that lists the tenant, or cleanGeneration
+}
+
+// changeSet holds the changes that one checkpoint writes.
+type changeSet struct {
+	generation uint32
+	// bytes estimates the memory that the changes use.
+	bytes        int64
+	dirtyIndexes []uint32 // cache indexes of the changed names
+	tenants      btree.Map[string, *tenant]
+	items        map[setKey]*btree.Map[string, bool] // true if added, false if removed
+	ids          idTable
+	// names holds the created and removed names of each keyspace, for List.
+	names             map[uint64]*btree.Map[string, struct{}]
+	droppedKeyspaces  []uint64
+	droppedSets       []setKey
+	endedIncarnations [][16]byte
+	// removals counts the removed names and items. A dropped tenant counts as manyRemovals, because the
+	// number of its items is unknown. A rollback does not lower the count.
+	removals int64
+
+	writes *WriteSet // set when the change set is frozen
+}
+
+// setKey identifies an item set.
+type setKey struct{ keyspace, set uint64 }
+
+// newChangeSet returns an empty change set with capacity for the given number of request IDs.
+func newChangeSet(generation uint32, ids int) *changeSet {
+	return &changeSet{
+		generation: generation,
+		items:      make(map[setKey]*btree.Map[string, bool]),
+		ids:        newIDTable(ids),
+		names:      make(map[uint64]*btree.Map[string, struct{}]),
+	}
+}
+
+// Estimated memory cost of each kind of change, excluding its strings.
+const (
+	dirtyNameBytes   = entryBytes + 32
+	dirtyExpiryBytes = 80
+	dirtyItemBytes   = 96
+	dirtyTenantBytes = 200
+	dropBytes        = 200 // range deletions for a keyspace or an item set
+	treeBytes        = 200 // an empty B-tree of names or items
+)
+
+// storageError is the panic value that aborts an entry after a failed read. Apply recovers it and returns
+// the error.
+type storageError struct{ err error }
+
+// must returns v, or aborts the entry if err is not nil.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(storageError{err})
+	}
+	return v
+}
+
+// readNow reads a key while the lock is held, because the key was not loaded in advance. It returns nil if the
+// key is absent.
+func (c *cache) readNow(key []byte) []byte {
+	if key[0] != PrefixTenant {
+		c.misses++
+	}
+	return must(fetchValue(context.Background(), c.storage, key))
+}
+
+// lookupOverheadBytes is the estimated memory cost of an element of cache.lookups, excluding its key and value.
+const lookupOverheadBytes = 80
+
+// addLookup caches a copy of a stored value. A nil value means that the key is absent.
+func (c *cache) addLookup(key, value []byte) {
+	if c.lookups == nil {
+		c.lookups = make(map[string][]byte)
+	}
+	c.lookups[string(key)] = slices.Clone(value)
+	c.lookupBytes += int64(lookupOverheadBytes + len(key) + len(value))
+}
+
+func (c *cache) clearLookups() { c.lookups, c.lookupBytes = nil, 0 }
+
+// btreeDegree is the degree of a change set's B-trees of names and items.
+const btreeDegree = 32
+
+// markDirty moves a cache entry into the current change set. It must be called before the entry is
+// modified, because it first copies the old value if the running checkpoint needs it.
+func (c *cache) markDirty(index uint32) *cacheEntry {
+	e := c.names.entry(index)
+	if c.undoEnabled {
+		before := c.names.state(e)
+		c.undoLog = append(c.undoLog, func() { c.names.setState(c.names.entry(index), before) })
+	}
+	if e.generation == c.generation {
+		return e
+	}
+	if c.frozen != nil && e.generation == c.frozen.generation && e.flags&entryCopied == 0 {
+		c.frozen.writes.addName(c.names, e)
+	}
+	e.generation = c.generation
+	c.current.dirtyIndexes = append(c.current.dirtyIndexes, index)
+	c.current.bytes += dirtyNameBytes
+	if e.longName != 0 {
+		c.current.bytes += int64(e.nameLen)
+	}
+	return e
+}
+
+// setExpiry changes a name's expiry. The caller must have called markDirty.
+func (c *cache) setExpiry(index uint32, expireAt int64) {
+	e := c.names.entry(index)
+	before := c.names.expireAt(e)
+	if before == expireAt {
+		return
+	}
+	if c.undoEnabled {
+		c.undoLog = append(c.undoLog, func() { c.moveExpiry(c.names.entry(index), before) })
+	}
+	c.moveExpiry(e, expireAt)
+}
+
+// moveExpiry updates the expiry in e and in c.cachedExpiries, without recording an undo action.
+func (c *cache) moveExpiry(e *cacheEntry, to int64) {
+	extra := c.names.extra(e)
+	if extra.expireAt != 0 {
+		c.cachedExpiries.Delete(c.expiringNameOf(e, extra.expireAt))
+	}
+	if to != 0 {
+		x := c.expiringNameOf(e, to)
+		x.name = strings.Clone(x.name)
+		c.cachedExpiries.Set(x)
+		if extra.expireAt == 0 {
+			c.current.bytes += dirtyExpiryBytes + int64(len(x.name))
+		}
+	}
+	extra.expireAt = to
+	c.names.setExtra(e, extra)
+}
+
+// expiringNameOf returns e's key in c.cachedExpiries. The name aliases the cache entry, so the caller
+// must clone it before storing the key.
+func (c *cache) expiringNameOf(e *cacheEntry, expireAt int64) expiringName {
+	return expiringName{expireAt, c.names.keyspace(e), c.names.name(e), c.names.tenant(e)}
+}
+
+// trackNameChange records that a name was created or removed, so that List visits it.
+func (c *cache) trackNameChange(e *cacheEntry) {
+	keyspace := c.names.keyspace(e)
+	names := c.current.names[keyspace]
+	if names == nil {
+		names = btree.NewMap[string, struct{}](btreeDegree)
+		c.current.names[keyspace] = names
+		c.current.bytes += treeBytes
+	}
+	// This needs no undo action, because List checks the cache entry.
+	if name := c.names.name(e); !containsName(names, name) {
+		names.Set(strings.Clone(name), struct{}{})
+		c.current.bytes += int64(len(name))
+	}
+}
+
+func containsName(names *btree.Map[string, struct{}], name string) bool {
+	_, ok := names.Get(name)
+	return ok
+}
+
+// findCached returns the cache index of a name.
+func (c *cache) findCached(t *tenant, hash uint64, name string) (uint32, bool) {
+	o, ok := c.names.owner(t)
+	if !ok {
+		return 0, false
+	}
+	return c.names.find(hash, o, name)
+}
+
+// isFullyCached reports whether all of the tenant's names are cached. If so, a cache miss proves that
+// a name does not exist. The caller must have checked isDropped.
+func (c *cache) isFullyCached(t *tenant) bool {
+	if t.nameCount == 0 {
+		return true
+	}
+	o, ok := c.names.owner(t)
+	return ok && c.names.owners[o].names == t.nameCount
+}
+
+// isKnownAbsent reports whether a name that is not cached cannot be in the storage either. The empty name,
+// which tenant-wide operations carry, never exists.
+func (c *cache) isKnownAbsent(t *tenant, name string) bool { return name == "" || c.isFullyCached(t) }
+
+// name returns the cache index of a name, which need not exist. It reads the storage on a cache miss. The
+// caller must have checked isDropped.
+func (c *cache) name(t *tenant, name string, hash uint64, hint uint32) uint32 {
+	if owner, ok := c.names.owner(t); ok {
+		if hint != noHint && c.names.matches(hint, hash, owner, name) {
+			return hint
+		}
+		if index, ok := c.names.find(hash, owner, name); ok {
+			return index
+		}
+	}
+	var value []byte
+	if !c.isKnownAbsent(t, name) {
+		c.scratch = appendNameKey(c.scratch[:0], t.keyspace, name)
+		value = c.readNow(c.scratch)
+	}
+	return must(c.installName(t, name, hash, value))
+}
+
+// installName caches the stored value of a name that is not cached, and returns its cache index. A nil value
+// means that the name is absent.
+func (c *cache) installName(t *tenant, name string, hash uint64, value []byte) (index uint32, err error) {
+	var s nameState
+	if value != nil {
+		if s, err = decodeNameValue(value); err != nil {
+			return 0, err
+		}
+	}
+	return c.cacheName(hash, t, name, s), nil
+}
+
+// cacheName inserts a clean cache entry and returns its index.
+func (c *cache) cacheName(hash uint64, t *tenant, name string, s nameState) uint32 {
+	index := c.names.insert(hash, t, name, s)
+	if s.expireAt != 0 {
+		c.cachedExpiries.Set(expiringName{s.expireAt, t.keyspace, strings.Clone(name), t})
+	}
+	return index
+}
+
+// onEvict hands the tracking of an evicted entry's expiry over to the expiry index.
+func (c *cache) onEvict(e *cacheEntry) {
+	if expireAt := c.names.expireAt(e); expireAt != 0 {
+		c.cachedExpiries.Delete(c.expiringNameOf(e, expireAt))
+		c.updateMinStoredExpiry(expireAt)
+	}
+}
+
+// cachedTenant returns a tenant, or nil if it is not cached. It checks the previous result first,
+// because consecutive operations usually have the same tenant.
+func (c *cache) cachedTenant(name string) *tenant {
+	if t := c.lastTenant; t != nil && t.name == name {
+		return t
+	}
+	t := c.tenants[name]
+	if t != nil {
+		c.lastTenant = t
+	}
+	return t
+}
+
+// knownTenant looks up a tenant in memory. If known is true, a nil tenant does not exist.
+func (c *cache) knownTenant(name string) (t *tenant, known bool) {
+	if t := c.cachedTenant(name); t != nil {
+		return t, true
+	}
+	c.scratch = appendTenantKey(c.scratch[:0], name)
+	_, known = c.lookups[string(c.scratch)]
+	return nil, known
+}
+
+// tenant returns a tenant, or nil if it does not exist. It reads the storage on a cache miss.
+func (c *cache) tenant(name string) *tenant {
+	if t, known := c.knownTenant(name); known {
+		return t
+	}
+	key := appendTenantKey(nil, name)
+	return must(c.installTenant(key, c.readNow(key)))
+}
+
+// installTenant caches the stored value of a tenant that is not in memory. It returns nil if value is nil.
+func (c *cache) installTenant(key, value []byte) (*tenant, error) {
+	if value == nil {
+		c.addLookup(key, nil)
+		return nil, nil
+	}
+	s, err := decodeTenantValue(value)
+	if err != nil {
+		return nil, err
+	}
+	return c.cacheTenant(unsafeString(key[1:]), s), nil
+}
+
+func (c *cache) cacheTenant(name string, s tenantState) *tenant {
+	name = strings.Clone(name)
+	t := &tenant{tenantState: s, name: name, reserved: quipu.IsReserved(name)}
+	c.tenants[name] = t
+	return t
+}
+
+// One eviction pass scans at most evictScanBase cache entries, plus evictScanPerInsert for each name
+// cached since the previous pass.
+const (
+	evictScanBase      = 1 << 14
+	evictScanPerInsert = 4
+)
+
+// cache.lookups is cleared when it exceeds one part in lookupShare of the cache's limit, and minLookupBytes.
+const (
+	lookupShare    = 16
+	minLookupBytes = 64 << 10
+)
+
+// evict shrinks the name cache toward its limit and evicts tenants that have no cached names. The scan
+// length grows with the number of insertions since the last call, so that eviction keeps up with
+// bursts of new names.
+func (c *cache) evict() {
+	if c.pins > 0 {
+		return
+	}
+	if c.lookupBytes > max(c.maxBytes/lookupShare, minLookupBytes) {
+		c.clearLookups()
+	}
+	newNames := max(c.names.count-c.afterEviction.names, 0)
+	newTenants := max(len(c.tenants)-c.afterEviction.tenants, 0)
+	defer func() { c.afterEviction.names, c.afterEviction.tenants = c.names.count, len(c.tenants) }()
+	c.names.evict(c.maxBytes, evictScanBase+evictScanPerInsert*newNames, c.onEvict)
+
+	// A tenant is busy, and must stay cached, if it has cached names or belongs to a change set.
+	busy := len(c.names.ownerByKeyspace) + c.current.tenants.Len()
+	if c.frozen != nil {
+		busy += c.frozen.tenants.Len()
+	}
+	idle := len(c.tenants) - busy              // lower bound on the number of evictable tenants
+	if idle <= max(c.maxIdleTenants, busy/8) { // too few idle tenants to be worth a scan
+		return
+	}
+	scanned := 0
+	for name, t := range c.tenants { // random order is safe: eviction never affects results
+		scanned++
+		if scanned > evictScanBase/4+evictScanPerInsert*newTenants || idle <= c.maxIdleTenants {
+			return
+		}
+		_, hasNames := c.names.ownerByKeyspace[t.keyspace]
+		if hasNames || t.dirtyGeneration != cleanGeneration {
+			continue
+		}
+		delete(c.tenants, name)
+		idle--
+		if c.lastTenant == t {
+			c.lastTenant = nil
+		}
+	}
+}
+
+// markTenantDirty adds t to the current change set. It must be called before t is modified.
+func (c *cache) markTenantDirty(t *tenant) {
+	if c.undoEnabled {
+		before := t.tenantState
+		c.undoLog = append(c.undoLog, func() { t.tenantState = before })
+	}
+	if t.dirtyGeneration != c.generation {
+		t.dirtyGeneration = c.generation
+		c.current.tenants.Set(t.name, t)
+		c.current.bytes += dirtyTenantBytes + int64(len(t.name))
+	}
+}
+
+// dropKeyspace schedules a range deletion of the keyspace for the next checkpoint.
+func (c *cache) dropKeyspace(keyspace uint64) {
+	if c.undoEnabled {
+		n := len(c.current.droppedKeyspaces)
+		c.undoLog = append(c.undoLog, func() { c.current.droppedKeyspaces = c.current.droppedKeyspaces[:n] })
+	}
+	c.current.droppedKeyspaces = append(c.current.droppedKeyspaces, keyspace)
+	c.current.bytes += dropBytes
+}
+
+// dropSet schedules a range deletion of the set's items for the next checkpoint.
+func (c *cache) dropSet(k setKey) {
+	if c.undoEnabled {
+		n := len(c.current.droppedSets)
+		c.undoLog = append(c.undoLog, func() { c.current.droppedSets = c.current.droppedSets[:n] })
+	}
+	c.current.droppedSets = append(c.current.droppedSets, k)
+	c.current.bytes += dropBytes
+}
+
+// setOf returns the key of e's item set.
+func (c *cache) setOf(e *cacheEntry) setKey {
+	return setKey{c.names.keyspace(e), c.names.extra(e).set}
+}
+
+// hasItem reports whether the set contains the item. It reads the storage on a cache miss.
+func (c *cache) hasItem(k setKey, item string) bool {
+	if has, known := c.knownItem(k, item); known {
+		return has
+	}
+	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
+	return c.readNow(c.scratch) != nil
+}
+
+// changedItem looks up an item in the change sets.
+func (c *cache) changedItem(k setKey, item string) (has, changed bool) {
+	for _, changes := range [...]*changeSet{c.current, c.frozen} {
+		if changes == nil {
+			continue
+		}
+		if set := changes.items[k]; set != nil {
+			if has, changed = set.Get(item); changed {
+				return has, true
+			}
+		}
+	}
+	return false, false
+}
+
+// knownItem looks up an item in memory. If known is false, the caller must read the storage.
+func (c *cache) knownItem(k setKey, item string) (has, known bool) {
+	if has, changed := c.changedItem(k, item); changed || k.set > c.saved.lastSetID {
+		return has, true
+	}
+	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
+	value, known := c.lookups[string(c.scratch)]
+	return value != nil, known
+}
+
+// setItem records the addition or removal of an item in the current change set.
+func (c *cache) setItem(k setKey, item string, has bool) {
+	set := c.current.items[k]
+	if set == nil {
+		set = btree.NewMap[string, bool](btreeDegree)
+		c.current.items[k] = set
+		c.current.bytes += treeBytes
+	}
+	item = strings.Clone(item)
+	before, replaced := set.Set(item, has)
+	bytes := dirtyItemBytes + int64(len(item))
+	if !replaced {
+		c.current.bytes += bytes
+	}
+	if c.undoEnabled {
+		c.undoLog = append(c.undoLog, func() {
+			if replaced {
+				set.Set(item, before)
+			} else {
+				set.Delete(item)
+				c.current.bytes -= bytes
+			}
+		})
+	}
+}
+
+// rollBack undoes the changes of an all-or-nothing group, newest first.
+func (c *cache) rollBack() {
+	for _, f := range slices.Backward(c.undoLog) {
+		f()
+	}
+}
