@@ -23,7 +23,7 @@ linters:
   exclusions:
     rules:
       # The table store is due to be replaced, so the style linters skip it.
-      - path: (tablestore|memtable|cqlproxy|bigtableemulator|bench/cassandra)/
+      - path: (tablestore|memtable|cqlproxy|bigtableemulator)/
         linters: [errorlint, gochecknoinits, lll, misspell, revive]
 
 formatters:

@@ -124,5 +124,5 @@ bench-request-ids: build ## Measure the cost of request IDs
 bench-scale: build ## Measure a node with 10 million counters (6 GB of disk)
 	@go run ./bench/scale -quipu bin/quipu
 
-bench-cassandra: build ## Compare the Cassandra store with plain CQL (SYNC=periodic|batch)
-	@go run ./bench/cassandra -quipu bin/quipu -sync $(or $(SYNC),periodic)
+bench-cassandra: build ## Measure the table store on Cassandra (BASELINE=binary to compare with)
+	@go run ./bench/cassandra -quipu bin/quipu -baseline "$(BASELINE)"

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -37,6 +38,39 @@ func StartNode(ctx context.Context, binary, dir string, flags ...string) (*Node,
 		return nil, err
 	}
 	return n, n.Start(ctx)
+}
+
+// StartTableStoreNodes is like StartNode, for size nodes whose flags select the same table store. The
+// nodes are named n1, n2 and so on. They discover each other through the database.
+func StartTableStoreNodes(ctx context.Context, binary, dir string, size int, flags ...string) ([]*Node, error) {
+	var nodes []*Node
+	start := func(name string, flags []string) error {
+		if size > 1 {
+			peer, err := freeport.Addr()
+			if err != nil {
+				return err
+			}
+			flags = append([]string{"--peer", peer}, flags...)
+		}
+		n, err := newNode(binary, dir, name, flags)
+		if err != nil {
+			return err
+		}
+		if err := n.Start(ctx); err != nil {
+			return err
+		}
+		nodes = append(nodes, n)
+		return nil
+	}
+	for i := range size {
+		if err := start(fmt.Sprint("n", i+1), flags); err != nil {
+			for _, n := range nodes {
+				n.Kill()
+			}
+			return nil, err
+		}
+	}
+	return nodes, nil
 }
 
 // newNode configures a node without starting it.
@@ -127,6 +161,28 @@ func (n *Node) Metrics() map[string]float64 {
 		}
 	}
 	return out
+}
+
+// WriteCPUProfile profiles the node for d, rounded down to seconds, and writes the profile to path.
+func (n *Node) WriteCPUProfile(ctx context.Context, path string, d time.Duration) error {
+	url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", n.HTTP, d/time.Second)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	r, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return err
+	}
+	defer r.Body.Close()
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return err
+	}
+	if r.StatusCode != http.StatusOK {
+		return fmt.Errorf("GET %s: %s: %s", url, r.Status, body)
+	}
+	return os.WriteFile(path, body, 0o644)
 }
 
 // CPUSeconds returns the CPU time used by the node.
