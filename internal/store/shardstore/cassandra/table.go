@@ -26,7 +26,9 @@ const (
 	maxBatchBytes      = 1 << 20
 	maxGetKeys         = 100
 	maxConcurrentGets  = 8
-	maxPageRows        = 1000
+	// A purge may leave a range tombstone next to each row. Cassandra counts both of its bounds, and by default
+	// logs a warning for each page with more than 1,000 tombstones.
+	maxPageRows = 480
 )
 
 // Table is a connection to an initialized keyspace.

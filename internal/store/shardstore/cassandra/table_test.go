@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -47,6 +48,32 @@ func TestReadableCounters(t *testing.T) {
 	must(t, query.Scan(&got.Tenant, &got.Name, &got.Value))
 	if want := (table.Counter{Tenant: "shop", Name: "café\uFFFD", Value: -7}); got != want {
 		t.Errorf("counter = %+v, want %+v", got, want)
+	}
+}
+
+// TestNoTombstoneWarnings scans a partition that has a range tombstone between all its rows, as a purge may
+// leave it.
+func TestNoTombstoneWarnings(t *testing.T) {
+	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
+	db, p := cassandratest.Open(t, cfg), table.Partition{Family: table.CounterFamily}
+	var rows []table.Row
+	var gaps []table.Range
+	for i := range 1500 {
+		key := func(suffix string) []byte { return fmt.Appendf(nil, "%04d%s", i, suffix) }
+		rows = append(rows, table.Row{Key: key("a"), Value: []byte("data"), Timestamp: 2})
+		gaps = append(gaps, table.Range{Start: key("b"), End: key("c")})
+	}
+	must(t, db.Put(t.Context(), p, rows))
+	must(t, db.Delete(t.Context(), p, gaps, 1))
+	if got, err := db.Scan(t.Context(), p, table.Range{}, 2000); err != nil || len(got) != len(rows) {
+		t.Fatalf("Scan returned %d rows, %v; want %d", len(got), err, len(rows))
+	}
+	log, err := os.ReadFile(filepath.Join(testserver.Shared(t, "cassandra", 1).Dir, "1", "log"))
+	must(t, err)
+	for line := range strings.Lines(string(log)) {
+		if strings.Contains(line, cfg.Keyspace) && strings.Contains(line, "tombstone") {
+			t.Errorf("Cassandra logged: %s", line)
+		}
 	}
 }
 
