@@ -196,7 +196,7 @@ func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
 		r.sum += run.Delta * int64(run.Times)
 	}
 	b.Ops += int(r.Ops)
-	b.Bytes += MaxEncodedOpSize(op)
+	b.Bytes += MaxEncodedOpSize(op) + len(runs)*runBytes
 }
 
 func (b *Batch) coalesceInto(index uint32, delta int64) OpRef {

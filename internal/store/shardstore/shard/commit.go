@@ -1,0 +1,157 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+const (
+	// commitTimeout limits each of the two steps of a cycle that use the database. A commit that takes longer stops
+	// the Shard, so that a record that the database never accepts cannot block it forever.
+	commitTimeout = 10 * time.Second
+	// maxIncarnations limits the incarnations that a shard remembers, and so the size of the ledger's metadata.
+	maxIncarnations = 256
+)
+
+func notApplied(err error) error { return fmt.Errorf("%w: %w", ErrNotApplied, err) }
+
+// committer is the only goroutine that changes the ledger or uses the ring.
+type committer struct {
+	*Shard
+	// lastActive is the time of each incarnation's last batch, or the time at which this owner first saw it.
+	lastActive map[[16]byte]int64
+}
+
+func (s *Shard) runCommitter() {
+	defer close(s.committed)
+	defer s.queue.close()
+	c := committer{s, make(map[[16]byte]int64)}
+	for s.ctx.Err() == nil {
+		maxBytes := MaxBatchBytes
+		if s.storage.backlogged() {
+			maxBytes = -1 // entries wait for the flusher, but reads continue
+		}
+		entries, barriers, closed := s.queue.take(maxBytes)
+		if closed {
+			return
+		}
+		if len(entries) == 0 && len(barriers) == 0 && !s.storage.needsSync() {
+			select {
+			case <-s.queue.ready:
+			case <-s.ctx.Done():
+			}
+		} else if err := c.cycle(entries, barriers); err != nil {
+			return
+		}
+	}
+}
+
+// cycle commits the entries and completes all requests. If it returns an error, it has stopped the Shard.
+func (c *committer) cycle(entries, barriers []*request) error {
+	var err error
+	if len(entries) > 0 {
+		if now, release, loadErr := c.load(entries); loadErr != nil {
+			reply(entries, notApplied(loadErr))
+			entries = nil
+		} else {
+			err = c.apply(entries, now)
+			release()
+		}
+	}
+	if err == nil {
+		err = c.commit(len(entries) > 0)
+	}
+	if err != nil {
+		// The ledger may be ahead of the database, so stop before any caller can use it again.
+		c.stop(err)
+		reply(entries, fmt.Errorf("commit to shard %d: %w", c.cfg.Shard, err))
+		reply(barriers, ErrNotOwner)
+		return err
+	}
+	for _, r := range entries {
+		if r.status == store.Applied && r.entry.Type == ledger.EntryBatch {
+			c.batches.Add(1)
+		}
+	}
+	reply(entries, nil)
+	reply(barriers, nil)
+	return nil
+}
+
+// load reads the keys that the entries need, and returns the time at which to apply them.
+func (c *committer) load(entries []*request) (now int64, release func(), err error) {
+	if now, err = c.cfg.Now(); err != nil {
+		return 0, nil, err
+	}
+	var batches []*store.Batch
+	for _, r := range entries {
+		if r.entry.Type == ledger.EntryBatch {
+			batches = append(batches, r.entry.Batch)
+		}
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, commitTimeout)
+	defer cancel()
+	release, err = c.ledger.LoadBatches(ctx, batches)
+	return now, release, err
+}
+
+// apply applies the entries to the ledger, in memory.
+func (c *committer) apply(entries []*request, now int64) (err error) {
+	index, _ := c.ledger.Applied()
+	nextExpiry, _ := c.ledger.NextExpiry()
+	for _, r := range entries {
+		index++
+		e := r.entry
+		e.Index, e.Term, e.Timestamp = index, c.epoch, now
+		if r.status, err = c.ledger.Apply(e); err != nil {
+			return err
+		}
+		if e.Type != ledger.EntryBatch {
+			c.forgetIdleIncarnations(now)
+		} else if r.status != store.Fenced {
+			c.lastActive[e.Incarnation] = now
+		}
+	}
+	if due, _ := c.ledger.NextExpiry(); due < nextExpiry {
+		c.sweepDue.notify()
+	}
+	return nil
+}
+
+// commit makes the applied entries durable. In any case, it confirms that this node still owns the shard.
+func (c *committer) commit(applied bool) error {
+	ctx, cancel := context.WithTimeout(c.ctx, commitTimeout)
+	defer cancel()
+	if !applied {
+		return c.storage.confirm(ctx)
+	}
+	c.storage.logTime = c.ledger.LogTime()
+	_, _, err := c.ledger.Checkpoint(ctx)
+	return err
+}
+
+// forgetIdleIncarnations forgets the incarnations that have timed out, and the longest idle ones beyond
+// maxIncarnations. That is always safe: their later batches are fenced, which senders report as unknown.
+func (c *committer) forgetIdleIncarnations(now int64) {
+	incarnations := c.ledger.Incarnations()
+	lastActive := make(map[[16]byte]int64, len(incarnations))
+	for _, inc := range incarnations {
+		lastActive[inc.ID] = cmp.Or(c.lastActive[inc.ID], now)
+	}
+	slices.SortFunc(incarnations, func(a, b ledger.Incarnation) int { // most recently active first
+		return cmp.Or(cmp.Compare(lastActive[b.ID], lastActive[a.ID]), cmp.Compare(b.Index, a.Index))
+	})
+	for i, inc := range incarnations {
+		if i >= maxIncarnations || now-lastActive[inc.ID] > IncarnationTimeout.Milliseconds() {
+			c.ledger.ForgetIncarnation(inc.ID)
+			delete(lastActive, inc.ID)
+		}
+	}
+	c.lastActive = lastActive
+}
