@@ -68,6 +68,8 @@ const (
 	CodeNoMajority Code = 36
 	// CodeRateLimited means that the tenant has exceeded its limit of operations per second.
 	CodeRateLimited Code = 37
+	// CodeUnavailable means that the node cannot reach the database, or the node that owns the tenant's shard.
+	CodeUnavailable Code = 38
 
 	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
@@ -112,6 +114,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeDeadline:     {"deadline", "the deadline passed before the operation was sent; nothing was applied"},
 	CodeNoMajority:   {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
 	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request ID"},
+
+	CodeUnavailable: {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
 
 	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
 	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
@@ -194,6 +198,7 @@ var (
 	ErrDiskFull     = &Error{Code: CodeDiskFull}
 	ErrDeadline     = &Error{Code: CodeDeadline}
 	ErrNoMajority   = &Error{Code: CodeNoMajority}
+	ErrUnavailable  = &Error{Code: CodeUnavailable}
 	ErrUnknown      = &Error{Code: CodeUnknown}
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
