@@ -51,26 +51,42 @@ type link struct {
 	mu     sync.Mutex
 	writer *frameWriter // nil while not connected
 	since  time.Time    // when the link last connected or disconnected
-	queue  []message
-	bytes  int // total payload size in queue
+	// up is closed while the link is connected.
+	up    chan struct{}
+	queue []message
+	bytes int // total payload size in queue
 }
 
 func newLink(t *Transport, id uint64, addr string, stats *peerStats) *link {
-	l := &link{transport: t, id: id, addr: addr, stats: stats, retry: make(chan struct{}, 1)}
+	l := &link{transport: t, id: id, addr: addr, stats: stats, retry: make(chan struct{}, 1), up: make(chan struct{})}
 	l.ctx, l.stop = context.WithCancel(t.ctx)
 	return l
 }
 
-func (l *link) send(m message) {
+// send queues m, and reports whether it did.
+func (l *link) send(m message) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	full := len(l.queue) >= l.transport.QueueMessages || l.bytes+len(m.payload) > l.transport.QueueBytes
 	if l.writer == nil || full || len(m.payload) > MaxMessageBytes {
 		l.stats.dropped.Add(1)
-		return
+		return false
 	}
 	l.queue = append(l.queue, m)
 	l.bytes += len(m.payload)
+	return true
+}
+
+// waitConnected waits until the link is connected or stopped, or ctx is done.
+func (l *link) waitConnected(ctx context.Context) {
+	l.mu.Lock()
+	up := l.up
+	l.mu.Unlock()
+	select {
+	case <-up:
+	case <-l.ctx.Done():
+	case <-ctx.Done():
+	}
 }
 
 // dequeue moves the next batch of messages from the queue to w, and reports whether there were any.
@@ -239,6 +255,7 @@ func (l *link) serve(w *frameWriter) error {
 
 	l.mu.Lock()
 	l.writer = w
+	close(l.up)
 	l.since = time.Now()
 	l.mu.Unlock()
 	defer l.disconnect()
@@ -274,7 +291,7 @@ func (l *link) drain(w *frameWriter) error {
 func (l *link) disconnect() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.writer = nil
+	l.writer, l.up = nil, make(chan struct{})
 	l.since = time.Now()
 	l.stats.dropped.Add(uint64(len(l.queue)))
 	clear(l.queue)

@@ -168,6 +168,22 @@ func (t *Transport) Send(to uint64, kind uint8, payload []byte) {
 	}
 }
 
+// SendWhenConnected is like Send followed by Flush, but first waits until the peer is connected or ctx is
+// done. If it returns an error, which matches ErrNotSent, the message was dropped. Otherwise the message
+// may still be lost.
+func (t *Transport) SendWhenConnected(ctx context.Context, to uint64, kind uint8, payload []byte) error {
+	l := findLink(*t.peers.Load(), to)
+	if l == nil {
+		return fmt.Errorf("%w: unknown peer %d", ErrNotSent, to)
+	}
+	l.waitConnected(ctx)
+	if !l.send(message{kind: kind, payload: payload}) {
+		return fmt.Errorf("%w: %s is not connected, or its queue is full", ErrNotSent, l.addr)
+	}
+	l.flush()
+	return nil
+}
+
 // Flush writes the queued messages without waiting for the network. It writes on the caller's
 // goroutine, unless another goroutine is already writing to the same peer.
 func (t *Transport) Flush() {
