@@ -44,7 +44,8 @@ func (c Config) withDefaults() (Config, error) {
 		errs = append(errs, errors.New("a Bigtable instance is required"))
 	}
 	if !tablePattern.MatchString(c.Table) {
-		errs = append(errs, fmt.Errorf("table %q must have 1 to 50 letters, digits, '-', '_' and '.', and not start with '-' or '.'", c.Table))
+		errs = append(errs,
+			fmt.Errorf("table %q must have 1 to 50 letters, digits, '-', '_' and '.', and not start with '-' or '.'", c.Table))
 	}
 	if c.Timeout < 0 {
 		errs = append(errs, fmt.Errorf("timeout %s must be positive", c.Timeout))

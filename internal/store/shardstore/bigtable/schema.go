@@ -155,7 +155,9 @@ func (c Config) createTable(ctx context.Context) error {
 }
 
 func (t *Table) createRows(ctx context.Context, requested, proposed table.Layout) error {
-	stored := storedLayout{SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards, Buckets: proposed.Buckets}
+	stored := storedLayout{
+		SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards, Buckets: proposed.Buckets,
+	}
 	hasLayout := columnFilter(headFamily, layoutColumn)
 	if _, err := t.mutateIf(ctx, layoutRow, hasLayout, nil, stored.mutation()); err != nil {
 		return err
@@ -218,7 +220,8 @@ func (c Config) explain(err error) error {
 		remedy = "create the instance and the app profile if necessary, and run quipu store init"
 	case codes.PermissionDenied, codes.Unauthenticated:
 		problem = "Bigtable denied access"
-		remedy = "grant roles/bigtable.user to nodes, roles/bigtable.admin for quipu store init, and roles/bigtable.viewer for quipu store check"
+		remedy = "grant roles/bigtable.user to nodes, roles/bigtable.admin for quipu store init, " +
+			"and roles/bigtable.viewer for quipu store check"
 	case codes.FailedPrecondition:
 		problem, remedy = "Bigtable rejected a single-row transaction", c.routingRemedy()
 	default:
@@ -278,7 +281,9 @@ func (c Config) checkRouting(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("bigtable: read app profile %s: %w", name, err)
 	case routing == nil:
-		return table.Finding{Problem: "app profile " + name + " routes to several clusters, so reads can miss writes", Remedy: c.routingRemedy()}
+		return table.Finding{
+			Problem: "app profile " + name + " routes to several clusters, so reads can miss writes", Remedy: c.routingRemedy(),
+		}
 	case !routing.AllowTransactionalWrites:
 		return table.Finding{Problem: "app profile " + name + " does not allow single-row transactions", Remedy: c.routingRemedy()}
 	}

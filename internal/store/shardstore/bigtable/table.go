@@ -122,8 +122,9 @@ func (t *Table) readCells(ctx context.Context, key string, filter bt.Filter) (ma
 
 // mutateIf atomically applies ifTrue if a cell of the row matches the predicate, and otherwise ifFalse.
 // Either may be nil. The client library does not retry this request.
-func (t *Table) mutateIf(ctx context.Context, key string, predicate bt.Filter, ifTrue, ifFalse *bt.Mutation) (matched bool, err error) {
-	err = t.request(ctx, "conditional write", func(ctx context.Context) error {
+func (t *Table) mutateIf(ctx context.Context, key string, predicate bt.Filter, ifTrue, ifFalse *bt.Mutation) (bool, error) {
+	var matched bool
+	err := t.request(ctx, "conditional write", func(ctx context.Context) error {
 		return t.data.Apply(ctx, key, bt.NewCondMutation(predicate, ifTrue, ifFalse), bt.GetCondMutationResult(&matched))
 	})
 	return matched, err
@@ -255,7 +256,9 @@ func (t *Table) Get(ctx context.Context, p table.Partition, keys [][]byte) ([]ta
 		positions[list[i]] = i
 	}
 	for chunk := range table.Chunks(list, maxRequestRows, maxReadBytes, func(key string) int { return len(key) }) {
-		err := t.read(ctx, bt.RowList(chunk), dataFilter, len(chunk), func(row bt.Row) { rows[positions[row.Key()]] = decodeRow(prefix, row) })
+		err := t.read(ctx, bt.RowList(chunk), dataFilter, len(chunk), func(row bt.Row) {
+			rows[positions[row.Key()]] = decodeRow(prefix, row)
+		})
 		if err != nil {
 			return nil, err
 		}

@@ -39,7 +39,8 @@ func dial(t *testing.T, cfg bigtable.Config) option.ClientOption {
 // intercept returns cfg with a function around each unary request. send passes the request to the emulator.
 func intercept(cfg bigtable.Config, around func(request, reply any, send func() error) error) bigtable.Config {
 	return cfg.WithDialOptions(grpc.WithUnaryInterceptor(
-		func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+		func(ctx context.Context, method string, request, reply any,
+			conn *grpc.ClientConn, invoke grpc.UnaryInvoker, _ ...grpc.CallOption) error {
 			return around(request, reply, func() error { return invoke(context.WithoutCancel(ctx), method, request, reply, conn) })
 		}))
 }
@@ -148,8 +149,8 @@ func (s rejectingStream) RecvMsg(reply any) error {
 
 func TestRejectedRow(t *testing.T) {
 	cfg := bigtabletest.Init(t, table.Layout{Shards: 1}).WithDialOptions(grpc.WithStreamInterceptor(
-		func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
-		) (grpc.ClientStream, error) {
+		func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
+			open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 			stream, err := open(ctx, desc, conn, method, options...)
 			return rejectingStream{stream}, err
 		}))

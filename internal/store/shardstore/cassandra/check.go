@@ -76,7 +76,8 @@ func (t *Table) diagnose(err error) table.Finding {
 	}
 	remedy := "check that enough servers are up (nodetool status), and that they run Cassandra 4.0 or later"
 	if hasCode(err, gocql.ErrCodeUnauthorized) {
-		remedy = fmt.Sprintf("GRANT SELECT ON KEYSPACE %[1]s TO %[2]s; GRANT MODIFY ON KEYSPACE %[1]s TO %[2]s", t.cfg.Keyspace, t.cfg.User)
+		remedy = fmt.Sprintf("GRANT SELECT ON KEYSPACE %[1]s TO %[2]s; GRANT MODIFY ON KEYSPACE %[1]s TO %[2]s",
+			t.cfg.Keyspace, t.cfg.User)
 	}
 	return table.Finding{Problem: err.Error(), Remedy: remedy}
 }
@@ -148,7 +149,8 @@ func (t *Table) countServers(ctx context.Context) (map[string]int, error) {
 
 // replicationFindings checks the replication, given the number of servers by datacenter.
 func replicationFindings(cfg Config, ks keyspace, servers map[string]int) (found findings) {
-	alter := "ALTER KEYSPACE " + cfg.Keyspace + " to use NetworkTopologyStrategy with 3 replicas per datacenter, then run a full repair"
+	alter := "ALTER KEYSPACE " + cfg.Keyspace +
+		" to use NetworkTopologyStrategy with 3 replicas per datacenter, then run a full repair"
 	if ks.replicas[everyDatacenter] > 0 {
 		if len(servers) > 1 {
 			found.add(alter, "keyspace %s uses SimpleStrategy in a cluster with %d datacenters", cfg.Keyspace, len(servers))
@@ -290,7 +292,8 @@ func (t *Table) tableFindings(ctx context.Context) (found findings) {
 			found.add("restore the keyspace from a backup, or "+remedyNewKeyspace, "table %s is missing", qualified)
 		}
 		if options.defaultTTL != 0 {
-			found.add("ALTER TABLE "+qualified+" WITH default_time_to_live = 0", "table %s has a default TTL, which deletes live data", qualified)
+			found.add("ALTER TABLE "+qualified+" WITH default_time_to_live = 0",
+				"table %s has a default TTL, which deletes live data", qualified)
 		}
 		if ok && name == "heads" && options.readRepair != "NONE" {
 			found.add("ALTER TABLE "+qualified+" WITH read_repair = 'NONE'",

@@ -100,7 +100,8 @@ func Init(ctx context.Context, cfg Config, layout table.Layout) error {
 		return err
 	}
 	for shard := range stored.Shards {
-		err := t.execIdempotent(ctx, "INSERT INTO $ks.heads (shard, slot, epoch, owner_token, version) VALUES (?, ?, 0, ?, 0) IF NOT EXISTS",
+		err := t.execIdempotent(ctx,
+			"INSERT INTO $ks.heads (shard, slot, epoch, owner_token, version) VALUES (?, ?, 0, ?, 0) IF NOT EXISTS",
 			shard, headSlot, make([]byte, len(table.Token{})))
 		if err != nil {
 			return wrap("create a head", err)
@@ -164,7 +165,8 @@ func (t *Table) createKeyspace(ctx context.Context) error {
 		if n < requestedIn(datacenter) {
 			return table.Finding{
 				Problem: fmt.Sprintf("datacenter %s has %d of the %d servers that the replicas need", datacenter, n, requestedIn(datacenter)),
-				Remedy:  fmt.Sprintf("add servers, wait for joining servers (nodetool status), or use --cassandra-replication %d for a trial", n),
+				Remedy: fmt.Sprintf("add servers, wait for joining servers (nodetool status), "+
+					"or use --cassandra-replication %d for a trial", n),
 			}
 		}
 	}
@@ -199,7 +201,8 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 		return stored, err
 	}
 	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, buckets, consistency, ready) "+
-		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS", schemaVersion, layout.ClusterID[:], layout.Shards, layout.Buckets, t.cfg.quorumName())
+		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
+		schemaVersion, layout.ClusterID[:], layout.Shards, layout.Buckets, t.cfg.quorumName())
 	if err != nil {
 		return stored, wrap("store the layout", err)
 	}
@@ -276,12 +279,14 @@ func (t *Table) scanLayout(ctx context.Context, query *gocql.Query) (layout tabl
 	switch {
 	case version != schemaVersion:
 		err = table.Finding{
-			Problem: fmt.Sprintf("keyspace %s has schema version %d, but this version of Quipu supports %d", t.cfg.Keyspace, version, schemaVersion),
-			Remedy:  "upgrade Quipu",
+			Problem: fmt.Sprintf("keyspace %s has schema version %d, but this version of Quipu supports %d",
+				t.cfg.Keyspace, version, schemaVersion),
+			Remedy: "upgrade Quipu",
 		}
 	case quorum != t.cfg.quorumName():
 		err = table.Finding{
-			Problem: fmt.Sprintf("keyspace %s uses consistency %s, but this node is configured for %s", t.cfg.Keyspace, quorum, t.cfg.quorumName()),
+			Problem: fmt.Sprintf("keyspace %s uses consistency %s, but this node is configured for %s",
+				t.cfg.Keyspace, quorum, t.cfg.quorumName()),
 			Remedy: t.cql("use the keyspace's consistency, or stop all nodes, run a full repair, and execute UPDATE $ks.quipu_layout ") +
 				"SET consistency = '" + strings.ReplaceAll(t.cfg.quorumName(), "'", "''") + "' WHERE id = 0 IF EXISTS",
 		}

@@ -99,6 +99,21 @@ func TestInterruptedInit(t *testing.T) {
 	}
 }
 
+// TestInitAfterDrop checks that a recreated keyspace inherits nothing, although one table keeps its ID.
+func TestInitAfterDrop(t *testing.T) {
+	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
+	dropped := cassandratest.Open(t, cfg)
+	_, err := dropped.Acquire(t.Context(), 0, 0, table.Token{1}, nil)
+	must(t, err)
+	admin(t, cfg)("DROP KEYSPACE $ks")
+	must(t, initialize(t, cfg))
+	db := cassandratest.Open(t, cfg)
+	head, err := db.ReadHeadSerial(t.Context(), 0)
+	if layout := db.Layout(); err != nil || head.Epoch != 0 || layout.Shards != 2 || layout.ClusterID == dropped.Layout().ClusterID {
+		t.Errorf("layout = %+v, head = %+v, %v; want a new layout and head", layout, head, err)
+	}
+}
+
 func TestOtherSchemas(t *testing.T) {
 	cfg := cassandratest.Config(t, 1)
 	exec := admin(t, cfg)
@@ -167,7 +182,8 @@ func TestCheck(t *testing.T) {
 
 	exec("ALTER KEYSPACE $ks WITH durable_writes = false", "ALTER TABLE $ks.counters WITH default_time_to_live = 60",
 		"ALTER TABLE $ks.heads WITH read_repair = 'BLOCKING'", "DROP TABLE $ks.sliced_rows")
-	tabletest.WantFindings(t, "altered", check(t, cfg), oneReplica, "durable_writes", "default TTL", "read_repair", "sliced_rows is missing")
+	tabletest.WantFindings(t, "altered", check(t, cfg),
+		oneReplica, "durable_writes", "default TTL", "read_repair", "sliced_rows is missing")
 	tabletest.WantError(t, "Open without durable writes", tryOpen(t, cfg), "durable_writes")
 }
 

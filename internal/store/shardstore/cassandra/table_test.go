@@ -78,8 +78,8 @@ func TestNoTombstoneWarnings(t *testing.T) {
 }
 
 // throughProxy returns cfg with a proxy in front of its server. inject applies a fault to the next request
-// with a statement that contains text.
-func throughProxy(t *testing.T, cfg cassandra.Config) (_ cassandra.Config, _ *cqlproxy.Proxy, inject func(text string, f cqlproxy.Fault)) {
+// whose first statement contains the given text.
+func throughProxy(t *testing.T, cfg cassandra.Config) (_ cassandra.Config, _ *cqlproxy.Proxy, inject func(string, cqlproxy.Fault)) {
 	type plan struct {
 		text  string
 		fault cqlproxy.Fault

@@ -112,7 +112,9 @@ func (f fixture) wantSlots(from int, want ...[]byte) {
 // partitions returns one partition of each kind that a driver may store differently.
 func (f fixture) partitions() []table.Partition {
 	shard := uint16(f.shard)
-	return []table.Partition{{Shard: shard, Family: 'i'}, {Shard: shard, Family: table.CounterFamily}, {Shard: shard, Family: 'z', Slice: 7}}
+	return []table.Partition{
+		{Shard: shard, Family: 'i'}, {Shard: shard, Family: table.CounterFamily}, {Shard: shard, Family: 'z', Slice: 7},
+	}
 }
 
 func (f fixture) put(p table.Partition, rows ...table.Row) {
