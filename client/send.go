@@ -213,6 +213,9 @@ func statusError(status int, payload []byte, cause error) error {
 			return quipu.Invalid("path", "was not found: %s", p.Detail)
 		}
 		e := &quipu.Error{Code: codeOf(p.Type), Message: p.Detail, Field: p.Field}
+		if p.Type == "urn:quipu:problem:rejected" { // an administrative action, which has no code of its own
+			e.Code = quipu.CodeInvalid
+		}
 		if e.Retryable() {
 			return &attemptError{err: e, unknown: e.Code == quipu.CodeUnknown}
 		}

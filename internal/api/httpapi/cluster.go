@@ -43,12 +43,15 @@ type Nodes struct {
 	Nodes  []Node `json:"nodes" nullable:"false"`
 }
 
+// RoleMember is the role of every node of a table store.
+const RoleMember = "member"
+
 // Node describes a cluster member as seen by the responding node.
 type Node struct {
 	Name        string `json:"name"`
 	ID          uint64 `json:"id" doc:"Member ID. Changes when the node rejoins or, with a table store, when it restarts."`
-	Role        string `json:"role" enum:"leader,voter,learner,equal" doc:"Raft role, or 'equal' with a table store, which has no leader."`
-	State       string `json:"state" enum:"alive,dead,unknown" doc:"'unknown' means no contact since the responding node started."`
+	Role        string `json:"role" enum:"leader,voter,learner,member" doc:"Raft role, or 'member' with a table store, which has no leader."`
+	State       string `json:"state" enum:"alive,dead,stopped,unknown" doc:"'unknown' means no contact yet. Only a table store reports 'stopped'."`
 	Lease       string `json:"lease,omitempty" enum:"held,ended,unknown" doc:"State of the node's etcd or ZooKeeper lease, if configured."`
 	Peer        string `json:"peer,omitempty" doc:"Address for connections from other nodes."`
 	HTTP        string `json:"http,omitempty"`
@@ -58,6 +61,7 @@ type Node struct {
 	Lag         uint64 `json:"lagEntries" doc:"Replication lag at the node's last report, or the current lag if it is not alive."`
 	LastSeenMs  int64  `json:"lastSeenMs" doc:"Milliseconds since the last contact, or -1 if unknown."`
 	Version     string `json:"version,omitempty" doc:"Quipu version."`
+	Shards      []int  `json:"shards,omitempty" doc:"With a table store, the shards that the node owns, in ascending order."`
 }
 
 // NodeCounters is the response of GET /v1/nodes/{node}/counters.
@@ -109,6 +113,7 @@ func (s *Server) clusterRoutes() []route {
 			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster", rule: auth.ClusterAdmin,
 			summary: "Download a consistent backup as a tar archive for quipu restore.",
 			handler: limitDownloads("backups", s.handleBackup), raw: true,
+			errorStatuses: []int{http.StatusConflict},
 		},
 	}
 }
@@ -122,7 +127,7 @@ func (s *Server) handleBackup(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err == nil:
 	case !out.started:
-		writeError(w, r, err)
+		writeClusterResult(w, r, nil, err)
 	default:
 		s.cfg.Logger.Error("backup aborted", "error", err)
 		panic(http.ErrAbortHandler)
