@@ -6,24 +6,26 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/store/shardstore/cassandra"
+	"github.com/quipudb/quipu/internal/store/shardstore/cassandra/cassandratest"
 	"github.com/quipudb/quipu/internal/testutil/cqlproxy"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 // startOnCassandra starts three nodes behind HAProxy on a new keyspace, and puts them under load.
-func startOnCassandra(t *testing.T, endpoints []string, replicas string) (*localCluster, *systemLoad) {
+func startOnCassandra(t *testing.T, cfg cassandra.Config) (*localCluster, *systemLoad) {
 	t.Helper()
-	args := cassandraFlags(endpoints, replicas)
-	createSchema(t, args, nil)
+	db := cassandraAt(cfg)
+	db.init(t)
 	// Use a long deadline, so that a slow machine alone does not make operations time out.
 	l := newLocalCluster(t, "QUIPU_DEADLINE=30s")
-	l.mustRun(append([]string{"up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0"}, args...)...)
+	up := []string{"up", "--detach", "--nodes", "3", "--lb", "haproxy", "--http-port", "0", "--resp-port", "0", "--peer-port", "0"}
+	l.mustRun(append(up, db.args...)...)
 	return l, l.startSystemLoad()
 }
 
@@ -41,7 +43,7 @@ func (l *localCluster) checkNoRestarts(before localStatus) {
 // killed one at a time, and that every add with a request ID is applied once.
 func TestCassandraServerKilled(t *testing.T) {
 	s := testserver.Shared(t, "cassandra", 3)
-	l, load := startOnCassandra(t, s.Endpoints, "3")
+	l, load := startOnCassandra(t, cassandratest.Config(t, 3))
 	before := l.status()
 	load.waitForAcks(300)
 	s.Kill(t, 2)
@@ -60,7 +62,8 @@ func TestCassandraServerKilled(t *testing.T) {
 // During an outage, adds must return an error instead of hanging. Afterwards the nodes must recover
 // without a restart, and every add with a request ID must be applied once.
 func TestCassandraOutage(t *testing.T) {
-	tcpProxies := testserver.NewProxies(t, testserver.Shared(t, "cassandra", 1).Endpoints)
+	cfg := cassandratest.Config(t, 1)
+	tcpProxies := testserver.NewProxies(t, cfg.Hosts)
 	var injectTimeouts atomic.Bool
 	var timeouts atomic.Int64
 	proxy, err := cqlproxy.Start(tcpProxies.Endpoints[0], func(statements []string) cqlproxy.Fault {
@@ -74,7 +77,8 @@ func TestCassandraOutage(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(proxy.Close)
-	l, load := startOnCassandra(t, []string{proxy.Addr()}, "1")
+	cfg.Hosts = []string{proxy.Addr()}
+	l, load := startOnCassandra(t, cfg)
 	before := l.status()
 
 	load.waitForAcks(200)
@@ -109,42 +113,17 @@ func TestCassandraOutage(t *testing.T) {
 	l.checkNoRestarts(before)
 }
 
-// TestCassandraLosesRecentWrites kills the only Cassandra server, which by default acknowledges writes
-// before syncing them. It checks that the writing node rewrites the adds that Cassandra lost, and that
-// the other nodes still see all adds after the writing node is killed too.
-func TestCassandraLosesRecentWrites(t *testing.T) {
+// TestCassandraCrash kills the only Cassandra server under load. The server syncs its commit log before it
+// acknowledges a write, so every add with a request ID must still be applied once.
+func TestCassandraCrash(t *testing.T) {
 	s := testserver.Shared(t, "cassandra", 1)
-	l, load := startOnCassandra(t, s.Endpoints, "1")
-	load.waitForAcks(100)
-	load.stop()
-	load.check()
-	nodes := l.status().Nodes
-	clientFor := func(node int) *rawClient {
-		return &rawClient{protocol: "http", addr: nodes[node].HTTP, dial: dialTCP, timeout: waitTimeout}
-	}
-	writer := clientFor(2)
-	defer writer.close()
-	sent, applied := int64(0), int64(0)
-	addUntilAcked := func(n int64) {
-		t.Helper()
-		start := time.Now()
-		for target := applied + n; applied < target && time.Since(start) < waitTimeout; sent++ {
-			if res, err := writer.call(addOp("unsynced", 1), ""); err == nil && res.Code == quipu.CodeOK {
-				applied++
-			}
-		}
-	}
-	addUntilAcked(500)
+	l, load := startOnCassandra(t, cassandratest.Config(t, 1))
+	before := l.status()
+	load.waitForAcks(300)
 	s.Kill(t, 1)
 	s.Restart(t)
-	addUntilAcked(500)
-	syscall.Kill(nodes[2].PID, syscall.SIGKILL)
-	for i := range nodes[:2] {
-		c := clientFor(i)
-		res, err := c.call(getOp("unsynced"), "")
-		c.close()
-		if err != nil || res.Value < applied || res.Value > sent {
-			t.Errorf("n%d: got %d (%s, %v), want %d (acknowledged) to %d (sent)", i+1, res.Value, c.lastError, err, applied, sent)
-		}
-	}
+	load.waitForAcks(1000)
+	load.stop()
+	load.check()
+	l.checkNoRestarts(before)
 }

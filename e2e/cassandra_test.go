@@ -4,50 +4,70 @@ package e2e
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"os/exec"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/quipudb/quipu/internal/testutil/testserver"
+	"github.com/quipudb/quipu/internal/store/shardstore/cassandra"
+	"github.com/quipudb/quipu/internal/store/shardstore/cassandra/cassandratest"
 )
 
 //nolint:gochecknoinits // Cassandra is registered only under this file's build tag.
 func init() {
-	tableStores["cassandra"] = func(t *testing.T) (args, env []string) {
-		return cassandraFlags(testserver.Shared(t, "cassandra", 1).Endpoints, "1"), nil
-	}
+	tableStores["cassandra"] = func(t *testing.T) database { return cassandraAt(cassandratest.Config(t, 1)) }
 }
 
-// cassandraFlags returns the flags that select a new keyspace with the given replication factor.
-func cassandraFlags(endpoints []string, replicas string) []string {
-	return []string{
-		"--store", "cassandra", "--cassandra-hosts", strings.Join(endpoints, ","),
-		"--cassandra-keyspace", fmt.Sprintf("e2e_%x", rand.Uint32()), "--cassandra-replication", replicas,
-	}
+// cassandraAt returns the database with the hosts, keyspace and replication factor of cfg.
+func cassandraAt(cfg cassandra.Config) database {
+	return database{args: []string{
+		"--store", "cassandra", "--cassandra-hosts", strings.Join(cfg.Hosts, ","),
+		"--cassandra-keyspace", cfg.Keyspace, "--cassandra-replication", cfg.Replication,
+	}}
 }
 
-// TestCassandraMisconfigured checks that a node exits at startup if it cannot use Cassandra, and
-// that quipu store check suggests a remedy.
+// TestReadableCounters checks that counters can be read with plain CQL.
+func TestReadableCounters(t *testing.T) {
+	cfg := cassandratest.Config(t, 1)
+	n := cassandraAt(cfg).startCluster(t, 1, 2).nodes[0]
+	n.mustRun("add", "hits", "5", "--tenant", "acme")
+	n.mustRun("add", "hits", "2", "--tenant", "acme")
+	session := cassandratest.Session(t, cfg)
+	waitFor(t, "the counter to be flushed", func() error {
+		rows, err := session.Query("SELECT tenant, name, value FROM " + cfg.Keyspace + ".counters").Iter().SliceMap()
+		want := map[string]any{"tenant": "acme", "name": "hits", "value": int64(7)}
+		if !slices.ContainsFunc(rows, func(row map[string]any) bool { return maps.Equal(row, want) }) {
+			return fmt.Errorf("got %v, %v; want the row %v", rows, err, want)
+		}
+		return nil
+	})
+}
+
+// TestCassandraMisconfigured checks that a node exits at startup if it cannot use Cassandra, and that
+// quipu store check suggests a remedy.
 func TestCassandraMisconfigured(t *testing.T) {
-	hosts := strings.Join(testserver.Shared(t, "cassandra", 1).Endpoints, ",")
-	for _, tc := range []struct{ name, hosts, keyspace, wantServe, wantCheck string }{
-		{"wrong keyspace", hosts, "wrong", "quipu store init makes them", "there is no keyspace wrong: quipu store init creates it"},
-		{"unreachable hosts", freeAddr(t), "any", "quipu store check tells more", "check hosts and port"},
+	old := cassandratest.Config(t, 1)
+	session := cassandratest.Session(t, old)
+	for _, statement := range []string{
+		"CREATE KEYSPACE %s WITH replication = {'class': 'NetworkTopologyStrategy', 'replication_factor': 1}",
+		"CREATE TABLE %s.quipu_schema (id int PRIMARY KEY)",
 	} {
-		args := []string{"--store", "cassandra", "--cassandra-hosts", tc.hosts, "--cassandra-keyspace", tc.keyspace}
-		s := newServer(t)
-		s.args = args
-		s.startAsync()
-		if s.waitReady() {
-			t.Fatalf("%s: node became ready, want it to exit", tc.name)
+		if err := session.Query(fmt.Sprintf(statement, old.Keyspace)).Exec(); err != nil {
+			t.Fatal(err)
 		}
-		if code := s.wait(); code != exitFailure || !strings.Contains(s.out.String(), tc.wantServe) {
-			t.Errorf("%s: quipu serve: got exit code %d, want 1 and %q:\n%s", tc.name, code, tc.wantServe, s.out.String())
-		}
-		out, err := exec.Command(binary, append([]string{"store", "check"}, args...)...).CombinedOutput()
-		if err == nil || !strings.Contains(string(out), tc.wantCheck) {
-			t.Errorf("%s: quipu store check: got %v, want a failure with %q:\n%s", tc.name, err, tc.wantCheck, out)
+	}
+	unreachable := cassandra.Config{Hosts: []string{freeAddr(t)}, Keyspace: "any", Replication: "1"}
+	for _, tc := range []struct {
+		cfg                  cassandra.Config
+		wantServe, wantCheck string
+	}{
+		{old, "schema of an older version", "with a new keyspace"},
+		{unreachable, "quipu store check", "check the hosts and ports"},
+	} {
+		db := cassandraAt(tc.cfg)
+		db.newNode(t, "n1").mustExit(exitFailure, tc.wantServe)
+		if out, err := db.run("check"); err == nil || !strings.Contains(out, tc.wantCheck) {
+			t.Errorf("quipu store check: got %v, want a failure with %q:\n%s", err, tc.wantCheck, out)
 		}
 	}
 }

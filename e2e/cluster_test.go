@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// cluster is a Raft cluster whose processes the test starts and stops itself.
+// cluster is a cluster whose processes the test starts and stops itself. It uses Raft, unless it is part of a
+// tableCluster.
 type cluster struct {
 	t        *testing.T
 	nodes    []*server
@@ -66,6 +67,7 @@ type membership struct {
 	Nodes  []struct {
 		Name, Role, State string
 		LastSeenMs        int64
+		Shards            []int
 	}
 }
 

@@ -15,10 +15,11 @@
 // # Harness
 //
 // TestMain builds the binary once, with the tag testhooks so that tests can offset a node's clock.
-// Four types run it. Each stops its processes when the test ends.
+// Five types run it. Each stops its processes when the test ends.
 //
 //   - server is one quipu serve process.
 //   - cluster is a Raft cluster of servers on the loopback interface.
+//   - tableCluster is a cluster of servers that share a Cassandra keyspace or a Bigtable emulator.
 //   - isolatedCluster gives each server its own network namespace and disk, so that a test can
 //     drop or delay packets and fill disks. It needs Linux and root.
 //   - localCluster runs quipu up, whose supervisor starts and restarts the nodes.

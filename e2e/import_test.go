@@ -25,13 +25,10 @@ func TestImportUnderKills(t *testing.T) {
 
 // TestImportIntoTableStore is like TestImportUnderKills, with three nodes that share a table store.
 func TestImportIntoTableStore(t *testing.T) {
-	for name, setUp := range tableStores {
-		t.Run(name, func(t *testing.T) {
-			args, env := setUp(t)
-			const kills = 2
-			importUnderKills(t, shortOr(4_000, 20_000), kills, startTableStoreNodes(t, args, env, 3)...)
-		})
-	}
+	onOneTableStore(t, func(t *testing.T, db database) {
+		const kills = 2
+		importUnderKills(t, shortOr(4_000, 20_000), kills, db.startCluster(t, 3, 4).nodes...)
+	})
 }
 
 // importUnderKills imports a log of n lines with three importers and checks the resulting counters. It

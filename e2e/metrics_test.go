@@ -10,8 +10,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// waitForSamples waits until each pattern matches a whole line of the server's metrics.
-func (s *server) waitForSamples(patterns ...string) {
+// waitForSamples waits until each pattern matches a whole line of the server's metrics, and returns them.
+func (s *server) waitForSamples(patterns ...string) (metrics string) {
 	s.t.Helper()
 	waitFor(s.t, "metrics", func() error {
 		resp, err := s.client.Get("http://" + s.httpAddr + "/metrics")
@@ -25,8 +25,10 @@ func (s *server) waitForSamples(patterns ...string) {
 				return fmt.Errorf("no line matches %s in:\n%s", pattern, text)
 			}
 		}
+		metrics = string(text)
 		return nil
 	})
+	return metrics
 }
 
 // TestLatencyMetrics checks that both protocols record each request once, and that clients cannot choose

@@ -14,12 +14,7 @@ import (
 // TestMigrate checks that quipu migrate copies counters, item sets and request IDs from the Raft store
 // to a table store and back, and that it resumes after being killed or interrupted.
 func TestMigrate(t *testing.T) {
-	for name, setUp := range tableStores {
-		t.Run(name, func(t *testing.T) {
-			args, env := setUp(t)
-			testMigrateRoundTrip(t, startTableStoreNodes(t, args, env, 1)[0])
-		})
-	}
+	onOneTableStore(t, func(t *testing.T, db database) { testMigrateRoundTrip(t, db.startCluster(t, 1, 4).nodes[0]) })
 }
 
 func testMigrateRoundTrip(t *testing.T, tableNode *server) {
@@ -62,7 +57,6 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatalf("%v: got exit code %d, want %d and %q:\n%s", cmd.Args[1:], got, code, want, out)
 		}
 	}
-	checkOutput(migrate(origin, tableNode), exitFailure, "choose a mode")
 
 	// Kill the migration after its first counter, then interrupt it after its last counter. Each run
 	// gets a new marker counter, whose arrival in the target shows how far that run has progressed.
@@ -75,7 +69,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			t.Fatal(err)
 		}
 		// The long settle time keeps the migration running until it is signaled.
-		cmd := migrate(origin, tableNode, "--mode", "spread", "--settle-time", "1h")
+		cmd := migrate(origin, tableNode, "--settle-time", "1h")
 		var out outputBuffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		if err := cmd.Start(); err != nil {
@@ -100,7 +94,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 			checkContains(t, out.String(), "interrupted; run the same command to resume")
 		}
 	}
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), 0,
+	checkOutput(migrate(origin, tableNode, "--settle-time", "0s"), 0,
 		fmt.Sprintf("source and target match: 1 tenants, %d counters, 1 sets with %d items", names, setItems))
 
 	checkRequest(target, replay)
@@ -109,9 +103,9 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	if _, err := source.Add(t.Context(), "counter/1", 1); err != nil {
 		t.Fatal(err)
 	}
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s"), exitFailure,
+	checkOutput(migrate(origin, tableNode, "--settle-time", "0s"), exitFailure,
 		"default/counter/1: 2 in the source, 1 in the target")
-	checkOutput(migrate(origin, tableNode, "--mode", "spread", "--settle-time", "0s", "--mirror"), 0, "; 1 written")
+	checkOutput(migrate(origin, tableNode, "--settle-time", "0s", "--mirror"), 0, "; 1 written")
 
 	// Migrate back to a new node with the embedded store.
 	checkOutput(migrate(tableNode, destination, "--settle-time", "0s", "--json"), 0,

@@ -61,8 +61,8 @@ func TestAlertRules(t *testing.T) {
 	}
 }
 
-// TestExportedMetrics checks that a node's metrics are well formed and documented, and that they include
-// every metric that the alert rules and the runbook use.
+// TestExportedMetrics checks that the metrics of both kinds of store are well formed and documented, and that
+// they include every metric that the alert rules and the runbook use.
 func TestExportedMetrics(t *testing.T) {
 	n := startSecuredNode(t)
 	if _, err := n.request(http.MethodPost, "/v1/tenants/t/counters/c/add"); err != nil {
@@ -73,11 +73,14 @@ func TestExportedMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	promtool(t, metrics, "check", "metrics")
+	tableMetrics := tableStores["bigtable"](t).startCluster(t, 1, 1).nodes[0].waitForSamples("quipu_shard_commits_total.*")
+	promtool(t, tableMetrics, "check", "metrics")
+	metrics += tableMetrics
 
 	metricName := regexp.MustCompile(`\bquipu_\w+`)
 	for _, name := range metricName.FindAllString(readRepoFile(t, "deploy/prometheus/alerts.yml"), -1) {
 		if !regexp.MustCompile(`(?m)^` + name + `[ {]`).MatchString(metrics) {
-			t.Errorf("alerts.yml uses %s, which the node does not export", name)
+			t.Errorf("alerts.yml uses %s, which no node exports", name)
 		}
 	}
 	reference := readRepoFile(t, "docs/reference/metrics.md")

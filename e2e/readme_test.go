@@ -15,8 +15,19 @@ import (
 )
 
 // TestReadmeTour runs make up and then every command in the README's console blocks, and checks
-// that each command prints the documented output.
+// that each command prints the documented output. Only the long tier includes Cassandra, which the tour
+// starts twice.
 func TestReadmeTour(t *testing.T) {
+	stores := []string{"raft", "bigtable"}
+	if longTier {
+		stores = append(stores, "cassandra")
+	}
+	for _, store := range stores {
+		t.Run(store, func(t *testing.T) { testReadmeTour(t, store) })
+	}
+}
+
+func testReadmeTour(t *testing.T, store string) {
 	const portsPerProtocol = 4 // the load balancer and three nodes
 	firstPort, err := freeport.Block(3 * portsPerProtocol)
 	if err != nil {
@@ -27,7 +38,7 @@ func TestReadmeTour(t *testing.T) {
 	peerPort := strconv.Itoa(firstPort + 2*portsPerProtocol)
 	// Variables in MAKEFLAGS take precedence over a developer's .env file.
 	makeFlags := []string{
-		"--no-print-directory", "DATA=" + t.TempDir(), "STORE=raft", "DETECT=membership", "LB=haproxy", "COUNTERS=3",
+		"--no-print-directory", "DATA=" + t.TempDir(), "STORE=" + store, "DETECT=membership", "LB=haproxy", "COUNTERS=3",
 		"HTTP_PORT=" + httpPort, "RESP_PORT=" + respPort, "PEER_PORT=" + peerPort,
 	}
 	// With --no-raw, redis-cli prints replies as it does on a terminal.
@@ -48,11 +59,11 @@ func TestReadmeTour(t *testing.T) {
 	if output, err := shell("make up"); err != nil {
 		t.Fatalf("make up: %v\n%s", err, output)
 	}
-	// Revisions depend on how many background writes came first.
-	revision := regexp.MustCompile(`"revision":"?\d+`)
+	// Revisions depend on how many background writes came first, and make up announces the database that it starts.
+	variable := regexp.MustCompile(`"revision":"?\d+|\nstarting .*`)
 	for _, step := range readTour(t) {
 		got, err := shell(step.command) // Some steps demonstrate an error, so only the output is checked.
-		if revision.ReplaceAllString(got, "") != revision.ReplaceAllString(step.output, "") {
+		if variable.ReplaceAllString(got, "") != variable.ReplaceAllString(step.output, "") {
 			t.Errorf("$ %s\ngot (error: %v):\n%s\nwant:\n%s", step.command, err, got, step.output)
 		}
 	}

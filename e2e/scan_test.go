@@ -101,14 +101,13 @@ func TestScanThroughAnyNode(t *testing.T) {
 	}
 }
 
-// TestTableStoreScan checks that a node rejects the cursor of another node, which it cannot contact.
+// TestTableStoreScan checks that the nodes of a table store accept each other's cursors.
 func TestTableStoreScan(t *testing.T) {
-	args, env := tableStores["bigtable"](t)
-	nodes := startTableStoreNodes(t, args, env, 2)
-	a, b := nodes[0].newGoRedisClient(t, 2, 0), nodes[1].newGoRedisClient(t, 2, 0)
-	keys, members := fillForScan(t, a)
-	checkScan(t, []*redis.Client{a}, "", keys)
-	checkScan(t, []*redis.Client{b}, "set", members)
-	checkCursorRejected(t, a, "set", firstCursor(t, b, "set"), "send all pages of a scan to the same node")
-	checkCursorRejected(t, b, "", firstCursor(t, a, ""), "send all pages of a scan to the same node")
+	var clients []*redis.Client
+	for _, n := range tableStores["bigtable"](t).startCluster(t, 2, 2).nodes {
+		clients = append(clients, n.newGoRedisClient(t, 2, 0))
+	}
+	keys, members := fillForScan(t, clients[0])
+	checkScan(t, clients, "", keys)
+	checkScan(t, clients, "set", members)
 }

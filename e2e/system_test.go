@@ -28,8 +28,9 @@ var systems = []struct{ database, detect, balancer string }{
 }
 
 // TestSystem checks a complete quipu up deployment under load. One node is killed, one hangs and one
-// is shut down. Each must be restarted with its node counters intact, and every add with a request ID
-// must be applied once. Only the long tier runs more than the first configuration.
+// is shut down, and then the lease service fails. Each node must be restarted with its node counters intact,
+// and every add with a request ID must be applied once. Only the long tier runs more than the first
+// configuration.
 func TestSystem(t *testing.T) {
 	configs := systems[:1]
 	if longTier {
@@ -38,11 +39,11 @@ func TestSystem(t *testing.T) {
 	for _, tc := range configs {
 		t.Run(tc.database+"-"+tc.detect+"-"+tc.balancer, func(t *testing.T) {
 			service := testserver.Start(t, tc.detect, 1)
-			args, env := tableStores[tc.database](t)
-			createSchema(t, args, env)
-			l := newLocalCluster(t, env...)
+			db := tableStores[tc.database](t)
+			db.init(t)
+			l := newLocalCluster(t, db.env...)
 			up := append([]string{"up", "--detach", "--nodes", "3", "--lb", tc.balancer, "--http-port", "0", "--resp-port", "0",
-				"--detect", tc.detect, "--detect-endpoints", strings.Join(service.Endpoints, ",")}, args...)
+				"--peer-port", "0", "--detect", tc.detect, "--detect-endpoints", strings.Join(service.Endpoints, ",")}, db.args...)
 			l.mustRun(up...)
 			l.waitForLeases("held")
 
@@ -52,7 +53,14 @@ func TestSystem(t *testing.T) {
 				l.signalAndCheckRestart(node, signal, load)
 			}
 			load.waitForAcks(200)
+
+			// Without the lease service, counting continues and the shards of a killed node still move.
+			service.Kill(t, 1)
+			l.waitForLeases("unknown")
+			l.signalAndCheckRestart(0, syscall.SIGKILL, load)
+			load.waitForAcks(200)
 			load.stop()
+			service.Restart(t)
 			l.waitForLeases("held")
 			load.check()
 

@@ -2,125 +2,203 @@ package e2e
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/testutil/bigtableemulator"
 )
 
-// tableStores maps each table store to a function that provides an empty database, and returns the
-// flags and environment for using it. The integration tier adds Cassandra.
-var tableStores = map[string]func(t *testing.T) (args, env []string){
-	"bigtable": func(t *testing.T) (args, env []string) {
-		s, err := bigtableemulator.Start("127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(s.Close)
-		args = []string{"--store", "bigtable", "--bigtable-project", "p", "--bigtable-instance", "i"}
-		return args, []string{"BIGTABLE_EMULATOR_HOST=" + s.Address}
-	},
+// database is an empty database for a table store.
+type database struct {
+	args, env []string // the flags and the environment that select it
 }
 
-// createSchema runs quipu store init.
-func createSchema(t *testing.T, args, env []string) {
+// tableStores maps each table store to a function that provides a database. The integration tier adds
+// Cassandra.
+var tableStores = map[string]func(t *testing.T) database{
+	"bigtable": func(t *testing.T) database { return bigtableAt(startEmulator(t)) },
+}
+
+// forEachTableStore runs test on a new database of each kind.
+func forEachTableStore(t *testing.T, test func(t *testing.T, db database)) {
+	for name, newDatabase := range tableStores {
+		t.Run(name, func(t *testing.T) { test(t, newDatabase(t)) })
+	}
+}
+
+// onOneTableStore is for tests of behavior that does not depend on the driver. It runs test on the Bigtable
+// emulator, and in the long tier on every table store.
+func onOneTableStore(t *testing.T, test func(t *testing.T, db database)) {
+	if longTier {
+		forEachTableStore(t, test)
+	} else {
+		test(t, tableStores["bigtable"](t))
+	}
+}
+
+// startEmulator runs a Bigtable emulator until the test ends, and returns its address.
+func startEmulator(t *testing.T) string {
 	t.Helper()
-	setUp := exec.Command(binary, append([]string{"store", "init", "--timeout", "5m"}, args...)...)
-	setUp.Env = append(setUp.Environ(), env...)
-	if out, err := setUp.CombinedOutput(); err != nil {
+	s, err := bigtableemulator.Start("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Close)
+	return s.Address
+}
+
+func bigtableAt(emulatorAddr string) database {
+	return database{
+		args: []string{"--store", "bigtable", "--bigtable-project", "p", "--bigtable-instance", "i"},
+		env:  []string{"BIGTABLE_EMULATOR_HOST=" + emulatorAddr},
+	}
+}
+
+// run runs a quipu store command and returns its output.
+func (db database) run(args ...string) (string, error) {
+	cmd := exec.Command(binary, slices.Concat([]string{"store"}, args, []string{"--timeout", "5m"}, db.args)...)
+	cmd.Env = append(cmd.Environ(), db.env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// init runs quipu store init.
+func (db database) init(t *testing.T, flags ...string) {
+	t.Helper()
+	if out, err := db.run(append([]string{"init"}, flags...)...); err != nil {
 		t.Fatalf("quipu store init: %v\n%s", err, out)
 	}
 }
 
-// startTableStoreNodes creates the schema and starts size nodes on it. Their clocks are up to two
-// hours apart.
-func startTableStoreNodes(t *testing.T, args, env []string, size int) []*server {
-	t.Helper()
-	createSchema(t, args, env)
-	var nodes []*server
-	for len(nodes) < size {
-		nodes = append(nodes, newServer(t))
-	}
-	for i, n := range nodes {
-		offset := []string{"0", "1h", "-1h"}[i%3]
-		n.name = fmt.Sprint("n", i+1)
-		n.args = args
-		n.env = slices.Concat(env, []string{"QUIPU_TEST_CLOCK_OFFSET=" + offset})
-		n.startAsync()
-	}
-	for _, n := range nodes {
-		n.mustBeReady()
-	}
-	return nodes
+// newNode returns a node that uses the database and is not yet started. Its long deadline keeps a slow
+// machine from causing unknown outcomes.
+func (db database) newNode(t *testing.T, name string, flags ...string) *server {
+	n := newServer(t)
+	n.name, n.args = name, slices.Concat(db.args, flags)
+	n.env = slices.Concat([]string{"QUIPU_DEADLINE=2m"}, db.env)
+	n.client.Timeout = waitTimeout
+	return n
 }
 
-// TestTableStoreKills checks that three nodes sharing a table store lose no acknowledged add when they
-// are killed in turn, and that a retry with a request ID is applied once even on a different node.
-func TestTableStoreKills(t *testing.T) {
-	for name, setUp := range tableStores {
-		t.Run(name, func(t *testing.T) {
-			args, env := setUp(t)
-			nodes := startTableStoreNodes(t, args, env, 3)
-			load := &killLoad{t: t}
-			for cycle := range shortOr(2, 6) {
-				stop := load.start(nodes...)
-				time.Sleep(time.Second)
-				victim, survivor := nodes[cycle%len(nodes)], nodes[(cycle+1)%len(nodes)]
-				victim.kill()
-				time.Sleep(300 * time.Millisecond) // keep the other nodes under load
-				stop()
-				victim.start()
-				load.retryPending(survivor)
-				load.check(cycle, nodes...)
-			}
-			load.checkProgress()
-			for _, n := range nodes {
-				n.stop()
-			}
-		})
+// startCluster initializes the database with the given number of shards, starts the nodes, and waits until
+// they agree on the owner of every shard.
+func (db database) startCluster(t *testing.T, nodes, shards int, flags ...string) *tableCluster {
+	t.Helper()
+	db.init(t, "--shards", fmt.Sprint(shards), "--buckets", "4")
+	c := &tableCluster{cluster: cluster{t: t}, shards: shards}
+	for i := range nodes {
+		c.nodes = append(c.nodes, db.newNode(t, fmt.Sprint("n", i+1), flags...))
 	}
+	t.Cleanup(func() {
+		for _, n := range c.nodes {
+			if t.Failed() {
+				t.Logf("output of %s:\n%s", n.name, n.out.String())
+			}
+		}
+	})
+	c.startAll()
+	return c
+}
+
+// tableCluster is a cluster on a table store.
+type tableCluster struct {
+	cluster
+	shards int
+}
+
+// startAll starts the nodes that are not running, and waits until every shard has an owner.
+func (c *tableCluster) startAll() {
+	c.t.Helper()
+	for _, n := range c.nodes {
+		if n.cmd == nil {
+			n.startAsync()
+		}
+	}
+	c.waitAllReady()
+	c.waitForOwners(c.nodes...)
+}
+
+// waitForOwners waits until the nodes report that exactly they are alive, and agree that each shard is owned
+// by one of them. It returns the owners by shard.
+func (c *tableCluster) waitForOwners(nodes ...*server) (owners []*server) {
+	c.t.Helper()
+	waitFor(c.t, "an owner for every shard", func() error {
+		for i, n := range nodes {
+			view, err := c.ownersSeenBy(n, nodes)
+			if err != nil {
+				return err
+			}
+			if i > 0 && !slices.Equal(view, owners) {
+				return fmt.Errorf("%s and %s report different owners", n.name, nodes[0].name)
+			}
+			owners = view
+		}
+		return nil
+	})
+	return owners
+}
+
+// ownersSeenBy returns the owner of each shard according to n. It fails unless n reports exactly the given
+// nodes as alive, and one of them as the owner of each shard.
+func (c *tableCluster) ownersSeenBy(n *server, alive []*server) ([]*server, error) {
+	m, err := n.membership()
+	if err != nil {
+		return nil, err
+	}
+	owners, missing := make([]*server, c.shards), len(alive)
+	for _, member := range m.Nodes {
+		if member.State != "alive" {
+			continue
+		}
+		i := slices.IndexFunc(alive, func(s *server) bool { return s.name == member.Name })
+		if i < 0 {
+			return nil, fmt.Errorf("%s reports that %s is alive", n.name, member.Name)
+		}
+		missing--
+		for _, shard := range member.Shards {
+			owners[shard] = alive[i]
+		}
+	}
+	if missing > 0 || slices.Contains(owners, nil) {
+		return nil, fmt.Errorf("%s reports %+v", n.name, m.Nodes)
+	}
+	return owners, nil
 }
 
 // TestTableStoreContention checks that counts are exact when all nodes write to the same counter and
 // item set concurrently. The long tier sends a million adds.
 func TestTableStoreContention(t *testing.T) {
-	for name, setUp := range tableStores {
-		t.Run(name, func(t *testing.T) {
-			adds, items := shortOr(2_000, 10_000), 500 // per connection
-			if longTier {
-				adds, items = 125_000, 5_000
+	onOneTableStore(t, func(t *testing.T, db database) {
+		adds, items := shortOr(2_000, 10_000), shortOr(200, 500) // per connection
+		if longTier {
+			adds, items = 125_000, 5_000
+		}
+		const connections = 8
+		nodes := db.startCluster(t, 3, 2).nodes
+		var wg sync.WaitGroup
+		for c := range connections {
+			n := nodes[c%len(nodes)]
+			wg.Go(func() { n.pipeline(adds, func(int) string { return "INCR hits" }) })
+			wg.Go(func() { n.pipeline(items, func(i int) string { return fmt.Sprintf("SADD people %d-%d", c, i) }) })
+		}
+		wg.Wait()
+		for _, n := range nodes {
+			people := n.pipeline(1, func(int) string { return "SCARD people" })
+			if hits := n.get("hits"); hits != int64(connections*adds) || people != connections*items {
+				t.Errorf("%s: got %d adds and %d items, want %d and %d", n.name, hits, people, connections*adds, connections*items)
 			}
-			if name == "bigtable" {
-				items = shortOr(25, 100) // the emulator takes seconds to update a large row
-			}
-			const connections = 8
-			args, env := setUp(t)
-			env = append(env, "QUIPU_DEADLINE=2m") // avoids unknown outcomes on a slow machine
-			nodes := startTableStoreNodes(t, args, env, 3)
-			var wg sync.WaitGroup
-			for c := range connections {
-				n := nodes[c%len(nodes)]
-				wg.Go(func() { n.pipeline(adds, func(int) string { return "INCR hits" }) })
-				wg.Go(func() { n.pipeline(items, func(i int) string { return fmt.Sprintf("SADD people %d-%d", c, i) }) })
-			}
-			start := time.Now()
-			wg.Wait()
-			t.Logf("%d adds and %d items took %v", connections*adds, connections*items, time.Since(start).Round(time.Second))
-			for _, n := range nodes {
-				people := n.pipeline(1, func(int) string { return "SCARD people" })
-				if hits := n.get("hits"); hits != int64(connections*adds) || people != connections*items {
-					t.Errorf("%s: got %d adds and %d items, want %d and %d", n.name, hits, people, connections*adds, connections*items)
-				}
-			}
-		})
-	}
+		}
+	})
 }
 
 // pipeline sends RESP commands over one connection and returns the last reply. Every reply must be an
@@ -153,27 +231,101 @@ func (s *server) pipeline(commands int, command func(i int) string) (last int) {
 	return last
 }
 
-// TestTableStoreCommands checks the output and exit codes of CLI commands on a table store.
+// TestTableStoreCommands checks the output and exit codes of CLI commands on a table store, and that a node
+// writes no files.
 func TestTableStoreCommands(t *testing.T) {
-	for name, setUp := range tableStores {
-		t.Run(name, func(t *testing.T) {
-			args, env := setUp(t)
-			s := startTableStoreNodes(t, args, env, 1)[0]
-			s.checkCommands([]commandCase{
-				{"tenant set strong --mode strict", "strong is strict", 0},
-				{"add c --tenant strong --upper 1", "1", 0},
-				{"add c --tenant strong --upper 1", "the value would be out of bounds", 1},
-				{"add c --upper 1", "does not support the operation", 1},
-				{"add c", "1", 0},
-				{"tenant set default --mode strict", "before the first write", 1},
-				{"tenant list --json", `{"_node":"spread","default":"spread","strong":"strict"}`, 0},
-				{"items add a b a", "2", 0},
-				{"items count", "2", 0},
-				{"node transfer n1", "store has no leader", 1},
-				{"backup -", "use its own backup", 1},
-				{"health", "", 0},
-			})
-			checkContains(t, s.mustRun("node", "list"), "n1", "alive")
+	onOneTableStore(t, func(t *testing.T, db database) {
+		s := db.startCluster(t, 1, 4, "--tenant-max-names", "small=1").nodes[0]
+		s.checkCommands([]commandCase{
+			{"add c --upper 1 --ttl 1h --request-id first", "1", 0},
+			{"add c --upper 1 --ttl 1h --request-id first", "1", 0},
+			{"add c --upper 1", "the value would be out of bounds", 1},
+			{"add c --tenant small", "1", 0},
+			{"add d --tenant small", "limit", 1},
+			{"items add a b a", "2", 0},
+			{"node transfer n1", "has no leader", 1},
+			{"node remove n1", "stop", 1},
+			{"backup -", "quipu migrate", 1},
+			{"clock status", "the database's clock", 1},
+			{"clock reset --yes", "the database's clock", 1},
+			{"verify . --store bigtable", "quipu store check", 2},
+			{"restore backup.tar --data new --store bigtable", "quipu migrate", 2},
+			{"health", "", 0},
 		})
+		if err := s.call(http.MethodGet, "/v1/backup", nil); err == nil || !strings.Contains(err.Error(), "409 Conflict") {
+			t.Errorf("backup: got %v, want status 409", err)
+		}
+		if _, err := newStrictClient(t, s, "default").Clock(t.Context()); !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("clock: got %v, want a rejection without retries", err)
+		}
+		checkContains(t, s.mustRun("node", "list"), "SHARDS", "n1", "alive", " 0-3 ")
+		s.waitForSamples(`quipu_shard_owned{shard="3"} 1`, `quipu_shard_commits_total{shard="."} [1-9].*`, `quipu_members{state="alive"} 1`)
+
+		// The last node flushes its node counters before it stops.
+		s.stop()
+		checkNoProblems(t, s)
+		s.start()
+		var status struct{ Counters map[string]int64 }
+		if err := s.call(http.MethodGet, "/v1/nodes/n1/counters", &status); err != nil || status.Counters["operations"] < 8 {
+			t.Errorf("got node counters %v, %v; want at least 8 operations", status.Counters, err)
+		}
+		if entries, err := os.ReadDir(s.dir); err != nil || len(entries) > 0 {
+			t.Errorf("the node's working and data directory has the entries %v, %v; want none", entries, err)
+		}
+	})
+}
+
+// checkNoProblems checks that a node has logged neither an error nor a failure during shutdown.
+func checkNoProblems(t *testing.T, s *server) {
+	t.Helper()
+	out := s.out.String()
+	if _, shutdown, _ := strings.Cut(out, "shutting down"); strings.Contains(out, "ERROR") || strings.Contains(shutdown, "failed") {
+		t.Errorf("%s logged a problem:\n%s", s.name, out)
 	}
+}
+
+// TestStoreInit checks that a node needs an initialized database, and that the layout cannot change.
+func TestStoreInit(t *testing.T) {
+	forEachTableStore(t, func(t *testing.T, db database) {
+		db.newNode(t, "n1").mustExit(exitFailure, "quipu store init")
+		for _, tc := range []struct {
+			args, want string
+			ok         bool
+		}{
+			{"check", "quipu store init", false},
+			{"init --shards 257", "256", false},
+			{"init --shards 3 --buckets 2", "3 shards and 2 buckets", true},
+			{"init", "3 shards and 2 buckets", true},
+			{"init --shards 4", "quipu migrate", false},
+		} {
+			if out, err := db.run(strings.Fields(tc.args)...); (err == nil) != tc.ok || !strings.Contains(out, tc.want) {
+				t.Errorf("quipu store %s: got %v, want success = %t and %q:\n%s", tc.args, err, tc.ok, tc.want, out)
+			}
+		}
+	})
+}
+
+// TestTableStorePeerSettings checks that a node exits and names the flag if its peer settings keep it from
+// connecting to the running nodes, and that those nodes keep counting.
+func TestTableStorePeerSettings(t *testing.T) {
+	t.Parallel()
+	const secret = "--peer-secret=the first node's secret"
+	db := tableStores["bigtable"](t)
+	c := db.startCluster(t, 1, 4, secret)
+	load := startTenantLoad(t, "hits", c.nodes)
+	load.waitForAllClients()
+	other := db.newNode(t, "n2")
+	other.mustBeRejected("the same --peer-secret-file", "--peer-secret=the other node's secret")
+	load.waitForAllClients()
+	other.start(secret)
+	load.stopAndCheck(other)
+}
+
+// TestTableStoreLoopbackPeer checks that a node exits and names the flag if it cannot connect to the loopback
+// address of a running node, as happens when the nodes are on different machines.
+func TestTableStoreLoopbackPeer(t *testing.T) {
+	t.Parallel()
+	db := tableStores["bigtable"](t)
+	db.startCluster(t, 1, 1, "--peer", freeAddr(t), "--advertise-peer", freeAddr(t))
+	db.newNode(t, "n2").mustBeRejected("nodes on different machines each need --peer")
 }

@@ -206,9 +206,26 @@ func (wc *workloadClient) do(op quipu.Op, sendOnce bool) (res quipu.Result, know
 	}
 }
 
-// verify stops the workload and checks the final values and the history. It then stops the nodes
-// and runs quipu verify on their data directories.
+// verify calls verifyHistory. It then stops the nodes and runs quipu verify on their data directories.
 func (c *cluster) verify(w *workload) {
+	c.t.Helper()
+	c.verifyHistory(w)
+	for _, n := range c.running() {
+		n.stop()
+		var out outputBuffer
+		cmd := exec.Command(binary, "verify", n.dir)
+		cmd.Stdout, cmd.Stderr = &out, &out
+		if err := n.startCmd(cmd); err != nil {
+			c.t.Fatal(err)
+		}
+		if err := cmd.Wait(); err != nil {
+			c.t.Errorf("verify %s: %v\n%s", n.name, err, out.String())
+		}
+	}
+}
+
+// verifyHistory stops the workload and checks the final values and the history.
+func (c *cluster) verifyHistory(w *workload) {
 	c.t.Helper()
 	w.waitForAcks(1)
 	w.stop()
@@ -231,19 +248,6 @@ func (c *cluster) verify(w *workload) {
 	c.t.Logf("operations: %d applied, %d not applied, %d unknown", applied, notApplied, unknown)
 	if err := w.Check(time.Minute); err != nil {
 		c.t.Error(err)
-	}
-
-	for _, n := range c.running() {
-		n.stop()
-		var out outputBuffer
-		cmd := exec.Command(binary, "verify", n.dir)
-		cmd.Stdout, cmd.Stderr = &out, &out
-		if err := n.startCmd(cmd); err != nil {
-			c.t.Fatal(err)
-		}
-		if err := cmd.Wait(); err != nil {
-			c.t.Errorf("verify %s: %v\n%s", n.name, err, out.String())
-		}
 	}
 }
 

@@ -151,3 +151,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects more than 6 requests a minute for their credentials."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuauthfailures
+
+      - alert: QuipuShardUnowned
+        expr: max without (instance) (quipu_shard_owned) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node runs shard {{ $labels.shard }}, so its tenants are unavailable."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardunowned
+
+      - alert: QuipuShardLostWrites
+        expr: quipu_shard_lost_writes == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} found that the database lost writes of shard {{ $labels.shard }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardlostwrites
+
+      - alert: QuipuFlushBacklog
+        expr: |
+          quipu_shard_ring_usage_ratio > 0.75
+          or quipu_shard_unflushed_bytes > 0 and rate(quipu_shard_flushes_total[2m]) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot flush shard {{ $labels.shard }} fast enough."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuflushbacklog

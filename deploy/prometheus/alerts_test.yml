@@ -450,3 +450,88 @@ tests:
         values: 9x40
     alert_rule_test:
       - {alertname: QuipuAuthFailures, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuShardUnowned fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_owned{job="quipu",instance="a",shard="0"}'
+        values: 0x40
+      - series: 'quipu_shard_owned{job="quipu",instance="b",shard="0"}'
+        values: 0x40
+      - series: 'quipu_shard_owned{job="quipu",instance="a",shard="1"}'
+        values: 1x40
+    alert_rule_test:
+      - alertname: QuipuShardUnowned
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, shard: "0"}
+            exp_annotations:
+              summary: No node runs shard 0, so its tenants are unavailable.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardunowned
+  - name: QuipuShardUnowned is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_owned{job="quipu",instance="a",shard="0"}'
+        values: 1x29 0x10
+      - series: 'quipu_shard_owned{job="quipu",instance="b",shard="0"}'
+        values: 0x30 1x10
+    alert_rule_test:
+      - {alertname: QuipuShardUnowned, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuShardLostWrites fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_lost_writes{job="quipu",instance="a",shard="0"}'
+        values: 0x29 1x10
+    alert_rule_test:
+      - alertname: QuipuShardLostWrites
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: critical, instance: a, shard: "0"}
+            exp_annotations:
+              summary: a found that the database lost writes of shard 0.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardlostwrites
+  - name: QuipuShardLostWrites is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_lost_writes{job="quipu",instance="a",shard="0"}'
+        values: 0x40
+    alert_rule_test:
+      - {alertname: QuipuShardLostWrites, eval_time: 30m, exp_alerts: []}
+
+  - name: QuipuFlushBacklog fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_ring_usage_ratio{job="quipu",instance="a",shard="0"}'
+        values: 0.9x40
+      - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="1"}'
+        values: 100x40
+      - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="1"}'
+        values: 7x40
+    alert_rule_test:
+      - alertname: QuipuFlushBacklog
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a, shard: "0"}
+            exp_annotations:
+              summary: a cannot flush shard 0 fast enough.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuflushbacklog
+          - exp_labels: {job: quipu, severity: warning, instance: a, shard: "1"}
+            exp_annotations:
+              summary: a cannot flush shard 1 fast enough.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuflushbacklog
+  - name: QuipuFlushBacklog is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_shard_ring_usage_ratio{job="quipu",instance="a",shard="0"}'
+        values: 0.5x40
+      - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="0"}'
+        values: 100x40
+      - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="0"}'
+        values: 0+12x40
+      - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="1"}'
+        values: 0x40
+      - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="1"}'
+        values: 7x40
+    alert_rule_test:
+      - {alertname: QuipuFlushBacklog, eval_time: 30m, exp_alerts: []}

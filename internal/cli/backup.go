@@ -59,10 +59,14 @@ type restoreCmd struct {
 	Data string `help:"Data directory to create; must be empty if it exists." env:"QUIPU_DATA" required:"" placeholder:"DIR"`
 	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
 	JSON bool   `help:"Print the result as JSON."`
+	embeddedStoreFlag
 }
 
 // Run creates the data directory for the first node of a new cluster.
 func (c *restoreCmd) Run() (err error) {
+	if err := c.requireEmbeddedStore("restore and serve the backup with --store raft, and copy it with quipu migrate"); err != nil {
+		return err
+	}
 	if c.Node, err = nodeName(c.Node); err != nil {
 		return err
 	}

@@ -13,9 +13,9 @@ import (
 
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 	"github.com/quipudb/quipu/internal/node"
-	"github.com/quipudb/quipu/internal/store/tablestore/bigtablestore"
-	"github.com/quipudb/quipu/internal/store/tablestore/cassandrastore"
-	"github.com/quipudb/quipu/internal/store/tablestore/table"
+	"github.com/quipudb/quipu/internal/store/shardstore/bigtable"
+	"github.com/quipudb/quipu/internal/store/shardstore/cassandra"
+	"github.com/quipudb/quipu/internal/store/shardstore/table"
 )
 
 // databaseFlags select and configure the store.
@@ -54,7 +54,7 @@ type bigtableFlags struct {
 // database is a configured Cassandra or Bigtable driver.
 type database struct {
 	node.Database
-	init  func(context.Context) error                    // creates or upgrades the schema
+	init  func(context.Context, table.Layout) error      // creates the schema
 	check func(context.Context) ([]table.Finding, error) // reports unsafe database settings
 }
 
@@ -104,8 +104,8 @@ func (f *databaseFlags) args() []string {
 }
 
 func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
-	cfg := cassandrastore.Config{
-		Hosts: f.Hosts, Keyspace: f.Keyspace, Replication: f.Replication, Consistency: cassandrastore.Consistency(f.Consistency),
+	cfg := cassandra.Config{
+		Hosts: f.Hosts, Keyspace: f.Keyspace, Replication: f.Replication, Consistency: cassandra.Consistency(f.Consistency),
 		Datacenter: f.Datacenter, User: f.User, Password: f.Password, Timeout: f.Timeout, Logger: logger,
 	}
 	if len(f.Hosts) == 0 {
@@ -128,10 +128,10 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 	return &database{
 		Database: node.Database{
 			Kind: "Cassandra", Location: "cassandra/" + f.Keyspace, Durability: "written at " + f.Consistency,
-			Open: func(ctx context.Context) (table.Table, error) { return cassandrastore.Open(ctx, cfg) },
+			Open: func(ctx context.Context) (table.Table, error) { return cassandra.Open(ctx, cfg) },
 		},
-		init:  func(ctx context.Context) error { return cassandrastore.Init(ctx, cfg) },
-		check: func(ctx context.Context) ([]table.Finding, error) { return cassandrastore.Check(ctx, cfg) },
+		init:  func(ctx context.Context, l table.Layout) error { return cassandra.Init(ctx, cfg, l) },
+		check: func(ctx context.Context) ([]table.Finding, error) { return cassandra.Check(ctx, cfg) },
 	}, nil
 }
 
@@ -156,27 +156,35 @@ func (f *cassandraFlags) tlsConfig() (*tls.Config, error) {
 }
 
 func (f *bigtableFlags) database() *database {
-	cfg := bigtablestore.Config{
+	cfg := bigtable.Config{
 		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile, Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
 	}
 	return &database{
 		Database: node.Database{
 			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durability: "committed in one cluster",
-			Open: func(ctx context.Context) (table.Table, error) {
-				t, err := bigtablestore.Open(ctx, cfg)
-				if err != nil {
-					return nil, err
-				}
-				return t, nil
-			},
+			Open: func(ctx context.Context) (table.Table, error) { return bigtable.Open(ctx, cfg) },
 		},
-		init:  func(ctx context.Context) error { return bigtablestore.Init(ctx, cfg) },
-		check: func(ctx context.Context) ([]table.Finding, error) { return bigtablestore.Check(ctx, cfg) },
+		init:  func(ctx context.Context, l table.Layout) error { return bigtable.Init(ctx, cfg, l) },
+		check: func(ctx context.Context) ([]table.Finding, error) { return bigtable.Check(ctx, cfg) },
 	}
 }
 
+// embeddedStoreFlag is for commands that work on the files of the embedded store. It keeps a user whose
+// environment selects a table store from believing that the command covers that store.
+type embeddedStoreFlag struct {
+	Store string `help:"Storage backend; only raft is supported." env:"QUIPU_STORE" default:"raft"`
+}
+
+// requireEmbeddedStore returns a usage error with the remedy if a table store is selected.
+func (f *embeddedStoreFlag) requireEmbeddedStore(remedy string) error {
+	if f.Store != "raft" {
+		return usageErrorf("--store (QUIPU_STORE) is %s, but this command works only on the embedded store; %s", f.Store, remedy)
+	}
+	return nil
+}
+
 type storeCmd struct {
-	Init  storeInitCmd  `cmd:"" help:"Create or upgrade the Cassandra or Bigtable schema."`
+	Init  storeInitCmd  `cmd:"" help:"Create the Cassandra or Bigtable schema."`
 	Check storeCheckCmd `cmd:"" help:"Report database settings that weaken Quipu's guarantees."`
 }
 
@@ -194,21 +202,38 @@ func (f *databaseFlags) requireDatabase() (*database, error) {
 
 type storeInitCmd struct {
 	databaseFlags
+	Shards  int           `help:"Number of shards, which limits the nodes that share the work (default: the existing number, or 16)."`
+	Buckets int           `help:"Partitions per shard for each kind of row (default: the existing number, or 16)."`
 	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
 }
 
-// Run creates or upgrades the schema. It is idempotent.
+func (*storeInitCmd) Help() string {
+	return `Creates the schema, unless it exists. The numbers of shards and buckets are then fixed. To change
+them, initialize another keyspace or table, and copy the data with quipu migrate.`
+}
+
+// Run creates the schema, and opens the database as a node would. It is idempotent.
 func (c *storeInitCmd) Run(ctx context.Context) error {
+	layout := table.Layout{Shards: c.Shards, Buckets: c.Buckets}
+	if _, err := layout.WithDefaults(); err != nil {
+		return &exitError{exitUsage, err}
+	}
 	db, err := c.requireDatabase()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	if err := db.init(ctx); err != nil {
+	if err := db.init(ctx, layout); err != nil {
 		return err
 	}
-	fmt.Printf("%s is ready: quipu serve --store %s …\n", db.Location, c.Store)
+	t, err := db.Open(ctx)
+	if err != nil {
+		return fmt.Errorf("%s is initialized, but a node could not use it: %w", db.Location, err)
+	}
+	defer t.Close()
+	fmt.Printf("%s is ready, with %d shards and %d buckets: quipu serve --store %s …\n",
+		db.Location, t.Layout().Shards, t.Layout().Buckets, c.Store)
 	return nil
 }
 

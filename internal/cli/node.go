@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"os"
@@ -38,18 +39,45 @@ func (c *nodeListCmd) Run(ctx context.Context) error {
 	if err := c.call(ctx, http.MethodGet, "/v1/nodes", &list); err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tLEASE\tLAST SEEN\tENTRIES BEHIND\tHTTP\tREDIS\tPEER\tVERSION")
-	for _, n := range list.Nodes {
+	return writeNodeTable(os.Stdout, list.Nodes)
+}
+
+// writeNodeTable prints one row per node. It shows the replication lag of Raft nodes, and the shards of
+// table store nodes.
+func writeNodeTable(out io.Writer, nodes []httpapi.Node) error {
+	heading, cell := "ENTRIES BEHIND", func(n httpapi.Node) string { return fmt.Sprint(n.Lag) }
+	if len(nodes) > 0 && nodes[0].Role == httpapi.RoleMember {
+		heading, cell = "SHARDS", func(n httpapi.Node) string { return cmp.Or(formatRanges(n.Shards), "-") }
+	}
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintf(w, "NODE\tROLE\tSTATE\tLEASE\tLAST SEEN\t%s\tHTTP\tREDIS\tPEER\tVERSION\n", heading)
+	for _, n := range nodes {
 		lastSeen := "-"
 		if n.LastSeenMs >= 0 { // negative if never seen
 			lastSeen = (time.Duration(n.LastSeenMs) * time.Millisecond).Round(100*time.Millisecond).String() + " ago"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n",
-			n.Name, n.Role, n.State, cmp.Or(n.Lease, "-"), lastSeen, n.Lag,
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			n.Name, n.Role, n.State, cmp.Or(n.Lease, "-"), lastSeen, cell(n),
 			cmp.Or(n.HTTP, "-"), cmp.Or(n.RESP, "-"), cmp.Or(n.Peer, "-"), cmp.Or(n.Version, "-"))
 	}
 	return w.Flush()
+}
+
+// formatRanges formats ascending numbers like "0-2,5".
+func formatRanges(numbers []int) string {
+	var ranges []string
+	for len(numbers) > 0 {
+		n := 1
+		for n < len(numbers) && numbers[n] == numbers[0]+n {
+			n++
+		}
+		text := fmt.Sprint(numbers[0])
+		if n > 1 {
+			text += fmt.Sprint("-", numbers[n-1])
+		}
+		ranges, numbers = append(ranges, text), numbers[n:]
+	}
+	return strings.Join(ranges, ",")
 }
 
 type nodeTransferCmd struct {

@@ -64,7 +64,7 @@ type requestIDFlags struct {
 
 // storageFlags configure the node's use of disk and memory.
 type storageFlags struct {
-	Data         string   `help:"Data directory." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
+	Data         string   `help:"Data directory of the embedded store." env:"QUIPU_DATA" default:"./data" placeholder:"DIR"`
 	MemoryLimit  byteSize `help:"Memory for caches and requests (default: 80% of the cgroup limit, or half of RAM)." env:"QUIPU_MEMORY_LIMIT"`
 	Segment      byteSize `help:"Size of a write-ahead log segment; a multiple of 4KiB." env:"QUIPU_SEGMENT" default:"64MiB"`
 	MinFreeSpace byteSize `help:"Free disk space below which writes are rejected." env:"QUIPU_MIN_FREE_SPACE" default:"256MiB"`
@@ -93,11 +93,7 @@ func (c *serveCmd) Run(ctx context.Context, command *kong.Context, version build
 	if err != nil {
 		return err
 	}
-	shares := limit.DivideMemory(cfg.MemoryBytes)
-	limitGoRuntime(shares)
-	if cfg.Database != nil {
-		defer runtime.KeepAlive(ballast(shares.Ballast))
-	}
+	limitGoRuntime(limit.DivideMemory(cfg.MemoryBytes))
 	r := &reloader{started: command, level: level, logger: logger, current: command, config: cfg}
 	go r.run(ctx, hangups)
 	cfg.Version, cfg.ReloadFailed = string(version), r.failed.Load
@@ -148,7 +144,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		DataDir: c.Data, NodeName: c.Node, HTTPAddr: c.HTTP, RESPAddr: c.RESP, AllowFlush: c.Flush == "on", PortableRESP: c.PortableRESP,
 		RequestIDRetention: c.RequestIDRetention, MaxClockSkew: c.MaxClockSkew, Deadline: c.Deadline,
 		MemoryBytes: memory, CacheBytes: testCacheBytes(), SegmentBytes: int64(c.Segment), MinFreeSpaceBytes: int64(c.MinFreeSpace),
-		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter,
+		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter, FailureTimeout: c.FailureTimeout,
 		MaxDowntime: c.MaxDowntime, ClockOffset: clockOffset, Logger: logger,
 		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
@@ -167,11 +163,6 @@ func ensureTwoProcs() {
 		runtime.GOMAXPROCS(2)
 	}
 }
-
-// ballast returns an allocation that keeps garbage collections at least size bytes apart. It is never
-// touched, so it uses no physical memory. Database drivers allocate heavily but have a small live
-// heap; without the ballast, collection took an eighth of a node's CPU time.
-func ballast(size int64) []byte { return make([]byte, size) }
 
 // serve starts a node and runs it until it fails or ctx is canceled.
 func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader) error {
@@ -193,7 +184,7 @@ func (c *serveCmd) serve(ctx context.Context, cfg node.Config, r *reloader) erro
 	}
 
 	failure := c.waitForShutdown(ctx, n, cfg.Logger)
-	if failure != nil && !errors.Is(failure, raftstore.ErrRemoved) {
+	if failure != nil && !errors.Is(failure, raftstore.ErrRemoved) && !errors.Is(failure, node.ErrConfig) {
 		return explainFailure(failure) // exit without further writes; the next start recovers
 	}
 

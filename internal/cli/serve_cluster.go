@@ -12,7 +12,7 @@ import (
 
 // clusterFlags configure membership and the connections between nodes.
 type clusterFlags struct {
-	Peer      string   `help:"Listen address for other nodes; omit it to run a single node." env:"QUIPU_PEER" placeholder:"ADDR"`
+	Peer      string   `help:"Listen address for other nodes (default: none; table store: loopback)." env:"QUIPU_PEER" placeholder:"ADDR"`
 	Join      []string `help:"Peer addresses of other nodes, used to join or find the cluster." env:"QUIPU_JOIN" placeholder:"ADDR"`
 	Bootstrap bool     `help:"Create a cluster if neither this node nor any --join node is in one. Set on one node." env:"QUIPU_BOOTSTRAP"`
 
@@ -28,6 +28,7 @@ type clusterFlags struct {
 
 	HealthInterval time.Duration `help:"Time without contact after which a node is unhealthy." env:"QUIPU_HEALTH_INTERVAL" default:"10s"`
 	DeadAfter      int           `help:"Further intervals until a voter is evicted; 0 disables eviction." env:"QUIPU_DEAD_AFTER" default:"4"`
+	FailureTimeout time.Duration `help:"Time until a silent table store node loses its shards." env:"QUIPU_FAILURE_TIMEOUT" default:"2s"`
 }
 
 func (f *clusterFlags) config() (node.Cluster, error) {

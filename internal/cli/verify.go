@@ -16,11 +16,15 @@ import (
 type verifyCmd struct {
 	Path string `arg:"" help:"Data directory, backup file, or - for a backup on standard input."`
 	JSON bool   `help:"Print the report as JSON."`
+	embeddedStoreFlag
 }
 
 // Run checks checksums, invariants and totals. A missing or unreadable path and a locked directory are
 // ordinary failures, so that exitCorrupt is reserved for failed checks.
 func (c *verifyCmd) Run(ctx context.Context) error {
+	if err := c.requireEmbeddedStore("check the database with quipu store check"); err != nil {
+		return err
+	}
 	if c.Path == "-" {
 		return c.verifyBackup(ctx, os.Stdin)
 	}

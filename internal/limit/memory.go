@@ -24,8 +24,9 @@ type Memory struct {
 	CommitQueue int64
 	// PeerQueue limits the messages that wait to be sent to one peer.
 	PeerQueue int64
-	// Ballast is the minimum allocation between two garbage collections with a table store.
-	Ballast int64
+	// Overlay holds the values that a table store has committed but not yet flushed. It uses the shares of
+	// BlockCache, IDFilters and LogCache, which only the embedded store has.
+	Overlay int64
 	// GoRuntime is the soft memory limit of the Go runtime. It excludes the block cache and half of the
 	// name cache, because the block cache and short names can be stored outside the Go heap.
 	GoRuntime int64
@@ -42,7 +43,7 @@ func DivideMemory(total int64) Memory {
 		LogCache:      min(total/64, 16<<20),
 		CommitQueue:   min(max(total/32, 2*EntryBytes), QueueBytes),
 		PeerQueue:     min(max(total/32, 4*EntryBytes), 64<<20),
-		Ballast:       min(total/16, 64<<20),
+		Overlay:       total / 16,
 	}
 	m.GoRuntime = total - m.BlockCache - m.NameCache/2
 	return m

@@ -6,17 +6,18 @@ import (
 	"io"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// storeBackend extends store.Store with lifecycle, status and admin operations. It is implemented by
+// storeBackend is a store with its lifecycle, status and admin operations. It is implemented by
 // raftBackend for the embedded store and by tableBackend for Cassandra and Bigtable.
 type storeBackend interface {
-	store.Store
 	// Ready returns nil if the store can serve requests, and otherwise the reason it cannot.
 	Ready() error
-	// StepDown transfers leadership, if this node has it, in preparation for shutdown.
+	// StepDown transfers the node's leadership or shards to other nodes, in preparation for shutdown.
 	StepDown()
 	// Incarnation returns the ID of the node's current incarnation and its epoch, which increases with
 	// each incarnation. The epoch is 0 until the incarnation has started.
@@ -24,6 +25,9 @@ type storeBackend interface {
 	// Close closes the store. The caller must have stopped submitting batches.
 	Close() error
 
+	// newPool returns the pool that commits to the store, and the store's access to request IDs. It sets
+	// cfg.Store, and adapts the other fields.
+	newPool(cfg pool.Config) (commitPool, store.IDMigrator, error)
 	info() httpapi.StoreInfo
 	collectors() []collector
 	nodes() []httpapi.Node
@@ -36,12 +40,23 @@ type storeBackend interface {
 	setTenantMode(ctx context.Context, tenant, mode string) error
 }
 
-// openStore opens the configured store and sets n.store.
+// commitPool is implemented by *pool.Pool and *pool.Router.
+type commitPool interface {
+	httpapi.Backend
+	respapi.Backend
+	Stats() pool.Stats
+	Shutdown(ctx context.Context) error
+}
+
+// openStore opens the configured store, and sets n.store and n.leases.
 func (n *Node) openStore(ctx context.Context) error {
 	if n.cfg.Database != nil {
 		return n.openTableStore(ctx)
 	}
-	return n.openRaftStore(ctx)
+	if err := n.openRaftStore(ctx); err != nil {
+		return err
+	}
+	return n.openLeases(n.store.info().Cluster)
 }
 
 // reject returns an httpapi.ErrRejected for an admin action.

@@ -15,8 +15,8 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
-// Cluster configures how a node communicates with its peers. If Peers.Listen is empty, the node runs
-// as a single node and opens no peer port.
+// Cluster configures how a node communicates with its peers. If Peers.Listen is empty, a node with
+// the embedded store runs alone and opens no peer port, and a table store node uses a free loopback port.
 type Cluster struct {
 	// Peers configures the peer transport.
 	Peers peer.Config
@@ -132,7 +132,6 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	}
 
 	// Serve peers before joining, because other starting nodes ask this node whether a cluster exists.
-	cluster.Peers.QueueBytes = int(memory.PeerQueue)
 	err := n.listenForPeers(ctx)
 	if err != nil {
 		return err
@@ -170,7 +169,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 // listenForPeers opens the peer port once the node's listen and advertised addresses resolve.
 func (n *Node) listenForPeers(ctx context.Context) (err error) {
 	cluster := &n.cfg.Cluster
-	cluster.Peers.Logger = n.logger
+	cluster.Peers.Logger, cluster.Peers.QueueBytes = n.logger, int(n.cfg.memory().PeerQueue)
 	cluster.Peers.Credentials.Watch(n.files)
 	if cluster.AdvertisePeer != "" {
 		if err := n.waitUntilResolvable(ctx, cluster.AdvertisePeer); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store/shardstore"
 )
 
 // Config configures a Node. NodeName is required, and so is either DataDir or Database. Other fields
@@ -50,9 +51,12 @@ type Config struct {
 	// PortableRESP serves the Redis protocol with one goroutine per connection instead of an event
 	// loop.
 	PortableRESP bool
-	// Database selects a table store, or is nil for the embedded store. With a table store, the data
-	// directory, log and cluster settings do not apply, except for the advertised addresses.
+	// Database selects a table store, or is nil for the embedded store. With a table store, the settings
+	// for the data directory, the log, downtime and eviction do not apply.
 	Database *Database
+	// FailureTimeout is the time without heartbeats after which a table store node loses its shards. It is
+	// also the default TTL of that node's lease.
+	FailureTimeout time.Duration
 	// Cluster configures communication with other nodes.
 	Cluster Cluster
 	// Detection selects the failure detection backend.
@@ -81,12 +85,6 @@ const (
 // validate fills in defaults and reports all invalid settings, each by its flag name.
 func (c *Config) validate() error {
 	var errs []error
-	if c.Database != nil && (c.Cluster.Peers.Listen != "" || len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap) {
-		errs = append(errs, fmt.Errorf("peer, join, bootstrap: not supported with the %s store", c.Database.Kind))
-	}
-	if c.Database != nil && len(c.TenantMaxNames) > 0 {
-		errs = append(errs, fmt.Errorf("tenant-max-names: not supported with the %s store", c.Database.Kind))
-	}
 	if c.DataDir == "" && c.Database == nil {
 		errs = append(errs, errors.New("data: a data directory is required"))
 	}
@@ -107,8 +105,11 @@ func (c *Config) validate() error {
 	if c.MemoryBytes < limit.MinMemoryBytes {
 		errs = append(errs, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
 	}
-	if c.MinFreeSpaceBytes == 0 {
-		c.MinFreeSpaceBytes = DefaultMinFreeSpaceBytes
+	c.MinFreeSpaceBytes = cmp.Or(c.MinFreeSpaceBytes, DefaultMinFreeSpaceBytes)
+	c.FailureTimeout = cmp.Or(c.FailureTimeout, shardstore.DefaultFailureTimeout)
+	if c.Database != nil {
+		c.Cluster.Peers.Listen = cmp.Or(c.Cluster.Peers.Listen, freeLoopbackAddr)
+		c.Detection.TTL = cmp.Or(c.Detection.TTL, c.FailureTimeout)
 	}
 
 	for _, d := range []struct {
@@ -121,6 +122,7 @@ func (c *Config) validate() error {
 		{"max-downtime", cmp.Or(c.MaxDowntime, limit.MaxDowntime), time.Minute},
 		{"deadline", c.Deadline, time.Millisecond},
 		{"health-interval", c.HealthInterval, 0},
+		{"failure-timeout", c.FailureTimeout, time.Second},
 	} {
 		if d.value < d.min {
 			errs = append(errs, fmt.Errorf("%s: %v is below the minimum of %v", d.name, d.value, d.min))
@@ -140,6 +142,18 @@ func (c *Config) validate() error {
 		errs = append(errs, fmt.Errorf("dead-after: %d is negative; use 0 to disable eviction", c.DeadAfter))
 	}
 
+	errs = append(errs, c.validateCluster(), c.Detection.Validate())
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return errors.Join(errs...)
+}
+
+// freeLoopbackAddr is the default peer address with a table store. It connects the nodes on one machine.
+const freeLoopbackAddr = "127.0.0.1:0"
+
+func (c *Config) validateCluster() error {
+	var errs []error
 	if c.Cluster.Peers.Listen != "" {
 		errs = append(errs, c.Cluster.Peers.Validate(), c.Cluster.validate())
 		if c.Access.AuthFile != "" && c.Cluster.Peers.Credentials == nil {
@@ -148,12 +162,13 @@ func (c *Config) validate() error {
 	} else if len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap {
 		errs = append(errs, errors.New("join, bootstrap: a peer address is required: set --peer"))
 	}
-	if c.Cluster.Bootstrap && len(c.Cluster.Join) == 0 {
-		errs = append(errs, errors.New("bootstrap: the other nodes' addresses are required to check for an existing cluster: set --join"))
+	if c.Cluster.Peers.Listen == freeLoopbackAddr && c.Database != nil && c.Cluster.AdvertisePeer != "" {
+		errs = append(errs, errors.New("advertise-peer: requires a fixed port: set --peer"))
 	}
-	errs = append(errs, c.Detection.Validate())
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
+	if c.Database != nil && (len(c.Cluster.Join) > 0 || c.Cluster.Bootstrap) {
+		errs = append(errs, errors.New("join, bootstrap: not needed, because table store nodes find each other in the database"))
+	} else if c.Cluster.Bootstrap && len(c.Cluster.Join) == 0 {
+		errs = append(errs, errors.New("bootstrap: the other nodes' addresses are required to check for an existing cluster: set --join"))
 	}
 	return errors.Join(errs...)
 }

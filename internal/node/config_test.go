@@ -3,6 +3,7 @@ package node
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
 // TestNodeNames checks which node names are accepted.
@@ -21,9 +22,21 @@ func TestNodeNames(t *testing.T) {
 	}
 }
 
-func TestNameLimitNeedsEmbeddedStore(t *testing.T) {
-	cfg := Config{NodeName: "n", Database: &Database{Kind: "cassandra"}, TenantMaxNames: map[string]int64{"a": 1}}
-	if err := cfg.validate(); err == nil || !strings.Contains(err.Error(), "tenant-max-names: not supported with the cassandra store") {
-		t.Errorf("got %v, want the name limit to be rejected", err)
+// TestTableStoreSettings checks that the rules for the peer port also apply to its default address.
+func TestTableStoreSettings(t *testing.T) {
+	for want, change := range map[string]func(*Config){
+		"":                         func(c *Config) { c.TenantMaxNames = map[string]int64{"a": 1} },
+		"find each other":          func(c *Config) { c.Cluster.Join = []string{"127.0.0.1:1"} },
+		"join, bootstrap":          func(c *Config) { c.Cluster.Bootstrap = true },
+		"set --peer-secret-file":   func(c *Config) { c.Access.AuthFile = "tokens.json" },
+		"unauthenticated writes":   func(c *Config) { c.Cluster.Peers.Listen = "192.0.2.1:7380" },
+		"advertise-peer: requires": func(c *Config) { c.Cluster.AdvertisePeer = "db1:7380" },
+		"failure-timeout":          func(c *Config) { c.FailureTimeout = time.Millisecond },
+	} {
+		cfg := Config{NodeName: "n", Database: new(Database)}
+		change(&cfg)
+		if err := cfg.validate(); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
 }

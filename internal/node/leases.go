@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/detection"
+	"github.com/quipudb/quipu/internal/store/shardstore"
 )
 
 // Lease states, as shown by GET /v1/nodes.
@@ -42,17 +42,23 @@ type leaseManager struct {
 	acquisitions atomic.Uint64 // number of leases acquired
 
 	mu     sync.Mutex
-	states map[string]string // leaseHeld or leaseEnded by node name; guarded by mu
+	latest map[string]lease.Change // by node name; guarded by mu
 }
 
-func newLeaseManager(cfg *Config, cluster string, incarnation func() (string, uint64)) (*leaseManager, error) {
-	service, err := cfg.Detection.Open(cluster, cfg.Logger)
-	if err != nil {
-		return nil, err
+// openLeases sets n.leases if a lease service is configured. The store must be open before the manager starts.
+func (n *Node) openLeases(cluster string) error {
+	if !n.cfg.Detection.External() {
+		return nil
 	}
-	return &leaseManager{
-		service: service, node: cfg.NodeName, incarnation: incarnation, logger: cfg.Logger, states: make(map[string]string),
-	}, nil
+	service, err := n.cfg.Detection.Open(cluster, n.logger)
+	if err != nil {
+		return err
+	}
+	n.leases = &leaseManager{
+		service: service, node: n.cfg.NodeName, logger: n.logger, latest: make(map[string]lease.Change),
+		incarnation: func() (string, uint64) { return n.store.Incarnation() },
+	}
+	return nil
 }
 
 func (m *leaseManager) start() {
@@ -124,10 +130,27 @@ func (m *leaseManager) Acquire(ctx context.Context, h lease.Holder, epoch uint64
 func (m *leaseManager) onChange(c lease.Change) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.states[c.Node] = leaseEnded
-	if c.Held {
-		m.states[c.Node] = leaseHeld
+	m.latest[c.Node] = c
+}
+
+// Lease implements shardstore.Leases.
+func (m *leaseManager) Lease(node, incarnation string) shardstore.LeaseState {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch c := m.latest[node]; {
+	case c.Incarnation != incarnation, m.service.UnavailableFor() > 0:
+		return shardstore.LeaseUnknown
+	case c.Held:
+		return shardstore.LeaseHeld
 	}
+	return shardstore.LeaseEnded
+}
+
+func leaseStateOf(c lease.Change) string {
+	if c.Held {
+		return leaseHeld
+	}
+	return leaseEnded
 }
 
 // state returns the state of a node's lease, or "" if m is nil.
@@ -137,10 +160,10 @@ func (m *leaseManager) state(node string) string {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.states) == 0 || m.service.UnavailableFor() > 0 {
+	if len(m.latest) == 0 || m.service.UnavailableFor() > 0 {
 		return leaseUnknown
 	}
-	return cmp.Or(m.states[node], leaseEnded) // a node missing from m.states has had no lease since the watch began
+	return leaseStateOf(m.latest[node]) // a node missing from m.latest has had no lease since the watch began
 }
 
 // collect reports the lease metrics. It does nothing if m is nil.
@@ -155,8 +178,8 @@ func (m *leaseManager) collect(emit emitFunc) {
 		gauge, m.service.UnavailableFor().Seconds())
 	counts := map[string]int{leaseHeld: 0, leaseEnded: 0}
 	m.mu.Lock()
-	for _, state := range m.states {
-		counts[state]++
+	for _, c := range m.latest {
+		counts[leaseStateOf(c)]++
 	}
 	m.mu.Unlock()
 	for state, n := range counts {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/leasetest"
+	"github.com/quipudb/quipu/internal/store/shardstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -26,7 +27,7 @@ func TestLeaseManager(t *testing.T) {
 	s := &fakeLeaseService{Memory: leasetest.NewMemory()}
 	var epoch atomic.Uint64 // 0 until the first incarnation starts
 	incarnations := []string{"", "first", "second"}
-	m := &leaseManager{service: s, node: "a", logger: slog.New(slog.DiscardHandler), states: make(map[string]string),
+	m := &leaseManager{service: s, node: "a", logger: slog.New(slog.DiscardHandler), latest: make(map[string]lease.Change),
 		incarnation: func() (string, uint64) { return incarnations[epoch.Load()], epoch.Load() }}
 	n := &Node{leases: m}
 	n.serving.Store(true)
@@ -81,4 +82,27 @@ func TestLeaseManager(t *testing.T) {
 		t.Errorf("got %+v after closing the superseded node, want no change", c)
 	default:
 	}
+}
+
+// TestLeasesOfIncarnations checks that the table store never gets the lease state of another incarnation, or a
+// state that an outage may have made obsolete.
+func TestLeasesOfIncarnations(t *testing.T) {
+	s := &fakeLeaseService{Memory: leasetest.NewMemory()}
+	m := &leaseManager{service: s, latest: make(map[string]lease.Change)}
+	check := func(incarnation string, want shardstore.LeaseState) {
+		t.Helper()
+		if got := m.Lease("a", incarnation); got != want {
+			t.Errorf("%s: got state %d, want %d", incarnation, got, want)
+		}
+	}
+	first := lease.Holder{Node: "a", Incarnation: "first"}
+	check("first", shardstore.LeaseUnknown)
+	m.onChange(lease.Change{Holder: first, Held: true})
+	check("first", shardstore.LeaseHeld)
+	s.outage = time.Second
+	check("first", shardstore.LeaseUnknown)
+	s.outage = 0
+	m.onChange(lease.Change{Holder: first, Held: false})
+	check("first", shardstore.LeaseEnded)
+	check("second", shardstore.LeaseUnknown)
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
@@ -116,7 +115,7 @@ const (
 )
 
 // poolCollector reports group commit statistics.
-func poolCollector(p *pool.Pool) collector {
+func poolCollector(p commitPool) collector {
 	return func(emit emitFunc) {
 		s := p.Stats()
 		emit("quipu_batches_total", "Batches completed.", counter, float64(s.Batches))

@@ -5,12 +5,13 @@
 // every accepted request gets a response:
 //
 //  1. The node reports not ready, so that load balancers stop sending requests, and transfers
-//     leadership if it has it.
+//     its leadership or its shards.
 //  2. The API servers stop accepting requests and finish those in flight.
 //  3. The node counters are flushed.
 //  4. The pool completes its pending submissions.
 //  5. The node releases its lease, if it has one, now that no work is in flight.
-//  6. The store writes a checkpoint and closes.
+//  6. The store closes. The embedded store writes a checkpoint, and a table store releases the shards
+//     that no other node took.
 //  7. Background tasks stop.
 //
 // If Stop's context expires first, pending requests get the outcome "unknown" or "not applied", and
@@ -42,6 +43,7 @@ import (
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reload"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // finalFlushTimeout is how long Stop waits for the node counters to be flushed.
@@ -65,16 +67,17 @@ type Node struct {
 	guard  *auth.Guard
 	memory *budget.Budget // shared by all client connections
 
-	store storeBackend
-	pool  *pool.Pool
-	meter *nodecounter.Meter
-	http  *httpapi.Server
-	resp  *respapi.Server
+	store      storeBackend
+	pool       commitPool
+	requestIDs store.IDMigrator
+	meter      *nodecounter.Meter
+	http       *httpapi.Server
+	resp       *respapi.Server
 
 	limits limit.Tenants
 
 	cursors *cursor.Table   // nil if peers is nil
-	peers   *peer.Transport // nil for a single node or a table store
+	peers   *peer.Transport // nil for a single node with the embedded store
 	leases  *leaseManager   // nil unless etcd or ZooKeeper is used for failure detection
 
 	httpListener, respListener net.Listener
@@ -151,23 +154,13 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if n.cfg.Detection.External() {
-		if n.leases, err = newLeaseManager(&n.cfg, n.store.info().Cluster, n.store.Incarnation); err != nil {
-			return err
-		}
-	}
 
 	n.meter = nodecounter.New(nodecounter.Config{
 		Node: n.cfg.NodeName, Sources: n.counterSources(), TotalRequests: n.totalRequests, Background: n.background, Logger: n.logger,
 	})
-	batchBytes, meter := limit.BatchBytes, pool.Meter(n.meter)
-	if n.cfg.Database != nil {
-		meter = nil
-		batchBytes = limit.EntryBytes // a table store needs large batches to make up for its latency
-	}
-	n.pool, err = pool.New(pool.Config{
-		Store: n.store, Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(shares.CommitQueue),
-		BatchBytes: batchBytes, Limits: &n.limits, Meter: meter, Observe: n.metrics.observeBatch,
+	n.pool, n.requestIDs, err = n.store.newPool(pool.Config{
+		Background: n.background, Deadline: n.cfg.Deadline, QueueBytes: int(shares.CommitQueue),
+		Limits: &n.limits, Meter: n.meter, Observe: n.metrics.observeBatch,
 	})
 	if err != nil {
 		return err
@@ -227,8 +220,8 @@ func (n *Node) fail(err error) {
 }
 
 // Failed returns a channel that receives the node's first fatal error. Unless that is
-// raftstore.ErrRemoved, the process should exit without calling Stop, because nothing may be written
-// after a failed disk write.
+// raftstore.ErrRemoved or ErrConfig, the process should exit without calling Stop, because nothing may be
+// written after a failed disk write.
 func (n *Node) Failed() <-chan error { return n.failed }
 
 // HTTPAddr returns the address that the HTTP server is bound to.
@@ -312,5 +305,5 @@ func (n *Node) closeComponents(ctx context.Context) error {
 // StorageInfo describes, for display, where the node stores data and how writes are made durable.
 func (n *Node) StorageInfo() (location, durability string) {
 	info := n.store.info()
-	return cmp.Or(info.DataDir, info.Cluster), info.WriteMethod
+	return cmp.Or(info.DataDir, info.Database), info.WriteMethod
 }

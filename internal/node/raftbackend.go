@@ -10,6 +10,8 @@ import (
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
@@ -18,6 +20,15 @@ type raftBackend struct {
 	*raftstore.Store
 	dir   string
 	peers *peer.Transport // nil for a single node
+}
+
+func (r *raftBackend) newPool(cfg pool.Config) (commitPool, store.IDMigrator, error) {
+	cfg.Store = r.Store
+	p, err := pool.New(cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+	return p, r.Store, nil
 }
 
 func (r *raftBackend) info() httpapi.StoreInfo {

@@ -2,18 +2,21 @@ package node
 
 import (
 	"context"
-	"encoding/json"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
-	"strings"
+	"log/slog"
 	"time"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
-	"github.com/quipudb/quipu/internal/store/tablestore"
-	"github.com/quipudb/quipu/internal/store/tablestore/registry"
-	"github.com/quipudb/quipu/internal/store/tablestore/table"
+	"github.com/quipudb/quipu/internal/api/respapi/cursor"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/store/shardstore"
+	"github.com/quipudb/quipu/internal/store/shardstore/rpc"
+	"github.com/quipudb/quipu/internal/store/shardstore/table"
 )
 
 // Database describes the external database behind a table store.
@@ -25,164 +28,169 @@ type Database struct {
 	Open func(context.Context) (table.Table, error)
 }
 
-// tableBackend adapts the table store to storeBackend. There is no leader: each node talks directly to
-// the database and never to other nodes.
-//
-// Package tablestore calls an incarnation a Life. Its Ending field is 0 while it is active.
+// tableBackend adapts the table store to storeBackend.
 type tableBackend struct {
-	*tablestore.Store
-	db Database
+	*shardstore.Store
+	db     Database
+	table  table.Table
+	logger *slog.Logger
 }
 
+// openTableStore opens the peer port, connects to the database, and joins the other nodes that use it.
 func (n *Node) openTableStore(ctx context.Context) error {
+	if err := n.listenForPeers(ctx); err != nil {
+		return err
+	}
 	db := n.cfg.Database
 	t, err := db.Open(ctx)
-	if err != nil {
+	if _, hasRemedy := errors.AsType[table.Finding](err); hasRemedy {
 		return fmt.Errorf("open %s: %w", db.Kind, err)
+	} else if err != nil {
+		return fmt.Errorf("open %s: %w; run quipu store check for a diagnosis", db.Kind, err)
 	}
-	http, resp := n.advertisedAddrs()
-	info, err := json.Marshal(nodeInfo{http, resp, n.cfg.Version})
-	if err != nil {
+	backend := &tableBackend{db: *db, table: t, logger: n.logger}
+	if backend.Store, err = n.joinTableStore(ctx, t); err != nil {
+		t.Close()
 		return err
 	}
-	s, err := tablestore.Open(ctx, t, tablestore.Config{
-		Node: n.cfg.NodeName, About: string(info), Deadline: n.cfg.Deadline, Logger: n.logger,
-		Window: n.cfg.RequestIDRetention, SkewAllowance: n.cfg.MaxClockSkew,
-		Now: n.cfg.now,
-	})
-	if err != nil {
-		return err
-	}
-	n.store = &tableBackend{s, *db}
+	n.store = backend
+	n.startPeerCheck(backend.Store)
 	return nil
 }
 
-// nodeInfo is the metadata that a node publishes in the database for other nodes.
-type nodeInfo struct{ HTTP, RESP, Version string }
+// joinTableStore opens the store on t. It also creates the lease manager and the cursor table, which the store
+// and its transport use.
+func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*shardstore.Store, error) {
+	n.cursors = cursor.NewTable(n.cfg.NodeName, cursorPeers{n.peers, n})
+	transport := rpc.New(n.peers)
+	transport.HandleOtherCall = n.handleTableCall
+	http, resp := n.advertisedAddrs()
+	memory := n.cfg.memory()
+	cfg := shardstore.Config{
+		Table: t, Transport: transport, Node: n.cfg.NodeName,
+		Peer: n.cfg.Cluster.peerAddr(n.peers.Addr()), HTTP: http, RESP: resp, Version: n.cfg.Version,
+		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
+		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
+		CacheBytes: memory.NameCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
+	}
+	if err := n.openLeases(clusterID(t)); err != nil {
+		return nil, err
+	}
+	detectionTime := n.cfg.FailureTimeout
+	if n.leases != nil {
+		cfg.Leases, detectionTime = n.leases, n.cfg.Detection.TTL
+	}
+	if n.cfg.Deadline < detectionTime+takeoverTime {
+		n.logger.Warn("requests will time out when a node fails; raise --deadline, or lower --failure-timeout or --lease-ttl",
+			"deadline", n.cfg.Deadline, "detection", detectionTime)
+	}
+	return shardstore.Open(ctx, cfg)
+}
 
-// StepDown does nothing, because there is no leader.
-func (t *tableBackend) StepDown() {}
+// takeoverTime is the time that a node typically needs to acquire the shards of a node that it has found dead.
+const takeoverTime = time.Second
+
+func clusterID(t table.Table) string {
+	id := t.Layout().ClusterID
+	return hex.EncodeToString(id[:])
+}
+
+// minShardQueueBytes lets the queue of a shard hold a few of the largest batches.
+const minShardQueueBytes = 4 * limit.ShardBatchBytes
+
+// newPool returns a router with one pool per shard, so that a stalled shard delays no other. The pools have no
+// meter, because the node counters belong to one shard.
+func (t *tableBackend) newPool(cfg pool.Config) (commitPool, store.IDMigrator, error) {
+	shards := t.Shards()
+	cfg.QueueBytes = max(cfg.QueueBytes/len(shards), minShardQueueBytes)
+	cfg.EntryBytes, cfg.Meter = limit.ShardBatchBytes, nil
+	pools := make([]*pool.Pool, len(shards))
+	for i, shard := range shards {
+		cfg.Store = shard
+		var err error
+		if pools[i], err = pool.New(cfg); err != nil {
+			return nil, nil, err
+		}
+	}
+	router := pool.NewRouter(pools, t.ShardOf)
+	return router, router, nil
+}
+
+// Close closes the store and the connection to the database. An unreachable database is not an error, because
+// every acknowledged write is already there.
+func (t *tableBackend) Close() error {
+	if err := t.Store.Close(); err != nil {
+		t.logger.Warn("cannot announce the shutdown; other nodes will detect it", "error", err)
+	}
+	return t.table.Close()
+}
 
 func (t *tableBackend) info() httpapi.StoreInfo {
 	incarnation, _ := t.Incarnation()
-	return httpapi.StoreInfo{Store: t.db.Kind, Cluster: t.db.Location, Incarnation: incarnation, WriteMethod: t.db.Durability}
+	info := httpapi.StoreInfo{
+		Store: t.db.Kind, Cluster: clusterID(t.table), Database: t.db.Location, Incarnation: incarnation, WriteMethod: t.db.Durability,
+	}
+	if offset := t.Stats().ClockOffset; isWrongClock(offset) {
+		info.Warning = fmt.Sprintf("this node owns no shards, because its clock and the database's differ by %s: synchronize them",
+			offset.Abs().Round(time.Second))
+	}
+	return info
 }
+
+func isWrongClock(offset time.Duration) bool { return offset.Abs() > shardstore.MaxClockOffset }
 
 func (t *tableBackend) collectors() []collector {
-	return []collector{func(emit emitFunc) {
-		s := t.Stats()
-		for _, c := range s.Calls {
-			emit("quipu_database_calls_total", "Calls to the database.", counter, float64(c.Calls), "call", c.Call)
-			emit("quipu_database_partitions_total", "Partitions accessed by database calls.", counter, float64(c.Partitions), "call", c.Call)
-			emit("quipu_database_failures_total", "Calls that failed and had no effect.", counter, float64(c.Failed), "call", c.Call)
-			emit("quipu_database_unknown_total", "Calls with an unknown outcome.", counter, float64(c.Unknown), "call", c.Call)
-			emit("quipu_database_seconds_total", "Time spent in database calls.", counter, float64(c.Microseconds)/1e6, "call", c.Call)
-		}
-		if s.Log != nil {
-			emit("quipu_log_records_total", "Records written to this node's redo log.", counter, float64(s.Log.Records))
-			emit("quipu_log_unflushed_cells", "Cells logged but not yet flushed to their partitions.", gauge, float64(s.Log.Due))
-			emit("quipu_log_cached_partitions", "Counters cached in memory from the redo logs.", gauge, float64(s.Log.Held))
-			emit("quipu_log_remote_logs", "Open redo logs of other incarnations that this node reads.", gauge, float64(s.Log.OtherLogs))
-		}
-		emit("quipu_incarnations", "Active node incarnations.", gauge, float64(s.Lives))
-	}}
+	return []collector{shardCollector(t.Store), tableNodeCollector(t)}
 }
 
-// heartbeatTimeout is how long a node counts as alive after it last renewed its entry in the database.
-// It spans three renewals.
-const heartbeatTimeout = 30 * time.Second
-
-// nodes returns the latest incarnation of every node that has used the database, sorted by name.
 func (t *tableBackend) nodes() []httpapi.Node {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	latest := make(map[string]registry.Life)
-	for _, inc := range t.Lives(ctx) {
-		if inc.Node != "" && inc.Epoch >= latest[inc.Node].Epoch {
-			latest[inc.Node] = inc
+	members := t.Nodes()
+	nodes := make([]httpapi.Node, len(members))
+	for i, m := range members {
+		nodes[i] = httpapi.Node{
+			Name: m.Name, ID: m.Epoch, Role: httpapi.RoleMember, State: string(m.State), Peer: m.Peer, HTTP: m.HTTP, RESP: m.RESP,
+			Incarnation: m.Incarnation, LastSeenMs: -1, Version: m.Version, Shards: m.Shards,
+		}
+		if !m.LastSeen.IsZero() {
+			nodes[i].LastSeenMs = time.Since(m.LastSeen).Milliseconds()
 		}
 	}
-
-	nodes := make([]httpapi.Node, 0, len(latest))
-	for name, inc := range latest {
-		var info nodeInfo
-		json.Unmarshal([]byte(inc.About), &info) // missing metadata leaves the fields empty
-		n := httpapi.Node{
-			Name: name, ID: inc.Epoch, Role: "equal", State: "unknown", Incarnation: inc.ID.String(), LastSeenMs: -1,
-			HTTP: info.HTTP, RESP: info.RESP, Version: info.Version,
-		}
-		if !inc.Seen.IsZero() {
-			age := max(time.Since(inc.Seen), 0)
-			n.LastSeenMs = age.Milliseconds()
-			if age < heartbeatTimeout {
-				n.State = "alive"
-			}
-		}
-		self, _ := t.Incarnation()
-		switch {
-		case n.Incarnation == self:
-			n.State, n.LastSeenMs = "alive", 0
-		case inc.Ending != 0:
-			n.State = "dead"
-		}
-		nodes = append(nodes, n)
-	}
-	slices.SortFunc(nodes, func(a, b httpapi.Node) int { return strings.Compare(a.Name, b.Name) })
 	return nodes
 }
 
-// removeNode ends every incarnation of a node and keeps the data it wrote. A node has several
-// incarnations if two processes share its name. A running node cannot be removed, because it would
-// just start a new incarnation.
 func (t *tableBackend) removeNode(ctx context.Context, name string) error {
-	found := false
-	for _, inc := range t.Lives(ctx) {
-		if inc.Node != name || inc.Ending != 0 {
-			continue
-		}
-		if age := time.Since(inc.Seen); age < heartbeatTimeout {
-			return reject("remove "+name, fmt.Sprintf("the node was seen %s ago; stop it instead, or wait %s if it was killed",
-				max(age, 0).Round(time.Second), heartbeatTimeout))
-		}
-		if err := t.EndLife(ctx, inc.ID); err != nil {
-			return err
-		}
-		found = true
+	err := t.RemoveNode(ctx, name)
+	if errors.Is(err, shardstore.ErrNotRemovable) {
+		return rejectedError{err}
 	}
-	if !found {
-		return reject("remove "+name, "no active node has that name")
-	}
-	return nil
+	return err
 }
 
 func (t *tableBackend) transferTo(context.Context, string) error {
-	return reject("transfer leadership", "the "+t.db.Kind+" store has no leader")
+	return reject("transfer leadership", "a table store has no leader; to move a node's shards, stop the node")
 }
 
+const tableClockRemedy = "a table store follows the database's clock; " +
+	"compare it with the node's clock in the metric quipu_clock_offset_seconds, and correct the machine that is wrong"
+
 func (t *tableBackend) clock() (httpapi.Clock, error) {
-	return httpapi.Clock{}, reject("read log time", "the "+t.db.Kind+" store has no cluster-wide clock")
+	return httpapi.Clock{}, reject("read log time", tableClockRemedy)
 }
 
 func (t *tableBackend) resetClock(context.Context) error {
-	return reject("reset log time", "the "+t.db.Kind+" store has no cluster-wide clock")
+	return reject("reset log time", tableClockRemedy)
 }
 
 func (t *tableBackend) backup(context.Context, io.Writer) error {
-	return reject("back up", "the counters are in "+t.db.Kind+": use its own backup tools")
+	return reject("back up", "the counters are in "+t.db.Kind+"; copy them to another cluster with quipu migrate")
 }
 
-func (t *tableBackend) tenantMode(ctx context.Context, tenant string) (string, error) {
-	m, err := t.Mode(ctx, tenant)
-	return m.String(), err
-}
+// tenantMode always returns "strict", because a shard totally orders the operations of a tenant.
+func (t *tableBackend) tenantMode(context.Context, string) (string, error) { return "strict", nil }
 
-func (t *tableBackend) setTenantMode(ctx context.Context, tenant, mode string) error {
-	m, err := tablestore.ParseMode(mode)
-	if err == nil {
-		err = t.SetMode(ctx, tenant, m)
+func (t *tableBackend) setTenantMode(_ context.Context, _, mode string) error {
+	if mode != "strict" {
+		return reject("set tenant mode "+mode, "only strict mode is supported")
 	}
-	if errors.Is(err, tablestore.ErrInUse) {
-		return fmt.Errorf("%w: %w", httpapi.ErrRejected, err)
-	}
-	return err
+	return nil
 }

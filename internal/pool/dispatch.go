@@ -89,7 +89,7 @@ const windowBatches = 2
 // first in, first out, so these bytes delay every later write on every node. The caller must hold p.mu.
 func (p *Pool) windowFull(maxInFlight int) bool {
 	if maxInFlight > store.MaxCachedResults {
-		return false // the store has no shared log, or it needs the batches in order to reject them
+		return false // the store needs the batches in order to reject them
 	}
 	bytes := 0
 	for _, ib := range p.inflight {

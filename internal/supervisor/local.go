@@ -42,7 +42,7 @@ type LocalCluster struct {
 	// Debug, if set, runs n1 under the Delve debugger, which listens on this address.
 	Debug string
 	// Database identifies the table store, or is empty for the embedded store. Nodes that use a table
-	// store do not connect to each other.
+	// store have no data directory, and find each other in the database.
 	Database string
 	// Deadline is the nodes' request deadline, from which the load balancer's timeouts are derived.
 	// Zero means limit.Deadline.
@@ -122,8 +122,8 @@ func (l LocalCluster) Config() (Config, error) {
 	if err != nil {
 		return Config{}, err
 	}
-	var peer map[string]string // nil for a single node or a table store
-	if len(nodes) > 1 && l.Database == "" {
+	var peer map[string]string // nil for a single node
+	if len(nodes) > 1 {
 		peer, err = ports.reserve("peer", l.PeerPort, 0, nodes, func(name string) string { return prev.Program(name).Peer })
 		if err != nil {
 			return Config{}, err
@@ -348,13 +348,16 @@ func (l LocalCluster) memoryFlags(nodes int) ([]string, error) {
 func (l LocalCluster) nodeProgram(name, http, resp string, peer, advertised map[string]string) Program {
 	command := []string{l.Binary, "serve", "--data", filepath.Join(l.Dir, name), "--node", name, "--http", http, "--resp", resp}
 	if peer != nil {
+		command = append(command, "--peer", peer[name], "--advertise-peer", advertised[name])
+	}
+	if peer != nil && l.Database == "" {
 		var joinAddrs []string
 		for _, other := range slices.SortedFunc(maps.Keys(peer), byNumber) {
 			if other != name {
 				joinAddrs = append(joinAddrs, advertised[other])
 			}
 		}
-		command = append(command, "--peer", peer[name], "--advertise-peer", advertised[name], "--join", strings.Join(joinAddrs, ","))
+		command = append(command, "--join", strings.Join(joinAddrs, ","))
 		if name == "n1" {
 			command = append(command, "--bootstrap") // has no effect if the cluster already exists
 		}

@@ -190,3 +190,22 @@ func TestEnvironment(t *testing.T) {
 		t.Errorf("nodes inherit %v, want %v", got, want)
 	}
 }
+
+// TestTableStoreNodes checks that nodes on a table store get peer ports, but neither directories nor the
+// flags for joining a Raft cluster.
+func TestTableStoreNodes(t *testing.T) {
+	dir := t.TempDir()
+	cfg, err := LocalCluster{Dir: dir, Nodes: 2, Balancer: "none", Database: "cassandra/quipu"}.Config()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range cfg.Nodes {
+		has := func(flag string) bool { return slices.Contains(n.Command, flag) }
+		if n.Peer == "" || !has("--peer") || has("--join") || has("--bootstrap") {
+			t.Errorf("got command %q, want --peer without --join and --bootstrap", n.Command)
+		}
+	}
+	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
+		t.Errorf("got directory entries %v, %v; want none", entries, err)
+	}
+}

@@ -228,7 +228,8 @@ type NodeStatus struct {
 // StoreInfo describes a node's store.
 type StoreInfo struct {
 	Store       string `json:"store" doc:"'raft' for the embedded store, otherwise the type of database."`
-	Cluster     string `json:"cluster" doc:"Cluster ID or, with a table store, the location of the data in the database."`
+	Cluster     string `json:"cluster" doc:"Cluster ID."`
+	Database    string `json:"database,omitempty" doc:"With a table store, the location of the data in the database."`
 	Incarnation string `json:"incarnation" doc:"ID of the node's current run. Changes on every restart."`
 	DataDir     string `json:"dataDir,omitempty"`
 	WriteMethod string `json:"writeMethod" doc:"How writes are made durable."`

@@ -21,8 +21,8 @@ type Membership struct {
 // Member is one node of a Membership.
 type Member struct {
 	Name        string `json:"name"`
-	Role        string `json:"role"`  // leader, voter or learner; "equal" with a table store
-	State       string `json:"state"` // alive, dead or unknown
+	Role        string `json:"role"`  // leader, voter or learner; "member" with a table store
+	State       string `json:"state"` // alive, dead, stopped or unknown
 	HTTP        string `json:"http"`
 	Incarnation string `json:"incarnation"`
 }
@@ -31,13 +31,14 @@ type Member struct {
 // unreliable, because it may consider all other nodes dead. Table store nodes never have a leader, and
 // read liveness from the database.
 func (m *Membership) lostLeader() bool {
-	return m.Leader == "" && !slices.ContainsFunc(m.Nodes, func(n Member) bool { return n.Role == roleEqual })
+	return m.Leader == "" && !slices.ContainsFunc(m.Nodes, func(n Member) bool { return n.Role == roleMember })
 }
 
 const (
-	stateAlive = "alive"
-	stateDead  = "dead"
-	roleEqual  = "equal"
+	stateAlive   = "alive"
+	stateDead    = "dead"
+	stateStopped = "stopped"
+	roleMember   = "member"
 
 	// requestTimeout limits how long a hung node can delay trying the next node.
 	requestTimeout   = 2 * time.Second

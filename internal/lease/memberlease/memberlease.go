@@ -52,7 +52,7 @@ func liveHolders(membership *Membership, tracker *lease.Tracker) []lease.Holder 
 		switch n.State {
 		case stateAlive:
 			holders = append(holders, lease.Holder{Node: n.Name, Incarnation: n.Incarnation})
-		case stateDead: // holds no lease
+		case stateDead, stateStopped: // holds no lease
 		default:
 			if incarnation, ok := tracker.Held(n.Name); ok {
 				holders = append(holders, lease.Holder{Node: n.Name, Incarnation: incarnation})

@@ -101,6 +101,10 @@ func TestUnknownState(t *testing.T) {
 	if want := []lease.Change{{Holder: b, Held: false}}; !slices.Equal(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
+
+	if got = update(Member{Name: "a", Incarnation: "1", State: stateStopped}); len(got) != 1 || got[0].Held {
+		t.Errorf("got %+v, want the lease of the stopped node to end", got)
+	}
 }
 
 // TestFetch checks that Fetch skips nodes that fail or have no leader, and that the next call tries
@@ -133,7 +137,7 @@ func TestFetch(t *testing.T) {
 	}
 
 	// A table store node never has a leader, and must not be skipped.
-	tableStoreNode := serve("equal", func() string { return `{"leader":"","nodes":[{"name":"e","role":"equal","state":"alive"}]}` })
+	tableStoreNode := serve("table store", func() string { return `{"leader":"","nodes":[{"name":"e","role":"member","state":"alive"}]}` })
 	membership, err := NewClient(http.DefaultClient, "http", []string{leaderless, tableStoreNode}).Fetch(t.Context())
 	if err != nil || membership.Nodes[0].Name != "e" {
 		t.Errorf("table store: got %+v, %v; want node e", membership, err)

@@ -83,6 +83,9 @@ func isLoopback(addr string) bool {
 	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
+// ErrNoCredentials means that a Transport without credentials refused to dial another machine.
+var ErrNoCredentials = errors.New("only loopback addresses are allowed without a peer secret or certificates")
+
 // dialTimeout is short because connecting takes one round trip. If the SYN is lost, a new attempt is
 // faster than waiting for retransmissions.
 const dialTimeout = time.Second
@@ -93,7 +96,7 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 	dialer := net.Dialer{Timeout: dialTimeout, KeepAliveConfig: s.keepAlive()}
 	dialer.ControlContext = func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
 		if s.Credentials == nil && !isLoopback(resolved) {
-			return errors.New("only loopback addresses are allowed without a peer secret or certificates")
+			return ErrNoCredentials
 		}
 		return nil
 	}

@@ -48,6 +48,10 @@ type Handler func(from uint64, request []byte) (response []byte)
 
 // Transport makes and serves calls. It is safe for concurrent use, and stops when its peer.Transport is closed.
 type Transport struct {
+	// HandleOtherCall, if not nil, handles the requests of peer.Transport.Call, which this package does not use. It
+	// reports whether it recognized the request, and must be set before Serve.
+	HandleOtherCall func(request []byte) (response []byte, ok bool)
+
 	peers  *peer.Transport
 	logger *slog.Logger
 
@@ -232,6 +236,11 @@ func (t peerHandler) Receive(from uint64, kind uint8, message []byte, _ bool) {
 	}
 }
 
-func (peerHandler) HandleCall(context.Context, []byte) ([]byte, error) {
+func (t peerHandler) HandleCall(_ context.Context, request []byte) ([]byte, error) {
+	if t.HandleOtherCall != nil {
+		if response, ok := t.HandleOtherCall(request); ok {
+			return response, nil
+		}
+	}
 	return nil, errors.New("this node uses a table store: other nodes join it through the database")
 }
