@@ -48,3 +48,39 @@ func BenchmarkFollowerApply(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkRestart measures Open, Preload and the replay of 300,000 adds to a million stored counters.
+func BenchmarkRestart(b *testing.B) {
+	const numNames, addsPerBatch, batches = 1_000_000, 2000, 150
+	tl := newTestLedger(b, DiskOptions{TableBytes: 32 << 20})
+	var ops [addsPerBatch]quipu.Op
+	for i := 0; i < numNames; i += addsPerBatch {
+		for j := range ops {
+			ops[j] = op(quipu.KindAdd, fmt.Sprintf("key:%012d", i+j), 1)
+		}
+		tl.exec(ops[:]...)
+	}
+	tl.checkpointAndReopen()
+	entries := make([][]byte, batches)
+	for i := range entries {
+		for j := range ops {
+			ops[j].Name = fmt.Sprintf("key:%012d", rand.IntN(numNames))
+		}
+		e := Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: tl.sequence + uint64(i) + 1, Batch: batchOf(ops[:]...)}
+		entries[i] = AppendEntry(nil, &e)
+	}
+	var e Entry
+	for b.Loop() {
+		tl.Close()
+		tl.open()
+		if err := tl.Preload(entries); err != nil {
+			b.Fatal(err)
+		}
+		for _, data := range entries {
+			if err := DecodeEntry(data, &e); err != nil {
+				b.Fatal(err)
+			}
+			tl.apply(&e)
+		}
+	}
+}

@@ -50,18 +50,19 @@ type cache struct {
 }
 
 // saved is a copy of some of the metadata as of a checkpoint. Identifiers only grow, so all data under a
-// larger tenant ID, set ID or ID generation is in the change sets.
+// larger tenant ID, keyspace, set ID or ID generation is in the change sets.
 type saved struct {
 	index, term                           uint64
 	time, horizon                         int64
 	lastTenantID, lastSetID, idGeneration uint64
-	firstLiveKeyspace                     uint64
+	firstLiveKeyspace, lastKeyspace       uint64
 }
 
 func (m *meta) saved() saved {
 	return saved{
 		index: m.index, term: m.term, time: m.time, horizon: m.horizon, lastTenantID: m.lastTenantID,
 		lastSetID: m.lastSetID, idGeneration: m.idGeneration, firstLiveKeyspace: m.firstLiveKeyspace,
+		lastKeyspace: m.lastKeyspace,
 	}
 }
 

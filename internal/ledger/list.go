@@ -35,6 +35,7 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (page store.Li
 // listSource describes the keys that a list is built from. It is valid while the ledger's lock is held.
 type listSource struct {
 	prefix []byte // the part of each key before the listed name
+	stored bool   // false if the keyspace or set is newer than the last checkpoint
 	// changed iterates over the names that the frozen and the current change set have added or removed.
 	changed [2]nameIter
 	// entry returns the list entry for a name, and whether it belongs in the list. value is the name's stored
@@ -82,6 +83,7 @@ func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSo
 func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 	return &listSource{
 		prefix:  appendNameKey(nil, t.keyspace, ""),
+		stored:  t.keyspace&^reservedKeyspaceBit <= c.saved.lastKeyspace,
 		changed: changedNames(c, func(s *changeSet) *btree.Map[string, struct{}] { return s.names[t.keyspace] }),
 		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
 			var s nameState
@@ -99,6 +101,7 @@ func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 func (c *cache) itemSource(set setKey) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
+		stored:  set.set <= c.saved.lastSetID,
 		changed: changedNames(c, func(s *changeSet) *btree.Map[string, bool] { return s.items[set] }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
 			has, changed := c.changedItem(set, item)
@@ -110,6 +113,7 @@ func (c *cache) itemSource(set setKey) *listSource {
 func (c *cache) tenantSource() *listSource {
 	return &listSource{
 		prefix:  []byte{PrefixTenant},
+		stored:  true,
 		changed: changedNames(c, func(s *changeSet) *btree.Map[string, *tenant] { return &s.tenants }),
 		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
 			t := c.tenants[name]
@@ -148,11 +152,11 @@ const maxPageScan = 4 * limit.ListPage
 
 // buildPage merges the stored keys with the changes in memory. The page is incomplete if it requests data from
 // ld. The ledger's lock must be held.
-func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (store.ListPage, error) {
+func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (page store.ListPage, err error) {
 	from := max(req.Prefix, successor(req.After))
 	r := KeyRange{slices.Concat(source.prefix, []byte(from)), prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix)))}
 	if bytes.Compare(r.Start, r.End) >= 0 {
-		return store.ListPage{}, nil
+		return page, nil
 	}
 	b := pageBuilder{req: req, source: source, changed: source.changed, page: store.ListPage{Now: now}}
 	for i, it := range b.changed {
@@ -160,38 +164,24 @@ func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64
 			b.changed[i] = nil
 		}
 	}
-	next, err := ld.scan(r, func(key, value []byte) error {
-		name := string(key[len(source.prefix):])
-		if err := b.addChanged(&name); err != nil {
-			return err
+	var next []byte
+	if source.stored {
+		if next, err = ld.scan(r, b.addStored); err != nil || b.page.More {
+			return b.page, err
 		}
-		if value == nil {
-			value = []byte{} // nil means that the name is not stored
-		}
-		return b.add(name, value)
-	})
-	if err != nil || b.page.More {
+	}
+	if err := b.addChanged(next); err != nil && !errors.Is(err, errStopScan) {
 		return b.page, err
 	}
-
-	// The stored keys before end have been added. A nil end is the end of the list.
-	var end *string
-	if next != nil {
-		name := string(next[len(source.prefix):])
-		end = &name
-	}
-	if err := b.addChanged(end); err != nil && !errors.Is(err, errStopScan) {
-		return b.page, err
-	}
-	if b.page.More || end == nil {
+	if b.page.More || next == nil {
 		return b.page, nil
 	}
 	if len(ld.parts) >= maxParts {
 		// The storage may have skipped many deleted keys, and then resumes after the last of them.
-		if skipped, ok := strings.CutSuffix(*end, "\x00"); ok {
-			b.last = max(b.last, skipped)
+		if skipped, ok := bytes.CutSuffix(next[len(source.prefix):], []byte{0}); ok {
+			b.last = max(b.last, string(skipped))
 		}
-		if b.last > req.After {
+		if b.last > req.After { // otherwise the next page would start at the same key
 			b.page.More, b.page.After = true, b.last
 			return b.page, nil
 		}
@@ -210,8 +200,20 @@ type pageBuilder struct {
 	last    string // the last name scanned
 }
 
-// addChanged adds the changed names before end, or all of them if end is nil. They are not stored.
-func (b *pageBuilder) addChanged(end *string) error {
+// addStored adds a stored pair, after the changed names that precede it.
+func (b *pageBuilder) addStored(key, value []byte) error {
+	if err := b.addChanged(key); err != nil {
+		return err
+	}
+	if value == nil {
+		value = []byte{} // nil means that the name is not stored
+	}
+	return b.add(string(key[len(b.source.prefix):]), value)
+}
+
+// addChanged adds the changed names whose keys precede end, or all of them if end is nil. The stored pairs before
+// end must have been added.
+func (b *pageBuilder) addChanged(end []byte) error {
 	for {
 		name, found := "", false
 		for _, it := range b.changed {
@@ -219,7 +221,7 @@ func (b *pageBuilder) addChanged(end *string) error {
 				name, found = it.Key(), true
 			}
 		}
-		if !found || end != nil && name >= *end || !strings.HasPrefix(name, b.req.Prefix) {
+		if !found || end != nil && name >= string(end[len(b.source.prefix):]) || !strings.HasPrefix(name, b.req.Prefix) {
 			return nil
 		}
 		if err := b.add(name, nil); err != nil {

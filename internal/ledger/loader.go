@@ -60,6 +60,13 @@ type rangePart struct {
 // lock. Each attempt finds all keys that were fetched so far in the cache.
 func (l *Ledger) load(ctx context.Context, attempt func(ld *loader) error) error {
 	var ld loader
+	defer func() {
+		if len(ld.fetched) > 0 {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.evict()
+		}
+	}()
 	return l.withStorage(func() {}, func() error {
 		defer ld.close()
 		for {
@@ -81,9 +88,6 @@ func (l *Ledger) runAttempt(ld *loader, attempt func(ld *loader) error) (done bo
 	}
 	if err == nil {
 		err = attempt(ld)
-	}
-	if len(ld.fetched) > 0 {
-		l.evict()
 	}
 	return err != nil || len(ld.missing.keys) == 0 && ld.nextPart == nil, err
 }
@@ -278,7 +282,7 @@ func (c *cache) hasName(t *tenant, name string, hash uint64, missing *missingKey
 	return nil, false
 }
 
-// hasID covers op's request ID, if it has one. It requires both keys of an opaque key, even if the first is in
+// hasID covers op's request ID, if it has one. It requires both keys of an opaque key, even if one of them is in
 // use, because the ID generation may advance before op is applied.
 func (c *cache) hasID(op *quipu.Op, hash uint64, t *tenant, missing *missingKeys) bool {
 	if op.Options == nil {

@@ -9,7 +9,6 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu"
@@ -24,7 +23,9 @@ type modelHarness struct {
 	rng    *rand.Rand
 	fs     *vfs.MemFS
 	opts   DiskOptions
-	ledger *DiskLedger
+	ledger *Ledger
+	disk   *DiskLedger // nil if memory is set
+	memory *memStorage
 	model  *model.Model
 
 	index       uint64
@@ -44,8 +45,17 @@ func newModelHarness(t testing.TB, seed uint64) *modelHarness {
 
 // newModelHarnessWithRand returns a harness that draws its random choices from rng.
 func newModelHarnessWithRand(t testing.TB, rng *rand.Rand) *modelHarness {
+	return newHarnessOn(t, rng, nil)
+}
+
+// newMemoryHarness returns a harness whose ledger uses a memStorage instead of Pebble.
+func newMemoryHarness(t testing.TB, rng *rand.Rand) *modelHarness {
+	return newHarnessOn(t, rng, newMemStorage(t))
+}
+
+func newHarnessOn(t testing.TB, rng *rand.Rand, memory *memStorage) *modelHarness {
 	h := &modelHarness{
-		t: t, rng: rng, fs: vfs.NewCrashableMem(), now: 1_700_000_000_000,
+		memory: memory, t: t, rng: rng, fs: vfs.NewCrashableMem(), now: 1_700_000_000_000,
 		model: model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000}),
 	}
 	h.generator = &storetest.Generator{
@@ -65,12 +75,36 @@ func (h *modelHarness) logTime() int64 { return h.now - h.rewind }
 
 func (h *modelHarness) open() {
 	h.t.Helper()
-	l, err := Open(h.opts)
-	if err != nil {
+	if h.memory != nil {
+		h.ledger = h.memory.open(h.opts.Options)
+	} else {
+		l, err := Open(h.opts)
+		if err != nil {
+			h.t.Fatal(err)
+		}
+		h.disk, h.ledger = l, l.Ledger
+	}
+	h.ledger.cache.maxIdleTenants = 0
+}
+
+func (h *modelHarness) close() {
+	h.t.Helper()
+	if h.disk == nil {
+		h.ledger.Close()
+	} else if err := h.disk.Close(); err != nil {
 		h.t.Fatal(err)
 	}
-	l.cache.maxIdleTenants = 0
-	h.ledger = l
+}
+
+func (h *modelHarness) checkpoint() {
+	h.t.Helper()
+	checkpoint := h.ledger.Checkpoint
+	if h.disk != nil {
+		checkpoint = h.disk.Checkpoint
+	}
+	if _, _, err := checkpoint(context.Background()); err != nil {
+		h.t.Fatal(err)
+	}
 }
 
 // apply encodes e, appends it to the log, and applies the decoded entry to the ledger. The caller
@@ -103,14 +137,12 @@ func (h *modelHarness) beginIncarnation() {
 // reopen closes the ledger and replays the log after its last checkpoint.
 func (h *modelHarness) reopen() {
 	h.t.Helper()
-	if err := h.ledger.Close(); err != nil {
-		h.t.Fatal(err)
-	}
+	h.close()
 	h.open()
 	replay(h.t, h.ledger, h.log)
 }
 
-func replay(t testing.TB, l *DiskLedger, log [][]byte) {
+func replay(t testing.TB, l *Ledger, log [][]byte) {
 	t.Helper()
 	from, _ := l.Applied()
 	for i := from; i < uint64(len(log)); i++ {
@@ -138,11 +170,22 @@ func (h *modelHarness) randomBatch() (a, b *store.Batch) {
 // batches have a repeated or skipped sequence number, or an unknown incarnation.
 func (h *modelHarness) applyRandomBatch(step int) {
 	h.t.Helper()
+	h.advanceClock()
+	ledgerBatch, modelBatch := h.randomBatch()
+	h.applyBatch(step, ledgerBatch, modelBatch)
+}
+
+// advanceClock advances the timestamp by a random amount, which is sometimes more than the retention.
+func (h *modelHarness) advanceClock() {
 	h.now += int64(h.rng.IntN(400))
 	if h.rng.IntN(60) == 0 {
 		h.now += int64(h.rng.IntN(testRetentionMs * 2))
 	}
-	ledgerBatch, modelBatch := h.randomBatch()
+}
+
+// applyBatch is like applyRandomBatch, but takes the two copies of the batch.
+func (h *modelHarness) applyBatch(step int, ledgerBatch, modelBatch *store.Batch) {
+	h.t.Helper()
 	sequence := h.sequence + 1
 	switch h.rng.IntN(30) {
 	case 0:
@@ -194,7 +237,7 @@ func formatRecord(b *store.Batch, j int) string {
 }
 
 // compare checks that all readable state of l matches the model.
-func (h *modelHarness) compare(l *DiskLedger) {
+func (h *modelHarness) compare(l *Ledger) {
 	h.t.Helper()
 	ctx := context.Background()
 	for _, tenant := range storetest.Tenants {
@@ -234,7 +277,7 @@ func (h *modelHarness) compare(l *DiskLedger) {
 	h.compareUsedIDs(ctx, l)
 }
 
-func (h *modelHarness) compareUsedIDs(ctx context.Context, l *DiskLedger) {
+func (h *modelHarness) compareUsedIDs(ctx context.Context, l *Ledger) {
 	h.t.Helper()
 	got, want := make(map[store.UsedID]bool), make(map[store.UsedID]bool)
 	for cursor := ""; ; {
@@ -260,7 +303,7 @@ func (h *modelHarness) compareUsedIDs(ctx context.Context, l *DiskLedger) {
 	}
 }
 
-func (h *modelHarness) compareList(l *DiskLedger, req store.ListRequest) {
+func (h *modelHarness) compareList(l *Ledger, req store.ListRequest) {
 	h.t.Helper()
 	for {
 		got, err := l.List(context.Background(), req)
@@ -288,20 +331,19 @@ func TestAgainstModel(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			h := newModelHarness(t, seed)
-			ctx := context.Background()
 			for i := range 400 {
 				h.randomStep(i)
 				h.checkFullyCached()
 			}
 			h.compare(h.ledger)
-			h.ledger.Checkpoint(ctx)
+			h.checkpoint()
 			_, sum := h.ledger.Checksum()
 			h.reopen()
 			if _, got := h.ledger.Checksum(); got != sum {
 				t.Fatalf("after reopening: got checksum %x, want %x", got, sum)
 			}
 			h.compare(h.ledger)
-			h.ledger.Close()
+			h.close()
 			if _, err := Verify("state", h.fs); err != nil {
 				t.Fatal(err)
 			}
@@ -310,11 +352,11 @@ func TestAgainstModel(t *testing.T) {
 }
 
 // checkFullyCached checks that isFullyCached is true only for tenants that have no uncached name in
-// Pebble.
+// the storage.
 func (h *modelHarness) checkFullyCached() {
 	h.t.Helper()
 	l := h.ledger
-	inMemory := make(map[string]bool) // by Pebble key
+	inMemory := make(map[string]bool) // by key
 	for index := range l.cache.names.entries.next {
 		if e := l.cache.names.entry(index); e.flags&entryLive != 0 {
 			inMemory[string(appendNameKey(nil, l.cache.names.keyspace(e), l.cache.names.name(e)))] = true
@@ -324,18 +366,14 @@ func (h *modelHarness) checkFullyCached() {
 		if l.meta.isDropped(t) || !l.cache.isFullyCached(t) {
 			continue
 		}
-		it, err := l.disk.db.NewIter(&pebble.IterOptions{
-			LowerBound: numberKey(PrefixName, t.keyspace), UpperBound: numberKeyEnd(PrefixName, t.keyspace),
+		names := KeyRange{numberKey(PrefixName, t.keyspace), numberKeyEnd(PrefixName, t.keyspace)}
+		err := scanAll(context.Background(), l.storage, names, func(key, _ []byte) error {
+			if !inMemory[string(key)] {
+				h.t.Errorf("tenant %q is reported as fully cached, but %q is not cached", name, key[nameKeyOffset:])
+			}
+			return nil
 		})
 		if err != nil {
-			h.t.Fatal(err)
-		}
-		for ok := it.First(); ok; ok = it.Next() {
-			if !inMemory[string(it.Key())] {
-				h.t.Errorf("tenant %q is reported as fully cached, but %q is not cached", name, it.Key()[nameKeyOffset:])
-			}
-		}
-		if err := it.Close(); err != nil {
 			h.t.Fatal(err)
 		}
 	}
@@ -348,9 +386,7 @@ func (h *modelHarness) randomStep(i int) {
 	h.applyRandomBatch(i)
 	switch h.rng.IntN(25) {
 	case 0:
-		if _, _, err := h.ledger.Checkpoint(ctx); err != nil {
-			h.t.Fatal(err)
-		}
+		h.checkpoint()
 	case 1:
 		h.reopen()
 	case 2:
@@ -369,9 +405,7 @@ func (h *modelHarness) randomStep(i int) {
 	case 5:
 		h.compare(h.ledger)
 	case 6:
-		retention := []int64{testRetentionMs / 20, testRetentionMs, 3 * testRetentionMs}[h.rng.IntN(3)]
-		h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: retention, MaxClockSkewMs: 5_000}})
-		h.model.SetSettings(h.now, model.Settings{RetentionMs: retention, MaxClockSkewMs: 5_000})
+		h.changeRetention()
 	case 7:
 		// Half of the rewinds undo a jump, which uncovers request IDs that were just forgotten.
 		delta := int64(h.rng.IntN(4 * testRetentionMs))
@@ -383,8 +417,14 @@ func (h *modelHarness) randomStep(i int) {
 		h.apply(&Entry{Type: EntryRewind, Rewind: h.rewind})
 		h.model.Rewind(h.now, h.rewind)
 	case 8:
-		reclaimAll(h.t, h.ledger, true /* exhaustive */)
+		reclaimAll(h.t, h.disk, true /* exhaustive */)
 	}
+}
+
+func (h *modelHarness) changeRetention() {
+	retention := []int64{testRetentionMs / 20, testRetentionMs, 3 * testRetentionMs}[h.rng.IntN(3)]
+	h.apply(&Entry{Type: EntrySettings, Settings: Settings{RetentionMs: retention, MaxClockSkewMs: 5_000}})
+	h.model.SetSettings(h.now, model.Settings{RetentionMs: retention, MaxClockSkewMs: 5_000})
 }
 
 // fuzzSource is a rand.Source that consumes one byte of fuzzer input per value. It switches to a
@@ -407,6 +447,13 @@ func (c *fuzzSource) Uint64() uint64 {
 
 // FuzzAgainstModel is like TestAgainstModel, but the fuzzer makes the random choices.
 func FuzzAgainstModel(f *testing.F) {
+	fuzzHarness(f, newModelHarnessWithRand, (*modelHarness).randomStep)
+}
+
+// FuzzLoadBatches is like TestLoadBatchesAgainstModel, but the fuzzer makes the random choices.
+func FuzzLoadBatches(f *testing.F) { fuzzHarness(f, newMemoryHarness, (*modelHarness).randomCommit) }
+
+func fuzzHarness(f *testing.F, newHarness func(testing.TB, *rand.Rand) *modelHarness, step func(*modelHarness, int)) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 8 {
 		seed := make([]byte, 1<<10)
@@ -418,10 +465,10 @@ func FuzzAgainstModel(f *testing.F) {
 	const maxInputBytes = 4 << 10 // so that one run takes milliseconds
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c := &fuzzSource{data: data[:min(len(data), maxInputBytes)], fallback: rand.NewPCG(1, 2)}
-		h := newModelHarnessWithRand(t, rand.New(c))
-		defer func() { h.ledger.Close() }()
+		h := newHarness(t, rand.New(c))
+		defer h.close()
 		for i := 0; len(c.data) > 0; i++ {
-			h.randomStep(i)
+			step(h, i)
 		}
 		h.compare(h.ledger)
 	})
@@ -451,7 +498,7 @@ func (h *modelHarness) sweep() {
 			b.Add(&ops[i], hash, false /* coalesce */)
 		}
 		h.sequence++
-		h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a})
+		h.withLoaded(a, func() { h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: h.sequence, Batch: a}) })
 		h.model.Apply(h.now, h.incarnation, h.sequence, b)
 	}
 }

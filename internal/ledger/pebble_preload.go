@@ -29,6 +29,7 @@ type uncachedName struct {
 // parallel and in key order, whereas Apply would read them one by one in log order. Apply reads any
 // names that Preload misses. No other method may run concurrently with Preload.
 func (l *DiskLedger) Preload(entries [][]byte) error {
+	defer l.pin()() // the listed names point to tenants that eviction could remove
 	shards := split(entries, runtime.GOMAXPROCS(0))
 	names := make([][]uncachedName, len(shards))
 	missingTenants := make([]map[string]bool, len(shards))
@@ -43,14 +44,9 @@ func (l *DiskLedger) Preload(entries [][]byte) error {
 	var tenants []quipu.Op
 	for _, missing := range missingTenants {
 		for _, name := range slices.Sorted(maps.Keys(missing)) {
-			tenants = append(tenants, quipu.Op{Kind: quipu.KindStat, Tenant: name})
+			tenants = append(tenants, quipu.Op{Kind: quipu.KindStat, Tenant: name}) // no name, so only the tenant is loaded
 		}
 	}
-	l.cache.pins++ // the listed names point to tenants that eviction could remove
-	defer func() {
-		l.cache.pins--
-		l.evict()
-	}()
 	cachedTenants := len(l.cache.tenants)
 	if err := l.Load(context.Background(), tenants); err != nil {
 		return err

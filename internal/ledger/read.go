@@ -85,15 +85,7 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
 func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (release func(), err error) {
-	l.mu.Lock()
-	l.cache.pins++
-	l.mu.Unlock()
-	release = sync.OnceFunc(func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.cache.pins--
-		l.evict()
-	})
+	release = l.pin()
 	err = l.load(ctx, func(ld *loader) error {
 		for _, b := range batches {
 			l.cache.hasBatch(b, &ld.missing)
@@ -105,6 +97,19 @@ func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (relea
 		return nil, err
 	}
 	return release, nil
+}
+
+// pin suspends eviction until release is called.
+func (l *Ledger) pin() (release func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.cache.pins++
+	return sync.OnceFunc(func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.cache.pins--
+		l.evict()
+	})
 }
 
 // TryRead executes read-only operations at a single point in time. It returns false if that would

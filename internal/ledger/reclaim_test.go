@@ -334,10 +334,8 @@ func TestExportAgainstModel(t *testing.T) {
 		for i := range 60 {
 			h.randomStep(i)
 		}
-		if _, _, err := h.ledger.Checkpoint(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		fs := exportAndImport(t, h.ledger)
+		h.checkpoint()
+		fs := exportAndImport(t, h.disk)
 		if r, _ := Verify("state", fs); r.RequestIDs != int64(len(h.model.UsedIDs("", math.MaxInt).IDs)) {
 			t.Errorf("seed %d: got %d request IDs, want only those that the model retains", seed, r.RequestIDs)
 		}
@@ -349,9 +347,9 @@ func TestExportAgainstModel(t *testing.T) {
 		if expired := h.model.Expired(h.now, 1000); len(expired) > 0 {
 			h.model.Apply(h.now, h.incarnation, h.sequence+1, batchOf(expired...))
 		}
-		h.compare(imported)
+		h.compare(imported.Ledger)
 		imported.Close()
-		h.ledger.Close()
+		h.close()
 	}
 }
 

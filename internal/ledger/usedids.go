@@ -3,6 +3,7 @@ package ledger
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/quipudb/quipu"
@@ -179,11 +180,11 @@ func decodeIDKey(key []byte) (id quipu.RequestID, generation, tenant uint64, nam
 
 // resolveTenantNames sets each value in names to the name of the tenant with that ID.
 func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string) error {
-	remaining := len(names)
-	resolve := func(number uint64, name string) {
-		if known, wanted := names[number]; wanted && known == "" {
-			names[number] = name
-			remaining--
+	unresolved := maps.Clone(names)
+	resolve := func(id uint64, name string) {
+		if _, ok := unresolved[id]; ok {
+			names[id] = name
+			delete(unresolved, id)
 		}
 	}
 	return l.withStorage(func() {
@@ -191,15 +192,18 @@ func (l *Ledger) resolveTenantNames(ctx context.Context, names map[uint64]string
 			resolve(t.id, name)
 		}
 	}, func() error {
-		if remaining == 0 {
+		if len(unresolved) == 0 {
 			return nil
 		}
 		return scanAll(ctx, l.storage, family(PrefixTenant), func(key, value []byte) error {
 			t, err := decodeTenantValue(value)
-			if resolve(t.id, string(key[1:])); err == nil && remaining == 0 {
+			if err != nil {
+				return err
+			}
+			if resolve(t.id, string(key[1:])); len(unresolved) == 0 {
 				return errStopScan
 			}
-			return err
+			return nil
 		})
 	})
 }

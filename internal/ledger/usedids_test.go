@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/quipudb/quipu"
 )
 
 // TestUsedIDsDuringApply checks that UsedIDs lists at least as many request IDs as existed before its
@@ -46,4 +48,19 @@ func TestUsedIDsDuringApply(t *testing.T) {
 	}
 	done.Store(true)
 	wg.Wait()
+}
+
+// TestUsedIDsOfDropAll checks that the tenant "", which holds the request IDs of dropAll, does not end the search
+// for the names of the other tenants.
+func TestUsedIDsOfDropAll(t *testing.T) {
+	tl := newTestLedger(t, DiskOptions{})
+	withID := quipu.Options{ID: quipu.RequestID{Key: "key"}}
+	dropAll := quipu.Op{Kind: quipu.KindDropAll, Options: &withID}
+	tl.exec(dropAll, op(quipu.KindAdd, "x", 1, withID))
+	tl.checkpointAndReopen()
+	tl.load(dropAll)
+	page, err := tl.UsedIDs(t.Context(), "", 10)
+	if err != nil || len(page.IDs) != 2 || page.IDs[1].Tenant != quipu.DefaultTenant {
+		t.Errorf("got %+v (error %v), want two IDs, the second of tenant %q", page.IDs, err, quipu.DefaultTenant)
+	}
 }

@@ -98,6 +98,12 @@ func (m *Model) Begin(timestamp int64, node string, id [16]byte) {
 	m.incarnations[id] = &incarnation{node: node, results: make(map[uint64][]store.RecordResult)}
 }
 
+// Forget deletes an incarnation, so that all of its batches are fenced.
+func (m *Model) Forget(id [16]byte) {
+	delete(m.incarnations, id)
+	maps.DeleteFunc(m.current, func(_ string, latest [16]byte) bool { return latest == id })
+}
+
 // SetSettings changes the settings and advances log time.
 func (m *Model) SetSettings(timestamp int64, s Settings) {
 	m.settings = s
