@@ -389,10 +389,12 @@ const (
 	evictScanPerInsert = 4
 )
 
-// cache.lookups is cleared when it exceeds one part in lookupShare of the cache's limit, and minLookupBytes.
+// cache.lookups is cleared when it exceeds one part in lookupShare of the cache's limit. That threshold is kept
+// between minLookupBytes and maxLookupBytes.
 const (
 	lookupShare    = 16
 	minLookupBytes = 64 << 10
+	maxLookupBytes = 16 << 20
 )
 
 // evict shrinks the name cache toward its limit and evicts tenants that have no cached names. The scan
@@ -402,7 +404,7 @@ func (c *cache) evict() {
 	if c.pins > 0 {
 		return
 	}
-	if c.lookupBytes > max(c.maxBytes/lookupShare, minLookupBytes) {
+	if c.lookupBytes > min(max(c.maxBytes/lookupShare, minLookupBytes), maxLookupBytes) {
 		c.clearLookups()
 	}
 	newNames := max(c.names.count-c.afterEviction.names, 0)

@@ -46,8 +46,8 @@
 // # Locking
 //
 // One mutex guards the in-memory state. Apply holds it for a whole log entry, and Checkpoint for short
-// periods. Reads release it while they wait for the storage (see loader). Only Apply waits for the storage
-// under the lock, and only for data that was not loaded in advance.
+// periods. Reads release it while they fetch (see loader). Only Apply fetches under the lock, and only data
+// that was not loaded in advance.
 package ledger
 
 import (
