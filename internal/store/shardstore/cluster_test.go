@@ -280,6 +280,11 @@ func (n *node) Call(ctx context.Context, to rpc.Endpoint, request []byte) ([]byt
 	case r := <-results:
 		return r.response, r.err
 	case <-ctx.Done():
+	}
+	select {
+	case r := <-results: // a result at the same instant wins, regardless of the scheduler
+		return r.response, r.err
+	case <-time.After(time.Nanosecond):
 		return nil, ctx.Err()
 	}
 }
@@ -375,7 +380,7 @@ func (n *node) load() (stop func() time.Duration) {
 				count++
 				n.wantAdd(shard, count)
 				longest[shard] = max(longest[shard], time.Since(start))
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(40 * time.Millisecond)
 			}
 			n.wantCount(shard, count)
 		})

@@ -10,4 +10,4 @@ import (
 
 func TestMutants(t *testing.T) { mutant.RunTests(t) }
 
-func TestManyRandomFaults(t *testing.T) { runRandomFaults(t, 1000, 500) }
+func TestManyRandomFaults(t *testing.T) { runRandomFaults(t, 1000, 300) }

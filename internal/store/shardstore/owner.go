@@ -42,6 +42,7 @@ type owner struct {
 	store    *Store
 	index    int
 	route    *route
+	table    fenceRecorder
 	logger   *slog.Logger
 	wakeups  chan struct{}
 	requests chan reconcileRequest
@@ -75,7 +76,7 @@ type reconcileRequest struct {
 
 func newOwner(s *Store, index int) *owner {
 	o := &owner{
-		store: s, index: index, logger: s.cfg.Logger.With("shard", index),
+		store: s, index: index, table: fenceRecorder{Table: s.table}, logger: s.cfg.Logger.With("shard", index),
 		wakeups: make(chan struct{}, 1), requests: make(chan reconcileRequest),
 	}
 	o.route = newRoute(s.table, index, o.wake)
@@ -208,32 +209,40 @@ func (o *owner) isOrphanDue(v *view, h *head) bool {
 	return rounds >= settleRounds
 }
 
-func (o *owner) acquire(ctx context.Context, v *view, epoch uint64) {
+// open takes over the head that has the given epoch.
+func (o *owner) open(ctx context.Context, v *view, epoch uint64) (*shard.Shard, error) {
 	cfg, shards := &o.store.cfg, int64(len(v.preferred))
-	self, _ := json.Marshal(o.store.self) // cannot fail for this type
 	// A takeover that has much to replay may need longer than the first timeout.
 	ctx, cancel := context.WithTimeout(ctx, backoff(cfg.Deadline, 16*cfg.Deadline, o.failures))
 	defer cancel()
-	o.acquiring.Store(true)
-	defer o.acquiring.Store(false)
-	start := time.Now()
-	sh, err := shard.Acquire(ctx, shard.Config{
-		Table: o.store.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
+	if err := o.table.check(ctx, o.index); err != nil {
+		return nil, err
+	}
+	self, _ := json.Marshal(o.store.self) // cannot fail for this type
+	return shard.Acquire(ctx, shard.Config{
+		Table: &o.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
 		RequestIDRetention: cfg.RequestIDRetention, MaxClockSkew: cfg.MaxClockSkew,
 		CacheBytes: cfg.CacheBytes / shards, OverlayBytes: cfg.OverlayBytes / shards, Grace: cfg.Grace, Logger: cfg.Logger,
 	}, epoch)
+}
+
+func (o *owner) acquire(ctx context.Context, v *view, epoch uint64) {
+	o.acquiring.Store(true)
+	defer o.acquiring.Store(false)
+	start := time.Now()
+	sh, err := o.open(ctx, v, epoch)
 	if err == nil {
 		o.acquiredAt, o.ledgerVersion, o.orphan = time.Now(), v.ledgerVersion, orphan{}
 		o.takeovers.Add(1)
 		o.running.Store(sh)
 		o.logger.Info("acquired shard", "epoch", sh.Epoch(), "duration", time.Since(start).Round(time.Millisecond))
-		o.store.balanceCaches()
+		o.store.caches.balance(o.store.owners)
 	}
 	// The new head redirects the requests that wait for the previous owner.
-	refreshed := o.route.refresh(o.store.ctx) == nil
+	refreshed := o.route.refresh(ctx) == nil
 	h := o.route.head.Load()
 	lostRace := refreshed && h.epoch > epoch && h.owner != o.store.self
-	if err != nil && !lostRace && o.store.ctx.Err() == nil {
+	if err != nil && !lostRace && ctx.Err() == nil {
 		o.recordFailure(err)
 	}
 }
@@ -276,8 +285,9 @@ func (o *owner) handOverIfDue(ctx context.Context, v *view, sh *shard.Shard) {
 	case preferred != self && preferred.ID != 0 && v.round >= v.stableSince+settleRounds:
 		successor = o.findSuccessor(ctx, opOffer, []rpc.Endpoint{preferred})
 	}
-	// A shard raises its ledger version only when it is acquired.
-	if successor.ID == 0 && o.store.mayOwn() && v.ledgerVersion <= o.ledgerVersion {
+	// A shard raises its ledger version, and frees the memory of a cache that has shrunk, only when it is reacquired.
+	reacquire := v.ledgerVersion > o.ledgerVersion || o.store.caches.shouldReacquire(sh)
+	if successor.ID == 0 && o.store.mayOwn() && !reacquire {
 		return
 	}
 

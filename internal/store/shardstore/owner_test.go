@@ -103,7 +103,6 @@ func TestPausedOwnerReturns(t *testing.T) {
 	})
 }
 
-// TestHungOwnerIsAbandoned checks that a sender does not wait for its attempt to time out.
 func TestHungOwnerIsAbandoned(t *testing.T) {
 	runCluster(t, func(c *cluster) {
 		c.configure = func(cfg *Config) { cfg.FailureTimeout, cfg.Deadline = 4*time.Second, time.Minute }
@@ -111,7 +110,7 @@ func TestHungOwnerIsAbandoned(t *testing.T) {
 		time.Sleep(2 * settleTime)
 		c.wantShares(a, b)
 		b.pause()
-		c.wantWithin(5*time.Second, func() { a.wantAdds(1) }) // attempts time out after 1, 3 and 7 seconds
+		c.wantWithin(5*time.Second, func() { a.wantAdds(1) })
 	})
 }
 
@@ -404,20 +403,29 @@ func TestUnclaimedHead(t *testing.T) {
 }
 
 func TestLostWrites(t *testing.T) {
-	runCluster(t, func(c *cluster) {
-		a := c.start("a")
-		a.wantAdds(1)
-		old := must(c.db.Connect(nil).ReadHead(c.Context(), 0))
-		a.wantAdds(2)
-		c.db.SetHead(0, old)
-		a.wantAddFails(0, quipu.CodeUnknown)
-		c.wantNoTakeovers(func() { time.Sleep(time.Minute) })
-		a.wantAddFails(0, quipu.CodeUnavailable)
-		a.wantAdd(1, 3)
-		if !a.Stats().Shards[0].LostWrites {
-			c.Error("Stats does not report the lost writes")
-		}
-	})
+	// The shard survives only a short outage.
+	for outage, code := range map[time.Duration]quipu.Code{0: quipu.CodeUnknown, 2 * time.Minute: quipu.CodeUnavailable} {
+		runCluster(t, func(c *cluster) {
+			a := c.start("a")
+			a.wantAdds(1)
+			old := must(c.db.Connect(nil).ReadHead(c.Context(), 0))
+			a.wantAdds(2)
+			c.db.SetHead(0, old)
+			if outage > 0 {
+				a.database.set(failAll)
+				time.Sleep(outage)
+				a.database.set(nil)
+				time.Sleep(settleTime)
+			}
+			a.wantAddFails(0, code)
+			c.wantNoTakeovers(func() { time.Sleep(20 * time.Second) })
+			a.wantAddFails(0, quipu.CodeUnavailable)
+			a.wantAdd(1, 3)
+			if !a.Stats().Shards[0].LostWrites {
+				c.Error("Stats does not report the lost writes")
+			}
+		})
+	}
 }
 
 func TestWrongClock(t *testing.T) {
@@ -567,6 +575,37 @@ func TestAssignIsEven(t *testing.T) {
 		}
 		previous = preferred
 	}
+}
+
+// TestCachesShareBudget fills the caches of two shards, one after the other.
+func TestCachesShareBudget(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		const budget = 120 << 10
+		c.configure = func(cfg *Config) { cfg.CacheBytes = budget }
+		a := c.start("a")
+		fill := func(shard int) (used int64) {
+			ops := make([]quipu.Op, 300)
+			for round := range 12 {
+				for i := range ops {
+					ops[i] = quipu.Op{Kind: quipu.KindAdd, Tenant: a.tenantOf(shard), Name: fmt.Sprint(round, "/", i), Value: 1}
+				}
+				must(0, new(a.submit(ops...)).Err())
+				time.Sleep(500 * time.Millisecond)
+			}
+			return a.Stats().Shards[shard].Ledger.CacheBytes
+		}
+		if used := fill(0); used < budget*3/4 || used > budget {
+			c.Errorf("the only busy shard caches %d bytes, want most of %d", used, budget)
+		}
+		for shard := 1; shard < 4; shard++ {
+			if used := fill(shard); used < budget/int64(shard+3) {
+				c.Errorf("busy shard %d caches %d bytes, want its share of %d", shard, used, budget)
+			}
+		}
+		if epochs := c.epochs(); epochs[0] != 2 || slices.Max(epochs) != 2 || epochs[3] != 1 {
+			c.Errorf("epochs = %v, want the first shard to be reacquired once, to free its memory", epochs)
+		}
+	})
 }
 
 func TestDivideCache(t *testing.T) {

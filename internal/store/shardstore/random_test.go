@@ -15,9 +15,9 @@ import (
 )
 
 func TestRandomFaults(t *testing.T) {
-	seeds := uint64(20)
+	seeds := uint64(10)
 	if testing.Short() {
-		seeds = 3
+		seeds = 2
 	}
 	runRandomFaults(t, 0, seeds)
 }

@@ -19,8 +19,8 @@ import (
 
 const (
 	minRetryDelay, maxRetryDelay = 2 * time.Millisecond, 100 * time.Millisecond
-	// firstAttemptTimeout is the time after which a request to another node is presumed lost. It doubles each time.
-	firstAttemptTimeout = time.Second
+	// firstResendDelay is the time after which a request to another node may have been lost. It doubles each time.
+	firstResendDelay = time.Second
 )
 
 // sender implements store.Store for one shard, whichever node owns it. Every read is linearizable.
@@ -108,20 +108,16 @@ func (s *sender) begin(ctx context.Context) bool {
 // call sends a request to the shard's current owner, and repeats that until it gets a response, ctx is done or the
 // store is unavailable. After an error, mayBeApplied reports whether any attempt may have had or still have an effect.
 func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeApplied bool, err error) {
-	delay, timeout := minRetryDelay, firstAttemptTimeout
-	for {
+	for delay := minRetryDelay; ; {
 		if err := cmp.Or(s.store.available(), ctx.Err()); err != nil {
 			return nil, mayBeApplied, err
 		}
-		h, start := s.owner.route.head.Load(), time.Now()
-		body, err = parseResponse(s.attempt(ctx, h, timeout, request))
+		h := s.owner.route.head.Load()
+		body, err = s.attempt(ctx, h, request)
 		if err == nil || isRejection(err) {
 			return body, mayBeApplied, err
 		}
 		mayBeApplied = mayBeApplied || !hadNoEffect(err)
-		if time.Since(start) >= timeout {
-			timeout *= 2
-		}
 
 		s.owner.route.refresh(ctx) // on failure, try the same owner again
 		select {
@@ -135,19 +131,42 @@ func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeAp
 	}
 }
 
-// attempt sends a request once. It stops waiting for another node when the head changes.
-func (s *sender) attempt(ctx context.Context, h *head, timeout time.Duration, request []byte) ([]byte, error) {
+// attempt sends a request to one owner, and returns the result of parseResponse.
+func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, error) {
 	switch {
 	case s.owner.running.Load() != nil, h.owner == s.store.self:
-		return s.store.server.handle(ctx, request), nil
+		return parseResponse(s.store.server.handle(ctx, request), nil)
 	case h.owner.ID == 0:
 		return nil, fmt.Errorf("%w: the shard has no owner", peer.ErrNotSent)
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(h.current, cancel)()
-	s.store.forwarded.Add(1)
-	return s.store.cfg.Transport.Call(ctx, h.owner, request)
+	defer context.AfterFunc(h.current, cancel)() // stop waiting for a hung owner when the head changes
+
+	// A lost request looks like a slow one. Send further copies, but keep waiting for the earlier ones too.
+	type result struct {
+		body []byte
+		err  error
+	}
+	results := make(chan result)
+	for copies := 1; ; copies++ {
+		s.store.forwarded.Add(1)
+		go func() {
+			body, err := parseResponse(s.store.cfg.Transport.Call(ctx, h.owner, request))
+			results <- result{body, err}
+		}()
+		select {
+		case <-time.After(backoff(firstResendDelay, time.Minute, copies-1)):
+		case r := <-results:
+			cancel()
+			for range copies - 1 {
+				if other := <-results; other.err == nil || r.err != nil && hadNoEffect(r.err) {
+					r = other
+				}
+			}
+			return r.body, r.err
+		}
+	}
 }
 
 // query is like call for a request that changes nothing. Its errors are of type *quipu.Error.

@@ -19,8 +19,12 @@ import (
 	"github.com/quipudb/quipu/internal/store/shardstore/shard"
 	"github.com/quipudb/quipu/internal/store/shardstore/table"
 	"github.com/quipudb/quipu/internal/store/shardstore/table/tabletest"
+	"github.com/quipudb/quipu/internal/testutil/mutant"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
+
+// TestMutantsApply checks that every mutant still matches the source.
+func TestMutantsApply(t *testing.T) { mutant.CheckApply(t) }
 
 // runForwarding runs a test in which the node a has forwarded one add to shard i, which b owns.
 func runForwarding(t *testing.T, test func(c *cluster, a, b *node, i int)) {
@@ -60,6 +64,18 @@ func TestLostRequestAndResponse(t *testing.T) {
 	})
 }
 
+// TestSlowResponse checks that resending a request does not abandon the first copy.
+func TestSlowResponse(t *testing.T) {
+	runForwarding(t, func(c *cluster, a, _ *node, i int) {
+		c.network.set(func(_ context.Context, _ message, deliver func() []byte) ([]byte, error) {
+			defer time.Sleep(4 * time.Second)
+			return deliver(), nil
+		})
+		a.wantAdd(i, 2)
+		a.wantCount(i, 2)
+	})
+}
+
 func TestOwnerDiesBeforeResponding(t *testing.T) {
 	runForwarding(t, func(c *cluster, a, b *node, i int) {
 		c.onBatches(func(_ context.Context, attempt int64, deliver func() []byte) ([]byte, error) {
@@ -87,6 +103,10 @@ func TestOutcomeAfterGivingUp(t *testing.T) {
 		{"response lost", func(_ *node, deliver func() []byte) ([]byte, error) {
 			deliver()
 			return nil, peer.ErrNoResponse
+		}, quipu.CodeUnknown, 2},
+		{"response late", func(_ *node, deliver func() []byte) ([]byte, error) {
+			defer time.Sleep(limit.Deadline)
+			return deliver(), nil
 		}, quipu.CodeUnknown, 2},
 		{"results missing", func(_ *node, deliver func() []byte) ([]byte, error) {
 			deliver()

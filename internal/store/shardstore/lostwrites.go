@@ -1,0 +1,42 @@
+package shardstore
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/quipudb/quipu/internal/store/shardstore/shard"
+	"github.com/quipudb/quipu/internal/store/shardstore/table"
+)
+
+// fenceRecorder remembers the last update of one shard's head that the database acknowledged to this process.
+//
+// A running shard notices lost writes by itself. However, a database usually loses writes in a crash, and the shard
+// stops during that outage, so its successor must check.
+type fenceRecorder struct {
+	table.Table
+	acknowledged atomic.Pointer[table.Fence]
+}
+
+func (r *fenceRecorder) Update(ctx context.Context, index int, fence table.Fence, u table.Update) (bool, error) {
+	applied, err := r.Table.Update(ctx, index, fence, u)
+	if applied && err == nil {
+		fence.Version++
+		r.acknowledged.Store(&fence)
+	}
+	return applied, err
+}
+
+// check returns an error that matches shard.ErrLostWrites if the head is older than the acknowledged update.
+func (r *fenceRecorder) check(ctx context.Context, index int) error {
+	want := r.acknowledged.Load()
+	if want == nil {
+		return nil
+	}
+	head, err := r.ReadHeadSerial(ctx, index)
+	if err != nil || head.Epoch > want.Epoch || head.Token == want.Token && head.Version >= want.Version {
+		return err
+	}
+	return fmt.Errorf("%w: the head has epoch %d and version %d, but this node wrote epoch %d and version %d",
+		shard.ErrLostWrites, head.Epoch, head.Version, want.Epoch, want.Version)
+}
