@@ -126,19 +126,17 @@ func (m *Mutant) Compile(t *testing.T, tags ...string) (binary string) {
 var failurePattern = regexp.MustCompile(`(?m)^--- FAIL: (\w+)`)
 
 // RunTests runs the untagged tests of the package under test once for each mutant, and fails unless one of
-// them reports a failure. It prints a Markdown table row with the tests that caught each mutant.
+// them reports a failure. It prints a Markdown table row with the first test that caught each mutant.
 func RunTests(t *testing.T) {
 	for _, m := range Load(t) {
 		t.Run(m.Name, func(t *testing.T) {
-			out, err := exec.Command(m.Compile(t), "-test.short", "-test.skip=TestMutants", "-test.timeout=5m").CombinedOutput()
-			var failed []string
-			for _, match := range failurePattern.FindAllStringSubmatch(string(out), -1) {
-				failed = append(failed, match[1])
-			}
-			if len(failed) == 0 {
+			cmd := exec.Command(m.Compile(t), "-test.short", "-test.failfast", "-test.skip=TestMutants", "-test.timeout=5m")
+			out, err := cmd.CombinedOutput()
+			failed := failurePattern.FindSubmatch(out)
+			if failed == nil {
 				t.Fatalf("no test caught the mutant (exit error: %v):\n%.2000s", err, out)
 			}
-			fmt.Printf("| %s | %s |\n", m.Description, strings.Join(failed, ", "))
+			fmt.Printf("| %s | %s |\n", m.Description, failed[1])
 		})
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -204,7 +205,11 @@ func (s *simulation) randomBatch(ids *quipu.IDSource, earlier *[]quipu.Op) *stor
 // write sends numbered batches, and resends each until some owner replies.
 func (s *simulation) write(incarnation [16]byte) {
 	retry := func(call func(context.Context, *Shard) error) {
-		for err := tabletest.ErrInjected; err != nil; {
+		for tries, err := 0, tabletest.ErrInjected; err != nil; tries++ {
+			if tries == 10_000 {
+				s.Errorf("the shard is stuck: %v", err)
+				runtime.Goexit()
+			}
 			ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 			err = call(ctx, s.anyOwner())
 			cancel()

@@ -88,6 +88,7 @@ func (f *fixture) acquire() *owner {
 	if f.sequence == 0 {
 		f.expectError(o.Begin(f.Context(), "sender", testIncarnation), nil)
 	}
+	synctest.Wait() // the background tasks finish their first step
 	return o
 }
 
@@ -393,7 +394,7 @@ func TestFormerOwnerStopsFlushing(t *testing.T) {
 			if flushStarted {
 				time.Sleep(flushInterval + time.Second)
 			}
-			f.acquire().Close()
+			f.db.Connect(nil).Acquire(f.Context(), 0, old.Epoch(), table.Token{1}, []byte("successor"))
 			if flushStarted {
 				time.Sleep(flushWindow)
 			}
@@ -404,6 +405,24 @@ func TestFormerOwnerStopsFlushing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A delayed write can be as recent as the flush, so the grace period must not start at the commit.
+func TestMarkersOutliveALateFlushByTheGracePeriod(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.Grace, f.cfg.tickInterval = 10*time.Minute, 24*time.Hour
+		o := f.acquire()
+		o.inject("Put", loseRequest)
+		f.write(o, add("c", 1), quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "c"})
+		time.Sleep(2 * f.cfg.Grace)
+		o.faults.Clear()
+		time.Sleep(time.Minute)
+		f.write(o, add("other", 1))
+		time.Sleep(time.Minute)
+		if n := f.rows(ledger.PrefixName); n != 2 {
+			f.Errorf("got %d rows, want a marker and a counter", n)
+		}
+	})
 }
 
 func TestExpiredDataIsRemovedWithoutWrites(t *testing.T) {
@@ -441,7 +460,6 @@ func TestNameExpiresOnTime(t *testing.T) {
 		o := f.acquire()
 		op := add("c", 1)
 		op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 1000}}
-		synctest.Wait()
 		f.write(o, op)
 		time.Sleep(1100 * time.Millisecond)
 		f.expectValue(o, "c", 0)
