@@ -29,7 +29,7 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeAborted:      "ERR another operation of this atomic command was rejected",
 	quipu.CodeInvalid:      "ERR the operation is malformed",
 	quipu.CodeReserved:     "ERR tenants whose names begin with _ are read-only",
-	quipu.CodeTooLarge:     "ERR the command or transaction is too large for one log entry",
+	quipu.CodeTooLarge:     "ERR the command or transaction is too large; send fewer keys or commands at a time",
 	quipu.CodeUnsupported:  "ERR a transaction is limited to one tenant on a table store",
 	quipu.CodeIDsFull:      "IDSFULL this key has reached its limit of retained request IDs",
 	quipu.CodeBusy:         "BUSY the node's queue is full; the command was not applied",

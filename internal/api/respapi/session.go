@@ -339,7 +339,7 @@ func (s *session) appendCommand(c *command, args [][]byte) {
 		plan = s.planNested
 	}
 	text := plan(c, args)
-	// A read has no size limit, because a large read gets a burst of its own, which needs no batch.
+	// A read need not fit in a batch, because a large read gets a burst of its own, which bypasses the pool.
 	if text == "" && len(s.sub.Ops) > ops+1 && c.flags&cmdWrite != 0 && !s.inExec {
 		if err := s.server.atomic.Check(s.sub.Ops[ops:], s.sub.Groups[groups:]); err != nil {
 			text = "ERR " + err.Error()
