@@ -394,7 +394,7 @@ const (
 const (
 	lookupShare    = 16
 	minLookupBytes = 64 << 10
-	maxLookupBytes = 16 << 20
+	maxLookupBytes = 8 << 20
 )
 
 // evict shrinks the name cache toward its limit and evicts tenants that have no cached names. The scan
@@ -405,7 +405,8 @@ func (c *cache) evict() {
 		return
 	}
 	if c.lookupBytes > min(max(c.maxBytes/lookupShare, minLookupBytes), maxLookupBytes) {
-		c.clearLookups()
+		clear(c.lookups) // keeps the capacity, because the map is in heavy use
+		c.lookupBytes = 0
 	}
 	newNames := max(c.names.count-c.afterEviction.names, 0)
 	newTenants := max(len(c.tenants)-c.afterEviction.tenants, 0)

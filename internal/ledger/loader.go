@@ -3,6 +3,7 @@ package ledger
 import (
 	"bytes"
 	"context"
+	"slices"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -28,20 +29,32 @@ type loader struct {
 // missingKeys is a list of distinct keys that must be fetched. A nil *missingKeys discards them.
 type missingKeys struct {
 	keys    [][]byte
-	tenants []string // for each key, the tenant that it belongs to
-	seen    map[string]bool
+	tenants []string        // for each key, the tenant that it belongs to
+	seen    map[string]bool // the keys after the first maxLinearSearch
 }
+
+// maxLinearSearch is the number of missing keys from which a map is cheaper than a linear search.
+const maxLinearSearch = 8
 
 // add appends a copy of key.
 func (m *missingKeys) add(key []byte, tenant string) {
 	if m == nil || m.seen[string(key)] {
 		return
 	}
-	if m.seen == nil {
-		m.seen = make(map[string]bool)
+	first := m.keys[:min(len(m.keys), maxLinearSearch)]
+	if slices.ContainsFunc(first, func(k []byte) bool { return bytes.Equal(k, key) }) {
+		return
 	}
 	key = bytes.Clone(key)
-	m.seen[unsafeString(key)] = true
+	if len(m.keys) == maxLinearSearch {
+		m.seen = make(map[string]bool)
+	}
+	if m.seen != nil {
+		m.seen[unsafeString(key)] = true
+	}
+	if m.keys == nil {
+		m.keys, m.tenants = make([][]byte, 0, 2), make([]string, 0, 2) // an opaque key has two keys
+	}
 	m.keys, m.tenants = append(m.keys, key), append(m.tenants, tenant)
 }
 
