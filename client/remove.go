@@ -15,7 +15,7 @@ func (c *Client) RemoveItems(ctx context.Context, set string, items ...string) (
 
 // DeleteTenant deletes all counters and item sets of the client's tenant. The request ID, usually
 // from [Client.NewID], keeps a retry from deleting data written after the first attempt. It must
-// not be zero. With Cassandra or Bigtable, the error matches [quipu.ErrUnsupported].
+// not be zero.
 func (c *Client) DeleteTenant(ctx context.Context, id quipu.RequestID) error {
 	if id.IsZero() {
 		return quipu.Invalid("key", "is required to delete a tenant")

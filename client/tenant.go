@@ -5,14 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
-	"net/http"
 	"net/url"
 	"strconv"
 	"time"
 )
-
-// ErrRejected matches the error returned when the server rejects a change of tenant mode.
-var ErrRejected = errors.New("rejected")
 
 // ItemSet describes an item set in a listing.
 type ItemSet struct {
@@ -35,8 +31,8 @@ func (c *Client) Tenants(ctx context.Context) iter.Seq2[string, error] {
 	return paginate(ctx, c, "/v1/tenants", "", func(p *struct{ Tenants []string }) []string { return p.Tenants })
 }
 
-// The page size adapts to the latency of the previous page. A table store reads names one at a time,
-// so a large page could always exceed the server's deadline.
+// The page size adapts to the latency of the previous page. With a slow disk or database, a fixed large
+// page could exceed the server's deadline on every attempt.
 const (
 	initialPageSize = 100
 	minPageSize     = 10
@@ -92,44 +88,3 @@ func paginate[P, E any](ctx context.Context, c *Client, path, prefix string, ent
 		}
 	}
 }
-
-// tenantMode is the request and response body of /v1/tenants/{tenant}.
-type tenantMode struct {
-	Mode string `json:"mode"`
-}
-
-// TenantMode returns the tenant's mode. In "strict" mode, all operations on a counter are serialized.
-// In "spread" mode, which only table stores have, a counter is a sum of per-node values.
-func (c *Client) TenantMode(ctx context.Context) (string, error) {
-	var response tenantMode
-	err := c.getJSON(ctx, c.tenantPath(), nil, &response)
-	return response.Mode, err
-}
-
-// SetTenantMode sets the tenant's mode. The error matches [ErrRejected] if the tenant already has a
-// different mode or the store does not support the mode.
-func (c *Client) SetTenantMode(ctx context.Context, mode string) error {
-	body, err := json.Marshal(tenantMode{mode})
-	if err != nil {
-		return err
-	}
-	return c.send(ctx, &request{method: http.MethodPut, path: c.tenantPath(), body: body, idempotent: true,
-		handleResponse: func(status int, payload []byte, _ bool) error {
-			switch status {
-			case http.StatusOK:
-				return nil
-			case http.StatusConflict:
-				var p struct{ Detail string }
-				json.Unmarshal(payload, &p)
-				return &rejectedError{p.Detail}
-			default:
-				return statusError(status, payload, nil)
-			}
-		}})
-}
-
-// rejectedError matches ErrRejected and carries the server's message.
-type rejectedError struct{ reason string }
-
-func (e *rejectedError) Error() string        { return e.reason }
-func (e *rejectedError) Is(target error) bool { return target == ErrRejected }

@@ -18,7 +18,6 @@ type migrateCmd struct {
 	From           []string      `help:"Source nodes, as host:port or URL." required:"" placeholder:"ADDR"`
 	To             []string      `help:"Target nodes, as host:port or URL." required:"" placeholder:"ADDR"`
 	Tenant         []string      `help:"Tenants to copy (default: all)."`
-	Mode           string        `help:"Tenant mode (default: the target's, but strict stays strict)." enum:"spread,strict," default:""`
 	Mirror         bool          `help:"Overwrite and delete data in the target tenants to match the source."`
 	SettleTime     time.Duration `help:"Delay between the last write and the final comparison." default:"10s"`
 	SkipRequestIDs bool          `name:"skip-request-ids" help:"Do not copy request IDs. A retry sent to the target then counts again."`
@@ -71,7 +70,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	start := time.Now()
 	numDifferences := 0
 	totals, err := migrate.Run(ctx, migrate.Config{
-		From: from, To: to, Tenants: c.Tenant, Mode: c.Mode, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
+		From: from, To: to, Tenants: c.Tenant, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
 			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
 				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.RequestIDs, t.Written)
@@ -97,7 +96,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	case errors.Is(err, migrate.ErrMismatch):
 		return &exitError{exitMismatch, fmt.Errorf("%w; stop all writes to both clusters and run again with --mirror", err)}
 	case errors.Is(err, migrate.ErrConflict):
-		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --mode, --skip-request-ids)", err)
+		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --skip-request-ids)", err)
 	case errors.Is(err, quipu.ErrForbidden):
 		return fmt.Errorf("%w; both tokens need the admin permission for all tenants", err)
 	case err != nil:
@@ -124,7 +123,7 @@ func connectCluster(ctx context.Context, e endpoint) (*client.Client, error) {
 		return nil, &exitError{exitNoServer, fmt.Errorf("--%s: %w", e.serverFlag, e.explain(err))}
 	}
 	// Readiness needs no token. Any other error of this request is left for the migration to report.
-	if _, err := probe.TenantMode(ctx); errors.Is(err, quipu.ErrUnauthenticated) {
+	if _, err := probe.Get(ctx, "probe"); errors.Is(err, quipu.ErrUnauthenticated) {
 		return nil, fmt.Errorf("--%s: %w", e.serverFlag, e.explain(err))
 	}
 	return e.newClient(client.Config{Timeout: time.Minute, NoIDs: true})

@@ -6,17 +6,14 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/charmbracelet/x/term"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
 type tenantCmd struct {
-	List   tenantListCmd   `cmd:"" help:"List tenants and their modes."`
-	Set    tenantSetCmd    `cmd:"" help:"Set a tenant's mode before its first write."`
+	List   tenantListCmd   `cmd:"" help:"List the tenants that have data."`
 	Delete tenantDeleteCmd `cmd:"" help:"Delete all counters and item sets of a tenant."`
 }
 
@@ -27,46 +24,20 @@ func (c *tenantListCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	modes := map[string]string{}
-	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "TENANT\tMODE")
+	names := []string{}
 	for name, err := range cl.Tenants(ctx) {
 		if err != nil {
 			return c.explain(err)
 		}
-		tenant, err := cl.WithTenant(name)
-		if err != nil {
-			return err
+		if c.JSON {
+			names = append(names, name)
+		} else {
+			fmt.Println(name)
 		}
-		if modes[name], err = tenant.TenantMode(ctx); err != nil {
-			return c.explain(err)
-		}
-		fmt.Fprintf(w, "%s\t%s\n", name, modes[name])
 	}
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(modes)
+		return json.NewEncoder(os.Stdout).Encode(names)
 	}
-	return w.Flush()
-}
-
-type tenantSetCmd struct {
-	serverFlags
-	Name string `arg:"" help:"Tenant name."`
-	Mode string `help:"spread is faster; strict supports bounds, preconditions and expiry." enum:"spread,strict" required:""`
-}
-
-func (c *tenantSetCmd) Run(ctx context.Context) error {
-	cl, err := c.clientFor(c.Name)
-	if err != nil {
-		return err
-	}
-	if err := cl.SetTenantMode(ctx, c.Mode); err != nil {
-		return c.explain(err)
-	}
-	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(httpapi.TenantMode{Mode: c.Mode})
-	}
-	fmt.Printf("%s is %s\n", c.Name, c.Mode)
 	return nil
 }
 

@@ -42,8 +42,6 @@ var accessCases = map[string][]accessCase{
 	"listItems":     {{allowed: authtest.Readers}},
 	"hasItem":       {{allowed: authtest.Readers}},
 	"countItems":    {{allowed: authtest.Readers}},
-	"getTenant":     {{allowed: authtest.Readers}},
-	"setTenant":     {{allowed: authtest.TenantAdmins}},
 	"dropTenant":    {{"/v1/tenants/t", "", authtest.TenantAdmins}},
 	"listTenants":   {{allowed: authtest.ValidTokens}},
 	"batch": {

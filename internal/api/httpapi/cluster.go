@@ -33,8 +33,8 @@ type Cluster interface {
 	Backup(ctx context.Context, w io.Writer) error
 }
 
-// ErrRejected is returned by Cluster and Tenants for a change that is not allowed and was not
-// applied. The server responds with status 409.
+// ErrRejected is returned by Cluster for a change that is not allowed and was not applied. The
+// server responds with status 409.
 var ErrRejected = errors.New("change rejected")
 
 // Nodes is the response of GET /v1/nodes.

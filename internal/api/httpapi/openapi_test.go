@@ -38,8 +38,6 @@ var examples = map[string]struct {
 	"deleteSet":     {"/v1/tenants/t/sets/missing", ``, `/v1/tenants/t/sets/c`},
 	"listTenants":   {"/v1/tenants", ``, `/v1/tenants?limit=x`},
 	"dropTenant":    {"/v1/tenants/other", ``, `/v1/tenants/_node`},
-	"getTenant":     {"/v1/tenants/t", ``, `/v1/tenants/t?x=1`},
-	"setTenant":     {"/v1/tenants/t", `{"mode":"strict"}`, `/v1/tenants/t {"mode":"spread"}`},
 	"batch": {
 		"/v1/batch",
 		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
@@ -114,18 +112,6 @@ func exampleStatus(context.Context) (NodeStatus, error) {
 	}, nil
 }
 
-// strictTenants implements Tenants for a store that supports only strict mode.
-type strictTenants struct{}
-
-func (strictTenants) TenantMode(context.Context, string) (string, error) { return "strict", nil }
-
-func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
-	if mode != "strict" {
-		return fmt.Errorf("%w: all tenants are strict", ErrRejected)
-	}
-	return nil
-}
-
 // fullConfig returns a configuration with an empty store and all documented routes enabled.
 func fullConfig(t *testing.T) Config {
 	t.Helper()
@@ -137,7 +123,7 @@ func fullConfig(t *testing.T) Config {
 	t.Cleanup(p.Close)
 	text := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("text")) })
 	return Config{
-		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, Tenants: strictTenants{}, RequestIDs: memStore,
+		Backend: p, Metrics: text, Dashboard: text, Cluster: fakeCluster{}, RequestIDs: memStore,
 		Status: exampleStatus, AllowFlush: allowFlush,
 	}
 }

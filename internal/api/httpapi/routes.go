@@ -74,9 +74,6 @@ func (s *Server) routeTable() []route {
 	if s.cfg.Cluster != nil {
 		table = append(table, s.clusterRoutes()...)
 	}
-	if s.cfg.Tenants != nil {
-		table = append(table, s.tenantModeRoutes()...)
-	}
 	if s.cfg.RequestIDs != nil {
 		table = append(table, s.requestIDRoutes()...)
 	}

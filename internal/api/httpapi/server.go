@@ -55,8 +55,6 @@ type Config struct {
 	Status func(context.Context) (NodeStatus, error)
 	// Cluster enables the node and backup routes.
 	Cluster Cluster
-	// Tenants enables the routes that get and set a tenant's mode.
-	Tenants Tenants
 	// RequestIDs enables the routes that export and import request IDs during a migration.
 	RequestIDs store.IDMigrator
 	// Metrics and Dashboard, if set, are served at /metrics and /.

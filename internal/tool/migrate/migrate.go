@@ -13,16 +13,12 @@
 //
 // Request IDs are copied after the values, so that a client that retries against the target gets its
 // original result. Revisions are specific to a store and are not copied.
-//
-// A tenant's mode is "strict" or "spread". Spread tenants exist only in table stores, and support
-// neither TTLs nor preconditions.
 package migrate
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -38,9 +34,6 @@ type Config struct {
 	To *client.Client
 	// Tenants lists the tenants to migrate. Empty means all tenants of the source.
 	Tenants []string
-	// Mode is the tenants' mode in the target, "spread" or "strict". If it is empty, the target's mode
-	// is kept, and Run fails if that would change a tenant from strict to spread mode.
-	Mode string
 	// Mirror makes the migrated tenants identical to the source, by overwriting and deleting data in
 	// the target.
 	Mirror bool
@@ -83,8 +76,7 @@ type Totals struct {
 }
 
 var (
-	// ErrConflict means that the target has conflicting data or settings, or does not support the
-	// source's data. No data was copied.
+	// ErrConflict means that the target has conflicting data or settings. No data was copied.
 	ErrConflict = errors.New("the target conflicts with the source")
 	// ErrMismatch means that verification found differences after the copy.
 	ErrMismatch = errors.New("source and target differ")
@@ -99,9 +91,6 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	m := &migration{cfg: cfg, writer: writer{to: cfg.To, stallTimeout: cfg.StallTimeout}}
 	if err := m.checkAllTenantsVisible(ctx); err != nil {
 		return m.totals, err
-	}
-	if err := m.detectTargetStore(ctx); err != nil {
-		return m.totals, fmt.Errorf("detect the target's store: %w", err)
 	}
 
 	if err := m.runPass(ctx, Checking); err != nil {
@@ -152,18 +141,16 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 
 // migration holds the state of one Run.
 type migration struct {
-	cfg                Config
-	phase              Phase
-	totals             Totals
-	differences        int
-	writer             writer
-	targetIsTableStore bool // the target is a table store, which does not support TTLs on sets
-	newIDsUnknown      bool // a lost response left the number of newly imported request IDs unknown
+	cfg           Config
+	phase         Phase
+	totals        Totals
+	differences   int
+	writer        writer
+	newIDsUnknown bool // a lost response left the number of newly imported request IDs unknown
 
 	// State for the current tenant.
 	tenant     string
 	from, to   *client.Client
-	spread     bool // the tenant is spread in the target
 	kindChecks []kindCheck
 }
 
@@ -194,18 +181,6 @@ func (m *migration) checkAllTenantsVisible(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// detectTargetStore sets m.targetIsTableStore. It reads the mode of quipu.NodeTenant, which is
-// "spread" in a table store and "strict" in the embedded store.
-func (m *migration) detectTargetStore(ctx context.Context) error {
-	nodeTenant, err := m.cfg.To.WithTenant(quipu.NodeTenant)
-	if err != nil {
-		return err
-	}
-	mode, err := nodeTenant.TenantMode(ctx)
-	m.targetIsTableStore = mode == "spread"
-	return err
 }
 
 // reportEntry reports a difference for a name in the current tenant.
@@ -288,17 +263,6 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	if m.to, err = m.cfg.To.WithTenant(tenant); err != nil {
 		return err
 	}
-	switch m.phase {
-	case Checking:
-		err = m.ensureTenantMode(ctx)
-	case Copying:
-		var targetMode string
-		targetMode, err = m.to.TenantMode(ctx)
-		m.spread = targetMode == "spread"
-	}
-	if err != nil {
-		return fmt.Errorf("tenant %s: %w", tenant, err)
-	}
 
 	namesBefore := m.totals.Counters + m.totals.Sets
 	err = mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
@@ -323,49 +287,12 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	return nil
 }
 
-// ensureTenantMode sets or checks the tenant's mode in the target. The first write makes the mode
-// permanent, so a strict tenant never becomes spread unless Config.Mode says so.
-func (m *migration) ensureTenantMode(ctx context.Context) error {
-	if m.cfg.Mode != "" {
-		m.spread = m.cfg.Mode == "spread"
-		err := m.to.SetTenantMode(ctx, m.cfg.Mode)
-		if errors.Is(err, client.ErrRejected) {
-			err = fmt.Errorf("%w: %w", ErrConflict, err)
-		}
-		if err != nil {
-			return fmt.Errorf("set mode %s in the target: %w", m.cfg.Mode, err)
-		}
-		return nil
-	}
-	targetMode, err := m.to.TenantMode(ctx)
-	if err != nil {
-		return err
-	}
-	m.spread = targetMode == "spread"
-	sourceMode, err := m.from.TenantMode(ctx)
-	if err == nil && m.spread && sourceMode != targetMode {
-		err = fmt.Errorf("%w: it is %s in the source and would be %s in the target, permanently: choose a mode",
-			ErrConflict, sourceMode, targetMode)
-	}
-	return err
-}
-
 // visitCounter checks, copies or verifies one counter. Either source or target may be nil.
 func (m *migration) visitCounter(ctx context.Context, source, target *entry) error {
 	name := nameOf(source, target)
 	if source != nil {
 		m.totals.Counters++
 		m.reportProgress()
-		if m.phase == Checking && m.spread && source.ttlMs != 0 {
-			m.reportEntry(name, "has a TTL, which spread tenants do not support")
-			return nil
-		}
-		if source.value == math.MaxInt64 || source.value == math.MinInt64 {
-			// A listing clamps a sum that overflows 64 bits, whereas Get returns an error.
-			if _, err := m.from.Get(ctx, name); err != nil {
-				return fmt.Errorf("read %s: %w", name, err)
-			}
-		}
 	}
 
 	switch {
@@ -376,10 +303,10 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	case m.phase == Copying && !m.mayWrite(target):
 		return nil // changed since the check; verification will report it
 	case m.phase == Copying && source == nil:
-		opts := m.ifUnchanged(target, nil)
+		opts := ifUnchanged(target, nil)
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name, Options: opts})
 	case m.phase == Copying:
-		opts := m.ifUnchanged(target, expiryOptions(source, target))
+		opts := ifUnchanged(target, expiryOptions(source, target))
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value, Options: opts})
 	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 		return nil // the difference will be overwritten, or will expire
@@ -390,11 +317,8 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 
 // ifUnchanged returns opts with the precondition that the target's counter has not changed since it
 // was listed. Without it, a delayed request from an interrupted run could overwrite later updates by
-// clients. Spread tenants do not support preconditions, so their opts are returned unchanged.
-func (m *migration) ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
-	if m.spread {
-		return opts
-	}
+// clients.
+func ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
 	if opts == nil {
 		opts = &quipu.Options{}
 	}
@@ -424,15 +348,9 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 
 	m.totals.Sets++
 	m.reportProgress()
-	if m.phase == Checking {
-		if m.targetIsTableStore && source.ttlMs != 0 {
-			m.reportEntry(name, "is a set with a TTL, which table stores do not support")
-			return nil
-		}
-		if target == nil {
-			m.totals.Items += source.value
-			return m.queueKindCheck(ctx, name, quipu.KindItems)
-		}
+	if m.phase == Checking && target == nil {
+		m.totals.Items += source.value
+		return m.queueKindCheck(ctx, name, quipu.KindItems)
 	}
 
 	// Compare the items.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -44,14 +43,14 @@ type cluster struct {
 	apiConfig httpapi.Config
 }
 
-func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
+func newCluster(t *testing.T, s store.Store) *cluster {
 	t.Helper()
 	limits := new(limit.Tenants)
 	p, err := pool.New(pool.Config{Store: s, Limits: limits})
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := httpapi.Config{Backend: p, Tenants: tenants, RequestIDs: s, Deadline: time.Minute, Limits: limits}
+	cfg := httpapi.Config{Backend: p, RequestIDs: s, Deadline: time.Minute, Limits: limits}
 	api, err := httpapi.New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -77,18 +76,6 @@ func newCluster(t *testing.T, s store.Store, tenants httpapi.Tenants) *cluster {
 	return c
 }
 
-// strictTenants implements httpapi.Tenants for the embedded store.
-type strictTenants struct{}
-
-func (strictTenants) TenantMode(context.Context, string) (string, error) { return "strict", nil }
-
-func (strictTenants) SetTenantMode(_ context.Context, _, mode string) error {
-	if mode != "strict" {
-		return httpapi.ErrRejected
-	}
-	return nil
-}
-
 func newEmbedded(t *testing.T) *cluster { return newEmbeddedWithRetention(t, 0) }
 
 // newEmbeddedWithRetention starts an embedded store with the given request ID retention, or the
@@ -102,26 +89,7 @@ func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	return newCluster(t, s, strictTenants{})
-}
-
-// tableTenants implements httpapi.Tenants for a table store.
-type tableTenants struct{ *tablestore.Store }
-
-func (s tableTenants) TenantMode(ctx context.Context, tenant string) (string, error) {
-	m, err := s.Mode(ctx, tenant)
-	return m.String(), err
-}
-
-func (s tableTenants) SetTenantMode(ctx context.Context, tenant, mode string) error {
-	m, err := tablestore.ParseMode(mode)
-	if err == nil {
-		err = s.SetMode(ctx, tenant, m)
-	}
-	if errors.Is(err, tablestore.ErrInUse) {
-		return fmt.Errorf("%w: %w", httpapi.ErrRejected, err)
-	}
-	return err
+	return newCluster(t, s)
 }
 
 func newTableStore(t *testing.T) *cluster {
@@ -131,7 +99,7 @@ func newTableStore(t *testing.T) *cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	return newCluster(t, s, tableTenants{s})
+	return newCluster(t, s)
 }
 
 // mustDo runs ops and fails the test if any of them fails.
@@ -313,11 +281,11 @@ func (r *requests) checkReplay(c *cluster) {
 
 // TestRequestIDs checks that requests are still deduplicated after one migration, and after a second.
 func TestRequestIDs(t *testing.T) {
-	for name, target := range targets {
+	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to, third := newEmbedded(t), target.open(t), newEmbedded(t)
+			from, to, third := newEmbedded(t), newTarget(t), newEmbedded(t)
 			reqs := sendRequests(from)
-			firstRun, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode})
+			firstRun, err := Run(t.Context(), Config{From: from.Client, To: to.Client})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -350,22 +318,15 @@ func TestRetentionMismatch(t *testing.T) {
 	}
 }
 
-// targets lists each combination of store and tenant mode.
-var targets = map[string]struct {
-	open func(*testing.T) *cluster
-	mode string
-}{
-	"embedded": {newEmbedded, ""},
-	"spread":   {newTableStore, "spread"},
-	"strict":   {newTableStore, "strict"},
-}
+// targets maps each type of store to a function that starts a cluster with it.
+var targets = map[string]func(*testing.T) *cluster{"embedded": newEmbedded, "table": newTableStore}
 
 // TestInterrupted checks that a migration completes correctly after being canceled at ever later
 // points, while both clusters drop requests and responses.
 func TestInterrupted(t *testing.T) {
-	for name, target := range targets {
+	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := newEmbedded(t), target.open(t)
+			from, to := newEmbedded(t), newTarget(t)
 			fill(from)
 			reqs := sendRequests(from)
 			dropRandomly := func(r *http.Request, serve func()) {
@@ -390,7 +351,7 @@ func TestInterrupted(t *testing.T) {
 					dropRandomly(r, serve)
 				}
 				to.fault.Store(&interrupt)
-				_, err := Run(ctx, Config{From: from.Client, To: to.Client, Mode: target.mode})
+				_, err := Run(ctx, Config{From: from.Client, To: to.Client})
 				canceled := ctx.Err() != nil
 				cancel()
 				if err == nil {
@@ -419,13 +380,12 @@ func TestRoundTrip(t *testing.T) {
 	want := fill(from)
 	for _, leg := range []struct {
 		from, to *cluster
-		mode     string
 		ids      int64
 	}{
-		{from, to, "spread", 0},
-		{to, third, "", want.Written}, // each write of the first migration leaves a request ID
+		{from, to, 0},
+		{to, third, want.Written}, // each write of the first migration leaves a request ID
 	} {
-		totals, err := Run(t.Context(), Config{From: leg.from.Client, To: leg.to.Client, Mode: leg.mode})
+		totals, err := Run(t.Context(), Config{From: leg.from.Client, To: leg.to.Client})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -442,43 +402,31 @@ func TestConflicts(t *testing.T) {
 	type ops = []quipu.Op
 	for _, row := range []struct {
 		name           string
-		to             func(*testing.T) *cluster
-		mode           string
 		source, target ops
 		want           string
 	}{
-		{"different value", newEmbedded, "", ops{setCounter("t", "a", 1), setCounter("t", "b", 2)}, ops{setCounter("t", "b", 3)},
+		{"different value", ops{setCounter("t", "a", 1), setCounter("t", "b", 2)}, ops{setCounter("t", "b", 3)},
 			"t/b: 2 in the source, 3 in the target"},
-		{"extra counter", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{setCounter("t", "b", 3)},
+		{"extra counter", ops{setCounter("t", "a", 1)}, ops{setCounter("t", "b", 3)},
 			"t/b: absent in the source, 3 in the target"},
-		{"extra set", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{addItem("t", "s", "i")},
+		{"extra set", ops{setCounter("t", "a", 1)}, ops{addItem("t", "s", "i")},
 			"t/s: a set of 1 items only in the target"},
-		{"extra item", newEmbedded, "", ops{addItem("t", "s", "i")}, ops{addItem("t", "s", "j")},
+		{"extra item", ops{addItem("t", "s", "i")}, ops{addItem("t", "s", "j")},
 			`t/s: item "j" only in the target`},
-		{"set instead of counter", newEmbedded, "", ops{setCounter("t", "a", 1)}, ops{addItem("t", "a", "j")},
+		{"set instead of counter", ops{setCounter("t", "a", 1)}, ops{addItem("t", "a", "j")},
 			"t/a: a counter in the source, a set in the target"},
-		{"counter instead of set", newEmbedded, "", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
+		{"counter instead of set", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
 			"t/a: a set in the source, a counter in the target"},
-		{"counter TTL in spread tenant", newTableStore, "spread", ops{withTTL(setCounter("t", "a", 1), time.Hour)}, nil,
-			"t/a: has a TTL, which spread tenants do not support"},
-		{"set TTL in table store", newTableStore, "strict", ops{addItem("t", "s", "i"), expire("t", "s", time.Hour)}, nil,
-			"t/s: is a set with a TTL"},
-		{"mode not chosen", newTableStore, "", ops{setCounter("t", "a", 1)}, nil,
-			"strict in the source and would be spread in the target"},
-		{"unsupported mode", newEmbedded, "spread", ops{setCounter("t", "a", 1)}, nil,
-			"set mode spread in the target"},
-		{"mode already fixed", newTableStore, "strict", ops{setCounter("t", "a", 1)}, ops{setCounter("t", "a", 1)},
-			"chosen before the first write"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			from, to := newEmbedded(t), row.to(t)
+			from, to := newEmbedded(t), newEmbedded(t)
 			from.mustDo(row.source...)
 			if len(row.target) > 0 {
 				to.mustDo(row.target...)
 			}
 			before := to.content()
 			diffs := ""
-			cfg := Config{From: from.Client, To: to.Client, Mode: row.mode, OnDifference: func(s string) { diffs += s + "\n" }}
+			cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s + "\n" }}
 			_, err := Run(t.Context(), cfg)
 			if err == nil || !strings.Contains(diffs+err.Error(), row.want) {
 				t.Errorf("got %v and differences %q, want %q", err, diffs, row.want)
@@ -492,18 +440,12 @@ func TestConflicts(t *testing.T) {
 
 // TestMirror checks that Mirror overwrites and deletes data to make the target match the source.
 func TestMirror(t *testing.T) {
-	for name, target := range targets {
+	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := newEmbedded(t), target.open(t)
+			from, to := newEmbedded(t), newTarget(t)
 			from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
-			if target.mode != "" {
-				tenantClient, _ := to.WithTenant("t")
-				if err := tenantClient.SetTenantMode(t.Context(), target.mode); err != nil {
-					t.Fatal(err)
-				}
-			}
 			to.mustDo(setCounter("t", "a", 7), setCounter("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
-			if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: target.mode, Mirror: true}); err != nil {
+			if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mirror: true}); err != nil {
 				t.Fatal(err)
 			}
 			mustEqual(t, from, to)
@@ -579,14 +521,12 @@ func TestSourceWriteAfterCopy(t *testing.T) {
 	}
 }
 
-// TestSelectedTenants checks that only the listed tenants are migrated, each with its own mode.
+// TestSelectedTenants checks that only the listed tenants are migrated.
 func TestSelectedTenants(t *testing.T) {
 	from, to := newEmbedded(t), newTableStore(t)
 	from.mustDo(setCounter("a", "c", 1), withTTL(setCounter("b", "c", 2), time.Hour), setCounter("unlisted", "c", 3))
-	for tenant, mode := range map[string]string{"a": "spread", "b": "strict"} {
-		if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mode: mode, Tenants: []string{tenant}}); err != nil {
-			t.Fatal(err)
-		}
+	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Tenants: []string{"a", "b"}}); err != nil {
+		t.Fatal(err)
 	}
 	if got, want := to.content(), map[string]int64{"a counter c": 1, "b counter c": 2}; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
@@ -605,24 +545,12 @@ func TestEmptyTenant(t *testing.T) {
 	}
 }
 
-// TestOverflowedCounter checks that a sum beyond 64 bits fails the migration instead of being clamped.
-func TestOverflowedCounter(t *testing.T) {
-	from, to := newTableStore(t), newEmbedded(t)
-	from.mustDo(setCounter("t", "a", math.MaxInt64), quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1})
-	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client}); !errors.Is(err, quipu.ErrOverflow) {
-		t.Errorf("got %v, want ErrOverflow", err)
-	}
-	if got := to.content(); len(got) > 0 {
-		t.Errorf("got %v in the target, want nothing", got)
-	}
-}
-
 // TestOldRequestIDs checks that a target rejects an ID older than the retention even if it has never
 // seen the ID. A settle time longer than the retention therefore makes it safe to skip request IDs.
 func TestOldRequestIDs(t *testing.T) {
 	ids := quipu.NewIDSource(func() time.Time { return time.Now().Add(-24*time.Hour - time.Minute) })
-	for name, target := range targets {
-		to := target.open(t)
+	for name, newTarget := range targets {
+		to := newTarget(t)
 		_, err := to.Do(t.Context(), addWithID("t", "a", 1, ids.Next()))
 		if !errors.Is(err, quipu.ErrIDExpired) {
 			t.Errorf("%s: got %v, want ErrIDExpired", name, err)
@@ -630,8 +558,8 @@ func TestOldRequestIDs(t *testing.T) {
 	}
 }
 
-// TestDelayedRequestDuringSettle checks that verification detects a delayed write from an interrupted
-// run that overwrites a newer value during the settle time.
+// TestDelayedRequestDuringSettle checks that a delayed write from an interrupted run does not overwrite
+// the newer value that the next run has copied.
 func TestDelayedRequestDuringSettle(t *testing.T) {
 	from, to := newEmbedded(t), newTableStore(t)
 	from.mustDo(setCounter("t", "a", 1))
@@ -658,28 +586,23 @@ func TestDelayedRequestDuringSettle(t *testing.T) {
 		}
 	}
 	to.fault.Store(&delayWrite)
-	if _, err := Run(ctx, Config{From: from.Client, To: to.Client, Mode: "spread"}); !errors.Is(err, context.Canceled) {
+	if _, err := Run(ctx, Config{From: from.Client, To: to.Client}); !errors.Is(err, context.Canceled) {
 		t.Fatalf("interrupted run: got %v, want context.Canceled", err)
 	}
 	to.fault.Store(nil)
 
-	// The second run copies the value 2. The delayed write then overwrites it.
+	// The second run copies the value 2. The delayed write then fails its precondition.
 	from.mustDo(setCounter("t", "a", 2))
 	diffs := ""
-	cfg := Config{From: from.Client, To: to.Client, Mode: "spread", OnDifference: func(s string) { diffs += s }}
+	cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s }}
 	cfg.OnProgress = func(phase Phase, _ Totals) {
 		if phase == Waiting && deliverDelayed != nil {
 			deliverDelayed()
 			deliverDelayed = nil
 		}
 	}
-	if _, err := Run(t.Context(), cfg); !errors.Is(err, ErrMismatch) || diffs != "t/a: 2 in the source, 1 in the target" {
-		t.Fatalf("got %v and differences %q, want ErrMismatch for t/a", err, diffs)
-	}
-
-	cfg.Mirror = true
-	if _, err := Run(t.Context(), cfg); err != nil {
-		t.Fatal(err)
+	if _, err := Run(t.Context(), cfg); err != nil || deliverDelayed != nil {
+		t.Fatalf("got %v and differences %q, want success after the delayed write", err, diffs)
 	}
 	mustEqual(t, from, to)
 }
@@ -719,12 +642,12 @@ func TestLostIDImportResponse(t *testing.T) {
 // TestMirrorTargetOnlyTenant checks that Mirror reports a tenant that exists only in the target, and
 // empties it only if it is listed explicitly.
 func TestMirrorTargetOnlyTenant(t *testing.T) {
-	for name, target := range targets {
+	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := newEmbedded(t), target.open(t)
+			from, to := newEmbedded(t), newTarget(t)
 			from.mustDo(setCounter("t", "a", 1), setCounter("v", "a", 1), addItem("w", "s", "i"))
 			diffs := ""
-			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode, OnDifference: func(s string) { diffs += s + "\n" }}
+			cfg := Config{From: from.Client, To: to.Client, OnDifference: func(s string) { diffs += s + "\n" }}
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
@@ -739,7 +662,7 @@ func TestMirrorTargetOnlyTenant(t *testing.T) {
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
-			cfg.Tenants = nil // a table store still lists the empty tenants, which must not conflict
+			cfg.Tenants = nil // the emptied tenants no longer conflict
 			if _, err := Run(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
@@ -785,16 +708,13 @@ func TestExpiresInOneCluster(t *testing.T) {
 // TestDelayedRequestAfterRun checks that the first attempt of a retried write has no effect if it
 // arrives after the migration, when clients have already modified the target.
 func TestDelayedRequestAfterRun(t *testing.T) {
-	for name, target := range targets {
+	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
-			from, to := newEmbedded(t), target.open(t)
+			from, to := newEmbedded(t), newTarget(t)
 			from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 1), setCounter("t", "c", 1),
 				addItem("t", "s", "i"), addItem("t", "s", "j"), addItem("t", "u", "i"), addItem("t", "x", "i"))
-			expires := target.mode == "" // only the embedded store supports TTLs on sets
-			if expires {
-				from.mustDo(expire("t", "x", time.Hour))
-			}
-			cfg := Config{From: from.Client, To: to.Client, Mode: target.mode}
+			from.mustDo(expire("t", "x", time.Hour))
+			cfg := Config{From: from.Client, To: to.Client}
 
 			// Hold back the first attempt of each write request, and let its retry through.
 			var deliveries []func()
@@ -833,15 +753,10 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 			// Modify the target as clients would, and then deliver the delayed requests.
 			to.mustDo(quipu.Op{Kind: quipu.KindAdd, Tenant: "t", Name: "a", Value: 1}, setCounter("t", "b", 5), deleteOp("t", "c"),
 				quipu.Op{Kind: quipu.KindRemoveItem, Tenant: "t", Name: "s", Item: "i"}, addItem("t", "s", "j"), addItem("t", "u", "k"))
-			if expires {
-				removeTTL := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
-				to.mustDo(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
-			}
+			removeTTL := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+			to.mustDo(quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "x", Options: removeTTL})
 			want := to.content()
-			wantDelayed := 2 // one batch per run, plus one for the set's TTL
-			if expires {
-				wantDelayed = 3
-			}
+			const wantDelayed = 3 // one batch per run, plus one for the set's TTL
 			if len(deliveries) != wantDelayed {
 				t.Errorf("got %d delayed requests, want %d", len(deliveries), wantDelayed)
 			}
@@ -878,7 +793,7 @@ func TestMirrorAllItems(t *testing.T) {
 // TestRetryWithoutID checks that a write is retried without its request ID if the target rejects the
 // ID.
 func TestRetryWithoutID(t *testing.T) {
-	for _, code := range []string{"ids-full", "id-ahead", "id-expired"} {
+	for _, code := range []string{"id-ahead", "id-expired"} {
 		requestsWithID := 0
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			// "key" is the JSON field for an operation's request ID.

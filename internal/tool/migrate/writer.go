@@ -15,7 +15,7 @@ import (
 const (
 	// batchOps is the number of operations per batch request. An operation's tenant, name and item
 	// have at most 512 bytes each, so the request fits in one Raft log entry. A batch must also finish
-	// within the target's deadline, or every retry times out. A table store needs seconds for 1,000 items.
+	// within the target's deadline, or every retry times out.
 	batchOps = 200
 
 	initialBackoff = 20 * time.Millisecond
@@ -93,15 +93,13 @@ func (w *writer) send(ctx context.Context) (retrySet, error) {
 	var retry retrySet
 	for i := range results {
 		op, code := &w.ops[i], results[i].Code
-		idRejected := code == quipu.CodeIDsFull || code == quipu.CodeIDAhead || code == quipu.CodeIDExpired
+		idRejected := code == quipu.CodeIDAhead || code == quipu.CodeIDExpired
 		switch {
 		case code == quipu.CodeOK:
 		case code == quipu.CodePrecondition:
 			// Another client changed the counter. Verification will report it.
 		case idRejected && !op.Options.ID.IsZero():
-			// Either a table store has run out of space for IDs, as happens when most of a large item
-			// set is replaced, or this machine's clock is wrong. Writing without an ID is better than
-			// failing the migration.
+			// This machine's clock is wrong. Writing without an ID is better than failing the migration.
 			op.Options.ID = quipu.RequestID{}
 			retry.ops = append(retry.ops, *op)
 			retry.cause = results[i].Err()
