@@ -39,9 +39,9 @@ const (
 	// CodeUnsupported means that the store does not support the request, such as an atomic batch that
 	// spans tenants on a table store.
 	CodeUnsupported Code = 12
-	// CodeIDsFull means that the name has reached its limit of request IDs. New IDs are accepted again
-	// when old IDs expire.
-	CodeIDsFull Code = 13
+
+	// Code 13 is retired and must not be reused.
+
 	// CodeTooManyNames means that the write would create a name in a tenant that has reached its limit
 	// of names.
 	CodeTooManyNames Code = 14
@@ -107,7 +107,6 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
 	CodeTooLarge:     {"too-large", "a size limit was exceeded"},
 	CodeUnsupported:  {"unsupported", "this store does not support the request"},
-	CodeIDsFull:      {"ids-full", "the name has too many request IDs within the retention period"},
 	CodeBusy:         {"busy", "the node's queue is full; nothing was applied"},
 	CodeNotReady:     {"not-ready", "the node is not ready (see /readyz); nothing was applied"},
 	CodeDiskFull:     {"disk-full", "free disk space is below the minimum; nothing was applied"},
@@ -190,7 +189,6 @@ var (
 	ErrReserved     = &Error{Code: CodeReserved}
 	ErrTooLarge     = &Error{Code: CodeTooLarge}
 	ErrUnsupported  = &Error{Code: CodeUnsupported}
-	ErrIDsFull      = &Error{Code: CodeIDsFull}
 	ErrTooManyNames = &Error{Code: CodeTooManyNames}
 	ErrRateLimited  = &Error{Code: CodeRateLimited}
 	ErrBusy         = &Error{Code: CodeBusy}

@@ -37,10 +37,6 @@ type Result struct {
 	// Changed is true if KindAddItem added a new item, KindRemoveItem or KindHasItem found the item,
 	// or KindExpire updated the expiry.
 	Changed bool
-	// NotUnique is true for an add to a counter that is stored as a sum of per-node values. Value
-	// includes this add and all previously acknowledged adds, but a concurrent add may return the same
-	// value.
-	NotUnique bool
 	// Kind is the kind of the name after the operation.
 	Kind NameKind
 	// Value is the counter's value, or the set's count, after the operation. For a rejected operation

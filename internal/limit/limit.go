@@ -51,17 +51,4 @@ const (
 	MaxClockSkew = 2 * time.Hour
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
 	MaxDowntime = 30 * 24 * time.Hour
-
-	// The remaining limits apply only to table stores.
-
-	// CounterIDs limits the unexpired request IDs of one strict counter.
-	CounterIDs = 100_000
-	// BucketIDs limits the unexpired request IDs of one item set bucket.
-	BucketIDs = 100_000
-	// BucketItems is the capacity of an item set bucket. A bucket and its 16 children hold a million
-	// items, so counting them takes 17 cell reads.
-	BucketItems = 1 << 16
-	// CachedPartitions is the number of strict counters, and the number of buckets, whose last known
-	// state a node caches.
-	CachedPartitions = 1 << 16
 )

@@ -19,7 +19,7 @@ type Batch struct {
 	Groups []Group
 	// MaxNames, if not nil, returns a tenant's limit of names, or 0 for no limit. An operation that would
 	// create a name beyond the limit fails with CodeTooManyNames. The function's results must never
-	// change. It must be set before the first Add. Table stores ignore it.
+	// change. It must be set before the first Add.
 	MaxNames func(tenant string) int64
 	// Results has one element per record after the store has completed the batch.
 	Results []RecordResult
@@ -231,11 +231,6 @@ func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 	res := rr.Result
 	res.Revision += uint64(ref.position)
 	res.Value = rr.Old + ref.prefixSum
-	// A spread counter does not reject an overflowing add, so clamp the value to the int64 range. The
-	// sum has overflowed if its sign differs from the signs of both operands.
-	if rr.NotUnique && (rr.Old^res.Value)&(ref.prefixSum^res.Value) < 0 {
-		res.Value = limitWithSignOf(ref.prefixSum)
-	}
 	res.Old = res.Value - value
 	res.Delta = value
 	res.Existed = rr.Existed || ref.position > 0
@@ -341,10 +336,10 @@ func ClampedDelta(old, value int64) int64 {
 	d := value - old
 	// The subtraction has overflowed if the sign of value differs from the signs of both old and d.
 	if (value^old)&(value^d) < 0 {
-		return limitWithSignOf(value)
+		if value < 0 {
+			return math.MinInt64
+		}
+		return math.MaxInt64
 	}
 	return d
 }
-
-// limitWithSignOf returns math.MinInt64 if n is negative, and math.MaxInt64 otherwise.
-func limitWithSignOf(n int64) int64 { return math.MaxInt64 ^ n>>63 }

@@ -196,21 +196,3 @@ func TestNoCoalescingAcrossWatch(t *testing.T) {
 		t.Errorf("got the add in record %d, want it after the group in record %d", p.Record(), first)
 	}
 }
-
-// TestSpreadCounterResultIsClamped checks that an add reports a clamped value when a sum of per-node
-// values overflows.
-func TestSpreadCounterResultIsClamped(t *testing.T) {
-	var b Batch
-	b.Reset()
-	var refs []OpRef
-	for _, delta := range []int64{1, 1, 1, -3} {
-		op := quipu.Op{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "c", Value: delta}
-		refs = append(refs, b.Add(&op, Hash(op.Tenant, op.Name), true /* coalesce */))
-	}
-	b.Results = []RecordResult{{Result: quipu.Result{NotUnique: true, Old: math.MaxInt64 - 1, Value: math.MaxInt64 - 1}}}
-	for i, want := range []int64{math.MaxInt64, math.MaxInt64, math.MaxInt64, math.MaxInt64 - 1} {
-		if got := b.Result(refs[i], 1).Value; got != want {
-			t.Errorf("add %d: got %d, want %d", i, got, want)
-		}
-	}
-}

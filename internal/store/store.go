@@ -5,9 +5,6 @@
 // sequence number of its incarnation, which lets it detect duplicates when it resends the batch. A
 // batch completes in one of three ways: each record gets a result, the whole batch is rejected before
 // it gets a sequence number, or the outcome is unknown. Reads only return durable values.
-//
-// A table store keeps its data in Cassandra or Bigtable instead of a replicated log. Its counters are
-// either strict (one cell, updated by compare-and-swap) or spread (the sum of one cell per node).
 package store
 
 import (

@@ -2,9 +2,7 @@ package store
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 
 	"github.com/cespare/xxhash/v2"
@@ -72,7 +70,6 @@ const receiptFormat = 1
 const (
 	flagExisted = 1 << (iota + 2)
 	flagChanged
-	flagNotUnique
 )
 
 // Append appends the encoded receipt to b.
@@ -84,9 +81,6 @@ func (rc *Receipt) Append(b []byte) []byte {
 	}
 	if r.Changed {
 		flags |= flagChanged
-	}
-	if r.NotUnique {
-		flags |= flagNotUnique
 	}
 	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Fingerprint)
 	b = append(b, flags)
@@ -121,7 +115,6 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	r.Kind = quipu.NameKind(flags & kindMask)
 	r.Existed = flags&flagExisted != 0
 	r.Changed = flags&flagChanged != 0
-	r.NotUnique = flags&flagNotUnique != 0
 
 	rest := b[headerSize:]
 	readVarint := func() int64 {
@@ -140,7 +133,7 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	r.Revision = revision
 	rest = rest[n:]
 	r.ExpireAt, r.Now = readVarint(), readVarint()
-	hasUnknownFlags := flags >= flagNotUnique<<1
+	hasUnknownFlags := flags >= flagChanged<<1
 	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || hasUnknownFlags {
 		return Receipt{}, ErrInvalidReceipt
 	}
@@ -184,69 +177,8 @@ func Fingerprint(op *quipu.Op) uint64 {
 	return xxhash.Sum64(b)
 }
 
-// Table stores do not save enough about an operation to compute Fingerprint. They export one of the
-// following fingerprints instead, and Receipt.Matches accepts all of them.
-
-// StrictFingerprint converts a stored CellFingerprint to the fingerprint for a Receipt.
-func StrictFingerprint(fingerprint uint64) uint64 { return fingerprint ^ 0x9e3779b97f4a7c15 }
-
-// CellFingerprint returns the hash that a strict counter stores with a request ID. op.Options must not
-// be nil. The computation must never change.
-func CellFingerprint(op *quipu.Op) uint64 {
-	o := op.Options
-	flags := uint16(o.If.Kind) | uint16(o.RequireKind)<<3 | uint16(o.Expiry.Mode)<<5 | uint16(o.Expiry.Cond)<<7
-	for i, on := range []bool{o.HasLower, o.HasUpper, o.Saturate, o.Replace, o.Expiry.Absolute, o.Expiry.RequireExistingExpiry} {
-		if on {
-			flags |= 1 << (10 + i)
-		}
-	}
-	b := append(make([]byte, 0, 64), byte(op.Kind))
-	b = binary.LittleEndian.AppendUint16(b, flags)
-	for _, v := range []int64{op.Value, o.Lower, o.Upper, o.Expiry.Ms} {
-		b = binary.AppendVarint(b, v)
-	}
-	return xxhash.Sum64(binary.AppendUvarint(b, o.If.Revision))
-}
-
-// SpreadFingerprint returns the fingerprint of an operation on a spread counter.
-func SpreadFingerprint(kind quipu.Kind, value int64) uint64 {
-	return xxhash.Sum64(binary.AppendVarint([]byte{'s', byte(kind)}, value))
-}
-
-// ItemFingerprint returns the fingerprint of an operation on an item set. hashPrefix is the
-// ItemHashPrefix of the item, or empty for an operation on the whole set.
-func ItemFingerprint(kind quipu.Kind, hashPrefix string) uint64 {
-	return xxhash.Sum64String("i" + string(rune(kind)) + hashPrefix)
-}
-
-// ItemHashPrefix returns the first 8 hex digits of the item's SHA-256 hash, or "" if item is empty.
-func ItemHashPrefix(item string) string {
-	if item == "" {
-		return ""
-	}
-	sum := sha256.Sum256([]byte(item))
-	return hex.EncodeToString(sum[:4])
-}
-
-// Matches reports whether op is a retry of the operation that produced the receipt. It compares only
-// the fields that the original store included in the fingerprint.
-func (rc *Receipt) Matches(op *quipu.Op) bool {
-	switch {
-	case rc.Fingerprint == Fingerprint(op):
-		return true
-	case op.Kind == quipu.KindImportID || op.Options == nil:
-		return false
-	}
-	return rc.Fingerprint == StrictFingerprint(CellFingerprint(op)) || rc.Fingerprint == SpreadFingerprint(op.Kind, op.Value) ||
-		rc.Fingerprint == ItemFingerprint(op.Kind, ItemHashPrefix(op.Item))
-}
-
-// GroupMayBePartial reports whether other operations in op's atomic group may have been applied
-// without leaving a receipt. This is the case for receipts from a table store's item sets, which save
-// no request ID for an operation that changed nothing.
-func (rc *Receipt) GroupMayBePartial(op *quipu.Op) bool {
-	return op.Item != "" && rc.Fingerprint == ItemFingerprint(op.Kind, ItemHashPrefix(op.Item))
-}
+// Matches reports whether op is a retry of the operation that produced the receipt.
+func (rc *Receipt) Matches(op *quipu.Op) bool { return rc.Fingerprint == Fingerprint(op) }
 
 // batchSubmitter is the subset of Store that SubmitImportedIDs uses.
 type batchSubmitter interface {
@@ -254,7 +186,7 @@ type batchSubmitter interface {
 	Submit(b *Batch, done func(*Batch))
 }
 
-// SubmitImportedIDs implements ImportIDs for log-based stores. It submits one KindImportID operation
+// SubmitImportedIDs implements ImportIDs on top of Submit. It submits one KindImportID operation
 // per ID and waits for the batch. If an ID is rejected, the count of the other IDs accompanies the error.
 func SubmitImportedIDs(ctx context.Context, s batchSubmitter, ids []UsedID) (imported int, err error) {
 	if len(ids) == 0 {

@@ -7,8 +7,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// TestReceiptMatches checks that, for each type of fingerprint, a receipt matches exactly the
-// operations with the same fingerprint.
+// TestReceiptMatches checks that a receipt matches only the operation that produced it.
 func TestReceiptMatches(t *testing.T) {
 	withID := func(o quipu.Options) *quipu.Options {
 		o.ID = quipu.RequestID{Key: "k"}
@@ -25,19 +24,11 @@ func TestReceiptMatches(t *testing.T) {
 		{Kind: quipu.KindRemoveItem, Item: "a", Options: withID(quipu.Options{})},
 		{Kind: quipu.KindAdd, Value: 1, Options: withID(quipu.Options{Upper: 5, HasUpper: true})},
 	}
-	for name, fingerprint := range map[string]func(*quipu.Op) uint64{
-		"log":    Fingerprint,
-		"strict": func(op *quipu.Op) uint64 { return StrictFingerprint(CellFingerprint(op)) },
-		"spread": func(op *quipu.Op) uint64 { return SpreadFingerprint(op.Kind, op.Value) },
-		"set":    func(op *quipu.Op) uint64 { return ItemFingerprint(op.Kind, ItemHashPrefix(op.Item)) },
-	} {
-		for i := range ops {
-			receipt := Receipt{Fingerprint: fingerprint(&ops[i])}
-			for j := range ops {
-				want := fingerprint(&ops[i]) == fingerprint(&ops[j]) // some fingerprints ignore bounds or items
-				if got := receipt.Matches(&ops[j]); got != want || i == j && !got {
-					t.Errorf("%s: receipt of %+v matches %+v: got %v, want %v", name, ops[i], ops[j], got, want)
-				}
+	for i := range ops {
+		receipt := NewReceipt(&ops[i], quipu.Result{})
+		for j := range ops {
+			if got, want := receipt.Matches(&ops[j]), i == j; got != want {
+				t.Errorf("receipt of %+v matches %+v: got %v, want %v", ops[i], ops[j], got, want)
 			}
 		}
 	}
@@ -46,7 +37,7 @@ func TestReceiptMatches(t *testing.T) {
 // FuzzParseReceipt checks that ParseReceipt never panics and that valid receipts round-trip.
 func FuzzParseReceipt(f *testing.F) {
 	receipt := Receipt{7, quipu.Result{
-		Existed: true, Changed: true, NotUnique: true, Kind: quipu.KindCounter, Value: -1, Old: math.MaxInt64, Delta: math.MinInt64,
+		Existed: true, Changed: true, Kind: quipu.KindCounter, Value: -1, Old: math.MaxInt64, Delta: math.MinInt64,
 		Revision: math.MaxUint64, ExpireAt: 3, Now: 4,
 	}}
 	if got, err := ParseReceipt(receipt.Append(nil)); err != nil || got != receipt {

@@ -48,9 +48,6 @@ func (s *Server) appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted 
 	if resp.TTLMs != nil {
 		out = appendInt(append(out, `,"ttlMs":`...), *resp.TTLMs, quoted)
 	}
-	if resp.Unique != nil {
-		out = strconv.AppendBool(append(out, `,"unique":`...), *resp.Unique)
-	}
 	if r.Code != quipu.CodeOK {
 		body, err := json.Marshal(resultProblem(s.cfg.Limits, op, r), json.StringifyNumbers(quoted))
 		if err != nil {

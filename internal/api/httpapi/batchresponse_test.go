@@ -15,7 +15,7 @@ func newResultJSON(op *quipu.Op, r *quipu.Result) resultJSON {
 	resp := newWriteResponse(op, r)
 	out := resultJSON{
 		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
-		Old: resp.Old, Changed: resp.Changed, TTLMs: resp.TTLMs, Unique: resp.Unique,
+		Old: resp.Old, Changed: resp.Changed, TTLMs: resp.TTLMs,
 	}
 	if op.Kind == quipu.KindGet {
 		out.Exists = &r.Existed
@@ -51,7 +51,7 @@ func TestAppendResults(t *testing.T) {
 			}
 			r := quipu.Result{
 				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(3)),
-				NotUnique: random.IntN(4) == 0, Value: number(), Old: number(), Delta: number(),
+				Value: number(), Old: number(), Delta: number(),
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),
 			}
 			if random.IntN(2) == 0 {

@@ -69,9 +69,6 @@ func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
 		resp.Changed = &r.Changed
 	}
 	resp.TTLMs = ttl(r.ExpireAt, r.Now)
-	if r.NotUnique {
-		resp.Unique = new(false)
-	}
 	return resp
 }
 
@@ -105,11 +102,8 @@ func (s *Server) executeWrite(w http.ResponseWriter, r *http.Request, op quipu.O
 	writeJSON(w, r, http.StatusOK, newWriteResponse(&op, res))
 }
 
-// setETag sets the ETag header unless revision is zero. Item sets in a table store have no revision.
 func setETag(w http.ResponseWriter, revision uint64) {
-	if revision != 0 {
-		w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
-	}
+	w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
 }
 
 func (s *Server) handleAdd(w http.ResponseWriter, r *http.Request) {

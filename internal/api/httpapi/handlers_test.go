@@ -214,7 +214,7 @@ func TestLimits(t *testing.T) {
 func TestStatuses(t *testing.T) {
 	for code, want := range map[quipu.Code]int{
 		quipu.CodeWrongKind: 409, quipu.CodeOverflow: 409, quipu.CodeOutOfBounds: 409, quipu.CodePrecondition: 412, quipu.CodeIDReused: 422,
-		quipu.CodeIDExpired: 409, quipu.CodeIDsFull: 409, quipu.CodeInvalid: 400, quipu.CodeReserved: 403, quipu.CodeTooLarge: 413,
+		quipu.CodeIDExpired: 409, quipu.CodeInvalid: 400, quipu.CodeReserved: 403, quipu.CodeTooLarge: 413,
 		quipu.CodeBusy: 429, quipu.CodeNotReady: 503, quipu.CodeDiskFull: 507, quipu.CodeUnknown: 504,
 	} {
 		p := newProblem(&quipu.Error{Code: code})

@@ -37,7 +37,6 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeReserved:     http.StatusForbidden,
 	quipu.CodeTooLarge:     http.StatusRequestEntityTooLarge,
 	quipu.CodeUnsupported:  http.StatusUnprocessableEntity, // not 501, because a 5xx suggests a server fault
-	quipu.CodeIDsFull:      http.StatusConflict,
 	quipu.CodeTooManyNames: http.StatusConflict,
 	quipu.CodeRateLimited:  http.StatusTooManyRequests,
 	quipu.CodeBusy:         http.StatusTooManyRequests,

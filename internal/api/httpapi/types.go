@@ -112,7 +112,6 @@ type resultJSON struct {
 	Changed  *bool    `json:"changed,omitempty"`
 	Exists   *bool    `json:"exists,omitempty" doc:"For get: whether the counter exists."`
 	TTLMs    *int64   `json:"ttlMs,omitempty"`
-	Unique   *bool    `json:"unique,omitempty" doc:"False in a spread tenant, where concurrent adds may return the same value."`
 	Error    *problem `json:"error,omitempty"`
 }
 
@@ -125,7 +124,6 @@ type writeResponseJSON struct {
 	Replayed bool   `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
 	Changed  *bool  `json:"changed,omitempty" doc:"Whether the item was added or removed."`
 	TTLMs    *int64 `json:"ttlMs,omitempty" doc:"Remaining time to live in milliseconds."`
-	Unique   *bool  `json:"unique,omitempty" doc:"False in a spread tenant, where concurrent adds may return the same value."`
 }
 
 // StaleJSON is embedded in the responses of routes that support stale reads.

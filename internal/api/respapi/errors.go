@@ -31,7 +31,6 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeReserved:     "ERR tenants whose names begin with _ are read-only",
 	quipu.CodeTooLarge:     "ERR the command or transaction is too large; send fewer keys or commands at a time",
 	quipu.CodeUnsupported:  "ERR a transaction is limited to one tenant on a table store",
-	quipu.CodeIDsFull:      "IDSFULL this key has reached its limit of retained request IDs",
 	quipu.CodeBusy:         "BUSY the node's queue is full; the command was not applied",
 	quipu.CodeNotReady:     "TRYAGAIN the node is not ready; the command was not applied",
 	quipu.CodeDiskFull:     "TRYAGAIN free disk space is below the minimum; the command was not applied",

@@ -1,6 +1,6 @@
 // Package model is the reference implementation of docs/reference/semantics.md. It uses plain Go maps
-// and favors clarity over speed. Randomized tests compare package ledger with it, package memstore
-// wraps it as a store, and the table store runs operations on one counter through [NameModel].
+// and favors clarity over speed. Randomized tests compare package ledger with it, and package memstore
+// wraps it as a store. It is only for tests, and is not linked into the binary.
 //
 // A name is a counter or an item set. Package ledger defines the other terms. All times are Unix
 // milliseconds. The types in this package are not safe for concurrent use.
@@ -37,7 +37,6 @@ type Model struct {
 	incarnations      map[[16]byte]*incarnation
 	current           map[string][16]byte // latest incarnation of each node
 	maxNames          func(string) int64  // MaxNames of the batch being applied
-	nameModel         *NameModel          // the NameModel that wraps this model, or nil
 }
 
 type tenant struct {
@@ -63,7 +62,6 @@ type idKey struct {
 type idRecord struct {
 	op     quipu.Op // without the ID; a KindImportID describes the original operation
 	result quipu.Result
-	loaded bool // passed to Load, so Save omits it
 }
 
 type incarnation struct {
@@ -202,11 +200,6 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 		m.opNumber++
 		return store.RecordResult{Result: m.applyOnce(&r.Op)}
 	}
-	if m.nameModel != nil {
-		if out, ok := m.nameModel.tryBulkAdd(r); ok {
-			return out
-		}
-	}
 	out := store.RecordResult{}
 	first := m.opNumber + 1
 	overflows := &store.Overflows{}
@@ -254,15 +247,13 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 	switch status, original := m.lookupID(op); {
 	case m.isIDExpired(op):
 		return m.reject(op, quipu.CodeIDExpired)
-	case status == idSameOp, status == idSameOpUngrouped:
+	case status == idSameOp:
 		original.Replayed = true
 		return original
 	case status == idOtherOp:
 		return m.reject(op, quipu.CodeIDReused)
 	case id.IsUUIDv7 && id.Time() > m.time+m.settings.MaxClockSkewMs:
 		return m.reject(op, quipu.CodeIDAhead)
-	case m.nameModel != nil && m.nameModel.atIDLimit():
-		return m.reject(op, quipu.CodeIDsFull)
 	}
 	res := m.applyOp(op)
 	if res.Code == quipu.CodeOK {
@@ -285,10 +276,9 @@ func (m *Model) isIDExpired(op *quipu.Op) bool {
 type idStatus int
 
 const (
-	idUnused          idStatus = iota
-	idSameOp                   // used by the same operation
-	idSameOpUngrouped          // like idSameOp, but migrated from a table store, which may have omitted the rest of the group
-	idOtherOp                  // used by a different operation
+	idUnused  idStatus = iota
+	idSameOp           // used by the same operation
+	idOtherOp          // used by a different operation
 )
 
 // lookupID returns the status of op's request ID and, for a retry, the original result.
@@ -306,9 +296,6 @@ func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 		return idUnused, quipu.Result{}
 	case !sameOperation(&stored.op, op):
 		return idOtherOp, quipu.Result{}
-	}
-	if receipt := store.NewReceipt(&stored.op, stored.result); receipt.GroupMayBePartial(op) {
-		return idSameOpUngrouped, stored.result
 	}
 	return idSameOp, stored.result
 }
@@ -891,6 +878,3 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 	page.Next = ""
 	return page
 }
-
-// IDCount returns the number of retained request IDs.
-func (m *Model) IDCount() int { return len(m.uuidIDs) + len(m.opaqueIDs[0]) + len(m.opaqueIDs[1]) }

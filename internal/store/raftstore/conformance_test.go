@@ -17,7 +17,7 @@ import (
 // TestConformance checks that the store passes the storetest suite, in memory and on a real disk.
 func TestConformance(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
-		storetest.Run(t, "raft", func(t *testing.T, cfg storetest.Config) *storetest.Subject {
+		storetest.Run(t, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
 			return newSubject(t, cfg, testConfig(vfs.NewMem()))
 		})
 	})
@@ -25,7 +25,7 @@ func TestConformance(t *testing.T) {
 		return // the same suite is much slower on a real disk
 	}
 	t.Run("disk", func(t *testing.T) {
-		storetest.Run(t, "raft", func(t *testing.T, cfg storetest.Config) *storetest.Subject {
+		storetest.Run(t, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
 			c := testConfig(nil)
 			c.FS, c.Dir = wal.DiskFS(), t.TempDir()
 			s := newSubject(t, cfg, c)

@@ -154,11 +154,11 @@ func testRestart(h *harness) {
 	}
 }
 
-// testConcurrentReads checks that reads during writes satisfy acknowledged <= value <= sent. In a
-// log-based store, each read must also see a single point in time.
+// testConcurrentReads checks that reads during writes satisfy acknowledged <= value <= sent, and that
+// each read sees a single point in time.
 func testConcurrentReads(h *harness) {
 	rounds := 2000
-	if h.short || h.table != nil {
+	if h.short {
 		rounds = 300
 	}
 	var sent, acked atomic.Int64
@@ -182,8 +182,7 @@ func testConcurrentReads(h *harness) {
 				}
 				maxValue := sent.Load()
 				left, right := results[0].Value, results[1].Value
-				inconsistent := h.table == nil && left != right
-				if inconsistent || min(left, right) < minValue || max(left, right) > maxValue {
+				if left != right || left < minValue || left > maxValue {
 					h.Errorf("got counters %d and %d, want consistent values from %d (acknowledged) to %d (sent)", left, right, minValue, maxValue)
 					return
 				}

@@ -91,11 +91,8 @@ func (g *Generator) importIDOp() quipu.Op {
 		o.Options = new(quipu.Options)
 	}
 	receipt := store.NewReceipt(&o, quipu.Result{
-		Value: g.Rand.Int64N(100), NotUnique: g.Rand.IntN(2) == 0, Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
+		Value: g.Rand.Int64N(100), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
 	})
-	if o.Item != "" && o.Kind != quipu.KindImportID && g.Rand.IntN(2) == 0 {
-		receipt.Fingerprint = store.ItemFingerprint(o.Kind, store.ItemHashPrefix(o.Item)) // as exported by a table store
-	}
 	return quipu.Op{
 		Kind: quipu.KindImportID, Tenant: o.Tenant, Name: o.Name,
 		Item: string(receipt.Append(nil)), Options: &quipu.Options{ID: g.id()},
@@ -251,7 +248,7 @@ func (g *Generator) duplicate(op quipu.Op) quipu.Op {
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
 		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
-		MaxNames: h.table == nil,
+		MaxNames: true,
 	}
 }
 

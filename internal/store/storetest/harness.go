@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -27,10 +26,9 @@ type harness struct {
 	store    store.Store // subject, or a wrapper around it
 	model    *model.Model
 	ids      *quipu.IDSource
-	seq      uint64      // sequence number of the model's last batch
-	sweepSeq uint64      // sequence number of the model's last sweep batch
-	short    bool        // run fewer iterations
-	table    *tableState // nil for a log-based store
+	seq      uint64 // sequence number of the model's last batch
+	sweepSeq uint64 // sequence number of the model's last sweep batch
+	short    bool   // run fewer iterations
 }
 
 // The incarnations under which the model applies ordinary batches and sweeps.
@@ -100,31 +98,18 @@ func (h *harness) submitAndCompare(b *store.Batch) []store.RecordResult {
 	if len(got) != len(b.Records) {
 		h.Fatalf("got %d results, want %d", len(got), len(b.Records))
 	}
-	logTime := got[0].Now
-	if h.table != nil {
-		logTime = h.clock.now().UnixMilli()
-	} else {
-		h.checkRevision(got[0].Revision - 1) // the probe itself consumes a revision
-	}
+	h.checkRevision(got[0].Revision - 1) // the probe itself consumes a revision
 	h.seq++
-	if status := h.model.Apply(logTime, batchIncarnation, h.seq, b); status != store.Applied {
+	if status := h.model.Apply(got[0].Now, batchIncarnation, h.seq, b); status != store.Applied {
 		h.Fatalf("model: got status %v, want applied", status)
 	}
 	for i := range got {
-		if !h.resultsMatch(&b.Records[i].Op, &got[i], &b.Results[i]) {
+		if !sameResult(got[i], b.Results[i]) {
 			h.Fatalf("record %d of %d: %s\n got %+v\nwant %+v", i, len(got), describe(b, i), got[i], b.Results[i])
 		}
 	}
 	copy(b.Results, got) // restore the store's results for Batch.Result
 	return got[1:]
-}
-
-// resultsMatch reports whether the store's result agrees with the model's result.
-func (h *harness) resultsMatch(op *quipu.Op, got, want *store.RecordResult) bool {
-	if h.table != nil {
-		return h.table.resultsMatch(op, got, want)
-	}
-	return reflect.DeepEqual(got, want)
 }
 
 // doAndCompare calls submitAndCompare with a batch of the given operations.
@@ -149,12 +134,10 @@ func (h *harness) checkRead(ops ...quipu.Op) []quipu.Result {
 			h.Fatal(err)
 		}
 	}
-	if h.table == nil {
-		h.checkRevision(got[0].Revision)
-	}
+	h.checkRevision(got[0].Revision)
 	h.model.Read(got[0].Now, all, want)
 	for i := range got {
-		if !h.resultsMatch(&all[i], &store.RecordResult{Result: got[i]}, &store.RecordResult{Result: want[i]}) {
+		if got[i] != want[i] {
 			h.Fatalf("read %v %q %q\n got %+v\nwant %+v", all[i].Kind, all[i].Tenant, all[i].Name, got[i], want[i])
 		}
 	}
@@ -233,9 +216,6 @@ func (h *harness) checkState(tenants ...string) {
 // checkList returns all entries of a listing, and compares each page with the model.
 func (h *harness) checkList(req store.ListRequest) []store.ListEntry {
 	h.Helper()
-	if h.table != nil {
-		return h.listUnpaged(req)
-	}
 	var all []store.ListEntry
 	for {
 		got, err := h.store.List(context.Background(), req)

@@ -78,8 +78,7 @@ func (h *harness) migrateIDs(
 }
 
 // testImportedIDs checks that a retry with an imported ID returns the source cluster's result and has
-// no effect, even if the store does not support the operation. It then checks the same for IDs that
-// the store exports.
+// no effect. It then checks the same for IDs that the store exports.
 func testImportedIDs(h *harness) {
 	source := h.newModelCluster(0)
 	list := func(cursor string) (store.UsedIDPage, error) { return source.UsedIDs(cursor, 3), nil }
@@ -140,24 +139,6 @@ func testImportedIDs(h *harness) {
 			h.Errorf("items with ordinals 0 and %d: got %v, %+v; want %v for both", last, b.Code, b.Results, want)
 		}
 	}
-	// IDs from a table store are an exception, because it saves no ID for an item that was already in
-	// the set.
-	partialID := h.ids.Next()
-	withReceipt := addItem("partial", "a", withID(partialID))
-	withoutReceipt := addItem("partial", "b", withID(quipu.RequestID{Key: partialID.Key, Ordinal: 1, IsUUIDv7: true}))
-	receipt := store.Receipt{
-		Fingerprint: store.ItemFingerprint(withReceipt.Kind, store.ItemHashPrefix(withReceipt.Item)),
-		Result:      quipu.Result{Existed: true, Changed: true, Kind: quipu.KindItems},
-	}
-	if _, err := importIDs([]store.UsedID{{Tenant: withReceipt.Tenant, Name: withReceipt.Name, ID: partialID, Receipt: receipt}}); err != nil {
-		h.Fatal(err)
-	}
-	b := addGroup(newBatch(), store.Group{AllOrNothing: true}, withReceipt, withoutReceipt)
-	commit(h.store, b)
-	r := b.Results // index 0 is the probe
-	if b.Code != quipu.CodeOK || r[1].Code != quipu.CodeOK || !r[1].Replayed || r[2].Code != quipu.CodeOK || r[2].Replayed {
-		h.Errorf("partly imported group: got %v, %+v; want one replay and one new add", b.Code, r)
-	}
 	if got := submitOne(h.store, add("n", 4, id())); got.Code != quipu.CodeOK || got.Value != 4 || got.Replayed {
 		h.Errorf("new operation: got %+v, want value 4 and no replay", got)
 	}
@@ -169,23 +150,17 @@ func testImportedIDs(h *harness) {
 		add("local", 4, withKey("local-key")), deleteOp("local", id()),
 		addItem("set", "a", id()), addItem("set", "b", id()), removeItem("set", "a", id()),
 	}
-	var appliedOps []quipu.Op
 	for _, o := range localOps {
-		if !h.canRun(&o, true /* onlyOp */) {
-			continue
-		}
 		if got := submitOne(h.store, o); got.Code != quipu.CodeOK {
 			h.Fatalf("%v on %s: got %+v, want success", o.Kind, o.Name, got)
 		}
-		appliedOps = append(appliedOps, o)
 	}
 	list = func(cursor string) (store.UsedIDPage, error) { return h.store.UsedIDs(h.Context(), cursor, 4) }
 	h.migrateIDs(list, func(ids []store.UsedID) (int, error) { return store.SubmitImportedIDs(h.Context(), target, ids) })
 	checkRetries(target)
-	for _, o := range appliedOps {
-		fromStore, fromTarget := store.RecordResult{Result: submitOne(h.store, o)}, store.RecordResult{Result: submitOne(target, o)}
-		if newPortableResult(&fromStore) != newPortableResult(&fromTarget) ||
-			!fromStore.Replayed || fromStore.NotUnique != fromTarget.NotUnique {
+	for _, o := range localOps {
+		fromStore, fromTarget := submitOne(h.store, o), submitOne(target, o)
+		if fromStore != fromTarget || !fromStore.Replayed {
 			h.Errorf("retry of %v on %s: want equal replays\n store %+v\ntarget %+v", o.Kind, o.Name, fromStore, fromTarget)
 		}
 	}

@@ -1,8 +1,6 @@
 package storetest
 
 import (
-	"errors"
-
 	"github.com/quipudb/quipu"
 )
 
@@ -105,15 +103,4 @@ func sampleOp(k quipu.Kind, name string, opts ...option) quipu.Op {
 		o.Tenant, o.Name = "", ""
 	}
 	return o
-}
-
-// codeOf returns the code of err, or CodeUnknown if err is not a *quipu.Error.
-func codeOf(err error) quipu.Code {
-	if err == nil {
-		return quipu.CodeOK
-	}
-	if e := (*quipu.Error)(nil); errors.As(err, &e) {
-		return e.Code
-	}
-	return quipu.CodeUnknown
 }

@@ -113,9 +113,6 @@ func testBasicOperations(h *harness) {
 		tenant := "basic: " + c.name
 		for i, s := range c.steps {
 			s.op.Tenant = tenant
-			if !h.canRun(&s.op, true /* onlyOp */) {
-				break
-			}
 			got := h.doOne(s.op)
 			if got.Code != s.code || got.Value != s.value || got.Old != s.old || got.Changed != s.changed {
 				h.Errorf("%s, step %d (%v): got %+v\nwant %+v", c.name, i, s.op.Kind, got, s)
@@ -127,32 +124,32 @@ func testBasicOperations(h *harness) {
 	}
 }
 
-// testRevisions checks that a returned revision satisfies a precondition until the next write. It
-// bypasses the model, because a table store's revisions differ from the model's.
+// testRevisions checks that a returned revision satisfies a precondition until the next write.
 func testRevisions(h *harness) {
 	const ok = quipu.CodeOK
-	runOne := func(o quipu.Op) quipu.Result {
-		b := newBatch(o)
-		commit(h.store, b)
-		if b.Code != ok {
-			h.Fatalf("%v: got batch code %v, want ok", o.Kind, b.Code)
-		}
-		return opResults(b)[0].Result
-	}
-	r := runOne(set("revision", 1)).Revision
-	if got := runOne(add("revision", 1, ifRevision(r))); got.Code != ok || got.Revision <= r {
+	r := h.doOne(set("revision", 1)).Revision
+	if got := h.doOne(add("revision", 1, ifRevision(r))); got.Code != ok || got.Revision <= r {
 		h.Errorf("add at current revision %d: got %+v, want success with a higher revision", r, got)
 	}
-	if got := runOne(add("revision", 1, ifRevision(r))); got.Code != quipu.CodePrecondition || got.Value != 2 {
+	if got := h.doOne(add("revision", 1, ifRevision(r))); got.Code != quipu.CodePrecondition || got.Value != 2 {
 		h.Errorf("add at outdated revision %d: got %+v, want precondition-failed with value 2", r, got)
 	}
 	// IfAbsent with a revision detects that the name was created and deleted in the meantime.
-	seen := runOne(get("absent")).Revision
-	runOne(set("absent", 1))
-	runOne(deleteOp("absent"))
-	if got := runOne(set("absent", 1, ifAbsentSince(seen))); got.Code != quipu.CodePrecondition {
+	seen := h.doOne(get("absent")).Revision
+	h.doOne(set("absent", 1))
+	h.doOne(deleteOp("absent"))
+	if got := h.doOne(set("absent", 1, ifAbsentSince(seen))); got.Code != quipu.CodePrecondition {
 		h.Errorf("set if absent since revision %d: got %+v, want precondition-failed", seen, got)
 	}
+}
+
+// kinds returns all operation kinds except KindImportID, which is tested through ImportIDs.
+func kinds() []quipu.Kind {
+	var all []quipu.Kind
+	for k := quipu.Kind(1); k < quipu.KindImportID; k++ {
+		all = append(all, k)
+	}
+	return all
 }
 
 // testEveryKind runs checkKind for every kind of operation.
@@ -191,9 +188,6 @@ func (h *harness) checkKind(k quipu.Kind) {
 						continue
 					}
 					name := fmt.Sprint("n", caseNum)
-					if !h.canRunAll(setup(name)) {
-						continue
-					}
 					h.doAndCompare(setup(name)...)
 					o := sampleOp(k, name, variant...)
 					if k == quipu.KindDropTenant || k == quipu.KindDropAll {
@@ -213,9 +207,6 @@ func (h *harness) checkKind(k quipu.Kind) {
 					case opaqueID:
 						setID(&o, quipu.RequestID{Key: fmt.Sprint("key", caseNum)})
 					}
-					if !h.canRun(&o, true /* onlyOp */) {
-						continue
-					}
 					h.doAndCompare(o)
 					if idForm != noID {
 						h.doAndCompare(o) // retry
@@ -229,9 +220,7 @@ func (h *harness) checkKind(k quipu.Kind) {
 						}
 						other.Tenant, other.Name = o.Tenant, o.Name
 						setID(&other, o.Options.ID)
-						if h.canRun(&other, true /* onlyOp */) {
-							h.doAndCompare(other)
-						}
+						h.doAndCompare(other)
 					}
 					h.checkRead(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"))
 				}

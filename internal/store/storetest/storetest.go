@@ -1,5 +1,4 @@
-// Package storetest is the conformance suite for implementations of store.Store. A log-based store's
-// test calls [Run], and a table store's test calls [RunTableStore].
+// Package storetest is the conformance suite for implementations of store.Store. A store's test calls [Run].
 //
 // Most cases run each batch on both the store and the reference model (package model), and require
 // identical results, including revisions and log time. Cases also check hand-written results, to catch
@@ -7,13 +6,9 @@
 //
 // Run executes most cases twice: directly through Submit, and through a wrapper that delivers each
 // batch out of order and then twice. The results must be the same.
-//
-// The suite reads the support matrix in docs/reference/guarantees.md. A store must support exactly the
-// operations and features that its column lists.
 package storetest
 
 import (
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -24,7 +19,7 @@ import (
 
 // Config holds the settings that the store under test must use.
 type Config struct {
-	// Now is the source of log time. Under Run, it advances only when a case advances it.
+	// Now is the source of log time. It advances only when a case advances it.
 	Now func() time.Time
 	// RequestIDRetention and MaxClockSkew limit how old and how far ahead a request ID may be.
 	RequestIDRetention, MaxClockSkew time.Duration
@@ -46,7 +41,7 @@ const (
 )
 
 // Subject is a running store under test, with hooks for the suite. All hooks except Restart must be
-// safe for concurrent use. RunTableStore uses only Restart, and allows it to be nil.
+// safe for concurrent use.
 type Subject struct {
 	store.Store
 	// Begin appends a log entry that starts a new incarnation of node.
@@ -70,75 +65,52 @@ type Subject struct {
 // Open opens an empty store and registers its cleanup with t.
 type Open func(t *testing.T, cfg Config) *Subject
 
-// Run runs the conformance suite on a log-based store. column names the store's column in the support
-// matrix.
-func Run(t *testing.T, column string, open Open) {
-	supported := readMatrix(t).column(t, column)
+// Run runs the conformance suite.
+func Run(t *testing.T, open Open) {
 	for _, mode := range []struct {
 		name  string
 		lossy bool
 	}{{"submit", false}, {"lossy", true}} {
 		t.Run(mode.name, func(t *testing.T) {
 			for _, c := range cases {
-				if !c.appliesTo(supported) {
-					continue
-				}
 				t.Run(c.name, func(t *testing.T) {
 					c.run(newHarness(t, open, mode.lossy))
 				})
 			}
 		})
 	}
-	t.Run("support matrix", func(t *testing.T) { testSupportMatrix(newHarness(t, open, false /* lossy */), supported) })
 	t.Run("sequence numbers", func(t *testing.T) { testSequenceNumbers(newHarness(t, open, false /* lossy */)) })
 	t.Run("faults", func(t *testing.T) { testFaults(t, open) })
 	t.Run("restart", func(t *testing.T) { testRestart(newHarness(t, open, false /* lossy */)) })
 	t.Run("concurrent", func(t *testing.T) { testConcurrentReads(newHarness(t, open, false /* lossy */)) })
 }
 
-type testCase struct {
-	name  string
-	needs []string // required rows of the support matrix
-	run   func(*harness)
-}
-
-// appliesTo reports whether a store supports all features that the case needs. For unsupported
-// features, testSupportMatrix checks that the store rejects them.
-func (c testCase) appliesTo(supported map[string]bool) bool {
-	return !slices.ContainsFunc(c.needs, func(row string) bool { return !supported[row] })
-}
-
 // cases run both directly and through a lossyStore.
-var cases = []testCase{
-	{"basic operations", nil, testBasicOperations},
-	{"revisions", []string{"precondition"}, testRevisions},
-	{"every operation", nil, testEveryKind},
-	{"coalesced adds", []string{"add"}, testCoalescedAdds},
-	{"request IDs", []string{"add", "request ID"}, testRequestIDs},
-	{"imported request IDs", []string{"request ID"}, testImportedIDs},
-	{"imported request ID retention", []string{"request ID"}, testImportedIDRetention},
-	{"atomic groups", []string{"atomic single-name group"}, testAtomicGroups},
-	{"non-atomic groups", []string{"single-name group"}, testNonAtomicGroups},
-	{"duplicate request IDs in groups", []string{"atomic single-name group", "opaque key"}, testDuplicateIDsInGroups},
-	{"lists", []string{"list"}, testLists},
-	{"stale reads", []string{"list"}, testStaleReads},
-	{"expiry", []string{"expire"}, testExpiry},
-	{"name limit", []string{"expire"}, testNameLimit},
-	{"random", nil, testRandom},
+var cases = []struct {
+	name string
+	run  func(*harness)
+}{
+	{"basic operations", testBasicOperations},
+	{"revisions", testRevisions},
+	{"every operation", testEveryKind},
+	{"coalesced adds", testCoalescedAdds},
+	{"request IDs", testRequestIDs},
+	{"imported request IDs", testImportedIDs},
+	{"imported request ID retention", testImportedIDRetention},
+	{"atomic groups", testAtomicGroups},
+	{"non-atomic groups", testNonAtomicGroups},
+	{"duplicate request IDs in groups", testDuplicateIDsInGroups},
+	{"lists", testLists},
+	{"stale reads", testStaleReads},
+	{"expiry", testExpiry},
+	{"name limit", testNameLimit},
+	{"random", testRandom},
 }
 
-// clock is a manually advanced clock, or the system clock if real is set.
-type clock struct {
-	ms   atomic.Int64
-	real bool
-}
+// clock is a manually advanced clock.
+type clock struct{ ms atomic.Int64 }
 
-func (c *clock) now() time.Time {
-	if c.real {
-		return time.Now()
-	}
-	return time.UnixMilli(c.ms.Load())
-}
+func (c *clock) now() time.Time { return time.UnixMilli(c.ms.Load()) }
 
 func (c *clock) advance(d time.Duration) { c.ms.Add(d.Milliseconds()) }
 

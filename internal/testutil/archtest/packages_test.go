@@ -34,6 +34,7 @@ var testOnly = []string{
 	module + "/internal/testutil",
 	module + "/internal/auth/authtest",
 	module + "/internal/lease/leasetest",
+	module + "/internal/ledger/model",
 	module + "/internal/store/storetest",
 	"cloud.google.com/go/bigtable/bttest",
 	"github.com/anishathalye/porcupine",

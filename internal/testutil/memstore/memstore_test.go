@@ -11,7 +11,7 @@ import (
 
 // TestConformance checks that the store passes the storetest suite.
 func TestConformance(t *testing.T) {
-	storetest.Run(t, "memory", func(_ *testing.T, cfg storetest.Config) *storetest.Subject {
+	storetest.Run(t, func(_ *testing.T, cfg storetest.Config) *storetest.Subject {
 		var fault atomic.Int32
 		s := memstore.New(memstore.Config{
 			Settings: cfg.Settings(), Now: cfg.Now,
