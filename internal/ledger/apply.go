@@ -263,7 +263,7 @@ func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 		return sm.reject(op, hash, quipu.CodeIDExpired)
 	}
 	if stored := sm.cache.lookupID(op, hash); stored != nil {
-		if !sm.isSameOp(op, stored) {
+		if !stored.Matches(op) {
 			return sm.reject(op, hash, quipu.CodeIDReused)
 		}
 		res := stored.Result
@@ -810,18 +810,6 @@ func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
 		sm.removeName(v.tenant, v.index)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
 	}
-}
-
-// isSameOp reports whether op is the operation that first used the request ID.
-//
-// Receipt.Matches also accepts the fingerprints of migrated IDs, but a member that predates
-// VersionImportID does not. Until the cluster reaches that version, only store.Fingerprint is compared.
-// Otherwise, an item crafted to match a fingerprint could make the members diverge.
-func (sm *machine) isSameOp(op *quipu.Op, r *store.Receipt) bool {
-	if sm.meta.version < VersionImportID {
-		return r.Fingerprint == store.Fingerprint(op)
-	}
-	return r.Matches(op)
 }
 
 // isIDExpired reports whether op's request ID is too old to deduplicate. The age of an opaque key is

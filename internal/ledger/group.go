@@ -45,9 +45,7 @@ func (sm *machine) applyGroup(g *store.Group, records []store.Record, results []
 }
 
 // countGroupIDs counts a group's writes, the writes that have a request ID, the retries of applied
-// operations, and the writes whose ID was used for a different operation. The retry of an item
-// operation that was migrated from a table store is excluded from replays, because that store may not
-// have recorded the group's other IDs.
+// operations, and the writes whose ID was used for a different operation.
 func (sm *machine) countGroupIDs(records []store.Record) (writes, withID, replays, reused int) {
 	for i := range records {
 		op := &records[i].Op
@@ -64,9 +62,9 @@ func (sm *machine) countGroupIDs(records []store.Record) (writes, withID, replay
 		}
 		switch r := sm.cache.lookupID(op, records[i].Hash); {
 		case r == nil: // the ID is unused
-		case !sm.isSameOp(op, r):
+		case !r.Matches(op):
 			reused++
-		case sm.meta.version < VersionImportID || !r.GroupMayBePartial(op):
+		default:
 			replays++
 		}
 	}

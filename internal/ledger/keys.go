@@ -198,10 +198,6 @@ const (
 	resultOld
 	resultExpiry
 	resultKindShift = 6
-
-	// codeNotUnique stores Result.NotUnique in the code byte. Only results migrated from another
-	// cluster have it.
-	codeNotUnique = 1 << 7
 )
 
 // appendResult encodes a result:
@@ -221,16 +217,12 @@ func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byt
 	set(resultExisted, r.Existed)
 	set(resultChanged, r.Changed)
 	set(resultReplayed, r.Replayed)
-	set(resultCode, r.Code != quipu.CodeOK || r.NotUnique)
+	set(resultCode, r.Code != quipu.CodeOK)
 	set(resultOld, r.Old != r.Value-r.Delta)
 	set(resultExpiry, r.ExpireAt != 0)
 	dst = append(dst, flags)
 	if flags&resultCode != 0 {
-		code := byte(r.Code)
-		if r.NotUnique {
-			code |= codeNotUnique
-		}
-		dst = append(dst, code)
+		dst = append(dst, byte(r.Code))
 	}
 	dst = binary.AppendVarint(dst, r.Value)
 	dst = binary.AppendVarint(dst, r.Delta)
@@ -251,8 +243,7 @@ func (d *decoder) result(now int64, revision uint64) quipu.Result {
 		Kind: quipu.NameKind(flags >> resultKindShift),
 	}
 	if flags&resultCode != 0 {
-		code := d.byte()
-		r.Code, r.NotUnique = quipu.Code(code&^codeNotUnique), code&codeNotUnique != 0
+		r.Code = quipu.Code(d.byte())
 	}
 	r.Value, r.Delta = d.varint(), d.varint()
 	r.Old = r.Value - r.Delta

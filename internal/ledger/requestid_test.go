@@ -267,18 +267,3 @@ func TestIDFilter(t *testing.T) {
 		t.Errorf("got %d false positives in %d lookups, want at most %d", falsePositives, ids, ids/200)
 	}
 }
-
-// TestIsSameOpByVersion checks that migrated fingerprints match only from VersionImportID on.
-// Otherwise members that run an older release would diverge.
-func TestIsSameOpByVersion(t *testing.T) {
-	op := quipu.Op{Kind: quipu.KindAdd, Value: 5, Options: &quipu.Options{}}
-	native := store.NewReceipt(&op, quipu.Result{})
-	migrated := store.Receipt{Fingerprint: store.SpreadFingerprint(op.Kind, op.Value)}
-	for version := uint64(1); version <= VersionImportID; version++ {
-		l := &machine{meta: meta{version: version}}
-		if !l.isSameOp(&op, &native) || l.isSameOp(&op, &migrated) != (version >= VersionImportID) {
-			t.Errorf("version %d: got native match %v and migrated match %v, want true and %v",
-				version, l.isSameOp(&op, &native), l.isSameOp(&op, &migrated), version >= VersionImportID)
-		}
-	}
-}
