@@ -120,7 +120,6 @@ func (s securedServer) do(caller, method, path, body string, header ...string) (
 type untouchable struct {
 	Backend
 	Cluster
-	Tenants
 	store.IDMigrator
 	http.Handler
 }
@@ -133,7 +132,7 @@ func (u untouchable) Stale() (store.Reader, time.Duration) { return u, 0 }
 func newUntouchableServer(t *testing.T, f *authtest.Fixture) securedServer {
 	s := newSecuredServer(t, f, func(cfg *Config) {
 		u := untouchable{}
-		cfg.Backend, cfg.Cluster, cfg.Tenants, cfg.RequestIDs, cfg.Metrics, cfg.Dashboard = u, u, u, u, u, u
+		cfg.Backend, cfg.Cluster, cfg.RequestIDs, cfg.Metrics, cfg.Dashboard = u, u, u, u, u
 		cfg.Status = func(context.Context) (NodeStatus, error) { panic("the status was read") }
 	})
 	s.onPanic = func(p any, _ []byte) { panic(p) }
