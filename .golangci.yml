@@ -20,11 +20,6 @@ linters:
           arguments: [disable-stuttering-check]
     staticcheck:
       checks: [all, -QF*] # QF checks are optional refactorings
-  exclusions:
-    rules:
-      # The table store is due to be replaced, so the style linters skip it.
-      - path: (tablestore|memtable|cqlproxy|bigtableemulator)/
-        linters: [errorlint, gochecknoinits, lll, misspell, revive]
 
 formatters:
   enable: [gofmt]

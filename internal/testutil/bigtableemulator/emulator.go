@@ -1,6 +1,5 @@
-// Package bigtableemulator serves Bigtable's API from memory, for tests and for trying out
-// the store on Bigtable without Google's cloud. It is Google's own bttest, with its faults
-// under concurrent requests kept away. No release links it.
+// Package bigtableemulator serves the Bigtable API from memory, for tests and local trials. It wraps Google's
+// package bttest, and adds snapshots and the locking that bttest lacks.
 package bigtableemulator
 
 import (
@@ -16,19 +15,19 @@ import (
 
 // Server is a running emulator.
 type Server struct {
-	// Address is where it listens, without TLS.
+	// Address is the listen address. The server does not use TLS.
 	Address string
 
 	server *bttest.Server
-	// rows keeps writes away from reads. In bttest both share the list of a row's columns,
-	// so that a read beside a write may miss a column that was there all along.
+	// rows excludes writes during reads. In bttest, they share a row's list of columns, so a read can miss
+	// an unchanged column during a concurrent write.
 	rows sync.RWMutex
 
 	mu      sync.Mutex
 	parents map[string]bool // the instances in which tables were created
 }
 
-// Start listens on address; port 0 is any free one.
+// Start listens on address; port 0 selects a free port.
 func Start(address string) (*Server, error) {
 	s := &Server{parents: make(map[string]bool)}
 	server, err := bttest.NewServer(address, grpc.UnaryInterceptor(s.call), grpc.StreamInterceptor(s.stream), grpc.MaxRecvMsgSize(1<<28))
@@ -39,57 +38,57 @@ func Start(address string) (*Server, error) {
 	return s, nil
 }
 
-// Close ends the server. What it held is gone, unless Save wrote it.
+// Close stops the server and discards its data.
 func (s *Server) Close() { s.server.Close() }
 
 func (s *Server) call(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	s.rows.Lock()
 	defer s.rows.Unlock()
-	answer, err := handle(ctx, request)
+	response, err := handle(ctx, request)
 	if create, ok := request.(*adminpb.CreateTableRequest); ok && err == nil {
 		s.mu.Lock()
 		s.parents[create.Parent] = true
 		s.mu.Unlock()
 	}
-	return answer, err
+	return response, err
 }
 
 func (s *Server) stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	held := &heldStream{ServerStream: stream, lock: &s.rows}
+	wrapper := &lockedStream{ServerStream: stream, lock: &s.rows}
 	if strings.HasSuffix(info.FullMethod, "/ReadRows") || strings.HasSuffix(info.FullMethod, "/SampleRowKeys") {
-		held.lock = s.rows.RLocker()
+		wrapper.lock = s.rows.RLocker()
 	}
-	err := handle(service, held)
-	if held.locked {
-		held.lock.Unlock()
+	err := handle(service, wrapper)
+	if wrapper.locked {
+		wrapper.lock.Unlock()
 	}
-	for _, answer := range held.answers {
-		if err := stream.SendMsg(answer); err != nil {
+	for _, response := range wrapper.responses {
+		if err := stream.SendMsg(response); err != nil {
 			return err
 		}
 	}
 	return err
 }
 
-// heldStream locks the rows once the request is there, and keeps the answers until they
-// are free again, so that no client holds the lock.
-type heldStream struct {
+// lockedStream acquires the lock when the request has arrived. It buffers the responses, so that a slow
+// client cannot hold the lock.
+type lockedStream struct {
 	grpc.ServerStream
-	lock    sync.Locker
-	locked  bool
-	answers []any
+	lock      sync.Locker
+	locked    bool
+	responses []any
 }
 
-func (h *heldStream) RecvMsg(request any) error {
-	err := h.ServerStream.RecvMsg(request)
-	if err == nil && !h.locked {
-		h.lock.Lock()
-		h.locked = true
+func (s *lockedStream) RecvMsg(request any) error {
+	err := s.ServerStream.RecvMsg(request)
+	if err == nil && !s.locked {
+		s.lock.Lock()
+		s.locked = true
 	}
 	return err
 }
 
-func (h *heldStream) SendMsg(answer any) error {
-	h.answers = append(h.answers, answer)
+func (s *lockedStream) SendMsg(response any) error {
+	s.responses = append(s.responses, response)
 	return nil
 }

@@ -29,7 +29,8 @@ func connect(t *testing.T, s *Server) (*bigtable.Table, *bigtable.AdminClient) {
 		}
 		options[i] = option.WithGRPCConn(conn)
 	}
-	client, err := bigtable.NewClientWithConfig(t.Context(), "p", "i", bigtable.ClientConfig{MetricsProvider: bigtable.NoopMetricsProvider{}}, options[0])
+	cfg := bigtable.ClientConfig{MetricsProvider: bigtable.NoopMetricsProvider{}}
+	client, err := bigtable.NewClientWithConfig(t.Context(), "p", "i", cfg, options[0])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,23 +44,24 @@ func connect(t *testing.T, s *Server) (*bigtable.Table, *bigtable.AdminClient) {
 }
 
 func createTable(t *testing.T, admin *bigtable.AdminClient) {
-	err := admin.CreateTableFromConf(t.Context(), &bigtable.TableConf{TableID: "t", Families: map[string]bigtable.GCPolicy{"f": bigtable.MaxVersionsPolicy(1)}})
+	families := map[string]bigtable.GCPolicy{"f": bigtable.MaxVersionsPolicy(1)}
+	err := admin.CreateTableFromConf(t.Context(), &bigtable.TableConf{TableID: "t", Families: families})
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestReadsBesideWrites fails on bttest alone, where a read may miss a column while others
-// come and go.
-func TestReadsBesideWrites(t *testing.T) {
+// TestConcurrentReads checks that a read misses no column while other columns are added and deleted.
+// It fails with plain bttest.
+func TestConcurrentReads(t *testing.T) {
 	s := start(t)
 	rows, admin := connect(t, s)
 	createTable(t, admin)
-	stays := bigtable.NewMutation()
+	permanent := bigtable.NewMutation()
 	for i := range 20 {
-		stays.Set("f", fmt.Sprintf("m%02d", i), 0, []byte("x"))
+		permanent.Set("f", fmt.Sprintf("m%02d", i), 0, []byte("x"))
 	}
-	if err := rows.Apply(t.Context(), "row", stays); err != nil {
+	if err := rows.Apply(t.Context(), "row", permanent); err != nil {
 		t.Fatal(err)
 	}
 	var ended atomic.Bool
@@ -119,11 +121,11 @@ func TestSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	again := start(t)
-	if err := again.Load(t.Context(), &snapshot); err != nil {
+	restored := start(t)
+	if err := restored.Load(t.Context(), &snapshot); err != nil {
 		t.Fatal(err)
 	}
-	rows, admin = connect(t, again)
+	rows, admin = connect(t, restored)
 	i := 0
 	err := rows.ReadRows(t.Context(), bigtable.InfiniteRange(""), func(row bigtable.Row) bool {
 		item := row["f"][0]

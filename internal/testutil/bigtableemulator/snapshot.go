@@ -16,10 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// cellsPerWrite bounds the requests of a snapshot.
+// cellsPerWrite is the number of cells after which Save starts a new request.
 const cellsPerWrite = 1000
 
-// Save writes all tables as the requests that make them anew.
+// Save writes all tables to w, as a sequence of requests that recreate them.
 func (s *Server) Save(ctx context.Context, w io.Writer) error {
 	conn, err := s.dial()
 	if err != nil {
@@ -46,7 +46,7 @@ func (s *Server) Save(ctx context.Context, w io.Writer) error {
 		for _, t := range tables.Tables {
 			table, err := admin.GetTable(ctx, &adminpb.GetTableRequest{Name: t.Name})
 			if err != nil {
-				return fmt.Errorf("look at %s: %w", t.Name, err)
+				return fmt.Errorf("get table %s: %w", t.Name, err)
 			}
 			create := &adminpb.CreateTableRequest{Parent: parent, TableId: t.Name[len(parent+"/tables/"):],
 				Table: &adminpb.Table{ColumnFamilies: table.ColumnFamilies, Granularity: table.Granularity}}
@@ -68,10 +68,10 @@ func saveRows(ctx context.Context, client bigtablepb.BigtableClient, table strin
 	}
 	request := &bigtablepb.MutateRowsRequest{TableName: table}
 	for {
-		answer, err := rows.Recv()
+		response, err := rows.Recv()
 		if err == nil {
-			// bttest names row, family and column in each chunk.
-			for _, c := range answer.Chunks {
+			// bttest includes the row, family and column in every chunk.
+			for _, c := range response.Chunks {
 				set := &bigtablepb.Mutation_SetCell{FamilyName: c.FamilyName.GetValue(), ColumnQualifier: c.Qualifier.GetValue(),
 					TimestampMicros: c.TimestampMicros, Value: c.Value}
 				request.Entries = append(request.Entries, &bigtablepb.MutateRowsRequest_Entry{RowKey: c.RowKey,
@@ -92,7 +92,7 @@ func saveRows(ctx context.Context, client bigtablepb.BigtableClient, table strin
 	}
 }
 
-// Load brings back what Save wrote, into an emulator without tables.
+// Load restores the output of Save. The emulator must have no tables.
 func (s *Server) Load(ctx context.Context, r io.Reader) error {
 	conn, err := s.dial()
 	if err != nil {
@@ -117,7 +117,7 @@ func (s *Server) Load(ctx context.Context, r io.Reader) error {
 		case *bigtablepb.MutateRowsRequest:
 			err = loadRows(ctx, bigtablepb.NewBigtableClient(conn), request)
 		default:
-			err = fmt.Errorf("a snapshot has no %T", request)
+			err = fmt.Errorf("unexpected %T in the snapshot", request)
 		}
 		if err != nil {
 			return err
@@ -126,18 +126,18 @@ func (s *Server) Load(ctx context.Context, r io.Reader) error {
 }
 
 func loadRows(ctx context.Context, client bigtablepb.BigtableClient, request *bigtablepb.MutateRowsRequest) error {
-	answers, err := client.MutateRows(ctx, request)
+	responses, err := client.MutateRows(ctx, request)
 	if err != nil {
 		return err
 	}
 	for {
-		answer, err := answers.Recv()
+		response, err := responses.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		for _, e := range answer.Entries {
+		for _, e := range response.Entries {
 			if e.Status.GetCode() != 0 {
 				return fmt.Errorf("row %q: %s", request.Entries[e.Index].RowKey, e.Status.GetMessage())
 			}

@@ -1,11 +1,8 @@
-// Package cqlproxy stands between a client and a Cassandra server and loses what a test
-// wants lost: a request, so that it has no effect, or its answer, so that it has. The
-// client is told of a write timeout in both cases, which is all that Cassandra would
-// know too.
+// Package cqlproxy is a fault-injecting proxy for Cassandra's native protocol. It can drop or delay a request,
+// or drop its response. The client gets a write timeout in each case, and so cannot distinguish them.
 //
-// It speaks as much of the native protocol as that needs: it refuses version 5, whose
-// messages come in frames of their own, so that drivers fall back to version 4. Only
-// tests use it.
+// The proxy implements only version 4 of the protocol. It rejects version 5, which adds a framing layer, so
+// that drivers fall back to version 4.
 package cqlproxy
 
 import (
@@ -20,15 +17,16 @@ import (
 	"time"
 )
 
-// Fault is what becomes of a request.
+// Fault is the failure to inject into a request.
 type Fault int
 
+// The faults. With each fault except None, the client gets an error.
 const (
 	None        Fault = iota
-	LoseRequest       // it never arrives
-	LoseAnswer        // it is carried out
-	Late              // it arrives when Deliver is called
-	Contend           // it never arrives, and is said to have met a conditional write
+	LoseRequest       // drop the request
+	LoseAnswer        // execute the request, and drop the response
+	Late              // hold the request until Deliver is called
+	Contend           // drop the request, and report contention with another transaction
 )
 
 // Proxy is a proxy for one server.
@@ -40,12 +38,12 @@ type Proxy struct {
 
 	mu       sync.Mutex
 	conns    map[net.Conn]bool // nil when closed
-	prepared map[string]string // statements by id
-	late     []message
+	prepared map[string]string // statements by ID
+	delayed  []message
 }
 
-// Start starts a proxy before a server. Fault is called for each request with its
-// statements, from several goroutines at once.
+// Start starts a proxy for the server at the given address. It calls fault with the statements of each
+// request, concurrently for different connections.
 func Start(server string, fault func(statements []string) Fault) (*Proxy, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -56,10 +54,10 @@ func Start(server string, fault func(statements []string) Fault) (*Proxy, error)
 	return p, nil
 }
 
-// Addr is where clients connect.
+// Addr returns the address on which the proxy listens.
 func (p *Proxy) Addr() string { return p.listener.Addr().String() }
 
-// Close ends all connections.
+// Close closes the listener and all connections.
 func (p *Proxy) Close() {
 	p.listener.Close()
 	p.mu.Lock()
@@ -71,8 +69,8 @@ func (p *Proxy) Close() {
 	p.wg.Wait()
 }
 
-// keep notes a connection, so that Close ends it.
-func (p *Proxy) keep(conn net.Conn) bool {
+// track registers conn for Close. If the proxy is closed, it closes conn and returns false.
+func (p *Proxy) track(conn net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.conns == nil {
@@ -83,7 +81,7 @@ func (p *Proxy) keep(conn net.Conn) bool {
 	return true
 }
 
-func (p *Proxy) forget(conn net.Conn) {
+func (p *Proxy) untrack(conn net.Conn) {
 	conn.Close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -96,51 +94,50 @@ func (p *Proxy) accept() {
 		if err != nil {
 			return
 		}
-		if !p.keep(client) {
+		if !p.track(client) {
 			return
 		}
 		p.wg.Go(func() {
-			defer p.forget(client)
+			defer p.untrack(client)
 			server, err := net.Dial("tcp", p.server)
-			if err != nil || !p.keep(server) {
+			if err != nil || !p.track(server) {
 				return
 			}
-			defer p.forget(server)
+			defer p.untrack(server)
 			c := &conn{proxy: p, client: client, server: server, lost: make(map[uint16]string), preparing: make(map[uint16]string)}
 			p.wg.Go(func() {
 				defer client.Close()
-				c.answers()
+				c.forwardResponses()
 			})
-			c.requests()
+			c.forwardRequests()
 		})
 	}
 }
 
-// conn is a client's connection with its own to the server.
+// conn is a client connection and its connection to the server.
 type conn struct {
 	proxy          *Proxy
 	client, server net.Conn
 
-	write     sync.Mutex // to the client
+	writeMu   sync.Mutex // serializes writes to the client
 	mu        sync.Mutex
-	lost      map[uint16]string // write types of the requests whose answers are to be lost, by stream
+	lost      map[uint16]string // write types of the requests whose responses will be dropped, by stream
 	preparing map[uint16]string // statements, by stream
 }
 
-// requests passes on what the client sends.
-func (c *conn) requests() {
+func (c *conn) forwardRequests() {
 	for r := bufio.NewReader(c.client); ; {
 		m, err := readMessage(r)
 		if err != nil {
 			return
 		}
 		if m.version() > 4 {
-			c.answer(refuseVersion(m))
+			c.respond(rejectVersion(m))
 			continue
 		}
 		statements, err := c.proxy.statements(m)
 		if err != nil {
-			c.answer(protocolError(m, err.Error()))
+			c.respond(protocolError(m, err.Error()))
 			continue
 		}
 		fault := None
@@ -158,16 +155,16 @@ func (c *conn) requests() {
 		}
 		switch fault {
 		case Contend:
-			c.answer(contention(m.stream()))
+			c.respond(contention(m.stream()))
 			continue
 		case LoseRequest:
-			c.answer(writeTimeout(m.stream(), writeType))
+			c.respond(writeTimeout(m.stream(), writeType))
 			continue
 		case Late:
 			c.proxy.mu.Lock()
-			c.proxy.late = append(c.proxy.late, m)
+			c.proxy.delayed = append(c.proxy.delayed, m)
 			c.proxy.mu.Unlock()
-			c.answer(writeTimeout(m.stream(), writeType))
+			c.respond(writeTimeout(m.stream(), writeType))
 			continue
 		case LoseAnswer:
 			c.mu.Lock()
@@ -180,8 +177,7 @@ func (c *conn) requests() {
 	}
 }
 
-// answers passes on what the server sends.
-func (c *conn) answers() {
+func (c *conn) forwardResponses() {
 	for r := bufio.NewReader(c.server); ; {
 		m, err := readMessage(r)
 		if err != nil {
@@ -194,29 +190,29 @@ func (c *conn) answers() {
 		delete(c.lost, m.stream())
 		c.mu.Unlock()
 		if preparing {
-			c.proxy.notePrepared(m, statement)
+			c.proxy.recordPrepared(m, statement)
 		}
 		if lost {
 			m = writeTimeout(m.stream(), writeType)
 		}
-		if c.answer(m) != nil {
+		if c.respond(m) != nil {
 			return
 		}
 	}
 }
 
-func (c *conn) answer(m message) error {
-	c.write.Lock()
-	defer c.write.Unlock()
+func (c *conn) respond(m message) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	_, err := c.client.Write(m)
 	return err
 }
 
-// Deliver sends the server all that is late, and returns when it was carried out.
+// Deliver sends the delayed requests to the server, and waits for their responses.
 func (p *Proxy) Deliver() error {
 	p.mu.Lock()
-	late := p.late
-	p.late = nil
+	delayed := p.delayed
+	p.delayed = nil
 	p.mu.Unlock()
 	server, err := net.DialTimeout("tcp", p.server, 10*time.Second)
 	if err != nil {
@@ -224,23 +220,23 @@ func (p *Proxy) Deliver() error {
 	}
 	defer server.Close()
 	r := bufio.NewReader(server)
-	for _, m := range append([]message{startup()}, late...) {
+	for _, m := range append([]message{startup()}, delayed...) {
 		if _, err := server.Write(m); err != nil {
 			return err
 		}
-		answer, err := readMessage(r)
+		response, err := readMessage(r)
 		if err != nil {
 			return err
 		}
-		if answer.opcode() == opError {
-			return fmt.Errorf("the server answers a late request: %q", answer.body())
+		if response.opcode() == opError {
+			return fmt.Errorf("delayed request failed: %q", response.body())
 		}
 	}
 	return nil
 }
 
-// notePrepared learns the id of a statement from the server's answer.
-func (p *Proxy) notePrepared(m message, statement string) {
+// recordPrepared stores the statement under the ID in the server's response m.
+func (p *Proxy) recordPrepared(m message, statement string) {
 	b := body{rest: m.body()}
 	if m[1]&flagWarning != 0 {
 		for n := b.short(); n > 0 && b.err == nil; n-- {
@@ -257,9 +253,9 @@ func (p *Proxy) notePrepared(m message, statement string) {
 	}
 }
 
-var errUnprepared = errors.New("a statement that was not prepared through this proxy")
+var errUnprepared = errors.New("statement was not prepared through this proxy")
 
-// statements returns the statements of a request, none if it has none.
+// statements returns the statements of a request, if it has any.
 func (p *Proxy) statements(m message) ([]string, error) {
 	b := body{rest: m.body()}
 	byID := func(id []byte) string {
@@ -278,7 +274,7 @@ func (p *Proxy) statements(m message) ([]string, error) {
 	case opExecute:
 		all = append(all, byID(b.shortBytes()))
 	case opBatch:
-		b.take(1) // its type
+		b.take(1) // batch type
 		for n := b.short(); n > 0 && b.err == nil; n-- {
 			if prepared := b.take(1); b.err == nil && prepared[0] == 0 {
 				all = append(all, string(b.longBytes()))
@@ -302,23 +298,23 @@ const (
 	opExecute = 0x0A
 	opBatch   = 0x0D
 
-	flagWarning    = 0x08 // the body begins with a list of texts
+	flagWarning    = 0x08 // the body begins with a list of warnings
 	resultPrepared = 4
 
 	codeProtocol     = 0x000A
 	codeWriteTimeout = 0x1100
 	codeCASUnknown   = 0x1700
 
-	headerBytes = 9
-	mostBytes   = 256 << 20 // of a body, by the protocol
+	headerBytes  = 9
+	maxBodyBytes = 256 << 20 // limit of the protocol
 )
 
-// message is one of the protocol's:
+// message is a request or a response:
 //
 //	0        1       2        4        5           9
-//	version | flags | stream | opcode | body's size | body
+//	version | flags | stream | opcode | body length | body
 //
-// The version has its highest bit set in answers.
+// The version has its highest bit set in responses.
 type message []byte
 
 func (m message) version() byte  { return m[0] &^ 0x80 }
@@ -332,8 +328,8 @@ func readMessage(r io.Reader) (message, error) {
 		return nil, err
 	}
 	size := binary.BigEndian.Uint32(header[5:])
-	if size > mostBytes {
-		return nil, fmt.Errorf("a message of %d bytes", size)
+	if size > maxBodyBytes {
+		return nil, fmt.Errorf("message body has %d bytes: the limit is %d", size, maxBodyBytes)
 	}
 	m := append(header, make([]byte, size)...)
 	_, err := io.ReadFull(r, m[headerBytes:])
@@ -362,21 +358,21 @@ func protocolError(m message, text string) message {
 	return newMessage(m.version()|0x80, m.stream(), opError, appendString(binary.BigEndian.AppendUint32(nil, codeProtocol), text))
 }
 
-// refuseVersion answers as a server that is older than the client.
-func refuseVersion(m message) message {
+// rejectVersion returns the response of a server that is older than the client.
+func rejectVersion(m message) message {
 	return protocolError(m, fmt.Sprintf("Invalid or unsupported protocol version (%d); supported versions are (3/v3, 4/v4)", m.version()))
 }
 
 func writeTimeout(stream uint16, writeType string) message {
-	return newMessage(0x84, stream, opError, appendString(tooFew(codeWriteTimeout, "Operation timed out"), writeType))
+	return newMessage(0x84, stream, opError, appendString(quorumError(codeWriteTimeout, "Operation timed out"), writeType))
 }
 
-// contention is what Cassandra answers to a read, too.
+// contention returns the error for a contended transaction, which Cassandra also sends for serial reads.
 func contention(stream uint16) message {
-	return newMessage(0x84, stream, opError, tooFew(codeCASUnknown, "CAS operation result is unknown"))
+	return newMessage(0x84, stream, opError, quorumError(codeCASUnknown, "CAS operation result is unknown"))
 }
 
-func tooFew(code uint32, text string) []byte {
+func quorumError(code uint32, text string) []byte {
 	body := binary.BigEndian.AppendUint32(nil, code)
 	body = appendString(body, text+" (by the test's proxy)")
 	body = binary.BigEndian.AppendUint16(body, 4) // QUORUM
@@ -384,7 +380,7 @@ func tooFew(code uint32, text string) []byte {
 	return binary.BigEndian.AppendUint32(body, 1) // needed
 }
 
-// body is decoded from front to back; after an error all is empty.
+// body decodes a message body. After an error, its methods return zero values.
 type body struct {
 	rest []byte
 	err  error
@@ -418,5 +414,5 @@ func (b *body) int() int {
 
 func (b *body) shortBytes() []byte { return b.take(b.short()) }
 
-// longBytes may be null, which has a negative length.
+// longBytes reads a value with a 32-bit length. A negative length means null.
 func (b *body) longBytes() []byte { return b.take(max(0, b.int())) }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// FuzzStatements: what clients send is not trusted, even in tests.
+// FuzzStatements checks that messages round-trip, and that decoding never panics.
 func FuzzStatements(f *testing.F) {
 	query := appendLong(nil, "SELECT 1")
 	f.Add(byte(opQuery), query)
@@ -21,12 +21,12 @@ func FuzzStatements(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, opcode byte, body []byte) {
 		m := newMessage(4, 7, opcode, body)
-		again, err := readMessage(bytes.NewReader(m))
-		if err != nil || !bytes.Equal(again, m) || m.stream() != 7 || m.opcode() != opcode {
-			t.Fatalf("%v, %v", again, err)
+		decoded, err := readMessage(bytes.NewReader(m))
+		if err != nil || !bytes.Equal(decoded, m) || m.stream() != 7 || m.opcode() != opcode {
+			t.Fatalf("%v, %v", decoded, err)
 		}
 		p.statements(m)
-		p.notePrepared(m, "x")
+		p.recordPrepared(m, "x")
 	})
 }
 

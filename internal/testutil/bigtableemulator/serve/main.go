@@ -1,6 +1,6 @@
 // Command serve runs a Bigtable emulator until SIGTERM or SIGINT, for scripts/bigtable.sh.
-// Its tables are kept in a file from an orderly stop to the next start; if it is killed,
-// what was counted since its start is lost.
+// It saves its tables to a file when it stops, and loads them when it starts. If it is killed,
+// all changes since the start are lost.
 package main
 
 import (
@@ -23,9 +23,9 @@ import (
 const transferTimeout = time.Minute
 
 func main() {
-	address := flag.String("address", "127.0.0.1:0", "where to listen; port 0 is any free one")
-	dir := flag.String("dir", "", "folder for the tables, and for the file address")
-	verbose := flag.Bool("verbose", false, "log what bttest logs")
+	address := flag.String("address", "127.0.0.1:0", "listen address; port 0 selects a free port")
+	dir := flag.String("dir", "", "directory for the saved tables and the address file")
+	verbose := flag.Bool("verbose", false, "print the log of bttest")
 	flag.Parse()
 	if !*verbose {
 		log.SetOutput(io.Discard)
@@ -40,7 +40,7 @@ func main() {
 
 func run(ctx context.Context, address, dir string) error {
 	if dir == "" {
-		return errors.New("-dir: it is missing")
+		return errors.New("-dir is required")
 	}
 	server, err := bigtableemulator.Start(address)
 	if err != nil {
@@ -51,7 +51,7 @@ func run(ctx context.Context, address, dir string) error {
 	if err := load(server, tables); err != nil {
 		return fmt.Errorf("load %s: %w", tables, err)
 	}
-	// Whoever waits for the address finds all tables there.
+	// The address file signals readiness, so it is written after the tables are loaded.
 	if err := replace(filepath.Join(dir, "address"), func(w io.Writer) error {
 		_, err := fmt.Fprintln(w, server.Address)
 		return err
@@ -79,7 +79,7 @@ func load(server *bigtableemulator.Server, name string) error {
 	return server.Load(ctx, f)
 }
 
-// replace writes a file beside its place and moves it there whole.
+// replace atomically replaces or creates a file.
 func replace(name string, write func(io.Writer) error) error {
 	f, err := os.Create(name + ".new")
 	if err != nil {
