@@ -36,8 +36,6 @@ type storeBackend interface {
 	clock() (httpapi.Clock, error)
 	resetClock(ctx context.Context) error
 	backup(ctx context.Context, w io.Writer) error
-	tenantMode(ctx context.Context, tenant string) (string, error)
-	setTenantMode(ctx context.Context, tenant, mode string) error
 }
 
 // commitPool is implemented by *pool.Pool and *pool.Router.
@@ -65,7 +63,7 @@ func reject(action, reason string) error {
 }
 
 // Nodes returns the cluster's nodes with their lease states. It and the methods below implement
-// httpapi.Cluster and httpapi.Tenants.
+// httpapi.Cluster.
 func (n *Node) Nodes() []httpapi.Node {
 	nodes := n.store.nodes()
 	for i := range nodes {
@@ -97,13 +95,3 @@ func (n *Node) ResetClock(ctx context.Context) error { return n.store.resetClock
 
 // Backup writes a backup to w that includes every write acknowledged before the call.
 func (n *Node) Backup(ctx context.Context, w io.Writer) error { return n.store.backup(ctx, w) }
-
-// TenantMode returns a tenant's storage mode, "strict" or "spread".
-func (n *Node) TenantMode(ctx context.Context, tenant string) (string, error) {
-	return n.store.tenantMode(ctx, tenant)
-}
-
-// SetTenantMode sets a tenant's storage mode.
-func (n *Node) SetTenantMode(ctx context.Context, tenant, mode string) error {
-	return n.store.setTenantMode(ctx, tenant, mode)
-}

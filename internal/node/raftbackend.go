@@ -75,16 +75,6 @@ func (r *raftBackend) resetClock(ctx context.Context) error {
 
 func (r *raftBackend) backup(ctx context.Context, w io.Writer) error { return r.Backup(ctx, w) }
 
-// tenantMode always returns "strict", because the Raft log totally orders all operations.
-func (r *raftBackend) tenantMode(context.Context, string) (string, error) { return "strict", nil }
-
-func (r *raftBackend) setTenantMode(_ context.Context, _, mode string) error {
-	if mode != "strict" {
-		return reject("set tenant mode "+mode, "the embedded store supports only strict mode")
-	}
-	return nil
-}
-
 // translateRejection converts raftstore.ErrRejected to httpapi.ErrRejected.
 func translateRejection(err error) error {
 	if errors.Is(err, raftstore.ErrRejected) {

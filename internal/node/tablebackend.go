@@ -184,13 +184,3 @@ func (t *tableBackend) resetClock(context.Context) error {
 func (t *tableBackend) backup(context.Context, io.Writer) error {
 	return reject("back up", "the counters are in "+t.db.Kind+"; copy them to another cluster with quipu migrate")
 }
-
-// tenantMode always returns "strict", because a shard totally orders the operations of a tenant.
-func (t *tableBackend) tenantMode(context.Context, string) (string, error) { return "strict", nil }
-
-func (t *tableBackend) setTenantMode(_ context.Context, _, mode string) error {
-	if mode != "strict" {
-		return reject("set tenant mode "+mode, "only strict mode is supported")
-	}
-	return nil
-}
