@@ -26,8 +26,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/raftstore"
 	"github.com/quipudb/quipu/internal/store/raftstore/wal"
-	"github.com/quipudb/quipu/internal/store/tablestore"
-	"github.com/quipudb/quipu/internal/testutil/memtable"
+	"github.com/quipudb/quipu/internal/testutil/oneshard"
 )
 
 // cluster is a single in-process node with an HTTP API and a client.
@@ -92,15 +91,7 @@ func newEmbeddedWithRetention(t *testing.T, retention time.Duration) *cluster {
 	return newCluster(t, s)
 }
 
-func newTableStore(t *testing.T) *cluster {
-	t.Helper()
-	s, err := tablestore.Open(context.Background(), memtable.New(), tablestore.Config{Node: "n", Deadline: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { s.Close() })
-	return newCluster(t, s)
-}
+func newTableStore(t *testing.T) *cluster { return newCluster(t, oneshard.Open(t, nil)) }
 
 // mustDo runs ops and fails the test if any of them fails.
 func (c *cluster) mustDo(ops ...quipu.Op) {
