@@ -17,7 +17,7 @@ RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./inte
 	./internal/testutil/history ./internal/testutil/memstore
 
 .PHONY: help build release up down log dev simulate clean-data docker-up docker-down \
-	test test-integration test-long lint test-race test-docker sim torture mutants fuzz \
+	test test-integration test-long lint test-race test-docker sim torture soak mutants fuzz \
 	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra
 
 help:
@@ -89,6 +89,11 @@ sim: ## Run the deterministic simulation (SECONDS=120), or trace one run (SEED=n
 torture: ## Inject faults into a cluster of real processes (FAULTS=100, SEED=n; needs root)
 	@QUIPU_FAULTS=$(or $(FAULTS),100) QUIPU_SEED=$(SEED) scripts/test-integration.sh \
 		-tags integration -timeout 0 -run '^TestTorture$$' -artifacts -outputdir $(abspath .run) ./e2e
+
+soak: ## Load three nodes on three Cassandra servers (DURATION=30m, RATE=2000 writes per second)
+	@mkdir -p .run
+	@QUIPU_SOAK_DURATION=$(DURATION) QUIPU_SOAK_RATE=$(RATE) go test -tags integration,long -v -count=1 \
+		-timeout 0 -run '^TestSoak$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 mutants: ## Check that the tests catch each known bug
 	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/store/...

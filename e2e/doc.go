@@ -5,7 +5,7 @@
 //
 //	go test -short ./e2e                               # needs only Go
 //	go test -timeout 1h -tags integration ./e2e        # needs root and scripts/install-test-deps.sh
-//	go test -timeout 2h -tags integration,long ./e2e   # all configurations, largest sizes
+//	go test -timeout 3h -tags integration,long ./e2e   # all configurations, largest sizes
 //
 // The first tier kills and restarts single nodes and clusters, and runs the table store tests
 // against an in-process Bigtable emulator. The integration tier adds network and disk faults, load
