@@ -82,6 +82,7 @@ type membership struct {
 	rounds      uint64
 	lastSuccess time.Time // when the last round that was counted ended
 	lastError   error     // of a round that failed after lastSuccess
+	firstError  time.Time // when the first such round ended
 }
 
 func newMembership(cfg *Config, t table.Table, c *clock, self rpc.Endpoint, status func() status) *membership {
@@ -122,7 +123,7 @@ func (m *membership) run(ctx context.Context, changed func()) {
 	defer rounds.Wait()
 	for {
 		select {
-		case <-time.After(m.cfg.FailureTimeout / failureRounds):
+		case <-time.After(m.period()):
 		case <-ctx.Done():
 			return
 		}
@@ -138,6 +139,8 @@ func (m *membership) run(ctx context.Context, changed func()) {
 	}
 }
 
+func (m *membership) period() time.Duration { return m.cfg.FailureTimeout / failureRounds }
+
 // outageTimeout is the time without a successful round after which the database counts as unreachable.
 func (m *membership) outageTimeout() time.Duration { return 2 * m.cfg.FailureTimeout }
 
@@ -145,7 +148,8 @@ func (m *membership) outageTimeout() time.Duration { return 2 * m.cfg.FailureTim
 func (m *membership) databaseError() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.lastError == nil || time.Since(m.lastSuccess) < m.outageTimeout() {
+	// After a pause of this process, the interrupted rounds fail at once. Give the next round time to succeed.
+	if m.lastError == nil || time.Since(m.lastSuccess) < m.outageTimeout() || time.Since(m.firstError) < m.period() {
 		return nil
 	}
 	return fmt.Errorf("the database has been unreachable for %s: %v", time.Since(m.lastSuccess).Round(time.Second), m.lastError)
@@ -189,6 +193,7 @@ func (m *membership) round(ctx context.Context, row []table.Row) error {
 		m.publish()
 	case !errors.Is(ctx.Err(), context.Canceled):
 		if m.lastError == nil {
+			m.firstError = time.Now()
 			m.cfg.Logger.Warn("heartbeat failed", "error", err)
 		}
 		m.lastError = err

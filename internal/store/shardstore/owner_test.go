@@ -235,7 +235,7 @@ func TestDatabaseOutage(t *testing.T) {
 					for _, n := range c.all() {
 						n.database.set(fault)
 					}
-					time.Sleep(5 * time.Second)
+					time.Sleep(3 * DefaultFailureTimeout)
 					c.wantWithin(0, func() { a.wantAddFails(0, quipu.CodeUnavailable) })
 					_, err := a.get(0)
 					if !errors.Is(err, quipu.ErrUnavailable) || !strings.Contains(fmt.Sprint(a.Ready()), "database has been unreachable") {

@@ -154,29 +154,49 @@ func TestAbandonedBatchIsFenced(t *testing.T) {
 	})
 }
 
-// TestFencedBatchIsNotRenumbered ends the incarnation between a batch's commit and its resend.
-func TestFencedBatchIsNotRenumbered(t *testing.T) {
-	runForwarding(t, func(c *cluster, a, b *node, i int) {
-		c.onBatches(func(_ context.Context, attempt int64, deliver func() []byte) ([]byte, error) {
-			if response := deliver(); attempt > 1 {
+// startIdlePair returns a node b that owns all shards and has added 1 to shard 0, and a node a that forwards to it.
+// They write few heartbeats, so long periods are cheap to simulate.
+func (c *cluster) startIdlePair() (a, b *node) {
+	c.configure = func(cfg *Config) { cfg.FailureTimeout, cfg.Deadline = 20*time.Second, time.Hour }
+	b = c.start("b")
+	b.wantAdds(1)
+	a = c.start("a")
+	a.StepDown()
+	return a, b
+}
+
+// TestBatchIsNotRenumbered ends the incarnation between a batch's commit and its resend. The shard reports a
+// duplicate without results at first, and that the batch is fenced once it has forgotten the incarnation.
+func TestBatchIsNotRenumbered(t *testing.T) {
+	for delay, want := range map[time.Duration]store.ApplyStatus{0: store.Duplicate, 2 * shard.IncarnationTimeout: store.Fenced} {
+		runCluster(t, func(c *cluster) {
+			a, b := c.startIdlePair()
+			end := time.Now().Add(delay)
+			var status hook[store.ApplyStatus]
+			c.onBatches(func(ctx context.Context, attempt int64, deliver func() []byte) ([]byte, error) {
+				if attempt == 1 {
+					deliver()
+					b.handle(a.id, append(newRequest(opBegin, 0), "a/"+incarnationOf(a.self)...))
+				}
+				if attempt == 1 || time.Now().Before(end) {
+					return nil, lose(ctx)
+				}
+				response := deliver()
+				status.set(store.ApplyStatus(response[1]))
 				return response, nil
+			})
+			if a.wantAddFails(0, quipu.CodeUnknown); status.get() != want {
+				c.Errorf("status of the resent batch = %s, want %s", status.get(), want)
 			}
-			b.handle(a.id, append(newRequest(opBegin, i), "a/"+incarnationOf(a.self)...))
-			return nil, peer.ErrNoResponse
+			a.wantAdd(0, 3)
 		})
-		a.wantAddFails(i, quipu.CodeUnknown)
-		a.wantAdd(i, 3)
-	})
+	}
 }
 
 // TestForgottenIncarnation replays all requests of an incarnation after the shard has forgotten it.
 func TestForgottenIncarnation(t *testing.T) {
 	runCluster(t, func(c *cluster) {
-		c.configure = func(cfg *Config) { cfg.FailureTimeout = 20 * time.Second } // fewer rounds to simulate
-		b := c.start("b")
-		b.wantAdd(0, 1)
-		a := c.start("a")
-		a.StepDown()
+		a, b := c.startIdlePair()
 		var requests []func() []byte
 		c.network.set(func(_ context.Context, _ message, deliver func() []byte) ([]byte, error) {
 			requests = append(requests, deliver)
