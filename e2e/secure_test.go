@@ -41,8 +41,9 @@ type secureCluster struct {
 	httpAddr, respAddr string // of the load balancer
 }
 
-func startSecureCluster(t *testing.T, lb string) *secureCluster {
-	c := &secureCluster{localCluster: newLocalCluster(t), ca: testcert.NewAuthority(t)}
+// startSecureCluster uses the embedded store if db is zero.
+func startSecureCluster(t *testing.T, lb string, db database) *secureCluster {
+	c := &secureCluster{localCluster: newLocalCluster(t, db.env...), ca: testcert.NewAuthority(t)}
 	c.authFile = filepath.Join(c.dir, "tokens.json")
 	c.files = c.issueCertificate(100)
 	var errs [2]error
@@ -51,8 +52,9 @@ func startSecureCluster(t *testing.T, lb string) *secureCluster {
 	if err := errors.Join(errs[:]...); err != nil {
 		t.Fatal(err)
 	}
-	banner := c.mustRun("up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
-		"--auth-file", c.authFile, "--token", c.monitorToken, "--tls-cert", c.files.Cert, "--tls-key", c.files.Key, "--tls-ca", c.files.CA)
+	up := []string{"up", "--detach", "--nodes", "3", "--lb", lb, "--http-port", "0", "--resp-port", "0", "--peer-port", "0",
+		"--auth-file", c.authFile, "--token", c.monitorToken, "--tls-cert", c.files.Cert, "--tls-key", c.files.Key, "--tls-ca", c.files.CA}
+	banner := c.mustRun(append(up, db.args...)...)
 	c.httpAddr, c.respAddr = c.status().HTTP, c.status().RESP
 	checkContains(t, banner, "https://"+c.httpAddr)
 	return c
@@ -140,11 +142,14 @@ func incrementUntilDone(ctx context.Context, t *testing.T, name string, incremen
 }
 
 // TestSecureCluster checks that four clients count exactly with tokens and TLS through each load
-// balancer, while every node is killed in turn and the certificate is rotated.
+// balancer and on both kinds of store, while every node is killed in turn and the certificate is rotated.
 func TestSecureCluster(t *testing.T) {
-	for _, lb := range []string{"haproxy", "nginx"} {
-		t.Run(lb, func(t *testing.T) { testSecureCluster(t, startSecureCluster(t, lb)) })
-	}
+	t.Run("haproxy-raft", func(t *testing.T) { testSecureCluster(t, startSecureCluster(t, "haproxy", database{})) })
+	t.Run("nginx-bigtable", func(t *testing.T) {
+		db := tableStores["bigtable"](t)
+		db.init(t, "--shards", "4")
+		testSecureCluster(t, startSecureCluster(t, "nginx", db))
+	})
 }
 
 func testSecureCluster(t *testing.T, c *secureCluster) {

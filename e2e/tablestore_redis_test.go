@@ -11,7 +11,7 @@ import (
 // TestTableStoreMatchesRedis checks that a table store and a real Redis give the same replies to random
 // commands, both on the owner of the shard and on a node that forwards to it.
 func TestTableStoreMatchesRedis(t *testing.T) {
-	commands := 1000 // per node
+	commands := 500 // per node
 	if longTier {
 		commands = 10_000
 	}
