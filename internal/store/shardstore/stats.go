@@ -111,7 +111,8 @@ type meteredTable struct {
 
 func newMeteredTable(t table.Table) *meteredTable {
 	m := &meteredTable{Table: t}
-	for _, method := range []string{"acquire", "delete", "get", "now", "put", "read_head", "read_head_serial", "read_slots", "scan", "update"} {
+	methods := []string{"acquire", "delete", "get", "now", "put", "read_head", "read_head_serial", "read_slots", "scan", "update"}
+	for _, method := range methods {
 		m.calls = append(m.calls, CallStats{Method: method})
 	}
 	return m
