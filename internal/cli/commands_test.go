@@ -62,6 +62,17 @@ func TestInvalidUTF8(t *testing.T) {
 	expectOutput(t, "list", "")
 }
 
+// TestTenantList checks both output formats of tenant list. The reserved tenant appears at an unspecified time.
+func TestTenantList(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "add n --tenant b", "1")
+	expectOutput(t, "add n --tenant a", "1")
+	if got := strings.TrimPrefix(run(t, "tenant list", 0), "_node\n"); strings.TrimSpace(got) != "a\nb" {
+		t.Errorf("got %q, want the lines a and b", got)
+	}
+	expectExit(t, "tenant list --json", 0, `"a","b"]`)
+}
+
 // TestEmptyServer checks that an empty --server does not fall back to the default address.
 func TestEmptyServer(t *testing.T) {
 	expectExit(t, `get n --server ""`, exitUsage, "is empty")
