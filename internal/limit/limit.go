@@ -28,9 +28,6 @@ const (
 	Deadline = 5 * time.Second
 	// ListPage is the maximum number of entries in a page of a listing.
 	ListPage = 1_000
-	// LoopReads is the maximum number of keys that a RESP command reads on the event loop. Larger
-	// reads run on another goroutine.
-	LoopReads = 128
 	// BurstBytes limits the encoded operations and the replies of a burst, the pipelined RESP commands
 	// that are submitted together. A command that could reach the limit by itself starts a new burst.
 	BurstBytes = EntryBytes / BurstsPerBatch
