@@ -38,9 +38,9 @@ const (
 // soakLoad runs the clients of TestSoak. Every write has a request ID and is retried until it has a result,
 // so the expected counts are exact. A client fails the test at its first wrong result.
 type soakLoad struct {
-	servers []string
-	http    *http.Client
-	ids     *quipu.IDSource
+	servers   []string
+	transport timingTransport
+	ids       *quipu.IDSource
 
 	// running is canceled to stop the clients after their current call.
 	running context.Context
@@ -54,12 +54,38 @@ type soakLoad struct {
 	lastRetry                                              atomic.Pointer[error]
 }
 
+// timingTransport records the slowest request.
+type timingTransport struct {
+	http.Transport
+	mu      sync.Mutex
+	longest time.Duration
+	request string
+}
+
+func (tt *timingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	start := time.Now()
+	resp, err := tt.Transport.RoundTrip(r)
+	tt.mu.Lock()
+	defer tt.mu.Unlock()
+	if elapsed := time.Since(start); elapsed > tt.longest {
+		tt.longest, tt.request = elapsed, r.Method+" "+r.URL.Path
+	}
+	return resp, err
+}
+
+// takeSlowest describes the slowest request since the previous call.
+func (tt *timingTransport) takeSlowest() string {
+	tt.mu.Lock()
+	defer tt.mu.Unlock()
+	description := fmt.Sprintf("%v (%s)", tt.longest.Round(time.Millisecond), tt.request)
+	tt.longest, tt.request = 0, ""
+	return description
+}
+
 // startSoakLoad starts clients that together send about rate writes per second, or fewer on a slow machine.
 func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
-	l := &soakLoad{
-		ids:  quipu.NewIDSource(nil),
-		http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 32}},
-	}
+	l := &soakLoad{ids: quipu.NewIDSource(nil)}
+	l.transport.MaxIdleConnsPerHost = 32
 	for _, n := range nodes {
 		l.servers = append(l.servers, n.httpAddr)
 	}
@@ -105,7 +131,7 @@ func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
 func (l *soakLoad) stop() {
 	l.cancel()
 	l.clients.Wait()
-	l.http.CloseIdleConnections()
+	l.transport.CloseIdleConnections()
 }
 
 func soakTenant(i int) string { return fmt.Sprint("tenant-", i) }
@@ -121,7 +147,7 @@ func newOpaqueKey() quipu.RequestID {
 func (l *soakLoad) via(node int, tenant string) *quipuclient.Client {
 	node %= len(l.servers)
 	c, err := quipuclient.New(quipuclient.Config{
-		Servers: slices.Concat(l.servers[node:], l.servers[:node]), Tenant: tenant, HTTPClient: l.http,
+		Servers: slices.Concat(l.servers[node:], l.servers[:node]), Tenant: tenant, HTTPClient: &http.Client{Transport: &l.transport},
 		Timeout: soakCallTimeout, AttemptTimeout: soakDeadline + 5*time.Second,
 		OnRetry: func(err error) {
 			l.retries.Add(1)

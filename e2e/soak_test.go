@@ -202,9 +202,9 @@ func (s *soak) report() {
 
 	l := s.load
 	writes, retries := l.writes.Load(), l.retries.Load()
-	s.logf("%.0f writes/s, %d retries; RSS %v MiB (peak %v); largest partition %s; disk %s; %d Cassandra warnings",
-		float64(writes-s.writes)/time.Since(s.reported).Seconds(), retries-s.retries, rss, peaks,
-		formatSizes(partitions), formatSizes(disk), len(s.cassandraWarnings()))
+	s.logf("%.0f writes/s, %d retries, slowest %s; RSS %v MiB (peak %v); largest partition %s; disk %s; %d Cassandra warnings",
+		float64(writes-s.writes)/time.Since(s.reported).Seconds(), retries-s.retries, l.transport.takeSlowest(),
+		rss, peaks, formatSizes(partitions), formatSizes(disk), len(s.cassandraWarnings()))
 	if err := l.lastRetry.Swap(nil); err != nil {
 		s.logf("last retry: %v", *err)
 	}
