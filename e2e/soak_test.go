@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -170,7 +172,15 @@ func (s *soak) moveShards(round int) {
 	}
 	victim, start := owners[rand.IntN(len(owners))], time.Now()
 	others := s.others(victim)
-	fault.inject(victim)
+	if fault.name == "stop" {
+		// On a slow machine, a listing can outlast the time that a node allows for its shutdown.
+		victim.signal(syscall.SIGTERM)
+		if code := victim.wait(); code != 0 && !strings.Contains(victim.out.String(), context.DeadlineExceeded.Error()) {
+			s.t.Fatalf("%s after SIGTERM: got exit code %d, want 0", victim.name, code)
+		}
+	} else {
+		fault.inject(victim)
+	}
 	s.waitForOwners(others...)
 	s.logf("%s %s: its shards had new owners after %v", fault.name, victim.name, time.Since(start).Round(100*time.Millisecond))
 	time.Sleep(3 * time.Second) // the new owners commit before a paused node continues
