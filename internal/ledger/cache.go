@@ -35,6 +35,7 @@ type cache struct {
 	maxIdleTenants int                          // limit on cached tenants that have no cached names
 	afterEviction  struct{ names, tenants int } // cache sizes after the last eviction
 	pins           int                          // nothing is evicted while it is positive
+	resized        bool                         // maxBytes was set since compact last checked the unused memory
 
 	// Changes that are not yet in the storage.
 	current     *changeSet // changes since the last freeze
@@ -286,7 +287,7 @@ func (c *cache) isKnownAbsent(t *tenant, name string) bool { return name == "" |
 // caller must have checked isDropped.
 func (c *cache) name(t *tenant, name string, hash uint64, hint uint32) uint32 {
 	if owner, ok := c.names.owner(t); ok {
-		if hint != noHint && c.names.matches(hint, hash, owner, name) {
+		if c.names.entries.has(hint) && c.names.matches(hint, hash, owner, name) {
 			return hint
 		}
 		if index, ok := c.names.find(hash, owner, name); ok {
@@ -412,6 +413,7 @@ func (c *cache) evict() {
 	newTenants := max(len(c.tenants)-c.afterEviction.tenants, 0)
 	defer func() { c.afterEviction.names, c.afterEviction.tenants = c.names.count, len(c.tenants) }()
 	c.names.evict(c.maxBytes, evictScanBase+evictScanPerInsert*newNames, c.onEvict)
+	c.compact()
 
 	// A tenant is busy, and must stay cached, if it has cached names or belongs to a change set.
 	busy := len(c.names.ownerByKeyspace) + c.current.tenants.Len()
@@ -438,6 +440,30 @@ func (c *cache) evict() {
 			c.lastTenant = nil
 		}
 	}
+}
+
+// compact moves the names to a new name cache if the limit has changed, and the memory of evicted names makes the
+// cache exceed it by a quarter. It waits until no name is dirty, because change sets hold cache indexes.
+func (c *cache) compact() {
+	old := c.names
+	if !c.resized || old.bytes > c.maxBytes || c.frozen != nil || len(c.current.dirtyIndexes) > 0 {
+		return
+	}
+	c.resized = false
+	if unused := int64(len(old.entries.free)) * entryBytes; old.bytes+unused-c.maxBytes <= c.maxBytes/4 {
+		return
+	}
+	names := newNameCache()
+	for index := range old.entries.next {
+		switch e := old.entry(index); {
+		case e.flags&entryLive == 0:
+		case old.keyspace(e) != old.tenant(e).keyspace: // the tenant was dropped
+			c.onEvict(e)
+		default:
+			names.entry(names.insert(e.hash, old.tenant(e), old.name(e), old.state(e))).flags = e.flags
+		}
+	}
+	c.names = names
 }
 
 // markTenantDirty adds t to the current change set. It must be called before t is modified.

@@ -232,11 +232,12 @@ func (l *Ledger) evict() {
 	l.nextExpiry.Store(l.cache.nextExpiry())
 }
 
-// SetCacheBytes changes Options.CacheBytes and evicts clean names until the cache fits. Later names reuse the
-// memory of the evicted names, but most of it is not returned to the operating system.
+// SetCacheBytes changes Options.CacheBytes and evicts clean names until the cache fits. If the cache's memory still
+// exceeds the limit by a quarter, the ledger frees the unused part as soon as all changes are in a checkpoint. That
+// blocks other calls for a time proportional to the size of the cache.
 func (l *Ledger) SetCacheBytes(bytes int64) {
 	l.mu.Lock()
-	l.cache.maxBytes = bytes
+	l.cache.maxBytes, l.cache.resized = bytes, true
 	passes := 2*l.cache.names.entries.next/evictScanBase + 1 // CLOCK may visit each entry twice
 	l.mu.Unlock()
 	for range passes {

@@ -119,7 +119,7 @@ func (h *modelHarness) randomCommit(step int) {
 		before := h.memory.fetches
 		o := quipu.Op{Kind: quipu.KindStat, Tenant: storetest.Tenants[h.rng.IntN(4)], Name: fmt.Sprint("n", h.rng.IntN(60))}
 		err := h.ledger.Read(h.t.Context(), h.now, []quipu.Op{o}, make([]quipu.Result, 1))
-		h.ledger.SetCacheBytes(int64(h.rng.IntN(2)) * h.opts.CacheBytes)
+		h.ledger.SetCacheBytes(int64(h.rng.IntN(3)) * h.opts.CacheBytes / 2)
 		readerFetches += h.memory.fetches - before
 		return err
 	}

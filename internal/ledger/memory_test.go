@@ -3,10 +3,12 @@ package ledger
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // liveHeapBytes returns the heap size after garbage collection.
@@ -144,5 +146,51 @@ func TestPreloadManyTenants(t *testing.T) {
 		if tl.cache.tenants[o.tenant.name] != o.tenant {
 			t.Fatalf("a cached name refers to evicted tenant %q", o.tenant.name)
 		}
+	}
+}
+
+// TestSmallerCacheFreesMemory checks that a cache frees memory after its limit was lowered, that it keeps the names
+// that fit, and that it loses no unsaved change and no expiry.
+func TestSmallerCacheFreesMemory(t *testing.T) {
+	const names, kept = 3000, 500
+	for _, unsaved := range []int64{0, 1} {
+		l := newMemLedger(t, Options{})
+		l.commit(expiringCounters(names, 10)...)
+		l.commit(op(quipu.KindAdd, "x", 1))
+		l.commit(op(quipu.KindGet, "x", 0)) // leaves a hint with a high cache index
+		if unsaved > 0 {
+			l.sequence++
+			l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(op(quipu.KindAdd, "x", unsaved))})
+		}
+		l.SetCacheBytes(kept * entryBytes)
+		if unsaved > 0 {
+			l.checkpoint()
+		}
+		if c := l.cache.names; c.entries.next > kept || c.count < kept/2 {
+			t.Errorf("got memory for %d names and %d cached names, want about %d", c.entries.next, c.count, kept)
+		}
+		results := make([]quipu.Result, 1)
+		if err := l.Read(t.Context(), l.now, []quipu.Op{op(quipu.KindGet, "x", 0)}, results); err != nil || results[0].Value != 1+unsaved {
+			t.Errorf("got %d (error %v), want %d", results[0].Value, err, 1+unsaved)
+		}
+		l.storage.partLength = func(limit int) int { return limit }
+		if ops, err := l.DueSweeps(t.Context(), l.now+10, 2*names); len(ops) != names || err != nil {
+			t.Errorf("got %d sweeps (error %v), want %d", len(ops), err, names)
+		}
+	}
+}
+
+// TestSmallerCacheKeepsDroppedNamesOut checks that freeing memory does not move the cached names of a dropped tenant
+// into its new keyspace.
+func TestSmallerCacheKeepsDroppedNamesOut(t *testing.T) {
+	const names = 1000
+	l := newMemLedger(t, Options{})
+	l.commit(counters(quipu.KindAdd, names, 7)...)
+	l.commit(op(quipu.KindDropTenant, "", 0))
+	l.SetCacheBytes(names / 2 * entryBytes)
+	b := batchOf(counters(quipu.KindGet, names, 0)...)
+	l.commitBatch(b)
+	if i := slices.IndexFunc(b.Results, func(r store.RecordResult) bool { return r.Existed }); i >= 0 {
+		t.Errorf("got %+v, want no dropped name", b.Results[i])
 	}
 }

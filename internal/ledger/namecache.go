@@ -24,7 +24,7 @@ type nameState struct {
 // one for the hash table slot and one for the entry. It contains no pointers, so the garbage collector
 // need not scan it. Rarely used data is in nameCache.extras and nameCache.longNames.
 //
-// Entries never move, so change sets refer to them by index.
+// Dirty entries never move, so change sets refer to them by index.
 type cacheEntry struct {
 	value    int64
 	revision uint64
@@ -255,7 +255,7 @@ func countIfExists(k quipu.NameKind) int64 {
 // owner returns the owner index of the tenant's current keyspace, or false if the keyspace has no
 // cache entries.
 func (c *nameCache) owner(tn *tenant) (uint32, bool) {
-	if c.owners[tn.owner].keyspace == tn.keyspace {
+	if int(tn.owner) < len(c.owners) && c.owners[tn.owner].keyspace == tn.keyspace {
 		return tn.owner, true
 	}
 	n, ok := c.ownerByKeyspace[tn.keyspace]

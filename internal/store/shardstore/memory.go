@@ -3,58 +3,24 @@ package shardstore
 import (
 	"cmp"
 	"slices"
-	"sync"
 
 	"github.com/quipudb/quipu/internal/store/shardstore/shard"
 )
 
-// cacheBudget divides Config.CacheBytes among the running shards. It is safe for concurrent use.
-//
-// A cache that shrinks keeps most of its memory, so each shard in turn could come to hold the whole budget. If the
-// caches hold a quarter more than the budget, the shard with the most unused memory is released and reacquired.
-type cacheBudget struct {
-	total int64
-
-	mu       sync.Mutex
-	caches   map[*shard.Shard]cacheSize
-	wasteful *shard.Shard // to be reacquired, or nil
-}
-
-// cacheSize holds the limit of a cache, and the most that it has used within its limits.
-type cacheSize struct{ limit, peak int64 }
-
-// balance sets the limits of the caches according to their use.
-func (b *cacheBudget) balance(owners []*owner) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// balanceCaches divides Config.CacheBytes among the running shards.
+func (s *Store) balanceCaches() {
+	s.cacheMu.Lock()
+	defer s.cacheMu.Unlock()
 	var shards []*shard.Shard
 	var used []int64
-	for _, o := range owners {
+	for _, o := range s.owners {
 		if sh := o.running.Load(); sh != nil {
 			shards, used = append(shards, sh), append(used, sh.Stats().Ledger.CacheBytes)
 		}
 	}
-	previous := b.caches
-	b.caches, b.wasteful = make(map[*shard.Shard]cacheSize), nil
-	var held, maxUnused int64
-	for i, limit := range divideCache(b.total, used) {
-		sh := shards[i]
-		sh.SetCacheBytes(limit)
-		peak := max(previous[sh].peak, min(used[i], previous[sh].limit))
-		b.caches[sh], held = cacheSize{limit, peak}, held+peak
-		if peak-limit > maxUnused {
-			b.wasteful, maxUnused = sh, peak-limit
-		}
+	for i, limit := range divideCache(s.cfg.CacheBytes, used) {
+		shards[i].SetCacheBytes(limit)
 	}
-	if held <= b.total+b.total/4 {
-		b.wasteful = nil
-	}
-}
-
-func (b *cacheBudget) shouldReacquire(sh *shard.Shard) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return sh == b.wasteful
 }
 
 // divideCache returns the limits of caches that use the given numbers of bytes. Their sum is at most total.

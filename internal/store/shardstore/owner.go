@@ -236,7 +236,7 @@ func (o *owner) acquire(ctx context.Context, v *view, epoch uint64) {
 		o.takeovers.Add(1)
 		o.running.Store(sh)
 		o.logger.Info("acquired shard", "epoch", sh.Epoch(), "duration", time.Since(start).Round(time.Millisecond))
-		o.store.caches.balance(o.store.owners)
+		o.store.balanceCaches()
 	}
 	// The new head redirects the requests that wait for the previous owner.
 	refreshed := o.route.refresh(ctx) == nil
@@ -285,9 +285,8 @@ func (o *owner) handOverIfDue(ctx context.Context, v *view, sh *shard.Shard) {
 	case preferred != self && preferred.ID != 0 && v.round >= v.stableSince+settleRounds:
 		successor = o.findSuccessor(ctx, opOffer, []rpc.Endpoint{preferred})
 	}
-	// A shard raises its ledger version, and frees the memory of a cache that has shrunk, only when it is reacquired.
-	reacquire := v.ledgerVersion > o.ledgerVersion || o.store.caches.shouldReacquire(sh)
-	if successor.ID == 0 && o.store.mayOwn() && !reacquire {
+	// A shard raises its ledger version only when it is acquired.
+	if successor.ID == 0 && o.store.mayOwn() && v.ledgerVersion <= o.ledgerVersion {
 		return
 	}
 

@@ -577,7 +577,7 @@ func TestAssignIsEven(t *testing.T) {
 	}
 }
 
-// TestCachesShareBudget fills the caches of two shards, one after the other.
+// TestCachesShareBudget fills the caches of four shards, one after the other.
 func TestCachesShareBudget(t *testing.T) {
 	runCluster(t, func(c *cluster) {
 		const budget = 120 << 10
@@ -602,8 +602,8 @@ func TestCachesShareBudget(t *testing.T) {
 				c.Errorf("busy shard %d caches %d bytes, want its share of %d", shard, used, budget)
 			}
 		}
-		if epochs := c.epochs(); epochs[0] != 2 || slices.Max(epochs) != 2 || epochs[3] != 1 {
-			c.Errorf("epochs = %v, want the first shard to be reacquired once, to free its memory", epochs)
+		if epochs := c.epochs(); slices.Max(epochs) != 1 {
+			c.Errorf("epochs = %v, want no takeover after the first", epochs)
 		}
 	})
 }

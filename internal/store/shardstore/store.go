@@ -118,7 +118,7 @@ type Store struct {
 	cancel                context.CancelFunc
 	tasks                 sync.WaitGroup
 
-	caches    cacheBudget
+	cacheMu   sync.Mutex // serializes balanceCaches
 	forwarded atomic.Uint64
 }
 
@@ -131,7 +131,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		cfg: cfg, table: newMeteredTable(cfg.Table), caches: cacheBudget{total: cfg.CacheBytes},
+		cfg: cfg, table: newMeteredTable(cfg.Table),
 		self: rpc.Endpoint{ID: 1 + rand.Uint64N(math.MaxUint64), Node: cfg.Node, Addr: cfg.Peer},
 	}
 	var err error
@@ -164,7 +164,7 @@ func (s *Store) viewChanged() {
 	for _, o := range s.owners {
 		o.wake()
 	}
-	s.caches.balance(s.owners)
+	s.balanceCaches()
 }
 
 // status returns the part of the heartbeat that changes.
