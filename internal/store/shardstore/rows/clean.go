@@ -181,8 +181,11 @@ func (s *Store) dropRanges(ctx context.Context, p *progress) error {
 		}
 		next = successor(task.Key)
 	}
+	// Cassandra merges a range tombstone only into one with a higher timestamp. With the safe timestamp, neither
+	// the purge nor a later drop would replace these tombstones, and a scan could find too many of them in a row.
+	timestamp := tasks[len(tasks)-1].Timestamp
 	for family, ranges := range byFamily {
-		if err := s.deleteFromBuckets(ctx, sliceID{family: family}, p.Safe, ranges...); err != nil {
+		if err := s.deleteFromBuckets(ctx, sliceID{family: family}, timestamp, ranges...); err != nil {
 			return err
 		}
 	}

@@ -130,29 +130,58 @@ func TestCleanSkipsPartitionsWithoutGarbage(t *testing.T) {
 	}
 }
 
-// tombstoneTable records the range tombstones that no later tombstone covers.
+// tombstoneTable records the range tombstones that no newer tombstone covers. As in Cassandra's memtable, a
+// tombstone does not replace one with the same timestamp.
 type tombstoneTable struct {
 	table.Rows
 	mu      sync.Mutex
-	visible map[table.Partition][]table.Range
+	visible map[table.Partition][]tombstone
+}
+
+type tombstone struct {
+	table.Range
+	timestamp int64
+}
+
+// recordTombstones reopens f on a tombstoneTable.
+func (f *fixture) recordTombstones() *tombstoneTable {
+	db := &tombstoneTable{Rows: f.cfg.Table, visible: make(map[table.Partition][]tombstone)}
+	f.open(Config{Table: db, Buckets: f.cfg.Buckets})
+	return db
 }
 
 func (tt *tombstoneTable) Delete(ctx context.Context, p table.Partition, ranges []table.Range, timestamp int64) error {
 	tt.mu.Lock()
 	defer tt.mu.Unlock()
 	for _, r := range ranges {
-		tt.visible[p] = append(slices.DeleteFunc(tt.visible[p], func(old table.Range) bool {
-			return bytes.Compare(r.Start, old.Start) <= 0 && (r.End == nil || old.End != nil && bytes.Compare(old.End, r.End) <= 0)
-		}), r)
+		tt.visible[p] = append(slices.DeleteFunc(tt.visible[p], func(old tombstone) bool {
+			return old.timestamp < timestamp && bytes.Compare(r.Start, old.Start) <= 0 &&
+				(r.End == nil || old.End != nil && bytes.Compare(old.End, r.End) <= 0)
+		}), tombstone{r, timestamp})
 	}
 	return tt.Rows.Delete(ctx, p, ranges, timestamp)
+}
+
+// TestTombstonesOfOneRoundMerge drops many sets within one grace period, with and without their tenant.
+func TestTombstonesOfOneRoundMerge(t *testing.T) {
+	for _, last := range []Changes{{}, {Dropped: []ledger.KeyRange{wholeFamily(ledger.PrefixItem)}}} {
+		f := newFixture(t, 1, nil)
+		db := f.recordTombstones()
+		for set := range int64(5 * dropsPerUnit) {
+			f.apply(Changes{Dropped: []ledger.KeyRange{setRange(set)}})
+		}
+		f.apply(last)
+		f.cleanAll()
+		if n := len(db.visible[table.Partition{Family: ledger.PrefixItem}]); n < 1 || n > 2 {
+			t.Errorf("got %d separate tombstones, want 1 or 2", n)
+		}
+	}
 }
 
 // TestTombstonesMerge uses every family like a queue, which is the worst case for Cassandra.
 func TestTombstonesMerge(t *testing.T) {
 	f := newFixture(t, 2, nil)
-	db := &tombstoneTable{Rows: f.cfg.Table, visible: make(map[table.Partition][]table.Range)}
-	f.open(Config{Table: db, Buckets: 2})
+	db := f.recordTombstones()
 	f.write(someValue, numberKey(ledger.PrefixItem, 0, 0), numberKey(ledger.PrefixExpiry, 1<<40))
 	for n := int64(1); n <= 50; n++ {
 		f.write(someValue, append(itemKeys(n, 3), uuidKey(n*sliceMs, 0))...)
