@@ -177,12 +177,16 @@ func (s *Shard) Apply(ctx context.Context, entry []byte) (store.ApplyStatus, []s
 
 // read calls do, which reads the ledger, and then waits until the state that it saw is known to be committed and
 // current. The read is therefore linearizable.
-func read[T any](ctx context.Context, s *Shard, do func(now int64) (T, error)) (zero T, err error) {
+func read[T any](ctx context.Context, s *Shard, do func(ctx context.Context, now int64) (T, error)) (zero T, err error) {
 	now, err := s.cfg.Now()
 	if err != nil {
 		return zero, err
 	}
-	result, err := do(now)
+	// Close waits for the ledger's fetches, so they must end when the Shard stops.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.ctx, cancel)()
+	result, err := do(ctx, now)
 	if err == nil {
 		err = s.queue.barrier(ctx)
 	}
@@ -202,23 +206,25 @@ func (s *Shard) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result
 			return quipu.Invalid("op", "%v is not a read", ops[i].Kind)
 		}
 	}
-	_, err := read(ctx, s, func(now int64) (struct{}, error) { return struct{}{}, s.ledger.Read(ctx, now, ops, results) })
+	_, err := read(ctx, s, func(ctx context.Context, now int64) (struct{}, error) {
+		return struct{}{}, s.ledger.Read(ctx, now, ops, results)
+	})
 	return err
 }
 
 // List is store.Reader.List for this shard.
 func (s *Shard) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
-	return read(ctx, s, func(int64) (store.ListPage, error) { return s.ledger.List(ctx, req) })
+	return read(ctx, s, func(ctx context.Context, _ int64) (store.ListPage, error) { return s.ledger.List(ctx, req) })
 }
 
 // Size is store.Reader.Size for this shard.
 func (s *Shard) Size(ctx context.Context, tenant string) (int64, error) {
-	return read(ctx, s, func(int64) (int64, error) { return s.ledger.Size(ctx, tenant) })
+	return read(ctx, s, func(ctx context.Context, _ int64) (int64, error) { return s.ledger.Size(ctx, tenant) })
 }
 
 // Random is store.Reader.Random for this shard.
 func (s *Shard) Random(ctx context.Context, tenant string) (name string, ok bool, err error) {
-	name, err = read(ctx, s, func(int64) (string, error) {
+	name, err = read(ctx, s, func(ctx context.Context, _ int64) (string, error) {
 		name, _, err := s.ledger.Random(ctx, tenant)
 		return name, err
 	})
@@ -227,7 +233,9 @@ func (s *Shard) Random(ctx context.Context, tenant string) (name string, ok bool
 
 // UsedIDs is store.IDMigrator.UsedIDs for this shard.
 func (s *Shard) UsedIDs(ctx context.Context, cursor string, limit int) (store.UsedIDPage, error) {
-	return read(ctx, s, func(int64) (store.UsedIDPage, error) { return s.ledger.UsedIDs(ctx, cursor, limit) })
+	return read(ctx, s, func(ctx context.Context, _ int64) (store.UsedIDPage, error) {
+		return s.ledger.UsedIDs(ctx, cursor, limit)
+	})
 }
 
 // Release rejects queued requests, finishes the commit in flight, closes the Shard and marks the head as having

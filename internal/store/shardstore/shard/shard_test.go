@@ -513,6 +513,21 @@ func TestReleaseFinishesTheCommitInFlight(t *testing.T) {
 	})
 }
 
+func TestSlowReadDoesNotDelayRelease(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.write(f.acquire(), add("c", 1))
+		time.Sleep(2 * flushInterval)
+		o := f.acquire()
+		o.hold("Get")
+		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+		defer cancel()
+		reading := start(func() error { _, err := o.get(ctx, "c"); return err })
+		f.expectError(o.Release(ctx), nil)
+		f.expectError(<-reading, ErrNotOwner)
+		f.expectError(ctx.Err(), nil)
+	})
+}
+
 func TestLostWritesStopTheShard(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
