@@ -42,9 +42,9 @@ func TestPurgeManyDeletions(t *testing.T) {
 	dropTenant := rows.Changes{Dropped: []ledger.KeyRange{{Start: numberKey(ledger.PrefixItem, 1), End: numberKey(ledger.PrefixItem, 2)}}}
 
 	for shard, test := range []struct {
-		name           string
-		create         rows.Changes
-		remove         []rows.Changes
+		name     string
+		create   rows.Changes
+		remove   []rows.Changes
 		wantRows int
 	}{
 		{"all names", writeNames(value, 1), []rows.Changes{writeNames(nil, 1)}, 0},
