@@ -116,8 +116,11 @@ func startTenantLoad(t *testing.T, counter string, nodes []*server) *tenantLoad 
 // waitForAllClients waits until each client has completed an add that it sent after the call.
 func (l *tenantLoad) waitForAllClients() {
 	l.t.Helper()
-	for i := range l.acked {
-		target := l.acked[i].Load() + 2
+	var targets [loadTenants]int64
+	for i := range targets {
+		targets[i] = l.acked[i].Load() + 2
+	}
+	for i, target := range targets {
 		waitFor(l.t, fmt.Sprint("adds in tenant t", i), func() error {
 			if l.acked[i].Load() < target && !l.t.Failed() {
 				return errors.New("no response")
