@@ -27,6 +27,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/store/shardstore/ring"
 	"github.com/quipudb/quipu/internal/store/shardstore/rows"
@@ -36,7 +37,7 @@ import (
 const (
 	// MaxBatchBytes limits the store.Batch.Bytes of a batch, and of all batches in one commit. A write set is at
 	// most six times as large, so it always fits in a record.
-	MaxBatchBytes = 512 << 10
+	MaxBatchBytes = limit.ShardBatchBytes
 	// IncarnationTimeout is the log time after which an idle incarnation is forgotten.
 	IncarnationTimeout = 10 * time.Minute
 
