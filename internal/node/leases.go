@@ -10,7 +10,6 @@ import (
 
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/detection"
-	"github.com/quipudb/quipu/internal/store/shardstore"
 )
 
 // Lease states, as shown by GET /v1/nodes.
@@ -133,17 +132,12 @@ func (m *leaseManager) onChange(c lease.Change) {
 	m.latest[c.Node] = c
 }
 
-// Lease implements shardstore.Leases.
-func (m *leaseManager) Lease(node, incarnation string) shardstore.LeaseState {
+// Ended implements shardstore.Leases.
+func (m *leaseManager) Ended(node, incarnation string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch c := m.latest[node]; {
-	case c.Incarnation != incarnation, m.service.UnavailableFor() > 0:
-		return shardstore.LeaseUnknown
-	case c.Held:
-		return shardstore.LeaseHeld
-	}
-	return shardstore.LeaseEnded
+	c := m.latest[node]
+	return c.Incarnation == incarnation && !c.Held && m.service.UnavailableFor() == 0
 }
 
 func leaseStateOf(c lease.Change) string {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/leasetest"
-	"github.com/quipudb/quipu/internal/store/shardstore"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
@@ -89,20 +88,19 @@ func TestLeaseManager(t *testing.T) {
 func TestLeasesOfIncarnations(t *testing.T) {
 	s := &fakeLeaseService{Memory: leasetest.NewMemory()}
 	m := &leaseManager{service: s, latest: make(map[string]lease.Change)}
-	check := func(incarnation string, want shardstore.LeaseState) {
+	check := func(incarnation string, want bool) {
 		t.Helper()
-		if got := m.Lease("a", incarnation); got != want {
-			t.Errorf("%s: got state %d, want %d", incarnation, got, want)
+		if got := m.Ended("a", incarnation); got != want {
+			t.Errorf("Ended(a, %s) = %t, want %t", incarnation, got, want)
 		}
 	}
 	first := lease.Holder{Node: "a", Incarnation: "first"}
-	check("first", shardstore.LeaseUnknown)
+	check("first", false)
 	m.onChange(lease.Change{Holder: first, Held: true})
-	check("first", shardstore.LeaseHeld)
-	s.outage = time.Second
-	check("first", shardstore.LeaseUnknown)
-	s.outage = 0
+	check("first", false)
 	m.onChange(lease.Change{Holder: first, Held: false})
-	check("first", shardstore.LeaseEnded)
-	check("second", shardstore.LeaseUnknown)
+	check("first", true)
+	check("second", false)
+	s.outage = time.Second
+	check("first", false)
 }

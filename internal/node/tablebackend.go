@@ -76,13 +76,12 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*shardstore.S
 	if err := n.openLeases(clusterID(t)); err != nil {
 		return nil, err
 	}
-	detectionTime := n.cfg.FailureTimeout
 	if n.leases != nil {
-		cfg.Leases, detectionTime = n.leases, n.cfg.Detection.TTL
+		cfg.Leases = n.leases
 	}
-	if n.cfg.Deadline < detectionTime+takeoverTime {
-		n.logger.Warn("requests will time out when a node fails; raise --deadline, or lower --failure-timeout or --lease-ttl",
-			"deadline", n.cfg.Deadline, "detection", detectionTime)
+	if n.cfg.Deadline < n.cfg.FailureTimeout+takeoverTime {
+		n.logger.Warn("requests will time out when a node fails; raise --deadline or lower --failure-timeout",
+			"deadline", n.cfg.Deadline, "failure_timeout", n.cfg.FailureTimeout)
 	}
 	return shardstore.Open(ctx, cfg)
 }

@@ -412,15 +412,15 @@ func (n *node) wantState(name string, want NodeState) {
 // leases implements Leases with a function of the observer's and the holder's names.
 type leases struct {
 	observer string
-	state    *hook[func(observer, holder string) LeaseState]
+	ended    *hook[func(observer, holder string) bool]
 }
 
-func (l leases) Lease(node, _ string) LeaseState { return l.state.get()(l.observer, node) }
+func (l leases) Ended(node, _ string) bool { return l.ended.get()(l.observer, node) }
 
-// useLeases gives new nodes a lease service in which all leases are held, and returns a function that replaces it.
-func (c *cluster) useLeases() (set func(func(observer, holder string) LeaseState)) {
-	state := new(hook[func(observer, holder string) LeaseState])
-	state.set(func(_, _ string) LeaseState { return LeaseHeld })
-	c.configure = func(cfg *Config) { cfg.Leases = leases{cfg.Node, state} }
-	return state.set
+// useLeases gives new nodes a lease service in which no lease has ended, and returns a function that replaces it.
+func (c *cluster) useLeases() (setEnded func(func(observer, holder string) bool)) {
+	ended := new(hook[func(observer, holder string) bool])
+	ended.set(func(_, _ string) bool { return false })
+	c.configure = func(cfg *Config) { cfg.Leases = leases{cfg.Node, ended} }
+	return ended.set
 }

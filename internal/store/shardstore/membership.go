@@ -21,9 +21,6 @@ import (
 const (
 	// failureRounds is the number of rounds in Config.FailureTimeout.
 	failureRounds = 4
-	// leasedFailureRounds applies to a node that holds its lease. If such a node cannot reach the database, it can
-	// neither serve its shards nor release them.
-	leasedFailureRounds = 5 * failureRounds
 
 	minFailureTimeout = 100 * time.Millisecond
 	maxNodeNameBytes  = 1000

@@ -289,37 +289,19 @@ func TestDelayedRoundsCountOnce(t *testing.T) {
 }
 
 func TestLeases(t *testing.T) {
-	ended := func(_, holder string) LeaseState {
-		if holder == "d" {
-			return LeaseEnded
-		}
-		return LeaseHeld
-	}
 	t.Run("ended", func(t *testing.T) {
 		runCluster(t, func(c *cluster) {
 			set := c.useLeases()
 			a, _, d := c.startThree()
 			d.kill()
-			set(ended)
+			set(func(_, holder string) bool { return holder == "d" })
 			c.wantWithin(time.Second, func() { a.wantAdds(1) })
 		})
 	})
 	t.Run("held without heartbeats", func(t *testing.T) {
 		runCluster(t, func(c *cluster) {
 			c.useLeases()
-			a, b, d := c.startThree()
-			d.database.set(failAll)
-			c.wantNoTakeovers(func() { time.Sleep(4 * DefaultFailureTimeout) })
-			time.Sleep(DefaultFailureTimeout + settleTime)
-			c.wantShares(a, b)
-		})
-	})
-	t.Run("outage", func(t *testing.T) {
-		runCluster(t, func(c *cluster) {
-			set := c.useLeases()
 			a, _, d := c.startThree()
-			set(func(_, _ string) LeaseState { return LeaseUnknown })
-			c.wantNoTakeovers(func() { time.Sleep(time.Minute) })
 			d.kill()
 			c.wantWithin(maxTakeover, func() { a.wantAdds(1) })
 		})
@@ -328,7 +310,7 @@ func TestLeases(t *testing.T) {
 		runCluster(t, func(c *cluster) {
 			set := c.useLeases()
 			c.startThree()
-			set(func(_, _ string) LeaseState { return LeaseEnded })
+			set(func(_, _ string) bool { return true })
 			c.wantNoTakeovers(func() { time.Sleep(time.Minute) })
 		})
 	})
@@ -337,12 +319,7 @@ func TestLeases(t *testing.T) {
 			runCluster(t, func(c *cluster) {
 				set := c.useLeases()
 				a, _, _ := c.startThree()
-				set(func(observer, holder string) LeaseState {
-					if strings.Contains(observers, observer) {
-						return ended(observer, holder)
-					}
-					return LeaseUnknown
-				})
+				set(func(observer, holder string) bool { return holder == "d" && strings.Contains(observers, observer) })
 				time.Sleep(2 * settleTime)
 				c.wantNoTakeovers(func() { time.Sleep(time.Minute) })
 				a.wantAdds(1)

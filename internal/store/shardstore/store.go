@@ -52,7 +52,7 @@ type Config struct {
 	// Peer is the address at which other nodes reach Transport. HTTP, RESP and Version are only shown by Nodes.
 	Peer, HTTP, RESP, Version string
 
-	// Leases is nil if only heartbeats detect failures.
+	// Leases, if not nil, also makes a node dead when its lease has ended.
 	Leases Leases
 	// FailureTimeout is the time without heartbeats after which a node is dead. A node writes four heartbeats in
 	// that time. All nodes should use the same value.

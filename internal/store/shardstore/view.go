@@ -16,22 +16,10 @@ import (
 // Leases reports the leases that nodes hold in etcd or ZooKeeper. It must be safe for concurrent use, and must not
 // block or call the Store.
 type Leases interface {
-	// Lease returns the state of the lease of an incarnation, as returned by Store.Incarnation.
-	Lease(node, incarnation string) LeaseState
+	// Ended reports whether an incarnation, as returned by Store.Incarnation, is known to have lost its lease. It
+	// returns false while the lease service is unavailable.
+	Ended(node, incarnation string) bool
 }
-
-// LeaseState is the state of an incarnation's lease.
-type LeaseState uint8
-
-const (
-	// LeaseUnknown means that the lease service is unavailable, or that the incarnation has not been seen to hold a
-	// lease. Its heartbeats then decide whether it is alive.
-	LeaseUnknown LeaseState = iota
-	// LeaseHeld means that the incarnation is alive, unless it has written no heartbeat for five failure timeouts.
-	LeaseHeld
-	// LeaseEnded means that the incarnation is dead.
-	LeaseEnded
-)
 
 // NodeState is a node's liveness, as seen by another node.
 type NodeState string
@@ -56,15 +44,13 @@ type member struct {
 	state     NodeState
 }
 
-func (e *member) classify(lease LeaseState) NodeState {
+// classify returns the member's state. A lease does not keep a silent member alive, because a process that cannot
+// write heartbeats can neither serve its shards nor release them.
+func (e *member) classify(leaseEnded bool) NodeState {
 	switch {
 	case e.Stopped:
 		return NodeStopped
-	case lease == LeaseEnded, e.missed >= leasedFailureRounds:
-		return NodeDead
-	case lease == LeaseHeld:
-		return NodeAlive
-	case e.missed >= failureRounds:
+	case leaseEnded, e.missed >= failureRounds:
 		return NodeDead
 	case e.lastSeen.IsZero():
 		return NodeUnknown
@@ -95,15 +81,12 @@ func newView(previous *view, round uint64, members []member, self rpc.Endpoint, 
 	v := &view{round: round, members: members, ledgerVersion: ledger.MaxVersion}
 	// A node that has lost its own lease ignores leases. Otherwise, after the lease service has dropped all leases,
 	// every node would take the shards of all others.
-	useLeases := leases != nil && leases.Lease(self.Node, incarnationOf(self)) != LeaseEnded
+	useLeases := leases != nil && !leases.Ended(self.Node, incarnationOf(self))
 	liveNode := "" // the name of the last live member
 	for i := range members {
 		e := &members[i]
-		lease := LeaseUnknown
-		if useLeases {
-			lease = leases.Lease(e.Node, incarnationOf(e.Endpoint))
-		}
-		if e.state = e.classify(lease); e.ID == self.ID {
+		leaseEnded := useLeases && leases.Ended(e.Node, incarnationOf(e.Endpoint))
+		if e.state = e.classify(leaseEnded); e.ID == self.ID {
 			e.state, v.superseded = NodeAlive, e.Node == liveNode
 		}
 		if e.Node == liveNode && !e.Stopped {
