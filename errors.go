@@ -70,6 +70,9 @@ const (
 	CodeRateLimited Code = 37
 	// CodeUnavailable means that the node cannot reach the database, or the node that owns the tenant's shard.
 	CodeUnavailable Code = 38
+	// CodeShardStopped means that the database has lost acknowledged writes of the tenant's shard. The shard stays
+	// stopped until an operator accepts the loss.
+	CodeShardStopped Code = 39
 
 	// CodeUnknown means that the operation was sent but no result arrived. It may have been applied.
 	CodeUnknown Code = 64
@@ -114,7 +117,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeNoMajority:   {"no-majority", "this node cannot reach a majority of its cluster; nothing was applied"},
 	CodeUnknown:      {"unknown", "the outcome is unknown: retry with the same request ID"},
 
-	CodeUnavailable: {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
+	CodeUnavailable:  {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
+	CodeShardStopped: {"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied"},
 
 	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
 	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
@@ -197,6 +201,7 @@ var (
 	ErrDeadline     = &Error{Code: CodeDeadline}
 	ErrNoMajority   = &Error{Code: CodeNoMajority}
 	ErrUnavailable  = &Error{Code: CodeUnavailable}
+	ErrShardStopped = &Error{Code: CodeShardStopped}
 	ErrUnknown      = &Error{Code: CodeUnknown}
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}

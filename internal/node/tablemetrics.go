@@ -13,7 +13,7 @@ func shardCollector(st *shardstore.Store) collector {
 		for i, s := range st.Stats().Shards {
 			label := []string{"shard", strconv.Itoa(i)}
 			emit("quipu_shard_owned", "1 if this node owns and runs the shard.", gauge, boolToFloat(s.Owned), label...)
-			emit("quipu_shard_lost_writes", "1 if this node stopped the shard because the database lost acknowledged writes.",
+			emit("quipu_shard_lost_writes", "1 if this node found lost writes. No node runs the shard until this node restarts.",
 				gauge, boolToFloat(s.LostWrites), label...)
 			if !s.Owned {
 				continue

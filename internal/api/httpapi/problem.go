@@ -45,6 +45,7 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeDeadline:     http.StatusServiceUnavailable,
 	quipu.CodeNoMajority:   http.StatusServiceUnavailable,
 	quipu.CodeUnavailable:  http.StatusServiceUnavailable,
+	quipu.CodeShardStopped: http.StatusServiceUnavailable,
 	quipu.CodeUnknown:      http.StatusGatewayTimeout,
 
 	quipu.CodeUnauthenticated: http.StatusUnauthorized,

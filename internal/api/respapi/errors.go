@@ -38,7 +38,8 @@ var codeTexts = map[quipu.Code]string{
 	quipu.CodeNoMajority:   "TRYAGAIN this node cannot reach a majority of the cluster; the command was not applied",
 	quipu.CodeUnknown:      "UNKNOWN the command may have been applied; retry with the same request ID",
 
-	quipu.CodeUnavailable: "TRYAGAIN this node cannot reach the database or the node that owns the tenant; the command was not applied",
+	quipu.CodeUnavailable:  "TRYAGAIN this node cannot reach the database or the node that owns the tenant; the command was not applied",
+	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; the command was not applied",
 }
 
 // readErrorCode converts an error from a store.Reader to a result code.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store/shardstore/shard"
 	"github.com/quipudb/quipu/internal/store/shardstore/table"
 )
@@ -39,4 +40,18 @@ func (r *fenceRecorder) check(ctx context.Context, index int) error {
 	}
 	return fmt.Errorf("%w: the head has epoch %d and version %d, but this node wrote epoch %d and version %d",
 		shard.ErrLostWrites, head.Epoch, head.Version, want.Epoch, want.Version)
+}
+
+// lostWritesError returns an error that matches quipu.ErrShardStopped if any node has found that the database lost
+// writes of the shard. No node runs such a shard, because it would serve counts that are too low.
+func (o *owner) lostWritesError() error {
+	node, lost := o.store.members.view().lostWrites[o.index]
+	if o.lostWrites.Load() {
+		node, lost = o.store.self.Node, true
+	}
+	if !lost {
+		return nil
+	}
+	return &quipu.Error{Code: quipu.CodeShardStopped, Message: fmt.Sprintf(
+		"shard %d is stopped because the database lost acknowledged writes; to accept the loss, restart node %s", o.index, node)}
 }

@@ -53,6 +53,8 @@ type status struct {
 	// Shards lists the shards that the process runs or is acquiring. The heads are authoritative, but these claims
 	// show which heads are worth reading.
 	Shards []int
+	// LostWrites lists the shards of which the process has found that the database lost acknowledged writes.
+	LostWrites []int `json:",omitempty"`
 }
 
 // keyPrefix returns the start of the row keys of a node's processes.

@@ -178,12 +178,12 @@ func (o *owner) isSettled(v *view) bool {
 func (o *owner) acquireIfDue(ctx context.Context, v *view, invitation uint64) {
 	h := o.route.head.Load()
 	invited := invitation != noInvitation && invitation == h.epoch
-	if (o.isOrphanDue(v, h) || invited) && o.mayAcquire() && !time.Now().Before(o.retryAt) {
+	if (o.isOrphanDue(v, h) || invited) && o.mayRun() && !time.Now().Before(o.retryAt) {
 		o.acquire(ctx, v, h.epoch)
 	}
 }
 
-func (o *owner) mayAcquire() bool { return o.store.mayOwn() && !o.lostWrites.Load() }
+func (o *owner) mayRun() bool { return o.store.mayOwn() && o.lostWritesError() == nil }
 
 // isOrphanDue updates o.orphan, and reports whether the shard has been an orphan for long enough that this node should
 // acquire it.
@@ -264,7 +264,7 @@ func (o *owner) discard(reason error) {
 func (o *owner) recordFailure(err error) {
 	if errors.Is(err, shard.ErrLostWrites) {
 		o.lostWrites.Store(true)
-		o.logger.Error("database lost acknowledged writes; this process will not run the shard again", "error", err)
+		o.logger.Error("database lost acknowledged writes; the shard is stopped until this node restarts", "error", err)
 	} else {
 		o.logger.Warn("cannot run shard", "error", err)
 	}
@@ -286,7 +286,7 @@ func (o *owner) handOverIfDue(ctx context.Context, v *view, sh *shard.Shard) {
 		successor = o.findSuccessor(ctx, opOffer, []rpc.Endpoint{preferred})
 	}
 	// A shard raises its ledger version only when it is acquired.
-	if successor.ID == 0 && o.store.mayOwn() && v.ledgerVersion <= o.ledgerVersion {
+	if successor.ID == 0 && o.mayRun() && v.ledgerVersion <= o.ledgerVersion {
 		return
 	}
 
@@ -297,7 +297,7 @@ func (o *owner) handOverIfDue(ctx context.Context, v *view, sh *shard.Shard) {
 	} else {
 		o.logger.Info("released shard", "epoch", sh.Epoch(), "successor", successor.Node)
 	}
-	if successor.ID != 0 {
+	if successor.ID != 0 && !o.lostWrites.Load() {
 		o.call(ctx, successor, binary.LittleEndian.AppendUint64(newRequest(opTakeOver, o.index), sh.Epoch()))
 	}
 	// If no node has taken over, the head still has this epoch, and this node takes the shard back.
@@ -324,7 +324,7 @@ func (o *owner) call(ctx context.Context, to rpc.Endpoint, request []byte) error
 // acceptsOffer reports whether this node would take the shard over from a working owner. An offer is urgent if that
 // owner cannot keep the shard.
 func (o *owner) acceptsOffer(urgent bool) bool {
-	if !o.store.accepting() || !o.mayAcquire() || o.store.available() != nil {
+	if !o.store.accepting() || !o.mayRun() || o.store.available() != nil {
 		return false
 	}
 	return urgent || o.store.members.view().preferred[o.index] == o.store.self && !time.Now().Before(*o.declineUntil.Load())

@@ -381,7 +381,7 @@ func TestUnclaimedHead(t *testing.T) {
 
 func TestLostWrites(t *testing.T) {
 	// The shard survives only a short outage.
-	for outage, code := range map[time.Duration]quipu.Code{0: quipu.CodeUnknown, 2 * time.Minute: quipu.CodeUnavailable} {
+	for outage, code := range map[time.Duration]quipu.Code{0: quipu.CodeUnknown, 2 * time.Minute: quipu.CodeShardStopped} {
 		runCluster(t, func(c *cluster) {
 			a := c.start("a")
 			a.wantAdds(1)
@@ -396,11 +396,65 @@ func TestLostWrites(t *testing.T) {
 			}
 			a.wantAddFails(0, code)
 			c.wantNoTakeovers(func() { time.Sleep(20 * time.Second) })
-			a.wantAddFails(0, quipu.CodeUnavailable)
+			a.wantAddFails(0, quipu.CodeShardStopped)
 			a.wantAdd(1, 3)
 			if !a.Stats().Shards[0].LostWrites {
 				c.Error("Stats does not report the lost writes")
 			}
+		})
+	}
+}
+
+func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
+	for name, loseTakeover := range map[string]bool{"lost commit": false, "lost takeover": true} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(c *cluster) {
+				b := c.start("b")
+				b.wantAdds(1)
+				a := c.start("a")
+				time.Sleep(settleTime)
+				shard := b.owned()[0]
+				old := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+				b.wantAdds(2)
+				if loseTakeover {
+					time.Sleep(10 * time.Second) // until b has flushed, and so no longer uses the head
+					old.Epoch, old.Token, old.Owner = old.Epoch-1, table.Token{}, nil
+					c.network.set(func(ctx context.Context, _ message, _ func() []byte) ([]byte, error) { return nil, lose(ctx) })
+				}
+				c.db.SetHead(shard, old)
+				if loseTakeover {
+					time.Sleep(2 * settleTime)
+					if !slices.Contains(a.owned(), shard) {
+						c.Fatal("a did not acquire the shard before b noticed the loss")
+					}
+				}
+				b.get(shard)
+				c.network.set(nil)
+
+				wantStopped := func(n *node) {
+					c.Helper()
+					time.Sleep(2 * settleTime)
+					n.wantAddFails(shard, quipu.CodeShardStopped)
+					if _, err := n.get(shard); !errors.Is(err, quipu.ErrShardStopped) || !strings.Contains(err.Error(), "node b") {
+						c.Errorf("read through %s = %v, want ErrShardStopped and the name of b", n.self.Node, err)
+					}
+					if slices.Contains(n.owned(), shard) || n.Ready() != nil {
+						c.Errorf("node %s runs %v and Ready() = %v, want a ready node without shard %d", n.self.Node, n.owned(), n.Ready(), shard)
+					}
+					n.wantCount((shard+1)%testShards, 2)
+				}
+				wantStopped(a)
+				c.wantNoTakeovers(func() { wantStopped(b) })
+				b.kill()
+				wantStopped(a)
+				wantStopped(c.start("d"))
+
+				c.start("b")
+				time.Sleep(settleTime)
+				if r := a.submit(a.addOp(shard)); r.Code != quipu.CodeOK {
+					c.Errorf("add after the restart = %s, want success", r.Code)
+				}
+			})
 		})
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/gob"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -67,8 +68,10 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 		return quipu.CodeDeadline
 	}
 	start := time.Now()
-	if !start.Before(s.usableUntil) && !s.begin(ctx) {
-		return quipu.CodeUnavailable
+	if !start.Before(s.usableUntil) {
+		if err := s.begin(ctx); err != nil {
+			return notAppliedCode(err)
+		}
 	}
 
 	// Unless this batch gets its results, the next batch starts a new incarnation. That also fences this batch, so
@@ -79,7 +82,7 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 	body, mayBeApplied, err := s.call(ctx, ledger.AppendEntry(newRequest(opApply, s.owner.index), &entry))
 	switch {
 	case err != nil && !mayBeApplied:
-		return quipu.CodeUnavailable
+		return notAppliedCode(err)
 	case err != nil || len(body) == 0:
 		return quipu.CodeUnknown
 	}
@@ -94,22 +97,31 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 	return quipu.CodeOK
 }
 
-// begin starts a new incarnation, and reports whether it succeeded.
-func (s *sender) begin(ctx context.Context) bool {
+// notAppliedCode returns the code of a batch that had no effect because of err.
+func notAppliedCode(err error) quipu.Code {
+	if errors.Is(err, quipu.ErrShardStopped) {
+		return quipu.CodeShardStopped
+	}
+	return quipu.CodeUnavailable
+}
+
+// begin starts a new incarnation.
+func (s *sender) begin(ctx context.Context) error {
 	name := s.store.self.Node + "/" + incarnationOf(s.store.self)
 	body, _, err := s.call(ctx, append(newRequest(opBegin, s.owner.index), name...))
 	if err != nil || len(body) != len(s.incarnation) {
-		return false
+		return cmp.Or(err, errMalformedResponse)
 	}
 	s.incarnation, s.sequence = [16]byte(body), 0
-	return true
+	return nil
 }
 
-// call sends a request to the shard's current owner, and repeats that until it gets a response, ctx is done or the
-// store is unavailable. After an error, mayBeApplied reports whether any attempt may have had or still have an effect.
+// call sends a request to the shard's current owner, and repeats that until it gets a response, ctx is done, the
+// store is unavailable or the shard is stopped. After an error, mayBeApplied reports whether any attempt may have had or
+// still have an effect.
 func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeApplied bool, err error) {
 	for delay := minRetryDelay; ; {
-		if err := cmp.Or(s.store.available(), ctx.Err()); err != nil {
+		if err := cmp.Or(s.store.available(), s.owner.lostWritesError(), ctx.Err()); err != nil {
 			return nil, mayBeApplied, err
 		}
 		h := s.owner.route.head.Load()
@@ -177,7 +189,7 @@ func (s *sender) query(ctx context.Context, request []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.store.cfg.Deadline)
 	defer cancel()
 	body, _, err := s.call(ctx, request)
-	if err != nil && !isRejection(err) {
+	if err != nil && !isRejection(err) && !errors.Is(err, quipu.ErrShardStopped) {
 		return nil, &quipu.Error{Code: quipu.CodeUnavailable, Cause: err}
 	}
 	return body, err

@@ -174,6 +174,9 @@ func (s *Store) status() status {
 		if o.acquiring.Load() || o.running.Load() != nil {
 			st.Shards = append(st.Shards, o.index)
 		}
+		if o.lostWrites.Load() {
+			st.LostWrites = append(st.LostWrites, o.index)
+		}
 	}
 	return st
 }

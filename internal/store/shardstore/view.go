@@ -69,6 +69,9 @@ type view struct {
 	preferred []rpc.Endpoint
 	// ledgerVersion is the highest version that all nodes support. It includes dead nodes, because they may return.
 	ledgerVersion uint64
+	// lostWrites maps each shard that has lost writes to a node that reports the loss. It includes the reports of
+	// dead nodes, so that only a stop, a restart or a removal of that node accepts the loss.
+	lostWrites map[int]string
 	// superseded is true if a newer process with the observer's name is alive.
 	superseded bool
 	// othersMayAccept is true if a process other than the observer accepts shards and is not known to be down.
@@ -78,7 +81,7 @@ type view struct {
 // newView classifies the members, and takes ownership of the slice. leases may be nil.
 func newView(previous *view, round uint64, members []member, self rpc.Endpoint, leases Leases, shards int) *view {
 	slices.SortFunc(members, func(a, b member) int { return cmp.Or(cmp.Compare(a.Node, b.Node), bytes.Compare(b.key(), a.key())) })
-	v := &view{round: round, members: members, ledgerVersion: ledger.MaxVersion}
+	v := &view{round: round, members: members, ledgerVersion: ledger.MaxVersion, lostWrites: make(map[int]string)}
 	// A node that has lost its own lease ignores leases. Otherwise, after the lease service has dropped all leases,
 	// every node would take the shards of all others.
 	useLeases := leases != nil && !leases.Ended(self.Node, incarnationOf(self))
@@ -100,6 +103,9 @@ func newView(previous *view, round uint64, members []member, self rpc.Endpoint, 
 		}
 		if !e.state.down() || v.isNewest(i) && !e.deleted {
 			v.ledgerVersion = min(v.ledgerVersion, e.LedgerVersion)
+			for _, shard := range e.LostWrites {
+				v.lostWrites[shard] = e.Node
+			}
 		}
 		v.othersMayAccept = v.othersMayAccept || e.Accepting && e.ID != self.ID && !e.state.down()
 	}
