@@ -156,6 +156,12 @@ func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, 
 	defer context.AfterFunc(h.current, cancel)() // stop waiting for a hung owner when the head changes
 
 	// A lost request looks like a slow one. Send further copies, but keep waiting for the earlier ones too.
+	resendDelay := firstResendDelay
+	if op(request[0]) == opBegin {
+		// Each copy ends the incarnation that the previous copy began, and so fences the batch that follows. Wait
+		// until commits are so slow that the batch would miss its deadline anyway.
+		resendDelay = max(resendDelay, s.store.cfg.Deadline/2)
+	}
 	type result struct {
 		body []byte
 		err  error
@@ -168,7 +174,7 @@ func (s *sender) attempt(ctx context.Context, h *head, request []byte) ([]byte, 
 			results <- result{body, err}
 		}()
 		select {
-		case <-time.After(backoff(firstResendDelay, time.Minute, copies-1)):
+		case <-time.After(backoff(resendDelay, time.Minute, copies-1)):
 		case r := <-results:
 			cancel()
 			for range copies - 1 {

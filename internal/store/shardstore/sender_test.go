@@ -389,3 +389,21 @@ func FuzzRequest(f *testing.F) {
 		}
 	})
 }
+
+// TestSlowCommits makes commits take longer than firstResendDelay. A second copy of the request that begins an
+// incarnation would end the incarnation of the first copy, and so fence every batch.
+func TestSlowCommits(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		a, b, _ := c.startThree()
+		b.database.set(func(_ context.Context, call tabletest.Call, execute func()) error {
+			if call.Method == "Update" {
+				time.Sleep(firstResendDelay * 11 / 10)
+			}
+			execute()
+			return nil
+		})
+		for i := range int64(3) {
+			a.wantAdd(b.owned()[0], 1+i)
+		}
+	})
+}
