@@ -364,8 +364,12 @@ func (s *Server) commitGroups(w http.ResponseWriter, r *http.Request, ops []quip
 	}
 	p := resultProblem(s.cfg.Limits, &ops[i], &results[i])
 	if slices.ContainsFunc(results, func(r quipu.Result) bool { return r.Code == quipu.CodeOK }) {
+		advice := "it is safe to retry"
+		if !results[i].Code.Retryable() {
+			advice = "a retry will fail too, until you fix the cause"
+		}
 		p = newProblem(&quipu.Error{Code: quipu.CodeUnknown, Message: fmt.Sprintf(
-			"the request was applied in part and is safe to retry: tenant %q failed with %s", ops[i].Tenant, results[i].Code)})
+			"the request was applied in part: tenant %q failed with %s; %s", ops[i].Tenant, results[i].Code, advice)})
 	}
 	writeProblem(w, r, p)
 	return nil, false

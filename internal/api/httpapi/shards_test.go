@@ -122,6 +122,6 @@ func TestShardedItems(t *testing.T) {
 	// In tenant t5, the name is taken by a counter.
 	s.post("/v1/batch", `[{"op":"add","name":"items","tenant":"t5"}]`, 200, `"applied"`)
 	s.post("/items", `[{"id":"a","tenant":"t5"}]`, 409, `"outcome":"not_applied"`)
-	s.post("/items", `[{"id":"a","tenant":"t5"},{"id":"a","tenant":"t0"}]`, 504, `tenant \"t5\" failed with wrong-kind`)
+	s.post("/items", `[{"id":"a","tenant":"t5"},{"id":"a","tenant":"t0"}]`, 504, `\"t5\" failed with wrong-kind; a retry will fail`)
 	s.checkCounts(2001)
 }
