@@ -250,6 +250,9 @@ func TestTableStoreCommands(t *testing.T) {
 			{"clock reset --yes", "the database's clock", 1},
 			{"verify . --store bigtable", "quipu store check", 2},
 			{"restore backup.tar --data new --store bigtable", "quipu migrate", 2},
+			{"node rebuild --data . --store bigtable", "restart it", 2},
+			{"node recover . --to new --store bigtable", "start any node", 2},
+			{"store init --store bigtable", "--bigtable-project", 2},
 			{"health", "", 0},
 		})
 		if err := s.call(http.MethodGet, "/v1/backup", nil); err == nil || !strings.Contains(err.Error(), "409 Conflict") {

@@ -64,7 +64,7 @@ func (f *databaseFlags) database(logger *slog.Logger) (*database, error) {
 	case "cassandra":
 		return f.Cassandra.database(logger)
 	case "bigtable":
-		return f.Bigtable.database(), nil
+		return f.Bigtable.database()
 	default:
 		return nil, nil
 	}
@@ -155,7 +155,11 @@ func (f *cassandraFlags) tlsConfig() (*tls.Config, error) {
 	return cfg, nil
 }
 
-func (f *bigtableFlags) database() *database {
+func (f *bigtableFlags) database() (*database, error) {
+	if f.Project == "" || f.Instance == "" {
+		return nil, errors.New("--store bigtable needs --bigtable-project (QUIPU_BIGTABLE_PROJECT) " +
+			"and --bigtable-instance (QUIPU_BIGTABLE_INSTANCE)")
+	}
 	cfg := bigtable.Config{
 		Project: f.Project, Instance: f.Instance, Table: f.Table, AppProfile: f.AppProfile, Emulator: os.Getenv("BIGTABLE_EMULATOR_HOST"),
 	}
@@ -166,7 +170,7 @@ func (f *bigtableFlags) database() *database {
 		},
 		init:  func(ctx context.Context, l table.Layout) error { return bigtable.Init(ctx, cfg, l) },
 		check: func(ctx context.Context) ([]table.Finding, error) { return bigtable.Check(ctx, cfg) },
-	}
+	}, nil
 }
 
 // embeddedStoreFlag is for commands that work on the files of the embedded store. It keeps a user whose
@@ -232,8 +236,7 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 		return fmt.Errorf("%s is initialized, but a node could not use it: %w", db.Location, err)
 	}
 	defer t.Close()
-	fmt.Printf("%s is ready, with %d shards and %d buckets: quipu serve --store %s …\n",
-		db.Location, t.Layout().Shards, t.Layout().Buckets, c.Store)
+	fmt.Printf("%s is ready, with %d shards and %d buckets per shard\n", db.Location, t.Layout().Shards, t.Layout().Buckets)
 	return nil
 }
 

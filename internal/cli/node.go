@@ -22,10 +22,10 @@ import (
 type nodeCmd struct {
 	List     nodeListCmd     `cmd:"" help:"List the cluster's nodes."`
 	Status   nodeStatusCmd   `cmd:"" help:"Print node counters, or the state of the local cluster."`
-	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node."`
+	Transfer nodeTransferCmd `cmd:"" help:"Transfer leadership to a node (embedded store only)."`
 	Remove   nodeRemoveCmd   `cmd:"" help:"Permanently remove a node from the cluster."`
-	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a stopped node so that it resyncs from its peers."`
-	Recover  nodeRecoverCmd  `cmd:"" help:"Bootstrap a new cluster from one node after losing a majority."`
+	Rebuild  nodeRebuildCmd  `cmd:"" help:"Reset a stopped node so that it resyncs from its peers (embedded store only)."`
+	Recover  nodeRecoverCmd  `cmd:"" help:"Bootstrap a new cluster from one node after losing a majority (embedded store only)."`
 }
 
 type nodeListCmd struct{ serverFlags }
@@ -113,12 +113,16 @@ func (f *serverFlags) changeNode(ctx context.Context, method, path, successMessa
 }
 
 type nodeRebuildCmd struct {
+	embeddedStoreFlag
 	Data string `help:"Data directory of the stopped node." env:"QUIPU_DATA" required:"" placeholder:"DIR"`
 	Yes  bool   `help:"Do not ask for confirmation."`
 }
 
 // Run sets the node's state and log aside. The node rejoins its cluster when it next starts.
 func (c *nodeRebuildCmd) Run(ctx context.Context) error {
+	if err := c.requireEmbeddedStore("the node has no data of its own, so restart it instead"); err != nil {
+		return err
+	}
 	node, err := datadir.Read(wal.DiskFS(), c.Data)
 	if err != nil {
 		return fmt.Errorf("%w (if the NODE file is corrupt, move the directory away and start the node with --join)", err)
@@ -140,6 +144,7 @@ func (c *nodeRebuildCmd) Run(ctx context.Context) error {
 }
 
 type nodeRecoverCmd struct {
+	embeddedStoreFlag
 	From  string `arg:"" help:"Data directory of the most up-to-date surviving node. It is not modified."`
 	To    string `help:"Data directory to create." required:"" placeholder:"DIR"`
 	Node  string `help:"Name of the new node (default: the surviving node's name)."`
@@ -148,6 +153,9 @@ type nodeRecoverCmd struct {
 
 // Run creates the first node of a new cluster from the data of one surviving node.
 func (c *nodeRecoverCmd) Run() error {
+	if err := c.requireEmbeddedStore("start any node, which serves all data from the database"); err != nil {
+		return err
+	}
 	old, err := datadir.Read(wal.DiskFS(), c.From)
 	if err != nil {
 		return err
