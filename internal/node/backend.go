@@ -57,9 +57,9 @@ func (n *Node) openStore(ctx context.Context) error {
 	return n.openLeases(n.store.info().Cluster)
 }
 
-// reject returns an httpapi.ErrRejected for an admin action.
+// reject returns an error for an admin action that matches httpapi.ErrRejected.
 func reject(action, reason string) error {
-	return fmt.Errorf("%w: %s: %s", httpapi.ErrRejected, action, reason)
+	return rejectedError{fmt.Errorf("cannot %s: %s", action, reason)}
 }
 
 // Nodes returns the cluster's nodes with their lease states. It and the methods below implement
