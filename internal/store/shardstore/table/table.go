@@ -39,8 +39,10 @@ type Layout struct {
 
 // Defaults and limits of a Layout.
 const (
-	DefaultShards, MaxShards   = 16, 256
-	DefaultBuckets, MaxBuckets = 16, 1024
+	DefaultShards  = 16
+	MaxShards      = 256
+	DefaultBuckets = 16
+	MaxBuckets     = 1024
 )
 
 // Heads stores the head and the ring of each shard. Initialization creates every head with the zero Head.
