@@ -63,7 +63,15 @@ type peerStatus struct {
 	shardstore.Node // as of the last check
 	reached         bool
 	failures        int
-	err             error // of the last check
+	err             error // see record
+}
+
+// record stores the result of a check. A failure that proves nothing, such as a timeout, does not replace a conflict.
+func (p *peerStatus) record(err error) {
+	_, hadConflict := diagnosePeer(p.Peer, p.err)
+	if _, conflict := diagnosePeer(p.Peer, err); err == nil || conflict || !hadConflict {
+		p.err = err
+	}
 }
 
 // step checks the live nodes that have not been reached yet, and logs those that stay unreachable. It returns
@@ -85,7 +93,7 @@ func (c *peerCheck) step(nodes []shardstore.Node) error {
 		c.peers[n.Incarnation] = p
 		if !p.reached && p.failures < unreachableAfter && n.LastSeen.After(p.LastSeen) {
 			p.Node, checked = n, append(checked, p)
-			calls.Go(func() { p.err = c.identify(n) })
+			calls.Go(func() { p.record(c.identify(n)) })
 		}
 	}
 	calls.Wait()

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"syscall"
@@ -11,6 +12,24 @@ import (
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store/shardstore"
 )
+
+// TestPeerCheckTimeout checks that a timeout does not hide the conflict that the earlier checks found.
+func TestPeerCheckTimeout(t *testing.T) {
+	check := &peerCheck{self: "a", epoch: 2, logger: slog.New(slog.DiscardHandler)}
+	var err error
+	for i := range unreachableAfter {
+		check.call = func(context.Context, string, []byte) ([]byte, error) {
+			if i == unreachableAfter-1 {
+				return nil, context.DeadlineExceeded
+			}
+			return nil, peer.ErrMismatch
+		}
+		err = check.step([]shardstore.Node{{Name: "b", Epoch: 1, State: shardstore.NodeAlive, LastSeen: time.Unix(int64(i), 0)}})
+	}
+	if !errors.Is(err, peer.ErrMismatch) {
+		t.Errorf("got %v, want %v", err, peer.ErrMismatch)
+	}
+}
 
 // TestPeerCheck checks which connection failures make a node leave the cluster, and which are only logged.
 func TestPeerCheck(t *testing.T) {
