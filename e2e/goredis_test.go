@@ -20,7 +20,7 @@ import (
 // would count twice.
 func (s *server) newGoRedisClient(t *testing.T, protocol, db int) *redis.Client {
 	t.Helper()
-	c := redis.NewClient(&redis.Options{Addr: s.respAddr, Protocol: protocol, DB: db, MaxRetries: -1})
+	c := redis.NewClient(&redis.Options{Addr: s.respAddr, Protocol: protocol, DB: db, MaxRetries: -1, ReadTimeout: waitTimeout})
 	t.Cleanup(func() { c.Close() })
 	return c
 }

@@ -47,6 +47,7 @@ func testReadmeTour(t *testing.T, store string) {
 		cmd := exec.Command("bash", "-c", adapt.Replace(command))
 		cmd.Dir = repo.Path(t, ".")
 		cmd.Env = append(os.Environ(), "MAKEFLAGS="+strings.Join(makeFlags, " "), "QUIPU_SERVER=127.0.0.1:"+httpPort)
+		cmd.Env = append(cmd.Env, longTimeouts...) // curl and redis-cli do not retry
 		output, err := cmd.CombinedOutput()
 		return strings.TrimSpace(string(output)), err
 	}

@@ -127,6 +127,7 @@ func startSoak(t *testing.T, rate int) *soak {
 	for i := range 3 {
 		n := db.newNode(t, fmt.Sprint("n", i+1), "--memory-limit", fmt.Sprint(soakMemoryLimitMiB, "MiB"),
 			"--request-id-retention", soakRetention.String(), "--deadline", soakDeadline.String())
+		n.env = db.env // keeps the default timeouts
 		log, err := os.Create(filepath.Join(logDir, n.name+".log"))
 		if err != nil {
 			t.Fatal(err)

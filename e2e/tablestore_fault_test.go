@@ -31,7 +31,7 @@ var ownerFaults = []struct {
 // owner of their shard is killed, paused and stopped, and when all nodes are killed.
 func TestTableStoreLinearizable(t *testing.T) {
 	forEachTableStore(t, func(t *testing.T, db database) {
-		c := db.startCluster(t, 3, 1, "--deadline", "5s")
+		c := db.startCluster(t, 3, 1, "--deadline", "5s", "--failure-timeout", "2s")
 		const clients = 6
 		load := c.startWorkload(clients, randomSeed(t))
 		load.waitForAcks(100)
@@ -46,6 +46,7 @@ func TestTableStoreLinearizable(t *testing.T) {
 		}
 		for _, n := range c.nodes {
 			n.kill()
+			n.args = db.args // restores longTimeouts, because the final reads are not retried
 		}
 		c.startAll()
 		load.waitForAcks(100)
@@ -69,6 +70,7 @@ func TestTableStoreFailover(t *testing.T) {
 			t.Logf("%s: all tenants were served again after %v", fault.name, time.Since(start).Round(time.Millisecond))
 			c.waitForOwners(others...)
 			fault.recover(owner)
+			c.waitAllReady()
 			c.waitForOwners(c.nodes...)
 			load.waitForAllClients()
 			load.stopAndCheck(owner)
@@ -169,7 +171,7 @@ func TestDatabaseUnreachable(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(proxy.Close)
-	c := bigtableAt(proxy.Addr()).startCluster(t, 2, 1, "--deadline", "1s")
+	c := bigtableAt(proxy.Addr()).startCluster(t, 2, 1, "--deadline", "1s", "--failure-timeout", "2s")
 	states := []faultproxy.State{faultproxy.Cut, faultproxy.Stalled}
 	for round, state := range states[:shortOr(1, len(states))] {
 		proxy.Set(state)

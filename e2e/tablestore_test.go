@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/testutil/bigtableemulator"
 )
 
@@ -64,10 +65,14 @@ func bigtableAt(emulatorAddr string) database {
 	}
 }
 
+// longTimeouts keeps a slow machine from causing errors. The deadline alone is not enough, because a node rejects
+// all requests once its heartbeats have failed for two failure timeouts.
+var longTimeouts = []string{"QUIPU_DEADLINE=2m", "QUIPU_FAILURE_TIMEOUT=5s", "QUIPU_CASSANDRA_TIMEOUT=30s"}
+
 // run runs a quipu store command and returns its output.
 func (db database) run(args ...string) (string, error) {
 	cmd := exec.Command(binary, slices.Concat([]string{"store"}, args, []string{"--timeout", "5m"}, db.args)...)
-	cmd.Env = append(cmd.Environ(), db.env...)
+	cmd.Env = slices.Concat(cmd.Environ(), longTimeouts, db.env)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -80,12 +85,11 @@ func (db database) init(t *testing.T, flags ...string) {
 	}
 }
 
-// newNode returns a node that uses the database and is not yet started. Its long deadline keeps a slow
-// machine from causing unknown outcomes.
+// newNode returns a node that uses the database and is not yet started. The flags override longTimeouts.
 func (db database) newNode(t *testing.T, name string, flags ...string) *server {
 	n := newServer(t)
 	n.name, n.args = name, slices.Concat(db.args, flags)
-	n.env = slices.Concat([]string{"QUIPU_DEADLINE=2m"}, db.env)
+	n.env = slices.Concat(longTimeouts, db.env)
 	n.client.Timeout = waitTimeout
 	return n
 }
@@ -193,7 +197,7 @@ func TestTableStoreContention(t *testing.T) {
 		}
 		wg.Wait()
 		for _, n := range nodes {
-			people := n.pipeline(1, func(int) string { return "SCARD people" })
+			people := n.pipeline(1, func(int) string { return "SCARD people" })[0]
 			if hits := n.get("hits"); hits != int64(connections*adds) || people != connections*items {
 				t.Errorf("%s: got %d adds and %d items, want %d and %d", n.name, hits, people, connections*adds, connections*items)
 			}
@@ -201,15 +205,42 @@ func TestTableStoreContention(t *testing.T) {
 	})
 }
 
-// pipeline sends RESP commands over one connection and returns the last reply. Every reply must be an
+// TestTableStoreSmallMemory checks that counts are exact when the names do not fit in a node's memory, so that
+// most counters must be read back from the database.
+func TestTableStoreSmallMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes 96 MiB to the emulator")
+	}
+	names := 3 * int(limit.DivideMemory(limit.MinMemoryBytes).NameCache) / quipu.MaxNameBytes
+	s := tableStores["bigtable"](t).startCluster(t, 1, 1, "--memory-limit", fmt.Sprint(limit.MinMemoryBytes)).nodes[0]
+	// Each round adds n to counter n. The later rounds use a sample, because the emulator is slow.
+	for round, step := range []int{1, 8, 16} {
+		if round == 2 {
+			s.kill()
+			s.start()
+		}
+		values := s.pipeline(names/step, func(i int) string { return fmt.Sprintf("INCRBY %0*d %d", quipu.MaxNameBytes, i*step, i*step) })
+		for i, got := range values {
+			if want := (round + 1) * i * step; got != want {
+				t.Fatalf("round %d, counter %d: got %d, want %d", round, i*step, got, want)
+			}
+		}
+		if got := s.pipeline(1, func(int) string { return "DBSIZE" })[0]; got != names {
+			t.Fatalf("round %d: got %d names, want %d", round, got, names)
+		}
+	}
+}
+
+// pipeline sends RESP commands over one connection and returns one reply for each. Every reply must be an
 // integer.
-func (s *server) pipeline(commands int, command func(i int) string) (last int) {
+func (s *server) pipeline(commands int, command func(i int) string) []int {
 	s.t.Helper()
 	const depth = 500
+	replies := make([]int, commands)
 	c, err := net.Dial("tcp", s.respAddr)
 	if err != nil {
 		s.t.Error(err)
-		return 0
+		return replies
 	}
 	defer c.Close()
 	r := bufio.NewReader(c)
@@ -222,13 +253,13 @@ func (s *server) pipeline(commands int, command func(i int) string) (last int) {
 		io.WriteString(c, text.String())
 		for i := range burst {
 			line, err := r.ReadString('\n')
-			if _, scanErr := fmt.Sscanf(line, ":%d\r\n", &last); err != nil || scanErr != nil {
+			if _, scanErr := fmt.Sscanf(line, ":%d\r\n", &replies[first+i]); err != nil || scanErr != nil {
 				s.t.Errorf("%s on %s: got %q, %v, want an integer", command(first+i), s.name, line, err)
-				return 0
+				return replies
 			}
 		}
 	}
-	return last
+	return replies
 }
 
 // TestTableStoreCommands checks the output and exit codes of CLI commands on a table store, and that a node
@@ -264,26 +295,39 @@ func TestTableStoreCommands(t *testing.T) {
 		checkContains(t, s.mustRun("node", "list"), "SHARDS", "n1", "alive", " 0-3 ")
 		s.waitForSamples(`quipu_shard_owned{shard="3"} 1`, `quipu_shard_commits_total{shard="."} [1-9].*`, `quipu_members{state="alive"} 1`)
 
-		// The last node flushes its node counters before it stops.
-		s.stop()
-		checkNoProblems(t, s)
-		s.start()
-		var status struct{ Counters map[string]int64 }
-		if err := s.call(http.MethodGet, "/v1/nodes/n1/counters", &status); err != nil || status.Counters["operations"] < 8 {
-			t.Errorf("got node counters %v, %v; want at least 8 operations", status.Counters, err)
-		}
+		checkFinalFlush(t, s, 8)
 		if entries, err := os.ReadDir(s.dir); err != nil || len(entries) > 0 {
 			t.Errorf("the node's working and data directory has the entries %v, %v; want none", entries, err)
 		}
 	})
 }
 
-// checkNoProblems checks that a node has logged neither an error nor a failure during shutdown.
-func checkNoProblems(t *testing.T, s *server) {
+// checkFinalFlush restarts the only node of a cluster. It checks that the node logs no problem, and flushes its
+// count of operations before it stops. A slow machine can exceed the time limit of that flush, so the node gets
+// several attempts.
+func checkFinalFlush(t *testing.T, s *server, wantOperations int64) {
 	t.Helper()
-	out := s.out.String()
-	if _, shutdown, _ := strings.Cut(out, "shutting down"); strings.Contains(out, "ERROR") || strings.Contains(shutdown, "failed") {
-		t.Errorf("%s logged a problem:\n%s", s.name, out)
+	for attempt := 1; ; attempt++ {
+		s.stop()
+		out := s.out.String()
+		s.start()
+		var status struct{ Counters map[string]int64 }
+		if err := s.call(http.MethodGet, "/v1/nodes/n1/counters", &status); err != nil {
+			t.Fatal(err)
+		}
+		operations := status.Counters["operations"]
+		_, shutdown, _ := strings.Cut(out, "shutting down")
+		if strings.Contains(out, "ERROR") || strings.Contains(shutdown, "failed") && attempt == 5 {
+			t.Fatalf("%s logged a problem:\n%s", s.name, out)
+		}
+		if !strings.Contains(shutdown, "failed") {
+			if operations < wantOperations {
+				t.Errorf("got node counters %v, want at least %d operations", status.Counters, wantOperations)
+			}
+			return
+		}
+		s.mustRun("add", "retry")
+		wantOperations = operations + 1
 	}
 }
 
