@@ -17,13 +17,15 @@ import (
 // newShardedClient returns a client for the tenant t0, which is in shard 0.
 func newShardedClient(t *testing.T, noIDs bool) (*client.Client, *memshards.Shards) {
 	shards := memshards.New(t, nil)
-	api, err := httpapi.New(httpapi.Config{Backend: shards})
+	api, err := httpapi.New(httpapi.Config{Backend: shards, Deadline: memshards.Deadline})
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := httptest.NewServer(api.Handler())
 	t.Cleanup(server.Close)
-	c, err := client.New(client.Config{Servers: []string{server.URL}, Tenant: "t0", NoIDs: noIDs})
+	c, err := client.New(client.Config{
+		Servers: []string{server.URL}, Tenant: "t0", NoIDs: noIDs, Timeout: memshards.Deadline, AttemptTimeout: memshards.Deadline,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

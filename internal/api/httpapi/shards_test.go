@@ -21,7 +21,7 @@ type shardedServer struct {
 
 func newShardedServer(t *testing.T) shardedServer {
 	shards := memshards.New(t, nil)
-	s, err := New(Config{Backend: shards})
+	s, err := New(Config{Backend: shards, Deadline: memshards.Deadline})
 	if err != nil {
 		t.Fatal(err)
 	}

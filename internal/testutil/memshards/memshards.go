@@ -5,6 +5,7 @@ package memshards
 import (
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
@@ -15,6 +16,10 @@ import (
 
 // Count is the number of shards.
 const Count = 4
+
+// Deadline is the deadline of the pools. It is long enough for large requests on a busy machine, so servers and
+// clients in front of the shards should use it too.
+const Deadline = time.Minute
 
 // ShardOf returns a tenant's shard. A tenant that ends in a digit d is in shard d modulo Count.
 func ShardOf(tenant string) int {
@@ -42,8 +47,9 @@ func New(t testing.TB, limits *limit.Tenants) *Shards {
 			checkBatch(t, shard, b)
 			return s.nextFault(shard)
 		}})
+		cfg := pool.Config{Store: st, EntryBytes: limit.ShardBatchBytes, Limits: limits, Deadline: Deadline}
 		var err error
-		if pools[shard], err = pool.New(pool.Config{Store: st, EntryBytes: limit.ShardBatchBytes, Limits: limits}); err != nil {
+		if pools[shard], err = pool.New(cfg); err != nil {
 			t.Fatal(err)
 		}
 	}

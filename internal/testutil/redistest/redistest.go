@@ -142,11 +142,11 @@ func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 	}
 }
 
-// timesAreClose reports whether two replies to the named command are times at most two seconds apart.
-func timesAreClose(name, a, b string) bool {
-	tolerance := 2
+// timesAreClose reports whether two replies to the named command are times at most margin apart.
+func timesAreClose(name, a, b string, margin time.Duration) bool {
+	tolerance := int(margin / time.Second)
 	if name == "PTTL" || name == "PEXPIRETIME" {
-		tolerance = 2000
+		tolerance = int(margin / time.Millisecond)
 	}
 	x, err := strconv.Atoi(strings.Trim(a, ":\r\n"))
 	y, err2 := strconv.Atoi(strings.Trim(b, ":\r\n"))
@@ -160,12 +160,14 @@ var (
 )
 
 // Compare empties both servers, sends them the same random commands, and fails the test unless the replies
-// are byte-identical. Times may differ by two seconds, and listings are compared as sets.
+// are byte-identical. Times may differ by two seconds plus the delays between the servers, and listings are
+// compared as sets.
 func Compare(t *testing.T, quipuAddr, redisAddr string, seed uint64, commands int) {
 	t.Helper()
 	gen := commandGenerator{rng: rand.New(rand.NewPCG(seed, 9)), lastTTL: 10_000}
 	clients := [2]*testClient{connect(t, quipuAddr), connect(t, redisAddr)}
 	var history []string
+	var slowest time.Duration // of one command on both servers
 	watched, inMulti := false, false
 	for n := range commands {
 		cmd := gen.next()
@@ -174,14 +176,17 @@ func Compare(t *testing.T, quipuAddr, redisAddr string, seed uint64, commands in
 		compare := func(send func(c *testClient) (string, error)) {
 			t.Helper()
 			var got [2]string
+			start := time.Now()
 			for i := range clients {
 				var err error
 				if got[i], err = send(clients[i]); err != nil {
 					t.Fatalf("seed %d, command %d, %q: %v", seed, n, cmd, err)
 				}
 			}
+			slowest = max(slowest, time.Since(start))
+			margin := 2*time.Second + 2*slowest // one command set the expiry, and another reads it
 			history = append(history, fmt.Sprintf("%q → %q", cmd, got[1]))
-			if got[0] != got[1] && !(timeCommands[name] && timesAreClose(name, got[0], got[1])) {
+			if got[0] != got[1] && !(timeCommands[name] && timesAreClose(name, got[0], got[1], margin)) {
 				t.Fatalf("seed %d, command %d, %q:\nQuipu %q\nRedis %q\nrecent commands:\n%s",
 					seed, n, cmd, got[0], got[1], strings.Join(history[max(0, len(history)-25):], "\n"))
 			}

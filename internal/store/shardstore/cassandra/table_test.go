@@ -157,7 +157,7 @@ func TestUnresponsiveCoordinator(t *testing.T) {
 				}
 			}
 		}
-		must(t, w.verify(t.Context()))
+		poll.UntilNoError(t, "the final reads", func() error { return w.verify(t.Context()) }) // they have the short timeout too
 	}
 }
 
