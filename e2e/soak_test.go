@@ -21,7 +21,7 @@ import (
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 
 	"github.com/quipudb/quipu/internal/ledger"
-	"github.com/quipudb/quipu/internal/store/shardstore/cassandra/cassandratest"
+	"github.com/quipudb/quipu/internal/store/tablestore/cassandra/cassandratest"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )

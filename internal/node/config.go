@@ -11,7 +11,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/store/shardstore"
+	"github.com/quipudb/quipu/internal/store/tablestore"
 )
 
 // Config configures a Node. NodeName is required, and so is either DataDir or Database. Other fields
@@ -106,7 +106,7 @@ func (c *Config) validate() error {
 		errs = append(errs, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
 	}
 	c.MinFreeSpaceBytes = cmp.Or(c.MinFreeSpaceBytes, DefaultMinFreeSpaceBytes)
-	c.FailureTimeout = cmp.Or(c.FailureTimeout, shardstore.DefaultFailureTimeout)
+	c.FailureTimeout = cmp.Or(c.FailureTimeout, tablestore.DefaultFailureTimeout)
 	if c.Database != nil {
 		c.Cluster.Peers.Listen = cmp.Or(c.Cluster.Peers.Listen, freeLoopbackAddr)
 		c.Detection.TTL = cmp.Or(c.Detection.TTL, c.FailureTimeout)

@@ -132,7 +132,7 @@ func (m *leaseManager) onChange(c lease.Change) {
 	m.latest[c.Node] = c
 }
 
-// Ended implements shardstore.Leases.
+// Ended implements tablestore.Leases.
 func (m *leaseManager) Ended(node, incarnation string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/peer"
-	"github.com/quipudb/quipu/internal/store/shardstore"
+	"github.com/quipudb/quipu/internal/store/tablestore"
 )
 
 const (
@@ -35,7 +35,7 @@ func (n *Node) handleTableCall(request []byte) (response []byte, ok bool) {
 }
 
 // startPeerCheck runs a peerCheck until the node closes or fails the check.
-func (n *Node) startPeerCheck(st *shardstore.Store) {
+func (n *Node) startPeerCheck(st *tablestore.Store) {
 	_, epoch := st.Incarnation()
 	check := &peerCheck{self: n.cfg.NodeName, epoch: epoch, call: n.peers.Call, logger: n.logger}
 	n.background.Start("peer check", peerCheckPeriod, func() time.Duration {
@@ -60,7 +60,7 @@ type peerCheck struct {
 }
 
 type peerStatus struct {
-	shardstore.Node // as of the last check
+	tablestore.Node // as of the last check
 	reached         bool
 	failures        int
 	err             error // see record
@@ -77,13 +77,13 @@ func (p *peerStatus) record(err error) {
 // step checks the live nodes that have not been reached yet, and logs those that stay unreachable. It returns
 // an error if this node should leave the cluster: it has never reached any node, and its settings conflict
 // with those of a node that started earlier.
-func (c *peerCheck) step(nodes []shardstore.Node) error {
+func (c *peerCheck) step(nodes []tablestore.Node) error {
 	previous := c.peers
 	c.peers = make(map[string]*peerStatus)
 	var checked []*peerStatus
 	var calls sync.WaitGroup
 	for _, n := range nodes {
-		if n.Name == c.self || n.State != shardstore.NodeAlive {
+		if n.Name == c.self || n.State != tablestore.NodeAlive {
 			continue
 		}
 		p := previous[n.Incarnation]
@@ -121,7 +121,7 @@ func (c *peerCheck) step(nodes []shardstore.Node) error {
 var errOtherNode = errors.New("another node is listening on that address")
 
 // identify returns an error unless n responds at its peer address.
-func (c *peerCheck) identify(n shardstore.Node) error {
+func (c *peerCheck) identify(n tablestore.Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), peerCheckTimeout)
 	defer cancel()
 	name, err := c.call(ctx, n.Peer, []byte(identifyRequest))

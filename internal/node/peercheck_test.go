@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/network/peer"
-	"github.com/quipudb/quipu/internal/store/shardstore"
+	"github.com/quipudb/quipu/internal/store/tablestore"
 )
 
 // TestPeerCheckTimeout checks that a timeout does not hide the conflict that the earlier checks found.
@@ -24,7 +24,7 @@ func TestPeerCheckTimeout(t *testing.T) {
 			}
 			return nil, peer.ErrMismatch
 		}
-		err = check.step([]shardstore.Node{{Name: "b", Epoch: 1, State: shardstore.NodeAlive, LastSeen: time.Unix(int64(i), 0)}})
+		err = check.step([]tablestore.Node{{Name: "b", Epoch: 1, State: tablestore.NodeAlive, LastSeen: time.Unix(int64(i), 0)}})
 	}
 	if !errors.Is(err, peer.ErrMismatch) {
 		t.Errorf("got %v, want %v", err, peer.ErrMismatch)
@@ -64,9 +64,9 @@ func TestPeerCheck(t *testing.T) {
 				return []byte(tc.responder), tc.err
 			}
 			now := time.Now()
-			nodes := []shardstore.Node{{Name: "b", Incarnation: "b1", Epoch: tc.epoch, Peer: tc.addr, State: shardstore.NodeAlive, LastSeen: now}}
+			nodes := []tablestore.Node{{Name: "b", Incarnation: "b1", Epoch: tc.epoch, Peer: tc.addr, State: tablestore.NodeAlive, LastSeen: now}}
 			if tc.hasThird {
-				nodes = append(nodes, shardstore.Node{Name: "c", Incarnation: "c1", Peer: healthy, State: shardstore.NodeAlive, LastSeen: now})
+				nodes = append(nodes, tablestore.Node{Name: "c", Incarnation: "c1", Peer: healthy, State: tablestore.NodeAlive, LastSeen: now})
 			}
 			gotErr := ""
 			for range 3 * unreachableAfter {

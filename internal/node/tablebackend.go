@@ -14,9 +14,9 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/store/shardstore"
-	"github.com/quipudb/quipu/internal/store/shardstore/rpc"
-	"github.com/quipudb/quipu/internal/store/shardstore/table"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/rpc"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
 // Database describes the external database behind a table store.
@@ -30,7 +30,7 @@ type Database struct {
 
 // tableBackend adapts the table store to storeBackend.
 type tableBackend struct {
-	*shardstore.Store
+	*tablestore.Store
 	db     Database
 	table  table.Table
 	logger *slog.Logger
@@ -60,13 +60,13 @@ func (n *Node) openTableStore(ctx context.Context) error {
 
 // joinTableStore opens the store on t. It also creates the lease manager and the cursor table, which the store
 // and its transport use.
-func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*shardstore.Store, error) {
+func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.Store, error) {
 	n.cursors = cursor.NewTable(n.cfg.NodeName, cursorPeers{n.peers, n})
 	transport := rpc.New(n.peers)
 	transport.HandleOtherCall = n.handleTableCall
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.memory()
-	cfg := shardstore.Config{
+	cfg := tablestore.Config{
 		Table: t, Transport: transport, Node: n.cfg.NodeName,
 		Peer: n.cfg.Cluster.peerAddr(n.peers.Addr()), HTTP: http, RESP: resp, Version: n.cfg.Version,
 		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
@@ -83,7 +83,7 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*shardstore.S
 		n.logger.Warn("requests will time out when a node fails; raise --deadline or lower --failure-timeout",
 			"deadline", n.cfg.Deadline, "failure_timeout", n.cfg.FailureTimeout)
 	}
-	return shardstore.Open(ctx, cfg)
+	return tablestore.Open(ctx, cfg)
 }
 
 // takeoverTime is the time that a node typically needs to acquire the shards of a node that it has found dead.
@@ -136,7 +136,7 @@ func (t *tableBackend) info() httpapi.StoreInfo {
 	return info
 }
 
-func isWrongClock(offset time.Duration) bool { return offset.Abs() > shardstore.MaxClockOffset }
+func isWrongClock(offset time.Duration) bool { return offset.Abs() > tablestore.MaxClockOffset }
 
 func (t *tableBackend) collectors() []collector {
 	return []collector{shardCollector(t.Store), tableNodeCollector(t)}
@@ -159,7 +159,7 @@ func (t *tableBackend) nodes() []httpapi.Node {
 
 func (t *tableBackend) removeNode(ctx context.Context, name string) error {
 	err := t.RemoveNode(ctx, name)
-	if errors.Is(err, shardstore.ErrNotRemovable) {
+	if errors.Is(err, tablestore.ErrNotRemovable) {
 		return rejectedError{err}
 	}
 	return err

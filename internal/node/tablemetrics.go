@@ -3,12 +3,12 @@ package node
 import (
 	"strconv"
 
-	"github.com/quipudb/quipu/internal/store/shardstore"
-	"github.com/quipudb/quipu/internal/store/shardstore/table"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
 // shardCollector reports the ownership of every shard, and the work of the shards that this node owns.
-func shardCollector(st *shardstore.Store) collector {
+func shardCollector(st *tablestore.Store) collector {
 	return func(emit emitFunc) {
 		for i, s := range st.Stats().Shards {
 			label := []string{"shard", strconv.Itoa(i)}
@@ -44,8 +44,8 @@ func tableNodeCollector(t *tableBackend) collector {
 			emit("quipu_database_errors_total", "Database calls that failed or timed out.", counter, float64(c.Errors), "call", c.Method)
 			emit("quipu_database_seconds_total", "Time spent in database calls.", counter, c.Seconds, "call", c.Method)
 		}
-		states := map[shardstore.NodeState]int{
-			shardstore.NodeAlive: 0, shardstore.NodeDead: 0, shardstore.NodeStopped: 0, shardstore.NodeUnknown: 0,
+		states := map[tablestore.NodeState]int{
+			tablestore.NodeAlive: 0, tablestore.NodeDead: 0, tablestore.NodeStopped: 0, tablestore.NodeUnknown: 0,
 		}
 		for _, n := range t.Nodes() {
 			states[n.State]++

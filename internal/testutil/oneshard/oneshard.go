@@ -9,17 +9,17 @@ import (
 
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/store/shardstore"
-	"github.com/quipudb/quipu/internal/store/shardstore/rpc"
-	"github.com/quipudb/quipu/internal/store/shardstore/table"
-	"github.com/quipudb/quipu/internal/store/shardstore/table/tabletest"
+	"github.com/quipudb/quipu/internal/store/tablestore"
+	"github.com/quipudb/quipu/internal/store/tablestore/rpc"
+	"github.com/quipudb/quipu/internal/store/tablestore/table"
+	"github.com/quipudb/quipu/internal/store/tablestore/table/tabletest"
 )
 
 // Open returns the shard of an empty table store, which is closed when the test ends. intercept may be nil.
 func Open(t testing.TB, intercept tabletest.Interceptor) store.Store {
 	t.Helper()
 	db := tabletest.NewMemory(table.Layout{Shards: 1, Buckets: 4})
-	s, err := shardstore.Open(t.Context(), shardstore.Config{
+	s, err := tablestore.Open(t.Context(), tablestore.Config{
 		Table: db.Connect(intercept), Transport: noPeers{}, Node: "n", Peer: "n:1", Deadline: time.Minute,
 	})
 	if err != nil {
