@@ -45,6 +45,8 @@ const (
 	// CodeTooManyNames means that the write would create a name in a tenant that has reached its limit
 	// of names.
 	CodeTooManyNames Code = 14
+	// CodeNotInteger means that an operation on integers was used on a counter that has a fraction.
+	CodeNotInteger Code = 15
 
 	// The following codes are rejections by access control. The operation was not applied.
 
@@ -105,6 +107,7 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status"},
 	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
 	CodeTooManyNames: {"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names"},
+	CodeNotInteger:   {"not-integer", "the counter's value is not an integer"},
 	CodeRateLimited:  {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
 	CodeInvalid:      {"invalid", "the request is malformed"},
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},
@@ -194,6 +197,7 @@ var (
 	ErrTooLarge     = &Error{Code: CodeTooLarge}
 	ErrUnsupported  = &Error{Code: CodeUnsupported}
 	ErrTooManyNames = &Error{Code: CodeTooManyNames}
+	ErrNotInteger   = &Error{Code: CodeNotInteger}
 	ErrRateLimited  = &Error{Code: CodeRateLimited}
 	ErrBusy         = &Error{Code: CodeBusy}
 	ErrNotReady     = &Error{Code: CodeNotReady}

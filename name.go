@@ -16,6 +16,13 @@ const (
 
 	// MaxNameBytes is the maximum length of a tenant, a name or an item.
 	MaxNameBytes = 512
+
+	// HiddenPrefix starts the hidden names, under which Quipu stores a tenant's usage history, quotas and
+	// deduplication records. They hold ordinary counters and item sets, but listings omit them and the name limit
+	// does not count them. The prefix is a control character, so a hidden name is never a valid name.
+	HiddenPrefix = "\x01"
+	// MaxHiddenNameBytes is the maximum length of a hidden name, including the prefix.
+	MaxHiddenNameBytes = 2 * MaxNameBytes
 )
 
 // ValidateTenant returns an [Error] with code [CodeInvalid] unless s is 1 to 512 bytes of UTF-8
@@ -24,6 +31,18 @@ func ValidateTenant(s string) error { return validateText("tenant", s) }
 
 // ValidateName is like [ValidateTenant] for the name of a counter or item set.
 func ValidateName(s string) error { return validateText("name", s) }
+
+// IsHidden reports whether name starts with [HiddenPrefix].
+func IsHidden(name string) bool { return name != "" && name[0] == HiddenPrefix[0] }
+
+// ValidateHiddenName returns an [Error] with code [CodeInvalid] unless s is [HiddenPrefix] followed by UTF-8 without
+// control characters, and has at most [MaxHiddenNameBytes] bytes.
+func ValidateHiddenName(s string) error {
+	if !IsHidden(s) || len(s) > MaxHiddenNameBytes || !validRunes(s[len(HiddenPrefix):]) {
+		return Invalid("name", "is not a hidden name of at most %d bytes", MaxHiddenNameBytes)
+	}
+	return nil
+}
 
 // ValidateItem is like [ValidateTenant] for an item.
 func ValidateItem(s string) error { return validateText("item", s) }

@@ -69,12 +69,15 @@ func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem }
 
 // Op is one operation on a counter or item set.
 type Op struct {
-	Kind   Kind
+	Kind Kind
+	// IntegerOnly makes KindAdd fail with CodeNotInteger if the counter has a fraction, as Redis INCR does.
+	IntegerOnly bool
+
 	Tenant string
 	Name   string
 	// Item is the argument of KindHasItem, KindAddItem and KindRemoveItem.
 	Item string
-	// Value is the delta of KindAdd and the new value of KindSet.
+	// Value is the delta of KindAdd and the new value of KindSet. Use SetDecimal for a value with a fraction.
 	Value int64
 	// Options may be nil.
 	Options *Options
@@ -85,6 +88,9 @@ type Options struct {
 	// ID, if not zero, makes a write safe to retry: the write takes effect only once. Reads must not
 	// have an ID.
 	ID RequestID
+
+	// Fraction, LowerFraction and UpperFraction are the fractions of Op.Value, Lower and Upper. See [Decimal].
+	Fraction, LowerFraction, UpperFraction uint64
 
 	// Lower and Upper are inclusive bounds on the value after a KindAdd. They apply only if HasLower
 	// or HasUpper is set. An add that would end outside the bounds fails with CodeOutOfBounds. An add
@@ -108,6 +114,25 @@ type Options struct {
 	// Replace allows KindSet to overwrite an item set, as Redis SET does.
 	Replace bool
 }
+
+// SetLower sets the lower bound.
+func (o *Options) SetLower(d Decimal) {
+	o.Lower, o.LowerFraction, o.HasLower = d.Whole, d.Fraction, true
+}
+
+// SetUpper sets the upper bound.
+func (o *Options) SetUpper(d Decimal) {
+	o.Upper, o.UpperFraction, o.HasUpper = d.Whole, d.Fraction, true
+}
+
+// LowerDecimal returns the lower bound, including its fraction.
+func (o *Options) LowerDecimal() Decimal { return Decimal{o.Lower, o.LowerFraction} }
+
+// UpperDecimal returns the upper bound, including its fraction.
+func (o *Options) UpperDecimal() Decimal { return Decimal{o.Upper, o.UpperFraction} }
+
+// HasFractions reports whether the value or a bound has a fraction.
+func (o *Options) HasFractions() bool { return o.Fraction|o.LowerFraction|o.UpperFraction != 0 }
 
 // NameKind is the type of data stored under a name. It is distinct from [Kind], the type of an
 // operation, although the constants of both start with "Kind".
@@ -191,6 +216,8 @@ const (
 	IfAbsent
 	// IfExists requires the name to exist.
 	IfExists
+	// IfItemAbsent requires that the name is not a set that contains Op.Item. It is only for KindAddItem.
+	IfItemAbsent
 )
 
 // Precondition is a condition that is checked atomically with an operation. If it is false, the
@@ -206,6 +233,24 @@ func (op *Op) ID() RequestID {
 		return RequestID{}
 	}
 	return op.Options.ID
+}
+
+// Decimal returns the operation's value, including its fraction.
+func (op *Op) Decimal() Decimal {
+	if op.Options == nil {
+		return Decimal{Whole: op.Value}
+	}
+	return Decimal{op.Value, op.Options.Fraction}
+}
+
+// SetDecimal sets the operation's value. It modifies op.Options, and allocates them only if d has a fraction.
+func (op *Op) SetDecimal(d Decimal) {
+	op.Value = d.Whole
+	if op.Options != nil {
+		op.Options.Fraction = d.Fraction
+	} else if !d.IsInteger() {
+		op.Options = &Options{Fraction: d.Fraction}
+	}
 }
 
 // IsPlainAdd reports whether op is an add without options. The server can coalesce plain adds to the
@@ -241,7 +286,7 @@ func (op *Op) Validate() error {
 			return Invalid("item", "is not allowed for %s", op.Kind)
 		}
 	}
-	if op.Value != 0 && op.Kind != KindAdd && op.Kind != KindSet {
+	if op.Decimal() != (Decimal{}) && op.Kind != KindAdd && op.Kind != KindSet {
 		return Invalid("value", "is not allowed for %s", op.Kind)
 	}
 	if op.Options != nil {
@@ -260,8 +305,11 @@ func (o *Options) validate(k Kind) error {
 	if (o.HasLower || o.HasUpper || o.Saturate) && k != KindAdd {
 		return Invalid("bounds", "are not allowed for %s", k)
 	}
-	if o.HasLower && o.HasUpper && o.Lower > o.Upper {
-		return Invalid("lower", "%d is above upper %d", o.Lower, o.Upper)
+	if max(o.Fraction, o.LowerFraction, o.UpperFraction) >= FractionScale {
+		return Invalid("value", "has a fraction of 1 or more")
+	}
+	if o.HasLower && o.HasUpper && o.LowerDecimal().Cmp(o.UpperDecimal()) > 0 {
+		return Invalid("lower", "%v is above upper %v", o.LowerDecimal(), o.UpperDecimal())
 	}
 	if o.Expiry.Mode > ExpiryRemove || o.Expiry.Cond > ExpiryIfSooner {
 		return Invalid("expiry", "is unknown")
@@ -275,10 +323,11 @@ func (o *Options) validate(k Kind) error {
 	} else if k == KindExpire {
 		return Invalid("expiry", "is missing")
 	}
-	if o.If.Kind > IfExists {
+	if o.If.Kind > IfItemAbsent {
 		return Invalid("precondition", "is unknown")
 	}
-	if o.If.Kind != IfAlways && (k == KindDropTenant || k == KindDropAll || k == KindSweep) {
+	if o.If.Kind != IfAlways && (k == KindDropTenant || k == KindDropAll || k == KindSweep) ||
+		o.If.Kind == IfItemAbsent && k != KindAddItem {
 		return Invalid("precondition", "is not allowed for %s", k)
 	}
 	return nil

@@ -46,6 +46,9 @@ type Result struct {
 	Old int64
 	// Delta is the amount that KindAdd added. It differs from Op.Value if the add saturated.
 	Delta int64
+	// Fraction and OldFraction are the fractions of Value and Old. If either is not 0, then Value, Old and Delta
+	// are only whole parts, rounded down. Decimal, OldDecimal and DeltaDecimal return the exact numbers.
+	Fraction, OldFraction uint64
 	// Revision identifies the operation that last modified the name. If the name does not exist, it is
 	// the store's current revision, for use with IfAbsent.
 	Revision uint64
@@ -55,6 +58,20 @@ type Result struct {
 	// Now is the log time at which the operation ran, in milliseconds since the Unix epoch.
 	Now int64
 }
+
+// Decimal returns Value with its fraction.
+func (r *Result) Decimal() Decimal { return Decimal{r.Value, r.Fraction} }
+
+// OldDecimal returns Old with its fraction.
+func (r *Result) OldDecimal() Decimal { return Decimal{r.Old, r.OldFraction} }
+
+// DeltaDecimal returns Delta with its fraction. It is meaningful only for KindAdd.
+func (r *Result) DeltaDecimal() Decimal {
+	return Decimal{r.Delta, (FractionScale + r.Fraction - r.OldFraction) % FractionScale}
+}
+
+// HasFractions reports whether the value before or after the operation has a fraction.
+func (r *Result) HasFractions() bool { return r.Fraction|r.OldFraction != 0 }
 
 // Outcome reports whether the operation took effect.
 func (r *Result) Outcome() Outcome { return r.Code.Outcome() }

@@ -342,7 +342,11 @@ func (sm *machine) removeName(t *tenant, index uint32) {
 	sm.cache.names.setState(e, nameState{})
 	sm.cache.markTenantDirty(t)
 	t.nameCount--
-	t.lastRemoval = sm.meta.opNumber
+	if quipu.IsHidden(sm.cache.names.name(e)) {
+		t.hiddenCount--
+	} else {
+		t.lastRemoval = sm.meta.opNumber
+	}
 	if !t.reserved {
 		sm.addUserNames(-1)
 	}
@@ -360,6 +364,9 @@ func (sm *machine) createName(t *tenant, index uint32, kind quipu.NameKind) *cac
 	sm.cache.names.setState(e, s)
 	sm.cache.markTenantDirty(t)
 	t.nameCount++
+	if quipu.IsHidden(sm.cache.names.name(e)) {
+		t.hiddenCount++
+	}
 	if !t.reserved {
 		sm.addUserNames(1)
 	}
@@ -381,6 +388,7 @@ func (sm *machine) currentResult(v *nameView) quipu.Result {
 		res.Existed = true
 		res.Kind = v.kind
 		res.Value, res.Old = v.value, v.value
+		res.Fraction, res.OldFraction = v.fraction, v.fraction
 		res.Revision = v.revision
 		res.ExpireAt = v.expireAt
 	}
@@ -395,12 +403,14 @@ func (sm *machine) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Resu
 	return res
 }
 
-func (sm *machine) meetsPrecondition(v *nameView, tenantName string, p quipu.Precondition) bool {
+func (sm *machine) meetsPrecondition(v *nameView, tenantName, item string, p quipu.Precondition) bool {
 	switch p.Kind {
 	case quipu.IfRevision:
 		return v.exists && v.revision == p.Revision
 	case quipu.IfExists:
 		return v.exists
+	case quipu.IfItemAbsent:
+		return item == "" || v.kind != quipu.KindItems || !sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, item)
 	case quipu.IfAbsent:
 		if v.exists {
 			return false
@@ -448,7 +458,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
 	res := sm.currentResult(&view)
-	if opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(&view, op.Tenant, opts.If) {
+	if opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(&view, op.Tenant, op.Item, opts.If) {
 		res.Code = quipu.CodePrecondition
 		return res
 	}
@@ -458,7 +468,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			return res
 		}
 	}
-	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && sm.exceedsMaxNames(op.Tenant, &view) {
+	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && sm.exceedsMaxNames(op, &view) {
 		res.Code = quipu.CodeTooManyNames
 		return res
 	}
@@ -468,12 +478,12 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	case quipu.KindHasItem:
 		res.Changed = view.exists && sm.cache.hasItem(setKey{view.tenant.keyspace, view.set}, op.Item)
 	case quipu.KindAdd:
-		value, code := addWithinBounds(view.value, op.Value, opts)
+		value, code := addWithinBounds(view.decimal(), op, opts)
 		if code != quipu.CodeOK {
 			res.Code = code
 			return res
 		}
-		res.Delta = store.ClampedDelta(view.value, value)
+		res.Delta = store.ClampedDelta(view.decimal(), value)
 		sm.writeCounter(op, hash, view, opts, &res, value)
 	case quipu.KindSet:
 		if view.exists && view.kind == quipu.KindItems {
@@ -481,10 +491,10 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 			view.exists, view.nameState = false, nameState{}
 			res.Old = 0
 		}
-		sm.writeCounter(op, hash, view, opts, &res, op.Value)
+		sm.writeCounter(op, hash, view, opts, &res, op.Decimal())
 	case quipu.KindReset:
 		if view.exists {
-			sm.writeCounter(op, hash, view, opts, &res, 0)
+			sm.writeCounter(op, hash, view, opts, &res, quipu.Decimal{})
 		} else {
 			sm.prepareWrite(op, hash, view) // only removes an expired value and creates the tenant
 		}
@@ -492,7 +502,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.removeName(view.tenant, view.index)
-			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, sm.meta.opNumber
+			res.Value, res.Fraction, res.Kind, res.ExpireAt, res.Revision = 0, 0, quipu.KindNone, 0, sm.meta.opNumber
 		}
 	case quipu.KindAddItem:
 		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
@@ -515,7 +525,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value int64) {
+func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.Options, res *quipu.Result, value quipu.Decimal) {
 	v = sm.prepareWrite(op, hash, v)
 	var e *cacheEntry
 	if v.exists {
@@ -523,14 +533,15 @@ func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.
 	} else {
 		e = sm.createName(v.tenant, v.index, quipu.KindCounter)
 	}
-	e.value, e.revision = value, sm.meta.opNumber
+	sm.cache.names.setValue(e, value)
+	e.revision = sm.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
 		if expireAt, update := sm.newExpiry(o.Expiry, sm.cache.names.expireAt(e)); update {
 			sm.cache.setExpiry(v.index, expireAt)
 		}
 	}
 	res.Kind = quipu.KindCounter
-	res.Value = value
+	res.Value, res.Fraction = value.Whole, value.Fraction
 	res.Revision = sm.meta.opNumber
 	res.ExpireAt = sm.cache.names.expireAt(e)
 	if sm.meta.isExpired(res.ExpireAt) {
@@ -588,37 +599,39 @@ func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, upd
 	return max(expireAt, 1), update // 0 would mean no expiry
 }
 
-// addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
-func addWithinBounds(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
-	sum := value + delta
-	over := delta > 0 && sum < value
-	under := delta < 0 && sum > value
+// addWithinBounds returns value plus op's delta, subject to the bounds in o and the range of a counter.
+func addWithinBounds(value quipu.Decimal, op *quipu.Op, o *quipu.Options) (quipu.Decimal, quipu.Code) {
+	if op.IntegerOnly && !value.IsInteger() {
+		return value, quipu.CodeNotInteger
+	}
+	sum, ok := value.Add(op.Decimal())
+	over, under := !ok && op.Value >= 0, !ok && op.Value < 0
 	switch {
-	case over || !under && o.HasUpper && sum > o.Upper:
-		return saturateOrReject(o.Upper, math.MaxInt64, o.HasUpper, o.Saturate)
-	case under || o.HasLower && sum < o.Lower:
-		return saturateOrReject(o.Lower, math.MinInt64, o.HasLower, o.Saturate)
+	case over || ok && o.HasUpper && sum.Cmp(o.UpperDecimal()) > 0:
+		return saturateOrReject(o.UpperDecimal(), math.MaxInt64, o.HasUpper, o.Saturate)
+	case under || o.HasLower && sum.Cmp(o.LowerDecimal()) < 0:
+		return saturateOrReject(o.LowerDecimal(), math.MinInt64, o.HasLower, o.Saturate)
 	default:
 		return sum, quipu.CodeOK
 	}
 }
 
 // saturateOrReject handles a sum that exceeds the caller's bound or, without one, int64Limit.
-func saturateOrReject(bound, int64Limit int64, hasBound, saturate bool) (int64, quipu.Code) {
+func saturateOrReject(bound quipu.Decimal, int64Limit int64, hasBound, saturate bool) (quipu.Decimal, quipu.Code) {
 	switch {
 	case saturate && hasBound:
 		return bound, quipu.CodeOK
 	case saturate:
-		return int64Limit, quipu.CodeOK
+		return quipu.Decimal{Whole: int64Limit}, quipu.CodeOK
 	case hasBound:
-		return 0, quipu.CodeOutOfBounds
+		return quipu.Decimal{}, quipu.CodeOutOfBounds
 	default:
-		return 0, quipu.CodeOverflow
+		return quipu.Decimal{}, quipu.CodeOverflow
 	}
 }
 
 // tryFastAdd is the fast path for the most common record: adds with a single delta and no options. It
-// requires that prefetch found the counter, the counter has no expiry, and no add overflows. Otherwise
+// requires that prefetch found the counter, the counter has no expiry or fraction, and no add overflows. Otherwise
 // it changes nothing and returns false. Its result equals that of the general path.
 func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.ExtraRuns) > 0 || sm.hint == noHint {
@@ -650,7 +663,8 @@ func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	return true
 }
 
-// applyCoalesced applies a record of coalesced adds, one run of equal deltas at a time.
+// applyCoalesced applies a record of coalesced adds, one run of equal deltas at a time. The deltas are
+// integers, so they leave the fraction unchanged.
 func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 	first := sm.meta.opNumber + 1
 	sm.meta.opNumber = first // side effects are attributed to the first add
@@ -661,8 +675,12 @@ func (sm *machine) applyCoalesced(r *store.Record, out *store.RecordResult) {
 		out.Code = quipu.CodeWrongKind
 		return
 	}
-	if sm.exceedsMaxNames(r.Op.Tenant, &v) {
+	if sm.exceedsMaxNames(&r.Op, &v) {
 		out.Code = quipu.CodeTooManyNames
+		return
+	}
+	if r.Op.IntegerOnly && v.fraction != 0 {
+		out.Code = quipu.CodeNotInteger
 		return
 	}
 	oldRevision := v.revision
@@ -721,7 +739,7 @@ func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
 // dropTenant removes all names of a tenant in constant time.
 func (sm *machine) dropTenant(name string) quipu.Result {
 	t := sm.writableTenant(name)
-	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: t.nameCount}
+	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: t.visibleCount()}
 	sm.cache.markTenantDirty(t)
 	if !t.reserved {
 		sm.addUserNames(-t.nameCount)
@@ -731,7 +749,7 @@ func (sm *machine) dropTenant(name string) quipu.Result {
 		sm.cache.current.removals += manyRemovals
 	}
 	t.keyspace = sm.newKeyspace(t.reserved)
-	t.nameCount = 0
+	t.nameCount, t.hiddenCount = 0, 0
 	t.lastRemoval = sm.meta.opNumber
 	return res
 }
@@ -767,7 +785,7 @@ func (sm *machine) writableTenant(name string) *tenant {
 	case sm.meta.isDropped(t):
 		sm.cache.markTenantDirty(t)
 		t.lastRemoval = sm.lastRemoval(t)
-		t.keyspace, t.nameCount = sm.newKeyspace(t.reserved), 0
+		t.keyspace, t.nameCount, t.hiddenCount = sm.newKeyspace(t.reserved), 0, 0
 	}
 	return t
 }

@@ -84,9 +84,13 @@ func newCache(storage Storage, m *meta, maxBytes int64) *cache {
 type tenantState struct {
 	id          uint64 // never reused, even after a drop
 	keyspace    uint64 // replaced when the tenant is dropped
-	nameCount   int64
-	lastRemoval uint64 // number of the last operation that removed a name
+	nameCount   int64  // includes hiddenCount
+	hiddenCount int64
+	lastRemoval uint64 // number of the last operation that removed a name that was not hidden
 }
+
+// visibleCount returns the number of names that are not hidden.
+func (s *tenantState) visibleCount() int64 { return s.nameCount - s.hiddenCount }
 
 // tenant is a cached tenant.
 type tenant struct {

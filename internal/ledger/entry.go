@@ -82,6 +82,7 @@ const (
 	recordRuns
 	recordOptions
 	recordMaxNames // from VersionMaxNames on
+	recordIntegerOnly
 )
 
 const groupAllOrNothing = 1
@@ -199,6 +200,9 @@ func appendRecord(dst []byte, r *store.Record, includeTenant bool, maxNames int6
 	}
 	if r.Op.Options != nil {
 		fields |= recordOptions
+	}
+	if r.Op.IntegerOnly {
+		fields |= recordIntegerOnly
 	}
 	dst = append(dst, byte(r.Op.Kind), fields)
 	if includeTenant {
@@ -359,6 +363,16 @@ func (d *decoder) varint() int64 {
 	return int64(v>>1) ^ -int64(v&1) // zigzag decoding, as in binary.Varint
 }
 
+// fraction reads the fraction of a quipu.Decimal.
+func (d *decoder) fraction() uint64 {
+	v := d.uvarint()
+	if v >= quipu.FractionScale {
+		d.fail()
+		return 0
+	}
+	return v
+}
+
 // length reads a length and checks that it does not exceed the remaining data.
 func (d *decoder) length() int { return d.count(1) }
 
@@ -413,6 +427,7 @@ func (d *decoder) batch(b *store.Batch) {
 		var op quipu.Op
 		op.Kind = quipu.Kind(d.byte())
 		fields := d.byte()
+		op.IntegerOnly = fields&recordIntegerOnly != 0
 		if fields&recordTenant != 0 {
 			tenant = d.text()
 		}
@@ -478,6 +493,9 @@ func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	if op.Options == nil {
 		return op.Kind != quipu.KindImportID
 	}
+	if o := op.Options; max(o.Fraction, o.LowerFraction, o.UpperFraction) >= quipu.FractionScale {
+		return false
+	}
 	id := op.ID()
 	if op.Kind == quipu.KindImportID && (id.IsZero() || !store.HasValidReceipt(op)) {
 		return false
@@ -509,7 +527,7 @@ func (d *decoder) times() uint32 {
 func (d *decoder) precondition() quipu.Precondition {
 	p := quipu.Precondition{Kind: quipu.PreconditionKind(d.byte())}
 	p.Revision = d.uvarint()
-	if p.Kind > quipu.IfExists {
+	if p.Kind > quipu.IfItemAbsent {
 		d.fail()
 	}
 	return p
@@ -547,6 +565,9 @@ func (d *decoder) options(o *quipu.Options) {
 	}
 	if fields&store.OptionIf != 0 {
 		o.If = d.precondition()
+	}
+	if fields&store.OptionFractions != 0 {
+		o.Fraction, o.LowerFraction, o.UpperFraction = d.fraction(), d.fraction(), d.fraction()
 	}
 	o.Replace = fields&store.OptionReplace != 0
 	switch {

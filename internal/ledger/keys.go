@@ -116,13 +116,21 @@ func numberKeyEnd(prefix byte, n uint64) []byte {
 }
 
 // appendNameValue encodes a name: u8 kind, varint value or item count, uvarint revision, uvarint
-// expiry, uvarint set ID.
+// expiry, uvarint set ID, and a uvarint fraction unless it is 0.
 func appendNameValue(dst []byte, s *nameState) []byte {
 	dst = append(dst, byte(s.kind))
 	dst = binary.AppendVarint(dst, s.value)
 	dst = binary.AppendUvarint(dst, s.revision)
 	dst = binary.AppendUvarint(dst, uint64(s.expireAt))
-	return binary.AppendUvarint(dst, s.set)
+	return appendUnlessZero(binary.AppendUvarint(dst, s.set), s.fraction)
+}
+
+// appendUnlessZero appends the optional last field of a value as a uvarint.
+func appendUnlessZero(dst []byte, v uint64) []byte {
+	if v == 0 {
+		return dst
+	}
+	return binary.AppendUvarint(dst, v)
 }
 
 func decodeNameValue(data []byte) (nameState, error) {
@@ -130,6 +138,9 @@ func decodeNameValue(data []byte) (nameState, error) {
 	s := nameState{kind: quipu.NameKind(d.byte()), value: d.varint(), revision: d.uvarint()}
 	s.expireAt = int64(d.uvarint())
 	s.set = d.uvarint()
+	if len(d.data) > 0 {
+		s.fraction = d.fraction()
+	}
 	if len(d.data) > 0 || s.kind == quipu.KindNone || s.kind > quipu.KindItems {
 		d.fail()
 	}
@@ -149,17 +160,21 @@ func ParseName(key, value []byte) (name string, count int64, ok bool) {
 	return string(key[nameKeyOffset:]), s.value, true
 }
 
-// appendTenantValue encodes a tenant as four uvarints: ID, keyspace, name count, last removal.
+// appendTenantValue encodes a tenant as four uvarints: ID, keyspace, name count, last removal. The number of
+// hidden names follows unless it is 0.
 func appendTenantValue(dst []byte, s *tenantState) []byte {
 	dst = binary.AppendUvarint(dst, s.id)
 	dst = binary.AppendUvarint(dst, s.keyspace)
 	dst = binary.AppendUvarint(dst, uint64(s.nameCount))
-	return binary.AppendUvarint(dst, s.lastRemoval)
+	return appendUnlessZero(binary.AppendUvarint(dst, s.lastRemoval), uint64(s.hiddenCount))
 }
 
 func decodeTenantValue(data []byte) (tenantState, error) {
 	d := decoder{data: data}
 	s := tenantState{id: d.uvarint(), keyspace: d.uvarint(), nameCount: int64(d.uvarint()), lastRemoval: d.uvarint()}
+	if len(d.data) > 0 {
+		s.hiddenCount = int64(d.uvarint())
+	}
 	if len(d.data) > 0 {
 		d.fail()
 	}
@@ -174,7 +189,7 @@ func appendIDValue(dst []byte, r *store.Receipt, idTime int64) []byte {
 }
 
 // maxIDValueBytes is the maximum number of bytes that appendIDValue appends.
-const maxIDValueBytes = 8 + 2 + 6*binary.MaxVarintLen64
+const maxIDValueBytes = 8 + 2 + 8*binary.MaxVarintLen64
 
 func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
 	d := decoder{data: data}
@@ -198,14 +213,16 @@ const (
 	resultOld
 	resultExpiry
 	resultKindShift = 6
+
+	resultFractions = 1 << 7 // a flag in the code's byte
 )
 
 // appendResult encodes a result:
 //
-//	u8 flags, [u8 code], varint value, varint delta, [varint old], [varint expiry],
-//	varint time, varint revision
+//	u8 flags, [u8 code], [uvarint fraction, uvarint old fraction], varint value,
+//	varint delta, [varint old], [varint expiry], varint time, varint revision
 //
-// The fields in brackets are present if their flag is set. They default to CodeOK, value-delta and
+// The fields in brackets are present if their flag is set. They default to CodeOK, 0, value-delta and
 // no expiry. The time and revision are stored as differences from now and revision.
 func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byte {
 	flags := byte(r.Kind) << resultKindShift
@@ -217,11 +234,14 @@ func appendResult(dst []byte, r *quipu.Result, now int64, revision uint64) []byt
 	set(resultExisted, r.Existed)
 	set(resultChanged, r.Changed)
 	set(resultReplayed, r.Replayed)
-	set(resultCode, r.Code != quipu.CodeOK)
+	set(resultCode, r.Code != quipu.CodeOK || r.HasFractions())
 	set(resultOld, r.Old != r.Value-r.Delta)
 	set(resultExpiry, r.ExpireAt != 0)
 	dst = append(dst, flags)
-	if flags&resultCode != 0 {
+	if r.HasFractions() {
+		dst = append(dst, byte(r.Code)|resultFractions)
+		dst = binary.AppendUvarint(binary.AppendUvarint(dst, r.Fraction), r.OldFraction)
+	} else if flags&resultCode != 0 {
 		dst = append(dst, byte(r.Code))
 	}
 	dst = binary.AppendVarint(dst, r.Value)
@@ -243,7 +263,11 @@ func (d *decoder) result(now int64, revision uint64) quipu.Result {
 		Kind: quipu.NameKind(flags >> resultKindShift),
 	}
 	if flags&resultCode != 0 {
-		r.Code = quipu.Code(d.byte())
+		code := d.byte()
+		r.Code = quipu.Code(code &^ resultFractions)
+		if code&resultFractions != 0 {
+			r.Fraction, r.OldFraction = d.fraction(), d.fraction()
+		}
 	}
 	r.Value, r.Delta = d.varint(), d.varint()
 	r.Old = r.Value - r.Delta

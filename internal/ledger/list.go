@@ -18,6 +18,12 @@ import (
 // List returns one page of names, items or tenants as of a single point in time. The work per call is
 // bounded, so a page may have fewer entries than the limit although more follow.
 func (l *Ledger) List(ctx context.Context, req store.ListRequest) (page store.ListPage, err error) {
+	if req.Target == store.ListHiddenNames && !quipu.IsHidden(req.Prefix) {
+		if req.Prefix != "" {
+			return store.ListPage{}, nil
+		}
+		req.Prefix = quipu.HiddenPrefix
+	}
 	err = l.load(ctx, func(ld *loader) (err error) {
 		page = store.ListPage{}
 		// Each attempt resolves the source again, because the tenant or item set may have been dropped.
@@ -35,6 +41,7 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (page store.Li
 // listSource describes the keys that a list is built from. It is valid while the ledger's lock is held.
 type listSource struct {
 	prefix []byte // the part of each key before the listed name
+	first  string // a lower bound on the listed names
 	stored bool   // false if the keyspace or set is newer than the last checkpoint
 	// changed iterates over the names that the frozen and the current change set have added or removed.
 	changed [2]nameIter
@@ -42,6 +49,9 @@ type listSource struct {
 	// value, or nil.
 	entry func(name string, value []byte) (e store.ListEntry, listed bool, err error)
 }
+
+// firstVisibleName sorts after all hidden names, and before or at all other names.
+const firstVisibleName = "\x02"
 
 // nameIter iterates over the keys of a btree.Map.
 type nameIter interface {
@@ -70,7 +80,12 @@ func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSo
 	if t == nil || c.meta.isDropped(t) {
 		return nil
 	}
-	if req.Target == store.ListNames {
+	switch req.Target {
+	case store.ListNames:
+		source := c.nameSource(t, req.Kind)
+		source.first = firstVisibleName
+		return source
+	case store.ListHiddenNames:
 		return c.nameSource(t, req.Kind)
 	}
 	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), missing)
@@ -93,7 +108,8 @@ func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 				s, err = decodeNameValue(value)
 			}
 			listed = s.kind != quipu.KindNone && !c.meta.isExpired(s.expireAt) && (kind == quipu.KindNone || s.kind == kind)
-			return store.ListEntry{Name: name, Kind: s.kind, Value: s.value, Revision: s.revision, ExpireAt: s.expireAt}, listed, err
+			e = store.ListEntry{Name: name, Kind: s.kind, Value: s.value, Fraction: s.fraction, Revision: s.revision, ExpireAt: s.expireAt}
+			return e, listed, err
 		},
 	}
 }
@@ -153,7 +169,7 @@ const maxPageScan = 4 * limit.ListPage
 // buildPage merges the stored keys with the changes in memory. The page is incomplete if it requests data from
 // ld. The ledger's lock must be held.
 func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64) (page store.ListPage, err error) {
-	from := max(req.Prefix, successor(req.After))
+	from := max(req.Prefix, successor(req.After), source.first)
 	r := KeyRange{slices.Concat(source.prefix, []byte(from)), prefixEnd(slices.Concat(source.prefix, []byte(req.Prefix)))}
 	if bytes.Compare(r.Start, r.End) >= 0 {
 		return page, nil
@@ -256,11 +272,11 @@ func (b *pageBuilder) add(name string, value []byte) error {
 	return nil
 }
 
-// Size returns the number of names in a tenant, including expired names that have not been swept.
+// Size returns the number of names in a tenant that are not hidden, including expired names that have not been swept.
 func (l *Ledger) Size(ctx context.Context, tenantName string) (size int64, err error) {
 	err = l.load(ctx, func(ld *loader) error {
 		if t, _ := l.cache.hasTenant(tenantName, &ld.missing); t != nil && !l.meta.isDropped(t) {
-			size = t.nameCount
+			size = t.visibleCount()
 		}
 		return nil
 	})
@@ -297,7 +313,7 @@ func (l *Ledger) randomStart(tenantName string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t, names := l.cache.tenants[tenantName], l.cache.names
-	if t == nil || t.nameCount <= randomSampleSize || names.entries.next == 0 {
+	if t == nil || t.visibleCount() <= randomSampleSize || names.entries.next == 0 {
 		return ""
 	}
 	const maxTries = 100

@@ -13,11 +13,16 @@ import (
 
 // nameState is the persistent state of a counter or item set.
 type nameState struct {
-	value    int64 // counter value or item count
+	value    int64  // counter value or item count
+	fraction uint64 // the fraction of value
 	revision uint64
 	expireAt int64          // log time, or 0 for no expiry
 	set      uint64         // set ID, or 0 for a counter
 	kind     quipu.NameKind // KindNone: the name is known to be absent
+}
+
+func (s *nameState) decimal() quipu.Decimal {
+	return quipu.Decimal{Whole: s.value, Fraction: s.fraction}
 }
 
 // cacheEntry is a cached name. It fills one CPU cache line, so a lookup costs two CPU cache misses:
@@ -57,10 +62,11 @@ const (
 	entryCopied
 )
 
-// entryExtra holds the fields that only item sets and expiring names need.
+// entryExtra holds the fields that only item sets, expiring names and counters with a fraction need.
 type entryExtra struct {
 	expireAt int64
 	set      uint64
+	fraction uint64
 	// indexedExpiry is the name's time in the expiry index, or 0 for none. It already reflects
 	// the running checkpoint.
 	indexedExpiry int64
@@ -78,7 +84,7 @@ type owner struct {
 // Estimated memory costs.
 const (
 	entryBytes    = 80 // includes the entry's share of the hash index
-	extraBytes    = 24
+	extraBytes    = 32
 	longNameBytes = 24 // string header and allocator rounding
 	// ownerBytes is the cost of a tenant that has cache entries, excluding its name.
 	ownerBytes = 300
@@ -231,7 +237,7 @@ func (c *nameCache) state(e *cacheEntry) nameState {
 	s := nameState{value: e.value, revision: e.revision, kind: e.kind}
 	if e.extra != 0 {
 		extra := c.extras.at(e.extra - 1)
-		s.expireAt, s.set = extra.expireAt, extra.set
+		s.expireAt, s.set, s.fraction = extra.expireAt, extra.set, extra.fraction
 	}
 	return s
 }
@@ -239,8 +245,17 @@ func (c *nameCache) state(e *cacheEntry) nameState {
 func (c *nameCache) setState(e *cacheEntry, s nameState) {
 	c.owners[e.owner].names += countIfExists(s.kind) - countIfExists(e.kind)
 	e.value, e.revision, e.kind = s.value, s.revision, s.kind
-	if e.extra != 0 || s.expireAt != 0 || s.set != 0 {
-		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, indexedExpiry: c.extra(e).indexedExpiry})
+	if e.extra != 0 || s.expireAt != 0 || s.set != 0 || s.fraction != 0 {
+		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, fraction: s.fraction, indexedExpiry: c.extra(e).indexedExpiry})
+	}
+}
+
+// setValue sets the value of a counter.
+func (c *nameCache) setValue(e *cacheEntry, value quipu.Decimal) {
+	e.value = value.Whole
+	if extra := c.extra(e); extra.fraction != value.Fraction {
+		extra.fraction = value.Fraction
+		c.setExtra(e, extra)
 	}
 }
 
@@ -302,7 +317,7 @@ func (c *nameCache) insert(hash uint64, tn *tenant, name string, s nameState) ui
 	}
 	c.setState(e, s)
 	if s.expireAt != 0 {
-		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, indexedExpiry: s.expireAt})
+		c.setExtra(e, entryExtra{expireAt: s.expireAt, set: s.set, fraction: s.fraction, indexedExpiry: s.expireAt})
 	}
 	shard.put(hash, index)
 	shard.live++

@@ -7,16 +7,16 @@ import "github.com/quipudb/quipu"
 const VersionMaxNames = 4
 
 // exceedsMaxNames reports whether creating the name v would take its tenant beyond the limit that the
-// current batch carries. Expired names count until they are swept, except for v itself.
-func (sm *machine) exceedsMaxNames(tenantName string, v *nameView) bool {
-	if v.exists || v.tenant == nil || sm.maxNames == nil {
+// current batch carries. Expired names count until they are swept, except for v itself. Hidden names are exempt.
+func (sm *machine) exceedsMaxNames(op *quipu.Op, v *nameView) bool {
+	if v.exists || v.tenant == nil || sm.maxNames == nil || quipu.IsHidden(op.Name) {
 		return false
 	}
-	others := v.tenant.nameCount
+	others := v.tenant.visibleCount()
 	if v.entry.kind != quipu.KindNone {
 		others--
 	}
-	limit := sm.maxNames(tenantName)
+	limit := sm.maxNames(op.Tenant)
 	return limit > 0 && others >= limit
 }
 

@@ -9,6 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu"
 )
 
 // exportTableBytes is the size of the keys and values at which Export starts a new sstable. It bounds
@@ -30,6 +32,7 @@ func Export(ctx context.Context, dir string, fs vfs.FS, emit func(table []byte) 
 	e := exporter{
 		storage: s, meta: m, emit: emit, expiries: newExpiryFilter(s.db, m.firstLiveKeyspace),
 		tenantsWithIDs: make(map[uint64]bool), expiredNames: make(map[uint64]int64), expiredSets: make(map[setKey]bool),
+		expiredHidden: make(map[uint64]int64),
 	}
 	// The request IDs come first, because they determine which tenants are needed.
 	for _, span := range m.retainedIDs() {
@@ -62,6 +65,7 @@ type exporter struct {
 
 	tenantsWithIDs map[uint64]bool  // by tenant ID
 	expiredNames   map[uint64]int64 // number of omitted names, by keyspace
+	expiredHidden  map[uint64]int64 // the hidden names among them
 	expiredSets    map[setKey]bool
 }
 
@@ -131,6 +135,9 @@ func (e *exporter) filterNameData(key, value []byte) ([]byte, bool, error) {
 		}
 		keyspace := keyspaceOf(key)
 		e.expiredNames[keyspace]++
+		if quipu.IsHidden(unsafeString(key[nameKeyOffset:])) {
+			e.expiredHidden[keyspace]++
+		}
 		e.meta.opNumber++
 		if keyspace&reservedKeyspaceBit == 0 {
 			e.meta.userNames--
@@ -163,6 +170,7 @@ func (e *exporter) filterTenant(key, value []byte) ([]byte, bool, error) {
 	}
 	if n := e.expiredNames[t.keyspace]; n > 0 {
 		t.nameCount -= n
+		t.hiddenCount -= e.expiredHidden[t.keyspace]
 		t.lastRemoval = e.meta.opNumber
 	}
 	hasNames := t.nameCount > 0 && t.keyspace >= e.meta.firstLiveKeyspace

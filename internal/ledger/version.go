@@ -10,6 +10,7 @@ package ledger
 //	2  the running checksum also covers the tenant name, revision and expiry
 //	3  quipu.KindImportID imports request IDs from other clusters
 //	4  a batch can carry limits on the number of names per tenant
+//	5  fractions, hidden names, quipu.IfItemAbsent and Op.IntegerOnly
 //
 // The build tag "previous" lowers MaxVersion by one, for upgrade tests.
-const MaxVersion = 4
+const MaxVersion = 5

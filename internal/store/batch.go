@@ -85,7 +85,7 @@ type Watch struct {
 type RecordResult struct {
 	quipu.Result
 	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
-	// It is a pointer so that a RecordResult fits in one CPU cache line.
+	// It is a pointer to keep a RecordResult small.
 	Overflows *Overflows
 }
 
@@ -124,7 +124,7 @@ const maxRetainedArenaBytes = 4 << 20
 // Upper bounds on encoded sizes, in bytes.
 const (
 	recordOverhead  = 48 // a record, excluding its strings and options
-	optionsOverhead = 64 // a record's options, excluding RequestID.Key
+	optionsOverhead = 80 // a record's options, excluding RequestID.Key
 	runBytes        = 16 // one element of Record.ExtraRuns
 )
 
@@ -144,7 +144,7 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	index := uint32(len(b.Records))
 	b.Records = append(b.Records, Record{Hash: hash, Times: 1, Ops: 1})
 	r := &b.Records[index]
-	r.Op.Kind, r.Op.Value = op.Kind, op.Value
+	r.Op.Kind, r.Op.IntegerOnly, r.Op.Value = op.Kind, op.IntegerOnly, op.Value
 	r.sum = op.Value
 	r.Op.Tenant = b.internTenant(op.Tenant)
 	r.Op.Name = b.copyString(op.Name)
@@ -330,16 +330,15 @@ func MaxEncodedGroupSize(g *Group) int {
 	return n
 }
 
-// ClampedDelta returns value - old, clamped to the int64 range. The difference can overflow when a
-// saturating add moves a counter to a distant bound.
-func ClampedDelta(old, value int64) int64 {
-	d := value - old
-	// The subtraction has overflowed if the sign of value differs from the signs of both old and d.
-	if (value^old)&(value^d) < 0 {
-		if value < 0 {
-			return math.MinInt64
-		}
+// ClampedDelta returns the whole part of value - old, clamped to the int64 range. The difference can overflow
+// when a saturating add moves a counter to a distant bound.
+func ClampedDelta(old, value quipu.Decimal) int64 {
+	switch d, ok := value.Sub(old); {
+	case ok:
+		return d.Whole
+	case value.Whole < 0:
+		return math.MinInt64
+	default:
 		return math.MaxInt64
 	}
-	return d
 }

@@ -83,7 +83,7 @@ func (t *coalesceTable) find(b *Batch, hash uint64, op *quipu.Op) (uint32, bool)
 		return 0, false
 	}
 	r := t.record(b, s)
-	return s.serial - t.start - 1, !r.sealed && r.Ops < MaxCoalesced
+	return s.serial - t.start - 1, !r.sealed && r.Op.IntegerOnly == op.IntegerOnly && r.Ops < MaxCoalesced
 }
 
 // MaxCoalesced is the maximum number of operations in one record.

@@ -18,6 +18,7 @@ const (
 	OptionReplace
 	OptionRequireCounter
 	OptionRequireItems
+	OptionFractions
 )
 
 // AppendOptions appends the encoding of o to dst. It omits the request ID unless withID is true. The
@@ -29,6 +30,7 @@ const (
 //	upper bound   varint
 //	expiry        uint8 flags, varint milliseconds
 //	precondition  see AppendPrecondition
+//	fractions     uvarint each: of the value, the lower bound and the upper bound
 //
 // Log entries and stored fingerprints depend on this encoding, so it must never change.
 func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
@@ -48,6 +50,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	set(OptionReplace, o.Replace)
 	set(OptionRequireCounter, o.RequireKind == quipu.KindCounter)
 	set(OptionRequireItems, o.RequireKind == quipu.KindItems)
+	set(OptionFractions, o.HasFractions())
 	dst = binary.LittleEndian.AppendUint16(dst, fields)
 	if fields&OptionKey != 0 {
 		dst = binary.AppendUvarint(dst, uint64(len(o.ID.Key)))
@@ -75,6 +78,11 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	}
 	if fields&OptionIf != 0 {
 		dst = AppendPrecondition(dst, o.If)
+	}
+	if fields&OptionFractions != 0 {
+		dst = binary.AppendUvarint(dst, o.Fraction)
+		dst = binary.AppendUvarint(dst, o.LowerFraction)
+		dst = binary.AppendUvarint(dst, o.UpperFraction)
 	}
 	return dst
 }

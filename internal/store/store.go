@@ -86,8 +86,8 @@ type Reader interface {
 	// may wait for the disk.
 	List(ctx context.Context, req ListRequest) (ListPage, error)
 
-	// Size returns the number of names in the tenant. It may count expired names that have not been
-	// swept yet.
+	// Size returns the number of names in the tenant, except hidden names. It may count expired names
+	// that have not been swept yet.
 	Size(ctx context.Context, tenant string) (int64, error)
 
 	// Random returns one of the tenant's names, chosen roughly uniformly. ok is false if the tenant is
@@ -103,8 +103,10 @@ const (
 	ListNames ListTarget = iota
 	// ListItems lists the items in the set ListRequest.Name.
 	ListItems
-	// ListTenants lists the non-empty tenants.
+	// ListTenants lists the tenants that have a name, even if it is hidden.
 	ListTenants
+	// ListHiddenNames lists the hidden names in a tenant, which ListNames omits. See quipu.HiddenPrefix.
+	ListHiddenNames
 )
 
 // ListRequest describes the page that List should return.
@@ -138,7 +140,13 @@ type ListPage struct {
 type ListEntry struct {
 	Name     string
 	Kind     quipu.NameKind
-	Value    int64 // counter value or item count
+	Value    int64  // counter value or item count
+	Fraction uint64 // the fraction of Value
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
+}
+
+// Decimal returns Value with its fraction.
+func (e *ListEntry) Decimal() quipu.Decimal {
+	return quipu.Decimal{Whole: e.Value, Fraction: e.Fraction}
 }

@@ -65,11 +65,13 @@ type Receipt struct {
 //	value, old, delta  varint each
 //	revision           uvarint
 //	expiry, now        varint each
+//	fractions          uvarint each, of value and old; present if flagFractions is set
 const receiptFormat = 1
 
 const (
 	flagExisted = 1 << (iota + 2)
 	flagChanged
+	flagFractions
 )
 
 // Append appends the encoded receipt to b.
@@ -82,6 +84,9 @@ func (rc *Receipt) Append(b []byte) []byte {
 	if r.Changed {
 		flags |= flagChanged
 	}
+	if r.HasFractions() {
+		flags |= flagFractions
+	}
 	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Fingerprint)
 	b = append(b, flags)
 	b = binary.AppendVarint(b, r.Value)
@@ -89,7 +94,11 @@ func (rc *Receipt) Append(b []byte) []byte {
 	b = binary.AppendVarint(b, r.Delta)
 	b = binary.AppendUvarint(b, r.Revision)
 	b = binary.AppendVarint(b, r.ExpireAt)
-	return binary.AppendVarint(b, r.Now)
+	b = binary.AppendVarint(b, r.Now)
+	if r.HasFractions() {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, r.Fraction), r.OldFraction)
+	}
+	return b
 }
 
 // ErrInvalidReceipt is returned when a receipt cannot be decoded.
@@ -99,7 +108,7 @@ var ErrInvalidReceipt = errors.New("request ID receipt is malformed or was writt
 func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	const (
 		headerSize = 1 + 8 + 1 // format, fingerprint and flags
-		maxSize    = headerSize + 6*binary.MaxVarintLen64
+		maxSize    = headerSize + 8*binary.MaxVarintLen64
 		kindMask   = 0b11
 	)
 	if len(data) < headerSize || len(data) > maxSize || data[0] != receiptFormat {
@@ -117,24 +126,25 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	r.Changed = flags&flagChanged != 0
 
 	rest := b[headerSize:]
-	readVarint := func() int64 {
-		v, n := binary.Varint(rest)
+	readUvarint := func() uint64 {
+		v, n := binary.Uvarint(rest)
 		if n <= 0 {
 			err, n = ErrInvalidReceipt, 0
 		}
 		rest = rest[n:]
 		return v
 	}
-	r.Value, r.Old, r.Delta = readVarint(), readVarint(), readVarint()
-	revision, n := binary.Uvarint(rest)
-	if n <= 0 {
-		return Receipt{}, ErrInvalidReceipt
+	readVarint := func() int64 {
+		v := readUvarint()
+		return int64(v>>1) ^ -int64(v&1) // zigzag decoding, as in binary.Varint
 	}
-	r.Revision = revision
-	rest = rest[n:]
-	r.ExpireAt, r.Now = readVarint(), readVarint()
-	hasUnknownFlags := flags >= flagChanged<<1
-	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || hasUnknownFlags {
+	r.Value, r.Old, r.Delta = readVarint(), readVarint(), readVarint()
+	r.Revision, r.ExpireAt, r.Now = readUvarint(), readVarint(), readVarint()
+	if flags&flagFractions != 0 {
+		r.Fraction, r.OldFraction = readUvarint(), readUvarint()
+	}
+	hasUnknownFlags := flags >= flagFractions<<1
+	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || hasUnknownFlags || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
 		return Receipt{}, ErrInvalidReceipt
 	}
 	return rc, nil

@@ -47,7 +47,7 @@ type tenant struct {
 // entry is the state of a counter or item set.
 type entry struct {
 	kind     quipu.NameKind
-	value    int64
+	value    quipu.Decimal
 	items    map[string]bool
 	revision uint64
 	expireAt int64
@@ -366,7 +366,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			if !m.meetsPrecondition(w.Tenant, w.Name, w.If) {
+			if !m.meetsPrecondition(w.Tenant, w.Name, "", w.If) {
 				rejectAll(quipu.CodePrecondition)
 				return
 			}
@@ -455,16 +455,30 @@ func (m *Model) prepareWrite(tenantName, name string) *tenant {
 
 func (m *Model) remove(t *tenant, name string) {
 	delete(t.names, name)
-	t.lastRemoval = m.opNumber
+	if !quipu.IsHidden(name) {
+		t.lastRemoval = m.opNumber
+	}
 }
 
-func (m *Model) meetsPrecondition(tenantName, name string, p quipu.Precondition) bool {
+// visibleCount returns the number of names that are not hidden.
+func (t *tenant) visibleCount() (n int64) {
+	for name := range t.names {
+		if !quipu.IsHidden(name) {
+			n++
+		}
+	}
+	return n
+}
+
+func (m *Model) meetsPrecondition(tenantName, name, item string, p quipu.Precondition) bool {
 	e := m.find(tenantName, name)
 	switch p.Kind {
 	case quipu.IfRevision:
 		return e != nil && e.revision == p.Revision
 	case quipu.IfExists:
 		return e != nil
+	case quipu.IfItemAbsent:
+		return e == nil || !e.items[item]
 	case quipu.IfAbsent:
 		if e != nil {
 			return false
@@ -486,16 +500,17 @@ func (m *Model) currentResult(op *quipu.Op) quipu.Result {
 		res.Revision = e.revision
 		res.ExpireAt = e.expireAt
 		res.Old = res.Value
+		res.Fraction, res.OldFraction = e.value.Fraction, e.value.Fraction
 	}
 	return res
 }
 
-// size returns a counter's value or a set's item count.
+// size returns the whole part of a counter's value, or a set's item count.
 func (e *entry) size() int64 {
 	if e.kind == quipu.KindItems {
 		return int64(len(e.items))
 	}
-	return e.value
+	return e.value.Whole
 }
 
 func (m *Model) reject(op *quipu.Op, code quipu.Code) quipu.Result {
@@ -533,7 +548,7 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	case quipu.KindImportID:
 		return quipu.Result{Now: m.time, Revision: m.opNumber}
 	}
-	if !m.meetsPrecondition(op.Tenant, op.Name, o.If) {
+	if !m.meetsPrecondition(op.Tenant, op.Name, op.Item, o.If) {
 		return m.reject(op, quipu.CodePrecondition)
 	}
 	res := m.currentResult(op)
@@ -556,29 +571,32 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		res.Changed = e != nil && e.items[op.Item]
 		return res
 	case quipu.KindAdd:
-		value, code := addWithinBounds(res.Value, op.Value, o)
+		if op.IntegerOnly && res.Fraction != 0 {
+			return m.reject(op, quipu.CodeNotInteger)
+		}
+		value, code := addWithinBounds(res.Decimal(), op.Decimal(), o)
 		if code != quipu.CodeOK {
 			return m.reject(op, code)
 		}
-		res.Delta = store.ClampedDelta(res.Old, value)
+		res.Delta = store.ClampedDelta(res.OldDecimal(), value)
 		return m.writeCounter(op, o, res, value)
 	case quipu.KindSet:
 		if e != nil && e.kind == quipu.KindItems {
 			m.remove(m.prepareWrite(op.Tenant, op.Name), op.Name)
 			res.Old, res.ExpireAt = 0, 0
 		}
-		return m.writeCounter(op, o, res, op.Value)
+		return m.writeCounter(op, o, res, op.Decimal())
 	case quipu.KindReset:
 		if e == nil {
 			m.prepareWrite(op.Tenant, op.Name)
 			return res
 		}
-		return m.writeCounter(op, o, res, 0)
+		return m.writeCounter(op, o, res, quipu.Decimal{})
 	case quipu.KindDelete:
 		t := m.prepareWrite(op.Tenant, op.Name)
 		if e != nil {
 			m.remove(t, op.Name)
-			res.Value, res.Kind, res.ExpireAt, res.Revision = 0, quipu.KindNone, 0, m.opNumber
+			res.Value, res.Fraction, res.Kind, res.ExpireAt, res.Revision = 0, 0, quipu.KindNone, 0, m.opNumber
 		}
 		return res
 	case quipu.KindAddItem:
@@ -645,10 +663,10 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
 	creates := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem
 	t := m.tenants[op.Tenant]
-	if m.maxNames == nil || t == nil || !creates || m.find(op.Tenant, op.Name) != nil {
+	if m.maxNames == nil || t == nil || !creates || quipu.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
 		return false
 	}
-	after := int64(len(t.names))
+	after := t.visibleCount()
 	if t.names[op.Name] == nil {
 		after++
 	}
@@ -657,7 +675,7 @@ func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
 }
 
 // writeCounter sets a counter's value and expiry, creating the counter if needed.
-func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, value int64) quipu.Result {
+func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, value quipu.Decimal) quipu.Result {
 	t := m.prepareWrite(op.Tenant, op.Name)
 	e := t.names[op.Name]
 	if e == nil {
@@ -668,7 +686,8 @@ func (m *Model) writeCounter(op *quipu.Op, o *quipu.Options, res quipu.Result, v
 	if expireAt, update := m.newExpiry(o.Expiry, e.expireAt); update {
 		e.expireAt = expireAt
 	}
-	res.Kind, res.Value, res.Revision, res.ExpireAt = quipu.KindCounter, value, m.opNumber, e.expireAt
+	res.Value, res.Fraction = value.Whole, value.Fraction
+	res.Kind, res.Revision, res.ExpireAt = quipu.KindCounter, m.opNumber, e.expireAt
 	if m.expired(e) {
 		m.remove(t, op.Name)
 		res.Kind, res.ExpireAt = quipu.KindNone, 0
@@ -713,40 +732,40 @@ func (m *Model) newExpiry(x quipu.Expiry, current int64) (expireAt int64, update
 	return expireAt, update
 }
 
-// addWithinBounds returns value+delta, subject to the bounds in o and the range of int64.
-func addWithinBounds(value, delta int64, o *quipu.Options) (int64, quipu.Code) {
-	lower, upper := int64(math.MinInt64), int64(math.MaxInt64)
-	if o.HasLower {
-		lower = o.Lower
-	}
-	if o.HasUpper {
-		upper = o.Upper
-	}
-	total := new(big.Int).Add(big.NewInt(value), big.NewInt(delta))
+// addWithinBounds returns value+delta, subject to the bounds in o and the range of a counter.
+func addWithinBounds(value, delta quipu.Decimal, o *quipu.Options) (quipu.Decimal, quipu.Code) {
+	total := new(big.Int).Add(units(value), units(delta))
+	whole, fraction := new(big.Int).DivMod(total, big.NewInt(quipu.FractionScale), new(big.Int))
 	switch {
-	case total.Cmp(big.NewInt(upper)) > 0:
-		return saturateOrReject(upper, o.HasUpper, o.Saturate)
-	case total.Cmp(big.NewInt(lower)) < 0:
-		return saturateOrReject(lower, o.HasLower, o.Saturate)
+	case o.HasUpper && total.Cmp(units(o.UpperDecimal())) > 0:
+		return saturateOr(o.UpperDecimal(), o, quipu.CodeOutOfBounds)
+	case o.HasLower && total.Cmp(units(o.LowerDecimal())) < 0:
+		return saturateOr(o.LowerDecimal(), o, quipu.CodeOutOfBounds)
+	case whole.IsInt64():
+		return quipu.Decimal{Whole: whole.Int64(), Fraction: fraction.Uint64()}, quipu.CodeOK
+	case whole.Sign() > 0:
+		return saturateOr(quipu.Decimal{Whole: math.MaxInt64}, o, quipu.CodeOverflow)
 	default:
-		return total.Int64(), quipu.CodeOK
+		return saturateOr(quipu.Decimal{Whole: math.MinInt64}, o, quipu.CodeOverflow)
 	}
 }
 
-func saturateOrReject(limit int64, hasBound, saturate bool) (int64, quipu.Code) {
-	switch {
-	case saturate:
+// units returns d times quipu.FractionScale.
+func units(d quipu.Decimal) *big.Int {
+	n := new(big.Int).Mul(big.NewInt(d.Whole), big.NewInt(quipu.FractionScale))
+	return n.Add(n, new(big.Int).SetUint64(d.Fraction))
+}
+
+func saturateOr(limit quipu.Decimal, o *quipu.Options, code quipu.Code) (quipu.Decimal, quipu.Code) {
+	if o.Saturate {
 		return limit, quipu.CodeOK
-	case hasBound:
-		return 0, quipu.CodeOutOfBounds
-	default:
-		return 0, quipu.CodeOverflow
 	}
+	return quipu.Decimal{}, code
 }
 
 func (m *Model) dropTenant(name string) quipu.Result {
 	t := m.prepareWrite(name, "")
-	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: int64(len(t.names))}
+	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: t.visibleCount()}
 	t.names = make(map[string]*entry)
 	t.lastRemoval = m.opNumber
 	return res
@@ -795,10 +814,12 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 		}
 		for name := range t.names {
 			e := m.find(req.Tenant, name)
-			if e == nil || req.Kind != quipu.KindNone && e.kind != req.Kind {
+			if e == nil || req.Kind != quipu.KindNone && e.kind != req.Kind || quipu.IsHidden(name) != (req.Target == store.ListHiddenNames) {
 				continue
 			}
-			entries = append(entries, store.ListEntry{Name: name, Kind: e.kind, Value: e.size(), Revision: e.revision, ExpireAt: e.expireAt})
+			entries = append(entries, store.ListEntry{
+				Name: name, Kind: e.kind, Value: e.size(), Fraction: e.value.Fraction, Revision: e.revision, ExpireAt: e.expireAt,
+			})
 		}
 	}
 	entries = slices.DeleteFunc(entries, func(e store.ListEntry) bool {
@@ -815,10 +836,10 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 	return page
 }
 
-// Size returns the number of names in a tenant, including expired names that have not been swept.
+// Size returns the number of names in a tenant that are not hidden, including expired names that have not been swept.
 func (m *Model) Size(tenantName string) int64 {
 	if t := m.tenants[tenantName]; t != nil {
-		return int64(len(t.names))
+		return t.visibleCount()
 	}
 	return 0
 }
