@@ -46,6 +46,9 @@ const (
 	RequestIDRetention = 24 * time.Hour
 	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
 	MaxClockSkew = 2 * time.Hour
+	// HourlyRetention and DailyRetention are how long usage history is kept after the last write to a period.
+	HourlyRetention = 90 * 24 * time.Hour
+	DailyRetention  = 800 * 24 * time.Hour
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
 	MaxDowntime = 30 * 24 * time.Hour
 )

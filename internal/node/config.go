@@ -11,6 +11,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store/tablestore"
 )
 
@@ -72,6 +73,9 @@ type Config struct {
 	ReloadFailed func() bool
 	Logger       *slog.Logger
 	Version      string
+
+	// Metering configures application metrics, usage and quotas.
+	Metering metering.Config
 }
 
 // Default values for Config.

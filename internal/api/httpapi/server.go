@@ -22,6 +22,7 @@ import (
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -64,6 +65,8 @@ type Config struct {
 	Observe func(pattern string, d time.Duration)
 	// Limits, if not nil, holds the per-tenant limits. The server enforces the rate limit.
 	Limits *limit.Tenants
+	// Metering configures application metrics, usage and quotas.
+	Metering metering.Config
 	// Deadline limits how long a request waits for the backend.
 	Deadline time.Duration
 	// RequestIDRetention is used to compute the Idempotency-Expires header.

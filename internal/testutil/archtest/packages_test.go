@@ -22,6 +22,7 @@ var layers = [][]string{
 	{"internal/reload"},
 	{"client", "internal/auth", "internal/background", "internal/limit", "internal/network", "internal/store"},
 	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
+	{"internal/metering"},
 	{"internal/api", "internal/store/raftstore", "internal/store/tablestore"},
 	{"internal/node", "internal/supervisor"},
 	{"internal/tool"},

@@ -1,0 +1,83 @@
+// Package metering holds the parts that application metrics, usage and quotas share: periods in a tenant's time
+// zone, history buckets, and atomic commits.
+//
+// These features sit above the store. Each reads some state, and commits one atomic group of ordinary operations
+// whose preconditions check that the state is unchanged. An effect and its deduplication record are always in the
+// same group. Their state has hidden names (see quipu.HiddenPrefix), which continue as follows:
+//
+//	zone  the tenant's time zone (calendar.go)
+//	b/    history buckets (bucket.go)
+//	e/    event IDs (package usage)
+//	o/    OTLP streams and points (package otlp)
+//	q/    quotas (package quota)
+//	s/    scrape markers (package scrape)
+package metering
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Backend executes operations. It is implemented by *pool.Pool and *pool.Router.
+type Backend interface {
+	// Do commits ops and stores one result per operation in results.
+	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
+	store.Reader
+}
+
+// Config holds a node's metering settings. A zero field selects its default.
+type Config struct {
+	// TimeZone is the IANA time zone of a tenant that has not chosen one. The default is UTC.
+	TimeZone string
+	// HourlyRetention and DailyRetention are how long a bucket is kept after its last write. DailyRetention also
+	// applies to monthly buckets.
+	HourlyRetention, DailyRetention time.Duration
+}
+
+// Retention returns how long a bucket of the given step is kept after its last write.
+func (c *Config) Retention(step Step) time.Duration {
+	if step == Hour {
+		return cmp.Or(c.HourlyRetention, limit.HourlyRetention)
+	}
+	return cmp.Or(c.DailyRetention, limit.DailyRetention)
+}
+
+// Commit applies ops as one atomic group, if all watches hold. ops must not be empty. If the group is not applied,
+// the error is a *quipu.Error with the code of the operation that caused that, and the results describe the current
+// state of each name. With quipu.CodeUnknown, the group may have been applied.
+func Commit(ctx context.Context, b Backend, ops []quipu.Op, watches ...store.Watch) ([]quipu.Result, error) {
+	results := make([]quipu.Result, len(ops))
+	b.Do(ctx, ops, []store.Group{{Count: len(ops), AllOrNothing: true, Watches: watches}}, results)
+	for i := range results {
+		if r := &results[i]; r.Code != quipu.CodeOK && r.Code != quipu.CodeAborted {
+			return results, r.Err()
+		}
+	}
+	return results, nil
+}
+
+// Scan calls visit for each entry of a listing, in order, until visit returns an error. It sets req.Limit. Each page
+// is a separate read, so the entries are not from a single point in time.
+func Scan(ctx context.Context, r store.Reader, req store.ListRequest, visit func(*store.ListEntry) error) error {
+	req.Limit = limit.ListPage
+	for {
+		page, err := r.List(ctx, req)
+		if err != nil {
+			return err
+		}
+		for i := range page.Entries {
+			if err := visit(&page.Entries[i]); err != nil {
+				return err
+			}
+		}
+		if !page.More {
+			return nil
+		}
+		req.After = page.After
+	}
+}

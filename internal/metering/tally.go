@@ -1,0 +1,133 @@
+package metering
+
+import (
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Tally builds the operations that update a tenant's totals and buckets. It merges the updates of each counter, and
+// repeated items. It is not safe for concurrent use.
+type Tally struct {
+	calendar *Calendar
+	ops      []quipu.Op
+	bytes    int
+	index    map[string]int      // by counter name, the position of its last add in ops
+	items    map[[2]string]bool  // by set name and item
+	sets     map[string]struct{} // the buckets that are item sets
+	expiries []quipu.Op          // for each of sets; these operations must follow the items
+
+	options [Month + 1]*quipu.Options // by step, the expiry of a bucket; shared by operations and never modified
+	periods [Month + 1]struct{ start, end time.Time }
+	name    []byte
+}
+
+// NewTally returns an empty tally. The operations must be committed with the calendar's watch.
+func NewTally(c *Calendar, cfg *Config) *Tally {
+	t := &Tally{calendar: c, index: make(map[string]int), items: make(map[[2]string]bool), sets: make(map[string]struct{})}
+	for step := Hour; step <= Month; step++ {
+		// Rounding up to a day spares most writes an update of the ledger's expiry index.
+		const day = 24 * time.Hour
+		expireAt := c.Now.Add(cfg.Retention(step) + day).Truncate(day)
+		t.options[step] = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: expireAt.UnixMilli()}}
+	}
+	return t
+}
+
+// Ops returns the operations. The tally must not be used afterwards.
+func (t *Tally) Ops() []quipu.Op { return append(t.ops, t.expiries...) }
+
+// Len returns the number of operations.
+func (t *Tally) Len() int { return len(t.ops) + len(t.expiries) }
+
+// Bytes returns an upper bound on the encoded size of the operations. See store.MaxEncodedOpSize.
+func (t *Tally) Bytes() int { return t.bytes }
+
+// Add adds delta to a counter, without history.
+func (t *Tally) Add(name string, delta quipu.Decimal) {
+	if i, ok := t.index[name]; !ok || !t.merge(i, delta) {
+		t.appendAdd(name, delta, nil)
+	}
+}
+
+// AddItem adds an item to a set, without history.
+func (t *Tally) AddItem(name, item string) {
+	if key := [2]string{name, item}; !t.items[key] {
+		t.items[key] = true
+		t.append(&t.ops, quipu.Op{Kind: quipu.KindAddItem, Name: name, Item: item})
+	}
+}
+
+// AddHistory adds delta to the hourly and daily buckets of a series, whose name must be canonical. It does not
+// change the series' total.
+func (t *Tally) AddHistory(series string, at time.Time, delta quipu.Decimal) {
+	for _, step := range [...]Step{Hour, Day} {
+		name := t.bucketName(series, quipu.KindCounter, step, at)
+		if i, ok := t.index[string(name)]; !ok || !t.merge(i, delta) {
+			t.appendAdd(string(name), delta, t.options[step])
+		}
+	}
+}
+
+// AddItemHistory is like AddHistory for the daily and monthly buckets of an item set.
+func (t *Tally) AddItemHistory(series string, at time.Time, item string) {
+	for _, step := range [...]Step{Day, Month} {
+		name := string(t.bucketName(series, quipu.KindItems, step, at))
+		t.AddItem(name, item)
+		if _, ok := t.sets[name]; !ok {
+			t.sets[name] = struct{}{}
+			t.append(&t.expiries, quipu.Op{Kind: quipu.KindExpire, Name: name, Options: t.options[step]})
+		}
+	}
+}
+
+// bucketName returns a name that is valid until the next call.
+func (t *Tally) bucketName(series string, kind quipu.NameKind, step Step, at time.Time) []byte {
+	p := &t.periods[step]
+	if at.Before(p.start) || !at.Before(p.end) {
+		p.start, p.end = step.Period(at, t.calendar.Location)
+	}
+	metric, _, _ := strings.Cut(series, "{")
+	b := Bucket{Metric: metric, Kind: kind, Step: step, Start: p.start, Labels: series[len(metric):]}
+	t.name = b.AppendName(t.name[:0])
+	return t.name
+}
+
+func (t *Tally) appendAdd(name string, delta quipu.Decimal, options *quipu.Options) {
+	t.index[name] = len(t.ops)
+	t.append(&t.ops, withValue(quipu.Op{Kind: quipu.KindAdd, Name: name, Options: options}, delta))
+}
+
+func (t *Tally) append(ops *[]quipu.Op, op quipu.Op) {
+	op.Tenant = t.calendar.Tenant
+	*ops = append(*ops, op)
+	t.bytes += store.MaxEncodedOpSize(&op)
+}
+
+// merge adds delta to the operation at position i, unless the sum overflows.
+func (t *Tally) merge(i int, delta quipu.Decimal) bool {
+	op := &t.ops[i]
+	sum, ok := op.Decimal().Add(delta)
+	if ok {
+		t.bytes -= store.MaxEncodedOpSize(op)
+		*op = withValue(*op, sum)
+		t.bytes += store.MaxEncodedOpSize(op)
+	}
+	return ok
+}
+
+// withValue returns op with the given value. It does not modify op.Options.
+func withValue(op quipu.Op, value quipu.Decimal) quipu.Op {
+	if op.Options == nil {
+		op.SetDecimal(value)
+		return op
+	}
+	if op.Value = value.Whole; op.Options.Fraction != value.Fraction {
+		options := *op.Options
+		options.Fraction = value.Fraction
+		op.Options = &options
+	}
+	return op
+}
