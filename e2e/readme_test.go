@@ -23,11 +23,14 @@ func TestReadmeTour(t *testing.T) {
 		stores = append(stores, "cassandra")
 	}
 	for _, store := range stores {
-		t.Run(store, func(t *testing.T) { testReadmeTour(t, store) })
+		t.Run(store, func(t *testing.T) { testGuide(t, "README.md", store) })
 	}
 }
 
-func testReadmeTour(t *testing.T, store string) {
+// testGuide runs make up and then every command in the console blocks of a Markdown file, from the root of the
+// repository. Each command must print the documented output, except for text that matches one of the variable regular
+// expressions. A command continues on the next line after a backslash.
+func testGuide(t *testing.T, file, store string, variable ...string) {
 	const portsPerProtocol = 4 // the load balancer and three nodes
 	firstPort, err := freeport.Block(3 * portsPerProtocol)
 	if err != nil {
@@ -61,10 +64,10 @@ func testReadmeTour(t *testing.T, store string) {
 		t.Fatalf("make up: %v\n%s", err, output)
 	}
 	// Revisions depend on how many background writes came first, and make up announces the database that it starts.
-	variable := regexp.MustCompile(`"revision":"?\d+|\nstarting .*`)
-	for _, step := range readTour(t) {
+	ignored := regexp.MustCompile(strings.Join(append(variable, `"revision":"?\d+|\nstarting .*`), "|"))
+	for _, step := range readTour(t, file) {
 		got, err := shell(step.command) // Some steps demonstrate an error, so only the output is checked.
-		if variable.ReplaceAllString(got, "") != variable.ReplaceAllString(step.output, "") {
+		if ignored.ReplaceAllString(got, "") != ignored.ReplaceAllString(step.output, "") {
 			t.Errorf("$ %s\ngot (error: %v):\n%s\nwant:\n%s", step.command, err, got, step.output)
 		}
 	}
@@ -72,22 +75,18 @@ func testReadmeTour(t *testing.T, store string) {
 
 type tourStep struct{ command, output string }
 
-// readTour parses the README's console blocks, in which commands start with "$ ".
-func readTour(t *testing.T) []tourStep {
+// readTour parses the console blocks of a Markdown file, in which commands start with "$ ".
+func readTour(t *testing.T, file string) []tourStep {
 	t.Helper()
-	readme, err := os.ReadFile(repo.Path(t, "README.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	var steps []tourStep
-	for _, block := range regexp.MustCompile("(?s)```console(\n.*?)```").FindAllStringSubmatch(string(readme), -1) {
+	for _, block := range regexp.MustCompile("(?s)```console(\n.*?)```").FindAllStringSubmatch(readRepoFile(t, file), -1) {
 		for _, text := range strings.Split(block[1], "\n$ ")[1:] {
-			command, output, _ := strings.Cut(text, "\n")
+			command, output, _ := strings.Cut(strings.ReplaceAll(text, "\\\n", ""), "\n")
 			steps = append(steps, tourStep{command, strings.TrimSpace(output)})
 		}
 	}
 	if len(steps) == 0 {
-		t.Fatal("README.md has no console commands")
+		t.Fatalf("%s has no console commands", file)
 	}
 	return steps
 }
