@@ -28,6 +28,8 @@ const (
 	Deadline = 5 * time.Second
 	// ListPage is the maximum number of entries in a page of a listing.
 	ListPage = 1_000
+	// ScrapeDeadline is how long all reads of a Prometheus scrape may take together.
+	ScrapeDeadline = 30 * time.Second
 	// BurstBytes limits the encoded operations and the replies of a burst, the pipelined RESP commands
 	// that are submitted together. A command that could reach the limit by itself starts a new burst.
 	BurstBytes = EntryBytes / BurstsPerBatch

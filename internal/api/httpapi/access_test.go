@@ -42,8 +42,12 @@ var accessCases = map[string][]accessCase{
 	"listItems":     {{allowed: authtest.Readers}},
 	"hasItem":       {{allowed: authtest.Readers}},
 	"countItems":    {{allowed: authtest.Readers}},
-	"dropTenant":    {{"/v1/tenants/t", "", authtest.TenantAdmins}},
-	"listTenants":   {{allowed: authtest.ValidTokens}},
+	"scrapeTenant": {
+		{allowed: authtest.Readers}, {"/v1/tenants/t/metrics?max_idle=1h", "", authtest.Readers},
+		{"/v1/tenants/_node/metrics", "", authtest.Monitors},
+	},
+	"dropTenant":  {{"/v1/tenants/t", "", authtest.TenantAdmins}},
+	"listTenants": {{allowed: authtest.ValidTokens}},
 	"batch": {
 		{allowed: authtest.Writers},
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},

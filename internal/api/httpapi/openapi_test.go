@@ -36,6 +36,7 @@ var examples = map[string]struct {
 	"hasItem":       {"/v1/tenants/t/sets/s/items/a", ``, `/v1/tenants/t/sets/s/items/x`},
 	"countItems":    {"/v1/tenants/t/sets/s/count", ``, `/v1/tenants/t/sets/c/count`},
 	"deleteSet":     {"/v1/tenants/t/sets/missing", ``, `/v1/tenants/t/sets/c`},
+	"scrapeTenant":  {"/v1/tenants/t/metrics", ``, `/v1/tenants/t/metrics?consistency=stale`},
 	"listTenants":   {"/v1/tenants", ``, `/v1/tenants?limit=x`},
 	"dropTenant":    {"/v1/tenants/other", ``, `/v1/tenants/_node`},
 	"batch": {

@@ -71,6 +71,7 @@ const tenantPath = "/v1/tenants/{tenant}"
 // routeTable returns all routes that the configuration enables.
 func (s *Server) routeTable() []route {
 	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
+	table = append(table, s.scrapeRoutes()...)
 	if s.cfg.Cluster != nil {
 		table = append(table, s.clusterRoutes()...)
 	}

@@ -42,6 +42,8 @@ func constrainParameter(p *huma.Param) {
 		s.Minimum, s.Maximum, s.Default = new(1.0), new(float64(limit.ListPage)), defaultPageSize
 	case cursorParam.name:
 		s.Pattern = base64Pattern
+	case maxIdleParam.name:
+		s.Pattern = maxIdlePattern.String()
 	case "Idempotency-Key":
 		s.Pattern = fmt.Sprintf(`^([!-~]{1,%d}|"[!-~]{1,%[1]d}")$`, quipu.MaxKeyBytes)
 		s.Not = &huma.Schema{Enum: []any{`""`}}

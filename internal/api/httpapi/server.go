@@ -94,6 +94,8 @@ type Server struct {
 	stats      atomicStats
 	onPanic    func(p any, stack []byte) // the function crash, except in tests
 	decodeGate *decodeGate
+	// uncheckedBackend ignores the caller's permissions. It is only for the markers that a scrape writes.
+	uncheckedBackend Backend
 	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
 	// they need their own limit.
 	importMu sync.Mutex
@@ -135,7 +137,8 @@ func New(cfg Config) (*Server, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	s := &Server{cfg: cfg, onPanic: crash, decodeGate: newDecodeGate()}
-	s.cfg.Backend = newCheckedBackend(failStopBackend{cfg.Backend, s})
+	s.uncheckedBackend = failStopBackend{cfg.Backend, s}
+	s.cfg.Backend = newCheckedBackend(s.uncheckedBackend)
 	if cfg.RequestIDs != nil {
 		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}
 	}

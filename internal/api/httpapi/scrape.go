@@ -1,0 +1,96 @@
+package httpapi
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/klauspost/compress/gzhttp"
+	"github.com/klauspost/compress/gzip"
+	"github.com/prometheus/common/model"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering/scrape"
+)
+
+var maxIdleParam = queryParameter{
+	name: "max_idle", schemaType: "string",
+	description: "Hide series that have not been written for this long, such as 90s, 15m, 1h or 7d.",
+}
+
+var maxIdlePattern = regexp.MustCompile(`^([1-9][0-9]{0,3}[sm]|[1-9][0-9]{0,2}h|[1-9][0-9]?d)$`)
+
+// maxExpectedNames limits what a scrape pays in advance, because a prefix may select few of a tenant's names.
+const maxExpectedNames = 100_000
+
+func (s *Server) scrapeRoutes() []route {
+	compress, err := gzhttp.NewWrapper(
+		gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false), gzhttp.MinSize(0), gzhttp.ContentTypes([]string{"text/plain"}))
+	if err != nil {
+		panic("httpapi: configure gzip: " + err.Error()) // the input is static, so tests catch this
+	}
+	// The route has no consistencyParam, because Prometheus would take a stale, lower value for a reset.
+	return []route{{
+		method: "GET", path: tenantPath + "/metrics", id: "scrapeTenant", tag: "metrics", rule: auth.TenantRead,
+		summary: "Get a tenant's counters and set sizes in the Prometheus text format. The values are never stale.",
+		handler: compress(http.HandlerFunc(s.handleScrape)), query: []queryParameter{prefixParam, maxIdleParam}, raw: true,
+	}}
+}
+
+func (s *Server) handleScrape(w http.ResponseWriter, r *http.Request) {
+	req, err := s.parseScrape(r)
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	// As in a listing, each page counts as one operation.
+	pages := slices.Repeat([]quipu.Op{{Kind: quipu.KindStat, Tenant: req.Tenant}}, 1+req.ExpectedNames/limit.ListPage)
+	if !s.withinRateLimit(w, r, pages...) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), max(limit.ScrapeDeadline, s.cfg.Deadline))
+	defer cancel()
+	snapshot, err := scrape.Read(ctx, s.cfg.Backend, req)
+	if err != nil {
+		connOf(r).release()
+		writeError(w, r, err)
+		return
+	}
+	// With the length, even an HTTP/1.0 client detects a truncated response. A gzip stream has a trailer instead.
+	length, _ := snapshot.WriteTo(io.Discard)
+	w.Header().Set("Content-Length", strconv.FormatInt(length, 10))
+	w.Header().Set("Content-Type", scrape.ContentType)
+	w.Header().Set("Cache-Control", "no-store")
+	snapshot.WriteTo(w)
+}
+
+// parseScrape validates the parameters of a scrape, and reads the size of the tenant.
+func (s *Server) parseScrape(r *http.Request) (scrape.Request, error) {
+	q := r.URL.Query()
+	req := scrape.Request{
+		Tenant: r.PathValue("tenant"), Prefix: q.Get(prefixParam.name),
+		Markers: s.uncheckedBackend, ReadTimeout: s.cfg.Deadline, Reserve: connOf(r).reserve,
+	}
+	if err := quipu.ValidateTenant(req.Tenant); err != nil {
+		return req, err
+	}
+	if q.Has(maxIdleParam.name) {
+		text := q.Get(maxIdleParam.name)
+		d, err := model.ParseDuration(text)
+		if err != nil || !maxIdlePattern.MatchString(text) {
+			return req, quipu.Invalid(maxIdleParam.name, "must be a positive integer and a unit, up to 9999s, 9999m, 999h or 99d, not %.64q", text)
+		}
+		req.MaxIdle = time.Duration(d)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.Deadline)
+	defer cancel()
+	size, err := s.cfg.Backend.Size(ctx, req.Tenant)
+	req.ExpectedNames = int(min(size, maxExpectedNames))
+	return req, err
+}

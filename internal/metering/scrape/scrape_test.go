@@ -1,0 +1,166 @@
+package scrape
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+)
+
+// fixture is a store with a manual clock. As a reader, it can shorten pages and run code between reads.
+type fixture struct {
+	*pool.Pool
+	t          testing.TB
+	elapsed    atomic.Int64 // a time.Duration
+	fault      atomic.Int64 // a memstore.Fault
+	pageSize   int
+	beforeRead func() error
+}
+
+func newFixture(t testing.TB) *fixture {
+	f := &fixture{t: t}
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{
+		Now:   func() time.Time { return time.Unix(1_800_000_000, f.elapsed.Load()) },
+		Fault: func(*store.Batch) memstore.Fault { return memstore.Fault(f.fault.Load()) },
+	})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	f.Pool, f.beforeRead = p, func() error { return nil }
+	return f
+}
+
+func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	if err := f.beforeRead(); err != nil {
+		return err
+	}
+	return f.Pool.Read(ctx, ops, results)
+}
+
+func (f *fixture) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
+	if err := f.beforeRead(); err != nil {
+		return store.ListPage{}, err
+	}
+	req.Limit = cmp.Or(f.pageSize, req.Limit)
+	return f.Pool.List(ctx, req)
+}
+
+func (f *fixture) advance(d time.Duration) { f.elapsed.Add(int64(d)) }
+
+// do applies ops atomically to the tenant t.
+func (f *fixture) do(ops ...quipu.Op) {
+	f.t.Helper()
+	for i := range ops {
+		ops[i].Tenant = "t"
+	}
+	results := make([]quipu.Result, len(ops))
+	f.Do(context.Background(), ops, []store.Group{{Count: len(ops), AllOrNothing: true}}, results)
+	for i := range results {
+		if err := results[i].Err(); err != nil {
+			f.t.Fatalf("%s: %v", ops[i].Name, err)
+		}
+	}
+}
+
+// add applies lines of the form "name delta", or "name set" to create a set with one item.
+func (f *fixture) add(lines ...string) {
+	f.t.Helper()
+	var ops []quipu.Op
+	for _, line := range lines {
+		i := strings.LastIndexByte(line, ' ')
+		op := quipu.Op{Kind: quipu.KindAddItem, Name: line[:i], Item: "x"}
+		if delta, err := quipu.ParseDecimal(line[i+1:]); err == nil {
+			op.Kind, op.Item = quipu.KindAdd, ""
+			op.SetDecimal(delta)
+		}
+		ops = append(ops, op)
+	}
+	f.do(ops...)
+}
+
+// scrape returns the text of a scrape, after checking that it is valid.
+func (f *fixture) scrape(req Request) string {
+	f.t.Helper()
+	req.Tenant, req.Markers = cmp.Or(req.Tenant, "t"), f.Pool
+	s, err := Read(context.Background(), f, req)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	var text, again strings.Builder
+	s.WriteTo(&again)
+	if n, err := s.WriteTo(&text); err != nil || n != int64(text.Len()) || text.String() != again.String() {
+		f.t.Fatalf("WriteTo returned %d, %v after writing:\n%s\nand before that:\n%s", n, err, &text, &again)
+	}
+	parse(f.t, text.String())
+	return text.String()
+}
+
+func (f *fixture) expect(req Request, want ...string) {
+	f.t.Helper()
+	if got := f.scrape(req); strings.TrimSuffix(got, "\n") != strings.Join(want, "\n") {
+		f.t.Errorf("got:\n%swant:\n%s", got, strings.Join(want, "\n"))
+	}
+}
+
+// TestFailedRead fails each read of a scrape in turn.
+func TestFailedRead(t *testing.T) {
+	f := newFixture(t)
+	f.pageSize = 2
+	for failing := 1; ; failing++ {
+		reads := 0
+		f.beforeRead = func() error {
+			f.add(observation("a", 1)...)
+			if reads++; reads == failing {
+				return quipu.ErrNotReady
+			}
+			return nil
+		}
+		s, err := Read(t.Context(), f, Request{Tenant: "t", MaxIdle: time.Hour, Markers: f.Pool})
+		if reads < failing {
+			if err != nil || reads < 5 {
+				t.Errorf("got %v after %d reads, want success after at least 5", err, reads)
+			}
+			return
+		}
+		if s != nil || !errors.Is(err, quipu.ErrNotReady) {
+			t.Errorf("read %d failed: got %v, %v", failing, s, err)
+		}
+	}
+}
+
+func TestMemoryLimit(t *testing.T) {
+	f := newFixture(t)
+	for i := range 3000 {
+		f.add(fmt.Sprintf(`m%d_total{pad="%0400d"} 1`, i%3, i))
+	}
+	read := func(prefix string, failure error) error {
+		reserved := 0
+		_, err := Read(t.Context(), f, Request{Tenant: "t", Prefix: prefix, ExpectedNames: 100_000, Reserve: func(n int) error {
+			if reserved+n > baseBytes+3<<19 {
+				return failure
+			}
+			reserved += n
+			return nil
+		}})
+		return err
+	}
+	if err := read("", quipu.ErrTooLarge); !errors.Is(err, quipu.ErrTooLarge) || !strings.Contains(err.Error(), "prefix=") {
+		t.Errorf("whole tenant: got %v, want an error that suggests a prefix", err)
+	}
+	if err := read("m1", quipu.ErrTooLarge); err != nil {
+		t.Errorf("one prefix: %v", err)
+	}
+	if err := read("m1", quipu.ErrBusy); !errors.Is(err, quipu.ErrBusy) {
+		t.Errorf("busy node: got %v", err)
+	}
+}

@@ -1,0 +1,144 @@
+package scrape
+
+import (
+	"bufio"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// ContentType is the media type of the text that a Snapshot writes.
+const ContentType = "text/plain; version=0.0.4; charset=utf-8"
+
+// A name that is not a valid series becomes the label "name" of one of these metrics.
+const (
+	counterMetric = "quipu_counter"
+	setMetric     = "quipu_set_items"
+)
+
+// sample is one line of the output.
+type sample struct {
+	series   string
+	value    quipu.Decimal
+	revision uint64
+	bound    float64 // the upper bound, if part is bucketPart
+	part     part
+	isSet    bool
+	omitted  bool
+}
+
+// family holds the samples of one metric name.
+type family struct {
+	samples []*sample
+	// histograms has those histograms whose samples are in this family and in the two related families. Only a family
+	// whose name ends in _bucket has it.
+	histograms []*histogram
+}
+
+// isExposable reports whether a series of this metric can appear under its own name.
+func isExposable(metric string) bool {
+	switch metric {
+	case counterMetric, setMetric:
+		return false
+	case "up", "scrape_duration_seconds", "scrape_samples_scraped", "scrape_samples_post_metric_relabeling",
+		"scrape_series_added", "scrape_timeout_seconds", "scrape_sample_limit", "scrape_body_size_bytes":
+		return false // Prometheus adds these series to each scrape
+	}
+	for i := range len(metric) {
+		if c := metric[i]; c != '_' && c != ':' && (c|0x20 < 'a' || c|0x20 > 'z') && (i == 0 || c < '0' || c > '9') {
+			return false
+		}
+	}
+	return true
+}
+
+// add adds a listed name, unless its revision is below idleBefore. It always adds the parts of a histogram.
+func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
+	x := &sample{series: e.Name, value: e.Decimal(), revision: e.Revision, isSet: e.Kind == quipu.KindItems}
+	metric, labels, ok := quipu.ParseSeriesName(e.Name)
+	if !ok || !isExposable(metric) {
+		if metric = counterMetric; x.isSet {
+			metric = setMetric
+		}
+		x.series = string(quipu.AppendLabels([]byte(metric), []quipu.Label{{Name: "name", Value: e.Name}}))
+	} else if !x.isSet {
+		s.addToHistogram(x, metric, labels)
+	}
+	if x.part == noPart && x.revision < idleBefore {
+		return
+	}
+	f := s.family(metric)
+	f.samples = append(f.samples, x)
+	s.bytes += sampleBytes + len(x.series)
+}
+
+func (s *Snapshot) family(metric string) *family {
+	f := s.families[metric]
+	if f == nil {
+		f = new(family)
+		s.families[metric] = f
+		s.bytes += familyBytes
+	}
+	return f
+}
+
+// metricType returns the type of a family that is not part of a histogram.
+func (f *family) metricType(metric string) string {
+	hasSets := slices.ContainsFunc(f.samples, func(x *sample) bool { return x.isSet })
+	hasCounters := slices.ContainsFunc(f.samples, func(x *sample) bool { return !x.isSet })
+	switch {
+	case !hasCounters:
+		return "gauge"
+	case !hasSets && strings.HasSuffix(metric, "_total"):
+		return "counter"
+	default:
+		return "untyped"
+	}
+}
+
+// WriteTo writes the series, grouped by metric. Each call writes the same bytes. It fails only if w fails.
+func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
+	out := textWriter{Writer: bufio.NewWriterSize(w, 64<<10)}
+	written := make(map[string]bool) // the families of the histograms so far
+	for _, metric := range slices.Sorted(maps.Keys(s.families)) {
+		f := s.families[metric]
+		if name, ok := strings.CutSuffix(metric, suffixes[bucketPart]); ok && s.isHistogram(name) {
+			out.startFamily(name, "histogram")
+			for _, h := range f.histograms {
+				out.writeSamples(h.samples)
+			}
+			written[name+suffixes[countPart]], written[name+suffixes[sumPart]] = true, true // both sort after _bucket
+		} else if !written[metric] {
+			out.startFamily(metric, f.metricType(metric))
+			out.writeSamples(f.samples)
+		}
+	}
+	err := out.Flush()
+	return out.bytes - int64(out.Buffered()), err
+}
+
+type textWriter struct {
+	*bufio.Writer
+	line  []byte // a TYPE line stays here until its family has a sample
+	bytes int64
+}
+
+func (w *textWriter) startFamily(name, metricType string) {
+	w.line = append(w.line[:0], "# TYPE "+name+" "+metricType+"\n"...)
+}
+
+func (w *textWriter) writeSamples(samples []*sample) {
+	for _, x := range samples {
+		if x.omitted {
+			continue
+		}
+		w.line = append(x.value.Append(append(append(w.line, x.series...), ' ')), '\n')
+		n, _ := w.Write(w.line) // Flush returns the first error
+		w.bytes += int64(n)
+		w.line = w.line[:0]
+	}
+}
