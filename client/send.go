@@ -253,15 +253,21 @@ func (c *Client) getJSON(ctx context.Context, path string, query url.Values, res
 	}
 	return c.send(ctx, &request{method: http.MethodGet, path: path, stale: stale, readOnly: true, idempotent: true,
 		handleResponse: func(status int, payload []byte, _ bool) error {
-			if status != http.StatusOK {
-				return statusError(status, payload, nil)
-			}
-			if response == nil {
-				return nil
-			}
-			if err := json.Unmarshal(payload, response); err != nil {
-				return statusError(status, nil, fmt.Errorf("decode response to %s: %w", path, err))
-			}
-			return nil
+			return decodeResponse(path, status, payload, response)
 		}})
+}
+
+// decodeResponse decodes a successful response into response, unless response is nil. It converts any other response
+// to an error.
+func decodeResponse(path string, status int, payload []byte, response any) error {
+	if status != http.StatusOK {
+		return statusError(status, payload, nil)
+	}
+	if response == nil {
+		return nil
+	}
+	if err := json.Unmarshal(payload, response); err != nil {
+		return statusError(status, nil, fmt.Errorf("decode response to %s: %w", path, err))
+	}
+	return nil
 }

@@ -51,6 +51,17 @@ const (
 	// HourlyRetention and DailyRetention are how long usage history is kept after the last write to a period.
 	HourlyRetention = 90 * 24 * time.Hour
 	DailyRetention  = 800 * 24 * time.Hour
+	// EventAge is the age beyond which an event is rejected. MaxEventAge is the largest value of that setting.
+	// Stored data relies on MaxEventAge, so it must never be raised.
+	EventAge    = 35 * 24 * time.Hour
+	MaxEventAge = 3650 * 24 * time.Hour
+	// EventFuture is how far an event's time may be ahead of log time.
+	EventFuture = 2 * time.Hour
+	// UsageRows and UsageLabels limit the rows and the label names of a usage report.
+	UsageRows   = 50_000
+	UsageLabels = 64
+	// UsageReads limits the buckets and items that are read for a usage report.
+	UsageReads = 1_000_000
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
 	MaxDowntime = 30 * 24 * time.Hour
 )

@@ -37,7 +37,12 @@ type Config struct {
 	// HourlyRetention and DailyRetention are how long a bucket is kept after its last write. DailyRetention also
 	// applies to monthly buckets.
 	HourlyRetention, DailyRetention time.Duration
+	// EventAge is the age beyond which an event is rejected.
+	EventAge time.Duration
 }
+
+// MaxEventAge returns the age beyond which an event is rejected.
+func (c *Config) MaxEventAge() time.Duration { return cmp.Or(c.EventAge, limit.EventAge) }
 
 // Retention returns how long a bucket of the given step is kept after its last write.
 func (c *Config) Retention(step Step) time.Duration {
@@ -53,12 +58,17 @@ func (c *Config) Retention(step Step) time.Duration {
 func Commit(ctx context.Context, b Backend, ops []quipu.Op, watches ...store.Watch) ([]quipu.Result, error) {
 	results := make([]quipu.Result, len(ops))
 	b.Do(ctx, ops, []store.Group{{Count: len(ops), AllOrNothing: true, Watches: watches}}, results)
+	return results, Failure(results)
+}
+
+// Failure returns the error of the operation that caused an atomic group to fail, or nil if the group was applied.
+func Failure(results []quipu.Result) error {
 	for i := range results {
 		if r := &results[i]; r.Code != quipu.CodeOK && r.Code != quipu.CodeAborted {
-			return results, r.Err()
+			return r.Err()
 		}
 	}
-	return results, nil
+	return nil
 }
 
 // Scan calls visit for each entry of a listing, in order, until visit returns an error. It sets req.Limit. Each page

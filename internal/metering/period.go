@@ -51,6 +51,11 @@ func (s Step) Period(t time.Time, loc *time.Location) (start, end time.Time) {
 	return start, end
 }
 
+// StartOfDate returns the start of a day in loc. If loc skips that date, it returns the start of the next day.
+func StartOfDate(year int, month time.Month, day int, loc *time.Location) time.Time {
+	return firstInstant(time.Date(year, month, day, 0, 0, 0, 0, time.UTC), loc)
+}
+
 // clockPeriod returns the minute or hour that contains t. A change of the UTC offset also starts a period.
 func clockPeriod(t time.Time, length time.Duration) (start, end time.Time) {
 	offset := offsetAt(t)

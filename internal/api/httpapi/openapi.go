@@ -140,6 +140,9 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 	}
 	out.Content = content("application/json", schemaOf(registry, r.response))
 	text := &huma.Schema{Type: huma.TypeString}
+	if r.id == "getUsage" {
+		out.Content["text/csv"] = &huma.MediaType{Schema: text}
+	}
 	if slices.Contains(r.query, consistencyParam) {
 		out.Headers["Age"] = &huma.Param{Description: "For stale reads, the age of the data in seconds.", Schema: text}
 	}

@@ -44,6 +44,16 @@ var examples = map[string]struct {
 		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
 		`/v1/batch?atomic=true [{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,
 	},
+	"postEvents": {
+		"/v1/tenants/t/events",
+		`{"events":[{"id":"1","name":"calls","labels":{"a":"b"},"value":0.5},{"id":"2","time":"2001-01-01T00:00:00Z","name":"u","item":"x"}]}`,
+		`/v1/tenants/t/events {"events":[{"name":"calls"}]}`,
+	},
+	"getUsage":       {"/v1/tenants/t/usage?name=calls&by=*", ``, `/v1/tenants/t/usage?name=calls&step=week`},
+	"listUsageNames": {"/v1/tenants/t/usage/names", ``, `/v1/tenants/t/usage/names?limit=0`},
+	"getTimeZone":    {"/v1/tenants/t/time-zone", ``, `/v1/tenants/%00/time-zone`},
+	"setTimeZone":    {"/v1/tenants/t/time-zone", `{"timeZone":"UTC"}`, `/v1/tenants/t/time-zone {"timeZone":"Asia/Tokyo"}`},
+
 	"listRequestIDs": {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
 	"importRequestIDs": {
 		"/v1/request-ids",
@@ -152,6 +162,7 @@ func TestDocumentedRoutes(t *testing.T) {
 	h, doc, registry := newFullAPI(t)
 	// These operations run first because later examples depend on the state they create.
 	order := []string{"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem", "removeItem", "hasItem", "postItems"}
+	order = append(order, "postEvents")
 	operations := make(map[string]*huma.Operation)
 	methods := func(p *huma.PathItem) []*huma.Operation { return []*huma.Operation{p.Get, p.Post, p.Put, p.Delete} }
 	for _, item := range doc.Paths {

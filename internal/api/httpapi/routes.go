@@ -72,6 +72,7 @@ const tenantPath = "/v1/tenants/{tenant}"
 func (s *Server) routeTable() []route {
 	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
 	table = append(table, s.scrapeRoutes()...)
+	table = append(table, s.usageRoutes()...)
 	if s.cfg.Cluster != nil {
 		table = append(table, s.clusterRoutes()...)
 	}

@@ -35,6 +35,9 @@ const base64Pattern = `^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{2,3})?$`
 
 // constrainParameter adds the constraints of a path, query or header parameter to its schema.
 func constrainParameter(p *huma.Param) {
+	if p.In == "query" && constrainUsageParameter(p) {
+		return
+	}
 	switch s := p.Schema; p.Name {
 	case "tenant", "name", "item", "node":
 		asName(s)

@@ -1,0 +1,60 @@
+package usage
+
+import (
+	"context"
+	"strings"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Name is a metric that has history.
+type Name struct {
+	Metric string
+	Kind   quipu.NameKind
+}
+
+// afterAll sorts after every byte that can follow a bucket's kind or start.
+const afterAll = "~"
+
+// Names returns up to maxNames metrics that have history and start with prefix, in the order of their buckets. after is
+// empty for the first page. next is the value of after for the next page, or empty after the last page.
+func (r *Reporter) Names(ctx context.Context, prefix, after string, maxNames int) (names []Name, next string, err error) {
+	if strings.Contains(prefix, "{") {
+		return nil, "", nil
+	}
+	// A name can take one read, so a large page could exceed the deadline of a request.
+	const maxPage = 100
+	return r.names(ctx, prefix, after, min(maxNames, maxPage))
+}
+
+// names reads a few buckets at a time, and skips the remaining buckets of each name that it finds.
+func (r *Reporter) names(ctx context.Context, prefix, after string, maxNames int) (names []Name, next string, err error) {
+	const bucketsPerRead = 32
+	req := store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: r.Tenant, Prefix: metering.BucketPrefix + prefix, After: after, Limit: bucketsPerRead,
+	}
+	for {
+		page, err := r.Reader.List(ctx, req)
+		if err != nil {
+			return nil, "", err
+		}
+		for _, e := range page.Entries {
+			bucket, ok := metering.ParseBucket(e.Name)
+			if !ok || e.Name < req.After {
+				continue
+			}
+			if len(names) == maxNames {
+				return names, req.After, nil
+			}
+			names = append(names, Name{bucket.Metric, bucket.Kind})
+			kindAndStep := bucket.AppendPrefix(nil)
+			req.After = string(kindAndStep[:len(kindAndStep)-1]) + afterAll
+		}
+		if !page.More {
+			return names, "", nil
+		}
+		req.After = max(req.After, page.After)
+	}
+}
