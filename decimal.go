@@ -115,6 +115,14 @@ func (d Decimal) Sign() int { return d.Cmp(Decimal{}) }
 // IsInteger reports whether d has no fraction.
 func (d Decimal) IsInteger() bool { return d.Fraction == 0 }
 
+// Int64 returns d as an integer. If d has a fraction, it returns 0 and an [Error] with code [CodeNotInteger].
+func (d Decimal) Int64() (int64, error) {
+	if !d.IsInteger() {
+		return 0, &Error{Code: CodeNotInteger, Message: "the value " + d.String() + " is not an integer"}
+	}
+	return d.Whole, nil
+}
+
 // Float64 returns the float64 that is nearest to d.
 func (d Decimal) Float64() float64 {
 	f, _ := strconv.ParseFloat(d.String(), 64) // every Decimal is in range
@@ -143,6 +151,10 @@ func (d Decimal) MarshalText() ([]byte, error) { return d.Append(nil), nil }
 
 // UnmarshalText implements [encoding.TextUnmarshaler] with [ParseDecimal].
 func (d *Decimal) UnmarshalText(text []byte) (err error) {
+	if n, err := strconv.ParseInt(string(text), 10, 64); err == nil && len(text) <= maxDecimalBytes {
+		*d = Decimal{Whole: n} // unlike the call below, this does not allocate a string
+		return nil
+	}
 	*d, err = ParseDecimal(string(text))
 	return err
 }

@@ -70,7 +70,8 @@ func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem }
 // Op is one operation on a counter or item set.
 type Op struct {
 	Kind Kind
-	// IntegerOnly makes KindAdd fail with CodeNotInteger if the counter has a fraction, as Redis INCR does.
+	// IntegerOnly makes KindAdd, KindReset and KindDelete fail with CodeNotInteger if the counter has a fraction,
+	// as Redis INCR does.
 	IntegerOnly bool
 
 	Tenant string
@@ -258,8 +259,13 @@ func (op *Op) SetDecimal(d Decimal) {
 func (op *Op) IsPlainAdd() bool { return op.Kind == KindAdd && op.Options == nil }
 
 // Validate returns an [Error] with code [CodeInvalid] if op is malformed. It does not check for
-// reserved tenants.
-func (op *Op) Validate() error {
+// reserved tenants. It rejects hidden names.
+func (op *Op) Validate() error { return op.validate(false) }
+
+// ValidateAllowHidden is like [Op.Validate], but also accepts a hidden name. See [HiddenPrefix].
+func (op *Op) ValidateAllowHidden() error { return op.validate(IsHidden(op.Name)) }
+
+func (op *Op) validate(hidden bool) error {
 	if !op.Kind.Valid() {
 		return Invalid("op", "is unknown")
 	}
@@ -268,13 +274,8 @@ func (op *Op) Validate() error {
 			return err
 		}
 	}
-	needsName := op.Kind < KindDropTenant || op.Kind == KindSweep
-	if needsName {
-		if err := ValidateName(op.Name); err != nil {
-			return err
-		}
-	} else if op.Name != "" {
-		return Invalid("name", "is not allowed for %s", op.Kind)
+	if err := op.validateName(hidden); err != nil {
+		return err
 	}
 	switch op.Kind {
 	case KindHasItem, KindAddItem, KindRemoveItem:
@@ -289,11 +290,26 @@ func (op *Op) Validate() error {
 	if op.Decimal() != (Decimal{}) && op.Kind != KindAdd && op.Kind != KindSet {
 		return Invalid("value", "is not allowed for %s", op.Kind)
 	}
+	if op.IntegerOnly && op.Kind != KindAdd && op.Kind != KindReset && op.Kind != KindDelete {
+		return Invalid("integerOnly", "is not allowed for %s", op.Kind)
+	}
 	if op.Options != nil {
 		return op.Options.validate(op.Kind)
 	}
 	if op.Kind == KindExpire {
 		return Invalid("expiry", "is missing")
+	}
+	return nil
+}
+
+func (op *Op) validateName(hidden bool) error {
+	switch needsName := op.Kind < KindDropTenant || op.Kind == KindSweep; {
+	case needsName && hidden:
+		return ValidateHiddenName(op.Name)
+	case needsName:
+		return ValidateName(op.Name)
+	case op.Name != "":
+		return Invalid("name", "is not allowed for %s", op.Kind)
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strings"
 
 	"github.com/quipudb/quipu"
@@ -16,7 +17,8 @@ import (
 //
 // The result includes Code, Value, Old, Delta, Revision, Replayed and Changed, and Existed for
 // KindGet. ExpireAt holds the remaining TTL in milliseconds instead of a timestamp. The other fields
-// are zero.
+// are zero. Value, Old and Delta are only whole parts: if the counter may have a fraction, read
+// [quipu.Result.Decimal], [quipu.Result.OldDecimal] and [quipu.Result.DeltaDecimal], or set op.IntegerOnly.
 func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 	results, err := c.batch(ctx, []quipu.Op{op}, false)
 	if opErr, ok := errors.AsType[*opError](err); ok && opErr.err.Code == quipu.CodeTooManyNames {
@@ -71,7 +73,7 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 	writes, withID := 0, 0
 	for i := range ops {
 		var err error
-		if wireOps[i], err = newWireOp(&ops[i], c.config.Tenant); err != nil {
+		if wireOps[i], err = c.newWireOp(&ops[i]); err != nil {
 			return nil, fmt.Errorf("operation %d: %w", i, err)
 		}
 		if !ops[i].Kind.IsRead() {
@@ -91,12 +93,19 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 
 	// Build the request.
 	r := request{method: http.MethodPost, path: "/v1/batch", body: body, readOnly: writes == 0, idempotent: withID == writes}
+	query := url.Values{}
 	switch {
 	case atomic:
-		r.path += "?atomic=true"
+		query.Set("atomic", "true")
 	case c.stale && writes == 0:
-		r.path += "?consistency=stale"
+		query.Set("consistency", "stale")
 		r.stale = true
+	}
+	if c.hidden {
+		query.Set("hidden", "true")
+	}
+	if len(query) > 0 {
+		r.path += "?" + query.Encode()
 	}
 	if withID < writes && !c.config.NoIDs {
 		// The server applies this key to every write that has no request ID.
@@ -121,35 +130,41 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 
 // wireOp is the JSON form of an operation in POST /v1/batch.
 type wireOp struct {
-	Op         string  `json:"op"`
-	Tenant     string  `json:"tenant"`
-	Name       string  `json:"name"`
-	Delta      *int64  `json:"delta,omitempty"`
-	Value      *int64  `json:"value,omitempty"`
-	Item       string  `json:"item,omitempty"`
-	Lower      *int64  `json:"lower,omitempty"`
-	Upper      *int64  `json:"upper,omitempty"`
-	Overflow   string  `json:"overflow,omitempty"`
-	TTLMs      *int64  `json:"ttlMs,omitempty"`
-	Expiry     string  `json:"expiry,omitempty"`
-	Key        string  `json:"key,omitempty"`
-	IfRevision *uint64 `json:"ifRevision,omitempty"`
+	Op          string  `json:"op"`
+	Tenant      string  `json:"tenant"`
+	Name        string  `json:"name"`
+	Delta       any     `json:"delta,omitempty"`
+	Value       any     `json:"value,omitempty"`
+	Item        string  `json:"item,omitempty"`
+	IntegerOnly bool    `json:"integerOnly,omitempty"`
+	Lower       any     `json:"lower,omitempty"`
+	Upper       any     `json:"upper,omitempty"`
+	Overflow    string  `json:"overflow,omitempty"`
+	TTLMs       *int64  `json:"ttlMs,omitempty"`
+	ExpireAtMs  *int64  `json:"expireAtMs,omitempty"`
+	Expiry      string  `json:"expiry,omitempty"`
+	Key         string  `json:"key,omitempty"`
+	IfRevision  *uint64 `json:"ifRevision,omitempty"`
 }
 
-func newWireOp(op *quipu.Op, tenant string) (wireOp, error) {
+func (c *Client) newWireOp(op *quipu.Op) (wireOp, error) {
 	checked := *op
 	if checked.Tenant == "" {
-		checked.Tenant = tenant
+		checked.Tenant = c.config.Tenant
 	}
-	if err := checked.Validate(); err != nil {
+	validate := checked.Validate
+	if c.hidden {
+		validate = checked.ValidateAllowHidden
+	}
+	if err := validate(); err != nil {
 		return wireOp{}, err
 	}
-	r := wireOp{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: op.Item}
+	r := wireOp{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: op.Item, IntegerOnly: op.IntegerOnly}
 	switch op.Kind {
 	case quipu.KindAdd:
-		r.Delta = &op.Value
+		r.Delta = wireNumber(&op.Value, op.Decimal().Fraction)
 	case quipu.KindSet:
-		r.Value = &op.Value
+		r.Value = wireNumber(&op.Value, op.Decimal().Fraction)
 	case quipu.KindGet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem, quipu.KindRemoveItem:
 	default:
 		return r, quipu.Invalid("op", "%s is not supported in a batch", op.Kind)
@@ -160,14 +175,22 @@ func newWireOp(op *quipu.Op, tenant string) (wireOp, error) {
 	return r, r.setOptions(op.Options)
 }
 
+// wireNumber returns a value that encodes as an exact JSON number. It allocates only if there is a fraction.
+func wireNumber(whole *int64, fraction uint64) any {
+	if fraction == 0 {
+		return whole
+	}
+	return quipu.Decimal{Whole: *whole, Fraction: fraction}
+}
+
 // setOptions copies o into r. It rejects options that the HTTP API cannot express, rather than
 // silently dropping them.
 func (r *wireOp) setOptions(o *quipu.Options) error {
 	if o.HasLower {
-		r.Lower = &o.Lower
+		r.Lower = wireNumber(&o.Lower, o.LowerFraction)
 	}
 	if o.HasUpper {
-		r.Upper = &o.Upper
+		r.Upper = wireNumber(&o.Upper, o.UpperFraction)
 	}
 	if o.Saturate {
 		r.Overflow = "saturate"
@@ -191,23 +214,27 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 			return quipu.Invalid("precondition", "IfAbsent with a revision is not supported in a batch")
 		}
 	default:
-		return quipu.Invalid("precondition", "IfExists is not supported in a batch")
+		return quipu.Invalid("precondition", "IfExists and IfItemAbsent are not supported in a batch")
 	}
-	e := o.Expiry
+	e := &o.Expiry
 	switch {
 	case e.Mode == quipu.ExpiryKeep:
 		return nil
 	case e.Mode == quipu.ExpiryRemove:
 		r.Expiry = "remove"
 		return nil
-	case e.Absolute || e.RequireExistingExpiry || e.Cond > quipu.ExpiryIfNone:
-		return quipu.Invalid("expiry", "must be a TTL with ExpiryAlways or ExpiryIfNone in a batch")
+	case e.RequireExistingExpiry || e.Cond > quipu.ExpiryIfNone:
+		return quipu.Invalid("expiry", "must have the condition ExpiryAlways or ExpiryIfNone in a batch")
 	case e.Cond == quipu.ExpiryIfNone:
 		r.Expiry = "ifNone"
 	default:
 		r.Expiry = "set"
 	}
-	r.TTLMs = &e.Ms
+	if e.Absolute {
+		r.ExpireAtMs = &e.Ms
+	} else {
+		r.TTLMs = &e.Ms
+	}
 	return nil
 }
 
@@ -216,15 +243,15 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 // message for the first operation that exceeded a name limit in nameLimitMessage.
 func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]quipu.Result, error) {
 	var wireResults []struct {
-		Outcome  string `json:"outcome"`
-		Value    int64  `json:"value"`
-		Applied  int64  `json:"applied"`
-		Revision uint64 `json:"revision"`
-		Replayed bool   `json:"replayed"`
-		Old      int64  `json:"old"`
-		Changed  bool   `json:"changed"`
-		Exists   bool   `json:"exists"`
-		TTLMs    int64  `json:"ttlMs"`
+		Outcome  string        `json:"outcome"`
+		Value    quipu.Decimal `json:"value"`
+		Applied  quipu.Decimal `json:"applied"`
+		Revision uint64        `json:"revision"`
+		Replayed bool          `json:"replayed"`
+		Old      quipu.Decimal `json:"old"`
+		Changed  bool          `json:"changed"`
+		Exists   bool          `json:"exists"`
+		TTLMs    int64         `json:"ttlMs"`
 		Error    *struct {
 			Type   string `json:"type"`
 			Detail string `json:"detail"`
@@ -239,9 +266,13 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 	results := make([]quipu.Result, len(wireResults))
 	for i, r := range wireResults {
 		out := &results[i]
+		if ops[i].Kind == quipu.KindAdd { // Result.DeltaDecimal needs the old fraction, which the response omits
+			r.Old, _ = r.Value.Sub(r.Applied)
+		}
 		*out = quipu.Result{
 			Replayed: r.Replayed, Existed: r.Exists, Changed: r.Changed,
-			Value: r.Value, Old: r.Old, Delta: r.Applied, Revision: r.Revision,
+			Value: r.Value.Whole, Old: r.Old.Whole, Delta: r.Applied.Whole,
+			Fraction: r.Value.Fraction, OldFraction: r.Old.Fraction, Revision: r.Revision,
 		}
 		if r.TTLMs != 0 {
 			out.ExpireAt = r.TTLMs

@@ -18,11 +18,16 @@
 // attempt of the same call may have been applied, the error also matches [quipu.ErrUnknown], and the
 // outcome is unknown.
 //
+// A counter may have a fraction (see [quipu.Decimal]). The methods that return an int64, such as
+// [Client.Add], then fail with [quipu.ErrNotInteger] and change nothing. Each has a variant, such as
+// [Client.AddDecimal], that works on any counter.
+//
 // Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
 // IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -102,6 +107,7 @@ type Client struct {
 	current *atomic.Uint32 // index of the server in use, modulo len(servers); shared with derived clients
 	stale   bool           // allow stale reads, up to maxAge old
 	maxAge  time.Duration
+	hidden  bool // see WithHidden
 	// authorization is the Authorization header, or nil. It is a pointer, and config.Token is cleared,
 	// so that printing a Client does not reveal the token.
 	authorization *string
@@ -210,6 +216,30 @@ func (c *Client) WithStale(maxAge time.Duration) *Client {
 	return &d
 }
 
+// WithHidden returns a client that can use hidden names (see [quipu.HiddenPrefix]) and shares c's connections. Its
+// operations and [Client.Items] accept both visible and hidden names. [Client.List], [Client.Counters] and
+// [Client.Sets] return only the hidden names. Any other client rejects hidden names as invalid.
+//
+// It is meant for tools that import or migrate data. The format of hidden records may change, and writing them can
+// corrupt a tenant's usage history, quotas and deduplication.
+func (c *Client) WithHidden() *Client {
+	d := *c
+	d.hidden = true
+	return &d
+}
+
+// listQuery returns the query for a listing of names or items.
+func (c *Client) listQuery(prefix string) url.Values {
+	q := url.Values{}
+	if prefix != "" {
+		q.Set("prefix", prefix)
+	}
+	if c.hidden {
+		q.Set("hidden", "true")
+	}
+	return q
+}
+
 // NewID returns a new request ID. Use it to retry a write across several calls, for example after the
 // application restarts.
 func (c *Client) NewID() quipu.RequestID { return c.ids.Next() }
@@ -217,35 +247,76 @@ func (c *Client) NewID() quipu.RequestID { return c.ids.Next() }
 // CloseIdle closes the connections that are not in use.
 func (c *Client) CloseIdle() { c.http.CloseIdleConnections() }
 
-// Add adds delta to a counter and returns the new value. A new counter starts at 0.
+// Add adds delta to a counter and returns the new value. A new counter starts at 0. If the counter has a
+// fraction, Add changes nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Add(ctx context.Context, name string, delta int64) (int64, error) {
-	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta})
-	return r.Value, err
+	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, IntegerOnly: true})
+	return toInteger(r.Decimal(), err)
+}
+
+// AddDecimal is like [Client.Add] for any counter.
+func (c *Client) AddDecimal(ctx context.Context, name string, delta quipu.Decimal) (quipu.Decimal, error) {
+	op := quipu.Op{Kind: quipu.KindAdd, Name: name}
+	op.SetDecimal(delta)
+	r, err := c.Do(ctx, op)
+	return r.Decimal(), err
 }
 
 // Set sets a counter to value, creating the counter if necessary.
 func (c *Client) Set(ctx context.Context, name string, value int64) error {
-	_, err := c.Do(ctx, quipu.Op{Kind: quipu.KindSet, Name: name, Value: value})
+	return c.SetDecimal(ctx, name, quipu.Decimal{Whole: value})
+}
+
+// SetDecimal is like [Client.Set] for a value that may have a fraction.
+func (c *Client) SetDecimal(ctx context.Context, name string, value quipu.Decimal) error {
+	op := quipu.Op{Kind: quipu.KindSet, Name: name}
+	op.SetDecimal(value)
+	_, err := c.Do(ctx, op)
 	return err
 }
 
-// Reset sets a counter to 0 and returns its previous value.
+// Reset sets a counter to 0 and returns its previous value. If the counter has a fraction, Reset changes
+// nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Reset(ctx context.Context, name string) (int64, error) {
+	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindReset, Name: name, IntegerOnly: true})
+	return toInteger(r.OldDecimal(), err)
+}
+
+// ResetDecimal is like [Client.Reset] for any counter.
+func (c *Client) ResetDecimal(ctx context.Context, name string) (quipu.Decimal, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindReset, Name: name})
-	return r.Old, err
+	return r.OldDecimal(), err
 }
 
 // Delete deletes a counter or item set and returns its last value or item count. It returns 0 if the
-// name does not exist.
+// name does not exist. If the counter has a fraction, Delete changes nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Delete(ctx context.Context, name string) (int64, error) {
-	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name})
-	return r.Old, err
+	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name, IntegerOnly: true})
+	return toInteger(r.OldDecimal(), err)
 }
 
-// Get returns a counter's value, or 0 if the counter does not exist.
+// DeleteDecimal is like [Client.Delete] for any counter or item set.
+func (c *Client) DeleteDecimal(ctx context.Context, name string) (quipu.Decimal, error) {
+	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name})
+	return r.OldDecimal(), err
+}
+
+// Get returns a counter's value, or 0 if the counter does not exist. If the counter has a fraction, Get
+// returns [quipu.ErrNotInteger].
 func (c *Client) Get(ctx context.Context, name string) (int64, error) {
+	return toInteger(c.GetDecimal(ctx, name))
+}
+
+// GetDecimal is like [Client.Get] for any counter.
+func (c *Client) GetDecimal(ctx context.Context, name string) (quipu.Decimal, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindGet, Name: name})
-	return r.Value, err
+	return r.Decimal(), err
+}
+
+// toInteger converts the result of a call. It returns 0 and an error rather than drop a fraction.
+func toInteger(d quipu.Decimal, err error) (int64, error) {
+	n, fractionErr := d.Int64()
+	return n, cmp.Or(err, fractionErr)
 }
 
 // AddItems adds items to a set and returns how many were new. It splits large inputs into several
@@ -307,14 +378,15 @@ func (c *Client) Count(ctx context.Context, set string) (int64, error) {
 // Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
 // error.
 func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error] {
-	return paginate(ctx, c, c.tenantPath("sets", set, "items"), "", func(p *struct{ Items []string }) []string { return p.Items })
+	path := c.tenantPath("sets", set, "items")
+	return paginate(ctx, c, path, c.listQuery(""), func(p *struct{ Items []string }) []string { return p.Items })
 }
 
 // Counter describes a counter in a listing.
 type Counter struct {
-	Name     string `json:"name"`
-	Value    int64  `json:"value"`
-	Revision uint64 `json:"revision"`
+	Name     string        `json:"name"`
+	Value    quipu.Decimal `json:"value"`
+	Revision uint64        `json:"revision"`
 	// TTLMs is the time until the counter expires in milliseconds, or 0 if it does not expire.
 	TTLMs int64 `json:"ttlMs,omitempty"`
 }
@@ -338,10 +410,7 @@ type ListPage struct {
 
 // List returns one page of the tenant's counters. Most callers should use [Client.Counters].
 func (c *Client) List(ctx context.Context, opts ListOptions) (ListPage, error) {
-	q := url.Values{}
-	if opts.Prefix != "" {
-		q.Set("prefix", opts.Prefix)
-	}
+	q := c.listQuery(opts.Prefix)
 	if opts.Limit > 0 {
 		q.Set("limit", strconv.Itoa(opts.Limit))
 	}
@@ -356,7 +425,8 @@ func (c *Client) List(ctx context.Context, opts ListOptions) (ListPage, error) {
 // Counters iterates in byte order over the counters whose names start with prefix, fetching pages as
 // needed. It stops after the first error.
 func (c *Client) Counters(ctx context.Context, prefix string) iter.Seq2[Counter, error] {
-	return paginate(ctx, c, c.tenantPath("counters"), prefix, func(p *struct{ Counters []Counter }) []Counter { return p.Counters })
+	path := c.tenantPath("counters")
+	return paginate(ctx, c, path, c.listQuery(prefix), func(p *struct{ Counters []Counter }) []Counter { return p.Counters })
 }
 
 // Ready returns nil once a server reports that it is ready. It retries like any other call.

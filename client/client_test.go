@@ -193,12 +193,12 @@ func TestValidation(t *testing.T) {
 	c := newClient(t, client.Config{})
 	ctx := context.Background()
 	withID := func() *quipu.Options { return &quipu.Options{ID: c.NewID()} }
-	absolute := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: 1}
+	ifLater := quipu.Expiry{Mode: quipu.ExpirySet, Cond: quipu.ExpiryIfLater, Ms: 1}
 	for name, ops := range map[string][]quipu.Op{
 		"unsupported kind": {{Kind: quipu.KindDropTenant}},
 		"name too long":    {{Kind: quipu.KindAdd, Name: strings.Repeat("x", 513)}},
 		"Replace":          {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Replace: true}}},
-		"absolute expiry":  {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Expiry: absolute}}},
+		"expiry condition": {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{Expiry: ifLater}}},
 		"IfExists":         {{Kind: quipu.KindSet, Name: "n", Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfExists}}}},
 		"ID on one write":  {{Kind: quipu.KindAdd, Name: "n", Options: withID()}, {Kind: quipu.KindAdd, Name: "m"}},
 	} {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"maps"
 	"net/url"
 	"strconv"
 	"time"
@@ -22,13 +23,13 @@ type ItemSet struct {
 // Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after
 // the first error.
 func (c *Client) Sets(ctx context.Context) iter.Seq2[ItemSet, error] {
-	return paginate(ctx, c, c.tenantPath("sets"), "", func(p *struct{ Sets []ItemSet }) []ItemSet { return p.Sets })
+	return paginate(ctx, c, c.tenantPath("sets"), c.listQuery(""), func(p *struct{ Sets []ItemSet }) []ItemSet { return p.Sets })
 }
 
 // Tenants iterates over all tenants, including reserved tenants, in byte order, fetching pages as
 // needed. It stops after the first error.
 func (c *Client) Tenants(ctx context.Context) iter.Seq2[string, error] {
-	return paginate(ctx, c, "/v1/tenants", "", func(p *struct{ Tenants []string }) []string { return p.Tenants })
+	return paginate(ctx, c, "/v1/tenants", url.Values{}, func(p *struct{ Tenants []string }) []string { return p.Tenants })
 }
 
 // The page size adapts to the latency of the previous page. With a slow disk or database, a fixed large
@@ -52,14 +53,11 @@ func nextPageSize(size int, latency time.Duration) int {
 	return size
 }
 
-// paginate iterates over the entries of a listing that start with prefix. P is the JSON type of a page
+// paginate iterates over the entries of a listing. query must not be nil. P is the JSON type of a page
 // without its cursor, and entries extracts a page's entries.
-func paginate[P, E any](ctx context.Context, c *Client, path, prefix string, entries func(*P) []E) iter.Seq2[E, error] {
+func paginate[P, E any](ctx context.Context, c *Client, path string, query url.Values, entries func(*P) []E) iter.Seq2[E, error] {
 	return func(yield func(E, error) bool) {
-		q := url.Values{}
-		if prefix != "" {
-			q.Set("prefix", prefix)
-		}
+		q := maps.Clone(query)
 		for size := initialPageSize; ; {
 			q.Set("limit", strconv.Itoa(size))
 			start := time.Now()

@@ -190,7 +190,7 @@ type UsageName struct {
 // the first error.
 func (c *Client) UsageNames(ctx context.Context, prefix string) iter.Seq2[UsageName, error] {
 	names := func(p *struct{ Names []UsageName }) []UsageName { return p.Names }
-	return paginate(ctx, c.withoutStale(), c.tenantPath("usage", "names"), prefix, names)
+	return paginate(ctx, c.withoutStale(), c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}, names)
 }
 
 // Calendar describes the periods of a tenant's history and quotas.

@@ -57,7 +57,7 @@ func TestCommands(t *testing.T) {
 		{"get temp", `counter "temp" not found in tenant "default"`, 1},
 		{"add hits --tenant _node", "tenants whose name begins with _ can't be written", 1},
 		{"add", "expected \"<name>\"", 2},
-		{"add hits x", "expected a 64-bit decimal integer", 2},
+		{"add hits x", "is not a finite decimal number", 2},
 		{"bench --batch 0", "--batch is 0, must be between 1 and 10000", 2},
 		{"import --follow -", "--follow requires files", 2},
 		{"import --source x a b", "--source names one log", 2},

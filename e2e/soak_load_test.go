@@ -194,7 +194,10 @@ func listInOrder(c *quipuclient.Client, prefix string) (map[string]int64, error)
 		if counter.Name <= previous || !strings.HasPrefix(counter.Name, prefix) {
 			return nil, fmt.Errorf("list %q: got %s after %q", prefix, counter.Name, previous)
 		}
-		values[counter.Name], previous = counter.Value, counter.Name
+		if values[counter.Name], err = counter.Value.Int64(); err != nil {
+			return nil, fmt.Errorf("list %q: %s: %w", prefix, counter.Name, err)
+		}
+		previous = counter.Name
 	}
 	return values, nil
 }

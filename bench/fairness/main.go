@@ -196,7 +196,11 @@ func (t *tenant) verify(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		sum += counter.Value
+		value, err := counter.Value.Int64()
+		if err != nil {
+			return err
+		}
+		sum += value
 	}
 	if low, high := t.applied.Load(), t.applied.Load()+t.unknown.Load(); sum < low || sum > high {
 		return fmt.Errorf("the counters of tenant %s add up to %d, want %d to %d", t.name, sum, low, high)

@@ -15,7 +15,6 @@ import (
 	"reflect"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
@@ -23,6 +22,7 @@ import (
 	"github.com/joho/godotenv"
 	"github.com/willabides/kongplete"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 
@@ -129,8 +129,10 @@ func newParser() (*kong.Kong, error) {
 		kong.ExplicitGroups(helpGroups),
 		kong.PostBuild(setPlaceholders),
 		kong.TypeMapper(reflect.TypeFor[string](), kong.MapperFunc(decodeString)),
-		kong.TypeMapper(reflect.TypeFor[int](), kong.MapperFunc(decodeDecimal)),
-		kong.TypeMapper(reflect.TypeFor[int64](), kong.MapperFunc(decodeDecimal)),
+		kong.TypeMapper(reflect.TypeFor[int](), kong.MapperFunc(decodeInteger)),
+		kong.TypeMapper(reflect.TypeFor[int64](), kong.MapperFunc(decodeInteger)),
+		kong.TypeMapper(reflect.TypeFor[quipu.Decimal](), kong.MapperFunc(decodeAmount)),
+		kong.TypeMapper(reflect.TypeFor[*quipu.Decimal](), kong.MapperFunc(decodeAmount)),
 		helpVars,
 	)
 }
@@ -157,8 +159,7 @@ func escapeNegativeNumbers(args []string) []string {
 	}
 	var others, negative []string
 	for i, a := range args {
-		_, err := strconv.ParseInt(a, 10, 64)
-		isNegative := err == nil && a[0] == '-'
+		isNegative := len(a) > 1 && a[0] == '-' && strings.ContainsAny(a[1:2], ".0123456789")
 		// The first two arguments are never amounts, and a number after a flag is that flag's value.
 		if isNegative && i >= 2 && !expectsValue(args[i-1]) {
 			negative = append(negative, a)

@@ -43,10 +43,29 @@ func TestNumbers(t *testing.T) {
 	expectOutput(t, "add n -010 --lower -2", "-2")
 	expectOutput(t, "add n --lower=-3 -1", "-3")
 	expectExit(t, "add n --json -1", 0, `"value":-4`)
-	for _, args := range []string{"0x10", "1_0", "9223372036854775808", "--upper"} {
-		expectExit(t, "add n "+args, exitUsage, "decimal integer")
+	for _, args := range []string{"0x10", "1_0", "1,5", "NaN", "Inf", "--upper"} {
+		expectExit(t, "add n "+args, exitUsage, "decimal number")
 	}
+	expectExit(t, "add n 9223372036854775808", exitUsage, "out of range")
 	expectOutput(t, "get n", "-4")
+}
+
+// TestFractions checks that every command accepts and prints exact decimal numbers.
+func TestFractions(t *testing.T) {
+	startNode(t)
+	expectOutput(t, "set n -0.25", "-0.25")
+	expectOutput(t, "add n -.5 --lower -0.75", "-0.75")
+	expectExit(t, "add n -1e-18 --lower -0.75", exitFailure, "bound")
+	expectExit(t, "add n --upper 0.2", exitFailure, "bound")
+	expectOutput(t, "add n --upper 0.25", "0.25")
+	expectOutput(t, "add n 9007199254740993", "9007199254740993.25")
+	expectOutput(t, "list", "9007199254740993.25\tn")
+	expectExit(t, "list --json", 0, `"value":9007199254740993.25,`)
+	expectExit(t, "set n 1.5 --json", 0, `"value":1.5,"old":9007199254740993.25,`)
+	expectOutput(t, "get n", "1.5")
+	expectOutput(t, "reset n", "1.5")
+	expectOutput(t, "add n 0.1", "0.1")
+	expectOutput(t, "delete n", "0.1")
 }
 
 // TestInvalidUTF8 checks that invalid names and items are rejected instead of being merged.

@@ -14,19 +14,19 @@ import (
 type addCmd struct {
 	writeFlags
 	Name  string         `arg:"" help:"Counter name."`
-	Delta int64          `arg:"" optional:"" default:"1" help:"Amount to add; may be negative."`
-	Lower *int64         `help:"Reject the add if the result would be below this value."`
-	Upper *int64         `help:"Reject the add if the result would be above this value."`
+	Delta quipu.Decimal  `arg:"" optional:"" default:"1" help:"Amount to add, such as 5, -2 or 0.25."`
+	Lower *quipu.Decimal `help:"Reject the add if the result would be below this value."`
+	Upper *quipu.Decimal `help:"Reject the add if the result would be above this value."`
 	TTL   *time.Duration `help:"Expire the counter after this time (default: keep the current expiry)."`
 }
 
 func (c *addCmd) Run(ctx context.Context) error {
 	var opts quipu.Options
 	if c.Lower != nil {
-		opts.Lower, opts.HasLower = *c.Lower, true
+		opts.SetLower(*c.Lower)
 	}
 	if c.Upper != nil {
-		opts.Upper, opts.HasUpper = *c.Upper, true
+		opts.SetUpper(*c.Upper)
 	}
 	if c.TTL != nil {
 		if *c.TTL < time.Millisecond {
@@ -34,7 +34,9 @@ func (c *addCmd) Run(ctx context.Context) error {
 		}
 		opts.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Ms: c.TTL.Milliseconds()}
 	}
-	return c.write(ctx, quipu.Op{Kind: quipu.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts})
+	op := quipu.Op{Kind: quipu.KindAdd, Name: c.Name, Options: &opts}
+	op.SetDecimal(c.Delta)
+	return c.write(ctx, op)
 }
 
 type getCmd struct {
@@ -60,12 +62,14 @@ func (c *getCmd) Run(ctx context.Context) error {
 
 type setCmd struct {
 	writeFlags
-	Name  string `arg:"" help:"Counter name."`
-	Value int64  `arg:"" help:"New value; may be negative."`
+	Name  string        `arg:"" help:"Counter name."`
+	Value quipu.Decimal `arg:"" help:"New value, such as 5, -2 or 0.25."`
 }
 
 func (c *setCmd) Run(ctx context.Context) error {
-	return c.write(ctx, quipu.Op{Kind: quipu.KindSet, Name: c.Name, Value: c.Value})
+	op := quipu.Op{Kind: quipu.KindSet, Name: c.Name}
+	op.SetDecimal(c.Value)
+	return c.write(ctx, op)
 }
 
 type resetCmd struct {
@@ -97,7 +101,7 @@ func (c *listCmd) Run(ctx context.Context) error {
 		return err
 	}
 	return printAll(&c.serverFlags, cl.Counters(ctx, c.Prefix), func(counter client.Counter) string {
-		return fmt.Sprintf("%d\t%s", counter.Value, counter.Name)
+		return fmt.Sprintf("%v\t%s", counter.Value, counter.Name)
 	})
 }
 
@@ -127,24 +131,24 @@ func (f *writeFlags) write(ctx context.Context, op quipu.Op) error {
 // printResult prints the counter's value, or its previous value after a reset or delete. With
 // --json, it prints both.
 func (f *serverFlags) printResult(op quipu.Op, result quipu.Result) error {
-	value := result.Value
-	var old *int64
+	value := result.Decimal()
+	var old *quipu.Decimal
 	switch op.Kind {
 	case quipu.KindReset, quipu.KindDelete:
-		value, old = result.Old, &result.Old
+		value, old = result.OldDecimal(), new(result.OldDecimal())
 	case quipu.KindSet:
-		old = &result.Old
+		old = new(result.OldDecimal())
 	}
 	if !f.JSON {
 		fmt.Println(value)
 		return nil
 	}
 	return json.NewEncoder(os.Stdout).Encode(struct {
-		Name     string `json:"name"`
-		Value    int64  `json:"value"`
-		Old      *int64 `json:"old,omitempty"`
-		Revision uint64 `json:"revision"`
-		TTLMs    int64  `json:"ttlMs,omitempty"` // the client returns the remaining TTL in ExpireAt
-		Replayed bool   `json:"replayed,omitempty"`
-	}{op.Name, result.Value, old, result.Revision, result.ExpireAt, result.Replayed})
+		Name     string         `json:"name"`
+		Value    quipu.Decimal  `json:"value"`
+		Old      *quipu.Decimal `json:"old,omitempty"`
+		Revision uint64         `json:"revision"`
+		TTLMs    int64          `json:"ttlMs,omitempty"` // the client returns the remaining TTL in ExpireAt
+		Replayed bool           `json:"replayed,omitempty"`
+	}{op.Name, result.Decimal(), old, result.Revision, result.ExpireAt, result.Replayed})
 }

@@ -27,8 +27,8 @@ func decodeString(ctx *kong.DecodeContext, target reflect.Value) error {
 	return nil
 }
 
-// decodeDecimal parses an integer in base 10. Kong's decoder would read "010" as octal.
-func decodeDecimal(ctx *kong.DecodeContext, target reflect.Value) error {
+// decodeInteger parses an integer in base 10. Kong's decoder would read "010" as octal.
+func decodeInteger(ctx *kong.DecodeContext, target reflect.Value) error {
 	token := ctx.Scan.Pop() // PopValue would reject a negative number as a flag
 	n, err := strconv.ParseInt(fmt.Sprint(token.Value), 10, target.Type().Bits())
 	if err != nil {
@@ -36,6 +36,17 @@ func decodeDecimal(ctx *kong.DecodeContext, target reflect.Value) error {
 	}
 	target.SetInt(n)
 	return nil
+}
+
+// decodeAmount parses a counter's value. Kong's decoder would reject a negative number as a flag.
+func decodeAmount(ctx *kong.DecodeContext, target reflect.Value) error {
+	token := ctx.Scan.Pop()
+	if token.IsEOL() {
+		return errors.New("expected a decimal number")
+	}
+	d, err := quipu.ParseDecimal(fmt.Sprint(token.Value))
+	reflect.Indirect(target).Set(reflect.ValueOf(d))
+	return err
 }
 
 // byteSize is a flag value such as 256MiB, 1.5GB or 4096. It rejects 0, which node.Config would

@@ -472,6 +472,10 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		res.Code = quipu.CodeTooManyNames
 		return res
 	}
+	if op.IntegerOnly && res.Fraction != 0 && !op.Kind.IsRead() {
+		res.Code = quipu.CodeNotInteger
+		return res
+	}
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		// res already holds the result.
@@ -601,9 +605,6 @@ func (sm *machine) newExpiry(x quipu.Expiry, current int64) (expireAt int64, upd
 
 // addWithinBounds returns value plus op's delta, subject to the bounds in o and the range of a counter.
 func addWithinBounds(value quipu.Decimal, op *quipu.Op, o *quipu.Options) (quipu.Decimal, quipu.Code) {
-	if op.IntegerOnly && !value.IsInteger() {
-		return value, quipu.CodeNotInteger
-	}
 	sum, ok := value.Add(op.Decimal())
 	over, under := !ok && op.Value >= 0, !ok && op.Value < 0
 	switch {

@@ -7,11 +7,13 @@ from schemathesis.openapi.checks import RejectedPositiveData
 
 # Rules that OpenAPI cannot express, by the detail of the 400 response.
 INEXPRESSIBLE = [
-    r"lower -?\d+ is above upper",  # compares two fields
+    r"lower -?[\d.]+ is above upper",  # compares two fields
     r"If-None-Match cannot be combined with If-Match",  # relates two headers
     r"consistency is not allowed in a batch that writes or is atomic",  # relates the query to the body
     r"key is missing: set it on all writes in an atomic batch",  # relates the query to the body
     r"(tenant|name|item) has \d+ bytes",  # maxLength counts characters, but the limit is in bytes
+    r"name is not a hidden name of at most",  # the same, for a hidden name
+    r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body or path
     r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
     r"receipt is malformed",  # opaque; only a server can produce a valid one
 ]
@@ -19,7 +21,7 @@ INEXPRESSIBLE = [
 
 @schemathesis.hook
 def map_body(ctx, body):
-    """Writes 5.0 as 5. JSON Schema equates them, but the server rejects floats, which may have been rounded."""
+    """Writes 5.0 as 5. JSON Schema equates them, but integer fields such as ttlMs reject floats."""
     return without_zero_fractions(body)
 
 

@@ -20,17 +20,18 @@ var batchKinds = map[string]quipu.Kind{
 
 // toOp converts and validates one element of a batch request. headerID is the request ID from the
 // Idempotency-Key header. It applies to writes that have no request ID of their own.
-func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
+func (j *opJSON) toOp(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
 		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %.64q", j.Op)
 	}
-	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: string(j.Item)}
+	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: string(j.Item), IntegerOnly: j.IntegerOnly}
+	var options quipu.Options
 	switch {
 	case kind == quipu.KindAdd && j.Delta == nil:
 		op.Value = 1
 	case kind == quipu.KindAdd:
-		op.Value = *j.Delta
+		op.Value, options.Fraction = j.Delta.Whole, j.Delta.Fraction
 	case j.Delta != nil:
 		return op, quipu.Invalid("delta", "is not allowed with %s", j.Op)
 	}
@@ -38,11 +39,10 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	case kind == quipu.KindSet && j.Value == nil:
 		return op, quipu.Invalid("value", "is missing")
 	case kind == quipu.KindSet:
-		op.Value = *j.Value
+		op.Value, options.Fraction = j.Value.Whole, j.Value.Fraction
 	case j.Value != nil:
 		return op, quipu.Invalid("value", "is not allowed with %s", j.Op)
 	}
-	var options quipu.Options
 	if err := j.applyBounds(&options); err != nil {
 		return op, err
 	}
@@ -70,20 +70,27 @@ func (j *opJSON) toOp(headerID quipu.RequestID) (quipu.Op, error) {
 	if !kind.IsRead() && quipu.IsReserved(op.Tenant) {
 		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
-	return op, op.Validate()
+	return op, validateOp(&op, allowHidden)
+}
+
+func validateOp(op *quipu.Op, allowHidden bool) error {
+	if allowHidden {
+		return op.ValidateAllowHidden()
+	}
+	return op.Validate()
 }
 
 // minOpBytes is the size of the shortest operation, {"op":"get","name":"x"}, plus a comma.
 const minOpBytes = 24
 
 // parseBatch decodes and validates the body of a batch request.
-func (s *Server) parseBatch(ctx context.Context, body []byte, headerID quipu.RequestID) ([]quipu.Op, error) {
+func (s *Server) parseBatch(ctx context.Context, body []byte, headerID quipu.RequestID, allowHidden bool) ([]quipu.Op, error) {
 	ticket := s.newDecodeTicket()
 	defer ticket.release()
 	ops := make([]quipu.Op, 0, min(limit.BatchOps, len(body)/minOpBytes))
 	hasOwnKey := make([]bool, 0, cap(ops))
 	err := decodeArray(body, "operations", opJSON{Tenant: quipu.DefaultTenant}, func(i int, elem *opJSON) error {
-		op, err := elem.toOp(headerID)
+		op, err := elem.toOp(headerID, allowHidden)
 		if e := (*quipu.Error)(nil); errors.As(err, &e) {
 			return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%d/%s", i, e.Field), Message: fmt.Sprintf("operation %d: %s", i, e.Error())}
 		}
@@ -155,7 +162,7 @@ func (s *Server) handleBatch(w http.ResponseWriter, r *http.Request) {
 		writeError(w, r, err)
 		return
 	}
-	ops, err := s.parseBatch(r.Context(), body, headerID)
+	ops, err := s.parseBatch(r.Context(), body, headerID, wantsHidden(r))
 	if err != nil {
 		writeError(w, r, err)
 		return

@@ -10,7 +10,7 @@ import (
 )
 
 // appendResults appends the response body of a batch to out. It produces the same bytes as
-// json.Marshal of a []resultJSON, plus a newline. If quoted is true, integers are encoded as strings.
+// json.Marshal of a []resultJSON, plus a newline. If quoted is true, numbers are encoded as strings.
 //
 // The encoder is written by hand because reflection over thousands of results costs as much as the
 // rest of the request. Errors are rare, so they still go through json.Marshal.
@@ -32,12 +32,12 @@ func (s *Server) appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted 
 	resp := newWriteResponse(op, r)
 	out = append(out, `{"outcome":"`...)
 	out = append(out, r.Outcome().String()...)
-	out = appendInt(append(out, `","value":`...), resp.Value, quoted)
-	out = appendInt(append(out, `,"applied":`...), resp.Applied, quoted)
+	out = resp.Value.append(append(out, `","value":`...), quoted)
+	out = resp.Applied.append(append(out, `,"applied":`...), quoted)
 	out = appendUint(append(out, `,"revision":`...), resp.Revision, quoted)
 	out = strconv.AppendBool(append(out, `,"replayed":`...), resp.Replayed)
-	if resp.Old != nil {
-		out = appendInt(append(out, `,"old":`...), *resp.Old, quoted)
+	if resp.Old.present {
+		out = resp.Old.append(append(out, `,"old":`...), quoted)
 	}
 	if resp.Changed != nil {
 		out = strconv.AppendBool(append(out, `,"changed":`...), *resp.Changed)

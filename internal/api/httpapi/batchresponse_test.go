@@ -35,6 +35,7 @@ func TestAppendResults(t *testing.T) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	ints := []int64{0, 1, -1, math.MaxInt64, math.MinInt64, 1 << 53}
 	number := func() int64 { return ints[random.IntN(len(ints))] }
+	fractions := []uint64{0, 0, 1, quipu.FractionScale / 2, quipu.FractionScale - 1}
 	var codes []quipu.Code
 	for c := range 256 {
 		if quipu.Code(c).String() != "invalid-code" {
@@ -52,6 +53,7 @@ func TestAppendResults(t *testing.T) {
 			r := quipu.Result{
 				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(3)),
 				Value: number(), Old: number(), Delta: number(),
+				Fraction: fractions[random.IntN(len(fractions))], OldFraction: fractions[random.IntN(len(fractions))],
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),
 			}
 			if random.IntN(2) == 0 {

@@ -133,13 +133,23 @@ func (r checkedReader) listTenants(ctx context.Context, req store.ListRequest, t
 			page.More = true
 			break
 		}
-		size, err := r.reader.Size(ctx, tenant) // unlike a list of tenants, this needs only the tenant's shard
+		found, err := r.hasNames(ctx, tenant)
 		if err != nil {
 			return store.ListPage{}, err
 		}
-		if size > 0 {
+		if found {
 			page.Entries, page.After = append(page.Entries, store.ListEntry{Name: tenant}), tenant
 		}
 	}
 	return page, nil
+}
+
+// hasNames reports whether a tenant has a name, even a hidden name. Unlike a list of tenants, it needs only the
+// tenant's shard.
+func (r checkedReader) hasNames(ctx context.Context, tenant string) (bool, error) {
+	if size, err := r.reader.Size(ctx, tenant); err != nil || size > 0 {
+		return size > 0, err
+	}
+	page, err := r.reader.List(ctx, store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 1})
+	return len(page.Entries) > 0 || page.More, err
 }

@@ -20,7 +20,7 @@ func newGateServer() *Server {
 }
 
 func parseTestBatch(body []byte) ([]quipu.Op, error) {
-	return newGateServer().parseBatch(context.Background(), body, quipu.RequestID{})
+	return newGateServer().parseBatch(context.Background(), body, quipu.RequestID{}, false)
 }
 
 // jsonArray returns a JSON array with n copies of element.
@@ -60,8 +60,11 @@ func TestDecodeGateAlternatesTenants(t *testing.T) {
 func TestDecodeGateDelaysOnlyLargeRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, ctx := newGateServer(), t.Context()
+		parseBatch := func(ctx context.Context, body []byte, id quipu.RequestID) ([]quipu.Op, error) {
+			return s.parseBatch(ctx, body, id, false)
+		}
 		for element, parse := range map[string]func(context.Context, []byte, quipu.RequestID) ([]quipu.Op, error){
-			`{"op":"add","tenant":"t","name":"c"}`: s.parseBatch,
+			`{"op":"add","tenant":"t","name":"c"}`: parseBatch,
 			`{"id":"i","tenant":"t"}`:              s.parseItems,
 		} {
 			holder := s.newDecodeTicket()

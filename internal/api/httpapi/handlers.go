@@ -61,10 +61,12 @@ func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 }
 
 func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
-	resp := writeResponseJSON{Value: r.Value, Applied: r.Delta, Revision: r.Revision, Replayed: r.Replayed}
+	resp := writeResponseJSON{Value: number(r.Decimal()), Revision: r.Revision, Replayed: r.Replayed}
 	switch op.Kind {
+	case quipu.KindAdd:
+		resp.Applied = number(r.DeltaDecimal())
 	case quipu.KindReset, quipu.KindSet, quipu.KindDelete:
-		resp.Old = &r.Old
+		resp.Old = optionalNumber{number(r.OldDecimal()), true}
 	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindExpire:
 		resp.Changed = &r.Changed
 	}
@@ -109,9 +111,9 @@ func setETag(w http.ResponseWriter, revision uint64) {
 func (s *Server) handleAdd(w http.ResponseWriter, r *http.Request) {
 	var body addJSON
 	s.serveWrite(w, r, quipu.KindAdd, &body, func(op *quipu.Op) (err error) {
-		op.Value = 1
+		op.Value, op.IntegerOnly = 1, body.IntegerOnly
 		if body.Delta != nil {
-			op.Value = *body.Delta
+			op.SetDecimal(quipu.Decimal(*body.Delta))
 		}
 		if err := body.applyBounds(op.Options); err != nil {
 			return err
@@ -127,7 +129,7 @@ func (s *Server) handleSet(w http.ResponseWriter, r *http.Request) {
 		if body.Value == nil {
 			return quipu.Invalid("value", "is missing")
 		}
-		op.Value = *body.Value
+		op.SetDecimal(quipu.Decimal(*body.Value))
 		op.Options.Expiry, err = body.expiry()
 		return err
 	})
@@ -244,7 +246,7 @@ func (s *Server) read(w http.ResponseWriter, r *http.Request, op quipu.Op) (res 
 }
 
 func newCounter(name string, r *quipu.Result) CounterJSON {
-	return CounterJSON{Name: name, Value: r.Value, Revision: r.Revision, TTLMs: ttl(r.ExpireAt, r.Now)}
+	return CounterJSON{Name: name, Value: number(r.Decimal()), Revision: r.Revision, TTLMs: ttl(r.ExpireAt, r.Now)}
 }
 
 // ttl returns the milliseconds left until expireAt (at least 1), or nil if there is no expiry.
@@ -416,7 +418,11 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after)
-	if err := connOf(r).reserve(req.Limit * nameBytes); err != nil {
+	entryBytes := nameBytes
+	if target == store.ListNames && wantsHidden(r) {
+		req.Target, entryBytes = store.ListHiddenNames, hiddenNameBytes
+	}
+	if err := connOf(r).reserve(req.Limit * entryBytes); err != nil {
 		return req, err
 	}
 	if target == store.ListTenants {
@@ -458,7 +464,7 @@ func (s *Server) handleList(target store.ListTarget, kind quipu.NameKind) http.H
 func (s *Server) handleListItems(w http.ResponseWriter, r *http.Request) {
 	op, err := opFromPath(r, quipu.KindCount)
 	if err == nil {
-		err = op.Validate()
+		err = validateOp(&op, wantsHidden(r))
 	}
 	if err != nil {
 		writeError(w, r, err)
@@ -488,7 +494,7 @@ func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.Li
 	default:
 		counters := make([]CounterJSON, 0, len(page.Entries))
 		for _, e := range page.Entries {
-			counters = append(counters, CounterJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
+			counters = append(counters, CounterJSON{e.Name, number(e.Decimal()), e.Revision, ttl(e.ExpireAt, page.Now)})
 		}
 		return countersJSON{counters, cursor, age}
 	}

@@ -92,8 +92,8 @@ func TestRoutes(t *testing.T) {
 		{"POST", c + "/add", `{"delta":5,"upper":10,"overflow":"saturate"}`, nil, 200, `"value":10,"applied":4`},
 		{"POST", c + "/add", `{"delta":9223372036854775807}`, nil, 409, `overflow`},
 		{"POST", c + "/add", `{"delta":9223372036854775808}`, nil, 400, `"field":"delta"`},
-		{"POST", c + "/add", `{"delta":1.5}`, nil, 400,
-			`delta is malformed: expected an integer from -9223372036854775808 to 9223372036854775807","field":"delta"`},
+		{"POST", c + "/add", `{"ttlMs":1.5}`, nil, 400,
+			`ttlMs is malformed: expected an integer from -9223372036854775808 to 9223372036854775807","field":"ttlMs"`},
 		{"POST", c + "/add", `{"dleta":1}`, nil, 400, `dleta is not a known field`},
 		{"POST", c + "/add", `[1]`, nil, 400, `body is malformed: expected an object`},
 		{"POST", "/v1/tenants/t/sets/s/items", `{"items":"a"}`, nil, 400, `items is malformed: expected an array`},
@@ -227,14 +227,15 @@ func TestStatuses(t *testing.T) {
 
 // FuzzBatch checks that parseBatch never panics or returns an invalid operation.
 func FuzzBatch(f *testing.F) {
-	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"key":"k"}]`))
-	f.Fuzz(func(t *testing.T, body []byte) {
-		ops, err := parseTestBatch(body)
+	f.Add([]byte(`[{"op":"add","name":"x","delta":2,"key":"k"}]`), false)
+	f.Add([]byte(`[{"op":"add","name":"\u0001x","delta":-2.5e-1,"lower":-0.5,"upper":1e3,"integerOnly":true,"expireAtMs":1}]`), true)
+	f.Fuzz(func(t *testing.T, body []byte, allowHidden bool) {
+		ops, err := newGateServer().parseBatch(context.Background(), body, quipu.RequestID{}, allowHidden)
 		if err != nil {
 			return
 		}
 		for i := range ops {
-			if err := ops[i].Validate(); err != nil {
+			if err := ops[i].ValidateAllowHidden(); err != nil || quipu.IsHidden(ops[i].Name) && !allowHidden {
 				t.Fatalf("parseBatch accepted invalid operation %d: %v", i, err)
 			}
 		}

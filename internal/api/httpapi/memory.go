@@ -31,7 +31,8 @@ const (
 	// bodyFactor is the memory per byte of a body: the body, the decoded strings and the decoder's buffers.
 	bodyFactor = 4
 	// nameBytes covers an entry of a list: the entry, and its escaped JSON in two buffers.
-	nameBytes = 4 * quipu.MaxNameBytes
+	nameBytes       = 4 * quipu.MaxNameBytes
+	hiddenNameBytes = 4 * quipu.MaxHiddenNameBytes
 )
 
 // decodedBytes estimates the memory that depends on the number of values in a JSON body: the operations,

@@ -29,8 +29,9 @@ func buildOpenAPI(routes []route, needsToken bool) []byte {
 		Info: &huma.Info{
 			Title: "Quipu", Version: "1", License: &huma.License{Name: "Apache-2.0", Identifier: "Apache-2.0"},
 			Description: "Durable counters and sets of distinct items. Every acknowledged increment is counted exactly once. " +
-				"Write integers without a fraction or exponent. " +
-				"Add the query parameter int64=string to a /v1 route to receive integers as strings.",
+				"Counter values are exact decimal numbers, rounded half to even to 18 places. " +
+				"Write other integers without a fraction or exponent. " +
+				"Add the query parameter int64=string to a /v1 route to receive numbers as strings.",
 		},
 		Components: &huma.Components{Schemas: registry, SecuritySchemes: map[string]*huma.SecurityScheme{
 			"bearer": {Type: "http", Scheme: "bearer", Description: "A token from quipu token create."},
@@ -95,6 +96,9 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 	}
 	for _, p := range op.Parameters {
 		constrainParameter(p)
+		if p.Name == "name" && slices.Contains(r.query, hiddenParam) {
+			allowHidden(p.Schema)
+		}
 	}
 	if r.request != nil {
 		op.RequestBody = r.requestBody(registry)

@@ -38,6 +38,7 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeTooLarge:     http.StatusRequestEntityTooLarge,
 	quipu.CodeUnsupported:  http.StatusUnprocessableEntity, // not 501, because a 5xx suggests a server fault
 	quipu.CodeTooManyNames: http.StatusConflict,
+	quipu.CodeNotInteger:   http.StatusConflict,
 	quipu.CodeRateLimited:  http.StatusTooManyRequests,
 	quipu.CodeBusy:         http.StatusTooManyRequests,
 	quipu.CodeNotReady:     http.StatusServiceUnavailable,
@@ -93,9 +94,9 @@ func resultProblem(limits *limit.Tenants, op *quipu.Op, r *quipu.Result) problem
 	switch r.Code {
 	case quipu.CodeTooManyNames:
 		p.Detail = limits.TooManyNames(op.Tenant)
-	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition:
+	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition, quipu.CodeNotInteger:
 		if r.Kind == quipu.KindCounter || !r.Existed {
-			p.Value = &r.Value
+			p.Value = new(number(r.Decimal()))
 		}
 		if r.Existed {
 			p.Revision = &r.Revision

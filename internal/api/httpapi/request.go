@@ -176,6 +176,10 @@ func decodeError(err error) error {
 		if errors.Is(err, errEmptyString) {
 			return quipu.Invalid(field, "must not be empty; omit it or provide a value")
 		}
+		if errors.Is(err, errInvalidNumber) {
+			return quipu.Invalid(field, "is malformed: expected a number of at most 128 characters, "+
+				"from -9223372036854775808 to 9223372036854775807.999999999999999999")
+		}
 		if expected := typeNames[kindOf(se.GoType)]; expected != "" {
 			return quipu.Invalid(field, "is malformed: expected %s", expected)
 		}
@@ -205,15 +209,22 @@ func kindOf(t reflect.Type) reflect.Kind {
 	return t.Kind()
 }
 
-// expiry validates and converts the expiry options. The mode defaults to "set" if ttlMs is present.
+// expiry validates and converts the expiry options. The mode defaults to "set" if ttlMs or expireAtMs is present.
 func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 	var out quipu.Expiry
+	field, ms := "ttlMs", x.TTLMs
+	if x.ExpireAtMs != nil {
+		if ms != nil {
+			return out, quipu.Invalid("expireAtMs", "is not allowed with ttlMs")
+		}
+		field, ms = "expireAtMs", x.ExpireAtMs
+	}
 	mode := x.Expiry
-	if mode == "" && x.TTLMs != nil {
+	if mode == "" && ms != nil {
 		mode = "set"
 	}
-	if x.TTLMs != nil && (mode == "keep" || mode == "remove") {
-		return out, quipu.Invalid("ttlMs", "is not allowed with expiry %q", mode)
+	if ms != nil && (mode == "keep" || mode == "remove") {
+		return out, quipu.Invalid(field, "is not allowed with expiry %q", mode)
 	}
 	switch mode {
 	case "", "keep":
@@ -221,13 +232,13 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 	case "remove":
 		return quipu.Expiry{Mode: quipu.ExpiryRemove}, nil
 	case "set", "ifNone":
-		if x.TTLMs == nil {
-			return out, quipu.Invalid("ttlMs", "is required with expiry %q", mode)
+		if ms == nil {
+			return out, quipu.Invalid("ttlMs", "or expireAtMs is required with expiry %q", mode)
 		}
-		if *x.TTLMs <= 0 {
-			return out, quipu.Invalid("ttlMs", "must be positive, not %d", *x.TTLMs)
+		if *ms <= 0 {
+			return out, quipu.Invalid(field, "must be positive, not %d", *ms)
 		}
-		out = quipu.Expiry{Mode: quipu.ExpirySet, Ms: *x.TTLMs}
+		out = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: x.ExpireAtMs != nil, Ms: *ms}
 		if mode == "ifNone" {
 			out.Cond = quipu.ExpiryIfNone
 		}
@@ -239,10 +250,10 @@ func (x ExpiryJSON) expiry() (quipu.Expiry, error) {
 
 func (b BoundsJSON) applyBounds(o *quipu.Options) error {
 	if b.Lower != nil {
-		o.Lower, o.HasLower = *b.Lower, true
+		o.SetLower(quipu.Decimal(*b.Lower))
 	}
 	if b.Upper != nil {
-		o.Upper, o.HasUpper = *b.Upper, true
+		o.SetUpper(quipu.Decimal(*b.Upper))
 	}
 	switch b.Overflow {
 	case "", "reject":
@@ -369,9 +380,12 @@ func (s *Server) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID
 	w.Header().Set("Idempotency-Expires", start.Add(s.cfg.RequestIDRetention).UTC().Format(time.RFC3339))
 }
 
+// wantsHidden reports whether the request has ?hidden=true. Only routes that list hiddenParam may call it.
+func wantsHidden(r *http.Request) bool { return r.URL.Query().Get(hiddenParam.name) == "true" }
+
 func wantsQuotedInts(r *http.Request) bool { return r.URL.Query().Get("int64") == "string" }
 
-// writeJSON writes v as the response body, with integers as strings if the request has ?int64=string.
+// writeJSON writes v as the response body, with numbers as strings if the request has ?int64=string.
 func writeJSON(w http.ResponseWriter, r *http.Request, status int, v any) {
 	body, err := json.Marshal(v, json.StringifyNumbers(wantsQuotedInts(r)))
 	if err != nil {

@@ -68,6 +68,9 @@ func (s *Server) requestIDRoutes() []route {
 func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
 	// Parse the request like a list of tenants, which also has no tenant in its path.
 	req, err := parseListRequest(r, store.ListTenants, quipu.KindNone)
+	if err == nil {
+		err = connOf(r).reserve(req.Limit * hiddenNameBytes) // each entry has a name in addition to its tenant
+	}
 	if err != nil {
 		writeError(w, r, err)
 		return
@@ -94,7 +97,9 @@ func (s *Server) handleListRequestIDs(w http.ResponseWriter, r *http.Request) {
 // toUsedID validates and converts j.
 func (j *usedIDJSON) toUsedID() (u store.UsedID, err error) {
 	u.Tenant, u.Name = j.Tenant, j.Name
-	if err = quipu.ValidateTenant(u.Tenant); err == nil && u.Name != "" {
+	if err = quipu.ValidateTenant(u.Tenant); err == nil && quipu.IsHidden(u.Name) {
+		err = quipu.ValidateHiddenName(u.Name)
+	} else if err == nil && u.Name != "" {
 		err = quipu.ValidateName(u.Name)
 	}
 	if err == nil && quipu.IsReserved(u.Tenant) {

@@ -42,6 +42,13 @@ var consistencyParam = queryParameter{
 	description: "Set to 'stale' to read this node's local state, even without a quorum. The response reports the age of the data.",
 }
 
+// hiddenParam is the query parameter that gives access to hidden names. See quipu.HiddenPrefix.
+var hiddenParam = queryParameter{
+	name: "hidden", schemaType: "boolean",
+	description: "For Quipu's own tools: accept hidden names, which start with U+0001 and hold usage history, quotas and " +
+		"deduplication records. A list of counters or sets then has only the hidden names.",
+}
+
 // Query parameters of the list routes.
 var (
 	prefixParam = queryParameter{name: "prefix", schemaType: "string", description: "Return only names with this prefix."}
@@ -55,9 +62,10 @@ var (
 	batchQuery = []queryParameter{
 		{name: "atomic", schemaType: "boolean", description: "Apply either all operations or none. " +
 			"With a table store, the batch is limited to one tenant and 512 KiB."},
-		consistencyParam,
+		consistencyParam, hiddenParam,
 	}
-	pageQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
+	pageQuery  = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam}
+	namesQuery = []queryParameter{prefixParam, limitParam, cursorParam, consistencyParam, hiddenParam}
 )
 
 // Error statuses of writes with and without support for preconditions.
@@ -138,7 +146,7 @@ func (s *Server) counterRoutes() []route {
 		{
 			method: "GET", path: counters, id: "listCounters", tag: "counters", rule: auth.TenantRead,
 			summary: "List counters, sorted by name.",
-			handler: s.handleList(store.ListNames, quipu.KindCounter), query: pageQuery, response: countersJSON{},
+			handler: s.handleList(store.ListNames, quipu.KindCounter), query: namesQuery, response: countersJSON{},
 		},
 	}
 }
@@ -152,12 +160,12 @@ func (s *Server) itemSetRoutes() []route {
 		{
 			method: "GET", path: sets, id: "listSets", tag: "sets", rule: auth.TenantRead,
 			summary: "List sets, sorted by name.",
-			handler: s.handleList(store.ListNames, quipu.KindItems), query: pageQuery, response: setsJSON{},
+			handler: s.handleList(store.ListNames, quipu.KindItems), query: namesQuery, response: setsJSON{},
 		},
 		{
 			method: "GET", path: set + "/items", id: "listItems", tag: "sets", rule: auth.TenantRead,
 			summary: "List the items of a set in sorted order.",
-			handler: s.handleListItems, query: pageQuery, response: itemsJSON{},
+			handler: s.handleListItems, query: namesQuery, response: itemsJSON{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{

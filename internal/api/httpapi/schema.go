@@ -24,6 +24,12 @@ func asName(s *huma.Schema) *huma.Schema {
 	return s
 }
 
+// allowHidden extends the constraints of asName to hidden names.
+func allowHidden(s *huma.Schema) *huma.Schema {
+	s.MaxLength, s.Pattern = new(quipu.MaxHiddenNameBytes), `^\x01?[^\x00-\x1f\x7f-\x9f]*$`
+	return s
+}
+
 // asRequestID constrains s to a valid request ID.
 func asRequestID(s *huma.Schema) *huma.Schema {
 	s.MinLength, s.MaxLength, s.Pattern = new(1), new(quipu.MaxKeyBytes), `^[!-~]*$`
@@ -64,6 +70,14 @@ func when(field string, values []string, then object) object {
 
 func requires(field string) object { return object{"required": []string{field}} }
 
+func requiresAny(fields ...string) object {
+	var alternatives []object
+	for _, field := range fields {
+		alternatives = append(alternatives, requires(field))
+	}
+	return object{"anyOf": alternatives}
+}
+
 func forbids(fields ...string) object {
 	properties := make(object)
 	for _, field := range fields {
@@ -72,15 +86,16 @@ func forbids(fields ...string) object {
 	return object{"properties": properties}
 }
 
-func allowsOnly(field, value string) object {
+func allowsOnly(field string, value any) object {
 	return object{"properties": object{field: object{"const": value}}}
 }
 
 // expiryRules describes ExpiryJSON.expiry.
 func expiryRules() []object {
 	return []object{
-		when("expiry", []string{"set", "ifNone"}, requires("ttlMs")),
-		when("expiry", []string{"keep", "remove"}, forbids("ttlMs")),
+		when("expiry", []string{"set", "ifNone"}, requiresAny("ttlMs", "expireAtMs")),
+		when("expiry", []string{"keep", "remove"}, forbids("ttlMs", "expireAtMs")),
+		{"if": requires("ttlMs"), "then": forbids("expireAtMs")},
 	}
 }
 
@@ -98,14 +113,15 @@ func opRules() []object {
 	return append(expiryRules(),
 		when("op", except("add"), forbids("delta", "lower", "upper")),
 		when("op", except("add"), allowsOnly("overflow", "reject")),
+		when("op", except("add", "reset", "delete"), allowsOnly("integerOnly", false)),
 		when("op", []string{"set"}, requires("value")),
 		when("op", except("set"), forbids("value")),
 		when("op", []string{"addItem", "removeItem"}, requires("item")),
 		when("op", except("addItem", "removeItem"), forbids("item")),
 		when("op", []string{"get"}, forbids("key")),
-		when("op", []string{"expire"}, object{"anyOf": []object{requires("ttlMs"), requires("expiry")}}),
+		when("op", []string{"expire"}, requiresAny("ttlMs", "expireAtMs", "expiry")),
 		when("op", []string{"expire"}, object{"properties": object{"expiry": object{"not": object{"const": "keep"}}}}),
-		when("op", except("add", "set", "reset", "expire"), forbids("ttlMs")),
+		when("op", except("add", "set", "reset", "expire"), forbids("ttlMs", "expireAtMs")),
 		when("op", except("add", "set", "reset", "expire"), allowsOnly("expiry", "keep")),
 	)
 }
@@ -120,6 +136,7 @@ func (opJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
 	for _, field := range []string{"tenant", "name", "item"} {
 		asName(s.Properties[field])
 	}
+	allowHidden(s.Properties["name"])
 	asRequestID(s.Properties["key"])
 	s.Properties["ifRevision"].Extensions = object{"maximum": uint64(math.MaxUint64)} // Schema.Maximum would round it
 	s.Extensions = object{"allOf": opRules()}
@@ -139,7 +156,7 @@ func (itemJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
 
 func (usedIDJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
 	asName(s.Properties["tenant"])
-	asName(s.Properties["name"]).MinLength = nil
+	allowHidden(asName(s.Properties["name"])).MinLength = nil
 	asRequestID(s.Properties["key"])
 	s.Properties["ordinal"].Format, s.Properties["ordinal"].Maximum = "int64", new(float64(math.MaxUint32))
 	s.Properties["receipt"].Pattern = base64Pattern

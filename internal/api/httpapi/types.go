@@ -31,25 +31,27 @@ var errEmptyString = errors.New("empty string")
 
 // ExpiryJSON holds the expiry options of a write.
 type ExpiryJSON struct {
-	TTLMs  *int64   `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
-	Expiry nonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"TTL update. Default: 'set' with ttlMs, else 'keep'."`
+	TTLMs      *int64   `json:"ttlMs,omitempty" minimum:"1" doc:"Time to live in milliseconds."`
+	ExpireAtMs *int64   `json:"expireAtMs,omitempty" minimum:"1" doc:"Instead of ttlMs: the expiry in milliseconds since the Unix epoch."`
+	Expiry     nonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"TTL update. Default: 'set' with a time, else 'keep'."`
 }
 
 // BoundsJSON holds the bounds of an add.
 type BoundsJSON struct {
-	Lower    *int64   `json:"lower,omitempty" doc:"Inclusive lower bound on the new value. Must not exceed upper."`
-	Upper    *int64   `json:"upper,omitempty" doc:"Inclusive upper bound on the new value."`
+	Lower    *number  `json:"lower,omitempty" doc:"Inclusive lower bound on the new value. Must not exceed upper."`
+	Upper    *number  `json:"upper,omitempty" doc:"Inclusive upper bound on the new value."`
 	Overflow nonEmpty `json:"overflow,omitempty" enum:"reject,saturate" doc:"Reject an out-of-bounds add (default), or stop at the bound."`
 }
 
 type addJSON struct {
-	Delta *int64 `json:"delta,omitempty" doc:"Amount to add (default 1)."`
+	Delta       *number `json:"delta,omitempty" doc:"Amount to add (default 1)."`
+	IntegerOnly bool    `json:"integerOnly,omitempty" doc:"Reject the add if the counter has a fraction."`
 	BoundsJSON
 	ExpiryJSON
 }
 
 type putJSON struct {
-	Value *int64 `json:"value" nullable:"false" doc:"The new value."`
+	Value *number `json:"value" nullable:"false" doc:"The new value."`
 	ExpiryJSON
 }
 
@@ -89,41 +91,42 @@ func decodeList[T any](d *jsontext.Decoder, list *[]T, field string, maxLen int)
 
 // opJSON is one operation of a batch.
 type opJSON struct {
-	Op         string   `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
-	Tenant     string   `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
-	Name       string   `json:"name" minLength:"1" doc:"Name of the counter or set, 1 to 512 bytes."`
-	Delta      *int64   `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
-	Value      *int64   `json:"value,omitempty" doc:"For set: the new value."`
-	Item       nonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
-	Key        *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
-	IfRevision *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
+	Op          string   `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
+	Tenant      string   `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
+	Name        string   `json:"name" minLength:"1" doc:"Name of the counter or set: 1 to 512 bytes, or a hidden name."`
+	Delta       *number  `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
+	Value       *number  `json:"value,omitempty" doc:"For set: the new value."`
+	IntegerOnly bool     `json:"integerOnly,omitempty" doc:"For add, reset and delete: fail if the counter has a fraction."`
+	Item        nonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
+	Key         *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
+	IfRevision  *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
 	BoundsJSON
 	ExpiryJSON
 }
 
 // resultJSON is the result of one operation in a batch.
 type resultJSON struct {
-	Outcome  string   `json:"outcome" enum:"applied,not_applied,unknown"`
-	Value    int64    `json:"value" doc:"The value, or the number of items, after the operation."`
-	Applied  int64    `json:"applied" doc:"For add: the amount actually added."`
-	Revision uint64   `json:"revision"`
-	Replayed bool     `json:"replayed"`
-	Old      *int64   `json:"old,omitempty" doc:"The previous value."`
-	Changed  *bool    `json:"changed,omitempty"`
-	Exists   *bool    `json:"exists,omitempty" doc:"For get: whether the counter exists."`
-	TTLMs    *int64   `json:"ttlMs,omitempty"`
-	Error    *problem `json:"error,omitempty"`
+	Outcome  string         `json:"outcome" enum:"applied,not_applied,unknown"`
+	Value    number         `json:"value" doc:"The value, or the number of items, after the operation."`
+	Applied  number         `json:"applied" doc:"For add: the amount actually added."`
+	Revision uint64         `json:"revision"`
+	Replayed bool           `json:"replayed"`
+	Old      optionalNumber `json:"old,omitzero" doc:"The previous value."`
+	Changed  *bool          `json:"changed,omitempty"`
+	Exists   *bool          `json:"exists,omitempty" doc:"For get: whether the counter exists."`
+	TTLMs    *int64         `json:"ttlMs,omitempty"`
+	Error    *problem       `json:"error,omitempty"`
 }
 
 // writeResponseJSON is the response to a single write.
 type writeResponseJSON struct {
-	Value    int64  `json:"value" doc:"The value, or the number of items, after the operation."`
-	Old      *int64 `json:"old,omitempty" doc:"The previous value."`
-	Applied  int64  `json:"applied" doc:"For add: the amount actually added."`
-	Revision uint64 `json:"revision" doc:"Number of the last operation that changed the counter or set."`
-	Replayed bool   `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
-	Changed  *bool  `json:"changed,omitempty" doc:"Whether the item was added or removed."`
-	TTLMs    *int64 `json:"ttlMs,omitempty" doc:"Remaining time to live in milliseconds."`
+	Value    number         `json:"value" doc:"The value, or the number of items, after the operation."`
+	Old      optionalNumber `json:"old,omitzero" doc:"The previous value."`
+	Applied  number         `json:"applied" doc:"For add: the amount actually added."`
+	Revision uint64         `json:"revision" doc:"Number of the last operation that changed the counter or set."`
+	Replayed bool           `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
+	Changed  *bool          `json:"changed,omitempty" doc:"Whether the item was added or removed."`
+	TTLMs    *int64         `json:"ttlMs,omitempty" doc:"Remaining time to live in milliseconds."`
 }
 
 // StaleJSON is embedded in the responses of routes that support stale reads.
@@ -134,7 +137,7 @@ type StaleJSON struct {
 // CounterJSON describes one counter.
 type CounterJSON struct {
 	Name     string `json:"name"`
-	Value    int64  `json:"value"`
+	Value    number `json:"value"`
 	Revision uint64 `json:"revision"`
 	TTLMs    *int64 `json:"ttlMs,omitempty"`
 }
@@ -252,7 +255,7 @@ type problem struct {
 	Outcome   string     `json:"outcome" enum:"not_applied,unknown" doc:"'unknown' means that the request may have been applied."`
 	Retryable bool       `json:"retryable" doc:"Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID."`
 	// Value and Revision describe the name if its state caused the error. An item set has no Value.
-	Value    *int64  `json:"value,omitempty"`
+	Value    *number `json:"value,omitempty"`
 	Revision *uint64 `json:"revision,omitempty"`
 	StaleJSON
 }

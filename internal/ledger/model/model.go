@@ -564,6 +564,9 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	if m.exceedsMaxNames(op) {
 		return m.reject(op, quipu.CodeTooManyNames)
 	}
+	if op.IntegerOnly && res.Fraction != 0 && !op.Kind.IsRead() {
+		return m.reject(op, quipu.CodeNotInteger)
+	}
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		return res
@@ -571,9 +574,6 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		res.Changed = e != nil && e.items[op.Item]
 		return res
 	case quipu.KindAdd:
-		if op.IntegerOnly && res.Fraction != 0 {
-			return m.reject(op, quipu.CodeNotInteger)
-		}
 		value, code := addWithinBounds(res.Decimal(), op.Decimal(), o)
 		if code != quipu.CodeOK {
 			return m.reject(op, code)

@@ -111,7 +111,7 @@ func checkCounters(t *testing.T, cfg Config, want map[string]int64, clients int6
 		if err != nil {
 			t.Fatal(err)
 		}
-		paths += c.Value
+		paths += c.Value.Whole
 	}
 	if paths != want["requests"] {
 		t.Errorf("path counters sum to %d, want %d", paths, want["requests"])

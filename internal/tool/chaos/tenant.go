@@ -84,7 +84,11 @@ func (t *tenant) readTotals(ctx context.Context) (tenantTotals, error) {
 		if err != nil {
 			return totals, err
 		}
-		totals.Counters += c.Value
+		value, err := c.Value.Int64()
+		if err != nil {
+			return totals, err
+		}
+		totals.Counters += value
 	}
 	var err error
 	totals.Items, err = t.reader.Count(ctx, setName)
@@ -105,8 +109,10 @@ func (t *tenant) check(ctx context.Context, node *client.Client) (totals tenantT
 		if err != nil {
 			return totals, nil, err
 		}
-		values[counter.Name] = counter.Value
-		totals.Counters += counter.Value
+		if values[counter.Name], err = counter.Value.Int64(); err != nil {
+			return totals, nil, fmt.Errorf("%s of %s: %w", counter.Name, t.name, err)
+		}
+		totals.Counters += values[counter.Name]
 	}
 	for i, writes := range t.adds {
 		name := counterName(i)

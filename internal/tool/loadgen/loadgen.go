@@ -130,7 +130,11 @@ func (g *generator) sumCounters(ctx context.Context) (int64, error) {
 		if err != nil {
 			return 0, fmt.Errorf("read counters: %w", err)
 		}
-		sum += counter.Value
+		value, err := counter.Value.Int64()
+		if err != nil {
+			return 0, fmt.Errorf("read counter %s: %w", counter.Name, err)
+		}
+		sum += value
 	}
 	return sum, nil
 }

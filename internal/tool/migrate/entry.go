@@ -15,9 +15,9 @@ import (
 // cluster does not have the name.
 type entry struct {
 	name     string
-	value    int64  // a counter's value, or a set's size
-	ttlMs    int64  // remaining time to live, or 0 for none
-	revision uint64 // counters only
+	value    quipu.Decimal // a counter's value, or a set's size
+	ttlMs    int64         // remaining time to live, or 0 for none
+	revision uint64        // counters only
 }
 
 // ttlToleranceMs is how much two TTLs may differ and still count as equal. TTLs are relative, so they
@@ -29,7 +29,7 @@ func (e *entry) String() string {
 	case e == nil:
 		return "absent"
 	case e.ttlMs != 0:
-		return fmt.Sprintf("%d that %s", e.value, e.describeTTL())
+		return fmt.Sprintf("%v that %s", e.value, e.describeTTL())
 	}
 	return fmt.Sprint(e.value)
 }
@@ -104,7 +104,9 @@ func listCounters(ctx context.Context, c *client.Client) listing {
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return toListing(c.Sets(ctx), func(e client.ItemSet) entry { return entry{name: e.Name, value: e.Count, ttlMs: e.TTLMs} })
+	return toListing(c.Sets(ctx), func(e client.ItemSet) entry {
+		return entry{name: e.Name, value: quipu.Decimal{Whole: e.Count}, ttlMs: e.TTLMs}
+	})
 }
 
 func listItems(ctx context.Context, c *client.Client, set string) listing {

@@ -306,8 +306,9 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 		opts := ifUnchanged(target, nil)
 		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name, Options: opts})
 	case m.phase == Copying:
-		opts := ifUnchanged(target, expiryOptions(source, target))
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Value: source.value, Options: opts})
+		op := quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Options: ifUnchanged(target, expiryOptions(source, target))}
+		op.SetDecimal(source.value)
+		return m.writer.put(ctx, op)
 	case m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 		return nil // the difference will be overwritten, or will expire
 	}
@@ -342,14 +343,14 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 		case m.phase == Copying, m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
 			return nil
 		}
-		m.reportEntry(name, "a set of %d items only in the target", target.value)
+		m.reportEntry(name, "a set of %v items only in the target", target.value)
 		return nil
 	}
 
 	m.totals.Sets++
 	m.reportProgress()
 	if m.phase == Checking && target == nil {
-		m.totals.Items += source.value
+		m.totals.Items += source.value.Whole
 		return m.queueKindCheck(ctx, name, quipu.KindItems)
 	}
 

@@ -133,9 +133,9 @@ func withTTL(op quipu.Op, ttl time.Duration) quipu.Op {
 }
 
 // content returns all counters, sets and items outside the reserved tenants.
-func (c *cluster) content() map[string]int64 {
+func (c *cluster) content() map[string]string {
 	c.t.Helper()
-	ctx, data := c.t.Context(), make(map[string]int64)
+	ctx, data := c.t.Context(), make(map[string]string)
 	check := func(err error) {
 		if err != nil {
 			c.t.Fatal(err)
@@ -150,14 +150,14 @@ func (c *cluster) content() map[string]int64 {
 		}
 		for e, err := range listCounters(ctx, tenantClient) {
 			check(err)
-			data[tenant+" counter "+e.name] = e.value
+			data[tenant+" counter "+e.name] = e.value.String()
 		}
 		for e, err := range listSets(ctx, tenantClient) {
 			check(err)
-			data[tenant+" set "+e.name] = e.value
+			data[tenant+" set "+e.name] = e.value.String()
 			for i, err := range listItems(ctx, tenantClient, e.name) {
 				check(err)
-				data[tenant+" item "+e.name+" "+i.name] = 1
+				data[tenant+" item "+e.name+" "+i.name] = ""
 			}
 		}
 	}
@@ -519,7 +519,7 @@ func TestSelectedTenants(t *testing.T) {
 	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Tenants: []string{"a", "b"}}); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := to.content(), map[string]int64{"a counter c": 1, "b counter c": 2}; !maps.Equal(got, want) {
+	if got, want := to.content(), map[string]string{"a counter c": "1", "b counter c": "2"}; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -1,0 +1,111 @@
+package client_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+)
+
+func decimal(t *testing.T, text string) quipu.Decimal {
+	t.Helper()
+	d, err := quipu.ParseDecimal(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+// TestDecimals checks that the decimal methods are exact, and that the integer methods neither truncate nor change
+// a counter that has a fraction.
+func TestDecimals(t *testing.T) {
+	ctx, c := t.Context(), newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	expect := func(want string) func(quipu.Decimal, error) {
+		return func(got quipu.Decimal, err error) {
+			t.Helper()
+			if got.String() != want || err != nil {
+				t.Errorf("got %v, %v; want %s", got, err, want)
+			}
+		}
+	}
+	expectNotInteger := func(got int64, err error) {
+		t.Helper()
+		if got != 0 || !errors.Is(err, quipu.ErrNotInteger) {
+			t.Errorf("got %d, %v; want 0 and ErrNotInteger", got, err)
+		}
+	}
+	const large = "9007199254740993.000000000000000001"
+	expect(large)(c.AddDecimal(ctx, "n", decimal(t, large)))
+	expectNotInteger(c.Get(ctx, "n"))
+	expectNotInteger(c.Add(ctx, "n", 1))
+	expectNotInteger(c.Reset(ctx, "n"))
+	expectNotInteger(c.Delete(ctx, "n"))
+	expect(large)(c.GetDecimal(ctx, "n"))
+	page, err := c.List(ctx, client.ListOptions{})
+	expect(large)(page.Counters[0].Value, err)
+	expect(large)(c.ResetDecimal(ctx, "n"))
+
+	if err := c.SetDecimal(ctx, "n", decimal(t, "-0.25")); err != nil {
+		t.Fatal(err)
+	}
+	op := quipu.Op{Kind: quipu.KindAdd, Name: "n", Value: 5, Options: &quipu.Options{Saturate: true}}
+	op.Options.SetLower(decimal(t, "1.25"))
+	op.Options.SetUpper(decimal(t, "1.5"))
+	r, err := c.Do(ctx, op)
+	expect("1.5")(r.Decimal(), err)
+	expect("-0.25")(r.OldDecimal(), err)
+	expect("1.75")(r.DeltaDecimal(), err)
+	op.Value = -5
+	r, err = c.Do(ctx, op)
+	expect("-0.25")(r.DeltaDecimal(), err)
+	expect("1.25")(c.DeleteDecimal(ctx, "n"))
+}
+
+// TestWithHidden checks that one atomic batch can write visible and hidden names, and only through WithHidden.
+func TestWithHidden(t *testing.T) {
+	ctx, c := t.Context(), newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	const counter, set = quipu.HiddenPrefix + "c", quipu.HiddenPrefix + `s/{a="%"}`
+	inOneHour := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: time.Now().Add(time.Hour).UnixMilli()}}
+	ops := []quipu.Op{
+		{Kind: quipu.KindAdd, Name: "visible", Value: 1},
+		{Kind: quipu.KindAdd, Name: counter, Value: 2, Options: inOneHour},
+		{Kind: quipu.KindAddItem, Name: set, Item: "i"},
+		{Kind: quipu.KindExpire, Name: set, Options: inOneHour},
+	}
+	if _, err := c.Atomic(ctx, ops); !errors.Is(err, quipu.ErrInvalid) {
+		t.Fatalf("without WithHidden: got %v, want ErrInvalid", err)
+	}
+	hidden := c.WithHidden()
+	if _, err := hidden.Atomic(ctx, ops); err != nil {
+		t.Fatal(err)
+	}
+
+	var listed []string
+	record := func(name string, ttlMs int64, err error) {
+		t.Helper()
+		if err != nil || quipu.IsHidden(name) != (ttlMs > 0) || ttlMs > (2*time.Hour).Milliseconds() {
+			t.Errorf("%q: got TTL %d ms, %v", name, ttlMs, err)
+		}
+		listed = append(listed, name)
+	}
+	for _, c := range []*client.Client{c, hidden} {
+		for e, err := range c.Counters(ctx, "") {
+			record(e.Name, e.TTLMs, err)
+		}
+		for e, err := range c.Sets(ctx) {
+			record(e.Name, e.TTLMs, err)
+		}
+	}
+	for item, err := range hidden.Items(ctx, set) {
+		record(item, 0, err)
+	}
+	for tenant, err := range hidden.Tenants(ctx) {
+		record(tenant, 0, err)
+	}
+	if want := []string{"visible", counter, set, "i", quipu.DefaultTenant}; !slices.Equal(listed, want) {
+		t.Errorf("listed %q, want %q", listed, want)
+	}
+}
