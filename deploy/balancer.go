@@ -140,6 +140,12 @@ func (b Balancer) ReadTimeout() time.Duration { return b.Deadline + time.Second 
 // first, and Deadline does not apply to that.
 func (b Balancer) BackupTimeout() time.Duration { return max(b.ReadTimeout(), 10*time.Minute) }
 
+// MetricsTimeout returns how long to wait for the response to a Prometheus scrape of a tenant, or to a large
+// OTLP export. Both take many steps, and Deadline applies to each step.
+func (b Balancer) MetricsTimeout() time.Duration {
+	return b.ReadTimeout() + max(limit.ScrapeDeadline, b.Deadline)
+}
+
 // AttemptTimeout returns how long a small retryable request waits for one node before it is sent to
 // another. It is longer than a leader election.
 func (b Balancer) AttemptTimeout() time.Duration { return 1200 * time.Millisecond }

@@ -23,22 +23,27 @@ import (
 // counterPath is a route whose retryable requests have a short timeout for each attempt.
 const counterPath = "/v1/tenants/t/counters/a%2Fb"
 
+const scrapePath = "/v1/tenants/a%2Fb/metrics?max_idle=1h"
+
 // isLostResponse reports whether status means that the node's response was lost. On a reused client
 // connection, HAProxy closes the connection instead of responding 502.
 // The status is then 0.
 func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
 // TestLostResponse checks what happens when a node reads a request and closes the connection. The load
-// balancer must retry all reads, and writes that have an Idempotency-Key. Other writes must be
-// delivered only once.
+// balancer must retry all reads, OTLP exports, events, and writes that have an Idempotency-Key. Other
+// writes must be delivered only once.
 func TestLostResponse(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
+		const path = "/v1/a%2Fb"
 		for _, c := range []struct {
-			method, key string
-			wantRetry   bool
+			method, path, key string
+			wantRetry         bool
 		}{
-			{"GET", "", true}, {"POST", "k", true}, {"PUT", "k", true}, {"DELETE", "k", true},
-			{"POST", "", false}, {"PUT", "", false}, {"DELETE", "", false}, {"PATCH", "", false},
+			{"GET", path, "", true}, {"POST", path, "k", true}, {"PUT", path, "k", true}, {"DELETE", path, "k", true},
+			{"POST", path, "", false}, {"PUT", path, "", false}, {"DELETE", path, "", false}, {"PATCH", path, "", false},
+			{"POST", "/v1/metrics", "", true}, {"POST", "/v1/tenants/a%2Fb/events", "", true}, {"GET", scrapePath, "", true},
+			{"PUT", "/v1/tenants/t/counters/events", "", false}, {"PUT", "/v1/tenants/t/counters/..%2Fevents", "", false},
 		} {
 			var attempts atomic.Int64
 			for _, n := range f.nodes {
@@ -48,19 +53,68 @@ func TestLostResponse(t *testing.T) {
 					}
 				})
 			}
-			status, name := f.sendTracked(c.method, "/v1/a%2Fb", c.key)
+			status, name := f.sendTracked(c.method, c.path, c.key)
 			wantDeliveries, statusOK := int64(1), isLostResponse(status)
 			if c.wantRetry {
 				wantDeliveries, statusOK = 2, status == http.StatusOK
 			}
 			if !statusOK {
-				t.Errorf("%s with key %q: got status %d, want success: %v", c.method, c.key, status, c.wantRetry)
+				t.Errorf("%s %s with key %q: got status %d, want success: %v", c.method, c.path, c.key, status, c.wantRetry)
 			}
 			if attempts.Load() != wantDeliveries || c.method != "GET" && f.deliveries(name) != wantDeliveries {
-				t.Errorf("%s with key %q: got %d deliveries, want %d", c.method, c.key, attempts.Load(), wantDeliveries)
+				t.Errorf("%s %s with key %q: got %d deliveries, want %d", c.method, c.path, c.key, attempts.Load(), wantDeliveries)
 			}
 		}
 	})
+}
+
+// TestTruncatedScrape checks that the client gets an error if a node fails in the middle of a response.
+// Prometheus would otherwise take a part of a number for a lower value.
+func TestTruncatedScrape(t *testing.T) {
+	forEachBalancer(t, func(t *testing.T, f *fixture) {
+		for _, n := range f.nodes {
+			n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
+				io.WriteString(w, strings.Repeat("a 10\n", 100_000)+"b 1")
+				w.(http.Flusher).Flush()
+				panic(http.ErrAbortHandler)
+			})
+		}
+		resp, err := f.client.Get("http://" + f.httpAddr + scrapePath)
+		if err != nil {
+			return
+		}
+		defer resp.Body.Close()
+		if n, err := io.Copy(io.Discard, resp.Body); err == nil && resp.StatusCode == http.StatusOK {
+			t.Errorf("got a complete response of %d bytes", n)
+		}
+	})
+}
+
+// TestSlowMetrics checks that a scrape and a large OTLP export may take longer than the nodes' deadline.
+func TestSlowMetrics(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"haproxy", "nginx"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			b := Balancer{Deadline: time.Second}
+			f := newFixtureWithDeadline(t, kind, b.Deadline)
+			for _, n := range f.nodes {
+				n.setHandler(func(http.ResponseWriter, *http.Request) { time.Sleep(b.ReadTimeout() + time.Second) })
+			}
+			// On a busy machine, all nodes can fail their health checks, which selects the shorter timeout.
+			poll.Until(t, "a successful scrape", func() bool { return f.send("GET", scrapePath, "") == http.StatusOK })
+			poll.UntilNoError(t, "a successful export", func() error {
+				resp, err := f.client.Post(f.url+"/v1/metrics", "", strings.NewReader(strings.Repeat("x", 1<<20)))
+				if err != nil {
+					return err
+				}
+				if resp.Body.Close(); resp.StatusCode != http.StatusOK {
+					return errors.New(resp.Status)
+				}
+				return nil
+			})
+		})
+	}
 }
 
 // TestNodeCrash checks that a crash under load fails only the plain writes (those without an
@@ -337,6 +391,9 @@ func TestSlowRequests(t *testing.T) {
 			requests := []request{
 				{"POST", counterPath, "", nil},
 				{"GET", "/v1/backup", "", nil},
+				{"GET", scrapePath, "", nil},
+				{"POST", "/v1/metrics", "", strings.NewReader("small")},
+				{"POST", "/v1/tenants/t/events", "", strings.NewReader(large)},
 				{"POST", "/v1/batch", "k", strings.NewReader(large)},
 				{"POST", "/v1/batch", "k", io.MultiReader(strings.NewReader(large))}, // chunked
 			}
