@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -20,7 +21,7 @@ func TestRollingUpgrade(t *testing.T) {
 	if err := buildBinary(previous, "testhooks,previous"); err != nil {
 		t.Fatal(err)
 	}
-	c := newIsolatedCluster(t, "--tenant-max-names", "limited=1")
+	c := newIsolatedCluster(t)
 	for range 3 {
 		c.addHost().binary = previous
 	}
@@ -35,23 +36,24 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return false
 	}
-	// Name limits require the new ledger version. An old member could not decode a batch that has them.
-	names := 0
-	isLimited := func() bool {
-		names++
-		url := fmt.Sprintf("http://%s/v1/tenants/limited/counters/c%d/add", c.nodes[0].httpAddr, names)
-		resp, err := c.nodes[0].client.Post(url, "application/json", nil)
+	// Fractions require the new ledger version. An old member could not decode a batch that has them.
+	addHalf := func() (status int, body string) {
+		url := fmt.Sprintf("http://%s/v1/tenants/decimal/counters/seconds/add", c.nodes[0].httpAddr)
+		resp, err := c.nodes[0].client.Post(url, "application/json", strings.NewReader(`{"delta":0.5}`))
 		if err != nil {
-			return false
+			t.Fatal(err)
 		}
 		defer resp.Body.Close()
-		return resp.StatusCode == http.StatusConflict
+		data, err := io.ReadAll(resp.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resp.StatusCode, string(data)
 	}
-	isLimited() // creates the only name that the limit allows
 
 	for i, n := range c.nodes {
-		if isLimited() {
-			t.Errorf("the name limit took effect with %d of %d nodes upgraded", i, len(c.nodes))
+		if status, body := addHalf(); status != http.StatusServiceUnavailable {
+			t.Errorf("add of a fraction with %d of %d nodes upgraded: got %d %s, want 503", i, len(c.nodes), status, body)
 		}
 		load.waitForAcks(100)
 		if versionRaised() {
@@ -64,7 +66,13 @@ func TestRollingUpgrade(t *testing.T) {
 		c.waitForVoters(3)
 	}
 	poll.Until(t, "the ledger version to be raised", versionRaised)
-	poll.Until(t, "the name limit to take effect", isLimited)
+	poll.Until(t, "a fraction to be accepted", func() bool {
+		status, body := addHalf()
+		if status == http.StatusOK && !strings.Contains(body, `"value":0.5`) {
+			t.Errorf("got %s, want the value 0.5, because the rejected adds must have no effect", body)
+		}
+		return status == http.StatusOK || status == http.StatusGatewayTimeout // a retry could count twice
+	})
 	load.waitForAcks(100)
 
 	downgraded := c.nodes[0]

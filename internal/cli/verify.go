@@ -77,9 +77,10 @@ func (c *verifyCmd) report(full any, summary string, state ledger.Report, corrup
 		}
 	} else if corruption == nil {
 		fmt.Println(summary)
-		fmt.Printf("state: entry %d, %d names, %d items, %d request IDs\n", state.Index, state.Names, state.Items, state.RequestIDs)
+		fmt.Printf("state: entry %d, %d names, %d items, %d hidden names, %d request IDs\n",
+			state.Index, state.Names, state.Items, state.HiddenNames, state.RequestIDs)
 		for _, t := range state.Tenants {
-			fmt.Printf("  %s: %d counters (sum %d), %d sets (%d items)\n", t.Name, t.Counters, t.Sum, t.Sets, t.Items)
+			fmt.Printf("  %s: %d counters (sum %v), %d sets (%d items)\n", t.Name, t.Counters, t.Sum, t.Sets, t.Items)
 		}
 		fmt.Println("no corruption found")
 	}

@@ -237,7 +237,8 @@ func (sm *machine) prefetch(records []store.Record) {
 }
 
 // updateChecksum mixes a record's operation number, name, result code and value into the running
-// checksum. From version 2 on, it also covers the tenant name, revision and expiry.
+// checksum. From version 2 on, it also covers the tenant name, revision and expiry. A fraction of 0 adds nothing,
+// so members that lack fractions compute the same checksum.
 func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
 	const multiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 	h := xxhash.Sum64String(r.Op.Name)
@@ -248,7 +249,7 @@ func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
 		h += res.Revision*multiplier + uint64(res.ExpireAt)
 	}
 	h ^= uint64(len(r.Op.Tenant)) + uint64(res.Code)<<32 + uint64(res.Overflows.Count())<<40
-	h = bits.RotateLeft64(h*multiplier, 31) ^ uint64(res.Value)
+	h = bits.RotateLeft64(h*multiplier, 31) ^ (uint64(res.Value) + res.Fraction*multiplier)
 	sm.meta.checksum = bits.RotateLeft64((sm.meta.checksum^h)*multiplier, 29) + sm.meta.opNumber
 }
 
@@ -338,19 +339,12 @@ func (sm *machine) removeName(t *tenant, index uint32) {
 		sm.cache.current.removals += e.value
 	}
 	sm.cache.current.removals++
-	sm.cache.setExpiry(index, 0)
+	sm.cache.setExpiry(e, 0)
 	sm.cache.names.setState(e, nameState{})
-	sm.cache.markTenantDirty(t)
-	t.nameCount--
-	if quipu.IsHidden(sm.cache.names.name(e)) {
-		t.hiddenCount--
-	} else {
+	sm.countName(t, e, -1)
+	if !quipu.IsHidden(sm.cache.names.name(e)) { // hidden names expire all the time, and would fail every IfAbsent
 		t.lastRemoval = sm.meta.opNumber
 	}
-	if !t.reserved {
-		sm.addUserNames(-1)
-	}
-	sm.cache.trackNameChange(e)
 }
 
 // createName turns the cache entry of an absent name into an empty counter or item set.
@@ -362,23 +356,19 @@ func (sm *machine) createName(t *tenant, index uint32, kind quipu.NameKind) *cac
 		s.set = sm.meta.lastSetID
 	}
 	sm.cache.names.setState(e, s)
-	sm.cache.markTenantDirty(t)
-	t.nameCount++
-	if quipu.IsHidden(sm.cache.names.name(e)) {
-		t.hiddenCount++
-	}
-	if !t.reserved {
-		sm.addUserNames(1)
-	}
-	sm.cache.trackNameChange(e)
+	sm.countName(t, e, 1)
 	return e
 }
 
-func (sm *machine) addUserNames(n int64) {
-	sm.meta.userNames += n
-	if sm.cache.undoEnabled {
-		sm.cache.undoLog = append(sm.cache.undoLog, func() { sm.meta.userNames -= n })
+// countName records that a name was created (n is 1) or removed (n is -1).
+func (sm *machine) countName(t *tenant, e *cacheEntry, n int64) {
+	name := sm.cache.names.name(e)
+	sm.cache.markTenantDirty(t)
+	t.names.count(name, n)
+	if !t.reserved {
+		sm.meta.userNames.count(name, n)
 	}
+	sm.cache.trackNameChange(e)
 }
 
 // currentResult returns a result that describes the name's current state.
@@ -541,7 +531,7 @@ func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.
 	e.revision = sm.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
 		if expireAt, update := sm.newExpiry(o.Expiry, sm.cache.names.expireAt(e)); update {
-			sm.cache.setExpiry(v.index, expireAt)
+			sm.cache.setExpiry(e, expireAt)
 		}
 	}
 	res.Kind = quipu.KindCounter
@@ -560,7 +550,7 @@ func (sm *machine) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) 
 		return
 	}
 	e := sm.cache.markDirty(v.index)
-	sm.cache.setExpiry(v.index, expireAt)
+	sm.cache.setExpiry(e, expireAt)
 	e.revision = sm.meta.opNumber
 	res.Changed, res.Revision, res.ExpireAt = true, sm.meta.opNumber, expireAt
 	if sm.meta.isExpired(expireAt) {
@@ -632,8 +622,8 @@ func saturateOrReject(bound quipu.Decimal, int64Limit int64, hasBound, saturate 
 }
 
 // tryFastAdd is the fast path for the most common record: adds with a single delta and no options. It
-// requires that prefetch found the counter, the counter has no expiry or fraction, and no add overflows. Otherwise
-// it changes nothing and returns false. Its result equals that of the general path.
+// requires that prefetch found the counter, the counter has no expiry or fraction, and no add overflows.
+// Otherwise it changes nothing and returns false. Its result equals that of the general path.
 func (sm *machine) tryFastAdd(r *store.Record, out *store.RecordResult) bool {
 	if r.Op.Kind != quipu.KindAdd || r.Op.Options != nil || len(r.ExtraRuns) > 0 || sm.hint == noHint {
 		return false
@@ -740,17 +730,17 @@ func addsBeforeOverflow(value, delta int64, times uint32) uint32 {
 // dropTenant removes all names of a tenant in constant time.
 func (sm *machine) dropTenant(name string) quipu.Result {
 	t := sm.writableTenant(name)
-	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: t.visibleCount()}
+	res := quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber, Old: t.names.visible()}
 	sm.cache.markTenantDirty(t)
 	if !t.reserved {
-		sm.addUserNames(-t.nameCount)
+		sm.meta.userNames.subtract(t.names)
 	}
 	sm.cache.dropKeyspace(t.keyspace)
-	if t.nameCount > 0 {
+	if t.names.all > 0 {
 		sm.cache.current.removals += manyRemovals
 	}
 	t.keyspace = sm.newKeyspace(t.reserved)
-	t.nameCount, t.hiddenCount = 0, 0
+	t.names = nameCounts{}
 	t.lastRemoval = sm.meta.opNumber
 	return res
 }
@@ -759,17 +749,13 @@ func (sm *machine) dropTenant(name string) quipu.Result {
 // above their keyspaces. Each tenant gets a new keyspace on its next write.
 func (sm *machine) dropAll() quipu.Result {
 	m := &sm.meta
-	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: m.userNames}
-	if sm.cache.undoEnabled {
-		keyspace, number, names := m.firstLiveKeyspace, m.lastDropAll, m.userNames
-		sm.cache.undoLog = append(sm.cache.undoLog, func() { m.firstLiveKeyspace, m.lastDropAll, m.userNames = keyspace, number, names })
-	}
-	if m.userNames > 0 {
+	res := quipu.Result{Now: m.time, Revision: m.opNumber, Old: m.userNames.visible()}
+	if m.userNames.all > 0 {
 		sm.cache.current.removals += manyRemovals
 	}
 	m.firstLiveKeyspace = m.lastKeyspace + 1
 	m.lastDropAll = m.opNumber
-	m.userNames = 0
+	m.userNames = nameCounts{}
 	return res
 }
 
@@ -786,7 +772,7 @@ func (sm *machine) writableTenant(name string) *tenant {
 	case sm.meta.isDropped(t):
 		sm.cache.markTenantDirty(t)
 		t.lastRemoval = sm.lastRemoval(t)
-		t.keyspace, t.nameCount, t.hiddenCount = sm.newKeyspace(t.reserved), 0, 0
+		t.keyspace, t.names = sm.newKeyspace(t.reserved), nameCounts{}
 	}
 	return t
 }

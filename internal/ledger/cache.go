@@ -12,11 +12,11 @@ import (
 
 // cache is a write-back cache of the storage, through which the state machine reads and modifies names,
 // tenants, items and request IDs. A read tries memory first and then the storage. A modification is listed
-// in the current change set, for the next checkpoint. Within an all-or-nothing group, it also appends its
-// inverse to undoLog. Ledger.mu guards the cache.
+// in the current change set, for the next checkpoint. Within an all-or-nothing group, it also saves the
+// previous state in the undo log. Ledger.mu guards the cache.
 type cache struct {
 	storage Storage
-	meta    *meta  // owned by the state machine; the cache modifies only sweptBefore
+	meta    *meta  // owned by the state machine; the cache modifies it only in freeze and rollBack
 	saved   saved  // describes the last checkpoint
 	misses  uint64 // number of names, items and request IDs that were read under the lock
 	scratch []byte // reusable key buffer
@@ -38,11 +38,10 @@ type cache struct {
 	resized        bool                         // maxBytes was set since compact last checked the unused memory
 
 	// Changes that are not yet in the storage.
-	current     *changeSet // changes since the last freeze
-	frozen      *changeSet // changes that a checkpoint is writing, or nil
-	generation  uint32     // generation of current
-	undoLog     []func()   // undo actions of the running all-or-nothing group, newest last
-	undoEnabled bool       // whether changes must be recorded in undoLog
+	current    *changeSet // changes since the last freeze
+	frozen     *changeSet // changes that a checkpoint is writing, or nil
+	generation uint32     // generation of current
+	undo       undoLog
 
 	// Expiry.
 	cachedExpiries  btree.BTreeG[expiringName] // cached names that have an expiry, soonest first
@@ -84,13 +83,30 @@ func newCache(storage Storage, m *meta, maxBytes int64) *cache {
 type tenantState struct {
 	id          uint64 // never reused, even after a drop
 	keyspace    uint64 // replaced when the tenant is dropped
-	nameCount   int64  // includes hiddenCount
-	hiddenCount int64
+	names       nameCounts
 	lastRemoval uint64 // number of the last operation that removed a name that was not hidden
 }
 
-// visibleCount returns the number of names that are not hidden.
-func (s *tenantState) visibleCount() int64 { return s.nameCount - s.hiddenCount }
+// nameCounts is a number of stored names, including expired names that have not been swept.
+type nameCounts struct {
+	all    int64
+	hidden int64 // included in all
+}
+
+// visible returns the number of names that are not hidden.
+func (c nameCounts) visible() int64 { return c.all - c.hidden }
+
+// count adds n to the counts that include the name.
+func (c *nameCounts) count(name string, n int64) {
+	if c.all += n; quipu.IsHidden(name) {
+		c.hidden += n
+	}
+}
+
+func (c *nameCounts) subtract(other nameCounts) {
+	c.all -= other.all
+	c.hidden -= other.hidden
+}
 
 // tenant is a cached tenant.
 type tenant struct {
@@ -187,9 +203,8 @@ const btreeDegree = 32
 // modified, because it first copies the old value if the running checkpoint needs it.
 func (c *cache) markDirty(index uint32) *cacheEntry {
 	e := c.names.entry(index)
-	if c.undoEnabled {
-		before := c.names.state(e)
-		c.undoLog = append(c.undoLog, func() { c.names.setState(c.names.entry(index), before) })
+	if c.undo.enabled {
+		c.undo.names = append(c.undo.names, nameUndo{index, c.names.state(e)})
 	}
 	if e.generation == c.generation {
 		return e
@@ -206,22 +221,12 @@ func (c *cache) markDirty(index uint32) *cacheEntry {
 	return e
 }
 
-// setExpiry changes a name's expiry. The caller must have called markDirty.
-func (c *cache) setExpiry(index uint32, expireAt int64) {
-	e := c.names.entry(index)
-	before := c.names.expireAt(e)
-	if before == expireAt {
+// setExpiry changes a name's expiry, in e and in c.cachedExpiries. The caller must have called markDirty.
+func (c *cache) setExpiry(e *cacheEntry, to int64) {
+	extra := c.names.extra(e)
+	if extra.expireAt == to {
 		return
 	}
-	if c.undoEnabled {
-		c.undoLog = append(c.undoLog, func() { c.moveExpiry(c.names.entry(index), before) })
-	}
-	c.moveExpiry(e, expireAt)
-}
-
-// moveExpiry updates the expiry in e and in c.cachedExpiries, without recording an undo action.
-func (c *cache) moveExpiry(e *cacheEntry, to int64) {
-	extra := c.names.extra(e)
 	if extra.expireAt != 0 {
 		c.cachedExpiries.Delete(c.expiringNameOf(e, extra.expireAt))
 	}
@@ -276,11 +281,11 @@ func (c *cache) findCached(t *tenant, hash uint64, name string) (uint32, bool) {
 // isFullyCached reports whether all of the tenant's names are cached. If so, a cache miss proves that
 // a name does not exist. The caller must have checked isDropped.
 func (c *cache) isFullyCached(t *tenant) bool {
-	if t.nameCount == 0 {
+	if t.names.all == 0 {
 		return true
 	}
 	o, ok := c.names.owner(t)
-	return ok && c.names.owners[o].names == t.nameCount
+	return ok && c.names.owners[o].names == t.names.all
 }
 
 // isKnownAbsent reports whether a name that is not cached cannot be in the storage either. The empty name,
@@ -472,9 +477,9 @@ func (c *cache) compact() {
 
 // markTenantDirty adds t to the current change set. It must be called before t is modified.
 func (c *cache) markTenantDirty(t *tenant) {
-	if c.undoEnabled {
-		before := t.tenantState
-		c.undoLog = append(c.undoLog, func() { t.tenantState = before })
+	// Consecutive changes of one tenant need only the first state.
+	if u := &c.undo; u.enabled && (len(u.tenants) == 0 || u.tenants[len(u.tenants)-1].tenant != t) {
+		u.tenants = append(u.tenants, tenantUndo{t, t.tenantState})
 	}
 	if t.dirtyGeneration != c.generation {
 		t.dirtyGeneration = c.generation
@@ -485,20 +490,12 @@ func (c *cache) markTenantDirty(t *tenant) {
 
 // dropKeyspace schedules a range deletion of the keyspace for the next checkpoint.
 func (c *cache) dropKeyspace(keyspace uint64) {
-	if c.undoEnabled {
-		n := len(c.current.droppedKeyspaces)
-		c.undoLog = append(c.undoLog, func() { c.current.droppedKeyspaces = c.current.droppedKeyspaces[:n] })
-	}
 	c.current.droppedKeyspaces = append(c.current.droppedKeyspaces, keyspace)
 	c.current.bytes += dropBytes
 }
 
 // dropSet schedules a range deletion of the set's items for the next checkpoint.
 func (c *cache) dropSet(k setKey) {
-	if c.undoEnabled {
-		n := len(c.current.droppedSets)
-		c.undoLog = append(c.undoLog, func() { c.current.droppedSets = c.current.droppedSets[:n] })
-	}
 	c.current.droppedSets = append(c.current.droppedSets, k)
 	c.current.bytes += dropBytes
 }
@@ -552,25 +549,10 @@ func (c *cache) setItem(k setKey, item string, has bool) {
 	}
 	item = strings.Clone(item)
 	before, replaced := set.Set(item, has)
-	bytes := dirtyItemBytes + int64(len(item))
 	if !replaced {
-		c.current.bytes += bytes
+		c.current.bytes += dirtyItemBytes + int64(len(item))
 	}
-	if c.undoEnabled {
-		c.undoLog = append(c.undoLog, func() {
-			if replaced {
-				set.Set(item, before)
-			} else {
-				set.Delete(item)
-				c.current.bytes -= bytes
-			}
-		})
-	}
-}
-
-// rollBack undoes the changes of an all-or-nothing group, newest first.
-func (c *cache) rollBack() {
-	for _, f := range slices.Backward(c.undoLog) {
-		f()
+	if c.undo.enabled {
+		c.undo.items = append(c.undo.items, itemUndo{set, item, replaced, before})
 	}
 }

@@ -202,6 +202,6 @@ const cleanNameRestartBytes = 9
 // A million frequently updated names are then written only once per several million updates.
 func (l *Ledger) checkpointDebt() int64 {
 	nameBytes := int64(len(l.cache.current.dirtyIndexes)) * dirtyNameBytes
-	allowance := l.opts.smallStateAllowance - cleanNameRestartBytes*l.meta.userNames
+	allowance := l.opts.smallStateAllowance - cleanNameRestartBytes*l.meta.userNames.all
 	return l.cache.current.bytes - max(min(nameBytes, allowance), 0)
 }

@@ -81,8 +81,8 @@ const (
 	recordTimes
 	recordRuns
 	recordOptions
-	recordMaxNames // from VersionMaxNames on
-	recordIntegerOnly
+	recordMaxNames
+	recordIntegerOnly // has no field, so that older versions can ignore it
 )
 
 const groupAllOrNothing = 1

@@ -13,6 +13,53 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
+// largestOp has every option, with the longest encoding of each.
+var largestOp = op(quipu.KindAdd, quipu.HiddenPrefix+strings.Repeat("n", quipu.MaxHiddenNameBytes-1), math.MinInt64, quipu.Options{
+	ID:       quipu.RequestID{Key: strings.Repeat("k", maxIDKeyBytes), Ordinal: math.MaxUint32},
+	Fraction: quipu.FractionScale - 1, LowerFraction: quipu.FractionScale - 1, UpperFraction: quipu.FractionScale - 1,
+	HasLower: true, Lower: math.MinInt64, HasUpper: true, Upper: math.MaxInt64,
+	Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: math.MaxInt64}, If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: math.MaxUint64},
+})
+
+func TestMaxEncodedOpSize(t *testing.T) {
+	o := largestOp
+	o.Tenant, o.Item = strings.Repeat("t", quipu.MaxNameBytes), strings.Repeat("i", quipu.MaxNameBytes)
+	encoded := appendRecord(nil, &batchOf(o).Records[0], true /* includeTenant */, math.MaxInt64)
+	if limit := store.MaxEncodedOpSize(&o); len(encoded) > limit {
+		t.Errorf("got %d bytes, want at most %d", len(encoded), limit)
+	}
+}
+
+// FuzzDecodeResults checks that DecodeResults never panics, and that accepted results are valid and survive a round
+// trip, both in a batch and in a stored request ID.
+func FuzzDecodeResults(f *testing.F) {
+	seed := []store.RecordResult{{}, {Result: quipu.Result{OldFraction: 1}}, {Result: quipu.Result{
+		Code: quipu.CodeNotInteger, Value: math.MinInt64, Old: math.MaxInt64, Delta: math.MinInt64, Revision: 1 << 63,
+		Fraction: quipu.FractionScale - 1, OldFraction: quipu.FractionScale - 1, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
+	}}}
+	if got, err := DecodeResults(AppendResults(nil, seed)); err != nil || !reflect.DeepEqual(got, seed) {
+		f.Fatalf("round trip: got %+v, %v; want %+v", got, err, seed)
+	}
+	f.Add(AppendResults(nil, seed))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		results, err := DecodeResults(data)
+		if err != nil {
+			return
+		}
+		if got, err := DecodeResults(AppendResults(nil, results)); err != nil || !reflect.DeepEqual(got, results) {
+			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, results)
+		}
+		for _, r := range results {
+			want := store.Receipt{Result: r.Result}
+			value := appendIDValue(nil, &want, 0)
+			got, err := decodeIDValue(value, 0)
+			if err != nil || got != want || len(value) > maxIDValueBytes || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
+				t.Fatalf("receipt of %d bytes: got %+v, %v; want %+v with valid fractions", len(value), got, err, want)
+			}
+		}
+	})
+}
+
 // seedEntries adds sample entries to a fuzz target's corpus.
 func seedEntries(f *testing.F) {
 	h := newModelHarness(f, 1)
@@ -20,6 +67,7 @@ func seedEntries(f *testing.F) {
 		a, _ := h.randomBatch()
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(quipu.KindAdd, largestOp.Name, 1))}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
@@ -105,6 +153,7 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		"empty name":             record(op(quipu.KindAdd, "", 1), 1),
 		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
+		"fraction too large":     record(op(quipu.KindAdd, "x", 1, quipu.Options{Fraction: quipu.FractionScale}), 1),
 		"zero retention":         {Type: EntrySettings},
 		"negative timestamp":     {Type: EntryTime, Timestamp: -1},
 		"timestamp too large":    {Type: EntryTime, Timestamp: math.MaxInt64},

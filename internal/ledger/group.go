@@ -74,7 +74,8 @@ func (sm *machine) countGroupIDs(records []store.Record) (writes, withID, replay
 // applyAtomic applies all of the operations, or none of them if one is rejected.
 func (sm *machine) applyAtomic(records []store.Record, results []store.RecordResult) {
 	before := sm.meta.opNumber
-	sm.cache.undoEnabled, sm.cache.undoLog = true, sm.cache.undoLog[:0]
+	sm.cache.beginGroup()
+	defer sm.cache.endGroup()
 	failed := -1
 	for i := range records {
 		sm.meta.opNumber++
@@ -84,7 +85,6 @@ func (sm *machine) applyAtomic(records []store.Record, results []store.RecordRes
 			break
 		}
 	}
-	sm.cache.undoEnabled = false
 	if failed >= 0 {
 		code := results[failed].Code
 		sm.cache.rollBack()
@@ -98,6 +98,4 @@ func (sm *machine) applyAtomic(records []store.Record, results []store.RecordRes
 			results[i].Result = sm.reject(&records[i].Op, records[i].Hash, c)
 		}
 	}
-	clear(sm.cache.undoLog)
-	sm.cache.undoLog = sm.cache.undoLog[:0]
 }

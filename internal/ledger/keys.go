@@ -150,11 +150,11 @@ func decodeNameValue(data []byte) (nameState, error) {
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
 
-// ParseName decodes a pair of the family PrefixName. count is the value of a counter or the number of items
-// in a set. ok is false if the pair is malformed, belongs to another family or is a deletion.
+// ParseName decodes a pair of the family PrefixName. count is the whole part of a counter's value or the number of
+// items in a set. ok is false if the pair is malformed, belongs to another family or a hidden name, or is a deletion.
 func ParseName(key, value []byte) (name string, count int64, ok bool) {
 	s, err := decodeNameValue(value)
-	if err != nil || len(key) < nameKeyOffset || key[0] != PrefixName {
+	if err != nil || len(key) < nameKeyOffset || key[0] != PrefixName || quipu.IsHidden(unsafeString(key[nameKeyOffset:])) {
 		return "", 0, false
 	}
 	return string(key[nameKeyOffset:]), s.value, true
@@ -165,15 +165,15 @@ func ParseName(key, value []byte) (name string, count int64, ok bool) {
 func appendTenantValue(dst []byte, s *tenantState) []byte {
 	dst = binary.AppendUvarint(dst, s.id)
 	dst = binary.AppendUvarint(dst, s.keyspace)
-	dst = binary.AppendUvarint(dst, uint64(s.nameCount))
-	return appendUnlessZero(binary.AppendUvarint(dst, s.lastRemoval), uint64(s.hiddenCount))
+	dst = binary.AppendUvarint(dst, uint64(s.names.all))
+	return appendUnlessZero(binary.AppendUvarint(dst, s.lastRemoval), uint64(s.names.hidden))
 }
 
 func decodeTenantValue(data []byte) (tenantState, error) {
 	d := decoder{data: data}
-	s := tenantState{id: d.uvarint(), keyspace: d.uvarint(), nameCount: int64(d.uvarint()), lastRemoval: d.uvarint()}
+	s := tenantState{id: d.uvarint(), keyspace: d.uvarint(), names: nameCounts{all: int64(d.uvarint())}, lastRemoval: d.uvarint()}
 	if len(d.data) > 0 {
-		s.hiddenCount = int64(d.uvarint())
+		s.names.hidden = int64(d.uvarint())
 	}
 	if len(d.data) > 0 {
 		d.fail()

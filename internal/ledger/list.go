@@ -137,7 +137,7 @@ func (c *cache) tenantSource() *listSource {
 				t = &tenant{reserved: quipu.IsReserved(name)}
 				t.tenantState, err = decodeTenantValue(value)
 			}
-			return store.ListEntry{Name: name}, t.nameCount > 0 && !c.meta.isDropped(t), err
+			return store.ListEntry{Name: name}, t.names.all > 0 && !c.meta.isDropped(t), err
 		},
 	}
 }
@@ -276,7 +276,7 @@ func (b *pageBuilder) add(name string, value []byte) error {
 func (l *Ledger) Size(ctx context.Context, tenantName string) (size int64, err error) {
 	err = l.load(ctx, func(ld *loader) error {
 		if t, _ := l.cache.hasTenant(tenantName, &ld.missing); t != nil && !l.meta.isDropped(t) {
-			size = t.visibleCount()
+			size = t.names.visible()
 		}
 		return nil
 	})
@@ -313,12 +313,13 @@ func (l *Ledger) randomStart(tenantName string) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t, names := l.cache.tenants[tenantName], l.cache.names
-	if t == nil || t.visibleCount() <= randomSampleSize || names.entries.next == 0 {
+	if t == nil || t.names.visible() <= randomSampleSize || names.entries.next == 0 {
 		return ""
 	}
 	const maxTries = 100
 	for range maxTries {
-		if e := names.entry(rand.Uint32N(names.entries.next)); e.flags&entryLive != 0 && names.keyspace(e) == t.keyspace {
+		e := names.entry(rand.Uint32N(names.entries.next))
+		if e.flags&entryLive != 0 && names.keyspace(e) == t.keyspace && !quipu.IsHidden(names.name(e)) {
 			return strings.Clone(names.name(e))
 		}
 	}

@@ -634,16 +634,19 @@ func TestWriteSetSize(t *testing.T) {
 	// The worst case replaces a set that has an expiry, in a tenant of its own. The name then occurs in its own key,
 	// two expiry keys and a request ID. The tenant occurs with the name, in the index and in its own key.
 	ttl := func(ms int64) quipu.Expiry { return quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms} }
-	for _, length := range []struct{ tenant, name int }{{0, 1}, {0, quipu.MaxNameBytes}, {quipu.MaxNameBytes, 1}} {
+	for _, length := range []struct{ tenant, name int }{{0, 1}, {0, quipu.MaxHiddenNameBytes}, {quipu.MaxNameBytes, 1}} {
 		for _, last := range []quipu.Op{
 			{Kind: quipu.KindSet, Value: math.MinInt64, Options: &quipu.Options{Replace: true, Expiry: ttl(20), ID: quipu.RequestID{Key: "k"}}},
+			{Kind: quipu.KindSet, Value: math.MinInt64, Options: &quipu.Options{
+				Fraction: quipu.FractionScale - 1, Replace: true, Expiry: ttl(20), ID: quipu.RequestID{Key: "k"},
+			}},
 			{Kind: quipu.KindAddItem, Item: "j"}, {Kind: quipu.KindDelete}, {Kind: quipu.KindDropTenant},
 		} {
 			l := newMemLedger(t, Options{})
 			var setup, ops []quipu.Op
 			for i := range 50 {
 				o := last
-				o.Tenant, o.Name = fmt.Sprint(strings.Repeat("t", length.tenant), i), strings.Repeat("n", length.name)
+				o.Tenant, o.Name = fmt.Sprint(strings.Repeat("t", length.tenant), i), quipu.HiddenPrefix+strings.Repeat("n", length.name-1)
 				setup = append(setup, quipu.Op{Kind: quipu.KindAddItem, Tenant: o.Tenant, Name: o.Name, Item: "i"},
 					quipu.Op{Kind: quipu.KindExpire, Tenant: o.Tenant, Name: o.Name, Options: &quipu.Options{Expiry: ttl(10)}},
 					quipu.Op{Kind: quipu.KindAddItem, Tenant: fmt.Sprint("gap", i), Name: "s", Item: "i"}) // keeps ranges apart

@@ -37,13 +37,13 @@ type meta struct {
 	// The last dropAll was operation lastDropAll. It dropped all keyspaces below firstLiveKeyspace.
 	firstLiveKeyspace, lastDropAll uint64
 
-	userNames    int64  // number of names in all non-reserved tenants
-	version      uint64 // state machine version; see MaxVersion
+	userNames    nameCounts // the names in all non-reserved tenants
+	version      uint64     // state machine version; see MaxVersion
 	incarnations map[[16]byte]*incarnation
 	membership
 
 	// No live name has a key in the expiry index before sweptBefore, and none ever will. Checkpoints raise
-	// it. It is 0 if the ledger supports rewinds, and is then not encoded.
+	// it. It is 0 if the ledger supports rewinds.
 	sweptBefore int64
 }
 
@@ -86,7 +86,7 @@ func (m *meta) encode(dst []byte) []byte {
 	putUvarint(m.lastSetID)
 	putUvarint(m.firstLiveKeyspace)
 	putUvarint(m.lastDropAll)
-	putVarint(m.userNames)
+	putVarint(m.userNames.all)
 	putUvarint(m.version)
 	putUvarint(uint64(len(m.incarnations)))
 	ids := slices.SortedFunc(maps.Keys(m.incarnations), func(a, b [16]byte) int { return slices.Compare(a[:], b[:]) })
@@ -100,10 +100,10 @@ func (m *meta) encode(dst []byte) []byte {
 		putVarint(inc.endedAt)
 	}
 	dst = m.membership.encode(dst)
-	if m.sweptBefore != 0 {
+	if m.sweptBefore != 0 || m.userNames.hidden != 0 {
 		putVarint(m.sweptBefore)
 	}
-	return dst
+	return appendUnlessZero(dst, uint64(m.userNames.hidden))
 }
 
 func (m *meta) decode(data []byte) error {
@@ -130,7 +130,7 @@ func (m *meta) decode(data []byte) error {
 	m.lastSetID = d.uvarint()
 	m.firstLiveKeyspace = d.uvarint()
 	m.lastDropAll = d.uvarint()
-	m.userNames = d.varint()
+	m.userNames.all = d.varint()
 	m.version = d.uvarint()
 	if m.version > MaxVersion {
 		return errVersion
@@ -150,6 +150,9 @@ func (m *meta) decode(data []byte) error {
 	m.membership.decode(&d)
 	if len(d.data) > 0 {
 		m.sweptBefore = d.varint()
+	}
+	if len(d.data) > 0 {
+		m.userNames.hidden = int64(d.uvarint())
 	}
 	if d.err != nil || len(d.data) > 0 {
 		return errors.New("malformed ledger metadata")
@@ -177,7 +180,7 @@ func loadMeta(ctx context.Context, storage Storage) (m meta, found bool, err err
 func (m *meta) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt <= m.time }
 
 // isDropped reports whether dropAll has dropped the tenant's keyspace, and the tenant has not been
-// written to since. Such a tenant has no names, whatever its nameCount says.
+// written to since. Such a tenant has no names, whatever its counts say.
 func (m *meta) isDropped(t *tenant) bool { return !t.reserved && t.keyspace < m.firstLiveKeyspace }
 
 // Incarnation describes one run of a node.

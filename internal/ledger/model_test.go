@@ -247,9 +247,11 @@ func (h *modelHarness) compare(l *Ledger) {
 		}
 		req := store.ListRequest{Tenant: tenant, Limit: 1 + h.rng.IntN(30)}
 		if h.rng.IntN(2) == 0 {
-			req.Prefix = []string{"n", "n1", "s", "x", "é"}[h.rng.IntN(5)]
+			req.Prefix = []string{"n", "n1", "s", "x", "é", quipu.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
 		req.Kind = quipu.NameKind(h.rng.IntN(3))
+		h.compareList(l, req)
+		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
@@ -269,7 +271,7 @@ func (h *modelHarness) compare(l *Ledger) {
 			}
 		}
 		name, ok, err := l.Random(ctx, tenant)
-		if _, has := h.model.Random(tenant); err != nil || ok != has {
+		if _, has := h.model.Random(tenant); err != nil || ok != has || quipu.IsHidden(name) {
 			h.t.Fatalf("Random(%q): got %q, ok %v (error %v), want ok %v", tenant, name, ok, err, has)
 		}
 	}

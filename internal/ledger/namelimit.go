@@ -2,17 +2,13 @@ package ledger
 
 import "github.com/quipudb/quipu"
 
-// VersionMaxNames is the first state machine version that can decode store.Batch.MaxNames. Batches must not
-// have name limits until the cluster has reached it.
-const VersionMaxNames = 4
-
 // exceedsMaxNames reports whether creating the name v would take its tenant beyond the limit that the
 // current batch carries. Expired names count until they are swept, except for v itself. Hidden names are exempt.
 func (sm *machine) exceedsMaxNames(op *quipu.Op, v *nameView) bool {
 	if v.exists || v.tenant == nil || sm.maxNames == nil || quipu.IsHidden(op.Name) {
 		return false
 	}
-	others := v.tenant.visibleCount()
+	others := v.tenant.names.visible()
 	if v.entry.kind != quipu.KindNone {
 		others--
 	}

@@ -9,8 +9,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/quipudb/quipu"
 )
 
 // exportTableBytes is the size of the keys and values at which Export starts a new sstable. It bounds
@@ -31,8 +29,7 @@ func Export(ctx context.Context, dir string, fs vfs.FS, emit func(table []byte) 
 	defer s.db.Close()
 	e := exporter{
 		storage: s, meta: m, emit: emit, expiries: newExpiryFilter(s.db, m.firstLiveKeyspace),
-		tenantsWithIDs: make(map[uint64]bool), expiredNames: make(map[uint64]int64), expiredSets: make(map[setKey]bool),
-		expiredHidden: make(map[uint64]int64),
+		tenantsWithIDs: make(map[uint64]bool), expiredNames: make(map[uint64]nameCounts), expiredSets: make(map[setKey]bool),
 	}
 	// The request IDs come first, because they determine which tenants are needed.
 	for _, span := range m.retainedIDs() {
@@ -63,9 +60,8 @@ type exporter struct {
 	emit     func(table []byte) error
 	expiries *expiryFilter
 
-	tenantsWithIDs map[uint64]bool  // by tenant ID
-	expiredNames   map[uint64]int64 // number of omitted names, by keyspace
-	expiredHidden  map[uint64]int64 // the hidden names among them
+	tenantsWithIDs map[uint64]bool       // by tenant ID
+	expiredNames   map[uint64]nameCounts // the omitted names, by keyspace
 	expiredSets    map[setKey]bool
 }
 
@@ -133,14 +129,13 @@ func (e *exporter) filterNameData(key, value []byte) ([]byte, bool, error) {
 		if err != nil || !e.meta.isExpired(s.expireAt) {
 			return value, true, err
 		}
-		keyspace := keyspaceOf(key)
-		e.expiredNames[keyspace]++
-		if quipu.IsHidden(unsafeString(key[nameKeyOffset:])) {
-			e.expiredHidden[keyspace]++
-		}
+		keyspace, name := keyspaceOf(key), unsafeString(key[nameKeyOffset:])
+		expired := e.expiredNames[keyspace]
+		expired.count(name, 1)
+		e.expiredNames[keyspace] = expired
 		e.meta.opNumber++
 		if keyspace&reservedKeyspaceBit == 0 {
-			e.meta.userNames--
+			e.meta.userNames.count(name, -1)
 		}
 		if s.set != 0 {
 			e.expiredSets[setKey{keyspace, s.set}] = true
@@ -168,11 +163,11 @@ func (e *exporter) filterTenant(key, value []byte) ([]byte, bool, error) {
 	if err != nil {
 		return nil, false, fmt.Errorf("tenant %q: %w", key[1:], err)
 	}
-	if n := e.expiredNames[t.keyspace]; n > 0 {
-		t.nameCount -= n
-		t.hiddenCount -= e.expiredHidden[t.keyspace]
+	expired := e.expiredNames[t.keyspace]
+	t.names.subtract(expired)
+	if expired.visible() > 0 {
 		t.lastRemoval = e.meta.opNumber
 	}
-	hasNames := t.nameCount > 0 && t.keyspace >= e.meta.firstLiveKeyspace
+	hasNames := t.names.all > 0 && t.keyspace >= e.meta.firstLiveKeyspace
 	return appendTenantValue(nil, &t), hasNames || e.tenantsWithIDs[t.id], nil
 }

@@ -14,27 +14,29 @@ import (
 
 // Report summarizes the state that Verify read.
 type Report struct {
-	Index      uint64         `json:"index"`
-	LogTime    int64          `json:"logTime"`
-	LastNumber uint64         `json:"lastNumber"`
-	Names      int64          `json:"names"`
-	Items      int64          `json:"items"`
-	RequestIDs int64          `json:"requestIds"`
-	Tenants    []TenantReport `json:"tenants"`
+	Index       uint64         `json:"index"`
+	LogTime     int64          `json:"logTime"`
+	LastNumber  uint64         `json:"lastNumber"`
+	Names       int64          `json:"names"` // like Items, it excludes hidden names
+	Items       int64          `json:"items"`
+	HiddenNames int64          `json:"hiddenNames"`
+	RequestIDs  int64          `json:"requestIds"`
+	Tenants     []TenantReport `json:"tenants"`
 }
 
-// TenantReport summarizes one tenant in a Report.
+// TenantReport summarizes one tenant in a Report. Only HiddenNames covers hidden names.
 type TenantReport struct {
 	Name     string `json:"name"`
 	Counters int64  `json:"counters"`
 	Sets     int64  `json:"sets"`
-	// Sum is the sum of the counter values. It wraps on overflow.
-	Sum   int64 `json:"sum"`
-	Items int64 `json:"items"`
+	// Sum is the sum of the counter values. Its whole part wraps on overflow.
+	Sum         quipu.Decimal `json:"sum"`
+	Items       int64         `json:"items"`
+	HiddenNames int64         `json:"hiddenNames"`
 }
 
 // Verify checks the state in dir, which must not be open. It verifies the block checksums, each
-// tenant's name count, each set's item count, and that every expiring name is in the expiry index. The
+// tenant's name counts, each set's item count, and that every expiring name is in the expiry index. The
 // returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	defer recoverPebblePanic(&err) // Pebble reports missing files through OnFatal, which panics
@@ -85,10 +87,11 @@ func ClassifyCorruption(err error) (bool, error) {
 }
 
 type verifier struct {
-	db     *pebble.DB
-	meta   *meta
-	report Report
-	errs   []error
+	db        *pebble.DB
+	meta      *meta
+	report    Report
+	userNames nameCounts // the names found in non-reserved tenants
+	errs      []error
 }
 
 func (v *verifier) errorf(format string, args ...any) {
@@ -110,6 +113,9 @@ func (v *verifier) run() error {
 		}
 		return v.checkTenant(string(key[1:]), t)
 	})
+	if err == nil && v.userNames != v.meta.userNames {
+		v.errorf("the tenants have the name counts %+v, but the stored totals are %+v", v.userNames, v.meta.userNames)
+	}
 	for _, prefix := range []byte{PrefixUUID, PrefixOpaque} {
 		if err == nil {
 			err = v.scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) error {
@@ -127,47 +133,62 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 		return nil // dropped by dropAll
 	}
 	r := TenantReport{Name: tenantName}
-	names := int64(0)
+	var names nameCounts
 	err := v.scan(numberKey(PrefixName, t.keyspace), numberKeyEnd(PrefixName, t.keyspace), func(key, value []byte) error {
-		name := key[nameKeyOffset:]
+		name := unsafeString(key[nameKeyOffset:])
 		s, err := decodeNameValue(value)
 		if err != nil {
 			return fmt.Errorf("name %q of tenant %q: %w", name, tenantName, err)
 		}
-		names++
-		if s.kind == quipu.KindItems {
+		names.count(name, 1)
+		if !quipu.IsReserved(tenantName) {
+			v.userNames.count(name, 1)
+		}
+		switch {
+		case quipu.IsHidden(name):
+			r.HiddenNames++
+		case s.kind == quipu.KindItems:
 			r.Sets++
-			n, err := v.countItems(t.keyspace, s.set)
-			if err != nil {
-				return err
-			}
-			if n != s.value {
-				v.errorf("set %q of tenant %q has %d items, but its stored count is %d", name, tenantName, n, s.value)
-			}
-			r.Items += n
-		} else {
+			r.Items += s.value
+		default:
 			r.Counters++
-			r.Sum += s.value
+			r.Sum, _ = r.Sum.Add(s.decimal())
 		}
-		if s.expireAt != 0 {
-			_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, t.keyspace, string(name)))
-			if err != nil {
-				v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index: %w", name, tenantName, s.expireAt, err)
-			} else {
-				closer.Close()
-			}
-		}
-		return nil
+		return v.checkName(tenantName, t.keyspace, name, &s)
 	})
-	if names != t.nameCount {
-		v.errorf("tenant %q has %d names, but its stored count is %d", tenantName, names, t.nameCount)
+	if names != t.names {
+		v.errorf("tenant %q has %d names (%d hidden), but its stored count is %d (%d hidden)",
+			tenantName, names.all, names.hidden, t.names.all, t.names.hidden)
 	}
-	v.report.Names += names
+	v.report.Names += names.visible()
 	v.report.Items += r.Items
-	if names > 0 {
+	v.report.HiddenNames += names.hidden
+	if names.all > 0 {
 		v.report.Tenants = append(v.report.Tenants, r)
 	}
 	return err
+}
+
+// checkName checks a name's item count and its key in the expiry index.
+func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s *nameState) error {
+	if s.kind == quipu.KindItems {
+		n, err := v.countItems(keyspace, s.set)
+		if err != nil {
+			return err
+		}
+		if n != s.value {
+			v.errorf("set %q of tenant %q has %d items, but its stored count is %d", name, tenantName, n, s.value)
+		}
+	}
+	if s.expireAt != 0 {
+		_, closer, err := v.db.Get(appendExpiryKey(nil, s.expireAt, keyspace, name))
+		if err != nil {
+			v.errorf("name %q of tenant %q expires at %d, but is not in the expiry index: %w", name, tenantName, s.expireAt, err)
+		} else {
+			closer.Close()
+		}
+	}
+	return nil
 }
 
 func (v *verifier) countItems(keyspace, set uint64) (n int64, err error) {

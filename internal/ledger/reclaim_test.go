@@ -399,7 +399,7 @@ func TestReclaimDuringWrites(t *testing.T) {
 		case err := <-done:
 			tl.Close()
 			r, verifyErr := Verify(tl.opts.Dir, tl.opts.FS)
-			if err := errors.Join(err, verifyErr); err != nil || r.Names != 2 || r.Tenants[0].Sum != n+1 {
+			if err := errors.Join(err, verifyErr); err != nil || r.Names != 2 || r.Tenants[0].Sum.Whole != n+1 {
 				t.Errorf("got %+v, %v; want 2 names with the sum %d", r, err, n+1)
 			}
 			return

@@ -96,12 +96,8 @@ func (c *cache) addID(op *quipu.Op, hash, tenantID, generation uint64, r *store.
 	if id.IsUUIDv7 {
 		changes.ids.observeUUID(id.Key)
 	}
-	bytes := int64(kvBytes(c.scratch, v) + idSlotBytes)
-	changes.bytes += bytes
-	if c.undoEnabled {
-		c.undoLog = append(c.undoLog, func() {
-			changes.ids.undoAdd(pos)
-			changes.bytes -= bytes
-		})
+	changes.bytes += int64(kvBytes(c.scratch, v) + idSlotBytes)
+	if c.undo.enabled {
+		c.undo.ids = append(c.undo.ids, pos)
 	}
 }

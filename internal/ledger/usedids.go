@@ -10,10 +10,6 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// VersionImportID is the first state machine version that supports quipu.KindImportID, which imports a
-// request ID from another cluster.
-const VersionImportID = 3
-
 // UsedIDs returns a page of up to limit retained request IDs in key order. cursor is the Next field of the
 // previous page, or "" for the first page. The work per call is bounded, so a page may be empty although more
 // IDs follow.

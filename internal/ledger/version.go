@@ -10,7 +10,9 @@ package ledger
 //	2  the running checksum also covers the tenant name, revision and expiry
 //	3  quipu.KindImportID imports request IDs from other clusters
 //	4  a batch can carry limits on the number of names per tenant
-//	5  fractions, hidden names, quipu.IfItemAbsent and Op.IntegerOnly
+//	5  fractions, hidden names and quipu.IfItemAbsent
+//
+// A rolling upgrade starts from the previous version. VersionGate rejects the operations that it lacks.
 //
 // The build tag "previous" lowers MaxVersion by one, for upgrade tests.
 const MaxVersion = 5

@@ -121,10 +121,11 @@ func (b *Batch) Reset() {
 
 const maxRetainedArenaBytes = 4 << 20
 
-// Upper bounds on encoded sizes, in bytes.
+// Allowances for encoded sizes, in bytes. The fractions in a record's options also use the spare part of
+// recordOverhead. Nodes of different releases must agree on these values, because a shard's owner checks Batch.Bytes.
 const (
 	recordOverhead  = 48 // a record, excluding its strings and options
-	optionsOverhead = 80 // a record's options, excluding RequestID.Key
+	optionsOverhead = 64 // a record's options, excluding RequestID.Key
 	runBytes        = 16 // one element of Record.ExtraRuns
 )
 

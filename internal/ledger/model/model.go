@@ -775,7 +775,7 @@ func (m *Model) dropAll() quipu.Result {
 	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	for name, t := range m.tenants {
 		if !quipu.IsReserved(name) {
-			res.Old += int64(len(t.names))
+			res.Old += t.visibleCount()
 			t.names = make(map[string]*entry)
 			t.lastRemoval = m.opNumber
 		}

@@ -58,7 +58,7 @@ func TestVerifyBackup(t *testing.T) {
 	backup := smallBackup(t)
 	r, err := VerifyBackup(t.Context(), bytes.NewReader(backup))
 	if err != nil || r.Backup.Node != "n" || r.State.Index != r.Backup.Entry || r.State.RequestIDs != 1 ||
-		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum != 5 {
+		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum.Whole != 5 {
 		t.Errorf("got %+v, %v; want a backup of node n with the sum 5 and one request ID", r, err)
 	}
 

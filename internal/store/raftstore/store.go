@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -23,11 +22,10 @@ type Store struct {
 
 	// Writes and reads.
 	admission *admission
+	gate      ledger.VersionGate
 	pipeline  *pipeline
 	reads     *readIndex
 	local     *localReader
-
-	maxNamesSupported atomic.Bool
 
 	// Cluster.
 	leader     *leaderState
@@ -60,19 +58,14 @@ func (s *Store) Submit(b *store.Batch, done func(*store.Batch)) {
 		done(b)
 		return
 	}
-	if b.MaxNames != nil && !s.supportsMaxNames() {
-		b.MaxNames = nil
+	if supported, finish := s.gate.Filter(b, s.replica.ledgerVersion); finish != nil {
+		s.pipeline.submit(supported, func(*store.Batch) {
+			finish()
+			done(b)
+		})
+		return
 	}
 	s.pipeline.submit(b, done)
-}
-
-// supportsMaxNames reports whether all members can apply a batch that has name limits. The version never
-// falls, so the ledger's lock is needed only until the cluster is upgraded.
-func (s *Store) supportsMaxNames() bool {
-	if !s.maxNamesSupported.Load() && s.replica.ledgerVersion() >= ledger.VersionMaxNames {
-		s.maxNamesSupported.Store(true)
-	}
-	return s.maxNamesSupported.Load()
 }
 
 // MaxInFlight implements store.Store.
@@ -92,9 +85,6 @@ func (s *Store) UsedIDs(ctx context.Context, cursor string, limit int) (store.Us
 
 // ImportIDs implements store.IDMigrator.
 func (s *Store) ImportIDs(ctx context.Context, ids []store.UsedID) (imported int, err error) {
-	if s.replica.ledgerVersion() < ledger.VersionImportID {
-		return 0, &quipu.Error{Code: quipu.CodeNotReady, Message: "some cluster members are too old to import request IDs; upgrade them"}
-	}
 	if s.checkpoints.ledgerBacklogged() {
 		return 0, &quipu.Error{Code: quipu.CodeBusy}
 	}

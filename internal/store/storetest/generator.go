@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -11,8 +12,8 @@ import (
 )
 
 // Generator generates random batches. It uses few names, so that operations conflict often. It covers
-// all operation kinds, options, groups and watches, as well as repeated, expired and future request
-// IDs. It is not safe for concurrent use.
+// all operation kinds, options, fractions, hidden names, groups and watches, as well as repeated, expired
+// and future request IDs. It is not safe for concurrent use.
 type Generator struct {
 	Rand *rand.Rand
 	// Now returns the log time in milliseconds. LastOpNumber returns the store's current revision.
@@ -29,12 +30,19 @@ type Generator struct {
 }
 
 // Tenants, Names and Items are the values that a Generator chooses from. It also uses the names n0 to
-// n59.
+// n59, with and without quipu.HiddenPrefix.
 var (
 	Tenants = []string{"default", "a", "_node", "b"}
-	Names   = []string{"x", "y", "z", "long-name-that-does-not-fit-into-anything-small-0123456789", "s1", "s2", "é", "a/b"}
-	Items   = []string{"i1", "i2", "i3"}
-	deltas  = []int64{0, 1, 1, 1, -1, 7, math.MaxInt64, math.MinInt64, math.MaxInt64 - 2}
+	Names   = []string{
+		"x", "y", "z", "long-name-that-does-not-fit-into-anything-small-0123456789", "s1", "s2", "é", "a/b",
+		quipu.HiddenPrefix + "x", longestHiddenName,
+	}
+	Items  = []string{"i1", "i2", "i3"}
+	deltas = []int64{0, 1, 1, 1, -1, 7, math.MaxInt64, math.MinInt64, math.MaxInt64 - 2}
+	// Sums of these fractions are often integers again.
+	fractions = []uint64{quipu.FractionScale / 2, quipu.FractionScale / 2, 1, quipu.FractionScale - 1}
+
+	longestHiddenName = quipu.HiddenPrefix + strings.Repeat("h", quipu.MaxHiddenNameBytes-len(quipu.HiddenPrefix))
 )
 
 func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }
@@ -47,7 +55,7 @@ func (g *Generator) Op() quipu.Op {
 	}
 	op := quipu.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 	if rng.IntN(3) == 0 {
-		op.Name = fmt.Sprint("n", rng.IntN(60))
+		op.Name = fmt.Sprint(pick(rng, []string{"n", "n", "n", quipu.HiddenPrefix + "n"}), rng.IntN(60))
 	}
 	switch n := rng.IntN(100); {
 	case n < 45:
@@ -77,6 +85,7 @@ func (g *Generator) Op() quipu.Op {
 	default:
 		op.Kind, op.Value = quipu.KindAdd, 1
 	}
+	op.IntegerOnly = op.Kind == quipu.KindAdd && rng.IntN(3) == 0
 	if op.Kind == quipu.KindSweep || op.Kind == quipu.KindAdd && rng.IntN(2) == 0 {
 		return op
 	}
@@ -91,12 +100,20 @@ func (g *Generator) importIDOp() quipu.Op {
 		o.Options = new(quipu.Options)
 	}
 	receipt := store.NewReceipt(&o, quipu.Result{
-		Value: g.Rand.Int64N(100), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
+		Value: g.Rand.Int64N(100), Fraction: g.fraction(), OldFraction: g.fraction(), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
 	})
 	return quipu.Op{
 		Kind: quipu.KindImportID, Tenant: o.Tenant, Name: o.Name,
 		Item: string(receipt.Append(nil)), Options: &quipu.Options{ID: g.id()},
 	}
+}
+
+// fraction returns a fraction, which is usually 0.
+func (g *Generator) fraction() uint64 {
+	if g.Rand.IntN(3) > 0 {
+		return 0
+	}
+	return pick(g.Rand, fractions)
 }
 
 func (g *Generator) addOptions(op *quipu.Op) {
@@ -106,15 +123,17 @@ func (g *Generator) addOptions(op *quipu.Op) {
 	if !op.Kind.IsRead() && rng.IntN(3) == 0 {
 		o.ID = g.id()
 	}
+	if op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet {
+		o.Fraction = g.fraction()
+	}
 	if op.Kind == quipu.KindAdd && rng.IntN(3) == 0 {
-		o.Lower, o.Upper = int64(rng.IntN(10))-10, int64(rng.IntN(10))
-		o.HasLower, o.HasUpper, o.Saturate = rng.IntN(2) == 0, rng.IntN(2) == 0, rng.IntN(2) == 0
-		if !o.HasLower {
-			o.Lower = 0
+		if rng.IntN(2) == 0 {
+			o.SetLower(quipu.Decimal{Whole: rng.Int64N(10) - 10, Fraction: g.fraction()})
 		}
-		if !o.HasUpper {
-			o.Upper = 0
+		if rng.IntN(2) == 0 {
+			o.SetUpper(quipu.Decimal{Whole: rng.Int64N(10), Fraction: g.fraction()})
 		}
+		o.Saturate = rng.IntN(2) == 0
 	}
 	canExpire := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindReset
 	if op.Kind == quipu.KindExpire || canExpire && rng.IntN(3) == 0 {
@@ -138,6 +157,9 @@ func (g *Generator) addOptions(op *quipu.Op) {
 				o.If.Revision = n - min(n, uint64(rng.IntN(20)))
 			}
 		}
+	}
+	if op.Kind == quipu.KindAddItem && rng.IntN(4) == 0 {
+		o.If = quipu.Precondition{Kind: quipu.IfItemAbsent}
 	}
 	if rng.IntN(6) == 0 {
 		switch op.Kind {

@@ -200,14 +200,15 @@ func (h *harness) checkState(tenants ...string) {
 		if want := h.model.Size(tenant); err != nil || size != want {
 			h.Fatalf("Size(%q): got %d, %v; want %d", tenant, size, err, want)
 		}
-		for _, e := range h.checkList(store.ListRequest{Tenant: tenant, Limit: 7}) {
+		hidden := h.checkList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 3})
+		for _, e := range append(hidden, h.checkList(store.ListRequest{Tenant: tenant, Limit: 7})...) {
 			h.checkRead(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
 			if e.Kind == quipu.KindItems {
 				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Limit: 2})
 			}
 		}
 		name, ok, err := h.store.Random(ctx, tenant)
-		if _, has := h.model.Random(tenant); err != nil || ok != has {
+		if _, has := h.model.Random(tenant); err != nil || ok != has || quipu.IsHidden(name) {
 			h.Fatalf("Random(%q): got %q, %v, %v; want ok=%v", tenant, name, ok, err, has)
 		}
 	}

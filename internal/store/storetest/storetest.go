@@ -104,6 +104,10 @@ var cases = []struct {
 	{"stale reads", testStaleReads},
 	{"expiry", testExpiry},
 	{"name limit", testNameLimit},
+	{"fractions", testFractions},
+	{"coalesced adds with a fraction", testCoalescedAddsWithFraction},
+	{"hidden names", testHiddenNames},
+	{"item precondition", testIfItemAbsent},
 	{"random", testRandom},
 }
 

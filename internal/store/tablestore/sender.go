@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"encoding/gob"
 	"errors"
 	"fmt"
@@ -28,6 +29,7 @@ const (
 type sender struct {
 	store *Store
 	owner *owner
+	gate  ledger.VersionGate
 
 	// turn is a lock that is held while a batch is in flight. It guards the remaining fields.
 	turn        chan struct{}
@@ -74,6 +76,11 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 		}
 	}
 
+	b, finish := s.gate.Filter(b, func() uint64 { return s.ledgerVersion(ctx) })
+	if finish != nil {
+		defer finish()
+	}
+
 	// Unless this batch gets its results, the next batch starts a new incarnation. That also fences this batch, so
 	// it cannot take effect after a later one.
 	s.usableUntil = time.Time{}
@@ -95,6 +102,16 @@ func (s *sender) commit(ctx context.Context, b *store.Batch) quipu.Code {
 	b.Results = append(b.Results[:0], results...)
 	s.usableUntil = start.Add(shard.IncarnationTimeout / 2)
 	return quipu.CodeOK
+}
+
+// ledgerVersion returns the shard's ledger version, or 0 if the owner is unreachable or too old to report it. The
+// versions in the heartbeats are not sufficient, because an older node can take a shard until its version is raised.
+func (s *sender) ledgerVersion(ctx context.Context) uint64 {
+	body, _, err := s.call(ctx, newRequest(opVersion, s.owner.index))
+	if err != nil || len(body) != 8 {
+		return 0
+	}
+	return binary.LittleEndian.Uint64(body)
 }
 
 // notAppliedCode returns the code of a batch that had no effect because of err.

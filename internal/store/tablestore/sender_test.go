@@ -407,3 +407,53 @@ func TestSlowCommits(t *testing.T) {
 		}
 	})
 }
+
+func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
+	runForwarding(t, func(c *cluster, a, _ *node, i int) {
+		tenant, value := a.tenantOf(i), quipu.Decimal{Whole: -2, Fraction: 1}
+		for target, name := range map[store.ListTarget]string{store.ListNames: "n", store.ListHiddenNames: quipu.HiddenPrefix + "n"} {
+			set := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: name}
+			set.SetDecimal(value)
+			if r := a.submit(set); r.Code != quipu.CodeOK || r.Decimal() != value {
+				c.Errorf("set %q = %+v, want %v", name, r, value)
+			}
+			if r := a.submit(quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: name, IntegerOnly: true}); r.Code != quipu.CodeNotInteger {
+				c.Errorf("integer add to %q = %v, want not-integer", name, r.Code)
+			}
+			results := make([]quipu.Result, 1)
+			must(0, a.Shards()[i].Read(c.Context(), []quipu.Op{{Kind: quipu.KindGet, Tenant: tenant, Name: name}}, results))
+			if got := results[0].Decimal(); got != value {
+				c.Errorf("get %q = %v, want %v", name, got, value)
+			}
+			page := must(a.Shards()[i].List(c.Context(), store.ListRequest{Target: target, Tenant: tenant, Limit: 10}))
+			if e := page.Entries; len(e) != 1 || e[0].Name != name || e[0].Decimal() != value {
+				c.Errorf("list = %+v, want only %q with the value %v", e, name, value)
+			}
+		}
+	})
+}
+
+// TestVersionGate checks that a shard gets no fraction until its version has been raised, and that the other operations
+// of a batch succeed meanwhile.
+func TestVersionGate(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: 4, status: status{Stopped: true}}, 0)
+		a, b := c.start("a"), c.start("b")
+		time.Sleep(settleTime)
+		expect := func(want quipu.Code, count int64) {
+			c.Helper()
+			for i := range testShards { // local and forwarded
+				fraction := quipu.Op{Kind: quipu.KindAdd, Tenant: a.tenantOf(i), Name: "seconds", Options: &quipu.Options{Fraction: 1}}
+				if r := a.submit(fraction, a.addOp(i)); r.Code != want {
+					c.Errorf("add of a fraction to shard %d = %v, want %v", i, r.Code, want)
+				}
+				b.wantCount(i, count)
+			}
+		}
+		expect(quipu.CodeNotReady, 1)
+
+		must(0, a.RemoveNode(c.Context(), "old"))
+		time.Sleep(settleTime)
+		expect(quipu.CodeOK, 2)
+	})
+}

@@ -35,6 +35,7 @@ const (
 	opOffer                       // none -> none
 	opOfferUrgently               // none -> none
 	opTakeOver                    // uint64 epoch -> none
+	opVersion                     // none -> uint64 ledger version
 )
 
 type usedIDsRequest struct {
@@ -209,6 +210,8 @@ func dispatch(ctx context.Context, o *owner, kind op, body, dst []byte) ([]byte,
 			err = errors.New(err.Error()) // only shard.ErrNotApplied proves that a batch had no effect
 		}
 		return ledger.AppendResults(append(dst, byte(status)), results), err
+	case opVersion:
+		return binary.LittleEndian.AppendUint64(dst, sh.Version()), nil
 	case opRead:
 		return serveRead(ctx, sh, body, dst)
 	case opList:

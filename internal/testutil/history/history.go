@@ -87,7 +87,7 @@ func (r *Recorder) Counts() (applied, notApplied, unknown int) {
 }
 
 // SumBounds returns the range of valid values for a counter that started at 0 and was changed only by
-// adds. A valid value includes all acknowledged adds and any subset of the adds with unknown outcome.
+// integer adds. A valid value includes all acknowledged adds and any subset of the adds with unknown outcome.
 func (r *Recorder) SumBounds(name string) (lower, upper int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -150,8 +150,8 @@ func formatOps(ops []porcupine.Operation) string {
 	slices.SortFunc(ops, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 	for _, o := range ops {
 		in, out := o.Input.(quipu.Op), o.Output.(quipu.Result)
-		fmt.Fprintf(&b, "%6d to %6d  client %d: %v %s %d -> %v, value %d, changed %v\n",
-			o.Call, o.Return, o.ClientId, in.Kind, in.Item, in.Value, out.Code, out.Value, out.Changed)
+		fmt.Fprintf(&b, "%6d to %6d  client %d: %v %s %v -> %v, value %v, changed %v\n",
+			o.Call, o.Return, o.ClientId, in.Kind, in.Item, in.Decimal(), out.Code, out.Decimal(), out.Changed)
 	}
 	return b.String()
 }
@@ -160,7 +160,7 @@ func formatOps(ops []porcupine.Operation) string {
 // Porcupine compares states with ==.
 type state struct {
 	kind  quipu.NameKind
-	value int64
+	value quipu.Decimal
 	items string // sorted and newline-terminated
 }
 
@@ -178,12 +178,12 @@ var specification = porcupine.Model{
 		case got.Code != quipu.CodeOK:
 			return true, s
 		}
-		return got.Value == want.Value && got.Changed == want.Changed, after
+		return got.Decimal() == want.Decimal() && got.Changed == want.Changed, after
 	},
 }
 
 // step applies op to s according to docs/reference/semantics.md. It computes only the result's Code,
-// Value and Changed, and does not model request IDs, preconditions, expiry or overflow.
+// value and Changed. It does not model request IDs, expiry, overflow, or preconditions except IfItemAbsent.
 func step(s state, op *quipu.Op) (state, quipu.Result) {
 	requiredKind := quipu.KindCounter
 	switch op.Kind {
@@ -199,25 +199,33 @@ func step(s state, op *quipu.Op) (state, quipu.Result) {
 	has := strings.Contains("\n"+s.items, "\n"+line)
 	switch op.Kind {
 	case quipu.KindGet:
-		return s, quipu.Result{Value: s.value}
+		return s, s.result()
 	case quipu.KindCount:
 		return s, quipu.Result{Value: s.count()}
 	case quipu.KindHasItem:
 		return s, quipu.Result{Value: s.count(), Changed: has}
 	case quipu.KindAdd:
-		sum := s.value + op.Value
-		if o := op.Options; o != nil && (o.HasUpper && sum > o.Upper || o.HasLower && sum < o.Lower) {
+		if op.IntegerOnly && !s.value.IsInteger() {
+			return s, quipu.Result{Code: quipu.CodeNotInteger}
+		}
+		sum, _ := s.value.Add(op.Decimal())
+		if o := op.Options; o != nil && (o.HasUpper && sum.Cmp(o.UpperDecimal()) > 0 || o.HasLower && sum.Cmp(o.LowerDecimal()) < 0) {
 			return s, quipu.Result{Code: quipu.CodeOutOfBounds}
 		}
-		return state{kind: quipu.KindCounter, value: sum}, quipu.Result{Value: sum}
+		s = state{kind: quipu.KindCounter, value: sum}
+		return s, s.result()
 	case quipu.KindSet:
-		return state{kind: quipu.KindCounter, value: op.Value}, quipu.Result{Value: op.Value}
+		s = state{kind: quipu.KindCounter, value: op.Decimal()}
+		return s, s.result()
 	case quipu.KindReset:
-		s.value = 0
+		s.value = quipu.Decimal{}
 		return s, quipu.Result{}
 	case quipu.KindDelete:
 		return state{}, quipu.Result{}
 	case quipu.KindAddItem:
+		if has && op.Options != nil && op.Options.If.Kind == quipu.IfItemAbsent {
+			return s, quipu.Result{Code: quipu.CodePrecondition}
+		}
 		if !has {
 			s.kind, s.items = quipu.KindItems, insertLine(s.items, line)
 		}
@@ -233,6 +241,10 @@ func step(s state, op *quipu.Op) (state, quipu.Result) {
 	default:
 		panic(fmt.Sprintf("history: unsupported operation %v", op.Kind))
 	}
+}
+
+func (s state) result() quipu.Result {
+	return quipu.Result{Value: s.value.Whole, Fraction: s.value.Fraction}
 }
 
 func (s state) count() int64 { return int64(strings.Count(s.items, "\n")) }

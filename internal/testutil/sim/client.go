@@ -12,6 +12,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/history"
 )
 
@@ -28,6 +29,7 @@ type clients struct {
 	hotNames           []string // the counters recorded in sums
 	lastNameSuffix     int
 	acks               []ackedWrite
+	eventSum           quipu.Decimal // of all events that were sent
 }
 
 func (c *clients) counts() (applied, notApplied, unknown int) {
@@ -41,6 +43,7 @@ type request struct {
 	sim          *Sim
 	client       int
 	ops          []quipu.Op
+	groups       []store.Group
 	start        time.Duration
 	hasIDs       bool // the operations have request IDs, so an unknown outcome can be retried
 	readOnly     bool
@@ -92,7 +95,9 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 		s.exerciseExpiry(client, next)
 	case n < 13:
 		s.exerciseNameLimit(client, next)
-	case n < 38:
+	case n < 18:
+		s.exerciseEvent(client, next)
+	case n < 41:
 		s.addToHotCounters(client, next)
 	default:
 		s.randomOp(client, next)
@@ -153,7 +158,10 @@ func (s *Sim) randomOp(client int, next func()) {
 	round := int(s.now / (1500 * time.Millisecond))
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: quipu.KindAdd, Value: 1}
 	switch n := s.rng.IntN(20); {
-	case n < 6: // keep the plain add
+	case n < 4:
+		op.IntegerOnly = s.chance(50)
+	case n < 6:
+		op.SetDecimal(quipu.Decimal{Fraction: quipu.FractionScale / 2})
 	case n < 8:
 		op.Options = &quipu.Options{HasUpper: true, Upper: 3}
 	case n < 9:
@@ -169,6 +177,9 @@ func (s *Sim) randomOp(client int, next func()) {
 		op.Kind = []quipu.Kind{quipu.KindAddItem, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindCount}[n-15]
 		if op.Kind == quipu.KindCount {
 			op.Item = ""
+		}
+		if op.Kind == quipu.KindAddItem && s.chance(30) {
+			op.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
 		}
 	}
 	call := c.linearizable.Invoke(client, op)
@@ -230,6 +241,9 @@ const maxTTL = 15 * time.Second
 func (s *Sim) exerciseExpiry(client int, next func()) {
 	s.clients.lastNameSuffix++
 	name := fmt.Sprint("expires-", s.clients.lastNameSuffix)
+	if s.chance(30) {
+		name = quipu.HiddenPrefix + name
+	}
 	ttl := s.between(100*time.Millisecond, maxTTL).Truncate(time.Millisecond)
 	r := &request{sim: s, client: client, ops: []quipu.Op{{
 		Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: name, Value: 1,
@@ -299,7 +313,7 @@ func (s *Sim) startRequest(r *request, done func([]quipu.Result)) {
 		}
 		s.checkStaleness()
 		for _, x := range results {
-			s.addToDigest(uint64(x.Code), uint64(x.Value), x.Revision)
+			s.addToDigest(uint64(x.Code), uint64(x.Value), x.Fraction, x.Revision)
 		}
 		if s.log != nil {
 			s.logf("client %d: %v", r.client, describeResults(r.ops, results))
@@ -373,7 +387,9 @@ func (a *attempt) submit(timeout time.Duration) {
 		})
 		return
 	}
-	p.pool.Submit(&pool.Submission{Ops: slices.Clone(r.ops), Deadline: deadline, Done: func(x *pool.Submission) { done(x.Results) }})
+	p.pool.Submit(&pool.Submission{
+		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) { done(x.Results) },
+	})
 }
 
 // abort finishes the attempt with the same code for all operations, unless it has already finished.
@@ -458,7 +474,7 @@ func (s *Sim) sendDuplicate(r *request, first []quipu.Result, delay time.Duratio
 				switch {
 				case first[i].Code != quipu.CodeOK: // a rejected operation leaves no receipt to replay
 				case got.Code.Retryable(): // the request ID has expired
-				case got.Code == quipu.CodeOK && got.Replayed && got.Value == first[i].Value && got.Revision == first[i].Revision:
+				case got.Code == quipu.CodeOK && got.Replayed && got.Decimal() == first[i].Decimal() && got.Revision == first[i].Revision:
 					// A correct replay.
 				default:
 					s.fail("duplicate request for %s after %v: got %+v, want a replay of %+v", r.ops[i].Name, s.now-r.start, got, first[i])

@@ -271,6 +271,9 @@ func (s *Shard) Err() error { return context.Cause(s.ctx) }
 // Epoch returns the epoch of this ownership.
 func (s *Shard) Epoch() uint64 { return s.epoch }
 
+// Version returns the ledger version. It is committed, because only Acquire changes it.
+func (s *Shard) Version() uint64 { return s.ledger.Version() }
+
 // SetCacheBytes changes the limit of the name cache.
 func (s *Shard) SetCacheBytes(n int64) { s.ledger.SetCacheBytes(n) }
 

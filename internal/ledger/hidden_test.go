@@ -1,0 +1,102 @@
+package ledger
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu"
+)
+
+const half = quipu.FractionScale / 2
+
+// TestVerifyHiddenNames checks that Verify reports hidden names separately, and checks their counts.
+func TestVerifyHiddenNames(t *testing.T) {
+	for want, corrupt := range map[string]func(*testLedger){
+		"":                             func(*testLedger) {},
+		"stored count is 5 (1 hidden)": func(tl *testLedger) { tl.cache.tenants[quipu.DefaultTenant].names.hidden-- },
+		"stored totals":                func(tl *testLedger) { tl.meta.userNames.hidden-- },
+	} {
+		tl := newTestLedger(t, DiskOptions{})
+		tl.exec(op(quipu.KindAdd, "a", 1, quipu.Options{Fraction: half}), op(quipu.KindAdd, "b", 2), itemOp(quipu.KindAddItem, "s", "i"),
+			op(quipu.KindAdd, quipu.HiddenPrefix+"a", 100), itemOp(quipu.KindAddItem, quipu.HiddenPrefix+"s", "i"))
+		corrupt(tl)
+		tl.checkpoint()
+		tl.Close()
+		r, err := Verify(tl.opts.Dir, tl.opts.FS)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("got error %v, want %q", err, want)
+		}
+		tenants := []TenantReport{{
+			Name: quipu.DefaultTenant, Counters: 2, Sum: quipu.Decimal{Whole: 3, Fraction: half}, Sets: 1, Items: 1, HiddenNames: 2,
+		}}
+		if r.Names != 3 || r.Items != 1 || r.HiddenNames != 2 || !reflect.DeepEqual(r.Tenants, tenants) {
+			t.Errorf("got %+v, want 3 names, 1 item, 2 hidden names and the tenants %+v", r, tenants)
+		}
+	}
+}
+
+// TestExportOmitsExpiredHiddenNames checks that a restored tenant keeps its live hidden names, and that the omitted
+// hidden names change neither its size nor its last removal.
+func TestExportOmitsExpiredHiddenNames(t *testing.T) {
+	ttl := func(ms int64) quipu.Options {
+		return quipu.Options{Fraction: half, Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ms}}
+	}
+	const expired, live = quipu.HiddenPrefix + "expired", quipu.HiddenPrefix + "live"
+	tl := newTestLedger(t, DiskOptions{})
+	seen := tl.exec(op(quipu.KindSet, expired, 1, ttl(10)), op(quipu.KindSet, live, 1, ttl(11)), op(quipu.KindSet, "a", 1)).Revision
+	tl.advanceClock(10)
+	tl.checkpoint()
+	tl.opts.FS = exportAndImport(t, tl.DiskLedger)
+	tl.Close()
+	tl.open()
+	if r := tl.read(op(quipu.KindGet, live, 0)); r.Decimal().String() != "1.5" || r.ExpireAt != tl.now+1 {
+		t.Errorf("got %+v, want 1.5 with its expiry", r)
+	}
+	unchanged := quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: seen}}
+	if r := tl.exec(op(quipu.KindSet, "b", 1, unchanged)); r.Code != quipu.CodeOK {
+		t.Errorf("write if nothing was removed: got %v, want ok", r.Code)
+	}
+	if r := tl.exec(op(quipu.KindDropAll, "", 0)); r.Old != 2 {
+		t.Errorf("got %d names, want 2", r.Old)
+	}
+}
+
+// TestRandomAmongHiddenNames checks that Random reaches the last names of a large tenant that has mostly hidden names.
+func TestRandomAmongHiddenNames(t *testing.T) {
+	const visible, hiddenPerVisible, draws = 4 * randomSampleSize, 9, 100
+	tl := newTestLedger(t, DiskOptions{})
+	var ops []quipu.Op
+	for i := range visible * hiddenPerVisible {
+		ops = append(ops, op(quipu.KindAdd, fmt.Sprint(quipu.HiddenPrefix, i), 1), op(quipu.KindAdd, fmt.Sprintf("%04d", i%visible), 1))
+	}
+	tl.exec(ops...)
+	late := 0
+	for range draws {
+		name, ok, err := tl.Random(t.Context(), quipu.DefaultTenant)
+		if err != nil || !ok || quipu.IsHidden(name) {
+			t.Fatalf("got %q, %v, %v; want a visible name", name, ok, err)
+		}
+		if name >= fmt.Sprint(randomSampleSize) {
+			late++
+		}
+	}
+	if late < draws/2 { // about 95 are expected, and the standard deviation is 2
+		t.Errorf("got %d of %d names after the first %d, want at least half", late, draws, randomSampleSize)
+	}
+}
+
+// TestChecksumCoversFractions checks that replicas whose counters differ only in a fraction have different checksums.
+func TestChecksumCoversFractions(t *testing.T) {
+	seen := make(map[uint64]bool)
+	for _, fraction := range []uint64{0, 1, half} {
+		tl := newTestLedger(t, DiskOptions{})
+		tl.exec(op(quipu.KindAdd, "x", 1, quipu.Options{Fraction: fraction}))
+		_, sum := tl.Checksum()
+		if seen[sum] {
+			t.Errorf("the fraction %d does not change the checksum", fraction)
+		}
+		seen[sum] = true
+	}
+}
