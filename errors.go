@@ -47,6 +47,8 @@ const (
 	CodeTooManyNames Code = 14
 	// CodeNotInteger means that an operation on integers was used on a counter that has a fraction.
 	CodeNotInteger Code = 15
+	// CodeQuotaExceeded means that an amount exceeds the remainder of a quota in the current period.
+	CodeQuotaExceeded Code = 16
 
 	// The following codes are rejections by access control. The operation was not applied.
 
@@ -122,6 +124,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 
 	CodeUnavailable:  {"unavailable", "this node cannot reach the database or the node that owns the tenant; nothing was applied"},
 	CodeShardStopped: {"shard-stopped", "the tenant's shard is stopped because the database lost writes; nothing was applied"},
+
+	CodeQuotaExceeded: {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
 
 	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
 	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
@@ -207,6 +211,8 @@ var (
 	ErrUnavailable  = &Error{Code: CodeUnavailable}
 	ErrShardStopped = &Error{Code: CodeShardStopped}
 	ErrUnknown      = &Error{Code: CodeUnknown}
+
+	ErrQuotaExceeded = &Error{Code: CodeQuotaExceeded}
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
 	ErrForbidden       = &Error{Code: CodeForbidden}
