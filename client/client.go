@@ -22,6 +22,8 @@
 // [Client.Add], then fail with [quipu.ErrNotInteger] and change nothing. Each has a variant, such as
 // [Client.AddDecimal], that works on any counter.
 //
+// To count without waiting for a server, use a [Buffer]. Its increments are not durable until they are flushed.
+//
 // Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
 // IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
 package client
