@@ -86,6 +86,76 @@ func ExampleClient_Do_quota() {
 	// granted 40, used 100
 }
 
+// This quota allows 100 units per calendar month. A refund names the period of its consume.
+func ExampleClient_ConsumeQuota() {
+	c, stop := exampleClient()
+	defer stop()
+
+	ctx := context.Background()
+	quota := client.Quota{Name: "exports/alice", Step: "month", Limit: quipu.Decimal{Whole: 100}}
+	for _, units := range []int64{60, 150} {
+		amount, id := quipu.Decimal{Whole: units}, c.NewID()
+		status, err := c.ConsumeQuota(ctx, quota, amount, id)
+		if errors.Is(err, quipu.ErrQuotaExceeded) {
+			fmt.Printf("denied %v, %v remaining\n", amount, status.Remaining)
+			continue
+		} else if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("granted %v, %v remaining\n", amount, status.Remaining)
+
+		// The export failed, so return its units.
+		if status, err = c.RefundQuota(ctx, quota, status.Period, amount, id); err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("refunded %v, %v remaining\n", status.Applied, status.Remaining)
+	}
+	// Output:
+	// granted 60, 40 remaining
+	// refunded 60, 100 remaining
+	// denied 150, 100 remaining
+}
+
+func ExampleClient_CheckQuota() {
+	c, stop := exampleClient()
+	defer stop()
+
+	quota := client.Quota{Name: "exports/alice", Step: "day", Limit: quipu.Decimal{Whole: 5}}
+	status, err := c.CheckQuota(context.Background(), quota)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Printf("%v remaining until %s\n", status.Remaining, status.ResetAt.Format("15:04"))
+	// Output: 5 remaining until 00:00
+}
+
+// A buffer counts without waiting for the server. Its increments are not durable until a flush has succeeded.
+func ExampleBuffer() {
+	c, stop := exampleClient()
+	defer stop()
+
+	buffer := c.NewBuffer(client.BufferConfig{OnError: func(err error) { log.Print(err) }})
+	requests, err := buffer.Counter("requests_total", map[string]string{"job": "web", "code": "200"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for range 1000 {
+		if err := requests.Inc(); err != nil {
+			log.Fatal(err)
+		}
+	}
+	ctx := context.Background()
+	if err := buffer.Close(ctx); err != nil {
+		log.Fatal(err)
+	}
+	total, err := c.Get(ctx, requests.Name())
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(requests.Name(), total)
+	// Output: requests_total{code="200",job="web"} 1000
+}
+
 // The second sale would make the stock negative, so neither of its operations is applied.
 func ExampleClient_Atomic() {
 	c, stop := exampleClient()

@@ -205,6 +205,30 @@ func TestOverload(t *testing.T) {
 	})
 }
 
+// TestQuotaDenialIsNotRetried checks that a denial reaches the client after one attempt.
+func TestQuotaDenialIsNotRetried(t *testing.T) {
+	for _, kind := range []string{"haproxy", "nginx"} {
+		t.Run(kind, func(t *testing.T) {
+			f := newFixtureWithDeadline(t, kind, time.Hour)
+			var attempts atomic.Int64
+			for _, n := range f.nodes {
+				n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
+					attempts.Add(1)
+					w.Header().Set("Retry-After", "1")
+					w.WriteHeader(http.StatusTooManyRequests)
+				})
+			}
+			for _, key := range []string{"", "k"} {
+				// Poll, because an attempt can time out on a slow machine.
+				poll.Until(t, "a denial after one attempt", func() bool {
+					attempts.Store(0)
+					return f.send("POST", "/v1/tenants/t/quotas/q/consume", key) == http.StatusTooManyRequests && attempts.Load() == 1
+				})
+			}
+		})
+	}
+}
+
 // TestRetryOn503 checks that a request is retried on another node if a node passes its health check
 // but responds 503, which can happen just after a restart.
 func TestRetryOn503(t *testing.T) {

@@ -34,6 +34,7 @@ const (
 	exitNoServer  = 4
 	exitMismatch  = 5                        // bench, simulate or migrate found a wrong count
 	exitPermanent = supervisor.ExitPermanent // a restart would fail in the same way
+	exitDenied    = 7                        // a quota denied the amount
 )
 
 // commands is the root of the command tree, in the order that --help shows.
@@ -50,6 +51,7 @@ type commands struct {
 	Delete deleteCmd `cmd:"" group:"data" help:"Delete a counter or item set and print its previous value or size."`
 	List   listCmd   `cmd:"" group:"data" help:"List counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
+	Quota  quotaCmd  `cmd:"" group:"data" help:"Consume, check or refund a quota per minute, hour, day or month."`
 	Tenant tenantCmd `cmd:"" group:"data" help:"List, configure or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 

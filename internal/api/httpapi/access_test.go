@@ -46,8 +46,11 @@ var accessCases = map[string][]accessCase{
 		{allowed: authtest.Readers}, {"/v1/tenants/t/metrics?max_idle=1h", "", authtest.Readers},
 		{"/v1/tenants/_node/metrics", "", authtest.Monitors},
 	},
-	"dropTenant":  {{"/v1/tenants/t", "", authtest.TenantAdmins}},
-	"listTenants": {{allowed: authtest.ValidTokens}},
+	"dropTenant":   {{"/v1/tenants/t", "", authtest.TenantAdmins}},
+	"listTenants":  {{allowed: authtest.ValidTokens}},
+	"consumeQuota": {{allowed: authtest.Writers}},
+	"refundQuota":  {{allowed: authtest.Writers}},
+	"checkQuota":   {{allowed: authtest.Readers}},
 	"batch": {
 		{allowed: authtest.Writers},
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},

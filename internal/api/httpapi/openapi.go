@@ -95,6 +95,10 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		}
 	}
 	for _, p := range op.Parameters {
+		if r.tag == quotaTag && p.In == "query" {
+			constrainQuotaParameter(p)
+			continue
+		}
 		constrainParameter(p)
 		if p.Name == "name" && slices.Contains(r.query, hiddenParam) {
 			allowHidden(p.Schema)

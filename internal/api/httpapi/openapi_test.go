@@ -39,6 +39,14 @@ var examples = map[string]struct {
 	"scrapeTenant":  {"/v1/tenants/t/metrics", ``, `/v1/tenants/t/metrics?consistency=stale`},
 	"listTenants":   {"/v1/tenants", ``, `/v1/tenants?limit=x`},
 	"dropTenant":    {"/v1/tenants/other", ``, `/v1/tenants/_node`},
+	"checkQuota":    {"/v1/tenants/t/quotas/q?step=day&limit=2.5", ``, `/v1/tenants/t/quotas/q?step=day&limit=1&amount=2`},
+	"consumeQuota": {
+		"/v1/tenants/t/quotas/q/consume", `{"step":"day","limit":100,"amount":0.5}`, `/v1/tenants/t/quotas/q/consume {"step":"day","limit":0}`,
+	},
+	"refundQuota": {
+		"/v1/tenants/t/quotas/q/refund", `{"step":"minute","limit":100,"period":"2030-01-01T00:00:00Z"}`,
+		`/v1/tenants/_t/quotas/q/refund {"step":"minute","limit":100,"period":"2030-01-01T00:00:00Z"}`,
+	},
 	"batch": {
 		"/v1/batch",
 		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,

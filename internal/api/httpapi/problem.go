@@ -49,6 +49,8 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeShardStopped: http.StatusServiceUnavailable,
 	quipu.CodeUnknown:      http.StatusGatewayTimeout,
 
+	quipu.CodeQuotaExceeded: http.StatusTooManyRequests,
+
 	quipu.CodeUnauthenticated: http.StatusUnauthorized,
 	quipu.CodeForbidden:       http.StatusForbidden,
 }

@@ -81,6 +81,7 @@ func (s *Server) routeTable() []route {
 	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
 	table = append(table, s.scrapeRoutes()...)
 	table = append(table, s.usageRoutes()...)
+	table = append(table, s.quotaRoutes()...)
 	if s.cfg.Cluster != nil {
 		table = append(table, s.clusterRoutes()...)
 	}

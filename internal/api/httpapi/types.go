@@ -257,5 +257,7 @@ type problem struct {
 	// Value and Revision describe the name if its state caused the error. An item set has no Value.
 	Value    *number `json:"value,omitempty"`
 	Revision *uint64 `json:"revision,omitempty"`
+	// Quota describes the current period if a quota denied the request.
+	Quota *quotaJSON `json:"quota,omitempty"`
 	StaleJSON
 }
