@@ -19,6 +19,7 @@ var helpGroups = []kong.Group{
 	{Key: "access", Title: "Access control:"},
 	{Key: "request-ids", Title: "Request IDs:"},
 	{Key: "tenants", Title: "Tenant limits (such as acme=5000,batch=unlimited,*=1000):"},
+	{Key: "otlp", Title: "OpenTelemetry metrics:"},
 	{Key: "storage", Title: "Storage:"},
 	{Key: "cluster", Title: "Cluster:"},
 	{Key: "detect", Title: "Failure detection:"},
@@ -29,6 +30,9 @@ var helpGroups = []kong.Group{
 // helpVars holds text that is too long for a struct tag. Tags refer to it as ${name}.
 var helpVars = kong.Vars{
 	"retention_default": "default: the cluster's setting, or 24h for a new cluster",
+	"otlp_attributes":   "Resource attributes that become labels, such as host.name. Series are summed across all others.",
+	"otlp_series":       "Names in a tenant from which new series go to an overflow series (default: 100000).",
+	"otlp_streams":      "Cumulative streams in a tenant (default: 1000000).",
 	"skew_default":      "default: the cluster's setting, or 2h for a new cluster",
 }
 

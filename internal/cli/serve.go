@@ -34,6 +34,7 @@ type serveCmd struct {
 	accessFlags      `embed:"" group:"access"`
 	requestIDFlags   `embed:"" group:"request-ids"`
 	tenantLimitFlags `embed:"" group:"tenants"`
+	otlpFlags        `embed:"" group:"otlp"`
 	storageFlags     `embed:"" group:"storage"`
 	clusterFlags     `embed:"" group:"cluster"`
 	detectFlags      `embed:"" group:"detect"`
@@ -149,6 +150,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
 		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
 	}
+	cfg.Metering.OTLP = c.otlpFlags.config()
 	if db != nil {
 		cfg.Database = &db.Database
 	}

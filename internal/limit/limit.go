@@ -62,6 +62,14 @@ const (
 	UsageLabels = 64
 	// UsageReads limits the buckets and items that are read for a usage report.
 	UsageReads = 1_000_000
+	// OTLPRetention is how long the state of an idle OTLP stream, and the hash of a delta point, are kept at least.
+	OTLPRetention = 2 * time.Hour
+	// OTLPSeries is the number of names in a tenant from which new OTLP series go to overflow series.
+	OTLPSeries = 100_000
+	// OTLPStreams is the maximum number of cumulative OTLP streams in a tenant.
+	OTLPStreams = 1_000_000
+	// OTLPBuckets is the maximum number of buckets in a histogram. Such a histogram fits in ShardBatchBytes.
+	OTLPBuckets = 256
 	// MaxDowntime is how long a whole cluster may be down before its restart needs confirmation.
 	MaxDowntime = 30 * 24 * time.Hour
 )

@@ -1,8 +1,10 @@
 package limit
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,6 +31,16 @@ func (p PerTenant) For(tenant string) int64 {
 		return n
 	}
 	return p[AnyTenant]
+}
+
+// Or returns the tenant's limit, or fallback if no entry applies. It returns math.MaxInt64 for "unlimited".
+func (p PerTenant) Or(tenant string, fallback int64) int64 {
+	for _, key := range [...]string{tenant, AnyTenant} {
+		if n, ok := p[key]; ok {
+			return cmp.Or(n, math.MaxInt64)
+		}
+	}
+	return fallback
 }
 
 // Tenants holds a node's per-tenant limits and enforces the rate limit. The zero value and the nil pointer
@@ -130,7 +142,19 @@ func (t *Tenants) Admit(ops []quipu.Op) *RateError {
 	if len(costs) == 0 {
 		return nil
 	}
+	return t.admit(rates, costs, len(ops))
+}
 
+// AdmitN is like Admit for n operations of one tenant.
+func (t *Tenants) AdmitN(tenant string, n int) *RateError {
+	rates := t.load().rates
+	if n == 0 || rates.For(tenant) == 0 {
+		return nil
+	}
+	return t.admit(rates, map[string]int{tenant: n}, n)
+}
+
+func (t *Tenants) admit(rates PerTenant, costs map[string]int, ops int) *RateError {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
@@ -142,7 +166,7 @@ func (t *Tenants) Admit(ops []quipu.Op) *RateError {
 		}
 	}
 	if worst != nil {
-		t.rateLimited.Add(uint64(len(ops)))
+		t.rateLimited.Add(uint64(ops))
 		return worst
 	}
 	for tenant, cost := range costs {

@@ -39,6 +39,19 @@ type Config struct {
 	HourlyRetention, DailyRetention time.Duration
 	// EventAge is the age beyond which an event is rejected.
 	EventAge time.Duration
+	// OTLP configures package otlp.
+	OTLP OTLPConfig
+}
+
+// OTLPConfig holds the settings for OpenTelemetry metrics. A zero field selects its default.
+type OTLPConfig struct {
+	// ResourceAttributes lists the resource attributes that become labels. Series are summed across all others.
+	ResourceAttributes []string
+	// MaxSeries is the number of names in a tenant from which new series go to overflow series. MaxStreams limits a
+	// tenant's cumulative streams.
+	MaxSeries, MaxStreams limit.PerTenant
+	// Retention is how long deduplication state is kept after a point's time, at least.
+	Retention time.Duration
 }
 
 // MaxEventAge returns the age beyond which an event is rejected.

@@ -124,6 +124,7 @@ func (c *Config) validate() error {
 		{"request-id-retention", cmp.Or(c.RequestIDRetention, limit.RequestIDRetention), time.Second},
 		{"max-clock-skew", c.MaxClockSkew, 0},
 		{"max-downtime", cmp.Or(c.MaxDowntime, limit.MaxDowntime), time.Minute},
+		{"otlp-retention", cmp.Or(c.Metering.OTLP.Retention, limit.OTLPRetention), time.Second},
 		{"deadline", c.Deadline, time.Millisecond},
 		{"health-interval", c.HealthInterval, 0},
 		{"failure-timeout", c.FailureTimeout, time.Second},

@@ -174,7 +174,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	}
 
 	n.metrics.registry.MustRegister(
-		poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.memoryCollector(), n.reloadCollector(),
+		poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.otlpCollector(), n.memoryCollector(), n.reloadCollector(),
 		collector(n.leases.collect), collector(n.collectAccess),
 	)
 	for _, c := range n.store.collectors() {

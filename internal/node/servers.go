@@ -7,6 +7,7 @@ import (
 	"github.com/quipudb/quipu/internal/api/dashboard"
 	"github.com/quipudb/quipu/internal/api/httpapi"
 	"github.com/quipudb/quipu/internal/api/respapi"
+	"github.com/quipudb/quipu/internal/metering/otlp"
 	"github.com/quipudb/quipu/internal/node/nodecounter"
 )
 
@@ -88,6 +89,21 @@ func (n *Node) serverCollector() collector {
 		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
 		emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
 		emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
+	}
+}
+
+// otlpCollector reports the outcomes of OpenTelemetry data points.
+func (n *Node) otlpCollector() collector {
+	return func(emit emitFunc) {
+		s := n.http.OTLPStats()
+		for i, points := range s.Points {
+			if o := otlp.Outcome(i); o.IsRejection() {
+				emit("quipu_otlp_rejected_points_total", "OTLP data points that were rejected.", counter, float64(points), "reason", o.String())
+			} else {
+				emit("quipu_otlp_points_total", "OTLP data points that were not rejected.", counter, float64(points), "outcome", o.String())
+			}
+		}
+		emit("quipu_otlp_overflow_points_total", "OTLP data points that went to an overflow series.", counter, float64(s.Overflowed))
 	}
 }
 

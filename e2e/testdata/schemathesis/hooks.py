@@ -18,6 +18,7 @@ INEXPRESSIBLE = [
     r"period (is not the start of a period|is in the year|must be the RFC 3339 time)",  # only a consume returns a valid one
     r"amount must be positive, but is 0$",  # a tiny amount is rounded to 0
     r"receipt is malformed",  # opaque; only a server can produce a valid one
+    r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]
 
 
@@ -39,6 +40,6 @@ def without_zero_fractions(value):
 def filter_failure(ctx, failure, case, response):
     """Returns False to accept a finding."""
     if isinstance(failure, RejectedPositiveData) and response.status_code == 400:
-        detail = response.json().get("detail", "")
+        detail = response.text if case.path == "/v1/metrics" else response.json().get("detail", "")
         return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
     return True

@@ -61,6 +61,7 @@ var accessCases = map[string][]accessCase{
 		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"get","tenant":"other","name":"c"}]`, "write-all admin-all"},
 		{"/v1/batch", `[{"op":"add","tenant":"t","name":"c"},{"op":"add","name":"c"}]`, "write-all admin-all"},
 	},
+	"exportMetrics": {{allowed: authtest.Writers + " admin-other write-other"}}, // each writes to its own tenant
 	"postItems": {
 		{"/items", `[{"id":"a","tenant":"t"}]`, authtest.Writers},
 		{"/items", `[{"id":"a","tenant":"t"},{"id":"a","tenant":"other"}]`, "write-all admin-all"},
@@ -199,6 +200,12 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 		}
 	case authtest.ValidTokens.Has(caller):
 		wantStatus, wantBody, wantLog = 403, "problem:forbidden", " token="+caller
+	}
+	if route.path == otlpPath && wantStatus != 200 {
+		wantBody = `"message"`
+		if strings.HasSuffix(caller, "-node") && caller != "read-node" {
+			wantLog = "" // the token may write, but its tenant is reserved
+		}
 	}
 	s.Advance(time.Hour) // resets the limit on log records
 	status, body, header := s.do(caller, route.method, c.path, c.body)

@@ -36,6 +36,9 @@ func doRequest(h http.Handler, method, path, body string, header ...string) (int
 	for i := 0; i+1 < len(header); i += 2 {
 		r.Header.Add(header[i], header[i+1])
 	}
+	if path == otlpPath && r.Header.Get("Content-Type") == "" {
+		r.Header.Set("Content-Type", "application/json") // only this route requires it
+	}
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	got, _ := io.ReadAll(w.Body)

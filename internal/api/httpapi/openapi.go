@@ -127,6 +127,9 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 	for _, status := range append(r.errorStatuses, commonErrorStatuses...) {
 		op.Responses[strconv.Itoa(status)] = r.errorResponse(registry, status)
 	}
+	if r.path == otlpPath {
+		describeOTLP(registry, op)
+	}
 	return op
 }
 

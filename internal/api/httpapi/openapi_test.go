@@ -62,6 +62,9 @@ var examples = map[string]struct {
 	"getTimeZone":    {"/v1/tenants/t/time-zone", ``, `/v1/tenants/%00/time-zone`},
 	"setTimeZone":    {"/v1/tenants/t/time-zone", `{"timeZone":"UTC"}`, `/v1/tenants/t/time-zone {"timeZone":"Asia/Tokyo"}`},
 
+	"exportMetrics": {
+		"/v1/metrics", `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"g","gauge":{"dataPoints":[{}]}}]}]}]}`, `/v1/metrics []`,
+	},
 	"listRequestIDs": {"/v1/request-ids?limit=5", ``, `/v1/request-ids?prefix=x`},
 	"importRequestIDs": {
 		"/v1/request-ids",

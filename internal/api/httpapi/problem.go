@@ -108,6 +108,10 @@ func resultProblem(limits *limit.Tenants, op *quipu.Op, r *quipu.Result) problem
 }
 
 func writeProblem(w http.ResponseWriter, r *http.Request, p problem) {
+	if r.Method == http.MethodPost && r.URL.Path == otlpPath {
+		writeOTLPProblem(w, r, p)
+		return
+	}
 	w.Header().Set("Content-Type", "application/problem+json")
 	setRetryAfter(w, int(p.Status))
 	setChallenge(w, int(p.Status))

@@ -25,11 +25,8 @@ var errBodyTimeout = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Messa
 // readBody reads the request body, and reserves the memory to decode and execute it.
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	c := connOf(r)
-	c.stalled()
-	body, err := readAll(c, http.MaxBytesReader(w, r.Body, limit.BodyBytes), r.ContentLength)
-	c.working()
+	body, err := readRawBody(w, r)
 	if err == nil {
-		c.bodyRead(len(body))
 		err = c.reserve(decodedBytes(body))
 	}
 	if err != nil {
@@ -37,6 +34,18 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 		return nil, err
 	}
 	return body, nil
+}
+
+// readRawBody is the part of readBody that does not depend on the body's format.
+func readRawBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
+	c := connOf(r)
+	c.stalled()
+	body, err := readAll(c, http.MaxBytesReader(w, r.Body, limit.BodyBytes), r.ContentLength)
+	c.working()
+	if err == nil {
+		c.bodyRead(len(body))
+	}
+	return body, err
 }
 
 // readAll reads a body of the given length, which is negative if unknown. The buffer doubles as data arrives,

@@ -82,6 +82,7 @@ func (s *Server) routeTable() []route {
 	table = append(table, s.scrapeRoutes()...)
 	table = append(table, s.usageRoutes()...)
 	table = append(table, s.quotaRoutes()...)
+	table = append(table, s.otlpRoutes()...)
 	if s.cfg.Cluster != nil {
 		table = append(table, s.clusterRoutes()...)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/metering/otlp"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -94,6 +95,7 @@ type Server struct {
 	stats      atomicStats
 	onPanic    func(p any, stack []byte) // the function crash, except in tests
 	decodeGate *decodeGate
+	otlp       *otlp.Receiver
 	// uncheckedBackend ignores the caller's permissions. It is only for the markers that a scrape writes.
 	uncheckedBackend Backend
 	// importMu allows one request ID import at a time. Imports bypass the pool's bounded queue, so
@@ -139,6 +141,7 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{cfg: cfg, onPanic: crash, decodeGate: newDecodeGate()}
 	s.uncheckedBackend = failStopBackend{cfg.Backend, s}
 	s.cfg.Backend = newCheckedBackend(s.uncheckedBackend)
+	s.otlp = otlp.NewReceiver(otlp.Config{Backend: s.cfg.Backend, Metering: cfg.Metering, Limits: cfg.Limits, Deadline: cfg.Deadline})
 	if cfg.RequestIDs != nil {
 		s.cfg.RequestIDs = failStopIDMigrator{cfg.RequestIDs, s}
 	}

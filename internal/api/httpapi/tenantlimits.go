@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 )
 
 // withinRateLimit charges ops to their tenants' rate limits. If a limit is exceeded, it writes the error
@@ -20,10 +21,13 @@ func (s *Server) withinRateLimit(w http.ResponseWriter, r *http.Request, ops ...
 		return false
 	}
 	err := s.cfg.Limits.Admit(ops)
-	if err == nil {
-		return true
+	if err != nil {
+		writeRateError(w, r, err)
 	}
+	return err == nil
+}
+
+func writeRateError(w http.ResponseWriter, r *http.Request, err *limit.RateError) {
 	w.Header().Set("Retry-After", strconv.FormatInt(int64((err.RetryAfter+time.Second-1)/time.Second), 10))
 	writeError(w, r, &quipu.Error{Code: quipu.CodeRateLimited, Message: err.Error()})
-	return false
 }

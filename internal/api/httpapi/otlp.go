@@ -1,0 +1,184 @@
+package httpapi
+
+import (
+	"bytes"
+	"mime"
+	"net/http"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/klauspost/compress/gzip"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering/otlp"
+)
+
+const (
+	otlpPath     = "/v1/metrics"
+	tenantHeader = "X-Scope-OrgID"
+)
+
+func (s *Server) otlpRoutes() []route {
+	return []route{{
+		method: "POST", path: otlpPath, id: "exportMetrics", tag: "metrics", rule: auth.AnyWriter,
+		summary: "Count OpenTelemetry metrics (OTLP/HTTP). Each point counts once, however often it is sent.",
+		handler: s.handleExportMetrics, raw: true,
+	}}
+}
+
+// OTLPStats returns the numbers of data points received.
+func (s *Server) OTLPStats() otlp.Stats { return s.otlp.Stats() }
+
+func (s *Server) handleExportMetrics(w http.ResponseWriter, r *http.Request) {
+	tenant, err := otlpTenant(r)
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	encoding, ok := otlpEncoding(r)
+	compression := strings.ToLower(strings.Join(r.Header.Values("Content-Encoding"), ","))
+	if !ok || compression != "" && compression != "identity" && compression != "gzip" {
+		writeProblem(w, r, problem{Status: http.StatusUnsupportedMediaType, Detail: "Content-Type must be " +
+			string(otlp.Protobuf) + " or " + string(otlp.JSON) + ", and Content-Encoding must be gzip or absent"})
+		return
+	}
+	req, err := s.decodeOTLP(w, r, tenant, encoding, compression == "gzip")
+	if err != nil {
+		connOf(r).release() // the client may take long to receive the error
+		writeError(w, r, err)
+		return
+	}
+	if err := s.cfg.Limits.AdmitN(tenant, req.Points()); err != nil {
+		writeRateError(w, r, err)
+		return
+	}
+	report, err := s.otlp.Export(r.Context(), tenant, req)
+	if err != nil {
+		writeError(w, r, err)
+		return
+	}
+	w.Header().Set("Content-Type", string(encoding))
+	w.Write(encoding.Response(report))
+}
+
+// otlpTenant returns the tenant that the request writes to, if the caller may do so.
+func otlpTenant(r *http.Request) (string, error) {
+	tenant, present, err := singleHeader(r, tenantHeader)
+	if err != nil {
+		return "", err
+	}
+	if !present {
+		tenant = currentAccess(r.Context()).DefaultTenant()
+	}
+	if err := quipu.ValidateTenant(tenant); err != nil {
+		return "", quipu.Invalid(tenantHeader, "is not valid: %v", err)
+	}
+	if err := authorize(r.Context(), auth.TenantWrite, tenant); err != nil {
+		return "", err
+	}
+	if quipu.IsReserved(tenant) {
+		return "", quipu.ErrReserved
+	}
+	return tenant, nil
+}
+
+// otlpEncoding returns the encoding of the request. If OTLP has no such encoding, it returns JSON, which a person
+// can read, and false.
+func otlpEncoding(r *http.Request) (otlp.Encoding, bool) {
+	mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	if otlp.Encoding(mediaType) == otlp.Protobuf {
+		return otlp.Protobuf, true
+	}
+	return otlp.JSON, otlp.Encoding(mediaType) == otlp.JSON
+}
+
+// decodeOTLP reads and decodes the body, and reserves the memory to count its points.
+func (s *Server) decodeOTLP(w http.ResponseWriter, r *http.Request, tenant string, e otlp.Encoding, gzipped bool) (*otlp.Request, error) {
+	c := connOf(r)
+	body, err := readRawBody(w, r)
+	if err == nil && gzipped {
+		body, err = gunzip(c, body)
+	}
+	if err != nil {
+		return nil, err
+	}
+	ticket := s.newDecodeTicket()
+	defer ticket.release()
+	req, err := e.Decode(body, func(size int) error {
+		const smallBytes = 256 << 10 // decoding this takes about as long as one turn of a batch
+		if err := c.reserve(size); err != nil || size < smallBytes {
+			return err
+		}
+		return ticket.pace(r.Context(), decodeSlice, &quipu.Op{Kind: quipu.KindAdd, Tenant: tenant})
+	})
+	if err != nil {
+		return nil, err
+	}
+	ticket.release()
+	return req, c.reserve(req.ExportBytes())
+}
+
+// gunzip decompresses a body, up to the same limit as for an uncompressed body.
+func gunzip(c *conn, compressed []byte) ([]byte, error) {
+	const decompressorBytes = 64 << 10
+	if err := c.reserve(decompressorBytes); err != nil {
+		return nil, err
+	}
+	in, err := gzip.NewReader(bytes.NewReader(compressed))
+	if err != nil {
+		return nil, quipu.Invalid("body", "is not gzip: %v", err)
+	}
+	return readAll(c, http.MaxBytesReader(nil, in, limit.BodyBytes), -1)
+}
+
+// writeOTLPProblem writes p as OTLP requires. Senders retry only after 429, 502, 503 and 504.
+func writeOTLPProblem(w http.ResponseWriter, r *http.Request, p problem) {
+	status := int(p.Status)
+	if p.Retryable && status != http.StatusTooManyRequests && status != http.StatusGatewayTimeout {
+		status = http.StatusServiceUnavailable
+	}
+	encoding, _ := otlpEncoding(r)
+	w.Header().Set("Content-Type", string(encoding))
+	setRetryAfter(w, status)
+	setChallenge(w, status)
+	w.WriteHeader(status)
+	w.Write(encoding.Status(p.Detail))
+}
+
+// These types describe the OTLP responses for the OpenAPI document.
+type (
+	exportResponseJSON struct {
+		PartialSuccess *partialSuccessJSON `json:"partialSuccess,omitempty"`
+	}
+	partialSuccessJSON struct {
+		RejectedDataPoints string `json:"rejectedDataPoints"`
+		ErrorMessage       string `json:"errorMessage"`
+	}
+	exportErrorJSON struct {
+		Message string `json:"message"`
+	}
+)
+
+// describeOTLP replaces the bodies in the description of the OTLP route, which the OTLP specification defines.
+func describeOTLP(registry huma.Registry, op *huma.Operation) {
+	bodies := func(v any) map[string]*huma.MediaType {
+		out := content(string(otlp.JSON), schemaOf(registry, v))
+		out[string(otlp.Protobuf)] = &huma.MediaType{}
+		return out
+	}
+	op.Parameters = append(op.Parameters, headerParam(tenantHeader,
+		"The tenant. The default is the token's tenant if it has exactly one, and otherwise 'default'."))
+	op.RequestBody = &huma.RequestBody{
+		Description: "An ExportMetricsServiceRequest, optionally with Content-Encoding: gzip. At most 16 MiB after decompression.",
+		Required:    true, Content: bodies(map[string]any{}),
+	}
+	delete(op.Responses, "408")
+	delete(op.Responses, "507")
+	op.Responses["415"] = &huma.Response{Description: http.StatusText(http.StatusUnsupportedMediaType)}
+	for _, response := range op.Responses {
+		response.Content = bodies(exportErrorJSON{})
+	}
+	op.Responses["200"] = &huma.Response{Description: "Counted, except for any rejected points.", Content: bodies(exportResponseJSON{})}
+}

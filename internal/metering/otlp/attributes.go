@@ -1,0 +1,171 @@
+package otlp
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/prometheus/otlptranslator"
+	"go.opentelemetry.io/collector/pdata/pcommon"
+
+	"github.com/quipudb/quipu"
+)
+
+type attribute struct {
+	key   string
+	value pcommon.Value
+}
+
+// sortAttributes returns the entries of m, sorted by key. It reuses the memory of buf.
+func sortAttributes(buf []attribute, m pcommon.Map) []attribute {
+	buf = buf[:0]
+	for key, value := range m.All() {
+		buf = append(buf, attribute{key, value})
+	}
+	slices.SortStableFunc(buf, func(a, b attribute) int { return strings.Compare(a.key, b.key) })
+	return buf
+}
+
+// identity is the input of a hash. Each value has a length or a fixed size, so different values never have the same
+// encoding. The hashes are stored: after a change to the encoding, live streams would count again.
+type identity []byte
+
+func (id identity) number(n uint64) identity { return binary.LittleEndian.AppendUint64(id, n) }
+
+func (id identity) length(n int) identity { return binary.AppendUvarint(id, uint64(n)) }
+
+func (id identity) text(s string) identity { return append(id.length(len(s)), s...) }
+
+func (id identity) attributes(sorted []attribute) identity {
+	id = id.length(len(sorted))
+	for _, a := range sorted {
+		id = id.text(a.key).value(a.value)
+	}
+	return id
+}
+
+func (id identity) value(v pcommon.Value) identity {
+	switch v.Type() {
+	case pcommon.ValueTypeStr:
+		return append(id, 's').text(v.Str())
+	case pcommon.ValueTypeInt:
+		return append(id, 'i').number(uint64(v.Int()))
+	case pcommon.ValueTypeDouble:
+		return append(id, 'd').number(math.Float64bits(v.Double()))
+	case pcommon.ValueTypeBool:
+		return append(id, 'b').text(v.AsString())
+	case pcommon.ValueTypeBytes:
+		return append(id, 'y').text(string(v.Bytes().AsRaw()))
+	case pcommon.ValueTypeMap:
+		return append(id, 'm').attributes(sortAttributes(nil, v.Map()))
+	case pcommon.ValueTypeSlice:
+		id = append(id, 'a').length(v.Slice().Len())
+		for _, element := range v.Slice().All() {
+			id = id.value(element)
+		}
+		return id
+	}
+	return append(id, 'e')
+}
+
+// digest returns the hash of id as the start of another identity. A large resource is thus hashed only once.
+func (id identity) digest() identity {
+	sum := sha256.Sum256(id)
+	return sum[:len(sum):len(sum)]
+}
+
+// labelName translates an attribute key. A key that would be empty or reserved gets the prefix "key_".
+func labelName(key string) string {
+	if quipu.IsLabelName(key) && key != "_" && !strings.Contains(key, "__") {
+		return key
+	}
+	var namer otlptranslator.LabelNamer
+	name, err := namer.Build(key)
+	if err != nil || !quipu.IsLabelName(name) {
+		name, _ = namer.Build("key_" + key) // cannot fail with this prefix
+	}
+	return name
+}
+
+// labelValue returns v as text. It replaces invalid UTF-8, and the control characters that a name cannot contain.
+func labelValue(v pcommon.Value) string {
+	s := v.AsString()
+	if quipu.IsValidName(s) {
+		return s
+	}
+	return strings.Map(func(r rune) rune {
+		if r != '\n' && unicode.IsControl(r) {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, s)
+}
+
+// appendLabels translates attributes to labels that are sorted by name. As in Prometheus, the values of attributes
+// with the same label name are joined with ";" in the order of their keys. dst must be empty.
+func appendLabels(dst []quipu.Label, sorted []attribute) []quipu.Label {
+	for _, a := range sorted {
+		dst = append(dst, quipu.Label{Name: labelName(a.key), Value: labelValue(a.value)})
+	}
+	slices.SortStableFunc(dst, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
+	merged := dst[:0]
+	for _, l := range dst {
+		if n := len(merged); n == 0 || merged[n-1].Name != l.Name {
+			merged = append(merged, l)
+		} else if len(merged[n-1].Value) <= quipu.MaxNameBytes { // otherwise the name is already too long
+			merged[n-1].Value += ";" + l.Value
+		}
+	}
+	return merged
+}
+
+// findLabel returns the position at which sorted has, or would have, the named label.
+func findLabel(sorted []quipu.Label, name string) (i int, found bool) {
+	return slices.BinarySearchFunc(sorted, name, func(l quipu.Label, name string) int { return cmp.Compare(l.Name, name) })
+}
+
+// setLabel inserts l into sorted. If sorted has a label of that name, l is used only if replace is true.
+func setLabel(sorted []quipu.Label, l quipu.Label, replace bool) []quipu.Label {
+	i, found := findLabel(sorted, l.Name)
+	switch {
+	case !found:
+		return slices.Insert(sorted, i, l)
+	case replace:
+		sorted[i] = l
+	}
+	return sorted
+}
+
+const jobLabel = "job"
+
+// resourceLabels returns the labels that a resource adds to its series: the job, and the attributes in keep.
+func resourceLabels(sorted []attribute, keep []string) []quipu.Label {
+	var kept []attribute
+	var namespace, service string
+	for _, a := range sorted {
+		switch a.key {
+		case "service.namespace":
+			namespace = labelValue(a.value)
+		case "service.name":
+			service = labelValue(a.value)
+		}
+		if slices.Contains(keep, a.key) {
+			if a.key == "service.instance.id" {
+				a.key = "instance"
+			}
+			kept = append(kept, a)
+		}
+	}
+	labels := appendLabels(nil, kept)
+	if service == "" {
+		return labels
+	}
+	if namespace != "" {
+		service = namespace + "/" + service
+	}
+	return setLabel(labels, quipu.Label{Name: jobLabel, Value: service}, true)
+}

@@ -1,0 +1,227 @@
+package otlp
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+	"go.opentelemetry.io/collector/pdata/pmetric"
+	"go.opentelemetry.io/collector/pdata/pmetric/pmetricotlp"
+	"google.golang.org/genproto/googleapis/rpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quipudb/quipu"
+)
+
+// Encoding is the media type of an OTLP/HTTP body. See https://opentelemetry.io/docs/specs/otlp/#otlphttp.
+type Encoding string
+
+// The encodings.
+const (
+	Protobuf Encoding = "application/x-protobuf"
+	JSON     Encoding = "application/json"
+)
+
+// Request is a decoded ExportMetricsServiceRequest.
+type Request struct{ metrics pmetric.Metrics }
+
+// Points returns the number of data points.
+func (r *Request) Points() int { return r.metrics.DataPointCount() }
+
+// ExportBytes estimates the memory that Receiver.Export needs in addition to the request.
+func (r *Request) ExportBytes() int {
+	const pointBytes, batchBytes = 8 << 10, 4 << 20
+	return min(r.Points()*pointBytes, batchBytes)
+}
+
+// Decode decodes a request. It first checks the structure of body, and calls reserve with an estimate of the memory
+// for the result, which can be a hundred times the size of body. It returns the error of reserve, or a *quipu.Error
+// with quipu.CodeInvalid.
+func (e Encoding) Decode(body []byte, reserve func(bytes int) error) (*Request, error) {
+	measure, unmarshaler := measureProtobuf, pmetric.Unmarshaler(&pmetric.ProtoUnmarshaler{})
+	if e == JSON {
+		measure, unmarshaler = measureJSON, &pmetric.JSONUnmarshaler{}
+	}
+	var req Request
+	size, err := measure(body)
+	if err == nil {
+		if err := reserve(size); err != nil {
+			return nil, err
+		}
+		req.metrics, err = unmarshaler.UnmarshalMetrics(body)
+	}
+	if err != nil {
+		return nil, quipu.Invalid("body", "is not an OTLP metrics request in %s: %.256v", e, err)
+	}
+	return &req, nil
+}
+
+// Response returns an ExportMetricsServiceResponse.
+func (e Encoding) Response(report *Report) []byte {
+	response := pmetricotlp.NewExportResponse()
+	points, message := report.Rejected()
+	response.PartialSuccess().SetRejectedDataPoints(points)
+	response.PartialSuccess().SetErrorMessage(message)
+	var body []byte // marshaling into memory cannot fail
+	switch {
+	case points == 0 && e == JSON: // the field for partial success must be absent, but pdata always writes it
+		body = []byte("{}")
+	case points == 0:
+	case e == JSON:
+		body, _ = response.MarshalJSON()
+	default:
+		body, _ = response.MarshalProto()
+	}
+	return body
+}
+
+// Status returns the body of an error response, a google.rpc.Status.
+func (e Encoding) Status(message string) []byte {
+	marshal := proto.Marshal
+	if e == JSON {
+		marshal = protojson.Marshal
+	}
+	body, _ := marshal(&status.Status{Message: strings.ToValidUTF8(message, "\uFFFD")}) // only invalid UTF-8 can fail
+	return body
+}
+
+// maxDepth limits the nesting of a request, because attribute values are decoded and hashed recursively.
+const maxDepth = 64
+
+var errTooDeep = fmt.Errorf("values are nested more than %d levels deep", maxDepth)
+
+// Upper bounds on the memory of decoded values, including the growth of the slices that hold them.
+const (
+	largeMessageBytes = 320 // a resource, scope, metric, point or exemplar
+	smallMessageBytes = 96  // an attribute or a value
+	elementBytes      = 48  // a number or string in a list
+)
+
+// measureJSON validates the syntax, which pdata does only in part, and estimates the decoded size.
+func measureJSON(body []byte) (int, error) {
+	d := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	if d.PeekKind() != '{' {
+		return 0, errors.New("expected an object")
+	}
+	size := len(body)
+	for {
+		parent, length := d.StackIndex(d.StackDepth())
+		token, err := d.ReadToken()
+		switch {
+		case err != nil:
+			return 0, err
+		case d.StackDepth() > maxDepth:
+			return 0, errTooDeep
+		case d.StackDepth() == 0:
+			if _, err := d.ReadToken(); !errors.Is(err, io.EOF) {
+				return 0, errors.New("unexpected data after the object")
+			}
+			return size, nil
+		case parent == '{' && length%2 == 0 && token.Kind() == '"' && token.String() == "":
+			return 0, errors.New("a field name is empty") // pdata would silently skip the rest of the object
+		case parent == '[' && token.Kind() != ']':
+			size += largeMessageBytes // pdata also makes a message of a null
+			if token.Kind() == '0' || token.Kind() == '"' {
+				size += elementBytes - largeMessageBytes
+			}
+		}
+	}
+}
+
+// messageType identifies an entry of schema.
+type messageType uint8
+
+const (
+	notMessage messageType = iota
+	requestMessage
+	resourceMetricsMessage
+	resourceMessage
+	scopeMetricsMessage
+	scopeMessage
+	metricMessage
+	numbersMessage // Gauge and Sum
+	numberPointMessage
+	histogramMessage
+	histogramPointMessage
+	exponentialMessage
+	exponentialPointMessage
+	summaryMessage
+	summaryPointMessage
+	exemplarMessage
+	keyValueMessage
+	keyValueListMessage
+	valueMessage
+	arrayMessage
+	flatMessage // has no messages, but may have lists with one or two bytes per element
+)
+
+// schema gives, by field number, the types of the messages that each message of the metrics protocol contains.
+var schema = [...][]messageType{
+	requestMessage:         {1: resourceMetricsMessage},
+	resourceMetricsMessage: {1: resourceMessage, 2: scopeMetricsMessage, 1000: scopeMetricsMessage},
+	resourceMessage:        {1: keyValueMessage, 3: flatMessage},
+	scopeMetricsMessage:    {1: scopeMessage, 2: metricMessage},
+	scopeMessage:           {3: keyValueMessage},
+	metricMessage: {
+		5: numbersMessage, 7: numbersMessage, 9: histogramMessage, 10: exponentialMessage, 11: summaryMessage, 12: keyValueMessage,
+	},
+	numbersMessage:          {1: numberPointMessage},
+	numberPointMessage:      {5: exemplarMessage, 7: keyValueMessage},
+	histogramMessage:        {1: histogramPointMessage},
+	histogramPointMessage:   {8: exemplarMessage, 9: keyValueMessage},
+	exponentialMessage:      {1: exponentialPointMessage},
+	exponentialPointMessage: {1: keyValueMessage, 8: flatMessage, 9: flatMessage, 11: exemplarMessage},
+	summaryMessage:          {1: summaryPointMessage},
+	summaryPointMessage:     {6: flatMessage, 7: keyValueMessage},
+	exemplarMessage:         {7: keyValueMessage},
+	keyValueMessage:         {2: valueMessage},
+	keyValueListMessage:     {1: keyValueMessage},
+	valueMessage:            {5: arrayMessage, 6: keyValueListMessage},
+	arrayMessage:            {1: valueMessage},
+}
+
+// measureProtobuf checks the nesting, and estimates the decoded size.
+func measureProtobuf(body []byte) (int, error) {
+	size, err := measureMessage(body, requestMessage, 0)
+	return size + 2*len(body), err
+}
+
+func measureMessage(b []byte, t messageType, depth int) (int, error) {
+	size := largeMessageBytes
+	switch {
+	case depth > maxDepth:
+		return 0, errTooDeep
+	case t == flatMessage:
+		return size + len(b)*elementBytes/2, nil
+	case t >= keyValueMessage:
+		size = smallMessageBytes
+	}
+	for len(b) > 0 {
+		field, wireType, n := protowire.ConsumeTag(b)
+		if n < 0 {
+			return 0, protowire.ParseError(n)
+		}
+		b = b[n:]
+		if wireType == protowire.StartGroupType {
+			return 0, errors.New("OTLP has no groups") // skipping them is recursive too
+		}
+		if n = protowire.ConsumeFieldValue(field, wireType, b); n < 0 {
+			return 0, protowire.ParseError(n)
+		}
+		if fields := schema[t]; wireType == protowire.BytesType && int(field) < len(fields) && fields[field] != notMessage {
+			content, _ := protowire.ConsumeBytes(b)
+			inner, err := measureMessage(content, fields[field], depth+1)
+			if err != nil {
+				return 0, err
+			}
+			size += inner
+		}
+		b = b[n:]
+	}
+	return size, nil
+}

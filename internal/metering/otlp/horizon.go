@@ -1,0 +1,151 @@
+package otlp
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// The hidden names. See the package comment.
+const (
+	prefix      = quipu.HiddenPrefix + "o/"
+	horizonName = prefix + "horizon"
+	markName    = prefix + "mark"
+	sweepName   = prefix + "sweep"
+	streamsName = prefix + "streams"
+	timePrefix  = prefix + "t/"
+	valuePrefix = prefix + "v/"
+	slicePrefix = prefix + "d/"
+)
+
+// sliceLength is the period whose delta points share a set. It is part of the stored format.
+const sliceLength = int64(5 * time.Minute)
+
+func sliceName(start int64) string { return fmt.Sprintf("%s%019d", slicePrefix, start) }
+
+func valueName(stream string, i int) string { return valuePrefix + stream + "/" + strconv.Itoa(i) }
+
+// unchanged returns a precondition that holds if a name is still as a read found it.
+func unchanged(read *quipu.Result) quipu.Precondition {
+	if read.Existed {
+		return quipu.Precondition{Kind: quipu.IfRevision, Revision: read.Revision}
+	}
+	return quipu.Precondition{Kind: quipu.IfAbsent}
+}
+
+// horizonOps returns the operations that must create or advance the horizon before the batch is committed, if any.
+//
+// The horizon advances in generations. When the mark is one retention period old, the horizon moves to shortly before
+// the mark, and the mark moves to the present. A stream is thus forgotten only if it was idle while the tenant
+// received points, and an outage of any length does not affect the streams that were live when it began.
+func (b *batch) horizonOps() []quipu.Op {
+	retention := int64(b.cfg.Metering.OTLP.Retention)
+	var newest int64
+	for i := range b.points {
+		if p := &b.points[i]; b.checkTime(p) == Accepted {
+			newest = max(newest, p.time)
+		}
+	}
+	mark := quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: markName, Value: b.now, Options: &quipu.Options{If: unchanged(&b.mark)}}
+	horizon := quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: horizonName, Options: &quipu.Options{If: unchanged(&b.horizon)}}
+	switch {
+	case newest == 0:
+		return nil
+	case !b.horizon.Existed:
+		horizon.Value = b.horizon.Value
+		return []quipu.Op{horizon, mark}
+	case b.mark.Value-b.now > retention: // the store's clock was set back
+		return []quipu.Op{mark}
+	case b.now-b.mark.Value < retention:
+		return nil
+	}
+	// The senders' clocks limit the horizon too, so that a wrong clock in the store cannot move it into the future.
+	horizon.Value = max(b.horizon.Value, min(b.mark.Value, newest)-retention/4)
+	// Adding 0 starts a cleanup, or leaves the position of an unfinished one.
+	return []quipu.Op{horizon, mark, {Kind: quipu.KindAdd, Tenant: b.tenant, Name: sweepName}}
+}
+
+// positionDigits is the length of the prefix of a stream's ID that is stored as the position of the cleanup.
+const positionDigits = 15
+
+// sweep does one step of the cleanup, which deletes the state behind the horizon. A step can delete more than one
+// batch can create. If it fails, it changes nothing, and a later batch repeats it.
+func (b *batch) sweep(ctx context.Context) error {
+	if _, busy := b.sweeping.LoadOrStore(b.tenant, true); busy {
+		return nil
+	}
+	defer b.sweeping.Delete(b.tenant)
+	ops, err := b.sweepSlices(ctx)
+	if err == nil && len(ops) == 0 {
+		ops, err = b.sweepStreams(ctx)
+	}
+	if err == nil {
+		_, err = metering.Commit(ctx, b.cfg.Backend, ops, b.watchHorizon())
+	}
+	return err
+}
+
+func (b *batch) watchHorizon() store.Watch {
+	return store.Watch{Tenant: b.tenant, Name: horizonName, If: unchanged(&b.horizon)}
+}
+
+// sweepSlices returns operations that delete the oldest sets of delta points.
+func (b *batch) sweepSlices(ctx context.Context) ([]quipu.Op, error) {
+	const maxSlices = 256
+	page, err := b.cfg.Backend.List(ctx, store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: b.tenant, Prefix: slicePrefix, Limit: maxSlices,
+	})
+	var ops []quipu.Op
+	for _, e := range page.Entries {
+		if e.Name < sliceName(b.horizon.Value-b.horizon.Value%sliceLength) {
+			ops = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: e.Name})
+		}
+	}
+	return ops, err
+}
+
+// sweepStreams returns operations that delete the idle streams in the next page, and update the position.
+func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
+	page, err := b.cfg.Backend.List(ctx, store.ListRequest{
+		Target: store.ListHiddenNames, Tenant: b.tenant, Prefix: timePrefix, Limit: limit.ListPage,
+		After: fmt.Sprintf("%s%0*x", timePrefix, positionDigits, b.sweepPosition.Value),
+	})
+	if err != nil {
+		return nil, err
+	}
+	var ops []quipu.Op
+	var deleted int64
+	space := groupBytes
+	for _, e := range page.Entries {
+		id := strings.TrimPrefix(e.Name, timePrefix)
+		values, err := strconv.Atoi(id[min(len(id), 2*hashBytes):])
+		if err != nil || e.Value >= b.horizon.Value {
+			continue
+		}
+		if space -= (values + 1) * maxStateOpBytes(b.tenant); space < 0 {
+			page.More, page.After = true, e.Name
+			break
+		}
+		// The precondition fails if a point has arrived since the listing.
+		idle := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: e.Revision}}
+		ops, deleted = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: e.Name, Options: idle}), deleted+1
+		for i := range values {
+			ops = append(ops, quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: valueName(id, i)})
+		}
+	}
+	position := quipu.Op{Kind: quipu.KindDelete, Tenant: b.tenant, Name: sweepName, Options: &quipu.Options{If: unchanged(&b.sweepPosition)}}
+	if page.More {
+		position.Kind = quipu.KindSet
+		if _, err := fmt.Sscanf(strings.TrimPrefix(page.After, timePrefix), "%15x", &position.Value); err != nil {
+			return nil, err
+		}
+	}
+	return append(ops, position, quipu.Op{Kind: quipu.KindAdd, Tenant: b.tenant, Name: streamsName, Value: -deleted}), nil
+}

@@ -1,0 +1,109 @@
+package otlp
+
+import (
+	"time"
+
+	"github.com/quipudb/quipu"
+)
+
+// stream is the state of a cumulative stream. A batch reads it, and updates it for each point that it accepts.
+type stream struct {
+	timeName string
+	guard    quipu.Precondition // holds while the stored state is unchanged
+	guarded  bool               // the batch already has an operation with guard
+	known    bool
+	time     int64 // the latest activeTime of a point
+	values   []streamValue
+}
+
+// streamValue is the latest value of one sample. Zeros are not stored, except for the sum of a histogram.
+type streamValue struct {
+	name   string
+	stored bool
+	value  quipu.Decimal
+}
+
+// change is the effect of one sample: the stream's next value, and the increment of the series.
+type change struct {
+	next, increment quipu.Decimal
+	store           bool // next must be written
+}
+
+// activeTime returns the time that the horizon must pass before the stream of p is forgotten. The start time must be
+// behind the horizon too, or the stream would later count in full again. It can be the later of the two if the
+// sender's clock was set back. A start time that is decades ahead has the wrong unit, and will never be reached.
+func (p *point) activeTime() int64 {
+	const wrongUnit = int64(20 * 365 * 24 * time.Hour)
+	if p.start-p.time > wrongUnit {
+		return p.time
+	}
+	return max(p.time, p.start)
+}
+
+// diff fills in one change for each sample of p, and returns the outcome. countsInFull applies to an unknown stream.
+func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
+	later := !s.known || p.activeTime() > s.time
+	// Without a start time, a restarted sender has the same stream, and only a lower value reveals the restart.
+	reset := false
+	if p.start == 0 {
+		if !later {
+			return Duplicate
+		}
+		for i := range p.samples {
+			reset = reset || i != sumSample && p.samples[i].value.Cmp(s.values[i].value) < 0
+		}
+	}
+	// A histogram's sum follows the newest point. The count orders the points even if the sender's clock was set back.
+	order := p.samples[countSample].value.Cmp(s.values[countSample].value)
+	takeSum := !p.metric.isSum && p.has(sumSample) && (reset || order > 0 || order == 0 && later)
+
+	outcome := Duplicate
+	if later {
+		outcome = Accepted
+	}
+	for i := range p.samples {
+		old, value := s.values[i].value, p.samples[i].value
+		if reset {
+			old = quipu.Decimal{}
+		}
+		switch {
+		case i != sumSample && value.Cmp(old) < 0, i == sumSample && !takeSum:
+			value = old
+		case !s.known && !countsInFull:
+			old = value
+		case i == sumSample && !s.values[i].stored && !reset && s.values[countSample].value.Sign() > 0:
+			old = value // earlier points had no sum, so this sum is a baseline
+		}
+		increment, ok := value.Sub(old)
+		if !ok {
+			return Conflict
+		}
+		firstSum := i == sumSample && takeSum && !s.values[i].stored
+		if changes[i] = (change{value, increment, firstSum || value != s.values[i].value}); changes[i].store {
+			outcome = Accepted
+		}
+	}
+	if !s.known && !countsInFull {
+		return Baseline
+	}
+	return outcome
+}
+
+// update applies the result of diff, and appends the operations that store it.
+func (s *stream) update(ops []quipu.Op, tenant string, p *point, changes []change) []quipu.Op {
+	s.known, s.time = true, max(s.time, p.activeTime())
+	op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: s.timeName, Value: s.time}
+	if !s.guarded {
+		s.guarded, op.Options = true, &quipu.Options{If: s.guard}
+	}
+	ops = append(ops, op)
+	for i := range s.values {
+		if v := &s.values[i]; changes[i].store {
+			v.value, v.stored = changes[i].next, true
+			op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: v.name}
+			op.SetDecimal(v.value)
+			ops = append(ops, op)
+		}
+	}
+	return ops
+}
