@@ -31,7 +31,7 @@ func (s *session) planAdd(k []byte, delta int64) string {
 	if errText != "" {
 		return errText
 	}
-	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}
+	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, IntegerOnly: true}
 	if n := len(s.replies); n > s.sealed && s.replies[n-1].flags == flagAdds {
 		// Consecutive adds share one pending reply, which renders an integer for each add.
 		s.replies[n-1].count++
@@ -53,7 +53,7 @@ func renderAdds(s *session, r *reply, results []quipu.Result) {
 			s.out.error(s.failureText(c, r))
 			continue
 		}
-		s.out.int(results[i].Value)
+		s.out.sum(results[i].Decimal())
 	}
 }
 
@@ -79,7 +79,7 @@ func planDecrBy(s *session, args [][]byte) string {
 	return s.planAdd(args[1], -delta)
 }
 
-// renderCount writes the result's value as an integer reply.
+// renderCount writes a set's number of items as an integer reply.
 func renderCount(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	if res.Code != quipu.CodeOK {
@@ -98,7 +98,7 @@ func renderGet(s *session, r *reply, results []quipu.Result) {
 	case !res.Existed:
 		s.out.null()
 	default:
-		s.out.bulkInt(res.Value)
+		s.out.bulkDecimal(res.Decimal())
 	}
 }
 
@@ -111,7 +111,7 @@ func renderOld(s *session, r *reply, results []quipu.Result) {
 	case !res.Existed:
 		s.out.null()
 	default:
-		s.out.bulkInt(res.Old)
+		s.out.bulkDecimal(res.OldDecimal())
 	}
 }
 
@@ -143,7 +143,7 @@ func renderMGet(s *session, r *reply, results []quipu.Result) {
 	s.out.array(r.count)
 	for _, res := range results[r.first : r.first+r.count] {
 		if res.Kind == quipu.KindCounter {
-			s.out.bulkInt(res.Value)
+			s.out.bulkDecimal(res.Decimal())
 		} else {
 			s.out.null()
 		}
@@ -255,7 +255,7 @@ func renderSet(s *session, r *reply, results []quipu.Result) {
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
 		s.out.error(s.failureText(res.Code, r))
 	case get && res.Existed:
-		s.out.bulkInt(res.Old)
+		s.out.bulkDecimal(res.OldDecimal())
 	case get || res.Code == quipu.CodePrecondition:
 		s.out.null()
 	default:
@@ -430,7 +430,7 @@ func planIncrEx(s *session, args [][]byte) string {
 			}
 			hasDelta, delta = true, n
 		case "byfloat":
-			return "ERR INCREX BYFLOAT is not supported: counters are integers"
+			return "ERR INCREX BYFLOAT is not supported: use the HTTP API to add a fraction"
 		case "lbound":
 			opts.Lower, opts.HasLower = n, true
 		case "ubound":
@@ -465,7 +465,7 @@ func planIncrEx(s *session, args [][]byte) string {
 	if opts.HasLower && opts.HasUpper && opts.Lower > opts.Upper {
 		return "ERR LBOUND can't be greater than UBOUND"
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, Options: opts}, renderIncrEx)
+	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, IntegerOnly: true, Options: opts}, renderIncrEx)
 }
 
 // renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because
@@ -475,8 +475,8 @@ func renderIncrEx(s *session, r *reply, results []quipu.Result) {
 	switch res.Code {
 	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:
 		s.out.array(2)
-		s.out.int(res.Value)
-		s.out.int(res.Delta)
+		s.out.sum(res.Decimal())
+		s.out.sum(res.DeltaDecimal())
 	default:
 		s.out.error(s.failureText(res.Code, r))
 	}

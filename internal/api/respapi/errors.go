@@ -21,6 +21,7 @@ const (
 var codeTexts = map[quipu.Code]string{
 	quipu.CodeWrongKind:    errWrongType,
 	quipu.CodeOverflow:     errOverflow,
+	quipu.CodeNotInteger:   errNotInteger,
 	quipu.CodeOutOfBounds:  "ERR value would be out of bounds",
 	quipu.CodePrecondition: "ERR precondition failed",
 	quipu.CodeIDReused:     "IDREUSED the request ID was already used for a different operation on this key",

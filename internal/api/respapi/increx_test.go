@@ -65,7 +65,7 @@ func TestIncrEx(t *testing.T) {
 				"-ERR syntax error -ERR syntax error -ERR syntax error ",
 			},
 			{"unknown option", "INCREX a BY 1", "-ERR syntax error "},
-			{"BYFLOAT is unsupported", "INCREX a BYFLOAT 1.5", "-ERR INCREX BYFLOAT is not supported: counters are integers "},
+			{"BYFLOAT is unsupported", "INCREX a BYFLOAT 1.5", "-ERR INCREX BYFLOAT is not supported: use the HTTP API to add a fraction "},
 		} {
 			if got := roundTrip(t, dial(t, addr), "FLUSHALL\r\n"+row.send); got != "+OK "+row.want {
 				t.Errorf("%s: sent %q\n got %q\nwant %q", row.name, row.send, got, "+OK "+row.want)

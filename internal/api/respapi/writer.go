@@ -3,6 +3,8 @@ package respapi
 import (
 	"strconv"
 	"sync/atomic"
+
+	"github.com/quipudb/quipu"
 )
 
 // writer encodes replies into a buffer, in RESP2 or RESP3.
@@ -40,10 +42,20 @@ func (w *writer) bulk(s string) {
 	w.buf = append(w.buf, '\r', '\n')
 }
 
-// bulkInt writes n as a bulk string, which is how Redis returns stored values.
-func (w *writer) bulkInt(n int64) {
-	var digits [20]byte
-	b := strconv.AppendInt(digits[:0], n, 10)
+// sum writes a number from the result of an integer add. The number has a fraction only if the add replays the
+// request ID of an add that was made over HTTP. It is then written as a bulk string, rather than truncated.
+func (w *writer) sum(d quipu.Decimal) {
+	if d.IsInteger() {
+		w.int(d.Whole)
+	} else {
+		w.bulkDecimal(d)
+	}
+}
+
+// bulkDecimal writes d as a bulk string, which is how Redis returns stored values.
+func (w *writer) bulkDecimal(d quipu.Decimal) {
+	var digits [len("-9223372036854775808.") + quipu.DecimalPlaces]byte
+	b := d.Append(digits[:0])
 	w.number('$', int64(len(b)))
 	w.buf = append(w.buf, b...)
 	w.buf = append(w.buf, '\r', '\n')

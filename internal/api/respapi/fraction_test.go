@@ -1,0 +1,83 @@
+package respapi
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+)
+
+// expectRepliesAfter applies ops to a new server without using RESP, and then checks the replies to a script whose
+// commands are separated by semicolons. It returns the server's pool.
+func expectRepliesAfter(t *testing.T, ops []quipu.Op, script, want string) *pool.Pool {
+	t.Helper()
+	var p *pool.Pool
+	addr, _ := startServer(t, false /* portable */, func(cfg *Config) { p = cfg.Backend.(*pool.Pool) })
+	results := make([]quipu.Result, len(ops))
+	p.Do(t.Context(), ops, nil, results)
+	for i := range results {
+		if err := results[i].Err(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := roundTrip(t, dial(t, addr), strings.ReplaceAll(script, ";", "\r\n")); got != want+" " {
+		t.Errorf("%s:\n got %s\nwant %s", script, got, want)
+	}
+	return p
+}
+
+// TestFractions checks that no command truncates a counter that has a fraction.
+func TestFractions(t *testing.T) {
+	id, _ := quipu.ParseRequestID("k")
+	ops := []quipu.Op{
+		{Kind: quipu.KindSet, Tenant: quipu.DefaultTenant, Name: "a", Value: -2, Options: &quipu.Options{Fraction: quipu.FractionScale / 4 * 3}},
+		{Kind: quipu.KindAdd, Tenant: quipu.DefaultTenant, Name: "a", Value: 1, Options: &quipu.Options{ID: id}},
+	}
+	const value, rejected = "$5 -0.25", "-" + errNotInteger
+	for script, want := range map[string]string{
+		"GET a;MGET a;GETEX a;GETEX a EX 100;GETDEL a": value + " *1 " + strings.Repeat(value+" ", 3) + value,
+		"GETSET a 1;INCR a":                            value + " :2",
+		"SET a 1 NX GET;SET a 1 GET;GET a":             value + " " + value + " $1 1",
+		"INCR a;INCR a;DECR a;INCRBY a 2;DECRBY a 2":   strings.Repeat(rejected+" ", 4) + rejected,
+		"INCREX a;INCREX a UBOUND -5 SATURATE;GET a":   rejected + " " + rejected + " " + value,
+		"MULTI;INCR a;INCR b;GET a;EXEC":               "+OK +QUEUED +QUEUED +QUEUED *3 " + rejected + " :1 " + value,
+		"QUIPU.ONCE j INCR a;QUIPU.ONCE k INCR a":      rejected + " " + value,
+		"QUIPU.ONCE k INCREX a;DEL a;INCR a":           "*2 " + value + " :1 :1 :1",
+	} {
+		expectRepliesAfter(t, ops, script, want)
+	}
+}
+
+// TestHiddenNames checks that no command can see or change a hidden name, except by deleting its tenant.
+func TestHiddenNames(t *testing.T) {
+	const counter, set = quipu.HiddenPrefix + "c", quipu.HiddenPrefix + "s"
+	ops := []quipu.Op{
+		{Kind: quipu.KindSet, Tenant: quipu.DefaultTenant, Name: counter, Value: 1},
+		{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: set, Item: "i"},
+	}
+	expectRepliesAfter(t, ops, "DBSIZE;RANDOMKEY;KEYS *;KEYS \x01*;SCAN 0;SCAN 0 MATCH \x01*", ":0 $-1 *0 *0 *2 $1 0 *0 *2 $1 0 *0")
+	for command := range strings.SplitSeq("GET @;MGET a @;INCR @;SET @ 1;MSET a 1 @ 1;DEL @;EXISTS @;TYPE @;TTL @;EXPIRE @ 1;WATCH @;"+
+		"SADD @ i;SREM @ i;SCARD @;SISMEMBER @ i;SMEMBERS @;SSCAN @ 0;QUIPU.ONCE k DEL @", ";") {
+		expectRepliesAfter(t, ops, strings.ReplaceAll(command, "@", set), "-ERR invalid key: contains a control character")
+	}
+	for _, command := range []string{"FLUSHDB", "FLUSHALL"} {
+		results := make([]quipu.Result, 1)
+		p := expectRepliesAfter(t, ops, command, "+OK")
+		err := p.Read(t.Context(), []quipu.Op{{Kind: quipu.KindGet, Tenant: quipu.DefaultTenant, Name: counter}}, results)
+		if err != nil || results[0].Existed {
+			t.Errorf("after %s: got %+v, %v; want no hidden counter", command, results[0], err)
+		}
+	}
+}
+
+func TestIntegerRepliesDoNotAllocate(t *testing.T) {
+	w := writer{buf: make([]byte, 0, 64)}
+	if n := testing.AllocsPerRun(10, func() {
+		w.buf = w.buf[:0]
+		w.bulkDecimal(quipu.Decimal{Whole: 1 << 62})
+		w.sum(quipu.Decimal{Whole: 1 << 62})
+	}); n != 0 {
+		t.Errorf("got %v allocations, want 0", n)
+	}
+}
