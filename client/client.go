@@ -391,6 +391,8 @@ type Counter struct {
 	Revision uint64        `json:"revision"`
 	// TTLMs is the time until the counter expires in milliseconds, or 0 if it does not expire.
 	TTLMs int64 `json:"ttlMs,omitempty"`
+	// ExpireAtMs is the expiry in milliseconds since the Unix epoch. It is set only for hidden names.
+	ExpireAtMs int64 `json:"expireAtMs,omitempty"`
 }
 
 // ListOptions selects a page of counters.

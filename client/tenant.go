@@ -18,6 +18,8 @@ type ItemSet struct {
 	Revision uint64 `json:"revision"`
 	// TTLMs is the time until the set expires in milliseconds, or 0 if it does not expire.
 	TTLMs int64 `json:"ttlMs"`
+	// ExpireAtMs is the expiry in milliseconds since the Unix epoch. It is set only for hidden names.
+	ExpireAtMs int64 `json:"expireAtMs,omitempty"`
 }
 
 // Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after

@@ -28,8 +28,9 @@ type migrateCmd struct {
 }
 
 func (*migrateCmd) Help() string {
-	return `Copies counters, item sets and their remaining TTLs between clusters with any stores. It also
-copies request IDs, so the target recognizes a retry of a write that the source applied.
+	return `Copies counters, item sets and their remaining TTLs between clusters with any stores, together
+with each tenant's usage history, quotas and time zone. It also copies request IDs and other
+deduplication records, so the target recognizes a retry of a write that the source applied.
 
 Stop all writes to both clusters first. If the target has conflicting data, the conflicts are listed
 and nothing is written. After copying, the clusters are compared. To resume an interrupted
@@ -72,8 +73,8 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	totals, err := migrate.Run(ctx, migrate.Config{
 		From: from, To: to, Tenants: c.Tenant, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
-			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d request IDs; %d written",
-				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.RequestIDs, t.Written)
+			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d hidden names, %d request IDs; %d written",
+				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.HiddenNames, t.RequestIDs, t.Written)
 		},
 		OnDifference: func(difference string) {
 			numDifferences++
@@ -82,7 +83,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 			}
 		},
 		OnEmptyTenant: func(tenant string) {
-			statusLine.printLine("tenant %s has no counters and no sets in the source", tenant)
+			statusLine.printLine("tenant %s has no data in the source", tenant)
 		},
 	})
 	statusLine.clear()
@@ -107,8 +108,10 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 			Seconds float64 `json:"seconds"`
 		}{totals, time.Since(start).Seconds()})
 	}
-	fmt.Printf("source and target match: %d tenants, %d counters, %d sets with %d items, %d request IDs; %d written in %.1f s\n",
-		totals.Tenants, totals.Counters, totals.Sets, totals.Items, totals.RequestIDs, totals.Written, time.Since(start).Seconds())
+	fmt.Printf("source and target match: %d tenants, %d counters, %d sets with %d items, %d hidden names, %d request IDs; "+
+		"%d written in %.1f s\n",
+		totals.Tenants, totals.Counters, totals.Sets, totals.Items, totals.HiddenNames, totals.RequestIDs, totals.Written,
+		time.Since(start).Seconds())
 	return nil
 }
 

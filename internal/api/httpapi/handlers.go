@@ -475,6 +475,14 @@ func (s *Server) handleListItems(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// hiddenExpiry returns the expiry of a hidden name, which a migration must copy exactly, and 0 for other names.
+func hiddenExpiry(e *store.ListEntry) int64 {
+	if quipu.IsHidden(e.Name) {
+		return e.ExpireAt
+	}
+	return 0
+}
+
 func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
 	names := make([]string, 0, len(page.Entries))
 	for _, e := range page.Entries {
@@ -488,13 +496,13 @@ func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.Li
 	case kind == quipu.KindItems:
 		sets := make([]setJSON, 0, len(page.Entries))
 		for _, e := range page.Entries {
-			sets = append(sets, setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now)})
+			sets = append(sets, setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(&e)})
 		}
 		return setsJSON{sets, cursor, age}
 	default:
 		counters := make([]CounterJSON, 0, len(page.Entries))
 		for _, e := range page.Entries {
-			counters = append(counters, CounterJSON{e.Name, number(e.Decimal()), e.Revision, ttl(e.ExpireAt, page.Now)})
+			counters = append(counters, CounterJSON{e.Name, number(e.Decimal()), e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(&e)})
 		}
 		return countersJSON{counters, cursor, age}
 	}

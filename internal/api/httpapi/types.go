@@ -136,10 +136,11 @@ type StaleJSON struct {
 
 // CounterJSON describes one counter.
 type CounterJSON struct {
-	Name     string `json:"name"`
-	Value    number `json:"value"`
-	Revision uint64 `json:"revision"`
-	TTLMs    *int64 `json:"ttlMs,omitempty"`
+	Name       string `json:"name"`
+	Value      number `json:"value"`
+	Revision   uint64 `json:"revision"`
+	TTLMs      *int64 `json:"ttlMs,omitempty"`
+	ExpireAtMs int64  `json:"expireAtMs,omitempty" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
 }
 
 // counterResponseJSON is the response of GET /v1/tenants/{tenant}/counters/{name}.
@@ -149,10 +150,11 @@ type counterResponseJSON struct {
 }
 
 type setJSON struct {
-	Name     string `json:"name"`
-	Count    int64  `json:"count"`
-	Revision uint64 `json:"revision"`
-	TTLMs    *int64 `json:"ttlMs,omitempty"`
+	Name       string `json:"name"`
+	Count      int64  `json:"count"`
+	Revision   uint64 `json:"revision"`
+	TTLMs      *int64 `json:"ttlMs,omitempty"`
+	ExpireAtMs int64  `json:"expireAtMs,omitempty" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
 }
 
 // Responses of the list routes. Cursor is empty on the last page.

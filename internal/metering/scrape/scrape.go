@@ -108,7 +108,7 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 // readPosition returns a result whose Now is the log time, and whose Revision is the number of the last operation.
 func readPosition(ctx context.Context, r store.Reader, tenant string) (quipu.Result, error) {
 	var results [1]quipu.Result
-	absent := quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: markerPrefix}
+	absent := quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: MarkerPrefix}
 	if err := r.Read(ctx, []quipu.Op{absent}, results[:]); err != nil {
 		return quipu.Result{}, err
 	}

@@ -5,10 +5,12 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/metering/scrape"
 )
 
 // entry is one element of a listing: a tenant, counter, item set or item. A nil *entry means that the
@@ -18,10 +20,14 @@ type entry struct {
 	value    quipu.Decimal // a counter's value, or a set's size
 	ttlMs    int64         // remaining time to live, or 0 for none
 	revision uint64        // counters only
+
+	// The following fields are set only for a hidden name that expires.
+	expireAtMs int64     // in the cluster's log time
+	listedAt   time.Time // the local time at which ttlMs was measured, or later
 }
 
 // ttlToleranceMs is how much two TTLs may differ and still count as equal. TTLs are relative, so they
-// drift by the time it takes to copy them.
+// drift by the time it takes to copy them. Hidden names have absolute expiries, which must be equal.
 const ttlToleranceMs = int64(time.Minute / time.Millisecond)
 
 func (e *entry) String() string {
@@ -41,6 +47,8 @@ func (e *entry) describeTTL() string {
 		return "is absent"
 	case e.ttlMs == 0:
 		return "never expires"
+	case e.expireAtMs != 0:
+		return "expires at " + time.UnixMilli(e.expireAtMs).UTC().Format(time.RFC3339Nano)
 	}
 	return fmt.Sprintf("expires in %v", (time.Duration(e.ttlMs) * time.Millisecond).Round(time.Second))
 }
@@ -57,31 +65,37 @@ func sameEntry(a, b *entry) bool {
 	return a != nil && b != nil && a.value == b.value && sameExpiry(a, b)
 }
 
-// sameExpiry reports whether neither entry has a TTL, or their TTLs are within ttlToleranceMs.
+// sameExpiry reports whether neither entry has a TTL, or their expiries match. See ttlToleranceMs.
 func sameExpiry(a, b *entry) bool {
-	var ttlA, ttlB int64
-	if a != nil {
-		ttlA = a.ttlMs
+	a, b = cmp.Or(a, &entry{}), cmp.Or(b, &entry{})
+	switch {
+	case a.ttlMs == 0 || b.ttlMs == 0:
+		return a.ttlMs == b.ttlMs
+	case a.expireAtMs != 0:
+		return a.expireAtMs == b.expireAtMs
 	}
-	if b != nil {
-		ttlB = b.ttlMs
-	}
-	if ttlA == 0 || ttlB == 0 {
-		return ttlA == ttlB
-	}
-	return max(ttlA, ttlB)-min(ttlA, ttlB) <= ttlToleranceMs
+	return max(a.ttlMs, b.ttlMs)-min(a.ttlMs, b.ttlMs) <= ttlToleranceMs
 }
 
 // expiresSoon reports whether both entries are absent or about to expire. A difference between such
 // entries is ignored, because one cluster may expire its entry before the other.
-func expiresSoon(a, b *entry) bool {
-	soon := func(e *entry) bool { return e == nil || e.ttlMs != 0 && e.ttlMs <= ttlToleranceMs }
-	return soon(a) && soon(b)
+func expiresSoon(a, b *entry) bool { return a.expiresSoon() && b.expiresSoon() }
+
+func (e *entry) expiresSoon() bool {
+	switch {
+	case e == nil:
+		return true
+	case e.expireAtMs != 0: // a page of sets can take much longer to visit than the tolerance
+		return e.ttlMs-time.Since(e.listedAt).Milliseconds() <= ttlToleranceMs
+	}
+	return e.ttlMs != 0 && e.ttlMs <= ttlToleranceMs
 }
 
 // expiryOptions returns the options that give target the TTL of source, or nil if neither has a TTL.
 func expiryOptions(source, target *entry) *quipu.Options {
 	switch {
+	case source.expireAtMs != 0:
+		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Absolute: true, Ms: source.expireAtMs}}
 	case source.ttlMs != 0:
 		return &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: source.ttlMs}}
 	case target != nil && target.ttlMs != 0:
@@ -100,13 +114,35 @@ func listTenants(ctx context.Context, c *client.Client) listing {
 }
 
 func listCounters(ctx context.Context, c *client.Client) listing {
-	return toListing(c.Counters(ctx, ""), func(e client.Counter) entry { return entry{e.Name, e.Value, e.TTLMs, e.Revision} })
+	return prepareHidden(toListing(c.Counters(ctx, ""), func(e client.Counter) entry {
+		return entry{name: e.Name, value: e.Value, ttlMs: e.TTLMs, revision: e.Revision, expireAtMs: e.ExpireAtMs}
+	}))
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return toListing(c.Sets(ctx), func(e client.ItemSet) entry {
-		return entry{name: e.Name, value: quipu.Decimal{Whole: e.Count}, ttlMs: e.TTLMs}
-	})
+	return prepareHidden(toListing(c.Sets(ctx), func(e client.ItemSet) entry {
+		return entry{name: e.Name, value: quipu.Decimal{Whole: e.Count}, ttlMs: e.TTLMs, expireAtMs: e.ExpireAtMs}
+	}))
+}
+
+// prepareHidden sets entry.listedAt in a listing of names, and omits the scrape markers. A marker is specific to its
+// cluster, because it records a revision. In the target, it would make every series look idle.
+func prepareHidden(names listing) listing {
+	return func(yield func(entry, error) bool) {
+		var pageTimeMs int64 // the log time of the current page
+		var listedAt time.Time
+		for e, err := range names {
+			if e.expireAtMs != 0 {
+				if timeMs := e.expireAtMs - e.ttlMs; timeMs != pageTimeMs {
+					pageTimeMs, listedAt = timeMs, time.Now()
+				}
+				e.listedAt = listedAt
+			}
+			if !strings.HasPrefix(e.name, scrape.MarkerPrefix) && !yield(e, err) {
+				return
+			}
+		}
+	}
 }
 
 func listItems(ctx context.Context, c *client.Client, set string) listing {

@@ -11,6 +11,9 @@
 //     from an interrupted run arrive before verification, rather than overwrite later updates. It also
 //     reveals clients that are still writing to the source.
 //
+// Hidden names, which hold usage history, quotas and deduplication records, are migrated like other names. They keep
+// their absolute expiry instead of their TTL, because it relates to the timestamps of events and periods.
+//
 // Request IDs are copied after the values, so that a client that retries against the target gets its
 // original result. Revisions are specific to a store and are not copied.
 package migrate
@@ -19,6 +22,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -73,7 +77,11 @@ type Totals struct {
 	Written int64 `json:"written"`
 	// RequestIDs is the number of request IDs that the source retains for the migrated tenants.
 	RequestIDs int64 `json:"requestIds"`
+	// HiddenNames is the number of hidden counters and sets. Counters, Sets and Items exclude them.
+	HiddenNames int64 `json:"hiddenNames"`
 }
+
+func (t *Totals) names() int64 { return t.Counters + t.Sets + t.HiddenNames }
 
 var (
 	// ErrConflict means that the target has conflicting data or settings. No data was copied.
@@ -88,7 +96,9 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	if cfg.StallTimeout <= 0 {
 		cfg.StallTimeout = time.Minute
 	}
-	m := &migration{cfg: cfg, writer: writer{to: cfg.To, stallTimeout: cfg.StallTimeout}}
+	m := &migration{
+		cfg: cfg, writer: writer{to: cfg.To.WithHidden(), stallTimeout: cfg.StallTimeout}, copiedTenants: make(map[string]bool),
+	}
 	if err := m.checkAllTenantsVisible(ctx); err != nil {
 		return m.totals, err
 	}
@@ -103,7 +113,6 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 	if err := m.runPass(ctx, Copying); err != nil {
 		return m.totals, err
 	}
-	copiedTenants := m.totals.Tenants
 
 	m.phase = Waiting
 	m.reportProgress()
@@ -129,12 +138,8 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 		m.totals.RequestIDs = ids
 	}
 
-	switch {
-	case m.differences > 0:
+	if m.differences > 0 {
 		return m.totals, fmt.Errorf("%w (differences: %d)", ErrMismatch, m.differences)
-	case m.totals.Tenants != copiedTenants:
-		// A tenant that became empty is no longer listed, so it was not compared.
-		return m.totals, fmt.Errorf("%w: the source had %d tenants and has %d now", ErrMismatch, copiedTenants, m.totals.Tenants)
 	}
 	return m.totals, nil
 }
@@ -146,11 +151,12 @@ type migration struct {
 	totals        Totals
 	differences   int
 	writer        writer
+	copiedTenants map[string]bool
 	newIDsUnknown bool // a lost response left the number of newly imported request IDs unknown
 
 	// State for the current tenant.
 	tenant     string
-	from, to   *client.Client
+	from, to   *client.Client // list either the visible or the hidden names
 	kindChecks []kindCheck
 }
 
@@ -185,7 +191,31 @@ func (m *migration) checkAllTenantsVisible(ctx context.Context) error {
 
 // reportEntry reports a difference for a name in the current tenant.
 func (m *migration) reportEntry(name, format string, args ...any) {
-	m.reportDifference(fmt.Sprintf("%s/%s: ", m.tenant, name) + fmt.Sprintf(format, args...))
+	m.reportDifference(displayName(m.tenant, name) + ": " + fmt.Sprintf(format, args...))
+}
+
+// displayName formats a name for messages, without the control character that starts a hidden name.
+func displayName(tenant, name string) string {
+	if rest, hidden := strings.CutPrefix(name, quipu.HiddenPrefix); hidden {
+		return tenant + "/" + rest + " (hidden)"
+	}
+	return tenant + "/" + name
+}
+
+// count adds n to one of the totals, unless name is hidden.
+func (m *migration) count(total *int64, name string, n int64) {
+	if !quipu.IsHidden(name) {
+		*total += n
+	}
+	m.reportProgress()
+}
+
+// countName counts a counter or set in total, or in Totals.HiddenNames.
+func (m *migration) countName(total *int64, name string) {
+	if quipu.IsHidden(name) {
+		m.totals.HiddenNames++
+	}
+	m.count(total, name, 1)
 }
 
 // reportDifference records a difference, which makes Run fail after the current pass.
@@ -212,6 +242,11 @@ func (m *migration) runPass(ctx context.Context, phase Phase) error {
 			switch tenant := nameOf(source, target); {
 			case quipu.IsReserved(tenant): // reserved tenants are local to each cluster
 			case source != nil:
+				if m.phase == Copying {
+					m.copiedTenants[tenant] = true
+				}
+				return m.visitTenant(ctx, tenant)
+			case m.copiedTenants[tenant]: // its names have expired or been deleted since the copy
 				return m.visitTenant(ctx, tenant)
 			case m.cfg.Mirror && m.phase != Copying:
 				return m.checkTargetOnlyTenant(ctx, tenant)
@@ -239,12 +274,13 @@ func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) er
 	if err != nil {
 		return err
 	}
-	for _, l := range []listing{listCounters(ctx, to), listSets(ctx, to)} {
+	hidden := to.WithHidden()
+	for _, l := range []listing{listCounters(ctx, to), listSets(ctx, to), listCounters(ctx, hidden), listSets(ctx, hidden)} {
 		for e, err := range l {
 			if err != nil {
 				return fmt.Errorf("tenant %s: list the target: %w", tenant, err)
 			}
-			if !expiresSoon(nil, &e) {
+			if !e.expiresSoon() {
 				m.reportDifference(fmt.Sprintf("tenant %s is only in the target: list the tenants to migrate, and include it to empty it", tenant))
 				return nil
 			}
@@ -264,8 +300,25 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 		return err
 	}
 
-	namesBefore := m.totals.Counters + m.totals.Sets
-	err = mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
+	namesBefore := m.totals.names()
+	if err = m.visitNames(ctx); err == nil {
+		m.from, m.to = m.from.WithHidden(), m.to.WithHidden()
+		err = m.visitNames(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("tenant %s: %w", tenant, err)
+	}
+
+	isEmpty := m.totals.names() == namesBefore
+	if isEmpty && m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmptyTenant != nil {
+		m.cfg.OnEmptyTenant(tenant)
+	}
+	return nil
+}
+
+// visitNames runs the current pass over the counters and item sets that m.from and m.to list.
+func (m *migration) visitNames(ctx context.Context) error {
+	err := mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
 		return m.visitCounter(ctx, source, target)
 	})
 	if err == nil {
@@ -273,26 +326,17 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 			return m.visitSet(ctx, source, target)
 		})
 	}
-	if err == nil {
-		err = m.flushKindChecks(ctx)
-	}
 	if err != nil {
-		return fmt.Errorf("tenant %s: %w", tenant, err)
+		return err
 	}
-
-	isEmpty := m.totals.Counters+m.totals.Sets == namesBefore
-	if isEmpty && m.phase == Checking && len(m.cfg.Tenants) > 0 && m.cfg.OnEmptyTenant != nil {
-		m.cfg.OnEmptyTenant(tenant)
-	}
-	return nil
+	return m.flushKindChecks(ctx)
 }
 
 // visitCounter checks, copies or verifies one counter. Either source or target may be nil.
 func (m *migration) visitCounter(ctx context.Context, source, target *entry) error {
 	name := nameOf(source, target)
 	if source != nil {
-		m.totals.Counters++
-		m.reportProgress()
+		m.countName(&m.totals.Counters, name)
 	}
 
 	switch {
@@ -347,10 +391,9 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 		return nil
 	}
 
-	m.totals.Sets++
-	m.reportProgress()
+	m.countName(&m.totals.Sets, name)
 	if m.phase == Checking && target == nil {
-		m.totals.Items += source.value.Whole
+		m.count(&m.totals.Items, name, source.value.Whole)
 		return m.queueKindCheck(ctx, name, quipu.KindItems)
 	}
 
@@ -359,37 +402,33 @@ func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
 	if target != nil {
 		targetItems = listItems(ctx, m.to, name)
 	}
-	expiring := expiresSoon(source, target)
-	// Removing a set's last item deletes the set and its TTL, so after removals the TTL is set again.
-	removedItems := false
+	// The target's set can lose its TTL during the copy: it can expire or lose its last item, and then be created
+	// again. Therefore the TTL is set after any change.
+	changedItems := false
 	err := mergeJoin(listItems(ctx, m.from, name), targetItems, func(sourceItem, targetItem *entry) error {
-		if sourceItem == nil && m.phase == Copying && m.cfg.Mirror {
-			removedItems = true
+		if (sourceItem == nil || targetItem == nil) && m.phase == Copying && m.mayWrite(targetItem) {
+			changedItems = true
 		}
 		if sourceItem != nil {
-			m.totals.Items++
-			m.reportProgress()
+			m.count(&m.totals.Items, name, 1)
 		}
-		return m.visitItem(ctx, name, sourceItem, targetItem, expiring)
+		return m.visitItem(ctx, name, sourceItem, targetItem, expiresSoon(source, target))
 	})
 	if err != nil {
 		return err
 	}
 
 	// Compare the TTLs.
-	ttlMatches := sameExpiry(source, target) && (!removedItems || source.ttlMs == 0)
-	if ttlMatches || expiring && m.phase != Copying {
+	ttlMatches := sameExpiry(source, target) && (!changedItems || source.ttlMs == 0)
+	if ttlMatches || expiresSoon(source, target) && m.phase != Copying {
 		return nil
 	}
 	// A missing TTL is not a conflict: an interrupted run may have copied only the items.
-	maySetTTL := m.mayWrite(target) || target.ttlMs == 0
+	maySetTTL := m.mayWrite(target) || target.ttlMs == 0 || sameExpiry(source, target)
 	switch {
 	case m.phase == Copying && maySetTTL:
-		// Flush the items first, because only an existing set can be given a TTL.
-		if err := m.writer.flush(ctx); err != nil {
-			return err
-		}
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: name, Options: expiryOptions(source, target)})
+		// The items must be written first, because only an existing set can be given a TTL.
+		return m.writer.putAfter(ctx, quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: name, Options: expiryOptions(source, target)})
 	case m.phase == Copying, m.phase == Checking && maySetTTL:
 		return nil
 	}
@@ -444,7 +483,7 @@ func (m *migration) flushKindChecks(ctx context.Context) error {
 	for i, check := range m.kindChecks {
 		switch r := &results[i]; {
 		case r.Code.Retryable():
-			return fmt.Errorf("read %s from the target: %w", check.name, r.Err())
+			return fmt.Errorf("read %q from the target: %w", check.name, r.Err())
 		case check.kind == quipu.KindCounter && r.Code == quipu.CodeWrongKind:
 			m.reportEntry(check.name, "a counter in the source, a set in the target")
 		case check.kind == quipu.KindItems && r.Existed:

@@ -96,7 +96,7 @@ func newTableStore(t *testing.T) *cluster { return newCluster(t, oneshard.Open(t
 // mustDo runs ops and fails the test if any of them fails.
 func (c *cluster) mustDo(ops ...quipu.Op) {
 	c.t.Helper()
-	results, err := c.Batch(c.t.Context(), ops)
+	results, err := c.WithHidden().Batch(c.t.Context(), ops)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func withTTL(op quipu.Op, ttl time.Duration) quipu.Op {
 	return op
 }
 
-// content returns all counters, sets and items outside the reserved tenants.
+// content returns all counters, sets and items outside the reserved tenants, and the expiries of hidden names.
 func (c *cluster) content() map[string]string {
 	c.t.Helper()
 	ctx, data := c.t.Context(), make(map[string]string)
@@ -148,16 +148,18 @@ func (c *cluster) content() map[string]string {
 		if quipu.IsReserved(tenant) {
 			continue
 		}
-		for e, err := range listCounters(ctx, tenantClient) {
-			check(err)
-			data[tenant+" counter "+e.name] = e.value.String()
-		}
-		for e, err := range listSets(ctx, tenantClient) {
-			check(err)
-			data[tenant+" set "+e.name] = e.value.String()
-			for i, err := range listItems(ctx, tenantClient, e.name) {
+		for _, names := range []*client.Client{tenantClient, tenantClient.WithHidden()} {
+			for e, err := range names.Counters(ctx, "") {
 				check(err)
-				data[tenant+" item "+e.name+" "+i.name] = ""
+				data[tenant+" counter "+e.Name] = fmt.Sprint(e.Value, " ", e.ExpireAtMs)
+			}
+			for e, err := range names.Sets(ctx) {
+				check(err)
+				data[tenant+" set "+e.Name] = fmt.Sprint(e.Count, " ", e.ExpireAtMs)
+				for item, err := range names.Items(ctx, e.Name) {
+					check(err)
+					data[tenant+" item "+e.Name+" "+item] = ""
+				}
 			}
 		}
 	}
@@ -232,7 +234,7 @@ func sendRequests(c *cluster) *requests {
 
 func (c *cluster) runBatch(ops []quipu.Op) []quipu.Result {
 	c.t.Helper()
-	results, err := c.Batch(c.t.Context(), ops)
+	results, err := c.WithHidden().Batch(c.t.Context(), ops)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -255,7 +257,7 @@ func (r *requests) checkReplay(c *cluster) {
 	}
 	for i, got := range c.runBatch(r.ops) {
 		want := r.results[i]
-		if !got.Replayed || got.Code != want.Code || got.Value != want.Value ||
+		if !got.Replayed || got.Code != want.Code || got.Decimal() != want.Decimal() ||
 			got.Changed != want.Changed || got.Old != want.Old || got.Revision != want.Revision {
 			c.t.Fatalf("retry of %v %s:\n got %+v\nwant %+v", r.ops[i].Kind, r.ops[i].Name, got, want)
 		}
@@ -495,7 +497,7 @@ func TestSourceWriteAfterCopy(t *testing.T) {
 		{deleteOp("t", "a"), "t/a: absent in the source, 1 in the target"},
 		{addItem("t", "s", "late"), `t/s: item "late" only in the source`},
 		{setCounter("u", "a", 1), "u/a: 1 in the source, absent in the target"},
-		{deleteOp("v", "a"), "the source had 2 tenants and has 1 now"},
+		{deleteOp("v", "a"), "v/a: absent in the source, 1 in the target"},
 	} {
 		from, to := newEmbedded(t), newEmbedded(t)
 		from.mustDo(setCounter("t", "a", 1), addItem("t", "s", "i"), setCounter("v", "a", 1))
@@ -519,7 +521,7 @@ func TestSelectedTenants(t *testing.T) {
 	if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Tenants: []string{"a", "b"}}); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := to.content(), map[string]string{"a counter c": "1", "b counter c": "2"}; !maps.Equal(got, want) {
+	if got, want := to.content(), map[string]string{"a counter c": "1 0", "b counter c": "2 0"}; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

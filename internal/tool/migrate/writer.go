@@ -14,7 +14,7 @@ import (
 
 const (
 	// batchOps is the number of operations per batch request. An operation's tenant, name and item
-	// have at most 512 bytes each, so the request fits in one Raft log entry. A batch must also finish
+	// have at most 2 KiB together, so the request fits in one Raft log entry. A batch must also finish
 	// within the target's deadline, or every retry times out.
 	batchOps = 200
 
@@ -28,25 +28,43 @@ type writer struct {
 	to           *client.Client
 	stallTimeout time.Duration
 	ops          []quipu.Op
+	deferred     []quipu.Op // sent only after ops are done
 	written      int64
 }
 
 // put queues op, and flushes if the batch is full.
-func (w *writer) put(ctx context.Context, op quipu.Op) error {
+func (w *writer) put(ctx context.Context, op quipu.Op) error { return w.enqueue(ctx, &w.ops, op) }
+
+// putAfter is like put for an operation that must follow all earlier calls to put. The order within a batch is not
+// enough, because an operation can fail and be retried after those that follow it.
+func (w *writer) putAfter(ctx context.Context, op quipu.Op) error {
+	return w.enqueue(ctx, &w.deferred, op)
+}
+
+func (w *writer) enqueue(ctx context.Context, queue *[]quipu.Op, op quipu.Op) error {
 	if op.Options == nil {
 		op.Options = &quipu.Options{}
 	}
 	op.Options.ID = w.to.NewID()
-	w.ops = append(w.ops, op)
-	if len(w.ops) < batchOps {
+	*queue = append(*queue, op)
+	if len(*queue) < batchOps {
 		return nil
 	}
 	return w.flush(ctx)
 }
 
-// flush returns once all queued writes are done. It retries writes that were rejected temporarily or
-// have an unknown outcome, and gives up after stallTimeout without progress.
+// flush returns once all queued writes are done.
 func (w *writer) flush(ctx context.Context) error {
+	if err := w.drain(ctx); err != nil {
+		return err
+	}
+	w.ops, w.deferred = w.deferred, nil
+	return w.drain(ctx)
+}
+
+// drain returns once w.ops are done. It retries writes that were rejected temporarily or have an unknown
+// outcome, and gives up after stallTimeout without progress.
+func (w *writer) drain(ctx context.Context) error {
 	delays := backoff.ExponentialBackOff{InitialInterval: initialBackoff, Multiplier: 2, MaxInterval: maxBackoff}
 	lastProgress := time.Now()
 	for len(w.ops) > 0 {
@@ -107,7 +125,7 @@ func (w *writer) send(ctx context.Context) (retrySet, error) {
 			retry.ops = append(retry.ops, *op)
 			retry.cause = results[i].Err()
 		default:
-			return retrySet{}, fmt.Errorf("%s of %s/%s in the target: %w", op.Kind, op.Tenant, op.Name, results[i].Err())
+			return retrySet{}, fmt.Errorf("%s of %s in the target: %w", op.Kind, displayName(op.Tenant, op.Name), results[i].Err())
 		}
 	}
 	return retry, nil
