@@ -43,6 +43,10 @@ type Snapshot struct {
 	bytes      int // estimated size
 }
 
+func newSnapshot() *Snapshot {
+	return &Snapshot{families: make(map[string]*family), byKey: make(map[histogramKey]*histogram)}
+}
+
 // Estimates of memory use in bytes, without the text of names.
 const (
 	sampleBytes    = 80
@@ -75,7 +79,7 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Snapshot{families: make(map[string]*family), byKey: make(map[histogramKey]*histogram)}
+	s := newSnapshot()
 	var lastName string
 	err = metering.Scan(ctx, r, store.ListRequest{Tenant: req.Tenant, Prefix: req.Prefix}, func(e *store.ListEntry) error {
 		lastName = e.Name

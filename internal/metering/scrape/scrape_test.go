@@ -140,9 +140,11 @@ func TestFailedRead(t *testing.T) {
 
 func TestMemoryLimit(t *testing.T) {
 	f := newFixture(t)
+	var lines []string
 	for i := range 3000 {
-		f.add(fmt.Sprintf(`m%d_total{pad="%0400d"} 1`, i%3, i))
+		lines = append(lines, fmt.Sprintf(`m%d_total{pad="%0400d"} 1`, i%3, i))
 	}
+	f.add(lines...)
 	read := func(prefix string, failure error) error {
 		reserved := 0
 		_, err := Read(t.Context(), f, Request{Tenant: "t", Prefix: prefix, ExpectedNames: 100_000, Reserve: func(n int) error {

@@ -2,6 +2,7 @@ package scrape
 
 import (
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // parse checks text with the Prometheus parser, and for the faults that the parser tolerates. It returns the value
@@ -164,36 +166,59 @@ func TestInvalidHistograms(t *testing.T) {
 	}
 }
 
-// FuzzText checks that any names produce valid text, in which each name has its own series with its own value.
+// FuzzText checks that any names produce valid and complete text.
 func FuzzText(f *testing.F) {
 	for _, name := range slices.Sorted(maps.Keys(textCases)) {
 		input, _ := caseLines(textCases[name])
 		f.Add(strings.Join(input, "\n"))
 	}
-	f.Fuzz(func(t *testing.T, input string) {
-		fix := newFixture(t)
-		want := make(map[string]float64)
-		for line := range strings.SplitSeq(input, "\n") {
-			name := line[:max(strings.LastIndexByte(line, ' '), 0)]
-			if _, duplicate := want[name]; duplicate || !quipu.IsValidName(name) {
-				continue
-			}
-			fix.add(line)
-			want[name] = 1
-			if value, err := quipu.ParseDecimal(line[len(name)+1:]); err == nil {
-				want[name] = value.Float64()
+	f.Fuzz(checkNames)
+}
+
+// TestCollidingNames checks random combinations of the names that affect each other's types.
+func TestCollidingNames(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	pick := func(choices ...string) string { return choices[r.IntN(len(choices))] }
+	for range 3000 {
+		var lines []string
+		for range 1 + r.IntN(4) {
+			name := pick("h", "h", "quipu_counter") + pick("", "", "_sum", "_count", "_bucket", "_total")
+			if r.IntN(2) == 0 {
+				lines = append(lines, name+`_bucket{le="+Inf"} 1`, name+"_count 1")
+			} else {
+				lines = append(lines, name+pick("", `{le="1"}`, `{le="1.0"}`, `{a="1"}`, `{quantile="x"}`)+pick(" 1", " 1", " -1", " set"))
 			}
 		}
-		got := make(map[string]float64)
-		values := parse(t, fix.scrape(Request{}))
-		for series, value := range values {
-			if metric, quoted, _ := strings.Cut(series, `{name="`); metric == counterMetric || metric == setMetric {
-				series = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(strings.TrimSuffix(quoted, `"}`))
-			}
-			got[series] = value
+		checkNames(t, strings.Join(lines, "\n"))
+	}
+}
+
+// checkNames adds the valid lines of input, and checks that each name has its own series with its own value.
+func checkNames(t *testing.T, input string) {
+	s := newSnapshot()
+	want := make(map[string]float64)
+	for _, line := range slices.Sorted(strings.SplitSeq(input, "\n")) {
+		e := store.ListEntry{Name: line[:max(strings.LastIndexByte(line, ' '), 0)], Kind: quipu.KindItems, Value: 1}
+		if _, duplicate := want[e.Name]; duplicate || !quipu.IsValidName(e.Name) {
+			continue
 		}
-		if len(values) != len(want) || !maps.Equal(got, want) {
-			t.Errorf("got %v, want %v", values, want)
+		if value, err := quipu.ParseDecimal(line[len(e.Name)+1:]); err == nil {
+			e.Kind, e.Value, e.Fraction = quipu.KindCounter, value.Whole, value.Fraction
 		}
-	})
+		s.add(&e, 0)
+		want[e.Name] = e.Decimal().Float64()
+	}
+	var text strings.Builder
+	s.WriteTo(&text)
+	got := make(map[string]float64)
+	values := parse(t, text.String())
+	for series, value := range values {
+		if metric, quoted, _ := strings.Cut(series, `{name="`); metric == counterMetric || metric == setMetric {
+			series = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(strings.TrimSuffix(quoted, `"}`))
+		}
+		got[series] = value
+	}
+	if len(values) != len(want) || !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", values, want)
+	}
 }
