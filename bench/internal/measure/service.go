@@ -58,3 +58,19 @@ func (s *Service) Stop() {
 		fmt.Fprintf(os.Stderr, "%s stop: %v: %s\n", s.script, err, out)
 	}
 }
+
+// StartCassandraStore starts one Cassandra server with durable commits under dir, and initializes a table store in it.
+// It returns the flags that select the store, which begin with "--store", "cassandra".
+func StartCassandraStore(ctx context.Context, binary, scripts, dir string) (db *Service, flags []string, err error) {
+	const heap = "_JAVA_OPTIONS=-Xms2g -Xmx2g" // the script's default is sized for tests
+	if db, err = StartService(ctx, scripts, "cassandra", dir, 1, "SYNC=batch", "PAXOS=v2", heap); err != nil {
+		return nil, nil, err
+	}
+	flags = []string{"--store", "cassandra", "--cassandra-hosts", db.Endpoints[0]}
+	args := append([]string{"store", "init", "--cassandra-replication", "1"}, flags...)
+	if out, err := exec.CommandContext(ctx, binary, args...).CombinedOutput(); err != nil {
+		db.Stop()
+		return nil, nil, fmt.Errorf("quipu store init: %w: %s", err, out)
+	}
+	return db, flags, nil
+}
