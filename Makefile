@@ -16,9 +16,10 @@ RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./inte
 	./internal/network/... ./internal/node/... ./internal/pool ./internal/reload ./internal/store/... \
 	./internal/testutil/history ./internal/testutil/memstore
 
-.PHONY: help build release up down log dev simulate clean-data docker-up docker-down \
+.PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture soak mutants fuzz \
-	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra
+	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra \
+	bench-scrape
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5) ":"} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
@@ -43,6 +44,9 @@ log: ## Follow the logs of the local cluster
 
 dev: ## Run a cluster under Delve, and rebuild it when the source changes
 	@scripts/dev.sh
+
+example: build ## Run an instrumented web service with a cluster, traffic and Prometheus
+	@examples/run.sh
 
 simulate: build ## Watch a cluster count exactly through crashes and partitions (SECONDS=60)
 	@bin/quipu simulate --seconds $(or $(SECONDS),60)
@@ -125,6 +129,9 @@ bench-rebuild: build ## Measure idle CPU use and the cost of rebuilding a node
 
 bench-request-ids: build ## Measure the cost of request IDs
 	@go run ./bench/requestids -quipu bin/quipu
+
+bench-scrape: build ## Compare a scrape of 100,000 series with Pushgateway (CASSANDRA=1 adds the table store)
+	@go run ./bench/scrape -quipu bin/quipu $(if $(CASSANDRA),-cassandra)
 
 bench-scale: build ## Measure a node with 10 million counters (6 GB of disk)
 	@go run ./bench/scale -quipu bin/quipu

@@ -40,6 +40,7 @@ var testOnly = []string{
 	"cloud.google.com/go/bigtable/bttest",
 	"github.com/anishathalye/porcupine",
 	"github.com/redis/go-redis",
+	"go.opentelemetry.io/otel/exporters",
 	"go.uber.org/goleak",
 	"pgregory.net/rapid",
 }
