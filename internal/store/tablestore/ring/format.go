@@ -39,7 +39,7 @@ func decodeState(data []byte) (state, error) {
 
 // A record is stored with a big-endian header, and is then divided into slots:
 //
-//	u32 CRC-32C of all that follows, u32 record length, u64 offset of the first slot, u64 timestamp, record
+//	u32 CRC-32C of the remaining fields, u32 record length, u64 offset of the first slot, u64 timestamp, record
 const (
 	lengthAt    = 4
 	offsetAt    = 8
