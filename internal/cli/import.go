@@ -13,6 +13,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/tool/accesslog"
 )
 
@@ -20,7 +21,9 @@ type importCmd struct {
 	tenantFlags
 	Files  []string          `arg:"" name:"file" sep:"none" help:"Access logs (plain, gzip or zstd), or - for standard input."`
 	Format string            `help:"Name of a log format, or an NGINX log_format string." default:"auto" placeholder:"FORMAT"`
-	Field  map[string]string `help:"JSON key for status, path, bytes or client, as in status=response.code." placeholder:"FIELD=KEY"`
+	Field  map[string]string `help:"JSON key for status, path, bytes, client or time, as in status=response.code." placeholder:"FIELD=KEY"`
+
+	LogTimeZone string `help:"Time zone of timestamps without a UTC offset, as in HAProxy logs (default: the tenant's)." placeholder:"ZONE"`
 
 	DryRun        bool   `help:"Parse the logs and print their totals, without contacting a server."`
 	Follow        bool   `help:"Keep importing as the logs grow and are rotated, like tail -F."`
@@ -33,6 +36,7 @@ type importCmd struct {
 func (*importCmd) Help() string {
 	return `Updates these counters in the tenant: requests, status/CODE, status/2xx and so on, errors (status
 400 and above), bytes, lines/unparsed and path/PATH. Adds client addresses to the item set "clients".
+Also records requests, errors, bytes and clients by each line's own time; see quipu usage.
 
 A log is recognized by its content. No line is counted twice, even if you import the log again after it
 was renamed or compressed, run several importers at once, or kill the importer or the server.
@@ -91,6 +95,11 @@ func (c *importCmd) Run(ctx context.Context) error {
 			total.Add(t)
 			statusLine.update("%d lines, %d requests, %d not parsed", total.Lines, total.Requests, total.Unparsed)
 		},
+	}
+	if c.LogTimeZone != "" {
+		if cfg.LogTimeZone, err = metering.LoadZone(c.LogTimeZone); err != nil {
+			return usageErrorf("--log-time-zone: %v", err)
+		}
 	}
 	if !c.DryRun {
 		if cfg.Client, err = c.connect(ctx); err != nil {
@@ -168,6 +177,9 @@ func (c *importCmd) report(file string, s accesslog.Summary, elapsed time.Durati
 		fmt.Printf("%s: skipped as an earlier copy of a longer log that is already imported (source %s)\n", file, s.Source)
 	case s.Source != "" && !c.DryRun:
 		fmt.Printf("%s: imported up to byte %d (source %s)\n", file, s.Offset, s.Source)
+	}
+	if s.Undated > 0 {
+		fmt.Printf("%s: %d requests have no usable time; they count in the totals, but not in the usage history\n", file, s.Undated)
 	}
 	if s.LeftBytes > 0 {
 		fmt.Printf("%s: skipped a final line of %d bytes that has no newline and may be incomplete; "+

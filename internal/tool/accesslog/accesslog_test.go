@@ -273,7 +273,7 @@ func TestTruncatedBetweenReads(t *testing.T) {
 
 // TestPathCounter checks the mapping from request paths to counter names.
 func TestPathCounter(t *testing.T) {
-	tally := newTally("t", nil, map[string]struct{}{"path/": {}}, 10)
+	tally := tally{paths: map[string]struct{}{"path/": {}}, maxPaths: 10}
 	for path, want := range map[string]string{
 		"/a/b": "path/a/b", "/": "path/", "*": "path/*", "//a": "path//a",
 		"": pathOther, "/\n": pathOther, "/" + strings.Repeat("a", 508): pathOther,

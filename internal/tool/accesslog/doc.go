@@ -9,6 +9,7 @@
 //	format.go    lists the formats, which pattern.go and json.go interpret
 //	source.go    finds the log's position on the server, by content
 //	validate.go  decides whether the new lines are safe to count
+//	tally.go     turns the lines into operations on totals and usage history
 //	importer.go  commits the counts and the new position in one atomic batch
 //	follow.go    repeats this as the log grows and is rotated
 //

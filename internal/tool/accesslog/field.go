@@ -15,10 +15,13 @@ const (
 	fieldPath
 	fieldBytes
 	fieldClient
+	fieldTime
 	numFields
 )
 
-var fieldNames = [numFields]string{fieldStatus: "status", fieldPath: "path", fieldBytes: "bytes", fieldClient: "client"}
+var fieldNames = [numFields]string{
+	fieldStatus: "status", fieldPath: "path", fieldBytes: "bytes", fieldClient: "client", fieldTime: "time",
+}
 
 func (f field) isRequired() bool { return f == fieldStatus || f == fieldPath }
 
@@ -28,6 +31,9 @@ type request struct {
 	path   string // without the query
 	status int    // 0 to 999, and 0 if no response was sent
 	bytes  int64  // response size, or 0 if unknown
+	time   timestamp
+	// w3cDate and w3cTime are the parts of time in a W3C log.
+	w3cDate, w3cTime string
 	// suspect marks the fields that were absent or implausible. The request still counts, but a field
 	// that is suspect in every line suggests a wrong format.
 	suspect [numFields]bool
@@ -72,6 +78,9 @@ func (r *request) set(f field, value string) bool {
 	case fieldClient:
 		r.client = firstAddress(value)
 		r.suspect[f] = r.client == "" && !isUnset(value) && !isAnonymous(value)
+	case fieldTime:
+		r.time = parseTimestamp(value)
+		r.suspect[f] = r.time == timestamp{}
 	}
 	return true
 }

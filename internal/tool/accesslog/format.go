@@ -70,6 +70,9 @@ var anyJSONKeys = jsonKeys{
 		"x_forwarded_for", "http_x_forwarded_for", "downstream_remote_address",
 		"request.client_ip", "request.remote_ip", "request.remote_addr", "ClientHost", "ClientAddr", "httpRequest.remoteIp",
 	},
+	fieldTime: {
+		"time_iso8601", "time_local", "start_time", "StartUTC", "ts", "timestamp", "@timestamp", "time", "msec",
+	},
 }
 
 // serverMessages matches lines that servers mix into access logs, but that are not requests. They count
@@ -113,8 +116,8 @@ func FormatNames() []string {
 }
 
 // ParseFormat returns the Format for spec, which is "auto", one of FormatNames, or an NGINX log_format
-// string. fields maps "status", "path", "bytes" and "client" to JSON keys, and implies a JSON format. An
-// empty key means that the log lacks the field.
+// string. fields maps "status", "path", "bytes", "client" and "time" to JSON keys, and implies a JSON format.
+// An empty key means that the log lacks the field.
 func ParseFormat(spec string, fields map[string]string) (Format, error) {
 	if spec = cmp.Or(spec, "auto"); spec == "auto" {
 		if len(fields) == 0 {
@@ -151,7 +154,7 @@ func ParseFormat(spec string, fields map[string]string) (Format, error) {
 		i := field(slices.Index(fieldNames[:], name))
 		switch {
 		case i <= fieldNone:
-			return f, fmt.Errorf("--field: unknown field %q; use status, path, bytes or client", name)
+			return f, fmt.Errorf("--field: unknown field %q; use status, path, bytes, client or time", name)
 		case fields[name] != "":
 			keys[i], f.overridden[i] = []string{fields[name]}, true
 		case i.isRequired():

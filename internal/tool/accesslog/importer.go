@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/metering"
 )
 
 // Config configures an import.
@@ -22,6 +24,8 @@ type Config struct {
 	Source string
 	// MaxPaths limits the number of paths with their own counter. Zero means 1,000.
 	MaxPaths int
+	// LogTimeZone is the time zone of timestamps that have no UTC offset. If it is nil, the tenant's zone applies.
+	LogTimeZone *time.Location
 	// LastLine counts a final request that has no newline, even if the line may be incomplete.
 	LastLine bool
 	// AllowUnparsed counts any number of malformed lines, instead of taking them for a wrong format.
@@ -235,13 +239,13 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 		return err
 	}
 	s, c := im.source, im.cfg.Client
-	tenant := quipu.DefaultTenant
-	if c != nil {
-		tenant = c.Tenant()
+	calendar, err := fixCalendar(ctx, c)
+	if err != nil {
+		return err
 	}
 	// The position after all of the records is at least as large as the position after some of them.
 	maxPosition := s.advance(&records[len(records)-1], s.newMarks(im.head, records))
-	b := &batch{tally: newTally(tenant, maxPosition, im.paths, im.cfg.MaxPaths), sourceID: s.id}
+	b := &batch{tally: newTally(&im.cfg, calendar, maxPosition, im.paths), sourceID: s.id}
 	n := 0
 	for ; n < len(records) && b.hasCapacity(); n++ {
 		if r := &records[n]; r.kind == kindRequest {
@@ -256,7 +260,7 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 
 	marks := s.newMarks(im.head, records[:n])
 	if c != nil {
-		results, err := c.Atomic(ctx, b.appendTo(s.advance(last, marks)))
+		results, err := c.WithHidden().Atomic(ctx, b.appendTo(s.advance(last, marks)))
 		if errors.Is(err, quipu.ErrUnknown) {
 			im.unknown = b
 		}
@@ -272,6 +276,34 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 	im.next += n
 	im.reportApplied(b)
 	return nil
+}
+
+// calendar holds the server's settings that determine the names and expiries of history buckets.
+type calendar struct {
+	metering.Calendar
+	retention metering.Config
+}
+
+// fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
+func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
+	if c == nil {
+		return &calendar{Calendar: metering.Calendar{Tenant: quipu.DefaultTenant, Location: time.UTC}}, nil
+	}
+	stored, err := c.TimeZone(ctx)
+	if err == nil && !stored.Fixed {
+		stored, err = c.SetTimeZone(ctx, stored.TimeZone) // step retries if another client has chosen a zone first
+	}
+	if err != nil {
+		return nil, fmt.Errorf("get the tenant's time zone: %w", err)
+	}
+	zone, err := metering.LoadZone(stored.TimeZone)
+	return &calendar{
+		Calendar: metering.Calendar{Tenant: c.Tenant(), Now: stored.Now, Location: zone},
+		retention: metering.Config{
+			HourlyRetention: time.Duration(stored.HourlyRetentionMs) * time.Millisecond,
+			DailyRetention:  time.Duration(stored.DailyRetentionMs) * time.Millisecond,
+		},
+	}, err
 }
 
 func (im *importer) loadPaths(ctx context.Context) error {

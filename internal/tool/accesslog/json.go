@@ -73,8 +73,8 @@ func (o jsonObject) get(key string) (string, bool) {
 	}
 }
 
-// find returns the value of the first key that is present. For the path and the client, it prefers the first
-// plausible value, because keys such as "request" and "client" have other meanings in some logs.
+// find returns the value of the first key that is present. For the path, the client and the time, it prefers the
+// first plausible value, because keys such as "request" and "time" have other meanings in some logs.
 func (o jsonObject) find(f field, keys []string) (first string, found bool) {
 	for _, key := range keys {
 		value, ok := o.get(key)
@@ -88,9 +88,10 @@ func (o jsonObject) find(f field, keys []string) (first string, found bool) {
 	return first, found
 }
 
-// resembles reports whether f is the path or the client, and value is plausible for it.
+// resembles reports whether f is the path, the client or the time, and value is plausible for it.
 func resembles(f field, value string) bool {
-	return f == fieldPath && strings.HasPrefix(requestPath(value), "/") || f == fieldClient && firstAddress(value) != ""
+	return f == fieldPath && strings.HasPrefix(requestPath(value), "/") || f == fieldClient && firstAddress(value) != "" ||
+		f == fieldTime && parseTimestamp(value) != timestamp{}
 }
 
 func (keys *jsonKeys) match(o jsonObject, r *request) bool {
@@ -111,6 +112,7 @@ func (keys *jsonKeys) match(o jsonObject, r *request) bool {
 
 var (
 	statusKeyHint = regexp.MustCompile(`(?i)status|code`)
+	timeKeyHint   = regexp.MustCompile(`(?i)time|date|start|^ts?$|_at$`)
 	bytesKeyHint  = regexp.MustCompile(`(?i)byte|size|len|sent`)
 )
 
@@ -124,7 +126,7 @@ func (o jsonObject) guessKey(f field) string {
 		switch {
 		case f == fieldStatus && len(value) == 3 && isDigits(value) && statusKeyHint.MatchString(key),
 			f == fieldBytes && isDigits(value) && bytesKeyHint.MatchString(key),
-			resembles(f, value):
+			resembles(f, value) && (f != fieldTime || timeKeyHint.MatchString(key)):
 			return key
 		}
 	}

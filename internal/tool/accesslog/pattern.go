@@ -35,9 +35,14 @@ var variables = map[string]variable{
 	"http_cf_connecting_ip": {field: fieldClient, rank: 1},
 	"proxy_protocol_addr":   {field: fieldClient, rank: 1},
 	"realip_remote_addr":    {field: fieldClient, rank: 2},
-	"time_local":            {spaces: 1},
+	"time_local":            {field: fieldTime, spaces: 1},
+	"time_iso8601":          {field: fieldTime},
+	"msec":                  {field: fieldTime},
 
 	// These are not NGINX variables. The built-in formats and patternRewrites use them.
+	"time":              {field: fieldTime, rank: 1},
+	"w3c_date":          {parse: parseW3CDate},
+	"w3c_time":          {field: fieldTime, parse: parseW3CTime},
 	"remote_host":       {field: fieldClient, parse: parseRemoteHost},
 	"remote_addr_port":  {field: fieldClient, parse: parseAddressPort},
 	"host_uri":          {field: fieldPath, rank: 1, parse: parseHostAndURI},
@@ -72,6 +77,17 @@ func parseHostAndURI(r *request, value string) bool {
 		r.set(fieldPath, value[i:])
 	}
 	return true
+}
+
+// parseW3CDate and parseW3CTime parse the two columns of a W3C log's time, which is in UTC. They can be in any order.
+func parseW3CDate(r *request, value string) bool {
+	r.w3cDate = value
+	return r.set(fieldTime, r.w3cDate+"T"+r.w3cTime+"Z")
+}
+
+func parseW3CTime(r *request, value string) bool {
+	r.w3cTime = value
+	return parseW3CDate(r, r.w3cDate)
 }
 
 // parseTruncatedRequest parses a request line that has lost its closing quote.
@@ -247,6 +263,7 @@ func (v *variable) valueEnd(s, suffix string) int {
 // w3cColumns maps the W3C fields that are counted to variables.
 var w3cColumns = map[string]string{
 	"sc-status": "status", "cs-uri-stem": "request_uri", "cs-uri": "uri", "sc-bytes": "bytes_sent", "c-ip": "remote_addr",
+	"date": "w3c_date", "time": "w3c_time",
 }
 
 // w3cHeader describes the lines after a #Fields directive.

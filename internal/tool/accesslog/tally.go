@@ -1,11 +1,14 @@
 package accesslog
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -15,28 +18,38 @@ const (
 	nameErrors    = "errors" // status 400 and above
 	nameBytes     = "bytes"
 	nameUnparsed  = "lines/unparsed"
+	nameUndated   = "lines/undated"
 	nameClientSet = "clients"
 	statusPrefix  = "status/" // status/200 and its class, status/2xx
 	pathPrefix    = "path/"
 	pathOther     = "path/_other"
 )
 
-// opBytes returns an upper bound on the encoded size of an operation, in which the client may include a
-// request ID.
-func opBytes(tenant, name, item string) int {
-	const uuidBytes = 36
-	return store.MaxEncodedOpSize(&quipu.Op{Tenant: tenant, Name: name, Item: item, Options: &quipu.Options{}}) + uuidBytes
-}
+const uuidBytes = 36
 
-// reservedOps is the number of operations of the maximum size that a tally reserves: for the totals, the
-// status classes, and the status, path and client of the line that fills the batch.
-const reservedOps = 4 + 10 + 3
+// idBytes is an upper bound on the encoded size of the request ID that the client may add to an operation.
+var idBytes = store.MaxEncodedOpSize(&quipu.Op{Options: &quipu.Options{}}) - store.MaxEncodedOpSize(&quipu.Op{}) + uuidBytes
+
+// reservedOps is the number of operations of the maximum size that a tally reserves for the line that fills the
+// batch, and for the totals. A line updates four totals, and six counters and two sets of the history.
+const reservedOps = 4 + 6 + 2*2 + 5
+
+// statusNames holds the names that a status code is counted under.
+var statusNames = func() (names [1000]struct{ code, class, requests, errors string }) {
+	for status := range names {
+		n, code := &names[status], strconv.Itoa(status)
+		n.code, n.class = statusPrefix+code, statusPrefix+strconv.Itoa(status/100)+"xx"
+		n.requests, n.errors = nameRequests+`{status="`+code+`"}`, nameErrors+`{status="`+code+`"}`
+	}
+	return names
+}()
 
 // Totals summarizes the lines that an import has counted.
 type Totals struct {
 	Lines    int64 `json:"lines"`
 	Requests int64 `json:"requests"`
 	Unparsed int64 `json:"unparsed"`
+	Undated  int64 `json:"undated"` // requests without a usable time, which are missing from the usage history
 	Errors   int64 `json:"errors"`
 	Bytes    int64 `json:"bytes"`
 }
@@ -46,62 +59,77 @@ func (t *Totals) Add(o Totals) {
 	t.Lines += o.Lines
 	t.Requests += o.Requests
 	t.Unparsed += o.Unparsed
+	t.Undated += o.Undated
 	t.Errors += o.Errors
 	t.Bytes += o.Bytes
 }
 
-// tally aggregates the lines of one batch into counter increments and distinct clients.
+// tally aggregates the lines of one batch into operations on totals and usage history.
 type tally struct {
-	totals   Totals
-	byStatus [1000]int64
-	byPath   map[string]int64 // by counter name
-	clients  map[string]struct{}
+	totals Totals
+	ops    *metering.Tally
+	zone   *time.Location // of timestamps without a UTC offset
 	// paths is the set of existing path counters. It is shared with the importer, and the tally adds
 	// new paths to it.
 	paths    map[string]struct{}
 	maxPaths int
-	tenant   string
-	// space is the number of encoded bytes left in the batch. It keeps an atomic batch within the limit of
-	// every store, and thereby also within limit.BatchOps.
-	space int
+	// maxBytes limits the encoded size of ops. It keeps an atomic batch within the limit of every store, and
+	// thereby also within limit.BatchOps.
+	maxBytes int
 }
 
 // newTally returns an empty tally for a batch that also holds the operations in position.
-func newTally(tenant string, position []quipu.Op, paths map[string]struct{}, maxPaths int) *tally {
-	t := &tally{byPath: make(map[string]int64), clients: make(map[string]struct{}), paths: paths, maxPaths: maxPaths, tenant: tenant}
-	t.space = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{})
-	t.space -= reservedOps * (opBytes(tenant, nameClientSet, "") + quipu.MaxNameBytes)
+func newTally(cfg *Config, c *calendar, position []quipu.Op, paths map[string]struct{}) *tally {
+	t := &tally{
+		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location), paths: paths, maxPaths: cfg.MaxPaths,
+	}
+	overhead := store.MaxEncodedOpSize(&quipu.Op{Tenant: c.Tenant}) + idBytes
+	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) - reservedOps*(overhead+quipu.MaxHiddenNameBytes)
 	for _, op := range position {
-		t.space -= opBytes(tenant, op.Name, op.Item)
+		t.maxBytes -= overhead + len(op.Name) + len(op.Item)
 	}
 	return t
 }
 
 // hasCapacity reports whether another line fits.
-func (t *tally) hasCapacity() bool { return t.space > 0 }
+func (t *tally) hasCapacity() bool { return t.ops.Bytes()+t.ops.Len()*idBytes < t.maxBytes }
 
 func (t *tally) addUnparsed() {
 	t.totals.Lines++
 	t.totals.Unparsed++
 }
 
+var one = quipu.Decimal{Whole: 1}
+
 func (t *tally) addRequest(r *request) {
+	names, isError, hasClient := &statusNames[r.status], r.status >= 400, quipu.IsValidName(r.client)
 	t.totals.Lines++
 	t.totals.Requests++
 	t.totals.Bytes += r.bytes
-	if t.byStatus[r.status]++; t.byStatus[r.status] == 1 {
-		t.space -= opBytes(t.tenant, statusPrefix+"999", "")
-	}
-	if r.status >= 400 {
+	if isError {
 		t.totals.Errors++
 	}
-	name, numPaths := t.pathCounter(r.path), len(t.byPath)
-	if t.byPath[name]++; len(t.byPath) > numPaths {
-		t.space -= opBytes(t.tenant, name, "")
+	t.ops.Add(names.code, one)
+	t.ops.Add(names.class, one)
+	t.ops.Add(t.pathCounter(r.path), one)
+	if hasClient {
+		t.ops.AddItem(nameClientSet, r.client)
 	}
-	if _, ok := t.clients[r.client]; !ok && quipu.IsValidName(r.client) {
-		t.clients[r.client] = struct{}{}
-		t.space -= opBytes(t.tenant, nameClientSet, r.client)
+
+	if r.time == (timestamp{}) {
+		t.totals.Undated++
+		return
+	}
+	at := r.time.in(t.zone)
+	t.ops.AddHistory(names.requests, at, one)
+	if isError {
+		t.ops.AddHistory(names.errors, at, one)
+	}
+	if r.bytes > 0 {
+		t.ops.AddHistory(nameBytes, at, quipu.Decimal{Whole: r.bytes})
+	}
+	if hasClient {
+		t.ops.AddItemHistory(nameClientSet, at, r.client)
 	}
 }
 
@@ -120,31 +148,17 @@ func (t *tally) pathCounter(path string) string {
 	return name
 }
 
+// appendTo appends the tally's operations to ops. It must be called at most once.
 func (t *tally) appendTo(ops []quipu.Op) []quipu.Op {
 	add := func(name string, n int64) {
 		if n > 0 {
-			ops = append(ops, quipu.Op{Kind: quipu.KindAdd, Name: name, Value: n})
+			t.ops.Add(name, quipu.Decimal{Whole: n})
 		}
 	}
 	add(nameRequests, t.totals.Requests)
 	add(nameErrors, t.totals.Errors)
 	add(nameBytes, t.totals.Bytes)
 	add(nameUnparsed, t.totals.Unparsed)
-	var byClass [10]int64
-	for status, n := range t.byStatus {
-		if n > 0 {
-			add(statusPrefix+strconv.Itoa(status), n)
-			byClass[status/100] += n
-		}
-	}
-	for class, n := range byClass {
-		add(statusPrefix+strconv.Itoa(class)+"xx", n)
-	}
-	for name, n := range t.byPath {
-		add(name, n)
-	}
-	for client := range t.clients {
-		ops = append(ops, quipu.Op{Kind: quipu.KindAddItem, Name: nameClientSet, Item: client})
-	}
-	return ops
+	add(nameUndated, t.totals.Undated)
+	return append(ops, t.ops.Ops()...)
 }
