@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -35,8 +34,8 @@ func TestReadableCounters(t *testing.T) {
 	session := cassandratest.Session(t, cfg)
 	waitFor(t, "the counter to be flushed", func() error {
 		rows, err := session.Query("SELECT tenant, name, value FROM " + cfg.Keyspace + ".counters").Iter().SliceMap()
-		want := map[string]any{"tenant": "acme", "name": "hits", "value": int64(7)}
-		if !slices.ContainsFunc(rows, func(row map[string]any) bool { return maps.Equal(row, want) }) {
+		const want = "map[name:hits tenant:acme value:7]"
+		if !slices.ContainsFunc(rows, func(row map[string]any) bool { return fmt.Sprint(row) == want }) {
 			return fmt.Errorf("got %v, %v; want the row %v", rows, err, want)
 		}
 		return nil

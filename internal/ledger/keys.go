@@ -150,14 +150,14 @@ func decodeNameValue(data []byte) (nameState, error) {
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
 
-// ParseName decodes a pair of the family PrefixName. count is the whole part of a counter's value or the number of
+// ParseName decodes a pair of the family PrefixName. count is a counter's value or the number of
 // items in a set. ok is false if the pair is malformed, belongs to another family or a hidden name, or is a deletion.
-func ParseName(key, value []byte) (name string, count int64, ok bool) {
+func ParseName(key, value []byte) (name string, count quipu.Decimal, ok bool) {
 	s, err := decodeNameValue(value)
 	if err != nil || len(key) < nameKeyOffset || key[0] != PrefixName || quipu.IsHidden(unsafeString(key[nameKeyOffset:])) {
-		return "", 0, false
+		return "", count, false
 	}
-	return string(key[nameKeyOffset:]), s.value, true
+	return string(key[nameKeyOffset:]), s.decimal(), true
 }
 
 // appendTenantValue encodes a tenant as four uvarints: ID, keyspace, name count, last removal. The number of

@@ -257,13 +257,13 @@ func TestPebbleViewsAreLive(t *testing.T) {
 	tl.exec(op(quipu.KindSet, "x", 2))
 	tl.checkpoint()
 	value, err := keys.Value(0)
-	if name, n, ok := ParseName(key, value); err != nil || !ok || name != "x" || n != 2 {
-		t.Errorf("Value: got %q = %d (error %v), want x = 2", name, n, err)
+	if name, n, ok := ParseName(key, value); err != nil || !ok || name != "x" || n != (quipu.Decimal{Whole: 2}) {
+		t.Errorf("Value: got %q = %v (error %v), want x = 2", name, n, err)
 	}
-	var scanned int64
+	var scanned quipu.Decimal
 	_, err = part.Scan(func(key, value []byte) bool { _, scanned, _ = ParseName(key, value); return true })
-	if err != nil || scanned != 2 {
-		t.Errorf("Scan: got %d (error %v), want 2", scanned, err)
+	if err != nil || scanned != (quipu.Decimal{Whole: 2}) {
+		t.Errorf("Scan: got %v (error %v), want 2", scanned, err)
 	}
 }
 

@@ -300,7 +300,7 @@ func (t *Table) Put(ctx context.Context, p table.Partition, rows []table.Row) er
 			m := deleteBefore(p, timestamp)
 			m.Set(rowsFamily, dataColumn, timestamp, row.Value)
 			if c := row.Counter; c != nil {
-				m.Set(rowsFamily, counterColumn, timestamp, fmt.Appendf(nil, "tenant=%q name=%q value=%d", c.Tenant, c.Name, c.Value))
+				m.Set(rowsFamily, counterColumn, timestamp, fmt.Appendf(nil, "tenant=%q name=%q value=%v", c.Tenant, c.Name, c.Value))
 			}
 			keys[i], mutations[i] = prefix+string(row.Key), m
 		}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/store/tablestore/bigtable"
 	"github.com/quipudb/quipu/internal/store/tablestore/bigtable/bigtabletest"
@@ -94,7 +95,7 @@ func TestVersions(t *testing.T) {
 		must(t, admin(t, cfg).SetGCPolicy(ctx, cfg.Table, family, bt.NoGcPolicy()))
 	}
 	put := func(n int64) {
-		counter := &table.Counter{Tenant: "shop", Name: "a\xff", Value: n}
+		counter := &table.Counter{Tenant: "shop", Name: "a\xff", Value: quipu.Decimal{Whole: n, Fraction: quipu.FractionScale / 4}}
 		must(t, db.Put(ctx, p, []table.Row{{Key: []byte("key"), Value: []byte{byte(n)}, Timestamp: n, Counter: counter}}))
 	}
 	for n := range uint64(5) {
@@ -110,7 +111,7 @@ func TestVersions(t *testing.T) {
 			t.Fatalf("family %s has %d cells, want %d", family, len(cells), want)
 		}
 	}
-	if got, want := string(rawCells(t, cfg, "rows")[0].Value), `tenant="shop" name="a\xff" value=5`; got != want {
+	if got, want := string(rawCells(t, cfg, "rows")[0].Value), `tenant="shop" name="a\xff" value=5.25`; got != want {
 		t.Errorf("readable counter = %s, want %s", got, want)
 	}
 	put(2) // a late write leaves an older version

@@ -18,7 +18,7 @@ import (
 )
 
 // schemaVersion identifies the tables below.
-const schemaVersion = 1
+const schemaVersion = 2
 
 const (
 	// layoutTable has one row. Init sets its ready column after it has created everything else.
@@ -51,7 +51,7 @@ var dataTables = map[string]string{
 
 	// These rows are long-lived, overwritten, and read by key. Leveled compaction keeps each partition in
 	// few SSTables. The columns tenant, name and value are only for diagnostics.
-	"counters": `(part blob, key blob, data blob, tenant text, name text, value bigint, PRIMARY KEY (part, key))
+	"counters": `(part blob, key blob, data blob, tenant text, name text, value decimal, PRIMARY KEY (part, key))
 		WITH compaction = {'class': 'LeveledCompactionStrategy'}`,
 	"plain_rows": `(part blob, key blob, data blob, PRIMARY KEY (part, key))
 		WITH compaction = {'class': 'LeveledCompactionStrategy'}`,
@@ -281,7 +281,7 @@ func (t *Table) scanLayout(ctx context.Context, query *gocql.Query) (layout tabl
 		err = table.Finding{
 			Problem: fmt.Sprintf("keyspace %s has schema version %d, but this version of Quipu supports %d",
 				t.cfg.Keyspace, version, schemaVersion),
-			Remedy: "upgrade Quipu",
+			Remedy: "upgrade Quipu if the keyspace is newer; otherwise, run quipu store init with a new keyspace",
 		}
 	case quorum != t.cfg.quorumName():
 		err = table.Finding{

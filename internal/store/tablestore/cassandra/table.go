@@ -16,7 +16,9 @@ import (
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 	"golang.org/x/sync/errgroup"
+	"gopkg.in/inf.v0"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
@@ -270,10 +272,19 @@ func (t *Table) Put(ctx context.Context, p table.Partition, rows []table.Row) er
 		timestamp := table.Micros(row.Timestamp)
 		if c := row.Counter; c != nil {
 			tenant, name := strings.ToValidUTF8(c.Tenant, "\uFFFD"), strings.ToValidUTF8(c.Name, "\uFFFD")
-			return setCounter, []any{timestamp, row.Value, tenant, name, c.Value, partition, row.Key}
+			return setCounter, []any{timestamp, row.Value, tenant, name, cqlDecimal(c.Value), partition, row.Key}
 		}
 		return setData, []any{timestamp, row.Value, partition, row.Key}
 	}))
+}
+
+// cqlDecimal converts d to the driver's type for a decimal column, without trailing zeros.
+func cqlDecimal(d quipu.Decimal) *inf.Dec {
+	if d.IsInteger() {
+		return inf.NewDec(d.Whole, 0)
+	}
+	x, _ := new(inf.Dec).SetString(d.String()) // the text is always valid
+	return x
 }
 
 // Delete writes one range tombstone per range, or a partition tombstone if the range is unlimited.

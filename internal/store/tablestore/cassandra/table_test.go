@@ -15,6 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"gopkg.in/inf.v0"
+
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/store/tablestore/cassandra"
 	"github.com/quipudb/quipu/internal/store/tablestore/cassandra/cassandratest"
@@ -41,13 +44,15 @@ func TestConformance(t *testing.T) {
 func TestReadableCounters(t *testing.T) {
 	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
 	must(t, cassandratest.Open(t, cfg).Put(t.Context(), table.Partition{Family: table.CounterFamily}, []table.Row{{
-		Key: []byte("key"), Value: []byte("data"), Timestamp: 1, Counter: &table.Counter{Tenant: "shop", Name: "café\xff", Value: -7},
+		Key: []byte("key"), Value: []byte("data"), Timestamp: 1,
+		Counter: &table.Counter{Tenant: "shop", Name: "café\xff", Value: quipu.Decimal{Whole: -7, Fraction: 1}},
 	}}))
-	var got table.Counter
+	var tenant, name string
+	var value inf.Dec
 	query := cassandratest.Session(t, cfg).Query("SELECT tenant, name, value FROM " + cfg.Keyspace + ".counters")
-	must(t, query.Scan(&got.Tenant, &got.Name, &got.Value))
-	if want := (table.Counter{Tenant: "shop", Name: "café\uFFFD", Value: -7}); got != want {
-		t.Errorf("counter = %+v, want %+v", got, want)
+	must(t, query.Scan(&tenant, &name, &value))
+	if got, want := tenant+" "+name+" "+value.String(), "shop café\uFFFD -6.999999999999999999"; got != want {
+		t.Errorf("counter = %s, want %s", got, want)
 	}
 }
 

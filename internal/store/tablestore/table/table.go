@@ -11,6 +11,8 @@ package table
 import (
 	"context"
 	"time"
+
+	"github.com/quipudb/quipu"
 )
 
 // Table is a connection to an initialized database. All methods are safe for concurrent use, return when
@@ -164,7 +166,7 @@ const CounterFamily = 'c'
 // Counter is the readable form of a row of CounterFamily. Name may be invalid UTF-8.
 type Counter struct {
 	Tenant, Name string
-	Value        int64
+	Value        quipu.Decimal
 }
 
 // Range is the keys from Start up to, but not including, End. An empty bound is unlimited.

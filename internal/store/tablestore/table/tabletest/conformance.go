@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store/tablestore/table"
 )
 
@@ -421,7 +422,7 @@ func testTimestamps(f fixture) {
 		f.put(p, row("a", "z", 1), row("b", "z", now), row("c", "z", 2*now))
 		newer := row("a", "newer", 2)
 		if p.Family == table.CounterFamily {
-			newer.Counter = &table.Counter{Tenant: "tenant", Name: "invalid \xff", Value: math.MinInt64}
+			newer.Counter = &table.Counter{Tenant: "tenant", Name: "invalid \xff", Value: quipu.Decimal{Whole: math.MinInt64, Fraction: 1}}
 		}
 		for range 2 {
 			f.put(p, newer, row("b", "zz older", now-1), row("c", "z", 2*now))
@@ -483,7 +484,7 @@ func testDelete(f fixture) {
 	a, b, c, d, e := row("a", "1", 10), row("b", "2", 10), row("c", "3", 11), row("d", "4", 9), row("e", "5", 10)
 	for _, p := range f.partitions() {
 		if b.Counter = nil; p.Family == table.CounterFamily {
-			b.Counter = &table.Counter{Tenant: "tenant", Name: "b", Value: 2}
+			b.Counter = &table.Counter{Tenant: "tenant", Name: "b", Value: quipu.Decimal{Whole: 2}}
 		}
 		f.put(p, a, b, c, d, e)
 		f.delete(p, 100)
