@@ -13,7 +13,7 @@ func (c *Client) RemoveItems(ctx context.Context, set string, items ...string) (
 	return c.updateItems(ctx, quipu.KindRemoveItem, set, items)
 }
 
-// DeleteTenant deletes all counters and item sets of the client's tenant. The request ID, usually
+// DeleteTenant deletes all data of the client's tenant, including hidden names. The request ID, usually
 // from [Client.NewID], keeps a retry from deleting data written after the first attempt. It must
 // not be zero.
 func (c *Client) DeleteTenant(ctx context.Context, id quipu.RequestID) error {

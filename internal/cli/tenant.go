@@ -14,7 +14,7 @@ import (
 
 type tenantCmd struct {
 	List   tenantListCmd   `cmd:"" help:"List the tenants that have data."`
-	Delete tenantDeleteCmd `cmd:"" help:"Delete all counters and item sets of a tenant."`
+	Delete tenantDeleteCmd `cmd:"" help:"Delete all data of a tenant."`
 }
 
 type tenantListCmd struct{ serverFlags }

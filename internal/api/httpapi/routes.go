@@ -230,7 +230,7 @@ func (s *Server) tenantRoutes() []route {
 		},
 		{
 			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants", rule: auth.TenantAdmin,
-			summary: "Delete all counters and sets of a tenant.",
+			summary: "Delete all data of a tenant, including its usage history, quotas and time zone.",
 			handler: s.handleDropTenant, response: writeResponseJSON{},
 			writes: true, noPreconditions: true, errorStatuses: unconditionalWriteErrors,
 		},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"strings"
 	"sync"
@@ -88,6 +89,52 @@ func TestUsage(t *testing.T) {
 			t.Errorf("usage of %s: got %+v, %v; want %+v", e.Name, got, err, want)
 		}
 	}
+}
+
+// TestQuotas checks that the target has the amount that was used in the source, and recognizes a retry.
+func TestQuotas(t *testing.T) {
+	ctx, from, to := t.Context(), newEmbedded(t), newTableStore(t)
+	q, id := client.Quota{Name: "q", Step: "month", Limit: quipu.Decimal{Whole: 5}}, from.NewID()
+	amount := quipu.Decimal{Whole: 1, Fraction: 1}
+	first, consumeErr := from.ConsumeQuota(ctx, q, amount, id)
+	_, differences, err := migrate(t, Config{From: from.Client, To: to.Client})
+	if err := errors.Join(consumeErr, err); err != nil {
+		t.Fatal(err, differences)
+	}
+	if got, err := to.ConsumeQuota(ctx, q, amount, id); err != nil || !got.Replayed || got.Used != amount {
+		t.Errorf("retry: got %+v, %v; want a replay", got, err)
+	}
+	if got, err := to.RefundQuota(ctx, q, first.Period, q.Limit, to.NewID()); err != nil || got.Applied != amount {
+		t.Errorf("refund of everything: got %+v, %v; want %v", got, err, amount)
+	}
+}
+
+// TestOTLP checks that the target does not count the cumulative and delta points that the source has counted.
+func TestOTLP(t *testing.T) {
+	from, to := newEmbedded(t), newTableStore(t)
+	start := time.Now().Add(-time.Minute).UnixNano()
+	export := func(c *cluster, second int64, value, want string) {
+		t.Helper()
+		for name, temporality := range map[string]int{"delta": 1, "cumulative": 2} {
+			body := fmt.Sprintf(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":%q,"sum":{"isMonotonic":true,
+				"aggregationTemporality":%d,"dataPoints":[{"startTimeUnixNano":"%d","timeUnixNano":"%d","asDouble":%s}]}}]}]}]}`,
+				name, temporality, start, start+second*1e9, value)
+			r := httptest.NewRequest(http.MethodPost, "/v1/metrics", strings.NewReader(body))
+			r.Header.Set("Content-Type", "application/json")
+			c.deliver(r)
+		}
+		delta, deltaErr := c.GetDecimal(t.Context(), "delta_total")
+		cumulative, cumulativeErr := c.GetDecimal(t.Context(), "cumulative_total")
+		if got := fmt.Sprint(delta, cumulative); got != want || deltaErr != nil || cumulativeErr != nil {
+			t.Errorf("got the totals %s (%v, %v), want %s", got, deltaErr, cumulativeErr, want)
+		}
+	}
+	export(from, 1, "0.1", "0.1 0.1")
+	if _, differences, err := migrate(t, Config{From: from.Client, To: to.Client}); err != nil {
+		t.Fatal(err, differences)
+	}
+	export(to, 1, "0.1", "0.1 0.1")
+	export(to, 2, "0.3", "0.4 0.3")
 }
 
 // TestHiddenDifferences checks that a difference in a fraction or a hidden name is a conflict, which Mirror resolves.
