@@ -17,20 +17,13 @@ import (
 // it. The integration tier uses a fixed seed. The long tier uses a new seed and many more examples.
 func TestSchemathesis(t *testing.T) {
 	dir := repo.Path(t, "e2e/testdata/schemathesis")
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		t.Fatal(err)
-	}
+	python := filepath.Join(pinnedDir(t, "schemathesis", filepath.Join(dir, "requirements.txt")), "bin", "python")
 	contents := make(map[string][]byte) // reading each file also makes the test cache depend on it
-	for _, name := range []string{"requirements.txt", "schemathesis.toml", "hooks.py"} {
+	for _, name := range []string{"schemathesis.toml", "hooks.py"} {
+		var err error
 		if contents[name], err = os.ReadFile(filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
 		}
-	}
-	hash := sha256.Sum256(contents["requirements.txt"])
-	python := filepath.Join(cache, "quipu-test", fmt.Sprintf("schemathesis-%x", hash[:6]), "bin", "python")
-	if _, err := os.Stat(python); err != nil {
-		t.Fatalf("Schemathesis not found: %v; run scripts/install-test-deps.sh", err)
 	}
 
 	seed, examples := uint64(1), 10
@@ -51,4 +44,24 @@ func TestSchemathesis(t *testing.T) {
 		t.Fatalf("Schemathesis: %v\n%s\nnode:\n%s", err, out, n.out.String())
 	}
 	t.Logf("%s", out)
+}
+
+// pinnedDir returns the directory in which scripts/install-test-deps.sh has installed the packages that
+// versionsFile lists.
+func pinnedDir(t *testing.T, name, versionsFile string) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	versions, err := os.ReadFile(versionsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hash := sha256.Sum256(versions)
+	dir := filepath.Join(cache, "quipu-test", fmt.Sprintf("%s-%x", name, hash[:6]))
+	if _, err := os.Stat(dir); err != nil {
+		t.Fatalf("%s not found: %v; run scripts/install-test-deps.sh", name, err)
+	}
+	return dir
 }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, Helm, redis-py, Schemathesis and the Redis source go into the user's cache directory.
+# etcd, ZooKeeper, Cassandra, Helm, redis-py, Schemathesis, the OpenTelemetry Collector and SDKs, and the Redis
+# source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -19,12 +20,14 @@ require nginx nginx
 nginx_has_stream || install_packages libnginx-mod-stream
 require logrotate logrotate
 require promtool prometheus
+require node nodejs
+require npm npm
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
 
 # Install the servers now, so that concurrent tests do not each download them.
-for server in etcd zookeeper cassandra; do
+for server in etcd zookeeper cassandra otelcol; do
 	"$(dirname "$0")/$server.sh" install >/dev/null
 done
 "$(dirname "$0")/tool.sh" helm version >/dev/null
@@ -72,6 +75,21 @@ install_python() {
 }
 install_python "redis-py-$redis_py" "redis==$redis_py"
 
-# The directory is named after the pinned versions, so that a change to any of them takes effect.
-requirements=$(dirname "$0")/../e2e/testdata/schemathesis/requirements.txt
-install_python "schemathesis-$(sha256sum <"$requirements" | cut -c1-12)" --no-deps --requirement "$requirements"
+# pinned NAME FILE prints a directory name that depends on the versions in FILE, so that a change to any of
+# them takes effect.
+pinned() { echo "$1-$(sha256sum <"$2" | cut -c1-12)"; }
+testdata=$(dirname "$0")/../e2e/testdata
+
+requirements=$testdata/schemathesis/requirements.txt
+install_python "$(pinned schemathesis "$requirements")" --no-deps --requirement "$requirements"
+requirements=$testdata/otel/python/requirements.txt
+install_python "$(pinned otel-python "$requirements")" --no-deps --requirement "$requirements"
+
+otel_js=$cache/$(pinned otel-javascript "$testdata/otel/javascript/package-lock.json")
+if [ ! -d "$otel_js" ]; then
+	echo "downloading the OpenTelemetry JavaScript SDK into $cache" >&2
+	mkdir "$work/js"
+	cp "$testdata"/otel/javascript/package*.json "$work/js"
+	(cd "$work/js" && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null)
+	mv "$work/js" "$otel_js"
+fi

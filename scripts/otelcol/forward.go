@@ -1,0 +1,14 @@
+//go:build !prometheus
+
+package main
+
+import (
+	"go.opentelemetry.io/collector/exporter/otlphttpexporter"
+	"go.opentelemetry.io/collector/otelcol"
+)
+
+// addPipeline adds the components of forward.yaml.
+func addPipeline(f *otelcol.Factories) (err error) {
+	f.Exporters, err = otelcol.MakeFactoryMap(otlphttpexporter.NewFactory())
+	return err
+}
