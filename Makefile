@@ -19,7 +19,7 @@ RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./inte
 .PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture soak mutants fuzz \
 	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra \
-	bench-scrape
+	bench-otlp bench-scrape
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5) ":"} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
@@ -123,6 +123,9 @@ bench-fairness: build ## Measure how much a noisy tenant delays a quiet tenant
 
 bench-import: build ## Measure the import of a file, a gzip file and a pipe
 	@go run ./bench/importer -quipu bin/quipu
+
+bench-otlp: build ## Compare OTLP ingestion with the OpenTelemetry Collector (CASSANDRA=1 adds the table store)
+	@go run ./bench/otlp -quipu bin/quipu $(if $(CASSANDRA),-cassandra)
 
 bench-rebuild: build ## Measure idle CPU use and the cost of rebuilding a node
 	@go run ./bench/rebuild -quipu bin/quipu
