@@ -151,7 +151,8 @@ func TestBufferCounters(t *testing.T) {
 	checkValue(t, s.direct, `requests_total{code="500",job="web"}`, "22")
 	checkValue(t, s.direct, "seconds_total", "1.1")
 
-	if _, err := b.Counter("seconds_total", nil); !errors.Is(err, client.ErrBufferClosed) || !errors.Is(requests.Inc(), client.ErrBufferClosed) {
+	_, err = b.Counter("seconds_total", nil)
+	if !errors.Is(err, client.ErrBufferClosed) || !errors.Is(requests.Inc(), client.ErrBufferClosed) {
 		t.Errorf("after Close: got %v and %v, want ErrBufferClosed", err, requests.Inc())
 	}
 	must(t, b.Close(t.Context()))

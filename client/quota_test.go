@@ -57,7 +57,8 @@ func TestQuotaDenial(t *testing.T) {
 
 	// A lost request may still arrive after a refund or in the next period.
 	s.intercept(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-	if _, err := s.client.ConsumeQuota(t.Context(), q, whole(3), id); !errors.Is(err, quipu.ErrQuotaExceeded) || outcome(t, err) != quipu.Unknown {
+	_, err = s.client.ConsumeQuota(t.Context(), q, whole(3), id)
+	if !errors.Is(err, quipu.ErrQuotaExceeded) || outcome(t, err) != quipu.Unknown {
 		t.Errorf("after a lost request: got %v, want a denial with an unknown outcome", err)
 	}
 }

@@ -16,7 +16,6 @@ INEXPRESSIBLE = [
     r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body or path
     r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
     r"period (is not the start of a period|is in the year|must be the RFC 3339 time)",  # only a consume returns a valid one
-    r"amount must be positive, but is 0$",  # a tiny amount is rounded to 0
     r"receipt is malformed",  # opaque; only a server can produce a valid one
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]

@@ -52,15 +52,18 @@ func constrainQuotaParameter(p *huma.Param) {
 	if p.Name == "step" {
 		p.Schema.Enum = []any{"minute", "hour", "day", "month"}
 	} else {
-		p.Schema = numberFrom("minimum")
+		p.Schema = numberFrom("minimum", -roundsToZero)
 	}
 }
 
-// numberFrom returns the schema of a number that has 0 as its minimum or exclusiveMinimum.
-func numberFrom(keyword string) *huma.Schema {
+// roundsToZero is the largest number that is rounded to 0. Amounts and limits are validated after rounding.
+const roundsToZero = 0.5 / quipu.FractionScale
+
+// numberFrom returns the schema of a number with the given minimum or exclusiveMinimum.
+func numberFrom(keyword string, bound float64) *huma.Schema {
 	s := number{}.Schema(nil)
 	delete(s.Extensions, "minimum")
-	s.Extensions[keyword] = 0
+	s.Extensions[keyword] = bound
 	return s
 }
 
@@ -72,8 +75,8 @@ type QuotaLimitJSON struct {
 
 // TransformSchema implements huma.SchemaTransformer for the types that embed QuotaLimitJSON.
 func (QuotaLimitJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
-	s.Properties["limit"].Extensions = numberFrom("minimum").Extensions
-	s.Properties["amount"].Extensions = numberFrom("exclusiveMinimum").Extensions
+	s.Properties["limit"].Extensions = numberFrom("minimum", -roundsToZero).Extensions
+	s.Properties["amount"].Extensions = numberFrom("exclusiveMinimum", roundsToZero).Extensions
 	return s
 }
 
