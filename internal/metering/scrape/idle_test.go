@@ -1,6 +1,7 @@
 package scrape
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -81,6 +82,14 @@ func TestIdleTimes(t *testing.T) {
 	}
 }
 
+// dropBeforeWrite deletes the tenant before each write.
+type dropBeforeWrite struct{ *fixture }
+
+func (d dropBeforeWrite) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+	d.do(quipu.Op{Kind: quipu.KindDropTenant})
+	d.fixture.Do(ctx, ops, groups, results)
+}
+
 func TestMarkersNeverCreateTenants(t *testing.T) {
 	f := newFixture(t)
 	f.Do(t.Context(), []quipu.Op{{Kind: quipu.KindAdd, Tenant: quipu.NodeTenant, Name: "n1/starts"}}, nil, make([]quipu.Result, 1))
@@ -89,13 +98,9 @@ func TestMarkersNeverCreateTenants(t *testing.T) {
 
 	// The tenant t is deleted between the listing and the marker.
 	f.add("a 1")
-	reserves := 0
-	f.scrape(Request{MaxIdle: time.Hour, Reserve: func(int) error {
-		if reserves++; reserves == 2 {
-			f.do(quipu.Op{Kind: quipu.KindDropTenant})
-		}
-		return nil
-	}})
+	if _, err := Read(t.Context(), f, Request{Tenant: "t", MaxIdle: time.Hour, Markers: dropBeforeWrite{f}}); err != nil {
+		t.Fatal(err)
+	}
 	for _, tenant := range []string{quipu.NodeTenant, "empty", "t"} {
 		if n := f.countMarkers(tenant); n != 0 {
 			t.Errorf("%s has %d markers", tenant, n)

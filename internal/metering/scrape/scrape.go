@@ -56,8 +56,6 @@ const (
 	garbageFactor = 2
 	// baseBytes covers a page of the listing, the output buffer and a compressor.
 	baseBytes = 2 << 20
-	// typicalBytes is the reservation for a series with a name of about 100 bytes.
-	typicalBytes = 400
 )
 
 // Read returns the series that req selects. r must be linearizable: each value then reflects all writes that were
@@ -68,7 +66,11 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 		r = timeoutReader{r, req.ReadTimeout}
 	}
 	memory := reservation{reserve: req.Reserve}
-	if err := memory.grow(baseBytes + req.ExpectedNames*typicalBytes); err != nil && !errors.Is(err, quipu.ErrTooLarge) {
+	expected, err := expectedBytes(ctx, r, &req)
+	if err == nil {
+		err = memory.grow(withOverhead(expected))
+	}
+	if err != nil && !errors.Is(err, quipu.ErrTooLarge) { // the scrape may need less than expected
 		return nil, err
 	}
 	start, err := readPosition(ctx, r, req.Tenant)
@@ -84,8 +86,8 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 	err = metering.Scan(ctx, r, store.ListRequest{Tenant: req.Tenant, Prefix: req.Prefix}, func(e *store.ListEntry) error {
 		lastName = e.Name
 		s.add(e, idle.before)
-		if needed := baseBytes + s.bytes*garbageFactor; needed > memory.bytes {
-			return memory.grow(needed + needed/16)
+		if baseBytes+s.bytes*garbageFactor > memory.bytes {
+			return memory.grow(withOverhead(s.bytes))
 		}
 		return nil
 	})
@@ -108,6 +110,26 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 	idle.writeMarker(ctx, &req, lastName)
 	return s, nil
 }
+
+// expectedBytes estimates the size of the snapshot from its first few names. It returns 0 for a small scrape.
+func expectedBytes(ctx context.Context, r store.Reader, req *Request) (int, error) {
+	const sampleNames = 32 // few enough to need no reservation
+	if req.ExpectedNames <= sampleNames {
+		return 0, nil
+	}
+	page, err := r.List(ctx, store.ListRequest{Tenant: req.Tenant, Prefix: req.Prefix, Limit: sampleNames})
+	if err != nil || !page.More {
+		return 0, err
+	}
+	s := newSnapshot()
+	for i := range page.Entries {
+		s.add(&page.Entries[i], 0 /* idleBefore */)
+	}
+	return s.bytes / sampleNames * req.ExpectedNames, nil
+}
+
+// withOverhead returns the reservation for a snapshot of the given size, with space to grow.
+func withOverhead(bytes int) int { return (baseBytes + bytes*garbageFactor) / 16 * 17 }
 
 // readPosition returns a result whose Now is the log time, and whose Revision is the number of the last operation.
 func readPosition(ctx context.Context, r store.Reader, tenant string) (quipu.Result, error) {

@@ -165,4 +165,14 @@ func TestMemoryLimit(t *testing.T) {
 	if err := read("m1", quipu.ErrBusy); !errors.Is(err, quipu.ErrBusy) {
 		t.Errorf("busy node: got %v", err)
 	}
+
+	// With the right number of names, the first reservation is enough.
+	reservations := 0
+	f.scrape(Request{ExpectedNames: len(lines), Reserve: func(int) error {
+		reservations++
+		return nil
+	}})
+	if reservations != 1 {
+		t.Errorf("got %d reservations, want 1", reservations)
+	}
 }
