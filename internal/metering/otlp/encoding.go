@@ -35,8 +35,20 @@ func (r *Request) Points() int { return r.metrics.DataPointCount() }
 
 // ExportBytes estimates the memory that Receiver.Export needs in addition to the request.
 func (r *Request) ExportBytes() int {
-	const pointBytes, batchBytes = 8 << 10, 4 << 20
-	return min(r.Points()*pointBytes, batchBytes)
+	const pointBytes, bucketBytes, batchBytes = 6 << 10, 2 << 10, 4 << 20
+	size := r.Points() * pointBytes
+	for _, rm := range r.metrics.ResourceMetrics().All() {
+		for _, sm := range rm.ScopeMetrics().All() {
+			for _, m := range sm.Metrics().All() {
+				if m.Type() == pmetric.MetricTypeHistogram {
+					for _, p := range m.Histogram().DataPoints().All() {
+						size += p.BucketCounts().Len() * bucketBytes
+					}
+				}
+			}
+		}
+	}
+	return min(size, batchBytes)
 }
 
 // Decode decodes a request. It first checks the structure of body, and calls reserve with an estimate of the memory

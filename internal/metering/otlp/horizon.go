@@ -75,8 +75,8 @@ func (b *batch) horizonOps() []quipu.Op {
 // positionDigits is the length of the prefix of a stream's ID that is stored as the position of the cleanup.
 const positionDigits = 15
 
-// sweep does one step of the cleanup, which deletes the state behind the horizon. A step can delete more than one
-// batch can create. If it fails, it changes nothing, and a later batch repeats it.
+// sweep does one step of the cleanup, which deletes the state behind the horizon. A step visits more streams than
+// a batch can create, so the cleanup keeps up. If it fails, it changes nothing, and a later batch repeats it.
 func (b *batch) sweep(ctx context.Context) error {
 	if _, busy := b.sweeping.LoadOrStore(b.tenant, true); busy {
 		return nil
