@@ -19,7 +19,7 @@ var withOptions = store.MaxEncodedOpSize(&quipu.Op{Options: new(quipu.Options)})
 
 // maxStateOpBytes bounds the encoded size of an operation on a stream or a delta point.
 func maxStateOpBytes(tenant string) int {
-	const nameAndItemBytes = 56
+	const nameAndItemBytes = 64
 	return withOptions + len(tenant) + nameAndItemBytes
 }
 
@@ -112,7 +112,7 @@ func (b *batch) try(ctx context.Context) (err error) {
 		return err
 	}
 	b.tally = metering.NewTally(b.calendar, &b.cfg.Metering)
-	b.ops = make([]quipu.Op, 0, 2*len(b.points))
+	b.ops = make([]quipu.Op, 0, b.maxOps())
 	for i := range b.points {
 		p := &b.points[i]
 		p.overflowed = false
@@ -121,14 +121,29 @@ func (b *batch) try(ctx context.Context) (err error) {
 	return b.commit(ctx)
 }
 
+// maxOps bounds the number of operations in the read, and in the commit.
+func (b *batch) maxOps() int {
+	n := 4
+	for i := range b.points {
+		p := &b.points[i]
+		if n += 1 + len(p.samples); p.metric.isSum {
+			n += 2
+		}
+		if !p.metric.isDelta {
+			n += len(p.samples)
+		}
+	}
+	return n
+}
+
 // read loads the state of the tenant, the points and their series, as of one point in time.
 func (b *batch) read(ctx context.Context) error {
-	ops := make([]quipu.Op, 0, 4+3*len(b.points))
+	ops := make([]quipu.Op, 0, b.maxOps())
 	stat := func(name string) { ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.tenant, Name: name}) }
 	for _, name := range []string{horizonName, markName, sweepName, streamsName} {
 		stat(name)
 	}
-	b.streams, b.counted = make(map[string]*stream), make(map[string]bool)
+	b.streams, b.counted = make(map[string]*stream, len(b.points)), make(map[string]bool, len(b.points))
 	b.series = make(map[string]*series, len(b.points))
 	var streams []*stream
 	for i := range b.points {

@@ -9,6 +9,7 @@ import (
 	"math"
 	"math/bits"
 	"strconv"
+	"time"
 
 	"github.com/prometheus/otlptranslator"
 	"go.opentelemetry.io/collector/pdata/pcommon"
@@ -106,15 +107,18 @@ func (c *converter) batches(md pmetric.Metrics, tenant string) iter.Seq[[]point]
 // metrics yields the supported metrics of md.
 func (c *converter) metrics(md pmetric.Metrics) iter.Seq2[*metric, pmetric.Metric] {
 	return func(yield func(*metric, pmetric.Metric) bool) {
-		for _, rm := range md.ResourceMetrics().All() {
+		for i := range md.ResourceMetrics().Len() {
+			rm := md.ResourceMetrics().At(i)
 			c.attributes = sortAttributes(c.attributes, rm.Resource().Attributes())
 			labels := resourceLabels(c.attributes, c.keep)
 			resource := c.identity[:0].text(rm.SchemaUrl()).attributes(c.attributes).digest()
-			for _, sm := range rm.ScopeMetrics().All() {
+			for j := range rm.ScopeMetrics().Len() {
+				sm := rm.ScopeMetrics().At(j)
 				s := sm.Scope()
 				c.attributes = sortAttributes(c.attributes, s.Attributes())
 				scope := resource.text(s.Name()).text(s.Version()).text(sm.SchemaUrl()).attributes(c.attributes).digest()
-				for _, data := range sm.Metrics().All() {
+				for k := range sm.Metrics().Len() {
+					data := sm.Metrics().At(k)
 					if m := c.metric(data, scope, labels); m != nil && !yield(m, data) {
 						return
 					}
@@ -314,6 +318,7 @@ func (c *converter) formatBound(bound float64) string {
 const hashBytes = 16
 
 // identify sets p.id from c.attributes. The ID of a stream ends with its number of values, for the cleanup.
+// The ID of a delta point starts with its time within its slice, so that the items of one export are adjacent.
 func (c *converter) identify(p *point, start pcommon.Timestamp) {
 	id := append(c.identity[:0], p.metric.identity...).attributes(c.attributes).number(uint64(start)).length(len(p.samples))
 	for i := range p.samples {
@@ -326,9 +331,11 @@ func (c *converter) identify(p *point, start pcommon.Timestamp) {
 		id = id.number(uint64(p.time))
 	}
 	sum := sha256.Sum256(id)
-	c.identity, c.name = id, hex.AppendEncode(c.name[:0], sum[:hashBytes])
-	if !p.metric.isDelta {
-		c.name = strconv.AppendInt(c.name, int64(len(p.samples)), 10)
+	if c.identity = id; p.metric.isDelta {
+		c.name = strconv.AppendInt(c.name[:0], p.time%sliceLength/int64(time.Millisecond), 36)
+		c.name = hex.AppendEncode(c.name, sum[:hashBytes])
+	} else {
+		c.name = strconv.AppendInt(hex.AppendEncode(c.name[:0], sum[:hashBytes]), int64(len(p.samples)), 10)
 	}
 	p.id = string(c.name)
 }
