@@ -266,7 +266,8 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 	results := make([]quipu.Result, len(wireResults))
 	for i, r := range wireResults {
 		out := &results[i]
-		if ops[i].Kind == quipu.KindAdd { // Result.DeltaDecimal needs the old fraction, which the response omits
+		// Result.DeltaDecimal needs the old fraction. The response to an add omits the old value if it can be derived.
+		if ops[i].Kind == quipu.KindAdd && r.Old.Sign() == 0 {
 			r.Old, _ = r.Value.Sub(r.Applied)
 		}
 		*out = quipu.Result{

@@ -62,6 +62,12 @@ func TestDecimals(t *testing.T) {
 	r, err = c.Do(ctx, op)
 	expect("-0.25")(r.DeltaDecimal(), err)
 	expect("1.25")(c.DeleteDecimal(ctx, "n"))
+
+	// The amount added is out of range, so the old value cannot be derived from it.
+	const lowest = "-9223372036854775807.5"
+	expect(lowest)(c.AddDecimal(ctx, "n", decimal(t, lowest)))
+	r, err = c.Do(ctx, op)
+	expect(lowest)(r.OldDecimal(), err)
 }
 
 // TestWithHidden checks that one atomic batch can write visible and hidden names, and only through WithHidden.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -65,6 +66,10 @@ func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
 	switch op.Kind {
 	case quipu.KindAdd:
 		resp.Applied = number(r.DeltaDecimal())
+		// The previous value is Value minus Applied, unless Applied was clamped. See store.ClampedDelta.
+		if r.Delta == math.MinInt64 || r.Delta == math.MaxInt64 {
+			resp.Old = optionalNumber{number(r.OldDecimal()), true}
+		}
 	case quipu.KindReset, quipu.KindSet, quipu.KindDelete:
 		resp.Old = optionalNumber{number(r.OldDecimal()), true}
 	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindExpire:
