@@ -73,8 +73,6 @@ func seriesName(i int) string {
 }
 
 func (b *bench) run(ctx context.Context, dir string) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	gateway, stop, err := b.startPushgateway(ctx)
 	if err != nil {
 		return err
@@ -136,7 +134,8 @@ func (b *bench) startPushgateway(ctx context.Context) (s *server, stop func(), e
 	}
 	for range 100 { // until it listens
 		if _, err = request(ctx, http.MethodPut, "http://"+addr+"/metrics/job/bench", text.String()); err == nil {
-			return &server{"pushgateway", "http://" + addr + "/metrics", func() float64 { return measure.CPUSeconds(cmd.Process.Pid) }, nil}, stop, nil
+			cpuSeconds := func() float64 { return measure.CPUSeconds(cmd.Process.Pid) }
+			return &server{"pushgateway", "http://" + addr + "/metrics", cpuSeconds, nil}, stop, nil
 		}
 		measure.Sleep(ctx, 100*time.Millisecond)
 	}
