@@ -339,7 +339,7 @@ func (sm *machine) removeName(t *tenant, index uint32) {
 		sm.cache.current.removals += e.value
 	}
 	sm.cache.current.removals++
-	sm.cache.setExpiry(e, 0)
+	sm.cache.setExpiry(index, 0)
 	sm.cache.names.setState(e, nameState{})
 	sm.countName(t, e, -1)
 	if !quipu.IsHidden(sm.cache.names.name(e)) { // hidden names expire all the time, and would fail every IfAbsent
@@ -531,7 +531,7 @@ func (sm *machine) writeCounter(op *quipu.Op, hash uint64, v nameView, o *quipu.
 	e.revision = sm.meta.opNumber
 	if o.Expiry.Mode != quipu.ExpiryKeep {
 		if expireAt, update := sm.newExpiry(o.Expiry, sm.cache.names.expireAt(e)); update {
-			sm.cache.setExpiry(e, expireAt)
+			sm.cache.setExpiry(v.index, expireAt)
 		}
 	}
 	res.Kind = quipu.KindCounter
@@ -550,7 +550,7 @@ func (sm *machine) applyExpire(v nameView, o *quipu.Options, res *quipu.Result) 
 		return
 	}
 	e := sm.cache.markDirty(v.index)
-	sm.cache.setExpiry(e, expireAt)
+	sm.cache.setExpiry(v.index, expireAt)
 	e.revision = sm.meta.opNumber
 	res.Changed, res.Revision, res.ExpireAt = true, sm.meta.opNumber, expireAt
 	if sm.meta.isExpired(expireAt) {

@@ -124,10 +124,10 @@ type changeSet struct {
 	bytes        int64
 	dirtyIndexes []uint32 // cache indexes of the changed names
 	tenants      btree.Map[string, *tenant]
-	items        map[setKey]*btree.Map[string, bool] // true if added, false if removed
+	items        map[setKey]*changedKeys
 	ids          idTable
 	// names holds the created and removed names of each keyspace, for List.
-	names             map[uint64]*btree.Map[string, struct{}]
+	names             map[uint64]*changedKeys
 	droppedKeyspaces  []uint64
 	droppedSets       []setKey
 	endedIncarnations [][16]byte
@@ -145,9 +145,9 @@ type setKey struct{ keyspace, set uint64 }
 func newChangeSet(generation uint32, ids int) *changeSet {
 	return &changeSet{
 		generation: generation,
-		items:      make(map[setKey]*btree.Map[string, bool]),
+		items:      make(map[setKey]*changedKeys),
 		ids:        newIDTable(ids),
-		names:      make(map[uint64]*btree.Map[string, struct{}]),
+		names:      make(map[uint64]*changedKeys),
 	}
 }
 
@@ -196,9 +196,6 @@ func (c *cache) addLookup(key, value []byte) {
 
 func (c *cache) clearLookups() { c.lookups, c.lookupBytes = nil, 0 }
 
-// btreeDegree is the degree of a change set's B-trees of names and items.
-const btreeDegree = 32
-
 // markDirty moves a cache entry into the current change set. It must be called before the entry is
 // modified, because it first copies the old value if the running checkpoint needs it.
 func (c *cache) markDirty(index uint32) *cacheEntry {
@@ -221,31 +218,24 @@ func (c *cache) markDirty(index uint32) *cacheEntry {
 	return e
 }
 
-// setExpiry changes a name's expiry, in e and in c.cachedExpiries. The caller must have called markDirty.
-func (c *cache) setExpiry(e *cacheEntry, to int64) {
+// setExpiry changes a name's expiry, in its cache entry and in c.cachedExpiries. The caller must have called
+// markDirty.
+func (c *cache) setExpiry(index uint32, to int64) {
+	e := c.names.entry(index)
 	extra := c.names.extra(e)
 	if extra.expireAt == to {
 		return
 	}
 	if extra.expireAt != 0 {
-		c.cachedExpiries.Delete(c.expiringNameOf(e, extra.expireAt))
+		c.cachedExpiries.Delete(expiringName{extra.expireAt, index})
+	} else {
+		c.current.bytes += dirtyExpiryBytes + int64(e.nameLen)
 	}
 	if to != 0 {
-		x := c.expiringNameOf(e, to)
-		x.name = strings.Clone(x.name)
-		c.cachedExpiries.Set(x)
-		if extra.expireAt == 0 {
-			c.current.bytes += dirtyExpiryBytes + int64(len(x.name))
-		}
+		c.cachedExpiries.Set(expiringName{to, index})
 	}
 	extra.expireAt = to
 	c.names.setExtra(e, extra)
-}
-
-// expiringNameOf returns e's key in c.cachedExpiries. The name aliases the cache entry, so the caller
-// must clone it before storing the key.
-func (c *cache) expiringNameOf(e *cacheEntry, expireAt int64) expiringName {
-	return expiringName{expireAt, c.names.keyspace(e), c.names.name(e), c.names.tenant(e)}
 }
 
 // trackNameChange records that a name was created or removed, so that List visits it.
@@ -253,20 +243,14 @@ func (c *cache) trackNameChange(e *cacheEntry) {
 	keyspace := c.names.keyspace(e)
 	names := c.current.names[keyspace]
 	if names == nil {
-		names = btree.NewMap[string, struct{}](btreeDegree)
+		names = newChangedKeys()
 		c.current.names[keyspace] = names
 		c.current.bytes += treeBytes
 	}
-	// This needs no undo action, because List checks the cache entry.
-	if name := c.names.name(e); !containsName(names, name) {
-		names.Set(strings.Clone(name), struct{}{})
-		c.current.bytes += int64(len(name))
+	// A rollback need not undo this, because List checks the cache entry.
+	if _, replaced := names.set(c.names.ownedName(e), e.kind != quipu.KindNone); !replaced {
+		c.current.bytes += int64(e.nameLen)
 	}
-}
-
-func containsName(names *btree.Map[string, struct{}], name string) bool {
-	_, ok := names.Get(name)
-	return ok
 }
 
 // findCached returns the cache index of a name.
@@ -327,15 +311,15 @@ func (c *cache) installName(t *tenant, name string, hash uint64, value []byte) (
 func (c *cache) cacheName(hash uint64, t *tenant, name string, s nameState) uint32 {
 	index := c.names.insert(hash, t, name, s)
 	if s.expireAt != 0 {
-		c.cachedExpiries.Set(expiringName{s.expireAt, t.keyspace, strings.Clone(name), t})
+		c.cachedExpiries.Set(expiringName{s.expireAt, index})
 	}
 	return index
 }
 
 // onEvict hands the tracking of an evicted entry's expiry over to the expiry index.
-func (c *cache) onEvict(e *cacheEntry) {
-	if expireAt := c.names.expireAt(e); expireAt != 0 {
-		c.cachedExpiries.Delete(c.expiringNameOf(e, expireAt))
+func (c *cache) onEvict(index uint32) {
+	if expireAt := c.names.expireAt(c.names.entry(index)); expireAt != 0 {
+		c.cachedExpiries.Delete(expiringName{expireAt, index})
 		c.updateMinStoredExpiry(expireAt)
 	}
 }
@@ -462,17 +446,14 @@ func (c *cache) compact() {
 	if unused := int64(len(old.entries.free)) * entryBytes; old.bytes+unused-c.maxBytes <= c.maxBytes/4 {
 		return
 	}
-	names := newNameCache()
+	c.names = newNameCache()
+	c.cachedExpiries.Clear()
 	for index := range old.entries.next {
-		switch e := old.entry(index); {
-		case e.flags&entryLive == 0:
-		case old.keyspace(e) != old.tenant(e).keyspace: // the tenant was dropped
-			c.onEvict(e)
-		default:
-			names.entry(names.insert(e.hash, old.tenant(e), old.name(e), old.state(e))).flags = e.flags
+		// The names of a dropped tenant are left behind. They need no sweep.
+		if e := old.entry(index); e.flags&entryLive != 0 && old.keyspace(e) == old.tenant(e).keyspace {
+			c.names.entry(c.cacheName(e.hash, old.tenant(e), old.name(e), old.state(e))).flags = e.flags
 		}
 	}
-	c.names = names
 }
 
 // markTenantDirty adds t to the current change set. It must be called before t is modified.
@@ -521,7 +502,7 @@ func (c *cache) changedItem(k setKey, item string) (has, changed bool) {
 			continue
 		}
 		if set := changes.items[k]; set != nil {
-			if has, changed = set.Get(item); changed {
+			if has, changed = set.get(item); changed {
 				return has, true
 			}
 		}
@@ -543,12 +524,12 @@ func (c *cache) knownItem(k setKey, item string) (has, known bool) {
 func (c *cache) setItem(k setKey, item string, has bool) {
 	set := c.current.items[k]
 	if set == nil {
-		set = btree.NewMap[string, bool](btreeDegree)
+		set = newChangedKeys()
 		c.current.items[k] = set
 		c.current.bytes += treeBytes
 	}
 	item = strings.Clone(item)
-	before, replaced := set.Set(item, has)
+	before, replaced := set.set(item, has)
 	if !replaced {
 		c.current.bytes += dirtyItemBytes + int64(len(item))
 	}

@@ -5,9 +5,9 @@ import (
 	"context"
 	"encoding/binary"
 	"math"
-	"strings"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -18,20 +18,11 @@ import (
 // expiringName identifies a cached name that has an expiry.
 type expiringName struct {
 	expireAt int64
-	keyspace uint64
-	name     string
-	tenant   *tenant
+	index    uint32 // cache index
 }
 
 func lessExpiring(a, b expiringName) bool {
-	switch {
-	case a.expireAt != b.expireAt:
-		return a.expireAt < b.expireAt
-	case a.keyspace != b.keyspace:
-		return a.keyspace < b.keyspace
-	default:
-		return a.name < b.name
-	}
+	return a.expireAt < b.expireAt || a.expireAt == b.expireAt && a.index < b.index
 }
 
 const never = int64(math.MaxInt64)
@@ -138,6 +129,19 @@ func (l *Ledger) DueSweeps(ctx context.Context, now int64, limit int) (ops []qui
 	return ops, nil
 }
 
+// MaxSweeps is the limit for DueSweeps with which a sweeper keeps up with writers. A sweeper has one batch in flight,
+// so that batch must remove more names than a full batch of writes creates.
+const MaxSweeps = 5_000
+
+// SweepBatch returns a batch of as many of the operations from DueSweeps as every store accepts at once.
+func SweepBatch(ops []quipu.Op) *store.Batch {
+	b := new(store.Batch)
+	for i := 0; i < len(ops) && b.Bytes+store.MaxEncodedOpSize(&ops[i]) <= limit.ShardBatchBytes; i++ {
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
+	}
+	return b
+}
+
 func sweepOp(tenant, name string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindSweep, Tenant: tenant, Name: name}
 }
@@ -151,8 +155,9 @@ func (c *cache) cachedSweeps(now int64, limit int) (ops []quipu.Op) {
 		if x.expireAt > now {
 			break
 		}
-		if x.tenant.keyspace == x.keyspace && !c.meta.isDropped(x.tenant) {
-			ops = append(ops, sweepOp(x.tenant.name, x.name))
+		e := c.names.entry(x.index)
+		if t := c.names.tenant(e); t.keyspace == c.names.keyspace(e) && !c.meta.isDropped(t) {
+			ops = append(ops, sweepOp(t.name, c.names.ownedName(e)))
 		} else {
 			dropped = append(dropped, x)
 		}
@@ -208,8 +213,8 @@ func (c *cache) storedSweeps(ld *loader, from []byte, now int64, limit int, ops 
 // not affect. It reads the storage while the lock is held.
 func (c *cache) allSweeps() (ops []quipu.Op) {
 	c.cachedExpiries.Scan(func(x expiringName) bool {
-		if c.meta.isExpired(x.expireAt) {
-			ops = append(ops, sweepOp(x.tenant.name, strings.Clone(x.name)))
+		if e := c.names.entry(x.index); c.meta.isExpired(x.expireAt) {
+			ops = append(ops, sweepOp(c.names.tenant(e).name, c.names.ownedName(e)))
 		}
 		return c.meta.isExpired(x.expireAt)
 	})

@@ -78,6 +78,12 @@ func (sm *machine) applyAtomic(records []store.Record, results []store.RecordRes
 	defer sm.cache.endGroup()
 	failed := -1
 	for i := range records {
+		if len(records) > prefetchWidth { // applyRecords has prefetched only the first records
+			if i%prefetchWidth == 0 {
+				sm.prefetch(records[i:min(i+prefetchWidth, len(records))])
+			}
+			sm.hint = sm.hints[i%prefetchWidth]
+		}
 		sm.meta.opNumber++
 		results[i].Result = sm.applyOnce(&records[i].Op, records[i].Hash)
 		if results[i].Code != quipu.CodeOK {

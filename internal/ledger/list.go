@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/tidwall/btree"
-
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
@@ -53,19 +51,18 @@ type listSource struct {
 // firstVisibleName sorts after all hidden names, and before or at all other names.
 const firstVisibleName = "\x02"
 
-// nameIter iterates over the keys of a btree.Map.
+// nameIter iterates over the keys of a sorted map.
 type nameIter interface {
 	Seek(name string) bool
 	Next() bool
 	Key() string
 }
 
-// changedNames returns iterators over the given tree of each change set. An iterator is nil if there is no tree.
-func changedNames[V any](c *cache, tree func(*changeSet) *btree.Map[string, V]) (iters [2]nameIter) {
+// changedNames calls iter for each change set. An iterator is nil if the change set has no such names.
+func (c *cache) changedNames(iter func(*changeSet) nameIter) (iters [2]nameIter) {
 	for i, changes := range [...]*changeSet{c.frozen, c.current} {
-		if changes != nil && tree(changes) != nil {
-			it := tree(changes).Iter()
-			iters[i] = &it
+		if changes != nil {
+			iters[i] = iter(changes)
 		}
 	}
 	return iters
@@ -99,7 +96,7 @@ func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 	return &listSource{
 		prefix:  appendNameKey(nil, t.keyspace, ""),
 		stored:  t.keyspace&^reservedKeyspaceBit <= c.saved.lastKeyspace,
-		changed: changedNames(c, func(s *changeSet) *btree.Map[string, struct{}] { return s.names[t.keyspace] }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return s.names[t.keyspace].iter() }),
 		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
 			var s nameState
 			if index, ok := c.findCached(t, store.Hash(t.name, name), name); ok {
@@ -118,7 +115,7 @@ func (c *cache) itemSource(set setKey) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
 		stored:  set.set <= c.saved.lastSetID,
-		changed: changedNames(c, func(s *changeSet) *btree.Map[string, bool] { return s.items[set] }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return s.items[set].iter() }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
 			has, changed := c.changedItem(set, item)
 			return store.ListEntry{Name: item}, has || !changed && value != nil, nil
@@ -130,7 +127,7 @@ func (c *cache) tenantSource() *listSource {
 	return &listSource{
 		prefix:  []byte{PrefixTenant},
 		stored:  true,
-		changed: changedNames(c, func(s *changeSet) *btree.Map[string, *tenant] { return &s.tenants }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return new(s.tenants.Iter()) }),
 		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
 			t := c.tenants[name]
 			if t == nil { // decode the tenant without caching it
@@ -320,7 +317,7 @@ func (l *Ledger) randomStart(tenantName string) string {
 	for range maxTries {
 		e := names.entry(rand.Uint32N(names.entries.next))
 		if e.flags&entryLive != 0 && names.keyspace(e) == t.keyspace && !quipu.IsHidden(names.name(e)) {
-			return strings.Clone(names.name(e))
+			return names.ownedName(e)
 		}
 	}
 	return ""

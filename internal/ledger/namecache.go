@@ -199,6 +199,14 @@ func (c *nameCache) name(e *cacheEntry) string {
 	return unsafe.String(&e.inlineName[0], int(e.nameLen))
 }
 
+// ownedName is like name, but the string stays valid.
+func (c *nameCache) ownedName(e *cacheEntry) string {
+	if e.longName != 0 {
+		return c.name(e) // a separate allocation, which is never modified
+	}
+	return strings.Clone(c.name(e))
+}
+
 func (c *nameCache) tenant(e *cacheEntry) *tenant  { return c.owners[e.owner].tenant }
 func (c *nameCache) keyspace(e *cacheEntry) uint64 { return c.owners[e.owner].keyspace }
 
@@ -394,7 +402,7 @@ func (c *nameCache) remove(index uint32) {
 
 // evict removes clean entries that were not recently used, until the cache fits in budget bytes or
 // maxScan entries have been examined. It calls onEvict before each removal.
-func (c *nameCache) evict(budget int64, maxScan int, onEvict func(*cacheEntry)) {
+func (c *nameCache) evict(budget int64, maxScan int, onEvict func(index uint32)) {
 	maxScan = min(maxScan, 2*int(c.entries.next)) // two rounds find every entry that can be evicted
 	for ; c.bytes > budget && maxScan > 0; maxScan-- {
 		if c.clockHand >= c.entries.next {
@@ -409,7 +417,7 @@ func (c *nameCache) evict(budget int64, maxScan int, onEvict func(*cacheEntry)) 
 		case e.flags&entryReferenced != 0:
 			e.flags &^= entryReferenced
 		default:
-			onEvict(e)
+			onEvict(index)
 			c.remove(index)
 		}
 	}

@@ -2,11 +2,13 @@ package ledger
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -181,17 +183,30 @@ type pebbleCheckpoint struct {
 	drops uint64
 }
 
-// Fetch implements Storage.
+// Fetch implements Storage. It seeks the keys in order with one iterator, which reuses its open tables and blocks.
 func (s *pebbleStorage) Fetch(ctx context.Context, keys [][]byte) (KeyView, error) {
 	v := &pebbleKeyView{storage: s, checkpoint: s.last.Load(), keys: keys, values: make([][]byte, len(keys))}
-	for i, key := range keys {
-		err := ctx.Err()
-		if err == nil {
-			v.values[i], err = get(s.db, key)
+	order := make([]int, len(keys))
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortFunc(order, func(a, b int) int { return bytes.Compare(keys[a], keys[b]) })
+	it, err := s.db.NewIter(nil)
+	if err != nil {
+		return nil, err
+	}
+	for _, i := range order {
+		// A key is its own prefix, so SeekPrefixGE finds only that key, and can use the Bloom filters.
+		if it.SeekPrefixGE(keys[i]) {
+			value, _ := it.ValueAndErr() // it.Error also returns the error
+			v.values[i] = append([]byte{}, value...)
 		}
-		if err != nil {
-			return nil, err
+		if err = cmp.Or(it.Error(), ctx.Err()); err != nil {
+			break
 		}
+	}
+	if err := cmp.Or(err, it.Close()); err != nil {
+		return nil, err
 	}
 	return v, nil
 }

@@ -1,10 +1,6 @@
 package ledger
 
-import (
-	"slices"
-
-	"github.com/tidwall/btree"
-)
+import "slices"
 
 // undoLog holds the state that the running all-or-nothing group has replaced. Each list is ordered from oldest to
 // newest. The lists describe independent parts of the state, so their relative order does not matter. They are
@@ -34,7 +30,7 @@ type tenantUndo struct {
 }
 
 type itemUndo struct {
-	set              *btree.Map[string, bool]
+	set              *changedKeys
 	item             string
 	replaced, before bool // whether the change set had the item, and with which value
 }
@@ -60,7 +56,7 @@ func (c *cache) rollBack() {
 	u, m, changes := &c.undo, c.meta, c.current
 	for _, x := range slices.Backward(u.names) {
 		e := c.names.entry(x.index)
-		c.setExpiry(e, x.before.expireAt)
+		c.setExpiry(x.index, x.before.expireAt)
 		c.names.setState(e, x.before)
 	}
 	for _, x := range slices.Backward(u.tenants) {
@@ -68,9 +64,9 @@ func (c *cache) rollBack() {
 	}
 	for _, x := range slices.Backward(u.items) {
 		if x.replaced {
-			x.set.Set(x.item, x.before)
+			x.set.set(x.item, x.before)
 		} else {
-			x.set.Delete(x.item)
+			x.set.delete(x.item)
 			changes.bytes -= dirtyItemBytes + int64(len(x.item))
 		}
 	}

@@ -126,10 +126,12 @@ func (w *WriteSet) addName(cache *nameCache, e *cacheEntry) {
 	// The expiry index is keyed by time, so a changed expiry needs its old key deleted.
 	extra := cache.extra(e)
 	if extra.indexedExpiry != 0 && extra.indexedExpiry != extra.expireAt {
-		w.kvs.addDeletion(appendExpiryKey(nil, extra.indexedExpiry, keyspace, name))
+		w.keyBuf = appendExpiryKey(w.keyBuf[:0], extra.indexedExpiry, keyspace, name)
+		w.kvs.addDeletion(w.keyBuf)
 	}
 	if extra.expireAt != 0 {
-		w.kvs.add(appendExpiryKey(nil, extra.expireAt, keyspace, name), []byte(cache.tenant(e).name))
+		w.keyBuf = appendExpiryKey(w.keyBuf[:0], extra.expireAt, keyspace, name)
+		w.kvs.add(w.keyBuf, []byte(cache.tenant(e).name))
 	}
 	extra.indexedExpiry = extra.expireAt // the index will match once the checkpoint is installed
 	cache.setExtra(e, extra)
@@ -147,15 +149,14 @@ func (w *WriteSet) finish() {
 	w.dropped = mergeRanges(w.dropped)
 	w.kvs.add([]byte{PrefixMeta}, w.meta)
 	for k, set := range w.changes.items {
-		set.Scan(func(item string, has bool) bool {
+		for item, has := range set.all {
 			w.keyBuf = appendItemKey(w.keyBuf[:0], k.keyspace, k.set, item)
 			if has {
 				w.kvs.add(w.keyBuf, []byte{}) // an item is a key with an empty value
 			} else {
 				w.kvs.addDeletion(w.keyBuf)
 			}
-			return true
-		})
+		}
 	}
 	w.addResults()
 	for i := range w.tenants {

@@ -23,7 +23,7 @@ func BenchmarkEvents(b *testing.B) {
 		options := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
 		options.If.Kind = quipu.IfAbsent
 		return func() quipu.Op {
-			return quipu.Op{Kind: quipu.KindSet, Name: quipu.HiddenPrefix + "e/" + randomHex(), Options: options}
+			return quipu.Op{Kind: quipu.KindSet, Name: quipu.HiddenPrefix + "e/id/" + randomHex(), Options: options}
 		}
 	}
 	for _, c := range []struct {
@@ -37,9 +37,16 @@ func BenchmarkEvents(b *testing.B) {
 		{"items", true, func() quipu.Op { return quipu.Op{Kind: quipu.KindAddItem, Name: "set", Item: randomHex()} }},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			s := open(b, Config{Dir: b.TempDir(), NodeName: "n", MinFreeSpaceBytes: 1})
-			defer s.Close()
+			// After a restart, some names are only on disk, so every new name needs a lookup.
+			cfg := Config{Dir: b.TempDir(), NodeName: "n", MinFreeSpaceBytes: 1}
+			s := open(b, cfg)
 			p := newPool(b, s)
+			do(b, p, add("stored", 1, quipu.RequestID{}))
+			p.Close()
+			s.Close()
+			s = open(b, cfg)
+			defer s.Close()
+			p = newPool(b, s)
 			defer p.Close()
 			var groups []store.Group
 			if c.atomic {

@@ -8,16 +8,13 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
 )
 
-const (
-	// minSweepDelay is the minimum wait when there is nothing to sweep, and the retry delay after a
-	// failure. Successful sweep batches run back to back.
-	minSweepDelay = 10 * time.Millisecond
-	// maxSweepOps is the maximum number of names that one sweep batch removes.
-	maxSweepOps = 1_000
-)
+// minSweepDelay is the minimum wait when there is nothing to sweep, and the retry delay after a
+// failure. Successful sweep batches run back to back.
+const minSweepDelay = 10 * time.Millisecond
 
 // sweeper runs on the leader and submits batches that remove expired counters and item sets. These
 // batches also advance log time, so expiry takes effect even if no client writes.
@@ -102,7 +99,7 @@ func (s *sweeper) loadExpired() []quipu.Op {
 		return nil
 	}
 	ctx := context.Background()
-	ops, err := s.replica.ledger.DueSweeps(ctx, now, maxSweepOps)
+	ops, err := s.replica.ledger.DueSweeps(ctx, now, ledger.MaxSweeps)
 	if err == nil {
 		err = s.replica.ledger.Load(ctx, ops)
 	}
@@ -114,15 +111,10 @@ func (s *sweeper) loadExpired() []quipu.Op {
 }
 
 func (s *sweeper) sweep(ops []quipu.Op) {
-	b := new(store.Batch)
-	b.Reset()
-	for i := range ops {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
-	}
 	s.inFlight.Store(true)
-	s.submit(b, func(b *store.Batch) {
+	s.submit(ledger.SweepBatch(ops), func(b *store.Batch) {
 		if b.Code != quipu.CodeOK {
-			s.logger.Debug("expiry sweep failed; will retry", "names", len(ops), "code", b.Code.String())
+			s.logger.Debug("expiry sweep failed; will retry", "names", b.Ops, "code", b.Code.String())
 		}
 		s.lastFailed.Store(b.Code != quipu.CodeOK)
 		s.inFlight.Store(false)

@@ -23,8 +23,6 @@ const (
 	cleanBusyDelay = 20 * time.Millisecond
 	cleanInterval  = 10 * time.Second
 
-	// maxSweepOps is the maximum number of names that one sweep batch removes.
-	maxSweepOps = 1_000
 	// minSweepDelay is the minimum wait when there is nothing to sweep.
 	minSweepDelay = 10 * time.Millisecond
 )
@@ -116,12 +114,12 @@ func (s *sweeper) step() (time.Duration, error) {
 		return 0, err
 	}
 	if due, _ := s.ledger.NextExpiry(); due <= now {
-		b, err := s.dueBatch(now)
+		ops, err := s.ledger.DueSweeps(s.ctx, now, ledger.MaxSweeps)
 		if err != nil {
 			return 0, err
 		}
-		if len(b.Records) > 0 {
-			return 0, s.submit(b)
+		if len(ops) > 0 {
+			return 0, s.submit(ledger.SweepBatch(ops))
 		}
 	}
 	nextTick := s.ledger.LogTime() + s.cfg.tickInterval.Milliseconds()
@@ -131,16 +129,6 @@ func (s *sweeper) step() (time.Duration, error) {
 	}
 	due, _ := s.ledger.NextExpiry()
 	return max(time.Duration(min(due, nextTick)-now)*time.Millisecond, minSweepDelay), nil
-}
-
-// dueBatch returns a batch that removes names that expire at or before now.
-func (s *sweeper) dueBatch(now int64) (*store.Batch, error) {
-	ops, err := s.ledger.DueSweeps(s.ctx, now, maxSweepOps)
-	b := new(store.Batch)
-	for i := 0; i < len(ops) && b.Bytes+store.MaxEncodedOpSize(&ops[i]) <= MaxBatchBytes; i++ {
-		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
-	}
-	return b, err
 }
 
 // submit commits a sweep batch. If the batch is not applied, the next step finds the same names again.
