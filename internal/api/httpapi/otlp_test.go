@@ -184,7 +184,8 @@ func TestOTLPRateLimit(t *testing.T) {
 	s, _ := New(cfg)
 	gauges := `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"dataPoints":[{}` + strings.Repeat(",{}", 5000) + `]}}]}]}]}`
 	for _, want := range []int{200, 429} { // the first request leaves a debt of more than an hour
-		if code, body, header := doRequest(s.Handler(), "POST", otlpPath, gauges); code != want || code == 429 && len(header.Get("Retry-After")) != 4 {
+		code, body, header := doRequest(s.Handler(), "POST", otlpPath, gauges)
+		if code != want || code == 429 && len(header.Get("Retry-After")) != 4 {
 			t.Errorf("got %d %s %v, want %d", code, body, header, want)
 		}
 	}

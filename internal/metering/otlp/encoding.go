@@ -111,7 +111,7 @@ var errTooDeep = fmt.Errorf("values are nested more than %d levels deep", maxDep
 const (
 	largeMessageBytes = 320 // a resource, scope, metric, point or exemplar
 	smallMessageBytes = 96  // an attribute or a value
-	elementBytes      = 48  // a number or string in a list
+	flatFactor        = 24  // per encoded byte of a list of numbers or strings
 )
 
 // measureJSON validates the syntax, which pdata does only in part, and estimates the decoded size.
@@ -120,7 +120,9 @@ func measureJSON(body []byte) (int, error) {
 	if d.PeekKind() != '{' {
 		return 0, errors.New("expected an object")
 	}
-	size := len(body)
+	// Each element of a list follows one of these characters. Those in strings count too, because pdata continues after
+	// a value of the wrong type, and can then decode the contents of a string.
+	size := len(body) + (bytes.Count(body, []byte("["))+bytes.Count(body, []byte(",")))*largeMessageBytes
 	for {
 		parent, length := d.StackIndex(d.StackDepth())
 		token, err := d.ReadToken()
@@ -136,11 +138,6 @@ func measureJSON(body []byte) (int, error) {
 			return size, nil
 		case parent == '{' && length%2 == 0 && token.Kind() == '"' && token.String() == "":
 			return 0, errors.New("a field name is empty") // pdata would silently skip the rest of the object
-		case parent == '[' && token.Kind() != ']':
-			size += largeMessageBytes // pdata also makes a message of a null
-			if token.Kind() == '0' || token.Kind() == '"' {
-				size += elementBytes - largeMessageBytes
-			}
 		}
 	}
 }
@@ -209,7 +206,7 @@ func measureMessage(b []byte, t messageType, depth int) (int, error) {
 	case depth > maxDepth:
 		return 0, errTooDeep
 	case t == flatMessage:
-		return size + len(b)*elementBytes/2, nil
+		return size + len(b)*flatFactor, nil
 	case t >= keyValueMessage:
 		size = smallMessageBytes
 	}

@@ -82,6 +82,21 @@ func TestDecodeReservesEnough(t *testing.T) {
 	}
 }
 
+// TestJSONTypeErrorIsReserved covers a string in place of a message. pdata continues after that error, and decodes
+// the contents of the string.
+func TestJSONTypeErrorIsReserved(t *testing.T) {
+	body := []byte(`{"resourceMetrics":["` + strings.Repeat(",{}", 50_000) + `"]}`)
+	reserved := 0
+	allocations := testing.AllocsPerRun(1, func() {
+		if _, err := JSON.Decode(body, func(n int) error { reserved = n; return nil }); !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("got %v, want an invalid body", err)
+		}
+	})
+	if int(allocations)*smallMessageBytes > reserved {
+		t.Errorf("made %v allocations, but reserved %d bytes", allocations, reserved)
+	}
+}
+
 func FuzzProtobuf(f *testing.F) { fuzzExport(f, Protobuf, &pmetric.ProtoMarshaler{}) }
 func FuzzJSON(f *testing.F)     { fuzzExport(f, JSON, &pmetric.JSONMarshaler{}) }
 
