@@ -17,7 +17,7 @@ import (
 const quotaPath = "/v1/tenants/t/quotas/a%2Fb"
 
 // newQuotaServer returns a server whose clock stands at 23:58:29.5 in its time zone.
-func newQuotaServer(t *testing.T, limits *limit.Tenants) *Server {
+func newQuotaServer(t testing.TB, limits *limit.Tenants) *Server {
 	now := func() time.Time { return time.Date(2030, 1, 15, 18, 28, 29, 500e6, time.UTC) }
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Now: now})})
 	if err != nil {
@@ -111,8 +111,13 @@ func FuzzQuotaRequests(f *testing.F) {
 	f.Add(`{"step":"day","limit":2.5,"amount":0.5}`, "1")
 	f.Add(`{"step":"day","limit":0,"amount":9223372036854775807.9}`, "1e18")
 	f.Add(`{"step":"month","limit":1,"period":"9998-12-01T00:00:00+05:30"}`, "-1")
+	s := newQuotaServer(f, nil)
+	s.cfg.AllowFlush = allowFlush
+	h := s.Handler()
 	f.Fuzz(func(t *testing.T, body, limit string) {
-		h := newQuotaServer(t, nil).Handler()
+		if status, response, _ := doRequest(h, "DELETE", "/v1/tenants/t", ""); status != 200 {
+			t.Fatalf("delete the tenant: got %d %s", status, response)
+		}
 		send := func(method, path, body string) (q struct{ Used, Applied, Limit quipu.Decimal }) {
 			status, response, _ := doRequest(h, method, quotaPath+path, body)
 			if status != 200 && status != 400 && status != 429 || status == 200 && json.Unmarshal([]byte(response), &q) != nil {
