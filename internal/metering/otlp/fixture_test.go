@@ -117,11 +117,12 @@ func (f *fixture) export(want Outcome, points ...testPoint) *Report {
 // heartbeat sends a point that adds nothing, which lets the horizon and the cleanup advance.
 func (f *fixture) heartbeat() {
 	f.t.Helper()
-	for {
+	for range 1000 {
 		if _, err := f.try(testPoint{name: "heartbeat", delta: true, time: f.now()}); err == nil && len(f.list(sweepName)) == 0 {
 			return
 		}
 	}
+	f.t.Fatal("the cleanup does not finish")
 }
 
 // forget advances the horizon past all points so far, and completes the cleanup.

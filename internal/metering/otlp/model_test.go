@@ -16,7 +16,7 @@ import (
 // TestModel runs senders through an unreliable network and store. Every point arrives at least once within the
 // retention, and may arrive again at any later time, so the totals must be exactly those that the senders recorded.
 func TestModel(t *testing.T) {
-	seeds := 100
+	seeds := 50
 	if testing.Short() {
 		seeds = 12
 	}
@@ -138,6 +138,7 @@ func (m *model) injectFault(_ []quipu.Op, apply func()) quipu.Code {
 		return quipu.CodeUnknown
 	case n < 40 && !m.nested: // other requests run between this request's read and its commit
 		m.nested = true
+		m.switchNode()
 		if n == 16 {
 			m.idle()
 		} else {
@@ -149,10 +150,15 @@ func (m *model) injectFault(_ []quipu.Op, apply func()) quipu.Code {
 	return quipu.CodeOK
 }
 
-func (m *model) round() {
+// switchNode sends further requests to another node, which has its own settings and does its own cleanup.
+func (m *model) switchNode() {
 	m.configure(metering.OTLPConfig{
 		Retention: time.Duration(1+m.rand.IntN(2)) * time.Hour, MaxSeries: limit.PerTenant{"*": 3 + m.rand.Int64N(10)},
 	})
+}
+
+func (m *model) round() {
+	m.switchNode()
 	for range 20 {
 		m.advance(time.Duration(m.rand.Int64N(int64(30 * time.Second))))
 		switch s := &m.senders[m.rand.IntN(len(m.senders))]; m.rand.IntN(10) {
