@@ -24,6 +24,12 @@ min-free-space: 1GiB
 #  "*": 1000
 #tenant-max-names: 100000
 
+# Usage by period: the default time zone, the age limit of events, and how long history is kept.
+#time-zone: Europe/Berlin
+#max-event-age: 840h
+#hourly-retention: 2160h
+#daily-retention: 19200h
+
 # Memory for caches and requests. The default depends on the cgroup or the machine.
 #memory-limit: 2GiB
 

@@ -55,6 +55,10 @@ type commands struct {
 	Tenant tenantCmd `cmd:"" group:"data" help:"List, configure or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
+	Event    eventCmd    `cmd:"" group:"data" help:"Count an event in its hour and day, exactly once."`
+	Usage    usageCmd    `cmd:"" group:"data" help:"Print usage per hour, day or month."`
+	TimeZone timeZoneCmd `cmd:"" group:"data" help:"Print or set the time zone of a tenant's periods."`
+
 	Node     nodeCmd     `cmd:"" group:"admin" help:"Inspect, remove or repair cluster nodes."`
 	Token    tokenCmd    `cmd:"" group:"admin" help:"Create, list or revoke access tokens."`
 	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`

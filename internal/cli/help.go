@@ -20,6 +20,7 @@ var helpGroups = []kong.Group{
 	{Key: "request-ids", Title: "Request IDs:"},
 	{Key: "tenants", Title: "Tenant limits (such as acme=5000,batch=unlimited,*=1000):"},
 	{Key: "otlp", Title: "OpenTelemetry metrics:"},
+	{Key: "usage", Title: "Usage by period:"},
 	{Key: "storage", Title: "Storage:"},
 	{Key: "cluster", Title: "Cluster:"},
 	{Key: "detect", Title: "Failure detection:"},

@@ -35,6 +35,7 @@ type serveCmd struct {
 	requestIDFlags   `embed:"" group:"request-ids"`
 	tenantLimitFlags `embed:"" group:"tenants"`
 	otlpFlags        `embed:"" group:"otlp"`
+	usageFlags       `embed:"" group:"usage"`
 	storageFlags     `embed:"" group:"storage"`
 	clusterFlags     `embed:"" group:"cluster"`
 	detectFlags      `embed:"" group:"detect"`
@@ -154,7 +155,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 	if db != nil {
 		cfg.Database = &db.Database
 	}
-	return cfg, nil
+	return cfg, c.usageFlags.apply(&cfg.Metering)
 }
 
 // ensureTwoProcs raises the default GOMAXPROCS to 2 on a single-CPU machine, so that goroutines keep

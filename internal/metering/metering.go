@@ -16,6 +16,8 @@ package metering
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -52,6 +54,31 @@ type OTLPConfig struct {
 	MaxSeries, MaxStreams limit.PerTenant
 	// Retention is how long deduplication state is kept after a point's time, at least.
 	Retention time.Duration
+}
+
+// ValidateUsage reports the invalid settings for periods and events, each by its flag name.
+func (c *Config) ValidateUsage() error {
+	var errs []error
+	if _, err := LoadZone(cmp.Or(c.TimeZone, "UTC")); err != nil {
+		errs = append(errs, fmt.Errorf("time-zone: %q is not an IANA time zone such as UTC or Europe/Berlin", c.TimeZone))
+	}
+	age := c.MaxEventAge()
+	if age < time.Hour || age > limit.MaxEventAge {
+		return errors.Join(append(errs, fmt.Errorf("max-event-age: %v is not between 1h and %.0fh", age, limit.MaxEventAge.Hours()))...)
+	}
+	// A bucket must not expire while it can still get events, or a late event would recreate it with a partial value.
+	// The margins cover the longest period and limit.EventFuture.
+	const day, maxRetention = 24 * time.Hour, 100 * 365 * 24 * time.Hour
+	for _, r := range []struct {
+		flag          string
+		value, margin time.Duration
+	}{{"hourly-retention", c.Retention(Hour), day}, {"daily-retention", c.Retention(Day), 32 * day}} {
+		if r.value < age+r.margin || r.value > maxRetention {
+			errs = append(errs, fmt.Errorf("%s: %v is not between %v (--max-event-age plus %.0fh) and %.0fh",
+				r.flag, r.value, age+r.margin, r.margin.Hours(), maxRetention.Hours()))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // MaxEventAge returns the age beyond which an event is rejected.

@@ -147,7 +147,7 @@ func (c *Config) validate() error {
 		errs = append(errs, fmt.Errorf("dead-after: %d is negative; use 0 to disable eviction", c.DeadAfter))
 	}
 
-	errs = append(errs, c.validateCluster(), c.Detection.Validate())
+	errs = append(errs, c.validateCluster(), c.Detection.Validate(), c.Metering.ValidateUsage())
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
