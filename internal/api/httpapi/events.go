@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,15 +22,13 @@ type eventsJSON struct {
 }
 
 type eventJSON struct {
-	ID     string      `json:"id" doc:"Unique within the tenant. An event with a known ID is not counted again."`
-	Time   nonEmpty    `json:"time,omitempty" format:"date-time" doc:"When the event occurred (default: the time of arrival)."`
-	Name   string      `json:"name" doc:"Name of the counter or set, without labels."`
-	Labels labelsJSON  `json:"labels,omitempty" doc:"Labels of the series. A label with an empty value is ignored."`
-	Value  *usageValue `json:"value,omitempty" doc:"Amount to add to a counter (default 1). Not allowed with item."`
-	Item   nonEmpty    `json:"item,omitempty" doc:"Item to add to a set."`
+	ID     string            `json:"id" doc:"Unique within the tenant. An event with a known ID is not counted again."`
+	Time   nonEmpty          `json:"time,omitempty" format:"date-time" doc:"When the event occurred (default: the time of arrival)."`
+	Name   string            `json:"name" doc:"Name of the counter or set, without labels."`
+	Labels map[string]string `json:"labels,omitempty" doc:"Labels of the series. A label with an empty value is ignored."`
+	Value  *number           `json:"value,omitempty" doc:"Amount to add to a counter (default 1). Not allowed with item."`
+	Item   nonEmpty          `json:"item,omitempty" doc:"Item to add to a set."`
 }
-
-type labelsJSON map[string]string
 
 type eventsResponseJSON struct {
 	Accepted   int               `json:"accepted" doc:"Number of events that this request counted."`
@@ -79,7 +78,7 @@ func (j *eventJSON) toEvent() (e usage.Event, err error) {
 	case e.Item != "":
 		return e, quipu.ValidateItem(e.Item)
 	case j.Value != nil:
-		e.Value = j.Value.Decimal
+		e.Value = quipu.Decimal(*j.Value)
 	default:
 		e.Value.Whole = 1
 	}
@@ -98,25 +97,21 @@ func (l *eventList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 		return quipu.Invalid("events", "must be an array")
 	}
 	d.ReadToken() // '['
-	j := eventJSON{Labels: make(labelsJSON)}
+	j := eventJSON{Labels: make(map[string]string)}
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == limit.BatchOps {
 			return &quipu.Error{Code: quipu.CodeTooLarge, Field: "events", Message: fmt.Sprintf("events has more than %d entries", i)}
 		}
 		clear(j.Labels)
 		j = eventJSON{Labels: j.Labels}
-		var event usage.Event
-		err := json.UnmarshalDecode(d, &j)
-		if err == nil {
-			event, err = j.toEvent()
+		if err := json.UnmarshalDecode(d, &j); err != nil {
+			return err
 		}
+		event, err := j.toEvent()
 		if e, ok := errors.AsType[*quipu.Error](err); ok {
 			return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("events/%d/%s", i, e.Field), Message: fmt.Sprintf("event %d: %v", i, e)}
 		}
-		if err == nil {
-			err = l.pace(i)
-		}
-		if err != nil {
+		if err := cmp.Or(err, l.pace(i)); err != nil {
 			return err
 		}
 		l.events = append(l.events, event)

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
@@ -97,9 +99,26 @@ type usageJSON struct {
 }
 
 type usageRowJSON struct {
-	Start  string     `json:"start" format:"date-time"`
-	Labels labelsJSON `json:"labels"`
-	Value  usageValue `json:"value" doc:"The sum, or the number of distinct items."`
+	Start  string       `json:"start" format:"date-time"`
+	Labels sortedLabels `json:"labels"`
+	Value  number       `json:"value" doc:"The sum, or the number of distinct items."`
+}
+
+// sortedLabels is encoded as an object whose members are in order.
+type sortedLabels []quipu.Label
+
+// MarshalJSONTo implements json.MarshalerTo.
+func (labels sortedLabels) MarshalJSONTo(e *jsontext.Encoder) error {
+	err := e.WriteToken(jsontext.BeginObject)
+	for _, l := range labels {
+		err = cmp.Or(err, e.WriteToken(jsontext.String(l.Name)), e.WriteToken(jsontext.String(l.Value)))
+	}
+	return cmp.Or(err, e.WriteToken(jsontext.EndObject))
+}
+
+// Schema implements huma.SchemaProvider.
+func (sortedLabels) Schema(huma.Registry) *huma.Schema {
+	return &huma.Schema{Type: huma.TypeObject, AdditionalProperties: &huma.Schema{Type: huma.TypeString}}
 }
 
 type usageNamesJSON struct {
@@ -180,11 +199,7 @@ func newUsageResponse(tenant string, query *usage.Query, report *usage.Report) *
 		From: optional(report.From), To: optional(report.To), Rows: make([]usageRowJSON, len(report.Rows)),
 	}
 	for i, row := range report.Rows {
-		labels := make(labelsJSON, len(row.Labels))
-		for _, l := range row.Labels {
-			labels[l.Name] = l.Value
-		}
-		response.Rows[i] = usageRowJSON{usage.FormatTime(row.Start), labels, usageValue{row.Value}}
+		response.Rows[i] = usageRowJSON{usage.FormatTime(row.Start), row.Labels, number(row.Value)}
 	}
 	return response
 }
@@ -252,9 +267,3 @@ func (s *Server) writeCalendar(w http.ResponseWriter, r *http.Request, c *meteri
 		DailyRetentionMs:  s.cfg.Metering.Retention(metering.Day).Milliseconds(),
 	})
 }
-
-// usageValue is a quipu.Decimal with an OpenAPI schema.
-type usageValue struct{ quipu.Decimal }
-
-// Schema implements huma.SchemaProvider.
-func (usageValue) Schema(huma.Registry) *huma.Schema { return &huma.Schema{Type: huma.TypeNumber} }

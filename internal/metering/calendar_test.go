@@ -1,0 +1,114 @@
+package metering
+
+import (
+	"errors"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+)
+
+func newBackend(t *testing.T) Backend {
+	t.Helper()
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	return p
+}
+
+func TestLoadZoneRejectsOtherNames(t *testing.T) {
+	for _, name := range []string{"", "Local", "localtime", "utc", "+05:30", "Europe", "Asia//Tokyo", "../UTC", "Mars/Olympus", "UTC\n"} {
+		if _, err := LoadZone(name); !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("%q: got %v, want ErrInvalid", name, err)
+		}
+	}
+}
+
+// TestFixCalendarConcurrently checks that nodes with different defaults agree on one time zone.
+func TestFixCalendarConcurrently(t *testing.T) {
+	b := newBackend(t)
+	if c, err := ReadCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Fixed || c.Location.String() != "Asia/Tokyo" {
+		t.Fatalf("new tenant: got %+v, %v; want the default, not fixed", c, err)
+	}
+	var wg sync.WaitGroup
+	defaults := []string{"Europe/Berlin", "Asia/Kolkata", "America/Lima", "Pacific/Apia"}
+	got := make([]string, len(defaults))
+	for i, zone := range defaults {
+		wg.Go(func() {
+			if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: zone}, "t"); err != nil || !c.Fixed {
+				t.Errorf("got %+v, %v; want a fixed calendar", c, err)
+			} else {
+				got[i] = c.Location.String()
+			}
+		})
+	}
+	wg.Wait()
+	zones.Clear() // as in a new process
+	c, err := ReadCalendar(t.Context(), b, &Config{}, "t")
+	for _, zone := range got {
+		if err != nil || zone != c.Location.String() {
+			t.Fatalf("got the zones %v, and then %+v, %v", got, c, err)
+		}
+	}
+}
+
+// TestCalendarWatch checks that a calendar from before the tenant's deletion cannot be used to write.
+func TestCalendarWatch(t *testing.T) {
+	b := newBackend(t)
+	old, err := FixCalendar(t.Context(), b, &Config{}, "t")
+	if err != nil {
+		t.Fatal(err)
+	}
+	add := []quipu.Op{{Kind: quipu.KindAdd, Tenant: "t", Name: "c", Value: 1}}
+	if _, err := Commit(t.Context(), b, add, old.Watch()); err != nil {
+		t.Fatal(err)
+	}
+	b.Do(t.Context(), []quipu.Op{{Kind: quipu.KindDropTenant, Tenant: "t"}}, nil, make([]quipu.Result, 1))
+	if c, err := FixCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Location.String() != "Asia/Tokyo" {
+		t.Fatalf("after the deletion: got %+v, %v; want the new zone", c, err)
+	}
+	if _, err := Commit(t.Context(), b, add, old.Watch()); !errors.Is(err, quipu.ErrPrecondition) {
+		t.Errorf("got %v, want ErrPrecondition", err)
+	}
+}
+
+// TestUnknownStoredZone checks that a node does not fall back to its default if it cannot load a tenant's zone.
+func TestUnknownStoredZone(t *testing.T) {
+	b := newBackend(t)
+	if _, err := Commit(t.Context(), b, []quipu.Op{
+		{Kind: quipu.KindSet, Tenant: "t", Name: zoneCounter, Value: zoneHash("Mars/Olympus")},
+		{Kind: quipu.KindAddItem, Tenant: "t", Name: zoneNameSet, Item: "Mars/Olympus"},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := FixCalendar(t.Context(), b, &Config{}, "t"); !errors.Is(err, quipu.ErrNotReady) {
+		t.Errorf("got %v, want ErrNotReady", err)
+	}
+}
+
+func TestValidateUsage(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, tc := range []struct {
+		cfg  Config
+		want string
+	}{
+		{Config{}, ""},
+		{Config{TimeZone: "Asia/Kolkata", EventAge: day, HourlyRetention: 2 * day, DailyRetention: 33 * day}, ""},
+		{Config{TimeZone: "Local"}, "time-zone:"},
+		{Config{EventAge: time.Minute}, "max-event-age:"},
+		{Config{EventAge: 3651 * day, HourlyRetention: 4000 * day, DailyRetention: 4000 * day}, "max-event-age:"},
+		{Config{EventAge: 90 * day}, "hourly-retention:"},
+		{Config{DailyRetention: 66 * day}, "daily-retention:"},
+		{Config{DailyRetention: 1<<63 - 1}, "daily-retention:"},
+	} {
+		if err := tc.cfg.ValidateUsage(); (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+			t.Errorf("%+v: got %v, want %q", tc.cfg, err, tc.want)
+		}
+	}
+}
