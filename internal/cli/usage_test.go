@@ -1,0 +1,30 @@
+package cli
+
+import (
+	"testing"
+	"time"
+)
+
+// TestUsageCommands checks the cases that TestUsageGuide in e2e does not.
+func TestUsageCommands(t *testing.T) {
+	startNodeWithFlags(t, "--time-zone Asia/Kathmandu --max-event-age 48h")
+	expectOutput(t, "time-zone", "Asia/Kathmandu (the server's default; not fixed yet)")
+	hour := time.Now().Truncate(time.Hour).Add(-45 * time.Minute).In(time.FixedZone("", (5*60+45)*60))
+	at := " --time " + hour.Format(time.RFC3339)
+	expectOutput(t, "event n -1.5 --id a --label k=x;y=z --label j=1"+at, "accepted")
+	expectOutput(t, "event n -1.5 --id a --label k=x;y=z --label j=1 --json"+at, `{"id":"a","status":"duplicate"}`)
+	expectExit(t, "event n --time "+hour.Add(-49*time.Hour).Format(time.RFC3339), exitFailure, "too-old")
+	expectExit(t, "time-zone UTC", exitFailure, "already has the time zone Asia/Kathmandu")
+
+	expectOutput(t, "usage n --step hour --by *",
+		"HOUR (Asia/Kathmandu)    j  k      SUM\n"+hour.Format("2006-01-02 15")+":00 +05:45  1  x;y=z  -1.5")
+	expectOutput(t, "usage n --step hour --by k --csv", "start,k,value\n"+hour.Format(time.RFC3339)+",x;y=z,-1.5")
+	expectExit(t, "usage n --json", 0, `"labels":{},"value":-1.5}]}`)
+	expectExit(t, "usage n --to 2020-01-01", 0, "no usage")
+	expectExit(t, "usage n --from yesterday --csv", exitFailure, "from must be a date")
+	for _, args := range []string{"usage n --csv --json", "usage --csv", `event n --id ""`, `event n --item ""`, "event n --time 12:00"} {
+		run(t, args, exitUsage)
+	}
+	expectExit(t, serveArgs+" --max-event-age 0", exitUsage, "must be positive")
+	expectExit(t, serveArgs+" --hourly-retention 24h", exitPermanent, "hourly-retention: 24h0m0s is not between 864h")
+}

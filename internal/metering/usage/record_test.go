@@ -1,0 +1,311 @@
+package usage
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
+)
+
+const (
+	noon    = "2026-03-10T12:00:00Z"
+	largest = "9223372036854775807"
+)
+
+func TestDuplicatesAndConflicts(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	timed, untimed := add("a", "c", "1.5", at(noon)), add("b", "c", "1", nil)
+	f.expect("accepted accepted duplicate conflict accepted", timed, untimed, timed, add("a", "c", "2", at(noon)), item("i", "s", "x", nil))
+	f.advance(30 * time.Hour)
+	f.expect("duplicate accepted duplicate", add("a", "c", "1.50", at("2026-03-10T14:00:00+02:00")), add("new", "c", "-0.5", nil), untimed)
+	f.expect(repeat(Conflict, 8),
+		add("a", "d", "1.5", at(noon)), add("a", `c{k="v"}`, "1.5", at(noon)), add("a", "c", "1.25", at(noon)), add("a", "c", "1.5", nil),
+		add("a", "c", "1.5", at("2026-03-10T12:00:00.000000001Z")), add("b", "c", "1", at(noon)), item("i", "s", "y", nil), add("i", "s", "0", nil))
+	f.expectTotal("c", "2")
+	f.expectTotal("d", "0")
+	f.expectRows("name=c", "2026-03-10T00:00:00Z,2.5", "2026-03-11T00:00:00Z,-0.5")
+
+	if got, err := Record(t.Context(), f, &f.cfg, "another", []Event{timed}); err != nil || got[0] != Accepted {
+		t.Errorf("the same ID in another tenant: got %v, %v; want accepted", got, err)
+	}
+}
+
+// TestRejections checks that a rejected event changes nothing, keeps its ID free, and does not affect its neighbors.
+func TestRejections(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.limits.Set(nil, limit.PerTenant{tenant: 3})
+	f.expect("accepted wrong-kind accepted wrong-kind accepted overflow accepted too-many-names duplicate",
+		add("1", "c", "1", nil), item("2", "c", "x", nil), item("2", "s", "x", nil), add("3", "s", "1", nil),
+		add("4", "big", largest, nil), add("5", "big", "1", nil), add("6", "big", "-7", nil), add("7", "fourth", "1", nil), add("1", "c", "1", nil))
+	f.expectRows("name=s", "2026-03-10T00:00:00Z,1")
+	f.expectRows("name=fourth")
+
+	f.apply(quipu.Op{Kind: quipu.KindReset, Tenant: tenant, Name: "big"})
+	f.expect("overflow accepted", add("8", "big", "8", nil), add("5", "big", "7", nil)) // only the buckets are nearly full
+	f.expectTotal("big", "7")
+	f.expectRows("name=big&step=hour", noon+","+largest)
+}
+
+func TestTimeLimits(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	tooOld, tooNew := add("o", "c", "1", at("2026-02-03T11:59:59Z")), add("n", "c", "1", at("2026-03-10T14:00:01Z"))
+	f.expect("too-old too-new too-old too-new", tooOld, tooNew, add("z", "c", "1", &time.Time{}), add("y", "c", "1", at("9999-12-31T23:59:59Z")))
+	if c, err := metering.ReadCalendar(t.Context(), f, &f.cfg, tenant); err != nil || c.Fixed {
+		t.Errorf("got %+v, %v; want no time zone after rejections", c, err)
+	}
+	oldest, newest := add("o", "c", "1", at("2026-02-03T12:00:00Z")), add("n", "c", "2", at("2026-03-10T14:00:00Z"))
+	f.acceptAll(oldest, newest)
+	f.expect("conflict", tooOld)
+	f.expectRows("name=c&step=hour", "2026-02-03T12:00:00Z,1", "2026-03-10T14:00:00Z,2")
+
+	f.advance(limit.EventAge + day)
+	f.expect("duplicate duplicate", oldest, newest)
+	f.advance(day)
+	f.expect("too-old too-old", oldest, newest)
+	f.expectTotal("c", "3")
+}
+
+// TestRaisedAgeLimit retries events every hour, on nodes with different limits, until long after their IDs expire.
+func TestRaisedAgeLimit(t *testing.T) {
+	const short, long = time.Hour, 5 * day
+	for _, ages := range [][2]time.Duration{{short, long}, {long, short}} {
+		f := newFixture(t, "UTC", "2026-03-10T23:00:00Z")
+		var events []Event
+		for _, f.cfg.EventAge = range ages { // the first node sets the deadlines
+			current := add(fmt.Sprint("current", len(events)), "c", "1", new(f.now()))
+			future := add(fmt.Sprint("future", len(events)), "c", "1", new(f.now().Add(limit.EventFuture)))
+			f.acceptAll(current, future)
+			events = append(events, current, future)
+		}
+		f.cfg.EventAge = limit.MaxEventAge
+		for range 10 * 24 {
+			f.advance(time.Hour)
+			if got, err := f.record(events...); err != nil || slices.Contains(got, Accepted) {
+				t.Fatalf("limits %v, at %v: got %v, %v; want no accepted events", ages, f.now(), got, err)
+			}
+		}
+		f.acceptAll(add("backfill", "c", "1", at("2020-01-01T00:00:00Z")))
+		f.advance(limit.MaxEventAge - 11*day)
+		f.expect(repeat(TooOld, 4), events...)
+	}
+}
+
+// TestDelayedCommit stalls a retry between its checks and its commit, until the event's record has expired.
+func TestDelayedCommit(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	event := add("a", "c", "1", at(noon))
+	f.acceptAll(event)
+	f.beforeCommit = func() memstore.Fault {
+		f.advance(limit.EventAge + 2*day)
+		return memstore.NoFault
+	}
+	if got, err := f.record(event); !errors.Is(err, errOutdated) {
+		t.Errorf("got %v, %v; want errOutdated", got, err)
+	}
+	f.expectTotal("c", "1")
+}
+
+// TestTenantDeletedDuringRequest checks that no bucket is written in the time zone of a deleted tenant.
+func TestTenantDeletedDuringRequest(t *testing.T) {
+	f := newFixture(t, "Asia/Tokyo", noon)
+	f.acceptAll(add("a", "c", "1", nil))
+	f.beforeCommit = func() memstore.Fault {
+		f.apply(quipu.Op{Kind: quipu.KindDropTenant, Tenant: tenant})
+		return memstore.NoFault
+	}
+	if got, err := f.record(add("b", "c", "1", nil)); !errors.Is(err, errOutdated) {
+		t.Errorf("got %v, %v; want errOutdated", got, err)
+	}
+	f.beforeCommit, f.cfg.TimeZone = nil, "UTC"
+	f.acceptAll(add("a", "c", "2", nil))
+	f.expectRows("name=c", "2026-03-10T00:00:00Z,2")
+}
+
+// largeEvents returns events with the longest IDs, series and items.
+func largeEvents(n int) (events []Event) {
+	for i := range n {
+		long := fmt.Sprintf("%0505d", i)
+		events = append(events, item("event--"+long, `s{k="`+long+`"}`, "item---"+long, nil))
+	}
+	return events
+}
+
+// TestPartialFailure fails each commit of a large request in turn, before and after it is applied.
+func TestPartialFailure(t *testing.T) {
+	for _, rejected := range []bool{false, true} { // a rejected event makes the others commit separately
+		events := largeEvents(120)
+		if rejected {
+			events[1] = add("wrong", events[0].Series, "1", nil)
+		}
+		for _, fault := range []memstore.Fault{memstore.FailBefore, memstore.LoseResult} {
+			commit := 0
+			for ; failCommit(t, events, commit, fault); commit++ {
+			}
+			if commit < 3 {
+				t.Errorf("the request has only %d commits", commit)
+			}
+		}
+	}
+}
+
+// failCommit injects a fault into one commit, and retries. It returns false if the request has fewer commits.
+func failCommit(t *testing.T, events []Event, commit int, fault memstore.Fault) bool {
+	f := newFixture(t, "UTC", noon)
+	f.acceptAll(add("first", "c", "1", nil))
+	f.beforeCommit = func() memstore.Fault {
+		if commit--; commit == -1 {
+			return fault
+		}
+		return memstore.NoFault
+	}
+	_, err := f.record(events...)
+	if commit >= 0 {
+		return false
+	}
+	names, _ := f.Size(t.Context(), tenant)
+	applied := int(names) - 1
+	if err == nil || errors.Is(err, quipu.ErrUnknown) != (applied > 0 || fault == memstore.LoseResult) {
+		t.Errorf("fault %d: got %v after %d events were applied", fault, err, applied)
+	}
+	statuses, err := f.record(events...)
+	if err != nil || strings.Count(fmt.Sprint(statuses), "duplicate") != applied {
+		t.Errorf("retry: got %v, %v; want %d duplicates", statuses, err, applied)
+	}
+	f.expectRows("name=s", fmt.Sprint("2026-03-10T00:00:00Z,", len(events)-strings.Count(fmt.Sprint(statuses), "wrong-kind")))
+	return true
+}
+
+// TestCommitsAreBounded checks that the number of commits depends on the size of a request, not on its rejections.
+func TestCommitsAreBounded(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.acceptAll(add("first", "c", "1", nil))
+	const n = 500
+	var fresh, wrong []Event
+	for i := range n {
+		fresh, wrong = append(fresh, add(fmt.Sprint(i), "c", "1", nil)), append(wrong, item(fmt.Sprint("w", i), "c", "x", nil))
+	}
+	for _, tc := range []struct {
+		events  []Event
+		want    string
+		commits int
+	}{
+		{fresh[:n/2], repeat(Accepted, n/2), 1},
+		{fresh, repeat(Duplicate, n/2) + " " + repeat(Accepted, n/2), 2},
+		{fresh, repeat(Duplicate, n), 1},
+		{slices.Repeat([]Event{add("same", "c", "1", nil)}, n), "accepted " + repeat(Duplicate, n-1), 1},
+		{wrong, repeat(WrongKind, n), 4},
+	} {
+		commits := 0
+		f.beforeCommit = func() memstore.Fault {
+			commits++
+			return memstore.NoFault
+		}
+		if f.expect(tc.want, tc.events...); commits > tc.commits {
+			t.Errorf("%.20s: got %d commits, want at most %d", tc.want, commits, tc.commits)
+		}
+	}
+}
+
+// TestConcurrentSenders checks that exactly one of several concurrent requests accepts each event.
+func TestConcurrentSenders(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	const ids = 200
+	var accepted [ids]atomic.Int32
+	var wg sync.WaitGroup
+	for range 8 {
+		wg.Go(func() {
+			for batch := range slices.Chunk(rand.Perm(ids), 20) {
+				var events []Event
+				for _, id := range batch {
+					events = append(events, add(fmt.Sprint(id), "c", "0.1", new(f.now().Add(-time.Duration(id)*time.Hour))))
+				}
+				statuses, err := f.record(events...)
+				for i, status := range statuses {
+					if status == Accepted {
+						accepted[batch[i]].Add(1)
+					} else if status != Duplicate {
+						t.Errorf("event %d: got %v", batch[i], status)
+					}
+				}
+				if err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for id := range accepted {
+		if n := accepted[id].Load(); n != 1 {
+			t.Errorf("event %d was accepted %d times", id, n)
+		}
+	}
+	f.expectTotal("c", "20")
+	f.expectRows("name=c&step=month", "2026-03-01T00:00:00Z,20")
+}
+
+// TestAgainstModel compares random batches with a model that applies one event at a time.
+func TestAgainstModel(t *testing.T) {
+	for seed := range uint64(30) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		f := newFixture(t, "America/St_Johns", "2026-11-05T12:00:00Z")
+		f.limits.Set(nil, limit.PerTenant{tenant: 3})
+		loc, _ := metering.LoadZone(f.cfg.TimeZone)
+		seen, isSet := make(map[string]string), make(map[string]bool)
+		perDay := make(map[string]int64)
+		for range 20 {
+			var events []Event
+			var want []string
+			for range 1 + rng.IntN(12) {
+				n := rng.IntN(150) // most events with one ID have the same content
+				when := f.now().Add(-time.Duration(n) * 71 * time.Minute).In(loc)
+				e := add(fmt.Sprint(n), fmt.Sprintf(`m{k="%d"}`, (n+rng.IntN(12)/11)%4), fmt.Sprint(n), &when)
+				if rng.IntN(15) == 0 {
+					e = item(e.ID, e.Series, "x", e.Time)
+				}
+				status, content := Accepted, fmt.Sprint(e.Series, e.Item)
+				switch wasSet, exists := isSet[e.Series]; {
+				case seen[e.ID] == content:
+					status = Duplicate
+				case seen[e.ID] != "":
+					status = Conflict
+				case exists && wasSet != (e.Item != ""):
+					status = WrongKind
+				case !exists && len(isSet) == 3:
+					status = TooManyNames
+				default:
+					if seen[e.ID], isSet[e.Series] = content, e.Item != ""; e.Item == "" {
+						perDay[time.Date(when.Year(), when.Month(), when.Day(), 0, 0, 0, 0, loc).Format(time.RFC3339)] += e.Value.Whole
+					}
+				}
+				events, want = append(events, e), append(want, status.String())
+			}
+			f.expect(strings.Join(want, " "), events...)
+		}
+		var rows []string
+		for _, start := range slices.Sorted(maps.Keys(perDay)) {
+			rows = append(rows, fmt.Sprint(start, ",", perDay[start]))
+		}
+		if f.expectRows("name=m&kind=counter", rows...); t.Failed() {
+			t.Fatalf("seed %d", seed)
+		}
+	}
+}
+
+// TestHashIsStable checks the stored form of an event's content. A change would turn duplicates into conflicts.
+func TestHashIsStable(t *testing.T) {
+	timed, untimed := add("a", `c{k="v"}`, "1.5", at(noon)), item("a", "s", "x", nil)
+	if got, want := fmt.Sprint(timed.hash(), untimed.hash()), "-4874752300436531162 -5730075584409861360"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
