@@ -90,3 +90,7 @@ func readTour(t *testing.T, file string) []tourStep {
 	}
 	return steps
 }
+
+func TestUsageGuide(t *testing.T) {
+	testGuide(t, "docs/guides/usage.md", "raft", `\d{4}-\d\d(-\d\d)?`)
+}

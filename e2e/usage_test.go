@@ -1,0 +1,152 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	quipuclient "github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/network/faultproxy"
+)
+
+// usageWorkload is a list of events, and the rows that they must produce.
+type usageWorkload struct {
+	events []quipuclient.Event
+	want   map[string]string // by name and start of the day
+}
+
+const usageZone = "Asia/Kolkata"
+
+func newUsageWorkload(n int) *usageWorkload {
+	w := &usageWorkload{want: make(map[string]string)}
+	zone, now := time.FixedZone("", (5*60+30)*60), time.Now()
+	tenths, users := make(map[string]int), make(map[string]map[int]bool)
+	for i := range n {
+		at, labels := now.Add(-time.Duration(i)*17*time.Minute), map[string]string{"app": fmt.Sprint(i % 3)}
+		w.events = append(w.events,
+			quipuclient.Event{ID: fmt.Sprint("s", i), Time: at, Name: "seconds", Labels: labels, Value: &quipu.Decimal{Fraction: 1e17}},
+			quipuclient.Event{ID: fmt.Sprint("u", i), Time: at, Name: "users", Labels: labels, Item: fmt.Sprint(i % 50)})
+		date := at.In(zone).Format(time.DateOnly) + "T00:00:00+05:30"
+		if tenths[date]++; users[date] == nil {
+			users[date] = make(map[int]bool)
+		}
+		users[date][i%50] = true
+		w.want["seconds "+date], w.want["users "+date] = fmt.Sprint(float64(tenths[date])/10), fmt.Sprint(len(users[date]))
+	}
+	return w
+}
+
+// send sends the first n events, and checks that each was counted. The first known events must be duplicates.
+func (w *usageWorkload) send(t *testing.T, c *quipuclient.Client, known, n int) {
+	t.Helper()
+	results, err := c.SendEvents(t.Context(), w.events[:n]...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, r := range results {
+		if !r.Counted() || i < known && r.Status != quipuclient.EventDuplicate {
+			t.Fatalf("event %d of %d, with %d sent before: got %+v", i, n, known, r)
+		}
+	}
+}
+
+// verify sends all events again, and then checks the reports.
+func (w *usageWorkload) verify(t *testing.T, c *quipuclient.Client) {
+	t.Helper()
+	w.send(t, c, len(w.events), len(w.events))
+	got := make(map[string]string)
+	for _, name := range []string{"seconds", "users"} {
+		usage, err := c.Usage(t.Context(), quipuclient.UsageQuery{Name: name})
+		if err != nil || usage.TimeZone != usageZone {
+			t.Fatalf("got the zone %q, %v; want %s", usage.TimeZone, err, usageZone)
+		}
+		for _, row := range usage.Rows {
+			got[name+" "+row.Start.Format(time.RFC3339)] = row.Value.String()
+		}
+	}
+	if !maps.Equal(got, w.want) {
+		t.Errorf("got %v, want %v", got, w.want)
+	}
+}
+
+// newUsageClient returns a client that retries until waitTimeout. drop may be nil.
+func newUsageClient(t *testing.T, drop faultproxy.DropFunc, nodes ...*server) *quipuclient.Client {
+	cfg := quipuclient.Config{Timeout: waitTimeout, AttemptTimeout: time.Minute}
+	for _, n := range nodes {
+		proxy, err := faultproxy.Listen(n.httpAddr, drop)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(proxy.Close)
+		cfg.Servers = append(cfg.Servers, proxy.Addr())
+	}
+	c, err := quipuclient.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// TestEventsWithFaults loses the first response to each batch, and kills the node that commits the tenant's writes.
+func TestEventsWithFaults(t *testing.T) {
+	t.Run("raft", func(t *testing.T) {
+		c := &cluster{t: t}
+		for range 3 {
+			c.startNode()
+		}
+		c.waitForVoters(3)
+		testEventsWithFaults(t, c.nodes, c.leader)
+	})
+	if !testing.Short() {
+		forEachTableStore(t, func(t *testing.T, db database) {
+			c := db.startCluster(t, 2, 1)
+			testEventsWithFaults(t, c.nodes, func() *server { return c.waitForOwners(c.nodes...)[0] })
+		})
+	}
+}
+
+func testEventsWithFaults(t *testing.T, nodes []*server, committer func() *server) {
+	var loseNext atomic.Bool
+	c := newUsageClient(t, func(_ net.Addr, d faultproxy.Direction) bool {
+		return d == faultproxy.ToClient && loseNext.CompareAndSwap(true, false)
+	}, nodes...)
+	if _, err := c.SetTimeZone(t.Context(), usageZone); err != nil {
+		t.Fatal(err)
+	}
+	const batch = 100
+	w := newUsageWorkload(3 * batch)
+	for sent := 0; sent < len(w.events); sent += batch {
+		if sent == len(w.events)/2 {
+			victim := committer().cmd.Process
+			go victim.Kill() // concurrently with the next batch
+		}
+		loseNext.Store(true)
+		w.send(t, c, sent, sent+batch)
+	}
+	w.verify(t, c)
+}
+
+// TestUsageSurvivesBackupAndMigration checks that the event IDs, the history and the time zone are copied.
+func TestUsageSurvivesBackupAndMigration(t *testing.T) {
+	origin, restored := newServer(t), newServer(t)
+	origin.start("--time-zone", usageZone)
+	w := newUsageWorkload(100)
+	w.send(t, newUsageClient(t, nil, origin), 0, len(w.events))
+
+	backup := filepath.Join(t.TempDir(), "backup.tar")
+	origin.mustRun("backup", backup)
+	origin.mustRun("restore", backup, "--data", restored.dir, "--node", restored.name)
+	restored.start()
+	w.verify(t, newUsageClient(t, nil, restored))
+
+	onOneTableStore(t, func(t *testing.T, db database) {
+		target := db.startCluster(t, 1, 2).nodes[0]
+		origin.mustRun("migrate", "--from", origin.httpAddr, "--to", target.httpAddr, "--settle-time", "0s")
+		w.verify(t, newUsageClient(t, nil, target))
+	})
+}

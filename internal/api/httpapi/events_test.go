@@ -1,0 +1,80 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/limit"
+)
+
+func TestEventsAndUsage(t *testing.T) {
+	const tenant = "/v1/tenants/t"
+	const events = `{"events":[{"id":"1","name":"c","labels":{"b":"2","a":"1"},"value":0.5},{"id":"2","name":"c"},` +
+		`{"id":"3","name":"c","time":"0001-01-01T00:00:00Z"}]}`
+	expectExchanges(t, []exchange{
+		{"PUT", tenant + "/time-zone", `{"timeZone":"Local"}`, 400, `"field":"timeZone"`},
+		{"PUT", tenant + "/time-zone", `{"timeZone":"Asia/Kolkata"}`, 200, `"fixed":true`},
+		{"PUT", tenant + "/time-zone", `{"timeZone":"Asia/Kolkata"}`, 200, `"fixed":true`},
+		{"PUT", tenant + "/time-zone", `{"timeZone":"UTC"}`, 409, `Asia/Kolkata`},
+		{"PUT", "/v1/tenants/_t/time-zone", `{"timeZone":"UTC"}`, 403, `reserved`},
+		{"POST", "/v1/tenants/_t/events", events, 403, `reserved`},
+		{"POST", tenant + "/events", events, 200, `{"accepted":2,"duplicates":0,"rejected":1,`},
+		{"POST", tenant + "/events", events, 200, `{"status":"duplicate"},{"status":"rejected","reason":"too-old"`},
+		{"GET", tenant + "/usage?name=c&by=*", "", 200, `+05:30","labels":{"a":"1","b":"2"},"value":0.5}]}`},
+		{"GET", tenant + "/usage?name=c&int64=string", "", 200, `"labels":{},"value":"1.5"}]}`},
+		{"GET", tenant + "/usage?name=c&format=csv", "", 200, "T00:00:00+05:30,1.5\n"},
+		{"GET", tenant + "/usage?name=c&format=xml", "", 400, `"field":"format"`},
+		{"GET", tenant + "/usage/names", "", 200, `{"names":[{"name":"c","kind":"counter"}],"cursor":""}`},
+	})
+}
+
+// malformedEvents maps events to the field that the error must name.
+var malformedEvents = map[string]string{
+	`{"name":"c"}`: "id", `{"id":"2"}`: "name", `{"id":"2","name":"c{"}`: "name", `{"id":"2","name":"\u0001zone"}`: "name",
+	`{"id":"2","name":"c","value":1,"item":"x"}`: "value", `{"id":"2","name":"c","value":1e19}`: "value",
+	`{"id":"2","name":"c","value":null}`: "value", `{"id":"2","name":"c","item":""}`: "item",
+	`{"id":"2","name":"c","time":"2026-03-01"}`: "time", `{"id":"2","name":"c","labels":{"a b":"c"}}`: "labels",
+	`{"id":"2","name":"c","labels":{"a":1}}`: "labels/a", `{"id":"2","name":"c","delta":2}`: "delta",
+}
+
+// TestMalformedEvents checks that a malformed event is named, and that the valid event before it changes nothing.
+func TestMalformedEvents(t *testing.T) {
+	const path, valid = "/v1/tenants/t/events", `{"id":"1","name":"c"},`
+	exchanges := []exchange{
+		{"POST", path, `{"events":[]}`, 400, "at least one"},
+		{"POST", path, `{"events":[` + strings.Repeat(valid, limit.BatchOps) + `{}]}`, 413, "more than 10000"},
+	}
+	for event, field := range malformedEvents {
+		exchanges = append(exchanges, exchange{"POST", path, `{"events":[` + valid + event + `]}`, 400, `"field":"events/1/` + field + `"`})
+	}
+	expectExchanges(t, append(exchanges, exchange{"GET", "/v1/tenants", "", 200, `"tenants":[]`}))
+}
+
+// FuzzEvents checks that a body is either rejected without any change, or that a retry of it counts nothing.
+func FuzzEvents(f *testing.F) {
+	f.Add(`{"events":[{"id":"1","name":"c","labels":{"a":"b"},"value":-0.5},{"id":"2","name":"s","item":"x","time":"2026-03-01T00:00:00Z"}]}`)
+	for event := range malformedEvents {
+		f.Add(`{"events":[` + event + `]}`)
+	}
+	f.Fuzz(func(t *testing.T, body string) {
+		h := newTestHandler(t)
+		status, got, _ := doRequest(h, "POST", "/v1/tenants/t/events", body)
+		if status != 200 {
+			if _, tenants, _ := doRequest(h, "GET", "/v1/tenants", ""); status != 400 && status != 413 || strings.Contains(tenants, `"t"`) {
+				t.Fatalf("got %d %s, and then %s", status, got, tenants)
+			}
+			return
+		}
+		var first, retry eventsResponseJSON
+		_, again, _ := doRequest(h, "POST", "/v1/tenants/t/events", body)
+		if json.Unmarshal([]byte(got), &first) != nil || json.Unmarshal([]byte(again), &retry) != nil || len(retry.Results) != len(first.Results) {
+			t.Fatalf("got %s, and then %s", got, again)
+		}
+		for i, result := range first.Results {
+			if result.Status != "rejected" && retry.Results[i].Status != "duplicate" {
+				t.Fatalf("event %d: got %s, and then %s", i, got, again)
+			}
+		}
+	})
+}
