@@ -33,7 +33,8 @@ func TestLoadZoneRejectsOtherNames(t *testing.T) {
 // TestFixCalendarConcurrently checks that nodes with different defaults agree on one time zone.
 func TestFixCalendarConcurrently(t *testing.T) {
 	b := newBackend(t)
-	if c, err := ReadCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t"); err != nil || c.Fixed || c.Location.String() != "Asia/Tokyo" {
+	c, err := ReadCalendar(t.Context(), b, &Config{TimeZone: "Asia/Tokyo"}, "t")
+	if err != nil || c.Fixed || c.Location.String() != "Asia/Tokyo" {
 		t.Fatalf("new tenant: got %+v, %v; want the default, not fixed", c, err)
 	}
 	var wg sync.WaitGroup
@@ -50,7 +51,7 @@ func TestFixCalendarConcurrently(t *testing.T) {
 	}
 	wg.Wait()
 	zones.Clear() // as in a new process
-	c, err := ReadCalendar(t.Context(), b, &Config{}, "t")
+	c, err = ReadCalendar(t.Context(), b, &Config{}, "t")
 	for _, zone := range got {
 		if err != nil || zone != c.Location.String() {
 			t.Fatalf("got the zones %v, and then %+v, %v", got, c, err)

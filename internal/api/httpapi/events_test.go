@@ -68,7 +68,8 @@ func FuzzEvents(f *testing.F) {
 		}
 		var first, retry eventsResponseJSON
 		_, again, _ := doRequest(h, "POST", "/v1/tenants/t/events", body)
-		if json.Unmarshal([]byte(got), &first) != nil || json.Unmarshal([]byte(again), &retry) != nil || len(retry.Results) != len(first.Results) {
+		if json.Unmarshal([]byte(got), &first) != nil || json.Unmarshal([]byte(again), &retry) != nil ||
+			len(retry.Results) != len(first.Results) {
 			t.Fatalf("got %s, and then %s", got, again)
 		}
 		for i, result := range first.Results {

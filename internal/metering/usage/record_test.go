@@ -31,7 +31,8 @@ func TestDuplicatesAndConflicts(t *testing.T) {
 	f.expect("duplicate accepted duplicate", add("a", "c", "1.50", at("2026-03-10T14:00:00+02:00")), add("new", "c", "-0.5", nil), untimed)
 	f.expect(repeat(Conflict, 8),
 		add("a", "d", "1.5", at(noon)), add("a", `c{k="v"}`, "1.5", at(noon)), add("a", "c", "1.25", at(noon)), add("a", "c", "1.5", nil),
-		add("a", "c", "1.5", at("2026-03-10T12:00:00.000000001Z")), add("b", "c", "1", at(noon)), item("i", "s", "y", nil), add("i", "s", "0", nil))
+		add("a", "c", "1.5", at("2026-03-10T12:00:00.000000001Z")), add("b", "c", "1", at(noon)),
+		item("i", "s", "y", nil), add("i", "s", "0", nil))
 	f.expectTotal("c", "2")
 	f.expectTotal("d", "0")
 	f.expectRows("name=c", "2026-03-10T00:00:00Z,2.5", "2026-03-11T00:00:00Z,-0.5")
@@ -47,7 +48,8 @@ func TestRejections(t *testing.T) {
 	f.limits.Set(nil, limit.PerTenant{tenant: 3})
 	f.expect("accepted wrong-kind accepted wrong-kind accepted overflow accepted too-many-names duplicate",
 		add("1", "c", "1", nil), item("2", "c", "x", nil), item("2", "s", "x", nil), add("3", "s", "1", nil),
-		add("4", "big", largest, nil), add("5", "big", "1", nil), add("6", "big", "-7", nil), add("7", "fourth", "1", nil), add("1", "c", "1", nil))
+		add("4", "big", largest, nil), add("5", "big", "1", nil), add("6", "big", "-7", nil),
+		add("7", "fourth", "1", nil), add("1", "c", "1", nil))
 	f.expectRows("name=s", "2026-03-10T00:00:00Z,1")
 	f.expectRows("name=fourth")
 
@@ -60,7 +62,8 @@ func TestRejections(t *testing.T) {
 func TestTimeLimits(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	tooOld, tooNew := add("o", "c", "1", at("2026-02-03T11:59:59Z")), add("n", "c", "1", at("2026-03-10T14:00:01Z"))
-	f.expect("too-old too-new too-old too-new", tooOld, tooNew, add("z", "c", "1", &time.Time{}), add("y", "c", "1", at("9999-12-31T23:59:59Z")))
+	f.expect("too-old too-new too-old too-new", tooOld, tooNew,
+		add("z", "c", "1", &time.Time{}), add("y", "c", "1", at("9999-12-31T23:59:59Z")))
 	if c, err := metering.ReadCalendar(t.Context(), f, &f.cfg, tenant); err != nil || c.Fixed {
 		t.Errorf("got %+v, %v; want no time zone after rejections", c, err)
 	}

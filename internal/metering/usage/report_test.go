@@ -29,7 +29,8 @@ func TestCounterReports(t *testing.T) {
 	const oct25, oct31, nov1 = "2026-10-25T00:00:00+02:00,", "2026-10-31T00:00:00+01:00,", "2026-11-01T00:00:00+01:00,"
 	f.expectRows("name=c", oct25+"4.3", oct31+"8", nov1+"16")
 	f.expectRows("name=c&step=month", "2026-10-01T00:00:00+02:00,12.3", nov1+"16")
-	f.expectRows("name=c&step=hour&to=2026-10-26", "2026-10-25T02:00:00+02:00,0.1", "2026-10-25T02:00:00+01:00,0.2", "2026-10-25T23:00:00+01:00,4")
+	f.expectRows("name=c&step=hour&to=2026-10-26",
+		"2026-10-25T02:00:00+02:00,0.1", "2026-10-25T02:00:00+01:00,0.2", "2026-10-25T23:00:00+01:00,4")
 	f.expectRows("name=c&by=plan,plan,absent&to=2026-11-01", oct25+"free,,4", oct25+"pro,,0.3", oct31+",,8")
 	f.expectRows("name=c&by=*&to=2026-10-26", oct25+"cli,pro,0.2", oct25+"web,pro,0.1", oct25+",free,4")
 	f.expectRows("name=c&from=2026-10-31&to=2026-11-01", oct31+"8")

@@ -67,7 +67,8 @@ func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, 
 	if fault != memstore.FailBefore {
 		f.Pool.Do(ctx, ops, groups, results)
 	}
-	if code, ok := map[memstore.Fault]quipu.Code{memstore.FailBefore: quipu.CodeNoMajority, memstore.LoseResult: quipu.CodeUnknown}[fault]; ok {
+	codes := map[memstore.Fault]quipu.Code{memstore.FailBefore: quipu.CodeNoMajority, memstore.LoseResult: quipu.CodeUnknown}
+	if code, ok := codes[fault]; ok {
 		for i := range results {
 			results[i] = quipu.Result{Code: code}
 		}
