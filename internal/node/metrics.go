@@ -2,6 +2,7 @@ package node
 
 import (
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -12,8 +13,8 @@ import (
 	"github.com/quipudb/quipu/internal/store/raftstore"
 )
 
-// metrics holds the node's Prometheus registry and histograms. Only histograms are updated as events
-// occur. Counters and gauges are read from each component's Stats at scrape time.
+// metrics holds the node's Prometheus registry and histograms. Only histograms and the burst totals are updated
+// as events occur. Counters and gauges are read from each component's Stats at scrape time.
 type metrics struct {
 	registry      *prometheus.Registry
 	writeLatency  prometheus.Histogram
@@ -23,6 +24,8 @@ type metrics struct {
 
 	httpLatency                       *prometheus.HistogramVec
 	respReadLatency, respWriteLatency prometheus.Observer
+
+	bursts, burstNanos atomic.Uint64 // the number and total duration of RESP bursts, for the node counters
 }
 
 func newMetrics(version string) *metrics {
@@ -77,6 +80,8 @@ func (m *metrics) observeRequest(route string, latency time.Duration) {
 }
 
 func (m *metrics) observeBurst(hasWrite bool, latency time.Duration) {
+	m.bursts.Add(1)
+	m.burstNanos.Add(uint64(latency))
 	if hasWrite {
 		m.respWriteLatency.Observe(latency.Seconds())
 	} else {

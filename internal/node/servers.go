@@ -39,7 +39,9 @@ func (n *Node) totalRequests() uint64 {
 // counterSources returns the statistics that are persisted as node counters.
 func (n *Node) counterSources() []nodecounter.Source {
 	return []nodecounter.Source{
-		{Name: "request_microseconds", Read: func() uint64 { return n.http.Stats().Microseconds }},
+		// A round trip is an HTTP request or a RESP burst. The quotient of these two counters is the mean latency.
+		{Name: "round_trips", Read: func() uint64 { return n.http.Stats().Requests + n.metrics.bursts.Load() }},
+		{Name: "round_trip_microseconds", Read: func() uint64 { return n.http.Stats().Microseconds + n.metrics.burstNanos.Load()/1000 }},
 		{Name: "errors/http_client", Read: func() uint64 { return n.http.Stats().ClientErrors }},
 		{Name: "errors/http_server", Read: func() uint64 { return n.http.Stats().ServerErrors }},
 		{Name: "errors/resp", Read: func() uint64 { return n.resp.Stats().Errors }},
