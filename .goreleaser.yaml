@@ -12,7 +12,11 @@ builds:
 
 archives:
   - formats: [tar.gz]
-    files: [LICENSE, README.md, CHANGELOG.md]
+    files:
+      - LICENSE
+      - README.md
+      - CHANGELOG.md
+      - {src: internal/api/dashboard/static/uplot/LICENSE, dst: LICENSE.uplot}
 
 checksum:
   name_template: checksums.txt

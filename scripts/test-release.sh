@@ -16,7 +16,7 @@ for os in linux darwin; do
 	for arch in amd64 arm64; do
 		archive=quipu_${version}_${os}_$arch.tar.gz
 		grep -qF " $archive" checksums.txt || fail "checksums.txt does not list $archive"
-		tar -xzf "$archive" -C "$work" quipu LICENSE
+		tar -xzf "$archive" -C "$work" quipu LICENSE LICENSE.uplot
 		settings=$(go version -m "$work/quipu")
 		for want in CGO_ENABLED=0 GOOS=$os GOARCH=$arch; do
 			[[ $settings == *"$want"* ]] || fail "$archive was not built with $want"

@@ -143,6 +143,14 @@ func (c *Caller) Check(rule Rule, tenant string) quipu.Code {
 // Authenticated reports whether c has a valid token, or needs none.
 func (c *Caller) Authenticated() bool { return c.token != nil }
 
+// TokenName returns the name of c's token. It is empty if c has no token or authentication is off.
+func (c *Caller) TokenName() string {
+	if c.set == nil {
+		return ""
+	}
+	return c.token.Name
+}
+
 // Tenants returns the sorted tenants that c may read, or all = true. The slice must not be modified.
 func (c *Caller) Tenants() (tenants []string, all bool) {
 	if c.token == nil {

@@ -120,7 +120,7 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		}
 	}
 
-	// The probes, metrics, status page and /openapi.json do not call the store.
+	// The probes, metrics, dashboard, /v1/token and /openapi.json do not call the store.
 	if r.tag == "node" && r.id != "status" {
 		return op
 	}

@@ -87,6 +87,7 @@ var examples = map[string]struct {
 	"openapi":            {"/openapi.json", ``, ``},
 	"metrics":            {"/metrics", ``, ``},
 	"dashboard":          {"/", ``, ``},
+	"getToken":           {"/v1/token", ``, ``},
 }
 
 // fakeCluster is a Cluster of two nodes: the leader n1 and the voter n2.
@@ -162,7 +163,9 @@ func newFullAPI(t *testing.T) (http.Handler, *huma.OpenAPI, huma.Registry) {
 	registry := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	doc := &huma.OpenAPI{Components: &huma.Components{Schemas: registry}}
 	for _, r := range s.routeTable() {
-		doc.AddOperation(r.operation(registry))
+		if !r.undocumented {
+			doc.AddOperation(r.operation(registry))
+		}
 	}
 	return s.Handler(), doc, registry
 }

@@ -100,11 +100,7 @@ func (s *Server) routeTable() []route {
 		})
 	}
 	if s.cfg.Dashboard != nil {
-		table = append(table, route{
-			method: "GET", path: "/{$}", id: "dashboard", tag: "node", rule: auth.Monitor,
-			summary: "Get the HTML status page.",
-			handler: s.cfg.Dashboard.ServeHTTP, raw: true, monitoring: true,
-		})
+		table = append(table, s.dashboardRoutes()...)
 	}
 	return table
 }
@@ -255,6 +251,11 @@ func (s *Server) statusRoutes() []route {
 			summary: "Get the node's status and node counters.",
 			handler: s.handleStatus, response: NodeStatus{}, monitoring: true,
 			errorStatuses: []int{http.StatusNotFound},
+		},
+		{
+			method: "GET", path: "/v1/token", id: "getToken", tag: "node", rule: auth.AnyToken,
+			summary: "Get the name and tenants of the caller's token.",
+			handler: s.handleToken, response: tokenJSON{}, monitoring: true,
 		},
 		{
 			method: "GET", path: "/health", id: "health", tag: "node", rule: auth.Public,

@@ -59,7 +59,7 @@ type Config struct {
 	Cluster Cluster
 	// RequestIDs enables the routes that export and import request IDs during a migration.
 	RequestIDs store.IDMigrator
-	// Metrics and Dashboard, if set, are served at /metrics and /.
+	// Metrics and Dashboard, if set, are served at /metrics, and at / and /assets/.
 	Metrics, Dashboard http.Handler
 	// Observe, if set, receives the duration of each request that Stats counts. pattern is the route's
 	// method and path template, or "other". Observe must be safe for concurrent use.

@@ -1,0 +1,80 @@
+// Requests to the HTTP API, and the token that they carry.
+
+const TOKEN_KEY = 'quipu.token';
+const TIMEOUT_MS = 20_000;
+
+/** A failed request. status is the HTTP status, or 0 if no response arrived. */
+export class APIError extends Error {
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+
+  get temporary() {
+    return this.status === 0 || this.status === 408 || this.status === 429 || this.status >= 500;
+  }
+}
+
+/** The token's secret. sessionStorage keeps it across reloads, and only for this tab. */
+export const secret = {
+  get: () => sessionStorage.getItem(TOKEN_KEY),
+  set: value => sessionStorage.setItem(TOKEN_KEY, value),
+  clear: () => sessionStorage.removeItem(TOKEN_KEY),
+};
+
+/** Sends a GET request, and returns read(response). Empty parameters are omitted. Status 401 also raises an event. */
+async function request(path, parameters, signal, read) {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
+  let response, body;
+  try {
+    response = await fetch(`${path}?${query}`, {
+      headers: secret.get() ? {Authorization: `Bearer ${secret.get()}`} : {},
+      credentials: 'omit', // otherwise, status 401 opens the browser's password prompt
+      cache: 'no-store',
+      signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
+    });
+    body = await (response.ok ? read(response) : response.json().catch(() => null));
+  } catch {
+    signal.throwIfAborted();
+    throw new APIError(0, 'Connection lost');
+  }
+  signal.throwIfAborted();
+  if (response.ok) return body;
+  if (response.status === 401) dispatchEvent(new Event('unauthenticated'));
+  throw new APIError(response.status, body?.detail ?? `The server returned status ${response.status}`);
+}
+
+/** Returns a JSON response. Its numbers are strings, because a JavaScript number holds only about 16 digits. */
+export function get(path, parameters, signal) {
+  return request(path, {...parameters, int64: 'string'}, signal, response => response.json());
+}
+
+export function getBlob(path, parameters, signal) {
+  return request(path, parameters, signal, response => response.blob());
+}
+
+/** Returns up to limit entries of the array field, and the next cursor. The server may return short or empty pages. */
+export async function list(path, field, {prefix, cursor, limit}, signal) {
+  const entries = [];
+  do {
+    const page = await get(path, {prefix, cursor, limit: limit - entries.length}, signal);
+    entries.push(...page[field]);
+    cursor = page.cursor;
+  } while (cursor && entries.length < limit);
+  return {entries, cursor};
+}
+
+export function tenantPath(tenant) {
+  // A browser resolves these path segments even if they are percent-encoded, and would request another resource.
+  if (tenant === '.' || tenant === '..') {
+    throw new APIError(400, `A browser cannot request the tenant "${tenant}". Use the quipu command instead`);
+  }
+  return `v1/tenants/${encodeURIComponent(tenant)}`;
+}
+
+/** Returns a shell command that posts body to a route of a tenant, as an example for the user. */
+export function curlCommand(tenant, route, body) {
+  const url = new URL(`${tenantPath(tenant)}/${route}`, location.href).href.replaceAll("'", '%27');
+  const header = secret.get() ? ' -H "Authorization: Bearer $QUIPU_TOKEN"' : '';
+  return `curl${header} '${url}' \\\n  -d '${JSON.stringify(body)}'`;
+}

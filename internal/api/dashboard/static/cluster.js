@@ -1,0 +1,148 @@
+// The cluster view. Behind a load balancer, any node can serve a request, so all numbers come from the node counters
+// in the store.
+
+import {get} from './api.js';
+import {Chart, swatchClass} from './chart.js';
+import {$, setRows, setText} from './dom.js';
+import {
+  NONE, formatClock, formatCompact, formatDuration, formatInteger, formatLatency, formatRate, plural, printable,
+} from './format.js';
+import {now, poll} from './poll.js';
+import {NodeRates} from './rates.js';
+
+const HISTORY_MS = 300_000;
+const MIN_HISTORY_MS = 60_000;
+const CHART_GAP_MS = 12_000;
+
+const STATES = {
+  alive: {text: 'Alive', className: 'good'},
+  dead: {text: 'Down', className: 'bad'},
+  stopped: {text: 'Stopped', className: 'muted'},
+  unknown: {text: 'Unknown', className: 'warning'},
+};
+const STORES = {raft: 'Raft', cassandra: 'Cassandra', bigtable: 'Bigtable'};
+
+/** Each metric is computed from a result of NodeRates.get. */
+const METRICS = [
+  {id: 'requests', title: 'Requests per second', value: r => r.requests, format: formatRate, tick: formatCompact},
+  {id: 'errors', title: 'Errors per second', value: r => r.errors, format: formatRate, tick: formatCompact},
+  {
+    id: 'latency', title: 'Mean latency', value: r => r.roundTrips ? r.busyMs / r.roundTrips : null,
+    format: formatLatency, tick: formatLatency,
+  },
+];
+
+const valueOf = (metric, rates) => rates ? metric.value(rates) : null;
+
+export function mountCluster(token, signal) {
+  const charts = METRICS.map(metric => new Chart($(`${metric.id}-chart`), signal));
+  const traffic = new Map(); // by node name: {counters, rates}
+  let history = []; // [{time, rates}], with a Map from node names to their rates
+  let nodes = null;
+
+  const ratesOf = node => node.state === 'alive' ? traffic.get(node.name)?.rates.get(now()) : null;
+  const showNodes = () => {
+    showTotals(nodes, nodes.map(ratesOf).filter(Boolean));
+    setRows($('nodes'), nodes.map((node, i) => nodeRow(node, i, traffic.get(node.name)?.counters, ratesOf(node))));
+  };
+
+  async function refreshTraffic() {
+    await Promise.all(nodes.map(async ({name}) => {
+      const counters = await readCounters(name, signal);
+      const rates = traffic.get(name)?.rates ?? new NodeRates();
+      rates.add(counters, now());
+      traffic.set(name, {counters, rates});
+    }));
+    history = extend(history, {time: Date.now(), rates: new Map(nodes.map(node => [node.name, ratesOf(node)]))});
+    showNodes();
+    METRICS.forEach((metric, i) => charts[i].draw(chartData(metric, nodes, history)));
+  }
+
+  // The node counters have their own loop. Reading them needs a quorum, and the health must stay current without one.
+  poll(async () => {
+    const [membership, status] = await Promise.all([get('v1/nodes', {}, signal), get('v1/status', {}, signal)]);
+    const first = !nodes;
+    nodes = membership.nodes;
+    showHealth(membership, status);
+    showNodes();
+    if (first) poll(refreshTraffic, {signal, regions: [$('traffic')]});
+  }, {signal, regions: [$('membership'), $('totals'), $('node-list')]});
+  return () => {};
+}
+
+async function readCounters(name, signal) {
+  try {
+    return (await get(`v1/nodes/${encodeURIComponent(name)}/counters`, {}, signal)).counters;
+  } catch (error) {
+    if (error.status === 404) return {}; // a new node has not committed any counters yet
+    throw error;
+  }
+}
+
+function showHealth({leader, nodes}, status) {
+  const raft = status.store === 'raft';
+  const problems = [
+    raft && !leader && 'The cluster has no leader.',
+    ...nodes.map(node => node.state === 'dead' && `Node ${node.name} is down.`),
+    ...nodes.map(node => node.state === 'unknown' && `Node ${node.name} has not responded yet.`),
+    !status.ready && `Node ${status.node} is not ready: ${status.reason}.`,
+    status.warning && `Clock warning: ${status.warning}.`,
+  ].filter(Boolean);
+  const [text, className] =
+    (raft && !leader) || !status.ready ? ['Unavailable', 'bad'] :
+    problems.length ? ['Degraded', 'warning'] : ['Healthy', 'good'];
+  setText($('health'), text);
+  $('health').className = `badge ${className}`;
+  const summary = [`${STORES[status.store] ?? status.store} store`, plural(nodes.length, 'node'), `version ${status.version}`];
+  setText($('health-detail'), printable(problems.join(' ') || summary.join(' · ')));
+  setText($('store-column'), raft ? 'Lag (entries)' : 'Shards');
+}
+
+function showTotals(nodes, rates) {
+  const alive = nodes.filter(node => node.state === 'alive').length;
+  setText($('total-nodes'), `${alive} of ${nodes.length}`);
+  // The sum over only some of the live nodes would understate the traffic.
+  const total = rates.length && rates.length === alive &&
+    Object.fromEntries(Object.keys(rates[0]).map(key => [key, rates.reduce((sum, r) => sum + r[key], 0)]));
+  for (const metric of METRICS) setText($(`total-${metric.id}`), metric.format(valueOf(metric, total)));
+}
+
+function nodeRow(node, index, counters, rates) {
+  const lastSeenMs = Number(node.lastSeenMs);
+  const state = STATES[node.state] ?? STATES.unknown;
+  const lag = node.state === 'unknown' ? NONE : formatInteger(node.lagEntries);
+  return [
+    {text: printable(node.name), className: swatchClass(index)},
+    node.state === 'dead' && lastSeenMs >= 0 ? {...state, text: `Down ${formatDuration(lastSeenMs)}`} : state,
+    node.role[0].toUpperCase() + node.role.slice(1),
+    {text: printable(node.http ?? NONE), className: 'muted'},
+    node.role === 'member' ? formatInteger(node.shards?.length ?? 0) : lag,
+    ...METRICS.map(metric => metric.format(valueOf(metric, rates))),
+    counters?.starts ? formatInteger(BigInt(counters.starts) - 1n) : NONE,
+    counters ? formatInteger(counters.requests ?? 0) : NONE,
+  ];
+}
+
+/** Returns the recent history with a new point. An empty point breaks the lines across a time without samples. */
+function extend(history, point) {
+  const recent = history.filter(p => p.time > point.time - HISTORY_MS && p.time < point.time);
+  const last = recent.at(-1);
+  if (last && point.time - last.time > CHART_GAP_MS) recent.push({time: last.time + 1, rates: new Map()});
+  return [...recent, point];
+}
+
+function chartData(metric, nodes, history) {
+  const x = history.map(point => point.time);
+  const series = nodes.map((node, color) => ({
+    label: printable(node.name), color, values: history.map(point => valueOf(metric, point.rates.get(node.name))),
+  }));
+  return {
+    description: `${metric.title} of each node over time. The table of nodes has the current values.`,
+    x, series, bars: false,
+    xRange: [Math.min(x[0], x.at(-1) - MIN_HISTORY_MS), x.at(-1)],
+    xSteps: [15_000, 30_000, 60_000, 120_000, 300_000],
+    formatX: formatClock,
+    formatY: metric.tick,
+    describe: i => ({title: formatClock(x[i]), values: series.map(s => metric.format(s.values[i]))}),
+  };
+}

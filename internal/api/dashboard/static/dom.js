@@ -1,0 +1,60 @@
+// DOM helpers. They update elements in place, so that a refresh keeps the focus and the text selection.
+// Data enters the page only as text, never as HTML.
+
+export const $ = id => document.getElementById(id);
+
+export function element(tag, className, text = '') {
+  return Object.assign(document.createElement(tag), {className, textContent: text});
+}
+
+export function setText(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+/** Gives parent one child per item. create(index) returns a missing child, and update(child, item, index) fills it. */
+export function setChildren(parent, items, create, update) {
+  while (parent.children.length > items.length) parent.lastElementChild.remove();
+  const children = [...parent.children];
+  items.forEach((item, i) => update(children[i] ?? parent.appendChild(create(i)), item, i));
+}
+
+/** Sets the body of a table. A cell is a string or {text, className}, and also gets the classes of its column. */
+export function setRows(table, rows) {
+  const columns = [...table.tHead.rows[0].cells].map(header => header.className);
+  const createCell = i => i === 0 ? Object.assign(element('th', ''), {scope: 'row'}) : element('td', '');
+  setChildren(table.tBodies[0], rows, () => element('tr', ''), (row, cells) => {
+    setChildren(row, cells, createCell, (node, cell, i) => {
+      setText(node, cell.text ?? cell);
+      node.className = `${columns[i]} ${cell.className ?? ''}`;
+    });
+  });
+}
+
+/** Sets the options of a select to [value, text] pairs. Unchanged options stay, so that an open list stays open. */
+export function setOptions(select, options, selected) {
+  setChildren(select, options, () => new Option(), (option, [value, text]) => {
+    if (option.getAttribute('value') !== value) option.value = value;
+    setText(option, text);
+  });
+  if (select.value !== selected) select.value = selected;
+}
+
+/** Shows the view's empty state, or hides it if message is null. */
+export function setEmpty(message) {
+  $('empty').hidden = !message;
+  if (!message) return;
+  const [title, text, command] = $('empty').children;
+  setText(title, message.title);
+  setText(text, message.text);
+  setText(command, message.command ?? '');
+  command.hidden = !message.command;
+}
+
+/** Calls action when the user pauses typing in input, unless the input has left the page. */
+export function onTyping(input, action) {
+  let timer;
+  input.addEventListener('input', () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => input.isConnected && action(), 200);
+  });
+}

@@ -1,0 +1,67 @@
+// Rates from successive samples of counters.
+
+import {approximate} from './format.js';
+
+const WINDOW_MS = 10_000;
+
+/** Samples that are further apart, as after a lost connection, do not yield a current rate. */
+export const MAX_GAP_MS = 45_000;
+
+/** Appends a sample with a time in milliseconds, and drops the samples that are not needed to span the window. */
+function addSample(samples, sample) {
+  if (samples.length && sample.time - samples.at(-1).time > MAX_GAP_MS) samples.length = 0;
+  samples.push(sample);
+  while (samples.length > 1 && sample.time - samples[1].time >= WINDOW_MS) samples.shift();
+}
+
+/** The rates of change of the counters on one page. */
+export class CounterRates {
+  #samples = [];
+
+  /** Records a Map from names to exact values, which the server read between the times sent and received. */
+  add(values, sent, received) {
+    addSample(this.#samples, {values, sent, time: received});
+  }
+
+  /** Returns the change per second, or null. It assumes the longest possible interval, so delays cause no spikes. */
+  get(name) {
+    const first = this.#samples.find(sample => sample.values.has(name)), last = this.#samples.at(-1);
+    if (first === last) return null;
+    return approximate(last.values.get(name) - first.values.get(name)) / ((last.time - first.sent) / 1000);
+  }
+}
+
+/** A node's uptime has a resolution of one second, so a shorter interval would distort its rates. */
+const MIN_UPTIME_MS = 5000;
+
+/** An idle node commits its counters every 10 seconds. Much older counters do not describe the present. */
+const MAX_SILENCE_MS = 25_000;
+
+/**
+ * The rates of one node, from its node counters. A node commits these at irregular intervals, together with its uptime.
+ * The uptime therefore serves as the clock, and it does not matter when or through which node the counters are read.
+ */
+export class NodeRates {
+  #samples = [];
+
+  /** Records the node counters, which arrived at the time received. */
+  add(counters, received) {
+    const time = 1000 * Number(counters.uptime_seconds ?? 0);
+    if (counters.starts !== this.#samples.at(-1)?.counters.starts) this.#samples = [];
+    if (time !== this.#samples.at(-1)?.time) addSample(this.#samples, {time, counters, received});
+  }
+
+  /** Returns {requests, errors, roundTrips, busyMs}, each per second, or null if they are not known at the time now. */
+  get(now) {
+    const first = this.#samples[0], last = this.#samples.at(-1);
+    if (!last || last.time - first.time < MIN_UPTIME_MS || now - last.received > MAX_SILENCE_MS) return null;
+    const rate = name => Number(BigInt(last.counters[name] ?? 0) - BigInt(first.counters[name] ?? 0)) * 1000 /
+      (last.time - first.time);
+    return {
+      requests: rate('requests'),
+      errors: rate('errors/http_client') + rate('errors/http_server') + rate('errors/resp'),
+      roundTrips: rate('round_trips'),
+      busyMs: rate('round_trip_microseconds') / 1000,
+    };
+  }
+}

@@ -1,0 +1,99 @@
+// Shows a usage report as a chart and a table.
+
+import {COLORS, swatchClass} from './chart.js';
+import {$, element, setChildren, setRows, setText} from './dom.js';
+import {NONE, abs, approximate, formatCompact, formatValue, parseValue, plural, printable} from './format.js';
+import {STEPS, periodsOf} from './periods.js';
+
+const MAX_TABLE_ROWS = 500;
+const TICK_STEPS = [1, 2, 3, 6, 12, 24, 48, 96, 168, 336, 720, 1440, 2880, 5760];
+
+const sum = values => values.reduce((total, value) => total + (value ?? 0n), 0n);
+const formatCell = value => value === undefined ? NONE : formatValue(value);
+
+/** Shows a report that has rows. by is the label that it is grouped by, or empty. See periodsOf for wholeRange. */
+export function showReport(chart, report, {by, wholeRange}) {
+  const periods = periodsOf(report, wholeRange);
+  const additive = report.kind === 'counter'; // distinct items cannot be added up, because sets can overlap
+  const groups = groupRows(report, by);
+  const series = topSeries(groups, additive).map(({label, byStart}, color) =>
+    ({label, color, exact: periods.map(period => byStart.get(period.start))}));
+
+  const title = `${printable(report.name)}${by && ` by ${printable(by)}`}`;
+  const measure = `${additive ? 'Sum' : 'Distinct items'} per ${report.step}`;
+  setText($('report-name'), title);
+  const range = periods[0].label + (periods.length > 1 ? ` to ${periods.at(-1).label}` : '');
+  setText($('report-range'), `${measure} · ${range} · ${report.timeZone}`);
+  const values = report.rows.map(row => parseValue(row.value));
+  setText($('summary-label'), additive ? 'Total' : 'Peak');
+  setText($('summary'), formatValue(additive ? sum(values) : values.reduce((a, b) => a > b ? a : b)));
+
+  setChildren($('legend'), by ? series : [], () => element('li', ''), (item, {label, color}) => {
+    item.className = swatchClass(color);
+    item.title = label;
+    setText(item, label);
+  });
+  chart.draw({
+    description: `${title}: ${measure}. The following table has the values.`,
+    x: periods.map((_, i) => i), xRange: [-0.5, periods.length - 0.5], xSteps: TICK_STEPS,
+    series: series.map(s => ({...s, values: s.exact.map(value => approximate(value ?? 0n))})),
+    bars: additive || series.length === 1,
+    formatX: i => periods[i] ? STEPS.get(report.step).tick(periods[i].label) : '',
+    formatY: formatCompact,
+    describe: i => ({title: periods[i].label, values: series.map(s => formatCell(s.exact[i]))}),
+  });
+
+  const omittedRows = showTable(report.step, periods, series, additive && series.length > 1);
+  setText($('report-note'), [
+    groups.length > COLORS && `Showing the ${COLORS - 1} largest of ${plural(groups.length, 'label value')}.`,
+    omittedRows && `The table has the latest ${MAX_TABLE_ROWS} periods.`,
+    groups.length > COLORS || omittedRows ? 'The CSV file has all of them.' : 'The table omits periods without data.',
+  ].filter(Boolean).join(' '));
+}
+
+/** Returns [{label, byStart}] for each value of the label by, largest first. byStart maps period starts to values. */
+function groupRows(report, by) {
+  const groups = new Map();
+  for (const row of report.rows) {
+    const value = Object.hasOwn(row.labels, by) ? row.labels[by] : ''; // by can be "constructor"
+    if (!groups.has(value)) {
+      groups.set(value, {label: printable(by ? value || `(no ${by})` : report.name), byStart: new Map(), size: 0n});
+    }
+    const group = groups.get(value), amount = parseValue(row.value);
+    group.byStart.set(row.start, amount);
+    group.size += abs(amount);
+  }
+  return [...groups.values()].sort((a, b) => Number(b.size - a.size));
+}
+
+/** Returns as many groups as there are colors. If values are additive, the last group is the sum of the remainder. */
+function topSeries(groups, additive) {
+  if (groups.length <= COLORS) return groups;
+  const top = groups.slice(0, COLORS - 1), rest = groups.slice(COLORS - 1);
+  if (!additive) return top;
+  const byStart = new Map();
+  for (const group of rest) {
+    for (const [start, value] of group.byStart) byStart.set(start, sum([byStart.get(start), value]));
+  }
+  return [...top, {label: `(${plural(rest.length, 'other')})`, byStart}];
+}
+
+/** Shows the periods that have data, newest first, and reports whether some did not fit. */
+function showTable(step, periods, series, withTotal) {
+  const headers = [
+    {label: step[0].toUpperCase() + step.slice(1), className: ''},
+    ...series.map(({label}) => ({label, className: 'number label'})),
+    ...withTotal ? [{label: 'Total', className: 'number total'}] : [],
+  ];
+  setChildren($('periods').tHead.rows[0], headers, () => element('th', ''), (cell, {label, className}) => {
+    cell.className = className;
+    cell.title = label;
+    setText(cell, label);
+  });
+  const indexes = periods.map((_, i) => i).filter(i => periods[i].start).reverse();
+  setRows($('periods'), indexes.slice(0, MAX_TABLE_ROWS).map(i => {
+    const values = series.map(s => s.exact[i]);
+    return [periods[i].label, ...[...values, ...withTotal ? [sum(values)] : []].map(formatCell)];
+  }));
+  return indexes.length > MAX_TABLE_ROWS;
+}
