@@ -22,6 +22,7 @@ require logrotate logrotate
 require promtool prometheus
 require node nodejs
 require npm npm
+require chromium chromium    # shows the dashboard; go.mod pins its driver, chromedp
 require tclsh tcl            # runs the Redis test suite
 require dpkg-source dpkg-dev # unpacks the Redis source
 /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
