@@ -16,6 +16,11 @@ INEXPRESSIBLE = [
     r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body or path
     r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
     r"period (is not the start of a period|is in the year|must be the RFC 3339 time)",  # only a consume returns a valid one
+    r"is not an IANA time zone",  # depends on the time zone database
+    r"(from|to) must be a date or an RFC 3339 time in the years",  # a pattern cannot check the calendar
+    r"to must be after from",  # compares two parameters
+    r"step must be day or month for a set|kind is required, because",  # depend on the stored history
+    r"id must be 1 to 512 bytes|labels make the series name \d+ bytes long",  # limits in bytes, of several fields
     r"receipt is malformed",  # opaque; only a server can produce a valid one
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]
