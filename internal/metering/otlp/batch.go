@@ -149,14 +149,21 @@ func (b *batch) read(ctx context.Context) error {
 	for i := range b.points {
 		p := &b.points[i]
 		b.resolve(p, false)
-		if p.metric.isDelta || b.streams[p.id] != nil {
+		if p.metric.isDelta {
 			continue
 		}
-		s := &stream{timeName: timePrefix + p.id, values: make([]streamValue, len(p.samples))}
-		b.streams[p.id], streams = s, append(streams, s)
+		s := b.streams[p.id]
+		if s == nil {
+			s = &stream{timeName: timePrefix + p.id, values: make([]streamValue, 0, len(p.samples))}
+			b.streams[p.id], streams = s, append(streams, s)
+		}
+		for j := len(s.values); j < len(p.samples); j++ { // the points of a stream can have different bounds
+			s.values = append(s.values, streamValue{name: valueName(p.id, j)})
+		}
+	}
+	for _, s := range streams {
 		stat(s.timeName)
 		for j := range s.values {
-			s.values[j].name = valueName(p.id, j)
 			stat(s.values[j].name)
 		}
 	}
@@ -177,6 +184,7 @@ func (b *batch) read(ctx context.Context) error {
 	next := 4
 	for _, s := range streams {
 		s.guard, s.known, s.time = unchanged(&results[next]), results[next].Existed, results[next].Value
+		s.layout = parseLayout(results[next].Fraction)
 		for j := range s.values {
 			next++
 			s.values[j].value, s.values[j].stored = results[next].Decimal(), results[next].Existed

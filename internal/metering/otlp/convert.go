@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/otlptranslator"
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
@@ -33,6 +34,8 @@ type point struct {
 	// id is a hash of the stream if the point is cumulative, and of the stream, time and values otherwise.
 	id          string
 	start, time int64
+	// bounds is a hash of a cumulative histogram's bounds, and 0 for any other point.
+	bounds uint64
 	// samples has one element for a sum. For a histogram, it has the count, the sum, and the cumulative buckets.
 	samples []sample
 	// tooLong is true if the samples have the names of overflow series, because their own names are too long.
@@ -317,10 +320,11 @@ func (c *converter) formatBound(bound float64) string {
 // hashBytes is the length of the hash in a point's ID.
 const hashBytes = 16
 
-// identify sets p.id from c.attributes. The ID of a stream ends with its number of values, for the cleanup.
+// identify sets p.id from c.attributes, and p.bounds.
 // The ID of a delta point starts with its time within its slice, so that the items of one export are adjacent.
 func (c *converter) identify(p *point, start pcommon.Timestamp) {
-	id := append(c.identity[:0], p.metric.identity...).attributes(c.attributes).number(uint64(start)).length(len(p.samples))
+	id := append(c.identity[:0], p.metric.identity...).attributes(c.attributes).number(uint64(start))
+	streamBytes := len(id)
 	for i := range p.samples {
 		s := &p.samples[i]
 		if id = id.text(s.le); p.metric.isDelta {
@@ -329,13 +333,18 @@ func (c *converter) identify(p *point, start pcommon.Timestamp) {
 	}
 	if p.metric.isDelta {
 		id = id.number(uint64(p.time))
+	} else {
+		if len(p.samples) > firstBucketSample {
+			p.bounds = xxhash.Sum64(id[streamBytes:]) % (quipu.FractionScale / maxValues)
+		}
+		id = id[:streamBytes]
 	}
 	sum := sha256.Sum256(id)
 	if c.identity = id; p.metric.isDelta {
 		c.name = strconv.AppendInt(c.name[:0], p.time%sliceLength/int64(time.Millisecond), 36)
 		c.name = hex.AppendEncode(c.name, sum[:hashBytes])
 	} else {
-		c.name = strconv.AppendInt(hex.AppendEncode(c.name[:0], sum[:hashBytes]), int64(len(p.samples)), 10)
+		c.name = hex.AppendEncode(c.name[:0], sum[:hashBytes])
 	}
 	p.id = string(c.name)
 }

@@ -124,9 +124,8 @@ func (b *batch) sweepStreams(ctx context.Context) ([]quipu.Op, error) {
 	var deleted int64
 	space := groupBytes
 	for _, e := range page.Entries {
-		id := strings.TrimPrefix(e.Name, timePrefix)
-		values, err := strconv.Atoi(id[min(len(id), 2*hashBytes):])
-		if err != nil || e.Value >= b.horizon.Value {
+		id, values := strings.TrimPrefix(e.Name, timePrefix), parseLayout(e.Fraction).values
+		if e.Value >= b.horizon.Value {
 			continue
 		}
 		if space -= (values + 1) * maxStateOpBytes(b.tenant); space < 0 {

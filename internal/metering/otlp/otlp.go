@@ -10,7 +10,7 @@
 //	o/mark       when the horizon last advanced
 //	o/sweep      the position of the cleanup, while one is in progress
 //	o/streams    the number of cumulative streams
-//	o/t/ID       the time of a stream's newest point; its revision guards the stream's values
+//	o/t/ID       the time of a stream's newest point, and its layout; the revision guards the stream's values
 //	o/v/ID/N     value N of a stream
 //	o/d/TIME     the set of the hashes of the delta points in the time slice that starts at TIME
 //

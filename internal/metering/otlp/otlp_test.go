@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -197,6 +198,40 @@ func TestHistograms(t *testing.T) {
 	if buckets := f.list(metering.BucketPrefix); len(buckets) > 0 {
 		t.Errorf("a histogram has history: %v", buckets)
 	}
+}
+
+// TestChangingBounds sends one stream with three sets of bounds, in separate requests and in one.
+func TestChangingBounds(t *testing.T) {
+	a, b, c := testPoint{start: epoch, bounds: []float64{1}}, testPoint{start: epoch}, testPoint{start: epoch}
+	b.bounds, c.bounds = []float64{2, 3, 4}, []float64{5}
+	points := []testPoint{
+		a.at(second(1), 1, 1, 1),
+		b.at(second(2), 2, 1, 2, 1, 0), // of the totals 1, 3 and 4, at least 0, 1 and 2 are new
+		a.at(second(1), 1, 1, 1),
+		b.at(second(3), 3, 2, 2, 1, 0),
+		c.at(second(4), 3, 0, 5),
+		b.at(second(3), 3, 2, 2, 1, 0),
+		c.at(second(5), 4, 1, 5),
+	}
+	for _, size := range []int{1, 2, len(points)} {
+		f := newFixture(t, defaults)
+		for request := range slices.Chunk(points, size) {
+			f.try(request...)
+		}
+		f.export(Duplicate, points...)
+		f.forget()
+		f.check("m_count", "6", "m_sum", "4", `m_bucket{le="+Inf"}`, "6", `m_bucket{le="1"}`, "1",
+			`m_bucket{le="2"}`, "1", `m_bucket{le="3"}`, "2", `m_bucket{le="4"}`, "3", `m_bucket{le="5"}`, "1")
+	}
+}
+
+func TestChangingBoundsWithoutStartTime(t *testing.T) {
+	f := newFixture(t, defaults)
+	a, b := testPoint{bounds: []float64{1}}, testPoint{bounds: []float64{0}}
+	f.export(Baseline, a.at(second(1), 4, 4, 0))
+	f.export(Accepted, b.at(second(2), 5, 0, 5)) // a lower value in another bucket is not a restart
+	f.export(Accepted, a.at(second(3), 2, 1, 1))
+	f.check("m_count", "3", "m_sum", "3", `m_bucket{le="+Inf"}`, "3", `m_bucket{le="0"}`, "0", `m_bucket{le="1"}`, "1")
 }
 
 func TestHistogramWithoutSum(t *testing.T) {

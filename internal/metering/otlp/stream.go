@@ -13,10 +13,26 @@ type stream struct {
 	guarded  bool               // the batch already has an operation with guard
 	known    bool
 	time     int64 // the latest activeTime of a point
+	layout   layout
 	values   []streamValue
 }
 
-// streamValue is the latest value of one sample. Zeros are not stored, except for the sum of a histogram.
+// layout describes the values of a stream. It is stored as the fraction of the stream's time, which is 0 for a sum.
+type layout struct {
+	bounds uint64 // point.bounds of the newest point
+	values int    // the most samples that a point has had; the cleanup deletes that many values
+}
+
+// maxValues exceeds the number of samples in any point. It is part of the stored format.
+const maxValues = 1000
+
+func (l layout) fraction() uint64 { return l.bounds*maxValues + uint64(l.values-1) }
+
+func parseLayout(fraction uint64) layout {
+	return layout{bounds: fraction / maxValues, values: int(fraction%maxValues) + 1}
+}
+
+// streamValue is the latest value of one sample. An absent value is 0, except for the sum of a histogram.
 type streamValue struct {
 	name   string
 	stored bool
@@ -43,25 +59,31 @@ func (p *point) activeTime() int64 {
 // diff fills in one change for each sample of p, and returns the outcome. countsInFull applies to an unknown stream.
 func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
 	later := !s.known || p.activeTime() > s.time
+	// If the bounds have changed, the buckets cannot be compared with the stored buckets.
+	compared := len(p.samples)
+	if s.known && p.bounds != s.layout.bounds {
+		compared = min(compared, firstBucketSample)
+	}
 	// Without a start time, a restarted sender has the same stream, and only a lower value reveals the restart.
 	reset := false
 	if p.start == 0 {
 		if !later {
 			return Duplicate
 		}
-		for i := range p.samples {
+		for i := range compared {
 			reset = reset || i != sumSample && p.samples[i].value.Cmp(s.values[i].value) < 0
 		}
 	}
 	// A histogram's sum follows the newest point. The count orders the points even if the sender's clock was set back.
 	order := p.samples[countSample].value.Cmp(s.values[countSample].value)
-	takeSum := !p.metric.isSum && p.has(sumSample) && (reset || order > 0 || order == 0 && later)
+	newest := reset || order > 0 || order == 0 && later
+	takeSum := !p.metric.isSum && p.has(sumSample) && newest
 
 	outcome := Duplicate
 	if later {
 		outcome = Accepted
 	}
-	for i := range p.samples {
+	for i := range compared {
 		old, value := s.values[i].value, p.samples[i].value
 		if reset {
 			old = quipu.Decimal{}
@@ -83,6 +105,12 @@ func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
 			outcome = Accepted
 		}
 	}
+	// Any earlier observation may be in a bucket with a new bound, so only the excess is certain to be new.
+	earlier := changes[countSample].next.Whole - changes[countSample].increment.Whole
+	for i := compared; i < len(p.samples); i++ {
+		value := p.samples[i].value
+		changes[i] = change{value, quipu.Decimal{Whole: max(value.Whole-earlier, 0)}, newest}
+	}
 	if !s.known && !countsInFull {
 		return Baseline
 	}
@@ -91,13 +119,17 @@ func (s *stream) diff(p *point, countsInFull bool, changes []change) Outcome {
 
 // update applies the result of diff, and appends the operations that store it.
 func (s *stream) update(ops []quipu.Op, tenant string, p *point, changes []change) []quipu.Op {
+	if !s.known || changes[len(changes)-1].store {
+		s.layout = layout{p.bounds, max(s.layout.values, len(changes))}
+	}
 	s.known, s.time = true, max(s.time, p.activeTime())
-	op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: s.timeName, Value: s.time}
+	op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: s.timeName}
 	if !s.guarded {
 		s.guarded, op.Options = true, &quipu.Options{If: s.guard}
 	}
+	op.SetDecimal(quipu.Decimal{Whole: s.time, Fraction: s.layout.fraction()})
 	ops = append(ops, op)
-	for i := range s.values {
+	for i := range changes {
 		if v := &s.values[i]; changes[i].store {
 			v.value, v.stored = changes[i].next, true
 			op := quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: v.name}
