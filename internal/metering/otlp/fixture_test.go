@@ -52,6 +52,15 @@ func (f *fixture) configure(cfg metering.OTLPConfig) {
 func (f *fixture) now() time.Time          { return epoch.Add(time.Duration(f.elapsed.Load())) }
 func (f *fixture) advance(d time.Duration) { f.elapsed.Add(int64(d)) }
 
+// Read reports the fixture's time as log time, so that a test can rewind it.
+func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	err := f.Pool.Read(ctx, ops, results)
+	for i := range results {
+		results[i].Now = f.now().UnixMilli()
+	}
+	return err
+}
+
 // Do checks that a table store would accept the group.
 func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
 	if err := (pool.AtomicLimits{Sharded: true, Bytes: limit.ShardBatchBytes}).Check(ops, groups); err != nil {

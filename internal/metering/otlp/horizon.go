@@ -3,6 +3,7 @@ package otlp
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -40,11 +41,14 @@ func unchanged(read *quipu.Result) quipu.Precondition {
 	return quipu.Precondition{Kind: quipu.IfAbsent}
 }
 
-// horizonOps returns the operations that must create or advance the horizon before the batch is committed, if any.
+// horizonOps returns the operations that must create or move the horizon before the batch is committed, if any.
 //
 // The horizon advances in generations. When the mark is one retention period old, the horizon moves to shortly before
 // the mark, and the mark moves to the present. A stream is thus forgotten only if it was idle while the tenant
 // received points, and an outage of any length does not affect the streams that were live when it began.
+//
+// After log time was rewound, the horizon can be so far ahead that every point is either too old or too new. It then
+// moves back to the present, as the ledger's horizon for request IDs does, if a sender's clock confirms the time.
 func (b *batch) horizonOps() []quipu.Op {
 	retention := int64(b.cfg.Metering.OTLP.Retention)
 	var newest int64
@@ -55,7 +59,12 @@ func (b *batch) horizonOps() []quipu.Op {
 	}
 	mark := quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: markName, Value: b.now, Options: &quipu.Options{If: unchanged(&b.mark)}}
 	horizon := quipu.Op{Kind: quipu.KindSet, Tenant: b.tenant, Name: horizonName, Options: &quipu.Options{If: unchanged(&b.horizon)}}
+	const skew = int64(limit.MaxClockSkew)
+	isCurrent := func(p point) bool { return max(p.time-b.now, b.now-p.time) <= skew }
 	switch {
+	case b.horizon.Value-b.now > skew && slices.ContainsFunc(b.points, isCurrent):
+		horizon.Value = b.now
+		return []quipu.Op{horizon, mark}
 	case newest == 0:
 		return nil
 	case !b.horizon.Existed:

@@ -20,6 +20,8 @@
 //  2. Every group watches the horizon, and holds no point older than the horizon.
 //  3. The horizon never decreases. State is deleted only if it is older than the stored horizon, never by an expiry.
 //  4. A stream without state counts in full only if it started at or after the horizon, so it never had state.
+//
+// The one exception to invariant 3 follows a rewind of log time. See horizonOps.
 package otlp
 
 import (

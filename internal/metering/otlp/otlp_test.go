@@ -490,6 +490,27 @@ func TestStoreClockAhead(t *testing.T) {
 	f.export(TooOld, testPoint{delta: true}.at(second(9), 1))
 }
 
+// TestClockReset corrects the clocks after those of the store and the senders have moved the horizon a year ahead.
+func TestClockReset(t *testing.T) {
+	f := newFixture(t, defaults)
+	running, before := testPoint{start: epoch}, testPoint{delta: true}.at(epoch, 1)
+	f.export(Accepted, running.at(epoch, 10), before)
+	f.advance(365 * 24 * time.Hour)
+	during := before.at(f.now(), 100)
+	f.export(Accepted, during)
+	f.forget()
+
+	f.elapsed.Store(int64(time.Minute))
+	f.export(TooOld, during) // this sender does not confirm the store's time
+	f.export(Baseline, running.at(f.now(), 10))
+	f.export(TooOld, before)
+	f.export(TooNew, during)
+	f.export(Accepted, running.at(second(61), 20), before.at(second(61), 1000))
+	f.check("m_total", "1121")
+	f.forget()
+	f.export(TooOld, before.at(second(61), 1000))
+}
+
 func TestFailureAfterFirstGroup(t *testing.T) {
 	f := newFixture(t, defaults)
 	f.heartbeat()
