@@ -15,10 +15,11 @@ quipu=127.0.0.1:${HTTP_PORT:-8080}
 replicas=(0 1 2)
 export DATA=$dir/cluster
 
-# These standard variables are the service's whole configuration. Only the first is required.
+# These variables of the SDK are the service's whole configuration. Only the first is required.
 export OTEL_EXPORTER_OTLP_ENDPOINT=${OTEL_EXPORTER_OTLP_ENDPOINT:-http://$quipu}
 export OTEL_SERVICE_NAME=shop
 export OTEL_METRIC_EXPORT_INTERVAL=1000 # milliseconds; the default is a minute
+export OTEL_GO_X_PER_SERIES_START_TIMESTAMPS=true # see docs/guides/metrics.md
 
 # start NAME COMMAND... runs a command in the background, with a log and a process ID file.
 start() {
