@@ -39,6 +39,9 @@ type request struct {
 	// idempotent is true if the request is safe to deliver twice, for example because each write has a
 	// request ID.
 	idempotent bool
+	// deduplicated is true if the server recognizes a repeated write by its content. Like a key, that allows a load
+	// balancer to retry the request.
+	deduplicated bool
 	// handleResponse returns nil on success, an *attemptError if a retry may succeed, or any other
 	// error to fail the call. maybeApplied is true if an earlier attempt has an unknown outcome.
 	handleResponse func(status int, payload []byte, maybeApplied bool) error
@@ -180,7 +183,7 @@ func (c *Client) attempt(ctx context.Context, server string, r *request, maybeAp
 		message := fmt.Sprintf("data from %s is up to %ds old: the limit is %v", server, age, c.maxAge)
 		return &attemptError{err: &quipu.Error{Code: quipu.CodeNotReady, Message: message}}
 	}
-	if r.key != "" && resp.Header.Get("Quipu-Retried") != "" {
+	if (r.key != "" || r.deduplicated) && resp.Header.Get("Quipu-Retried") != "" {
 		*maybeApplied = true // a rejection describes only the load balancer's last attempt
 	}
 	err = r.handleResponse(resp.StatusCode, payload, *maybeApplied)

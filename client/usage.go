@@ -105,7 +105,7 @@ func (c *Client) sendJSON(ctx context.Context, method, path string, body, respon
 	if err != nil {
 		return false, quipu.Invalid("request", "cannot be encoded: %v", err)
 	}
-	err = c.send(ctx, &request{method: method, path: path, body: encoded, idempotent: true,
+	err = c.send(ctx, &request{method: method, path: path, body: encoded, idempotent: true, deduplicated: true,
 		handleResponse: func(status int, payload []byte, earlier bool) error {
 			maybeApplied = earlier
 			return decodeResponse(path, status, payload, response)
