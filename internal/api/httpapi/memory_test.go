@@ -58,8 +58,12 @@ func TestMemoryRejection(t *testing.T) {
 
 	const notApplied = `"outcome":"not_applied"`
 	const list = "GET /v1/tenants/default/counters?limit=1000 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+	const setZone = "PUT /v1/tenants/t/time-zone HTTP/1.1\r\nHost: localhost\r\nContent-Length: 18\r\n\r\n" + `{"timeZone":"UTC"}`
+	const report = "GET /v1/tenants/t/usage?name=c HTTP/1.1\r\nHost: localhost\r\n\r\n"
 	checkExchange(t, dial(t, addr), paddedAdd(100<<10), http.StatusTooManyRequests, notApplied)
 	checkExchange(t, dial(t, addr), list, http.StatusTooManyRequests, notApplied)
+	checkExchange(t, dial(t, addr), setZone, http.StatusOK, `"fixed":true`)
+	checkExchange(t, dial(t, addr), report, http.StatusTooManyRequests, notApplied)
 	checkExchange(t, dial(t, addr), paddedAdd(testLargeBytes), http.StatusRequestEntityTooLarge, "--memory-limit")
 	checkExchange(t, dial(t, addr), paddedAdd(10<<10), http.StatusOK, `"value":1,`)
 	checkExchange(t, dial(t, addr), "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", http.StatusNotFound, "404 page not found")
