@@ -16,11 +16,12 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// A tenant's time zone is the only item of the set zoneNameSet. The counter zoneCounter holds a hash of that item,
-// so that one point read identifies a zone that this process has already loaded.
 const (
-	zoneCounter = quipu.HiddenPrefix + "zone"
+	// zoneNameSet has one item, the tenant's time zone.
 	zoneNameSet = quipu.HiddenPrefix + "zone/name"
+	// ZoneCounter holds a hash of the tenant's time zone, so that one point read identifies a zone that this process
+	// has already loaded. Its revision does not change until the tenant is deleted.
+	ZoneCounter = quipu.HiddenPrefix + "zone"
 )
 
 // zones maps the hash of a zone's name to its *time.Location. The time zone database bounds its size.
@@ -56,19 +57,19 @@ type Calendar struct {
 	// Location is the node's default.
 	Fixed bool
 
-	revision uint64 // of zoneCounter
+	revision uint64 // of ZoneCounter
 }
 
 // Watch returns a watch that fails if the tenant has been deleted since the read. Every group that depends on the
 // time zone must have this watch. The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
-	return store.Watch{Tenant: c.Tenant, Name: zoneCounter, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: c.revision}}
+	return store.Watch{Tenant: c.Tenant, Name: ZoneCounter, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: c.revision}}
 }
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
 	var results [1]quipu.Result
-	if err := r.Read(ctx, []quipu.Op{{Kind: quipu.KindStat, Tenant: tenant, Name: zoneCounter}}, results[:]); err != nil {
+	if err := r.Read(ctx, []quipu.Op{{Kind: quipu.KindStat, Tenant: tenant, Name: ZoneCounter}}, results[:]); err != nil {
 		return nil, err
 	}
 	stored := &results[0]
@@ -115,7 +116,7 @@ func FixCalendar(ctx context.Context, b Backend, cfg *Config, tenant string) (*C
 		}
 		name, absent := c.Location.String(), &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent}}
 		_, err = Commit(ctx, b, []quipu.Op{
-			{Kind: quipu.KindSet, Tenant: tenant, Name: zoneCounter, Value: zoneHash(name), Options: absent},
+			{Kind: quipu.KindSet, Tenant: tenant, Name: ZoneCounter, Value: zoneHash(name), Options: absent},
 			{Kind: quipu.KindDelete, Tenant: tenant, Name: zoneNameSet},
 			{Kind: quipu.KindAddItem, Tenant: tenant, Name: zoneNameSet, Item: name},
 		})

@@ -83,7 +83,7 @@ func TestCalendarWatch(t *testing.T) {
 func TestUnknownStoredZone(t *testing.T) {
 	b := newBackend(t)
 	if _, err := Commit(t.Context(), b, []quipu.Op{
-		{Kind: quipu.KindSet, Tenant: "t", Name: zoneCounter, Value: zoneHash("Mars/Olympus")},
+		{Kind: quipu.KindSet, Tenant: "t", Name: ZoneCounter, Value: zoneHash("Mars/Olympus")},
 		{Kind: quipu.KindAddItem, Tenant: "t", Name: zoneNameSet, Item: "Mars/Olympus"},
 	}); err != nil {
 		t.Fatal(err)

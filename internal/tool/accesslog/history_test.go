@@ -1,13 +1,19 @@
 package accesslog
 
 import (
+	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
 // checkUsage compares a usage report with want, which lists its rows as "START=VALUE" or "START STATUS=VALUE".
@@ -121,6 +127,11 @@ func TestRequestTime(t *testing.T) {
 		{`$time_local $status $uri`, `14/Oct/2026:12:00:02 +0200 200 /`, iso},
 		{`$status $uri $time_iso8601`, `200 / 2026-10-14T12:00:02+02:00`, iso},
 		{`$msec $status $uri`, `1791972002.999 200 /`, iso},
+		{`$status $uri $time_local`, `200 / 2026-10-14 10:00:02`, iso},
+		{`$pid$msec [$time_local] $status $uri $msec$pid`, `71791972000.0 [14/Oct/2026:10:00:02 +0000] 200 / 1791972000.07`, iso},
+		{`$pid$msec $status $uri`, `71791972002.999 200 /`, ""},
+		{"", object + `"time":150000000}`, ""},  // a duration in nanoseconds
+		{"", object + `"ts":179197200275}`, ""}, // lacks a digit
 		{"", `h - - [31/Feb/2026:10:00:02 +0000] ` + request, ""},
 		{"", `h - - [14/Oct/0001:10:00:02 +0000] ` + request, ""},
 		{"", object + `"time":0.25}`, ""},
@@ -142,4 +153,54 @@ func TestRequestTime(t *testing.T) {
 			t.Errorf("%s: got time %q, want %q", c.log, got, c.want)
 		}
 	}
+}
+
+// TestLastLineEndsInTime checks that a request is not counted while its time is incomplete.
+func TestLastLineEndsInTime(t *testing.T) {
+	base := newConfig(t, startServer(t, 0))
+	for _, c := range []struct{ format, header, line string }{
+		{`$status $uri $time_local`, "", "200 / 14/Oct/2026:12:00:02 +0200"},
+		{`$status $uri $msec`, "", "200 / 1791972002.999"},
+		{"", "#Fields: cs-uri-stem sc-status date time\n", "/ 200 2026-10-14 10:00:02"},
+		{"", "#Fields: cs-uri-stem sc-status time date\n", "/ 200 10:00:02 2026-10-14"},
+	} {
+		cfg := withTenant(t, base)
+		cfg.Format = mustFormat(t, c.format, "")
+		log := c.header + c.line + "\n"
+		mustImport(t, cfg, log, 1)
+		for n := range len(c.line) {
+			mustImport(t, cfg, log+c.line[:n], 0)
+		}
+		mustImport(t, cfg, log+c.line+"\n", 1)
+		checkUsage(t, cfg, client.UsageQuery{Name: "requests", Step: "hour"}, "2T15", "14T10=2")
+	}
+}
+
+// deletingBackend deletes the tenant just before the first batch of an import.
+type deletingBackend struct {
+	*pool.Pool
+	once sync.Once
+}
+
+func (b *deletingBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+	if ops[0].Kind == quipu.KindSet && strings.HasSuffix(ops[0].Name, "/offset") {
+		b.once.Do(func() {
+			b.Pool.Do(ctx, []quipu.Op{{Kind: quipu.KindDropTenant, Tenant: ops[0].Tenant}}, nil, make([]quipu.Result, 1))
+		})
+	}
+	b.Pool.Do(ctx, ops, groups, results)
+}
+
+// TestTenantDeletedBeforeBatch checks that a batch does not write history in a time zone that the tenant has lost.
+func TestTenantDeletedBeforeBatch(t *testing.T) {
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	cfg := newConfig(t, startServerWithBackend(t, 0, &deletingBackend{Pool: p}))
+	setTimeZone(t, cfg, "Asia/Tokyo")
+	mustImport(t, cfg, linesAt("14/Oct/2026:10:00:00 +0000"), 1)
+	setTimeZone(t, cfg, "UTC")
+	checkUsage(t, cfg, client.UsageQuery{Name: "requests", Step: "day"}, "2", "14=1")
 }

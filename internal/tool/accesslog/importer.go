@@ -244,7 +244,7 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 		return err
 	}
 	// The position after all of the records is at least as large as the position after some of them.
-	maxPosition := s.advance(&records[len(records)-1], s.newMarks(im.head, records))
+	maxPosition := append(s.advance(&records[len(records)-1], s.newMarks(im.head, records)), calendar.check)
 	b := &batch{tally: newTally(&im.cfg, calendar, maxPosition, im.paths), sourceID: s.id}
 	n := 0
 	for ; n < len(records) && b.hasCapacity(); n++ {
@@ -260,7 +260,7 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 
 	marks := s.newMarks(im.head, records[:n])
 	if c != nil {
-		results, err := c.WithHidden().Atomic(ctx, b.appendTo(s.advance(last, marks)))
+		results, err := c.WithHidden().Atomic(ctx, b.appendTo(append(s.advance(last, marks), calendar.check)))
 		if errors.Is(err, quipu.ErrUnknown) {
 			im.unknown = b
 		}
@@ -282,6 +282,8 @@ func (im *importer) commit(ctx context.Context, records []record) error {
 type calendar struct {
 	metering.Calendar
 	retention metering.Config
+	// check replaces Calendar.Watch. It fails if the tenant, and thus its time zone, has been deleted since the read.
+	check quipu.Op
 }
 
 // fixCalendar returns the calendar of c's tenant, after fixing its time zone. c is nil in a dry run.
@@ -289,13 +291,22 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 	if c == nil {
 		return &calendar{Calendar: metering.Calendar{Tenant: quipu.DefaultTenant, Location: time.UTC}}, nil
 	}
-	stored, err := c.TimeZone(ctx)
-	if err == nil && !stored.Fixed {
-		stored, err = c.SetTimeZone(ctx, stored.TimeZone) // step retries if another client has chosen a zone first
+	// The revision is read first, so that the check also covers the read of the zone.
+	check := quipu.Op{Kind: quipu.KindGet, Name: metering.ZoneCounter}
+	counter, err := c.WithHidden().Do(ctx, check)
+	var stored client.Calendar
+	if err == nil {
+		stored, err = c.TimeZone(ctx)
+	}
+	if err == nil && !counter.Existed {
+		if _, err = c.SetTimeZone(ctx, stored.TimeZone); err == nil { // step retries if another client chose a zone first
+			return fixCalendar(ctx, c)
+		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("get the tenant's time zone: %w", err)
 	}
+	check.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision, Revision: counter.Revision}}
 	zone, err := metering.LoadZone(stored.TimeZone)
 	return &calendar{
 		Calendar: metering.Calendar{Tenant: c.Tenant(), Now: stored.Now, Location: zone},
@@ -303,6 +314,7 @@ func fixCalendar(ctx context.Context, c *client.Client) (*calendar, error) {
 			HourlyRetention: time.Duration(stored.HourlyRetentionMs) * time.Millisecond,
 			DailyRetention:  time.Duration(stored.DailyRetentionMs) * time.Millisecond,
 		},
+		check: check,
 	}, err
 }
 

@@ -19,6 +19,10 @@ type variable struct {
 	parse func(r *request, value string) bool
 }
 
+// needsSeparator reports whether it is an error if v adjoins another variable. A time is ignored instead, because
+// formats such as "$pid$msec" use it as part of a request ID.
+func (v *variable) needsSeparator() bool { return v.field != fieldNone && v.field != fieldTime }
+
 // variables lists the variables that are counted or validated.
 var variables = map[string]variable{
 	// NGINX.
@@ -147,10 +151,10 @@ func compilePattern(text string) (*pattern, error) {
 		name = strings.Trim(name, "${}")
 		s := step{variable: variables[name], name: name, suffix: literals[i+1]}
 		if n := len(p.steps); n > 0 && p.steps[n-1].suffix == "" {
-			if last := p.steps[n-1]; last.field != fieldNone || s.field != fieldNone {
+			if last := p.steps[n-1]; last.needsSeparator() || s.needsSeparator() {
 				return nil, fmt.Errorf("no text separates $%s from $%s", last.name, name)
 			}
-			p.steps = p.steps[:n-1] // neither is counted, so one step matches both
+			p.steps, s.field = p.steps[:n-1], fieldNone // neither is counted, so one step matches both
 		}
 		p.steps = append(p.steps, s)
 	}
@@ -231,7 +235,7 @@ func (p *pattern) match(line string, whole bool, r *request) bool {
 		if s.parse != nil && !s.parse(r, value) || s.parse == nil && !r.set(s.field, value) {
 			return false
 		}
-		r.openEnded = suffix == "" && s.field != fieldNone
+		r.openEnded = suffix == "" && (s.field != fieldNone || s.name == "w3c_date")
 	}
 	return !whole || rest == ""
 }

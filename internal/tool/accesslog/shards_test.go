@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
@@ -17,18 +18,23 @@ func TestBatchesFitShard(t *testing.T) {
 	for _, test := range []struct {
 		name           string
 		lines, padding int
-		noIDs          bool
+		noIDs, dated   bool
 		fault          memstore.Fault
 	}{
-		{"short names", 8000, 0, true, memstore.NoFault},
-		{"short names with request IDs", 4000, 0, false, memstore.NoFault},
-		{"longest names", 1000, 495, true, memstore.FailBefore},
+		{"short names", 8000, 0, true, false, memstore.NoFault},
+		{"short names with request IDs", 4000, 0, false, false, memstore.NoFault},
+		{"longest names", 1000, 495, true, false, memstore.FailBefore},
+		{"longest names in new periods", 500, 495, false, true, memstore.NoFault},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			pad := strings.Repeat("x", test.padding)
 			var log bytes.Buffer
 			for i := range test.lines {
-				fmt.Fprintf(&log, "c%d%s - - [%d] \"GET /%d%s HTTP/1.1\" %d 7 \"-\" \"agent\"\n", i, pad, i, i, pad, 100+i%500)
+				at := fmt.Sprint(i)
+				if test.dated {
+					at = time.Date(1980, time.Month(i), 1, 0, 0, 0, 0, time.UTC).Format(time.RFC3339)
+				}
+				fmt.Fprintf(&log, "c%d%s - - [%s] \"GET /%d%s HTTP/1.1\" %d 7 \"-\" \"agent\"\n", i, pad, at, i, pad, 100+i%500)
 			}
 			shards := memshards.New(t, nil)
 			shards.Inject(1, memstore.NoFault, memstore.LoseResult, test.fault)

@@ -32,9 +32,10 @@ var (
 	}
 )
 
-// A number is taken for a Unix time only in this range of seconds: the years 1973 to 2286. The ranges of seconds,
-// milliseconds, microseconds and nanoseconds then do not overlap.
-const minUnixTime, maxUnixTime = 1e8, 1e10
+// A number is taken for a Unix time only in this range of seconds: the years 2001 to 2286. The ranges of seconds,
+// milliseconds, microseconds and nanoseconds then do not overlap, and a number that has lost its last digits is never
+// taken for another second.
+const minUnixTime, maxUnixTime = 1e9, 1e10
 
 // parseTimestamp returns the zero value if s is in no known format, or is not in the years 1970 to 2286.
 func parseTimestamp(s string) timestamp {

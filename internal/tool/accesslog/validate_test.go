@@ -40,6 +40,8 @@ func TestMismatchChangesNothing(t *testing.T) {
 		{"auto", "", `{"res":{"code":200},"target":"/a"}`, "--field status=res.code --field path=target"},
 		{"auto", "", `{"status":200,"path":"/a","resp_size":5}`, "use --field bytes=resp_size"},
 		{"auto", "", `{"status":200,"path":"/a","peer":"1.2.3.4"}`, "use --field client=peer"},
+		{"auto", "", `{"status":200,"path":"/a","created_at":1791972002}`, "use --field time=created_at"},
+		{"$date $time $status $uri", "", "2026-10-14 10:00:02 200 /a", `valid "time" field`},
 		{"auto", "", "1.2.3.4|200|/a", "line 1: `1.2.3.4|200|/a`\n  pass the server's log_format"},
 		{"auto", "", "2026/10/14 10:06:35 [error] 7#7: failed", "not requests"},
 		{"auto", "", criTime + "stderr F 1.2.3.4|200|/a", "not requests"},
