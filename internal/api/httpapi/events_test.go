@@ -23,6 +23,8 @@ func TestEventsAndUsage(t *testing.T) {
 		{"POST", tenant + "/events", events, 200, `{"status":"duplicate"},{"status":"rejected","reason":"too-old"`},
 		{"GET", tenant + "/usage?name=c&by=*", "", 200, `+05:30","labels":{"a":"1","b":"2"},"value":0.5}]}`},
 		{"GET", tenant + "/usage?name=c&int64=string", "", 200, `"labels":{},"value":"1.5"}]}`},
+		{"POST", tenant + "/events?int64=string", events, 200, `{"accepted":"0","duplicates":"2","rejected":"1",`},
+		{"GET", tenant + "/time-zone?int64=string", "", 200, `"hourlyRetentionMs":"`},
 		{"GET", tenant + "/usage?name=c&format=csv", "", 200, "T00:00:00+05:30,1.5\n"},
 		{"GET", tenant + "/usage?name=c&format=xml", "", 400, `"field":"format"`},
 		{"GET", tenant + "/usage/names", "", 200, `{"names":[{"name":"c","kind":"counter"}],"cursor":""}`},

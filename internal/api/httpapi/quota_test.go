@@ -52,6 +52,8 @@ func TestQuotaRoutes(t *testing.T) {
 		{"/consume", `{"step":"day","limit":2.5,"amount":3}`, "", 429, `can never be granted","field":"amount"`},
 		{"?step=day&limit=2.5", "", "", 200, day + `"used":2.25,"remaining":0.25,"applied":0,"replayed":false}`},
 		{"?step=day&limit=2&int64=string", "", "", 200, `"limit":"2","used":"2.25","remaining":"0"`},
+		{"/consume?int64=string", `{"step":"day","limit":2.5}`, "k", 200, `"resetInMs":"90500","limit":"2.5","used":"1",`},
+		{"/consume?int64=string", `{"step":"day","limit":2.5}`, "", 429, `"resetInMs":"90500","limit":"2.5","used":"2.25",`},
 		{"?step=day&limit=2.5&amount=0.25", "", "", 200, `"used":2.25`},
 		{"?step=day&limit=2.5&amount=0.26", "", "", 429, denied},
 		{"/refund", refund, "k", 200, day + `"used":0,"remaining":2.5,"applied":2.25,"replayed":false}`},
