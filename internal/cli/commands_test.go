@@ -130,6 +130,21 @@ func TestTenantDelete(t *testing.T) {
 	expectOutput(t, "get hits", "1")
 }
 
+// TestTenantDeleteHidden checks that a tenant whose only data is a quota is listed, and that tenant delete removes it.
+func TestTenantDeleteHidden(t *testing.T) {
+	startNode(t)
+	const quota = " api --limit 1 --step month --tenant shop"
+	run(t, "quota consume"+quota, 0)
+	expectOutput(t, "list --tenant shop", "")
+	expectExit(t, "tenant list", 0, "shop")
+
+	expectOutput(t, "tenant delete shop --yes", "deleted tenant shop")
+	expectExit(t, "quota check"+quota, 0, "used 0 of 1")
+	if out := run(t, "tenant list", 0); strings.Contains(out, "shop") {
+		t.Errorf("got the tenants %q, want no shop", out)
+	}
+}
+
 // TestVerifyBackup checks the summary of a valid backup, and the exit codes for invalid and missing files.
 func TestVerifyBackup(t *testing.T) {
 	startNode(t)
