@@ -16,6 +16,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/metering/scrape"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 const hidden = quipu.HiddenPrefix
@@ -205,6 +206,33 @@ func TestTenantExpires(t *testing.T) {
 	}})
 	if err != nil {
 		t.Errorf("got %v and differences %q, want success", err, differences)
+	}
+}
+
+// TestRecordsExpire migrates while hidden counters and sets expire. None of them may remain in the target.
+func TestRecordsExpire(t *testing.T) {
+	for name, newTarget := range targets {
+		t.Run(name, func(t *testing.T) {
+			from, to := newEmbedded(t), newTarget(t)
+			var ops []quipu.Op
+			for i := range batchOps {
+				ttl, set := time.Duration(1+i*7%batchOps)*2*time.Millisecond, fmt.Sprint(hidden, "b/", i)
+				ops = append(ops, withTTL(setCounter("t", fmt.Sprint(hidden, "e/", i), 1), ttl),
+					addItem("t", set, "i"), addItem("t", set, "j"), expire("t", set, ttl))
+			}
+			from.mustDo(ops...)
+			if _, differences, err := migrate(t, Config{From: from.Client, To: to.Client}); err != nil {
+				t.Fatalf("got %v and differences %q, want success", err, differences)
+			}
+			poll.Until(t, "the tenant to expire in the target", func() bool {
+				for tenant, err := range to.Tenants(t.Context()) {
+					if err != nil || tenant == "t" {
+						return false
+					}
+				}
+				return true
+			})
+		})
 	}
 }
 
