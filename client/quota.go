@@ -51,6 +51,9 @@ func (c *Client) ConsumeQuota(ctx context.Context, q Quota, amount quipu.Decimal
 // RefundQuota returns a positive amount to the period with the given start, which is [QuotaStatus.Period] of the
 // consume. The used amount stops at zero, so Applied can be less than amount. id works as in [Client.ConsumeQuota],
 // and may be the ID of the consume.
+//
+// A refund does not release the ID of the consume. To consume again, use a new ID: the old ID would replay the
+// original success and consume nothing.
 func (c *Client) RefundQuota(
 	ctx context.Context, q Quota, period time.Time, amount quipu.Decimal, id quipu.RequestID,
 ) (QuotaStatus, error) {
