@@ -59,8 +59,11 @@ func FuzzEvents(f *testing.F) {
 	for event := range malformedEvents {
 		f.Add(`{"events":[` + event + `]}`)
 	}
+	h := newTestHandler(f)
 	f.Fuzz(func(t *testing.T, body string) {
-		h := newTestHandler(t)
+		if status, response, _ := doRequest(h, "DELETE", "/v1/tenants/t", ""); status != 200 {
+			t.Fatalf("delete the tenant: got %d %s", status, response)
+		}
 		status, got, _ := doRequest(h, "POST", "/v1/tenants/t/events", body)
 		if status != 200 {
 			if _, tenants, _ := doRequest(h, "GET", "/v1/tenants", ""); status != 400 && status != 413 || strings.Contains(tenants, `"t"`) {
