@@ -63,7 +63,7 @@ func run(ctx context.Context, dir string) error {
 	}
 	adds, events := &workload{name: "adds", send: sendAdds}, &workload{name: "events", send: sendEvents}
 	for range *rounds {
-		if err := errors.Join(adds.measure(ctx, c), events.measure(ctx, c)); err != nil {
+		if err := errors.Join(adds.measure(ctx, c, node), events.measure(ctx, c, node)); err != nil {
 			return err
 		}
 	}
@@ -79,6 +79,7 @@ func run(ctx context.Context, dir string) error {
 	measure.Print("events", measure.Row{
 		"cassandra": *cassandra, "batch": *batch, "series": *series, "connections": *connections,
 		"addsPerSecond": int(addRate), "eventsPerSecond": int(eventRate), "ratio": eventRate / addRate,
+		"nodeMicrosPerAdd": adds.nodeMicros(), "nodeMicrosPerEvent": events.nodeMicros(),
 	})
 	return nil
 }
@@ -88,11 +89,15 @@ type workload struct {
 	send  func(ctx context.Context, c *client.Client, first int) error
 	sent  atomic.Int64
 	rates []float64
+	cpu   float64 // seconds that the node has used for this workload
 }
 
+// nodeMicros returns the node's CPU time per operation. Unlike the rate, it does not depend on the client's speed.
+func (w *workload) nodeMicros() float64 { return 1e6 * w.cpu / float64(w.sent.Load()) }
+
 // measure runs one round, and verifies the totals.
-func (w *workload) measure(ctx context.Context, c *client.Client) error {
-	start, before := time.Now(), w.sent.Load()
+func (w *workload) measure(ctx context.Context, c *client.Client, node *measure.Node) error {
+	start, before, cpuBefore := time.Now(), w.sent.Load(), node.CPUSeconds()
 	errs := make([]error, *connections)
 	var wg sync.WaitGroup
 	for i := range errs {
@@ -103,6 +108,7 @@ func (w *workload) measure(ctx context.Context, c *client.Client) error {
 		})
 	}
 	wg.Wait()
+	w.cpu += node.CPUSeconds() - cpuBefore
 	w.rates = append(w.rates, float64(w.sent.Load()-before)/time.Since(start).Seconds())
 	var total int64
 	for counter, err := range c.Counters(ctx, w.name) {

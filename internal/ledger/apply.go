@@ -786,11 +786,12 @@ func (sm *machine) newKeyspace(reserved bool) uint64 {
 }
 
 func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
+	knownAbsent := op.Options != nil && op.Options.If.Kind == quipu.IfItemAbsent
 	var e *cacheEntry
 	switch {
 	case !v.exists:
 		e = sm.createName(v.tenant, v.index, quipu.KindItems)
-	case sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item):
+	case !knownAbsent && sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item):
 		return
 	default:
 		e = sm.cache.markDirty(v.index)

@@ -107,9 +107,9 @@ func labelValue(v pcommon.Value) string {
 
 // appendLabels translates attributes to labels that are sorted by name. As in Prometheus, the values of attributes
 // with the same label name are joined with ";" in the order of their keys. dst must be empty.
-func appendLabels(dst []quipu.Label, sorted []attribute) []quipu.Label {
+func (c *converter) appendLabels(dst []quipu.Label, sorted []attribute) []quipu.Label {
 	for _, a := range sorted {
-		dst = append(dst, quipu.Label{Name: labelName(a.key), Value: labelValue(a.value)})
+		dst = append(dst, quipu.Label{Name: c.labelNames.get(a.key, labelName), Value: labelValue(a.value)})
 	}
 	slices.SortStableFunc(dst, func(a, b quipu.Label) int { return strings.Compare(a.Name, b.Name) })
 	merged := dst[:0]
@@ -142,8 +142,8 @@ func setLabel(sorted []quipu.Label, l quipu.Label, replace bool) []quipu.Label {
 
 const jobLabel = "job"
 
-// resourceLabels returns the labels that a resource adds to its series: the job, and the attributes in keep.
-func resourceLabels(sorted []attribute, keep []string) []quipu.Label {
+// resourceLabels returns the labels that a resource adds to its series: the job, and the attributes in c.keep.
+func (c *converter) resourceLabels(sorted []attribute) []quipu.Label {
 	var kept []attribute
 	var namespace, service string
 	for _, a := range sorted {
@@ -153,14 +153,14 @@ func resourceLabels(sorted []attribute, keep []string) []quipu.Label {
 		case "service.name":
 			service = labelValue(a.value)
 		}
-		if slices.Contains(keep, a.key) {
+		if slices.Contains(c.keep, a.key) {
 			if a.key == "service.instance.id" {
 				a.key = "instance"
 			}
 			kept = append(kept, a)
 		}
 	}
-	labels := appendLabels(nil, kept)
+	labels := c.appendLabels(nil, kept)
 	if service == "" {
 		return labels
 	}

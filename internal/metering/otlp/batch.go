@@ -47,6 +47,8 @@ type batch struct {
 	points []point
 	// full holds the series whose history buckets would overflow. Only a failed commit reveals them.
 	full map[string]bool
+	// readHashes is false at first, because duplicates are rare and the commit detects them.
+	readHashes bool
 	attempt
 }
 
@@ -85,6 +87,7 @@ func (b *batch) run(ctx context.Context) error {
 		if !errors.Is(err, errRetry) && !errors.Is(err, quipu.ErrPrecondition) {
 			return err
 		}
+		b.readHashes = true
 	}
 	return &quipu.Error{Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied"}
 }
@@ -117,6 +120,9 @@ func (b *batch) try(ctx context.Context) (err error) {
 		p := &b.points[i]
 		p.overflowed = false
 		p.outcome = b.plan(p)
+		if p.metric.isDelta && p.outcome >= SeriesLimit && !b.readHashes {
+			return errRetry // the point may be a duplicate, which is not a rejection
+		}
 	}
 	return b.commit(ctx)
 }
@@ -168,7 +174,7 @@ func (b *batch) read(ctx context.Context) error {
 		}
 	}
 	for i := range b.points {
-		if p := &b.points[i]; p.metric.isDelta {
+		if p := &b.points[i]; p.metric.isDelta && b.readHashes {
 			ops = append(ops, quipu.Op{Kind: quipu.KindHasItem, Tenant: b.tenant, Name: b.sliceOf(p), Item: p.id})
 		}
 	}

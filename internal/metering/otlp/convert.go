@@ -76,7 +76,25 @@ type converter struct {
 	attributes []attribute
 	labels     []quipu.Label
 	name       []byte
-	bounds     map[float64]string // formatted bucket bounds
+
+	bounds     textCache[float64]
+	labelNames textCache[string]
+}
+
+// textCache holds a bounded number of results of one function.
+type textCache[K comparable] map[K]string
+
+func (c *textCache[K]) get(key K, compute func(K) string) string {
+	const maxEntries = 1024
+	text, ok := (*c)[key]
+	if !ok {
+		if *c == nil || len(*c) == maxEntries {
+			*c = make(textCache[K])
+		}
+		text = compute(key)
+		(*c)[key] = text
+	}
+	return text
 }
 
 // batches yields the points of md in order, in slices that each fit in one atomic group. A slice is valid until
@@ -113,7 +131,7 @@ func (c *converter) metrics(md pmetric.Metrics) iter.Seq2[*metric, pmetric.Metri
 		for i := range md.ResourceMetrics().Len() {
 			rm := md.ResourceMetrics().At(i)
 			c.attributes = sortAttributes(c.attributes, rm.Resource().Attributes())
-			labels := resourceLabels(c.attributes, c.keep)
+			labels := c.resourceLabels(c.attributes)
 			resource := c.identity[:0].text(rm.SchemaUrl()).attributes(c.attributes).digest()
 			for j := range rm.ScopeMetrics().Len() {
 				sm := rm.ScopeMetrics().At(j)
@@ -288,7 +306,8 @@ func (c *converter) histogramSamples(d pmetric.HistogramDataPoint) ([]sample, er
 			return nil, errors.New("the histogram's bounds are not increasing")
 		}
 		if !math.IsInf(bound, 1) {
-			samples = append(samples, sample{suffix: "_bucket", le: c.formatBound(bound), value: quipu.Decimal{Whole: int64(total)}})
+			le := c.bounds.get(bound, formatBound)
+			samples = append(samples, sample{suffix: "_bucket", le: le, value: quipu.Decimal{Whole: int64(total)}})
 		}
 	}
 	if counts.Len() > 0 && (total != d.Count() || carry != 0) {
@@ -299,22 +318,15 @@ func (c *converter) histogramSamples(d pmetric.HistogramDataPoint) ([]sample, er
 
 // formatBound returns the value of the label le, as Prometheus formats it for OTLP. It uses an exponent only if the
 // text would otherwise be very long.
-func (c *converter) formatBound(bound float64) string {
-	const maxCached, maxDigits = 1024, 32
-	text, ok := c.bounds[bound]
-	if !ok {
-		if bound == 0 {
-			bound = 0 // not -0
-		}
-		if text = strconv.FormatFloat(bound, 'f', -1, 64); len(text) > maxDigits {
-			text = strconv.FormatFloat(bound, 'e', -1, 64)
-		}
-		if c.bounds == nil || len(c.bounds) == maxCached {
-			c.bounds = make(map[float64]string)
-		}
-		c.bounds[bound] = text
+func formatBound(bound float64) string {
+	const maxDigits = 32
+	if bound == 0 {
+		return "0" // not -0
 	}
-	return text
+	if text := strconv.FormatFloat(bound, 'f', -1, 64); len(text) <= maxDigits {
+		return text
+	}
+	return strconv.FormatFloat(bound, 'e', -1, 64)
 }
 
 // hashBytes is the length of the hash in a point's ID.
@@ -352,7 +364,7 @@ func (c *converter) identify(p *point, start pcommon.Timestamp) {
 // nameSamples sets the series names from c.attributes. If one name is too long, the whole point overflows.
 func (c *converter) nameSamples(p *point) {
 	m := p.metric
-	c.labels = appendLabels(c.labels[:0], c.attributes)
+	c.labels = c.appendLabels(c.labels[:0], c.attributes)
 	for _, l := range m.labels {
 		c.labels = setLabel(c.labels, l, l.Name == jobLabel)
 	}
