@@ -37,8 +37,15 @@ func (b *Bucket) AppendPrefix(dst []byte) []byte {
 
 // AppendName appends the bucket's hidden name.
 func (b *Bucket) AppendName(dst []byte) []byte {
-	return append(b.Start.UTC().AppendFormat(b.AppendPrefix(dst), bucketTimeLayout), b.Labels...)
+	return b.appendName(dst, formatStart(b.Start))
 }
+
+// appendName is like AppendName, but uses the result of formatStart instead of b.Start.
+func (b *Bucket) appendName(dst []byte, start string) []byte {
+	return append(append(b.AppendPrefix(dst), start...), b.Labels...)
+}
+
+func formatStart(start time.Time) string { return start.UTC().Format(bucketTimeLayout) }
 
 // ParseBucket is the reverse of AppendName.
 func ParseBucket(name string) (b Bucket, ok bool) {

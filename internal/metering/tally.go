@@ -20,8 +20,13 @@ type Tally struct {
 	expiries []quipu.Op          // for each of sets; these operations must follow the items
 
 	options [Month + 1]*quipu.Options // by step, the expiry of a bucket; shared by operations and never modified
-	periods [Month + 1]struct{ start, end time.Time }
+	periods [Month + 1]period         // by step, the period of the last update
 	name    []byte
+}
+
+type period struct {
+	start, end time.Time
+	formatted  string // start, as it appears in names
 }
 
 // NewTally returns an empty tally. The operations must be committed with the calendar's watch.
@@ -88,10 +93,11 @@ func (t *Tally) bucketName(series string, kind quipu.NameKind, step Step, at tim
 	p := &t.periods[step]
 	if at.Before(p.start) || !at.Before(p.end) {
 		p.start, p.end = step.Period(at, t.calendar.Location)
+		p.formatted = formatStart(p.start)
 	}
 	metric, _, _ := strings.Cut(series, "{")
-	b := Bucket{Metric: metric, Kind: kind, Step: step, Start: p.start, Labels: series[len(metric):]}
-	t.name = b.AppendName(t.name[:0])
+	b := Bucket{Metric: metric, Kind: kind, Step: step, Labels: series[len(metric):]}
+	t.name = b.appendName(t.name[:0], p.formatted)
 	return t.name
 }
 

@@ -15,9 +15,9 @@ import (
 
 // Config configures an import.
 type Config struct {
-	// Client determines the server and tenant. It need not send request IDs, because the precondition
-	// on the position already makes retries safe. If Client is nil, the import is a dry run: it parses
-	// and validates the whole log, as if none of it had been imported.
+	// Client determines the server and tenant. It must have client.Config.NoIDs set: the precondition
+	// on the position already makes retries safe, and a batch has no space for request IDs. If Client is nil, the
+	// import is a dry run: it parses and validates the whole log, as if none of it had been imported.
 	Client *client.Client
 	Format Format
 	// Source, if not empty, replaces the source ID that is derived from the log's content.

@@ -25,11 +25,6 @@ const (
 	pathOther     = "path/_other"
 )
 
-const uuidBytes = 36
-
-// idBytes is an upper bound on the encoded size of the request ID that the client may add to an operation.
-var idBytes = store.MaxEncodedOpSize(&quipu.Op{Options: &quipu.Options{}}) - store.MaxEncodedOpSize(&quipu.Op{}) + uuidBytes
-
 // reservedOps is the number of operations of the maximum size that a tally reserves for the line that fills the
 // batch, and for the totals. A line updates four totals, and six counters and two sets of the history.
 const reservedOps = 4 + 6 + 2*2 + 5
@@ -83,7 +78,7 @@ func newTally(cfg *Config, c *calendar, position []quipu.Op, paths map[string]st
 	t := &tally{
 		ops: metering.NewTally(&c.Calendar, &c.retention), zone: cmp.Or(cfg.LogTimeZone, c.Location), paths: paths, maxPaths: cfg.MaxPaths,
 	}
-	overhead := store.MaxEncodedOpSize(&quipu.Op{Tenant: c.Tenant}) + idBytes
+	overhead := store.MaxEncodedOpSize(&quipu.Op{Tenant: c.Tenant, Options: new(quipu.Options)})
 	t.maxBytes = limit.ShardBatchBytes - store.MaxEncodedGroupSize(&store.Group{}) - reservedOps*(overhead+quipu.MaxHiddenNameBytes)
 	for _, op := range position {
 		t.maxBytes -= overhead + len(op.Name) + len(op.Item)
@@ -92,7 +87,7 @@ func newTally(cfg *Config, c *calendar, position []quipu.Op, paths map[string]st
 }
 
 // hasCapacity reports whether another line fits.
-func (t *tally) hasCapacity() bool { return t.ops.Bytes()+t.ops.Len()*idBytes < t.maxBytes }
+func (t *tally) hasCapacity() bool { return t.ops.Bytes() < t.maxBytes }
 
 func (t *tally) addUnparsed() {
 	t.totals.Lines++
