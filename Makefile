@@ -118,6 +118,9 @@ bench-peers: build ## Compare three nodes with etcd and NATS JetStream
 	@go build -C bench/peers -o ../../bin/bench-peers .
 	@bin/bench-peers
 
+bench-events: build ## Compare events with adds that have a request ID (CASSANDRA=1 uses the table store)
+	@go run ./bench/events -quipu bin/quipu $(if $(CASSANDRA),-cassandra)
+
 bench-fairness: build ## Measure how much a noisy tenant delays a quiet tenant
 	@go run ./bench/fairness -quipu bin/quipu
 
