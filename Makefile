@@ -19,7 +19,7 @@ RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./inte
 .PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture soak mutants fuzz \
 	bench bench-cluster bench-fairness bench-import bench-peers bench-rebuild bench-request-ids bench-scale bench-cassandra \
-	bench-otlp bench-scrape
+	bench-events bench-otlp bench-scrape
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5) ":"} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
