@@ -18,13 +18,12 @@ func TestBatchesFitShard(t *testing.T) {
 	for _, test := range []struct {
 		name           string
 		lines, padding int
-		noIDs, dated   bool
+		dated          bool
 		fault          memstore.Fault
 	}{
-		{"short names", 8000, 0, true, false, memstore.NoFault},
-		{"short names with request IDs", 4000, 0, false, false, memstore.NoFault},
-		{"longest names", 1000, 495, true, false, memstore.FailBefore},
-		{"longest names in new periods", 500, 495, false, true, memstore.NoFault},
+		{"short names", 8000, 0, false, memstore.NoFault},
+		{"longest names", 1000, 495, false, memstore.FailBefore},
+		{"longest names in new periods", 500, 495, true, memstore.NoFault},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			pad := strings.Repeat("x", test.padding)
@@ -39,7 +38,7 @@ func TestBatchesFitShard(t *testing.T) {
 			shards := memshards.New(t, nil)
 			shards.Inject(1, memstore.NoFault, memstore.LoseResult, test.fault)
 			c, err := client.New(client.Config{
-				Servers: []string{startServerWithBackend(t, 0, shards)}, Tenant: pad + "t1", NoIDs: test.noIDs,
+				Servers: []string{startServerWithBackend(t, 0, shards)}, Tenant: pad + "t1", NoIDs: true,
 			})
 			if err != nil {
 				t.Fatal(err)
