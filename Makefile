@@ -12,8 +12,8 @@ export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CA
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
 # Packages whose short tests also run under the race detector.
-RACE_PACKAGES := ./internal/api/... ./internal/auth ./internal/background ./internal/ledger ./internal/limit/... \
-	./internal/network/... ./internal/node/... ./internal/pool ./internal/reload ./internal/store/... \
+RACE_PACKAGES := ./client ./internal/api/... ./internal/auth ./internal/background ./internal/ledger ./internal/limit/... \
+	./internal/metering/... ./internal/network/... ./internal/node/... ./internal/pool ./internal/reload ./internal/store/... \
 	./internal/testutil/history ./internal/testutil/memstore
 
 .PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
