@@ -16,6 +16,16 @@ type cluster struct {
 	joinAddr string // peer address of the first node started by startNode
 }
 
+// startLoopbackCluster starts size nodes with the given flags, and waits until the voters are promoted.
+func startLoopbackCluster(t *testing.T, size int, flags ...string) *cluster {
+	c := &cluster{t: t}
+	for range size {
+		c.startNode(flags...)
+	}
+	c.waitForVoters(size - 1 + size%2)
+	return c
+}
+
 // startNode starts a node on the loopback interface and waits until it is ready. The first node
 // bootstraps the cluster, and later nodes join it.
 func (c *cluster) startNode(flags ...string) *server {

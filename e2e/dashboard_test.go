@@ -82,11 +82,7 @@ func repeat(t *testing.T, interval time.Duration, f func()) {
 }
 
 func testDashboardRaft(t *testing.T) {
-	c := &cluster{t: t}
-	for range 3 {
-		c.startNode()
-	}
-	c.waitForVoters(3)
+	c := startLoopbackCluster(t, 3)
 	b := checkClusterView(t, c, "Raft", "Lag (entries)")
 
 	c.nodes[1].kill()
@@ -255,7 +251,7 @@ func testDashboardSignIn(t *testing.T) {
 	shop := n.createToken("shop", "--permission=read", "--tenant=shop", "--tenant=unused")
 	monitor := n.createToken("monitor", "--permission=read", "--tenant=_node")
 	tokens := filepath.Join(n.filesDir, "tokens.json")
-	n.start("--auth-file", tokens)
+	n.start("--auth-file", tokens, "--deadline", "2m")
 
 	b := openTab(t, "http://"+n.httpAddr, "#counters?tenant=private", "status of 40[13]")
 	b.watchPasswordPrompts()
@@ -297,7 +293,7 @@ func testDashboardSignIn(t *testing.T) {
 
 func testDashboardLostConnection(t *testing.T) {
 	s := newServer(t)
-	s.start()
+	s.start("--deadline", "2m")
 	repeat(t, 10*time.Millisecond, func() { s.add("hits", "") }) // at most 100 per second
 	balancer := startRoundRobin(t, s)
 	b := openTab(t, balancer.url, "#counters", "net::ERR_")

@@ -31,6 +31,12 @@ import (
 
 func TestMetricsGuide(t *testing.T) {
 	const guide = "docs/guides/metrics.md"
+	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", fmt.Sprint(waitTimeout.Milliseconds()))
+	t.Setenv("OTEL_METRIC_EXPORT_TIMEOUT", fmt.Sprint(waitTimeout.Milliseconds()))
+	// Otherwise go run would print the modules that it downloads.
+	if out, err := exec.Command("go", "list", "-deps", repo.Path(t, "examples/batchjob")).CombinedOutput(); err != nil {
+		t.Fatalf("go list: %v\n%s", err, out)
+	}
 	testGuide(t, guide, "raft")
 	_, config, _ := strings.Cut(readRepoFile(t, guide), "```yaml\n")
 	config, _, _ = strings.Cut(config, "```")

@@ -22,16 +22,6 @@ import (
 // quickEviction makes a voter eligible for eviction after one second without contact.
 var quickEviction = []string{"--health-interval", "500ms", "--dead-after", "1"}
 
-// startLoopbackCluster starts size nodes with the given flags, and waits until the voters are promoted.
-func startLoopbackCluster(t *testing.T, size int, flags ...string) *cluster {
-	c := &cluster{t: t}
-	for range size {
-		c.startNode(flags...)
-	}
-	c.waitForVoters(size - 1 + size%2)
-	return c
-}
-
 // waitUntilDead waits until the leader lists n as dead. That takes three seconds, which is well past
 // the time of an eviction under quickEviction. It returns the role of n.
 func (c *cluster) waitUntilDead(n *server) (role string) {

@@ -30,11 +30,7 @@ func TestOpenTelemetry(t *testing.T) {
 	sdks := otelSDKs(t)
 	t.Run("raft", func(t *testing.T) {
 		t.Parallel()
-		c := &cluster{t: t}
-		for range 3 {
-			c.startNode()
-		}
-		c.waitForVoters(3)
+		c := startLoopbackCluster(t, 3)
 		testOpenTelemetry(t, sdks, c.nodes, c.startAll)
 	})
 	t.Run("cassandra", func(t *testing.T) {

@@ -105,17 +105,20 @@ func totalsAfter(n int) totals {
 	return want
 }
 
-// postOTLP sends a JSON request, all of whose points must be accepted.
+// postOTLP sends a JSON request, all of whose points must be accepted. Like a sender, it retries after a failure.
 func postOTLP(t *testing.T, s *server, body string) {
 	t.Helper()
-	req, err := http.NewRequest(http.MethodPost, "http://"+s.httpAddr+"/v1/metrics", strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Content-Type", "application/json")
 	var response struct{ PartialSuccess map[string]any }
-	if err := s.do(req, &response); err != nil || len(response.PartialSuccess) > 0 {
-		t.Fatalf("POST /v1/metrics: got %+v, %v, want full success", response, err)
+	waitFor(t, "an export", func() error {
+		req, err := http.NewRequest(http.MethodPost, "http://"+s.httpAddr+"/v1/metrics", strings.NewReader(body))
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Content-Type", "application/json")
+		return s.do(req, &response)
+	})
+	if len(response.PartialSuccess) > 0 {
+		t.Fatalf("POST /v1/metrics: got %+v, want full success", response)
 	}
 }
 

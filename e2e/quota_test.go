@@ -16,11 +16,7 @@ import (
 // TestQuotaWithNodeKill exhausts a quota through three nodes, and kills the node that orders its writes.
 func TestQuotaWithNodeKill(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
-		c := &cluster{t: t}
-		for range 3 {
-			c.startNode()
-		}
-		c.waitForVoters(3)
+		c := startLoopbackCluster(t, 3)
 		testQuotaWithNodeKill(t, c.nodes, c.leader())
 	})
 	if testing.Short() {

@@ -31,11 +31,7 @@ func checkScrapeSyntax(t *testing.T, text string) {
 // while another node changes them, and idle series must stay hidden after a restart.
 func TestScrape(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
-		c := &cluster{t: t}
-		for range 3 {
-			c.startNode()
-		}
-		c.waitForVoters(3)
+		c := startLoopbackCluster(t, 3)
 		testScrape(t, c.nodes, c.startAll)
 	})
 	t.Run("bigtable", func(t *testing.T) {

@@ -52,9 +52,13 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 
 	for i, n := range c.nodes {
-		if status, body := addHalf(); status != http.StatusServiceUnavailable {
-			t.Errorf("add of a fraction with %d of %d nodes upgraded: got %d %s, want 503", i, len(c.nodes), status, body)
-		}
+		poll.Until(t, "a fraction to be rejected", func() bool {
+			status, body := addHalf()
+			if status != http.StatusServiceUnavailable && status != http.StatusGatewayTimeout { // an election can cause a timeout
+				t.Fatalf("add of a fraction with %d of %d nodes upgraded: got %d %s, want 503", i, len(c.nodes), status, body)
+			}
+			return status == http.StatusServiceUnavailable
+		})
 		load.waitForAcks(100)
 		if versionRaised() {
 			t.Fatalf("the version was raised with %d of %d nodes upgraded", i, len(c.nodes))

@@ -95,11 +95,7 @@ func newUsageClient(t *testing.T, drop faultproxy.DropFunc, nodes ...*server) *q
 // TestEventsWithFaults loses the first response to each batch, and kills the node that commits the tenant's writes.
 func TestEventsWithFaults(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
-		c := &cluster{t: t}
-		for range 3 {
-			c.startNode()
-		}
-		c.waitForVoters(3)
+		c := startLoopbackCluster(t, 3)
 		testEventsWithFaults(t, c.nodes, c.leader)
 	})
 	if !testing.Short() {
