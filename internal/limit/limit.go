@@ -48,9 +48,10 @@ const (
 	RequestIDRetention = 24 * time.Hour
 	// MaxClockSkew is how far a request ID's timestamp may be ahead of log time.
 	MaxClockSkew = 2 * time.Hour
-	// HourlyRetention and DailyRetention are how long usage history is kept after the last write to a period.
+	// HourlyRetention is how long the usage history of an hour is kept after its last write.
 	HourlyRetention = 90 * 24 * time.Hour
-	DailyRetention  = 800 * 24 * time.Hour
+	// DailyRetention is how long the usage history of a day or month is kept after its last write.
+	DailyRetention = 800 * 24 * time.Hour
 	// EventAge is the age beyond which an event is rejected. MaxEventAge is the largest value of that setting.
 	// Stored data relies on MaxEventAge, so it must never be raised.
 	EventAge    = 35 * 24 * time.Hour

@@ -72,7 +72,8 @@ func TestReadableCounter(t *testing.T) {
 	value := append(binary.AppendVarint([]byte{byte(quipu.KindCounter)}, -42), 1, 0, 0, 7 /* the fraction */)
 	f.apply(Changes{Writes: []Write{{Key: append(numberKey(ledger.PrefixName, 1), "visits"...), Value: value, Tenant: "shop"}}})
 	f.flush()
-	got, want := f.stored(ledger.PrefixName)[0].Counter, table.Counter{Tenant: "shop", Name: "visits", Value: quipu.Decimal{Whole: -42, Fraction: 7}}
+	got := f.stored(ledger.PrefixName)[0].Counter
+	want := table.Counter{Tenant: "shop", Name: "visits", Value: quipu.Decimal{Whole: -42, Fraction: 7}}
 	if got == nil || *got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
