@@ -222,6 +222,7 @@ func testDashboardHostileNames(t *testing.T) {
 	s.mustPost("/v1/batch", ops)
 	b.click("nav [data-view=counters]")
 	b.wait(`rows('#names').map(row => row.slice(0, 2))`, toJSON(want))
+	b.wait(`[text('#page-summary'), text('#pager button')]`, toJSON([]string{fmt.Sprint(len(want), " counters"), ""}))
 	b.checkLayouts("counters")
 
 	for _, name := range hostileNames {

@@ -124,6 +124,9 @@ func testDashboardEvents(t *testing.T) {
 	for i, name := range hostileNames[4:12] {
 		add("labels", "key", name, "value", 100-i)
 	}
+	for i, price := range []string{"1000000.5", "2000000", "3000000.25"} {
+		add("revenue", "plan", fmt.Sprint("p", i), "value", json.Number(price))
+	}
 	s.mustSend(http.MethodPut, "/v1/tenants/shop/time-zone", jsonObject{"timeZone": "Asia/Kolkata"})
 	s.mustPost("/v1/tenants/shop/events", jsonObject{"events": events})
 
@@ -138,6 +141,15 @@ func testDashboardEvents(t *testing.T) {
 	b.wait(`[rows('#periods'), $('#step').value]`, toJSON([]any{[][]string{{day, "30"}}, "day"}))
 	b.choose("#by", "region")
 	b.wait(`rows('#periods')[0].slice(1).join()`, "3,3,3,3,3,3,3") // no total and no remainder
+	b.wait(`text('#summary-label')`, "Peak of one group")
+
+	// The decimal points are aligned. A phone must not cut off a total, which would then look like a smaller number.
+	b.run(`location.hash = '#usage?tenant=shop&name=revenue&kind=counter&by=plan&step=hour&range=365'`)
+	b.wait(`rows('#periods')[0].slice(1)`, `["3,000,000.25","2,000,000.00","1,000,000.50","6,000,000.75"]`)
+	b.wait(`text('#report-note').includes('the total omits expired hours')`, "true")
+	b.emulate(375, 800, "light")
+	b.wait(`[innerWidth, $('td.total').getBoundingClientRect().right <= innerWidth]`, "[375,true]")
+	b.emulate(1200, 800, "light")
 
 	for _, name := range hostileNames {
 		b.choose("#name select", "counter:"+name)

@@ -73,7 +73,7 @@ export class Chart {
       scales: {x: {time: false, range: () => this.#data.xRange}, y: {range: (_, min, max) => yRange(min, max)}},
       axes: [
         {
-          ...axis, size: 30, space: 80, grid: {show: false}, incrs: () => this.#data.xSteps,
+          ...axis, size: 30, gap: 9, space: 80, grid: {show: false}, incrs: () => this.#data.xSteps,
           values: (_, ticks) => ticks.map(this.#data.formatX),
         },
         {
@@ -102,7 +102,7 @@ export class Chart {
 function seriesOptions(color, bars) {
   const paint = () => cssColor(`series-${color % COLORS}`);
   if (bars) return {fill: paint, width: 0, paths: uPlot.paths.bars({size: [0.72, 96]}), points: {show: false}};
-  return {stroke: paint, width: 2, points: {size: 4, fill: paint}};
+  return {stroke: paint, width: 2, points: {size: 6, fill: paint}};
 }
 
 /** Returns an axis range that includes zero. */

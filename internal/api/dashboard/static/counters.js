@@ -1,7 +1,7 @@
 // The counters view: one page of a tenant's counters or sets. The server filters by prefix and divides the pages.
 
 import {curlCommand, list, tenantPath} from './api.js';
-import {$, onTyping, setEmpty, setRows, setText} from './dom.js';
+import {$, element, onTyping, setEmpty, setRows, setText} from './dom.js';
 import {NONE, formatDuration, formatRate, formatValue, parseValue, plural, printable} from './format.js';
 import {withTenant} from './picker.js';
 import {now, poll} from './poll.js';
@@ -50,6 +50,7 @@ export function mountCounters(token, signal) {
       if (page.cursor) previousCursors.set(page.cursor, cursor);
       setTargets({first: cursor ? '' : undefined, previous: previousCursors.get(cursor), next: page.cursor || undefined});
       $('pager').hidden = !page.entries.length && !cursor;
+      for (const button of $('pager').querySelectorAll('button')) button.hidden = !cursor && !page.cursor;
       setText($('page-summary'), plural(page.entries.length, kind.noun) + (cursor || page.cursor ? ' on this page' : ''));
     }, {signal, regions: [$('results')]});
   });
@@ -61,12 +62,18 @@ function showEntries(kind, entries, rates) {
   setRows($('names'), entries.map(entry => {
     const rate = rates.get(entry.name);
     return [
-      printable(entry.name),
+      {text: printable(entry.name), render: renderName},
       formatValue(parseValue(entry[kind.field])),
       {text: (rate > 0 ? '+' : '') + formatRate(rate), className: rate ? '' : 'muted'},
       {text: entry.ttlMs ? formatDuration(Number(entry.ttlMs)) : NONE, className: 'muted'},
     ];
   }));
+}
+
+/** Shows the labels of a series in gray, and lets a long name wrap between them. */
+function renderName(name) {
+  const [, metric, labels] = name.match(/^([^{]*)(.*)$/s);
+  return [metric, ...labels.split(/(?<=",)/).flatMap(label => [element('wbr', ''), element('span', 'muted', label)])];
 }
 
 function emptyMessage(tenant, kind, prefix, cursor) {

@@ -18,13 +18,17 @@ export function setChildren(parent, items, create, update) {
   items.forEach((item, i) => update(children[i] ?? parent.appendChild(create(i)), item, i));
 }
 
-/** Sets the body of a table. A cell is a string or {text, className}, and also gets the classes of its column. */
+/**
+ * Sets the body of a table. A cell is a string or {text, className, render}, and also gets the classes of its column.
+ * The optional render(text) returns the nodes that show the text.
+ */
 export function setRows(table, rows) {
   const columns = [...table.tHead.rows[0].cells].map(header => header.className);
   const createCell = i => i === 0 ? Object.assign(element('th', ''), {scope: 'row'}) : element('td', '');
   setChildren(table.tBodies[0], rows, () => element('tr', ''), (row, cells) => {
     setChildren(row, cells, createCell, (node, cell, i) => {
-      setText(node, cell.text ?? cell);
+      const text = cell.text ?? cell;
+      if (node.textContent !== text) node.replaceChildren(...cell.render?.(text) ?? [text]);
       node.className = `${columns[i]} ${cell.className ?? ''}`;
     });
   });

@@ -11,11 +11,11 @@ export function parseValue(text) {
   return BigInt(whole + fraction.padEnd(DECIMAL_PLACES, '0'));
 }
 
-/** Formats a result of parseValue with all its digits. */
-export function formatValue(value) {
+/** Formats a result of parseValue with all its digits, and with at least minPlaces decimal places. */
+export function formatValue(value, minPlaces = 0) {
   const digits = String(abs(value)).padStart(DECIMAL_PLACES + 1, '0');
   const whole = BigInt(digits.slice(0, -DECIMAL_PLACES)).toLocaleString('en-US');
-  const fraction = digits.slice(-DECIMAL_PLACES).replace(/0+$/, '');
+  const fraction = digits.slice(-DECIMAL_PLACES).replace(/0+$/, '').padEnd(minPlaces, '0');
   return (value < 0n ? '-' : '') + whole + (fraction && `.${fraction}`);
 }
 

@@ -9,7 +9,10 @@ const MAX_TABLE_ROWS = 500;
 const TICK_STEPS = [1, 2, 3, 6, 12, 24, 48, 96, 168, 336, 720, 1440, 2880, 5760];
 
 const sum = values => values.reduce((total, value) => total + (value ?? 0n), 0n);
-const formatCell = value => value === undefined ? NONE : formatValue(value);
+const formatCell = (value, minPlaces) => value === undefined ? NONE : formatValue(value, minPlaces);
+
+/** Returns the number of decimal places that aligns the values in a column. Longer fractions are not aligned. */
+const commonPlaces = values => [0, 1, 2, 3].find(n => values.every(v => v % parseValue((10 ** -n).toFixed(n)) === 0n)) ?? 3;
 
 /** Shows a report that has rows. by is the label that it is grouped by, or empty. See periodsOf for wholeRange. */
 export function showReport(chart, report, {by, wholeRange}) {
@@ -25,8 +28,9 @@ export function showReport(chart, report, {by, wholeRange}) {
   const range = periods[0].label + (periods.length > 1 ? ` to ${periods.at(-1).label}` : '');
   setText($('report-range'), `${measure} · ${range} · ${report.timeZone}`);
   const values = report.rows.map(row => parseValue(row.value));
-  setText($('summary-label'), additive ? 'Total' : 'Peak');
-  setText($('summary'), formatValue(additive ? sum(values) : values.reduce((a, b) => a > b ? a : b)));
+  const places = commonPlaces(values);
+  setText($('summary-label'), additive ? 'Total' : by ? 'Peak of one group' : 'Peak');
+  setText($('summary'), formatValue(additive ? sum(values) : values.reduce((a, b) => a > b ? a : b), places));
 
   setChildren($('legend'), by ? series : [], () => element('li', ''), (item, {label, color}) => {
     item.className = swatchClass(color);
@@ -40,14 +44,15 @@ export function showReport(chart, report, {by, wholeRange}) {
     bars: additive || series.length === 1,
     formatX: i => periods[i] ? STEPS.get(report.step).tick(periods[i].label) : '',
     formatY: formatCompact,
-    describe: i => ({title: periods[i].label, values: series.map(s => formatCell(s.exact[i]))}),
+    describe: i => ({title: periods[i].label, values: series.map(s => formatCell(s.exact[i], places))}),
   });
 
-  const omittedRows = showTable(report.step, periods, series, additive && series.length > 1);
+  const omittedRows = showTable(report.step, periods, series, additive && series.length > 1, places);
   setText($('report-note'), [
     groups.length > COLORS && `Showing the ${COLORS - 1} largest of ${plural(groups.length, 'label value')}.`,
     omittedRows && `The table has the latest ${MAX_TABLE_ROWS} periods.`,
     groups.length > COLORS || omittedRows ? 'The CSV file has all of them.' : 'The table omits periods without data.',
+    report.step === 'hour' && !periods[0].start && 'Hours can expire before days do, and the total omits expired hours.',
   ].filter(Boolean).join(' '));
 }
 
@@ -79,7 +84,7 @@ function topSeries(groups, additive) {
 }
 
 /** Shows the periods that have data, newest first, and reports whether some did not fit. */
-function showTable(step, periods, series, withTotal) {
+function showTable(step, periods, series, withTotal, places) {
   const headers = [
     {label: step[0].toUpperCase() + step.slice(1), className: ''},
     ...series.map(({label}) => ({label, className: 'number label'})),
@@ -93,7 +98,7 @@ function showTable(step, periods, series, withTotal) {
   const indexes = periods.map((_, i) => i).filter(i => periods[i].start).reverse();
   setRows($('periods'), indexes.slice(0, MAX_TABLE_ROWS).map(i => {
     const values = series.map(s => s.exact[i]);
-    return [periods[i].label, ...[...values, ...withTotal ? [sum(values)] : []].map(formatCell)];
+    return [periods[i].label, ...[...values, ...withTotal ? [sum(values)] : []].map(value => formatCell(value, places))];
   }));
   return indexes.length > MAX_TABLE_ROWS;
 }
