@@ -140,7 +140,7 @@ type CounterJSON struct {
 	Value      number `json:"value"`
 	Revision   uint64 `json:"revision"`
 	TTLMs      *int64 `json:"ttlMs,omitempty"`
-	ExpireAtMs int64  `json:"expireAtMs,omitempty" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
+	ExpireAtMs int64  `json:"expireAtMs,omitzero" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
 }
 
 // counterResponseJSON is the response of GET /v1/tenants/{tenant}/counters/{name}.
@@ -154,7 +154,7 @@ type setJSON struct {
 	Count      int64  `json:"count"`
 	Revision   uint64 `json:"revision"`
 	TTLMs      *int64 `json:"ttlMs,omitempty"`
-	ExpireAtMs int64  `json:"expireAtMs,omitempty" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
+	ExpireAtMs int64  `json:"expireAtMs,omitzero" doc:"For a hidden name: its expiry in milliseconds since the Unix epoch."`
 }
 
 // Responses of the list routes. Cursor is empty on the last page.
