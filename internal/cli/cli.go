@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"github.com/joho/godotenv"
@@ -52,7 +53,7 @@ type commands struct {
 	List   listCmd   `cmd:"" group:"data" help:"List counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
 	Quota  quotaCmd  `cmd:"" group:"data" help:"Consume, check or refund a quota per minute, hour, day or month."`
-	Tenant tenantCmd `cmd:"" group:"data" help:"List, configure or delete tenants."`
+	Tenant tenantCmd `cmd:"" group:"data" help:"List or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
 	Event    eventCmd    `cmd:"" group:"data" help:"Count an event in its hour and day, exactly once."`
@@ -101,7 +102,7 @@ func Run(args []string, version string) int {
 		return exitUsage
 	} else if err != nil {
 		parser.Errorf("%s", err)
-		fmt.Fprintln(os.Stderr, "see: quipu --help")
+		fmt.Fprintln(os.Stderr, "see:", helpCommand(err))
 		return exitUsage
 	}
 
@@ -139,8 +140,22 @@ func newParser() (*kong.Kong, error) {
 		kong.TypeMapper(reflect.TypeFor[int64](), kong.MapperFunc(decodeInteger)),
 		kong.TypeMapper(reflect.TypeFor[quipu.Decimal](), kong.MapperFunc(decodeAmount)),
 		kong.TypeMapper(reflect.TypeFor[*quipu.Decimal](), kong.MapperFunc(decodeAmount)),
+		kong.TypeMapper(reflect.TypeFor[time.Time](), kong.MapperFunc(decodeTime)),
 		helpVars,
 	)
+}
+
+// helpCommand returns the command line that prints help for the command that failed to parse.
+func helpCommand(err error) string {
+	parseErr, ok := errors.AsType[*kong.ParseError](err)
+	if !ok || parseErr.Context == nil {
+		return "quipu --help"
+	}
+	command := "--help"
+	for node := parseErr.Context.Selected(); node != nil && node.Parent != nil; node = node.Parent {
+		command = node.Name + " " + command
+	}
+	return "quipu " + command
 }
 
 // expandAliases rewrites the conventional spellings "quipu", "quipu help COMMAND" and

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize"
@@ -47,6 +48,20 @@ func decodeAmount(ctx *kong.DecodeContext, target reflect.Value) error {
 	d, err := quipu.ParseDecimal(fmt.Sprint(token.Value))
 	reflect.Indirect(target).Set(reflect.ValueOf(d))
 	return err
+}
+
+// decodeTime parses an RFC 3339 time. Kong's own error shows Go's layout string instead of an example.
+func decodeTime(ctx *kong.DecodeContext, target reflect.Value) error {
+	var text string
+	if err := ctx.Scan.PopValueInto("time", &text); err != nil {
+		return err
+	}
+	t, err := time.Parse(time.RFC3339, text)
+	if err != nil {
+		return fmt.Errorf("%q is not an RFC 3339 time such as 2026-03-01T09:00:00Z", text)
+	}
+	target.Set(reflect.ValueOf(t))
+	return nil
 }
 
 // byteSize is a flag value such as 256MiB, 1.5GB or 4096. It rejects 0, which node.Config would

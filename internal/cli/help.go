@@ -32,8 +32,8 @@ var helpGroups = []kong.Group{
 var helpVars = kong.Vars{
 	"retention_default": "default: the cluster's setting, or 24h for a new cluster",
 	"otlp_attributes":   "Resource attributes that become labels, such as host.name. Series are summed across all others.",
-	"otlp_series":       "Names in a tenant from which new series go to an overflow series (default: 100000).",
-	"otlp_streams":      "Cumulative streams in a tenant (default: 1000000).",
+	"otlp_series":       "Limit of names per tenant; further series go to an overflow series (default: 100000).",
+	"otlp_streams":      "Limit of cumulative streams per tenant (default: 1000000).",
 	"skew_default":      "default: the cluster's setting, or 2h for a new cluster",
 }
 

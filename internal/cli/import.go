@@ -98,7 +98,7 @@ func (c *importCmd) Run(ctx context.Context) error {
 	}
 	if c.LogTimeZone != "" {
 		if cfg.LogTimeZone, err = metering.LoadZone(c.LogTimeZone); err != nil {
-			return usageErrorf("--log-time-zone: %v", err)
+			return usageErrorf("--log-time-zone: %q is not an IANA time zone such as UTC or Europe/Berlin", c.LogTimeZone)
 		}
 	}
 	if !c.DryRun {

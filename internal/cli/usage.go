@@ -23,7 +23,7 @@ type eventCmd struct {
 	Item  *string           `help:"Add this item to a set instead." placeholder:"ITEM"`
 	Label map[string]string `help:"Label of the series; may be repeated." mapsep:"none" placeholder:"NAME=VALUE"`
 	ID    *string           `help:"Event ID; an event with a known ID is not counted again (default: a new UUIDv7)." placeholder:"ID"`
-	Time  time.Time         `help:"RFC 3339 time of the event (default: now)." placeholder:"TIME"`
+	Time  time.Time         `help:"Time of the event, such as 2026-03-01T09:00:00Z (default: now)." placeholder:"TIME"`
 }
 
 func (c *eventCmd) Run(ctx context.Context) error {

@@ -22,9 +22,12 @@ func TestUsageCommands(t *testing.T) {
 	expectExit(t, "usage n --json", 0, `"labels":{},"value":-1.5}]}`)
 	expectExit(t, "usage n --to 2020-01-01", 0, "no usage")
 	expectExit(t, "usage n --from yesterday --csv", exitFailure, "from must be a date")
-	for _, args := range []string{"usage n --csv --json", "usage --csv", `event n --id ""`, `event n --item ""`, "event n --time 12:00"} {
+	for _, args := range []string{"usage n --csv --json", "usage --csv", `event n --id ""`, `event n --item ""`} {
 		run(t, args, exitUsage)
 	}
+	expectExit(t, "event n --time 2026-03-01", exitUsage, `--time: "2026-03-01" is not an RFC 3339 time such as`)
+	expectExit(t, "quota consume q", exitUsage, "see: quipu quota consume --help")
+	expectExit(t, "nonsense", exitUsage, "see: quipu --help")
 	expectExit(t, serveArgs+" --max-event-age 0", exitUsage, "must be positive")
 	expectExit(t, serveArgs+" --hourly-retention 24h", exitPermanent, "hourly-retention: 24h0m0s is not between 864h")
 }

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"fmt"
 	"mime"
 	"net/http"
 	"strings"
@@ -38,10 +39,15 @@ func (s *Server) handleExportMetrics(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	encoding, ok := otlpEncoding(r)
+	if !ok {
+		detail := fmt.Sprintf("Content-Type must be %s or %s, not %.64q", otlp.Protobuf, otlp.JSON, r.Header.Get("Content-Type"))
+		writeProblem(w, r, problem{Status: http.StatusUnsupportedMediaType, Detail: detail})
+		return
+	}
 	compression := strings.ToLower(strings.Join(r.Header.Values("Content-Encoding"), ","))
-	if !ok || compression != "" && compression != "identity" && compression != "gzip" {
-		writeProblem(w, r, problem{Status: http.StatusUnsupportedMediaType, Detail: "Content-Type must be " +
-			string(otlp.Protobuf) + " or " + string(otlp.JSON) + ", and Content-Encoding must be gzip or absent"})
+	if compression != "" && compression != "identity" && compression != "gzip" {
+		detail := fmt.Sprintf("Content-Encoding must be gzip or absent, not %.64q", compression)
+		writeProblem(w, r, problem{Status: http.StatusUnsupportedMediaType, Detail: detail})
 		return
 	}
 	req, err := s.decodeOTLP(w, r, tenant, encoding, compression == "gzip")

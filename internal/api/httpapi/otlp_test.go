@@ -107,8 +107,9 @@ func TestOTLPBadRequests(t *testing.T) {
 	}{
 		{jsonBody[:len(jsonBody)-1], nil, 400, "not an OTLP metrics request"},
 		{protobufBody + "\x0a\x05", []string{"Content-Type", protobufType}, 400, "not an OTLP metrics request"},
-		{jsonBody, []string{"Content-Type", "text/plain"}, 415, "Content-Type must be"},
-		{jsonBody, []string{"Content-Encoding", "zstd"}, 415, "must be gzip"},
+		{jsonBody, []string{"Content-Type", "text/plain"}, 415, `application/json, not "text/plain"`},
+		{jsonBody, []string{"Content-Type", protobufType}, 400, "send it as application/json"},
+		{jsonBody, []string{"Content-Encoding", "zstd"}, 415, `must be gzip or absent, not "zstd"`},
 		{jsonBody, []string{"Content-Encoding", "gzip"}, 400, "not gzip"},
 		{compressed[:len(compressed)-2], []string{"Content-Type", protobufType, "Content-Encoding", "gzip"}, 400, "cannot be read"},
 		{gzipped(jsonBody + strings.Repeat(" ", limit.BodyBytes)), []string{"Content-Encoding", "gzip"}, 413, "larger than 16777216"},

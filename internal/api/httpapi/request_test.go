@@ -101,6 +101,8 @@ func TestPaths(t *testing.T) {
 		{"POST", "/health", 405, `/health supports GET, not POST`},
 		{"PATCH", "/v1/tenants/default/counters/c", 405, `supports GET, PUT, DELETE, not PATCH`},
 		{"POST", "/nowhere", 404, `no route for /nowhere`},
+		{"POST", "/v1/traces", 404, `accepts only metrics`},
+		{"POST", "/v1/logs", 404, `accepts only metrics`},
 	} {
 		status, got, header := doRequest(h, row.method, row.path, "")
 		if status != row.status || !strings.Contains(got, row.want) || (status == 405) != (header.Get("Allow") != "") {

@@ -350,7 +350,11 @@ func handleUnmatched(w http.ResponseWriter, r *http.Request, mux *http.ServeMux)
 		}
 	}
 	if allowed == nil {
-		writeNotFound(w, r, "no route for "+r.URL.EscapedPath())
+		detail := "no route for " + r.URL.EscapedPath()
+		if r.URL.Path == "/v1/traces" || r.URL.Path == "/v1/logs" {
+			detail += ": Quipu accepts only metrics; set OTEL_EXPORTER_OTLP_METRICS_ENDPOINT instead of OTEL_EXPORTER_OTLP_ENDPOINT"
+		}
+		writeNotFound(w, r, detail)
 		return
 	}
 	w.Header().Set("Allow", strings.Join(allowed, ", "))

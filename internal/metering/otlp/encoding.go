@@ -216,8 +216,9 @@ func measureMessage(b []byte, t messageType, depth int) (int, error) {
 			return 0, protowire.ParseError(n)
 		}
 		b = b[n:]
+		// OTLP has no groups, and skipping one is recursive too. The "{" that starts JSON decodes as a group.
 		if wireType == protowire.StartGroupType {
-			return 0, errors.New("OTLP has no groups") // skipping them is recursive too
+			return 0, errors.New("invalid wire type; if the body is JSON, send it as application/json")
 		}
 		if n = protowire.ConsumeFieldValue(field, wireType, b); n < 0 {
 			return 0, protowire.ParseError(n)
