@@ -24,6 +24,9 @@ min-free-space: 1GiB
 #  "*": 1000
 #tenant-max-names: 100000
 
+# OpenTelemetry resource attributes that become labels. Use the same list on all nodes.
+#otlp-resource-attributes: [host.name]
+
 # Usage by period: the default time zone, the age limit of events, and how long history is kept.
 #time-zone: Europe/Berlin
 #max-event-age: 840h
