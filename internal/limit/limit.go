@@ -52,14 +52,15 @@ const (
 	HourlyRetention = 90 * 24 * time.Hour
 	// DailyRetention is how long the usage history of a day or month is kept after its last write.
 	DailyRetention = 800 * 24 * time.Hour
-	// EventAge is the age beyond which an event is rejected. MaxEventAge is the largest value of that setting.
-	// Stored data relies on MaxEventAge, so it must never be raised.
-	EventAge    = 35 * 24 * time.Hour
+	// EventAge is the age beyond which an event is rejected.
+	EventAge = 35 * 24 * time.Hour
+	// MaxEventAge is the largest value of EventAge. Stored data relies on it, so it must never be raised.
 	MaxEventAge = 3650 * 24 * time.Hour
 	// EventFuture is how far an event's time may be ahead of log time.
 	EventFuture = 2 * time.Hour
-	// UsageRows and UsageLabels limit the rows and the label names of a usage report.
-	UsageRows   = 50_000
+	// UsageRows limits the rows of a usage report.
+	UsageRows = 50_000
+	// UsageLabels limits the label names of a usage report.
 	UsageLabels = 64
 	// UsageReads limits the buckets and items that are read for a usage report.
 	UsageReads = 1_000_000
