@@ -9,9 +9,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os/exec"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,16 +39,12 @@ func main() {
 func run(ctx context.Context, dir string) error {
 	var flags []string
 	if *cassandra {
-		db, err := measure.StartService(ctx, "scripts", "cassandra", dir, 1)
+		db, storeFlags, err := measure.StartCassandraStore(ctx, *binary, "scripts", dir)
 		if err != nil {
 			return err
 		}
 		defer db.Stop()
-		flags = []string{"--store", "cassandra", "--cassandra-hosts", strings.Join(db.Endpoints, ","), "--cassandra-replication", "1"}
-		setup := exec.CommandContext(ctx, *binary, append([]string{"store", "init", "--timeout", "5m"}, flags...)...)
-		if out, err := setup.CombinedOutput(); err != nil {
-			return fmt.Errorf("store init: %w: %s", err, out)
-		}
+		flags = storeFlags
 	}
 	node, err := measure.StartNode(ctx, *binary, dir, flags...)
 	if err != nil {
