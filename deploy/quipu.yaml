@@ -29,9 +29,9 @@ min-free-space: 1GiB
 
 # Usage by period: the default time zone, the age limit of events, and how long history is kept.
 #time-zone: Europe/Berlin
-#max-event-age: 840h
-#hourly-retention: 2160h
-#daily-retention: 19200h
+#max-event-age: 35d
+#hourly-retention: 90d
+#daily-retention: 800d
 
 # Memory for caches and requests. The default depends on the cgroup or the machine.
 #memory-limit: 2GiB

@@ -141,6 +141,7 @@ func newParser() (*kong.Kong, error) {
 		kong.TypeMapper(reflect.TypeFor[quipu.Decimal](), kong.MapperFunc(decodeAmount)),
 		kong.TypeMapper(reflect.TypeFor[*quipu.Decimal](), kong.MapperFunc(decodeAmount)),
 		kong.TypeMapper(reflect.TypeFor[time.Time](), kong.MapperFunc(decodeTime)),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration)),
 		helpVars,
 	)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/alecthomas/kong"
 	"github.com/dustin/go-humanize"
+	"github.com/prometheus/common/model"
 
 	"github.com/quipudb/quipu"
 )
@@ -61,6 +62,25 @@ func decodeTime(ctx *kong.DecodeContext, target reflect.Value) error {
 		return fmt.Errorf("%q is not an RFC 3339 time such as 2026-03-01T09:00:00Z", text)
 	}
 	target.Set(reflect.ValueOf(t))
+	return nil
+}
+
+// decodeDuration accepts the durations of Go, and those of Prometheus, which can have days.
+func decodeDuration(ctx *kong.DecodeContext, target reflect.Value) error {
+	token, err := ctx.Scan.PopValue("duration")
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprint(token.Value)
+	d, err := time.ParseDuration(text)
+	if err != nil {
+		long, err := model.ParseDuration(text)
+		if err != nil {
+			return fmt.Errorf("expected duration such as 500ms, 90s, 24h or 35d, but got %q", text)
+		}
+		d = time.Duration(long)
+	}
+	target.SetInt(int64(d))
 	return nil
 }
 

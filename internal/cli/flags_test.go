@@ -3,7 +3,11 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
+	"time"
+
+	"github.com/alecthomas/kong"
 )
 
 // TestByteSize checks that sizes accept binary and decimal units, and reject negative, overflowing
@@ -24,6 +28,27 @@ func TestByteSize(t *testing.T) {
 }
 
 // TestInvalidFlags checks that invalid values are usage errors that name the problem.
+func TestDurationFlags(t *testing.T) {
+	const day = 24 * time.Hour
+	for text, want := range map[string]time.Duration{"1.5h": 90 * time.Minute, "35d": 35 * day, "1d12h": 36 * time.Hour, "5": 0, "1.5d": 0} {
+		parser, err := newParser()
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, err := parser.Parse([]string{"add", "n", "--ttl", text})
+		if (err != nil) != (want == 0) {
+			t.Errorf("--ttl %s: got error %v", text, err)
+		}
+		if err != nil {
+			continue
+		}
+		i := slices.IndexFunc(ctx.Flags(), func(f *kong.Flag) bool { return f.Name == "ttl" })
+		if got := *ctx.Flags()[i].Target.Interface().(*time.Duration); got != want {
+			t.Errorf("--ttl %s: got %v, want %v", text, got, want)
+		}
+	}
+}
+
 func TestInvalidFlags(t *testing.T) {
 	for args, want := range map[string]string{
 		"serve --memory-limit=-1MiB":  "invalid size",

@@ -50,7 +50,7 @@ reload the file within a second. Every node needs a copy.
 Examples:
 
 	quipu token create root --auth-file tokens.json --permission admin --all-tenants
-	quipu token create shop --auth-file tokens.json --permission write --tenant shop --expires 2160h
+	quipu token create shop --auth-file tokens.json --permission write --tenant shop --expires 90d
 	quipu token create prometheus --auth-file tokens.json --permission read --tenant _node`
 }
 
