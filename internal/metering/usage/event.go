@@ -63,7 +63,7 @@ func (e *Event) hash() int64 {
 // Status is the result of one event. Only an event with the status Accepted has changed anything.
 type Status uint8
 
-// The statuses. All that follow Duplicate are rejections.
+// The statuses. Each status after Duplicate is a rejection.
 const (
 	undecided Status = iota
 	Accepted
