@@ -47,6 +47,9 @@ func ValidateHiddenName(s string) error {
 // ValidateItem is like [ValidateTenant] for an item.
 func ValidateItem(s string) error { return validateText("item", s) }
 
+// ValidateField is like [ValidateTenant] for a field of a hash.
+func ValidateField(s string) error { return validateText("field", s) }
+
 // IsReserved reports whether tenant begins with an underscore. Such tenants are reserved for Quipu,
 // and clients cannot write to them.
 func IsReserved(tenant string) bool { return len(tenant) > 0 && tenant[0] == '_' }

@@ -42,6 +42,27 @@ const (
 	// Op.Item holds the encoded fingerprint and result of the original operation. Only stores create
 	// this operation, during a migration.
 	KindImportID
+	// KindGetField reads the field Op.Item of a hash. Result.Changed reports whether the field exists.
+	//
+	// For all operations on fields, Result.Value and Result.Old hold the value of the field, which is 0 if it does
+	// not exist. The other parts of the result describe the hash.
+	KindGetField
+	// KindAddField adds Op.Value to the field Op.Item, creating the hash and the field if necessary.
+	// Result.Changed reports whether the field was new.
+	KindAddField
+	// KindSetField is like KindAddField, but sets the field to Op.Value.
+	KindSetField
+	// KindRemoveField removes the field Op.Item. Result.Changed reports whether it existed. Removing the last
+	// field deletes the hash.
+	KindRemoveField
+	// KindRename moves the contents and the expiry of Op.Name to the name Op.Item, and replaces the contents
+	// of that name. If Op.Name does not exist, it does nothing and Result.Existed is false. Result.Changed reports
+	// whether the name was moved.
+	KindRename
+	// KindCall asks the store to run a procedure, such as a Lua script. Only servers create this operation.
+	KindCall
+	// KindEffects holds the writes and the reply of a procedure. Stores log it in place of a KindCall.
+	KindEffects
 
 	kindEnd
 )
@@ -51,6 +72,8 @@ var kindNames = [...]string{
 	KindAdd: "add", KindSet: "set", KindReset: "reset", KindDelete: "delete",
 	KindAddItem: "addItem", KindRemoveItem: "removeItem", KindExpire: "expire",
 	KindDropTenant: "dropTenant", KindDropAll: "dropAll", KindSweep: "sweep", KindImportID: "importID",
+	KindGetField: "getField", KindAddField: "addField", KindSetField: "setField", KindRemoveField: "removeField",
+	KindRename: "rename", KindCall: "call", KindEffects: "effects",
 }
 
 // String returns the kind's name as used in the HTTP API.
@@ -65,20 +88,24 @@ func (k Kind) String() string {
 func (k Kind) Valid() bool { return k > 0 && k < kindEnd }
 
 // IsRead reports whether operations of this kind are read-only.
-func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem }
+func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem || k == KindGetField }
 
-// Op is one operation on a counter or item set.
+// UsesField reports whether operations of this kind access the field Op.Item of a hash.
+func (k Kind) UsesField() bool { return k >= KindGetField && k <= KindRemoveField }
+
+// Op is one operation on a counter, item set or hash.
 type Op struct {
 	Kind Kind
-	// IntegerOnly makes KindAdd, KindReset and KindDelete fail with CodeNotInteger if the counter has a fraction,
-	// as Redis INCR does.
+	// IntegerOnly makes KindAdd, KindAddField, KindReset and KindDelete fail with CodeNotInteger if the counter or
+	// field has a fraction, as Redis INCR does.
 	IntegerOnly bool
 
 	Tenant string
 	Name   string
-	// Item is the argument of KindHasItem, KindAddItem and KindRemoveItem.
+	// Item is the argument of KindHasItem, KindAddItem and KindRemoveItem, the field of a hash, or the new name of
+	// KindRename.
 	Item string
-	// Value is the delta of KindAdd and the new value of KindSet. Use SetDecimal for a value with a fraction.
+	// Value is the delta of an add and the new value of a set. Use SetDecimal for a value with a fraction.
 	Value int64
 	// Options may be nil.
 	Options *Options
@@ -146,15 +173,20 @@ const (
 	KindCounter
 	// KindItems is an item set.
 	KindItems
+	// KindHash is a hash: a map from fields to numbers. A field has the format of an item, and its value has the
+	// range of a counter.
+	KindHash
 )
 
-// String returns "none", "counter" or "set".
+// String returns "none", "counter", "set" or "hash".
 func (k NameKind) String() string {
 	switch k {
 	case KindCounter:
 		return "counter"
 	case KindItems:
 		return "set"
+	case KindHash:
+		return "hash"
 	default:
 		return "none"
 	}
@@ -217,7 +249,8 @@ const (
 	IfAbsent
 	// IfExists requires the name to exist.
 	IfExists
-	// IfItemAbsent requires that the name is not a set that contains Op.Item. It is only for KindAddItem.
+	// IfItemAbsent requires that Op.Item does not exist: as an item for KindAddItem, as a field for KindSetField, and
+	// as a name for KindRename. It is only for those operations.
 	IfItemAbsent
 )
 
@@ -266,7 +299,7 @@ func (op *Op) Validate() error { return op.validate(false) }
 func (op *Op) ValidateAllowHidden() error { return op.validate(IsHidden(op.Name)) }
 
 func (op *Op) validate(hidden bool) error {
-	if !op.Kind.Valid() {
+	if !op.Kind.Valid() || op.Kind >= KindCall {
 		return Invalid("op", "is unknown")
 	}
 	if op.Kind != KindDropAll {
@@ -277,20 +310,14 @@ func (op *Op) validate(hidden bool) error {
 	if err := op.validateName(hidden); err != nil {
 		return err
 	}
-	switch op.Kind {
-	case KindHasItem, KindAddItem, KindRemoveItem:
-		if err := ValidateItem(op.Item); err != nil {
-			return err
-		}
-	default:
-		if op.Item != "" {
-			return Invalid("item", "is not allowed for %s", op.Kind)
-		}
+	if err := op.validateItem(); err != nil {
+		return err
 	}
-	if op.Decimal() != (Decimal{}) && op.Kind != KindAdd && op.Kind != KindSet {
+	isAdd := op.Kind == KindAdd || op.Kind == KindAddField
+	if op.Decimal() != (Decimal{}) && !isAdd && op.Kind != KindSet && op.Kind != KindSetField {
 		return Invalid("value", "is not allowed for %s", op.Kind)
 	}
-	if op.IntegerOnly && op.Kind != KindAdd && op.Kind != KindReset && op.Kind != KindDelete {
+	if op.IntegerOnly && !isAdd && op.Kind != KindReset && op.Kind != KindDelete {
 		return Invalid("integerOnly", "is not allowed for %s", op.Kind)
 	}
 	if op.Options != nil {
@@ -302,8 +329,24 @@ func (op *Op) validate(hidden bool) error {
 	return nil
 }
 
+func (op *Op) validateItem() error {
+	switch {
+	case op.Kind == KindHasItem || op.Kind == KindAddItem || op.Kind == KindRemoveItem:
+		return ValidateItem(op.Item)
+	case op.Kind.UsesField():
+		return ValidateField(op.Item)
+	case op.Kind == KindRename && IsHidden(op.Name):
+		return Invalid("name", "is hidden and cannot be renamed")
+	case op.Kind == KindRename:
+		return validateText("newName", op.Item)
+	case op.Item != "":
+		return Invalid("item", "is not allowed for %s", op.Kind)
+	}
+	return nil
+}
+
 func (op *Op) validateName(hidden bool) error {
-	switch needsName := op.Kind < KindDropTenant || op.Kind == KindSweep; {
+	switch needsName := op.Kind != KindDropTenant && op.Kind != KindDropAll && op.Kind != KindImportID; {
 	case needsName && hidden:
 		return ValidateHiddenName(op.Name)
 	case needsName:
@@ -343,7 +386,7 @@ func (o *Options) validate(k Kind) error {
 		return Invalid("precondition", "is unknown")
 	}
 	if o.If.Kind != IfAlways && (k == KindDropTenant || k == KindDropAll || k == KindSweep) ||
-		o.If.Kind == IfItemAbsent && k != KindAddItem {
+		o.If.Kind == IfItemAbsent && k != KindAddItem && k != KindSetField && k != KindRename {
 		return Invalid("precondition", "is not allowed for %s", k)
 	}
 	return nil

@@ -43,6 +43,12 @@ const (
 	CommandArgs = 1 << 20
 	// InlineBytes is the maximum length of an inline RESP command.
 	InlineBytes = 64 << 10
+	// CallBytes limits an encoded procedure call, such as a script with its keys and arguments.
+	CallBytes = 128 << 10
+	// EffectsBytes limits the encoded writes and the reply of one procedure call together.
+	EffectsBytes = 256 << 10
+	// StoredReplyBytes limits the reply of a procedure call that has a request ID, because it is stored with the ID.
+	StoredReplyBytes = 4 << 10
 
 	// RequestIDRetention is how long a request ID is remembered.
 	RequestIDRetention = 24 * time.Hour

@@ -169,6 +169,9 @@ func (ib *inflightBatch) deliverResults(b *store.Batch) (delivered int) {
 		refs := ib.refs[w.firstRef:]
 		for j := range s.Ops {
 			s.Results[j] = b.Result(refs[j], s.Ops[j].Value)
+			if s.Ops[j].Kind == quipu.KindCall {
+				s.setReply(j, b.Reply(refs[j]))
+			}
 			if s.Results[j].Replayed {
 				replayed++
 			}

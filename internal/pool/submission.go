@@ -27,6 +27,8 @@ type Submission struct {
 	// Results has one element per operation when Done is called. If the whole submission failed, every
 	// element has the same code. The slice is reused if it has enough capacity.
 	Results []quipu.Result
+	// Replies is either empty or has one element per operation when Done is called. Use Reply to read it.
+	Replies []string
 	// Done is called exactly once, perhaps before Submit returns, on any
 	// goroutine. It must not block and may call Submit.
 	Done func(*Submission)
@@ -51,6 +53,21 @@ const smallBytes = 32 << 10
 
 func (s *Submission) isLarge() bool { return s.bytes > smallBytes }
 
+// Reply returns the reply of the [store.Call] at index i of Ops, or "" if it has none.
+func (s *Submission) Reply(i int) string {
+	if len(s.Replies) == 0 {
+		return ""
+	}
+	return s.Replies[i]
+}
+
+func (s *Submission) setReply(i int, reply string) {
+	if len(s.Replies) == 0 {
+		s.Replies = append(s.Replies, make([]string, len(s.Ops))...)
+	}
+	s.Replies[i] = reply
+}
+
 // fillResults sets every result to the given code.
 func (s *Submission) fillResults(code quipu.Code) {
 	s.failure = code
@@ -60,7 +77,10 @@ func (s *Submission) fillResults(code quipu.Code) {
 	}
 }
 
+// resizeResults prepares Results for one result per operation, and empties Replies.
 func (s *Submission) resizeResults() {
+	clear(s.Replies)
+	s.Replies = s.Replies[:0]
 	if cap(s.Results) < len(s.Ops) {
 		s.Results = make([]quipu.Result, len(s.Ops))
 	}

@@ -30,6 +30,8 @@ type Batch struct {
 	Ops int
 	// Bytes is an upper bound on the encoded size.
 	Bytes int
+	// Calls is the number of KindCall records.
+	Calls int
 
 	arena     []byte // backing memory for the records' strings
 	coalescer coalesceTable
@@ -87,6 +89,8 @@ type RecordResult struct {
 	// Overflows lists the adds of a coalesced record that were rejected with CodeOverflow, or is nil.
 	// It is a pointer to keep a RecordResult small.
 	Overflows *Overflows
+	// Reply is the reply of a [Call] whose code is CodeOK or CodeAborted. It does not alias the batch.
+	Reply string
 }
 
 // OpRef locates an operation in a batch. Batch.Result uses it to derive the operation's result from
@@ -109,7 +113,7 @@ func (b *Batch) Reset() {
 	b.Groups = b.Groups[:0]
 	b.Results = b.Results[:0]
 	b.Code, b.MaxNames = quipu.CodeOK, nil
-	b.Ops, b.Bytes = 0, 0
+	b.Ops, b.Bytes, b.Calls = 0, 0, 0
 	// Reuse the arena unless it has grown unusually large. Callers must therefore not retain any of
 	// the batch's strings.
 	if cap(b.arena) > maxRetainedArenaBytes {
@@ -151,6 +155,7 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	r.Op.Name = b.copyString(op.Name)
 	if op.Item != "" {
 		r.Op.Item = b.copyString(op.Item)
+		b.countCall(op)
 	}
 	b.Bytes += MaxEncodedOpSize(op)
 	if op.Options != nil {
@@ -159,7 +164,7 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	switch {
 	case plain && coalesce:
 		b.coalescer.put(b, hash, index)
-	case op.Kind >= quipu.KindDropTenant:
+	case op.Kind >= quipu.KindDropTenant && !op.Kind.UsesField():
 		b.coalescer.sealAll(len(b.Records)) // the operation may affect any name
 	case b.MaxNames != nil && mayRemoveName(op) && b.MaxNames(op.Tenant) > 0:
 		b.coalescer.sealAll(len(b.Records)) // a later add may succeed although an earlier one was rejected
@@ -169,11 +174,17 @@ func (b *Batch) Add(op *quipu.Op, hash uint64, coalesce bool) OpRef {
 	return OpRef{record: index, prefixSum: op.Value}
 }
 
+func (b *Batch) countCall(op *quipu.Op) {
+	if op.Kind == quipu.KindCall {
+		b.Calls++
+	}
+}
+
 // mayRemoveName reports whether op can lower the number of names in its tenant. Any write that does not
 // create its name removes the name if it has expired, and an expiry in the past removes a name at once.
 func mayRemoveName(op *quipu.Op) bool {
 	switch op.Kind {
-	case quipu.KindAdd, quipu.KindSet, quipu.KindAddItem:
+	case quipu.KindAdd, quipu.KindSet, quipu.KindAddItem, quipu.KindAddField, quipu.KindSetField:
 		return op.Options != nil && op.Options.Expiry.Mode == quipu.ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
 	}
 	return !op.Kind.IsRead()
@@ -197,6 +208,7 @@ func (b *Batch) AddRecord(op *quipu.Op, hash uint64, times uint32, runs []Run) {
 		r.sum += run.Delta * int64(run.Times)
 	}
 	b.Ops += int(r.Ops)
+	b.countCall(op)
 	b.Bytes += MaxEncodedOpSize(op) + len(runs)*runBytes
 }
 
@@ -255,6 +267,9 @@ func (b *Batch) Result(ref OpRef, value int64) quipu.Result {
 	}
 	return res
 }
+
+// Reply returns the reply of a call after the store has completed the batch with CodeOK.
+func (b *Batch) Reply(ref OpRef) string { return b.Results[ref.record].Reply }
 
 // copyString copies s into the arena.
 func (b *Batch) copyString(s string) string {

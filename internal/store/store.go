@@ -101,7 +101,7 @@ type ListTarget uint8
 const (
 	// ListNames lists the counters and item sets in a tenant.
 	ListNames ListTarget = iota
-	// ListItems lists the items in the set ListRequest.Name.
+	// ListItems lists the items in the set ListRequest.Name, or the fields in the hash.
 	ListItems
 	// ListTenants lists the tenants that have a name, even if it is hidden.
 	ListTenants
@@ -113,13 +113,14 @@ const (
 type ListRequest struct {
 	Target ListTarget
 	Tenant string
-	// Name is the set whose items are listed.
+	// Name is the set or hash whose items or fields are listed.
 	Name string
 	// Prefix selects only entries that start with it.
 	Prefix string
 	// After is the ListPage.After of the previous page, or empty for the first page.
 	After string
-	// Kind restricts ListNames to counters or item sets. KindNone lists both.
+	// Kind restricts ListNames to one kind, and KindNone lists all kinds. ListItems lists the fields of a hash if
+	// Kind is KindHash, and the items of a set otherwise. A name of another kind has no entries.
 	Kind quipu.NameKind
 	// Limit is the maximum number of entries, from 1 to limit.ListPage.
 	Limit int
@@ -136,11 +137,12 @@ type ListPage struct {
 	Now int64
 }
 
-// ListEntry is a name, an item or a tenant. For items and tenants, only Name is set.
+// ListEntry is a name, an item, a field or a tenant. For items and tenants, only Name is set. A field also has
+// Value and Fraction.
 type ListEntry struct {
 	Name     string
 	Kind     quipu.NameKind
-	Value    int64  // counter value or item count
+	Value    int64  // value of a counter or field, or number of items or fields
 	Fraction uint64 // the fraction of Value
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry

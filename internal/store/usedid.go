@@ -177,6 +177,9 @@ func Fingerprint(op *quipu.Op) uint64 {
 	if op.Kind == quipu.KindImportID {
 		return importedReceipt(op).Fingerprint
 	}
+	if op.Kind == quipu.KindCall || op.Kind == quipu.KindEffects {
+		return uint64(op.Value) // see Call
+	}
 	var buf [128]byte
 	b := append(buf[:0], byte(op.Kind))
 	b = binary.AppendVarint(b, op.Value)

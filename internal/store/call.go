@@ -1,0 +1,91 @@
+package store
+
+import (
+	"encoding/binary"
+
+	"github.com/quipudb/quipu"
+)
+
+// Call is a request to run a procedure, such as a Lua script, atomically on some names of one tenant.
+//
+// A call is queued and resent like any other operation. The node that orders the tenant's operations, which is the
+// Raft leader or the shard's owner, evaluates it on the state that precedes it. That node then logs a KindEffects
+// operation with the procedure's writes and reply in place of the call. Applying the log never runs a procedure.
+// CockroachDB calls this design proposer-evaluated KV.
+//
+// A call travels as a KindCall operation with these fields:
+//
+//	Name     the first of Names, or "". It is the scope of the request ID.
+//	Item     the result of Append
+//	Value    a hash of the request, which serves as its fingerprint. A retry must have the same value.
+//	Options  nil, or only a request ID
+//
+// The result has CodeOK if the procedure committed, and CodeAborted if it did not. RecordResult.Reply holds its reply in
+// both cases. A retry with the request ID of a committed call gets the original reply, and is not evaluated. With any
+// other code, there is no reply. CodeTooLarge means that the writes or the reply exceeded a limit. Of the other parts of
+// the result, only Replayed, Revision and Now are set.
+//
+// A call takes one operation number, which is the revision of all its writes. It may be part of a group, unless the group
+// is AllOrNothing.
+type Call struct {
+	// Names lists the names that the procedure may use. The store loads them in advance.
+	Names []string
+	// Input is opaque to the store.
+	Input string
+}
+
+// Append appends the encoding of c to dst: the uvarint number of names, each name with its uvarint length, and the input.
+func (c *Call) Append(dst []byte) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(c.Names)))
+	for _, name := range c.Names {
+		dst = append(binary.AppendUvarint(dst, uint64(len(name))), name...)
+	}
+	return append(dst, c.Input...)
+}
+
+// Decode is the reverse of Append, and reports whether data is well formed. It reuses c.Names. The strings alias data.
+func (c *Call) Decode(data string) bool {
+	c.Names = c.Names[:0]
+	count, data, ok := cutLength(data)
+	for ; ok && count > 0; count-- {
+		var n int
+		if n, data, ok = cutLength(data); ok {
+			c.Names, data = append(c.Names, data[:n]), data[n:]
+		}
+	}
+	c.Input = data
+	return ok
+}
+
+// cutLength removes a uvarint from the start of data. ok is false if it is malformed or exceeds the length of the rest.
+func cutLength(data string) (length int, rest string, ok bool) {
+	v, n := binary.Uvarint([]byte(data[:min(len(data), binary.MaxVarintLen64)]))
+	if n <= 0 || v > uint64(len(data)-n) {
+		return 0, "", false
+	}
+	return int(v), data[n:], true
+}
+
+// Evaluator runs procedures. It must be safe for concurrent use, because the shards of a store are independent.
+type Evaluator interface {
+	// Evaluate runs one call, and appends its reply to dst. If commit is false, the store discards the call's writes.
+	// Evaluate must return quickly, because other writes wait. It must not retain its arguments.
+	//
+	// A store may evaluate a call more than once, on different nodes. It logs at most one of the outcomes.
+	Evaluate(dst []byte, tenant string, call *Call, tx Tx) (reply []byte, commit bool)
+}
+
+// Tx is a procedure's private view of its tenant. Log time stands still during a call.
+//
+// If the store cannot read its data, or the call exceeds a limit, Do and List fail from then on. The store then ignores the
+// procedure's outcome.
+type Tx interface {
+	// Now returns log time in Unix milliseconds.
+	Now() int64
+	// Do runs valid operations in order, and fills in results. If allOrNothing is set, the operations behave like such a
+	// Group. Do does not retain ops. An operation fails with CodeInvalid if it has another tenant or a request ID, or if it
+	// does not operate on a name.
+	Do(ops []quipu.Op, allOrNothing bool, results []quipu.Result)
+	// List is like Reader.List, but only for ListItems.
+	List(req ListRequest) (ListPage, error)
+}
