@@ -49,6 +49,9 @@ type Config struct {
 	// Deadline is the timeout for reads whose context has none. After half of it without a leader, the
 	// node rejects requests.
 	Deadline time.Duration
+	// Evaluator runs calls (see store.Call) while this node is the leader. If it is nil, they fail with
+	// CodeUnsupported.
+	Evaluator store.Evaluator
 
 	// Identity is the result of Join. It is used to initialize an empty data directory.
 	Identity Identity
