@@ -1,6 +1,7 @@
 package respapi
 
 import (
+	"math/bits"
 	"slices"
 	"strconv"
 
@@ -9,7 +10,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file implements the barrier commands that count or list keys and set members. See the
+// This file implements the barrier commands that count or list keys, set members and hash fields. See the
 // command type for the contract of run functions.
 
 const (
@@ -51,24 +52,59 @@ func (s *session) fetchPage(req store.ListRequest) (store.ListPage, error) {
 	return s.reader().List(ctx, req)
 }
 
-// maxListEntries limits the size of a KEYS or SMEMBERS reply.
+// maxListEntries limits the size of a reply that lists keys, members or fields.
 const maxListEntries = 1_000_000
+
+// listFormat selects the parts of each entry that a listing contains.
+type listFormat uint8
+
+const (
+	listNames  listFormat = 1 << iota // keys, members or fields
+	listValues                        // the values of fields
+)
+
+// width returns the number of reply elements for each entry.
+func (f listFormat) width() int { return bits.OnesCount8(uint8(f)) }
+
+// writeFlatHeader starts an array for n entries.
+func (f listFormat) writeFlatHeader(w *writer, n int) { w.array(n * f.width()) }
+
+func (f listFormat) writeEntries(w *writer, entries []store.ListEntry) {
+	for i := range entries {
+		e := &entries[i]
+		if f&listNames != 0 {
+			w.bulk(e.Name)
+		}
+		if f&listValues != 0 {
+			w.bulkDecimal(quipu.Decimal{Whole: e.Value, Fraction: e.Fraction})
+		}
+	}
+}
 
 func runKeys(s *session, args [][]byte) string {
 	pattern := unsafeString(args[1])
-	return s.writeMatches(store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, s.out.array)
+	return s.writeMatches(store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, listNames, (*writer).array)
 }
 
-func runSMembers(s *session, args [][]byte) string {
-	name, errText := s.parseSetKey(args[1])
-	if errText != "" {
-		return errText
+var (
+	runSMembers = runList(quipu.KindItems, listNames, (*writer).set)
+	runSScan    = runScanKey(quipu.KindItems, listNames)
+)
+
+// runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
+// writeHeader starts the reply, given the number of entries.
+func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, int)) func(*session, [][]byte) string {
+	return func(s *session, args [][]byte) string {
+		req, errText := s.parseListedKey(args[1], kind)
+		if errText != "" {
+			return errText
+		}
+		return s.writeMatches(req, "*", format, writeHeader)
 	}
-	return s.writeMatches(store.ListRequest{Target: store.ListItems, Name: name}, "*", s.out.set)
 }
 
-// writeMatches writes a reply with all entries that match pattern. writeHeader starts the array or set.
-func (s *session) writeMatches(req store.ListRequest, pattern string, writeHeader func(int)) string {
+// writeMatches writes a reply with all entries that match pattern. writeHeader starts the reply, given the number of entries.
+func (s *session) writeMatches(req store.ListRequest, pattern string, format listFormat, writeHeader func(*writer, int)) string {
 	req.Tenant, req.Limit = s.tenant, maxPageSize
 	fetchBytes := pageBytes(req.Limit) + len(req.Prefix)
 	if err := s.growReply(0, fetchBytes); err != nil {
@@ -80,69 +116,76 @@ func (s *session) writeMatches(req store.ListRequest, pattern string, writeHeade
 		if err != nil {
 			return codeText(readErrorCode(err))
 		}
-		names, size := matchNames(page, pattern)
-		if count += len(names); count > maxListEntries {
-			return "ERR the reply would exceed 1000000 entries; use SCAN or SSCAN"
+		entries, size := matchEntries(page, pattern, format)
+		if count += len(entries); count > maxListEntries {
+			return "ERR the reply would exceed 1000000 entries; use SCAN, SSCAN or HSCAN"
 		}
 		if err := s.growReply(size, fetchBytes); err != nil {
 			return memoryErrorText(err)
 		}
-		for _, name := range names {
-			s.out.bulk(name)
-		}
+		format.writeEntries(&s.out, entries)
 		more, req.After = page.More, page.After
 	}
 	// The count is known only now, so move the header in front of the entries.
 	end := len(s.out.buf)
-	writeHeader(count)
+	writeHeader(&s.out, count)
 	header := slices.Clone(s.out.buf[end:])
 	s.out.buf = slices.Insert(s.out.buf[:end], start, header...)
 	return ""
 }
 
-// matchNames returns the names in page that match pattern, and an upper bound on the size of a reply that
-// lists them.
-func matchNames(page store.ListPage, pattern string) (names []string, replyBytes int) {
+// matchEntries returns the entries in page that match pattern, and an upper bound on the size of a reply that
+// lists them. It overwrites page.Entries.
+func matchEntries(page store.ListPage, pattern string, format listFormat) (entries []store.ListEntry, replyBytes int) {
+	entries = slices.DeleteFunc(page.Entries, func(e store.ListEntry) bool { return !matchGlob(pattern, e.Name) })
 	replyBytes = 64 // the header and a cursor
-	for _, e := range page.Entries {
-		if matchGlob(pattern, e.Name) {
-			names = append(names, e.Name)
-			replyBytes += len("$512\r\n\r\n") + len(e.Name)
-		}
+	for i := range entries {
+		replyBytes += len("$512\r\n\r\n") + len(entries[i].Name)
 	}
-	return names, replyBytes
+	if format&listValues != 0 {
+		replyBytes += len(entries) * (len("$39\r\n-9223372036854775808.\r\n") + quipu.DecimalPlaces)
+	}
+	return entries, replyBytes
 }
 
-// parseSetKey validates a key and checks that it is an item set or does not exist.
-func (s *session) parseSetKey(b []byte) (name, errText string) {
-	if name, errText = parseKey(b); errText != "" {
-		return name, errText
+// parseListedKey validates a key and checks that it has the given kind or does not exist. It returns a request
+// for the key's members or fields.
+func (s *session) parseListedKey(b []byte, kind quipu.NameKind) (req store.ListRequest, errText string) {
+	name, errText := parseKey(b)
+	if errText != "" {
+		return req, errText
 	}
-	ops := []quipu.Op{{Kind: quipu.KindCount, Tenant: s.tenant, Name: name}}
+	ops := []quipu.Op{{Kind: quipu.KindStat, Tenant: s.tenant, Name: name}}
 	results := make([]quipu.Result, 1)
 	if err := s.server.read(s.reader(), ops, results); err != nil {
-		return "", codeText(readErrorCode(err))
+		return req, codeText(readErrorCode(err))
 	}
-	if c := results[0].Code; c != quipu.CodeOK {
-		return "", codeText(c)
+	switch res := &results[0]; {
+	case res.Code != quipu.CodeOK:
+		return req, codeText(res.Code)
+	case res.Existed && res.Kind != kind:
+		return req, errWrongType
 	}
-	return name, ""
+	return store.ListRequest{Target: store.ListItems, Name: name, Kind: kind}, ""
 }
 
 func runScan(s *session, args [][]byte) string {
-	return s.scan(args[1], args[2:], store.ListRequest{})
+	return s.scan(args[1], args[2:], store.ListRequest{}, listNames)
 }
 
-func runSScan(s *session, args [][]byte) string {
-	name, errText := s.parseSetKey(args[1])
-	if errText != "" {
-		return errText
+// runScanKey implements SSCAN and HSCAN, which list a key of the given kind.
+func runScanKey(kind quipu.NameKind, format listFormat) func(*session, [][]byte) string {
+	return func(s *session, args [][]byte) string {
+		req, errText := s.parseListedKey(args[1], kind)
+		if errText != "" {
+			return errText
+		}
+		return s.scan(args[2], args[3:], req, format)
 	}
-	return s.scan(args[2], args[3:], store.ListRequest{Target: store.ListItems, Name: name})
 }
 
-// scan implements SCAN and SSCAN.
-func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest) string {
+// scan implements SCAN, SSCAN and HSCAN.
+func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest, format listFormat) string {
 	cursorID, err := strconv.ParseUint(string(cursorArg), 10, 64)
 	if err != nil {
 		return "ERR invalid cursor"
@@ -192,7 +235,8 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 	}
 	if unsupportedType {
 		// No key has this type, so reply with the final cursor and no keys.
-		s.writeScanPage(0, nil)
+		s.writeScanHeader(0)
+		s.out.array(0)
 		return ""
 	}
 
@@ -210,16 +254,15 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 	if page.More {
 		next = s.server.cfg.Cursors.Issue(scan, page.After)
 	}
-	matches, _ := matchNames(page, pattern)
-	s.writeScanPage(next, matches)
+	matches, _ := matchEntries(page, pattern, format)
+	s.writeScanHeader(next)
+	format.writeFlatHeader(&s.out, len(matches))
+	format.writeEntries(&s.out, matches)
 	return ""
 }
 
-func (s *session) writeScanPage(next uint64, names []string) {
+// writeScanHeader starts the reply for one page. An array of entries must follow.
+func (s *session) writeScanHeader(next uint64) {
 	s.out.array(2)
 	s.out.bulk(strconv.FormatUint(next, 10))
-	s.out.array(len(names))
-	for _, n := range names {
-		s.out.bulk(n)
-	}
 }
