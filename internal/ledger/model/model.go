@@ -24,6 +24,9 @@ type Settings struct{ RetentionMs, MaxClockSkewMs int64 }
 
 // Model is the reference state machine.
 type Model struct {
+	// Evaluator runs calls. If it is nil, they fail with CodeUnsupported.
+	Evaluator store.Evaluator
+
 	settings          Settings
 	time              int64  // log time
 	opNumber          uint64 // number of the last operation
@@ -37,6 +40,7 @@ type Model struct {
 	incarnations      map[[16]byte]*incarnation
 	current           map[string][16]byte // latest incarnation of each node
 	maxNames          func(string) int64  // MaxNames of the batch being applied
+	reply             string              // of the operation being applied
 }
 
 type tenant struct {
@@ -62,6 +66,7 @@ type idKey struct {
 type idRecord struct {
 	op     quipu.Op // without the ID; a KindImportID describes the original operation
 	result quipu.Result
+	reply  string
 }
 
 type incarnation struct {
@@ -198,7 +203,7 @@ func (m *Model) applyRecords(b *store.Batch) []store.RecordResult {
 func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	if r.Ops == 1 {
 		m.opNumber++
-		return store.RecordResult{Result: m.applyOnce(&r.Op)}
+		return m.applyWithReply(&r.Op)
 	}
 	out := store.RecordResult{}
 	first := m.opNumber + 1
@@ -237,6 +242,13 @@ func (m *Model) applyRecord(r *store.Record) store.RecordResult {
 	return out
 }
 
+// applyWithReply is like applyOnce, but also returns the reply of a call.
+func (m *Model) applyWithReply(op *quipu.Op) store.RecordResult {
+	m.reply = ""
+	res := m.applyOnce(op)
+	return store.RecordResult{Result: res, Reply: m.reply}
+}
+
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
 func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
@@ -248,8 +260,8 @@ func (m *Model) applyOnce(op *quipu.Op) quipu.Result {
 	case m.isIDExpired(op):
 		return m.reject(op, quipu.CodeIDExpired)
 	case status == idSameOp:
-		original.Replayed = true
-		return original
+		original.result.Replayed, m.reply = true, original.reply
+		return original.result
 	case status == idOtherOp:
 		return m.reject(op, quipu.CodeIDReused)
 	case id.IsUUIDv7 && id.Time() > m.time+m.settings.MaxClockSkewMs:
@@ -281,8 +293,8 @@ const (
 	idOtherOp          // used by a different operation
 )
 
-// lookupID returns the status of op's request ID and, for a retry, the original result.
-func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
+// lookupID returns the status of op's request ID and, for a retry, its record.
+func (m *Model) lookupID(op *quipu.Op) (idStatus, idRecord) {
 	id := op.ID()
 	key := idKey{op.Tenant, op.Name, id.Key, id.Ordinal}
 	stored, ok := m.uuidIDs[key]
@@ -293,17 +305,20 @@ func (m *Model) lookupID(op *quipu.Op) (idStatus, quipu.Result) {
 	}
 	switch {
 	case !ok:
-		return idUnused, quipu.Result{}
+		return idUnused, idRecord{}
 	case !sameOperation(&stored.op, op):
-		return idOtherOp, quipu.Result{}
+		return idOtherOp, idRecord{}
 	}
-	return idSameOp, stored.result
+	return idSameOp, stored
 }
 
 func sameOperation(a, b *quipu.Op) bool {
 	if a.Kind == quipu.KindImportID || b.Kind == quipu.KindImportID {
 		receipt := store.NewReceipt(a, quipu.Result{})
 		return receipt.Matches(b)
+	}
+	if a.Kind == quipu.KindCall && b.Kind == quipu.KindCall {
+		return a.Value == b.Value
 	}
 	x, y := *a.Options, *b.Options
 	x.ID, y.ID = quipu.RequestID{}, quipu.RequestID{}
@@ -317,6 +332,7 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	o.ID = quipu.RequestID{}
 	receipt := store.NewReceipt(op, res)
 	stored := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: receipt.Result}
+	stored.reply = m.reply
 	switch {
 	case id.IsUUIDv7:
 		m.uuidIDs[key] = stored
@@ -375,7 +391,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	if !g.AllOrNothing || replay {
 		for i := range records {
 			m.opNumber++
-			results[i].Result = m.applyOnce(&records[i].Op)
+			results[i] = m.applyWithReply(&records[i].Op)
 		}
 		return
 	}
@@ -547,6 +563,8 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		return m.dropAll()
 	case quipu.KindImportID:
 		return quipu.Result{Now: m.time, Revision: m.opNumber}
+	case quipu.KindCall:
+		return m.applyCall(op)
 	}
 	if !m.meetsPrecondition(op.Tenant, op.Name, op.Item, o.If) {
 		return m.reject(op, quipu.CodePrecondition)

@@ -25,8 +25,11 @@ type Generator struct {
 	ImportIDs bool
 	// MaxNames enables name limits in half of the batches.
 	MaxNames bool
+	// Calls enables KindCall operations for Evaluator.
+	Calls bool
 
-	ids []quipu.RequestID // recently used
+	ids   []quipu.RequestID // recently used
+	calls []quipu.Op        // recently generated
 }
 
 // Tenants, Names and Items are the values that a Generator chooses from. It also uses the names n0 to
@@ -52,6 +55,9 @@ func (g *Generator) Op() quipu.Op {
 	rng := g.Rand
 	if g.ImportIDs && rng.IntN(40) == 0 {
 		return g.importIDOp()
+	}
+	if g.Calls && rng.IntN(25) == 0 {
+		return g.callOp()
 	}
 	op := quipu.Op{Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
 	if rng.IntN(3) == 0 {
@@ -223,8 +229,8 @@ func (g *Generator) Batch(batches ...*store.Batch) {
 		var ops []quipu.Op
 		for range group.Count {
 			op := g.Op()
-			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindImportID { // never sent in a group
-				op = quipu.Op{Kind: quipu.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)}
+			if op.Kind == quipu.KindSweep || op.Kind == quipu.KindImportID || op.Kind == quipu.KindCall && group.AllOrNothing {
+				op = quipu.Op{Kind: quipu.KindGet, Tenant: pick(rng, Tenants), Name: pick(rng, Names)} // never sent in such a group
 			}
 			// An atomic group is valid only if all of its writes have an ID or none does. Make most
 			// writes follow this rule.

@@ -37,11 +37,12 @@ var batchIncarnation, sweepIncarnation = [16]byte{1}, [16]byte{2}
 func newHarness(t *testing.T, open Open, lossy bool) *harness {
 	h := &harness{T: t, clock: &clock{}}
 	h.clock.ms.Store(epoch)
-	cfg := Config{Now: h.clock.now, RequestIDRetention: retention, MaxClockSkew: maxSkew}
+	cfg := Config{Now: h.clock.now, RequestIDRetention: retention, MaxClockSkew: maxSkew, Evaluator: Evaluator{}}
 	h.subject = open(t, cfg)
 	h.store = h.subject
 	h.short = testing.Short() || h.subject.Slow
 	h.model = model.New(cfg.Settings())
+	h.model.Evaluator = cfg.Evaluator
 	h.model.Begin(epoch, "batches", batchIncarnation)
 	h.model.Begin(epoch, "sweeps", sweepIncarnation)
 	h.ids = quipu.NewIDSource(h.clock.now)

@@ -23,6 +23,8 @@ type Config struct {
 	Now func() time.Time
 	// RequestIDRetention and MaxClockSkew limit how old and how far ahead a request ID may be.
 	RequestIDRetention, MaxClockSkew time.Duration
+	// Evaluator runs the suite's calls.
+	Evaluator store.Evaluator
 }
 
 // Settings returns the equivalent settings for the model.
@@ -108,6 +110,8 @@ var cases = []struct {
 	{"coalesced adds with a fraction", testCoalescedAddsWithFraction},
 	{"hidden names", testHiddenNames},
 	{"item precondition", testIfItemAbsent},
+	{"calls", testCalls},
+	{"calls with request IDs", testCallIDs},
 	{"random", testRandom},
 }
 

@@ -31,6 +31,8 @@ type Config struct {
 	Settings model.Settings
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
+	// Evaluator, if not nil, runs calls.
+	Evaluator store.Evaluator
 	// Fault, if not nil, chooses the fault to inject for each submitted batch.
 	Fault func(*store.Batch) Fault
 }
@@ -57,6 +59,7 @@ func New(cfg Config) *Store {
 		cfg.Settings.MaxClockSkewMs = limit.MaxClockSkew.Milliseconds()
 	}
 	s := &Store{cfg: cfg, model: model.New(cfg.Settings), incarnation: [16]byte{1}}
+	s.model.Evaluator = cfg.Evaluator
 	s.model.Begin(s.now(), "memory", s.incarnation)
 	return s
 }

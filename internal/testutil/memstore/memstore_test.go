@@ -14,7 +14,7 @@ func TestConformance(t *testing.T) {
 	storetest.Run(t, func(_ *testing.T, cfg storetest.Config) *storetest.Subject {
 		var fault atomic.Int32
 		s := memstore.New(memstore.Config{
-			Settings: cfg.Settings(), Now: cfg.Now,
+			Settings: cfg.Settings(), Now: cfg.Now, Evaluator: cfg.Evaluator,
 			Fault: func(*store.Batch) memstore.Fault { return memstore.Fault(fault.Swap(int32(memstore.NoFault))) },
 		})
 		return &storetest.Subject{
