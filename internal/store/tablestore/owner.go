@@ -221,7 +221,7 @@ func (o *owner) open(ctx context.Context, v *view, epoch uint64) (*shard.Shard, 
 	self, _ := json.Marshal(o.store.self) // cannot fail for this type
 	return shard.Acquire(ctx, shard.Config{
 		Table: &o.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
-		RequestIDRetention: cfg.RequestIDRetention, MaxClockSkew: cfg.MaxClockSkew,
+		RequestIDRetention: cfg.RequestIDRetention, MaxClockSkew: cfg.MaxClockSkew, Evaluator: cfg.Evaluator,
 		CacheBytes: cfg.CacheBytes / shards, OverlayBytes: cfg.OverlayBytes / shards, Grace: cfg.Grace, Logger: cfg.Logger,
 	}, epoch)
 }

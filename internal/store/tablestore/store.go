@@ -52,6 +52,8 @@ type Config struct {
 	// Peer is the address at which other nodes reach Transport. HTTP, RESP and Version are only shown by Nodes.
 	Peer, HTTP, RESP, Version string
 
+	// Evaluator, if not nil, runs the calls of the shards that this node owns.
+	Evaluator store.Evaluator
 	// Leases, if not nil, also makes a node dead when its lease has ended.
 	Leases Leases
 	// FailureTimeout is the time without heartbeats after which a node is dead. A node writes four heartbeats in

@@ -56,11 +56,11 @@ func (s *Shard) runCommitter() {
 func (c *committer) cycle(entries, barriers []*request) error {
 	var err error
 	if len(entries) > 0 {
-		if now, release, loadErr := c.load(entries); loadErr != nil {
-			reply(entries, notApplied(loadErr))
+		if release, prepareErr := c.prepare(entries); prepareErr != nil {
+			reply(entries, notApplied(prepareErr))
 			entries = nil
 		} else {
-			err = c.apply(entries, now)
+			err = c.apply(entries)
 			release()
 		}
 	}
@@ -84,38 +84,47 @@ func (c *committer) cycle(entries, barriers []*request) error {
 	return nil
 }
 
-// load reads the keys that the entries need, and returns the time at which to apply them.
-func (c *committer) load(entries []*request) (now int64, release func(), err error) {
-	if now, err = c.cfg.Now(); err != nil {
-		return 0, nil, err
+// prepare gives the entries their positions and time, evaluates their calls, and reads the keys that they need.
+func (c *committer) prepare(requests []*request) (release func(), err error) {
+	now, err := c.cfg.Now()
+	if err != nil {
+		return nil, err
 	}
-	var batches []*store.Batch
-	for _, r := range entries {
-		if r.entry.Type == ledger.EntryBatch {
-			batches = append(batches, r.entry.Batch)
-		}
+	index, _ := c.ledger.Applied()
+	entries, bytes := make([]*ledger.Entry, len(requests)), 0
+	for i, r := range requests {
+		index++
+		r.entry.Index, r.entry.Term, r.entry.Timestamp = index, c.epoch, now
+		entries[i], bytes = r.entry, bytes+r.bytes()
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, commitTimeout)
 	defer cancel()
-	release, err = c.ledger.LoadBatches(ctx, batches)
-	return now, release, err
+	if slices.ContainsFunc(requests, (*request).hasCalls) {
+		if err := c.ledger.Evaluate(ctx, entries, c.cfg.Evaluator, MaxBatchBytes-bytes); err != nil {
+			return nil, err
+		}
+	}
+	var batches []*store.Batch
+	for _, e := range entries {
+		if e.Type == ledger.EntryBatch {
+			batches = append(batches, e.Batch)
+		}
+	}
+	return c.ledger.LoadBatches(ctx, batches)
 }
 
 // apply applies the entries to the ledger, in memory.
-func (c *committer) apply(entries []*request, now int64) (err error) {
-	index, _ := c.ledger.Applied()
+func (c *committer) apply(entries []*request) (err error) {
 	nextExpiry, _ := c.ledger.NextExpiry()
 	for _, r := range entries {
-		index++
 		e := r.entry
-		e.Index, e.Term, e.Timestamp = index, c.epoch, now
 		if r.status, err = c.ledger.Apply(e); err != nil {
 			return err
 		}
 		if e.Type != ledger.EntryBatch {
-			c.forgetIdleIncarnations(now)
+			c.forgetIdleIncarnations(e.Timestamp)
 		} else if r.status != store.Fenced {
-			c.lastActive[e.Incarnation] = now
+			c.lastActive[e.Incarnation] = e.Timestamp
 		}
 	}
 	if due, _ := c.ledger.NextExpiry(); due < nextExpiry {

@@ -32,6 +32,7 @@ func newSubject(t *testing.T, suite storetest.Config, cfg Config) *storetest.Sub
 	cfg.Table, cfg.Owner = faulty, []byte("owner")
 	cfg.Now = func() (int64, error) { return suite.Now().UnixMilli(), nil }
 	cfg.RequestIDRetention, cfg.MaxClockSkew = suite.RequestIDRetention, suite.MaxClockSkew
+	cfg.Evaluator = suite.Evaluator
 	cfg.tickInterval = 1000 * time.Hour // the suite must know of every change of log time
 	s := &localStore{Shard: acquire(t, cfg)}
 	t.Cleanup(func() {

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -34,6 +35,8 @@ func (r *request) bytes() int {
 	}
 	return r.entry.Batch.Bytes
 }
+
+func (r *request) hasCalls() bool { return r.entry.Batch != nil && r.entry.Batch.Calls > 0 }
 
 // reply completes the requests with the same error.
 func reply(requests []*request, err error) {
@@ -93,13 +96,19 @@ func (q *queue) wait(ctx context.Context, list *[]*request, r *request) error {
 }
 
 // take removes all barriers, and the oldest entries whose batches fit in maxBytes. If maxBytes is negative, it
-// removes no entries.
+// removes no entries. If there are calls, further entries are added only while space for their effects remains.
 func (q *queue) take(maxBytes int) (entries, barriers []*request, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := 0
-	for ; n < len(q.entries) && q.entries[n].bytes() <= maxBytes; n++ {
-		maxBytes -= q.entries[n].bytes()
+	n, reserve := 0, 0
+	for _, r := range q.entries {
+		if r.hasCalls() {
+			reserve = limit.EffectsBytes
+		}
+		if maxBytes -= r.bytes(); maxBytes < 0 || n > 0 && maxBytes < reserve {
+			break
+		}
+		n++
 	}
 	entries, barriers = slices.Clone(q.entries[:n]), q.barriers
 	q.entries, q.barriers = slices.Delete(q.entries, 0, n), nil

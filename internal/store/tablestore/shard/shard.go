@@ -3,8 +3,8 @@
 //
 // Four goroutines work on a shard:
 //
-//   - The committer (commit.go) repeats one cycle: take the queued entries, load their keys, apply them, commit
-//     the ledger's write set with one compare-and-swap (CAS), and reply.
+//   - The committer (commit.go) repeats one cycle: take the queued entries, evaluate their calls, load their keys,
+//     apply them, commit the ledger's write set with one compare-and-swap (CAS), and reply.
 //   - The flusher (tasks.go) writes committed values as rows, which frees their slots in the ring.
 //   - The cleaner removes rows that are no longer needed.
 //   - The sweeper submits batches that remove expired names.
@@ -66,6 +66,8 @@ type Config struct {
 	RequestIDRetention, MaxClockSkew time.Duration
 	// Version is the highest ledger version that all nodes support. Zero means ledger.MaxVersion.
 	Version uint64
+	// Evaluator, if not nil, runs calls.
+	Evaluator store.Evaluator
 	// CacheBytes limits the name cache. Writes wait while unflushed values use more than OverlayBytes.
 	CacheBytes, OverlayBytes int64
 	// Grace is passed to package rows.
