@@ -2,7 +2,7 @@
 // and favors clarity over speed. Randomized tests compare package ledger with it, and package memstore
 // wraps it as a store. It is only for tests, and is not linked into the binary.
 //
-// A name is a counter or an item set. Package ledger defines the other terms. All times are Unix
+// A name is a counter, an item set or a hash. Package ledger defines the other terms. All times are Unix
 // milliseconds. The types in this package are not safe for concurrent use.
 package model
 
@@ -48,11 +48,12 @@ type tenant struct {
 	lastRemoval uint64
 }
 
-// entry is the state of a counter or item set.
+// entry is the state of a counter, item set or hash.
 type entry struct {
 	kind     quipu.NameKind
 	value    quipu.Decimal
 	items    map[string]bool
+	fields   map[string]quipu.Decimal
 	revision uint64
 	expireAt int64
 }
@@ -382,7 +383,7 @@ func (m *Model) applyGroup(g *store.Group, records []store.Record, results []sto
 	}
 	if !replay {
 		for _, w := range g.Watches {
-			if !m.meetsPrecondition(w.Tenant, w.Name, "", w.If) {
+			if !m.meetsPrecondition(&quipu.Op{Tenant: w.Tenant, Name: w.Name}, w.If) {
 				rejectAll(quipu.CodePrecondition)
 				return
 			}
@@ -427,7 +428,7 @@ func (m *Model) snapshot() *Model {
 		tenantCopy := &tenant{names: make(map[string]*entry, len(t.names)), lastRemoval: t.lastRemoval}
 		for n, e := range t.names {
 			entryCopy := *e
-			entryCopy.items = maps.Clone(e.items)
+			entryCopy.items, entryCopy.fields = maps.Clone(e.items), maps.Clone(e.fields)
 			tenantCopy.names[n] = &entryCopy
 		}
 		c.tenants[name] = tenantCopy
@@ -486,45 +487,61 @@ func (t *tenant) visibleCount() (n int64) {
 	return n
 }
 
-func (m *Model) meetsPrecondition(tenantName, name, item string, p quipu.Precondition) bool {
-	e := m.find(tenantName, name)
+func (m *Model) meetsPrecondition(op *quipu.Op, p quipu.Precondition) bool {
+	e := m.find(op.Tenant, op.Name)
 	switch p.Kind {
 	case quipu.IfRevision:
 		return e != nil && e.revision == p.Revision
 	case quipu.IfExists:
 		return e != nil
 	case quipu.IfItemAbsent:
-		return e == nil || !e.items[item]
+		return e == nil || !m.hasItem(op, e)
 	case quipu.IfAbsent:
 		if e != nil {
 			return false
 		}
-		t := m.tenants[tenantName]
+		t := m.tenants[op.Tenant]
 		return p.Revision == 0 || t == nil || t.lastRemoval <= p.Revision
 	default:
 		return true
 	}
 }
 
-// currentResult returns a result that describes the current state of op's name.
+// hasItem reports whether op.Item exists: as a name for a rename, and otherwise as a field or item of e.
+func (m *Model) hasItem(op *quipu.Op, e *entry) bool {
+	switch {
+	case op.Kind == quipu.KindRename:
+		return m.find(op.Tenant, op.Item) != nil
+	case op.Kind.UsesField():
+		_, ok := e.fields[op.Item]
+		return ok
+	default:
+		return e.items[op.Item]
+	}
+}
+
+// currentResult returns a result that describes the current state of op's name and field.
 func (m *Model) currentResult(op *quipu.Op) quipu.Result {
 	res := quipu.Result{Now: m.time, Revision: m.opNumber}
 	if e := m.find(op.Tenant, op.Name); e != nil {
 		res.Existed = true
 		res.Kind = e.kind
-		res.Value = e.size()
 		res.Revision = e.revision
 		res.ExpireAt = e.expireAt
-		res.Old = res.Value
-		res.Fraction, res.OldFraction = e.value.Fraction, e.value.Fraction
+		value := quipu.Decimal{Whole: e.size(), Fraction: e.value.Fraction}
+		if op.Kind.UsesField() {
+			value = e.fields[op.Item]
+		}
+		res.Value, res.Old = value.Whole, value.Whole
+		res.Fraction, res.OldFraction = value.Fraction, value.Fraction
 	}
 	return res
 }
 
-// size returns the whole part of a counter's value, or a set's item count.
+// size returns the whole part of a counter's value, or the number of items or fields.
 func (e *entry) size() int64 {
-	if e.kind == quipu.KindItems {
-		return int64(len(e.items))
+	if e.kind != quipu.KindCounter {
+		return int64(len(e.items) + len(e.fields))
 	}
 	return e.value.Whole
 }
@@ -542,6 +559,8 @@ func requiredKind(op *quipu.Op) quipu.NameKind {
 		return quipu.KindCounter
 	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
 		return quipu.KindItems
+	case quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField:
+		return quipu.KindHash
 	case quipu.KindSet:
 		if op.Options == nil || !op.Options.Replace {
 			return quipu.KindCounter
@@ -566,7 +585,7 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	case quipu.KindCall:
 		return m.applyCall(op)
 	}
-	if !m.meetsPrecondition(op.Tenant, op.Name, op.Item, o.If) {
+	if !m.meetsPrecondition(op, o.If) {
 		return m.reject(op, quipu.CodePrecondition)
 	}
 	res := m.currentResult(op)
@@ -588,8 +607,8 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	switch op.Kind {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		return res
-	case quipu.KindHasItem:
-		res.Changed = e != nil && e.items[op.Item]
+	case quipu.KindHasItem, quipu.KindGetField:
+		res.Changed = e != nil && m.hasItem(op, e)
 		return res
 	case quipu.KindAdd:
 		value, code := addWithinBounds(res.Decimal(), op.Decimal(), o)
@@ -599,7 +618,7 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		res.Delta = store.ClampedDelta(res.OldDecimal(), value)
 		return m.writeCounter(op, o, res, value)
 	case quipu.KindSet:
-		if e != nil && e.kind == quipu.KindItems {
+		if e != nil && e.kind != quipu.KindCounter {
 			m.remove(m.prepareWrite(op.Tenant, op.Name), op.Name)
 			res.Old, res.ExpireAt = 0, 0
 		}
@@ -618,52 +637,15 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 		}
 		return res
 	case quipu.KindAddItem:
-		t := m.prepareWrite(op.Tenant, op.Name)
-		if e == nil {
-			e = &entry{kind: quipu.KindItems, items: make(map[string]bool)}
-			t.names[strings.Clone(op.Name)] = e
-		}
-		if !e.items[op.Item] {
-			e.items[strings.Clone(op.Item)] = true
-			e.revision = m.opNumber
-			res.Changed = true
-		}
-		res.Kind, res.Value, res.Revision = e.kind, e.size(), e.revision
-		return res
-	case quipu.KindRemoveItem:
-		t := m.prepareWrite(op.Tenant, op.Name)
-		if e == nil || !e.items[op.Item] {
-			return res
-		}
-		delete(e.items, op.Item)
-		e.revision = m.opNumber
-		res.Changed = true
-		res.Value, res.Revision = e.size(), m.opNumber
-		if len(e.items) == 0 {
-			m.remove(t, op.Name)
-			res.Kind, res.ExpireAt = quipu.KindNone, 0
-		}
-		return res
+		return m.addItem(op, e, res)
+	case quipu.KindAddField, quipu.KindSetField:
+		return m.writeField(op, e, res)
+	case quipu.KindRemoveItem, quipu.KindRemoveField:
+		return m.removeItem(op, e, res)
+	case quipu.KindRename:
+		return m.rename(op, e, res)
 	case quipu.KindExpire:
-		t := m.prepareWrite(op.Tenant, op.Name)
-		if e == nil {
-			return res
-		}
-		expireAt, update := m.newExpiry(o.Expiry, e.expireAt)
-		switch {
-		case !update:
-			return res
-		case o.Expiry.Mode == quipu.ExpiryRemove && e.expireAt == 0:
-			return res
-		}
-		res.Changed = true
-		e.revision, e.expireAt = m.opNumber, expireAt
-		res.Revision, res.ExpireAt = m.opNumber, expireAt
-		if m.expired(e) {
-			m.remove(t, op.Name)
-			res.Kind, res.ExpireAt = quipu.KindNone, 0
-		}
-		return res
+		return m.expire(op, e, res)
 	case quipu.KindSweep:
 		t := m.tenants[op.Tenant]
 		if t != nil && t.names[op.Name] != nil && m.expired(t.names[op.Name]) {
@@ -676,10 +658,96 @@ func (m *Model) applyOp(op *quipu.Op) quipu.Result {
 	}
 }
 
+// The methods below apply one kind of operation. e is the entry of op's name or nil, and res is its current result.
+
+func (m *Model) addItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+	t := m.prepareWrite(op.Tenant, op.Name)
+	if e == nil {
+		e = &entry{kind: quipu.KindItems, items: make(map[string]bool)}
+		t.names[strings.Clone(op.Name)] = e
+	}
+	if !e.items[op.Item] {
+		e.items[strings.Clone(op.Item)] = true
+		e.revision = m.opNumber
+		res.Changed = true
+	}
+	res.Kind, res.Value, res.Revision = e.kind, e.size(), e.revision
+	return res
+}
+
+func (m *Model) writeField(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+	value := op.Decimal()
+	if op.Kind == quipu.KindAddField {
+		var code quipu.Code
+		if value, code = addWithinBounds(res.Decimal(), value, &quipu.Options{}); code != quipu.CodeOK {
+			return m.reject(op, code)
+		}
+		res.Delta = op.Value
+	}
+	t := m.prepareWrite(op.Tenant, op.Name)
+	if e == nil {
+		e = &entry{kind: quipu.KindHash, fields: make(map[string]quipu.Decimal)}
+		t.names[strings.Clone(op.Name)] = e
+	}
+	res.Changed = !m.hasItem(op, e)
+	e.fields[strings.Clone(op.Item)], e.revision = value, m.opNumber
+	res.Kind, res.Value, res.Fraction, res.Revision = e.kind, value.Whole, value.Fraction, e.revision
+	return res
+}
+
+// removeItem removes an item or a field.
+func (m *Model) removeItem(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+	t := m.prepareWrite(op.Tenant, op.Name)
+	if e == nil || !m.hasItem(op, e) {
+		return res
+	}
+	delete(e.items, op.Item)
+	delete(e.fields, op.Item)
+	e.revision = m.opNumber
+	res.Changed, res.Revision = true, m.opNumber
+	res.Value, res.Fraction = int64(len(e.items)), 0
+	if e.size() == 0 {
+		m.remove(t, op.Name)
+		res.Kind, res.ExpireAt = quipu.KindNone, 0
+	}
+	return res
+}
+
+func (m *Model) rename(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+	t := m.prepareWrite(op.Tenant, op.Name)
+	if e == nil || op.Item == op.Name {
+		return res
+	}
+	m.remove(t, op.Name)
+	t.names[strings.Clone(op.Item)], e.revision = e, m.opNumber
+	res.Changed = true
+	res.Value, res.Fraction, res.Kind, res.ExpireAt, res.Revision = 0, 0, quipu.KindNone, 0, m.opNumber
+	return res
+}
+
+func (m *Model) expire(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
+	t := m.prepareWrite(op.Tenant, op.Name)
+	if e == nil {
+		return res
+	}
+	expireAt, update := m.newExpiry(op.Options.Expiry, e.expireAt)
+	if !update || op.Options.Expiry.Mode == quipu.ExpiryRemove && e.expireAt == 0 {
+		return res
+	}
+	res.Changed = true
+	e.revision, e.expireAt = m.opNumber, expireAt
+	res.Revision, res.ExpireAt = m.opNumber, expireAt
+	if m.expired(e) {
+		m.remove(t, op.Name)
+		res.Kind, res.ExpireAt = quipu.KindNone, 0
+	}
+	return res
+}
+
 // exceedsMaxNames reports whether op would create a name beyond its tenant's limit. Other names count
 // until they are swept, even if they have expired.
 func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
-	creates := op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem
+	creates := slices.Contains([]quipu.Kind{quipu.KindAdd, quipu.KindSet, quipu.KindAddItem, quipu.KindAddField, quipu.KindSetField}, op.Kind)
 	t := m.tenants[op.Tenant]
 	if m.maxNames == nil || t == nil || !creates || quipu.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
 		return false
@@ -809,7 +877,7 @@ func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 	}
 }
 
-// List returns one page of names, items or tenants.
+// List returns one page of names, items, fields or tenants.
 func (m *Model) List(req store.ListRequest) store.ListPage {
 	var entries []store.ListEntry
 	t := m.tenants[req.Tenant]
@@ -821,7 +889,10 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			}
 		}
 	case store.ListItems:
-		if e := m.find(req.Tenant, req.Name); e != nil {
+		if e := m.find(req.Tenant, req.Name); e != nil && (e.kind == quipu.KindHash) == (req.Kind == quipu.KindHash) {
+			for field, value := range e.fields {
+				entries = append(entries, store.ListEntry{Name: field, Value: value.Whole, Fraction: value.Fraction})
+			}
 			for item := range e.items {
 				entries = append(entries, store.ListEntry{Name: item})
 			}
