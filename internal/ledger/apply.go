@@ -310,6 +310,11 @@ func (sm *machine) viewOf(t *tenant, index uint32) nameView {
 	return v
 }
 
+// item returns the stored value of an item of the set or hash v, or nil if the item is absent.
+func (sm *machine) item(v *nameView, item string) []byte {
+	return sm.cache.item(setKey{v.tenant.keyspace, v.set}, item)
+}
+
 // lastRemoval returns the number of the last operation that removed one of the tenant's names.
 func (sm *machine) lastRemoval(t *tenant) uint64 {
 	if sm.meta.isDropped(t) {
@@ -400,7 +405,7 @@ func (sm *machine) meetsPrecondition(v *nameView, tenantName, item string, p qui
 	case quipu.IfExists:
 		return v.exists
 	case quipu.IfItemAbsent:
-		return item == "" || v.kind != quipu.KindItems || !sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, item)
+		return item == "" || v.kind != quipu.KindItems || sm.item(v, item) == nil
 	case quipu.IfAbsent:
 		if v.exists {
 			return false
@@ -470,7 +475,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 	case quipu.KindGet, quipu.KindStat, quipu.KindCount:
 		// res already holds the result.
 	case quipu.KindHasItem:
-		res.Changed = view.exists && sm.cache.hasItem(setKey{view.tenant.keyspace, view.set}, op.Item)
+		res.Changed = view.exists && sm.item(&view, op.Item) != nil
 	case quipu.KindAdd:
 		value, code := addWithinBounds(view.decimal(), op, opts)
 		if code != quipu.CodeOK {
@@ -791,23 +796,23 @@ func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	switch {
 	case !v.exists:
 		e = sm.createName(v.tenant, v.index, quipu.KindItems)
-	case !knownAbsent && sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item):
+	case !knownAbsent && sm.item(&v, op.Item) != nil:
 		return
 	default:
 		e = sm.cache.markDirty(v.index)
 	}
-	sm.cache.setItem(sm.cache.setOf(e), op.Item, true)
+	sm.cache.setItem(sm.cache.setOf(e), op.Item, itemValue)
 	e.value++
 	e.revision = sm.meta.opNumber
 	res.Changed, res.Kind, res.Value, res.Revision = true, quipu.KindItems, e.value, e.revision
 }
 
 func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
-	if !v.exists || !sm.cache.hasItem(setKey{v.tenant.keyspace, v.set}, op.Item) {
+	if !v.exists || sm.item(&v, op.Item) == nil {
 		return
 	}
 	e := sm.cache.markDirty(v.index)
-	sm.cache.setItem(sm.cache.setOf(e), op.Item, false)
+	sm.cache.setItem(sm.cache.setOf(e), op.Item, nil)
 	sm.cache.current.removals++
 	e.value--
 	e.revision = sm.meta.opNumber

@@ -155,7 +155,7 @@ func newChangeSet(generation uint32, ids int) *changeSet {
 const (
 	dirtyNameBytes   = entryBytes + 32
 	dirtyExpiryBytes = 80
-	dirtyItemBytes   = 96
+	dirtyItemBytes   = 128 // includes the value of a field
 	dirtyTenantBytes = 200
 	dropBytes        = 200 // range deletions for a keyspace or an item set
 	treeBytes        = 200 // an empty B-tree of names or items
@@ -248,7 +248,7 @@ func (c *cache) trackNameChange(e *cacheEntry) {
 		c.current.bytes += treeBytes
 	}
 	// A rollback need not undo this, because List checks the cache entry.
-	if _, replaced := names.set(c.names.ownedName(e), e.kind != quipu.KindNone); !replaced {
+	if _, replaced := names.set(c.names.ownedName(e), nil); !replaced {
 		c.current.bytes += int64(e.nameLen)
 	}
 }
@@ -486,42 +486,46 @@ func (c *cache) setOf(e *cacheEntry) setKey {
 	return setKey{c.names.keyspace(e), c.names.extra(e).set}
 }
 
-// hasItem reports whether the set contains the item. It reads the storage on a cache miss.
-func (c *cache) hasItem(k setKey, item string) bool {
-	if has, known := c.knownItem(k, item); known {
-		return has
+// The methods below access the items of a set and the fields of a hash, which are both called items here. They use the
+// item's stored value: nil if it is absent, empty for an item of a set, and an encoded number for a field. The caller must
+// not modify a returned value.
+
+// item returns the value of an item. It reads the storage on a cache miss.
+func (c *cache) item(k setKey, item string) []byte {
+	if value, known := c.knownItem(k, item); known {
+		return value
 	}
 	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
-	return c.readNow(c.scratch) != nil
+	return c.readNow(c.scratch)
 }
 
 // changedItem looks up an item in the change sets.
-func (c *cache) changedItem(k setKey, item string) (has, changed bool) {
+func (c *cache) changedItem(k setKey, item string) (value []byte, changed bool) {
 	for _, changes := range [...]*changeSet{c.current, c.frozen} {
 		if changes == nil {
 			continue
 		}
 		if set := changes.items[k]; set != nil {
-			if has, changed = set.get(item); changed {
-				return has, true
+			if value, changed = set.get(item); changed {
+				return value, true
 			}
 		}
 	}
-	return false, false
+	return nil, false
 }
 
 // knownItem looks up an item in memory. If known is false, the caller must read the storage.
-func (c *cache) knownItem(k setKey, item string) (has, known bool) {
-	if has, changed := c.changedItem(k, item); changed || k.set > c.saved.lastSetID {
-		return has, true
+func (c *cache) knownItem(k setKey, item string) (value []byte, known bool) {
+	if value, changed := c.changedItem(k, item); changed || k.set > c.saved.lastSetID {
+		return value, true
 	}
 	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
-	value, known := c.lookups[string(c.scratch)]
-	return value != nil, known
+	value, known = c.lookups[string(c.scratch)]
+	return value, known
 }
 
-// setItem records the addition or removal of an item in the current change set.
-func (c *cache) setItem(k setKey, item string, has bool) {
+// setItem records the new value of an item in the current change set. It retains value.
+func (c *cache) setItem(k setKey, item string, value []byte) {
 	set := c.current.items[k]
 	if set == nil {
 		set = newChangedKeys()
@@ -529,7 +533,7 @@ func (c *cache) setItem(k setKey, item string, has bool) {
 		c.current.bytes += treeBytes
 	}
 	item = strings.Clone(item)
-	before, replaced := set.set(item, has)
+	before, replaced := set.set(item, value)
 	if !replaced {
 		c.current.bytes += dirtyItemBytes + int64(len(item))
 	}

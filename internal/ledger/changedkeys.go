@@ -2,7 +2,8 @@ package ledger
 
 import "github.com/tidwall/btree"
 
-// changedKeys is a sorted map of the names or items that a change set has added (true) or removed (false).
+// changedKeys is a sorted map of the names or items that a change set has modified. An item's value is the value
+// to store: nil for a removed item, empty for an item of a set, and an encoded number for a field of a hash. Names have no value.
 type changedKeys struct{ tree *btree.BTreeG[changedKey] }
 
 // changedKey is an element of changedKeys. head holds the first 16 bytes of key, so that most comparisons need not load
@@ -10,13 +11,13 @@ type changedKeys struct{ tree *btree.BTreeG[changedKey] }
 type changedKey struct {
 	head  [2]uint64
 	key   string
-	added bool
+	value []byte
 }
 
-func newChangedKey(key string, added bool) changedKey {
+func newChangedKey(key string, value []byte) changedKey {
 	var head [16]byte
 	copy(head[:], key)
-	return changedKey{[2]uint64{abbreviateKey(head[:]), abbreviateKey(head[8:])}, key, added}
+	return changedKey{[2]uint64{abbreviateKey(head[:]), abbreviateKey(head[8:])}, key, value}
 }
 
 func lessChanged(a, b changedKey) bool {
@@ -34,22 +35,22 @@ func newChangedKeys() *changedKeys {
 	return &changedKeys{btree.NewBTreeGOptions(lessChanged, btree.Options{Degree: 16, NoLocks: true})}
 }
 
-func (c *changedKeys) get(key string) (added, found bool) {
-	x, found := c.tree.Get(newChangedKey(key, false))
-	return x.added, found
+func (c *changedKeys) get(key string) (value []byte, found bool) {
+	x, found := c.tree.Get(newChangedKey(key, nil))
+	return x.value, found
 }
 
-// set retains key, and returns its previous value.
-func (c *changedKeys) set(key string, added bool) (before, replaced bool) {
-	x, replaced := c.tree.Set(newChangedKey(key, added))
-	return x.added, replaced
+// set returns the previous value of key. It retains key and value.
+func (c *changedKeys) set(key string, value []byte) (before []byte, replaced bool) {
+	x, replaced := c.tree.Set(newChangedKey(key, value))
+	return x.value, replaced
 }
 
-func (c *changedKeys) delete(key string) { c.tree.Delete(newChangedKey(key, false)) }
+func (c *changedKeys) delete(key string) { c.tree.Delete(newChangedKey(key, nil)) }
 
 // all iterates over the map in key order.
-func (c *changedKeys) all(yield func(key string, added bool) bool) {
-	c.tree.Scan(func(x changedKey) bool { return yield(x.key, x.added) })
+func (c *changedKeys) all(yield func(key string, value []byte) bool) {
+	c.tree.Scan(func(x changedKey) bool { return yield(x.key, x.value) })
 }
 
 // iter returns an iterator over the keys, or nil if c is nil.
@@ -63,5 +64,5 @@ func (c *changedKeys) iter() nameIter {
 // changedKeyIter implements nameIter.
 type changedKeyIter struct{ btree.IterG[changedKey] }
 
-func (it *changedKeyIter) Seek(key string) bool { return it.IterG.Seek(newChangedKey(key, false)) }
+func (it *changedKeyIter) Seek(key string) bool { return it.IterG.Seek(newChangedKey(key, nil)) }
 func (it *changedKeyIter) Key() string          { return it.Item().key }

@@ -575,5 +575,7 @@ func (d *decoder) options(o *quipu.Options) {
 		o.RequireKind = quipu.KindCounter
 	case fields&store.OptionRequireItems != 0:
 		o.RequireKind = quipu.KindItems
+	case fields&store.OptionRequireHash != 0:
+		o.RequireKind = quipu.KindHash
 	}
 }

@@ -12,8 +12,8 @@ import (
 // Key prefixes. The keys with one prefix form a key family. Fixed-width integers are big-endian, so that
 // keys sort numerically.
 //
-//	counter or item set  'c' u64 keyspace, name
-//	item                 'i' u64 keyspace, u64 set ID, item
+//	name                 'c' u64 keyspace, name
+//	item or field        'i' u64 keyspace, u64 set ID, item or field
 //	cached results       'k' 16-byte incarnation, u8 slot (see resultcache.go)
 //	metadata             'm' (see meta.go)
 //	tenant               't' name
@@ -115,7 +115,7 @@ func numberKeyEnd(prefix byte, n uint64) []byte {
 	return numberKey(prefix, n+1)
 }
 
-// appendNameValue encodes a name: u8 kind, varint value or item count, uvarint revision, uvarint
+// appendNameValue encodes a name: u8 kind, varint value or number of items or fields, uvarint revision, uvarint
 // expiry, uvarint set ID, and a uvarint fraction unless it is 0.
 func appendNameValue(dst []byte, s *nameState) []byte {
 	dst = append(dst, byte(s.kind))
@@ -141,17 +141,40 @@ func decodeNameValue(data []byte) (nameState, error) {
 	if len(d.data) > 0 {
 		s.fraction = d.fraction()
 	}
-	if len(d.data) > 0 || s.kind == quipu.KindNone || s.kind > quipu.KindItems {
+	if len(d.data) > 0 || s.kind == quipu.KindNone || s.kind > quipu.KindHash {
 		d.fail()
 	}
 	return s, d.err
+}
+
+// itemValue is the stored value of an item of a set.
+var itemValue = []byte{}
+
+// appendFieldValue encodes the number in a field of a hash: varint whole part, and a uvarint fraction unless it is 0.
+func appendFieldValue(dst []byte, number quipu.Decimal) []byte {
+	return appendUnlessZero(binary.AppendVarint(dst, number.Whole), number.Fraction)
+}
+
+// decodeFieldValue returns 0 for an absent field and for an item of a set.
+func decodeFieldValue(data []byte) (number quipu.Decimal, err error) {
+	d := decoder{data: data}
+	if len(d.data) > 0 {
+		number.Whole = d.varint()
+	}
+	if len(d.data) > 0 {
+		number.Fraction = d.fraction()
+	}
+	if len(d.data) > 0 {
+		d.fail()
+	}
+	return number, d.err
 }
 
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
 
 // ParseName decodes a pair of the family PrefixName. count is a counter's value or the number of
-// items in a set. ok is false if the pair is malformed, belongs to another family or a hidden name, or is a deletion.
+// items or fields. ok is false if the pair is malformed, belongs to another family or a hidden name, or is a deletion.
 func ParseName(key, value []byte) (name string, count quipu.Decimal, ok bool) {
 	s, err := decodeNameValue(value)
 	if err != nil || len(key) < nameKeyOffset || key[0] != PrefixName || quipu.IsHidden(unsafeString(key[nameKeyOffset:])) {

@@ -86,10 +86,18 @@ func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSo
 		return c.nameSource(t, req.Kind)
 	}
 	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), missing)
-	if e == nil || e.kind != quipu.KindItems || c.meta.isExpired(c.names.expireAt(e)) {
+	if e == nil || e.kind != listedKind(req) || c.meta.isExpired(c.names.expireAt(e)) {
 		return nil
 	}
 	return c.itemSource(c.setOf(e))
+}
+
+// listedKind returns the kind that the name of a store.ListItems request must have.
+func listedKind(req *store.ListRequest) quipu.NameKind {
+	if req.Kind == quipu.KindHash {
+		return quipu.KindHash
+	}
+	return quipu.KindItems
 }
 
 func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
@@ -117,10 +125,18 @@ func (c *cache) itemSource(set setKey) *listSource {
 		stored:  set.set <= c.saved.lastSetID,
 		changed: c.changedNames(func(s *changeSet) nameIter { return s.items[set].iter() }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
-			has, changed := c.changedItem(set, item)
-			return store.ListEntry{Name: item}, has || !changed && value != nil, nil
+			if newer, changed := c.changedItem(set, item); changed {
+				value = newer
+			}
+			return itemEntry(item, value)
 		},
 	}
+}
+
+// itemEntry returns the list entry for an item or field with the given stored value, and whether it exists.
+func itemEntry(item string, value []byte) (e store.ListEntry, exists bool, err error) {
+	number, err := decodeFieldValue(value)
+	return store.ListEntry{Name: item, Value: number.Whole, Fraction: number.Fraction}, value != nil, err
 }
 
 func (c *cache) tenantSource() *listSource {

@@ -30,9 +30,10 @@ type tenantUndo struct {
 }
 
 type itemUndo struct {
-	set              *changedKeys
-	item             string
-	replaced, before bool // whether the change set had the item, and with which value
+	set      *changedKeys
+	item     string
+	replaced bool   // whether the change set had the item
+	before   []byte // its value, if so
 }
 
 // beginGroup starts to record changes for rollBack.

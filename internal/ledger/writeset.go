@@ -149,10 +149,10 @@ func (w *WriteSet) finish() {
 	w.dropped = mergeRanges(w.dropped)
 	w.kvs.add([]byte{PrefixMeta}, w.meta)
 	for k, set := range w.changes.items {
-		for item, has := range set.all {
+		for item, value := range set.all {
 			w.keyBuf = appendItemKey(w.keyBuf[:0], k.keyspace, k.set, item)
-			if has {
-				w.kvs.add(w.keyBuf, []byte{}) // an item is a key with an empty value
+			if value != nil {
+				w.kvs.add(w.keyBuf, value)
 			} else {
 				w.kvs.addDeletion(w.keyBuf)
 			}

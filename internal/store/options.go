@@ -19,6 +19,7 @@ const (
 	OptionRequireCounter
 	OptionRequireItems
 	OptionFractions
+	OptionRequireHash
 )
 
 // AppendOptions appends the encoding of o to dst. It omits the request ID unless withID is true. The
@@ -50,6 +51,7 @@ func AppendOptions(dst []byte, o *quipu.Options, withID bool) []byte {
 	set(OptionReplace, o.Replace)
 	set(OptionRequireCounter, o.RequireKind == quipu.KindCounter)
 	set(OptionRequireItems, o.RequireKind == quipu.KindItems)
+	set(OptionRequireHash, o.RequireKind == quipu.KindHash)
 	set(OptionFractions, o.HasFractions())
 	dst = binary.LittleEndian.AppendUint16(dst, fields)
 	if fields&OptionKey != 0 {

@@ -144,7 +144,7 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 		r.Fraction, r.OldFraction = readUvarint(), readUvarint()
 	}
 	hasUnknownFlags := flags >= flagFractions<<1
-	if err != nil || len(rest) > 0 || r.Kind > quipu.KindItems || hasUnknownFlags || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
+	if err != nil || len(rest) > 0 || hasUnknownFlags || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
 		return Receipt{}, ErrInvalidReceipt
 	}
 	return rc, nil
