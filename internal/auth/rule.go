@@ -30,9 +30,10 @@ func (r Rule) IsAdmin() bool { return r == TenantAdmin || r == ClusterAdmin }
 // RuleFor returns the rule for an operation. Kinds that only stores create get the zero Rule.
 func RuleFor(kind quipu.Kind) Rule {
 	switch kind {
-	case quipu.KindGet, quipu.KindStat, quipu.KindCount, quipu.KindHasItem:
+	case quipu.KindGet, quipu.KindStat, quipu.KindCount, quipu.KindHasItem, quipu.KindGetField:
 		return TenantRead
-	case quipu.KindAdd, quipu.KindSet, quipu.KindReset, quipu.KindDelete, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindExpire:
+	case quipu.KindAdd, quipu.KindSet, quipu.KindReset, quipu.KindDelete, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindExpire,
+		quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField, quipu.KindRename:
 		return TenantWrite
 	case quipu.KindDropTenant:
 		return TenantAdmin

@@ -32,12 +32,15 @@ var accessCases = map[authtest.Allowed][]string{
 	authtest.Readers: {
 		"get k", "mget k j", "exists k", "touch k", "type k", "ttl k", "pttl k", "expiretime k", "pexpiretime k", "scard s",
 		"sismember s a", "smismember s a b", "smembers s", "sscan s 0", "scan 0", "keys *", "randomkey", "dbsize", "watch k",
-		"info", "select t",
+		"info", "select t", "strlen k", "hget h f", "hmget h f g", "hexists h f", "hstrlen h f", "hlen h", "hgetall h", "hkeys h",
+		"hvals h", "hscan h 0",
 	},
 	authtest.Writers: {
 		"incr k", "decr k", "incrby k 1", "decrby k 1", "increx k", "set k 1", "setnx k 1", "setex k 9 1", "psetex k 9 1",
 		"getset k 1", "getdel k", "getex k persist", "mset k 1", "msetnx k 1", "del k", "unlink k", "expire k 9", "pexpire k 9",
 		"expireat k 9", "pexpireat k 9", "persist k", "sadd s a", "srem s a", "quipu.once a incr k",
+		"incrbyfloat k 1", "rename k j", "renamenx k j", "hset h f 1", "hmset h f 1", "hsetnx h f 1", "hincrby h f 1",
+		"hincrbyfloat h f 1", "hdel h f",
 	},
 	authtest.Monitors:     {"select _node"},
 	authtest.TenantAdmins: {"flushdb", "quipu.once b flushdb"},
@@ -176,7 +179,7 @@ func (s securedServer) checkAccess(t *testing.T, c net.Conn, call, caller string
 	isAdmin := allowed == authtest.TenantAdmins || allowed == authtest.ClusterAdmins
 	switch {
 	case allowed.Has(caller):
-		failed := strings.Contains(got, "-ERR") && !strings.HasSuffix(got, "without MULTI")
+		failed := strings.Contains(got, "-ERR") && !strings.HasSuffix(got, "without MULTI") && !strings.HasSuffix(got, errNoSuchKey)
 		if noAuth || noPerm || failed {
 			t.Errorf("%s as %s: got %q, want success", call, caller, got)
 		}

@@ -79,7 +79,26 @@ func planDecrBy(s *session, args [][]byte) string {
 	return s.planAdd(args[1], -delta)
 }
 
-// renderCount writes a set's number of items as an integer reply.
+func planIncrByFloat(s *session, args [][]byte) string {
+	name, errText := s.writableKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	delta, errText := parseIncrement(args[2], errInfinity)
+	if errText != "" {
+		return errText
+	}
+	return s.planSingle(withValue(quipu.Op{Kind: quipu.KindAdd, Name: name}, delta), renderNewValue)
+}
+
+// renderNewValue writes the value after an add as a bulk string.
+func renderNewValue(s *session, r *reply, results []quipu.Result) {
+	if !s.renderIfFailed(r, results) {
+		s.out.bulkDecimal(results[r.first].Decimal())
+	}
+}
+
+// renderCount writes the number of items in a set, or of fields in a hash, as an integer reply.
 func renderCount(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	if res.Code != quipu.CodeOK {
@@ -121,6 +140,23 @@ func planGet(s *session, args [][]byte) string {
 		return errText
 	}
 	return s.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
+}
+
+func planStrLen(s *session, args [][]byte) string {
+	return s.planPerKey(args[1:], quipu.KindGet, func(s *session, r *reply, results []quipu.Result) {
+		s.renderLength(r, results, results[r.first].Existed)
+	})
+}
+
+// renderLength writes the length of a value's text, or 0 if the value does not exist.
+func (s *session) renderLength(r *reply, results []quipu.Result, exists bool) {
+	switch {
+	case s.renderIfFailed(r, results):
+	case exists:
+		s.out.int(int64(len(results[r.first].Decimal().String())))
+	default:
+		s.out.int(0)
+	}
 }
 
 func planMGet(s *session, args [][]byte) string {
@@ -232,9 +268,9 @@ func planSet(s *session, args [][]byte) string {
 			return errSyntax
 		}
 	}
-	value, ok := parseInt(args[2])
-	if !ok {
-		return errNotInteger
+	value, errText := parseValue(args[2])
+	if errText != "" {
+		return errText
 	}
 	r := reply{render: renderSet, first: len(s.sub.Ops), count: 1}
 	if get {
@@ -242,7 +278,8 @@ func planSet(s *session, args [][]byte) string {
 		r.flags = flagGet
 	}
 	s.addReply(r)
-	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: opts})
+	opts.Fraction = value.Fraction
+	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value.Whole, Options: opts})
 	return ""
 }
 
@@ -250,7 +287,7 @@ func renderSet(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	get := r.flags&flagGet != 0
 	switch {
-	case get && res.Kind == quipu.KindItems && res.Code == quipu.CodePrecondition:
+	case get && res.Existed && res.Kind != quipu.KindCounter && res.Code == quipu.CodePrecondition:
 		s.out.error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
 		s.out.error(s.failureText(res.Code, r))
@@ -268,15 +305,16 @@ func planSetNX(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	value, ok := parseInt(args[2])
-	if !ok {
-		return errNotInteger
+	value, errText := parseValue(args[2])
+	if errText != "" {
+		return errText
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value,
-		Options: &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent}}}, renderSetNX)
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value.Whole,
+		Options: &quipu.Options{Fraction: value.Fraction, If: quipu.Precondition{Kind: quipu.IfAbsent}}}, renderApplied)
 }
 
-func renderSetNX(s *session, r *reply, results []quipu.Result) {
+// renderApplied writes 1 if a conditional write was applied, and 0 if its precondition was false.
+func renderApplied(s *session, r *reply, results []quipu.Result) {
 	switch c := results[r.first].Code; c {
 	case quipu.CodeOK:
 		s.out.int(1)
@@ -296,12 +334,12 @@ func (s *session) planSetWithTTL(args [][]byte, option, command string) string {
 	if errText != "" {
 		return errText
 	}
-	value, ok := parseInt(args[3])
-	if !ok {
-		return errNotInteger
+	value, errText := parseValue(args[3])
+	if errText != "" {
+		return errText
 	}
-	o := &quipu.Options{Replace: true, Expiry: expiry}
-	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o}, renderSet)
+	o := &quipu.Options{Fraction: value.Fraction, Replace: true, Expiry: expiry}
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value.Whole, Options: o}, renderSet)
 }
 
 func planSetEx(s *session, args [][]byte) string  { return s.planSetWithTTL(args, "ex", "setex") }
@@ -312,12 +350,12 @@ func planGetSet(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	value, ok := parseInt(args[2])
-	if !ok {
-		return errNotInteger
+	value, errText := parseValue(args[2])
+	if errText != "" {
+		return errText
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value,
-		Options: &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}}, renderOld)
+	return s.planSingle(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value.Whole,
+		Options: &quipu.Options{Fraction: value.Fraction, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}}, renderOld)
 }
 
 func planGetDel(s *session, args [][]byte) string {
@@ -372,11 +410,11 @@ func (s *session) planSetPairs(args [][]byte, command string, o *quipu.Options, 
 		if errText != "" {
 			return errText
 		}
-		value, ok := parseInt(args[i+1])
-		if !ok {
-			return errNotInteger
+		value, errText := parseValue(args[i+1])
+		if errText != "" {
+			return errText
 		}
-		s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+		s.addOp(withValue(quipu.Op{Kind: quipu.KindSet, Name: name, Options: o}, value))
 	}
 	return ""
 }
@@ -399,42 +437,32 @@ func renderOK(s *session, r *reply, results []quipu.Result) {
 
 // planIncrEx implements
 //
-//	INCREX key [BYINT n] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
+//	INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
 func planIncrEx(s *session, args [][]byte) string {
 	name, errText := s.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
-	delta := int64(1)
 	opts := &quipu.Options{}
+	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: 1, IntegerOnly: true, Options: opts}
+	var delta, lower, upper []byte // parsed last, because BYFLOAT may follow the bounds
 	hasDelta, enx := false, false
 	for i := 2; i < len(args); i++ {
-		option := lowerKeyword(args[i])
-		// First consume the value of an option that takes an integer.
-		var n int64
-		switch option {
-		case "byint", "lbound", "ubound":
-			i++
-			if i >= len(args) {
+		switch option := lowerKeyword(args[i]); option {
+		case "byint", "byfloat":
+			if i++; i >= len(args) || hasDelta {
 				return errSyntax
 			}
-			var ok bool
-			if n, ok = parseInt(args[i]); !ok {
-				return errNotInteger
-			}
-		}
-		switch option {
-		case "byint":
-			if hasDelta {
+			delta, hasDelta, op.IntegerOnly = args[i], true, option == "byint"
+		case "lbound", "ubound":
+			if i++; i >= len(args) {
 				return errSyntax
 			}
-			hasDelta, delta = true, n
-		case "byfloat":
-			return "ERR INCREX BYFLOAT is not supported: use the HTTP API to add a fraction"
-		case "lbound":
-			opts.Lower, opts.HasLower = n, true
-		case "ubound":
-			opts.Upper, opts.HasUpper = n, true
+			if option == "lbound" {
+				lower, opts.HasLower = args[i], true
+			} else {
+				upper, opts.HasUpper = args[i], true
+			}
 		case "saturate":
 			opts.Saturate = true
 		case "enx":
@@ -445,8 +473,7 @@ func planIncrEx(s *session, args [][]byte) string {
 			}
 			opts.Expiry.Mode = quipu.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
-			i++
-			if i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
+			if i++; i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
 				return errSyntax
 			}
 			if opts.Expiry, errText = s.parseExpiry(option, args[i], "increx"); errText != "" {
@@ -462,10 +489,34 @@ func planIncrEx(s *session, args [][]byte) string {
 		}
 		opts.Expiry.Cond = quipu.ExpiryIfNone
 	}
-	if opts.HasLower && opts.HasUpper && opts.Lower > opts.Upper {
+	for _, n := range [...]struct {
+		present bool
+		arg     []byte
+		set     func(quipu.Decimal)
+	}{{hasDelta, delta, op.SetDecimal}, {opts.HasLower, lower, opts.SetLower}, {opts.HasUpper, upper, opts.SetUpper}} {
+		if n.present {
+			d, errText := parseIncrExNumber(n.arg, op.IntegerOnly)
+			if errText != "" {
+				return errText
+			}
+			n.set(d)
+		}
+	}
+	if opts.HasLower && opts.HasUpper && opts.LowerDecimal().Cmp(opts.UpperDecimal()) > 0 {
 		return "ERR LBOUND can't be greater than UBOUND"
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta, IntegerOnly: true, Options: opts}, renderIncrEx)
+	return s.planSingle(op, renderIncrEx)
+}
+
+func parseIncrExNumber(b []byte, integerOnly bool) (d quipu.Decimal, errText string) {
+	if !integerOnly {
+		return parseIncrement(b, errInfinity)
+	}
+	n, ok := parseInt(b)
+	if !ok {
+		return d, errNotInteger
+	}
+	return quipu.Decimal{Whole: n}, ""
 }
 
 // renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because
@@ -474,9 +525,13 @@ func renderIncrEx(s *session, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	switch res.Code {
 	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:
+		write := s.out.double
+		if s.sub.Ops[r.first].IntegerOnly {
+			write = s.out.sum
+		}
 		s.out.array(2)
-		s.out.sum(res.Decimal())
-		s.out.sum(res.DeltaDecimal())
+		write(res.Decimal())
+		write(res.DeltaDecimal())
 	default:
 		s.out.error(s.failureText(res.Code, r))
 	}

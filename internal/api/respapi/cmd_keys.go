@@ -24,16 +24,16 @@ func planMSetNX(s *session, args [][]byte) string {
 		if errText != "" {
 			return errText
 		}
-		value, ok := parseInt(args[i+1])
-		if !ok {
-			return errNotInteger
+		value, errText := parseValue(args[i+1])
+		if errText != "" {
+			return errText
 		}
-		op := quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: ifAbsent}
+		op := quipu.Op{Kind: quipu.KindSet, Name: name, Options: ifAbsent}
 		if seen[name] {
 			op.Options = nil // if a key is repeated, its last value wins
 		}
 		seen[name] = true
-		s.addOp(op)
+		s.addOp(withValue(op, value))
 	}
 	s.addGroup(store.Group{First: first, Count: len(args) / 2, AllOrNothing: true})
 	return ""
@@ -116,9 +116,42 @@ func typeName(k quipu.NameKind) string {
 		return "string"
 	case quipu.KindItems:
 		return "set"
+	case quipu.KindHash:
+		return "hash"
 	default:
 		return "none"
 	}
+}
+
+// planRename implements RENAME, and RENAMENX, which has the options o.
+func planRename(o *quipu.Options, render renderFunc) func(*session, [][]byte) string {
+	return func(s *session, args [][]byte) string {
+		name, errText := s.writableKey(args[1])
+		if errText != "" {
+			return errText
+		}
+		newName, errText := parseKey(args[2])
+		if errText != "" {
+			return errText
+		}
+		return s.planSingle(quipu.Op{Kind: quipu.KindRename, Name: name, Item: newName, Options: o}, render)
+	}
+}
+
+func renderRename(s *session, r *reply, results []quipu.Result) {
+	if res := &results[r.first]; res.Code == quipu.CodeOK && !res.Existed {
+		s.out.error(errNoSuchKey)
+		return
+	}
+	renderOK(s, r, results)
+}
+
+func renderRenameNX(s *session, r *reply, results []quipu.Result) {
+	if res := &results[r.first]; (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
+		s.out.error(errNoSuchKey)
+		return
+	}
+	renderApplied(s, r, results)
 }
 
 // Named arguments for planExpire and planTTL.
@@ -190,8 +223,8 @@ func planExpire(unitMs int64, absolute bool) func(*session, [][]byte) string {
 	}
 }
 
-// renderChanged writes the number of results whose Changed field is true. For a membership check,
-// Changed means that the item is in the set.
+// renderChanged writes the number of results whose Changed field is true. For a read,
+// Changed means that the item or field exists.
 func renderChanged(s *session, r *reply, results []quipu.Result) {
 	if s.renderIfFailed(r, results) {
 		return
@@ -251,7 +284,7 @@ func planTTL(unitMs int64, absolute bool) func(*session, [][]byte) string {
 	}
 }
 
-// planPerMember plans a command of the form "NAME key member...", with one operation per member.
+// planPerMember plans a command of the form "NAME key member...", with one operation per member or field.
 func (s *session) planPerMember(args [][]byte, kind quipu.Kind, render renderFunc) string {
 	name, errText := parseKey(args[1])
 	if errText != "" {
@@ -259,8 +292,12 @@ func (s *session) planPerMember(args [][]byte, kind quipu.Kind, render renderFun
 	}
 	s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args) - 2})
 	s.sub.Ops = slices.Grow(s.sub.Ops, len(args)-2)
+	noun := "member"
+	if kind.UsesField() {
+		noun = "field"
+	}
 	for _, a := range args[2:] {
-		member, errText := parseMember(a)
+		member, errText := parseName(noun, a)
 		if errText != "" {
 			return errText
 		}

@@ -89,6 +89,10 @@ func runKeys(s *session, args [][]byte) string {
 var (
 	runSMembers = runList(quipu.KindItems, listNames, (*writer).set)
 	runSScan    = runScanKey(quipu.KindItems, listNames)
+	runHGetAll  = runList(quipu.KindHash, listNames|listValues, (*writer).dict)
+	runHKeys    = runList(quipu.KindHash, listNames, (*writer).array)
+	runHVals    = runList(quipu.KindHash, listValues, (*writer).array)
+	runHScan    = runScanKey(quipu.KindHash, listNames|listValues)
 )
 
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
@@ -217,6 +221,8 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 				req.Kind = quipu.KindCounter
 			case "set":
 				req.Kind = quipu.KindItems
+			case "hash":
+				req.Kind = quipu.KindHash
 			default:
 				unsupportedType = true
 			}

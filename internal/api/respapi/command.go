@@ -4,6 +4,7 @@ import (
 	"sort"
 	"strings"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
 )
 
@@ -46,6 +47,9 @@ func (c *command) acceptsArgCount(n int) bool {
 	return n == c.arity
 }
 
+// ifNew holds the options of HSETNX and RENAMENX. It must not be modified.
+var ifNew = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+
 // commandTable maps lowercase names to commands.
 type commandTable map[string]*command
 
@@ -56,8 +60,10 @@ func newCommandTable() commandTable {
 		{name: "decr", arity: 2, rule: auth.TenantWrite, flags: cmdWrite, plan: planDecr, keys: oneKey},
 		{name: "incrby", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncrBy, keys: oneKey},
 		{name: "decrby", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planDecrBy, keys: oneKey},
+		{name: "incrbyfloat", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncrByFloat, keys: oneKey},
 		{name: "increx", arity: -2, rule: auth.TenantWrite, flags: cmdWrite, plan: planIncrEx, keys: oneKey},
 		{name: "get", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planGet, keys: oneKey},
+		{name: "strlen", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planStrLen, keys: oneKey},
 		{name: "set", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSet, keys: oneKey},
 		{name: "setnx", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planSetNX, keys: oneKey},
 		{name: "setex", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planSetEx, keys: oneKey},
@@ -73,6 +79,8 @@ func newCommandTable() commandTable {
 		{name: "exists", arity: -2, rule: auth.TenantRead, flags: cmdRead, plan: planExists, keys: keySpec{1, -1, 1}},
 		{name: "touch", arity: -2, rule: auth.TenantRead, flags: cmdRead, plan: planExists, keys: keySpec{1, -1, 1}},
 		{name: "type", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planType, keys: oneKey},
+		{name: "rename", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planRename(nil, renderRename), keys: keySpec{1, 2, 1}},
+		{name: "renamenx", arity: 3, rule: auth.TenantWrite, flags: cmdWrite, plan: planRename(ifNew, renderRenameNX), keys: keySpec{1, 2, 1}},
 		{name: "expire", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitSeconds, asDuration), keys: oneKey},
 		{name: "pexpire", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitMilliseconds, asDuration), keys: oneKey},
 		{name: "expireat", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planExpire(unitSeconds, asUnixTime), keys: oneKey},
@@ -89,6 +97,21 @@ func newCommandTable() commandTable {
 		{name: "smismember", arity: -3, rule: auth.TenantRead, flags: cmdRead, plan: planSMIsMember, keys: oneKey},
 		{name: "smembers", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runSMembers, keys: oneKey},
 		{name: "sscan", arity: -3, rule: auth.TenantRead, flags: cmdRead, run: runSScan, keys: oneKey},
+		{name: "hset", arity: -4, rule: auth.TenantWrite, flags: cmdWrite, plan: planHSet(nil, renderChanged), keys: oneKey},
+		{name: "hmset", arity: -4, rule: auth.TenantWrite, flags: cmdWrite, plan: planHSet(nil, renderOK), keys: oneKey},
+		{name: "hsetnx", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planHSet(ifNew, renderApplied), keys: oneKey},
+		{name: "hincrby", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planHIncrBy, keys: oneKey},
+		{name: "hincrbyfloat", arity: 4, rule: auth.TenantWrite, flags: cmdWrite, plan: planHIncrByFloat, keys: oneKey},
+		{name: "hdel", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planHDel, keys: oneKey},
+		{name: "hget", arity: 3, rule: auth.TenantRead, flags: cmdRead, plan: planGetFields(renderHGet), keys: oneKey},
+		{name: "hmget", arity: -3, rule: auth.TenantRead, flags: cmdRead, plan: planGetFields(renderHMGet), keys: oneKey},
+		{name: "hexists", arity: 3, rule: auth.TenantRead, flags: cmdRead, plan: planGetFields(renderChanged), keys: oneKey},
+		{name: "hstrlen", arity: 3, rule: auth.TenantRead, flags: cmdRead, plan: planGetFields(renderHStrLen), keys: oneKey},
+		{name: "hlen", arity: 2, rule: auth.TenantRead, flags: cmdRead, plan: planHLen, keys: oneKey},
+		{name: "hgetall", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHGetAll, keys: oneKey},
+		{name: "hkeys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHKeys, keys: oneKey},
+		{name: "hvals", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHVals, keys: oneKey},
+		{name: "hscan", arity: -3, rule: auth.TenantRead, flags: cmdRead, run: runHScan, keys: oneKey},
 		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, run: runScan},
 		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runKeys},
 		{name: "randomkey", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runRandomKey},
@@ -150,8 +173,12 @@ const (
 	unknownCommandCutoff = 160
 )
 
-// unknownCommand returns Redis's error text for an unknown command.
+// unknownCommand returns Redis's error text for an unknown command. If the command is out of scope, the text keeps
+// the prefix that client libraries look for, and gives the reason in place of the arguments.
 func unknownCommand(args [][]byte) string {
+	if reason := outOfScopeReason(args[0]); reason != "" {
+		return "ERR unknown command '" + sanitize(args[0]) + "': " + reason
+	}
 	var b strings.Builder
 	b.WriteString("ERR unknown command '")
 	b.WriteString(sanitize(args[0]))

@@ -11,6 +11,9 @@ import (
 const (
 	errWrongType  = "WRONGTYPE Operation against a key holding the wrong kind of value"
 	errNotInteger = "ERR value is not an integer or out of range"
+	errNotFloat   = "ERR value is not a valid float"
+	errInfinity   = "ERR increment would produce NaN or Infinity"
+	errNoSuchKey  = "ERR no such key"
 	errSyntax     = "ERR syntax error"
 	errOverflow   = "ERR increment or decrement would overflow"
 )

@@ -65,7 +65,17 @@ func TestIncrEx(t *testing.T) {
 				"-ERR syntax error -ERR syntax error -ERR syntax error ",
 			},
 			{"unknown option", "INCREX a BY 1", "-ERR syntax error "},
-			{"BYFLOAT is unsupported", "INCREX a BYFLOAT 1.5", "-ERR INCREX BYFLOAT is not supported: use the HTTP API to add a fraction "},
+			{"BYFLOAT", "INCREX a BYFLOAT 1.5\r\nINCREX a BYFLOAT -2.5", "*2 $3 1.5 $3 1.5 *2 $2 -1 $4 -2.5 "},
+			{
+				"BYFLOAT with bounds",
+				"INCREX a UBOUND 1.25 BYFLOAT 1.5\r\nINCREX a UBOUND 1.25 BYFLOAT 1.5 SATURATE\r\nINCREX a BYFLOAT -2 LBOUND .5 SATURATE",
+				"*2 $1 0 $1 0 *2 $4 1.25 $4 1.25 *2 $3 0.5 $5 -0.75 ",
+			},
+			{
+				"invalid BYFLOAT",
+				"INCREX a BYFLOAT x\r\nINCREX a BYFLOAT 1 BYINT 1\r\nINCREX a BYFLOAT 1 LBOUND 0.5 UBOUND 0.25",
+				"-ERR value is not a valid float -ERR syntax error -ERR LBOUND can't be greater than UBOUND ",
+			},
 		} {
 			if got := roundTrip(t, dial(t, addr), "FLUSHALL\r\n"+row.send); got != "+OK "+row.want {
 				t.Errorf("%s: sent %q\n got %q\nwant %q", row.name, row.send, got, "+OK "+row.want)

@@ -120,7 +120,7 @@ func TestCommands(t *testing.T) {
 		for _, row := range []struct{ send, want string }{
 			{"INCR a\r\nGET a\r\nINCR a", ":1 $1 1 :2 "},
 			{"SET a 5\r\nINCRBY a 10\r\nDECRBY a 3\r\nDECR a\r\nGET a", "+OK :15 :12 :11 $2 11 "},
-			{"SET a x", "-ERR value is not an integer or out of range "},
+			{"SET a x", "-" + errNotNumber + " "},
 			{"SET a 1 NX\r\nSET a 2 NX\r\nSET a 3 XX GET\r\nGET a", "+OK $-1 $1 1 $1 3 "},
 			{"SET a 1 EX 100\r\nTTL a\r\nPERSIST a\r\nTTL a\r\nTTL none", "+OK :100 :1 :-1 :-2 "},
 			{"SET a 1 EX 0", "-ERR invalid expire time in 'set' command "},
@@ -135,7 +135,7 @@ func TestCommands(t *testing.T) {
 			{"SET a 9223372036854775807\r\nINCR a\r\nGET a", "+OK -ERR increment or decrement would overflow $19 9223372036854775807 "},
 			{
 				"MULTI\r\nINCR a\r\nSET b x\r\nGET a\r\nEXEC",
-				"+OK +QUEUED +QUEUED +QUEUED *3 :1 -ERR value is not an integer or out of range $1 1 ",
+				"+OK +QUEUED +QUEUED +QUEUED *3 :1 -" + errNotNumber + " $1 1 ",
 			},
 			{
 				"MULTI\r\nINCR\r\nEXEC",

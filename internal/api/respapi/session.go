@@ -444,19 +444,13 @@ func (s *session) checkWritable() string {
 }
 
 // parseKey validates a key. The returned name shares memory with b.
-func parseKey(b []byte) (name, errText string) {
-	name = unsafeString(b)
-	if !quipu.IsValidName(name) {
-		return "", "ERR invalid key: " + strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
-	}
-	return name, ""
-}
+func parseKey(b []byte) (name, errText string) { return parseName("key", b) }
 
-// parseMember is like parseKey for a set member.
-func parseMember(b []byte) (name, errText string) {
+// parseName is like parseKey for a key, a member or a field. noun says which, for the error text.
+func parseName(noun string, b []byte) (name, errText string) {
 	name = unsafeString(b)
 	if !quipu.IsValidName(name) {
-		return "", "ERR invalid member: " + strings.TrimPrefix(quipu.ValidateItem(string(b)).Error(), "item ")
+		return "", "ERR invalid " + noun + ": " + strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
 	}
 	return name, ""
 }

@@ -43,7 +43,7 @@ func (w *writer) bulk(s string) {
 }
 
 // sum writes a number from the result of an integer add. The number has a fraction only if the add replays the
-// request ID of an add that was made over HTTP. It is then written as a bulk string, rather than truncated.
+// request ID of an add that was made over HTTP or with INCRBYFLOAT. It is then written as a bulk string, rather than truncated.
 func (w *writer) sum(d quipu.Decimal) {
 	if d.IsInteger() {
 		w.int(d.Whole)
@@ -59,6 +59,15 @@ func (w *writer) bulkDecimal(d quipu.Decimal) {
 	w.number('$', int64(len(b)))
 	w.buf = append(w.buf, b...)
 	w.buf = append(w.buf, '\r', '\n')
+}
+
+// double writes d as a double with all of its digits. In RESP2, it is a bulk string.
+func (w *writer) double(d quipu.Decimal) {
+	if w.resp3 {
+		w.buf = append(d.Append(append(w.buf, ',')), '\r', '\n')
+		return
+	}
+	w.bulkDecimal(d)
 }
 
 func (w *writer) null() {

@@ -1,0 +1,125 @@
+package respapi
+
+import (
+	"slices"
+
+	"github.com/quipudb/quipu"
+)
+
+// This file implements the hash commands, except for those that list fields, which are in cmd_scan.go.
+// Plan functions return an error text, or "" on success; see the command type.
+
+// planHSet implements HSET and HMSET, which differ only in their replies, and HSETNX, which has the options o.
+func planHSet(o *quipu.Options, render renderFunc) func(*session, [][]byte) string {
+	return func(s *session, args [][]byte) string {
+		if len(args)%2 != 0 {
+			return "ERR wrong number of arguments for '" + lowerKeyword(args[0]) + "' command"
+		}
+		s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args)/2 - 1})
+		s.sub.Ops = slices.Grow(s.sub.Ops, len(args)/2-1)
+		for i := 2; i < len(args); i += 2 {
+			op, errText := s.fieldWrite(quipu.KindSetField, args[1], args[i])
+			if errText != "" {
+				return errText
+			}
+			value, errText := parseValue(args[i+1])
+			if errText != "" {
+				return errText
+			}
+			op.Options = o
+			s.addOp(withValue(op, value))
+		}
+		return ""
+	}
+}
+
+// fieldWrite validates a key and a field, and returns a write of the given kind for them.
+func (s *session) fieldWrite(kind quipu.Kind, key, field []byte) (op quipu.Op, errText string) {
+	op.Kind = kind
+	if op.Name, errText = s.writableKey(key); errText == "" {
+		op.Item, errText = parseName("field", field)
+	}
+	return op, errText
+}
+
+func planHIncrBy(s *session, args [][]byte) string {
+	delta, ok := parseInt(args[3])
+	if !ok {
+		return errNotInteger
+	}
+	op, errText := s.fieldWrite(quipu.KindAddField, args[1], args[2])
+	if errText != "" {
+		return errText
+	}
+	op.Value, op.IntegerOnly = delta, true
+	return s.planSingle(op, renderHIncrBy)
+}
+
+func renderHIncrBy(s *session, r *reply, results []quipu.Result) {
+	if results[r.first].Code == quipu.CodeNotInteger {
+		s.out.error("ERR hash value is not an integer")
+		return
+	}
+	renderAdds(s, r, results)
+}
+
+func planHIncrByFloat(s *session, args [][]byte) string {
+	delta, errText := parseIncrement(args[3], "ERR value is NaN or Infinity")
+	if errText != "" {
+		return errText
+	}
+	op, errText := s.fieldWrite(quipu.KindAddField, args[1], args[2])
+	if errText != "" {
+		return errText
+	}
+	return s.planSingle(withValue(op, delta), renderNewValue)
+}
+
+func planHDel(s *session, args [][]byte) string {
+	if errText := s.checkWritable(); errText != "" {
+		return errText
+	}
+	return s.planPerMember(args, quipu.KindRemoveField, renderChanged)
+}
+
+// planGetFields plans a command that reads the fields in its arguments.
+func planGetFields(render renderFunc) func(*session, [][]byte) string {
+	return func(s *session, args [][]byte) string { return s.planPerMember(args, quipu.KindGetField, render) }
+}
+
+func renderHGet(s *session, r *reply, results []quipu.Result) {
+	if !s.renderIfFailed(r, results) {
+		s.writeField(&results[r.first])
+	}
+}
+
+func renderHMGet(s *session, r *reply, results []quipu.Result) {
+	if s.renderIfFailed(r, results) {
+		return
+	}
+	s.out.array(r.count)
+	for i := range r.count {
+		s.writeField(&results[r.first+i])
+	}
+}
+
+// writeField writes the value from the result of a KindGetField, or null if the field does not exist.
+func (s *session) writeField(res *quipu.Result) {
+	if res.Changed {
+		s.out.bulkDecimal(res.Decimal())
+	} else {
+		s.out.null()
+	}
+}
+
+func renderHStrLen(s *session, r *reply, results []quipu.Result) {
+	s.renderLength(r, results, results[r.first].Changed)
+}
+
+func planHLen(s *session, args [][]byte) string {
+	name, errText := parseKey(args[1])
+	if errText != "" {
+		return errText
+	}
+	return s.planSingle(quipu.Op{Kind: quipu.KindStat, Name: name, Options: &quipu.Options{RequireKind: quipu.KindHash}}, renderCount)
+}

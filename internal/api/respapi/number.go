@@ -1,0 +1,63 @@
+package respapi
+
+import (
+	"encoding/json"
+	"strings"
+
+	"github.com/quipudb/quipu"
+)
+
+// This file parses the decimal arguments of commands. docs/reference/resp.md lists the accepted forms.
+
+const (
+	errNotNumber  = "ERR value is not a plain number such as 12, -0.5 or 1e3: strings" + outOfScopeSuffix
+	errNumberSize = "ERR value is out of range: a number has at most 128 bytes, and its whole part must fit in a signed 64-bit integer"
+)
+
+// parseValue parses a value to store. It accepts only the number syntax of JSON, which is also how programming languages
+// print numbers. Text such as "007" or "+1" may be an identifier, and reading it back as 7 or 1 would corrupt it.
+func parseValue(b []byte) (d quipu.Decimal, errText string) {
+	if n, ok := parseInt(b); ok {
+		return quipu.Decimal{Whole: n}, ""
+	}
+	if !hasOnlyNumberBytes(b) || !json.Valid(b) {
+		return d, errNotNumber
+	}
+	d, err := quipu.ParseDecimal(unsafeString(b))
+	if err != nil {
+		return d, errNumberSize
+	}
+	return d, ""
+}
+
+// parseIncrement parses an increment or a bound. Such an argument is always meant as a number, so "+1", "007" and ".5" are
+// accepted too. infinityText is the error text for an infinite number, which differs between Redis's commands.
+func parseIncrement(b []byte, infinityText string) (d quipu.Decimal, errText string) {
+	d, err := quipu.ParseDecimal(unsafeString(b))
+	if err == nil {
+		return d, ""
+	}
+	switch lowerKeyword(b) {
+	case "inf", "+inf", "-inf", "infinity", "+infinity", "-infinity":
+		return d, infinityText
+	}
+	if _, errText = parseValue(b); errText == errNotNumber {
+		errText = errNotFloat
+	}
+	return d, errText
+}
+
+func hasOnlyNumberBytes(b []byte) bool { return strings.Trim(unsafeString(b), "0123456789+-.eE") == "" }
+
+// withValue returns op with the value d. It does not modify op.Options, which other operations may share.
+func withValue(op quipu.Op, d quipu.Decimal) quipu.Op {
+	op.Value = d.Whole
+	if !d.IsInteger() {
+		var o quipu.Options
+		if op.Options != nil {
+			o = *op.Options
+		}
+		o.Fraction, op.Options = d.Fraction, &o
+	}
+	return op
+}
