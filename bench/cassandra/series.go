@@ -119,7 +119,7 @@ func (b *bench) profile(ctx context.Context, s *series) error {
 		return err
 	})
 	group.Go(func() error {
-		return s.nodes[0].WriteCPUProfile(ctx, filepath.Join(b.profileDir, s.name+".pprof"), b.length)
+		return measure.WriteCPUProfile(ctx, s.nodes[0].HTTP, filepath.Join(b.profileDir, s.name+".pprof"), b.length)
 	})
 	return group.Wait()
 }

@@ -9,12 +9,10 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"math"
 	"net/http"
 	"os"
@@ -27,14 +25,14 @@ import (
 	"github.com/quipudb/quipu/internal/network/freeport"
 )
 
-// bench holds the flags and the HTTP client.
+// bench holds the flags.
 type bench struct {
 	quipu, scripts                   string
 	cassandra                        bool
 	senders, points, exports, rounds int
-
-	client *http.Client
 }
+
+var protobuf = http.Header{"Content-Type": {"application/x-protobuf"}}
 
 // server is a receiver of OTLP requests.
 type server struct {
@@ -53,7 +51,6 @@ func main() {
 	flag.IntVar(&b.exports, "exports", 10, "requests per sender in each round")
 	flag.IntVar(&b.rounds, "rounds", 5, "measured rounds, after one that creates the series")
 	flag.Parse()
-	b.client = &http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{MaxIdleConnsPerHost: b.senders}}
 	measure.Main("otlp", func(ctx context.Context) error {
 		if min(b.senders, b.points, b.exports, b.rounds) < 1 {
 			return errors.New("-senders, -points, -exports and -rounds must be at least 1")
@@ -106,7 +103,7 @@ func (b *bench) run(ctx context.Context, dir string, temporality pmetric.Aggrega
 		}
 	}
 	for _, s := range servers {
-		text, err := b.do(ctx, http.MethodGet, s.scrapeURL, nil)
+		text, err := measure.Request(ctx, http.MethodGet, s.scrapeURL, nil, nil)
 		if err == nil {
 			err = in.verify(text)
 		}
@@ -130,7 +127,7 @@ func (b *bench) send(ctx context.Context, s *server, requests [][][]byte) error 
 	for _, ofSender := range requests {
 		group.Go(func() error {
 			for _, body := range ofSender {
-				if _, err := b.do(ctx, http.MethodPost, "http://"+s.otlpAddr+"/v1/metrics", body); err != nil {
+				if _, err := measure.Request(ctx, http.MethodPost, "http://"+s.otlpAddr+"/v1/metrics", protobuf, body); err != nil {
 					return err
 				}
 			}
@@ -138,25 +135,6 @@ func (b *bench) send(ctx context.Context, s *server, requests [][][]byte) error 
 		})
 	}
 	return group.Wait()
-}
-
-// do returns the body of the response. Any status other than 200 is an error.
-func (b *bench) do(ctx context.Context, method, url string, body []byte) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Content-Type", "application/x-protobuf")
-	resp, err := b.client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	response, err := io.ReadAll(resp.Body)
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s %s: %s: %q", method, url, resp.Status, response)
-	}
-	return response, err
 }
 
 func (b *bench) startCollector(ctx context.Context, dir string) (*server, error) {

@@ -1,8 +1,18 @@
-// Command resp compares Quipu with Redis using redis-benchmark INCR. Each round runs every load on
-// every server, so that changes in machine speed affect all servers equally. It verifies the counts
-// after each run, and prints one JSON line per run and a table of medians.
+// Command resp compares Quipu with Redis. Each round runs every load on every server, so that changes in
+// machine speed affect all servers equally. It verifies the counts after each run, and prints one JSON line
+// per run and a table of medians.
 //
-//	go run ./bench/resp -quipu bin/quipu [-rounds 5] [-loads 1x1,50x1,50x16,50x128]
+//	go run ./bench/resp -quipu bin/quipu [-rounds 5] [-loads 1x1,50x16,sadd:50x16]
+//
+// A load has the form [WORKLOAD:]CONNECTIONSxPIPELINE. The workloads are:
+//
+//	incr          INCR of random counters (the default)
+//	sadd          SADD of new items to one set
+//	sadd-many     SADD of new items to random sets
+//	http-livez    GET /livez, to which the other HTTP workloads are compared
+//	http-add      one add to a random counter per request
+//	http-items    POST /items with one new item
+//	http-batch    batches of adds from quipu bench; the pipeline depth is the batch size
 //
 // The -servers flag selects from:
 //
@@ -14,33 +24,29 @@
 //	redis-memory  redis-server without persistence
 //
 // The suffix +tokens makes quipu or a Redis server require a token or password, and +tls makes it use
-// TLS, as in quipu+tokens+tls. With -api http, the load comes from quipu bench, and a pipeline is a batch.
+// TLS, as in quipu+tokens+tls. The HTTP workloads run only on quipu and baseline.
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
+	"text/tabwriter"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/quipudb/quipu/bench/internal/measure"
 	"github.com/quipudb/quipu/internal/network/freeport"
-	"github.com/quipudb/quipu/internal/tool/loadgen"
 )
 
 func main() {
@@ -50,11 +56,12 @@ func main() {
 	flag.StringVar(&cfg.redis, "redis", "redis-server", "the redis-server binary")
 	flag.StringVar(&cfg.dir, "dir", "", "data directory (default: a temporary directory)")
 	flag.IntVar(&cfg.rounds, "rounds", 5, "number of rounds; each runs every load on every server")
-	flag.IntVar(&cfg.keys, "keys", 100_000, "number of counters to choose from at random")
+	flag.IntVar(&cfg.keys, "keys", 100_000, "number of counters or sets to choose from at random")
 	flag.IntVar(&cfg.requests, "requests", 400_000, "requests per unpipelined run; pipelined runs send more")
-	flag.StringVar(&cfg.api, "api", "resp", "resp, or http for single Quipu nodes")
-	flag.DurationVar(&cfg.duration, "duration", 2*time.Second, "duration of each run with -api http")
-	loadSpecs := flag.String("loads", "1x1,50x1,50x16,50x128", "comma-separated loads, as connections x pipeline depth")
+	flag.IntVar(&cfg.items, "items", 2_000_000, "items per run of sadd and sadd-many")
+	flag.StringVar(&cfg.profileDir, "profile", "", "directory for CPU profiles of the server named quipu (default: none)")
+	flag.DurationVar(&cfg.duration, "duration", 2*time.Second, "duration of each HTTP run")
+	loadSpecs := flag.String("loads", "1x1,50x1,50x16,50x128", "comma-separated loads, as [workload:]connections x pipeline depth")
 	servers := flag.String("servers", "redis-fsync,quipu,redis-memory",
 		"comma-separated servers: quipu, baseline, leader, follower, redis-fsync, redis-memory, "+
 			"with optional suffixes +tokens and +tls; ratios are relative to the first")
@@ -68,25 +75,12 @@ func main() {
 }
 
 type config struct {
-	quipu, baseline, redis, dir string
-	rounds, keys, requests      int
-	api                         string
-	duration                    time.Duration
-	cluster                     *measure.Cluster
+	quipu, baseline, redis, dir   string
+	profileDir                    string
+	rounds, keys, requests, items int
+	duration                      time.Duration
+	cluster                       *measure.Cluster
 }
-
-// load is a number of connections and a pipeline depth.
-type load struct{ connections, pipeline int }
-
-func parseLoad(s string) (load, error) {
-	var out load
-	if _, err := fmt.Sscanf(s, "%dx%d", &out.connections, &out.pipeline); err != nil || out.connections < 1 || out.pipeline < 1 {
-		return out, fmt.Errorf("load %q: want connections x pipeline, like 50x16", s)
-	}
-	return out, nil
-}
-
-func (l load) String() string { return fmt.Sprintf("%dx%d", l.connections, l.pipeline) }
 
 // result is one run, printed as one JSON line.
 type result struct {
@@ -101,6 +95,7 @@ type result struct {
 	P50Ms       float64 `json:"p50Ms"`
 	P99Ms       float64 `json:"p99Ms"`
 	MaxMs       float64 `json:"maxMs"`
+	CPUMicros   float64 `json:"cpuMicros,omitempty"` // the server's CPU time per request
 	Exact       bool    `json:"exact"`
 }
 
@@ -135,16 +130,12 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 		servers = append(servers, s)
 	}
 
-	measureOnce := map[string]func(context.Context, *server, load, int) (result, error){"resp": c.measure, "http": c.measureHTTP}[c.api]
-	if measureOnce == nil {
-		return fmt.Errorf("api %q: want resp or http", c.api)
-	}
-	rates := make(map[string]map[string][]float64) // by load, then server
-	syncRatios := make(map[string][]float64)       // by server: single-client latency divided by disk sync latency
+	runs := make(results)
+	syncRatios := make(map[string][]float64) // by server: single-client latency divided by disk sync latency
 	for round := range c.rounds {
 		for _, l := range loads {
 			var syncMs float64
-			if l == (load{connections: 1, pipeline: 1}) {
+			if l == (load{defaultWorkload, 1, 1}) {
 				latencies, err := measure.DiskWrites(c.dir, syncProbeDuration)
 				if err != nil {
 					return err
@@ -152,16 +143,16 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 				syncMs = latencies.PercentileMs(50)
 			}
 			for _, s := range servers {
-				r, err := measureOnce(ctx, s, l, round)
+				if l.isHTTP() && s.http == "" {
+					continue
+				}
+				r, err := c.measure(ctx, s, l, round)
 				if err != nil {
 					return fmt.Errorf("%s at %s: %w", s.name, l, err)
 				}
 				line, _ := json.Marshal(r)
 				fmt.Println(string(line))
-				if rates[l.String()] == nil {
-					rates[l.String()] = make(map[string][]float64)
-				}
-				rates[l.String()][s.name] = append(rates[l.String()][s.name], r.PerSecond)
+				runs[series{l, s.name}] = append(runs[series{l, s.name}], r)
 				if syncMs > 0 {
 					syncRatios[s.name] = append(syncRatios[s.name], r.P50Ms/syncMs)
 				}
@@ -169,7 +160,7 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 		}
 	}
 
-	c.printTable(loads, names, rates)
+	runs.print(loads, names)
 	if len(syncRatios) > 0 {
 		fmt.Println("\nsingle-client p50 latency, as a multiple of one disk sync (median of the rounds):")
 		for _, n := range names {
@@ -182,36 +173,42 @@ func (c *config) run(ctx context.Context, loadSpecs, names []string) error {
 // syncProbeDuration is how long the disk's sync latency is measured in each round.
 const syncProbeDuration = 500 * time.Millisecond
 
-// printTable prints the median rates, and the median per-round ratios to the first server.
-func (c *config) printTable(loads []load, names []string, rates map[string]map[string][]float64) {
-	base := names[0]
-	fmt.Printf("\n%-10s", "")
-	for _, n := range names {
-		fmt.Printf(" %18s", n+"/s")
-	}
-	for _, n := range names {
-		if n != base {
-			fmt.Printf(" %30s", n+"/"+base)
-		}
-	}
-	fmt.Println()
+// results holds one result per round for each series.
+type results map[series][]result
+
+type series struct {
+	load
+	server string
+}
+
+// print prints the medians of each series, and the median of its per-round ratios to a reference: http-livez on the
+// same server for an HTTP load, and otherwise the same load on the first server.
+func (all results) print(loads []load, servers []string) {
+	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	defer w.Flush()
+	fmt.Fprintln(w, "\nload\tserver\tper second\tCPU µs per request\tratio")
 	for _, l := range loads {
-		byServer := rates[l.String()]
-		fmt.Printf("%-10s", l)
-		for _, n := range names {
-			fmt.Printf(" %18.0f", measure.Median(byServer[n]))
-		}
-		for _, n := range names {
-			if n == base || len(byServer[base]) == 0 {
+		for _, name := range servers {
+			this, reference := series{l, name}, series{l, servers[0]}
+			if livez := (series{load{"http-livez", l.connections, 1}, name}); l.isHTTP() && all[livez] != nil {
+				reference = livez
+			}
+			var rates, cpu, ratios []float64
+			for round, r := range all[this] {
+				rates, cpu = append(rates, r.PerSecond), append(cpu, r.CPUMicros)
+				if reference != this && all[reference] != nil {
+					ratios = append(ratios, r.PerSecond/all[reference][round].PerSecond)
+				}
+			}
+			if rates == nil {
 				continue
 			}
-			ratios := make([]float64, len(byServer[n]))
-			for i := range ratios {
-				ratios[i] = byServer[n][i] / byServer[base][i]
+			fmt.Fprintf(w, "%s\t%s\t%.0f\t%.2f\t", l, name, measure.Median(rates), measure.Median(cpu))
+			if ratios != nil {
+				fmt.Fprintf(w, "%.2f of %s on %s", measure.Median(ratios), reference.load, reference.server)
 			}
-			fmt.Printf(" %30.2f", measure.Median(ratios))
+			fmt.Fprintln(w)
 		}
-		fmt.Println()
 	}
 }
 
@@ -300,6 +297,14 @@ func (s *server) redisOptions() *redis.Options {
 	return &redis.Options{Addr: s.addr, Password: s.token, TLSConfig: s.tls, MaxRetries: -1, ReadTimeout: time.Minute}
 }
 
+// cpuSeconds returns the CPU time used by the server, or 0 for a node of the cluster.
+func (s *server) cpuSeconds() float64 {
+	if s.cmd == nil {
+		return 0
+	}
+	return measure.CPUSeconds(s.cmd.Process.Pid)
+}
+
 func (s *server) stop() {
 	if s.cmd == nil {
 		return // a cluster node, which run stops
@@ -307,87 +312,4 @@ func (s *server) stop() {
 	s.cmd.Process.Signal(syscall.SIGTERM)
 	s.cmd.Wait()
 	s.log.Close()
-}
-
-// summary matches redis-benchmark's throughput, followed by its six latency columns.
-var summary = regexp.MustCompile(`(?s)throughput summary: ([0-9.]+) requests per second.*?` +
-	`latency summary \(msec\):\s+avg\s+min\s+p50\s+p95\s+p99\s+max` + strings.Repeat(`\s+([0-9.]+)`, 6))
-
-// measure runs redis-benchmark once and verifies the server's total.
-func (c *config) measure(ctx context.Context, s *server, l load, round int) (result, error) {
-	// Scale the number of requests, so that slow loads do not run much longer than fast loads.
-	requests := c.requests
-	if l.connections == 1 {
-		requests = max(requests/10, 1)
-	}
-	requests *= min(l.pipeline, 16)
-	before, err := measure.TotalWith(ctx, s.redisOptions())
-	if err != nil {
-		return result{}, err
-	}
-
-	_, port, _ := net.SplitHostPort(s.addr)
-	args := []string{"-p", port, "-c", strconv.Itoa(l.connections), "-P", strconv.Itoa(l.pipeline), "-n", strconv.Itoa(requests)}
-	if c.keys > 1 {
-		args = append(args, "-r", strconv.Itoa(c.keys))
-	}
-	args = append(append(args, s.benchmarkArgs()...), "-t", "incr")
-	var out bytes.Buffer
-	cmd := exec.CommandContext(ctx, "redis-benchmark", args...)
-	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Run(); err != nil {
-		return result{}, fmt.Errorf("redis-benchmark: %w: %s", err, tail(&out))
-	}
-	m := summary.FindStringSubmatch(strings.ReplaceAll(out.String(), "\r", "\n"))
-	if m == nil {
-		return result{}, fmt.Errorf("redis-benchmark printed no summary: %s", tail(&out))
-	}
-
-	after, err := measure.TotalWith(ctx, s.redisOptions())
-	if err != nil {
-		return result{}, err
-	}
-	const throughput, p50, p99, maxLatency = 1, 4, 6, 7 // capture groups of summary
-	r := result{
-		Bench: "resp-incr", Server: s.name, Connections: l.connections, Pipeline: l.pipeline, Keys: c.keys, Round: round, Requests: requests,
-		PerSecond: number(m[throughput]), P50Ms: number(m[p50]), P99Ms: number(m[p99]), MaxMs: number(m[maxLatency]),
-	}
-	// redis-benchmark may send up to one extra pipeline per connection without reporting it.
-	counted := after - before
-	r.Exact = counted >= int64(requests) && counted <= int64(requests+l.connections*l.pipeline)
-	if !r.Exact {
-		return r, fmt.Errorf("sent %d, counted %d", requests, counted)
-	}
-	return r, nil
-}
-
-// measureHTTP runs quipu bench once, which verifies the server's total itself.
-func (c *config) measureHTTP(ctx context.Context, s *server, l load, round int) (result, error) {
-	if s.http == "" {
-		return result{}, errors.New("-api http supports only quipu and baseline")
-	}
-	cmd := exec.CommandContext(ctx, c.quipu, "bench", "--json", "--server", s.http, "--token", s.token, "--tls-ca", s.certFile,
-		"--rate", "0", "--duration", c.duration.String(), "--counters", strconv.Itoa(c.keys),
-		"--connections", strconv.Itoa(l.connections), "--batch", strconv.Itoa(l.pipeline))
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
-	var report loadgen.Report
-	if err := errors.Join(err, json.Unmarshal(out, &report)); err != nil {
-		return result{}, fmt.Errorf("quipu bench: %w", err)
-	}
-	return result{
-		Bench: "http-add", Server: s.name, Connections: l.connections, Pipeline: l.pipeline, Keys: c.keys, Round: round,
-		Requests: int(report.Sent), PerSecond: report.PerSecond, P50Ms: report.P50Ms, P99Ms: report.P99Ms, MaxMs: report.MaxMs,
-		Exact: report.Exact,
-	}, nil
-}
-
-func number(s string) float64 {
-	f, _ := strconv.ParseFloat(s, 64)
-	return f
-}
-
-func tail(r io.Reader) string {
-	b, _ := io.ReadAll(r)
-	return string(b[max(0, len(b)-500):])
 }

@@ -133,7 +133,7 @@ func (b *bench) startPushgateway(ctx context.Context) (s *server, stop func(), e
 		fmt.Fprintln(&text, seriesName(i), i)
 	}
 	for range 100 { // until it listens
-		if _, err = request(ctx, http.MethodPut, "http://"+addr+"/metrics/job/bench", text.String()); err == nil {
+		if _, err = measure.Request(ctx, http.MethodPut, "http://"+addr+"/metrics/job/bench", nil, []byte(text.String())); err == nil {
 			cpuSeconds := func() float64 { return measure.CPUSeconds(cmd.Process.Pid) }
 			return &server{"pushgateway", "http://" + addr + "/metrics", cpuSeconds, nil}, stop, nil
 		}
@@ -163,7 +163,7 @@ func (b *bench) compare(ctx context.Context, servers []*server) error {
 	for round := range b.rounds + 1 {
 		for _, s := range servers {
 			start, startCPU := time.Now(), s.cpuSeconds()
-			body, err := request(ctx, http.MethodGet, s.url, "")
+			body, err := measure.Request(ctx, http.MethodGet, s.url, acceptGzip, nil)
 			ms[s] = append(ms[s], time.Since(start).Seconds()*1000)
 			cpuMs[s] = append(cpuMs[s], (s.cpuSeconds()-startCPU)*1000)
 			ratios[s] = append(ratios[s], ms[s][round]/ms[servers[0]][round])
@@ -204,7 +204,7 @@ func (b *bench) overload(ctx context.Context, s *server) error {
 	for i := range bodies {
 		group.Go(func() (err error) {
 			for {
-				if bodies[i], err = request(ctx, http.MethodGet, s.url, ""); !errors.Is(err, errBusy) {
+				if bodies[i], err = measure.Request(ctx, http.MethodGet, s.url, acceptGzip, nil); !errors.Is(err, measure.ErrBusy) {
 					return err
 				}
 				rejected.Add(1)
@@ -224,30 +224,8 @@ func (b *bench) overload(ctx context.Context, s *server) error {
 	return nil
 }
 
-var errBusy = errors.New("the server is busy")
-
-// request returns the body of a successful response. Like Prometheus, it accepts gzip. It does not decompress the body.
-func request(ctx context.Context, method, url, body string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Accept-Encoding", "gzip")
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	response, err := io.ReadAll(resp.Body)
-	switch {
-	case err != nil || resp.StatusCode == http.StatusOK:
-		return response, err
-	case resp.StatusCode == http.StatusTooManyRequests:
-		return nil, errBusy
-	default:
-		return nil, fmt.Errorf("%s %s: %s: %.300q", method, url, resp.Status, response)
-	}
-}
+// acceptGzip requests a compressed response, as Prometheus does.
+var acceptGzip = http.Header{"Accept-Encoding": {"gzip"}}
 
 // verify checks that a compressed response has each series once, with its value.
 func (b *bench) verify(body []byte) error {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -161,28 +160,6 @@ func (n *Node) Metrics() map[string]float64 {
 		}
 	}
 	return out
-}
-
-// WriteCPUProfile profiles the node for d, rounded down to seconds, and writes the profile to path.
-func (n *Node) WriteCPUProfile(ctx context.Context, path string, d time.Duration) error {
-	url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", n.HTTP, d/time.Second)
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	r, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer r.Body.Close()
-	body, err := io.ReadAll(r.Body)
-	if err != nil {
-		return err
-	}
-	if r.StatusCode != http.StatusOK {
-		return fmt.Errorf("GET %s: %s: %s", url, r.Status, body)
-	}
-	return os.WriteFile(path, body, 0o644)
 }
 
 // CPUSeconds returns the CPU time used by the node.
