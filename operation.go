@@ -90,6 +90,11 @@ func (k Kind) Valid() bool { return k > 0 && k < kindEnd }
 // IsRead reports whether operations of this kind are read-only.
 func (k Kind) IsRead() bool { return k >= KindGet && k <= KindHasItem || k == KindGetField }
 
+// CreatesName reports whether operations of this kind create Op.Name if it does not exist.
+func (k Kind) CreatesName() bool {
+	return k == KindAdd || k == KindSet || k == KindAddItem || k == KindAddField || k == KindSetField
+}
+
 // UsesField reports whether operations of this kind access the field Op.Item of a hash.
 func (k Kind) UsesField() bool { return k >= KindGetField && k <= KindRemoveField }
 
@@ -139,7 +144,7 @@ type Options struct {
 	// RequireKind makes KindStat, KindSet, KindDelete and KindExpire fail with CodeWrongKind if the
 	// name exists and has a different kind. KindNone accepts any kind.
 	RequireKind NameKind
-	// Replace allows KindSet to overwrite an item set, as Redis SET does.
+	// Replace allows KindSet to overwrite an item set or a hash, as Redis SET does.
 	Replace bool
 }
 

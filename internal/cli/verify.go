@@ -80,7 +80,8 @@ func (c *verifyCmd) report(full any, summary string, state ledger.Report, corrup
 		fmt.Printf("state: entry %d, %d names, %d items, %d hidden names, %d request IDs\n",
 			state.Index, state.Names, state.Items, state.HiddenNames, state.RequestIDs)
 		for _, t := range state.Tenants {
-			fmt.Printf("  %s: %d counters (sum %v), %d sets (%d items)\n", t.Name, t.Counters, t.Sum, t.Sets, t.Items)
+			fmt.Printf("  %s: %d counters (sum %v), %d sets (%d items), %d hashes (%d fields)\n",
+				t.Name, t.Counters, t.Sum, t.Sets, t.Items, t.Hashes, t.Fields)
 		}
 		fmt.Println("no corruption found")
 	}

@@ -336,13 +336,18 @@ func (sm *machine) prepareWrite(op *quipu.Op, hash uint64, v nameView) nameView 
 	return v
 }
 
-// removeName deletes a name. Its cache entry remains and records the absence.
+// removeName deletes a name with its items or fields.
 func (sm *machine) removeName(t *tenant, index uint32) {
-	e := sm.cache.markDirty(index)
-	if e.kind == quipu.KindItems {
+	if e := sm.cache.names.entry(index); e.kind != quipu.KindCounter {
 		sm.cache.dropSet(sm.cache.setOf(e))
 		sm.cache.current.removals += e.value
 	}
+	sm.unlinkName(t, index)
+}
+
+// unlinkName deletes a name, but not its items or fields. Its cache entry remains and records the absence.
+func (sm *machine) unlinkName(t *tenant, index uint32) {
+	e := sm.cache.markDirty(index)
 	sm.cache.current.removals++
 	sm.cache.setExpiry(index, 0)
 	sm.cache.names.setState(e, nameState{})
@@ -352,11 +357,11 @@ func (sm *machine) removeName(t *tenant, index uint32) {
 	}
 }
 
-// createName turns the cache entry of an absent name into an empty counter or item set.
+// createName turns the cache entry of an absent name into an empty counter, item set or hash.
 func (sm *machine) createName(t *tenant, index uint32, kind quipu.NameKind) *cacheEntry {
 	e := sm.cache.markDirty(index)
 	s := nameState{kind: kind}
-	if kind == quipu.KindItems {
+	if kind != quipu.KindCounter {
 		sm.meta.lastSetID++
 		s.set = sm.meta.lastSetID
 	}
@@ -390,22 +395,52 @@ func (sm *machine) currentResult(v *nameView) quipu.Result {
 	return res
 }
 
-// reject returns a result with the given code and the current state of the operation's name.
+// reportRemoval updates res after the operation has removed its name.
+func (sm *machine) reportRemoval(res *quipu.Result) {
+	res.Value, res.Fraction, res.Kind, res.ExpireAt, res.Revision = 0, 0, quipu.KindNone, 0, sm.meta.opNumber
+}
+
+// reject returns a result with the given code and the current state of the operation's name and field.
 func (sm *machine) reject(op *quipu.Op, hash uint64, code quipu.Code) quipu.Result {
 	v := sm.lookup(op.Tenant, op.Name, hash)
 	res := sm.currentResult(&v)
+	if op.Kind.UsesField() {
+		sm.readField(op, &v, &res)
+	}
 	res.Code = code
 	return res
 }
 
-func (sm *machine) meetsPrecondition(v *nameView, tenantName, item string, p quipu.Precondition) bool {
+// check returns the code with which op must be rejected, or CodeOK. fraction is the fraction of op's counter or field.
+func (sm *machine) check(op *quipu.Op, v *nameView, opts *quipu.Options, fraction uint64) quipu.Code {
+	switch {
+	case opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(v, op, opts.If):
+		return quipu.CodePrecondition
+	case v.exists && !(v.hasKind(requiredKind(op)) && v.hasKind(opts.RequireKind)):
+		return quipu.CodeWrongKind
+	case !v.exists && op.Kind.CreatesName() && sm.exceedsMaxNames(op, v):
+		return quipu.CodeTooManyNames
+	case op.IntegerOnly && fraction != 0 && !op.Kind.IsRead():
+		return quipu.CodeNotInteger
+	}
+	return quipu.CodeOK
+}
+
+// hasKind reports whether the name has the given kind. KindNone matches any kind.
+func (v *nameView) hasKind(kind quipu.NameKind) bool { return kind == quipu.KindNone || v.kind == kind }
+
+// meetsPrecondition evaluates p for v, which is the state of op's name.
+func (sm *machine) meetsPrecondition(v *nameView, op *quipu.Op, p quipu.Precondition) bool {
 	switch p.Kind {
 	case quipu.IfRevision:
 		return v.exists && v.revision == p.Revision
 	case quipu.IfExists:
 		return v.exists
 	case quipu.IfItemAbsent:
-		return item == "" || v.kind != quipu.KindItems || sm.item(v, item) == nil
+		if op.Kind == quipu.KindRename {
+			return !v.exists || !sm.lookupTarget(op).exists
+		}
+		return !readsItem(op, v.kind) || sm.item(v, op.Item) == nil
 	case quipu.IfAbsent:
 		if v.exists {
 			return false
@@ -413,7 +448,7 @@ func (sm *machine) meetsPrecondition(v *nameView, tenantName, item string, p qui
 		if p.Revision == 0 {
 			return true
 		}
-		t := sm.cache.tenant(tenantName)
+		t := sm.cache.tenant(op.Tenant)
 		return t == nil || sm.lastRemoval(t) <= p.Revision
 	default:
 		return true
@@ -427,12 +462,22 @@ func requiredKind(op *quipu.Op) quipu.NameKind {
 		return quipu.KindCounter
 	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
 		return quipu.KindItems
+	case quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField:
+		return quipu.KindHash
 	case quipu.KindSet:
 		if op.Options == nil || !op.Options.Replace {
 			return quipu.KindCounter
 		}
 	}
 	return quipu.KindNone
+}
+
+// readsItem reports whether op reads its item or field if its name has the given kind.
+func readsItem(op *quipu.Op, kind quipu.NameKind) bool {
+	if kind == quipu.KindHash {
+		return op.Kind.UsesField()
+	}
+	return kind == quipu.KindItems && (op.Kind == quipu.KindHasItem || op.Kind == quipu.KindAddItem || op.Kind == quipu.KindRemoveItem)
 }
 
 var noOptions quipu.Options
@@ -452,23 +497,11 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		return quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber} // applyOnce records the ID
 	}
 	view := sm.lookup(op.Tenant, op.Name, hash)
+	if op.Kind.UsesField() {
+		return sm.applyFieldOp(op, hash, view, opts)
+	}
 	res := sm.currentResult(&view)
-	if opts.If.Kind != quipu.IfAlways && !sm.meetsPrecondition(&view, op.Tenant, op.Item, opts.If) {
-		res.Code = quipu.CodePrecondition
-		return res
-	}
-	if view.exists {
-		if k := requiredKind(op); k != quipu.KindNone && view.kind != k || opts.RequireKind != quipu.KindNone && view.kind != opts.RequireKind {
-			res.Code = quipu.CodeWrongKind
-			return res
-		}
-	}
-	if (op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet || op.Kind == quipu.KindAddItem) && sm.exceedsMaxNames(op, &view) {
-		res.Code = quipu.CodeTooManyNames
-		return res
-	}
-	if op.IntegerOnly && res.Fraction != 0 && !op.Kind.IsRead() {
-		res.Code = quipu.CodeNotInteger
+	if res.Code = sm.check(op, &view, opts, res.Fraction); res.Code != quipu.CodeOK {
 		return res
 	}
 	switch op.Kind {
@@ -485,7 +518,7 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		res.Delta = store.ClampedDelta(view.decimal(), value)
 		sm.writeCounter(op, hash, view, opts, &res, value)
 	case quipu.KindSet:
-		if view.exists && view.kind == quipu.KindItems {
+		if view.exists && view.kind != quipu.KindCounter {
 			sm.removeName(view.tenant, view.index)
 			view.exists, view.nameState = false, nameState{}
 			res.Old = 0
@@ -501,8 +534,10 @@ func (sm *machine) applyOp(op *quipu.Op, hash uint64) quipu.Result {
 		view = sm.prepareWrite(op, hash, view)
 		if view.exists {
 			sm.removeName(view.tenant, view.index)
-			res.Value, res.Fraction, res.Kind, res.ExpireAt, res.Revision = 0, 0, quipu.KindNone, 0, sm.meta.opNumber
+			sm.reportRemoval(&res)
 		}
+	case quipu.KindRename:
+		sm.rename(op, sm.prepareWrite(op, hash, view), &res)
 	case quipu.KindAddItem:
 		sm.addItem(op, sm.prepareWrite(op, hash, view), &res)
 	case quipu.KindRemoveItem:
@@ -807,6 +842,7 @@ func (sm *machine) addItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	res.Changed, res.Kind, res.Value, res.Revision = true, quipu.KindItems, e.value, e.revision
 }
 
+// removeItem removes an item or a field.
 func (sm *machine) removeItem(op *quipu.Op, v nameView, res *quipu.Result) {
 	if !v.exists || sm.item(&v, op.Item) == nil {
 		return

@@ -138,7 +138,7 @@ type changeSet struct {
 	writes *WriteSet // set when the change set is frozen
 }
 
-// setKey identifies an item set.
+// setKey identifies the items of a set, or the fields of a hash.
 type setKey struct{ keyspace, set uint64 }
 
 // newChangeSet returns an empty change set with capacity for the given number of request IDs.

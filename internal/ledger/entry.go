@@ -481,7 +481,7 @@ func (d *decoder) batch(b *store.Batch) {
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
 func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindImportID
-	if !op.Kind.Valid() || op.Name == "" && !nameless {
+	if !op.Kind.Valid() || op.Name == "" && !nameless || op.Kind == quipu.KindRename && op.Item == "" {
 		return false
 	}
 	if ops == 0 || ops > 1 && !op.IsPlainAdd() || ops > store.MaxCoalesced {

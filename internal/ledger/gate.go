@@ -9,22 +9,14 @@ import (
 )
 
 // gatedVersion is the state machine version that the operations selected by isGated require. See MaxVersion.
-const gatedVersion = 5
+const gatedVersion = 6
 
 // isGated reports whether a member below gatedVersion would fail to decode op, or would apply it differently.
-//
-// Op.IntegerOnly is not gated. Older members ignore its flag, and it has no effect until a counter has a fraction.
-// Reads of hidden names are not gated either, because they find nothing on any member.
 func isGated(op *quipu.Op) bool {
-	if o := op.Options; o != nil && (o.HasFractions() || o.If.Kind == quipu.IfItemAbsent) {
-		return true
-	}
 	if op.Kind == quipu.KindImportID {
-		if receipt := store.NewReceipt(op, quipu.Result{}); receipt.Result.HasFractions() {
-			return true
-		}
+		return store.NewReceipt(op, quipu.Result{}).Result.Kind == quipu.KindHash
 	}
-	return quipu.IsHidden(op.Name) && !op.Kind.IsRead()
+	return op.Kind >= quipu.KindGetField || op.Options != nil && op.Options.RequireKind == quipu.KindHash
 }
 
 func hasGated(records []store.Record) bool {

@@ -12,20 +12,19 @@ import (
 // operations of the batch are unaffected.
 func TestVersionGate(t *testing.T) {
 	used := store.UsedID{Tenant: quipu.DefaultTenant, Name: "y", ID: quipu.RequestID{Key: "k"}}
-	used.Result = quipu.Result{OldFraction: 1, Now: testStartTime}
-	newItem := itemOp(quipu.KindAddItem, "s", "i")
-	newItem.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+	used.Result = quipu.Result{Kind: quipu.KindHash, Now: testStartTime}
 	for name, gated := range map[string]quipu.Op{
-		"fraction":         op(quipu.KindSet, "y", 0, quipu.Options{Fraction: 1}),
-		"lower bound":      op(quipu.KindAdd, "y", 1, quipu.Options{HasLower: true, LowerFraction: 1}),
-		"upper bound":      op(quipu.KindAdd, "y", 0, quipu.Options{HasUpper: true, UpperFraction: 1}),
-		"hidden name":      op(quipu.KindAdd, quipu.HiddenPrefix+"y", 1),
-		"IfItemAbsent":     newItem,
+		"get field":        itemOp(quipu.KindGetField, "y", "f"),
+		"add field":        itemOp(quipu.KindAddField, "y", "f"),
+		"set field":        itemOp(quipu.KindSetField, "y", "f"),
+		"remove field":     itemOp(quipu.KindRemoveField, "y", "f"),
+		"rename":           itemOp(quipu.KindRename, "y", "x"),
+		"required kind":    op(quipu.KindDelete, "y", 0, quipu.Options{RequireKind: quipu.KindHash}),
+		"call":             itemOp(quipu.KindCall, "", string(new(store.Call).Append(nil))),
 		"imported receipt": used.ImportOp(),
 	} {
 		add := op(quipu.KindAdd, "x", 1)
-		add.IntegerOnly = true
-		b := batchOf(gated, add, add, gated, add, op(quipu.KindAdd, "z", 1), op(quipu.KindGet, quipu.HiddenPrefix+"y", 0))
+		b := batchOf(gated, add, add, gated, add, op(quipu.KindAdd, "z", 1), op(quipu.KindGet, "y", 0))
 		b.AddGroup(store.Group{First: 2, Count: 2})
 		b.AddGroup(store.Group{First: 4, Count: 2, AllOrNothing: true})
 		b.MaxNames = func(string) int64 { return 1 }

@@ -1,5 +1,5 @@
 // Package ledger implements the deterministic state machine that all stores share. It holds counters, item
-// sets, request IDs, incarnations and cluster membership. The same log entries produce the same state,
+// sets, hashes, request IDs, incarnations and cluster membership. The same log entries produce the same state,
 // results and checksum on every node. docs/reference/semantics.md specifies the operations, and
 // randomized tests compare this package with the reference implementation in package model.
 //
@@ -17,7 +17,7 @@
 //
 // # Terms
 //
-//   - A name is a counter or an item set within a tenant, like a key in Redis.
+//   - A name is a counter, an item set or a hash within a tenant, like a key in Redis.
 //   - A log entry ([Entry]) is one element of the store's log. A cache entry holds one name in memory,
 //     and its cache index is its position in the name cache.
 //   - A keyspace is the numeric key prefix under which a tenant's names are stored. Dropping a tenant

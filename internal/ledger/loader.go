@@ -226,10 +226,37 @@ func (c *cache) install(key []byte, tenantName string, view KeyView, i int) erro
 // must be fetched next to missing. A key depends on the values before it: a tenant determines the keys of its
 // names and request IDs, and a name determines the keys of its items.
 
-// hasBatch covers all data that applying b can read.
-func (c *cache) hasBatch(b *store.Batch, missing *missingKeys) {
+// hasBatches covers all data that applying the batches can read, in any order.
+func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
+	var renames renameSources
+	for _, b := range batches {
+		c.hasBatch(b, &renames, missing)
+	}
+	if renames == nil {
+		return
+	}
+	for _, b := range batches {
+		for i := range b.Records {
+			c.hasRenamedItem(&b.Records[i].Op, renames, missing)
+		}
+	}
+}
+
+// hasRenamedItem covers op's item or field in the sets and hashes that the renames can move to op's name.
+func (c *cache) hasRenamedItem(op *quipu.Op, renames renameSources, missing *missingKeys) {
+	if op.Item == "" {
+		return
+	}
+	for _, source := range renames.of(op.Tenant, op.Name) {
+		c.hasOp(&quipu.Op{Kind: op.Kind, Tenant: op.Tenant, Name: source, Item: op.Item}, store.Hash(op.Tenant, source), missing)
+	}
+}
+
+// hasBatch covers the operations and watches of b, and adds its renames to renames.
+func (c *cache) hasBatch(b *store.Batch, renames *renameSources, missing *missingKeys) {
 	for i := range b.Records {
 		c.hasOp(&b.Records[i].Op, b.Records[i].Hash, missing)
+		renames.add(&b.Records[i].Op)
 	}
 	for i := range b.Groups {
 		for _, w := range b.Groups[i].Watches {
@@ -254,7 +281,10 @@ func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
 	}
 	hasID := c.hasID(op, hash, t, missing)
 	e, ok := c.hasName(t, op.Name, hash, missing)
-	if e != nil && e.kind == quipu.KindItems && usesItem(op) {
+	if op.Kind == quipu.KindRename {
+		_, hasTarget := c.hasName(t, op.Item, store.Hash(op.Tenant, op.Item), missing)
+		ok = ok && hasTarget
+	} else if e != nil && readsItem(op, e.kind) {
 		set := c.setOf(e)
 		if _, ok = c.knownItem(set, op.Item); !ok {
 			c.scratch = appendItemKey(c.scratch[:0], set.keyspace, set.set, op.Item)
@@ -262,10 +292,6 @@ func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
 		}
 	}
 	return ok && hasID
-}
-
-func usesItem(op *quipu.Op) bool {
-	return op.Kind == quipu.KindHasItem || op.Kind == quipu.KindAddItem || op.Kind == quipu.KindRemoveItem
 }
 
 // hasTenant also returns the tenant, if it is cached.

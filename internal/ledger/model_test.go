@@ -249,17 +249,19 @@ func (h *modelHarness) compare(l *Ledger) {
 		if h.rng.IntN(2) == 0 {
 			req.Prefix = []string{"n", "n1", "s", "x", "é", quipu.HiddenPrefix + "n"}[h.rng.IntN(6)]
 		}
-		req.Kind = quipu.NameKind(h.rng.IntN(3))
+		req.Kind = quipu.NameKind(h.rng.IntN(int(quipu.KindHash) + 1))
 		h.compareList(l, req)
 		req.Target = store.ListHiddenNames
 		h.compareList(l, req)
 		for _, name := range storetest.Names {
 			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Limit: 2})
+			h.compareList(l, store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: name, Kind: quipu.KindHash, Limit: 2})
 			ops := []quipu.Op{
 				{Kind: quipu.KindStat, Tenant: tenant, Name: name},
 				{Kind: quipu.KindHasItem, Tenant: tenant, Name: name, Item: "i2"},
+				{Kind: quipu.KindGetField, Tenant: tenant, Name: name, Item: "i2"},
 			}
-			got, want := make([]quipu.Result, 2), make([]quipu.Result, 2)
+			got, want := make([]quipu.Result, len(ops)), make([]quipu.Result, len(ops))
 			h.model.Read(h.now, ops, want)
 			if !l.TryRead(h.now, ops, got) {
 				if err := l.Read(ctx, h.now, ops, got); err != nil {

@@ -11,9 +11,9 @@ import (
 // the name's hash to a shard, to a slot in that shard's hash table, and from there to a cacheEntry.
 // Here, "entry" means a cache entry, and its "index" is its position in nameCache.entries.
 
-// nameState is the persistent state of a counter or item set.
+// nameState is the persistent state of a name.
 type nameState struct {
-	value    int64  // counter value or item count
+	value    int64  // counter value, or number of items or fields
 	fraction uint64 // the fraction of value
 	revision uint64
 	expireAt int64          // log time, or 0 for no expiry
@@ -62,7 +62,7 @@ const (
 	entryCopied
 )
 
-// entryExtra holds the fields that only item sets, expiring names and counters with a fraction need.
+// entryExtra holds the fields that only item sets, hashes, expiring names and counters with a fraction need.
 type entryExtra struct {
 	expireAt int64
 	set      uint64

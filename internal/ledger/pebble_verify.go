@@ -29,15 +29,17 @@ type TenantReport struct {
 	Name     string `json:"name"`
 	Counters int64  `json:"counters"`
 	Sets     int64  `json:"sets"`
+	Hashes   int64  `json:"hashes"`
 	// Sum is the sum of the counter values. Its whole part wraps on overflow.
 	Sum         quipu.Decimal `json:"sum"`
 	Items       int64         `json:"items"`
+	Fields      int64         `json:"fields"`
 	HiddenNames int64         `json:"hiddenNames"`
 }
 
 // Verify checks the state in dir, which must not be open. It verifies the block checksums, each
-// tenant's name counts, each set's item count, and that every expiring name is in the expiry index. The
-// returned error joins the problems found.
+// tenant's name counts, the items of each set, the fields of each hash, and that every expiring name is in
+// the expiry index. The returned error joins the problems found.
 func Verify(dir string, fs vfs.FS) (r Report, err error) {
 	defer recoverPebblePanic(&err) // Pebble reports missing files through OnFatal, which panics
 	s, m, err := openReadOnly(context.Background(), dir, fs)
@@ -150,6 +152,9 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 		case s.kind == quipu.KindItems:
 			r.Sets++
 			r.Items += s.value
+		case s.kind == quipu.KindHash:
+			r.Hashes++
+			r.Fields += s.value
 		default:
 			r.Counters++
 			r.Sum, _ = r.Sum.Add(s.decimal())
@@ -169,15 +174,15 @@ func (v *verifier) checkTenant(tenantName string, t tenantState) error {
 	return err
 }
 
-// checkName checks a name's item count and its key in the expiry index.
+// checkName checks a name's items or fields, and its key in the expiry index.
 func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s *nameState) error {
-	if s.kind == quipu.KindItems {
-		n, err := v.countItems(keyspace, s.set)
+	if s.kind != quipu.KindCounter {
+		n, err := v.countItems(keyspace, s)
 		if err != nil {
-			return err
+			return fmt.Errorf("%s %q of tenant %q: %w", s.kind, name, tenantName, err)
 		}
 		if n != s.value {
-			v.errorf("set %q of tenant %q has %d items, but its stored count is %d", name, tenantName, n, s.value)
+			v.errorf("%s %q of tenant %q has %d items, but its stored count is %d", s.kind, name, tenantName, n, s.value)
 		}
 	}
 	if s.expireAt != 0 {
@@ -191,11 +196,16 @@ func (v *verifier) checkName(tenantName string, keyspace uint64, name string, s 
 	return nil
 }
 
-func (v *verifier) countItems(keyspace, set uint64) (n int64, err error) {
-	upper := binary.BigEndian.AppendUint64(numberKey(PrefixItem, keyspace), set+1)
-	err = v.scan(appendItemKey(nil, keyspace, set, ""), upper, func([]byte, []byte) error {
+// countItems counts the items of a set or the fields of a hash, and checks their values.
+func (v *verifier) countItems(keyspace uint64, s *nameState) (n int64, err error) {
+	upper := binary.BigEndian.AppendUint64(numberKey(PrefixItem, keyspace), s.set+1)
+	err = v.scan(appendItemKey(nil, keyspace, s.set, ""), upper, func(_, value []byte) error {
 		n++
-		return nil
+		if hasNumber := len(value) > 0; hasNumber != (s.kind == quipu.KindHash) {
+			return ErrMalformed
+		}
+		_, err := decodeFieldValue(value)
+		return err
 	})
 	return n, err
 }

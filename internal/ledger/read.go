@@ -80,16 +80,15 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // LoadBatches caches all data that the batches can need, and suspends eviction until release is called. Until
 // then, Apply does not read the storage for these batches, in any order and with any timestamps. LoadBatches
 // calls Storage.Fetch at most three times: for tenants, for names and request IDs, and for items. Both
-// guarantees require that no Checkpoint runs from the call until the last Apply.
+// guarantees require that no Checkpoint runs from the call until the last Apply. As an exception, Apply may read
+// the items of a name if the batches can rename more than maxRenameSources other names to it.
 //
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
 func (l *Ledger) LoadBatches(ctx context.Context, batches []*store.Batch) (release func(), err error) {
 	release = l.pin()
 	err = l.load(ctx, func(ld *loader) error {
-		for _, b := range batches {
-			l.cache.hasBatch(b, &ld.missing)
-		}
+		l.cache.hasBatches(batches, &ld.missing)
 		return nil
 	})
 	if err != nil {

@@ -11,8 +11,9 @@ package ledger
 //	3  quipu.KindImportID imports request IDs from other clusters
 //	4  a batch can carry limits on the number of names per tenant
 //	5  fractions, hidden names and quipu.IfItemAbsent
+//	6  hashes, quipu.KindRename and procedure calls
 //
 // A rolling upgrade starts from the previous version. VersionGate rejects the operations that it lacks.
 //
 // The build tag "previous" lowers MaxVersion by one, for upgrade tests.
-const MaxVersion = 5
+const MaxVersion = 6

@@ -3,4 +3,4 @@
 package ledger
 
 // MaxVersion is one less than in version.go, so that upgrade tests can build an older release.
-const MaxVersion = 4
+const MaxVersion = 5

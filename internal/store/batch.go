@@ -183,8 +183,7 @@ func (b *Batch) countCall(op *quipu.Op) {
 // mayRemoveName reports whether op can lower the number of names in its tenant. Any write that does not
 // create its name removes the name if it has expired, and an expiry in the past removes a name at once.
 func mayRemoveName(op *quipu.Op) bool {
-	switch op.Kind {
-	case quipu.KindAdd, quipu.KindSet, quipu.KindAddItem, quipu.KindAddField, quipu.KindSetField:
+	if op.Kind.CreatesName() {
 		return op.Options != nil && op.Options.Expiry.Mode == quipu.ExpirySet && (op.Options.Expiry.Absolute || op.Options.Expiry.Ms <= 0)
 	}
 	return !op.Kind.IsRead()

@@ -747,9 +747,8 @@ func (m *Model) expire(op *quipu.Op, e *entry, res quipu.Result) quipu.Result {
 // exceedsMaxNames reports whether op would create a name beyond its tenant's limit. Other names count
 // until they are swept, even if they have expired.
 func (m *Model) exceedsMaxNames(op *quipu.Op) bool {
-	creates := slices.Contains([]quipu.Kind{quipu.KindAdd, quipu.KindSet, quipu.KindAddItem, quipu.KindAddField, quipu.KindSetField}, op.Kind)
 	t := m.tenants[op.Tenant]
-	if m.maxNames == nil || t == nil || !creates || quipu.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
+	if m.maxNames == nil || t == nil || !op.Kind.CreatesName() || quipu.IsHidden(op.Name) || m.find(op.Tenant, op.Name) != nil {
 		return false
 	}
 	after := t.visibleCount()

@@ -135,7 +135,8 @@ func (b *batch) addIncrements(p *point) Outcome {
 		if s == nil {
 			continue
 		}
-		if _, ok := s.value.Add(b.changes[i].increment); !ok || s.kind == quipu.KindItems || b.full[s.name] {
+		wrongKind := s.kind != quipu.KindNone && s.kind != quipu.KindCounter
+		if _, ok := s.value.Add(b.changes[i].increment); !ok || wrongKind || b.full[s.name] {
 			return Conflict
 		}
 	}

@@ -56,8 +56,11 @@ func isExposable(metric string) bool {
 	return true
 }
 
-// add adds a listed name, unless its revision is below idleBefore. It always adds the parts of a histogram.
+// add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds the parts of a histogram.
 func (s *Snapshot) add(e *store.ListEntry, idleBefore uint64) {
+	if e.Kind == quipu.KindHash {
+		return
+	}
 	x := &sample{series: e.Name, value: e.Decimal(), revision: e.Revision, isSet: e.Kind == quipu.KindItems}
 	metric, labels, ok := quipu.ParseSeriesName(e.Name)
 	if !ok || !isExposable(metric) {

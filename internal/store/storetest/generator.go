@@ -38,7 +38,7 @@ var (
 	Tenants = []string{"default", "a", "_node", "b"}
 	Names   = []string{
 		"x", "y", "z", "long-name-that-does-not-fit-into-anything-small-0123456789", "s1", "s2", "é", "a/b",
-		quipu.HiddenPrefix + "x", longestHiddenName,
+		"h1", "h2", quipu.HiddenPrefix + "x", longestHiddenName,
 	}
 	Items  = []string{"i1", "i2", "i3"}
 	deltas = []int64{0, 1, 1, 1, -1, 7, math.MaxInt64, math.MinInt64, math.MaxInt64 - 2}
@@ -63,7 +63,11 @@ func (g *Generator) Op() quipu.Op {
 	if rng.IntN(3) == 0 {
 		op.Name = fmt.Sprint(pick(rng, []string{"n", "n", "n", quipu.HiddenPrefix + "n"}), rng.IntN(60))
 	}
-	switch n := rng.IntN(100); {
+	switch n := rng.IntN(130); {
+	case n >= 122:
+		g.makeRename(&op)
+	case n >= 100:
+		g.makeFieldOp(&op)
 	case n < 45:
 		op.Kind, op.Value = quipu.KindAdd, pick(rng, deltas)
 	case n < 50:
@@ -91,12 +95,37 @@ func (g *Generator) Op() quipu.Op {
 	default:
 		op.Kind, op.Value = quipu.KindAdd, 1
 	}
-	op.IntegerOnly = op.Kind == quipu.KindAdd && rng.IntN(3) == 0
+	op.IntegerOnly = (op.Kind == quipu.KindAdd || op.Kind == quipu.KindAddField) && rng.IntN(3) == 0
 	if op.Kind == quipu.KindSweep || op.Kind == quipu.KindAdd && rng.IntN(2) == 0 {
 		return op
 	}
 	g.addOptions(&op)
 	return op
+}
+
+// hashNames are the names that most field operations and renames use, so that hashes live long enough to be moved.
+var hashNames = []string{"h1", "h2", "s1"}
+
+func (g *Generator) makeFieldOp(op *quipu.Op) {
+	rng := g.Rand
+	op.Kind = pick(rng, []quipu.Kind{quipu.KindGetField, quipu.KindAddField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField})
+	op.Item = pick(rng, Items)
+	if op.Kind == quipu.KindAddField || op.Kind == quipu.KindSetField {
+		op.Value = pick(rng, deltas)
+	}
+	if rng.IntN(4) > 0 {
+		op.Name = pick(rng, hashNames)
+	}
+}
+
+func (g *Generator) makeRename(op *quipu.Op) {
+	op.Kind, op.Item = quipu.KindRename, pick(g.Rand, Names)
+	if quipu.IsHidden(op.Name) || g.Rand.IntN(3) == 0 {
+		op.Name = pick(g.Rand, hashNames)
+	}
+	if quipu.IsHidden(op.Item) || g.Rand.IntN(3) == 0 {
+		op.Item = pick(g.Rand, hashNames)
+	}
 }
 
 // importIDOp returns a KindImportID operation that holds the receipt of a random operation.
@@ -106,12 +135,17 @@ func (g *Generator) importIDOp() quipu.Op {
 		o.Options = new(quipu.Options)
 	}
 	receipt := store.NewReceipt(&o, quipu.Result{
-		Value: g.Rand.Int64N(100), Fraction: g.fraction(), OldFraction: g.fraction(), Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
+		Kind: g.nameKind(), Value: g.Rand.Int64N(100), Fraction: g.fraction(), OldFraction: g.fraction(),
+		Now: g.Now() - g.Rand.Int64N(2*g.RetentionMs),
 	})
 	return quipu.Op{
 		Kind: quipu.KindImportID, Tenant: o.Tenant, Name: o.Name,
 		Item: string(receipt.Append(nil)), Options: &quipu.Options{ID: g.id()},
 	}
+}
+
+func (g *Generator) nameKind() quipu.NameKind {
+	return quipu.NameKind(g.Rand.IntN(int(quipu.KindHash) + 1))
 }
 
 // fraction returns a fraction, which is usually 0.
@@ -129,7 +163,7 @@ func (g *Generator) addOptions(op *quipu.Op) {
 	if !op.Kind.IsRead() && rng.IntN(3) == 0 {
 		o.ID = g.id()
 	}
-	if op.Kind == quipu.KindAdd || op.Kind == quipu.KindSet {
+	if op.Kind.CreatesName() && op.Kind != quipu.KindAddItem {
 		o.Fraction = g.fraction()
 	}
 	if op.Kind == quipu.KindAdd && rng.IntN(3) == 0 {
@@ -164,13 +198,13 @@ func (g *Generator) addOptions(op *quipu.Op) {
 			}
 		}
 	}
-	if op.Kind == quipu.KindAddItem && rng.IntN(4) == 0 {
+	if (op.Kind == quipu.KindAddItem || op.Kind == quipu.KindSetField || op.Kind == quipu.KindRename) && rng.IntN(4) == 0 {
 		o.If = quipu.Precondition{Kind: quipu.IfItemAbsent}
 	}
 	if rng.IntN(6) == 0 {
 		switch op.Kind {
 		case quipu.KindStat, quipu.KindSet, quipu.KindDelete, quipu.KindExpire:
-			o.RequireKind = quipu.NameKind(rng.IntN(3))
+			o.RequireKind = g.nameKind()
 		}
 	}
 	o.Replace = op.Kind == quipu.KindSet && rng.IntN(3) == 0

@@ -204,8 +204,8 @@ func (h *harness) checkState(tenants ...string) {
 		hidden := h.checkList(store.ListRequest{Target: store.ListHiddenNames, Tenant: tenant, Limit: 3})
 		for _, e := range append(hidden, h.checkList(store.ListRequest{Tenant: tenant, Limit: 7})...) {
 			h.checkRead(quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: e.Name})
-			if e.Kind == quipu.KindItems {
-				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Limit: 2})
+			if e.Kind != quipu.KindCounter {
+				h.checkList(store.ListRequest{Target: store.ListItems, Tenant: tenant, Name: e.Name, Kind: e.Kind, Limit: 2})
 			}
 		}
 		name, ok, err := h.store.Random(ctx, tenant)

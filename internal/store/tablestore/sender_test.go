@@ -433,19 +433,19 @@ func TestFractionsAndHiddenNamesAreForwarded(t *testing.T) {
 	})
 }
 
-// TestVersionGate checks that a shard gets no fraction until its version has been raised, and that the other operations
+// TestVersionGate checks that a shard gets no hash until its version has been raised, and that the other operations
 // of a batch succeed meanwhile.
 func TestVersionGate(t *testing.T) {
 	runCluster(t, func(c *cluster) {
-		c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: 4, status: status{Stopped: true}}, 0)
+		c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1, Node: "old"}, LedgerVersion: 5, status: status{Stopped: true}}, 0)
 		a, b := c.start("a"), c.start("b")
 		time.Sleep(settleTime)
 		expect := func(want quipu.Code, count int64) {
 			c.Helper()
 			for i := range testShards { // local and forwarded
-				fraction := quipu.Op{Kind: quipu.KindAdd, Tenant: a.tenantOf(i), Name: "seconds", Options: &quipu.Options{Fraction: 1}}
-				if r := a.submit(fraction, a.addOp(i)); r.Code != want {
-					c.Errorf("add of a fraction to shard %d = %v, want %v", i, r.Code, want)
+				field := quipu.Op{Kind: quipu.KindAddField, Tenant: a.tenantOf(i), Name: "views", Item: "home"}
+				if r := a.submit(field, a.addOp(i)); r.Code != want {
+					c.Errorf("add to a field in shard %d = %v, want %v", i, r.Code, want)
 				}
 				b.wantCount(i, count)
 			}

@@ -1,0 +1,62 @@
+package ledger
+
+import "github.com/quipudb/quipu"
+
+// A hash is stored like an item set. Its name has a set ID and a count, and each field is an item whose stored value is
+// the field's number.
+
+// readField replaces the values in res with the number in op's field, and reports whether the field exists.
+func (sm *machine) readField(op *quipu.Op, v *nameView, res *quipu.Result) bool {
+	var stored []byte
+	if v.kind == quipu.KindHash {
+		stored = sm.item(v, op.Item)
+	}
+	number := must(decodeFieldValue(stored))
+	res.Value, res.Old = number.Whole, number.Whole
+	res.Fraction, res.OldFraction = number.Fraction, number.Fraction
+	return stored != nil
+}
+
+// applyFieldOp is the part of applyOp for operations on a field.
+func (sm *machine) applyFieldOp(op *quipu.Op, hash uint64, v nameView, opts *quipu.Options) quipu.Result {
+	res := sm.currentResult(&v)
+	exists := sm.readField(op, &v, &res)
+	if res.Code = sm.check(op, &v, opts, res.Fraction); res.Code != quipu.CodeOK {
+		return res
+	}
+	switch op.Kind {
+	case quipu.KindGetField:
+		res.Changed = exists
+	case quipu.KindAddField:
+		sum, ok := res.Decimal().Add(op.Decimal())
+		if !ok {
+			res.Code = quipu.CodeOverflow
+			return res
+		}
+		res.Delta = op.Value
+		sm.writeField(sm.prepareWrite(op, hash, v), op.Item, sum, !exists, &res)
+	case quipu.KindSetField:
+		sm.writeField(sm.prepareWrite(op, hash, v), op.Item, op.Decimal(), !exists, &res)
+	case quipu.KindRemoveField:
+		sm.removeItem(op, sm.prepareWrite(op, hash, v), &res)
+		res.Value, res.Fraction = 0, 0
+	}
+	return res
+}
+
+// writeField sets a field to number, creating the hash if needed.
+func (sm *machine) writeField(v nameView, field string, number quipu.Decimal, isNew bool, res *quipu.Result) {
+	var e *cacheEntry
+	if v.exists {
+		e = sm.cache.markDirty(v.index)
+	} else {
+		e = sm.createName(v.tenant, v.index, quipu.KindHash)
+	}
+	sm.cache.setItem(sm.cache.setOf(e), field, appendFieldValue(nil, number))
+	if isNew {
+		e.value++
+	}
+	e.revision = sm.meta.opNumber
+	res.Changed, res.Kind, res.Revision = isNew, quipu.KindHash, e.revision
+	res.Value, res.Fraction = number.Whole, number.Fraction
+}

@@ -1,0 +1,76 @@
+package ledger
+
+import (
+	"slices"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// lookupTarget returns the state of the new name of a rename.
+func (sm *machine) lookupTarget(op *quipu.Op) nameView {
+	return sm.lookup(op.Tenant, op.Item, store.Hash(op.Tenant, op.Item))
+}
+
+// rename moves the state of source to the name op.Item. It takes constant time, because items and fields are stored under
+// the set ID, which moves with the state.
+func (sm *machine) rename(op *quipu.Op, source nameView, res *quipu.Result) {
+	if !source.exists || op.Item == op.Name {
+		return
+	}
+	t, target := source.tenant, sm.lookupTarget(op)
+	if target.entry.kind != quipu.KindNone { // it may have expired
+		sm.removeName(t, target.index)
+	}
+	sm.unlinkName(t, source.index)
+
+	moved := source.nameState
+	moved.revision = sm.meta.opNumber
+	e := sm.cache.markDirty(target.index)
+	sm.cache.setExpiry(target.index, moved.expireAt)
+	sm.cache.names.setState(e, moved)
+	sm.countName(t, e, 1)
+
+	sm.reportRemoval(res)
+	res.Changed = true
+}
+
+// renameSources maps the new name of each rename in some batches to its old names. After a rename, an operation on the
+// new name reads the items of the old name, so LoadBatches must load those too.
+type renameSources map[tenantName][]string
+
+type tenantName struct{ tenant, name string }
+
+// maxRenameSources limits the other names whose items LoadBatches loads for one operation. Without a limit, many renames to
+// one name and many operations on that name would need a quadratic number of keys.
+const maxRenameSources = 8
+
+// add records op if it is a rename.
+func (r *renameSources) add(op *quipu.Op) {
+	if op.Kind != quipu.KindRename {
+		return
+	}
+	if *r == nil {
+		*r = make(renameSources)
+	}
+	target := tenantName{op.Tenant, op.Item}
+	if sources := (*r)[target]; len(sources) < maxRenameSources && !slices.Contains(sources, op.Name) {
+		(*r)[target] = append(sources, op.Name)
+	}
+}
+
+// of returns up to maxRenameSources other names whose contents a chain of renames can move to the name.
+func (r renameSources) of(tenant, name string) []string {
+	if r[tenantName{tenant, name}] == nil {
+		return nil
+	}
+	found := []string{name}
+	for i := 0; i < len(found); i++ { // breadth-first search
+		for _, source := range r[tenantName{tenant, found[i]}] {
+			if len(found) <= maxRenameSources && !slices.Contains(found, source) {
+				found = append(found, source)
+			}
+		}
+	}
+	return found[1:]
+}
