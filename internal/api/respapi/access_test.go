@@ -27,12 +27,12 @@ var accessCases = map[authtest.Allowed][]string{
 	authtest.Everyone: {"auth wrong", "hello 2 auth user wrong", "reset", "quit"},
 	authtest.ValidTokens: {
 		"hello 2", "ping", "echo x", "time", "multi", "exec", "discard", "unwatch", "readonly", "readwrite", "quipu.age",
-		"client list", "client setname n", "config get save", "command count", "select 0",
+		"client list", "client setname n", "config get save", "command count", "select 0", "info", "latency latest", "slowlog len",
 	},
 	authtest.Readers: {
 		"get k", "mget k j", "exists k", "touch k", "type k", "ttl k", "pttl k", "expiretime k", "pexpiretime k", "scard s",
 		"sismember s a", "smismember s a b", "smembers s", "sscan s 0", "scan 0", "keys *", "randomkey", "dbsize", "watch k",
-		"info", "select t", "strlen k", "hget h f", "hmget h f g", "hexists h f", "hstrlen h f", "hlen h", "hgetall h", "hkeys h",
+		"select t", "strlen k", "hget h f", "hmget h f g", "hexists h f", "hstrlen h f", "hlen h", "hgetall h", "hkeys h",
 		"hvals h", "hscan h 0",
 	},
 	authtest.Writers: {
@@ -326,10 +326,11 @@ func TestTenantLearnsNothing(t *testing.T) {
 	s := startSecuredServer(t, false /* portable */)
 	victim, c := dial(t, s.addr), dial(t, s.addr)
 	page := s.send(t, victim, "auth $write-other; client setname hidden; mset hidden1 1 hidden2 2; scan 0 count 1")
+	s.send(t, dial(t, s.addr), "auth $admin-all; incr k; select 1; incr k")
 	cursor := strings.Fields(page)[5]
 
 	got := s.send(t, c, "hello 3 auth u $admin-t; info; info everything; client list; dbsize; keys *; randomkey; config get *")
-	for _, leak := range []string{"hidden", "other", "db0:", "connected_clients", "total_", "-NO"} {
+	for _, leak := range []string{"hidden", "other", "keys=", "connected_clients", "total_", "used_", "-NO"} {
 		if strings.Contains(got, leak) {
 			t.Errorf("got %q, which contains %q", got, leak)
 		}

@@ -2,7 +2,6 @@ package respapi
 
 import (
 	"fmt"
-	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -11,7 +10,7 @@ import (
 	"github.com/quipudb/quipu/internal/auth"
 )
 
-// This file implements connection and server commands, such as HELLO, CONFIG and INFO.
+// This file implements connection and server commands, such as HELLO, CLIENT and CONFIG.
 // Plan functions return an error text, or "" on success; see the command type.
 
 func (s *session) replySimple(t string) string {
@@ -54,10 +53,7 @@ func planSelect(s *session, args [][]byte) string {
 		if n < 0 || n > maxDatabase {
 			return "ERR DB index is out of range"
 		}
-		name, named = s.caller.DefaultTenant(), n > 0
-		if named {
-			name = "db" + strconv.FormatInt(n, 10)
-		}
+		name, named = s.databaseTenant(n), n > 0
 	}
 	if err := quipu.ValidateTenant(name); err != nil {
 		return "ERR invalid DB index"
@@ -70,8 +66,33 @@ func planSelect(s *session, args [][]byte) string {
 	return s.replySimple("OK")
 }
 
-// maxDatabase is the highest database number.
-const maxDatabase = 999_999
+const (
+	// maxDatabase is the highest database number.
+	maxDatabase = 999_999
+	// advertisedDatabases is the number of databases that CONFIG GET reports and INFO covers. It is Redis's default,
+	// because tools do some work for each database.
+	advertisedDatabases = 16
+)
+
+// databaseTenant returns the tenant of database n.
+func (s *session) databaseTenant(n int64) string {
+	if n == 0 {
+		return s.caller.DefaultTenant()
+	}
+	return "db" + strconv.FormatInt(n, 10)
+}
+
+// selectedDatabase returns the number of the selected tenant, or -1 if it has none.
+func (s *session) selectedDatabase() int64 {
+	digits, hasPrefix := strings.CutPrefix(s.tenant, "db")
+	if n, ok := parseInt([]byte(digits)); s.tenantNamed && hasPrefix && ok && n > 0 && n <= maxDatabase {
+		return n
+	}
+	if s.tenant == s.databaseTenant(0) {
+		return 0
+	}
+	return -1
+}
 
 func planHello(s *session, args [][]byte) string {
 	resp3 := s.out.resp3
@@ -216,10 +237,8 @@ func planClient(s *session, args [][]byte) string {
 		return s.replySimple("OK")
 	case sub == "setinfo" && len(args) == 4, sub == "no-evict" && len(args) == 3, sub == "no-touch" && len(args) == 3:
 		return s.replySimple("OK")
-	case sub == "info" && len(args) == 2:
-		return s.replyBulk(s.clientInfo())
-	case sub == "list" && len(args) == 2:
-		return s.replyBulk(s.clientInfo())
+	case (sub == "info" || sub == "list") && len(args) == 2:
+		return s.replyClientInfo()
 	}
 	return unknownSubcommand("CLIENT", args[1])
 }
@@ -243,30 +262,41 @@ func unknownSubcommand(command string, sub []byte) string {
 	return "ERR unknown subcommand '" + sanitize(sub) + "' of " + command + ", or the wrong number of arguments"
 }
 
-func (s *session) clientInfo() string {
-	proto := 2
-	if s.out.resp3 {
-		proto = 3
-	}
-	return fmt.Sprintf("id=%d addr=%s name=%s db=%s resp=%d\n", s.id, s.addr, s.clientName, s.tenant, proto)
+// replyClientInfo describes the connection, with the fields of Redis that apply to Quipu and the selected tenant.
+func (s *session) replyClientInfo() string {
+	text := fmt.Sprintf("id=%d addr=%s name=%s age=%d idle=0 flags=N db=%d tenant=%s",
+		s.id, s.addr, s.clientName, time.Since(s.opened)/time.Second, s.selectedDatabase(), s.tenant)
+	s.addReply(reply{text: text, render: func(s *session, r *reply, _ []quipu.Result) {
+		if s.out.resp3 { // known only now, because the burst may contain HELLO
+			s.out.verbatim(r.text + " resp=3\n")
+		} else {
+			s.out.verbatim(r.text + " resp=2\n")
+		}
+	}})
+	return ""
 }
 
-// configParams holds the values that CONFIG GET reports. CONFIG SET accepts these parameters but
+// configParams returns the values that CONFIG GET reports. CONFIG SET accepts these parameters but
 // ignores the new values.
-var configParams = map[string]string{
-	"save": "", "appendonly": "yes", "appendfsync": "always", "maxmemory": "0", "maxmemory-policy": "noeviction", "databases": "1000000",
-	"timeout": "0", "set-max-intset-entries": "512", "proto-max-bulk-len": "16777216", "slave-read-only": "yes", "lazyfree-lazy-expire": "no",
-	"lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-flush": "no", "active-expire": "yes",
+func (s *Server) configParams() map[string]string {
+	return map[string]string{
+		"save": "", "appendonly": "yes", "appendfsync": "always", "maxmemory": "0", "maxmemory-policy": "noeviction",
+		"databases": strconv.Itoa(advertisedDatabases), "maxclients": strconv.Itoa(s.cfg.MaxConnections), "cluster-enabled": "no",
+		"latency-monitor-threshold": "0", "slowlog-log-slower-than": "-1", // both mean disabled
+		"timeout": "0", "set-max-intset-entries": "512", "proto-max-bulk-len": "16777216", "slave-read-only": "yes",
+		"lazyfree-lazy-expire": "no", "lazyfree-lazy-server-del": "no", "lazyfree-lazy-user-flush": "no", "active-expire": "yes",
+	}
 }
 
 func planConfig(s *session, args [][]byte) string {
+	params := s.server.configParams()
 	switch lowerKeyword(args[1]) {
 	case "get":
 		if len(args) < 3 {
 			return "ERR wrong number of arguments for 'config|get' command"
 		}
 		var matches []string
-		for name := range configParams {
+		for name := range params {
 			for _, p := range args[2:] {
 				if matchGlob(strings.ToLower(string(p)), name) {
 					matches = append(matches, name)
@@ -278,7 +308,7 @@ func planConfig(s *session, args [][]byte) string {
 			w.dict(len(matches))
 			for _, name := range matches {
 				w.bulk(name)
-				w.bulk(configParams[name])
+				w.bulk(params[name])
 			}
 		})
 	case "set":
@@ -286,7 +316,7 @@ func planConfig(s *session, args [][]byte) string {
 			return "ERR wrong number of arguments for 'config|set' command"
 		}
 		for i := 2; i < len(args); i += 2 {
-			if _, ok := configParams[strings.ToLower(string(args[i]))]; !ok {
+			if _, ok := params[strings.ToLower(string(args[i]))]; !ok {
 				return "ERR Unknown option or number of arguments for CONFIG SET - '" + sanitize(args[i]) + "'"
 			}
 		}
@@ -295,6 +325,25 @@ func planConfig(s *session, args [][]byte) string {
 		return s.replySimple("OK")
 	}
 	return unknownSubcommand("CONFIG", args[1])
+}
+
+// planLatency replies like a Redis server whose latency monitor is disabled.
+func planLatency(s *session, args [][]byte) string {
+	if lowerKeyword(args[1]) == "latest" && len(args) == 2 {
+		return s.replyRaw(func(w *writer) { w.array(0) })
+	}
+	return unknownSubcommand("LATENCY", args[1])
+}
+
+// planSlowLog replies like a Redis server whose slow log is disabled.
+func planSlowLog(s *session, args [][]byte) string {
+	switch sub := lowerKeyword(args[1]); {
+	case sub == "len" && len(args) == 2:
+		return s.replyRaw(func(w *writer) { w.int(0) })
+	case sub == "get" && len(args) <= 3:
+		return s.replyRaw(func(w *writer) { w.array(0) })
+	}
+	return unknownSubcommand("SLOWLOG", args[1])
 }
 
 func planFunction(s *session, args [][]byte) string {
@@ -355,29 +404,4 @@ func (c *command) writeInfo(w *writer) {
 	w.int(int64(c.keys.first))
 	w.int(int64(c.keys.last))
 	w.int(int64(c.keys.step))
-}
-
-// runInfo implements INFO. The node's statistics include the traffic of all tenants, so they require the
-// same access as the metrics.
-func runInfo(s *session, _ [][]byte) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "# Server\r\nredis_version:%s\r\nquipu_version:%s\r\nquipu_node:%s\r\n"+
-		"redis_mode:standalone\r\nos:%s\r\narch_bits:64\r\ntcp_port:%s\r\n\r\n",
-		redisVersion, s.server.cfg.Version, s.server.cfg.Node, runtime.GOOS, s.server.port())
-	fmt.Fprintf(&b, "# Persistence\r\nloading:0\r\naof_enabled:1\r\n\r\n")
-	if s.caller.Check(auth.Monitor, "") == quipu.CodeOK {
-		st := s.server.Stats()
-		fmt.Fprintf(&b, "# Clients\r\nconnected_clients:%d\r\n\r\n", st.Connections)
-		fmt.Fprintf(&b, "# Stats\r\ntotal_connections_received:%d\r\ntotal_commands_processed:%d\r\n"+
-			"total_net_input_bytes:%d\r\ntotal_net_output_bytes:%d\r\ntotal_error_replies:%d\r\n\r\n",
-			st.Accepted, st.Commands, st.BytesIn, st.BytesOut, st.Errors)
-	}
-	fmt.Fprintf(&b, "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n# Keyspace\r\n")
-	ctx, cancel := s.server.readContext()
-	defer cancel()
-	if n, err := s.reader().Size(ctx, s.tenant); err == nil && n > 0 {
-		fmt.Fprintf(&b, "db0:keys=%d,expires=0,avg_ttl=0\r\n", n)
-	}
-	s.out.verbatim(b.String())
-	return ""
 }

@@ -138,7 +138,9 @@ func newCommandTable() commandTable {
 		{name: "client", arity: -2, rule: auth.AnyToken, plan: planClient},
 		{name: "config", arity: -2, rule: auth.ClusterAdmin, subRules: map[string]auth.Rule{"get": auth.AnyToken}, plan: planConfig},
 		{name: "function", arity: -2, rule: auth.ClusterAdmin, plan: planFunction},
-		{name: "info", arity: -1, rule: auth.TenantRead, run: runInfo},
+		{name: "info", arity: -1, rule: auth.AnyToken, run: runInfo},
+		{name: "latency", arity: -2, rule: auth.AnyToken, plan: planLatency},
+		{name: "slowlog", arity: -2, rule: auth.AnyToken, plan: planSlowLog},
 		{name: "command", arity: -1, rule: auth.AnyToken, plan: planCommand},
 	}
 	m := make(commandTable, len(commands))

@@ -96,6 +96,7 @@ type Server struct {
 	commands    commandTable
 	stats       atomicStats
 	accounts    *budget.Group
+	started     time.Time
 
 	mu       sync.Mutex // guards the fields below
 	listener net.Listener
@@ -146,6 +147,7 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{
 		cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{}),
 		accounts: cfg.Memory.NewGroup(cfg.MaxConnections), atomic: cfg.Backend.AtomicLimits(), burstBytes: limit.BurstBytes,
+		started: time.Now(),
 	}
 	if s.atomic.Sharded {
 		// Every burst must fit in one batch. Otherwise the router could split it in the middle of a command.

@@ -21,6 +21,7 @@ type session struct {
 	server *Server
 	id     int64
 	addr   string
+	opened time.Time
 	caller auth.Caller
 	out    writer
 	settings
@@ -86,7 +87,7 @@ type settings struct {
 
 func (s *Server) newSession(id int64, addr string, account *budget.Account) session {
 	return session{
-		server: s, id: id, addr: addr, account: account, caller: s.cfg.Auth.NewCaller(addr),
+		server: s, id: id, addr: addr, opened: time.Now(), account: account, caller: s.cfg.Auth.NewCaller(addr),
 		settings: settings{tenant: quipu.DefaultTenant}, out: writer{errors: &s.stats.errors},
 	}
 }
