@@ -151,6 +151,7 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		"too many adds":          record(add, store.MaxCoalesced, store.Run{Delta: 1, Times: 1}),
 		"empty run":              record(add, 1, store.Run{Delta: 1}),
 		"empty name":             record(op(quipu.KindAdd, "", 1), 1),
+		"empty new name":         record(op(quipu.KindRename, "x", 0), 1),
 		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
 		"fraction too large":     record(op(quipu.KindAdd, "x", 1, quipu.Options{Fraction: quipu.FractionScale}), 1),

@@ -398,6 +398,8 @@ func TestConflicts(t *testing.T) {
 	f.do(quipu.Op{Kind: quipu.KindDelete, Name: "set_total"})
 	f.export(Accepted, point("set", 1, 5))
 	f.check("big_total", "9e18", "bucket_total", "0", "set_total", "5", "late_total", "1", "ok_total", "5")
+	f.do(quipu.Op{Kind: quipu.KindAddField, Name: "hash_total", Item: "x"})
+	f.export(Conflict, point("hash", 1, 5))
 }
 
 // TestStalledCommit delays a commit until another node has counted the point, and its state has been deleted.

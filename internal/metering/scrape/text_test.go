@@ -140,6 +140,7 @@ func TestText(t *testing.T) {
 			input, want := caseLines(text)
 			f.add(input...)
 			f.do(quipu.Op{Kind: quipu.KindAdd, Name: quipu.HiddenPrefix + "hidden"})
+			f.do(quipu.Op{Kind: quipu.KindAddField, Name: "hash", Item: "field"})
 			f.expect(Request{}, want...)
 		})
 	}

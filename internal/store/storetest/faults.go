@@ -111,6 +111,8 @@ func testFaults(t *testing.T, open Open) {
 				h.doAndCompare(set("plain", 0), inTenant("other", set("survivor", 1)))
 				if k == quipu.KindRemoveItem {
 					h.doAndCompare(addItem(name, "i"), addItem(name, "j"))
+				} else if k.UsesField() {
+					h.doAndCompare(setField(name, "i", 5))
 				} else if k != quipu.KindAddItem {
 					h.doAndCompare(set(name, 5))
 				}

@@ -61,7 +61,7 @@ func testHiddenNames(h *harness) {
 
 // testIfItemAbsent checks that a repeated item aborts its group.
 func testIfItemAbsent(h *harness) {
-	absent := func(o *quipu.Options) { o.If.Kind = quipu.IfItemAbsent }
+	absent := ifItemAbsent()
 	for i, c := range []struct {
 		items []string
 		want  int64

@@ -28,7 +28,7 @@ func testLists(h *harness) {
 	}
 	for _, limit := range []int{1, 2, 7, total - 1, total, total + 1} {
 		for _, prefix := range []string{"", "c", "c0", "c1", "x", "é", "\U0010ffff", "none"} {
-			// KindNone lists names of both kinds.
+			// KindNone lists names of all kinds.
 			for _, kind := range []quipu.NameKind{quipu.KindNone, quipu.KindCounter, quipu.KindItems} {
 				h.checkList(store.ListRequest{Tenant: quipu.DefaultTenant, Prefix: prefix, Kind: kind, Limit: limit})
 			}

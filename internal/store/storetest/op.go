@@ -86,8 +86,12 @@ func removeExpiry() option { return withExpiry(quipu.Expiry{Mode: quipu.ExpiryRe
 func sampleOp(k quipu.Kind, name string, opts ...option) quipu.Op {
 	o := op(k, name, opts...)
 	switch k {
-	case quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
+	case quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindGetField, quipu.KindRemoveField:
 		o.Item = "i"
+	case quipu.KindAddField, quipu.KindSetField:
+		o.Item, o.Value = "i", 3
+	case quipu.KindRename:
+		o.Item = "renamed"
 	case quipu.KindAdd, quipu.KindSet:
 		o.Value = 3
 	case quipu.KindExpire:

@@ -110,16 +110,20 @@ func testBasicOperations(h *harness) {
 			{get("n"), ok, 0, 0, false},
 		}},
 	} {
-		tenant := "basic: " + c.name
-		for i, s := range c.steps {
-			s.op.Tenant = tenant
-			got := h.doOne(s.op)
-			if got.Code != s.code || got.Value != s.value || got.Old != s.old || got.Changed != s.changed {
-				h.Errorf("%s, step %d (%v): got %+v\nwant %+v", c.name, i, s.op.Kind, got, s)
-			}
-			if s.op.Kind == quipu.KindAdd && got.Code == ok && (got.Delta < 0) != (got.Value < got.Old) {
-				h.Errorf("%s, step %d: delta %d has the wrong sign for a change from %d to %d", c.name, i, got.Delta, got.Old, got.Value)
-			}
+		h.checkSteps("basic: "+c.name, c.steps)
+	}
+}
+
+// checkSteps runs each step in its own batch, in the given tenant.
+func (h *harness) checkSteps(tenant string, steps []step) {
+	h.Helper()
+	for i, s := range steps {
+		got := h.doOne(inTenant(tenant, s.op))
+		if got.Code != s.code || got.Value != s.value || got.Old != s.old || got.Changed != s.changed {
+			h.Errorf("%s, step %d (%v): got %+v\nwant %+v", tenant, i, s.op.Kind, got, s)
+		}
+		if s.op.Kind == quipu.KindAdd && got.Code == quipu.CodeOK && (got.Delta < 0) != (got.Value < got.Old) {
+			h.Errorf("%s, step %d: delta %d has the wrong sign for a change from %d to %d", tenant, i, got.Delta, got.Old, got.Value)
 		}
 	}
 }
@@ -143,11 +147,13 @@ func testRevisions(h *harness) {
 	}
 }
 
-// kinds returns all operation kinds except KindImportID, which is tested through ImportIDs.
+// kinds returns all operation kinds except KindImportID and calls, which have their own cases.
 func kinds() []quipu.Kind {
 	var all []quipu.Kind
-	for k := quipu.Kind(1); k < quipu.KindImportID; k++ {
-		all = append(all, k)
+	for k := quipu.Kind(1); k < quipu.KindCall; k++ {
+		if k != quipu.KindImportID {
+			all = append(all, k)
+		}
 	}
 	return all
 }
@@ -222,7 +228,7 @@ func (h *harness) checkKind(k quipu.Kind) {
 						setID(&other, o.Options.ID)
 						h.doAndCompare(other)
 					}
-					h.checkRead(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"))
+					h.checkRead(op(quipu.KindStat, name), get(name), op(quipu.KindCount, name), item(quipu.KindHasItem, name, "i"), getField(name, "i"))
 				}
 			}
 		}
@@ -237,6 +243,7 @@ var initialStates = []func(name string) []quipu.Op{
 	func(name string) []quipu.Op { return []quipu.Op{set(name, 5, withTTL(10_000_000))} },
 	func(name string) []quipu.Op { return []quipu.Op{addItem(name, "i")} },
 	func(name string) []quipu.Op { return []quipu.Op{addItem(name, "i"), addItem(name, "j")} },
+	func(name string) []quipu.Op { return []quipu.Op{setField(name, "i", 5)} },
 }
 
 // numPreconditions is the number of variants in setPrecondition. Variant 0 is no precondition.
@@ -276,7 +283,10 @@ func optionVariants(k quipu.Kind) [][]option {
 	case quipu.KindReset:
 		v = append(v, []option{withTTL(5_000_000)}, []option{removeExpiry()})
 	case quipu.KindDelete, quipu.KindStat:
-		v = append(v, []option{requireKind(quipu.KindCounter)}, []option{requireKind(quipu.KindItems)})
+		v = append(v, []option{requireKind(quipu.KindCounter)}, []option{requireKind(quipu.KindItems)},
+			[]option{requireKind(quipu.KindHash)})
+	case quipu.KindSetField, quipu.KindRename:
+		v = append(v, []option{ifItemAbsent()})
 	case quipu.KindExpire:
 		v = append(v, []option{removeExpiry()}, []option{withTTL(-1)}, []option{requireKind(quipu.KindItems), withTTL(5_000_000)})
 		for cond := quipu.ExpiryIfNone; cond <= quipu.ExpiryIfSooner; cond++ {

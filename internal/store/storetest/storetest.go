@@ -110,6 +110,8 @@ var cases = []struct {
 	{"coalesced adds with a fraction", testCoalescedAddsWithFraction},
 	{"hidden names", testHiddenNames},
 	{"item precondition", testIfItemAbsent},
+	{"hashes", testHashes},
+	{"rename", testRename},
 	{"calls", testCalls},
 	{"calls with request IDs", testCallIDs},
 	{"random", testRandom},

@@ -113,7 +113,7 @@ func (r *Recorder) CheckSum(name string, value int64) error {
 	return nil
 }
 
-// Check returns an error unless the history of each counter and item set is linearizable, assuming
+// Check returns an error unless the history of each counter, item set and field is linearizable, assuming
 // that none existed at the start. The search takes exponential time in the worst case, so Check also
 // fails if it exceeds the timeout for any one name.
 func (r *Recorder) Check(timeout time.Duration) error {
@@ -129,7 +129,11 @@ func (r *Recorder) Check(timeout time.Duration) error {
 				continue
 			}
 		}
-		byName[c.op.Name] = append(byName[c.op.Name], o)
+		name := c.op.Name
+		if c.op.Kind.UsesField() {
+			name += ", field " + c.op.Item
+		}
+		byName[name] = append(byName[name], o)
 	}
 	r.mu.Unlock()
 	for name, ops := range byName {
@@ -183,8 +187,11 @@ var specification = porcupine.Model{
 }
 
 // step applies op to s according to docs/reference/semantics.md. It computes only the result's Code,
-// value and Changed. It does not model request IDs, expiry, overflow, or preconditions except IfItemAbsent.
+// value and Changed. It does not model request IDs, expiry, overflow, or preconditions except that of KindAddItem.
 func step(s state, op *quipu.Op) (state, quipu.Result) {
+	if op.Kind.UsesField() {
+		return stepField(s, *op)
+	}
 	requiredKind := quipu.KindCounter
 	switch op.Kind {
 	case quipu.KindCount, quipu.KindHasItem, quipu.KindAddItem, quipu.KindRemoveItem:
@@ -241,6 +248,21 @@ func step(s state, op *quipu.Op) (state, quipu.Result) {
 	default:
 		panic(fmt.Sprintf("history: unsupported operation %v", op.Kind))
 	}
+}
+
+// stepField treats a field as a counter of its own. It assumes that only field operations use the name of the hash.
+func stepField(s state, op quipu.Op) (state, quipu.Result) {
+	// Changed reports that a write created the field, or that another operation found it.
+	changed := op.Kind.CreatesName() == (s.kind == quipu.KindNone)
+	op.Kind = counterKinds[op.Kind]
+	s, result := step(s, &op)
+	result.Changed = changed
+	return s, result
+}
+
+var counterKinds = map[quipu.Kind]quipu.Kind{
+	quipu.KindGetField: quipu.KindGet, quipu.KindAddField: quipu.KindAdd,
+	quipu.KindSetField: quipu.KindSet, quipu.KindRemoveField: quipu.KindDelete,
 }
 
 func (s state) result() quipu.Result {

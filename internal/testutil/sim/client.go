@@ -151,13 +151,19 @@ func (s *Sim) addToHotCounters(client int, next func()) {
 	})
 }
 
-// randomOp runs one operation on a counter or item set that all clients share. The names change every
-// 1.5 seconds, which keeps each history short enough for the linearizability check.
+// randomOp runs one operation on a counter, item set or hash that all clients share. The names change
+// every 1.5 seconds, which keeps each history short enough for the linearizability check.
 func (s *Sim) randomOp(client int, next func()) {
 	c := &s.clients
 	round := int(s.now / (1500 * time.Millisecond))
 	op := quipu.Op{Tenant: quipu.DefaultTenant, Name: fmt.Sprint("c", s.rng.IntN(3), "-", round), Kind: quipu.KindAdd, Value: 1}
-	switch n := s.rng.IntN(20); {
+	switch n := s.rng.IntN(25); {
+	case n >= 20:
+		op.Name, op.Value, op.Item = fmt.Sprint("h-", round), 0, fmt.Sprint("f", s.rng.IntN(2))
+		op.Kind = []quipu.Kind{quipu.KindAddField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField, quipu.KindGetField}[n-20]
+		if op.Kind.CreatesName() {
+			op.Value = int64(s.rng.IntN(4))
+		}
 	case n < 4:
 		op.IntegerOnly = s.chance(50)
 	case n < 6:

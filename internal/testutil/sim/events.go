@@ -8,8 +8,11 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Each event adds eventValue to eventTotal, the only visible name of eventTenant.
+// Each event adds eventValue to the counter eventTotal, and to a field of a hash. It also renames the hash to one of
+// eventHashes. eventTenant has no other visible names.
 const eventTenant, eventTotal = "events", "total"
+
+var eventHashes = [2]string{"hash-a", "hash-b"}
 
 var eventValue = quipu.Decimal{Fraction: quipu.FractionScale / 10}
 
@@ -26,11 +29,15 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	}
 	add := quipu.Op{Kind: quipu.KindAdd, Tenant: eventTenant, Name: eventTotal}
 	add.SetDecimal(eventValue)
+	from := s.rng.IntN(2)
+	rename := quipu.Op{Kind: quipu.KindRename, Tenant: eventTenant, Name: eventHashes[from], Item: eventHashes[1-from]}
+	addField := add
+	addField.Kind, addField.Name, addField.Item = quipu.KindAddField, rename.Item, fmt.Sprint("f", s.rng.IntN(3))
+	ops := []quipu.Op{add, rename, addField, record} // the record comes last, so that a duplicate needs a rollback
 
 	var send func()
 	send = func() {
-		// The add comes first, so that a duplicate needs a rollback.
-		r := &request{sim: s, client: client, ops: []quipu.Op{add, record}, groups: []store.Group{{Count: 2, AllOrNothing: true}}}
+		r := &request{sim: s, client: client, ops: ops, groups: []store.Group{{Count: len(ops), AllOrNothing: true}}}
 		s.startRequest(r, func(results []quipu.Result) {
 			if results[0].Code == quipu.CodeUnknown || s.chance(20) {
 				send()
@@ -45,12 +52,23 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 // checkEvents returns an error unless the node's replica has counted each event once.
 func (n *node) checkEvents(want quipu.Decimal) error {
 	reader, _ := n.proc.store.Stale()
-	page, err := reader.List(context.Background(), store.ListRequest{Tenant: eventTenant, Limit: 2})
+	page, err := reader.List(context.Background(), store.ListRequest{Tenant: eventTenant, Limit: 3})
 	if err != nil || len(page.Entries) == 0 && want.Sign() == 0 {
 		return err
 	}
-	if len(page.Entries) != 1 || page.Entries[0].Decimal() != want {
-		return fmt.Errorf("%s has %+v in tenant %s, want only a total of %v", n.name, page.Entries, eventTenant, want)
+	if len(page.Entries) != 2 || page.Entries[1].Decimal() != want {
+		return fmt.Errorf("%s has %+v in tenant %s, want only a hash and a total of %v", n.name, page.Entries, eventTenant, want)
+	}
+	fields := store.ListRequest{Target: store.ListItems, Tenant: eventTenant, Name: page.Entries[0].Name, Kind: quipu.KindHash, Limit: 10}
+	if page, err = reader.List(context.Background(), fields); err != nil {
+		return err
+	}
+	var sum quipu.Decimal
+	for _, field := range page.Entries {
+		sum, _ = sum.Add(field.Decimal())
+	}
+	if sum != want {
+		return fmt.Errorf("%s has the fields %+v in tenant %s, want a sum of %v", n.name, page.Entries, eventTenant, want)
 	}
 	return nil
 }
