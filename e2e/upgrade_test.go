@@ -3,12 +3,13 @@
 package e2e
 
 import (
-	"fmt"
-	"io"
-	"net/http"
+	"context"
+	"net"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
@@ -36,28 +37,22 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 		return false
 	}
-	// Fractions require the new ledger version. An old member could not decode a batch that has them.
-	addHalf := func() (status int, body string) {
-		url := fmt.Sprintf("http://%s/v1/tenants/decimal/counters/seconds/add", c.nodes[0].httpAddr)
-		resp, err := c.nodes[0].client.Post(url, "application/json", strings.NewReader(`{"delta":0.5}`))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		data, err := io.ReadAll(resp.Body)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return resp.StatusCode, string(data)
+	// Hashes require the new ledger version. An old member could not decode a batch that has them.
+	addToField := func() (int64, error) {
+		dial := func(_ context.Context, _, addr string) (net.Conn, error) { return c.nodes[0].dial(addr) }
+		client := redis.NewClient(&redis.Options{Addr: c.nodes[0].respAddr, Dialer: dial, DB: 1, MaxRetries: -1, ReadTimeout: waitTimeout})
+		defer client.Close()
+		return client.HIncrBy(t.Context(), "views", "home", 1).Result()
 	}
 
 	for i, n := range c.nodes {
-		poll.Until(t, "a fraction to be rejected", func() bool {
-			status, body := addHalf()
-			if status != http.StatusServiceUnavailable && status != http.StatusGatewayTimeout { // an election can cause a timeout
-				t.Fatalf("add of a fraction with %d of %d nodes upgraded: got %d %s, want 503", i, len(c.nodes), status, body)
+		poll.Until(t, "a hash to be rejected", func() bool {
+			_, err := addToField()
+			rejected := redis.HasErrorPrefix(err, "TRYAGAIN")
+			if !rejected && !redis.HasErrorPrefix(err, "UNKNOWN") { // an election can cause a timeout
+				t.Fatalf("HINCRBY with %d of %d nodes upgraded: got %v, want TRYAGAIN", i, len(c.nodes), err)
 			}
-			return status == http.StatusServiceUnavailable
+			return rejected
 		})
 		load.waitForAcks(100)
 		if versionRaised() {
@@ -70,12 +65,12 @@ func TestRollingUpgrade(t *testing.T) {
 		c.waitForVoters(3)
 	}
 	poll.Until(t, "the ledger version to be raised", versionRaised)
-	poll.Until(t, "a fraction to be accepted", func() bool {
-		status, body := addHalf()
-		if status == http.StatusOK && !strings.Contains(body, `"value":0.5`) {
-			t.Errorf("got %s, want the value 0.5, because the rejected adds must have no effect", body)
+	poll.Until(t, "a hash to be accepted", func() bool {
+		value, err := addToField()
+		if err == nil && value != 1 {
+			t.Errorf("got the value %d, want 1, because the rejected adds must have no effect", value)
 		}
-		return status == http.StatusOK || status == http.StatusGatewayTimeout // a retry could count twice
+		return err == nil || redis.HasErrorPrefix(err, "UNKNOWN") // a retry could count twice
 	})
 	load.waitForAcks(100)
 
