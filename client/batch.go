@@ -34,8 +34,8 @@ func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 // error only if the whole call failed, and the error's outcome then applies to every operation. With a
 // table store, the order holds within each tenant, and other calls may interleave with a large batch.
 //
-// The supported kinds are KindGet, KindAdd, KindSet, KindReset, KindDelete, KindExpire, KindAddItem
-// and KindRemoveItem.
+// The supported kinds are KindGet, KindAdd, KindSet, KindReset, KindDelete, KindExpire, KindAddItem,
+// KindRemoveItem, KindGetField, KindAddField, KindSetField and KindRemoveField.
 //
 // A request ID identifies one write to a name, even within a batch. A second, identical write with that
 // ID is a replay, and a different write fails with CodeIDReused.
@@ -136,6 +136,8 @@ type wireOp struct {
 	Delta       any     `json:"delta,omitempty"`
 	Value       any     `json:"value,omitempty"`
 	Item        string  `json:"item,omitempty"`
+	Field       string  `json:"field,omitempty"`
+	IfNew       bool    `json:"ifNew,omitempty"`
 	IntegerOnly bool    `json:"integerOnly,omitempty"`
 	Lower       any     `json:"lower,omitempty"`
 	Upper       any     `json:"upper,omitempty"`
@@ -160,12 +162,16 @@ func (c *Client) newWireOp(op *quipu.Op) (wireOp, error) {
 		return wireOp{}, err
 	}
 	r := wireOp{Op: op.Kind.String(), Tenant: checked.Tenant, Name: op.Name, Item: op.Item, IntegerOnly: op.IntegerOnly}
+	if op.Kind.UsesField() {
+		r.Item, r.Field = "", op.Item
+	}
 	switch op.Kind {
-	case quipu.KindAdd:
+	case quipu.KindAdd, quipu.KindAddField:
 		r.Delta = wireNumber(&op.Value, op.Decimal().Fraction)
-	case quipu.KindSet:
+	case quipu.KindSet, quipu.KindSetField:
 		r.Value = wireNumber(&op.Value, op.Decimal().Fraction)
-	case quipu.KindGet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem, quipu.KindRemoveItem:
+	case quipu.KindGet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem, quipu.KindRemoveItem,
+		quipu.KindGetField, quipu.KindRemoveField:
 	default:
 		return r, quipu.Invalid("op", "%s is not supported in a batch", op.Kind)
 	}
@@ -204,17 +210,19 @@ func (r *wireOp) setOptions(o *quipu.Options) error {
 	if o.RequireKind != quipu.KindNone || o.Replace {
 		return quipu.Invalid("options", "RequireKind and Replace are not supported in a batch")
 	}
-	switch o.If.Kind {
-	case quipu.IfAlways:
-	case quipu.IfRevision:
+	switch kind := o.If.Kind; {
+	case kind == quipu.IfAlways:
+	case kind == quipu.IfItemAbsent && r.Field != "":
+		r.IfNew = true
+	case kind == quipu.IfRevision:
 		r.IfRevision = &o.If.Revision
-	case quipu.IfAbsent:
+	case kind == quipu.IfAbsent:
 		r.IfRevision = new(uint64) // revision 0 means that the name must not exist
 		if o.If.Revision != 0 {
 			return quipu.Invalid("precondition", "IfAbsent with a revision is not supported in a batch")
 		}
 	default:
-		return quipu.Invalid("precondition", "IfExists and IfItemAbsent are not supported in a batch")
+		return quipu.Invalid("precondition", "IfExists, and IfItemAbsent for an item, are not supported in a batch")
 	}
 	e := &o.Expiry
 	switch {
@@ -267,13 +275,16 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 	for i, r := range wireResults {
 		out := &results[i]
 		// Result.DeltaDecimal needs the old fraction. The response to an add omits the old value if it can be derived.
-		if ops[i].Kind == quipu.KindAdd && r.Old.Sign() == 0 {
+		if kind := ops[i].Kind; (kind == quipu.KindAdd || kind == quipu.KindAddField) && r.Old.Sign() == 0 {
 			r.Old, _ = r.Value.Sub(r.Applied)
 		}
 		*out = quipu.Result{
 			Replayed: r.Replayed, Existed: r.Exists, Changed: r.Changed,
 			Value: r.Value.Whole, Old: r.Old.Whole, Delta: r.Applied.Whole,
 			Fraction: r.Value.Fraction, OldFraction: r.Old.Fraction, Revision: r.Revision,
+		}
+		if ops[i].Kind == quipu.KindGetField {
+			out.Existed, out.Changed = false, r.Exists
 		}
 		if r.TTLMs != 0 {
 			out.ExpireAt = r.TTLMs

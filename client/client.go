@@ -24,8 +24,8 @@
 //
 // To count without waiting for a server, use a [Buffer]. Its increments are not durable until they are flushed.
 //
-// Common operations are methods of [Client]. For bounds, expiry, preconditions and explicit request
-// IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
+// Common operations are methods of [Client]. For hash fields, bounds, expiry, preconditions and explicit
+// request IDs, pass a [quipu.Op] to [Client.Do], [Client.Batch] or [Client.Atomic].
 package client
 
 import (
@@ -219,8 +219,8 @@ func (c *Client) WithStale(maxAge time.Duration) *Client {
 }
 
 // WithHidden returns a client that can use hidden names (see [quipu.HiddenPrefix]) and shares c's connections. Its
-// operations and [Client.Items] accept both visible and hidden names. [Client.List], [Client.Counters] and
-// [Client.Sets] return only the hidden names. Any other client rejects hidden names as invalid.
+// operations, [Client.Items] and [Client.Fields] accept both visible and hidden names. [Client.List], [Client.Counters],
+// [Client.Sets] and [Client.Hashes] return only the hidden names. Any other client rejects hidden names as invalid.
 //
 // It is meant for tools that import or migrate data. The format of hidden records may change, and writing them can
 // corrupt a tenant's usage history, quotas and deduplication.
@@ -290,14 +290,14 @@ func (c *Client) ResetDecimal(ctx context.Context, name string) (quipu.Decimal, 
 	return r.OldDecimal(), err
 }
 
-// Delete deletes a counter or item set and returns its last value or item count. It returns 0 if the
+// Delete deletes a counter, item set or hash and returns its last value or size. It returns 0 if the
 // name does not exist. If the counter has a fraction, Delete changes nothing and returns [quipu.ErrNotInteger].
 func (c *Client) Delete(ctx context.Context, name string) (int64, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name, IntegerOnly: true})
 	return toInteger(r.OldDecimal(), err)
 }
 
-// DeleteDecimal is like [Client.Delete] for any counter or item set.
+// DeleteDecimal is like [Client.Delete] for any name.
 func (c *Client) DeleteDecimal(ctx context.Context, name string) (quipu.Decimal, error) {
 	r, err := c.Do(ctx, quipu.Op{Kind: quipu.KindDelete, Name: name})
 	return r.OldDecimal(), err

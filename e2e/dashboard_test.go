@@ -171,6 +171,9 @@ func testDashboardCounters(t *testing.T) {
 	b.wait(`text('#empty h2')`, "No matching counters")
 	b.run(`location.hash = '#counters?tenant=large&kind=sets'`) // the set follows 100,000 counters
 	b.wait(`rows('#names').map(row => row.slice(0, 2))`, `[["visitors","2"]]`)
+	s.mustPost("/v1/tenants/large/hashes/views/fields/home/add", jsonObject{"delta": 5})
+	b.choose("#kind", "hashes")
+	b.wait(`[text('#value-column'), ...rows('#names').map(row => row.slice(0, 2))]`, `["Fields",["views","1"]]`)
 
 	var ops []jsonObject
 	for i := range 600 {

@@ -49,9 +49,10 @@ type commands struct {
 	Get    getCmd    `cmd:"" group:"data" help:"Print a counter's value."`
 	Set    setCmd    `cmd:"" group:"data" help:"Set a counter's value."`
 	Reset  resetCmd  `cmd:"" group:"data" help:"Set a counter to 0 and print its previous value."`
-	Delete deleteCmd `cmd:"" group:"data" help:"Delete a counter or item set and print its previous value or size."`
+	Delete deleteCmd `cmd:"" group:"data" help:"Delete a counter, item set or hash and print its previous value or size."`
 	List   listCmd   `cmd:"" group:"data" help:"List counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
+	Hash   hashCmd   `cmd:"" group:"data" help:"List hashes of numbers, or print the fields of a hash."`
 	Quota  quotaCmd  `cmd:"" group:"data" help:"Consume, check or refund a quota per minute, hour, day or month."`
 	Tenant tenantCmd `cmd:"" group:"data" help:"List or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`

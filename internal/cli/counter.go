@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -51,6 +52,9 @@ func (c *getCmd) Run(ctx context.Context) error {
 	}
 	op := quipu.Op{Kind: quipu.KindGet, Name: c.Name}
 	result, err := cl.Do(ctx, op)
+	if errors.Is(err, quipu.ErrWrongKind) {
+		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set", c.Name)
+	}
 	if err != nil {
 		return c.explain(err)
 	}
@@ -83,7 +87,7 @@ func (c *resetCmd) Run(ctx context.Context) error {
 
 type deleteCmd struct {
 	writeFlags
-	Name string `arg:"" help:"Name of the counter or item set."`
+	Name string `arg:"" help:"Name of the counter, item set or hash."`
 }
 
 func (c *deleteCmd) Run(ctx context.Context) error {

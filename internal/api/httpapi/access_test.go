@@ -42,6 +42,13 @@ var accessCases = map[string][]accessCase{
 	"listItems":     {{allowed: authtest.Readers}},
 	"hasItem":       {{allowed: authtest.Readers}},
 	"countItems":    {{allowed: authtest.Readers}},
+	"listHashes":    {{allowed: authtest.Readers}},
+	"listFields":    {{allowed: authtest.Readers}},
+	"getField":      {{allowed: authtest.Readers}},
+	"addToField":    {{allowed: authtest.Writers}},
+	"setField":      {{allowed: authtest.Writers}},
+	"removeField":   {{allowed: authtest.Writers}},
+	"deleteHash":    {{allowed: authtest.Writers}},
 	"scrapeTenant": {
 		{allowed: authtest.Readers}, {"/v1/tenants/t/metrics?max_idle=1h", "", authtest.Readers},
 		{"/v1/tenants/_node/metrics", "", authtest.Monitors},
@@ -54,6 +61,8 @@ var accessCases = map[string][]accessCase{
 	"batch": {
 		{allowed: authtest.Writers},
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},
+		{"/v1/batch", `[{"op":"getField","tenant":"t","name":"h","field":"f"}]`, authtest.Readers},
+		{"/v1/batch", `[{"op":"addField","tenant":"t","name":"h","field":"f"}]`, authtest.Writers},
 		{"/v1/batch?consistency=stale", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},
 		{"/v1/batch?atomic=true", `[{"op":"get","tenant":"t","name":"c"}]`, authtest.Readers},
 		{"/v1/batch", `[{"op":"get","tenant":"t","name":"c","ifRevision":1}]`, authtest.Readers},
@@ -100,9 +109,13 @@ type securedServer struct {
 	*authtest.Fixture
 }
 
-// seed gives the tenant t the counter c and the set s.
+// seed gives the tenant t the counter c, the set s and the hash h.
 func seed(b Backend) {
-	ops := []quipu.Op{{Kind: quipu.KindSet, Tenant: "t", Name: "c"}, {Kind: quipu.KindAddItem, Tenant: "t", Name: "s", Item: "a"}}
+	ops := []quipu.Op{
+		{Kind: quipu.KindSet, Tenant: "t", Name: "c"},
+		{Kind: quipu.KindAddItem, Tenant: "t", Name: "s", Item: "a"},
+		{Kind: quipu.KindSetField, Tenant: "t", Name: "h", Item: "f"},
+	}
 	b.Do(context.Background(), ops, nil, make([]quipu.Result, len(ops)))
 }
 

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
+	"strings"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
@@ -16,6 +18,7 @@ import (
 var batchKinds = map[string]quipu.Kind{
 	"add": quipu.KindAdd, "set": quipu.KindSet, "reset": quipu.KindReset, "delete": quipu.KindDelete, "get": quipu.KindGet,
 	"expire": quipu.KindExpire, "addItem": quipu.KindAddItem, "removeItem": quipu.KindRemoveItem,
+	"getField": quipu.KindGetField, "addField": quipu.KindAddField, "setField": quipu.KindSetField, "removeField": quipu.KindRemoveField,
 }
 
 // toOp converts and validates one element of a batch request. headerID is the request ID from the
@@ -23,25 +26,12 @@ var batchKinds = map[string]quipu.Kind{
 func (j *opJSON) toOp(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error) {
 	kind, ok := batchKinds[j.Op]
 	if !ok {
-		return quipu.Op{}, quipu.Invalid("op", "must be add, set, reset, delete, get, expire, addItem or removeItem, not %.64q", j.Op)
+		return quipu.Op{}, quipu.Invalid("op", "must be one of %s, not %.64q", strings.Join(slices.Sorted(maps.Keys(batchKinds)), ", "), j.Op)
 	}
-	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, Item: string(j.Item), IntegerOnly: j.IntegerOnly}
+	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
 	var options quipu.Options
-	switch {
-	case kind == quipu.KindAdd && j.Delta == nil:
-		op.Value = 1
-	case kind == quipu.KindAdd:
-		op.Value, options.Fraction = j.Delta.Whole, j.Delta.Fraction
-	case j.Delta != nil:
-		return op, quipu.Invalid("delta", "is not allowed with %s", j.Op)
-	}
-	switch {
-	case kind == quipu.KindSet && j.Value == nil:
-		return op, quipu.Invalid("value", "is missing")
-	case kind == quipu.KindSet:
-		op.Value, options.Fraction = j.Value.Whole, j.Value.Fraction
-	case j.Value != nil:
-		return op, quipu.Invalid("value", "is not allowed with %s", j.Op)
+	if err := j.applyArguments(&op, &options); err != nil {
+		return op, err
 	}
 	if err := j.applyBounds(&options); err != nil {
 		return op, err
@@ -55,6 +45,12 @@ func (j *opJSON) toOp(headerID quipu.RequestID, allowHidden bool) (quipu.Op, err
 		if *j.IfRevision == 0 {
 			options.If = quipu.Precondition{Kind: quipu.IfAbsent}
 		}
+	}
+	if j.IfNew {
+		if kind != quipu.KindSetField || j.IfRevision != nil {
+			return op, quipu.Invalid("ifNew", "is allowed only with setField, and not with ifRevision")
+		}
+		options.If.Kind = quipu.IfItemAbsent
 	}
 	if !kind.IsRead() {
 		options.ID = headerID
@@ -71,6 +67,32 @@ func (j *opJSON) toOp(headerID quipu.RequestID, allowHidden bool) (quipu.Op, err
 		return op, &quipu.Error{Code: quipu.CodeReserved, Field: "tenant"}
 	}
 	return op, validateOp(&op, allowHidden)
+}
+
+// applyArguments copies the item or field, and the delta or value.
+func (j *opJSON) applyArguments(op *quipu.Op, options *quipu.Options) error {
+	isAdd := op.Kind == quipu.KindAdd || op.Kind == quipu.KindAddField
+	isSet := op.Kind == quipu.KindSet || op.Kind == quipu.KindSetField
+	switch {
+	case j.Delta != nil && !isAdd:
+		return quipu.Invalid("delta", "is not allowed with %s", j.Op)
+	case j.Value != nil && !isSet:
+		return quipu.Invalid("value", "is not allowed with %s", j.Op)
+	case j.Field != "" && !op.Kind.UsesField():
+		return quipu.Invalid("field", "is not allowed with %s", j.Op)
+	case j.Item != "" && op.Kind.UsesField():
+		return quipu.Invalid("item", "is not allowed with %s", j.Op)
+	}
+	op.Item = string(cmp.Or(j.Item, j.Field))
+	switch n := cmp.Or(j.Delta, j.Value); {
+	case n != nil:
+		op.Value, options.Fraction = n.Whole, n.Fraction
+	case isAdd:
+		op.Value = 1
+	case isSet:
+		return quipu.Invalid("value", "is missing")
+	}
+	return nil
 }
 
 func validateOp(op *quipu.Op, allowHidden bool) error {

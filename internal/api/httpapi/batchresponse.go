@@ -42,8 +42,8 @@ func (s *Server) appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted 
 	if resp.Changed != nil {
 		out = strconv.AppendBool(append(out, `,"changed":`...), *resp.Changed)
 	}
-	if op.Kind == quipu.KindGet {
-		out = strconv.AppendBool(append(out, `,"exists":`...), r.Existed)
+	if op.Kind.IsRead() {
+		out = strconv.AppendBool(append(out, `,"exists":`...), exists(op, r))
 	}
 	if resp.TTLMs != nil {
 		out = appendInt(append(out, `,"ttlMs":`...), *resp.TTLMs, quoted)
@@ -56,6 +56,14 @@ func (s *Server) appendResult(out []byte, op *quipu.Op, r *quipu.Result, quoted 
 		out = append(append(out, `,"error":`...), body...)
 	}
 	return append(out, '}'), nil
+}
+
+// exists reports whether a read found its counter or field.
+func exists(op *quipu.Op, r *quipu.Result) bool {
+	if op.Kind == quipu.KindGetField {
+		return r.Changed
+	}
+	return r.Existed
 }
 
 func appendInt(out []byte, n int64, quoted bool) []byte {

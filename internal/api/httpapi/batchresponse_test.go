@@ -17,8 +17,8 @@ func newResultJSON(op *quipu.Op, r *quipu.Result) resultJSON {
 		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
 		Old: resp.Old, Changed: resp.Changed, TTLMs: resp.TTLMs,
 	}
-	if op.Kind == quipu.KindGet {
-		out.Exists = &r.Existed
+	if op.Kind.IsRead() {
+		out.Exists = new(exists(op, r))
 	}
 	if r.Code != quipu.CodeOK {
 		p := resultProblem(nil, op, r)
@@ -51,7 +51,7 @@ func TestAppendResults(t *testing.T) {
 				ops[i].Kind = kind // map iteration order picks a random kind
 			}
 			r := quipu.Result{
-				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(3)),
+				Replayed: random.IntN(2) == 0, Existed: random.IntN(2) == 0, Changed: random.IntN(2) == 0, Kind: quipu.NameKind(random.IntN(4)),
 				Value: number(), Old: number(), Delta: number(),
 				Fraction: fractions[random.IntN(len(fractions))], OldFraction: fractions[random.IntN(len(fractions))],
 				Revision: random.Uint64(), ExpireAt: number(), Now: number(),

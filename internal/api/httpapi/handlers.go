@@ -52,6 +52,9 @@ func (s *Server) handleStatus(w http.ResponseWriter, r *http.Request) {
 // opFromPath builds an operation from the path parameters. It rejects writes to reserved tenants.
 func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 	op := quipu.Op{Kind: kind, Tenant: r.PathValue("tenant"), Name: r.PathValue("name"), Item: r.PathValue("item")}
+	if kind.UsesField() {
+		op.Item = r.PathValue("field")
+	}
 	if err := quipu.ValidateTenant(op.Tenant); err != nil {
 		return op, err
 	}
@@ -64,15 +67,17 @@ func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 func newWriteResponse(op *quipu.Op, r *quipu.Result) writeResponseJSON {
 	resp := writeResponseJSON{Value: number(r.Decimal()), Revision: r.Revision, Replayed: r.Replayed}
 	switch op.Kind {
-	case quipu.KindAdd:
+	case quipu.KindAdd, quipu.KindAddField:
 		resp.Applied = number(r.DeltaDecimal())
 		// The previous value is Value minus Applied, unless Applied was clamped. See store.ClampedDelta.
 		if r.Delta == math.MinInt64 || r.Delta == math.MaxInt64 {
 			resp.Old = optionalNumber{number(r.OldDecimal()), true}
 		}
-	case quipu.KindReset, quipu.KindSet, quipu.KindDelete:
+	case quipu.KindReset, quipu.KindSet, quipu.KindDelete, quipu.KindSetField, quipu.KindRemoveField:
 		resp.Old = optionalNumber{number(r.OldDecimal()), true}
-	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindExpire:
+	}
+	switch op.Kind {
+	case quipu.KindAddItem, quipu.KindRemoveItem, quipu.KindExpire, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField:
 		resp.Changed = &r.Changed
 	}
 	resp.TTLMs = ttl(r.ExpireAt, r.Now)
@@ -113,13 +118,28 @@ func setETag(w http.ResponseWriter, revision uint64) {
 	w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
 }
 
+// setDelta sets the amount of an add. The default is 1.
+func setDelta(op *quipu.Op, delta *number) {
+	op.Value = 1
+	if delta != nil {
+		op.SetDecimal(quipu.Decimal(*delta))
+	}
+}
+
+// setValue sets the value to store, which is required.
+func setValue(op *quipu.Op, value *number) error {
+	if value == nil {
+		return quipu.Invalid("value", "is missing")
+	}
+	op.SetDecimal(quipu.Decimal(*value))
+	return nil
+}
+
 func (s *Server) handleAdd(w http.ResponseWriter, r *http.Request) {
 	var body addJSON
 	s.serveWrite(w, r, quipu.KindAdd, &body, func(op *quipu.Op) (err error) {
-		op.Value, op.IntegerOnly = 1, body.IntegerOnly
-		if body.Delta != nil {
-			op.SetDecimal(quipu.Decimal(*body.Delta))
-		}
+		op.IntegerOnly = body.IntegerOnly
+		setDelta(op, body.Delta)
 		if err := body.applyBounds(op.Options); err != nil {
 			return err
 		}
@@ -131,10 +151,9 @@ func (s *Server) handleAdd(w http.ResponseWriter, r *http.Request) {
 func (s *Server) handleSet(w http.ResponseWriter, r *http.Request) {
 	var body putJSON
 	s.serveWrite(w, r, quipu.KindSet, &body, func(op *quipu.Op) (err error) {
-		if body.Value == nil {
-			return quipu.Invalid("value", "is missing")
+		if err := setValue(op, body.Value); err != nil {
+			return err
 		}
-		op.SetDecimal(quipu.Decimal(*body.Value))
 		op.Options.Expiry, err = body.expiry()
 		return err
 	})
@@ -193,26 +212,36 @@ func (s *Server) serveWrite(w http.ResponseWriter, r *http.Request, kind quipu.K
 }
 
 func (s *Server) handleGet(w http.ResponseWriter, r *http.Request) {
-	op, err := opFromPath(r, quipu.KindGet)
+	op, res, age, ok := s.readFromPath(w, r, quipu.KindGet)
+	switch {
+	case !ok:
+	case !res.Existed:
+		writeAbsent(w, r, fmt.Sprintf("counter %q not found in tenant %q", op.Name, op.Tenant), age)
+	default:
+		setETag(w, res.Revision)
+		writeJSON(w, r, http.StatusOK, counterResponseJSON{newCounter(op.Name, &res), age})
+	}
+}
+
+// readFromPath is like read for the operation that the path parameters describe.
+func (s *Server) readFromPath(w http.ResponseWriter, r *http.Request, kind quipu.Kind) (quipu.Op, quipu.Result, StaleJSON, bool) {
+	op, err := opFromPath(r, kind)
 	if err == nil {
 		err = op.Validate()
 	}
 	if err != nil {
 		writeError(w, r, err)
-		return
+		return op, quipu.Result{}, StaleJSON{}, false
 	}
 	res, age, ok := s.read(w, r, op)
-	if !ok {
-		return
-	}
-	if !res.Existed {
-		p := notFoundProblem(fmt.Sprintf("counter %q not found in tenant %q", op.Name, op.Tenant))
-		p.StaleJSON = age
-		writeProblem(w, r, p)
-		return
-	}
-	setETag(w, res.Revision)
-	writeJSON(w, r, http.StatusOK, counterResponseJSON{newCounter(op.Name, &res), age})
+	return op, res, age, ok
+}
+
+// writeAbsent responds with 404 to a read that found nothing.
+func writeAbsent(w http.ResponseWriter, r *http.Request, detail string, age StaleJSON) {
+	p := notFoundProblem(detail)
+	p.StaleJSON = age
+	writeProblem(w, r, p)
 }
 
 // reader returns the reader for the request's consistency level. For ?consistency=stale, it returns
@@ -263,35 +292,17 @@ func ttl(expireAt, now int64) *int64 {
 }
 
 func (s *Server) handleCountItems(w http.ResponseWriter, r *http.Request) {
-	op, err := opFromPath(r, quipu.KindCount)
-	if err == nil {
-		err = op.Validate()
-	}
-	if err != nil {
-		writeError(w, r, err)
-		return
-	}
-	if res, age, ok := s.read(w, r, op); ok {
+	if _, res, age, ok := s.readFromPath(w, r, quipu.KindCount); ok {
 		writeJSON(w, r, http.StatusOK, countJSON{res.Value, age})
 	}
 }
 
 func (s *Server) handleHasItem(w http.ResponseWriter, r *http.Request) {
-	op, err := opFromPath(r, quipu.KindHasItem)
-	if err == nil {
-		err = op.Validate()
-	}
-	if err != nil {
-		writeError(w, r, err)
-		return
-	}
-	res, age, ok := s.read(w, r, op)
+	op, res, age, ok := s.readFromPath(w, r, quipu.KindHasItem)
 	switch {
-	case !ok: // read has already written the error response
+	case !ok:
 	case !res.Changed: // for a membership check, Changed means that the item is in the set
-		p := notFoundProblem(fmt.Sprintf("item %q not found in set %q of tenant %q", op.Item, op.Name, op.Tenant))
-		p.StaleJSON = age
-		writeProblem(w, r, p)
+		writeAbsent(w, r, fmt.Sprintf("item %q not found in set %q of tenant %q", op.Item, op.Name, op.Tenant), age)
 	default:
 		writeJSON(w, r, http.StatusOK, memberJSON{true, age})
 	}
@@ -464,19 +475,23 @@ func (s *Server) handleList(target store.ListTarget, kind quipu.NameKind) http.H
 	}
 }
 
-// handleListItems lists the items of a set. It counts them first, so that a name that refers to a
-// counter produces a wrong-kind error instead of an empty list.
-func (s *Server) handleListItems(w http.ResponseWriter, r *http.Request) {
-	op, err := opFromPath(r, quipu.KindCount)
-	if err == nil {
-		err = validateOp(&op, wantsHidden(r))
-	}
-	if err != nil {
-		writeError(w, r, err)
-		return
-	}
-	if _, _, ok := s.read(w, r, op); ok {
-		s.handleList(store.ListItems, quipu.KindNone)(w, r)
+// handleListItems lists the items of a set or the fields of a hash. It checks the name first, so that a name of another
+// kind produces a wrong-kind error instead of an empty list.
+func (s *Server) handleListItems(kind quipu.NameKind) http.HandlerFunc {
+	list := s.handleList(store.ListItems, kind)
+	return func(w http.ResponseWriter, r *http.Request) {
+		op, err := opFromPath(r, quipu.KindStat)
+		if err == nil {
+			op.Options = &quipu.Options{RequireKind: kind}
+			err = validateOp(&op, wantsHidden(r))
+		}
+		if err != nil {
+			writeError(w, r, err)
+			return
+		}
+		if _, _, ok := s.read(w, r, op); ok {
+			list(w, r)
+		}
 	}
 }
 
@@ -489,26 +504,32 @@ func hiddenExpiry(e *store.ListEntry) int64 {
 }
 
 func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.ListPage, cursor string, age StaleJSON) any {
-	names := make([]string, 0, len(page.Entries))
-	for _, e := range page.Entries {
-		names = append(names, e.Name)
+	name := func(e *store.ListEntry) string { return e.Name }
+	set := func(e *store.ListEntry) setJSON {
+		return setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(e)}
 	}
 	switch {
 	case target == store.ListTenants:
-		return tenantsJSON{names, cursor, age}
+		return tenantsJSON{convertEntries(page, name), cursor, age}
+	case target == store.ListItems && kind == quipu.KindHash:
+		return fieldsJSON{convertEntries(page, func(e *store.ListEntry) FieldJSON { return FieldJSON{e.Name, number(e.Decimal())} }), cursor, age}
 	case target == store.ListItems:
-		return itemsJSON{names, cursor, age}
+		return itemsJSON{convertEntries(page, name), cursor, age}
+	case kind == quipu.KindHash:
+		return hashesJSON{convertEntries(page, func(e *store.ListEntry) hashJSON { return hashJSON(set(e)) }), cursor, age}
 	case kind == quipu.KindItems:
-		sets := make([]setJSON, 0, len(page.Entries))
-		for _, e := range page.Entries {
-			sets = append(sets, setJSON{e.Name, e.Value, e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(&e)})
-		}
-		return setsJSON{sets, cursor, age}
+		return setsJSON{convertEntries(page, set), cursor, age}
 	default:
-		counters := make([]CounterJSON, 0, len(page.Entries))
-		for _, e := range page.Entries {
-			counters = append(counters, CounterJSON{e.Name, number(e.Decimal()), e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(&e)})
-		}
-		return countersJSON{counters, cursor, age}
+		return countersJSON{convertEntries(page, func(e *store.ListEntry) CounterJSON {
+			return CounterJSON{e.Name, number(e.Decimal()), e.Revision, ttl(e.ExpireAt, page.Now), hiddenExpiry(e)}
+		}), cursor, age}
 	}
+}
+
+func convertEntries[T any](page store.ListPage, convert func(*store.ListEntry) T) []T {
+	out := make([]T, len(page.Entries))
+	for i := range page.Entries {
+		out[i] = convert(&page.Entries[i])
+	}
+	return out
 }

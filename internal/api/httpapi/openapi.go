@@ -28,8 +28,8 @@ func buildOpenAPI(routes []route, needsToken bool) []byte {
 		OpenAPI: "3.1.0",
 		Info: &huma.Info{
 			Title: "Quipu", Version: "1", License: &huma.License{Name: "Apache-2.0", Identifier: "Apache-2.0"},
-			Description: "Durable counters and sets of distinct items. Every acknowledged increment is counted exactly once. " +
-				"Counter values are exact decimal numbers, rounded half to even to 18 places. " +
+			Description: "Durable counters, hashes of numbers and sets of distinct items. " +
+				"Every acknowledged increment is counted exactly once. Counter values are exact decimal numbers, rounded half to even to 18 places. " +
 				"Write other integers without a fraction or exponent. " +
 				"Add the query parameter int64=string to a /v1 route to receive numbers as strings.",
 		},
@@ -90,8 +90,8 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 			"Request ID: a UUIDv7, or 1 to 128 visible ASCII characters. Retries with the same ID are applied only once."))
 		if !r.noPreconditions {
 			op.Parameters = append(op.Parameters,
-				headerParam("If-Match", "Apply only if the counter or set has this revision. Use * to require only that it exists."),
-				headerParam("If-None-Match", "Apply only if the counter or set does not exist. Not allowed with If-Match."))
+				headerParam("If-Match", "Apply only if the name has this revision. Use * to require only that it exists."),
+				headerParam("If-None-Match", "Apply only if the name does not exist. Not allowed with If-Match."))
 		}
 	}
 	for _, p := range op.Parameters {

@@ -90,14 +90,14 @@ func newProblem(err error) problem {
 }
 
 // resultProblem describes a failed operation. If the name's state caused the failure, the problem
-// includes the revision (if the name exists) and the value (unless the name is an item set).
+// includes the revision (if the name exists) and the value of the counter or field.
 func resultProblem(limits *limit.Tenants, op *quipu.Op, r *quipu.Result) problem {
 	p := newProblem(r.Err())
 	switch r.Code {
 	case quipu.CodeTooManyNames:
 		p.Detail = limits.TooManyNames(op.Tenant)
 	case quipu.CodeWrongKind, quipu.CodeOverflow, quipu.CodeOutOfBounds, quipu.CodePrecondition, quipu.CodeNotInteger:
-		if r.Kind == quipu.KindCounter || !r.Existed {
+		if r.Kind == quipu.KindCounter || r.Kind == quipu.KindHash && op.Kind.UsesField() || !r.Existed {
 			p.Value = new(number(r.Decimal()))
 		}
 		if r.Existed {

@@ -19,7 +19,7 @@ import (
 // clusters.
 type usedIDJSON struct {
 	Tenant  string `json:"tenant" minLength:"1"`
-	Name    string `json:"name" doc:"Counter or set. Empty for an operation on the entire tenant."`
+	Name    string `json:"name" doc:"Counter, set or hash. Empty for an operation on the entire tenant."`
 	Key     string `json:"key" minLength:"1" doc:"Request ID as sent by the client."`
 	Ordinal uint32 `json:"ordinal" doc:"Zero-based index among the operations with this name and key."`
 	Receipt string `json:"receipt" minLength:"1" doc:"Opaque record of the operation and its result."`

@@ -46,7 +46,7 @@ var consistencyParam = queryParameter{
 var hiddenParam = queryParameter{
 	name: "hidden", schemaType: "boolean",
 	description: "For Quipu's own tools: accept hidden names, which start with U+0001 and hold usage history, quotas and " +
-		"deduplication records. A list of counters or sets then has only the hidden names.",
+		"deduplication records. A list of counters, sets or hashes then has only the hidden names.",
 }
 
 // Query parameters of the list routes.
@@ -78,7 +78,7 @@ const tenantPath = "/v1/tenants/{tenant}"
 
 // routeTable returns all routes that the configuration enables.
 func (s *Server) routeTable() []route {
-	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
+	table := slices.Concat(s.counterRoutes(), s.itemSetRoutes(), s.hashRoutes(), s.tenantRoutes(), s.batchRoutes(), s.statusRoutes())
 	table = append(table, s.scrapeRoutes()...)
 	table = append(table, s.usageRoutes()...)
 	table = append(table, s.quotaRoutes()...)
@@ -163,7 +163,7 @@ func (s *Server) itemSetRoutes() []route {
 		{
 			method: "GET", path: set + "/items", id: "listItems", tag: "sets", rule: auth.TenantRead,
 			summary: "List the items of a set in sorted order.",
-			handler: s.handleListItems, query: namesQuery, response: itemsJSON{},
+			handler: s.handleListItems(quipu.KindItems), query: namesQuery, response: itemsJSON{},
 			errorStatuses: []int{http.StatusConflict},
 		},
 		{

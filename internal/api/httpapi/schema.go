@@ -45,7 +45,7 @@ func constrainParameter(p *huma.Param) {
 		return
 	}
 	switch s := p.Schema; p.Name {
-	case "tenant", "name", "item", "node":
+	case "tenant", "name", "item", "field", "node":
 		asName(s)
 	case limitParam.name:
 		s.Minimum, s.Maximum, s.Default = new(1.0), new(float64(limit.ListPage)), defaultPageSize
@@ -110,15 +110,21 @@ func opRules() []object {
 		slices.Sort(others)
 		return others
 	}
+	fieldOps := []string{"getField", "addField", "setField", "removeField"}
 	return append(expiryRules(),
-		when("op", except("add"), forbids("delta", "lower", "upper")),
+		when("op", except("add", "addField"), forbids("delta")),
+		when("op", except("add"), forbids("lower", "upper")),
 		when("op", except("add"), allowsOnly("overflow", "reject")),
-		when("op", except("add", "reset", "delete"), allowsOnly("integerOnly", false)),
-		when("op", []string{"set"}, requires("value")),
-		when("op", except("set"), forbids("value")),
+		when("op", except("add", "addField", "reset", "delete"), allowsOnly("integerOnly", false)),
+		when("op", []string{"set", "setField"}, requires("value")),
+		when("op", except("set", "setField"), forbids("value")),
 		when("op", []string{"addItem", "removeItem"}, requires("item")),
 		when("op", except("addItem", "removeItem"), forbids("item")),
-		when("op", []string{"get"}, forbids("key")),
+		when("op", fieldOps, requires("field")),
+		when("op", except(fieldOps...), forbids("field")),
+		when("op", except("setField"), allowsOnly("ifNew", false)),
+		object{"if": requires("ifRevision"), "then": allowsOnly("ifNew", false)},
+		when("op", []string{"get", "getField"}, forbids("key")),
 		when("op", []string{"expire"}, requiresAny("ttlMs", "expireAtMs", "expiry")),
 		when("op", []string{"expire"}, object{"properties": object{"expiry": object{"not": object{"const": "keep"}}}}),
 		when("op", except("add", "set", "reset", "expire"), forbids("ttlMs", "expireAtMs")),
@@ -133,7 +139,7 @@ func (ExpiryJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema 
 }
 
 func (opJSON) TransformSchema(_ huma.Registry, s *huma.Schema) *huma.Schema {
-	for _, field := range []string{"tenant", "name", "item"} {
+	for _, field := range []string{"tenant", "name", "item", "field"} {
 		asName(s.Properties[field])
 	}
 	allowHidden(s.Properties["name"])

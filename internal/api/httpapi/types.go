@@ -91,13 +91,15 @@ func decodeList[T any](d *jsontext.Decoder, list *[]T, field string, maxLen int)
 
 // opJSON is one operation of a batch.
 type opJSON struct {
-	Op          string   `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem"`
+	Op          string   `json:"op" enum:"add,set,reset,delete,get,expire,addItem,removeItem,getField,addField,setField,removeField"`
 	Tenant      string   `json:"tenant,omitempty" doc:"Tenant name. If omitted, the tenant named 'default'."`
-	Name        string   `json:"name" minLength:"1" doc:"Name of the counter or set: 1 to 512 bytes, or a hidden name."`
-	Delta       *number  `json:"delta,omitempty" doc:"For add: the amount to add (default 1)."`
-	Value       *number  `json:"value,omitempty" doc:"For set: the new value."`
-	IntegerOnly bool     `json:"integerOnly,omitempty" doc:"For add, reset and delete: fail if the counter has a fraction."`
+	Name        string   `json:"name" minLength:"1" doc:"Name of the counter, set or hash: 1 to 512 bytes, or a hidden name."`
+	Delta       *number  `json:"delta,omitempty" doc:"For add and addField: the amount to add (default 1)."`
+	Value       *number  `json:"value,omitempty" doc:"For set and setField: the new value."`
+	IntegerOnly bool     `json:"integerOnly,omitempty" doc:"For add, addField, reset and delete: fail if the value has a fraction."`
 	Item        nonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
+	Field       nonEmpty `json:"field,omitempty" doc:"For getField, addField, setField and removeField."`
+	IfNew       bool     `json:"ifNew,omitempty" doc:"For setField: apply only if the field does not exist. Not allowed with ifRevision."`
 	Key         *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
 	IfRevision  *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
 	BoundsJSON
@@ -108,12 +110,12 @@ type opJSON struct {
 type resultJSON struct {
 	Outcome  string         `json:"outcome" enum:"applied,not_applied,unknown"`
 	Value    number         `json:"value" doc:"The value, or the number of items, after the operation."`
-	Applied  number         `json:"applied" doc:"For add: the amount actually added."`
+	Applied  number         `json:"applied" doc:"For an add: the amount actually added."`
 	Revision uint64         `json:"revision"`
 	Replayed bool           `json:"replayed"`
 	Old      optionalNumber `json:"old,omitzero" doc:"The previous value."`
 	Changed  *bool          `json:"changed,omitempty"`
-	Exists   *bool          `json:"exists,omitempty" doc:"For get: whether the counter exists."`
+	Exists   *bool          `json:"exists,omitempty" doc:"For get and getField: whether the counter or field exists."`
 	TTLMs    *int64         `json:"ttlMs,omitempty"`
 	Error    *problem       `json:"error,omitempty"`
 }
@@ -122,10 +124,10 @@ type resultJSON struct {
 type writeResponseJSON struct {
 	Value    number         `json:"value" doc:"The value, or the number of items, after the operation."`
 	Old      optionalNumber `json:"old,omitzero" doc:"The previous value."`
-	Applied  number         `json:"applied" doc:"For add: the amount actually added."`
-	Revision uint64         `json:"revision" doc:"Number of the last operation that changed the counter or set."`
+	Applied  number         `json:"applied" doc:"For an add: the amount actually added."`
+	Revision uint64         `json:"revision" doc:"Number of the last operation that changed the counter, set or hash."`
 	Replayed bool           `json:"replayed" doc:"True if the request ID had already been applied and this is the original result."`
-	Changed  *bool          `json:"changed,omitempty" doc:"Whether the item was added or removed."`
+	Changed  *bool          `json:"changed,omitempty" doc:"Whether the item or field was added or removed."`
 	TTLMs    *int64         `json:"ttlMs,omitempty" doc:"Remaining time to live in milliseconds."`
 }
 
@@ -256,7 +258,7 @@ type problem struct {
 	Field     string     `json:"field,omitempty" doc:"The field, header or parameter that caused the error."`
 	Outcome   string     `json:"outcome" enum:"not_applied,unknown" doc:"'unknown' means that the request may have been applied."`
 	Retryable bool       `json:"retryable" doc:"Whether a retry may succeed. If the outcome is unknown, retry only with the same request ID."`
-	// Value and Revision describe the name if its state caused the error. An item set has no Value.
+	// Value and Revision describe the name if its state caused the error. Value is that of a counter or field.
 	Value    *number `json:"value,omitempty"`
 	Revision *uint64 `json:"revision,omitempty"`
 	// Quota describes the current period if a quota denied the request.

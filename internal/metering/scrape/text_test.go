@@ -223,3 +223,10 @@ func checkNames(t *testing.T, input string) {
 		t.Errorf("got %v, want %v", values, want)
 	}
 }
+
+func TestHashesAreOmitted(t *testing.T) {
+	f := newFixture(t)
+	f.add("a 1")
+	f.do(quipu.Op{Kind: quipu.KindSetField, Name: "h_total", Item: "f", Value: 5})
+	f.expect(Request{}, "# TYPE a untyped", "a 1")
+}

@@ -71,7 +71,7 @@ const (
 	Conflict     // an event with the same ID and different content was accepted earlier
 	TooOld       // beyond the age limit, or the deadline of its day has passed
 	TooNew       // more than limit.EventFuture ahead of log time
-	WrongKind    // a value for an item set, or an item for a counter
+	WrongKind    // a value for a name that is not a counter, or an item for a name that is not a set
 	Overflow     // the total or a bucket would overflow
 	TooManyNames // the series is new, and the tenant has reached its limit of names
 )

@@ -1,4 +1,4 @@
-// The counters view: one page of a tenant's counters or sets. The server filters by prefix and divides the pages.
+// The counters view: one page of a tenant's counters, sets or hashes. The server filters by prefix and divides the pages.
 
 import {curlCommand, list, tenantPath} from './api.js';
 import {$, element, onTyping, setEmpty, setRows, setText} from './dom.js';
@@ -12,6 +12,7 @@ const PAGE_SIZE = 50;
 
 const COUNTERS = {path: 'counters', noun: 'counter', field: 'value', column: 'Value', example: ['counters/hits/add', {delta: 1}]};
 const SETS = {path: 'sets', noun: 'set', field: 'count', column: 'Items', example: ['sets/visitors/items', {items: ['ada']}]};
+const HASHES = {path: 'hashes', noun: 'hash', field: 'count', column: 'Fields', example: ['hashes/views/fields/home/add', {delta: 1}]};
 
 export function mountCounters(token, signal) {
   // The server lists only forward, so this maps the cursor of each visited page to the cursor of the page before it.
@@ -33,7 +34,7 @@ export function mountCounters(token, signal) {
   onTyping($('prefix'), () => navigate({prefix: typed = $('prefix').value, cursor: ''}, {replace: true}));
 
   return withTenant(token, signal, {cursor: ''}, ({tenant, kind: kindName, prefix = '', cursor = ''}, signal) => {
-    const kind = kindName === 'sets' ? SETS : COUNTERS;
+    const kind = [SETS, HASHES].find(({path}) => path === kindName) ?? COUNTERS;
     $('kind').value = kind.path;
     if (prefix !== typed) $('prefix').value = prefix; // otherwise, the user may have typed more since
     typed = null;
@@ -51,7 +52,7 @@ export function mountCounters(token, signal) {
       setTargets({first: cursor ? '' : undefined, previous: previousCursors.get(cursor), next: page.cursor || undefined});
       $('pager').hidden = !page.entries.length && !cursor;
       for (const button of $('pager').querySelectorAll('button')) button.hidden = !cursor && !page.cursor;
-      setText($('page-summary'), plural(page.entries.length, kind.noun) + (cursor || page.cursor ? ' on this page' : ''));
+      setText($('page-summary'), plural(page.entries.length, kind.noun, kind.path) + (cursor || page.cursor ? ' on this page' : ''));
     }, {signal, regions: [$('results')]});
   });
 }

@@ -56,7 +56,7 @@ export function formatDuration(ms) {
 
 export const formatClock = ms => new Date(ms).toLocaleTimeString('en-GB');
 
-export const plural = (count, noun) => `${formatInteger(count)} ${noun}${count === 1 ? '' : 's'}`;
+export const plural = (count, noun, nouns = `${noun}s`) => `${formatInteger(count)} ${count === 1 ? noun : nouns}`;
 
 /** Escapes characters that are invisible or that reorder text, so that a name cannot pose as another name. */
 export function printable(name) {

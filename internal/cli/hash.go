@@ -1,0 +1,36 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/quipudb/quipu/client"
+)
+
+type hashCmd struct {
+	List hashListCmd `cmd:"" help:"List hashes with their numbers of fields."`
+	Get  hashGetCmd  `cmd:"" help:"Print the values and names of a hash's fields."`
+}
+
+type hashListCmd struct{ tenantFlags }
+
+func (c *hashListCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	return printAll(&c.serverFlags, cl.Hashes(ctx), func(h client.Hash) string { return fmt.Sprintf("%d\t%s", h.Count, h.Name) })
+}
+
+type hashGetCmd struct {
+	tenantFlags
+	Name string `arg:"" help:"Hash name."`
+}
+
+func (c *hashGetCmd) Run(ctx context.Context) error {
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	return printAll(&c.serverFlags, cl.Fields(ctx, c.Name), func(f client.Field) string { return fmt.Sprintf("%v\t%s", f.Value, f.Name) })
+}
