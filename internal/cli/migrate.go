@@ -28,7 +28,7 @@ type migrateCmd struct {
 }
 
 func (*migrateCmd) Help() string {
-	return `Copies counters, item sets and their remaining TTLs between clusters with any stores, together
+	return `Copies counters, item sets, hashes and their remaining TTLs between clusters with any stores, together
 with each tenant's usage history, quotas and time zone. It also copies request IDs and other
 deduplication records, so the target recognizes a retry of a write that the source applied.
 
@@ -73,8 +73,8 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	totals, err := migrate.Run(ctx, migrate.Config{
 		From: from, To: to, Tenants: c.Tenant, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
-			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d hidden names, %d request IDs; %d written",
-				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.HiddenNames, t.RequestIDs, t.Written)
+			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d hashes, %d fields, %d hidden names, %d request IDs; %d written",
+				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.Hashes, t.Fields, t.HiddenNames, t.RequestIDs, t.Written)
 		},
 		OnDifference: func(difference string) {
 			numDifferences++
@@ -108,10 +108,10 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 			Seconds float64 `json:"seconds"`
 		}{totals, time.Since(start).Seconds()})
 	}
-	fmt.Printf("source and target match: %d tenants, %d counters, %d sets with %d items, %d hidden names, %d request IDs; "+
-		"%d written in %.1f s\n",
-		totals.Tenants, totals.Counters, totals.Sets, totals.Items, totals.HiddenNames, totals.RequestIDs, totals.Written,
-		time.Since(start).Seconds())
+	fmt.Printf("source and target match: %d tenants, %d counters, %d sets with %d items, %d hashes with %d fields, "+
+		"%d hidden names, %d request IDs; %d written in %.1f s\n",
+		totals.Tenants, totals.Counters, totals.Sets, totals.Items, totals.Hashes, totals.Fields,
+		totals.HiddenNames, totals.RequestIDs, totals.Written, time.Since(start).Seconds())
 	return nil
 }
 

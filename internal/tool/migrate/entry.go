@@ -13,13 +13,13 @@ import (
 	"github.com/quipudb/quipu/internal/metering/scrape"
 )
 
-// entry is one element of a listing: a tenant, counter, item set or item. A nil *entry means that the
-// cluster does not have the name.
+// entry is one element of a listing: a tenant, counter, item set, hash, item or field. A nil *entry means
+// that the cluster does not have the name.
 type entry struct {
 	name     string
-	value    quipu.Decimal // a counter's value, or a set's size
+	value    quipu.Decimal // the value of a counter or field, or the size of a set or hash
 	ttlMs    int64         // remaining time to live, or 0 for none
-	revision uint64        // counters only
+	revision uint64        // of a counter, set or hash
 
 	// The following fields are set only for a hidden name that expires.
 	expireAtMs int64     // in the cluster's log time
@@ -120,9 +120,15 @@ func listCounters(ctx context.Context, c *client.Client) listing {
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.Sets(ctx), func(e client.ItemSet) entry {
-		return entry{name: e.Name, value: quipu.Decimal{Whole: e.Count}, ttlMs: e.TTLMs, expireAtMs: e.ExpireAtMs}
-	}))
+	return prepareHidden(toListing(c.Sets(ctx), setEntry))
+}
+
+func listHashes(ctx context.Context, c *client.Client) listing {
+	return prepareHidden(toListing(c.Hashes(ctx), func(e client.Hash) entry { return setEntry(client.ItemSet(e)) }))
+}
+
+func setEntry(e client.ItemSet) entry {
+	return entry{name: e.Name, value: quipu.Decimal{Whole: e.Count}, ttlMs: e.TTLMs, revision: e.Revision, expireAtMs: e.ExpireAtMs}
 }
 
 // prepareHidden sets entry.listedAt in a listing of names, and omits the scrape markers. A marker is specific to its
@@ -147,6 +153,10 @@ func prepareHidden(names listing) listing {
 
 func listItems(ctx context.Context, c *client.Client, set string) listing {
 	return toListing(c.Items(ctx, set), func(item string) entry { return entry{name: item} })
+}
+
+func listFields(ctx context.Context, c *client.Client, hash string) listing {
+	return toListing(c.Fields(ctx, hash), func(f client.Field) entry { return entry{name: f.Name, value: f.Value} })
 }
 
 func toListing[E any](seq iter.Seq2[E, error], convert func(E) entry) listing {

@@ -1,5 +1,5 @@
-// Package migrate implements quipu migrate, which copies counters, item sets and request IDs from one
-// running cluster (the source) to another (the target). The clusters may use different stores.
+// Package migrate implements quipu migrate, which copies counters, item sets, hashes and request IDs from
+// one running cluster (the source) to another (the target). The clusters may use different stores.
 //
 // A migration keeps no state. Both clusters list names in the same order, so it merge-joins the
 // listings a page at a time and writes the differences. All writes are idempotent, so an interrupted
@@ -7,7 +7,7 @@
 //
 //  1. Check that any existing data in the target matches the source. If not, nothing is written.
 //  2. Copy the missing data.
-//  3. Wait for the settle time, then verify every value, item and TTL. The wait lets delayed requests
+//  3. Wait for the settle time, then verify every value, item, field and TTL. The wait lets delayed requests
 //     from an interrupted run arrive before verification, rather than overwrite later updates. It also
 //     reveals clients that are still writing to the source.
 //
@@ -47,7 +47,7 @@ type Config struct {
 	SettleTime time.Duration
 	// StallTimeout is how long Run retries while the target applies no write. Zero means one minute.
 	StallTimeout time.Duration
-	// OnProgress, if not nil, is called for every counter, item set and item, so it must be fast.
+	// OnProgress, if not nil, is called for every name, item and field, so it must be fast.
 	OnProgress func(Phase, Totals)
 	// OnDifference, if not nil, receives a description of each difference that makes Run fail.
 	OnDifference func(string)
@@ -73,15 +73,17 @@ type Totals struct {
 	Counters int64 `json:"counters"`
 	Sets     int64 `json:"sets"`
 	Items    int64 `json:"items"`
+	Hashes   int64 `json:"hashes"`
+	Fields   int64 `json:"fields"`
 	// Written is the number of write operations applied to the target in the whole run.
 	Written int64 `json:"written"`
 	// RequestIDs is the number of request IDs that the source retains for the migrated tenants.
 	RequestIDs int64 `json:"requestIds"`
-	// HiddenNames is the number of hidden counters and sets. Counters, Sets and Items exclude them.
+	// HiddenNames is the number of hidden counters, sets and hashes. The other totals exclude them.
 	HiddenNames int64 `json:"hiddenNames"`
 }
 
-func (t *Totals) names() int64 { return t.Counters + t.Sets + t.HiddenNames }
+func (t *Totals) names() int64 { return t.Counters + t.Sets + t.Hashes + t.HiddenNames }
 
 var (
 	// ErrConflict means that the target has conflicting data or settings. No data was copied.
@@ -160,8 +162,8 @@ type migration struct {
 	kindChecks []kindCheck
 }
 
-// kindCheck is a name that the target does not list under the given kind (counter or item set). The
-// name may still exist there as the other kind.
+// kindCheck is a name that the target does not list under the given kind. The name may still exist there
+// as another kind.
 type kindCheck struct {
 	name string
 	kind quipu.NameKind
@@ -210,7 +212,7 @@ func (m *migration) count(total *int64, name string, n int64) {
 	m.reportProgress()
 }
 
-// countName counts a counter or set in total, or in Totals.HiddenNames.
+// countName counts a name in total, or in Totals.HiddenNames.
 func (m *migration) countName(total *int64, name string) {
 	if quipu.IsHidden(name) {
 		m.totals.HiddenNames++
@@ -274,8 +276,11 @@ func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) er
 	if err != nil {
 		return err
 	}
-	hidden := to.WithHidden()
-	for _, l := range []listing{listCounters(ctx, to), listSets(ctx, to), listCounters(ctx, hidden), listSets(ctx, hidden)} {
+	var listings []listing
+	for _, c := range []*client.Client{to, to.WithHidden()} {
+		listings = append(listings, listCounters(ctx, c), listSets(ctx, c), listHashes(ctx, c))
+	}
+	for _, l := range listings {
 		for e, err := range l {
 			if err != nil {
 				return fmt.Errorf("tenant %s: list the target: %w", tenant, err)
@@ -289,7 +294,7 @@ func (m *migration) checkTargetOnlyTenant(ctx context.Context, tenant string) er
 	return nil
 }
 
-// visitTenant runs the current pass over one tenant's counters and item sets.
+// visitTenant runs the current pass over one tenant's names.
 func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) {
 	m.tenant = tenant
 	m.totals.Tenants++
@@ -316,15 +321,17 @@ func (m *migration) visitTenant(ctx context.Context, tenant string) (err error) 
 	return nil
 }
 
-// visitNames runs the current pass over the counters and item sets that m.from and m.to list.
+// visitNames runs the current pass over the names that m.from and m.to list.
 func (m *migration) visitNames(ctx context.Context) error {
 	err := mergeJoin(listCounters(ctx, m.from), listCounters(ctx, m.to), func(source, target *entry) error {
 		return m.visitCounter(ctx, source, target)
 	})
-	if err == nil {
-		err = mergeJoin(listSets(ctx, m.from), listSets(ctx, m.to), func(source, target *entry) error {
-			return m.visitSet(ctx, source, target)
-		})
+	for _, c := range m.collections() {
+		if err == nil {
+			err = mergeJoin(c.listNames(ctx, m.from), c.listNames(ctx, m.to), func(source, target *entry) error {
+				return m.visitCollection(ctx, c, source, target)
+			})
+		}
 	}
 	if err != nil {
 		return err
@@ -347,8 +354,7 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	case m.phase == Copying && !m.mayWrite(target):
 		return nil // changed since the check; verification will report it
 	case m.phase == Copying && source == nil:
-		opts := ifUnchanged(target, nil)
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name, Options: opts})
+		return m.deleteIfUnchanged(ctx, target)
 	case m.phase == Copying:
 		op := quipu.Op{Kind: quipu.KindSet, Tenant: m.tenant, Name: name, Options: ifUnchanged(target, expiryOptions(source, target))}
 		op.SetDecimal(source.value)
@@ -360,7 +366,7 @@ func (m *migration) visitCounter(ctx context.Context, source, target *entry) err
 	return nil
 }
 
-// ifUnchanged returns opts with the precondition that the target's counter has not changed since it
+// ifUnchanged returns opts with the precondition that the target's name has not changed since it
 // was listed. Without it, a delayed request from an interrupted run could overwrite later updates by
 // clients.
 func ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
@@ -374,88 +380,12 @@ func ifUnchanged(target *entry, opts *quipu.Options) *quipu.Options {
 	return opts
 }
 
+func (m *migration) deleteIfUnchanged(ctx context.Context, target *entry) error {
+	return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: target.name, Options: ifUnchanged(target, nil)})
+}
+
 // mayWrite reports whether the migration may create, overwrite or delete the target entry.
 func (m *migration) mayWrite(target *entry) bool { return target == nil || m.cfg.Mirror }
-
-// visitSet checks, copies or verifies one item set and its TTL. Either source or target may be nil.
-func (m *migration) visitSet(ctx context.Context, source, target *entry) error {
-	name := nameOf(source, target)
-	if source == nil {
-		switch {
-		case m.phase == Copying && m.mayWrite(target):
-			return m.writer.put(ctx, quipu.Op{Kind: quipu.KindDelete, Tenant: m.tenant, Name: name})
-		case m.phase == Copying, m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
-			return nil
-		}
-		m.reportEntry(name, "a set of %v items only in the target", target.value)
-		return nil
-	}
-
-	m.countName(&m.totals.Sets, name)
-	if m.phase == Checking && target == nil {
-		m.count(&m.totals.Items, name, source.value.Whole)
-		return m.queueKindCheck(ctx, name, quipu.KindItems)
-	}
-
-	// Compare the items.
-	targetItems := emptyListing
-	if target != nil {
-		targetItems = listItems(ctx, m.to, name)
-	}
-	// The target's set can lose its TTL during the copy: it can expire or lose its last item, and then be created
-	// again. Therefore the TTL is set after any change.
-	changedItems := false
-	err := mergeJoin(listItems(ctx, m.from, name), targetItems, func(sourceItem, targetItem *entry) error {
-		if (sourceItem == nil || targetItem == nil) && m.phase == Copying && m.mayWrite(targetItem) {
-			changedItems = true
-		}
-		if sourceItem != nil {
-			m.count(&m.totals.Items, name, 1)
-		}
-		return m.visitItem(ctx, name, sourceItem, targetItem, expiresSoon(source, target))
-	})
-	if err != nil {
-		return err
-	}
-
-	// Compare the TTLs.
-	ttlMatches := sameExpiry(source, target) && (!changedItems || source.ttlMs == 0)
-	if ttlMatches || expiresSoon(source, target) && m.phase != Copying {
-		return nil
-	}
-	// A missing TTL is not a conflict: an interrupted run may have copied only the items.
-	maySetTTL := m.mayWrite(target) || target.ttlMs == 0 || sameExpiry(source, target)
-	switch {
-	case m.phase == Copying && maySetTTL:
-		// The items must be written first, because only an existing set can be given a TTL.
-		return m.writer.putAfter(ctx, quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: name, Options: expiryOptions(source, target)})
-	case m.phase == Copying, m.phase == Checking && maySetTTL:
-		return nil
-	}
-	m.reportEntry(name, "a set that %s in the source, and %s in the target", source.describeTTL(), target.describeTTL())
-	return nil
-}
-
-// visitItem checks, copies or verifies one item. It reports no difference if the set is expiring.
-func (m *migration) visitItem(ctx context.Context, set string, source, target *entry, expiring bool) error {
-	switch {
-	case source != nil && target != nil:
-		return nil
-	case m.phase == Copying && !m.mayWrite(target):
-		return nil
-	case m.phase == Copying && source == nil:
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindRemoveItem, Tenant: m.tenant, Name: set, Item: target.name})
-	case m.phase == Copying:
-		return m.writer.put(ctx, quipu.Op{Kind: quipu.KindAddItem, Tenant: m.tenant, Name: set, Item: source.name})
-	case m.phase == Checking && (m.cfg.Mirror || target == nil), expiring:
-		return nil // a missing item is not a conflict: an earlier run may have been interrupted
-	case source == nil:
-		m.reportEntry(set, "item %q only in the target", target.name)
-	default:
-		m.reportEntry(set, "item %q only in the source", source.name)
-	}
-	return nil
-}
 
 // kindCheckBatchSize is the number of names to read per call. It is small to suit a slow database.
 const kindCheckBatchSize = 100
@@ -469,25 +399,32 @@ func (m *migration) queueKindCheck(ctx context.Context, name string, kind quipu.
 	return m.flushKindChecks(ctx)
 }
 
-// flushKindChecks runs the queued checks, and reports each name that is a counter in one cluster and
-// an item set in the other.
+// flushKindChecks runs the queued checks, and reports each name that has different kinds in the two clusters.
 func (m *migration) flushKindChecks(ctx context.Context) error {
-	ops := make([]quipu.Op, len(m.kindChecks))
-	for i, check := range m.kindChecks {
-		ops[i] = quipu.Op{Kind: quipu.KindGet, Name: check.name}
+	var ops []quipu.Op
+	for _, check := range m.kindChecks {
+		ops = append(ops, quipu.Op{Kind: quipu.KindGet, Name: check.name}, quipu.Op{Kind: quipu.KindGetField, Name: check.name, Item: "any"})
 	}
 	results, err := m.to.Batch(ctx, ops)
 	if err != nil {
 		return fmt.Errorf("read from the target: %w", err)
 	}
 	for i, check := range m.kindChecks {
-		switch r := &results[i]; {
-		case r.Code.Retryable():
-			return fmt.Errorf("read %q from the target: %w", check.name, r.Err())
-		case check.kind == quipu.KindCounter && r.Code == quipu.CodeWrongKind:
-			m.reportEntry(check.name, "a counter in the source, a set in the target")
-		case check.kind == quipu.KindItems && r.Existed:
-			m.reportEntry(check.name, "a set in the source, a counter in the target")
+		kind := quipu.KindItems
+		switch asCounter, asHash := &results[2*i], &results[2*i+1]; {
+		case asCounter.Code.Retryable():
+			return fmt.Errorf("read %q from the target: %w", check.name, asCounter.Err())
+		case asHash.Code.Retryable():
+			return fmt.Errorf("read %q from the target: %w", check.name, asHash.Err())
+		case !asCounter.Existed:
+			continue
+		case asCounter.Code == quipu.CodeOK:
+			kind = quipu.KindCounter
+		case asHash.Code == quipu.CodeOK:
+			kind = quipu.KindHash
+		}
+		if kind != check.kind {
+			m.reportEntry(check.name, "a %v in the source, a %v in the target", check.kind, kind)
 		}
 	}
 	m.kindChecks = m.kindChecks[:0]

@@ -115,6 +115,11 @@ func addItem(tenant, set, item string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindAddItem, Tenant: tenant, Name: set, Item: item}
 }
 
+// setField sets a field to value plus a fraction.
+func setField(tenant, hash, field string, value int64) quipu.Op {
+	return withFraction(quipu.Op{Kind: quipu.KindSetField, Tenant: tenant, Name: hash, Item: field, Value: value})
+}
+
 func deleteOp(tenant, name string) quipu.Op {
 	return quipu.Op{Kind: quipu.KindDelete, Tenant: tenant, Name: name}
 }
@@ -132,7 +137,7 @@ func withTTL(op quipu.Op, ttl time.Duration) quipu.Op {
 	return op
 }
 
-// content returns all counters, sets and items outside the reserved tenants, and the expiries of hidden names.
+// content returns all data outside the reserved tenants, and the expiries of hidden names.
 func (c *cluster) content() map[string]string {
 	c.t.Helper()
 	ctx, data := c.t.Context(), make(map[string]string)
@@ -152,6 +157,14 @@ func (c *cluster) content() map[string]string {
 			for e, err := range names.Counters(ctx, "") {
 				check(err)
 				data[tenant+" counter "+e.Name] = fmt.Sprint(e.Value, " ", e.ExpireAtMs)
+			}
+			for e, err := range names.Hashes(ctx) {
+				check(err)
+				data[tenant+" hash "+e.Name] = fmt.Sprint(e.Count, " ", e.ExpireAtMs, " ", e.TTLMs > 0)
+				for field, err := range names.Fields(ctx, e.Name) {
+					check(err)
+					data[tenant+" field "+e.Name+" "+field.Name] = field.Value.String()
+				}
 			}
 			for e, err := range names.Sets(ctx) {
 				check(err)
@@ -174,8 +187,8 @@ func mustEqual(t *testing.T, from, to *cluster) {
 	}
 }
 
-// fill writes several tenants, names that need escaping, and more counters and items than fit in one
-// page or batch. It returns the totals that a migration should report.
+// fill writes several tenants, names that need escaping, and more counters, items and fields than fit in
+// one page or batch. It returns the totals that a migration should report.
 func fill(c *cluster) Totals {
 	n := int64(2300)
 	if testing.Short() {
@@ -185,15 +198,16 @@ func fill(c *cluster) Totals {
 	var ops []quipu.Op
 	for i := range n {
 		ops = append(ops, setCounter("default", fmt.Sprintf("path/%d ü", i), rng.Int64N(1e9)-5e8),
-			addItem("default", "items", fmt.Sprint("item ", i)))
+			addItem("default", "items", fmt.Sprint("item ", i)), setField("default", "/", fmt.Sprint("field/", i), i-500))
 	}
 	for i := range 10 {
 		tenant := fmt.Sprintf("t/%d", i)
 		ops = append(ops, setCounter(tenant, "..", int64(i)),
-			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)))
+			addItem(tenant, "clients", "a"), addItem(tenant, "clients", "b"), addItem(tenant, "more", fmt.Sprint(i)),
+			quipu.Op{Kind: quipu.KindSetField, Tenant: tenant, Name: "h", Item: "zero"}, expire(tenant, "h", time.Hour))
 	}
 	c.mustDo(ops...)
-	return Totals{Tenants: 11, Counters: n + 10, Sets: 21, Items: n + 30, Written: int64(len(ops))}
+	return Totals{Tenants: 11, Counters: n + 10, Sets: 21, Items: n + 30, Hashes: 11, Fields: n + 10, Written: int64(len(ops))}
 }
 
 // requests holds operations with request IDs, and their original results.
@@ -228,6 +242,8 @@ func sendRequests(c *cluster) *requests {
 		appendWithID(addItem("dedup", "set", fmt.Sprint(i)))
 	}
 	appendWithID(deleteOp("dedup", "cold/7"))
+	appendWithID(setField("dedup", "hash", "f", 1))
+	appendWithID(withFraction(quipu.Op{Kind: quipu.KindAddField, Tenant: "dedup", Name: "hash", Item: "f", Value: -7}))
 	r.results = c.runBatch(r.ops)
 	return r
 }
@@ -410,6 +426,12 @@ func TestConflicts(t *testing.T) {
 			"t/a: a counter in the source, a set in the target"},
 		{"counter instead of set", ops{addItem("t", "a", "j")}, ops{setCounter("t", "a", 1)},
 			"t/a: a set in the source, a counter in the target"},
+		{"different field", ops{setField("t", "h", "f", 1)}, ops{{Kind: quipu.KindSetField, Tenant: "t", Name: "h", Item: "f", Value: 1}},
+			`t/h: field "f" is 1.`},
+		{"extra field", ops{setField("t", "h", "f", 1)}, ops{setField("t", "h", "g", 1)}, `t/h: field "g" only in the target`},
+		{"extra hash", ops{setCounter("t", "a", 1)}, ops{setField("t", "h", "f", 1)}, "t/h: a hash of 1 fields only in the target"},
+		{"hash instead of set", ops{addItem("t", "a", "f")}, ops{setField("t", "a", "f", 1)}, "t/a: a set in the source, a hash in the target"},
+		{"set instead of hash", ops{setField("t", "a", "f", 1)}, ops{addItem("t", "a", "f")}, "t/a: a hash in the source, a set in the target"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			from, to := newEmbedded(t), newEmbedded(t)
@@ -438,6 +460,11 @@ func TestMirror(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
 			from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 0), addItem("t", "s", "i"), addItem("t", "s", "j"))
 			to.mustDo(setCounter("t", "a", 7), setCounter("t", "c", 1), addItem("t", "s", "j"), addItem("t", "s", "k"), addItem("t", "u", "x"))
+			for _, hash := range []string{"changed", "extra", "missing"} {
+				from.mustDo(setField("t", hash, "f", 1), setField("t", hash, "g", 2), expire("t", hash, time.Hour))
+				to.mustDo(setField("t", hash, "f", 1), expire("t", hash, time.Hour))
+			}
+			to.mustDo(setField("t", "changed", "g", 3), setField("t", "extra", "h", 3), setField("t", "deleted", "f", 1))
 			if _, err := Run(t.Context(), Config{From: from.Client, To: to.Client, Mirror: true}); err != nil {
 				t.Fatal(err)
 			}
@@ -766,6 +793,42 @@ func TestDelayedRequestAfterRun(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestDelayedFieldWrites checks that the requests of interrupted runs cannot overwrite a hash that clients have since changed.
+func TestDelayedFieldWrites(t *testing.T) {
+	from, to := newEmbedded(t), newEmbedded(t)
+	var delayed []*http.Request
+	for value := range int64(2) { // the first round creates the hash, and the second replaces it
+		from.mustDo(setField("t", "h", "f", value))
+		cfg := Config{From: from.Client, To: to.Client, Mirror: true}
+		ctx, cancel := context.WithCancel(t.Context())
+		held := make(chan *http.Request, 1)
+		to.fault.Store(new(func(r *http.Request, _ func()) {
+			body, _ := io.ReadAll(r.Body)
+			r.Body = io.NopCloser(bytes.NewReader(body))
+			if bytes.Contains(body, []byte(`"key"`)) && r.URL.Path == "/v1/batch" {
+				cancel()
+				held <- r.Clone(context.Background())
+				panic(http.ErrAbortHandler)
+			}
+		}))
+		if _, err := Run(ctx, cfg); err == nil {
+			t.Fatal("the run was not interrupted")
+		}
+		delayed = append(delayed, <-held)
+		to.fault.Store(nil)
+		if _, err := Run(t.Context(), cfg); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, c := range []*cluster{from, to} {
+		c.mustDo(setField("t", "h", "f", 9))
+	}
+	for _, r := range delayed {
+		to.deliver(r)
+		mustEqual(t, from, to)
 	}
 }
 

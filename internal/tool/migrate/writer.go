@@ -115,7 +115,7 @@ func (w *writer) send(ctx context.Context) (retrySet, error) {
 		switch {
 		case code == quipu.CodeOK:
 		case code == quipu.CodePrecondition:
-			// Another client changed the counter. Verification will report it.
+			// Another client changed the name. Verification will report it.
 		case idRejected && !op.Options.ID.IsZero():
 			// This machine's clock is wrong. Writing without an ID is better than failing the migration.
 			op.Options.ID = quipu.RequestID{}

@@ -1,0 +1,149 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
+)
+
+// collection describes a kind of name that has members: an item set or a hash. An item is a member whose value is 0.
+type collection struct {
+	kind           quipu.NameKind
+	noun           string // for a member
+	listNames      func(context.Context, *client.Client) listing
+	listMembers    func(ctx context.Context, c *client.Client, name string) listing
+	names, members *int64 // in migration.totals
+}
+
+func (m *migration) collections() []*collection {
+	return []*collection{
+		{quipu.KindItems, "item", listSets, listItems, &m.totals.Sets, &m.totals.Items},
+		{quipu.KindHash, "field", listHashes, listFields, &m.totals.Hashes, &m.totals.Fields},
+	}
+}
+
+// visitCollection checks, copies or verifies one item set or hash, and its TTL. Either source or target may be nil.
+func (m *migration) visitCollection(ctx context.Context, c *collection, source, target *entry) error {
+	name := nameOf(source, target)
+	if source == nil {
+		switch {
+		case m.phase == Copying && m.mayWrite(target):
+			return m.deleteIfUnchanged(ctx, target)
+		case m.phase == Copying, m.phase == Checking && m.cfg.Mirror, expiresSoon(source, target):
+			return nil
+		}
+		m.reportEntry(name, "a %v of %v %ss only in the target", c.kind, target.value, c.noun)
+		return nil
+	}
+
+	m.countName(c.names, name)
+	if m.phase == Checking && target == nil {
+		m.count(c.members, name, source.value.Whole)
+		return m.queueKindCheck(ctx, name, c.kind)
+	}
+	if m.phase == Copying && m.cfg.Mirror && c.kind == quipu.KindHash && target != nil {
+		if deleted, err := m.deleteConflictingHash(ctx, target); err != nil {
+			return err
+		} else if deleted {
+			target = nil
+		}
+	}
+
+	targetMembers := emptyListing
+	if target != nil {
+		targetMembers = c.listMembers(ctx, m.to, name)
+	}
+	// The target's name can lose its TTL during the copy: it can expire or lose its last member, and then be created
+	// again. Therefore the TTL is set after any change.
+	changed := false
+	err := mergeJoin(c.listMembers(ctx, m.from, name), targetMembers, func(sourceMember, targetMember *entry) error {
+		if sourceMember != nil {
+			m.count(c.members, name, 1)
+		}
+		switch {
+		case sameEntry(sourceMember, targetMember):
+		case m.phase == Copying && m.mayWrite(targetMember):
+			changed = true
+			return m.copyMember(ctx, c, name, sourceMember, targetMember)
+		case m.phase == Copying, expiresSoon(source, target):
+		case m.phase == Checking && m.mayWrite(targetMember):
+			// A missing member is not a conflict: an earlier run may have been interrupted.
+		default:
+			m.reportMember(c, name, sourceMember, targetMember)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return m.visitTTL(ctx, c, source, target, changed)
+}
+
+// copyMember writes the difference between two members, either of which may be nil. It never changes an existing field;
+// see deleteConflictingHash.
+func (m *migration) copyMember(ctx context.Context, c *collection, name string, source, target *entry) error {
+	op := quipu.Op{Kind: quipu.KindAddItem, Tenant: m.tenant, Name: name, Item: nameOf(source, target)}
+	switch {
+	case c.kind == quipu.KindHash && target != nil:
+		return nil // written since deleteConflictingHash; verification will report it
+	case c.kind == quipu.KindHash:
+		op.Kind, op.Options = quipu.KindSetField, &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+		op.SetDecimal(source.value)
+	case source == nil:
+		op.Kind = quipu.KindRemoveItem
+	}
+	return m.writer.put(ctx, op)
+}
+
+// deleteConflictingHash deletes the target's hash if it has a field that is absent or different in the source.
+//
+// Overwriting only that field would need a precondition, for the reason given at ifUnchanged. A field has no revision, and
+// the revision of its hash changes with every write.
+func (m *migration) deleteConflictingHash(ctx context.Context, hash *entry) (deleted bool, err error) {
+	err = mergeJoin(listFields(ctx, m.from, hash.name), listFields(ctx, m.to, hash.name), func(source, target *entry) error {
+		if target != nil && !sameEntry(source, target) {
+			return ErrConflict
+		}
+		return nil
+	})
+	if !errors.Is(err, ErrConflict) {
+		return false, err
+	}
+	if err := m.deleteIfUnchanged(ctx, hash); err != nil {
+		return false, err
+	}
+	return true, m.writer.flush(ctx)
+}
+
+func (m *migration) reportMember(c *collection, name string, source, target *entry) {
+	switch {
+	case source == nil:
+		m.reportEntry(name, "%s %q only in the target", c.noun, target.name)
+	case target == nil:
+		m.reportEntry(name, "%s %q only in the source", c.noun, source.name)
+	default:
+		m.reportEntry(name, "%s %q is %v in the source, %v in the target", c.noun, source.name, source, target)
+	}
+}
+
+// visitTTL checks, copies or verifies the TTL of a set or hash. changed is true if the pass has written to its members.
+func (m *migration) visitTTL(ctx context.Context, c *collection, source, target *entry, changed bool) error {
+	ttlMatches := sameExpiry(source, target) && (!changed || source.ttlMs == 0)
+	if ttlMatches || expiresSoon(source, target) && m.phase != Copying {
+		return nil
+	}
+	// A missing TTL is not a conflict: an interrupted run may have copied only the members.
+	maySetTTL := m.mayWrite(target) || target.ttlMs == 0 || sameExpiry(source, target)
+	switch {
+	case m.phase == Copying && maySetTTL:
+		// The members must be written first, because only an existing name can be given a TTL.
+		op := quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: source.name, Options: expiryOptions(source, target)}
+		return m.writer.putAfter(ctx, op)
+	case m.phase == Copying, m.phase == Checking && maySetTTL:
+		return nil
+	}
+	m.reportEntry(source.name, "a %v that %s in the source, and %s in the target", c.kind, source.describeTTL(), target.describeTTL())
+	return nil
+}
