@@ -17,7 +17,7 @@ func TestMatchesRedis(t *testing.T) {
 	}
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		quipu, _ := startServer(t, portable, nil)
-		for seed := range uint64(3) {
+		for seed := range uint64(4) {
 			redistest.Compare(t, quipu, redis, seed, commands)
 		}
 	})

@@ -8,8 +8,8 @@ import (
 )
 
 // commandGenerator generates random commands for which Quipu and Redis should give the same reply. It
-// avoids the differences listed in docs/reference/resp.md, such as non-integer values and KEEPTTL on a
-// set.
+// avoids the differences listed in docs/reference/resp.md, such as values that are not numbers and
+// KEEPTTL on a set.
 type commandGenerator struct {
 	rng *rand.Rand
 	// lastTTL is the last value of nextTTL. Generated TTLs are far apart, so that comparing two expiry
@@ -19,11 +19,51 @@ type commandGenerator struct {
 
 var (
 	// generalKeys can appear in any command.
-	generalKeys = []string{"a", "b", "c", "d", "s1", "s2", "s3", "name"}
+	generalKeys = []string{"a", "b", "c", "d", "s1", "s2", "s3", "h1", "h2", "name"}
 	// plainCounterKeys are only incremented, read and deleted, so they never expire or become sets.
 	plainCounterKeys = []string{"w1", "w2"}
-	allKeys          = slices.Concat(generalKeys, plainCounterKeys)
+	// floatKeys hold only small binary fractions, for which the floating-point sums of Redis are exact.
+	floatKeys = []string{"f1", "f2"}
+	allKeys   = slices.Concat(generalKeys, plainCounterKeys, floatKeys)
 )
+
+// values are in the form in which Quipu returns them.
+var values = []string{"0", "1", "-3", "10", "9223372036854775807", "-9223372036854775808", "0.1", "-2.75"}
+
+func (g *commandGenerator) pick(choices ...string) string { return choices[g.rng.IntN(len(choices))] }
+
+// nextNumberCommand returns a random command for hashes, decimals or renaming.
+func (g *commandGenerator) nextNumberCommand() []string {
+	pick := g.pick
+	hash := func() string { return pick("h1", "h2", "h1", "h2", "a", "s1") }
+	// The field "float" is like floatKeys.
+	field := func() string { return pick("x", "y", "z", "\xc3\xa9") }
+	anyField := func() string { return pick(field(), field(), "float") }
+	float := func() string { return pick("0.5", "-0.25", "1.50", "3", "-1", "25e-2", "1E2", "+.5", "-0", "007") }
+	invalidFloat := pick("x", "", " 1", "1.5.2", "nan", "inf", "-Infinity")
+	// The keys b, c and d must stay counters, because they are used with KEEPTTL.
+	renamed := pick("a", "s1", "s2", "h1", "h2", "name")
+
+	commands := [][]string{
+		{pick("HSET", "HMSET", "HSETNX"), hash(), field(), pick(values...)},
+		{pick("HSET", "HMSET"), hash(), field(), pick(values...), field(), pick(values...)},
+		{pick("HSET", "HMSET", "HSETNX", "HINCRBY", "HGET", "HLEN", "RENAME"), hash(), field(), "1", field()},
+		{"HINCRBY", hash(), field(), pick("1", "-7", "0", "9223372036854775807", "1.5", "x")},
+		{"HINCRBY", hash(), "float", "2"},
+		{"HINCRBYFLOAT", hash(), "float", pick(float(), float(), invalidFloat)},
+		{pick("HGET", "HEXISTS", "HSTRLEN", "HDEL"), hash(), anyField()},
+		{pick("HMGET", "HDEL"), hash(), anyField(), anyField(), anyField()},
+		{pick("HLEN", "HGETALL", "HKEYS", "HVALS"), hash()},
+		{"HSCAN", hash(), "0", "COUNT", pick("1", "2", "10"), "MATCH", pick("*", "[xy]")},
+		{"STRLEN", pick(allKeys...)},
+		{pick("RENAME", "RENAMENX"), pick(generalKeys...), renamed},
+		{"INCRBYFLOAT", pick(floatKeys...), float()},
+		{"INCRBYFLOAT", "f1", invalidFloat},
+		{pick("INCR", "GET", "DEL"), pick(floatKeys...)},
+		{"HINCRBYFLOAT", "f2", "float", float()},
+	}
+	return commands[g.rng.IntN(len(commands))]
+}
 
 func (g *commandGenerator) nextTTL() string {
 	g.lastTTL += 10
@@ -34,8 +74,10 @@ func (g *commandGenerator) nextTTLMs() string { return g.nextTTL() + "000" }
 
 // next returns a random command, which may be invalid.
 func (g *commandGenerator) next() []string {
-	rng := g.rng
-	pick := func(choices ...string) string { return choices[rng.IntN(len(choices))] }
+	rng, pick := g.rng, g.pick
+	if rng.IntN(3) == 0 {
+		return g.nextNumberCommand()
+	}
 	// counter and set sometimes return a key of the other type, to provoke WRONGTYPE errors.
 	counter := func() string { return pick("a", "b", "c", "d", "s1") }
 	set := func() string { return pick("s1", "s2", "s3", "s2", "s3", "a") }
@@ -45,7 +87,7 @@ func (g *commandGenerator) next() []string {
 		return pick("1", "-1", "5", "100", "-7", "0", "9223372036854775807", "-9223372036854775808",
 			"9223372036854775808", "x", "1.5", "", " 1", "01", "+1", "-0")
 	}
-	value := func() string { return pick("0", "1", "-3", "10", "9223372036854775807", "-9223372036854775808") }
+	value := func() string { return pick(values...) }
 	unixTime := func() string {
 		return pick("4102444800", "4102444801", "4102444799", "1", "0", "-5", "x", "9223372036854775807")
 	}
@@ -162,7 +204,7 @@ func (g *commandGenerator) next() []string {
 		}, 6)...)
 	case 42:
 		return withSomeOptions([]string{"SCAN", "0"},
-			"COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "s*", "?"), "TYPE", pick("string", "set"))
+			"COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "s*", "?"), "TYPE", pick("string", "set", "hash"))
 	case 43:
 		return withSomeOptions([]string{"SSCAN", anyKey(), "0"}, "COUNT", fmt.Sprint(1+rng.IntN(5)), "MATCH", pick("*", "a*", "[0-9]"))
 	case 44:

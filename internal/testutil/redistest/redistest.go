@@ -43,36 +43,48 @@ func Start(t *testing.T) (addr string) {
 	return addr
 }
 
-// readReply returns the raw text of one RESP2 reply. If unordered is true, it sorts array elements.
-func readReply(r *bufio.Reader, unordered bool) (string, error) {
+// readReply returns the raw text of one reply. If entryLen is positive, the reply is a listing whose entries have that
+// many elements, and readReply sorts them.
+func readReply(r *bufio.Reader, entryLen int) (string, error) {
 	line, err := r.ReadString('\n')
 	if err != nil {
 		return "", err
 	}
 	n, _ := strconv.Atoi(strings.TrimSpace(line[1:]))
 	switch {
-	case line[0] == '$' && n >= 0:
+	case (line[0] == '$' || line[0] == '=') && n >= 0:
 		body := make([]byte, n+2)
 		_, err = io.ReadFull(r, body)
 		return line + string(body), err
-	case line[0] == '*':
-		var parts []string
-		for range n {
-			p, err := readReply(r, unordered)
-			if err != nil {
-				return "", err
-			}
-			parts = append(parts, p)
+	case line[0] == '*' || line[0] == '~' || line[0] == '%':
+		if line[0] == '%' {
+			n *= 2
 		}
-		if unordered {
-			sort.Strings(parts)
+		entries, err := readEntries(r, n, max(entryLen, 1))
+		if entryLen > 0 {
+			sort.Strings(entries)
 		}
-		return line + strings.Join(parts, ""), nil
+		return line + strings.Join(entries, ""), err
 	}
 	return line, nil
 }
 
-// testClient is a minimal RESP2 client.
+// readEntries reads n elements, and concatenates every entryLen of them.
+func readEntries(r *bufio.Reader, n, entryLen int) (entries []string, err error) {
+	for i := range n {
+		element, err := readReply(r, 0)
+		if err != nil {
+			return nil, err
+		}
+		if i%entryLen == 0 {
+			entries = append(entries, "")
+		}
+		entries[len(entries)-1] += element
+	}
+	return entries, nil
+}
+
+// testClient is a minimal RESP client.
 type testClient struct {
 	conn net.Conn
 	r    *bufio.Reader
@@ -87,26 +99,26 @@ func connect(t *testing.T, addr string) *testClient {
 	}
 	t.Cleanup(func() { conn.Close() })
 	c := &testClient{conn, bufio.NewReader(conn)}
-	if reply, err := c.do([]string{"FLUSHALL"}, false /* inline */, false /* unordered */); reply != "+OK\r\n" {
+	if reply, err := c.do([]string{"FLUSHALL"}, false /* inline */); reply != "+OK\r\n" {
 		t.Fatalf("FLUSHALL on %s: got %q, %v", addr, reply, err)
 	}
 	return c
 }
 
-func (c *testClient) do(cmd []string, inline, unordered bool) (string, error) {
+func (c *testClient) do(cmd []string, inline bool) (string, error) {
 	c.conn.SetDeadline(time.Now().Add(time.Minute))
 	if _, err := io.WriteString(c.conn, EncodeCommand(cmd, inline)); err != nil {
 		return "", err
 	}
-	return readReply(c.r, unordered)
+	return readReply(c.r, entryLens[strings.ToUpper(cmd[0])])
 }
 
 // exists sends EXISTS for the keys and returns the reply.
 func (c *testClient) exists(keys []string) (string, error) {
-	return c.do(append([]string{"EXISTS"}, keys...), false /* inline */, false /* unordered */)
+	return c.do(append([]string{"EXISTS"}, keys...), false /* inline */)
 }
 
-// scanAll repeats a SCAN or SSCAN until the cursor, cmd[cursorIndex], is 0. It returns the sorted
+// scanAll repeats a SCAN, SSCAN or HSCAN until the cursor, cmd[cursorIndex], is 0. It returns the sorted
 // distinct entries, or the server's error reply.
 func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 	cmd = slices.Clone(cmd)
@@ -119,7 +131,7 @@ func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 		if err != nil || line != "*2\r\n" {
 			return line, err // I/O error or error reply
 		}
-		cursor, err := readReply(c.r, false)
+		cursor, err := readReply(c.r, 0)
 		if err != nil {
 			return "", err
 		}
@@ -128,11 +140,11 @@ func (c *testClient) scanAll(cmd []string, cursorIndex int) (string, error) {
 			return "", err
 		}
 		n, _ := strconv.Atoi(strings.TrimSpace(header[1:]))
-		for range n {
-			entry, err := readReply(c.r, false)
-			if err != nil {
-				return "", err
-			}
+		entries, err := readEntries(c.r, n, entryLens[cmd[0]])
+		if err != nil {
+			return "", err
+		}
+		for _, entry := range entries {
 			seen[entry] = true
 		}
 		cmd[cursorIndex] = strings.Fields(cursor)[1] // skip the bulk string's length
@@ -153,19 +165,25 @@ func timesAreClose(name, a, b string, margin time.Duration) bool {
 	return err == nil && err2 == nil && x > 0 && y > 0 && max(x-y, y-x) <= tolerance
 }
 
-// Commands whose replies depend on the clock, and commands whose replies are in arbitrary order.
 var (
-	timeCommands      = map[string]bool{"TTL": true, "PTTL": true, "EXPIRETIME": true, "PEXPIRETIME": true}
-	unorderedCommands = map[string]bool{"KEYS": true, "SMEMBERS": true}
+	// timeCommands have replies that depend on the clock.
+	timeCommands = map[string]bool{"TTL": true, "PTTL": true, "EXPIRETIME": true, "PEXPIRETIME": true}
+	// entryLens has the number of elements per entry for the commands that list entries in arbitrary order.
+	entryLens = map[string]int{"KEYS": 1, "SMEMBERS": 1, "HKEYS": 1, "HVALS": 1, "HGETALL": 2, "SCAN": 1, "SSCAN": 1, "HSCAN": 2}
 )
 
 // Compare empties both servers, sends them the same random commands, and fails the test unless the replies
 // are byte-identical. Times may differ by two seconds plus the delays between the servers, and listings are
-// compared as sets.
+// compared as sets. Odd seeds use RESP3.
 func Compare(t *testing.T, quipuAddr, redisAddr string, seed uint64, commands int) {
 	t.Helper()
 	gen := commandGenerator{rng: rand.New(rand.NewPCG(seed, 9)), lastTTL: 10_000}
 	clients := [2]*testClient{connect(t, quipuAddr), connect(t, redisAddr)}
+	for _, c := range clients {
+		if _, err := c.do([]string{"HELLO", fmt.Sprint(2 + seed%2)}, false /* inline */); err != nil {
+			t.Fatal(err)
+		}
+	}
 	var history []string
 	var slowest time.Duration // of one command on both servers
 	watched, inMulti := false, false
@@ -220,20 +238,19 @@ func Compare(t *testing.T, quipuAddr, redisAddr string, seed uint64, commands in
 			}
 			// Redis counts expired keys until they are accessed, so access every key first.
 			compare(func(c *testClient) (string, error) { return c.exists(allKeys) })
-		case "KEYS", "SMEMBERS", "SCAN", "SSCAN", "TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME":
-			if inMulti {
-				continue // barrier commands are rejected, and timesAreClose cannot compare nested replies
-			}
+		}
+		if inMulti && (entryLens[name] > 0 || timeCommands[name]) {
+			continue // nested replies cannot be sorted, or compared by timesAreClose
 		}
 
 		inline := gen.rng.IntN(4) == 0
 		switch name {
 		case "SCAN":
 			compare(func(c *testClient) (string, error) { return c.scanAll(cmd, 1) })
-		case "SSCAN":
+		case "SSCAN", "HSCAN":
 			compare(func(c *testClient) (string, error) { return c.scanAll(cmd, 2) })
 		default:
-			compare(func(c *testClient) (string, error) { return c.do(cmd, inline, unorderedCommands[name]) })
+			compare(func(c *testClient) (string, error) { return c.do(cmd, inline) })
 		}
 	}
 }
