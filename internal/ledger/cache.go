@@ -29,6 +29,7 @@ type cache struct {
 	// The change sets and tenants take precedence over it. Every checkpoint clears it.
 	lookups     map[string][]byte
 	lookupBytes int64
+	storedItems itemFilter
 
 	// Eviction.
 	maxBytes       int64                        // limit on names.bytes
@@ -71,9 +72,9 @@ func newCache(storage Storage, m *meta, maxBytes int64) *cache {
 	const generation = cleanGeneration + 1
 	return &cache{
 		storage: storage, meta: m, saved: m.saved(),
-		names: newNameCache(), tenants: make(map[string]*tenant),
+		names: newNameCache(), tenants: make(map[string]*tenant), storedItems: itemFilter{lastOldSet: m.lastSetID},
 		maxBytes: maxBytes, maxIdleTenants: 256,
-		current: newChangeSet(generation, 0), generation: generation,
+		current: newChangeSet(generation, 0, 0), generation: generation,
 		cachedExpiries:  *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}),
 		minStoredExpiry: never,
 	}
@@ -124,10 +125,10 @@ type changeSet struct {
 	bytes        int64
 	dirtyIndexes []uint32 // cache indexes of the changed names
 	tenants      btree.Map[string, *tenant]
-	items        map[setKey]*changedKeys
+	items        itemTable
 	ids          idTable
 	// names holds the created and removed names of each keyspace, for List.
-	names             map[uint64]*changedKeys
+	names             map[uint64]*sortedKeys
 	droppedKeyspaces  []uint64
 	droppedSets       []setKey
 	endedIncarnations [][16]byte
@@ -141,13 +142,13 @@ type changeSet struct {
 // setKey identifies the items of a set, or the fields of a hash.
 type setKey struct{ keyspace, set uint64 }
 
-// newChangeSet returns an empty change set with capacity for the given number of request IDs.
-func newChangeSet(generation uint32, ids int) *changeSet {
+// newChangeSet returns an empty change set with capacity for the given numbers of request IDs and items.
+func newChangeSet(generation uint32, ids, items int) *changeSet {
 	return &changeSet{
 		generation: generation,
-		items:      make(map[setKey]*changedKeys),
+		items:      newItemTable(items),
 		ids:        newIDTable(ids),
-		names:      make(map[uint64]*changedKeys),
+		names:      make(map[uint64]*sortedKeys),
 	}
 }
 
@@ -158,7 +159,8 @@ const (
 	dirtyItemBytes   = 128 // includes the value of a field
 	dirtyTenantBytes = 200
 	dropBytes        = 200 // range deletions for a keyspace or an item set
-	treeBytes        = 200 // an empty B-tree of names or items
+	treeBytes        = 200 // an empty B-tree of names
+	dirtySetBytes    = 64  // an element of itemTable.sets
 )
 
 // storageError is the panic value that aborts an entry after a failed read. Apply recovers it and returns
@@ -243,12 +245,12 @@ func (c *cache) trackNameChange(e *cacheEntry) {
 	keyspace := c.names.keyspace(e)
 	names := c.current.names[keyspace]
 	if names == nil {
-		names = newChangedKeys()
+		names = newSortedKeys()
 		c.current.names[keyspace] = names
 		c.current.bytes += treeBytes
 	}
 	// A rollback need not undo this, because List checks the cache entry.
-	if _, replaced := names.set(c.names.ownedName(e), nil); !replaced {
+	if names.add(c.names.ownedName(e)) {
 		c.current.bytes += int64(e.nameLen)
 	}
 }
@@ -501,23 +503,20 @@ func (c *cache) item(k setKey, item string) []byte {
 
 // changedItem looks up an item in the change sets.
 func (c *cache) changedItem(k setKey, item string) (value []byte, changed bool) {
-	for _, changes := range [...]*changeSet{c.current, c.frozen} {
-		if changes == nil {
-			continue
-		}
-		if set := changes.items[k]; set != nil {
-			if value, changed = set.get(item); changed {
-				return value, true
-			}
-		}
+	hash := itemHash(k.set, item)
+	if value, changed = c.current.items.get(hash, k, item); changed || c.frozen == nil {
+		return value, changed
 	}
-	return nil, false
+	return c.frozen.items.get(hash, k, item)
 }
 
 // knownItem looks up an item in memory. If known is false, the caller must read the storage.
 func (c *cache) knownItem(k setKey, item string) (value []byte, known bool) {
 	if value, changed := c.changedItem(k, item); changed || k.set > c.saved.lastSetID {
 		return value, true
+	}
+	if c.storedItems.excludes(k.set, item) {
+		return nil, true
 	}
 	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
 	value, known = c.lookups[string(c.scratch)]
@@ -526,18 +525,16 @@ func (c *cache) knownItem(k setKey, item string) (value []byte, known bool) {
 
 // setItem records the new value of an item in the current change set. It retains value.
 func (c *cache) setItem(k setKey, item string, value []byte) {
-	set := c.current.items[k]
-	if set == nil {
-		set = newChangedKeys()
-		c.current.items[k] = set
-		c.current.bytes += treeBytes
+	items, hash := &c.current.items, itemHash(k.set, item)
+	index, found := items.find(hash, k, item)
+	if !found {
+		sets := len(items.sets)
+		index = items.add(hash, k, item)
+		c.current.bytes += int64(dirtyItemBytes + len(item) + (len(items.sets)-sets)*dirtySetBytes)
 	}
-	item = strings.Clone(item)
-	before, replaced := set.set(item, value)
-	if !replaced {
-		c.current.bytes += dirtyItemBytes + int64(len(item))
-	}
+	e := &items.entries[index]
 	if c.undo.enabled {
-		c.undo.items = append(c.undo.items, itemUndo{set, item, replaced, before})
+		c.undo.items = append(c.undo.items, itemUndo{index, e.changed, e.value})
 	}
+	e.changed, e.value = true, value
 }

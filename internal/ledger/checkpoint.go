@@ -58,6 +58,7 @@ func (l *Ledger) Checkpoint(ctx context.Context) (index, term uint64, err error)
 		l.checkpointNanos.Store(0) // turns off the gradual slowdown in ShouldThrottle
 		return 0, 0, fmt.Errorf("checkpoint at entry %d: %w", w.saved.index, err)
 	}
+	l.updateItemFilter(w)
 	l.checkpointNanos.Store(int64(time.Since(start)))
 	l.completeCheckpoint(changes)
 	return w.saved.index, w.saved.term, nil
@@ -104,7 +105,7 @@ func (c *cache) freeze(advanceSwept bool) {
 	if c.generation++; c.generation == cleanGeneration { // wraps after months of checkpoints per commit
 		c.generation++
 	}
-	c.current = newChangeSet(c.generation, c.frozen.ids.count) // expect as many request IDs as last time
+	c.current = newChangeSet(c.generation, c.frozen.ids.count, c.frozen.items.count) // expect as many as last time
 }
 
 // copyFrozen copies the given frozen cache entries, unless markDirty has already done so.

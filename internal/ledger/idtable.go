@@ -9,12 +9,11 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// idTable is an open-addressing hash table of the request IDs in one change set and their results.
+// idTable is a hash table of the request IDs in one change set and their results.
 // Keys and values are already encoded for the storage.
 type idTable struct {
 	kvBuffer
-	slots       []slot // length is a power of two; at most 3/4 full
-	count       int
+	slotTable          // refers to positions in kvBuffer
 	maxUUIDHigh uint64 // largest upper 64 bits of any UUIDv7 in the table
 }
 
@@ -22,10 +21,7 @@ type idTable struct {
 const idSlotBytes = 16
 
 // newIDTable returns an empty table sized for capacity request IDs.
-func newIDTable(capacity int) idTable {
-	const minCapacity = 48
-	return idTable{slots: make([]slot, 1<<bits.Len(uint(max(capacity, minCapacity)*4/3)))}
-}
+func newIDTable(capacity int) idTable { return idTable{slotTable: newSlotTable(capacity)} }
 
 // idHash hashes a request ID for idTable. nameHash is the store.Hash of the tenant and name. Its
 // random seed keeps clients from forcing collisions.
@@ -55,31 +51,18 @@ func mix(a, b uint64) uint64 {
 	return high ^ low
 }
 
-// prefetch loads the first slot for hash into the CPU cache. The caller must use the result, or the
-// compiler removes the load.
-func (t *idTable) prefetch(hash uint64) uint64 {
-	return uint64(t.slots[uint32(hash>>32)&uint32(len(t.slots)-1)].ref)
-}
-
 // mayContain reports whether the table may contain an ID with this hash. It has no false negatives.
 func (t *idTable) mayContain(hash uint64) bool {
-	mask, tag := uint32(len(t.slots)-1), uint32(hash>>32)
-	for i := tag & mask; t.slots[i].ref != 0; i = (i + 1) & mask {
-		if t.slots[i].tag == tag {
-			return true
-		}
+	for range t.candidates(hash) {
+		return true
 	}
 	return false
 }
 
 // get returns the value for key, or nil if the key is absent.
 func (t *idTable) get(hash uint64, key []byte) []byte {
-	mask, tag := uint32(len(t.slots)-1), uint32(hash>>32)
-	for i := tag & mask; t.slots[i].ref != 0; i = (i + 1) & mask {
-		if t.slots[i].tag != tag {
-			continue
-		}
-		if k, v := t.at(t.slots[i].ref - 1); bytes.Equal(k, key) {
+	for pos := range t.candidates(hash) {
+		if k, v := t.at(pos); bytes.Equal(k, key) {
 			return v
 		}
 	}
@@ -88,11 +71,8 @@ func (t *idTable) get(hash uint64, key []byte) []byte {
 
 // add inserts a key, which must be absent, and returns its position in the buffer.
 func (t *idTable) add(hash uint64, key, value []byte) (pos uint32) {
-	if 4*(t.count+1) > 3*len(t.slots) {
-		t.grow()
-	}
 	pos = t.kvBuffer.add(key, value)
-	t.put(slot{tag: uint32(hash >> 32), ref: pos + 1})
+	t.insert(hash, pos)
 	return pos
 }
 
@@ -103,26 +83,6 @@ const undonePrefix = 0
 func (t *idTable) undoAdd(pos uint32) {
 	key, _ := t.at(pos)
 	key[0] = undonePrefix
-}
-
-func (t *idTable) put(s slot) {
-	mask := uint32(len(t.slots) - 1)
-	i := s.tag & mask
-	for t.slots[i].ref != 0 {
-		i = (i + 1) & mask
-	}
-	t.slots[i] = s
-	t.count++
-}
-
-func (t *idTable) grow() {
-	old := t.slots
-	t.slots, t.count = make([]slot, 2*len(old)), 0
-	for _, s := range old {
-		if s.ref != 0 {
-			t.put(s)
-		}
-	}
 }
 
 // observeUUID updates maxUUIDHigh. It must be called for every UUIDv7 that is added.

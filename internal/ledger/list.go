@@ -25,7 +25,7 @@ func (l *Ledger) List(ctx context.Context, req store.ListRequest) (page store.Li
 	err = l.load(ctx, func(ld *loader) (err error) {
 		page = store.ListPage{}
 		// Each attempt resolves the source again, because the tenant or item set may have been dropped.
-		if source := l.cache.listSource(&req, &ld.missing); source != nil {
+		if source := l.cache.listSource(&req, ld); source != nil {
 			page, err = buildPage(ld, &req, source, l.meta.time)
 		}
 		return err
@@ -68,12 +68,12 @@ func (c *cache) changedNames(iter func(*changeSet) nameIter) (iters [2]nameIter)
 	return iters
 }
 
-// listSource returns the source for req. It returns nil if the list is empty or it has added to missing.
-func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSource {
+// listSource returns the source for req. It returns nil if the list is empty or ld needs another attempt.
+func (c *cache) listSource(req *store.ListRequest, ld *loader) *listSource {
 	if req.Target == store.ListTenants {
 		return c.tenantSource()
 	}
-	t, _ := c.hasTenant(req.Tenant, missing)
+	t, _ := c.hasTenant(req.Tenant, &ld.missing)
 	if t == nil || c.meta.isDropped(t) {
 		return nil
 	}
@@ -85,11 +85,22 @@ func (c *cache) listSource(req *store.ListRequest, missing *missingKeys) *listSo
 	case store.ListHiddenNames:
 		return c.nameSource(t, req.Kind)
 	}
-	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), missing)
+	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), &ld.missing)
 	if e == nil || e.kind != listedKind(req) || c.meta.isExpired(c.names.expireAt(e)) {
 		return nil
 	}
+	if !c.sortItems(c.setOf(e), ld) {
+		return nil
+	}
 	return c.itemSource(c.setOf(e))
+}
+
+// sortItems sorts some of a set's changed items, and reports whether all are sorted. If not, it requests another attempt
+// from ld. Without it, itemSource would hold the lock until it had sorted all of them.
+func (c *cache) sortItems(set setKey, ld *loader) bool {
+	sorted := c.current.items.sortSome(set, namesPerLock) && (c.frozen == nil || c.frozen.items.sortSome(set, namesPerLock))
+	ld.again = !sorted
+	return sorted
 }
 
 // listedKind returns the kind that the name of a store.ListItems request must have.
@@ -123,7 +134,7 @@ func (c *cache) itemSource(set setKey) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
 		stored:  set.set <= c.saved.lastSetID,
-		changed: c.changedNames(func(s *changeSet) nameIter { return s.items[set].iter() }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return s.items.iter(set) }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
 			if newer, changed := c.changedItem(set, item); changed {
 				value = newer

@@ -17,6 +17,7 @@ import (
 type loader struct {
 	missing missingKeys // keys to fetch next
 	fetched []fetchedKeys
+	again   bool // the last attempt ended early, to release the lock
 
 	// The range that scan last read, and its consecutive fetched parts.
 	span  KeyRange
@@ -100,9 +101,10 @@ func (l *Ledger) runAttempt(ld *loader, attempt func(ld *loader) error) (done bo
 		err = ld.install(l.cache)
 	}
 	if err == nil {
+		ld.again = false
 		err = attempt(ld)
 	}
-	return err != nil || len(ld.missing.keys) == 0 && ld.nextPart == nil, err
+	return err != nil || len(ld.missing.keys) == 0 && ld.nextPart == nil && !ld.again, err
 }
 
 // fetch fetches the data that the last attempt requested.

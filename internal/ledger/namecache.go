@@ -115,10 +115,10 @@ type indexShard struct {
 	live  int
 }
 
-// slot is a hash table slot of an indexShard or an idTable.
+// slot is a hash table slot of an indexShard or a slotTable.
 type slot struct {
 	tag uint32 // bits of the hash
-	ref uint32 // 1 + the cache index or kvBuffer position; 0 if empty; tombstone if deleted
+	ref uint32 // 1 + the cache index or reference; 0 if empty; tombstone if deleted
 }
 
 const (

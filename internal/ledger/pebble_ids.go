@@ -33,7 +33,7 @@ type idBucket struct {
 // idSummary describes the IDs that one checkpoint wrote to one bucket.
 type idSummary struct {
 	minID, maxID string
-	filter       idFilter
+	filter       bloomFilter
 }
 
 const (
@@ -69,7 +69,7 @@ func (s *storedIDIndex) mayContain(uuid string) bool {
 		return false
 	}
 	for i := len(bucket.summaries) - 1; i >= 0; i-- {
-		if summary := &bucket.summaries[i]; uuid >= summary.minID && uuid <= summary.maxID && summary.filter.mayContain(uuid) {
+		if summary := &bucket.summaries[i]; uuid >= summary.minID && uuid <= summary.maxID && summary.filter.mayContain(uuidHash(uuid)) {
 			return true
 		}
 	}
@@ -162,49 +162,10 @@ func (s *storedIDIndex) dropBefore(n uint64) {
 
 func (summary *idSummary) bytes() int { return idSummaryBytes + 8*len(summary.filter) }
 
-// idFilter is a blocked Bloom filter of UUIDs: all bits of one UUID are in one CPU cache line. The
-// false positive rate is about 0.1%.
-type idFilter []uint64
-
-const (
-	filterBlockWords = 8
-	filterBitsPerID  = 16
-	filterProbes     = 6 // bits set per ID
-)
-
-func newIDFilter(ids int) idFilter {
-	return make(idFilter, (ids*filterBitsPerID/64/filterBlockWords+1)*filterBlockWords)
-}
-
-// locate returns the block for a UUID and a hash that selects bits in the block. Each probe consumes
-// nine bits of the hash: three select a word, and six a bit in that word. The hash is not seeded, so
-// that simulations are reproducible.
-func (f idFilter) locate(uuid string) (block []uint64, probes uint64) {
+// uuidHash returns the hash of a UUID for a bloomFilter.
+func uuidHash(uuid string) uint64 {
 	high, low := splitUUID(uuid)
-	h := mix(high^0x9e3779b97f4a7c15, low^0xbf58476d1ce4e5b9)
-	numBlocks := uint64(len(f) / filterBlockWords)
-	blockIndex := ((h >> 32) * numBlocks) >> 32 // scales 32 bits of h to [0, numBlocks) without dividing
-	at := blockIndex * filterBlockWords
-	return f[at : at+filterBlockWords], mix(h, 0x94d049bb133111eb)
-}
-
-func (f idFilter) add(uuid string) {
-	block, probes := f.locate(uuid)
-	for range filterProbes {
-		block[probes>>6&7] |= 1 << (probes & 63)
-		probes >>= 9
-	}
-}
-
-func (f idFilter) mayContain(uuid string) bool {
-	block, probes := f.locate(uuid)
-	for range filterProbes {
-		if block[probes>>6&7]&(1<<(probes&63)) == 0 {
-			return false
-		}
-		probes >>= 9
-	}
-	return true
+	return mix(high^0x9e3779b97f4a7c15, low^0xbf58476d1ce4e5b9)
 }
 
 // MayContainID implements Storage.

@@ -169,7 +169,7 @@ func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summarie
 		for id > summaries[current].maxID {
 			current++
 		}
-		summaries[current].filter.add(id)
+		summaries[current].filter.add(uuidHash(id))
 	}
 
 	written := 0 // refs[:written] are already in sstables
@@ -183,7 +183,7 @@ func (t *checkpointTables) writeIDs(ctx context.Context, ids *idTable) (summarie
 			}
 		}
 		summaries = append(summaries, idSummary{
-			minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: newIDFilter(distinct),
+			minID: strings.Clone(uuid(from)), maxID: strings.Clone(uuid(to - 1)), filter: newBloomFilter(distinct),
 		})
 
 		// refs[firstNew:to] sort after the bucket's stored IDs. If there are enough of them, write all
@@ -212,7 +212,7 @@ func (t *checkpointTables) writeIDTables(
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		w, err := t.create(addToFilter == nil) // UUIDv7s use idFilter instead of Pebble's filter
+		w, err := t.create(addToFilter == nil) // UUIDv7s use storedIDIndex instead of Pebble's filter
 		if err != nil {
 			return err
 		}

@@ -22,9 +22,8 @@ func (l *Ledger) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool 
 	defer l.mu.Unlock()
 	for i := range ops {
 		if i%prefetchWidth == 0 && hashes != nil {
-			for _, hash := range hashes[i:min(i+prefetchWidth, len(ops))] {
-				l.machine.prefetchSink ^= l.cache.names.prefetch(hash)
-			}
+			end := min(i+prefetchWidth, len(ops))
+			l.machine.prefetchSink ^= l.cache.prefetch(ops[i:end], hashes[i:end])
 		}
 		index, ok := l.cache.resident(&ops[i], hashOf(ops, hashes, i))
 		if !ok {
@@ -35,6 +34,36 @@ func (l *Ledger) Resident(ops []quipu.Op, hashes []uint64, hints []uint32) bool 
 		}
 	}
 	return true
+}
+
+// prefetch loads the memory that resident needs for up to prefetchWidth operations into the CPU cache. Each step has its own
+// short loop, so that its cache misses overlap. The caller must use the result.
+func (c *cache) prefetch(ops []quipu.Op, hashes []uint64) (sink uint64) {
+	for _, hash := range hashes {
+		sink ^= c.names.prefetch(hash)
+	}
+	if ops[0].Item == "" {
+		return sink
+	}
+	var sets, tableHashes, filterHashes [prefetchWidth]uint64
+	for i, hash := range hashes {
+		if index, ok := c.names.candidate(hash); ok {
+			sets[i] = c.names.extra(c.names.entry(index)).set
+		}
+	}
+	for i := range ops {
+		tableHashes[i], filterHashes[i] = itemHash(sets[i], ops[i].Item), itemFilterHash(sets[i], ops[i].Item)
+	}
+	for i := range ops {
+		sink ^= c.current.items.prefetch(tableHashes[i])
+		if c.frozen != nil {
+			sink ^= c.frozen.items.prefetch(tableHashes[i])
+		}
+		if c.storedItems.bloom != nil {
+			sink ^= c.storedItems.bloom.prefetch(filterHashes[i])
+		}
+	}
+	return sink
 }
 
 func hashOf(ops []quipu.Op, hashes []uint64, i int) uint64 {

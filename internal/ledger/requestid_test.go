@@ -224,8 +224,8 @@ func TestStoredIDsAreBounded(t *testing.T) {
 		if i%100 == 0 {
 			size = 1 << 20
 		}
-		run := idSummary{minID: id, maxID: id, filter: newIDFilter(size)}
-		run.filter.add(id)
+		run := idSummary{minID: id, maxID: id, filter: newBloomFilter(size)}
+		run.filter.add(uuidHash(id))
 		s.add([]idSummary{run}, maxFilterBytes)
 		ids = append(ids, id)
 	}
@@ -253,13 +253,13 @@ func TestStoredIDsAreBounded(t *testing.T) {
 func TestIDFilter(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	const ids = 20_000
-	f := newIDFilter(ids)
+	f := newBloomFilter(ids)
 	for range ids {
-		f.add(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)
+		f.add(uuidHash(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key))
 	}
 	falsePositives := 0
 	for range ids {
-		if f.mayContain(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key) {
+		if f.mayContain(uuidHash(addWithUUID(rng, "x", 1_700_000_000_000+rng.Int64N(1000)).Options.ID.Key)) {
 			falsePositives++
 		}
 	}

@@ -30,10 +30,9 @@ type tenantUndo struct {
 }
 
 type itemUndo struct {
-	set      *changedKeys
-	item     string
-	replaced bool   // whether the change set had the item
-	before   []byte // its value, if so
+	index   uint32 // in changeSet.items
+	changed bool
+	value   []byte
 }
 
 // beginGroup starts to record changes for rollBack.
@@ -64,12 +63,8 @@ func (c *cache) rollBack() {
 		x.tenant.tenantState = x.before
 	}
 	for _, x := range slices.Backward(u.items) {
-		if x.replaced {
-			x.set.set(x.item, x.before)
-		} else {
-			x.set.delete(x.item)
-			changes.bytes -= dirtyItemBytes + int64(len(x.item))
-		}
+		e := &changes.items.entries[x.index]
+		e.changed, e.value = x.changed, x.value
 	}
 	for _, pos := range u.ids {
 		changes.bytes -= int64(kvBytes(changes.ids.at(pos)) + idSlotBytes)

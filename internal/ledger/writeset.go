@@ -148,14 +148,10 @@ func (w *WriteSet) finish() {
 	w.complete = true
 	w.dropped = mergeRanges(w.dropped)
 	w.kvs.add([]byte{PrefixMeta}, w.meta)
-	for k, set := range w.changes.items {
-		for item, value := range set.all {
-			w.keyBuf = appendItemKey(w.keyBuf[:0], k.keyspace, k.set, item)
-			if value != nil {
-				w.kvs.add(w.keyBuf, value)
-			} else {
-				w.kvs.addDeletion(w.keyBuf)
-			}
+	for i := range w.changes.items.entries {
+		if e := &w.changes.items.entries[i]; e.changed {
+			w.keyBuf = appendItemKey(w.keyBuf[:0], e.set.keyspace, e.set.set, e.item)
+			w.kvs.add(w.keyBuf, e.value)
 		}
 	}
 	w.addResults()
@@ -186,7 +182,7 @@ func (w *WriteSet) addResults() {
 // sortedRefs returns the pairs of w.kvs in key order. It omits the keys within w.dropped, whose keyspace or
 // item set was dropped after they were written.
 func (w *WriteSet) sortedRefs() []kvRef {
-	refs := make([]kvRef, 0, len(w.changes.dirtyIndexes)+len(w.tenants)+1)
+	refs := make([]kvRef, 0, len(w.changes.dirtyIndexes)+w.changes.items.count+len(w.tenants)+1)
 	for pos := range w.kvs.positions() {
 		if key, _ := w.kvs.at(pos); !w.dropped.contains(key) {
 			refs = append(refs, kvRef{abbreviateKey(key), pos})

@@ -1,0 +1,91 @@
+package ledger
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// addItems returns operations that add the items from first up to end to a set, in an order that is not sorted.
+func addItems(set string, first, end int) (ops []quipu.Op) {
+	for i := first; i < end; i++ {
+		ops = append(ops, itemOp(quipu.KindAddItem, set, fmt.Sprint(i)))
+	}
+	return ops
+}
+
+// TestItemFilter checks that new items are read from the storage only if the filter does not cover their set, and that
+// stored items are always found.
+func TestItemFilter(t *testing.T) {
+	const capacity = 1000
+	l := newMemLedger(t, Options{CacheBytes: capacity * filterBitsPerKey / 8 * itemFilterShare})
+	sizes := make(map[string]int)
+	// grow adds n new items to a set, and then adds all of its items again.
+	grow := func(when, set string, n int, covered bool) {
+		t.Helper()
+		l.storage.fetchedKeys = nil
+		l.commit(addItems(set, sizes[set], sizes[set]+n)...)
+		if reads := len(l.storage.fetchedKeys); covered && reads > n/20 || !covered && reads < n {
+			t.Errorf("%s: got %d reads for %d new items, want a filter: %v", when, reads, n, covered)
+		}
+		sizes[set] += n
+		if got := l.commit(addItems(set, 0, sizes[set])...); got.Value != int64(sizes[set]) {
+			t.Fatalf("%s: got %d items, want %d", when, got.Value, sizes[set])
+		}
+	}
+	grow("new set", "a", 100, true)
+	grow("stored set", "a", 100, true)
+	l.reopen()
+	grow("new set after a restart", "b", 100, true)
+	grow("set from before the restart", "a", 2*capacity, false)
+	grow("an old set does not fill the filter", "b", capacity, true)
+	grow("new set after the filter was full", "c", 100, true)
+	grow("set from the full filter", "b", 100, false)
+	grow("set in the second filter", "c", 100, true)
+}
+
+// TestListUnsortedItems checks that a listing sorts the changed items in bounded steps, and includes the items of both
+// change sets and the items that are added between the steps.
+func TestListUnsortedItems(t *testing.T) {
+	l := newMemLedger(t, Options{})
+	l.commit(op(quipu.KindAdd, "x", 1)) // caches the tenant
+	size := 0
+	add := func(n int) {
+		l.sequence++
+		l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(addItems("s", size, size+n)...)})
+		size += n
+	}
+	add(namesPerLock + 1)
+	l.storage.onWrite = func(*WriteSet) error { return errors.New("injected") }
+	if _, _, err := l.Checkpoint(t.Context()); err == nil {
+		t.Fatal("Checkpoint succeeded, want an error that leaves the change set frozen")
+	}
+	add(2*namesPerLock + 1)
+
+	req := store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "s", Limit: 1000}
+	if ld := new(loader); l.cache.listSource(&req, ld) != nil || !ld.again {
+		t.Fatal("one attempt sorted all items, want it to release the lock first")
+	}
+	add(10)
+	var got, want []string
+	for more := true; more; {
+		page, err := l.List(t.Context(), req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range page.Entries {
+			got = append(got, e.Name)
+		}
+		more, req.After = page.More, page.After
+	}
+	for _, op := range addItems("s", 0, size) {
+		want = append(want, op.Item)
+	}
+	if slices.Sort(want); !slices.Equal(got, want) {
+		t.Errorf("got %d items, want all %d in order", len(got), len(want))
+	}
+}
