@@ -1,0 +1,98 @@
+package script
+
+import (
+	"context"
+	"reflect"
+
+	lua "github.com/yuin/gopher-lua"
+)
+
+// MaxSteps is the default and maximum budget of a run. A step is one Lua instruction, or other work that takes at most about 20 ns
+// or allocates about 8 bytes. BenchmarkRunaway measures the time and memory of a whole budget for each kind of work.
+const MaxSteps = 2_000_000
+
+// Costs in steps.
+const (
+	builtinSteps  = 2   // calling a Go function, plus one for each argument and result
+	stringSteps   = 4   // allocating a string, without its bytes
+	tableSteps    = 16  // allocating an empty table
+	slotSteps     = 6   // growing a table's array by one element
+	hashSteps     = 80  // allocating a table's hash part
+	entrySteps    = 32  // adding a key to a table's hash part
+	closureSteps  = 10  // allocating a closure, and each of its upvalues
+	protectSteps  = 20  // entering pcall
+	errorSteps    = 200 // raising and catching an error
+	commandSteps  = 200 // calling the Host, without the arguments and the reply
+	argumentSteps = 20  // passing an argument to the Host, without its bytes
+
+	allocBytesPerStep = 8
+	scanBytesPerStep  = 16 // comparing, hashing or searching
+)
+
+// Limits that the budget does not imply.
+const (
+	maxCallDepth    = 200      // nested calls, counted from the innermost pcall
+	maxProtectDepth = 16       // nested calls of pcall and xpcall
+	maxStackValues  = 20 << 10 // locals, arguments and results, counted from the innermost pcall
+	maxResults      = 8000     // of one library function, as in Lua 5.1
+	maxNesting      = 200      // of syntax, replies, JSON and patterns
+	maxIndexChain   = 100      // __index or __newindex tables visited by one access, as in Lua 5.1
+)
+
+// charge takes steps from the budget, and stops the script if too few remain. Callers charge before they do the work, unless the
+// work is bounded by a small constant or by an earlier charge.
+func (vm *VM) charge(steps int) {
+	if vm.stepsLeft -= steps; vm.stepsLeft < 0 {
+		vm.throw(lua.LNil) // Run supplies the message
+	}
+}
+
+func (vm *VM) chargeAlloc(bytes int) { vm.charge(stringSteps + bytes/allocBytesPerStep) }
+
+func (vm *VM) chargeScan(bytes int) { vm.charge(bytes / scanBytesPerStep) }
+
+// chargeClosure charges for a new closure. gopher-lua keeps a thread's open upvalues in a list, which it scans for each new upvalue
+// and at each return, so a long list also raises the cost of all later instructions.
+func (vm *VM) chargeClosure(f *lua.LFunction) {
+	open := 0
+	for upvalue := reflect.ValueOf(vm.l).Elem().Field(upvalueListField); !upvalue.IsNil(); upvalue = upvalue.Elem().Field(0) {
+		open++
+	}
+	vm.charge((1 + len(f.Upvalues)) * (closureSteps + open/2))
+	vm.instructionSteps = max(vm.instructionSteps, open/16)
+}
+
+// upvalueListField is the index of the head of that list in lua.LState.
+var upvalueListField = func() int {
+	field, _ := reflect.TypeFor[lua.LState]().FieldByName("uvcache")
+	return field.Index[0]
+}()
+
+// An instructionMeter charges for Lua instructions. gopher-lua has no hooks, but it calls Done before each instruction.
+type instructionMeter struct {
+	context.Context
+	vm *VM
+}
+
+func (m *instructionMeter) Done() <-chan struct{} {
+	m.vm.charge(m.vm.instructionSteps)
+	return nil
+}
+
+// A buffer builds a string and charges for its growth.
+type buffer struct {
+	vm    *VM
+	bytes []byte
+}
+
+func (b *buffer) write(s string) {
+	b.vm.charge(1 + len(s)*4/allocBytesPerStep) // growth and the final copy allocate several times the length
+	b.bytes = append(b.bytes, s...)
+}
+
+func (b *buffer) value() lua.LValue { return b.vm.newString(b.bytes) }
+
+func (vm *VM) newString(b []byte) lua.LString {
+	vm.chargeAlloc(len(b))
+	return lua.LString(b)
+}
