@@ -15,7 +15,7 @@ import (
 //   - apply advances log time and dispatches on the type of the log entry.
 //   - applyBatch uses the sequence number to skip duplicate and out-of-order batches.
 //   - applyRecords loops over the batch. Groups and adds without options have their own paths.
-//   - applyOnce uses the request ID to skip a retried operation.
+//   - applyOnce uses the request ID to skip a retried operation. applyCall (effects.go) does so for a call.
 //   - applyOp executes one operation on the name cache.
 //
 // A parameter named hash is the store.Hash of the tenant and name. A hint is a guess at a name's cache
@@ -28,6 +28,7 @@ type machine struct {
 	cache     *cache
 	checksums *checksumRing             // nil unless replicas compare their checksums
 	maxNames  func(tenant string) int64 // MaxNames of the batch being applied
+	write     decodedWrite              // the write of a call that is being applied
 
 	// Prefetching.
 	prefetchSink uint64                // keeps the compiler from removing prefetch loads
@@ -152,10 +153,14 @@ func (sm *machine) applyBatch(e *Entry) store.ApplyStatus {
 		return store.Fenced
 	case e.Sequence > inc.lastSequence+1:
 		return store.Gap
+	case e.Evaluated != Position{} && e.Evaluated != Position{e.Index, e.Term, sm.meta.checksum}:
+		return store.Gap // the effects were computed from another state
 	}
 	sm.applyRecords(b)
 	inc.lastSequence = e.Sequence
-	inc.cacheResults(e.Sequence, b.Results, sm.cache.generation)
+	if sm.cache.fork == nil {
+		inc.cacheResults(e.Sequence, b.Results, sm.cache.generation)
+	}
 	return store.Applied
 }
 
@@ -201,14 +206,22 @@ func (sm *machine) applyRecords(b *store.Batch) {
 			sm.applyCoalesced(r, &b.Results[i])
 		default:
 			sm.meta.opNumber++
-			if r.Op.Options == nil {
-				b.Results[i].Result = sm.applyOp(&r.Op, r.Hash)
-			} else {
-				b.Results[i].Result = sm.applyOnce(&r.Op, r.Hash)
-			}
+			sm.applyRecord(r, &b.Results[i])
 		}
 		sm.updateChecksum(r, &b.Results[i])
 		i++
+	}
+}
+
+// applyRecord applies a record of one operation.
+func (sm *machine) applyRecord(r *store.Record, out *store.RecordResult) {
+	switch {
+	case isCall(&r.Op):
+		sm.applyCall(r, out)
+	case r.Op.Options == nil:
+		out.Result = sm.applyOp(&r.Op, r.Hash)
+	default:
+		out.Result = sm.applyOnce(&r.Op, r.Hash)
 	}
 }
 
@@ -256,23 +269,16 @@ func (sm *machine) updateChecksum(r *store.Record, res *store.RecordResult) {
 // applyOnce applies an operation and records its request ID, if it has one. A retry returns the
 // original result instead.
 func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
-	id := op.ID()
-	if id.IsZero() {
+	if op.ID().IsZero() {
 		return sm.applyOp(op, hash)
 	}
-	if sm.isIDExpired(op) {
-		return sm.reject(op, hash, quipu.CodeIDExpired)
-	}
-	if stored := sm.cache.lookupID(op, hash); stored != nil {
-		if !stored.Matches(op) {
-			return sm.reject(op, hash, quipu.CodeIDReused)
-		}
+	switch stored, code := sm.checkID(op, hash); {
+	case code != quipu.CodeOK:
+		return sm.reject(op, hash, code)
+	case stored != nil:
 		res := stored.Result
 		res.Replayed = true
 		return res
-	}
-	if id.IsUUIDv7 && id.Time() > sm.meta.time+sm.meta.settings.MaxClockSkewMs {
-		return sm.reject(op, hash, quipu.CodeIDAhead)
 	}
 	res := sm.applyOp(op, hash)
 	if res.Code == quipu.CodeOK {
@@ -280,6 +286,25 @@ func (sm *machine) applyOnce(op *quipu.Op, hash uint64) quipu.Result {
 		sm.recordID(op, hash, &receipt)
 	}
 	return res
+}
+
+// checkID returns the original receipt if op is a retry, or the code with which op's request ID is rejected.
+func (sm *machine) checkID(op *quipu.Op, hash uint64) (*store.Receipt, quipu.Code) {
+	id := op.ID()
+	if id.IsZero() {
+		return nil, quipu.CodeOK
+	}
+	if sm.isIDExpired(op) {
+		return nil, quipu.CodeIDExpired
+	}
+	stored := sm.cache.lookupID(op, hash)
+	switch {
+	case stored != nil && !stored.Matches(op):
+		return nil, quipu.CodeIDReused
+	case stored == nil && id.IsUUIDv7 && id.Time() > sm.meta.time+sm.meta.settings.MaxClockSkewMs:
+		return nil, quipu.CodeIDAhead
+	}
+	return stored, quipu.CodeOK
 }
 
 // nameView is the state of a name as an operation sees it. An expired name does not exist.

@@ -8,6 +8,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // cache is a write-back cache of the storage, through which the state machine reads and modifies names,
@@ -19,7 +20,14 @@ type cache struct {
 	meta    *meta  // owned by the state machine; the cache modifies it only in freeze and rollBack
 	saved   saved  // describes the last checkpoint
 	misses  uint64 // number of names, items and request IDs that were read under the lock
-	scratch []byte // reusable key buffer
+	// fork is set if the cache belongs to a fork. It then reads the parent instead of the storage. It never evicts or
+	// freezes, and does not track names for sweeps and listings.
+	fork *fork
+
+	// Memory that is reused.
+	scratch []byte // for keys
+	call    store.Call
+	write   decodedWrite
 
 	// Clean and changed data.
 	names      *nameCache
@@ -69,15 +77,20 @@ func (m *meta) saved() saved {
 
 // newCache returns an empty cache of a storage whose last checkpoint has the metadata m.
 func newCache(storage Storage, m *meta, maxBytes int64) *cache {
-	const generation = cleanGeneration + 1
-	return &cache{
-		storage: storage, meta: m, saved: m.saved(),
-		names: newNameCache(), tenants: make(map[string]*tenant), storedItems: itemFilter{lastOldSet: m.lastSetID},
-		maxBytes: maxBytes, maxIdleTenants: 256,
-		current: newChangeSet(generation, 0, 0), generation: generation,
+	c := &cache{
+		storage: storage, names: newNameCache(), tenants: make(map[string]*tenant), maxBytes: maxBytes, maxIdleTenants: 256,
 		cachedExpiries:  *btree.NewBTreeGOptions(lessExpiring, btree.Options{NoLocks: true}),
 		minStoredExpiry: never,
 	}
+	c.startAt(m)
+	return c
+}
+
+// startAt makes m the last checkpoint of a cache that holds no data.
+func (c *cache) startAt(m *meta) {
+	c.meta, c.saved, c.storedItems = m, m.saved(), itemFilter{lastOldSet: m.lastSetID}
+	c.generation = cleanGeneration + 1
+	c.current = newChangeSet(c.generation, 0, 0)
 }
 
 // tenantState is the persistent state of a tenant.
@@ -228,12 +241,12 @@ func (c *cache) setExpiry(index uint32, to int64) {
 	if extra.expireAt == to {
 		return
 	}
-	if extra.expireAt != 0 {
-		c.cachedExpiries.Delete(expiringName{extra.expireAt, index})
-	} else {
+	if extra.expireAt == 0 {
 		c.current.bytes += dirtyExpiryBytes + int64(e.nameLen)
+	} else if c.fork == nil {
+		c.cachedExpiries.Delete(expiringName{extra.expireAt, index})
 	}
-	if to != 0 {
+	if to != 0 && c.fork == nil {
 		c.cachedExpiries.Set(expiringName{to, index})
 	}
 	extra.expireAt = to
@@ -242,6 +255,9 @@ func (c *cache) setExpiry(index uint32, to int64) {
 
 // trackNameChange records that a name was created or removed, so that List visits it.
 func (c *cache) trackNameChange(e *cacheEntry) {
+	if c.fork != nil {
+		return
+	}
 	keyspace := c.names.keyspace(e)
 	names := c.current.names[keyspace]
 	if names == nil {
@@ -291,6 +307,9 @@ func (c *cache) name(t *tenant, name string, hash uint64, hint uint32) uint32 {
 	}
 	var value []byte
 	if !c.isKnownAbsent(t, name) {
+		if c.fork != nil {
+			return c.cacheName(hash, t, name, c.fork.inheritName(t, name, hash))
+		}
 		c.scratch = appendNameKey(c.scratch[:0], t.keyspace, name)
 		value = c.readNow(c.scratch)
 	}
@@ -312,7 +331,7 @@ func (c *cache) installName(t *tenant, name string, hash uint64, value []byte) (
 // cacheName inserts a clean cache entry and returns its index.
 func (c *cache) cacheName(hash uint64, t *tenant, name string, s nameState) uint32 {
 	index := c.names.insert(hash, t, name, s)
-	if s.expireAt != 0 {
+	if s.expireAt != 0 && c.fork == nil {
 		c.cachedExpiries.Set(expiringName{s.expireAt, index})
 	}
 	return index
@@ -353,6 +372,9 @@ func (c *cache) knownTenant(name string) (t *tenant, known bool) {
 func (c *cache) tenant(name string) *tenant {
 	if t, known := c.knownTenant(name); known {
 		return t
+	}
+	if c.fork != nil {
+		return c.fork.inheritTenant(name)
 	}
 	key := appendTenantKey(nil, name)
 	return must(c.installTenant(key, c.readNow(key)))
@@ -460,8 +482,8 @@ func (c *cache) compact() {
 
 // markTenantDirty adds t to the current change set. It must be called before t is modified.
 func (c *cache) markTenantDirty(t *tenant) {
-	// Consecutive changes of one tenant need only the first state.
-	if u := &c.undo; u.enabled && (len(u.tenants) == 0 || u.tenants[len(u.tenants)-1].tenant != t) {
+	// Consecutive changes of one tenant need only the first state after each savepoint.
+	if u := &c.undo; u.enabled && (len(u.tenants) == u.savedTenants || u.tenants[len(u.tenants)-1].tenant != t) {
 		u.tenants = append(u.tenants, tenantUndo{t, t.tenantState})
 	}
 	if t.dirtyGeneration != c.generation {
@@ -496,6 +518,9 @@ func (c *cache) setOf(e *cacheEntry) setKey {
 func (c *cache) item(k setKey, item string) []byte {
 	if value, known := c.knownItem(k, item); known {
 		return value
+	}
+	if c.fork != nil {
+		return c.fork.inheritItem(k, item)
 	}
 	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
 	return c.readNow(c.scratch)

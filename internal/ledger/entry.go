@@ -63,6 +63,14 @@ type Entry struct {
 	Version   uint64       // EntryVersion
 	Rewind    int64        // EntryRewind: the new total rewind, in milliseconds
 	Batch     *store.Batch // EntryBatch
+	// Evaluated is the only position at which an EntryBatch takes effect, or zero for any position. Evaluate sets it.
+	Evaluated Position
+}
+
+// Position identifies a place in the log, and the history that precedes it.
+type Position struct {
+	Index, Term uint64
+	Checksum    uint64 // the running checksum before the entry
 }
 
 // Settings holds the configuration that affects results. It changes only through the log, so that all
@@ -95,7 +103,8 @@ const groupAllOrNothing = 1
 //	settings  varint retention, varint max clock skew
 //	version   uvarint version
 //	rewind    varint total rewind
-//	batch     16-byte incarnation, uvarint sequence number, list of group, list of record
+//	batch     16-byte incarnation, uvarint sequence number, list of group, list of record,
+//	          and if it was evaluated: uvarint index, uvarint term, u64 checksum
 //
 //	member    uvarint ID, text name, 16-byte join key, text peer, HTTP and RESP addresses
 //	group     uvarint offset from the end of the previous group, uvarint count, u8 flags,
@@ -145,6 +154,9 @@ func AppendEntry(dst []byte, e *Entry) []byte {
 			}
 			dst = appendRecord(dst, r, includeTenant, maxNames)
 			tenant = r.Op.Tenant
+		}
+		if p := e.Evaluated; p != (Position{}) {
+			dst = binary.LittleEndian.AppendUint64(binary.AppendUvarint(binary.AppendUvarint(dst, p.Index), p.Term), p.Checksum)
 		}
 	}
 	return dst
@@ -293,7 +305,9 @@ func DecodeEntry(data []byte, e *Entry) error {
 		}
 		b.Reset()
 		e.Batch = b
-		d.batch(b)
+		if d.batch(b); len(d.data) > 0 {
+			e.Evaluated = d.position()
+		}
 	default:
 		d.fail()
 	}
@@ -399,6 +413,16 @@ func (d *decoder) text() string {
 // string reads a length-prefixed string and copies it.
 func (d *decoder) string() string { return string(d.take(d.length())) }
 
+func (d *decoder) position() Position {
+	p := Position{Index: d.uvarint(), Term: d.uvarint()}
+	if b := d.take(8); b != nil && p.Index > 0 {
+		p.Checksum = binary.LittleEndian.Uint64(b)
+	} else {
+		d.fail()
+	}
+	return p
+}
+
 // groups reads a batch's groups. It also returns the record index at which the last group ends.
 func (d *decoder) groups() (groups []store.Group, end int) {
 	const minGroupBytes, minWatchBytes = 4, 4
@@ -427,7 +451,6 @@ func (d *decoder) batch(b *store.Batch) {
 		var op quipu.Op
 		op.Kind = quipu.Kind(d.byte())
 		fields := d.byte()
-		op.IntegerOnly = fields&recordIntegerOnly != 0
 		if fields&recordTenant != 0 {
 			tenant = d.text()
 		}
@@ -438,30 +461,15 @@ func (d *decoder) batch(b *store.Batch) {
 			}
 			maxNames[tenant] = int64(d.uvarint() & math.MaxInt64)
 		}
-		op.Tenant, op.Name = tenant, d.text()
-		if fields&recordItem != 0 {
-			op.Item = d.text()
-		}
-		if fields&recordValue != 0 {
-			op.Value = d.varint()
-		}
-		times := uint32(1)
-		if fields&recordTimes != 0 {
-			times = d.times()
-		}
-		ops := uint64(times)
-		var runs []store.Run
-		if fields&recordRuns != 0 {
-			const minRunBytes = 2
-			runs = make([]store.Run, d.count(minRunBytes))
-			for j := range runs {
-				runs[j] = store.Run{Delta: d.varint(), Times: d.times()}
-				ops += uint64(runs[j].Times)
-			}
-		}
+		op.Tenant = tenant
+		times, runs := d.record(&op, fields)
 		if fields&recordOptions != 0 {
 			d.options(&options)
 			op.Options = &options
+		}
+		ops := uint64(times)
+		for _, run := range runs {
+			ops += uint64(run.Times)
 		}
 		if d.err != nil || !canStoreRecord(&op, ops) {
 			d.fail()
@@ -478,16 +486,42 @@ func (d *decoder) batch(b *store.Batch) {
 	}
 }
 
+// record reads the part of a record from its name up to its options. fields holds the record's flags.
+func (d *decoder) record(op *quipu.Op, fields byte) (times uint32, runs []store.Run) {
+	op.IntegerOnly, op.Name = fields&recordIntegerOnly != 0, d.text()
+	if fields&recordItem != 0 {
+		op.Item = d.text()
+	}
+	if fields&recordValue != 0 {
+		op.Value = d.varint()
+	}
+	times = 1
+	if fields&recordTimes != 0 {
+		times = d.times()
+	}
+	if fields&recordRuns != 0 {
+		const minRunBytes = 2
+		runs = make([]store.Run, d.count(minRunBytes))
+		for j := range runs {
+			runs[j] = store.Run{Delta: d.varint(), Times: d.times()}
+		}
+	}
+	return times, runs
+}
+
 // canStoreRecord reports whether a record of ops operations is valid and fits the storage format.
 func canStoreRecord(op *quipu.Op, ops uint64) bool {
 	nameless := op.Kind == quipu.KindDropTenant || op.Kind == quipu.KindDropAll || op.Kind == quipu.KindImportID
-	if !op.Kind.Valid() || op.Name == "" && !nameless || op.Kind == quipu.KindRename && op.Item == "" {
+	if !op.Kind.Valid() || op.Name == "" && !nameless && !isCall(op) || op.Kind == quipu.KindRename && op.Item == "" {
 		return false
 	}
 	if ops == 0 || ops > 1 && !op.IsPlainAdd() || ops > store.MaxCoalesced {
 		return false
 	}
-	if len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes {
+	if len(op.Tenant) > maxTextBytes || len(op.Name) > maxTextBytes || len(op.Item) > maxTextBytes && !isCall(op) {
+		return false
+	}
+	if op.Kind == quipu.KindEffects && !canStoreEffects(op) {
 		return false
 	}
 	if op.Options == nil {

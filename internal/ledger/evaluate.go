@@ -2,19 +2,222 @@ package ledger
 
 import (
 	"context"
-	"errors"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
 
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
 // Evaluate runs the calls (see store.Call) in entries, and replaces each with a KindEffects record. It does not change
-// the ledger's state.
+// the ledger's state. If evaluator is nil, the calls fail with CodeUnsupported.
 //
-// entries must be the next entries of the log, with their final Index, Term and Timestamp. No Apply may run during the call.
-// An entry that had calls gets a new Batch, and records the index and term for which it was evaluated. At any other position,
-// Apply skips it with the status store.Gap. The store must therefore append all of the entries together, or none of them.
+// entries must be the next entries of the log, with their final Index, Term and Timestamp. No Apply or other Evaluate may run
+// during the call, but reads and a Checkpoint may. An entry that had calls gets a new Batch, which shares strings with the old one,
+// and the Position for which it was evaluated. At any other position, Apply skips it with the status store.Gap, unless it is
+// a duplicate or fenced. The store should therefore append all of the entries together, or none of them.
 //
-// maxBytes limits how much the entries' Batch.Bytes may grow in total. After an error, the entries are unchanged.
+// maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its effects do not fit, if it follows
+// an EntryRewind, or if the calls before it have used up limit.EvaluationTime. After an error, the entries are unchanged.
 func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store.Evaluator, maxBytes int) error {
-	return errors.ErrUnsupported
+	for len(entries) > 0 && !entries[len(entries)-1].hasCalls() {
+		entries = entries[:len(entries)-1]
+	}
+	if len(entries) == 0 {
+		return nil
+	}
+	f, err := l.takeFork(entries)
+	if err != nil {
+		return err
+	}
+	defer l.unpin()
+	batches := make([]*store.Batch, 0, 8)
+	for _, e := range entries {
+		if e.Type == EntryBatch {
+			batches = append(batches, e.Batch)
+		}
+	}
+	err = l.load(ctx, func(ld *loader) error {
+		l.cache.hasBatches(batches, &ld.missing)
+		return nil
+	})
+	if err == nil {
+		f.round = round{ctx: ctx, evaluator: evaluator, start: time.Now(), spareBytes: max(maxBytes, 0)}
+		err = f.applyAll(entries)
+	}
+	if err != nil {
+		return fmt.Errorf("read the state to evaluate calls: %w", err)
+	}
+	if f.cache.names.count <= maxRetainedForkNames {
+		f.clear()
+		l.fork.Store(f)
+	}
+	return nil
+}
+
+func (e *Entry) hasCalls() bool { return e.Type == EntryBatch && e.Batch.Calls > 0 }
+
+// takeFork returns a fork for applying the entries. On success it pins the cache, so that the data that the fork needs is loaded
+// only once. The caller must then call unpin.
+func (l *Ledger) takeFork(entries []*Entry) (*fork, error) {
+	f := l.fork.Swap(nil)
+	if f == nil {
+		f = newFork(l)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.checkUsable(); err != nil {
+		return nil, err
+	}
+	for i, e := range entries {
+		if want := l.meta.index + 1 + uint64(i); e.Index != want {
+			return nil, fmt.Errorf("entry %d is out of order: expected entry %d", e.Index, want)
+		}
+	}
+	f.reset(entries)
+	l.cache.pins++
+	return f, nil
+}
+
+// round is the state of one call of Evaluate.
+type round struct {
+	ctx        context.Context
+	evaluator  store.Evaluator
+	start      time.Time
+	spareBytes int          // how much the batches may still grow
+	batch      *store.Batch // the new batch of the current entry
+}
+
+// applyAll applies the entries to the fork. On success, it replaces the batches that have calls.
+func (f *fork) applyAll(entries []*Entry) (err error) {
+	defer func() {
+		switch p := recover().(type) {
+		case nil:
+		case storageError:
+			err = p.err
+		default:
+			panic(p)
+		}
+	}()
+	type evaluated struct {
+		batch    *store.Batch
+		position Position
+	}
+	outcomes := make([]evaluated, len(entries))
+	rewound := false // a rewind scans the storage for expired names, which a fork cannot do
+	for i, e := range entries {
+		speculative, spareBytes := *e, f.round.spareBytes
+		if e.hasCalls() {
+			speculative.Batch, speculative.Evaluated = cloneRecords(e.Batch), Position{}
+			outcomes[i] = evaluated{speculative.Batch, Position{e.Index, e.Term, f.meta.checksum}}
+		} else if e.Type == EntryBatch {
+			speculative.Batch = &store.Batch{Records: e.Batch.Records, Groups: e.Batch.Groups, MaxNames: e.Batch.MaxNames}
+		}
+		f.round.batch = speculative.Batch
+		if rewound = rewound || e.Type == EntryRewind; !rewound {
+			f.applyEntry(&speculative)
+		}
+		if e.hasCalls() {
+			f.removeCalls()
+		}
+		f.round.spareBytes = min(f.round.spareBytes, spareBytes) // an entry that shrinks does not let the others grow
+	}
+	for i, o := range outcomes {
+		if o.batch != nil {
+			entries[i].Batch, entries[i].Evaluated = o.batch, o.position
+		}
+	}
+	return nil
+}
+
+// cloneRecords returns a batch whose records may be replaced without affecting b.
+func cloneRecords(b *store.Batch) *store.Batch {
+	return &store.Batch{
+		Records: slices.Clone(b.Records), Groups: slices.Clone(b.Groups), MaxNames: b.MaxNames, Ops: b.Ops, Bytes: b.Bytes, Calls: b.Calls,
+	}
+}
+
+// applyEntry applies e, and leaves the results of a batch in f.results.
+func (f *fork) applyEntry(e *Entry) {
+	if e.Type != EntryBatch {
+		f.apply(e)
+		return
+	}
+	e.Batch.Results = f.results[:0]
+	f.apply(e)
+	f.results, e.Batch.Results = e.Batch.Results, nil
+}
+
+// removeCalls replaces the calls that were not evaluated with empty effects.
+func (f *fork) removeCalls() {
+	b := f.round.batch
+	for i := 0; b.Calls > 0 && i < len(b.Records); i++ {
+		if op := &b.Records[i].Op; op.Kind == quipu.KindCall {
+			f.replace(op, "", 0)
+		}
+	}
+}
+
+// effectsHeaderBytes bounds the size of encoded effects without the reply and the writes.
+const effectsHeaderBytes = 1 + binary.MaxVarintLen32
+
+// reservedBytes returns the part of Batch.Bytes that a call leaves for its writes and reply.
+func reservedBytes(call *quipu.Op) int {
+	bare := *call
+	bare.Kind, bare.Item = quipu.KindEffects, ""
+	return store.MaxEncodedOpSize(call) - store.MaxEncodedOpSize(&bare) - effectsHeaderBytes
+}
+
+// replace turns a call of the current batch into a KindEffects record, whose writes and reply cost the given Batch.Bytes.
+func (f *fork) replace(op *quipu.Op, item string, bytes int) {
+	growth := bytes - reservedBytes(op)
+	f.round.spareBytes -= growth
+	f.round.batch.Bytes += growth
+	f.round.batch.Calls--
+	op.Kind, op.Item = quipu.KindEffects, item
+}
+
+// evaluate runs a call, and replaces it with its effects.
+func (f *fork) evaluate(op *quipu.Op) (fx effects) {
+	r, bytes := &f.round, 0
+	switch {
+	case r.evaluator == nil:
+		fx.code = quipu.CodeUnsupported
+	case len(op.Item) > limit.CallBytes:
+		fx.code = quipu.CodeTooLarge
+	case !f.tx.call.Decode(op.Item):
+		fx.code = quipu.CodeInvalid
+	case time.Since(r.start) > limit.EvaluationTime:
+		fx.code = quipu.CodeBusy
+	default:
+		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
+	}
+	f.replace(op, f.encode(&fx), bytes)
+	fx, _ = effectsOf(op) // the next call reuses the memory of fx
+	return fx
+}
+
+// admitReplay replaces a call that is a retry, and reports whether it may return the stored reply. The reply counts toward
+// Batch.Bytes, because it is stored again with the batch's results.
+func (f *fork) admitReplay(op *quipu.Op, stored *store.Receipt) bool {
+	if len(stored.Reply) > reservedBytes(op)+f.round.spareBytes {
+		f.replace(op, f.encode(&effects{code: quipu.CodeBusy}), 0)
+		return false
+	}
+	f.replace(op, "", len(stored.Reply))
+	return true
+}
+
+// encode returns the Item of a KindEffects record.
+func (f *fork) encode(fx *effects) string {
+	const chunkBytes = 16 << 10
+	if size := effectsHeaderBytes + len(fx.reply) + len(fx.writes); cap(f.arena) < size {
+		f.arena = make([]byte, 0, max(size, chunkBytes))
+	}
+	item := fx.append(f.arena)
+	f.arena = item[len(item):]
+	return unsafeString(item)
 }

@@ -14,7 +14,8 @@ const gatedVersion = 6
 // isGated reports whether a member below gatedVersion would fail to decode op, or would apply it differently.
 func isGated(op *quipu.Op) bool {
 	if op.Kind == quipu.KindImportID {
-		return store.NewReceipt(op, quipu.Result{}).Result.Kind == quipu.KindHash
+		receipt := store.NewReceipt(op, quipu.Result{})
+		return receipt.Result.Kind == quipu.KindHash || receipt.Reply != ""
 	}
 	return op.Kind >= quipu.KindGetField || op.Options != nil && op.Options.RequireKind == quipu.KindHash
 }

@@ -37,7 +37,7 @@ func (sm *machine) applyGroup(g *store.Group, records []store.Record, results []
 	if !g.AllOrNothing || replay {
 		for i := range records {
 			sm.meta.opNumber++
-			results[i].Result = sm.applyOnce(&records[i].Op, records[i].Hash)
+			sm.applyRecord(&records[i], &results[i])
 		}
 		return
 	}
@@ -74,7 +74,7 @@ func (sm *machine) countGroupIDs(records []store.Record) (writes, withID, replay
 // applyAtomic applies all of the operations, or none of them if one is rejected.
 func (sm *machine) applyAtomic(records []store.Record, results []store.RecordResult) {
 	before := sm.meta.opNumber
-	sm.cache.beginGroup()
+	start := sm.cache.beginGroup()
 	defer sm.cache.endGroup()
 	failed := -1
 	for i := range records {
@@ -93,7 +93,7 @@ func (sm *machine) applyAtomic(records []store.Record, results []store.RecordRes
 	}
 	if failed >= 0 {
 		code := results[failed].Code
-		sm.cache.rollBack()
+		sm.cache.rollBack(&start)
 		sm.meta.opNumber = before
 		for i := range records {
 			sm.meta.opNumber++

@@ -6,6 +6,7 @@ import (
 	"unsafe"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -204,14 +205,14 @@ func decodeTenantValue(data []byte) (tenantState, error) {
 	return s, d.err
 }
 
-// appendIDValue encodes a request ID's receipt: the operation's u64 fingerprint, then its result. The
+// appendIDValue encodes a request ID's receipt: the operation's u64 fingerprint, its result, and the reply of a call. The
 // result's time is stored relative to idTime, the ID's timestamp.
 func appendIDValue(dst []byte, r *store.Receipt, idTime int64) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, r.Fingerprint)
-	return appendResult(dst, &r.Result, idTime, 0)
+	return append(appendResult(dst, &r.Result, idTime, 0), r.Reply...)
 }
 
-// maxIDValueBytes is the maximum number of bytes that appendIDValue appends.
+// maxIDValueBytes is the maximum number of bytes that appendIDValue appends before the reply.
 const maxIDValueBytes = 8 + 2 + 8*binary.MaxVarintLen64
 
 func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
@@ -221,9 +222,10 @@ func decodeIDValue(data []byte, idTime int64) (store.Receipt, error) {
 		return store.Receipt{}, d.err
 	}
 	r := store.Receipt{Fingerprint: binary.LittleEndian.Uint64(b), Result: d.result(idTime, 0)}
-	if len(d.data) > 0 {
+	if len(d.data) > limit.StoredReplyBytes {
 		d.fail()
 	}
+	r.Reply = string(d.data)
 	return r, d.err
 }
 
@@ -306,3 +308,6 @@ func (d *decoder) result(now int64, revision uint64) quipu.Result {
 
 // unsafeString returns a string that shares b's memory.
 func unsafeString(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
+// unsafeBytes returns a slice that shares s's memory. It must not be modified.
+func unsafeBytes(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }

@@ -97,6 +97,7 @@ type Ledger struct {
 	storage     Storage
 	storageRefs sync.WaitGroup // goroutines using storage without mu; see acquireStorage
 	openedAt    time.Time
+	fork        atomic.Pointer[fork] // an idle fork for Evaluate, or nil
 
 	mu          sync.Mutex // guards the fields in this group
 	machine     machine

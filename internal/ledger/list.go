@@ -41,8 +41,9 @@ type listSource struct {
 	prefix []byte // the part of each key before the listed name
 	first  string // a lower bound on the listed names
 	stored bool   // false if the keyspace or set is newer than the last checkpoint
-	// changed iterates over the names that the frozen and the current change set have added or removed.
-	changed [2]nameIter
+	// changed iterates over the names that the frozen and the current change set have added or removed. The last
+	// iterator is for the changes of a fork.
+	changed [3]nameIter
 	// entry returns the list entry for a name, and whether it belongs in the list. value is the name's stored
 	// value, or nil.
 	entry func(name string, value []byte) (e store.ListEntry, listed bool, err error)
@@ -59,7 +60,7 @@ type nameIter interface {
 }
 
 // changedNames calls iter for each change set. An iterator is nil if the change set has no such names.
-func (c *cache) changedNames(iter func(*changeSet) nameIter) (iters [2]nameIter) {
+func (c *cache) changedNames(iter func(*changeSet) nameIter) (iters [3]nameIter) {
 	for i, changes := range [...]*changeSet{c.frozen, c.current} {
 		if changes != nil {
 			iters[i] = iter(changes)
@@ -234,7 +235,7 @@ func buildPage(ld *loader, req *store.ListRequest, source *listSource, now int64
 type pageBuilder struct {
 	req     *store.ListRequest
 	source  *listSource
-	changed [2]nameIter // positioned at the next changed names; nil at the end
+	changed [3]nameIter // positioned at the next changed names; nil at the end
 	page    store.ListPage
 	scanned int
 	last    string // the last name scanned

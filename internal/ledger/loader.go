@@ -239,7 +239,7 @@ func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
 	}
 	for _, b := range batches {
 		for i := range b.Records {
-			c.hasRenamedItem(&b.Records[i].Op, renames, missing)
+			c.write.expand(&b.Records[i].Op, func(op *quipu.Op) { c.hasRenamedItem(op, renames, missing) })
 		}
 	}
 }
@@ -258,7 +258,7 @@ func (c *cache) hasRenamedItem(op *quipu.Op, renames renameSources, missing *mis
 func (c *cache) hasBatch(b *store.Batch, renames *renameSources, missing *missingKeys) {
 	for i := range b.Records {
 		c.hasOp(&b.Records[i].Op, b.Records[i].Hash, missing)
-		renames.add(&b.Records[i].Op)
+		c.write.expand(&b.Records[i].Op, renames.add)
 	}
 	for i := range b.Groups {
 		for _, w := range b.Groups[i].Watches {
@@ -282,6 +282,9 @@ func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
 		return ok
 	}
 	hasID := c.hasID(op, hash, t, missing)
+	if isCall(op) {
+		hasID = c.hasCallData(op, t, missing) && hasID
+	}
 	e, ok := c.hasName(t, op.Name, hash, missing)
 	if op.Kind == quipu.KindRename {
 		_, hasTarget := c.hasName(t, op.Item, store.Hash(op.Tenant, op.Item), missing)

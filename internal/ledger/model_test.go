@@ -32,6 +32,7 @@ type modelHarness struct {
 	now         int64 // timestamp for the next entry
 	rewind      int64 // total rewind
 	incarnation [16]byte
+	ended       [16]byte // an earlier incarnation
 	sequence    uint64
 	generator   *storetest.Generator
 	log         [][]byte // encoded entries, from index 1
@@ -61,6 +62,7 @@ func newHarnessOn(t testing.TB, rng *rand.Rand, memory *memStorage) *modelHarnes
 	h.generator = &storetest.Generator{
 		Rand: rng, Now: h.logTime, LastOpNumber: h.model.LastOpNumber, RetentionMs: testRetentionMs, ImportIDs: true, MaxNames: true,
 	}
+	h.model.Evaluator = storetest.Evaluator{}
 	h.opts = DiskOptions{
 		FS: h.fs, Dir: "state", Options: Options{CacheBytes: 6 << 10, CheckpointBytes: 1 << 20}, PebbleCacheBytes: 1 << 20, TableBytes: 2 << 10,
 	}
@@ -209,18 +211,23 @@ func (h *modelHarness) applyBatch(step int, ledgerBatch, modelBatch *store.Batch
 		h.sequence = sequence
 	}
 	if status == store.Applied || status == store.Duplicate {
-		if len(applied.Results) != len(modelBatch.Results) {
-			h.t.Fatalf("step %d: got %d results, want %d", step, len(applied.Results), len(modelBatch.Results))
-		}
-		for j := range modelBatch.Results {
-			if !reflect.DeepEqual(applied.Results[j], modelBatch.Results[j]) {
-				h.t.Fatalf("step %d, %v, record %d %s\n got %+v\nwant %+v",
-					step, status, j, formatRecord(modelBatch, j), applied.Results[j], modelBatch.Results[j])
-			}
-		}
+		h.compareResults(step, status, applied, modelBatch)
 	}
 	if got, want := h.ledger.LastOpNumber(), h.model.LastOpNumber(); got != want {
 		h.t.Fatalf("step %d: got operation number %d, want %d", step, got, want)
+	}
+}
+
+func (h *modelHarness) compareResults(step int, status store.ApplyStatus, applied, modelBatch *store.Batch) {
+	h.t.Helper()
+	if len(applied.Results) != len(modelBatch.Results) {
+		h.t.Fatalf("step %d: got %d results, want %d", step, len(applied.Results), len(modelBatch.Results))
+	}
+	for j := range modelBatch.Results {
+		if !reflect.DeepEqual(applied.Results[j], modelBatch.Results[j]) {
+			h.t.Fatalf("step %d, %v, record %d %s\n got %+v\nwant %+v",
+				step, status, j, formatRecord(modelBatch, j), applied.Results[j], modelBatch.Results[j])
+		}
 	}
 }
 

@@ -400,6 +400,22 @@ func (c *nameCache) remove(index uint32) {
 	c.entries.release(index)
 }
 
+// clear removes all entries, but keeps their memory. Its cost depends on the number of entries.
+func (c *nameCache) clear() {
+	for index := range c.entries.next {
+		if shard := c.shardOf(c.entry(index).hash); shard.used > 0 {
+			clear(shard.slots)
+			shard.used, shard.live = 0, 0
+		}
+	}
+	c.entries.clear()
+	c.extras.clear()
+	c.longNames.clear()
+	clear(c.owners)
+	clear(c.ownerByKeyspace)
+	c.owners, c.freeOwners, c.count, c.bytes = c.owners[:1], c.freeOwners[:0], 0, 0
+}
+
 // evict removes clean entries that were not recently used, until the cache fits in budget bytes or
 // maxScan entries have been examined. It calls onEvict before each removal.
 func (c *nameCache) evict(budget int64, maxScan int, onEvict func(index uint32)) {

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // uncachedName is a name that Preload must read from Pebble.
@@ -86,6 +87,7 @@ func runParallel(n int, do func(i int) error) error {
 // forEachOp decodes the entries and calls do for each operation that has a name.
 func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 	var e Entry
+	var write decodedWrite
 	for _, data := range entries {
 		if len(data) == 0 {
 			continue
@@ -99,7 +101,9 @@ func forEachOp(entries [][]byte, do func(op *quipu.Op, hash uint64)) error {
 			continue
 		}
 		for i := range e.Batch.Records {
-			if r := &e.Batch.Records[i]; r.Op.Name != "" {
+			if r := &e.Batch.Records[i]; isCall(&r.Op) {
+				write.expand(&r.Op, func(op *quipu.Op) { do(op, store.Hash(op.Tenant, op.Name)) })
+			} else if r.Op.Name != "" {
 				do(&r.Op, r.Hash)
 			}
 		}

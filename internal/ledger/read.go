@@ -132,12 +132,14 @@ func (l *Ledger) pin() (release func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cache.pins++
-	return sync.OnceFunc(func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.cache.pins--
-		l.evict()
-	})
+	return sync.OnceFunc(l.unpin)
+}
+
+func (l *Ledger) unpin() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.cache.pins--
+	l.evict()
 }
 
 // TryRead executes read-only operations at a single point in time. It returns false if that would

@@ -39,26 +39,33 @@ func (c *cache) lookupID(op *quipu.Op, hash uint64) *store.Receipt {
 	if t == nil {
 		return nil
 	}
+	value := c.idValue(op, hash, t.id, c.meta.idGeneration)
+	if value == nil {
+		return nil
+	}
+	r := must(decodeIDValue(value, op.Options.ID.Time()))
+	return &r
+}
+
+// idValue returns the value of op's request ID in the given ID generation or the one before it, or nil.
+func (c *cache) idValue(op *quipu.Op, hash, tenantID, newest uint64) (value []byte) {
 	id := &op.Options.ID
-	hash = idHash(id, hash)
-	var value []byte
 	for age := uint64(0); age < idGenerations(id) && value == nil; age++ {
-		value = c.changedID(op, hash, t.id, c.meta.idGeneration-age)
+		value = c.changedID(op, idHash(id, hash), tenantID, newest-age)
+	}
+	if value == nil && c.fork != nil {
+		return c.fork.inheritID(op, hash)
 	}
 	for age := uint64(0); age < idGenerations(id) && value == nil; age++ {
-		if generation := c.meta.idGeneration - age; c.mayBeStored(id, t.id, generation) {
-			c.scratch = c.appendIDKey(c.scratch[:0], op, t.id, generation)
+		if generation := newest - age; c.mayBeStored(id, tenantID, generation) {
+			c.scratch = c.appendIDKey(c.scratch[:0], op, tenantID, generation)
 			var known bool
 			if value, known = c.lookups[string(c.scratch)]; !known {
 				value = c.readNow(c.scratch)
 			}
 		}
 	}
-	if value == nil {
-		return nil
-	}
-	r := must(decodeIDValue(value, id.Time()))
-	return &r
+	return value
 }
 
 // changedID returns the value of one key of a request ID from the change sets, or nil. It builds the key only

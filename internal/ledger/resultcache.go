@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -69,8 +70,9 @@ func (cached *cachedResults) decode(data []byte) (err error) {
 //
 //	uvarint number of results, then for each result:
 //	  the result, relative to the previous one (see appendResult)
-//	  uvarint revision before the record (0 if no coalesced add was rejected)
+//	  uvarint revision before the record if a coalesced add was rejected, otherwise the length of the reply
 //	  uvarint number of rejected ranges, each: uvarint first, uvarint count, varint delta
+//	  the reply of a call
 func AppendResults(dst []byte, results []store.RecordResult) []byte {
 	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
 	putUvarint(uint64(len(results)))
@@ -79,13 +81,14 @@ func AppendResults(dst []byte, results []store.RecordResult) []byte {
 		r := &results[i]
 		dst = appendResult(dst, &r.Result, now, revision)
 		now, revision = r.Now, r.Revision
-		overflows := r.Overflows
-		if overflows == nil {
-			overflows = &store.Overflows{}
+		if r.Overflows == nil {
+			putUvarint(uint64(len(r.Reply)))
+			dst = append(append(dst, 0 /* ranges */), r.Reply...)
+			continue
 		}
-		putUvarint(overflows.PrevRevision)
-		putUvarint(uint64(len(overflows.Ranges)))
-		for _, x := range overflows.Ranges {
+		putUvarint(r.Overflows.PrevRevision)
+		putUvarint(uint64(len(r.Overflows.Ranges)))
+		for _, x := range r.Overflows.Ranges {
 			putUvarint(uint64(x.First))
 			putUvarint(uint64(x.Count))
 			dst = binary.AppendVarint(dst, x.Delta)
@@ -111,6 +114,9 @@ func DecodeResults(data []byte) ([]store.RecordResult, error) {
 				r.Overflows = &store.Overflows{PrevRevision: before}
 			}
 			r.Overflows.Add(uint32(d.uvarint()), uint32(d.uvarint()), d.varint())
+		}
+		if r.Overflows == nil && before > 0 {
+			r.Reply = string(d.take(int(min(before, math.MaxInt32))))
 		}
 		if d.err != nil {
 			break

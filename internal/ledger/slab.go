@@ -55,3 +55,11 @@ func (s *slab[T]) release(n uint32) {
 	*s.at(n) = zero
 	s.free = append(s.free, n)
 }
+
+// clear releases all values.
+func (s *slab[T]) clear() {
+	for n := uint32(0); n < s.next; n += chunkLength {
+		clear(s.chunks[n/chunkLength][:min(s.next-n, chunkLength)])
+	}
+	s.free, s.next = s.free[:0], 0
+}

@@ -2,7 +2,7 @@ package ledger
 
 import "slices"
 
-// undoLog holds the state that the running all-or-nothing group has replaced. Each list is ordered from oldest to
+// undoLog holds the state that the running all-or-nothing group or call has replaced. Each list is ordered from oldest to
 // newest. The lists describe independent parts of the state, so their relative order does not matter. They are
 // reused, so a group does not allocate.
 type undoLog struct {
@@ -13,7 +13,12 @@ type undoLog struct {
 	items   []itemUndo
 	ids     []uint32 // positions in changeSet.ids
 
-	// The values at the start of the group.
+	savedTenants int // length of tenants at the last savepoint
+}
+
+// savepoint is a state to which rollBack can return.
+type savepoint struct {
+	names, tenants, items, ids     int // lengths of the undo log's lists
 	userNames                      nameCounts
 	firstLiveKeyspace, lastDropAll uint64
 	droppedKeyspaces, droppedSets  int // lengths of the change set's lists
@@ -35,12 +40,21 @@ type itemUndo struct {
 	value   []byte
 }
 
-// beginGroup starts to record changes for rollBack.
-func (c *cache) beginGroup() {
+// beginGroup starts to record changes for rollBack, and returns the first savepoint.
+func (c *cache) beginGroup() savepoint {
+	c.undo.enabled = true
+	return c.savepoint()
+}
+
+// savepoint returns the current state of a running group. It is valid until endGroup or a rollback to an earlier savepoint.
+func (c *cache) savepoint() savepoint {
 	u, m := &c.undo, c.meta
-	u.enabled = true
-	u.userNames, u.firstLiveKeyspace, u.lastDropAll = m.userNames, m.firstLiveKeyspace, m.lastDropAll
-	u.droppedKeyspaces, u.droppedSets = len(c.current.droppedKeyspaces), len(c.current.droppedSets)
+	u.savedTenants = len(u.tenants)
+	return savepoint{
+		names: len(u.names), tenants: len(u.tenants), items: len(u.items), ids: len(u.ids),
+		userNames: m.userNames, firstLiveKeyspace: m.firstLiveKeyspace, lastDropAll: m.lastDropAll,
+		droppedKeyspaces: len(c.current.droppedKeyspaces), droppedSets: len(c.current.droppedSets),
+	}
 }
 
 // endGroup stops recording changes, and discards the record.
@@ -51,26 +65,28 @@ func (c *cache) endGroup() {
 	*u = undoLog{names: u.names[:0], tenants: u.tenants[:0], items: u.items[:0], ids: u.ids[:0]}
 }
 
-// rollBack undoes the changes since beginGroup.
-func (c *cache) rollBack() {
+// rollBack undoes the changes since a savepoint.
+func (c *cache) rollBack(to *savepoint) {
 	u, m, changes := &c.undo, c.meta, c.current
-	for _, x := range slices.Backward(u.names) {
+	for _, x := range slices.Backward(u.names[to.names:]) {
 		e := c.names.entry(x.index)
 		c.setExpiry(x.index, x.before.expireAt)
 		c.names.setState(e, x.before)
 	}
-	for _, x := range slices.Backward(u.tenants) {
+	for _, x := range slices.Backward(u.tenants[to.tenants:]) {
 		x.tenant.tenantState = x.before
 	}
-	for _, x := range slices.Backward(u.items) {
+	for _, x := range slices.Backward(u.items[to.items:]) {
 		e := &changes.items.entries[x.index]
 		e.changed, e.value = x.changed, x.value
 	}
-	for _, pos := range u.ids {
+	for _, pos := range u.ids[to.ids:] {
 		changes.bytes -= int64(kvBytes(changes.ids.at(pos)) + idSlotBytes)
 		changes.ids.undoAdd(pos)
 	}
-	m.userNames, m.firstLiveKeyspace, m.lastDropAll = u.userNames, u.firstLiveKeyspace, u.lastDropAll
-	changes.droppedKeyspaces = changes.droppedKeyspaces[:u.droppedKeyspaces]
-	changes.droppedSets = changes.droppedSets[:u.droppedSets]
+	m.userNames, m.firstLiveKeyspace, m.lastDropAll = to.userNames, to.firstLiveKeyspace, to.lastDropAll
+	changes.droppedKeyspaces = changes.droppedKeyspaces[:to.droppedKeyspaces]
+	changes.droppedSets = changes.droppedSets[:to.droppedSets]
+	u.names, u.ids, u.savedTenants = u.names[:to.names], u.ids[:to.ids], to.tenants
+	u.tenants, u.items = slices.Delete(u.tenants, to.tenants, len(u.tenants)), slices.Delete(u.items, to.items, len(u.items))
 }

@@ -49,6 +49,10 @@ const (
 	EffectsBytes = 256 << 10
 	// StoredReplyBytes limits the reply of a procedure call that has a request ID, because it is stored with the ID.
 	StoredReplyBytes = 4 << 10
+	// CallReadTime limits the time that one procedure call waits for data that is not cached.
+	CallReadTime = 500 * time.Millisecond
+	// EvaluationTime is the time after which the remaining procedure calls of a commit are rejected instead of evaluated.
+	EvaluationTime = 2 * time.Second
 
 	// RequestIDRetention is how long a request ID is remembered.
 	RequestIDRetention = 24 * time.Hour

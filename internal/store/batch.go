@@ -326,9 +326,14 @@ func (b *Batch) AddGroup(g Group) {
 	b.Groups = append(b.Groups, g)
 }
 
-// MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry.
+// MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
+// space for typical effects, so that the evaluation rarely makes a batch grow.
 func MaxEncodedOpSize(op *quipu.Op) int {
-	n := recordOverhead + len(op.Tenant) + len(op.Name) + len(op.Item)
+	n := recordOverhead + len(op.Tenant) + len(op.Name)
+	if op.Kind == quipu.KindCall {
+		n += 2*n + optionsOverhead // two writes, one of them with options
+	}
+	n += len(op.Item)
 	if op.Options != nil {
 		n += optionsOverhead + len(op.Options.ID.Key)
 	}

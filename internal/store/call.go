@@ -23,7 +23,7 @@ import (
 // The result has CodeOK if the procedure committed, and CodeAborted if it did not. RecordResult.Reply holds its reply in
 // both cases. A retry with the request ID of a committed call gets the original reply, and is not evaluated. With any
 // other code, there is no reply. CodeTooLarge means that the writes or the reply exceeded a limit. Of the other parts of
-// the result, only Replayed, Revision and Now are set.
+// the result, only Replayed, Revision and Now are meaningful.
 //
 // A call takes one operation number, which is the revision of all its writes. It may be part of a group, unless the group
 // is AllOrNothing.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
 )
 
 // IDMigrator exports and imports used request IDs, so that retries remain exactly-once after a
@@ -55,6 +57,8 @@ type Receipt struct {
 	Fingerprint uint64
 	// Result is the original result.
 	Result quipu.Result
+	// Reply is the original reply of a [Call]. It has at most limit.StoredReplyBytes.
+	Reply string
 }
 
 // receiptFormat is the version of the Receipt encoding:
@@ -66,12 +70,14 @@ type Receipt struct {
 //	revision           uvarint
 //	expiry, now        varint each
 //	fractions          uvarint each, of value and old; present if flagFractions is set
+//	reply              the remaining bytes; present if flagReply is set
 const receiptFormat = 1
 
 const (
 	flagExisted = 1 << (iota + 2)
 	flagChanged
 	flagFractions
+	flagReply
 )
 
 // Append appends the encoded receipt to b.
@@ -87,6 +93,9 @@ func (rc *Receipt) Append(b []byte) []byte {
 	if r.HasFractions() {
 		flags |= flagFractions
 	}
+	if rc.Reply != "" {
+		flags |= flagReply
+	}
 	b = binary.LittleEndian.AppendUint64(append(b, receiptFormat), rc.Fingerprint)
 	b = append(b, flags)
 	b = binary.AppendVarint(b, r.Value)
@@ -98,7 +107,7 @@ func (rc *Receipt) Append(b []byte) []byte {
 	if r.HasFractions() {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, r.Fraction), r.OldFraction)
 	}
-	return b
+	return append(b, rc.Reply...)
 }
 
 // ErrInvalidReceipt is returned when a receipt cannot be decoded.
@@ -111,11 +120,11 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 		maxSize    = headerSize + 8*binary.MaxVarintLen64
 		kindMask   = 0b11
 	)
-	if len(data) < headerSize || len(data) > maxSize || data[0] != receiptFormat {
+	if len(data) < headerSize || data[0] != receiptFormat {
 		return rc, ErrInvalidReceipt
 	}
 
-	// Copy data to the stack, so that decoding a string does not allocate.
+	// Copy the part before the reply to the stack, so that decoding a string does not allocate.
 	var buf [maxSize]byte
 	b := buf[:copy(buf[:], data)]
 	rc.Fingerprint = binary.LittleEndian.Uint64(b[1:])
@@ -143,10 +152,13 @@ func ParseReceipt[T string | []byte](data T) (rc Receipt, err error) {
 	if flags&flagFractions != 0 {
 		r.Fraction, r.OldFraction = readUvarint(), readUvarint()
 	}
-	hasUnknownFlags := flags >= flagFractions<<1
-	if err != nil || len(rest) > 0 || hasUnknownFlags || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
+	reply := data[len(b)-len(rest):]
+	hasUnknownFlags := flags >= flagReply<<1
+	validReply := (len(reply) > 0) == (flags&flagReply != 0) && len(reply) <= limit.StoredReplyBytes
+	if err != nil || !validReply || hasUnknownFlags || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
 		return Receipt{}, ErrInvalidReceipt
 	}
+	rc.Reply = strings.Clone(string(reply))
 	return rc, nil
 }
 
@@ -167,7 +179,7 @@ func NewReceipt(op *quipu.Op, r quipu.Result) Receipt {
 	if op.Kind == quipu.KindImportID {
 		return importedReceipt(op)
 	}
-	return Receipt{Fingerprint(op), r}
+	return Receipt{Fingerprint: Fingerprint(op), Result: r}
 }
 
 // Fingerprint hashes an operation's kind, item, value and options, excluding the request ID. Stores

@@ -40,7 +40,7 @@ func TestReceiptMatches(t *testing.T) {
 
 // FuzzParseReceipt checks that ParseReceipt never panics and that valid receipts round-trip.
 func FuzzParseReceipt(f *testing.F) {
-	receipt := Receipt{7, quipu.Result{
+	receipt := Receipt{Fingerprint: 7, Reply: ":1\r\n", Result: quipu.Result{
 		Existed: true, Changed: true, Kind: quipu.KindCounter, Value: -1, Old: math.MaxInt64, Delta: math.MinInt64,
 		Revision: math.MaxUint64, ExpireAt: 3, Now: 4, Fraction: quipu.FractionScale - 1, OldFraction: 1,
 	}}

@@ -333,7 +333,9 @@ func (m *Model) recordID(op *quipu.Op, res quipu.Result) {
 	o.ID = quipu.RequestID{}
 	receipt := store.NewReceipt(op, res)
 	stored := idRecord{op: quipu.Op{Kind: op.Kind, Item: strings.Clone(op.Item), Value: op.Value, Options: &o}, result: receipt.Result}
-	stored.reply = m.reply
+	if stored.reply = receipt.Reply; op.Kind == quipu.KindCall {
+		stored.reply = m.reply
+	}
 	switch {
 	case id.IsUUIDv7:
 		m.uuidIDs[key] = stored
@@ -968,6 +970,7 @@ func (m *Model) UsedIDs(cursor string, limit int) store.UsedIDPage {
 		for key, stored := range ids {
 			id := quipu.RequestID{Key: key.key, Ordinal: key.ordinal, IsUUIDv7: i == 0}
 			u := store.UsedID{Tenant: key.tenant, Name: key.name, ID: id, Receipt: store.NewReceipt(&stored.op, stored.result)}
+			u.Reply = stored.reply
 			all[fmt.Sprintf("%s\x00%s\x00%s\x00%d", key.tenant, key.name, id, id.Ordinal)] = u
 		}
 	}

@@ -19,8 +19,8 @@ const module = "github.com/quipudb/quipu"
 // subdirectories, except those listed separately. It may import only its own packages and those of
 // lower layers. Every component may import the root package.
 var layers = [][]string{
-	{"internal/reload"},
-	{"client", "internal/auth", "internal/background", "internal/limit", "internal/network", "internal/store"},
+	{"internal/limit", "internal/reload"},
+	{"client", "internal/auth", "internal/background", "internal/network", "internal/store"},
 	{"deploy", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/metering"},
 	{"internal/api", "internal/store/raftstore", "internal/store/tablestore"},

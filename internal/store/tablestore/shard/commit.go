@@ -116,16 +116,20 @@ func (c *committer) prepare(requests []*request) (release func(), err error) {
 // apply applies the entries to the ledger, in memory.
 func (c *committer) apply(entries []*request) (err error) {
 	nextExpiry, _ := c.ledger.NextExpiry()
+	forget := false
 	for _, r := range entries {
 		e := r.entry
 		if r.status, err = c.ledger.Apply(e); err != nil {
 			return err
 		}
 		if e.Type != ledger.EntryBatch {
-			c.forgetIdleIncarnations(e.Timestamp)
+			forget = true
 		} else if r.status != store.Fenced {
 			c.lastActive[e.Incarnation] = e.Timestamp
 		}
+	}
+	if forget { // not between the entries, because their calls were evaluated without it
+		c.forgetIdleIncarnations(entries[0].entry.Timestamp)
 	}
 	if due, _ := c.ledger.NextExpiry(); due < nextExpiry {
 		c.sweepDue.notify()

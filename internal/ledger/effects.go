@@ -1,0 +1,185 @@
+package ledger
+
+import (
+	"strings"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// This file encodes and applies KindEffects records, which Evaluate puts in place of calls. The record has the tenant, name,
+// value and request ID of its call. Its Item is empty if the call was not evaluated, because its batch, group or request ID
+// decides the result. Otherwise the format of Item is:
+//
+//	u8 code, text reply, records until the end
+//
+// The records are the writes that succeeded, in the format of AppendEntry. They have no tenant and no request ID, and are
+// present only if the code is CodeOK.
+
+// isCall reports whether op is a call, before or after its evaluation.
+func isCall(op *quipu.Op) bool { return op.Kind == quipu.KindCall || op.Kind == quipu.KindEffects }
+
+// effects is the outcome of a call.
+type effects struct {
+	code   quipu.Code
+	reply  string
+	writes []byte // encoded
+}
+
+func (fx *effects) append(dst []byte) []byte {
+	return append(appendText(append(dst, byte(fx.code)), fx.reply), fx.writes...)
+}
+
+// effectsOf returns the effects in op, which alias op.Item. A call that was not evaluated has CodeBusy.
+func effectsOf(op *quipu.Op) (fx effects, err error) {
+	if op.Kind != quipu.KindEffects || op.Item == "" {
+		return effects{code: quipu.CodeBusy}, nil
+	}
+	d := decoder{data: unsafeBytes(op.Item)}
+	fx = effects{code: quipu.Code(d.byte()), reply: d.text()}
+	fx.writes = d.data
+	return fx, d.err
+}
+
+// isAllowedInCall reports whether a procedure may run op.
+func isAllowedInCall(op *quipu.Op) bool {
+	return op.Name != "" && !isCall(op) && op.Kind != quipu.KindImportID && op.Kind != quipu.KindDropTenant &&
+		op.Kind != quipu.KindDropAll && op.ID().IsZero() && canStoreRecord(op, 1)
+}
+
+func appendWrite(dst []byte, op *quipu.Op) []byte {
+	return appendRecord(dst, &store.Record{Op: *op, Times: 1}, false /* includeTenant */, 0)
+}
+
+// decodedWrite is reusable memory for one write of a call.
+type decodedWrite struct {
+	store.Record
+	options quipu.Options
+}
+
+// next decodes the next write from d. It returns false at the end or after an error.
+func (w *decodedWrite) next(d *decoder, tenant string) bool {
+	if len(d.data) == 0 {
+		return false
+	}
+	kind, fields := quipu.Kind(d.byte()), d.byte()
+	w.Op = quipu.Op{Kind: kind, Tenant: tenant}
+	if fields&(recordTenant|recordMaxNames|recordTimes|recordRuns) != 0 {
+		d.fail()
+	}
+	if d.record(&w.Op, fields); fields&recordOptions != 0 {
+		d.options(&w.options)
+		w.Op.Options = &w.options
+	}
+	if kind.IsRead() || !isAllowedInCall(&w.Op) {
+		d.fail()
+	}
+	return d.err == nil
+}
+
+// expand calls do for each write of a call, or for op itself if it is not a call.
+func (w *decodedWrite) expand(op *quipu.Op, do func(*quipu.Op)) {
+	if !isCall(op) {
+		do(op)
+		return
+	}
+	fx, _ := effectsOf(op)
+	for d := (decoder{data: fx.writes}); w.next(&d, op.Tenant); {
+		do(&w.Op)
+	}
+}
+
+// canStoreEffects reports whether a KindEffects operation is well formed.
+func canStoreEffects(op *quipu.Op) bool {
+	fx, err := effectsOf(op)
+	if err != nil || fx.code.Outcome() == quipu.Unknown || fx.code != quipu.CodeOK && len(fx.writes) > 0 {
+		return false
+	}
+	if fx.code == quipu.CodeOK && len(fx.reply) > limit.StoredReplyBytes && !op.ID().IsZero() {
+		return false
+	}
+	var w decodedWrite
+	d := decoder{data: fx.writes}
+	for w.next(&d, op.Tenant) {
+	}
+	return d.err == nil
+}
+
+// applyCall is like applyOnce for a call or its effects. In a fork, it evaluates the call.
+func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
+	op := &r.Op
+	out.Result = quipu.Result{Now: sm.meta.time, Revision: sm.meta.opNumber}
+	fx, _ := effectsOf(op) // DecodeEntry has validated them
+	if op.Kind == quipu.KindEffects && op.Item != "" && fx.code != quipu.CodeOK && fx.code != quipu.CodeAborted {
+		out.Code = fx.code // even for a retry, whose reply may not have fit
+		return
+	}
+	stored, code := sm.checkID(op, r.Hash)
+	evaluate := sm.cache.fork != nil && op.Kind == quipu.KindCall
+	switch {
+	case code != quipu.CodeOK:
+		out.Result = sm.reject(op, r.Hash, code)
+		return
+	case stored != nil && evaluate && !sm.cache.fork.admitReplay(op, stored):
+		out.Code = quipu.CodeBusy
+		return
+	case stored != nil:
+		out.Result, out.Reply = stored.Result, stored.Reply
+		out.Replayed = true
+		return
+	case evaluate:
+		fx = sm.cache.fork.evaluate(op)
+	case fx.code == quipu.CodeOK && !sm.applyWrites(op.Tenant, fx.writes):
+		fx = effects{code: quipu.CodeBusy}
+	default:
+		fx.reply = strings.Clone(fx.reply)
+	}
+	out.Code, out.Reply = fx.code, fx.reply
+	if fx.code == quipu.CodeOK && !op.ID().IsZero() {
+		sm.recordID(op, r.Hash, &store.Receipt{Fingerprint: store.Fingerprint(op), Result: out.Result, Reply: fx.reply})
+	}
+}
+
+// applyWrites applies the writes of a call, and reports whether it did. They succeeded on the same state during the evaluation.
+// If one fails nevertheless, none is applied.
+func (sm *machine) applyWrites(tenant string, writes []byte) bool {
+	start := sm.cache.beginGroup()
+	defer sm.cache.endGroup()
+	checksum := sm.meta.checksum
+	for d := (decoder{data: writes}); sm.write.next(&d, tenant); {
+		if res := sm.applyWrite(); res.Code != quipu.CodeOK {
+			sm.cache.rollBack(&start)
+			sm.meta.checksum = checksum
+			return false
+		}
+	}
+	return true
+}
+
+// applyWrite applies sm.write, and adds it to the running checksum.
+func (sm *machine) applyWrite() quipu.Result {
+	op := &sm.write.Op
+	res := store.RecordResult{Result: sm.applyOp(op, store.Hash(op.Tenant, op.Name))}
+	sm.updateChecksum(&sm.write.Record, &res)
+	return res.Result
+}
+
+// hasCallData is like hasOp for the names that a call declares, or for the writes in its effects.
+func (c *cache) hasCallData(op *quipu.Op, t *tenant, missing *missingKeys) bool {
+	all := true
+	if op.Kind == quipu.KindEffects {
+		c.write.expand(op, func(write *quipu.Op) { all = c.hasOp(write, store.Hash(t.name, write.Name), missing) && all })
+		return all
+	}
+	if len(op.Item) > limit.CallBytes || !c.call.Decode(op.Item) {
+		return true // the call is rejected
+	}
+	for _, name := range c.call.Names {
+		if name != op.Name && len(name) <= quipu.MaxHiddenNameBytes {
+			_, ok := c.hasName(t, name, store.Hash(t.name, name), missing)
+			all = all && ok
+		}
+	}
+	return all
+}
