@@ -9,7 +9,7 @@ import (
 )
 
 // TestTableStoreMatchesRedis checks that a table store and a real Redis give the same replies to random
-// commands, both on the owner of the shard and on a node that forwards to it.
+// commands and scripts, both on the owner of the shard and on a node that forwards to it.
 func TestTableStoreMatchesRedis(t *testing.T) {
 	commands := 500 // per node
 	if longTier {
@@ -19,6 +19,7 @@ func TestTableStoreMatchesRedis(t *testing.T) {
 	forEachTableStore(t, func(t *testing.T, db database) {
 		for i, n := range db.startCluster(t, 2, 2).nodes {
 			redistest.Compare(t, n.respAddr, redis, uint64(i), commands)
+			redistest.CompareScripts(t, n.respAddr, redis, uint64(i), commands/5)
 		}
 	})
 }

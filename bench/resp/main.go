@@ -7,6 +7,8 @@
 // A load has the form [WORKLOAD:]CONNECTIONSxPIPELINE. The workloads are:
 //
 //	incr          INCR of random counters (the default)
+//	script        EVALSHA of a script with INCR and EXPIRE, on random counters
+//	script-hot    the same script on one counter
 //	sadd          SADD of new items to one set
 //	sadd-many     SADD of new items to random sets
 //	http-livez    GET /livez, to which the other HTTP workloads are compared

@@ -32,6 +32,8 @@ const defaultWorkload = "incr"
 
 var workloads = map[string]workload{
 	"incr":       {(*config).incr, measure.TotalWith},
+	"script":     {(*config).script, measure.TotalWith},
+	"script-hot": {(*config).scriptHot, measure.TotalWith},
 	"sadd":       {(*config).sadd, countAndDeleteSets},
 	"sadd-many":  {(*config).saddMany, countAndDeleteSets},
 	"http-livez": {(*config).httpLivez, nil},
@@ -121,6 +123,30 @@ const random = "__rand_int__"
 
 func (c *config) incr(ctx context.Context, s *server, l load) (result, error) {
 	return redisBenchmark(ctx, s, l, c.scaledRequests(l), c.keys, "INCR", "counter:"+random)
+}
+
+func (c *config) script(ctx context.Context, s *server, l load) (result, error) {
+	return c.runScript(ctx, s, l, "limit:"+random)
+}
+
+func (c *config) scriptHot(ctx context.Context, s *server, l load) (result, error) {
+	return c.runScript(ctx, s, l, "limit")
+}
+
+// rateLimitScript is the core of a fixed-window rate limiter.
+const rateLimitScript = `local count = redis.call('INCR', KEYS[1])
+if count == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end
+return count`
+
+// runScript sends EVALSHA of rateLimitScript. The window is a day, so that no count expires before it is verified.
+func (c *config) runScript(ctx context.Context, s *server, l load, key string) (result, error) {
+	client := redis.NewClient(s.redisOptions())
+	defer client.Close()
+	sha, err := client.ScriptLoad(ctx, rateLimitScript).Result()
+	if err != nil {
+		return result{}, fmt.Errorf("load the script: %w", err)
+	}
+	return redisBenchmark(ctx, s, l, max(c.scaledRequests(l)/4, 1), c.keys, "EVALSHA", sha, "1", key, "86400")
 }
 
 // scaledRequests scales the number of requests, so that slow loads do not run much longer than fast loads.

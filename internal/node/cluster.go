@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/peer"
@@ -119,7 +120,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
-		HTTPAddr: http, RESPAddr: resp,
+		HTTPAddr: http, RESPAddr: resp, Evaluator: respapi.NewEvaluator(),
 	}
 
 	cluster := &n.cfg.Cluster

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/api/respapi"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/pool"
@@ -72,6 +73,7 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
 		CacheBytes: memory.NameCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
+		Evaluator: respapi.NewEvaluator(),
 	}
 	if err := n.openLeases(clusterID(t)); err != nil {
 		return nil, err

@@ -79,7 +79,11 @@ func (s *session) planNested(c *command, args [][]byte) string {
 // planAudited plans a command, and audits it if it is administrative.
 func (s *session) planAudited(c *command, args [][]byte) string {
 	numOps := len(s.sub.Ops)
-	errText := c.plan(s, args)
+	plan := c.plan
+	if plan == nil {
+		plan = planListing // queue rejects the other barrier commands
+	}
+	errText := plan(s, args)
 	switch {
 	case !c.ruleFor(args).IsAdmin():
 	case errText != "":

@@ -33,14 +33,15 @@ var accessCases = map[authtest.Allowed][]string{
 		"get k", "mget k j", "exists k", "touch k", "type k", "ttl k", "pttl k", "expiretime k", "pexpiretime k", "scard s",
 		"sismember s a", "smismember s a b", "smembers s", "sscan s 0", "scan 0", "keys *", "randomkey", "dbsize", "watch k",
 		"select t", "strlen k", "hget h f", "hmget h f g", "hexists h f", "hstrlen h f", "hlen h", "hgetall h", "hkeys h",
-		"hvals h", "hscan h 0",
+		"hvals h", "hscan h 0", "eval return 1 k", "eval_ro return 0", "evalsha " + noDigest + " 0", "evalsha_ro " + noDigest + " 0",
+		"script load return", "script exists x", "script kill",
 	},
 	authtest.Writers: {
 		"incr k", "decr k", "incrby k 1", "decrby k 1", "increx k", "set k 1", "setnx k 1", "setex k 9 1", "psetex k 9 1",
 		"getset k 1", "getdel k", "getex k persist", "mset k 1", "msetnx k 1", "del k", "unlink k", "expire k 9", "pexpire k 9",
 		"expireat k 9", "pexpireat k 9", "persist k", "sadd s a", "srem s a", "quipu.once a incr k",
 		"incrbyfloat k 1", "rename k j", "renamenx k j", "hset h f 1", "hmset h f 1", "hsetnx h f 1", "hincrby h f 1",
-		"hincrbyfloat h f 1", "hdel h f",
+		"hincrbyfloat h f 1", "hdel h f", "quipu.once e eval return 0", "script flush",
 	},
 	authtest.Monitors:     {"select _node"},
 	authtest.TenantAdmins: {"flushdb", "quipu.once b flushdb"},
@@ -138,7 +139,7 @@ func TestAccessMatrix(t *testing.T) {
 			delete(untested, name)
 			for _, caller := range authtest.Everyone.Names() {
 				s.checkAccess(t, c, call, caller, allowed)
-				if allowed != authtest.Everyone && allowed != authtest.ValidTokens && table[name].plan != nil {
+				if allowed != authtest.Everyone && allowed != authtest.ValidTokens && (table[name].plan != nil || table[name].accessesKeys()) {
 					s.checkAccess(t, c, "multi; "+call+"; exec", caller, allowed)
 				}
 			}

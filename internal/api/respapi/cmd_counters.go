@@ -422,8 +422,8 @@ func (s *session) planSetPairs(args [][]byte, command string, o *quipu.Options, 
 func planMSet(s *session, args [][]byte) string {
 	first := len(s.sub.Ops)
 	errText := s.planSetPairs(args, "mset", &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
-	// Only a name limit can reject some of the keys. Groups cannot be nested.
-	if errText == "" && !s.inGroup && s.server.cfg.Limits.MaxNamesOf(s.tenant) > 0 {
+	// Only a name limit can reject some of the keys. An evaluation does not know the limit. Groups cannot be nested.
+	if errText == "" && !s.inGroup && (s.evaluation != nil || s.server.cfg.Limits.MaxNamesOf(s.tenant) > 0) {
 		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, AllOrNothing: true})
 	}
 	return errText

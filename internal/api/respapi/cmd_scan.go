@@ -45,8 +45,11 @@ func runRandomKey(s *session, _ [][]byte) string {
 	return ""
 }
 
-// fetchPage reads one page of a listing. Each page gets a new deadline.
-func (s *session) fetchPage(req store.ListRequest) (store.ListPage, error) {
+// fetchPage reads one page of a listing, which the caller will match against pattern. Each page gets a new deadline.
+func (s *session) fetchPage(req store.ListRequest, pattern string) (store.ListPage, error) {
+	if s.evaluation != nil {
+		return s.evaluation.list(req, pattern)
+	}
 	ctx, cancel := s.server.readContext()
 	defer cancel()
 	return s.reader().List(ctx, req)
@@ -116,7 +119,7 @@ func (s *session) writeMatches(req store.ListRequest, pattern string, format lis
 	}
 	start, count := len(s.out.buf), 0
 	for more := true; more; {
-		page, err := s.fetchPage(req)
+		page, err := s.fetchPage(req, pattern)
 		if err != nil {
 			return codeText(readErrorCode(err))
 		}
@@ -161,7 +164,9 @@ func (s *session) parseListedKey(b []byte, kind quipu.NameKind) (req store.ListR
 	}
 	ops := []quipu.Op{{Kind: quipu.KindStat, Tenant: s.tenant, Name: name}}
 	results := make([]quipu.Result, 1)
-	if err := s.server.read(s.reader(), ops, results); err != nil {
+	if s.evaluation != nil {
+		s.evaluation.tx.Do(ops, false /* allOrNothing */, results)
+	} else if err := s.server.read(s.reader(), ops, results); err != nil {
 		return req, codeText(readErrorCode(err))
 	}
 	switch res := &results[0]; {
@@ -231,6 +236,14 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 		}
 	}
 
+	if s.evaluation != nil {
+		// Like Redis for a small key, return all entries in the first page.
+		if cursorID != 0 {
+			return "ERR invalid cursor: it must be 0 in a script or a transaction"
+		}
+		s.writeScanHeader(0)
+		return s.writeMatches(req, pattern, format, format.writeFlatHeader)
+	}
 	scan := cursor.Scan{Tenant: s.tenant, Set: req.Name}
 	if cursorID != 0 {
 		ctx, cancel := s.server.readContext()
@@ -251,7 +264,7 @@ func (s *session) scan(cursorArg []byte, options [][]byte, req store.ListRequest
 	if err := s.growReply(0, 2*pageBytes(req.Limit)); err != nil { // the page and the reply
 		return memoryErrorText(err)
 	}
-	page, err := s.fetchPage(req)
+	page, err := s.fetchPage(req, pattern)
 	if err != nil {
 		return codeText(readErrorCode(err))
 	}

@@ -395,7 +395,12 @@ func (c *command) writeInfo(w *writer) {
 	w.array(6)
 	w.bulk(c.name)
 	w.int(int64(c.arity))
-	w.set(1)
+	if c.flags&cmdScript != 0 {
+		w.set(2)
+		w.simple("movablekeys")
+	} else {
+		w.set(1)
+	}
 	if c.flags&cmdWrite != 0 {
 		w.simple("write")
 	} else {

@@ -223,6 +223,10 @@ func planOnce(s *session, args [][]byte) string {
 
 // renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
 func renderReplayed(s *session, r *reply, results []quipu.Result) {
+	if s.sub.Ops[r.first].Kind == quipu.KindCall && results[r.first].Code != quipu.CodeOK {
+		s.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
+		return
+	}
 	replayed := int64(0)
 	for _, res := range results[r.first : r.first+r.count] {
 		if res.Replayed {

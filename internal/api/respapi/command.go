@@ -37,7 +37,14 @@ const (
 	cmdRead                             // only reads data
 	cmdNoQueue                          // runs immediately inside MULTI instead of being queued
 	cmdProbe                            // a health check, which does not count as a client request
+	cmdScript                           // runs a script, whose keys follow their number
 )
+
+// accessesKeys reports whether c is a data command on the keys in its arguments. Scripts can call such a command, and a
+// transaction can contain it even if it is a barrier command.
+func (c *command) accessesKeys() bool {
+	return c.flags&(cmdRead|cmdWrite) != 0 && c.keys.first == 1
+}
 
 // acceptsArgCount reports whether c can be called with n arguments, including the command name.
 func (c *command) acceptsArgCount(n int) bool {
@@ -118,6 +125,11 @@ func newCommandTable() commandTable {
 		{name: "dbsize", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runDBSize},
 		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, plan: planFlushDB},
 		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, plan: planFlushAll},
+		{name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, plan: planEval(procEval, mayWrite)},
+		{name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, plan: planEval(procEvalSHA, mayWrite)},
+		{name: "eval_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, plan: planEval(procEval, readOnlyScript)},
+		{name: "evalsha_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, plan: planEval(procEvalSHA, readOnlyScript)},
+		{name: "script", arity: -2, rule: auth.TenantRead, subRules: map[string]auth.Rule{"flush": auth.TenantWrite}, plan: planScript},
 		{name: "multi", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planMulti},
 		{name: "exec", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planExec},
 		{name: "discard", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planDiscard},

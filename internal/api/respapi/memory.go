@@ -83,7 +83,7 @@ func sliceBytes[T any](list []T) int {
 func (s *session) footprint() int {
 	n := cap(s.in) + cap(s.out.buf) + sliceBytes(s.args) + sliceBytes(s.parser.args) + sliceBytes(s.replies) +
 		sliceBytes(s.sub.Ops) + sliceBytes(s.sub.Groups) + sliceBytes(s.sub.Results) + sliceBytes(s.results) +
-		sliceBytes(s.optionsSlab) + len(s.tenant) + len(s.clientName)
+		sliceBytes(s.optionsSlab) + sliceBytes(s.sub.Replies) + cap(s.calls) + len(s.tenant) + len(s.clientName)
 	if len(s.watches) > 0 {
 		n += s.watchedBytes
 	}
@@ -119,9 +119,19 @@ func (s *session) tryReserve(n int) error {
 	return errNeedsMemory
 }
 
+// reserveForReply accounts for a call's reply of n bytes and its copy in the write buffer, and reports whether it could.
+// The size is known only after the call, and reserving limit.EffectsBytes for each call would prevent pipelining.
+func (s *session) reserveForReply(n int) bool {
+	if s.tryReserve(s.promised+2*n) != nil {
+		return false
+	}
+	s.promised += 2 * n
+	return true
+}
+
 // memoryErrorText returns the error reply to a command for which a reservation has failed.
 func memoryErrorText(err error) string {
-	if errors.Is(err, budget.ErrTooLarge) {
+	if errors.Is(err, budget.ErrTooLarge) || errors.Is(err, errListingLimit) {
 		return "ERR " + err.Error()
 	}
 	return "BUSY " + err.Error() + "; the command was not applied"
@@ -190,7 +200,7 @@ func (s *session) repliesSent() {
 // be in flight.
 func (s *session) trim() {
 	s.sub = pool.Submission{Done: s.sub.Done}
-	s.replies, s.results, s.args, s.optionsSlab = nil, nil, nil, nil
+	s.replies, s.results, s.args, s.optionsSlab, s.calls = nil, nil, nil, nil, nil
 	if s.parser.pos == 0 {
 		s.parser.args = nil
 	}
@@ -238,6 +248,12 @@ func pageBytes(entries int) int { return barrierBytes + entries*(128+quipu.MaxNa
 // growReply ensures that n more bytes fit in the write buffer while the caller holds another extra bytes.
 // It may block, so only barrier commands may call it.
 func (s *session) growReply(n, extra int) error {
+	if s.evaluation != nil { // it has no account
+		if len(s.out.buf) > limit.EffectsBytes {
+			return errListingLimit
+		}
+		return nil
+	}
 	size := 0
 	if len(s.out.buf)+n > cap(s.out.buf) {
 		size = max(len(s.out.buf)+n, cap(s.out.buf)+cap(s.out.buf)/2)

@@ -8,7 +8,7 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/redistest"
 )
 
-// TestMatchesRedis checks that Quipu and a real Redis give byte-identical replies to random commands.
+// TestMatchesRedis checks that Quipu and a real Redis give byte-identical replies to random commands and scripts.
 func TestMatchesRedis(t *testing.T) {
 	redis := redistest.Start(t)
 	commands := 10_000
@@ -19,6 +19,7 @@ func TestMatchesRedis(t *testing.T) {
 		quipu, _ := startServer(t, portable, nil)
 		for seed := range uint64(4) {
 			redistest.Compare(t, quipu, redis, seed, commands)
+			redistest.CompareScripts(t, quipu, redis, seed, commands/10)
 		}
 	})
 }

@@ -41,6 +41,7 @@ type session struct {
 	results             []quipu.Result  // results of a read-only burst
 	sub                 pool.Submission // planned operations
 	replies             []reply         // pending replies, in command order
+	calls               []byte          // the encoded calls in sub.Ops
 	burstStart          time.Time
 	hasWrite            bool
 	hasLinearizableRead bool // at least one read must not be stale
@@ -71,6 +72,9 @@ type session struct {
 	lastLookup  cachedCommand
 	parser      parser
 	args        [][]byte
+
+	// evaluation is set in the private session of an Evaluator, which has no connection.
+	evaluation *evaluation
 }
 
 // settings holds the session state that commands inside a transaction can change.
@@ -161,10 +165,12 @@ func (s *session) resetBurst() {
 	s.sub.Ops = resetSlice(s.sub.Ops)
 	s.sub.Groups = resetSlice(s.sub.Groups)
 	s.sub.Results = resetSlice(s.sub.Results)
+	s.sub.Replies = resetSlice(s.sub.Replies)
 	s.results = resetSlice(s.results)
 	s.optionsSlab = resetSlice(s.optionsSlab)
 	s.replies = resetSlice(s.replies)
 	s.args = resetSlice(s.args)
+	s.calls = s.calls[:0]
 	if s.parser.pos == 0 { // otherwise the parser is in the middle of a command
 		s.parser.args = resetSlice(s.parser.args)
 	}
@@ -377,7 +383,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 		bytes += argOverhead + len(a)
 	}
 	switch {
-	case c.run != nil:
+	case c.run != nil && !c.accessesKeys():
 		s.reject("ERR " + c.name + " is not supported in MULTI")
 	case len(s.multi.commands) >= limit.BatchOps:
 		s.reject("ERR MULTI is limited to 10000 commands")
@@ -432,16 +438,19 @@ func (s *session) withRequestID(o *quipu.Options) *quipu.Options {
 }
 
 // checkWritable returns an error text if the session cannot write to the selected tenant, and "" otherwise.
-func (s *session) checkWritable() string {
+func (s *session) checkWritable() string { return s.tenantAccess().errorText() }
+
+// tenantAccess reports whether the selected tenant accepts the session's writes, provided that its token permits them.
+func (s *session) tenantAccess() writeAccess {
 	switch {
 	case s.loginDenied:
-		return "NOAUTH the last AUTH failed; writes are rejected until AUTH succeeds"
+		return afterDeniedLogin
 	case s.selectDenied:
-		return "NOPERM the last SELECT was denied; writes are rejected until SELECT succeeds"
+		return afterDeniedSelect
 	case quipu.IsReserved(s.tenant):
-		return codeText(quipu.CodeReserved)
+		return readOnlyTenant
 	}
-	return ""
+	return mayWrite
 }
 
 // parseKey validates a key. The returned name shares memory with b.
@@ -473,6 +482,10 @@ func (s *session) render(results []quipu.Result) {
 	if observe := s.server.cfg.Observe; observe != nil && len(s.sub.Ops) > 0 {
 		observe(s.hasWrite, time.Since(s.burstStart))
 	}
+	s.renderReplies(results)
+}
+
+func (s *session) renderReplies(results []quipu.Result) {
 	for i := 0; i < len(s.replies); i++ {
 		r := &s.replies[i]
 		s.renderIndex = i

@@ -13,7 +13,7 @@ import (
 )
 
 func dialLimited(t *testing.T, portable bool, limits *limit.Tenants) net.Conn {
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{}), Limits: limits})
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: NewEvaluator()}), Limits: limits})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestRateLimit(t *testing.T) {
 		for _, command := range []string{
 			"MULTI\r\nINCR c\r\nEXEC", "MULTI\r\nINCR c\r\nEXEC", "INCR c", "GET c", "MGET c d", "SET c 1 NX", "MSET c 1 d 1",
 			"MSETNX d 1", "DEL c", "TTL c", "TYPE c", "EXISTS c", "SADD s a", "SMISMEMBER s a", "INCREX c", "FLUSHDB",
-			"QUIPU.ONCE k REPLAYED INCR c", "SCAN 0", "KEYS *", "SMEMBERS s", "DBSIZE", "WATCH c",
+			"EVAL return 0", "QUIPU.ONCE k REPLAYED INCR c", "SCAN 0", "KEYS *", "SMEMBERS s", "DBSIZE", "WATCH c",
 			"INCRBYFLOAT c 1", "STRLEN c", "RENAME c d", "RENAMENX c d", "HSETNX h f 1", "HINCRBY h f 1", "HGET h f", "HGETALL h",
 		} {
 			if got := roundTrip(t, c, command); !strings.Contains(got, `-RATELIMIT tenant "default" has exceeded its limit of 1 `) {
