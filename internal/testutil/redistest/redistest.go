@@ -43,6 +43,9 @@ func Start(t *testing.T) (addr string) {
 	return addr
 }
 
+// ReadValue returns the raw text of one command or reply, in RESP2 or RESP3.
+func ReadValue(r *bufio.Reader) (string, error) { return readReply(r, 0) }
+
 // readReply returns the raw text of one reply. If entryLen is positive, the reply is a listing whose entries have that
 // many elements, and readReply sorts them.
 func readReply(r *bufio.Reader, entryLen int) (string, error) {

@@ -7,9 +7,9 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// MaxSteps is the default and maximum budget of a run. A step is one Lua instruction, or other work that takes at most about 20 ns
+// MaxSteps is the default and maximum budget of a run. A step is one Lua instruction, or other work that takes at most about 30 ns
 // or allocates about 8 bytes. BenchmarkRunaway measures the time and memory of a whole budget for each kind of work.
-const MaxSteps = 2_000_000
+const MaxSteps = 1_500_000
 
 // Costs in steps.
 const (
@@ -22,11 +22,11 @@ const (
 	closureSteps  = 10  // allocating a closure, and each of its upvalues
 	protectSteps  = 20  // entering pcall
 	errorSteps    = 200 // raising and catching an error
+	unwindSteps   = 12  // aborting one call because of an error
 	commandSteps  = 200 // calling the Host, without the arguments and the reply
 	argumentSteps = 20  // passing an argument to the Host, without its bytes
 
-	allocBytesPerStep = 8
-	scanBytesPerStep  = 16 // comparing, hashing or searching
+	bytesPerStep = 8 // allocated, compared, hashed or searched
 )
 
 // Limits that the budget does not imply.
@@ -47,9 +47,9 @@ func (vm *VM) charge(steps int) {
 	}
 }
 
-func (vm *VM) chargeAlloc(bytes int) { vm.charge(stringSteps + bytes/allocBytesPerStep) }
+func (vm *VM) chargeAlloc(bytes int) { vm.charge(stringSteps + bytes/bytesPerStep) }
 
-func (vm *VM) chargeScan(bytes int) { vm.charge(bytes / scanBytesPerStep) }
+func (vm *VM) chargeScan(bytes int) { vm.charge(bytes / bytesPerStep) }
 
 // chargeClosure charges for a new closure. gopher-lua keeps a thread's open upvalues in a list, which it scans for each new upvalue
 // and at each return, so a long list also raises the cost of all later instructions.
@@ -67,6 +67,17 @@ var upvalueListField = func() int {
 	field, _ := reflect.TypeFor[lua.LState]().FieldByName("uvcache")
 	return field.Index[0]
 }()
+
+// chargeUnwinding charges for the depth of the call stack at an error. It leaves the stop to the next charge.
+func (vm *VM) chargeUnwinding() {
+	const stride = 16
+	for level := stride; level < maxCallDepth; level += stride {
+		if _, ok := vm.l.GetStack(level); !ok {
+			return
+		}
+		vm.stepsLeft -= stride * unwindSteps
+	}
+}
 
 // An instructionMeter charges for Lua instructions. gopher-lua has no hooks, but it calls Done before each instruction.
 type instructionMeter struct {
@@ -86,7 +97,7 @@ type buffer struct {
 }
 
 func (b *buffer) write(s string) {
-	b.vm.charge(1 + len(s)*4/allocBytesPerStep) // growth and the final copy allocate several times the length
+	b.vm.charge(1 + len(s)*4/bytesPerStep) // growth and the final copy allocate several times the length
 	b.bytes = append(b.bytes, s...)
 }
 

@@ -325,7 +325,7 @@ func (vm *VM) searchPlain(s, text string, offset int) int {
 			vm.chargeScan(len(s) - i)
 			break
 		}
-		vm.chargeScan(scanBytesPerStep + skipped + len(text))
+		vm.chargeScan(bytesPerStep + skipped + len(text))
 		if i += skipped; strings.HasPrefix(s[i:], text) {
 			return vm.results(lua.LNumber(i+1), lua.LNumber(i+len(text)))
 		}

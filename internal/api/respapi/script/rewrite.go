@@ -13,7 +13,7 @@ import (
 const (
 	sourceByteSteps = 10
 	nodeSteps       = 40
-	functionSteps   = functionBytes / allocBytesPerStep
+	functionSteps   = functionBytes / bytesPerStep
 )
 
 const (
@@ -239,6 +239,10 @@ func (r *rewriter) expr(expr ast.Expr) ast.Expr {
 		r.charge(functionSteps)
 		r.declare(e.ParList.Names...)
 		e.Stmts = r.block(e.Stmts)
+		if e.ParList.HasVargs { // hide the uninitialized register of Lua 5.0's table "arg"
+			r.declare("arg")
+			e.Stmts = slices.Insert(e.Stmts, 0, r.local([]string{"arg"}))
+		}
 		return r.operator("(closure)", e)
 	case *ast.LogicalOpExpr:
 		e.Lhs, e.Rhs = r.expr(e.Lhs), r.expr(e.Rhs)

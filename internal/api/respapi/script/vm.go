@@ -94,8 +94,9 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 		limit = min(req.MaxSteps, MaxSteps)
 	}
 	vm.run = run{
-		host: req.Host, stepsLeft: limit, random: req.Seed, replyRESP3: req.RESP3, reply: dst, errorLine: 1,
-		instructionSteps: 1 + req.Script.maxRegisters/24, // calls and returns clear all of a function's registers
+		host: req.Host, stepsLeft: limit, replyRESP3: req.RESP3, reply: dst, errorLine: 1,
+		random:           req.Seed * 0x9e3779b97f4a7c15 >> 16, // consecutive seeds must not yield similar first numbers
+		instructionSteps: 1 + req.Script.maxRegisters/24,      // calls and returns clear all of a function's registers
 	}
 	vm.main.Proto = req.Script.proto
 	setStrings(vm.keys, req.Keys)
@@ -127,7 +128,7 @@ func (vm *VM) release(steps int) {
 	vm.main.Proto, vm.run = nil, run{}
 }
 
-// thread returns the thread for the next protected call.
+// thread returns the thread for the next protected call, with vm.enter on its stack.
 func (vm *VM) thread() *lua.LState {
 	if vm.depth == len(vm.threads) {
 		l, _ := vm.root.NewThread()
@@ -135,9 +136,7 @@ func (vm *VM) thread() *lua.LState {
 		vm.threads = append(vm.threads, l)
 	}
 	l := vm.threads[vm.depth]
-	if l.GetTop() == 0 {
-		l.Push(vm.enter)
-	}
+	l.Push(vm.enter)
 	return l
 }
 
@@ -184,6 +183,9 @@ func unwind(l *lua.LState) {
 			vm.errorLine = line
 			break
 		}
+	}
+	if vm.depth > 1 {
+		vm.chargeUnwinding()
 	}
 	// PCall builds a stack trace, at a cost that is not charged, unless the error has one.
 	panic(&lua.ApiError{Type: lua.ApiErrorRun, Object: l.Get(-1), StackTrace: "omitted"})
