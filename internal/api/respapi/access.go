@@ -79,11 +79,7 @@ func (s *session) planNested(c *command, args [][]byte) string {
 // planAudited plans a command, and audits it if it is administrative.
 func (s *session) planAudited(c *command, args [][]byte) string {
 	numOps := len(s.sub.Ops)
-	plan := c.plan
-	if plan == nil {
-		plan = planListing // queue rejects the other barrier commands
-	}
-	errText := plan(s, args)
+	errText := c.plan(s, args)
 	switch {
 	case !c.ruleFor(args).IsAdmin():
 	case errText != "":

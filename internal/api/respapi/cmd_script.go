@@ -15,8 +15,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file implements the connection's side of EVAL and SCRIPT. Each command becomes one store.Call, which an
-// Evaluator runs on the node that orders the tenant's writes. Plan functions return an error text, or "" on success;
+// This file implements the connection's side of EVAL, SCRIPT and transactions that list a key. Each becomes one store.Call,
+// which an Evaluator runs on the node that orders the tenant's writes. Plan functions return an error text, or "" on success;
 // see the command type.
 //
 // The Input of a call has these parts:
@@ -34,12 +34,12 @@ import (
 type procedure byte
 
 const (
-	procEval    procedure = iota + 1 // the source of a script, and its ARGV
-	procEvalSHA                      // the digest of a script, and its ARGV
-	procLoad                         // the source of a script
-	procExists                       // digests
-	procFlush                        // no arguments
-	procCommand                      // a read command
+	procEval        procedure = iota + 1 // the source of a script, and its ARGV
+	procEvalSHA                          // the digest of a script, and its ARGV
+	procLoad                             // the source of a script
+	procExists                           // digests
+	procFlush                            // no arguments
+	procTransaction                      // commands, each of which is encoded like the arguments
 )
 
 // writeAccess says whether a script may write, or why it may not.
@@ -73,8 +73,8 @@ func (a writeAccess) errorText() string {
 
 const (
 	errNoScript        = "NOSCRIPT No matching script. Please use EVAL."
-	errEffectsTooLarge = "ERR the writes and the reply of a script are limited to 256 KiB, and its reply under QUIPU.ONCE to 4 KiB; " +
-		"the command was not applied"
+	errEffectsTooLarge = "ERR the writes and the reply of a script, or of a transaction that lists a set or a hash, are limited to " +
+		"256 KiB, and the reply under QUIPU.ONCE to 4 KiB; the command was not applied"
 
 	// digestBytes is the length of a script's digest, which is its SHA-1 hash in hexadecimal.
 	digestBytes = 2 * sha1.Size
@@ -212,9 +212,26 @@ func planScript(s *session, args [][]byte) string {
 	return "ERR unknown subcommand '" + sanitize(args[1]) + "'. Try SCRIPT HELP."
 }
 
-// planListing plans a barrier command that lists one key, such as HGETALL, as part of a transaction.
-func planListing(s *session, args [][]byte) string {
-	return s.planCall(procCommand, readOnlyScript, args[1:2], args, nil)
+// planTransactionCall plans a transaction that lists a key as one call, because only a call can read a listing between two
+// writes. If the listing exceeds a limit, the whole call fails. A later command therefore cannot delete data that was not returned.
+func (s *session) planTransactionCall(txn *transaction) string {
+	var keys, commands [][]byte
+	for _, args := range txn.commands {
+		c := s.server.commands.lookup(args[0])
+		if errText := s.authorize(c.ruleFor(args), c.name, s.tenant); errText != "" {
+			return errText
+		}
+		if !c.runsInCall() {
+			return "ERR " + c.name + " is not supported in a transaction that lists a set or a hash"
+		}
+		for _, key := range c.keys.of(args) {
+			if quipu.IsValidName(unsafeString(key)) { // otherwise only this command fails
+				keys = append(keys, key)
+			}
+		}
+		commands = append(commands, appendArgs(nil, args))
+	}
+	return s.planCall(procTransaction, s.scriptAccess(), keys, commands, nil)
 }
 
 // planCall plans a call on the given keys. The procedure's arguments are head followed by tail.
@@ -226,7 +243,7 @@ func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail 
 		}
 	}
 	if size+5 > limit.CallBytes { // the number of keys, the procedure and the access
-		return "ERR the command is too large: a script with its keys and arguments is limited to 128 KiB"
+		return "ERR a script with its keys and arguments, or a transaction that lists a set or a hash, is limited to 128 KiB"
 	}
 	op := quipu.Op{Kind: quipu.KindCall}
 	var names [8]string

@@ -49,8 +49,11 @@ func planExec(s *session, _ [][]byte) string {
 	numGroupsBefore := len(s.sub.Groups)
 	replyIndex := len(s.replies)
 	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
+	if txn.hasListing {
+		s.replies[replyIndex].flags = flagCall
+	}
 	if len(watches) > 0 {
-		s.replies[replyIndex].flags = flagWatched
+		s.replies[replyIndex].flags |= flagWatched
 		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
 		s.sub.Ops[first].Tenant = watches[0].Tenant
 	}
@@ -88,6 +91,9 @@ func (s *session) planQueued(txn *transaction, watches []store.Watch) string {
 			return errText
 		}
 	}
+	if txn.hasListing {
+		return s.planTransactionCall(txn)
+	}
 	s.inExec, s.inGroup, s.denial = true, len(watches) > 0, ""
 	for i := 0; i < len(txn.commands) && s.denial == ""; i++ {
 		s.appendCommand(s.server.commands.lookup(txn.commands[i][0]), txn.commands[i])
@@ -110,7 +116,9 @@ func renderExec(s *session, r *reply, results []quipu.Result) {
 			return
 		}
 	}
-	s.out.array(r.count)
+	if r.flags&flagCall == 0 {
+		s.out.array(r.count)
+	}
 	s.renderNested(r, results)
 }
 

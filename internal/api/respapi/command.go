@@ -30,6 +30,18 @@ type command struct {
 // keySpec holds the positions of a command's key arguments, as reported by COMMAND.
 type keySpec struct{ first, last, step int }
 
+// of returns the keys among a command's arguments.
+func (k keySpec) of(args [][]byte) (keys [][]byte) {
+	last := k.last
+	if last < 0 {
+		last += len(args)
+	}
+	for i := k.first; i > 0 && i <= last; i += k.step {
+		keys = append(keys, args[i])
+	}
+	return keys
+}
+
 type commandFlags int
 
 const (
@@ -40,10 +52,10 @@ const (
 	cmdScript                           // runs a script, whose keys follow their number
 )
 
-// accessesKeys reports whether c is a data command on the keys in its arguments. Scripts can call such a command, and a
-// transaction can contain it even if it is a barrier command.
-func (c *command) accessesKeys() bool {
-	return c.flags&(cmdRead|cmdWrite) != 0 && c.keys.first == 1
+// runsInCall reports whether an Evaluator can run c, as part of a script or a transaction. That holds for the data
+// commands whose first argument is a key, and for a few others.
+func (c *command) runsInCall() bool {
+	return c.flags&(cmdRead|cmdWrite) != 0 && c.keys.first == 1 || c.name == "time" || c.name == "ping" || c.name == "echo"
 }
 
 // acceptsArgCount reports whether c can be called with n arguments, including the command name.

@@ -45,7 +45,7 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 	switch {
 	case ev.stopped && maxSteps < script.MaxSteps:
 		errText = errNoSteps
-	case ev.listSteps > maxSteps:
+	case ev.listingFailed:
 		errText = "ERR " + errListingLimit.Error()
 	case len(ev.reply.buf)-len(dst) > limit.EffectsBytes:
 		errText = errEffectsTooLarge
@@ -54,7 +54,7 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 		commit, ev.reply.buf = false, dst
 		ev.reply.error(errText)
 	}
-	e.budget.charge(tenant, ev.steps+min(ev.listSteps, maxSteps))
+	e.budget.charge(tenant, ev.steps+ev.listSteps)
 
 	reply = ev.reply.buf
 	ev.release()
@@ -86,11 +86,12 @@ type callState struct {
 	declared map[string]bool // an index of keys, which is built only if there are many
 	access   writeAccess
 
-	maxSteps  int  // limits the script, and separately its listings
-	inDebt    bool // the budget does not allow a compilation
-	steps     int  // used by compiling and running the script
-	listSteps int  // used by listings
-	stopped   bool // maxSteps or inDebt has stopped the call
+	maxSteps      int  // limits the script, and separately its listings
+	inDebt        bool // the budget does not allow a compilation
+	steps         int  // used by compiling and running the script
+	listSteps     int  // used by listings
+	stopped       bool // maxSteps or inDebt has stopped the call
+	listingFailed bool // a listing has exceeded a limit, which fails the call even if a script catches the error
 }
 
 func newEvaluation(e *Evaluator) *evaluation {
@@ -147,8 +148,8 @@ func (ev *evaluation) run(input string) (commit bool, errText string) {
 	case procFlush:
 		ev.cache.flush(tenant)
 		ev.reply.simple("OK")
-	case procCommand:
-		ev.reply.buf = append(ev.reply.buf, ev.Call(args, true /* resp3 */)...)
+	case procTransaction:
+		return true, ev.runTransaction(args)
 	default:
 		return false, errUnknownCall
 	}
@@ -192,6 +193,19 @@ func (ev *evaluation) runScript(s *script.Script, args [][]byte) (commit bool) {
 	return !outcome.Failed
 }
 
+// runTransaction executes encoded commands, and writes the array of their replies.
+func (ev *evaluation) runTransaction(commands [][]byte) (errText string) {
+	ev.reply.array(len(commands))
+	for _, command := range commands {
+		args, ok := parseArgs(nil, command)
+		if !ok || len(args) == 0 {
+			return errUnknownCall
+		}
+		ev.reply.buf = append(ev.reply.buf, ev.Call(args, true /* resp3 */)...)
+	}
+	return ""
+}
+
 // Call implements script.Host.
 func (ev *evaluation) Call(args [][]byte, resp3 bool) (reply []byte) {
 	s := &ev.session
@@ -215,12 +229,12 @@ func (ev *evaluation) execute(args [][]byte) (errText string) {
 		return "ERR Unknown Redis command called from script"
 	case !c.acceptsArgCount(len(args)):
 		return "ERR Wrong number of args calling Redis command from script"
-	case !c.accessesKeys() && c.name != "time" && c.name != "ping" && c.name != "echo":
+	case !c.runsInCall():
 		return "ERR This Redis command is not allowed from script"
 	case c.flags&cmdWrite != 0 && ev.access != mayWrite:
 		return ev.access.errorText()
 	case c.run != nil:
-		if name := unsafeString(args[1]); !ev.isDeclared(name) {
+		if name := unsafeString(args[1]); quipu.IsValidName(name) && !ev.isDeclared(name) {
 			return undeclaredKey(name)
 		}
 		return c.run(s, args)
@@ -262,7 +276,7 @@ func undeclaredKey(name string) string {
 
 // Costs of listings in steps (see script.MaxSteps).
 const (
-	pageSteps  = 500
+	pageSteps  = 200
 	entrySteps = 25
 )
 
@@ -270,15 +284,17 @@ var errListingLimit = errors.New("the listings are too large for a script or a t
 
 // list reads one page of a listing, and charges for matching its entries against pattern.
 func (ev *evaluation) list(req store.ListRequest, pattern string) (page store.ListPage, err error) {
-	if ev.listSteps += pageSteps; ev.listSteps <= ev.maxSteps {
-		req.Limit = min(req.Limit, 1+(ev.maxSteps-ev.listSteps)/entrySteps)
-		page, err = ev.tx.List(req)
+	if ev.listingFailed = ev.listingFailed || len(ev.session.out.buf) > limit.EffectsBytes; ev.listingFailed {
+		return page, errListingLimit
 	}
+	req.Limit = min(req.Limit, 1+(ev.maxSteps-ev.listSteps)/entrySteps)
+	page, err = ev.tx.List(req)
+	ev.listSteps += pageSteps
 	for i := range page.Entries {
 		ev.listSteps += entrySteps + len(pattern)*len(page.Entries[i].Name)/8
 	}
 	if ev.listSteps > ev.maxSteps {
-		ev.stopped = true // Evaluate replaces the reply, even if the script catches the error
+		ev.listSteps, ev.stopped, ev.listingFailed = ev.maxSteps, true, true
 		return store.ListPage{}, errListingLimit
 	}
 	return page, err

@@ -64,7 +64,8 @@ func TestListingsInCallsAreBounded(t *testing.T) {
 		roundTrip(t, c, fmt.Sprintf("SADD small %d\r\nSADD large %0400d", i, i))
 	}
 	checkPipeline(t, c, `EVAL "return #redis.call('smembers','small')" 1 small`, ":1200")
-	checkPipeline(t, c, "MULTI ; SMEMBERS large ; SCARD large ; EXEC", `*QUEUED \*2 -ERR *too large for a script or a transaction* :1200`)
+	checkPipeline(t, c, "MULTI ; SMEMBERS large ; DEL large ; EXEC ; SCARD large", "*QUEUED -ERR the listings are too large* :1200")
+	checkPipeline(t, c, "MULTI ; DEL large ; "+strings.Repeat("SMEMBERS small ; ", 30)+"EXEC ; SCARD large", "*QUEUED -ERR * 256 KiB* :1200")
 
 	// A listing that matches nothing costs the script itself almost no steps. Catching the error must not help.
 	for _, pattern := range []string{"x", "*[" + strings.Repeat("x", 50_000) + "]"} {
@@ -77,14 +78,15 @@ func TestListingsInCallsAreBounded(t *testing.T) {
 func TestManyDeclaredKeys(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
 	keys := strings.Join(strings.Split("abcdefghijklmnopqrst", ""), " ")
-	checkPipeline(t, dial(t, addr), `EVAL "return {redis.call('incr','t'),redis.pcall('incr','u')}" 20 `+keys+` ; EVAL "return redis.call('get','t')" 20 `+
-		strings.ToUpper(keys), `\*2 :1 -ERR the script did not declare the key 'u'* -ERR the script did not declare the key 't'*`)
+	c := dial(t, addr)
+	checkPipeline(t, c, `EVAL "return {redis.call('incr','t'),redis.pcall('incr','u')}" 20 `+keys, `\*2 :1 -ERR * not declare the key 'u'*`)
+	checkPipeline(t, c, `EVAL "return redis.call('get','t')" 20 `+strings.ToUpper(keys), "-ERR * not declare the key 't'*")
 }
 
 // TestUnknownCall checks calls from a newer release, and malformed calls.
 func TestUnknownCall(t *testing.T) {
 	e := NewEvaluator()
-	for _, input := range []string{"", "\x01", "\x01\x00", "\x01\x00\x05a", "\x06\x01", "\x7f\x00\x01a"} {
+	for _, input := range []string{"", "\x01", "\x01\x00", "\x01\x00\x05a", "\x06\x01", "\x06\x00\x00", "\x7f\x00\x01a"} {
 		if reply, commit := e.Evaluate([]byte("x"), "t", &store.Call{Input: input}, nil); commit || string(reply) != "x-"+errUnknownCall+"\r\n" {
 			t.Errorf("%q: got %q and commit = %v", input, reply, commit)
 		}

@@ -131,7 +131,7 @@ func (s *session) reserveForReply(n int) bool {
 
 // memoryErrorText returns the error reply to a command for which a reservation has failed.
 func memoryErrorText(err error) string {
-	if errors.Is(err, budget.ErrTooLarge) || errors.Is(err, errListingLimit) {
+	if errors.Is(err, budget.ErrTooLarge) {
 		return "ERR " + err.Error()
 	}
 	return "BUSY " + err.Error() + "; the command was not applied"
@@ -248,11 +248,8 @@ func pageBytes(entries int) int { return barrierBytes + entries*(128+quipu.MaxNa
 // growReply ensures that n more bytes fit in the write buffer while the caller holds another extra bytes.
 // It may block, so only barrier commands may call it.
 func (s *session) growReply(n, extra int) error {
-	if s.evaluation != nil { // it has no account
-		if len(s.out.buf) > limit.EffectsBytes {
-			return errListingLimit
-		}
-		return nil
+	if s.evaluation != nil {
+		return nil // evaluation.list limits the size
 	}
 	size := 0
 	if len(s.out.buf)+n > cap(s.out.buf) {

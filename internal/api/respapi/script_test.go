@@ -90,6 +90,13 @@ func TestScripts(t *testing.T) {
 				`*QUEUED \*7 :2 \*4 $1 f $1 1 $1 g $1 2 \*2 $1 f $1 g \*2 $1 1 $1 2 \*2 $1 0 \*2 $1 g $1 2 -` + errWrongType + " :1",
 			},
 			{"HSET h f 1 ; HELLO 3 ; MULTI ; HGETALL h ; SMEMBERS s ; SSCAN s 1 ; EXEC", `*QUEUED \*3 %1 $1 f $1 1 ~0 -ERR invalid cursor*`},
+			{
+				`SET a 1 ; WATCH a ; MULTI ; RENAME a b ; MSET c 1 d 2 ; HKEYS "" ; PING ; EXEC ; EXISTS b c d`,
+				`*QUEUED \*4 +OK +OK -ERR invalid key* +PONG :3`,
+			},
+			{"WATCH a ; INCR a ; MULTI ; HKEYS h ; INCR a ; EXEC ; GET a", `*QUEUED \*-1 $1 1`},
+			{"MULTI ; INCR a ; SELECT 1 ; HKEYS h ; EXEC ; EXISTS a", "*QUEUED -EXECABORT * select is not supported * :0"},
+			{"SELECT _node ; MULTI ; INCR a ; HKEYS h ; EXEC", `*QUEUED \*2 -ERR tenants * \*0`},
 
 			// Transactions.
 			{"MULTI ; INCR a ; " + evalIncr + " ; EVAL error() 0 ; INCR a ; EXEC", `*QUEUED \*4 :1 :2 -ERR * :3`},
@@ -120,6 +127,7 @@ func TestScripts(t *testing.T) {
 
 			// Sizes.
 			{`EVAL "return #ARGV[1]" 0 ` + strings.Repeat("x", 60_000), ":60000"},
+			{"MULTI ; INCR a ; HKEYS h ; " + strings.Repeat("ECHO "+strings.Repeat("x", 50_000)+" ; ", 3) + "EXEC ; EXISTS a", "* 128 KiB :0"},
 			{`EVAL "redis.call('incr','a') return ('x'):rep(300000)" 1 a ; EXISTS a`, "-ERR * :0"},
 		} {
 			c := dial(t, addr)
@@ -182,11 +190,12 @@ func TestScriptErrorsAreCounted(t *testing.T) {
 func TestScriptsAreAtomic(t *testing.T) {
 	addr, _ := startServer(t, false /* portable */, nil)
 	const clients, calls = 4, 300
+	const increment = `EVAL "redis.call('set','a',(redis.call('get','a') or 0)+1)" 1 a`
 	var wg sync.WaitGroup
 	for range clients {
 		c := dial(t, addr)
 		wg.Go(func() {
-			roundTrip(t, c, strings.Repeat(`EVAL "redis.call('set','a',(redis.call('get','a') or 0)+1)" 1 a`+"\r\nINCR a\r\n", calls))
+			roundTrip(t, c, strings.Repeat(increment+"\r\nINCR a\r\n", calls))
 		})
 	}
 	wg.Wait()

@@ -115,6 +115,7 @@ const (
 	flagAdds                // a run of adds, which the next add may extend
 	flagWatched             // EXEC after WATCH
 	flagUndo                // the EXEC that set session.undo; a burst can contain several
+	flagCall                // an EXEC whose only nested reply is that of a call
 )
 
 // transaction holds the commands queued since MULTI.
@@ -125,7 +126,8 @@ type transaction struct {
 	reserved int  // memory for the commands and for executing them
 	aborted  bool // a command could not be queued, so EXEC will fail
 
-	hasSelect bool // SELECT is among the commands
+	hasSelect  bool // SELECT is among the commands
+	hasListing bool // a barrier command, such as HGETALL, is among the commands
 }
 
 // argOverhead is the estimated cost of an argument in bytes, in addition to its length. It covers both
@@ -383,7 +385,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 		bytes += argOverhead + len(a)
 	}
 	switch {
-	case c.run != nil && !c.accessesKeys():
+	case c.run != nil && !c.runsInCall():
 		s.reject("ERR " + c.name + " is not supported in MULTI")
 	case len(s.multi.commands) >= limit.BatchOps:
 		s.reject("ERR MULTI is limited to 10000 commands")
@@ -395,6 +397,7 @@ func (s *session) queue(c *command, args [][]byte) planStatus {
 		s.multi.args += len(args)
 		s.multi.bytes += bytes
 		s.multi.hasSelect = s.multi.hasSelect || c.name == "select"
+		s.multi.hasListing = s.multi.hasListing || c.run != nil
 		s.promiseToTransaction(c, len(args), bytes)
 		argsCopy := make([][]byte, len(args))
 		for i, a := range args {
