@@ -96,13 +96,12 @@ func (s *Server) isAllowedHost(host string) bool {
 		return true
 	}
 	host = hostName(host)
-	if slices.ContainsFunc(s.cfg.AllowedHosts, func(allowed string) bool {
-		return allowed == "*" || host != "" && strings.EqualFold(hostName(allowed), host)
-	}) {
+	if _, err := netip.ParseAddr(host); err == nil {
 		return true
 	}
-	_, err := netip.ParseAddr(host)
-	return err == nil
+	return slices.ContainsFunc(s.cfg.AllowedHosts, func(allowed string) bool {
+		return allowed == "*" || host != "" && strings.EqualFold(hostName(allowed), host)
+	})
 }
 
 // hostName removes the port, IPv6 brackets and final dot from an address.

@@ -115,7 +115,7 @@ func (s *Server) executeWrite(w http.ResponseWriter, r *http.Request, op quipu.O
 }
 
 func setETag(w http.ResponseWriter, revision uint64) {
-	w.Header().Set("ETag", `"`+strconv.FormatUint(revision, 10)+`"`)
+	w.Header().Set("Etag", `"`+strconv.FormatUint(revision, 10)+`"`) // the canonical spelling saves a conversion
 }
 
 // setDelta sets the amount of an add. The default is 1.

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -131,11 +132,19 @@ func rejectNulls(body []byte) error {
 	}
 }
 
+// decoders holds decoders for reuse. A new decoder allocates a 4 KiB string cache, more than the rest of a small request.
+var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
+
 // decodeArray decodes a JSON array one element at a time and calls visit for each. It fails as soon as
 // the array exceeds limit.BatchOps elements. The value passed to visit is reused, and is reset to
 // defaults before each element. noun is the plural name of the elements, for error messages.
 func decodeArray[T any](body []byte, noun string, defaults T, visit func(i int, elem *T) error, opts ...json.Options) error {
-	d := jsontext.NewDecoder(bytes.NewBuffer(body), opts...)
+	d := decoders.Get().(*jsontext.Decoder)
+	d.Reset(bytes.NewBuffer(body), opts...)
+	defer func() {
+		d.Reset(new(bytes.Buffer)) // releases body
+		decoders.Put(d)
+	}()
 	if d.PeekKind() != '[' {
 		if _, err := d.ReadValue(); err != nil {
 			return decodeError(err)
@@ -392,7 +401,9 @@ func (s *Server) setIdempotencyHeaders(w http.ResponseWriter, id quipu.RequestID
 // wantsHidden reports whether the request has ?hidden=true. Only routes that list hiddenParam may call it.
 func wantsHidden(r *http.Request) bool { return r.URL.Query().Get(hiddenParam.name) == "true" }
 
-func wantsQuotedInts(r *http.Request) bool { return r.URL.Query().Get("int64") == "string" }
+func wantsQuotedInts(r *http.Request) bool {
+	return r.URL.RawQuery != "" && r.URL.Query().Get("int64") == "string"
+}
 
 // writeJSON writes v as the response body, with numbers as strings if the request has ?int64=string.
 func writeJSON(w http.ResponseWriter, r *http.Request, status int, v any) {
