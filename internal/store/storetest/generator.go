@@ -310,7 +310,7 @@ func (g *Generator) duplicate(op quipu.Op) quipu.Op {
 func (h *harness) generator(seed uint64) *Generator {
 	return &Generator{
 		Rand: rand.New(rand.NewPCG(seed, 11)), Now: h.clock.ms.Load, LastOpNumber: h.model.LastOpNumber, RetentionMs: retention.Milliseconds(),
-		MaxNames: true,
+		MaxNames: true, Calls: true,
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/store/storetest"
 	"github.com/quipudb/quipu/internal/store/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/store/tablestore/table"
 	"github.com/quipudb/quipu/internal/store/tablestore/table/tabletest"
@@ -111,7 +112,7 @@ func (c *cluster) start(name string) *node {
 	n := &node{cluster: c}
 	cfg := Config{
 		Table: c.db.Connect(n.intercept), Transport: n, Node: name, Peer: name + ":1", HTTP: name + ":2", Version: "test",
-		CacheBytes: 6 << 20, Now: func() time.Time { return time.Now().Add(n.wallOffset.get()) },
+		Evaluator: storetest.Evaluator{}, CacheBytes: 6 << 20, Now: func() time.Time { return time.Now().Add(n.wallOffset.get()) },
 	}
 	if c.configure != nil {
 		c.configure(&cfg)
@@ -317,11 +318,16 @@ func (s *Store) submit(ops ...quipu.Op) quipu.Result {
 	return s.submitBatch(b)
 }
 
+// submitBatch returns the result of the first operation. For a call, Value is the number at the start of the reply.
 func (s *Store) submitBatch(b *store.Batch) quipu.Result {
 	done := make(chan struct{})
 	s.Shards()[s.ShardOf(b.Records[0].Op.Tenant)].Submit(b, func(*store.Batch) { close(done) })
 	<-done
-	return b.Result(store.OpRef{}, b.Records[0].Op.Value)
+	result := b.Result(store.OpRef{}, b.Records[0].Op.Value)
+	if b.Records[0].Op.Kind == quipu.KindCall && result.Code == quipu.CodeOK {
+		fmt.Sscan(b.Reply(store.OpRef{}), &result.Value)
+	}
+	return result
 }
 
 // addOp returns an operation that increments the test counter of a shard.

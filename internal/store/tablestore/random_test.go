@@ -11,6 +11,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/peer"
+	"github.com/quipudb/quipu/internal/store/storetest"
 	"github.com/quipudb/quipu/internal/store/tablestore/table/tabletest"
 )
 
@@ -40,7 +41,8 @@ type randomRun struct {
 	rng     *rand.Rand
 	current [3]hook[*node]
 	stopped atomic.Bool
-	// counters has one element per shard. The adds to odd shards have request IDs.
+	// counters has one element per shard. Half of the adds are calls that read and then set the counter. The adds to odd
+	// shards have request IDs.
 	counters [testShards]counterHistory
 
 	callMu  sync.Mutex
@@ -128,6 +130,9 @@ func (r *randomRun) runClient(shard, index int) {
 			continue
 		}
 		op := n.addOp(shard)
+		if r.intN(2) == 0 {
+			op = storetest.Increment(op.Tenant, op.Name, 1).Op(op.Tenant, quipu.RequestID{})
+		}
 		if shard%2 == 1 {
 			op.Options = &quipu.Options{ID: quipu.RequestID{Key: fmt.Sprint(index, "/", i)}}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,7 +15,9 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/store/storetest"
 	"github.com/quipudb/quipu/internal/store/tablestore/table"
 	"github.com/quipudb/quipu/internal/store/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -290,6 +293,41 @@ func TestLargestBatches(t *testing.T) {
 		resume()
 		for _, call := range calls {
 			f.expectError(<-call, nil)
+		}
+	})
+}
+
+// longReplies is an evaluator whose calls add to a counter, and have the longest reply that a request ID can store.
+type longReplies struct{}
+
+func (longReplies) Evaluate(dst []byte, _ string, _ *store.Call, tx store.Tx) ([]byte, bool) {
+	tx.Do([]quipu.Op{add("c", 1)}, false /* allOrNothing */, make([]quipu.Result, 1))
+	return append(dst, make([]byte, limit.StoredReplyBytes)...), true
+}
+
+// A commit includes the results of its batches. Replies must not make it too large, even if they are replayed.
+func TestRepliesFitInACommit(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.Evaluator = longReplies{}
+		o := f.acquire()
+		call := storetest.Procedure{}.Op(add("c", 1).Tenant, quipu.RequestID{Key: "once"})
+		f.write(o, call)
+		withoutID := call
+		withoutID.Options = nil
+		want := int64(1)
+		for _, op := range []quipu.Op{call, withoutID} {
+			calls := slices.Repeat([]quipu.Op{op}, MaxBatchBytes/store.MaxEncodedOpSize(&op))
+			for _, r := range f.expectStatus(o, f.entry(calls...), store.Applied) {
+				if r.Code != quipu.CodeOK && r.Outcome() != quipu.NotApplied || r.Code == quipu.CodeOK && len(r.Reply) != limit.StoredReplyBytes {
+					f.Fatalf("got %v with a reply of %d bytes", r.Code, len(r.Reply))
+				}
+				if r.Code == quipu.CodeOK && !r.Replayed {
+					want++
+				}
+			}
+		}
+		if got := f.expectStatus(o, f.entry(add("c", 0)), store.Applied)[0].Value; got != want || want == 1 {
+			f.Errorf("got the count %d after %d successful calls", got, want)
 		}
 	})
 }
