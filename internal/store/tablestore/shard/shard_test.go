@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
