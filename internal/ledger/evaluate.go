@@ -45,7 +45,7 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 		return nil
 	})
 	if err == nil {
-		f.round = round{ctx: ctx, evaluator: evaluator, start: time.Now(), spareBytes: max(maxBytes, 0)}
+		f.round = round{ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(), spareBytes: max(maxBytes, 0)}
 		err = f.applyAll(entries)
 	}
 	if err != nil {
@@ -86,6 +86,7 @@ func (l *Ledger) takeFork(entries []*Entry) (*fork, error) {
 type round struct {
 	ctx        context.Context
 	evaluator  store.Evaluator
+	now        func() time.Time
 	start      time.Time
 	spareBytes int          // how much the batches may still grow
 	batch      *store.Batch // the new batch of the current entry
@@ -190,7 +191,7 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 		fx.code = quipu.CodeTooLarge
 	case !f.tx.call.Decode(op.Item):
 		fx.code = quipu.CodeInvalid
-	case time.Since(r.start) > limit.EvaluationTime:
+	case r.now().Sub(r.start) > limit.EvaluationTime:
 		fx.code = quipu.CodeBusy
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)

@@ -71,6 +71,8 @@ type Options struct {
 	// rereads one to two times this amount. The default is CacheBytes/11, plus an allowance if the
 	// state has few names (see checkpointDebt). Both stop growing at a CacheBytes of 512 MiB.
 	CheckpointBytes int64
+	// Now measures limit.EvaluationTime. It does not affect Apply. The default is time.Now.
+	Now func() time.Time
 
 	// smallStateAllowance is the most that checkpointDebt discounts, in bytes.
 	smallStateAllowance int64
@@ -80,6 +82,9 @@ type Options struct {
 }
 
 func (o *Options) setDefaults() {
+	if o.Now == nil {
+		o.Now = time.Now
+	}
 	if o.CacheBytes <= 0 {
 		o.CacheBytes = 512 << 20
 	}

@@ -17,6 +17,8 @@ func membershipCollector(st *raftstore.Store) collector {
 		emit("quipu_term", "Current Raft term.", gauge, float64(s.Term))
 		emit("quipu_committed_index", "Index of the last entry known to be committed.", gauge, float64(s.Committed))
 		emit("quipu_batches_in_flight", "Batches sent to the leader and not yet completed.", gauge, float64(s.InFlight))
+		emit("quipu_script_seconds_total", "Time for which scripts have paused writes on this node as the leader.",
+			counter, s.EvaluationTime.Seconds())
 		emit("quipu_snapshots_installed_total", "Snapshots installed from other nodes.", counter, float64(s.Snapshots))
 		emit("quipu_state_age_seconds", "Upper bound on the staleness of this node's stale reads.", gauge, s.Staleness.Seconds())
 		states := map[string]int{"alive": 0, "dead": 0, "unknown": 0}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -30,13 +31,19 @@ type applier struct {
 	abort       func(quipu.Code) // proposer.abort
 
 	queue combiningQueue[*message]
-	entry ledger.Entry // reused decoding buffer
+	// paused is held for writing by the evaluator, which drives the pipeline afterwards.
+	paused sync.RWMutex
+	entry  ledger.Entry // reused decoding buffer
 	// replaying is true while Open replays the log and has exclusive use of the ledger.
 	replaying bool
 }
 
 // process applies all queued entries and reports whether there were any.
 func (a *applier) process() bool {
+	if !a.paused.TryRLock() {
+		return false
+	}
+	defer a.paused.RUnlock()
 	msgs := a.queue.claim()
 	if msgs == nil {
 		return false
@@ -74,7 +81,7 @@ func (a *applier) applyEntries(entries []*raftpb.Entry) error {
 }
 
 // applyEntry applies one committed entry. A batch that is in this node's outbox is applied from
-// memory, without decoding.
+// memory, without decoding, unless it has calls.
 func (a *applier) applyEntry(e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryNormal {
 		return a.applyConfChange(e)
@@ -85,17 +92,7 @@ func (a *applier) applyEntry(e *raftpb.Entry) error {
 			return a.applyLocalBatch(prop, e, timestamp)
 		}
 	}
-	decoded := &a.entry
-	if err := decodeEntry(e, decoded, a.logger); err != nil {
-		return err
-	}
-	if decoded.Type == ledger.EntryBatch {
-		// Load the batch's state first, so that Apply does not read the disk under the ledger's lock.
-		if err := a.replica.ledger.LoadBatch(decoded.Batch); err != nil {
-			return err
-		}
-	}
-	status, err := a.replica.ledger.Apply(decoded)
+	decoded, status, err := a.decodeAndApply(e)
 	if err != nil {
 		return err
 	}
@@ -112,6 +109,22 @@ func (a *applier) applyEntry(e *raftpb.Entry) error {
 		return a.incarnation.handleBeginEntry(decoded, status)
 	}
 	return nil
+}
+
+// decodeAndApply applies e as it was logged. The decoded entry is valid until the next call.
+func (a *applier) decodeAndApply(e *raftpb.Entry) (decoded *ledger.Entry, status store.ApplyStatus, err error) {
+	decoded = &a.entry
+	if err := decodeEntry(e, decoded, a.logger); err != nil {
+		return nil, 0, err
+	}
+	if decoded.Type == ledger.EntryBatch {
+		// Load the batch's state first, so that Apply does not read the disk under the ledger's lock.
+		if err := a.replica.ledger.LoadBatch(decoded.Batch); err != nil {
+			return nil, 0, err
+		}
+	}
+	status, err = a.replica.ledger.Apply(decoded)
+	return decoded, status, err
 }
 
 // decodeEntry decodes a raft entry. The empty entry that starts a leader's term becomes a no-op. So
@@ -132,8 +145,7 @@ func decodeEntry(e *raftpb.Entry, into *ledger.Entry, logger *slog.Logger) error
 
 // applyLocalBatch applies a batch that this node proposed, and completes it unless it must be resent.
 func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int64) error {
-	prop.entry.Index, prop.entry.Term, prop.entry.Timestamp = e.GetIndex(), e.GetTerm(), timestamp
-	status, err := a.replica.ledger.Apply(&prop.entry)
+	status, err := a.applyProposal(prop, e, timestamp)
 	switch {
 	case err != nil:
 		prop.code = quipu.CodeUnknown
@@ -144,7 +156,7 @@ func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int
 		if len(prop.batch.Results) != len(prop.batch.Records) {
 			prop.code = quipu.CodeUnknown
 		}
-	case status == store.Gap: // an earlier batch was lost; resend all of them in order
+	case status == store.Gap: // an earlier batch was lost, or this one was evaluated for another position; resend all
 		a.outbox.cancelApply()
 		a.outbox.markLost()
 		if a.lifecycle.err() != nil { // a failed store does not resend
@@ -157,6 +169,24 @@ func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int
 	a.outbox.finishApply(prop, a.cfg.Now(), a.cfg.LowLatencyThreshold)
 	a.completer.enqueue(prop, prop.code)
 	return err
+}
+
+// applyProposal applies e, the logged form of prop, and sets the results of prop's batch.
+func (a *applier) applyProposal(prop *proposal, e *raftpb.Entry, timestamp int64) (store.ApplyStatus, error) {
+	if prop.batch.Calls == 0 {
+		prop.entry.Index, prop.entry.Term, prop.entry.Timestamp = e.GetIndex(), e.GetTerm(), timestamp
+		return a.replica.ledger.Apply(&prop.entry)
+	}
+	// Only the logged entry has the effects and replies of the calls.
+	logged, status, err := a.decodeAndApply(e)
+	switch {
+	case err != nil:
+		return 0, err
+	case logged.Type != ledger.EntryBatch:
+		return 0, fmt.Errorf("evaluated batch %d: %w", prop.entry.Sequence, ledger.ErrMalformed)
+	}
+	prop.batch.Results = append(prop.batch.Results[:0], logged.Batch.Results...)
+	return status, nil
 }
 
 // applyConfChange applies a membership change to raft and to the ledger. If the ledger does not allow

@@ -39,6 +39,7 @@ func newSubject(t *testing.T, suiteCfg storetest.Config, cfg Config) *storetest.
 	faulty := &faultyFS{FS: cfg.FS}
 	cfg.FS = faulty
 	cfg.Now, cfg.RequestIDRetention, cfg.MaxClockSkew = suiteCfg.Now, suiteCfg.RequestIDRetention, suiteCfg.MaxClockSkew
+	cfg.Evaluator = suiteCfg.Evaluator
 	cfg.Fatal = func(error) {} // injected faults must not panic
 	s := open(t, cfg)
 	t.Cleanup(func() { s.Close() })
@@ -77,7 +78,7 @@ func applyEntry(s *Store, e *ledger.Entry) (status store.ApplyStatus, err error)
 		close(applied)
 	}
 	defer func() { s.cfg.ObserveApply = nil }()
-	s.pipeline.router.proposeIdempotent(ledger.AppendEntry(nil, e))
+	s.pipeline.stepper.inbox.put(raftInput{propose: ledger.AppendEntry(nil, e), hasCalls: e.Batch != nil && e.Batch.Calls > 0})
 	for s.Err() == nil {
 		s.pipeline.drive() // another goroutine may be the one to apply the entry
 		select {

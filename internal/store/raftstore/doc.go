@@ -66,6 +66,24 @@
 // background driver task takes over for large batches, for a slow disk, and when a caller has spent
 // too long on other callers' work, so that callers can return to reading their connections.
 //
+// # Calls
+//
+// The leader runs each procedure call (store.Call) and logs only its effects. A batch with calls takes a detour
+// between the stepper and raft:
+//
+//  1. The stepper puts the batch, and every later proposal, in its holdQueue. A follower marks such a batch with
+//     its message kind, so other batches are never decoded for this purpose.
+//  2. Once the ledger has applied the whole log, all held batches form a round. The evaluator assigns their
+//     timestamp and log positions, and passes them to ledger.Evaluate.
+//  3. The stepper proposes the round's entries together, and then the proposals that have arrived since. If those
+//     include calls, the next hold begins.
+//
+// The outbox keeps the unevaluated batch, so any leader can evaluate it, and a deposed leader just drops its
+// round. The submitting node takes the results from the logged entry. Safety does not depend on the hold: the
+// ledger skips an evaluated entry at any other position, and its node then resends it.
+//
+// While calls keep arriving, the log has one round in flight at a time.
+//
 // # Other components
 //
 // Store is a facade. Each component lists its dependencies in its first group of fields, followed by
@@ -109,7 +127,9 @@
 //
 //	checkpointer.mu -> replica.mu -> raftCore.mu, logWriter.mu, replica.dirMu or membership.refreshMu
 //
+// applier.paused is acquired directly after replica.mu.
+//
 // The remaining locks protect short in-memory sections of one component. Among them,
-// freshnessTracker.mu is acquired before readIndex.mu. Stages 1 to 4 hold replica.mu for reading.
-// Completion callbacks for batches and reads run with no lock held.
+// freshnessTracker.mu is acquired before readIndex.mu. Stages 1 to 4 and the evaluator hold replica.mu for
+// reading. Completion callbacks for batches and reads run with no lock held.
 package raftstore

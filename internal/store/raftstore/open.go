@@ -183,6 +183,7 @@ func (s *Store) Close() error {
 	if s.membership.soleVoter.Load() {
 		s.pipeline.drain()
 	}
+	s.pipeline.evaluator.stop()
 	s.cfg.Background.Close()
 	s.replica.markClosed()
 	s.pipeline.proposer.abort(quipu.CodeUnknown)
@@ -207,6 +208,7 @@ var errKilled = errors.New("the node was killed")
 func (s *Store) Kill() error {
 	s.lifecycle.closing.Store(true)
 	s.lifecycle.failure.CompareAndSwap(nil, &errKilled)
+	s.pipeline.evaluator.stop()
 	s.cfg.Background.Close()
 	s.replica.mu.Lock()
 	defer s.replica.mu.Unlock()

@@ -25,6 +25,14 @@ type proposal struct {
 	dataRetained bool
 }
 
+// encodedBatch is a batch as its proposer sends it to the leader. Its calls are not evaluated.
+type encodedBatch struct {
+	data     []byte
+	hasCalls bool
+}
+
+func (p *proposal) encoded() encodedBatch { return encodedBatch{p.data, p.batch.Calls > 0} }
+
 // outbox holds this incarnation's in-flight batches: those that have a sequence number and have not
 // completed. They are resent in order to the current leader until this node applies them, even if
 // their callers have timed out. The ledger detects duplicates by sequence number. An outbox is safe
@@ -109,7 +117,7 @@ func (o *outbox) markLost() {
 
 // takeResends returns nil unless a resend is due. If one is, it restarts the resend timer and returns
 // all encoded batches in order. The batches stay in the outbox.
-func (o *outbox) takeResends(now time.Time) (entries [][]byte) {
+func (o *outbox) takeResends(now time.Time) (entries []encodedBatch) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(o.proposals) == 0 || !o.resendNow && now.Sub(o.timerStart) < o.resendDelay {
@@ -121,7 +129,7 @@ func (o *outbox) takeResends(now time.Time) (entries [][]byte) {
 	o.resendNow, o.timerStart = false, now
 	for _, prop := range o.proposals {
 		prop.dataRetained = true
-		entries = append(entries, prop.data)
+		entries = append(entries, prop.encoded())
 	}
 	return entries
 }

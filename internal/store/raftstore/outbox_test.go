@@ -80,7 +80,7 @@ func TestResendDuringEncoding(t *testing.T) {
 	resend := func() {
 		for _, entry := range s.pipeline.proposer.outbox.takeResends(time.Now().Add(time.Hour)) {
 			sent++
-			if _, number, _, ok := ledger.PeekBatch(entry); !ok || number != want {
+			if _, number, _, ok := ledger.PeekBatch(entry.data); !ok || number != want {
 				t.Errorf("resent batch: got sequence number %d (valid: %v), want %d", number, ok, want)
 			}
 		}

@@ -31,6 +31,7 @@ type pipeline struct {
 	catchUp   *catchUpReader
 	proposer  *proposer
 	stepper   *stepper
+	evaluator *evaluator
 	writer    *logWriter
 	applier   *applier
 	completer *completer
@@ -40,6 +41,7 @@ type pipeline struct {
 
 func (p *pipeline) start() {
 	p.task = p.cfg.Background.Start("driver", background.Never, p.driveUntilIdle)
+	p.evaluator.start()
 	p.writer.start()
 	p.catchUp.start()
 }
@@ -108,6 +110,9 @@ func (p *pipeline) runStages(mayWrite bool) bool {
 		}
 		p.router.flush()
 	}
+	if p.evaluator.inline() {
+		worked = p.evaluator.process() || worked
+	}
 	if mayWrite {
 		worked = p.writer.process() || worked
 	}
@@ -123,8 +128,8 @@ func (p *pipeline) drain() {
 	for p.lifecycle.err() == nil {
 		p.driveUntilIdle()
 		p.replica.mu.Lock() // wait for stages running on other goroutines
-		idle := p.proposer.queue.idle() && p.stepper.inbox.idle() && p.writer.queue.idle() &&
-			p.applier.queue.idle() && p.completer.queue.idle()
+		idle := p.proposer.queue.idle() && p.stepper.inbox.idle() && p.evaluator.queue.idle() &&
+			p.writer.queue.idle() && p.applier.queue.idle() && p.completer.queue.idle()
 		p.replica.mu.Unlock()
 		p.wake() // goroutines that failed to get the read lock left their work queued
 		if idle || p.writer.isOutOfSpace() {
@@ -144,6 +149,7 @@ func (p *pipeline) reset() {
 
 // halt stops all writing and applying after a failure, and aborts the pending batches.
 func (p *pipeline) halt() {
+	p.evaluator.stop()
 	p.stepper.inbox.close()
 	p.writer.queue.close()
 	p.applier.queue.close()

@@ -55,9 +55,8 @@ func (p *proposer) process() bool {
 		}
 		p.outbox.assignSequence(prop)
 		prop.entry.Timestamp = p.clock.timestamp()
-		entry := ledger.AppendEntry(prop.data[:0], &prop.entry)
-		isLeader := p.leader.isSelf.Load()
-		prop.data = entry
+		prop.data = ledger.AppendEntry(prop.data[:0], &prop.entry)
+		entry, isLeader := prop.encoded(), p.leader.isSelf.Load()
 		prop.dataRetained = !isLeader   // raft copies a proposal, but the transport does not
 		p.outbox.add(prop, p.cfg.Now()) // other goroutines may now resend, complete and recycle prop
 		p.propose(entry, isLeader)
@@ -76,13 +75,15 @@ func (p *proposer) process() bool {
 
 // propose passes an encoded batch to the local raft node or forwards it to the leader. If no leader is
 // known, the batch is resent from the outbox later.
-func (p *proposer) propose(entry []byte, isLeader bool) {
+func (p *proposer) propose(entry encodedBatch, isLeader bool) {
 	leader := p.leader.id.Load()
 	switch {
 	case isLeader:
-		p.inbox.put(raftInput{propose: entry})
+		p.inbox.put(raftInput{propose: entry.data, hasCalls: entry.hasCalls})
+	case leader != 0 && entry.hasCalls:
+		p.cfg.Transport.Send(leader, kindForwardCalls, entry.data)
 	case leader != 0:
-		p.cfg.Transport.Send(leader, kindForward, entry)
+		p.cfg.Transport.Send(leader, kindForward, entry.data)
 	default:
 		p.outbox.markLost()
 	}
@@ -99,8 +100,8 @@ func (p *proposer) resend() {
 }
 
 // reserve returns an error code if the batch must be rejected before it gets a sequence number. A sole
-// voter reserves log space for it. With several voters a local reservation guarantees nothing, so only
-// the minimum free space applies.
+// voter reserves log space for it, including the effects of its calls. With several voters a local
+// reservation guarantees nothing, so only the minimum free space applies.
 func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	switch {
 	case !ledger.CanStore(b):
@@ -108,7 +109,7 @@ func (p *proposer) reserve(b *store.Batch) quipu.Code {
 	case !p.membership.soleVoter.Load():
 		return quipu.CodeOK
 	}
-	switch err := p.reserveLog(b.Bytes + entryOverhead); {
+	switch err := p.reserveLog(b.Bytes + maxGrowth(b.Calls) + entryOverhead); {
 	case err == nil:
 		return quipu.CodeOK
 	case errors.Is(err, wal.ErrNoSpace):

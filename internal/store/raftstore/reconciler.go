@@ -48,7 +48,7 @@ func (r *reconciler) reconcile() {
 	r.upgradeLedger(st)
 	// Decide while raft is locked, so that no other change can take effect between the decision and
 	// the proposal. Raft drops the proposal if another change is pending.
-	r.inbox.put(raftInput{call: func(node *raft.RawNode) {
+	r.inbox.put(raftInput{proposeOther: func(node *raft.RawNode) {
 		if change := r.nextChange(node.Status()); change != nil {
 			r.proposeConfChange(node, change)
 		}
@@ -155,7 +155,7 @@ func (r *reconciler) stepDown(st raft.Status) {
 // entry.
 func (r *reconciler) proposeMemberChange(c *raftpb.ConfChangeV2, ledgerChange *ledger.MembershipChange) {
 	c.Context = ledger.AppendEntry(nil, &ledger.Entry{Type: ledger.EntryMembers, Timestamp: r.clock.timestamp(), Change: *ledgerChange})
-	r.inbox.put(raftInput{call: func(node *raft.RawNode) { r.proposeConfChange(node, c) }})
+	r.inbox.put(raftInput{proposeOther: func(node *raft.RawNode) { r.proposeConfChange(node, c) }})
 }
 
 func (r *reconciler) proposeConfChange(node *raft.RawNode, c *raftpb.ConfChangeV2) {

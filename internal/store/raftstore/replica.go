@@ -136,7 +136,7 @@ func (r *replica) openLedger() (*ledger.DiskLedger, error) {
 	}
 	go func() {
 		l, err := ledger.Open(ledger.DiskOptions{
-			Options: ledger.Options{CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes},
+			Options: ledger.Options{CacheBytes: r.cfg.CacheBytes, CheckpointBytes: r.cfg.CheckpointBytes, Now: r.cfg.Now},
 			FS:      r.cfg.FS, Dir: r.dir.State(), PebbleCacheBytes: r.cfg.BlockCacheBytes, IDFilterBytes: r.cfg.IDFilterBytes,
 			Logger: r.cfg.Logger, OnFatal: fatal, OnCorruption: r.lifecycle.fail, DisableCompactions: r.cfg.Deterministic,
 		})

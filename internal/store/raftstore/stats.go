@@ -26,6 +26,8 @@ type Stats struct {
 	InFlight int
 	// LeaderChanges counts how often a new leader became known. Snapshots counts installed snapshots.
 	LeaderChanges, Snapshots uint64
+	// EvaluationTime is the total time for which this node, as the leader, has evaluated calls.
+	EvaluationTime time.Duration
 	// Staleness is an upper bound on how far the local state is behind the cluster.
 	Staleness time.Duration
 }
@@ -70,5 +72,7 @@ func (s *Store) Stats() Stats {
 		LeaderChanges: s.leader.changes.Load(),
 		Snapshots:     s.fetcher.installed.Load(),
 		Staleness:     staleness,
+
+		EvaluationTime: time.Duration(s.pipeline.evaluator.busy.Load()),
 	}
 }

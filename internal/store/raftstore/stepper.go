@@ -26,29 +26,52 @@ type stepper struct {
 	schedule   *tickSchedule
 	capacity   *capacitySignal
 	catchUp    *catchUpReader
+	evaluator  *evaluator
 	appends    *combiningQueue[*message] // the log writer's queue
 	applies    *combiningQueue[*message] // the applier's queue
 
 	inbox         *combiningQueue[raftInput]
 	leaderChanged atomic.Bool // requests sent to the previous leader must be resent
+
+	// Owned by the goroutine that has claimed the inbox.
+	lastIndex uint64 // of the latest entry that raft has appended
+	held      holdQueue
+	round     *round // the round that is being evaluated, if any
 }
 
-// raftInput is one event for the raft node. Exactly one field is set, except that from accompanies
-// forwarded.
+// raftInput is one event for the raft node. Exactly one field is set, except that from and hasCalls
+// accompany an entry.
 type raftInput struct {
 	// propose is an encoded batch from this node.
 	propose []byte
 	// forwarded is an encoded entry from a follower. The leader replaces its timestamp.
 	forwarded []byte
 	from      uint64
+	hasCalls  bool
+	// proposeOther proposes an entry of this node that is not a batch. It runs with raftCore.mu held.
+	proposeOther func(*raft.RawNode)
+	// evaluated is a round whose entries are ready to be proposed.
+	evaluated *round
 	// message comes from a peer, the log writer or the applier.
 	message *raftpb.Message
 	// stored holds entries that have become durable.
 	stored []*raftpb.Entry
 	// applied is the ledger's new applied index.
 	applied uint64
-	// call is any other operation. It runs with raftCore.mu held.
+	// call is any other operation. It runs with raftCore.mu held, and must not append to the log.
 	call func(*raft.RawNode)
+}
+
+func (in *raftInput) isProposal() bool {
+	return in.propose != nil || in.forwarded != nil || in.proposeOther != nil
+}
+
+// data returns the encoded entry, if there is one.
+func (in *raftInput) data() []byte {
+	if in.propose != nil {
+		return in.propose
+	}
+	return in.forwarded
 }
 
 // process handles all queued inputs and reports whether there were any.
@@ -62,6 +85,7 @@ func (s *stepper) process() bool {
 		s.handleInput(&inputs[i])
 	}
 	s.handleReady()
+	s.startRoundIfDue()
 	s.replica.core.mu.Unlock()
 	s.inbox.release()
 	return true
@@ -71,18 +95,25 @@ func (s *stepper) process() bool {
 func (s *stepper) handleInput(in *raftInput) {
 	node := s.replica.core.node
 	switch {
+	case in.forwarded != nil && (!s.leader.isSelf.Load() || !s.clock.synced.Load()):
+		// Failures are not reported. The follower resends after a timeout.
+	case in.hasCalls || s.holding() && in.isProposal():
+		if held := s.leader.isSelf.Load() && s.held.add(*in); !held && in.propose != nil {
+			s.outbox.markLost()
+		}
 	case in.propose != nil:
 		if err := node.Propose(in.propose); err != nil {
 			s.outbox.markLost() // leadership was lost or too much is uncommitted; resend later
 		}
 	case in.forwarded != nil:
-		if s.leader.isSelf.Load() && s.clock.synced.Load() {
-			// Failures are not reported. The follower resends after a timeout.
-			entry := ledger.AppendWithTimestamp(nil, in.forwarded, s.clock.timestamp())
-			if node.Propose(entry) == nil {
-				s.replica.core.commits.recordForwarded(in.from, entry)
-			}
+		entry := ledger.AppendWithTimestamp(nil, in.forwarded, s.clock.timestamp())
+		if node.Propose(entry) == nil {
+			s.replica.core.commits.recordForwarded(in.from, entry)
 		}
+	case in.proposeOther != nil:
+		in.proposeOther(node)
+	case in.evaluated != nil:
+		s.finishRound(in.evaluated)
 	case in.message != nil:
 		// Step fails for messages from unknown members, for example. Treat them as lost.
 		_ = node.Step(in.message)
@@ -95,6 +126,56 @@ func (s *stepper) handleInput(in *raftInput) {
 	}
 }
 
+// holding reports whether proposals must wait for the evaluation of calls.
+func (s *stepper) holding() bool { return s.round != nil || len(s.held.batches) > 0 }
+
+// startRoundIfDue passes the held batches to the evaluator once the ledger has applied the whole log. It
+// must follow handleReady, which updates lastIndex and drops the batches of a deposed leader.
+func (s *stepper) startRoundIfDue() {
+	if s.round != nil || len(s.held.batches) == 0 {
+		return
+	}
+	// Raft's applied index is used because raft may append an entry when that index advances, in order to
+	// leave a joint configuration.
+	if st := s.replica.core.node.BasicStatus(); st.Applied == s.lastIndex {
+		s.round = s.evaluator.startRound(s.held.takeBatches(), s.lastIndex+1, st.GetTerm())
+	}
+}
+
+// finishRound proposes the entries of an evaluated round, all or none. It then handles the held proposals
+// again, so that only a further batch with calls continues the hold.
+func (s *stepper) finishRound(r *round) {
+	if r != s.round {
+		return // the round was canceled
+	}
+	core := s.replica.core
+	if len(r.entries) > 0 && core.node.Step(&message{Type: raftpb.MsgProp.Enum(), From: new(s.id), Entries: r.entries}) != nil {
+		s.outbox.markLost() // leadership was lost or is being transferred
+	}
+	for i := range r.batches {
+		if b := &r.batches[i]; b.forwarded != nil {
+			core.commits.recordForwarded(b.from, b.forwarded)
+		}
+	}
+	held := s.endHold()
+	for i := range held.others {
+		s.handleInput(&held.others[i])
+	}
+	for i := range held.batches {
+		s.handleInput(&held.batches[i].raftInput)
+	}
+}
+
+// endHold cancels the current round, if any, and removes and returns the held proposals.
+func (s *stepper) endHold() holdQueue {
+	if s.round != nil {
+		s.round.cancel()
+	}
+	held := s.held
+	s.round, s.held = nil, holdQueue{}
+	return held
+}
+
 // handleReady distributes raft's pending output. The caller holds raftCore.mu and has claimed the
 // inbox.
 func (s *stepper) handleReady() {
@@ -105,6 +186,9 @@ func (s *stepper) handleReady() {
 		}
 		if rd.SoftState != nil {
 			s.setLeader(rd.SoftState.Lead, rd.SoftState.RaftState == raft.StateLeader)
+		}
+		if n := len(rd.Entries); n > 0 {
+			s.lastIndex = rd.Entries[n-1].GetIndex()
 		}
 		for _, r := range rd.ReadStates {
 			s.reads.handleReadState(r.RequestCtx, r.Index)
@@ -138,6 +222,7 @@ func (s *stepper) setLeader(id uint64, isSelf bool) {
 	if previous == id {
 		return
 	}
+	s.endHold() // the proposers resend their batches to the next leader
 	s.replica.core.commits = newCommitNotifier(s.replica.core.commits.confChangeIndex)
 	now := s.cfg.Now()
 	s.leader.changedAt.Store(&now)

@@ -25,12 +25,13 @@ type Transport interface {
 
 // Message kinds and their payloads.
 const (
-	kindRaft     uint8 = iota + 1 // raftpb.Message
-	kindForward                   // an entry for the leader to propose
-	kindStatus                    // statusReport
-	kindSnapshot                  // no payload; the receiver should fetch a snapshot from the sender
-	kindFetch                     // fetchRequest
-	kindChunk                     // chunkHeader and file data
+	kindRaft         uint8 = iota + 1 // raftpb.Message
+	kindForward                       // an entry for the leader to propose
+	kindStatus                        // statusReport
+	kindSnapshot                      // no payload; the receiver should fetch a snapshot from the sender
+	kindFetch                         // fetchRequest
+	kindChunk                         // chunkHeader and file data
+	kindForwardCalls                  // like kindForward, for a batch that has calls
 )
 
 // router sends raft messages to peers and entries to the leader.
@@ -66,7 +67,7 @@ func (r *router) flush() {
 // applied more than once.
 func (r *router) proposeIdempotent(data []byte) {
 	if r.leader.isSelf.Load() {
-		r.inbox.put(raftInput{call: func(node *raft.RawNode) { _ = node.Propose(data) }})
+		r.inbox.put(raftInput{proposeOther: func(node *raft.RawNode) { _ = node.Propose(data) }})
 	} else if leader := r.leader.id.Load(); leader != 0 {
 		r.cfg.Transport.Send(leader, kindForward, append([]byte(nil), data...))
 	}
@@ -119,8 +120,8 @@ func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 			}
 		}
 		r.inbox.put(raftInput{message: m})
-	case kindForward:
-		r.inbox.put(raftInput{forwarded: payload, from: from})
+	case kindForward, kindForwardCalls:
+		r.inbox.put(raftInput{forwarded: payload, from: from, hasCalls: kind == kindForwardCalls})
 	case kindStatus:
 		r.status.receive(from, payload)
 	case kindSnapshot:

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"log/slog"
 	"time"
 )
@@ -135,16 +136,21 @@ func (w *wiring) wirePipeline() {
 	catchUp := &catchUpReader{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, inbox: w.inbox, driver: w.pipeline,
 	}
+	evaluator := &evaluator{
+		env: w.env, lifecycle: w.lifecycle, replica: w.replica, clock: w.clock, membership: w.membership,
+		inbox: w.inbox, driver: w.pipeline, pauseApply: &applier.paused,
+	}
+	evaluator.ctx, evaluator.stop = context.WithCancel(context.Background())
 	stepper := &stepper{
 		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
 		peers: w.peers, freshness: w.freshness, router: w.router, outbox: w.outbox, reads: w.reads,
-		schedule: w.schedule, capacity: w.capacity, catchUp: catchUp, inbox: w.inbox,
+		schedule: w.schedule, capacity: w.capacity, catchUp: catchUp, evaluator: evaluator, inbox: w.inbox,
 		appends: &writer.queue, applies: &applier.queue,
 	}
 	*w.pipeline = pipeline{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, router: w.router, reads: w.reads,
-		schedule: w.schedule, catchUp: catchUp, proposer: proposer, stepper: stepper, writer: writer,
-		applier: applier, completer: completer,
+		schedule: w.schedule, catchUp: catchUp, proposer: proposer, stepper: stepper, evaluator: evaluator,
+		writer: writer, applier: applier, completer: completer,
 	}
 }
 
