@@ -99,6 +99,8 @@ func (s *Sim) runClient(client int, thinkTime time.Duration) {
 		s.exerciseEvent(client, next)
 	case n < 41:
 		s.addToHotCounters(client, next)
+	case n >= 90:
+		s.exerciseCalls(client, next)
 	default:
 		s.randomOp(client, next)
 	}
@@ -394,7 +396,7 @@ func (a *attempt) submit(timeout time.Duration) {
 		return
 	}
 	p.pool.Submit(&pool.Submission{
-		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) { done(x.Results) },
+		Ops: slices.Clone(r.ops), Groups: r.groups, Deadline: deadline, Done: func(x *pool.Submission) { done(s.resultsOf(x)) },
 	})
 }
 

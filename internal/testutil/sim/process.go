@@ -50,7 +50,7 @@ type process struct {
 	wasReady   bool // the store has been seen ready
 	dead       bool // the process has exited and has no further visible effects
 	unclosable bool // Pebble hit a fatal error, so the store cannot be closed
-	// blocked counts the coroutines that are waiting for the disk. While exclusive is set, disk
+	// blocked counts the coroutines that are waiting for the disk or a procedure. While exclusive is set, disk
 	// operations do not block. See runExclusive.
 	blocked   int
 	exclusive bool
@@ -160,7 +160,7 @@ func (p *process) config() raftstore.Config {
 	s, n := p.node.sim, p.node
 	cfg := *s.cfg.Store
 	cfg.Dir, cfg.NodeName, cfg.PeerAddr = "data", n.name, n.name
-	cfg.FS, cfg.Transport, cfg.Background = p.disk, p, p
+	cfg.FS, cfg.Transport, cfg.Background, cfg.Evaluator = p.disk, p, p, p
 	cfg.MinFreeSpaceBytes, cfg.Deterministic = minFreeBytes, true
 	cfg.Now, cfg.Fatal = n.now, p.fatal
 	cfg.Suspended = func() time.Duration { return 0 }
