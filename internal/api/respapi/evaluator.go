@@ -186,7 +186,7 @@ func (ev *evaluation) runScript(s *script.Script, args [][]byte) (commit bool) {
 	}
 	var outcome script.Outcome
 	ev.reply.buf, outcome = ev.vm.Run(ev.reply.buf, &script.Request{
-		Script: s, Keys: ev.keys, Args: ev.argv, RESP3: true, Host: ev, MaxSteps: ev.maxSteps, Seed: rand.Uint64(),
+		Script: s, Keys: ev.keys, Args: ev.argv, Host: ev, MaxSteps: ev.maxSteps, Seed: rand.Uint64(),
 	})
 	ev.steps += outcome.Steps
 	ev.stopped = ev.stopped || outcome.Stopped

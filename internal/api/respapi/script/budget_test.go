@@ -38,7 +38,7 @@ var runaways = map[string]string{
 	"long errors":      forever(``, `pcall(assert, false, s) pcall(error, s)`),
 	"stack overflow":   forever(`local function f() f() end`, `pcall(f)`),
 	"Go recursion":     forever(`local function f() ('a'):gsub('a', f) end`, `pcall(f)`),
-	"index recursion":  forever(`local o = setmetatable({}, {__add=function(a) return a + 1 end}) local function f() x = o + 1 end`, `pcall(f)`),
+	"metamethods":      forever(`local function f(a) return a + 1 end local o = setmetatable({}, {__add=f})`, `pcall(f, o)`),
 	"pcall recursion":  `local function f() pcall(f) pcall(f) pcall(f) end f()`,
 	"closures":         forever(``, `t[i] = function() return i, x end`),
 	"open upvalues":    upvalues(`while true do f(-1) end`),

@@ -60,30 +60,25 @@ func (c *redisConn) eval(source string) string {
 }
 
 func TestRecordedRepliesAreRedis(t *testing.T) {
-	addr := redistest.Start(t)
-	resp2, resp3 := dialRedis(t, addr, false), dialRedis(t, addr, true)
+	redis := dialRedis(t, redistest.Start(t), true /* resp3 */)
 	if *rewriteFlag {
 		text, _ := os.ReadFile(recordingFile)
 		recorded := recordedCase.ReplaceAllStringFunc(string(text), func(old string) string {
 			line, _, _ := strings.Cut(old, "\n")
-			return fmt.Sprintf("%s\n\t%q\n", line, resp2.eval(strings.ReplaceAll(line, "¶", "\n")))
+			return fmt.Sprintf("%s\n\t%q\n", line, redis.eval(strings.ReplaceAll(line, "¶", "\n")))
 		})
 		if err := os.WriteFile(recordingFile, []byte(recorded), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	vm := NewVM()
 	for _, c := range recordedReplies(t) {
-		if got := resp2.eval(c[0]); got != c[1] {
+		if got := redis.eval(c[0]); got != c[1] {
 			t.Errorf("%s\n   Redis %q\nrecorded %q", c[0], got, c[1])
-		}
-		if got, _ := eval(vm, c[0], Request{RESP3: true}); got != resp3.eval(c[0]) {
-			t.Errorf("%s\nQuipu %q\nRedis %q", c[0], got, resp3.eval(c[0]))
 		}
 	}
 }
 
-// TestCommandRepliesMatchRedis passes each type of reply through a script, in all combinations of the two protocols.
+// TestCommandRepliesMatchRedis passes each type of reply through a script, in both protocols.
 func TestCommandRepliesMatchRedis(t *testing.T) {
 	addr := redistest.Start(t)
 	conns := map[bool]*redisConn{false: dialRedis(t, addr, false), true: dialRedis(t, addr, true)}
@@ -101,10 +96,9 @@ func TestCommandRepliesMatchRedis(t *testing.T) {
 	} {
 		for _, version := range []int{2, 3} {
 			source := fmt.Sprintf(`redis.setresp(%d) local r = redis.pcall(%s) return {type(r), r}`, version, command)
-			for resp3, conn := range conns {
-				if got, _ := eval(NewVM(), source, Request{RESP3: resp3, Host: host}); got != conn.eval(source) {
-					t.Errorf("%s\nQuipu %q\nRedis %q", source, got, conn.eval(source))
-				}
+			want := conns[true].eval(source)
+			if got, _ := eval(NewVM(), source, Request{Host: host}); got != want {
+				t.Errorf("%s\nQuipu %q\nRedis %q", source, got, want)
 			}
 		}
 	}
@@ -162,7 +156,7 @@ func generate(rng *rand.Rand, name string, depth int) string {
 
 // TestRandomProgramsMatchRedis looks for miscompiled code, and for differences in patterns and formats.
 func TestRandomProgramsMatchRedis(t *testing.T) {
-	redis, vm := dialRedis(t, redistest.Start(t), false), NewVM()
+	redis, vm := dialRedis(t, redistest.Start(t), true /* resp3 */), NewVM()
 	for _, kind := range []string{"PROGRAM", "MATCH", "FORMAT"} {
 		failed := 0
 		for seed := range uint64(*programs) {

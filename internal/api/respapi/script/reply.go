@@ -109,7 +109,7 @@ func (vm *VM) readAggregate(kind byte, n int, encoded []byte) (value lua.LValue,
 	return t, encoded
 }
 
-// writeReply appends a value to the script's reply.
+// writeReply appends a value to the script's reply, in RESP3.
 func (vm *VM) writeReply(value lua.LValue, depth int) {
 	switch v := value.(type) {
 	case lua.LString:
@@ -126,30 +126,21 @@ func (vm *VM) writeReply(value lua.LValue, depth int) {
 			vm.writeArray(v, depth)
 		}
 	default:
-		vm.writeNull()
+		vm.writeLine('_', "")
 	}
 }
 
+// writeBool uses the boolean type only after redis.setresp(3).
 func (vm *VM) writeBool(b bool) {
-	switch typed := vm.hostRESP3; { // booleans are values of their own only after redis.setresp(3)
-	case typed && vm.replyRESP3 && b:
+	switch {
+	case vm.hostRESP3 && b:
 		vm.writeLine('#', "t")
-	case typed && vm.replyRESP3:
+	case vm.hostRESP3:
 		vm.writeLine('#', "f")
 	case b:
 		vm.writeInteger(':', 1)
-	case typed:
-		vm.writeInteger(':', 0)
 	default:
-		vm.writeNull()
-	}
-}
-
-func (vm *VM) writeNull() {
-	if vm.replyRESP3 {
 		vm.writeLine('_', "")
-	} else {
-		vm.writeInteger('$', -1)
 	}
 }
 
@@ -176,15 +167,11 @@ func (vm *VM) writeRecord(t *lua.LTable, depth int) bool {
 		vm.writeLine('+', vm.sanitize(s, ""))
 	} else if x, ok := t.RawGetString("double").(lua.LNumber); ok {
 		vm.charge(formatSteps(float64(x)))
-		vm.writeScalar(',', string(appendNumber(nil, float64(x), commandDigits)))
+		vm.writeLine(',', string(appendNumber(nil, float64(x), commandDigits)))
 	} else if s, ok := stringField(t, "big_number"); ok {
-		vm.writeScalar('(', vm.sanitize(s, ""))
+		vm.writeLine('(', vm.sanitize(s, ""))
 	} else if s, ok := stringField(verbatim, "string"); ok && hasFormat {
-		if vm.replyRESP3 {
-			vm.writeBlob('=', fmt.Sprintf("%s:%s", (format[:min(len(format), 3)] + "   ")[:3], s))
-		} else {
-			vm.writeBlob('$', s)
-		}
+		vm.writeBlob('=', (format[:min(len(format), 3)] + "   ")[:3]+":"+s)
 	} else if entries, ok := t.RawGetString("map").(*lua.LTable); ok {
 		vm.writeEntries('%', entries, depth)
 	} else if entries, ok := t.RawGetString("set").(*lua.LTable); ok {
@@ -201,34 +188,18 @@ func (vm *VM) sanitize(s, cutset string) string {
 	return singleLine(strings.TrimRight(s, cutset))
 }
 
-// writeEntries writes a map or a set. RESP2 represents both as arrays.
+// writeEntries writes a map or a set.
 func (vm *VM) writeEntries(kind byte, t *lua.LTable, depth int) {
 	var n int64
 	for range vm.entries(t, 0) {
 		n++
 	}
-	switch {
-	case vm.replyRESP3:
-		vm.writeInteger(kind, n)
-	case kind == '%':
-		vm.writeInteger('*', 2*n)
-	default:
-		vm.writeInteger('*', n)
-	}
+	vm.writeInteger(kind, n)
 	for key, value := range vm.entries(t, 0) {
 		vm.writeReply(key, depth+1)
 		if kind == '%' {
 			vm.writeReply(value, depth+1)
 		}
-	}
-}
-
-// writeScalar writes a one-line type of RESP3, which RESP2 represents as a bulk string.
-func (vm *VM) writeScalar(kind byte, s string) {
-	if vm.replyRESP3 {
-		vm.writeLine(kind, s)
-	} else {
-		vm.writeBlob('$', s)
 	}
 }
 

@@ -83,13 +83,13 @@ func TestRecordedReplies(t *testing.T) {
 	}
 }
 
-func TestRESP3(t *testing.T) {
+func TestRESP3RoundTrip(t *testing.T) {
 	for _, encoded := range []string{
 		"_\r\n", "#t\r\n", "#f\r\n", ",1.5\r\n", ",-inf\r\n", "(123\r\n", "=6\r\ntxt:ab\r\n", "~1\r\n$1\r\na\r\n",
 		"%2\r\n$1\r\nb\r\n:1\r\n$1\r\na\r\n*2\r\n+OK\r\n-ERR x\r\n",
 	} {
 		source := fmt.Sprintf("redis.setresp(3) return redis.call('RAW', %q)", encoded)
-		if got, _ := eval(NewVM(), source, Request{RESP3: true}); got != encoded {
+		if got, _ := eval(NewVM(), source, Request{}); got != encoded {
 			t.Errorf("a round trip through Lua changed %q to %q", encoded, got)
 		}
 	}

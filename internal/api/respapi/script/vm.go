@@ -20,7 +20,6 @@ type Host interface {
 type Request struct {
 	Script     *Script
 	Keys, Args []string
-	RESP3      bool // the protocol of the script's reply
 	Host       Host
 	MaxSteps   int    // zero means the constant MaxSteps, which is also the maximum
 	Seed       uint64 // the initial state of math.random; vary it between runs
@@ -69,9 +68,7 @@ type run struct {
 	random           uint64 // the state of math.random
 	errorLine        int    // the source line of the latest error
 	panicked         bool   // Go code panicked, so the interpreter's state is unknown
-
-	replyRESP3 bool
-	reply      []byte
+	reply            []byte
 }
 
 // NewVM returns a VM. It uses about 100 KiB between runs.
@@ -87,14 +84,14 @@ func NewVM() *VM {
 	return vm
 }
 
-// Run runs a script and appends its reply, or an error reply, to dst.
+// Run runs a script and appends its reply, or an error reply, to dst. The encoding is RESP3.
 func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 	limit := MaxSteps
 	if req.MaxSteps > 0 {
 		limit = min(req.MaxSteps, MaxSteps)
 	}
 	vm.run = run{
-		host: req.Host, stepsLeft: limit, replyRESP3: req.RESP3, reply: dst, errorLine: 1,
+		host: req.Host, stepsLeft: limit, reply: dst, errorLine: 1,
 		random:           req.Seed * 0x9e3779b97f4a7c15 >> 16, // consecutive seeds must not yield similar first numbers
 		instructionSteps: 1 + req.Script.maxRegisters/24,      // calls and returns clear all of a function's registers
 	}
