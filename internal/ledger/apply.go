@@ -153,7 +153,7 @@ func (sm *machine) applyBatch(e *Entry) store.ApplyStatus {
 		return store.Fenced
 	case e.Sequence > inc.lastSequence+1:
 		return store.Gap
-	case e.Evaluated != Position{} && e.Evaluated != Position{e.Index, e.Term, sm.meta.checksum}:
+	case e.Evaluated != Position{} && e.Evaluated != sm.position(e):
 		return store.Gap // the effects were computed from another state
 	}
 	sm.applyRecords(b)

@@ -106,6 +106,11 @@ func canStoreEffects(op *quipu.Op) bool {
 	return d.err == nil
 }
 
+// position returns the position of e, which must be the next entry.
+func (sm *machine) position(e *Entry) Position {
+	return Position{e.Index, e.Term, sm.meta.checksum + uint64(e.Timestamp)}
+}
+
 // applyCall is like applyOnce for a call or its effects. In a fork, it evaluates the call.
 func (sm *machine) applyCall(r *store.Record, out *store.RecordResult) {
 	op := &r.Op

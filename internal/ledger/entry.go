@@ -70,7 +70,7 @@ type Entry struct {
 // Position identifies a place in the log, and the history that precedes it.
 type Position struct {
 	Index, Term uint64
-	Checksum    uint64 // the running checksum before the entry
+	Checksum    uint64 // the running checksum before the entry, plus the entry's timestamp
 }
 
 // Settings holds the configuration that affects results. It changes only through the log, so that all

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/model"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -25,15 +27,15 @@ func TestMaxEncodedOpSize(t *testing.T) {
 	o := largestOp
 	o.Tenant, o.Item = strings.Repeat("t", quipu.MaxNameBytes), strings.Repeat("i", quipu.MaxNameBytes)
 	encoded := appendRecord(nil, &batchOf(o).Records[0], true /* includeTenant */, math.MaxInt64)
-	if limit := store.MaxEncodedOpSize(&o); len(encoded) > limit {
-		t.Errorf("got %d bytes, want at most %d", len(encoded), limit)
+	if bound := store.MaxEncodedOpSize(&o); len(encoded) > bound {
+		t.Errorf("got %d bytes, want at most %d", len(encoded), bound)
 	}
 }
 
 // FuzzDecodeResults checks that DecodeResults never panics, and that accepted results are valid and survive a round
 // trip, both in a batch and in a stored request ID.
 func FuzzDecodeResults(f *testing.F) {
-	seed := []store.RecordResult{{}, {Result: quipu.Result{OldFraction: 1}}, {Result: quipu.Result{
+	seed := []store.RecordResult{{}, {Reply: ":1\r\n"}, {Result: quipu.Result{OldFraction: 1}}, {Result: quipu.Result{
 		Code: quipu.CodeNotInteger, Value: math.MinInt64, Old: math.MaxInt64, Delta: math.MinInt64, Revision: 1 << 63,
 		Fraction: quipu.FractionScale - 1, OldFraction: quipu.FractionScale - 1, ExpireAt: math.MaxInt64, Now: math.MaxInt64,
 	}}}
@@ -50,10 +52,10 @@ func FuzzDecodeResults(f *testing.F) {
 			t.Fatalf("round trip: got %+v, %v; want %+v", got, err, results)
 		}
 		for _, r := range results {
-			want := store.Receipt{Result: r.Result}
+			want := store.Receipt{Result: r.Result, Reply: r.Reply[:min(len(r.Reply), limit.StoredReplyBytes)]}
 			value := appendIDValue(nil, &want, 0)
 			got, err := decodeIDValue(value, 0)
-			if err != nil || got != want || len(value) > maxIDValueBytes || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
+			if err != nil || got != want || len(value)-len(want.Reply) > maxIDValueBytes || max(r.Fraction, r.OldFraction) >= quipu.FractionScale {
 				t.Fatalf("receipt of %d bytes: got %+v, %v; want %+v with valid fractions", len(value), got, err, want)
 			}
 		}
@@ -68,6 +70,8 @@ func seedEntries(f *testing.F) {
 		f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Timestamp: 5, Sequence: 7, Batch: a}))
 	}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: batchOf(largestOp, op(quipu.KindAdd, largestOp.Name, 1))}))
+	calls := batchOf(callOp("input", "x"), effectsOp(quipu.CodeOK, op(quipu.KindAdd, "x", 1), itemOp(quipu.KindAddItem, "s", "i")))
+	f.Add(AppendEntry(nil, &Entry{Type: EntryBatch, Batch: calls, Evaluated: Position{4, 1, 7}}))
 	f.Add(AppendEntry(nil, &Entry{Type: EntryBegin, Node: "n", Member: Member{ID: 3, Peer: "a:1"}, KnownIncarnations: [][16]byte{{1}, {2}}}))
 	change := MembershipChange{Add: []Member{{ID: 4, Name: "m"}}, Remove: []Removal{{ID: 3, Permanent: true}}}
 	f.Add(AppendEntry(nil, &Entry{Type: EntryMembers, Change: change}))
@@ -108,13 +112,14 @@ func FuzzApplyEntry(f *testing.F) {
 		tl := newTestLedger(t, DiskOptions{})
 		tl.exec(op(quipu.KindGet, "x", 0))
 		e.Index, e.Term = 4, 1 // after newTestLedger's two log entries and the batch above
-		e.Incarnation, e.Sequence = testIncarnation, 2
+		e.Incarnation, e.Sequence, e.Evaluated = testIncarnation, 2, Position{}
 		if _, err := tl.Apply(&e); errors.Is(err, errVersion) {
 			return // the entry requires a newer release
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		if e.Type == EntryBatch && e.Batch.Ops < 1e6 { // the model is too slow for larger batches
+		// The model is too slow for large batches, and has no effects records.
+		if e.Type == EntryBatch && e.Batch.Ops < 1e6 && !slices.ContainsFunc(e.Batch.Records, func(r store.Record) bool { return isCall(&r.Op) }) {
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
 			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
 			reference.Begin(testStartTime, "n", e.Incarnation)
@@ -155,6 +160,12 @@ func TestDecodeRejectsInvalidEntries(t *testing.T) {
 		"name too long":          record(op(quipu.KindAdd, strings.Repeat("x", 1<<16), 1), 1),
 		"request ID too long":    record(addWithID(strings.Repeat("k", 256)), 1),
 		"fraction too large":     record(op(quipu.KindAdd, "x", 1, quipu.Options{Fraction: quipu.FractionScale}), 1),
+		"truncated effects":      record(quipu.Op{Kind: quipu.KindEffects, Item: "\x00\x05abc"}, 1),
+		"writes of aborted call": record(effectsOp(quipu.CodeAborted, add), 1),
+		"unknown call outcome":   record(effectsOp(quipu.CodeUnknown), 1),
+		"nested effects":         record(effectsOp(quipu.CodeOK, effectsOp(quipu.CodeOK, add)), 1),
+		"drop in effects":        record(effectsOp(quipu.CodeOK, op(quipu.KindDropAll, "x", 0)), 1),
+		"ID in effects":          record(effectsOp(quipu.CodeOK, addWithID("k")), 1),
 		"zero retention":         {Type: EntrySettings},
 		"negative timestamp":     {Type: EntryTime, Timestamp: -1},
 		"timestamp too large":    {Type: EntryTime, Timestamp: math.MaxInt64},

@@ -113,12 +113,13 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 		speculative, spareBytes := *e, f.round.spareBytes
 		if e.hasCalls() {
 			speculative.Batch, speculative.Evaluated = cloneRecords(e.Batch), Position{}
-			outcomes[i] = evaluated{speculative.Batch, Position{e.Index, e.Term, f.meta.checksum}}
+			outcomes[i].batch = speculative.Batch
 		} else if e.Type == EntryBatch {
 			speculative.Batch = &store.Batch{Records: e.Batch.Records, Groups: e.Batch.Groups, MaxNames: e.Batch.MaxNames}
 		}
 		f.round.batch = speculative.Batch
 		if rewound = rewound || e.Type == EntryRewind; !rewound {
+			outcomes[i].position = f.position(e)
 			f.applyEntry(&speculative)
 		}
 		if e.hasCalls() {

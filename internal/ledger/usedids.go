@@ -36,11 +36,21 @@ func (l *Ledger) UsedIDs(ctx context.Context, cursor string, limit int) (page st
 		ids, page.Next, err = firstIDs(ctx, l.storage, &buffered, spans, cursor, limit)
 		return err
 	})
+	size := 0
+	for i := range ids {
+		if size += len(ids[i].value); size > maxIDPageBytes {
+			ids, page.Next = ids[:i], string(ids[i].key)
+			break
+		}
+	}
 	if err == nil {
 		err = l.fillIDPage(ctx, &page, ids, rewound)
 	}
 	return page, err
 }
+
+// maxIDPageBytes limits the receipts in a page of UsedIDs. Only the replies of calls can reach it.
+const maxIDPageBytes = 256 << 10
 
 // firstIDs returns up to limit IDs within spans whose keys are not before from, and the key at which the next
 // page starts. That key is empty if no IDs follow.

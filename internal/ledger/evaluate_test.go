@@ -1,0 +1,461 @@
+package ledger
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// procedures is a store.Evaluator that runs the function that a call's input names.
+type procedures map[string]func(tx store.Tx) (reply string, commit bool)
+
+func (p procedures) Evaluate(dst []byte, _ string, call *store.Call, tx store.Tx) ([]byte, bool) {
+	reply, commit := p[call.Input](tx)
+	return append(dst, reply...), commit
+}
+
+// do runs one operation of a procedure.
+func do(tx store.Tx, o quipu.Op) quipu.Result {
+	results := make([]quipu.Result, 1)
+	tx.Do([]quipu.Op{o}, false /* allOrNothing */, results)
+	return results[0]
+}
+
+// increment adds 1 to the counter n, and replies with its value.
+func increment(tx store.Tx) (reply string, commit bool) {
+	return fmt.Sprint(do(tx, op(quipu.KindAdd, "n", 1)).Value), true
+}
+
+// incrementThen returns a procedure that calls increment and then next, which returns the reply.
+func incrementThen(next func(tx store.Tx) string) func(store.Tx) (string, bool) {
+	return func(tx store.Tx) (string, bool) {
+		increment(tx)
+		return next(tx), true
+	}
+}
+
+func replyOf(bytes int) func(store.Tx) (string, bool) {
+	return incrementThen(func(store.Tx) string { return strings.Repeat("r", bytes) })
+}
+
+func callOp(input string, names ...string) quipu.Op {
+	call := store.Call{Names: names, Input: input}
+	o := quipu.Op{Kind: quipu.KindCall, Tenant: quipu.DefaultTenant, Item: string(call.Append(nil))}
+	if len(names) > 0 {
+		o.Name = names[0]
+	}
+	return o
+}
+
+func withKey(o quipu.Op, key string) quipu.Op {
+	o.Options = &quipu.Options{ID: quipu.RequestID{Key: key}}
+	return o
+}
+
+func effectsOp(code quipu.Code, writes ...quipu.Op) quipu.Op {
+	fx := effects{code: code, reply: "reply"}
+	for i := range writes {
+		fx.writes = appendWrite(fx.writes, &writes[i])
+	}
+	return quipu.Op{Kind: quipu.KindEffects, Tenant: quipu.DefaultTenant, Name: "x", Item: string(fx.append(nil))}
+}
+
+// callLedger is a ledger on a memStorage, with helpers that evaluate and apply calls.
+type callLedger struct {
+	*Ledger
+	t          testing.TB
+	memory     *memStorage
+	procedures store.Evaluator
+	maxBytes   int
+}
+
+func newCallLedger(t testing.TB, p store.Evaluator) *callLedger {
+	cl := &callLedger{t: t, memory: newMemStorage(t), procedures: p, maxBytes: 2 * limit.EffectsBytes}
+	cl.Ledger = cl.memory.open(Options{})
+	cl.apply(&Entry{Index: 1, Type: EntryBegin, Timestamp: testStartTime, Incarnation: testIncarnation, Node: "n"})
+	return cl
+}
+
+// entry returns a batch for the log position that is n entries after the next one.
+func (cl *callLedger) entry(n uint64, ops ...quipu.Op) *Entry {
+	return &Entry{
+		Index: cl.meta.index + 1 + n, Term: 1, Type: EntryBatch, Timestamp: testStartTime, Incarnation: testIncarnation,
+		Sequence: cl.meta.incarnations[testIncarnation].lastSequence + 1 + n, Batch: batchOf(ops...),
+	}
+}
+
+func (cl *callLedger) evaluate(entries ...*Entry) {
+	cl.t.Helper()
+	if err := cl.Evaluate(cl.t.Context(), entries, cl.procedures, cl.maxBytes); err != nil {
+		cl.t.Fatal(err)
+	}
+}
+
+// apply sends e through the codec, applies it, and replaces its batch with the decoded one.
+func (cl *callLedger) apply(e *Entry) store.ApplyStatus {
+	cl.t.Helper()
+	data := AppendEntry(nil, e)
+	e.Batch = nil
+	err := DecodeEntry(data, e)
+	if err == nil && e.Batch != nil {
+		err = cl.LoadBatch(e.Batch)
+	}
+	var status store.ApplyStatus
+	if err == nil {
+		status, err = cl.Apply(e)
+	}
+	if err != nil {
+		cl.t.Fatal(err)
+	}
+	clear(data) // the results must not alias it
+	return status
+}
+
+// expect evaluates and applies one batch. want holds each operation's code, followed by its reply if that is short.
+func (cl *callLedger) expect(want string, ops ...quipu.Op) []store.RecordResult {
+	cl.t.Helper()
+	e := cl.entry(0, ops...)
+	cl.evaluate(e)
+	cl.expectApplied(want, e)
+	return e.Batch.Results
+}
+
+func (cl *callLedger) expectApplied(want string, e *Entry) {
+	cl.t.Helper()
+	status := cl.apply(e)
+	var got []string
+	for _, r := range e.Batch.Results {
+		if got = append(got, r.Code.String()); r.Reply != "" && len(r.Reply) < 100 {
+			got[len(got)-1] += " " + r.Reply
+		}
+	}
+	if got := strings.Join(got, ", "); status != store.Applied || got != want {
+		cl.t.Errorf("got status %v and the results %q, want %q", status, got, want)
+	}
+}
+
+// restart writes a checkpoint and empties the cache.
+func (cl *callLedger) restart() {
+	cl.t.Helper()
+	if _, _, err := cl.Checkpoint(cl.t.Context()); err != nil {
+		cl.t.Fatal(err)
+	}
+	cl.Ledger = cl.memory.open(Options{})
+}
+
+// TestFailedCalls checks that a call that fails changes nothing, and does not affect the calls around it.
+func TestFailedCalls(t *testing.T) {
+	p := procedures{
+		"increment": increment, "long reply": replyOf(limit.StoredReplyBytes + 1), "huge reply": replyOf(limit.EffectsBytes),
+		"panic": incrementThen(func(store.Tx) string { panic("injected") }),
+		"endless writes": incrementThen(func(tx store.Tx) string {
+			for do(tx, op(quipu.KindAdd, "n", 1)).Code == quipu.CodeOK {
+			}
+			return "ignored"
+		}),
+	}
+	malformed := callOp("increment")
+	malformed.Item = "\x7f"
+	for name, tc := range map[string]struct {
+		call quipu.Op
+		want string
+	}{
+		"panic":               {callOp("panic"), "invalid"},
+		"malformed":           {malformed, "invalid"},
+		"large call":          {callOp(strings.Repeat("x", limit.CallBytes)), "too-large"},
+		"large writes":        {callOp("endless writes"), "too-large"},
+		"large reply":         {callOp("huge reply"), "too-large"},
+		"large reply with ID": {withKey(callOp("long reply"), "k"), "too-large"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cl := newCallLedger(t, p)
+			cl.expect("ok 1, "+tc.want+", ok 2", callOp("increment"), tc.call, withKey(callOp("increment"), "k"))
+		})
+	}
+}
+
+func TestCallsThatAreNotEvaluated(t *testing.T) {
+	cl := newCallLedger(t, procedures{"increment": increment})
+	call := callOp("increment", "n")
+	cl.expectApplied("busy", cl.entry(0, call)) // without Evaluate
+
+	atomic := cl.entry(0, op(quipu.KindAdd, "n", 1), call)
+	atomic.Batch.AddGroup(store.Group{Count: 2, AllOrNothing: true})
+	cl.evaluate(atomic)
+	cl.expectApplied("aborted, invalid", atomic)
+
+	rewind, rewound := &Entry{Index: cl.meta.index + 1, Type: EntryRewind, Timestamp: testStartTime, Rewind: 1}, cl.entry(1, call)
+	rewound.Sequence--
+	cl.opts.rewindable, cl.memory.ledger = true, nil // a rewind fetches under the lock
+	cl.evaluate(rewind, rewound)
+	cl.apply(rewind)
+	cl.expectApplied("busy", rewound)
+
+	duplicate := cl.entry(0, callOp("the source"))
+	duplicate.Sequence--
+	if cl.evaluate(duplicate); strings.Contains(string(AppendEntry(nil, duplicate)), "the source") {
+		t.Error("a duplicate batch carries the input of its call into the log")
+	}
+	cl.expect("ok 1", call)
+	cl.procedures = nil
+	cl.expect("unsupported", call)
+}
+
+// TestOperationsThatCallsCannotRun checks that a procedure cannot produce an entry that is malformed or leaves its tenant.
+func TestOperationsThatCallsCannotRun(t *testing.T) {
+	otherTenant := op(quipu.KindAdd, "n", 1)
+	otherTenant.Tenant = "other"
+	for i, o := range []quipu.Op{
+		otherTenant, withKey(op(quipu.KindAdd, "n", 1), "k"), op(quipu.KindDropAll, "n", 0), op(quipu.KindAdd, "", 1), callOp("run", "n"),
+		op(quipu.KindGet, strings.Repeat("n", 1<<16), 0), op(quipu.KindAdd, "n", 1, quipu.Options{If: quipu.Precondition{Kind: 99}}),
+	} {
+		t.Run(strconv.Itoa(i), func(t *testing.T) {
+			cl := newCallLedger(t, procedures{"run": incrementThen(func(tx store.Tx) string { return do(tx, o).Code.String() })})
+			cl.expect("ok invalid", callOp("run", "n", o.Name))
+		})
+	}
+}
+
+// TestAbortedCallCreatesNoTenant covers the one way in which an empty tenant differs from a missing tenant: dropAll counts as its
+// last removal.
+func TestAbortedCallCreatesNoTenant(t *testing.T) {
+	cl := newCallLedger(t, procedures{
+		"abort": func(tx store.Tx) (string, bool) {
+			increment(tx)
+			return "", false
+		},
+		"create": func(tx store.Tx) (string, bool) {
+			return do(tx, op(quipu.KindAdd, "n", 1, quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: 1}})).Code.String(), true
+		},
+	})
+	cl.expect("aborted, ok, ok ok", callOp("abort"), quipu.Op{Kind: quipu.KindDropAll}, callOp("create"))
+}
+
+// TestEvaluatedEntryAtAnotherPosition checks that effects apply only to the state from which they were computed.
+func TestEvaluatedEntryAtAnotherPosition(t *testing.T) {
+	for name, move := range map[string]func(cl *callLedger, first, second *Entry){
+		"index": func(cl *callLedger, first, second *Entry) {
+			cl.apply(&Entry{Index: first.Index, Type: EntryTime})
+			first.Index++
+			second.Index++
+		},
+		"term":      func(_ *callLedger, _, second *Entry) { second.Term++ },
+		"timestamp": func(_ *callLedger, _, second *Entry) { second.Timestamp++ },
+		"predecessor": func(_ *callLedger, first, _ *Entry) {
+			first.Batch = batchOf(op(quipu.KindAdd, "n", 1), op(quipu.KindGet, "n", 0))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cl := newCallLedger(t, procedures{"increment": increment})
+			first, second := cl.entry(0, op(quipu.KindAdd, "n", 1)), cl.entry(1, callOp("increment"))
+			cl.evaluate(first, second)
+			move(cl, first, second)
+			late := *second
+			cl.apply(first)
+			if status := cl.apply(second); status != store.Gap {
+				t.Fatalf("got status %v, want %v", status, store.Gap)
+			}
+			cl.expect("ok 2", callOp("increment")) // with the same sequence number
+
+			late.Index = cl.meta.index + 1
+			if status := cl.apply(&late); status != store.Duplicate || late.Batch.Results[0].Reply != "2" {
+				t.Errorf("late copy: got status %v and %+v, want a duplicate with the reply 2", status, late.Batch.Results)
+			}
+		})
+	}
+}
+
+func TestEffectsApplyAtomically(t *testing.T) {
+	cl := newCallLedger(t, procedures{"increment": increment})
+	cl.expectApplied("busy", cl.entry(0, effectsOp(quipu.CodeOK, op(quipu.KindAdd, "n", 1), itemOp(quipu.KindAddItem, "n", "i"))))
+	cl.expect("ok 1", callOp("increment"))
+}
+
+func TestEvaluateLimitsGrowth(t *testing.T) {
+	cl := newCallLedger(t, procedures{"increment": increment, "large": replyOf(limit.StoredReplyBytes)})
+	cl.maxBytes = limit.StoredReplyBytes
+	large := withKey(callOp("large", "n"), "k")
+	e := cl.entry(0, large, large, callOp("large", "n"), callOp("increment", "n"))
+	before := e.Batch.Bytes
+	if cl.evaluate(e); e.Batch.Bytes > before+cl.maxBytes || e.Batch.Bytes < limit.StoredReplyBytes {
+		t.Errorf("the batch has grown from %d to %d bytes, want one reply and at most %d more bytes", before, e.Batch.Bytes, cl.maxBytes)
+	}
+	cl.expectApplied("ok, busy, busy, ok 2", e)
+	if retry := cl.expect("ok", large)[0]; !retry.Replayed || len(retry.Reply) != limit.StoredReplyBytes {
+		t.Errorf("retry: got %+v, want the stored reply", retry.Result)
+	}
+}
+
+// newColdLedger returns a ledger whose cache is empty, and whose storage holds the counters n and m0 to m99.
+func newColdLedger(t *testing.T, p procedures) *callLedger {
+	cl := newCallLedger(t, p)
+	ops := []quipu.Op{op(quipu.KindSet, "n", 0)}
+	for i := range 100 {
+		ops = append(ops, op(quipu.KindSet, fmt.Sprint("m", i), 1))
+	}
+	cl.apply(cl.entry(0, ops...))
+	cl.restart()
+	return cl
+}
+
+// readCounters reads m0 to m99 like a script that ignores errors, including panics.
+func readCounters(tx store.Tx) (sum string) {
+	defer func() { _ = recover() }()
+	total := int64(0)
+	for i := range 100 {
+		total += do(tx, op(quipu.KindGet, fmt.Sprint("m", i), 0)).Value
+	}
+	return fmt.Sprint(total)
+}
+
+func TestEvaluateReadsDeclaredNamesTogether(t *testing.T) {
+	cl := newColdLedger(t, procedures{"sum": incrementThen(readCounters)})
+	names := []string{"n"}
+	for i := range 100 {
+		names = append(names, fmt.Sprint("m", i))
+	}
+	call, before := withKey(callOp("sum", names...), "k"), cl.memory.fetches
+	cl.expect("ok 100", call)
+	if n := cl.memory.fetches - before; n != 2 {
+		t.Errorf("got %d fetches, want one for the tenant and one for the rest", n)
+	}
+
+	cl.restart()
+	if err := cl.Load(t.Context(), []quipu.Op{callOp("sum", "n")}); err != nil || cl.Resident([]quipu.Op{call}, nil, nil) {
+		t.Errorf("Load of one name: got error %v or a resident call, want neither", err)
+	}
+	if err := cl.Load(t.Context(), []quipu.Op{call}); err != nil || !cl.Resident([]quipu.Op{call}, nil, nil) {
+		t.Errorf("Load of the call: got error %v or a call that is not resident, want neither", err)
+	}
+}
+
+func TestEvaluateWithStorageErrors(t *testing.T) {
+	cl := newColdLedger(t, procedures{"increment": increment, "sum": incrementThen(readCounters)})
+	injected := errors.New("injected")
+	cl.memory.onFetch = func() error { return injected }
+	e := cl.entry(0, callOp("increment", "n"))
+	batch := e.Batch
+	err := cl.Evaluate(t.Context(), []*Entry{e}, cl.procedures, cl.maxBytes)
+	if !errors.Is(err, injected) || e.Batch != batch || batch.Records[0].Op.Kind != quipu.KindCall || cl.cache.pins != 0 {
+		t.Errorf("got error %v, the entry %+v and %d pins; want the injected error and no change", err, e, cl.cache.pins)
+	}
+
+	cl.memory.onFetch = nil
+	cl.expect("ok 1", callOp("increment", "n"))
+	cl.memory.onFetch = func() error { return injected }
+	cl.expect("unavailable, ok 2", callOp("sum", "n"), callOp("increment", "n"))
+}
+
+func TestEvaluateTimeLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := incrementThen(func(store.Tx) string {
+			time.Sleep(limit.EvaluationTime * 2 / 3)
+			return ""
+		})
+		cl := newColdLedger(t, procedures{"increment": increment, "sum": incrementThen(readCounters), "slow": slow})
+		cl.memory.onFetch = func() error {
+			time.Sleep(limit.CallReadTime / 60)
+			return nil
+		}
+		cl.expect("busy, ok 1", callOp("sum", "n"), callOp("increment", "n"))
+		cl.expect("ok 100", callOp("sum", "n")) // the first attempt has cached most of the names
+		cl.expect("ok, ok, busy", slices.Repeat([]quipu.Op{callOp("slow", "n")}, 3)...)
+		cl.expect("ok 5", callOp("increment", "n"))
+	})
+}
+
+// TestRepliesSurviveRestartAndMigration checks the three places that store a reply: cached results, receipts and imported IDs.
+func TestRepliesSurviveRestartAndMigration(t *testing.T) {
+	p := procedures{"large": replyOf(limit.StoredReplyBytes)}
+	source, target := newCallLedger(t, p), newCallLedger(t, p)
+	var calls []quipu.Op
+	for i := range 100 {
+		calls = append(calls, withKey(callOp("large", "n"), strconv.Itoa(i)))
+	}
+	allOK := strings.TrimPrefix(strings.Repeat(", ok", len(calls)), ", ")
+	source.expect(allOK, calls...)
+	source.restart()
+	duplicate := source.entry(0, calls...)
+	duplicate.Sequence--
+	source.apply(duplicate)
+
+	pages := 0
+	for cursor := ""; cursor != "" || pages == 0; pages++ {
+		page, err := source.UsedIDs(context.Background(), cursor, limit.ListPage)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, id := range page.IDs {
+			target.expect("ok", id.ImportOp())
+		}
+		cursor = page.Next
+	}
+	if pages != 2 {
+		t.Errorf("got %d pages of IDs, want 2", pages)
+	}
+	for _, r := range slices.Concat(duplicate.Batch.Results, source.expect(allOK, calls...), target.expect(allOK, calls...)) {
+		if len(r.Reply) != limit.StoredReplyBytes {
+			t.Fatalf("got a reply of %d bytes, want %d", len(r.Reply), limit.StoredReplyBytes)
+		}
+	}
+	if res := target.expect("ok", op(quipu.KindGet, "n", 0))[0]; res.Existed || len(duplicate.Batch.Results) != len(calls) {
+		t.Errorf("got the target's counter %+v and %d cached results, want no counter and %d", res, len(duplicate.Batch.Results), len(calls))
+	}
+}
+
+// rateLimiter is a store.Evaluator that increments a call's name, and gives a new counter an expiry. It does not allocate.
+type rateLimiter struct {
+	ops     [1]quipu.Op
+	results [1]quipu.Result
+	expiry  quipu.Options
+}
+
+func (r *rateLimiter) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) ([]byte, bool) {
+	r.ops[0] = quipu.Op{Kind: quipu.KindAdd, Tenant: tenant, Name: call.Names[0], Value: 1, IntegerOnly: true}
+	tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
+	value := r.results[0].Value
+	if value == 1 {
+		r.ops[0] = quipu.Op{Kind: quipu.KindExpire, Tenant: tenant, Name: call.Names[0], Options: &r.expiry}
+		tx.Do(r.ops[:], false /* allOrNothing */, r.results[:])
+	}
+	return strconv.AppendInt(dst, value, 10), true
+}
+
+// BenchmarkEvaluate measures Evaluate and Apply for calls that each increment a counter.
+func BenchmarkEvaluate(b *testing.B) {
+	for _, tc := range []struct{ calls, names int }{{1, 1}, {800, 1}, {800, 100_000}} {
+		b.Run(fmt.Sprintf("calls=%d/names=%d", tc.calls, tc.names), func(b *testing.B) {
+			cl := newCallLedger(b, &rateLimiter{expiry: quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}}})
+			batches := make([]*store.Batch, max(tc.names/tc.calls, 1))
+			for i := range batches {
+				ops := make([]quipu.Op, tc.calls)
+				for j := range ops {
+					ops[j] = callOp(strings.Repeat("s", 50), fmt.Sprintf("key:%012d", (i*tc.calls+j)*7919%tc.names))
+				}
+				batches[i] = batchOf(ops...)
+			}
+			b.ReportAllocs()
+			entries := []*Entry{cl.entry(0)}
+			for i, e := 0, entries[0]; b.Loop(); i, e.Index, e.Sequence = i+1, e.Index+1, e.Sequence+1 {
+				e.Batch = batches[i%len(batches)]
+				if err := cl.Evaluate(b.Context(), entries, cl.procedures, 0); err != nil {
+					b.Fatal(err)
+				}
+				if status, err := cl.Apply(e); err != nil || status != store.Applied || e.Batch.Results[0].Code != quipu.CodeOK {
+					b.Fatalf("got status %v, error %v and results %+v", status, err, e.Batch.Results)
+				}
+			}
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*tc.calls), "ns/call")
+		})
+	}
+}
