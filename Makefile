@@ -100,7 +100,7 @@ soak: ## Load three nodes on three Cassandra servers (DURATION=30m, RATE=2000 wr
 		-timeout 0 -run '^TestSoak$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 mutants: ## Check that the tests catch each known bug
-	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/store/...
+	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/ledger ./internal/store/...
 
 fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 	@scripts/fuzz.sh

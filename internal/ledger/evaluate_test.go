@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/testutil/mutant"
 )
 
 // procedures is a store.Evaluator that runs the function that a call's input names.
@@ -152,6 +153,8 @@ func (cl *callLedger) restart() {
 	}
 	cl.Ledger = cl.memory.open(Options{})
 }
+
+func TestMutantsApply(t *testing.T) { mutant.CheckApply(t) }
 
 // TestFailedCalls checks that a call that fails changes nothing, and does not affect the calls around it.
 func TestFailedCalls(t *testing.T) {

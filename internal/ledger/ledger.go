@@ -15,6 +15,9 @@
 //   - A [Storage] holds the last checkpoint. [New] accepts any implementation. [Open] uses Pebble
 //     (pebble*.go) and returns a [DiskLedger], which adds the functions that the Raft store needs.
 //
+// [Ledger.Evaluate] runs procedure calls before they are logged. It uses a second state machine and cache on top of the
+// ledger (fork.go), and replaces each call with its effects (effects.go).
+//
 // # Terms
 //
 //   - A name is a counter, an item set or a hash within a tenant, like a key in Redis.
