@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, Helm, redis-py, Schemathesis, the OpenTelemetry Collector and SDKs, and the Redis
-# source go into the user's cache directory.
+# etcd, ZooKeeper, Cassandra, Helm, Redis clients and packages, Schemathesis, the OpenTelemetry Collector and SDKs,
+# and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
 redis=7.0.15
@@ -10,6 +10,7 @@ redis_py=8.1.0
 source "$(dirname "$0")/packages.sh"
 require redis-server redis-server
 require redis-benchmark redis-tools
+require prometheus-redis-exporter prometheus-redis-exporter
 require strace strace
 require curl curl
 require ps procps
@@ -85,12 +86,19 @@ requirements=$testdata/schemathesis/requirements.txt
 install_python "$(pinned schemathesis "$requirements")" --no-deps --requirement "$requirements"
 requirements=$testdata/otel/python/requirements.txt
 install_python "$(pinned otel-python "$requirements")" --no-deps --requirement "$requirements"
+requirements=$testdata/redis/python/requirements.txt
+install_python "$(pinned redis-python "$requirements")" --no-deps --requirement "$requirements"
 
-otel_js=$cache/$(pinned otel-javascript "$testdata/otel/javascript/package-lock.json")
-if [ ! -d "$otel_js" ]; then
-	echo "downloading the OpenTelemetry JavaScript SDK into $cache" >&2
+# install_javascript NAME DIR installs the packages that DIR/package-lock.json pins.
+install_javascript() {
+	local js
+	js=$cache/$(pinned "$1" "$2/package-lock.json")
+	[ ! -d "$js" ] || return 0
+	echo "downloading $1 into $cache" >&2
 	mkdir "$work/js"
-	cp "$testdata"/otel/javascript/package*.json "$work/js"
+	cp "$2"/package*.json "$work/js"
 	(cd "$work/js" && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null)
-	mv "$work/js" "$otel_js"
-fi
+	mv "$work/js" "$js"
+}
+install_javascript otel-javascript "$testdata/otel/javascript"
+install_javascript redis-javascript "$testdata/redis/javascript"
