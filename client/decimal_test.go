@@ -115,3 +115,26 @@ func TestWithHidden(t *testing.T) {
 		t.Errorf("listed %q, want %q", listed, want)
 	}
 }
+
+// TestFields checks the results of operations on the fields of a hash.
+func TestFields(t *testing.T) {
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	for _, row := range []struct {
+		kind                   quipu.Kind
+		argument, old, updated string
+		changed                bool
+	}{
+		{quipu.KindGetField, "0", "0", "0", false},
+		{quipu.KindSetField, "0.75", "0", "0.75", true},
+		{quipu.KindAddField, "-1.5", "0.75", "-0.75", false},
+		{quipu.KindGetField, "0", "0", "-0.75", true},
+		{quipu.KindRemoveField, "0", "-0.75", "0", true},
+	} {
+		op := quipu.Op{Kind: row.kind, Name: "h", Item: "f"}
+		op.SetDecimal(decimal(t, row.argument))
+		r, err := c.Do(t.Context(), op)
+		if err != nil || r.OldDecimal().String() != row.old || r.Decimal().String() != row.updated || r.Changed != row.changed {
+			t.Errorf("%v: got %+v, %v; want %+v", row.kind, r, err, row)
+		}
+	}
+}

@@ -109,7 +109,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 
 	// Migrate back to a new node with the embedded store.
 	checkOutput(migrate(tableNode, destination, "--settle-time", "0s", "--json"), 0,
-		fmt.Sprintf(`"counters":%d,"sets":1,"items":%d,"written":%d`, names, setItems, names+setItems))
+		fmt.Sprintf(`"counters":%d,"sets":1,"items":%d,"hashes":0,"fields":0,"written":%d`, names, setItems, names+setItems))
 	checkRequest(newClient(t, destination), replay)
 	want, _ := origin.run("list")
 	if got, _ := destination.run("list"); got != want || strings.Count(want, "\n") != names-1 {

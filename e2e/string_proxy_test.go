@@ -12,7 +12,7 @@ import (
 )
 
 // stringProxy is a RESP proxy that lets a client store arbitrary strings in a node, which accepts
-// only integers. It replaces each string value with a placeholder integer in requests, and restores
+// only numbers. It replaces each string value with a placeholder integer in requests, and restores
 // the string in replies. The Redis test suite needs this because it writes values such as "foobar"
 // when testing unrelated features such as expiry, WATCH and KEYS.
 type stringProxy struct {
@@ -65,6 +65,7 @@ func (proxy *stringProxy) rewriteRequest(args []string) {
 	if len(args) == 0 {
 		return
 	}
+	replaceEncodingCommand(args)
 	// The values are args[first], args[first+step] and so on. Most commands have only one.
 	first, step := 0, len(args)
 	switch strings.ToLower(args[0]) {
@@ -74,6 +75,8 @@ func (proxy *stringProxy) rewriteRequest(args []string) {
 		first = 3
 	case "mset", "msetnx":
 		first, step = 2, 2
+	case "hset", "hmset", "hsetnx":
+		first, step = 3, 2
 	default:
 		return
 	}
@@ -90,6 +93,17 @@ func (proxy *stringProxy) rewriteRequest(args []string) {
 			proxy.originals[n] = args[i]
 		}
 		args[i] = n
+	}
+}
+
+// replaceEncodingCommand replaces the commands with which the hash unit controls Redis's internal encoding by harmless
+// commands. The unit sends them between tests, so they cannot be skipped.
+func replaceEncodingCommand(args []string) {
+	switch {
+	case len(args) > 2 && args[0] == "config" && strings.HasPrefix(args[2], "hash-max-"):
+		args[2] = "set-max-intset-entries"
+	case len(args) == 3 && args[0] == "memory" && args[1] == "usage":
+		args[0], args[1] = "exists", args[2]
 	}
 }
 

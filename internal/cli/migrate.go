@@ -73,7 +73,8 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	totals, err := migrate.Run(ctx, migrate.Config{
 		From: from, To: to, Tenants: c.Tenant, Mirror: c.Mirror, SettleTime: c.SettleTime, SkipRequestIDs: c.SkipRequestIDs,
 		OnProgress: func(phase migrate.Phase, t migrate.Totals) {
-			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d hashes, %d fields, %d hidden names, %d request IDs; %d written",
+			statusLine.update("%s: %d tenants, %d counters, %d sets, %d items, %d hashes, %d fields, "+
+				"%d hidden names, %d request IDs; %d written",
 				phase, t.Tenants, t.Counters, t.Sets, t.Items, t.Hashes, t.Fields, t.HiddenNames, t.RequestIDs, t.Written)
 		},
 		OnDifference: func(difference string) {

@@ -512,7 +512,9 @@ func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.Li
 	case target == store.ListTenants:
 		return tenantsJSON{convertEntries(page, name), cursor, age}
 	case target == store.ListItems && kind == quipu.KindHash:
-		return fieldsJSON{convertEntries(page, func(e *store.ListEntry) FieldJSON { return FieldJSON{e.Name, number(e.Decimal())} }), cursor, age}
+		return fieldsJSON{convertEntries(page, func(e *store.ListEntry) FieldJSON {
+			return FieldJSON{e.Name, number(e.Decimal())}
+		}), cursor, age}
 	case target == store.ListItems:
 		return itemsJSON{convertEntries(page, name), cursor, age}
 	case kind == quipu.KindHash:

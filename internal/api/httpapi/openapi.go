@@ -29,7 +29,8 @@ func buildOpenAPI(routes []route, needsToken bool) []byte {
 		Info: &huma.Info{
 			Title: "Quipu", Version: "1", License: &huma.License{Name: "Apache-2.0", Identifier: "Apache-2.0"},
 			Description: "Durable counters, hashes of numbers and sets of distinct items. " +
-				"Every acknowledged increment is counted exactly once. Counter values are exact decimal numbers, rounded half to even to 18 places. " +
+				"Every acknowledged increment is counted exactly once. " +
+				"Values are exact decimal numbers, rounded half to even to 18 places. " +
 				"Write other integers without a fraction or exponent. " +
 				"Add the query parameter int64=string to a /v1 route to receive numbers as strings.",
 		},

@@ -95,6 +95,7 @@ func TestLargePipelinedCommands(t *testing.T) {
 		for _, row := range []struct{ name, commands string }{
 			{"many members of a long key", "SADD " + key + members(7000) + "\r\n"},
 			{"many members with a request ID", "QUIPU.ONCE id SADD " + key + members(6000) + "\r\n"},
+			{"many fields with fractions", "HSET h" + key[1:] + strings.Repeat(" f 0.5", 6000) + "\r\n"},
 			{"a transaction", "MULTI\r\nSADD " + key + members(7000) + "\r\nEXEC\r\n"},
 		} {
 			pipeline := strings.Repeat("SADD "+key+members(1500)+"\r\n"+row.commands, 5)

@@ -58,7 +58,8 @@ func TestHiddenNames(t *testing.T) {
 	}
 	expectRepliesAfter(t, ops, "DBSIZE;RANDOMKEY;KEYS *;KEYS \x01*;SCAN 0;SCAN 0 MATCH \x01*", ":0 $-1 *0 *0 *2 $1 0 *0 *2 $1 0 *0")
 	for command := range strings.SplitSeq("GET @;MGET a @;INCR @;SET @ 1;MSET a 1 @ 1;DEL @;EXISTS @;TYPE @;TTL @;EXPIRE @ 1;WATCH @;"+
-		"SADD @ i;SREM @ i;SCARD @;SISMEMBER @ i;SMEMBERS @;SSCAN @ 0;HSET @ f 1;HGET @ f;HGETALL @;RENAME @ a;RENAME a @;QUIPU.ONCE k DEL @", ";") {
+		"SADD @ i;SREM @ i;SCARD @;SISMEMBER @ i;SMEMBERS @;SSCAN @ 0;"+
+		"HSET @ f 1;HGET @ f;HGETALL @;RENAME @ a;RENAME a @;QUIPU.ONCE k DEL @", ";") {
 		expectRepliesAfter(t, ops, strings.ReplaceAll(command, "@", set), "-ERR invalid key: contains a control character")
 	}
 	for _, command := range []string{"FLUSHDB", "FLUSHALL"} {

@@ -41,6 +41,8 @@ func TestLimits(t *testing.T) {
 			{"key with a control character", bulks("INCR", "a\x00b"), "-ERR invalid key: ", false},
 			{"member at the limit", bulks("SADD", "s", name(512)), ":1\r\n", false},
 			{"member over the limit", bulks("SADD", "s", name(513)), "-ERR invalid member: has 513 bytes: the limit is 512\r\n", false},
+			{"field at the limit", bulks("HSET", "h", name(512), "1"), ":1\r\n", false},
+			{"field over the limit", bulks("HGET", "h", name(513)), "-ERR invalid field: has 513 bytes: the limit is 512\r\n", false},
 			{"member with invalid UTF-8", bulks("SADD", "s", "\xff"), "-ERR invalid member: is not valid UTF-8\r\n", false},
 			{"unknown command with invalid UTF-8", bulks("\xff\xfe\r\n", "\xff"), "-ERR unknown command '", false},
 			{"tenant at the limit", bulks("SELECT", name(512)), "+OK\r\n", false},

@@ -64,7 +64,8 @@ func TestNumberCommands(t *testing.T) {
 		"SET a 9223372036854775807.5;INCRBYFLOAT a 0.5;STRLEN a":       "+OK -" + errOverflow + " :21",
 		"MSET a 0.5 b 1 c 0.25;MGET a b c":                             "+OK *3 $3 0.5 $1 1 $4 0.25",
 		"HSETNX h f 0.5;HSETNX h g 1;HVALS h":                          ":1 :1 *2 $3 0.5 $1 1",
-		"HSET h f 1 g x;HSET h f 1 \"\" 2;EXISTS h":                    "-" + errNotNumber + " -ERR invalid field: is empty: must be 1 to 512 bytes :0",
+
+		"HSET h f 1 g x;HSET h f 1 \"\" 2;EXISTS h": "-" + errNotNumber + " -ERR invalid field: is empty: must be 1 to 512 bytes :0",
 
 		"QUIPU.ONCE i INCRBYFLOAT a 0.5;QUIPU.ONCE i INCRBYFLOAT a 0.50;QUIPU.ONCE i INCRBYFLOAT a 0.25": "$3 0.5 $3 0.5 " + reused,
 		"QUIPU.ONCE i HINCRBYFLOAT h f 0.5;HINCRBYFLOAT h f 1;QUIPU.ONCE i HINCRBYFLOAT h f 0.5":         "$3 0.5 $3 1.5 $3 0.5",

@@ -90,8 +90,8 @@ func TestRejectedTransactionKeepsLaterSelect(t *testing.T) {
 		addr, _ := startServer(t, portable, nil)
 		c := dial(t, addr)
 		roundTrip(t, c, "WATCH a\r\nINCR a\r\nMULTI\r\nSELECT 2\r\nEXEC\r\nMULTI\r\nSELECT 1\r\nINCR a\r\nEXEC")
-		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "db=db1") {
-			t.Errorf("CLIENT INFO: got %q, want db=db1", got)
+		if got := roundTrip(t, c, "CLIENT INFO"); !strings.Contains(got, "tenant=db1") {
+			t.Errorf("CLIENT INFO: got %q, want tenant=db1", got)
 		}
 	})
 }
