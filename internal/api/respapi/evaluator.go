@@ -168,11 +168,12 @@ func (ev *evaluation) load(source []byte) (s *script.Script, errText string) {
 	}
 	start := time.Now()
 	s, err := script.Compile(string(source))
+	elapsed := int(time.Since(start) / stepTime) // too high on a busy machine, while s.Steps is too high for most scripts
 	if err != nil {
-		ev.steps += min(int(time.Since(start)/stepTime), script.MaxSteps)
+		ev.steps += min(elapsed, script.MaxSteps)
 		return nil, err.Error()
 	}
-	ev.steps += s.Steps
+	ev.steps += min(elapsed, s.Steps)
 	ev.cache.add(ev.session.tenant, d, s)
 	return s, ""
 }

@@ -39,7 +39,7 @@ func TestStepBudget(t *testing.T) {
 	checkPipeline(t, c, "SELECT 1 ; "+longLoop+" ; SELECT 0", "+OK :1 +OK")
 
 	// One compilation may overdraw the budget.
-	large := "return" + strings.Repeat(" 1 or", 100) + strings.Repeat(" function() end,", 20)
+	large := strings.Repeat("do local f = function() end end ", 300) + "return "
 	checkPipeline(t, c, `SCRIPT LOAD "`+large+`1" ; SCRIPT LOAD "`+large+`2" ; `+shortScript, "$40 * -"+errNoSteps+" :3")
 
 	elapsed.Add(int64(time.Second))

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // scriptKeys are the keys that every generated script declares. Commands with misplaced arguments use "1" and "2" as keys.
@@ -96,12 +98,14 @@ func (g *scriptGenerator) expand(kind byte, depth int) string {
 	return strings.Join(parts, "")
 }
 
-// scriptTemplates is a grammar of Lua. Numbers stay finite and below 2^63, beyond which conversions depend on the processor.
+// scriptTemplates is a grammar of Lua. It avoids negative zero, for which the servers differ, and numbers beyond 2^63, whose
+// conversion depends on the processor.
 var scriptTemplates = map[byte][]string{
 	'N': {
 		"0", "1", "2", "7", "(-3)", "0.5", "(-2.75)", "1e3", "0x10", "n", "#out", "#s", "#KEYS",
-		"($N + $N)", "($N - $N)", "($N * $N)", "($N / 4)", "($N % 5)", "($N % -3)", "(- $N)", "math.floor($N)", "math.ceil($N)",
-		"math.max($N, $N)", "math.min($N, $N)", "math.abs($N)", "(tonumber($S) or -1) % 1000", "($C and $N or $N)", "string.len($S)",
+		"($N + $N)", "($N - $N)", "($N * $N % 1e4)", "($N / 4)", "($N % 5)", "($N % -3)", "(-$N + 0)", "math.floor($N)",
+		"(math.ceil($N) + 0)", "math.max($N, $N)", "math.min($N, $N)", "math.abs($N)", "((tonumber($S) or -1) % 1000)",
+		"($C and $N or $N)", "string.len($S)",
 	},
 	'S': {
 		"''", "'a'", "'12'", "'-1.5'", "'a b\\r\\nc'", "s", "KEYS[1]",
@@ -133,7 +137,8 @@ var scriptTemplates = map[byte][]string{
 func (g *scriptGenerator) nextCommands() [][]string {
 	g.argv = nil
 	var source string
-	switch g.rng.IntN(8) {
+	shape := g.rng.IntN(8)
+	switch shape {
 	case 0:
 		source = dumpScript
 	case 1:
@@ -147,14 +152,15 @@ func (g *scriptGenerator) nextCommands() [][]string {
 	run := func(name, script string) []string {
 		return slices.Concat([]string{name, script, strconv.Itoa(len(scriptKeys))}, scriptKeys, g.argv)
 	}
+	if shape == 1 && g.rng.IntN(2) == 0 { // a short script that is cached never gets BUSY, which could not be retried in MULTI
+		return [][]string{{"SCRIPT", "LOAD", source}, {"MULTI"}, {"INCR", "w1"}, run("EVAL", source), run("EVALSHA", sha), {"EXEC"}}
+	}
 	switch g.rng.IntN(12) {
 	case 0:
 		return [][]string{run("EVALSHA", sha), {"SCRIPT", "LOAD", source}, run(g.pick("EVALSHA", "EVALSHA_RO"), strings.ToUpper(sha))}
 	case 1:
 		return [][]string{run("EVAL_RO", source), {"SCRIPT", "EXISTS", sha, "x"}, {"SCRIPT", "FLUSH"}, {"SCRIPT", "EXISTS", sha}}
 	case 2:
-		return [][]string{{"MULTI"}, {"INCR", "w1"}, run("EVAL", source), run("EVALSHA", sha), {"GET", "w1"}, {"EXEC"}}
-	case 3:
 		return [][]string{
 			{g.pick("EVAL", "EVALSHA", "EVAL_RO"), "return #ARGV", g.pick("0", "1", "2", "-1", "x", ""), "a"},
 			{"SCRIPT", g.pick("LOAD", "EXISTS", "KILL", "bad")}, {"SCRIPT", "FLUSH", g.pick("SYNC", "async", "bad")},
@@ -171,10 +177,13 @@ func CompareScripts(t *testing.T, quipuAddr, redisAddr string, seed uint64, scri
 	send := func(cmd ...string) (replies [2]string) {
 		t.Helper()
 		for i, c := range clients {
-			var err error
-			if replies[i], err = c.do(cmd, false /* inline */); err != nil {
-				t.Fatalf("seed %d, %q: %v", seed, cmd, err)
-			}
+			poll.Until(t, "time for scripts", func() bool {
+				var err error
+				if replies[i], err = c.do(cmd, false /* inline */); err != nil {
+					t.Fatalf("seed %d, %q: %v", seed, cmd, err)
+				}
+				return !strings.HasPrefix(replies[i], "-BUSY")
+			})
 		}
 		return replies
 	}
