@@ -119,7 +119,8 @@ func FuzzApplyEntry(f *testing.F) {
 			t.Fatal(err)
 		}
 		// The model is too slow for large batches, and has no effects records.
-		if e.Type == EntryBatch && e.Batch.Ops < 1e6 && !slices.ContainsFunc(e.Batch.Records, func(r store.Record) bool { return isCall(&r.Op) }) {
+		hasCall := func(r store.Record) bool { return isCall(&r.Op) }
+		if e.Type == EntryBatch && e.Batch.Ops < 1e6 && !slices.ContainsFunc(e.Batch.Records, hasCall) {
 			got := append([]store.RecordResult(nil), e.Batch.Results...)
 			reference := model.New(model.Settings{RetentionMs: testRetentionMs, MaxClockSkewMs: 5_000})
 			reference.Begin(testStartTime, "n", e.Incarnation)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -299,12 +300,20 @@ func TestEvaluateLimitsGrowth(t *testing.T) {
 	}
 }
 
+// hundredNames returns m0 to m99.
+func hundredNames() (names []string) {
+	for i := range 100 {
+		names = append(names, fmt.Sprint("m", i))
+	}
+	return names
+}
+
 // newColdLedger returns a ledger whose cache is empty, and whose storage holds the counters n and m0 to m99.
 func newColdLedger(t *testing.T, p procedures) *callLedger {
 	cl := newCallLedger(t, p)
 	ops := []quipu.Op{op(quipu.KindSet, "n", 0)}
-	for i := range 100 {
-		ops = append(ops, op(quipu.KindSet, fmt.Sprint("m", i), 1))
+	for _, name := range hundredNames() {
+		ops = append(ops, op(quipu.KindSet, name, 1))
 	}
 	cl.apply(cl.entry(0, ops...))
 	cl.restart()
@@ -315,19 +324,15 @@ func newColdLedger(t *testing.T, p procedures) *callLedger {
 func readCounters(tx store.Tx) (sum string) {
 	defer func() { _ = recover() }()
 	total := int64(0)
-	for i := range 100 {
-		total += do(tx, op(quipu.KindGet, fmt.Sprint("m", i), 0)).Value
+	for _, name := range hundredNames() {
+		total += do(tx, op(quipu.KindGet, name, 0)).Value
 	}
 	return fmt.Sprint(total)
 }
 
 func TestEvaluateReadsDeclaredNamesTogether(t *testing.T) {
 	cl := newColdLedger(t, procedures{"sum": incrementThen(readCounters)})
-	names := []string{"n"}
-	for i := range 100 {
-		names = append(names, fmt.Sprint("m", i))
-	}
-	call, before := withKey(callOp("sum", names...), "k"), cl.memory.fetches
+	call, before := withKey(callOp("sum", append(hundredNames(), "n")...), "k"), cl.memory.fetches
 	cl.expect("ok 100", call)
 	if n := cl.memory.fetches - before; n != 2 {
 		t.Errorf("got %d fetches, want one for the tenant and one for the rest", n)
@@ -375,6 +380,28 @@ func TestEvaluateTimeLimits(t *testing.T) {
 		cl.expect("ok, ok, busy", slices.Repeat([]quipu.Op{callOp("slow", "n")}, 3)...)
 		cl.expect("ok 5", callOp("increment", "n"))
 	})
+}
+
+// TestEvaluateDuringCheckpoints checks that a fork sees one state while another goroutine flushes and evicts it.
+func TestEvaluateDuringCheckpoints(t *testing.T) {
+	cl := newColdLedger(t, procedures{"increment": increment, "sum": func(tx store.Tx) (string, bool) { return readCounters(tx), true }})
+	cl.memory.ledger = nil // Apply may have to fetch an evicted name under the lock
+	cl.SetCacheBytes(1)
+	ctx, stop := context.WithCancel(t.Context())
+	var background sync.WaitGroup
+	background.Go(func() {
+		for ctx.Err() == nil {
+			if _, _, err := cl.Checkpoint(ctx); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	defer background.Wait()
+	defer stop()
+	for i := range 100 {
+		once := withKey(callOp("increment", "n"), strconv.Itoa(i/2))
+		cl.expect(fmt.Sprintf("ok %d, ok 100", i/2+1), once, callOp("sum", hundredNames()...))
+	}
 }
 
 // TestRepliesSurviveRestartAndMigration checks the three places that store a reply: cached results, receipts and imported IDs.
