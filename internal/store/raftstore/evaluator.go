@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // maxRoundGrowth limits how many bytes evaluation may add to the batches of one round. An evaluated
@@ -54,7 +56,10 @@ type evaluator struct {
 	stop  context.CancelFunc
 	busy  atomic.Int64 // total nanoseconds spent on rounds
 
-	decoded []*ledger.Entry // reused by the goroutine that has claimed the queue
+	// These buffers are owned by the goroutine that has claimed the queue. Each round reuses them, because
+	// raft has copied the previous round's entries, or that round was canceled.
+	decoded []*store.Batch
+	encoded []byte
 }
 
 func (e *evaluator) start() {
@@ -116,36 +121,37 @@ func (e *evaluator) evaluate(r *round) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}
-	defer e.releaseDecoded()
-	timestamp, calls := e.clock.timestamp(), 0
-	var entries []*ledger.Entry
-	for i := range r.batches {
-		if len(entries) == len(e.decoded) {
-			e.decoded = append(e.decoded, new(ledger.Entry))
-		}
-		entry := e.decoded[len(entries)]
-		if err := ledger.DecodeEntry(r.batches[i].data(), entry); err != nil {
-			e.logger.Error("dropping malformed batch", "member", r.batches[i].from, "error", err)
-			continue
-		}
-		entry.Index, entry.Term, entry.Timestamp = r.index+uint64(len(entries)), r.term, timestamp
-		entries, calls = e.decoded[:len(entries)+1], calls+entry.Batch.Calls
-	}
+	entries, calls := e.decode(r)
 	if err := e.replica.ledger.Evaluate(r.ctx, entries, e.cfg.Evaluator, maxGrowth(calls)); err != nil {
 		return err
 	}
+	e.encoded = e.encoded[:0]
 	for _, entry := range entries {
-		r.entries = append(r.entries, &raftpb.Entry{Data: ledger.AppendEntry(make([]byte, 0, entry.Batch.Bytes+entryOverhead), entry)})
+		start := len(e.encoded)
+		e.encoded = ledger.AppendEntry(e.encoded, entry)
+		r.entries = append(r.entries, &raftpb.Entry{Data: e.encoded[start:]})
+	}
+	if cap(e.encoded) > maxReusedBufferBytes {
+		e.decoded, e.encoded = nil, nil
 	}
 	return nil
 }
 
-// maxReusedEntries is the number of decoding buffers that the evaluator keeps between rounds.
-const maxReusedEntries = 8
-
-// releaseDecoded frees the decoding buffers of an unusually large round.
-func (e *evaluator) releaseDecoded() {
-	if len(e.decoded) > maxReusedEntries {
-		e.decoded = nil
+// decode returns the round's batches with their final timestamp and positions, and the number of their calls.
+func (e *evaluator) decode(r *round) (entries []*ledger.Entry, calls int) {
+	timestamp := e.clock.timestamp()
+	for i := range r.batches {
+		if i == len(e.decoded) {
+			e.decoded = append(e.decoded, new(store.Batch))
+		}
+		entry := &ledger.Entry{Index: r.index + uint64(len(entries)), Term: r.term, Batch: e.decoded[i]}
+		if err := ledger.DecodeEntry(r.batches[i].data(), entry); err != nil {
+			e.logger.Error("dropping malformed batch", "member", r.batches[i].from, "error", err)
+			continue
+		}
+		entry.Timestamp = timestamp
+		entries, calls = append(entries, entry), calls+entry.Batch.Calls
 	}
+	e.decoded = slices.Delete(e.decoded, len(r.batches), len(e.decoded))
+	return entries, calls
 }
