@@ -224,7 +224,8 @@ func TestLeaderChangeBeforeProposal(t *testing.T) {
 			old, others := c.roles()
 			result, resume := c.pauseCall(old, increment(quipu.RequestID{}))
 			if fault == "transfer" {
-				poll.UntilNoError(t, "the transfer", func() error { return others[0].TransferLeadership(t.Context(), others[0].cfg.NodeName) })
+				next := others[0]
+				poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
 			} else {
 				old.endpoint.setPartitioned(true)
 				resume() // the effects reach at most the old leader's log
