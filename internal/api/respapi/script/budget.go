@@ -2,7 +2,7 @@ package script
 
 import (
 	"context"
-	"reflect"
+	"slices"
 
 	lua "github.com/yuin/gopher-lua"
 )
@@ -15,10 +15,9 @@ const MaxSteps = 1_500_000
 const (
 	builtinSteps  = 2   // calling a Go function, plus one for each argument and result
 	stringSteps   = 4   // allocating a string, without its bytes
-	tableSteps    = 16  // allocating an empty table
-	slotSteps     = 6   // growing a table's array by one element
-	hashSteps     = 80  // allocating a table's hash part
-	entrySteps    = 32  // adding a key to a table's hash part
+	tableSteps    = 24  // allocating an empty table
+	slotSteps     = 10  // growing a table's array by one element
+	entrySteps    = 56  // adding a key to a table's hash part
 	closureSteps  = 10  // allocating a closure, and each of its upvalues
 	protectSteps  = 20  // entering pcall
 	errorSteps    = 200 // raising and catching an error
@@ -54,19 +53,15 @@ func (vm *VM) chargeScan(bytes int) { vm.charge(bytes / bytesPerStep) }
 // chargeClosure charges for a new closure. gopher-lua keeps a thread's open upvalues in a list, which it scans for each new upvalue
 // and at each return, so a long list also raises the cost of all later instructions.
 func (vm *VM) chargeClosure(f *lua.LFunction) {
-	open := 0
-	for upvalue := reflect.ValueOf(vm.l).Elem().Field(upvalueListField); !upvalue.IsNil(); upvalue = upvalue.Elem().Field(0) {
-		open++
+	vm.charge((1 + len(f.Upvalues)) * (closureSteps + len(vm.openUpvalues)/2))
+	vm.openUpvalues = slices.DeleteFunc(vm.openUpvalues, (*lua.Upvalue).IsClosed)
+	for _, upvalue := range f.Upvalues {
+		if !upvalue.IsClosed() && !slices.Contains(vm.openUpvalues, upvalue) {
+			vm.openUpvalues = append(vm.openUpvalues, upvalue)
+		}
 	}
-	vm.charge((1 + len(f.Upvalues)) * (closureSteps + open/2))
-	vm.instructionSteps = max(vm.instructionSteps, open/16)
+	vm.instructionSteps = max(vm.instructionSteps, len(vm.openUpvalues)/16)
 }
-
-// upvalueListField is the index of the head of that list in lua.LState.
-var upvalueListField = func() int {
-	field, _ := reflect.TypeFor[lua.LState]().FieldByName("uvcache")
-	return field.Index[0]
-}()
 
 // chargeUnwinding charges for the depth of the call stack at an error. It leaves the stop to the next charge.
 func (vm *VM) chargeUnwinding() {

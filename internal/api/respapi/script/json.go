@@ -70,7 +70,7 @@ func (vm *VM) writeJSON(out *buffer, value lua.LValue, depth int) {
 // jsonArrayLength returns the largest key of t if all keys are positive integers, and otherwise zero.
 func (vm *VM) jsonArrayLength(t *lua.LTable) (n int) {
 	count := 0
-	for key := range vm.entries(t, 0) {
+	for key := range vm.entries(t) {
 		i := arrayIndex(key, math.MaxInt32)
 		if i == 0 {
 			return 0
@@ -97,7 +97,7 @@ func (vm *VM) writeJSONArray(out *buffer, t *lua.LTable, n, depth int) {
 func (vm *VM) writeJSONObject(out *buffer, t *lua.LTable, depth int) {
 	out.write("{")
 	separator := ""
-	for key, value := range vm.entries(t, 0) {
+	for key, value := range vm.entries(t) {
 		name, ok := vm.toString(key)
 		if !ok {
 			vm.fail("Cannot serialise %s: table key must be a number or string", key.Type()) //nolint:misspell // cjson's message

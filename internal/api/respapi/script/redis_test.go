@@ -126,6 +126,14 @@ var grammar = map[string]string{
 	"V": `u | v | nil | true | false | 's' | $N | $V and $V | $V or $V | ($V and $V) | ($V or $V) | not ($V) | ($N < $N) | ` +
 		`($N >= $N) | (($V) == ($V)) | (u ~= $N) | two($V) | p($V)`,
 
+	"TABLE": `local t, log = $I, {}
+		local function sum() local n = 0 for k, v in pairs(t) do n = n + v * (1 + (tonumber(k) or 99)) end log[#log + 1] = n end
+		$O $O $O sum() $O $O $O sum() for k = -1, 7 do log[#log + 1] = t[k] or 0 end return {log, t.x or 0, next(t) == nil}`,
+	"I": `{} | {1, 2, 3} | {nil, 2, nil} | {x=1, [3]=2} | {[2]=5, 1, nil, 3} | cjson.decode('[4]')`,
+	"O": `t[$Y] = 3 | t[$Y] = 4 | t[$Y] = nil | $O $O | $O $O $O | sum() | for k, v in pairs(t) do t[k] = v + 1 end | ` +
+		`for k, v in pairs(t) do log[1] = (log[1] or 0) + v if v % 2 == 1 then t[k] = nil end end`,
+	"Y": `1 | 2 | 3 | 4 | 5 | 0 | -1 | 1.5 | 'x' | 'y' | 2^27`,
+
 	"MATCH": `local s, p = '$T$T$T', '$P$P' local r = {} for a, b in s:gmatch(p) do r[#r + 1] = {a, b} end
 		return {r, {s:find(p)}, {s:match(p, 2)}, {s:gsub(p, '<%1>')}}`,
 	"T": `a | b | 1 | ( | ) | - | $T$T | $T$T$T`,
@@ -154,10 +162,10 @@ func generate(rng *rand.Rand, name string, depth int) string {
 	})
 }
 
-// TestRandomProgramsMatchRedis looks for miscompiled code, and for differences in patterns and formats.
+// TestRandomProgramsMatchRedis looks for miscompiled code, and for differences in tables, patterns and formats.
 func TestRandomProgramsMatchRedis(t *testing.T) {
 	redis, vm := dialRedis(t, redistest.Start(t), true /* resp3 */), NewVM()
-	for _, kind := range []string{"PROGRAM", "MATCH", "FORMAT"} {
+	for _, kind := range []string{"PROGRAM", "TABLE", "MATCH", "FORMAT"} {
 		failed := 0
 		for seed := range uint64(*programs) {
 			source := generate(rand.New(rand.NewPCG(seed, 0)), kind, 3+int(seed%4))

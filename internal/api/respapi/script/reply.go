@@ -122,7 +122,7 @@ func (vm *VM) writeReply(value lua.LValue, depth int) {
 		if depth == maxNesting {
 			vm.failRedis(fmt.Sprintf("reached lua stack limit: the reply nests more than %d tables", maxNesting))
 		}
-		if len(internals(v).strdict) == 0 || !vm.writeRecord(v, depth) {
+		if !vm.writeRecord(v, depth) {
 			vm.writeArray(v, depth)
 		}
 	default:
@@ -191,11 +191,11 @@ func (vm *VM) sanitize(s, cutset string) string {
 // writeEntries writes a map or a set.
 func (vm *VM) writeEntries(kind byte, t *lua.LTable, depth int) {
 	var n int64
-	for range vm.entries(t, 0) {
+	for range vm.entries(t) {
 		n++
 	}
 	vm.writeInteger(kind, n)
-	for key, value := range vm.entries(t, 0) {
+	for key, value := range vm.entries(t) {
 		vm.writeReply(key, depth+1)
 		if kind == '%' {
 			vm.writeReply(value, depth+1)

@@ -313,12 +313,10 @@ func (r *rewriter) table(fields []*ast.Field) ast.Expr {
 	return table
 }
 
-// isDirectKey reports whether gopher-lua itself can read a key correctly and in constant time. See table for the integer keys.
+// isDirectKey reports whether gopher-lua itself can read a key correctly and in constant time. See hole for integer keys.
 func (r *rewriter) isDirectKey(key ast.Expr) bool {
-	if number, ok := key.(*ast.NumberExpr); ok && number.Value != "1" {
-		return false
-	}
-	return !r.hasMetatables && isShortLiteral(key)
+	_, isString := key.(*ast.StringExpr)
+	return isString && !r.hasMetatables && isShortLiteral(key)
 }
 
 func isShortLiteral(expr ast.Expr) bool {

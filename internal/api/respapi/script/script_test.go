@@ -3,13 +3,10 @@ package script
 import (
 	"fmt"
 	"os"
-	"reflect"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
-
-	lua "github.com/yuin/gopher-lua"
 )
 
 // hostFunc adapts a function to Host.
@@ -156,22 +153,6 @@ func TestFailureKeepsEarlierReplies(t *testing.T) {
 	got, _ := NewVM().Run([]byte("+OK\r\n"), &Request{Script: s})
 	if !strings.HasPrefix(string(got), "+OK\r\n-ERR") || strings.Count(string(got), "\n") != 2 || !s.NoWrites {
 		t.Errorf("got %q and NoWrites %t, want the earlier reply, one error and true", got, s.NoWrites)
-	}
-}
-
-// TestInterpreterLayout checks the assumptions about gopher-lua's unexported fields.
-func TestInterpreterLayout(t *testing.T) {
-	describe := func(typ reflect.Type) (fields []string) {
-		for field := range typ.Fields() {
-			fields = append(fields, fmt.Sprint(field.Name, field.Type, field.Offset))
-		}
-		return fields
-	}
-	if got, want := describe(reflect.TypeFor[table]()), describe(reflect.TypeFor[lua.LTable]()); !reflect.DeepEqual(got, want) {
-		t.Errorf("table has the fields %q, but lua.LTable has %q", got, want)
-	}
-	if name := reflect.TypeFor[lua.Upvalue]().Field(0).Name; name != "next" {
-		t.Errorf("the first field of lua.Upvalue is %s, want next", name)
 	}
 }
 

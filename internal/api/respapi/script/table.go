@@ -1,34 +1,35 @@
 package script
 
 import (
+	"iter"
 	"math"
-	"slices"
 	"sort"
-	"unsafe"
 
 	lua "github.com/yuin/gopher-lua"
 )
 
-// table has the layout of lua.LTable, which TestInterpreterLayout verifies.
+// By default, a lua.LTable keeps every integer key below 2^26 in its array, so t[5000000] = 1 allocates 80 MB. Its methods also skip
+// any number of nil elements in one call. This file therefore maintains three invariants:
 //
-// The methods of lua.LTable keep every integer key below 2^26 in the array, so t[5000000] = 1 allocates 80 MB, and they scan tables in
-// ways that cannot be charged. This file therefore manages the array itself. The array holds the keys from 1 to its length, including
-// nil values, and never shrinks. All other keys are in the hash part, but the key len(array)+1 is always absent. As a result,
-// gopher-lua's own instructions read string keys and the key 1 correctly, but no other integers.
-type table struct {
-	Metatable lua.LValue
-	array     []lua.LValue
-	dict      map[lua.LValue]lua.LValue
-	strdict   map[string]lua.LValue
-	keys      []lua.LValue       // of the hash part, in order of insertion, including deleted keys
-	k2i       map[lua.LValue]int // positions in keys
+//   - The array holds the keys from 1 to its length, and never shrinks. All other keys are in the hash part.
+//   - The key after the end of the array is absent.
+//   - The array holds hole instead of nil, so Len returns the array's length in constant time.
+//
+// As a result, gopher-lua's own instructions read string keys correctly, but not integer keys.
+var hole lua.LValue = &lua.LUserData{}
+
+// deletions records the keys deleted from a table's hash part, which gopher-lua visits again in each traversal.
+type deletions struct {
+	steps  int        // the cost of visiting the keys
+	cursor lua.LValue // the key that the latest traversal has reached
 }
 
-func internals(t *lua.LTable) *table { return (*table)(unsafe.Pointer(t)) }
+// emptyTable preallocates both parts. Otherwise gopher-lua allocates 32 entries for each, and Next mishandles integer keys.
+func (vm *VM) emptyTable(capacity int) *lua.LTable { return vm.root.CreateTable(max(capacity, 1), 1) }
 
 func (vm *VM) newTable(capacity int) *lua.LTable {
-	vm.charge(tableSteps + 2*capacity)
-	return vm.root.CreateTable(capacity, 0)
+	vm.charge(tableSteps)
+	return vm.emptyTable(capacity)
 }
 
 // newRecord returns a table with one field, such as {err = "..."}.
@@ -38,23 +39,12 @@ func (vm *VM) newRecord(key string, value lua.LValue) *lua.LTable {
 	return t
 }
 
-// setStrings fills an empty table.
-func setStrings(t *lua.LTable, list []string) {
-	in := internals(t)
+// setStrings replaces the contents of t with a list.
+func (vm *VM) setStrings(t *lua.LTable, list []string) {
+	*t = *vm.root.CreateTable(max(len(list), 1), 0)
 	for _, s := range list {
-		in.array = append(in.array, lua.LString(s))
+		t.Append(lua.LString(s))
 	}
-}
-
-// resetTable removes a table's contents and metatable. It keeps a small array for reuse.
-func resetTable(t *lua.LTable) {
-	const maxCapacity = 64
-	array := internals(t).array
-	if cap(array) > maxCapacity {
-		array = nil
-	}
-	clear(array)
-	*internals(t) = table{Metatable: lua.LNil, array: array[:0]}
 }
 
 // arrayIndex returns key as an integer if it is between 1 and limit, and otherwise zero.
@@ -66,9 +56,8 @@ func arrayIndex(key lua.LValue, limit int) int {
 }
 
 func (vm *VM) rawGet(t *lua.LTable, key lua.LValue) lua.LValue {
-	array := internals(t).array
-	if i := arrayIndex(key, len(array)); i > 0 {
-		return array[i-1]
+	if i := arrayIndex(key, t.Len()); i > 0 {
+		return vm.element(t, i)
 	}
 	vm.charge(2)
 	vm.chargeCompare(key)
@@ -78,17 +67,20 @@ func (vm *VM) rawGet(t *lua.LTable, key lua.LValue) lua.LValue {
 // element returns t[i] without metamethods.
 func (vm *VM) element(t *lua.LTable, i int) lua.LValue {
 	vm.charge(1)
-	if array := internals(t).array; i >= 1 && i <= len(array) {
-		return array[i-1]
+	switch value := t.RawGetInt(i); value {
+	case hole:
+		return lua.LNil
+	case lua.LNil:
+		return vm.rawGet(t, lua.LNumber(i))
+	default:
+		return value
 	}
-	return vm.rawGet(t, lua.LNumber(i))
 }
 
 // rawSet sets t[key] without metamethods. The caller must check that t is writable.
 func (vm *VM) rawSet(t *lua.LTable, key, value lua.LValue) {
-	in := internals(t)
-	if i := arrayIndex(key, len(in.array)+1); i > 0 {
-		if i <= len(in.array) || value != lua.LNil {
+	if i := arrayIndex(key, t.Len()+1); i > 0 {
+		if i <= t.Len() || value != lua.LNil {
 			vm.setElement(t, i, value)
 		}
 		return
@@ -98,52 +90,66 @@ func (vm *VM) rawSet(t *lua.LTable, key, value lua.LValue) {
 	} else if x, ok := key.(lua.LNumber); ok && math.IsNaN(float64(x)) {
 		vm.fail("table index is NaN")
 	}
-	if in.strdict == nil {
-		vm.charge(hashSteps)
-		in.strdict = make(map[string]lua.LValue) // gopher-lua would allocate 32 entries
+	switch exists := vm.rawGet(t, key) != lua.LNil; {
+	case value != lua.LNil:
+		if !exists {
+			vm.charge(entrySteps)
+		}
+		vm.chargeCompare(key)
+		t.RawSetH(key, value)
+	case exists:
+		vm.deleteKey(t, key)
 	}
+}
+
+// deleteKey removes a key from the hash part.
+func (vm *VM) deleteKey(t *lua.LTable, key lua.LValue) {
+	if vm.deleted == nil {
+		vm.deleted = make(map[*lua.LTable]*deletions)
+	}
+	if vm.deleted[t] == nil {
+		vm.charge(tableSteps)
+		vm.deleted[t] = &deletions{}
+	}
+	text, _ := key.(lua.LString)
+	vm.deleted[t].steps += 1 + len(text)/bytesPerStep
 	vm.charge(4)
-	vm.chargeCompare(key)
-	before := len(in.keys)
-	t.RawSetH(key, value)
-	vm.charge((len(in.keys) - before) * entrySteps)
+	t.RawSetH(key, lua.LNil)
 }
 
 // setElement is rawSet for an integer key, except that nil can extend the array, as in the constructor {1, nil, 3}.
 func (vm *VM) setElement(t *lua.LTable, i int, value lua.LValue) {
 	vm.charge(1)
-	switch in := internals(t); {
-	case i >= 1 && i <= len(in.array):
-		in.array[i-1] = value
-	case i == len(in.array)+1:
-		for value != nil {
-			if len(in.array) == cap(in.array) {
-				vm.charge(slotSteps * (len(in.array) + 1))
-				in.array = slices.Grow(in.array, len(in.array)+4)
-			}
-			in.array = append(in.array, value)
-			if len(in.dict) == 0 {
-				break
-			}
-			vm.charge(4)
-			following := lua.LNumber(len(in.array) + 1)
-			value = in.dict[following]
-			delete(in.dict, following)
-		}
-	default:
+	size := t.Len()
+	if i < 1 || i > size+1 {
 		vm.rawSet(t, lua.LNumber(i), value)
+		return
+	}
+	if value == lua.LNil {
+		value = hole
+	}
+	if i <= size {
+		t.RawSetInt(i, value)
+		return
+	}
+	for value != lua.LNil { // also move the keys that now follow the array
+		vm.charge(slotSteps)
+		t.Append(value)
+		following := lua.LValue(lua.LNumber(t.Len() + 1))
+		if value = t.RawGetH(following); value != lua.LNil {
+			vm.deleteKey(t, following)
+		}
 	}
 }
 
-// length returns #t. If the array ends with nil, it finds the end of the elements by binary search, as Lua does.
+// length returns #t. If the array ends with a hole, it finds the end of the elements by binary search, as Lua does.
 func length(t *lua.LTable) int {
-	array := internals(t).array
-	low, high := 0, len(array)
-	if high == 0 || array[high-1] != lua.LNil {
+	low, high := 0, t.Len()
+	if t.RawGetInt(high) != hole {
 		return high
 	}
 	for high-low > 1 {
-		if middle := (low + high) / 2; array[middle-1] == lua.LNil {
+		if middle := (low + high) / 2; t.RawGetInt(middle) == hole {
 			high = middle
 		} else {
 			low = middle
@@ -152,40 +158,38 @@ func length(t *lua.LTable) int {
 	return low
 }
 
-// entries iterates over the entries of t from a position, counted through the array and then through the hash part.
-func (vm *VM) entries(t *lua.LTable, position int) func(yield func(key, value lua.LValue) bool) {
+// nextEntry returns the entry after a key, or the first entry if the key is nil. It returns a nil key at the end.
+func (vm *VM) nextEntry(t *lua.LTable, key lua.LValue) (_, value lua.LValue) {
+	deleted := vm.deleted[t]
+	if deleted != nil && (key == lua.LNil || key != deleted.cursor) {
+		vm.charge(deleted.steps) // once for each traversal
+	}
+	for value = hole; value == hole; {
+		vm.charge(3)
+		vm.chargeCompare(key)
+		key, value = t.Next(key)
+	}
+	vm.chargeCompare(key)
+	if deleted != nil {
+		deleted.cursor = key
+	}
+	return key, value
+}
+
+func (vm *VM) entries(t *lua.LTable) iter.Seq2[lua.LValue, lua.LValue] {
 	return func(yield func(key, value lua.LValue) bool) {
-		in := internals(t)
-		for i := position; i < len(in.array)+len(in.keys); i++ {
-			var key, value lua.LValue
-			if vm.charge(2); i < len(in.array) {
-				key, value = lua.LNumber(i+1), in.array[i]
-			} else {
-				key = in.keys[i-len(in.array)]
-				vm.chargeCompare(key)
-				value = t.RawGetH(key)
-			}
-			if value != lua.LNil && !yield(key, value) {
-				return
-			}
+		for key, value := vm.nextEntry(t, lua.LNil); key != lua.LNil && yield(key, value); {
+			key, value = vm.nextEntry(t, key)
 		}
 	}
 }
 
 func (vm *VM) baseNext() int {
 	t, key := vm.tableArg(1), vm.l.Get(2)
-	in := internals(t)
-	position := arrayIndex(key, len(in.array))
-	if position == 0 && key != lua.LNil {
-		vm.charge(2)
-		vm.chargeCompare(key)
-		i, ok := in.k2i[key]
-		if !ok {
-			vm.throw(lua.LString("invalid key to 'next'"))
-		}
-		position = len(in.array) + i + 1
+	if key != lua.LNil && arrayIndex(key, t.Len()) == 0 && vm.deleted[t] == nil && vm.rawGet(t, key) == lua.LNil {
+		vm.throw(lua.LString("invalid key to 'next'"))
 	}
-	for key, value := range vm.entries(t, position) {
+	if key, value := vm.nextEntry(t, key); key != lua.LNil {
 		return vm.results(key, value)
 	}
 	return vm.results(lua.LNil)
@@ -243,17 +247,16 @@ func (vm *VM) tableRemove() int {
 		return 0
 	}
 	vm.checkWritable(t)
-	vm.charge((end - position) / 8)
-	array := internals(t).array
-	removed := array[position-1]
-	copy(array[position-1:], array[position:end])
-	array[end-1] = lua.LNil
+	vm.charge((t.Len() - position) / 8)
+	removed := vm.element(t, position)
+	t.Remove(position)
+	t.Insert(end, hole) // restores the positions of later elements and the array's length
 	return vm.results(removed)
 }
 
 func (vm *VM) tableMaxN() int {
 	var largest lua.LNumber
-	for key := range vm.entries(vm.tableArg(1), 0) {
+	for key := range vm.entries(vm.tableArg(1)) {
 		if x, ok := key.(lua.LNumber); ok {
 			largest = max(largest, x)
 		}
@@ -266,8 +269,11 @@ func (vm *VM) tableSort() int {
 	if less != lua.LNil && less.Type() != lua.LTFunction {
 		vm.failArgType(2, "function")
 	}
-	array := internals(t).array[:length(t)] // empty for read-only tables
-	vm.charge(tableSteps)
+	array := make([]lua.LValue, length(t)) // empty for read-only tables
+	vm.charge(tableSteps + 2*len(array))
+	for i := range array {
+		array[i] = vm.element(t, i+1)
+	}
 	sort.Slice(array, func(i, j int) bool {
 		if less != lua.LNil {
 			return lua.LVAsBool(vm.call(less, array[i], array[j]))
@@ -276,5 +282,8 @@ func (vm *VM) tableSort() int {
 		vm.chargeCompare(array[i])
 		return vm.l.LessThan(array[i], array[j])
 	})
+	for i, value := range array {
+		vm.setElement(t, i+1, value)
+	}
 	return 0
 }

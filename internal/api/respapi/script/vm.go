@@ -64,6 +64,8 @@ type run struct {
 	host             Host
 	stepsLeft        int // negative once the script is stopped
 	instructionSteps int
+	openUpvalues     []*lua.Upvalue // as of the latest closure; see chargeClosure
+	deleted          map[*lua.LTable]*deletions
 	hostRESP3        bool   // set by redis.setresp
 	random           uint64 // the state of math.random
 	errorLine        int    // the source line of the latest error
@@ -96,8 +98,8 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 		instructionSteps: 1 + req.Script.maxRegisters/24,      // calls and returns clear all of a function's registers
 	}
 	vm.main.Proto = req.Script.proto
-	setStrings(vm.keys, req.Keys)
-	setStrings(vm.argv, req.Args)
+	vm.setStrings(vm.keys, req.Keys)
+	vm.setStrings(vm.argv, req.Args)
 
 	vm.thread().Push(vm.main)
 	thrown := vm.protect()
@@ -120,8 +122,7 @@ func (vm *VM) release(steps int) {
 	if steps > maxRetainedSteps || vm.panicked {
 		vm.threads, vm.args, vm.argBytes = nil, nil, nil
 	}
-	resetTable(vm.keys)
-	resetTable(vm.argv)
+	*vm.keys, *vm.argv = lua.LTable{}, lua.LTable{}
 	vm.main.Proto, vm.run = nil, run{}
 }
 
