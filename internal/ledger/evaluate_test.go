@@ -382,6 +382,32 @@ func TestEvaluateTimeLimits(t *testing.T) {
 	})
 }
 
+// TestListingRemovedItemsIsBounded covers listings that take a long time, but return too few entries to reach another limit.
+func TestListingRemovedItemsIsBounded(t *testing.T) {
+	const removed = 1000
+	churn := func(tx store.Tx) string {
+		for i := range removed + 1 {
+			do(tx, quipu.Op{Kind: quipu.KindAddItem, Tenant: quipu.DefaultTenant, Name: "s", Item: strconv.Itoa(i)})
+		}
+		for i := range removed {
+			do(tx, quipu.Op{Kind: quipu.KindRemoveItem, Tenant: quipu.DefaultTenant, Name: "s", Item: strconv.Itoa(i)})
+		}
+		return ""
+	}
+	list := func(times int) func(store.Tx) (string, bool) {
+		return incrementThen(func(tx store.Tx) string {
+			for range times {
+				tx.List(store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "s", Limit: 10})
+			}
+			return ""
+		})
+	}
+	const allowed = limit.CallSkippedItems / removed
+	cl := newCallLedger(t, procedures{"increment": increment, "churn": incrementThen(churn), "few": list(allowed), "many": list(allowed + 1)})
+	cl.expect("ok, busy, ok", callOp("churn", "n"), callOp("many", "n"), callOp("few", "n"))       // removed in the fork
+	cl.expect("busy, ok, ok 4", callOp("many", "n"), callOp("few", "n"), callOp("increment", "n")) // removed in the parent
+}
+
 // TestEvaluateDuringCheckpoints checks that a fork sees one state while another goroutine flushes and evicts it.
 func TestEvaluateDuringCheckpoints(t *testing.T) {
 	cl := newColdLedger(t, procedures{"increment": increment, "sum": func(tx store.Tx) (string, bool) { return readCounters(tx), true }})

@@ -151,11 +151,11 @@ func (f *fork) inheritID(op *quipu.Op, hash uint64) (value []byte) {
 	return value
 }
 
-// listItems is like Ledger.List for store.ListItems.
-func (f *fork) listItems(req *store.ListRequest) (page store.ListPage) {
+// listItems is like Ledger.List for store.ListItems. It also returns the number of removed items that it skipped.
+func (f *fork) listItems(req *store.ListRequest) (page store.ListPage, skipped int) {
 	v := f.lookup(req.Tenant, req.Name, store.Hash(req.Tenant, req.Name))
 	if v.kind != listedKind(req) {
-		return page
+		return page, 0
 	}
 	set := f.cache.setOf(v.entry)
 	own := f.cache.itemSource(set)
@@ -166,14 +166,19 @@ func (f *fork) listItems(req *store.ListRequest) (page store.ListPage) {
 		source := f.parent.cache.itemSource(set)
 		source.changed[len(source.changed)-1] = f.cache.itemSource(set).changed[1] // a new iterator for each attempt
 		inherited := source.entry
-		source.entry = func(item string, value []byte) (store.ListEntry, bool, error) {
+		source.entry = func(item string, value []byte) (e store.ListEntry, listed bool, err error) {
 			if _, changed := f.cache.changedItem(set, item); changed {
-				return own.entry(item, nil)
+				e, listed, err = own.entry(item, nil)
+			} else {
+				e, listed, err = inherited(item, value)
 			}
-			return inherited(item, value)
+			if !listed {
+				skipped++
+			}
+			return e, listed, err
 		}
 		page, err = buildPage(ld, req, source, f.meta.time)
 		return err
 	})
-	return page
+	return page, skipped
 }

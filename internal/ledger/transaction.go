@@ -20,6 +20,7 @@ type transaction struct {
 	bytes    int           // store.MaxEncodedOpSize of the writes
 	maxBytes int           // limit on bytes and the reply together
 	readTime time.Duration // spent in fork.load
+	skipped  int           // removed items that listings have visited
 
 	// failure is the call's code once it has failed. A panic must not pass through the evaluator, which might recover it.
 	// bug holds such a panic until the evaluator has returned.
@@ -60,6 +61,7 @@ func (tx *transaction) rollBack(to *callSavepoint) {
 func (tx *transaction) run(op *quipu.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
 	tx.running, tx.tenant, tx.maxBytes = true, op.Tenant, maxBytes
 	tx.writes, tx.bytes, tx.readTime, tx.failure = tx.writes[:0], 0, 0, quipu.CodeOK
+	tx.skipped = 0
 	tx.fork.cache.beginGroup()
 	start := tx.savepoint()
 	commit := tx.callEvaluator(evaluator)
@@ -212,5 +214,9 @@ func (tx *transaction) List(req store.ListRequest) (page store.ListPage, err err
 
 func (tx *transaction) list(req *store.ListRequest) store.ListPage {
 	defer tx.recoverFailure()
-	return tx.fork.listItems(req)
+	page, skipped := tx.fork.listItems(req)
+	if tx.skipped += skipped; tx.skipped > limit.CallSkippedItems {
+		tx.fail(quipu.CodeBusy)
+	}
+	return page
 }
