@@ -7,7 +7,11 @@
 //     cannot fail because the machine is busy.
 //  2. Compile rewrites the syntax tree (rewrite.go). Operators whose cost depends on their operands become calls of Go functions
 //     that charge steps (operators.go), and constructs that gopher-lua miscompiles become simpler ones.
-//  3. The libraries are implemented here, because gopher-lua's cannot be interrupted and convert numbers differently.
+//  3. The libraries are implemented here. gopher-lua's pattern matcher cannot be interrupted, and its table functions assume another
+//     layout (table.go). Many of its other functions return wrong results: tonumber("1e3") is nil, math.floor("010") is 8, and
+//     string.format is fmt.Sprintf. The rest call Go's standard library, so wrapping them would take as much code as replacing them.
+//
+// The package uses only gopher-lua's public API.
 package script
 
 import (
