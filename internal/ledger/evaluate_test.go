@@ -403,7 +403,9 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 		})
 	}
 	const allowed = limit.CallSkippedItems / removed
-	cl := newCallLedger(t, procedures{"increment": increment, "churn": incrementThen(churn), "few": list(allowed), "many": list(allowed + 1)})
+	cl := newCallLedger(t, procedures{
+		"increment": increment, "churn": incrementThen(churn), "few": list(allowed), "many": list(allowed + 1),
+	})
 	cl.expect("ok, busy, ok", callOp("churn", "n"), callOp("many", "n"), callOp("few", "n"))       // removed in the fork
 	cl.expect("busy, ok, ok 4", callOp("many", "n"), callOp("few", "n"), callOp("increment", "n")) // removed in the parent
 }
