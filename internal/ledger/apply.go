@@ -335,9 +335,18 @@ func (sm *machine) viewOf(t *tenant, index uint32) nameView {
 	return v
 }
 
-// item returns the stored value of an item of the set or hash v, or nil if the item is absent.
+// item returns the stored value of an item of the set or hash v, or nil if the item is absent. It reads the storage on a
+// cache miss.
 func (sm *machine) item(v *nameView, item string) []byte {
-	return sm.cache.item(setKey{v.tenant.keyspace, v.set}, item)
+	c, set := sm.cache, setKey{v.tenant.keyspace, v.set}
+	if value, known := c.knownItem(set, item); known {
+		return value
+	}
+	name := tenantName{v.tenant.name, c.names.name(v.entry)}
+	if c.fork != nil {
+		return c.fork.inheritItem(name, set, item)
+	}
+	return must(c.readItemNow(name, set, item))
 }
 
 // lastRemoval returns the number of the last operation that removed one of the tenant's names.

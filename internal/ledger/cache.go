@@ -38,6 +38,9 @@ type cache struct {
 	lookups     map[string][]byte
 	lookupBytes int64
 	storedItems itemFilter
+	// upcomingItems lists the items that the loaded batches use, in order, for each name that is the target of a rename. It is
+	// nil unless the cache is pinned, and aliases the batches. See readAhead.
+	upcomingItems map[tenantName][]string
 
 	// Eviction.
 	maxBytes       int64                        // limit on names.bytes
@@ -514,16 +517,18 @@ func (c *cache) setOf(e *cacheEntry) setKey {
 // item's stored value: nil if it is absent, empty for an item of a set, and an encoded number for a field. The caller must
 // not modify a returned value.
 
-// item returns the value of an item. It reads the storage on a cache miss.
-func (c *cache) item(k setKey, item string) []byte {
-	if value, known := c.knownItem(k, item); known {
-		return value
+// readItemNow is like readNow for an item of the set that name holds. It caches the items that it reads ahead.
+func (c *cache) readItemNow(name tenantName, set setKey, item string) (value []byte, err error) {
+	var ld loader
+	defer ld.close()
+	c.hasItem(set, item, &ld.missing)
+	c.readAhead(name, set, item, &ld.missing)
+	c.misses += uint64(len(ld.missing.keys))
+	if err = ld.fetch(context.Background(), c.storage); err == nil {
+		err = ld.install(c)
 	}
-	if c.fork != nil {
-		return c.fork.inheritItem(k, item)
-	}
-	c.scratch = appendItemKey(c.scratch[:0], k.keyspace, k.set, item)
-	return c.readNow(c.scratch)
+	value, _ = c.knownItem(set, item)
+	return value, err
 }
 
 // changedItem looks up an item in the change sets.

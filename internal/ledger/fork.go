@@ -124,11 +124,12 @@ func (f *fork) inheritName(t *tenant, name string, hash uint64) (s nameState) {
 	return s
 }
 
-// inheritItem returns the parent's value of an item or field.
-func (f *fork) inheritItem(set setKey, item string) (value []byte) {
+// inheritItem returns the parent's value of an item or field of the set that name holds in the fork.
+func (f *fork) inheritItem(name tenantName, set setKey, item string) (value []byte) {
 	f.read(func(parent *cache, missing *missingKeys) (known bool) {
-		if value, known = parent.knownItem(set, item); !known {
-			missing.add(appendItemKey(nil, set.keyspace, set.set, item), "")
+		value, known = parent.hasItem(set, item, missing)
+		if !known && missing != nil && !f.tx.running { // the operations of a running call are not in upcomingItems
+			parent.readAhead(name, set, item, missing)
 		}
 		value = bytes.Clone(value)
 		return known

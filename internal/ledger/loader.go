@@ -30,7 +30,7 @@ type loader struct {
 // missingKeys is a list of distinct keys that must be fetched. A nil *missingKeys discards them.
 type missingKeys struct {
 	keys    [][]byte
-	tenants []string        // for each key, the tenant that it belongs to
+	tenants []string        // for each key, the tenant that it belongs to, or "" for an item
 	seen    map[string]bool // the keys after the first maxLinearSearch
 }
 
@@ -237,6 +237,7 @@ func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
 	if renames == nil {
 		return
 	}
+	c.upcomingItems = make(map[tenantName][]string)
 	for _, b := range batches {
 		for i := range b.Records {
 			c.write.expand(&b.Records[i].Op, func(op *quipu.Op) { c.hasRenamedItem(op, renames, missing) })
@@ -244,11 +245,14 @@ func (c *cache) hasBatches(batches []*store.Batch, missing *missingKeys) {
 	}
 }
 
-// hasRenamedItem covers op's item or field in the sets and hashes that the renames can move to op's name.
+// hasRenamedItem covers op's item or field in the sets and hashes that the renames can move to op's name. It also
+// lists the item in c.upcomingItems.
 func (c *cache) hasRenamedItem(op *quipu.Op, renames renameSources, missing *missingKeys) {
-	if op.Item == "" {
+	name := tenantName{op.Tenant, op.Name}
+	if renames[name] == nil || !readsItem(op, quipu.KindItems) && !readsItem(op, quipu.KindHash) {
 		return
 	}
+	c.upcomingItems[name] = append(c.upcomingItems[name], op.Item)
 	for _, source := range renames.of(op.Tenant, op.Name) {
 		c.hasOp(&quipu.Op{Kind: op.Kind, Tenant: op.Tenant, Name: source, Item: op.Item}, store.Hash(op.Tenant, source), missing)
 	}
@@ -290,13 +294,18 @@ func (c *cache) hasOp(op *quipu.Op, hash uint64, missing *missingKeys) bool {
 		_, hasTarget := c.hasName(t, op.Item, store.Hash(op.Tenant, op.Item), missing)
 		ok = ok && hasTarget
 	} else if e != nil && readsItem(op, e.kind) {
-		set := c.setOf(e)
-		if _, ok = c.knownItem(set, op.Item); !ok {
-			c.scratch = appendItemKey(c.scratch[:0], set.keyspace, set.set, op.Item)
-			missing.add(c.scratch, t.name)
-		}
+		_, ok = c.hasItem(c.setOf(e), op.Item, missing)
 	}
 	return ok && hasID
+}
+
+// hasItem also returns the item's value, if it is known.
+func (c *cache) hasItem(set setKey, item string, missing *missingKeys) (value []byte, ok bool) {
+	if value, ok = c.knownItem(set, item); !ok {
+		c.scratch = appendItemKey(c.scratch[:0], set.keyspace, set.set, item)
+		missing.add(c.scratch, "")
+	}
+	return value, ok
 }
 
 // hasTenant also returns the tenant, if it is cached.

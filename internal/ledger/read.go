@@ -110,7 +110,7 @@ func (l *Ledger) LoadBatch(b *store.Batch) error {
 // then, Apply does not read the storage for these batches, in any order and with any timestamps. LoadBatches
 // calls Storage.Fetch at most three times: for tenants, for names and request IDs, and for items. Both
 // guarantees require that no Checkpoint runs from the call until the last Apply. As an exception, Apply may read
-// the items of a name if the batches can rename more than maxRenameSources other names to it.
+// the items of a name if the batches can rename more than maxRenameSources other names to it; see readAhead.
 //
 // The caller must call release soon, because the cache grows meanwhile. Further calls of release do nothing.
 // After an error, release is nil and the ledger remains usable.
@@ -139,6 +139,7 @@ func (l *Ledger) unpin() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cache.pins--
+	l.cache.upcomingItems = nil
 	l.evict()
 }
 

@@ -61,9 +61,6 @@ func (r *renameSources) add(op *quipu.Op) {
 
 // of returns up to maxRenameSources other names whose contents a chain of renames can move to the name.
 func (r renameSources) of(tenant, name string) []string {
-	if r[tenantName{tenant, name}] == nil {
-		return nil
-	}
 	found := []string{name}
 	for i := 0; i < len(found); i++ { // breadth-first search
 		for _, source := range r[tenantName{tenant, found[i]}] {
@@ -73,4 +70,24 @@ func (r renameSources) of(tenant, name string) []string {
 		}
 	}
 	return found[1:]
+}
+
+// readAheadItems is the number of upcoming items that are read together after a cache miss.
+const readAheadItems = 256
+
+// readAhead adds the items that the loaded batches use after item to missing. set is the set or hash that name now holds.
+//
+// LoadBatches cannot load all items in advance, because the outcome of a rename can depend on an item that an earlier rename
+// has moved. Reading ahead limits the sequential reads to one per rename, plus one per readAheadItems operations.
+// store.MaxEncodedOpSize limits the number of renames.
+func (c *cache) readAhead(name tenantName, set setKey, item string, missing *missingKeys) {
+	upcoming := c.upcomingItems[name]
+	i := slices.Index(upcoming, item)
+	if i < 0 {
+		return
+	}
+	c.upcomingItems[name] = upcoming[i:]
+	for _, next := range upcoming[i:min(i+readAheadItems, len(upcoming))] {
+		c.hasItem(set, next, missing)
+	}
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // TestLoadBatchesFollowsRenames checks that Apply reads nothing for a field that a chain of renames has moved, unless the
@@ -27,6 +29,59 @@ func TestLoadBatchesFollowsRenames(t *testing.T) {
 		got := l.commit(append(ops, add)...)
 		if misses := l.Stats().ApplyCacheMisses; got.Value != 10 || misses != wantMisses {
 			t.Errorf("%d renames: got the value %d and %d cache misses, want 10 and %d", renames, got.Value, misses, wantMisses)
+		}
+	}
+}
+
+// TestReadAheadAfterRenames fills a commit with long chains of renames, each followed by writes to stored fields. The number of
+// sequential reads must stay small, both in Apply and on the fork that evaluates a later call.
+func TestReadAheadAfterRenames(t *testing.T) {
+	const maxFetches = 600
+	for _, fields := range []int{1, 5000} {
+		var setup, ops []quipu.Op
+		for hash, bytes := 0, 0; bytes < limit.ShardBatchBytes; hash++ {
+			name, first := fmt.Sprint("h", hash), len(ops)
+			for i := 0; hash == 0 && i < maxRenameSources; i++ {
+				ops = append(ops, itemOp(quipu.KindRename, fmt.Sprint("absent", i), "target"))
+			}
+			ops = append(ops, itemOp(quipu.KindRename, name, "target"))
+			for i := range fields {
+				add := itemOp(quipu.KindAddField, name, fmt.Sprint(i))
+				add.Value = 5
+				setup = append(setup, add)
+				add.Name = "target"
+				ops = append(ops, add)
+			}
+			bytes += batchOf(ops[first:]...).Bytes
+		}
+		cl := newCallLedger(t, procedures{"increment": increment})
+		cl.apply(cl.entry(0, setup...))
+		if _, _, err := cl.Checkpoint(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		cl.memory.ledger = nil // allows a fetch under the lock
+
+		e := cl.entry(0, append(ops, callOp("increment"))...)
+		cl.memory.fetches = 0
+		cl.evaluate(e)
+		evaluateFetches := cl.memory.fetches
+
+		cl.cache.clearLookups()
+		release, err := cl.LoadBatches(t.Context(), []*store.Batch{e.Batch})
+		if err != nil {
+			t.Fatal(err)
+		}
+		cl.memory.fetches = 0
+		cl.apply(e)
+		release()
+		if max(evaluateFetches, cl.memory.fetches) > maxFetches {
+			t.Errorf("%d fields: got %d fetches in Evaluate and %d in Apply, want at most %d",
+				fields, evaluateFetches, cl.memory.fetches, maxFetches)
+		}
+		for i := range ops {
+			if got := e.Batch.Results[i].Value; ops[i].Kind == quipu.KindAddField && got != 10 {
+				t.Fatalf("%d fields: operation %d: got %d, want 10", fields, i, got)
+			}
 		}
 	}
 }

@@ -326,12 +326,18 @@ func (b *Batch) AddGroup(g Group) {
 	b.Groups = append(b.Groups, g)
 }
 
+// renameCost limits the number of renames in a commit, because each can make the commit wait for a further read of the storage.
+const renameCost = 1 << 10
+
 // MaxEncodedOpSize returns an upper bound on the number of bytes that op adds to a log entry. For a call, it includes
-// space for typical effects, so that the evaluation rarely makes a batch grow.
+// space for typical effects, so that the evaluation rarely makes a batch grow. For a rename, it includes renameCost.
 func MaxEncodedOpSize(op *quipu.Op) int {
 	n := recordOverhead + len(op.Tenant) + len(op.Name)
-	if op.Kind == quipu.KindCall {
+	switch op.Kind {
+	case quipu.KindCall:
 		n += 2*n + optionsOverhead // two writes, one of them with options
+	case quipu.KindRename:
+		n += renameCost
 	}
 	n += len(op.Item)
 	if op.Options != nil {
