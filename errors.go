@@ -109,7 +109,7 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeIDAhead:      {"id-ahead", "the request ID's timestamp is too far in the future; check the client's clock and quipu clock status"},
 	CodeAborted:      {"aborted", "another operation in the atomic batch was rejected"},
 	CodeTooManyNames: {"too-many-names", "the tenant has reached its limit of names; delete a name or raise --tenant-max-names"},
-	CodeNotInteger:   {"not-integer", "the counter's value is not an integer"},
+	CodeNotInteger:   {"not-integer", "the value of the counter or field is not an integer"},
 	CodeRateLimited:  {"rate-limited", "the tenant has exceeded its rate limit; nothing was applied"},
 	CodeInvalid:      {"invalid", "the request is malformed"},
 	CodeReserved:     {"reserved", "tenants whose name begins with _ can't be written"},

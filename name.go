@@ -29,7 +29,7 @@ const (
 // without control characters. Reserved tenants are valid; use [IsReserved] to detect them.
 func ValidateTenant(s string) error { return validateText("tenant", s) }
 
-// ValidateName is like [ValidateTenant] for the name of a counter or item set.
+// ValidateName is like [ValidateTenant] for the name of a counter, item set or hash.
 func ValidateName(s string) error { return validateText("name", s) }
 
 // IsHidden reports whether name starts with [HiddenPrefix].

@@ -21,7 +21,7 @@ const (
 	// KindReset sets a counter to 0 and returns the previous value in Result.Old. It does not create a
 	// missing counter.
 	KindReset
-	// KindDelete deletes a counter or item set. Result.Existed reports whether it existed.
+	// KindDelete deletes a counter, item set or hash. Result.Existed reports whether it existed.
 	KindDelete
 	// KindAddItem adds Op.Item to a set, creating the set if necessary. Result.Changed reports whether
 	// the item was new.

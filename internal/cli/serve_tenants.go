@@ -14,7 +14,7 @@ import (
 // tenantLimitFlags configure the optional per-tenant limits.
 type tenantLimitFlags struct {
 	TenantRateLimit tenantLimits `help:"Operations per second on this node." env:"QUIPU_TENANT_RATE_LIMIT" placeholder:"LIMITS" reload:""`
-	TenantMaxNames  tenantLimits `help:"Number of counters and sets." env:"QUIPU_TENANT_MAX_NAMES" placeholder:"LIMITS" reload:""`
+	TenantMaxNames  tenantLimits `help:"Number of counters, sets and hashes." env:"QUIPU_TENANT_MAX_NAMES" placeholder:"LIMITS" reload:""`
 }
 
 // tenantLimits is a flag value such as "acme=5000,batch=unlimited,*=1000". A limit without a tenant is the

@@ -99,7 +99,7 @@ type Reader interface {
 type ListTarget uint8
 
 const (
-	// ListNames lists the counters and item sets in a tenant.
+	// ListNames lists the counters, item sets and hashes in a tenant.
 	ListNames ListTarget = iota
 	// ListItems lists the items in the set ListRequest.Name, or the fields in the hash.
 	ListItems

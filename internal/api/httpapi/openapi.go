@@ -159,7 +159,7 @@ func (r *route) successResponse(registry huma.Registry) *huma.Response {
 		out.Headers["Age"] = &huma.Param{Description: "For stale reads, the age of the data in seconds.", Schema: text}
 	}
 	if r.etag {
-		out.Headers["ETag"] = &huma.Param{Description: "Revision of the counter or set, in quotes.", Schema: text}
+		out.Headers["ETag"] = &huma.Param{Description: "Revision of the counter, set or hash, in quotes.", Schema: text}
 	}
 	if r.writes {
 		out.Headers["Idempotency-Replayed"] = &huma.Param{Description: "'true' if the request only repeated applied writes.", Schema: text}
