@@ -183,7 +183,7 @@ func TestDocumentedRoutes(t *testing.T) {
 	h, doc, registry := newFullAPI(t)
 	// These operations run first because later examples depend on the state they create.
 	order := []string{"addToCounter", "resetCounter", "setCounter", "getCounter", "addItems", "addItem", "removeItem", "hasItem", "postItems"}
-	order = append(order, "postEvents")
+	order = append(order, "postEvents", "addToField")
 	operations := make(map[string]*huma.Operation)
 	methods := func(p *huma.PathItem) []*huma.Operation { return []*huma.Operation{p.Get, p.Post, p.Put, p.Delete} }
 	for _, item := range doc.Paths {
