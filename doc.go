@@ -1,10 +1,10 @@
 // Package quipu defines the core types of Quipu, a distributed counter service. The server and the Go
 // client (package client) share them.
 //
-// A tenant is a namespace. Each name in a tenant refers to either a counter or an item set. A counter
+// A tenant is a namespace. Each name in a tenant refers to a counter, an item set or a hash. A counter
 // is an exact number with 18 decimal places (see [Decimal]). An item set holds distinct strings, called
-// items, and has an exact count. Each name has a revision, which increases whenever the name is
-// modified.
+// items, and has an exact count. A hash maps strings, called fields, to numbers. Each name has a
+// revision, which increases whenever the name is modified.
 //
 // An [Op] is one operation on a name, and it produces a [Result]. Every result has one of three
 // outcomes: applied, not applied, or unknown (see [Outcome]). An [Error] reports the outcome and

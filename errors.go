@@ -11,7 +11,7 @@ const (
 	// The following codes are rejections caused by the request or the stored data. The operation was
 	// not applied, and a retry fails in the same way unless the data changes.
 
-	// CodeWrongKind means that a counter operation was used on an item set, or vice versa.
+	// CodeWrongKind means that the name holds another kind of value (counter, item set or hash) than the operation needs.
 	CodeWrongKind Code = 1
 	// CodeOverflow means that the value would overflow an int64.
 	CodeOverflow Code = 2
@@ -45,7 +45,7 @@ const (
 	// CodeTooManyNames means that the write would create a name in a tenant that has reached its limit
 	// of names.
 	CodeTooManyNames Code = 14
-	// CodeNotInteger means that an operation on integers was used on a counter that has a fraction.
+	// CodeNotInteger means that an operation on integers was used on a counter or field that has a fraction.
 	CodeNotInteger Code = 15
 	// CodeQuotaExceeded means that an amount exceeds the remainder of a quota in the current period.
 	CodeQuotaExceeded Code = 16

@@ -18,7 +18,7 @@ shutdown-delay: 3s
 # Reject writes when the disk has less free space.
 min-free-space: 1GiB
 
-# Per-tenant limits on operations per second, and on counters plus sets. Reloadable.
+# Per-tenant limits on operations per second, and on counters, sets and hashes. Reloadable.
 #tenant-rate-limit:
 #  acme: 5000
 #  "*": 1000

@@ -14,7 +14,7 @@ import (
 	"github.com/quipudb/quipu"
 )
 
-// Store holds counters and item sets. All methods are safe for concurrent use. Reads through the
+// Store holds counters, item sets and hashes. All methods are safe for concurrent use. Reads through the
 // embedded Reader are linearizable: they reflect every write that any node acknowledged before the
 // call.
 type Store interface {

@@ -260,7 +260,7 @@ func writeClusterResult(w http.ResponseWriter, r *http.Request, response any, er
 
 // Clock is the response of GET /v1/clock and POST /v1/clock/reset.
 type Clock struct {
-	LogTime  time.Time `json:"logTime" doc:"The cluster's clock, which expires counters, sets and request IDs."`
+	LogTime  time.Time `json:"logTime" doc:"The cluster's clock, which expires counters, sets, hashes and request IDs."`
 	WallTime time.Time `json:"wallTime" doc:"The median of the voters' wall clocks."`
 	Warning  string    `json:"warning,omitempty" doc:"A problem that needs an operator, and its remedy."`
 }

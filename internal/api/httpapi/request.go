@@ -349,18 +349,18 @@ func parsePrecondition(r *http.Request) (quipu.Precondition, error) {
 	return p, nil
 }
 
-// parseBatchHeaders returns the request ID of a request that can write several counters or sets. It
+// parseBatchHeaders returns the request ID of a request that can write several names. It
 // rejects precondition headers, because there is no single revision to check them against.
 func parseBatchHeaders(r *http.Request) (quipu.RequestID, error) {
 	for _, name := range []string{"If-Match", "If-None-Match"} {
 		if len(r.Header.Values(name)) > 0 {
-			return quipu.RequestID{}, quipu.Invalid(name, "is not supported by %s, which can write several counters or sets", r.URL.Path)
+			return quipu.RequestID{}, quipu.Invalid(name, "is not supported by %s, which can write several names", r.URL.Path)
 		}
 	}
 	return parseRequestID(r)
 }
 
-// parseWriteHeaders returns the request ID and precondition of a write to one counter or set.
+// parseWriteHeaders returns the request ID and precondition of a write to one name.
 func parseWriteHeaders(r *http.Request) (*quipu.Options, error) {
 	id, err := parseRequestID(r)
 	if err != nil {

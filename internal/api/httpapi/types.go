@@ -238,7 +238,7 @@ type StoreInfo struct {
 	Incarnation string `json:"incarnation" doc:"ID of the node's current run. Changes on every restart."`
 	DataDir     string `json:"dataDir,omitempty"`
 	WriteMethod string `json:"writeMethod" doc:"How writes are made durable."`
-	LogTime     string `json:"logTime,omitempty" doc:"The replicated clock that expires counters, sets and request IDs."`
+	LogTime     string `json:"logTime,omitempty" doc:"The replicated clock that expires counters, sets, hashes and request IDs."`
 	Warning     string `json:"warning,omitempty" doc:"A problem with the clocks that needs an operator."`
 }
 
