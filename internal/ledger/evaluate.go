@@ -21,7 +21,8 @@ import (
 // a duplicate or fenced. The store should therefore append all of the entries together, or none of them.
 //
 // maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its effects do not fit, if it follows
-// an EntryRewind, or if the calls before it have used up limit.EvaluationTime. After an error, the entries are unchanged.
+// an EntryRewind, or if the calls before it have used up limit.EvaluationTime or limit.TenantEvaluationTime. Long before that, a
+// deferrable call gets store.CodeDeferred; see share. After an error, the entries are unchanged.
 func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store.Evaluator, maxBytes int) error {
 	for len(entries) > 0 && !entries[len(entries)-1].hasCalls() {
 		entries = entries[:len(entries)-1]
@@ -45,7 +46,10 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 		return nil
 	})
 	if err == nil {
-		f.round = round{ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(), spareBytes: max(maxBytes, 0)}
+		f.round = round{
+			ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(), maxBytes: max(maxBytes, 0), spareBytes: max(maxBytes, 0),
+			shares: make(map[string]*share),
+		}
 		err = f.applyAll(entries)
 	}
 	if err != nil {
@@ -88,8 +92,35 @@ type round struct {
 	evaluator  store.Evaluator
 	now        func() time.Time
 	start      time.Time
+	maxBytes   int
 	spareBytes int          // how much the batches may still grow
 	batch      *store.Batch // the new batch of the current entry
+	shares     map[string]*share
+}
+
+// share is the part of a round that one tenant's calls have used. A tenant's deferrable calls run until it has used
+// limit.TenantTimeSlice or a quarter of the round's bytes. That keeps commits short, and leaves capacity for other tenants.
+type share struct {
+	time  time.Duration
+	bytes int  // growth of the batches
+	ended bool // a call was deferred, so later deferrable calls must not overtake it
+}
+
+func (r *round) shareOf(tenant string) *share {
+	s := r.shares[tenant]
+	if s == nil {
+		s = new(share)
+		r.shares[tenant] = s
+	}
+	return s
+}
+
+// overflowCode returns the code for a call whose effects do not fit in the round. Deferring helps only if other calls took the space.
+func (r *round) overflowCode(call *quipu.Op) quipu.Code {
+	if store.IsDeferrable(call.Item) && r.spareBytes < r.maxBytes {
+		return store.CodeDeferred
+	}
+	return quipu.CodeBusy
 }
 
 // applyAll applies the entries to the fork. On success, it replaces the batches that have calls.
@@ -177,6 +208,7 @@ func reservedBytes(call *quipu.Op) int {
 func (f *fork) replace(op *quipu.Op, item string, bytes int) {
 	growth := bytes - reservedBytes(op)
 	f.round.spareBytes -= growth
+	f.round.shareOf(op.Tenant).bytes += growth
 	f.round.batch.Bytes += growth
 	f.round.batch.Calls--
 	op.Kind, op.Item = quipu.KindEffects, item
@@ -185,6 +217,7 @@ func (f *fork) replace(op *quipu.Op, item string, bytes int) {
 // evaluate runs a call, and replaces it with its effects.
 func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 	r, bytes := &f.round, 0
+	share, start := r.shareOf(op.Tenant), r.now()
 	switch {
 	case r.evaluator == nil:
 		fx.code = quipu.CodeUnsupported
@@ -192,11 +225,15 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 		fx.code = quipu.CodeTooLarge
 	case !f.tx.call.Decode(op.Item):
 		fx.code = quipu.CodeInvalid
-	case r.now().Sub(r.start) > limit.EvaluationTime:
+	case f.tx.call.Deferrable && (share.ended || share.time > limit.TenantTimeSlice || share.bytes > r.maxBytes/4):
+		fx.code = store.CodeDeferred
+	case start.Sub(r.start) > limit.EvaluationTime || share.time > limit.TenantEvaluationTime:
 		fx.code = quipu.CodeBusy
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
+		share.time += r.now().Sub(start)
 	}
+	share.ended = share.ended || fx.code == store.CodeDeferred
 	f.replace(op, f.encode(&fx), bytes)
 	fx, _ = effectsOf(op) // the next call reuses the memory of fx
 	return fx
@@ -206,7 +243,9 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 // Batch.Bytes, because it is stored again with the batch's results.
 func (f *fork) admitReplay(op *quipu.Op, stored *store.Receipt) bool {
 	if len(stored.Reply) > reservedBytes(op)+f.round.spareBytes {
-		f.replace(op, f.encode(&effects{code: quipu.CodeBusy}), 0)
+		code, share := f.round.overflowCode(op), f.round.shareOf(op.Tenant)
+		share.ended = share.ended || code == store.CodeDeferred
+		f.replace(op, f.encode(&effects{code: code}), 0)
 		return false
 	}
 	f.replace(op, "", len(stored.Reply))

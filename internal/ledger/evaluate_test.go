@@ -367,7 +367,7 @@ func TestEvaluateWithStorageErrors(t *testing.T) {
 func TestEvaluateTimeLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := incrementThen(func(store.Tx) string {
-			time.Sleep(limit.EvaluationTime * 2 / 3)
+			time.Sleep(limit.TenantEvaluationTime * 2 / 3)
 			return ""
 		})
 		cl := newColdLedger(t, procedures{"increment": increment, "sum": incrementThen(readCounters), "slow": slow})
@@ -408,6 +408,42 @@ func TestListingRemovedItemsIsBounded(t *testing.T) {
 	})
 	cl.expect("ok, busy, ok", callOp("churn", "n"), callOp("many", "n"), callOp("few", "n"))       // removed in the fork
 	cl.expect("busy, ok, ok 4", callOp("many", "n"), callOp("few", "n"), callOp("increment", "n")) // removed in the parent
+}
+
+// TestEvaluateShares checks that a tenant's slow or large calls wait for the next round, and do not affect other tenants.
+func TestEvaluateShares(t *testing.T) {
+	deferrable := func(input string) quipu.Op {
+		o := callOp(input, "n")
+		o.Item = string((&store.Call{Names: []string{"n"}, Input: input, Deferrable: true}).Append(nil))
+		return o
+	}
+	of := func(tenant string, o quipu.Op) quipu.Op {
+		o.Tenant = tenant
+		return o
+	}
+	takes := func(d time.Duration, replyBytes int) func(store.Tx) (string, bool) {
+		return func(store.Tx) (string, bool) {
+			time.Sleep(d)
+			return strings.Repeat("r", replyBytes), true
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCallLedger(t, procedures{
+			"increment": increment, "quick": takes(0, 0), "slow": takes(limit.TenantTimeSlice*2/3, 0),
+			"stuck": takes(limit.TenantEvaluationTime*2/3, 0), "large": takes(0, 200<<10),
+		})
+		expect := func(want string, ops ...quipu.Op) {
+			t.Helper()
+			cl.expect(strings.ReplaceAll(want, "deferred", store.CodeDeferred.String()), ops...)
+		}
+		add, slow, large, stuck := deferrable("increment"), deferrable("slow"), deferrable("large"), callOp("stuck")
+		expect("ok, ok, deferred, ok, ok 1", slow, slow, add, of("b", slow), callOp("increment", "n"))
+		expect("ok, deferred, ok, deferred, deferred, ok",
+			large, add, of("b", large), of("c", large), of("c", deferrable("quick")), of("d", deferrable("quick")))
+		expect("ok, ok, busy, ok, ok, busy", stuck, stuck, stuck, of("b", stuck), of("b", stuck), of("c", stuck))
+		cl.maxBytes = 100 << 10
+		expect("busy, ok 2", large, add) // it would never fit
+	})
 }
 
 // TestEvaluateDuringCheckpoints checks that a fork sees one state while another goroutine flushes and evicts it.

@@ -19,6 +19,7 @@ type transaction struct {
 	writes   []byte        // encoded
 	bytes    int           // store.MaxEncodedOpSize of the writes
 	maxBytes int           // limit on bytes and the reply together
+	overflow quipu.Code    // the failure if maxBytes is exceeded
 	readTime time.Duration // spent in fork.load
 	skipped  int           // removed items that listings have visited
 
@@ -59,7 +60,7 @@ func (tx *transaction) rollBack(to *callSavepoint) {
 // run evaluates tx.call. It returns the effects, which are valid until the next call, and their cost in Batch.Bytes. The writes
 // remain applied if the code is CodeOK.
 func (tx *transaction) run(op *quipu.Op, evaluator store.Evaluator, maxBytes int) (fx effects, bytes int) {
-	tx.running, tx.tenant, tx.maxBytes = true, op.Tenant, maxBytes
+	tx.running, tx.tenant, tx.maxBytes, tx.overflow = true, op.Tenant, maxBytes, tx.fork.round.overflowCode(op)
 	tx.writes, tx.bytes, tx.readTime, tx.failure = tx.writes[:0], 0, 0, quipu.CodeOK
 	tx.skipped = 0
 	tx.fork.cache.beginGroup()
@@ -108,7 +109,7 @@ func (tx *transaction) checkSize(replyBytes int) {
 	case bytes > limit.EffectsBytes:
 		tx.fail(quipu.CodeTooLarge)
 	case bytes > tx.maxBytes:
-		tx.fail(quipu.CodeBusy)
+		tx.fail(tx.overflow)
 	}
 }
 

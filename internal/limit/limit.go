@@ -56,10 +56,10 @@ const (
 	CallReadTime = 500 * time.Millisecond
 	// EvaluationTime is the time after which the remaining procedure calls of a commit are rejected instead of evaluated.
 	EvaluationTime = 2 * time.Second
-	// ScriptCacheBytes limits the estimated memory of the compiled scripts on a node.
-	ScriptCacheBytes = 32 << 20
-	// TenantScriptCacheBytes is the part of ScriptCacheBytes that one tenant may use.
-	TenantScriptCacheBytes = 8 << 20
+	// TenantEvaluationTime is like EvaluationTime for the calls of one tenant.
+	TenantEvaluationTime = EvaluationTime / 2
+	// TenantTimeSlice is the time after which a tenant's remaining deferrable calls wait for a later commit.
+	TenantTimeSlice = 20 * time.Millisecond
 
 	// RequestIDRetention is how long a request ID is remembered.
 	RequestIDRetention = 24 * time.Hour

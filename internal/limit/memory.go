@@ -20,6 +20,8 @@ type Memory struct {
 	BlockCache, IDFilters int64
 	// LogCache holds recent log entries for followers.
 	LogCache int64
+	// ScriptCache holds compiled scripts.
+	ScriptCache int64
 	// CommitQueue limits the encoded operations that wait for a commit.
 	CommitQueue int64
 	// PeerQueue limits the messages that wait to be sent to one peer.
@@ -41,6 +43,7 @@ func DivideMemory(total int64) Memory {
 		BlockCache:    total / 32,
 		IDFilters:     total / 64,
 		LogCache:      min(total/64, 16<<20),
+		ScriptCache:   min(total/32, 32<<20),
 		CommitQueue:   min(max(total/32, 2*EntryBytes), QueueBytes),
 		PeerQueue:     min(max(total/32, 4*EntryBytes), 64<<20),
 		Overlay:       total / 16,

@@ -120,7 +120,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew, MaxDowntime: n.cfg.MaxDowntime,
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
-		HTTPAddr: http, RESPAddr: resp, Evaluator: respapi.NewEvaluator(),
+		HTTPAddr: http, RESPAddr: resp, Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
 	}
 
 	cluster := &n.cfg.Cluster

@@ -73,7 +73,7 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
 		CacheBytes: memory.NameCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
-		Evaluator: respapi.NewEvaluator(),
+		Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
 	}
 	if err := n.openLeases(clusterID(t)); err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/store"
@@ -89,6 +90,30 @@ func TestLargeSubmissionIsNotStarved(t *testing.T) {
 		st.commitBatches(3)
 		if st.values["large"] != largeOps {
 			t.Errorf("got batch sizes %v, want the large submission among them", st.batchSizes)
+		}
+	})
+}
+
+// TestDeferredCallsTakeTurns checks that deferred submissions run before newer ones, and do not expire while they wait.
+func TestDeferredCallsTakeTurns(t *testing.T) {
+	fairnessTest(t, 1, func(c *Config) { c.Deadline = 5 * time.Second }, func(t *testing.T, st *fakeStore, p *Pool) {
+		var order []string
+		for _, name := range strings.Split("abcd", "") {
+			p.Submit(&Submission{Ops: []quipu.Op{{Kind: quipu.KindCall, Tenant: "t", Name: name}}, Done: func(s *Submission) {
+				if order = append(order, name+":"+s.Results[0].Code.String()); len(order) < 5 {
+					p.Submit(s)
+				}
+			}})
+		}
+		for range 8 {
+			time.Sleep(2 * time.Second)
+			st.commitBatches(1)
+		}
+		if got, want := strings.Join(order, " "), "a:ok b:ok c:ok d:ok a:ok b:ok c:ok d:ok"; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+		if stats := p.Stats(); stats.QueuedOps != 0 || stats.QueuedBytes != 0 || stats.ClientOps != 8 {
+			t.Errorf("got %+v, want an empty queue and 8 client operations", stats)
 		}
 	})
 }

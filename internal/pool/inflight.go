@@ -77,12 +77,10 @@ func (ib *inflightBatch) add(s *Submission) {
 	ib.ops += len(s.Ops)
 	ib.bytes += s.bytes
 	switch {
-	case s.Requests > 0:
-		ib.requests += s.Requests
-	case s.Requests == 0:
-		ib.requests++
-	default:
+	case s.Requests < 0 || s.requeued:
 		ib.internalOps += len(s.Ops)
+	default:
+		ib.requests += max(s.Requests, 1)
 	}
 
 	// Only operations outside groups may be coalesced.
@@ -131,6 +129,9 @@ func (ib *inflightBatch) complete(b *store.Batch) {
 	}
 	p.mu.Lock()
 	p.linger.start(len(ib.waiters)+p.queue.len(), now-ib.started, now)
+	if b.Code == quipu.CodeOK {
+		ib.requeueDeferred(now)
+	}
 	p.mu.Unlock()
 	delivered := ib.deliverResults(b)
 
@@ -148,6 +149,33 @@ func (ib *inflightBatch) complete(b *store.Batch) {
 	if wakeCommitter {
 		p.committer.Wake() // do not build the next batch on the store's goroutine
 	}
+}
+
+// requeueDeferred returns the submissions whose calls were all deferred to the front of their flows. A tenant's callers therefore
+// take turns. The store is making progress, so these submissions get a new deadline. The caller must hold p.mu.
+func (ib *inflightBatch) requeueDeferred(now time.Duration) {
+	p := ib.pool
+	for i := len(ib.waiters) - 1; i >= 0; i-- {
+		w := &ib.waiters[i]
+		if !w.pending() || !ib.allDeferred(w) || !w.claim() { // the expirer claims only while it holds p.mu
+			continue
+		}
+		s := w.s
+		s.requeued, s.expiresAt = true, now+p.cfg.Deadline
+		p.usage.ops += len(s.Ops)
+		p.usage.bytes += s.bytes
+		p.queue.pushFront(s)
+		p.scheduleExpiry(s.expiresAt)
+	}
+}
+
+func (ib *inflightBatch) allDeferred(w *waiter) bool {
+	for i := range w.s.Ops {
+		if w.s.Ops[i].Kind != quipu.KindCall || ib.batch.Result(ib.refs[int(w.firstRef)+i], 0).Code != store.CodeDeferred {
+			return false
+		}
+	}
+	return true
 }
 
 // deliverResults completes the submissions that have not expired, and returns their number.

@@ -33,7 +33,8 @@
 //     loaders (loader.go), which requeue them after the load.
 //  3. The dispatcher copies the rest into a batch and submits it. The store may write and apply the
 //     batch on the same goroutine, which avoids a context switch.
-//  4. The goroutine that completes the batch delivers the results.
+//  4. The goroutine that completes the batch delivers the results. It requeues a submission whose
+//     operations all have store.CodeDeferred.
 //  5. If submissions remain queued after a dispatch or a completion, the committer task is woken to
 //     dispatch them. A caller thus never dispatches more than one batch.
 //

@@ -86,7 +86,9 @@ func (f *fakeStore) Submit(b *store.Batch, done func(*store.Batch)) {
 			for _, run := range r.ExtraRuns {
 				sum += run.Delta * int64(run.Times)
 			}
-			if f.code == quipu.CodeOK {
+			if r.Op.Kind == quipu.KindCall && i > 0 { // only a batch's first call runs
+				rr.Code = store.CodeDeferred
+			} else if f.code == quipu.CodeOK {
 				f.values[strings.Clone(r.Op.Name)] += sum // clone, because the batch's memory is reused
 			}
 			rr.Value, rr.Delta = rr.Old+sum, r.Op.Value

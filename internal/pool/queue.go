@@ -76,6 +76,18 @@ func (q *fairQueue) push(s *Submission) {
 	heap.Push(&q.byFinish, f)
 }
 
+// pushFront is like push, but s becomes the first submission of its flow, and takes over the flow's finish tag.
+func (q *fairQueue) pushFront(s *Submission) {
+	f := q.flows[s.flow]
+	if f == nil {
+		q.push(s)
+		return
+	}
+	q.length++
+	s.next, f.first.prev, f.first = f.first, s, s
+	f.bytes += s.bytes
+}
+
 // tag assigns the finish tag of f's first submission.
 func (q *fairQueue) tag(f *flow) {
 	q.tagged++

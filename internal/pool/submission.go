@@ -40,6 +40,7 @@ type Submission struct {
 	bytes     int           // upper bound on the encoded size
 	expiresAt time.Duration // on the pool's clock
 	loaded    bool          // Store.Load has succeeded
+	requeued  bool          // the store has deferred all operations, and the Meter has counted them
 	failure   quipu.Code    // set if the submission failed as a whole
 	shard     int           // used by Router.SubmitAll
 
@@ -97,7 +98,7 @@ func (s *Submission) prepare() {
 	}
 	s.hashes, s.hints = s.hashes[:len(s.Ops)], s.hints[:len(s.Ops)]
 	clear(s.hints)
-	s.loaded, s.failure = false, quipu.CodeOK
+	s.loaded, s.requeued, s.failure = false, false, quipu.CodeOK
 	bytes := 0
 	for i := range s.Ops {
 		op := &s.Ops[i]

@@ -32,10 +32,27 @@ type Call struct {
 	Names []string
 	// Input is opaque to the store.
 	Input string
+	// Deferrable lets the store return CodeDeferred. Only deferrable calls of the same tenant may follow such a call in its
+	// submission, so that deferring them does not reorder the caller's operations.
+	Deferrable bool
 }
 
-// Append appends the encoding of c to dst: the uvarint number of names, each name with its uvarint length, and the input.
+// CodeDeferred means that a deferrable call was not applied, because its tenant has used its share of the commit. The tenant's
+// later deferrable calls in the batch are not applied either. The caller should submit them again. Clients never see this code.
+const CodeDeferred quipu.Code = 63
+
+// MarkDeferrable sets Deferrable in an encoded call.
+func MarkDeferrable(encoded []byte) { encoded[0] = 1 }
+
+// IsDeferrable reports whether Deferrable is set in an encoded call.
+func IsDeferrable(encoded string) bool { return encoded != "" && encoded[0] == 1 }
+
+// Append appends the encoding of c to dst: a byte for Deferrable, the uvarint number of names, each name with its uvarint length,
+// and the input.
 func (c *Call) Append(dst []byte) []byte {
+	if dst = append(dst, 0); c.Deferrable {
+		MarkDeferrable(dst[len(dst)-1:])
+	}
 	dst = binary.AppendUvarint(dst, uint64(len(c.Names)))
 	for _, name := range c.Names {
 		dst = append(binary.AppendUvarint(dst, uint64(len(name))), name...)
@@ -45,8 +62,11 @@ func (c *Call) Append(dst []byte) []byte {
 
 // Decode is the reverse of Append, and reports whether data is well formed. It reuses c.Names. The strings alias data.
 func (c *Call) Decode(data string) bool {
-	c.Names = c.Names[:0]
-	count, data, ok := cutLength(data)
+	if data == "" {
+		return false
+	}
+	c.Names, c.Deferrable = c.Names[:0], IsDeferrable(data)
+	count, data, ok := cutLength(data[1:])
 	for ; ok && count > 0; count-- {
 		var n int
 		if n, data, ok = cutLength(data); ok {

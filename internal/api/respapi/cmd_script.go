@@ -73,6 +73,7 @@ func (a writeAccess) errorText() string {
 
 const (
 	errNoScript        = "NOSCRIPT No matching script. Please use EVAL."
+	errCallBusy        = "BUSY the node's queue, or a commit's capacity for scripts, is full; the command was not applied"
 	errEffectsTooLarge = "ERR the writes and the reply of a script, or of a transaction that lists a set or a hash, are limited to " +
 		"256 KiB, and the reply under QUIPU.ONCE to 4 KiB; the command was not applied"
 
@@ -242,7 +243,7 @@ func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail 
 			size += len(a) + 3 // a uvarint of three bytes is enough for any argument within the limit
 		}
 	}
-	if size+5 > limit.CallBytes { // the number of keys, the procedure and the access
+	if size+6 > limit.CallBytes { // the flag, the number of keys, the procedure and the access
 		return "ERR a script with its keys and arguments, or a transaction that lists a set or a hash, is limited to 128 KiB"
 	}
 	op := quipu.Op{Kind: quipu.KindCall}
@@ -261,7 +262,8 @@ func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail 
 	start := len(s.calls)
 	s.calls = append(call.Append(s.calls), byte(proc), byte(access))
 	s.calls = appendArgs(appendArgs(s.calls, head), tail)
-	op.Item = unsafeString(s.calls[start:])
+	s.lastCall = s.calls[start:]
+	op.Item = unsafeString(s.lastCall)
 	s.burstBytes += s.server.burstBytes / maxBurstCalls
 	return s.planSingle(op, renderCall)
 }
@@ -269,6 +271,9 @@ func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail 
 func renderCall(s *session, r *reply, results []quipu.Result) {
 	switch code := results[r.first].Code; code {
 	case quipu.CodeOK, quipu.CodeAborted:
+	case quipu.CodeBusy, store.CodeDeferred:
+		s.out.error(errCallBusy)
+		return
 	case quipu.CodeTooLarge:
 		s.out.error(errEffectsTooLarge)
 		return

@@ -2,8 +2,11 @@ package respapi
 
 import (
 	"errors"
+	"log/slog"
 	"math/rand/v2"
+	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 	"unsafe"
@@ -19,32 +22,32 @@ import (
 type Evaluator struct {
 	commands    commandTable
 	cache       *scriptCache
-	budget      *stepBudget
+	logger      *slog.Logger
 	evaluations sync.Pool
 }
 
-// NewEvaluator returns an Evaluator with an empty script cache.
-func NewEvaluator() *Evaluator {
-	e := &Evaluator{
-		commands: newCommandTable(), cache: newScriptCache(limit.ScriptCacheBytes, limit.TenantScriptCacheBytes),
-		budget: newStepBudget(time.Now),
-	}
+// NewEvaluator returns an Evaluator with an empty script cache of the given size. One tenant may fill a quarter of the cache.
+func NewEvaluator(cacheBytes int64, logger *slog.Logger) *Evaluator {
+	e := &Evaluator{commands: newCommandTable(), cache: newScriptCache(int(cacheBytes), int(cacheBytes/4)), logger: logger}
 	e.evaluations.New = func() any { return newEvaluation(e) }
 	return e
 }
 
-// Evaluate implements store.Evaluator.
+// Evaluate implements store.Evaluator. A panic is logged, and fails only this call.
 func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) (reply []byte, commit bool) {
+	defer func() {
+		if p := recover(); p != nil {
+			e.logger.Error("panic while running a script", "tenant", strings.Clone(tenant), "panic", p, "stack", string(debug.Stack()))
+			reply, commit = append(dst, "-"+errPanic+"\r\n"...), false
+		}
+	}()
 	ev := e.evaluations.Get().(*evaluation)
-	maxSteps, inDebt := e.budget.available(tenant)
-	ev.callState = callState{tx: tx, keys: call.Names, maxSteps: maxSteps, inDebt: inDebt}
+	ev.callState = callState{tx: tx, keys: call.Names}
 	ev.session.tenant = tenant
 	ev.reply.buf = dst
 
 	commit, errText := ev.run(call.Input)
 	switch {
-	case ev.stopped && maxSteps < script.MaxSteps:
-		errText = errNoSteps
 	case ev.listingFailed:
 		errText = "ERR " + errListingLimit.Error()
 	case len(ev.reply.buf)-len(dst) > limit.EffectsBytes:
@@ -54,7 +57,6 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 		commit, ev.reply.buf = false, dst
 		ev.reply.error(errText)
 	}
-	e.budget.charge(tenant, ev.steps+ev.listSteps)
 
 	reply = ev.reply.buf
 	ev.release()
@@ -63,8 +65,7 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 }
 
 const (
-	errNoSteps = "BUSY scripts have used up their share of the node's time, and this command needs more than the free allowance; " +
-		"it was not applied"
+	errPanic       = "ERR internal error; the command was not applied; see the log of the node that runs scripts"
 	errUnknownCall = "ERR the node that runs scripts does not support this command; upgrade all nodes"
 )
 
@@ -86,11 +87,7 @@ type callState struct {
 	declared map[string]bool // an index of keys, which is built only if there are many
 	access   writeAccess
 
-	maxSteps      int  // limits the script, and separately its listings
-	inDebt        bool // the budget does not allow a compilation
-	steps         int  // used by compiling and running the script
-	listSteps     int  // used by listings
-	stopped       bool // maxSteps or inDebt has stopped the call
+	listSteps     int  // used by listings; limited to script.MaxSteps, separately from the script's own steps
 	listingFailed bool // a listing has exceeded a limit, which fails the call even if a script catches the error
 }
 
@@ -162,18 +159,10 @@ func (ev *evaluation) load(source []byte) (s *script.Script, errText string) {
 	if s := ev.cache.get(ev.session.tenant, d); s != nil {
 		return s, ""
 	}
-	if ev.inDebt { // the cost is known only afterward, so the free allowance cannot limit it
-		ev.stopped = true
-		return nil, errNoSteps
-	}
-	start := time.Now()
 	s, err := script.Compile(string(source))
-	elapsed := int(time.Since(start) / stepTime) // too high on a busy machine, while s.Steps is too high for most scripts
 	if err != nil {
-		ev.steps += min(elapsed, script.MaxSteps)
 		return nil, err.Error()
 	}
-	ev.steps += min(elapsed, s.Steps)
 	ev.cache.add(ev.session.tenant, d, s)
 	return s, ""
 }
@@ -187,10 +176,11 @@ func (ev *evaluation) runScript(s *script.Script, args [][]byte) (commit bool) {
 	}
 	var outcome script.Outcome
 	ev.reply.buf, outcome = ev.vm.Run(ev.reply.buf, &script.Request{
-		Script: s, Keys: ev.keys, Args: ev.argv, Host: ev, MaxSteps: ev.maxSteps, Seed: rand.Uint64(),
+		Script: s, Keys: ev.keys, Args: ev.argv, Host: ev, Seed: rand.Uint64(),
 	})
-	ev.steps += outcome.Steps
-	ev.stopped = ev.stopped || outcome.Stopped
+	if outcome.Panic != "" {
+		panic(outcome.Panic)
+	}
 	return !outcome.Failed
 }
 
@@ -288,14 +278,14 @@ func (ev *evaluation) list(req store.ListRequest, pattern string) (page store.Li
 	if ev.listingFailed = ev.listingFailed || len(ev.session.out.buf) > limit.EffectsBytes; ev.listingFailed {
 		return page, errListingLimit
 	}
-	req.Limit = min(req.Limit, 1+(ev.maxSteps-ev.listSteps)/entrySteps)
+	req.Limit = min(req.Limit, 1+(script.MaxSteps-ev.listSteps)/entrySteps)
 	page, err = ev.tx.List(req)
 	ev.listSteps += pageSteps
 	for i := range page.Entries {
 		ev.listSteps += entrySteps + len(pattern)*len(page.Entries[i].Name)/8
 	}
-	if ev.listSteps > ev.maxSteps {
-		ev.listSteps, ev.stopped, ev.listingFailed = ev.maxSteps, true, true
+	if ev.listSteps > script.MaxSteps {
+		ev.listingFailed = true
 		return store.ListPage{}, errListingLimit
 	}
 	return page, err

@@ -2,63 +2,35 @@ package respapi
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/script"
 	"github.com/quipudb/quipu/internal/store"
-	"github.com/quipudb/quipu/internal/testutil/memstore"
 )
 
-// startWithFrozenBudget starts a server whose step budget refills only when the test adds to elapsed.
-func startWithFrozenBudget(t *testing.T) (addr string, elapsed *atomic.Int64) {
-	e, start := NewEvaluator(), time.Now()
-	elapsed = new(atomic.Int64)
-	e.budget = newStepBudget(func() time.Time { return start.Add(time.Duration(elapsed.Load())) })
-	return startWithStore(t, memstore.Config{Evaluator: e}), elapsed
-}
+func newTestEvaluator() *Evaluator { return NewEvaluator(32<<20, slog.New(slog.DiscardHandler)) }
 
-const (
-	endlessLoop = `EVAL "redis.call('incr','n') while true do end" 1 n`
-	longLoop    = `EVAL "for i=1,100000 do end return 1" 0`
-	shortScript = `EVAL "local n=redis.call('incr','a') redis.call('expire','a',100) return n" 1 a`
-)
-
-func TestStepBudget(t *testing.T) {
-	addr, elapsed := startWithFrozenBudget(t)
-	c := dial(t, addr)
-	checkPipeline(t, c, shortScript+" ; "+longLoop, ":1 :1")
-	got := roundTrip(t, c, strings.Repeat(endlessLoop+"\r\n", 100))
-	if full, busy := strings.Count(got, "-ERR script exceeded"), strings.Count(got, "-BUSY"); full != 2 || busy != 98 {
-		t.Errorf("got %d scripts with a full budget and %d BUSY, want 2 and 98", full, busy)
-	}
-	checkPipeline(t, c, "EXISTS n ; "+shortScript+" ; "+longLoop, ":0 :2 -"+errNoSteps)
-	checkPipeline(t, c, "SELECT 1 ; "+longLoop+" ; SELECT 0", "+OK :1 +OK")
-
-	// One compilation may overdraw the budget.
-	large := strings.Repeat("do local f = function() end end ", 300) + "return "
-	checkPipeline(t, c, `SCRIPT LOAD "`+large+`1" ; SCRIPT LOAD "`+large+`2" ; `+shortScript, "$40 * -"+errNoSteps+" :3")
-
-	elapsed.Add(int64(time.Second))
-	checkPipeline(t, c, longLoop, ":1")
-}
-
-func TestStepBudgetOfAllTenants(t *testing.T) {
-	addr, _ := startWithFrozenBudget(t)
-	c, full := dial(t, addr), 0
-	for db := range 20 {
-		full += strings.Count(roundTrip(t, c, fmt.Sprintf("SELECT %d\r\n%s", db, endlessLoop)), "-ERR script exceeded")
-	}
-	if full != 6 {
-		t.Errorf("got %d scripts with a full budget, want 6", full)
+func TestPanicIsLogged(t *testing.T) {
+	var log strings.Builder
+	e := NewEvaluator(1<<20, slog.New(slog.NewTextHandler(&log, nil)))
+	for proc, arg := range map[procedure][]byte{
+		procTransaction: appendArgs(nil, [][]byte{[]byte("incr"), []byte("a")}),
+		procEval:        []byte("pcall(redis.call, 'incr', 'a')"),
+	} {
+		log.Reset()
+		call := &store.Call{Names: []string{"a"}, Input: string(appendArgs([]byte{byte(proc), 0}, [][]byte{arg}))}
+		reply, commit := e.Evaluate([]byte("x"), "t", call, nil /* using this Tx panics */)
+		if commit || string(reply) != "x-"+errPanic+"\r\n" || !strings.Contains(log.String(), "nil pointer") {
+			t.Errorf("procedure %d: got %q, commit = %v and the log %q", proc, reply, commit, log.String())
+		}
 	}
 }
 
 func TestListingsInCallsAreBounded(t *testing.T) {
-	addr, elapsed := startWithFrozenBudget(t)
+	addr, _ := startServer(t, false /* portable */, nil)
 	c := dial(t, addr)
 	for i := range 1200 {
 		roundTrip(t, c, fmt.Sprintf("SADD small %d\r\nSADD large %0400d", i, i))
@@ -69,7 +41,6 @@ func TestListingsInCallsAreBounded(t *testing.T) {
 
 	// A listing that matches nothing costs the script itself almost no steps. Catching the error must not help.
 	for _, pattern := range []string{"x", "*[" + strings.Repeat("x", 50_000) + "]"} {
-		elapsed.Add(int64(time.Minute))
 		const source = "redis.call('incr','n') for i=1,100 do redis.pcall('sscan','small',0,'match',ARGV[1]) end"
 		checkPipeline(t, c, `EVAL "`+source+`" 2 n small `+pattern+" ; EXISTS n", "-ERR the listings are too large* :0")
 	}
@@ -85,7 +56,7 @@ func TestManyDeclaredKeys(t *testing.T) {
 
 // TestUnknownCall checks calls from a newer release, and malformed calls.
 func TestUnknownCall(t *testing.T) {
-	e := NewEvaluator()
+	e := newTestEvaluator()
 	for _, input := range []string{"", "\x01", "\x01\x00", "\x01\x00\x05a", "\x06\x01", "\x06\x00\x00", "\x7f\x00\x01a"} {
 		if reply, commit := e.Evaluate([]byte("x"), "t", &store.Call{Input: input}, nil); commit || string(reply) != "x-"+errUnknownCall+"\r\n" {
 			t.Errorf("%q: got %q and commit = %v", input, reply, commit)
@@ -133,7 +104,7 @@ func (counterTx) Do(_ []quipu.Op, _ bool, results []quipu.Result) { results[0].V
 
 func BenchmarkEvaluate(b *testing.B) {
 	const source = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n"
-	e := NewEvaluator()
+	e := newTestEvaluator()
 	call := func(proc procedure, script string) *store.Call {
 		return &store.Call{Names: []string{"key"}, Input: string(appendArgs([]byte{byte(proc), 0}, [][]byte{[]byte(script), []byte("60")}))}
 	}

@@ -647,7 +647,7 @@ func (c *loopConn) startBurst() bool {
 		c.startRead()
 	default:
 		c.busy = true
-		c.sub.Requests = max(c.numCommands, 1)
+		c.sub.Requests = c.requests()
 		c.loop.pendingWrites = append(c.loop.pendingWrites, &c.sub)
 	}
 	return n > 0 || c.parseErr != nil

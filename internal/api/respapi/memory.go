@@ -83,7 +83,8 @@ func sliceBytes[T any](list []T) int {
 func (s *session) footprint() int {
 	n := cap(s.in) + cap(s.out.buf) + sliceBytes(s.args) + sliceBytes(s.parser.args) + sliceBytes(s.replies) +
 		sliceBytes(s.sub.Ops) + sliceBytes(s.sub.Groups) + sliceBytes(s.sub.Results) + sliceBytes(s.results) +
-		sliceBytes(s.optionsSlab) + sliceBytes(s.sub.Replies) + cap(s.calls) + len(s.tenant) + len(s.clientName)
+		sliceBytes(s.optionsSlab) + sliceBytes(s.sub.Replies) + cap(s.calls) + sliceBytes(s.tail) +
+		len(s.tenant) + len(s.clientName)
 	if len(s.watches) > 0 {
 		n += s.watchedBytes
 	}
@@ -142,7 +143,7 @@ func memoryErrorText(err error) string {
 func (s *session) closeForMemory(err error) {
 	s.out.error(memoryErrorText(err))
 	s.closing = true
-	s.in, s.start, s.parser, s.multi, s.watches = nil, 0, parser{}, nil, nil
+	s.in, s.start, s.parser, s.multi, s.watches, s.repeatBytes = nil, 0, parser{}, nil, nil, 0
 	s.trim()
 }
 
@@ -201,6 +202,7 @@ func (s *session) repliesSent() {
 func (s *session) trim() {
 	s.sub = pool.Submission{Done: s.sub.Done}
 	s.replies, s.results, s.args, s.optionsSlab, s.calls = nil, nil, nil, nil, nil
+	s.lastCall, s.tail = nil, nil
 	if s.parser.pos == 0 {
 		s.parser.args = nil
 	}

@@ -154,7 +154,7 @@ func (c *portableConn) serveBursts() error {
 				return err
 			}
 		}
-		if err != nil {
+		if err != nil && c.repeatBytes == 0 {
 			return err
 		}
 		if c.start == len(c.in) {
@@ -178,7 +178,7 @@ func (c *portableConn) executeBurst() {
 		}
 		c.render(results)
 	default:
-		c.sub.Requests = max(c.numCommands, 1)
+		c.sub.Requests = c.requests()
 		c.server.cfg.Backend.Submit(&c.sub)
 		<-c.done
 		c.render(c.sub.Results)

@@ -167,7 +167,7 @@ func TestScriptPermissions(t *testing.T) {
 
 func TestScriptTimeIsLogTime(t *testing.T) {
 	now := func() time.Time { return time.UnixMilli(1_700_000_000_123) }
-	c := dial(t, startWithStore(t, memstore.Config{Evaluator: NewEvaluator(), Now: now}))
+	c := dial(t, startWithStore(t, memstore.Config{Evaluator: newTestEvaluator(), Now: now}))
 	checkPipeline(t, c, `EVAL "return redis.call('time')" 0`, `\*2 $10 1700000000 $6 123000`)
 }
 
@@ -207,7 +207,7 @@ func TestScriptOutcomes(t *testing.T) {
 	faults <- memstore.FailBefore
 	faults <- memstore.LoseResult
 	close(faults)
-	c := dial(t, startWithStore(t, memstore.Config{Evaluator: NewEvaluator(), Fault: func(*store.Batch) memstore.Fault { return <-faults }}))
+	c := dial(t, startWithStore(t, memstore.Config{Evaluator: newTestEvaluator(), Fault: func(*store.Batch) memstore.Fault { return <-faults }}))
 	const command = `QUIPU.ONCE k REPLAYED EVAL "return redis.call('incr','a')" 1 a`
 	checkPipeline(t, c, command, "-* not applied")
 	checkPipeline(t, c, command, "-UNKNOWN *")

@@ -43,7 +43,7 @@ func (b interceptBackend) SubmitAll(ss []*pool.Submission) {
 // configure is not nil, it can modify the configuration first.
 func startServer(t testing.TB, portable bool, configure func(*Config)) (addr string, s *Server) {
 	t.Helper()
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: NewEvaluator()})})
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: newTestEvaluator()})})
 	if err != nil {
 		t.Fatal(err)
 	}

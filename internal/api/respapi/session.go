@@ -1,6 +1,7 @@
 package respapi
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -51,6 +52,8 @@ type session struct {
 	// hasFlush is set if the burst has a FLUSHDB or FLUSHALL to audit. Setting it ends the burst, so that a
 	// later AUTH cannot change the token in the audit log.
 	hasFlush bool
+
+	deferral
 
 	rateLimitText string // the error reply for the last burst that exceeded a rate limit
 
@@ -172,7 +175,7 @@ func (s *session) resetBurst() {
 	s.optionsSlab = resetSlice(s.optionsSlab)
 	s.replies = resetSlice(s.replies)
 	s.args = resetSlice(s.args)
-	s.calls = s.calls[:0]
+	s.calls, s.lastCall, s.tail = s.calls[:0], nil, resetSlice(s.tail)
 	if s.parser.pos == 0 { // otherwise the parser is in the middle of a command
 		s.parser.args = resetSlice(s.parser.args)
 	}
@@ -204,6 +207,7 @@ func resetSlice[T any](list []T) []T {
 // is empty. The caller must execute the burst in every other case.
 func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte, err error) {
 	s.resetBurst()
+	defer func() { s.endTail(n, barrier != nil || err != nil && !errors.Is(err, errIncomplete)) }()
 	if len(buf) > 0 {
 		s.burstStart = time.Now()
 	}
@@ -212,7 +216,7 @@ func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte,
 	if s.caller.Authenticated() {
 		s.account.Authenticated()
 	}
-	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() {
+	for !s.closing && s.undo == nil && !s.hasFlush && !s.burstFull() && (s.repeatBytes == 0 || n < s.repeatBytes) {
 		if n == len(buf) {
 			return n, nil, nil, errIncomplete
 		}
@@ -230,13 +234,15 @@ func (s *session) planBurst(buf []byte) (n int, barrier *command, args [][]byte,
 			return n, nil, nil, err
 		}
 		s.args = args
-		if len(s.sub.Ops) > 0 && s.needsOwnBurst(args, size) {
+		if len(s.sub.Ops) > 0 && (s.needsOwnBurst(args, size) || s.endsLongTail(args)) {
 			return n, nil, nil, nil
 		}
+		next := tailCall{offset: n, reply: len(s.replies)}
 		n += size
 		if len(args) > 0 && s.plan(args) == needsBarrier {
 			return n, s.server.commands.lookup(args[0]), args, nil
 		}
+		s.extendTail(next)
 	}
 	return n, nil, nil, nil
 }
@@ -481,6 +487,7 @@ func (s *session) recordCommands() {
 
 // render writes the burst's replies.
 func (s *session) render(results []quipu.Result) {
+	s.rewindDeferred(results)
 	s.recordCommands()
 	if observe := s.server.cfg.Observe; observe != nil && len(s.sub.Ops) > 0 {
 		observe(s.hasWrite, time.Since(s.burstStart))

@@ -11,6 +11,9 @@ const rateLimitPrefix, nameLimitPrefix = "RATELIMIT ", "NAMELIMIT "
 // rejectIfRateLimited charges the burst's operations to their tenants' rate limits. If a limit is exceeded,
 // it renders the burst with every operation rejected, and returns true.
 func (s *session) rejectIfRateLimited() bool {
+	if s.repeated {
+		return false
+	}
 	err := s.server.cfg.Limits.Admit(s.sub.Ops)
 	if err == nil {
 		return false

@@ -13,7 +13,7 @@ import (
 )
 
 func dialLimited(t *testing.T, portable bool, limits *limit.Tenants) net.Conn {
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: NewEvaluator()}), Limits: limits})
+	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: newTestEvaluator()}), Limits: limits})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,7 @@ func (vm *VM) try(function lua.LValue, args ...lua.LValue) (thrown lua.LValue) {
 		l.Push(arg)
 	}
 	if thrown = vm.protect(); thrown != nil {
-		if vm.panicked {
+		if vm.panicText != "" {
 			vm.throw(thrown)
 		}
 		vm.charge(errorSteps)

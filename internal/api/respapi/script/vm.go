@@ -34,6 +34,8 @@ type Outcome struct {
 	Stopped bool
 	// Steps is the number of steps used, at most the limit.
 	Steps int
+	// Panic describes a panic of Go code during the run, which is a bug. The run has then failed.
+	Panic string
 }
 
 // A VM runs scripts, one at a time. No run can observe an earlier one, so tenants may share a VM. It is not safe for concurrent use.
@@ -69,7 +71,7 @@ type run struct {
 	hostRESP3        bool   // set by redis.setresp
 	random           uint64 // the state of math.random
 	errorLine        int    // the source line of the latest error
-	panicked         bool   // Go code panicked, so the interpreter's state is unknown
+	panicText        string // set if Go code panicked, so the interpreter's state is unknown
 	reply            []byte
 }
 
@@ -104,7 +106,7 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 	vm.thread().Push(vm.main)
 	thrown := vm.protect()
 	reply = vm.reply
-	outcome = Outcome{Failed: thrown != nil, Stopped: vm.stepsLeft < 0, Steps: limit - max(vm.stepsLeft, 0)}
+	outcome = Outcome{Failed: thrown != nil, Stopped: vm.stepsLeft < 0, Steps: limit - max(vm.stepsLeft, 0), Panic: vm.panicText}
 	if outcome.Failed {
 		message := fmt.Sprintf("ERR script exceeded the limit of %d steps, which bounds its time and memory", limit)
 		if !outcome.Stopped {
@@ -119,7 +121,7 @@ func (vm *VM) Run(dst []byte, req *Request) (reply []byte, outcome Outcome) {
 // release drops the references to a finished run.
 func (vm *VM) release(steps int) {
 	const maxRetainedSteps = 10_000 // stale call frames and buffers hold at most the memory of so many steps
-	if steps > maxRetainedSteps || vm.panicked {
+	if steps > maxRetainedSteps || vm.panicText != "" {
 		vm.threads, vm.args, vm.argBytes = nil, nil, nil
 	}
 	*vm.keys, *vm.argv = lua.LTable{}, lua.LTable{}
@@ -155,7 +157,7 @@ func (vm *VM) protect() (thrown lua.LValue) {
 	}
 	e, _ := errors.AsType[*lua.ApiError](err)
 	if e.Type == lua.ApiErrorPanic {
-		vm.panicked = true
+		vm.panicText = e.Error()
 		return lua.LString("internal error: " + e.Object.String())
 	}
 	return e.Object
