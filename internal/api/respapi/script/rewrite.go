@@ -34,14 +34,14 @@ type rewriter struct {
 	steps     int             // the estimated cost of compilation
 }
 
-// rewrite returns the transformed script and the cost of compiling it.
-func rewrite(chunk []ast.Stmt, source string) (_ []ast.Stmt, steps int) {
+// rewrite returns the transformed script.
+func rewrite(chunk []ast.Stmt, source string) []ast.Stmt {
 	r := &rewriter{
 		hasMetatables: strings.Contains(source, "setmetatable") || strings.Contains(source, "_G"),
 		symbols:       make(map[string]bool),
 		steps:         functionSteps + len(source)*sourceByteSteps,
 	}
-	return r.block(chunk), r.steps
+	return r.block(chunk)
 }
 
 func (r *rewriter) fail(format string, args ...any) {

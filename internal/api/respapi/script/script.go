@@ -38,7 +38,6 @@ const (
 type Script struct {
 	SHA      string // the SHA-1 of the source, in lowercase hexadecimal
 	Size     int    // estimated memory, in bytes
-	Steps    int    // the cost of compiling the script, at most MaxSteps
 	NoWrites bool   // the shebang has the flag no-writes, which the Host must enforce
 
 	proto        *lua.FunctionProto
@@ -109,7 +108,7 @@ func (s *Script) compile(source string) (err error) {
 	if err != nil {
 		return err
 	}
-	chunk, s.Steps = rewrite(chunk, source)
+	chunk = rewrite(chunk, source)
 	if s.proto, err = lua.Compile(chunk, chunkName); err != nil {
 		return err
 	}
