@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // scriptKeys are the keys that every generated script declares. Commands with misplaced arguments use "1" and "2" as keys.
@@ -152,7 +150,7 @@ func (g *scriptGenerator) nextCommands() [][]string {
 	run := func(name, script string) []string {
 		return slices.Concat([]string{name, script, strconv.Itoa(len(scriptKeys))}, scriptKeys, g.argv)
 	}
-	if shape == 1 && g.rng.IntN(2) == 0 { // a short script that is cached never gets BUSY, which could not be retried in MULTI
+	if shape == 1 && g.rng.IntN(2) == 0 {
 		return [][]string{{"SCRIPT", "LOAD", source}, {"MULTI"}, {"INCR", "w1"}, run("EVAL", source), run("EVALSHA", sha), {"EXEC"}}
 	}
 	switch g.rng.IntN(12) {
@@ -177,13 +175,10 @@ func CompareScripts(t *testing.T, quipuAddr, redisAddr string, seed uint64, scri
 	send := func(cmd ...string) (replies [2]string) {
 		t.Helper()
 		for i, c := range clients {
-			poll.Until(t, "time for scripts", func() bool {
-				var err error
-				if replies[i], err = c.do(cmd, false /* inline */); err != nil {
-					t.Fatalf("seed %d, %q: %v", seed, cmd, err)
-				}
-				return !strings.HasPrefix(replies[i], "-BUSY")
-			})
+			var err error
+			if replies[i], err = c.do(cmd, false /* inline */); err != nil {
+				t.Fatalf("seed %d, %q: %v", seed, cmd, err)
+			}
 		}
 		return replies
 	}
