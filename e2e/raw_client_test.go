@@ -22,6 +22,7 @@ type rawClient struct {
 	addr      string
 	dial      func(addr string) (net.Conn, error)
 	timeout   time.Duration // for each call
+	scripted  bool          // a RESP client sends each add as addScript
 	conn      net.Conn
 	reader    *bufio.Reader
 	bytesRead int    // bytes of the current response read so far
@@ -73,7 +74,7 @@ func (c *rawClient) call(op quipu.Op, id string) (quipu.Result, error) {
 	c.bytesRead = 0
 	encode, readResponse := httpRequest, c.readHTTPResponse
 	if c.protocol == "resp" {
-		encode, readResponse = respRequest, c.readRESPReply
+		encode, readResponse = c.respRequest, c.readRESPReply
 	}
 	_, err := io.WriteString(c.conn, encode(op, id))
 	var res quipu.Result
@@ -141,18 +142,25 @@ func (c *rawClient) readHTTPResponse() (quipu.Result, error) {
 	return quipu.Result{Code: quipu.CodeUnknown}, nil
 }
 
+// addScript acts like INCRBY. It reads and then writes the counter, so it loses adds unless it is atomic.
+const addScript = `local n = (redis.call('GET', KEYS[1]) or 0) + ARGV[1]; redis.call('SET', KEYS[1], n); return n`
+
 // respRequest encodes op as an inline command. Any kind other than KindGet and KindCount is sent as
-// INCRBY. Tests must send KindAddItem over HTTP, because SADD does not return the size of the set.
-func respRequest(op quipu.Op, id string) string {
+// an add. Tests must send KindAddItem over HTTP, because SADD does not return the size of the set.
+func (c *rawClient) respRequest(op quipu.Op, id string) string {
+	add := "INCRBY"
+	if c.scripted {
+		add = fmt.Sprintf("EVAL %q 1", addScript)
+	}
 	switch {
 	case op.Kind == quipu.KindGet:
 		return "GET " + op.Name + "\r\n"
 	case op.Kind == quipu.KindCount:
 		return "SCARD " + op.Name + "\r\n"
 	case id != "":
-		return fmt.Sprintf("QUIPU.ONCE %s INCRBY %s %d\r\n", id, op.Name, op.Value)
+		return fmt.Sprintf("QUIPU.ONCE %s %s %s %d\r\n", id, add, op.Name, op.Value)
 	default:
-		return fmt.Sprintf("INCRBY %s %d\r\n", op.Name, op.Value)
+		return fmt.Sprintf("%s %s %d\r\n", add, op.Name, op.Value)
 	}
 }
 

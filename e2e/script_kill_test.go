@@ -15,7 +15,6 @@ import (
 // TestScriptsAcrossLeaderKills checks that a read-modify-write script under QUIPU.ONCE takes effect exactly once, and
 // returns its original reply, when clients retry it through three nodes whose leader is killed.
 func TestScriptsAcrossLeaderKills(t *testing.T) {
-	const script = `local n = (redis.call('GET', KEYS[1]) or 0) + 1; redis.call('SET', KEYS[1], n); return n`
 	c := startLoopbackCluster(t, 3)
 	var conns []*redis.Client
 	for _, n := range c.nodes {
@@ -25,7 +24,7 @@ func TestScriptsAcrossLeaderKills(t *testing.T) {
 	once := func(node int, id string) (reply int64) {
 		if err := poll.Within(poll.Timeout, func() (err error) {
 			node++
-			reply, err = conns[node%len(conns)].Do(t.Context(), "QUIPU.ONCE", id, "EVAL", script, 1, "hits").Int64()
+			reply, err = conns[node%len(conns)].Do(t.Context(), "QUIPU.ONCE", id, "EVAL", addScript, 1, "hits", 1).Int64()
 			return err
 		}); err != nil {
 			t.Errorf("script with the ID %s: %v", id, err)

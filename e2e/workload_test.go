@@ -15,7 +15,8 @@ import (
 
 // workload runs HTTP and RESP clients against all nodes of a cluster, and records their history for
 // a linearizability check. Most writes carry a request ID and are retried on successive nodes until
-// they succeed. The other writes are sent once, so their outcome may remain unknown.
+// they succeed. The other writes are sent once, so their outcome may remain unknown. Every
+// other RESP client adds with a script.
 //
 // Each unknown outcome doubles the checker's search space for its counter. To bound the search, the
 // clients regularly move on to a new generation, which has its own counter and item set.
@@ -50,7 +51,7 @@ func (c *cluster) startWorkload(clients int, seed uint64) *workload {
 		wc := &workloadClient{workload: w, id: i, ids: ids, rng: rand.New(rand.NewPCG(seed, uint64(i)))}
 		for _, n := range c.nodes {
 			client := n.newRawClient([]string{"http", "resp"}[i%2])
-			client.timeout = 6 * time.Second
+			client.timeout, client.scripted = 6*time.Second, i%4 == 1
 			wc.nodes = append(wc.nodes, client)
 		}
 		wc.firstNode = i / 2 % len(wc.nodes) // each node gets an HTTP client and a RESP client in turn
@@ -200,7 +201,7 @@ func (wc *workloadClient) do(op quipu.Op, sendOnce bool) (res quipu.Result, know
 		case wc.t.Context().Err() != nil:
 			return res, false
 		}
-		if errors.Is(err, errNotSent) {
+		if res.Code == quipu.CodeNotReady {
 			time.Sleep(thinkTime)
 		}
 	}

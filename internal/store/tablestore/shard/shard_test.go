@@ -533,6 +533,33 @@ func TestIncarnationsAreForgotten(t *testing.T) {
 	})
 }
 
+// A call sees the batches before it in its commit, so their incarnations must not be forgotten within that commit.
+func TestIncarnationIsNotForgottenWithinACommit(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.Evaluator, f.cfg.tickInterval = storetest.Evaluator{}, 10*IncarnationTimeout
+		o := f.acquire()
+		time.Sleep(2 * IncarnationTimeout)
+		resume := o.hold("ReadHead")
+		other := [16]byte{2}
+		call := storetest.Increment("t", "c", 1).Op("t", quipu.RequestID{})
+		requests := []<-chan error{
+			start(func() error { _, err := o.get(f.Context(), "c"); return err }), // blocks the committer
+			start(func() error { return o.Begin(f.Context(), "other", other) }),
+			f.startApply(o, f.entry(add("c", 10))),
+			f.startApply(o, encodeBatch(other, 1, batchOf(call))),
+		}
+		before := o.Stats().Commits
+		resume()
+		for _, request := range requests {
+			f.expectError(<-request, nil)
+		}
+		if commits := o.Stats().Commits - before; commits != 1 {
+			f.Fatalf("got %d commits, want 1", commits)
+		}
+		f.expectValue(o, "c", 11)
+	})
+}
+
 func TestReleaseFinishesTheCommitInFlight(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
