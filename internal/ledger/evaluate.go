@@ -15,13 +15,15 @@ import (
 // Evaluate runs the calls (see store.Call) in entries, and replaces each with a KindEffects record. It does not change
 // the ledger's state. If evaluator is nil, the calls fail with CodeUnsupported.
 //
-// entries must be the next entries of the log, with their final Index, Term and Timestamp. No Apply or other Evaluate may run
-// during the call, but reads and a Checkpoint may. An entry that had calls gets a new Batch, which shares strings with the old one,
-// and the Position for which it was evaluated. At any other position, Apply skips it with the status store.Gap, unless it is
-// a duplicate or fenced. The store should therefore append all of the entries together, or none of them.
+// entries must be the next entries of the log, with their final Index, Term and Timestamp. No EntryRewind may precede a call.
+// No Apply or other Evaluate may run during the call, but reads and a Checkpoint may.
 //
-// maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its effects do not fit, if it follows
-// an EntryRewind, or if the calls before it have used up limit.EvaluationTime or limit.TenantEvaluationTime. Long before that, a
+// An entry that had calls gets a new Batch, which shares strings with the old one, and the Position for which it was evaluated.
+// At any other position, Apply skips it with the status store.Gap, unless it is a duplicate or fenced. The store should
+// therefore append all of the entries together, or none of them.
+//
+// maxBytes limits how much the entries' Batch.Bytes may grow in total. A call gets CodeBusy if its effects do not fit, if ctx is
+// done, or if the calls before it have used up limit.EvaluationTime or limit.TenantEvaluationTime. Long before that, a
 // deferrable call gets store.CodeDeferred; see share. After an error, the entries are unchanged.
 func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store.Evaluator, maxBytes int) error {
 	for len(entries) > 0 && !entries[len(entries)-1].hasCalls() {
@@ -79,6 +81,9 @@ func (l *Ledger) takeFork(entries []*Entry) (*fork, error) {
 	for i, e := range entries {
 		if want := l.meta.index + 1 + uint64(i); e.Index != want {
 			return nil, fmt.Errorf("entry %d is out of order: expected entry %d", e.Index, want)
+		}
+		if e.Type == EntryRewind { // it scans the storage for expired names, which a fork cannot do
+			return nil, fmt.Errorf("entry %d: cannot evaluate calls after a rewind", e.Index)
 		}
 	}
 	f.reset(entries)
@@ -139,7 +144,6 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 		position Position
 	}
 	outcomes := make([]evaluated, len(entries))
-	rewound := false // a rewind scans the storage for expired names, which a fork cannot do
 	for i, e := range entries {
 		speculative, spareBytes := *e, f.round.spareBytes
 		if e.hasCalls() {
@@ -149,10 +153,8 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 			speculative.Batch = &store.Batch{Records: e.Batch.Records, Groups: e.Batch.Groups, MaxNames: e.Batch.MaxNames}
 		}
 		f.round.batch = speculative.Batch
-		if rewound = rewound || e.Type == EntryRewind; !rewound {
-			outcomes[i].position = f.position(e)
-			f.applyEntry(&speculative)
-		}
+		outcomes[i].position = f.position(e)
+		f.applyEntry(&speculative)
 		if e.hasCalls() {
 			f.removeCalls()
 		}
@@ -227,7 +229,7 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 		fx.code = quipu.CodeInvalid
 	case f.tx.call.Deferrable && (share.ended || share.time > limit.TenantTimeSlice || share.bytes > r.maxBytes/4):
 		fx.code = store.CodeDeferred
-	case start.Sub(r.start) > limit.EvaluationTime || share.time > limit.TenantEvaluationTime:
+	case start.Sub(r.start) > limit.EvaluationTime || share.time > limit.TenantEvaluationTime || r.ctx.Err() != nil:
 		fx.code = quipu.CodeBusy
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)

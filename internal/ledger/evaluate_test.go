@@ -199,11 +199,17 @@ func TestCallsThatAreNotEvaluated(t *testing.T) {
 	cl.expectApplied("aborted, invalid", atomic)
 
 	rewind, rewound := &Entry{Index: cl.meta.index + 1, Type: EntryRewind, Timestamp: testStartTime, Rewind: 1}, cl.entry(1, call)
-	rewound.Sequence--
-	cl.opts.rewindable, cl.memory.ledger = true, nil // a rewind fetches under the lock
-	cl.evaluate(rewind, rewound)
-	cl.apply(rewind)
-	cl.expectApplied("busy", rewound)
+	if err := cl.Evaluate(t.Context(), []*Entry{rewind, rewound}, cl.procedures, cl.maxBytes); err == nil {
+		t.Error("a call after a rewind was evaluated, want an error")
+	}
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	canceled := cl.entry(0, call)
+	if err := cl.Evaluate(ctx, []*Entry{canceled}, cl.procedures, cl.maxBytes); err != nil {
+		t.Fatal(err)
+	}
+	cl.expectApplied("busy", canceled)
 
 	duplicate := cl.entry(0, callOp("the source"))
 	duplicate.Sequence--

@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"go.etcd.io/raft/v3"
 
 	"github.com/quipudb/quipu"
@@ -332,6 +334,55 @@ func TestCloseDuringEvaluation(t *testing.T) {
 	c.expectTotal(1, others...)
 }
 
+// TestEvaluationFailure checks that a leader that cannot read a call's names stops, completes the batch, and logs nothing.
+func TestEvaluationFailure(t *testing.T) {
+	t.Parallel()
+	var broken atomic.Bool
+	cfg := testConfig(errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if broken.Load() && op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, ".sst") {
+			return errorfs.ErrInjected
+		}
+		return nil
+	})))
+	fatal := make(chan error, 1)
+	cfg.Evaluator, cfg.Fatal = storetest.Evaluator{}, func(err error) { fatal <- err }
+	s := open(t, cfg)
+	ops := []quipu.Op{add("c", 1, quipu.RequestID{})}
+	for i := range 2000 { // these keep "c" out of the blocks that Open reads
+		ops = append(ops, add(fmt.Sprintf("%c%0100d", "ad"[i%2], i), 1, quipu.RequestID{}))
+	}
+	submitBatch(s, ops...)
+	s.Close()
+
+	s = open(t, cfg)
+	broken.Store(true)
+	if b := submitBatch(s, increment(quipu.RequestID{})); b.Code != quipu.CodeUnknown {
+		t.Fatalf("got %v, want an unknown outcome", b.Code)
+	}
+	if err := <-fatal; !errors.Is(err, errorfs.ErrInjected) || !strings.Contains(err.Error(), "evaluate calls") {
+		t.Errorf("got %v, want the injected error from the evaluation", err)
+	}
+	s.Close()
+
+	broken.Store(false)
+	s = open(t, cfg)
+	defer s.Close()
+	if b := submitBatch(s, increment(quipu.RequestID{})); b.Code != quipu.CodeOK || !strings.HasPrefix(b.Results[0].Reply, "2 ") {
+		t.Errorf("after a restart: got %v, %+v; want the value 2", b.Code, b.Results)
+	}
+}
+
+// submitBatch submits the operations without a pool, which would load their data first, and waits for the batch.
+func submitBatch(s *Store, ops ...quipu.Op) *store.Batch {
+	b, done := new(store.Batch), make(chan struct{})
+	for i := range ops {
+		b.Add(&ops[i], store.Hash(ops[i].Tenant, ops[i].Name), false /* coalesce */)
+	}
+	s.Submit(b, func(*store.Batch) { close(done) })
+	<-done
+	return b
+}
+
 // replyEvaluator returns a reply of the given size.
 type replyEvaluator int
 
@@ -351,13 +402,8 @@ func TestRoundGrowth(t *testing.T) {
 	reserved, reserve := 0, s.pipeline.proposer.reserveLog
 	s.pipeline.proposer.reserveLog = func(bytes int) error { reserved = bytes; return reserve(bytes) }
 	for calls, want := range map[int]int{1: 1, 40: maxRoundGrowth / replyBytes} {
-		b, op := new(store.Batch), increment(quipu.RequestID{})
-		for range calls {
-			b.Add(&op, store.Hash(op.Tenant, op.Name), false /* coalesce */)
-		}
-		before, done := s.Stats().WrittenBytes, make(chan struct{})
-		s.Submit(b, func(*store.Batch) { close(done) })
-		<-done
+		before := s.Stats().WrittenBytes
+		b := submitBatch(s, slices.Repeat([]quipu.Op{increment(quipu.RequestID{})}, calls)...)
 		codes := make(map[quipu.Code]int)
 		for _, r := range b.Results {
 			codes[r.Code]++
