@@ -37,10 +37,13 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 		return err
 	}
 	defer l.unpin()
-	batches := make([]*store.Batch, 0, 8)
+	batches, callBatches := make([]*store.Batch, 0, 8), 0
 	for _, e := range entries {
 		if e.Type == EntryBatch {
 			batches = append(batches, e.Batch)
+		}
+		if e.hasCalls() {
+			callBatches++
 		}
 	}
 	err = l.load(ctx, func(ld *loader) error {
@@ -50,7 +53,7 @@ func (l *Ledger) Evaluate(ctx context.Context, entries []*Entry, evaluator store
 	if err == nil {
 		f.round = round{
 			ctx: ctx, evaluator: evaluator, now: l.opts.Now, start: l.opts.Now(), maxBytes: max(maxBytes, 0), spareBytes: max(maxBytes, 0),
-			shares: make(map[string]*share),
+			shares: make(map[string]*share), callBatches: callBatches,
 		}
 		err = f.applyAll(entries)
 	}
@@ -93,22 +96,34 @@ func (l *Ledger) takeFork(entries []*Entry) (*fork, error) {
 
 // round is the state of one call of Evaluate.
 type round struct {
-	ctx        context.Context
-	evaluator  store.Evaluator
-	now        func() time.Time
-	start      time.Time
-	maxBytes   int
-	spareBytes int          // how much the batches may still grow
-	batch      *store.Batch // the new batch of the current entry
-	shares     map[string]*share
+	ctx         context.Context
+	evaluator   store.Evaluator
+	now         func() time.Time
+	start       time.Time
+	maxBytes    int
+	spareBytes  int          // how much the batches may still grow
+	batch       *store.Batch // the new batch of the current entry
+	shares      map[string]*share
+	callBatches int // number of entries that have calls
 }
 
 // share is the part of a round that one tenant's calls have used. A tenant's deferrable calls run until it has used
 // limit.TenantTimeSlice or a quarter of the round's bytes. That keeps commits short, and leaves capacity for other tenants.
+// Both limits are divided equally among the batches. Otherwise, a node whose batch is never the first would starve.
 type share struct {
+	roundTime time.Duration
+
+	// These fields cover only one batch.
+	batch *store.Batch
 	time  time.Duration
-	bytes int  // growth of the batches
+	bytes int  // growth of the batch
 	ended bool // a call was deferred, so later deferrable calls must not overtake it
+}
+
+// isUsedUp reports whether the share's further deferrable calls in the current batch must wait.
+func (r *round) isUsedUp(s *share) bool {
+	return s.ended || s.time > limit.TenantTimeSlice/time.Duration(r.callBatches) || s.bytes > r.maxBytes/4/r.callBatches ||
+		s.roundTime > limit.TenantEvaluationTime
 }
 
 func (r *round) shareOf(tenant string) *share {
@@ -116,6 +131,9 @@ func (r *round) shareOf(tenant string) *share {
 	if s == nil {
 		s = new(share)
 		r.shares[tenant] = s
+	}
+	if s.batch != r.batch {
+		*s = share{roundTime: s.roundTime, batch: r.batch}
 	}
 	return s
 }
@@ -227,13 +245,14 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 		fx.code = quipu.CodeTooLarge
 	case !f.tx.call.Decode(op.Item):
 		fx.code = quipu.CodeInvalid
-	case f.tx.call.Deferrable && (share.ended || share.time > limit.TenantTimeSlice || share.bytes > r.maxBytes/4):
+	case f.tx.call.Deferrable && r.isUsedUp(share):
 		fx.code = store.CodeDeferred
-	case start.Sub(r.start) > limit.EvaluationTime || share.time > limit.TenantEvaluationTime || r.ctx.Err() != nil:
+	case start.Sub(r.start) > limit.EvaluationTime || share.roundTime > limit.TenantEvaluationTime || r.ctx.Err() != nil:
 		fx.code = quipu.CodeBusy
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
-		share.time += r.now().Sub(start)
+		elapsed := r.now().Sub(start)
+		share.time, share.roundTime = share.time+elapsed, share.roundTime+elapsed
 	}
 	share.ended = share.ended || fx.code == store.CodeDeferred
 	f.replace(op, f.encode(&fx), bytes)

@@ -447,6 +447,13 @@ func TestEvaluateShares(t *testing.T) {
 		expect("ok, deferred, ok, deferred, deferred, ok",
 			large, add, of("b", large), of("c", large), of("c", deferrable("quick")), of("d", deferrable("quick")))
 		expect("ok, ok, busy, ok, ok, busy", stuck, stuck, stuck, of("b", stuck), of("b", stuck), of("c", stuck))
+		for _, call := range []quipu.Op{slow, large} { // an earlier batch must not take the whole share
+			round := []*Entry{cl.entry(0, call, call), cl.entry(1, call, call)}
+			cl.evaluate(round...)
+			for _, e := range round {
+				cl.expectApplied("ok, "+store.CodeDeferred.String(), e)
+			}
+		}
 		cl.maxBytes = 100 << 10
 		expect("busy, ok 2", large, add) // it would never fit
 	})
