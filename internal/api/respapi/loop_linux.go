@@ -593,7 +593,7 @@ func (c *loopConn) advance() {
 				c.startLinger()
 			}
 			return
-		case len(c.out.buf) > flushThresholdBytes:
+		case c.mustFlush():
 			if !c.flush() {
 				return
 			}

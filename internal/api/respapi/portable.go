@@ -15,6 +15,12 @@ import (
 // flushThresholdBytes is the size above which buffered replies are sent before the next burst.
 const flushThresholdBytes = 256 << 10
 
+// mustFlush reports whether the buffered replies must be sent before the next burst. Deferred calls can take many commits, so
+// they must not delay earlier replies. The write also fails if the connection is closed, which drops these calls.
+func (s *session) mustFlush() bool {
+	return len(s.out.buf) > flushThresholdBytes || len(s.out.buf) > 0 && s.repeatBytes > 0
+}
+
 // portableConn serves one connection on a dedicated goroutine.
 type portableConn struct {
 	session
@@ -149,12 +155,15 @@ func (c *portableConn) serveBursts() error {
 			c.runBarrier(barrier, args)
 		}
 		// Flush after a barrier, so that no further listing is built for a client that has gone.
-		if barrier != nil || len(c.out.buf) > flushThresholdBytes {
+		if barrier != nil || c.mustFlush() {
 			if err := c.flush(); err != nil {
 				return err
 			}
 		}
-		if err != nil && c.repeatBytes == 0 {
+		if errors.Is(err, errIncomplete) && c.repeatBytes > 0 {
+			continue // deferred commands precede the incomplete command
+		}
+		if err != nil {
 			return err
 		}
 		if c.start == len(c.in) {
