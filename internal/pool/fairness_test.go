@@ -118,6 +118,22 @@ func TestDeferredCallsTakeTurns(t *testing.T) {
 	})
 }
 
+// TestRequeueKeepsArrivalOrder checks that the deferred submissions of one batch do not overtake older ones of another batch.
+func TestRequeueKeepsArrivalOrder(t *testing.T) {
+	var q fairQueue
+	q.push(&Submission{arrival: 8})
+	for _, arrival := range []uint64{2, 5, 3, 4, 7, 1, 6, 9} {
+		q.requeue(&Submission{arrival: arrival})
+	}
+	var got []uint64
+	for ; !q.empty(); q.pop() {
+		got = append(got, q.front().arrival)
+	}
+	if want := []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
 // TestWindow checks that large submissions cannot occupy all batches in flight.
 func TestWindow(t *testing.T) {
 	fairnessTest(t, store.MaxCachedResults, nil, func(t *testing.T, st *fakeStore, p *Pool) {

@@ -151,11 +151,11 @@ func (ib *inflightBatch) complete(b *store.Batch) {
 	}
 }
 
-// requeueDeferred returns the submissions whose calls were all deferred to the front of their flows. A tenant's callers therefore
-// take turns. The store is making progress, so these submissions get a new deadline. The caller must hold p.mu.
+// requeueDeferred returns the submissions whose calls were all deferred to their flows, oldest first. A tenant's callers
+// therefore take turns. The store is making progress, so these submissions get a new deadline. The caller must hold p.mu.
 func (ib *inflightBatch) requeueDeferred(now time.Duration) {
 	p := ib.pool
-	for i := len(ib.waiters) - 1; i >= 0; i-- {
+	for i := range ib.waiters {
 		w := &ib.waiters[i]
 		if !w.pending() || !ib.allDeferred(w) || !w.claim() { // the expirer claims only while it holds p.mu
 			continue
@@ -164,7 +164,7 @@ func (ib *inflightBatch) requeueDeferred(now time.Duration) {
 		s.requeued, s.expiresAt = true, now+p.cfg.Deadline
 		p.usage.ops += len(s.Ops)
 		p.usage.bytes += s.bytes
-		p.queue.pushFront(s)
+		p.queue.requeue(s)
 		p.scheduleExpiry(s.expiresAt)
 	}
 }

@@ -139,9 +139,10 @@ type Pool struct {
 	queue              fairQueue
 	cold               fairQueue // submissions waiting for a loader
 	usage              queueUsage
-	pending            int  // accepted submissions whose Done has not returned
-	dispatching        bool // a goroutine is building or submitting a batch
-	committerScheduled bool // the committer will run again without another Wake
+	arrivals           uint64 // number of submissions accepted so far
+	pending            int    // accepted submissions whose Done has not returned
+	dispatching        bool   // a goroutine is building or submitting a batch
+	committerScheduled bool   // the committer will run again without another Wake
 	linger             linger
 	inflight           []*inflightBatch
 	free               []*inflightBatch // for reuse
@@ -290,6 +291,8 @@ func (p *Pool) admit(s *Submission) (code quipu.Code, queued bool) {
 	p.usage.ops += len(s.Ops)
 	p.usage.bytes += s.bytes
 	p.pending++
+	p.arrivals++
+	s.arrival = p.arrivals
 	p.queue.push(s)
 	p.scheduleExpiry(s.expiresAt)
 	return quipu.CodeOK, true

@@ -36,6 +36,7 @@ const sharedFlow flowID = 0
 // flow is a non-empty list of submissions, linked through Submission.prev and Submission.next.
 type flow struct {
 	first, last *Submission
+	requeued    *Submission // where the next requeue may start its search, or nil
 	bytes       int
 	finish      uint64 // finish tag of first
 	serial      uint64 // orders equal finish tags by age
@@ -76,15 +77,28 @@ func (q *fairQueue) push(s *Submission) {
 	heap.Push(&q.byFinish, f)
 }
 
-// pushFront is like push, but s becomes the first submission of its flow, and takes over the flow's finish tag.
-func (q *fairQueue) pushFront(s *Submission) {
+// requeue is like push, but inserts s before the submissions of its flow that arrived later. If s becomes the first, it takes over
+// the flow's finish tag. Requeuing in arrival order takes linear time in total.
+func (q *fairQueue) requeue(s *Submission) {
 	f := q.flows[s.flow]
-	if f == nil {
+	if f == nil || f.last.arrival < s.arrival {
 		q.push(s)
 		return
 	}
+	next := f.first
+	if f.requeued != nil && f.requeued.arrival < s.arrival {
+		next = f.requeued
+	}
+	for next.arrival < s.arrival {
+		next = next.next
+	}
+	if s.prev, s.next = next.prev, next; s.prev != nil {
+		s.prev.next = s
+	} else {
+		f.first = s
+	}
+	next.prev, f.requeued = s, s
 	q.length++
-	s.next, f.first.prev, f.first = f.first, s, s
 	f.bytes += s.bytes
 }
 
@@ -109,6 +123,9 @@ func (q *fairQueue) pop() {
 func (q *fairQueue) remove(f *flow, s *Submission) {
 	q.length--
 	f.bytes -= s.bytes
+	if f.requeued == s {
+		f.requeued = nil
+	}
 	prev, next := s.prev, s.next
 	s.prev, s.next = nil, nil
 	if next != nil {

@@ -39,6 +39,7 @@ type Submission struct {
 	hints     []uint32      // from Store.Resident
 	bytes     int           // upper bound on the encoded size
 	expiresAt time.Duration // on the pool's clock
+	arrival   uint64        // the value of Pool.arrivals when the submission was accepted
 	loaded    bool          // Store.Load has succeeded
 	requeued  bool          // the store has deferred all operations, and the Meter has counted them
 	failure   quipu.Code    // set if the submission failed as a whole
