@@ -207,7 +207,8 @@ func TestScriptOutcomes(t *testing.T) {
 	faults <- memstore.FailBefore
 	faults <- memstore.LoseResult
 	close(faults)
-	c := dial(t, startWithStore(t, memstore.Config{Evaluator: newTestEvaluator(), Fault: func(*store.Batch) memstore.Fault { return <-faults }}))
+	nextFault := func(*store.Batch) memstore.Fault { return <-faults }
+	c := dial(t, startWithStore(t, memstore.Config{Evaluator: newTestEvaluator(), Fault: nextFault}))
 	const command = `QUIPU.ONCE k REPLAYED EVAL "return redis.call('incr','a')" 1 a`
 	checkPipeline(t, c, command, "-* not applied")
 	checkPipeline(t, c, command, "-UNKNOWN *")
