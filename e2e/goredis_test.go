@@ -79,9 +79,9 @@ func testGoRedisValues(t *testing.T, _ *server, c *redis.Client) {
 		err  error
 		want string
 	}{
-		{c.Set(ctx, "a", "text", 0).Err(), "ERR value is not an integer or out of range"},
+		{c.Set(ctx, "a", "text", 0).Err(), errNotNumber},
 		{c.SAdd(ctx, "a", "x").Err(), "WRONGTYPE Operation against a key holding the wrong kind of value"},
-		{c.LPush(ctx, "l", "x").Err(), "ERR unknown command 'lpush', with args beginning with: 'l' 'x' "},
+		{c.LPush(ctx, "l", "x").Err(), "ERR unknown command 'lpush': lists" + outOfScope},
 		{c.Incr(ctx, strings.Repeat("k", 513)).Err(), "ERR invalid key: has 513 bytes: the limit is 512"},
 	} {
 		if tc.err == nil || tc.err.Error() != tc.want {
@@ -92,6 +92,11 @@ func testGoRedisValues(t *testing.T, _ *server, c *redis.Client) {
 		t.Errorf("INCR after the errors: got %d, want 8", v)
 	}
 }
+
+const (
+	outOfScope   = " are out of scope because Quipu stores only numbers and distinct items"
+	errNotNumber = "ERR value is not a plain number such as 12, -0.5 or 1e3: strings" + outOfScope
+)
 
 func testGoRedisPipeline(t *testing.T, _ *server, c *redis.Client) {
 	ctx := t.Context()
@@ -104,8 +109,8 @@ func testGoRedisPipeline(t *testing.T, _ *server, c *redis.Client) {
 		p.Get(ctx, "hot")
 		return nil
 	})
-	if err == nil || err.Error() != "ERR value is not an integer or out of range" {
-		t.Fatalf("got error %v, want the error of the non-integer SET", err)
+	if err == nil || err.Error() != errNotNumber {
+		t.Fatalf("got error %v, want the error of the SET of text", err)
 	}
 	for i := range n {
 		if v := cmds[i].(*redis.IntCmd).Val(); v != int64(i+1) {
