@@ -34,7 +34,7 @@ assert r.client_getname() in ("test", b"test")
 
 # Values and errors.
 assert r.incrby("a", 5) == 5 and r.get("a") == b"5" and r.get("none") is None
-raises(redis.ResponseError, "value is not an integer", r.set, "a", "text")
+raises(redis.ResponseError, "value is not a plain number", r.set, "a", "text")
 raises(redis.ResponseError, "WRONGTYPE", r.sadd, "a", "x")
 raises(redis.ResponseError, "unknown command 'lpush'", lambda: r.execute_command("lpush", "l", "x"))
 
