@@ -44,10 +44,10 @@ for _ in range(2000):
     p.incr("hot")
 assert p.execute() == list(range(1, 2001))
 p = r.pipeline()
-p.incr("tx").sadd("s", "x", "y").smembers("s")
-raises(redis.ResponseError, "smembers is not supported in MULTI", p.execute)
+p.incr("tx").sadd("s", "x", "y").dbsize()
+raises(redis.ResponseError, "dbsize is not supported in MULTI", p.execute)
 assert r.exists("tx", "s") == 0
-assert r.pipeline().incr("tx").sadd("s", "x", "y").execute() == [1, 2]
+assert r.pipeline().incr("tx").sadd("s", "x", "y").smembers("s").execute() == [1, 2, {b"x", b"y"}]
 with r.pipeline() as p:
     p.watch("tx")
     r.incr("tx")
