@@ -309,7 +309,7 @@ func (b *batch) plan(p *point) Outcome {
 	switch {
 	case s == nil || outcome == Duplicate:
 	case !outcome.IsRejection():
-		s.time = max(s.time, p.activeTime())
+		s.time, s.flags = max(s.time, p.activeTime()), s.flags|p.flags&unknownStart
 		if isNew {
 			s.newStarts[p.start]++
 		}
@@ -348,6 +348,7 @@ func (b *batch) planCumulative(p *point) Outcome {
 		b.newStreams++
 		if outcome == Accepted && p.start >= b.horizon.Value.Whole {
 			b.firstPoints = append(b.firstPoints, p)
+			p.warnings[MissingBaseline] = p.lacksBaseline()
 		}
 	}
 	b.ops = s.update(b.ops, b.tenant, p, b.changes)

@@ -60,7 +60,7 @@ type Warning uint8
 const (
 	Falling Warning = iota
 	AnonymousDuplicate
-	LateBaseline
+	MissingBaseline
 	SharedStart
 	MergedWithoutStart
 	InvalidSum
@@ -79,8 +79,8 @@ var warnings = [warningCount]reason{
 		"anonymous_duplicate", "the point was taken for a retry, but may be from another sender with the same resource",
 		"start each sender with its own service.instance.id; for StatsD, set ignore_host",
 	},
-	LateBaseline: {
-		"late_baseline", "a baseline arrived after a later point of its stream, so its value was counted",
+	MissingBaseline: {
+		"missing_baseline", "the point that marks an unknown start was late or lost, so a later point counted in full",
 		"do not let the Collector set start times; remove its processor metricstarttime",
 	},
 	SharedStart: {

@@ -75,9 +75,42 @@ func TestLateBaseline(t *testing.T) {
 	f := newFixture(t, defaults)
 	p, q := testPoint{resource: instance, start: epoch, edit: fromCollector}, testPoint{resource: instance, start: epoch, edit: fromCollector}
 	q.name = "q"
-	f.send(together(p.at(epoch, 1000), p.at(second(1), 1010), q.at(second(1), 1010)))
+	f.send(together(q.at(second(1), 1010), p.at(epoch, 1000), p.at(second(1), 1010)))
 	f.send(together(p.at(epoch, 1000)))
-	f.send(together(q.at(epoch, 1000)), LateBaseline)
+	f.send(together(q.at(epoch, 1000)), MissingBaseline)
+}
+
+// TestLostBaseline checks the first points of a Collector that has marked an unknown start before.
+func TestLostBaseline(t *testing.T) {
+	for name, row := range map[string]struct {
+		firstScrape, scrape time.Time
+		value               float64
+		want                []Warning
+	}{
+		"Collector restarted, baseline lost":    {epoch, second(20), 1030, []Warning{MissingBaseline}},
+		"Collector restarted, baseline arrives": {epoch, second(10), 1020, nil},
+		"target restarted":                      {epoch, second(10).Add(time.Millisecond), 3, nil},
+		"nothing to count":                      {epoch, second(20), 0, nil},
+		"target has creation times":             {second(1), second(20), 3, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, defaults)
+			p := testPoint{resource: instance, start: epoch, edit: fromCollector}
+			f.send(together(p.at(row.firstScrape, 1000)))
+			p.start = second(10)
+			f.send(together(p.at(row.scrape, row.value)), row.want...)
+		})
+	}
+
+	t.Run("known sender starts to mark unknown starts", func(t *testing.T) {
+		f := newFixture(t, defaults)
+		p := testPoint{resource: instance, start: epoch, edit: fromCollector}
+		f.send(together(p.at(second(1), 1000)))
+		p.start = second(2)
+		f.send(together(p.at(second(2), 1010)))
+		p.start = second(3)
+		f.send(together(p.at(second(4), 1030)), MissingBaseline)
+	})
 }
 
 func TestInstanceIDStandsForResource(t *testing.T) {

@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
@@ -108,9 +109,20 @@ type sender struct {
 	// The effects of the planned points.
 	time, minCutoff int64
 	newStarts       map[int64]int64 // the number of new streams by start time
+	flags           streamFlags     // unknownStart, or 0
 }
 
-var senderLayout = layout{parts: 1, values: 2}
+// layout returns the layout of the sender's record. It has the flag unknownStart once a point of the sender has had it.
+func (s *sender) layout() layout {
+	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction).flags}
+}
+
+// lacksBaseline reports whether p, as the first point of its stream, probably follows a baseline that was lost. A Collector
+// that marks unknown starts begins every stream at its start time, or a millisecond later if it has seen a restart.
+func (p *point) lacksBaseline() bool {
+	return p.stream.sender.layout().flags&unknownStart != 0 && p.metric.collected &&
+		p.time-p.start > int64(time.Millisecond) && p.samples[countSample].value.Sign() > 0
+}
 
 func cutoffName(sender string) string    { return valueName(sender, 0) }
 func startsName(sender string) string    { return valueName(sender, 1) }
@@ -163,10 +175,11 @@ func (p *point) joinsRunningProcess() bool {
 
 // senderOps appends the operations that update the record of s.
 func (b *batch) senderOps(ops []quipu.Op, s *sender) []quipu.Op {
-	if s.time > s.record.Value.Whole {
+	if s.time > s.record.Value.Whole || s.flags&^parseLayout(s.record.Value.Fraction).flags != 0 {
 		// The margin spares most exports this write, on which replicas would conflict.
 		op := b.setIfUnchanged(timePrefix+s.id, &s.record, 0)
-		op.Value = quipu.Decimal{Whole: s.time + int64(b.cfg.Metering.OTLP.Retention/8), Fraction: senderLayout.fraction()}
+		op.Value.Whole = max(s.record.Value.Whole, s.time+int64(b.cfg.Metering.OTLP.Retention/8))
+		op.Value.Fraction = s.layout().fraction()
 		ops = append(ops, op)
 	}
 	switch {

@@ -144,9 +144,8 @@ func (s *stream) compare(p *point, countsInFull bool) comparison {
 	twoValues := p.time == s.time && countOrder != 0
 	p.warnings[Falling] = unexplainedFall || twoValues
 	p.warnings[MergedWithoutStart] = p.start == 0 && p.flags&merged != 0
-	if s.known && s.layout.flags&unknownStart == 0 {
-		p.warnings[LateBaseline] = p.flags&unknownStart != 0 && p.samples[countSample].value.Sign() > 0
-	}
+	lateBaseline := s.known && p.flags&^s.layout.flags&unknownStart != 0
+	p.warnings[MissingBaseline] = lateBaseline && p.samples[countSample].value.Sign() > 0
 	return c
 }
 
