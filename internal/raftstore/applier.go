@@ -175,8 +175,9 @@ func (a *applier) applyLocalBatch(prop *proposal, e *raftpb.Entry, timestamp int
 // applyProposal applies e, the logged form of prop, and sets the results of prop's batch.
 func (a *applier) applyProposal(prop *proposal, e *raftpb.Entry, timestamp int64) (store.ApplyStatus, error) {
 	if prop.batch.Calls == 0 {
-		// The pool has loaded the batch, but reads may have evicted its data since. That matters only for a large batch.
-		const manyRecords = 1000
+		// The pool has loaded the batch, but reads may have evicted its data since. A second lookup of each record pays off
+		// only for a large request, which is the only way for a batch to get this long.
+		const manyRecords = 5000
 		if len(prop.batch.Records) > manyRecords {
 			if err := a.replica.ledger.LoadBatch(prop.batch); err != nil {
 				return 0, err

@@ -1,5 +1,7 @@
 package respapi
 
+import "github.com/quipudb/quipu/internal/limit"
+
 // loopQuantum limits the pipelined input that the event loop plans in one iteration, so that the iteration
 // stays short however many connections send long pipelines. A connection that exceeds the limit yields.
 // Such connections take turns; see resumeYielded. Short input is exempt.
@@ -10,9 +12,10 @@ type loopQuantum struct {
 
 const (
 	shortInputBytes = 4 << 10
-	// tenantQuantumBytes and totalQuantumBytes are the limits for one tenant and for all tenants.
-	tenantQuantumBytes = maxPipelineReadBytes / 2
-	totalQuantumBytes  = 4 * tenantQuantumBytes
+	// tenantQuantumBytes and totalQuantumBytes are the limits for one tenant and for all tenants. One tenant's quantum
+	// of typical commands fills a commit batch. With less, the loop would sync the log more often for the same work.
+	tenantQuantumBytes = limit.BatchBytes / 2
+	totalQuantumBytes  = 2 * tenantQuantumBytes
 )
 
 // allows reports whether a connection of the tenant may plan a burst from the given amount of input.
