@@ -140,9 +140,11 @@ func (b *batch) try(ctx context.Context) (err error) {
 		}
 	}
 	b.tally = metering.NewTally(b.calendar, &b.cfg.Metering)
+	counters := len(b.series)
 	if b.points[0].metric.isSum {
-		b.tally.Reserve(2 * len(b.points)) // an hourly and a daily rollup
+		counters *= 3 // with an hourly and a daily rollup
 	}
+	b.tally.Reserve(counters)
 	for i := range b.points {
 		p := &b.points[i]
 		if i > len(b.points)/2 && p.stream != nil && !p.stream.known && p.mayBeNew() && !p.joinsRunningProcess() {
@@ -193,7 +195,7 @@ func (b *batch) read(ctx context.Context) error {
 	reads.stat(markName, &b.mark)
 	reads.stat(sweepName, &b.sweepPosition)
 	reads.stat(streamsName, &streamCount)
-	b.counted, b.series = make(map[string]bool, len(b.points)), make(map[string]*series, len(b.points))
+	b.counted, b.series = make(map[string]bool, len(b.points)), make(map[string]*series, len(b.points)*len(b.points[0].samples))
 	b.senders, b.unions = make(map[string]*sender), make(map[string]*union)
 	var streams []*stream
 	byID := make(map[string]*stream, len(b.points))
