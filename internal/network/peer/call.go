@@ -27,25 +27,12 @@ func (e RemoteError) Error() string { return string(e) }
 // most MaxMessageBytes. It gives up when ctx is done or after one minute. An error is a RemoteError,
 // or wraps ErrNotSent or ErrNoResponse.
 func (t *Transport) Call(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	return t.call(ctx, addr, request)
-}
-
-// Call is like Transport.Call, for programs that do not listen for peers.
-func Call(ctx context.Context, cfg Config, addr string, request []byte) ([]byte, error) {
-	s, err := cfg.resolve()
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
-	}
-	return s.call(ctx, addr, request)
-}
-
-func (s *settings) call(ctx context.Context, addr string, request []byte) ([]byte, error) {
 	if len(request) > MaxRequestBytes {
 		return nil, fmt.Errorf("%w: request has %d bytes, the limit is %d", ErrNotSent, len(request), MaxRequestBytes)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	c, err := s.dial(ctx, addr)
+	c, err := t.dial(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, contextCauseOr(ctx, err))
 	}

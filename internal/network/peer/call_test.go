@@ -29,7 +29,7 @@ func TestCall(t *testing.T) {
 			n.serve()
 			ctx := context.Background()
 			call := func(request string) (string, error) {
-				response, err := Call(ctx, cfg, n.Addr(), []byte(request))
+				response, err := callFrom(ctx, cfg, n.Addr(), []byte(request))
 				return string(response), err
 			}
 			for _, request := range []string{"ping", "", strings.Repeat("x", MaxRequestBytes)} {
@@ -73,12 +73,12 @@ func TestCallErrors(t *testing.T) {
 	t.Run("canceled", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		go func() { <-started; cancel() }()
-		_, err := Call(ctx, Config{}, n.Addr(), nil)
+		_, err := callFrom(ctx, Config{}, n.Addr(), nil)
 		if !errors.Is(err, ErrNoResponse) || !errors.Is(err, context.Canceled) {
 			t.Errorf("canceled after sending: got %v, want ErrNoResponse and context.Canceled", err)
 		}
 		await(t, "the handler's context to be canceled", canceled)
-		if _, err = Call(ctx, Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
+		if _, err = callFrom(ctx, Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
 			t.Errorf("canceled before sending: got %v, want ErrNotSent", err)
 		}
 	})
@@ -91,19 +91,19 @@ func TestCallErrors(t *testing.T) {
 		var calls sync.WaitGroup
 		for range maxCalls {
 			calls.Go(func() {
-				if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNoResponse) {
+				if _, err := callFrom(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNoResponse) {
 					t.Errorf("call in flight during Close: got %v, want ErrNoResponse", err)
 				}
 			})
 			await(t, "a call", started)
 		}
-		_, err := Call(context.Background(), Config{}, n.Addr(), nil)
+		_, err := callFrom(context.Background(), Config{}, n.Addr(), nil)
 		if !errors.Is(err, ErrNotSent) || !strings.Contains(err.Error(), "too many") {
 			t.Errorf("call over the limit: got %v, want ErrNotSent for too many calls", err)
 		}
 		n.Close()
 		calls.Wait()
-		if _, err := Call(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
+		if _, err := callFrom(context.Background(), Config{}, n.Addr(), nil); !errors.Is(err, ErrNotSent) {
 			t.Errorf("call after Close: got %v, want ErrNotSent", err)
 		}
 	})
@@ -119,4 +119,15 @@ func BenchmarkCall(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// callFrom makes one call from a new transport.
+func callFrom(ctx context.Context, cfg Config, addr string, request []byte) ([]byte, error) {
+	cfg.Listen = "127.0.0.1:0"
+	t, err := Listen(context.Background(), cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer t.Close()
+	return t.Call(ctx, addr, request)
 }

@@ -12,7 +12,7 @@ import (
 
 // Config configures a Transport.
 type Config struct {
-	// Listen is the address on which to accept peers. The Call function does not need it.
+	// Listen is the address on which to accept peers.
 	Listen string
 	// Credentials authenticate the nodes. If nil, any local process can act as a peer, so the transport
 	// listens on and dials only loopback addresses.

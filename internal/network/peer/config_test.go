@@ -37,7 +37,7 @@ func TestValidate(t *testing.T) {
 
 // TestDialRequiresAuth checks that only loopback addresses can be dialed without credentials.
 func TestDialRequiresAuth(t *testing.T) {
-	_, err := Call(context.Background(), Config{}, "192.0.2.1:7000", nil)
+	_, err := callFrom(context.Background(), Config{}, "192.0.2.1:7000", nil)
 	if err == nil || !strings.Contains(err.Error(), "only loopback") {
 		t.Errorf("got %v, want an error that only loopback is allowed", err)
 	}

@@ -184,7 +184,7 @@ func TestListenerUsesOtherProtocol(t *testing.T) {
 					io.Copy(io.Discard, conn)
 				}
 			})
-			_, err = Call(context.Background(), Config{}, l.Addr().String(), nil)
+			_, err = callFrom(context.Background(), Config{}, l.Addr().String(), nil)
 			if !errors.Is(err, ErrNotSent) || !errors.Is(err, c.want) {
 				t.Errorf("Call: got %v, want ErrNotSent and %q", err, c.want)
 			}
