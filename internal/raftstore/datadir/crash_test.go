@@ -13,6 +13,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 // step is one operation on a data directory.
@@ -29,7 +31,7 @@ var lifecycle = []step{
 		writeFile(t, fs, d.WAL()+"/marker", "log 1")
 		writeFile(t, fs, d.State()+"/marker", "state 1")
 		for _, path := range []string{d.WAL(), d.State()} {
-			if err := syncDir(fs, path); err != nil {
+			if err := wal.SyncDir(fs, path); err != nil {
 				return err
 			}
 		}

@@ -42,6 +42,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 const (
@@ -190,7 +191,7 @@ func MkdirAllSync(fsys vfs.FS, path string) (created []string, err error) {
 	if err := fsys.MkdirAll(path, 0o700); err != nil {
 		return created, err
 	}
-	return append(created, path), syncDir(fsys, parent)
+	return append(created, path), wal.SyncDir(fsys, parent)
 }
 
 // loadReadOnly reads NODE without modifying the directory.
@@ -242,7 +243,7 @@ func (d *Dir) load(name string, restore bool) error {
 		original := d.Node()
 		d.original = &original
 		// The previous process may have exited after renaming NODE but before syncing the directory.
-		if err := syncDir(d.fs, d.path); err != nil {
+		if err := wal.SyncDir(d.fs, d.path); err != nil {
 			return fmt.Errorf("sync: %w", err)
 		}
 	}
@@ -301,7 +302,7 @@ func (d *Dir) Init(cluster ID, raftID uint64) error {
 			return fmt.Errorf("create log or state directory: %w", err)
 		}
 	}
-	if err := syncDir(d.fs, d.path); err != nil {
+	if err := wal.SyncDir(d.fs, d.path); err != nil {
 		return fmt.Errorf("sync data directory: %w", err)
 	}
 	return d.update(func(n *Node) { n.Cluster, n.RaftID, n.JoinKey = cluster, raftID, ID{} })
@@ -342,7 +343,7 @@ func (d *Dir) Discard() error {
 	if d.createdLock {
 		remove(d.fs.PathJoin(d.path, lockFile))
 	}
-	errs = append(errs, syncDir(d.fs, d.path))
+	errs = append(errs, wal.SyncDir(d.fs, d.path))
 	for _, path := range slices.Backward(d.createdDirs) {
 		remove(path)
 	}
@@ -421,7 +422,7 @@ func (d *Dir) SwitchState(path string, index, term uint64) error {
 	if err := syncTree(d.fs, path); err != nil {
 		return fmt.Errorf("sync the incoming state: %w", err)
 	}
-	if err := syncDir(d.fs, d.path); err != nil {
+	if err := wal.SyncDir(d.fs, d.path); err != nil {
 		return fmt.Errorf("sync data directory: %w", err)
 	}
 	err := d.update(func(n *Node) {
@@ -470,18 +471,6 @@ func (d *Dir) update(edit func(*Node)) error {
 	return nil
 }
 
-func syncDir(fsys vfs.FS, path string) error {
-	f, err := fsys.OpenDir(path)
-	if err != nil {
-		return err
-	}
-	err = f.Sync()
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
-}
-
 // syncTree syncs a directory and its subdirectories, innermost first.
 func syncTree(fsys vfs.FS, path string) error {
 	names, err := fsys.List(path)
@@ -498,5 +487,5 @@ func syncTree(fsys vfs.FS, path string) error {
 			return err
 		}
 	}
-	return syncDir(fsys, path)
+	return wal.SyncDir(fsys, path)
 }

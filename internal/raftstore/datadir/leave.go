@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io/fs"
 	"time"
+
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 // The subdirectories to which a node's data is moved when the node leaves its cluster. Each is a complete
@@ -39,7 +41,7 @@ func (d *Dir) LeaveForRepair(now time.Time) error {
 		return errors.New("the data has diverged, so it is not repaired automatically")
 	}
 	if d.Node().RepairCluster == (ID{}) { // a rebuild may have interrupted an earlier repair
-		if err := errors.Join(d.fs.RemoveAll(d.fs.PathJoin(d.path, BeforeRepairDir)), syncDir(d.fs, d.path)); err != nil {
+		if err := errors.Join(d.fs.RemoveAll(d.fs.PathJoin(d.path, BeforeRepairDir)), wal.SyncDir(d.fs, d.path)); err != nil {
 			return err
 		}
 	}
@@ -70,7 +72,7 @@ func (d *Dir) finishLeave() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = d.moveData(kept)
 	} else if err == nil {
-		err = syncDir(d.fs, kept)
+		err = wal.SyncDir(d.fs, kept)
 	}
 	if err != nil {
 		return err
@@ -83,7 +85,7 @@ func (d *Dir) moveData(kept string) error {
 	if err := d.fs.MkdirAll(kept, 0o700); err != nil {
 		return err
 	}
-	if err := syncDir(d.fs, d.path); err != nil {
+	if err := wal.SyncDir(d.fs, d.path); err != nil {
 		return err
 	}
 	for _, sub := range []string{walDir, d.currentStateDir()} {
@@ -96,7 +98,7 @@ func (d *Dir) moveData(kept string) error {
 			return err
 		}
 	}
-	if err := syncDir(d.fs, kept); err != nil {
+	if err := wal.SyncDir(d.fs, kept); err != nil {
 		return err
 	}
 	old := d.Node()
@@ -112,7 +114,7 @@ func (d *Dir) removeRepairedData() error {
 	if err := d.fs.RemoveAll(d.fs.PathJoin(d.path, BeforeRepairDir)); err != nil {
 		return err
 	}
-	if err := syncDir(d.fs, d.path); err != nil {
+	if err := wal.SyncDir(d.fs, d.path); err != nil {
 		return err
 	}
 	return d.update(func(n *Node) { n.RepairCluster = ID{} })

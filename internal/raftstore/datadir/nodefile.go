@@ -9,6 +9,8 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 // nodeFiles lists NODE and its copy in the order in which they are replaced. Other nodes cannot supply
@@ -145,7 +147,7 @@ func writeNode(fsys vfs.FS, dir string, node Node) error {
 			return fmt.Errorf("%w: %w", ErrUnknown, err)
 		}
 	}
-	if err := syncDir(fsys, dir); err != nil {
+	if err := wal.SyncDir(fsys, dir); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
 	return nil

@@ -242,7 +242,7 @@ func (a *allocator) install(s *segment, from string) error {
 	err := fsys.Rename(from, s.name)
 	if err == nil {
 		from = s.name
-		err = syncDir(fsys, a.log.dir)
+		err = SyncDir(fsys, a.log.dir)
 	}
 	if err == nil {
 		s.file, err = fsys.OpenDurable(s.name)
@@ -400,7 +400,7 @@ func (a *allocator) recycleFile(s *segment) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := syncDir(fsys, a.log.dir); err != nil {
+	if err := SyncDir(fsys, a.log.dir); err != nil {
 		return err
 	}
 	if keep {
@@ -409,16 +409,4 @@ func (a *allocator) recycleFile(s *segment) error {
 		a.allocMu.Unlock()
 	}
 	return nil
-}
-
-func syncDir(fsys vfs.FS, dir string) error {
-	f, err := fsys.OpenDir(dir)
-	if err != nil {
-		return err
-	}
-	err = f.Sync()
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
 }

@@ -105,7 +105,7 @@ type testLog struct {
 func newTestLog(t *testing.T) *testLog {
 	mem := vfs.NewCrashableMem()
 	mem.MkdirAll("log", 0o755)
-	syncDir(mem, "")
+	SyncDir(mem, "")
 	opts := testOptions(VFS(mem))
 	opts.Inline = true
 	l, m := &testLog{Log: mustOpenWith(t, opts), mem: mem}, &model{firstIndex: 1}

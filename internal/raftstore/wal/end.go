@@ -48,7 +48,7 @@ func (e *endFile) open(fsys vfs.FS, dir string) error {
 	}
 	e.file = file
 	// An earlier process may have created the file and exited before it synced the directory.
-	return wrapDiskError("sync log directory", syncDir(fsys, dir))
+	return wrapDiskError("sync log directory", SyncDir(fsys, dir))
 }
 
 // write records that the log is durable up to p. It overwrites the file in place and does not sync it.

@@ -55,3 +55,16 @@ func (f syncFile) WriteDurable(p []byte, off int64) error {
 }
 
 func (f syncFile) Method() string { return "write+sync" }
+
+// SyncDir makes the creations, renames and removals in a directory durable.
+func SyncDir(fsys vfs.FS, dir string) error {
+	f, err := fsys.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	err = f.Sync()
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	return err
+}
