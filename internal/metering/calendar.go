@@ -69,13 +69,8 @@ func (c *Calendar) Watch() store.Watch {
 
 // ReadCalendar returns a tenant's calendar. It writes nothing.
 func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant string) (*Calendar, error) {
-	var results [1]quipu.Result
-	if err := r.Read(ctx, []quipu.Op{{Kind: quipu.KindStat, Tenant: tenant, Name: ZoneCounter}}, results[:]); err != nil {
-		return nil, err
-	}
-	stored := &results[0]
+	stored, err := ReadOne(ctx, r, quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: ZoneCounter})
 	c := &Calendar{Tenant: tenant, Now: time.UnixMilli(stored.Now), Fixed: stored.Existed, revision: stored.Revision}
-	err := stored.Err()
 	switch {
 	case err != nil:
 	case c.Fixed:

@@ -111,6 +111,13 @@ func Failure(results []quipu.Result) error {
 	return nil
 }
 
+// ReadOne executes one read operation. The error is that of the read or of its result.
+func ReadOne(ctx context.Context, r store.Reader, op quipu.Op) (*quipu.Result, error) {
+	results := make([]quipu.Result, 1)
+	err := r.Read(ctx, []quipu.Op{op}, results)
+	return &results[0], cmp.Or(err, results[0].Err())
+}
+
 // Scan calls visit for each entry of a listing, in order, until visit returns an error. It sets req.Limit. Each page
 // is a separate read, so the entries are not from a single point in time.
 func Scan(ctx context.Context, r store.Reader, req store.ListRequest, visit func(*store.ListEntry) error) error {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/wire"
+	"github.com/quipudb/quipu/internal/naming"
 )
 
 // TestRollupNames checks the stored format, and that the names of a metric's rollups are sorted by time.
@@ -25,8 +25,8 @@ func TestRollupNames(t *testing.T) {
 		t.Errorf("%q is not after %q", later, name)
 	}
 	b.Metric = strings.Repeat("m", quipu.MaxNameBytes)
-	if err := wire.ValidateHiddenName(string(b.AppendName(nil))); err != nil {
-		t.Errorf("longest metric: %v", err)
+	if name := string(b.AppendName(nil)); !naming.IsValidHidden(name) {
+		t.Errorf("longest metric: %q is not a valid hidden name", name)
 	}
 }
 

@@ -148,17 +148,13 @@ func (a quotaAPI) serveQuota(
 			return err
 		}
 		status, err := execute(ctx, q)
-		response := &client.QuotaStatus{
-			Period: status.Start, ResetAt: status.End, ResetInMs: status.ResetIn.Milliseconds(), Limit: q.Limit,
-			Used: status.Used, Remaining: status.Remaining, Applied: status.Amount, Replayed: status.Replayed,
-		}
 		switch {
 		case err == nil:
 			a.setIdempotencyHeaders(w, id, status.Replayed)
-			return writeJSON(w, r, response)
+			return writeJSON(w, r, &status)
 		case errors.Is(err, quipu.ErrQuotaExceeded):
 			p := newProblem(err)
-			p.Quota, p.retryAfter = response, status.ResetIn
+			p.Quota, p.retryAfter = &status, time.Duration(status.ResetInMs)*time.Millisecond
 			return p
 		default:
 			return err

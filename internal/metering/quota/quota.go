@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -61,19 +62,8 @@ type Quota struct {
 	Limit        quipu.Decimal
 }
 
-// Status describes one period of a quota, as of one request.
-type Status struct {
-	// Start and End are in the tenant's time zone. End is exclusive.
-	Start, End time.Time
-	// ResetIn is the log time from the request until End, or 0 if the period had ended.
-	ResetIn time.Duration
-	// Used can exceed a limit that was lowered. Remaining is then 0.
-	Used, Remaining quipu.Decimal
-	// Amount is the amount that the request consumed or refunded.
-	Amount quipu.Decimal
-	// Replayed is true if the request ID had already been applied. The other fields then hold the original result.
-	Replayed bool
-}
+// Status describes one period of a quota, as of one request. Its times are in the tenant's time zone.
+type Status = client.QuotaStatus
 
 // Service executes quota requests. It holds no state, and is safe for concurrent use. Its methods return a
 // *quipu.Error, or the error of a failed read. Only quipu.CodeUnknown means that a write may have been applied.
@@ -151,15 +141,12 @@ func (s Service) Check(ctx context.Context, q Quota, amount quipu.Decimal) (Stat
 			return Status{}, err
 		}
 		p := q.periodAt(calendar.Now, calendar.Location)
-		results := make([]quipu.Result, 1)
-		if err = s.Backend.Read(ctx, []quipu.Op{{Kind: quipu.KindGet, Tenant: q.Tenant, Name: p.counter()}}, results); err == nil {
-			err = results[0].Err()
-		}
+		used, err := metering.ReadOne(ctx, s.Backend, quipu.Op{Kind: quipu.KindGet, Tenant: q.Tenant, Name: p.counter()})
 		if err != nil {
 			return Status{}, err
 		}
-		switch status := p.status(&results[0], quipu.Decimal{}); {
-		case status.ResetIn == 0: // the period ended between the two reads
+		switch status := p.status(used, quipu.Decimal{}); {
+		case status.ResetInMs == 0: // the period ended between the two reads
 		case amount.Cmp(status.Remaining) > 0:
 			return status, p.denial(&status, amount)
 		default:
@@ -286,8 +273,8 @@ func expireAt(t time.Time) quipu.Expiry {
 // status converts the result of an operation on the period's counter.
 func (p period) status(r *quipu.Result, amount quipu.Decimal) Status {
 	s := Status{
-		Start: p.start, End: p.end, ResetIn: max(p.end.Sub(time.UnixMilli(r.Now)), 0),
-		Used: r.Value, Amount: amount, Replayed: r.Replayed,
+		Period: p.start, ResetAt: p.end, ResetInMs: max(p.end.UnixMilli()-r.Now, 0),
+		Limit: p.Limit, Used: r.Value, Applied: amount, Replayed: r.Replayed,
 	}
 	if s.Used.Cmp(p.Limit) < 0 {
 		s.Remaining, _ = p.Limit.Sub(s.Used) // neither is negative
@@ -302,5 +289,5 @@ func (p period) denial(s *Status, amount quipu.Decimal) error {
 		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: message}
 	}
 	return &quipu.Error{Code: quipu.CodeQuotaExceeded, Message: fmt.Sprintf(
-		"quota exceeded: %v requested, but %v of %v remaining until %s", amount, s.Remaining, p.Limit, s.End.Format(time.RFC3339))}
+		"quota exceeded: %v requested, but %v of %v remaining until %s", amount, s.Remaining, p.Limit, s.ResetAt.Format(time.RFC3339))}
 }

@@ -115,8 +115,8 @@ func perMinute(limit string) Quota { return Quota{"t", "api", metering.Minute, d
 // describe summarizes a result as "START used/remaining amount", followed by "replayed" or an error code.
 func describe(s Status, err error) string {
 	text := ""
-	if !s.Start.IsZero() {
-		text = fmt.Sprintf("%s %v/%v %v", s.Start.Format("15:04"), s.Used, s.Remaining, s.Amount)
+	if !s.Period.IsZero() {
+		text = fmt.Sprintf("%s %v/%v %v", s.Period.Format("15:04"), s.Used, s.Remaining, s.Applied)
 	}
 	if s.Replayed {
 		text += " replayed"
@@ -228,8 +228,8 @@ func TestPeriods(t *testing.T) {
 			f.consume(q, "1", "", start+" 2/0 0 quota-exceeded")
 			f.advance(time.Millisecond)
 			s, err := f.Consume(t.Context(), q, dec("1"), quipu.RequestID{Key: "k"})
-			f.expect(fmt.Sprint(s.Start.Format(time.RFC3339), " ", s.End.Format(time.RFC3339), " ", s.ResetIn, s.Replayed, err),
-				tc.start+" "+tc.end+" 1ms true <nil>")
+			f.expect(fmt.Sprint(s.Period.Format(time.RFC3339), " ", s.ResetAt.Format(time.RFC3339), " ", s.ResetInMs, s.Replayed, err),
+				tc.start+" "+tc.end+" 1 true <nil>")
 			f.consume(q, "2", "", end+" 2/0 2")
 			f.refund(q, tc.start, "1", "", start+" 1/1 1")
 		})
@@ -359,8 +359,8 @@ func TestConcurrentRetries(t *testing.T) {
 				}
 				s, err := f.Consume(t.Context(), q, dec("1"), quipu.RequestID{Key: fmt.Sprint(i)})
 				if err == nil {
-					if first, _ := grants.LoadOrStore(i, s.Start); !first.(time.Time).Equal(s.Start) {
-						t.Errorf("request %d was granted in both %v and %v", i, first, s.Start)
+					if first, _ := grants.LoadOrStore(i, s.Period); !first.(time.Time).Equal(s.Period) {
+						t.Errorf("request %d was granted in both %v and %v", i, first, s.Period)
 					}
 				} else if !errors.Is(err, quipu.ErrQuotaExceeded) && !errors.Is(err, quipu.ErrBusy) {
 					t.Error(err)

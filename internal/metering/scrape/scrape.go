@@ -73,7 +73,8 @@ func Read(ctx context.Context, r store.Reader, req Request) (*Snapshot, error) {
 	if err != nil && !errors.Is(err, quipu.ErrTooLarge) { // the scrape may need less than expected
 		return nil, err
 	}
-	start, err := readPosition(ctx, r, req.Tenant)
+	// A read of an absent name returns the log time, and the number of the last operation as its revision.
+	start, err := metering.ReadOne(ctx, r, quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant, Name: MarkerPrefix})
 	if err != nil {
 		return nil, err
 	}
@@ -130,16 +131,6 @@ func expectedBytes(ctx context.Context, r store.Reader, req *Request) (int, erro
 
 // withOverhead returns the reservation for a snapshot of the given size, with space to grow.
 func withOverhead(bytes int) int { return (baseBytes + bytes*garbageFactor) / 16 * 17 }
-
-// readPosition returns a result whose Now is the log time, and whose Revision is the number of the last operation.
-func readPosition(ctx context.Context, r store.Reader, tenant string) (quipu.Result, error) {
-	var results [1]quipu.Result
-	absent := quipu.Op{Kind: quipu.KindStat, Tenant: tenant, Name: MarkerPrefix}
-	if err := r.Read(ctx, []quipu.Op{absent}, results[:]); err != nil {
-		return quipu.Result{}, err
-	}
-	return results[0], results[0].Err()
-}
 
 type reservation struct {
 	reserve func(bytes int) error

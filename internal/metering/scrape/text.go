@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/common/model"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -49,12 +51,7 @@ func isExposable(metric string) bool {
 		"scrape_series_added", "scrape_timeout_seconds", "scrape_sample_limit", "scrape_body_size_bytes":
 		return false // Prometheus adds these series to each scrape
 	}
-	for i := range len(metric) {
-		if c := metric[i]; c != '_' && c != ':' && (c|0x20 < 'a' || c|0x20 > 'z') && (i == 0 || c < '0' || c > '9') {
-			return false
-		}
-	}
-	return true
+	return model.LegacyValidation.IsValidMetricName(metric)
 }
 
 // add adds a listed name, unless it is a hash or its revision is below idleBefore. It always adds the parts of a histogram.
