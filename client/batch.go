@@ -93,12 +93,10 @@ func (c *Client) batch(ctx context.Context, ops []quipu.Op, atomic bool) ([]quip
 	// Build the request.
 	r := request{method: http.MethodPost, path: "/v1/batch", body: body, readOnly: writes == 0, idempotent: withID == writes}
 	query := url.Values{}
-	switch {
-	case atomic:
+	if atomic {
 		query.Set("atomic", "true")
-	case c.stale && writes == 0:
-		query.Set("consistency", "stale")
-		r.stale = true
+	} else if writes == 0 {
+		query, r.stale = c.readQuery(), c.stale
 	}
 	if c.hidden {
 		query.Set("hidden", "true")

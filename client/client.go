@@ -33,7 +33,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"iter"
 	"net"
 	"net/http"
 	"net/url"
@@ -225,18 +224,6 @@ func (c *Client) WithHidden() *Client {
 	return &d
 }
 
-// listQuery returns the query for a listing of names or items.
-func (c *Client) listQuery(prefix string) url.Values {
-	q := url.Values{}
-	if prefix != "" {
-		q.Set("prefix", prefix)
-	}
-	if c.hidden {
-		q.Set("hidden", "true")
-	}
-	return q
-}
-
 // NewID returns a new request ID. Use it to retry a write across several calls, for example after the
 // application restarts.
 func (c *Client) NewID() quipu.RequestID { return c.ids.Next() }
@@ -318,6 +305,12 @@ func (c *Client) AddItems(ctx context.Context, set string, items ...string) (int
 	return c.updateItems(ctx, quipu.KindAddItem, set, items)
 }
 
+// RemoveItems removes items from a set and returns how many were present. It splits large inputs
+// into several batches. After an error, some items may have been removed.
+func (c *Client) RemoveItems(ctx context.Context, set string, items ...string) (int, error) {
+	return c.updateItems(ctx, quipu.KindRemoveItem, set, items)
+}
+
 // updateItems applies one operation of the given kind per item, and returns how many changed the set.
 // An error that follows a change has an unknown outcome.
 func (c *Client) updateItems(ctx context.Context, kind quipu.Kind, set string, items []string) (changed int, err error) {
@@ -364,62 +357,19 @@ func (c *Client) Count(ctx context.Context, set string) (int64, error) {
 	var response struct {
 		Count int64 `json:"count"`
 	}
-	err := c.getJSON(ctx, c.tenantPath("sets", set, "count"), nil, &response)
+	err := c.getJSON(ctx, c.tenantPath("sets", set, "count"), c.readQuery(), &response)
 	return response.Count, err
 }
 
-// Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
-// error.
-func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error] {
-	path := c.tenantPath("sets", set, "items")
-	return paginate(ctx, c, path, c.listQuery(""), func(p *struct{ Items []string }) []string { return p.Items })
-}
-
-// Counter describes a counter in a listing.
-type Counter struct {
-	Name       string        `json:"name"`
-	Value      quipu.Decimal `json:"value"`
-	Revision   uint64        `json:"revision"`
-	TTLMs      int64         `json:"ttlMs,omitzero" doc:"Milliseconds until the name expires, if it does."`
-	ExpireAtMs int64         `json:"expireAtMs,omitzero" doc:"Only for a hidden name: its expiry in milliseconds since the Unix epoch."`
-}
-
-// ListOptions selects a page of counters.
-type ListOptions struct {
-	// Prefix selects only names that start with it.
-	Prefix string
-	// Limit is the maximum number of counters. Zero selects the server's default.
-	Limit int
-	// Cursor is the previous page's cursor, or empty for the first page.
-	Cursor string
-}
-
-// ListPage is a page of counters, in byte order of their names. Cursor is empty
-// on the last page.
-type ListPage struct {
-	Counters []Counter `json:"counters"`
-	Cursor   string    `json:"cursor"`
-}
-
-// List returns one page of the tenant's counters. Most callers should use [Client.Counters].
-func (c *Client) List(ctx context.Context, opts ListOptions) (ListPage, error) {
-	q := c.listQuery(opts.Prefix)
-	if opts.Limit > 0 {
-		q.Set("limit", strconv.Itoa(opts.Limit))
+// DeleteTenant deletes all data of the client's tenant, including hidden names. The request ID, usually
+// from [Client.NewID], keeps a retry from deleting data written after the first attempt. It must
+// not be zero.
+func (c *Client) DeleteTenant(ctx context.Context, id quipu.RequestID) error {
+	if id.IsZero() {
+		return quipu.Invalid("key", "is required to delete a tenant")
 	}
-	if opts.Cursor != "" {
-		q.Set("cursor", opts.Cursor)
-	}
-	var page ListPage
-	err := c.getJSON(ctx, c.tenantPath("counters"), q, &page)
-	return page, err
-}
-
-// Counters iterates in byte order over the counters whose names start with prefix, fetching pages as
-// needed. It stops after the first error.
-func (c *Client) Counters(ctx context.Context, prefix string) iter.Seq2[Counter, error] {
-	path := c.tenantPath("counters")
-	return paginate(ctx, c, path, c.listQuery(prefix), func(p *struct{ Counters []Counter }) []Counter { return p.Counters })
+	return c.send(ctx, &request{method: http.MethodDelete, path: c.tenantPath(), key: id.String(), idempotent: true,
+		handleResponse: expectOK})
 }
 
 // Ready returns nil once a server reports that it is ready. It retries like any other call.
@@ -429,14 +379,11 @@ func (c *Client) Ready(ctx context.Context) error {
 
 // tenantPath returns /v1/tenants/<tenant>/<parts…>, escaped.
 func (c *Client) tenantPath(parts ...string) string {
-	var b strings.Builder
-	b.WriteString("/v1/tenants/")
-	b.WriteString(escape(c.config.Tenant))
+	path := "/v1/tenants/" + escape(c.config.Tenant)
 	for _, p := range parts {
-		b.WriteByte('/')
-		b.WriteString(escape(p))
+		path += "/" + escape(p)
 	}
-	return b.String()
+	return path
 }
 
 // escape is like url.PathEscape, but also escapes "." and "..", which servers and proxies would

@@ -26,12 +26,13 @@ import (
 // newAPIHandler returns the HTTP API, backed by an in-memory store.
 func newAPIHandler(t *testing.T) http.Handler {
 	t.Helper()
-	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
+	data := memstore.New(memstore.Config{})
+	p, err := pool.New(pool.Config{Store: data})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.Close() })
-	s, err := httpapi.New(httpapi.Config{Backend: p, AllowFlush: func() bool { return true }})
+	s, err := httpapi.New(httpapi.Config{Backend: p, RequestIDs: data, AllowFlush: func() bool { return true }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -450,6 +451,9 @@ func TestStale(t *testing.T) {
 	}
 	if err := fresh.Ready(ctx); err != nil {
 		t.Error(err)
+	}
+	if page, err := fresh.UsedIDs(ctx, "", 10); len(page.IDs) != 2 || err != nil {
+		t.Errorf("UsedIDs, which has no stale reads: got %+v, %v; want the IDs of two adds", page, err)
 	}
 }
 

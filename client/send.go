@@ -231,22 +231,28 @@ func statusError(status int, payload []byte, cause error) error {
 	}
 }
 
+// readQuery returns the query for a route that supports stale reads.
+func (c *Client) readQuery() url.Values {
+	if c.stale {
+		return url.Values{"consistency": {"stale"}}
+	}
+	return url.Values{}
+}
+
 // getJSON sends a GET request and decodes the body into response, unless response is nil.
 func (c *Client) getJSON(ctx context.Context, path string, query url.Values, response any) error {
-	stale := c.stale && strings.HasPrefix(path, "/v1/")
-	if stale {
-		if query == nil {
-			query = url.Values{}
-		}
-		query.Set("consistency", "stale")
-	}
 	if len(query) > 0 {
 		path += "?" + query.Encode()
 	}
-	return c.send(ctx, &request{method: http.MethodGet, path: path, stale: stale, readOnly: true, idempotent: true,
+	return c.send(ctx, &request{method: http.MethodGet, path: path, stale: query.Has("consistency"), readOnly: true, idempotent: true,
 		handleResponse: func(status int, payload []byte, _ bool) error {
 			return decodeResponse(path, status, payload, response)
 		}})
+}
+
+// expectOK handles a response whose body is not needed.
+func expectOK(status int, payload []byte, _ bool) error {
+	return decodeResponse("", status, payload, nil)
 }
 
 // decodeResponse decodes a successful response into response, unless response is nil. It converts any other response

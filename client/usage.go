@@ -161,7 +161,7 @@ type UsageRow struct {
 // [quipu.ErrTooLarge].
 func (c *Client) Usage(ctx context.Context, q UsageQuery) (Usage, error) {
 	var usage Usage
-	err := c.withoutStale().getJSON(ctx, c.tenantPath("usage"), q.values(), &usage)
+	err := c.getJSON(ctx, c.tenantPath("usage"), q.values(), &usage)
 	return usage, err
 }
 
@@ -187,8 +187,7 @@ type UsageName struct {
 // UsageNames iterates over the names that have history and start with prefix, fetching pages as needed. It stops after
 // the first error.
 func (c *Client) UsageNames(ctx context.Context, prefix string) iter.Seq2[UsageName, error] {
-	names := func(p *struct{ Names []UsageName }) []UsageName { return p.Names }
-	return paginate(ctx, c.withoutStale(), c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}, names)
+	return paginate[UsageName](ctx, c, c.tenantPath("usage", "names"), url.Values{"prefix": {prefix}}, "names")
 }
 
 // Calendar describes the periods of a tenant's history and quotas.
@@ -203,7 +202,7 @@ type Calendar struct {
 // TimeZone returns the tenant's time zone. It changes nothing.
 func (c *Client) TimeZone(ctx context.Context) (Calendar, error) {
 	var calendar Calendar
-	err := c.withoutStale().getJSON(ctx, c.tenantPath("time-zone"), nil, &calendar)
+	err := c.getJSON(ctx, c.tenantPath("time-zone"), nil, &calendar)
 	return calendar, err
 }
 
@@ -213,11 +212,4 @@ func (c *Client) SetTimeZone(ctx context.Context, name string) (Calendar, error)
 	var calendar Calendar
 	_, err := c.sendJSON(ctx, http.MethodPut, c.tenantPath("time-zone"), map[string]string{"timeZone": name}, &calendar)
 	return calendar, err
-}
-
-// withoutStale returns a client for the routes that have no stale reads.
-func (c *Client) withoutStale() *Client {
-	d := *c
-	d.stale = false
-	return &d
 }

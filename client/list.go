@@ -1,0 +1,173 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"maps"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/quipudb/quipu"
+)
+
+// Counter describes a counter in a listing.
+type Counter struct {
+	Name       string        `json:"name"`
+	Value      quipu.Decimal `json:"value"`
+	Revision   uint64        `json:"revision"`
+	TTLMs      int64         `json:"ttlMs,omitzero" doc:"Milliseconds until the name expires, if it does."`
+	ExpireAtMs int64         `json:"expireAtMs,omitzero" doc:"Only for a hidden name: its expiry in milliseconds since the Unix epoch."`
+}
+
+// ListOptions selects a page of counters.
+type ListOptions struct {
+	// Prefix selects only names that start with it.
+	Prefix string
+	// Limit is the maximum number of counters. Zero selects the server's default.
+	Limit int
+	// Cursor is the previous page's cursor, or empty for the first page.
+	Cursor string
+}
+
+// ListPage is a page of counters, in byte order of their names. Cursor is empty
+// on the last page.
+type ListPage struct {
+	Counters []Counter `json:"counters"`
+	Cursor   string    `json:"cursor"`
+}
+
+// List returns one page of the tenant's counters. Most callers should use [Client.Counters].
+func (c *Client) List(ctx context.Context, opts ListOptions) (ListPage, error) {
+	q := c.listQuery(opts.Prefix)
+	if opts.Limit > 0 {
+		q.Set("limit", strconv.Itoa(opts.Limit))
+	}
+	if opts.Cursor != "" {
+		q.Set("cursor", opts.Cursor)
+	}
+	var page ListPage
+	err := c.getJSON(ctx, c.tenantPath("counters"), q, &page)
+	return page, err
+}
+
+// Counters iterates in byte order over the counters whose names start with prefix, fetching pages as
+// needed. It stops after the first error.
+func (c *Client) Counters(ctx context.Context, prefix string) iter.Seq2[Counter, error] {
+	return paginate[Counter](ctx, c, c.tenantPath("counters"), c.listQuery(prefix), "counters")
+}
+
+// ItemSet describes an item set in a listing.
+type ItemSet struct {
+	Name       string `json:"name"`
+	Count      int64  `json:"count"`
+	Revision   uint64 `json:"revision"`
+	TTLMs      int64  `json:"ttlMs,omitzero" doc:"Milliseconds until the name expires, if it does."`
+	ExpireAtMs int64  `json:"expireAtMs,omitzero" doc:"Only for a hidden name: its expiry in milliseconds since the Unix epoch."`
+}
+
+// Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after
+// the first error.
+func (c *Client) Sets(ctx context.Context) iter.Seq2[ItemSet, error] {
+	return paginate[ItemSet](ctx, c, c.tenantPath("sets"), c.listQuery(""), "sets")
+}
+
+// Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
+// error.
+func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error] {
+	return paginate[string](ctx, c, c.tenantPath("sets", set, "items"), c.listQuery(""), "items")
+}
+
+// Hash describes a hash in a listing. Count is its number of fields.
+type Hash ItemSet
+
+// Field is a field of a hash.
+type Field struct {
+	Name  string        `json:"name"`
+	Value quipu.Decimal `json:"value"`
+}
+
+// Hashes iterates over the tenant's hashes in byte order, fetching pages as needed. It stops after the first error.
+func (c *Client) Hashes(ctx context.Context) iter.Seq2[Hash, error] {
+	return paginate[Hash](ctx, c, c.tenantPath("hashes"), c.listQuery(""), "hashes")
+}
+
+// Fields iterates over a hash's fields in byte order, fetching pages as needed. It stops after the first error. To read or
+// write one field, use [Client.Do].
+func (c *Client) Fields(ctx context.Context, hash string) iter.Seq2[Field, error] {
+	return paginate[Field](ctx, c, c.tenantPath("hashes", hash, "fields"), c.listQuery(""), "fields")
+}
+
+// Tenants iterates over all tenants, including reserved tenants, in byte order, fetching pages as
+// needed. It stops after the first error.
+func (c *Client) Tenants(ctx context.Context) iter.Seq2[string, error] {
+	return paginate[string](ctx, c, "/v1/tenants", c.readQuery(), "tenants")
+}
+
+// listQuery returns the query for a listing of names or items.
+func (c *Client) listQuery(prefix string) url.Values {
+	q := c.readQuery()
+	if prefix != "" {
+		q.Set("prefix", prefix)
+	}
+	if c.hidden {
+		q.Set("hidden", "true")
+	}
+	return q
+}
+
+// The page size adapts to the latency of the previous page. With a slow disk or database, a fixed large
+// page could exceed the server's deadline on every attempt.
+const (
+	initialPageSize = 100
+	minPageSize     = 10
+	maxPageSize     = 1000
+
+	fastPageLatency = 50 * time.Millisecond
+	slowPageLatency = 500 * time.Millisecond
+)
+
+func nextPageSize(size int, latency time.Duration) int {
+	switch {
+	case latency < fastPageLatency:
+		return min(2*size, maxPageSize)
+	case latency > slowPageLatency:
+		return max(size/2, minPageSize)
+	}
+	return size
+}
+
+// paginate iterates over the entries of a listing, which each page holds in the named field. query must not be nil.
+func paginate[E any](ctx context.Context, c *Client, path string, query url.Values, field string) iter.Seq2[E, error] {
+	return func(yield func(E, error) bool) {
+		q := maps.Clone(query)
+		for size := initialPageSize; ; {
+			q.Set("limit", strconv.Itoa(size))
+			start := time.Now()
+			var page map[string]json.RawMessage
+			var entries []E
+			var cursor string
+			err := c.getJSON(ctx, path, q, &page)
+			if err == nil {
+				err = errors.Join(json.Unmarshal(page[field], &entries), json.Unmarshal(page["cursor"], &cursor))
+			}
+			if err != nil {
+				var zero E
+				yield(zero, err)
+				return
+			}
+			size = nextPageSize(size, time.Since(start))
+			for _, e := range entries {
+				if !yield(e, nil) {
+					return
+				}
+			}
+			if cursor == "" {
+				return
+			}
+			q.Set("cursor", cursor)
+		}
+	}
+}
