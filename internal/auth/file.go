@@ -19,12 +19,7 @@ type tokenFile struct {
 }
 
 // Parse parses and validates the content of a token file.
-func Parse(data []byte) (*Set, error) {
-	_, set, err := parse(data)
-	return set, err
-}
-
-func parse(data []byte) (tokens []Token, set *Set, err error) {
+func Parse(data []byte) (set *Set, err error) {
 	var file tokenFile
 	err = json.Unmarshal(data, &file, json.RejectUnknownMembers(true))
 	if err == nil && file.Tokens == nil {
@@ -34,9 +29,9 @@ func parse(data []byte) (tokens []Token, set *Set, err error) {
 		set, err = NewSet(file.Tokens)
 	}
 	if err != nil {
-		return nil, nil, errors.New("invalid token file: " + redact(err.Error()))
+		return nil, errors.New("invalid token file: " + redact(err.Error()))
 	}
-	return file.Tokens, set, nil
+	return set, nil
 }
 
 // ReadFile returns the tokens of a valid token file, in the file's order.
@@ -45,11 +40,11 @@ func ReadFile(path string) ([]Token, error) {
 	if err != nil {
 		return nil, err
 	}
-	tokens, _, err := parse(data)
+	set, err := Parse(data)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return tokens, nil
+	return set.tokens, nil
 }
 
 // Create adds t to a token file with a new secret, and returns the secret. It creates the file with mode

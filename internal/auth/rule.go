@@ -42,25 +42,17 @@ func RuleFor(kind quipu.Kind) Rule {
 	return 0
 }
 
-// Requirement describes the rule for error messages and documentation, as in "a valid token".
-func (r Rule) Requirement() string {
-	switch r {
-	case Public:
-		return "no token"
-	case AnyToken:
-		return "a valid token"
-	case AnyWriter:
-		return "a token with the write permission"
-	case TenantRead:
-		return "a token with the read permission for the tenant"
-	case TenantWrite:
-		return "a token with the write permission for the tenant"
-	case TenantAdmin:
-		return "a token with the admin permission for the tenant"
-	case Monitor:
-		return "a token with the read permission for the tenant " + quipu.NodeTenant
-	case ClusterAdmin:
-		return "a token with the admin permission for all tenants"
-	}
-	return "an access rule, which is missing"
+var requirements = [...]string{
+	0:            "an access rule, which is missing",
+	Public:       "no token",
+	AnyToken:     "a valid token",
+	AnyWriter:    "a token with the write permission",
+	TenantRead:   "a token with the read permission for the tenant",
+	TenantWrite:  "a token with the write permission for the tenant",
+	TenantAdmin:  "a token with the admin permission for the tenant",
+	Monitor:      "a token with the read permission for the tenant " + quipu.NodeTenant,
+	ClusterAdmin: "a token with the admin permission for all tenants",
 }
+
+// Requirement describes the rule for error messages and documentation, as in "a valid token".
+func (r Rule) Requirement() string { return requirements[r] }

@@ -9,6 +9,7 @@ import (
 
 // Set is an immutable set of valid tokens. An empty Set rejects every secret.
 type Set struct {
+	tokens []Token
 	// byHash is not a constant-time lookup. Its timing can reveal only hashes, which do not help to find
 	// a secret.
 	byHash map[[sha256.Size]byte]*entry
@@ -25,7 +26,7 @@ type entry struct {
 
 // NewSet validates tokens and returns them as a Set. Names and hashes must be unique.
 func NewSet(tokens []Token) (*Set, error) {
-	set := &Set{byHash: make(map[[sha256.Size]byte]*entry, len(tokens))}
+	set := &Set{tokens: tokens, byHash: make(map[[sha256.Size]byte]*entry, len(tokens))}
 	names := make(map[string]bool, len(tokens))
 	for i, t := range tokens {
 		if err := t.Validate(); err != nil {
