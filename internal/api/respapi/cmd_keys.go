@@ -48,18 +48,10 @@ func renderMSetNX(s *session, r *reply, results []quipu.Result) {
 	s.out.int(1)
 }
 
-func typeName(k quipu.NameKind) string {
-	switch k {
-	case quipu.KindCounter:
-		return "string"
-	case quipu.KindItems:
-		return "set"
-	case quipu.KindHash:
-		return "hash"
-	default:
-		return "none"
-	}
-}
+// typeNames holds the Redis type of each kind of name.
+var typeNames = []string{quipu.KindNone: "none", quipu.KindCounter: "string", quipu.KindItems: "set", quipu.KindHash: "hash"}
+
+func typeName(k quipu.NameKind) string { return typeNames[k] }
 
 // planRename implements RENAME, and RENAMENX, which has a precondition.
 func planRename(precondition quipu.PreconditionKind, render renderFunc) planFunc {
@@ -198,7 +190,7 @@ func validateFlushArgs(args [][]byte) string {
 }
 
 func (s *session) checkFlushEnabled() string {
-	if !s.server.cfg.AllowFlush() {
+	if allow := s.server.cfg.AllowFlush; allow == nil || !allow() {
 		return errFlushDisabled
 	}
 	return ""

@@ -123,15 +123,6 @@ func runKeys(ctx context.Context, s *session, args [][]byte) string {
 	return s.writeMatches(ctx, store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, listNames, (*writer).array)
 }
 
-var (
-	runSMembers = runList(quipu.KindItems, listNames, (*writer).set)
-	runSScan    = runScanKey(quipu.KindItems, listNames)
-	runHGetAll  = runList(quipu.KindHash, listNames|listValues, (*writer).dict)
-	runHKeys    = runList(quipu.KindHash, listNames, (*writer).array)
-	runHVals    = runList(quipu.KindHash, listValues, (*writer).array)
-	runHScan    = runScanKey(quipu.KindHash, listNames|listValues)
-)
-
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
 // writeHeader starts the reply, given the number of entries.
 func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, int)) runFunc {
@@ -247,17 +238,8 @@ func (s *session) scan(ctx context.Context, cursorArg []byte, options [][]byte, 
 				return errSyntax
 			}
 		case option == "type" && req.Target == store.ListNames:
-			unsupportedType = false // the last TYPE option wins
-			switch lowerKeyword(options[i+1]) {
-			case "string":
-				req.Kind = quipu.KindCounter
-			case "set":
-				req.Kind = quipu.KindItems
-			case "hash":
-				req.Kind = quipu.KindHash
-			default:
-				unsupportedType = true
-			}
+			kind := slices.Index(typeNames, lowerKeyword(options[i+1]))
+			req.Kind, unsupportedType = quipu.NameKind(max(kind, 0)), kind <= 0
 		default:
 			return errSyntax
 		}

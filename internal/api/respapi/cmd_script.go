@@ -342,10 +342,8 @@ func (w *writer) copyElement(encoded, text string, n int) {
 		w.buf = append(w.buf, encoded...)
 	case kind == '_':
 		w.null()
-	case kind == '#' && text == "t":
-		w.int(1)
 	case kind == '#':
-		w.int(0)
+		w.oneIf(text == "t")
 	case kind == '~':
 		w.set(n)
 	case kind == '%':

@@ -3,6 +3,7 @@ package respapi
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -200,15 +201,11 @@ func planReadOnly(stale bool) planFunc {
 	}
 }
 
-// planAge implements QUIPU.AGE, which returns the age of the node's local state in milliseconds.
+// planAge implements QUIPU.AGE, which returns the age of the node's local state in milliseconds. It rounds up,
+// so that the age is never understated.
 func planAge(s *session, _ [][]byte) string {
 	_, age := s.server.cfg.Backend.Stale()
-	return s.replyRaw(func(w *writer) { w.int(ceilMilliseconds(age)) })
-}
-
-// ceilMilliseconds rounds up, so that an age is never understated.
-func ceilMilliseconds(d time.Duration) int64 {
-	return int64((d + time.Millisecond - 1) / time.Millisecond)
+	return s.replyRaw(func(w *writer) { w.int((age + time.Millisecond - 1).Milliseconds()) })
 }
 
 func planTime(s *session, _ [][]byte) string {
@@ -223,8 +220,7 @@ func planTime(s *session, _ [][]byte) string {
 func planClient(s *session, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "id" && len(args) == 2:
-		id := s.id
-		return s.replyRaw(func(w *writer) { w.int(id) })
+		return s.replyRaw(func(w *writer) { w.int(s.id) })
 	case sub == "getname" && len(args) == 2:
 		if s.clientName == "" {
 			return s.replyRaw(func(w *writer) { w.null() })
@@ -247,10 +243,8 @@ func planClient(s *session, args [][]byte) string {
 // validateClientName returns an error text if b is not a valid client name. The length is limited
 // because a pipeline of short CLIENT GETNAME commands could otherwise fill memory with replies.
 func validateClientName(b []byte) string {
-	for _, c := range b {
-		if c < '!' || c > '~' {
-			return "ERR Client names cannot contain spaces, newlines or special characters."
-		}
+	if slices.ContainsFunc(b, func(c byte) bool { return c < '!' || c > '~' }) {
+		return "ERR Client names cannot contain spaces, newlines or special characters."
 	}
 	if len(b) > quipu.MaxNameBytes {
 		return "ERR Client names are limited to 512 bytes"

@@ -3,6 +3,7 @@ package respapi
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
@@ -17,8 +18,7 @@ func planMulti(s *session, _ [][]byte) string {
 		return "ERR MULTI calls can not be nested"
 	}
 	s.multi = &transaction{}
-	s.addReply(reply{render: renderSimple, text: "OK"})
-	return ""
+	return s.replySimple("OK")
 }
 
 func planDiscard(s *session, _ [][]byte) string {
@@ -26,8 +26,7 @@ func planDiscard(s *session, _ [][]byte) string {
 		return "ERR DISCARD without MULTI"
 	}
 	s.multi, s.watches = nil, nil
-	s.addReply(reply{render: renderSimple, text: "OK"})
-	return ""
+	return s.replySimple("OK")
 }
 
 // planExec adds the queued commands to the burst. A burst's operations on one tenant are applied
@@ -151,7 +150,7 @@ func runWatch(ctx context.Context, s *session, args [][]byte) string {
 			return errText
 		}
 		// Copy the name, because the watch outlives the read buffer that the name points into.
-		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: s.tenant, Name: string([]byte(name))})
+		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: s.tenant, Name: strings.Clone(name)})
 	}
 	results := make([]quipu.Result, len(ops))
 	if err := s.server.cfg.Backend.Read(ctx, ops, results); err != nil {
@@ -181,8 +180,7 @@ const maxWatches = 1000
 
 func planUnwatch(s *session, _ [][]byte) string {
 	s.watches = nil
-	s.addReply(reply{render: renderSimple, text: "OK"})
-	return ""
+	return s.replySimple("OK")
 }
 
 // planOnce implements "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
@@ -242,13 +240,9 @@ func renderReplayed(s *session, r *reply, results []quipu.Result) {
 		s.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
 		return
 	}
-	replayed := int64(0)
+	replayed := false
 	for _, res := range results[r.first : r.first+r.count] {
-		if res.Replayed {
-			replayed = 1
-		}
-	}
-	for _, res := range results[r.first : r.first+r.count] {
+		replayed = replayed || res.Replayed
 		switch c := res.Code; c {
 		case quipu.CodeOK, quipu.CodePrecondition, quipu.CodeOutOfBounds, quipu.CodeOverflow, quipu.CodeAborted:
 		// The nested command decides how to render these codes.
@@ -259,6 +253,6 @@ func renderReplayed(s *session, r *reply, results []quipu.Result) {
 		}
 	}
 	s.out.array(2)
-	s.out.int(replayed)
+	s.out.oneIf(replayed)
 	s.renderNested(r, results)
 }

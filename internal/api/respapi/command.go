@@ -82,6 +82,9 @@ func newCommandTable() commandTable {
 	write := func(name string, arity int, keys keySpec, plan planFunc) *command {
 		return &command{name: name, arity: arity, keys: keys, plan: plan, rule: auth.TenantWrite, flags: cmdWrite}
 	}
+	list := func(name string, arity int, run runFunc) *command {
+		return &command{name: name, arity: arity, keys: oneKey, run: run, rule: auth.TenantRead, flags: cmdRead}
+	}
 	commands := []*command{
 		write("incr", 2, oneKey, planIncr),
 		write("decr", 2, oneKey, planDecr),
@@ -122,8 +125,8 @@ func newCommandTable() commandTable {
 		read("scard", 2, oneKey, perKey(quipu.KindCount, nil, renderCount)),
 		read("sismember", 3, oneKey, perMember(quipu.KindHasItem, renderMembersFound)),
 		read("smismember", -3, oneKey, perMember(quipu.KindHasItem, renderSMIsMember)),
-		{name: "smembers", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runSMembers, keys: oneKey},
-		{name: "sscan", arity: -3, rule: auth.TenantRead, flags: cmdRead, run: runSScan, keys: oneKey},
+		list("smembers", 2, runList(quipu.KindItems, listNames, (*writer).set)),
+		list("sscan", -3, runScanKey(quipu.KindItems, listNames)),
 		write("hset", -4, oneKey, planHSet(nil, renderMembersAdded)),
 		write("hmset", -4, oneKey, planHSet(nil, renderOK)),
 		write("hsetnx", 4, oneKey, planHSet(ifNew, renderApplied)),
@@ -135,10 +138,10 @@ func newCommandTable() commandTable {
 		read("hexists", 3, oneKey, perMember(quipu.KindGetField, renderMembersFound)),
 		read("hstrlen", 3, oneKey, perMember(quipu.KindGetField, renderHStrLen)),
 		read("hlen", 2, oneKey, perKey(quipu.KindStat, onlyHash, renderCount)),
-		{name: "hgetall", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHGetAll, keys: oneKey},
-		{name: "hkeys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHKeys, keys: oneKey},
-		{name: "hvals", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runHVals, keys: oneKey},
-		{name: "hscan", arity: -3, rule: auth.TenantRead, flags: cmdRead, run: runHScan, keys: oneKey},
+		list("hgetall", 2, runList(quipu.KindHash, listNames|listValues, (*writer).dict)),
+		list("hkeys", 2, runList(quipu.KindHash, listNames, (*writer).array)),
+		list("hvals", 2, runList(quipu.KindHash, listValues, (*writer).array)),
+		list("hscan", -3, runScanKey(quipu.KindHash, listNames|listValues)),
 		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, run: runScan},
 		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runKeys},
 		{name: "randomkey", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runRandomKey},
@@ -213,30 +216,21 @@ func unknownCommand(args [][]byte) string {
 	if reason := outOfScopeReason(args[0]); reason != "" {
 		return "ERR unknown command '" + sanitize(args[0]) + "': " + reason
 	}
-	var b strings.Builder
-	b.WriteString("ERR unknown command '")
-	b.WriteString(sanitize(args[0]))
-	b.WriteString("', with args beginning with: ")
-	for _, a := range args[1:] {
-		if b.Len() >= unknownCommandCutoff {
-			break
-		}
-		b.WriteString("'" + sanitize(a) + "' ")
+	text := "ERR unknown command '" + sanitize(args[0]) + "', with args beginning with: "
+	for i := 1; i < len(args) && len(text) < unknownCommandCutoff; i++ {
+		text += "'" + sanitize(args[i]) + "' "
 	}
-	return b.String()
+	return text
 }
 
 // sanitize truncates client input and removes line breaks, so that it can be quoted in an error reply.
 func sanitize(b []byte) string {
-	if len(b) > maxQuotedBytes {
-		b = b[:maxQuotedBytes]
-	}
 	return strings.Map(func(r rune) rune {
 		if r == '\r' || r == '\n' {
 			return ' '
 		}
 		return r
-	}, string(b))
+	}, string(b[:min(len(b), maxQuotedBytes)]))
 }
 
 func (t commandTable) names() []string { return slices.Sorted(maps.Keys(t)) }

@@ -139,11 +139,7 @@ func (ev *evaluation) run(input string) (commit bool, errText string) {
 	case procExists:
 		ev.reply.array(len(args))
 		for _, a := range args {
-			if ev.cache.get(tenant, parseDigest(a)) != nil {
-				ev.reply.int(1)
-			} else {
-				ev.reply.int(0)
-			}
+			ev.reply.oneIf(ev.cache.get(tenant, parseDigest(a)) != nil)
 		}
 	case procFlush:
 		ev.cache.flush(tenant)

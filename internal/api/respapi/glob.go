@@ -2,6 +2,7 @@ package respapi
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/quipudb/quipu/internal/limit"
 )
@@ -93,11 +94,8 @@ func matchClass(p string, c byte) (rest string, ok bool) {
 
 // literalPrefix returns the part of p before its first special character. Every match has this prefix.
 func literalPrefix(p string) string {
-	for i := range len(p) {
-		switch p[i] {
-		case '*', '?', '[', '\\':
-			return p[:i]
-		}
+	if i := strings.IndexAny(p, `*?[\`); i >= 0 {
+		return p[:i]
 	}
 	return p
 }

@@ -38,9 +38,6 @@ func newPortableConn(s *Server, nc net.Conn, id int64, account *budget.Account) 
 	c := &portableConn{nc: nc, stream: nc, done: make(chan struct{}, 1)}
 	c.session = s.newSession(id, nc.RemoteAddr().String(), account)
 	c.sub.Done = func(*pool.Submission) { c.done <- struct{}{} }
-	if tc, ok := nc.(*net.TCPConn); ok {
-		tc.SetNoDelay(true)
-	}
 	return c
 }
 

@@ -27,11 +27,11 @@ type tenantScripts struct {
 }
 
 func newScriptCache(maxBytes, maxTenantBytes int) *scriptCache {
-	return &scriptCache{maxBytes: maxBytes, maxTenantBytes: maxTenantBytes, tenants: newLRU[string, *tenantScripts](math.MaxInt)}
+	return &scriptCache{maxBytes: maxBytes, maxTenantBytes: maxTenantBytes, tenants: newLRU[string, *tenantScripts]()}
 }
 
-func newLRU[K comparable, V any](size int) *simplelru.LRU[K, V] {
-	lru, _ := simplelru.NewLRU[K, V](size, nil) // fails only if size is not positive
+func newLRU[K comparable, V any]() *simplelru.LRU[K, V] {
+	lru, _ := simplelru.NewLRU[K, V](math.MaxInt, nil) // fails only if the size is not positive
 	return lru
 }
 
@@ -51,7 +51,7 @@ func (c *scriptCache) add(tenant string, d digest, s *script.Script) {
 	defer c.mu.Unlock()
 	t, ok := c.tenants.Get(tenant)
 	if !ok {
-		t = &tenantScripts{name: strings.Clone(tenant), scripts: newLRU[digest, *script.Script](math.MaxInt)}
+		t = &tenantScripts{name: strings.Clone(tenant), scripts: newLRU[digest, *script.Script]()}
 	}
 	if t.scripts.Contains(d) {
 		return

@@ -21,6 +21,7 @@
 package respapi
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -125,26 +126,11 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Auth == nil {
 		cfg.Auth = auth.NewGuard(auth.Config{})
 	}
-	if cfg.MaxConnections <= 0 {
-		cfg.MaxConnections = limit.OpenConnections()
-	}
 	if cfg.Memory == nil {
 		cfg.Memory = budget.New(budget.Config{})
 	}
-	if cfg.Deadline <= 0 {
-		cfg.Deadline = limit.Deadline
-	}
-	if cfg.WriteTimeout <= 0 {
-		cfg.WriteTimeout = 30 * time.Second
-	}
-	if cfg.HandshakeTimeout <= 0 {
-		cfg.HandshakeTimeout = 10 * time.Second
-	}
 	if cfg.Cursors == nil {
 		cfg.Cursors = cursor.NewTable(cfg.Node, nil)
-	}
-	if cfg.AllowFlush == nil {
-		cfg.AllowFlush = func() bool { return false }
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -152,6 +138,10 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	cfg.MaxConnections = cmp.Or(cfg.MaxConnections, limit.OpenConnections())
+	cfg.Deadline = cmp.Or(max(cfg.Deadline, 0), limit.Deadline)
+	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 30*time.Second)
+	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, 10*time.Second)
 	localReader, _ := cfg.Backend.Stale()
 	s := &Server{
 		cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{}),
@@ -265,12 +255,8 @@ const acceptRetryDelay = 100 * time.Millisecond
 // isResourceExhausted reports whether Accept failed for lack of file descriptors or memory. Such an
 // error goes away when other connections close.
 func isResourceExhausted(err error) bool {
-	for _, e := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return false
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
+		errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
 // halfCloseTimeout limits how long the server reads and discards input before it closes a connection.
