@@ -25,7 +25,7 @@ func (n *Node) respConfig() respapi.Config {
 
 func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
-		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load, Profiling: true,
+		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load,
 		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, ClusterID: n.store.info().Cluster, RequestIDs: n.requestIDs,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
 		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering,

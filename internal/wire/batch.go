@@ -28,20 +28,12 @@ var batchKinds = func() map[string]quipu.Kind {
 // Validate is like op.Validate. If allowHidden is true, it also accepts a hidden name.
 func Validate(op quipu.Op, allowHidden bool) error {
 	if allowHidden && naming.IsHidden(op.Name) {
-		if err := ValidateHiddenName(op.Name); err != nil {
-			return err
+		if !naming.IsValidHidden(op.Name) {
+			return quipu.Invalid("name", "is not a hidden name of at most %d bytes", naming.MaxHiddenBytes)
 		}
 		op.Name = "hidden" // any valid name, so that the rest of op is checked
 	}
 	return op.Validate()
-}
-
-// ValidateHiddenName returns an error with quipu.CodeInvalid unless name is a valid hidden name.
-func ValidateHiddenName(name string) error {
-	if !naming.IsValidHidden(name) {
-		return quipu.Invalid("name", "is not a hidden name of at most %d bytes", naming.MaxHiddenBytes)
-	}
-	return nil
 }
 
 // CheckReserved returns an error if an operation of the given kind would write to a reserved tenant.
@@ -172,14 +164,8 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 	}
 	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
 	var options quipu.Options
-	if err := j.applyArguments(&op); err != nil {
-		return op, err
-	}
-	if err := j.Bounds.Apply(&options); err != nil {
-		return op, err
-	}
-	var err error
-	if options.Expiry, err = j.Expiry.Parse(); err != nil {
+	err := cmp.Or(j.applyArguments(&op), j.Bounds.Apply(&options), j.Expiry.Apply(&options))
+	if err != nil {
 		return op, err
 	}
 	if j.IfRevision != nil {

@@ -1,8 +1,6 @@
 package wire
 
-import (
-	"github.com/quipudb/quipu"
-)
+import "github.com/quipudb/quipu"
 
 // Expiry holds the expiry options of a write.
 type Expiry struct {
@@ -11,43 +9,33 @@ type Expiry struct {
 	Mode       NonEmpty `json:"expiry,omitempty" enum:"set,keep,ifNone,remove" doc:"TTL update. Default: 'set' with a time, else 'keep'."`
 }
 
-// Parse validates and converts the expiry options. The mode defaults to "set" if ttlMs or expireAtMs is present.
-func (x Expiry) Parse() (quipu.Expiry, error) {
-	var out quipu.Expiry
+// Apply validates the expiry options and copies them to o. The mode defaults to "set" if ttlMs or expireAtMs is present.
+func (x Expiry) Apply(o *quipu.Options) error {
 	field, ms := "ttlMs", x.TTLMs
 	if x.ExpireAtMs != nil {
-		if ms != nil {
-			return out, quipu.Invalid("expireAtMs", "is not allowed with ttlMs")
-		}
 		field, ms = "expireAtMs", x.ExpireAtMs
 	}
-	mode := x.Mode
-	if mode == "" && ms != nil {
-		mode = "set"
-	}
-	if ms != nil && (mode == "keep" || mode == "remove") {
-		return out, quipu.Invalid(field, "is not allowed with expiry %q", mode)
-	}
-	switch mode {
-	case "", "keep":
-		return out, nil
-	case "remove":
-		return quipu.Expiry{Mode: quipu.ExpiryRemove}, nil
-	case "set", "ifNone":
-		if ms == nil {
-			return out, quipu.Invalid("ttlMs", "or expireAtMs is required with expiry %q", mode)
-		}
-		if *ms <= 0 {
-			return out, quipu.Invalid(field, "must be positive, not %d", *ms)
-		}
-		out = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: x.ExpireAtMs != nil, Ms: *ms}
-		if mode == "ifNone" {
-			out.Cond = quipu.ExpiryIfNone
-		}
-		return out, nil
+	switch mode := x.Mode; {
+	case x.TTLMs != nil && x.ExpireAtMs != nil:
+		return quipu.Invalid("expireAtMs", "is not allowed with ttlMs")
+	case ms != nil && (mode == "keep" || mode == "remove"):
+		return quipu.Invalid(field, "is not allowed with expiry %q", mode)
+	case mode == "keep", mode == "" && ms == nil:
+	case mode == "remove":
+		o.Expiry = quipu.Expiry{Mode: quipu.ExpiryRemove}
+	case mode != "" && mode != "set" && mode != "ifNone":
+		return quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %.64q", mode)
+	case ms == nil:
+		return quipu.Invalid("ttlMs", "or expireAtMs is required with expiry %q", mode)
+	case *ms <= 0:
+		return quipu.Invalid(field, "must be positive, not %d", *ms)
 	default:
-		return out, quipu.Invalid("expiry", "must be set, keep, ifNone or remove, not %.64q", mode)
+		o.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Absolute: x.ExpireAtMs != nil, Ms: *ms}
+		if mode == "ifNone" {
+			o.Expiry.Cond = quipu.ExpiryIfNone
+		}
 	}
+	return nil
 }
 
 // Bounds holds the bounds of an add.

@@ -132,34 +132,9 @@ func serveAudited(w http.ResponseWriter, r *http.Request, a *access, next handle
 			a.Audit(a.action, a.target, "aborted")
 		}
 	}()
-	audited := &auditWriter{ResponseWriter: w, access: a}
-	next.ServeHTTP(audited, r)
-	audited.log(http.StatusOK) // in case the response is empty
+	out := w.(*responseWriter)
+	out.onStart = func(status int) { a.Audit(a.action, a.target, strconv.Itoa(status)) }
+	next.ServeHTTP(out, r)
+	out.start(http.StatusOK) // in case the response is empty
 	aborted = false
 }
-
-type auditWriter struct {
-	http.ResponseWriter
-	access *access
-	logged bool
-}
-
-func (w *auditWriter) log(status int) {
-	if !w.logged {
-		w.logged = true
-		w.access.Audit(w.access.action, w.access.target, strconv.Itoa(status))
-	}
-}
-
-func (w *auditWriter) WriteHeader(status int) {
-	w.log(status)
-	w.ResponseWriter.WriteHeader(status)
-}
-
-func (w *auditWriter) Write(p []byte) (int, error) {
-	w.log(http.StatusOK)
-	return w.ResponseWriter.Write(p)
-}
-
-// Unwrap gives http.ResponseController access to the underlying writer.
-func (w *auditWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

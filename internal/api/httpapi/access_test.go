@@ -126,7 +126,7 @@ func newSecuredServer(t *testing.T, f *authtest.Fixture, configure func(*Config)
 	t.Helper()
 	cfg := fullConfig(t)
 	seed(cfg.Backend)
-	cfg.Auth, cfg.Profiling = f.Guard, true
+	cfg.Auth = f.Guard
 	if configure != nil {
 		configure(&cfg)
 	}

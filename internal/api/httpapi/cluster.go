@@ -100,7 +100,7 @@ func (a clusterAPI) routes() []route {
 // the response. Restoring a truncated backup fails.
 func (a clusterAPI) handleBackup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-tar")
-	out := &deadlineWriter{w: adminWriter{w, r}, controller: http.NewResponseController(w), timeout: a.stallTimeout}
+	out := &backupWriter{w: w, r: r, timeout: a.stallTimeout}
 	err := a.cluster.Backup(r.Context(), out)
 	if err != nil && out.started {
 		a.logger.Error("backup aborted", "error", err)
@@ -109,32 +109,22 @@ func (a clusterAPI) handleBackup(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// adminWriter fails once the token of a request no longer allows administration. It stops a download.
-type adminWriter struct {
-	w io.Writer
-	r *http.Request
+// backupWriter writes the response to r. It renews the write deadline before each write, so that a backup can take
+// any amount of time as long as the client keeps reading. It fails once the token no longer allows administration.
+type backupWriter struct {
+	w       http.ResponseWriter
+	r       *http.Request
+	timeout time.Duration
+	started bool
 }
 
-func (a adminWriter) Write(p []byte) (int, error) {
-	if err := authorize(a.r.Context(), auth.ClusterAdmin, ""); err != nil {
+func (b *backupWriter) Write(p []byte) (int, error) {
+	b.started = true
+	if err := authorize(b.r.Context(), auth.ClusterAdmin, ""); err != nil {
 		return 0, err
 	}
-	return a.w.Write(p)
-}
-
-// deadlineWriter renews the write deadline before each write, so that a backup can take any amount of
-// time as long as the client keeps reading.
-type deadlineWriter struct {
-	w          io.Writer
-	controller *http.ResponseController
-	timeout    time.Duration
-	started    bool
-}
-
-func (d *deadlineWriter) Write(p []byte) (int, error) {
-	d.started = true
-	d.controller.SetWriteDeadline(time.Now().Add(d.timeout))
-	return d.w.Write(p)
+	http.NewResponseController(b.w).SetWriteDeadline(time.Now().Add(b.timeout))
+	return b.w.Write(p)
 }
 
 func (a clusterAPI) handleListNodes(w http.ResponseWriter, r *http.Request) error {

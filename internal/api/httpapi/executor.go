@@ -21,7 +21,6 @@ type executor struct {
 	gate        *decodeGate
 	deadline    time.Duration
 	idRetention time.Duration
-	now         func() time.Time
 }
 
 // admit charges ops to their tenants' rate limits.
@@ -107,7 +106,7 @@ func (e *executor) setIdempotencyHeaders(w http.ResponseWriter, id quipu.Request
 	if id.IsZero() || replayed && !id.IsUUIDv7 {
 		return
 	}
-	start := e.now()
+	start := time.Now()
 	if id.IsUUIDv7 {
 		start = time.UnixMilli(id.Time())
 	}

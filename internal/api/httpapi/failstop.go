@@ -45,6 +45,11 @@ func (f failStopBackend) List(ctx context.Context, req store.ListRequest) (store
 	return f.Backend.List(ctx, req)
 }
 
+func (f failStopBackend) Size(ctx context.Context, tenant string) (int64, error) {
+	defer f.crashOnPanic()
+	return f.Backend.Size(ctx, tenant)
+}
+
 // crash terminates the process by panicking on a new goroutine, where net/http cannot recover.
 func crash(p any, stack []byte) {
 	go panic(fmt.Sprintf("%v\n\n%s", p, stack))

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"net/http"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -52,12 +52,29 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 	return req, quipu.ValidateTenant(req.Tenant)
 }
 
+// listRoute returns a route that lists a tenant's names of the given kind, or the items or fields of one such name.
+func (a nameAPI) listRoute(target store.ListTarget, kind quipu.NameKind) route {
+	emptyPage := newListResponse(target, kind, store.ListPage{}, wire.Stale{})
+	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: namesQuery, response: emptyPage}
+	if target == store.ListItems {
+		r.errorStatuses = []int{http.StatusConflict}
+	}
+	return r
+}
+
 func (a nameAPI) handleList(target store.ListTarget, kind quipu.NameKind) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		req, err := parseListRequest(r, target, kind)
-		// A page counts as one operation. handleListItems has already paid for its page.
-		if err == nil && target == store.ListNames {
-			err = a.admit(r, quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant})
+		// A page of a tenant's data counts as this one operation.
+		stat := quipu.Op{Kind: quipu.KindStat, Tenant: req.Tenant, Name: req.Name, Options: &quipu.Options{RequireKind: kind}}
+		switch {
+		case err != nil:
+		case target == store.ListNames:
+			err = a.admit(r, stat)
+		case target == store.ListItems: // a name of another kind must produce an error instead of an empty list
+			if err = wire.Validate(stat, wantsHidden(r)); err == nil {
+				_, _, err = a.read(w, r, stat)
+			}
 		}
 		if err != nil {
 			return err
@@ -71,23 +88,6 @@ func (a nameAPI) handleList(target store.ListTarget, kind quipu.NameKind) handle
 			return err
 		}
 		return writeJSON(w, r, newListResponse(target, kind, page, age))
-	}
-}
-
-// handleListItems lists the items of a set or the fields of a hash. It checks the name first, so that a name of another
-// kind produces a wrong-kind error instead of an empty list.
-func (a nameAPI) handleListItems(kind quipu.NameKind) handlerFunc {
-	list := a.handleList(store.ListItems, kind)
-	return func(w http.ResponseWriter, r *http.Request) error {
-		op, err := opFromPath(r, quipu.KindStat)
-		op.Options = &quipu.Options{RequireKind: kind}
-		if err := cmp.Or(err, wire.Validate(op, wantsHidden(r))); err != nil {
-			return err
-		}
-		if _, _, err := a.read(w, r, op); err != nil {
-			return err
-		}
-		return list(w, r)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"net/http"
+	"reflect"
 	"slices"
 	"strconv"
 
@@ -19,171 +20,124 @@ type nameAPI struct {
 	allowFlush func() bool // see Config.AllowFlush
 }
 
+func (a nameAPI) routes() []route {
+	return slices.Concat(a.counterRoutes(), a.itemSetRoutes(), a.hashRoutes(), a.tenantRoutes())
+}
+
 func (a nameAPI) counterRoutes() []route {
-	const (
-		counters = tenantPath + "/counters"
-		counter  = counters + "/{name}"
+	const counters, counter = tenantPath + "/counters", tenantPath + "/counters/{name}"
+	return tagged("counters",
+		endpoint("POST", counter+"/add", "addToCounter", "Add to a counter. A new counter starts at 0.",
+			writeRoute(a, quipu.KindAdd, (*addJSON).apply)),
+		endpoint("POST", counter+"/reset", "resetCounter", "Set a counter to 0 and return its previous value.",
+			writeRoute(a, quipu.KindReset, (*resetJSON).apply)),
+		endpoint("GET", counter, "getCounter", "Read a counter.",
+			a.readRoute(quipu.KindGet, counterResponseJSON{})),
+		endpoint("PUT", counter, "setCounter", "Set a counter.",
+			writeRoute(a, quipu.KindSet, (*putJSON).apply)),
+		endpoint("DELETE", counter, "deleteCounter", "Delete a counter.",
+			a.deleteRoute(quipu.KindCounter)),
+		endpoint("GET", counters, "listCounters", "List counters, sorted by name.",
+			a.listRoute(store.ListNames, quipu.KindCounter)),
 	)
-	return []route{
-		{
-			method: "POST", path: counter + "/add", id: "addToCounter", tag: "counters", rule: auth.TenantWrite,
-			summary: "Add to a counter. A new counter starts at 0.",
-			handler: handleWrite(a, quipu.KindAdd, (*addJSON).apply), request: addJSON{}, response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "POST", path: counter + "/reset", id: "resetCounter", tag: "counters", rule: auth.TenantWrite,
-			summary: "Set a counter to 0 and return its previous value.",
-			handler: handleWrite(a, quipu.KindReset, (*resetJSON).apply), request: resetJSON{}, response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "GET", path: counter, id: "getCounter", tag: "counters", rule: auth.TenantRead,
-			summary: "Read a counter.",
-			handler: a.handleRead(quipu.KindGet), query: readQuery, response: counterResponseJSON{}, etag: true,
-			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
-		},
-		{
-			method: "PUT", path: counter, id: "setCounter", tag: "counters", rule: auth.TenantWrite,
-			summary: "Set a counter.",
-			handler: handleWrite(a, quipu.KindSet, (*putJSON).apply), request: putJSON{}, response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "DELETE", path: counter, id: "deleteCounter", tag: "counters", rule: auth.TenantWrite,
-			summary: "Delete a counter.",
-			handler: a.handleDelete(quipu.KindCounter), response: writeResponseJSON{},
-			writes: true,
-		},
-		{
-			method: "GET", path: counters, id: "listCounters", tag: "counters", rule: auth.TenantRead,
-			summary: "List counters, sorted by name.",
-			handler: a.handleList(store.ListNames, quipu.KindCounter), query: namesQuery, response: countersJSON{},
-		},
-	}
 }
 
 func (a nameAPI) itemSetRoutes() []route {
-	const (
-		sets = tenantPath + "/sets"
-		set  = sets + "/{name}"
+	const sets, set = tenantPath + "/sets", tenantPath + "/sets/{name}"
+	return tagged("sets",
+		endpoint("GET", sets, "listSets", "List sets, sorted by name.",
+			a.listRoute(store.ListNames, quipu.KindItems)),
+		endpoint("GET", set+"/items", "listItems", "List the items of a set in sorted order.",
+			a.listRoute(store.ListItems, quipu.KindItems)),
+		endpoint("POST", set+"/items", "addItems", "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
+			route{rule: auth.TenantWrite, handler: a.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{}, writes: true}),
+		endpoint("PUT", set+"/items/{item}", "addItem", "Add one item.",
+			writeRoute(a, quipu.KindAddItem, noBody)),
+		endpoint("DELETE", set+"/items/{item}", "removeItem", "Remove one item.",
+			writeRoute(a, quipu.KindRemoveItem, noBody)),
+		endpoint("GET", set+"/items/{item}", "hasItem", "Check whether an item is in the set.",
+			a.readRoute(quipu.KindHasItem, memberJSON{})),
+		endpoint("GET", set+"/count", "countItems", "Count a set's distinct items.",
+			a.readRoute(quipu.KindCount, countJSON{})),
+		endpoint("DELETE", set, "deleteSet", "Delete a set.",
+			a.deleteRoute(quipu.KindItems)),
 	)
-	return []route{
-		{
-			method: "GET", path: sets, id: "listSets", tag: "sets", rule: auth.TenantRead,
-			summary: "List sets, sorted by name.",
-			handler: a.handleList(store.ListNames, quipu.KindItems), query: namesQuery, response: setsJSON{},
-		},
-		{
-			method: "GET", path: set + "/items", id: "listItems", tag: "sets", rule: auth.TenantRead,
-			summary: "List the items of a set in sorted order.",
-			handler: a.handleListItems(quipu.KindItems), query: namesQuery, response: itemsJSON{},
-			errorStatuses: []int{http.StatusConflict},
-		},
-		{
-			method: "POST", path: set + "/items", id: "addItems", tag: "sets", rule: auth.TenantWrite,
-			summary: "Atomically add items to a set (up to 512 KiB with a table store). Duplicates count once.",
-			handler: a.handleAddItems, request: addItemsJSON{}, response: addItemsResponseJSON{},
-			writes: true,
-		},
-		{
-			method: "PUT", path: set + "/items/{item}", id: "addItem", tag: "sets", rule: auth.TenantWrite,
-			summary: "Add one item.",
-			handler: handleWrite(a, quipu.KindAddItem, noBody), response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "DELETE", path: set + "/items/{item}", id: "removeItem", tag: "sets", rule: auth.TenantWrite,
-			summary: "Remove one item.",
-			handler: handleWrite(a, quipu.KindRemoveItem, noBody), response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "GET", path: set + "/items/{item}", id: "hasItem", tag: "sets", rule: auth.TenantRead,
-			summary: "Check whether an item is in the set.",
-			handler: a.handleRead(quipu.KindHasItem), query: readQuery, response: memberJSON{},
-			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
-		},
-		{
-			method: "GET", path: set + "/count", id: "countItems", tag: "sets", rule: auth.TenantRead,
-			summary: "Count a set's distinct items.",
-			handler: a.handleRead(quipu.KindCount), query: readQuery, response: countJSON{},
-			errorStatuses: []int{http.StatusConflict},
-		},
-		{
-			method: "DELETE", path: set, id: "deleteSet", tag: "sets", rule: auth.TenantWrite,
-			summary: "Delete a set.",
-			handler: a.handleDelete(quipu.KindItems), response: writeResponseJSON{},
-			writes: true,
-		},
-	}
 }
 
 func (a nameAPI) hashRoutes() []route {
-	const (
-		hashes = tenantPath + "/hashes"
-		hash   = hashes + "/{name}"
-		field  = hash + "/fields/{field}"
+	const hashes, hash = tenantPath + "/hashes", tenantPath + "/hashes/{name}"
+	const field = hash + "/fields/{field}"
+	return tagged("hashes",
+		endpoint("GET", hashes, "listHashes", "List hashes with their numbers of fields, sorted by name.",
+			a.listRoute(store.ListNames, quipu.KindHash)),
+		endpoint("GET", hash+"/fields", "listFields", "List the fields of a hash with their values, sorted by name.",
+			a.listRoute(store.ListItems, quipu.KindHash)),
+		endpoint("POST", field+"/add", "addToField", "Add to a field. A new field starts at 0.",
+			writeRoute(a, quipu.KindAddField, (*addFieldJSON).apply)),
+		endpoint("GET", field, "getField", "Read a field.",
+			a.readRoute(quipu.KindGetField, fieldResponseJSON{})),
+		endpoint("PUT", field, "setField", "Set a field.",
+			writeRoute(a, quipu.KindSetField, (*putFieldJSON).apply)),
+		endpoint("DELETE", field, "removeField", "Remove a field. Removing the last field deletes the hash.",
+			writeRoute(a, quipu.KindRemoveField, noBody)),
+		endpoint("DELETE", hash, "deleteHash", "Delete a hash.",
+			a.deleteRoute(quipu.KindHash)),
 	)
-	return []route{
-		{
-			method: "GET", path: hashes, id: "listHashes", tag: "hashes", rule: auth.TenantRead,
-			summary: "List hashes with their numbers of fields, sorted by name.",
-			handler: a.handleList(store.ListNames, quipu.KindHash), query: namesQuery, response: hashesJSON{},
-		},
-		{
-			method: "GET", path: hash + "/fields", id: "listFields", tag: "hashes", rule: auth.TenantRead,
-			summary: "List the fields of a hash with their values, sorted by name.",
-			handler: a.handleListItems(quipu.KindHash), query: namesQuery, response: fieldsJSON{},
-			errorStatuses: []int{http.StatusConflict},
-		},
-		{
-			method: "POST", path: field + "/add", id: "addToField", tag: "hashes", rule: auth.TenantWrite,
-			summary: "Add to a field. A new field starts at 0.",
-			handler: handleWrite(a, quipu.KindAddField, (*addFieldJSON).apply), request: addFieldJSON{}, response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "GET", path: field, id: "getField", tag: "hashes", rule: auth.TenantRead,
-			summary: "Read a field.",
-			handler: a.handleRead(quipu.KindGetField), query: readQuery, response: fieldResponseJSON{}, etag: true,
-			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
-		},
-		{
-			method: "PUT", path: field, id: "setField", tag: "hashes", rule: auth.TenantWrite,
-			summary: "Set a field.",
-			handler: handleWrite(a, quipu.KindSetField, (*putFieldJSON).apply), request: putFieldJSON{}, response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "DELETE", path: field, id: "removeField", tag: "hashes", rule: auth.TenantWrite,
-			summary: "Remove a field. Removing the last field deletes the hash.",
-			handler: handleWrite(a, quipu.KindRemoveField, noBody), response: writeResponseJSON{},
-			writes: true, etag: true,
-		},
-		{
-			method: "DELETE", path: hash, id: "deleteHash", tag: "hashes", rule: auth.TenantWrite,
-			summary: "Delete a hash.",
-			handler: a.handleDelete(quipu.KindHash), response: writeResponseJSON{},
-			writes: true,
-		},
-	}
 }
 
 func (a nameAPI) tenantRoutes() []route {
-	return []route{
-		{
-			method: "GET", path: "/v1/tenants", id: "listTenants", tag: "tenants", rule: auth.AnyToken,
-			summary: "List tenants.",
-			handler: a.handleList(store.ListTenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{},
-		},
-		{
-			method: "DELETE", path: tenantPath, id: "dropTenant", tag: "tenants", rule: auth.TenantAdmin,
-			summary: "Delete all data of a tenant, including its usage history, quotas and time zone.",
-			handler: a.handleDropTenant, response: writeResponseJSON{},
-			writes: true, noPreconditions: true,
-		},
+	return tagged("tenants",
+		endpoint("GET", "/v1/tenants", "listTenants", "List tenants.",
+			route{rule: auth.AnyToken, handler: a.handleList(store.ListTenants, quipu.KindNone), query: pageQuery, response: tenantsJSON{}}),
+		endpoint("DELETE", tenantPath, "dropTenant", "Delete all data of a tenant, including its usage history, quotas and time zone.",
+			route{rule: auth.TenantAdmin, handler: a.handleDropTenant, response: writeResponseJSON{}, writes: true, noPreconditions: true}),
+	)
+}
+
+// endpoint returns r with the given method, path, ID and summary.
+func endpoint(method, path, id, summary string, r route) route {
+	r.method, r.path, r.id, r.summary = method, path, id, summary
+	return r
+}
+
+// tagged sets the tag of each route.
+func tagged(tag string, routes ...route) []route {
+	for i := range routes {
+		routes[i].tag = tag
 	}
+	return routes
+}
+
+// writeRoute returns a route for handleWrite.
+func writeRoute[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.Op) error) route {
+	r := route{
+		rule: auth.TenantWrite, handler: handleWrite(a, kind, apply), response: writeResponseJSON{},
+		writes: true, etag: kind != quipu.KindDelete,
+	}
+	if reflect.TypeFor[Body]().NumField() > 0 {
+		r.request = *new(Body)
+	}
+	return r
+}
+
+// deleteRoute returns a route that deletes a name only if it has the given kind.
+func (a nameAPI) deleteRoute(kind quipu.NameKind) route {
+	return writeRoute(a, quipu.KindDelete, func(_ *struct{}, op *quipu.Op) error {
+		op.Options.RequireKind = kind
+		return nil
+	})
+}
+
+// readRoute returns a route for handleRead.
+func (a nameAPI) readRoute(kind quipu.Kind, response any) route {
+	r := route{
+		rule: auth.TenantRead, handler: a.handleRead(kind), query: readQuery, response: response,
+		etag: kind == quipu.KindGet || kind == quipu.KindGetField, errorStatuses: []int{http.StatusConflict},
+	}
+	if kind != quipu.KindCount {
+		r.errorStatuses = append(r.errorStatuses, http.StatusNotFound)
+	}
+	return r
 }
 
 // handleWrite returns the handler for one write operation. apply completes the operation from the request body.
@@ -243,13 +197,6 @@ func ttl(expireAt, now int64) int64 {
 		return 0
 	}
 	return max(expireAt-now, 1)
-}
-
-func (a nameAPI) handleDelete(kind quipu.NameKind) handlerFunc {
-	return handleWrite(a, quipu.KindDelete, func(_ *struct{}, op *quipu.Op) error {
-		op.Options.RequireKind = kind
-		return nil
-	})
 }
 
 func (a nameAPI) handleDropTenant(w http.ResponseWriter, r *http.Request) error {

@@ -53,7 +53,6 @@ func (a otlpAPI) handleExportMetrics(w http.ResponseWriter, r *http.Request) err
 	}
 	req, err := a.decodeOTLP(w, r, tenant, encoding, compression == "gzip")
 	if err != nil {
-		connOf(r).release() // the client may take long to receive the error
 		return err
 	}
 	if err := a.limits.AdmitN(tenant, req.Points()); err != nil {

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ type handlerFunc func(http.ResponseWriter, *http.Request) error
 // ServeHTTP calls h, and responds with its error, if any.
 func (h handlerFunc) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := h(w, r); err != nil {
+		connOf(r).release() // the client may take long to receive the error
 		WriteError(w, r, err)
 	}
 }
@@ -100,12 +102,7 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeForbidden:       http.StatusForbidden,
 }
 
-func statusOf(c quipu.Code) int {
-	if s, ok := statusByCode[c]; ok {
-		return s
-	}
-	return http.StatusInternalServerError
-}
+func statusOf(c quipu.Code) int { return cmp.Or(statusByCode[c], http.StatusInternalServerError) }
 
 // asError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a
 // context timeout, and CodeNotReady otherwise. Both mean "not applied", so the error of a change that

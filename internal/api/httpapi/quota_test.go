@@ -24,7 +24,7 @@ func newQuotaServer(t testing.TB, limits *limit.Tenants) *Server {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	s, err := New(Config{Backend: p, Now: now, Limits: limits, Metering: metering.Config{TimeZone: "Asia/Kolkata"}})
+	s, err := New(Config{Backend: p, Limits: limits, Metering: metering.Config{TimeZone: "Asia/Kolkata"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,16 +26,11 @@ var errBodyTimeout = &quipu.Error{Code: quipu.CodeDeadline, Field: "body", Messa
 
 // readBody reads the request body, and reserves the memory to decode and execute it.
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
-	c := connOf(r)
 	body, err := readRawBody(w, r)
-	if err == nil {
-		err = c.reserve(decodedBytes(body))
-	}
 	if err != nil {
-		c.release() // the client may take long to receive the error
 		return nil, err
 	}
-	return body, nil
+	return body, connOf(r).reserve(decodedBytes(body))
 }
 
 // readRawBody is the part of readBody that does not depend on the body's format.

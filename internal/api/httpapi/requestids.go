@@ -14,7 +14,6 @@ import (
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -92,14 +91,12 @@ func (a *migrationAPI) handleListRequestIDs(w http.ResponseWriter, r *http.Reque
 // parseUsedID validates and converts j.
 func parseUsedID(j *client.UsedID) (u store.UsedID, err error) {
 	u.Tenant, u.Name = j.Tenant, j.Name
-	var nameErr error
-	if naming.IsHidden(u.Name) {
-		nameErr = wire.ValidateHiddenName(u.Name)
-	} else if u.Name != "" {
-		nameErr = quipu.ValidateName(u.Name)
+	op := quipu.Op{Kind: quipu.KindAdd, Tenant: u.Tenant, Name: u.Name} // stands for the write that used the ID
+	if u.Name == "" {
+		op.Kind = quipu.KindDropTenant
 	}
 	u.ID, err = quipu.ParseRequestID(j.Key)
-	if err := cmp.Or(quipu.ValidateTenant(u.Tenant), nameErr, wire.CheckReserved(quipu.KindAdd, u.Tenant), err); err != nil {
+	if err := cmp.Or(wire.CheckReserved(op.Kind, op.Tenant), wire.Validate(op, true /* allowHidden */), err); err != nil {
 		return u, err
 	}
 	u.ID.Ordinal = j.Ordinal

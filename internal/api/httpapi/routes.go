@@ -84,15 +84,15 @@ const tenantPath = "/v1/tenants/{tenant}"
 // routeTable returns all routes that the configuration enables.
 func (s *Server) routeTable() []route {
 	cfg, e := &s.cfg, s.executor
-	names := nameAPI{e, cfg.AllowFlush}
 	table := slices.Concat(
-		names.counterRoutes(), names.itemSetRoutes(), names.hashRoutes(), names.tenantRoutes(),
+		nameAPI{e, cfg.AllowFlush}.routes(),
 		batchAPI{e}.routes(),
 		usageAPI{e, &cfg.Metering}.routes(),
 		quotaAPI{e, quota.Service{Backend: e.backend, Config: &cfg.Metering}}.routes(),
 		scrapeAPI{e, cfg.Backend}.routes(),
 		otlpAPI{s.otlp, cfg.Limits, e.gate}.routes(),
 		statusAPI{s.gatekeeper, cfg.Ready, cfg.Status, cfg.Cluster}.routes(),
+		pprofRoutes(),
 	)
 	table = append(table, route{
 		method: "GET", path: "/openapi.json", id: "openapi", tag: "node", rule: auth.AnyToken,
@@ -104,9 +104,6 @@ func (s *Server) routeTable() []route {
 	}
 	if cfg.RequestIDs != nil {
 		table = append(table, (&migrationAPI{failStop: &s.failStop, ids: cfg.RequestIDs, deadline: cfg.Deadline}).routes()...)
-	}
-	if cfg.Profiling {
-		table = append(table, pprofRoutes()...)
 	}
 	if cfg.Metrics != nil {
 		table = append(table, route{

@@ -84,7 +84,7 @@ func allowsOnly(field string, value any) object {
 	return object{"properties": object{field: object{"const": value}}}
 }
 
-// expiryRules describes wire.Expiry.Parse.
+// expiryRules describes wire.Expiry.Apply.
 func expiryRules() []object {
 	return []object{
 		when("expiry", []string{"set", "ifNone"}, requiresAny("ttlMs", "expireAtMs")),

@@ -63,7 +63,6 @@ func (a scrapeAPI) handleScrape(w http.ResponseWriter, r *http.Request) error {
 	defer cancel()
 	snapshot, err := scrape.Read(ctx, a.backend, req)
 	if err != nil {
-		connOf(r).release()
 		return err
 	}
 	// With the length, even an HTTP/1.0 client detects a truncated response. A gzip stream has a trailer instead.

@@ -53,8 +53,6 @@ type Config struct {
 	AllowedHosts []string
 	// AllowFlush reports whether tenants may be deleted. If it is nil, they may not.
 	AllowFlush func() bool
-	// Profiling enables the routes under /debug/pprof/.
-	Profiling bool
 	// Ready returns nil if the node can serve requests, and the reason otherwise.
 	Ready func() error
 	// Status returns the response of GET /v1/status.
@@ -88,7 +86,6 @@ type Config struct {
 	Memory *budget.Budget
 	// ReadTimeout and WriteTimeout have the same meaning as in http.Server.
 	ReadTimeout, WriteTimeout time.Duration
-	Now                       func() time.Time
 	Logger                    *slog.Logger
 }
 
@@ -121,9 +118,6 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Memory == nil {
 		cfg.Memory = budget.New(budget.Config{})
 	}
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -138,7 +132,7 @@ func New(cfg Config) (*Server, error) {
 	s.cfg.Backend = failStopBackend{cfg.Backend, &s.failStop}
 	s.executor = &executor{
 		backend: newCheckedBackend(s.cfg.Backend), limits: cfg.Limits, gate: newDecodeGate(cfg.Deadline),
-		deadline: cfg.Deadline, idRetention: cfg.RequestIDRetention, now: cfg.Now,
+		deadline: cfg.Deadline, idRetention: cfg.RequestIDRetention,
 	}
 	s.otlp = otlp.NewReceiver(otlp.Config{
 		Backend: s.executor.backend, Metering: cfg.Metering, Limits: cfg.Limits, Deadline: cfg.Deadline, Logger: cfg.Logger,
@@ -212,8 +206,8 @@ func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Ha
 		c := connOf(r)
 		c.startRequest(r)
 		defer c.stalled() // net/http now sends the rest of the response and discards the rest of the body
-		cw := &countingWriter{ResponseWriter: w, conn: c, status: http.StatusOK}
-		next.ServeHTTP(cw, r)
+		out := &responseWriter{ResponseWriter: w, conn: c}
+		next.ServeHTTP(out, r)
 		skip, matched := uncounted[r.Pattern]
 		if skip {
 			return
@@ -228,30 +222,42 @@ func (s *Server) withStats(next http.Handler, uncounted map[string]bool) http.Ha
 		}
 		s.stats.requests.Add(1)
 		s.stats.micros.Add(uint64(elapsed.Microseconds()))
-		s.stats.bytesOut.Add(uint64(cw.bytes))
+		s.stats.bytesOut.Add(uint64(out.bytes))
 		s.stats.bytesIn.Add(uint64(max(r.ContentLength, 0)))
 		switch {
-		case cw.status >= 500:
+		case out.status >= 500:
 			s.stats.serverErrors.Add(1)
-		case cw.status >= 400:
+		case out.status >= 400:
 			s.stats.clientErrors.Add(1)
 		}
 	})
 }
 
-type countingWriter struct {
+// responseWriter observes a response for the statistics, the memory budget and the audit log. withStats passes one to
+// every route.
+type responseWriter struct {
 	http.ResponseWriter
-	conn   *conn
-	status int
-	bytes  int
+	conn    *conn
+	onStart func(status int) // may be nil
+	status  int              // 0 until the response starts
+	bytes   int
 }
 
-func (w *countingWriter) WriteHeader(status int) {
-	w.status = status
+// start records the status, unless the response has already started.
+func (w *responseWriter) start(status int) {
+	if w.status == 0 && w.onStart != nil {
+		w.onStart(status)
+	}
+	w.status = cmp.Or(w.status, status)
+}
+
+func (w *responseWriter) WriteHeader(status int) {
+	w.start(status)
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *countingWriter) Write(p []byte) (int, error) {
+func (w *responseWriter) Write(p []byte) (int, error) {
+	w.start(http.StatusOK)
 	w.conn.stalled()
 	defer w.conn.working()
 	n, err := w.ResponseWriter.Write(p)
@@ -260,4 +266,4 @@ func (w *countingWriter) Write(p []byte) (int, error) {
 }
 
 // Unwrap gives http.ResponseController access to the underlying writer.
-func (w *countingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -21,10 +21,9 @@ type addJSON struct {
 	wire.Expiry
 }
 
-func (j *addJSON) apply(op *quipu.Op) (err error) {
+func (j *addJSON) apply(op *quipu.Op) error {
 	op.IntegerOnly = j.IntegerOnly
-	op.Options.Expiry, err = j.Expiry.Parse()
-	return cmp.Or(wire.SetValue(op, j.Delta), j.Bounds.Apply(op.Options), err)
+	return cmp.Or(wire.SetValue(op, j.Delta), j.Bounds.Apply(op.Options), j.Expiry.Apply(op.Options))
 }
 
 type putJSON struct {
@@ -32,17 +31,13 @@ type putJSON struct {
 	wire.Expiry
 }
 
-func (j *putJSON) apply(op *quipu.Op) (err error) {
-	op.Options.Expiry, err = j.Expiry.Parse()
-	return cmp.Or(wire.SetValue(op, j.Value), err)
+func (j *putJSON) apply(op *quipu.Op) error {
+	return cmp.Or(wire.SetValue(op, j.Value), j.Apply(op.Options))
 }
 
 type resetJSON struct{ wire.Expiry }
 
-func (j *resetJSON) apply(op *quipu.Op) (err error) {
-	op.Options.Expiry, err = j.Expiry.Parse()
-	return err
-}
+func (j *resetJSON) apply(op *quipu.Op) error { return j.Apply(op.Options) }
 
 type addFieldJSON struct {
 	Delta       *wire.Number `json:"delta,omitempty" doc:"Amount to add (default 1)."`
