@@ -165,7 +165,7 @@ type Stats struct {
 }
 
 type atomicStats struct {
-	accepted, rejected, commands, errors, bytesIn, bytesOut, unknownCommands atomic.Uint64
+	accepted, rejected, commands, errors, bytesIn, bytesOut atomic.Uint64
 }
 
 // Stats returns the current statistics.

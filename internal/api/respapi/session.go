@@ -305,7 +305,6 @@ func (s *session) plan(args [][]byte) planStatus {
 		return planned
 	}
 	if c == nil {
-		s.server.stats.unknownCommands.Add(1)
 		s.reject(unknownCommand(args))
 		return planned
 	}
