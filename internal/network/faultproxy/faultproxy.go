@@ -44,8 +44,9 @@ type Proxy struct {
 
 	mu      sync.Mutex
 	state   State
-	changed chan struct{}                   // closed and replaced by Set
-	clients map[net.Conn]context.CancelFunc // each function closes both sides of a connection
+	changed chan struct{}      // closed and replaced by Set
+	conns   context.Context    // the parent of every connection's context; done while the proxy is Cut
+	cut     context.CancelFunc // cancels conns
 }
 
 // Listen starts an Open proxy to server (host:port) on a free loopback port. drop may be nil.
@@ -59,13 +60,8 @@ func Listen(server string, drop DropFunc) (*Proxy, error) {
 
 // New is like Listen, but takes ownership of an existing listener.
 func New(listener net.Listener, server string, drop DropFunc) *Proxy {
-	p := &Proxy{
-		listener: listener,
-		server:   server,
-		drop:     drop,
-		changed:  make(chan struct{}),
-		clients:  make(map[net.Conn]context.CancelFunc),
-	}
+	p := &Proxy{listener: listener, server: server, drop: drop, changed: make(chan struct{})}
+	p.conns, p.cut = context.WithCancel(context.Background())
 	p.wg.Go(p.accept)
 	return p
 }
@@ -81,9 +77,9 @@ func (p *Proxy) Set(state State) {
 	close(p.changed)
 	p.changed = make(chan struct{})
 	if state == Cut {
-		for _, cancel := range p.clients {
-			cancel()
-		}
+		p.cut()
+	} else if p.conns.Err() != nil {
+		p.conns, p.cut = context.WithCancel(context.Background())
 	}
 }
 
@@ -106,16 +102,14 @@ func (p *Proxy) accept() {
 
 func (p *Proxy) serve(client net.Conn) {
 	defer client.Close()
-	ctx, cancel := context.WithCancel(context.Background())
+	p.mu.Lock()
+	ctx, cancel := context.WithCancel(p.conns)
+	p.mu.Unlock()
 	defer cancel()
-	if !p.register(client, cancel) {
-		return
-	}
-	defer p.unregister(client)
 
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", p.server)
 	if err != nil {
-		return // The client sees a closed connection.
+		return // The server is down or the proxy is Cut. The client sees a closed connection.
 	}
 	defer server.Close()
 	for _, direction := range []Direction{ToServer, ToClient} {
@@ -125,23 +119,6 @@ func (p *Proxy) serve(client net.Conn) {
 		})
 	}
 	<-ctx.Done()
-}
-
-// register tracks a new connection. It returns false if the proxy is Cut.
-func (p *Proxy) register(client net.Conn, cancel context.CancelFunc) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.state == Cut {
-		return false
-	}
-	p.clients[client] = cancel
-	return true
-}
-
-func (p *Proxy) unregister(client net.Conn) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.clients, client)
 }
 
 // forward copies data in one direction until the connection closes or data is dropped.
