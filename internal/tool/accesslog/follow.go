@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/background"
 )
 
 const (
@@ -62,9 +63,7 @@ func Follow(ctx context.Context, cfg Config, paths []string, logger *slog.Logger
 				delay = 0
 			}
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, delay) {
 			return nil
 		}
 	}

@@ -230,10 +230,8 @@ func (f *format) match(m *message, object jsonObject, r *request) bool {
 		return object != nil && (hasMarker || f.marker == "") && f.keys.match(object, r)
 	case f.w3c:
 		return m.w3c != nil && m.w3c.match(m.text, r)
-	case f.custom:
-		return f.pattern.match(m.text, true, r)
 	default:
-		return f.pattern.match(m.text, false, r)
+		return f.pattern.match(m.text, f.custom, r)
 	}
 }
 

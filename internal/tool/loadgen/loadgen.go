@@ -20,6 +20,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/background"
 )
 
 const (
@@ -173,7 +174,9 @@ func (g *generator) runWorker(ctx context.Context, s sender) {
 				break
 			}
 			scheduledAt = g.start.Add(offset)
-			sleep(ctx, time.Until(scheduledAt))
+			if wait := time.Until(scheduledAt); wait > 0 {
+				background.Sleep(ctx, wait)
+			}
 		}
 		if ctx.Err() != nil {
 			break
@@ -191,7 +194,7 @@ func (g *generator) runWorker(ctx context.Context, s sender) {
 		g.unknown.Add(int64(len(names) - acknowledged - rejected))
 		if err != nil {
 			lastErr = err
-			sleep(ctx, errorDelay)
+			background.Sleep(ctx, errorDelay)
 			continue
 		}
 		if scheduledAt.Sub(g.start) >= g.WarmUp {
@@ -207,30 +210,12 @@ func (g *generator) runWorker(ctx context.Context, s sender) {
 	}
 }
 
-// sleep waits for d or until ctx is canceled.
-func sleep(ctx context.Context, d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
 func (g *generator) reportProgress(ctx context.Context) {
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
 	var previous int64
-	for {
-		select {
-		case <-ticker.C:
-			current := g.acknowledged.Load()
-			g.OnProgress(time.Since(g.start), current-previous)
-			previous = current
-		case <-ctx.Done():
-			return
-		}
+	for background.Sleep(ctx, time.Second) {
+		current := g.acknowledged.Load()
+		g.OnProgress(time.Since(g.start), current-previous)
+		previous = current
 	}
 }
 

@@ -50,16 +50,11 @@ func (e *entry) describeTTL() string {
 	case e.expireAtMs != 0:
 		return "expires at " + time.UnixMilli(e.expireAtMs).UTC().Format(time.RFC3339Nano)
 	}
-	return fmt.Sprintf("expires in %v", (time.Duration(e.ttlMs) * time.Millisecond).Round(time.Second))
+	return fmt.Sprintf("expires in %v", roundedDuration(e.ttlMs))
 }
 
 // nameOf returns the name shared by a and b, at most one of which is nil.
-func nameOf(a, b *entry) string {
-	if a == nil {
-		return b.name
-	}
-	return a.name
-}
+func nameOf(a, b *entry) string { return cmp.Or(a, b).name }
 
 func sameEntry(a, b *entry) bool {
 	return a != nil && b != nil && a.value == b.value && sameExpiry(a, b)

@@ -27,6 +27,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/naming"
 )
 
@@ -46,8 +47,6 @@ type Config struct {
 	SkipRequestIDs bool
 	// SettleTime is the delay between the last write and verification.
 	SettleTime time.Duration
-	// StallTimeout is how long Run retries while the target applies no write. Zero means one minute.
-	StallTimeout time.Duration
 	// OnProgress, if not nil, is called for every name, item and field, so it must be fast.
 	OnProgress func(Phase, Totals)
 	// OnDifference, if not nil, receives a description of each difference that makes Run fail.
@@ -96,12 +95,7 @@ var (
 // Run performs a migration. It returns a nil error only after verifying that the target matches the
 // source.
 func Run(ctx context.Context, cfg Config) (Totals, error) {
-	if cfg.StallTimeout <= 0 {
-		cfg.StallTimeout = time.Minute
-	}
-	m := &migration{
-		cfg: cfg, writer: writer{to: cfg.To.WithHidden(), stallTimeout: cfg.StallTimeout}, copiedTenants: make(map[string]bool),
-	}
+	m := &migration{cfg: cfg, writer: writer{to: cfg.To.WithHidden()}, copiedTenants: make(map[string]bool)}
 	if err := m.checkAllTenantsVisible(ctx); err != nil {
 		return m.totals, err
 	}
@@ -119,9 +113,7 @@ func Run(ctx context.Context, cfg Config) (Totals, error) {
 
 	m.phase = Waiting
 	m.reportProgress()
-	select {
-	case <-time.After(cfg.SettleTime):
-	case <-ctx.Done():
+	if !background.Sleep(ctx, cfg.SettleTime) {
 		return m.totals, ctx.Err()
 	}
 

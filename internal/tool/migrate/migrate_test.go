@@ -865,7 +865,7 @@ func TestRetryWithoutID(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := writer{to: to, stallTimeout: time.Minute}
+		w := writer{to: to}
 		err = errors.Join(w.put(t.Context(), addItem("t", "s", "i")), w.flush(t.Context()))
 		if err != nil || w.written != 1 || requestsWithID != 1 {
 			t.Errorf("%s: got %d writes and %d requests with an ID, %v; want 1 and 1", code, w.written, requestsWithID, err)

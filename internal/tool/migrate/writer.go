@@ -10,6 +10,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/background"
 )
 
 const (
@@ -20,16 +21,16 @@ const (
 
 	initialBackoff = 20 * time.Millisecond
 	maxBackoff     = time.Second
+	stallTimeout   = time.Minute
 )
 
 // writer batches writes to the target. Every write has a request ID, because a partitioned node may
 // hold an unacknowledged attempt and apply it long after clients have moved to the target.
 type writer struct {
-	to           *client.Client
-	stallTimeout time.Duration
-	ops          []quipu.Op
-	deferred     []quipu.Op // sent only after ops are done
-	written      int64
+	to       *client.Client
+	ops      []quipu.Op
+	deferred []quipu.Op // sent only after ops are done
+	written  int64
 }
 
 // put queues op, and flushes if the batch is full.
@@ -81,12 +82,10 @@ func (w *writer) drain(ctx context.Context) error {
 		if len(w.ops) == 0 {
 			break
 		}
-		if time.Since(lastProgress) > w.stallTimeout {
-			return fmt.Errorf("write to the target: no progress for %v: %w", w.stallTimeout, retry.cause)
+		if time.Since(lastProgress) > stallTimeout {
+			return fmt.Errorf("write to the target: no progress for %v: %w", stallTimeout, retry.cause)
 		}
-		select {
-		case <-time.After(delays.NextBackOff()):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, delays.NextBackOff()) {
 			return ctx.Err()
 		}
 	}
