@@ -53,19 +53,16 @@ type Source struct {
 	Read func() uint64
 }
 
-// Config configures a Meter.
+// Config configures a Meter. Only Sources is optional.
 type Config struct {
 	Node    string
 	Sources []Source
 	// TotalRequests returns the number of read and write requests completed since startup. It must
 	// exclude requests in flight, which may yet be piggybacked and would be counted twice.
 	TotalRequests func() uint64
-	// Background runs the flush task and must outlive the Meter. If it is nil, the Meter starts its
-	// own goroutine.
+	// Background runs the flush task and must outlive the Meter.
 	Background background.Runner
-	// Now is the clock, time.Now if nil.
-	Now    func() time.Time
-	Logger *slog.Logger
+	Logger     *slog.Logger
 }
 
 // Pool commits the node counters and counts the clients' operations. It is implemented by *pool.Pool and
@@ -78,9 +75,8 @@ type Pool interface {
 // Meter maintains the counters of one node. It is safe for concurrent use.
 type Meter struct {
 	cfg            Config
-	ownRunner      background.Runner // set only if cfg.Background is nil
-	sources        []*sourceState    // the slice is fixed by New
-	requests       counterOp         // requests and operations are used only by Append
+	sources        []*sourceState // the slice is fixed by New
+	requests       counterOp      // requests and operations are used only by Append
 	operations     counterOp
 	piggybacked    atomic.Uint64 // requests piggybacked on batches that were not rejected
 	piggybackedOps atomic.Uint64 // operations piggybacked on batches that were not rejected
@@ -133,12 +129,6 @@ var _ pool.Meter = (*Meter)(nil)
 
 // New returns a Meter. Call Start to begin flushing.
 func New(cfg Config) *Meter {
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
 	m := &Meter{
 		cfg:        cfg,
 		requests:   newCounterOp(cfg.Node, Requests),
@@ -190,36 +180,21 @@ func (m *Meter) otherOps() uint64 {
 // otherRequests returns the number of requests that were not piggybacked, that is, reads and rejected
 // writes. It may briefly undercount while writes are in flight, but it never overcounts.
 func (m *Meter) otherRequests() uint64 {
-	if m.cfg.TotalRequests == nil {
-		return 0
-	}
 	total := m.cfg.TotalRequests() // read first: a request is piggybacked before it enters the total
-	if piggybacked := m.piggybacked.Load(); total > piggybacked {
-		return total - piggybacked
-	}
-	return 0
+	return total - min(total, m.piggybacked.Load())
 }
 
 // Start begins flushing the sources through p. The first flush increments Starts.
 func (m *Meter) Start(p Pool) {
 	m.pool = p
-	runner := m.cfg.Background
-	if runner == nil {
-		m.ownRunner = background.Goroutines()
-		runner = m.ownRunner
-	}
-	runner.Start("node counters", 0, m.step)
+	m.cfg.Background.Start("node counters", 0, m.step)
 }
 
 // Stop flushes the sources one last time and waits until the flush completes or ctx is done. The
 // sources and the pool must remain usable until Stop returns.
 func (m *Meter) Stop(ctx context.Context) error {
 	m.stopping.Store(true)
-	err := m.finalFlush(ctx)
-	if m.ownRunner != nil {
-		m.ownRunner.Close()
-	}
-	if err != nil {
+	if err := m.finalFlush(ctx); err != nil {
 		return fmt.Errorf("flush node counters: %w", err)
 	}
 	return nil
@@ -258,7 +233,7 @@ func (m *Meter) step() time.Duration {
 		return activePeriod // the previous flush is still in flight
 	}
 	clientsWrote := m.committedOps() != m.lastFlushOps
-	if m.lastFlush.IsZero() || clientsWrote || m.cfg.Now().Sub(m.lastFlush) >= idlePeriod {
+	if m.lastFlush.IsZero() || clientsWrote || time.Since(m.lastFlush) >= idlePeriod {
 		m.flush()
 	} else {
 		<-m.flushSem
@@ -268,7 +243,7 @@ func (m *Meter) step() time.Duration {
 
 // flush submits each source's increase since the last flush. The caller must hold flushSem.
 func (m *Meter) flush() {
-	m.flushStart = m.cfg.Now()
+	m.flushStart = time.Now()
 	m.flushStartOps = m.committedOps()
 	m.sub.Ops = m.sub.Ops[:0]
 	m.subSources = m.subSources[:0]
@@ -314,12 +289,8 @@ type Reader interface {
 // Counters returns this node's counters. It omits any counter that cannot be read, and then also
 // returns an error that names the first such counter. Start must have been called.
 func (m *Meter) Counters(ctx context.Context, r Reader) ([]wire.NodeCounter, error) {
-	requests := m.piggybacked.Load()
-	if m.cfg.TotalRequests != nil {
-		requests = m.cfg.TotalRequests()
-	}
 	counters := []wire.NodeCounter{
-		{Name: Requests, SinceStart: requests},
+		{Name: Requests, SinceStart: m.cfg.TotalRequests()},
 		{Name: Operations, SinceStart: m.committedOps()},
 		{Name: Starts, SinceStart: 1},
 	}

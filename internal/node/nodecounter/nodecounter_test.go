@@ -3,6 +3,7 @@ package nodecounter
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/memshards"
@@ -47,11 +49,15 @@ type testConfig struct {
 	sharded bool // use a router, whose pools have no Meter
 }
 
+func newMeter(t *testing.T, totalRequests func() uint64, sources ...Source) *Meter {
+	runner := background.Goroutines()
+	t.Cleanup(runner.Close)
+	return New(Config{Node: "n1", Sources: sources, TotalRequests: totalRequests, Background: runner, Logger: slog.New(slog.DiscardHandler)})
+}
+
 func startNodeWithConfig(t *testing.T, s store.Store, cfg testConfig) *testNode {
 	n := &testNode{t: t}
-	cfg.Node = "n1"
-	cfg.TotalRequests = n.requests.Load
-	n.meter = New(cfg.Config)
+	n.meter = newMeter(t, n.requests.Load, cfg.Sources...)
 	poolConfig := pool.Config{Store: s, Meter: n.meter}
 	if cfg.sharded {
 		poolConfig.Meter = nil
@@ -131,7 +137,7 @@ func forEachMode(t *testing.T, test func(t *testing.T, cfg testConfig)) {
 func TestSplitSubmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shards := memshards.New(t, nil)
-		meter := New(Config{Node: "n1", TotalRequests: func() uint64 { return 1 }})
+		meter := newMeter(t, func() uint64 { return 1 })
 		meter.Start(shards)
 		defer meter.Stop(context.Background())
 		synctest.Wait()
@@ -355,7 +361,7 @@ func (s *stalledStore) Submit(b *store.Batch, done func(*store.Batch)) {
 
 // TestUnreadableCounter checks that an unreadable counter is omitted rather than reported as 0.
 func TestUnreadableCounter(t *testing.T) {
-	m := New(Config{Node: "n1", Sources: []Source{{Name: "uptime", Read: func() uint64 { return 3 }}}})
+	m := newMeter(t, func() uint64 { return 0 }, Source{Name: "uptime", Read: func() uint64 { return 3 }})
 	m.pool = memshards.New(t, nil) // without Start, so that nothing is flushed
 	counters, err := m.Counters(t.Context(), partialReader{})
 	if !errors.Is(err, quipu.ErrOverflow) || !strings.Contains(err.Error(), Operations) {
