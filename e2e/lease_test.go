@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,7 +16,6 @@ import (
 	"time"
 
 	quipuclient "github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/lease"
 	"github.com/quipudb/quipu/internal/lease/detection"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
@@ -72,8 +70,8 @@ func TestLeaseService(t *testing.T) {
 			var status struct{ Cluster string }
 			l.getJSON(l.status().HTTP, "/v1/status", &status)
 			l.mustRun("down")
-			if holders := leaseHolders(t, &cfg, status.Cluster); !slices.Equal(holders, []string{"probe"}) {
-				t.Errorf("after shutdown: got lease holders %q, want only the probe", holders)
+			if holders := leaseHolders(t, &cfg, status.Cluster); len(holders) > 0 {
+				t.Errorf("after shutdown: got lease holders %q, want none", holders)
 			}
 		})
 	}
@@ -99,14 +97,10 @@ func TestDetectorRestartsNode(t *testing.T) {
 			}
 			cfg.Detection, cfg.Timing.HealthFailures = backend, 1_000_000
 			cfg.OnEvent = func(e supervisor.Event) { t.Log(e) }
-			s, err := supervisor.New(cfg)
-			if err != nil {
-				t.Fatal(err)
-			}
 			var running sync.WaitGroup
 			t.Cleanup(running.Wait)
 			running.Go(func() {
-				if err := s.Run(t.Context()); err != nil {
+				if err := supervisor.New(cfg).Run(t.Context()); err != nil {
 					t.Error(err)
 				}
 			})
@@ -216,25 +210,17 @@ func (l *localCluster) startDirectLoad() (stop func()) {
 	}
 }
 
-// leaseHolders acquires a lease named "probe" and returns the names of all lease holders. Watch
-// reports existing leases in name order, so the probe marks the end of the list.
-func leaseHolders(t *testing.T, cfg *detection.Config, cluster string) (nodes []string) {
+// leaseHolders returns the incarnations that hold a lease, by node name.
+func leaseHolders(t *testing.T, cfg *detection.Config, cluster string) map[string]string {
 	t.Helper()
 	service, err := cfg.Open(cluster, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer service.Close()
-	if _, err := service.Acquire(t.Context(), lease.Holder{Node: "probe", Incarnation: "1"}, 1); err != nil {
+	holders, err := service.List(t.Context())
+	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	service.Watch(ctx, func(c lease.Change) {
-		nodes = append(nodes, c.Node)
-		if c.Node == "probe" {
-			cancel()
-		}
-	})
-	return nodes
+	return holders
 }

@@ -4,10 +4,10 @@ package balancer
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"regexp"
 	"slices"
@@ -58,16 +58,16 @@ type Config struct {
 // Node is a backend of the load balancer. HTTP and RESP are host:port addresses.
 type Node struct{ Name, HTTP, RESP string }
 
-// HAProxy writes a configuration for HAProxy.
-func (c Config) HAProxy(w io.Writer) error {
+// HAProxy returns a configuration for HAProxy.
+func (c Config) HAProxy() ([]byte, error) {
 	if err := c.TLS.checkHAProxyKey(); err != nil {
-		return err
+		return nil, err
 	}
-	return c.render(w, "haproxy", haproxyTemplate)
+	return c.render("haproxy", haproxyTemplate)
 }
 
-// NGINX writes a configuration for NGINX.
-func (c Config) NGINX(w io.Writer) error { return c.render(w, "nginx", nginxTemplate) }
+// NGINX returns a configuration for NGINX.
+func (c Config) NGINX() ([]byte, error) { return c.render("nginx", nginxTemplate) }
 
 // ErrNoStreamModule means that NGINX cannot proxy TCP, and therefore cannot balance RESP.
 var ErrNoStreamModule = errors.New("the NGINX stream module is not installed (Debian: libnginx-mod-stream)")
@@ -83,18 +83,15 @@ func NGINXError(err error, output []byte) error {
 	return err
 }
 
-func (c Config) render(w io.Writer, name, text string) error {
-	if c.Deadline == 0 {
-		c.Deadline = limit.Deadline
-	}
+func (c Config) render(name, text string) ([]byte, error) {
+	c.Deadline = cmp.Or(c.Deadline, limit.Deadline)
 	if err := c.validate(); err != nil {
-		return err
+		return nil, err
 	}
-	t, err := template.New(name).Funcs(template.FuncMap{"ms": time.Duration.Milliseconds}).Parse(text)
-	if err != nil {
-		return err
-	}
-	return t.Execute(w, c)
+	t := template.Must(template.New(name).Funcs(template.FuncMap{"ms": time.Duration.Milliseconds}).Parse(text))
+	var config bytes.Buffer
+	err := t.Execute(&config, c)
+	return config.Bytes(), err
 }
 
 var clusterIDPattern = regexp.MustCompile(`^[0-9a-f]{32}$`)

@@ -21,12 +21,12 @@ func TestHTTPOnly(t *testing.T) {
 	for _, httpOnly := range []bool{false, true} {
 		b := testConfig()
 		b.HTTPOnly = httpOnly
-		var config strings.Builder
-		if err := b.NGINX(&config); err != nil {
+		config, err := b.NGINX()
+		if err != nil {
 			t.Fatal(err)
 		}
 		for directive, want := range map[string]bool{"listen " + b.HTTP: true, "stream {": !httpOnly} {
-			if got := strings.Contains(config.String(), directive); got != want {
+			if got := strings.Contains(string(config), directive); got != want {
 				t.Errorf("HTTPOnly=%v: configuration contains %q: got %v, want %v", httpOnly, directive, got, want)
 			}
 		}
@@ -59,12 +59,12 @@ func TestComposeConfig(t *testing.T) {
 	for _, n := range []string{"n1", "n2", "n3"} {
 		b.Nodes = append(b.Nodes, Node{n, n + ":8080", n + ":6380"})
 	}
-	var want bytes.Buffer
-	if err := b.HAProxy(&want); err != nil {
+	want, err := b.HAProxy()
+	if err != nil {
 		t.Fatal(err)
 	}
 	const path = "deploy/docker/haproxy.cfg"
-	if got, err := os.ReadFile(repo.Path(t, path)); err != nil || !bytes.Equal(got, want.Bytes()) {
+	if got, err := os.ReadFile(repo.Path(t, path)); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("%s is not up to date (%v): go run ./cmd/quipu balancer haproxy --nodes n1,n2,n3 --insecure >%s", path, err, path)
 	}
 }
@@ -90,7 +90,7 @@ func TestValidation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b := testConfig()
 			tc.change(&b)
-			if err := b.HAProxy(new(bytes.Buffer)); err == nil || !strings.Contains(err.Error(), tc.want) {
+			if _, err := b.HAProxy(); err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got error %v, want one containing %q", err, tc.want)
 			}
 		})

@@ -246,9 +246,9 @@ func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *
 
 	// Write the configuration.
 	path := filepath.Join(dir, "balancer.conf")
-	var text, out bytes.Buffer
+	var out bytes.Buffer
 	cmd := exec.Command("nginx", "-e", "stderr", "-g", "daemon off; master_process off; pid "+path+".pid;", "-c", path)
-	write := b.NGINX
+	render := b.NGINX
 	switch kind {
 	case "watched nginx": // reloading requires a master process
 		cmd = exec.Command("nginx", "-e", "stderr", "-g", "daemon off; pid "+path+".pid;", "-c", path)
@@ -256,12 +256,13 @@ func newFixtureWithDeadline(t *testing.T, kind string, deadline time.Duration) *
 		f.haproxySocket = filepath.Join(dir, "control")
 		b.ControlSocket = f.haproxySocket
 		cmd = exec.Command("haproxy", "-db", "-f", path)
-		write = b.HAProxy
+		render = b.HAProxy
 	}
-	if err := write(&text); err != nil {
+	text, err := render()
+	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
+	if err := os.WriteFile(path, text, 0o644); err != nil {
 		t.Fatal(err)
 	}
 

@@ -5,7 +5,6 @@ package balancer
 import (
 	"bytes"
 	"errors"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,17 +32,17 @@ func TestConfigSyntax(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "balancer.conf")
 			for _, tc := range []struct {
-				write func(io.Writer) error
-				check []string
+				render func() ([]byte, error)
+				check  []string
 			}{
 				{b.HAProxy, []string{"haproxy", "-c", "-f", path}},
 				{b.NGINX, []string{"nginx", "-t", "-e", "stderr", "-g", "pid " + path + ".pid;", "-c", path}},
 			} {
-				var text bytes.Buffer
-				if err := tc.write(&text); err != nil {
+				text, err := tc.render()
+				if err != nil {
 					t.Fatal(err)
 				}
-				if err := os.WriteFile(path, text.Bytes(), 0o644); err != nil {
+				if err := os.WriteFile(path, text, 0o644); err != nil {
 					t.Fatal(err)
 				}
 				out, err := exec.Command(tc.check[0], tc.check[1:]...).CombinedOutput()
@@ -51,7 +50,7 @@ func TestConfigSyntax(t *testing.T) {
 					err = errors.New("unexpected warning")
 				}
 				if err != nil {
-					t.Errorf("%s: %v\n%s", tc.check, NGINXError(err, out), text.Bytes())
+					t.Errorf("%s: %v\n%s", tc.check, NGINXError(err, out), text)
 				}
 			}
 		})

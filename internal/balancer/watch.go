@@ -13,6 +13,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 // NGINXWatcher adds active health checks to NGINX. It excludes nodes that fail their readiness check,
@@ -49,10 +51,7 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 	health := make([]nodeHealth, len(b.Nodes))
 	var activeConfig []byte
 	errorLogged := false
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-
-	for {
+	for range background.Every(ctx, interval) {
 		var checks sync.WaitGroup
 		for i, n := range b.Nodes {
 			checks.Go(func() { w.check(ctx, client, n, &health[i]) })
@@ -71,25 +70,21 @@ func (w *NGINXWatcher) Run(ctx context.Context) error {
 				b.Unconfirmed = append(b.Unconfirmed, n.Name)
 			}
 		}
-		var config bytes.Buffer
-		if err := b.NGINX(&config); err != nil {
+		config, err := b.NGINX()
+		if err != nil {
 			return err
 		}
-		if !bytes.Equal(config.Bytes(), activeConfig) {
-			if err := w.applyConfig(ctx, config.Bytes()); err == nil {
-				activeConfig = config.Bytes()
+		if !bytes.Equal(config, activeConfig) {
+			if err := w.applyConfig(ctx, config); err == nil {
+				activeConfig = config
 				errorLogged = false
 			} else if !errorLogged {
 				errorLogged = true
 				w.Logger.Error("NGINX configuration update failed; retrying", "error", err)
 			}
 		}
-
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-		}
 	}
+	return nil
 }
 
 // nodeHealth is the result of a node's checks so far.

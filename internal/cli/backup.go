@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
@@ -21,8 +21,8 @@ type backupCmd struct {
 
 // Run downloads to a temporary file and then renames it, so an interrupted or corrupt backup never appears
 // under the final name.
-func (c *backupCmd) Run(ctx context.Context) error {
-	body, err := c.send(ctx, http.MethodGet, "/v1/backup")
+func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
+	body, err := send(ctx, cl, http.MethodGet, "/v1/backup")
 	if err != nil {
 		return err
 	}
@@ -48,11 +48,8 @@ func (c *backupCmd) Run(ctx context.Context) error {
 		return err
 	}
 
-	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(map[string]any{"file": c.File, "bytes": n})
-	}
-	fmt.Printf("%s: %d bytes\nrestore it with: quipu restore %s --data DIR\n", c.File, n, c.File)
-	return nil
+	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s --data DIR", c.File, n)
+	return printOne(c.JSON, map[string]any{"file": c.File, "bytes": n}, text)
 }
 
 type restoreCmd struct {
@@ -86,7 +83,7 @@ func (c *restoreCmd) Run() (err error) {
 		return err
 	}
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(info)
+		return printJSON(info)
 	}
 	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
 	printNewCluster(info.NewCluster, c.Data, c.Node)

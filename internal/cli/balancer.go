@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -61,12 +60,12 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 	if err != nil {
 		return &exitError{exitUsage, err}
 	}
-	write := b.HAProxy
+	render := b.HAProxy
 	if c.Kind == "nginx" {
-		write = b.NGINX
+		render = b.NGINX
 	}
-	var config bytes.Buffer
-	if err := write(&config); err != nil {
+	config, err := render()
+	if err != nil {
 		return &exitError{exitUsage, err}
 	}
 	if exposed := !isLoopback(b.HTTP) || !isLoopback(b.RESP); exposed && !c.Insecure && !c.AssumeTokens {
@@ -75,7 +74,7 @@ func (c *balancerCmd) Run(ctx context.Context) error {
 		}
 	}
 	if c.Watch == "" {
-		_, err := config.WriteTo(os.Stdout)
+		_, err := os.Stdout.Write(config)
 		return err
 	}
 

@@ -86,17 +86,14 @@ func checkTokensRequired(ctx context.Context, b balancer.Config) error {
 		if err != nil {
 			return err
 		}
-		status, err := statusWithoutToken(ctx, cl)
-		switch {
-		case status == http.StatusUnauthorized:
+		switch err = requestWithoutToken(ctx, cl); {
+		case errors.Is(err, quipu.ErrUnauthenticated):
 			continue
-		case status == http.StatusOK, status == http.StatusForbidden: // only a node without tokens checks Host
+		case err == nil, errors.Is(err, quipu.ErrForbidden): // only a node without tokens checks Host
 			return usageErrorf("node %s does not require tokens, so every client of the load balancer would be an administrator: "+
 				"start the node with --auth-file, listen on 127.0.0.1 with --http and --resp, or %s", n.HTTP, remedy)
 		case e.findTLSServer() != "":
 			return usageErrorf("node %s requires TLS: pass --tls-cert, --tls-key and --tls-ca", n.HTTP)
-		case err == nil:
-			err = fmt.Errorf("status %d", status)
 		}
 		return &exitError{exitNoServer, fmt.Errorf("cannot confirm that node %s requires tokens: %w\n"+
 			"start the node first, pass --assume-tokens to skip this check, or %s", n.HTTP, err, remedy)}
@@ -104,19 +101,14 @@ func checkTokensRequired(ctx context.Context, b balancer.Config) error {
 	return nil
 }
 
-// statusWithoutToken returns the HTTP status of a request that needs a token if the node has any.
-func statusWithoutToken(ctx context.Context, cl *client.Client) (int, error) {
+// requestWithoutToken makes a request that needs a token if the node has any.
+func requestWithoutToken(ctx context.Context, cl *client.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	defer cl.CloseIdle()
-	resp, err := cl.Send(ctx, http.MethodGet, "/v1/status")
-	switch {
-	case errors.Is(err, quipu.ErrUnauthenticated):
-		return http.StatusUnauthorized, nil
-	case errors.Is(err, quipu.ErrForbidden):
-		return http.StatusForbidden, nil
-	case err != nil:
-		return 0, err
+	body, err := send(ctx, cl, http.MethodGet, "/v1/status")
+	if err != nil {
+		return err
 	}
-	return resp.StatusCode, resp.Body.Close()
+	return body.Close()
 }

@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
-	"os"
 	"time"
 
 	"github.com/quipudb/quipu/client"
@@ -101,7 +99,7 @@ func (c *benchCmd) Run(ctx context.Context) error {
 
 	if !c.JSON {
 		fmt.Print(report)
-	} else if err := json.NewEncoder(os.Stdout).Encode(report); err != nil {
+	} else if err := printJSON(report); err != nil {
 		return err
 	}
 	if !report.Exact {

@@ -3,7 +3,7 @@
 //
 // Each command is a struct that github.com/alecthomas/kong fills in according to its field tags. Kong
 // calls the struct's Run method to execute the command, and its optional Help method for the long
-// description in --help.
+// description in --help. A clientCommand's Run method also gets a client.
 package cli
 
 import (
@@ -24,6 +24,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 
@@ -113,8 +114,7 @@ func Run(args []string, version string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // let a second signal terminate the process
-	command.BindTo(ctx, (*context.Context)(nil))
-	if err := command.Run(resolveVersion(version)); err != nil {
+	if err := runCommand(ctx, command, resolveVersion(version)); err != nil {
 		format := "text"
 		if command.Command() == "serve" {
 			format = selectedServe(command).LogFormat
@@ -126,6 +126,27 @@ func Run(args []string, version string) int {
 		return exitFailure
 	}
 	return 0
+}
+
+// clientCommand is a command that only needs a client. It embeds serverFlags.
+type clientCommand interface {
+	Run(context.Context, *client.Client) error
+	client() (*client.Client, error)
+	endpoint() endpoint
+}
+
+// runCommand runs the selected command. For a clientCommand, it creates the client and adds remedies to errors.
+func runCommand(ctx context.Context, command *kong.Context, version buildVersion) error {
+	c, ok := command.Selected().Target.Addr().Interface().(clientCommand)
+	if !ok {
+		command.BindTo(ctx, (*context.Context)(nil))
+		return command.Run(version)
+	}
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
+	return c.endpoint().explain(c.Run(ctx, cl))
 }
 
 func newParser() (*kong.Kong, error) {

@@ -39,19 +39,14 @@ func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
 	return f.endpoint().newClient(client.Config{Tenant: tenant, Timeout: f.Timeout, FailFast: true})
 }
 
-// explain adds a remedy to a client's error; see endpoint.explain.
-func (f *serverFlags) explain(err error) error { return f.endpoint().explain(err) }
+func (f *serverFlags) client() (*client.Client, error) { return f.clientFor(quipu.DefaultTenant) }
 
 // send makes an administrative request for which package client has no method, and returns the body
 // if the status is 200. It does not apply --timeout, because a backup can take arbitrarily long.
-func (f *serverFlags) send(ctx context.Context, method, path string) (io.ReadCloser, error) {
-	cl, err := f.clientFor(quipu.DefaultTenant)
-	if err != nil {
-		return nil, err
-	}
+func send(ctx context.Context, cl *client.Client, method, path string) (io.ReadCloser, error) {
 	resp, err := cl.Send(ctx, method, path)
 	if err != nil {
-		return nil, f.explain(err)
+		return nil, err
 	}
 	if resp.StatusCode == http.StatusOK {
 		return resp.Body, nil
@@ -60,16 +55,16 @@ func (f *serverFlags) send(ctx context.Context, method, path string) (io.ReadClo
 	const maxErrorBytes = 1 << 20
 	var problem wire.Problem
 	if json.NewDecoder(io.LimitReader(resp.Body, maxErrorBytes)).Decode(&problem) != nil || problem.Detail == "" {
-		return nil, f.explain(&quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("%s %s: %s", method, path, resp.Status)})
+		return nil, &quipu.Error{Code: quipu.CodeInvalid, Message: fmt.Sprintf("%s %s: %s", method, path, resp.Status)}
 	}
 	return nil, fmt.Errorf("%s %s: %s", method, path, problem.Detail)
 }
 
 // call is like send, but applies --timeout and decodes the JSON body into response.
-func (f *serverFlags) call(ctx context.Context, method, path string, response any) error {
+func (f *serverFlags) call(ctx context.Context, cl *client.Client, method, path string, response any) error {
 	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 	defer cancel()
-	body, err := f.send(ctx, method, path)
+	body, err := send(ctx, cl, method, path)
 	if err != nil {
 		return err
 	}
@@ -78,26 +73,30 @@ func (f *serverFlags) call(ctx context.Context, method, path string, response an
 }
 
 // printResponse is like call, but prints the JSON body.
-func (f *serverFlags) printResponse(ctx context.Context, method, path string) error {
+func (f *serverFlags) printResponse(ctx context.Context, cl *client.Client, method, path string) error {
 	var response json.RawMessage
-	if err := f.call(ctx, method, path, &response); err != nil {
+	if err := f.call(ctx, cl, method, path, &response); err != nil {
 		return err
 	}
-	_, err := fmt.Printf("%s\n", response)
+	return printJSON(response)
+}
+
+func printJSON(value any) error { return json.NewEncoder(os.Stdout).Encode(value) }
+
+// printOne prints one line: value as JSON if asJSON is set, and text otherwise.
+func printOne(asJSON bool, value, text any) error {
+	if asJSON {
+		return printJSON(value)
+	}
+	_, err := fmt.Println(text)
 	return err
 }
 
-// printAll prints one line per entry, as JSON if --json is set and using format otherwise.
-func printAll[T any](f *serverFlags, entries iter.Seq2[T, error], format func(T) string) error {
-	encoder := json.NewEncoder(os.Stdout)
+// printAll calls printOne for each entry.
+func printAll[T any](asJSON bool, entries iter.Seq2[T, error], format func(T) string) error {
 	for entry, err := range entries {
-		switch {
-		case err != nil:
-			return f.explain(err)
-		case f.JSON:
-			err = encoder.Encode(entry)
-		default:
-			_, err = fmt.Println(format(entry))
+		if err == nil {
+			err = printOne(asJSON, entry, format(entry))
 		}
 		if err != nil {
 			return err
@@ -122,7 +121,7 @@ func (f *tenantFlags) checkReady(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return f.explain(cl.Ready(ctx))
+	return f.endpoint().explain(cl.Ready(ctx))
 }
 
 // retryFlags let the user run a write command again without applying the write twice.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 )
 
 type clockCmd struct {
@@ -18,17 +18,13 @@ type clockCmd struct {
 type clockStatusCmd struct{ serverFlags }
 
 // Run prints the server's view of the clocks.
-func (c *clockStatusCmd) Run(ctx context.Context) error {
+func (c *clockStatusCmd) Run(ctx context.Context, cl *client.Client) error {
 	if c.JSON {
-		return c.printResponse(ctx, http.MethodGet, "/v1/clock")
-	}
-	cl, err := c.clientFor(quipu.DefaultTenant)
-	if err != nil {
-		return err
+		return c.printResponse(ctx, cl, http.MethodGet, "/v1/clock")
 	}
 	clock, err := cl.Clock(ctx)
 	if err != nil {
-		return c.explain(err)
+		return err
 	}
 	fmt.Printf("log time    %s\nwall clock  %s\n", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
 	if clock.Warning != "" {
@@ -59,14 +55,10 @@ func (*clockResetCmd) Help() string {
 }
 
 // Run returns once the reset is committed.
-func (c *clockResetCmd) Run(ctx context.Context) error {
-	cl, err := c.clientFor(quipu.DefaultTenant)
-	if err != nil {
-		return err
-	}
+func (c *clockResetCmd) Run(ctx context.Context, cl *client.Client) error {
 	clock, err := cl.Clock(ctx)
 	if err != nil {
-		return c.explain(err)
+		return err
 	}
 	warnIfLocalClockDiffers(clock.WallTime)
 	question := fmt.Sprintf("Set log time from %s to %s?", clock.LogTime.Format(timeLayout), clock.WallTime.Format(timeLayout))
@@ -77,10 +69,10 @@ func (c *clockResetCmd) Run(ctx context.Context) error {
 		return errNotConfirmed
 	}
 	if err := cl.ResetClock(ctx); err != nil {
-		return c.explain(err)
+		return err
 	}
 	if c.JSON {
-		return c.printResponse(ctx, http.MethodGet, "/v1/clock")
+		return c.printResponse(ctx, cl, http.MethodGet, "/v1/clock")
 	}
 	fmt.Println("Log time agrees with the wall clock.")
 	return nil

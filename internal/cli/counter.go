@@ -2,10 +2,8 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -21,7 +19,7 @@ type addCmd struct {
 	TTL   *time.Duration `help:"Expire the counter after this time (default: keep the current expiry)."`
 }
 
-func (c *addCmd) Run(ctx context.Context) error {
+func (c *addCmd) Run(ctx context.Context, cl *client.Client) error {
 	opts := quipu.Options{Lower: c.Lower, Upper: c.Upper}
 	if c.TTL != nil {
 		if *c.TTL < time.Millisecond {
@@ -29,8 +27,7 @@ func (c *addCmd) Run(ctx context.Context) error {
 		}
 		opts.Expiry = quipu.Expiry{Mode: quipu.ExpirySet, Ms: c.TTL.Milliseconds()}
 	}
-	op := quipu.Op{Kind: quipu.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts}
-	return c.write(ctx, op)
+	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindAdd, Name: c.Name, Value: c.Delta, Options: &opts})
 }
 
 type getCmd struct {
@@ -38,18 +35,14 @@ type getCmd struct {
 	Name string `arg:"" help:"Counter name."`
 }
 
-func (c *getCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *getCmd) Run(ctx context.Context, cl *client.Client) error {
 	op := quipu.Op{Kind: quipu.KindGet, Name: c.Name}
 	result, err := cl.Do(ctx, op)
 	if errors.Is(err, quipu.ErrWrongKind) {
 		return fmt.Errorf("%q is not a counter: read a hash with quipu hash get, or a set with quipu items list --set", c.Name)
 	}
 	if err != nil {
-		return c.explain(err)
+		return err
 	}
 	if !result.Existed {
 		return fmt.Errorf("counter %q not found in tenant %q", c.Name, cl.Tenant())
@@ -63,9 +56,8 @@ type setCmd struct {
 	Value quipu.Decimal `arg:"" help:"New value, such as 5, -2 or 0.25."`
 }
 
-func (c *setCmd) Run(ctx context.Context) error {
-	op := quipu.Op{Kind: quipu.KindSet, Name: c.Name, Value: c.Value}
-	return c.write(ctx, op)
+func (c *setCmd) Run(ctx context.Context, cl *client.Client) error {
+	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindSet, Name: c.Name, Value: c.Value})
 }
 
 type resetCmd struct {
@@ -73,8 +65,8 @@ type resetCmd struct {
 	Name string `arg:"" help:"Counter name."`
 }
 
-func (c *resetCmd) Run(ctx context.Context) error {
-	return c.write(ctx, quipu.Op{Kind: quipu.KindReset, Name: c.Name})
+func (c *resetCmd) Run(ctx context.Context, cl *client.Client) error {
+	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindReset, Name: c.Name})
 }
 
 type deleteCmd struct {
@@ -82,8 +74,8 @@ type deleteCmd struct {
 	Name string `arg:"" help:"Name of the counter, item set or hash."`
 }
 
-func (c *deleteCmd) Run(ctx context.Context) error {
-	return c.write(ctx, quipu.Op{Kind: quipu.KindDelete, Name: c.Name})
+func (c *deleteCmd) Run(ctx context.Context, cl *client.Client) error {
+	return c.write(ctx, cl, quipu.Op{Kind: quipu.KindDelete, Name: c.Name})
 }
 
 type listCmd struct {
@@ -91,12 +83,8 @@ type listCmd struct {
 	Prefix string `arg:"" optional:"" help:"List only counters whose names have this prefix."`
 }
 
-func (c *listCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	return printAll(&c.serverFlags, cl.Counters(ctx, c.Prefix), func(counter client.Counter) string {
+func (c *listCmd) Run(ctx context.Context, cl *client.Client) error {
+	return printAll(c.JSON, cl.Counters(ctx, c.Prefix), func(counter client.Counter) string {
 		return fmt.Sprintf("%v\t%s", counter.Value, counter.Name)
 	})
 }
@@ -108,18 +96,14 @@ type writeFlags struct {
 }
 
 // write executes op with a request ID and prints the result.
-func (f *writeFlags) write(ctx context.Context, op quipu.Op) error {
-	cl, err := f.client()
-	if err != nil {
-		return err
-	}
+func (f *writeFlags) write(ctx context.Context, cl *client.Client, op quipu.Op) error {
 	if op.Options == nil {
 		op.Options = new(quipu.Options)
 	}
 	op.Options.ID = f.requestID(cl)
 	result, err := cl.Do(ctx, op)
 	if err != nil {
-		return f.explain(withRetryHint(err, op.Options.ID))
+		return withRetryHint(err, op.Options.ID)
 	}
 	return f.printResult(op, result)
 }
@@ -135,16 +119,12 @@ func (f *serverFlags) printResult(op quipu.Op, result quipu.Result) error {
 	case quipu.KindSet:
 		old = new(result.Old)
 	}
-	if !f.JSON {
-		fmt.Println(value)
-		return nil
-	}
-	return json.NewEncoder(os.Stdout).Encode(struct {
+	return printOne(f.JSON, struct {
 		Name     string         `json:"name"`
 		Value    quipu.Decimal  `json:"value"`
 		Old      *quipu.Decimal `json:"old,omitempty"`
 		Revision uint64         `json:"revision"`
 		TTLMs    int64          `json:"ttlMs,omitempty"`
 		Replayed bool           `json:"replayed,omitempty"`
-	}{op.Name, result.Value, old, result.Revision, result.ExpireAt - result.Now, result.Replayed})
+	}{op.Name, result.Value, old, result.Revision, result.ExpireAt - result.Now, result.Replayed}, value)
 }

@@ -59,15 +59,17 @@ type database struct {
 }
 
 // database returns the selected driver, or nil for the embedded store.
-func (f *databaseFlags) database(logger *slog.Logger) (*database, error) {
+func (f *databaseFlags) database(logger *slog.Logger) (db *database, err error) {
 	switch f.Store {
 	case "cassandra":
-		return f.Cassandra.database(logger)
+		db, err = f.Cassandra.database(logger)
 	case "bigtable":
-		return f.Bigtable.database()
-	default:
-		return nil, nil
+		db, err = f.Bigtable.database()
 	}
+	if err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	return db, nil
 }
 
 func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
@@ -163,12 +165,9 @@ type storeCmd struct {
 func (f *databaseFlags) requireDatabase() (*database, error) {
 	db, err := f.database(slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})))
 	if err == nil && db == nil {
-		err = errors.New("--store raft needs no schema; use --store cassandra or --store bigtable")
+		err = usageErrorf("--store raft needs no schema; use --store cassandra or --store bigtable")
 	}
-	if err != nil {
-		return nil, &exitError{exitUsage, err}
-	}
-	return db, nil
+	return db, err
 }
 
 type storeInitCmd struct {

@@ -14,12 +14,8 @@ type hashCmd struct {
 
 type hashListCmd struct{ tenantFlags }
 
-func (c *hashListCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	return printAll(&c.serverFlags, cl.Hashes(ctx), func(h client.Hash) string { return fmt.Sprintf("%d\t%s", h.Count, h.Name) })
+func (c *hashListCmd) Run(ctx context.Context, cl *client.Client) error {
+	return printAll(c.JSON, cl.Hashes(ctx), func(h client.Hash) string { return fmt.Sprintf("%d\t%s", h.Count, h.Name) })
 }
 
 type hashGetCmd struct {
@@ -27,10 +23,6 @@ type hashGetCmd struct {
 	Name string `arg:"" help:"Hash name."`
 }
 
-func (c *hashGetCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	return printAll(&c.serverFlags, cl.Fields(ctx, c.Name), func(f client.Field) string { return fmt.Sprintf("%v\t%s", f.Value, f.Name) })
+func (c *hashGetCmd) Run(ctx context.Context, cl *client.Client) error {
+	return printAll(c.JSON, cl.Fields(ctx, c.Name), func(f client.Field) string { return fmt.Sprintf("%v\t%s", f.Value, f.Name) })
 }

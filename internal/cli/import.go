@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -107,7 +106,7 @@ func (c *importCmd) Run(ctx context.Context) error {
 		}
 	}
 	if c.Follow {
-		return c.explain(accesslog.Follow(ctx, cfg, c.Files, slog.New(slog.NewTextHandler(os.Stderr, nil))))
+		return c.endpoint().explain(accesslog.Follow(ctx, cfg, c.Files, slog.New(slog.NewTextHandler(os.Stderr, nil))))
 	}
 	return c.importAll(ctx, cfg, statusLine)
 }
@@ -148,7 +147,7 @@ func (c *importCmd) importAll(ctx context.Context, cfg accesslog.Config, statusL
 		case err != nil && ctx.Err() != nil:
 			return errors.Join(append(errs, errors.New("interrupted; run the same command to resume"))...)
 		case fromServer:
-			return errors.Join(append(errs, fmt.Errorf("%w; run the same command to resume", c.explain(err)))...)
+			return errors.Join(append(errs, fmt.Errorf("%w; run the same command to resume", c.endpoint().explain(err)))...)
 		case errors.Is(err, accesslog.ErrSourceMismatch):
 			err = fmt.Errorf("%w; to count all of it as a separate log, use --source with a new name", err)
 		}
@@ -159,7 +158,7 @@ func (c *importCmd) importAll(ctx context.Context, cfg accesslog.Config, statusL
 
 func (c *importCmd) report(file string, s accesslog.Summary, elapsed time.Duration) error {
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(struct {
+		return printJSON(struct {
 			File string `json:"file"`
 			accesslog.Summary
 			DryRun  bool    `json:"dryRun,omitempty"`

@@ -2,12 +2,11 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 )
 
 type itemsCmd struct {
@@ -28,11 +27,7 @@ type itemsAddCmd struct {
 	Items []string `arg:"" help:"Items to add."`
 }
 
-func (c *itemsAddCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *itemsAddCmd) Run(ctx context.Context, cl *client.Client) error {
 	n, err := cl.AddItems(ctx, c.Set, c.Items...)
 	return c.reportCount("added", int64(n), err)
 }
@@ -42,46 +37,30 @@ type itemsRemoveCmd struct {
 	Items []string `arg:"" help:"Items to remove."`
 }
 
-func (c *itemsRemoveCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *itemsRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
 	n, err := cl.RemoveItems(ctx, c.Set, c.Items...)
 	return c.reportCount("removed", int64(n), err)
 }
 
 type itemsCountCmd struct{ itemSetFlags }
 
-func (c *itemsCountCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *itemsCountCmd) Run(ctx context.Context, cl *client.Client) error {
 	n, err := cl.Count(ctx, c.Set)
 	return c.reportCount("count", n, err)
 }
 
 type itemsListCmd struct{ itemSetFlags }
 
-func (c *itemsListCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	return printAll(&c.serverFlags, cl.Items(ctx, c.Set), func(item string) string { return item })
+func (c *itemsListCmd) Run(ctx context.Context, cl *client.Client) error {
+	return printAll(c.JSON, cl.Items(ctx, c.Set), func(item string) string { return item })
 }
 
-// reportCount prints the number that a client call returned, or explains the call's error.
+// reportCount prints the number that a client call returned, or returns the call's error.
 func (f *itemSetFlags) reportCount(jsonKey string, n int64, err error) error {
-	switch {
-	case errors.Is(err, quipu.ErrUnknown):
+	if errors.Is(err, quipu.ErrUnknown) {
 		return fmt.Errorf("%w\nthis command is idempotent, so it is safe to run it again", err)
-	case err != nil:
-		return f.explain(err)
-	case f.JSON:
-		return json.NewEncoder(os.Stdout).Encode(map[string]int64{jsonKey: n})
+	} else if err != nil {
+		return err
 	}
-	fmt.Println(n)
-	return nil
+	return printOne(f.JSON, map[string]int64{jsonKey: n}, n)
 }

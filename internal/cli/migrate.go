@@ -2,10 +2,8 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -104,7 +102,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("%w; run the same command to resume", err)
 	case c.JSON:
-		return json.NewEncoder(os.Stdout).Encode(struct {
+		return printJSON(struct {
 			migrate.Totals
 			Seconds float64 `json:"seconds"`
 		}{totals, time.Since(start).Seconds()})

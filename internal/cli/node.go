@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
@@ -32,12 +34,12 @@ type nodeCmd struct {
 type nodeListCmd struct{ serverFlags }
 
 // Run prints the server's view of the cluster.
-func (c *nodeListCmd) Run(ctx context.Context) error {
+func (c *nodeListCmd) Run(ctx context.Context, cl *client.Client) error {
 	if c.JSON {
-		return c.printResponse(ctx, http.MethodGet, "/v1/nodes")
+		return c.printResponse(ctx, cl, http.MethodGet, "/v1/nodes")
 	}
 	var list wire.Nodes
-	if err := c.call(ctx, http.MethodGet, "/v1/nodes", &list); err != nil {
+	if err := c.call(ctx, cl, http.MethodGet, "/v1/nodes", &list); err != nil {
 		return err
 	}
 	if err := writeNodeTable(os.Stdout, list.Nodes); err != nil {
@@ -91,8 +93,8 @@ type nodeTransferCmd struct {
 }
 
 // Run returns once the node is the leader.
-func (c *nodeTransferCmd) Run(ctx context.Context) error {
-	return c.changeNode(ctx, http.MethodPost, "/v1/nodes/"+url.PathEscape(c.Name)+"/transfer", c.Name+" is now the leader")
+func (c *nodeTransferCmd) Run(ctx context.Context, cl *client.Client) error {
+	return c.changeNode(ctx, cl, http.MethodPost, "/v1/nodes/"+url.PathEscape(c.Name)+"/transfer", c.Name+" is now the leader")
 }
 
 type nodeRemoveCmd struct {
@@ -101,20 +103,17 @@ type nodeRemoveCmd struct {
 }
 
 // Run returns once the node has been removed.
-func (c *nodeRemoveCmd) Run(ctx context.Context) error {
-	return c.changeNode(ctx, http.MethodDelete, "/v1/nodes/"+url.PathEscape(c.Name), c.Name+" was removed from the cluster")
+func (c *nodeRemoveCmd) Run(ctx context.Context, cl *client.Client) error {
+	return c.changeNode(ctx, cl, http.MethodDelete, "/v1/nodes/"+url.PathEscape(c.Name), c.Name+" was removed from the cluster")
 }
 
 // changeNode sends a request and prints successMessage, or the response if --json is set.
-func (f *serverFlags) changeNode(ctx context.Context, method, path, successMessage string) error {
-	if f.JSON {
-		return f.printResponse(ctx, method, path)
-	}
-	if err := f.call(ctx, method, path, new(struct{})); err != nil {
+func (f *serverFlags) changeNode(ctx context.Context, cl *client.Client, method, path, successMessage string) error {
+	var response json.RawMessage
+	if err := f.call(ctx, cl, method, path, &response); err != nil {
 		return err
 	}
-	fmt.Println(successMessage)
-	return nil
+	return printOne(f.JSON, response, successMessage)
 }
 
 type nodeRebuildCmd struct {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/supervisor"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -38,24 +38,31 @@ func (c *nodeStatusCmd) Run(ctx context.Context, command *kong.Context) error {
 	local, localErr := supervisor.ReadCurrentStatus(c.Data)
 	explicitServer := hasFlag(command, "server") || os.Getenv("QUIPU_SERVER") != ""
 	localRunning := local != nil && local.PID != 0
+	if localRunning && !explicitServer {
+		if c.Name == "" {
+			return c.printLocal(local)
+		}
+		c.useLocalCluster(local)
+	}
+	cl, err := c.client()
+	if err != nil {
+		return err
+	}
 	if c.Name != "" {
-		if localRunning && !explicitServer {
-			c.useLocalCluster(local)
-		}
-		return c.printNode(ctx, local)
+		return c.endpoint().explain(c.printNode(ctx, cl, local))
 	}
-	if explicitServer || !localRunning {
-		err := c.printAllNodes(ctx)
-		if err == nil {
-			return nil
-		}
-		if explicitServer || local == nil {
-			return errors.Join(err, localErr)
-		}
-		// Fall back to the last recorded state of the stopped local cluster.
+	switch err := c.printAllNodes(ctx, cl); {
+	case err == nil:
+		return nil
+	case explicitServer || local == nil:
+		return errors.Join(c.endpoint().explain(err), localErr)
 	}
+	return c.printLocal(local) // the last recorded state of the stopped local cluster
+}
+
+func (c *nodeStatusCmd) printLocal(local *supervisor.Status) error {
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(local)
+		return printJSON(local)
 	}
 	return local.WriteTable(os.Stdout)
 }
@@ -75,12 +82,12 @@ func hasFlag(command *kong.Context, flag string) bool {
 
 // printNode prints the counters of one node. If the local supervisor has restarted the node, it
 // also prints their values before and after the last restart. local may be nil.
-func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status) error {
+func (c *nodeStatusCmd) printNode(ctx context.Context, cl *client.Client, local *supervisor.Status) error {
 	if c.JSON {
-		return c.printResponse(ctx, http.MethodGet, nodeCountersPath(c.Name))
+		return c.printResponse(ctx, cl, http.MethodGet, nodeCountersPath(c.Name))
 	}
 	var status wire.NodeCounters
-	if err := c.call(ctx, http.MethodGet, nodeCountersPath(c.Name), &status); err != nil {
+	if err := c.call(ctx, cl, http.MethodGet, nodeCountersPath(c.Name), &status); err != nil {
 		return err
 	}
 	warnIfStale(&status)
@@ -106,15 +113,15 @@ func (c *nodeStatusCmd) printNode(ctx context.Context, local *supervisor.Status)
 }
 
 // printAllNodes prints a table of node counters with one column per node.
-func (c *nodeStatusCmd) printAllNodes(ctx context.Context) error {
+func (c *nodeStatusCmd) printAllNodes(ctx context.Context, cl *client.Client) error {
 	var list wire.Nodes
-	if err := c.call(ctx, http.MethodGet, "/v1/nodes", &list); err != nil {
+	if err := c.call(ctx, cl, http.MethodGet, "/v1/nodes", &list); err != nil {
 		return err
 	}
 	nodes := make([]wire.NodeCounters, len(list.Nodes))
 	names := make(map[string]bool)
 	for i, n := range list.Nodes {
-		if err := c.call(ctx, http.MethodGet, nodeCountersPath(n.Name), &nodes[i]); err != nil {
+		if err := c.call(ctx, cl, http.MethodGet, nodeCountersPath(n.Name), &nodes[i]); err != nil {
 			return err
 		}
 		for name := range nodes[i].Counters {
@@ -122,7 +129,7 @@ func (c *nodeStatusCmd) printAllNodes(ctx context.Context) error {
 		}
 	}
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(nodes)
+		return printJSON(nodes)
 	}
 
 	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', tabwriter.AlignRight)

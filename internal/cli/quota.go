@@ -2,10 +2,8 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -26,20 +24,19 @@ type quotaFlags struct {
 	tenantFlags
 }
 
-// run calls the server and prints the status. verb describes a write, and is empty for a read.
-func (f *quotaFlags) run(verb string, call func(*client.Client, client.Quota) (client.QuotaStatus, error)) error {
-	cl, err := f.client()
-	if err != nil {
-		return err
-	}
-	status, err := call(cl, client.Quota{Name: f.Name, Step: f.Step, Limit: f.Limit})
+func (f *quotaFlags) quota() client.Quota {
+	return client.Quota{Name: f.Name, Step: f.Step, Limit: f.Limit}
+}
+
+// report prints the result of a call. verb describes a write, and is empty for a read.
+func (f *quotaFlags) report(verb string, status client.QuotaStatus, err error) error {
 	if errors.Is(err, quipu.ErrQuotaExceeded) && !errors.Is(err, quipu.ErrUnknown) {
 		err = &exitError{exitDenied, err}
 	} else if err != nil {
-		return f.explain(err)
+		return err
 	}
 	if f.JSON {
-		return errors.Join(err, json.NewEncoder(os.Stdout).Encode(status))
+		return errors.Join(err, printJSON(status))
 	}
 	if err != nil {
 		return err
@@ -54,8 +51,9 @@ func (f *quotaFlags) run(verb string, call func(*client.Client, client.Quota) (c
 
 type quotaCheckCmd struct{ quotaFlags }
 
-func (c *quotaCheckCmd) Run(ctx context.Context) error {
-	return c.run("", func(cl *client.Client, q client.Quota) (client.QuotaStatus, error) { return cl.CheckQuota(ctx, q) })
+func (c *quotaCheckCmd) Run(ctx context.Context, cl *client.Client) error {
+	status, err := cl.CheckQuota(ctx, c.quota())
+	return c.report("", status, err)
 }
 
 type quotaConsumeCmd struct {
@@ -64,12 +62,10 @@ type quotaConsumeCmd struct {
 	Amount quipu.Decimal `arg:"" optional:"" default:"1" help:"Amount to consume."`
 }
 
-func (c *quotaConsumeCmd) Run(ctx context.Context) error {
-	return c.run("consumed", func(cl *client.Client, q client.Quota) (client.QuotaStatus, error) {
-		id := c.requestID(cl)
-		status, err := cl.ConsumeQuota(ctx, q, c.Amount, id)
-		return status, withRetryHint(err, id)
-	})
+func (c *quotaConsumeCmd) Run(ctx context.Context, cl *client.Client) error {
+	id := c.requestID(cl)
+	status, err := cl.ConsumeQuota(ctx, c.quota(), c.Amount, id)
+	return c.report("consumed", status, withRetryHint(err, id))
 }
 
 type quotaRefundCmd struct {
@@ -79,10 +75,8 @@ type quotaRefundCmd struct {
 	Period time.Time     `required:"" help:"Start of the period, as printed by consume." placeholder:"TIME"`
 }
 
-func (c *quotaRefundCmd) Run(ctx context.Context) error {
-	return c.run("refunded", func(cl *client.Client, q client.Quota) (client.QuotaStatus, error) {
-		id := c.requestID(cl)
-		status, err := cl.RefundQuota(ctx, q, c.Period, c.Amount, id)
-		return status, withRetryHint(err, id)
-	})
+func (c *quotaRefundCmd) Run(ctx context.Context, cl *client.Client) error {
+	id := c.requestID(cl)
+	status, err := cl.RefundQuota(ctx, c.quota(), c.Period, c.Amount, id)
+	return c.report("refunded", status, withRetryHint(err, id))
 }

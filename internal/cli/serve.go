@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,24 +132,13 @@ func (c *serveCmd) level() slog.Level {
 
 // nodeConfig translates the flags. It runs again for each reload, so it must have no side effects.
 func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
-	cluster, err := c.clusterFlags.config()
-	if err != nil {
-		return node.Config{}, err
-	}
-	detect, err := c.detectFlags.config()
-	if err != nil {
-		return node.Config{}, err
-	}
-	db, err := c.databaseFlags.database(logger)
-	if err != nil {
-		return node.Config{}, &exitError{exitUsage, err}
-	}
-	clockOffset, err := testClockOffset()
-	if err != nil {
-		return node.Config{}, err
-	}
-	memory, err := memoryLimit(c.MemoryLimit, 1)
-	if err != nil {
+	cluster, clusterErr := c.clusterFlags.config()
+	detect, detectErr := c.detectFlags.config()
+	db, dbErr := c.databaseFlags.database(logger)
+	clockOffset, clockErr := testClockOffset()
+	memory, memoryErr := memoryLimit(c.MemoryLimit, 1)
+	metering, meteringErr := c.meteringConfig()
+	if err := cmp.Or(clusterErr, detectErr, dbErr, clockErr, memoryErr, meteringErr); err != nil {
 		return node.Config{}, err
 	}
 
@@ -159,13 +149,12 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 		Cluster: cluster, Detection: detect, HealthInterval: c.HealthInterval, DeadAfter: c.DeadAfter, FailureTimeout: c.FailureTimeout,
 		MaxDowntime: c.MaxDowntime, ScrubInterval: c.ScrubInterval, ClockOffset: clockOffset, Logger: logger,
 		TenantRateLimit: limit.PerTenant(c.TenantRateLimit), TenantMaxNames: limit.PerTenant(c.TenantMaxNames),
-		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: c.accessFlags.config(),
+		TLSCertFile: c.TLSCert, TLSKeyFile: c.TLSKey, Access: node.Access(c.accessFlags), Metering: metering,
 	}
-	cfg.Metering.OTLP = c.otlpFlags.config()
 	if db != nil {
 		cfg.Database = &db.Database
 	}
-	return cfg, c.usageFlags.apply(&cfg.Metering)
+	return cfg, nil
 }
 
 // ensureTwoProcs raises the default GOMAXPROCS to 2 on a single-CPU machine, so that goroutines keep

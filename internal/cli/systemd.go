@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/tlsconfig"
 )
 
@@ -50,20 +51,13 @@ func (n *systemdNotifier) runWatchdog(ctx context.Context, baseURL string) {
 	// Reuse one connection, so that a node at its connection limit is not considered dead.
 	client := &http.Client{Timeout: period, Transport: &http.Transport{TLSClientConfig: tlsconfig.Probe()}}
 	defer client.CloseIdleConnections()
-	ticker := time.NewTicker(period)
-	defer ticker.Stop()
-	for {
+	for range background.Every(ctx, period) {
 		if resp, err := client.Get(baseURL + "/livez"); err == nil {
 			io.Copy(io.Discard, resp.Body)
 			resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {
 				n.notify("WATCHDOG=1")
 			}
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
 		}
 	}
 }

@@ -2,14 +2,13 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"os"
 	"strings"
 
 	"github.com/charmbracelet/x/term"
 
-	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/client"
 )
 
 type tenantCmd struct {
@@ -19,15 +18,11 @@ type tenantCmd struct {
 
 type tenantListCmd struct{ serverFlags }
 
-func (c *tenantListCmd) Run(ctx context.Context) error {
-	cl, err := c.clientFor(quipu.DefaultTenant)
-	if err != nil {
-		return err
-	}
+func (c *tenantListCmd) Run(ctx context.Context, cl *client.Client) error {
 	names := []string{}
 	for name, err := range cl.Tenants(ctx) {
 		if err != nil {
-			return c.explain(err)
+			return err
 		}
 		if c.JSON {
 			names = append(names, name)
@@ -36,7 +31,7 @@ func (c *tenantListCmd) Run(ctx context.Context) error {
 		}
 	}
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(names)
+		return printJSON(names)
 	}
 	return nil
 }
@@ -48,11 +43,9 @@ type tenantDeleteCmd struct {
 	Yes  bool   `help:"Do not ask for confirmation. Required if standard input is not a terminal."`
 }
 
-func (c *tenantDeleteCmd) Run(ctx context.Context) error {
-	cl, err := c.clientFor(c.Name)
-	if err != nil {
-		return err
-	}
+func (c *tenantDeleteCmd) client() (*client.Client, error) { return c.clientFor(c.Name) }
+
+func (c *tenantDeleteCmd) Run(ctx context.Context, cl *client.Client) error {
 	if !c.Yes {
 		if !term.IsTerminal(os.Stdin.Fd()) {
 			return usageErrorf("deleting tenant %q cannot be undone; confirm with --yes", c.Name)
@@ -63,11 +56,7 @@ func (c *tenantDeleteCmd) Run(ctx context.Context) error {
 	}
 	id := c.requestID(cl)
 	if err := cl.DeleteTenant(ctx, id); err != nil {
-		return c.explain(withRetryHint(err, id))
+		return withRetryHint(err, id)
 	}
-	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(map[string]string{"deleted": c.Name})
-	}
-	fmt.Printf("deleted tenant %s\n", c.Name)
-	return nil
+	return printOne(c.JSON, map[string]string{"deleted": c.Name}, "deleted tenant "+c.Name)
 }

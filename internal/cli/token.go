@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"slices"
@@ -10,7 +9,6 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu/internal/auth"
-	"github.com/quipudb/quipu/internal/node"
 )
 
 // accessFlags configure which clients may use a node.
@@ -18,10 +16,6 @@ type accessFlags struct {
 	AuthFile     string   `help:"Require a token from this file; see quipu token." env:"QUIPU_AUTH_FILE" placeholder:"FILE"`
 	Insecure     bool     `help:"Allow listening beyond loopback without --auth-file." env:"QUIPU_INSECURE"`
 	AllowedHosts []string `help:"Further host names that HTTP clients may use without --auth-file." env:"QUIPU_ALLOWED_HOSTS"`
-}
-
-func (f *accessFlags) config() node.Access {
-	return node.Access{AuthFile: f.AuthFile, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts}
 }
 
 type tokenCmd struct {
@@ -89,7 +83,7 @@ func (c *tokenListCmd) Run() error {
 		return err
 	}
 	if c.JSON {
-		return json.NewEncoder(os.Stdout).Encode(tokens)
+		return printJSON(tokens)
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tPERMISSION\tTENANTS\tEXPIRES")

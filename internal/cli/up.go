@@ -69,7 +69,7 @@ func (c *upCmd) Run(ctx context.Context, command *kong.Context) error {
 	}
 	db, err := c.databaseFlags.database(slog.New(slog.DiscardHandler))
 	if err != nil {
-		return &exitError{exitUsage, err}
+		return err
 	}
 	dbLocation := "" // empty for the embedded store
 	if db != nil {
@@ -107,15 +107,11 @@ func (c *upCmd) Run(ctx context.Context, command *kong.Context) error {
 
 	exportFlags(command)
 	if c.Detach {
-		return c.detach(ctx, binary)
+		return c.detach(ctx, binary, cfg.Dir)
 	}
 	cfg.Detection = c.Detect
 	cfg.OnEvent = func(e supervisor.Event) { fmt.Println(e) }
-	s, err := supervisor.New(cfg)
-	if err != nil {
-		return err
-	}
-	return s.Run(cancelOnTerminalClose(ctx))
+	return supervisor.New(cfg).Run(cancelOnTerminalClose(ctx))
 }
 
 // cancelOnTerminalClose handles SIGHUP. It cancels the returned context if the terminal on standard
@@ -153,7 +149,7 @@ func (c *upCmd) reportRunning(ctx context.Context, dbLocation string) error {
 	if differences := c.ignoredSettings(status); len(differences) > 0 {
 		fmt.Printf("New settings were ignored. The cluster is running with %s. Stop it to change them.\n", strings.Join(differences, "; "))
 	}
-	if c.Nodes != 0 && c.Nodes < len(status.Nodes) && dbLocation == "" {
+	if c.Nodes > 0 && c.Nodes < len(status.Nodes) && dbLocation == "" {
 		var names []string
 		for _, n := range status.Nodes {
 			names = append(names, n.Name)
@@ -223,9 +219,10 @@ func exportFlags(command *kong.Context) {
 	}
 }
 
-// detach reruns this command as a background process and waits until the cluster is ready.
-func (c *upCmd) detach(ctx context.Context, binary string) error {
-	path := filepath.Join(c.Data, "log", "up.log")
+// detach reruns this command as a background process and waits until the cluster is ready. dir is
+// the absolute path of the cluster directory.
+func (c *upCmd) detach(ctx context.Context, binary, dir string) error {
+	path := filepath.Join(dir, "log", "up.log")
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
@@ -236,8 +233,9 @@ func (c *upCmd) detach(ctx context.Context, binary string) error {
 	defer log.Close()
 
 	// The other flags are in the environment.
-	cmd := exec.Command(binary, "up", "--data", c.Data, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
+	cmd := exec.Command(binary, "up", "--data", dir, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
 		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
+	cmd.Dir = filepath.Dir(path) // the user's .env file would restore the variables that exportFlags has unset
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = supervisor.DetachedProcAttr()
 	if err := cmd.Start(); err != nil {
@@ -271,15 +269,14 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 			if status.Ready() {
 				return c.printBanner(status)
 			}
-			for name, problem := range status.LastErrors() {
-				if lastProblem[name] != problem {
-					fmt.Fprintf(os.Stderr, "%s: %s\n", name, problem)
-					lastProblem[name] = problem
+			for _, p := range status.Programs() {
+				if p.LastError != "" && p.LastError != lastProblem[p.Name] {
+					fmt.Fprintf(os.Stderr, "%s: %s\n", p.Name, p.LastError)
+					lastProblem[p.Name] = p.LastError
 				}
-			}
-			if p := status.FirstFailed(); p != nil {
-				return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s",
-					p.Name, p.Log, c.Data)
+				if p.State == supervisor.StateFailed {
+					return fmt.Errorf("%s failed to start, see %s; the other processes keep running until quipu down --data %s", p.Name, p.Log, c.Data)
+				}
 			}
 		}
 		if err := checkAlive(); err != nil {
@@ -330,7 +327,7 @@ func (c *downCmd) Run(ctx context.Context) error {
 	defer cancel()
 	err := supervisor.Stop(ctx, c.Data)
 	switch {
-	case errors.Is(err, supervisor.ErrNotRunning), errors.Is(err, supervisor.ErrNoCluster):
+	case errors.Is(err, supervisor.ErrNotRunning):
 		if err := c.checkUnused(); err != nil {
 			return fmt.Errorf("quipu up is not running, but another process is using the directory: %w", err)
 		}

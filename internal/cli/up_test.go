@@ -100,6 +100,7 @@ func TestUpIgnoredSettings(t *testing.T) {
 			"nodes 3, not 5; balancer haproxy, not nginx; HTTP port 8080, not 81; Redis protocol port 6380, not 82",
 		},
 		{upCmd{Nodes: 2, LB: "haproxy"}, "quipu node remove n3 --server http://127.0.0.1:8080\n  quipu down"},
+		{upCmd{Nodes: -1, LB: "haproxy"}, "nodes 3, not -1"},
 		{upCmd{LB: "haproxy", detectFlags: detectFlags{Detect: "etcd"}}, "failure detection membership, not etcd"},
 	} {
 		out, err := upAgain(t, tc.cmd, status)
@@ -170,4 +171,17 @@ func TestExportFlags(t *testing.T) {
 	if want := fmt.Sprint(up.Deadline, up.MemoryLimit, up.databaseFlags, up.detectFlags); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+}
+
+// TestDetachKeepsEmptyFlag checks that an empty flag also overrides the .env file in the background process.
+func TestDetachKeepsEmptyFlag(t *testing.T) {
+	cmd := quipuCommand(t, "up --detach --nodes 1 --lb none --http-port 0 --resp-port 0 --detect-endpoints=")
+	const env = "QUIPU_DETECT_ENDPOINTS=etcd:2379\nQUIPU_SEGMENT=1MiB\n"
+	if err := os.WriteFile(filepath.Join(cmd.Dir, ".env"), []byte(env), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("got %v, want a running cluster:\n%s", err, out)
+	}
+	expectExit(t, "down --data "+filepath.Join(cmd.Dir, "data"), 0, "stopped")
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -26,11 +25,7 @@ type eventCmd struct {
 	Time  time.Time         `help:"Time of the event, such as 2026-03-01T09:00:00Z (default: now)." placeholder:"TIME"`
 }
 
-func (c *eventCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *eventCmd) Run(ctx context.Context, cl *client.Client) error {
 	event := client.Event{ID: cl.NewID().String(), Time: c.Time, Name: c.Name, Labels: c.Label, Value: c.Value}
 	if c.ID != nil {
 		event.ID = *c.ID
@@ -47,16 +42,13 @@ func (c *eventCmd) Run(ctx context.Context) error {
 	}
 	switch {
 	case errors.Is(err, quipu.ErrUnknown):
-		return c.explain(fmt.Errorf("%w\nto retry safely, run the same command with --id=%s", err, event.ID))
+		return fmt.Errorf("%w\nto retry safely, run the same command with --id=%s", err, event.ID)
 	case err != nil:
-		return c.explain(err)
+		return err
 	case !results[0].Counted():
 		return fmt.Errorf("event rejected (%s): %s", results[0].Reason, results[0].Detail)
-	case c.JSON:
-		return json.NewEncoder(os.Stdout).Encode(map[string]any{"id": event.ID, "status": results[0].Status})
 	}
-	_, err = fmt.Println(results[0].Status)
-	return err
+	return printOne(c.JSON, map[string]any{"id": event.ID, "status": results[0].Status}, results[0].Status)
 }
 
 type usageCmd struct {
@@ -70,17 +62,14 @@ type usageCmd struct {
 	CSV  bool     `help:"Print the report as CSV."`
 }
 
-func (c *usageCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
+func (c *usageCmd) Run(ctx context.Context, cl *client.Client) error {
 	switch {
-	case err != nil:
-		return err
 	case c.CSV && c.JSON:
 		return usageErrorf("--csv and --json cannot be combined")
 	case c.Name == nil && (c.CSV || c.From+c.To+c.Kind != "" || c.By != nil || c.Step != "day"):
 		return usageErrorf("a report needs a name; run quipu usage without flags to list the names")
 	case c.Name == nil:
-		return printAll(&c.serverFlags, cl.UsageNames(ctx, ""), func(n client.UsageName) string { return n.Kind + "\t" + n.Name })
+		return printAll(c.JSON, cl.UsageNames(ctx, ""), func(n client.UsageName) string { return n.Kind + "\t" + n.Name })
 	}
 	query := client.UsageQuery{Name: *c.Name, From: c.From, To: c.To, Step: c.Step, By: c.By, Kind: c.Kind}
 	if c.CSV {
@@ -88,14 +77,14 @@ func (c *usageCmd) Run(ctx context.Context) error {
 		if err == nil {
 			_, err = os.Stdout.Write(csv)
 		}
-		return c.explain(err)
+		return err
 	}
 	report, err := cl.Usage(ctx, query)
 	switch {
 	case err != nil:
-		return c.explain(err)
+		return err
 	case c.JSON:
-		return json.NewEncoder(os.Stdout).Encode(report)
+		return printJSON(report)
 	case len(report.Rows) == 0:
 		fmt.Fprintf(os.Stderr, "no usage of %q in tenant %q in this range\n", report.Name, report.Tenant)
 		return nil
@@ -134,26 +123,19 @@ type timeZoneCmd struct {
 	Zone *string `arg:"" optional:"" help:"IANA time zone to set, such as Europe/Berlin. It cannot be changed later."`
 }
 
-func (c *timeZoneCmd) Run(ctx context.Context) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
+func (c *timeZoneCmd) Run(ctx context.Context, cl *client.Client) (err error) {
 	var calendar client.Calendar
 	if c.Zone == nil {
 		calendar, err = cl.TimeZone(ctx)
 	} else {
 		calendar, err = cl.SetTimeZone(ctx, *c.Zone)
 	}
-	switch {
-	case err != nil:
-		return c.explain(err)
-	case c.JSON:
-		return json.NewEncoder(os.Stdout).Encode(calendar)
-	case calendar.Fixed:
-		_, err = fmt.Println(calendar.TimeZone)
-	default:
-		_, err = fmt.Println(calendar.TimeZone, "(the server's default; not fixed yet)")
+	if err != nil {
+		return err
 	}
-	return err
+	text := calendar.TimeZone
+	if !calendar.Fixed {
+		text += " (the server's default; not fixed yet)"
+	}
+	return printOne(c.JSON, calendar, text)
 }

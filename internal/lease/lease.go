@@ -1,7 +1,7 @@
 // Package lease defines the interfaces for failure detection. Each incarnation of a node, that is,
-// each run of it, holds a lease from a service: the cluster's own membership (memberlease), etcd
-// (etcdlease) or ZooKeeper (zklease). Watchers learn of a failure when the lease ends, whether it
-// expires, is released or is taken over.
+// each run of it, holds a lease from a service: etcd (etcdlease) or ZooKeeper (zklease). Other nodes poll
+// the list of leases, and learn of a failure when the lease ends, whether it expires, is released or is
+// taken over.
 //
 // The incarnation that has a lease is its holder. An epoch is a number that increases with each
 // incarnation of a node. A claim is the value that etcd or ZooKeeper stores for a lease: the holder's
@@ -18,32 +18,12 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 // Holder identifies one incarnation of a node.
 type Holder struct{ Node, Incarnation string }
-
-// Change reports that a lease was acquired (Held is true) or has ended.
-type Change struct {
-	Holder
-	Held bool
-}
-
-// Watcher reports lease changes. It is safe for concurrent use.
-type Watcher interface {
-	// Watch calls notify for each lease that is currently held, and then for each change. It returns
-	// ctx.Err() when ctx is done, or another error if it cannot continue.
-	//
-	//  1. A lease is reported as ended only when the service confirms it. Leases that end during an
-	//     outage are reported after the outage.
-	//  2. Every end is reported, except that a lease lost and reacquired between two polls may appear
-	//     to have been held throughout.
-	//  3. A node holds at most one lease. The old incarnation's lease ends before the new one's is
-	//     reported, and the old incarnation never reappears.
-	//
-	// Calls to notify are sequential, so a slow call delays later changes.
-	Watch(ctx context.Context, notify func(Change)) error
-}
 
 // ErrSuperseded means that a newer incarnation of the node holds the lease.
 var ErrSuperseded = errors.New("a newer incarnation of this node holds the lease")
@@ -62,7 +42,7 @@ type Lease interface {
 	// Lost returns a channel that is closed when the service confirms that the lease has ended. An
 	// outage alone does not close it.
 	Lost() <-chan struct{}
-	// Release ends the lease, so that watchers need not wait for it to expire. If Release fails, the
+	// Release ends the lease, so that other nodes need not wait for it to expire. If Release fails, the
 	// lease still expires.
 	Release(ctx context.Context) error
 }
@@ -96,9 +76,7 @@ func Hold(ctx context.Context, acquirer Acquirer, h Holder, epoch uint64) error 
 		case errors.Is(err, ErrSuperseded):
 			return err
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, retryDelay) {
 			return ctx.Err()
 		}
 	}

@@ -34,13 +34,15 @@ type storeBackend interface {
 	// cfg.Store, and adapts the other fields.
 	newPool(cfg pool.Config) (commitPool, store.IDMigrator, error)
 	info() wire.StoreInfo
-	collectors() []collector
-	nodes() []wire.Node
-	removeNode(ctx context.Context, name string) error
-	transferTo(ctx context.Context, name string) error
-	clock() (client.Clock, error)
-	resetClock(ctx context.Context) error
-	backup(ctx context.Context, w io.Writer) error
+	collect(emit emitFunc)
+
+	// The remaining methods are those of httpapi.Cluster.
+	Nodes() []wire.Node
+	RemoveNode(ctx context.Context, name string) error
+	TransferTo(ctx context.Context, name string) error
+	Clock() (client.Clock, error)
+	ResetClock(ctx context.Context) error
+	Backup(ctx context.Context, w io.Writer) error
 }
 
 // commitPool is implemented by *pool.Pool and *pool.Router.
@@ -67,36 +69,21 @@ func reject(action, reason string) error {
 	return rejectedError{fmt.Errorf("cannot %s: %s", action, reason)}
 }
 
-// Nodes returns the cluster's nodes with their lease states. It and the methods below implement
-// httpapi.Cluster.
-func (n *Node) Nodes() []wire.Node {
-	nodes := n.store.nodes()
+// clusterAdmin implements httpapi.Cluster.
+type clusterAdmin struct {
+	storeBackend
+	leases *leaseManager // may be nil
+}
+
+// Nodes adds the lease states to the store's list.
+func (c clusterAdmin) Nodes() []wire.Node {
+	nodes := c.storeBackend.Nodes()
 	for i := range nodes {
-		nodes[i].Lease = n.leases.state(nodes[i].Name)
+		nodes[i].Lease = c.leases.state(nodes[i].Name)
 	}
 	return nodes
 }
 
-// NodeCounters reads the counters of any node, alive or dead.
-func (n *Node) NodeCounters(ctx context.Context, reader store.Reader, name string) (map[string]int64, error) {
+func (clusterAdmin) NodeCounters(ctx context.Context, reader store.Reader, name string) (map[string]int64, error) {
 	return nodecounter.Lifetime(ctx, reader, name)
 }
-
-// RemoveNode permanently removes a node from the cluster.
-func (n *Node) RemoveNode(ctx context.Context, name string) error {
-	return n.store.removeNode(ctx, name)
-}
-
-// TransferTo transfers leadership to the named node.
-func (n *Node) TransferTo(ctx context.Context, name string) error {
-	return n.store.transferTo(ctx, name)
-}
-
-// Clock compares log time with the wall clocks.
-func (n *Node) Clock() (client.Clock, error) { return n.store.clock() }
-
-// ResetClock sets log time to the wall clocks.
-func (n *Node) ResetClock(ctx context.Context) error { return n.store.resetClock(ctx) }
-
-// Backup writes a backup to w that includes every write acknowledged before the call.
-func (n *Node) Backup(ctx context.Context, w io.Writer) error { return n.store.backup(ctx, w) }

@@ -94,7 +94,7 @@ type cursorPeers struct {
 
 func (p cursorPeers) Addrs() map[string]string {
 	addrs := make(map[string]string)
-	for _, n := range p.node.store.nodes() {
+	for _, n := range p.node.store.Nodes() {
 		addrs[n.Name] = n.Peer
 	}
 	return addrs
@@ -110,7 +110,7 @@ func (n *Node) advertisedAddrs() (http, resp string) {
 func (n *Node) openRaftStore(ctx context.Context) error {
 	n.metrics.registry.MustRegister(n.metrics.writeLatency) // only the embedded store reports log writes
 	warnIfShared(n.logger, n.cfg.DataDir)
-	n.metrics.registry.MustRegister(diskCollector(n.cfg.DataDir, n.cfg.MinFreeSpaceBytes))
+	n.metrics.registry.MustRegister(collector(n.collectDisk))
 	http, resp := n.advertisedAddrs()
 	memory := n.cfg.memory()
 	cfg := raftstore.Config{

@@ -83,13 +83,8 @@ type Config struct {
 	Metering metering.Config
 }
 
-// Default values for Config.
-const (
-	DefaultHTTPAddr = "127.0.0.1:8080"
-	DefaultRESPAddr = "127.0.0.1:6380"
-	// DefaultMinFreeSpaceBytes reserves space for a checkpoint and for Pebble's compactions.
-	DefaultMinFreeSpaceBytes = 256 << 20
-)
+// defaultMinFreeSpaceBytes reserves space for a checkpoint and for Pebble's compactions.
+const defaultMinFreeSpaceBytes = 256 << 20
 
 // validate fills in defaults and reports all invalid settings, each by its flag name.
 func (c *Config) validate() error {
@@ -101,20 +96,14 @@ func (c *Config) validate() error {
 		errs = append(errs, fmt.Errorf("node: %w", err))
 	}
 
-	if c.HTTPAddr == "" {
-		c.HTTPAddr = DefaultHTTPAddr
-	}
-	if c.RESPAddr == "" {
-		c.RESPAddr = DefaultRESPAddr
-	}
-	if c.Deadline == 0 {
-		c.Deadline = limit.Deadline
-	}
+	c.HTTPAddr = cmp.Or(c.HTTPAddr, "127.0.0.1:8080")
+	c.RESPAddr = cmp.Or(c.RESPAddr, "127.0.0.1:6380")
+	c.Deadline = cmp.Or(c.Deadline, limit.Deadline)
 	c.MemoryBytes = cmp.Or(c.MemoryBytes, limit.DefaultMemoryBytes)
 	if c.MemoryBytes < limit.MinMemoryBytes {
 		errs = append(errs, fmt.Errorf("memory-limit: %d MiB is below the minimum of %d MiB", c.MemoryBytes>>20, limit.MinMemoryBytes>>20))
 	}
-	c.MinFreeSpaceBytes = cmp.Or(c.MinFreeSpaceBytes, DefaultMinFreeSpaceBytes)
+	c.MinFreeSpaceBytes = cmp.Or(c.MinFreeSpaceBytes, defaultMinFreeSpaceBytes)
 	c.FailureTimeout = cmp.Or(c.FailureTimeout, tablestore.DefaultFailureTimeout)
 	if c.Database != nil {
 		c.Cluster.Peers.Listen = cmp.Or(c.Cluster.Peers.Listen, freeLoopbackAddr)
@@ -137,16 +126,6 @@ func (c *Config) validate() error {
 	} {
 		if d.value < d.min {
 			errs = append(errs, fmt.Errorf("%s: %v is below the minimum of %v", d.name, d.value, d.min))
-		}
-	}
-	for _, b := range []struct {
-		name  string
-		value int64
-	}{
-		{"segment", c.SegmentBytes}, {"min-free-space", c.MinFreeSpaceBytes},
-	} {
-		if b.value < 0 {
-			errs = append(errs, fmt.Errorf("%s: %d bytes is negative", b.name, b.value))
 		}
 	}
 	if c.DeadAfter < 0 {

@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/lease"
-	"github.com/quipudb/quipu/internal/lease/detection"
 )
 
 // Lease states, as shown by GET /v1/nodes.
@@ -26,11 +27,12 @@ const (
 	startPollPeriod = 100 * time.Millisecond
 )
 
-// leaseManager holds this node's lease in etcd or ZooKeeper and watches the leases of all nodes.
+// leaseManager holds this node's lease in etcd or ZooKeeper and polls the leases of all nodes.
 // Requests never wait for it.
 type leaseManager struct {
-	service detection.Service
-	node    string
+	service    lease.Service
+	pollPeriod time.Duration
+	node       string
 	// incarnation returns the node's current incarnation; see storeBackend.Incarnation.
 	incarnation func() (incarnation string, epoch uint64)
 	logger      *slog.Logger
@@ -40,8 +42,9 @@ type leaseManager struct {
 	superseded   atomic.Bool   // set permanently once a newer incarnation elsewhere holds the lease
 	acquisitions atomic.Uint64 // number of leases acquired
 
-	mu     sync.Mutex
-	latest map[string]lease.Change // by node name; guarded by mu
+	mu          sync.Mutex        // guards the fields below
+	holders     map[string]string // by node name, the incarnations that held a lease at the last poll
+	lastHolders map[string]string // like holders, but keeps a node after its lease has ended
 }
 
 // openLeases sets n.leases if a lease service is configured. The store must be open before the manager starts.
@@ -54,7 +57,8 @@ func (n *Node) openLeases(cluster string) error {
 		return err
 	}
 	n.leases = &leaseManager{
-		service: service, node: n.cfg.NodeName, logger: n.logger, latest: make(map[string]lease.Change),
+		service: service, pollPeriod: n.cfg.Detection.PollPeriod(), node: n.cfg.NodeName, logger: n.logger,
+		lastHolders: make(map[string]string),
 		incarnation: func() (string, uint64) { return n.store.Incarnation() },
 	}
 	return nil
@@ -64,7 +68,11 @@ func (m *leaseManager) start() {
 	var ctx context.Context
 	ctx, m.stop = context.WithCancel(context.Background())
 	m.wg.Go(func() { m.hold(ctx) })
-	m.wg.Go(func() { m.service.Watch(ctx, m.onChange) })
+	m.wg.Go(func() {
+		for range background.Every(ctx, m.pollPeriod) {
+			m.poll(ctx)
+		}
+	})
 }
 
 // close releases the lease and disconnects from the service.
@@ -79,19 +87,11 @@ func (m *leaseManager) close() {
 // hold holds a lease for each successive incarnation of the node. The store can start a new
 // incarnation without a process restart.
 func (m *leaseManager) hold(ctx context.Context) {
-	for {
-		if incarnation, epoch := m.incarnation(); epoch != 0 {
-			err := m.holdIncarnation(ctx, incarnation, epoch)
-			if errors.Is(err, lease.ErrSuperseded) {
-				m.superseded.Store(true)
-				m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready",
-					"node", m.node, "incarnation", incarnation)
-				return
-			}
-		}
-		select {
-		case <-time.After(startPollPeriod):
-		case <-ctx.Done():
+	for range background.Every(ctx, startPollPeriod) {
+		incarnation, epoch := m.incarnation()
+		if epoch != 0 && errors.Is(m.holdIncarnation(ctx, incarnation, epoch), lease.ErrSuperseded) {
+			m.superseded.Store(true)
+			m.logger.Error("a newer incarnation of this node holds the lease; reporting not ready", "node", m.node, "incarnation", incarnation)
 			return
 		}
 	}
@@ -103,13 +103,8 @@ func (m *leaseManager) holdIncarnation(ctx context.Context, incarnation string, 
 	defer cancel()
 	m.wg.Go(func() {
 		defer cancel()
-		for {
+		for range background.Every(holdCtx, incarnationPollPeriod) {
 			if current, _ := m.incarnation(); current != incarnation {
-				return
-			}
-			select {
-			case <-time.After(incarnationPollPeriod):
-			case <-holdCtx.Done():
 				return
 			}
 		}
@@ -126,25 +121,23 @@ func (m *leaseManager) Acquire(ctx context.Context, h lease.Holder, epoch uint64
 	return l, err
 }
 
-func (m *leaseManager) onChange(c lease.Change) {
+// poll lists the leases. If that fails, it keeps the previous list, so that an outage ends no lease.
+func (m *leaseManager) poll(ctx context.Context) {
+	holders, err := m.service.List(ctx)
+	if err != nil {
+		return
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.latest[c.Node] = c
+	m.holders = holders
+	maps.Copy(m.lastHolders, holders)
 }
 
 // Ended implements tablestore.Leases.
 func (m *leaseManager) Ended(node, incarnation string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := m.latest[node]
-	return c.Incarnation == incarnation && !c.Held && m.service.UnavailableFor() == 0
-}
-
-func leaseStateOf(c lease.Change) string {
-	if c.Held {
-		return leaseHeld
-	}
-	return leaseEnded
+	return m.lastHolders[node] == incarnation && m.holders[node] == "" && m.service.UnavailableFor() == 0
 }
 
 // state returns the state of a node's lease, or "" if m is nil.
@@ -154,10 +147,13 @@ func (m *leaseManager) state(node string) string {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.latest) == 0 || m.service.UnavailableFor() > 0 {
+	switch {
+	case len(m.lastHolders) == 0, m.service.UnavailableFor() > 0:
 		return leaseUnknown
+	case m.holders[node] != "":
+		return leaseHeld
 	}
-	return leaseStateOf(m.latest[node]) // a node missing from m.latest has had no lease since the watch began
+	return leaseEnded
 }
 
 // collect reports the lease metrics. It does nothing if m is nil.
@@ -170,13 +166,10 @@ func (m *leaseManager) collect(emit emitFunc) {
 	emit("quipu_lease_superseded", "1 if a newer incarnation of this node holds the lease.", gauge, boolToFloat(m.superseded.Load()))
 	emit("quipu_lease_service_unavailable_seconds", "Duration of the current lease service outage, or 0.",
 		gauge, m.service.UnavailableFor().Seconds())
-	counts := map[string]int{leaseHeld: 0, leaseEnded: 0}
 	m.mu.Lock()
-	for _, c := range m.latest {
-		counts[leaseStateOf(c)]++
-	}
+	held, ended := len(m.holders), len(m.lastHolders)-len(m.holders)
 	m.mu.Unlock()
-	for state, n := range counts {
-		emit("quipu_leases", "Nodes by lease state, as last seen by this node.", gauge, float64(n), "state", state)
-	}
+	const help = "Nodes by lease state, as last seen by this node."
+	emit("quipu_leases", help, gauge, float64(held), "state", leaseHeld)
+	emit("quipu_leases", help, gauge, float64(ended), "state", leaseEnded)
 }

@@ -11,40 +11,24 @@ import (
 	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
-// fakeLeaseService is an in-memory lease service that reports a configurable outage.
-type fakeLeaseService struct {
-	*leasetest.Memory
-	outage time.Duration
-}
-
-func (s *fakeLeaseService) UnavailableFor() time.Duration { return s.outage }
-func (s *fakeLeaseService) Close() error                  { return nil }
-
 // TestLeaseManager checks that a node holds a lease for each of its incarnations, reports lease
 // states, and stops being ready once it is superseded.
 func TestLeaseManager(t *testing.T) {
-	s := &fakeLeaseService{Memory: leasetest.NewMemory()}
+	s := leasetest.NewMemory()
 	var epoch atomic.Uint64 // 0 until the first incarnation starts
 	incarnations := []string{"", "first", "second"}
-	m := &leaseManager{service: s, node: "a", logger: slog.New(slog.DiscardHandler), latest: make(map[string]lease.Change),
+	m := &leaseManager{service: s, node: "a", logger: slog.New(slog.DiscardHandler),
+		pollPeriod: time.Millisecond, lastHolders: make(map[string]string),
 		incarnation: func() (string, uint64) { return incarnations[epoch.Load()], epoch.Load() }}
 	n := &Node{leases: m}
 	n.serving.Store(true)
-	changes := make(chan lease.Change, 10)
-	go s.Watch(t.Context(), func(c lease.Change) { changes <- c })
-	expect := func(want lease.Change) {
+	expectHolder := func(want string) {
 		t.Helper()
-		select {
-		case got := <-changes:
-			if got != want {
-				t.Fatalf("got %+v, want %+v", got, want)
-			}
-		case <-time.After(time.Minute):
-			t.Fatalf("timed out waiting for %+v", want)
-		}
+		poll.Until(t, want+" to hold the lease", func() bool {
+			holders, _ := s.List(t.Context())
+			return holders["a"] == want
+		})
 	}
-	first := lease.Holder{Node: "a", Incarnation: "first"}
-	second := lease.Holder{Node: "a", Incarnation: "second"}
 	successor := lease.Holder{Node: "a", Incarnation: "successor"}
 
 	m.start()
@@ -53,16 +37,16 @@ func TestLeaseManager(t *testing.T) {
 	}
 
 	epoch.Store(1)
-	expect(lease.Change{Holder: first, Held: true})
+	expectHolder("first")
 	epoch.Store(2)
-	expect(lease.Change{Holder: first, Held: false})
-	expect(lease.Change{Holder: second, Held: true})
+	expectHolder("second")
 	poll.Until(t, "the lease to be held", func() bool { return m.state("a") == leaseHeld })
 
-	s.outage = time.Second
+	s.SetPartitioned(true)
 	if state := m.state("a"); state != leaseUnknown {
 		t.Errorf("during an outage: got state %s, want %s", state, leaseUnknown)
 	}
+	s.SetPartitioned(false)
 
 	// Another process with the same node name takes the lease over.
 	if _, err := s.Acquire(t.Context(), successor, 3); err != nil {
@@ -72,22 +56,16 @@ func TestLeaseManager(t *testing.T) {
 	if err := n.Ready(); err == nil {
 		t.Error("a superseded node is ready, want an error")
 	}
-	expect(lease.Change{Holder: second, Held: false})
-	expect(lease.Change{Holder: successor, Held: true})
 
 	m.close()
-	select {
-	case c := <-changes:
-		t.Errorf("got %+v after closing the superseded node, want no change", c)
-	default:
-	}
+	expectHolder("successor")
 }
 
 // TestLeasesOfIncarnations checks that the table store never gets the lease state of another incarnation, or a
 // state that an outage may have made obsolete.
 func TestLeasesOfIncarnations(t *testing.T) {
-	s := &fakeLeaseService{Memory: leasetest.NewMemory()}
-	m := &leaseManager{service: s, latest: make(map[string]lease.Change)}
+	s := leasetest.NewMemory()
+	m := &leaseManager{service: s, lastHolders: make(map[string]string)}
 	check := func(incarnation string, want bool) {
 		t.Helper()
 		if got := m.Ended("a", incarnation); got != want {
@@ -96,11 +74,19 @@ func TestLeasesOfIncarnations(t *testing.T) {
 	}
 	first := lease.Holder{Node: "a", Incarnation: "first"}
 	check("first", false)
-	m.onChange(lease.Change{Holder: first, Held: true})
+	if _, err := s.Acquire(t.Context(), first, 1); err != nil {
+		t.Fatal(err)
+	}
+	m.poll(t.Context())
 	check("first", false)
-	m.onChange(lease.Change{Holder: first, Held: false})
+	s.SetPartitioned(true)
+	m.poll(t.Context()) // a failed poll ends no lease
+	s.SetPartitioned(false)
+	check("first", false)
+	s.Expire(first)
+	m.poll(t.Context())
 	check("first", true)
 	check("second", false)
-	s.outage = time.Second
+	s.SetPartitioned(true)
 	check("first", false)
 }

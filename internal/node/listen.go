@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 const (
@@ -47,10 +49,8 @@ func waitForOwnName[T any](ctx context.Context, logger *slog.Logger, addr string
 			logger.Warn("waiting for this node's host name to resolve", "addr", addr, "error", err)
 			lastLog = time.Now()
 		}
-		select {
-		case <-ctx.Done():
+		if !background.Sleep(ctx, resolveRetryInterval) {
 			return result, fmt.Errorf("%w: %w", ctx.Err(), err)
-		case <-time.After(resolveRetryInterval):
 		}
 	}
 }

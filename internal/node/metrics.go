@@ -9,8 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-
-	"github.com/quipudb/quipu/internal/raftstore"
 )
 
 // metrics holds the node's Prometheus registry and histograms. Only histograms and the burst totals are updated
@@ -29,24 +27,16 @@ type metrics struct {
 }
 
 func newMetrics(version string) *metrics {
+	histogram := func(name, help string, buckets []float64) prometheus.Histogram {
+		return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets})
+	}
+	latencyBuckets, sizeBuckets := prometheus.ExponentialBuckets(25e-6, 2, 16), prometheus.ExponentialBuckets(1, 4, 10)
 	m := &metrics{
-		registry: prometheus.NewRegistry(),
-		writeLatency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_log_write_duration_seconds", Help: "Latency of durable log writes.",
-			Buckets: prometheus.ExponentialBuckets(25e-6, 2, 16),
-		}),
-		commitLatency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_commit_duration_seconds", Help: "Time from forming a batch to its results.",
-			Buckets: prometheus.ExponentialBuckets(25e-6, 2, 16),
-		}),
-		batchOps: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_batch_operations", Help: "Operations in a batch.",
-			Buckets: prometheus.ExponentialBuckets(1, 4, 10),
-		}),
-		batchRecords: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "quipu_batch_records", Help: "Records in a batch, after coalescing.",
-			Buckets: prometheus.ExponentialBuckets(1, 4, 10),
-		}),
+		registry:      prometheus.NewRegistry(),
+		writeLatency:  histogram("quipu_log_write_duration_seconds", "Latency of durable log writes.", latencyBuckets),
+		commitLatency: histogram("quipu_commit_duration_seconds", "Time from forming a batch to its results.", latencyBuckets),
+		batchOps:      histogram("quipu_batch_operations", "Operations in a batch.", sizeBuckets),
+		batchRecords:  histogram("quipu_batch_records", "Records in a batch, after coalescing.", sizeBuckets),
 	}
 	requestBuckets := []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 	m.httpLatency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -119,56 +109,55 @@ const (
 	gauge   = prometheus.GaugeValue
 )
 
-// poolCollector reports group commit statistics.
-func poolCollector(p commitPool) collector {
-	return func(emit emitFunc) {
-		s := p.Stats()
-		emit("quipu_batches_total", "Batches completed.", counter, float64(s.Batches))
-		emit("quipu_operations_total", "Operations completed by the store.", counter, float64(s.Ops))
-		emit("quipu_records_total", "Records that the operations were coalesced into.", counter, float64(s.Records))
-		emit("quipu_replays_total", "Operations deduplicated by their request ID.", counter, float64(s.Replayed))
-		emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Rejected))
-		emit("quipu_operations_busy_total", "Operations rejected because the queue was full.", counter, float64(s.Busy))
-		emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter, float64(s.Unknown))
-		emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", counter, float64(s.Loads))
-		emit("quipu_queue_operations", "Operations waiting to be committed.", gauge, float64(s.QueuedOps))
-		emit("quipu_queue_bytes", "Bytes waiting to be committed.", gauge, float64(s.QueuedBytes))
-	}
+// collectPool reports group commit statistics, and the rejections by per-tenant limits.
+func (n *Node) collectPool(emit emitFunc) {
+	s := n.pool.Stats()
+	emit("quipu_batches_total", "Batches completed.", counter, float64(s.Batches))
+	emit("quipu_operations_total", "Operations completed by the store.", counter, float64(s.Ops))
+	emit("quipu_records_total", "Records that the operations were coalesced into.", counter, float64(s.Records))
+	emit("quipu_replays_total", "Operations deduplicated by their request ID.", counter, float64(s.Replayed))
+	emit("quipu_operations_rejected_total", "Operations rejected before they reached the log.", counter, float64(s.Rejected))
+	emit("quipu_operations_busy_total", "Operations rejected because the queue was full.", counter, float64(s.Busy))
+	emit("quipu_operations_unknown_total", "Operations whose outcome was unknown to the caller.", counter, float64(s.Unknown))
+	emit("quipu_cold_submissions_total", "Submissions that waited for a disk read.", counter, float64(s.Loads))
+	emit("quipu_queue_operations", "Operations waiting to be committed.", gauge, float64(s.QueuedOps))
+	emit("quipu_queue_bytes", "Bytes waiting to be committed.", gauge, float64(s.QueuedBytes))
+
+	// This metric has no tenant label, because clients can create any number of tenants.
+	const name, help = "quipu_tenant_limit_rejections_total", "Operations rejected by a per-tenant limit."
+	emit(name, help, counter, float64(n.limits.RateLimited()), "limit", "rate")
+	emit(name, help, counter, float64(s.TooManyNames), "limit", "names")
 }
 
-// storageCollector reports the embedded store's log, cache and disk statistics.
-func storageCollector(st *raftstore.Store) collector {
-	return func(emit emitFunc) {
-		s := st.Stats()
-		emit("quipu_log_writes_total", "Durable writes of the log.", counter, float64(s.Writes))
-		emit("quipu_log_written_bytes_total", "Bytes of entries written to the log.", counter, float64(s.WrittenBytes))
-		emit("quipu_log_since_checkpoint_bytes", "Bytes of log entries since the last checkpoint.", gauge, float64(s.LogBytes))
-		emit("quipu_applied_index", "Index of the last entry applied.", gauge, float64(s.Ledger.AppliedIndex))
-		emit("quipu_checkpoint_index", "Index of the last checkpoint.", gauge, float64(s.Ledger.CheckpointIndex))
-		emit("quipu_checkpoints_total", "Checkpoints written.", counter, float64(s.Ledger.Checkpoints))
-		emit("quipu_reclaim_compactions_total", "Compactions started to free the space of deleted data.", counter,
-			float64(s.Ledger.ReclaimCompactions))
-		emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.CacheEntries))
-		emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.CacheBytes))
-		emit("quipu_dirty_bytes", "Bytes changed since the last checkpoint.", gauge, float64(s.Ledger.DirtyBytes))
-		emit("quipu_state_disk_bytes", "Bytes of the state on disk.", gauge, float64(s.Ledger.DiskBytes))
-		emit("quipu_apply_cache_misses_total", "Names and request IDs read from disk while applying entries.",
-			counter, float64(s.Ledger.ApplyCacheMisses))
-		emit("quipu_disk_full", "1 if writes are rejected because free disk space is low.", gauge, boolToFloat(s.DiskFull))
-	}
+// collectStorage reports the embedded store's log, cache and disk statistics.
+func (r *raftBackend) collectStorage(emit emitFunc) {
+	s := r.Stats()
+	emit("quipu_log_writes_total", "Durable writes of the log.", counter, float64(s.Writes))
+	emit("quipu_log_written_bytes_total", "Bytes of entries written to the log.", counter, float64(s.WrittenBytes))
+	emit("quipu_log_since_checkpoint_bytes", "Bytes of log entries since the last checkpoint.", gauge, float64(s.LogBytes))
+	emit("quipu_applied_index", "Index of the last entry applied.", gauge, float64(s.Ledger.AppliedIndex))
+	emit("quipu_checkpoint_index", "Index of the last checkpoint.", gauge, float64(s.Ledger.CheckpointIndex))
+	emit("quipu_checkpoints_total", "Checkpoints written.", counter, float64(s.Ledger.Checkpoints))
+	emit("quipu_reclaim_compactions_total", "Compactions started to free the space of deleted data.", counter,
+		float64(s.Ledger.ReclaimCompactions))
+	emit("quipu_cache_entries", "Entries in the in-memory cache.", gauge, float64(s.Ledger.CacheEntries))
+	emit("quipu_cache_bytes", "Size of the in-memory cache.", gauge, float64(s.Ledger.CacheBytes))
+	emit("quipu_dirty_bytes", "Bytes changed since the last checkpoint.", gauge, float64(s.Ledger.DirtyBytes))
+	emit("quipu_state_disk_bytes", "Bytes of the state on disk.", gauge, float64(s.Ledger.DiskBytes))
+	emit("quipu_apply_cache_misses_total", "Names and request IDs read from disk while applying entries.",
+		counter, float64(s.Ledger.ApplyCacheMisses))
+	emit("quipu_disk_full", "1 if writes are rejected because free disk space is low.", gauge, boolToFloat(s.DiskFull))
 }
 
-// diskCollector reports the space on the file system of dir, or nothing if that cannot be determined.
-func diskCollector(dir string, minFreeBytes int64) collector {
-	return func(emit emitFunc) {
-		usage, err := vfs.Default.GetDiskUsage(dir)
-		if err != nil {
-			return // the store logs this error
-		}
-		emit("quipu_disk_free_bytes", "Space available on the data directory's file system.", gauge, float64(usage.AvailBytes))
-		emit("quipu_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(usage.TotalBytes))
-		emit("quipu_disk_min_free_bytes", "Free space below which writes are rejected.", gauge, float64(minFreeBytes))
+// collectDisk reports the space on the data directory's file system, or nothing if that cannot be determined.
+func (n *Node) collectDisk(emit emitFunc) {
+	usage, err := vfs.Default.GetDiskUsage(n.cfg.DataDir)
+	if err != nil {
+		return // the store logs this error
 	}
+	emit("quipu_disk_free_bytes", "Space available on the data directory's file system.", gauge, float64(usage.AvailBytes))
+	emit("quipu_disk_size_bytes", "Size of the data directory's file system.", gauge, float64(usage.TotalBytes))
+	emit("quipu_disk_min_free_bytes", "Free space below which writes are rejected.", gauge, float64(n.cfg.MinFreeSpaceBytes))
 }
 
 func boolToFloat(b bool) float64 {
@@ -176,14 +165,4 @@ func boolToFloat(b bool) float64 {
 		return 1
 	}
 	return 0
-}
-
-// tenantLimitCollector reports the rejections by per-tenant limits. The metric has no tenant label, because
-// clients can create any number of tenants.
-func (n *Node) tenantLimitCollector() collector {
-	return func(emit emitFunc) {
-		const name, help = "quipu_tenant_limit_rejections_total", "Operations rejected by a per-tenant limit."
-		emit(name, help, counter, float64(n.limits.RateLimited()), "limit", "rate")
-		emit(name, help, counter, float64(n.pool.Stats().TooManyNames), "limit", "names")
-	}
 }

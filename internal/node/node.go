@@ -88,7 +88,7 @@ type Node struct {
 	serving        atomic.Bool
 	markedNotReady atomic.Bool
 	stopping       atomic.Bool
-	servers        errgroup.Group
+	servers        sync.WaitGroup
 	failed         chan error // holds the first fatal error
 	stopOnce       sync.Once
 	stopErr        error
@@ -174,11 +174,9 @@ func (n *Node) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	n.metrics.registry.MustRegister(
-		poolCollector(n.pool), n.tenantLimitCollector(), n.serverCollector(), n.otlpCollector(), n.memoryCollector(), n.reloadCollector(),
-		collector(n.leases.collect), collector(n.collectAccess),
-	)
-	for _, c := range n.store.collectors() {
+	for _, c := range []collector{
+		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads, n.collectAccess, n.leases.collect, n.store.collect,
+	} {
 		n.metrics.registry.MustRegister(c)
 	}
 	n.Reconfigure(n.cfg)
@@ -189,8 +187,8 @@ func (n *Node) open(ctx context.Context) (err error) {
 // Failed.
 func (n *Node) Start(context.Context) error {
 	n.meter.Start(n.pool)
-	n.servers.Go(func() error { return n.serverExited("RESP", n.resp.Serve(n.respListener)) })
-	n.servers.Go(func() error { return n.serverExited("HTTP", n.http.Serve(n.httpListener)) })
+	n.servers.Go(func() { n.serverExited("RESP", n.resp.Serve(n.respListener)) })
+	n.servers.Go(func() { n.serverExited("HTTP", n.http.Serve(n.httpListener)) })
 	degraded := degradedCheck{degradedFor: n.store.DegradedFor, disconnect: n.resp.Disconnect, logger: n.logger}
 	n.background.Start("degraded check", degradedCheckPeriod, degraded.step)
 	if n.leases != nil {
@@ -201,16 +199,10 @@ func (n *Node) Start(context.Context) error {
 }
 
 // serverExited fails the node if an API server has returned outside of a shutdown.
-func (n *Node) serverExited(protocol string, err error) error {
-	if n.stopping.Load() {
-		return nil
+func (n *Node) serverExited(protocol string, err error) {
+	if !n.stopping.Load() {
+		n.fail(fmt.Errorf("serve %s: %w", protocol, cmp.Or(err, errors.New("server exited unexpectedly"))))
 	}
-	if err == nil {
-		err = errors.New("server exited unexpectedly")
-	}
-	err = fmt.Errorf("serve %s: %w", protocol, err)
-	n.fail(err)
-	return err
 }
 
 // fail marks the node as not serving and delivers the first fatal error to Failed.

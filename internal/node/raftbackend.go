@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"os"
 	"time"
@@ -37,15 +36,18 @@ func (r *raftBackend) info() wire.StoreInfo {
 	s := r.Stats()
 	return wire.StoreInfo{
 		Store: "raft", Cluster: s.Cluster, Incarnation: s.Incarnation, DataDir: r.dir, WriteMethod: s.WriteMethod,
-		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano), Warning: r.Clock().Warning,
+		LogTime: time.UnixMilli(s.LogTime).UTC().Format(time.RFC3339Nano), Warning: r.Store.Clock().Warning,
 	}
 }
 
-func (r *raftBackend) collectors() []collector {
-	return []collector{storageCollector(r.Store), clockCollector(r.Store), membershipCollector(r.Store), peerCollector(r.Store, r.peers)}
+func (r *raftBackend) collect(emit emitFunc) {
+	r.collectStorage(emit)
+	r.collectClock(emit)
+	r.collectMembership(emit)
+	r.collectPeers(emit)
 }
 
-func (r *raftBackend) nodes() []wire.Node {
+func (r *raftBackend) Nodes() []wire.Node {
 	members := r.Members()
 	nodes := make([]wire.Node, len(members))
 	for i, m := range members {
@@ -58,25 +60,23 @@ func (r *raftBackend) nodes() []wire.Node {
 	return nodes
 }
 
-func (r *raftBackend) removeNode(ctx context.Context, name string) error {
+func (r *raftBackend) RemoveNode(ctx context.Context, name string) error {
 	return translateRejection(r.Remove(ctx, name))
 }
 
-func (r *raftBackend) transferTo(ctx context.Context, name string) error {
+func (r *raftBackend) TransferTo(ctx context.Context, name string) error {
 	return translateRejection(r.TransferLeadership(ctx, name))
 }
 
-func (r *raftBackend) clock() (client.Clock, error) {
-	c := r.Clock()
+func (r *raftBackend) Clock() (client.Clock, error) {
+	c := r.Store.Clock()
 	const precision = time.Millisecond
 	return client.Clock{LogTime: c.LogTime.Round(precision).UTC(), WallTime: c.WallTime.Round(precision).UTC(), Warning: c.Warning}, nil
 }
 
-func (r *raftBackend) resetClock(ctx context.Context) error {
-	return translateRejection(r.ResetClock(ctx))
+func (r *raftBackend) ResetClock(ctx context.Context) error {
+	return translateRejection(r.Store.ResetClock(ctx))
 }
-
-func (r *raftBackend) backup(ctx context.Context, w io.Writer) error { return r.Backup(ctx, w) }
 
 // translateRejection converts raftstore.ErrRejected to httpapi.ErrRejected.
 func translateRejection(err error) error {

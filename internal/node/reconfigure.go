@@ -19,15 +19,13 @@ func (n *Node) Reconfigure(cfg Config) {
 	n.limits.Set(cfg.TenantRateLimit, cfg.TenantMaxNames)
 }
 
-// reloadCollector reports whether the last reload of each file succeeded.
-func (n *Node) reloadCollector() collector {
-	return func(emit emitFunc) {
-		status := n.files.Status()
-		if n.cfg.ReloadFailed != nil {
-			status["configuration"] = !n.cfg.ReloadFailed()
-		}
-		for file, ok := range status {
-			emit("quipu_reload_success", "1 if the last reload of the file succeeded.", gauge, boolToFloat(ok), "file", file)
-		}
+// collectReloads reports whether the last reload of each file succeeded.
+func (n *Node) collectReloads(emit emitFunc) {
+	status := n.files.Status()
+	if n.cfg.ReloadFailed != nil {
+		status["configuration"] = !n.cfg.ReloadFailed()
+	}
+	for file, ok := range status {
+		emit("quipu_reload_success", "1 if the last reload of the file succeeded.", gauge, boolToFloat(ok), "file", file)
 	}
 }

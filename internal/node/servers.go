@@ -26,7 +26,8 @@ func (n *Node) respConfig() respapi.Config {
 func (n *Node) httpConfig() httpapi.Config {
 	return httpapi.Config{
 		Auth: n.guard, AllowedHosts: n.cfg.allowedHosts(), AllowFlush: n.allowFlush.Load,
-		Backend: n.pool, Ready: n.Ready, Status: n.status, Cluster: n, ClusterID: n.store.info().Cluster, RequestIDs: n.requestIDs,
+		Backend: n.pool, Ready: n.Ready, Status: n.status, RequestIDs: n.requestIDs,
+		Cluster: clusterAdmin{n.store, n.leases}, ClusterID: n.store.info().Cluster,
 		Metrics: n.metrics.handler(), Dashboard: dashboard.Handler(), Observe: n.metrics.observeRequest, TLS: n.tls,
 		Limits: &n.limits, Memory: n.memory, Metering: n.cfg.Metering,
 		Deadline: n.cfg.Deadline, RequestIDRetention: n.cfg.RequestIDRetention, Logger: n.logger,
@@ -75,55 +76,49 @@ func (n *Node) status(ctx context.Context) wire.NodeStatus {
 	return s
 }
 
-// serverCollector reports the statistics of the HTTP and RESP servers.
-func (n *Node) serverCollector() collector {
-	return func(emit emitFunc) {
-		h, r := n.http.Stats(), n.resp.Stats()
-		emit("quipu_http_requests_total", "HTTP requests, except health checks and monitoring.", counter, float64(h.Requests))
-		emit("quipu_http_client_errors_total", "HTTP responses with status 4xx.", counter, float64(h.ClientErrors))
-		emit("quipu_http_server_errors_total", "HTTP responses with status 5xx.", counter, float64(h.ServerErrors))
-		emit("quipu_http_received_bytes_total", "Bytes of HTTP bodies received.", counter, float64(h.BytesIn))
-		emit("quipu_http_sent_bytes_total", "Bytes of HTTP bodies sent.", counter, float64(h.BytesOut))
-		emit("quipu_http_other_cluster_total", "HTTP requests and health checks for another cluster.", counter, float64(h.OtherCluster))
-		emit("quipu_resp_commands_total", "Redis protocol commands, except PING.", counter, float64(r.Commands))
-		emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
-		emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
-		emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
-		emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
-		emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
-	}
+// collectServers reports the statistics of the HTTP and RESP servers.
+func (n *Node) collectServers(emit emitFunc) {
+	h, r := n.http.Stats(), n.resp.Stats()
+	emit("quipu_http_requests_total", "HTTP requests, except health checks and monitoring.", counter, float64(h.Requests))
+	emit("quipu_http_client_errors_total", "HTTP responses with status 4xx.", counter, float64(h.ClientErrors))
+	emit("quipu_http_server_errors_total", "HTTP responses with status 5xx.", counter, float64(h.ServerErrors))
+	emit("quipu_http_received_bytes_total", "Bytes of HTTP bodies received.", counter, float64(h.BytesIn))
+	emit("quipu_http_sent_bytes_total", "Bytes of HTTP bodies sent.", counter, float64(h.BytesOut))
+	emit("quipu_http_other_cluster_total", "HTTP requests and health checks for another cluster.", counter, float64(h.OtherCluster))
+	emit("quipu_resp_commands_total", "Redis protocol commands, except PING.", counter, float64(r.Commands))
+	emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
+	emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))
+	emit("quipu_resp_rejected_connections_total", "Connections rejected at the connection limit.", counter, float64(r.Rejected))
+	emit("quipu_resp_received_bytes_total", "Bytes received over the Redis protocol.", counter, float64(r.BytesIn))
+	emit("quipu_resp_sent_bytes_total", "Bytes sent over the Redis protocol.", counter, float64(r.BytesOut))
 }
 
-// otlpCollector reports the outcomes of OpenTelemetry data points.
-func (n *Node) otlpCollector() collector {
-	return func(emit emitFunc) {
-		s := n.http.OTLPStats()
-		for i, points := range s.Points {
-			if o := otlp.Outcome(i); o.IsRejection() {
-				emit("quipu_otlp_rejected_points_total", "OTLP data points that were rejected.", counter, float64(points), "reason", o.String())
-			} else {
-				emit("quipu_otlp_points_total", "OTLP data points that were not rejected.", counter, float64(points), "outcome", o.String())
-			}
+// collectOTLP reports the outcomes of OpenTelemetry data points.
+func (n *Node) collectOTLP(emit emitFunc) {
+	s := n.http.OTLPStats()
+	for i, points := range s.Points {
+		if o := otlp.Outcome(i); o.IsRejection() {
+			emit("quipu_otlp_rejected_points_total", "OTLP data points that were rejected.", counter, float64(points), "reason", o.String())
+		} else {
+			emit("quipu_otlp_points_total", "OTLP data points that were not rejected.", counter, float64(points), "outcome", o.String())
 		}
-		for i, points := range s.Warnings {
-			emit("quipu_otlp_warnings_total", "OTLP data points that may have been miscounted.", counter, float64(points),
-				"reason", otlp.Warning(i).String())
-		}
-		emit("quipu_otlp_overflow_points_total", "OTLP data points that went to an overflow series.", counter, float64(s.Overflowed))
 	}
+	for i, points := range s.Warnings {
+		emit("quipu_otlp_warnings_total", "OTLP data points that may have been miscounted.", counter, float64(points),
+			"reason", otlp.Warning(i).String())
+	}
+	emit("quipu_otlp_overflow_points_total", "OTLP data points that went to an overflow series.", counter, float64(s.Overflowed))
 }
 
-// memoryCollector reports the memory limit and the use of the budget for connections.
-func (n *Node) memoryCollector() collector {
-	return func(emit emitFunc) {
-		s := n.memory.Stats()
-		emit("quipu_memory_limit_bytes", "The node's memory limit.", gauge, float64(n.cfg.MemoryBytes))
-		emit("quipu_memory_connections_bytes", "Memory reserved by connections and small requests.", gauge, float64(s.Connections.Used))
-		emit("quipu_memory_connections_limit_bytes", "Memory for connections and small requests.", gauge, float64(s.Connections.Capacity))
-		emit("quipu_memory_large_requests_bytes", "Memory reserved by large requests.", gauge, float64(s.Large.Used))
-		emit("quipu_memory_large_requests_limit_bytes", "Memory for large requests.", gauge, float64(s.Large.Capacity))
-		emit("quipu_memory_waiting_requests", "Requests that are waiting for memory.", gauge, float64(s.Waiting))
-		emit("quipu_memory_rejections_total", "Requests rejected for lack of memory.", counter, float64(s.Rejections))
-		emit("quipu_memory_evictions_total", "Connections closed to free memory or a connection slot.", counter, float64(s.Evictions))
-	}
+// collectMemory reports the memory limit and the use of the budget for connections.
+func (n *Node) collectMemory(emit emitFunc) {
+	s := n.memory.Stats()
+	emit("quipu_memory_limit_bytes", "The node's memory limit.", gauge, float64(n.cfg.MemoryBytes))
+	emit("quipu_memory_connections_bytes", "Memory reserved by connections and small requests.", gauge, float64(s.Connections.Used))
+	emit("quipu_memory_connections_limit_bytes", "Memory for connections and small requests.", gauge, float64(s.Connections.Capacity))
+	emit("quipu_memory_large_requests_bytes", "Memory reserved by large requests.", gauge, float64(s.Large.Used))
+	emit("quipu_memory_large_requests_limit_bytes", "Memory for large requests.", gauge, float64(s.Large.Capacity))
+	emit("quipu_memory_waiting_requests", "Requests that are waiting for memory.", gauge, float64(s.Waiting))
+	emit("quipu_memory_rejections_total", "Requests rejected for lack of memory.", counter, float64(s.Rejections))
+	emit("quipu_memory_evictions_total", "Connections closed to free memory or a connection slot.", counter, float64(s.Evictions))
 }

@@ -144,12 +144,8 @@ func (t *tableBackend) info() wire.StoreInfo {
 
 func isWrongClock(offset time.Duration) bool { return offset.Abs() > tablestore.MaxClockOffset }
 
-func (t *tableBackend) collectors() []collector {
-	return []collector{shardCollector(t.Store), tableNodeCollector(t)}
-}
-
-func (t *tableBackend) nodes() []wire.Node {
-	members := t.Nodes()
+func (t *tableBackend) Nodes() []wire.Node {
+	members := t.Store.Nodes()
 	nodes := make([]wire.Node, len(members))
 	for i, m := range members {
 		nodes[i] = wire.Node{
@@ -163,29 +159,29 @@ func (t *tableBackend) nodes() []wire.Node {
 	return nodes
 }
 
-func (t *tableBackend) removeNode(ctx context.Context, name string) error {
-	err := t.RemoveNode(ctx, name)
+func (t *tableBackend) RemoveNode(ctx context.Context, name string) error {
+	err := t.Store.RemoveNode(ctx, name)
 	if errors.Is(err, tablestore.ErrNotRemovable) {
 		return rejectedError{err}
 	}
 	return err
 }
 
-func (t *tableBackend) transferTo(context.Context, string) error {
+func (t *tableBackend) TransferTo(context.Context, string) error {
 	return reject("transfer leadership", "a table store has no leader; to move a node's shards, stop the node")
 }
 
 const tableClockRemedy = "a table store follows the database's clock; " +
 	"compare it with the node's clock in the metric quipu_clock_offset_seconds, and correct the machine that is wrong"
 
-func (t *tableBackend) clock() (client.Clock, error) {
+func (t *tableBackend) Clock() (client.Clock, error) {
 	return client.Clock{}, reject("read log time", tableClockRemedy)
 }
 
-func (t *tableBackend) resetClock(context.Context) error {
+func (t *tableBackend) ResetClock(context.Context) error {
 	return reject("reset log time", tableClockRemedy)
 }
 
-func (t *tableBackend) backup(context.Context, io.Writer) error {
+func (t *tableBackend) Backup(context.Context, io.Writer) error {
 	return reject("back up", "the counters are in "+t.db.Kind+"; copy them to another cluster with quipu migrate")
 }

@@ -33,7 +33,7 @@ func TestTableStoreNodes(t *testing.T) {
 	waitForB := func(state string, shardsOfB int) (nodes []wire.Node) {
 		t.Helper()
 		poll.UntilNoError(t, "b to be "+state, func() error {
-			nodes = a.Nodes()
+			nodes = a.store.Nodes()
 			if len(nodes) != 2 || nodes[1].State != state || len(nodes[1].Shards) != shardsOfB || len(nodes[0].Shards) != shards-shardsOfB {
 				return fmt.Errorf("got %+v", nodes)
 			}
@@ -49,7 +49,7 @@ func TestTableStoreNodes(t *testing.T) {
 	if got := nodes[1]; got.HTTP != "b.example:80" || got.RESP != b.RESPAddr() {
 		t.Errorf("got %+v, want HTTP b.example:80 and RESP %s", got, b.RESPAddr())
 	}
-	if err := a.RemoveNode(t.Context(), "b"); !errors.Is(err, httpapi.ErrRejected) {
+	if err := a.store.RemoveNode(t.Context(), "b"); !errors.Is(err, httpapi.ErrRejected) {
 		t.Errorf("removing a running node: got %v, want a rejection", err)
 	}
 
@@ -57,8 +57,8 @@ func TestTableStoreNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	waitForB("stopped", 0)
-	if err := a.RemoveNode(t.Context(), "b"); err != nil {
+	if err := a.store.RemoveNode(t.Context(), "b"); err != nil {
 		t.Fatal(err)
 	}
-	poll.Until(t, "b to be removed", func() bool { return len(a.Nodes()) == 1 })
+	poll.Until(t, "b to be removed", func() bool { return len(a.store.Nodes()) == 1 })
 }

@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/cenkalti/backoff/v5"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 // child keeps one program running.
@@ -25,8 +25,8 @@ type child struct {
 	*Program
 	supervisor *Supervisor
 	isNode     bool
-	// probeClient is for health checks. All other requests use client, because a timeout closes the connection.
-	probeClient, client *http.Client
+	// probeClient is only for health checks, because the timeout of another request would close its connection.
+	probeClient *http.Client
 
 	// These fields are owned by run, and by stop after run returns. While monitorHealth is running,
 	// it owns startTimeout, recovery, readyAt and slowStartNoted.
@@ -38,34 +38,17 @@ type child struct {
 	readyAt        time.Time // when the current process first became ready, or zero
 	slowStartNoted bool      // an event has recorded why the current process is not ready yet
 
-	ready      atomic.Bool
-	leaseState atomic.Int32
+	ready       atomic.Bool
+	leaseState  atomic.Int32
+	leaseHolder string // the incarnation that was last seen to hold the lease, or ""; owned by pollMembership
 }
-
-// Lease states of the current process, as reported by the failure detector.
-const (
-	leaseUnknown   = iota // no lease seen yet
-	leaseHeld             // the process holds a lease
-	leaseLost             // the lease was lost, but no event has been recorded yet
-	leaseSuspected        // the lease was lost, and EventSuspected has been recorded
-)
 
 func newChild(s *Supervisor, p *Program, isNode bool) *child {
 	t := &s.cfg.Timing
 	return &child{
-		Program: p, supervisor: s, isNode: isNode, startTimeout: t.StartTimeout,
-		probeClient: newHTTPClient(t.HealthPeriod), client: newHTTPClient(t.HealthPeriod),
+		Program: p, supervisor: s, isNode: isNode, startTimeout: t.StartTimeout, probeClient: newHTTPClient(),
 		restartBackoff: backoff.ExponentialBackOff{InitialInterval: t.InitialBackoff, Multiplier: 2, MaxInterval: t.MaxBackoff},
 	}
-}
-
-// noTimeout is the timeout of an HTTP client whose requests are limited only by their contexts.
-const noTimeout = 0
-
-// newHTTPClient returns a client for local processes, which ignores proxy settings. It reuses its
-// connection, so that a node at its connection limit still passes health checks.
-func newHTTPClient(timeout time.Duration) *http.Client {
-	return &http.Client{Timeout: timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 1, DisableCompression: true}}
 }
 
 func (c *child) logPath() string { return filepath.Join(c.supervisor.cfg.Dir, logDir, c.Name+".log") }
@@ -77,6 +60,11 @@ func (c *child) record(eventType EventType, detail string, update func(*ProgramS
 			update(status.Program(c.Name))
 		}
 	})
+}
+
+// updateStatus changes the program's status without recording an event.
+func (c *child) updateStatus(update func(*ProgramStatus)) {
+	c.supervisor.journal.updateStatus(func(status *Status) { update(status.Program(c.Name)) })
 }
 
 // run starts the program and restarts it until ctx is done or the program fails permanently. When ctx
@@ -100,10 +88,7 @@ func (c *child) run(ctx context.Context) {
 		if !restart {
 			return
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-		}
+		background.Sleep(ctx, delay)
 	}
 }
 
@@ -129,7 +114,7 @@ func (c *child) runOnce(ctx context.Context) (reason string, permanent bool) {
 	monitor.Go(func() { c.monitorHealth(monitorCtx, hung) })
 	select {
 	case <-process.exited:
-		code := process.exitCode()
+		code := process.cmd.ProcessState.ExitCode()
 		return process.exitReason(), code == ExitPermanent || code == ExitCorruption
 	case reason := <-hung:
 		c.record(EventHung, reason, nil)
@@ -160,7 +145,7 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 	}
 	delay = c.restartBackoff.NextBackOff()
 	c.restarts++
-	c.record(EventRestarting, fmt.Sprintf("in %s, restart %d of at most %d in a row", formatDuration(delay), c.restarts, t.MaxRestarts),
+	c.record(EventRestarting, fmt.Sprintf("in %s, restart %d of at most %d in a row", FormatDuration(delay), c.restarts, t.MaxRestarts),
 		func(p *ProgramStatus) { p.Restarts++ })
 	return delay, true
 }
@@ -170,7 +155,6 @@ func (c *child) scheduleRestart(permanent bool) (delay time.Duration, restart bo
 func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 	t := &c.supervisor.cfg.Timing
 	defer c.probeClient.CloseIdleConnections()
-	defer c.client.CloseIdleConnections()
 	responded := false     // the process has passed at least one health check
 	failures := 0          // consecutive failed health checks
 	var closedAt time.Time // when the process started refusing connections
@@ -208,8 +192,7 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 			}
 		default:
 			failures++
-			suspected := c.leaseState.Load() == leaseSuspected
-			if failures >= t.HealthFailures || (suspected && failures >= c.supervisor.suspicionPolicy().maxFailures) {
+			if failures >= c.maxFailures() {
 				hung <- fmt.Sprintf("failed %d health checks in a row: %v", failures, err)
 				return
 			}
@@ -224,9 +207,7 @@ func (c *child) monitorHealth(ctx context.Context, hung chan<- string) {
 		if c.readyAt.IsZero() { // probe a new process more often, to notice quickly when it is ready
 			period = min(period, period/20+time.Since(c.process.startTime)/20)
 		}
-		select {
-		case <-time.After(time.Until(probeStart.Add(period))):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, time.Until(probeStart.Add(period))) {
 			return
 		}
 	}
@@ -255,7 +236,7 @@ func (c *child) checkReadiness(ctx context.Context) {
 	detail := "again"
 	if c.readyAt.IsZero() {
 		c.readyAt = time.Now()
-		detail = "after " + formatDuration(c.readyAt.Sub(c.process.startTime))
+		detail = "after " + FormatDuration(c.readyAt.Sub(c.process.startTime))
 	}
 	c.record(EventReady, detail, func(p *ProgramStatus) { p.State = StateReady })
 	if c.recovery != nil {
@@ -265,43 +246,22 @@ func (c *child) checkReadiness(ctx context.Context) {
 	}
 }
 
-// probe sends a GET request to the process. Unless the status is 200, it returns an error that
-// includes the response body.
+// probe runs one health check.
 func (c *child) probe(ctx context.Context, path string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.HTTP+path, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := c.probeClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
-	if err != nil {
-		return err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(text)))
-	}
-	return nil
+	_, err := get(ctx, c.probeClient, c.supervisor.cfg.Timing.HealthPeriod, c.HTTP, path)
+	return err
 }
 
-// stop shuts the process down gracefully. It kills the process after half of ctx's remaining time,
+// stop shuts the process down gracefully. It kills the process after half of the time until deadline,
 // which leaves time for the other children to shut down.
-func (c *child) stop(ctx context.Context) {
+func (c *child) stop(deadline time.Time) {
 	if c.process == nil {
 		return
 	}
-	if deadline, ok := ctx.Deadline(); ok {
-		halfCtx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-		ctx = halfCtx
-	}
 	start := time.Now()
 	detail := "killed after the shutdown timeout"
-	if c.process.stop(ctx.Done()) {
-		detail = fmt.Sprintf("after %s, %v", formatDuration(time.Since(start)), c.process.cmd.ProcessState)
+	if c.process.stop(time.Until(deadline) / 2) {
+		detail = fmt.Sprintf("after %s, %v", FormatDuration(time.Since(start)), c.process.cmd.ProcessState)
 	}
 	c.record(EventStopped, detail, func(p *ProgramStatus) { p.State, p.PID = StateStopped, 0 })
 }

@@ -111,11 +111,7 @@ func runSupervisorProcess(dir string, nodes []string) int {
 		name, addr, _ := strings.Cut(n, "=")
 		programs = append(programs, fakeProgram(dir, name, addr))
 	}
-	s, err := New(Config{Dir: dir, Nodes: programs, Timing: testTiming()})
-	if err == nil {
-		err = s.Run(context.Background())
-	}
-	fmt.Println(err)
+	fmt.Println(New(Config{Dir: dir, Nodes: programs, Timing: testTiming()}).Run(context.Background()))
 	return 1
 }
 

@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -72,12 +73,6 @@ func newJournal(dir string, onEvent func(Event), status Status) (*journal, error
 	return j, nil
 }
 
-func (j *journal) close() {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.events.Close()
-}
-
 // record logs an event and applies update, if not nil, to the status.
 func (j *journal) record(e Event, update func(*Status)) {
 	j.mu.Lock()
@@ -106,16 +101,13 @@ func (j *journal) record(e Event, update func(*Status)) {
 	j.onEvent(e) // last, so that the callback can read the updated status file
 }
 
-// updateStatus changes the status without recording an event.
+// updateStatus applies update without recording an event. It rewrites the file only if the status has changed.
 func (j *journal) updateStatus(update func(*Status)) {
-	j.maybeUpdateStatus(func(status *Status) bool { update(status); return true })
-}
-
-// maybeUpdateStatus is like updateStatus, but rewrites the file only if update returns true.
-func (j *journal) maybeUpdateStatus(update func(*Status) bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if update(&j.status) {
+	before := j.status.encode()
+	update(&j.status)
+	if !bytes.Equal(before, j.status.encode()) {
 		j.reportWriteError(j.status.write(j.dir))
 	}
 }

@@ -1,11 +1,9 @@
 package supervisor
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"net"
@@ -407,12 +405,12 @@ func configureNGINX(executable, path string, b balancer.Config) ([]string, error
 	return append([]string{executable}, args...), nil
 }
 
-func writeConfig(path string, render func(io.Writer) error) error {
-	var text bytes.Buffer
-	if err := render(&text); err != nil {
+func writeConfig(path string, render func() ([]byte, error)) error {
+	config, err := render()
+	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, text.Bytes(), 0o600)
+	return os.WriteFile(path, config, 0o600)
 }
 
 // portReservations keeps ports open until all are assigned, so that no port is assigned twice.
@@ -465,7 +463,10 @@ func portOf(name string, base, offset int) int {
 // listen listens on addr, retrying briefly if it is in use. An empty addr selects a free port.
 func listen(addr string) (net.Listener, error) {
 	if addr == "" {
-		return freeport.Listen()
+		var err error
+		if addr, err = freeport.Addr(); err != nil {
+			return nil, err
+		}
 	}
 	deadline := time.Now().Add(portReleaseTimeout)
 	for {

@@ -96,18 +96,15 @@ func childEnv() []string {
 
 func (p *process) pid() int { return p.cmd.Process.Pid }
 
-// exitCode returns the exit code, or -1 if a signal terminated the process.
-func (p *process) exitCode() int { return p.cmd.ProcessState.ExitCode() }
-
 // kill kills the process and waits for it to exit.
 func (p *process) kill() {
 	p.cmd.Process.Kill()
 	<-p.exited
 }
 
-// stop sends SIGTERM, and kills the process if it is still running when deadline is closed. It reports
+// stop sends SIGTERM, and kills the process if it is still running after the timeout. It reports
 // whether the process exited gracefully.
-func (p *process) stop(deadline <-chan struct{}) bool {
+func (p *process) stop(timeout time.Duration) bool {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		p.kill() // the platform does not support SIGTERM
 		return false
@@ -115,7 +112,7 @@ func (p *process) stop(deadline <-chan struct{}) bool {
 	select {
 	case <-p.exited:
 		return true
-	case <-deadline:
+	case <-time.After(timeout):
 		p.kill()
 		return false
 	}
@@ -126,7 +123,7 @@ func (p *process) exitReason() string {
 	if p.err == nil {
 		return "unexpected exit status 0"
 	}
-	if last := lastLine(p.logPath, p.logOffset); last != "" && p.exitCode() >= 0 {
+	if last := lastLine(p.logPath, p.logOffset); last != "" && p.cmd.ProcessState.Exited() {
 		return fmt.Sprintf("%v: %s", p.err, errorText(last))
 	}
 	return p.err.Error()

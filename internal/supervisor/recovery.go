@@ -2,14 +2,12 @@ package supervisor
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
 	"net/url"
 	"strconv"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -31,8 +29,6 @@ const (
 	// restoreReportTimeout is how long to retry fetching a restarted node's counters. The node may
 	// have to serve a backlog of clients first.
 	restoreReportTimeout = time.Minute
-	// maxCountersBytes limits the size of a response.
-	maxCountersBytes = 1 << 20
 )
 
 // recovery tracks a node from its exit until it is ready again.
@@ -49,18 +45,16 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 	wasReady := !c.readyAt.IsZero() || c.recovery != nil && c.recovery.wasReady
 	rec := &recovery{exitTime: time.Now(), exitReason: reason, wasReady: wasReady, baseline: make(chan Counters, 1)}
 	var savedCounters Counters
-	c.supervisor.journal.updateStatus(func(status *Status) { savedCounters = status.Program(c.Name).Counters })
+	c.updateStatus(func(p *ProgramStatus) { savedCounters = p.Counters })
 	c.supervisor.fetchers.Go(func() {
 		// If the exited node was the leader, the others respond only after an election.
 		ctx, cancel := context.WithTimeout(ctx, housekeepingPeriod)
 		defer cancel()
-		client := newHTTPClient(noTimeout)
-		defer client.CloseIdleConnections()
 		for _, peer := range c.supervisor.children {
 			if !peer.isNode || peer == c || !peer.ready.Load() {
 				continue
 			}
-			if counters, err := c.fetchCounters(ctx, client, peer.HTTP); err == nil {
+			if counters, err := c.fetchCounters(ctx, housekeepingPeriod, peer.HTTP); err == nil {
 				rec.baseline <- counters
 				return
 			}
@@ -75,15 +69,12 @@ func (c *child) beginRecovery(ctx context.Context, reason string) *recovery {
 func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 	downtime := time.Since(rec.exitTime)
 	before := <-rec.baseline // beginRecovery's fetch has a timeout
-	client := newHTTPClient(housekeepingPeriod)
-	defer client.CloseIdleConnections()
-	after, err := c.fetchCounters(ctx, client, c.HTTP)
-	for deadline := time.Now().Add(restoreReportTimeout); err != nil && time.Now().Before(deadline); {
-		select {
-		case <-time.After(c.supervisor.cfg.Timing.HealthPeriod):
-			after, err = c.fetchCounters(ctx, client, c.HTTP)
-		case <-ctx.Done():
-			return
+	var after Counters
+	var err error
+	deadline := time.Now().Add(restoreReportTimeout)
+	for range background.Every(ctx, c.supervisor.cfg.Timing.HealthPeriod) {
+		if after, err = c.fetchCounters(ctx, housekeepingPeriod, c.HTTP); err == nil || time.Now().After(deadline) {
+			break
 		}
 	}
 	if ctx.Err() != nil {
@@ -92,13 +83,13 @@ func (c *child) reportRestore(ctx context.Context, rec *recovery) {
 
 	if before == nil && !rec.wasReady {
 		if err == nil {
-			c.supervisor.journal.updateStatus(func(status *Status) { status.Program(c.Name).Counters = after })
+			c.updateStatus(func(p *ProgramStatus) { p.Counters = after })
 		}
 		return
 	}
 
 	r := &RestoreReport{ExitTime: rec.exitTime, ExitReason: rec.exitReason, DowntimeMs: downtime.Milliseconds(), Before: before, After: after}
-	text := "in " + formatDuration(downtime)
+	text := "in " + FormatDuration(downtime)
 	if err != nil {
 		text += fmt.Sprintf("; cannot read node counters: %v", err)
 	} else {
@@ -121,27 +112,15 @@ func (c *child) doHousekeeping(ctx context.Context) {
 	if !c.isNode || !c.ready.Load() {
 		return
 	}
-	if counters, err := c.fetchCounters(ctx, c.client, c.HTTP); err == nil {
-		c.supervisor.journal.updateStatus(func(status *Status) { status.Program(c.Name).Counters = counters })
+	if counters, err := c.fetchCounters(ctx, c.supervisor.cfg.Timing.HealthPeriod, c.HTTP); err == nil {
+		c.updateStatus(func(p *ProgramStatus) { p.Counters = counters })
 	}
 }
 
 // fetchCounters fetches c's node counters from the node at addr, which may be any cluster member.
-func (c *child) fetchCounters(ctx context.Context, client *http.Client, addr string) (Counters, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/v1/nodes/"+url.PathEscape(c.Name)+"/counters", nil)
+func (c *child) fetchCounters(ctx context.Context, timeout time.Duration, addr string) (Counters, error) {
+	body, err := getJSON[wire.NodeCounters](ctx, c.supervisor.client, timeout, addr, "/v1/nodes/"+url.PathEscape(c.Name)+"/counters")
 	if err != nil {
-		return nil, err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("GET %s: %s", req.URL.Path, resp.Status)
-	}
-	var body wire.NodeCounters
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxCountersBytes)).Decode(&body); err != nil {
 		return nil, err
 	}
 	return body.Counters, nil

@@ -16,6 +16,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
 
@@ -90,19 +91,14 @@ const (
 	StateUnknown  State = "unknown" // the supervisor was killed, and the process may still be running
 )
 
-var (
-	// ErrNoCluster means that a directory has no status file.
-	ErrNoCluster = errors.New("no cluster found")
-	// ErrNotRunning means that no supervisor is running the cluster.
-	ErrNotRunning = errors.New("the cluster is not running")
-)
+// ErrNotRunning means that no supervisor is running the cluster.
+var ErrNotRunning = errors.New("the cluster is not running")
 
-// ReadStatus reads the status file in dir, and returns ErrNoCluster if there is none. The file is
-// stale if the supervisor was killed; see ReadCurrentStatus.
+// ReadStatus reads the status file in dir. The file is stale if the supervisor was killed; see ReadCurrentStatus.
 func ReadStatus(dir string) (*Status, error) {
 	data, err := os.ReadFile(filepath.Join(dir, statusFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%s: %w", dir, ErrNoCluster)
+		return nil, fmt.Errorf("%s: no cluster found", dir)
 	}
 	if err != nil {
 		return nil, err
@@ -122,14 +118,14 @@ func ReadCurrentStatus(dir string) (*Status, error) {
 		return s, err
 	}
 	s.PID, s.State = 0, stateOrphaned
-	for _, p := range s.programs() {
+	for _, p := range s.Programs() {
 		p.PID, p.State = 0, stateOrphaned
 	}
 	return s, nil
 }
 
-// programs returns the nodes, followed by the load balancer if there is one.
-func (s *Status) programs() []*ProgramStatus {
+// Programs returns the nodes, followed by the load balancer if there is one.
+func (s *Status) Programs() []*ProgramStatus {
 	if s.Balancer == nil {
 		return s.Nodes
 	}
@@ -147,28 +143,7 @@ const httpOnlyNotice = "NGINX balances HTTP only, because its stream module is m
 func (s *Status) Ready() bool { return s.State == StateReady && s.allReady() }
 
 func (s *Status) allReady() bool {
-	return !slices.ContainsFunc(s.programs(), func(p *ProgramStatus) bool { return p.State != StateReady })
-}
-
-// LastErrors returns each nonempty LastError, keyed by program name.
-func (s *Status) LastErrors() map[string]string {
-	errs := make(map[string]string)
-	for _, p := range s.programs() {
-		if p.LastError != "" {
-			errs[p.Name] = p.LastError
-		}
-	}
-	return errs
-}
-
-// FirstFailed returns the first program in StateFailed, or nil.
-func (s *Status) FirstFailed() *ProgramStatus {
-	for _, p := range s.programs() {
-		if p.State == StateFailed {
-			return p
-		}
-	}
-	return nil
+	return !slices.ContainsFunc(s.Programs(), func(p *ProgramStatus) bool { return p.State != StateReady })
 }
 
 // members returns the names of the Raft cluster's members. It returns nil for a table store.
@@ -181,14 +156,15 @@ func (s *Status) members() (names []string) {
 	return names
 }
 
+func (s *Status) encode() []byte {
+	data, _ := json.MarshalIndent(s, "", "  ") // every field can be encoded
+	return append(data, '\n')
+}
+
 // write atomically replaces the status file in dir.
 func (s *Status) write(dir string) error {
-	data, err := json.MarshalIndent(s, "", "  ")
-	if err != nil {
-		return err
-	}
 	path := filepath.Join(dir, statusFile)
-	if err := os.WriteFile(path+".new", append(data, '\n'), 0o600); err != nil {
+	if err := os.WriteFile(path+".new", s.encode(), 0o600); err != nil {
 		return err
 	}
 	return os.Rename(path+".new", path)
@@ -214,11 +190,11 @@ func Running(dir string) bool {
 // ErrNotRunning if there is no supervisor.
 func Stop(ctx context.Context, dir string) error {
 	status, err := ReadStatus(dir)
+	if !Running(dir) || err == nil && status.PID == 0 {
+		return ErrNotRunning
+	}
 	if err != nil {
 		return err
-	}
-	if status.PID == 0 || !Running(dir) {
-		return ErrNotRunning
 	}
 	process, err := os.FindProcess(status.PID)
 	if err == nil {
@@ -228,9 +204,7 @@ func Stop(ctx context.Context, dir string) error {
 		return fmt.Errorf("stop process %d: %w", status.PID, err)
 	}
 	for Running(dir) {
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, 50*time.Millisecond) {
 			return fmt.Errorf("wait for process %d to exit: %w", status.PID, ctx.Err())
 		}
 	}
@@ -241,12 +215,12 @@ func Stop(ctx context.Context, dir string) error {
 func (s *Status) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tSTATE\tPROCESS\tHTTP\tREDIS PROTOCOL\tRESTARTS\tLAST RESTORE")
-	for _, p := range s.programs() {
+	for _, p := range s.Programs() {
 		restore := "-"
 		if r := p.LastRestore; r != nil {
 			downtime := time.Duration(r.DowntimeMs) * time.Millisecond
 			restore = fmt.Sprintf("%s in %s: requests %s before, %s after",
-				r.ExitTime.Format(time.DateTime), formatDuration(downtime), r.Before.Format("requests"), r.After.Format("requests"))
+				r.ExitTime.Format(time.DateTime), FormatDuration(downtime), r.Before.Format("requests"), r.After.Format("requests"))
 		}
 		process := "-"
 		if p.PID != 0 {
@@ -262,12 +236,9 @@ func (s *Status) WriteTable(w io.Writer) error {
 
 // Program returns the named program's status, or an empty status if the name is unknown.
 func (s *Status) Program(name string) *ProgramStatus {
-	if s.Balancer != nil && s.Balancer.Name == name {
-		return s.Balancer
-	}
-	for _, n := range s.Nodes {
-		if n.Name == name {
-			return n
+	for _, p := range s.Programs() {
+		if p.Name == name {
+			return p
 		}
 	}
 	return new(ProgramStatus)

@@ -17,14 +17,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/lease/detection"
-	"github.com/quipudb/quipu/internal/lease/memberlease"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/wire"
 )
@@ -86,27 +87,14 @@ type Timing struct {
 }
 
 func (t *Timing) setDefaults() {
-	for _, d := range []struct {
-		value    *time.Duration
-		fallback time.Duration
-	}{
-		{&t.HealthPeriod, time.Second},
-		{&t.StartTimeout, 2 * time.Minute},
-		{&t.InitialBackoff, 200 * time.Millisecond},
-		{&t.MaxBackoff, time.Minute},
-		{&t.HealthyAfter, time.Minute},
-		{&t.StopTimeout, time.Minute},
-	} {
-		if *d.value <= 0 {
-			*d.value = d.fallback
-		}
-	}
-	if t.HealthFailures <= 0 {
-		t.HealthFailures = 4
-	}
-	if t.MaxRestarts <= 0 {
-		t.MaxRestarts = 20
-	}
+	t.HealthPeriod = cmp.Or(t.HealthPeriod, time.Second)
+	t.HealthFailures = cmp.Or(t.HealthFailures, 4)
+	t.StartTimeout = cmp.Or(t.StartTimeout, 2*time.Minute)
+	t.InitialBackoff = cmp.Or(t.InitialBackoff, 200*time.Millisecond)
+	t.MaxBackoff = cmp.Or(t.MaxBackoff, time.Minute)
+	t.HealthyAfter = cmp.Or(t.HealthyAfter, time.Minute)
+	t.MaxRestarts = cmp.Or(t.MaxRestarts, 20)
+	t.StopTimeout = cmp.Or(t.StopTimeout, time.Minute)
 }
 
 // Supervisor runs a local cluster. Create it with New and call Run once.
@@ -114,7 +102,8 @@ type Supervisor struct {
 	cfg      Config
 	journal  *journal
 	launcher *launcher
-	members  *memberlease.Client
+	members  *MemberClient
+	client   *http.Client   // fetches node counters
 	children []*child       // nodes first
 	fetchers sync.WaitGroup // goroutines that fetch counters for restore reports
 
@@ -124,17 +113,14 @@ type Supervisor struct {
 // ErrAllNodesFailed is returned by Run when every node has failed permanently.
 var ErrAllNodesFailed = errors.New("all nodes have failed")
 
-// New validates cfg and returns a Supervisor. It starts no processes.
-func New(cfg Config) (*Supervisor, error) {
-	if len(cfg.Nodes) == 0 {
-		return nil, errors.New("supervisor: no nodes")
-	}
+// New returns a Supervisor. It starts no processes.
+func New(cfg Config) *Supervisor {
 	if cfg.OnEvent == nil {
 		cfg.OnEvent = func(Event) {}
 	}
 	cfg.Detection = cmp.Or(cfg.Detection, detection.Membership)
 	cfg.Timing.setDefaults()
-	s := &Supervisor{cfg: cfg}
+	s := &Supervisor{cfg: cfg, client: newHTTPClient()}
 	var addrs []string
 	for i := range cfg.Nodes {
 		s.children = append(s.children, newChild(s, &cfg.Nodes[i], true))
@@ -143,8 +129,8 @@ func New(cfg Config) (*Supervisor, error) {
 	if cfg.Balancer != nil {
 		s.children = append(s.children, newChild(s, cfg.Balancer, false))
 	}
-	s.members = memberlease.NewClient(newHTTPClient(noTimeout), addrs)
-	return s, nil
+	s.members = NewMemberClient(2*time.Second, addrs)
+	return s
 }
 
 // Run starts all programs and keeps them running until ctx is done. It then stops them and returns
@@ -161,7 +147,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if s.journal, err = newJournal(s.cfg.Dir, s.cfg.OnEvent, s.initialStatus()); err != nil {
 		return err
 	}
-	defer s.journal.close()
+	defer s.journal.events.Close()
 	s.launcher = newLauncher()
 	defer s.launcher.close()
 
@@ -176,8 +162,9 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		wg.Go(func() { c.run(runCtx) })
 	}
 	auxiliary.Go(func() {
-		watcher := memberlease.Watcher{Fetch: s.pollMembership, Period: s.cfg.Timing.HealthPeriod}
-		watcher.Watch(runCtx, s.onLeaseChange)
+		for range background.Every(runCtx, s.cfg.Timing.HealthPeriod) {
+			s.pollMembership(runCtx)
+		}
 	})
 
 	nodes.Wait() // until ctx is done or all nodes have failed
@@ -219,17 +206,20 @@ func (s *Supervisor) initialStatus() Status {
 	return status
 }
 
-// pollMembership reports lost leases, then fetches and saves the membership. It announces, once, that
+// pollMembership fetches the node list, and updates the members and their leases. It announces, once, that
 // the cluster is ready when all programs are ready and all voters have been promoted. Only then can
 // the cluster tolerate a node failure.
-func (s *Supervisor) pollMembership(ctx context.Context) (*wire.Nodes, error) {
-	s.reportLostLeases()
+func (s *Supervisor) pollMembership(ctx context.Context) {
 	membership, err := s.members.Fetch(ctx)
-	if err == nil {
-		s.saveMembers(membership)
+	if err != nil {
+		return
 	}
-	if err != nil || s.readyAnnounced || !hasAllVoters(membership.Nodes) {
-		return membership, err
+	s.saveMembers(membership)
+	for _, c := range s.children[:len(s.cfg.Nodes)] {
+		c.observeLease(findMember(membership, c.Name))
+	}
+	if s.readyAnnounced || !hasAllVoters(membership.Nodes) {
+		return
 	}
 	var detail string
 	s.journal.updateStatus(func(status *Status) {
@@ -245,7 +235,6 @@ func (s *Supervisor) pollMembership(ctx context.Context) (*wire.Nodes, error) {
 	if s.readyAnnounced {
 		s.journal.record(Event{Type: EventReady, Detail: detail}, nil)
 	}
-	return membership, nil
 }
 
 // saveMembers records which nodes are members, so that the next run starts them even if they have lost
@@ -254,17 +243,10 @@ func (s *Supervisor) saveMembers(membership *wire.Nodes) {
 	if len(membership.Nodes) == 0 {
 		return
 	}
-	isMember := func(name string) bool {
-		return slices.ContainsFunc(membership.Nodes, func(m wire.Node) bool { return m.Name == name })
-	}
-	s.journal.maybeUpdateStatus(func(status *Status) (changed bool) {
+	s.journal.updateStatus(func(status *Status) {
 		for _, n := range status.Nodes {
-			if member := isMember(n.Name); member != n.Member {
-				n.Member = member
-				changed = true
-			}
+			n.Member = findMember(membership, n.Name).Name != ""
 		}
-		return changed
 	})
 }
 
@@ -288,7 +270,8 @@ func hasAllVoters(members []wire.Node) bool {
 // stop stops the followers first, so that the cluster serves for as long as possible, then the leader.
 // The load balancer stops last, after it has forwarded all responses.
 func (s *Supervisor) stop() {
-	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Timing.StopTimeout)
+	deadline := time.Now().Add(s.cfg.Timing.StopTimeout)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
 	s.journal.record(Event{Type: EventStopping, Detail: "followers, leader, balancer"}, func(status *Status) {
 		status.State = StateStopping
@@ -301,10 +284,11 @@ func (s *Supervisor) stop() {
 		leader = membership.Leader
 		s.saveMembers(membership)
 	}
+	s.client.CloseIdleConnections()
 	order := slices.Clone(s.children)
 	slices.SortStableFunc(order, func(a, b *child) int { return a.stopRank(leader) - b.stopRank(leader) })
 	for _, c := range order {
-		c.stop(ctx)
+		c.stop(deadline)
 	}
 	s.journal.record(Event{Type: EventStopped, Detail: "data remains in " + s.cfg.Dir}, func(status *Status) {
 		status.State, status.PID = StateStopped, 0
@@ -323,8 +307,8 @@ func (c *child) stopRank(leader string) int {
 	}
 }
 
-// formatDuration rounds d for display.
-func formatDuration(d time.Duration) string {
+// FormatDuration rounds d for display.
+func FormatDuration(d time.Duration) string {
 	if d < time.Second {
 		return d.Round(time.Millisecond).String()
 	}

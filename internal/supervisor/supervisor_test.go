@@ -51,10 +51,7 @@ func startClusterWithDetection(t *testing.T, dir, detect string, timing Timing, 
 		s.addrs[name] = freeAddr(t)
 		nodes = append(nodes, fakeProgram(s.dir, name, s.addrs[name]))
 	}
-	supervisor, err := New(Config{Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, OnEvent: func(e Event) { s.events <- e }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	supervisor := New(Config{Dir: s.dir, Nodes: nodes, Detection: detect, Timing: timing, OnEvent: func(e Event) { s.events <- e }})
 	ctx, cancel := context.WithCancel(context.Background())
 	s.stop = cancel
 	go func() { s.runErr <- supervisor.Run(ctx) }()
@@ -344,10 +341,8 @@ func TestExitCodes(t *testing.T) {
 // healthy period.
 func TestRestartBackoff(t *testing.T) {
 	timing := Timing{InitialBackoff: time.Second, MaxBackoff: 5 * time.Second, MaxRestarts: 5, HealthyAfter: time.Minute}
-	s, err := New(Config{Nodes: []Program{{Name: "n"}}, Timing: timing})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(Config{Nodes: []Program{{Name: "n"}}, Timing: timing})
+	var err error
 	s.journal, err = newJournal(t.TempDir(), func(Event) {}, s.initialStatus())
 	if err != nil {
 		t.Fatal(err)
@@ -417,11 +412,8 @@ func TestSlowStart(t *testing.T) {
 	}
 	defer listener.Close()
 	events := make(chan Event, 1000)
-	supervisor, err := New(Config{Dir: dir, Timing: timing, OnEvent: func(e Event) { events <- e },
+	supervisor := New(Config{Dir: dir, Timing: timing, OnEvent: func(e Event) { events <- e },
 		Nodes: []Program{{Name: "n1", Command: []string{"sleep", "1000"}, HTTP: listener.Addr().String(), LivePath: "/", ReadyPath: "/"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
 	ctx, cancel := context.WithCancel(t.Context())
 	runErr := make(chan error)
 	go func() { runErr <- supervisor.Run(ctx) }()
@@ -438,10 +430,7 @@ func TestSlowStart(t *testing.T) {
 func TestDirInUse(t *testing.T) {
 	s := startCluster(t, testTiming(), "n1")
 	s.waitForEvent("", EventReady)
-	second, err := New(Config{Dir: s.dir, Nodes: []Program{fakeProgram(s.dir, "n1", freeAddr(t))}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	second := New(Config{Dir: s.dir, Nodes: []Program{fakeProgram(s.dir, "n1", freeAddr(t))}})
 	if err := second.Run(t.Context()); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("in use by process %d", os.Getpid())) {
 		t.Errorf("got %v, want an error that names the lock holder", err)
 	}
@@ -476,17 +465,15 @@ func TestSlowStartReason(t *testing.T) {
 		http.Error(w, "needs confirmation", http.StatusServiceUnavailable)
 	}))
 	defer server.Close()
-	s, err := New(Config{Nodes: []Program{{Name: "n", HTTP: server.Listener.Addr().String(), ReadyPath: "/"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(Config{Nodes: []Program{{Name: "n", HTTP: server.Listener.Addr().String(), ReadyPath: "/"}}})
 	var details []string
+	var err error
 	s.journal, err = newJournal(t.TempDir(), func(e Event) { details = append(details, e.Detail) }, s.initialStatus())
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := s.children[0]
-	c.client, c.process = server.Client(), &process{startTime: time.Now().Add(-slowStart)}
+	c.process = &process{startTime: time.Now().Add(-slowStart)}
 	c.checkReadiness(t.Context())
 	c.checkReadiness(t.Context())
 	if len(details) != 1 || !strings.Contains(details[0], "needs confirmation") {

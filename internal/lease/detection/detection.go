@@ -1,5 +1,5 @@
 // Package detection selects and configures the failure detection backend: the cluster's own
-// membership, etcd or ZooKeeper. Nodes use it to hold and watch their leases.
+// membership, etcd or ZooKeeper. Nodes use it to hold and list their leases.
 package detection
 
 import (
@@ -26,10 +26,8 @@ const (
 	ZooKeeper  = "zookeeper"
 )
 
-// DefaultTTL is how long a lease lasts without renewal.
-const DefaultTTL = 5 * time.Second
-
 const (
+	defaultTTL     = 5 * time.Second
 	minTTL, maxTTL = time.Second, time.Minute
 
 	// rootPath, followed by the cluster ID, is the path under which a cluster's leases are stored.
@@ -40,7 +38,7 @@ const (
 type Config struct {
 	Backend   string        // Membership, Etcd or ZooKeeper
 	Endpoints []string      // addresses of the etcd or ZooKeeper servers
-	TTL       time.Duration // DefaultTTL if zero
+	TTL       time.Duration // how long a lease lasts without renewal; 5s if zero
 	// CA verifies the servers. Certificate and Key authenticate the client. All three are optional PEM
 	// data, and setting any of them enables TLS.
 	CA, Certificate, Key []byte
@@ -49,15 +47,20 @@ type Config struct {
 // External reports whether the backend is an external service, from which nodes must acquire leases.
 func (c *Config) External() bool { return c.Backend != "" && c.Backend != Membership }
 
+func (c *Config) ttl() time.Duration { return cmp.Or(c.TTL, defaultTTL) }
+
+// PollPeriod returns how often to list the leases: every second, or four times per TTL if that is more often.
+func (c *Config) PollPeriod() time.Duration { return min(time.Second, c.ttl()/4) }
+
 // Validate reports all invalid settings, each by its flag name.
 func (c *Config) Validate() error {
-	var errs []error
 	if !c.External() {
 		if len(c.Endpoints) > 0 {
-			errs = append(errs, errors.New("detect-endpoints: requires --detect etcd or --detect zookeeper"))
+			return errors.New("detect-endpoints: requires --detect etcd or --detect zookeeper")
 		}
-		return errors.Join(errs...)
+		return nil
 	}
+	var errs []error
 	if c.Backend != Etcd && c.Backend != ZooKeeper {
 		errs = append(errs, fmt.Errorf("detect: %q is not one of %s, %s, %s", c.Backend, Membership, Etcd, ZooKeeper))
 	}
@@ -72,7 +75,7 @@ func (c *Config) Validate() error {
 	if _, err := c.tlsConfig(); err != nil {
 		errs = append(errs, err)
 	}
-	if ttl := cmp.Or(c.TTL, DefaultTTL); ttl < minTTL || ttl > maxTTL {
+	if ttl := c.ttl(); ttl < minTTL || ttl > maxTTL {
 		errs = append(errs, fmt.Errorf("lease-ttl: %v is not between %v and %v", ttl, minTTL, maxTTL))
 	}
 	return errors.Join(errs...)
@@ -112,28 +115,16 @@ func (c *Config) tlsConfig() (*tls.Config, error) {
 	return cfg, nil
 }
 
-// Service is a client of an external lease service.
-type Service interface {
-	lease.Acquirer
-	lease.Watcher
-	// UnavailableFor returns the duration of the current outage, or 0 if the service is responding.
-	UnavailableFor() time.Duration
-	// Close disconnects from the service. Leases that were not released expire.
-	Close() error
-}
-
 // Open returns a client for the leases of the cluster with the given ID. c must be valid and external.
 // The client connects in the background, so the service need not be reachable yet.
-func (c *Config) Open(cluster string, logger *slog.Logger) (Service, error) {
+func (c *Config) Open(cluster string, logger *slog.Logger) (lease.Service, error) {
 	tlsConfig, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	ttl := cmp.Or(c.TTL, DefaultTTL)
+	cfg := lease.Config{Endpoints: c.Endpoints, Path: rootPath + cluster, TTL: c.ttl(), TLS: tlsConfig, Logger: logger}
 	if c.Backend == Etcd {
-		return etcdlease.Open(etcdlease.Config{
-			Endpoints: c.Endpoints, Prefix: rootPath + cluster + "/", TTL: ttl, TLS: tlsConfig, Logger: logger,
-		})
+		return etcdlease.Open(cfg)
 	}
-	return zklease.Open(zklease.Config{Endpoints: c.Endpoints, Parent: rootPath + cluster, TTL: ttl, TLS: tlsConfig, Logger: logger})
+	return zklease.Open(cfg)
 }

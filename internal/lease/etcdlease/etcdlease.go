@@ -1,19 +1,17 @@
 // Package etcdlease implements node leases on etcd. Each node has one key, which is attached to its
 // own etcd lease and deleted when that lease expires:
 //
-//	<prefix><node> = {"incarnation":"…","epoch":7}
+//	<path>/<node> = {"incarnation":"…","epoch":7}
 //
-// Holders and watchers poll the keys and act only on successful reads, never on timeouts. A newer
+// Holders poll their keys and act only on successful reads, never on timeouts. A newer
 // incarnation takes the key over atomically. The old incarnation's etcd lease then has no key
 // attached, which it discovers after its next renewal.
 package etcdlease
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"time"
@@ -24,22 +22,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/lease"
 )
-
-// Config configures a Service.
-type Config struct {
-	// Endpoints are the etcd servers, as host:port or URL.
-	Endpoints []string
-	// Prefix is the key prefix for one Quipu cluster.
-	Prefix string
-	// TTL is how long a lease lasts without renewal. It is rounded up to whole seconds, and etcd
-	// raises it to at least 1.5 times its election timeout.
-	TTL time.Duration
-	// TLS is nil for plain connections, unless an endpoint is an https URL.
-	TLS    *tls.Config
-	Logger *slog.Logger
-}
 
 const (
 	// requestTimeout limits each request, so that a retry can reach another server if one hangs.
@@ -50,7 +35,7 @@ const (
 	keepaliveInterval = 10 * time.Second
 )
 
-// Service acquires and watches leases in etcd. It is safe for concurrent use.
+// Service implements lease.Service.
 type Service struct {
 	client       *clientv3.Client
 	prefix       string
@@ -59,13 +44,8 @@ type Service struct {
 	renewers     sync.WaitGroup
 }
 
-var (
-	_ lease.Acquirer = (*Service)(nil)
-	_ lease.Watcher  = (*Service)(nil)
-)
-
 // Open returns a Service that connects in the background. etcd need not be reachable yet.
-func Open(cfg Config) (*Service, error) {
+func Open(cfg lease.Config) (*Service, error) {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: cfg.Endpoints, TLS: cfg.TLS,
 		DialKeepAliveTime: keepaliveInterval, DialKeepAliveTimeout: requestTimeout,
@@ -79,7 +59,7 @@ func Open(cfg Config) (*Service, error) {
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
-	return &Service{client: client, prefix: cfg.Prefix, ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger)}, nil
+	return &Service{client: client, prefix: cfg.Path + "/", ttl: cfg.TTL, availability: lease.NewAvailability("etcd", cfg.Logger)}, nil
 }
 
 // Close disconnects and stops renewing. Leases that were not released expire.
@@ -104,27 +84,22 @@ func (s *Service) call(ctx context.Context, request func(context.Context) error)
 	return err
 }
 
-// Watch implements lease.Watcher.
-func (s *Service) Watch(ctx context.Context, notify func(lease.Change)) error {
-	return lease.Poll(ctx, s.ttl, s.list, notify)
-}
-
-// list returns the leases that are currently held.
-func (s *Service) list(ctx context.Context) (records []lease.Record, err error) {
-	err = s.call(ctx, func(ctx context.Context) error {
+// List implements lease.Service.
+func (s *Service) List(ctx context.Context) (map[string]string, error) {
+	holders := make(map[string]string)
+	err := s.call(ctx, func(ctx context.Context) error {
 		resp, err := s.client.Get(ctx, s.prefix, clientv3.WithPrefix())
 		if err != nil {
 			return err
 		}
 		for _, kv := range resp.Kvs {
 			if claim := lease.DecodeClaim(kv.Value); claim != (lease.Claim{}) {
-				holder := lease.Holder{Node: strings.TrimPrefix(string(kv.Key), s.prefix), Incarnation: claim.Incarnation}
-				records = append(records, lease.Record{Holder: holder, Revision: kv.ModRevision})
+				holders[strings.TrimPrefix(string(kv.Key), s.prefix)] = claim.Incarnation
 			}
 		}
 		return nil
 	})
-	return records, err
+	return holders, err
 }
 
 // Acquire implements lease.Acquirer.
@@ -229,9 +204,7 @@ func (l *heldLease) keepAlive(ctx context.Context) {
 				return
 			}
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if !background.Sleep(ctx, retryDelay) {
 			return
 		}
 	}

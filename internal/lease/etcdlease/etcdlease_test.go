@@ -19,14 +19,14 @@ import (
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
 func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
-	return Open(Config{Endpoints: endpoints, Prefix: "/test/" + cluster + "/", TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+	return Open(lease.Config{Endpoints: endpoints, Path: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
 // newSuite returns the conformance suite for the etcd cluster s.
 func newSuite(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	return &leasetest.Remote{
 		Endpoints: s.Endpoints, TTL: ttl,
-		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
+		Open: func(endpoints []string, cluster string, ttl time.Duration) (lease.Service, error) {
 			return open(endpoints, cluster, ttl)
 		},
 		Expire: func(t *testing.T, cluster string, h lease.Holder) {

@@ -1,32 +1,21 @@
-// Package leasetest provides conformance tests for implementations of package lease, and an in-memory
-// reference implementation. Every implementation calls RunWatcher, and those that implement
-// lease.Acquirer also call RunAcquirer. Remote runs both against an external service.
+// Package leasetest provides conformance tests for implementations of lease.Service, and an in-memory
+// reference implementation. Remote runs the tests against an external service, and adds network faults.
 package leasetest
 
 import (
 	"context"
 	"errors"
-	"sync"
+	"fmt"
+	"maps"
 	"testing"
 	"time"
 
 	"github.com/quipudb/quipu/internal/lease"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // timeout limits each wait. It must allow for a lease to expire.
 const timeout = time.Minute
-
-// WatcherHarness is a lease service under test by RunWatcher, with hooks to control its nodes.
-type WatcherHarness struct {
-	Watcher lease.Watcher
-	// Start starts incarnation h and returns once it holds its lease.
-	Start func(h lease.Holder)
-	// Kill simulates a crash of h. Its lease ends immediately or on expiry.
-	Kill func(h lease.Holder)
-	// SetPartitioned disconnects or reconnects the watchers. When SetPartitioned(true) returns, every
-	// watcher has failed to reach the service at least once.
-	SetPartitioned func(partitioned bool)
-}
 
 // Two incarnations of node a, and one of node b.
 var (
@@ -35,152 +24,139 @@ var (
 	b1 = lease.Holder{Node: "b", Incarnation: "b-first"}
 )
 
-// RunWatcher runs the conformance tests for lease.Watcher. open must return a service with no leases.
-func RunWatcher(t *testing.T, open func(t *testing.T) WatcherHarness) {
-	t.Run("existing lease", func(t *testing.T) {
+// Harness is a lease service under test, with hooks to inject faults.
+type Harness struct {
+	lease.Service
+	// Expire ends h's lease as if it had not been renewed.
+	Expire func(h lease.Holder)
+	// SetPartitioned disconnects or reconnects the service's clients.
+	SetPartitioned func(partitioned bool)
+}
+
+// Run runs the conformance tests. open must return a service with no leases.
+func Run(t *testing.T, open func(t *testing.T) Harness) {
+	t.Run("release", func(t *testing.T) {
 		s := open(t)
-		s.Start(a1)
-		w := watch(t, s.Watcher)
-		w.expect(leaseAcquired(a1))
-		s.Start(b1)
-		w.expect(leaseAcquired(b1))
-	})
-	t.Run("node killed", func(t *testing.T) {
-		s := open(t)
-		s.Start(a1)
-		s.Start(b1)
-		w, other := watch(t, s.Watcher), watch(t, s.Watcher)
-		for _, w := range []*recorder{w, other} {
-			w.expectBoth(leaseAcquired(a1), leaseAcquired(b1))
+		expectHolders(t, s)
+		l := acquire(t, s, a1, 1)
+		acquire(t, s, b1, 1)
+		expectHolders(t, s, a1, b1)
+		if err := l.Release(t.Context()); err != nil {
+			t.Fatal(err)
 		}
-		s.Kill(a1)
-		for _, w := range []*recorder{w, other} {
-			w.expect(leaseEnded(a1))
-		}
-		s.Kill(b1)
-		w.expect(leaseEnded(b1))
+		expectHolders(t, s, b1)
 	})
-	t.Run("next incarnation", func(t *testing.T) {
+	t.Run("acquire twice", func(t *testing.T) {
 		s := open(t)
-		s.Start(a1)
-		w := watch(t, s.Watcher)
-		w.expect(leaseAcquired(a1))
-		s.Start(a2)
-		w.expect(leaseEnded(a1))
-		w.expect(leaseAcquired(a2))
+		acquire(t, s, a1, 1)
+		second := acquire(t, s, a1, 1)
+		expectHolders(t, s, a1)
+		expectNotLost(t, second)
+		s.Expire(a1)
+		expectLost(t, second)
+		expectHolders(t, s)
+	})
+	t.Run("newer incarnation", func(t *testing.T) {
+		s := open(t)
+		first := acquire(t, s, a1, 1)
+		second := acquire(t, s, a2, 2)
+		expectLost(t, first)
+		if _, err := s.Acquire(t.Context(), a1, 1); !errors.Is(err, lease.ErrSuperseded) {
+			t.Errorf("Acquire by the old incarnation: got %v, want ErrSuperseded", err)
+		}
+		expectNotLost(t, second)
+		expectHolders(t, s, a2)
 	})
 	t.Run("unreachable", func(t *testing.T) {
 		s := open(t)
-		s.Start(a1)
-		s.Start(b1)
-		w := watch(t, s.Watcher)
-		w.expectBoth(leaseAcquired(a1), leaseAcquired(b1))
+		l := acquire(t, s, a1, 1)
 		s.SetPartitioned(true)
-		w.expectNothing()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := s.Acquire(ctx, b1, 1); err == nil || errors.Is(err, lease.ErrSuperseded) {
+			t.Errorf("Acquire during an outage: got %v, want an error other than ErrSuperseded", err)
+		}
+		if holders, err := s.List(t.Context()); err == nil {
+			t.Errorf("List during an outage: got %v, want an error", holders)
+		}
+		expectNotLost(t, l)
+		s.Expire(a1)
+		expectNotLost(t, l) // the holder cannot learn of the expiry during the partition
 		s.SetPartitioned(false)
-		// Any spurious change caused by the outage would arrive before these changes.
-		s.Kill(a1)
-		w.expect(leaseEnded(a1))
-		s.Start(a2)
-		w.expect(leaseAcquired(a2))
+		expectLost(t, l)
+		expectHolders(t, s)
 	})
-	t.Run("node killed while unreachable", func(t *testing.T) {
+	t.Run("Hold reacquires", func(t *testing.T) {
 		s := open(t)
-		s.Start(a1)
-		w := watch(t, s.Watcher)
-		w.expect(leaseAcquired(a1))
-		s.SetPartitioned(true)
-		s.Kill(a1)
-		w.expectNothing()
-		s.SetPartitioned(false)
-		w.expect(leaseEnded(a1))
+		ctx, stop := context.WithCancel(t.Context())
+		holdErr := make(chan error, 1)
+		go func() { holdErr <- lease.Hold(ctx, s, a1, 1) }()
+		expectHolders(t, s, a1)
+		s.Expire(a1)
+		expectHolders(t, s, a1)
+		stop()
+		expectHolders(t, s)
+		if err := <-holdErr; !errors.Is(err, context.Canceled) {
+			t.Errorf("Hold returned %v, want its context's error", err)
+		}
 	})
-	t.Run("stop", func(t *testing.T) {
+	t.Run("Hold returns when superseded", func(t *testing.T) {
 		s := open(t)
-		s.Start(a1)
-		w := watch(t, s.Watcher)
-		w.expect(leaseAcquired(a1))
-		w.stop()
-		if err := <-w.watchErr; !errors.Is(err, context.Canceled) {
-			t.Errorf("Watch returned %v, want its context's error", err)
+		holdErr := make(chan error, 1)
+		go func() { holdErr <- lease.Hold(t.Context(), s, a1, 1) }()
+		expectHolders(t, s, a1)
+		acquire(t, s, a2, 2)
+		expectHolders(t, s, a2)
+		select {
+		case err := <-holdErr:
+			if !errors.Is(err, lease.ErrSuperseded) {
+				t.Errorf("Hold returned %v, want ErrSuperseded", err)
+			}
+		case <-time.After(timeout):
+			t.Error("Hold did not return after it was superseded")
 		}
 	})
 }
 
-func leaseAcquired(h lease.Holder) lease.Change { return lease.Change{Holder: h, Held: true} }
-func leaseEnded(h lease.Holder) lease.Change    { return lease.Change{Holder: h} }
-
-// recorder queues the changes reported by a running Watch call.
-type recorder struct {
-	t        *testing.T
-	stop     context.CancelFunc
-	watchErr chan error
-
-	mu      sync.Mutex
-	changes []lease.Change
-	ready   chan struct{} // signaled when a change is queued
-}
-
-func watch(t *testing.T, watcher lease.Watcher) *recorder {
-	ctx, cancel := context.WithCancel(t.Context())
-	w := &recorder{t: t, stop: cancel, watchErr: make(chan error, 1), ready: make(chan struct{}, 1)}
-	go func() { w.watchErr <- watcher.Watch(ctx, w.record) }()
-	return w
-}
-
-func (w *recorder) record(c lease.Change) {
-	w.mu.Lock()
-	w.changes = append(w.changes, c)
-	w.mu.Unlock()
+func expectLost(t *testing.T, l lease.Lease) {
+	t.Helper()
 	select {
-	case w.ready <- struct{}{}:
+	case <-l.Lost():
+	case <-time.After(timeout):
+		t.Fatal("timed out waiting for the lease to be reported lost")
+	}
+}
+
+func expectNotLost(t *testing.T, l lease.Lease) {
+	t.Helper()
+	select {
+	case <-l.Lost():
+		t.Fatal("the lease was reported lost without confirmation from the service")
 	default:
 	}
 }
 
-func (w *recorder) next() lease.Change {
-	w.t.Helper()
-	deadline := time.After(timeout)
-	for {
-		w.mu.Lock()
-		if len(w.changes) > 0 {
-			c := w.changes[0]
-			w.changes = w.changes[1:]
-			w.mu.Unlock()
-			return c
+func acquire(t *testing.T, s lease.Service, h lease.Holder, epoch uint64) lease.Lease {
+	t.Helper()
+	l, err := s.Acquire(t.Context(), h, epoch)
+	if err != nil {
+		t.Fatalf("acquire lease for %+v: %v", h, err)
+	}
+	return l
+}
+
+// expectHolders waits until the service lists exactly the given holders.
+func expectHolders(t *testing.T, s lease.Service, holders ...lease.Holder) {
+	t.Helper()
+	want := make(map[string]string)
+	for _, h := range holders {
+		want[h.Node] = h.Incarnation
+	}
+	poll.UntilNoError(t, fmt.Sprint("the holders ", want), func() error {
+		got, err := s.List(t.Context())
+		if err == nil && !maps.Equal(got, want) {
+			err = fmt.Errorf("got %v", got)
 		}
-		w.mu.Unlock()
-		select {
-		case <-w.ready:
-		case err := <-w.watchErr:
-			w.t.Fatalf("Watch returned %v", err)
-		case <-deadline:
-			w.t.Fatalf("got no change within %v", timeout)
-		}
-	}
-}
-
-func (w *recorder) expect(want lease.Change) {
-	w.t.Helper()
-	if got := w.next(); got != want {
-		w.t.Fatalf("got %+v, want %+v", got, want)
-	}
-}
-
-// expectBoth expects two changes in any order.
-func (w *recorder) expectBoth(x, y lease.Change) {
-	w.t.Helper()
-	first, second := w.next(), w.next()
-	if (first != x || second != y) && (first != y || second != x) {
-		w.t.Fatalf("got %+v and %+v, want %+v and %+v", first, second, x, y)
-	}
-}
-
-func (w *recorder) expectNothing() {
-	w.t.Helper()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.changes) > 0 {
-		w.t.Fatalf("got %+v, want no changes", w.changes)
-	}
+		return err
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/quipudb/quipu/internal/lease"
 )
@@ -15,7 +16,6 @@ type Memory struct {
 	leases      map[string]*memoryLease // by node
 	pendingLost []*memoryLease          // lost leases whose holders have not been notified yet
 	partitioned bool
-	changed     chan struct{} // closed at the next change
 }
 
 type memoryLease struct {
@@ -25,19 +25,14 @@ type memoryLease struct {
 	m      *Memory
 }
 
-var (
-	_ lease.Watcher  = (*Memory)(nil)
-	_ lease.Acquirer = (*Memory)(nil)
-)
-
 var errPartitioned = errors.New("lease service unreachable")
 
 // NewMemory returns a service with no leases.
 func NewMemory() *Memory {
-	return &Memory{leases: make(map[string]*memoryLease), changed: make(chan struct{})}
+	return &Memory{leases: make(map[string]*memoryLease)}
 }
 
-// update runs f under m.mu and wakes the watchers. Unless the service is partitioned, it also notifies
+// update runs f under m.mu. Unless the service is partitioned, it also notifies
 // the holders of lost leases.
 func (m *Memory) update(f func()) {
 	m.mu.Lock()
@@ -49,8 +44,6 @@ func (m *Memory) update(f func()) {
 		}
 		m.pendingLost = nil
 	}
-	close(m.changed)
-	m.changed = make(chan struct{})
 }
 
 // Acquire implements lease.Acquirer.
@@ -102,27 +95,32 @@ func (m *Memory) Expire(h lease.Holder) {
 	})
 }
 
-// SetPartitioned disconnects or reconnects all watchers and holders.
+// SetPartitioned disconnects or reconnects all clients.
 func (m *Memory) SetPartitioned(partitioned bool) { m.update(func() { m.partitioned = partitioned }) }
 
-// Watch implements lease.Watcher.
-func (m *Memory) Watch(ctx context.Context, notify func(lease.Change)) error {
-	var tracker lease.Tracker
-	for ctx.Err() == nil {
-		m.mu.Lock()
-		partitioned, changed := m.partitioned, m.changed
-		holders := make([]lease.Holder, 0, len(m.leases))
-		for _, l := range m.leases {
-			holders = append(holders, l.holder)
-		}
-		m.mu.Unlock()
-		if !partitioned {
-			tracker.Update(holders, notify)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
+// List implements lease.Service.
+func (m *Memory) List(context.Context) (map[string]string, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.partitioned {
+		return nil, errPartitioned
 	}
-	return ctx.Err()
+	holders := make(map[string]string)
+	for node, l := range m.leases {
+		holders[node] = l.holder.Incarnation
+	}
+	return holders, nil
 }
+
+// UnavailableFor implements lease.Service. It returns one second during a partition.
+func (m *Memory) UnavailableFor() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.partitioned {
+		return time.Second
+	}
+	return 0
+}
+
+// Close does nothing.
+func (m *Memory) Close() error { return nil }

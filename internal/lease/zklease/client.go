@@ -18,8 +18,8 @@ type client struct {
 
 // snapshot is the set of leases held at one time.
 type snapshot struct {
-	parentStat zk.Stat // changes whenever a lease is created or deleted
-	records    []lease.Record
+	parentStat zk.Stat           // changes whenever a lease is created or deleted
+	holders    map[string]string // incarnation by node
 }
 
 // list returns the current leases. It reads the individual znodes only if the parent has changed since
@@ -39,7 +39,7 @@ func (c client) list(last snapshot) (snapshot, error) {
 		return last, nil
 	}
 
-	current := snapshot{parentStat: *parentStat}
+	current := snapshot{parentStat: *parentStat, holders: make(map[string]string)}
 	for _, name := range names {
 		z, err := c.read(c.parent + "/" + name)
 		if err != nil {
@@ -49,8 +49,7 @@ func (c client) list(last snapshot) (snapshot, error) {
 		if z == nil || z.Claim == (lease.Claim{}) || err != nil {
 			continue // just deleted, or not written by Quipu
 		}
-		holder := lease.Holder{Node: node, Incarnation: z.Incarnation}
-		current.records = append(current.records, lease.Record{Holder: holder, Revision: z.czxid})
+		current.holders[node] = z.Incarnation
 	}
 	return current, nil
 }
@@ -59,7 +58,6 @@ func (c client) list(last snapshot) (snapshot, error) {
 type znode struct {
 	lease.Claim
 	session int64 // the session that owns the ephemeral znode
-	czxid   int64 // the transaction that created the znode
 }
 
 // read returns the lease at path, or nil if there is none.
@@ -71,7 +69,7 @@ func (c client) read(path string) (*znode, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &znode{lease.DecodeClaim(data), stat.EphemeralOwner, stat.Czxid}, nil
+	return &znode{lease.DecodeClaim(data), stat.EphemeralOwner}, nil
 }
 
 // update performs an optimistic read-modify-write. It passes the znode at path, or nil, to plan and

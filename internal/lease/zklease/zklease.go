@@ -8,38 +8,26 @@
 //  1. Each acquire and release also writes the parent znode, conditional on the version it read. Of
 //     two concurrent updates, one therefore fails and retries, and no update deletes a znode that has
 //     replaced the one it read.
-//  2. Holders and watchers poll the znodes and act only on successful reads, never on timeouts or the
+//  2. Nodes poll the znodes and act only on successful reads, never on timeouts or the
 //     library's session events. Polling also avoids ZooKeeper watches, which are lost with the
 //     session.
 package zklease
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/lease"
 )
-
-// Config configures a Service.
-type Config struct {
-	// Endpoints are ZooKeeper's servers, as host:port.
-	Endpoints []string
-	// Parent is the path of the znode that contains one Quipu cluster's leases.
-	Parent string
-	// TTL is the session timeout. By default ZooKeeper clamps it to between 2 and 20 ticks.
-	TTL    time.Duration
-	TLS    *tls.Config // nil for plain connections
-	Logger *slog.Logger
-}
 
 // requestTimeout limits each request. Callers retry.
 const requestTimeout = 3 * time.Second
@@ -47,26 +35,25 @@ const requestTimeout = 3 * time.Second
 // anyVersion disables ZooKeeper's version check when deleting a znode.
 const anyVersion = -1
 
-// Service acquires and watches leases in ZooKeeper. It is safe for concurrent use.
+// Service implements lease.Service. The TTL is the timeout of its session.
 type Service struct {
-	cfg          Config
+	cfg          lease.Config
 	availability *lease.Availability
 	monitors     sync.WaitGroup
-	closed       chan struct{}
+	ctx          context.Context // canceled by Close
+	cancel       context.CancelFunc
+	listed       atomic.Pointer[snapshot] // the result of the last List
 
 	mu          sync.Mutex // guards the fields below
 	current     client
 	connectTime time.Time
 }
 
-var (
-	_ lease.Acquirer = (*Service)(nil)
-	_ lease.Watcher  = (*Service)(nil)
-)
-
 // Open returns a Service that connects in the background. ZooKeeper need not be reachable yet.
-func Open(cfg Config) (*Service, error) {
-	s := &Service{cfg: cfg, availability: lease.NewAvailability("zookeeper", cfg.Logger), closed: make(chan struct{})}
+func Open(cfg lease.Config) (*Service, error) {
+	s := &Service{cfg: cfg, availability: lease.NewAvailability("zookeeper", cfg.Logger)}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.listed.Store(new(snapshot))
 	return s, s.connect()
 }
 
@@ -77,7 +64,7 @@ func (s *Service) connect() error {
 	if err != nil {
 		return fmt.Errorf("zookeeper: %w", err)
 	}
-	s.current = client{conn, s.cfg.Parent}
+	s.current = client{conn, s.cfg.Path}
 	s.connectTime = time.Now()
 	return nil
 }
@@ -88,12 +75,8 @@ func (s *Service) connect() error {
 func (s *Service) maybeReconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	select {
-	case <-s.closed:
-		return
-	default:
-	}
-	if threshold := 2 * s.cfg.TTL; s.availability.UnavailableFor() < threshold || time.Since(s.connectTime) < threshold {
+	threshold := 2 * s.cfg.TTL
+	if s.ctx.Err() != nil || s.availability.UnavailableFor() < threshold || time.Since(s.connectTime) < threshold {
 		return
 	}
 	old := s.current
@@ -111,9 +94,7 @@ func (s *Service) client() client {
 
 // Close closes the session, which ends any leases that were not released.
 func (s *Service) Close() error {
-	s.mu.Lock()
-	close(s.closed)
-	s.mu.Unlock()
+	s.cancel() // first, so that maybeReconnect cannot replace the connection after it is closed
 	s.client().Close()
 	s.monitors.Wait()
 	return nil
@@ -150,17 +131,13 @@ func call[T any](ctx context.Context, s *Service, request func(client) (T, error
 	return res.value, res.err
 }
 
-// Watch implements lease.Watcher.
-func (s *Service) Watch(ctx context.Context, notify func(lease.Change)) error {
-	var last snapshot
-	list := func(ctx context.Context) ([]lease.Record, error) {
-		current, err := call(ctx, s, func(c client) (snapshot, error) { return c.list(last) })
-		if err == nil {
-			last = current
-		}
-		return current.records, err
+// List implements lease.Service.
+func (s *Service) List(ctx context.Context) (map[string]string, error) {
+	current, err := call(ctx, s, func(c client) (snapshot, error) { return c.list(*s.listed.Load()) })
+	if err == nil {
+		s.listed.Store(&current)
 	}
-	return lease.Poll(ctx, s.cfg.TTL, list, notify)
+	return current.holders, err
 }
 
 // pathOf returns the path of a node's lease. It escapes names that are not valid for a znode.
@@ -169,7 +146,7 @@ func (s *Service) pathOf(node string) string {
 	if strings.Trim(name, ".") == "" {
 		name = strings.ReplaceAll(name, ".", "%2E")
 	}
-	return s.cfg.Parent + "/" + name
+	return s.cfg.Path + "/" + name
 }
 
 // Acquire implements lease.Acquirer.
@@ -181,7 +158,7 @@ func (s *Service) Acquire(ctx context.Context, h lease.Holder, epoch uint64) (le
 		return nil, fmt.Errorf("acquire ZooKeeper lease: %w", err)
 	}
 	var monitorCtx context.Context
-	monitorCtx, l.stop = context.WithCancel(context.Background())
+	monitorCtx, l.stop = context.WithCancel(s.ctx)
 	s.monitors.Go(func() { l.monitor(monitorCtx) })
 	return l, nil
 }
@@ -231,16 +208,7 @@ func (l *heldLease) Release(ctx context.Context) error {
 // library renews the session.
 func (l *heldLease) monitor(ctx context.Context) {
 	defer l.stop()
-	ticker := time.NewTicker(l.service.cfg.TTL / 3)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		case <-l.service.closed:
-			return
-		}
+	for background.Sleep(ctx, l.service.cfg.TTL/3) {
 		if ok, err := call(ctx, l.service, l.isHeld); err == nil && !ok {
 			close(l.lost)
 			return

@@ -23,14 +23,14 @@ import (
 func TestMain(m *testing.M) { os.Exit(testserver.Main(m)) }
 
 func open(endpoints []string, cluster string, ttl time.Duration) (*Service, error) {
-	return Open(Config{Endpoints: endpoints, Parent: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
+	return Open(lease.Config{Endpoints: endpoints, Path: "/test/" + cluster, TTL: ttl, Logger: slog.New(slog.DiscardHandler)})
 }
 
 // newSuite returns the conformance suite for the ZooKeeper cluster s.
 func newSuite(s *testserver.Server, ttl time.Duration) *leasetest.Remote {
 	return &leasetest.Remote{
 		Endpoints: s.Endpoints, TTL: ttl,
-		Open: func(endpoints []string, cluster string, ttl time.Duration) (leasetest.Client, error) {
+		Open: func(endpoints []string, cluster string, ttl time.Duration) (lease.Service, error) {
 			return open(endpoints, cluster, ttl)
 		},
 		Expire: func(t *testing.T, cluster string, h lease.Holder) {
@@ -114,16 +114,12 @@ func TestNameEscaping(t *testing.T) {
 			t.Fatalf("%q: %v", name, err)
 		}
 	}
-	current, err := c.client().list(snapshot{})
+	holders, err := c.List(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen := make(map[string]bool)
-	for _, h := range current.records {
-		seen[h.Node] = true
-	}
 	for _, name := range names {
-		if !seen[name] {
+		if holders[name] != "i" {
 			t.Errorf("the lease of %q is not listed", name)
 		}
 	}

@@ -8,48 +8,29 @@
 package freeport
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"runtime"
 	"strconv"
 	"sync"
-	"syscall"
 )
 
 const (
 	firstPort = 10_000
 	// endPort is the default start of the ephemeral range on Linux. Other systems start higher.
 	endPort = 32_768
-	// maxAttempts limits the number of random ports or blocks that are tried.
+	// maxAttempts limits the number of random blocks that are tried.
 	maxAttempts = 1000
 )
 
-// Listen listens on a free port.
-func Listen() (net.Listener, error) {
-	var err error
-	for range maxAttempts {
-		port := firstPort + rand.IntN(endPort-firstPort)
-		if err = reserve(port); err != nil {
-			continue
-		}
-		var l net.Listener
-		if l, err = listen(port); !errors.Is(err, syscall.EADDRINUSE) {
-			return l, err
-		}
-	}
-	return nil, err
-}
-
 // Addr returns a loopback address with a free port.
 func Addr() (string, error) {
-	l, err := Listen()
-	if err != nil {
-		return "", err
-	}
-	return l.Addr().String(), l.Close()
+	port, err := Block(1)
+	return loopback(port), err
 }
+
+func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
 // Block returns the first of n consecutive free ports.
 func Block(n int) (int, error) {
@@ -68,17 +49,13 @@ func reserveAll(base, n int) error {
 		if err := reserve(port); err != nil {
 			return err
 		}
-		l, err := listen(port)
+		l, err := net.Listen("tcp", loopback(port))
 		if err != nil {
 			return err
 		}
 		l.Close()
 	}
 	return nil
-}
-
-func listen(port int) (net.Listener, error) {
-	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 }
 
 var (

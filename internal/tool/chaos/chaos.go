@@ -12,14 +12,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"sync"
 	"time"
 
 	"github.com/charmbracelet/x/term"
 
-	"github.com/quipudb/quipu/internal/lease/memberlease"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 
@@ -53,17 +51,17 @@ func Run(ctx context.Context, cfg Config, in, out *os.File) (*Report, error) {
 	}
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
-	return simulate(ctx, cfg, nil, newPlainRenderer(out, abort))
+	return simulate(ctx, context.Background(), cfg, newPlainRenderer(out, abort))
 }
 
 // simulation is the state of one run.
 type simulation struct {
 	Config
-	finishEarly <-chan struct{}
+	finishEarly context.Context
 	dir         string
 	cluster     supervisor.Config
 	network     *peerNetwork
-	members     *memberlease.Client
+	members     *supervisor.MemberClient
 	state       *sharedState
 	load        *load
 
@@ -72,9 +70,9 @@ type simulation struct {
 	lostCounters []string // one message per restart after which a node counter had decreased
 }
 
-// simulate runs a simulation and passes snapshots to render, from a single goroutine. Closing
-// finishEarly, which may be nil, stops the load and proceeds to verification.
-func simulate(ctx context.Context, cfg Config, finishEarly <-chan struct{}, render func(snapshot)) (report *Report, err error) {
+// simulate runs a simulation and passes snapshots to render, from a single goroutine. Canceling
+// finishEarly stops the load and proceeds to verification.
+func simulate(ctx, finishEarly context.Context, cfg Config, render func(snapshot)) (report *Report, err error) {
 	s := &simulation{Config: cfg, finishEarly: finishEarly, network: newPeerNetwork(), state: newSharedState(cfg.Duration)}
 	defer s.network.close()
 	if s.dir, err = os.MkdirTemp("", "quipu-simulate-"); err != nil {
@@ -120,7 +118,7 @@ func (s *simulation) configure() error {
 	for _, n := range s.cluster.Nodes {
 		nodeAddrs = append(nodeAddrs, n.HTTP)
 	}
-	s.members = memberlease.NewClient(&http.Client{Timeout: pollTimeout}, nodeAddrs)
+	s.members = supervisor.NewMemberClient(pollTimeout, nodeAddrs)
 	writeAddrs := nodeAddrs
 	if s.cluster.Balancer != nil {
 		writeAddrs = []string{s.cluster.Balancer.HTTP}
@@ -147,10 +145,6 @@ func installedBalancer() string {
 
 // runCluster starts the cluster, runs the scenario, and stops the cluster.
 func (s *simulation) runCluster(ctx context.Context) (*Report, error) {
-	cluster, err := supervisor.New(s.cluster)
-	if err != nil {
-		return nil, err
-	}
 	scenarioCtx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var wg sync.WaitGroup
@@ -159,7 +153,7 @@ func (s *simulation) runCluster(ctx context.Context) (*Report, error) {
 	clusterCtx, stopCluster := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopCluster()
 	wg.Go(func() {
-		if err := cluster.Run(clusterCtx); err != nil {
+		if err := supervisor.New(s.cluster).Run(clusterCtx); err != nil {
 			fail(err)
 		}
 	})
@@ -192,13 +186,7 @@ func (s *simulation) runScenario(ctx context.Context) (*Report, error) {
 	// Canceling loadCtx stops new writes and faults. Canceling ctx also aborts those in flight.
 	loadCtx, stopLoad := context.WithTimeout(ctx, s.Duration)
 	defer stopLoad()
-	go func() {
-		select {
-		case <-s.finishEarly:
-			stopLoad()
-		case <-loadCtx.Done():
-		}
-	}()
+	context.AfterFunc(s.finishEarly, stopLoad)
 	var wg sync.WaitGroup
 	wg.Go(func() { s.load.run(ctx, loadCtx) })
 	wg.Go(func() { s.sampleMetrics(loadCtx) })

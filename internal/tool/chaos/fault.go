@@ -1,11 +1,14 @@
 package chaos
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"slices"
 	"time"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 // fault is a kind of node failure.
@@ -37,9 +40,7 @@ func (s *simulation) injectFaults(ctx, loadCtx context.Context) error {
 		if err := s.waitHealthy(ctx); err != nil {
 			return err
 		}
-		select {
-		case <-time.After(interval):
-		case <-loadCtx.Done():
+		if !background.Sleep(loadCtx, interval) {
 			return ctx.Err()
 		}
 		// Keep the last seconds free of faults, to show the recovered cluster.
@@ -56,7 +57,7 @@ func (s *simulation) injectFaults(ctx, loadCtx context.Context) error {
 // injectFault executes step i of the schedule, and returns when the fault is over.
 func (s *simulation) injectFault(ctx, loadCtx context.Context, i int) error {
 	step := faultSchedule[i%len(faultSchedule)]
-	snap, _ := s.state.get()
+	snap := s.state.get()
 	victim := *snap.node(snap.Leader)
 	roleText := ", the leader,"
 	followers := slices.DeleteFunc(snap.Nodes, func(n nodeStatus) bool { return n.Name == snap.Leader })
@@ -88,43 +89,32 @@ func (s *simulation) signalNode(ctx context.Context, victim nodeStatus, signal o
 	if err := process.Signal(signal); err != nil {
 		return fmt.Errorf("send signal %q to %s (PID %d): %w", signal, victim.Name, victim.PID, err)
 	}
-	waitCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
-	defer cancel()
-	err = s.state.waitFor(waitCtx, func(snap *snapshot) bool {
+	recovered := s.state.waitFor(ctx, func(snap *snapshot) bool {
 		n := snap.node(victim.Name)
 		return n.PID != 0 && n.PID != victim.PID && n.State == "ready"
 	})
-	if err == nil {
+	if recovered {
 		return nil
 	}
 	resume(process) // a frozen node cannot shut down gracefully
-	if ctx.Err() == nil {
-		err = fmt.Errorf("%s did not recover within %v", victim.Name, recoveryTimeout)
-	}
-	return err
+	return cmp.Or(ctx.Err(), fmt.Errorf("%s did not recover within %v", victim.Name, recoveryTimeout))
 }
 
 // partitionNode isolates the node from its peers for a few seconds, or until ctx is done.
 func (s *simulation) partitionNode(ctx context.Context, victim nodeStatus) {
 	s.network.isolate(victim.Name, victim.PID)
-	select {
-	case <-time.After(clamp(s.Duration/10, time.Second, 5*time.Second)):
-	case <-ctx.Done():
-	}
+	background.Sleep(ctx, clamp(s.Duration/10, time.Second, 5*time.Second))
 	s.network.heal()
 	s.state.logf(eventRecovery, "%s can reach its peers again", victim.Name)
 }
 
 // waitHealthy waits until the cluster has a leader and all nodes are ready voters.
 func (s *simulation) waitHealthy(ctx context.Context) error {
-	waitCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
-	defer cancel()
-	err := s.state.waitFor(waitCtx, (*snapshot).isHealthy)
-	if err != nil && ctx.Err() == nil {
-		snap, _ := s.state.get()
-		return fmt.Errorf("cluster is not healthy after %v: %s", recoveryTimeout, snap.formatNodes())
+	if s.state.waitFor(ctx, (*snapshot).isHealthy) {
+		return nil
 	}
-	return err
+	snap := s.state.get()
+	return cmp.Or(ctx.Err(), fmt.Errorf("cluster is not healthy after %v: %s", recoveryTimeout, snap.formatNodes()))
 }
 
 func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), high) }

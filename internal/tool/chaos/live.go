@@ -4,25 +4,29 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 
 	tea "charm.land/bubbletea/v2"
 	"charm.land/lipgloss/v2"
 	"github.com/dustin/go-humanize"
+
+	"github.com/quipudb/quipu/internal/supervisor"
 )
 
 // runWithLiveView runs a simulation with a full-screen view on the terminal.
 func runWithLiveView(ctx context.Context, cfg Config, in, out *os.File) (report *Report, err error) {
 	ctx, abort := context.WithCancel(ctx)
 	defer abort()
-	finishEarly := make(chan struct{})
-	program := tea.NewProgram(liveView{abort: abort, finishEarly: sync.OnceFunc(func() { close(finishEarly) })},
+	finishEarly, finish := context.WithCancel(context.Background())
+	defer finish()
+	program := tea.NewProgram(liveView{abort: abort, finishEarly: finish},
 		tea.WithInput(in), tea.WithOutput(out), tea.WithoutSignalHandler())
 	var lastSnap snapshot
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		report, err = simulate(ctx, cfg, finishEarly, func(snap snapshot) {
+		report, err = simulate(ctx, finishEarly, cfg, func(snap snapshot) {
 			lastSnap = snap
 			program.Send(snap)
 		})
@@ -97,10 +101,7 @@ func (l liveView) draw() string {
 		lines = append(lines, renderEvent(e))
 		freeRows--
 	}
-	for range freeRows {
-		lines = append(lines, "")
-	}
-	lines = append(lines, footer...)
+	lines = slices.Concat(lines, make([]string, freeRows), footer)
 
 	clipStyle := lipgloss.NewStyle().MaxWidth(max(1, l.width))
 	for i := range lines {
@@ -150,7 +151,8 @@ func (l liveView) metricLines() []string {
 	return []string{
 		fmt.Sprintf("%s    sent %s  acknowledged %s", boldStyle.Render(m.formatRate()), humanize.Comma(m.Sent), humanize.Comma(m.Acknowledged)),
 		fmt.Sprintf("responses dropped %s  retries %s  longest outage %s  max latency %s",
-			humanize.Comma(m.Dropped), humanize.Comma(m.Retries), formatDuration(m.LongestOutage), formatDuration(m.MaxLatency)),
+			humanize.Comma(m.Dropped), humanize.Comma(m.Retries),
+			supervisor.FormatDuration(m.LongestOutage), supervisor.FormatDuration(m.MaxLatency)),
 		okStyle.Render(sparkline(l.snap.Rates, l.width)),
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 )
 
@@ -146,9 +147,7 @@ func (l *load) run(ctx, loadCtx context.Context) {
 	slots := make(chan struct{}, maxInFlight)
 	for n := 0; ; n++ {
 		scheduledAt := start.Add(time.Duration(n) * time.Second / time.Duration(l.rate))
-		select {
-		case <-time.After(time.Until(scheduledAt)):
-		case <-loadCtx.Done():
+		if !background.Sleep(loadCtx, time.Until(scheduledAt)) {
 			return
 		}
 		select {

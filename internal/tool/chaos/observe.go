@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/supervisor"
 )
 
@@ -42,26 +43,18 @@ func (s *simulation) onSupervisorEvent(e supervisor.Event) {
 func (s *simulation) observe(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { pollLoop(ctx, s.observeRoles) })
 	for i, t := range s.load.tenants {
 		wg.Go(func() {
-			pollLoop(ctx, func(ctx context.Context) {
+			for range background.Every(ctx, pollInterval) {
 				// On an error, keep displaying the previous totals.
 				if totals, err := t.readTotals(ctx); err == nil {
 					s.state.update(func(snap *snapshot) { snap.Tenants[i] = totals })
 				}
-			})
+			}
 		})
 	}
-}
-
-func pollLoop(ctx context.Context, poll func(context.Context)) {
-	for ctx.Err() == nil {
-		poll(ctx)
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
-		}
+	for range background.Every(ctx, pollInterval) {
+		s.observeRoles(ctx)
 	}
 }
 
@@ -89,19 +82,11 @@ func (s *simulation) observeRoles(ctx context.Context) {
 
 // sampleMetrics publishes the load's metrics every second until ctx is done.
 func (s *simulation) sampleMetrics(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			metrics := s.load.sample()
-			s.state.update(func(snap *snapshot) {
-				snap.Metrics = metrics
-				snap.Rates = append(snap.Rates, metrics.Rate)
-				snap.Rates = lastN(snap.Rates, maxRates)
-			})
-		case <-ctx.Done():
-			return
-		}
+	for range background.Every(ctx, time.Second) {
+		metrics := s.load.sample()
+		s.state.update(func(snap *snapshot) {
+			snap.Metrics = metrics
+			snap.Rates = lastN(append(snap.Rates, metrics.Rate), maxRates)
+		})
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+
+	"github.com/quipudb/quipu/internal/supervisor"
 )
 
 // newPlainRenderer returns a function that prints each new event, and one status line per second
@@ -61,7 +63,7 @@ func (n *nodeStatus) summary() string {
 func (m loadMetrics) formatRate() string {
 	p99 := "-"
 	if m.Rate > 0 {
-		p99 = formatDuration(m.P99)
+		p99 = supervisor.FormatDuration(m.P99)
 	}
 	return fmt.Sprintf("%d writes/s, p99 %s", m.Rate, p99)
 }

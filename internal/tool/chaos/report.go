@@ -83,7 +83,7 @@ func (s *simulation) checkRestart(node string, restart *supervisor.RestoreReport
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.restarts++
-	downtime := formatDuration(time.Duration(restart.DowntimeMs) * time.Millisecond)
+	downtime := supervisor.FormatDuration(time.Duration(restart.DowntimeMs) * time.Millisecond)
 	for name, before := range restart.Before {
 		// After is nil if the supervisor could not read the counters.
 		if after, ok := restart.After[name]; restart.After != nil && (!ok || after < before) {
@@ -108,7 +108,8 @@ func (r *Report) String() string {
 	row("dropped", humanize.Comma(r.metrics.Dropped), "responses, after the server had sent them")
 	row("retried", humanize.Comma(r.metrics.Retries), "times by clients, with the same request ID")
 	row("recovered", fmt.Sprintf("%d of %d", r.intactRestarts, r.restarts), "restarted nodes with their counters intact")
-	row("longest outage", formatDuration(r.metrics.LongestOutage), "(the slowest write took "+formatDuration(r.metrics.MaxLatency)+")")
+	row("longest outage", supervisor.FormatDuration(r.metrics.LongestOutage),
+		"(the slowest write took "+supervisor.FormatDuration(r.metrics.MaxLatency)+")")
 	for _, mismatch := range r.Mismatches {
 		fmt.Fprintln(&b, "MISMATCH", mismatch)
 	}
@@ -120,12 +121,4 @@ func (r *Report) String() string {
 		fmt.Fprintln(&b, "counts are exact on every node")
 	}
 	return b.String()
-}
-
-// formatDuration rounds d for display.
-func formatDuration(d time.Duration) string {
-	if d < time.Second {
-		return d.Round(time.Millisecond).String()
-	}
-	return d.Round(100 * time.Millisecond).String()
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/quipudb/quipu/internal/background"
 )
 
 // snapshot is everything that is displayed at one moment.
@@ -69,35 +71,28 @@ const (
 const (
 	maxEvents      = 200
 	maxRates       = 200
-	renderInterval = 200 * time.Millisecond
+	renderInterval = 100 * time.Millisecond
 )
 
 // sharedState holds the current snapshot. Observers update it, while the renderer and the fault
-// injector wait for changes. It is safe for concurrent use.
+// injector poll it. It is safe for concurrent use.
 type sharedState struct {
 	start time.Time
 
 	mu        sync.Mutex // guards the fields below
 	current   snapshot
 	loadStart time.Time
-	changed   chan struct{} // closed and replaced by update
 }
 
 func newSharedState(loadDuration time.Duration) *sharedState {
-	return &sharedState{
-		start:   time.Now(),
-		current: snapshot{Phase: phaseStarting, LoadDuration: loadDuration},
-		changed: make(chan struct{}),
-	}
+	return &sharedState{start: time.Now(), current: snapshot{Phase: phaseStarting, LoadDuration: loadDuration}}
 }
 
-// update calls modify with s.mu held, and then wakes all waiters.
+// update calls modify with s.mu held.
 func (s *sharedState) update(modify func(*snapshot)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	modify(&s.current)
-	close(s.changed)
-	s.changed = make(chan struct{})
 }
 
 func (s *sharedState) setPhase(p phase) {
@@ -118,8 +113,8 @@ func (s *sharedState) logf(kind eventKind, format string, args ...any) {
 	})
 }
 
-// get returns a deep copy of the snapshot, and a channel that is closed by the next update.
-func (s *sharedState) get() (snapshot, <-chan struct{}) {
+// get returns a deep copy of the snapshot.
+func (s *sharedState) get() snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	snap := s.current
@@ -129,42 +124,27 @@ func (s *sharedState) get() (snapshot, <-chan struct{}) {
 	}
 	snap.Nodes, snap.Tenants = slices.Clone(snap.Nodes), slices.Clone(snap.Tenants)
 	snap.Rates, snap.Events = slices.Clone(snap.Rates), slices.Clone(snap.Events)
-	return snap, s.changed
+	return snap
 }
 
-// waitFor blocks until condition returns true or ctx is done.
-func (s *sharedState) waitFor(ctx context.Context, condition func(*snapshot) bool) error {
-	for {
-		snap, changed := s.get()
-		if condition(&snap) {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
+// waitFor reports whether condition becomes true before recoveryTimeout has passed or ctx is done.
+func (s *sharedState) waitFor(ctx context.Context, condition func(*snapshot) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
+	defer cancel()
+	for range background.Every(ctx, renderInterval) {
+		if snap := s.get(); condition(&snap) {
+			return true
 		}
 	}
+	return false
 }
 
-// renderLoop calls render after updates, and at least every renderInterval. When ctx is done, it
-// renders one final snapshot and returns.
+// renderLoop calls render every renderInterval, and once more when ctx is done.
 func (s *sharedState) renderLoop(ctx context.Context, render func(snapshot)) {
-	tick := time.NewTicker(renderInterval)
-	defer tick.Stop()
-	for {
-		isLast := ctx.Err() != nil
-		snap, changed := s.get()
-		render(snap)
-		if isLast {
-			return
-		}
-		select {
-		case <-changed:
-		case <-tick.C:
-		case <-ctx.Done():
-		}
+	for range background.Every(ctx, renderInterval) {
+		render(s.get())
 	}
+	render(s.get())
 }
 
 // node returns the named node. For an unknown name, it returns a zero value that is not part of s.

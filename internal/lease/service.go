@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"log/slog"
@@ -9,23 +10,30 @@ import (
 	"time"
 )
 
-// Poll implements Watcher.Watch by calling list every second, or four times per TTL if that is more
-// often. list must return all leases currently held, and never an older state than before. If list
-// fails, no change is reported.
-func Poll(ctx context.Context, ttl time.Duration, list func(context.Context) ([]Record, error), notify func(Change)) error {
-	ticker := time.NewTicker(min(time.Second, ttl/4))
-	defer ticker.Stop()
-	var tracker Tracker
-	for {
-		if records, err := list(ctx); err == nil {
-			tracker.UpdateRecords(records, notify)
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+// Config configures a Service.
+type Config struct {
+	// Endpoints are the servers, as host:port. etcd also accepts URLs.
+	Endpoints []string
+	// Path is the key or znode under which one Quipu cluster's leases are stored.
+	Path string
+	// TTL is how long a lease lasts without renewal. etcd needs whole seconds, and at least 1.5 times its election
+	// timeout. ZooKeeper by default clamps it to between 2 and 20 ticks.
+	TTL time.Duration
+	// TLS is nil for plain connections, unless an endpoint is an https URL.
+	TLS    *tls.Config
+	Logger *slog.Logger
+}
+
+// Service is a client of etcd or ZooKeeper. It is safe for concurrent use.
+type Service interface {
+	Acquirer
+	// List returns the incarnations that hold a lease, by node name. It never returns an older state than an earlier
+	// call did. The caller must not modify the map.
+	List(ctx context.Context) (map[string]string, error)
+	// UnavailableFor returns the duration of the current outage, or 0 if the service is responding.
+	UnavailableFor() time.Duration
+	// Close disconnects from the service. Leases that were not released expire.
+	Close() error
 }
 
 // Claim is the value that etcd or ZooKeeper stores for a lease, keyed by node name.

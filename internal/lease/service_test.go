@@ -49,31 +49,3 @@ func TestAvailability(t *testing.T) {
 		}
 	})
 }
-
-// TestPoll checks that a failed poll reports no change.
-func TestPoll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		polls := 0
-		list := func(context.Context) ([]Record, error) {
-			polls++
-			switch polls {
-			case 1:
-				return []Record{{Holder: Holder{"a", "1"}, Revision: 1}}, nil
-			case 5:
-				return nil, nil // the lease has ended
-			}
-			return nil, errors.New("no response")
-		}
-		var changes []Change
-		err := Poll(ctx, time.Minute, list, func(c Change) {
-			changes = append(changes, c)
-			if !c.Held {
-				cancel()
-			}
-		})
-		if !errors.Is(err, context.Canceled) || polls != 5 || len(changes) != 2 {
-			t.Errorf("got %v after %d polls and changes %+v, want context.Canceled after 5 polls and 2 changes", err, polls, changes)
-		}
-	})
-}
