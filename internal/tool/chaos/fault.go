@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/quipudb/quipu/internal/background"
@@ -118,3 +119,23 @@ func (s *simulation) waitHealthy(ctx context.Context) error {
 }
 
 func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), high) }
+
+var (
+	faultFreeze   = fault{"frozen", "is frozen with SIGSTOP", syscall.SIGSTOP}
+	faultShutdown = fault{"stopped", "is shut down with SIGTERM", syscall.SIGTERM}
+)
+
+// faultSchedule injects each fault once into the leader and once into a follower.
+var faultSchedule = []faultStep{
+	{fault: faultKill, onLeader: true},
+	{fault: faultFreeze},
+	{fault: faultPartition, onLeader: true},
+	{fault: faultShutdown},
+	{fault: faultKill},
+	{fault: faultFreeze, onLeader: true},
+	{fault: faultShutdown, onLeader: true},
+	{fault: faultPartition},
+}
+
+// resume undoes faultFreeze. It has no effect on a process that is running or has exited.
+func resume(process *os.Process) { process.Signal(syscall.SIGCONT) }

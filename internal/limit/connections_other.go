@@ -1,6 +1,0 @@
-//go:build !unix
-
-package limit
-
-// OpenConnections returns the maximum number of open connections per API server.
-func OpenConnections() int { return Connections }
