@@ -188,20 +188,8 @@ func newCommandTable() commandTable {
 // maxKeywordBytes is the maximum length of a command name or option keyword.
 const maxKeywordBytes = 16
 
-// lookup returns the named command, or nil. It ignores case and does not allocate.
-func (t commandTable) lookup(name []byte) *command {
-	if len(name) > maxKeywordBytes {
-		return nil
-	}
-	var lower [maxKeywordBytes]byte
-	for i, c := range name {
-		if c >= 'A' && c <= 'Z' {
-			c += 'a' - 'A'
-		}
-		lower[i] = c
-	}
-	return t[string(lower[:len(name)])]
-}
+// lookup returns the named command, or nil. It ignores case.
+func (t commandTable) lookup(name []byte) *command { return t[lowerKeyword(name)] }
 
 const (
 	// maxQuotedBytes limits each piece of client input that is quoted in an error reply.

@@ -3,7 +3,6 @@ package respapi
 import (
 	"bytes"
 	"errors"
-	"math"
 	"slices"
 	"strconv"
 
@@ -250,30 +249,13 @@ func unescape(c byte) byte {
 
 // parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
 func parseInt(b []byte) (int64, bool) {
-	if len(b) == 0 || len(b) > len("-9223372036854775808") {
+	digits := bytes.TrimPrefix(b, []byte("-"))
+	if len(digits) == 0 || len(b) > len("-9223372036854775808") || digits[0] == '+' || digits[0] == '0' && len(b) > 1 {
 		return 0, false
 	}
-	i, negative := 0, b[0] == '-'
-	if negative {
-		i = 1
-	}
-	if i == len(b) || b[i] == '0' && len(b) > 1 || b[i] < '0' || b[i] > '9' {
+	n, err := strconv.ParseInt(unsafeString(b), 10, 64)
+	if err != nil {
 		return 0, false
 	}
-	var v uint64
-	for ; i < len(b); i++ {
-		d := b[i] - '0'
-		if d > 9 || v > (math.MaxUint64-uint64(d))/10 { // not a digit, or v would overflow
-			return 0, false
-		}
-		v = v*10 + uint64(d)
-	}
-	switch {
-	case negative && v <= 1<<63:
-		return -int64(v), true
-	case !negative && v < 1<<63:
-		return int64(v), true
-	default:
-		return 0, false
-	}
+	return n, true
 }
