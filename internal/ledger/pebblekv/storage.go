@@ -267,8 +267,15 @@ func (s *Storage) Scan(span kv.Range, fn kv.VisitFunc) error {
 
 func openPebble(opts *Options) (db *pebble.DB, err error) {
 	defer recoverPebblePanic(&err)
-	db, err = pebble.Open(opts.Dir, pebbleOptions(opts))
-	return db, markCorrupt(opts.Dir, err)
+	if db, err = pebble.Open(opts.Dir, pebbleOptions(opts)); err != nil {
+		return nil, markCorrupt(opts.Dir, err)
+	}
+	// Until Pebble has written its manifest once, its snapshots have an empty one, and look corrupt. Open usually
+	// writes it, but not after a crash during the previous Open. A flush always does.
+	if err := db.Flush(); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
 }
 
 // recoverPebblePanic converts a panic with an error value into *err. Callers defer it when they make
