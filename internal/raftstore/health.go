@@ -40,6 +40,7 @@ type healthMonitor struct {
 	// Owned by the task.
 	dueAt        time.Time // of the next step
 	diskDelays   window
+	measuredAt   time.Time // of the latest sample in diskDelays
 	cpuDelays    window
 	lastLogBytes uint64
 	hungFor      time.Duration // age of the oldest disk operation, excluding pauses of the process
@@ -70,6 +71,9 @@ const (
 	maxStepEvidence = minEvidence / 3
 	// busyLogBytes is the growth of the log in one step that may saturate a network.
 	busyLogBytes = 512 << 10
+	// diskDelayTTL is how long the delay of an idle disk is remembered. Without new writes, an old delay would
+	// keep the node out of service, and block the repair of another node.
+	diskDelayTTL = 30 * time.Second
 
 	minProbation = 5 * time.Second
 	maxProbation = 40 * time.Second
@@ -105,6 +109,9 @@ func (h *healthMonitor) step() time.Duration {
 	}
 	if disk.measured {
 		h.diskDelays.add(disk.delay)
+		h.measuredAt = now
+	} else if now.Sub(h.measuredAt) > diskDelayTTL {
+		h.diskDelays = window{}
 	}
 	suspect := disk.measured
 	if h.cfg.Transport != nil {

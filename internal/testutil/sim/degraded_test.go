@@ -95,6 +95,24 @@ func TestSlowNodeReturnsWhenNeeded(t *testing.T) {
 	})
 }
 
+// TestIdleNodeReturns checks that a degraded node returns even if no write shows that its disk has recovered.
+func TestIdleNodeReturns(t *testing.T) {
+	forEachScenario(t, func(t *testing.T, s *Sim) {
+		s.after(0, s.keepWriting)
+		slow := s.nodes[0]
+		slowFaults["slow disk"](slow, true)
+		if !s.runUntil(s.now+3*time.Second, slow.degraded) {
+			t.Fatal("the slow node did not step aside")
+		}
+		s.clients.stopping = true
+		s.runFor(2 * time.Second)
+		slowFaults["slow disk"](slow, false)
+		if !s.runUntil(s.now+time.Minute, s.healthy) {
+			t.Fatal(s.firstFailure("%s", s.unhealthyReason()))
+		}
+	})
+}
+
 // TestHungDiskEndsProcess checks that a node exits once its disk has hung for Config.HangTimeout.
 func TestHungDiskEndsProcess(t *testing.T) {
 	forEachScenario(t, func(t *testing.T, s *Sim) {
