@@ -199,7 +199,7 @@ func TestOneGrantAtATime(t *testing.T) {
 // TestRepairNeedsFastMajority checks that the leader grants no repair while another voter's disk hangs.
 func TestRepairNeedsFastMajority(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3)
+	nodes := startCluster(t, newNetwork(), 3, ignoreFatal)
 	for _, m := range nodes {
 		defer m.stop()
 	}

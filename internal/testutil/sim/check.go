@@ -47,7 +47,7 @@ func (s *Sim) check() error {
 	}
 	for _, n := range s.nodes {
 		p := n.proc
-		p.runExclusive(func() { p.kill(withoutPowerLoss) })
+		p.kill(withoutPowerLoss)
 		p.release()
 		if _, err := raftstore.Verify(n.disk, "data"); err != nil {
 			errorf("verify disk of %s: %v", n.name, err)
