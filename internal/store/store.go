@@ -9,6 +9,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -146,4 +147,24 @@ type ListEntry struct {
 	Value    quipu.Decimal // value of a counter or field, or number of items or fields
 	Revision uint64
 	ExpireAt int64 // log time in milliseconds, or 0 for no expiry
+}
+
+// AsError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a context timeout, and
+// CodeNotReady otherwise. Both mean "not applied", so the error of a change that may have taken effect must have a code.
+func AsError(err error) *quipu.Error {
+	if e, ok := errors.AsType[*quipu.Error](err); ok {
+		return e
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return &quipu.Error{Code: quipu.CodeDeadline}
+	}
+	return &quipu.Error{Code: quipu.CodeNotReady, Message: err.Error()}
+}
+
+// FailAll sets every result to the code of AsError(err).
+func FailAll(results []quipu.Result, err error) {
+	code := AsError(err).Code
+	for i := range results {
+		results[i] = quipu.Result{Code: code}
+	}
 }

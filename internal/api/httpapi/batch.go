@@ -183,7 +183,7 @@ func (a batchAPI) readBatch(w http.ResponseWriter, r *http.Request, ops []quipu.
 	results := make([]quipu.Result, len(ops))
 	_, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) error { return reader.Read(ctx, ops, results) })
 	if err != nil {
-		failAll(results, err)
+		store.FailAll(results, err)
 	}
 	return results
 }

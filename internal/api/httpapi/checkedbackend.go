@@ -59,18 +59,10 @@ func newCheckedBackend(b Backend) Backend { return checkedBackend{checkedReader{
 
 func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
 	if err := authorizeOps(ctx, ops); err != nil {
-		failAll(results, err)
+		store.FailAll(results, err)
 		return
 	}
 	b.backend.Do(ctx, ops, groups, results)
-}
-
-// failAll sets every result to the code of err.
-func failAll(results []quipu.Result, err error) {
-	code := asError(err).Code
-	for i := range results {
-		results[i] = quipu.Result{Code: code}
-	}
 }
 
 func (b checkedBackend) AtomicLimits() pool.AtomicLimits { return b.backend.AtomicLimits() }

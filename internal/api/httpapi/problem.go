@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -104,21 +104,6 @@ var statusByCode = map[quipu.Code]int{
 
 func statusOf(c quipu.Code) int { return cmp.Or(statusByCode[c], http.StatusInternalServerError) }
 
-// asError converts err to a *quipu.Error. An error without a code becomes CodeDeadline if it is a
-// context timeout, and CodeNotReady otherwise. Both mean "not applied", so the error of a change that
-// may have taken effect must already have a code; see changeCluster.
-func asError(err error) *quipu.Error {
-	e := (*quipu.Error)(nil)
-	switch {
-	case errors.As(err, &e):
-		return e
-	case errors.Is(err, context.DeadlineExceeded):
-		return &quipu.Error{Code: quipu.CodeDeadline}
-	default:
-		return &quipu.Error{Code: quipu.CodeNotReady, Message: err.Error()}
-	}
-}
-
 // newProblem returns the response for err.
 func newProblem(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
@@ -127,7 +112,7 @@ func newProblem(err error) *problem {
 	if errors.Is(err, ErrRejected) {
 		return statusProblem(http.StatusConflict, wire.ProblemRejected, err.Error())
 	}
-	e := asError(err)
+	e := store.AsError(err)
 	status := statusOf(e.Code)
 	if e == errBodyTimeout {
 		status = http.StatusRequestTimeout // a 5xx would make a load balancer blame the node for a slow client

@@ -18,6 +18,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -192,7 +193,7 @@ func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext
 
 // elementError adds the position of an array's element to its validation error. prefix is the path of the array.
 func elementError(err error, prefix, noun string, i int) error {
-	e := asError(err)
+	e := store.AsError(err)
 	return &quipu.Error{Code: e.Code, Field: fmt.Sprintf("%s%d/%s", prefix, i, e.Field), Message: fmt.Sprintf("%s %d: %v", noun, i, e)}
 }
 

@@ -25,7 +25,7 @@ const (
 func runDBSize(ctx context.Context, s *session, _ [][]byte) string {
 	n, err := s.reader().Size(ctx, s.tenant)
 	if err != nil {
-		return codeText(readErrorCode(err))
+		return codeText(store.AsError(err).Code)
 	}
 	s.out.int(n)
 	return ""
@@ -35,7 +35,7 @@ func runRandomKey(ctx context.Context, s *session, _ [][]byte) string {
 	name, ok, err := s.reader().Random(ctx, s.tenant)
 	switch {
 	case err != nil:
-		return codeText(readErrorCode(err))
+		return codeText(store.AsError(err).Code)
 	case ok:
 		s.out.bulk(name)
 	default:
@@ -151,7 +151,7 @@ func (s *session) writeMatches(
 		case err != nil && ctx.Err() != nil && req.After != "": // a retry would only fail again
 			return fmt.Sprintf("ERR the listing took longer than %v (--deadline); use SCAN, SSCAN or HSCAN", s.server.cfg.Deadline)
 		case err != nil:
-			return codeText(readErrorCode(err))
+			return codeText(store.AsError(err).Code)
 		}
 		if count += len(page.Entries); count > maxListEntries {
 			return "ERR the reply would exceed 1000000 entries; use SCAN, SSCAN or HSCAN"
@@ -182,7 +182,7 @@ func (s *session) parseListedKey(ctx context.Context, b []byte, kind quipu.NameK
 	if s.evaluation != nil {
 		s.evaluation.tx.Do(ops, false /* allOrNothing */, results)
 	} else if err := s.reader().Read(ctx, ops, results); err != nil {
-		return req, codeText(readErrorCode(err))
+		return req, codeText(store.AsError(err).Code)
 	}
 	switch res := &results[0]; {
 	case res.Code != quipu.CodeOK:
@@ -273,7 +273,7 @@ func (s *session) scan(ctx context.Context, cursorArg []byte, options [][]byte, 
 	}
 	page, err := s.fetchMatches(ctx, req, pattern)
 	if err != nil {
-		return codeText(readErrorCode(err))
+		return codeText(store.AsError(err).Code)
 	}
 
 	next := uint64(0) // cursor 0 ends the scan

@@ -154,7 +154,7 @@ func runWatch(ctx context.Context, s *session, args [][]byte) string {
 	}
 	results := make([]quipu.Result, len(ops))
 	if err := s.server.cfg.Backend.Read(ctx, ops, results); err != nil {
-		return codeText(readErrorCode(err))
+		return codeText(store.AsError(err).Code)
 	}
 	for i := range results {
 		if c := results[i].Code; c != quipu.CodeOK {

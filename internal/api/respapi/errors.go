@@ -1,9 +1,6 @@
 package respapi
 
 import (
-	"context"
-	"errors"
-
 	"github.com/quipudb/quipu"
 )
 
@@ -44,17 +41,6 @@ var codeTexts = map[quipu.Code]string{
 
 	quipu.CodeUnavailable:  "TRYAGAIN this node cannot reach the database or the node that owns the tenant; the command was not applied",
 	quipu.CodeShardStopped: "TRYAGAIN the tenant's shard is stopped because the database lost writes; the command was not applied",
-}
-
-// readErrorCode converts an error from a store.Reader to a result code.
-func readErrorCode(err error) quipu.Code {
-	if e := (*quipu.Error)(nil); errors.As(err, &e) {
-		return e.Code
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		return quipu.CodeDeadline
-	}
-	return quipu.CodeNotReady
 }
 
 func codeText(c quipu.Code) string {

@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/reuse"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // eventLoop serves all connections on one thread. In each iteration, it reads the ready connections,
@@ -712,7 +713,7 @@ func (c *loopConn) readAfterCatchUp() bool {
 	c.awaitingCatchUp = false
 	switch {
 	case c.catchUpErr != nil:
-		failResults(c.results, c.catchUpErr)
+		store.FailAll(c.results, c.catchUpErr)
 	case !c.server.localReader.TryRead(c.sub.Ops, c.results):
 		c.readInBackground()
 		return false
@@ -725,7 +726,7 @@ func (c *loopConn) readInBackground() {
 	c.busy = true
 	go func() {
 		if err := c.server.read(c.server.localReader, c.sub.Ops, c.results); err != nil {
-			failResults(c.results, err)
+			store.FailAll(c.results, err)
 		}
 		c.complete(false /* lastInFlight */)
 	}()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/limit/budget"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // flushThresholdBytes is the size above which buffered replies are sent before the next burst.
@@ -180,7 +181,7 @@ func (c *portableConn) executeBurst() {
 	case onlyReads:
 		results := c.readResults()
 		if err := c.server.read(c.server.reader(!c.hasLinearizableRead), c.sub.Ops, results); err != nil {
-			failResults(results, err)
+			store.FailAll(results, err)
 		}
 		c.render(results)
 	default:

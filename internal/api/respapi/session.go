@@ -577,11 +577,3 @@ func (s *session) readResults() []quipu.Result {
 
 // reader returns the reader for the session's consistency level.
 func (s *session) reader() store.Reader { return s.server.reader(s.readOnly) }
-
-// failResults sets every result to the code of the read error err.
-func failResults(results []quipu.Result, err error) {
-	code := readErrorCode(err)
-	for i := range results {
-		results[i] = quipu.Result{Code: code}
-	}
-}

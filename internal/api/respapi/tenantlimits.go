@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 const rateLimitPrefix, nameLimitPrefix = "RATELIMIT ", "NAMELIMIT "
@@ -21,7 +22,7 @@ func (s *session) rejectIfRateLimited() bool {
 	}
 	s.rateLimitText = rateLimitPrefix + err.Error()
 	s.sub.Results = slices.Grow(s.sub.Results[:0], len(s.sub.Ops))[:len(s.sub.Ops)]
-	failResults(s.sub.Results, quipu.ErrRateLimited)
+	store.FailAll(s.sub.Results, quipu.ErrRateLimited)
 	s.render(s.sub.Results)
 	return true
 }
