@@ -3,6 +3,8 @@ package cli
 import (
 	"bufio"
 	"context"
+	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -125,4 +127,14 @@ func captureOutput(t *testing.T, stream **os.File) func() string {
 		}
 		return string(output)
 	}
+}
+
+// TestOldFormatIsPermanent checks that a supervisor is told not to restart a node whose data it cannot read.
+func TestOldFormatIsPermanent(t *testing.T) {
+	dir, text := t.TempDir(), []byte("quipu-node 1\n{}\n")
+	text = fmt.Appendf(text, "crc32c %08x\n", crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
+	if err := os.WriteFile(filepath.Join(dir, "NODE"), text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	expectExit(t, serveArgs+" --data "+dir, exitPermanent, "NODE has format 1")
 }

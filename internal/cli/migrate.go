@@ -99,6 +99,8 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 		return fmt.Errorf("%w (see quipu migrate --help: --mirror, --tenant, --skip-request-ids)", err)
 	case errors.Is(err, quipu.ErrForbidden):
 		return fmt.Errorf("%w; both tokens need the admin permission for all tenants", err)
+	case errors.Is(err, quipu.ErrInvalid): // a rerun would fail in the same way
+		return err
 	case err != nil:
 		return fmt.Errorf("%w; run the same command to resume", err)
 	case c.JSON:

@@ -8,6 +8,7 @@ import (
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/node"
 	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
 
 // clusterFlags configure membership and the connections between nodes.
@@ -70,7 +71,8 @@ func explainFailure(err error) error {
 		return err
 	}
 	err = fmt.Errorf("node cannot continue: %w", err)
-	for _, permanentErr := range []error{raftstore.ErrStaleDataDir, raftstore.ErrRemoved, raftstore.ErrRejected, node.ErrConfig} {
+	permanent := []error{raftstore.ErrStaleDataDir, raftstore.ErrRemoved, raftstore.ErrRejected, datadir.ErrFormat, node.ErrConfig}
+	for _, permanentErr := range permanent {
 		if errors.Is(err, permanentErr) {
 			return &exitError{exitPermanent, err}
 		}

@@ -105,7 +105,7 @@ func parseUsedID(j *client.UsedID) (u store.UsedID, err error) {
 		u.Receipt, err = store.ParseReceipt(receipt)
 	}
 	if err != nil {
-		return u, quipu.Invalid("receipt", "is malformed or was exported by another release of Quipu")
+		return u, quipu.Invalid("receipt", "is malformed or was exported by another release of Quipu; migrate with --skip-request-ids")
 	}
 	return u, nil
 }

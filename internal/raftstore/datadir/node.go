@@ -148,7 +148,7 @@ func decodeNode(data []byte) (Node, error) {
 		return Node{}, fmt.Errorf("%w: checksum mismatch", errMalformed)
 	}
 	if format != Format {
-		return Node{}, fmt.Errorf("NODE has format %d, but this release supports only format %d: use the release that wrote it", format, Format)
+		return Node{}, fmt.Errorf("NODE has format %d, but this release supports only format %d: %w", format, Format, ErrFormat)
 	}
 	lines := strings.SplitN(text[:lastLine], "\n", 3)
 	var n Node
