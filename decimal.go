@@ -21,6 +21,8 @@ const (
 
 // Decimal is an exact fixed-point number with 18 decimal places: Whole + Fraction/10^18. As in [time.Unix], the
 // fraction is never negative, so -0.25 has the whole part -1. The zero value is 0, and == compares values.
+//
+// Create a Decimal with [Int] or [ParseDecimal], and print it with %v. Do not use Whole as the value: see [Decimal.Int64].
 type Decimal struct {
 	Whole    int64
 	Fraction uint64 // less than FractionScale
@@ -30,6 +32,8 @@ type Decimal struct {
 func Int(n int64) Decimal { return Decimal{Whole: n} }
 
 func (d Decimal) isValid() bool { return d.Fraction < FractionScale }
+
+var errInvalidFraction = Invalid("value", "has a fraction of 1 or more")
 
 // decimalContext has enough precision for every Decimal, so only Quantize rounds.
 var decimalContext = apd.Context{
@@ -152,7 +156,12 @@ func (d Decimal) Append(dst []byte) []byte {
 func (d Decimal) String() string { return string(d.Append(nil)) }
 
 // MarshalText implements [encoding.TextMarshaler].
-func (d Decimal) MarshalText() ([]byte, error) { return d.Append(nil), nil }
+func (d Decimal) MarshalText() ([]byte, error) {
+	if !d.isValid() {
+		return nil, errInvalidFraction
+	}
+	return d.Append(nil), nil
+}
 
 // UnmarshalText implements [encoding.TextUnmarshaler] with [ParseDecimal].
 func (d *Decimal) UnmarshalText(text []byte) (err error) {

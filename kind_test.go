@@ -31,3 +31,19 @@ func TestValidateFollowsKinds(t *testing.T) {
 		}
 	}
 }
+
+// TestValidateRejectsIgnoredOptions checks that an option is an error if its mode or kind would make the store ignore it.
+func TestValidateRejectsIgnoredOptions(t *testing.T) {
+	for _, o := range []Options{
+		{Expiry: Expiry{Ms: 1000}},
+		{Expiry: Expiry{Cond: ExpiryIfNone}},
+		{Expiry: Expiry{Mode: ExpiryRemove, Absolute: true, Ms: 1000}},
+		{If: Precondition{Revision: 7}},
+		{If: Precondition{Kind: IfExists, Revision: 7}},
+	} {
+		op := Op{Kind: KindAdd, Tenant: DefaultTenant, Name: "n", Options: &o}
+		if err := op.Validate(); !errors.Is(err, ErrInvalid) {
+			t.Errorf("%+v: got %v, want ErrInvalid", o, err)
+		}
+	}
+}

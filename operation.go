@@ -36,7 +36,8 @@ type Options struct {
 	// Saturate makes an add clamp the value to the bounds, or to the int64 range, instead of failing.
 	Saturate bool
 
-	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged.
+	// Expiry changes the name's expiry. A rejected operation leaves the expiry unchanged. Only KindAdd, KindSet,
+	// KindReset and KindExpire accept it. For a set or a hash, add a KindExpire to an atomic batch.
 	Expiry Expiry
 
 	// If is the operation's precondition. The request ID is checked first, so a retry of an applied
@@ -86,7 +87,10 @@ const (
 	ExpiryIfSooner
 )
 
-// Expiry describes a change to a name's expiry.
+// Expiry describes a change to a name's expiry. The fields other than Mode require ExpirySet:
+//
+//	Expiry{Mode: ExpirySet, Ms: ttl.Milliseconds()}
+//	Expiry{Mode: ExpirySet, Absolute: true, Ms: deadline.UnixMilli()}
 type Expiry struct {
 	Mode ExpiryMode
 	Cond ExpiryCond
@@ -151,7 +155,7 @@ func (op *Op) Validate() error {
 	case op.Value != Decimal{} && !k.Accepts(ArgDelta|ArgValue):
 		return notAllowed("value", k)
 	case !op.Value.isValid():
-		return Invalid("value", "has a fraction of 1 or more")
+		return errInvalidFraction
 	case op.IntegerOnly && !k.Accepts(ArgIntegerOnly):
 		return notAllowed("integerOnly", k)
 	}
@@ -196,12 +200,16 @@ func (o *Options) validate(k Kind) error {
 		return Invalid("lower", "%v is above upper %v", *o.Lower, *o.Upper)
 	case o.Expiry.Mode > ExpiryRemove || o.Expiry.Cond > ExpiryIfSooner:
 		return Invalid("expiry", "is unknown")
+	case o.Expiry.Mode != ExpirySet && o.Expiry != Expiry{Mode: o.Expiry.Mode}:
+		return Invalid("expiry", "has a time or a condition, which requires the mode ExpirySet")
 	case o.Expiry.Mode != ExpiryKeep && !k.Accepts(ArgExpiry):
 		return notAllowed("expiry", k)
 	case o.Expiry.Mode == ExpiryKeep && k == KindExpire:
 		return Invalid("expiry", "is missing")
 	case o.If.Kind > IfItemAbsent:
 		return Invalid("precondition", "is unknown")
+	case o.If.Revision != 0 && o.If.Kind != IfRevision && o.If.Kind != IfAbsent:
+		return Invalid("precondition", "has a revision, which requires the kind IfRevision or IfAbsent")
 	case o.If.Kind != IfAlways && !k.Accepts(ArgName), o.If.Kind == IfItemAbsent && !k.Accepts(ArgIfNew):
 		return notAllowed("precondition", k)
 	case k.Accepts(ArgNewName):

@@ -13,17 +13,18 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-// Do runs one operation. An empty op.Tenant means the client's tenant. If the server rejects the
-// operation, Do returns an error together with a result that holds the current value.
+// Do runs one operation of a kind that [Client.Batch] supports. An empty op.Tenant means the client's tenant.
+// The result's code always matches the error. If the server rejects the operation, the result also holds the
+// current value.
 //
 // The server does not report every part of a result. Kind is always zero, and Existed is set only for KindGet.
-// Old is zero for reads, items and KindExpire. Now is set only for a name that expires.
+// Now is set only for a name that expires.
 func (c *Client) Do(ctx context.Context, op quipu.Op) (quipu.Result, error) {
 	results, err := c.batch(ctx, []quipu.Op{op}, false)
 	if opErr, ok := errors.AsType[*opError](err); ok && opErr.err.Code == quipu.CodeTooManyNames {
 		return results[0], opErr.err // the message names the tenant and the limit
 	} else if err != nil && !ok {
-		return quipu.Result{}, err
+		return quipu.Result{Code: errorCode(err)}, err
 	}
 	return results[0], results[0].Err()
 }
@@ -48,8 +49,8 @@ func (c *Client) Batch(ctx context.Context, ops []quipu.Op) ([]quipu.Result, err
 
 // Atomic is like [Client.Batch], but applies either all operations or none. If an operation is
 // rejected, Atomic returns its error, and the results show which operation it was. If any write has an
-// explicit request ID, all writes must have one. With a table store, the operations must be in one
-// tenant ([quipu.ErrUnsupported]) and fit in 512 KiB ([quipu.ErrTooLarge]).
+// explicit request ID, all writes must have one, and writes to the same name need different ones. With a table
+// store, the operations must be in one tenant ([quipu.ErrUnsupported]) and fit in 512 KiB ([quipu.ErrTooLarge]).
 func (c *Client) Atomic(ctx context.Context, ops []quipu.Op) ([]quipu.Result, error) {
 	results, err := c.batch(ctx, ops, true)
 	if opErr := (*opError)(nil); errors.As(err, &opErr) {
@@ -144,9 +145,14 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 		}
 		exists, changed := r.Exists != nil && *r.Exists, r.Changed != nil && *r.Changed
 		out.Existed = exists && ops[i].Kind == quipu.KindGet
-		if r.Old != nil {
+		switch { // the response omits the old value if it can be derived
+		case r.Old != nil:
 			out.Old = *r.Old
-		} else if ops[i].Kind.Accepts(quipu.ArgDelta) { // the response omits the old value if it can be derived
+		case changed && ops[i].Kind == quipu.KindAddItem:
+			out.Old = quipu.Int(r.Value.Whole - 1)
+		case changed && ops[i].Kind == quipu.KindRemoveItem:
+			out.Old = quipu.Int(r.Value.Whole + 1)
+		default:
 			out.Old, _ = r.Value.Sub(r.Applied)
 		}
 		switch {

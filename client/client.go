@@ -225,7 +225,7 @@ func (c *Client) WithHidden() *Client {
 }
 
 // NewID returns a new request ID. Use it to retry a write across several calls, for example after the
-// application restarts.
+// application restarts. Save it with [quipu.RequestID.String], and load it with [quipu.ParseRequestID].
 func (c *Client) NewID() quipu.RequestID { return c.ids.Next() }
 
 // CloseIdle closes the connections that are not in use.

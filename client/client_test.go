@@ -521,3 +521,57 @@ func TestDuplicateIDs(t *testing.T) {
 		t.Errorf("explicit ordinal: got %+v, %v; want ErrInvalid", results, err)
 	}
 }
+
+// TestResultsHaveOldValue checks Result.Old for the kinds whose response does not always include it.
+func TestResultsHaveOldValue(t *testing.T) {
+	c := newClient(t, client.Config{Servers: []string{serve(t, newAPIHandler(t))}})
+	expiring := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: 60_000}}
+	for i, step := range []struct {
+		op         quipu.Op
+		old, value int64
+	}{
+		{quipu.Op{Kind: quipu.KindAdd, Name: "c", Value: quipu.Int(5)}, 0, 5},
+		{quipu.Op{Kind: quipu.KindGet, Name: "c"}, 5, 5},
+		{quipu.Op{Kind: quipu.KindExpire, Name: "c", Options: expiring}, 5, 5},
+		{quipu.Op{Kind: quipu.KindAddItem, Name: "s", Member: "a"}, 0, 1},
+		{quipu.Op{Kind: quipu.KindAddItem, Name: "s", Member: "b"}, 1, 2},
+		{quipu.Op{Kind: quipu.KindAddItem, Name: "s", Member: "b"}, 2, 2},
+		{quipu.Op{Kind: quipu.KindRemoveItem, Name: "s", Member: "a"}, 2, 1},
+		{quipu.Op{Kind: quipu.KindRemoveItem, Name: "s", Member: "a"}, 1, 1},
+		{quipu.Op{Kind: quipu.KindAddField, Name: "h", Member: "f", Value: quipu.Int(3)}, 0, 3},
+		{quipu.Op{Kind: quipu.KindGetField, Name: "h", Member: "f"}, 3, 3},
+	} {
+		if r, err := c.Do(t.Context(), step.op); err != nil || r.Old != quipu.Int(step.old) || r.Value != quipu.Int(step.value) {
+			t.Errorf("step %d: got %v to %v, %v; want %d to %d", i, r.Old, r.Value, err, step.old, step.value)
+		}
+	}
+}
+
+// TestFailedDoIsNotApplied checks that the result of a failed call does not look like a success.
+func TestFailedDoIsNotApplied(t *testing.T) {
+	lost := serve(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	c := newClient(t, client.Config{Servers: []string{lost}, NoIDs: true})
+	for name, want := range map[string]quipu.Code{"": quipu.CodeInvalid, "n": quipu.CodeUnknown} {
+		if r, err := c.Do(t.Context(), quipu.Op{Kind: quipu.KindAdd, Name: name}); err == nil || r.Code != want {
+			t.Errorf("name %q: got %v, %v; want %v and an error", name, r.Code, err, want)
+		}
+	}
+}
+
+// TestAmbiguousInputIsRejected checks inputs that the server would read as something else.
+func TestAmbiguousInputIsRejected(t *testing.T) {
+	c := newClient(t, client.Config{Servers: []string{serve(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("got a request for %s, want none", r.URL)
+	}))}})
+	ctx, malformed := t.Context(), quipu.Decimal{Whole: -1, Fraction: 3 * quipu.FractionScale}
+	noRevision := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfRevision}}
+	_, doErr := c.Do(ctx, quipu.Op{Kind: quipu.KindAdd, Name: "n", Options: noRevision})
+	_, eventErr := c.SendEvents(ctx, client.Event{ID: "e", Name: "n", Value: &malformed})
+	_, consumeErr := c.ConsumeQuota(ctx, client.Quota{Name: "q", Step: "day", Limit: quipu.Int(9)}, malformed, quipu.RequestID{})
+	_, getErr := c.CheckQuota(ctx, client.Quota{Name: "q", Step: "day", Limit: malformed})
+	for i, err := range []error{doErr, eventErr, consumeErr, getErr} {
+		if !errors.Is(err, quipu.ErrInvalid) {
+			t.Errorf("call %d: got %v, want ErrInvalid", i, err)
+		}
+	}
+}

@@ -128,7 +128,7 @@ func TestFields(t *testing.T) {
 		{quipu.KindGetField, "0", "0", "0", false},
 		{quipu.KindSetField, "0.75", "0", "0.75", false},
 		{quipu.KindAddField, "-1.5", "0.75", "-0.75", true},
-		{quipu.KindGetField, "0", "0", "-0.75", true},
+		{quipu.KindGetField, "0", "-0.75", "-0.75", true},
 		{quipu.KindRemoveField, "0", "-0.75", "0", true},
 	} {
 		op := quipu.Op{Kind: row.kind, Name: "h", Member: "f", Value: decimal(t, row.argument)}

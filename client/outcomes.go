@@ -85,12 +85,17 @@ func severity(e *quipu.Error) int {
 func (o *outcomeTracker) fail(err error) ([]quipu.Result, error) {
 	for i := range o.results {
 		if o.results[i].Code == quipu.CodeOK && !o.ops[i].Kind.IsRead() {
-			failure := quipu.ErrUnknown
-			errors.As(err, &failure) // leaves the default if err has no code
-			allFailed := slices.Repeat([]quipu.Result{{Code: failure.Code}}, len(o.ops))
+			allFailed := slices.Repeat([]quipu.Result{{Code: errorCode(err)}}, len(o.ops))
 			err = o.merge(allFailed, false /* maybeApplied */)
 			return o.results, err
 		}
 	}
 	return nil, err
+}
+
+// errorCode returns the code of err, or CodeUnknown if it has none.
+func errorCode(err error) quipu.Code {
+	failure := quipu.ErrUnknown
+	errors.As(err, &failure)
+	return failure.Code
 }

@@ -57,7 +57,11 @@ func (c *Client) RefundQuota(
 
 // CheckQuota returns the status of the current period. It consumes nothing, and is never a stale read.
 func (c *Client) CheckQuota(ctx context.Context, q Quota) (QuotaStatus, error) {
-	query := url.Values{"step": {q.Step}, "limit": {q.Limit.String()}}
+	limit, err := q.Limit.MarshalText()
+	if err != nil {
+		return QuotaStatus{}, err
+	}
+	query := url.Values{"step": {q.Step}, "limit": {string(limit)}}
 	path := c.tenantPath("quotas", q.Name) + "?" + query.Encode()
 	return c.sendQuota(ctx, q, &request{method: http.MethodGet, path: path, readOnly: true, idempotent: true})
 }
@@ -72,7 +76,7 @@ func (c *Client) writeQuota(
 		Period time.Time     `json:"period,omitzero"`
 	}{q.Step, q.Limit, amount, period})
 	if err != nil {
-		return QuotaStatus{}, quipu.Invalid("period", "cannot be encoded: %v", err)
+		return QuotaStatus{}, quipu.Invalid("request", "cannot be encoded: %v", err)
 	}
 	if id.IsZero() && !c.config.NoIDs {
 		id = c.NewID()

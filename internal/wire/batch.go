@@ -125,6 +125,9 @@ func (j *Op) setOptions(o *quipu.Options) error {
 		j.IfNew = true
 	case kind == quipu.IfRevision:
 		j.IfRevision = &o.If.Revision
+		if o.If.Revision == 0 {
+			return quipu.Invalid("precondition", "IfRevision needs a revision; for a name that does not exist, use IfAbsent")
+		}
 	case kind == quipu.IfAbsent:
 		j.IfRevision = new(uint64) // revision 0 means that the name must not exist
 		if o.If.Revision != 0 {
