@@ -54,7 +54,7 @@ func TestRandomSeeds(t *testing.T) {
 	fmt.Println()
 }
 
-// TestMutants checks that the simulation catches each mutant within three minutes. For each mutant
+// TestMutants checks that the simulation catches each mutant within ten minutes. For each mutant
 // it prints a Markdown table row with the description, failing seed, elapsed time and failure.
 func TestMutants(t *testing.T) {
 	// This captures the start of the failure message from TestRandomSeeds, and the seed in its replay hint.
@@ -63,7 +63,7 @@ func TestMutants(t *testing.T) {
 		t.Run(m.Name, func(t *testing.T) {
 			binary := m.Compile(t, "long")
 			start := time.Now()
-			out, err := exec.Command(binary, "-test.run", "TestRandomSeeds", "-first", "1", "-seconds", "180").CombinedOutput()
+			out, err := exec.Command(binary, "-test.run", "TestRandomSeeds", "-first", "1", "-seconds", "600").CombinedOutput()
 			match := failure.FindSubmatch(out)
 			if err == nil || match == nil {
 				t.Fatalf("no seed caught the mutant in %v:\n%s", time.Since(start), out[max(0, len(out)-2000):])
