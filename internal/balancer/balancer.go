@@ -185,7 +185,7 @@ func (c Config) NodesFlag() string {
 // outcome is always unknown, because a node may have received the request.
 func (c Config) ProblemJSON(status int) string {
 	const format = `{"type":"urn:quipu:problem:%s","status":%d,` +
-		`"detail":"no node responded to the load balancer in time","outcome":"%s","retryable":true}`
+		`"detail":"no node of this cluster was ready or responded in time","outcome":"%s","retryable":true}`
 	return fmt.Sprintf(format, quipu.CodeUnknown, status, quipu.Unknown)
 }
 
