@@ -299,8 +299,8 @@ func pebbleOptions(opts *Options) *pebble.Options {
 		DisableWAL:                  true,
 		CacheSize:                   opts.BlockCacheBytes,
 		L0CompactionThreshold:       4,
-		L0StopWritesThreshold:       64,
-		MemTableSize:                1 << 20, // never written to
+		L0StopWritesThreshold:       math.MaxInt32, // ingestion ignores it, and the flush in Open must not stall
+		MemTableSize:                1 << 20,       // never written to
 		Logger:                      pebbleLogger{opts.Logger, opts.OnFatal},
 		DisableTableStats:           opts.DisableCompactions, // Compact needs them
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 1 },
