@@ -109,6 +109,7 @@ func TestPartitionRejectsQueuedWrites(t *testing.T) {
 	poll.Until(t, "a leader", func() bool { leader = leaderIndex(nodes); return leader >= 0 })
 	m := nodes[leader]
 	do(t, m.pool, add("c", 1, quipu.RequestID{})) // switches to one batch in flight at a time
+	poll.Until(t, "the batch to leave the pool", func() bool { return m.pool.Stats().InFlight == 0 })
 	m.setPartitionedAndDrain(true)
 	codes := make(chan quipu.Code, 4)
 	submit := func() {
