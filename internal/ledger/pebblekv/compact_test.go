@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/sstable"
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -14,20 +13,12 @@ import (
 // TestInterruptedRewrite checks that the table that forces a rewrite hides nothing and causes no work, if a crash
 // leaves it in the database.
 func TestInterruptedRewrite(t *testing.T) {
-	opts := Options{FS: vfs.NewMem(), Dir: "state"}
-	s, err := Open(opts)
-	if err != nil {
-		t.Fatal(err)
-	}
-	key, w := []byte{kv.PrefixName, 'x'}, kv.WriteSet{State: new(kv.Buffer), IDs: new(kv.Buffer)}
-	w.State.Add(key, []byte("value"))
+	s, opts := openWithValue(t)
 	forceRewrite := func(w *sstable.Writer) error { return w.RangeKeyDelete(kv.NameData.Start, kv.NameData.End) }
-	if err := errors.Join(s.Write(t.Context(), &w), s.ingestTable(t.Context(), forceRewrite), s.Close()); err != nil {
+	if err := errors.Join(s.ingestTable(t.Context(), forceRewrite), s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(opts); err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, opts)
 	defer s.Close()
 	var values string
 	if err := s.Scan(kv.NameData, func(_, value []byte) error { values += string(value); return nil }); err != nil || values != "value" {
