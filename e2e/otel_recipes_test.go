@@ -77,6 +77,22 @@ func (r *recipe) waitForTotals() {
 	waitFor(r.t, "the totals", func() error { return scrapeTotals(r.t, r.node, "default").compare(r.want) })
 }
 
+// checkNoAlert checks that the node has reported no rejection or warning that has an alert.
+func (r *recipe) checkNoAlert() {
+	r.t.Helper()
+	samples, err := r.node.metrics()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	for name, n := range samples {
+		if n > 0 && strings.HasPrefix(name, "quipu_otlp_") && strings.Contains(name, "reason=") && name != unverifiedStarts {
+			r.t.Errorf("%s is %v, want 0", name, n)
+		}
+	}
+}
+
+const unverifiedStarts = `quipu_otlp_warnings_total{reason="unverified_start"}`
+
 // TestStatsDRecipe sends equal counts from four clients, before and after a restart of the Collector.
 func TestStatsDRecipe(t *testing.T) {
 	addr := freeAddr(t)
@@ -95,6 +111,7 @@ func TestStatsDRecipe(t *testing.T) {
 		r.waitForTotals()
 		kill()
 	}
+	r.checkNoAlert()
 }
 
 // TestScrapeRecipe restarts the Collector, and then the target.
@@ -157,6 +174,10 @@ func TestScrapeRecipe(t *testing.T) {
 				serve("200", 5, 5)
 			}
 			r.waitForTotals()
+			if created {
+				r.node.waitForSamples(unverifiedStarts + ` [1-9].*`)
+			}
+			r.checkNoAlert()
 		})
 	}
 }

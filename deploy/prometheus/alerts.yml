@@ -193,7 +193,7 @@ groups:
       - alert: QuipuOTLPPointsLost
         expr: |
           increase(quipu_otlp_rejected_points_total[15m]) > 0
-          or increase(quipu_otlp_warnings_total{reason!="anonymous_duplicate"}[15m]) > 0
+          or increase(quipu_otlp_warnings_total{reason!~"anonymous_duplicate|unverified_start"}[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not count OTLP points exactly: {{ $labels.reason }}."

@@ -582,6 +582,8 @@ tests:
         values: 7x40
       - series: 'quipu_otlp_warnings_total{job="quipu",instance="a",reason="anonymous_duplicate"}'
         values: 0+1x40
+      - series: 'quipu_otlp_warnings_total{job="quipu",instance="a",reason="unverified_start"}'
+        values: 0+1x40
     alert_rule_test:
       - {alertname: QuipuOTLPPointsLost, eval_time: 30m, exp_alerts: []}
 

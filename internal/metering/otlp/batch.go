@@ -201,7 +201,8 @@ func (b *batch) read(ctx context.Context) error {
 	byID := make(map[string]*stream, len(b.points))
 	for i := range b.points {
 		p := &b.points[i]
-		p.outputs, p.overflowed, p.warnings[BoundLimit] = p.samples, false, false
+		p.outputs, p.overflowed = p.samples, false
+		p.warnings[BoundLimit], p.warnings[UnverifiedStart] = false, false // an earlier attempt may have set them
 		b.resolve(p, false)
 		if name := p.metric.name; p.hasBuckets() && b.unions[name] == nil {
 			u := &union{name: unionPrefix + strconv.FormatUint(xxhash.Sum64String(name), 16)}
@@ -350,7 +351,9 @@ func (b *batch) planCumulative(p *point) Outcome {
 		b.newStreams++
 		if outcome == Accepted && p.start >= b.horizon.Value.Whole {
 			b.firstPoints = append(b.firstPoints, p)
-			p.warnings[MissingBaseline] = p.lacksBaseline()
+		}
+		if outcome == Accepted {
+			p.warnOfLostBaseline()
 		}
 	}
 	b.ops = s.update(b.ops, b.tenant, p, b.changes)

@@ -30,6 +30,8 @@ type metric struct {
 	polled         bool // see isPollingScope
 }
 
+func (m *metric) straightFromSDK() bool { return m.resource.fromSDK && !m.collected }
+
 // point is a valid data point.
 type point struct {
 	metric     *metric
@@ -374,7 +376,7 @@ func (c *converter) point(m *metric, data pmetric.Metric, i int) (p point, ok bo
 	c.attributes = sortAttributes(c.attributes, h.attributes)
 	p.attributes, p.parts = h.attributes, 1
 	// In OTLP, this means that the start is unknown. But an SDK with a coarse clock sends it for a new series too.
-	if h.start == h.time && (m.collected || !m.resource.fromSDK) || m.polled {
+	if h.start == h.time && !m.straightFromSDK() || m.polled {
 		p.flags |= unknownStart
 	}
 	c.nameSamples(&p)

@@ -61,6 +61,7 @@ const (
 	Falling Warning = iota
 	AnonymousDuplicate
 	MissingBaseline
+	UnverifiedStart
 	SharedStart
 	MergedWithoutStart
 	InvalidSum
@@ -82,6 +83,10 @@ var warnings = [warningCount]reason{
 	MissingBaseline: {
 		"missing_baseline", "the point that marks an unknown start was late or lost, so a later point counted in full",
 		"do not let the Collector set start times; remove its processor metricstarttime",
+	},
+	UnverifiedStart: {
+		"unverified_start", "a first point that is not from an SDK counted in full, which is too much if the series is older than its start time",
+		"none if the start times are creation times; if the Collector sets them, remove its processor metricstarttime",
 	},
 	SharedStart: {
 		"shared_start", "another sender has reported the same series and start time, so its value may have counted twice",

@@ -75,7 +75,7 @@ func TestLateBaseline(t *testing.T) {
 	f := newFixture(t, defaults)
 	p, q := testPoint{resource: instance, start: epoch, edit: fromCollector}, testPoint{resource: instance, start: epoch, edit: fromCollector}
 	q.name = "q"
-	f.send(together(q.at(second(1), 1010), p.at(epoch, 1000), p.at(second(1), 1010)))
+	f.send(together(q.at(second(1), 1010), p.at(epoch, 1000), p.at(second(1), 1010)), UnverifiedStart)
 	f.send(together(p.at(epoch, 1000)))
 	f.send(together(q.at(epoch, 1000)), MissingBaseline)
 }
@@ -91,12 +91,12 @@ func TestLostBaseline(t *testing.T) {
 		"Collector restarted, baseline arrives": {epoch, second(10), 1020, nil},
 		"target restarted":                      {epoch, second(10).Add(time.Millisecond), 3, nil},
 		"nothing to count":                      {epoch, second(20), 0, nil},
-		"target has creation times":             {second(1), second(20), 3, nil},
+		"target has creation times":             {second(1), second(20), 3, []Warning{UnverifiedStart}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, defaults)
 			p := testPoint{resource: instance, start: epoch, edit: fromCollector}
-			f.send(together(p.at(row.firstScrape, 1000)))
+			f.send(together(p.at(row.firstScrape, 0)))
 			p.start = second(10)
 			f.send(together(p.at(row.scrape, row.value)), row.want...)
 		})
@@ -105,11 +105,63 @@ func TestLostBaseline(t *testing.T) {
 	t.Run("known sender starts to mark unknown starts", func(t *testing.T) {
 		f := newFixture(t, defaults)
 		p := testPoint{resource: instance, start: epoch, edit: fromCollector}
-		f.send(together(p.at(second(1), 1000)))
+		f.send(together(p.at(second(1), 1000)), UnverifiedStart)
 		p.start = second(2)
 		f.send(together(p.at(second(2), 1010)))
 		p.start = second(3)
 		f.send(together(p.at(second(4), 1030)), MissingBaseline)
+	})
+}
+
+// TestLostFirstExport checks senders whose baselines never arrive, so that nothing shows that they mark unknown starts.
+func TestLostFirstExport(t *testing.T) {
+	scraped, unverified := attrs{"service.instance.id": "1", "url.scheme": "http"}, []Warning{UnverifiedStart}
+	toSummary := func(_ pmetric.ScopeMetrics, m pmetric.Metric) {
+		from := m.Sum().DataPoints().At(0)
+		to := m.SetEmptySummary().DataPoints().AppendEmpty()
+		to.SetStartTimestamp(from.StartTimestamp())
+		to.SetTimestamp(from.Timestamp())
+		to.SetCount(uint64(from.DoubleValue()))
+	}
+	for name, row := range map[string]struct {
+		point testPoint
+		want  []Warning
+	}{
+		"sum":               {testPoint{resource: scraped, value: 1000}, unverified},
+		"histogram":         {testPoint{resource: scraped, buckets: []uint64{1000}}, unverified},
+		"summary":           {testPoint{resource: scraped, value: 1000, edit: toSummary}, unverified},
+		"Collector's scope": {testPoint{resource: instance, value: 1000, edit: fromCollector}, unverified},
+		"no SDK":            {testPoint{resource: instance, value: 1000, withoutSDK: true}, unverified},
+		"SDK":               {testPoint{resource: instance, value: 1000}, nil},
+		"delta":             {testPoint{resource: scraped, value: 1000, delta: true}, nil},
+		"nothing to count":  {testPoint{resource: scraped}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, p := newFixture(t, defaults), row.point
+			for _, start := range []int{0, 60} { // the Collector restarts, and loses its first export again
+				p.start, p.time = second(start), second(start+10)
+				f.send(together(p), row.want...)
+				f.send(together(p))
+				p.time = second(start + 20)
+				f.send(together(p))
+			}
+		})
+	}
+
+	t.Run("start behind the horizon", func(t *testing.T) {
+		f := newFixture(t, defaults)
+		p := testPoint{resource: instance, withoutSDK: true, start: epoch.Add(-24 * time.Hour)}
+		q := p
+		q.name = "q"
+		f.send(together(p.at(epoch, 5)))
+		f.send(together(p.at(second(10), 5), q.at(second(10), 1000)), UnverifiedStart)
+	})
+
+	t.Run("baseline arrives during the commit", func(t *testing.T) {
+		f, p := newFixture(t, defaults), testPoint{resource: scraped, start: epoch}
+		f.before(quipu.KindSet, timePrefix, func() { f.export(Baseline, p.at(epoch, 1000)) })
+		f.send(together(p.at(second(10), 1010)))
+		f.check("m_total", "10")
 	})
 }
 
@@ -254,11 +306,11 @@ func TestSharedStart(t *testing.T) {
 		p := testPoint{resource: attrs{"service.name": job, "service.instance.id": address}, start: start, edit: fromCollector}
 		f.send(many(p.at(f.now(), 100), 2), want...)
 	}
+	scrape("shop", "a:80", epoch, UnverifiedStart)
 	scrape("shop", "a:80", epoch)
-	scrape("shop", "a:80", epoch)
-	scrape("shop", "b:80", epoch.Add(time.Millisecond)) // a replica
-	scrape("shop", "c:80", epoch, SharedStart)
-	scrape("store", "a:80", epoch, SharedStart)
+	scrape("shop", "b:80", epoch.Add(time.Millisecond), UnverifiedStart) // a replica
+	scrape("shop", "c:80", epoch, UnverifiedStart, SharedStart)
+	scrape("store", "a:80", epoch, UnverifiedStart, SharedStart)
 	f.forget()
 	if sets := f.list(sliceName(epoch.UnixNano())); len(sets) > 0 {
 		t.Errorf("the state %v remains", sets)
@@ -521,11 +573,11 @@ func TestNewSeriesOfOldProcess(t *testing.T) {
 func TestAmbiguousCases(t *testing.T) {
 	for file, want := range map[string]struct {
 		total  int64
-		reason string // empty if Quipu cannot notice
+		reason string
 	}{
 		"falling": {100, "falling"}, "fork-shared": {40, "falling"}, "scraped-new-series": {9, "baseline"},
 		"statsd": {25, "anonymous_duplicate"}, "step-aligned": {50, "anonymous_duplicate"},
-		"fork-inherited": {900, "shared_start"}, "start-jitter": {2730, ""},
+		"fork-inherited": {900, "shared_start"}, "start-jitter": {2730, "unverified_start"},
 	} {
 		f, log := newFixture(t, defaults), new(bytes.Buffer)
 		f.receiver.cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
@@ -534,7 +586,7 @@ func TestAmbiguousCases(t *testing.T) {
 		for _, value := range f.list("") {
 			total += value.Whole
 		}
-		if total != want.total || want.reason != "" && !strings.Contains(log.String(), "tenant=t metric=orders reason="+want.reason) {
+		if total != want.total || !strings.Contains(log.String(), "tenant=t metric=orders reason="+want.reason) {
 			t.Errorf("%s: got %d and the log %q, want %v", file, total, log, want)
 		}
 	}

@@ -117,11 +117,20 @@ func (s *sender) layout() layout {
 	return layout{parts: 1, values: 2, flags: s.flags | parseLayout(s.record.Value.Fraction).flags}
 }
 
-// lacksBaseline reports whether p, as the first point of its stream, probably follows a baseline that was lost. A Collector
-// that marks unknown starts begins every stream at its start time, or a millisecond later if it has seen a restart.
-func (p *point) lacksBaseline() bool {
-	return p.stream.sender.layout().flags&unknownStart != 0 && p.metric.collected &&
-		p.time-p.start > int64(time.Millisecond) && p.samples[countSample].value.Sign() > 0
+// warnOfLostBaseline warns if p, a first point that counts in full, may follow a baseline that was lost. A Collector that
+// marks unknown starts begins every stream at its start time, or a millisecond later if it has seen a restart.
+//
+// Until one such mark has arrived, a lost baseline looks like a new series with a true creation time. That is normal, so
+// it has a separate warning, which the alerts exclude.
+func (p *point) warnOfLostBaseline() {
+	if p.metric.straightFromSDK() || p.time-p.start <= int64(time.Millisecond) || p.samples[countSample].value.Sign() == 0 {
+		return
+	}
+	if p.metric.collected && p.stream.sender.layout().flags&unknownStart != 0 {
+		p.warnings[MissingBaseline] = true
+	} else {
+		p.warnings[UnverifiedStart] = true
+	}
 }
 
 func cutoffName(sender string) string    { return valueName(sender, 0) }
