@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -23,23 +22,6 @@ func cassandraAt(cfg cassandra.Config) database {
 		"--store", "cassandra", "--cassandra-hosts", strings.Join(cfg.Hosts, ","),
 		"--cassandra-keyspace", cfg.Keyspace, "--cassandra-replication", cfg.Replication,
 	}}
-}
-
-// TestReadableCounters checks that counters can be read with plain CQL.
-func TestReadableCounters(t *testing.T) {
-	cfg := cassandratest.Config(t, 1)
-	n := cassandraAt(cfg).startCluster(t, 1, 2).nodes[0]
-	n.mustRun("add", "hits", "5", "--tenant", "acme")
-	n.mustRun("add", "hits", "2", "--tenant", "acme")
-	session := cassandratest.Session(t, cfg)
-	waitFor(t, "the counter to be flushed", func() error {
-		rows, err := session.Query("SELECT tenant, name, value FROM " + cfg.Keyspace + ".counters").Iter().SliceMap()
-		const want = "map[name:hits tenant:acme value:7]"
-		if !slices.ContainsFunc(rows, func(row map[string]any) bool { return fmt.Sprint(row) == want }) {
-			return fmt.Errorf("got %v, %v; want the row %v", rows, err, want)
-		}
-		return nil
-	})
 }
 
 // TestCassandraMisconfigured checks that a node exits at startup if it cannot use Cassandra, and that

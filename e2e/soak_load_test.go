@@ -5,9 +5,12 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net/http"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +19,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	quipuclient "github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 const (
@@ -23,7 +27,9 @@ const (
 	soakCounters = 500 // per tenant
 	soakBatchOps = 100
 	soakSetItems = 2000
-	soakTTL      = 20 * time.Second
+	soakMaxTTL   = 40 * time.Second // of the expiring counters; long enough for some to be flushed
+
+	soakEventTenant, soakEventName = "events", "calls"
 
 	// A write is retried for up to soakCallTimeout, and may be replayed for up to soakMaxReplayAge. Their sum
 	// is below soakRetention, so the write's request ID is remembered throughout.
@@ -31,15 +37,15 @@ const (
 	soakCallTimeout  = 2 * time.Minute
 	soakMaxReplayAge = 45 * time.Second
 
-	// soakDeadline is the nodes' --deadline. It lets long listings finish on a slow machine.
-	soakDeadline = time.Minute
+	// soakDeadline is the nodes' --deadline. It allows for a takeover on a slow machine.
+	soakDeadline = 15 * time.Second
 )
 
 // soakLoad runs the clients of TestSoak. Every write has a request ID and is retried until it has a result,
 // so the expected counts are exact. A client fails the test at its first wrong result.
 type soakLoad struct {
 	servers   []string
-	transport timingTransport
+	transport soakTransport
 	ids       *quipu.IDSource
 
 	// running is canceled to stop the clients after their current call.
@@ -50,35 +56,54 @@ type soakLoad struct {
 	// sent and acked are the sums of the adds to each counter.
 	sent, acked [soakTenants][soakCounters]atomic.Int64
 
-	writes, replays, retries, expiring, setsDropped, lists atomic.Int64
-	lastRetry                                              atomic.Pointer[error]
+	writes, replays, retries, expiring, events, setsDropped, lists atomic.Int64
+	lastRetry                                                      atomic.Pointer[error]
 }
 
-// timingTransport records the slowest request.
-type timingTransport struct {
+// soakTransport records the slowest request, and the failed listings that the clients' retries would hide.
+type soakTransport struct {
 	http.Transport
 	mu      sync.Mutex
 	longest time.Duration
 	request string
+	// failedListings omits the requests that overlap a fault.
+	failedListings []string
+	inFault        bool
+	lastFaultEnd   time.Time
 }
 
-func (tt *timingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (st *soakTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	start := time.Now()
-	resp, err := tt.Transport.RoundTrip(r)
-	tt.mu.Lock()
-	defer tt.mu.Unlock()
-	if elapsed := time.Since(start); elapsed > tt.longest {
-		tt.longest, tt.request = elapsed, r.Method+" "+r.URL.Path
+	resp, err := st.Transport.RoundTrip(r)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if elapsed := time.Since(start); elapsed > st.longest {
+		st.longest, st.request = elapsed, r.Method+" "+r.URL.Path
+	}
+	if r.Method == http.MethodGet && !st.inFault && start.After(st.lastFaultEnd) {
+		if err != nil {
+			st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %v", start.Format(time.TimeOnly), r.URL, err))
+		} else if resp.StatusCode != http.StatusOK {
+			st.failedListings = append(st.failedListings, fmt.Sprintf("%s %s: %s", start.Format(time.TimeOnly), r.URL, resp.Status))
+		}
 	}
 	return resp, err
 }
 
+func (st *soakTransport) setInFault(inFault bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.inFault = inFault; !inFault {
+		st.lastFaultEnd = time.Now()
+	}
+}
+
 // takeSlowest describes the slowest request since the previous call.
-func (tt *timingTransport) takeSlowest() string {
-	tt.mu.Lock()
-	defer tt.mu.Unlock()
-	description := fmt.Sprintf("%v (%s)", tt.longest.Round(time.Millisecond), tt.request)
-	tt.longest, tt.request = 0, ""
+func (st *soakTransport) takeSlowest() string {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	description := fmt.Sprintf("%v (%s)", st.longest.Round(time.Millisecond), st.request)
+	st.longest, st.request = 0, ""
 	return description
 }
 
@@ -110,11 +135,11 @@ func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
 	}
 	for i := range soakTenants {
 		for _, newID := range []func() quipu.RequestID{l.ids.Next, newOpaqueKey} {
-			start(soakTenant(i), share(0.5/2/soakTenants), func(c *soakClient) error { return c.addAndReplay(i, newID) })
+			start(soakTenant(i), share(0.4/2/soakTenants), func(c *soakClient) error { return c.addAndReplay(i, newID) })
 		}
 		start(soakTenant(i), 10*time.Second, func(c *soakClient) error { return c.listCounters(i) })
 	}
-	// Names that expire in order leave long runs of deleted rows. Random names interleave them with live rows.
+	// Names that expire in order leave long runs of tombstones. Random names interleave them with live names.
 	start(soakTenant(0), share(0.2), func(c *soakClient) error {
 		return c.createExpiring(func(n int) string { return fmt.Sprintf("expiring/ordered/%012d", n) })
 	})
@@ -122,6 +147,8 @@ func startSoakLoad(t *testing.T, nodes []*server, rate int) *soakLoad {
 		return c.createExpiring(func(n int) string { return fmt.Sprintf("expiring/random/%08x-%d", rand.Uint32(), n) })
 	})
 	start(soakTenant(0), 30*time.Second, (*soakClient).listExpiring)
+	start(soakTenant(0), 15*time.Second, func(c *soakClient) error { return c.scrapeCounters(0) })
+	start(soakEventTenant, share(0.1), (*soakClient).sendEvents)
 	start("sets-0", share(0.075), (*soakClient).fillAndDropSets)
 	start("sets-1", share(0.075), (*soakClient).fillAndDropSets)
 	return l
@@ -160,14 +187,19 @@ func (l *soakLoad) via(node int, tenant string) *quipuclient.Client {
 	return c
 }
 
-// checkCounters lists the counters with the given prefix. It checks that each includes the adds that were
-// acknowledged before the listing, and no more than those sent by its end.
+// checkCounters lists the counters with the given prefix, and checks their values.
 func (l *soakLoad) checkCounters(node, tenant int, prefix string) error {
+	return l.checkValues(tenant, func() (map[string]int64, error) { return listInOrder(l.via(node, soakTenant(tenant)), prefix) })
+}
+
+// checkValues checks that each counter from list includes the adds that were acknowledged before the call, and no
+// more than those sent by its end.
+func (l *soakLoad) checkValues(tenant int, list func() (map[string]int64, error)) error {
 	var acked [soakCounters]int64
 	for i := range acked {
 		acked[i] = l.acked[tenant][i].Load()
 	}
-	values, err := listInOrder(l.via(node, soakTenant(tenant)), prefix)
+	values, err := list()
 	if err != nil {
 		return err
 	}
@@ -235,7 +267,12 @@ func (c *soakClient) write(node int, ops []quipu.Op, valid func(i int, r quipu.R
 	return results, nil
 }
 
-// addAndReplay adds to random counters. It sends some batches again later, through another node.
+func randomTTL(least, most time.Duration) quipu.Expiry {
+	return quipu.Expiry{Mode: quipu.ExpirySet, Ms: (least + rand.N(most-least)).Milliseconds()}
+}
+
+// addAndReplay adds to random counters, and gives some a TTL of days. It sends some batches again later, through
+// another node.
 func (c *soakClient) addAndReplay(tenant int, newID func() quipu.RequestID) error {
 	type batch struct {
 		ops       []quipu.Op
@@ -250,6 +287,9 @@ func (c *soakClient) addAndReplay(tenant int, newID func() quipu.RequestID) erro
 			counters[i] = rand.IntN(soakCounters)
 			op := quipu.Op{Kind: quipu.KindAdd, Name: soakCounter(counters[i]), Value: quipu.Int(1 + rand.Int64N(1000))}
 			op.Options = &quipu.Options{ID: newID()}
+			if i%4 == 0 {
+				op.Options.Expiry = randomTTL(24*time.Hour, 30*24*time.Hour)
+			}
 			b.ops = append(b.ops, op)
 			c.sent[tenant][counters[i]].Add(op.Value.Whole)
 		}
@@ -292,12 +332,75 @@ func (c *soakClient) listCounters(tenant int) error {
 	return nil
 }
 
+// scrapeCounters scrapes the whole tenant, and checks its permanent counters.
+func (c *soakClient) scrapeCounters(tenant int) error {
+	for c.next() {
+		err := c.checkValues(tenant, func() (values map[string]int64, err error) {
+			err = poll.Within(soakCallTimeout, func() error {
+				c.node++
+				values, err = c.scrape()
+				return err
+			})
+			return values, err
+		})
+		if err != nil {
+			return fmt.Errorf("scrape: %w", err)
+		}
+		c.lists.Add(1)
+	}
+	return nil
+}
+
+var soakSamplePattern = regexp.MustCompile(`(?m)^quipu_counter\{name="(total/\d+)"\} (\d+)$`)
+
+func (c *soakClient) scrape() (map[string]int64, error) {
+	client := http.Client{Transport: &c.transport, Timeout: soakDeadline}
+	resp, err := client.Get("http://" + c.servers[c.node%len(c.servers)] + "/v1/tenants/" + c.tenant + "/metrics")
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("got %s, %v: %.200s", resp.Status, err, body)
+	}
+	values := make(map[string]int64)
+	for _, match := range soakSamplePattern.FindAllStringSubmatch(string(body), -1) {
+		values[match[1]], _ = strconv.ParseInt(match[2], 10, 64)
+	}
+	return values, nil
+}
+
+// sendEvents sends events with random IDs. Each batch ends with an event that was sent before, at any time in the run.
+func (c *soakClient) sendEvents() error {
+	var samples []quipuclient.Event
+	for c.next() {
+		var events []quipuclient.Event
+		for range soakBatchOps {
+			events = append(events, quipuclient.Event{ID: newOpaqueKey().Key, Name: soakEventName})
+		}
+		samples = append(samples, events[0])
+		events = append(events, samples[rand.IntN(len(samples))])
+		results, err := c.via(c.node, c.tenant).SendEvents(context.Background(), events...)
+		if err != nil {
+			return fmt.Errorf("send events: %w", err)
+		}
+		for i, r := range results {
+			if !r.Counted() || i == soakBatchOps && r.Status != quipuclient.EventDuplicate {
+				return fmt.Errorf("event %d with ID %s: unexpected result %+v", i, events[i].ID, r)
+			}
+		}
+		c.events.Add(soakBatchOps)
+	}
+	return nil
+}
+
 // createExpiring creates counters with a TTL. The function name must return a new name for each number.
 func (c *soakClient) createExpiring(name func(n int) string) error {
-	options := &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: soakTTL.Milliseconds()}}
 	for n := 0; c.next(); n += soakBatchOps {
 		ops := make([]quipu.Op, soakBatchOps)
 		for i := range ops {
+			options := &quipu.Options{Expiry: randomTTL(time.Second, soakMaxTTL)}
 			ops[i] = quipu.Op{Kind: quipu.KindAdd, Name: name(n + i), Value: quipu.Int(1), Options: options}
 		}
 		if _, err := c.write(c.node, ops, func(_ int, r quipu.Result) bool { return r.Value == quipu.Int(1) }); err != nil {

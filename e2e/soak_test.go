@@ -4,9 +4,7 @@ package e2e
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -14,21 +12,18 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
 
-	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra/cassandratest"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/testserver"
 )
 
 const (
-	// With few shards and stripes, each partition receives many rows and deletions.
-	soakShards, soakStripes = 6, 2
+	soakShards = 6
 
 	soakMemoryLimitMiB = 256
 	// soakMaxRSSMiB allows 25% above the limit, as documented, and as much again for the database driver.
@@ -37,37 +32,26 @@ const (
 	// soakMaxWarningsPerMinute limits Cassandra's warnings about tombstones and large batches.
 	soakMaxWarningsPerMinute = 10
 
-	// The table store deletes garbage after one to two grace periods, and drops time slices as a whole.
-	soakGrace, soakSlice = 10 * time.Minute, (1 << 18) * time.Millisecond
+	// The blobs may take soakBaseBytes for the permanent counters and the roots, and soakBytesPerWrite for each
+	// event and each recent write.
+	soakBaseBytes, soakBytesPerWrite = 2 << 20, 120
+	// A write is recent until its request ID has been forgotten, and the store has had soakCleanupTime to delete it.
+	soakRecent      = 2*soakRetention + soakCleanupTime
+	soakCleanupTime = 3 * time.Minute
 )
 
-// soakFamilies describes the families of rows that become garbage. The lifetime is the longest time from the
-// write of a row until it is garbage.
-var soakFamilies = map[byte]struct {
-	name     string
-	lifetime time.Duration
-}{
-	kv.PrefixName:   {"deleted names", 0},
-	kv.PrefixItem:   {"items", 5 * time.Minute},
-	kv.PrefixExpiry: {"expiry index", soakTTL + soakSlice},
-	kv.PrefixOpaque: {"opaque keys", 2 * soakRetention},
-	kv.PrefixUUID:   {"UUIDv7s", soakRetention + soakSlice},
-}
-
-// TestSoak runs three nodes on three Cassandra servers under a mixed load, and moves shards every minute.
-// Counts must be exact, and memory, partitions and tombstones must stay bounded. Only a run of at least
-// 30 minutes checks that every kind of garbage is deleted.
+// TestSoak runs three nodes on three Cassandra servers under a mixed load, and moves shards every minute. Counts must be
+// exact, listings must succeed, memory must stay bounded, and the size of the blobs must follow the live data.
 //
 // QUIPU_SOAK_DURATION sets the duration (default 30m), and QUIPU_SOAK_RATE the writes per second (default 2000).
-// Partitions grow with the rate, so a much higher rate exceeds their limit.
 func TestSoak(t *testing.T) {
 	duration, err := time.ParseDuration(cmp.Or(os.Getenv("QUIPU_SOAK_DURATION"), "30m"))
 	if err != nil || duration < time.Minute {
 		t.Fatal("QUIPU_SOAK_DURATION must be a duration of at least 1m")
 	}
 	rate, err := strconv.Atoi(cmp.Or(os.Getenv("QUIPU_SOAK_RATE"), "2000"))
-	if err != nil || rate < 200 { // a lower rate would not fill a set within the lifetime of its items
-		t.Fatal("QUIPU_SOAK_RATE must be an integer of at least 200")
+	if err != nil || rate < 1 {
+		t.Fatal("QUIPU_SOAK_RATE must be a positive integer")
 	}
 	s := startSoak(t, rate)
 
@@ -84,20 +68,17 @@ func TestSoak(t *testing.T) {
 			break
 		}
 		s.moveShards(round)
-		if round%5 == 4 {
-			if _, err := s.scanRows(); err != nil {
-				t.Logf("scan of the rows failed: %v", err)
-			}
-		}
 	}
 	s.load.stop()
 	if t.Failed() {
 		return
 	}
-	end := time.Now()
 	s.checkCounts()
-	s.checkGarbageDeleted(end)
+	s.checkBlobsDeleted()
 	s.report()
+	if failures := s.load.transport.failedListings; len(failures) > 0 {
+		t.Errorf("%d listings failed while all nodes were running:\n%s", len(failures), strings.Join(failures, "\n"))
+	}
 	if warnings, limit := s.cassandraWarnings(), int(soakMaxWarningsPerMinute*duration.Minutes()); len(warnings) > limit {
 		t.Errorf("Cassandra logged %d warnings, want at most %d; the last is: %s", len(warnings), limit, warnings[len(warnings)-1])
 	}
@@ -112,8 +93,12 @@ type soak struct {
 	keyspace  string
 	cassandra *testserver.Server
 
-	// The values at the previous report.
-	reported        time.Time
+	// history has the progress at the start and at each report.
+	history []soakProgress
+}
+
+type soakProgress struct {
+	time            time.Time
 	writes, retries int64
 }
 
@@ -121,7 +106,7 @@ func startSoak(t *testing.T, rate int) *soak {
 	cfg := cassandratest.Config(t, 3)
 	s := &soak{session: cassandratest.Session(t, cfg), keyspace: cfg.Keyspace, cassandra: testserver.Shared(t, "cassandra", 3)}
 	db := cassandraAt(cfg)
-	db.init(t, "--shards", fmt.Sprint(soakShards), "--stripes", fmt.Sprint(soakStripes))
+	db.init(t, "--shards", fmt.Sprint(soakShards))
 	s.tableCluster = &tableCluster{cluster: cluster{t: t}, shards: soakShards}
 	logDir := t.ArtifactDir()
 	for i := range 3 {
@@ -143,7 +128,8 @@ func startSoak(t *testing.T, rate int) *soak {
 		s.nodes = append(s.nodes, n)
 	}
 	s.startAll()
-	s.start, s.reported = time.Now(), time.Now()
+	s.start = time.Now()
+	s.history = []soakProgress{{time: s.start}}
 	s.load = startSoakLoad(t, s.nodes, rate)
 	return s
 }
@@ -173,22 +159,18 @@ func (s *soak) moveShards(round int) {
 	}
 	victim, start := owners[rand.IntN(len(owners))], time.Now()
 	others := s.others(victim)
-	if fault.name == "stop" {
-		// On a slow machine, a listing can outlast the time that a node allows for its shutdown.
-		victim.signal(syscall.SIGTERM)
-		if code := victim.wait(); code != 0 && !strings.Contains(victim.out.String(), context.DeadlineExceeded.Error()) {
-			s.t.Fatalf("%s after SIGTERM: got exit code %d, want 0", victim.name, code)
-		}
-	} else {
-		fault.inject(victim)
-	}
+	s.load.transport.setInFault(true)
+	defer s.load.transport.setInFault(false)
+	fault.inject(victim)
 	s.waitForOwners(others...)
 	s.logf("%s %s: its shards had new owners after %v", fault.name, victim.name, time.Since(start).Round(100*time.Millisecond))
 	time.Sleep(3 * time.Second) // the new owners commit before a paused node continues
 	fault.recover(victim)
+	s.waitAllReady()
+	s.waitForOwners(s.nodes...)
 }
 
-// report logs one line of progress, and checks the limits on memory and partitions.
+// report logs one line of progress, and checks the limits on memory, partitions and blobs.
 func (s *soak) report() {
 	var rss, peaks []int
 	for _, n := range s.nodes {
@@ -212,14 +194,24 @@ func (s *soak) report() {
 	}
 
 	l := s.load
-	writes, retries := l.writes.Load(), l.retries.Load()
+	previous, now := s.history[len(s.history)-1], soakProgress{time.Now(), l.writes.Load(), l.retries.Load()}
+	s.history = append(s.history, now)
 	s.logf("%.0f writes/s, %d retries, slowest %s; RSS %v MiB (peak %v); largest partition %s; disk %s; %d Cassandra warnings",
-		float64(writes-s.writes)/time.Since(s.reported).Seconds(), retries-s.retries, l.transport.takeSlowest(),
+		float64(now.writes-previous.writes)/now.time.Sub(previous.time).Seconds(), now.retries-previous.retries, l.transport.takeSlowest(),
 		rss, peaks, formatSizes(partitions), formatSizes(disk), len(s.cassandraWarnings()))
 	if err := l.lastRetry.Swap(nil); err != nil {
 		s.logf("last retry: %v", *err)
 	}
-	s.reported, s.writes, s.retries = time.Now(), writes, retries
+
+	var oldWrites int64
+	for _, p := range s.history {
+		if time.Since(p.time) > soakRecent {
+			oldWrites = p.writes
+		}
+	}
+	if err := s.checkBlobBytes(soakBaseBytes + (now.writes-oldWrites+l.events.Load())*soakBytesPerWrite); err != nil {
+		s.t.Error(err)
+	}
 }
 
 var rssPattern = regexp.MustCompile(`VmHWM:\s+(\d+) kB\nVmRSS:\s+(\d+) kB`)
@@ -255,8 +247,7 @@ func (s *soak) tableSizes(view string) (map[string]int64, error) {
 }
 
 func formatSizes(sizes map[string]int64) string {
-	return fmt.Sprintf("[ring %d, names %d, sliced %d, other %d] MiB",
-		sizes["heads"], sizes["counters"], sizes["sliced_rows"], sizes["plain_rows"])
+	return fmt.Sprintf("[ring %d, blobs %d] MiB", sizes["heads"], sizes["blobs"])
 }
 
 // cassandraWarnings returns the warnings about tombstones and large batches that the nodes have caused. It
@@ -269,8 +260,8 @@ func (s *soak) cassandraWarnings() (warnings []string) {
 			case !strings.Contains(line, s.keyspace):
 			case strings.Contains(line, "Scanned over") && strings.Contains(line, "tombstone"):
 				s.t.Fatalf("%s: %s", path, line)
-			// Only scanRows reads more than one partition.
-			case strings.Contains(line, "tombstone") && strings.Contains(line, "WHERE part = "), strings.Contains(line, "Batch for"):
+			// Only checkBlobBytes reads more than one partition.
+			case strings.Contains(line, "tombstone") && strings.Contains(line, "WHERE id = "), strings.Contains(line, "Batch for"):
 				warnings = append(warnings, line)
 			}
 		}
@@ -278,96 +269,66 @@ func (s *soak) cassandraWarnings() (warnings []string) {
 	return warnings
 }
 
-// rowStats describes the stored rows of one of soakFamilies.
-type rowStats struct {
-	rows, partitions int
-	maxPerPartition  int
-	oldest           time.Time
-}
-
-// scanRows reads all rows of one replica, and logs and returns their statistics by family.
-func (s *soak) scanRows() (map[byte]rowStats, error) {
-	const (
-		familyOffset = 2      // in the partition key, after the shard
-		marker       = "\x00" // the value of a deleted row
-	)
-	stats, partitionRows := make(map[byte]rowStats), make(map[string]int)
-	for _, table := range []string{"counters", "plain_rows", "sliced_rows"} {
-		query := "SELECT part, data, writetime(data) FROM " + s.keyspace + "." + table
-		iter := s.session.Query(query).Consistency(gocql.One).Iter()
-		var partition, value []byte
-		for micros := int64(0); iter.Scan(&partition, &value, &micros); {
-			family := partition[familyOffset]
-			if _, ok := soakFamilies[family]; !ok || family == kv.PrefixName && string(value) != marker {
-				continue
-			}
-			f := stats[family]
-			if written := time.UnixMicro(micros); f.rows == 0 || written.Before(f.oldest) {
-				f.oldest = written
-			}
-			n := partitionRows[string(partition)] + 1
-			if partitionRows[string(partition)] = n; n == 1 {
-				f.partitions++
-			}
-			f.rows, f.maxPerPartition = f.rows+1, max(f.maxPerPartition, n)
-			stats[family] = f
+// checkBlobBytes logs the size of all blobs in the database, including orphans, and returns an error if it exceeds limit.
+func (s *soak) checkBlobBytes(limit int64) error {
+	var total int64
+	waitFor(s.t, "a scan of the blobs", func() error {
+		total = 0
+		iter := s.session.Query("SELECT data FROM " + s.keyspace + ".blobs").PageSize(128).Consistency(gocql.One).Iter()
+		for chunk := []byte(nil); iter.Scan(&chunk); {
+			total += int64(len(chunk))
 		}
-		if err := iter.Close(); err != nil {
-			return nil, fmt.Errorf("scan %s: %w", table, err)
-		}
+		return iter.Close()
+	})
+	s.logf("blobs: %.1f MiB (limit %d)", float64(total)/(1<<20), limit>>20)
+	if total > limit {
+		return fmt.Errorf("the blobs have %d bytes, want at most %d", total, limit)
 	}
-	for _, family := range slices.Sorted(maps.Keys(stats)) {
-		f := stats[family]
-		s.logf("%s: %d rows in %d partitions, at most %d in one; the oldest is %v old",
-			soakFamilies[family].name, f.rows, f.partitions, f.maxPerPartition, time.Since(f.oldest).Round(time.Second))
-	}
-	return stats, nil
+	return nil
 }
 
 // checkCounts checks every tenant's counters after the load has stopped, and again after all nodes have
 // been killed and restarted. The expiring counters must disappear.
 func (s *soak) checkCounts() {
 	l := s.load
-	s.logf("%d writes, including %d replays and %d expiring counters; %d sets dropped; %d listings; %d retries",
-		l.writes.Load(), l.replays.Load(), l.expiring.Load(), l.setsDropped.Load(), l.lists.Load(), l.retries.Load())
-	check := func(prefix string) {
-		for tenant := range soakTenants {
-			if err := l.checkCounters(tenant, tenant, prefix); err != nil {
-				s.t.Fatalf("tenant %s: %v", soakTenant(tenant), err)
-			}
-		}
-	}
-	check("total/")
-	time.Sleep(soakTTL)
+	s.logf("%d writes, including %d replays and %d expiring counters; %d events; %d sets dropped; %d listings and scrapes; %d retries",
+		l.writes.Load(), l.replays.Load(), l.expiring.Load(), l.events.Load(), l.setsDropped.Load(), l.lists.Load(), l.retries.Load())
+	expired := time.After(soakMaxTTL)
+	s.checkTenants("total/")
+	<-expired
 	waitFor(s.t, "the counters to expire", func() error { return l.checkCounters(0, 0, "") })
 	for _, n := range s.nodes {
 		n.kill()
+		n.args = append(n.args, "--request-id-retention", "10s") // so that checkBlobsDeleted need not wait for the IDs
 	}
 	s.startAll()
-	check("")
+	s.checkTenants("")
+	if got, err := l.via(0, soakEventTenant).Get(s.t.Context(), soakEventName); err != nil || got != l.events.Load() {
+		s.t.Fatalf("got %d events, %v; want %d", got, err, l.events.Load())
+	}
 	s.logf("all counts are exact")
 }
 
-// checkGarbageDeleted waits for the deletion of the rows that had been garbage for two grace periods when
-// the load ended.
-func (s *soak) checkGarbageDeleted(end time.Time) {
-	attempts := 0
-	err := poll.Within(soakGrace, func() error {
-		if attempts++; attempts > 1 {
-			time.Sleep(30 * time.Second) // a scan is expensive
+func (s *soak) checkTenants(prefix string) {
+	for tenant := range soakTenants {
+		if err := s.load.checkCounters(tenant, tenant, prefix); err != nil {
+			s.t.Fatalf("tenant %s: %v", soakTenant(tenant), err)
 		}
-		stats, err := s.scanRows()
-		for family, f := range stats {
-			if age, maxAge := end.Sub(f.oldest), soakFamilies[family].lifetime+2*soakGrace; age > maxAge {
-				return fmt.Errorf("%s: a row is from %v before the end, want at most %v", soakFamilies[family].name, age, maxAge)
-			}
-		}
-		if err == nil && stats[kv.PrefixUUID].rows == 0 {
-			return fmt.Errorf("found no request IDs in keyspace %s", s.keyspace)
-		}
-		return err
+	}
+}
+
+// checkBlobsDeleted deletes the events, and waits until the blobs hold little more than the permanent counters.
+func (s *soak) checkBlobsDeleted() {
+	if err := s.load.via(0, soakEventTenant).DeleteTenant(s.t.Context(), newOpaqueKey()); err != nil {
+		s.t.Fatal(err)
+	}
+	const forgetTime = 2 * time.Minute // an idle shard forgets request IDs at its clock ticks, which are a minute apart
+	err := poll.Within(forgetTime+soakCleanupTime, func() error {
+		time.Sleep(10 * time.Second) // a scan is expensive
+		return s.checkBlobBytes(soakBaseBytes)
 	})
 	if err != nil {
 		s.t.Error(err)
 	}
+	s.checkTenants("")
 }

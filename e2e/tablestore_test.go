@@ -98,7 +98,7 @@ func (db database) newNode(t *testing.T, name string, flags ...string) *server {
 // they agree on the owner of every shard.
 func (db database) startCluster(t *testing.T, nodes, shards int, flags ...string) *tableCluster {
 	t.Helper()
-	db.init(t, "--shards", fmt.Sprint(shards), "--stripes", "4")
+	db.init(t, "--shards", fmt.Sprint(shards))
 	c := &tableCluster{cluster: cluster{t: t}, shards: shards}
 	for i := range nodes {
 		c.nodes = append(c.nodes, db.newNode(t, fmt.Sprint("n", i+1), flags...))
@@ -209,9 +209,9 @@ func TestTableStoreContention(t *testing.T) {
 // most counters must be read back from the database.
 func TestTableStoreSmallMemory(t *testing.T) {
 	if testing.Short() {
-		t.Skip("writes 96 MiB to the emulator")
+		t.Skip("writes 48 MiB to the emulator")
 	}
-	names := 3 * int(limit.DivideMemory(limit.MinMemoryBytes).NameCache) / quipu.MaxNameBytes
+	names := 3 * int(limit.DivideMemory(limit.MinMemoryBytes).ForTableStore().NameCache) / quipu.MaxNameBytes
 	s := tableStores["bigtable"](t).startCluster(t, 1, 1, "--memory-limit", fmt.Sprint(limit.MinMemoryBytes)).nodes[0]
 	// Each round adds n to counter n. The later rounds use a sample, because the emulator is slow.
 	for round, step := range []int{1, 8, 16} {
@@ -276,19 +276,14 @@ func TestTableStoreCommands(t *testing.T) {
 			{"items add a b a", "2", 0},
 			{"node transfer n1", "has no leader", 1},
 			{"node remove n1", "stop", 1},
-			{"backup -", "quipu migrate", 1},
 			{"clock status", "the database's clock", 1},
 			{"clock reset --yes", "the database's clock", 1},
-			{"verify . --store bigtable", "quipu store check", 2},
-			{"restore backup.tar --data new --store bigtable", "quipu migrate", 2},
+			{"verify . --store bigtable", "omit the path", 2},
 			{"node rebuild --data . --store bigtable", "restart it", 2},
 			{"node recover . --to new --store bigtable", "start any node", 2},
 			{"store init --store bigtable", "--bigtable-project", 2},
 			{"health", "", 0},
 		})
-		if err := s.call(http.MethodGet, "/v1/backup", nil); err == nil || !strings.Contains(err.Error(), "409 Conflict") {
-			t.Errorf("backup: got %v, want status 409", err)
-		}
 		if _, err := newStrictClient(t, s, "default").Clock(t.Context()); !errors.Is(err, quipu.ErrInvalid) {
 			t.Errorf("clock: got %v, want a rejection without retries", err)
 		}
@@ -341,8 +336,8 @@ func TestStoreInit(t *testing.T) {
 		}{
 			{"check", "quipu store init", false},
 			{"init --shards 257", "256", false},
-			{"init --shards 3 --stripes 2", "3 shards and 2 stripes", true},
-			{"init", "3 shards and 2 stripes", true},
+			{"init --shards 3", "3 shards", true},
+			{"init", "3 shards", true},
 			{"init --shards 4", "quipu migrate", false},
 		} {
 			if out, err := db.run(strings.Fields(tc.args)...); (err == nil) != tc.ok || !strings.Contains(out, tc.want) {

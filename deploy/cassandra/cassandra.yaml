@@ -42,6 +42,8 @@ concurrent_compactors: 1
 memtable_allocation_type: heap_buffers
 key_cache_size: 4MiB
 counter_cache_size: 1MiB
+# Index every chunk of a blob. With 64KiB, a read of one chunk scans up to eight.
+column_index_size: 4KiB
 
 # The default mode, periodic, acknowledges writes up to ten seconds before syncing them.
 @SYNC@

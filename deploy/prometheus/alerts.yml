@@ -222,10 +222,11 @@ groups:
           summary: "{{ $labels.instance }} found that the database lost writes of shard {{ $labels.shard }}."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardlostwrites
 
+      # An idle shard keeps a few unflushed values for hours, because clock ticks alone cause no flush.
       - alert: QuipuFlushBacklog
         expr: |
           quipu_shard_ring_usage_ratio > 0.75
-          or quipu_shard_unflushed_bytes > 0 and rate(quipu_shard_flushes_total[2m]) == 0
+          or quipu_shard_unflushed_bytes > 1e6 and rate(quipu_shard_flushes_total[2m]) == 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -663,7 +663,7 @@ tests:
       - series: 'quipu_shard_ring_usage_ratio{job="quipu",instance="a",shard="0"}'
         values: 0.9x40
       - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="1"}'
-        values: 100x40
+        values: 2000000x40
       - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="1"}'
         values: 7x40
     alert_rule_test:
@@ -684,11 +684,11 @@ tests:
       - series: 'quipu_shard_ring_usage_ratio{job="quipu",instance="a",shard="0"}'
         values: 0.5x40
       - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="0"}'
-        values: 100x40
+        values: 2000000x40
       - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="0"}'
         values: 0+12x40
       - series: 'quipu_shard_unflushed_bytes{job="quipu",instance="a",shard="1"}'
-        values: 0x40
+        values: 100x40
       - series: 'quipu_shard_flushes_total{job="quipu",instance="a",shard="1"}'
         values: 7x40
     alert_rule_test:

@@ -10,8 +10,10 @@ import (
 	"path/filepath"
 
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/tablestore"
 )
 
 type backupCmd struct {
@@ -28,7 +30,7 @@ func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
 	}
 	defer body.Close()
 	if c.File == "-" {
-		_, err := raftstore.CopyBackup(ctx, os.Stdout, body)
+		_, _, err := backupfile.Copy(ctx, os.Stdout, body)
 		return err
 	}
 
@@ -40,33 +42,38 @@ func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	defer os.Remove(temp.Name())
-	n, err := raftstore.CopyBackup(ctx, temp, newProgressReader(body))
+	info, n, err := backupfile.Copy(ctx, temp, newProgressReader(body))
 	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
-		return fmt.Errorf("backup failed after %d bytes: %w", n, err)
+		return fmt.Errorf("backup failed after %d bytes: %w; if the node ended it, its log has the reason", n, err)
 	}
 	if err := os.Rename(temp.Name(), c.File); err != nil {
 		return err
 	}
 
-	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s --data DIR", c.File, n)
+	target := "--data DIR"
+	if info.Shards > 0 {
+		target = fmt.Sprintf("--store STORE, after quipu store init --shards %d", info.Shards)
+	}
+	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s %[3]s", c.File, n, target)
 	return printOne(c.JSON, map[string]any{"file": c.File, "bytes": n}, text)
 }
 
 type restoreCmd struct {
 	File string `arg:"" help:"Backup file, or - for standard input."`
-	Data string `help:"Data directory to create; must be empty if it exists." env:"QUIPU_DATA" required:"" placeholder:"DIR"`
+	Data string `help:"Data directory to create; required for the embedded store." env:"QUIPU_DATA" placeholder:"DIR"`
 	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
 	JSON bool   `help:"Print the result as JSON."`
-	embeddedStoreFlag
+	databaseFlags
 }
 
-// Run creates the data directory for the first node of a new cluster.
-func (c *restoreCmd) Run() (err error) {
-	if err := c.requireEmbeddedStore("restore and serve the backup with --store raft, and copy it with quipu migrate"); err != nil {
-		return err
-	}
-	if c.Node, err = nodeName(c.Node); err != nil {
-		return err
+// Run creates a new cluster from a backup.
+func (c *restoreCmd) Run(ctx context.Context) (err error) {
+	restore := c.restoreTableStore
+	if c.Store == "raft" {
+		if c.Data == "" {
+			return usageErrorf("--data (QUIPU_DATA) is missing; name an empty directory, or select a table store with --store")
+		}
+		restore = c.restoreDir
 	}
 	in := io.NopCloser(os.Stdin)
 	if c.File != "-" {
@@ -75,10 +82,35 @@ func (c *restoreCmd) Run() (err error) {
 		}
 	}
 	defer in.Close()
-	info, err := raftstore.Restore(newProgressReader(in), c.Data, c.Node)
-	if errors.Is(err, raftstore.ErrInvalidBackup) || errors.Is(err, raftstore.ErrCorrupt) {
+	err = restore(ctx, newProgressReader(in))
+	if errors.Is(err, backupfile.ErrInvalid) || errors.Is(err, raftstore.ErrCorrupt) {
 		return &exitError{exitCorrupt, err}
 	}
+	return err
+}
+
+func (c *restoreCmd) restoreTableStore(ctx context.Context, from io.Reader) error {
+	db, location, err := c.openTable(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	info, err := tablestore.Restore(ctx, db, from, warningLogger())
+	if err != nil {
+		return err
+	}
+	result := raftstore.RestoreInfo{Info: info, NewCluster: db.Layout().ClusterID}
+	return printOne(c.JSON, result, fmt.Sprintf(`Restored the data of cluster %s as of %s into %s.
+Start the nodes, and regenerate the load balancer's configuration with --cluster %s.`,
+		info.Cluster, info.LogTime.Format(timeLayout), location, result.NewCluster))
+}
+
+// restoreDir creates the data directory of the first node.
+func (c *restoreCmd) restoreDir(_ context.Context, from io.Reader) (err error) {
+	if c.Node, err = nodeName(c.Node); err != nil {
+		return err
+	}
+	info, err := raftstore.Restore(from, c.Data, c.Node)
 	if err != nil {
 		return err
 	}

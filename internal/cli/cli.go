@@ -67,8 +67,8 @@ type commands struct {
 	Clock    clockCmd    `cmd:"" group:"admin" help:"Inspect or repair log time, the cluster's clock."`
 	Health   healthCmd   `cmd:"" group:"admin" help:"Exit with 0 if a node is ready."`
 	Backup   backupCmd   `cmd:"" group:"admin" help:"Write an online backup to a file."`
-	Restore  restoreCmd  `cmd:"" group:"admin" help:"Create a new cluster's data directory from a backup."`
-	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup or a stopped node's data for corruption."`
+	Restore  restoreCmd  `cmd:"" group:"admin" help:"Restore a backup into a new data directory or table store."`
+	Verify   verifyCmd   `cmd:"" group:"admin" help:"Check a backup, data directory or table store for corruption."`
 	Migrate  migrateCmd  `cmd:"" group:"admin" help:"Copy all data from one running cluster to another."`
 	Store    storeCmd    `cmd:"" group:"admin" help:"Initialize or check a Cassandra or Bigtable store."`
 	Balancer balancerCmd `cmd:"" group:"admin" help:"Generate an HAProxy or NGINX configuration."`

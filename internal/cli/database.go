@@ -163,28 +163,43 @@ type storeCmd struct {
 
 // requireDatabase is like database, but returns a usage error for the embedded store.
 func (f *databaseFlags) requireDatabase() (*database, error) {
-	db, err := f.database(slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})))
+	db, err := f.database(warningLogger())
 	if err == nil && db == nil {
 		err = usageErrorf("--store raft needs no schema; use --store cassandra or --store bigtable")
 	}
 	return db, err
 }
 
+// openTable connects to the database of a table store.
+func (f *databaseFlags) openTable(ctx context.Context) (t table.Table, location string, err error) {
+	db, err := f.requireDatabase()
+	if err != nil {
+		return nil, "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	t, err = db.Open(ctx)
+	return t, db.Location, err
+}
+
+func warningLogger() *slog.Logger {
+	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+}
+
 type storeInitCmd struct {
 	databaseFlags
 	Shards  int           `help:"Number of shards, up to 256; limits the nodes that share the work (default: the existing number, or 16)."`
-	Stripes int           `help:"Partitions per shard for each kind of row, up to 1024 (default: the existing number, or 16)."`
 	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
 }
 
 func (*storeInitCmd) Help() string {
-	return `Creates the schema, unless it exists. The numbers of shards and stripes are then fixed. To change
-them, initialize another keyspace or table, and copy the data with quipu migrate.`
+	return `Creates the schema, unless it exists. The number of shards is then fixed. To change it,
+initialize another keyspace or table, and copy the data with quipu migrate.`
 }
 
 // Run creates the schema, and opens the database as a node would. It is idempotent.
 func (c *storeInitCmd) Run(ctx context.Context) error {
-	layout := table.Layout{Shards: c.Shards, Stripes: c.Stripes}
+	layout := table.Layout{Shards: c.Shards}
 	if _, err := layout.WithDefaults(); err != nil {
 		return &exitError{exitUsage, err}
 	}
@@ -202,7 +217,7 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 		return fmt.Errorf("%s is initialized, but a node could not use it: %w", db.Location, err)
 	}
 	defer t.Close()
-	fmt.Printf("%s is ready, with %d shards and %d stripes per shard\n", db.Location, t.Layout().Shards, t.Layout().Stripes)
+	fmt.Printf("%s is ready, with %d shards\n", db.Location, t.Layout().Shards)
 	return nil
 }
 

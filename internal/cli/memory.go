@@ -37,6 +37,6 @@ func defaultMemoryLimit(machine, cgroup uint64) int64 {
 // limitGoRuntime sets the Go runtime's soft memory limit, unless the user has set GOMEMLIMIT.
 func limitGoRuntime(m limit.Memory) {
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(m.GoRuntime)
+		debug.SetMemoryLimit(m.GoRuntime())
 	}
 }

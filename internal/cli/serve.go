@@ -98,7 +98,7 @@ func (c *serveCmd) Run(ctx context.Context, command *kong.Context, version build
 	if err != nil {
 		return err
 	}
-	limitGoRuntime(limit.DivideMemory(cfg.MemoryBytes))
+	limitGoRuntime(cfg.Memory())
 	r := &reloader{started: command, level: level, logger: logger, current: command, config: cfg}
 	go r.run(ctx, hangups)
 	cfg.Version, cfg.ReloadFailed = string(version), r.failed.Load

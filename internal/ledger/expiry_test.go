@@ -3,9 +3,11 @@ package ledger
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
@@ -16,6 +18,23 @@ func expiringCounters(names int, ttl int64) (ops []quipu.Op) {
 		ops = append(ops, op(quipu.KindSet, fmt.Sprintf("c%06d", i), 1, options))
 	}
 	return ops
+}
+
+func TestVerifyFindsMissingExpiry(t *testing.T) {
+	tl := newTestLedger(t, pebblekv.Options{})
+	tl.exec(expiringCounters(3, 10)...)
+	tl.checkpointAndReopen()
+	var first kv.Buffer
+	err := tl.disk.Scan(kv.Family(kv.PrefixExpiry), func(key, _ []byte) error {
+		first.AddDeletion(key)
+		return kv.ErrStopScan
+	})
+	if err := errors.Join(err, tl.disk.Delete(t.Context(), &first), tl.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Verify(tl.opts.Dir, tl.opts.FS); err == nil || !strings.Contains(err.Error(), `name "c000000"`) {
+		t.Errorf("got %v, want the name that is not in the index", err)
+	}
 }
 
 // TestSweepAfterReadError checks that expired names remain due after DueSweeps fails to read them.

@@ -19,7 +19,7 @@ import (
 func Export(ctx context.Context, dir string, fs vfs.FS, emit func(table []byte) error) error {
 	return view(ctx, dir, fs, func(disk *pebblekv.Storage, m *meta) error {
 		e := exporter{
-			meta: m, expiries: newExpiryFilter(disk, m.firstLiveKeyspace),
+			meta: m, expiries: newExpiryFilter(ctx, disk, m.firstLiveKeyspace),
 			tenantsWithIDs: make(map[uint64]bool), expiredNames: make(map[uint64]nameCounts), expiredSets: make(map[setKey]bool),
 		}
 		// The request IDs come first, because they determine which tenants are needed.

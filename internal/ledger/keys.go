@@ -8,7 +8,6 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
 )
 
@@ -109,16 +108,6 @@ func decodeFieldValue(data []byte) (number quipu.Decimal, err error) {
 
 // nameKeyOffset is the offset of the name in its key, after the prefix and the keyspace.
 const nameKeyOffset = 1 + 8
-
-// ParseName decodes a pair of the family kv.PrefixName. count is a counter's value or the number of
-// items or fields. ok is false if the pair is malformed, belongs to another family or a hidden name, or is a deletion.
-func ParseName(key, value []byte) (name string, count quipu.Decimal, ok bool) {
-	s, err := decodeNameValue(value)
-	if err != nil || len(key) < nameKeyOffset || key[0] != kv.PrefixName || naming.IsHidden(unsafeString(key[nameKeyOffset:])) {
-		return "", count, false
-	}
-	return string(key[nameKeyOffset:]), s.decimal(), true
-}
 
 // appendTenantValue encodes a tenant as five uvarints: ID, keyspace, number of names, number of hidden names, last removal.
 func appendTenantValue(dst []byte, s *tenantState) []byte {

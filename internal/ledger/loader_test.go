@@ -321,12 +321,12 @@ func TestPebbleViewsAreLive(t *testing.T) {
 	tl.exec(op(quipu.KindSet, "x", 2))
 	tl.checkpoint()
 	value, err := keys.Value(0)
-	if name, n, ok := ParseName(key, value); err != nil || !ok || name != "x" || n != (quipu.Int(2)) {
-		t.Errorf("Value: got %q = %v (error %v), want x = 2", name, n, err)
+	if s, _ := decodeNameValue(value); err != nil || s.value != 2 {
+		t.Errorf("Value: got %v (error %v), want 2", s, err)
 	}
-	var scanned quipu.Decimal
-	_, err = part.Scan(func(key, value []byte) bool { _, scanned, _ = ParseName(key, value); return true })
-	if err != nil || scanned != (quipu.Int(2)) {
+	var scanned nameState
+	_, err = part.Scan(func(_, value []byte) bool { scanned, _ = decodeNameValue(value); return true })
+	if err != nil || scanned.value != 2 {
 		t.Errorf("Scan: got %v (error %v), want 2", scanned, err)
 	}
 }
@@ -661,9 +661,6 @@ func TestGenerationWraps(t *testing.T) {
 func writeSetBytes(w *kv.WriteSet) (n int) {
 	for key, value := range w.All() {
 		n += 8 + len(key) + len(value)
-		if key[0] == kv.PrefixName {
-			n += len(w.Tenant(key))
-		}
 	}
 	for _, r := range slices.Concat(w.Dropped, w.Expired) {
 		n += 8 + len(r.Start) + len(r.End)

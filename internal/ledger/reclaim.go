@@ -1,12 +1,10 @@
 package ledger
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
-	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
 // This file frees the disk space of deleted data. Pebble does so only as a side effect of further
@@ -23,16 +21,14 @@ import (
 const (
 	// manyRemovals is the number of removed names and items that justifies a checkpoint in a large state.
 	manyRemovals = 1000
-	// expiryKeysPerStep is the number of expiry index keys that one call of Reclaim scans.
-	expiryKeysPerStep = 100_000
+	// One call of DeleteStaleExpiries scans about expiryKeysPerStep keys, or until it has found staleBytesPerStep.
+	expiryKeysPerStep, staleBytesPerStep = 100_000, 2 << 20
 )
 
 // reclaimState is the progress of Reclaim.
 type reclaimState struct {
-	// The expiry index needs a scan once Ledger.tenantDrops reaches nextScanAt. That includes the state found by Open.
-	nextScanAt   uint64
-	expiryCursor []byte // next key to scan, or nil between scans
-	running      bool   // the last call returned true; no new scan begins, so that compaction gets its turn
+	expiries ExpiryScan
+	running  bool // the last call returned true; no new scan begins, so that compaction gets its turn
 }
 
 // HasUnsavedGarbage reports whether a checkpoint would let enough space be freed to justify its cost.
@@ -56,61 +52,99 @@ func (l *DiskLedger) HasUnsavedGarbage(exhaustive bool) (has bool, err error) {
 // Reclaim may run concurrently with all other methods, but not with itself. It holds no lock during
 // I/O. If compactions are disabled, it only scans the expiry index.
 func (l *DiskLedger) Reclaim(ctx context.Context, exhaustive bool) (more bool, err error) {
-	var drops, firstLiveKeyspace uint64
-	err = l.withStorage(func() { drops, firstLiveKeyspace = l.tenantDrops, l.cache.saved.firstLiveKeyspace }, func() error {
-		r := &l.reclaim
-		if r.expiryCursor == nil && drops >= r.nextScanAt && !r.running {
-			r.expiryCursor, r.nextScanAt = []byte{kv.PrefixExpiry}, drops+1
+	r := &l.reclaim
+	if !r.running || r.expiries.IsRunning() {
+		if scanned, err := l.DeleteStaleExpiries(ctx, &r.expiries, l.disk.Delete); scanned || err != nil {
+			r.running = true
+			return scanned, err
 		}
-		if r.expiryCursor != nil {
-			more, r.running = true, true
-			return l.deleteStaleExpiries(ctx, firstLiveKeyspace)
-		}
+	}
+	err = l.withStorage(func() {}, func() error {
 		more, err = l.disk.Compact(ctx, exhaustive)
-		r.running = more && err == nil
 		return err
 	})
+	r.running = more && err == nil
 	return more, err
 }
 
-// deleteStaleExpiries scans the next part of the expiry index and deletes the keys of dropped tenants.
-// It cannot conflict with a checkpoint, because such keys are never written again.
-func (l *DiskLedger) deleteStaleExpiries(ctx context.Context, firstLiveKeyspace uint64) error {
-	var stale kv.Buffer
-	var next []byte
-	filter, scanned, found := newExpiryFilter(l.disk, firstLiveKeyspace), 0, false
-	err := l.disk.Scan(kv.Range{Start: l.reclaim.expiryCursor, End: []byte{kv.PrefixExpiry + 1}}, func(key, value []byte) error {
-		if scanned++; scanned > expiryKeysPerStep {
-			next = bytes.Clone(key)
-			return kv.ErrStopScan
+// ExpiryScan is the progress of DeleteStaleExpiries. With the zero value, the first call starts a scan, because a tenant
+// may have been dropped before the ledger was opened.
+type ExpiryScan struct {
+	nextAt uint64 // the value of Ledger.tenantDrops from which another scan is needed
+	cursor []byte // the next key to scan, or nil between scans
+}
+
+// IsRunning reports whether a scan has begun and not ended.
+func (s *ExpiryScan) IsRunning() bool { return s.cursor != nil }
+
+// DeleteStaleExpiries scans the next part of the expiry index, and passes the keys of dropped tenants to remove, in order.
+// That cannot conflict with a checkpoint, because such keys are never written again. It returns false if no scan is needed.
+func (l *Ledger) DeleteStaleExpiries(
+	ctx context.Context, scan *ExpiryScan, remove func(context.Context, *kv.Buffer) error,
+) (scanned bool, err error) {
+	var drops uint64
+	var filter *expiryFilter
+	capture := func() {
+		drops, filter = l.tenantDrops, newExpiryFilter(ctx, l.cache.storage, l.cache.saved.firstLiveKeyspace)
+	}
+	err = l.withStorage(capture, func() error {
+		if scan.cursor == nil && drops >= scan.nextAt {
+			scan.cursor, scan.nextAt = []byte{kv.PrefixExpiry}, drops+1
 		}
-		isStale, err := filter.isStale(key, value)
-		if isStale {
-			stale.AddDeletion(key)
-			found = true
+		if scanned = scan.cursor != nil; !scanned {
+			return nil
 		}
-		return err
+		stale, next, err := filter.findStale(scan.cursor)
+		if err == nil && stale.Len() > 0 {
+			err = remove(ctx, stale)
+		}
+		if err != nil {
+			return fmt.Errorf("delete expiry index keys of dropped tenants: %w", err)
+		}
+		scan.cursor = next
+		return nil
 	})
-	if err == nil && found {
-		err = l.disk.Delete(ctx, &stale)
-	}
-	if err != nil {
-		return fmt.Errorf("delete expiry index keys of dropped tenants: %w", err)
-	}
-	l.reclaim.expiryCursor = next
-	return nil
+	return scanned, err
 }
 
 // expiryFilter recognizes the expiry index keys of dropped tenants. It reads only checkpointed state,
 // so that the index stays complete for the state that a restart would find.
 type expiryFilter struct {
-	disk              *pebblekv.Storage
+	ctx               context.Context
+	storage           kv.Storage
 	firstLiveKeyspace uint64
 	dropped           map[uint64]bool // by keyspace
 }
 
-func newExpiryFilter(disk *pebblekv.Storage, firstLiveKeyspace uint64) *expiryFilter {
-	return &expiryFilter{disk, firstLiveKeyspace, make(map[uint64]bool)}
+func newExpiryFilter(ctx context.Context, storage kv.Storage, firstLiveKeyspace uint64) *expiryFilter {
+	return &expiryFilter{ctx, storage, firstLiveKeyspace, make(map[uint64]bool)}
+}
+
+// findStale returns the stale keys in the next part of the expiry index, and the start of the remainder or nil.
+func (f *expiryFilter) findStale(start []byte) (stale *kv.Buffer, next []byte, err error) {
+	stale, next = new(kv.Buffer), start
+	for fetches, size := 0, 0; next != nil && fetches < expiryKeysPerStep/pairsPerFetch && size < staleBytesPerStep; fetches++ {
+		var part kv.Buffer // a copy, because isStale cannot read the storage during a scan
+		next, err = scanPart(f.ctx, f.storage, expiriesFrom(next), pairsPerFetch, func(key, value []byte) error {
+			part.Add(key, value)
+			return nil
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+		for pos := range part.Positions() {
+			key, value := part.At(pos)
+			isStale, err := f.isStale(key, value)
+			if err != nil {
+				return nil, nil, err
+			}
+			if isStale {
+				stale.AddDeletion(key)
+				size += len(key)
+			}
+		}
+	}
+	return stale, next, nil
 }
 
 func (f *expiryFilter) isStale(key, tenantName []byte) (bool, error) {
@@ -121,7 +155,7 @@ func (f *expiryFilter) isStale(key, tenantName []byte) (bool, error) {
 	dropped, known := f.dropped[keyspace]
 	if !known {
 		var t tenantState
-		value, err := f.disk.Get(appendTenantKey(nil, string(tenantName)))
+		value, err := fetchValue(f.ctx, f.storage, appendTenantKey(nil, string(tenantName)))
 		if value != nil && err == nil {
 			t, err = decodeTenantValue(value)
 		}

@@ -48,9 +48,11 @@ func scanPart(ctx context.Context, storage kv.Storage, r kv.Range, limit int, vi
 	return scanView(view, visit)
 }
 
+// pairsPerFetch is the size of each part of a long scan.
+const pairsPerFetch = 4096
+
 // scanAll visits all pairs in r. Different parts of the range may be read at different times.
 func scanAll(ctx context.Context, storage kv.Storage, r kv.Range, visit kv.VisitFunc) (err error) {
-	const pairsPerFetch = 4096
 	for r.Start != nil && err == nil {
 		r.Start, err = scanPart(ctx, storage, r, pairsPerFetch, visit)
 	}

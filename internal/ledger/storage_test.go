@@ -188,10 +188,6 @@ func (s *memStorage) checkNames(w *kv.WriteSet) {
 			continue
 		}
 		checkExpiry(key, value)
-		stored, _ := s.pairs.Get(string(appendTenantKey(nil, w.Tenant(key))))
-		if t, err := decodeTenantValue(stored); err != nil || t.keyspace != kv.KeyspaceOf(key) {
-			s.t.Errorf("name %q does not belong to tenant %q", key, w.Tenant(key))
-		}
 	}
 	if s.pairs.Len() > 2000 {
 		return

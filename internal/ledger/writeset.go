@@ -20,7 +20,6 @@ type writeSetBuilder struct {
 
 	complete         bool // whether finish has run
 	dropsTenant      bool
-	lastKeyspace     uint64 // most recent key of Tenants
 	keyBuf, valueBuf []byte // reusable encoding buffers
 }
 
@@ -37,7 +36,7 @@ func firstLiveIDGeneration(current uint64) uint64 { return max(current, 1) - 1 }
 // describes the last checkpoint. The ledger's lock must be held.
 func newWriteSetBuilder(changes *changeSet, m *meta, previous *saved) *writeSetBuilder {
 	w := &writeSetBuilder{
-		WriteSet: kv.WriteSet{State: new(kv.Buffer), IDs: &changes.ids.Buffer, Tenants: make(map[uint64]string)},
+		WriteSet: kv.WriteSet{State: new(kv.Buffer), IDs: &changes.ids.Buffer},
 		saved:    m.saved(), sweptBefore: m.sweptBefore, changes: changes, meta: m.encode(nil),
 		dropsTenant: len(changes.droppedKeyspaces) > 0,
 	}
@@ -68,9 +67,6 @@ func newWriteSetBuilder(changes *changeSet, m *meta, previous *saved) *writeSetB
 // copied. The ledger's lock must be held.
 func (w *writeSetBuilder) addName(cache *nameCache, e *cacheEntry) {
 	keyspace, name := cache.keyspace(e), cache.name(e)
-	if keyspace != w.lastKeyspace {
-		w.Tenants[keyspace], w.lastKeyspace = cache.tenant(e).name, keyspace
-	}
 	w.keyBuf = appendNameKey(w.keyBuf[:0], keyspace, name)
 	if state := cache.state(e); state.kind == quipu.KindNone {
 		w.State.AddDeletion(w.keyBuf)
@@ -85,7 +81,7 @@ func (w *writeSetBuilder) addName(cache *nameCache, e *cacheEntry) {
 		w.keyBuf = appendExpiryKey(w.keyBuf[:0], extra.indexedExpiry, keyspace, name)
 		w.State.AddDeletion(w.keyBuf)
 	}
-	if extra.expireAt != 0 {
+	if extra.expireAt != 0 && extra.expireAt != extra.indexedExpiry {
 		w.keyBuf = appendExpiryKey(w.keyBuf[:0], extra.expireAt, keyspace, name)
 		w.State.Add(w.keyBuf, []byte(cache.tenant(e).name))
 	}

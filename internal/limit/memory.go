@@ -26,17 +26,16 @@ type Memory struct {
 	CommitQueue int64
 	// PeerQueue limits the messages that wait to be sent to one peer.
 	PeerQueue int64
-	// Overlay holds the values that a table store has committed but not yet flushed. It uses the parts of
-	// BlockCache, IDFilters and LogCache, which only the embedded store has.
+	// Overlay holds the values that a table store has committed but not yet flushed.
 	Overlay int64
-	// GoRuntime is the soft memory limit of the Go runtime. It excludes the block cache and half of the
-	// name cache, because the block cache and short names can be stored outside the Go heap.
-	GoRuntime int64
+
+	total int64
 }
 
 // DivideMemory divides a memory limit of total bytes.
 func DivideMemory(total int64) Memory {
-	m := Memory{
+	return Memory{
+		total:         total,
 		Connections:   total / 8,
 		LargeRequests: total / 4,
 		NameCache:     total / 4,
@@ -46,8 +45,19 @@ func DivideMemory(total int64) Memory {
 		ScriptCache:   min(total/32, 32<<20),
 		CommitQueue:   min(max(total/32, 2*EntryBytes), QueueBytes),
 		PeerQueue:     min(max(total/32, 4*EntryBytes), 64<<20),
-		Overlay:       total / 16,
 	}
-	m.GoRuntime = total - m.BlockCache - m.NameCache/2
+}
+
+// ForTableStore returns the division for a node of a table store. Its block cache is larger, because that holds the Bloom
+// filters, and each miss is a request to the database.
+func (m Memory) ForTableStore() Memory {
+	m.NameCache = m.total / 8
+	m.BlockCache = m.total / 16 * 3
+	m.Overlay = m.total / 32 * 3
+	m.IDFilters, m.LogCache = 0, 0
 	return m
 }
+
+// GoRuntime returns the soft memory limit of the Go runtime. It excludes the block cache and half of the name cache,
+// because the block cache and short names can be stored outside the Go heap.
+func (m Memory) GoRuntime() int64 { return m.total - m.BlockCache - m.NameCache/2 }

@@ -112,7 +112,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 	warnIfShared(n.logger, n.cfg.DataDir)
 	n.metrics.registry.MustRegister(collector(n.collectDisk))
 	http, resp := n.advertisedAddrs()
-	memory := n.cfg.memory()
+	memory := n.cfg.Memory()
 	cfg := raftstore.Config{
 		Dir: n.cfg.DataDir, NodeName: n.cfg.NodeName, SegmentBytes: n.cfg.SegmentBytes, CacheBytes: cmp.Or(n.cfg.CacheBytes, memory.NameCache),
 		BlockCacheBytes: memory.BlockCache, IDFilterBytes: memory.IDFilters, LogCacheBytes: memory.LogCache,
@@ -184,7 +184,7 @@ func (n *Node) reportRepairWait(reason string) {
 // listenForPeers opens the peer port once the node's listen and advertised addresses resolve.
 func (n *Node) listenForPeers(ctx context.Context) (err error) {
 	cluster := &n.cfg.Cluster
-	cluster.Peers.Logger, cluster.Peers.QueueBytes = n.logger, int(n.cfg.memory().PeerQueue)
+	cluster.Peers.Logger, cluster.Peers.QueueBytes = n.logger, int(n.cfg.Memory().PeerQueue)
 	cluster.Peers.Credentials.Watch(n.files)
 	if cluster.AdvertisePeer != "" {
 		if err := n.waitUntilResolvable(ctx, cluster.AdvertisePeer); err != nil {

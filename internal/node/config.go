@@ -182,8 +182,14 @@ func validateNodeName(name string) error {
 	return nil
 }
 
-// memory returns the division of the memory limit.
-func (c *Config) memory() limit.Memory { return limit.DivideMemory(c.MemoryBytes) }
+// Memory returns the division of MemoryBytes.
+func (c *Config) Memory() limit.Memory {
+	m := limit.DivideMemory(c.MemoryBytes)
+	if c.Database != nil {
+		return m.ForTableStore()
+	}
+	return m
+}
 
 // now returns the wall clock, shifted by ClockOffset.
 func (c *Config) now() time.Time {

@@ -147,7 +147,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 	if err := n.loadCertificate(); err != nil {
 		return configError{err}
 	}
-	parts := n.cfg.memory()
+	parts := n.cfg.Memory()
 	n.memory = budget.New(budget.Config{ConnectionBytes: parts.Connections, LargeBytes: parts.LargeRequests, Wait: n.cfg.Deadline})
 	n.startup = serveStartup(n.httpListener, n.memory, n.tls)
 	err = n.openStore(ctx)

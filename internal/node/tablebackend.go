@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"time"
 
@@ -67,13 +66,13 @@ func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.S
 	transport := rpc.New(n.peers)
 	transport.HandleOtherCall = n.handleTableCall
 	http, resp := n.advertisedAddrs()
-	memory := n.cfg.memory()
+	memory := n.cfg.Memory()
 	cfg := tablestore.Config{
 		Table: t, Transport: transport, Node: n.cfg.NodeName,
 		Peer: n.cfg.Cluster.peerAddr(n.peers.Addr()), HTTP: http, RESP: resp, Version: n.cfg.Version,
 		FailureTimeout: n.cfg.FailureTimeout, Deadline: n.cfg.Deadline,
 		RequestIDRetention: n.cfg.RequestIDRetention, MaxClockSkew: n.cfg.MaxClockSkew,
-		CacheBytes: memory.NameCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
+		CacheBytes: memory.NameCache, BlockCacheBytes: memory.BlockCache, OverlayBytes: memory.Overlay, Now: n.cfg.now, Logger: n.logger,
 		Evaluator: respapi.NewEvaluator(memory.ScriptCache, n.logger),
 	}
 	if err := n.openLeases(clusterID(t)); err != nil {
@@ -180,8 +179,4 @@ func (t *tableBackend) Clock() (client.Clock, error) {
 
 func (t *tableBackend) ResetClock(context.Context) error {
 	return reject("reset log time", tableClockRemedy)
-}
-
-func (t *tableBackend) Backup(context.Context, io.Writer) error {
-	return reject("back up", "the counters are in "+t.db.Kind+"; copy them to another cluster with quipu migrate")
 }

@@ -17,7 +17,7 @@ import (
 // its shards over, and that only then can it be removed.
 func TestTableStoreNodes(t *testing.T) {
 	const shards = 4
-	db := tabletest.NewMemory(table.Layout{Shards: shards, Stripes: 1})
+	db := tabletest.NewMemory(table.Layout{Shards: shards})
 	start := func(name string, c Cluster) *Node {
 		n, err := New(t.Context(), Config{
 			NodeName: name, HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0", Version: "v" + name, Cluster: c,

@@ -4,6 +4,7 @@ import (
 	"strconv"
 
 	"github.com/quipudb/quipu/internal/tablestore"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
@@ -19,13 +20,23 @@ func (t *tableBackend) collectShards(emit emitFunc) {
 		}
 		emit("quipu_shard_commits_total", "Records committed to the shard's ring.", counter, float64(s.Commits), label...)
 		emit("quipu_shard_committed_bytes_total", "Bytes of the committed records.", counter, float64(s.CommitBytes), label...)
-		emit("quipu_shard_flushes_total", "Flushes of committed values to rows.", counter, float64(s.Flushes), label...)
-		emit("quipu_shard_unflushed_bytes", "Memory of the values that are committed but not flushed.",
-			gauge, float64(s.Rows.OverlayBytes), label...)
 		emit("quipu_shard_ring_usage_ratio", "Fraction of the ring that holds unflushed records.",
 			gauge, float64(s.UnflushedSlots)/table.RingSlots, label...)
 		emit("quipu_shard_cache_bytes", "Size of the shard's name cache.", gauge, float64(s.Ledger.CacheBytes), label...)
+		collectStorage(emit, s.Storage, label)
 	}
+}
+
+// collectStorage reports the storage engine of one shard.
+func collectStorage(emit emitFunc, s lsm.Stats, label []string) {
+	emit("quipu_shard_unflushed_bytes", "Memory of the values that are committed but not flushed.", gauge, float64(s.OverlayBytes), label...)
+	emit("quipu_shard_flushes_total", "Flushes of committed values to blobs.", counter, float64(s.Flushes), label...)
+	emit("quipu_shard_compactions_total", "Completed compactions.", counter, float64(s.Compactions), label...)
+	emit("quipu_shard_blob_bytes", "Size of the blobs that hold the shard's current sstables.", gauge, float64(s.BlobBytes), label...)
+	emit("quipu_shard_obsolete_blobs", "Blobs that await deletion.", gauge, float64(s.ObsoleteBlobs), label...)
+	emit("quipu_shard_filter_bytes", "Size of the shard's Bloom filters.", gauge, float64(s.FilterBytes), label...)
+	emit("quipu_shard_blob_read_bytes_total", "Bytes read from blobs.", counter, float64(s.BytesRead), label...)
+	emit("quipu_shard_blob_written_bytes_total", "Bytes written to blobs.", counter, float64(s.BytesWritten), label...)
 }
 
 // collect reports the shards, the node's view of the cluster, its clock and its database calls.

@@ -6,26 +6,17 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quipudb/quipu/internal/ledger"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
-
-// BackupInfo describes a backup.
-type BackupInfo struct {
-	Format  int        `json:"format"`
-	Cluster datadir.ID `json:"cluster"`
-	Node    string     `json:"node"`
-	// Entry is the index of the last log entry in the backup.
-	Entry   uint64    `json:"entry"`
-	LogTime time.Time `json:"logTime"`
-}
 
 // Backup writes a consistent backup to w that includes every write acknowledged before the call, and no
 // deleted or expired data. It fails if the state is corrupt. The node keeps serving in the meantime.
@@ -53,13 +44,25 @@ func (s *Store) Backup(ctx context.Context, w io.Writer) error {
 	return err
 }
 
+// writeBackup writes the live data of the snapshot in path as a backup.
+func writeBackup(ctx context.Context, to io.Writer, fs vfs.FS, path string, info backupfile.Info) error {
+	w, err := backupfile.NewWriter(to, info)
+	if err != nil {
+		return err
+	}
+	if err := w.Export(ctx, 0, path, fs); err != nil {
+		return fmt.Errorf("back up the state: %w", err)
+	}
+	return w.Finish()
+}
+
 // backupSnapshot copies the last checkpoint to a new directory, which the caller must remove.
-func (c *checkpointer) backupSnapshot() (path string, info BackupInfo, err error) {
+func (c *checkpointer) backupSnapshot() (path string, info backupfile.Info, err error) {
 	path = c.cfg.FS.PathJoin(c.cfg.Dir, outgoingPrefix+"backup-"+datadir.NewID().String())
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	info = BackupInfo{
-		Format: backupFormat, Cluster: c.replica.node().Cluster, Node: c.cfg.NodeName,
+	info = backupfile.Info{
+		Cluster: c.replica.node().Cluster.String(), Node: c.cfg.NodeName,
 		LogTime: time.UnixMilli(c.replica.ledger.LogTime()).UTC(),
 	}
 	info.Entry, _, err = c.replica.ledger.Snapshot(path)
@@ -68,7 +71,7 @@ func (c *checkpointer) backupSnapshot() (path string, info BackupInfo, err error
 
 // RestoreInfo describes the backup that Restore read, and the cluster that it created.
 type RestoreInfo struct {
-	BackupInfo
+	backupfile.Info
 	NewCluster datadir.ID `json:"newCluster"`
 }
 
@@ -79,34 +82,23 @@ func Restore(from io.Reader, path, name string) (info RestoreInfo, err error) {
 	fs := wal.DiskFS()
 	info.NewCluster = datadir.NewID()
 	err = bootstrapDir(fs, path, name, info.NewCluster, func(stateDir string) error {
-		info.BackupInfo, err = readBackup(context.Background(), from, fs, stateDir)
+		info.Info, err = readBackup(context.Background(), from, fs, stateDir)
 		return err
 	}, nil)
 	return info, err
 }
 
-// BackupReport describes a backup checked by VerifyBackup.
-type BackupReport struct {
-	Backup BackupInfo    `json:"backup"`
-	State  ledger.Report `json:"state"`
-}
-
-// VerifyBackup checks a backup's checksum and the invariants of its state. It needs space for a copy of
-// the state in the system's temporary directory. If a check fails, the error wraps ErrInvalidBackup.
-func VerifyBackup(ctx context.Context, from io.Reader) (r BackupReport, err error) {
-	dir, err := os.MkdirTemp("", "quipu-verify-")
+// readBackup verifies a backup's checksum and creates its state in stateDir, which must exist.
+func readBackup(ctx context.Context, from io.Reader, fs vfs.FS, stateDir string) (backupfile.Info, error) {
+	r, err := backupfile.NewReader(ctx, from)
 	if err != nil {
-		return r, err
+		return backupfile.Info{}, err
 	}
-	defer os.RemoveAll(dir)
-	fs := wal.DiskFS()
-	if r.Backup, err = readBackup(ctx, from, fs, dir); err != nil {
-		return r, err
+	if r.Shards != 0 {
+		return r.Info, errors.New("this is a backup of a table store; restore and serve it with --store cassandra or --store bigtable, " +
+			"and copy it with quipu migrate")
 	}
-	if r.State, err = ledger.Verify(dir, fs); err != nil {
-		return r, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
-	}
-	return r, nil
+	return r.Info, r.EachShard(func(_ int, tables backupfile.Tables) error { return tables.Unpack(ctx, stateDir, fs) })
 }
 
 // bootstrapDir creates the data directory for the first node of a new cluster. fill writes the

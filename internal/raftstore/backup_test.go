@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
 )
 
 func diskConfig(dir, node string) Config {
@@ -66,8 +67,8 @@ func TestBackup(t *testing.T) {
 		t.Error("Restore overwrote an existing data directory")
 	}
 
-	if _, err := Restore(bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, ErrInvalidBackup) {
-		t.Errorf("Restore of a truncated backup: got %v, want %v", err, ErrInvalidBackup)
+	if _, err := Restore(bytes.NewReader(backup.Bytes()[:backup.Len()-1]), dir+"/truncated", "b"); !errors.Is(err, backupfile.ErrInvalid) {
+		t.Errorf("Restore of a truncated backup: got %v, want %v", err, backupfile.ErrInvalid)
 	}
 	if _, err := Restore(bytes.NewReader(backup.Bytes()), dir+"/truncated", "b"); err != nil {
 		t.Errorf("Restore after a failed attempt: %v", err)

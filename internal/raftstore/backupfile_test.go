@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
 )
 
 // smallBackup returns a backup of one counter with the value 5 and one request ID.
@@ -41,13 +42,13 @@ func readBackupInMemory(t *testing.T, data []byte) error {
 func TestCorruptBackup(t *testing.T) {
 	backup := smallBackup(t)
 	for i := range backup {
-		if err := readBackupInMemory(t, backup[:i]); !errors.Is(err, ErrInvalidBackup) {
-			t.Fatalf("first %d of %d bytes: got %v, want %v", i, len(backup), err, ErrInvalidBackup)
+		if err := readBackupInMemory(t, backup[:i]); !errors.Is(err, backupfile.ErrInvalid) {
+			t.Fatalf("first %d of %d bytes: got %v, want %v", i, len(backup), err, backupfile.ErrInvalid)
 		}
 		mask := byte(1) << (i % 8)
 		backup[i] ^= mask
-		if err := readBackupInMemory(t, backup); !errors.Is(err, ErrInvalidBackup) {
-			t.Fatalf("byte %d xor %#x: got %v, want %v", i, mask, err, ErrInvalidBackup)
+		if err := readBackupInMemory(t, backup); !errors.Is(err, backupfile.ErrInvalid) {
+			t.Fatalf("byte %d xor %#x: got %v, want %v", i, mask, err, backupfile.ErrInvalid)
 		}
 		backup[i] ^= mask
 	}
@@ -56,7 +57,7 @@ func TestCorruptBackup(t *testing.T) {
 // TestVerifyBackup checks the report for a valid backup, and the error for each kind of invalid file.
 func TestVerifyBackup(t *testing.T) {
 	backup := smallBackup(t)
-	r, err := VerifyBackup(t.Context(), bytes.NewReader(backup))
+	r, err := backupfile.Verify(t.Context(), bytes.NewReader(backup))
 	if err != nil || r.Backup.Node != "n" || r.State.Index != r.Backup.Entry || r.State.RequestIDs != 1 ||
 		len(r.State.Tenants) != 1 || r.State.Tenants[0].Sum.Whole != 5 {
 		t.Errorf("got %+v, %v; want a backup of node n with the sum 5 and one request ID", r, err)
@@ -77,23 +78,23 @@ func TestVerifyBackup(t *testing.T) {
 		"empty":         {nil, "does not start with the header"},
 		"text":          {bytes.Repeat([]byte("x"), 2000), "does not start with the header"},
 		"other archive": {archive("notes", "text"), "does not start with the header"},
-		"old format":    {archive(backupHeaderFile, `{"format":2}`), "has format 2"},
-		"new format":    {archive(backupHeaderFile, `{"format":4}`), "has format 4"},
-		"no checksum":   {archive(backupHeaderFile, `{"format":3}`), "truncated"},
+		"old format":    {archive("BACKUP", `{"format":2}`), "has format 2"},
+		"new format":    {archive("BACKUP", `{"format":4}`), "has format 4"},
+		"no checksum":   {archive("BACKUP", `{"format":3}`), "truncated"},
 		"truncated":     {backup[:len(backup)/2], "truncated"},
 		"extra byte":    {append(bytes.Clone(backup), 0), "unexpected data"},
 		"changed":       {bytes.Replace(backup, []byte(`"node": "n"`), []byte(`"node": "m"`), 1), "checksum mismatch"},
 	} {
-		_, err := VerifyBackup(t.Context(), bytes.NewReader(c.data))
-		if !errors.Is(err, ErrInvalidBackup) || !strings.Contains(err.Error(), c.want) {
+		_, err := backupfile.Verify(t.Context(), bytes.NewReader(c.data))
+		if !errors.Is(err, backupfile.ErrInvalid) || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want an invalid backup and %q", name, err, c.want)
 		}
 	}
 
 	errRead := errors.New("injected read error")
 	for _, n := range []int{0, len(backup) / 2} {
-		_, err = VerifyBackup(t.Context(), io.MultiReader(bytes.NewReader(backup[:n]), iotest.ErrReader(errRead)))
-		if !errors.Is(err, errRead) || errors.Is(err, ErrInvalidBackup) {
+		_, err = backupfile.Verify(t.Context(), io.MultiReader(bytes.NewReader(backup[:n]), iotest.ErrReader(errRead)))
+		if !errors.Is(err, errRead) || errors.Is(err, backupfile.ErrInvalid) {
 			t.Errorf("read error after %d bytes: got %v, want only %v", n, err, errRead)
 		}
 	}
@@ -105,7 +106,7 @@ func TestSparseBackup(t *testing.T) {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	const header = `{"format":3}`
-	w.WriteHeader(&tar.Header{Name: backupHeaderFile, Size: int64(len(header))})
+	w.WriteHeader(&tar.Header{Name: "BACKUP", Size: int64(len(header))})
 	io.WriteString(w, header)
 	// The writer omits records that start with GNU.sparse, so they are renamed afterward.
 	w.WriteHeader(&tar.Header{Name: "state/000001.sst", PAXRecords: map[string]string{
@@ -115,8 +116,8 @@ func TestSparseBackup(t *testing.T) {
 	archive := bytes.ReplaceAll(b.Bytes(), []byte("XXX."), []byte("GNU."))
 
 	fs := vfs.NewMem()
-	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, ""); !errors.Is(err, ErrInvalidBackup) {
-		t.Errorf("got %v, want %v", err, ErrInvalidBackup)
+	if _, err := readBackup(t.Context(), bytes.NewReader(archive), fs, ""); !errors.Is(err, backupfile.ErrInvalid) {
+		t.Errorf("got %v, want %v", err, backupfile.ErrInvalid)
 	}
 	if names, _ := fs.List(""); len(names) > 0 {
 		info, _ := fs.Stat(names[0])

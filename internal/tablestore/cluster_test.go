@@ -87,7 +87,7 @@ type node struct {
 
 func runCluster(t *testing.T, test func(*cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &cluster{T: t, db: tabletest.NewMemory(table.Layout{Shards: testShards, Stripes: 2})}
+		c := &cluster{T: t, db: tabletest.NewMemory(table.Layout{Shards: testShards})}
 		defer func() {
 			for _, n := range c.all() {
 				n.kill()
@@ -147,12 +147,13 @@ func (c *cluster) wantShares(nodes ...*node) {
 	}
 }
 
-// epochs returns the epochs in the heads.
+// epochs returns the epochs in the heads. It does not count the epoch that excludeRestores uses.
 func (c *cluster) epochs() (epochs []uint64) {
 	for i := range testShards {
 		head, _ := c.db.Connect(nil).ReadHead(context.Background(), i)
 		epochs = append(epochs, head.Epoch)
 	}
+	epochs[lockShard]--
 	return epochs
 }
 

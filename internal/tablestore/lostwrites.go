@@ -53,5 +53,6 @@ func (o *owner) lostWritesError() error {
 		return nil
 	}
 	return &quipu.Error{Code: quipu.CodeShardStopped, Message: fmt.Sprintf(
-		"shard %d is stopped because the database lost acknowledged writes; to accept the loss, restart node %s", o.index, node)}
+		"shard %d is stopped because the database lost acknowledged writes; repair the database and restart node %s, or restore a backup",
+		o.index, node)}
 }

@@ -2,7 +2,6 @@ package tablestore
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -28,12 +27,7 @@ const (
 	// The row of a dead node is deleted after deadRetention, or if more than maxDeadNodes nodes are dead.
 	deadRetention = 24 * time.Hour
 	maxDeadNodes  = 64
-	// maxHeartbeatRows limits a read. It far exceeds the number of peers that a node accepts plus maxDeadNodes.
-	maxHeartbeatRows = 1024
 )
-
-// heartbeatPartition holds one row per process.
-var heartbeatPartition = table.Partition{Family: 'n'}
 
 // ErrNotRemovable matches the errors with which RemoveNode rejects a request.
 var ErrNotRemovable = errors.New("node cannot be removed")
@@ -57,13 +51,8 @@ type status struct {
 	LostWrites []int `json:",omitempty"`
 }
 
-// keyPrefix returns the start of the row keys of a node's processes.
-func keyPrefix(node string) []byte { return append([]byte(node), 0) }
-
-// key returns the row key. Among the processes of one node, the newest has the highest key.
-func (h *heartbeat) key() []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(keyPrefix(h.Node), h.Epoch), h.ID)
-}
+// process returns the name of the process. Among the processes of one node, the newest has the highest name.
+func (h *heartbeat) process() string { return fmt.Sprintf("%016x-%016x", h.Epoch, h.ID) }
 
 // membership writes this node's heartbeats and maintains its view of the cluster.
 type membership struct {
@@ -77,7 +66,7 @@ type membership struct {
 	lastTimestamp int64 // of this node's row; used only by nextRow
 
 	mu          sync.Mutex
-	members     map[string]*member // by row key
+	members     map[uint64]*member // by ID
 	rounds      uint64
 	lastSuccess time.Time // when the last round that was counted ended
 	lastError   error     // of a round that failed after lastSuccess
@@ -86,7 +75,7 @@ type membership struct {
 
 func newMembership(cfg *Config, t table.Table, c *clock, self rpc.Endpoint, status func() status) *membership {
 	m := &membership{
-		cfg: cfg, table: t, clock: c, status: status, members: make(map[string]*member),
+		cfg: cfg, table: t, clock: c, status: status, members: make(map[uint64]*member),
 		self: heartbeat{Endpoint: self, HTTP: cfg.HTTP, RESP: cfg.RESP, Version: cfg.Version, LedgerVersion: ledger.MaxVersion},
 	}
 	m.current.Store(new(view))
@@ -112,7 +101,7 @@ func (m *membership) join(ctx context.Context) error {
 
 // leave writes the last heartbeat. run must have returned.
 func (m *membership) leave(ctx context.Context) error {
-	return m.table.Put(ctx, heartbeatPartition, m.nextRow(status{Stopped: true}))
+	return m.table.PutHeartbeat(ctx, m.nextRow(status{Stopped: true}))
 }
 
 // run starts rounds until ctx is done, and calls changed after each success. Rounds may overlap, so that one lost
@@ -154,17 +143,17 @@ func (m *membership) databaseError() error {
 	return fmt.Errorf("the database has been unreachable for %s: %v", time.Since(m.lastSuccess).Round(time.Second), m.lastError)
 }
 
-func (m *membership) nextRow(st status) []table.Row {
+func (m *membership) nextRow(st status) table.Heartbeat {
 	h := m.self
 	h.status = st
 	value, _ := json.Marshal(h) // cannot fail for these types
 	m.lastTimestamp = max(m.lastTimestamp+1, m.clock.estimate())
-	return []table.Row{{Key: h.key(), Value: value, Timestamp: m.lastTimestamp}}
+	return table.Heartbeat{Node: h.Node, Process: h.process(), Value: value, Timestamp: m.lastTimestamp}
 }
 
 // read returns the stored heartbeats. It skips rows that it cannot decode.
 func (m *membership) read(ctx context.Context) (all []member, err error) {
-	rows, err := m.table.Scan(ctx, heartbeatPartition, table.Range{}, maxHeartbeatRows)
+	rows, err := m.table.ReadHeartbeats(ctx)
 	for _, row := range rows {
 		e := member{timestamp: row.Timestamp}
 		if json.Unmarshal(row.Value, &e.heartbeat) == nil && e.ID != 0 {
@@ -174,10 +163,10 @@ func (m *membership) read(ctx context.Context) (all []member, err error) {
 	return all, err
 }
 
-func (m *membership) round(ctx context.Context, row []table.Row) error {
+func (m *membership) round(ctx context.Context, row table.Heartbeat) error {
 	start := time.Now()
 	var stored []member
-	err := m.table.Put(ctx, heartbeatPartition, row)
+	err := m.table.PutHeartbeat(ctx, row)
 	if err == nil {
 		stored, err = m.read(ctx)
 	}
@@ -211,8 +200,7 @@ func (m *membership) observe(stored []member) {
 		e.missed, e.deleted = e.missed+1, true
 	}
 	for _, row := range stored {
-		key := string(row.key())
-		switch e := m.members[key]; {
+		switch e := m.members[row.ID]; {
 		case e != nil && row.timestamp <= e.timestamp:
 			e.deleted = false
 			continue
@@ -221,12 +209,12 @@ func (m *membership) observe(stored []member) {
 		case m.rounds > 1: // the age of the rows in the first round is unknown
 			row.lastSeen = m.lastSuccess
 		}
-		m.members[key] = &row
+		m.members[row.ID] = &row
 	}
-	for key, e := range m.members {
+	for id, e := range m.members {
 		switch {
 		case e.deleted && e.state.down():
-			delete(m.members, key)
+			delete(m.members, id)
 		case interrupted && !e.state.down():
 			e.missed = -failureRounds // the other nodes may need longer to reconnect
 		}
@@ -241,7 +229,7 @@ func (m *membership) publish() {
 	}
 	v := newView(m.view(), m.rounds, members, m.self.Endpoint, m.cfg.Leases, m.table.Layout().Shards)
 	for _, e := range v.members {
-		old := m.members[string(e.key())]
+		old := m.members[e.ID]
 		if e.state != old.state && (e.state == NodeAlive || old.state == NodeAlive) && e.ID != m.self.ID {
 			m.cfg.Logger.Info("node state changed", "name", e.Node, "incarnation", incarnationOf(e.Endpoint), "state", e.state)
 		}
@@ -253,12 +241,10 @@ func (m *membership) publish() {
 	m.current.Store(v)
 }
 
-// deleteRows deletes the rows of the members and of their predecessors. A process that is still running restores its
-// row with its next heartbeat. All ranges of a node have the same start, so Cassandra merges their tombstones.
+// deleteRows deletes the rows of the members. A process that is still running restores its row with its next heartbeat.
 func (m *membership) deleteRows(ctx context.Context, members []member) error {
 	for _, e := range members {
-		keys := table.Range{Start: keyPrefix(e.Node), End: append(e.key(), 0)}
-		if err := m.table.Delete(ctx, heartbeatPartition, []table.Range{keys}, e.timestamp); err != nil {
+		if err := m.table.DeleteHeartbeat(ctx, e.Node, e.process(), e.timestamp); err != nil {
 			return err
 		}
 	}
@@ -279,7 +265,7 @@ func (m *membership) remove(ctx context.Context, name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range members {
-		if current := m.members[string(e.key())]; current != nil {
+		if current := m.members[e.ID]; current != nil {
 			current.deleted = true
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 )
@@ -44,7 +45,7 @@ type owner struct {
 	route    *route
 	table    fenceRecorder
 	logger   *slog.Logger
-	wakeups  chan struct{}
+	wakeups  background.Signal // makes run reconcile soon
 	requests chan reconcileRequest
 
 	running      atomic.Pointer[shard.Shard]
@@ -77,19 +78,11 @@ type reconcileRequest struct {
 func newOwner(s *Store, index int) *owner {
 	o := &owner{
 		store: s, index: index, table: fenceRecorder{Table: s.table}, logger: s.cfg.Logger.With("shard", index),
-		wakeups: make(chan struct{}, 1), requests: make(chan reconcileRequest),
+		wakeups: background.NewSignal(), requests: make(chan reconcileRequest),
 	}
-	o.route = newRoute(s.table, index, o.wake)
+	o.route = newRoute(s.table, index, o.wakeups.Notify)
 	o.declineUntil.Store(new(time.Time))
 	return o
-}
-
-// wake makes run reconcile soon.
-func (o *owner) wake() {
-	select {
-	case o.wakeups <- struct{}{}:
-	default:
-	}
 }
 
 // reconcileNow makes run reconcile, and waits until it has finished or ctx is done.
@@ -108,7 +101,7 @@ func (o *owner) reconcileNow(ctx context.Context, invitation uint64) {
 
 // run reconciles after every event until ctx is done.
 func (o *owner) run(ctx context.Context) {
-	o.wake()
+	o.wakeups.Notify()
 	for {
 		var stopped <-chan struct{}
 		var poll <-chan time.Time
@@ -222,7 +215,7 @@ func (o *owner) open(ctx context.Context, v *view, epoch uint64) (*shard.Shard, 
 	return shard.Acquire(ctx, shard.Config{
 		Table: &o.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
 		RequestIDRetention: cfg.RequestIDRetention, MaxClockSkew: cfg.MaxClockSkew, Evaluator: cfg.Evaluator,
-		CacheBytes: cfg.CacheBytes / shards, OverlayBytes: cfg.OverlayBytes / shards, Grace: cfg.Grace, Logger: cfg.Logger,
+		CacheBytes: cfg.CacheBytes / shards, Resources: o.store.resources, Logger: cfg.Logger,
 	}, epoch)
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -54,7 +55,7 @@ func TestJoin(t *testing.T) {
 			}
 		}
 		stats := a.Stats()
-		if s := stats.Shards[b.owned()[0]]; s.Owned || s.Owner != "b" || s.Epoch != 2 || stats.Takeovers != testShards || stats.Forwarded == 0 {
+		if s := stats.Shards[b.owned()[1]]; s.Owned || s.Owner != "b" || s.Epoch != 2 || stats.Takeovers != testShards || stats.Forwarded == 0 {
 			c.Errorf("Stats() = %+v, want a handover to b", stats)
 		}
 	})
@@ -179,7 +180,7 @@ func TestRestart(t *testing.T) {
 		}
 		time.Sleep(settleTime)
 		c.wantShares(a, b, d)
-		if rows := c.db.Partitions()[heartbeatPartition]; len(rows) != 3 || len(a.Nodes()) != 3 {
+		if rows := must(c.db.Connect(nil).ReadHeartbeats(c.Context())); len(rows) != 3 || len(a.Nodes()) != 3 {
 			c.Errorf("got %d heartbeat rows and %d nodes, want 3", len(rows), len(a.Nodes()))
 		}
 	})
@@ -371,9 +372,9 @@ func TestUnclaimedHead(t *testing.T) {
 		a := c.start("a")
 		a.wantAdds(1)
 		time.Sleep(time.Minute)
-		must(c.db.Connect(nil).Acquire(c.Context(), 0, 1, table.Token{1}, must(json.Marshal(rpc.Endpoint{ID: 7, Node: "gone"}))))
+		must(c.db.Connect(nil).Acquire(c.Context(), 1, 1, table.Token{1}, must(json.Marshal(rpc.Endpoint{ID: 7, Node: "gone"}))))
 		time.Sleep(2 * settleTime)
-		if epoch := c.epochs()[0]; epoch != 3 {
+		if epoch := c.epochs()[1]; epoch != 3 {
 			c.Errorf("epoch = %d, want 3", epoch)
 		}
 		a.wantAdds(2)
@@ -418,7 +419,7 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 				old := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
 				b.wantAdds(2)
 				if loseTakeover {
-					time.Sleep(10 * time.Second) // until b has flushed, and so no longer uses the head
+					time.Sleep(40 * time.Second) // until b has flushed, and so no longer uses the head
 					old.Epoch, old.Token, old.Owner = old.Epoch-1, table.Token{}, nil
 					c.network.set(func(ctx context.Context, _ message, _ func() []byte) ([]byte, error) { return nil, lose(ctx) })
 				}
@@ -458,6 +459,34 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestLostBlobs loses the blobs of one shard before a takeover, and then repairs the database.
+func TestLostBlobs(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		a := c.start("a")
+		a.wantAdds(1)
+		time.Sleep(time.Minute) // until a has flushed
+		must(0, a.Close())
+		lost := c.db.Blobs()
+		maps.DeleteFunc(lost, func(id table.BlobID, _ []byte) bool { return id.Shard != 0 })
+		for id := range lost {
+			c.db.SetBlob(id, nil)
+		}
+		for range 2 { // a restart must not accept the loss
+			b := c.start("b")
+			time.Sleep(settleTime)
+			b.wantAddFails(0, quipu.CodeShardStopped)
+			b.wantCount(1, 1)
+			must(0, b.Close())
+		}
+		for id, data := range lost {
+			c.db.SetBlob(id, data)
+		}
+		b := c.start("b")
+		time.Sleep(settleTime)
+		b.wantAdds(2)
+	})
 }
 
 func TestWrongClock(t *testing.T) {
@@ -538,8 +567,8 @@ func TestIdleNodeReadsLittle(t *testing.T) {
 }
 
 func (c *cluster) putHeartbeat(h heartbeat, age time.Duration) {
-	row := table.Row{Key: h.key(), Value: must(json.Marshal(h)), Timestamp: time.Now().Add(-age).UnixMilli()}
-	must(0, c.db.Connect(nil).Put(c.Context(), heartbeatPartition, []table.Row{row}))
+	row := table.Heartbeat{Node: h.Node, Process: h.process(), Value: must(json.Marshal(h)), Timestamp: time.Now().Add(-age).UnixMilli()}
+	must(0, c.db.Connect(nil).PutHeartbeat(c.Context(), row))
 }
 
 func TestDeadNodesAreRemoved(t *testing.T) {
@@ -563,7 +592,7 @@ func TestDeadNodesAreRemoved(t *testing.T) {
 			c.putHeartbeat(heartbeat{Endpoint: rpc.Endpoint{ID: 1 + i, Node: fmt.Sprint("dead", i)}}, time.Duration(i)*time.Second)
 		}
 		time.Sleep(settleTime)
-		if rows := c.db.Partitions()[heartbeatPartition]; len(rows) != 2+maxDeadNodes {
+		if rows := must(c.db.Connect(nil).ReadHeartbeats(c.Context())); len(rows) != 2+maxDeadNodes {
 			c.Errorf("got %d heartbeat rows, want %d", len(rows), 2+maxDeadNodes)
 		}
 		a.wantState("dead0", NodeDead)

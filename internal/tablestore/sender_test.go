@@ -231,7 +231,7 @@ func TestStalledShardBlocksNoOther(t *testing.T) {
 		end := time.Now().Add(800 * time.Millisecond)
 		var waiting atomic.Int64
 		b.database.set(func(_ context.Context, call tabletest.Call, execute func()) error {
-			if int(call.Partition.Shard) == stalled && call.Partition != heartbeatPartition {
+			if call.Shard == stalled && !strings.Contains(call.Method, "Heartbeat") {
 				time.Sleep(time.Until(end))
 			}
 			execute()

@@ -16,6 +16,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 )
 
@@ -36,6 +37,8 @@ const (
 	opOfferUrgently               // none -> none
 	opTakeOver                    // uint64 epoch -> none
 	opVersion                     // none -> uint64 ledger version
+	opSnapshot                    // empty struct -> lsm.Root
+	opKeepSnapshot                // lsm.Root -> whether the pin was renewed
 )
 
 type usedIDsRequest struct {
@@ -226,6 +229,10 @@ func dispatch(ctx context.Context, o *owner, kind op, body, dst []byte) ([]byte,
 			name, _, err := sh.Random(ctx, tenant)
 			return name, err
 		})
+	case opSnapshot:
+		return serveGob(body, dst, func(struct{}) (lsm.Root, error) { return sh.Snapshot(ctx) })
+	case opKeepSnapshot:
+		return serveGob(body, dst, func(root lsm.Root) (bool, error) { return sh.KeepSnapshot(ctx, root) == nil, nil })
 	case opUsedIDs:
 		return serveGob(body, dst, func(req usedIDsRequest) (store.UsedIDPage, error) {
 			return sh.UsedIDs(ctx, req.Cursor, min(max(req.Limit, 1), limit.ListPage))

@@ -111,7 +111,10 @@ type meteredTable struct {
 
 func newMeteredTable(t table.Table) *meteredTable {
 	m := &meteredTable{Table: t}
-	methods := []string{"acquire", "delete", "get", "now", "put", "read_head", "read_head_serial", "read_slots", "scan", "update"}
+	methods := []string{
+		"acquire", "delete_blob", "delete_heartbeat", "now", "put_blob", "put_heartbeat",
+		"read_blob", "read_head", "read_head_serial", "read_heartbeats", "read_slots", "update",
+	}
 	for _, method := range methods {
 		m.calls = append(m.calls, CallStats{Method: method})
 	}
@@ -166,22 +169,32 @@ func (m *meteredTable) Update(ctx context.Context, shard int, fence table.Fence,
 	return m.Table.Update(ctx, shard, fence, u)
 }
 
-func (m *meteredTable) Get(ctx context.Context, p table.Partition, keys [][]byte) (_ []table.Row, err error) {
-	defer m.record("get", time.Now(), &err)
-	return m.Table.Get(ctx, p, keys)
+func (m *meteredTable) PutBlob(ctx context.Context, id table.BlobID, data []byte) (err error) {
+	defer m.record("put_blob", time.Now(), &err)
+	return m.Table.PutBlob(ctx, id, data)
 }
 
-func (m *meteredTable) Scan(ctx context.Context, p table.Partition, r table.Range, limit int) (_ []table.Row, err error) {
-	defer m.record("scan", time.Now(), &err)
-	return m.Table.Scan(ctx, p, r, limit)
+func (m *meteredTable) ReadBlob(ctx context.Context, id table.BlobID, from, to int) (_ []byte, err error) {
+	defer m.record("read_blob", time.Now(), &err)
+	return m.Table.ReadBlob(ctx, id, from, to)
 }
 
-func (m *meteredTable) Put(ctx context.Context, p table.Partition, rows []table.Row) (err error) {
-	defer m.record("put", time.Now(), &err)
-	return m.Table.Put(ctx, p, rows)
+func (m *meteredTable) DeleteBlob(ctx context.Context, id table.BlobID) (err error) {
+	defer m.record("delete_blob", time.Now(), &err)
+	return m.Table.DeleteBlob(ctx, id)
 }
 
-func (m *meteredTable) Delete(ctx context.Context, p table.Partition, ranges []table.Range, timestamp int64) (err error) {
-	defer m.record("delete", time.Now(), &err)
-	return m.Table.Delete(ctx, p, ranges, timestamp)
+func (m *meteredTable) PutHeartbeat(ctx context.Context, h table.Heartbeat) (err error) {
+	defer m.record("put_heartbeat", time.Now(), &err)
+	return m.Table.PutHeartbeat(ctx, h)
+}
+
+func (m *meteredTable) ReadHeartbeats(ctx context.Context) (_ []table.Heartbeat, err error) {
+	defer m.record("read_heartbeats", time.Now(), &err)
+	return m.Table.ReadHeartbeats(ctx)
+}
+
+func (m *meteredTable) DeleteHeartbeat(ctx context.Context, node, process string, timestamp int64) (err error) {
+	defer m.record("delete_heartbeat", time.Now(), &err)
+	return m.Table.DeleteHeartbeat(ctx, node, process, timestamp)
 }

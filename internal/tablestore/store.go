@@ -30,17 +30,13 @@ import (
 
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// Defaults of a Config.
-const (
-	DefaultFailureTimeout = 2 * time.Second
-
-	defaultCacheBytes   = 256 << 20
-	defaultOverlayBytes = 256 << 20
-)
+// DefaultFailureTimeout is the default of Config.FailureTimeout.
+const DefaultFailureTimeout = 2 * time.Second
 
 // Config configures a Store. Table, Transport, Node and Peer are required.
 type Config struct {
@@ -65,11 +61,9 @@ type Config struct {
 	// RequestIDRetention and MaxClockSkew replace the settings of each shard that this node acquires, unless they
 	// are zero.
 	RequestIDRetention, MaxClockSkew time.Duration
-	// CacheBytes limits the name caches of the owned shards together. OverlayBytes limits the unflushed values, and
-	// is divided evenly among all shards.
-	CacheBytes, OverlayBytes int64
-	// Grace is passed to package rows.
-	Grace time.Duration
+	// The owned shards share CacheBytes for their name caches, BlockCacheBytes for the blocks of their sstables, and
+	// OverlayBytes for their unflushed records.
+	CacheBytes, BlockCacheBytes, OverlayBytes int64
 
 	// Now is the node's wall clock. It is used only to check the database's clock. The default is time.Now.
 	Now    func() time.Time
@@ -94,8 +88,10 @@ func (c *Config) setDefaults() error {
 	}
 	c.FailureTimeout = cmp.Or(c.FailureTimeout, DefaultFailureTimeout)
 	c.Deadline = cmp.Or(c.Deadline, limit.Deadline)
-	c.CacheBytes = cmp.Or(c.CacheBytes, defaultCacheBytes)
-	c.OverlayBytes = cmp.Or(c.OverlayBytes, defaultOverlayBytes)
+	memory := limit.DivideMemory(limit.DefaultMemoryBytes).ForTableStore()
+	c.CacheBytes = cmp.Or(c.CacheBytes, memory.NameCache)
+	c.BlockCacheBytes = cmp.Or(c.BlockCacheBytes, memory.BlockCache)
+	c.OverlayBytes = cmp.Or(c.OverlayBytes, memory.Overlay)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Now == nil {
 		c.Now = time.Now
@@ -120,6 +116,7 @@ type Store struct {
 	cancel                context.CancelFunc
 	tasks                 sync.WaitGroup
 
+	resources *lsm.Resources
 	cacheMu   sync.Mutex // serializes balanceCaches
 	forwarded atomic.Uint64
 }
@@ -127,7 +124,7 @@ type Store struct {
 var errClosed = errors.New("the store is closed")
 
 // Open joins the cluster of the nodes that use the database. It does not wait until the shards have owners, because
-// requests do. ctx limits only the call.
+// requests do. It fails during a restore. ctx limits only the call.
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -140,6 +137,9 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	if s.clock, err = newClock(ctx, s.table, cfg.Now, cfg.Logger); err != nil {
 		return nil, fmt.Errorf("read the database's clock: %w", err)
 	}
+	if err := excludeRestores(ctx, s.table); err != nil {
+		return nil, err
+	}
 	layout := s.table.Layout()
 	for i := range layout.Shards {
 		o := newOwner(s, i)
@@ -150,6 +150,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 		return nil, fmt.Errorf("register node %s in the database: %w", cfg.Node, err)
 	}
 
+	s.resources = lsm.NewResources(layout.Shards, cfg.BlockCacheBytes, cfg.OverlayBytes)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.closeOnce = sync.OnceValue(s.close)
 	s.server = newServer(s.ctx, s.owners, cfg.Deadline)
@@ -164,7 +165,7 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 
 func (s *Store) viewChanged() {
 	for _, o := range s.owners {
-		o.wake()
+		o.wakeups.Notify()
 	}
 	s.balanceCaches()
 }
@@ -258,6 +259,7 @@ func (s *Store) close() error {
 	s.reconcileAll(s.cfg.FailureTimeout)
 	s.cancel()
 	s.tasks.Wait()
+	s.resources.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.FailureTimeout)
 	defer cancel()
 	if err := s.members.leave(ctx); err != nil {

@@ -1,7 +1,6 @@
 package tablestore
 
 import (
-	"bytes"
 	"cmp"
 	"slices"
 	"strconv"
@@ -80,7 +79,9 @@ type view struct {
 
 // newView classifies the members, and takes ownership of the slice. leases may be nil.
 func newView(previous *view, round uint64, members []member, self rpc.Endpoint, leases Leases, shards int) *view {
-	slices.SortFunc(members, func(a, b member) int { return cmp.Or(cmp.Compare(a.Node, b.Node), bytes.Compare(b.key(), a.key())) })
+	slices.SortFunc(members, func(a, b member) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(b.process(), a.process()))
+	})
 	v := &view{round: round, members: members, ledgerVersion: ledger.MaxVersion, lostWrites: make(map[int]string)}
 	// A node that has lost its own lease ignores leases. Otherwise, after the lease service has dropped all leases,
 	// every node would take the shards of all others.

@@ -89,9 +89,8 @@ func (a clusterAPI) routes() []route {
 		},
 		{
 			method: "GET", path: "/v1/backup", id: "backup", tag: "cluster", rule: auth.ClusterAdmin,
-			summary: "Download a consistent backup as a tar archive for quipu restore.",
+			summary: "Download a backup as a tar archive for quipu restore. Each tenant is consistent.",
 			handler: limitDownloads("backups", a.handleBackup), mediaType: "application/x-tar",
-			errorStatuses: []int{http.StatusConflict},
 		},
 	}
 }

@@ -66,6 +66,9 @@ func (buf *Buffer) Add(key, value []byte) (pos uint32) {
 	return pos
 }
 
+// Len returns the number of pairs that were added.
+func (buf *Buffer) Len() int { return buf.pairs }
+
 // AddDeletion appends a pair that deletes key.
 func (buf *Buffer) AddDeletion(key []byte) { buf.Add(key, nil) }
 

@@ -19,8 +19,6 @@ type WriteSet struct {
 	// write set to the next, and the ledger never uses their keys again. The storage may delete those keys at any time after
 	// this write set is durable.
 	Expired Ranges
-	// Tenants maps the keyspaces of the changed names to the names of their tenants.
-	Tenants map[uint64]string
 }
 
 // All iterates over the changed keys and their new values, in no particular order. A nil value is a deletion,
@@ -40,9 +38,6 @@ func (w *WriteSet) All() iter.Seq2[[]byte, []byte] {
 		}
 	}
 }
-
-// Tenant returns the name of the tenant that a key from All belongs to. The key's family must be PrefixName.
-func (w *WriteSet) Tenant(nameKey []byte) string { return w.Tenants[KeyspaceOf(nameKey)] }
 
 // SortedState returns the pairs of w.State in key order. It omits the keys within w.Dropped, whose keyspace or
 // item set was dropped after they were written.

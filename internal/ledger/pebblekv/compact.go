@@ -89,7 +89,7 @@ func (s *Storage) compactNext(ctx context.Context, exhaustive bool) (more bool, 
 		return false, err
 	}
 	tables := slices.Concat(levels...)
-	if slices.ContainsFunc(tables, lacksStats) {
+	if slices.ContainsFunc(tables, LacksStats) {
 		return true, nil // Pebble is still loading them in the background
 	}
 	r := &s.pass
@@ -149,15 +149,16 @@ func compactionOutputBytes(levels [][]pebble.SSTableInfo, t *pebble.SSTableInfo)
 			break
 		}
 	}
-	return input - min(deletedBytes(t), input)
+	return input - min(DeletedBytes(t), input)
 }
 
-// deletedBytes estimates the space that the tombstones of t free.
-func deletedBytes(t *pebble.SSTableInfo) uint64 {
+// DeletedBytes estimates the space that the tombstones of t free.
+func DeletedBytes(t *pebble.SSTableInfo) uint64 {
 	return t.TableStats.PointDeletionsBytesEstimate + t.TableStats.RangeDeletionsBytesEstimate
 }
 
-func lacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTableInfo{}.TableStats }
+// LacksStats reports whether Pebble has yet to load the statistics of t.
+func LacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTableInfo{}.TableStats }
 
 // begin decides which kinds of garbage are worth removing. Excised garbage consists of the expired
 // request IDs in files that also hold retained IDs. Pebble calls the remainder of such a file virtual.
@@ -168,7 +169,7 @@ func (r *compactionPass) begin(db *pebble.DB, tables []pebble.SSTableInfo, exhau
 	}
 	deleted := uint64(0)
 	for i := range tables {
-		deleted += deletedBytes(&tables[i])
+		deleted += DeletedBytes(&tables[i])
 		r.limit = max(r.limit, tables[i].LargestSeqNum, 1)
 	}
 	m := db.Metrics()

@@ -267,7 +267,7 @@ func (s *Storage) Scan(span kv.Range, fn kv.VisitFunc) error {
 
 func openPebble(opts *Options) (db *pebble.DB, err error) {
 	defer recoverPebblePanic(&err)
-	if db, err = pebble.Open(opts.Dir, pebbleOptions(opts)); err != nil {
+	if db, err = pebble.Open(opts.Dir, PebbleOptions(*opts)); err != nil {
 		return nil, markCorrupt(opts.Dir, err)
 	}
 	// Until Pebble has written its manifest once, its snapshots have an empty one, and look corrupt. Open usually
@@ -291,8 +291,9 @@ func recoverPebblePanic(err *error) {
 	}
 }
 
-// pebbleOptions returns the options for a database that is written only by ingestion.
-func pebbleOptions(opts *Options) *pebble.Options {
+// PebbleOptions returns the options for a database that holds a ledger, and has no log of its own.
+func PebbleOptions(opts Options) *pebble.Options {
+	opts.setDefaults()
 	o := &pebble.Options{
 		FS:                          &stateFS{opts.FS, opts.Dir, opts.OnFatal},
 		FormatMajorVersion:          pebble.FormatTableFormatV6, // the first with a checksum for the footer

@@ -18,7 +18,7 @@ func View(dir string, fs vfs.FS, read func(*Storage) error) (err error) {
 	defer recoverPebblePanic(&err)
 	opts := Options{FS: fs, Dir: dir, BlockCacheBytes: 8 << 20}
 	opts.setDefaults()
-	po := pebbleOptions(&opts)
+	po := PebbleOptions(opts)
 	po.ReadOnly = true
 	db, err := pebble.Open(dir, po)
 	if err != nil {
@@ -65,7 +65,7 @@ func VerifyTable(fs vfs.FS, path string) (bytes int64, err error) {
 	if err != nil {
 		return 0, errors.Join(err, f.Close())
 	}
-	opts := pebbleOptions(&Options{FS: fs})
+	opts := PebbleOptions(Options{FS: fs})
 	opts.EnsureDefaults()
 	r, err := sstable.NewReader(context.Background(), readable, opts.MakeReaderOptions())
 	if err != nil {

@@ -90,7 +90,7 @@ func (t *checkpointTables) create() (*sstable.Writer, error) {
 }
 
 func writerOptions(opts *Options, format sstable.TableFormat) sstable.WriterOptions {
-	po := pebbleOptions(opts)
+	po := PebbleOptions(*opts)
 	po.EnsureDefaults()
 	return po.MakeWriterOptions(0, format)
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -17,24 +18,28 @@ import (
 )
 
 // schemaVersion identifies the format of the rows.
-const schemaVersion = 2
+const schemaVersion = 3
 
-var (
-	families = []string{headFamily, ringFamily, rowsFamily}
-	gcPolicy = bt.MaxVersionsPolicy(1) // of every family
-)
+// families maps each column family to its garbage collection policy. An upload that is delayed for longer than its
+// tombstone exists only wastes space.
+var families = map[string]bt.GCPolicy{
+	headFamily:      bt.MaxVersionsPolicy(1),
+	ringFamily:      bt.MaxVersionsPolicy(1),
+	blobFamily:      bt.MaxVersionsPolicy(1),
+	tombstoneFamily: bt.MaxAgePolicy(10 * 24 * time.Hour),
+	heartbeatFamily: bt.MaxVersionsPolicy(1),
+}
 
 // storedLayout is the JSON value of the layout cell.
 type storedLayout struct {
 	SchemaVersion int      `json:"schema_version"`
 	ClusterID     [16]byte `json:"cluster_id"`
 	Shards        int      `json:"shards"`
-	Stripes       int      `json:"buckets"`
 	Ready         bool     `json:"ready"` // Init has created all heads
 }
 
 func (s storedLayout) layout() table.Layout {
-	return table.Layout{ClusterID: s.ClusterID, Shards: s.Shards, Stripes: s.Stripes}
+	return table.Layout{ClusterID: s.ClusterID, Shards: s.Shards}
 }
 
 func (s storedLayout) mutation() *bt.Mutation {
@@ -53,14 +58,7 @@ func (t *Table) readLayout(ctx context.Context) (stored storedLayout, err error)
 	if err := json.Unmarshal(cells[layoutColumn].Value, &stored); err != nil {
 		return stored, fmt.Errorf("bigtable: corrupt layout: %w", err)
 	}
-	if stored.SchemaVersion != schemaVersion {
-		return stored, table.Finding{
-			Problem: fmt.Sprintf("table %s has schema version %d, but this version of Quipu supports %d",
-				t.cfg.Table, stored.SchemaVersion, schemaVersion),
-			Remedy: "upgrade Quipu if the table is newer; otherwise, run quipu store init with a new table",
-		}
-	}
-	return stored, nil
+	return stored, table.CheckSchemaVersion("table", t.cfg.Table, stored.SchemaVersion, schemaVersion)
 }
 
 // Open connects to a table that Init has initialized. It fails if the table does not allow transactions.
@@ -104,14 +102,18 @@ func Init(ctx context.Context, cfg Config, layout table.Layout) error {
 	if err := errors.Join(err, layoutErr); err != nil {
 		return err
 	}
-	if err := cfg.createTable(ctx); err != nil {
-		return cfg.explain(err)
-	}
 	t, err := connect(ctx, cfg)
 	if err != nil {
 		return err
 	}
 	defer t.Close()
+	// A table with another schema version must keep its column families.
+	if _, err := t.readLayout(ctx); err != nil && status.Code(err) != codes.NotFound {
+		return cfg.explain(err)
+	}
+	if err := cfg.createTable(ctx); err != nil {
+		return cfg.explain(err)
+	}
 	return cfg.explain(t.createRows(ctx, layout, proposed))
 }
 
@@ -127,7 +129,7 @@ func (c Config) createTable(ctx context.Context) error {
 	policies, err := c.readPolicies(ctx)
 	if status.Code(err) == codes.NotFound {
 		conf := &bt.TableConf{TableID: c.Table, ColumnFamilies: make(map[string]bt.Family)}
-		for _, family := range families {
+		for family, gcPolicy := range families {
 			conf.ColumnFamilies[family] = bt.Family{GCPolicy: gcPolicy}
 		}
 		if err = admin.CreateTableFromConf(ctx, conf); status.Code(err) == codes.AlreadyExists {
@@ -138,7 +140,7 @@ func (c Config) createTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, family := range families {
+	for family, gcPolicy := range families {
 		if policy, ok := policies[family]; !ok {
 			err = admin.CreateColumnFamilyWithConfig(ctx, c.Table, family, bt.Family{GCPolicy: gcPolicy})
 		} else if policy != gcPolicy.String() {
@@ -152,9 +154,7 @@ func (c Config) createTable(ctx context.Context) error {
 }
 
 func (t *Table) createRows(ctx context.Context, requested, proposed table.Layout) error {
-	stored := storedLayout{
-		SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards, Stripes: proposed.Stripes,
-	}
+	stored := storedLayout{SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards}
 	hasLayout := columnFilter(headFamily, layoutColumn)
 	if _, err := t.mutateIf(ctx, layoutRow, hasLayout, nil, stored.mutation()); err != nil {
 		return err
@@ -230,7 +230,7 @@ func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 		return nil, err
 	}
 	var found []table.Finding
-	for _, check := range []func(context.Context) error{cfg.checkOpen, cfg.checkRouting, cfg.checkPolicies} {
+	for _, check := range []func(context.Context) error{cfg.checkTable, cfg.checkRouting} {
 		err := cfg.explain(check(ctx))
 		finding, ok := errors.AsType[table.Finding](err)
 		if err != nil && !ok {
@@ -244,12 +244,13 @@ func Check(ctx context.Context, cfg Config) ([]table.Finding, error) {
 	return found, nil
 }
 
-func (c Config) checkOpen(ctx context.Context) error {
+func (c Config) checkTable(ctx context.Context) error {
 	t, err := Open(ctx, c)
 	if err != nil {
 		return err
 	}
-	return t.Close()
+	defer t.Close()
+	return c.checkPolicies(ctx)
 }
 
 func (c Config) checkRouting(ctx context.Context) error {
@@ -282,10 +283,10 @@ func (c Config) checkPolicies(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, family := range families {
-		if policies[family] != gcPolicy.String() {
+	for _, family := range slices.Sorted(maps.Keys(families)) {
+		if gcPolicy := families[family]; policies[family] != gcPolicy.String() {
 			return table.Finding{Remedy: "run quipu store init", Problem: fmt.Sprintf(
-				"column family %s must have the garbage collection policy %q, not %q; an age rule deletes live data",
+				"column family %s must have the garbage collection policy %q, not %q; another policy can delete live data",
 				family, gcPolicy, policies[family])}
 		}
 	}

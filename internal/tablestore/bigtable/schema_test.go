@@ -1,6 +1,7 @@
 package bigtable_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -83,14 +84,22 @@ func TestSlowInit(t *testing.T) {
 	}
 }
 
+// TestOtherSchemaVersion checks that a table of another version is rejected, and gets no new column families.
 func TestOtherSchemaVersion(t *testing.T) {
-	const want = "has schema version 1"
-	cfg := bigtabletest.Init(t, table.Layout{Shards: 1})
-	must(t, bigtabletest.Open(t, cfg).SetSchemaVersion(t.Context(), 1))
-	tabletest.WantError(t, "Init", bigtable.Init(t.Context(), cfg, table.Layout{}), want)
-	_, err := bigtable.Open(t.Context(), cfg)
-	tabletest.WantError(t, "Open", err, want)
-	tabletest.WantFindings(t, "Check", check(t, cfg), want)
+	for version, want := range map[int]string{2: "with a new table, and copy the data", 99: "upgrade Quipu"} {
+		cfg := bigtabletest.Init(t, table.Layout{Shards: 1})
+		must(t, bigtabletest.Open(t, cfg).SetSchemaVersion(t.Context(), version))
+		must(t, admin(t, cfg).DeleteColumnFamily(t.Context(), cfg.Table, "blob"))
+		tabletest.WantError(t, "Init", bigtable.Init(t.Context(), cfg, table.Layout{}), want)
+		_, err := bigtable.Open(t.Context(), cfg)
+		tabletest.WantError(t, "Open", err, want)
+		tabletest.WantFindings(t, "Check", check(t, cfg), want)
+		info, err := admin(t, cfg).TableInfo(t.Context(), cfg.Table)
+		must(t, err)
+		if slices.ContainsFunc(info.FamilyInfos, func(f bt.FamilyInfo) bool { return f.Name == "blob" }) {
+			t.Errorf("Init added a column family to a table of version %d", version)
+		}
+	}
 }
 
 func TestCheckTable(t *testing.T) {
@@ -101,8 +110,8 @@ func TestCheckTable(t *testing.T) {
 	must(t, bigtable.Init(t.Context(), cfg, table.Layout{}))
 	tabletest.WantFindings(t, "initialized", check(t, cfg))
 
-	must(t, admin(t, cfg).SetGCPolicy(t.Context(), cfg.Table, "rows", bt.MaxAgePolicy(time.Hour)))
-	tabletest.WantFindings(t, "age rule", check(t, cfg), "column family rows")
+	must(t, admin(t, cfg).SetGCPolicy(t.Context(), cfg.Table, "blob", bt.MaxAgePolicy(time.Hour)))
+	tabletest.WantFindings(t, "age rule", check(t, cfg), "column family blob")
 	must(t, bigtable.Init(t.Context(), cfg, table.Layout{}))
 	tabletest.WantFindings(t, "corrected", check(t, cfg))
 }

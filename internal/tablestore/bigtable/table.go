@@ -1,19 +1,20 @@
-// Package bigtable implements table.Table on Google Cloud Bigtable. The table has three column families:
+// Package bigtable implements table.Table on Google Cloud Bigtable. The table has five column families:
 //
-//	head  a shard's fence, owner and state; also the layout and the clock, in their own rows
-//	ring  a shard's slots, in the row of its head
-//	rows  the plain rows, one per Bigtable row, with the caller's timestamps
+//	head       a shard's fence, owner and state; also the layout and the clock, in their own rows
+//	ring       a shard's slots, in the row of its head
+//	blob       a blob's chunks, in one row
+//	tombstone  the only cell in the row of a deleted blob
+//	heartbeat  one row per process, with the caller's timestamps
 //
 // Heads and rings change only by CheckAndMutateRow. A predicate matches any version of a cell, including one
 // that awaits garbage collection, so their cells always have timestamp 0 and each write replaces the only
-// version. No family has an age rule, because only the ledger's clock may expire data.
+// version. Only tombstones have an age rule, because only the ledger's clock may expire data.
 //
 // Single-row transactions and consistent reads require that all nodes are routed to one cluster.
 package bigtable
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -29,23 +30,20 @@ import (
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// Column families, and their columns. The columns of ringFamily are named by slotColumn.
+// Column families, and their columns. Slots and chunks are in columns named by indexColumn.
 const (
-	headFamily, ringFamily, rowsFamily = "head", "ring", "rows"
+	headFamily, ringFamily      = "head", "ring"
+	blobFamily, tombstoneFamily = "blob", "tombstone"
+	heartbeatFamily             = "heartbeat"
 
 	fenceColumn, ownerColumn, stateColumn = "fence", "owner", "state"
 	layoutColumn, clockColumn             = "layout", "clock"
 
-	dataColumn    = "data"
-	counterColumn = "counter" // the readable form of a counter, for diagnostics
+	dataColumn = "data" // of tombstones and heartbeats
 )
 
-// Limits of one request. Bigtable accepts at most 512 KB of row keys and ranges in a read.
-const (
-	maxRequestRows = 1000
-	maxReadBytes   = 256 << 10
-	maxWriteBytes  = 4 << 20
-)
+// maxRequestChunks limits a request for a part of a blob to 1 MiB.
+const maxRequestChunks = 1 << 20 / table.ChunkBytes
 
 // Table is a connection to an initialized table.
 type Table struct {
@@ -68,8 +66,7 @@ func (t *Table) Now(ctx context.Context) (time.Time, error) {
 	m := bt.NewMutation()
 	m.DeleteCellsInColumn(headFamily, clockColumn) // an earlier write may have a later timestamp
 	m.Set(headFamily, clockColumn, bt.ServerTime, nil)
-	err := t.request(ctx, "write the clock", func(ctx context.Context) error { return t.data.Apply(ctx, clockRow, m) })
-	if err != nil {
+	if err := t.mutate(ctx, clockRow, m); err != nil {
 		return time.Time{}, err
 	}
 	cells, err := t.readCells(ctx, clockRow, bt.FamilyFilter(headFamily))
@@ -120,6 +117,10 @@ func (t *Table) readCells(ctx context.Context, key string, filter bt.Filter) (ma
 	return cells, err
 }
 
+func (t *Table) mutate(ctx context.Context, key string, m *bt.Mutation) error {
+	return t.request(ctx, "write", func(ctx context.Context) error { return t.data.Apply(ctx, key, m) })
+}
+
 // mutateIf atomically applies ifTrue if a cell of the row matches the predicate, and otherwise ifFalse.
 // Either may be nil. The client library does not retry this request.
 func (t *Table) mutateIf(ctx context.Context, key string, predicate bt.Filter, ifTrue, ifFalse *bt.Mutation) (bool, error) {
@@ -134,8 +135,8 @@ func columnFilter(family, column string) bt.Filter {
 	return bt.ColumnRangeFilter(family, column, column+"\x00")
 }
 
-// rowKey returns a row key or prefix. It starts with a hash, which spreads the heads and the partitions of
-// the current time slice over all tablets. kind separates the namespaces of id.
+// rowKey returns a row key or prefix. It starts with a hash, which spreads heads and new blobs over all tablets.
+// kind separates the namespaces of id.
 func rowKey(kind byte, id []byte) string {
 	key := binary.BigEndian.AppendUint16(nil, uint16(xxhash.Sum64(id)))
 	return string(append(append(key, kind), id...))
@@ -145,9 +146,13 @@ var layoutRow, clockRow = rowKey('m', []byte("layout")), rowKey('m', []byte("clo
 
 func headRow(shard int) string { return rowKey('h', strconv.AppendInt(nil, int64(shard), 10)) }
 
-func partitionPrefix(p table.Partition) string { return rowKey('p', p.Key()) }
+func blobRow(id table.BlobID) string { return rowKey('b', []byte(id.String())) }
 
-func slotColumn(index int) string { return fmt.Sprintf("%04d", index) }
+var heartbeatPrefix = rowKey('n', nil)
+
+func heartbeatRow(node, process string) string { return heartbeatPrefix + node + "\x00" + process }
+
+func indexColumn(index int) string { return fmt.Sprintf("%06d", index) }
 
 // The fence cell holds the epoch, the token and the version, in that order and big-endian.
 const epochBytes, fenceBytes = 8, 32
@@ -187,18 +192,23 @@ func (t *Table) ReadHeadSerial(ctx context.Context, shard int) (table.Head, erro
 
 // ReadSlots implements table.Heads.
 func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, error) {
-	slots := make([][]byte, 0, to-from)
-	for start := from; start < to; start += table.MaxUpdateSlots {
-		end := min(start+table.MaxUpdateSlots, to)
-		cells, err := t.readCells(ctx, headRow(shard), bt.ColumnRangeFilter(ringFamily, slotColumn(start), slotColumn(end)))
+	return t.readColumns(ctx, headRow(shard), ringFamily, from, to, table.MaxUpdateSlots)
+}
+
+// readColumns returns the values of the columns with indexes in [from, to). A missing column is nil.
+func (t *Table) readColumns(ctx context.Context, key, family string, from, to, perRequest int) ([][]byte, error) {
+	values := make([][]byte, 0, to-from)
+	for start := from; start < to; start += perRequest {
+		end := min(start+perRequest, to)
+		cells, err := t.readCells(ctx, key, bt.ColumnRangeFilter(family, indexColumn(start), indexColumn(end)))
 		if err != nil {
 			return nil, err
 		}
 		for index := start; index < end; index++ {
-			slots = append(slots, cells[slotColumn(index)].Value)
+			values = append(values, cells[indexColumn(index)].Value)
 		}
 	}
-	return slots, nil
+	return values, nil
 }
 
 // Acquire implements table.Heads.
@@ -220,138 +230,69 @@ func (t *Table) Update(ctx context.Context, shard int, fence table.Fence, u tabl
 		m.Set(headFamily, ownerColumn, 0, nil)
 	}
 	for _, slot := range u.Slots {
-		m.Set(ringFamily, slotColumn(slot.Index), 0, slot.Data)
+		m.Set(ringFamily, indexColumn(slot.Index), 0, slot.Data)
 	}
 	return t.mutateIf(ctx, headRow(shard), fenceFilter(encodeFence(fence)), m, nil)
 }
 
-var dataFilter = columnFilter(rowsFamily, dataColumn)
-
-func decodeRow(prefix string, row bt.Row) table.Row {
-	cell := row[rowsFamily][0]
-	return table.Row{Key: []byte(cell.Row[len(prefix):]), Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000}
-}
-
-// rowKeyRange returns the row keys of a range. The range is empty if start >= end.
-func rowKeyRange(prefix string, r table.Range) (start, end string) {
-	start, end = prefix+string(r.Start), prefix+string(r.End)
-	if len(r.End) == 0 {
-		// The successor of the prefix. Its kind byte is not 0xff, so a byte remains after trimming.
-		successor := []byte(prefix)
-		for successor[len(successor)-1] == 0xff {
-			successor = successor[:len(successor)-1]
+// PutBlob makes each request conditional on the absence of a tombstone.
+func (t *Table) PutBlob(ctx context.Context, id table.BlobID, data []byte) error {
+	index := 0
+	for part := range slices.Chunk(data, maxRequestChunks*table.ChunkBytes) {
+		m := bt.NewMutation()
+		for chunk := range slices.Chunk(part, table.ChunkBytes) {
+			m.Set(blobFamily, indexColumn(index), 0, chunk)
+			index++
 		}
-		successor[len(successor)-1]++
-		end = string(successor)
-	}
-	return start, end
-}
-
-// Get implements table.Rows.
-func (t *Table) Get(ctx context.Context, p table.Partition, keys [][]byte) ([]table.Row, error) {
-	prefix, rows := partitionPrefix(p), make([]table.Row, len(keys))
-	list, positions := make(bt.RowList, len(keys)), make(map[string]int, len(keys))
-	for i, key := range keys {
-		list[i] = prefix + string(key)
-		positions[list[i]] = i
-	}
-	for chunk := range table.Chunks(list, maxRequestRows, maxReadBytes, func(key string) int { return len(key) }) {
-		err := t.read(ctx, bt.RowList(chunk), dataFilter, len(chunk), func(row bt.Row) {
-			rows[positions[row.Key()]] = decodeRow(prefix, row)
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return rows, nil
-}
-
-// Scan implements table.Rows.
-func (t *Table) Scan(ctx context.Context, p table.Partition, r table.Range, limit int) (rows []table.Row, err error) {
-	prefix := partitionPrefix(p)
-	start, end := rowKeyRange(prefix, r)
-	if start >= end || limit <= 0 {
-		return nil, nil
-	}
-	err = t.read(ctx, bt.NewRange(start, end), dataFilter, limit, func(row bt.Row) { rows = append(rows, decodeRow(prefix, row)) })
-	if err != nil {
-		return nil, err
-	}
-	return rows, nil
-}
-
-// deleteBefore returns a mutation that deletes a plain row's versions with timestamps below end.
-func deleteBefore(p table.Partition, end bt.Timestamp) *bt.Mutation {
-	m := bt.NewMutation()
-	m.DeleteTimestampRange(rowsFamily, dataColumn, 0, end)
-	if p.Family == table.CounterFamily {
-		m.DeleteTimestampRange(rowsFamily, counterColumn, 0, end)
-	}
-	return m
-}
-
-// Put also deletes the older versions of each row, because garbage collection may keep them for a week.
-func (t *Table) Put(ctx context.Context, p table.Partition, rows []table.Row) error {
-	prefix := partitionPrefix(p)
-	for chunk := range table.Chunks(rows, maxRequestRows, maxWriteBytes, table.Row.Size) {
-		keys, mutations := make([]string, len(chunk)), make([]*bt.Mutation, len(chunk))
-		for i, row := range chunk {
-			timestamp := bt.Timestamp(table.Micros(row.Timestamp))
-			m := deleteBefore(p, timestamp)
-			m.Set(rowsFamily, dataColumn, timestamp, row.Value)
-			if c := row.Counter; c != nil {
-				m.Set(rowsFamily, counterColumn, timestamp, fmt.Appendf(nil, "tenant=%q name=%q value=%v", c.Tenant, c.Name, c.Value))
-			}
-			keys[i], mutations[i] = prefix+string(row.Key), m
-		}
-		if err := t.write(ctx, keys, mutations); err != nil {
+		if deleted, err := t.mutateIf(ctx, blobRow(id), columnFilter(tombstoneFamily, dataColumn), nil, m); err != nil || deleted {
 			return err
 		}
 	}
 	return nil
 }
 
-func (t *Table) write(ctx context.Context, keys []string, mutations []*bt.Mutation) error {
-	return t.request(ctx, "write", func(ctx context.Context) error {
-		rowErrs, err := t.data.ApplyBulk(ctx, keys, mutations)
-		return cmp.Or(err, cmp.Or(rowErrs...))
-	})
-}
-
-// Delete finds the rows that have a version at or before the timestamp, and deletes all such versions.
-// Bigtable has no request that deletes a range of rows up to a timestamp.
-func (t *Table) Delete(ctx context.Context, p table.Partition, ranges []table.Range, timestamp int64) error {
-	prefix, before := partitionPrefix(p), bt.Timestamp(table.Micros(timestamp)+1000)
-	filter := bt.ChainFilters(dataFilter, bt.TimestampRangeFilterMicros(0, before), bt.StripValueFilter())
-	for chunk := range table.Chunks(ranges, maxRequestRows, maxReadBytes, table.Range.Size) {
-		for cursor := ""; ; {
-			var remaining bt.RowRangeList
-			for _, r := range chunk {
-				if start, end := rowKeyRange(prefix, r); max(start, cursor) < end {
-					remaining = append(remaining, bt.NewRange(max(start, cursor), end))
-				}
-			}
-			keys, err := t.deletePage(ctx, remaining, filter, deleteBefore(p, before))
-			if err != nil {
-				return err
-			}
-			if len(keys) < maxRequestRows {
-				break
-			}
-			cursor = keys[len(keys)-1] + "\x00"
-		}
-	}
-	return nil
-}
-
-// deletePage applies a mutation to the first maxRequestRows rows that match a filter, and returns their keys.
-func (t *Table) deletePage(ctx context.Context, ranges bt.RowRangeList, filter bt.Filter, m *bt.Mutation) (keys []string, err error) {
-	if len(ranges) == 0 {
-		return nil, nil // in the protocol, an empty set means the whole table
-	}
-	err = t.read(ctx, ranges, filter, maxRequestRows, func(row bt.Row) { keys = append(keys, row.Key()) })
-	if err != nil || len(keys) == 0 {
+// ReadBlob implements table.Blobs.
+func (t *Table) ReadBlob(ctx context.Context, id table.BlobID, from, to int) ([]byte, error) {
+	chunks, err := t.readColumns(ctx, blobRow(id), blobFamily, from, to, maxRequestChunks)
+	if err != nil {
 		return nil, err
 	}
-	return keys, t.write(ctx, keys, slices.Repeat([]*bt.Mutation{m}, len(keys)))
+	if slices.ContainsFunc(chunks, func(chunk []byte) bool { return chunk == nil }) {
+		return nil, fmt.Errorf("bigtable: read blob %s: %w", id, table.ErrMissingChunk)
+	}
+	return bytes.Join(chunks, nil), nil
+}
+
+// DeleteBlob atomically replaces the row with a tombstone.
+func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
+	m := bt.NewMutation()
+	m.DeleteRow()
+	m.Set(tombstoneFamily, dataColumn, bt.ServerTime, nil)
+	return t.mutate(ctx, blobRow(id), m)
+}
+
+// PutHeartbeat also deletes the older versions, because garbage collection may keep them for a week.
+func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
+	timestamp := bt.Timestamp(h.Timestamp * 1000)
+	m := bt.NewMutation()
+	m.DeleteTimestampRange(heartbeatFamily, dataColumn, 0, timestamp)
+	m.Set(heartbeatFamily, dataColumn, timestamp, h.Value)
+	return t.mutate(ctx, heartbeatRow(h.Node, h.Process), m)
+}
+
+// ReadHeartbeats implements table.Heartbeats.
+func (t *Table) ReadHeartbeats(ctx context.Context) (all []table.Heartbeat, err error) {
+	err = t.read(ctx, bt.PrefixRange(heartbeatPrefix), bt.FamilyFilter(heartbeatFamily), table.MaxHeartbeats, func(row bt.Row) {
+		cell := row[heartbeatFamily][0]
+		node, process, _ := strings.Cut(cell.Row[len(heartbeatPrefix):], "\x00")
+		all = append(all, table.Heartbeat{Node: node, Process: process, Value: cell.Value, Timestamp: int64(cell.Timestamp) / 1000})
+	})
+	return all, err
+}
+
+// DeleteHeartbeat implements table.Heartbeats.
+func (t *Table) DeleteHeartbeat(ctx context.Context, node, process string, timestamp int64) error {
+	m := bt.NewMutation()
+	m.DeleteTimestampRange(heartbeatFamily, dataColumn, 0, bt.Timestamp((timestamp+1)*1000))
+	return t.mutate(ctx, heartbeatRow(node, process), m)
 }

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/tablestore/bigtable"
 	"github.com/quipudb/quipu/internal/tablestore/bigtable/bigtabletest"
@@ -90,75 +89,68 @@ func TestLostCAS(t *testing.T) {
 // TestVersions checks the stored cells without garbage collection, which the service may delay for days.
 func TestVersions(t *testing.T) {
 	cfg := bigtabletest.Init(t, table.Layout{Shards: 1})
-	db, ctx, p := bigtabletest.Open(t, cfg), t.Context(), table.Partition{Family: table.CounterFamily}
-	for _, family := range []string{"head", "ring", "rows"} {
+	db, ctx := bigtabletest.Open(t, cfg), t.Context()
+	// The head family has the layout, the clock, the fence and the state.
+	wantCells := map[string]int{"head": 4, "ring": 1, "blob": 1, "tombstone": 1, "heartbeat": 1}
+	for family := range wantCells {
 		must(t, admin(t, cfg).SetGCPolicy(ctx, cfg.Table, family, bt.NoGcPolicy()))
 	}
-	put := func(n int64) {
-		counter := &table.Counter{Tenant: "shop", Name: "a\xff", Value: quipu.Decimal{Whole: n, Fraction: quipu.FractionScale / 4}}
-		must(t, db.Put(ctx, p, []table.Row{{Key: []byte("key"), Value: []byte{byte(n)}, Timestamp: n, Counter: counter}}))
-	}
+	kept, deleted := table.BlobID{Number: 1}, table.BlobID{Number: 2}
 	for n := range uint64(5) {
-		put(int64(1 + n))
+		must(t, db.PutHeartbeat(ctx, table.Heartbeat{Node: "a", Process: "1", Value: []byte{1}, Timestamp: int64(1 + n)}))
+		must(t, db.PutBlob(ctx, kept, []byte{1}))
+		must(t, db.PutBlob(ctx, deleted, []byte{1}))
+		must(t, db.DeleteBlob(ctx, deleted))
 		_, err := db.Update(ctx, 0, table.Fence{Version: n}, table.Update{State: []byte{1}, Slots: []table.Slot{{Data: []byte{1}}}})
 		must(t, err)
 		_, err = db.Now(ctx)
 		must(t, err)
 	}
-	// The head family has the layout, the clock, the fence and the state.
-	for family, want := range map[string]int{"head": 4, "ring": 1, "rows": 2} {
+	for family, want := range wantCells {
 		if cells := rawCells(t, cfg, family); len(cells) != want {
 			t.Fatalf("family %s has %d cells, want %d", family, len(cells), want)
 		}
 	}
-	if got, want := string(rawCells(t, cfg, "rows")[0].Value), `tenant="shop" name="a\xff" value=5.25`; got != want {
-		t.Errorf("readable counter = %s, want %s", got, want)
-	}
-	put(2) // a late write leaves an older version
-	must(t, db.Delete(ctx, p, []table.Range{{}}, 5))
-	if cells := rawCells(t, cfg, "rows"); len(cells) != 0 {
-		t.Errorf("cells remain after Delete: %v", cells)
+	if age := time.Since(rawCells(t, cfg, "tombstone")[0].Timestamp.Time()); age.Abs() > time.Hour {
+		t.Errorf("a new tombstone has the age %s", age)
 	}
 }
 
-// TestSpread checks that the partitions of one shard and time slice are not adjacent in the table.
+// TestSpread checks that the consecutive blobs of one shard are not adjacent in the table.
 func TestSpread(t *testing.T) {
 	cfg := bigtabletest.Init(t, table.Layout{Shards: 1})
 	db := bigtabletest.Open(t, cfg)
-	for stripe := range uint16(16) {
-		must(t, db.Put(t.Context(), table.Partition{Slice: 1, Stripe: stripe}, []table.Row{{Key: []byte{1}, Value: []byte{1}, Timestamp: 1}}))
+	for n := range uint64(16) {
+		must(t, db.PutBlob(t.Context(), table.BlobID{Number: n}, []byte{1}))
 	}
 	firstBytes := make(map[byte]bool)
-	for _, cell := range rawCells(t, cfg, "rows") {
+	for _, cell := range rawCells(t, cfg, "blob") {
 		firstBytes[cell.Row[0]] = true
 	}
 	if len(firstBytes) < 12 {
-		t.Errorf("16 partitions have only %d different first bytes", len(firstBytes))
+		t.Errorf("16 blobs have only %d different first bytes", len(firstBytes))
 	}
 }
 
-// rejectingStream reports the last row of each bulk write as rejected.
-type rejectingStream struct{ grpc.ClientStream }
-
-func (s rejectingStream) RecvMsg(reply any) error {
-	err := s.ClientStream.RecvMsg(reply)
-	if response, ok := reply.(*bigtablepb.MutateRowsResponse); ok && err == nil {
-		response.Entries[len(response.Entries)-1].Status = status.New(codes.OutOfRange, "injected").Proto()
+// TestInterruptedUpload fails the second request of an upload.
+func TestInterruptedUpload(t *testing.T) {
+	untilFailure := 0
+	db := bigtabletest.Open(t, intercept(bigtabletest.Init(t, table.Layout{Shards: 1}), func(_, _ any, send func() error) error {
+		if untilFailure--; untilFailure == 0 {
+			return status.Error(codes.Unavailable, "injected")
+		}
+		return send()
+	}))
+	const chunks = 300
+	id, data := table.BlobID{Number: 1}, make([]byte, chunks*table.ChunkBytes)
+	untilFailure = 2
+	tabletest.WantError(t, "PutBlob", db.PutBlob(t.Context(), id, data), "injected")
+	if _, err := db.ReadBlob(t.Context(), id, 0, chunks); !errors.Is(err, table.ErrMissingChunk) {
+		t.Errorf("ReadBlob returned %v, want ErrMissingChunk", err)
 	}
-	return err
-}
-
-func TestRejectedRow(t *testing.T) {
-	cfg := bigtabletest.Init(t, table.Layout{Shards: 1}).WithDialOptions(grpc.WithStreamInterceptor(
-		func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
-			open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-			stream, err := open(ctx, desc, conn, method, options...)
-			return rejectingStream{stream}, err
-		}))
-	db := bigtabletest.Open(t, cfg)
-	rows := []table.Row{{Key: []byte{1}, Value: []byte{1}, Timestamp: 1}, {Key: []byte{2}, Value: []byte{2}, Timestamp: 1}}
-	tabletest.WantError(t, "Put", db.Put(t.Context(), table.Partition{}, rows), "injected")
-	tabletest.WantError(t, "Delete", db.Delete(t.Context(), table.Partition{}, []table.Range{{}}, 1), "injected")
+	must(t, db.PutBlob(t.Context(), id, data))
+	_, err := db.ReadBlob(t.Context(), id, 0, chunks)
+	must(t, err)
 }
 
 func TestUnreachable(t *testing.T) {

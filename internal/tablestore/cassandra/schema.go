@@ -18,12 +18,12 @@ import (
 )
 
 // schemaVersion identifies the tables below and the format of their contents.
-const schemaVersion = 3
+const schemaVersion = 4
 
 const (
 	// layoutTable has one row. Init sets its ready column after it has created everything else.
 	layoutTable      = "quipu_layout"
-	layoutDefinition = `(id int PRIMARY KEY, schema_version int, cluster_id blob, shards int, buckets int,
+	layoutDefinition = `(id int PRIMARY KEY, schema_version int, cluster_id blob, shards int,
 		consistency text, ready boolean) WITH comment = 'Quipu: layout of the data'`
 )
 
@@ -34,9 +34,9 @@ const headSlot = -1
 // dataTables maps table names to their definitions. No table has a TTL, because only the ledger's clock may
 // expire data.
 //
-// All tables keep the default gc_grace_seconds of 10 days. It is the time within which a repair must run,
-// or a replica that missed a deletion could restore a deleted counter. A lower value would save little: the
-// ring has no tombstones, and compaction drops the rows under a range tombstone without waiting for it.
+// All tables keep the default gc_grace_seconds of 10 days. It is the time within which a repair must run, or a
+// replica that missed a deletion keeps the blob forever. A lower value would save little: compaction drops the
+// chunks under a tombstone without waiting for it.
 var dataTables = map[string]string{
 	// Read repair would copy only the columns and slots that a query selected, and so apply part of a
 	// transaction to a replica. The ring is overwritten constantly and rarely read, so it uses the compaction
@@ -46,17 +46,23 @@ var dataTables = map[string]string{
 		PRIMARY KEY (shard, slot))
 		WITH read_repair = 'NONE' AND compaction = {'class': 'SizeTieredCompactionStrategy'}`,
 
-	// These rows are long-lived, overwritten, and read by key. Leveled compaction keeps each partition in
-	// few SSTables. The columns tenant, name and value are only for diagnostics.
-	"counters": `(part blob, key blob, data blob, tenant text, name text, value decimal, PRIMARY KEY (part, key))
-		WITH compaction = {'class': 'LeveledCompactionStrategy'}`,
-	"plain_rows": `(part blob, key blob, data blob, PRIMARY KEY (part, key))
-		WITH compaction = {'class': 'LeveledCompactionStrategy'}`,
+	// Leveled compaction keeps a blob in few SSTables. With provide_overlapping_tombstones, a compaction also drops
+	// chunks whose tombstone is still in another level, and the flush period gets tombstones out of the memtable.
+	// Tombstones alone are too small to start a compaction above level 0, so that space is freed by later uploads.
+	//
+	// The timestamps are constant, so only a Bloom filter can exclude an SSTable from a read, or show that a tombstone
+	// may be purged. Precise filters are cheap, because there are few partitions.
+	//
+	// Blobs are already compressed. Unlike disabled compression, NoopCompressor keeps the checksums that stop read
+	// repair from copying a corrupt chunk to other replicas.
+	"blobs": `(id text, chunk int, data blob, PRIMARY KEY (id, chunk))
+		WITH compaction = {'class': 'LeveledCompactionStrategy', 'provide_overlapping_tombstones': 'ROW'}
+		AND memtable_flush_period_in_ms = 3600000 AND bloom_filter_fp_chance = 0.001
+		AND compression = {'class': 'NoopCompressor', 'chunk_length_in_kb': 8}`,
 
-	// Partitions of a time slice, such as request IDs, are written once at a high rate and deleted whole.
-	// Leveled compaction would rewrite them many times, and SSTables from other periods do not contain them.
-	"sliced_rows": `(part blob, key blob, data blob, PRIMARY KEY (part, key))
-		WITH compaction = {'class': 'SizeTieredCompactionStrategy'}`,
+	// All heartbeats are in the partition with id 0.
+	"heartbeats": `(id int, node blob, process text, data blob, PRIMARY KEY (id, node, process))
+		WITH compaction = {'class': 'LeveledCompactionStrategy'}`,
 }
 
 const remedyNewKeyspace = "run quipu store init with a new keyspace (--cassandra-keyspace)"
@@ -197,9 +203,9 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 	if err := t.createTables(ctx, map[string]string{layoutTable: layoutDefinition}, [16]byte{}); err != nil {
 		return stored, err
 	}
-	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, buckets, consistency, ready) "+
-		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
-		schemaVersion, layout.ClusterID[:], layout.Shards, layout.Stripes, t.cfg.quorumName())
+	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, ready) "+
+		"VALUES (0, ?, ?, ?, ?, false) IF NOT EXISTS",
+		schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName())
 	if err != nil {
 		return stored, wrap("store the layout", err)
 	}
@@ -232,7 +238,7 @@ func (t *Table) listTables(ctx context.Context) (map[string]tableOptions, error)
 	return tables, wrap("list the tables", iter.Close())
 }
 
-const selectLayout = "SELECT schema_version, cluster_id, shards, buckets, consistency, ready FROM $ks.quipu_layout WHERE id = 0"
+const selectLayout = "SELECT schema_version, cluster_id, shards, consistency, ready FROM $ks.quipu_layout WHERE id = 0"
 
 // loadLayout returns the layout of a completely initialized keyspace that this node may use.
 func (t *Table) loadLayout(ctx context.Context) (table.Layout, error) {
@@ -263,18 +269,12 @@ func (t *Table) scanLayout(ctx context.Context, query *gocql.Query) (layout tabl
 	var version int
 	var clusterID []byte
 	var quorum string
-	if err := query.ScanContext(ctx, &version, &clusterID, &layout.Shards, &layout.Stripes, &quorum, &ready); err != nil {
+	if err := query.ScanContext(ctx, &version, &clusterID, &layout.Shards, &quorum, &ready); err != nil {
 		return layout, false, wrap("read the layout", err)
 	}
 	copy(layout.ClusterID[:], clusterID)
-	switch {
-	case version != schemaVersion:
-		err = table.Finding{
-			Problem: fmt.Sprintf("keyspace %s has schema version %d, but this version of Quipu supports %d",
-				t.cfg.Keyspace, version, schemaVersion),
-			Remedy: "upgrade Quipu if the keyspace is newer; otherwise, run quipu store init with a new keyspace",
-		}
-	case quorum != t.cfg.quorumName():
+	err = table.CheckSchemaVersion("keyspace", t.cfg.Keyspace, version, schemaVersion)
+	if err == nil && quorum != t.cfg.quorumName() {
 		err = table.Finding{
 			Problem: fmt.Sprintf("keyspace %s uses consistency %s, but this node is configured for %s",
 				t.cfg.Keyspace, quorum, t.cfg.quorumName()),

@@ -117,8 +117,25 @@ func TestInitAfterDrop(t *testing.T) {
 func TestOtherSchemas(t *testing.T) {
 	cfg := cassandratest.Config(t, 1)
 	exec := admin(t, cfg)
-	exec(createKeyspace, "CREATE TABLE $ks.counters (name text PRIMARY KEY, value counter)")
-	wantRejected(t, cfg, "has a table counters but no table quipu_layout")
+	exec(createKeyspace, "CREATE TABLE $ks.blobs (name text PRIMARY KEY, value counter)")
+	wantRejected(t, cfg, "has a table blobs but no table quipu_layout")
+}
+
+// TestEarlierSchema checks that a keyspace of schema version 3 is rejected, and gets no new tables.
+func TestEarlierSchema(t *testing.T) {
+	cfg := cassandratest.Config(t, 1)
+	admin(t, cfg)(createKeyspace,
+		`CREATE TABLE $ks.quipu_layout (id int PRIMARY KEY, schema_version int, cluster_id blob, shards int, buckets int,
+			consistency text, ready boolean)`,
+		`INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, buckets, consistency, ready)
+			VALUES (0, 3, 0x01, 2, 16, 'quorum', true)`)
+	wantRejected(t, cfg, "has schema version 3")
+	wantRejected(t, cfg, "with a new keyspace, and copy the data")
+	var tables int
+	query := cassandratest.Session(t, cfg).Query("SELECT count(*) FROM system_schema.tables WHERE keyspace_name = ?", cfg.Keyspace)
+	if err := query.Scan(&tables); err != nil || tables != 1 {
+		t.Errorf("the keyspace has %d tables, %v; want 1", tables, err)
+	}
 }
 
 func TestConsistencyAndVersion(t *testing.T) {
@@ -139,8 +156,8 @@ func TestConsistencyAndVersion(t *testing.T) {
 	elsewhere.Datacenter = "datacenter2"
 	tabletest.WantError(t, "Open in another datacenter", tryOpen(t, elsewhere), "no host is in datacenter datacenter2")
 
-	exec("UPDATE $ks.quipu_layout SET schema_version = 2 WHERE id = 0 IF EXISTS")
-	wantRejected(t, local, "has schema version 2")
+	exec("UPDATE $ks.quipu_layout SET schema_version = 99 WHERE id = 0 IF EXISTS")
+	wantRejected(t, local, "upgrade Quipu")
 }
 
 func TestCountingServers(t *testing.T) {
@@ -178,10 +195,10 @@ func TestCheck(t *testing.T) {
 		t.Errorf("settings = %q, %q, %v; want batch and v2", sync, paxos, err)
 	}
 
-	exec("ALTER KEYSPACE $ks WITH durable_writes = false", "ALTER TABLE $ks.counters WITH default_time_to_live = 60",
-		"ALTER TABLE $ks.heads WITH read_repair = 'BLOCKING'", "DROP TABLE $ks.sliced_rows")
+	exec("ALTER KEYSPACE $ks WITH durable_writes = false", "ALTER TABLE $ks.blobs WITH default_time_to_live = 60",
+		"ALTER TABLE $ks.heads WITH read_repair = 'BLOCKING'", "DROP TABLE $ks.heartbeats")
 	tabletest.WantFindings(t, "altered", check(t, cfg),
-		oneReplica, "durable_writes", "default TTL", "read_repair", "sliced_rows is missing")
+		oneReplica, "durable_writes", "default TTL", "read_repair", "heartbeats is missing")
 	tabletest.WantError(t, "Open without durable writes", tryOpen(t, cfg), "durable_writes")
 }
 

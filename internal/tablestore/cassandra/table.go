@@ -1,36 +1,26 @@
 // Package cassandra implements table.Table on Apache Cassandra 4.0 or later.
 //
-// A shard's head and ring share a partition, which only lightweight transactions change. Plain rows are
-// read and written at a quorum, with the caller's timestamps. See schema.go for the tables.
+// A shard's head and ring share a partition, which only lightweight transactions change. Blobs and heartbeats
+// are read and written at a quorum, with explicit timestamps. See schema.go for the tables.
 package cassandra
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
 
 	gocql "github.com/apache/cassandra-gocql-driver/v2"
-	"golang.org/x/sync/errgroup"
-	"gopkg.in/inf.v0"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// Limits of one request, and of one call's concurrent requests.
+// Limits of one request. Uploads share connections and the commit log with commits, so their batches are small.
 const (
-	maxBatchStatements = 1000
-	maxBatchBytes      = 1 << 20
-	maxGetKeys         = 100
-	maxConcurrentGets  = 8
-	// A purge may leave a range tombstone next to each row. Cassandra counts both of its bounds, and by default
-	// logs a warning for each page with more than 1,000 tombstones.
-	maxPageRows = 480
+	maxBatchBytes = 256 << 10
+	maxPageBytes  = 1 << 20
 )
 
 // Table is a connection to an initialized keyspace.
@@ -149,7 +139,7 @@ func scanHead(ctx context.Context, query *gocql.Query) (table.Head, error) {
 func (t *Table) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, error) {
 	slots := make([][]byte, to-from)
 	iter := t.session.Query(t.cql("SELECT slot, data FROM $ks.heads WHERE shard = ? AND slot >= ? AND slot < ?"), shard, from, to).
-		PageSize(maxBatchBytes / table.SlotBytes).IterContext(ctx)
+		PageSize(maxPageBytes / table.SlotBytes).IterContext(ctx)
 	var index int
 	for data := []byte(nil); iter.Scan(&index, &data); data = nil {
 		slots[index-from] = data
@@ -203,128 +193,74 @@ func compareAndSwap(ctx context.Context, batch *gocql.Batch) (bool, error) {
 	return applied, nil
 }
 
-// tableOf returns the qualified name of the table that stores p.
-func (t *Table) tableOf(p table.Partition) string {
-	switch {
-	case p.Family == table.CounterFamily:
-		return t.cfg.Keyspace + ".counters"
-	case p.Slice != 0:
-		return t.cfg.Keyspace + ".sliced_rows"
-	}
-	return t.cfg.Keyspace + ".plain_rows"
-}
-
-// where returns the clause that selects a range of a partition, and its arguments.
-func where(partition []byte, r table.Range) (clause string, args []any) {
-	clause, args = " WHERE part = ?", []any{partition}
-	if len(r.Start) > 0 {
-		clause, args = clause+" AND key >= ?", append(args, r.Start)
-	}
-	if len(r.End) > 0 {
-		clause, args = clause+" AND key < ?", append(args, r.End)
-	}
-	return clause, args
-}
-
-func (t *Table) selectRows(ctx context.Context, p table.Partition, clause string, args ...any) ([]table.Row, error) {
-	iter := t.session.Query("SELECT key, data, writetime(data) FROM "+t.tableOf(p)+clause, args...).
-		PageSize(maxPageRows).IterContext(ctx)
-	var rows []table.Row
-	var row table.Row
-	for dest := []any{&row.Key, &row.Value, &row.Timestamp}; iter.Scan(dest...); row = (table.Row{}) {
-		row.Timestamp /= 1000
-		rows = append(rows, row)
-	}
-	if err := iter.Close(); err != nil {
-		return nil, wrap("read rows", err)
-	}
-	return rows, nil
-}
-
-// Get implements table.Rows.
-func (t *Table) Get(ctx context.Context, p table.Partition, keys [][]byte) ([]table.Row, error) {
-	rows := make([]table.Row, len(keys))
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(maxConcurrentGets)
-	for start := 0; start < len(keys); start += maxGetKeys {
-		chunk := keys[start:min(start+maxGetKeys, len(keys))]
-		group.Go(func() error {
-			found, err := t.selectRows(ctx, p, " WHERE part = ? AND key IN ?", p.Key(), chunk)
-			for i, key := range chunk {
-				// Cassandra returns the rows in key order.
-				if j, ok := slices.BinarySearchFunc(found, key, compareKey); ok {
-					rows[start+i] = found[j]
-				}
-			}
-			return err
-		})
-	}
-	if err := group.Wait(); err != nil {
-		return nil, err
-	}
-	return rows, nil
-}
-
-func compareKey(row table.Row, key []byte) int { return bytes.Compare(row.Key, key) }
-
-// Scan implements table.Rows.
-func (t *Table) Scan(ctx context.Context, p table.Partition, r table.Range, limit int) ([]table.Row, error) {
-	if limit <= 0 {
-		return nil, nil
-	}
-	clause, args := where(p.Key(), r)
-	return t.selectRows(ctx, p, clause+" LIMIT ?", append(args, min(limit, math.MaxInt32))...)
-}
-
-// Put implements table.Rows.
-func (t *Table) Put(ctx context.Context, p table.Partition, rows []table.Row) error {
-	// Unlike INSERT, UPDATE stores no row marker.
-	update, partition := "UPDATE "+t.tableOf(p)+" USING TIMESTAMP ? SET data = ?", any(p.Key())
-	setData := update + " WHERE part = ? AND key = ?"
-	setCounter := update + ", tenant = ?, name = ?, value = ? WHERE part = ? AND key = ?"
-	return wrap("write rows", writeBatches(ctx, t.session, rows, func(row table.Row) (string, []any) {
-		timestamp := table.Micros(row.Timestamp)
-		if c := row.Counter; c != nil {
-			tenant, name := strings.ToValidUTF8(c.Tenant, "\uFFFD"), strings.ToValidUTF8(c.Name, "\uFFFD")
-			return setCounter, []any{timestamp, row.Value, tenant, name, cqlDecimal(c.Value), partition, row.Key}
-		}
-		return setData, []any{timestamp, row.Value, partition, row.Key}
-	}))
-}
-
-// cqlDecimal converts d to the driver's type for a decimal column, without trailing zeros.
-func cqlDecimal(d quipu.Decimal) *inf.Dec {
-	if d.IsInteger() {
-		return inf.NewDec(d.Whole, 0)
-	}
-	x, _ := new(inf.Dec).SetString(d.String()) // the text is always valid
-	return x
-}
-
-// Delete writes one range tombstone per range, or a partition tombstone if the range is unlimited.
-func (t *Table) Delete(ctx context.Context, p table.Partition, ranges []table.Range, timestamp int64) error {
-	statement, partition := "DELETE FROM "+t.tableOf(p)+" USING TIMESTAMP ?", p.Key()
-	return wrap("delete rows", writeBatches(ctx, t.session, ranges, func(r table.Range) (string, []any) {
-		clause, args := where(partition, r)
-		return statement + clause, append([]any{table.Micros(timestamp)}, args...)
-	}))
-}
-
-// writeBatches executes one idempotent statement per item. The statements must write to one partition, so
-// that Cassandra applies each batch as a single mutation.
-func writeBatches[T interface{ Size() int }](
-	ctx context.Context, session *gocql.Session, items []T, statement func(T) (string, []any),
-) error {
-	for chunk := range table.Chunks(items, maxBatchStatements, maxBatchBytes, T.Size) {
-		batch := session.Batch(gocql.UnloggedBatch)
-		batch.Entries = make([]gocql.BatchEntry, len(chunk))
-		for i, item := range chunk {
-			text, args := statement(item)
-			batch.Entries[i] = gocql.BatchEntry{Stmt: text, Args: args, Idempotent: true}
+// PutBlob writes one batch at a time. Cassandra applies each as a single mutation, because a blob is one partition.
+func (t *Table) PutBlob(ctx context.Context, id table.BlobID, data []byte) error {
+	statement := t.cql("UPDATE $ks.blobs USING TIMESTAMP 1 SET data = ? WHERE id = ? AND chunk = ?")
+	key, index := id.String(), 0
+	for part := range slices.Chunk(data, maxBatchBytes) {
+		batch := t.session.Batch(gocql.UnloggedBatch)
+		for chunk := range slices.Chunk(part, table.ChunkBytes) {
+			batch.Entries = append(batch.Entries, gocql.BatchEntry{Stmt: statement, Args: []any{chunk, key, index}, Idempotent: true})
+			index++
 		}
 		if err := batch.ExecContext(ctx); err != nil {
-			return err
+			return wrap("write blob "+key, err)
 		}
 	}
 	return nil
+}
+
+// ReadBlob implements table.Blobs.
+func (t *Table) ReadBlob(ctx context.Context, id table.BlobID, from, to int) ([]byte, error) {
+	if from == to {
+		return nil, nil
+	}
+	// Without the limit, a full last page would be followed by a request for an empty one.
+	statement := t.cql("SELECT data FROM $ks.blobs WHERE id = ? AND chunk >= ? AND chunk < ? LIMIT ?")
+	key, missing := id.String(), to-from
+	iter := t.session.Query(statement, key, from, to, missing).PageSize(maxPageBytes / table.ChunkBytes).IterContext(ctx)
+	data := make([]byte, 0, missing*table.ChunkBytes)
+	for chunk := []byte(nil); iter.Scan(&chunk); missing-- {
+		data = append(data, chunk...)
+	}
+	if err := iter.Close(); err != nil {
+		return nil, wrap("read blob "+key, err)
+	}
+	if missing > 0 {
+		return nil, wrap("read blob "+key, table.ErrMissingChunk)
+	}
+	return data, nil
+}
+
+// DeleteBlob writes a partition tombstone. Its timestamp exceeds that of all chunks, including those that arrive later.
+func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
+	query := t.session.Query(t.cql("DELETE FROM $ks.blobs USING TIMESTAMP 2 WHERE id = ?"), id.String())
+	return wrap("delete blob "+id.String(), query.ExecContext(ctx))
+}
+
+// PutHeartbeat implements table.Heartbeats.
+func (t *Table) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
+	statement := t.cql("UPDATE $ks.heartbeats USING TIMESTAMP ? SET data = ? WHERE id = 0 AND node = ? AND process = ?")
+	return wrap("write a heartbeat", t.session.Query(statement, h.Timestamp*1000, h.Value, h.Node, h.Process).ExecContext(ctx))
+}
+
+// ReadHeartbeats implements table.Heartbeats.
+func (t *Table) ReadHeartbeats(ctx context.Context) (all []table.Heartbeat, err error) {
+	statement := t.cql("SELECT node, process, data, writetime(data) FROM $ks.heartbeats WHERE id = 0 LIMIT ?")
+	iter := t.session.Query(statement, table.MaxHeartbeats).IterContext(ctx)
+	for {
+		var h table.Heartbeat
+		if !iter.Scan(&h.Node, &h.Process, &h.Value, &h.Timestamp) {
+			return all, wrap("read the heartbeats", iter.Close())
+		}
+		h.Timestamp /= 1000
+		all = append(all, h)
+	}
+}
+
+// DeleteHeartbeat includes the node's lower processes. Cassandra merges these range tombstones, so a node that
+// restarts often does not slow down reads.
+func (t *Table) DeleteHeartbeat(ctx context.Context, node, process string, timestamp int64) error {
+	statement := t.cql("DELETE FROM $ks.heartbeats USING TIMESTAMP ? WHERE id = 0 AND node = ? AND process <= ?")
+	return wrap("delete a heartbeat", t.session.Query(statement, timestamp*1000, node, process).ExecContext(ctx))
 }

@@ -4,6 +4,7 @@ package cassandra_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -15,9 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"gopkg.in/inf.v0"
-
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra"
 	"github.com/quipudb/quipu/internal/tablestore/cassandra/cassandratest"
@@ -41,42 +39,35 @@ func TestConformance(t *testing.T) {
 	tabletest.Run(t, func(t *testing.T) table.Table { return cassandratest.Open(t, cassandratest.Init(t, table.Layout{})) })
 }
 
-func TestReadableCounters(t *testing.T) {
-	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
-	must(t, cassandratest.Open(t, cfg).Put(t.Context(), table.Partition{Family: table.CounterFamily}, []table.Row{{
-		Key: []byte("key"), Value: []byte("data"), Timestamp: 1,
-		Counter: &table.Counter{Tenant: "shop", Name: "café\xff", Value: quipu.Decimal{Whole: -7, Fraction: 1}},
-	}}))
-	var tenant, name string
-	var value inf.Dec
-	query := cassandratest.Session(t, cfg).Query("SELECT tenant, name, value FROM " + cfg.Keyspace + ".counters")
-	must(t, query.Scan(&tenant, &name, &value))
-	if got, want := tenant+" "+name+" "+value.String(), "shop café\uFFFD -6.999999999999999999"; got != want {
-		t.Errorf("counter = %s, want %s", got, want)
+func wantMissing(t *testing.T, db table.Blobs, id table.BlobID, from, to int) {
+	t.Helper()
+	if data, err := db.ReadBlob(t.Context(), id, from, to); !errors.Is(err, table.ErrMissingChunk) {
+		t.Errorf("ReadBlob(%d, %d) = %d bytes, %v; want ErrMissingChunk", from, to, len(data), err)
 	}
 }
 
-// TestNoTombstoneWarnings scans a partition that has a range tombstone between all its rows, as a purge may
-// leave it.
-func TestNoTombstoneWarnings(t *testing.T) {
+func TestLostChunk(t *testing.T) {
 	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
-	db, p := cassandratest.Open(t, cfg), table.Partition{Family: table.CounterFamily}
-	var rows []table.Row
-	var gaps []table.Range
-	for i := range 1500 {
-		key := func(suffix string) []byte { return fmt.Appendf(nil, "%04d%s", i, suffix) }
-		rows = append(rows, table.Row{Key: key("a"), Value: []byte("data"), Timestamp: 2})
-		gaps = append(gaps, table.Range{Start: key("b"), End: key("c")})
+	db, id := cassandratest.Open(t, cfg), table.BlobID{Number: 1}
+	must(t, db.PutBlob(t.Context(), id, make([]byte, 4*table.ChunkBytes)))
+	admin(t, cfg)("DELETE FROM $ks.blobs WHERE id = '" + id.String() + "' AND chunk = 1")
+	wantMissing(t, db, id, 0, 3)
+}
+
+// TestNoWarnings uploads a large blob, and reads the heartbeats of a node that has restarted many times.
+func TestNoWarnings(t *testing.T) {
+	cfg := cassandratest.Init(t, table.Layout{Shards: 1})
+	db := cassandratest.Open(t, cfg)
+	must(t, db.PutBlob(t.Context(), table.BlobID{}, make([]byte, 4<<20)))
+	for i := range int64(1100) { // above tombstone_warn_threshold
+		must(t, db.DeleteHeartbeat(t.Context(), "node", fmt.Sprintf("%04d", i), 1+i))
 	}
-	must(t, db.Put(t.Context(), p, rows))
-	must(t, db.Delete(t.Context(), p, gaps, 1))
-	if got, err := db.Scan(t.Context(), p, table.Range{}, 2000); err != nil || len(got) != len(rows) {
-		t.Fatalf("Scan returned %d rows, %v; want %d", len(got), err, len(rows))
-	}
+	_, err := db.ReadHeartbeats(t.Context())
+	must(t, err)
 	log, err := os.ReadFile(filepath.Join(testserver.Shared(t, "cassandra", 1).Dir, "1", "log"))
 	must(t, err)
 	for line := range strings.Lines(string(log)) {
-		if strings.Contains(line, cfg.Keyspace) && strings.Contains(line, "tombstone") {
+		if strings.Contains(line, cfg.Keyspace) && (strings.Contains(line, "tombstone cells") || strings.Contains(line, "Batch for")) {
 			t.Errorf("Cassandra logged: %s", line)
 		}
 	}
@@ -115,21 +106,23 @@ func TestLostRequests(t *testing.T) {
 	tabletest.WantError(t, "contended Acquire", err, "result is unknown")
 
 	// A failed read must not look like absent data.
-	p, key := table.Partition{}, []byte("key")
-	inject("key IN", cqlproxy.LoseRequest)
-	_, err = db.Get(ctx, p, [][]byte{key})
-	tabletest.WantError(t, "lost Get", err, "timed out")
+	id := table.BlobID{Number: 1}
+	inject("chunk >=", cqlproxy.LoseRequest)
+	if _, err = db.ReadBlob(ctx, id, 0, 1); err == nil || errors.Is(err, table.ErrMissingChunk) {
+		t.Errorf("lost ReadBlob returned %v, want a timeout", err)
+	}
+	inject("heartbeats", cqlproxy.LoseRequest)
+	_, err = db.ReadHeartbeats(ctx)
+	tabletest.WantError(t, "lost ReadHeartbeats", err, "timed out")
 	inject("slot >=", cqlproxy.LoseRequest)
 	_, err = db.ReadSlots(ctx, 0, 0, 1)
 	tabletest.WantError(t, "lost ReadSlots", err, "timed out")
 
 	inject("SET data", cqlproxy.Late)
-	tabletest.WantError(t, "delayed Put", db.Put(ctx, p, []table.Row{{Key: key, Value: []byte("old"), Timestamp: 1}}), "timed out")
-	must(t, db.Put(ctx, p, []table.Row{{Key: key, Value: []byte("new"), Timestamp: 2}}))
+	tabletest.WantError(t, "delayed PutBlob", db.PutBlob(ctx, id, []byte("late")), "timed out")
+	must(t, db.DeleteBlob(ctx, id))
 	must(t, proxy.Deliver())
-	if rows, err := db.Get(ctx, p, [][]byte{key}); err != nil || string(rows[0].Value) != "new" {
-		t.Errorf("Get after a delayed Put = %+v, %v", rows, err)
-	}
+	wantMissing(t, db, id, 0, 1)
 }
 
 // TestUnresponsiveCoordinator reaches one server through three proxies, and disables one of them.
@@ -173,7 +166,7 @@ type writer struct {
 	commits int64
 }
 
-// commit writes the next number to the head, a slot and a row. After an error it can be called again.
+// commit writes the next number to the head, a slot and a blob. After an error it can be called again.
 func (w *writer) commit(ctx context.Context) error {
 	n := w.commits + 1
 	text := fmt.Append(nil, n)
@@ -187,7 +180,7 @@ func (w *writer) commit(ctx context.Context) error {
 			return fmt.Errorf("update %d was rejected; head = %+v, %v", n, head, err)
 		}
 	}
-	if err := w.db.Put(ctx, table.Partition{Shard: uint16(w.shard)}, []table.Row{{Key: text, Value: text, Timestamp: n}}); err != nil {
+	if err := w.db.PutBlob(ctx, table.BlobID{Shard: uint16(w.shard), Number: uint64(n)}, text); err != nil {
 		return err
 	}
 	w.commits = n
@@ -209,8 +202,11 @@ func (w *writer) verify(ctx context.Context) error {
 			return fmt.Errorf("slot of commit %d = %q", i, got)
 		}
 	}
-	if rows, err := w.db.Scan(ctx, table.Partition{Shard: uint16(w.shard)}, table.Range{}, n+1); err != nil || len(rows) != n {
-		return fmt.Errorf("%d rows after %d commits, %v", len(rows), n, err)
+	for i := 1; i <= n; i++ {
+		id := table.BlobID{Shard: uint16(w.shard), Number: uint64(i)}
+		if got, err := w.db.ReadBlob(ctx, id, 0, 1); err != nil || string(got) != fmt.Sprint(i) {
+			return fmt.Errorf("blob of commit %d = %q, %v", i, got, err)
+		}
 	}
 	return nil
 }

@@ -7,19 +7,29 @@ import (
 	"hash/crc32"
 	"slices"
 
+	"github.com/klauspost/compress/zstd"
+
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
-// state is the content of table.Head.State. The records after flushed, up to end, are in the ring.
-type state struct{ flushed, end Position }
+// state is the content of table.Head.State. The records from the checkpoint's offset up to end are in the ring.
+type state struct {
+	checkpoint Checkpoint
+	end        uint64
+}
 
-// stateFormat is the version of the state, of the record header and of the records' contents.
-const stateFormat = 2
+// stateFormat is the version of the state, of the records, and of the data that a checkpoint refers to.
+const stateFormat = 3
 
-// encode returns the format byte, followed by the offset and timestamp of flushed and of end, as big-endian u64s.
+// A state is stored as these big-endian fields:
+//
+//	u8 format, u64 offset of the checkpoint, u64 end, data of the checkpoint, u32 CRC-32C of the preceding fields
+const stateHeaderBytes = 1 + 8 + 8
+
 func (s state) encode() []byte {
-	data, _ := binary.Append([]byte{stateFormat}, binary.BigEndian, [2]Position{s.flushed, s.end}) // cannot fail
-	return data
+	data := binary.BigEndian.AppendUint64([]byte{stateFormat}, s.checkpoint.Offset)
+	data = append(binary.BigEndian.AppendUint64(data, s.end), s.checkpoint.Data...)
+	return binary.BigEndian.AppendUint32(data, crc32.Checksum(data, castagnoli))
 }
 
 func decodeState(data []byte) (state, error) {
@@ -29,35 +39,44 @@ func decodeState(data []byte) (state, error) {
 	if data[0] != stateFormat {
 		return state{}, fmt.Errorf("unsupported ring format %d (supported: %d): use the release that wrote it", data[0], stateFormat)
 	}
-	var p [2]Position
-	n, err := binary.Decode(data[1:], binary.BigEndian, &p)
-	if err != nil || 1+n != len(data) || p[0].Offset > p[1].Offset || p[1].Offset-p[0].Offset > table.RingSlots {
-		return state{}, errors.New("malformed ring state")
+	n := len(data) - crc32.Size
+	if n < stateHeaderBytes || binary.BigEndian.Uint32(data[n:]) != crc32.Checksum(data[:n], castagnoli) {
+		return state{}, errors.New("the shard's head is corrupt")
 	}
-	return state{flushed: p[0], end: p[1]}, nil
+	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), data[stateHeaderBytes:n]}, binary.BigEndian.Uint64(data[1+8:])}, nil
 }
 
-// A record is stored with a big-endian header, and is then divided into slots:
+// A record is compressed with Zstandard, gets a big-endian header, and is then divided into slots:
 //
-//	u32 CRC-32C of the remaining fields, u32 record length, u64 offset of the first slot, u64 timestamp, record
+//	u32 CRC-32C of the remaining fields, u32 compressed length, u64 offset of the first slot, compressed record
 const (
 	lengthAt    = 4
 	offsetAt    = 8
-	timestampAt = 16
-	headerBytes = 24
+	headerBytes = 16
 
-	// MaxRecordBytes is the size of the largest record.
-	MaxRecordBytes = table.MaxUpdateSlots*table.SlotBytes - headerBytes
+	// MaxRecordBytes is the size of the largest record. One slot is left for the header and for incompressible data to grow.
+	MaxRecordBytes = (table.MaxUpdateSlots - 1) * table.SlotBytes
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+	compressor      = newCompressor()
+	decompressor, _ = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(MaxRecordBytes)) // the options are valid
+)
+
+func newCompressor() *zstd.Encoder {
+	e, _ := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(1<<18), zstd.WithEncoderConcurrency(4))
+	// The first use creates a channel, which must not belong to a test with virtual time.
+	e.EncodeAll([]byte{0}, nil)
+	return e
+}
 
 // encodeRecord returns the slots of a record that starts at the given offset.
-func encodeRecord(offset uint64, timestamp int64, record []byte) (slots []table.Slot) {
-	data := append(make([]byte, headerBytes, headerBytes+len(record)), record...)
-	binary.BigEndian.PutUint32(data[lengthAt:], uint32(len(record)))
+func encodeRecord(offset uint64, record []byte) (slots []table.Slot) {
+	data := compressor.EncodeAll(record, make([]byte, headerBytes, headerBytes+len(record)/2))
+	binary.BigEndian.PutUint32(data[lengthAt:], uint32(len(data)-headerBytes))
 	binary.BigEndian.PutUint64(data[offsetAt:], offset)
-	binary.BigEndian.PutUint64(data[timestampAt:], uint64(timestamp))
 	binary.BigEndian.PutUint32(data, crc32.Checksum(data[lengthAt:], castagnoli))
 	for chunk := range slices.Chunk(data, table.SlotBytes) {
 		slots = append(slots, table.Slot{Index: int(offset % table.RingSlots), Data: chunk})
@@ -74,7 +93,7 @@ type recordDecoder struct {
 }
 
 // add consumes the next slot, and calls visit if that slot completes a record.
-func (d *recordDecoder) add(slot []byte, visit func(timestamp int64, record []byte) error) error {
+func (d *recordDecoder) add(slot []byte, visit func(record []byte, end uint64) error) error {
 	d.data = append(d.data, slot...)
 	d.slots++
 	data := d.data
@@ -87,10 +106,14 @@ func (d *recordDecoder) add(slot []byte, visit func(timestamp int64, record []by
 	if binary.BigEndian.Uint32(data) != crc32.Checksum(data[lengthAt:], castagnoli) {
 		return d.mismatch()
 	}
+	record, err := decompressor.DecodeAll(data[headerBytes:], nil)
+	if err != nil {
+		return d.mismatch()
+	}
 	*d = recordDecoder{start: d.start + d.slots}
-	return visit(int64(binary.BigEndian.Uint64(data[timestampAt:])), data[headerBytes:])
+	return visit(record, d.start)
 }
 
 func (d *recordDecoder) mismatch() error {
-	return fmt.Errorf("the record at ring offset %d was overwritten or is corrupt", d.start)
+	return fmt.Errorf("%w at ring offset %d", ErrBadRecord, d.start)
 }

@@ -8,6 +8,7 @@
 package ring
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -25,28 +26,31 @@ var (
 	ErrFenced = errors.New("another node has taken over the shard")
 	// ErrLostWrites means that the head is older than a CAS that the database acknowledged.
 	ErrLostWrites = errors.New("the database has lost an acknowledged commit")
+	// ErrBadRecord means that a slot is damaged, or that a later owner has reused it.
+	ErrBadRecord = errors.New("overwritten or corrupt record")
 	// ErrFull means that a record does not fit until more records have been flushed.
 	ErrFull = errors.New("the ring is full")
 )
 
-// Position is the end of a record. The zero Position is the start of a new ring.
-type Position struct {
-	// Offset is the offset of the slot after the record.
+// Checkpoint says where the flushed records are. A new ring has the zero Checkpoint.
+type Checkpoint struct {
+	// Offset is the offset of the first record that has not been flushed.
 	Offset uint64
-	// Timestamp is the record's timestamp in Unix milliseconds. It increases with every record.
-	Timestamp int64
+	// Data is opaque to the ring. It should be short, because every update writes it.
+	Data []byte
 }
 
 // Ring is one owner's handle on a shard's ring. It is not safe for concurrent use.
 //
 // After an error from Append, Sync or Release, the outcome is unknown and the Ring must be discarded.
 type Ring struct {
-	heads table.Heads
-	shard int
-	fence table.Fence
-	state state // as committed in the head
-	// flushed is the position that the next update commits as flushed.
-	flushed Position
+	heads    table.Heads
+	shard    int
+	takeover table.Fence // constant
+	fence    table.Fence
+	state    state // as committed in the head
+	// checkpoint is committed by the next update.
+	checkpoint Checkpoint
 }
 
 // Acquire takes over a shard whose head has the given epoch. The takeover depends only on the epoch, so a busy
@@ -70,54 +74,89 @@ func Acquire(ctx context.Context, heads table.Heads, shard int, epoch uint64, ow
 	if err != nil {
 		return nil, err
 	}
-	return &Ring{heads: heads, shard: shard, fence: head.Fence, state: s, flushed: s.flushed}, nil
+	return &Ring{heads: heads, shard: shard, takeover: head.Fence, fence: head.Fence, state: s, checkpoint: s.checkpoint}, nil
 }
 
-// Epoch returns the epoch of this ownership.
-func (r *Ring) Epoch() uint64 { return r.fence.Epoch }
+// ReadCheckpoint returns the latest checkpoint of a shard without taking it over. It retries until ctx is done.
+func ReadCheckpoint(ctx context.Context, heads table.Heads, shard int) (Checkpoint, error) {
+	s, err := readState(ctx, heads, shard)
+	return s.checkpoint, err
+}
 
-// End returns the position of the last committed record.
-func (r *Ring) End() Position { return r.state.end }
+// Verify checks the unflushed records of a shard, without a takeover. If one is damaged, the error matches ErrBadRecord.
+func Verify(ctx context.Context, heads table.Heads, shard int) error {
+	return retry(ctx, func() error {
+		before, err := readState(ctx, heads, shard)
+		if err != nil {
+			return backoff.Permanent(err)
+		}
+		r := Ring{heads: heads, shard: shard, state: before}
+		replayErr := r.Replay(ctx, func([]byte, uint64) error { return nil })
+		if !errors.Is(replayErr, ErrBadRecord) {
+			return replayErr
+		}
+		after, err := readState(ctx, heads, shard)
+		if err == nil && after.checkpoint.Offset == before.checkpoint.Offset {
+			return backoff.Permanent(replayErr)
+		}
+		return cmp.Or(err, errors.New("the owner has reused the ring's slots during the check"))
+	})
+}
 
-// Flushed returns the position up to which no future owner will replay records.
-func (r *Ring) Flushed() Position { return r.state.flushed }
+func readState(ctx context.Context, heads table.Heads, shard int) (s state, err error) {
+	err = retry(ctx, func() error {
+		stored, err := heads.ReadHeadSerial(ctx, shard)
+		if err != nil {
+			return err
+		}
+		s, err = decodeState(stored.State)
+		return backoff.Permanent(err)
+	})
+	return s, err
+}
 
-// SetFlushed notes that the records up to p are durable elsewhere. The next Append or Sync commits p.
-func (r *Ring) SetFlushed(p Position) { r.flushed = p }
+// Takeover returns the first fence of this ownership.
+func (r *Ring) Takeover() table.Fence { return r.takeover }
+
+// End returns the offset after the last committed record.
+func (r *Ring) End() uint64 { return r.state.end }
+
+// Checkpoint returns the committed checkpoint.
+func (r *Ring) Checkpoint() Checkpoint { return r.state.checkpoint }
+
+// SetCheckpoint notes that the records before c.Offset are durable elsewhere. The next Append or Sync commits c.
+func (r *Ring) SetCheckpoint(c Checkpoint) { r.checkpoint = c }
 
 // Used returns the number of slots that cannot be reused yet.
-func (r *Ring) Used() int { return int(r.state.end.Offset - r.flushed.Offset) }
+func (r *Ring) Used() int { return int(r.state.end - r.checkpoint.Offset) }
 
 // Full reports whether a record of the maximum size would not fit.
 func (r *Ring) Full() bool { return r.Used() > table.RingSlots-table.MaxUpdateSlots }
 
-// Append commits a record of at most MaxRecordBytes, and returns its position. The record's timestamp is
-// logTime, or 1 ms after the previous record if that is later. Append retries until ctx is done.
-func (r *Ring) Append(ctx context.Context, logTime int64, record []byte) (Position, error) {
+// Append commits a record of at most MaxRecordBytes. It retries until ctx is done.
+func (r *Ring) Append(ctx context.Context, record []byte) error {
 	if len(record) > MaxRecordBytes {
-		return Position{}, fmt.Errorf("record has %d bytes: the limit is %d", len(record), MaxRecordBytes)
+		return fmt.Errorf("record has %d bytes: the limit is %d", len(record), MaxRecordBytes)
 	}
-	timestamp := max(r.state.end.Timestamp+1, logTime)
-	slots := encodeRecord(r.state.end.Offset, timestamp, record)
+	slots := encodeRecord(r.state.end, record)
 	if r.Used()+len(slots) > table.RingSlots {
-		return Position{}, ErrFull
+		return ErrFull
 	}
-	end := Position{r.state.end.Offset + uint64(len(slots)), timestamp}
-	return end, r.update(ctx, end, table.Update{Slots: slots})
+	return r.update(ctx, table.Update{Slots: slots})
 }
 
-// Sync commits the flushed position without a record. It works even if the ring is full.
-func (r *Ring) Sync(ctx context.Context) error { return r.update(ctx, r.state.end, table.Update{}) }
+// Sync commits the checkpoint without a record. It works even if the ring is full.
+func (r *Ring) Sync(ctx context.Context) error { return r.update(ctx, table.Update{}) }
 
 // Release marks the shard as having no owner. The Ring must not be used afterwards.
 func (r *Ring) Release(ctx context.Context) error {
-	return r.update(ctx, r.state.end, table.Update{Release: true})
+	return r.update(ctx, table.Update{Release: true})
 }
 
 // update commits u together with a new state. It repeats the same CAS until its outcome is known or ctx is done.
 // At most one of the attempts can take effect, because each expects the same fence.
-func (r *Ring) update(ctx context.Context, end Position, u table.Update) error {
-	next := state{flushed: r.flushed, end: end}
+func (r *Ring) update(ctx context.Context, u table.Update) error {
+	next := state{checkpoint: r.checkpoint, end: r.state.end + uint64(len(u.Slots))}
 	u.State = next.encode()
 	nextFence := r.fence
 	nextFence.Version++
@@ -143,6 +182,18 @@ func (r *Ring) Confirm(ctx context.Context) error {
 			return err
 		}
 		return r.expectFence(ctx, r.fence)
+	})
+}
+
+// ConfirmTakeover returns nil if no other takeover had succeeded when the call began. It retries until ctx is done. Unlike
+// Confirm, it may run concurrently with the other methods.
+func (r *Ring) ConfirmTakeover(ctx context.Context) error {
+	return retry(ctx, func() error {
+		head, err := r.heads.ReadHeadSerial(ctx, r.shard)
+		if err == nil && head.Epoch > r.takeover.Epoch {
+			return backoff.Permanent(ErrFenced)
+		}
+		return err
 	})
 }
 
@@ -177,13 +228,13 @@ func retry(ctx context.Context, attempt func() error) (err error) {
 // slotsPerRead limits the size of a response during Replay to 4 MiB.
 const slotsPerRead = 128
 
-// Replay calls visit for each record that has not been flushed, in order. visit may retain the record.
+// Replay calls visit for each record that has not been flushed, in order, with the offset after the record.
 //
-// Replay fails if a slot does not hold the expected record. That happens if a later owner has reused the slot
+// Replay fails with ErrBadRecord if a slot does not hold the expected record. That happens if a later owner has reused the slot
 // while this node was paused.
-func (r *Ring) Replay(ctx context.Context, visit func(timestamp int64, record []byte) error) error {
-	decoder := recordDecoder{start: r.state.flushed.Offset}
-	for offset, end := r.state.flushed.Offset, r.state.end.Offset; offset < end; {
+func (r *Ring) Replay(ctx context.Context, visit func(record []byte, end uint64) error) error {
+	decoder := recordDecoder{start: r.state.checkpoint.Offset}
+	for offset, end := r.state.checkpoint.Offset, r.state.end; offset < end; {
 		from := int(offset % table.RingSlots)
 		to := min(from+int(min(end-offset, slotsPerRead)), table.RingSlots)
 		slots, err := r.heads.ReadSlots(ctx, r.shard, from, to)
@@ -197,7 +248,7 @@ func (r *Ring) Replay(ctx context.Context, visit func(timestamp int64, record []
 		}
 		offset += uint64(to - from)
 	}
-	if decoder.start != r.state.end.Offset {
+	if decoder.start != r.state.end {
 		return decoder.mismatch()
 	}
 	return nil

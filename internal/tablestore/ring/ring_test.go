@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"reflect"
 	"testing"
 	"testing/synctest"
@@ -55,17 +56,15 @@ func (f *fixture) acquire() *Ring {
 	return r
 }
 
-func (f *fixture) append(r *Ring, record string) Position {
+// append returns a checkpoint after the record.
+func (f *fixture) append(r *Ring, record string) Checkpoint {
 	f.Helper()
-	p, err := r.Append(f.Context(), 1000, []byte(record))
-	if err != nil {
-		f.Fatal(err)
-	}
-	return p
+	f.expectError(r.Append(f.Context(), []byte(record)), nil)
+	return Checkpoint{Offset: r.End(), Data: []byte("root")}
 }
 
 func (f *fixture) replay(r *Ring) (records []string, err error) {
-	err = r.Replay(f.Context(), func(_ int64, record []byte) error {
+	err = r.Replay(f.Context(), func(record []byte, _ uint64) error {
 		records = append(records, string(record))
 		return nil
 	})
@@ -87,24 +86,31 @@ func (f *fixture) expectError(err, want error) {
 	}
 }
 
-func repeat(b byte, n int) string { return string(bytes.Repeat([]byte{b}, n)) }
+// noise returns n bytes that cannot be compressed.
+func noise(seed byte, n int) string {
+	data := make([]byte, n)
+	rand.NewChaCha8([32]byte{seed}).Read(data)
+	return string(data)
+}
 
 func TestReplayAcrossWraparound(t *testing.T) {
 	run(t, func(f *fixture) {
-		const exact = table.SlotBytes - headerBytes
+		const half = table.SlotBytes / 2
+		overhead := len(encodeRecord(0, []byte(noise(0, half)))[0].Data) - half
+		exact := table.SlotBytes - overhead
 		sizes := []int{0, 1, exact - 1, exact, exact + 1, exact + table.SlotBytes, MaxRecordBytes}
 		r := f.acquire()
-		for round := byte(0); r.End().Offset < 2*table.RingSlots; round++ {
+		for round := byte(0); r.End() < 2*table.RingSlots; round++ {
 			var records []string
 			for _, size := range sizes {
-				records = append(records, repeat(round, size))
+				records = append(records, noise(round, size))
 				f.append(r, records[len(records)-1])
 			}
 			f.expectRecords(records...)
 			r = f.acquire()
-			r.SetFlushed(r.End())
+			r.SetCheckpoint(Checkpoint{Offset: r.End()})
 		}
-		if _, err := r.Append(f.Context(), 0, make([]byte, MaxRecordBytes+1)); err == nil {
+		if err := r.Append(f.Context(), make([]byte, MaxRecordBytes+1)); err == nil {
 			f.Error("an oversized record was accepted")
 		}
 	})
@@ -114,35 +120,44 @@ func TestFullRing(t *testing.T) {
 	run(t, func(f *fixture) {
 		r := f.acquire()
 		var records []string
-		var first Position
+		var first Checkpoint
 		for i := range table.RingSlots {
 			if got, want := r.Full(), i > table.RingSlots-table.MaxUpdateSlots; got != want {
 				f.Fatalf("after %d records: got Full() = %v, want %v", i, got, want)
 			}
-			records = append(records, repeat(byte(i), 2))
+			records = append(records, noise(byte(i), 2))
 			if p := f.append(r, records[i]); i == 0 {
 				first = p
 			}
 		}
-		_, err := r.Append(f.Context(), 0, nil)
+		err := r.Append(f.Context(), nil)
 		f.expectError(err, ErrFull)
 		f.expectRecords(records...)
 
 		r = f.acquire()
-		r.SetFlushed(first)
+		r.SetCheckpoint(first)
 		f.expectError(r.Sync(f.Context()), nil)
 		f.expectRecords(records[1:]...)
 	})
 }
 
-func TestTimestampsIncreaseWhenTimeDoesNot(t *testing.T) {
+func TestRecordsAreCompressed(t *testing.T) {
 	run(t, func(f *fixture) {
-		for _, c := range []struct{ logTime, want int64 }{{500, 500}, {500, 501}, {100, 502}, {900, 900}} {
-			if p, err := f.acquire().Append(f.Context(), c.logTime, nil); err != nil || p.Timestamp != c.want {
-				f.Fatalf("log time %d: got timestamp %d, %v; want %d", c.logTime, p.Timestamp, err, c.want)
-			}
+		if c := f.append(f.acquire(), string(make([]byte, 1<<20))); c.Offset != 1 {
+			f.Errorf("got %d slots, want 1", c.Offset)
 		}
 	})
+}
+
+func TestDamagedHeadIsRejected(t *testing.T) {
+	data := state{Checkpoint{1, []byte("root")}, 3}.encode()
+	for i := range data {
+		data[i] ^= 1
+		if s, err := decodeState(data); err == nil {
+			t.Errorf("byte %d is damaged: got state %+v, want an error", i, s)
+		}
+		data[i] ^= 1
+	}
 }
 
 func TestFormerOwnerIsFenced(t *testing.T) {
@@ -152,7 +167,7 @@ func TestFormerOwnerIsFenced(t *testing.T) {
 		f.expectError(old.Confirm(f.Context()), nil)
 		f.append(f.acquire(), "after") // the new owner reaches the same version as the old one
 		f.expectError(old.Confirm(f.Context()), ErrFenced)
-		_, err := old.Append(f.Context(), 0, []byte("stale"))
+		err := old.Append(f.Context(), []byte("stale"))
 		f.expectError(err, ErrFenced)
 		f.expectError(old.Release(f.Context()), ErrFenced)
 		if len(f.head().Owner) == 0 {
@@ -216,7 +231,7 @@ func TestLostCASDuringTakeover(t *testing.T) {
 			f.append(f.acquire(), "new")
 			return tabletest.ErrInjected
 		}
-		_, err := old.Append(f.Context(), 0, []byte("old"))
+		err := old.Append(f.Context(), []byte("old"))
 		f.expectError(err, ErrFenced)
 		f.expectRecords("new")
 	})
@@ -228,7 +243,7 @@ func TestUnreachableDatabase(t *testing.T) {
 		r.heads = f.db.Connect(func(context.Context, tabletest.Call, func()) error { return tabletest.ErrInjected })
 		ctx, cancel := context.WithTimeout(f.Context(), time.Minute)
 		defer cancel()
-		_, err := r.Append(ctx, 0, nil)
+		err := r.Append(ctx, nil)
 		f.expectError(err, tabletest.ErrInjected)
 		if r.Confirm(ctx) == nil {
 			f.Error("ownership was confirmed without the database")
@@ -240,11 +255,11 @@ func TestReplayDetectsReusedSlots(t *testing.T) {
 	// The paused node finds another record at the expected index, or only the second slot of its record is replaced.
 	for _, size := range []int{1, table.SlotBytes} {
 		run(t, func(f *fixture) {
-			f.append(f.acquire(), repeat('a', size))
+			f.append(f.acquire(), noise('a', size))
 			paused := f.acquire()
 			original, _ := f.connect().ReadSlots(f.Context(), 0, 0, 1)
-			for r := f.acquire(); r.End().Offset <= table.RingSlots; {
-				r.SetFlushed(f.append(r, repeat('b', size)))
+			for r := f.acquire(); r.End() <= table.RingSlots; {
+				r.SetCheckpoint(f.append(r, noise('b', size)))
 			}
 			if size > 1 {
 				head := f.head()
@@ -268,7 +283,7 @@ func TestLostWritesAreDetected(t *testing.T) {
 			f.append(r, "lost")
 			f.db.SetHead(0, before)
 			f.expectError(r.Confirm(f.Context()), ErrLostWrites)
-			_, err := r.Append(f.Context(), 0, nil)
+			err := r.Append(f.Context(), nil)
 			f.expectError(err, ErrLostWrites)
 		})
 	}
@@ -287,13 +302,13 @@ func TestRelease(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	f.Add(state{end: Position{3, 1000}}.encode())
-	f.Add(encodeRecord(0, 1000, []byte("record"))[0].Data)
+	f.Add(state{end: 3}.encode())
+	f.Add(encodeRecord(0, []byte("record"))[0].Data)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if s, err := decodeState(data); err == nil && len(data) > 0 && !bytes.Equal(s.encode(), data) {
 			t.Errorf("state %+v does not encode to %x", s, data)
 		}
-		new(recordDecoder).add(data, func(int64, []byte) error { return nil })
+		new(recordDecoder).add(data, func([]byte, uint64) error { return nil })
 	})
 }
 

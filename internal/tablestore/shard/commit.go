@@ -34,18 +34,15 @@ func (s *Shard) runCommitter() {
 	c := committer{s, make(map[[16]byte]int64)}
 	for s.ctx.Err() == nil {
 		maxBytes := MaxBatchBytes
-		if s.storage.backlogged() {
-			maxBytes = -1 // entries wait for the flusher, but reads continue
+		if s.storage.ring.Full() || s.storage.Backlogged() {
+			maxBytes = -1 // entries wait for a flush, but reads continue
 		}
 		entries, barriers, closed := s.queue.take(maxBytes)
 		if closed {
 			return
 		}
-		if len(entries) == 0 && len(barriers) == 0 && !s.storage.needsSync() {
-			select {
-			case <-s.queue.ready:
-			case <-s.ctx.Done():
-			}
+		if len(entries) == 0 && len(barriers) == 0 {
+			s.queue.ready.Wait(s.ctx)
 		} else if err := c.cycle(entries, barriers); err != nil {
 			return
 		}
@@ -79,6 +76,7 @@ func (c *committer) cycle(entries, barriers []*request) error {
 			c.batches.Add(1)
 		}
 	}
+	c.storage.unflushedSlots.Store(int64(c.storage.ring.Used()))
 	reply(entries, nil)
 	reply(barriers, nil)
 	return nil
@@ -132,7 +130,7 @@ func (c *committer) apply(entries []*request) (err error) {
 		c.forgetIdleIncarnations(entries[0].entry.Timestamp)
 	}
 	if due, _ := c.ledger.NextExpiry(); due < nextExpiry {
-		c.sweepDue.notify()
+		c.sweepDue.Notify()
 	}
 	return nil
 }
@@ -144,7 +142,6 @@ func (c *committer) commit(applied bool) error {
 	if !applied {
 		return c.storage.confirm(ctx)
 	}
-	c.storage.logTime = c.ledger.LogTime()
 	_, _, err := c.ledger.Checkpoint(ctx)
 	return err
 }

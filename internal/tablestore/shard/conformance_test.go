@@ -10,18 +10,19 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
 
-// TestConformance runs the storetest suite with all data in memory, and with nearly all data in rows.
+// TestConformance runs the storetest suite with all data in memory, and with nearly all data in blobs.
 func TestConformance(t *testing.T) {
-	for name, bytes := range map[string]int64{"cached": 0, "flushed": 1} {
+	for name, bytes := range map[string]int64{"cached": 16 << 20, "flushed": 1} {
 		t.Run(name, func(t *testing.T) {
 			storetest.Run(t, func(t *testing.T, cfg storetest.Config) *storetest.Subject {
-				db := tabletest.NewMemory(table.Layout{Shards: 1, Stripes: 4})
-				return newSubject(t, cfg, Config{Table: db.Connect(nil), CacheBytes: bytes, OverlayBytes: bytes})
+				db := tabletest.NewMemory(table.Layout{Shards: 1})
+				return newSubject(t, cfg, Config{Table: db.Connect(nil), CacheBytes: bytes, Resources: newResources(t, max(bytes, 8<<10))})
 			})
 		})
 	}
@@ -44,7 +45,7 @@ func newSubject(t *testing.T, suite storetest.Config, cfg Config) *storetest.Sub
 		Store: s, Durable: true,
 		Begin: func(node string, id [16]byte) error { return s.Begin(t.Context(), node, id) },
 		Apply: s.apply,
-		Wake:  func() { s.sweepDue.notify() },
+		Wake:  func() { s.sweepDue.Notify() },
 		Inject: func(f storetest.Fault) {
 			faulty.next.Store(int32(f))
 		},
@@ -55,18 +56,34 @@ func newSubject(t *testing.T, suite storetest.Config, cfg Config) *storetest.Sub
 	}
 }
 
-// acquire takes the shard over from its current owner, and closes it at the end of the test.
-func acquire(t testing.TB, cfg Config) *Shard {
-	t.Helper()
+func newResources(t testing.TB, overlayBytes int64) *lsm.Resources {
+	r := lsm.NewResources(1 /* shards */, 16<<20, overlayBytes)
+	t.Cleanup(r.Close)
+	return r
+}
+
+// tryAcquire takes the shard over from its current owner, and closes it at the end of the test.
+func tryAcquire(t testing.TB, cfg Config) (*Shard, error) {
+	if cfg.Resources == nil {
+		cfg.Resources = newResources(t, 16<<20)
+	}
 	head, err := cfg.Table.ReadHead(t.Context(), cfg.Shard)
 	if err != nil {
-		t.Fatal(err)
+		return nil, err
 	}
 	s, err := Acquire(t.Context(), cfg, head.Epoch)
+	if err == nil {
+		t.Cleanup(s.Close)
+	}
+	return s, err
+}
+
+func acquire(t testing.TB, cfg Config) *Shard {
+	t.Helper()
+	s, err := tryAcquire(t, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(s.Close)
 	return s
 }
 

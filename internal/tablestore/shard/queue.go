@@ -5,22 +5,11 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
 )
-
-// signal wakes a goroutine. Several notifications may be merged into one.
-type signal chan struct{}
-
-func newSignal() signal { return make(signal, 1) }
-
-func (s signal) notify() {
-	select {
-	case s <- struct{}{}:
-	default:
-	}
-}
 
 // request is an entry to commit, or a barrier if entry is nil.
 type request struct {
@@ -47,14 +36,14 @@ func reply(requests []*request, err error) {
 
 // queue holds the requests that wait for the committer. Each has a waiting caller, which bounds the queue.
 type queue struct {
-	ready signal
+	ready background.Signal
 
 	mu                sync.Mutex
 	entries, barriers []*request
 	closed            bool
 }
 
-func newQueue() *queue { return &queue{ready: newSignal()} }
+func newQueue() *queue { return &queue{ready: background.NewSignal()} }
 
 // submit waits until e has been applied and committed. After an error, the committer may still be using e.
 func (q *queue) submit(ctx context.Context, e *ledger.Entry) (store.ApplyStatus, error) {
@@ -79,7 +68,7 @@ func (q *queue) wait(ctx context.Context, list *[]*request, r *request) error {
 	}
 	*list = append(*list, r)
 	q.mu.Unlock()
-	q.ready.notify()
+	q.ready.Notify()
 
 	select {
 	case err := <-r.done:
@@ -122,5 +111,5 @@ func (q *queue) close() {
 	reply(q.entries, ErrNotOwner)
 	reply(q.barriers, ErrNotOwner)
 	q.entries, q.barriers, q.closed = nil, nil, true
-	q.ready.notify()
+	q.ready.Notify()
 }

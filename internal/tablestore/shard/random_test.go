@@ -3,6 +3,7 @@ package shard
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -37,8 +38,7 @@ func testRandom(t *testing.T, seeds uint64) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				db := tabletest.NewMemory(table.Layout{Shards: 1, Stripes: 2})
-				db.Tombstones = seed%2 == 0
+				db := tabletest.NewMemory(table.Layout{Shards: 1})
 				(&simulation{T: t, db: db, rand: rand.New(rand.NewPCG(seed, 0))}).run()
 			})
 		})
@@ -48,7 +48,7 @@ func testRandom(t *testing.T, seeds uint64) {
 const (
 	senders          = 3
 	batchesPerSender = table.RingSlots // enough for the ring to wrap around
-	// maxDelay limits how long a database call is paused or delayed. The grace period must be longer.
+	// maxDelay limits how long a database call is paused or delayed.
 	maxDelay = 30 * time.Second
 )
 
@@ -95,6 +95,7 @@ func (s *simulation) run() {
 	s.tasks.Wait()
 	for _, o := range s.owners {
 		o.Close()
+		s.expectNoLoss(o.Err())
 	}
 	time.Sleep(2 * maxDelay) // delayed calls arrive
 
@@ -102,10 +103,18 @@ func (s *simulation) run() {
 	for range 200 {
 		s.read(final)
 	}
-	if end := final.storage.progress().end.Offset; end < table.RingSlots || final.Epoch() < 5 {
+	expectNoOrphans(s.T, s.db, final)
+	final.Close()
+	if end := final.storage.ring.End(); end < table.RingSlots || final.Epoch() < 5 {
 		s.Errorf("the run was too short: %d slots and %d takeovers", end, final.Epoch())
 	}
 	s.check()
+}
+
+func (s *simulation) expectNoLoss(err error) {
+	if errors.Is(err, ErrLostWrites) {
+		s.Errorf("the database has lost nothing, but an owner reports: %v", err)
+	}
 }
 
 func skewedClock(skew time.Duration) func() (int64, error) {
@@ -140,8 +149,9 @@ func (s *simulation) steal() {
 		head, _ := s.db.Connect(nil).ReadHead(s.Context(), 0)
 		o, err := Acquire(s.Context(), Config{
 			Table: s.db.Connect(s.intercept), Owner: []byte("owner"), Now: skewedClock(time.Duration(s.intn(20)-10) * time.Second),
-			CacheBytes: 1 << s.intn(20), OverlayBytes: 1 << (10 + s.intn(12)), Grace: flushWindow + 2*maxDelay,
+			CacheBytes: 1 << s.intn(20), Resources: newResources(s, 1<<(12+s.intn(10))),
 		}, head.Epoch)
+		s.expectNoLoss(err)
 		if err == nil {
 			s.mu.Lock()
 			s.owners = append(s.owners, o)

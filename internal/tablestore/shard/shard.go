@@ -1,13 +1,12 @@
 // Package shard runs one shard of the table store on the node that owns it. A Shard is a ledger whose storage
-// is a commit log (package ring) and plain rows (package rows). It lasts from one takeover to the next.
+// is a commit log (package ring) and sstables (package lsm). It lasts from one takeover to the next.
 //
-// Four goroutines work on a shard:
+// Besides the tasks of the storage, three goroutines work on a shard:
 //
 //   - The committer (commit.go) repeats one cycle: take the queued entries, evaluate their calls, load their keys,
 //     apply them, commit the ledger's write set with one compare-and-swap (CAS), and reply.
-//   - The flusher (tasks.go) writes committed values as rows, which frees their slots in the ring.
-//   - The cleaner removes rows that are no longer needed.
-//   - The sweeper submits batches that remove expired names.
+//   - The sweeper (sweep.go) submits batches that remove expired names.
+//   - The cleaner removes what dropped tenants leave in the expiry index.
 //
 // The ledger is ahead of the database while a commit is in flight. No caller sees that state: every result
 // is held back until a later commit, or a read of the head, has confirmed that this node is still the owner.
@@ -26,11 +25,12 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/ring"
-	"github.com/quipudb/quipu/internal/tablestore/rows"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
@@ -40,8 +40,6 @@ const (
 	MaxBatchBytes = limit.ShardBatchBytes
 	// IncarnationTimeout is the log time after which an idle incarnation is forgotten.
 	IncarnationTimeout = 10 * time.Minute
-
-	defaultOverlayBytes = 16 << 20
 )
 
 var (
@@ -50,11 +48,11 @@ var (
 	ErrNotApplied = errors.New("not applied")
 	// ErrNotOwner means that the Shard has stopped. It matches ErrNotApplied.
 	ErrNotOwner = fmt.Errorf("%w: this node does not own the shard", ErrNotApplied)
-	// ErrLostWrites means that the database has lost an acknowledged commit, so counts may be too low.
+	// ErrLostWrites means that the database has lost an acknowledged commit or a blob, so counts may be too low.
 	ErrLostWrites = ring.ErrLostWrites
 )
 
-// Config configures a Shard. Table, Owner and Now are required.
+// Config configures a Shard. Table, Owner, Now and Resources are required.
 type Config struct {
 	Table table.Table
 	Shard int
@@ -68,11 +66,10 @@ type Config struct {
 	Version uint64
 	// Evaluator, if not nil, runs calls.
 	Evaluator store.Evaluator
-	// CacheBytes limits the name cache. Writes wait while unflushed values use more than OverlayBytes.
-	CacheBytes, OverlayBytes int64
-	// Grace is passed to package rows.
-	Grace  time.Duration
-	Logger *slog.Logger
+	// CacheBytes limits the name cache.
+	CacheBytes int64
+	Resources  *lsm.Resources
+	Logger     *slog.Logger
 
 	// tickInterval is how often an idle shard advances log time, so that its request IDs and incarnations expire.
 	tickInterval time.Duration
@@ -86,57 +83,65 @@ type Shard struct {
 	ledger    *ledger.Ledger
 	storage   *storage
 	queue     *queue
-	sweepDue  signal
+	sweepDue  background.Signal
 	ctx       context.Context // canceled when the Shard stops; the cause is the result of Err
 	stop      context.CancelCauseFunc
 	tasks     sync.WaitGroup
 	committed chan struct{} // closed when the committer has returned
 
-	batches, flushes atomic.Uint64
+	batches atomic.Uint64
 }
 
 // Acquire takes over the shard whose head has the given epoch, and restores its state from the database. ctx limits
 // only the takeover. After an error, the head may name cfg.Owner anyway.
 func Acquire(ctx context.Context, cfg Config, epoch uint64) (*Shard, error) {
-	cfg.OverlayBytes = cmp.Or(cfg.OverlayBytes, defaultOverlayBytes)
 	cfg.tickInterval = cmp.Or(cfg.tickInterval, time.Minute)
 	cfg.Version = cmp.Or(cfg.Version, ledger.MaxVersion)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)).With("shard", cfg.Shard)
-	s, err := open(ctx, cfg, epoch)
+	log, err := ring.Acquire(ctx, cfg.Table, cfg.Shard, epoch, cfg.Owner)
 	if err != nil {
 		return nil, fmt.Errorf("take over shard %d: %w", cfg.Shard, err)
 	}
-	s.tasks.Go(s.runCommitter)
-	s.tasks.Go(s.runFlusher)
-	if err := s.configure(ctx); err != nil {
-		s.Close()
-		return nil, fmt.Errorf("take over shard %d: %w", cfg.Shard, err)
+	s, err := open(ctx, cfg, log)
+	if err != nil {
+		return nil, fmt.Errorf("take over shard %d: %w", cfg.Shard, classifyFailure(ctx, log, err))
 	}
-	s.tasks.Go(s.runCleaner)
-	s.tasks.Go(s.runSweeper)
 	return s, nil
 }
 
-func open(ctx context.Context, cfg Config, epoch uint64) (*Shard, error) {
-	log, err := ring.Acquire(ctx, cfg.Table, cfg.Shard, epoch, cfg.Owner)
-	if err != nil {
-		return nil, err
-	}
-	stored, err := rows.Open(ctx, rows.Config{
-		Table: cfg.Table, Shard: cfg.Shard, Stripes: cfg.Table.Layout().Stripes, Grace: cfg.Grace, Logger: cfg.Logger,
-	})
-	if err != nil {
-		return nil, err
-	}
-	s := &Shard{cfg: cfg, epoch: log.Epoch(), queue: newQueue(), sweepDue: newSignal(), committed: make(chan struct{})}
-	if s.storage, err = openStorage(ctx, log, stored, cfg.OverlayBytes); err != nil {
+func open(ctx context.Context, cfg Config, log *ring.Ring) (s *Shard, err error) {
+	s = &Shard{cfg: cfg, epoch: log.Takeover().Epoch, queue: newQueue(), sweepDue: background.NewSignal(), committed: make(chan struct{})}
+	if s.storage, err = openStorage(ctx, &cfg, log, s.queue); err != nil {
 		return nil, err
 	}
 	if s.ledger, err = ledger.New(ctx, s.storage, ledger.Options{CacheBytes: cfg.CacheBytes}); err != nil {
+		s.storage.Close()
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	s.storage.Start()
+	s.tasks.Go(s.runCommitter)
+	s.tasks.Go(s.watchStorage)
+	if err := s.configure(ctx); err != nil {
+		err = cmp.Or(s.Err(), s.storage.Err(), err)
+		s.Close()
+		return nil, err
+	}
+	s.storage.StartCompactions()
+	s.tasks.Go(s.runSweeper)
+	s.tasks.Go(s.runCleaner)
 	return s, nil
+}
+
+// watchStorage stops the Shard if its storage fails, and closes the storage when the Shard has stopped.
+func (s *Shard) watchStorage() {
+	select {
+	case <-s.storage.Done():
+		s.stop(classifyFailure(s.ctx, s.storage.ring, s.storage.Err()))
+	case <-s.Done():
+	}
+	<-s.committed
+	s.storage.Close()
 }
 
 // configure commits the ledger version and the settings. This also advances log time, so that names that expired
@@ -241,6 +246,21 @@ func (s *Shard) UsedIDs(ctx context.Context, cursor string, limit int) (store.Us
 	})
 }
 
+// Snapshot returns a root that holds every write that was acknowledged before the call. Unless the shard is taken over,
+// its blobs exist for lsm.PinDuration.
+func (s *Shard) Snapshot(ctx context.Context) (lsm.Root, error) {
+	return read(ctx, s, func(ctx context.Context, _ int64) (lsm.Root, error) { return s.storage.Snapshot(ctx) })
+}
+
+// KeepSnapshot restarts the lsm.PinDuration of a snapshot. Success proves that no owner had deleted any of its blobs when
+// the call began. The error is lsm.ErrNotPinned if the snapshot has expired or belongs to an earlier owner.
+func (s *Shard) KeepSnapshot(ctx context.Context, root lsm.Root) error {
+	if err := s.storage.KeepSnapshot(root); err != nil {
+		return err
+	}
+	return s.storage.ring.ConfirmTakeover(ctx)
+}
+
 // Release rejects queued requests, finishes the commit in flight, closes the Shard and marks the head as having
 // no owner. It may be called only once. After an error, the head may still name this node.
 func (s *Shard) Release(ctx context.Context) error {
@@ -281,21 +301,18 @@ func (s *Shard) SetCacheBytes(n int64) { s.ledger.SetCacheBytes(n) }
 
 // Stats is a snapshot of a Shard's metrics. The counts start at the takeover.
 type Stats struct {
-	// Batches counts the committed batches, Commits the records that hold them, and CommitBytes their size.
+	// Batches counts the committed batches, Commits the records that hold them, and CommitBytes their uncompressed size.
 	Batches, Commits, CommitBytes uint64
-	// Flushes counts the completed flushes.
-	Flushes uint64
 	// UnflushedSlots is the number of ring slots that the next owner would replay, out of table.RingSlots.
 	UnflushedSlots int
 	Ledger         ledger.Stats
-	Rows           rows.Stats
+	Storage        lsm.Stats
 }
 
 // Stats returns the current metrics.
 func (s *Shard) Stats() Stats {
-	p := s.storage.progress()
 	return Stats{
-		Batches: s.batches.Load(), Commits: p.commits, CommitBytes: p.commitBytes, Flushes: s.flushes.Load(),
-		UnflushedSlots: int(p.end.Offset - p.synced.Offset), Ledger: s.ledger.Stats(), Rows: s.storage.Stats(),
+		Batches: s.batches.Load(), Commits: s.storage.commits.Load(), CommitBytes: s.storage.commitBytes.Load(),
+		UnflushedSlots: int(s.storage.unflushedSlots.Load()), Ledger: s.ledger.Stats(), Storage: s.storage.Stats(),
 	}
 }

@@ -14,9 +14,9 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
-	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
@@ -37,7 +37,7 @@ var testIncarnation = [16]byte{1}
 // run calls test in virtual time.
 func run(t *testing.T, test func(f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		test(&fixture{T: t, db: tabletest.NewMemory(table.Layout{Shards: 1, Stripes: 2}), cfg: Config{Owner: []byte("owner")}})
+		test(&fixture{T: t, db: tabletest.NewMemory(table.Layout{Shards: 1}), cfg: Config{Owner: []byte("owner")}})
 	})
 }
 
@@ -72,9 +72,9 @@ func loseReply(_ context.Context, _ tabletest.Call, execute func()) error {
 	return tabletest.ErrInjected
 }
 
-func (f *fixture) acquire() *owner {
-	f.Helper()
-	o, cfg := new(owner), f.cfg
+// config returns the configuration that connects o to the database.
+func (f *fixture) config(o *owner) Config {
+	cfg := f.cfg
 	cfg.Table = f.db.Connect(func(ctx context.Context, call tabletest.Call, execute func()) error {
 		if fault, ok := o.faults.Load(call.Method); ok {
 			return fault.(tabletest.Interceptor)(ctx, call, execute)
@@ -88,7 +88,13 @@ func (f *fixture) acquire() *owner {
 		}
 		return time.Now().UnixMilli(), nil
 	}
-	o.Shard = acquire(f, cfg)
+	return cfg
+}
+
+func (f *fixture) acquire() *owner {
+	f.Helper()
+	o := new(owner)
+	o.Shard = acquire(f, f.config(o))
 	if f.sequence == 0 {
 		f.expectError(o.Begin(f.Context(), "sender", testIncarnation), nil)
 	}
@@ -163,16 +169,6 @@ func (f *fixture) startApply(o *owner, entry []byte) <-chan error {
 	})
 }
 
-// rows returns the number of stored rows of a family.
-func (f *fixture) rows(family byte) (n int) {
-	for p, rows := range f.db.Partitions() {
-		if p.Family == family {
-			n += len(rows)
-		}
-	}
-	return n
-}
-
 func TestUncommittedStateIsNeverSeen(t *testing.T) {
 	run(t, func(f *fixture) {
 		old := f.acquire()
@@ -239,12 +235,11 @@ func TestUnknownCommit(t *testing.T) {
 func TestRejectionsHaveNoEffect(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
-		f.write(o, add("c", 1))
-		time.Sleep(2 * flushInterval)
+		f.fill(o)
 		o = f.acquire()
 		entry := f.entry(add("c", 1))
 
-		o.inject("Get", loseRequest)
+		o.inject("ReadBlob", loseRequest)
 		f.expectError(<-f.startApply(o, entry), ErrNotApplied)
 		o.faults.Clear()
 
@@ -358,9 +353,9 @@ func TestBackpressure(t *testing.T) {
 	}{"ring": {1 << 30, table.RingSlots}, "memory": {16 << 10, 200}} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
-				f.cfg.OverlayBytes = c.overlayBytes
+				f.cfg.Resources = newResources(f, c.overlayBytes)
 				o := f.acquire()
-				resume := o.hold("Put")
+				resume := o.hold("PutBlob")
 				var blocked <-chan error
 				writes := int64(0)
 				for ; ; writes++ {
@@ -389,10 +384,17 @@ func TestIdleShardIsFlushed(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		f.write(o, add("c", 1))
-		time.Sleep(5 * time.Second)
-		if slots, rows := o.Stats().UnflushedSlots, f.rows(kv.PrefixName); slots != 0 || rows != 1 {
-			f.Errorf("got %d unflushed slots and %d counter rows, want 0 and 1", slots, rows)
+		time.Sleep(lsm.FlushInterval + time.Second)
+		if slots := o.Stats().UnflushedSlots; slots != 0 {
+			f.Errorf("got %d unflushed slots, want 0", slots)
 		}
+		time.Sleep(time.Hour) // the sender is forgotten
+		before := o.Stats().Storage.Flushes
+		time.Sleep(table.RingSlots / 4 * time.Minute)
+		if n := o.Stats().Storage.Flushes - before; n != 0 {
+			f.Errorf("clock ticks caused %d flushes, want 0", n)
+		}
+		time.Sleep(table.RingSlots * time.Minute) // the ticks alone would fill the ring
 		f.expectValue(f.acquire(), "c", 1)
 	})
 }
@@ -401,8 +403,8 @@ func TestCommitDuringFlushStaysInTheRing(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
 		f.write(o, add("c", 1))
-		resume := o.hold("Put")
-		time.Sleep(flushInterval + time.Second)
+		resume := o.hold("PutBlob")
+		time.Sleep(lsm.FlushInterval + time.Second)
 		f.write(o, add("c", 1))
 		resume()
 		synctest.Wait()
@@ -413,53 +415,12 @@ func TestCommitDuringFlushStaysInTheRing(t *testing.T) {
 func TestFailedFlushIsRepeated(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
-		o.inject("Put", loseRequest)
+		o.inject("PutBlob", loseRequest)
 		f.write(o, add("c", 1))
-		time.Sleep(3 * flushInterval)
+		time.Sleep(3 * lsm.FlushInterval)
 		o.faults.Clear()
-		time.Sleep(3 * flushInterval)
+		time.Sleep(3 * lsm.FlushInterval)
 		f.expectValue(f.acquire(), "c", 1)
-	})
-}
-
-func TestFormerOwnerStopsFlushing(t *testing.T) {
-	for _, flushStarted := range []bool{false, true} {
-		run(t, func(f *fixture) {
-			f.cfg.tickInterval = time.Hour
-			old := f.acquire()
-			f.write(old, add("c", 1))
-			resume := old.hold("Put")
-			if flushStarted {
-				time.Sleep(flushInterval + time.Second)
-			}
-			f.db.Connect(nil).Acquire(f.Context(), 0, old.Epoch(), table.Token{1}, []byte("successor"))
-			if flushStarted {
-				time.Sleep(flushWindow)
-			}
-			resume()
-			time.Sleep(2 * flushInterval)
-			if n := f.rows(kv.PrefixName); n != 0 {
-				f.Errorf("flush started before the takeover: %v: the former owner wrote %d rows", flushStarted, n)
-			}
-		})
-	}
-}
-
-// A delayed write can be as recent as the flush, so the grace period must not start at the commit.
-func TestMarkersOutliveALateFlushByTheGracePeriod(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.cfg.Grace, f.cfg.tickInterval = 10*time.Minute, 24*time.Hour
-		o := f.acquire()
-		o.inject("Put", loseRequest)
-		f.write(o, add("c", 1), quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: "c"})
-		time.Sleep(2 * f.cfg.Grace)
-		o.faults.Clear()
-		time.Sleep(time.Minute)
-		f.write(o, add("other", 1))
-		time.Sleep(time.Minute)
-		if n := f.rows(kv.PrefixName); n != 2 {
-			f.Errorf("got %d rows, want a marker and a counter", n)
-		}
 	})
 }
 
@@ -478,18 +439,17 @@ func TestExpiredDataIsRemovedWithoutWrites(t *testing.T) {
 			ops = append(ops, op)
 		}
 		f.write(o, ops...)
-		time.Sleep(2 * flushInterval)
+		time.Sleep(2 * lsm.FlushInterval)
 		o = f.acquire() // the names are no longer cached
 		time.Sleep(30 * time.Second)
 		if n, err := o.Size(f.Context(), "t"); n != 0 || err != nil {
 			f.Errorf("got %d names, %v; want 0", n, err)
 		}
 		time.Sleep(time.Hour)
-		for _, family := range []byte{kv.PrefixName, kv.PrefixExpiry, kv.PrefixOpaque, kv.PrefixUUID} {
-			if n := f.rows(family); n != 0 {
-				f.Errorf("got %d rows of family %c, want 0", n, family)
-			}
+		if n := o.Stats().Storage.BlobBytes; n > 4<<10 {
+			f.Errorf("got %d bytes of sstables, want only the metadata", n)
 		}
+		expectNoOrphans(f.T, f.db, o.Shard)
 	})
 }
 
@@ -580,10 +540,9 @@ func TestReleaseFinishesTheCommitInFlight(t *testing.T) {
 
 func TestSlowReadDoesNotDelayRelease(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.write(f.acquire(), add("c", 1))
-		time.Sleep(2 * flushInterval)
+		f.fill(f.acquire())
 		o := f.acquire()
-		o.hold("Get")
+		o.hold("ReadBlob")
 		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
 		defer cancel()
 		reading := start(func() error { _, err := o.get(ctx, "c"); return err })
@@ -617,11 +576,6 @@ func TestSettingsSurviveTakeover(t *testing.T) {
 			f.Errorf("got %+v and version %d, want a retention of 1h and version %d", l.Settings(), l.Version(), ledger.MaxVersion)
 		}
 	})
-}
-
-func FuzzDecodeRecord(f *testing.F) {
-	f.Add([]byte{elementTenant, 1, 't', 0, elementPut, 1, 'k', 1, 'v', elementDropped, 1, 'a', 1, 'b'})
-	f.Fuzz(func(_ *testing.T, record []byte) { decodeRecord(record) })
 }
 
 func TestMutantsApply(t *testing.T) { mutant.CheckApply(t) }

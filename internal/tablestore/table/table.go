@@ -1,18 +1,18 @@
 // Package table defines the interface between the table store and its database drivers. A database holds
-// two kinds of data:
+// three kinds of data:
 //
 //   - Each shard has a head and a ring of slots. They change together, and only by compare-and-swap (CAS).
-//   - Everything else is a plain row in a partition. The write with the highest timestamp wins, so writes
-//     may be repeated and reordered.
+//   - Blobs are immutable files. They hold the data that has been flushed from the rings.
+//   - Each process has a heartbeat.
 //
 // Every driver must pass the conformance suite in package tabletest.
 package table
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
-
-	"github.com/quipudb/quipu"
 )
 
 // Table is a connection to an initialized database. All methods are safe for concurrent use, return when
@@ -22,7 +22,8 @@ import (
 // completely or partly, or may be applied later. A CAS is never applied partly.
 type Table interface {
 	Heads
-	Rows
+	Blobs
+	Heartbeats
 	// Layout returns the parameters that were fixed when the database was initialized.
 	Layout() Layout
 	// Now returns the time on the database's clock.
@@ -34,17 +35,14 @@ type Table interface {
 type Layout struct {
 	// ClusterID is random, and identifies the data set.
 	ClusterID [16]byte
-	// Shards is the number of shards. Stripes is the number of partitions over which a shard spreads each
-	// kind of row.
-	Shards, Stripes int
+	// Shards is the number of shards.
+	Shards int
 }
 
 // Defaults and limits of a Layout.
 const (
-	DefaultShards  = 16
-	MaxShards      = 256
-	DefaultStripes = 16
-	MaxStripes     = 1024
+	DefaultShards = 16
+	MaxShards     = 256
 )
 
 // Heads stores the head and the ring of each shard. Initialization creates every head with the zero Head.
@@ -114,63 +112,64 @@ const (
 	MaxUpdateSlots = 128
 )
 
-// Rows stores plain rows. A successful write is durable, and visible to every read that starts later. The
-// methods accept any number of keys, rows or ranges, and divide them into requests of a suitable size.
-type Rows interface {
-	// Get returns one row per key, in the same order. The keys are distinct. An absent row has a nil Key.
-	Get(ctx context.Context, p Partition, keys [][]byte) ([]Row, error)
+// Blobs stores immutable byte strings in chunks. A successful write is durable, and visible to every read that starts
+// later. Drivers divide calls into requests of a suitable size.
+type Blobs interface {
+	// PutBlob stores a blob that is not empty, and usually has at most 16 MiB. It may be repeated with the same data.
+	PutBlob(ctx context.Context, id BlobID, data []byte) error
 
-	// Scan returns the first limit rows in r, in key order. It returns fewer only if there are no more.
-	Scan(ctx context.Context, p Partition, r Range, limit int) ([]Row, error)
+	// ReadBlob returns the concatenated chunks with indexes in [from, to). If one of them does not exist, the error
+	// matches ErrMissingChunk. No other failure matches it.
+	ReadBlob(ctx context.Context, id BlobID, from, to int) ([]byte, error)
 
-	// Put writes rows with distinct keys. A row replaces a stored row only if its timestamp is higher. Writes
-	// with the same key and timestamp must have the same value.
-	Put(ctx context.Context, p Partition, rows []Row) error
-
-	// Delete removes the rows in the ranges whose timestamp is at most the given timestamp. It may take time
-	// proportional to the number of rows. If it is interrupted, a repeated call continues its work.
-	//
-	// A later Put with such a timestamp, in one of the ranges, may or may not take effect.
-	Delete(ctx context.Context, p Partition, ranges []Range, timestamp int64) error
+	// DeleteBlob deletes a blob, which need not exist. It leaves a tombstone, so that a delayed PutBlob with the same
+	// ID stores nothing. The database removes the tombstone eventually.
+	DeleteBlob(ctx context.Context, id BlobID) error
 }
 
-// Partition identifies a group of rows that are stored together in key order.
-type Partition struct {
-	Shard  uint16
-	Family byte   // the kind of rows
-	Slice  uint64 // a period of time, or 0 if the family is not divided by time
-	Stripe uint16
+// ChunkBytes is the size of each chunk of a blob. The last chunk may be shorter.
+const ChunkBytes = 8 << 10
+
+// ErrMissingChunk means that the database answered a read, and does not have a part of the blob.
+var ErrMissingChunk = errors.New("a chunk is missing")
+
+// BlobID names a blob. It is never reused.
+type BlobID struct {
+	Shard uint16
+	// Epoch and Token are those of the owner that wrote the blob. Each owner numbers its blobs from 1.
+	Epoch  uint64
+	Token  Token
+	Number uint64
 }
 
-// Row is a key and its latest value.
-type Row struct {
-	Key []byte // from 1 to MaxKeyBytes bytes
-	// Value has from 1 to MaxValueBytes bytes.
-	Value []byte
-	// Timestamp orders the writes of a key, in Unix milliseconds. It is positive.
-	Timestamp int64
-	// Counter, if not nil, is stored in readable columns for diagnostics. Only rows of CounterFamily have it,
-	// and reads do not return it.
-	Counter *Counter
+// String returns the blob's key in the database, which is part of the stored format.
+func (id BlobID) String() string {
+	return fmt.Sprintf("%d-%d-%x-%d", id.Shard, id.Epoch, id.Token, id.Number)
 }
 
-// Limits of a Row.
-const (
-	MaxKeyBytes   = 4000
-	MaxValueBytes = 2 << 20
-)
+// Heartbeats stores the latest heartbeat of each process. A successful write is visible to every read that starts later.
+type Heartbeats interface {
+	// PutHeartbeat stores h, unless its process has a heartbeat with a later timestamp.
+	PutHeartbeat(ctx context.Context, h Heartbeat) error
 
-// CounterFamily is the family of the rows that hold counters and the sizes of item sets.
-const CounterFamily = 'c'
+	// ReadHeartbeats returns the first MaxHeartbeats heartbeats, ordered by node and process.
+	ReadHeartbeats(ctx context.Context) ([]Heartbeat, error)
 
-// Counter is the readable form of a row of CounterFamily. Name may be invalid UTF-8.
-type Counter struct {
-	Tenant, Name string
-	Value        quipu.Decimal
+	// DeleteHeartbeat deletes the heartbeat of a process, unless it is later than timestamp. It may do the same for the
+	// node's lower processes. A delayed PutHeartbeat may restore the heartbeat.
+	DeleteHeartbeat(ctx context.Context, node, process string, timestamp int64) error
 }
 
-// Range is the keys from Start up to, but not including, End. An empty bound is unlimited.
-type Range struct{ Start, End []byte }
+// Heartbeat is the status of a process.
+type Heartbeat struct {
+	// Node and Process identify the process. They are not empty, and contain no zero byte.
+	Node, Process string
+	Value         []byte
+	Timestamp     int64 // in Unix milliseconds; positive
+}
+
+// MaxHeartbeats limits a read. It far exceeds the number of live and dead nodes that a cluster tracks.
+const MaxHeartbeats = 1024
 
 // Finding is a problem that a driver's check found in the database's configuration.
 type Finding struct{ Problem, Remedy string }

@@ -18,7 +18,7 @@ import (
 // Open returns the shard of an empty table store, which is closed when the test ends. intercept may be nil.
 func Open(t testing.TB, intercept tabletest.Interceptor) store.Store {
 	t.Helper()
-	db := tabletest.NewMemory(table.Layout{Shards: 1, Stripes: 4})
+	db := tabletest.NewMemory(table.Layout{Shards: 1})
 	s, err := tablestore.Open(t.Context(), tablestore.Config{
 		Table: db.Connect(intercept), Transport: noPeers{}, Node: "n", Peer: "n:1", Deadline: time.Minute,
 	})

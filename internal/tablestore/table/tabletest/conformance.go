@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
 
@@ -21,7 +21,7 @@ import (
 func Run(t *testing.T, open func(t *testing.T) table.Table) {
 	db := open(t)
 	layout := db.Layout()
-	if layout.Shards != table.DefaultShards || layout.Stripes != table.DefaultStripes {
+	if layout.Shards != table.DefaultShards {
 		t.Fatalf("Layout() = %+v, want the defaults", layout)
 	}
 	t.Run("Now", func(t *testing.T) { testNow(t, db) })
@@ -40,12 +40,11 @@ func Run(t *testing.T, open func(t *testing.T) table.Table) {
 		{"LargestUpdate", testLargestUpdate},
 		{"ConcurrentAcquire", testConcurrentAcquire},
 		{"TakeoverDuringUpdates", testTakeoverDuringUpdates},
-		{"Partitions", testPartitions},
-		{"BinaryKeys", testBinaryKeys},
-		{"Timestamps", testTimestamps},
-		{"LargestRows", testLargestRows},
-		{"ManyRows", testManyRows},
-		{"Delete", testDelete},
+		{"BlobSizes", testBlobSizes},
+		{"BlobIDs", testBlobIDs},
+		{"DeleteBlob", testDeleteBlob},
+		{"DeleteDuringUpload", testDeleteDuringUpload},
+		{"Heartbeats", testHeartbeats},
 		{"Aliasing", testAliasing},
 		{"CanceledContext", testCanceledContext},
 	} {
@@ -110,71 +109,34 @@ func (f fixture) wantSlots(from int, want ...[]byte) {
 	}
 }
 
-// partitions returns one partition of each kind that a driver may store differently.
-func (f fixture) partitions() []table.Partition {
-	shard := uint16(f.shard)
-	return []table.Partition{
-		{Shard: shard, Family: 'i'}, {Shard: shard, Family: table.CounterFamily}, {Shard: shard, Family: 'z', Slice: 7},
+func (f fixture) blob(number int) table.BlobID {
+	return table.BlobID{Shard: uint16(f.shard), Epoch: 1, Token: table.Token{1}, Number: uint64(number)}
+}
+
+func (f fixture) putBlob(id table.BlobID, data []byte) {
+	f.Helper()
+	f.must(f.db.PutBlob(f.Context(), id, data))
+}
+
+func (f fixture) wantChunks(id table.BlobID, from, to int, want []byte) {
+	f.Helper()
+	if got, err := f.db.ReadBlob(f.Context(), id, from, to); err != nil || !bytes.Equal(got, want) {
+		f.Fatalf("ReadBlob(%s, %d, %d) = %.20q (%d bytes), %v; want %.20q (%d bytes)", id, from, to, got, len(got), err, want, len(want))
 	}
 }
 
-func (f fixture) put(p table.Partition, rows ...table.Row) {
+func (f fixture) wantMissing(id table.BlobID, from, to int) {
 	f.Helper()
-	f.must(f.db.Put(f.Context(), p, rows))
-}
-
-func (f fixture) delete(p table.Partition, timestamp int64, ranges ...table.Range) {
-	f.Helper()
-	f.must(f.db.Delete(f.Context(), p, ranges, timestamp))
-}
-
-func (f fixture) wantRows(call string, got, want []table.Row) {
-	f.Helper()
-	for i := range min(len(got), len(want)) {
-		g, w := got[i], want[i]
-		if !bytes.Equal(g.Key, w.Key) || (g.Key == nil) != (w.Key == nil) || !bytes.Equal(g.Value, w.Value) ||
-			g.Timestamp != w.Timestamp || g.Counter != nil {
-			f.Fatalf("%s: row %d = %.20q: %.20q at %d (counter %v), want %.20q: %.20q at %d",
-				call, i, g.Key, g.Value, g.Timestamp, g.Counter, w.Key, w.Value, w.Timestamp)
-		}
-	}
-	if len(got) != len(want) {
-		f.Fatalf("%s returned %d rows, want %d", call, len(got), len(want))
+	if got, err := f.db.ReadBlob(f.Context(), id, from, to); !errors.Is(err, table.ErrMissingChunk) {
+		f.Fatalf("ReadBlob(%s, %d, %d) = %d bytes, %v; want ErrMissingChunk", id, from, to, len(got), err)
 	}
 }
 
-func (f fixture) wantGet(p table.Partition, keys [][]byte, want ...table.Row) {
+func (f fixture) wantHeartbeats(want ...table.Heartbeat) {
 	f.Helper()
-	got, err := f.db.Get(f.Context(), p, keys)
-	f.must(err)
-	f.wantRows(fmt.Sprintf("Get(%+v)", p), got, want)
-}
-
-func (f fixture) wantScan(p table.Partition, r table.Range, limit int, want ...table.Row) {
-	f.Helper()
-	got, err := f.db.Scan(f.Context(), p, r, limit)
-	f.must(err)
-	f.wantRows(fmt.Sprintf("Scan(%+v, %.20q, %d)", p, r, limit), got, want)
-}
-
-// wantPartition checks all rows of p, which must be given in key order.
-func (f fixture) wantPartition(p table.Partition, want ...table.Row) {
-	f.Helper()
-	f.wantScan(p, table.Range{}, math.MaxInt, want...)
-	f.wantGet(p, keysOf(want), want...)
-}
-
-func row(key, value string, timestamp int64) table.Row {
-	return table.Row{Key: []byte(key), Value: []byte(value), Timestamp: timestamp}
-}
-
-func span(start, end string) table.Range { return table.Range{Start: []byte(start), End: []byte(end)} }
-
-func keysOf(rows []table.Row) (keys [][]byte) {
-	for _, r := range rows {
-		keys = append(keys, r.Key)
+	if got, err := f.db.ReadHeartbeats(f.Context()); err != nil || !reflect.DeepEqual(got, want) {
+		f.Fatalf("ReadHeartbeats() = %+v, %v; want %+v", got, err, want)
 	}
-	return keys
 }
 
 func randomBytes(seed, n int) []byte {
@@ -361,154 +323,96 @@ func testTakeoverDuringUpdates(f fixture) {
 	f.wantSlots(0, ring...)
 }
 
-func testPartitions(f fixture) {
-	var all []table.Partition
-	for _, shard := range []uint16{uint16(f.shard), math.MaxUint16} {
-		for _, family := range []byte{0, table.CounterFamily, 0xff} {
-			for _, slice := range []uint64{0, 1, math.MaxUint64} {
-				for _, stripe := range []uint16{0, 1, math.MaxUint16} {
-					all = append(all, table.Partition{Shard: shard, Family: family, Slice: slice, Stripe: stripe})
-				}
-			}
+func testBlobSizes(f fixture) {
+	const chunk = table.ChunkBytes
+	for _, size := range []int{1, chunk - 1, chunk, chunk + 1, 1 << 20, 16<<20 + 1} {
+		id, data, chunks := f.blob(size), randomBytes(size, size), (size+chunk-1)/chunk
+		f.wantMissing(id, 0, 1)
+		f.putBlob(id, data)
+		f.putBlob(id, data)
+		for _, from := range []int{0, chunks / 3, chunks - 1} {
+			f.wantChunks(id, from, from, nil)
+			f.wantChunks(id, from, from+1, data[from*chunk:min((from+1)*chunk, size)])
+			f.wantChunks(id, from, chunks, data[from*chunk:])
 		}
+		f.wantMissing(id, chunks/2, chunks+1)
+		f.wantMissing(id, chunks, chunks+1)
 	}
-	for _, p := range all {
-		f.put(p, row("key", fmt.Sprint(p), 1))
+}
+
+// testBlobIDs checks that every field distinguishes blobs, even if one key is a prefix of another.
+func testBlobIDs(f fixture) {
+	ids := slices.Repeat([]table.BlobID{f.blob(1)}, 6)
+	ids[1].Shard = math.MaxUint16
+	ids[2].Epoch = math.MaxUint64
+	ids[3].Token[15] = 0xff
+	ids[4].Number = math.MaxUint64
+	ids[5].Number = 10
+	for _, id := range ids {
+		f.putBlob(id, []byte(id.String()))
 	}
-	for i := 0; i < len(all); i += 2 {
-		f.delete(all[i], 1, table.Range{})
-	}
-	for i, p := range all {
-		if i%2 == 0 {
-			f.wantPartition(p)
-		} else {
-			f.wantPartition(p, row("key", fmt.Sprint(p), 1))
-		}
+	for _, id := range ids {
+		f.wantChunks(id, 0, 1, []byte(id.String()))
+		f.must(f.db.DeleteBlob(f.Context(), id))
 	}
 	f.wantHead(table.Head{})
 }
 
-func testBinaryKeys(f fixture) {
-	keys := []string{"\x00", "\x00\x00", "\x01", "\n", ".*", "a", "a\x00", "a\xff", "b", "\x7f", "\x80", "\xff", "\xff\xff"}
-	var rows []table.Row
-	for _, key := range keys {
-		rows = append(rows, row(key, key, 1))
-	}
-	reversed := slices.Clone(rows)
-	slices.Reverse(reversed)
-	for _, p := range f.partitions() {
-		f.put(p)
-		f.wantGet(p, keysOf(rows[:2]), table.Row{}, table.Row{})
-		f.put(p, reversed...)
-		f.wantPartition(p, rows...)
-		f.wantGet(p, keysOf(reversed), reversed...)
-		f.wantGet(p, [][]byte{[]byte("b"), []byte("a\x01"), []byte("a")}, rows[8], table.Row{}, rows[5])
-		for i, key := range keys {
-			f.wantScan(p, span(key, ""), 100, rows[i:]...)
-			f.wantScan(p, span("", key), 100, rows[:i]...)
-		}
-		f.wantScan(p, span("a", "b"), 100, rows[5:8]...)
-		f.wantScan(p, span("a", "b"), 2, rows[5:7]...)
-		f.wantScan(p, span("a", "b"), 0)
-		f.wantScan(p, span("a", "a"), 100)
-		f.wantScan(p, span("b", "a"), 100)
+func testDeleteBlob(f fixture) {
+	stored, absent, data := f.blob(1), f.blob(2), randomBytes(1, 200*table.ChunkBytes)
+	f.putBlob(stored, data)
+	for _, id := range []table.BlobID{stored, absent, stored} {
+		f.must(f.db.DeleteBlob(f.Context(), id))
+		f.wantMissing(id, 0, 1)
+		f.putBlob(id, data)
+		f.wantMissing(id, 0, 1)
+		f.wantMissing(id, 199, 200)
 	}
 }
 
-func testTimestamps(f fixture) {
-	now := time.Now().UnixMilli()
-	for _, p := range f.partitions() {
-		// The rows of one call keep their own timestamps, whether past or future.
-		f.put(p, row("a", "z", 1), row("b", "z", now), row("c", "z", 2*now))
-		newer := row("a", "newer", 2)
-		if p.Family == table.CounterFamily {
-			newer.Counter = &table.Counter{Tenant: "tenant", Name: "invalid \xff", Value: quipu.Decimal{Whole: math.MinInt64, Fraction: 1}}
+// testDeleteDuringUpload deletes a blob as soon as its first chunk is visible.
+func testDeleteDuringUpload(f fixture) {
+	const chunks = 1024
+	id, uploaded := f.blob(1), make(chan error, 1)
+	go func() { uploaded <- f.db.PutBlob(f.Context(), id, randomBytes(1, chunks*table.ChunkBytes)) }()
+	for len(uploaded) == 0 {
+		if _, err := f.db.ReadBlob(f.Context(), id, 0, 1); err == nil {
+			break
 		}
-		for range 2 {
-			f.put(p, newer, row("b", "zz older", now-1), row("c", "z", 2*now))
-			f.wantPartition(p, newer, row("b", "z", now), row("c", "z", 2*now))
-		}
-		f.put(p, row("a", "0", 3))
-		f.wantScan(p, table.Range{}, 1, row("a", "0", 3))
-
-		// Deleting the latest version must not reveal an older one.
-		f.delete(p, now, table.Range{})
-		f.wantPartition(p, row("c", "z", 2*now))
+	}
+	f.must(f.db.DeleteBlob(f.Context(), id))
+	f.must(<-uploaded)
+	for i := 0; i < chunks; i += 31 {
+		f.wantMissing(id, i, i+1)
 	}
 }
 
-func testLargestRows(f fixture) {
-	p := f.partitions()[0]
-	var rows []table.Row
-	var ranges []table.Range
-	for i := range 150 {
-		key := append([]byte{byte(i)}, randomBytes(i, table.MaxKeyBytes-1)...)
-		rows = append(rows, table.Row{Key: key, Value: []byte{1}, Timestamp: 1})
-		ranges = append(ranges, table.Range{Start: key, End: append(slices.Clip(key), 0)})
+func testHeartbeats(f fixture) {
+	put := func(node, process, value string, timestamp int64) table.Heartbeat {
+		h := table.Heartbeat{Node: node, Process: process, Value: []byte(value), Timestamp: timestamp}
+		f.must(f.db.PutHeartbeat(f.Context(), h))
+		return h
 	}
-	for i := range 3 {
-		rows[i].Value = randomBytes(i, table.MaxValueBytes)
+	remove := func(h table.Heartbeat, timestamp int64) {
+		f.must(f.db.DeleteHeartbeat(f.Context(), h.Node, h.Process, timestamp))
 	}
-	f.put(p, rows...)
-	f.wantPartition(p, rows...)
-	f.delete(p, 1, ranges[:149]...)
-	f.wantPartition(p, rows[149])
-}
+	f.wantHeartbeats()
+	future := 2 * time.Now().UnixMilli()
+	other := put("a\xff", "1", "other", future)
+	second := put("a", "2", "second", 5)
+	put("a", "1", "replaced", 8)
+	first := put("a", "1", "first", 10)
+	put("a", "1", "late", 9)
+	f.wantHeartbeats(first, second, other)
 
-// testManyRows exceeds the number of rows that drivers put in one request or page.
-func testManyRows(f fixture) {
-	p := f.partitions()[0]
-	var rows, odd []table.Row
-	var even []table.Range
-	for i := range 2500 {
-		key := fmt.Sprintf("%05d", i)
-		rows = append(rows, row(key, key, int64(1+i)))
-		if i%2 == 0 {
-			even = append(even, span(key, key+"\x00"))
-		} else {
-			odd = append(odd, rows[i])
-		}
-	}
-	f.put(p, rows...)
-	f.wantPartition(p, rows...)
-	f.wantScan(p, span("00100", ""), 2001, rows[100:2101]...)
-
-	f.delete(p, 2500, even...)
-	f.wantPartition(p, odd...)
-	f.wantScan(p, table.Range{}, 1100, odd[:1100]...) // deleted rows do not count toward the limit
-	f.delete(p, 2498, table.Range{})
-	f.wantScan(p, table.Range{}, 1, rows[2499])
-}
-
-func testDelete(f fixture) {
-	a, b, c, d, e := row("a", "1", 10), row("b", "2", 10), row("c", "3", 11), row("d", "4", 9), row("e", "5", 10)
-	for _, p := range f.partitions() {
-		if b.Counter = nil; p.Family == table.CounterFamily {
-			b.Counter = &table.Counter{Tenant: "tenant", Name: "b", Value: quipu.Int(2)}
-		}
-		f.put(p, a, b, c, d, e)
-		f.delete(p, 100)
-		f.delete(p, 100, span("b", "b"), span("d", "a"), span("x", "y"))
-		f.delete(p, 0, table.Range{})
-		f.delete(p, 8, table.Range{})
-		f.wantPartition(p, a, b, c, d, e)
-
-		for range 2 {
-			f.delete(p, 10, span("c", "e"), span("b", "d")) // unordered and overlapping
-			f.wantPartition(p, a, c, e)
-			f.wantGet(p, keysOf([]table.Row{b, c, d}), table.Row{}, c, table.Row{})
-		}
-		f.put(p, row("b", "again", 11))
-		f.delete(p, 10, span("", "c"))
-		f.wantPartition(p, row("b", "again", 11), c, e)
-		f.delete(p, 11, span("c", ""))
-		f.wantPartition(p, row("b", "again", 11))
-		f.delete(p, 11, table.Range{})
-		f.put(p, row("a", "again", 12))
-		f.wantPartition(p, row("a", "again", 12))
-		f.delete(p, math.MaxInt64, table.Range{})
-		f.wantPartition(p)
-	}
+	remove(first, 8)
+	remove(other, future)
+	f.wantHeartbeats(first, second)
+	remove(first, 10) // must not reveal an earlier heartbeat
+	f.wantHeartbeats(second)
+	first = put("a", "1", "again", 11)
+	remove(second, 5)
+	f.wantHeartbeats(first)
 }
 
 // testAliasing overwrites arguments and results after each call.
@@ -517,48 +421,42 @@ func testAliasing(f fixture) {
 	_, err := f.db.Acquire(f.Context(), f.shard, 0, table.Token{1}, owner)
 	f.must(err)
 	fence := f.update(table.Fence{Epoch: 1, Token: table.Token{1}}, u, true)
-	p, written := f.partitions()[0], row("key", "value", 1)
-	f.put(p, written)
+	written := []byte("blob")
+	f.putBlob(f.blob(1), written)
 
 	head, err := f.db.ReadHead(f.Context(), f.shard)
 	f.must(err)
 	slots, err := f.db.ReadSlots(f.Context(), f.shard, 0, 1)
 	f.must(err)
-	scanned, err := f.db.Scan(f.Context(), p, table.Range{}, 1)
+	read, err := f.db.ReadBlob(f.Context(), f.blob(1), 0, 1)
 	f.must(err)
-	key := []byte("key")
-	got, err := f.db.Get(f.Context(), p, [][]byte{key})
-	f.must(err)
-	clear(key)
-	f.wantRows("Get", got, []table.Row{row("key", "value", 1)})
-	for _, data := range [][]byte{
-		owner, u.State, u.Slots[0].Data, written.Key, written.Value,
-		head.Owner, head.State, slots[0], scanned[0].Key, scanned[0].Value, got[0].Key, got[0].Value,
-	} {
+	for _, data := range [][]byte{owner, u.State, u.Slots[0].Data, written, head.Owner, head.State, slots[0], read} {
 		clear(data)
 	}
 	f.wantHead(table.Head{Fence: fence, Owner: []byte("owner"), State: []byte("data")})
 	f.wantSlots(0, []byte("data"))
-	f.wantPartition(p, row("key", "value", 1))
+	f.wantChunks(f.blob(1), 0, 1, []byte("blob"))
 }
 
 func testCanceledContext(f fixture) {
 	ctx, cancel := context.WithCancel(f.Context())
 	cancel()
-	p, errorOf := f.partitions()[0], func(_ any, err error) error { return err }
+	errorOf := func(_ any, err error) error { return err }
 	for method, err := range map[string]error{
-		"Now":            errorOf(f.db.Now(ctx)),
-		"ReadHead":       errorOf(f.db.ReadHead(ctx, f.shard)),
-		"ReadHeadSerial": errorOf(f.db.ReadHeadSerial(ctx, f.shard)),
-		"ReadSlots":      errorOf(f.db.ReadSlots(ctx, f.shard, 0, 1)),
-		"Acquire":        errorOf(f.db.Acquire(ctx, f.shard, 0, table.Token{1}, nil)),
-		"Update":         errorOf(f.db.Update(ctx, f.shard, table.Fence{}, setSlot(0, "data"))),
-		"Get":            errorOf(f.db.Get(ctx, p, [][]byte{{1}})),
-		"Scan":           errorOf(f.db.Scan(ctx, p, table.Range{}, 1)),
-		"Put":            f.db.Put(ctx, p, []table.Row{row("key", "value", 1)}),
-		"Delete":         f.db.Delete(ctx, p, []table.Range{{}}, 1),
+		"Now":             errorOf(f.db.Now(ctx)),
+		"ReadHead":        errorOf(f.db.ReadHead(ctx, f.shard)),
+		"ReadHeadSerial":  errorOf(f.db.ReadHeadSerial(ctx, f.shard)),
+		"ReadSlots":       errorOf(f.db.ReadSlots(ctx, f.shard, 0, 1)),
+		"Acquire":         errorOf(f.db.Acquire(ctx, f.shard, 0, table.Token{1}, nil)),
+		"Update":          errorOf(f.db.Update(ctx, f.shard, table.Fence{}, setSlot(0, "data"))),
+		"PutBlob":         f.db.PutBlob(ctx, f.blob(1), []byte("blob")),
+		"ReadBlob":        errorOf(f.db.ReadBlob(ctx, f.blob(1), 0, 1)),
+		"DeleteBlob":      f.db.DeleteBlob(ctx, f.blob(1)),
+		"PutHeartbeat":    f.db.PutHeartbeat(ctx, table.Heartbeat{Node: "a", Process: "1", Value: []byte{1}, Timestamp: 1}),
+		"ReadHeartbeats":  errorOf(f.db.ReadHeartbeats(ctx)),
+		"DeleteHeartbeat": f.db.DeleteHeartbeat(ctx, "a", "1", 1),
 	} {
-		if !errors.Is(err, context.Canceled) {
+		if !errors.Is(err, context.Canceled) || errors.Is(err, table.ErrMissingChunk) {
 			f.Errorf("%s returned %v, want context.Canceled", method, err)
 		}
 	}

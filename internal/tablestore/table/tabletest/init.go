@@ -15,12 +15,12 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 	WantError(t, "Open before Init", err, "run quipu store init")
 	WantError(t, "Init with too many shards", initialize(table.Layout{Shards: table.MaxShards + 1}), "number of shards")
 
-	// Of the concurrent calls, those succeed that request the stored number of stripes or none.
-	stripes := []int{0, 3, 3, 5}
-	errs := make([]error, len(stripes))
+	// Of the concurrent calls, those succeed that request the stored cluster ID or none.
+	ids := [][16]byte{{}, {3}, {3}, {5}}
+	errs := make([]error, len(ids))
 	var wg sync.WaitGroup
-	for i, n := range stripes {
-		wg.Go(func() { errs[i] = initialize(table.Layout{Shards: 2, Stripes: n}) })
+	for i, id := range ids {
+		wg.Go(func() { errs[i] = initialize(table.Layout{Shards: 2, ClusterID: id}) })
 	}
 	wg.Wait()
 	db, err := open()
@@ -32,11 +32,11 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 	if layout.Shards != 2 || layout.ClusterID == [16]byte{} {
 		t.Errorf("Layout() = %+v, want 2 shards and a cluster ID", layout)
 	}
-	for i, n := range stripes {
-		if n != 0 && n != layout.Stripes {
+	for i, id := range ids {
+		if id != [16]byte{} && id != layout.ClusterID {
 			WantError(t, "concurrent Init with another layout", errs[i], "quipu migrate")
 		} else if errs[i] != nil {
-			t.Errorf("concurrent Init with %d stripes: %v", n, errs[i])
+			t.Errorf("concurrent Init with cluster ID %x: %v", id, errs[i])
 		}
 	}
 	if head, err := db.ReadHead(t.Context(), layout.Shards); err == nil {
@@ -45,7 +45,7 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 
 	f := fixture{t, db, 1}
 	fence := f.update(f.acquire(0, table.Token{1}, "owner", true), setSlot(0, "kept"), true)
-	f.put(f.partitions()[0], row("key", "kept", 1))
+	f.putBlob(f.blob(1), []byte("kept"))
 	f.must(initialize(table.Layout{}))
 	f.must(initialize(layout))
 	WantError(t, "Init with more shards", initialize(table.Layout{Shards: 3}), "quipu migrate")
@@ -58,7 +58,7 @@ func RunInit(t *testing.T, initialize func(table.Layout) error, open func() (tab
 	}
 	f.wantHead(table.Head{Fence: fence, Owner: []byte("owner"), State: []byte("kept")})
 	f.wantSlots(0, []byte("kept"))
-	f.wantPartition(f.partitions()[0], row("key", "kept", 1))
+	f.wantChunks(f.blob(1), 0, 1, []byte("kept"))
 }
 
 // WantError checks that the error of an action contains a text.

@@ -8,11 +8,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/tidwall/btree"
 
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
@@ -22,31 +22,23 @@ import (
 type Memory struct {
 	// Clock is the database's clock. It must be set before the first call, if at all.
 	Clock func() time.Time
-	// Tombstones makes Delete suppress later writes with older timestamps, as Cassandra does. Otherwise such
-	// writes take effect, as in Bigtable. It must be set before the first call.
-	Tombstones bool
 
 	layout table.Layout
 
 	mu         sync.Mutex
 	heads      []table.Head
 	rings      []map[int][]byte
-	partitions map[table.Partition]*btree.Map[string, table.Row]
-	tombstones map[table.Partition][]tombstone
-}
-
-type tombstone struct {
-	table.Range
-	timestamp int64
+	blobs      map[table.BlobID][]byte
+	deleted    map[table.BlobID]bool
+	heartbeats map[string]table.Heartbeat // by heartbeatKey
 }
 
 // NewMemory returns an initialized, empty database. Zero fields of the layout get their defaults.
 func NewMemory(layout table.Layout) *Memory {
 	layout.Shards = cmp.Or(layout.Shards, table.DefaultShards)
-	layout.Stripes = cmp.Or(layout.Stripes, table.DefaultStripes)
 	m := &Memory{
 		Clock: time.Now, layout: layout, heads: make([]table.Head, layout.Shards),
-		partitions: make(map[table.Partition]*btree.Map[string, table.Row]), tombstones: make(map[table.Partition][]tombstone),
+		blobs: make(map[table.BlobID][]byte), deleted: make(map[table.BlobID]bool), heartbeats: make(map[string]table.Heartbeat),
 	}
 	for range layout.Shards {
 		m.rings = append(m.rings, make(map[int][]byte))
@@ -56,14 +48,15 @@ func NewMemory(layout table.Layout) *Memory {
 
 // Call describes a call of a method of table.Table.
 type Call struct {
-	Method string // such as "Update" or "Put"
-	// Partition is the partition of a method of table.Rows. For a method of table.Heads, only Shard is set.
-	Partition table.Partition
+	Method string // such as "Update" or "PutBlob"
+	Shard  int    // of the head or the blob
+	Blob   table.BlobID
+	Bytes  int // written, or requested by ReadBlob
 }
 
 // IsWrite reports whether the call can change the database.
 func (c Call) IsWrite() bool {
-	return slices.Contains([]string{"Acquire", "Update", "Put", "Delete"}, c.Method)
+	return slices.Contains([]string{"Acquire", "Update", "PutBlob", "DeleteBlob", "PutHeartbeat", "DeleteHeartbeat"}, c.Method)
 }
 
 // Interceptor injects faults into a connection. It is called concurrently, once for each call, and
@@ -91,17 +84,22 @@ func (m *Memory) Connect(intercept Interceptor) table.Table {
 	return &connection{m, intercept}
 }
 
-// Partitions returns the rows of every non-empty partition, in key order. The caller must not modify them.
-func (m *Memory) Partitions() map[table.Partition][]table.Row {
+// Blobs returns the stored blobs. The caller must not modify their contents.
+func (m *Memory) Blobs() map[table.BlobID][]byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	all := make(map[table.Partition][]table.Row)
-	for p, rows := range m.partitions {
-		if rows.Len() > 0 {
-			all[p] = rows.Values()
-		}
+	return maps.Clone(m.blobs)
+}
+
+// SetBlob overwrites a blob, or loses it if data is nil.
+func (m *Memory) SetBlob(id table.BlobID, data []byte) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if data == nil {
+		delete(m.blobs, id)
+	} else {
+		m.blobs[id] = bytes.Clone(data)
 	}
-	return all
 }
 
 // SetHead overwrites a head, to simulate a database that has lost acknowledged writes.
@@ -135,8 +133,17 @@ func run[T any](ctx context.Context, c *connection, call Call, do func() T) (zer
 	return result, nil
 }
 
-func headCall(method string, shard int) Call {
-	return Call{method, table.Partition{Shard: uint16(shard)}}
+// write is like run, for a call without a result.
+func (c *connection) write(ctx context.Context, call Call, do func()) error {
+	_, err := run(ctx, c, call, func() struct{} {
+		do()
+		return struct{}{}
+	})
+	return err
+}
+
+func blobCall(method string, id table.BlobID, size int) Call {
+	return Call{Method: method, Shard: int(id.Shard), Blob: id, Bytes: size}
 }
 
 func checkLimit(name string, n, low, high int) {
@@ -162,7 +169,7 @@ func (c *connection) ReadHeadSerial(ctx context.Context, shard int) (table.Head,
 }
 
 func (c *connection) readHead(ctx context.Context, method string, shard int) (table.Head, error) {
-	return run(ctx, c, headCall(method, shard), func() table.Head {
+	return run(ctx, c, Call{Method: method, Shard: shard}, func() table.Head {
 		head := c.db.heads[shard]
 		head.Owner, head.State = bytes.Clone(head.Owner), bytes.Clone(head.State)
 		return head
@@ -171,7 +178,7 @@ func (c *connection) readHead(ctx context.Context, method string, shard int) (ta
 
 func (c *connection) ReadSlots(ctx context.Context, shard, from, to int) ([][]byte, error) {
 	checkLimit("the end of the slot range", to, from, table.RingSlots)
-	return run(ctx, c, headCall("ReadSlots", shard), func() (slots [][]byte) {
+	return run(ctx, c, Call{Method: "ReadSlots", Shard: shard}, func() (slots [][]byte) {
 		for i := from; i < to; i++ {
 			slots = append(slots, bytes.Clone(c.db.rings[shard][i]))
 		}
@@ -181,7 +188,7 @@ func (c *connection) ReadSlots(ctx context.Context, shard, from, to int) ([][]by
 
 func (c *connection) Acquire(ctx context.Context, shard int, epoch uint64, token table.Token, owner []byte) (bool, error) {
 	owner = bytes.Clone(owner)
-	return run(ctx, c, headCall("Acquire", shard), func() bool {
+	return run(ctx, c, Call{Method: "Acquire", Shard: shard, Bytes: len(owner)}, func() bool {
 		head := &c.db.heads[shard]
 		if head.Epoch != epoch {
 			return false
@@ -194,12 +201,14 @@ func (c *connection) Acquire(ctx context.Context, shard int, epoch uint64, token
 func (c *connection) Update(ctx context.Context, shard int, fence table.Fence, u table.Update) (bool, error) {
 	checkLimit("the number of slots", len(u.Slots), 0, table.MaxUpdateSlots)
 	u.State, u.Slots = bytes.Clone(u.State), slices.Clone(u.Slots)
+	size := len(u.State)
 	for i, slot := range u.Slots {
+		size += len(slot.Data)
 		checkLimit("a slot's index", slot.Index, 0, table.RingSlots-1)
 		checkLimit("a slot's size", len(slot.Data), 1, table.SlotBytes)
 		u.Slots[i].Data = bytes.Clone(slot.Data)
 	}
-	return run(ctx, c, headCall("Update", shard), func() bool {
+	return run(ctx, c, Call{Method: "Update", Shard: shard, Bytes: size}, func() bool {
 		head := &c.db.heads[shard]
 		if head.Fence != fence {
 			return false
@@ -216,103 +225,62 @@ func (c *connection) Update(ctx context.Context, shard int, fence table.Fence, u
 	})
 }
 
-// partition returns the rows of p, creating the partition if necessary. m.mu must be held.
-func (m *Memory) partition(p table.Partition) *btree.Map[string, table.Row] {
-	if m.partitions[p] == nil {
-		m.partitions[p] = new(btree.Map[string, table.Row])
-	}
-	return m.partitions[p]
-}
-
-// copyRow returns a deep copy of r without its readable columns.
-func copyRow(r table.Row) table.Row {
-	return table.Row{Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value), Timestamp: r.Timestamp}
-}
-
-func copyRange(r table.Range) table.Range {
-	return table.Range{Start: bytes.Clone(r.Start), End: bytes.Clone(r.End)}
-}
-
-func contains(r table.Range, key []byte) bool {
-	return bytes.Compare(key, r.Start) >= 0 && (len(r.End) == 0 || bytes.Compare(key, r.End) < 0)
-}
-
-func (c *connection) Get(ctx context.Context, p table.Partition, keys [][]byte) ([]table.Row, error) {
-	copies := make([]string, len(keys))
-	for i, key := range keys {
-		copies[i] = string(key)
-	}
-	return run(ctx, c, Call{"Get", p}, func() []table.Row {
-		rows := make([]table.Row, len(copies))
-		for i, key := range copies {
-			row, _ := c.db.partition(p).Get(key)
-			rows[i] = copyRow(row)
+func (c *connection) PutBlob(ctx context.Context, id table.BlobID, data []byte) error {
+	checkLimit("a blob's size", len(data), 1, math.MaxInt)
+	data = bytes.Clone(data)
+	return c.write(ctx, blobCall("PutBlob", id, len(data)), func() {
+		if !c.db.deleted[id] {
+			c.db.blobs[id] = data
 		}
-		return rows
 	})
 }
 
-func (c *connection) Scan(ctx context.Context, p table.Partition, r table.Range, limit int) ([]table.Row, error) {
-	r = copyRange(r)
-	return run(ctx, c, Call{"Scan", p}, func() (rows []table.Row) {
-		c.db.partition(p).Ascend(string(r.Start), func(_ string, row table.Row) bool {
-			if len(rows) == limit || !contains(r, row.Key) {
-				return false
-			}
-			rows = append(rows, copyRow(row))
-			return true
-		})
-		return rows
+func (c *connection) ReadBlob(ctx context.Context, id table.BlobID, from, to int) ([]byte, error) {
+	checkLimit("the start of the chunk range", from, 0, to)
+	start, end := from*table.ChunkBytes, to*table.ChunkBytes
+	data, err := run(ctx, c, blobCall("ReadBlob", id, end-start), func() []byte { return c.db.blobs[id] })
+	if err != nil || from == to {
+		return nil, err
+	}
+	if len(data) <= end-table.ChunkBytes {
+		return nil, fmt.Errorf("read blob %s: %w", id, table.ErrMissingChunk)
+	}
+	return bytes.Clone(data[start:min(end, len(data))]), nil
+}
+
+func (c *connection) DeleteBlob(ctx context.Context, id table.BlobID) error {
+	return c.write(ctx, blobCall("DeleteBlob", id, 0), func() {
+		delete(c.db.blobs, id)
+		c.db.deleted[id] = true
 	})
 }
 
-func (c *connection) Put(ctx context.Context, p table.Partition, rows []table.Row) error {
-	rows = slices.Clone(rows)
-	for i, row := range rows {
-		checkLimit("a key's size", len(row.Key), 1, table.MaxKeyBytes)
-		checkLimit("a value's size", len(row.Value), 1, table.MaxValueBytes)
-		rows[i] = copyRow(row)
-		if row.Counter != nil {
-			rows[i].Counter = new(*row.Counter)
+func heartbeatKey(node, process string) string { return node + "\x00" + process }
+
+func (c *connection) PutHeartbeat(ctx context.Context, h table.Heartbeat) error {
+	h.Value = bytes.Clone(h.Value)
+	return c.write(ctx, Call{Method: "PutHeartbeat", Bytes: len(h.Value)}, func() {
+		if key := heartbeatKey(h.Node, h.Process); h.Timestamp > c.db.heartbeats[key].Timestamp {
+			c.db.heartbeats[key] = h
 		}
-	}
-	_, err := run(ctx, c, Call{"Put", p}, func() struct{} {
-		stored := c.db.partition(p)
-		for _, row := range rows {
-			deleted := slices.ContainsFunc(c.db.tombstones[p], func(t tombstone) bool {
-				return row.Timestamp <= t.timestamp && contains(t.Range, row.Key)
-			})
-			if old, _ := stored.Get(string(row.Key)); row.Timestamp > old.Timestamp && !deleted {
-				stored.Set(string(row.Key), row)
-			}
-		}
-		return struct{}{}
 	})
-	return err
 }
 
-func (c *connection) Delete(ctx context.Context, p table.Partition, ranges []table.Range, timestamp int64) error {
-	var tombstones []tombstone
-	for _, r := range ranges {
-		tombstones = append(tombstones, tombstone{copyRange(r), timestamp})
-	}
-	_, err := run(ctx, c, Call{"Delete", p}, func() struct{} {
-		stored := c.db.partition(p)
-		for _, t := range tombstones {
-			stored.Copy().Ascend(string(t.Start), func(key string, row table.Row) bool {
-				if !contains(t.Range, row.Key) {
-					return false
-				}
-				if row.Timestamp <= timestamp {
-					stored.Delete(key)
-				}
-				return true
-			})
+func (c *connection) ReadHeartbeats(ctx context.Context) ([]table.Heartbeat, error) {
+	return run(ctx, c, Call{Method: "ReadHeartbeats"}, func() (all []table.Heartbeat) {
+		for _, key := range slices.Sorted(maps.Keys(c.db.heartbeats)) {
+			h := c.db.heartbeats[key]
+			h.Value = bytes.Clone(h.Value)
+			all = append(all, h)
 		}
-		if c.db.Tombstones {
-			c.db.tombstones[p] = append(c.db.tombstones[p], tombstones...)
-		}
-		return struct{}{}
+		return all[:min(len(all), table.MaxHeartbeats)]
 	})
-	return err
+}
+
+func (c *connection) DeleteHeartbeat(ctx context.Context, node, process string, timestamp int64) error {
+	return c.write(ctx, Call{Method: "DeleteHeartbeat"}, func() {
+		if key := heartbeatKey(node, process); c.db.heartbeats[key].Timestamp <= timestamp {
+			delete(c.db.heartbeats, key)
+		}
+	})
 }

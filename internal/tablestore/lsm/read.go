@@ -1,0 +1,212 @@
+package lsm
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/quipudb/quipu/internal/ledger/kv"
+)
+
+const (
+	// maxReaders limits the concurrent reads of one shard, including those whose callers have given up.
+	maxReaders = 64
+	// A Fetch uses up to readersPerFetch readers, each for at least minKeysPerReader keys.
+	readersPerFetch, minKeysPerReader = 16, 4
+)
+
+// read calls do for each index below n, concurrently, and each with its own iterator. Pebble cannot cancel a read of a file,
+// so do may still be running after read has returned an error.
+func (s *Store) read(ctx context.Context, opts pebble.IterOptions, n int, do func(it *pebble.Iterator, i int)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.ctx, cancel)()
+	err := s.readers.Acquire(ctx, int64(n))
+	if err != nil {
+		return cmp.Or(s.Err(), err)
+	}
+	results := make(chan error, n)
+	for i := range n {
+		go func() {
+			defer s.readers.Release(1)
+			it, err := s.db.NewIter(&opts)
+			if err == nil {
+				do(it, i)
+				err = it.Close() // also returns the error of the last move
+			}
+			results <- err
+		}()
+	}
+	for ; n > 0 && err == nil; n-- {
+		select {
+		case err = <-results:
+		case <-ctx.Done():
+		}
+	}
+	return cmp.Or(s.Err(), ctx.Err(), err)
+}
+
+func bounds(r kv.Range) pebble.IterOptions {
+	return pebble.IterOptions{LowerBound: bytes.Clone(r.Start), UpperBound: bytes.Clone(r.End)}
+}
+
+// uuidOf returns the UUIDv7 in the key of a request ID, or "" for any other key.
+func uuidOf(key []byte) string {
+	if key[0] != kv.PrefixUUID {
+		return ""
+	}
+	return string(key[1 : 1+kv.UUIDBytes])
+}
+
+func (s *Store) loadMaxUUID() error {
+	return s.read(s.ctx, bounds(kv.Family(kv.PrefixUUID)), 1, func(it *pebble.Iterator, _ int) {
+		if it.Last() {
+			s.maxUUID = uuidOf(it.Key())
+		}
+	})
+}
+
+// MayContainID implements kv.Storage. A new UUIDv7 usually sorts after all that were flushed.
+func (s *Store) MayContainID(uuid string) bool {
+	prefix := string(rune(kv.PrefixUUID)) + uuid
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	found := uuid <= s.maxUUID
+	for l := s.oldest; l != nil && !found; l = l.next {
+		l.entries.Ascend(prefix, func(key string, _ []byte) bool {
+			found = strings.HasPrefix(key, prefix)
+			return false
+		})
+	}
+	return found
+}
+
+// Fetch implements kv.Storage.
+func (s *Store) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) {
+	type lookup struct {
+		key   []byte
+		index int
+	}
+	v := &keyView{store: s, keys: keys, values: make([][]byte, len(keys))}
+	var missing []lookup
+	s.mu.RLock()
+	v.overlay = s.oldest
+	for i, key := range keys {
+		if _, ok := v.overlay.get(key); !ok {
+			missing = append(missing, lookup{bytes.Clone(key), i})
+		}
+	}
+	s.mu.RUnlock()
+	if len(missing) == 0 {
+		return v, nil
+	}
+
+	slices.SortFunc(missing, func(a, b lookup) int { return bytes.Compare(a.key, b.key) })
+	parts := slices.Collect(slices.Chunk(missing, max(len(missing)/readersPerFetch+1, minKeysPerReader)))
+	// A filter is about a hundred times as large as a block of data, so it saves reads only if it stays in the cache.
+	// The lowest level has nine tenths of the filters.
+	filtersFit := s.resources.filterBytes.Load() < s.resources.blocks.MaxSize()*3/4
+	err := s.read(ctx, pebble.IterOptions{UseL6Filters: filtersFit}, len(parts), func(it *pebble.Iterator, part int) {
+		for _, l := range parts[part] {
+			if it.SeekPrefixGE(l.key) { // a key is its own prefix
+				v.values[l.index] = copyValue(it)
+			}
+			if it.Error() != nil || ctx.Err() != nil {
+				return
+			}
+		}
+	})
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		return nil, err
+	}
+	return v, nil
+}
+
+// copyValue returns the current value, which is never nil. After a failure, it.Error returns the error.
+func copyValue(it *pebble.Iterator) []byte {
+	value, _ := it.ValueAndErr()
+	return append([]byte{}, value...)
+}
+
+// keyView implements kv.KeyView without I/O. The values from Pebble reflect all layers before overlay. They may reflect
+// later layers too, but those layers take precedence.
+type keyView struct {
+	store        *Store
+	overlay      *layer
+	keys, values [][]byte
+}
+
+func (v *keyView) Value(i int) ([]byte, error) {
+	v.store.mu.RLock()
+	defer v.store.mu.RUnlock()
+	if value, ok := v.overlay.get(v.keys[i]); ok {
+		return value, nil
+	}
+	return v.values[i], nil
+}
+
+func (v *keyView) Close() { *v = keyView{} }
+
+// FetchRange implements kv.Storage.
+func (s *Store) FetchRange(ctx context.Context, r kv.Range, limit int) (kv.RangeView, error) {
+	v := &rangeView{store: s, start: string(r.Start), end: string(r.End)}
+	if v.start >= v.end {
+		return v, nil
+	}
+	s.mu.RLock()
+	v.overlay = s.oldest
+	s.mu.RUnlock()
+	err := s.read(ctx, bounds(r), 1, func(it *pebble.Iterator, _ int) {
+		for ok := it.First(); ok; ok = it.Next() {
+			key := bytes.Clone(it.Key())
+			if len(v.pairs) == max(limit, 1) {
+				v.end, v.next = string(key), key
+				return
+			}
+			v.pairs = append(v.pairs, pair{key, copyValue(it)})
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return v, nil
+}
+
+type pair struct{ key, value []byte }
+
+// rangeView implements kv.RangeView. Like keyView, it combines copied pairs with the overlay.
+type rangeView struct {
+	store      *Store
+	overlay    *layer
+	start, end string // of the fetched part
+	pairs      []pair
+	next       []byte // nil if the fetched part is the whole range
+}
+
+func (v *rangeView) Scan(visit func(key, value []byte) bool) (next []byte, err error) {
+	v.store.mu.RLock()
+	defer v.store.mu.RUnlock()
+	overlay, pairs := seekOverlay(v.overlay, v.start), v.pairs
+	for {
+		key, value, ok := overlay.next()
+		ok = ok && key < v.end
+		for ; len(pairs) > 0 && (!ok || string(pairs[0].key) <= key); pairs = pairs[1:] {
+			replaced := ok && string(pairs[0].key) == key
+			if !replaced && !visit(pairs[0].key, pairs[0].value) {
+				return nil, nil
+			}
+		}
+		if !ok {
+			return v.next, nil
+		}
+		if value != nil && !visit([]byte(key), value) {
+			return nil, nil
+		}
+	}
+}
+
+func (v *rangeView) Close() { *v = rangeView{} }

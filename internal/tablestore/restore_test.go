@@ -1,0 +1,267 @@
+package tablestore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/tablestore/lsm"
+	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
+)
+
+const restoreShards = 2
+
+func (c *cluster) restore(ctx context.Context, backup []byte, intercept tabletest.Interceptor) error {
+	_, err := Restore(ctx, c.db.Connect(intercept), bytes.NewReader(backup), slog.New(slog.DiscardHandler))
+	return err
+}
+
+func (c *cluster) mustRestore(backup []byte) {
+	c.Helper()
+	if err := c.restore(c.Context(), backup, nil); err != nil {
+		c.Fatal(err)
+	}
+}
+
+// startRestored replaces the cluster with one node on a restored database.
+func (c *cluster) startRestored(backup []byte) *node {
+	c.Helper()
+	c.newDatabase(testShards)
+	c.mustRestore(backup)
+	return c.start("a")
+}
+
+// twoBackups returns backups in which each shard has the count 1 and 2. Only the second has request IDs.
+func (c *cluster) twoBackups() (first, second []byte) {
+	c.newDatabase(restoreShards)
+	n := c.start("a")
+	for shard := range restoreShards {
+		n.wantAdd(shard, 1)
+	}
+	first = n.backup()
+	for shard := range restoreShards {
+		n.addOnce(shard)
+	}
+	return first, n.backup()
+}
+
+// wantRestored checks that the store holds exactly the first or second of twoBackups, or is empty if count is 0.
+func (c *cluster) wantRestored(count int64) {
+	c.Helper()
+	n := c.start("a")
+	for shard := range restoreShards {
+		if r := n.addOnce(shard); r.Code != quipu.CodeOK || r.Replayed != (count == 2) {
+			c.Fatalf("add to shard %d = %+v, want the request IDs of backup %d", shard, r, count)
+		}
+		n.wantCount(shard, min(count+1, 2))
+	}
+}
+
+// tryNode starts and stops a node.
+func (c *cluster) tryNode(intercept tabletest.Interceptor) (err error) {
+	n := &node{cluster: c}
+	if n.Store, err = Open(c.Context(), Config{Table: c.db.Connect(intercept), Transport: n, Node: "a", Peer: "a:1"}); err == nil {
+		n.Close()
+	}
+	return err
+}
+
+// TestRestoreWithFaults loses or delays each database call in turn. The restore then continues or crashes.
+func TestRestoreWithFaults(t *testing.T) {
+	for _, fault := range []tabletest.Fault{tabletest.LoseRequest, tabletest.LoseReply, tabletest.DelayRequest} {
+		for _, crashes := range []bool{false, true} {
+			t.Run(fmt.Sprintf("fault=%d,crashes=%t", fault, crashes), func(t *testing.T) {
+				runCluster(t, func(c *cluster) {
+					first, second := c.twoBackups()
+					for step := int64(1); c.restoreWithFault(first, second, step, fault, crashes); step++ {
+						time.Sleep(time.Second)
+						c.wantOnlyLiveBlobs()
+					}
+				})
+			})
+		}
+	}
+}
+
+// restoreWithFault restores second, and then first if that is still possible. It reports whether the fault occurred.
+func (c *cluster) restoreWithFault(first, second []byte, step int64, fault tabletest.Fault, crashes bool) (reached bool) {
+	c.newDatabase(restoreShards)
+	ctx, crash := context.WithCancel(c.Context())
+	defer crash()
+	deliver := func() {}
+	inject := atStep(step, func(_ context.Context, _ tabletest.Call, execute func()) error {
+		reached = true
+		if crashes {
+			crash()
+		}
+		switch fault {
+		case tabletest.LoseReply:
+			execute()
+		case tabletest.DelayRequest:
+			deliver = execute
+		}
+		return tabletest.ErrInjected
+	})
+	err := c.restore(ctx, second, inject)
+	head, _ := c.db.Connect(nil).ReadHead(c.Context(), lockShard)
+	want := int64(2)
+	if err != nil && (head.Epoch == 0 || errors.Is(c.tryNode(nil), errRestoring)) {
+		c.mustRestore(first)
+		want = 1
+	}
+	deliver()
+	c.wantRestored(want)
+	return reached
+}
+
+// TestRestoreRaces runs a node or another restore before each database call of a restore, and the reverse.
+func TestRestoreRaces(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		first, second := c.twoBackups()
+		// Each contender's index is the count that it leaves behind.
+		contenders := []func(tabletest.Interceptor) error{
+			c.tryNode,
+			func(i tabletest.Interceptor) error { return c.restore(c.Context(), first, i) },
+			func(i tabletest.Interceptor) error { return c.restore(c.Context(), second, i) },
+		}
+		for _, pair := range [][2]int64{{2, 1}, {2, 0}, {0, 2}} {
+			paused, other := pair[0], pair[1]
+			for step := int64(1); ; step++ {
+				c.newDatabase(restoreShards)
+				result := make(chan error, 1)
+				pausedErr := contenders[paused](pauseAt(step, func() { result <- contenders[other](nil) }))
+				if len(result) == 0 {
+					break
+				}
+				switch otherErr := <-result; {
+				case (pausedErr == nil) == (otherErr == nil) && paused*other != 0, errors.Is(pausedErr, lsm.ErrCorrupt):
+					c.Fatalf("%v at call %d: got %v and %v, want one success and no corruption", pair, step, pausedErr, otherErr)
+				case otherErr == nil && other != 0:
+					c.wantRestored(other)
+				case pausedErr == nil:
+					c.wantRestored(paused)
+				default:
+					c.wantRestored(0)
+				}
+			}
+		}
+	})
+}
+
+// TestRestoreAfterNodeStart checks that a node excludes restores even before it has acquired a shard.
+func TestRestoreAfterNodeStart(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		first, _ := c.twoBackups()
+		c.newDatabase(restoreShards)
+		c.configure = func(cfg *Config) { cfg.Now = func() time.Time { return time.Now().Add(time.Hour) } }
+		c.start("a") // acquires nothing, because its clock is wrong
+		if err := c.restore(c.Context(), first, nil); !errors.Is(err, errNotEmpty) {
+			c.Errorf("got %v, want %v", err, errNotEmpty)
+		}
+	})
+}
+
+// TestRestoreWithLateTakeover lets a second restore read the lock just before the first completes, and acquire it afterwards.
+func TestRestoreWithLateTakeover(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		first, second := c.twoBackups()
+		c.newDatabase(restoreShards)
+		var takeOver func()
+		err := c.restore(c.Context(), first, func(_ context.Context, call tabletest.Call, execute func()) error {
+			if call.Method == "Acquire" && call.Shard == restoreShards-1 {
+				c.restore(c.Context(), second, func(_ context.Context, call tabletest.Call, execute func()) error {
+					if call.IsWrite() {
+						takeOver = execute
+						return tabletest.ErrInjected
+					}
+					execute()
+					return nil
+				})
+			}
+			execute()
+			return nil
+		})
+		if err != nil {
+			c.Fatal(err)
+		}
+		takeOver()
+		c.wantRestored(1)
+	})
+}
+
+func TestRestoreRejections(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		wantRejection := func(backup []byte, want string) {
+			c.Helper()
+			err := c.restore(c.Context(), backup, func(_ context.Context, call tabletest.Call, execute func()) error {
+				if call.IsWrite() {
+					c.Errorf("a rejected restore called %s", call.Method)
+				}
+				execute()
+				return nil
+			})
+			if err == nil || !strings.Contains(err.Error(), want) {
+				c.Fatalf("got %v, want %q", err, want)
+			}
+		}
+		first, _ := c.twoBackups()
+		wantRejection(first, "not empty")
+		c.newDatabase(restoreShards + 1)
+		wantRejection(first, "store init --shards 2")
+		var embedded bytes.Buffer
+		w, _ := backupfile.NewWriter(&embedded, backupfile.Info{})
+		w.Finish()
+		wantRejection(embedded.Bytes(), "--store raft")
+	})
+}
+
+// TestRestoreOfDamagedBackup changes each byte, and truncates to each length. It restores a sample of these files.
+func TestRestoreOfDamagedBackup(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		first, second := c.twoBackups()
+		c.newDatabase(restoreShards)
+		for i := range second {
+			for _, damaged := range [][]byte{second[:i], flipBit(second, i)} {
+				_, _, err := backupfile.Copy(c.Context(), io.Discard, bytes.NewReader(damaged))
+				if errors.Is(err, backupfile.ErrInvalid) && i%199 == 0 {
+					err = c.restore(c.Context(), damaged, nil)
+				}
+				if !errors.Is(err, backupfile.ErrInvalid) {
+					c.Fatalf("damage at byte %d of %d: got %v, want %v", i, len(damaged), err, backupfile.ErrInvalid)
+				}
+			}
+		}
+		if _, _, err := c.verify(nil); !errors.Is(err, errRestoring) {
+			c.Errorf("Verify = %v, want %v", err, errRestoring)
+		}
+		c.mustRestore(first)
+		c.wantRestored(1)
+	})
+}
+
+func TestRestoreVerifiesStoredData(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		first, _ := c.twoBackups()
+		c.newDatabase(restoreShards)
+		err := c.restore(c.Context(), first, func(_ context.Context, call tabletest.Call, execute func()) error {
+			execute()
+			if call.Method == "PutBlob" && call.Blob.Number == 1 {
+				c.db.SetBlob(call.Blob, flipBit(c.db.Blobs()[call.Blob], 10))
+			}
+			return nil
+		})
+		if !errors.Is(err, lsm.ErrCorrupt) {
+			c.Fatalf("got %v, want %v", err, lsm.ErrCorrupt)
+		}
+		c.mustRestore(first)
+		c.wantRestored(1)
+	})
+}

@@ -1,0 +1,238 @@
+package shard
+
+// These tests bound the cost of common loads in database calls and bytes, which do not depend on the machine's speed.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
+)
+
+// bytesPerName is a generous size for one stored name, including its entry in the expiry index.
+const bytesPerName = 100
+
+// manyNames returns the number of names in a large shard.
+func manyNames() int {
+	if testing.Short() {
+		return 20_000
+	}
+	return 100_000
+}
+
+// cost counts the calls that read, write or delete blobs, and their bytes.
+type cost struct{ calls, bytes int }
+
+// smallCost is the limit for work that must not grow with the shard.
+var smallCost = cost{calls: 16, bytes: 128 << 10}
+
+// expectCost checks the cost of everything that o does while do runs, including background work.
+func (f *fixture) expectCost(o *owner, limit cost, do func()) {
+	f.Helper()
+	var calls, bytes atomic.Int64
+	for _, method := range []string{"PutBlob", "ReadBlob", "DeleteBlob"} {
+		o.inject(method, func(_ context.Context, call tabletest.Call, execute func()) error {
+			calls.Add(1)
+			bytes.Add(int64(call.Bytes))
+			execute()
+			return nil
+		})
+	}
+	do()
+	synctest.Wait()
+	got := cost{int(calls.Load()), int(bytes.Load())}
+	if f.Logf("cost: %+v", got); got.calls > limit.calls || got.bytes > limit.bytes {
+		f.Errorf("got the cost %+v, want at most %+v", got, limit)
+	}
+}
+
+// awaitCleanup waits for longer than it takes to flush, compact and delete the obsolete blobs.
+func awaitCleanup() { time.Sleep(2 * time.Minute) }
+
+// coldOwner lets o finish its background work, and replaces it with an owner that has cached no names.
+func (f *fixture) coldOwner(o *owner) *owner {
+	awaitCleanup()
+	o.Close()
+	return f.acquire()
+}
+
+// hashedAdd adds to a counter whose name compresses poorly, and has a random position among the others.
+func hashedAdd(i int) quipu.Op {
+	return add(fmt.Sprintf("%016x", xxhash.Sum64String(fmt.Sprint(i))), 1)
+}
+
+func expiringAdd(i int, ttl time.Duration) quipu.Op {
+	op := hashedAdd(i)
+	op.Options = &quipu.Options{Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: ttl.Milliseconds()}}
+	return op
+}
+
+func (f *fixture) writeMany(o *owner, n int, op func(i int) quipu.Op) {
+	f.Helper()
+	ops := make([]quipu.Op, n)
+	for i := range ops {
+		ops[i] = op(i)
+	}
+	for batch := range slices.Chunk(ops, 1000) {
+		f.write(o, batch...)
+	}
+}
+
+// expectListed reads all pages of a list, and checks the number of entries.
+func (f *fixture) expectListed(o *owner, req store.ListRequest, want int) {
+	f.Helper()
+	req.Limit = 1000
+	got := 0
+	for more := true; more; {
+		page, err := o.List(f.Context(), req)
+		f.expectError(err, nil)
+		got += len(page.Entries)
+		req.After, more = page.After, page.More
+	}
+	if got != want {
+		f.Errorf("listed %d entries, want %d", got, want)
+	}
+}
+
+func (f *fixture) totalBlobBytes() (n int) {
+	for _, blob := range f.db.Blobs() {
+		n += len(blob)
+	}
+	return n
+}
+
+// expectReclaimed checks that few bytes remain in the database soon after remove has deleted nearly all data.
+func (f *fixture) expectReclaimed(remove func()) {
+	f.Helper()
+	awaitCleanup()
+	before := f.totalBlobBytes()
+	remove()
+	awaitCleanup()
+	after := f.totalBlobBytes()
+	if f.Logf("blobs: %d bytes, then %d", before, after); after > before/10 {
+		f.Errorf("%d of %d bytes remain, want at most a tenth", after, before)
+	}
+}
+
+func TestCostAfterExpiry(t *testing.T) {
+	run(t, func(f *fixture) {
+		const live, ttl = 10, 3 * time.Minute
+		o := f.acquire()
+		f.writeMany(o, live, hashedAdd)
+		f.writeMany(o, manyNames(), func(i int) quipu.Op { return expiringAdd(live+i, ttl) })
+		swept := time.After(ttl + time.Second)
+		list := func() { f.expectListed(o, store.ListRequest{Tenant: "t"}, live) }
+		f.expectReclaimed(func() {
+			<-swept
+			f.expectCost(o, cost{smallCost.calls, 1 << 20}, list) // it reads the latest deletions, which are not compacted yet
+		})
+		o = f.coldOwner(o)
+		f.expectCost(o, smallCost, list)
+	})
+}
+
+func TestCostAfterDroppingTenant(t *testing.T) {
+	run(t, func(f *fixture) {
+		o := f.acquire()
+		f.writeMany(o, manyNames(), hashedAdd)
+		f.expectReclaimed(func() { f.write(o, quipu.Op{Kind: quipu.KindDropTenant, Tenant: "t"}) })
+	})
+}
+
+// Names with a TTL, such as event IDs, also have entries in the expiry index, which all tenants share.
+func TestCostAfterDroppingTenantWithTTLs(t *testing.T) {
+	run(t, func(f *fixture) {
+		o := f.acquire()
+		f.writeMany(o, manyNames(), func(i int) quipu.Op { return expiringAdd(i, 30*24*time.Hour) })
+		f.expectReclaimed(func() { f.write(o, quipu.Op{Kind: quipu.KindDropTenant, Tenant: "t"}) })
+	})
+}
+
+func TestCostOfVariedTTLs(t *testing.T) {
+	run(t, func(f *fixture) {
+		const day = 24 * time.Hour
+		o, n := f.acquire(), manyNames()
+		// The limit allows for a flush, and for a compaction that reads the names and writes them again.
+		f.expectCost(o, cost{calls: n / 200, bytes: 3 * n * bytesPerName}, func() {
+			f.writeMany(o, n, func(i int) quipu.Op { return expiringAdd(i, day+29*day/time.Duration(n)*time.Duration(i)) })
+			awaitCleanup()
+		})
+	})
+}
+
+func TestCostOfListingTenants(t *testing.T) {
+	run(t, func(f *fixture) {
+		const tenants = 100
+		o := f.acquire()
+		f.writeMany(o, manyNames(), func(i int) quipu.Op {
+			op := hashedAdd(i)
+			op.Tenant = fmt.Sprint("tenant-", i%tenants)
+			return op
+		})
+		o = f.coldOwner(o)
+		f.expectCost(o, cost{calls: 8, bytes: smallCost.bytes}, func() {
+			f.expectListed(o, store.ListRequest{Target: store.ListTenants}, tenants)
+		})
+	})
+}
+
+func TestCostOfSmallDeletion(t *testing.T) {
+	run(t, func(f *fixture) {
+		o := f.acquire()
+		f.writeMany(o, manyNames(), hashedAdd)
+		// Every fourth flush starts a compaction, whatever it holds. Begin right after one.
+		f.flush(o)
+		for before := o.Stats().Storage.Compactions; o.Stats().Storage.Compactions == before; f.flush(o) {
+			f.write(o, add("c", 1))
+		}
+		o = f.coldOwner(o)
+		awaitCleanup()
+		// The first lookup also reads the Bloom filters.
+		const filterBytesPerName = 2
+		f.expectCost(o, cost{calls: smallCost.calls, bytes: smallCost.bytes + manyNames()*filterBytesPerName}, func() {
+			f.writeMany(o, 3, func(i int) quipu.Op { return quipu.Op{Kind: quipu.KindDelete, Tenant: "t", Name: hashedAdd(i).Name} })
+			time.Sleep(30 * time.Minute)
+		})
+		f.expectValue(o, hashedAdd(0).Name, 0)
+	})
+}
+
+func TestCostOfScan(t *testing.T) {
+	run(t, func(f *fixture) {
+		o, n := f.acquire(), manyNames()
+		f.writeMany(o, n, hashedAdd)
+		o = f.coldOwner(o)
+		f.expectCost(o, cost{calls: smallCost.calls + n/250, bytes: n * bytesPerName}, func() {
+			f.expectListed(o, store.ListRequest{Tenant: "t"}, n)
+		})
+	})
+}
+
+// Rare writes, and the expiry of their request IDs, must not keep rewriting a shard.
+func TestCostOfRareWrites(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.RequestIDRetention = time.Minute
+		o := f.acquire()
+		f.writeMany(o, manyNames(), hashedAdd)
+		awaitCleanup()
+		ids := quipu.NewIDSource(time.Now)
+		const rewritesPerHour = 3 // each reads and writes the blobs
+		f.expectCost(o, cost{calls: 200, bytes: 2 * rewritesPerHour * f.totalBlobBytes()}, func() {
+			for range 120 {
+				op := hashedAdd(0)
+				op.Options = &quipu.Options{ID: ids.Next()}
+				f.write(o, op)
+				time.Sleep(30 * time.Second)
+			}
+		})
+	})
+}
