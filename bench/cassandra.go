@@ -23,9 +23,10 @@ const (
 	manyTenants = 64
 	// defaultShards is the number of shards that quipu store init creates.
 	defaultShards = 16
-	// flushInterval is the longest time for which a node defers writing rows to the database. A run measures the
-	// steady state if its length is a multiple of this, and if the same load has already run for this long.
-	flushInterval = 4 * time.Second
+	// flushInterval is the longest time for which a node defers a flush. A shorter run could omit the cost of flushing.
+	flushInterval = 30 * time.Second
+	// leadIn is how long a load runs before it is measured.
+	leadIn = 4 * time.Second
 )
 
 // database is the Cassandra server that all builds in a scenario share, or nil if it has not been started.
@@ -55,9 +56,9 @@ func lazyOnCassandra(b *h.Build, nodes int, flags ...string) func() *h.Cluster {
 	return sync.OnceValue(func() *h.Cluster { return startOnCassandra(b, nodes, flags...) })
 }
 
-// steadyState measures a load after a lead-in, which also lets the previous case finish its deferred work.
+// steadyState measures a load after a lead-in, for long enough to include a flush.
 func steadyState(measure measureFunc, load h.Load) h.Metrics {
-	load.For(h.Duration(flushInterval))
+	load.For(h.Duration(leadIn))
 	return measure(func() h.Result { return load.For(h.Duration(flushInterval)) })
 }
 
@@ -68,7 +69,7 @@ func pipelines(w h.Writes) h.Load {
 	return h.Load{Clients: clients, Connect: w.RESP}
 }
 
-// cassandra measures one tenant on one node, and Cassandra's own counters.
+// cassandra measures one node, and Cassandra's own counters.
 func cassandra(b *h.Build) {
 	cluster := lazyOnCassandra(b, 1, longDeadline)
 	for _, l := range []struct {
@@ -82,6 +83,15 @@ func cassandra(b *h.Build) {
 			return steadyState(cluster().Measure, pipelines(h.Writes{Target: cluster().Target, Tenant: tenant, ID: idKinds[l.id]}))
 		})
 	}
+
+	tenants := newTenants()
+	b.Case(fmt.Sprint("tenants=", manyTenants), func() h.Metrics {
+		metrics := steadyState(cluster().Measure, spread(tenants, cluster().Nodes))
+		for _, t := range tenants {
+			t.Verify(cluster().Target)
+		}
+		return metrics
+	})
 
 	b.Reference("kind=native", func() h.Metrics {
 		config := gocql.NewCluster(startCassandra().Endpoints[0])
@@ -177,17 +187,15 @@ func cassandraFailover(b *h.Build) {
 	b.Case("nodes=3", func() h.Metrics {
 		c := cluster()
 		owners := stableOwners(c)
-		// This repeats the store's assignment of tenants to shards, which is part of the database format.
-		ownerOf := func(t *h.Tenant) string { return owners[int(xxhash.Sum64String(t.Name)%defaultShards)] }
-		victim := c.Node(ownerOf(tenants[0]))
+		victim := c.Node(owners[shardOf(tenants[0])])
 		survivors := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *h.Node) bool { return n == victim })
 		start := func(onVictim bool) *h.Running {
-			group := slices.DeleteFunc(slices.Clone(tenants), func(t *h.Tenant) bool { return (ownerOf(t) == victim.Name) != onVictim })
+			group := slices.DeleteFunc(slices.Clone(tenants), func(t *h.Tenant) bool { return (owners[shardOf(t)] == victim.Name) != onVictim })
 			load := spread(group, survivors)
 			load.MayFail = true
 			return load.Start()
 		}
-		spread(tenants, survivors).For(h.Duration(flushInterval)) // warms up
+		spread(tenants, survivors).For(h.Duration(leadIn))
 		moving, staying := start(true), start(false)
 		time.Sleep(time.Second)
 		victim.Kill()
@@ -203,6 +211,9 @@ func cassandraFailover(b *h.Build) {
 		return h.Metrics{"resume-s": moved.Max.Seconds(), "other-stall-s": stayed.Max.Seconds(), "failed": float64(moved.Failed + stayed.Failed)}
 	})
 }
+
+// shardOf repeats the store's assignment of tenants to shards, which is part of the database format.
+func shardOf(t *h.Tenant) int { return int(xxhash.Sum64String(t.Name) % defaultShards) }
 
 // stableOwners waits until every shard has an owner and the shards have stopped moving. It returns the owners' names.
 func stableOwners(c *h.Cluster) (owners map[int]string) {
@@ -235,9 +246,7 @@ func cassandraScale(b *h.Build) {
 		tenant := h.NewTenant("default", h.Adds, h.Size(5_000_000))
 		defer tenant.VerifySample(c.Target, 50_000)
 		fill := h.Writes{Target: c.Target, Tenant: tenant, Batch: 256}.Fill(32)
-		load := pipelines(h.Writes{Target: c.Target, Tenant: tenant, ID: h.UUIDv7})
-		load.For(h.Duration(flushInterval))
-		metrics := measureFor(c, load, 3*flushInterval)
+		metrics := steadyState(c.Measure, pipelines(h.Writes{Target: c.Target, Tenant: tenant, ID: h.UUIDv7}))
 		metrics["fill-ops/s"], metrics["peak-MiB"] = fill.Rate(), c.Nodes[0].PeakMiB()
 		return metrics
 	})

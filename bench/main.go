@@ -34,6 +34,7 @@ var scenarios = []h.Scenario{
 	{Name: "cassandra-nodes", Summary: "cost of more nodes on Cassandra", Rounds: 3, WarmUp: true, Define: cassandraNodes},
 	{Name: "cassandra-failover", Summary: "stalls after a node on Cassandra is killed", Rounds: 3, Define: cassandraFailover},
 	{Name: "cassandra-scale", Summary: "5 million counters on Cassandra", Rounds: 1, Define: cassandraScale},
+	{Name: "cassandra-events", Summary: "20 million event IDs on Cassandra, and a takeover", Rounds: 1, Define: cassandraEvents},
 }
 
 func main() {

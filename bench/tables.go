@@ -107,8 +107,9 @@ var tables = map[string]table{
 		[]string{"Pushgateway | server=pushgateway", "Quipu | server=raft", "Quipu on Cassandra | server=cassandra"}},
 	"peers": {"Clients × batch size", []string{"Quipu | server=quipu", "etcd | server=etcd", "NATS JetStream | server=nats"},
 		[]string{"1 × 1 | load=1x1", "50 × 1 | load=50x1", "16 × 1,000 | load=16x1000"}},
-	"cassandra": {"One node, one tenant", []string{"Per second |"}, []string{
+	"cassandra": {"One node", []string{"Per second |"}, []string{
 		"Adds with a UUIDv7, 10,000 counters | kind=adds id=uuid7",
+		"The same, divided among 64 tenants | tenants=64",
 		"Adds with a UUIDv4 key | kind=adds id=uuid4",
 		"New items in 1,000 sets | kind=items",
 		"Adds without a request ID | id=none",
@@ -124,6 +125,13 @@ var tables = map[string]table{
 		"Peak memory, MiB | peak-MiB",
 		"New counters per second, 8,192 in flight | fill-ops/s",
 		"Adds per second with a UUIDv7 to random counters |",
+	}},
+	"cassandra-events": {"20 million random event IDs, `--memory-limit 512MiB`", resultColumn, []string{
+		"Events per second, third million | third-ops/s",
+		"Events per second, twentieth million | last-ops/s",
+		"Peak memory, MiB | peak-MiB",
+		"Bytes of blobs per ID | blob-B/op",
+		"Time from `kill -9` of the owner to the next write, s | resume-s",
 	}},
 }
 

@@ -64,6 +64,9 @@ type Build struct {
 	label string
 }
 
+// IsBaseline reports whether the build is the one that the flag -baseline names.
+func (b *Build) IsBaseline() bool { return b.label == "baseline" }
+
 // A Case is one measurement.
 type Case struct {
 	// Name consists of key=value pairs that are separated by slashes.
@@ -260,7 +263,7 @@ func printComparison(current, baseline *Build) {
 	defer w.Flush()
 	fmt.Fprintln(w, "\ncase\tunit\tbaseline\tnew\tratio\trange")
 	for i, c := range current.Cases {
-		for _, unit := range slices.Sorted(maps.Keys(c.results[0])) {
+		for _, unit := range slices.Sorted(maps.Keys(baseline.Cases[i].results[0])) {
 			var before, after, ratios []float64
 			for round, metrics := range c.results {
 				old := baseline.Cases[i].results[round][unit]
