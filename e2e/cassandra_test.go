@@ -31,7 +31,7 @@ func TestCassandraMisconfigured(t *testing.T) {
 	session := cassandratest.Session(t, foreign)
 	for _, statement := range []string{
 		"CREATE KEYSPACE %s WITH replication = {'class': 'NetworkTopologyStrategy', 'replication_factor': 1}",
-		"CREATE TABLE %s.counters (id int PRIMARY KEY)",
+		"CREATE TABLE %s.blobs (id int PRIMARY KEY)",
 	} {
 		if err := session.Query(fmt.Sprintf(statement, foreign.Keyspace)).Exec(); err != nil {
 			t.Fatal(err)
