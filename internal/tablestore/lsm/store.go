@@ -202,9 +202,11 @@ func (s *Store) Start() {
 // run starts a task, whose error stops the Store.
 func (s *Store) run(task func() error) { s.tasks.Go(func() { s.blobs.stop(task()) }) }
 
+// every runs step periodically. The first run is early, or a shard that often changes its owner would never get to it.
 func (s *Store) every(interval time.Duration, step func() error) {
+	const firstDelay = 10 * time.Second
 	s.run(func() (err error) {
-		for err == nil && background.Sleep(s.ctx, interval) {
+		for delay := firstDelay; err == nil && background.Sleep(s.ctx, delay); delay = interval {
 			err = step()
 		}
 		return err

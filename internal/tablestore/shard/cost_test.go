@@ -140,6 +140,29 @@ func TestCostAfterExpiry(t *testing.T) {
 	})
 }
 
+// A shard that often changes its owner must still delete its expired request IDs.
+func TestCostOfFrequentTakeovers(t *testing.T) {
+	run(t, func(f *fixture) {
+		const owners, idsPerOwner, tenure = 24, 4000, 50 * time.Second
+		f.cfg.RequestIDRetention = time.Minute
+		var sizes []int
+		for n := range owners {
+			o := f.acquire()
+			f.writeMany(o, idsPerOwner, func(i int) quipu.Op {
+				op := add("c", 1)
+				op.Options = &quipu.Options{ID: quipu.RequestID{Key: hashedAdd(n*idsPerOwner + i).Name}}
+				return op
+			})
+			time.Sleep(tenure)
+			o.Close()
+			sizes = append(sizes, f.totalBlobBytes())
+		}
+		if early, late := slices.Max(sizes[:owners/3]), sizes[owners-1]; late > early*3/2 {
+			f.Errorf("got blob sizes %v, want them to level off", sizes)
+		}
+	})
+}
+
 func TestCostAfterDroppingTenant(t *testing.T) {
 	run(t, func(f *fixture) {
 		o := f.acquire()
