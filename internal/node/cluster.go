@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/network/peer"
 	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
 
 // Cluster configures how a node communicates with its peers. If Peers.Listen is empty, a node with
@@ -182,12 +183,14 @@ func (n *Node) reportRepairWait(reason string) {
 	n.startup.reason.Store("the node's data is corrupt, and it is waiting to repair it: " + reason)
 }
 
-// listenForPeers opens the peer port once the node's listen and advertised addresses resolve.
+// listenForPeers opens the peer port once its address resolves. A new node also waits for its advertised address.
 func (n *Node) listenForPeers(ctx context.Context) (err error) {
 	cluster := &n.cfg.Cluster
 	cluster.Peers.Logger, cluster.Peers.QueueBytes = n.logger, int(n.cfg.Memory().PeerQueue)
 	cluster.Peers.Credentials.Watch(n.files)
-	if cluster.AdvertisePeer != "" {
+	// The other members can reach a restarted member before DNS caches have its name.
+	isMember := n.cfg.Database == nil && datadir.HasNodeData(n.cfg.DataDir)
+	if cluster.AdvertisePeer != "" && !isMember {
 		if err := n.waitUntilResolvable(ctx, cluster.AdvertisePeer); err != nil {
 			return fmt.Errorf("advertise-peer: %w", err)
 		}

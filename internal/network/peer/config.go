@@ -92,7 +92,10 @@ const dialTimeout = time.Second
 
 // dial connects to addr and authenticates. It resolves addr on every call, so a peer's IP address may
 // change. The handshake deadline is still set on return.
-func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
+func (s *settings) dial(ctx context.Context, addr string) (*session, error) { return s.dialVia(ctx, addr, addr) }
+
+// dialVia is like dial, but connects to via. The peer's certificate must still be valid for addr.
+func (s *settings) dialVia(ctx context.Context, addr, via string) (*session, error) {
 	dialer := net.Dialer{Timeout: dialTimeout, KeepAliveConfig: s.keepAlive()}
 	dialer.ControlContext = func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
 		if s.Credentials == nil && !isLoopback(resolved) {
@@ -100,7 +103,7 @@ func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
 		}
 		return nil
 	}
-	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	conn, err := dialer.DialContext(ctx, "tcp", via)
 	if err != nil {
 		return nil, err
 	}

@@ -206,8 +206,42 @@ type rejectionError string
 
 func (r rejectionError) Error() string { return "hello rejected: " + string(r) }
 
+// connect dials the peer's address. If that fails, it tries the IP address from which the peer has connected.
+//
+// A pod that restarts gets a new IP address, but DNS caches keep the old one for up to 30 seconds. The second attempt is
+// only a guess, because of NAT. Its errors are dropped, so that a rejection by an unrelated node has no effect.
 func (l *link) connect() (*frameWriter, error) {
-	s, err := l.transport.dial(l.ctx, l.addr)
+	w, err := l.connectVia(l.addr)
+	if err == nil {
+		return w, nil
+	}
+	if via, ok := l.observedAddr(); ok {
+		if w, err := l.connectVia(via); err == nil {
+			return w, nil
+		}
+	}
+	return nil, err
+}
+
+// observedAddr returns the peer's address, with its host name replaced by the source of the peer's inbound connection.
+// ok is false if there is no such connection, or if the address has no host name.
+func (l *link) observedAddr() (addr string, ok bool) {
+	host, port, err := net.SplitHostPort(l.addr)
+	if err != nil || net.ParseIP(host) != nil {
+		return "", false
+	}
+	l.transport.mu.Lock()
+	defer l.transport.mu.Unlock()
+	s := l.transport.senders[l.id]
+	if s == nil {
+		return "", false
+	}
+	ip, _, err := net.SplitHostPort(s.conn.RemoteAddr().String())
+	return net.JoinHostPort(ip, port), err == nil
+}
+
+func (l *link) connectVia(via string) (*frameWriter, error) {
+	s, err := l.transport.dialVia(l.ctx, l.addr, via)
 	if err != nil {
 		return nil, err
 	}

@@ -1,7 +1,9 @@
 package peer
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"testing"
 	"time"
@@ -88,6 +90,30 @@ func TestFullQueue(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestOutdatedHostName checks that a node reaches a peer whose name does not resolve, once that peer has connected to it.
+// A rejection at the guessed address must not reach the handler.
+func TestOutdatedHostName(t *testing.T) {
+	a, b := listen(t, 1, configWithSecret()).serve(), listen(t, 2, configWithSecret())
+	hellos := make(chan struct{}, 1)
+	b.setOnHello(func(uint64) error {
+		select {
+		case hellos <- struct{}{}:
+		default:
+		}
+		return errors.New("another cluster")
+	})
+	_, port, _ := net.SplitHostPort(b.serve().Addr())
+	a.SetPeers(map[uint64]string{2: net.JoinHostPort("not..resolvable", port)}) // an empty label fails without a DNS query
+	b.SetPeers(map[uint64]string{1: a.Addr()})
+	await(t, "a hello", hellos)
+	b.setOnHello(nil)
+	a.waitConnected(t)
+	a.sendAndFlush(2, 7, "")
+	if msg := await(t, "a message", b.inbox); msg.kind != 7 || len(a.rejections) > 0 {
+		t.Errorf("got message %d after %d rejections, want message 7 and no rejection", msg.kind, len(a.rejections))
 	}
 }
 
