@@ -14,6 +14,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 )
 
 func diskConfig(dir, node string) Config {
@@ -162,5 +163,18 @@ func TestRecover(t *testing.T) {
 	}
 	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 2 {
 		t.Errorf("original directory: got c = %d, want 2", v)
+	}
+}
+
+// TestRecoverEmptyMember checks that Recover rejects the directory of a member that never received the cluster's data.
+func TestRecoverEmptyMember(t *testing.T) {
+	dir := t.TempDir()
+	cfg := diskConfig(dir+"/a", "a")
+	cfg.Identity = Identity{Cluster: datadir.NewID(), ID: bootstrapID + 1}
+	if err := open(t, cfg).Close(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Recover(dir+"/a", dir+"/b", "b"); err == nil || !strings.Contains(err.Error(), "received no data") {
+		t.Errorf("got error %v, want one that says that the node has no data", err)
 	}
 }
