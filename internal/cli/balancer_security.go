@@ -82,7 +82,7 @@ func checkTokensRequired(ctx context.Context, b balancer.Config) error {
 	const remedy = "pass --insecure on a trusted network"
 	for _, n := range b.Nodes {
 		e := endpoint{credentialFlags: credentialFlags{trustFlags: trustFor(b.TLS)}, servers: []string{b.URL(n)}, serverFlag: "nodes"}
-		cl, err := e.newClient(client.Config{})
+		cl, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant})
 		if err != nil {
 			return err
 		}

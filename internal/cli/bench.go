@@ -52,7 +52,7 @@ func (c *benchCmd) config() (loadgen.Config, error) {
 	if err != nil {
 		return loadgen.Config{}, err
 	}
-	cl, err := client.New(base)
+	cl, err := c.client()
 	if err != nil {
 		return loadgen.Config{}, err
 	}

@@ -30,12 +30,7 @@ func (f *serverFlags) endpoint() endpoint {
 	return endpoint{credentialFlags: f.credentialFlags, servers: f.Server, serverFlag: "server"}
 }
 
-// clientFor returns a client for the tenant. Unlike client.New, it rejects an empty tenant or server
-// list, so that an unset shell variable cannot make a command such as tenant delete act on a default.
 func (f *serverFlags) clientFor(tenant string) (*client.Client, error) {
-	if err := quipu.ValidateTenant(tenant); err != nil {
-		return nil, &exitError{exitUsage, err}
-	}
 	return f.endpoint().newClient(client.Config{Tenant: tenant, Timeout: f.Timeout, FailFast: true})
 }
 
@@ -111,9 +106,7 @@ type tenantFlags struct {
 	Tenant string `help:"Tenant name." env:"QUIPU_TENANT" default:"default"`
 }
 
-func (f *tenantFlags) client() (*client.Client, error) {
-	return f.clientFor(cmp.Or(f.Tenant, quipu.DefaultTenant))
-}
+func (f *tenantFlags) client() (*client.Client, error) { return f.clientFor(f.Tenant) }
 
 // checkReady returns an error unless a server is ready.
 func (f *tenantFlags) checkReady(ctx context.Context) error {

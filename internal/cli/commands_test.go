@@ -251,3 +251,13 @@ func TestAddressInUse(t *testing.T) {
 		expectExit(t, args, exitFailure, "choose another address with "+flag)
 	}
 }
+
+// TestEmptyTenant checks that an unset shell variable does not select the default tenant.
+func TestEmptyTenant(t *testing.T) {
+	startNode(t)
+	for _, args := range []string{"add hits", "delete hits", "erase ann", "close 2020-01-01", "import -", "bench"} {
+		expectExit(t, args+` --tenant ""`, exitUsage, "tenant")
+	}
+	t.Setenv("QUIPU_TENANT", "")
+	expectExit(t, "add hits", exitUsage, "tenant")
+}

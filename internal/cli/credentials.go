@@ -103,8 +103,13 @@ func (e endpoint) clientConfig() (client.Config, error) {
 	return client.Config{Servers: e.servers, Token: token, TLS: tlsConfig}, nil
 }
 
-// newClient returns a client with the endpoint's servers and credentials, and config's other settings.
+// newClient returns a client with the endpoint's servers and credentials, and config's other settings. Unlike
+// client.New, it rejects an empty tenant or server list. An unset shell variable therefore cannot make a command such as
+// erase act on a default.
 func (e endpoint) newClient(config client.Config) (*client.Client, error) {
+	if err := quipu.ValidateTenant(config.Tenant); err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
 	if len(e.servers) == 0 {
 		return nil, usageErrorf("--%s is empty, must be host:port or a URL", e.serverFlag)
 	}
@@ -170,7 +175,7 @@ func (e endpoint) remedy(err error) string {
 // findTLSServer returns the first server that is addressed with http but completes a TLS handshake, or
 // "". The response to plain HTTP cannot show this, because HAProxy just closes the connection.
 func (e endpoint) findTLSServer() (host string) {
-	cl, err := e.newClient(client.Config{})
+	cl, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant})
 	if err != nil {
 		return ""
 	}

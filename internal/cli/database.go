@@ -84,11 +84,10 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 		if f.Password != "" {
 			return nil, errors.New("use --cassandra-password or --cassandra-password-file, not both")
 		}
-		text, err := os.ReadFile(f.PasswordFile)
-		if err != nil {
-			return nil, err
+		var files credentialReader
+		if cfg.Password = strings.TrimSpace(string(files.read(f.PasswordFile))); files.err != nil {
+			return nil, files.err
 		}
-		cfg.Password = strings.TrimSpace(string(text))
 	}
 	var err error
 	if cfg.TLS, err = f.tlsConfig(); err != nil {

@@ -119,7 +119,7 @@ func (c *migrateCmd) Run(ctx context.Context) error {
 // connectCluster checks that one of the servers is ready and accepts the token, and returns a client
 // for them.
 func connectCluster(ctx context.Context, e endpoint) (*client.Client, error) {
-	probe, err := e.newClient(client.Config{Timeout: 10 * time.Second, FailFast: true})
+	probe, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant, Timeout: 10 * time.Second, FailFast: true})
 	if err != nil {
 		return nil, fmt.Errorf("--%s: %w", e.serverFlag, err)
 	}
@@ -130,5 +130,5 @@ func connectCluster(ctx context.Context, e endpoint) (*client.Client, error) {
 	if _, err := probe.Get(ctx, "probe"); errors.Is(err, quipu.ErrUnauthenticated) {
 		return nil, fmt.Errorf("--%s: %w", e.serverFlag, e.explain(err))
 	}
-	return e.newClient(client.Config{Timeout: time.Minute, NoIDs: true})
+	return e.newClient(client.Config{Tenant: quipu.DefaultTenant, Timeout: time.Minute, NoIDs: true})
 }
