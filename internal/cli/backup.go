@@ -1,52 +1,125 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
-	"github.com/quipudb/quipu/internal/raftstore"
-	"github.com/quipudb/quipu/internal/raftstore/datadir"
-	"github.com/quipudb/quipu/internal/tablestore"
 )
 
 type backupCmd struct {
 	serverFlags
-	File string `arg:"" help:"File to create, or - for standard output."`
+	File string `arg:"" optional:"" help:"File to create, or - for standard output."`
+	Dir  string `help:"Add a dated, verified backup to this directory, instead of FILE." placeholder:"DIR"`
+	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
+	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
+
+	StallTimeout time.Duration `help:"Give up if the server sends nothing for this long." default:"10m"`
 }
 
-// Run downloads to a temporary file and then renames it, so an interrupted or corrupt backup never appears
-// under the final name.
+func (*backupCmd) Help() string {
+	return `With --dir, the command is safe to run unattended. It deletes old backups only after it has
+verified the new one, and only those of the same cluster. It then tells the cluster, whose metric
+quipu_last_backup_timestamp_seconds feeds an alert.`
+}
+
 func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
-	body, err := send(ctx, cl, http.MethodGet, "/v1/backup")
+	switch {
+	case (c.File == "") == (c.Dir == ""):
+		return usageErrorf("name either a file or a directory (--dir)")
+	case c.Dir == "" && (c.Keep != 0 || c.List):
+		return usageErrorf("--keep and --list need --dir")
+	case c.Keep < 0:
+		return usageErrorf("--keep is %d, must be at least 1", c.Keep)
+	case c.List:
+		return c.list()
+	case c.Dir != "":
+		return c.addToDir(ctx, cl)
+	case c.File == "-":
+		_, _, err := c.download(ctx, cl, os.Stdout)
+		return err
+	}
+	if err := checkAbsent(c.File); err != nil {
+		return err
+	}
+	return c.save(ctx, cl, c.File+".part-*", func(*os.File, backupfile.Info) (string, error) { return c.File, nil })
+}
+
+func (c *backupCmd) list() error {
+	backups, err := backupfile.Dir(c.Dir).List()
+	for _, b := range backups {
+		err = cmp.Or(err, printOne(c.JSON, b, b.Path))
+	}
+	return err
+}
+
+func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
+	dir, start := backupfile.Dir(c.Dir), time.Now()
+	if err := dir.RemoveAbandoned(start); err != nil {
+		return err
+	}
+	var added backupfile.Entry
+	err := c.save(ctx, cl, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
+		if _, err := temp.Seek(0, io.SeekStart); err != nil {
+			return "", err
+		}
+		if _, err := backupfile.Verify(ctx, newProgressReader(temp)); err != nil {
+			return "", fmt.Errorf("verify the backup: %w", err)
+		}
+		var err error
+		added, err = dir.Entry(info.Cluster, start)
+		return added.Path, err
+	})
 	if err != nil {
 		return err
 	}
-	defer body.Close()
-	if c.File == "-" {
-		_, _, err := backupfile.Copy(ctx, os.Stdout, body)
-		return err
-	}
 
-	if _, err := os.Stat(c.File); err == nil {
-		return fmt.Errorf("%s already exists; choose another name", c.File)
+	// A failure here must not fail the command. A scheduler would retry, and each retry would displace an older backup.
+	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
+		fmt.Fprintln(os.Stderr, "warning: the backup is good, but the cluster could not record its time:", err)
 	}
-	temp, err := os.CreateTemp(filepath.Dir(c.File), filepath.Base(c.File)+".part-*")
+	if c.Keep == 0 {
+		return nil
+	}
+	removed, err := dir.Prune(added, c.Keep)
+	for _, old := range removed {
+		fmt.Fprintln(os.Stderr, "deleted", old.Path)
+	}
+	return err
+}
+
+// save downloads a backup to a temporary file whose path matches pattern. It then renames the file to the path that
+// accept returns. An interrupted or corrupt backup therefore never appears under its final name.
+func (c *backupCmd) save(
+	ctx context.Context, cl *client.Client, pattern string, accept func(temp *os.File, info backupfile.Info) (path string, err error),
+) error {
+	temp, err := os.CreateTemp(filepath.Dir(pattern), filepath.Base(pattern))
 	if err != nil {
 		return err
 	}
 	defer os.Remove(temp.Name())
-	info, n, err := backupfile.Copy(ctx, temp, newProgressReader(body))
-	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
-		return fmt.Errorf("backup failed after %d bytes: %w; if the node ended it, its log has the reason", n, err)
+	defer temp.Close()
+	info, n, err := c.download(ctx, cl, temp)
+	if err := cmp.Or(err, temp.Sync()); err != nil {
+		return err
 	}
-	if err := os.Rename(temp.Name(), c.File); err != nil {
+	path, err := accept(temp, info)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(temp.Close(), checkAbsent(path)); err != nil {
+		return err
+	}
+	if err := renameDurably(temp.Name(), path); err != nil {
 		return err
 	}
 
@@ -54,82 +127,58 @@ func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
 	if info.Shards > 0 {
 		target = fmt.Sprintf("--store STORE, after quipu store init --shards %d", info.Shards)
 	}
-	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s %[3]s", c.File, n, target)
-	return printOne(c.JSON, map[string]any{"file": c.File, "bytes": n}, text)
+	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s %[3]s", path, n, target)
+	return printOne(c.JSON, map[string]any{"file": path, "bytes": n}, text)
 }
 
-type restoreCmd struct {
-	File string `arg:"" help:"Backup file, or - for standard input."`
-	Data string `help:"Data directory to create; required for the embedded store." env:"QUIPU_DATA" placeholder:"DIR"`
-	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
-	JSON bool   `help:"Print the result as JSON."`
-	databaseFlags
-}
+// download copies a backup from the server, and checks its checksum. It returns the number of bytes.
+func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Writer) (backupfile.Info, int64, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	errStalled := fmt.Errorf("the server sent nothing for %v (--stall-timeout)", c.StallTimeout)
+	stall := time.AfterFunc(c.StallTimeout, func() { cancel(errStalled) })
+	defer stall.Stop()
 
-// Run creates a new cluster from a backup.
-func (c *restoreCmd) Run(ctx context.Context) (err error) {
-	restore := c.restoreTableStore
-	if c.Store == "raft" {
-		if c.Data == "" {
-			return usageErrorf("--data (QUIPU_DATA) is missing; name an empty directory, or select a table store with --store")
-		}
-		restore = c.restoreDir
-	}
-	in := io.NopCloser(os.Stdin)
-	if c.File != "-" {
-		if in, err = os.Open(c.File); err != nil {
-			return err
-		}
-	}
-	defer in.Close()
-	err = restore(ctx, newProgressReader(in))
-	if errors.Is(err, backupfile.ErrInvalid) || errors.Is(err, raftstore.ErrCorrupt) {
-		return &exitError{exitCorrupt, err}
-	}
-	return err
-}
-
-func (c *restoreCmd) restoreTableStore(ctx context.Context, from io.Reader) error {
-	db, location, err := c.openTable(ctx)
+	body, err := send(ctx, cl, http.MethodGet, "/v1/backup")
 	if err != nil {
-		return err
+		return backupfile.Info{}, 0, cmp.Or(context.Cause(ctx), err)
 	}
-	defer db.Close()
-	info, err := tablestore.Restore(ctx, db, from, warningLogger())
+	defer body.Close()
+	info, n, err := backupfile.Copy(ctx, timerResetter{to, stall, c.StallTimeout}, newProgressReader(body))
 	if err != nil {
-		return err
+		err = fmt.Errorf("backup failed after %d bytes: %w; if the node ended it, its log has the reason", n, cmp.Or(context.Cause(ctx), err))
 	}
-	result := raftstore.RestoreInfo{Info: info, NewCluster: db.Layout().ClusterID}
-	return printOne(c.JSON, result, fmt.Sprintf(`Restored the data of cluster %s as of %s into %s.
-Start the nodes, and regenerate the load balancer's configuration with --cluster %s.`,
-		info.Cluster, info.LogTime.Format(timeLayout), location, result.NewCluster))
+	return info, n, err
 }
 
-// restoreDir creates the data directory of the first node.
-func (c *restoreCmd) restoreDir(_ context.Context, from io.Reader) (err error) {
-	if c.Node, err = nodeName(c.Node); err != nil {
-		return err
+// timerResetter restarts a timer after each write. The timer does not run during a write.
+type timerResetter struct {
+	to      io.Writer
+	timer   *time.Timer
+	timeout time.Duration
+}
+
+func (w timerResetter) Write(p []byte) (int, error) {
+	w.timer.Stop()
+	defer w.timer.Reset(w.timeout)
+	return w.to.Write(p)
+}
+
+func checkAbsent(path string) error {
+	if _, err := os.Stat(path); err == nil {
+		return fmt.Errorf("%s already exists; choose another name", path)
 	}
-	info, err := raftstore.Restore(from, c.Data, c.Node)
-	if err != nil {
-		return err
-	}
-	if c.JSON {
-		return printJSON(info)
-	}
-	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
-	printNewCluster(info.NewCluster, c.Data, c.Node)
 	return nil
 }
 
-// printNewCluster explains how to put a restored or recovered data directory into service. The flags must
-// be safe on every later start, even with an empty directory, so they never include --bootstrap.
-func printNewCluster(cluster datadir.ID, dir, node string) {
-	fmt.Printf(`This is the first node of the new cluster %[1]s. Start it with:
-  quipu serve --data %[2]s --node %[3]s --peer HOST:PORT --join OTHER-NODES
-Start the other nodes in the same way, with empty data directories. For a single node, omit --peer and --join.
-Regenerate the load balancer's configuration, so that nodes of the old cluster get no traffic:
-  quipu balancer haproxy --nodes NODES --cluster %[1]s
-  quipu balancer nginx --nodes NODES --cluster %[1]s --watch FILE
-`, cluster, dir, node)
+// renameDurably renames a file within its directory, and syncs the directory.
+func renameDurably(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(to))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }

@@ -72,6 +72,7 @@ func reject(action, reason string) error {
 // clusterAdmin implements httpapi.Cluster.
 type clusterAdmin struct {
 	storeBackend
+	backupRecord
 	leases *leaseManager // may be nil
 }
 

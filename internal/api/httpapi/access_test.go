@@ -105,6 +105,7 @@ var accessCases = map[string][]accessCase{
 	"transferLeadership": {{allowed: authtest.ClusterAdmins}},
 	"resetClock":         {{allowed: authtest.ClusterAdmins}},
 	"backup":             {{allowed: authtest.ClusterAdmins}},
+	"recordBackup":       {{allowed: authtest.ClusterAdmins}},
 	"listRequestIDs":     {{allowed: authtest.ClusterAdmins}},
 	"importRequestIDs":   {{allowed: authtest.ClusterAdmins}},
 	"pprofIndex":         {{"/debug/pprof/", "", authtest.ClusterAdmins}},

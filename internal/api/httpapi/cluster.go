@@ -33,6 +33,8 @@ type Cluster interface {
 	ResetClock(ctx context.Context) error
 	// Backup writes a backup that includes every write acknowledged before the call.
 	Backup(ctx context.Context, w io.Writer) error
+	// RecordBackup stores the current time as that of the last good backup, and returns it.
+	RecordBackup(ctx context.Context) (time.Time, error)
 }
 
 // ErrRejected is returned by Cluster for a change that is not allowed and was not applied. The
@@ -92,6 +94,11 @@ func (a clusterAPI) routes() []route {
 			summary: "Download a backup as a tar archive for quipu restore. Each tenant is consistent.",
 			handler: limitDownloads("backups", a.handleBackup), mediaType: "application/x-tar",
 		},
+		{
+			method: "POST", path: "/v1/backup/verified", id: "recordBackup", tag: "cluster", rule: auth.ClusterAdmin,
+			summary: "Record that a backup has been stored and verified, for the alert on the age of backups.",
+			handler: a.handleRecordBackup, response: lastBackupJSON{},
+		},
 	}
 }
 
@@ -106,6 +113,22 @@ func (a clusterAPI) handleBackup(w http.ResponseWriter, r *http.Request) error {
 		panic(http.ErrAbortHandler)
 	}
 	return err
+}
+
+type lastBackupJSON struct {
+	LastBackup time.Time `json:"lastBackup" doc:"The recorded time, by the node's wall clock."`
+}
+
+func (a clusterAPI) handleRecordBackup(w http.ResponseWriter, r *http.Request) error {
+	var response lastBackupJSON
+	err := a.changeCluster(r, func(ctx context.Context) (err error) {
+		response.LastBackup, err = a.cluster.RecordBackup(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return writeJSON(w, r, response)
 }
 
 // backupWriter writes the response to r. It renews the write deadline before each write, so that a backup can take

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -97,6 +98,7 @@ var examples = map[string]struct {
 	"getClock":           {"/v1/clock", ``, ``},
 	"resetClock":         {"/v1/clock/reset", ``, ``},
 	"backup":             {"/v1/backup", ``, ``},
+	"recordBackup":       {"/v1/backup/verified", ``, ``},
 	"health":             {"/health", ``, ``},
 	"livez":              {"/livez", ``, ``},
 	"readyz":             {"/readyz", ``, ``},
@@ -138,6 +140,8 @@ func (c fakeCluster) TransferTo(ctx context.Context, node string) error {
 func (fakeCluster) Clock() (client.Clock, error) { return client.Clock{}, nil }
 
 func (fakeCluster) ResetClock(context.Context) error { return nil }
+
+func (fakeCluster) RecordBackup(context.Context) (time.Time, error) { return time.Time{}, nil }
 
 func (fakeCluster) Backup(_ context.Context, w io.Writer) error {
 	_, err := io.WriteString(w, "archive")

@@ -131,6 +131,7 @@ func routeCases() []Case {
 		get("health", "/health"), get("livez", "/livez"), get("readyz", "/readyz"), get("openapi", "/openapi.json"),
 		get("metrics", "/metrics"), get("dashboard", "/"), get("pprofIndex", "/debug/pprof/"), get("pprof", "/debug/pprof/heap"),
 		route("resetClock", "POST", "/v1/clock/reset", http.StatusOK, noBody),
+		route("recordBackup", "POST", "/v1/backup/verified", http.StatusOK, noBody),
 
 		// These cases leave the cluster unchanged, so their requests fail after they have been read.
 		route("dashboardAsset", "GET", "/assets/"+name, http.StatusNotFound, noBody),

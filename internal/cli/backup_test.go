@@ -1,0 +1,142 @@
+package cli
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
+)
+
+func httpGet(t *testing.T, url string) []byte {
+	t.Helper()
+	resp, err := http.Get(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return body
+}
+
+func lastBackupTime(t *testing.T, addr string) int64 {
+	t.Helper()
+	match := regexp.MustCompile(`(?m)^quipu_last_backup_timestamp_seconds (.*)`).FindSubmatch(httpGet(t, "http://"+addr+"/metrics"))
+	if match == nil {
+		t.Fatal("the metric is missing")
+	}
+	seconds, _ := strconv.ParseFloat(string(match[1]), 64)
+	return int64(seconds)
+}
+
+// olderBackups returns a directory with a backup of the archive's cluster for each of the last three days.
+func olderBackups(t *testing.T, archive []byte) (dir string, paths []string) {
+	t.Helper()
+	dir = t.TempDir()
+	info, _, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(archive))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for day := -3; day < 0; day++ {
+		e, _ := backupfile.Dir(dir).Entry(info.Cluster, time.Now().AddDate(0, 0, day))
+		if err := os.WriteFile(e.Path, archive, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		paths = append(paths, e.Path)
+	}
+	return dir, paths
+}
+
+func TestBackupToDirectory(t *testing.T) {
+	addr := startNode(t)
+	dir, old := olderBackups(t, httpGet(t, "http://"+addr+"/v1/backup"))
+	if got := lastBackupTime(t, addr); got != 0 {
+		t.Errorf("got the time %d before a backup was verified, want 0", got)
+	}
+	expectOutput(t, "add hits 7", "7")
+	start := time.Now().Unix()
+	expectExit(t, "backup --keep 2 --dir "+dir, 0, "deleted "+old[1])
+	if got := lastBackupTime(t, addr); got < start || got > time.Now().Unix() {
+		t.Errorf("got the time %d, want at least %d and not in the future", got, start)
+	}
+	listed := strings.Fields(run(t, "backup --list --server 127.0.0.1:1 --dir "+dir, 0))
+	if len(listed) != 2 || listed[0] != old[2] {
+		t.Fatalf("got backups %q, want %s and a new one", listed, old[2])
+	}
+	expectExit(t, "verify "+listed[1], 0, "default: 1 counters (sum 7)")
+
+	for _, args := range []string{"", "file --dir " + dir, "file --keep 1", "file --list", "--keep=-1 --dir " + dir, `--dir ""`} {
+		run(t, "backup "+args, exitUsage)
+	}
+	expectExit(t, "backup --dir "+dir+"/unmounted", exitFailure, "no such file")
+}
+
+// TestFailedBackupChangesNothing checks that a failed run leaves the directory as it was, and records no time.
+func TestFailedBackupChangesNothing(t *testing.T) {
+	archive := httpGet(t, "http://"+startNode(t)+"/v1/backup")
+	dir, want := olderBackups(t, archive)
+	flipped := slices.Clone(archive)
+	flipped[len(flipped)/2] ^= 1
+	send := func(data []byte, hang bool) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			if len(data) > 0 {
+				w.Write(data)
+				http.NewResponseController(w).Flush()
+			}
+			if hang {
+				<-r.Context().Done()
+			}
+		}
+	}
+	for _, c := range []struct {
+		name, flags, tempDir, message string
+		handler                       http.HandlerFunc
+	}{
+		{name: "error", message: "404", handler: http.NotFound},
+		{name: "empty", message: "invalid backup", handler: send(nil, false)},
+		{name: "truncated", message: "truncated", handler: send(archive[:len(archive)-1], false)},
+		{name: "corrupt", message: "invalid backup", handler: send(flipped, false)},
+		{name: "no response", flags: "--stall-timeout 100ms", message: "sent nothing", handler: send(nil, true)},
+		{name: "stalled", flags: "--stall-timeout 100ms", message: "sent nothing", handler: send(archive[:2000], true)},
+		{name: "not verified", tempDir: "/missing", message: "verify the backup", handler: send(archive, false)},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			mux := http.NewServeMux()
+			mux.Handle("GET /v1/backup", c.handler)
+			mux.HandleFunc("POST /", func(http.ResponseWriter, *http.Request) { t.Error("the time was recorded") })
+			server := httptest.NewServer(mux)
+			defer server.Close()
+			cmd := quipuCommand(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s %s", dir, server.URL, c.flags))
+			cmd.Env = append(cmd.Env, "TMPDIR="+c.tempDir)
+			if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), c.message) {
+				t.Errorf("got %q and error %v, want a failure with %q", out, err, c.message)
+			}
+			if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
+				t.Errorf("got files %q, want %q", got, want)
+			}
+		})
+	}
+}
+
+// TestBackupTimeNotRecorded checks that a good backup succeeds even if the cluster cannot record its time.
+func TestBackupTimeNotRecorded(t *testing.T) {
+	archive := httpGet(t, "http://"+startNode(t)+"/v1/backup")
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /v1/backup", func(w http.ResponseWriter, _ *http.Request) { w.Write(archive) })
+	server := httptest.NewServer(mux)
+	defer server.Close()
+	expectExit(t, "backup --dir "+t.TempDir()+" --server "+server.URL, 0, "could not record its time")
+}

@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/raftstore"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/tablestore"
+)
+
+type restoreCmd struct {
+	File string `arg:"" help:"Backup file, or - for standard input."`
+	Data string `help:"Data directory to create; required for the embedded store." env:"QUIPU_DATA" placeholder:"DIR"`
+	Node string `help:"Name of the new node (default: the hostname)." env:"QUIPU_NODE"`
+	JSON bool   `help:"Print the result as JSON."`
+	databaseFlags
+}
+
+// Run creates a new cluster from a backup.
+func (c *restoreCmd) Run(ctx context.Context) (err error) {
+	restore := c.restoreTableStore
+	if c.Store == "raft" {
+		if c.Data == "" {
+			return usageErrorf("--data (QUIPU_DATA) is missing; name an empty directory, or select a table store with --store")
+		}
+		restore = c.restoreDir
+	}
+	in := io.NopCloser(os.Stdin)
+	if c.File != "-" {
+		if in, err = os.Open(c.File); err != nil {
+			return err
+		}
+	}
+	defer in.Close()
+	err = restore(ctx, newProgressReader(in))
+	if errors.Is(err, backupfile.ErrInvalid) || errors.Is(err, raftstore.ErrCorrupt) {
+		return &exitError{exitCorrupt, err}
+	}
+	return err
+}
+
+func (c *restoreCmd) restoreTableStore(ctx context.Context, from io.Reader) error {
+	db, location, err := c.openTable(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	info, err := tablestore.Restore(ctx, db, from, warningLogger())
+	if err != nil {
+		return err
+	}
+	result := raftstore.RestoreInfo{Info: info, NewCluster: db.Layout().ClusterID}
+	return printOne(c.JSON, result, fmt.Sprintf(`Restored the data of cluster %s as of %s into %s.
+Start the nodes, and regenerate the load balancer's configuration with --cluster %s.`,
+		info.Cluster, info.LogTime.Format(timeLayout), location, result.NewCluster))
+}
+
+// restoreDir creates the data directory of the first node.
+func (c *restoreCmd) restoreDir(_ context.Context, from io.Reader) (err error) {
+	if c.Node, err = nodeName(c.Node); err != nil {
+		return err
+	}
+	info, err := raftstore.Restore(from, c.Data, c.Node)
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(info)
+	}
+	fmt.Printf("Restored the data of cluster %s as of %s into %s.\n", info.Cluster, info.LogTime.Format(timeLayout), c.Data)
+	printNewCluster(info.NewCluster, c.Data, c.Node)
+	return nil
+}
+
+// printNewCluster explains how to put a restored or recovered data directory into service. The flags must
+// be safe on every later start, even with an empty directory, so they never include --bootstrap.
+func printNewCluster(cluster datadir.ID, dir, node string) {
+	fmt.Printf(`This is the first node of the new cluster %[1]s. Start it with:
+  quipu serve --data %[2]s --node %[3]s --peer HOST:PORT --join OTHER-NODES
+Start the other nodes in the same way, with empty data directories. For a single node, omit --peer and --join.
+Regenerate the load balancer's configuration, so that nodes of the old cluster get no traffic:
+  quipu balancer haproxy --nodes NODES --cluster %[1]s
+  quipu balancer nginx --nodes NODES --cluster %[1]s --watch FILE
+`, cluster, dir, node)
+}

@@ -1,0 +1,102 @@
+package backupfile
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Dir is the path of a directory of dated backups. They have names such as quipu-20270131T020000Z-CLUSTER.tar, and may
+// belong to several clusters. The methods ignore all other files. Several processes may use a Dir at once.
+type Dir string
+
+const (
+	timeInName = "20060102T150405Z"
+	tempPrefix = ".quipu-backup.part-"
+	// abandonedAfter is the time without writes after which a temporary file is assumed to be left by a killed process.
+	abandonedAfter = 24 * time.Hour
+)
+
+var datedName = regexp.MustCompile(`^quipu-(\d{8}T\d{6}Z)-([0-9a-f]{32})\.tar$`)
+
+// Entry describes a backup in a Dir, according to its name.
+type Entry struct {
+	Path    string    `json:"file"`
+	Cluster string    `json:"cluster"`
+	Time    time.Time `json:"time"`
+}
+
+// Entry returns the entry for a new backup. It creates no file. It fails if cluster is not a cluster ID.
+func (d Dir) Entry(cluster string, at time.Time) (Entry, error) {
+	e, ok := d.parse("quipu-" + at.UTC().Format(timeInName) + "-" + cluster + ".tar")
+	if !ok {
+		return e, invalid("malformed cluster ID %q", cluster)
+	}
+	return e, nil
+}
+
+func (d Dir) parse(name string) (e Entry, ok bool) {
+	match := datedName.FindStringSubmatch(name)
+	if match == nil {
+		return e, false
+	}
+	at, err := time.Parse(timeInName, match[1])
+	return Entry{filepath.Join(string(d), name), match[2], at}, err == nil
+}
+
+// List returns the backups, oldest first.
+func (d Dir) List() (backups []Entry, err error) {
+	files, err := os.ReadDir(string(d))
+	for _, f := range files {
+		if e, ok := d.parse(f.Name()); ok && f.Type().IsRegular() {
+			backups = append(backups, e)
+		}
+	}
+	return backups, err
+}
+
+// Prune removes the backups of newest's cluster, except for newest and the keep-1 before it. keep must be positive.
+//
+// Later backups neither count nor are removed. They come from a concurrent process, or from a clock that was wrong.
+// Prune removes the oldest first and stops at an error, so that repeated failures do not remove recent backups.
+func (d Dir) Prune(newest Entry, keep int) (removed []Entry, err error) {
+	backups, err := d.List()
+	if err != nil {
+		return nil, err
+	}
+	older := slices.DeleteFunc(backups, func(e Entry) bool { return e.Cluster != newest.Cluster || !e.Time.Before(newest.Time) })
+	for _, e := range older[:max(len(older)-(keep-1), 0)] {
+		if err := removeIfPresent(e.Path); err != nil {
+			return removed, err
+		}
+		removed = append(removed, e)
+	}
+	return removed, nil
+}
+
+// TempPattern returns the path of a backup in progress, with an asterisk as for os.CreateTemp.
+func (d Dir) TempPattern() string { return filepath.Join(string(d), tempPrefix+"*") }
+
+// RemoveAbandoned removes the temporary files that have not changed for a day.
+func (d Dir) RemoveAbandoned(now time.Time) error {
+	files, err := os.ReadDir(string(d))
+	for _, f := range files {
+		info, statErr := f.Info()
+		if statErr == nil && strings.HasPrefix(f.Name(), tempPrefix) && now.Sub(info.ModTime()) > abandonedAfter {
+			err = errors.Join(err, removeIfPresent(filepath.Join(string(d), f.Name())))
+		}
+	}
+	return err
+}
+
+func removeIfPresent(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
