@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// TestUnitSyntax checks that systemd-analyze accepts both units.
+// TestUnitSyntax checks that systemd-analyze accepts the units.
 func TestUnitSyntax(t *testing.T) {
 	dir := t.TempDir()
-	for name, file := range map[string]string{"quipu.service": "quipu.service", "quipu@.service": "quipu@n1.service"} {
+	for _, name := range []string{"quipu.service", "quipu@.service", "quipu-backup.service", "quipu-backup.timer"} {
 		// systemd-analyze requires the executable to exist.
 		text := strings.Replace(readRepoFile(t, "deploy/systemd/"+name), "/usr/local/bin/quipu", "/bin/true", 1)
-		path := filepath.Join(dir, file)
+		path := filepath.Join(dir, strings.Replace(name, "@", "@n1", 1))
 		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}

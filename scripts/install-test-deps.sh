@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the dependencies of the integration tests on Debian 12. System packages require root.
-# etcd, ZooKeeper, Cassandra, Helm, Redis clients and packages, Schemathesis, the OpenTelemetry Collector and SDKs,
+# etcd, ZooKeeper, Cassandra, Helm, rclone, Redis clients and packages, Schemathesis, the OpenTelemetry Collector and SDKs,
 # and the Redis source go into the user's cache directory.
 set -euo pipefail
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/quipu-test
@@ -32,7 +32,9 @@ require dpkg-source dpkg-dev # unpacks the Redis source
 for server in etcd zookeeper cassandra otelcol; do
 	"$(dirname "$0")/$server.sh" install >/dev/null
 done
-"$(dirname "$0")/tool.sh" helm version >/dev/null
+for tool in helm rclone; do
+	"$(dirname "$0")/tool.sh" $tool --print-path >/dev/null
+done
 
 # Downloads are staged and then renamed, so that the cache never holds a partial installation.
 work=$(mktemp -d "$cache/staging.XXXXXX")

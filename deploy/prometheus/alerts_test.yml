@@ -510,6 +510,29 @@ tests:
     alert_rule_test:
       - {alertname: QuipuReloadFailed, eval_time: 30m, exp_alerts: []}
 
+  - name: QuipuBackupOld fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="a"}'
+        values: 3600x1800
+    alert_rule_test:
+      - alertname: QuipuBackupOld
+        eval_time: 29h
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning}
+            exp_annotations:
+              summary: The cluster has had no good backup for more than a day.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipubackupold
+  - name: QuipuBackupOld is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="a"}'
+        values: 3600x1500 90000x300
+      - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="partitioned"}'
+        values: 3600x1800
+    alert_rule_test:
+      - {alertname: QuipuBackupOld, eval_time: 29h, exp_alerts: []}
+
   - name: QuipuCertificateExpiring fires
     interval: 1m
     input_series:

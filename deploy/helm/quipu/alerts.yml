@@ -1,0 +1,243 @@
+# Alert rules for Quipu. docs/guides/runbook.md explains each alert, and alerts_test.yml tests it.
+#
+# The rules expect the job name "quipu". The nodes of a cluster must differ only in the label "instance".
+# If one job scrapes several clusters, give each cluster a label of its own, as prometheus.yml does.
+groups:
+  - name: quipu
+    rules:
+      - alert: QuipuNodeDown
+        expr: up{job="quipu"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunodedown
+
+      - alert: QuipuAllNodesDown
+        expr: max without (instance) (up{job="quipu"}) == 0 or absent(up{job="quipu"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape any node."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuallnodesdown
+
+      - alert: QuipuNoLeader
+        expr: quipu_leader_known == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader and rejects writes."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunoleader
+
+      - alert: QuipuNoFaultTolerance
+        expr: |
+          max without (instance) (quipu_voters_healthy)
+            <= floor(max without (instance) (quipu_voters > 1) / 2) + 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The failure of one more voter would stop the cluster."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipunofaulttolerance
+
+      - alert: QuipuDiskLow
+        expr: quipu_disk_free_bytes - quipu_disk_min_free_bytes < 0.1 * quipu_disk_size_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can use less than 10% more of its disk."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudisklow
+
+      - alert: QuipuDiskFull
+        expr: quipu_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes for lack of disk space."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudiskfull
+
+      - alert: QuipuCorrupt
+        expr: quipu_corrupt == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt data and cannot repair it."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipucorrupt
+
+      - alert: QuipuRepaired
+        expr: time() - (quipu_last_repair_timestamp_seconds > 0) < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replaced corrupt data; check its disk."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurepaired
+
+      - alert: QuipuScrubStalled
+        expr: increase(quipu_scrubs_total[1d]) == 0 and quipu_scrubs_total offset 1d
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not completed a check for corruption in a day."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuscrubstalled
+
+      - alert: QuipuDegraded
+        expr: avg_over_time(quipu_degraded[10m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has stepped aside because its disk or network is slow."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipudegraded
+
+      - alert: QuipuWrongCluster
+        expr: increase(quipu_http_other_cluster_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} receives requests for another cluster."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuwrongcluster
+
+      - alert: QuipuClockSkew
+        expr: |
+          max without (instance) (quipu_clock_offset_seconds) - min without (instance) (quipu_clock_offset_seconds) > 5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The wall clocks of the nodes differ by more than 5 seconds."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockskew
+
+      - alert: QuipuClockWrong
+        expr: quipu_clock_warning == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that a wall clock or log time is wrong."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclockwrong
+
+      - alert: QuipuHTTPErrors
+        expr: rate(quipu_http_server_errors_total[5m]) / rate(quipu_http_requests_total[5m]) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "More than 5% of the HTTP requests to {{ $labels.instance }} get a 5xx status."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttperrors
+
+      - alert: QuipuUnknownOutcomes
+        expr: rate(quipu_operations_unknown_total[5m]) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes on {{ $labels.instance }} keep ending with an unknown outcome."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuunknownoutcomes
+
+      - alert: QuipuHTTPLatency
+        expr: |
+          histogram_quantile(0.99,
+            sum without (route) (rate(quipu_http_request_duration_seconds_bucket{route!~"GET /v1/backup|.* /debug/.*"}[5m]))
+          ) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of HTTP latency on {{ $labels.instance }} is above 500 ms."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuhttplatency
+
+      - alert: QuipuRESPLatency
+        expr: |
+          histogram_quantile(0.99, sum without (kind) (rate(quipu_resp_burst_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of Redis protocol latency on {{ $labels.instance }} is above 500 ms."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuresplatency
+
+      - alert: QuipuOverloaded
+        expr: >
+          rate(quipu_operations_busy_total[5m]) > 0 or rate(quipu_resp_rejected_connections_total[5m]) > 0
+          or rate(quipu_memory_rejections_total[5m]) > 0 or rate(quipu_memory_evictions_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps rejecting operations or connections because it is busy."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuoverloaded
+
+      - alert: QuipuMemoryHigh
+        expr: |
+          quipu_memory_connections_bytes / quipu_memory_connections_limit_bytes > 0.75
+          or quipu_memory_waiting_requests > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of memory for connections or requests."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipumemoryhigh
+
+      - alert: QuipuReloadFailed
+        expr: quipu_reload_success == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload its {{ $labels.file }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipureloadfailed
+
+      # This also fires for a cluster that has never had a backup.
+      - alert: QuipuBackupOld
+        expr: time() - max without (instance) (quipu_last_backup_timestamp_seconds) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has had no good backup for more than a day.
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipubackupold
+
+      - alert: QuipuCertificateExpiring
+        expr: quipu_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipucertificateexpiring
+
+      - alert: QuipuAuthFailures
+        expr: rate(quipu_auth_failures_total[5m]) + rate(quipu_auth_denials_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects more than 6 requests a minute for their credentials."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuauthfailures
+
+      - alert: QuipuOTLPPointsLost
+        expr: |
+          increase(quipu_otlp_rejected_points_total[15m]) > 0
+          or increase(quipu_otlp_warnings_total{reason!~"anonymous_duplicate|unverified_start"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not count OTLP points exactly: {{ $labels.reason }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuotlppointslost
+
+      - alert: QuipuOTLPAnonymousDuplicates
+        expr: increase(quipu_otlp_warnings_total{reason="anonymous_duplicate"}[10m]) > 0
+        for: 15m # a single retry does not fire it
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps dropping equal OTLP points from senders without an instance ID."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuotlpanonymousduplicates
+
+      - alert: QuipuShardUnowned
+        expr: max without (instance) (quipu_shard_owned) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node runs shard {{ $labels.shard }}, so its tenants are unavailable."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardunowned
+
+      - alert: QuipuShardLostWrites
+        expr: quipu_shard_lost_writes == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} found that the database lost writes of shard {{ $labels.shard }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipushardlostwrites
+
+      # An idle shard keeps a few unflushed values for hours, because clock ticks alone cause no flush.
+      - alert: QuipuFlushBacklog
+        expr: |
+          quipu_shard_ring_usage_ratio > 0.75
+          or quipu_shard_unflushed_bytes > 1e6 and rate(quipu_shard_flushes_total[2m]) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot flush shard {{ $labels.shard }} fast enough."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuflushbacklog
