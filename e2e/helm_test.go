@@ -47,10 +47,11 @@ func helm(args ...string) (string, error) {
 	return string(out), err
 }
 
-// manifest holds the fields of a Service or StatefulSet that the tests need to act as Kubernetes.
+// manifest holds the fields of a Service, ConfigMap or StatefulSet that the tests need to act as Kubernetes.
 type manifest struct {
 	Kind     string
 	Metadata struct{ Name, Namespace string }
+	Data     map[string]string
 	Spec     struct {
 		PublishNotReadyAddresses bool `yaml:"publishNotReadyAddresses"`
 
@@ -99,7 +100,7 @@ type probe struct {
 	Get struct{ Path, Port, Scheme string } `yaml:"httpGet"`
 }
 
-// renderChart lints and renders the chart, and returns its StatefulSet.
+// renderChart lints and renders the chart, and returns its StatefulSet, with the Data of its ConfigMap.
 func renderChart(t *testing.T, values string) (set manifest) {
 	t.Helper()
 	if _, err := helm("lint", "--strict", chartDir, "--set", values); err != nil {
@@ -109,6 +110,7 @@ func renderChart(t *testing.T, values string) (set manifest) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	var config map[string]string
 	publishesPods := make(map[string]bool) // by Service name
 	for decoder := yaml.NewDecoder(strings.NewReader(out)); ; {
 		var m manifest
@@ -120,6 +122,8 @@ func renderChart(t *testing.T, values string) (set manifest) {
 		switch m.Kind {
 		case "StatefulSet":
 			set = m
+		case "ConfigMap":
+			config = m.Data
 		case "Service":
 			publishesPods[m.Metadata.Name] = m.Spec.PublishNotReadyAddresses
 		}
@@ -127,6 +131,7 @@ func renderChart(t *testing.T, values string) (set manifest) {
 	if !publishesPods[set.Spec.ServiceName] {
 		t.Fatalf("no Service publishes the names of unready pods:\n%s", out)
 	}
+	set.Data = config
 	return set
 }
 
@@ -229,6 +234,8 @@ func (r *release) configure(cmd *exec.Cmd, podName, root string) {
 	for _, v := range r.container().Env {
 		if v.From["fieldRef"]["fieldPath"] == "metadata.name" {
 			v.Value = podName
+		} else if key := v.From["configMapKeyRef"]["key"]; key != "" {
+			v.Value = r.set.Data[key]
 		}
 		cmd.Env = append(cmd.Env, v.Name+"="+v.Value)
 		for i, arg := range cmd.Args {
@@ -379,12 +386,32 @@ func TestHelmChartGrowsFromOne(t *testing.T) {
 	}
 }
 
+// TestHelmChartOptionalResources renders the parts of the chart that no other test runs.
+func TestHelmChartOptionalResources(t *testing.T) {
+	const secured = requiredValues + ",auth.secretName=auth,tls.secretName=tls,"
+	for values, wants := range map[string][]string{
+		"store=bigtable,bigtable.project=p,bigtable.instance=i,serviceAccountName=sa": {"QUIPU_BIGTABLE_PROJECT", "serviceAccountName: sa"},
+		"store=cassandra,cassandra.hosts={a,b},cassandra.secretName=login":            {`value: "a,b"`, "QUIPU_CASSANDRA_PASSWORD"},
+		"monitoring.serviceMonitor=true,monitoring.tokenSecretName=monitor":           {"kind: ServiceMonitor", `{name: "monitor", key: token}`},
+		"monitoring.rules=true,monitoring.labels.release=prometheus":                  {"alert: QuipuBackupOld", "release: prometheus"},
+		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone":      {"initContainers:", `"image":"rclone"`},
+		"extraEnv[0].name=TZ,extraEnv[0].value=UTC,extraVolumes[0].name=certs":        {"name: TZ", "name: certs"},
+	} {
+		renderChart(t, secured+values)
+		out, _ := helm("template", chartDir, "--set", secured+values)
+		checkContains(t, out, wants...)
+	}
+}
+
 func TestHelmChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		requiredValues: "set auth.secretName",
 		requiredValues + ",auth.insecure=true,auth.secretName=auth": "not both",
 		requiredValues + ",auth.insecure=true,replica=5":            "replica",
 		requiredValues + ",auth.insecure=true,replicas=17":          "replicas",
+		requiredValues + ",auth.insecure=true,replicas=2":           "1, 3 or 5",
+		requiredValues + ",auth.insecure=true,store=cassandra":      "set cassandra.hosts",
+		requiredValues + ",auth.secretName=a,backup.claimName=b":    "set backup.tokenSecretName",
 		requiredValues + ",auth.insecure=true,peer.secretName=":     "set peer.secretName",
 		requiredValues + ",auth.insecure=true,image.tag=":           "set image.repository and image.tag",
 	} {

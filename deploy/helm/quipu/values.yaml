@@ -1,7 +1,13 @@
-# Number of nodes. Three survive the loss of one node, and five survive the loss of two.
+# docs/guides/kubernetes.md explains installation, scaling, backups and recovery.
+
+# Number of nodes. With the embedded store, it is 3 or 5, or 1 for a trial. Three survive the loss of one node.
 replicas: 3
 
-# Required. No image is published, so build and push your own. See docs/guides/kubernetes.md.
+# Allows a new, empty cluster to be created. Set it to false once the cluster runs, which restarts no pod. A cluster that has
+# lost its data then waits for a restore, instead of counting from zero.
+bootstrap: true
+
+# Required. No image is published, so build your own.
 image:
   repository: ""
   tag: ""
@@ -22,16 +28,73 @@ auth:
 tls:
   # A Secret of type kubernetes.io/tls. It enables TLS for HTTP and the Redis protocol.
   secretName: ""
+  # A name in the certificate, for the chart's own clients. The default is the Service's full name.
+  serverName: ""
+
+# raft (embedded), cassandra or bigtable.
+store: raft
+# The volume of each node, with the embedded store.
+storage:
+  # Kubernetes does not allow changing size and className after installation.
+  size: 10Gi
+  # Empty selects the default storage class.
+  className: ""
+  # The data directory within the volume. A recovery or a restore changes it.
+  directory: node
+cassandra:
+  hosts: []
+  keyspace: quipu
+  # Used when the keyspace is created: "3", or "east:3,west:3".
+  replication: "3"
+  consistency: quorum
+  datacenter: ""
+  # A Secret with the keys "user" and "password".
+  secretName: ""
+bigtable:
+  project: ""
+  instance: ""
+  table: quipu
+  appProfile: ""
+
+backup:
+  # An existing PersistentVolumeClaim. It enables a CronJob, which adds verified backups to it.
+  claimName: ""
+  # A Secret whose key "token" holds an administrator's token. Required unless auth.insecure is true.
+  tokenSecretName: ""
+  schedule: "0 2 * * *"
+  timeZone: Etc/UTC
+  # Number of backups to keep.
+  keep: 14
+  # A container that runs after each good backup, with the backups in /backups. It may mount extraVolumes.
+  upload: {}
+
+# Stops all nodes, and runs one idle pod for commands such as "quipu restore".
+maintenance:
+  # The pod whose volume to mount at /data, such as quipu-0. With a table store, any name. Empty runs the nodes.
+  pod: ""
+  # Also mount backup.claimName at /backups.
+  backups: false
+
+monitoring:
+  # A Secret whose key "token" holds a token that can read the tenant _node. The ServiceMonitor uses it, and so do commands
+  # such as "kubectl exec quipu-0 -- /quipu node list".
+  tokenSecretName: ""
+  # Resources for the Prometheus Operator. Enable the rules in only one release, because they cover all clusters.
+  serviceMonitor: false
+  rules: false
+  # Labels by which your Prometheus selects those resources.
+  labels: {}
+
+networkPolicy:
+  # Admit only the nodes to the peer port, and only clients and backups to the client ports.
+  enabled: false
+  # Who may connect, including Prometheus, as in the "from" of a NetworkPolicy. The default is every pod in the namespace.
+  clients:
+    - podSelector: {}
 
 service:
   type: ClusterIP
   annotations: {}
-
-# The volume of each node. Kubernetes does not allow changing these values after installation.
-storage:
-  size: 10Gi
-  # Empty selects the default storage class.
-  className: ""
 
 # A node derives its --memory-limit from limits.memory.
 resources:
@@ -40,13 +103,26 @@ resources:
     memory: 2Gi
   limits:
     memory: 2Gi
+# For the pods that run backups, maintenance and "quipu store init".
+jobResources:
+  requests:
+    cpu: 100m
+    memory: 256Mi
 
 # "required" puts each pod on a different machine. "preferred" also allows fewer machines than pods.
 antiAffinity: required
-nodeSelector: {}
-tolerations: []
 topologySpreadConstraints: []
 podAnnotations: {}
+
+# These apply to all pods.
+nodeSelector: {}
+tolerations: []
+serviceAccountName: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+# These apply to all resources and pods.
+extraLabels: {}
 
 clusterDomain: cluster.local
 logFormat: json

@@ -1,12 +1,9 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "quipu.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "quipu.labels" . | nindent 4 }}
+  {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "quipu.selector" . | nindent 6 }}
+      {{- include "quipu.selector" (list . "node") | nindent 6 }}

@@ -2,10 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "quipu.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "quipu.labels" . | nindent 4 }}
+  {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -13,24 +10,22 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector:
-    {{- include "quipu.selector" . | nindent 4 }}
+    {{- include "quipu.selector" (list . "node") | nindent 4 }}
   ports:
-    - {name: {{ ternary "http" "https" (empty .Values.tls.secretName) }}, port: 8080, targetPort: http}
+    - {name: {{ include "quipu.scheme" . }}, port: 8080, targetPort: http}
     - {name: resp, port: 6380, targetPort: resp}
 ---
 # Gives each pod a DNS name.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "quipu.name" . }}-pods
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "quipu.labels" . | nindent 4 }}
+  {{- include "quipu.metadata" (list . "-pods" "pods") | nindent 2 }}
 spec:
   clusterIP: None
   # Nodes must find each other before any of them can be ready.
   publishNotReadyAddresses: true
   selector:
-    {{- include "quipu.selector" . | nindent 4 }}
+    {{- include "quipu.selector" (list . "node") | nindent 4 }}
   ports:
     - {name: peer, port: 7400, targetPort: peer}
+    - {name: metrics, port: 8080, targetPort: http}

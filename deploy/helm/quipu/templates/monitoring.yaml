@@ -1,0 +1,39 @@
+{{- if .Values.monitoring.serviceMonitor }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- include "quipu.metadata" (list . "" "monitoring") | nindent 2 }}
+    {{- include "quipu.elements" .Values.monitoring.labels | nindent 4 }}
+spec:
+  # The headless Service also lists the pods that are not ready.
+  selector:
+    matchLabels:
+      {{- include "quipu.selector" (list . "pods") | nindent 6 }}
+  endpoints:
+    - port: metrics
+      scheme: {{ include "quipu.scheme" . }}
+      {{- with .Values.monitoring.tokenSecretName }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- end }}
+      {{- if .Values.tls.secretName }}
+      tlsConfig:
+        ca: {secret: {name: {{ quote .Values.tls.secretName }}, key: tls.crt}}
+        serverName: {{ include "quipu.serverName" . | quote }}
+      {{- end }}
+      # The alert rules need this job name, and nodes that differ only in the label instance.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: quipu}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+        - {action: labeldrop, regex: pod}
+{{- end }}
+{{- if .Values.monitoring.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "quipu.metadata" (list . "" "monitoring") | nindent 2 }}
+    {{- include "quipu.elements" .Values.monitoring.labels | nindent 4 }}
+spec:
+  {{- .Files.Get "alerts.yml" | nindent 2 }}
+{{- end }}
