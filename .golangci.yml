@@ -1,7 +1,7 @@
 version: "2"
 
 run:
-  build-tags: [integration, long, testhooks]
+  build-tags: [integration, kubernetes, long, testhooks]
 
 linters:
   default: none

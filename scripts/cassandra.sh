@@ -5,6 +5,7 @@
 #
 #   SYNC      commitlog_sync: periodic, batch or group (default: the previous setting, or batch).
 #             With periodic, Cassandra acknowledges writes up to 10 s before they are durable.
+#   NETWORK   the first three bytes of the servers' IP addresses (default: 127.0.0).
 #   PAXOS     paxos_variant: v1 or v2 (default).
 #   KEYSTORE  PEM file with a key and certificate. Enables TLS, authorization and passwords (initial
 #             user and password: cassandra). With this option, start may return a few seconds before
@@ -18,7 +19,7 @@ start_timeout=600 # three servers take minutes on a busy machine
 tokens=(-9223372036854775808 -3074457345618258603 3074457345618258602) # initial_token of each member
 
 # Each member needs its own IP address, because drivers identify servers by address.
-address() { echo "127.0.0.$1"; }
+address() { echo "${NETWORK:-127.0.0}.$1"; }
 
 install() {
 	local version jars

@@ -13,6 +13,6 @@ for module in . bench/peers; do
 		go mod tidy -diff || { echo "$module/go.mod is not tidy: run go mod tidy in $module" >&2; exit 1; }
 	)
 done
-for tags in "" integration,long,testhooks; do
+for tags in "" integration,long,testhooks,kubernetes; do
 	GOOS=darwin GOARCH=arm64 go vet -tags "$tags" ./...
 done

@@ -1,0 +1,128 @@
+//go:build kubernetes
+
+package kubernetes
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// TestTrial runs the guide's trial, and then grows a release from one pod to three.
+func TestTrial(t *testing.T) {
+	o := newOperator(t)
+	trial := o.section("Try it")
+	if out := o.run(trial[1]); !strings.HasSuffix(out, "\n5") {
+		t.Fatalf("got output:\n%s\nwant the count 5", out)
+	}
+	o.run(trial[2])
+
+	o.run(strings.Replace(trial[1], "values-trial.yaml", "values-trial.yaml --set replicas=1", 1))
+	o.run("change --set replicas=3")
+	o.waitForVoters(3)
+	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
+		t.Errorf("got count %s after growing, want 5", got)
+	}
+}
+
+// TestEmbeddedStore takes one release through every procedure of the guide.
+func TestEmbeddedStore(t *testing.T) {
+	o := newOperator(t)
+	o.createSecrets()
+
+	// The first install has two mistakes: the image is missing, and the machine has room for only one pod.
+	o.install("--set-string image.tag=missing")
+	o.waitForOutput("kubectl get pods", "ErrImage|ImagePullBackOff")
+	o.run("change --set-string image.tag=v1 --set antiAffinity=preferred,networkPolicy.enabled=true,extraLabels.team=sre")
+	o.waitForVoters(3)
+	before := o.containers()
+	o.run(o.section("Install")[4:]...)
+	o.checkRefused("kubectl exec quipu-0 -- /quipu add hits", "permission")
+	l := o.newLoad()
+
+	scale := o.section("Scale")
+	l.during("schedule backups", func() { o.run(o.section("Schedule backups")[:2]...) })
+	l.during("scale up", func() {
+		o.run(scale[0])
+		o.waitForVoters(5)
+	})
+	o.checkRefused("change --set replicas=1,bootstrap=true", "not a majority")
+	o.checkRefused("change --set replicas=3 --set-string image.tag=v2", "Lower replicas alone")
+	o.checkRefused("change --set storage.directory=other", "another cluster")
+	l.during("scale down", func() {
+		o.run(scale[1])
+		o.waitForVoters(3)
+	})
+	l.during("scale up and roll back", func() {
+		o.run(scale[0])
+		o.waitForVoters(5)
+		o.run(strings.Replace(scale[1], "change --set replicas=3", "helm rollback quipu", 1))
+		o.waitForVoters(3)
+	})
+	if after := o.containers(); after != before {
+		t.Errorf("a pod has restarted: got containers %s, want %s", after, before)
+	}
+
+	for _, step := range []struct{ name, script string }{
+		{"delete a pod", "kubectl delete pod quipu-0"},
+		{"force-delete all pods", "kubectl delete pod quipu-0 quipu-1 quipu-2 --force --grace-period 0"},
+		{"upgrade", o.section("Upgrade")[0]},
+		{"lose a volume", o.section("Replace a lost volume")[0]},
+	} {
+		l.during(step.name, func() {
+			o.run(step.script)
+			o.waitForVoters(3)
+		})
+	}
+
+	// A read on the survivor makes it apply every acknowledged write, so that the recovery loses none.
+	o.run("kubectl exec -i quipu-2 -- /quipu get hits --token-file /dev/stdin <root.token")
+	o.run("kubectl delete pvc data-quipu-0 data-quipu-1 --wait=false", "kubectl delete pod quipu-0 quipu-1")
+	l.during("lose two volumes", func() {
+		o.waitForOutput("kubectl get pod quipu-2", "0/1")
+		o.run(o.section("Recover from one surviving volume")...)
+		o.waitForVoters(3)
+	})
+
+	l.checkRestore(func() string {
+		restore := o.section("Restore a backup")
+		o.run(restore[0])
+		o.waitForOutput("kubectl logs quipu-1", "node|peer")
+		return o.run(restore[1:]...)
+	})
+	l.during("after the restore", func() { o.waitForVoters(3) })
+}
+
+func TestCassandra(t *testing.T) {
+	o := newOperator(t)
+	cassandra := fmt.Sprintf("NETWORK=%s %s %%s $PWD/cassandra", strings.TrimSuffix(machineAddr, ".1"), repo.Path(t, "scripts/cassandra.sh"))
+	t.Cleanup(func() { o.run(fmt.Sprintf(cassandra, "stop")) })
+	o.run(fmt.Sprintf(cassandra, "start"))
+	guide := o.section("Use Cassandra or Bigtable")
+	values := strings.NewReplacer("cassandra.example", fmt.Sprintf("%q", o.run("cat cassandra/endpoints")), `"3"`, `"1"`).Replace(guide[0])
+	if err := os.WriteFile(filepath.Join(o.dir, "cassandra.yaml"), []byte(values), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o.createSecrets()
+	o.install("--values cassandra.yaml --set antiAffinity=preferred")
+	o.run(o.section("Install")[4:]...)
+	l := o.newLoad()
+
+	l.during("schedule backups", func() { o.run(o.section("Schedule backups")[:2]...) })
+	for _, step := range []struct{ name, script string }{
+		{"force-delete all pods", "kubectl delete pod quipu-0 quipu-1 quipu-2 --force --grace-period 0"},
+		{"scale down", "change --set replicas=2"},
+		{"upgrade", "kubectl rollout status statefulset/quipu\n" + o.section("Upgrade")[0]},
+	} {
+		l.during(step.name, func() { o.run(step.script, "kubectl rollout status statefulset/quipu") })
+	}
+	o.checkRefused("change --set cassandra.keyspace=other", "another cluster")
+	l.checkRestore(func() string {
+		restore := o.section("Restore a backup")
+		return o.run(restore[1], restore[2], guide[1])
+	})
+}

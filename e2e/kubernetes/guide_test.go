@@ -1,0 +1,150 @@
+//go:build kubernetes
+
+package kubernetes
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/repo"
+)
+
+// machineAddr is the IP address of the cluster's only machine. scripts/kubernetes.sh sets it.
+var machineAddr = os.Getenv("QUIPU_TEST_MACHINE")
+
+const (
+	serviceHost = "quipu.default.svc.cluster.local"
+	waitTimeout = 5 * time.Minute
+)
+
+func TestMain(m *testing.M) {
+	if machineAddr == "" {
+		fmt.Fprintln(os.Stderr, "These tests delete volumes, so they need their own cluster. Run make test-kubernetes.")
+		os.Exit(1)
+	}
+	os.Exit(m.Run())
+}
+
+// operator runs commands like a reader of the guide, in a directory of its own.
+type operator struct {
+	t   *testing.T
+	dir string
+}
+
+// newOperator returns an operator who empties the namespace when the test ends.
+func newOperator(t *testing.T) *operator {
+	o := &operator{t, t.TempDir()}
+	if err := os.Symlink(repo.Path(t, "deploy"), filepath.Join(o.dir, "deploy")); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, _ := o.try("kubectl get all,pvc -o wide; kubectl get events | tail -n 30; " +
+				"kubectl logs --prefix --tail 30 --ignore-errors --selector app.kubernetes.io/name=quipu")
+			t.Log(out)
+		}
+		o.run("helm uninstall quipu --ignore-not-found; kubectl delete job,pod,pvc,secret --all")
+	})
+	return o
+}
+
+// blocks returns the code blocks of one section of a guide.
+func (o *operator) blocks(guide, heading string) (blocks []string) {
+	o.t.Helper()
+	text, err := os.ReadFile(repo.Path(o.t, "docs/guides/"+guide))
+	_, section, found := strings.Cut(string(text), "\n## "+heading+"\n")
+	if !found {
+		o.t.Fatalf("%s has no section %q (error: %v)", guide, heading, err)
+	}
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, match := range regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		blocks = append(blocks, match[1])
+	}
+	return blocks
+}
+
+func (o *operator) section(heading string) []string { return o.blocks("kubernetes.md", heading) }
+
+// try runs a script, which may use the guide's shell function. It stops at the first command that fails.
+func (o *operator) try(script ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-eo", "pipefail", "-c", o.section("Install")[3]+strings.Join(script, "\n"))
+	cmd.Dir, cmd.WaitDelay = o.dir, time.Second
+	out, err := cmd.CombinedOutput()
+	return strings.TrimSpace(string(out)), err
+}
+
+func (o *operator) run(script ...string) string {
+	o.t.Helper()
+	out, err := o.try(script...)
+	if err != nil {
+		o.t.Fatalf("%s\nfailed: %v\n%s", strings.Join(script, "\n"), err, out)
+	}
+	return out
+}
+
+// checkRefused checks that a script fails and prints reason.
+func (o *operator) checkRefused(script, reason string) {
+	o.t.Helper()
+	if out, err := o.try(script); err == nil || !strings.Contains(out, reason) {
+		o.t.Fatalf("%s: got error %v, want a failure with %q\n%s", script, err, reason, out)
+	}
+}
+
+// waitForOutput repeats a script until it succeeds and its output matches pattern.
+func (o *operator) waitForOutput(script, pattern string) {
+	o.t.Helper()
+	err := poll.Within(waitTimeout, func() error {
+		out, err := o.try(script)
+		if err != nil || !regexp.MustCompile(pattern).MatchString(out) {
+			time.Sleep(time.Second) // kubectl takes much CPU
+			return fmt.Errorf("got error %v and output:\n%s", err, out)
+		}
+		return nil
+	})
+	if err != nil {
+		o.t.Fatalf("%s: want output that matches %q: %v", script, pattern, err)
+	}
+}
+
+// waitForVoters waits until all pods are ready, and the cluster's members are n live voters.
+func (o *operator) waitForVoters(n int) {
+	o.t.Helper()
+	o.run("kubectl rollout status statefulset/quipu")
+	o.waitForOutput("kubectl exec quipu-0 -- /quipu node list", fmt.Sprintf(`^NODE.*\n(\S+ +(leader|voter) +alive.*\n){%d}\n`, n))
+}
+
+// containers identifies the current run of the first three pods.
+func (o *operator) containers() string {
+	return o.run("kubectl get pod quipu-0 quipu-1 quipu-2 -o jsonpath={..containerID}")
+}
+
+// createSecrets follows the guides for the certificate and the Secrets.
+func (o *operator) createSecrets() {
+	o.t.Helper()
+	certificate := o.blocks("secure-cluster.md", "1. Create a certificate")[0]
+	o.run(strings.Replace(certificate, "NAME=localhost", "NAME="+serviceHost, 1), o.section("Install")[1])
+}
+
+// install runs the guide's helm install with further flags.
+func (o *operator) install(flags string) {
+	o.t.Helper()
+	o.run(strings.TrimSpace(o.section("Install")[2]) + " --set resources.requests.cpu=100m " + flags)
+}
+
+// takeScheduledBackup waits for a backup that the CronJob starts after the call.
+func (o *operator) takeScheduledBackup() {
+	o.t.Helper()
+	o.run("change --set 'backup.schedule=* * * * *'")
+	o.waitForOutput("kubectl get cronjob quipu-backup -o jsonpath={.status.lastScheduleTime}", ".")
+	o.run("change --set backup.schedule=@yearly", "kubectl wait job --all --for condition=Complete --timeout 4m")
+}
