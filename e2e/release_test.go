@@ -1,0 +1,141 @@
+package e2e
+
+import (
+	"errors"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu"
+	quipuclient "github.com/quipudb/quipu/client"
+)
+
+var storeRelease = flag.String("store-release", "", "write testdata/releases/`VERSION` before TestStoredReleases reads it")
+
+// releaseTime is the time on the nodes' clocks when they write and read a release's data, so that nothing has expired.
+var releaseTime = time.Date(2027, time.January, 15, 12, 0, 0, 0, time.UTC)
+
+// TestStoredReleases checks that this build reads the data directory and the backups of every release.
+func TestStoredReleases(t *testing.T) {
+	if *storeRelease != "" {
+		writeRelease(t, filepath.Join("testdata/releases", *storeRelease))
+	}
+	releases, _ := filepath.Glob("testdata/releases/*")
+	if len(releases) == 0 {
+		t.Fatal("no stored release")
+	}
+	for _, release := range releases {
+		dir, _ := filepath.Abs(release)
+		t.Run(filepath.Base(dir)+"/data directory", func(t *testing.T) {
+			s := newServer(t)
+			runTar(t, "-xzf", dir+"/data.tar.gz", "-C", s.dir, "--no-same-owner")
+			s.mustRun("verify", s.dir)
+			s.startAtReleaseTime()
+			checkReleaseData(t, s, "early", "late")
+		})
+		t.Run(filepath.Base(dir)+"/backup", func(t *testing.T) {
+			s := newServer(t)
+			s.mustRun("restore", dir+"/embedded.tar", "--data", s.dir, "--node", s.name)
+			s.startAtReleaseTime()
+			checkReleaseData(t, s, "early")
+		})
+		// A table store's log time follows the database's clock, so the test can check only what never expires.
+		t.Run(filepath.Base(dir)+"/table store backup", func(t *testing.T) {
+			db := tableStores["bigtable"](t)
+			db.init(t, "--shards", "2")
+			restore := exec.Command(binary, append([]string{"restore", dir + "/table.tar"}, db.args...)...)
+			restore.Env = append(os.Environ(), db.env...)
+			if out, err := restore.CombinedOutput(); err != nil {
+				t.Fatalf("restore: %v\n%s", err, out)
+			}
+			db.startCluster(t, 1, 2).nodes[0].expectReplies(readPermanent, permanentValues)
+		})
+	}
+}
+
+const (
+	writePermanent  = "INCRBYFLOAT cost 0.1;SADD users ann bob;HINCRBY pages home 3"
+	readPermanent   = "GET cost;SCARD users;HGET pages home"
+	permanentValues = "$3 0.1 :2 $1 3"
+)
+
+func runTar(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
+		t.Fatalf("tar: %v\n%s", err, out)
+	}
+}
+
+func (s *server) startAtReleaseTime() {
+	s.restartWithClock(time.Until(releaseTime))
+	s.mustBeReady()
+}
+
+// writeRelease stores a data directory whose tenant "early" is in the state, and whose tenant "late" is only in the log.
+func writeRelease(t *testing.T, dir string) {
+	dir, _ = filepath.Abs(dir)
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Fatal(err) // the data of a release must never be replaced
+	}
+	s := newServer(t)
+	s.startAtReleaseTime()
+	table := tableStores["bigtable"](t).startCluster(t, 1, 2).nodes[0]
+	for _, n := range []*server{s, table} {
+		n.expectReplies(writePermanent, "$3 0.1 :2 :3")
+	}
+	table.mustRun("backup", dir+"/table.tar")
+	postOTLP(t, s, nthExport(releaseTime, 1))
+	writeReleaseTenant(t, s, "early")
+	s.mustRun("backup", dir+"/embedded.tar") // also writes a checkpoint
+	writeReleaseTenant(t, s, "late")
+	s.kill()
+	runTar(t, "-czf", dir+"/data.tar.gz", "-C", s.dir, "--exclude", "LOCK", "--owner", "0", "--group", "0", ".")
+}
+
+var releaseQuota = quipuclient.Quota{Name: "tokens", Step: "month", Limit: quipu.Int(100)}
+
+// writeReleaseTenant sends writes that the store deduplicates, so calling it again must change nothing.
+func writeReleaseTenant(t *testing.T, s *server, tenant string) {
+	t.Helper()
+	c, err := quipuclient.New(quipuclient.Config{Servers: []string{s.httpAddr}, Tenant: tenant, Timeout: waitTimeout})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.mustRun("add", "hits", "5", "--tenant", tenant, "--request-id", "order-17", "--ttl", "24h")
+	_, zoneErr := c.SetTimeZone(t.Context(), usageZone)
+	_, eventErr := c.SendEvents(t.Context(), quipuclient.Event{ID: "1", Time: releaseTime, Name: "calls", Subject: "ann"})
+	_, quotaErr := c.Reserve(t.Context(), "job-1", quipu.Int(7), time.Hour, releaseQuota)
+	if err := errors.Join(zoneErr, eventErr, quotaErr); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkReleaseData checks the stored values, both before and after it repeats the writes.
+func checkReleaseData(t *testing.T, s *server, tenants ...string) {
+	s.expectReplies(readPermanent, permanentValues)
+	checkContains(t, s.mustRun("list"), "\n10\trequests_total\n", "\n0.1\tcost_total\n")
+	for _, request := range []int{2, 1} { // the cumulative points of request 2 count only their increase
+		postOTLP(t, s, nthExport(releaseTime, request))
+	}
+	checkContains(t, s.mustRun("list"), "\n20\trequests_total\n", "\n0.2\tcost_total\n")
+	for _, tenant := range tenants {
+		check := func() {
+			t.Helper()
+			for command, want := range map[string]string{
+				"get hits":                                    `"value":5,`,
+				"usage calls --subject ann":                   `"start":"2027-01-15T00:00:00+05:30"`,
+				"usage calls --step total":                    `"value":1}`,
+				"quota check tokens --step month --limit 100": `"used":0,"reserved":7`,
+			} {
+				checkContains(t, s.mustRun(append(strings.Fields(command), "--json", "--tenant", tenant)...), want)
+			}
+		}
+		check()
+		writeReleaseTenant(t, s, tenant)
+		check()
+	}
+}
