@@ -42,13 +42,15 @@ func testGuide(t *testing.T, file, store string, variable ...string) {
 	httpPort := strconv.Itoa(firstPort)
 	respPort := strconv.Itoa(firstPort + portsPerProtocol)
 	peerPort := strconv.Itoa(firstPort + 2*portsPerProtocol)
+	data := t.TempDir()
 	// Variables in MAKEFLAGS take precedence over a developer's .env file.
 	makeFlags := []string{
-		"--no-print-directory", "DATA=" + t.TempDir(), "STORE=" + store, "DETECT=membership", "LB=haproxy", "COUNTERS=3",
+		"--no-print-directory", "DATA=" + data, "STORE=" + store, "DETECT=membership", "LB=haproxy", "COUNTERS=3",
 		"HTTP_PORT=" + httpPort, "RESP_PORT=" + respPort, "PEER_PORT=" + peerPort,
 	}
 	// With --no-raw, redis-cli prints replies as it does on a terminal.
-	adapt := strings.NewReplacer("8080", httpPort, "6380", respPort, "redis-cli", "redis-cli --no-raw")
+	adapt := strings.NewReplacer("8080", httpPort, "6380", respPort, "redis-cli", "redis-cli --no-raw",
+		"bin/quipu node status", "QUIPU_SERVER= bin/quipu node status --data "+data)
 	shell := func(command string) (string, error) {
 		cmd := exec.Command("bash", "-c", adapt.Replace(command))
 		cmd.Dir = repo.Path(t, ".")
