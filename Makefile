@@ -11,14 +11,18 @@ DETECT ?= membership
 export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CASSANDRA_NODES
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
-# Packages whose short tests also run under the race detector.
-RACE_PACKAGES := ./client ./internal/api/... ./internal/auth ./internal/background ./internal/ledger/... ./internal/limit/... \
-	./internal/metering/... ./internal/network/... ./internal/node/... ./internal/pool ./internal/reload ./internal/store \
-	./internal/raftstore/... ./internal/tablestore/... ./internal/testutil/history ./internal/testutil/memstore
+# Packages whose short tests run under the race detector in CI. The long tier adds the others.
+RACE_PACKAGES := ./client ./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
+	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
+
+# The parts of make test-long. Each finishes within an hour on two cores.
+LONG_TARGETS := long-packages long-processes long-systems long-race long-mutants-raft long-mutants-table \
+	long-fuzz-api long-fuzz-metering long-fuzz-values long-fuzz-ledger long-ids long-release aging soak test-kubernetes
+LONG_TEST := scripts/test-integration.sh -tags integration,long -timeout 90m
+SYSTEM_TESTS := TableStore|TestSystem|Cassandra|DatabaseUnreachable|OversizedBatch|StoreInit
 
 .PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
-	test test-integration test-long lint test-race test-docker sim torture soak mutants fuzz \
-	bench bench-record
+	test test-integration test-long lint test-race test-docker sim torture mutants fuzz bench bench-record $(LONG_TARGETS)
 
 help:
 	@awk -F':.*## ' '/^##@/{print substr($$0, 5) ":"} /^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' Makefile
@@ -66,15 +70,12 @@ docker-down: ## Stop the containers and keep their volumes
 test: ## Run the unit, crash, simulation and process tests (needs only Go)
 	go test -short ./...
 
-test-integration: ## Also test with real servers and Docker (needs root; installs packages)
-	scripts/test-integration.sh -tags integration -timeout 45m ./...
+test-integration: ## Test with real servers, the race detector and Docker (needs root; installs packages)
+	scripts/test-integration.sh -tags integration -timeout 45m $$(scripts/integration-tests.sh)
 	@$(MAKE) --no-print-directory test-race test-docker
 
-test-long: build ## Run the full matrices, mutants and soak tests (needs root; takes hours)
-	scripts/test-integration.sh -tags integration,long -timeout 4h ./...
-	go run ./bench id-soak
-	@$(MAKE) --no-print-directory release
-	scripts/test-release.sh $(VERSION)
+test-long: ## Run every long target in turn (needs root; takes about eight hours)
+	@$(MAKE) --no-print-directory --keep-going --jobs 1 $(LONG_TARGETS)
 
 lint: ## Run golangci-lint, check go.mod, and compile for macOS
 	@scripts/lint.sh
@@ -84,6 +85,9 @@ test-race: ## Run the concurrent packages under the race detector (needs a C com
 
 test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh
+
+test-kubernetes: ## Follow the Kubernetes guide on a real cluster, under load (needs root)
+	scripts/kubernetes.sh go test -tags kubernetes -v -count=1 -timeout 1h $(ARGS) ./e2e/kubernetes
 
 sim: ## Run the deterministic simulation (SECONDS=120), or trace one run (SEED=n)
 	@go test -C internal/testutil/sim -tags long -timeout 0 \
@@ -98,12 +102,45 @@ soak: ## Load three nodes on three Cassandra servers (DURATION=30m, RATE=2000 wr
 	@QUIPU_SOAK_DURATION=$(DURATION) QUIPU_SOAK_RATE=$(RATE) go test -tags integration,long -v -count=1 \
 		-timeout 0 -run '^TestSoak$$' -artifacts -outputdir $(abspath .run) ./e2e
 
-mutants: ## Check that the tests catch each known bug
-	@go test -tags long -v -count=1 -timeout 2h -run '^TestMutants$$' ./internal/testutil/sim ./internal/ledger \
-		./internal/raftstore/... ./internal/tablestore/...
+aging: ## Run all features with faults for a simulated year
+	go test -tags long -v -count=1 -timeout 1h -run '^TestAging$$' ./e2e
+
+mutants: long-mutants-raft long-mutants-table ## Check that the tests catch each known bug
 
 fuzz: ## Run every fuzz target (FUZZ_TIME=10s each)
 	@scripts/fuzz.sh
+
+# The other long targets. docs/testing.md describes them.
+
+long-packages:
+	$(LONG_TEST) -skip '^TestMutants$$' $$(go list ./... | grep -v /e2e)
+
+long-processes:
+	$(LONG_TEST) -skip '$(SYSTEM_TESTS)|^TestSoak$$|^TestAging$$' ./e2e
+
+long-systems:
+	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
+
+long-race:
+	go test -race -short -vet=off -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
+
+long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/...
+long-mutants-table: MUTATED := ./internal/tablestore/...
+long-mutants-raft long-mutants-table:
+	go test -tags long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)
+
+long-fuzz-api: FUZZED := ./internal/api/... ./internal/network/...
+long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tablestore/... ./internal/tool/...
+long-fuzz-values: FUZZED := . ./internal/store ./internal/raftstore/...
+long-fuzz-ledger: FUZZED := ./internal/ledger/...
+long-fuzz-api long-fuzz-metering long-fuzz-values long-fuzz-ledger:
+	FUZZ_TIME=10m scripts/fuzz.sh $(FUZZED)
+
+long-ids: build
+	go run ./bench id-soak
+
+long-release: release
+	scripts/test-release.sh $(VERSION)
 
 ##@ Benchmark
 

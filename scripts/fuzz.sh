@@ -1,15 +1,30 @@
 #!/usr/bin/env bash
-# Runs every fuzz target in turn for FUZZ_TIME (default 10s).
+# Runs each fuzz target of the given packages, or of all, for FUZZ_TIME (default 10s): fuzz.sh [PACKAGE...]
+# Two targets run at a time, each on half of the CPUs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+[ $# -gt 0 ] || set -- ./...
 
-# fuzz_targets prints the package and name of each fuzz target.
+# fuzz_targets prints the directory and name of each fuzz target.
 fuzz_targets() {
-	grep -rn --include='*_test.go' '^func Fuzz' . | sed -E 's/^(.*)\/[^/]*:[0-9]+:func (Fuzz[A-Za-z]*).*/\1 \2/' | sort
+	local dir
+	for dir in $(go list -f '{{.Dir}}' "$@"); do
+		{ grep -sho '^func Fuzz\w*' "$dir"/*_test.go || true; } | sed "s|^func|.${dir#"$PWD"}|"
+	done
 }
 
-fuzz_targets | while read -r package target; do
-	echo "== $package $target"
+# fuzz PACKAGE TARGET prints the last progress line of a target that passes, and all output of one that fails.
+fuzz() {
+	local output
 	# Minimization is disabled: Pebble's coverage varies between runs, so it would never finish.
-	go test -run '^$' -fuzz "^$target\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x "$package" </dev/null
-done
+	if output=$(go test -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x \
+		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) "$1" 2>&1); then
+		echo "ok   $1 $2: $(grep -o 'elapsed: .* execs: [0-9]*' <<<"$output" | tail -n 1)"
+	else
+		printf 'FAIL %s %s\n%s\n' "$1" "$2" "$output"
+		return 1
+	fi
+}
+export -f fuzz
+
+fuzz_targets "$@" | xargs -n 2 -P 2 bash -c 'fuzz "$@"' -

@@ -1,0 +1,145 @@
+//go:build long && linux
+
+package e2e
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/quipudb/quipu/internal/ledger/backupfile"
+)
+
+// The longest retention is 90 days after the end of a month, so the data stops growing in the fifth month.
+const (
+	agingDays  = 365
+	settledDay = 135
+)
+
+// TestAging uses every feature of three nodes for a simulated year, with a fault every five days. All counts must be exact.
+// Memory, disk use and the number of names must be no higher in the last quarter than in the first after the retention.
+//
+// Only the clocks are simulated. Background work, such as compaction, has seconds where it would normally have a day.
+func TestAging(t *testing.T) {
+	c := startLoopbackCluster(t, 3, "--memory-limit", "128MiB", "--hourly-retention", "45d", "--daily-retention", "90d",
+		"--scrub-interval", "5s")
+	c.nodes[0].args = append(c.nodes[0].args, "--join", c.nodes[1].args[1]) // for when it has lost its disk
+	w := newAgingWorkload(t, c)
+	backups := backupfile.Dir(t.TempDir())
+	var samples []map[string]int
+	for day := range agingDays {
+		w.startDay(day)
+		heal := func() {}
+		if day%5 == 4 {
+			heal = injectAgingFault(c, day)
+		}
+		w.write()
+		heal()
+		w.check()
+		if day%7 == 0 {
+			samples = append(samples, w.measure(backups))
+			t.Logf("day %d: %v", day, samples[len(samples)-1])
+		}
+	}
+
+	const quarter = 13 // samples
+	early, late := samples[settledDay/7:][:quarter], samples[len(samples)-quarter:]
+	// Import positions, erased subjects and the names of deleted tenants are kept, but they are small.
+	for resource, allowedGrowth := range map[string]float64{"names": 1.05, "backup": 1.05, "heap": 1.15, "rss": 1.15, "disk": 1.25} {
+		before, after := peak(early, resource), peak(late, resource)
+		t.Logf("peak of %s: %d after the retention, %d in the last quarter", resource, before, after)
+		if before == 0 || float64(after) > float64(before)*allowedGrowth {
+			t.Errorf("%s grew from %d to %d, want at most %.2f times", resource, before, after, allowedGrowth)
+		}
+	}
+	c.stopAndVerify("no corruption found")
+}
+
+func peak(samples []map[string]int, resource string) (highest int) {
+	for _, sample := range samples {
+		highest = max(highest, sample[resource])
+	}
+	return highest
+}
+
+// injectAgingFault starts a fault, and returns the function that ends it. The last node does not restart after the first 100
+// days, so that it shows any leak.
+func injectAgingFault(c *cluster, day int) (heal func()) {
+	victims := c.nodes
+	if day >= 100 {
+		victims = c.nodes[:2]
+	}
+	const kinds = 4
+	n := victims[day/5/kinds%len(victims)]
+	restart := func() {
+		n.start()
+		c.waitUntilHealed(n.dir)
+	}
+	switch day / 5 % kinds {
+	case 0: // a crash during the day's writes
+		n.becomeLeader()
+		timer := time.AfterFunc(100*time.Millisecond, func() { n.cmd.Process.Kill() })
+		return func() {
+			defer timer.Stop()
+			n.wait()
+			restart()
+		}
+	case 1: // a pause that is long enough for an election
+		n.becomeLeader()
+		n.signal(syscall.SIGSTOP)
+		time.AfterFunc(3*time.Second, func() { n.cmd.Process.Signal(syscall.SIGCONT) })
+		return c.waitAllReady
+	case 2: // a lost disk
+		n.kill()
+		n.dir = c.t.TempDir()
+		return restart
+	default: // a flipped bit
+		n.stop()
+		n.corruptState()
+		return func() {
+			n.startAsync()
+			n.waitForSamples("quipu_corrupt 0", "quipu_scrubs_total [1-9].*") // a compaction may have replaced the file first
+			c.waitUntilHealed(n.dir)
+		}
+	}
+}
+
+// measure takes a backup, and returns the use of each resource by the last node. Sizes are in KiB.
+func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
+	n := w.cluster.nodes[2]
+	w.cluster.nodes[0].mustRun("backup", "--dir", string(backups), "--keep", "1")
+	files, err := backups.List()
+	w.must(err)
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
+	w.must(err)
+	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	var rss int
+	_, err = fmt.Sscan(rest, &rss)
+	w.must(err)
+
+	names := 0
+	for _, c := range w.clients {
+		names += count(w, c.Counters(w.t.Context(), "")) + count(w, c.WithHidden().Counters(w.t.Context(), "")) +
+			count(w, c.WithHidden().Sets(w.t.Context())) + count(w, c.WithHidden().Hashes(w.t.Context()))
+	}
+	return map[string]int{
+		"names": names, "backup": treeKiB(files[len(files)-1].Path), "heap": n.liveHeap() >> 10, "rss": rss, "disk": treeKiB(n.dir),
+	}
+}
+
+// treeKiB returns the size of a file, or of the files in a directory. It ignores files that disappear.
+func treeKiB(root string) int {
+	var size int64
+	filepath.WalkDir(root, func(path string, _ fs.DirEntry, _ error) error {
+		if info, err := os.Stat(path); err == nil && !info.IsDir() {
+			size += info.Size()
+		}
+		return nil
+	})
+	return int(size >> 10)
+}
