@@ -23,7 +23,9 @@ type backupCmd struct {
 	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
-	StallTimeout time.Duration `help:"Give up if the server sends nothing for this long." default:"10m"`
+	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
+
+	clients []*client.Client // one for each server; download drops those that fail
 }
 
 func (*backupCmd) Help() string {
@@ -32,7 +34,7 @@ verified the new one, and only those of the same cluster. It then tells the clus
 quipu_last_backup_timestamp_seconds feeds an alert.`
 }
 
-func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
+func (c *backupCmd) Run(ctx context.Context) error {
 	switch {
 	case (c.File == "") == (c.Dir == ""):
 		return usageErrorf("name either a file or a directory (--dir)")
@@ -42,33 +44,46 @@ func (c *backupCmd) Run(ctx context.Context, cl *client.Client) error {
 		return usageErrorf("--keep is %d, must be at least 1", c.Keep)
 	case c.List:
 		return c.list()
+	}
+	var err error
+	if c.clients, err = c.endpoint().newClientPerServer(); err != nil {
+		return err
+	}
+	return c.endpoint().explain(c.backUp(ctx))
+}
+
+func (c *backupCmd) backUp(ctx context.Context) error {
+	switch {
 	case c.Dir != "":
-		return c.addToDir(ctx, cl)
+		return c.addToDir(ctx)
 	case c.File == "-":
-		_, _, err := c.download(ctx, cl, os.Stdout)
+		_, _, err := c.download(ctx, os.Stdout)
 		return err
 	}
 	if err := checkAbsent(c.File); err != nil {
 		return err
 	}
-	return c.save(ctx, cl, c.File+".part-*", func(*os.File, backupfile.Info) (string, error) { return c.File, nil })
+	return c.save(ctx, c.File+".part-*", func(*os.File, backupfile.Info) (string, error) { return c.File, nil })
 }
 
 func (c *backupCmd) list() error {
 	backups, err := backupfile.Dir(c.Dir).List()
 	for _, b := range backups {
 		err = cmp.Or(err, printOne(c.JSON, b, b.Path))
+		if time.Until(b.Time) > time.Hour {
+			fmt.Fprintf(os.Stderr, "warning: %s is dated in the future, so it may not be the latest backup\n", b.Path)
+		}
 	}
 	return err
 }
 
-func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
+func (c *backupCmd) addToDir(ctx context.Context) error {
 	dir, start := backupfile.Dir(c.Dir), time.Now()
 	if err := dir.RemoveAbandoned(start); err != nil {
 		return err
 	}
 	var added backupfile.Entry
-	err := c.save(ctx, cl, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
+	err := c.save(ctx, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
 		if _, err := temp.Seek(0, io.SeekStart); err != nil {
 			return "", err
 		}
@@ -83,8 +98,8 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 
-	// A failure here must not fail the command. A scheduler would retry, and each retry would displace an older backup.
-	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
+	// From here on, a failure must not fail the command. A scheduler would retry, and each retry would displace an older backup.
+	if err := c.call(ctx, c.clients[0], http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
 		fmt.Fprintln(os.Stderr, "warning: the backup is good, but the cluster could not record its time:", err)
 	}
 	if c.Keep == 0 {
@@ -94,21 +109,22 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 	for _, old := range removed {
 		fmt.Fprintln(os.Stderr, "deleted", old.Path)
 	}
-	return err
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "warning: the backup is good, but an old one could not be deleted:", err)
+	}
+	return nil
 }
 
 // save downloads a backup to a temporary file whose path matches pattern. It then renames the file to the path that
 // accept returns. An interrupted or corrupt backup therefore never appears under its final name.
-func (c *backupCmd) save(
-	ctx context.Context, cl *client.Client, pattern string, accept func(temp *os.File, info backupfile.Info) (path string, err error),
-) error {
+func (c *backupCmd) save(ctx context.Context, pattern string, accept func(*os.File, backupfile.Info) (path string, err error)) error {
 	temp, err := os.CreateTemp(filepath.Dir(pattern), filepath.Base(pattern))
 	if err != nil {
 		return err
 	}
 	defer os.Remove(temp.Name())
 	defer temp.Close()
-	info, n, err := c.download(ctx, cl, temp)
+	info, n, err := c.download(ctx, temp)
 	if err := cmp.Or(err, temp.Sync()); err != nil {
 		return err
 	}
@@ -131,37 +147,58 @@ func (c *backupCmd) save(
 	return printOne(c.JSON, map[string]any{"file": path, "bytes": n}, text)
 }
 
-// download copies a backup from the server, and checks its checksum. It returns the number of bytes.
-func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Writer) (backupfile.Info, int64, error) {
+// download copies a backup, and checks its checksum. It returns the number of bytes. It tries the next server if one fails
+// before it has sent anything, because one unready or hung node must not stop all backups.
+func (c *backupCmd) download(ctx context.Context, to io.Writer) (backupfile.Info, int64, error) {
+	for {
+		out := &stallWatcher{to: to, timeout: c.StallTimeout}
+		info, err := downloadFrom(ctx, c.clients[0], out)
+		if err == nil || out.started || ctx.Err() != nil || len(c.clients) == 1 {
+			return info, out.bytes, err
+		}
+		fmt.Fprintf(os.Stderr, "warning: %s: %v; trying the next server\n", c.clients[0].Servers()[0], err)
+		c.clients = c.clients[1:]
+	}
+}
+
+func downloadFrom(ctx context.Context, cl *client.Client, out *stallWatcher) (backupfile.Info, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	errStalled := fmt.Errorf("the server sent nothing for %v (--stall-timeout)", c.StallTimeout)
-	stall := time.AfterFunc(c.StallTimeout, func() { cancel(errStalled) })
-	defer stall.Stop()
+	errStalled := fmt.Errorf("the server sent nothing for %v (--stall-timeout)", out.timeout)
+	out.timer = time.AfterFunc(out.timeout, func() { cancel(errStalled) })
+	defer out.timer.Stop()
 
 	body, err := send(ctx, cl, http.MethodGet, "/v1/backup")
 	if err != nil {
-		return backupfile.Info{}, 0, cmp.Or(context.Cause(ctx), err)
+		return backupfile.Info{}, cmp.Or(context.Cause(ctx), err)
 	}
 	defer body.Close()
-	info, n, err := backupfile.Copy(ctx, timerResetter{to, stall, c.StallTimeout}, newProgressReader(body))
-	if err != nil {
-		err = fmt.Errorf("backup failed after %d bytes: %w; if the node ended it, its log has the reason", n, cmp.Or(context.Cause(ctx), err))
+	info, err := backupfile.Copy(ctx, out, newProgressReader(body))
+	if err != nil && out.err == nil {
+		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
+		return info, fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))
 	}
-	return info, n, err
+	return info, out.err
 }
 
-// timerResetter restarts a timer after each write. The timer does not run during a write.
-type timerResetter struct {
+// stallWatcher is a writer that restarts a timer after each write. The timer does not run during a write.
+type stallWatcher struct {
 	to      io.Writer
 	timer   *time.Timer
 	timeout time.Duration
+
+	started bool // Write has been called
+	bytes   int64
+	err     error // of the last write
 }
 
-func (w timerResetter) Write(p []byte) (int, error) {
+func (w *stallWatcher) Write(p []byte) (n int, err error) {
 	w.timer.Stop()
 	defer w.timer.Reset(w.timeout)
-	return w.to.Write(p)
+	w.started = true
+	n, w.err = w.to.Write(p)
+	w.bytes += int64(n)
+	return n, w.err
 }
 
 func checkAbsent(path string) error {

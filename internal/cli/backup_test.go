@@ -46,7 +46,7 @@ func lastBackupTime(t *testing.T, addr string) int64 {
 func olderBackups(t *testing.T, archive []byte) (dir string, paths []string) {
 	t.Helper()
 	dir = t.TempDir()
-	info, _, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(archive))
+	info, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(archive))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,6 +129,31 @@ func TestFailedBackupChangesNothing(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestBackupTriesEachServer lists a dead, an unready and a hung server before the one that works.
+func TestBackupTriesEachServer(t *testing.T) {
+	unready := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
+	defer unready.Close()
+	hung := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }))
+	defer hung.Close()
+	addr := startNode(t)
+	servers := strings.Join([]string{"127.0.0.1:1", unready.URL, hung.URL, addr}, ",")
+	expectExit(t, "backup --stall-timeout 3s --dir "+t.TempDir()+" --server "+servers, 0, "trying the next server")
+	if lastBackupTime(t, addr) == 0 {
+		t.Error("the time of the backup was not recorded")
+	}
+}
+
+func TestListWarnsOfFutureBackup(t *testing.T) {
+	dir := t.TempDir()
+	e, _ := backupfile.Dir(dir).Entry(strings.Repeat("a", 32), time.Now().AddDate(1, 0, 0))
+	if err := os.WriteFile(e.Path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	expectExit(t, "backup --list --dir "+dir, 0, "dated in the future")
 }
 
 // TestBackupTimeNotRecorded checks that a good backup succeeds even if the cluster cannot record its time.

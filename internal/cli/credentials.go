@@ -125,6 +125,27 @@ func (e endpoint) newClient(config client.Config) (*client.Client, error) {
 	return cl, nil
 }
 
+// newClientPerServer returns a client for each of the endpoint's servers. It reads the credentials once.
+func (e endpoint) newClientPerServer() (clients []*client.Client, err error) {
+	if e.Token, err = e.token(e.prefix); err != nil {
+		return nil, &exitError{exitUsage, err}
+	}
+	e.TokenFile = ""
+	all, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant})
+	if err != nil {
+		return nil, err
+	}
+	for _, server := range all.Servers() {
+		e.servers = []string{server}
+		cl, err := e.newClient(client.Config{Tenant: quipu.DefaultTenant})
+		if err != nil {
+			return nil, err
+		}
+		clients = append(clients, cl)
+	}
+	return clients, nil
+}
+
 // explain adds a remedy to an error that was caused by the address, the token or the TLS settings. A
 // connection failure gets the exit code exitNoServer, unless an earlier attempt may have been applied.
 func (e endpoint) explain(err error) error {

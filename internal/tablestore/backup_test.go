@@ -186,7 +186,7 @@ func TestBackupOfDamagedShard(t *testing.T) {
 			if err := n.Backup(c.Context(), out); !errors.Is(err, lsm.ErrCorrupt) {
 				c.Errorf("Backup = %v, want %v", err, lsm.ErrCorrupt)
 			}
-			if _, _, err := backupfile.Copy(c.Context(), io.Discard, out); !errors.Is(err, backupfile.ErrInvalid) {
+			if _, err := backupfile.Copy(c.Context(), io.Discard, out); !errors.Is(err, backupfile.ErrInvalid) {
 				c.Errorf("Copy = %v, want %v", err, backupfile.ErrInvalid)
 			}
 		})

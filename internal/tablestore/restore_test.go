@@ -231,7 +231,7 @@ func TestRestoreOfDamagedBackup(t *testing.T) {
 		c.newDatabase(restoreShards)
 		for i := range second {
 			for _, damaged := range [][]byte{second[:i], flipBit(second, i)} {
-				_, _, err := backupfile.Copy(c.Context(), io.Discard, bytes.NewReader(damaged))
+				_, err := backupfile.Copy(c.Context(), io.Discard, bytes.NewReader(damaged))
 				if errors.Is(err, backupfile.ErrInvalid) && i%199 == 0 {
 					err = c.restore(c.Context(), damaged, nil)
 				}

@@ -118,15 +118,14 @@ func (r *Reader) readExport(shard int, add func([]byte) error) error {
 
 func (r *Reader) isTable(shard, number int) bool { return r.name == r.tableName(shard, number, r.data) }
 
-// Copy copies a backup, and returns the number of bytes read. If the backup is incomplete or fails its
-// checksum, the error wraps ErrInvalid.
-func Copy(ctx context.Context, to io.Writer, from io.Reader) (Info, int64, error) {
+// Copy copies a backup. If the backup is incomplete or fails its checksum, the error wraps ErrInvalid.
+func Copy(ctx context.Context, to io.Writer, from io.Reader) (Info, error) {
 	r, err := NewReader(ctx, io.TeeReader(from, to))
 	if err != nil {
-		return Info{}, 0, err
+		return Info{}, err
 	}
 	err = r.EachShard(func(_ int, tables Tables) error { return tables(func([]byte) error { return nil }) })
-	return r.Info, r.source.bytes, err
+	return r.Info, err
 }
 
 // source reads a backup archive and hashes the bytes read.
