@@ -394,7 +394,7 @@ func TestHelmChartOptionalResources(t *testing.T) {
 		"store=cassandra,cassandra.hosts={a,b},cassandra.secretName=login":            {`value: "a,b"`, "QUIPU_CASSANDRA_PASSWORD"},
 		"monitoring.serviceMonitor=true,monitoring.tokenSecretName=monitor":           {"kind: ServiceMonitor", `{name: "monitor", key: token}`},
 		"monitoring.rules=true,monitoring.labels.release=prometheus":                  {"alert: QuipuBackupOld", "release: prometheus"},
-		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone":      {"initContainers:", `"image":"rclone"`},
+		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone":      {`"image":"rclone"`, `"drop":["ALL"]`},
 		"extraEnv[0].name=TZ,extraEnv[0].value=UTC,extraVolumes[0].name=certs":        {"name: TZ", "name: certs"},
 	} {
 		renderChart(t, secured+values)

@@ -95,6 +95,16 @@ func TestEmbeddedStore(t *testing.T) {
 		return o.run(restore[1:]...)
 	})
 	l.during("after the restore", func() { o.waitForVoters(3) })
+
+	// A new installation must not select the directory from before the restore.
+	directory := o.run("kubectl get configmap quipu -o jsonpath={.data.directory}")
+	o.run("helm uninstall quipu --wait")
+	o.checkRefused(o.section("Install")[2], "set storage.directory="+directory)
+	o.install("--set antiAffinity=preferred,bootstrap=false,storage.directory=" + directory)
+	o.waitForVoters(3)
+	if got := o.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token"); got != fmt.Sprint(len(l.ids)) {
+		t.Errorf("got count %s after installing again, want %d", got, len(l.ids))
+	}
 }
 
 func TestCassandra(t *testing.T) {

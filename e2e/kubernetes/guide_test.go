@@ -51,7 +51,7 @@ func newOperator(t *testing.T) *operator {
 				"kubectl logs --prefix --tail 30 --ignore-errors --selector app.kubernetes.io/name=quipu")
 			t.Log(out)
 		}
-		o.run("helm uninstall quipu --ignore-not-found; kubectl delete job,pod,pvc,secret --all")
+		o.run("helm uninstall quipu --ignore-not-found; kubectl delete job,pod,pvc,secret,configmap --all")
 	})
 	return o
 }

@@ -24,6 +24,15 @@
 {{- end -}}
 {{- end }}
 
+{{/* Fails if an installation would serve the data that a recovery or restore has replaced. */}}
+{{- define "quipu.validateReinstall" -}}
+{{- $name := include "quipu.name" . -}}
+{{- $directory := dig "data" "directory" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) -}}
+{{- if and (eq .Values.store "raft") $directory (ne $directory .Values.storage.directory) -}}
+{{- fail (printf "the volumes of an earlier installation have their current data in the directory %s, so set storage.directory=%s. If those volumes are gone, delete the ConfigMap %s." $directory $directory $name) -}}
+{{- end -}}
+{{- end }}
+
 {{/*
 Fails if an upgrade would split the cluster or cost it its majority. The argument is a list of the root context, the running
 StatefulSet, and the checksum of the new pod template.

@@ -41,8 +41,9 @@ spec:
                 {{- include "quipu.elements" .Values.extraVolumeMounts | nindent 16 }}
           {{- with .Values.backup.upload }}
           {{- $mounts := append (.volumeMounts | default list) (dict "name" "backups" "mountPath" "/backups" "readOnly" true) }}
+          {{- $defaults := dict "securityContext" (include "quipu.container" $ | fromYaml).securityContext "resources" $.Values.jobResources }}
           containers:
-            - {{ merge (dict "name" "upload" "volumeMounts" $mounts) . | toJson }}
+            - {{ merge (dict "name" "upload" "volumeMounts" $mounts) . $defaults | toJson }}
           {{- end }}
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: {{ quote .Values.backup.claimName }}}}

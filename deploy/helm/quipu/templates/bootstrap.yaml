@@ -8,7 +8,11 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
+  # Like the volumes, it outlives the release. It tells the next installation which directory has the current data.
+  annotations:
+    helm.sh/resource-policy: keep
 data:
+  directory: {{ quote .Values.storage.directory }}
   join: {{ join "," $join | quote }}
   # A node creates a cluster only if it has the lowest name and every other node confirms that it has none. A pod that has
   # lost its volume therefore rejoins, or waits until it can.

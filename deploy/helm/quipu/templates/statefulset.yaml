@@ -4,7 +4,9 @@
 {{- $checksum := $template | fromYaml | toJson | sha256sum -}}
 {{- $replicas := ternary (int .Values.replicas) 0 (empty .Values.maintenance.pod) -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- if $running -}}
+{{- if not $running -}}
+{{- include "quipu.validateReinstall" . -}}
+{{- else -}}
 {{- if gt $replicas 0 -}}
 {{- include "quipu.validateUpgrade" (list . $running $checksum) -}}
 {{- end -}}
