@@ -92,7 +92,9 @@ const dialTimeout = time.Second
 
 // dial connects to addr and authenticates. It resolves addr on every call, so a peer's IP address may
 // change. The handshake deadline is still set on return.
-func (s *settings) dial(ctx context.Context, addr string) (*session, error) { return s.dialVia(ctx, addr, addr) }
+func (s *settings) dial(ctx context.Context, addr string) (*session, error) {
+	return s.dialVia(ctx, addr, addr)
+}
 
 // dialVia is like dial, but connects to via. The peer's certificate must still be valid for addr.
 func (s *settings) dialVia(ctx context.Context, addr, via string) (*session, error) {
