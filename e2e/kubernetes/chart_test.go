@@ -91,7 +91,7 @@ func TestEmbeddedStore(t *testing.T) {
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")
 		o.run(restore[0])
-		o.waitForOutput("kubectl logs quipu-1", "node|peer")
+		o.waitForOutput("kubectl logs quipu-1", "restore a backup")
 		return o.run(restore[1:]...)
 	})
 	l.during("after the restore", func() { o.waitForVoters(3) })

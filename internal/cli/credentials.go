@@ -159,7 +159,8 @@ func (e endpoint) explain(err error) error {
 		return err
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		err = fmt.Errorf("no server at %s; start one with quipu serve, or set --%s", strings.Join(e.servers, ", "), e.serverFlag)
+		err = fmt.Errorf("no server at %s; start one with quipu serve, check that a node is ready, or set --%s",
+			strings.Join(e.servers, ", "), e.serverFlag)
 	}
 	return &exitError{exitNoServer, err}
 }

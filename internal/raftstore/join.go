@@ -239,6 +239,10 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 			if !r.Bootstrap || j.cfg.NodeName < r.Name {
 				approvals[r.Name] = addr
 			}
+			if !r.Bootstrap && !j.bootstrap {
+				j.logStatus("waiting to join", addr, "neither node has data or --bootstrap; if the cluster's data is lost, "+
+					"recover from a surviving node or restore a backup")
+			}
 		case len(members) > 0 && r.Cluster != cluster:
 			return Identity{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",
 				ErrRejected, members[0], cluster, addr, r.Cluster)
