@@ -32,6 +32,7 @@ func TestAging(t *testing.T) {
 	w := newAgingWorkload(t, c)
 	backups := backupfile.Dir(t.TempDir())
 	var samples []map[string]int
+	disk := 0 // the week's peak, because the size of the log rises and falls
 	for day := range agingDays {
 		w.startDay(day)
 		heal := func() {}
@@ -41,9 +42,12 @@ func TestAging(t *testing.T) {
 		w.write()
 		heal()
 		w.check()
+		disk = max(disk, treeKiB(c.nodes[2].dir))
 		if day%7 == 0 {
-			samples = append(samples, w.measure(backups))
-			t.Logf("day %d: %v", day, samples[len(samples)-1])
+			sample := w.measure(backups)
+			sample["disk"], disk = disk, 0
+			samples = append(samples, sample)
+			t.Logf("day %d: %v", day, sample)
 		}
 	}
 
@@ -109,7 +113,7 @@ func injectAgingFault(c *cluster, day int) (heal func()) {
 	}
 }
 
-// measure takes a backup, and returns the use of each resource by the last node. Sizes are in KiB.
+// measure takes a backup, and returns its size, the number of names and the memory of the last node. Sizes are in KiB.
 func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 	n := w.cluster.nodes[2]
 	w.cluster.nodes[0].mustRun("backup", "--dir", string(backups), "--keep", "1")
@@ -127,9 +131,7 @@ func (w *agingWorkload) measure(backups backupfile.Dir) map[string]int {
 		names += count(w, c.Counters(w.t.Context(), "")) + count(w, c.WithHidden().Counters(w.t.Context(), "")) +
 			count(w, c.WithHidden().Sets(w.t.Context())) + count(w, c.WithHidden().Hashes(w.t.Context()))
 	}
-	return map[string]int{
-		"names": names, "backup": treeKiB(files[len(files)-1].Path), "heap": n.liveHeap() >> 10, "rss": rss, "disk": treeKiB(n.dir),
-	}
+	return map[string]int{"names": names, "backup": treeKiB(files[len(files)-1].Path), "heap": n.liveHeap() >> 10, "rss": rss}
 }
 
 // treeKiB returns the size of a file, or of the files in a directory. It ignores files that disappear.
