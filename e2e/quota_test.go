@@ -119,7 +119,7 @@ func (w *quotaWorker) finish(a *quotaAdmission) {
 func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 	const workers, killAfter, total = 9, 200, 600
 	seed, end := randomSeed(t), time.Now()
-	if !testing.Short() { // run across the end of a period
+	if longTier { // run across the end of a period, which can take a minute
 		const margin = 2 * time.Second
 		boundary := time.Now().Add(margin).Truncate(time.Minute).Add(time.Minute)
 		time.Sleep(time.Until(boundary) - margin)
