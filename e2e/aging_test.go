@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -32,7 +33,8 @@ func TestAging(t *testing.T) {
 	w := newAgingWorkload(t, c)
 	backups := backupfile.Dir(t.TempDir())
 	var samples []map[string]int
-	disk := 0 // the week's peak, because the size of the log rises and falls
+	// A node keeps extra log while another lags, up to a fixed limit. The lowest disk use of the last month leaves that out.
+	var diskByDay []int
 	for day := range agingDays {
 		w.startDay(day)
 		heal := func() {}
@@ -42,10 +44,10 @@ func TestAging(t *testing.T) {
 		w.write()
 		heal()
 		w.check()
-		disk = max(disk, treeKiB(c.nodes[2].dir))
+		diskByDay = append(diskByDay, treeKiB(c.nodes[2].dir))
 		if day%7 == 0 {
 			sample := w.measure(backups)
-			sample["disk"], disk = disk, 0
+			sample["disk"] = slices.Min(diskByDay[max(day-30, 0):])
 			samples = append(samples, sample)
 			t.Logf("day %d: %v", day, sample)
 		}
