@@ -229,6 +229,32 @@ func TestRebuildKeepsData(t *testing.T) {
 	checkRecoveredValue(t, kept, "1")
 }
 
+// TestChooseSurvivor checks that quipu verify shows a lower term for a deposed leader, which lacks an acknowledged write.
+func TestChooseSurvivor(t *testing.T) {
+	t.Parallel()
+	c := startLoopbackCluster(t, 3)
+	deposed := c.leader()
+	checkAdd(t, deposed, 1)
+	deposed.becomeLeader()
+	deposed.kill()
+	survivor := c.others(deposed)[0]
+	survivor.addEventually("hits", "after-the-election")
+	survivor.stop()
+
+	lastTerm := func(n *server) (term int) {
+		out := n.mustRun("verify", n.dir)
+		_, rest, _ := strings.Cut(out, "last entry: ")
+		if _, err := fmt.Sscanf(rest, "term %d", &term); err != nil {
+			t.Fatalf("%v in:\n%s", err, out)
+		}
+		return term
+	}
+	if old, current := lastTerm(deposed), lastTerm(survivor); old >= current {
+		t.Errorf("got term %d for the deposed leader, want less than the survivor's %d", old, current)
+	}
+	checkRecoveredValue(t, survivor.dir, "2")
+}
+
 // checkRecoveredValue creates a new cluster from a data directory and checks its counter "hits".
 func checkRecoveredValue(t *testing.T, dir, want string) {
 	t.Helper()

@@ -84,6 +84,10 @@ func (c *verifyCmd) verifyDir() error {
 	}
 	summary := fmt.Sprintf("node %s, cluster %s\nlog: %d segments, entries %d to %d, %d bytes",
 		r.Node.Name, r.Node.Cluster, r.Log.Segments, r.Log.FirstIndex, r.Log.LastIndex, r.Log.Bytes)
+	summary += fmt.Sprintf("\nlast entry: term %d, index %d", r.LastEntry.Term, r.LastEntry.Index)
+	if r.LastEntry.Index > r.State.Index {
+		summary += fmt.Sprintf("\nthe totals below omit the last %d entries, which are only in the log", r.LastEntry.Index-r.State.Index)
+	}
 	return c.report(r, summary+describeState(r.State), err)
 }
 

@@ -217,7 +217,7 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 		return err
 	}
 	replay := func(l *ledger.DiskLedger) error {
-		err := applyLog(l, log)
+		err := applyLog(l, log, report.LastEntry.Index)
 		info.Entry, _ = l.Applied()
 		info.LogTime = time.UnixMilli(l.LogTime()).UTC()
 		if err == nil && info.Entry == 0 {
@@ -229,13 +229,13 @@ func Recover(srcDir, dstDir, name string) (info RecoverInfo, err error) {
 	return info, bootstrapDir(fs, dstDir, name, info.NewCluster, fill, replay)
 }
 
-// applyLog applies all log entries that the ledger is missing, whether or not they are committed. That
+// applyLog applies the log entries up to last that the ledger is missing, whether or not they are committed. That
 // includes membership changes, because the ledger ignores batches from unknown members.
-func applyLog(l *ledger.DiskLedger, log *wal.Log) error {
+func applyLog(l *ledger.DiskLedger, log *wal.Log, last uint64) error {
 	decoded := new(ledger.Entry)
 	applied, _ := l.Applied()
-	for next := applied + 1; next <= log.LastIndex(); {
-		entries, err := log.Entries(next, log.LastIndex()+1, maxApplyBytes)
+	for next := applied + 1; next <= last; {
+		entries, err := log.Entries(next, last+1, maxApplyBytes)
 		if err != nil {
 			return err
 		}

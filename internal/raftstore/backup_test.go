@@ -15,6 +15,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/raftstore/wal"
 )
 
 func diskConfig(dir, node string) Config {
@@ -163,6 +164,39 @@ func TestRecover(t *testing.T) {
 	}
 	if v, _ := openAndAdd(t, dir+"/a", "a", id); v != 2 {
 		t.Errorf("original directory: got c = %d, want 2", v)
+	}
+}
+
+// TestRecoverAfterSnapshot recovers a member that stopped after it had installed a snapshot, but before it had restarted its log.
+func TestRecoverAfterSnapshot(t *testing.T) {
+	for name, logContinues := range map[string]bool{"obsolete log": false, "current log": true} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			openAndAdd(t, dir+"/a", "a", quipu.RequestID{})
+			_, recoverErr := Recover(dir+"/a", dir+"/b", "b") // installs a snapshot in b
+			before, verifyErr := Verify(wal.DiskFS(), dir+"/b")
+			log, err := wal.Open(dir+"/b/wal", wal.Options{FS: wal.DiskFS(), Inline: true})
+			if err := errors.Join(recoverErr, verifyErr, err); err != nil {
+				t.Fatal(err)
+			}
+
+			snapshot := *before.Node.LogRestart
+			want, next := snapshot, wal.Entry{Term: snapshot.Term - 1, Index: snapshot.Index + 1}
+			if logContinues {
+				next.Term = snapshot.Term
+				want.Index = next.Index
+			}
+			err = errors.Join(log.Restart(snapshot.Index, next.Term), log.Append(log.State(), []wal.Entry{next}), log.Close())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if r, err := Verify(wal.DiskFS(), dir+"/b"); err != nil || r.LastEntry != want {
+				t.Errorf("Verify: got last entry %+v and error %v, want %+v", r.LastEntry, err, want)
+			}
+			if info, err := Recover(dir+"/b", dir+"/c", "c"); err != nil || info.Entry != want.Index {
+				t.Errorf("Recover: got entry %d and error %v, want %d", info.Entry, err, want.Index)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +18,10 @@ import (
 type Report struct {
 	Node  datadir.Node  `json:"node"`
 	Log   wal.Report    `json:"log"`
-	State ledger.Report `json:"state"`
+	State ledger.Report `json:"state"` // as of the last checkpoint
+	// LastEntry is the last entry that Recover would apply. Of two members, the more up-to-date one has the higher term or,
+	// if the terms are equal, the higher index (Raft paper, section 5.4.1).
+	LastEntry datadir.LogPosition `json:"lastEntry"`
 }
 
 // Verify checks a data directory that is not in use: the checksums of the log and the ledger, the
@@ -36,6 +40,11 @@ func Verify(fs wal.FS, dir string) (Report, error) {
 	r.State, stateErr = ledger.Verify(d.State(), noLockFS{fs})
 	if logErr != nil || stateErr != nil {
 		return r, errors.Join(logErr, stateErr)
+	}
+	r.LastEntry = datadir.LogPosition{Index: r.Log.LastIndex, Term: r.Log.LastTerm}
+	// After a crash during the installation of a snapshot, the log can be older than the state.
+	if p := r.Node.LogRestart; p != nil && cmp.Or(cmp.Compare(p.Term, r.Log.LastTerm), cmp.Compare(p.Index, r.Log.LastIndex)) > 0 {
+		r.LastEntry = *p
 	}
 	return r, checkContinuity(r.Node, r.State.Index, r.Log.FirstIndex, r.Log.LastIndex)
 }

@@ -470,6 +470,7 @@ type Report struct {
 	Segments   int    `json:"segments"`
 	FirstIndex uint64 `json:"firstIndex"`
 	LastIndex  uint64 `json:"lastIndex"`
+	LastTerm   uint64 `json:"lastTerm"` // of the entry at LastIndex
 	Frames     int    `json:"records"`
 	Bytes      int64  `json:"bytes"`
 	// UnconfirmedEntries counts the entries in a valid last frame that no later write confirms. Such a
@@ -504,5 +505,6 @@ func Verify(dir string, fsys FS) (Report, error) {
 		}
 		r.Bytes += end
 	}
-	return r, nil
+	r.LastTerm, err = l.Term(r.LastIndex)
+	return r, err
 }
