@@ -14,6 +14,7 @@ import (
 
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
+	"github.com/quipudb/quipu/internal/wire"
 )
 
 type backupCmd struct {
@@ -24,8 +25,6 @@ type backupCmd struct {
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
-
-	clients []*client.Client // one for each server; download drops those that fail
 }
 
 func (*backupCmd) Help() string {
@@ -45,25 +44,69 @@ func (c *backupCmd) Run(ctx context.Context) error {
 	case c.List:
 		return c.list()
 	}
-	var err error
-	if c.clients, err = c.endpoint().newClientPerServer(); err != nil {
+	clients, err := c.endpoint().newClientPerServer()
+	if err != nil {
 		return err
 	}
-	return c.endpoint().explain(c.backUp(ctx))
+	if err := c.checkSameCluster(ctx, clients); err != nil {
+		return err
+	}
+	return c.endpoint().explain(c.backUpFromAny(ctx, clients))
 }
 
-func (c *backupCmd) backUp(ctx context.Context) error {
+// checkSameCluster returns an error if the servers that respond belong to different clusters. Otherwise an old node that
+// returns after a restore could supply all further backups.
+func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Client) error {
+	if len(clients) == 1 {
+		return nil
+	}
+	var server, cluster string
+	for _, cl := range clients {
+		var nodes wire.Nodes
+		if c.call(ctx, cl, http.MethodGet, "/v1/nodes", &nodes) != nil {
+			continue
+		}
+		if cluster != "" && nodes.Cluster != cluster {
+			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s; list only one cluster's nodes in --server",
+				server, cluster, cl.Servers()[0], nodes.Cluster)
+		}
+		server, cluster = cl.Servers()[0], nodes.Cluster
+	}
+	return nil
+}
+
+// sourceError reports that a server did not supply a good backup, and that another server can be tried.
+type sourceError struct{ error }
+
+func (e sourceError) Unwrap() error { return e.error }
+
+// backUpFromAny tries the servers in order, because one unready, hung or corrupt node must not stop all backups.
+func (c *backupCmd) backUpFromAny(ctx context.Context, clients []*client.Client) error {
+	for {
+		err := c.backUp(ctx, clients[0])
+		if !errors.As(err, new(sourceError)) || ctx.Err() != nil || len(clients) == 1 {
+			return err
+		}
+		fmt.Fprintf(os.Stderr, "warning: %s: %v; trying the next server\n", clients[0].Servers()[0], err)
+		clients = clients[1:]
+	}
+}
+
+func (c *backupCmd) backUp(ctx context.Context, cl *client.Client) error {
 	switch {
 	case c.Dir != "":
-		return c.addToDir(ctx)
+		return c.addToDir(ctx, cl)
 	case c.File == "-":
-		_, _, err := c.download(ctx, os.Stdout)
+		_, written, err := c.download(ctx, cl, os.Stdout)
+		if source, ok := errors.AsType[sourceError](err); ok && written > 0 {
+			return source.Unwrap() // standard output cannot start over
+		}
 		return err
 	}
 	if err := checkAbsent(c.File); err != nil {
 		return err
 	}
-	return c.save(ctx, c.File+".part-*", func(*os.File, backupfile.Info) (string, error) { return c.File, nil })
+	return c.save(ctx, cl, c.File+".part-*", func(*os.File, backupfile.Info) (string, error) { return c.File, nil })
 }
 
 func (c *backupCmd) list() error {
@@ -77,20 +120,23 @@ func (c *backupCmd) list() error {
 	return err
 }
 
-func (c *backupCmd) addToDir(ctx context.Context) error {
+func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 	dir, start := backupfile.Dir(c.Dir), time.Now()
 	if err := dir.RemoveAbandoned(start); err != nil {
 		return err
 	}
 	var added backupfile.Entry
-	err := c.save(ctx, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
+	err := c.save(ctx, cl, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
 		if _, err := temp.Seek(0, io.SeekStart); err != nil {
 			return "", err
 		}
-		if _, err := backupfile.Verify(ctx, newProgressReader(temp)); err != nil {
+		_, err := backupfile.Verify(ctx, newProgressReader(temp))
+		if errors.Is(err, backupfile.ErrInvalid) {
+			err = sourceError{err}
+		}
+		if err != nil {
 			return "", fmt.Errorf("verify the backup: %w", err)
 		}
-		var err error
 		added, err = dir.Entry(info.Cluster, start)
 		return added.Path, err
 	})
@@ -99,7 +145,7 @@ func (c *backupCmd) addToDir(ctx context.Context) error {
 	}
 
 	// From here on, a failure must not fail the command. A scheduler would retry, and each retry would displace an older backup.
-	if err := c.call(ctx, c.clients[0], http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
+	if err := c.call(ctx, cl, http.MethodPost, "/v1/backup/verified", new(json.RawMessage)); err != nil {
 		fmt.Fprintln(os.Stderr, "warning: the backup is good, but the cluster could not record its time:", err)
 	}
 	if c.Keep == 0 {
@@ -117,14 +163,16 @@ func (c *backupCmd) addToDir(ctx context.Context) error {
 
 // save downloads a backup to a temporary file whose path matches pattern. It then renames the file to the path that
 // accept returns. An interrupted or corrupt backup therefore never appears under its final name.
-func (c *backupCmd) save(ctx context.Context, pattern string, accept func(*os.File, backupfile.Info) (path string, err error)) error {
+func (c *backupCmd) save(
+	ctx context.Context, cl *client.Client, pattern string, accept func(*os.File, backupfile.Info) (path string, err error),
+) error {
 	temp, err := os.CreateTemp(filepath.Dir(pattern), filepath.Base(pattern))
 	if err != nil {
 		return err
 	}
 	defer os.Remove(temp.Name())
 	defer temp.Close()
-	info, n, err := c.download(ctx, temp)
+	info, n, err := c.download(ctx, cl, temp)
 	if err := cmp.Or(err, temp.Sync()); err != nil {
 		return err
 	}
@@ -147,38 +195,26 @@ func (c *backupCmd) save(ctx context.Context, pattern string, accept func(*os.Fi
 	return printOne(c.JSON, map[string]any{"file": path, "bytes": n}, text)
 }
 
-// download copies a backup, and checks its checksum. It returns the number of bytes. It tries the next server if one fails
-// before it has sent anything, because one unready or hung node must not stop all backups.
-func (c *backupCmd) download(ctx context.Context, to io.Writer) (backupfile.Info, int64, error) {
-	for {
-		out := &stallWatcher{to: to, timeout: c.StallTimeout}
-		info, err := downloadFrom(ctx, c.clients[0], out)
-		if err == nil || out.started || ctx.Err() != nil || len(c.clients) == 1 {
-			return info, out.bytes, err
-		}
-		fmt.Fprintf(os.Stderr, "warning: %s: %v; trying the next server\n", c.clients[0].Servers()[0], err)
-		c.clients = c.clients[1:]
-	}
-}
-
-func downloadFrom(ctx context.Context, cl *client.Client, out *stallWatcher) (backupfile.Info, error) {
+// download copies a backup, and checks its checksum. It returns the number of bytes written.
+func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Writer) (backupfile.Info, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	errStalled := fmt.Errorf("the server sent nothing for %v (--stall-timeout)", out.timeout)
+	errStalled := fmt.Errorf("the server sent nothing for %v (--stall-timeout)", c.StallTimeout)
+	out := &stallWatcher{to: to, timeout: c.StallTimeout}
 	out.timer = time.AfterFunc(out.timeout, func() { cancel(errStalled) })
 	defer out.timer.Stop()
 
 	body, err := send(ctx, cl, http.MethodGet, "/v1/backup")
 	if err != nil {
-		return backupfile.Info{}, cmp.Or(context.Cause(ctx), err)
+		return backupfile.Info{}, 0, sourceError{cmp.Or(context.Cause(ctx), err)}
 	}
 	defer body.Close()
 	info, err := backupfile.Copy(ctx, out, newProgressReader(body))
 	if err != nil && out.err == nil {
 		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
-		return info, fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))
+		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))}
 	}
-	return info, out.err
+	return info, out.bytes, out.err
 }
 
 // stallWatcher is a writer that restarts a timer after each write. The timer does not run during a write.
@@ -187,15 +223,13 @@ type stallWatcher struct {
 	timer   *time.Timer
 	timeout time.Duration
 
-	started bool // Write has been called
-	bytes   int64
-	err     error // of the last write
+	bytes int64
+	err   error // of the last write
 }
 
 func (w *stallWatcher) Write(p []byte) (n int, err error) {
 	w.timer.Stop()
 	defer w.timer.Reset(w.timeout)
-	w.started = true
 	n, w.err = w.to.Write(p)
 	w.bytes += int64(n)
 	return n, w.err

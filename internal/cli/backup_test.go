@@ -141,9 +141,42 @@ func TestBackupTriesEachServer(t *testing.T) {
 	defer hung.Close()
 	addr := startNode(t)
 	servers := strings.Join([]string{"127.0.0.1:1", unready.URL, hung.URL, addr}, ",")
-	expectExit(t, "backup --stall-timeout 3s --dir "+t.TempDir()+" --server "+servers, 0, "trying the next server")
+	expectExit(t, "backup --timeout 3s --stall-timeout 3s --dir "+t.TempDir()+" --server "+servers, 0, "trying the next server")
 	if lastBackupTime(t, addr) == 0 {
 		t.Error("the time of the backup was not recorded")
+	}
+}
+
+// TestBackupStartsOver lists a server that fails in the middle of a backup before one that works.
+func TestBackupStartsOver(t *testing.T) {
+	addr, dir := startNode(t), t.TempDir()
+	partial := httpGet(t, "http://"+addr+"/v1/backup")[:1500]
+	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(partial) }))
+	defer broken.Close()
+	expectOutput(t, "add hits 7", "7")
+
+	backup := fmt.Sprintf("backup --server %s,%s ", broken.URL, addr)
+	expectExit(t, backup+"--dir "+dir, 0, "trying the next server")
+	expectExit(t, backup+dir+"/single.tar", 0, "trying the next server")
+	files, _ := filepath.Glob(dir + "/*")
+	if len(files) != 2 {
+		t.Errorf("got files %q, want two backups", files)
+	}
+	for _, file := range files {
+		expectExit(t, "verify "+file, 0, "default: 1 counters (sum 7)")
+	}
+
+	if out, err := quipuCommand(t, backup+"-").Output(); err == nil || !bytes.Equal(out, partial) {
+		t.Errorf("standard output: got %d bytes and error %v, want a failure after %d bytes", len(out), err, len(partial))
+	}
+}
+
+func TestBackupRejectsTwoClusters(t *testing.T) {
+	old, current := startNode(t), startNode(t)
+	dir, want := olderBackups(t, httpGet(t, "http://"+old+"/v1/backup"))
+	expectExit(t, fmt.Sprintf("backup --keep 1 --dir %s --server %s,127.0.0.1:1,%s", dir, old, current), exitFailure, "one cluster's nodes")
+	if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
+		t.Errorf("got files %q, want %q", got, want)
 	}
 }
 
