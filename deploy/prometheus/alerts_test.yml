@@ -523,9 +523,29 @@ tests:
             exp_annotations:
               summary: The cluster has had no good backup for more than a day.
               runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipubackupold
+  - name: QuipuBackupOld fires for a future or missing time
+    interval: 1m
+    input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 1x1800
+      - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="a"}'
+        values: 900000x1700 stale
+    alert_rule_test:
+      - alertname: QuipuBackupOld
+        eval_time: 28h
+        exp_alerts: &backupOld
+          - exp_labels: {job: quipu, severity: warning}
+            exp_annotations:
+              summary: The cluster has had no good backup for more than a day.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipubackupold
+      - {alertname: QuipuBackupOld, eval_time: 30h, exp_alerts: *backupOld}
   - name: QuipuBackupOld is quiet
     interval: 1m
     input_series:
+      - series: 'up{job="quipu",instance="a"}'
+        values: 1x1800
+      - series: 'up{job="quipu",instance="starting"}'
+        values: 1x1800
       - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="a"}'
         values: 3600x1500 90000x300
       - series: 'quipu_last_backup_timestamp_seconds{job="quipu",instance="partitioned"}'

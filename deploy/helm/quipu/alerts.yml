@@ -174,9 +174,12 @@ groups:
           summary: "{{ $labels.instance }} cannot reload its {{ $labels.file }}."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipureloadfailed
 
-      # This also fires for a cluster that has never had a backup.
+      # This also fires for a cluster that has never had a backup, if a wrong clock has recorded a time in the future, and if no
+      # node can read the time.
       - alert: QuipuBackupOld
-        expr: time() - max without (instance) (quipu_last_backup_timestamp_seconds) > 26 * 3600
+        expr: >-
+          time() - max without (instance) (quipu_last_backup_timestamp_seconds < time() + 3600 or (up{job="quipu"} == 1) * 0)
+          > 26 * 3600
         for: 1h
         labels: {severity: warning}
         annotations:
