@@ -396,6 +396,10 @@ func TestHelmChartOptionalResources(t *testing.T) {
 		"monitoring.rules=true,monitoring.labels.release=prometheus":                  {"alert: QuipuBackupOld", "release: prometheus"},
 		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone":      {`"image":"rclone"`, `"drop":["ALL"]`},
 		"extraEnv[0].name=TZ,extraEnv[0].value=UTC,extraVolumes[0].name=certs":        {"name: TZ", "name: certs"},
+		"monitoring.rules=true,monitoring.labels.team=a,extraLabels.team=b":           {"team: a", "team: b"},
+		"backup.claimName=b,backup.tokenSecretName=b,backup.upload.image=rclone,backup.upload.securityContext.readOnlyRootFilesystem=false": {
+			`"readOnlyRootFilesystem":false`, `"drop":["ALL"]`,
+		},
 	} {
 		renderChart(t, secured+values)
 		out, _ := helm("template", chartDir, "--set", secured+values)
@@ -414,6 +418,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		requiredValues + ",auth.secretName=a,backup.claimName=b":    "set backup.tokenSecretName",
 		requiredValues + ",auth.insecure=true,peer.secretName=":     "set peer.secretName",
 		requiredValues + ",auth.insecure=true,image.tag=":           "set image.repository and image.tag",
+		requiredValues + ",auth.insecure=true,maintenance.pod=x-0":  "set maintenance.pod",
 	} {
 		if _, err := helm("template", chartDir, "--set", values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("--set %s: got %v, want an error with %q", values, err, want)

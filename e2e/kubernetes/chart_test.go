@@ -96,10 +96,17 @@ func TestEmbeddedStore(t *testing.T) {
 	})
 	l.during("after the restore", func() { o.waitForVoters(3) })
 
-	// A new installation must not select the directory from before the restore.
+	// Neither maintenance nor a new installation may select the directory from before the restore, or an empty one.
 	directory := o.run("kubectl get configmap quipu -o jsonpath={.data.directory}")
+	remedy := "set store=raft,storage.directory=" + directory
+	o.checkRefused("change --set maintenance.pod=quipu-0,storage.directory=node", remedy)
+	o.run("change --set maintenance.pod=quipu-0")
+	o.checkRefused("change --set maintenance.pod=quipu-1,storage.directory=other", remedy)
+	o.checkRefused("change --set maintenance.pod=,storage.directory=node", remedy)
+	o.checkRefused("change --set maintenance.pod=,storage.directory=other,bootstrap=true", "set bootstrap=false")
+	o.checkRefused("change --set maintenance.pod=,replicas=1,bootstrap=true", "not a majority")
 	o.run("helm uninstall quipu --wait")
-	o.checkRefused(o.section("Install")[2], "set storage.directory="+directory)
+	o.checkRefused(o.section("Install")[2], remedy)
 	o.install("--set antiAffinity=preferred,bootstrap=false,storage.directory=" + directory)
 	o.waitForVoters(3)
 	if got := o.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token"); got != fmt.Sprint(len(l.ids)) {
@@ -135,4 +142,6 @@ func TestCassandra(t *testing.T) {
 		restore := o.section("Restore a backup")
 		return o.run(restore[1], restore[2], guide[1])
 	})
+	o.run("helm uninstall quipu --wait")
+	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --values cassandra.yaml", "set store=cassandra,cassandra.keyspace=restored")
 }

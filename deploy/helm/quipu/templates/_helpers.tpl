@@ -21,11 +21,16 @@
 {{ .Values.tls.serverName | default (include "quipu.host" .) }}
 {{- end }}
 
-{{/* Where the counters are. Nodes with different locations belong to different clusters. */}}
+{{/* The values that say where the counters are. Nodes with different locations belong to different clusters. */}}
 {{- define "quipu.location" -}}
 {{- with .Values -}}
-{{- $bigtable := list .bigtable.project .bigtable.instance .bigtable.table | join "/" -}}
-{{ .store }}/{{ get (dict "raft" .storage.directory "cassandra" .cassandra.keyspace "bigtable" $bigtable) .store }}
+{{- if eq .store "raft" -}}
+store=raft,storage.directory={{ .storage.directory }}
+{{- else if eq .store "cassandra" -}}
+store=cassandra,cassandra.keyspace={{ .cassandra.keyspace }}
+{{- else -}}
+store=bigtable,bigtable.project={{ .bigtable.project }},bigtable.instance={{ .bigtable.instance }},bigtable.table={{ .bigtable.table }}
+{{- end -}}
 {{- end -}}
 {{- end }}
 

@@ -2,6 +2,7 @@
 {{- define "quipu.validate" -}}
 {{- $v := .Values -}}
 {{- $raft := eq $v.store "raft" -}}
+{{- $podPattern := printf "^(%s-[0-%d])?$" (include "quipu.name" .) (sub $v.replicas 1) -}}
 {{- $rules := dict
   "set image.repository and image.tag to an image that you have built" (not (and $v.image.repository $v.image.tag))
   "set peer.secretName to a Secret with the key \"secret\"" (not $v.peer.secretName)
@@ -13,6 +14,7 @@
   "set bigtable.project and bigtable.instance" (and (eq $v.store "bigtable") (not (and $v.bigtable.project $v.bigtable.instance)))
   "set backup.tokenSecretName" (and $v.backup.claimName $v.auth.secretName (not $v.backup.tokenSecretName))
   "set backup.claimName for maintenance.backups" (and $v.maintenance.backups (not $v.backup.claimName))
+  "set maintenance.pod to the name of one of the nodes' pods" (and $raft (not (regexMatch $podPattern $v.maintenance.pod)))
   "set monitoring.tokenSecretName" (and $v.monitoring.serviceMonitor $v.auth.secretName (not $v.monitoring.tokenSecretName))
 -}}
 {{- $problems := list -}}
@@ -24,35 +26,45 @@
 {{- end -}}
 {{- end }}
 
-{{/* Fails if an installation would serve the data that a recovery or restore has replaced. */}}
-{{- define "quipu.validateReinstall" -}}
-{{- $name := include "quipu.name" . -}}
-{{- $directory := dig "data" "directory" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) -}}
-{{- if and (eq .Values.store "raft") $directory (ne $directory .Values.storage.directory) -}}
-{{- fail (printf "the volumes of an earlier installation have their current data in the directory %s, so set storage.directory=%s. If those volumes are gone, delete the ConfigMap %s." $directory $directory $name) -}}
+{{/*
+Fails if the nodes would serve other data than before, unless the upgrade completes a recovery or restore. The argument is a list of
+the root context and the running StatefulSet, which is empty for an installation.
+*/}}
+{{- define "quipu.validateLocation" -}}
+{{- $ := first . -}}
+{{- $name := include "quipu.name" $ -}}
+{{- $previous := dig "data" dict (lookup "v1" "ConfigMap" $.Release.Namespace $name) -}}
+{{- $from := get $previous "location" -}}
+{{- $to := include "quipu.location" $ -}}
+{{- $endsMaintenance := and (eq (dig "spec" "replicas" -1 (last .) | int) 0) (not $.Values.maintenance.pod) -}}
+{{- $singleNode := and (eq $.Values.store "raft") (eq (int $.Values.replicas) 1) -}}
+
+{{- if eq $from $to -}}
+{{- if and $singleNode (gt (int $previous.replicas) 1) -}}
+{{- fail "one node is not a majority, so writes would stop. Keep 3 replicas, or restore a backup into a new release." -}}
+{{- end -}}
+{{- else if $from -}}
+{{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}
+{{- fail (printf "these values select another cluster (%s). For the current counters, set %s. To give those up, run helm uninstall and delete the ConfigMap %s first." $to $from $name) -}}
+{{- end -}}
+{{- if and $.Values.bootstrap (not $singleNode) -}}
+{{- fail (printf "set bootstrap=false, or the nodes would count from zero if %s has no data." $to) -}}
+{{- end -}}
 {{- end -}}
 {{- end }}
 
 {{/*
-Fails if an upgrade would split the cluster or cost it its majority. The argument is a list of the root context, the running
+Fails if lowering replicas would cost the cluster its majority. The argument is a list of the root context, the running
 StatefulSet, and the checksum of the new pod template.
 */}}
-{{- define "quipu.validateUpgrade" -}}
+{{- define "quipu.validateScaling" -}}
 {{- $ := first . -}}
 {{- $running := index . 1 -}}
 {{- $annotations := $running.metadata.annotations | default dict -}}
 {{- $from := int $running.spec.replicas -}}
 {{- $to := int $.Values.replicas -}}
-{{- $location := include "quipu.location" $ -}}
-
-{{- if and (gt $from 0) (ne $location (get $annotations "quipu/location")) -}}
-{{- fail (printf "the nodes keep their counters in %s, but these values select %s, which is another cluster. If you omitted a value, add it. Otherwise stop the nodes first, with maintenance.pod." (get $annotations "quipu/location") $location) -}}
-{{- end -}}
 
 {{- if and (eq $.Values.store "raft") (lt $to $from) -}}
-{{- if eq $to 1 -}}
-{{- fail "one node is not a majority, so writes would stop. Keep 3 replicas, or restore a backup into a new release." -}}
-{{- end -}}
 {{- if ne (last .) (get $annotations "quipu/template-checksum") -}}
 {{- fail "this upgrade removes pods and also restarts the others, so writes would stop. Lower replicas alone, remove the stopped nodes with \"quipu node remove\", and then make the other changes." -}}
 {{- end -}}

@@ -43,7 +43,7 @@ spec:
           {{- $mounts := append (.volumeMounts | default list) (dict "name" "backups" "mountPath" "/backups" "readOnly" true) }}
           {{- $defaults := dict "securityContext" (include "quipu.container" $ | fromYaml).securityContext "resources" $.Values.jobResources }}
           containers:
-            - {{ merge (dict "name" "upload" "volumeMounts" $mounts) . $defaults | toJson }}
+            - {{ mergeOverwrite (deepCopy $defaults) . (dict "name" "upload" "volumeMounts" $mounts) | toJson }}
           {{- end }}
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: {{ quote .Values.backup.claimName }}}}

@@ -1,23 +1,4 @@
-{{- if eq .Values.store "raft" }}
-{{- $join := list }}
-{{- range until (int .Values.replicas) }}
-{{- $join = append $join (printf "%s-%d.%s:7400" (include "quipu.name" $) . (include "quipu.podDomain" $)) }}
-{{- end }}
-# A pod reads these values when it starts, so changing them restarts no pod.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
-  # Like the volumes, it outlives the release. It tells the next installation which directory has the current data.
-  annotations:
-    helm.sh/resource-policy: keep
-data:
-  directory: {{ quote .Values.storage.directory }}
-  join: {{ join "," $join | quote }}
-  # A node creates a cluster only if it has the lowest name and every other node confirms that it has none. A pod that has
-  # lost its volume therefore rejoins, or waits until it can.
-  bootstrap: {{ quote .Values.bootstrap }}
-{{- else if and .Values.bootstrap (not .Values.maintenance.pod) }}
+{{- if and (ne .Values.store "raft") .Values.bootstrap (not .Values.maintenance.pod) }}
 # Creates the schema, unless it exists. It is kept after a failure, for its log.
 apiVersion: batch/v1
 kind: Job

@@ -1,9 +1,10 @@
+{{- $metadata := include "quipu.metadata" (list . "" "monitoring") | fromYaml }}
+{{- $metadata = mergeOverwrite $metadata (dict "labels" .Values.monitoring.labels) }}
 {{- if .Values.monitoring.serviceMonitor }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "quipu.metadata" (list . "" "monitoring") | nindent 2 }}
-    {{- include "quipu.elements" .Values.monitoring.labels | nindent 4 }}
+  {{- toYaml $metadata | nindent 2 }}
 spec:
   # The headless Service also lists the pods that are not ready.
   selector:
@@ -32,8 +33,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "quipu.metadata" (list . "" "monitoring") | nindent 2 }}
-    {{- include "quipu.elements" .Values.monitoring.labels | nindent 4 }}
+  {{- toYaml $metadata | nindent 2 }}
 spec:
   {{- .Files.Get "alerts.yml" | nindent 2 }}
 {{- end }}

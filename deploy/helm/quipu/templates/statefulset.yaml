@@ -4,11 +4,10 @@
 {{- $checksum := $template | fromYaml | toJson | sha256sum -}}
 {{- $replicas := ternary (int .Values.replicas) 0 (empty .Values.maintenance.pod) -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- if not $running -}}
-{{- include "quipu.validateReinstall" . -}}
-{{- else -}}
+{{- include "quipu.validateLocation" (list . $running) -}}
+{{- if $running -}}
 {{- if gt $replicas 0 -}}
-{{- include "quipu.validateUpgrade" (list . $running $checksum) -}}
+{{- include "quipu.validateScaling" (list . $running $checksum) -}}
 {{- end -}}
 {{- $changed := ne $checksum (dig "metadata" "annotations" "quipu/template-checksum" "" $running) -}}
 {{- $noneReady := eq (dig "status" "readyReplicas" 0 $running | int) 0 -}}
@@ -43,9 +42,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
-  # The next upgrade compares these with its own values.
+  # The next upgrade compares this with its own template.
   annotations:
-    quipu/location: {{ include "quipu.location" . | quote }}
     quipu/template-checksum: {{ quote $checksum }}
 spec:
   replicas: {{ $replicas }}
