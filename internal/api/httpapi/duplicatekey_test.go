@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/pool"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -126,6 +127,13 @@ func FuzzBatchKeys(f *testing.F) {
 	f.Add([]byte{1, 1}, false)
 	f.Add([]byte{0, 3, 0, 3, 7, 2}, false)
 	f.Add([]byte{3, 0, 1, 5}, true)
+	// Creating a server takes far longer than a batch, so each input gets only a new backend.
+	var backend struct{ *pool.Pool }
+	s, err := New(Config{Backend: &backend})
+	if err != nil {
+		f.Fatal(err)
+	}
+	h := s.Handler()
 	f.Fuzz(func(t *testing.T, choices []byte, atomic bool) {
 		if len(choices) == 0 || len(choices) > 100 {
 			return
@@ -145,7 +153,7 @@ func FuzzBatchKeys(f *testing.F) {
 		if atomic && reused {
 			total = 0
 		}
-		h := newTestHandler(t)
+		backend.Pool = newMemoryPool(t)
 		for attempt := range 2 {
 			results, _ := postBatch(t, h, atomic, "header", ops...)
 			if got, _ := postBatch(t, h, false, "", getUsage); got != fmt.Sprint(total) {

@@ -17,14 +17,19 @@ import (
 	"github.com/quipudb/quipu/internal/wire"
 )
 
-func newTestHandler(t testing.TB) http.Handler {
+func newMemoryPool(t testing.TB) *pool.Pool {
 	t.Helper()
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Close)
-	s, err := New(Config{Backend: p, AllowFlush: allowFlush})
+	return p
+}
+
+func newTestHandler(t testing.TB) http.Handler {
+	t.Helper()
+	s, err := New(Config{Backend: newMemoryPool(t), AllowFlush: allowFlush})
 	if err != nil {
 		t.Fatal(err)
 	}
