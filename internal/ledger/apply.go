@@ -346,12 +346,16 @@ func (sm *machine) item(v *nameView, item string) []byte {
 	return must(c.readItemNow(name, set, item))
 }
 
-// lastRemoval returns the number of the last operation that removed one of the tenant's names.
-func (sm *machine) lastRemoval(t *tenant) uint64 {
-	if sm.meta.isDropped(t) {
-		return max(t.lastRemoval, sm.meta.lastDropAll)
+// lastRemoval returns the number of the last operation that dropped the tenant or removed one of its names. It must not depend
+// on whether an empty tenant has a record, because a write that was rolled back can leave one.
+func (sm *machine) lastRemoval(tenant string) (opNumber uint64) {
+	if t := sm.cache.tenant(tenant); t != nil {
+		opNumber = t.lastRemoval
 	}
-	return t.lastRemoval
+	if quipu.IsReserved(tenant) {
+		return opNumber
+	}
+	return max(opNumber, sm.meta.lastDropAll)
 }
 
 // prepareWrite creates the name's tenant and cache entry if needed, and removes an expired value.
@@ -473,14 +477,7 @@ func (sm *machine) meetsPrecondition(v *nameView, op *quipu.Op, p quipu.Precondi
 		}
 		return !readsItem(op, v.kind) || sm.item(v, op.Member) == nil
 	case quipu.IfAbsent:
-		if v.exists {
-			return false
-		}
-		if p.Revision == 0 {
-			return true
-		}
-		t := sm.cache.tenant(op.Tenant)
-		return t == nil || sm.lastRemoval(t) <= p.Revision
+		return !v.exists && (p.Revision == 0 || sm.lastRemoval(op.Tenant) <= p.Revision)
 	default:
 		return true
 	}
@@ -835,7 +832,6 @@ func (sm *machine) writableTenant(name string) *tenant {
 		sm.cache.markTenantDirty(t)
 	case sm.meta.isDropped(t):
 		sm.cache.markTenantDirty(t)
-		t.lastRemoval = sm.lastRemoval(t)
 		t.keyspace, t.names = sm.newKeyspace(t.reserved), nameCounts{}
 	}
 	return t

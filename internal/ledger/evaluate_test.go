@@ -238,10 +238,9 @@ func TestOperationsThatCallsCannotRun(t *testing.T) {
 	}
 }
 
-// TestAbortedCallCreatesNoTenant covers the one way in which an empty tenant differs from a missing tenant: dropAll counts as its
-// last removal.
-func TestAbortedCallCreatesNoTenant(t *testing.T) {
-	cl := newCallLedger(t, procedures{
+// TestAbortedCallInNewTenant checks that the empty tenant that an aborted call leaves in the fork does not affect later calls.
+func TestAbortedCallInNewTenant(t *testing.T) {
+	procs := procedures{
 		"abort": func(tx store.Tx) (string, bool) {
 			increment(tx)
 			return "", false
@@ -249,8 +248,10 @@ func TestAbortedCallCreatesNoTenant(t *testing.T) {
 		"create": func(tx store.Tx) (string, bool) {
 			return do(tx, op(quipu.KindAdd, "n", 1, quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: 1}})).Code.String(), true
 		},
-	})
-	cl.expect("aborted, ok, ok ok", callOp("abort"), quipu.Op{Kind: quipu.KindDropAll}, callOp("create"))
+	}
+	abort, dropAll, create := callOp("abort"), quipu.Op{Kind: quipu.KindDropAll}, callOp("create")
+	newCallLedger(t, procs).expect("aborted, ok ok", abort, create)
+	newCallLedger(t, procs).expect("aborted, ok, ok precondition-failed", abort, dropAll, create)
 }
 
 // TestEvaluatedEntryAtAnotherPosition checks that effects apply only to the state from which they were computed.

@@ -362,6 +362,50 @@ func TestAgainstModel(t *testing.T) {
 	}
 }
 
+// TestDropAllIsRemovalInEveryTenant checks that IfAbsent gives the same answer for a new tenant, whether or not a write that was
+// rolled back, or one after the dropAll, has created its record.
+func TestDropAllIsRemovalInEveryTenant(t *testing.T) {
+	ifAbsent := func(tenant string, revision uint64) quipu.Op {
+		opts := &quipu.Options{If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: revision}}
+		return quipu.Op{Kind: quipu.KindSet, Tenant: tenant, Name: "x", Options: opts}
+	}
+	steps := []struct {
+		op   quipu.Op
+		want quipu.Code
+	}{
+		{ifAbsent("rolled-back", 0), quipu.CodeAborted},
+		{ifAbsent("rolled-back", 0), quipu.CodePrecondition},
+		{quipu.Op{Kind: quipu.KindDropAll}, quipu.CodeOK}, // operation 3
+		{quipu.Op{Kind: quipu.KindSet, Tenant: "later", Name: "y"}, quipu.CodeOK},
+		{ifAbsent("rolled-back", 2), quipu.CodePrecondition},
+		{ifAbsent("later", 2), quipu.CodePrecondition},
+		{ifAbsent("unused", 2), quipu.CodePrecondition},
+		{ifAbsent("unused", 3), quipu.CodeOK},
+		{ifAbsent(quipu.NodeTenant, 2), quipu.CodeOK},
+	}
+	newBatch := func() *store.Batch {
+		b := new(store.Batch)
+		b.Reset()
+		for _, s := range steps {
+			b.Add(&s.op, store.Hash(s.op.Tenant, s.op.Name), false /* coalesce */)
+		}
+		b.AddGroup(store.Group{Count: 2, AllOrNothing: true})
+		return b
+	}
+
+	h := newModelHarness(t, 1)
+	defer h.close()
+	status, applied := h.apply(&Entry{Type: EntryBatch, Incarnation: h.incarnation, Sequence: 1, Batch: newBatch()})
+	for i, s := range steps {
+		if got := applied.Results[i].Code; got != s.want {
+			t.Errorf("operation %d in tenant %q: got %v, want %v", i+1, s.op.Tenant, got, s.want)
+		}
+	}
+	modelBatch := newBatch()
+	h.model.Apply(h.now, h.incarnation, 1, modelBatch)
+	h.compareResults(0, status, applied, modelBatch)
+}
+
 // checkFullyCached checks that isFullyCached is true only for tenants that have no uncached name in
 // the storage.
 func (h *modelHarness) checkFullyCached() {

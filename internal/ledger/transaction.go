@@ -38,22 +38,18 @@ var _ store.Tx = (*transaction)(nil)
 // callSavepoint is a state to which a call can return.
 type callSavepoint struct {
 	savepoint
-	checksum, lastTenantID uint64
-	writes, bytes          int
+	checksum      uint64
+	writes, bytes int
 }
 
 func (tx *transaction) savepoint() callSavepoint {
 	f := tx.fork
-	return callSavepoint{f.cache.savepoint(), f.meta.checksum, f.meta.lastTenantID, len(tx.writes), tx.bytes}
+	return callSavepoint{f.cache.savepoint(), f.meta.checksum, len(tx.writes), tx.bytes}
 }
 
 func (tx *transaction) rollBack(to *callSavepoint) {
 	f := tx.fork
 	f.cache.rollBack(&to.savepoint)
-	if f.meta.lastTenantID != to.lastTenantID { // cache.rollBack keeps a new tenant
-		delete(f.cache.tenants, tx.tenant)
-		f.cache.lastTenant = nil
-	}
 	f.meta.checksum, tx.writes, tx.bytes = to.checksum, tx.writes[:to.writes], to.bytes
 }
 

@@ -31,6 +31,7 @@ type Model struct {
 	settings          Settings
 	time              int64  // log time
 	opNumber          uint64 // number of the last operation
+	lastDropAll       uint64 // operation number
 	watermark         int64  // UUIDv7s at or before this time have expired
 	rewind            int64  // total time by which log time has been set back
 	tenants           map[string]*tenant
@@ -445,6 +446,7 @@ func (m *Model) snapshot() *Model {
 
 func (m *Model) restore(c *Model) {
 	m.tenants, m.uuidIDs, m.opaqueIDs = c.tenants, c.uuidIDs, c.opaqueIDs
+	m.lastDropAll = c.lastDropAll
 }
 
 // find returns a name's entry, or nil if the name is absent or has expired.
@@ -506,7 +508,9 @@ func (m *Model) meetsPrecondition(op *quipu.Op, p quipu.Precondition) bool {
 			return false
 		}
 		t := m.tenants[op.Tenant]
-		return p.Revision == 0 || t == nil || t.lastRemoval <= p.Revision
+		removed := t != nil && t.lastRemoval > p.Revision
+		dropped := !quipu.IsReserved(op.Tenant) && m.lastDropAll > p.Revision
+		return p.Revision == 0 || !removed && !dropped
 	default:
 		return true
 	}
@@ -834,9 +838,9 @@ func (m *Model) dropAll() quipu.Result {
 		if !quipu.IsReserved(name) {
 			res.Old.Whole += t.visibleCount()
 			t.names = make(map[string]*entry)
-			t.lastRemoval = m.opNumber
 		}
 	}
+	m.lastDropAll = m.opNumber
 	return res
 }
 
