@@ -16,10 +16,11 @@ RACE_PACKAGES := ./client ./internal/api/respapi ./internal/auth ./internal/back
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
 
 # The parts of make test-long. Each finishes within an hour on two cores.
-LONG_TARGETS := long-packages long-processes long-systems long-race long-mutants-raft long-mutants-table \
+LONG_TARGETS := long-packages long-processes long-clients long-systems long-race long-mutants-raft long-mutants-table \
 	long-fuzz-api long-fuzz-metering long-fuzz-values long-fuzz-ledger long-ids long-release aging soak test-kubernetes
 LONG_TEST := scripts/test-integration.sh -tags integration,long -timeout 90m
 SYSTEM_TESTS := TableStore|TestSystem|Cassandra|DatabaseUnreachable|OversizedBatch|StoreInit
+CLIENT_TESTS := Recipe|Schemathesis|TestPackages|Redis
 
 .PHONY: help build release up down log dev example simulate clean-data docker-up docker-down \
 	test test-integration test-long lint test-race test-docker sim torture mutants fuzz bench bench-record $(LONG_TARGETS)
@@ -116,7 +117,10 @@ long-packages:
 	$(LONG_TEST) -skip '^TestMutants$$' $$(go list ./... | grep -v /e2e)
 
 long-processes:
-	$(LONG_TEST) -skip '$(SYSTEM_TESTS)|^TestSoak$$|^TestAging$$' ./e2e
+	$(LONG_TEST) -skip '$(SYSTEM_TESTS)|$(CLIENT_TESTS)|^TestSoak$$|^TestAging$$' ./e2e
+
+long-clients:
+	$(LONG_TEST) -run '$(CLIENT_TESTS)' -skip '$(SYSTEM_TESTS)' ./e2e
 
 long-systems:
 	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
