@@ -26,7 +26,7 @@ INEXPRESSIBLE = [
     r'label cannot select a subject|labels must not have the name "subject"',  # a pattern cannot exclude one word
     r"step must be day or longer for a set|kind is required, because",  # depend on the stored history
     r"id must be 1 to 512 bytes|labels make the series name \d+ bytes long",  # limits in bytes, of several fields
-    r"receipt is malformed|cursor is not the cursor of a report",  # opaque; only a server can produce a valid one
+    r"receipt is malformed|cursor (is not the cursor of a|belongs to another) report",  # opaque; only a server can produce a valid one
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]
 
