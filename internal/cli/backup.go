@@ -25,6 +25,8 @@ type backupCmd struct {
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
+
+	unchecked string // a server that did not say which cluster it belongs to
 }
 
 func (*backupCmd) Help() string {
@@ -64,6 +66,7 @@ func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Clie
 	for _, cl := range clients {
 		var nodes wire.Nodes
 		if c.call(ctx, cl, http.MethodGet, "/v1/nodes", &nodes) != nil {
+			c.unchecked = cl.Servers()[0]
 			continue
 		}
 		if cluster != "" && nodes.Cluster != cluster {
@@ -72,6 +75,21 @@ func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Clie
 		}
 		server, cluster = cl.Servers()[0], nodes.Cluster
 	}
+	return nil
+}
+
+// checkNotReplaced guards against old nodes that return after a restore while the new cluster is down. Their data would become
+// the latest backup. It only warns if all servers agree on the cluster, because unrelated clusters may share a directory.
+func (c *backupCmd) checkNotReplaced(cluster string) error {
+	successor, err := backupfile.Dir(c.Dir).Successor(cluster)
+	if err != nil || successor.Path == "" {
+		return err
+	}
+	doubt := fmt.Sprintf("cluster %s may have been replaced by the cluster of the later backup %s", cluster, successor.Path)
+	if c.unchecked != "" {
+		return sourceError{fmt.Errorf("%s, and %s does not respond; list only current, running nodes in --server", doubt, c.unchecked)}
+	}
+	fmt.Fprintln(os.Stderr, "warning:", doubt)
 	return nil
 }
 
@@ -127,6 +145,9 @@ func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 	}
 	var added backupfile.Entry
 	err := c.save(ctx, cl, dir.TempPattern(), func(temp *os.File, info backupfile.Info) (string, error) {
+		if err := c.checkNotReplaced(info.Cluster); err != nil {
+			return "", err
+		}
 		if _, err := temp.Seek(0, io.SeekStart); err != nil {
 			return "", err
 		}

@@ -180,6 +180,24 @@ func TestBackupRejectsTwoClusters(t *testing.T) {
 	}
 }
 
+// TestBackupOfReplacedCluster reaches an old node while the cluster that replaced it is down.
+func TestBackupOfReplacedCluster(t *testing.T) {
+	old := startNode(t)
+	dir, want := olderBackups(t, httpGet(t, "http://"+old+"/v1/backup"))
+	later, _ := backupfile.Dir(dir).Entry(strings.Repeat("a", 32), time.Now().Add(-time.Hour))
+	if err := os.WriteFile(later.Path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want = append(want, later.Path)
+
+	backup := "backup --timeout 3s --keep 1 --dir " + dir + " --server "
+	expectExit(t, backup+"127.0.0.1:1,"+old, exitFailure, "may have been replaced")
+	if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
+		t.Errorf("got files %q, want %q", got, want)
+	}
+	expectExit(t, backup+old, 0, "may have been replaced")
+}
+
 func TestListWarnsOfFutureBackup(t *testing.T) {
 	dir := t.TempDir()
 	e, _ := backupfile.Dir(dir).Entry(strings.Repeat("a", 32), time.Now().AddDate(1, 0, 0))

@@ -60,6 +60,22 @@ func (d Dir) List() (backups []Entry, err error) {
 	return backups, err
 }
 
+// Successor returns the first backup of another cluster whose backups all come after those of cluster. A restore or a recovery
+// leaves such a sequence. The Entry is zero if there is none, or if cluster has no backups.
+func (d Dir) Successor(cluster string) (successor Entry, err error) {
+	backups, err := d.List()
+	seen := make(map[string]bool)
+	for _, e := range backups {
+		if e.Cluster == cluster {
+			successor = Entry{}
+		} else if seen[cluster] && !seen[e.Cluster] {
+			successor = e
+		}
+		seen[e.Cluster] = true
+	}
+	return successor, err
+}
+
 // Prune removes the backups of newest's cluster, except for newest and the keep-1 before it. keep must be positive.
 //
 // Later backups neither count nor are removed. They come from a concurrent process, or from a clock that was wrong.

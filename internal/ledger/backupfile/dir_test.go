@@ -82,3 +82,19 @@ func TestEntryRejectsPath(t *testing.T) {
 		t.Errorf("got %v and error %v, want ErrInvalid", e, err)
 	}
 }
+
+func TestSuccessor(t *testing.T) {
+	// Each letter stands for one backup of a cluster, oldest first.
+	for sequence, want := range map[string]string{"": "", "aa": "", "bb": "", "ba": "", "aabb": "b", "abab": "", "bab": "", "babc": "c"} {
+		dir := Dir(t.TempDir())
+		for i, cluster := range sequence {
+			e, _ := dir.Entry(strings.Repeat(string(cluster), 32), time.Unix(int64(i), 0))
+			if err := os.WriteFile(e.Path, nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got, err := dir.Successor(strings.Repeat("a", 32)); err != nil || got.Cluster != strings.Repeat(want, 32) {
+			t.Errorf("backups %q: got successor %q and error %v, want %q", sequence, got.Cluster, err, want)
+		}
+	}
+}
