@@ -22,7 +22,12 @@ func TestTrial(t *testing.T) {
 	o.run(trial[2])
 
 	o.run(strings.Replace(trial[1], "values-trial.yaml", "values-trial.yaml --set replicas=1", 1))
+	o.run("change --set maintenance.pod=quipu-0")
+	o.checkRefused("change --set maintenance.pod=,storage.directory=mistyped", "set replicas=3,bootstrap=false")
+	o.run("change --set maintenance.pod=", "kubectl rollout status statefulset/quipu")
 	o.run("change --set replicas=3")
+	o.waitForVoters(3)
+	o.checkRollbackStops("1")
 	o.waitForVoters(3)
 	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
 		t.Errorf("got count %s after growing, want 5", got)
@@ -70,8 +75,8 @@ func TestEmbeddedStore(t *testing.T) {
 	for _, step := range []struct{ name, script string }{
 		{"delete a pod", "kubectl delete pod quipu-0"},
 		{"force-delete all pods", "kubectl delete pod quipu-0 quipu-1 quipu-2 --force --grace-period 0"},
-		{"upgrade", o.section("Upgrade")[0]},
 		{"lose a volume", o.section("Replace a lost volume")[0]},
+		{"upgrade", o.section("Upgrade")[0]},
 	} {
 		l.during(step.name, func() {
 			o.run(step.script)
@@ -88,13 +93,18 @@ func TestEmbeddedStore(t *testing.T) {
 		o.waitForVoters(3)
 	})
 
+	beforeRestore := o.revision()
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")
 		o.run(restore[0])
 		o.waitForOutput("kubectl logs quipu-1", "restore a backup")
 		return o.run(restore[1:]...)
 	})
-	l.during("after the restore", func() { o.waitForVoters(3) })
+	l.during("roll back to before the restore", func() {
+		o.waitForVoters(3)
+		o.checkRollbackStops(beforeRestore)
+		o.waitForVoters(3)
+	})
 
 	// Neither maintenance nor a new installation may select the directory from before the restore, or an empty one.
 	directory := o.run("kubectl get configmap quipu -o jsonpath={.data.directory}")
@@ -138,10 +148,12 @@ func TestCassandra(t *testing.T) {
 		l.during(step.name, func() { o.run(step.script, "kubectl rollout status statefulset/quipu") })
 	}
 	o.checkRefused("change --set cassandra.keyspace=other", "another cluster")
+	beforeRestore := o.revision()
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")
 		return o.run(restore[1], restore[2], guide[1])
 	})
+	l.during("roll back to before the restore", func() { o.checkRollbackStops(beforeRestore) })
 	o.run("helm uninstall quipu --wait")
 	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --values cassandra.yaml", "set store=cassandra,cassandra.keyspace=restored")
 }

@@ -123,6 +123,19 @@ func (o *operator) waitForVoters(n int) {
 	o.waitForOutput("kubectl exec quipu-0 -- /quipu node list", fmt.Sprintf(`^NODE.*\n(\S+ +(leader|voter) +alive.*\n){%d}\n`, n))
 }
 
+// revision returns the number of the release's current revision.
+func (o *operator) revision() string {
+	return o.run("helm get all quipu --template {{.Release.Version}}")
+}
+
+// checkRollbackStops checks that the pods of a revision do not start, and then undoes the rollback.
+func (o *operator) checkRollbackStops(revision string) {
+	o.t.Helper()
+	o.run("helm rollback quipu " + revision)
+	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", "couldn't find key location-")
+	o.run(o.section("Roll back")...)
+}
+
 // containers identifies the current run of the first three pods.
 func (o *operator) containers() string {
 	return o.run("kubectl get pod quipu-0 quipu-1 quipu-2 -o jsonpath={..containerID}")

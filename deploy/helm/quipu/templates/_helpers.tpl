@@ -34,6 +34,15 @@ store=bigtable,bigtable.project={{ .bigtable.project }},bigtable.instance={{ .bi
 {{- end -}}
 {{- end }}
 
+{{/*
+The key of the ConfigMap without which a node's pod cannot start. A rollback skips the chart's checks, so it can bring back a pod
+template from before a restore, or that of a single node, which would start even without data. Such a template needs another key.
+*/}}
+{{- define "quipu.locationKey" -}}
+location-{{ include "quipu.location" . | sha256sum | trunc 12 }}
+{{- if and (eq .Values.store "raft") (eq (int .Values.replicas) 1) }}-single{{ end }}
+{{- end }}
+
 {{/* Selects the pods of one component. The argument is a list of the root context and the component. */}}
 {{- define "quipu.selector" -}}
 app.kubernetes.io/name: quipu

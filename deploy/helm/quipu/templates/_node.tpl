@@ -24,6 +24,7 @@ spec:
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        - {name: DATA_LOCATION, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: {{ include "quipu.locationKey" . }}}}}
         {{- if $joins }}
         - {name: QUIPU_BOOTSTRAP, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: bootstrap}}}
         - {name: QUIPU_JOIN, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: join}}}

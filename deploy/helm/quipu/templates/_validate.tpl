@@ -41,14 +41,15 @@ the root context and the running StatefulSet, which is empty for an installation
 
 {{- if eq $from $to -}}
 {{- if and $singleNode (gt (int $previous.replicas) 1) -}}
-{{- fail "one node is not a majority, so writes would stop. Keep 3 replicas, or restore a backup into a new release." -}}
+{{- fail "one node is not a majority, so writes would stop. Keep 3 replicas." -}}
 {{- end -}}
 {{- else if $from -}}
 {{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}
 {{- fail (printf "these values select another cluster (%s). For the current counters, set %s. To give those up, run helm uninstall and delete the ConfigMap %s first." $to $from $name) -}}
 {{- end -}}
-{{- if and $.Values.bootstrap (not $singleNode) -}}
-{{- fail (printf "set bootstrap=false, or the nodes would count from zero if %s has no data." $to) -}}
+{{- if $.Values.bootstrap -}}
+{{- $remedy := ternary "replicas=3,bootstrap=false" "bootstrap=false" $singleNode -}}
+{{- fail (printf "set %s, or the nodes would count from zero if %s has no data." $remedy $to) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -5,10 +5,12 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
-  # Like the data, it outlives the release.
+  # It describes the data, which neither a rollback nor an uninstall changes. As a hook, it is unchanged by them too.
   annotations:
-    helm.sh/resource-policy: keep
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation
 data:
+  {{ include "quipu.locationKey" . }}: {{ quote $location }}
   # The next upgrade or installation compares these with its own values. The history lists every location so far.
   location: {{ quote $location }}
   history: {{ join " " $history | quote }}

@@ -42,9 +42,11 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "quipu.metadata" (list . "" "node") | nindent 2 }}
-  # The next upgrade compares this with its own template.
   annotations:
+    # The next upgrade compares this with its own template.
     quipu/template-checksum: {{ quote $checksum }}
+    # The value takes effect through a hook. This shows a change to tools that do not compare hooks.
+    quipu/bootstrap: {{ quote .Values.bootstrap }}
 spec:
   replicas: {{ $replicas }}
   serviceName: {{ $name }}-pods
