@@ -78,7 +78,7 @@ test-integration: ## Test with real servers, the race detector and Docker (needs
 test-long: ## Run every long target in turn (needs root; takes about eight hours)
 	@$(MAKE) --no-print-directory --keep-going --jobs 1 $(LONG_TARGETS)
 
-lint: ## Run golangci-lint, check go.mod, and compile for macOS
+lint: ## Run golangci-lint and check go.mod
 	@scripts/lint.sh
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
@@ -145,6 +145,8 @@ long-ids: build
 
 long-release: release
 	scripts/test-release.sh $(VERSION)
+	GOOS=darwin GOARCH=arm64 go vet ./...
+	GOOS=darwin GOARCH=arm64 go vet -tags integration,long,testhooks,kubernetes ./...
 
 ##@ Benchmark
 

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Runs golangci-lint and checks go.mod in each module, then checks that all code and tests
-# compile for macOS.
+# Runs golangci-lint and checks go.mod in each module.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # The default cache is shared between checkouts, and its results refer to files by absolute path.
@@ -12,7 +11,4 @@ for module in . bench/peers; do
 		go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2 run ./...
 		go mod tidy -diff || { echo "$module/go.mod is not tidy: run go mod tidy in $module" >&2; exit 1; }
 	)
-done
-for tags in "" integration,long,testhooks,kubernetes; do
-	GOOS=darwin GOARCH=arm64 go vet -tags "$tags" ./...
 done
