@@ -24,6 +24,7 @@ type backupCmd struct {
 	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
+	Cluster      string        `help:"Accept only a backup of the cluster with this ID." env:"QUIPU_BACKUP_CLUSTER" placeholder:"ID"`
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
 
 	unchecked string // a server that did not say which cluster it belongs to
@@ -32,7 +33,10 @@ type backupCmd struct {
 func (*backupCmd) Help() string {
 	return `With --dir, the command is safe to run unattended. It deletes old backups only after it has
 verified the new one, and only those of the same cluster. It then tells the cluster, whose metric
-quipu_last_backup_timestamp_seconds feeds an alert.`
+quipu_last_backup_timestamp_seconds feeds an alert.
+
+After a restore, an address can lead to a node of the old cluster. Use --cluster to reject its data.
+quipu node list prints the ID.`
 }
 
 func (c *backupCmd) Run(ctx context.Context) error {
@@ -74,6 +78,9 @@ func (c *backupCmd) checkSameCluster(ctx context.Context, clients []*client.Clie
 				server, cluster, cl.Servers()[0], nodes.Cluster)
 		}
 		server, cluster = cl.Servers()[0], nodes.Cluster
+	}
+	if c.unchecked != "" && cluster != "" && c.Cluster == "" {
+		fmt.Fprintf(os.Stderr, "warning: %s does not respond, so cluster %s may not be the current one; use --cluster\n", c.unchecked, cluster)
 	}
 	return nil
 }
@@ -212,11 +219,11 @@ func (c *backupCmd) save(
 	if info.Shards > 0 {
 		target = fmt.Sprintf("--store STORE, after quipu store init --shards %d", info.Shards)
 	}
-	text := fmt.Sprintf("%s: %d bytes\nrestore it with: quipu restore %[1]s %[3]s", path, n, target)
-	return printOne(c.JSON, map[string]any{"file": path, "bytes": n}, text)
+	text := fmt.Sprintf("%s: %d bytes from cluster %s\nrestore it with: quipu restore %[1]s %[4]s", path, n, info.Cluster, target)
+	return printOne(c.JSON, map[string]any{"file": path, "bytes": n, "cluster": info.Cluster}, text)
 }
 
-// download copies a backup, and checks its checksum. It returns the number of bytes written.
+// download copies a backup, and checks its checksum and --cluster. It returns the number of bytes written.
 func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Writer) (backupfile.Info, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -234,6 +241,10 @@ func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Write
 	if err != nil && out.err == nil {
 		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
 		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))}
+	}
+	if err == nil && c.Cluster != "" && info.Cluster != c.Cluster {
+		const format = "the backup is of cluster %s, but --cluster is %s; check which cluster is the current one"
+		return info, out.bytes, sourceError{fmt.Errorf(format, info.Cluster, c.Cluster)}
 	}
 	return info, out.bytes, out.err
 }

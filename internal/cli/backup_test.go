@@ -198,6 +198,27 @@ func TestBackupOfReplacedCluster(t *testing.T) {
 	expectExit(t, backup+old, 0, "may have been replaced")
 }
 
+// TestBackupOfExpectedCluster reaches an old node before the cluster that replaced it has a backup.
+func TestBackupOfExpectedCluster(t *testing.T) {
+	old, current := startNode(t), startNode(t)
+	dir, want := olderBackups(t, httpGet(t, "http://"+old+"/v1/backup"))
+	info, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(httpGet(t, "http://"+current+"/v1/backup")))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	backup := "backup --timeout 3s --server 127.0.0.1:1,"
+	expected := " --cluster " + info.Cluster + " "
+	for _, target := range []string{"--keep 1 --dir " + dir, dir + "/single.tar", "-"} {
+		expectExit(t, backup+old+expected+target, exitFailure, "but --cluster is "+info.Cluster)
+	}
+	if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
+		t.Errorf("got files %q, want %q", got, want)
+	}
+	expectExit(t, backup+current+expected+dir+"/current.tar", 0, "from cluster "+info.Cluster)
+	expectExit(t, backup+old+" "+dir+"/old.tar", 0, "may not be the current one")
+}
+
 func TestListWarnsOfFutureBackup(t *testing.T) {
 	dir := t.TempDir()
 	e, _ := backupfile.Dir(dir).Entry(strings.Repeat("a", 32), time.Now().AddDate(1, 0, 0))
