@@ -27,11 +27,18 @@ func TestTrial(t *testing.T) {
 	o.run("change --set maintenance.pod=", "kubectl rollout status statefulset/quipu")
 	o.run("change --set replicas=3")
 	o.waitForVoters(3)
-	o.checkRollbackStops("1")
+	o.checkRollbackRefused("1")
+	o.checkRefused(applyRendered("storage.directory=mistyped"), immutableField)
+	o.checkRefused(applyRendered("replicas=1"), immutableField)
+	o.run(applyRendered("replicas=3"), "kubectl delete pod quipu-2")
 	o.waitForVoters(3)
 	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
 		t.Errorf("got count %s after growing, want 5", got)
 	}
+
+	// This rollback creates a new StatefulSet, so only the ConfigMap can stop the single node.
+	o.run("helm uninstall quipu --keep-history --wait", "helm rollback quipu 1")
+	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", "couldn't find key location-")
 }
 
 // TestEmbeddedStore takes one release through every procedure of the guide.
@@ -86,7 +93,8 @@ func TestEmbeddedStore(t *testing.T) {
 
 	// A read on the survivor makes it apply every acknowledged write, so that the recovery loses none.
 	o.run("kubectl exec -i quipu-2 -- /quipu get hits --token-file /dev/stdin <root.token")
-	o.run("kubectl delete pvc data-quipu-0 data-quipu-1 --wait=false", "kubectl delete pod quipu-0 quipu-1")
+	o.run("kubectl delete pvc data-quipu-0 data-quipu-1 --wait=false", "kubectl delete pod quipu-1 --wait=false")
+	o.run("kubectl delete pod quipu-0") // kubectl can miss the replacement of a second pod, and wait forever
 	l.during("lose two volumes", func() {
 		o.waitForOutput("kubectl get pod quipu-2", "0/1")
 		o.run(o.section("Recover from one surviving volume")...)
@@ -102,8 +110,7 @@ func TestEmbeddedStore(t *testing.T) {
 	})
 	l.during("roll back to before the restore", func() {
 		o.waitForVoters(3)
-		o.checkRollbackStops(beforeRestore)
-		o.waitForVoters(3)
+		o.checkRollbackRefused(beforeRestore)
 	})
 
 	// Neither maintenance nor a new installation may select the directory from before the restore, or an empty one.
@@ -153,7 +160,7 @@ func TestCassandra(t *testing.T) {
 		restore := o.section("Restore a backup")
 		return o.run(restore[1], restore[2], guide[1])
 	})
-	l.during("roll back to before the restore", func() { o.checkRollbackStops(beforeRestore) })
+	l.during("roll back to before the restore", func() { o.checkRollbackRefused(beforeRestore) })
 	o.run("helm uninstall quipu --wait")
 	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --values cassandra.yaml", "set store=cassandra,cassandra.keyspace=restored")
 }

@@ -23,6 +23,9 @@ var machineAddr = os.Getenv("QUIPU_TEST_MACHINE")
 const (
 	serviceHost = "quipu.default.svc.cluster.local"
 	waitTimeout = 5 * time.Minute
+
+	// immutableField is part of the error with which Kubernetes rejects a new selector.
+	immutableField = "updates to statefulset spec"
 )
 
 func TestMain(m *testing.M) {
@@ -128,12 +131,17 @@ func (o *operator) revision() string {
 	return o.run("helm get all quipu --template {{.Release.Version}}")
 }
 
-// checkRollbackStops checks that the pods of a revision do not start, and then undoes the rollback.
-func (o *operator) checkRollbackStops(revision string) {
+// checkRollbackRefused checks that a rollback to a revision fails, and then follows the guide.
+func (o *operator) checkRollbackRefused(revision string) {
 	o.t.Helper()
-	o.run("helm rollback quipu " + revision)
-	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", "couldn't find key location-")
+	o.checkRefused("helm rollback quipu "+revision, immutableField)
 	o.run(o.section("Roll back")...)
+}
+
+// applyRendered returns a script that changes values like Argo CD, which renders the chart without access to the cluster.
+func applyRendered(values string) string {
+	return "helm get values quipu --output yaml | helm template quipu deploy/helm/quipu --values - --set " + values +
+		" | kubectl apply --server-side --force-conflicts --field-manager helm --filename -"
 }
 
 // containers identifies the current run of the first three pods.

@@ -35,8 +35,9 @@ store=bigtable,bigtable.project={{ .bigtable.project }},bigtable.instance={{ .bi
 {{- end }}
 
 {{/*
-The key of the ConfigMap without which a node's pod cannot start. A rollback skips the chart's checks, so it can bring back a pod
-template from before a restore, or that of a single node, which would start even without data. Such a template needs another key.
+Identifies the location, and marks a single node, which would start even without data. A rollback skips the chart's checks, and so
+does a tool that only renders it. Kubernetes therefore enforces this value in two places. It is in the StatefulSet's selector,
+which cannot change. It is also a key of the ConfigMap, without which a node's pod cannot start.
 */}}
 {{- define "quipu.locationKey" -}}
 location-{{ include "quipu.location" . | sha256sum | trunc 12 }}

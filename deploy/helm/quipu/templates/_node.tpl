@@ -11,6 +11,7 @@
 metadata:
   labels:
     {{- include "quipu.podLabels" (list . "node") | nindent 4 }}
+    quipu/location: {{ include "quipu.locationKey" . }}
   {{- with .Values.podAnnotations }}
   annotations:
     {{- toYaml . | nindent 4 }}

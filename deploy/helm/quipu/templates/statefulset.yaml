@@ -11,11 +11,11 @@
 {{- end -}}
 {{- $changed := ne $checksum (dig "metadata" "annotations" "quipu/template-checksum" "" $running) -}}
 {{- $noneReady := eq (dig "status" "readyReplicas" 0 $running | int) 0 -}}
-{{- $growsFromOne := and (eq .Values.store "raft") (eq (int $running.spec.replicas) 1) (gt $replicas 1) -}}
-{{- if and $changed (or $noneReady $growsFromOne) }}
+{{- $newSelector := ne (include "quipu.locationKey" .) (get $running.spec.selector.matchLabels "quipu/location") -}}
+{{- if or (and $changed $noneReady) $newSelector }}
 # A rolling update waits for one new pod to become ready. That never happens if it needs the other pods, as after an install
 # with a wrong image. Helm deletes a resource that has the name of a hook, so this hook makes it replace all pods at once.
-# The volumes are kept.
+# That is also the only way to change the selector. The volumes are kept.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -52,9 +52,12 @@ spec:
   serviceName: {{ $name }}-pods
   # A node needs a majority to become ready, so pods cannot wait for each other to start.
   podManagementPolicy: Parallel
+  # DNS caches keep a pod's old address for 30 seconds. Two pods that restart within that time cannot reach each other.
+  minReadySeconds: 30
   selector:
     matchLabels:
       {{- include "quipu.selector" (list . "node") | nindent 6 }}
+      quipu/location: {{ include "quipu.locationKey" . }}
   template:
     {{- $template | nindent 4 }}
   {{- if eq .Values.store "raft" }}
