@@ -82,7 +82,7 @@ lint: ## Run golangci-lint and check go.mod
 	@scripts/lint.sh
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
-	go test -race -short -vet=off -timeout 15m $(RACE_PACKAGES)
+	CGO_ENABLED=1 go test -race -short -vet=off -timeout 15m $(RACE_PACKAGES)
 
 test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh
@@ -126,7 +126,7 @@ long-systems:
 	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
 
 long-race:
-	go test -race -short -vet=off -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
+	CGO_ENABLED=1 go test -race -short -vet=off -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/...
 long-mutants-table: MUTATED := ./internal/tablestore/...
