@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -24,7 +25,7 @@ type backupCmd struct {
 	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
-	Cluster      string        `help:"Accept only a backup of the cluster with this ID." env:"QUIPU_BACKUP_CLUSTER" placeholder:"ID"`
+	Cluster      string        `help:"Accept or list only backups of the cluster with this ID." env:"QUIPU_BACKUP_CLUSTER" placeholder:"ID"`
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
 
 	unchecked string // a server that did not say which cluster it belongs to
@@ -137,6 +138,9 @@ func (c *backupCmd) backUp(ctx context.Context, cl *client.Client) error {
 func (c *backupCmd) list() error {
 	backups, err := backupfile.Dir(c.Dir).List()
 	for _, b := range backups {
+		if c.Cluster != "" && b.Cluster != c.Cluster {
+			continue
+		}
 		err = cmp.Or(err, printOne(c.JSON, b, b.Path))
 		if time.Until(b.Time) > time.Hour {
 			fmt.Fprintf(os.Stderr, "warning: %s is dated in the future, so it may not be the latest backup\n", b.Path)
@@ -223,7 +227,7 @@ func (c *backupCmd) save(
 	return printOne(c.JSON, map[string]any{"file": path, "bytes": n, "cluster": info.Cluster}, text)
 }
 
-// download copies a backup, and checks its checksum and --cluster. It returns the number of bytes written.
+// download copies a backup, and checks its checksum. It returns the number of bytes written.
 func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Writer) (backupfile.Info, int64, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -237,16 +241,32 @@ func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Write
 		return backupfile.Info{}, 0, sourceError{cmp.Or(context.Cause(ctx), err)}
 	}
 	defer body.Close()
-	info, err := backupfile.Copy(ctx, out, newProgressReader(body))
+	backup, err := c.checkHeader(ctx, body)
+	if err != nil {
+		return backupfile.Info{}, 0, sourceError{cmp.Or(context.Cause(ctx), err)}
+	}
+	info, err := backupfile.Copy(ctx, out, newProgressReader(backup))
 	if err != nil && out.err == nil {
 		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
 		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))}
 	}
-	if err == nil && c.Cluster != "" && info.Cluster != c.Cluster {
-		const format = "the backup is of cluster %s, but --cluster is %s; check which cluster is the current one"
-		return info, out.bytes, sourceError{fmt.Errorf(format, info.Cluster, c.Cluster)}
-	}
 	return info, out.bytes, out.err
+}
+
+// checkHeader compares a backup's header with --cluster, and returns a reader of the whole backup.
+func (c *backupCmd) checkHeader(ctx context.Context, backup io.Reader) (io.Reader, error) {
+	if c.Cluster == "" {
+		return backup, nil
+	}
+	var consumed bytes.Buffer
+	header, err := backupfile.NewReader(ctx, io.TeeReader(backup, &consumed))
+	if err != nil {
+		return nil, err
+	}
+	if header.Cluster != c.Cluster {
+		return nil, fmt.Errorf("the backup is of cluster %s, but --cluster is %s; check which is the current one", header.Cluster, c.Cluster)
+	}
+	return io.MultiReader(&consumed, backup), nil
 }
 
 // stallWatcher is a writer that restarts a timer after each write. The timer does not run during a write.

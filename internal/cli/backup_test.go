@@ -212,10 +212,16 @@ func TestBackupOfExpectedCluster(t *testing.T) {
 	for _, target := range []string{"--keep 1 --dir " + dir, dir + "/single.tar", "-"} {
 		expectExit(t, backup+old+expected+target, exitFailure, "but --cluster is "+info.Cluster)
 	}
+	for _, target := range []string{"-", "--list --dir " + dir} {
+		if out, _ := quipuCommand(t, backup+old+expected+target).Output(); len(out) > 0 {
+			t.Errorf("%s: got %d bytes of output, want none", target, len(out))
+		}
+	}
 	if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
 		t.Errorf("got files %q, want %q", got, want)
 	}
 	expectExit(t, backup+current+expected+dir+"/current.tar", 0, "from cluster "+info.Cluster)
+	expectExit(t, "verify "+dir+"/current.tar", 0, info.Cluster)
 	expectExit(t, backup+old+" "+dir+"/old.tar", 0, "may not be the current one")
 }
 
