@@ -419,6 +419,9 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		requiredValues + ",auth.insecure=true,peer.secretName=":     "set peer.secretName",
 		requiredValues + ",auth.insecure=true,image.tag=":           "set image.repository and image.tag",
 		requiredValues + ",auth.insecure=true,maintenance.pod=x-0":  "set maintenance.pod",
+
+		requiredValues + ",auth.insecure=true,extraArgs={--data=/data/x}":                "not with extraArgs",
+		requiredValues + ",auth.insecure=true,extraEnv[0].name=QUIPU_CASSANDRA_KEYSPACE": "not with extraArgs",
 	} {
 		if _, err := helm("template", chartDir, "--set", values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("--set %s: got %v, want an error with %q", values, err, want)

@@ -155,6 +155,8 @@ func TestCassandra(t *testing.T) {
 		l.during(step.name, func() { o.run(step.script, "kubectl rollout status statefulset/quipu") })
 	}
 	o.checkRefused("change --set cassandra.keyspace=other", "another cluster")
+	o.checkRefused("change --set 'cassandra.hosts={other}'", "another database")
+	o.run("change --dry-run=server --set \"cassandra.hosts={other,$(cat cassandra/endpoints)}\"")
 	beforeRestore := o.revision()
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")

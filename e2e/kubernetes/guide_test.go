@@ -131,10 +131,12 @@ func (o *operator) revision() string {
 	return o.run("helm get all quipu --template {{.Release.Version}}")
 }
 
-// checkRollbackRefused checks that a rollback to a revision fails, and then follows the guide.
+// checkRollbackRefused checks that repeated rollbacks to a revision fail, and then follows the guide.
 func (o *operator) checkRollbackRefused(revision string) {
 	o.t.Helper()
-	o.checkRefused("helm rollback quipu "+revision, immutableField)
+	for range 2 {
+		o.checkRefused("helm rollback quipu "+revision, immutableField)
+	}
 	o.run(o.section("Roll back")...)
 }
 

@@ -3,6 +3,8 @@
 {{- $v := .Values -}}
 {{- $raft := eq $v.store "raft" -}}
 {{- $podPattern := printf "^(%s-[0-%d])?$" (include "quipu.name" .) (sub $v.replicas 1) -}}
+{{- $locationPattern := `"(--|QUIPU_)(?i:data|store|cassandra.(hosts|keyspace)|bigtable.(project|instance|table))["=]` -}}
+{{- $movesData := list $v.extraArgs $v.extraEnv | toJson | regexMatch $locationPattern -}}
 {{- $rules := dict
   "set image.repository and image.tag to an image that you have built" (not (and $v.image.repository $v.image.tag))
   "set peer.secretName to a Secret with the key \"secret\"" (not $v.peer.secretName)
@@ -12,6 +14,7 @@
   "bootstrap=false needs 3 or 5 replicas, because a single node always starts" (and $raft (eq (int $v.replicas) 1) (not $v.bootstrap))
   "set cassandra.hosts" (and (eq $v.store "cassandra") (not $v.cassandra.hosts))
   "set bigtable.project and bigtable.instance" (and (eq $v.store "bigtable") (not (and $v.bigtable.project $v.bigtable.instance)))
+  "select the store and its location with the chart's values, not with extraArgs or extraEnv" $movesData
   "set backup.tokenSecretName" (and $v.backup.claimName $v.auth.secretName (not $v.backup.tokenSecretName))
   "set backup.claimName for maintenance.backups" (and $v.maintenance.backups (not $v.backup.claimName))
   "set maintenance.pod to the name of one of the nodes' pods" (and $raft (not (regexMatch $podPattern $v.maintenance.pod)))
@@ -42,6 +45,10 @@ the root context and the running StatefulSet, which is empty for an installation
 {{- if eq $from $to -}}
 {{- if and $singleNode (gt (int $previous.replicas) 1) -}}
 {{- fail "one node is not a majority, so writes would stop. Keep 3 replicas." -}}
+{{- end -}}
+{{- $hosts := concat (get $previous "hosts" | splitList "," | uniq) (uniq $.Values.cassandra.hosts) -}}
+{{- if and $previous.hosts (eq (len $hosts) (len (uniq $hosts))) -}}
+{{- fail (printf "cassandra.hosts has none of its earlier hosts (%s), so it may select another database. If it is the same one, keep an earlier host for one upgrade. Otherwise restore a backup there, under a new keyspace name." $previous.hosts) -}}
 {{- end -}}
 {{- else if $from -}}
 {{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}

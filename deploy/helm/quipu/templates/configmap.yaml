@@ -15,7 +15,9 @@ data:
   location: {{ quote $location }}
   history: {{ join " " $history | quote }}
   replicas: {{ quote .Values.replicas }}
-  {{- if eq .Values.store "raft" }}
+  {{- if eq .Values.store "cassandra" }}
+  hosts: {{ join "," .Values.cassandra.hosts | quote }}
+  {{- else if eq .Values.store "raft" }}
   {{- $join := list }}
   {{- range until (int .Values.replicas) }}
   {{- $join = append $join (printf "%s-%d.%s:7400" (include "quipu.name" $) . (include "quipu.podDomain" $)) }}
