@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -38,6 +39,7 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 
 	// Restart each importer until it succeeds.
 	stop := make(chan struct{})
+	var imported atomic.Bool
 	var wg sync.WaitGroup
 	for i := range 3 {
 		wg.Go(func() {
@@ -51,12 +53,14 @@ func importUnderKills(t *testing.T, n, kills int, nodes ...*server) {
 				exited := make(chan error, 1)
 				go func() { exited <- cmd.Wait() }()
 				killTimer := time.After(rand.N(time.Second))
-				if i == 0 {
-					killTimer = nil // never kill the first importer, so that the import makes progress
+				// The first importer ensures progress. The others must finish too, which can take over a second on a busy machine.
+				if i == 0 || imported.Load() {
+					killTimer = nil
 				}
 				select {
 				case err := <-exited:
 					if err == nil {
+						imported.Store(true)
 						return
 					}
 				case <-killTimer:
