@@ -25,7 +25,7 @@ type backupCmd struct {
 	Keep int    `help:"With --dir: delete all but this many of the cluster's backups (default: keep all)." placeholder:"N"`
 	List bool   `help:"With --dir: print its backups, oldest first, without contacting a server."`
 
-	Cluster      string        `help:"Accept or list only backups of the cluster with this ID." env:"QUIPU_BACKUP_CLUSTER" placeholder:"ID"`
+	Cluster      string        `help:"Accept or list only backups of the cluster with this ID." env:"QUIPU_CLUSTER" placeholder:"ID"`
 	StallTimeout time.Duration `help:"Give up on a server that sends nothing for this long." default:"10m"`
 
 	unchecked string // a server that did not say which cluster it belongs to
