@@ -38,7 +38,7 @@ func open(t testing.TB, cfg Config) *Store {
 
 func newPool(t testing.TB, s *Store) *pool.Pool {
 	t.Helper()
-	p, err := pool.New(pool.Config{Store: s})
+	p, err := pool.New(pool.Config{Store: s, Deadline: time.Minute}) // for the race detector on a busy machine
 	if err != nil {
 		t.Fatal(err)
 	}
