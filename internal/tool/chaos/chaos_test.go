@@ -116,7 +116,7 @@ func TestCheck(t *testing.T) {
 func TestLoad(t *testing.T) {
 	apiClient := startServerAndClient(t)
 	addrs := []string{strings.TrimPrefix(apiClient.Servers()[0], "http://")}
-	const rate, dropPercent = 500, 20
+	const rate, dropPercent = 100, 20
 	l, err := newLoad(rate, dropPercent, addrs, addrs) // writes and reads go to the same server
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +126,8 @@ func TestLoad(t *testing.T) {
 	loadCtx, stopLoad := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.run(t.Context(), loadCtx) })
-	poll.Until(t, "200 acknowledged writes", func() bool { return l.sample().Acknowledged >= 200 })
+	// The load does not wait for responses. On a slow machine, waiting for acknowledgments would let it overload the server.
+	poll.Until(t, "200 writes", func() bool { return l.sample().Sent >= 200 })
 	stopLoad()
 	wg.Wait()
 	if m := l.sample(); m.Acknowledged != m.Sent || m.Dropped == 0 || m.Retries < m.Dropped {
