@@ -69,7 +69,7 @@ docker-down: ## Stop the containers and keep their volumes
 ##@ Test
 
 test: ## Run the unit, crash, simulation and process tests (needs only Go)
-	go test -short ./...
+	go test -short -timeout 30m ./...
 
 test-integration: ## Test with real servers, the race detector and Docker (needs root; installs packages)
 	scripts/test-integration.sh -tags integration -timeout 45m $$(scripts/integration-tests.sh)
