@@ -78,8 +78,9 @@ type podSpec struct {
 }
 
 type container struct {
-	Args []string
-	Env  []struct {
+	Args    []string
+	EnvFrom []any `yaml:"envFrom"`
+	Env     []struct {
 		Name, Value string
 		From        map[string]map[string]string `yaml:"valueFrom"`
 	}
@@ -231,11 +232,16 @@ func (r *release) buildRoot(root string, files secrets) {
 func (r *release) configure(cmd *exec.Cmd, podName, root string) {
 	cmd.Path, cmd.Dir, cmd.Env = "/quipu", "/", []string{}
 	cmd.Args = slices.Concat([]string{cmd.Path}, r.container().Args)
+	if len(r.container().EnvFrom) > 0 {
+		for name, value := range r.set.Data {
+			cmd.Env = append(cmd.Env, name+"="+value)
+		}
+	}
 	for _, v := range r.container().Env {
 		if v.From["fieldRef"]["fieldPath"] == "metadata.name" {
 			v.Value = podName
-		} else if key := v.From["configMapKeyRef"]["key"]; key != "" {
-			v.Value = r.set.Data[key]
+		} else if v.From["configMapKeyRef"] != nil {
+			continue // helm template omits the ConfigMap of the location
 		}
 		cmd.Env = append(cmd.Env, v.Name+"="+v.Value)
 		for i, arg := range cmd.Args {

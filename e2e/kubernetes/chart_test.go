@@ -28,17 +28,68 @@ func TestTrial(t *testing.T) {
 	o.run("change --set replicas=3")
 	o.waitForVoters(3)
 	o.checkRollbackRefused("1")
-	o.checkRefused(applyRendered("storage.directory=mistyped"), immutableField)
-	o.checkRefused(applyRendered("replicas=1"), immutableField)
-	o.run(applyRendered("replicas=3"), "kubectl delete pod quipu-2")
+	o.run("kubectl delete configmap/quipu-location")
+	o.checkRefused("change --set storage.directory=mistyped", "is missing")
+	o.run("change", "change --set bootstrap=false", "helm rollback quipu", "kubectl delete pod quipu-2")
+	o.checkRefused("change", "set bootstrap=false")
 	o.waitForVoters(3)
 	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
 		t.Errorf("got count %s after growing, want 5", got)
 	}
 
+	// The rollback has restored the value bootstrap=true, but the pods must not create a new cluster.
+	o.run(o.section("Restore a backup")[0])
+	o.waitForOutput("kubectl logs quipu-1", "restore a backup")
+
 	// This rollback creates a new StatefulSet, so only the ConfigMap can stop the single node.
 	o.run("helm uninstall quipu --keep-history --wait", "helm rollback quipu 1")
-	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", "couldn't find key location-")
+	o.waitForStartRefused()
+}
+
+// TestRenderedChart checks that a tool that only renders the chart cannot select old or empty data, even by force.
+func TestRenderedChart(t *testing.T) {
+	o := newOperator(t)
+	t.Cleanup(func() { o.run(render + " | kubectl delete --ignore-not-found --filename -") })
+	checkCount := func() {
+		t.Helper()
+		o.waitForVoters(3)
+		if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
+			t.Fatalf("got count %s, want 5", got)
+		}
+	}
+	o.writeValues()
+	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)", plainSync)
+	o.waitForStartRefused()
+	o.run(o.recordLocation())
+	o.waitForVoters(3)
+	o.run("kubectl exec quipu-0 -- /quipu add hits 5")
+	checkCount()
+
+	o.writeValues("replicas: 1")
+	o.checkRefused(plainSync, immutableField)
+	o.checkRefused(o.recordLocation(), "not a majority")
+	o.writeValues("storage: {directory: mistyped}")
+	o.checkRefused(plainSync, immutableField)
+	o.checkRefused(o.recordLocation(), "another cluster")
+	o.run(forcedSync)
+	o.waitForStartRefused()
+
+	// After this recovery, all three volumes still have the old cluster.
+	o.writeValues("maintenance: {pod: quipu-2}")
+	o.run(forcedSync, "kubectl rollout status deployment/quipu-maintenance",
+		"kubectl exec deployment/quipu-maintenance -- /quipu node recover /data/node --to /data/recovered --force")
+	recovered := []string{"storage: {directory: recovered}", "bootstrap: false"}
+	o.writeValues(recovered...)
+	o.run(o.recordLocation(), "kubectl delete statefulset/quipu deployment/quipu-maintenance --cascade=foreground", plainSync)
+	checkCount()
+
+	o.writeValues()
+	o.checkRefused(o.recordLocation(), "another cluster")
+	o.run(forcedSync)
+	o.waitForStartRefused()
+	o.writeValues(recovered...)
+	o.run(forcedSync)
+	checkCount()
 }
 
 // TestEmbeddedStore takes one release through every procedure of the guide.
@@ -114,7 +165,7 @@ func TestEmbeddedStore(t *testing.T) {
 	})
 
 	// Neither maintenance nor a new installation may select the directory from before the restore, or an empty one.
-	directory := o.run("kubectl get configmap quipu -o jsonpath={.data.directory}")
+	directory := o.run("kubectl get configmap quipu-location -o jsonpath={.data.directory}")
 	remedy := "set store=raft,storage.directory=" + directory
 	o.checkRefused("change --set maintenance.pod=quipu-0,storage.directory=node", remedy)
 	o.run("change --set maintenance.pod=quipu-0")
@@ -156,7 +207,20 @@ func TestCassandra(t *testing.T) {
 	}
 	o.checkRefused("change --set cassandra.keyspace=other", "another cluster")
 	o.checkRefused("change --set 'cassandra.hosts={other}'", "another database")
-	o.run("change --dry-run=server --set \"cassandra.hosts={other,$(cat cassandra/endpoints)}\"")
+	l.during("add a host", func() {
+		const add = `--set "cassandra.hosts={$(cat cassandra/endpoints),127.0.0.1}"`
+		// A tool that only renders the chart does not record the hosts.
+		o.run("helm get values quipu --output yaml >values.yaml",
+			render+" --show-only templates/statefulset.yaml "+add+" | kubectl apply --server-side --field-manager helm --filename -")
+		o.waitForStartRefused()
+		o.run("change "+add, "kubectl rollout status statefulset/quipu")
+	})
+	l.during("remove the host, and roll back to it", func() {
+		withHost := o.revision()
+		o.run("helm rollback quipu", "kubectl rollout status statefulset/quipu", "change", "helm rollback quipu "+withHost)
+		o.waitForStartRefused()
+		o.run("helm rollback quipu", "kubectl rollout status statefulset/quipu")
+	})
 	beforeRestore := o.revision()
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")

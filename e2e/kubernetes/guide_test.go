@@ -140,10 +140,26 @@ func (o *operator) checkRollbackRefused(revision string) {
 	o.run(o.section("Roll back")...)
 }
 
-// applyRendered returns a script that changes values like Argo CD, which renders the chart without access to the cluster.
-func applyRendered(values string) string {
-	return "helm get values quipu --output yaml | helm template quipu deploy/helm/quipu --values - --set " + values +
-		" | kubectl apply --server-side --force-conflicts --field-manager helm --filename -"
+// These scripts apply values.yaml like Argo CD, which renders the chart without access to the cluster.
+const (
+	render     = "helm template quipu deploy/helm/quipu --values values.yaml"
+	plainSync  = render + " | kubectl apply --server-side --force-conflicts --filename -"
+	forcedSync = render + " | kubectl replace --force --cascade=foreground --filename -"
+)
+
+// recordLocation returns the guide's command that checks values.yaml, and lets pods with those values start.
+func (o *operator) recordLocation() string { return o.section("Tools that only render the chart")[0] }
+
+// writeValues writes values.yaml, which has the values of the trial and the given lines.
+func (o *operator) writeValues(lines ...string) {
+	o.t.Helper()
+	o.run("cat deploy/helm/quipu/values-trial.yaml - >values.yaml <<END", strings.Join(lines, "\n"), "END")
+}
+
+// waitForStartRefused waits until a pod cannot start because its location has not been recorded.
+func (o *operator) waitForStartRefused() {
+	o.t.Helper()
+	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", `couldn't find key location-|"quipu-location" not found`)
 }
 
 // containers identifies the current run of the first three pods.

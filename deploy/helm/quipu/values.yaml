@@ -4,7 +4,7 @@
 replicas: 3
 
 # Allows a new, empty cluster to be created. Set it to false once the cluster runs, which restarts no pod. A cluster that has
-# lost its data then waits for a restore, instead of counting from zero.
+# lost its data then waits for a restore, instead of counting from zero. It cannot be set to true again.
 bootstrap: true
 
 # Required. No image is published, so build your own.

@@ -36,12 +36,25 @@ store=bigtable,bigtable.project={{ .bigtable.project }},bigtable.instance={{ .bi
 
 {{/*
 Identifies the location, and marks a single node, which would start even without data. A rollback skips the chart's checks, and so
-does a tool that only renders it. Kubernetes therefore enforces this value in two places. It is in the StatefulSet's selector,
-which cannot change. It is also a key of the ConfigMap, without which a node's pod cannot start.
+does a tool that only renders it. This value is therefore in the StatefulSet's selector, which Kubernetes does not allow to change.
 */}}
 {{- define "quipu.locationKey" -}}
 location-{{ include "quipu.location" . | sha256sum | trunc 12 }}
 {{- if and (eq .Values.store "raft") (eq (int .Values.replicas) 1) }}-single{{ end }}
+{{- end }}
+
+{{/*
+The key in location.yaml without which a node's pod cannot start, even in a new StatefulSet. It also covers the Cassandra hosts,
+because another database may have a keyspace with the same name.
+*/}}
+{{- define "quipu.startKey" -}}
+{{ include "quipu.locationKey" . }}
+{{- if eq .Values.store "cassandra" }}-hosts-{{ join "," .Values.cassandra.hosts | sha256sum | trunc 12 }}{{ end }}
+{{- end }}
+
+{{/* The data of the ConfigMap that location.yaml created last, as YAML. It is empty before the first installation. */}}
+{{- define "quipu.recordedLocation" -}}
+{{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-location" (include "quipu.name" .)) | dig "data" dict | toYaml }}
 {{- end }}
 
 {{/* Selects the pods of one component. The argument is a list of the root context and the component. */}}

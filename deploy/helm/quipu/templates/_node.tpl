@@ -22,13 +22,17 @@ spec:
   terminationGracePeriodSeconds: 45
   containers:
     - {{ include "quipu.container" . | indent 6 | trim }}
+      {{- if $joins }}
+      envFrom:
+        - configMapRef: {name: {{ $name }}}
+      {{- end }}
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-        - {name: DATA_LOCATION, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: {{ include "quipu.locationKey" . }}}}}
+        - {name: DATA_LOCATION, valueFrom: {configMapKeyRef: {name: {{ $name }}-location, key: {{ include "quipu.startKey" . }}}}}
         {{- if $joins }}
-        - {name: QUIPU_BOOTSTRAP, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: bootstrap}}}
-        - {name: QUIPU_JOIN, valueFrom: {configMapKeyRef: {name: {{ $name }}, key: join}}}
+        # This key exists once bootstrap is false. It overrides envFrom, which a rollback can change.
+        - {name: QUIPU_BOOTSTRAP, valueFrom: {configMapKeyRef: {name: {{ $name }}-location, key: bootstrap, optional: true}}}
         {{- end }}
         # These let "kubectl exec" run client commands.
         - {name: QUIPU_SERVER, value: "{{ $scheme }}://127.0.0.1:8080"}

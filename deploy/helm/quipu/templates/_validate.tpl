@@ -36,7 +36,7 @@ the root context and the running StatefulSet, which is empty for an installation
 {{- define "quipu.validateLocation" -}}
 {{- $ := first . -}}
 {{- $name := include "quipu.name" $ -}}
-{{- $previous := dig "data" dict (lookup "v1" "ConfigMap" $.Release.Namespace $name) -}}
+{{- $previous := include "quipu.recordedLocation" $ | fromYaml -}}
 {{- $from := get $previous "location" -}}
 {{- $to := include "quipu.location" $ -}}
 {{- $endsMaintenance := and (eq (dig "spec" "replicas" -1 (last .) | int) 0) (not $.Values.maintenance.pod) -}}
@@ -50,13 +50,20 @@ the root context and the running StatefulSet, which is empty for an installation
 {{- if and $previous.hosts (eq (len $hosts) (len (uniq $hosts))) -}}
 {{- fail (printf "cassandra.hosts has none of its earlier hosts (%s), so it may select another database. If it is the same one, keep an earlier host for one upgrade. Otherwise restore a backup there, under a new keyspace name." $previous.hosts) -}}
 {{- end -}}
+{{- if and $.Values.bootstrap $previous.bootstrap -}}
+{{- fail (printf "set bootstrap=false, as before. To create a new, empty cluster, uninstall and delete the ConfigMap %s-location first." $name) -}}
+{{- end -}}
 {{- else if $from -}}
 {{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}
-{{- fail (printf "these values select another cluster (%s). For the current counters, set %s. To give those up, run helm uninstall and delete the ConfigMap %s first." $to $from $name) -}}
+{{- fail (printf "these values select another cluster (%s). To finish a recovery or restore, change them in the step that clears maintenance.pod. Otherwise set %s. To give up those counters, uninstall and delete the ConfigMap %s-location first." $to $from $name) -}}
 {{- end -}}
 {{- if $.Values.bootstrap -}}
 {{- $remedy := ternary "replicas=3,bootstrap=false" "bootstrap=false" $singleNode -}}
 {{- fail (printf "set %s, or the nodes would count from zero if %s has no data." $remedy $to) -}}
+{{- end -}}
+{{- else if last . -}}
+{{- if ne (include "quipu.locationKey" $) (get (last .).spec.selector.matchLabels "quipu/location") -}}
+{{- fail (printf "the ConfigMap %s-location is missing, and these values (%s) may select another cluster than the StatefulSet. Restore the ConfigMap with an upgrade that changes no value." $name $to) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -45,8 +45,6 @@ metadata:
   annotations:
     # The next upgrade compares this with its own template.
     quipu/template-checksum: {{ quote $checksum }}
-    # The value takes effect through a hook. This shows a change to tools that do not compare hooks.
-    quipu/bootstrap: {{ quote .Values.bootstrap }}
 spec:
   replicas: {{ $replicas }}
   serviceName: {{ $name }}-pods
