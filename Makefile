@@ -82,7 +82,7 @@ lint: ## Run golangci-lint and check go.mod
 	@scripts/lint.sh
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
-	CGO_ENABLED=1 go test -race -short -vet=off -timeout 15m $(RACE_PACKAGES)
+	CGO_ENABLED=1 go test -race -short -vet=off -timeout 15m $(ARGS) $(RACE_PACKAGES)
 
 test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh
