@@ -39,6 +39,7 @@ type child struct {
 	slowStartNoted bool      // an event has recorded why the current process is not ready yet
 
 	ready       atomic.Bool
+	wasReady    atomic.Bool // the current process has been ready at least once
 	leaseState  atomic.Int32
 	leaseHolder string // the incarnation that was last seen to hold the lease, or ""; owned by pollMembership
 }
@@ -80,6 +81,7 @@ func (c *child) run(ctx context.Context) {
 		}
 		c.process = nil
 		c.ready.Store(false)
+		c.wasReady.Store(false)
 		c.record(EventExited, reason, func(p *ProgramStatus) { p.State, p.PID = StateWaiting, 0 })
 		if c.isNode {
 			c.recovery = c.beginRecovery(ctx, reason)
@@ -236,6 +238,7 @@ func (c *child) checkReadiness(ctx context.Context) {
 	detail := "again"
 	if c.readyAt.IsZero() {
 		c.readyAt = time.Now()
+		c.wasReady.Store(true)
 		detail = "after " + FormatDuration(c.readyAt.Sub(c.process.startTime))
 	}
 	c.record(EventReady, detail, func(p *ProgramStatus) { p.State = StateReady })

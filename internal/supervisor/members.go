@@ -86,7 +86,8 @@ func (c *child) observeLease(member wire.Node) {
 		c.updateStatus(func(p *ProgramStatus) { p.Incarnation = member.Incarnation })
 	case "ended", "dead", "stopped", "removed":
 		c.leaseHolder = ""
-		if c.ready.Load() && c.leaseState.CompareAndSwap(leaseHeld, leaseSuspected) {
+		// While a process is starting, the verdict may be about its predecessor.
+		if c.wasReady.Load() && c.leaseState.CompareAndSwap(leaseHeld, leaseSuspected) {
 			c.record(EventSuspected, "the failure detector considers it dead; it will be killed if health checks also fail", nil)
 		}
 	}

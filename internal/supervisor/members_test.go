@@ -20,7 +20,7 @@ func TestObserveLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := s.children[0]
-	c.ready.Store(true)
+	c.wasReady.Store(true)
 	for i, step := range []struct {
 		restart                   bool
 		incarnation, state, lease string

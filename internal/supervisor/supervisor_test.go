@@ -245,10 +245,13 @@ func TestSuspectedNode(t *testing.T) {
 			setN2(tc.held)
 			s.waitForEvent("n2", EventAlive)
 
+			// A node that hangs can fail its readiness check before it loses its lease.
+			s.get("n2", "/unready?reason=slow")
+			s.waitForEvent("n2", EventNotReady)
 			setN2(tc.lost)
 			s.waitForEvent("n2", EventSuspected)
-			s.get("n2", "/unready?reason=still+running") // triggers an event from a later health check
-			if e := s.expectEvent("n2", EventNotReady, "still running"); e.PID != pid {
+			s.get("n2", "/unready?reason=") // triggers an event from a later health check
+			if e := s.expectEvent("n2", EventReady, "again"); e.PID != pid {
 				t.Errorf("got PID %d, want the original process %d", e.PID, pid)
 			}
 			syscall.Kill(pid, syscall.SIGSTOP)
