@@ -210,7 +210,7 @@ func TestCassandra(t *testing.T) {
 	l.during("add a host", func() {
 		const add = `--set "cassandra.hosts={$(cat cassandra/endpoints),127.0.0.1}"`
 		// A tool that only renders the chart does not record the hosts.
-		o.run("helm get values quipu --output yaml >values.yaml",
+		o.run("helm get values quipu --output yaml >my-values.yaml",
 			render+" --show-only templates/statefulset.yaml "+add+" | kubectl apply --server-side --field-manager helm --filename -")
 		o.waitForStartRefused()
 		o.run("change "+add, "kubectl rollout status statefulset/quipu")

@@ -140,20 +140,20 @@ func (o *operator) checkRollbackRefused(revision string) {
 	o.run(o.section("Roll back")...)
 }
 
-// These scripts apply values.yaml like Argo CD, which renders the chart without access to the cluster.
+// These scripts apply my-values.yaml like Argo CD, which renders the chart without access to the cluster.
 const (
-	render     = "helm template quipu deploy/helm/quipu --values values.yaml"
+	render     = "helm template quipu deploy/helm/quipu --values my-values.yaml"
 	plainSync  = render + " | kubectl apply --server-side --force-conflicts --filename -"
 	forcedSync = render + " | kubectl replace --force --cascade=foreground --filename -"
 )
 
-// recordLocation returns the guide's command that checks values.yaml, and lets pods with those values start.
+// recordLocation returns the guide's command that checks my-values.yaml, and lets pods with those values start.
 func (o *operator) recordLocation() string { return o.section("Tools that only render the chart")[0] }
 
-// writeValues writes values.yaml, which has the values of the trial and the given lines.
+// writeValues writes my-values.yaml, which has the values of the trial and the given lines.
 func (o *operator) writeValues(lines ...string) {
 	o.t.Helper()
-	o.run("cat deploy/helm/quipu/values-trial.yaml - >values.yaml <<END", strings.Join(lines, "\n"), "END")
+	o.run("cat deploy/helm/quipu/values-trial.yaml - >my-values.yaml <<END", strings.Join(lines, "\n"), "END")
 }
 
 // waitForStartRefused waits until a pod cannot start because its location has not been recorded.
