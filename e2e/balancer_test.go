@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/quipudb/quipu"
 )
@@ -33,12 +34,16 @@ type openLoopLoad struct {
 }
 
 // run sends 1,000 requests per second until ctx is done. Half are reads, and half are adds with
-// request IDs.
+// request IDs. The requests in flight are limited, so that a backlog cannot overwhelm a slow machine.
 func (load *openLoopLoad) run(ctx context.Context) {
-	var calls sync.WaitGroup
+	var calls errgroup.Group
+	calls.SetLimit(250)
 	defer calls.Wait()
 	for n := 0; ctx.Err() == nil; n++ {
-		calls.Go(func() { load.call(n%2 == 0) })
+		calls.Go(func() error {
+			load.call(n%2 == 0)
+			return nil
+		})
 		if n%10 == 9 {
 			time.Sleep(10 * time.Millisecond)
 		}

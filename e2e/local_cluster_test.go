@@ -22,7 +22,13 @@ type localCluster struct {
 // newLocalCluster returns a cluster that is not yet started. It is stopped when the test ends.
 func newLocalCluster(t *testing.T, env ...string) *localCluster {
 	l := &localCluster{t: t, dir: t.TempDir(), env: env}
-	t.Cleanup(func() { l.run("down") })
+	t.Cleanup(func() {
+		l.run("down")
+		if t.Failed() {
+			events, _ := os.ReadFile(filepath.Join(l.dir, "cluster", "events.jsonl"))
+			t.Logf("events of the supervisor:\n%s", events)
+		}
+	})
 	return l
 }
 
