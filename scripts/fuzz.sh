@@ -13,18 +13,22 @@ fuzz_targets() {
 	done
 }
 
+# only_ran_out_of_time OUTPUT succeeds if the only error is the end of -fuzztime, which Go 1.26 sometimes reports as a failure.
+# See https://go.dev/issue/75804.
+only_ran_out_of_time() { [[ $1 == *$'s)\n    context deadline exceeded\nFAIL\n'* ]]; }
+
 # fuzz PACKAGE TARGET prints the last progress line of a target that passes, and all output of one that fails.
 fuzz() {
 	local output
 	# Minimization is disabled: Pebble's coverage varies between runs, so it would never finish.
 	if output=$(go test -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x \
-		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) "$1" 2>&1); then
+		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) "$1" 2>&1) || only_ran_out_of_time "$output"; then
 		echo "ok   $1 $2: $(grep -o 'elapsed: .* execs: [0-9]*' <<<"$output" | tail -n 1)"
 	else
 		printf 'FAIL %s %s\n%s\n' "$1" "$2" "$output"
 		return 1
 	fi
 }
-export -f fuzz
+export -f fuzz only_ran_out_of_time
 
 fuzz_targets "$@" | xargs -n 2 -P 2 bash -c 'fuzz "$@"' -
