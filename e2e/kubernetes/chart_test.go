@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 // TestTrial runs the guide's trial, and then grows a release from one pod to three.
@@ -90,6 +88,32 @@ func TestRenderedChart(t *testing.T) {
 	o.writeValues(recovered...)
 	o.run(forcedSync)
 	checkCount()
+}
+
+// TestRenderedChartOnCassandra checks that a tool that only renders the chart cannot replace a lost keyspace with an empty one.
+func TestRenderedChartOnCassandra(t *testing.T) {
+	o := newOperator(t)
+	t.Cleanup(func() { o.run(render + " | kubectl delete --ignore-not-found --filename -") })
+	store := fmt.Sprintf("store: cassandra\ncassandra: {hosts: [%q], replication: '1'}", o.startCassandra())
+	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)")
+
+	// The keyspace does not exist, as if it had been lost. Then the values are reverted to bootstrap=true.
+	o.writeValues(store, "bootstrap: false")
+	o.run(o.recordLocation())
+	o.writeValues(store)
+	o.checkRefused(o.recordLocation(), "set bootstrap=false")
+	o.run(plainSync)
+	if jobs := o.run("kubectl get jobs --output name"); jobs != "" {
+		t.Fatalf("got %s, want no Job that creates the schema", jobs)
+	}
+	o.waitForOutput("kubectl logs quipu-0", "is not initialized")
+
+	// Deleting the record gives up the lost counters.
+	o.run("kubectl delete configmap/quipu-location", o.recordLocation())
+	o.run("kubectl rollout status statefulset/quipu", "kubectl exec quipu-0 -- /quipu add hits 5")
+	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
+		t.Errorf("got count %s, want 5", got)
+	}
 }
 
 // TestEmbeddedStore takes one release through every procedure of the guide.
@@ -184,11 +208,8 @@ func TestEmbeddedStore(t *testing.T) {
 
 func TestCassandra(t *testing.T) {
 	o := newOperator(t)
-	cassandra := fmt.Sprintf("NETWORK=%s %s %%s $PWD/cassandra", strings.TrimSuffix(machineAddr, ".1"), repo.Path(t, "scripts/cassandra.sh"))
-	t.Cleanup(func() { o.run(fmt.Sprintf(cassandra, "stop")) })
-	o.run(fmt.Sprintf(cassandra, "start"))
 	guide := o.section("Use Cassandra or Bigtable")
-	values := strings.NewReplacer("cassandra.example", fmt.Sprintf("%q", o.run("cat cassandra/endpoints")), `"3"`, `"1"`).Replace(guide[0])
+	values := strings.NewReplacer("cassandra.example", fmt.Sprintf("%q", o.startCassandra()), `"3"`, `"1"`).Replace(guide[0])
 	if err := os.WriteFile(filepath.Join(o.dir, "cassandra.yaml"), []byte(values), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -174,6 +174,15 @@ func (o *operator) createSecrets() {
 	o.run(strings.Replace(certificate, "NAME=localhost", "NAME="+serviceHost, 1), o.section("Install")[1])
 }
 
+// startCassandra runs an empty Cassandra server until the test ends, and returns the address at which pods reach it.
+func (o *operator) startCassandra() string {
+	o.t.Helper()
+	script := fmt.Sprintf("NETWORK=%s %s", strings.TrimSuffix(machineAddr, ".1"), repo.Path(o.t, "scripts/cassandra.sh"))
+	o.t.Cleanup(func() { o.run(script + " stop $PWD/cassandra") })
+	o.run(script + " start $PWD/cassandra")
+	return o.run("cat cassandra/endpoints")
+}
+
 // install runs the guide's helm install with further flags.
 func (o *operator) install(flags string) {
 	o.t.Helper()
