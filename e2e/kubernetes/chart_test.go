@@ -47,7 +47,6 @@ func TestTrial(t *testing.T) {
 // TestRenderedChart checks that a tool that only renders the chart cannot select old or empty data, even by force.
 func TestRenderedChart(t *testing.T) {
 	o := newOperator(t)
-	t.Cleanup(func() { o.run(render + " | kubectl delete --ignore-not-found --filename -") })
 	checkCount := func() {
 		t.Helper()
 		o.waitForVoters(3)
@@ -93,7 +92,6 @@ func TestRenderedChart(t *testing.T) {
 // TestRenderedChartOnCassandra checks that a tool that only renders the chart cannot replace a lost keyspace with an empty one.
 func TestRenderedChartOnCassandra(t *testing.T) {
 	o := newOperator(t)
-	t.Cleanup(func() { o.run(render + " | kubectl delete --ignore-not-found --filename -") })
 	store := fmt.Sprintf("store: cassandra\ncassandra: {hosts: [%q], replication: '1'}", o.startCassandra())
 	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)")
 
@@ -109,7 +107,10 @@ func TestRenderedChartOnCassandra(t *testing.T) {
 	o.waitForOutput("kubectl logs quipu-0", "is not initialized")
 
 	// Deleting the record gives up the lost counters.
-	o.run("kubectl delete configmap/quipu-location", o.recordLocation())
+	o.run("kubectl delete configmap/quipu-location")
+	for range 2 { // the second run replaces the Job
+		o.run(o.section("Tools that only render the chart")...)
+	}
 	o.run("kubectl rollout status statefulset/quipu", "kubectl exec quipu-0 -- /quipu add hits 5")
 	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
 		t.Errorf("got count %s, want 5", got)

@@ -54,7 +54,9 @@ func newOperator(t *testing.T) *operator {
 				"kubectl logs --prefix --tail 30 --ignore-errors --selector app.kubernetes.io/name=quipu")
 			t.Log(out)
 		}
-		o.run("helm uninstall quipu --ignore-not-found; kubectl delete job,pod,pvc,secret,configmap --all")
+		o.run("helm uninstall quipu --ignore-not-found",
+			"kubectl delete statefulset,deployment,service,pdb --selector app.kubernetes.io/name=quipu", // of a rendered chart
+			"kubectl delete job,pod,pvc,secret,configmap --all")
 	})
 	return o
 }

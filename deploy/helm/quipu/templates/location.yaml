@@ -54,6 +54,8 @@ metadata:
     helm.sh/hook-weight: "-1"
 spec:
   backoffLimit: 2
+  # A pod that waits for its image or a Secret must not start much later, when bootstrap may be false.
+  activeDeadlineSeconds: 600
   template:
     metadata:
       labels:
