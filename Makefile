@@ -15,9 +15,10 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo deve
 RACE_PACKAGES := ./client ./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
 
+FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-values long-fuzz-ledger
 # The parts of make test-long. Each finishes within an hour on two cores.
 LONG_TARGETS := long-packages long-processes long-clients long-systems long-race long-mutants-raft long-mutants-table \
-	long-fuzz-api long-fuzz-metering long-fuzz-values long-fuzz-ledger long-ids long-release aging soak test-kubernetes
+	$(FUZZ_TARGETS) long-ids long-release aging soak test-kubernetes
 LONG_TEST := scripts/test-integration.sh -tags integration,long -timeout 90m
 SYSTEM_TESTS := TableStore|TestSystem|Cassandra|DatabaseUnreachable|OversizedBatch|StoreInit
 CLIENT_TESTS := Recipe|Schemathesis|TestPackages|Redis
@@ -133,11 +134,12 @@ long-mutants-table: MUTATED := ./internal/tablestore/...
 long-mutants-raft long-mutants-table:
 	go test -tags long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)
 
-long-fuzz-api: FUZZED := ./internal/api/... ./internal/network/...
-long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tablestore/... ./internal/tool/...
+long-fuzz-api: FUZZED := ./internal/api/...
+long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tool/...
+long-fuzz-peers: FUZZED := ./internal/network/... ./internal/tablestore/...
 long-fuzz-values: FUZZED := . ./internal/store ./internal/raftstore/...
 long-fuzz-ledger: FUZZED := ./internal/ledger/...
-long-fuzz-api long-fuzz-metering long-fuzz-values long-fuzz-ledger:
+$(FUZZ_TARGETS):
 	FUZZ_TIME=10m scripts/fuzz.sh $(FUZZED)
 
 long-ids: build
