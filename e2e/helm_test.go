@@ -79,8 +79,10 @@ type podSpec struct {
 
 type container struct {
 	Args    []string
-	EnvFrom []any `yaml:"envFrom"`
-	Env     []struct {
+	EnvFrom []struct {
+		ConfigMap struct{ Optional bool } `yaml:"configMapRef"`
+	} `yaml:"envFrom"`
+	Env []struct {
 		Name, Value string
 		From        map[string]map[string]string `yaml:"valueFrom"`
 	}
@@ -232,7 +234,7 @@ func (r *release) buildRoot(root string, files secrets) {
 func (r *release) configure(cmd *exec.Cmd, podName, root string) {
 	cmd.Path, cmd.Dir, cmd.Env = "/quipu", "/", []string{}
 	cmd.Args = slices.Concat([]string{cmd.Path}, r.container().Args)
-	if len(r.container().EnvFrom) > 0 {
+	if !r.container().EnvFrom[0].ConfigMap.Optional { // helm template omits the optional ConfigMaps
 		for name, value := range r.set.Data {
 			cmd.Env = append(cmd.Env, name+"="+value)
 		}
@@ -427,6 +429,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		requiredValues + ",auth.insecure=true,maintenance.pod=x-0":  "set maintenance.pod",
 
 		requiredValues + ",auth.insecure=true,extraArgs={--data=/data/x}":                "not with extraArgs",
+		requiredValues + ",auth.insecure=true,extraArgs={--bootstrap}":                   "not with extraArgs",
 		requiredValues + ",auth.insecure=true,extraEnv[0].name=QUIPU_CASSANDRA_KEYSPACE": "not with extraArgs",
 	} {
 		if _, err := helm("template", chartDir, "--set", values); err == nil || !strings.Contains(err.Error(), want) {

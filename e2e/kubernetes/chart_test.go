@@ -57,7 +57,9 @@ func TestRenderedChart(t *testing.T) {
 	o.writeValues()
 	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)", plainSync)
 	o.waitForStartRefused()
-	o.run(o.recordLocation())
+	o.checkRefused(o.recordLocation(), "is missing") // the volumes could have older data
+	o.run("kubectl delete statefulset/quipu --cascade=foreground", "kubectl delete pvc --all")
+	o.run(saveManifests, o.recordLocation(), plainSync)
 	o.waitForVoters(3)
 	o.run("kubectl exec quipu-0 -- /quipu add hits 5")
 	checkCount()
@@ -87,30 +89,45 @@ func TestRenderedChart(t *testing.T) {
 	o.writeValues(recovered...)
 	o.run(forcedSync)
 	checkCount()
+
+	// The manifests from before the recovery contain the record of that time.
+	o.run("kubectl replace --force --cascade=foreground --filename saved.yaml")
+	o.waitForOutput("kubectl logs quipu-2", "selects replaced data")
+	o.writeValues()
+	o.checkRefused(o.recordLocation(), "set bootstrap=false")
+	o.writeValues("bootstrap: false")
+	o.checkRefused(o.recordLocation(), "replaced data")
+
+	o.run("kubectl delete configmap/quipu-location")
+	o.writeValues(recovered...)
+	o.checkRefused(o.recordLocation(), "is missing")
+	o.writeValues(append(recovered, "maintenance: {pod: quipu-2}")...)
+	o.run(forcedSync)
+	o.writeValues(recovered...)
+	o.run(o.recordLocation(), plainSync)
+	checkCount()
 }
 
-// TestRenderedChartOnCassandra checks that a tool that only renders the chart cannot replace a lost keyspace with an empty one.
+// TestRenderedChartOnCassandra checks that a tool that only renders the chart neither creates nor selects a keyspace by itself.
 func TestRenderedChartOnCassandra(t *testing.T) {
 	o := newOperator(t)
 	store := fmt.Sprintf("store: cassandra\ncassandra: {hosts: [%q], replication: '1'}", o.startCassandra())
-	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)")
-
-	// The keyspace does not exist, as if it had been lost. Then the values are reverted to bootstrap=true.
-	o.writeValues(store, "bootstrap: false")
-	o.run(o.recordLocation())
 	o.writeValues(store)
-	o.checkRefused(o.recordLocation(), "set bootstrap=false")
-	o.run(plainSync)
-	if jobs := o.run("kubectl get jobs --output name"); jobs != "" {
-		t.Fatalf("got %s, want no Job that creates the schema", jobs)
-	}
+	o.run("kubectl create secret generic quipu-peer --from-literal=secret=$(openssl rand -hex 32)", plainSync)
+	o.waitForStartRefused()
+	o.checkRefused(o.recordLocation(), "is missing")
+
+	// The keyspace does not exist, as if it had been lost.
+	o.writeValues(store, "maintenance: {pod: quipu-0}")
+	o.run(plainSync, "kubectl rollout status deployment/quipu-maintenance")
+	o.writeValues(store)
+	o.checkRefused(strings.Replace(o.recordLocation(), "--namespace default", "--namespace other", 1), "is missing")
+	o.checkRefused(strings.Replace(o.recordLocation(), "template quipu", "template other", 1), "is missing")
+	o.run(o.recordLocation(), saveManifests, "kubectl replace --force --cascade=foreground --filename saved.yaml")
 	o.waitForOutput("kubectl logs quipu-0", "is not initialized")
 
-	// Deleting the record gives up the lost counters.
-	o.run("kubectl delete configmap/quipu-location")
-	for range 2 { // the second run replaces the Job
-		o.run(o.section("Tools that only render the chart")...)
-	}
+	// The maintenance pod is still there, because these syncs do not prune.
+	o.run("kubectl exec deployment/quipu-maintenance -- /quipu store init", forcedSync)
 	o.run("kubectl rollout status statefulset/quipu", "kubectl exec quipu-0 -- /quipu add hits 5")
 	if got := o.run("kubectl exec quipu-2 -- /quipu get hits"); got != "5" {
 		t.Errorf("got count %s, want 5", got)
@@ -202,8 +219,20 @@ func TestEmbeddedStore(t *testing.T) {
 	o.checkRefused(o.section("Install")[2], remedy)
 	o.install("--set antiAffinity=preferred,bootstrap=false,storage.directory=" + directory)
 	o.waitForVoters(3)
-	if got := o.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token"); got != fmt.Sprint(len(l.ids)) {
-		t.Errorf("got count %s after installing again, want %d", got, len(l.ids))
+	l.checkCountInPod()
+
+	// Without the record, the volumes keep the first values from counting from zero in an empty directory.
+	o.run("helm uninstall quipu --wait", "kubectl delete configmap --selector app.kubernetes.io/instance=quipu")
+	o.checkRefused(o.section("Install")[2], "is missing")
+	o.install("--set antiAffinity=preferred,maintenance.pod=quipu-0")
+	o.checkRefused("change --set maintenance.pod=", "set bootstrap=false")
+	o.run("change --set maintenance.pod=,bootstrap=false,storage.directory=" + directory)
+	o.waitForVoters(3)
+	l.checkCountInPod()
+
+	o.run(o.section("Uninstall")...)
+	if got := o.run("kubectl get pvc --output name"); got != "persistentvolumeclaim/quipu-backups" {
+		t.Errorf("got claims %q after uninstalling, want only the backups", got)
 	}
 }
 
@@ -215,7 +244,11 @@ func TestCassandra(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.createSecrets()
-	o.install("--values cassandra.yaml --set antiAffinity=preferred")
+	install := strings.TrimSpace(o.section("Install")[2]) + " --values cassandra.yaml"
+	o.checkRefused(install, "is missing")
+	const inMaintenance = "--values cassandra.yaml --set antiAffinity=preferred,maintenance.pod=quipu-0"
+	o.install(inMaintenance)
+	o.run(guide[1])
 	o.run(o.section("Install")[4:]...)
 	l := o.newLoad()
 
@@ -229,8 +262,8 @@ func TestCassandra(t *testing.T) {
 	}
 	o.checkRefused("change --set cassandra.keyspace=other", "another cluster")
 	o.checkRefused("change --set 'cassandra.hosts={other}'", "another database")
+	const add = `--set "cassandra.hosts={$(cat cassandra/endpoints),127.0.0.1}"`
 	l.during("add a host", func() {
-		const add = `--set "cassandra.hosts={$(cat cassandra/endpoints),127.0.0.1}"`
 		// A tool that only renders the chart does not record the hosts.
 		o.run("helm get values quipu --output yaml >my-values.yaml",
 			render+" --show-only templates/statefulset.yaml "+add+" | kubectl apply --server-side --field-manager helm --filename -")
@@ -242,13 +275,24 @@ func TestCassandra(t *testing.T) {
 		o.run("helm rollback quipu", "kubectl rollout status statefulset/quipu", "change", "helm rollback quipu "+withHost)
 		o.waitForStartRefused()
 		o.run("helm rollback quipu", "kubectl rollout status statefulset/quipu")
+		o.checkRefused("change "+add, "host that was removed")
 	})
 	beforeRestore := o.revision()
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")
-		return o.run(restore[1], restore[2], guide[1])
+		return o.run(restore[1], restore[2], guide[2])
 	})
 	l.during("roll back to before the restore", func() { o.checkRollbackRefused(beforeRestore) })
+	current := o.run("helm get all quipu --template {{.Release.Config.cassandra.keyspace}}")
 	o.run("helm uninstall quipu --wait")
-	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --values cassandra.yaml", "set store=cassandra,cassandra.keyspace=restored")
+	o.checkRefused(install, "set store=cassandra,cassandra.keyspace="+current)
+
+	// The record is lost, while the keyspace from before the restore still exists.
+	o.run("kubectl delete configmap --selector app.kubernetes.io/instance=quipu")
+	o.checkRefused(install, "is missing")
+	o.checkRefused(install+" --set bootstrap=false", "is missing")
+	o.install(inMaintenance)
+	o.checkRefused(guide[1], "shard 0")
+	o.run("current="+current, o.section("Install on existing data")[0])
+	l.checkCountInPod()
 }

@@ -149,6 +149,9 @@ const (
 	forcedSync = render + " | kubectl replace --force --cascade=foreground --filename -"
 )
 
+// saveManifests writes all manifests to saved.yaml, including the record of the location, against the guide's advice.
+const saveManifests = render + " --dry-run=server --take-ownership >saved.yaml"
+
 // recordLocation returns the guide's command that checks my-values.yaml, and lets pods with those values start.
 func (o *operator) recordLocation() string { return o.section("Tools that only render the chart")[0] }
 

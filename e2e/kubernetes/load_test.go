@@ -4,6 +4,7 @@ package kubernetes
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -123,4 +124,12 @@ func (l *load) checkRestore(restore func() (output string)) {
 	}
 	l.check(inBackup)
 	l.checkResend()
+}
+
+// checkCountInPod checks the count without the Service, whose address changes with each installation.
+func (l *load) checkCountInPod() {
+	l.t.Helper()
+	if got := l.run("kubectl exec -i quipu-0 -- /quipu get load --token-file /dev/stdin <root.token"); got != fmt.Sprint(len(l.ids)) {
+		l.t.Errorf("got count %s, want %d", got, len(l.ids))
+	}
 }

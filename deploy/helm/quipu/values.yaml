@@ -3,8 +3,8 @@
 # Number of nodes. With the embedded store, it is 3 or 5, or 1 for a trial. Three survive the loss of one node.
 replicas: 3
 
-# Allows a new, empty cluster to be created. Set it to false once the cluster runs, which restarts no pod. A cluster that has
-# lost its data then waits for a restore, instead of counting from zero. It cannot be set to true again.
+# Allows the embedded store to create a new, empty cluster. Set it to false once the cluster runs, which restarts no pod. A
+# cluster that has lost its data then waits for a restore, instead of counting from zero. It cannot be set to true again.
 bootstrap: true
 
 # Required. No image is published, so build your own.
@@ -103,7 +103,7 @@ resources:
     memory: 2Gi
   limits:
     memory: 2Gi
-# For the pods that run backups, maintenance and "quipu store init".
+# For the pods that run backups and maintenance.
 jobResources:
   requests:
     cpu: 100m

@@ -52,7 +52,17 @@ because another database may have a keyspace with the same name.
 {{- if eq .Values.store "cassandra" }}-hosts-{{ join "," .Values.cassandra.hosts | sha256sum | trunc 12 }}{{ end }}
 {{- end }}
 
-{{/* The data of the ConfigMap that location.yaml created last, as YAML. It is empty before the first installation. */}}
+{{/* Is empty unless Helm can read from the cluster. In Argo CD, for example, every lookup returns nothing. */}}
+{{- define "quipu.seesCluster" -}}
+{{ if lookup "v1" "ConfigMap" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* Is empty unless a ConfigMap of location.yaml exists. The argument is a list of the root context and the name's suffix. */}}
+{{- define "quipu.hasRecord" -}}
+{{ if lookup "v1" "ConfigMap" (first .).Release.Namespace (print (include "quipu.name" (first .)) (last .)) }}true{{ end }}
+{{- end }}
+
+{{/* The data of the ConfigMap NAME-location, as YAML. It is empty before the first installation. */}}
 {{- define "quipu.recordedLocation" -}}
 {{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-location" (include "quipu.name" .)) | dig "data" dict | toYaml }}
 {{- end }}

@@ -22,18 +22,17 @@ spec:
   terminationGracePeriodSeconds: 45
   containers:
     - {{ include "quipu.container" . | indent 6 | trim }}
-      {{- if $joins }}
+      # A later source overrides an earlier one. location.yaml explains the optional ones.
       envFrom:
+        {{- if $joins }}
         - configMapRef: {name: {{ $name }}}
-      {{- end }}
+        - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
+        {{- end }}
+        - configMapRef: {name: {{ $name }}-replaced-{{ include "quipu.startKey" . }}, optional: true}
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - {name: DATA_LOCATION, valueFrom: {configMapKeyRef: {name: {{ $name }}-location, key: {{ include "quipu.startKey" . }}}}}
-        {{- if $joins }}
-        # This key exists once bootstrap is false. It overrides envFrom, which a rollback can change.
-        - {name: QUIPU_BOOTSTRAP, valueFrom: {configMapKeyRef: {name: {{ $name }}-location, key: bootstrap, optional: true}}}
-        {{- end }}
         # These let "kubectl exec" run client commands.
         - {name: QUIPU_SERVER, value: "{{ $scheme }}://127.0.0.1:8080"}
         {{- include "quipu.trustEnv" . | nindent 8 }}

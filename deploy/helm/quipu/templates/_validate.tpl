@@ -3,7 +3,7 @@
 {{- $v := .Values -}}
 {{- $raft := eq $v.store "raft" -}}
 {{- $podPattern := printf "^(%s-[0-%d])?$" (include "quipu.name" .) (sub $v.replicas 1) -}}
-{{- $locationPattern := `"(--|QUIPU_)(?i:data|store|cassandra.(hosts|keyspace)|bigtable.(project|instance|table))["=]` -}}
+{{- $locationPattern := `"(--|QUIPU_)(?i:data|store|bootstrap|cassandra.(hosts|keyspace)|bigtable.(project|instance|table))["=]` -}}
 {{- $movesData := list $v.extraArgs $v.extraEnv | toJson | regexMatch $locationPattern -}}
 {{- $rules := dict
   "set image.repository and image.tag to an image that you have built" (not (and $v.image.repository $v.image.tag))
@@ -14,7 +14,7 @@
   "bootstrap=false needs 3 or 5 replicas, because a single node always starts" (and $raft (eq (int $v.replicas) 1) (not $v.bootstrap))
   "set cassandra.hosts" (and (eq $v.store "cassandra") (not $v.cassandra.hosts))
   "set bigtable.project and bigtable.instance" (and (eq $v.store "bigtable") (not (and $v.bigtable.project $v.bigtable.instance)))
-  "select the store and its location with the chart's values, not with extraArgs or extraEnv" $movesData
+  "set the store, its location and bootstrap with the chart's values, not with extraArgs or extraEnv" $movesData
   "set backup.tokenSecretName" (and $v.backup.claimName $v.auth.secretName (not $v.backup.tokenSecretName))
   "set backup.claimName for maintenance.backups" (and $v.maintenance.backups (not $v.backup.claimName))
   "set maintenance.pod to the name of one of the nodes' pods" (and $raft (not (regexMatch $podPattern $v.maintenance.pod)))
@@ -31,16 +31,18 @@
 
 {{/*
 Fails if the nodes would serve other data than before, unless the upgrade completes a recovery or restore. The argument is a list of
-the root context and the running StatefulSet, which is empty for an installation.
+the root context, the running StatefulSet, which is empty for an installation, and whether pods with these values are serving.
 */}}
 {{- define "quipu.validateLocation" -}}
 {{- $ := first . -}}
 {{- $name := include "quipu.name" $ -}}
+{{- $raft := eq $.Values.store "raft" -}}
 {{- $previous := include "quipu.recordedLocation" $ | fromYaml -}}
 {{- $from := get $previous "location" -}}
 {{- $to := include "quipu.location" $ -}}
-{{- $endsMaintenance := and (eq (dig "spec" "replicas" -1 (last .) | int) 0) (not $.Values.maintenance.pod) -}}
-{{- $singleNode := and (eq $.Values.store "raft") (eq (int $.Values.replicas) 1) -}}
+{{- $endsMaintenance := and (eq (dig "spec" "replicas" -1 (index . 1) | int) 0) (not $.Values.maintenance.pod) -}}
+{{- $singleNode := and $raft (eq (int $.Values.replicas) 1) -}}
+{{- $selectsData := false -}}
 
 {{- if eq $from $to -}}
 {{- if and $singleNode (gt (int $previous.replicas) 1) -}}
@@ -50,21 +52,30 @@ the root context and the running StatefulSet, which is empty for an installation
 {{- if and $previous.hosts (eq (len $hosts) (len (uniq $hosts))) -}}
 {{- fail (printf "cassandra.hosts has none of its earlier hosts (%s), so it may select another database. If it is the same one, keep an earlier host for one upgrade. Otherwise restore a backup there, under a new keyspace name." $previous.hosts) -}}
 {{- end -}}
-{{- if and $.Values.bootstrap $previous.bootstrap -}}
-{{- fail (printf "set bootstrap=false, as before. To create a new, empty cluster, uninstall and delete the ConfigMap %s-location first." $name) -}}
-{{- end -}}
 {{- else if $from -}}
+{{- $selectsData = true -}}
 {{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}
-{{- fail (printf "these values select another cluster (%s). To finish a recovery or restore, change them in the step that clears maintenance.pod. Otherwise set %s. To give up those counters, uninstall and delete the ConfigMap %s-location first." $to $from $name) -}}
+{{- fail (printf "these values select another cluster (%s). To finish a recovery or restore, change them in the step that clears maintenance.pod. Otherwise set %s. To give up those counters, see \"Uninstall\" in docs/guides/kubernetes.md." $to $from) -}}
 {{- end -}}
-{{- if $.Values.bootstrap -}}
+{{- else if not (or (last .) $.Values.maintenance.pod) -}}
+{{- /* Nothing is recorded, but a database or a volume can outlive the record. The values may be older than its last restore. */ -}}
+{{- $selectsData = not $raft -}}
+{{- range until 5 -}}
+{{- $selectsData = or $selectsData (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
+{{- end -}}
+{{- if and $selectsData (not $endsMaintenance) -}}
+{{- $newCluster := ternary "delete the pods' volumes first" "see \"Use Cassandra or Bigtable\"" $raft -}}
+{{- fail (printf "the ConfigMap %s-location is missing in the namespace %s, so these values (%s) may select old or empty data. Follow \"Install on existing data\" in docs/guides/kubernetes.md. For a new, empty cluster, %s." $name $.Release.Namespace $to $newCluster) -}}
+{{- end -}}
+{{- end -}}
+
+{{- if and $raft $.Values.bootstrap (or $selectsData (include "quipu.hasRecord" (list $ "-bootstrapped"))) -}}
 {{- $remedy := ternary "replicas=3,bootstrap=false" "bootstrap=false" $singleNode -}}
-{{- fail (printf "set %s, or the nodes would count from zero if %s has no data." $remedy $to) -}}
+{{- fail (printf "set %s, or the nodes would count from zero if %s has no data. For a new, empty cluster, see \"Uninstall\" in docs/guides/kubernetes.md." $remedy $to) -}}
 {{- end -}}
-{{- else if last . -}}
-{{- if ne (include "quipu.locationKey" $) (get (last .).spec.selector.matchLabels "quipu/location") -}}
-{{- fail (printf "the ConfigMap %s-location is missing, and these values (%s) may select another cluster than the StatefulSet. Restore the ConfigMap with an upgrade that changes no value." $name $to) -}}
-{{- end -}}
+{{- $replaced := printf "-replaced-%s" (include "quipu.startKey" $) -}}
+{{- if include "quipu.hasRecord" (list $ $replaced) -}}
+{{- fail (printf "these values select replaced data, or a Cassandra host that was removed. Use the values of the last recovery or restore. Only if these values select the current counters, delete the ConfigMap %s%s." $name $replaced) -}}
 {{- end -}}
 {{- end }}
 

@@ -1,36 +1,39 @@
 {{- /*
-A lookup returns nothing if Helm has no access to the cluster, as in Argo CD. quipu.validateLocation then checks nothing, so this
-file is left out. With unchecked values, its ConfigMap would let pods start on other data, and its Job would replace a lost
-keyspace with an empty one.
+These ConfigMaps record which data the nodes may serve. Without access to the cluster, quipu.validateLocation checks nothing, so they
+are left out. They are also left out of an installation that begins with maintenance, which has not chosen its data yet.
 */}}
-{{- if lookup "v1" "ConfigMap" .Release.Namespace "" }}
 {{- $previous := include "quipu.recordedLocation" . | fromYaml }}
+{{- if and (include "quipu.seesCluster" .) (or $previous (not .Values.maintenance.pod)) }}
 {{- $location := include "quipu.location" . }}
 {{- $history := append (get $previous "history" | splitList " ") $location | compact | uniq }}
 {{- $hosts := uniq .Values.cassandra.hosts }}
 {{- $keys := dict (include "quipu.startKey" .) (join "," $hosts) }}
+{{- range $key, $earlierHosts := omit $previous (include "quipu.startKey" .) }}
 {{- /* Adding a Cassandra host keeps the earlier key valid, so that it can be rolled back. A removed host may have old data. */}}
-{{- range $key, $earlierHosts := $previous }}
 {{- $sameKeyspace := hasPrefix (printf "%s-hosts-" (include "quipu.locationKey" $)) $key }}
 {{- if and $sameKeyspace (splitList "," $earlierHosts | concat $hosts | uniq | len | eq (len $hosts)) }}
 {{- $_ := set $keys $key $earlierHosts }}
+{{- else if hasPrefix "location-" $key }}
+---
+# Makes a node with the earlier values exit, because this is not a valid setting. Older manifests do not contain this ConfigMap,
+# so applying them cannot undo it.
+{{ include "quipu.record" (list $ (printf "-replaced-%s" $key)) }}
+data:
+  QUIPU_BOOTSTRAP: {{ printf "this pod selects replaced data; it was replaced by %s" $location | quote }}
 {{- end }}
 {{- end }}
-# Records where the counters are. A node's pod can start only if its location is a key here.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "quipu.metadata" (list . "-location" "node") | nindent 2 }}
-  # Neither a rollback nor an uninstall changes the data. As a hook, this record is unchanged by them too.
-  annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation
-    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+{{- if and (eq .Values.store "raft") (not .Values.bootstrap) (not (include "quipu.hasRecord" (list . "-bootstrapped"))) }}
+---
+# Overrides the value bootstrap, which a rollback or an older manifest can turn on again.
+{{ include "quipu.record" (list . "-bootstrapped") }}
+data:
+  QUIPU_BOOTSTRAP: "false"
+{{- end }}
+---
+# Says where the counters are. A node's pod can start only if its location is a key here.
+{{ include "quipu.record" (list . "-location") }}
 data:
   {{- toYaml $keys | nindent 2 }}
-  {{- if not .Values.bootstrap }}
-  bootstrap: "false"
-  {{- end }}
   # The next upgrade or installation compares these with its own values. The history lists every location so far.
   location: {{ quote $location }}
   history: {{ join " " $history | quote }}
@@ -40,36 +43,21 @@ data:
   {{- else if eq .Values.store "raft" }}
   directory: {{ quote .Values.storage.directory }}
   {{- end }}
-{{- if and (ne .Values.store "raft") .Values.bootstrap (not .Values.maintenance.pod) }}
----
-# Creates the schema, unless it exists. It is kept after a failure, for its log.
-apiVersion: batch/v1
-kind: Job
+{{- end }}
+
+{{- /*
+The start of a ConfigMap in this file. The argument is a list of the root context and the name's suffix.
+Neither a rollback nor an uninstall changes the data. As a hook, the record is unchanged by them too.
+*/}}
+{{- define "quipu.record" -}}
+apiVersion: v1
+kind: ConfigMap
 metadata:
-  {{- include "quipu.metadata" (list . "-init" "init") | nindent 2 }}
+  {{- include "quipu.metadata" (append . "record") | nindent 2 }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    # If it fails, the hook of the StatefulSet must not have run.
-    helm.sh/hook-weight: "-1"
-spec:
-  backoffLimit: 2
-  # A pod that waits for its image or a Secret must not start much later, when bootstrap may be false.
-  activeDeadlineSeconds: 600
-  template:
-    metadata:
-      labels:
-        {{- include "quipu.podLabels" (list . "init") | nindent 8 }}
-    spec:
-      {{- include "quipu.podSpec" . | nindent 6 }}
-      restartPolicy: Never
-      containers:
-        - {{ include "quipu.container" . | indent 10 | trim }}
-          args: [store, init]
-          env:
-            {{- include "quipu.storeEnv" . | nindent 12 }}
-          resources: {{ toJson .Values.jobResources }}
-          volumeMounts: {{ toJson .Values.extraVolumeMounts }}
-      volumes: {{ toJson .Values.extraVolumes }}
-{{- end }}
+    helm.sh/hook-delete-policy: before-hook-creation
+    # The location comes last, so that an interrupted upgrade renders the others again.
+    helm.sh/hook-weight: {{ ternary "0" "-1" (eq (last .) "-location") | quote }}
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 {{- end }}

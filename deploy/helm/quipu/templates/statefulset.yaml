@@ -4,13 +4,16 @@
 {{- $checksum := $template | fromYaml | toJson | sha256sum -}}
 {{- $replicas := ternary (int .Values.replicas) 0 (empty .Values.maintenance.pod) -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- include "quipu.validateLocation" (list . $running) -}}
+{{- $changed := ne $checksum (dig "metadata" "annotations" "quipu/template-checksum" "" $running) -}}
+{{- $noneReady := eq (dig "status" "readyReplicas" 0 $running | int) 0 -}}
+{{- if include "quipu.seesCluster" . -}}
+{{- $rolledOut := eq (dig "status" "currentRevision" "" $running) (dig "status" "updateRevision" "" $running) -}}
+{{- include "quipu.validateLocation" (list . $running (and $rolledOut (not $changed) (not $noneReady))) -}}
+{{- end -}}
 {{- if $running -}}
 {{- if gt $replicas 0 -}}
 {{- include "quipu.validateScaling" (list . $running $checksum) -}}
 {{- end -}}
-{{- $changed := ne $checksum (dig "metadata" "annotations" "quipu/template-checksum" "" $running) -}}
-{{- $noneReady := eq (dig "status" "readyReplicas" 0 $running | int) 0 -}}
 {{- $newSelector := ne (include "quipu.locationKey" .) (get $running.spec.selector.matchLabels "quipu/location") -}}
 {{- if or (and $changed $noneReady) $newSelector }}
 # A rolling update waits for one new pod to become ready. That never happens if it needs the other pods, as after an install
