@@ -21,7 +21,7 @@ func TestTrial(t *testing.T) {
 
 	o.run(strings.Replace(trial[1], "values-trial.yaml", "values-trial.yaml --set replicas=1", 1))
 	o.run("change --set maintenance.pod=quipu-0")
-	o.checkRefused("change --set maintenance.pod=,storage.directory=mistyped", "set replicas=3,bootstrap=false")
+	o.checkRefused("change --set maintenance.pod=,storage.directory=mistyped-1", "set replicas=3,bootstrap=false")
 	o.run("change --set maintenance.pod=", "kubectl rollout status statefulset/quipu")
 	o.run("change --set replicas=3")
 	o.waitForVoters(3)
@@ -76,8 +76,8 @@ func TestRenderedChart(t *testing.T) {
 	// After this recovery, all three volumes still have the old cluster.
 	o.writeValues("maintenance: {pod: quipu-2}")
 	o.run(forcedSync, "kubectl rollout status deployment/quipu-maintenance",
-		"kubectl exec deployment/quipu-maintenance -- /quipu node recover /data/node --to /data/recovered --force")
-	recovered := []string{"storage: {directory: recovered}", "bootstrap: false"}
+		"kubectl exec deployment/quipu-maintenance -- /quipu node recover /data/node --to /data/recovered-1 --force")
+	recovered := []string{"storage: {directory: recovered-1}", "bootstrap: false"}
 	o.writeValues(recovered...)
 	o.run(o.recordLocation(), "kubectl delete statefulset/quipu deployment/quipu-maintenance --cascade=foreground", plainSync)
 	checkCount()
@@ -98,7 +98,7 @@ func TestRenderedChart(t *testing.T) {
 	o.writeValues("bootstrap: false")
 	o.checkRefused(o.recordLocation(), "replaced data")
 
-	o.run("kubectl delete configmap/quipu-location")
+	o.run(o.section("Install on existing data")[1])
 	o.writeValues(recovered...)
 	o.checkRefused(o.recordLocation(), "is missing")
 	o.writeValues(append(recovered, "maintenance: {pod: quipu-2}")...)
@@ -194,7 +194,7 @@ func TestEmbeddedStore(t *testing.T) {
 		o.waitForVoters(3)
 	})
 
-	beforeRestore := o.revision()
+	beforeRestore, inBackup := o.revision(), len(l.ids)
 	l.checkRestore(func() string {
 		restore := o.section("Restore a backup")
 		o.run(restore[0])
@@ -213,7 +213,7 @@ func TestEmbeddedStore(t *testing.T) {
 	o.run("change --set maintenance.pod=quipu-0")
 	o.checkRefused("change --set maintenance.pod=quipu-1,storage.directory=other", remedy)
 	o.checkRefused("change --set maintenance.pod=,storage.directory=node", remedy)
-	o.checkRefused("change --set maintenance.pod=,storage.directory=other,bootstrap=true", "set bootstrap=false")
+	o.checkRefused("change --set maintenance.pod=,storage.directory=other-9999999999,bootstrap=true", "set bootstrap=false")
 	o.checkRefused("change --set maintenance.pod=,replicas=1,bootstrap=true", "not a majority")
 	o.run("helm uninstall quipu --wait")
 	o.checkRefused(o.section("Install")[2], remedy)
@@ -222,18 +222,25 @@ func TestEmbeddedStore(t *testing.T) {
 	l.checkCountInPod()
 
 	// Without the record, the volumes keep the first values from counting from zero in an empty directory.
-	o.run("helm uninstall quipu --wait", "kubectl delete configmap --selector app.kubernetes.io/instance=quipu")
+	existing := o.section("Install on existing data")
+	o.run("helm uninstall quipu --wait", existing[1])
 	o.checkRefused(o.section("Install")[2], "is missing")
 	o.install("--set antiAffinity=preferred,maintenance.pod=quipu-0")
 	o.checkRefused("change --set maintenance.pod=", "set bootstrap=false")
-	o.run("change --set maintenance.pod=,bootstrap=false,storage.directory=" + directory)
+	o.run("change --set bootstrap=false", strings.Replace(existing[2], "NAME", directory, 1))
 	o.waitForVoters(3)
 	l.checkCountInPod()
 
+	// Only the backups are left.
 	o.run(o.section("Uninstall")...)
-	if got := o.run("kubectl get pvc --output name"); got != "persistentvolumeclaim/quipu-backups" {
-		t.Errorf("got claims %q after uninstalling, want only the backups", got)
-	}
+	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --set bootstrap=false", "is missing")
+	o.run(existing[0])
+	o.install("--set antiAffinity=preferred,maintenance.pod=quipu-0,bootstrap=false " +
+		"--set backup.claimName=quipu-backups,backup.tokenSecretName=quipu-backup")
+	o.run(o.section("Restore a backup")[1:]...)
+	o.waitForVoters(3)
+	l.ids = l.ids[:inBackup]
+	l.checkCountInPod()
 }
 
 func TestCassandra(t *testing.T) {
@@ -288,11 +295,15 @@ func TestCassandra(t *testing.T) {
 	o.checkRefused(install, "set store=cassandra,cassandra.keyspace="+current)
 
 	// The record is lost, while the keyspace from before the restore still exists.
-	o.run("kubectl delete configmap --selector app.kubernetes.io/instance=quipu")
+	existing := o.section("Install on existing data")
+	o.run(existing[1])
 	o.checkRefused(install, "is missing")
 	o.checkRefused(install+" --set bootstrap=false", "is missing")
 	o.install(inMaintenance)
 	o.checkRefused(guide[1], "shard 0")
-	o.run("current="+current, o.section("Install on existing data")[0])
+	o.run(strings.NewReplacer("NAME", current, `"/data/`, `--cassandra-keyspace "`, "storage.directory", "cassandra.keyspace").
+		Replace(existing[2]))
 	l.checkCountInPod()
+	o.run("change --set maintenance.pod=quipu-0")
+	o.checkRefused("change --set maintenance.pod=,cassandra.keyspace=quipu", "another cluster")
 }

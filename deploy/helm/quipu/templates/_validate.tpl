@@ -43,6 +43,7 @@ the root context, the running StatefulSet, which is empty for an installation, a
 {{- $endsMaintenance := and (eq (dig "spec" "replicas" -1 (index . 1) | int) 0) (not $.Values.maintenance.pod) -}}
 {{- $singleNode := and $raft (eq (int $.Values.replicas) 1) -}}
 {{- $selectsData := false -}}
+{{- $chooseData := "follow \"Install on existing data\" in docs/guides/kubernetes.md" -}}
 
 {{- if eq $from $to -}}
 {{- if and $singleNode (gt (int $previous.replicas) 1) -}}
@@ -54,18 +55,20 @@ the root context, the running StatefulSet, which is empty for an installation, a
 {{- end -}}
 {{- else if $from -}}
 {{- $selectsData = true -}}
-{{- if or (not $endsMaintenance) (get $previous "history" | splitList " " | has $to) -}}
-{{- fail (printf "these values select another cluster (%s). To finish a recovery or restore, change them in the step that clears maintenance.pod. Otherwise set %s. To give up those counters, see \"Uninstall\" in docs/guides/kubernetes.md." $to $from) -}}
+{{- /* Rising numbers rule out every earlier location, including those from before the record was lost and created again. */ -}}
+{{- $isLater := gt (regexFind "[0-9]+$" $to | float64) (regexFind "[0-9]+$" $from | float64) -}}
+{{- if not (and $endsMaintenance $isLater) -}}
+{{- fail (printf "these values select another cluster (%s). To finish a recovery or restore, change them in the step that clears maintenance.pod, to a name that ends in a higher number. Otherwise set %s. If that is not the data you want, %s." $to $from $chooseData) -}}
 {{- end -}}
 {{- else if not (or (last .) $.Values.maintenance.pod) -}}
 {{- /* Nothing is recorded, but a database or a volume can outlive the record. The values may be older than its last restore. */ -}}
-{{- $selectsData = not $raft -}}
+{{- $selectsData = not (and $raft $.Values.bootstrap) -}}
 {{- range until 5 -}}
 {{- $selectsData = or $selectsData (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .)) -}}
 {{- end -}}
 {{- if and $selectsData (not $endsMaintenance) -}}
-{{- $newCluster := ternary "delete the pods' volumes first" "see \"Use Cassandra or Bigtable\"" $raft -}}
-{{- fail (printf "the ConfigMap %s-location is missing in the namespace %s, so these values (%s) may select old or empty data. Follow \"Install on existing data\" in docs/guides/kubernetes.md. For a new, empty cluster, %s." $name $.Release.Namespace $to $newCluster) -}}
+{{- $newCluster := ternary "set bootstrap=true, and delete any volumes of the pods" "see \"Use Cassandra or Bigtable\"" $raft -}}
+{{- fail (printf "the ConfigMap %s-location is missing in the namespace %s, so these values (%s) may select old or empty data. To keep or restore your counters, %s. For a new, empty cluster, %s." $name $.Release.Namespace $to $chooseData $newCluster) -}}
 {{- end -}}
 {{- end -}}
 
@@ -75,7 +78,8 @@ the root context, the running StatefulSet, which is empty for an installation, a
 {{- end -}}
 {{- $replaced := printf "-replaced-%s" (include "quipu.startKey" $) -}}
 {{- if include "quipu.hasRecord" (list $ $replaced) -}}
-{{- fail (printf "these values select replaced data, or a Cassandra host that was removed. Use the values of the last recovery or restore. Only if these values select the current counters, delete the ConfigMap %s%s." $name $replaced) -}}
+{{- $orHost := ternary (printf " If you only add a Cassandra host that was removed, and it has rejoined the database, delete the ConfigMap %s%s instead." $name $replaced) "" (eq $.Values.store "cassandra") -}}
+{{- fail (printf "these values select replaced data (%s). To choose the current data, %s.%s" $to $chooseData $orHost) -}}
 {{- end -}}
 {{- end }}
 

@@ -5,7 +5,6 @@ are left out. They are also left out of an installation that begins with mainten
 {{- $previous := include "quipu.recordedLocation" . | fromYaml }}
 {{- if and (include "quipu.seesCluster" .) (or $previous (not .Values.maintenance.pod)) }}
 {{- $location := include "quipu.location" . }}
-{{- $history := append (get $previous "history" | splitList " ") $location | compact | uniq }}
 {{- $hosts := uniq .Values.cassandra.hosts }}
 {{- $keys := dict (include "quipu.startKey" .) (join "," $hosts) }}
 {{- range $key, $earlierHosts := omit $previous (include "quipu.startKey" .) }}
@@ -34,9 +33,8 @@ data:
 {{ include "quipu.record" (list . "-location") }}
 data:
   {{- toYaml $keys | nindent 2 }}
-  # The next upgrade or installation compares these with its own values. The history lists every location so far.
+  # The next upgrade or installation compares these with its own values.
   location: {{ quote $location }}
-  history: {{ join " " $history | quote }}
   replicas: {{ quote .Values.replicas }}
   {{- if eq .Values.store "cassandra" }}
   hosts: {{ join "," .Values.cassandra.hosts | quote }}
@@ -54,6 +52,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "quipu.metadata" (append . "record") | nindent 2 }}
+    # A backup of the namespace would bring back an old record.
+    velero.io/exclude-from-backup: "true"
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
