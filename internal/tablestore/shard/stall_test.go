@@ -2,6 +2,8 @@ package shard
 
 import (
 	"context"
+	"os"
+	"os/exec"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -117,7 +119,16 @@ func TestAbandonedScansSpareWrites(t *testing.T) {
 	})
 }
 
+// This test measures the heap, so it runs in a subprocess, where no memory of earlier tests can be freed meanwhile.
 func TestAbandonedScanKeepsNoFlushedRecords(t *testing.T) {
+	if os.Getenv("QUIPU_TEST_OWN_HEAP") == "" {
+		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=5m")
+		cmd.Env = append(os.Environ(), "QUIPU_TEST_OWN_HEAP=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%v\n%s", err, out)
+		}
+		return
+	}
 	liveHeap := func() int64 {
 		synctest.Wait()
 		runtime.GC()
