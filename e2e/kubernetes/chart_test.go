@@ -236,6 +236,14 @@ func TestEmbeddedStore(t *testing.T) {
 	o.waitForVoters(3)
 	l.checkCountInPod()
 
+	// The pods get empty volumes by mistake, while the old ones are retained.
+	volumes := o.run("kubectl get pvc data-quipu-0 data-quipu-1 data-quipu-2 --output 'jsonpath={.items[*].spec.volumeName}'")
+	o.run(o.section("Restore a backup")[0])
+	o.run(strings.Replace(strings.Join(o.section("Reattach retained volumes"), "\n"), "VOLUMES", volumes, 1))
+	o.run(existing[1], "change --set maintenance.pod=quipu-0,bootstrap=false", strings.Replace(existing[2], "NAME", directory, 1))
+	o.waitForVoters(3)
+	l.checkCountInPod()
+
 	// Only the backups are left.
 	o.run(o.section("Uninstall")...)
 	o.checkRefused(strings.TrimSpace(o.section("Install")[2])+" --set bootstrap=false", "is missing")
