@@ -56,9 +56,9 @@ func TestAging(t *testing.T) {
 	const quarter = 13 // samples
 	early, late := samples[settledDay/7:][:quarter], samples[len(samples)-quarter:]
 	// Import positions, erased subjects and the names of deleted tenants are kept, but they are small.
-	for resource, allowedGrowth := range map[string]float64{"names": 1.05, "backup": 1.05, "heap": 1.15, "rss": 1.15, "disk": 1.25} {
-		before, after := peak(early, resource), peak(late, resource)
-		t.Logf("peak of %s: %d after the retention, %d in the last quarter", resource, before, after)
+	for resource, allowedGrowth := range map[string]float64{"names": 1.05, "backup": 1.05, "heap": 1.1, "rss": 1.15, "disk": 1.25} {
+		before, after := level(early, resource), level(late, resource)
+		t.Logf("%s: %d after the retention, %d in the last quarter", resource, before, after)
 		if before == 0 || float64(after) > float64(before)*allowedGrowth {
 			t.Errorf("%s grew from %d to %d, want at most %.2f times", resource, before, after, allowedGrowth)
 		}
@@ -66,11 +66,18 @@ func TestAging(t *testing.T) {
 	c.stopAndVerify("no corruption found")
 }
 
-func peak(samples []map[string]int, resource string) (highest int) {
+// level returns the highest use of a resource, or the median for the heap. A heap sample includes the temporary memory of any
+// background work that is running, whereas a leak raises all samples. The peak of memory is checked through "rss".
+func level(samples []map[string]int, resource string) int {
+	var values []int
 	for _, sample := range samples {
-		highest = max(highest, sample[resource])
+		values = append(values, sample[resource])
 	}
-	return highest
+	slices.Sort(values)
+	if resource == "heap" {
+		return values[len(values)/2]
+	}
+	return values[len(values)-1]
 }
 
 // injectAgingFault starts a fault, and returns the function that ends it. The last node does not restart after the first 100
