@@ -15,6 +15,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
@@ -136,22 +137,13 @@ func TestPrometheusScrape(t *testing.T) {
 	n.writeFile("alerts.yml", []byte(strings.ReplaceAll(readRepoFile(t, "deploy/prometheus/alerts.yml"), "offset 2m", "offset 2s")))
 	config := strings.NewReplacer("db1:8080, db2:8080, db3:8080", n.httpAddr, "15s", "1s").
 		Replace(readRepoFile(t, "deploy/prometheus/prometheus.yml"))
-	addr := freeAddr(t)
-	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file", n.writeFile("prometheus.yml", []byte(config)),
-		"--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr, "--log.level", "warn")
-	cmd.Stderr = t.Output()
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { cmd.Wait() }) // the end of the test's context kills the process
+	addr := startPrometheus(t, n.writeFile("prometheus.yml", []byte(config)))
 
 	waitForResult(t, addr, `ALERTS{alertname="QuipuCertificateExpiring",cluster="production"}`)
 
 	n.stop()
 	snapshot := t.TempDir()
-	if err := os.CopyFS(snapshot, os.DirFS(n.dir)); err != nil {
-		t.Fatal(err)
-	}
+	copyDir(t, snapshot, n.dir)
 	n.startSecured()
 	for range 1000 {
 		if _, err := n.request(http.MethodPost, "/v1/tenants/t/counters/c/add"); err != nil {
@@ -170,6 +162,64 @@ func TestPrometheusScrape(t *testing.T) {
 	n.createCluster()
 	n.startSecured()
 	waitForResult(t, addr, `ALERTS{alertname="QuipuClusterChanged",alertstate="firing"} and on (id) quipu_cluster_info`)
+}
+
+// TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise QuipuClusterRestarted,
+// and a rolling restart must not.
+func TestRecentSnapshotAlert(t *testing.T) {
+	t.Parallel()
+	c := startLoopbackCluster(t, 3)
+	snapshot := t.TempDir()
+	var targets []string
+	for _, n := range c.nodes {
+		n.kill()
+		copyDir(t, filepath.Join(snapshot, n.name), n.dir)
+		targets = append(targets, n.httpAddr)
+	}
+	c.startAll()
+	config := filepath.Join(t.TempDir(), "prometheus.yml")
+	if err := os.WriteFile(config, fmt.Appendf(nil, `
+global: {scrape_interval: 1s, evaluation_interval: 1s}
+rule_files: [%q]
+scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
+`, repo.Path(t, "deploy/prometheus/alerts.yml"), strings.Join(targets, ", ")), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	addr := startPrometheus(t, config)
+	const alert = `ALERTS{alertname="QuipuClusterRestarted",alertstate="firing"}`
+	expectQuiet := func() {
+		t.Helper()
+		waitForResult(t, addr, fmt.Sprintf("id:quipu_scrape_timestamp_seconds:min > %d unless on () %s", time.Now().Unix()+2, alert))
+	}
+	expectQuiet()
+	for _, n := range c.nodes {
+		n.restart()
+		expectQuiet()
+	}
+
+	c.nodes[0].addEventually("hits", "lost")
+	for _, n := range c.nodes {
+		n.kill()
+		n.dir = filepath.Join(snapshot, n.name)
+	}
+	time.Sleep(2 * time.Second) // Linux reports a process's start up to a second too early
+	c.startAll()
+	c.nodes[0].expectValue("hits", 0)
+	waitForResult(t, addr, alert)
+}
+
+// startPrometheus runs Prometheus until the test ends, and returns its address.
+func startPrometheus(t *testing.T, configFile string) string {
+	t.Helper()
+	addr := freeAddr(t)
+	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file", configFile,
+		"--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr, "--log.level", "warn")
+	cmd.Stderr = t.Output()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { cmd.Wait() }) // the end of the test's context kills the process
+	return addr
 }
 
 // waitForResult waits until a query to the Prometheus server at addr returns one series.

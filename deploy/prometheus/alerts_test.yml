@@ -331,6 +331,60 @@ tests:
     alert_rule_test:
       - {alertname: QuipuRolledBack, eval_time: 30m, exp_alerts: []}
 
+  # Cluster 1 returns after an outage, under another name. Cluster 2 restarts between two scrapes, and one evaluation sees
+  # the new process of c together with the old process of d.
+  - name: QuipuClusterRestarted fires
+    interval: 30s
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x10 stale
+      - series: 'process_start_time_seconds{job="quipu",instance="a"}'
+        values: 0x10 stale
+      - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
+        values: _x40 1x40
+      - series: 'process_start_time_seconds{job="quipu",instance="b"}'
+        values: _x40 1190x40
+      - series: 'quipu_cluster_info{job="quipu",instance="c",id="2"}'
+        values: 1 _ 1 _ 1 _ 1 _ 1
+      - series: 'process_start_time_seconds{job="quipu",instance="c"}'
+        values: 0 _ 0 _ 100 _ 100 _ 100
+      - series: 'quipu_cluster_info{job="quipu",instance="d",id="2"}'
+        values: _ 1 _ 1 _ 1 _ 1
+      - series: 'process_start_time_seconds{job="quipu",instance="d"}'
+        values: _ 0 _ 0 _ 100 _ 100
+    alert_rule_test:
+      - alertname: QuipuClusterRestarted
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, id: "1"}
+            exp_annotations:
+              summary: All nodes of cluster 1 have restarted. Check that they came back with their latest data.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+          - exp_labels: {job: quipu, severity: warning, id: "2"}
+            exp_annotations:
+              summary: All nodes of cluster 2 have restarted. Check that they came back with their latest data.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+  # Cluster 1 has a rolling restart, and then cannot be scraped for a while. Cluster 3 is restored from a backup of cluster 2.
+  - name: QuipuClusterRestarted is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x10 stale _x9 1x20
+      - series: 'process_start_time_seconds{job="quipu",instance="a"}'
+        values: 0x2 170x7 stale _x9 170x20
+      - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
+        values: 1x10 stale _x9 1x20
+      - series: 'process_start_time_seconds{job="quipu",instance="b"}'
+        values: 0x3 230x6 stale _x9 230x20
+      - series: 'quipu_cluster_info{job="quipu",instance="c",id="2"}'
+        values: 1x5 stale
+      - series: 'quipu_cluster_info{job="quipu",instance="c",id="3"}'
+        values: _x10 1x30
+      - series: 'process_start_time_seconds{job="quipu",instance="c"}'
+        values: 0x5 stale _x3 590x30
+    alert_rule_test:
+      - {alertname: QuipuClusterRestarted, eval_time: 30m, exp_alerts: []}
+
   - name: QuipuClockSkew fires
     interval: 1m
     input_series:

@@ -121,6 +121,22 @@ groups:
           summary: "Cluster {{ $labels.id }} serves an older copy of its data."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurolledback
 
+      # A time at which all scraped nodes were last known to run.
+      - record: id:quipu_scrape_timestamp_seconds:min
+        expr: min without (instance) (timestamp(quipu_cluster_info))
+
+      # After a recent snapshot is restored, the log can regain its length before QuipuRolledBack sees the drop. Only a node that
+      # kept running could notice that, so this alert fires if every node has started since the previous evaluation's scrapes.
+      - alert: QuipuClusterRestarted
+        expr: |
+          min without (instance) (quipu_cluster_info * ignoring (id) group_left process_start_time_seconds)
+            > last_over_time(id:quipu_scrape_timestamp_seconds:min[14d] offset 1ms)
+        keep_firing_for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "All nodes of cluster {{ $labels.id }} have restarted. Check that they came back with their latest data."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+
       - alert: QuipuClockSkew
         expr: |
           max without (instance) (quipu_clock_offset_seconds) - min without (instance) (quipu_clock_offset_seconds) > 5
