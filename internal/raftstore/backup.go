@@ -168,8 +168,9 @@ func bootstrapLedger(fs wal.FS, path string, replay func(*ledger.DiskLedger) err
 			return 0, 0, err
 		}
 	}
-	index, term = state.Applied()
-	if _, err := state.Apply(&ledger.Entry{Type: ledger.EntryNewCluster, Index: index + 1, Term: term}); err != nil {
+	// The new cluster's first leader has term 1, and raft assumes that terms never decrease within a log.
+	index, _ = state.Applied()
+	if _, err := state.Apply(&ledger.Entry{Type: ledger.EntryNewCluster, Index: index + 1, Term: 1}); err != nil {
 		return 0, 0, err
 	}
 	return state.Checkpoint(context.Background())

@@ -16,6 +16,7 @@ import (
 	"github.com/quipudb/quipu/internal/ledger/backupfile"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
+	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 func diskConfig(dir, node string) Config {
@@ -101,6 +102,35 @@ func TestBackupAfterFailedCheckpoint(t *testing.T) {
 	}
 	if v, _ := openAndAdd(t, dir+"/b", "b", quipu.RequestID{}); v != 3 {
 		t.Errorf("got c = %d, want 3 (two restored adds and a new one)", v)
+	}
+}
+
+// TestElectionsAfterRestore grows a restored node to a cluster, and then passes the lead around. The terms of the backup's cluster
+// must not carry over, or a node would compare them with those of the new log.
+func TestElectionsAfterRestore(t *testing.T) {
+	t.Parallel()
+	dir, net := t.TempDir(), newNetwork()
+	openAndAdd(t, dir+"/a", "a", quipu.RequestID{})
+	s := open(t, diskConfig(dir+"/a", "a")) // the restart begins a second term
+	var backup bytes.Buffer
+	if err := errors.Join(s.Backup(t.Context(), &backup, "" /* id */), s.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Restore(&backup, dir+"/n1", "n1"); err != nil {
+		t.Fatal(err)
+	}
+	nodes := startCluster(t, net, 3, ignoreFatal, func(cfg *Config) { cfg.FS, cfg.Dir = wal.DiskFS(), dir+"/"+cfg.NodeName })
+	for i, next := range []*member{nodes[1], nodes[2], nodes[0]} {
+		poll.UntilNoError(t, "the transfer", func() error { return next.TransferLeadership(t.Context(), next.cfg.NodeName) })
+		if got, want := do(t, next.pool, add("c", 1, quipu.RequestID{}))[0].Value, quipu.Int(int64(2+i)); got != want {
+			t.Errorf("got c = %v, want %v", got, want)
+		}
+	}
+	for _, m := range nodes {
+		if err := m.Err(); err != nil {
+			t.Errorf("%s: %v", m.cfg.NodeName, err)
+		}
+		m.stop()
 	}
 }
 
