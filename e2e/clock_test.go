@@ -209,6 +209,11 @@ func TestLongDowntime(t *testing.T) {
 		if err := s.add("hits", ""); err == nil || !strings.Contains(err.Error(), "not-ready") {
 			t.Errorf("add: got %v, want not-ready", err)
 		}
+		for _, path := range []string{"/v1/tenants/default/counters/monthly", "/v1/tenants/default/counters", "/items/1/count"} {
+			if err := s.call(http.MethodGet, path, nil); err == nil || !strings.Contains(err.Error(), "--max-downtime") {
+				t.Errorf("GET %s: got %v, want an error about --max-downtime", path, err)
+			}
+		}
 	}
 
 	// The clock is wrong, and is corrected.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -38,6 +39,54 @@ func TestBackupAfterRollback(t *testing.T) {
 			return func() { database, n.env = copied, slices.Concat(longTimeouts, bigtableAt(copied.Address).env) }
 		})
 	})
+}
+
+// TestMajorityRolledBack restores two nodes while the third is away, and lets their log regain its length. They must stop
+// when the third returns, and its data must still have the lost writes.
+func TestMajorityRolledBack(t *testing.T) {
+	for name, absence := range map[string]struct{ begin, end func(*server) }{
+		"paused":  {func(n *server) { n.signal(syscall.SIGSTOP) }, func(n *server) { n.signal(syscall.SIGCONT) }},
+		"stopped": {(*server).stop, func(n *server) { n.startAsync() }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, snapshot := startLoopbackCluster(t, 3), t.TempDir()
+			restored, survivor := c.nodes[:2], c.nodes[2]
+			for _, n := range restored {
+				n.signal(syscall.SIGSTOP)
+				copyDir(t, filepath.Join(snapshot, n.name), n.dir)
+				n.signal(syscall.SIGCONT)
+			}
+			for i := range 100 {
+				survivor.addEventually("hits", fmt.Sprint("lost", i))
+			}
+			absence.begin(survivor)
+			for _, n := range restored {
+				n.kill()
+				n.dir = filepath.Join(snapshot, n.name)
+			}
+			for _, n := range restored {
+				n.startAsync()
+			}
+			for i := range 200 {
+				restored[i%2].addEventually("other", fmt.Sprint("new", i))
+			}
+			absence.end(survivor)
+			for _, n := range restored {
+				n.waitForLog("was rolled back")
+				if code := n.wait(); code != exitDoNotRestart {
+					t.Errorf("%s: got exit code %d, want %d", n.name, code, exitDoNotRestart)
+				}
+			}
+
+			survivor.kill()
+			recovered := newServer(t)
+			recovered.name = survivor.name
+			recovered.mustRun("node", "recover", survivor.dir, "--to", recovered.dir, "--force")
+			recovered.start()
+			recovered.expectValue("hits", 100)
+		})
+	}
 }
 
 // TestBackupWhileDiskIsFull checks that a cluster that rejects writes can be backed up, and that such a backup is not pruned.

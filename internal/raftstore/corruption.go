@@ -18,9 +18,15 @@ var (
 
 	// errLogMismatch indicates that the log does not continue from the last checkpoint.
 	errLogMismatch = errors.New("log and state do not match")
-	// errDiverged indicates that a majority of the voters has a different checksum.
+	// errDiverged indicates that a majority of the voters has a different checksum or different entries.
 	errDiverged = errors.New("state has diverged from the other members")
 )
+
+// markDiverged records a divergence in the data directory, and returns the error with which the store must
+// fail. Without the mark, a restarted node would serve its own counts until it noticed the divergence again.
+func (r *replica) markDiverged(evidence string) error {
+	return errors.Join(fmt.Errorf("%w: %s", errDiverged, evidence), r.dir.MarkDiverged())
+}
 
 // wrapCorruption wraps an error that indicates corruption in ErrCorrupt. It returns other errors
 // unchanged.

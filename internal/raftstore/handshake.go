@@ -50,6 +50,7 @@ const (
 	rejectRemoved            = "removed"
 	rejectRemovedPermanently = "removed for good"
 	rejectStaleDataDir       = "copy"
+	rejectOtherHistory       = "other history"
 	rejectWrongName          = "other name"
 	rejectWrongRecipient     = "other recipient"
 	rejectOldVersion         = "too old"
@@ -86,9 +87,13 @@ func (hs *handshake) hello(to uint64) []byte {
 // validate checks the hello of a connecting peer and returns its raft ID.
 //
 // Raft is safe only if members remember their votes and acknowledgments. So besides checking the
-// peer's identity, validate rejects a data directory that was copied or rolled back. There are two
-// signs of that: the directory predates the member's latest incarnation in the local ledger, or its
-// log ends before an index that the member has reported as applied.
+// peer's identity, validate rejects a data directory that was copied or rolled back. There are three
+// signs of that:
+//
+//   - The directory predates the member's latest incarnation in the local ledger.
+//   - Its log ends before an index that the member has reported as applied.
+//   - Its incarnation began at an index at which this node has applied another entry. A majority was
+//     rolled back, and has continued without contact to the other nodes.
 func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	var h hello
 	if err := json.Unmarshal(data, &h); err != nil {
@@ -115,15 +120,20 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 			rejectOldVersion, version, h.Name, h.Version)
 	}
 	ledgerAddr := ""
+	localApplied, _ := hs.replica.ledger.Applied() // read first, so that the members are at least as recent
 	for _, m := range hs.replica.ledger.Members() {
+		knowsLatest := slices.Contains(h.Incarnations, datadir.ID(m.Incarnation))
 		switch {
 		case m.ID != h.ID:
 			continue
 		case m.Name != h.Name:
 			return 0, fmt.Errorf("%s: member %d is node %q, not %q", rejectWrongName, h.ID, m.Name, h.Name)
-		case m.IncarnationIndex > h.ConfirmedAt && !slices.Contains(h.Incarnations, datadir.ID(m.Incarnation)):
+		case !knowsLatest && h.ConfirmedAt < m.IncarnationIndex:
 			return 0, fmt.Errorf("%s: the data directory of node %q predates the node's last start; it is a copy or was rolled back",
 				rejectStaleDataDir, h.Name)
+		case !knowsLatest && h.ConfirmedAt <= localApplied:
+			return 0, fmt.Errorf("%s: nodes %q and %q have committed different entries at index %d",
+				rejectOtherHistory, h.Name, hs.cfg.NodeName, h.ConfirmedAt)
 		}
 		ledgerAddr = m.Peer
 	}
@@ -165,6 +175,9 @@ func (hs *handshake) handleRejection(to uint64, reason string) {
 			"start the node with that directory, or run quipu node rebuild on this one", ErrRemoved, reason))
 	case rejectStaleDataDir:
 		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrStaleDataDir, reason))
+	case rejectOtherHistory:
+		hs.lifecycle.fail(fmt.Errorf("%w: %s; each may hold writes that the other lacks, so see Divergence in the operations guide",
+			ErrStaleDataDir, reason))
 	case rejectWrongCluster:
 		// A single rejection may mean that the peer is the misconfigured node.
 		if noQuorum {

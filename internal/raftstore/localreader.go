@@ -17,6 +17,7 @@ type localReader struct {
 	clock      *clock
 	membership *membership
 	freshness  *freshnessTracker
+	timekeeper *timekeeper
 }
 
 // staleness returns an upper bound on how far the local ledger is behind the cluster.
@@ -46,13 +47,16 @@ var errNoStateYet = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node h
 
 var errCorruptRead = &quipu.Error{Code: quipu.CodeNotReady, Message: "this node's copy of the data is corrupt; use another node"}
 
-// readLocal calls read with the ledger. It returns errNoStateYet on a new member that is still waiting
-// for its first snapshot.
+// readLocal calls read with the ledger. It fails on a new member that is still waiting for its first
+// snapshot, and while a downtime needs confirmation.
 func readLocal[T any](r *localReader, read func(*ledger.DiskLedger) (T, error)) (T, error) {
+	var zero T
+	if err := r.timekeeper.checkDowntime(); err != nil {
+		return zero, err
+	}
 	r.replica.mu.RLock()
 	defer r.replica.mu.RUnlock()
 	if applied, _ := r.replica.ledger.Applied(); applied == 0 {
-		var zero T
 		return zero, errNoStateYet
 	}
 	result, err := read(r.replica.ledger)
@@ -64,6 +68,9 @@ func readLocal[T any](r *localReader, read func(*ledger.DiskLedger) (T, error)) 
 
 // TryRead implements store.Reader.
 func (r *localReader) TryRead(ops []quipu.Op, results []quipu.Result) bool {
+	if r.timekeeper.checkDowntime() != nil {
+		return false
+	}
 	r.replica.mu.RLock()
 	defer r.replica.mu.RUnlock()
 	applied, _ := r.replica.ledger.Applied()

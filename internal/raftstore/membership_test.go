@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
@@ -123,6 +125,52 @@ func TestRollback(t *testing.T) {
 		t.Errorf("got fatal error %v, want ErrStaleDataDir", err)
 	}
 	m.stop()
+}
+
+// TestLeaderLacksCommittedEntry sends a node the appends of a leader that a rolled-back majority has elected.
+func TestLeaderLacksCommittedEntry(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		nodeTerm, leaderTerm, prevIndex, prevTerm, entryTerm int64 // relative to the node's last applied entry
+		want                                                 error
+	}{
+		"continues the log":       {leaderTerm: 1, entryTerm: 1},
+		"repeats the entry":       {leaderTerm: 1, prevIndex: -1},
+		"deposed leader":          {leaderTerm: -1, prevTerm: -1, entryTerm: -1},
+		"deposed later leader":    {nodeTerm: 2, leaderTerm: 1, prevIndex: -1, entryTerm: 1},
+		"replaces the entry":      {leaderTerm: 1, prevIndex: -1, entryTerm: 1, want: errDiverged},
+		"follows a replacement":   {leaderTerm: 1, prevTerm: 1, entryTerm: 1, want: errDiverged},
+		"continues an older term": {leaderTerm: 1, prevIndex: 9, prevTerm: -1, entryTerm: 1, want: errDiverged},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			nodes := startCluster(t, newNetwork(), 3, ignoreFatal)
+			for _, m := range nodes {
+				m.stop()
+			}
+			m := nodes[2]
+			m.restart(t) // alone, so that it applies no further entry
+			defer m.stop()
+			poll.Until(t, "the log to be replayed", func() bool { return m.reads.lastApplied() == m.replica.raftStatus().GetCommit() })
+			index, term := m.reads.applied()
+			receive := func(msg *message) {
+				msg.From, msg.To = new(nodes[0].id), new(m.id)
+				data, _ := proto.Marshal(msg)
+				m.Receive(nodes[0].id, kindRaft, data, false)
+			}
+			nodeTerm := term + uint64(c.nodeTerm)
+			receive(&message{Type: raftpb.MsgHeartbeat.Enum(), Term: &nodeTerm})
+			poll.Until(t, "the node to learn its term", func() bool { return m.leader.term.Load() >= nodeTerm })
+			receive(&message{
+				Type: raftpb.MsgApp.Enum(), Term: new(term + uint64(c.leaderTerm)),
+				Index: new(index + uint64(c.prevIndex)), LogTerm: new(term + uint64(c.prevTerm)),
+				Entries: []*raftpb.Entry{{Index: new(index + uint64(c.prevIndex) + 1), Term: new(term + uint64(c.entryTerm))}},
+			})
+			if err, marked := m.Err(), m.replica.node().Diverged; !errors.Is(err, c.want) || marked != (c.want != nil) {
+				t.Errorf("got error %v and mark %t, want error %v", err, marked, c.want)
+			}
+		})
+	}
 }
 
 // TestJoinWithLeaderNotInSnapshot checks that a node can join when its snapshot predates the current

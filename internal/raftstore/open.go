@@ -102,6 +102,7 @@ func (s *Store) openReplica() error {
 	state := s.replica.log.State()
 	s.pipeline.writer.state = state
 	s.leader.term.Store(state.Term)
+	s.reads.setApplied(s.replica.ledger.Applied())
 	s.membership.refresh()
 	return nil
 }
@@ -166,7 +167,6 @@ func (s *Store) installSnapshot(path string, index, term uint64) (err error) {
 	if err := s.openReplica(); err != nil {
 		return err
 	}
-	s.reads.setApplied(s.replica.ledger.Applied())
 	s.reads.markLost()
 	s.pipeline.proposer.outbox.markLost()
 	// If the snapshot includes this incarnation's begin entry, the applier will never see that entry.

@@ -149,9 +149,15 @@ func (r *readIndex) idle() bool {
 
 // lastApplied returns the index recorded by setApplied.
 func (r *readIndex) lastApplied() uint64 {
+	index, _ := r.applied()
+	return index
+}
+
+// applied returns the index and the term recorded by setApplied.
+func (r *readIndex) applied() (index, term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.appliedIndex
+	return r.appliedIndex, r.appliedTerm
 }
 
 // complete finishes the reads whose index has been applied. If checkTimeouts is set, it also fails

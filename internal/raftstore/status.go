@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -143,8 +142,7 @@ func (x *statusExchange) compareChecksums() {
 		}
 		x.diverged.Store(false)
 		if sum != localSum {
-			// Without the mark, a restarted node would serve its own counts until the next comparison.
-			x.lifecycle.fail(errors.Join(fmt.Errorf("%w: %d of them agree at entry %d", errDiverged, n, index), x.replica.dir.MarkDiverged()))
+			x.lifecycle.fail(x.replica.markDiverged(fmt.Sprintf("%d of them agree at entry %d", n, index)))
 		}
 		return
 	}

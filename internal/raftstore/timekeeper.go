@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger"
 )
 
@@ -191,7 +192,8 @@ func (k *timekeeper) warning(s *clockState) string {
 	switch k.problem(s) {
 	case downtimeUnconfirmed:
 		return fmt.Sprintf("the wall clock is %s log time, which exceeds --max-downtime (%v); "+
-			"correct the clock or, if it is right, run quipu clock reset", relation(s.offset), k.cfg.MaxDowntime)
+			"correct the clock if it is wrong; run quipu clock reset if the nodes were down that long, or you restored a backup; "+
+			"otherwise they have started on an old copy of their data", relation(s.offset), k.cfg.MaxDowntime)
 	case logTimeDiffers:
 		return fmt.Sprintf("the wall clock is %s log time; correct the clock or, if it is right, run quipu clock reset",
 			relation(s.offset))
@@ -227,6 +229,20 @@ func (k *timekeeper) ready() error {
 		return errors.New(k.warning(&s))
 	}
 	return errors.New("waiting for the other nodes' clocks")
+}
+
+// checkDowntime returns an error while the downtime needs confirmation. The ledger may then be an old
+// copy, or hold counters that should have expired.
+func (k *timekeeper) checkDowntime() error {
+	if k.clock.synced.Load() {
+		return nil
+	}
+	s := k.state()
+	s.majority = true // a read can arrive before the other voters' clocks do
+	if k.problem(&s) != downtimeUnconfirmed {
+		return nil
+	}
+	return &quipu.Error{Code: quipu.CodeNotReady, Message: k.warning(&s)}
 }
 
 // ClockStatus compares log time with the wall clocks.

@@ -2,6 +2,8 @@ package raftstore
 
 import (
 	"context"
+	"fmt"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -81,6 +83,7 @@ type receiver struct {
 	replica   *replica
 	leader    *leaderState
 	peers     *peerTable
+	reads     *readIndex
 	freshness *freshnessTracker
 	inbox     *combiningQueue[raftInput]
 	status    *statusExchange
@@ -120,6 +123,10 @@ func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 			r.lifecycle.fail(err)
 			return
 		}
+		if err := r.checkLeaderCompleteness(m); err != nil {
+			r.lifecycle.fail(err)
+			return
+		}
 		if t := m.GetType(); from == r.leader.id.Load() && (t == raftpb.MsgApp || t == raftpb.MsgHeartbeat) {
 			r.peers.markLeaderSeen(now)
 			if t == raftpb.MsgApp { // a heartbeat may understate the commit index
@@ -143,6 +150,27 @@ func (r *receiver) dispatch(from uint64, kind uint8, payload []byte) {
 	case kindChunk:
 		r.fetcher.handleChunk(from, payload)
 	}
+}
+
+// checkLeaderCompleteness marks this node as diverged if m is an append from a leader that lacks the last applied
+// entry. Raft rules that out (Raft paper, section 5.4), and so does not check for it. It can still happen if the data
+// directories of a majority are rolled back.
+func (r *receiver) checkLeaderCompleteness(m *message) error {
+	if m.GetType() != raftpb.MsgApp {
+		return nil
+	}
+	// A deposed leader may lack the entry, even if its term is later than the entry's (figure 8 of the paper).
+	index, term := r.reads.applied()
+	if m.GetTerm() < max(term, r.leader.term.Load()) {
+		return nil
+	}
+	// Terms never decrease within a log.
+	conflicts := func(i, t uint64) bool { return i <= index && t > term || i >= index && t < term }
+	entryConflicts := func(e *raftpb.Entry) bool { return conflicts(e.GetIndex(), e.GetTerm()) }
+	if conflicts(m.GetIndex(), m.GetLogTerm()) || slices.ContainsFunc(m.Entries, entryConflicts) {
+		return r.replica.markDiverged(fmt.Sprintf("the leader lacks the committed entry %d", index))
+	}
+	return nil
 }
 
 // claimsLeadership reports whether a message helps its sender to become or to remain the leader.

@@ -76,8 +76,14 @@ func (w *wiring) wireReads() {
 		membership: w.membership, inbox: w.inbox, schedule: w.schedule, driver: w.pipeline,
 	}
 	w.freshness = &freshnessTracker{reads: w.reads}
+	w.timekeeper = &timekeeper{
+		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
+		reads: w.reads, router: w.router, schedule: w.schedule,
+		wakeSweep: func() { w.sweeper.wake() },
+	}
 	w.local = &localReader{
 		env: w.env, replica: w.replica, clock: w.clock, membership: w.membership, freshness: w.freshness,
+		timekeeper: w.timekeeper,
 	}
 }
 
@@ -98,11 +104,6 @@ func (w *wiring) wireAdmission() {
 		membership: w.membership, peers: w.peers, freshness: w.freshness, router: w.router, inbox: w.inbox,
 		capacity:     w.capacity,
 		appliedIndex: w.reads.lastApplied, fetching: w.fetcher.running,
-	}
-	w.timekeeper = &timekeeper{
-		env: w.env, replica: w.replica, clock: w.clock, leader: w.leader, membership: w.membership,
-		reads: w.reads, router: w.router, schedule: w.schedule,
-		wakeSweep: func() { w.sweeper.wake() },
 	}
 	w.admission = &admission{
 		env: w.env, lifecycle: w.lifecycle, incarnation: w.incarnation, leader: w.leader,
@@ -169,7 +170,7 @@ func (w *wiring) wireCluster() {
 	w.receiver = &receiver{
 		env: w.env, lifecycle: w.lifecycle, replica: w.replica, leader: w.leader, peers: w.peers,
 		freshness: w.freshness, inbox: w.inbox, status: w.status, fetcher: w.fetcher, server: w.server,
-		prober: w.prober, failover: w.failover, driver: w.pipeline,
+		reads: w.reads, prober: w.prober, failover: w.failover, driver: w.pipeline,
 	}
 	reconciler := &reconciler{
 		env: w.env, replica: w.replica, clock: w.clock, peers: w.peers, router: w.router, inbox: w.inbox,
