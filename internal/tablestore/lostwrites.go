@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 )
@@ -40,6 +41,45 @@ func (r *fenceRecorder) check(ctx context.Context, index int) error {
 	}
 	return fmt.Errorf("%w: the head has epoch %d and version %d, but this node wrote epoch %d and version %d",
 		shard.ErrLostWrites, head.Epoch, head.Version, want.Epoch, want.Version)
+}
+
+// rollbackDetector reports if a read finds a shard's ring shorter than an earlier read did. Every node reads every
+// head from time to time, so a restored snapshot of the database is noticed even if the shard's owner has restarted.
+// It misses a loss that new records make up for between two reads. Calls of ReadHead must not overlap.
+type rollbackDetector struct {
+	table.Heads
+	report func(error)
+	end    uint64
+}
+
+func (d *rollbackDetector) ReadHead(ctx context.Context, index int) (table.Head, error) {
+	head, err := d.Heads.ReadHead(ctx, index)
+	if err != nil || d.advance(head) {
+		return head, err
+	}
+	// The earlier read may have seen a CAS that was still in progress. Only a serial read is sure to see it too.
+	head, err = d.ReadHeadSerial(ctx, index)
+	if err == nil && !d.advance(head) {
+		d.report(fmt.Errorf("%w: the ring no longer reaches offset %d", shard.ErrLostWrites, d.end))
+		d.end = 0 // report once
+	}
+	return head, err
+}
+
+// advance records the end of the head's ring. It returns false if that has decreased.
+func (d *rollbackDetector) advance(head table.Head) bool {
+	end, err := ring.End(head)
+	if err != nil {
+		return true // the node that acquires the shard reports this
+	}
+	d.end = max(d.end, end)
+	return end == d.end
+}
+
+// reportLostWrites stops the shard on all nodes. It is safe for concurrent use.
+func (o *owner) reportLostWrites(err error) {
+	o.lostWrites.Store(true)
+	o.logger.Error("database lost acknowledged writes; the shard is stopped until this node restarts", "error", err)
 }
 
 // lostWritesError returns an error that matches quipu.ErrShardStopped if any node has found that the database lost

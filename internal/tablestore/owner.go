@@ -80,7 +80,7 @@ func newOwner(s *Store, index int) *owner {
 		store: s, index: index, table: fenceRecorder{Table: s.table}, logger: s.cfg.Logger.With("shard", index),
 		wakeups: background.NewSignal(), requests: make(chan reconcileRequest),
 	}
-	o.route = newRoute(s.table, index, o.wakeups.Notify)
+	o.route = newRoute(&rollbackDetector{Heads: s.table, report: o.reportLostWrites}, index, o.wakeups.Notify)
 	o.declineUntil.Store(new(time.Time))
 	return o
 }
@@ -256,8 +256,7 @@ func (o *owner) discard(reason error) {
 
 func (o *owner) recordFailure(err error) {
 	if errors.Is(err, shard.ErrLostWrites) {
-		o.lostWrites.Store(true)
-		o.logger.Error("database lost acknowledged writes; the shard is stopped until this node restarts", "error", err)
+		o.reportLostWrites(err)
 	} else {
 		o.logger.Warn("cannot run shard", "error", err)
 	}

@@ -420,6 +420,8 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 				b.wantAdds(2)
 				if loseTakeover {
 					time.Sleep(40 * time.Second) // until b has flushed, and so no longer uses the head
+					// Keep the ring's length, so that only b can notice the loss.
+					old = must(c.db.Connect(nil).ReadHead(c.Context(), shard))
 					old.Epoch, old.Token, old.Owner = old.Epoch-1, table.Token{}, nil
 					c.network.set(func(ctx context.Context, _ message, _ func() []byte) ([]byte, error) { return nil, lose(ctx) })
 				}
@@ -459,6 +461,33 @@ func TestLostWritesStopTheShardOnAllNodes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestLostWritesOfAnotherOwner rolls a shard back while its owner restarts. A node that never ran the shard must notice.
+func TestLostWritesOfAnotherOwner(t *testing.T) {
+	runCluster(t, func(c *cluster) {
+		owner := c.start("a")
+		owner.wantAdds(1)
+		witness := c.start("b")
+		time.Sleep(settleTime)
+		shard := owner.owned()[0]
+		old := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+		const adds = 20 // more records than a takeover appends
+		for i := range int64(adds - 1) {
+			owner.wantAdds(2 + i)
+		}
+		time.Sleep(2 * settleTime) // until the witness has read every head
+		owner.kill()
+		c.db.SetHead(shard, old)
+		owner = c.start("a")
+		time.Sleep(2 * settleTime)
+		for _, n := range []*node{owner, witness} {
+			if got, err := n.get(shard); !errors.Is(err, quipu.ErrShardStopped) {
+				c.Errorf("read through %s = %d, %v; want ErrShardStopped", n.self.Node, got, err)
+			}
+			n.wantCount((shard+1)%testShards, adds)
+		}
+	})
 }
 
 // TestLostBlobs loses the blobs of one shard before a takeover, and then repairs the database.

@@ -45,6 +45,12 @@ func decodeState(data []byte) (state, error) {
 	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), data[stateHeaderBytes:n]}, binary.BigEndian.Uint64(data[1+8:])}, nil
 }
 
+// End returns the offset after the last record of a head's ring. It never decreases, even across takeovers.
+func End(head table.Head) (uint64, error) {
+	s, err := decodeState(head.State)
+	return s.end, err
+}
+
 // A record is compressed with Zstandard, gets a big-endian header, and is then divided into slots:
 //
 //	u32 CRC-32C of the remaining fields, u32 compressed length, u64 offset of the first slot, compressed record
