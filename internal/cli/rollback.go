@@ -14,6 +14,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
@@ -25,6 +26,7 @@ const maxEarlier = 100
 
 type earlierBackup struct {
 	path, id string
+	logTime  time.Time
 	later    int // the number of later backups of the same cluster
 }
 
@@ -38,20 +40,18 @@ func (c *backupCmd) findEarlier(ctx context.Context) error {
 		if found[b.Cluster] == maxEarlier {
 			continue
 		}
-		if id, err := b.ReadID(ctx); err != nil {
-			warnUnchecked(b.Path, err)
-		} else if quipu.ValidateItem(id) == nil {
-			c.earlier = append(c.earlier, earlierBackup{b.Path, id, found[b.Cluster]})
+		if info, err := b.ReadInfo(ctx); err != nil {
+			fmt.Fprintf(os.Stderr, "warning: cannot check the cluster against %s: %v\n", b.Path, err)
+		} else if quipu.ValidateItem(info.ID) == nil {
+			c.earlier = append(c.earlier, earlierBackup{b.Path, info.ID, info.LogTime, found[b.Cluster]})
 			found[b.Cluster]++
 		}
 	}
 	slices.SortStableFunc(c.earlier, func(a, b earlierBackup) int { return cmp.Compare(a.later, b.later) })
 	c.earlier = c.earlier[:min(len(c.earlier), maxEarlier)]
+	// The server names the first backup that it lacks. That should be the one with the newest data, whatever its file name.
+	slices.SortStableFunc(c.earlier, func(a, b earlierBackup) int { return b.logTime.Compare(a.logTime) })
 	return err
-}
-
-func warnUnchecked(path string, err error) {
-	fmt.Fprintf(os.Stderr, "warning: cannot check the cluster against %s: %v\n", path, err)
 }
 
 // request asks for a backup. The server refuses if its data is from before one of c.earlier.
@@ -73,9 +73,9 @@ func (c *backupCmd) request(ctx context.Context, cl *client.Client) (io.ReadClos
 	path := c.earlier[i].path
 	err = checkChecksum(ctx, path)
 	if errors.Is(err, backupfile.ErrInvalid) && !errors.Is(err, backupfile.ErrFormat) { // the ID itself may be damaged
-		warnUnchecked(path, err)
-		c.earlier = slices.Delete(c.earlier, i, i+1)
-		return c.request(ctx, cl)
+		return nil, fmt.Errorf("the cluster at %s may have lost acknowledged writes: it has no record of the damaged backup %s (%v)\n"+
+			"if a snapshot of its disks or database was restored, see QuipuRolledBack in the runbook; "+
+			"otherwise move that file out of the directory", cl.Servers()[0], path, err)
 	}
 	return nil, fmt.Errorf("the cluster at %s has lost acknowledged writes: its data is from before the backup %s, probably because "+
 		"a snapshot of its disks or database was restored\nsee QuipuRolledBack in the runbook; to accept the loss instead, "+

@@ -38,19 +38,20 @@ func TestBackupChecksDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	damaged, lost := withRandomID(archive, info, info.Cluster), fixChecksum(withRandomID(archive, info, info.Cluster))
+	const loss = "its data is from before the backup "
 	for _, c := range []struct {
 		name          string
 		file          []byte
 		age           time.Duration
 		otherClusters int
-		wantLoss      bool
+		wantError     string // is followed by the file's path
 	}{
-		{name: "latest", file: lost, age: time.Hour, wantLoss: true},
-		{name: "dated too early", file: lost, age: 1000 * time.Hour, wantLoss: true},
-		{name: "dated in the future", file: lost, age: -time.Hour, wantLoss: true},
-		{name: "many clusters", file: lost, age: time.Hour, otherClusters: 300, wantLoss: true},
-		{name: "next release", file: bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1), age: time.Hour, wantLoss: true},
-		{name: "damaged ID", file: damaged, age: time.Hour},
+		{name: "latest", file: lost, age: time.Hour, wantError: loss},
+		{name: "dated too early", file: lost, age: 1000 * time.Hour, wantError: loss},
+		{name: "dated in the future", file: lost, age: -time.Hour, wantError: loss},
+		{name: "many clusters", file: lost, age: time.Hour, otherClusters: 300, wantError: loss},
+		{name: "next release", file: bytes.Replace(lost, []byte(`"format": 3`), []byte(`"format": 4`), 1), age: time.Hour, wantError: loss},
+		{name: "damaged ID", file: damaged, age: time.Hour, wantError: "no record of the damaged backup "},
 		{name: "damaged header", file: archive[:100], age: time.Hour},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -67,15 +68,34 @@ func TestBackupChecksDirectory(t *testing.T) {
 				other := fmt.Sprintf("%032x", i)
 				write(other, 2*time.Hour, withRandomID(archive, info, other))
 			}
-			if !c.wantLoss {
+			if c.wantError == "" {
 				expectExit(t, "backup --dir "+dir, 0, "cannot check the cluster against "+path)
 				return
 			}
 			want, _ := filepath.Glob(dir + "/*")
-			expectExit(t, "backup --keep 1 --dir "+dir, exitFailure, "its data is from before the backup "+path)
+			expectExit(t, "backup --keep 1 --dir "+dir, exitFailure, c.wantError+path)
 			if got, _ := filepath.Glob(dir + "/*"); !slices.Equal(got, want) {
 				t.Errorf("got files %q, want %q", got, want)
 			}
 		})
 	}
+}
+
+// TestRollbackNamesNewestData dates the older of two lost backups in the future. The error must name the other one.
+func TestRollbackNamesNewestData(t *testing.T) {
+	addr, dir := startNode(t), t.TempDir()
+	var newest backupfile.Entry
+	for _, offset := range []time.Duration{time.Hour, -time.Hour} {
+		time.Sleep(2 * time.Millisecond) // log time has a resolution of a millisecond
+		archive := httpGet(t, "http://"+addr+"/v1/backup")
+		info, err := backupfile.Copy(t.Context(), io.Discard, bytes.NewReader(archive))
+		if err != nil {
+			t.Fatal(err)
+		}
+		newest, _ = backupfile.Dir(dir).Entry(info.Cluster, time.Now().Add(offset))
+		if err := os.WriteFile(newest.Path, fixChecksum(withRandomID(archive, info, info.Cluster)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expectExit(t, "backup --dir "+dir, exitFailure, "its data is from before the backup "+newest.Path)
 }

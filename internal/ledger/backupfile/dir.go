@@ -32,18 +32,18 @@ type Entry struct {
 	Time    time.Time `json:"time"`
 }
 
-// ReadID returns Info.ID from the backup's header. It checks neither the format nor the checksum.
-func (e Entry) ReadID(ctx context.Context) (string, error) {
+// ReadInfo returns the backup's header. It checks neither the format nor the checksum.
+func (e Entry) ReadInfo(ctx context.Context) (Info, error) {
 	f, err := os.Open(e.Path)
 	if err != nil {
-		return "", err
+		return Info{}, err
 	}
 	defer f.Close()
 	r, err := readHeader(ctx, f)
 	if err != nil {
-		return "", err
+		return Info{}, err
 	}
-	return r.ID, nil
+	return r.Info, nil
 }
 
 // Entry returns the entry for a new backup. It creates no file. It fails if cluster is not a cluster ID.
@@ -107,8 +107,8 @@ func (d Dir) Prune(ctx context.Context, newest Entry, keep int) (removed []Entry
 		if e.Cluster != newest.Cluster || !e.Time.Before(newest.Time) {
 			return true
 		}
-		id, err := e.ReadID(ctx)
-		return id == "" && !errors.Is(err, ErrInvalid)
+		info, err := e.ReadInfo(ctx)
+		return info.ID == "" && !errors.Is(err, ErrInvalid)
 	})
 	for _, e := range older[:max(len(older)-(keep-1), 0)] {
 		if err := removeIfPresent(e.Path); err != nil {
