@@ -137,7 +137,7 @@ func TestPrometheusScrape(t *testing.T) {
 	n.writeFile("alerts.yml", []byte(strings.ReplaceAll(readRepoFile(t, "deploy/prometheus/alerts.yml"), "offset 2m", "offset 2s")))
 	config := strings.NewReplacer("db1:8080, db2:8080, db3:8080", n.httpAddr, "15s", "1s").
 		Replace(readRepoFile(t, "deploy/prometheus/prometheus.yml"))
-	addr := startPrometheus(t, n.writeFile("prometheus.yml", []byte(config)))
+	addr, _ := startPrometheus(t, n.writeFile("prometheus.yml", []byte(config)))
 
 	waitForResult(t, addr, `ALERTS{alertname="QuipuCertificateExpiring",cluster="production"}`)
 
@@ -165,7 +165,7 @@ func TestPrometheusScrape(t *testing.T) {
 }
 
 // TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise QuipuClusterRestarted,
-// and a rolling restart must not.
+// and a rolling restart must not. The alert must outlast a restart of Prometheus.
 func TestRecentSnapshotAlert(t *testing.T) {
 	t.Parallel()
 	c := startLoopbackCluster(t, 3)
@@ -185,11 +185,11 @@ scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
 `, repo.Path(t, "deploy/prometheus/alerts.yml"), strings.Join(targets, ", ")), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	addr := startPrometheus(t, config)
+	addr, stop := startPrometheus(t, config)
 	const alert = `ALERTS{alertname="QuipuClusterRestarted",alertstate="firing"}`
 	expectQuiet := func() {
 		t.Helper()
-		waitForResult(t, addr, fmt.Sprintf("id:quipu_scrape_timestamp_seconds:min > %d unless on () %s", time.Now().Unix()+2, alert))
+		waitForResult(t, addr, fmt.Sprintf("id:quipu_cluster_info:min_timestamp > %d unless on () %s", time.Now().Unix()+2, alert))
 	}
 	expectQuiet()
 	for _, n := range c.nodes {
@@ -202,24 +202,33 @@ scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
 		n.kill()
 		n.dir = filepath.Join(snapshot, n.name)
 	}
-	time.Sleep(2 * time.Second) // Linux reports a process's start up to a second too early
+	time.Sleep(time.Second) // a scrape may take that long, which makes the start appear earlier
 	c.startAll()
 	c.nodes[0].expectValue("hits", 0)
 	waitForResult(t, addr, alert)
+
+	waitForResult(t, addr, "absent(id:quipu_uptime_seconds:restarted)")
+	stop()
+	addr, _ = startPrometheus(t, config)
+	waitForResult(t, addr, fmt.Sprintf("timestamp(%s) > %d", alert, time.Now().Unix()+1))
 }
 
-// startPrometheus runs Prometheus until the test ends, and returns its address.
-func startPrometheus(t *testing.T, configFile string) string {
+// startPrometheus runs Prometheus until stop is called or the test ends. Its data is next to configFile.
+func startPrometheus(t *testing.T, configFile string) (addr string, stop func()) {
 	t.Helper()
-	addr := freeAddr(t)
-	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file", configFile,
-		"--storage.tsdb.path", t.TempDir(), "--web.listen-address", addr, "--log.level", "warn")
+	addr = freeAddr(t)
+	cmd := exec.Command("prometheus", "--config.file", configFile,
+		"--storage.tsdb.path", configFile+".data", "--web.listen-address", addr, "--log.level", "warn")
 	cmd.Stderr = t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { cmd.Wait() }) // the end of the test's context kills the process
-	return addr
+	stop = func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}
+	t.Cleanup(stop)
+	return addr, stop
 }
 
 // waitForResult waits until a query to the Prometheus server at addr returns one series.

@@ -338,20 +338,20 @@ tests:
     input_series:
       - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
         values: 1x10 stale
-      - series: 'process_start_time_seconds{job="quipu",instance="a"}'
-        values: 0x10 stale
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 0+30x10 stale
       - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
         values: _x40 1x40
-      - series: 'process_start_time_seconds{job="quipu",instance="b"}'
-        values: _x40 1190x40
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: _x40 10+30x40
       - series: 'quipu_cluster_info{job="quipu",instance="c",id="2"}'
         values: 1 _ 1 _ 1 _ 1 _ 1
-      - series: 'process_start_time_seconds{job="quipu",instance="c"}'
-        values: 0 _ 0 _ 100 _ 100 _ 100
+      - series: 'quipu_uptime_seconds{job="quipu",instance="c"}'
+        values: 0 _ 60 _ 20 _ 80 _ 140
       - series: 'quipu_cluster_info{job="quipu",instance="d",id="2"}'
         values: _ 1 _ 1 _ 1 _ 1
-      - series: 'process_start_time_seconds{job="quipu",instance="d"}'
-        values: _ 0 _ 0 _ 100 _ 100
+      - series: 'quipu_uptime_seconds{job="quipu",instance="d"}'
+        values: _ 30 _ 90 _ 50 _ 110
     alert_rule_test:
       - alertname: QuipuClusterRestarted
         eval_time: 30m
@@ -370,18 +370,18 @@ tests:
     input_series:
       - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
         values: 1x10 stale _x9 1x20
-      - series: 'process_start_time_seconds{job="quipu",instance="a"}'
-        values: 0x2 170x7 stale _x9 170x20
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 0+60x2 10+60x7 stale _x9 1090+60x20
       - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
         values: 1x10 stale _x9 1x20
-      - series: 'process_start_time_seconds{job="quipu",instance="b"}'
-        values: 0x3 230x6 stale _x9 230x20
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: 0+60x3 10+60x6 stale _x9 1030+60x20
       - series: 'quipu_cluster_info{job="quipu",instance="c",id="2"}'
         values: 1x5 stale
       - series: 'quipu_cluster_info{job="quipu",instance="c",id="3"}'
         values: _x10 1x30
-      - series: 'process_start_time_seconds{job="quipu",instance="c"}'
-        values: 0x5 stale _x3 590x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="c"}'
+        values: 0+60x5 stale _x3 10+60x30
     alert_rule_test:
       - {alertname: QuipuClusterRestarted, eval_time: 30m, exp_alerts: []}
 

@@ -109,10 +109,11 @@ const (
 	gauge   = prometheus.GaugeValue
 )
 
-// collectClusterID lets Prometheus notice that the nodes serve other data than before. A node cannot notice that itself,
+// collectIdentity lets Prometheus notice that the nodes may serve other data than before. A node cannot notice that itself,
 // because it keeps nothing outside its data.
-func (n *Node) collectClusterID(emit emitFunc) {
+func (n *Node) collectIdentity(emit emitFunc) {
 	emit("quipu_cluster_info", "Always 1, labeled with the cluster ID.", gauge, 1, "id", n.store.info().Cluster)
+	emit("quipu_uptime_seconds", "Time since the node started, by the monotonic clock.", gauge, time.Since(n.startTime).Seconds())
 }
 
 // collectPool reports group commit statistics, and the rejections by per-tenant limits.

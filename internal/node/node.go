@@ -176,7 +176,7 @@ func (n *Node) open(ctx context.Context) (err error) {
 
 	for _, c := range []collector{
 		n.collectPool, n.collectServers, n.collectOTLP, n.collectMemory, n.collectReloads, n.collectAccess, n.leases.collect, n.store.collect,
-		n.backupRecord().collect, n.collectClusterID,
+		n.backupRecord().collect, n.collectIdentity,
 	} {
 		n.metrics.registry.MustRegister(c)
 	}

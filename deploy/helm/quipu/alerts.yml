@@ -113,25 +113,31 @@ groups:
 
       # A new leader can briefly be a few entries behind. The offset allows for that. A delay would not do, because new writes
       # soon raise the index again.
-      - alert: QuipuRolledBack
+      - record: id:quipu_committed_index:dropped
         expr: id:quipu_committed_index:max < max_over_time(id:quipu_committed_index:max[14d] offset 2m)
-        keep_firing_for: 1d
+
+      # Unlike keep_firing_for, a recorded series outlasts a restart of Prometheus.
+      - alert: QuipuRolledBack
+        expr: present_over_time(id:quipu_committed_index:dropped[1d])
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.id }} serves an older copy of its data."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurolledback
 
       # A time at which all scraped nodes were last known to run.
-      - record: id:quipu_scrape_timestamp_seconds:min
+      - record: id:quipu_cluster_info:min_timestamp
         expr: min without (instance) (timestamp(quipu_cluster_info))
 
       # After a recent snapshot is restored, the log can regain its length before QuipuRolledBack sees the drop. Only a node that
-      # kept running could notice that, so this alert fires if every node has started since the previous evaluation's scrapes.
-      - alert: QuipuClusterRestarted
+      # kept running could notice that, so this series exists if every node has started since the previous evaluation's scrapes.
+      # It uses the uptime, because a node's wall clock may differ from that of Prometheus.
+      - record: id:quipu_uptime_seconds:restarted
         expr: |
-          min without (instance) (quipu_cluster_info * ignoring (id) group_left process_start_time_seconds)
-            > last_over_time(id:quipu_scrape_timestamp_seconds:min[14d] offset 1ms)
-        keep_firing_for: 1h
+          min without (instance) (timestamp(quipu_cluster_info) - ignoring (id) group_left quipu_uptime_seconds)
+            > last_over_time(id:quipu_cluster_info:min_timestamp[14d] offset 1ms)
+
+      - alert: QuipuClusterRestarted
+        expr: present_over_time(id:quipu_uptime_seconds:restarted[1h])
         labels: {severity: warning}
         annotations:
           summary: "All nodes of cluster {{ $labels.id }} have restarted. Check that they came back with their latest data."
