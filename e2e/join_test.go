@@ -6,18 +6,10 @@ import (
 	"bytes"
 	"io"
 	"net"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
 )
-
-func copyDir(t *testing.T, dst, src string) {
-	t.Helper()
-	if err := os.CopyFS(dst, os.DirFS(src)); err != nil {
-		t.Fatal(err)
-	}
-}
 
 // TestJoinRejected checks that a node exits with the reason if it cannot join, and that failed joins
 // and invalid peer connections do not affect the cluster.

@@ -81,6 +81,13 @@ func freeAddr(t *testing.T) string {
 	return addr
 }
 
+func copyDir(t *testing.T, dst, src string) {
+	t.Helper()
+	if err := os.CopyFS(dst, os.DirFS(src)); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func dialTCP(addr string) (net.Conn, error) { return net.DialTimeout("tcp", addr, 10*time.Second) }
 
 // waitFor is poll.UntilNoError with waitTimeout.
