@@ -5,7 +5,8 @@ package e2e
 import (
 	"fmt"
 	"os"
-	"strings"
+	"path/filepath"
+	"regexp"
 	"testing"
 )
 
@@ -17,12 +18,15 @@ func TestHungDiskExit(t *testing.T) {
 	n := c.leader()
 	detach := n.injectDiskFault(hungDisk)
 	n.waitForLog("disk has not responded")
-	// strace holds the hung threads even after the process has called exit. Detach only once the main thread
-	// is gone, so that a shutdown that waits for the disk fails the test.
+	// strace holds the hung threads even after the process has called exit, and the main thread may be one of them. Detach
+	// only once all other threads are gone, so that a shutdown that waits for the disk fails the test.
+	heldOrDead := regexp.MustCompile(`State:\t[tZ]`)
 	waitFor(t, n.name+" to exit", func() error {
-		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
-		if err == nil && !strings.Contains(string(status), "State:\tZ") {
-			return fmt.Errorf("it is still running:\n%s", n.out.String())
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.cmd.Process.Pid))
+		for _, path := range threads {
+			if status, err := os.ReadFile(path); err == nil && !heldOrDead.Match(status) {
+				return fmt.Errorf("it is still running:\n%s", n.out.String())
+			}
 		}
 		return nil
 	})
