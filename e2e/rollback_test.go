@@ -24,9 +24,7 @@ func TestBackupAfterRollback(t *testing.T) {
 		n.start()
 		testBackupAfterRollback(t, n, func() func() {
 			dir := t.TempDir()
-			if err := os.CopyFS(dir, os.DirFS(n.dir)); err != nil {
-				t.Fatal(err)
-			}
+			copyDir(t, dir, n.dir)
 			return func() { n.dir = dir }
 		})
 	})
