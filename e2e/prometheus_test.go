@@ -3,10 +3,16 @@
 package e2e
 
 import (
+	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"log"
+	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
 	"net/url"
 	"os"
 	"os/exec"
@@ -164,37 +170,23 @@ func TestPrometheusScrape(t *testing.T) {
 	waitForResult(t, addr, `ALERTS{alertname="QuipuClusterChanged",alertstate="firing"} and on (id) quipu_cluster_info`)
 }
 
-// TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise QuipuClusterRestarted,
+// TestRecentSnapshotAlert restores a snapshot that is too recent for QuipuRolledBack. That must raise QuipuRollbackPossible,
 // and a rolling restart must not. The alert must outlast a restart of Prometheus.
 func TestRecentSnapshotAlert(t *testing.T) {
 	t.Parallel()
 	c := startLoopbackCluster(t, 3)
 	snapshot := t.TempDir()
-	var targets []string
 	for _, n := range c.nodes {
 		n.kill()
 		copyDir(t, filepath.Join(snapshot, n.name), n.dir)
-		targets = append(targets, n.httpAddr)
 	}
 	c.startAll()
-	config := filepath.Join(t.TempDir(), "prometheus.yml")
-	if err := os.WriteFile(config, fmt.Appendf(nil, `
-global: {scrape_interval: 1s, evaluation_interval: 1s}
-rule_files: [%q]
-scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
-`, repo.Path(t, "deploy/prometheus/alerts.yml"), strings.Join(targets, ", ")), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	config := writeAlertConfig(t, c.nodes)
 	addr, stop := startPrometheus(t, config)
-	const alert = `ALERTS{alertname="QuipuClusterRestarted",alertstate="firing"}`
-	expectQuiet := func() {
-		t.Helper()
-		waitForResult(t, addr, fmt.Sprintf("id:quipu_cluster_info:min_timestamp > %d unless on () %s", time.Now().Unix()+2, alert))
-	}
-	expectQuiet()
+	expectNoRollbackAlert(t, addr)
 	for _, n := range c.nodes {
 		n.restart()
-		expectQuiet()
+		expectNoRollbackAlert(t, addr)
 	}
 
 	c.nodes[0].addEventually("hits", "lost")
@@ -205,12 +197,70 @@ scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
 	time.Sleep(time.Second) // a scrape may take that long, which makes the start appear earlier
 	c.startAll()
 	c.nodes[0].expectValue("hits", 0)
-	waitForResult(t, addr, alert)
+	waitForResult(t, addr, rollbackAlert)
 
 	waitForResult(t, addr, "absent(id:quipu_uptime_seconds:restarted)")
 	stop()
 	addr, _ = startPrometheus(t, config)
-	waitForResult(t, addr, fmt.Sprintf("timestamp(%s) > %d", alert, time.Now().Unix()+1))
+	waitForResult(t, addr, fmt.Sprintf("timestamp(%s) > %d", rollbackAlert, time.Now().Unix()+1))
+}
+
+// TestDatabaseSnapshotAlert restores a recent snapshot of the database while one node restarts and the other keeps running.
+func TestDatabaseSnapshotAlert(t *testing.T) {
+	t.Parallel()
+	database := startEmulatorAt(t, freeAddr(t))
+	c := bigtableAt(database.Address).startCluster(t, 2, 2)
+	addr, _ := startPrometheus(t, writeAlertConfig(t, c.nodes))
+	expectNoRollbackAlert(t, addr)
+	c.nodes[0].restart()
+	expectNoRollbackAlert(t, addr)
+
+	var snapshot bytes.Buffer
+	if err := database.Save(t.Context(), &snapshot); err != nil {
+		t.Fatal(err)
+	}
+	c.nodes[0].addEventually("hits", "lost")
+	c.nodes[0].kill()
+	database.Close()
+	c.nodes[1].waitUntilUnready("database")
+	database = startEmulatorAt(t, database.Address)
+	if err := database.Load(t.Context(), &snapshot); err != nil {
+		t.Fatal(err)
+	}
+	c.nodes[0].startAsync()
+	waitForResult(t, addr, rollbackAlert)
+}
+
+const rollbackAlert = `ALERTS{alertname="QuipuRollbackPossible",alertstate="firing"}`
+
+// expectNoRollbackAlert waits until the rules have seen new scrapes without raising rollbackAlert.
+func expectNoRollbackAlert(t *testing.T, addr string) {
+	t.Helper()
+	waitForResult(t, addr, fmt.Sprintf("id:quipu_cluster_info:min_timestamp > %d unless on () %s", time.Now().Unix()+2, rollbackAlert))
+}
+
+// writeAlertConfig returns a configuration file with which Prometheus scrapes the nodes and evaluates the rules every second.
+// It scrapes through proxies, because a node may be in another network namespace.
+func writeAlertConfig(t *testing.T, nodes []*server) string {
+	t.Helper()
+	var targets []string
+	for _, n := range nodes {
+		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.httpAddr})
+		proxy.Transport = &http.Transport{DialContext: func(_ context.Context, _, addr string) (net.Conn, error) { return n.dial(addr) }}
+		proxy.ErrorLog = log.New(io.Discard, "", 0)
+		target := httptest.NewServer(proxy)
+		t.Cleanup(target.Close)
+		targets = append(targets, target.Listener.Addr().String())
+	}
+	config := filepath.Join(t.TempDir(), "prometheus.yml")
+	if err := os.WriteFile(config, fmt.Appendf(nil, `
+global: {scrape_interval: 1s, evaluation_interval: 1s}
+rule_files: [%q]
+scrape_configs: [{job_name: quipu, static_configs: [{targets: [%s]}]}]
+`, repo.Path(t, "deploy/prometheus/alerts.yml"), strings.Join(targets, ", ")), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return config
 }
 
 // startPrometheus runs Prometheus until stop is called or the test ends. Its data is next to configFile.

@@ -333,7 +333,7 @@ tests:
 
   # Cluster 1 returns after an outage, under another name. Cluster 2 restarts between two scrapes, and one evaluation sees
   # the new process of c together with the old process of d.
-  - name: QuipuClusterRestarted fires
+  - name: QuipuRollbackPossible fires
     interval: 30s
     input_series:
       - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
@@ -353,19 +353,19 @@ tests:
       - series: 'quipu_uptime_seconds{job="quipu",instance="d"}'
         values: _ 30 _ 90 _ 50 _ 110
     alert_rule_test:
-      - alertname: QuipuClusterRestarted
+      - alertname: QuipuRollbackPossible
         eval_time: 30m
         exp_alerts:
           - exp_labels: {job: quipu, severity: warning, id: "1"}
             exp_annotations:
-              summary: All nodes of cluster 1 have restarted. Check that they came back with their latest data.
-              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+              summary: Cluster 1 was interrupted. Check that it came back with its latest data.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurollbackpossible
           - exp_labels: {job: quipu, severity: warning, id: "2"}
             exp_annotations:
-              summary: All nodes of cluster 2 have restarted. Check that they came back with their latest data.
-              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+              summary: Cluster 2 was interrupted. Check that it came back with its latest data.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurollbackpossible
   # Cluster 1 has a rolling restart, and then cannot be scraped for a while. Cluster 3 is restored from a backup of cluster 2.
-  - name: QuipuClusterRestarted is quiet
+  - name: QuipuRollbackPossible is quiet
     interval: 1m
     input_series:
       - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
@@ -383,7 +383,88 @@ tests:
       - series: 'quipu_uptime_seconds{job="quipu",instance="c"}'
         values: 0+60x5 stale _x3 10+60x30
     alert_rule_test:
-      - {alertname: QuipuClusterRestarted, eval_time: 30m, exp_alerts: []}
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # Node b restarts just before a reaches it again.
+  - name: QuipuRollbackPossible fires in a partition
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 3x30
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 3x8 1 3x20
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: 900+60x9 10+60x20
+    alert_rule_test: &rollbackPossible
+      - alertname: QuipuRollbackPossible
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, id: "1"}
+            exp_annotations:
+              summary: Cluster 1 was interrupted. Check that it came back with its latest data.
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurollbackpossible
+  # No node of this cluster restarts during the partition.
+  - name: QuipuRollbackPossible is quiet in a partition
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 3x30
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 3x8 1 3x9 2 3x9
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: 900+60x19 10+60x10
+      - series: 'quipu_uptime_seconds{job="quipu",cluster="other",instance="b"}'
+        values: 900+60x9 10+60x20
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # The first scrape comes before the node has reached its peers.
+  - name: QuipuRollbackPossible is quiet while a node connects
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 1+60x30
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 3x30
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 1 3x29
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # Node b takes over a shard when the database returns.
+  - name: QuipuRollbackPossible fires after a database outage
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'quipu_database_errors_total{job="quipu",instance="a",call="put_heartbeat"}'
+        values: 0x9 20x20
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="b"}'
+        values: 4x10 5x19
+    alert_rule_test: *rollbackPossible
+  # The owners keep their shards through the outage, so they would notice a loss.
+  - name: QuipuRollbackPossible is quiet after a database outage
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'quipu_database_errors_total{job="quipu",instance="a",call="put_heartbeat"}'
+        values: 0x9 20x20
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="b"}'
+        values: 4x20 5x9
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
 
   - name: QuipuClockSkew fires
     interval: 1m

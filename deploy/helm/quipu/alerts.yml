@@ -136,12 +136,31 @@ groups:
           min without (instance) (timestamp(quipu_cluster_info) - ignoring (id) group_left quipu_uptime_seconds)
             > last_over_time(id:quipu_cluster_info:min_timestamp[14d] offset 1ms)
 
-      - alert: QuipuClusterRestarted
-        expr: present_over_time(id:quipu_uptime_seconds:restarted[1h])
+      # Some node cannot reach a majority of the voters, or the database. A node that has just started gets time to connect.
+      - record: id:quipu_cluster_info:cut_off
+        expr: |
+          group without (instance) (
+            quipu_cluster_info and ignoring (id, call) (
+              (quipu_voters_healthy <= quipu_voters / 2 and quipu_uptime_seconds > 30)
+              or increase(quipu_database_errors_total{call=~"put_heartbeat|read_heartbeats"}[2m]) > 0
+            )
+          )
+
+      # A node that is cut off can miss a rollback, even though it keeps running. This series exists if a node loads stored data
+      # at such a time, because it starts or takes over a shard.
+      - record: id:quipu_cluster_info:loaded_while_cut_off
+        expr: |
+          present_over_time(id:quipu_cluster_info:cut_off[2m])
+            and ignoring (id, instance) (quipu_uptime_seconds < 120 or increase(quipu_shard_takeovers_total[2m]) > 0)
+
+      - alert: QuipuRollbackPossible
+        expr: |
+          present_over_time(id:quipu_uptime_seconds:restarted[1h])
+            or present_over_time(id:quipu_cluster_info:loaded_while_cut_off[1h])
         labels: {severity: warning}
         annotations:
-          summary: "All nodes of cluster {{ $labels.id }} have restarted. Check that they came back with their latest data."
-          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuclusterrestarted
+          summary: "Cluster {{ $labels.id }} was interrupted. Check that it came back with its latest data."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurollbackpossible
 
       - alert: QuipuClockSkew
         expr: |
