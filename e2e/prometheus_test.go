@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -228,6 +229,21 @@ func TestDatabaseSnapshotAlert(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0].startAsync()
+	waitForResult(t, addr, rollbackAlert)
+}
+
+// TestCopiedDatabaseAlert begins a rolling restart onto a recent copy of the database. No node has an error.
+func TestCopiedDatabaseAlert(t *testing.T) {
+	t.Parallel()
+	database := startEmulator(t)
+	c := bigtableAt(database.Address).startCluster(t, 2, 2)
+	addr, _ := startPrometheus(t, writeAlertConfig(t, c.nodes))
+	expectNoRollbackAlert(t, addr)
+
+	n, copied := c.nodes[0], copyEmulator(t, database)
+	n.addEventually("hits", "lost")
+	n.env = slices.Concat(longTimeouts, bigtableAt(copied.Address).env)
+	n.restart()
 	waitForResult(t, addr, rollbackAlert)
 }
 

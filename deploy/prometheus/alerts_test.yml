@@ -465,6 +465,74 @@ tests:
         values: 4x20 5x9
     alert_rule_test:
       - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # Node b needs minutes to load its data, while a is partitioned.
+  - name: QuipuRollbackPossible fires after a slow start
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 3x30
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 3x8 1x21
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: 900+60x8 stale _x4 200+60x16
+    alert_rule_test: *rollbackPossible
+  # The node knows no voters until it has its first snapshot.
+  - name: QuipuRollbackPossible is quiet while a node joins
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 1+60x30
+      - series: 'quipu_voters{job="quipu",instance="a"}'
+        values: 0x5 3x24
+      - series: 'quipu_voters_healthy{job="quipu",instance="a"}'
+        values: 0x5 3x24
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # The nodes move to a copy of the database so quickly that only one scrape shows it.
+  - name: QuipuRollbackPossible fires on two databases
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
+        values: 1x30
+      - series: 'quipu_cluster_info{job="quipu",instance="c",id="1"}'
+        values: 1x30
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="a"}'
+        values: 4x9 8x20
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="b"}'
+        values: 4x30
+      - series: 'quipu_members{job="quipu",instance="a",state="alive"}'
+        values: 3x9 1 3x19
+      - series: 'quipu_members{job="quipu",instance="b",state="alive"}'
+        values: 3x30
+    alert_rule_test: *rollbackPossible
+  # Node c restarts between two of its scrapes, and a takes over its shards.
+  - name: QuipuRollbackPossible is quiet on one database
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
+        values: 1x30
+      - series: 'quipu_cluster_info{job="quipu",instance="c",id="1"}'
+        values: 1x30
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="a"}'
+        values: 4x9 8x20
+      - series: 'quipu_shard_takeovers_total{job="quipu",instance="b"}'
+        values: 4x30
+      - series: 'quipu_members{job="quipu",instance="a",state="alive"}'
+        values: 3x9 2 3x19
+      - series: 'quipu_members{job="quipu",instance="b",state="alive"}'
+        values: 3x30
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
 
   - name: QuipuClockSkew fires
     interval: 1m

@@ -136,22 +136,36 @@ groups:
           min without (instance) (timestamp(quipu_cluster_info) - ignoring (id) group_left quipu_uptime_seconds)
             > last_over_time(id:quipu_cluster_info:min_timestamp[14d] offset 1ms)
 
-      # Some node cannot reach a majority of the voters, or the database. A node that has just started gets time to connect.
+      # The fraction of the scraped nodes that each node of a table store finds running in its database.
+      - record: instance:quipu_members:running_ratio
+        expr: |
+          (sum without (state) (quipu_members{state=~"alive|unknown"}) and quipu_shard_takeovers_total)
+            * ignoring (id) group_left (id) quipu_cluster_info
+            / ignoring (instance) group_left count without (instance) (quipu_cluster_info)
+
+      # Some node cannot reach a majority of the voters, or the database. A node that is starting or joining gets time to connect.
+      # The last two lines find nodes that use different copies of the database: one misses most nodes, or none sees them all.
       - record: id:quipu_cluster_info:cut_off
         expr: |
           group without (instance) (
             quipu_cluster_info and ignoring (id, call) (
-              (quipu_voters_healthy <= quipu_voters / 2 and quipu_uptime_seconds > 30)
+              (quipu_voters_healthy <= (quipu_voters > 1) / 2 and quipu_uptime_seconds > 30)
               or increase(quipu_database_errors_total{call=~"put_heartbeat|read_heartbeats"}[2m]) > 0
             )
+            or instance:quipu_members:running_ratio < 0.5
+            or max without (instance) (instance:quipu_members:running_ratio) < 1
           )
 
       # A node that is cut off can miss a rollback, even though it keeps running. This series exists if a node loads stored data
-      # at such a time, because it starts or takes over a shard.
+      # at such a time, because it starts or takes over a shard. A node cannot be scraped until it has loaded its data, so one that
+      # reappears counts as starting, whatever its uptime.
       - record: id:quipu_cluster_info:loaded_while_cut_off
         expr: |
-          present_over_time(id:quipu_cluster_info:cut_off[2m])
-            and ignoring (id, instance) (quipu_uptime_seconds < 120 or increase(quipu_shard_takeovers_total[2m]) > 0)
+          present_over_time(id:quipu_cluster_info:cut_off[2m]) and ignoring (id, instance) (
+            quipu_uptime_seconds < 120
+            or (quipu_uptime_seconds unless quipu_uptime_seconds offset 2m)
+            or increase(quipu_shard_takeovers_total[2m]) > 0
+          )
 
       - alert: QuipuRollbackPossible
         expr: |

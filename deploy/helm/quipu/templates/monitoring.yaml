@@ -12,6 +12,7 @@ spec:
       {{- include "quipu.selector" (list . "pods") | nindent 6 }}
   endpoints:
     - port: metrics
+      interval: 15s
       scheme: {{ include "quipu.scheme" . }}
       {{- with .Values.monitoring.tokenSecretName }}
       authorization:
