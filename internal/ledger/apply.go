@@ -42,6 +42,7 @@ type machine struct {
 
 // apply applies the next log entry. It panics with a storageError if it cannot read the storage.
 func (sm *machine) apply(e *Entry) store.ApplyStatus {
+	previousTerm, previousTime := sm.meta.term, sm.meta.time
 	sm.meta.index, sm.meta.term = e.Index, e.Term
 	if e.Type == EntrySettings {
 		sm.meta.settings = e.Settings
@@ -64,6 +65,7 @@ func (sm *machine) apply(e *Entry) store.ApplyStatus {
 	case EntryBatch:
 		status = sm.applyBatch(e)
 	}
+	sm.meta.extendTimeline(previousTerm, previousTime)
 	if sm.checksums != nil {
 		sm.checksums.record(sm.meta.index, sm.meta.checksum)
 	}
@@ -125,12 +127,13 @@ func (sm *machine) beginIncarnation(e *Entry) store.ApplyStatus {
 	return store.Applied
 }
 
-// resetCluster ends all incarnations and clears the membership. It keeps names and request IDs.
+// resetCluster ends all incarnations and clears the membership and the timeline. It keeps names and request IDs.
 func (sm *machine) resetCluster() {
 	for _, inc := range sm.meta.incarnations {
 		sm.endIncarnation(inc)
 	}
 	sm.meta.membership = membership{}
+	sm.meta.timeline = nil
 }
 
 // endIncarnation marks inc as ended and discards its cached results.

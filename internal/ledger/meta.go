@@ -11,6 +11,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/store"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
 // meta is the ledger's metadata. It is small, so every checkpoint writes it in full. Only the
@@ -42,6 +43,7 @@ type meta struct {
 	version      uint64     // see MaxVersion
 	incarnations map[[16]byte]*incarnation
 	membership
+	timeline timeline.Timeline // see extendTimeline
 
 	// No live name has a key in the expiry index before sweptBefore, and none ever will. Checkpoints raise
 	// it. It is 0 if the ledger supports rewinds.
@@ -60,7 +62,7 @@ type incarnation struct {
 }
 
 // stateFormat is the version of the encoding of all keys and values. It is the first byte of the metadata.
-const stateFormat = 4
+const stateFormat = 5
 
 func (m *meta) encode(dst []byte) []byte {
 	putUvarint := func(v uint64) { dst = binary.AppendUvarint(dst, v) }
@@ -102,7 +104,7 @@ func (m *meta) encode(dst []byte) []byte {
 		putUvarint(uint64(boolByte(inc.ended)))
 		putVarint(inc.endedAt)
 	}
-	return m.membership.encode(dst)
+	return m.timeline.Encode(m.membership.encode(dst))
 }
 
 func (m *meta) decode(data []byte) error {
@@ -148,6 +150,9 @@ func (m *meta) decode(data []byte) error {
 		m.incarnations[id] = inc
 	}
 	m.membership.decode(&d)
+	if d.err == nil {
+		m.timeline, d.data, d.err = timeline.Decode(d.data)
+	}
 	if d.err != nil || len(d.data) > 0 {
 		return errors.New("malformed ledger metadata")
 	}
@@ -176,6 +181,31 @@ func (m *meta) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt
 // isDropped reports whether dropAll has dropped the tenant's keyspace, and the tenant has not been
 // written to since. Such a tenant has no names, whatever its counts say.
 func (m *meta) isDropped(t *tenant) bool { return !t.reserved && t.keyspace < m.firstLiveKeyspace }
+
+// maxTimelineSpans makes the timeline cover at least the last 512 leaders.
+const maxTimelineSpans = 1024
+
+// extendTimeline adds the entry that was just applied to the timeline. Its arguments describe the previous entry.
+//
+// The first entry of a term starts a span. That is not enough, because a majority that was rolled back uses its terms a
+// second time. It does so at a later time, so the term's first change of log time starts another span.
+func (m *meta) extendTimeline(previousTerm uint64, previousTime int64) {
+	switch {
+	case len(m.members) == 0: // a table store keeps its timeline in the ring
+	case len(m.timeline) == 0 || m.term != previousTerm:
+		m.timeline = m.timeline.With(timeline.Span{Start: m.index, Writer: m.term}, maxTimelineSpans)
+	case m.timeline.Last().Writer == m.term && m.time != previousTime:
+		m.timeline = m.timeline.With(timeline.Span{Start: m.index, Writer: uint64(m.time)}, maxTimelineSpans)
+	}
+}
+
+// Timeline returns the timeline of the applied entries, and the index of the last one. The timeline is empty until
+// the cluster has a member.
+func (l *Ledger) Timeline() (t timeline.Timeline, applied uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.meta.timeline, l.meta.index
+}
 
 // Incarnation describes one run of a node.
 type Incarnation struct {

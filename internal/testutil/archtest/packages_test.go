@@ -20,7 +20,7 @@ const module = "github.com/quipudb/quipu"
 // lower layers. Every component may import the root package.
 var layers = [][]string{
 	{"internal/naming", "internal/payload"}, // the root package imports these
-	{"internal/limit", "internal/reload", "internal/reuse", "internal/wire"},
+	{"internal/limit", "internal/reload", "internal/reuse", "internal/timeline", "internal/wire"},
 	{"client", "internal/auth", "internal/background", "internal/network", "internal/store"},
 	{"internal/balancer", "internal/lease", "internal/ledger", "internal/pool"},
 	{"internal/metering"},

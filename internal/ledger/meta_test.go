@@ -1,0 +1,43 @@
+package ledger
+
+import (
+	"testing"
+
+	"github.com/quipudb/quipu/internal/ledger/pebblekv"
+	"github.com/quipudb/quipu/internal/timeline"
+)
+
+// TestTimeline checks which logs contain the last entry of a survivor. Each ledger restarts after every entry.
+func TestTimeline(t *testing.T) {
+	type entry struct {
+		term uint64
+		ms   int64
+	}
+	timelineOf := func(entries []entry) (timeline.Timeline, uint64) {
+		tl := newTestLedger(t, pebblekv.Options{})
+		tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{9}, Node: "a", Member: Member{ID: 1}})
+		start := tl.meta.time
+		for _, e := range entries {
+			if _, err := tl.Apply(&Entry{Type: EntryVersion, Index: tl.meta.index + 1, Term: e.term, Timestamp: start + e.ms}); err != nil {
+				t.Fatal(err)
+			}
+			tl.checkpointAndReopen()
+		}
+		return tl.Timeline()
+	}
+	survivor, applied := timelineOf([]entry{{5, 0}, {5, 10}, {5, 20}})
+	for name, test := range map[string]struct {
+		entries []entry
+		want    bool
+	}{
+		"same leader":        {[]entry{{5, 0}, {5, 10}, {5, 20}, {5, 30}}, true},
+		"later leader":       {[]entry{{5, 0}, {5, 10}, {5, 20}, {6, 0}, {6, 30}}, true},
+		"lost one entry":     {[]entry{{5, 0}, {5, 10}, {6, 0}, {6, 30}}, false},
+		"term is used again": {[]entry{{5, 0}, {5, 30}, {5, 40}, {5, 50}}, false},
+	} {
+		leader, _ := timelineOf(test.entries)
+		if span, known := leader.At(applied); !known || (span == survivor.Last()) != test.want {
+			t.Errorf("%s: got timelines %v and %v, want a match at entry %d to be %t", name, survivor, leader, applied, test.want)
+		}
+	}
+}
