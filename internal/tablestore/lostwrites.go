@@ -3,77 +3,96 @@ package tablestore
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
+	"log/slog"
+	"sync"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/tablestore/ring"
 	"github.com/quipudb/quipu/internal/tablestore/shard"
 	"github.com/quipudb/quipu/internal/tablestore/table"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
-// fenceRecorder remembers the last update of one shard's head that the database acknowledged to this process.
+// rollbackDetector reports if a shard's head lacks a record that this process has written, or has seen in an earlier head.
+// It is safe for concurrent use.
 //
-// A running shard notices lost writes by itself. However, a database usually loses writes in a crash, and the shard
-// stops during that outage, so its successor must check.
-type fenceRecorder struct {
+// A running shard notices lost writes by itself. However, a database usually loses writes in a crash or a restore, and the
+// shard stops during that outage. Every node reads every head from time to time, so any node that kept running can notice.
+type rollbackDetector struct {
 	table.Table
-	acknowledged atomic.Pointer[table.Fence]
+	report func(error)
+	logger *slog.Logger
+
+	mu     sync.Mutex
+	latest ringPosition
 }
 
-func (r *fenceRecorder) Update(ctx context.Context, index int, fence table.Fence, u table.Update) (bool, error) {
-	applied, err := r.Table.Update(ctx, index, fence, u)
+// ringPosition identifies a committed record. The zero value stands for an empty ring.
+type ringPosition struct {
+	end  uint64 // offset after the record
+	span timeline.Span
+}
+
+// missingFrom reports whether a ring certainly lacks the record.
+func (p ringPosition) missingFrom(t timeline.Timeline, end uint64) bool {
+	if p.end == 0 {
+		return false
+	}
+	span, known := t.At(p.end - 1)
+	return end < p.end || known && span != p.span
+}
+
+func (d *rollbackDetector) Update(ctx context.Context, index int, fence table.Fence, u table.Update) (bool, error) {
+	applied, err := d.Table.Update(ctx, index, fence, u)
 	if applied && err == nil {
-		fence.Version++
-		r.acknowledged.Store(&fence)
+		d.observe(u.State, ringPosition{})
 	}
 	return applied, err
 }
 
-// check returns an error that matches shard.ErrLostWrites if the head is older than the acknowledged update.
-func (r *fenceRecorder) check(ctx context.Context, index int) error {
-	want := r.acknowledged.Load()
-	if want == nil {
-		return nil
-	}
-	head, err := r.ReadHeadSerial(ctx, index)
-	if err != nil || head.Epoch > want.Epoch || head.Token == want.Token && head.Version >= want.Version {
-		return err
-	}
-	return fmt.Errorf("%w: the head has epoch %d and version %d, but this node wrote epoch %d and version %d",
-		shard.ErrLostWrites, head.Epoch, head.Version, want.Epoch, want.Version)
-}
-
-// rollbackDetector reports if a read finds a shard's ring shorter than an earlier read did. Every node reads every
-// head from time to time, so a restored snapshot of the database is noticed even if the shard's owner has restarted.
-// It misses a loss that new records make up for between two reads. Calls of ReadHead must not overlap.
-type rollbackDetector struct {
-	table.Heads
-	report func(error)
-	end    uint64
-}
-
 func (d *rollbackDetector) ReadHead(ctx context.Context, index int) (table.Head, error) {
-	head, err := d.Heads.ReadHead(ctx, index)
-	if err != nil || d.advance(head) {
-		return head, err
-	}
-	// The earlier read may have seen a CAS that was still in progress. Only a serial read is sure to see it too.
-	head, err = d.ReadHeadSerial(ctx, index)
-	if err == nil && !d.advance(head) {
-		d.report(fmt.Errorf("%w: the ring no longer reaches offset %d", shard.ErrLostWrites, d.end))
-		d.end = 0 // report once
+	want := d.position()
+	head, err := d.Table.ReadHead(ctx, index)
+	if err == nil && !d.observe(head.State, want) {
+		// An earlier read may have seen a CAS that was still in progress. Only a serial read is sure to see it too.
+		return d.ReadHeadSerial(ctx, index)
 	}
 	return head, err
 }
 
-// advance records the end of the head's ring. It returns false if that has decreased.
-func (d *rollbackDetector) advance(head table.Head) bool {
-	end, err := ring.End(head)
+func (d *rollbackDetector) ReadHeadSerial(ctx context.Context, index int) (table.Head, error) {
+	want := d.position() // the read may miss records that are committed after it starts
+	head, err := d.Table.ReadHeadSerial(ctx, index)
+	if err == nil && !d.observe(head.State, want) {
+		d.report(fmt.Errorf("%w: the ring lacks the record that ended at offset %d", shard.ErrLostWrites, want.end))
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.latest = ringPosition{} // report once
+	}
+	return head, err
+}
+
+func (d *rollbackDetector) position() ringPosition {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.latest
+}
+
+// observe remembers the last record of a head's state. It returns false if the state lacks the record at want.
+func (d *rollbackDetector) observe(state []byte, want ringPosition) bool {
+	t, end, err := ring.Timeline(state)
 	if err != nil {
 		return true // the node that acquires the shard reports this
 	}
-	d.end = max(d.end, end)
-	return end == d.end
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.latest.missingFrom(t, end) {
+		if _, known := t.At(d.latest.end - 1); d.latest.end > 0 && !known {
+			d.logger.Warn("cannot check for a rollback, because this node has missed too many takeovers")
+		}
+		d.latest = ringPosition{end, t.Last()}
+	}
+	return !want.missingFrom(t, end)
 }
 
 // reportLostWrites stops the shard on all nodes. It is safe for concurrent use.

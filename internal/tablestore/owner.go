@@ -1,6 +1,7 @@
 package tablestore
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -43,7 +44,7 @@ type owner struct {
 	store    *Store
 	index    int
 	route    *route
-	table    fenceRecorder
+	table    *rollbackDetector
 	logger   *slog.Logger
 	wakeups  background.Signal // makes run reconcile soon
 	requests chan reconcileRequest
@@ -77,10 +78,11 @@ type reconcileRequest struct {
 
 func newOwner(s *Store, index int) *owner {
 	o := &owner{
-		store: s, index: index, table: fenceRecorder{Table: s.table}, logger: s.cfg.Logger.With("shard", index),
+		store: s, index: index, logger: s.cfg.Logger.With("shard", index),
 		wakeups: background.NewSignal(), requests: make(chan reconcileRequest),
 	}
-	o.route = newRoute(&rollbackDetector{Heads: s.table, report: o.reportLostWrites}, index, o.wakeups.Notify)
+	o.table = &rollbackDetector{Table: s.table, report: o.reportLostWrites, logger: o.logger}
+	o.route = newRoute(o.table, index, o.wakeups.Notify)
 	o.declineUntil.Store(new(time.Time))
 	return o
 }
@@ -208,12 +210,13 @@ func (o *owner) open(ctx context.Context, v *view, epoch uint64) (*shard.Shard, 
 	// A takeover that has much to replay may need longer than the first timeout.
 	ctx, cancel := context.WithTimeout(ctx, backoff(cfg.Deadline, 16*cfg.Deadline, o.failures))
 	defer cancel()
-	if err := o.table.check(ctx, o.index); err != nil {
-		return nil, err
+	// Check for lost writes first, so that the head stays unchanged for a repair of the database.
+	if _, err := o.table.ReadHead(ctx, o.index); err != nil || o.lostWrites.Load() {
+		return nil, cmp.Or(err, o.lostWritesError())
 	}
 	self, _ := json.Marshal(o.store.self) // cannot fail for this type
 	return shard.Acquire(ctx, shard.Config{
-		Table: &o.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
+		Table: o.table, Shard: o.index, Owner: self, Now: o.store.clock.now, Version: v.ledgerVersion,
 		RequestIDRetention: cfg.RequestIDRetention, MaxClockSkew: cfg.MaxClockSkew, Evaluator: cfg.Evaluator,
 		CacheBytes: cfg.CacheBytes / shards, Resources: o.store.resources, Logger: cfg.Logger,
 	}, epoch)

@@ -490,6 +490,60 @@ func TestLostWritesOfAnotherOwner(t *testing.T) {
 	})
 }
 
+// TestLostWritesBehindNewRecords pauses a node until the ring has regained its length, after the given number of takeovers.
+func TestLostWritesBehindNewRecords(t *testing.T) {
+	for name, test := range map[string]struct {
+		ownShard, rollBack bool
+		takeovers          int
+	}{
+		"own shard":               {ownShard: true, rollBack: true, takeovers: 1},
+		"another owner's shard":   {rollBack: true, takeovers: 1},
+		"several takeovers":       {rollBack: true, takeovers: 10},
+		"no loss":                 {ownShard: true, takeovers: 3},
+		"no loss, many takeovers": {takeovers: 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, func(c *cluster) {
+				other, witness := c.start("a"), c.start("b")
+				time.Sleep(2 * settleTime)
+				shard := other.owned()[0]
+				if test.ownShard {
+					shard = witness.owned()[0]
+				}
+				other.wantAdd(shard, 1)
+				old := must(c.db.Connect(nil).ReadHead(c.Context(), shard))
+				other.wantAdd(shard, 2)
+				if !test.ownShard {
+					time.Sleep(2 * settleTime) // until the witness has read every head
+				}
+				witness.pause()
+				other.kill()
+				count := int64(2)
+				if test.rollBack {
+					c.db.SetHead(shard, old)
+					count--
+				}
+				for range test.takeovers {
+					other.kill()
+					other = c.start("a")
+					time.Sleep(2 * settleTime)
+					count++
+					other.wantAdd(shard, count)
+				}
+				witness.resume()
+				time.Sleep(2 * settleTime)
+				for _, n := range []*node{other, witness} {
+					if test.rollBack {
+						n.wantAddFails(shard, quipu.CodeShardStopped)
+					} else {
+						n.wantCount(shard, count)
+					}
+				}
+			})
+		})
+	}
+}
+
 // TestLostBlobs loses the blobs of one shard before a takeover, and then repairs the database.
 func TestLostBlobs(t *testing.T) {
 	runCluster(t, func(c *cluster) {

@@ -9,25 +9,31 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/quipudb/quipu/internal/tablestore/table"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
 // state is the content of table.Head.State. The records from the checkpoint's offset up to end are in the ring.
 type state struct {
 	checkpoint Checkpoint
 	end        uint64
+	timeline   timeline.Timeline // has a span for each takeover that was followed by a record
 }
 
+// maxTimelineSpans is small, because every update writes the timeline.
+const maxTimelineSpans = 16
+
 // stateFormat is the version of the state, of the records, and of the data that a checkpoint refers to.
-const stateFormat = 3
+const stateFormat = 4
 
 // A state is stored as these big-endian fields:
 //
-//	u8 format, u64 offset of the checkpoint, u64 end, data of the checkpoint, u32 CRC-32C of the preceding fields
+//	u8 format, u64 offset of the checkpoint, u64 end, timeline, data of the checkpoint, u32 CRC-32C of the preceding fields
 const stateHeaderBytes = 1 + 8 + 8
 
 func (s state) encode() []byte {
 	data := binary.BigEndian.AppendUint64([]byte{stateFormat}, s.checkpoint.Offset)
-	data = append(binary.BigEndian.AppendUint64(data, s.end), s.checkpoint.Data...)
+	data = binary.BigEndian.AppendUint64(data, s.end)
+	data = append(s.timeline.Encode(data), s.checkpoint.Data...)
 	return binary.BigEndian.AppendUint32(data, crc32.Checksum(data, castagnoli))
 }
 
@@ -42,13 +48,15 @@ func decodeState(data []byte) (state, error) {
 	if data[0] != stateFormat {
 		return state{}, fmt.Errorf("unsupported ring format %d (supported: %d): use the release that wrote it", data[0], stateFormat)
 	}
-	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), data[stateHeaderBytes:n]}, binary.BigEndian.Uint64(data[1+8:])}, nil
+	spans, rest, err := timeline.Decode(data[stateHeaderBytes:n])
+	return state{Checkpoint{binary.BigEndian.Uint64(data[1:]), rest}, binary.BigEndian.Uint64(data[1+8:]), spans}, err
 }
 
-// End returns the offset after the last record of a head's ring. It never decreases, even across takeovers.
-func End(head table.Head) (uint64, error) {
-	s, err := decodeState(head.State)
-	return s.end, err
+// Timeline returns the timeline of a table.Head.State, and the offset after the last record. That offset never
+// decreases, even across takeovers.
+func Timeline(headState []byte) (t timeline.Timeline, end uint64, err error) {
+	s, err := decodeState(headState)
+	return s.timeline, s.end, err
 }
 
 // A record is compressed with Zstandard, gets a big-endian header, and is then divided into slots:

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/quipudb/quipu/internal/tablestore/table"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
 var (
@@ -156,7 +158,10 @@ func (r *Ring) Release(ctx context.Context) error {
 // update commits u together with a new state. It repeats the same CAS until its outcome is known or ctx is done.
 // At most one of the attempts can take effect, because each expects the same fence.
 func (r *Ring) update(ctx context.Context, u table.Update) error {
-	next := state{checkpoint: r.checkpoint, end: r.state.end + uint64(len(u.Slots))}
+	next := state{checkpoint: r.checkpoint, end: r.state.end + uint64(len(u.Slots)), timeline: r.state.timeline}
+	if writer := binary.BigEndian.Uint64(r.fence.Token[:]); len(u.Slots) > 0 && next.timeline.Last().Writer != writer {
+		next.timeline = next.timeline.With(timeline.Span{Start: r.state.end, Writer: writer}, maxTimelineSpans)
+	}
 	u.State = next.encode()
 	nextFence := r.fence
 	nextFence.Version++

@@ -13,6 +13,7 @@ import (
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/mutant"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
 // fixture is a database with one shard.
@@ -150,7 +151,7 @@ func TestRecordsAreCompressed(t *testing.T) {
 }
 
 func TestDamagedHeadIsRejected(t *testing.T) {
-	data := state{Checkpoint{1, []byte("root")}, 3}.encode()
+	data := state{Checkpoint{1, []byte("root")}, 3, timeline.Timeline{{Start: 2, Writer: 7}}}.encode()
 	for i := range data {
 		data[i] ^= 1
 		if s, err := decodeState(data); err == nil {
