@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -85,6 +86,41 @@ func TestMajorityRolledBack(t *testing.T) {
 			recovered.expectValue("hits", 100)
 		})
 	}
+}
+
+// TestCopiedTable checks that a node serves the counts of a copied table only after an operator has accepted it.
+func TestCopiedTable(t *testing.T) {
+	t.Parallel()
+	emulator := startEmulator(t)
+	db := bigtableAt(emulator.Address)
+	n := db.startCluster(t, 1, 2).nodes[0]
+	n.mustRun("add", "hits", "7")
+	n.stop()
+	var tables bytes.Buffer
+	if err := emulator.Save(t.Context(), &tables); err != nil {
+		t.Fatal(err)
+	}
+	renamed := bytes.ReplaceAll(tables.Bytes(), []byte("/instances/i"), []byte("/instances/j"))
+	if err := emulator.Load(t.Context(), bytes.NewReader(renamed)); err != nil {
+		t.Fatal(err)
+	}
+
+	const problem = "p/j/quipu is a copy of p/i/quipu"
+	db.args = append(db.args, "--bigtable-instance", "j")
+	for _, command := range []string{"init", "check"} {
+		if out, err := db.run(command); err == nil || !strings.Contains(out, problem) {
+			t.Errorf("store %s: got %v and %q, want an error with %q", command, err, out, problem)
+		}
+	}
+	n = db.newNode(t, n.name)
+	n.startAsync()
+	n.waitForLog(problem)
+	if code := n.wait(); code != exitFailure {
+		t.Errorf("got exit code %d, want %d", code, exitFailure)
+	}
+	db.init(t, "--accept-copy")
+	n.start()
+	n.expectValue("hits", 7)
 }
 
 // TestBackupWhileDiskIsFull checks that a cluster that rejects writes can be backed up, and that such a backup is not pruned.

@@ -54,8 +54,8 @@ type bigtableFlags struct {
 // database is a configured Cassandra or Bigtable driver.
 type database struct {
 	node.Database
-	init  func(context.Context, table.Layout) error      // creates the schema
-	check func(context.Context) ([]table.Finding, error) // reports unsafe database settings
+	init  func(ctx context.Context, l table.Layout, acceptCopy bool) error // creates the schema
+	check func(context.Context) ([]table.Finding, error)                   // reports unsafe database settings
 }
 
 // database returns the selected driver, or nil for the embedded store.
@@ -98,7 +98,10 @@ func (f *cassandraFlags) database(logger *slog.Logger) (*database, error) {
 			Kind: "Cassandra", Location: "cassandra/" + f.Keyspace, Durability: "written at " + f.Consistency,
 			Open: func(ctx context.Context) (table.Table, error) { return cassandra.Open(ctx, cfg) },
 		},
-		init:  func(ctx context.Context, l table.Layout) error { return cassandra.Init(ctx, cfg, l) },
+		init: func(ctx context.Context, l table.Layout, acceptCopy bool) error {
+			cfg.AcceptCopy = acceptCopy
+			return cassandra.Init(ctx, cfg, l)
+		},
 		check: func(ctx context.Context) ([]table.Finding, error) { return cassandra.Check(ctx, cfg) },
 	}, nil
 }
@@ -136,7 +139,10 @@ func (f *bigtableFlags) database() (*database, error) {
 			Kind: "Bigtable", Location: "bigtable/" + f.Project + "/" + f.Instance + "/" + f.Table, Durability: "committed in one cluster",
 			Open: func(ctx context.Context) (table.Table, error) { return bigtable.Open(ctx, cfg) },
 		},
-		init:  func(ctx context.Context, l table.Layout) error { return bigtable.Init(ctx, cfg, l) },
+		init: func(ctx context.Context, l table.Layout, acceptCopy bool) error {
+			cfg.AcceptCopy = acceptCopy
+			return bigtable.Init(ctx, cfg, l)
+		},
 		check: func(ctx context.Context) ([]table.Finding, error) { return bigtable.Check(ctx, cfg) },
 	}, nil
 }
@@ -189,6 +195,8 @@ type storeInitCmd struct {
 	databaseFlags
 	Shards  int           `help:"Number of shards, up to 256; limits the nodes that share the work (default: the existing number, or 16)."`
 	Timeout time.Duration `help:"Time limit for the command." default:"1m"`
+
+	AcceptCopy bool `help:"Let nodes use a copied keyspace or table; stop all nodes of the original first."`
 }
 
 func (*storeInitCmd) Help() string {
@@ -208,7 +216,7 @@ func (c *storeInitCmd) Run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	if err := db.init(ctx, layout); err != nil {
+	if err := db.init(ctx, layout, c.AcceptCopy); err != nil {
 		return err
 	}
 	t, err := db.Open(ctx)

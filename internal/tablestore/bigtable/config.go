@@ -22,6 +22,8 @@ type Config struct {
 	AppProfile string
 	// Table defaults to "quipu".
 	Table string
+	// AcceptCopy lets Init take over a table that was copied from another. No node may use the original afterwards.
+	AcceptCopy bool
 	// Emulator is the address of an emulator to use instead of the service.
 	Emulator string
 	// Timeout limits each request, including the client library's retries. The default is 10 s.
@@ -52,6 +54,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	return c, errors.Join(errs...)
 }
+
+// location identifies the table among all copies of its data. It is stored in the layout.
+func (c Config) location() string { return c.Project + "/" + c.Instance + "/" + c.Table }
 
 // newClient calls the constructor of one of the library's clients with the options for c. The client's
 // context is never canceled, because the client refreshes its credentials with it.

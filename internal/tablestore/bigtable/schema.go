@@ -18,7 +18,7 @@ import (
 )
 
 // schemaVersion identifies the format of the rows.
-const schemaVersion = 3
+const schemaVersion = 4
 
 // families maps each column family to its garbage collection policy. An upload that is delayed for longer than its
 // tombstone exists only wastes space.
@@ -35,6 +35,7 @@ type storedLayout struct {
 	SchemaVersion int      `json:"schema_version"`
 	ClusterID     [16]byte `json:"cluster_id"`
 	Shards        int      `json:"shards"`
+	Location      string   `json:"location"`
 	Ready         bool     `json:"ready"` // Init has created all heads
 }
 
@@ -85,6 +86,9 @@ func (t *Table) load(ctx context.Context) error {
 	}
 	if !stored.Ready {
 		return table.Finding{Problem: "table " + t.cfg.Table + " is not initialized", Remedy: "run quipu store init"}
+	}
+	if err := table.CheckLocation(stored.Location, t.cfg.location()); err != nil {
+		return err
 	}
 	t.layout = stored.layout()
 	// This transaction changes nothing, because the layout exists.
@@ -154,7 +158,7 @@ func (c Config) createTable(ctx context.Context) error {
 }
 
 func (t *Table) createRows(ctx context.Context, requested, proposed table.Layout) error {
-	stored := storedLayout{SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards}
+	stored := storedLayout{SchemaVersion: schemaVersion, ClusterID: proposed.ClusterID, Shards: proposed.Shards, Location: t.cfg.location()}
 	hasLayout := columnFilter(headFamily, layoutColumn)
 	if _, err := t.mutateIf(ctx, layoutRow, hasLayout, nil, stored.mutation()); err != nil {
 		return err
@@ -163,7 +167,16 @@ func (t *Table) createRows(ctx context.Context, requested, proposed table.Layout
 	if err != nil {
 		return err
 	}
-	if err := requested.Match(stored.layout()); err != nil || stored.Ready {
+	if err := requested.Match(stored.layout()); err != nil {
+		return err
+	}
+	if t.cfg.AcceptCopy && stored.Location != t.cfg.location() {
+		stored.Location = t.cfg.location()
+		if _, err := t.mutateIf(ctx, layoutRow, hasLayout, stored.mutation(), nil); err != nil {
+			return err
+		}
+	}
+	if err := table.CheckLocation(stored.Location, t.cfg.location()); err != nil || stored.Ready {
 		return err
 	}
 	create := bt.NewMutation()

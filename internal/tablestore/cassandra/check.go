@@ -281,6 +281,9 @@ func (t *Table) tableFindings(ctx context.Context) (found findings) {
 	if _, err := t.loadLayout(ctx); err != nil {
 		return findings{t.diagnose(err)}
 	}
+	if err := t.checkLocation(ctx); err != nil {
+		return findings{t.diagnose(err)}
+	}
 	tables, err := t.listTables(ctx)
 	if err != nil {
 		return findings{t.diagnose(err)}

@@ -36,6 +36,8 @@ type Config struct {
 	// Replication is the number of replicas with which Init creates the keyspace: either for every
 	// datacenter, such as the default "3", or by datacenter, such as "east:3,west:3".
 	Replication string
+	// AcceptCopy lets Init take over a keyspace that was copied from another. No node may use the original afterwards.
+	AcceptCopy bool
 	// Consistency defaults to Quorum.
 	Consistency Consistency
 	// Datacenter is the datacenter whose servers receive the requests. LocalQuorum requires it.

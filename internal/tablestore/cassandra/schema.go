@@ -18,13 +18,13 @@ import (
 )
 
 // schemaVersion identifies the tables below and the format of their contents.
-const schemaVersion = 4
+const schemaVersion = 5
 
 const (
 	// layoutTable has one row. Init sets its ready column after it has created everything else.
 	layoutTable      = "quipu_layout"
 	layoutDefinition = `(id int PRIMARY KEY, schema_version int, cluster_id blob, shards int,
-		consistency text, ready boolean) WITH comment = 'Quipu: layout of the data'`
+		consistency text, location text, ready boolean) WITH comment = 'Quipu: layout of the data'`
 )
 
 // headSlot is an empty row before the ring. To evaluate a condition on static columns, Cassandra reads the
@@ -88,7 +88,7 @@ func Init(ctx context.Context, cfg Config, layout table.Layout) error {
 	}
 	// An initialized keyspace is only read, so this case needs no permission to create tables.
 	if stored, err := t.loadLayout(ctx); err == nil {
-		return layout.Match(stored)
+		return t.checkExisting(ctx, layout, stored)
 	} else if !errors.Is(err, t.errUninitialized()) {
 		return err
 	}
@@ -117,7 +117,39 @@ func Init(ctx context.Context, cfg Config, layout table.Layout) error {
 	if _, err := t.loadLayout(ctx); err != nil {
 		return t.diagnose(err)
 	}
-	return nil
+	return t.checkExisting(ctx, layout, stored)
+}
+
+// checkExisting returns an error unless Init may use a keyspace that has a layout. It applies Config.AcceptCopy.
+func (t *Table) checkExisting(ctx context.Context, requested, stored table.Layout) error {
+	if err := requested.Match(stored); err != nil {
+		return err
+	}
+	if !t.cfg.AcceptCopy {
+		return t.checkLocation(ctx)
+	}
+	location, err := t.location(ctx)
+	if err != nil {
+		return err
+	}
+	return wrap("store the layout", t.execIdempotent(ctx, "UPDATE $ks.quipu_layout SET location = ? WHERE id = 0 IF EXISTS", location))
+}
+
+// location identifies the keyspace among the copies of its data. It is stored in the layout.
+func (t *Table) location(ctx context.Context) (string, error) {
+	var cluster string
+	err := t.session.Query("SELECT cluster_name FROM system.local").Consistency(gocql.One).ScanContext(ctx, &cluster)
+	return cluster + "/" + t.cfg.Keyspace, wrap("read the cluster name", err)
+}
+
+// checkLocation returns a table.Finding if the keyspace is a copy. The schema version must have been checked.
+func (t *Table) checkLocation(ctx context.Context) error {
+	var stored string
+	readErr := retry(ctx, func() error {
+		return t.session.Query(t.cql("SELECT location FROM $ks.quipu_layout WHERE id = 0")).ScanContext(ctx, &stored)
+	})
+	actual, err := t.location(ctx)
+	return cmp.Or(wrap("read the layout", readErr), err, table.CheckLocation(stored, actual))
 }
 
 // execIdempotent executes a statement of Init, with retries.
@@ -203,9 +235,13 @@ func (t *Table) proposeLayout(ctx context.Context, layout table.Layout) (stored 
 	if err := t.createTables(ctx, map[string]string{layoutTable: layoutDefinition}, [16]byte{}); err != nil {
 		return stored, err
 	}
-	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, ready) "+
-		"VALUES (0, ?, ?, ?, ?, false) IF NOT EXISTS",
-		schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName())
+	location, err := t.location(ctx)
+	if err != nil {
+		return stored, err
+	}
+	err = t.execIdempotent(ctx, "INSERT INTO $ks.quipu_layout (id, schema_version, cluster_id, shards, consistency, location, ready) "+
+		"VALUES (0, ?, ?, ?, ?, ?, false) IF NOT EXISTS",
+		schemaVersion, layout.ClusterID[:], layout.Shards, t.cfg.quorumName(), location)
 	if err != nil {
 		return stored, wrap("store the layout", err)
 	}

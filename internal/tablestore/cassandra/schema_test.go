@@ -114,6 +114,25 @@ func TestInitAfterDrop(t *testing.T) {
 	}
 }
 
+func TestCopiedKeyspace(t *testing.T) {
+	original, cfg := cassandratest.Init(t, table.Layout{Shards: 2}), cassandratest.Init(t, table.Layout{Shards: 2})
+	var layout string
+	must(t, cassandratest.Session(t, cfg).Query("SELECT JSON * FROM "+original.Keyspace+".quipu_layout").Scan(&layout))
+	accepting := cfg
+	accepting.AcceptCopy = true
+	for _, statement := range []string{
+		"INSERT INTO $ks.quipu_layout JSON '" + layout + "'",
+		"UPDATE $ks.quipu_layout SET location = 'Other Cluster/$ks' WHERE id = 0 IF EXISTS",
+	} {
+		admin(t, cfg)(statement)
+		wantRejected(t, cfg, "is a copy of")
+		must(t, initialize(t, accepting))
+		if got, want := cassandratest.Open(t, cfg).Layout(), cassandratest.Open(t, original).Layout(); got != want {
+			t.Errorf("got layout %+v, want %+v", got, want)
+		}
+	}
+}
+
 func TestOtherSchemas(t *testing.T) {
 	cfg := cassandratest.Config(t, 1)
 	exec := admin(t, cfg)

@@ -45,6 +45,9 @@ func Open(ctx context.Context, cfg Config) (*Table, error) {
 		return nil, fmt.Errorf("%w; run quipu store check for details", err)
 	}
 	if t.layout, err = t.loadLayout(ctx); err == nil {
+		err = t.checkLocation(ctx)
+	}
+	if err == nil {
 		err = t.requireUsable(ctx)
 	}
 	if err != nil {

@@ -49,3 +49,15 @@ func CheckSchemaVersion(kind, name string, stored, supported int) error {
 	}
 	return nil
 }
+
+// CheckLocation returns a Finding unless the data is at the location that it has stored. A copy has the cluster ID of its
+// original, so nodes would otherwise serve its older counts, or divide their writes between the two.
+func CheckLocation(stored, actual string) error {
+	if stored == actual {
+		return nil
+	}
+	return Finding{
+		Problem: fmt.Sprintf("%s is a copy of %s, and lacks any writes that the original received later", actual, stored),
+		Remedy:  "use the original, or stop all of its nodes and then run quipu store init --accept-copy",
+	}
+}
