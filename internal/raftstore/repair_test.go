@@ -227,3 +227,22 @@ func TestRepairNeedsSpace(t *testing.T) {
 		t.Errorf("got %v, want an error about disk space", err)
 	}
 }
+
+// TestDivergenceWhileVoterIsDown checks that two nodes that disagree do not wait for the checksum of a dead third.
+func TestDivergenceWhileVoterIsDown(t *testing.T) {
+	t.Parallel()
+	net := newNetwork()
+	nodes := startCluster(t, net, 3)
+	defer nodes[0].stop()
+	defer nodes[1].stop()
+	nodes[2].stop()
+	net.dropStatus.Store(true)
+	admission := nodes[0].admission
+	poll.Until(t, "the node to reject writes", func() bool {
+		index := nodes[0].Stats().Ledger.AppliedIndex
+		report, _ := json.Marshal(statusReport{WallClock: time.Now().UnixMilli(), ChecksumIndex: index, Checksum: 42})
+		admission.status.checksumIndex.Store(index)
+		admission.status.receive(nodes[1].id, report)
+		return admission.problem() == Diverged && admission.check() == quipu.CodeNotReady
+	})
+}

@@ -111,8 +111,8 @@ func (x *statusExchange) receive(from uint64, data []byte) {
 }
 
 // compareChecksums compares the voters' checksums at checksumIndex. If a majority agrees on a checksum
-// that differs from the local one, the store fails. If all voters have reported and there is no
-// majority, the correct state is unknown and writes are rejected.
+// that differs from the local one, the store fails. If all live voters have reported, and they disagree
+// without a majority, the correct state is unknown and writes are rejected.
 func (x *statusExchange) compareChecksums() {
 	x.replica.mu.RLock()
 	defer x.replica.mu.RUnlock()
@@ -121,21 +121,20 @@ func (x *statusExchange) compareChecksums() {
 	if !known {
 		return
 	}
-	votes, reported := map[uint64]int{}, 0
+	votes, allReported := map[uint64]int{}, true
 	for _, id := range voters {
 		sum := localSum
 		if id != x.id {
 			report, ok := x.peers.report(id)
 			if !ok || report.ChecksumIndex != index {
+				allReported = allReported && !x.peers.seenWithin(id, aliveTimeout)
 				continue
 			}
 			sum = report.Checksum
 		}
 		votes[sum]++
-		reported++
 	}
 	majority := len(voters)/2 + 1
-	allReported := reported == len(voters)
 	for sum, n := range votes {
 		if n < majority {
 			continue
@@ -146,7 +145,7 @@ func (x *statusExchange) compareChecksums() {
 		}
 		return
 	}
-	if allReported && !x.diverged.Swap(true) {
+	if allReported && len(votes) > 1 && !x.diverged.Swap(true) {
 		x.logger.Error("replicas diverged with no majority; rejecting writes", "index", index, "checksums", votes)
 		x.capacity.notify()
 	}
