@@ -41,7 +41,8 @@ func TestBackupAfterRollback(t *testing.T) {
 }
 
 // TestMajorityRolledBack restores two nodes while the third is away, and lets their log regain its length. They must stop
-// when the third returns, and its data must still have the lost writes.
+// when the third returns, and its data must still have the lost writes. Neither terms nor incarnations show the rollback,
+// because an election is lost too, and the restored nodes restart again.
 func TestMajorityRolledBack(t *testing.T) {
 	for name, absence := range map[string]struct{ begin, end func(*server) }{
 		"paused":  {func(n *server) { n.signal(syscall.SIGSTOP) }, func(n *server) { n.signal(syscall.SIGCONT) }},
@@ -56,6 +57,9 @@ func TestMajorityRolledBack(t *testing.T) {
 				copyDir(t, filepath.Join(snapshot, n.name), n.dir)
 				n.signal(syscall.SIGCONT)
 			}
+			leader := c.leader()
+			leader.stop()
+			leader.start()
 			for i := range 100 {
 				survivor.addEventually("hits", fmt.Sprint("lost", i))
 			}
@@ -69,6 +73,11 @@ func TestMajorityRolledBack(t *testing.T) {
 			}
 			for i := range 200 {
 				restored[i%2].addEventually("other", fmt.Sprint("new", i))
+			}
+			for _, n := range restored {
+				n.kill()
+				n.startAsync()
+				n.addEventually("other", n.name)
 			}
 			absence.end(survivor)
 			for _, n := range restored {

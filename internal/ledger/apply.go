@@ -42,7 +42,7 @@ type machine struct {
 
 // apply applies the next log entry. It panics with a storageError if it cannot read the storage.
 func (sm *machine) apply(e *Entry) store.ApplyStatus {
-	previousTerm, previousTime := sm.meta.term, sm.meta.time
+	previousTerm := sm.meta.term
 	sm.meta.index, sm.meta.term = e.Index, e.Term
 	if e.Type == EntrySettings {
 		sm.meta.settings = e.Settings
@@ -65,7 +65,7 @@ func (sm *machine) apply(e *Entry) store.ApplyStatus {
 	case EntryBatch:
 		status = sm.applyBatch(e)
 	}
-	sm.meta.extendTimeline(previousTerm, previousTime)
+	sm.meta.extendTimeline(e, previousTerm)
 	if sm.checksums != nil {
 		sm.checksums.record(sm.meta.index, sm.meta.checksum)
 	}

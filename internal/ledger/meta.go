@@ -185,17 +185,18 @@ func (m *meta) isDropped(t *tenant) bool { return !t.reserved && t.keyspace < m.
 // maxTimelineSpans makes the timeline cover at least the last 512 leaders.
 const maxTimelineSpans = 1024
 
-// extendTimeline adds the entry that was just applied to the timeline. Its arguments describe the previous entry.
+// extendTimeline adds the entry that was just applied to the timeline.
 //
 // The first entry of a term starts a span. That is not enough, because a majority that was rolled back uses its terms a
-// second time. It does so at a later time, so the term's first change of log time starts another span.
-func (m *meta) extendTimeline(previousTerm uint64, previousTime int64) {
+// second time. It does so at a later time, so the term's first batch starts another span. Other entries would not do, because
+// a node may stamp them before its clock accounts for its downtime.
+func (m *meta) extendTimeline(e *Entry, previousTerm uint64) {
 	switch {
 	case len(m.members) == 0: // a table store keeps its timeline in the ring
 	case len(m.timeline) == 0 || m.term != previousTerm:
 		m.timeline = m.timeline.With(timeline.Span{Start: m.index, Writer: m.term}, maxTimelineSpans)
-	case m.timeline.Last().Writer == m.term && m.time != previousTime:
-		m.timeline = m.timeline.With(timeline.Span{Start: m.index, Writer: uint64(m.time)}, maxTimelineSpans)
+	case e.Type == EntryBatch && m.timeline.Last().Writer == m.term:
+		m.timeline = m.timeline.With(timeline.Span{Start: m.index, Writer: uint64(e.Timestamp)}, maxTimelineSpans)
 	}
 }
 

@@ -18,7 +18,8 @@ func TestTimeline(t *testing.T) {
 		tl.apply(&Entry{Type: EntryBegin, Incarnation: [16]byte{9}, Node: "a", Member: Member{ID: 1}})
 		start := tl.meta.time
 		for _, e := range entries {
-			if _, err := tl.Apply(&Entry{Type: EntryVersion, Index: tl.meta.index + 1, Term: e.term, Timestamp: start + e.ms}); err != nil {
+			next := Entry{Type: EntryBatch, Batch: batchOf(), Index: tl.meta.index + 1, Term: e.term, Timestamp: start + e.ms}
+			if _, err := tl.Apply(&next); err != nil {
 				t.Fatal(err)
 			}
 			tl.checkpointAndReopen()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/raftstore/datadir"
+	"github.com/quipudb/quipu/internal/timeline"
 )
 
 // handshake identifies this node to its peers, validates peers that connect, and reacts when a peer
@@ -41,6 +42,11 @@ type hello struct {
 	// LogEnd is the sender's last log index plus one, or 0 if unknown.
 	LogEnd  uint64 `json:"logEnd"`
 	Version uint64 `json:"version"` // newest ledger version that the sender supports
+	// Timeline is the encoded timeline of the sender's entries up to the index Applied. Timestamp is their latest
+	// timestamp, in Unix milliseconds.
+	Timeline  []byte `json:"timeline"`
+	Applied   uint64 `json:"applied"`
+	Timestamp int64  `json:"timestamp"`
 }
 
 // Rejection codes. A rejection is sent as "code: details", and the rejected node acts on the code. The
@@ -51,6 +57,7 @@ const (
 	rejectRemovedPermanently = "removed for good"
 	rejectStaleDataDir       = "copy"
 	rejectOtherHistory       = "other history"
+	rejectOlderHistory       = "older history"
 	rejectWrongName          = "other name"
 	rejectWrongRecipient     = "other recipient"
 	rejectOldVersion         = "too old"
@@ -76,6 +83,9 @@ func (hs *handshake) hello(to uint64) []byte {
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
 	hs.replica.mu.RLock()
 	h.LogEnd = hs.replica.log.LastIndex() + 1
+	spans, applied := hs.replica.ledger.Timeline()
+	h.Timeline, h.Applied = spans.Encode(nil), applied
+	h.Timestamp = hs.replica.ledger.LastTimestamp()
 	hs.replica.mu.RUnlock()
 	data, err := json.Marshal(h)
 	if err != nil {
@@ -92,8 +102,8 @@ func (hs *handshake) hello(to uint64) []byte {
 //
 //   - The directory predates the member's latest incarnation in the local ledger.
 //   - Its log ends before an index that the member has reported as applied.
-//   - Its incarnation began at an index at which this node has applied another entry. A majority was
-//     rolled back, and has continued without contact to the other nodes.
+//   - Its incarnation or its timeline shows that the two nodes have applied different entries at one index. A
+//     majority was rolled back, and has continued without contact to the other nodes.
 func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	var h hello
 	if err := json.Unmarshal(data, &h); err != nil {
@@ -142,6 +152,9 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: node %q has acknowledged entry %d, but its log ends at entry %d; it was rolled back",
 			rejectStaleDataDir, h.Name, applied, h.LogEnd-1)
 	}
+	if err := hs.compareTimelines(&h); err != nil {
+		return 0, err
+	}
 	// Accept unknown members and addresses, because the local ledger may be behind or empty.
 	if hs.membership.announce(h.ID, h.Peer, ledgerAddr) {
 		hs.membership.refresh()
@@ -152,6 +165,38 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)", rejectWrongRecipient, h.To, self.RaftID, self.Name)
 	}
 	return h.ID, nil
+}
+
+// compareTimelines rejects a peer that has a different entry at the last index that both nodes have applied. Raft would
+// mix the two logs, or replace one with a snapshot of the other. hs.replica.mu must be held.
+//
+// Each node rejects the other, but only the one with the later timestamp stops. It normally belongs to the majority that
+// was rolled back, because the other nodes have been unable to commit since then.
+func (hs *handshake) compareTimelines(h *hello) error {
+	local, applied := hs.replica.ledger.Timeline()
+	if h.Applied == 0 || len(local) == 0 {
+		return nil
+	}
+	remote, _, err := timeline.Decode(h.Timeline)
+	if err != nil {
+		return fmt.Errorf("malformed hello: %w", err)
+	}
+	index := min(applied, h.Applied)
+	localSpan, localKnown := local.At(index)
+	remoteSpan, remoteKnown := remote.At(index)
+	code := rejectOtherHistory
+	switch {
+	case len(remote) == 0:
+		return nil
+	case !localKnown || !remoteKnown:
+		hs.logger.Warn("cannot check for a rollback, because a node has missed too many elections", "member", h.ID, "index", index)
+		return nil
+	case remoteSpan == localSpan:
+		return nil
+	case h.Timestamp < hs.replica.ledger.LastTimestamp():
+		code = rejectOlderHistory
+	}
+	return fmt.Errorf("%s: nodes %q and %q have committed different entries at index %d", code, h.Name, hs.cfg.NodeName, index)
 }
 
 // handleRejection records a peer's rejection, and fails the store if this node must not continue.

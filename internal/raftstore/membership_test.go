@@ -127,6 +127,57 @@ func TestRollback(t *testing.T) {
 	m.stop()
 }
 
+// TestLateSurvivor keeps a node away until neither the others' incarnations nor their logs show the rollback.
+func TestLateSurvivor(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, newNetwork(), 3, ignoreFatal, func(c *Config) { c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })
+	restored, survivor := nodes[:2], nodes[2]
+	old := []vfs.FS{nodes[0].cfg.FS.(crashFS).Crash(), nodes[1].cfg.FS.(crashFS).Crash()}
+	for range 20 { // a crash can lose the commit index of the last entries
+		do(t, survivor.pool, add("c", 1, quipu.RequestID{}))
+	}
+	for _, m := range nodes {
+		m.crash(t)
+	}
+	for i, m := range restored {
+		m.cfg.FS = crashFS{old[i].(*crashDisk)}
+	}
+	for _, m := range restored {
+		m.restart(t)
+	}
+	lost := survivor.reads.lastApplied()
+	poll.Until(t, "the logs to be truncated", func() bool {
+		if nodes[0].Ready() == nil {
+			do(t, nodes[0].pool, add("other", 1, quipu.RequestID{}))
+		}
+		return min(nodes[0].firstLogIndex(), nodes[1].firstLogIndex()) > lost+10
+	})
+	for _, m := range restored {
+		m.stop()
+		m.restart(t)
+		defer m.stop()
+		poll.Until(t, "a new incarnation", m.incarnation.confirmed)
+	}
+
+	survivor.restart(t)
+	defer survivor.stop()
+	for _, m := range restored {
+		poll.Until(t, "a node to fail or the survivor to catch up", func() bool { return m.Err() != nil || survivor.Ready() == nil })
+		if err := m.Err(); !errors.Is(err, ErrStaleDataDir) {
+			t.Errorf("%s: got error %v, want ErrStaleDataDir", m.cfg.NodeName, err)
+		}
+	}
+	if applied := survivor.reads.lastApplied(); applied > lost+10 {
+		t.Errorf("the survivor has applied entry %d, want it to stay near %d", applied, lost)
+	}
+}
+
+func (m *member) firstLogIndex() uint64 {
+	m.replica.mu.RLock()
+	defer m.replica.mu.RUnlock()
+	return m.replica.log.FirstIndex()
+}
+
 // TestLeaderLacksCommittedEntry sends a node the appends of a leader that a rolled-back majority has elected.
 func TestLeaderLacksCommittedEntry(t *testing.T) {
 	t.Parallel()

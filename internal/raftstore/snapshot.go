@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"github.com/quipudb/quipu/internal/timeline"
 )
 
 // This file defines the snapshot transfer protocol.
@@ -67,11 +65,10 @@ const manifestFile = -1
 // chunkHeader is the response to a fetchRequest. Index and Term identify the snapshot's last entry.
 type chunkHeader struct {
 	fetchRequest
-	Index       uint64            `json:"index"`
-	Term        uint64            `json:"term"`
-	Files       []snapshotFile    `json:"files,omitempty"`    // only in the manifest
-	Timeline    timeline.Timeline `json:"timeline,omitempty"` // only in the manifest; may extend past Index
-	SessionLost bool              `json:"gone,omitempty"`     // the fetcher must start over
+	Index       uint64         `json:"index"`
+	Term        uint64         `json:"term"`
+	Files       []snapshotFile `json:"files,omitempty"` // only in the manifest
+	SessionLost bool           `json:"gone,omitempty"`  // the fetcher must start over
 }
 
 type snapshotFile struct {

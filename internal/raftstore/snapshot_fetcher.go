@@ -18,7 +18,6 @@ import (
 // protocol.
 type snapshotFetcher struct {
 	env
-	lifecycle    *lifecycle
 	replica      *replica
 	router       *router
 	appliedIndex func() uint64
@@ -161,10 +160,6 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 		if applied := f.appliedIndex(); c.Index <= applied {
 			return true, nil // this node has caught up in the meantime
 		}
-		if err := f.checkTimeline(c); err != nil {
-			f.lifecycle.fail(err)
-			return false, err
-		}
 		for _, file := range c.Files {
 			if file.Name != fs.PathBase(file.Name) || file.Name == "" || file.Name[0] == '.' || file.Bytes < 0 {
 				return false, fmt.Errorf("invalid file %q in snapshot manifest", file.Name)
@@ -208,22 +203,6 @@ func (f *snapshotFetcher) storeChunk(c *chunkHeader, data []byte) (done bool, er
 	f.installed.Add(1)
 	f.logger.Info("snapshot installed", "index", f.manifest.Index, "bytes", f.fetchedBytes, "duration", f.cfg.Now().Sub(f.startedAt))
 	return true, nil
-}
-
-// checkTimeline marks this node as diverged if the snapshot lacks the last applied entry. A majority was then rolled back,
-// and installing its snapshot could destroy the only copy of acknowledged writes.
-func (f *snapshotFetcher) checkTimeline(manifest *chunkHeader) error {
-	f.replica.mu.RLock()
-	defer f.replica.mu.RUnlock()
-	local, applied := f.replica.ledger.Timeline()
-	switch span, known := manifest.Timeline.At(applied); {
-	case len(local) == 0 || applied >= manifest.Index: // nothing can be lost
-	case !known:
-		f.logger.Warn("cannot check for a rollback, because this node has missed too many elections", "index", applied)
-	case span != local.Last():
-		return f.replica.markDiverged(fmt.Sprintf("the leader's snapshot lacks the committed entry %d", applied))
-	}
-	return nil
 }
 
 // ensureFile creates the current file unless it is already open.

@@ -159,7 +159,6 @@ func (srv *snapshotServer) newSession(from uint64, now time.Time) (*snapshotSess
 		return nil, err
 	}
 	s.manifest = chunkHeader{fetchRequest: fetchRequest{Session: s.id, File: manifestFile}, Index: index, Term: term}
-	s.manifest.Timeline, _ = srv.replica.ledger.Timeline()
 	names, err := fs.List(s.path)
 	if err != nil {
 		return nil, err

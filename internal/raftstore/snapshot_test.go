@@ -10,7 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/testutil/poll"
 )
 
 // TestFailedSnapshotInstall checks that an installation that fails after closing the old ledger and
@@ -64,50 +63,4 @@ func TestFailedSnapshotInstall(t *testing.T) {
 			s.Close()
 		})
 	}
-}
-
-// TestSnapshotOfRolledBackMajority keeps a node away until neither the others' incarnations nor their logs show the rollback.
-func TestSnapshotOfRolledBackMajority(t *testing.T) {
-	t.Parallel()
-	nodes := startCluster(t, newNetwork(), 3, ignoreFatal, func(c *Config) { c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })
-	restored, survivor := nodes[:2], nodes[2]
-	old := []vfs.FS{nodes[0].cfg.FS.(crashFS).Crash(), nodes[1].cfg.FS.(crashFS).Crash()}
-	for range 5 { // a crash can lose the commit index of the last entries
-		do(t, survivor.pool, add("c", 1, quipu.RequestID{}))
-	}
-	for _, m := range nodes {
-		m.crash(t)
-	}
-	for i, m := range restored {
-		m.cfg.FS = crashFS{old[i].(*crashDisk)}
-	}
-	for _, m := range restored {
-		m.restart(t)
-	}
-	lost := survivor.reads.lastApplied()
-	poll.Until(t, "the logs to be truncated", func() bool {
-		if nodes[0].Ready() == nil {
-			do(t, nodes[0].pool, add("other", 1, quipu.RequestID{}))
-		}
-		return min(nodes[0].firstLogIndex(), nodes[1].firstLogIndex()) > lost+10
-	})
-	for _, m := range restored {
-		m.stop()
-		m.restart(t)
-		defer m.stop()
-		poll.Until(t, "a new incarnation", m.incarnation.confirmed)
-	}
-
-	survivor.restart(t)
-	defer survivor.stop()
-	poll.Until(t, "the survivor to fail or catch up", func() bool { return survivor.Err() != nil || survivor.Ready() == nil })
-	if err := survivor.Err(); !errors.Is(err, errDiverged) || !strings.Contains(err.Error(), "snapshot lacks") {
-		t.Errorf("got error %v, want a divergence from the snapshot", err)
-	}
-}
-
-func (m *member) firstLogIndex() uint64 {
-	m.replica.mu.RLock()
-	defer m.replica.mu.RUnlock()
-	return m.replica.log.FirstIndex()
 }

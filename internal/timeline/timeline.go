@@ -13,8 +13,8 @@ import (
 
 // Span is a run of consecutive entries that one writer appended. It ends where the next Span starts.
 type Span struct {
-	Start  uint64 `json:"start"`  // index of the first entry
-	Writer uint64 `json:"writer"` // distinguishes the writers that may start at that index
+	Start  uint64 // index of the first entry
+	Writer uint64 // distinguishes the writers that may start at that index
 }
 
 // Timeline lists the latest spans of a log, oldest first. It is immutable.
