@@ -41,8 +41,7 @@ func TestBackupAfterRollback(t *testing.T) {
 }
 
 // TestMajorityRolledBack restores two nodes while the third is away, and lets their log regain its length. They must stop
-// when the third returns, and its data must still have the lost writes. Neither terms nor incarnations show the rollback,
-// because an election is lost too, and the restored nodes restart again.
+// when the third returns, and its data must still have the lost writes.
 func TestMajorityRolledBack(t *testing.T) {
 	for name, absence := range map[string]struct{ begin, end func(*server) }{
 		"paused":  {func(n *server) { n.signal(syscall.SIGSTOP) }, func(n *server) { n.signal(syscall.SIGCONT) }},
@@ -53,13 +52,8 @@ func TestMajorityRolledBack(t *testing.T) {
 			c, snapshot := startLoopbackCluster(t, 3), t.TempDir()
 			restored, survivor := c.nodes[:2], c.nodes[2]
 			for _, n := range restored {
-				n.signal(syscall.SIGSTOP)
-				copyDir(t, filepath.Join(snapshot, n.name), n.dir)
-				n.signal(syscall.SIGCONT)
+				n.snapshotTo(filepath.Join(snapshot, n.name))
 			}
-			leader := c.leader()
-			leader.stop()
-			leader.start()
 			for i := range 100 {
 				survivor.addEventually("hits", fmt.Sprint("lost", i))
 			}
@@ -74,11 +68,6 @@ func TestMajorityRolledBack(t *testing.T) {
 			for i := range 200 {
 				restored[i%2].addEventually("other", fmt.Sprint("new", i))
 			}
-			for _, n := range restored {
-				n.kill()
-				n.startAsync()
-				n.addEventually("other", n.name)
-			}
 			absence.end(survivor)
 			for _, n := range restored {
 				n.waitForLog("was rolled back")
@@ -88,13 +77,65 @@ func TestMajorityRolledBack(t *testing.T) {
 			}
 
 			survivor.kill()
-			recovered := newServer(t)
-			recovered.name = survivor.name
-			recovered.mustRun("node", "recover", survivor.dir, "--to", recovered.dir, "--force")
-			recovered.start()
-			recovered.expectValue("hits", 100)
+			survivor.startRecovered().expectValue("hits", 100)
 		})
 	}
+}
+
+// TestMajorityReusesTerm hides a rollback from Raft: an election is lost too, and the restored nodes restart again. The node
+// that was not restored must stop before it appends their entries, even if too few nodes run to outvote its checksum.
+func TestMajorityReusesTerm(t *testing.T) {
+	t.Parallel()
+	c, snapshot := startLoopbackCluster(t, 3), t.TempDir()
+	restored, survivor := c.nodes[:2], c.nodes[2]
+	for _, n := range restored {
+		n.snapshotTo(filepath.Join(snapshot, n.name))
+	}
+	// A restart of the survivor would give it an incarnation that shows the rollback.
+	next := restored[0]
+	if c.leader() == next {
+		next = restored[1]
+	}
+	next.mustRun("node", "transfer", next.name)
+	for i := range 20 {
+		survivor.addEventually("hits", fmt.Sprint("lost", i))
+	}
+	for _, n := range c.nodes {
+		n.kill()
+	}
+	for _, n := range restored {
+		n.dir = filepath.Join(snapshot, n.name)
+		n.startAsync()
+	}
+	for i := range 200 {
+		restored[i%2].addEventually("hits", fmt.Sprint("new", i))
+	}
+	for _, n := range restored {
+		n.kill()
+		n.start()
+	}
+	restored[1].kill()
+
+	survivor.startAsync()
+	survivor.waitForLog("state has diverged")
+	survivor.wait()
+	survivor.startRecovered().expectValue("hits", 20)
+}
+
+// snapshotTo copies the data directory of a running node.
+func (s *server) snapshotTo(dir string) {
+	s.signal(syscall.SIGSTOP)
+	copyDir(s.t, dir, s.dir)
+	s.signal(syscall.SIGCONT)
+}
+
+// startRecovered starts a new cluster from the data of a stopped node.
+func (s *server) startRecovered() *server {
+	recovered := newServer(s.t)
+	recovered.name = s.name
+	recovered.mustRun("node", "recover", s.dir, "--to", recovered.dir, "--force")
+	recovered.start()
+	return recovered
 }
 
 // TestCopiedTable checks that a node serves the counts of a copied table only after an operator has accepted it.

@@ -57,7 +57,7 @@ const (
 	rejectRemovedPermanently = "removed for good"
 	rejectStaleDataDir       = "copy"
 	rejectOtherHistory       = "other history"
-	rejectOlderHistory       = "older history"
+	rejectOtherTimeline      = "other timeline"
 	rejectWrongName          = "other name"
 	rejectWrongRecipient     = "other recipient"
 	rejectOldVersion         = "too old"
@@ -152,9 +152,6 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 		return 0, fmt.Errorf("%s: node %q has acknowledged entry %d, but its log ends at entry %d; it was rolled back",
 			rejectStaleDataDir, h.Name, applied, h.LogEnd-1)
 	}
-	if err := hs.compareTimelines(&h); err != nil {
-		return 0, err
-	}
 	// Accept unknown members and addresses, because the local ledger may be behind or empty.
 	if hs.membership.announce(h.ID, h.Peer, ledgerAddr) {
 		hs.membership.refresh()
@@ -164,14 +161,17 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 	if self := hs.replica.node(); h.To != self.RaftID {
 		return 0, fmt.Errorf("%s: the address of member %d leads to member %d (node %q)", rejectWrongRecipient, h.To, self.RaftID, self.Name)
 	}
+	if err := hs.compareTimelines(&h); err != nil {
+		return 0, err
+	}
 	return h.ID, nil
 }
 
 // compareTimelines rejects a peer that has a different entry at the last index that both nodes have applied. Raft would
 // mix the two logs, or replace one with a snapshot of the other. hs.replica.mu must be held.
 //
-// Each node rejects the other, but only the one with the later timestamp stops. It normally belongs to the majority that
-// was rolled back, because the other nodes have been unable to commit since then.
+// Timelines do not show which side was rolled back, so the rejection does not stop the peer. Otherwise one stale disk could
+// stop a healthy cluster. Instead, this node fails if the peer has committed an entry more recently.
 func (hs *handshake) compareTimelines(h *hello) error {
 	local, applied := hs.replica.ledger.Timeline()
 	if h.Applied == 0 || len(local) == 0 {
@@ -184,7 +184,6 @@ func (hs *handshake) compareTimelines(h *hello) error {
 	index := min(applied, h.Applied)
 	localSpan, localKnown := local.At(index)
 	remoteSpan, remoteKnown := remote.At(index)
-	code := rejectOtherHistory
 	switch {
 	case len(remote) == 0:
 		return nil
@@ -193,10 +192,12 @@ func (hs *handshake) compareTimelines(h *hello) error {
 		return nil
 	case remoteSpan == localSpan:
 		return nil
-	case h.Timestamp < hs.replica.ledger.LastTimestamp():
-		code = rejectOlderHistory
 	}
-	return fmt.Errorf("%s: nodes %q and %q have committed different entries at index %d", code, h.Name, hs.cfg.NodeName, index)
+	conflict := fmt.Sprintf("nodes %q and %q have committed different entries at index %d", h.Name, hs.cfg.NodeName, index)
+	if h.Timestamp > hs.replica.ledger.LastTimestamp() {
+		hs.lifecycle.fail(fmt.Errorf("%w: %s", errDiverged, conflict))
+	}
+	return fmt.Errorf("%s: %s", rejectOtherTimeline, conflict)
 }
 
 // handleRejection records a peer's rejection, and fails the store if this node must not continue.

@@ -161,11 +161,9 @@ func TestLateSurvivor(t *testing.T) {
 
 	survivor.restart(t)
 	defer survivor.stop()
-	for _, m := range restored {
-		poll.Until(t, "a node to fail or the survivor to catch up", func() bool { return m.Err() != nil || survivor.Ready() == nil })
-		if err := m.Err(); !errors.Is(err, ErrStaleDataDir) {
-			t.Errorf("%s: got error %v, want ErrStaleDataDir", m.cfg.NodeName, err)
-		}
+	poll.Until(t, "the survivor to fail or catch up", func() bool { return survivor.Err() != nil || survivor.Ready() == nil })
+	if err := survivor.Err(); !errors.Is(err, errDiverged) {
+		t.Errorf("got error %v, want a divergence", err)
 	}
 	if applied := survivor.reads.lastApplied(); applied > lost+10 {
 		t.Errorf("the survivor has applied entry %d, want it to stay near %d", applied, lost)
@@ -176,6 +174,30 @@ func (m *member) firstLogIndex() uint64 {
 	m.replica.mu.RLock()
 	defer m.replica.mu.RUnlock()
 	return m.replica.log.FirstIndex()
+}
+
+// TestSoleVoterRolledBack restores a node to a time when it could commit alone. It must stop, and the others must not.
+func TestSoleVoterRolledBack(t *testing.T) {
+	t.Parallel()
+	net := newNetwork()
+	first := startCluster(t, net, 1, ignoreFatal, func(c *Config) { c.FS = crashFS{newCrashDisk(vfs.NewCrashableMem())} })[0]
+	old := first.cfg.FS.(crashFS).Crash()
+	var last *member
+	for _, name := range []string{"n2", "n3"} {
+		last = net.start(t, clusterConfig(name, vfs.NewMem(), net.listen(t, name)), "n1")
+		defer last.stop()
+	}
+	poll.Until(t, "three voters", func() bool {
+		config := last.replica.raftStatus().Config
+		return len(config.Voters[0]) == 3 && len(config.Voters[1]) == 0 && last.Ready() == nil
+	})
+	first.crash(t)
+	first.cfg.FS = crashFS{old.(*crashDisk)}
+	first.restart(t)
+	defer first.stop()
+	poll.Until(t, "only the restored node to fail", func() bool {
+		return do(t, last.pool, add("c", 1, quipu.RequestID{}))[0].Code == quipu.CodeOK && first.Err() != nil
+	})
 }
 
 // TestLeaderLacksCommittedEntry sends a node the appends of a leader that a rolled-back majority has elected.
