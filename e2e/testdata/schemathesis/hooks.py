@@ -53,4 +53,6 @@ def filter_failure(ctx, failure, case, response):
         return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
     if case.method == "GET" and case.path in ("/livez", "/readyz") and response.status_code == 503:
         return failure.title != "Server error" or "another cluster" not in response.text  # a random cluster ID must fail
+    if response.status_code == 417:
+        return "Expect" not in response.request.headers  # a random header name; see RFC 9110, section 10.1.1
     return True
