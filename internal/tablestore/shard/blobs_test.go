@@ -281,6 +281,29 @@ func TestDamagedBlobStopsTheShard(t *testing.T) {
 	}
 }
 
+// The shard stops shortly after a failed read, which usually hides the read's result. So this test calls the storage directly.
+func TestUnreadableKeyIsNotAbsent(t *testing.T) {
+	run(t, func(f *fixture) {
+		o := f.acquire()
+		f.fill(o)
+		view, err := o.storage.FetchRange(f.Context(), kv.Family(kv.PrefixName), 1)
+		f.expectError(err, nil)
+		key, _ := firstPair(view)
+
+		o = f.acquire()
+		for id := range f.db.Blobs() {
+			f.db.SetBlob(id, nil)
+		}
+		_, err = o.storage.Fetch(f.Context(), [][]byte{key})
+		f.expectError(err, lsm.ErrCorrupt)
+	})
+}
+
+func firstPair(view kv.RangeView) (key, value []byte) {
+	view.Scan(func(k, v []byte) bool { key, value = slices.Clone(k), slices.Clone(v); return false })
+	return key, value
+}
+
 func TestDamagedRingStopsTheShard(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.acquire().Close()
@@ -400,18 +423,14 @@ func TestViewsAreLiveWithoutIO(t *testing.T) {
 			f.expectError(err, nil)
 			return view
 		}
-		first := func(view kv.RangeView) (key, value []byte) {
-			view.Scan(func(k, v []byte) bool { key, value = slices.Clone(k), slices.Clone(v); return false })
-			return key, value
-		}
 		rangeView := fetch()
-		key, _ := first(rangeView)
+		key, _ := firstPair(rangeView)
 		keyView, err := o.storage.Fetch(f.Context(), [][]byte{key})
 		f.expectError(err, nil)
 		f.replaceBlobs(o)
-		_, want := first(fetch())
+		_, want := firstPair(fetch())
 		o.Close()
-		_, scanned := first(rangeView)
+		_, scanned := firstPair(rangeView)
 		if got, _ := keyView.Value(0); !bytes.Equal(got, want) || !bytes.Equal(scanned, want) {
 			f.Errorf("got %x and %x, want %x", got, scanned, want)
 		}
