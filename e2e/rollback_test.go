@@ -70,10 +70,7 @@ func TestMajorityRolledBack(t *testing.T) {
 			}
 			absence.end(survivor)
 			for _, n := range restored {
-				n.waitForLog("was rolled back")
-				if code := n.wait(); code != exitDoNotRestart {
-					t.Errorf("%s: got exit code %d, want %d", n.name, code, exitDoNotRestart)
-				}
+				n.expectDivergence()
 			}
 
 			survivor.kill()
@@ -117,9 +114,46 @@ func TestMajorityReusesTerm(t *testing.T) {
 	restored[1].kill()
 
 	survivor.startAsync()
-	survivor.waitForLog("state has diverged")
-	survivor.wait()
+	survivor.expectDivergence()
 	survivor.startRecovered().expectValue("hits", 20)
+}
+
+// TestSoleVoterRunsAhead restores a node to a time when it could commit alone, and gives it the longest and latest log. Only that
+// node may stop.
+func TestSoleVoterRunsAhead(t *testing.T) {
+	t.Parallel()
+	c, snapshot := startLoopbackCluster(t, 1), t.TempDir()
+	restored := c.nodes[0]
+	restored.snapshotTo(snapshot)
+	c.startNode()
+	c.startNode()
+	c.waitForVoters(3)
+	restored.kill()
+	c.nodes[1].addEventually("hits", "before")
+
+	clusterArgs := restored.args
+	restored.dir, restored.args = snapshot, nil
+	restored.start()
+	for i := range 300 {
+		restored.addEventually("hits", fmt.Sprint("stale", i))
+	}
+	restored.restart() // its incarnation now begins after the end of the others' logs
+	restored.stop()
+	restored.args = clusterArgs
+	restored.startAsync()
+	restored.expectDivergence()
+
+	c.nodes[1].addEventually("hits", "after")
+	c.nodes[2].expectValue("hits", 2)
+}
+
+// expectDivergence waits for the node to exit with the advice to compare its data with the others'.
+func (s *server) expectDivergence() {
+	s.t.Helper()
+	s.waitForLog("this copy may hold writes that the others lack")
+	if code := s.wait(); code != exitCorruption {
+		s.t.Errorf("%s: got exit code %d, want %d", s.name, code, exitCorruption)
+	}
 }
 
 // snapshotTo copies the data directory of a running node.

@@ -182,7 +182,7 @@ func (m *meta) isExpired(expireAt int64) bool { return expireAt != 0 && expireAt
 // written to since. Such a tenant has no names, whatever its counts say.
 func (m *meta) isDropped(t *tenant) bool { return !t.reserved && t.keyspace < m.firstLiveKeyspace }
 
-// maxTimelineSpans makes the timeline cover at least the last 512 leaders.
+// maxTimelineSpans makes the timeline cover at least the last 500 leaders.
 const maxTimelineSpans = 1024
 
 // extendTimeline adds the entry that was just applied to the timeline.

@@ -18,7 +18,7 @@ var (
 
 	// errLogMismatch indicates that the log does not continue from the last checkpoint.
 	errLogMismatch = errors.New("log and state do not match")
-	// errDiverged indicates that a majority of the voters has a different checksum or different entries.
+	// errDiverged indicates that a majority of the voters has a different checksum, or that a peer has different entries.
 	errDiverged = errors.New("state has diverged from the other members")
 )
 

@@ -47,6 +47,7 @@ type hello struct {
 	Timeline  []byte `json:"timeline"`
 	Applied   uint64 `json:"applied"`
 	Timestamp int64  `json:"timestamp"`
+	SoleVoter bool   `json:"soleVoter"` // the sender can commit entries alone
 }
 
 // Rejection codes. A rejection is sent as "code: details", and the rejected node acts on the code. The
@@ -79,6 +80,7 @@ func (hs *handshake) hello(to uint64) []byte {
 	h := hello{
 		Cluster: node.Cluster, ID: node.RaftID, Name: node.Name, Peer: hs.cfg.PeerAddr, Version: ledger.MaxVersion,
 		Incarnations: []datadir.ID{node.Incarnation}, ConfirmedAt: node.ConfirmedAt, To: to,
+		SoleVoter: hs.membership.soleVoter.Load(),
 	}
 	h.Incarnations = append(h.Incarnations, node.Unconfirmed...)
 	hs.replica.mu.RLock()
@@ -171,7 +173,7 @@ func (hs *handshake) validate(data []byte) (from uint64, err error) {
 // mix the two logs, or replace one with a snapshot of the other. hs.replica.mu must be held.
 //
 // Timelines do not show which side was rolled back, so the rejection does not stop the peer. Otherwise one stale disk could
-// stop a healthy cluster. Instead, this node fails if the peer has committed an entry more recently.
+// stop a healthy cluster. Instead, each node decides whether it must stop.
 func (hs *handshake) compareTimelines(h *hello) error {
 	local, applied := hs.replica.ledger.Timeline()
 	if h.Applied == 0 || len(local) == 0 {
@@ -194,10 +196,20 @@ func (hs *handshake) compareTimelines(h *hello) error {
 		return nil
 	}
 	conflict := fmt.Sprintf("nodes %q and %q have committed different entries at index %d", h.Name, hs.cfg.NodeName, index)
-	if h.Timestamp > hs.replica.ledger.LastTimestamp() {
+	if hs.yieldsTo(h) {
 		hs.lifecycle.fail(fmt.Errorf("%w: %s", errDiverged, conflict))
 	}
 	return fmt.Errorf("%s: %s", rejectOtherTimeline, conflict)
+}
+
+// yieldsTo reports whether this node must stop because its timeline conflicts with a peer's. The node with the older commits
+// stops, because the other is likely part of a running majority. A sole voter's recent commits are no sign of that: it may be
+// one disk that was restored to a time before the others joined.
+func (hs *handshake) yieldsTo(h *hello) bool {
+	if soleVoter := hs.membership.soleVoter.Load(); soleVoter != h.SoleVoter {
+		return soleVoter
+	}
+	return h.Timestamp > hs.replica.ledger.LastTimestamp()
 }
 
 // handleRejection records a peer's rejection, and fails the store if this node must not continue.
@@ -222,8 +234,7 @@ func (hs *handshake) handleRejection(to uint64, reason string) {
 	case rejectStaleDataDir:
 		hs.lifecycle.fail(fmt.Errorf("%w: %s; run quipu node rebuild", ErrStaleDataDir, reason))
 	case rejectOtherHistory:
-		hs.lifecycle.fail(fmt.Errorf("%w: %s; each may hold writes that the other lacks, so see Divergence in the operations guide",
-			ErrStaleDataDir, reason))
+		hs.lifecycle.fail(fmt.Errorf("%w: %s", errDiverged, reason)) // either node may be the one that was rolled back
 	case rejectWrongCluster:
 		// A single rejection may mean that the peer is the misconfigured node.
 		if noQuorum {
