@@ -50,7 +50,7 @@ var dataTables = map[string]string{
 	// chunks whose tombstone is still in another level, and the flush period gets tombstones out of the memtable.
 	// Tombstones alone are too small to start a compaction above level 0, so that space is freed by later uploads.
 	//
-	// The timestamps are constant, so only a Bloom filter can exclude an SSTable from a read, or show that a tombstone
+	// Chunks have a constant timestamp, so only a Bloom filter can exclude an SSTable from a read, or show that a tombstone
 	// may be purged. Precise filters are cheap, because there are few partitions.
 	//
 	// Blobs are already compressed. Unlike disabled compression, NoopCompressor keeps the checksums that stop read

@@ -5,6 +5,7 @@ package cassandra_test
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -130,6 +131,19 @@ func TestCopiedKeyspace(t *testing.T) {
 		if got, want := cassandratest.Open(t, cfg).Layout(), cassandratest.Open(t, original).Layout(); got != want {
 			t.Errorf("got layout %+v, want %+v", got, want)
 		}
+	}
+}
+
+// A tool that copies a keyspace row by row gives each chunk the current time as its timestamp.
+func TestCopiedBlobCanBeDeleted(t *testing.T) {
+	cfg, id := cassandratest.Init(t, table.Layout{Shards: 1}), table.BlobID{Number: 1}
+	admin(t, cfg)("INSERT INTO $ks.blobs (id, chunk, data) VALUES ('" + id.String() + "', 0, 0x01)")
+	db := cassandratest.Open(t, cfg)
+	_, err := db.ReadBlob(t.Context(), id, 0, 1)
+	must(t, err)
+	must(t, db.DeleteBlob(t.Context(), id))
+	if _, err := db.ReadBlob(t.Context(), id, 0, 1); !errors.Is(err, table.ErrMissingChunk) {
+		t.Errorf("got error %v, want %v", err, table.ErrMissingChunk)
 	}
 }
 

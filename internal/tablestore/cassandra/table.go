@@ -1,7 +1,7 @@
 // Package cassandra implements table.Table on Apache Cassandra 4.0 or later.
 //
 // A shard's head and ring share a partition, which only lightweight transactions change. Blobs and heartbeats
-// are read and written at a quorum, with explicit timestamps. See schema.go for the tables.
+// are read and written at a quorum. See schema.go for the tables.
 package cassandra
 
 import (
@@ -235,9 +235,10 @@ func (t *Table) ReadBlob(ctx context.Context, id table.BlobID, from, to int) ([]
 	return data, nil
 }
 
-// DeleteBlob writes a partition tombstone. Its timestamp exceeds that of all chunks, including those that arrive later.
+// DeleteBlob writes a partition tombstone with the server's time. That exceeds the timestamp of all chunks, including those that
+// arrive later, and those that got a new timestamp when the keyspace was copied row by row.
 func (t *Table) DeleteBlob(ctx context.Context, id table.BlobID) error {
-	query := t.session.Query(t.cql("DELETE FROM $ks.blobs USING TIMESTAMP 2 WHERE id = ?"), id.String())
+	query := t.session.Query(t.cql("DELETE FROM $ks.blobs WHERE id = ?"), id.String())
 	return wrap("delete blob "+id.String(), query.ExecContext(ctx))
 }
 
