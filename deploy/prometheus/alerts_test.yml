@@ -533,6 +533,51 @@ tests:
         values: 3x30
     alert_rule_test:
       - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
+  # The machine goes back by 20 seconds between two scrapes.
+  - name: QuipuRollbackPossible fires after a memory snapshot
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x9 1480+60x20
+    alert_rule_test: *rollbackPossible
+  # The machine is away for ten minutes, and continues with the uptime of its last scrape.
+  - name: QuipuRollbackPossible fires after a slow restore of memory
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x9 stale _x9 1440+60x10
+    alert_rule_test: *rollbackPossible
+  # The hypervisor advances the clocks of the restored machine.
+  - name: QuipuRollbackPossible fires after lost CPU time
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x30
+      - series: 'process_cpu_seconds_total{job="quipu",instance="a"}'
+        values: 100+10x9 150+10x20
+    alert_rule_test: *rollbackPossible
+  # One scrape of node a takes nine seconds. The node later restarts right after a scrape, while b keeps running.
+  - name: QuipuRollbackPossible is quiet after a slow scrape
+    interval: 1m
+    input_series:
+      - series: 'quipu_cluster_info{job="quipu",instance="a",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 900+60x3 1149 1200+60x4 59+60x20
+      - series: 'process_cpu_seconds_total{job="quipu",instance="a"}'
+        values: 100+10x9 1+10x20
+      - series: 'quipu_cluster_info{job="quipu",instance="b",id="1"}'
+        values: 1x30
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: 900+60x30
+    alert_rule_test:
+      - {alertname: QuipuRollbackPossible, eval_time: 30m, exp_alerts: []}
 
   - name: QuipuClockSkew fires
     interval: 1m

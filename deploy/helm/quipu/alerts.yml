@@ -167,10 +167,32 @@ groups:
             or increase(quipu_shard_takeovers_total[2m]) > 0
           )
 
+      # When each node was last scraped, and when it seems to have started, both by the clock of Prometheus.
+      - record: instance:quipu_uptime_seconds:timestamp
+        expr: timestamp(quipu_uptime_seconds)
+      - record: instance:quipu_uptime_seconds:start
+        expr: timestamp(quipu_uptime_seconds) - quipu_uptime_seconds
+
+      # A node whose machine is restored with its memory does not restart. Instead, its start seems to move, although the process
+      # is older than the previous scrape. The margins of 15 seconds allow for a slow scrape. A hypervisor may advance the
+      # uptime to the present, so the last line also looks for lost CPU time.
+      - record: id:quipu_cluster_info:resumed
+        expr: |
+          group without (instance) (
+            quipu_cluster_info and ignoring (id) (
+              (
+                abs(instance:quipu_uptime_seconds:start - last_over_time(instance:quipu_uptime_seconds:start[14d] offset 1ms)) > 15
+                and instance:quipu_uptime_seconds:start < last_over_time(instance:quipu_uptime_seconds:timestamp[14d] offset 1ms) - 15
+              )
+              or (resets(process_cpu_seconds_total[10m]) > 0 and quipu_uptime_seconds > 600 + 15)
+            )
+          )
+
       - alert: QuipuRollbackPossible
         expr: |
           present_over_time(id:quipu_uptime_seconds:restarted[1h])
             or present_over_time(id:quipu_cluster_info:loaded_while_cut_off[1h])
+            or present_over_time(id:quipu_cluster_info:resumed[1h])
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.id }} was interrupted. Check that it came back with its latest data."
