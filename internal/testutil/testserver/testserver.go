@@ -22,6 +22,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/quipudb/quipu/internal/network/freeport"
 	"github.com/quipudb/quipu/internal/testutil/poll"
 	"github.com/quipudb/quipu/internal/testutil/repo"
 )
@@ -118,7 +119,17 @@ func Main(m *testing.M) int {
 
 func scriptPath(t testing.TB, name string) string { return repo.Path(t, "scripts/"+name+".sh") }
 
+// maxPortsPerMember is the length of the longest port_names in the scripts.
+const maxPortsPerMember = 3
+
 func start(script string, members int, env []string) (*Server, error) {
+	// Reserve the ports. Otherwise another test could take one while its member is starting or down.
+	port, err := freeport.Block(members * maxPortsPerMember)
+	if err != nil {
+		return nil, err
+	}
+	env = append([]string{"PORT=" + strconv.Itoa(port)}, env...)
+
 	dir, err := os.MkdirTemp("", "quipu-"+strings.TrimSuffix(filepath.Base(script), ".sh")+"-")
 	if err != nil {
 		return nil, err
