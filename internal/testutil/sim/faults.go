@@ -218,7 +218,7 @@ var faultKinds = slices.Concat(damageFaults, []faultKind{
 		if s.healthy() && !s.anyDamaged() {
 			n.removed, s.faults.memberDropped = true, true
 			const retries = 20
-			s.removeMember(n.name, retries)
+			s.removeMember(n, retries)
 		}
 	}},
 })
@@ -376,19 +376,22 @@ func (n *node) restart() {
 }
 
 // removeMember removes a member through another node, as an operator would, with limited retries.
-func (s *Sim) removeMember(name string, tries int) {
+func (s *Sim) removeMember(target *node, tries int) {
+	if !target.removed {
+		return // it has been replaced, and a retry would remove the new member
+	}
 	for _, n := range s.nodes {
-		if n.name == name || !n.isServing() {
+		if n == target || !n.isServing() {
 			continue
 		}
-		err := n.proc.store.Remove(canceledCtx, name)
-		s.logf("removing %s through %s: %v", name, n.name, err)
+		err := n.proc.store.Remove(canceledCtx, target.name)
+		s.logf("removing %s through %s: %v", target.name, n.name, err)
 		if err == nil {
 			return
 		}
 		break
 	}
 	if tries > 0 && !s.faults.stopped {
-		s.after(100*time.Millisecond, func() { s.removeMember(name, tries-1) })
+		s.after(100*time.Millisecond, func() { s.removeMember(target, tries-1) })
 	}
 }
