@@ -223,16 +223,21 @@ func decodeFrame(data []byte, number uint64, off int64) (frame, bool) {
 }
 
 // eachEntry calls fn with each entry of the frame and the offset of its data in the payload. The
-// entry's data aliases the payload.
+// entry's data aliases the payload. It returns an error if the indexes are not consecutive.
 func (f *frame) eachEntry(fn func(e Entry, at int) error) error {
 	le := binary.LittleEndian
 	at := stateBytes
-	for range f.entries {
+	var prevIndex uint64
+	for i := range f.entries {
 		if len(f.payload)-at < entryHeaderBytes {
 			return errors.New("truncated entry header")
 		}
 		h := f.payload[at:]
 		e := Entry{Term: le.Uint64(h), Index: le.Uint64(h[8:]), Type: h[16]}
+		if i > 0 && e.Index != prevIndex+1 {
+			return fmt.Errorf("entry %d follows entry %d in one frame", e.Index, prevIndex)
+		}
+		prevIndex = e.Index
 		n := int(le.Uint32(h[17:]))
 		at += entryHeaderBytes
 		if n > len(f.payload)-at {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 
@@ -106,6 +107,8 @@ func readHeader(fsys vfs.FS, name string, number uint64) (s *segment, activated 
 	case err == nil && h.size != s.size:
 		reason := fmt.Sprintf("file has %d bytes, but its header records %d", s.size, h.size)
 		return nil, false, &CorruptionError{File: name, Offset: min(s.size, h.size), Reason: reason}
+	case err == nil && (h.firstIndex == 0 || h.firstIndex > math.MaxInt64): // index arithmetic could wrap around
+		return nil, false, &CorruptionError{File: name, Reason: fmt.Sprintf("first index %d is out of range", h.firstIndex)}
 	case err == nil:
 		s.header = h
 		return s, true, nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -449,6 +450,65 @@ func TestDisk(t *testing.T) {
 	}
 }
 
+// forgeSegment returns the bytes of segment 1 with the single frame f. All checksums are valid.
+func forgeSegment(firstIndex uint64, f frame) []byte {
+	const size = 20 * BlockBytes
+	data := make([]byte, size)
+	h := header{number: 1, firstIndex: firstIndex, size: size}
+	h.encode(data)
+	copy(data[BlockBytes+frameHeaderBytes:], f.payload)
+	f.prevSum = chainStart(1)
+	sealFrame(data[BlockBytes:], f, 1, BlockBytes)
+	return data
+}
+
+// logWithSegment returns a file system whose directory "log" holds data as segment 1.
+func logWithSegment(t *testing.T, data []byte) FS {
+	t.Helper()
+	fs := VFS(vfs.NewMem())
+	fs.MkdirAll("log", 0o755)
+	w, _ := fs.Create("log/"+segmentName(1), vfs.WriteCategoryUnspecified)
+	w.Write(data)
+	w.Close()
+	var end endFile
+	if err := errors.Join(end.open(fs, "log"), end.write(position{1, BlockBytes}), end.file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return fs
+}
+
+// Indexes that the log never writes are corruption, even under a valid checksum.
+func TestInvalidIndexes(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		first   uint64
+		indexes []uint64
+	}{
+		{"repeated", 1, []uint64{1, 1}},
+		{"decreasing", 1, []uint64{1, 2, 1}},
+		{"back before the segment", 5, []uint64{5, 4}},
+		{"gap", 1, []uint64{1, 3}},
+		{"gap before the segment", 5, []uint64{2, 5}},
+		{"segment starts at zero", 0, []uint64{0}},
+		{"overflow", math.MaxUint64, []uint64{math.MaxUint64, 0}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := frame{kind: frameAppend, entries: uint32(len(tc.indexes)), payload: make([]byte, stateBytes)}
+			for _, index := range tc.indexes {
+				f.payload = appendEntry(f.payload, &Entry{Term: 1, Index: index})
+			}
+			fs := logWithSegment(t, forgeSegment(tc.first, f))
+			var corruption *CorruptionError
+			if _, err := Verify("log", fs); !errors.As(err, &corruption) {
+				t.Errorf("Verify returned %v, want a CorruptionError", err)
+			}
+			if _, err := Open("log", testOptions(fs)); !errors.As(err, &corruption) {
+				t.Errorf("Open returned %v, want a CorruptionError", err)
+			}
+		})
+	}
+}
+
 // FuzzSegment builds a segment with an arbitrary but correctly checksummed frame, and overwrites part
 // of the file with garbage. It checks that Verify and Open agree, and that an accepted log reopens
 // with the same index range.
@@ -457,29 +517,15 @@ func FuzzSegment(f *testing.F) {
 	f.Add(payload, uint32(1), byte(frameAppend), uint16(BlockBytes), []byte(nil), uint16(0), uint64(1))
 	f.Add(payload, uint32(1), byte(frameCopy), uint16(BlockBytes), []byte{1}, uint16(30), uint64(1))
 	f.Add(make([]byte, stateBytes), uint32(0), byte(frameMark), uint16(0), []byte{9, 9}, uint16(BlockBytes+8), uint64(7))
+	twoEntries := appendEntry(payload, &Entry{Term: 1, Index: 2})
+	f.Add(twoEntries, uint32(2), byte(frameAppend), uint16(BlockBytes), []byte(nil), uint16(0), uint64(2))
 	f.Fuzz(func(t *testing.T, payload []byte, entries uint32, kind byte, durable uint16, garbage []byte, at uint16, first uint64) {
 		if len(payload) > 1000 || len(garbage) > 1000 {
 			return
 		}
-		const size = 20 * BlockBytes
-		data := make([]byte, size+len(garbage))
-		h := header{number: 1, firstIndex: first, size: size}
-		h.encode(data)
-		copy(data[BlockBytes+frameHeaderBytes:], payload)
-		sealFrame(data[BlockBytes:], frame{
-			kind: frameKind(kind), entries: entries, payload: payload, confirmedEnd: int64(durable), prevSum: chainStart(1),
-		}, 1, BlockBytes)
+		data := forgeSegment(first, frame{kind: frameKind(kind), entries: entries, payload: payload, confirmedEnd: int64(durable)})
 		copy(data[at:], garbage)
-
-		fs := VFS(vfs.NewMem())
-		fs.MkdirAll("log", 0o755)
-		w, _ := fs.Create("log/"+segmentName(1), vfs.WriteCategoryUnspecified)
-		w.Write(data[:size])
-		w.Close()
-		var end endFile
-		if err := errors.Join(end.open(fs, "log"), end.write(position{1, BlockBytes}), end.file.Close()); err != nil {
-			t.Fatal(err)
-		}
+		fs := logWithSegment(t, data)
 		report, err := Verify("log", fs)
 		l, openErr := Open("log", testOptions(fs))
 		if (err == nil) != (openErr == nil) {
