@@ -127,7 +127,7 @@ long-systems:
 	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
 
 long-race:
-	CGO_ENABLED=1 go test -race -short -vet=off -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
+	CGO_ENABLED=1 go test -race -short -vet=off -count=1 -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/...
 long-mutants-table: MUTATED := ./internal/tablestore/...
