@@ -28,6 +28,8 @@ func TestHashes(t *testing.T) {
 		{"GET " + h + "/fields/%00", "", 400, `"field":"field"`},
 		{"GET " + h + "/fields?limit=1", "", 200, `{"fields":[{"name":"/","value":0}],"cursor":"Lw"}`},
 		{"GET " + h + "/fields?cursor=Lw", "", 200, `{"fields":[{"name":"a","value":-0.25}],"cursor":""}`},
+		{"GET " + h + "/fields?cursor=%0D", "", 400, `"field":"cursor"`},
+		{"GET " + h + "/fields?cursor=L%0Aw", "", 400, `"field":"cursor"`},
 		{"GET " + tenant + "/hashes", "", 200, `{"hashes":[{"name":"h","count":2,"revision":`},
 
 		// A hash is neither a counter nor a set.

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"net/http"
 	"strconv"
+	"strings"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
@@ -34,8 +35,10 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 		}
 		req.Limit = n
 	}
-	after, err := base64.RawURLEncoding.DecodeString(q.Get("cursor"))
-	if err != nil {
+	// The decoder skips line breaks, so a stray one after the last page would restart the listing.
+	cursor := q.Get("cursor")
+	after, err := base64.RawURLEncoding.DecodeString(cursor)
+	if err != nil || strings.ContainsAny(cursor, "\r\n") {
 		return req, quipu.Invalid("cursor", "is malformed")
 	}
 	req.After = string(after)

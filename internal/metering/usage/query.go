@@ -167,8 +167,8 @@ func (q *Query) parsePage(params url.Values) error {
 	case text != "" && q.limit == 0:
 		return quipu.Invalid("cursor", "requires the parameter limit")
 	case text != "":
-		data, err := base64.RawURLEncoding.DecodeString(text)
-		if err != nil || json.Unmarshal(data, &q.cursor) != nil || !q.cursor.isValid() {
+		data, err := base64.RawURLEncoding.DecodeString(text) // skips line breaks
+		if err != nil || strings.ContainsAny(text, "\r\n") || json.Unmarshal(data, &q.cursor) != nil || !q.cursor.isValid() {
 			return quipu.Invalid("cursor", "is not the cursor of a report")
 		}
 		if q.cursor.Query != q.hash {

@@ -298,6 +298,7 @@ func TestCursorOfAnotherReport(t *testing.T) {
 	for _, query := range []string{"name=d&by=subject", "name=c", "name=c&by=subject&step=month", "name=c&by=subject&label=a=b"} {
 		f.expectError(query+"&limit=1&cursor="+first.Cursor, "cursor belongs to another report")
 	}
+	f.expectError("name=c&by=subject&limit=1&cursor="+first.Cursor+"%0D", "cursor is not the cursor of a report")
 	if next, err := f.report("by=subject&name=c&limit=5&cursor=" + first.Cursor); err != nil || len(next.Rows) != 1 {
 		t.Errorf("with another limit: got %+v, %v; want one row", next, err)
 	}
