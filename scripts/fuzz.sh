@@ -19,11 +19,16 @@ only_ran_out_of_time() { [[ $1 == *$'s)\n    context deadline exceeded\nFAIL\n'*
 
 # fuzz PACKAGE TARGET prints the last progress line of a target that passes, and all output of one that fails.
 fuzz() {
-	local output
+	local output progress
 	# Minimization is disabled: Pebble's coverage varies between runs, so it would never finish.
 	if output=$(go test -run '^$' -fuzz "^$2\$" -fuzztime "${FUZZ_TIME:-10s}" -fuzzminimizetime 1x \
 		-parallel $((($(getconf _NPROCESSORS_ONLN) + 1) / 2)) "$1" 2>&1) || only_ran_out_of_time "$output"; then
-		echo "ok   $1 $2: $(grep -o 'elapsed: .* execs: [0-9]*' <<<"$output" | tail -n 1)"
+		progress=$(grep -o 'elapsed: .* execs: [0-9]*' <<<"$output" | tail -n 1)
+		if [ -z "$progress" ]; then
+			echo "FAIL $1 $2: time ran out before the first new input; raise FUZZ_TIME, or run go clean -fuzzcache"
+			return 1
+		fi
+		echo "ok   $1 $2: $progress"
 	else
 		printf 'FAIL %s %s\n%s\n' "$1" "$2" "$output"
 		return 1
