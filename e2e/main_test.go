@@ -37,22 +37,13 @@ func TestMain(m *testing.M) {
 	}
 	binary = filepath.Join(dir, "quipu")
 	code := 1
-	if err := buildBinary(binary, "testhooks"); err != nil {
+	if err := repo.Build(binary, "cmd/quipu", "testhooks"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	} else {
 		code = testserver.Main(m)
 	}
 	os.RemoveAll(dir)
 	os.Exit(code)
-}
-
-// buildBinary builds cmd/quipu with the given build tags.
-func buildBinary(path, tags string) error {
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags", tags, "-o", path, "../cmd/quipu")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build quipu: %w\n%s", err, out)
-	}
-	return nil
 }
 
 // registerSources makes the go test cache depend on the source of the binary. The cache only tracks

@@ -30,9 +30,8 @@ type otelSDK struct {
 
 func otelSDKs(t *testing.T) []otelSDK {
 	goSender := filepath.Join(t.TempDir(), "otelsender")
-	build := exec.Command("go", "build", "-buildvcs=false", "-o", goSender, "../internal/testutil/otelsender")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build otelsender: %v\n%s", err, out)
+	if err := repo.Build(goSender, "internal/testutil/otelsender"); err != nil {
+		t.Fatal(err)
 	}
 	path := func(name string) string { return repo.Path(t, "e2e/testdata/otel/"+name) }
 	python := pinnedDir(t, "otel-python", path("python/requirements.txt"))

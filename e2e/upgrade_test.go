@@ -5,23 +5,20 @@ package e2e
 import (
 	"context"
 	"net"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/quipudb/quipu/internal/testutil/poll"
+	"github.com/quipudb/quipu/internal/testutil/repo"
 )
 
 // TestRollingUpgrade checks that a cluster can be upgraded one node at a time under load. The ledger
 // version must be raised only after all members support it, and the old binary must then fail to
 // start. The build tag "nextrelease" simulates the new binary.
 func TestRollingUpgrade(t *testing.T) {
-	next := filepath.Join(t.TempDir(), "quipu-next")
-	if err := buildBinary(next, "testhooks,nextrelease"); err != nil {
-		t.Fatal(err)
-	}
+	next := repo.Binary(t, "testhooks", "nextrelease")
 	c := newIsolatedCluster(t)
 	for range 3 {
 		c.addHost()

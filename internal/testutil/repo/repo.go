@@ -1,4 +1,4 @@
-// Package repo locates files of this repository for tests.
+// Package repo locates the files of this repository and builds its programs, for tests.
 package repo
 
 import (

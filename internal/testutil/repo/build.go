@@ -1,0 +1,46 @@
+package repo
+
+import (
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"runtime/debug"
+	"strings"
+	"testing"
+)
+
+// Binary builds the quipu command in a temporary directory, and returns its path. Each call links
+// the binary again, which takes seconds.
+func Binary(t testing.TB, extraTags ...string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "quipu")
+	if err := Build(path, "cmd/quipu", extraTags...); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// Build writes the program in dir, which is relative to the module root, to path. It uses the build
+// tags of the running test, so that the dependencies come from the build cache.
+func Build(path, dir string, extraTags ...string) error {
+	tags := strings.Join(append(buildTags(), extraTags...), ",")
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-tags="+tags,
+		"-o", path, "github.com/quipudb/quipu/"+dir)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("build %s: %w\n%s", dir, err, out)
+	}
+	return nil
+}
+
+func buildTags() []string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return nil
+	}
+	for _, setting := range info.Settings {
+		if setting.Key == "-tags" {
+			return strings.Split(setting.Value, ",")
+		}
+	}
+	return nil
+}
