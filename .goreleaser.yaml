@@ -1,13 +1,11 @@
-# Used by "make release", which sets VERSION. It builds into dist/ and publishes nothing.
+# Used by "make release", which sets VERSION and the compiler settings. It builds into dist/ and publishes nothing.
 version: 2
 project_name: quipu
 
 builds:
   - main: ./cmd/quipu
-    env: [CGO_ENABLED=0]
     goos: [linux, darwin]
     goarch: [amd64, arm64]
-    flags: [-trimpath]
     ldflags: ["-s -w -X main.version={{ .Version }}"]
 
 archives:

@@ -11,6 +11,14 @@ DETECT ?= membership
 export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CASSANDRA_NODES
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
+# These tags leave out unused parts of dependencies: Bigtable's DirectPath, the validators of Envoy's
+# messages, and gRPC's tracing pages.
+TAGS := disable_grpc_modules,disable_pgv,grpcnotrace
+# All targets compile with the settings of a release, so that each reuses what the others have compiled.
+# The binary is stripped, so it needs no DWARF data. make lint runs vet.
+export CGO_ENABLED := 0
+export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -tags=$(TAGS) -trimpath -gcflags=all=-dwarf=false -vet=off
+
 # Packages whose short tests run under the race detector in CI. The long tier adds the others.
 RACE_PACKAGES := ./client ./internal/api/respapi ./internal/auth ./internal/background ./internal/limit/... ./internal/network/... \
 	./internal/node/... ./internal/pool ./internal/raftstore ./internal/reload ./internal/tablestore/ring
@@ -19,7 +27,7 @@ FUZZ_TARGETS := long-fuzz-api long-fuzz-metering long-fuzz-peers long-fuzz-value
 # The parts of make test-long. Each finishes within an hour on two cores.
 LONG_TARGETS := long-packages long-processes long-clients long-systems long-race long-mutants-raft long-mutants-table \
 	$(FUZZ_TARGETS) long-ids long-release aging soak test-kubernetes
-LONG_TEST := scripts/test-integration.sh -tags integration,long -timeout 90m
+LONG_TEST := scripts/test-integration.sh -tags $(TAGS),integration,long -timeout 90m
 SYSTEM_TESTS := TableStore|TestSystem|Cassandra|DatabaseUnreachable|OversizedBatch|StoreInit
 CLIENT_TESTS := Recipe|Schemathesis|TestPackages|Redis
 
@@ -32,8 +40,8 @@ help:
 ##@ Run
 
 build: ## Build bin/quipu
-	@echo "building bin/quipu" >&2
-	@go build -ldflags "-X main.version=$(VERSION)" -o bin/quipu ./cmd/quipu
+	@echo "building bin/quipu$(if $(wildcard bin/quipu),, (the first build takes a few minutes))" >&2
+	@go build -ldflags "-s -w -X main.version=$(VERSION)" -o bin/quipu ./cmd/quipu
 
 release: ## Build static binaries for Linux and macOS, with checksums, into dist/
 	@VERSION=$(VERSION) scripts/tool.sh goreleaser release --snapshot --clean
@@ -73,7 +81,7 @@ test: ## Run the unit, crash, simulation and process tests (needs only Go)
 	go test -short -timeout 30m ./...
 
 test-integration: ## Test with real servers, the race detector and Docker (needs root; installs packages)
-	scripts/test-integration.sh -tags integration -timeout 45m $$(scripts/integration-tests.sh)
+	scripts/test-integration.sh -tags $(TAGS),integration -timeout 45m $$(scripts/integration-tests.sh)
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-race test-docker
 
 test-long: ## Run every long target in turn (needs root; takes about eight hours)
@@ -83,29 +91,29 @@ lint: ## Run golangci-lint and check go.mod
 	@scripts/lint.sh
 
 test-race: ## Run the concurrent packages under the race detector (needs a C compiler)
-	CGO_ENABLED=1 go test -race -short -vet=off -timeout 15m $(ARGS) $(RACE_PACKAGES)
+	CGO_ENABLED=1 go test -race -short -timeout 15m $(ARGS) $(RACE_PACKAGES)
 
 test-docker: ## Test the image and compose.yaml (needs root)
 	@scripts/test-docker.sh
 
 test-kubernetes: ## Follow the Kubernetes guide on a real cluster, under load (needs root)
-	scripts/kubernetes.sh go test -tags kubernetes -v -count=1 -timeout 1h $(ARGS) ./e2e/kubernetes
+	scripts/kubernetes.sh go test -tags $(TAGS),kubernetes -v -count=1 -timeout 1h $(ARGS) ./e2e/kubernetes
 
 sim: ## Run the deterministic simulation (SECONDS=120), or trace one run (SEED=n)
-	@go test -C internal/testutil/sim -tags long -timeout 0 \
+	@go test -C internal/testutil/sim -tags $(TAGS),long -timeout 0 \
 		$(if $(SEED),-run 'TestSeed$$' -seed $(SEED),-run TestRandomSeeds -seconds $(or $(SECONDS),120) $(if $(FIRST),-first $(FIRST)))
 
 torture: ## Inject faults into a cluster of real processes (FAULTS=100, SEED=n; needs root)
 	@QUIPU_FAULTS=$(or $(FAULTS),100) QUIPU_SEED=$(SEED) scripts/test-integration.sh \
-		-tags integration -timeout 0 -run '^TestTorture$$' -artifacts -outputdir $(abspath .run) ./e2e
+		-tags $(TAGS),integration -timeout 0 -run '^TestTorture$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 soak: ## Load three nodes on three Cassandra servers (DURATION=30m, RATE=2000 writes per second)
 	@mkdir -p .run
-	@QUIPU_SOAK_DURATION=$(DURATION) QUIPU_SOAK_RATE=$(RATE) go test -tags integration,long -v -count=1 \
+	@QUIPU_SOAK_DURATION=$(DURATION) QUIPU_SOAK_RATE=$(RATE) go test -tags $(TAGS),integration,long -v -count=1 \
 		-timeout 0 -run '^TestSoak$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 aging: ## Run all features with faults for a simulated year
-	go test -tags long -v -count=1 -timeout 1h -run '^TestAging$$' ./e2e
+	go test -tags $(TAGS),long -v -count=1 -timeout 1h -run '^TestAging$$' ./e2e
 
 mutants: long-mutants-raft long-mutants-table ## Check that the tests catch each known bug
 
@@ -127,12 +135,12 @@ long-systems:
 	$(LONG_TEST) -run '$(SYSTEM_TESTS)' ./e2e
 
 long-race:
-	CGO_ENABLED=1 go test -race -short -vet=off -count=1 -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
+	CGO_ENABLED=1 go test -race -short -count=1 -timeout 1h . ./client $$(go list ./internal/... | grep -v /testutil/sim)
 
 long-mutants-raft: MUTATED := ./internal/testutil/sim ./internal/ledger ./internal/raftstore/...
 long-mutants-table: MUTATED := ./internal/tablestore/...
 long-mutants-raft long-mutants-table:
-	go test -tags long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)
+	go test -tags $(TAGS),long -v -count=1 -timeout 90m -run '^TestMutants$$' $(MUTATED)
 
 long-fuzz-api: FUZZED := ./internal/api/...
 long-fuzz-metering: FUZZED := ./internal/metering/... ./internal/tool/...
@@ -147,8 +155,8 @@ long-ids: build
 
 long-release: release
 	scripts/test-release.sh $(VERSION)
-	GOOS=darwin GOARCH=arm64 go vet -trimpath ./...
-	GOOS=darwin GOARCH=arm64 go vet -trimpath -tags integration,long,testhooks,kubernetes ./...
+	GOOS=darwin GOARCH=arm64 go vet ./...
+	GOOS=darwin GOARCH=arm64 go vet -tags $(TAGS),integration,long,testhooks,kubernetes ./...
 
 ##@ Benchmark
 

@@ -37,10 +37,12 @@ check_cluster() {
 trap 'stop; rm -f "$build_marker"' EXIT
 trap exit INT TERM
 
+# The debugger needs full paths and DWARF data. It shows all variables only in code that is not optimized.
+debug_flags=(-trimpath=false -gcflags all= -gcflags 'github.com/quipudb/quipu/...=-N -l')
+echo "building bin/quipu for the debugger (the first build takes a few minutes)"
 while true; do
 	touch "$build_marker"
-	# Disable optimizations in Quipu's packages, so that the debugger can show all variables.
-	if go build -gcflags 'github.com/quipudb/quipu/...=-N -l' -o bin/quipu ./cmd/quipu; then
+	if go build "${debug_flags[@]}" -o bin/quipu ./cmd/quipu; then
 		check_cluster
 		stop
 		echo "delve listens on 127.0.0.1:$port: dlv connect 127.0.0.1:$port"

@@ -18,8 +18,8 @@ install() {
 	if [ ! -d "$built" ]; then
 		echo "building the OpenTelemetry Collector into $cache" >&2
 		work=$(staging_dir)
-		# With the default compiler flags, the build shares cached packages with Quipu's.
-		GOWORK=off go build -C "$module" -buildvcs=false -tags "$pipeline" -ldflags '-s -w' \
+		# With the Makefile's compiler flags and tags, the build shares cached packages with Quipu's.
+		GOWORK=off go build -C "$module" -buildvcs=false -tags "grpcnotrace,$pipeline" -ldflags '-s -w' \
 			-o "$work/output/otelcol" . >&2 || {
 			rm -rf "$work"
 			return 1

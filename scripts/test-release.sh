@@ -18,7 +18,7 @@ for os in linux darwin; do
 		grep -qF " $archive" checksums.txt || fail "checksums.txt does not list $archive"
 		tar -xzf "$archive" -C "$work" quipu LICENSE LICENSE.uplot
 		settings=$(go version -m "$work/quipu")
-		for want in CGO_ENABLED=0 GOOS=$os GOARCH=$arch; do
+		for want in CGO_ENABLED=0 -trimpath=true disable_grpc_modules GOOS=$os GOARCH=$arch; do
 			[[ $settings == *"$want"* ]] || fail "$archive was not built with $want"
 		done
 		if [ "$os/$arch" = "$(go env GOHOSTOS)/$(go env GOHOSTARCH)" ]; then

@@ -83,7 +83,11 @@ func newClient[T any](ctx context.Context, c Config, create func(context.Context
 // connect returns a Table without its layout. cfg must have its defaults.
 func connect(ctx context.Context, cfg Config) (*Table, error) {
 	client, err := newClient(ctx, cfg, func(ctx context.Context, options ...option.ClientOption) (*bt.Client, error) {
-		clientConfig := bt.ClientConfig{AppProfile: cfg.AppProfile, MetricsProvider: bt.NoopMetricsProvider{}}
+		clientConfig := bt.ClientConfig{
+			AppProfile:          cfg.AppProfile,
+			MetricsProvider:     bt.NoopMetricsProvider{},
+			DisableDirectAccess: true, // the build tag disable_grpc_modules leaves out DirectPath
+		}
 		return bt.NewClientWithConfig(ctx, cfg.Project, cfg.Instance, clientConfig, options...)
 	})
 	if err != nil {
