@@ -9,6 +9,9 @@ LB ?= haproxy
 STORE ?= raft
 DETECT ?= membership
 export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CASSANDRA_NODES
+# The QUIPU_ variables in .env configure the local cluster, but not the nodes that tests start.
+NODE_SETTINGS := $(shell grep -so '^QUIPU_[A-Z_]*' .env)
+$(foreach name,$(NODE_SETTINGS),$(eval up dev: export $(name) := $$($(name))))
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
 # These tags leave out unused parts of dependencies: Bigtable's DirectPath, the validators of Envoy's

@@ -83,13 +83,13 @@ func TestPortInUse(t *testing.T) {
 	newServer(t).mustExit(exitFailure, "choose another address with --http or QUIPU_HTTP", "--http", s.httpAddr)
 }
 
-// TestSettingPrecedence checks that flags override the environment, which overrides .env, which
-// overrides the defaults.
+// TestSettingPrecedence checks that flags override the environment, which overrides the defaults.
+// A .env file may belong to another project, and must have no effect.
 func TestSettingPrecedence(t *testing.T) {
 	s := newServer(t)
 	s.start()
 	dir := t.TempDir()
-	settings := "QUIPU_TENANT=fromfile\nQUIPU_SERVER=http://" + s.httpAddr + "\n"
+	const settings = "QUIPU_TENANT=fromfile\n"
 	if err := os.WriteFile(filepath.Join(dir, ".env"), []byte(settings), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestSettingPrecedence(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(binary, append([]string{"add", "n"}, args...)...)
 		cmd.Dir = dir
-		cmd.Env = env
+		cmd.Env = append(env, "QUIPU_SERVER="+s.httpAddr)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
@@ -105,7 +105,7 @@ func TestSettingPrecedence(t *testing.T) {
 	add(nil)
 	add([]string{"QUIPU_TENANT=fromenv"})
 	add([]string{"QUIPU_TENANT=fromenv"}, "--tenant", "fromflag")
-	for _, tenant := range []string{"fromfile", "fromenv", "fromflag"} {
+	for _, tenant := range []string{"default", "fromenv", "fromflag"} {
 		if out, _ := s.run("get", "n", "--tenant", tenant); out != "1" {
 			t.Errorf("tenant %s: got %s, want 1", tenant, out)
 		}

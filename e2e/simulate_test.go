@@ -44,10 +44,7 @@ func testSimulate(t *testing.T, balancer string) string {
 	}
 	cmd, temp := simulateCommand(t, "--seconds", seconds, "--rate", "200", "--lb", balancer)
 	// The nodes must ignore the user's settings. Either of these would keep them from starting.
-	cmd.Env = append(cmd.Env, "QUIPU_STORE=cassandra")
-	if err := os.WriteFile(filepath.Join(cmd.Dir, ".env"), []byte("QUIPU_DETECT=etcd\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	cmd.Env = append(cmd.Env, "QUIPU_STORE=cassandra", "QUIPU_DETECT=etcd")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("quipu simulate: %v\n%s", err, out)

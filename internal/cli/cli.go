@@ -1,5 +1,5 @@
-// Package cli implements the quipu command. It translates flags, environment variables, the .env file
-// and the configuration file into the Config structs of other packages, and errors into exit codes.
+// Package cli implements the quipu command. It translates flags, environment variables and the
+// configuration file into the Config structs of other packages, and errors into exit codes.
 //
 // Each command is a struct that github.com/alecthomas/kong fills in according to its field tags. Kong
 // calls the struct's Run method to execute the command, and its optional Help method for the long
@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/alecthomas/kong"
-	"github.com/joho/godotenv"
 	"github.com/willabides/kongplete"
 
 	"github.com/quipudb/quipu"
@@ -95,11 +94,6 @@ func Run(args []string, version string) int {
 		return 0
 	}
 
-	// Load does not override variables that are already set.
-	if err := godotenv.Load(); err != nil && !errors.Is(err, os.ErrNotExist) {
-		printFatal(requestedLogFormat(args), fmt.Errorf(".env: %w", err))
-		return exitUsage
-	}
 	command, err := parser.Parse(escapeNegativeNumbers(expandAliases(args)))
 	if err != nil && requestedLogFormat(args) == "json" {
 		printFatal("json", err)

@@ -235,7 +235,6 @@ func (c *upCmd) detach(ctx context.Context, binary, dir string) error {
 	// The other flags are in the environment.
 	cmd := exec.Command(binary, "up", "--data", dir, "--nodes", strconv.Itoa(c.Nodes), "--lb", c.LB, "--debug", c.Debug,
 		"--http-port", strconv.Itoa(c.HTTPPort), "--resp-port", strconv.Itoa(c.RESPPort), "--peer-port", strconv.Itoa(c.PeerPort))
-	cmd.Dir = filepath.Dir(path) // the user's .env file would restore the variables that exportFlags has unset
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = supervisor.DetachedProcAttr()
 	if err := cmd.Start(); err != nil {
@@ -306,6 +305,9 @@ func (c *upCmd) printBanner(s *supervisor.Status) error {
 `, s.HTTP, s.RESP, c.Data)
 	const needsToken = false
 	printExamples("http://"+s.HTTP, s.RESP, needsToken)
+	if s.HTTP != "127.0.0.1:8080" {
+		fmt.Printf("  export QUIPU_SERVER=%s   # for commands such as quipu add\n", s.HTTP)
+	}
 	// A node that is waiting for a restart has PID 0, and "kill -9 0" would kill the user's shell.
 	if i := slices.IndexFunc(s.Nodes, func(n *supervisor.ProgramStatus) bool { return n.PID != 0 }); i >= 0 {
 		fmt.Printf("  kill -9 %d   # node %s restarts without losing a count\n", s.Nodes[i].PID, s.Nodes[i].Name)

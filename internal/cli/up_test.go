@@ -173,13 +173,10 @@ func TestExportFlags(t *testing.T) {
 	}
 }
 
-// TestDetachKeepsEmptyFlag checks that an empty flag also overrides the .env file in the background process.
+// TestDetachKeepsEmptyFlag checks that an empty flag also overrides its variable in the background process.
 func TestDetachKeepsEmptyFlag(t *testing.T) {
 	cmd := quipuCommand(t, "up --detach --nodes 1 --lb none --http-port 0 --resp-port 0 --detect-endpoints=")
-	const env = "QUIPU_DETECT_ENDPOINTS=etcd:2379\nQUIPU_SEGMENT=1MiB\n"
-	if err := os.WriteFile(filepath.Join(cmd.Dir, ".env"), []byte(env), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	cmd.Env = append(cmd.Env, "QUIPU_DETECT_ENDPOINTS=etcd:2379", "QUIPU_SEGMENT=1MiB")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("got %v, want a running cluster:\n%s", err, out)
 	}

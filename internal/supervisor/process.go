@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -63,7 +62,6 @@ func (l *launcher) start(p *Program, logPath string) (*process, error) {
 		return nil, err
 	}
 	cmd := exec.Command(p.Command[0], p.Command[1:]...)
-	cmd.Dir = filepath.Dir(logPath) // keeps the child from loading the user's .env file
 	cmd.Env = childEnv()
 	if p.UnderDebugger {
 		cmd.Env = append(cmd.Env, debuggedEnv+"=1")
