@@ -40,7 +40,7 @@ func TestCorruptState(t *testing.T) {
 			if crash {
 				s = open(t, cfg)
 				addAll(s, names-300) // too few for a checkpoint
-				s.Kill()
+				KillForTest(s)
 			}
 			corruptSSTables(t, fs, s.replica.dir.State())
 			fatal := make(chan error, 1)

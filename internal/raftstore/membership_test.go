@@ -433,7 +433,7 @@ func TestRebuildInTwoNodeCluster(t *testing.T) {
 	}
 	for _, m := range nodes {
 		m.pool.Close()
-		if err := m.Kill(); err != nil {
+		if err := KillForTest(m.Store); err != nil {
 			t.Fatal(err)
 		}
 	}

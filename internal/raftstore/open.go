@@ -205,18 +205,3 @@ func (s *Store) Close() error {
 	}
 	return errors.Join(err, s.replica.close())
 }
-
-// errKilled is returned by Err after Kill.
-var errKilled = errors.New("the node was killed")
-
-// Kill simulates a crash in tests. It releases files and memory without completing batches or writing
-// a checkpoint.
-func (s *Store) Kill() error {
-	s.lifecycle.closing.Store(true)
-	s.lifecycle.failure.CompareAndSwap(nil, &errKilled)
-	s.pipeline.evaluator.stop()
-	s.cfg.Background.Close()
-	s.replica.mu.Lock()
-	defer s.replica.mu.Unlock()
-	return s.replica.close()
-}

@@ -172,9 +172,6 @@ func (s *Store) DegradedFor() time.Duration {
 // Err returns the error that made the store fail, or nil if it has not failed.
 func (s *Store) Err() error { return s.lifecycle.err() }
 
-// IsSoleVoter reports whether this node is the cluster's only voter.
-func (s *Store) IsSoleVoter() bool { return s.membership.soleVoter.Load() }
-
 // Members returns the nodes of the cluster, sorted by name.
 func (s *Store) Members() []Member { return s.admin.listMembers() }
 

@@ -102,7 +102,7 @@ func TestMalformedEntry(t *testing.T) {
 	p := newPool(t, s)
 	do(t, p, add("c", 1, quipu.RequestID{}))
 	p.Close()
-	s.Kill()
+	KillForTest(s)
 	s = open(t, testConfig(fs))
 	p = newPool(t, s)
 	if r := do(t, p, add("c", 1, quipu.RequestID{})); r[0].Value != quipu.Int(2) {

@@ -26,8 +26,8 @@ type File interface {
 	Method() string
 }
 
-// VFS adapts a Pebble file system to FS by following each durable write with a sync. Tests use it with
-// in-memory file systems.
+// VFS adapts a Pebble file system to FS by following each durable write with a sync. DiskFS uses it on
+// systems other than Linux.
 func VFS(fs vfs.FS) FS { return syncFS{fs} }
 
 type syncFS struct{ vfs.FS }

@@ -8,9 +8,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-var disk FS = &diskFS{syncFS{vfs.Default}}
+var disk FS = &diskFS{VFS(vfs.Default)}
 
-type diskFS struct{ syncFS }
+type diskFS struct{ FS }
 
 // DiskFS returns the operating system's file system. A durable write is a write followed by a sync.
 func DiskFS() FS { return disk }

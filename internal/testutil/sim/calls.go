@@ -7,6 +7,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/raftstore"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/testutil/storetest"
 )
@@ -53,7 +54,7 @@ func (s *Sim) resultsOf(sub *pool.Submission) []quipu.Result {
 
 // Evaluate implements store.Evaluator. A procedure takes virtual time, during which other events run.
 func (p *process) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) (reply []byte, commit bool) {
-	if s := p.node.sim; !p.dead && !p.exclusive && !p.store.IsSoleVoter() {
+	if s := p.node.sim; !p.dead && !p.exclusive && !raftstore.IsSoleVoterForTest(p.store) {
 		longest := time.Millisecond
 		if s.chance(10) {
 			longest = 200 * time.Millisecond

@@ -299,7 +299,7 @@ func (p *process) release() {
 		return
 	}
 	if p.store != nil && !p.unclosable {
-		p.store.Kill()
+		raftstore.KillForTest(p.store)
 	}
 	p.store, p.pool = nil, nil
 }
@@ -352,7 +352,7 @@ func (p *process) beforeWrite(op operation, name string) error {
 	if p.dead {
 		return nil
 	}
-	if c := s.running; c != nil && c.peerWork && p.store != nil && !p.store.IsSoleVoter() {
+	if c := s.running; c != nil && c.peerWork && p.store != nil && !raftstore.IsSoleVoterForTest(p.store) {
 		s.fail("%s writes %s while it handles peer messages or ticks, which a hung disk would block", p.node.name, name)
 	}
 	p.writes++
@@ -375,7 +375,7 @@ func (p *process) beforeWrite(op operation, name string) error {
 
 	// Log writes and the creation of checkpoint files take virtual time, during which other events run.
 	takesTime := op == opDurable || op == opDirEntry && strings.Contains(name, "/checkpoint-")
-	if !p.exclusive && takesTime && !p.store.IsSoleVoter() {
+	if !p.exclusive && takesTime && !raftstore.IsSoleVoterForTest(p.store) {
 		p.blocked++
 		s.block(s.between(0, 400*time.Microsecond) + p.diskDelay)
 		for p.diskHung && !p.dead {
