@@ -151,7 +151,10 @@ func (op *Op) Validate() error {
 			return err
 		}
 	}
-	if err := cmp.Or(op.validateName(), op.validateMember()); err != nil {
+	if err := op.validateName(); err != nil {
+		return err
+	}
+	if err := op.validateMember(); err != nil {
 		return err
 	}
 	switch {

@@ -296,7 +296,10 @@ func (c *Client) GetDecimal(ctx context.Context, name string) (quipu.Decimal, er
 // toInteger converts the result of a call. It returns 0 and an error rather than drop a fraction.
 func toInteger(d quipu.Decimal, err error) (int64, error) {
 	n, fractionErr := d.Int64()
-	return n, cmp.Or(err, fractionErr)
+	if err != nil {
+		return n, err
+	}
+	return n, fractionErr
 }
 
 // AddItems adds items to a set and returns how many were new. It splits large inputs into several

@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -178,7 +177,10 @@ func hasQuotas(payload []byte) bool { return bytes.Contains(payload, []byte(`"qu
 func (c *Client) CheckQuota(ctx context.Context, q Quota) (QuotaStatus, error) {
 	var status QuotaStatus
 	limit, err := q.Limit.MarshalText()
-	if err := cmp.Or(err, quipu.ValidateName(q.Name)); err != nil {
+	if err != nil {
+		return status, err
+	}
+	if err := quipu.ValidateName(q.Name); err != nil {
 		return status, err
 	}
 	query := url.Values{"step": {q.Step}, "limit": {string(limit)}}

@@ -143,7 +143,9 @@ func (c *backupCmd) list() error {
 		if c.Cluster != "" && b.Cluster != c.Cluster {
 			continue
 		}
-		err = cmp.Or(err, printOne(c.JSON, b, b.Path))
+		if err := printOne(c.JSON, b, b.Path); err != nil {
+			return err
+		}
 		if time.Until(b.Time) > time.Hour {
 			fmt.Fprintf(os.Stderr, "warning: %s is dated in the future, so it may not be the latest backup\n", b.Path)
 		}
@@ -153,7 +155,10 @@ func (c *backupCmd) list() error {
 
 func (c *backupCmd) addToDir(ctx context.Context, cl *client.Client) error {
 	dir, start := backupfile.Dir(c.Dir), time.Now()
-	if err := cmp.Or(dir.RemoveAbandoned(start), c.findEarlier(ctx)); err != nil {
+	if err := dir.RemoveAbandoned(start); err != nil {
+		return err
+	}
+	if err := c.findEarlier(ctx); err != nil {
 		return err
 	}
 	var added backupfile.Entry
@@ -210,14 +215,20 @@ func (c *backupCmd) save(
 	defer os.Remove(temp.Name())
 	defer temp.Close()
 	info, n, err := c.download(ctx, cl, temp)
-	if err := cmp.Or(err, temp.Sync()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := temp.Sync(); err != nil {
 		return err
 	}
 	path, err := accept(temp, info)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(temp.Close(), checkAbsent(path)); err != nil {
+	if err := temp.Close(); err != nil {
+		return err
+	}
+	if err := checkAbsent(path); err != nil {
 		return err
 	}
 	if err := renameDurably(temp.Name(), path); err != nil {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -187,8 +186,14 @@ func TestExampleConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	command, err := parseServe(t, string(example), "--node=n1")
-	cfg, configErr := selectedServe(command).nodeConfig(slog.New(slog.DiscardHandler))
-	if err := cmp.Or(err, configErr, node.ValidateConfig(cfg)); err != nil || cfg.AllowFlush {
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := selectedServe(command).nodeConfig(slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := node.ValidateConfig(cfg); err != nil || cfg.AllowFlush {
 		t.Errorf("got error %v and AllowFlush = %v, want neither", err, cfg.AllowFlush)
 	}
 

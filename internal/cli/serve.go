@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -138,7 +137,7 @@ func (c *serveCmd) nodeConfig(logger *slog.Logger) (node.Config, error) {
 	clockOffset, clockErr := testClockOffset()
 	memory, memoryErr := memoryLimit(c.MemoryLimit, 1)
 	metering, meteringErr := c.meteringConfig()
-	if err := cmp.Or(clusterErr, detectErr, dbErr, clockErr, memoryErr, meteringErr); err != nil {
+	if err := errors.Join(clusterErr, detectErr, dbErr, clockErr, memoryErr, meteringErr); err != nil {
 		return node.Config{}, err
 	}
 

@@ -1,7 +1,6 @@
 package ledger
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -9,7 +8,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/kv"
@@ -73,13 +73,11 @@ func split(entries [][]byte, n int) [][][]byte {
 
 // runParallel calls do(0) through do(n-1) concurrently and returns the first error.
 func runParallel(n int, do func(i int) error) error {
-	errs := make([]error, n)
-	var group sync.WaitGroup
+	var group errgroup.Group
 	for i := range n {
-		group.Go(func() { errs[i] = do(i) })
+		group.Go(func() error { return do(i) })
 	}
-	group.Wait()
-	return cmp.Or(errs...)
+	return group.Wait()
 }
 
 // forEachOp decodes the entries and calls do for each operation that has a name.

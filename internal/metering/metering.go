@@ -116,7 +116,10 @@ func Failure(results []quipu.Result) error {
 func ReadOne(ctx context.Context, r store.Reader, op quipu.Op) (*quipu.Result, error) {
 	results := make([]quipu.Result, 1)
 	err := r.Read(ctx, []quipu.Op{op}, results)
-	return &results[0], cmp.Or(err, results[0].Err())
+	if err != nil {
+		return &results[0], err
+	}
+	return &results[0], results[0].Err()
 }
 
 // ReadAll executes read operations, limit.ListPage at a time. The error is that of a read or of any result.

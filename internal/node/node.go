@@ -201,9 +201,13 @@ func (n *Node) Start(context.Context) error {
 
 // serverExited fails the node if an API server has returned outside of a shutdown.
 func (n *Node) serverExited(protocol string, err error) {
-	if !n.stopping.Load() {
-		n.fail(fmt.Errorf("serve %s: %w", protocol, cmp.Or(err, errors.New("server exited unexpectedly"))))
+	if n.stopping.Load() {
+		return
 	}
+	if err == nil {
+		err = errors.New("server exited unexpectedly")
+	}
+	n.fail(fmt.Errorf("serve %s: %w", protocol, err))
 }
 
 // fail marks the node as not serving and delivers the first fatal error to Failed.

@@ -176,7 +176,9 @@ func (r *Router) ImportIDs(ctx context.Context, ids []store.UsedID) (imported in
 	unknown := false
 	for shard, shardErr := range errs {
 		imported += counts[shard]
-		err = cmp.Or(err, shardErr)
+		if err == nil {
+			err = shardErr
+		}
 		unknown = unknown || shardErr != nil && errorCode(shardErr) == quipu.CodeUnknown
 	}
 	if err != nil && (imported > 0 || unknown) {

@@ -151,7 +151,9 @@ func (r *Router) WhenCurrent(timeout time.Duration, done func(error)) {
 	)
 	shardDone := func(err error) {
 		mu.Lock()
-		firstErr = cmp.Or(firstErr, err)
+		if firstErr == nil {
+			firstErr = err
+		}
 		remaining--
 		last := remaining == 0
 		mu.Unlock()

@@ -1,7 +1,6 @@
 package raftstore
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -30,7 +29,11 @@ func Open(cfg Config) (*Store, error) {
 		err := s.open()
 		if err != nil {
 			s.cfg.Background.Close()
-			err = errors.Join(cmp.Or(s.lifecycle.err(), s.replica.explainCorruption(err)), s.replica.close())
+			err = s.replica.explainCorruption(err)
+			if cause := s.lifecycle.err(); cause != nil {
+				err = cause
+			}
+			err = errors.Join(err, s.replica.close())
 		}
 		opened <- err
 	}

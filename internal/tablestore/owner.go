@@ -1,7 +1,6 @@
 package tablestore
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -211,8 +210,11 @@ func (o *owner) open(ctx context.Context, v *view, epoch uint64) (*shard.Shard, 
 	ctx, cancel := context.WithTimeout(ctx, backoff(cfg.Deadline, 16*cfg.Deadline, o.failures))
 	defer cancel()
 	// Check for lost writes first, so that the head stays unchanged for a repair of the database.
-	if _, err := o.table.ReadHead(ctx, o.index); err != nil || o.lostWrites.Load() {
-		return nil, cmp.Or(err, o.lostWritesError())
+	if _, err := o.table.ReadHead(ctx, o.index); err != nil {
+		return nil, err
+	}
+	if o.lostWrites.Load() {
+		return nil, o.lostWritesError()
 	}
 	self, _ := json.Marshal(o.store.self) // cannot fail for this type
 	return shard.Acquire(ctx, shard.Config{

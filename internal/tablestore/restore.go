@@ -1,7 +1,6 @@
 package tablestore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,8 +48,12 @@ func excludeRestores(ctx context.Context, heads table.Heads) error {
 		head, err = heads.ReadHeadSerial(ctx, lockShard)
 	}
 	switch {
-	case err != nil || head.Epoch == 0:
-		return fmt.Errorf("check for a restore: %w", cmp.Or(err, casErr, ring.ErrLostWrites))
+	case err != nil:
+		return fmt.Errorf("check for a restore: %w", err)
+	case head.Epoch == 0 && casErr != nil:
+		return fmt.Errorf("check for a restore: %w", casErr)
+	case head.Epoch == 0:
+		return fmt.Errorf("check for a restore: %w", ring.ErrLostWrites)
 	case string(head.Owner) == restoreOwner:
 		return errRestoring
 	}
@@ -188,15 +191,21 @@ func (r *restorer) upload(ctx context.Context, shard int, log *ring.Ring, tables
 	if err = tables(func(sstable []byte) error { return s.Import(ctx, sstable) }); err == nil {
 		err = s.Flush(ctx)
 	}
-	return cmp.Or(context.Cause(ctx), err)
+	if cause := context.Cause(ctx); cause != nil {
+		return cause
+	}
+	return err
 }
 
 // Verify checks the head, the ring and the blobs of every shard, and returns their reports. It only reads the database, so nodes may
 // be running or stopped. An error says nothing about the data, and comes with the reports of the preceding shards.
 func Verify(ctx context.Context, db table.Table) (reports []lsm.Report, err error) {
 	head, err := readHead(ctx, db, lockShard)
-	if err != nil || string(head.Owner) == restoreOwner {
-		return nil, cmp.Or(err, errRestoring)
+	if err != nil {
+		return nil, err
+	}
+	if string(head.Owner) == restoreOwner {
+		return nil, errRestoring
 	}
 	for shard := range db.Layout().Shards {
 		report, err := verifyShard(ctx, db, shard)

@@ -2,7 +2,6 @@ package tablestore
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/gob"
@@ -130,8 +129,11 @@ func notAppliedCode(err error) quipu.Code {
 func (s *sender) begin(ctx context.Context) error {
 	name := s.store.self.Node + "/" + incarnationOf(s.store.self)
 	body, _, err := s.call(ctx, append(newRequest(opBegin, s.owner.index), name...))
-	if err != nil || len(body) != len(s.incarnation) {
-		return cmp.Or(err, errMalformedResponse)
+	if err != nil {
+		return err
+	}
+	if len(body) != len(s.incarnation) {
+		return errMalformedResponse
 	}
 	s.incarnation, s.sequence = [16]byte(body), 0
 	return nil
@@ -142,7 +144,13 @@ func (s *sender) begin(ctx context.Context) error {
 // still have an effect.
 func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeApplied bool, err error) {
 	for delay := minRetryDelay; ; {
-		if err := cmp.Or(s.store.available(), s.owner.lostWritesError(), ctx.Err()); err != nil {
+		if err := s.store.available(); err != nil {
+			return nil, mayBeApplied, err
+		}
+		if err := s.owner.lostWritesError(); err != nil {
+			return nil, mayBeApplied, err
+		}
+		if err := ctx.Err(); err != nil {
 			return nil, mayBeApplied, err
 		}
 		h := s.owner.route.head.Load()

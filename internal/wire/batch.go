@@ -167,8 +167,13 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 	}
 	op := quipu.Op{Kind: kind, Tenant: j.Tenant, Name: j.Name, IntegerOnly: j.IntegerOnly}
 	var options quipu.Options
-	err := cmp.Or(j.applyArguments(&op), j.Bounds.Apply(&options), j.Expiry.Apply(&options))
-	if err != nil {
+	if err := j.applyArguments(&op); err != nil {
+		return op, err
+	}
+	if err := j.Bounds.Apply(&options); err != nil {
+		return op, err
+	}
+	if err := j.Expiry.Apply(&options); err != nil {
 		return op, err
 	}
 	if j.IfRevision != nil {
@@ -187,6 +192,7 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 		options.ID = headerID
 	}
 	if j.Key != nil {
+		var err error
 		if options.ID, err = quipu.ParseRequestID(*j.Key); err != nil {
 			return op, err
 		}
@@ -194,7 +200,10 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 	if options != (quipu.Options{}) {
 		op.Options = &options
 	}
-	return op, cmp.Or(CheckReserved(kind, op.Tenant), Validate(op, allowHidden))
+	if err := CheckReserved(kind, op.Tenant); err != nil {
+		return op, err
+	}
+	return op, Validate(op, allowHidden)
 }
 
 // applyArguments copies the item or field, and the delta or value.

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -122,7 +121,10 @@ func (a batchAPI) handleBatch(w http.ResponseWriter, r *http.Request) error {
 	atomic := r.URL.Query().Get("atomic") == "true"
 	if atomic {
 		groups = []store.Group{{Count: len(ops), AllOrNothing: true}}
-		if err := cmp.Or(checkAtomicKeys(ops), a.backend.AtomicLimits().Check(ops, groups)); err != nil {
+		if err := checkAtomicKeys(ops); err != nil {
+			return err
+		}
+		if err := a.backend.AtomicLimits().Check(ops, groups); err != nil {
 			return err
 		}
 	}

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -37,7 +36,10 @@ func parseItems(ctx context.Context, gate *decodeGate, body []byte, id quipu.Req
 			op.Options = &quipu.Options{ID: id}
 		}
 		ops = append(ops, op)
-		if err := cmp.Or(wire.CheckReserved(op.Kind, op.Tenant), op.Validate()); err != nil {
+		if err := wire.CheckReserved(op.Kind, op.Tenant); err != nil {
+			return err
+		}
+		if err := op.Validate(); err != nil {
 			return err
 		}
 		return ticket.pace(ctx, i, &op)

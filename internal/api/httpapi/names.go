@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"net/http"
 	"reflect"
 	"slices"
@@ -147,7 +146,10 @@ func handleWrite[Body any](a nameAPI, kind quipu.Kind, apply func(*Body, *quipu.
 		if err != nil {
 			return err
 		}
-		if err := cmp.Or(apply(body, &op), op.Validate()); err != nil {
+		if err := apply(body, &op); err != nil {
+			return err
+		}
+		if err := op.Validate(); err != nil {
 			return err
 		}
 		op.Options = nilIfZero(op.Options)
@@ -205,7 +207,10 @@ func (a nameAPI) handleDropTenant(w http.ResponseWriter, r *http.Request) error 
 func (a nameAPI) handleRead(kind quipu.Kind) handlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) error {
 		op, err := opFromPath(r, kind)
-		if err := cmp.Or(err, op.Validate()); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := op.Validate(); err != nil {
 			return err
 		}
 		res, age, err := a.read(w, r, op)

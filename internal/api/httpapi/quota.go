@@ -171,9 +171,12 @@ func decodeQuotaWrite(w http.ResponseWriter, r *http.Request, body any) (quipu.R
 
 func (a quotaAPI) handleConsume(w http.ResponseWriter, r *http.Request) error {
 	body := consumeJSON{Amount: wire.Number{Whole: 1}}
-	id, decodeErr := decodeQuotaWrite(w, r, &body)
+	id, err := decodeQuotaWrite(w, r, &body)
+	if err != nil {
+		return err
+	}
 	quotas, err := body.Quotas.parse()
-	if err := cmp.Or(decodeErr, err); err != nil {
+	if err != nil {
 		return err
 	}
 	return a.serveQuota(w, r, quipu.KindAdd, func(ctx context.Context, tenant string) (any, error) {
@@ -188,9 +191,11 @@ func (a quotaAPI) handleConsume(w http.ResponseWriter, r *http.Request) error {
 // handleReserve and handleSettle ignore a request ID, because the ID of the reservation identifies a retry.
 func (a quotaAPI) handleReserve(w http.ResponseWriter, r *http.Request) error {
 	body := reserveJSON{Amount: wire.Number{Whole: 1}, TimeoutMs: limit.ReservationTimeout.Milliseconds()}
-	_, decodeErr := decodeQuotaWrite(w, r, &body)
+	if _, err := decodeQuotaWrite(w, r, &body); err != nil {
+		return err
+	}
 	quotas, err := body.Quotas.parse()
-	if err := cmp.Or(decodeErr, err); err != nil {
+	if err != nil {
 		return err
 	}
 	return a.serveQuota(w, r, quipu.KindAdd, func(ctx context.Context, tenant string) (any, error) {
@@ -228,16 +233,22 @@ func (a quotaAPI) handleGetReservation(w http.ResponseWriter, r *http.Request) e
 }
 
 func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error {
-	limit, limitErr := numberParameter(r, "limit")
-	amount, amountErr := numberParameter(r, "amount")
+	limit, err := numberParameter(r, "limit")
+	if err != nil {
+		return err
+	}
+	amount, err := numberParameter(r, "amount")
+	if err != nil {
+		return err
+	}
 	query := r.URL.Query()
 	fields := quotaJSON{r.PathValue("name"), query.Get("step"), limit, wire.NonEmpty(query.Get("startDate"))}
 	q, err := fields.parse()
-	if err == nil && query.Has("startDate") && fields.StartDate == "" {
-		err = quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
-	}
-	if err := cmp.Or(limitErr, amountErr, err); err != nil {
+	if err != nil {
 		return err
+	}
+	if query.Has("startDate") && fields.StartDate == "" {
+		return quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
 	}
 	return a.serveQuota(w, r, quipu.KindGet, func(ctx context.Context, tenant string) (any, error) {
 		return a.quotas.Check(ctx, tenant, q, quipu.Decimal(*cmp.Or(amount, &wire.Number{})))
@@ -312,12 +323,15 @@ func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) err
 	var all []client.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
 		quotas, next, err := a.quotas.List(ctx, req)
+		if err != nil {
+			return err
+		}
 		bytes := 0
 		for i := range quotas {
 			bytes += scrapedQuotaBytes + scrapedNameFactor*len(quotas[i].Name)
 		}
 		all, req.After = append(all, quotas...), next
-		return cmp.Or(err, connOf(r).reserve(bytes))
+		return connOf(r).reserve(bytes)
 	}
 	if err := connOf(r).reserve(req.Limit * quotaReadBytes); err != nil {
 		return err

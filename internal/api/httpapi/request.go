@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -336,16 +335,25 @@ func opFromPath(r *http.Request, kind quipu.Kind) (quipu.Op, error) {
 	if kind.Accepts(quipu.ArgField) {
 		op.Member = r.PathValue("field")
 	}
-	return op, cmp.Or(quipu.ValidateTenant(op.Tenant), wire.CheckReserved(kind, op.Tenant))
+	if err := quipu.ValidateTenant(op.Tenant); err != nil {
+		return op, err
+	}
+	return op, wire.CheckReserved(kind, op.Tenant)
 }
 
 // parseWrite returns the operation that the path and headers of a write to one name describe, and decodes the request
 // body into body. The operation's options are not nil.
 func parseWrite(w http.ResponseWriter, r *http.Request, kind quipu.Kind, body any) (quipu.Op, error) {
-	op, pathErr := opFromPath(r, kind)
-	id, idErr := parseRequestID(r)
-	precondition, preconditionErr := parsePrecondition(r)
-	if err := cmp.Or(pathErr, idErr, preconditionErr); err != nil {
+	op, err := opFromPath(r, kind)
+	if err != nil {
+		return op, err
+	}
+	id, err := parseRequestID(r)
+	if err != nil {
+		return op, err
+	}
+	precondition, err := parsePrecondition(r)
+	if err != nil {
 		return op, err
 	}
 	op.Options = &quipu.Options{ID: id, If: precondition}

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"net/http"
@@ -95,8 +94,13 @@ func parseUsedID(j *client.UsedID) (u store.UsedID, err error) {
 	if u.Name == "" {
 		op.Kind = quipu.KindDropTenant
 	}
-	u.ID, err = quipu.ParseRequestID(j.Key)
-	if err := cmp.Or(wire.CheckReserved(op.Kind, op.Tenant), wire.Validate(op, true /* allowHidden */), err); err != nil {
+	if err := wire.CheckReserved(op.Kind, op.Tenant); err != nil {
+		return u, err
+	}
+	if err := wire.Validate(op, true /* allowHidden */); err != nil {
+		return u, err
+	}
+	if u.ID, err = quipu.ParseRequestID(j.Key); err != nil {
 		return u, err
 	}
 	u.ID.Ordinal = j.Ordinal

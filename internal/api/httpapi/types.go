@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
-
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu"
@@ -23,7 +21,13 @@ type addJSON struct {
 
 func (j *addJSON) apply(op *quipu.Op) error {
 	op.IntegerOnly = j.IntegerOnly
-	return cmp.Or(wire.SetValue(op, j.Delta), j.Bounds.Apply(op.Options), j.Expiry.Apply(op.Options))
+	if err := wire.SetValue(op, j.Delta); err != nil {
+		return err
+	}
+	if err := j.Bounds.Apply(op.Options); err != nil {
+		return err
+	}
+	return j.Expiry.Apply(op.Options)
 }
 
 type putJSON struct {
@@ -32,7 +36,10 @@ type putJSON struct {
 }
 
 func (j *putJSON) apply(op *quipu.Op) error {
-	return cmp.Or(wire.SetValue(op, j.Value), j.Apply(op.Options))
+	if err := wire.SetValue(op, j.Value); err != nil {
+		return err
+	}
+	return j.Apply(op.Options)
 }
 
 type resetJSON struct{ wire.Expiry }

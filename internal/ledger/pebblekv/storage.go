@@ -3,7 +3,6 @@ package pebblekv
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -134,11 +133,14 @@ func (s *Storage) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) 
 			value, _ := it.ValueAndErr() // it.Error also returns the error
 			v.values[i] = append([]byte{}, value...)
 		}
-		if err = cmp.Or(it.Error(), ctx.Err()); err != nil {
+		if it.Error() != nil || ctx.Err() != nil {
 			break
 		}
 	}
-	if err := cmp.Or(err, it.Close()); err != nil {
+	if err := it.Close(); err != nil { // Close also returns it.Error
+		return nil, err
+	}
+	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	return v, nil

@@ -1,7 +1,6 @@
 package otlp
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -166,7 +165,10 @@ func (b *batch) try(ctx context.Context) (err error) {
 // prepare commits operations that must precede the batch. If it succeeds, it returns errRetry.
 func (b *batch) prepare(ctx context.Context, ops []quipu.Op) error {
 	_, err := metering.Commit(ctx, b.cfg.Backend, ops)
-	return cmp.Or(err, errRetry)
+	if err != nil {
+		return err
+	}
+	return errRetry
 }
 
 // maxOps estimates the number of operations in the read, and in the commit.

@@ -113,7 +113,10 @@ func (v *view) read(ops ...quipu.Op) ([]quipu.Result, error) {
 		ops[i].Tenant = v.Tenant
 	}
 	err := v.reader.Read(v.ctx, ops, results)
-	return results, cmp.Or(err, metering.Failure(results))
+	if err != nil {
+		return results, err
+	}
+	return results, metering.Failure(results)
 }
 
 func (v *view) scanFields(name, prefix string, visit func(*store.ListEntry) error) error {

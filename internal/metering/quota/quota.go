@@ -15,7 +15,6 @@
 package quota
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -170,7 +169,10 @@ func validateNotNegative(amount quipu.Decimal) error {
 
 // Check returns the status of the current period, and writes nothing. If Consume would deny the amount, it also returns a *Denial.
 func (s Service) Check(ctx context.Context, tenant string, q Quota, amount quipu.Decimal) (Status, error) {
-	if err := cmp.Or(q.Validate(), validateNotNegative(amount)); err != nil {
+	if err := q.Validate(); err != nil {
+		return Status{}, err
+	}
+	if err := validateNotNegative(amount); err != nil {
 		return Status{}, err
 	}
 	v, err := s.view(ctx, tenant)

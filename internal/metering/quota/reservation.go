@@ -1,7 +1,6 @@
 package quota
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -36,7 +35,10 @@ const (
 func (s Service) Reserve(
 	ctx context.Context, tenant, id string, quotas []Quota, amount quipu.Decimal, timeoutMs int64,
 ) (Reservation, error) {
-	if err := cmp.Or(validateID(id), validateAdmission(quotas, amount)); err != nil {
+	if err := validateID(id); err != nil {
+		return Reservation{}, err
+	}
+	if err := validateAdmission(quotas, amount); err != nil {
 		return Reservation{}, err
 	}
 	if maxMs := limit.MaxReservationTimeout.Milliseconds(); timeoutMs < 1 || timeoutMs > maxMs {
@@ -50,7 +52,10 @@ func (s Service) Reserve(
 // Settle ends a reservation, even an expired one, and adds the real amount to its periods, whatever their limits. A retry
 // changes nothing. If the reservation was settled with another amount, Settle returns it with quipu.CodeReservationClosed.
 func (s Service) Settle(ctx context.Context, tenant, id string, amount quipu.Decimal) (Reservation, error) {
-	if err := cmp.Or(validateID(id), validateNotNegative(amount)); err != nil {
+	if err := validateID(id); err != nil {
+		return Reservation{}, err
+	}
+	if err := validateNotNegative(amount); err != nil {
 		return Reservation{}, err
 	}
 	reply, _, err := s.call(ctx, tenant, &request{Action: settle, ID: id, Amount: amount}, quipu.RequestID{})
@@ -67,8 +72,11 @@ func (s Service) Reservation(ctx context.Context, tenant, id string) (Reservatio
 		return Reservation{}, err
 	}
 	r, err := v.loadReservation(id)
-	if err != nil || r == nil {
-		return Reservation{}, cmp.Or(err, notFound(id))
+	if err != nil {
+		return Reservation{}, err
+	}
+	if r == nil {
+		return Reservation{}, notFound(id)
 	}
 	return v.describe(r), nil
 }
@@ -196,8 +204,10 @@ func (t *transaction) reserveAgain(r *reservation, req *request) (Reservation, e
 func (t *transaction) settle(req *request) (Reservation, error) {
 	r, err := t.loadReservation(req.ID)
 	switch {
-	case err != nil || r == nil:
-		return Reservation{}, cmp.Or(err, notFound(req.ID))
+	case err != nil:
+		return Reservation{}, err
+	case r == nil:
+		return Reservation{}, notFound(req.ID)
 	case r.state == client.ReservationOpen, r.state == client.ReservationExpired:
 	case r.settled == req.Amount:
 		return t.replay(r)

@@ -1,7 +1,6 @@
 package usage
 
 import (
-	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"net/url"
@@ -104,14 +103,18 @@ func ParseQuery(params url.Values) (q Query, err error) {
 }
 
 func (q *Query) parseRange(params url.Values) error {
-	var fromErr, toErr error
+	var err error
 	if text := params.Get("from"); text != "" {
-		q.from, fromErr = parseBound("from", text)
+		if q.from, err = parseBound("from", text); err != nil {
+			return err
+		}
 	}
 	if text := params.Get("to"); text != "" {
-		q.to, toErr = parseBound("to", text)
+		if q.to, err = parseBound("to", text); err != nil {
+			return err
+		}
 	}
-	return cmp.Or(fromErr, toErr)
+	return nil
 }
 
 func (q *Query) parseBy(params url.Values) error {
@@ -155,13 +158,15 @@ func (q *Query) parseFilters(params url.Values) error {
 }
 
 func (q *Query) parsePage(params url.Values) error {
-	var topErr, limitErr error
-	q.top, topErr = parseCount(params, "top", limit.UsageTop)
-	q.limit, limitErr = parseCount(params, "limit", limit.UsageRows)
+	var err error
+	if q.top, err = parseCount(params, "top", limit.UsageTop); err != nil {
+		return err
+	}
+	if q.limit, err = parseCount(params, "limit", limit.UsageRows); err != nil {
+		return err
+	}
 	q.hash = queryHash(params)
 	switch text := params.Get("cursor"); {
-	case topErr != nil || limitErr != nil:
-		return cmp.Or(topErr, limitErr)
 	case q.limit > 0 && (q.top > 0 || params.Get("format") == "csv"):
 		return quipu.Invalid("limit", "cannot be combined with top or format=csv, which have no pages")
 	case text != "" && q.limit == 0:

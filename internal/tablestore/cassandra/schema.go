@@ -145,11 +145,17 @@ func (t *Table) location(ctx context.Context) (string, error) {
 // checkLocation returns a table.Finding if the keyspace is a copy. The schema version must have been checked.
 func (t *Table) checkLocation(ctx context.Context) error {
 	var stored string
-	readErr := retry(ctx, func() error {
+	err := retry(ctx, func() error {
 		return t.session.Query(t.cql("SELECT location FROM $ks.quipu_layout WHERE id = 0")).ScanContext(ctx, &stored)
 	})
+	if err != nil {
+		return wrap("read the layout", err)
+	}
 	actual, err := t.location(ctx)
-	return cmp.Or(wrap("read the layout", readErr), err, table.CheckLocation(stored, actual))
+	if err != nil {
+		return err
+	}
+	return table.CheckLocation(stored, actual)
 }
 
 // execIdempotent executes a statement of Init, with retries.

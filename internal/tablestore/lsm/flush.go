@@ -1,7 +1,6 @@
 package lsm
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -164,5 +163,8 @@ func (s *Store) Import(ctx context.Context, sstable []byte) error {
 	if err == nil {
 		err = s.db.Ingest(ctx, []string{path})
 	}
-	return cmp.Or(s.Err(), err)
+	if cause := s.Err(); cause != nil {
+		return cause
+	}
+	return err
 }

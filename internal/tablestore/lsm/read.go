@@ -2,7 +2,6 @@ package lsm
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -31,7 +30,10 @@ func (s *Store) read(
 	defer context.AfterFunc(s.ctx, cancel)()
 	err := readers.Acquire(ctx, int64(n))
 	if err != nil {
-		return cmp.Or(s.Err(), err)
+		if cause := s.Err(); cause != nil {
+			return cause
+		}
+		return err
 	}
 	results := make(chan error, n)
 	for i := range n {
@@ -51,7 +53,13 @@ func (s *Store) read(
 		case <-ctx.Done():
 		}
 	}
-	return cmp.Or(s.Err(), ctx.Err(), err)
+	if cause := s.Err(); cause != nil {
+		return cause
+	}
+	if cause := ctx.Err(); cause != nil {
+		return cause
+	}
+	return err
 }
 
 func bounds(r kv.Range) pebble.IterOptions {
@@ -125,7 +133,10 @@ func (s *Store) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) {
 			}
 		}
 	})
-	if err = cmp.Or(err, ctx.Err()); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	return v, nil

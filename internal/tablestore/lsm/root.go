@@ -2,7 +2,6 @@ package lsm
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/gob"
@@ -135,5 +134,8 @@ func View(ctx context.Context, blobs table.Blobs, root Root, read func(dir strin
 	if corrupt, cause := pebblekv.ClassifyCorruption(err); corrupt {
 		err = fmt.Errorf("%w: %w", ErrCorrupt, cause)
 	}
-	return cmp.Or(context.Cause(b.ctx), err) // a failed call of the database explains any other error
+	if cause := context.Cause(b.ctx); cause != nil {
+		return cause // a failed call of the database explains any other error
+	}
+	return err
 }

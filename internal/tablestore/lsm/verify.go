@@ -1,7 +1,6 @@
 package lsm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -104,7 +103,10 @@ func verifyTable(ctx context.Context, blobs table.Blobs, blob Blob) error {
 		return err
 	}
 	if _, err = pebblekv.VerifyTable(fs, path); err != nil {
-		return cmp.Or(context.Cause(b.ctx), fmt.Errorf("%w %s: %w", ErrCorrupt, blob.ID, err))
+		if cause := context.Cause(b.ctx); cause != nil {
+			return cause
+		}
+		return fmt.Errorf("%w %s: %w", ErrCorrupt, blob.ID, err)
 	}
 	return nil
 }

@@ -8,7 +8,6 @@
 package ring
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -98,10 +97,13 @@ func Verify(ctx context.Context, heads table.Heads, shard int) error {
 			return replayErr
 		}
 		after, err := readState(ctx, heads, shard)
-		if err == nil && after.checkpoint.Offset == before.checkpoint.Offset {
+		if err != nil {
+			return err
+		}
+		if after.checkpoint.Offset == before.checkpoint.Offset {
 			return backoff.Permanent(replayErr)
 		}
-		return cmp.Or(err, errors.New("the owner has reused the ring's slots during the check"))
+		return errors.New("the owner has reused the ring's slots during the check")
 	})
 }
 

@@ -123,7 +123,11 @@ func open(ctx context.Context, cfg Config, log *ring.Ring) (s *Shard, err error)
 	s.tasks.Go(s.runCommitter)
 	s.tasks.Go(s.watchStorage)
 	if err := s.configure(ctx); err != nil {
-		err = cmp.Or(s.Err(), s.storage.Err(), err)
+		if cause := s.Err(); cause != nil {
+			err = cause
+		} else if cause := s.storage.Err(); cause != nil {
+			err = cause
+		}
 		s.Close()
 		return nil, err
 	}
@@ -269,7 +273,10 @@ func (s *Shard) Release(ctx context.Context) error {
 	case <-s.committed:
 	case <-ctx.Done():
 	}
-	err := cmp.Or(s.Err(), ctx.Err())
+	err := s.Err()
+	if err == nil {
+		err = ctx.Err()
+	}
 	s.Close()
 	if err != nil {
 		return err

@@ -127,7 +127,10 @@ func (im *importer) run(ctx context.Context) (Summary, error) {
 			l, _ := im.scanner.unterminated()
 			err = &formatError{problem: "the only line is not a complete request", example: l, fix: "check the log and --format"}
 		}
-		if err = cmp.Or(err, ctx.Err()); err != nil {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
 			return im.summary(), fmt.Errorf("%s: %w", im.name, err)
 		}
 		if !more {

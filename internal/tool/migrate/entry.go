@@ -170,7 +170,10 @@ func mergeJoin(source, target listing, visit func(source, target *entry) error) 
 	sourceCursor, targetCursor := newCursor(source, "source"), newCursor(target, "target")
 	defer sourceCursor.stop()
 	defer targetCursor.stop()
-	if err := cmp.Or(sourceCursor.advance(), targetCursor.advance()); err != nil {
+	if err := sourceCursor.advance(); err != nil {
+		return err
+	}
+	if err := targetCursor.advance(); err != nil {
 		return err
 	}
 	for sourceCursor.current != nil || targetCursor.current != nil {
