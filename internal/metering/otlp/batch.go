@@ -105,9 +105,10 @@ func (b *batch) run(ctx context.Context) error {
 	defer cancel()
 	for range maxAttempts {
 		err := b.try(ctx)
-		if err == nil { // the points are committed, so the sender has no use for further errors
-			_ = b.warnOfSharedStarts(ctx)
-			_ = b.sweep(ctx)
+		if err == nil {
+			b.logFailure("check for shared start times", b.warnOfSharedStarts(ctx))
+			b.logFailure("delete expired state", b.sweep(ctx))
+			return nil
 		}
 		if !errors.Is(err, errRetry) && !errors.Is(err, quipu.ErrPrecondition) {
 			return err
@@ -115,6 +116,17 @@ func (b *batch) run(ctx context.Context) error {
 		b.readHashes = true
 	}
 	return &quipu.Error{Code: quipu.CodeBusy, Message: "too many concurrent requests write the same streams; nothing was applied"}
+}
+
+// logFailure logs the error of a task that follows the commit. The sender has no use for that error,
+// because its points are counted. A conflict with a concurrent write is not a failure.
+func (b *batch) logFailure(task string, err error) {
+	if err == nil || errors.Is(err, quipu.ErrPrecondition) {
+		return
+	}
+	if b.mayLog(logKey{b.tenant, task}) {
+		b.cfg.Logger.Warn("OTLP maintenance failed", "tenant", b.tenant, "task", task, "error", err)
+	}
 }
 
 func (b *batch) try(ctx context.Context) (err error) {

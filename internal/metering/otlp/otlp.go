@@ -52,7 +52,8 @@ type Config struct {
 	Limits *limit.Tenants
 	// Deadline limits the time for each atomic group, including its reads. The default is limit.Deadline.
 	Deadline time.Duration
-	// Logger receives examples of points that may be miscounted, at a rate that Now paces. Both may be nil.
+	// Logger receives examples of points that may be miscounted, and failures of the cleanup, at a rate
+	// that Now paces. Both may be nil.
 	Logger *slog.Logger
 	Now    func() time.Time
 }

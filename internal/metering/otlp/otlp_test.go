@@ -3,6 +3,7 @@ package otlp
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"slices"
 	"strings"
@@ -433,6 +434,27 @@ func TestCleanupSparesRefreshedStream(t *testing.T) {
 	f.forget()
 	f.export(Accepted, p.at(f.now(), 3))
 	f.check("m_total", "3")
+}
+
+func TestFailedCleanupIsLogged(t *testing.T) {
+	f, log := newFixture(t, defaults), new(strings.Builder)
+	f.receiver.cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+	f.receiver.cfg.Now = func() time.Time { return epoch }
+	f.export(Accepted, testPoint{start: epoch}.at(epoch, 1))
+	failures := 3
+	f.intercept = func(ops []quipu.Op, apply func()) quipu.Code {
+		if ops[0].Kind == quipu.KindDelete && failures > 0 {
+			failures--
+			return quipu.CodeBusy
+		}
+		apply()
+		return quipu.CodeOK
+	}
+	f.forget()
+	if got := strings.Count(log.String(), `task="delete expired state"`); got != 1 {
+		t.Errorf("got %d warnings, want 1:\n%s", got, log)
+	}
+	f.check("m_total", "1")
 }
 
 func TestCleanupResumes(t *testing.T) {
