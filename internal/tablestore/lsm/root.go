@@ -31,7 +31,8 @@ type Root struct {
 	Checksum uint64 // xxHash64
 }
 
-// rootContents is stored in a root's blob, encoded with gob and compressed with S2.
+// rootContents is stored in a root's blob, encoded with gob and compressed with S2. gob matches fields by name,
+// so renaming a field here, in Blob or in table.BlobID changes the format. TestStoredRoot detects that.
 type rootContents struct {
 	// Files holds Pebble's manifest and other small files, and Tables its sstables, both by path. Tables may include
 	// sstables that the manifest omits. Pebble removes those when it opens.
@@ -73,7 +74,11 @@ func (b *blobStore) readRoot(root Root) (*rootContents, error) {
 	if xxhash.Sum64(part.data) != root.Checksum {
 		return nil, fmt.Errorf("%w %s: the root has a wrong checksum", ErrCorrupt, root.ID)
 	}
-	data, err := s2.Decode(nil, part.data)
+	return decodeRootContents(part.data)
+}
+
+func decodeRootContents(blob []byte) (*rootContents, error) {
+	data, err := s2.Decode(nil, blob)
 	if err != nil {
 		return nil, err
 	}
