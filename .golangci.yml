@@ -1,11 +1,11 @@
 version: "2"
 
 run:
-  build-tags: [integration, kubernetes, long, testhooks]
+  build-tags: [disable_grpc_modules, disable_pgv, grpcnotrace, integration, kubernetes, long, testhooks]
 
 linters:
   default: none
-  enable: [errorlint, gochecknoinits, govet, ineffassign, lll, misspell, revive, staticcheck, unused]
+  enable: [errcheck, errorlint, gochecknoinits, govet, ineffassign, lll, misspell, revive, staticcheck, unused]
   settings:
     errorlint:
       errorf: false # %v deliberately hides a cause that callers must not match
@@ -20,6 +20,10 @@ linters:
           arguments: [disable-stuttering-check]
     staticcheck:
       checks: [all, -QF*] # QF checks are optional refactorings
+  exclusions:
+    rules:
+      - linters: [errcheck]
+        path: _test\.go$|^internal/testutil/ # tests check the outcome instead
 
 formatters:
   enable: [gofmt]

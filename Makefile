@@ -116,7 +116,7 @@ soak: ## Load three nodes on three Cassandra servers (DURATION=30m, RATE=2000 wr
 		-timeout 0 -run '^TestSoak$$' -artifacts -outputdir $(abspath .run) ./e2e
 
 aging: ## Run all features with faults for a simulated year
-	go test -tags $(TAGS),long -v -count=1 -timeout 1h -run '^TestAging$$' ./e2e
+	go test -tags $(TAGS),integration,long -v -count=1 -timeout 1h -run '^TestAging$$' ./e2e
 
 mutants: long-mutants-raft long-mutants-table ## Check that the tests catch each known bug
 

@@ -1,4 +1,4 @@
-//go:build long && linux
+//go:build integration && long && linux
 
 package e2e
 

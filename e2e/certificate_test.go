@@ -30,6 +30,7 @@ func peerTLSFlags(t *testing.T, issuer *testcert.Authority, validFor time.Durati
 // TestPeerCertificateRejected checks that a joining node with an unacceptable or missing certificate
 // exits with the reason instead of retrying forever.
 func TestPeerCertificateRejected(t *testing.T) {
+	t.Parallel()
 	ca, other := testcert.NewAuthority(t), testcert.NewAuthority(t)
 	member := newServer(t)
 	addr := freeAddr(t)

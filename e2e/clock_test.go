@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -16,14 +18,6 @@ import (
 )
 
 const day = 24 * time.Hour
-
-// restartWithClock restarts the server with its wall clock shifted by offset. It does not wait until
-// the server is ready.
-func (s *server) restartWithClock(offset time.Duration, args ...string) {
-	s.kill()
-	s.env = []string{"QUIPU_TEST_CLOCK_OFFSET=" + offset.String()}
-	s.startAsync(args...)
-}
 
 // adjustableClock makes the server read its clock offset from a file, from its next start on. The
 // returned function steps the wall clock of the running process.

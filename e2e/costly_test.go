@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -21,7 +23,7 @@ func TestCostlyRequests(t *testing.T) {
 		batchBytes     = 24 << 20 // the buffers and results of the last batches
 		slackBytes     = recentLogBytes + scriptBytes + lookupBytes + batchBytes
 	)
-	c := startLoopbackCluster(t, shortOr(1, 3), "--memory-limit", "512MiB", "--flush", "on", "--deadline", "2m")
+	c := startLoopbackCluster(t, sized(1, 3), "--memory-limit", "512MiB", "--flush", "on", "--deadline", "2m")
 	target := costly.Node{HTTP: c.nodes[0].httpAddr, RESP: c.nodes[0].respAddr}
 	if err := costly.Populate(target); err != nil {
 		t.Fatal(err)

@@ -3,14 +3,14 @@
 //
 // # Tiers
 //
-//	go test -short ./e2e                               # needs only Go
+//	go test ./e2e                                      # needs only Go
 //	go test -timeout 1h -tags integration ./e2e        # needs root and scripts/install-test-deps.sh
 //	go test -timeout 3h -tags integration,long ./e2e   # all configurations, largest sizes
 //
-// The first tier kills and restarts single nodes and clusters, and runs the table store tests
-// against an in-process Bigtable emulator. The integration tier adds network and disk faults, load
-// balancers, Redis tools, etcd, ZooKeeper and Cassandra. A missing dependency is a failure: no test
-// skips, and -short only reduces sizes.
+// The first tier runs the commands, and kills and restarts single nodes and clusters. Its table store
+// is an in-process Bigtable emulator. The integration tier adds the slower scenarios, such as damaged
+// files and wrong clocks. It also adds network and disk faults, load balancers, Redis tools, etcd,
+// ZooKeeper and Cassandra. A missing dependency is a failure: no test skips.
 //
 // # Harness
 //

@@ -18,7 +18,7 @@ import (
 // TestLinearizableAcrossKills checks that the history of concurrent HTTP and RESP clients is
 // linearizable when a single node is repeatedly killed and restarted.
 func TestLinearizableAcrossKills(t *testing.T) {
-	cycles := shortOr(2, 12)
+	cycles := sized(2, 12)
 	const seed, clients = 7, 6
 	rng := rand.New(rand.NewPCG(seed, 0))
 	s := newServer(t)
@@ -89,7 +89,7 @@ func TestLinearizableAcrossKills(t *testing.T) {
 // delivered.
 func TestLostRequestsAndResponses(t *testing.T) {
 	const clients = 4
-	calls := shortOr(60, 300) // per client
+	calls := sized(60, 300) // per client
 	s := newServer(t)
 	s.start()
 	for _, protocol := range []string{"http", "resp"} {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -17,8 +19,8 @@ import (
 // TestImportUnderKills checks that three concurrent importers count each line of an access log exactly
 // once while the importers and the server are killed and restarted.
 func TestImportUnderKills(t *testing.T) {
-	lines := shortOr(50_000, 400_000)
-	kills := shortOr(2, 6)
+	lines := sized(50_000, 400_000)
+	kills := sized(2, 6)
 	s := newServer(t)
 	s.start()
 	importUnderKills(t, lines, kills, s)
@@ -28,7 +30,7 @@ func TestImportUnderKills(t *testing.T) {
 func TestImportIntoTableStore(t *testing.T) {
 	onOneTableStore(t, func(t *testing.T, db database) {
 		const kills = 2
-		importUnderKills(t, shortOr(4_000, 20_000), kills, db.startCluster(t, 3, 4).nodes...)
+		importUnderKills(t, sized(4_000, 20_000), kills, db.startCluster(t, 3, 4).nodes...)
 	})
 }
 

@@ -20,7 +20,7 @@ import (
 // at random moments, and that retries with request IDs are applied exactly once. QUIPU_KILL_CYCLES
 // overrides the number of kills.
 func TestKillCycles(t *testing.T) {
-	cycles := shortOr(5, 40)
+	cycles := sized(5, 40)
 	if n, err := strconv.Atoi(os.Getenv("QUIPU_KILL_CYCLES")); err == nil {
 		cycles = n
 	}
@@ -45,6 +45,7 @@ func TestKillCycles(t *testing.T) {
 // TestClusterKills checks that a three-node cluster stays available while its leader or a follower
 // is killed, recovers after all nodes are killed, and keeps its history linearizable throughout.
 func TestClusterKills(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t}
 	for range 3 {
 		c.startNode()
@@ -59,7 +60,7 @@ func TestClusterKills(t *testing.T) {
 		load.waitForAcks(100)
 	}
 	load.waitForAcks(100)
-	for range shortOr(1, 3) {
+	for range sized(1, 3) {
 		killAndRestart(c.leader())
 		killAndRestart(c.others(c.leader())[0])
 		for _, n := range c.nodes {

@@ -31,6 +31,10 @@ var longTier bool
 const waitTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
+	// The developer's shell may point the quipu command at a real cluster.
+	for _, name := range []string{"SERVER", "TENANT", "TOKEN", "TOKEN_FILE", "TLS_CA", "CLUSTER"} {
+		os.Unsetenv("QUIPU_" + name)
+	}
 	dir, err := os.MkdirTemp("", "quipu-e2e-")
 	if err != nil {
 		panic(err)
@@ -100,12 +104,12 @@ func waitUntil(t *testing.T, description string, condition func() bool) {
 	})
 }
 
-// shortOr returns short if the tests run with -short, and full otherwise.
-func shortOr(short, full int) int {
-	if testing.Short() {
-		return short
+// sized returns large in the long tier, and small otherwise.
+func sized(small, large int) int {
+	if longTier {
+		return large
 	}
-	return full
+	return small
 }
 
 // randomSeed logs and returns the value of QUIPU_SEED, or a new seed if the variable is not set.

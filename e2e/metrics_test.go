@@ -82,6 +82,7 @@ func TestLatencyMetrics(t *testing.T) {
 
 // TestVoterMetrics checks that a learner is not counted, and that a dead voter is not healthy.
 func TestVoterMetrics(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t}
 	first := c.startNode()
 	c.startNode()

@@ -14,6 +14,7 @@ import (
 // TestMigrate checks that quipu migrate copies counters, item sets and request IDs from the Raft store
 // to a table store and back, and that it resumes after being killed or interrupted.
 func TestMigrate(t *testing.T) {
+	t.Parallel()
 	onOneTableStore(t, func(t *testing.T, db database) { testMigrateRoundTrip(t, db.startCluster(t, 1, 4).nodes[0]) })
 }
 
@@ -22,7 +23,7 @@ func testMigrateRoundTrip(t *testing.T, tableNode *server) {
 	origin.start()
 	destination.start()
 
-	names, setItems := shortOr(300, 3000), shortOr(100, 1500)
+	names, setItems := sized(300, 3000), sized(100, 1500)
 	source, target := newClient(t, origin), newClient(t, tableNode)
 	var ops []quipu.Op
 	for i := range names - 2 { // two marker counters are added below

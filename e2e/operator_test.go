@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -12,6 +14,7 @@ import (
 // TestGrowAndShrink checks that a cluster can grow from one node to five and shrink back under load.
 // The clients do not retry. They must see no errors, and the count must be exact.
 func TestGrowAndShrink(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t}
 	first := c.startNode()
 	var acked atomic.Int64
@@ -78,6 +81,7 @@ func TestGrowAndShrink(t *testing.T) {
 // rebuilding a node, and recovering from one node after a permanent loss of quorum. It also
 // checks that a single node with its own data cannot join a cluster.
 func TestOperatorProcedures(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t}
 	first := c.startNode()
 	c.startNode()

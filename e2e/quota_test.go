@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -20,9 +22,6 @@ func TestQuotaWithNodeKill(t *testing.T) {
 		c := startLoopbackCluster(t, 3)
 		testQuotaWithNodeKill(t, c.nodes, c.leader())
 	})
-	if testing.Short() {
-		return
-	}
 	forEachTableStore(t, func(t *testing.T, db database) {
 		c := db.startCluster(t, 3, 1)
 		testQuotaWithNodeKill(t, c.nodes, c.waitForOwners(c.nodes...)[0])

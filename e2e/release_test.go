@@ -14,6 +14,8 @@ import (
 	quipuclient "github.com/quipudb/quipu/client"
 )
 
+const usageZone = "Asia/Kolkata"
+
 var storeRelease = flag.String("store-release", "", "write testdata/releases/`VERSION` before TestStoredReleases reads it")
 
 // releaseTime is the time on the nodes' clocks when they write and read a release's data, so that nothing has expired.
@@ -21,6 +23,7 @@ var releaseTime = time.Date(2027, time.January, 15, 12, 0, 0, 0, time.UTC)
 
 // TestStoredReleases checks that this build reads the data directory and the backups of every release.
 func TestStoredReleases(t *testing.T) {
+	t.Parallel()
 	if *storeRelease != "" {
 		writeRelease(t, filepath.Join("testdata/releases", *storeRelease))
 	}

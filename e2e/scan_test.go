@@ -71,6 +71,7 @@ func firstCursor(t *testing.T, c *redis.Client, set string) uint64 {
 // TestScanThroughAnyNode checks that every node of a cluster accepts the cursors of the others, and that
 // a cursor is an error in another scan or after its issuer has stopped.
 func TestScanThroughAnyNode(t *testing.T) {
+	t.Parallel()
 	c := &cluster{t: t}
 	var clients []*redis.Client
 	for range 3 {

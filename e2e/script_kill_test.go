@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -59,7 +61,7 @@ func TestScriptsAcrossLeaderKills(t *testing.T) {
 		poll.Until(t, "scripts to succeed", func() bool { return acked.Load() >= target || t.Failed() })
 	}
 	waitForScripts()
-	for range shortOr(2, 4) {
+	for range sized(2, 4) {
 		leader := c.leader()
 		leader.kill()
 		waitForScripts()

@@ -157,6 +157,14 @@ func (s *server) stop() {
 	}
 }
 
+// restartWithClock restarts the server with its wall clock shifted by offset. It does not wait until
+// the server is ready.
+func (s *server) restartWithClock(offset time.Duration, args ...string) {
+	s.kill()
+	s.env = []string{"QUIPU_TEST_CLOCK_OFFSET=" + offset.String()}
+	s.startAsync(args...)
+}
+
 func (s *server) signal(sig syscall.Signal) {
 	s.t.Helper()
 	if err := s.cmd.Process.Signal(sig); err != nil {

@@ -61,7 +61,7 @@ func (s *server) startShutdownLoad(clients int, target int64, reached chan struc
 // TestGracefulShutdown checks that a node under load drains its requests on SIGTERM. Exactly the
 // acknowledged adds must be applied, no response may be truncated, and the exit code must be 0.
 func TestGracefulShutdown(t *testing.T) {
-	cycles := shortOr(2, 10)
+	cycles := sized(2, 10)
 	s := newServer(t)
 	total := map[string]int64{}
 	for cycle := range cycles {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -38,11 +40,7 @@ func TestSimulate(t *testing.T) { testSimulate(t, "none") }
 // testSimulate runs and checks a short simulation with the given --lb, and returns its output.
 func testSimulate(t *testing.T, balancer string) string {
 	t.Helper()
-	seconds := "6"
-	if testing.Short() {
-		seconds = "3"
-	}
-	cmd, temp := simulateCommand(t, "--seconds", seconds, "--rate", "200", "--lb", balancer)
+	cmd, temp := simulateCommand(t, "--seconds", "6", "--rate", "200", "--lb", balancer)
 	// The nodes must ignore the user's settings. Either of these would keep them from starting.
 	cmd.Env = append(cmd.Env, "QUIPU_STORE=cassandra", "QUIPU_DETECT=etcd")
 	out, err := cmd.CombinedOutput()
@@ -65,6 +63,7 @@ func testSimulate(t *testing.T, balancer string) string {
 // TestSimulateInterrupted checks that Ctrl-C terminates all nodes and removes all files, even while
 // a node is frozen and cannot react to SIGTERM.
 func TestSimulateInterrupted(t *testing.T) {
+	t.Parallel()
 	cmd, temp := simulateCommand(t, "--seconds", "600", "--lb", "none")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -105,4 +104,12 @@ func TestSimulateInterrupted(t *testing.T) {
 		}
 	}
 	expectEmpty(t, temp)
+}
+
+// TestSimulateWithBalancer checks that quipu simulate --lb auto finds an installed HAProxy, and routes
+// requests through it without losing or duplicating increments.
+func TestSimulateWithBalancer(t *testing.T) {
+	if out := testSimulate(t, "auto"); !strings.Contains(out, "behind haproxy") {
+		t.Errorf("got output\n%s\nwant a cluster behind haproxy; is it installed?", out)
+	}
 }

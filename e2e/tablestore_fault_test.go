@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -35,7 +37,7 @@ func TestTableStoreLinearizable(t *testing.T) {
 		const clients = 6
 		load := c.startWorkload(clients, randomSeed(t))
 		load.waitForAcks(100)
-		for _, fault := range ownerFaults[:shortOr(1, len(ownerFaults))] {
+		for _, fault := range ownerFaults {
 			owner := c.waitForOwners(c.nodes...)[0]
 			others := c.others(owner)
 			fault.inject(owner)
@@ -59,7 +61,7 @@ func TestTableStoreLinearizable(t *testing.T) {
 func TestTableStoreFailover(t *testing.T) {
 	onOneTableStore(t, func(t *testing.T, db database) {
 		c := db.startCluster(t, 3, 4)
-		for _, fault := range ownerFaults[shortOr(len(ownerFaults)-1, 0):] { // with -short, only the fast orderly stop
+		for _, fault := range ownerFaults {
 			owner := c.waitForOwners(c.nodes...)[0]
 			others := c.others(owner)
 			load := startTenantLoad(t, fault.name, others)
@@ -173,7 +175,7 @@ func TestDatabaseUnreachable(t *testing.T) {
 	t.Cleanup(proxy.Close)
 	c := bigtableAt(proxy.Addr()).startCluster(t, 2, 1, "--deadline", "1s", "--failure-timeout", "2s")
 	states := []faultproxy.State{faultproxy.Cut, faultproxy.Stalled}
-	for round, state := range states[:shortOr(1, len(states))] {
+	for round, state := range states {
 		proxy.Set(state)
 		outcomes := make(map[string]quipu.Outcome) // by counter, which is also the request ID
 		for _, n := range c.nodes {

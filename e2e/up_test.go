@@ -60,6 +60,7 @@ func testUpAndDown(t *testing.T, balancers ...string) {
 
 // TestUpErrors checks that quipu up explains unusable ports and data directories.
 func TestUpErrors(t *testing.T) {
+	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -20,8 +22,6 @@ type usageWorkload struct {
 	events []quipuclient.Event
 	want   map[string]string // by name and start of the day
 }
-
-const usageZone = "Asia/Kolkata"
 
 func newUsageWorkload(n int) *usageWorkload {
 	w := &usageWorkload{want: make(map[string]string)}
@@ -99,12 +99,10 @@ func TestEventsWithFaults(t *testing.T) {
 		c := startLoopbackCluster(t, 3)
 		testEventsWithFaults(t, c.nodes, c.leader)
 	})
-	if !testing.Short() {
-		forEachTableStore(t, func(t *testing.T, db database) {
-			c := db.startCluster(t, 2, 1)
-			testEventsWithFaults(t, c.nodes, func() *server { return c.waitForOwners(c.nodes...)[0] })
-		})
-	}
+	forEachTableStore(t, func(t *testing.T, db database) {
+		c := db.startCluster(t, 2, 1)
+		testEventsWithFaults(t, c.nodes, func() *server { return c.waitForOwners(c.nodes...)[0] })
+	})
 }
 
 func testEventsWithFaults(t *testing.T, nodes []*server, committer func() *server) {

@@ -145,8 +145,10 @@ func runCommand(ctx context.Context, command *kong.Context, version buildVersion
 	return c.endpoint().explain(c.Run(ctx, cl))
 }
 
-func newParser() (*kong.Kong, error) {
-	return kong.New(new(commands),
+func newParser() (*kong.Kong, error) { return newParserFor(new(commands)) }
+
+func newParserFor(grammar any) (*kong.Kong, error) {
+	return kong.New(grammar,
 		kong.Name("quipu"),
 		kong.Description("Quipu is a distributed counter service."),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, FlagsLast: true, WrapUpperBound: 120}),

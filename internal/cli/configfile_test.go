@@ -22,10 +22,15 @@ func writeConfig(t *testing.T, path, text string) {
 	}
 }
 
+// serveOnly is a command tree without the other commands, which take most of the time to build a parser.
+type serveOnly struct {
+	Serve serveCmd `cmd:""`
+}
+
 // parseServe parses a serve command and applies a file quipu.yaml with the given text.
 func parseServe(t *testing.T, text string, args ...string) (*kong.Context, error) {
 	t.Helper()
-	parser, err := newParser()
+	parser, err := newParserFor(new(serveOnly))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +96,7 @@ func TestConfigSetsEveryFlag(t *testing.T) {
 		}
 		worked := false
 		for _, value := range append(flag.EnumSlice(), file, "true", "7", "7s", "7GiB", "a=7") {
-			parser, _ := newParser()
+			parser, _ := newParserFor(new(serveOnly))
 			want, err := parser.Parse([]string{"serve", "--" + flag.Name + "=" + value})
 			if err != nil || value == "" || reflect.DeepEqual(want.Selected().Flags[i].Target.Interface(), flag.Target.Interface()) {
 				continue

@@ -198,6 +198,7 @@ func TestHungProcess(t *testing.T) {
 // TestExternalSIGTERM checks that a process that is shutting down after a SIGTERM from elsewhere is
 // not considered hung until StopTimeout expires.
 func TestExternalSIGTERM(t *testing.T) {
+	t.Parallel()
 	timing := testTiming()
 	timing.StopTimeout = 5 * time.Second
 	s := startCluster(t, timing, "n1")
@@ -219,6 +220,7 @@ func TestExternalSIGTERM(t *testing.T) {
 // TestSuspectedNode checks that a node that has lost its lease keeps running while it passes health
 // checks, and is killed sooner than usual once it fails them.
 func TestSuspectedNode(t *testing.T) {
+	t.Parallel()
 	for detect, tc := range map[string]struct {
 		held, lost wire.Node
 		wantHung   string
@@ -404,6 +406,7 @@ func TestStopKillsHungProcess(t *testing.T) {
 // TestSlowStart checks that a process is killed if it does not respond within StartTimeout, and that
 // the timeout then doubles.
 func TestSlowStart(t *testing.T) {
+	t.Parallel()
 	timing := testTiming()
 	timing.StartTimeout = 10 * time.Millisecond
 	dir := t.TempDir()

@@ -855,6 +855,9 @@ func (m *Model) Read(now int64, ops []quipu.Op, results []quipu.Result) {
 // List returns one page of names, items, fields or tenants.
 func (m *Model) List(req store.ListRequest) store.ListPage {
 	var entries []store.ListEntry
+	inRange := func(name string) bool {
+		return strings.HasPrefix(name, req.Prefix) && (name > req.After || req.After == "")
+	}
 	t := m.tenants[req.Tenant]
 	switch req.Target {
 	case store.ListTenants:
@@ -877,6 +880,9 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			break
 		}
 		for name := range t.names {
+			if !inRange(name) {
+				continue
+			}
 			e := m.find(req.Tenant, name)
 			if e == nil || req.Kind != quipu.KindNone && e.kind != req.Kind || naming.IsHidden(name) != (req.Target == store.ListHiddenNames) {
 				continue
@@ -887,9 +893,7 @@ func (m *Model) List(req store.ListRequest) store.ListPage {
 			})
 		}
 	}
-	entries = slices.DeleteFunc(entries, func(e store.ListEntry) bool {
-		return e.Name <= req.After && req.After != "" || !strings.HasPrefix(e.Name, req.Prefix)
-	})
+	entries = slices.DeleteFunc(entries, func(e store.ListEntry) bool { return !inRange(e.Name) })
 	slices.SortFunc(entries, func(a, b store.ListEntry) int { return strings.Compare(a.Name, b.Name) })
 	page := store.ListPage{Entries: entries, Now: m.time}
 	if len(entries) > req.Limit {

@@ -8,7 +8,7 @@ import (
 // TestDamageSeeds combines damage with crashes, which the seeds of TestSeeds rarely do.
 func TestDamageSeeds(t *testing.T) {
 	faults := []string{"bit-flip", "truncation", "missing-file", "damaged-quorum", "power"}
-	for seed := uint64(1); seed <= 8; seed++ {
+	for seed := uint64(1); seed <= shortOr(2, 8); seed++ {
 		if r, err := runSeed(t, Config{Seed: seed, Faults: faults}); err != nil {
 			t.Errorf("%v\n%+v", err, r)
 		}

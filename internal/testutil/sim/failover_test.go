@@ -116,7 +116,7 @@ func TestNoSpuriousElection(t *testing.T) {
 // nodes. Linearizable reads must be correct, and stale reads must not understate their age.
 func TestReadsAfterEarlyElection(t *testing.T) {
 	forEachScenario(t, func(t *testing.T, s *Sim) {
-		for range 12 {
+		for range shortOr(2, 12) {
 			s.mustBeHealthy(t)
 			leader := s.leader()
 			others := s.nodesExcept(leader)

@@ -23,9 +23,18 @@ func runSeed(t *testing.T, cfg Config) (Report, error) {
 	return Run(cfg)
 }
 
+// shortOr returns short if the tests run with -short, and full otherwise. The integration tier runs
+// this package at full size.
+func shortOr(short, full uint64) uint64 {
+	if testing.Short() {
+		return short
+	}
+	return full
+}
+
 // TestDeterminism checks that two runs with the same seed are identical.
 func TestDeterminism(t *testing.T) {
-	for seed := uint64(1); seed <= 3; seed++ {
+	for seed := uint64(1); seed <= shortOr(1, 3); seed++ {
 		var logs [2]bytes.Buffer
 		var reports [2]Report
 		for i := range reports {
@@ -49,11 +58,7 @@ func TestDeterminism(t *testing.T) {
 
 // TestSeeds checks that the simulation passes for a fixed set of seeds.
 func TestSeeds(t *testing.T) {
-	seeds := uint64(30)
-	if testing.Short() {
-		seeds = 25
-	}
-	for seed := uint64(100); seed < 100+seeds; seed++ {
+	for seed := uint64(100); seed < 100+shortOr(5, 30); seed++ {
 		if r, err := runSeed(t, Config{Seed: seed}); err != nil {
 			t.Errorf("%v\n%+v\n%s", err, r, replayHint(seed))
 		}
@@ -63,7 +68,7 @@ func TestSeeds(t *testing.T) {
 // TestClockSeeds combines wrong clocks with restarts, which the seeds of TestSeeds rarely do.
 func TestClockSeeds(t *testing.T) {
 	faults := []string{"clock", "blackout", "rolling-restart", "transfer"}
-	for seed := uint64(1); seed <= 5; seed++ {
+	for seed := uint64(1); seed <= shortOr(1, 5); seed++ {
 		if r, err := runSeed(t, Config{Seed: seed, Faults: faults}); err != nil {
 			t.Errorf("%v\n%+v", err, r)
 		}

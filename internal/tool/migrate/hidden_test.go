@@ -38,6 +38,7 @@ func migrate(t *testing.T, cfg Config) (totals Totals, differences string, err e
 // TestHiddenNames checks that fractions, hidden names, their exact expiries and their request IDs are copied, even
 // in a tenant that has no other names, and that the totals keep hidden names apart.
 func TestHiddenNames(t *testing.T) {
+	t.Parallel()
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)

@@ -11,6 +11,7 @@ import (
 
 // TestTenantLimits checks that a migration stops at the target's name limit, and completes under rate limits.
 func TestTenantLimits(t *testing.T) {
+	t.Parallel()
 	from, to := newEmbedded(t), newEmbedded(t)
 	from.mustDo(setCounter("t", "a", 1), setCounter("t", "b", 2), addItem("t", "s", "i"))
 	cfg := Config{From: from.Client, To: to.Client}

@@ -292,6 +292,7 @@ func (r *requests) checkReplay(c *cluster) {
 
 // TestRequestIDs checks that requests are still deduplicated after one migration, and after a second.
 func TestRequestIDs(t *testing.T) {
+	t.Parallel()
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to, third := newEmbedded(t), newTarget(t), newEmbedded(t)
@@ -335,6 +336,7 @@ var targets = map[string]func(*testing.T) *cluster{"embedded": newEmbedded, "tab
 // TestInterrupted checks that a migration completes correctly after being canceled at ever later
 // points, while both clusters drop requests and responses.
 func TestInterrupted(t *testing.T) {
+	t.Parallel()
 	for name, newTarget := range targets {
 		t.Run(name, func(t *testing.T) {
 			from, to := newEmbedded(t), newTarget(t)
@@ -387,6 +389,7 @@ func TestInterrupted(t *testing.T) {
 
 // TestRoundTrip checks that data survives a migration to a table store and back.
 func TestRoundTrip(t *testing.T) {
+	t.Parallel()
 	from, to, third := newEmbedded(t), newTableStore(t), newEmbedded(t)
 	want := fill(from)
 	for _, leg := range []struct {
@@ -410,6 +413,7 @@ func TestRoundTrip(t *testing.T) {
 
 // TestConflicts checks that each kind of conflict is reported and leaves the target unchanged.
 func TestConflicts(t *testing.T) {
+	t.Parallel()
 	type ops = []quipu.Op
 	for _, row := range []struct {
 		name           string

@@ -17,6 +17,7 @@ import (
 // TestShardedStore migrates to a sharded store with faulty shards, and back. The names have the maximum
 // length, so that a page of request IDs exceeds a shard's batch.
 func TestShardedStore(t *testing.T) {
+	t.Parallel()
 	shards := memshards.New(t, nil)
 	cfg := newEmbedded(t).apiConfig
 	cfg.Backend, cfg.RequestIDs = shards, shards
