@@ -131,23 +131,23 @@ func TestBurstFitsInLogEntry(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer account.Close()
-		s := server.newSession(1, "", account)
-		s.tenant, s.watches = row.tenant, row.watches
-		for buf := []byte(sadd(longName, 900) + row.commands); len(buf) > 0; {
-			n, _, _, err := s.planBurst(buf)
-			if err != nil {
+		s := newSession(server, 1, "", account)
+		s.client.db.tenant, s.client.watches = row.tenant, row.watches
+		s.in.buf = []byte(sadd(longName, 900) + row.commands)
+		for len(s.in.unprocessed()) > 0 {
+			if _, _, _, err := s.planBurst(); err != nil {
 				t.Fatal(err)
 			}
-			buf = buf[n:]
+			sub := &s.burst.sub
 			bytes := 0
-			for i := range s.sub.Ops {
-				bytes += store.MaxEncodedOpSize(&s.sub.Ops[i])
+			for i := range sub.Ops {
+				bytes += store.MaxEncodedOpSize(&sub.Ops[i])
 			}
-			for i := range s.sub.Groups {
-				bytes += store.MaxEncodedGroupSize(&s.sub.Groups[i])
+			for i := range sub.Groups {
+				bytes += store.MaxEncodedGroupSize(&sub.Groups[i])
 			}
 			if maxBytes := limit.EntryBytes - 4<<10; bytes > maxBytes { // leave space for node counter updates
-				t.Errorf("%s: got %d bytes for %d operations, want at most %d", row.name, bytes, len(s.sub.Ops), maxBytes)
+				t.Errorf("%s: got %d bytes for %d operations, want at most %d", row.name, bytes, len(sub.Ops), maxBytes)
 			}
 		}
 	}

@@ -23,18 +23,18 @@ const (
 	execAbortPrefix = "EXECABORT Transaction discarded because of: "
 )
 
-// authorize returns an error text unless the session meets rule for tenant. action names the command.
-func (s *session) authorize(rule auth.Rule, action, tenant string) string {
-	code := s.caller.Check(rule, tenant)
+// authorize returns an error text unless the client meets rule for tenant. action names the command.
+func (d *dispatcher) authorize(rule auth.Rule, action, tenant string) string {
+	code := d.client.caller.Check(rule, tenant)
 	if code == quipu.CodeOK {
 		return ""
 	}
-	s.caller.Denied(code, rule, action, tenant)
-	s.denial = errNoAuth
+	d.client.caller.Denied(code, rule, action, tenant)
+	d.denial = errNoAuth
 	if code == quipu.CodeForbidden {
-		s.denial = "NOPERM this user has no permissions to run the '" + action + "' command: it requires " + rule.Requirement()
+		d.denial = "NOPERM this user has no permissions to run the '" + action + "' command: it requires " + rule.Requirement()
 	}
-	return s.denial
+	return d.denial
 }
 
 // ruleFor returns the rule for a call of c with the given arguments.
@@ -49,103 +49,96 @@ func (c *command) ruleFor(args [][]byte) auth.Rule {
 
 // admit checks a command that has just arrived, which is nil if it is unknown. If the command is denied,
 // admit adds the error reply and returns false.
-func (s *session) admit(c *command, args [][]byte) bool {
+func (d *dispatcher) admit(c *command, args [][]byte) bool {
 	rule, name := auth.AnyToken, "unknown" // never log an unknown command, which may be a misplaced token
 	if c != nil {
 		rule, name = c.ruleFor(args), c.name
-		if s.multi != nil && s.multi.hasSelect && c.flags&cmdNoQueue == 0 {
+		if d.client.multi != nil && d.client.multi.hasSelect && c.flags&cmdNoQueue == 0 {
 			rule = auth.AnyToken // the tenant is known only to EXEC, which checks the command
 		}
 	}
-	errText := s.authorize(rule, name, s.tenant)
+	errText := d.authorize(rule, name, d.client.db.tenant)
 	if errText == "" {
 		return true
 	}
-	if s.multi != nil && (name == "exec" || name == "discard") {
-		s.multi, s.watches = nil, nil // the client considers the transaction finished
+	if d.client.multi != nil && (name == "exec" || name == "discard") {
+		d.client.endTransaction() // the client considers the transaction finished
 		if name == "exec" {
 			errText = execAbortPrefix + errText
 		}
 	}
-	s.reject(errText)
+	d.reject(errText)
 	return false
 }
 
 // planNested checks and plans a command inside EXEC or QUIPU.ONCE.
-func (s *session) planNested(c *command, args [][]byte) string {
-	if errText := s.authorize(c.ruleFor(args), c.name, s.tenant); errText != "" {
+func (d *dispatcher) planNested(c *command, args [][]byte) string {
+	if errText := d.authorize(c.ruleFor(args), c.name, d.client.db.tenant); errText != "" {
 		return errText
 	}
-	return s.planAudited(c, args)
+	return d.planAudited(c, args)
 }
 
 // planAudited plans a command, and audits it if it is administrative.
-func (s *session) planAudited(c *command, args [][]byte) string {
+func (d *dispatcher) planAudited(c *command, args [][]byte) string {
 	if !c.ruleFor(args).IsAdmin() {
-		return c.plan(s, args)
+		return d.plan(c, args)
 	}
-	if s.audited++; s.audited > limit.AdminCommands {
-		s.denial = fmt.Sprintf("ERR MULTI is limited to %d administrative commands", limit.AdminCommands)
-		return s.denial
+	d.audited++
+	if d.audited > limit.AdminCommands {
+		d.denial = fmt.Sprintf("ERR MULTI is limited to %d administrative commands", limit.AdminCommands)
+		return d.denial
 	}
-	numOps := len(s.sub.Ops)
-	errText := c.plan(s, args)
-	if errText != "" || len(s.sub.Ops) == numOps { // otherwise auditFlushes logs the result
-		s.audit(c, errText)
+	numOps := len(d.burst.sub.Ops)
+	errText := d.plan(c, args)
+	if errText != "" || len(d.burst.sub.Ops) == numOps { // otherwise auditFlushes logs the result
+		d.client.audit(c, errText)
 	}
 	return errText
 }
 
-// audit logs an administrative command that has finished with the given error text, or with "".
-func (s *session) audit(c *command, errText string) {
-	result := quipu.CodeOK.String()
-	if errText != "" {
-		result = "rejected"
-	}
-	s.caller.Audit(c.name, s.tenant, result)
-}
-
 // auditFlushes logs the results of the FLUSHDB and FLUSHALL commands in a completed burst.
-func (s *session) auditFlushes() {
-	for i := range s.sub.Ops {
-		switch op := &s.sub.Ops[i]; op.Kind {
+func (d *dispatcher) auditFlushes() {
+	for i := range d.burst.sub.Ops {
+		switch op := &d.burst.sub.Ops[i]; op.Kind {
 		case quipu.KindDropTenant:
-			s.caller.Audit("flushdb", op.Tenant, s.sub.Results[i].Code.String())
+			d.client.caller.Audit("flushdb", op.Tenant, d.burst.sub.Results[i].Code.String())
 		case quipu.KindDropAll:
-			s.caller.Audit("flushall", "", s.sub.Results[i].Code.String())
+			d.client.caller.Audit("flushall", "", d.burst.sub.Results[i].Code.String())
 		}
 	}
-	s.audited = 0
+	d.audited = 0
 }
 
 // planAuth implements "AUTH [user] token". The user name is ignored.
-func planAuth(s *session, args [][]byte) string {
+func planAuth(d *dispatcher, args [][]byte) string {
 	if len(args) > 3 {
 		return errSyntax
 	}
-	if errText := s.login("auth", args[len(args)-1]); errText != "" {
+	if errText := d.login("auth", args[len(args)-1]); errText != "" {
 		return errText
 	}
-	return s.replySimple("OK")
+	return d.burst.replySimple("OK")
 }
 
-// login switches the session to another token. As in Redis, a failure keeps the previous token.
-func (s *session) login(action string, secret []byte) string {
+// login switches the client to another token. As in Redis, a failure keeps the previous token.
+func (d *dispatcher) login(action string, secret []byte) string {
 	switch {
-	case !s.server.cfg.Auth.Enabled():
+	case !d.server.cfg.Auth.Enabled():
 		return errAuthOff
-	case s.inExec:
-		s.denial = "ERR AUTH is not allowed in MULTI"
-		return s.denial
-	case !s.caller.Login(unsafeString(secret)):
-		s.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, action, "")
-		s.loginDenied = true
+	case d.inExec:
+		d.denial = "ERR AUTH is not allowed in MULTI"
+		return d.denial
+	case !d.client.caller.Login(unsafeString(secret)):
+		d.client.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, action, "")
+		d.client.db.loginDenied = true
 		return errWrongPass
 	}
-	s.loginDenied = false
-	s.account.Authenticated(s.caller.MemoryOwner())
-	if !s.tenantNamed {
-		s.tenant, s.selectDenied = s.caller.DefaultTenant(), false
+	d.client.db.loginDenied = false
+	d.account.Authenticated(d.client.caller.MemoryOwner())
+	if !d.client.db.tenantNamed {
+		d.client.db.tenant = d.client.caller.DefaultTenant()
+		d.client.db.selectDenied = false
 	}
 	return ""
 }

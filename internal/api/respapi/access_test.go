@@ -139,7 +139,7 @@ func TestAccessMatrix(t *testing.T) {
 			delete(untested, name)
 			for _, caller := range authtest.Everyone.Names() {
 				s.checkAccess(t, c, call, caller, allowed)
-				if allowed != authtest.Everyone && allowed != authtest.ValidTokens && (table[name].plan != nil || table[name].runsInCall()) {
+				if allowed != authtest.Everyone && allowed != authtest.ValidTokens && (!table[name].isBarrier() || table[name].runsInCall()) {
 					s.checkAccess(t, c, "multi; "+call+"; exec", caller, allowed)
 				}
 			}

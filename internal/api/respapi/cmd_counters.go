@@ -9,49 +9,39 @@ import (
 
 // This file implements the Redis string commands, which operate on counters.
 
-func (s *session) planAdd(k []byte, delta int64) string {
-	name, errText := s.writableKey(k)
+func planAdd(p *planner, k []byte, delta int64) string {
+	name, errText := p.writableKey(k)
 	if errText != "" {
 		return errText
 	}
-	op := quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true}
-	if n := len(s.replies); n > s.sealed && s.replies[n-1].flags == flagAdds {
-		// Consecutive adds share one pending reply, which renders an integer for each add.
-		s.replies[n-1].count++
-		s.addOp(op)
-		return ""
-	}
-	s.addReply(reply{render: renderAdds, first: len(s.sub.Ops), count: 1, flags: flagAdds})
-	s.addOp(op)
+	p.burst.replyToAdd()
+	p.addOp(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: quipu.Int(delta), IntegerOnly: true})
 	return ""
 }
 
-// sealReplies prevents later adds from being merged into the replies planned so far.
-func (s *session) sealReplies() { s.sealed = len(s.replies) }
-
 // renderAdds writes the new value after each add as an integer reply.
-func renderAdds(s *session, r *reply, results []quipu.Result) {
+func renderAdds(rd *renderer, r *reply, results []quipu.Result) {
 	for i := r.first; i < r.first+r.count; i++ {
 		if c := results[i].Code; c != quipu.CodeOK {
-			s.out.error(s.failureText(c, r))
+			rd.out.error(rd.failureText(c, r))
 			continue
 		}
-		s.out.sum(results[i].Value)
+		rd.out.sum(results[i].Value)
 	}
 }
 
-func planIncr(s *session, args [][]byte) string { return s.planAdd(args[1], 1) }
-func planDecr(s *session, args [][]byte) string { return s.planAdd(args[1], -1) }
+func planIncr(p *planner, args [][]byte) string { return planAdd(p, args[1], 1) }
+func planDecr(p *planner, args [][]byte) string { return planAdd(p, args[1], -1) }
 
-func planIncrBy(s *session, args [][]byte) string {
+func planIncrBy(p *planner, args [][]byte) string {
 	delta, ok := parseInt(args[2])
 	if !ok {
 		return errNotInteger
 	}
-	return s.planAdd(args[1], delta)
+	return planAdd(p, args[1], delta)
 }
 
-func planDecrBy(s *session, args [][]byte) string {
+func planDecrBy(p *planner, args [][]byte) string {
 	delta, ok := parseInt(args[2])
 	switch {
 	case !ok:
@@ -59,11 +49,11 @@ func planDecrBy(s *session, args [][]byte) string {
 	case delta == math.MinInt64:
 		return "ERR decrement would overflow"
 	}
-	return s.planAdd(args[1], -delta)
+	return planAdd(p, args[1], -delta)
 }
 
-func planIncrByFloat(s *session, args [][]byte) string {
-	name, errText := s.writableKey(args[1])
+func planIncrByFloat(p *planner, args [][]byte) string {
+	name, errText := p.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
@@ -71,12 +61,12 @@ func planIncrByFloat(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}, renderSum)
+	return p.planSingle(quipu.Op{Kind: quipu.KindAdd, Name: name, Value: delta}, renderSum)
 }
 
 // parseExpiry parses the argument of the option "ex", "px", "exat" or "pxat". The command name is used
 // in the error text.
-func (s *session) parseExpiry(option string, arg []byte, command string) (expiry quipu.Expiry, errText string) {
+func parseExpiry(p *planner, option string, arg []byte, command string) (expiry quipu.Expiry, errText string) {
 	n, ok := parseInt(arg)
 	if !ok {
 		return expiry, errNotInteger
@@ -92,7 +82,7 @@ func (s *session) parseExpiry(option string, arg []byte, command string) (expiry
 		}
 		expiry.Ms = n * 1000
 	}
-	if !expiry.Absolute && expiry.Ms > math.MaxInt64-s.server.cfg.Now().UnixMilli() {
+	if !expiry.Absolute && expiry.Ms > math.MaxInt64-p.env.now().UnixMilli() {
 		return expiry, invalid // the expiry time would overflow
 	}
 	return expiry, ""
@@ -116,8 +106,8 @@ func lowerKeyword(b []byte) string {
 // planSet implements
 //
 //	SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
-func planSet(s *session, args [][]byte) string {
-	name, errText := s.writableKey(args[1])
+func planSet(p *planner, args [][]byte) string {
+	name, errText := p.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
@@ -149,7 +139,7 @@ func planSet(s *session, args [][]byte) string {
 			}
 			hasExpiry = true
 			i++
-			if opts.Expiry, errText = s.parseExpiry(option, args[i], "set"); errText != "" {
+			if opts.Expiry, errText = parseExpiry(p, option, args[i], "set"); errText != "" {
 				return errText
 			}
 		default:
@@ -160,51 +150,51 @@ func planSet(s *session, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	r := reply{render: renderSet, first: len(s.sub.Ops), count: 1}
+	r := reply{render: renderSet, first: len(p.burst.sub.Ops), count: 1}
 	if get {
 		opts.RequireKind = quipu.KindCounter
 		r.flags = flagGet
 	}
-	s.addReply(r)
-	s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: opts})
+	p.burst.addReply(r)
+	p.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: opts})
 	return ""
 }
 
-func renderSet(s *session, r *reply, results []quipu.Result) {
+func renderSet(rd *renderer, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	get := r.flags&flagGet != 0
 	switch {
 	case get && res.Existed && res.Kind != quipu.KindCounter && res.Code == quipu.CodePrecondition:
-		s.out.error(errWrongType)
+		rd.out.error(errWrongType)
 	case res.Code != quipu.CodeOK && res.Code != quipu.CodePrecondition:
-		s.out.error(s.failureText(res.Code, r))
+		rd.out.error(rd.failureText(res.Code, r))
 	case get && res.Existed:
-		s.out.bulkDecimal(res.Old)
+		rd.out.bulkDecimal(res.Old)
 	case get || res.Code == quipu.CodePrecondition:
-		s.out.null()
+		rd.out.null()
 	default:
-		s.out.simple("OK")
+		rd.out.simple("OK")
 	}
 }
 
 // planSetWithTTL implements SETEX and PSETEX, whose second argument is like that of the given option of SET.
 func planSetWithTTL(option string) planFunc {
-	return func(s *session, args [][]byte) string {
-		expiry, errText := s.parseExpiry(option, args[2], lowerKeyword(args[0]))
+	return func(p *planner, args [][]byte) string {
+		expiry, errText := parseExpiry(p, option, args[2], lowerKeyword(args[0]))
 		if errText != "" {
 			return errText
 		}
-		return s.planSetPairs([][]byte{args[0], args[1], args[3]}, &quipu.Options{Replace: true, Expiry: expiry}, renderSet)
+		return planSetPairs(p, [][]byte{args[0], args[1], args[3]}, &quipu.Options{Replace: true, Expiry: expiry}, renderSet)
 	}
 }
 
 // setWith plans a command of the form "NAME key value".
 func setWith(options *quipu.Options, render renderFunc) planFunc {
-	return func(s *session, args [][]byte) string { return s.planSetPairs(args, options, render) }
+	return func(p *planner, args [][]byte) string { return planSetPairs(p, args, options, render) }
 }
 
-func planGetEx(s *session, args [][]byte) string {
-	name, errText := s.writableKey(args[1])
+func planGetEx(p *planner, args [][]byte) string {
+	name, errText := p.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
@@ -222,7 +212,7 @@ func planGetEx(s *session, args [][]byte) string {
 			if i >= len(args) {
 				return errSyntax
 			}
-			if expiry, errText = s.parseExpiry(option, args[i], "getex"); errText != "" {
+			if expiry, errText = parseExpiry(p, option, args[i], "getex"); errText != "" {
 				return errText
 			}
 		default:
@@ -230,20 +220,20 @@ func planGetEx(s *session, args [][]byte) string {
 		}
 	}
 	if expiry.Mode == quipu.ExpiryKeep {
-		return s.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
+		return p.planSingle(quipu.Op{Kind: quipu.KindGet, Name: name}, renderGet)
 	}
 	o := &quipu.Options{Expiry: expiry, RequireKind: quipu.KindCounter}
-	return s.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderGet)
+	return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderGet)
 }
 
 // planSetPairs plans a set operation with the options o for each key-value pair in args.
-func (s *session) planSetPairs(args [][]byte, o *quipu.Options, render renderFunc) string {
+func planSetPairs(p *planner, args [][]byte, o *quipu.Options, render renderFunc) string {
 	if len(args)%2 == 0 {
 		return "ERR wrong number of arguments for '" + lowerKeyword(args[0]) + "' command"
 	}
-	s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args) / 2})
+	p.burst.addReply(reply{render: render, first: len(p.burst.sub.Ops), count: len(args) / 2})
 	for i := 1; i < len(args); i += 2 {
-		name, errText := s.writableKey(args[i])
+		name, errText := p.writableKey(args[i])
 		if errText != "" {
 			return errText
 		}
@@ -251,17 +241,17 @@ func (s *session) planSetPairs(args [][]byte, o *quipu.Options, render renderFun
 		if errText != "" {
 			return errText
 		}
-		s.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
+		p.addOp(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: o})
 	}
 	return ""
 }
 
-func planMSet(s *session, args [][]byte) string {
-	first := len(s.sub.Ops)
-	errText := s.planSetPairs(args, &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
-	// Only a name limit can reject some of the keys. An evaluation does not know the limit. Groups cannot be nested.
-	if errText == "" && !s.inGroup && (s.evaluation != nil || s.server.cfg.Limits.MaxNamesOf(s.tenant) > 0) {
-		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, AllOrNothing: true})
+func planMSet(p *planner, args [][]byte) string {
+	first := len(p.burst.sub.Ops)
+	errText := planSetPairs(p, args, &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+	// Only a name limit can reject some of the keys. Groups cannot be nested.
+	if errText == "" && !p.inGroup && p.env.mayLimitNames(p.db.tenant) {
+		p.burst.addGroup(store.Group{First: first, Count: len(p.burst.sub.Ops) - first, AllOrNothing: true})
 	}
 	return errText
 }
@@ -269,8 +259,8 @@ func planMSet(s *session, args [][]byte) string {
 // planIncrEx implements
 //
 //	INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]
-func planIncrEx(s *session, args [][]byte) string {
-	name, errText := s.writableKey(args[1])
+func planIncrEx(p *planner, args [][]byte) string {
+	name, errText := p.writableKey(args[1])
 	if errText != "" {
 		return errText
 	}
@@ -308,7 +298,7 @@ func planIncrEx(s *session, args [][]byte) string {
 			if i++; i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
 				return errSyntax
 			}
-			if opts.Expiry, errText = s.parseExpiry(option, args[i], "increx"); errText != "" {
+			if opts.Expiry, errText = parseExpiry(p, option, args[i], "increx"); errText != "" {
 				return errText
 			}
 		default:
@@ -334,7 +324,7 @@ func planIncrEx(s *session, args [][]byte) string {
 	if opts.Lower != nil && opts.Upper != nil && opts.Lower.Cmp(*opts.Upper) > 0 {
 		return "ERR LBOUND can't be greater than UBOUND"
 	}
-	return s.planSingle(op, renderIncrEx)
+	return p.planSingle(op, renderIncrEx)
 }
 
 func parseIncrExNumber(b []byte, integerOnly bool) (d quipu.Decimal, errText string) {
@@ -350,18 +340,18 @@ func parseIncrExNumber(b []byte, integerOnly bool) (d quipu.Decimal, errText str
 
 // renderIncrEx writes the value and the amount added. The amount is 0 if the add was rejected because
 // of a bound or an integer overflow.
-func renderIncrEx(s *session, r *reply, results []quipu.Result) {
+func renderIncrEx(rd *renderer, r *reply, results []quipu.Result) {
 	res := &results[r.first]
 	switch res.Code {
 	case quipu.CodeOK, quipu.CodeOutOfBounds, quipu.CodeOverflow:
-		write := s.out.double
-		if s.sub.Ops[r.first].IntegerOnly {
-			write = s.out.sum
+		write := rd.out.double
+		if rd.burst.sub.Ops[r.first].IntegerOnly {
+			write = rd.out.sum
 		}
-		s.out.array(2)
+		rd.out.array(2)
 		write(res.Value)
 		write(res.Delta())
 	default:
-		s.out.error(s.failureText(res.Code, r))
+		rd.out.error(rd.failureText(res.Code, r))
 	}
 }

@@ -1,23 +1,18 @@
 package respapi
 
-import (
-	"slices"
-
-	"github.com/quipudb/quipu"
-)
+import "github.com/quipudb/quipu"
 
 // This file implements the hash commands, except for those that list fields, which are in cmd_scan.go.
 
 // planHSet implements HSET and HMSET, which differ only in their replies, and HSETNX, which has the options o.
 func planHSet(o *quipu.Options, render renderFunc) planFunc {
-	return func(s *session, args [][]byte) string {
+	return func(p *planner, args [][]byte) string {
 		if len(args)%2 != 0 {
 			return "ERR wrong number of arguments for '" + lowerKeyword(args[0]) + "' command"
 		}
-		s.addReply(reply{render: render, first: len(s.sub.Ops), count: len(args)/2 - 1})
-		s.sub.Ops = slices.Grow(s.sub.Ops, len(args)/2-1)
+		p.expectOps(len(args)/2-1, render)
 		for i := 2; i < len(args); i += 2 {
-			op, errText := s.fieldWrite(quipu.KindSetField, args[1], args[i])
+			op, errText := fieldWrite(p, quipu.KindSetField, args[1], args[i])
 			if errText != "" {
 				return errText
 			}
@@ -25,51 +20,51 @@ func planHSet(o *quipu.Options, render renderFunc) planFunc {
 				return errText
 			}
 			op.Options = o
-			s.addOp(op)
+			p.addOp(op)
 		}
 		return ""
 	}
 }
 
 // fieldWrite validates a key and a field, and returns a write of the given kind for them.
-func (s *session) fieldWrite(kind quipu.Kind, key, field []byte) (op quipu.Op, errText string) {
+func fieldWrite(p *planner, kind quipu.Kind, key, field []byte) (op quipu.Op, errText string) {
 	op.Kind = kind
-	if op.Name, errText = s.writableKey(key); errText == "" {
+	if op.Name, errText = p.writableKey(key); errText == "" {
 		op.Member, errText = parseName("field", field)
 	}
 	return op, errText
 }
 
-func planHIncrBy(s *session, args [][]byte) string {
+func planHIncrBy(p *planner, args [][]byte) string {
 	delta, ok := parseInt(args[3])
 	if !ok {
 		return errNotInteger
 	}
-	op, errText := s.fieldWrite(quipu.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, quipu.KindAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}
 	op.Value, op.IntegerOnly = quipu.Int(delta), true
-	return s.planSingle(op, renderHIncrBy)
+	return p.planSingle(op, renderHIncrBy)
 }
 
-func renderHIncrBy(s *session, r *reply, results []quipu.Result) {
+func renderHIncrBy(rd *renderer, r *reply, results []quipu.Result) {
 	if results[r.first].Code == quipu.CodeNotInteger {
-		s.out.error("ERR hash value is not an integer")
+		rd.out.error("ERR hash value is not an integer")
 		return
 	}
-	renderAdds(s, r, results)
+	renderAdds(rd, r, results)
 }
 
-func planHIncrByFloat(s *session, args [][]byte) string {
+func planHIncrByFloat(p *planner, args [][]byte) string {
 	delta, errText := parseIncrement(args[3], "ERR value is NaN or Infinity")
 	if errText != "" {
 		return errText
 	}
-	op, errText := s.fieldWrite(quipu.KindAddField, args[1], args[2])
+	op, errText := fieldWrite(p, quipu.KindAddField, args[1], args[2])
 	if errText != "" {
 		return errText
 	}
 	op.Value = delta
-	return s.planSingle(op, renderSum)
+	return p.planSingle(op, renderSum)
 }

@@ -3,7 +3,6 @@ package respapi
 import (
 	"context"
 	"fmt"
-	"maps"
 	"os"
 	"runtime"
 	"runtime/metrics"
@@ -27,7 +26,7 @@ type infoSection struct {
 	// rule is the access that the section requires. The node's load includes all tenants, so it needs the same
 	// access as the metrics.
 	rule  auth.Rule
-	write func(*session, *infoText)
+	write func(*barrierContext, *infoText)
 }
 
 // infoSections is in the same order as in Redis.
@@ -49,55 +48,55 @@ type infoText struct{ strings.Builder }
 func (t *infoText) field(name string, value any) { fmt.Fprintf(t, "%s:%v\r\n", name, value) }
 
 // runInfo implements "INFO [section ...]". It omits unknown sections, and sections that the caller may not read.
-func runInfo(_ context.Context, s *session, args [][]byte) string {
+func runInfo(_ context.Context, b *barrierContext, args [][]byte) string {
 	requested := func(name string) bool {
 		return slices.ContainsFunc(args[1:], func(arg []byte) bool { return strings.EqualFold(unsafeString(arg), name) })
 	}
 	all := len(args) == 1 || requested("default") || requested("all") || requested("everything")
 	var text infoText
 	for _, section := range infoSections {
-		if !all && !requested(section.title) || s.caller.Check(section.rule, "") != quipu.CodeOK {
+		if !all && !requested(section.title) || b.client.caller.Check(section.rule, "") != quipu.CodeOK {
 			continue
 		}
 		if text.Len() > 0 {
 			text.WriteString("\r\n")
 		}
 		text.WriteString("# " + section.title + "\r\n")
-		section.write(s, &text)
+		section.write(b, &text)
 	}
-	s.out.verbatim(text.String())
+	b.out.verbatim(text.String())
 	return ""
 }
 
-func fixedInfo(lines ...string) func(*session, *infoText) {
-	return func(_ *session, t *infoText) { t.WriteString(strings.Join(lines, "\r\n") + "\r\n") }
+func fixedInfo(lines ...string) func(*barrierContext, *infoText) {
+	return func(_ *barrierContext, t *infoText) { t.WriteString(strings.Join(lines, "\r\n") + "\r\n") }
 }
 
-func writeServerInfo(s *session, t *infoText) {
-	uptime := time.Since(s.server.started)
+func writeServerInfo(b *barrierContext, t *infoText) {
+	uptime := time.Since(b.server.started)
 	t.field("redis_version", redisVersion)
-	t.field("quipu_version", s.server.cfg.Version)
-	t.field("quipu_node", s.server.cfg.Node)
+	t.field("quipu_version", b.server.cfg.Version)
+	t.field("quipu_node", b.server.cfg.Node)
 	t.field("redis_mode", "standalone")
 	t.field("os", runtime.GOOS)
 	t.field("arch_bits", strconv.IntSize)
 	t.field("process_id", os.Getpid())
-	t.field("tcp_port", s.server.port())
-	t.field("server_time_usec", s.server.cfg.Now().UnixMicro())
+	t.field("tcp_port", b.server.port())
+	t.field("server_time_usec", b.server.cfg.Now().UnixMicro())
 	t.field("uptime_in_seconds", int64(uptime/time.Second))
 	t.field("uptime_in_days", int64(uptime/(24*time.Hour)))
 }
 
-func writeClientsInfo(s *session, t *infoText) {
-	t.field("connected_clients", s.server.Stats().Connections)
-	t.field("maxclients", s.server.cfg.MaxConnections)
+func writeClientsInfo(b *barrierContext, t *infoText) {
+	t.field("connected_clients", b.server.Stats().Connections)
+	t.field("maxclients", b.server.cfg.MaxConnections)
 	t.field("blocked_clients", 0) // there are no commands like BLPOP
 }
 
 // thisProcess returns a handle for reading the resource usage of this process.
 func thisProcess() *process.Process { return &process.Process{Pid: int32(os.Getpid())} }
 
-func writeMemoryInfo(_ *session, t *infoText) {
+func writeMemoryInfo(_ *barrierContext, t *infoText) {
 	size := func(name string, bytes uint64) {
 		t.field(name, bytes)
 		t.field(name+"_human", humanBytes(bytes))
@@ -125,8 +124,8 @@ func humanBytes(bytes uint64) string {
 	return fmt.Sprintf("%.2f%c", size, units[unit])
 }
 
-func writeStatsInfo(s *session, t *infoText) {
-	stats := s.server.Stats()
+func writeStatsInfo(b *barrierContext, t *infoText) {
+	stats := b.server.Stats()
 	t.field("total_connections_received", stats.Accepted)
 	t.field("total_commands_processed", stats.Commands)
 	t.field("total_net_input_bytes", stats.BytesIn)
@@ -136,7 +135,7 @@ func writeStatsInfo(s *session, t *infoText) {
 	t.field("total_error_replies", stats.Errors)
 }
 
-func writeCPUInfo(_ *session, t *infoText) {
+func writeCPUInfo(_ *barrierContext, t *infoText) {
 	if times, err := thisProcess().Times(); err == nil {
 		t.field("used_cpu_sys", fmt.Sprintf("%.6f", times.System))
 		t.field("used_cpu_user", fmt.Sprintf("%.6f", times.User))
@@ -149,16 +148,16 @@ const keyspaceTimeout = time.Second
 
 // writeKeyspaceInfo lists the sizes of the listed databases, except those that are empty or unavailable. It uses stale
 // reads, so that monitoring works during a partition.
-func writeKeyspaceInfo(s *session, t *infoText) {
-	ctx, cancel := context.WithTimeout(s.server.lifetime, keyspaceTimeout)
+func writeKeyspaceInfo(b *barrierContext, t *infoText) {
+	ctx, cancel := context.WithTimeout(b.server.lifetime, keyspaceTimeout)
 	defer cancel()
-	numbers := s.listedDatabases()
+	numbers := b.client.listedDatabases()
 	sizes := make([]int64, len(numbers))
 	var wg sync.WaitGroup
 	for i, n := range numbers {
-		tenant := s.databaseTenant(n)
+		tenant := b.client.databaseTenant(n)
 		wg.Go(func() {
-			if size, err := s.server.localReader.Size(ctx, tenant); err == nil {
+			if size, err := b.server.localReader.Size(ctx, tenant); err == nil {
 				sizes[i] = size
 			}
 		})
@@ -171,18 +170,4 @@ func writeKeyspaceInfo(s *session, t *infoText) {
 			fmt.Fprintf(t, "db%d:keys=%d,expires=-1,avg_ttl=0\r\n", n, sizes[i])
 		}
 	}
-}
-
-// listedDatabases returns the numbers of the advertised databases and the selected database, in ascending order. It
-// omits those that the caller may not read. A tenant that is both database 0 and database n appears once.
-func (s *session) listedDatabases() []int64 {
-	numbers := make(map[string]int64) // by tenant
-	for n := int64(advertisedDatabases - 1); n >= 0; n-- {
-		numbers[s.databaseTenant(n)] = n
-	}
-	if n := s.selectedDatabase(); n >= 0 {
-		numbers[s.tenant] = n
-	}
-	maps.DeleteFunc(numbers, func(tenant string, _ int64) bool { return s.caller.Check(auth.TenantRead, tenant) != quipu.CodeOK })
-	return slices.Sorted(maps.Values(numbers))
 }

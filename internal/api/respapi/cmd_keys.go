@@ -1,7 +1,6 @@
 package respapi
 
 import (
-	"cmp"
 	"math"
 
 	"github.com/quipudb/quipu"
@@ -10,42 +9,36 @@ import (
 
 // This file implements MSETNX and the commands for keys, expiry and item sets.
 
-func planMSetNX(s *session, args [][]byte) string {
-	first := len(s.sub.Ops)
-	if errText := s.planSetPairs(args, ifAbsent, renderMSetNX); errText != "" {
+func planMSetNX(p *planner, args [][]byte) string {
+	first := len(p.burst.sub.Ops)
+	if errText := planSetPairs(p, args, ifAbsent, renderMSetNX); errText != "" {
 		return errText
 	}
 	seen := make(map[string]bool)
-	for i := first; i < len(s.sub.Ops); i++ {
-		op := &s.sub.Ops[i]
+	for i := first; i < len(p.burst.sub.Ops); i++ {
+		op := &p.burst.sub.Ops[i]
 		if seen[op.Name] { // if a key is repeated, its last value wins
 			op.Options = &quipu.Options{ID: op.ID()}
 		}
 		seen[op.Name] = true
 	}
-	s.addGroup(store.Group{First: first, Count: len(args) / 2, AllOrNothing: true})
+	p.burst.addGroup(store.Group{First: first, Count: len(args) / 2, AllOrNothing: true})
 	return ""
 }
 
-// addGroup marks a range of the burst's operations as a group. Groups cannot be nested.
-func (s *session) addGroup(g store.Group) {
-	s.burstBytes += store.MaxEncodedGroupSize(&g)
-	s.sub.Groups = append(s.sub.Groups, g)
-}
-
-func renderMSetNX(s *session, r *reply, results []quipu.Result) {
+func renderMSetNX(rd *renderer, r *reply, results []quipu.Result) {
 	for _, res := range results[r.first : r.first+r.count] {
 		switch res.Code {
 		case quipu.CodeOK, quipu.CodeAborted: // keep looking for an operation that caused a failure
 		case quipu.CodePrecondition:
-			s.out.int(0)
+			rd.out.int(0)
 			return
 		default:
-			s.out.error(s.failureText(res.Code, r))
+			rd.out.error(rd.failureText(res.Code, r))
 			return
 		}
 	}
-	s.out.int(1)
+	rd.out.int(1)
 }
 
 // typeNames holds the Redis type of each kind of name.
@@ -55,8 +48,8 @@ func typeName(k quipu.NameKind) string { return typeNames[k] }
 
 // planRename implements RENAME, and RENAMENX, which has a precondition.
 func planRename(precondition quipu.PreconditionKind, render renderFunc) planFunc {
-	return func(s *session, args [][]byte) string {
-		name, errText := s.writableKey(args[1])
+	return func(p *planner, args [][]byte) string {
+		name, errText := p.writableKey(args[1])
 		if errText != "" {
 			return errText
 		}
@@ -65,24 +58,24 @@ func planRename(precondition quipu.PreconditionKind, render renderFunc) planFunc
 			return errText
 		}
 		o := &quipu.Options{NewName: newName, If: quipu.Precondition{Kind: precondition}}
-		return s.planSingle(quipu.Op{Kind: quipu.KindRename, Name: name, Options: o}, render)
+		return p.planSingle(quipu.Op{Kind: quipu.KindRename, Name: name, Options: o}, render)
 	}
 }
 
-func renderRename(s *session, r *reply, results []quipu.Result) {
+func renderRename(rd *renderer, r *reply, results []quipu.Result) {
 	if res := &results[r.first]; res.Code == quipu.CodeOK && !res.Existed {
-		s.out.error(errNoSuchKey)
+		rd.out.error(errNoSuchKey)
 		return
 	}
-	renderOK(s, r, results)
+	renderOK(rd, r, results)
 }
 
-func renderRenameNX(s *session, r *reply, results []quipu.Result) {
+func renderRenameNX(rd *renderer, r *reply, results []quipu.Result) {
 	if res := &results[r.first]; (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
-		s.out.error(errNoSuchKey)
+		rd.out.error(errNoSuchKey)
 		return
 	}
-	renderApplied(s, r, results)
+	renderApplied(rd, r, results)
 }
 
 // Named arguments for planExpire and planTTL.
@@ -97,7 +90,7 @@ const (
 // planExpire implements EXPIRE and its variants. unitMs is the argument's unit in milliseconds, and
 // absolute is true if the argument is a Unix time rather than a duration.
 func planExpire(unitMs int64, absolute bool) planFunc {
-	return func(s *session, args [][]byte) string {
+	return func(p *planner, args [][]byte) string {
 		command := lowerKeyword(args[0])
 		expiry := quipu.Expiry{Mode: quipu.ExpirySet, Absolute: absolute}
 		var nx, xx, gt, lt bool
@@ -131,7 +124,7 @@ func planExpire(unitMs int64, absolute bool) planFunc {
 			return invalid
 		}
 		expiry.Ms = n * unitMs
-		if !absolute && expiry.Ms > math.MaxInt64-s.server.cfg.Now().UnixMilli() {
+		if !absolute && expiry.Ms > math.MaxInt64-p.env.now().UnixMilli() {
 			return invalid
 		}
 
@@ -146,11 +139,11 @@ func planExpire(unitMs int64, absolute bool) planFunc {
 			expiry.Cond = quipu.ExpiryIfSome
 		}
 		expiry.RequireExistingExpiry = xx && (gt || lt)
-		name, errText := s.writableKey(args[1])
+		name, errText := p.writableKey(args[1])
 		if errText != "" {
 			return errText
 		}
-		return s.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: &quipu.Options{Expiry: expiry}}, renderChanged)
+		return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: &quipu.Options{Expiry: expiry}}, renderChanged)
 	}
 }
 
@@ -189,25 +182,33 @@ func validateFlushArgs(args [][]byte) string {
 	return ""
 }
 
-func (s *session) checkFlushEnabled() string {
-	if allow := s.server.cfg.AllowFlush; allow == nil || !allow() {
+// checkFlush validates FLUSHDB or FLUSHALL, and checks that the node allows it.
+func checkFlush(cfg *Config, args [][]byte) string {
+	if errText := validateFlushArgs(args); errText != "" {
+		return errText
+	}
+	if cfg.AllowFlush == nil || !cfg.AllowFlush() {
 		return errFlushDisabled
 	}
 	return ""
 }
 
-func planFlushDB(s *session, args [][]byte) string {
-	if errText := cmp.Or(validateFlushArgs(args), s.checkFlushEnabled(), s.checkWritable()); errText != "" {
+func planFlushDB(d *dispatcher, args [][]byte) string {
+	if errText := checkFlush(&d.server.cfg, args); errText != "" {
 		return errText
 	}
-	return s.planSingle(quipu.Op{Kind: quipu.KindDropTenant}, renderOK)
+	if errText := d.client.db.checkWritable(); errText != "" {
+		return errText
+	}
+	return d.planner.planSingle(quipu.Op{Kind: quipu.KindDropTenant}, renderOK)
 }
 
-func planFlushAll(s *session, args [][]byte) string {
-	if errText := cmp.Or(validateFlushArgs(args), s.checkFlushEnabled()); errText != "" {
+func planFlushAll(d *dispatcher, args [][]byte) string {
+	if errText := checkFlush(&d.server.cfg, args); errText != "" {
 		return errText
 	}
-	s.planSingle(quipu.Op{Kind: quipu.KindDropAll}, renderOK)
-	s.sub.Ops[len(s.sub.Ops)-1].Tenant = "" // addOp set the tenant, but this operation has none
+	d.planner.planSingle(quipu.Op{Kind: quipu.KindDropAll}, renderOK)
+	ops := d.burst.sub.Ops
+	ops[len(ops)-1].Tenant = "" // addOp set the tenant, but this operation has none
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/api/respapi/cursor"
@@ -22,35 +23,43 @@ const (
 )
 
 // runDBSize counts the keys of the selected tenant.
-func runDBSize(ctx context.Context, s *session, _ [][]byte) string {
-	n, err := s.reader().Size(ctx, s.tenant)
+func runDBSize(ctx context.Context, b *barrierContext, _ [][]byte) string {
+	n, err := b.reader().Size(ctx, b.client.db.tenant)
 	if err != nil {
 		return codeText(store.AsError(err).Code)
 	}
-	s.out.int(n)
+	b.out.int(n)
 	return ""
 }
 
-func runRandomKey(ctx context.Context, s *session, _ [][]byte) string {
-	name, ok, err := s.reader().Random(ctx, s.tenant)
+func runRandomKey(ctx context.Context, b *barrierContext, _ [][]byte) string {
+	name, ok, err := b.reader().Random(ctx, b.client.db.tenant)
 	switch {
 	case err != nil:
 		return codeText(store.AsError(err).Code)
 	case ok:
-		s.out.bulk(name)
+		b.out.bulk(name)
 	default:
-		s.out.null()
+		b.out.null()
 	}
 	return ""
 }
 
+// lister is the context of a command that lists keys, members or fields.
+type lister struct {
+	source listSource
+	tenant string
+	out    *writer
+
+	cursors  *cursor.Table // nil inside a call, where a scan has only one page
+	deadline time.Duration // of the command, for an error text; a call has none
+}
+
+type listFunc func(ctx context.Context, l *lister, args [][]byte) string
+
 // fetchMatches reads one page of a listing, and keeps only the entries that match pattern.
-func (s *session) fetchMatches(ctx context.Context, req store.ListRequest, pattern string) (page store.ListPage, err error) {
-	if s.evaluation != nil {
-		page, err = s.evaluation.list(req, pattern)
-	} else {
-		page, err = s.reader().List(ctx, req)
-	}
+func (l *lister) fetchMatches(ctx context.Context, req store.ListRequest, pattern string) (store.ListPage, error) {
+	page, err := l.source.list(ctx, req, pattern)
 	if err != nil {
 		return page, err
 	}
@@ -115,73 +124,71 @@ func (f listFormat) writeEntries(w *writer, entries []store.ListEntry) {
 	}
 }
 
-func runKeys(ctx context.Context, s *session, args [][]byte) string {
+func runKeys(ctx context.Context, l *lister, args [][]byte) string {
 	pattern, errText := parsePattern(args[1])
 	if errText != "" {
 		return errText
 	}
-	return s.writeMatches(ctx, store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, listNames, (*writer).array)
+	return l.writeMatches(ctx, store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, listNames, (*writer).array)
 }
 
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
 // writeHeader starts the reply, given the number of entries.
-func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, int)) runFunc {
-	return func(ctx context.Context, s *session, args [][]byte) string {
-		req, errText := s.parseListedKey(ctx, args[1], kind)
+func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, int)) listFunc {
+	return func(ctx context.Context, l *lister, args [][]byte) string {
+		req, errText := l.parseListedKey(ctx, args[1], kind)
 		if errText != "" {
 			return errText
 		}
-		return s.writeMatches(ctx, req, "*", format, writeHeader)
+		return l.writeMatches(ctx, req, "*", format, writeHeader)
 	}
 }
 
 // writeMatches writes a reply with all entries that match pattern. writeHeader starts the reply, given the number of entries.
-func (s *session) writeMatches(
+func (l *lister) writeMatches(
 	ctx context.Context, req store.ListRequest, pattern string, format listFormat, writeHeader func(*writer, int),
 ) string {
-	req.Tenant, req.Limit = s.tenant, maxPageSize
+	req.Tenant, req.Limit = l.tenant, maxPageSize
 	fetchBytes := pageBytes(req.Limit) + len(req.Prefix)
-	if err := s.growReply(0, fetchBytes); err != nil {
+	if err := l.source.growReply(0, fetchBytes); err != nil {
 		return memoryErrorText(err)
 	}
-	start, count := len(s.out.buf), 0
+	start, count := len(l.out.buf), 0
 	for more := true; more; {
-		page, err := s.fetchMatches(ctx, req, pattern)
+		page, err := l.fetchMatches(ctx, req, pattern)
 		switch {
 		case err != nil && ctx.Err() != nil && req.After != "": // a retry would only fail again
-			return fmt.Sprintf("ERR the listing took longer than %v (--deadline); use SCAN, SSCAN or HSCAN", s.server.cfg.Deadline)
+			return fmt.Sprintf("ERR the listing took longer than %v (--deadline); use SCAN, SSCAN or HSCAN", l.deadline)
 		case err != nil:
 			return codeText(store.AsError(err).Code)
 		}
 		if count += len(page.Entries); count > maxListEntries {
 			return "ERR the reply would exceed 1000000 entries; use SCAN, SSCAN or HSCAN"
 		}
-		if err := s.growReply(format.replyBytes(page.Entries), fetchBytes); err != nil {
+		if err := l.source.growReply(format.replyBytes(page.Entries), fetchBytes); err != nil {
 			return memoryErrorText(err)
 		}
-		format.writeEntries(&s.out, page.Entries)
+		format.writeEntries(l.out, page.Entries)
 		more, req.After = page.More, page.After
 	}
 	// The count is known only now, so move the header in front of the entries.
-	end := len(s.out.buf)
-	writeHeader(&s.out, count)
-	header := slices.Clone(s.out.buf[end:])
-	s.out.buf = slices.Insert(s.out.buf[:end], start, header...)
+	end := len(l.out.buf)
+	writeHeader(l.out, count)
+	header := slices.Clone(l.out.buf[end:])
+	l.out.buf = slices.Insert(l.out.buf[:end], start, header...)
 	return ""
 }
 
 // parseListedKey validates a key and checks that it has the given kind or does not exist. It returns a request
 // for the key's members or fields.
-func (s *session) parseListedKey(ctx context.Context, b []byte, kind quipu.NameKind) (req store.ListRequest, errText string) {
+func (l *lister) parseListedKey(ctx context.Context, b []byte, kind quipu.NameKind) (req store.ListRequest, errText string) {
 	name, errText := parseKey(b)
 	if errText != "" {
 		return req, errText
 	}
-	ops := []quipu.Op{{Kind: quipu.KindStat, Tenant: s.tenant, Name: name}}
+	ops := []quipu.Op{{Kind: quipu.KindStat, Tenant: l.tenant, Name: name}}
 	results := make([]quipu.Result, 1)
-	if s.evaluation != nil {
-		s.evaluation.tx.Do(ops, false /* allOrNothing */, results)
-	} else if err := s.reader().Read(ctx, ops, results); err != nil {
+	if err := l.source.read(ctx, ops, results); err != nil {
 		return req, codeText(store.AsError(err).Code)
 	}
 	switch res := &results[0]; {
@@ -193,23 +200,23 @@ func (s *session) parseListedKey(ctx context.Context, b []byte, kind quipu.NameK
 	return store.ListRequest{Target: store.ListItems, Name: name, Kind: kind}, ""
 }
 
-func runScan(ctx context.Context, s *session, args [][]byte) string {
-	return s.scan(ctx, args[1], args[2:], store.ListRequest{}, listNames)
+func runScan(ctx context.Context, l *lister, args [][]byte) string {
+	return l.scan(ctx, args[1], args[2:], store.ListRequest{}, listNames)
 }
 
 // runScanKey implements SSCAN and HSCAN, which list a key of the given kind.
-func runScanKey(kind quipu.NameKind, format listFormat) runFunc {
-	return func(ctx context.Context, s *session, args [][]byte) string {
-		req, errText := s.parseListedKey(ctx, args[1], kind)
+func runScanKey(kind quipu.NameKind, format listFormat) listFunc {
+	return func(ctx context.Context, l *lister, args [][]byte) string {
+		req, errText := l.parseListedKey(ctx, args[1], kind)
 		if errText != "" {
 			return errText
 		}
-		return s.scan(ctx, args[2], args[3:], req, format)
+		return l.scan(ctx, args[2], args[3:], req, format)
 	}
 }
 
 // scan implements SCAN, SSCAN and HSCAN.
-func (s *session) scan(ctx context.Context, cursorArg []byte, options [][]byte, req store.ListRequest, format listFormat) string {
+func (l *lister) scan(ctx context.Context, cursorArg []byte, options [][]byte, req store.ListRequest, format listFormat) string {
 	cursorID, err := strconv.ParseUint(string(cursorArg), 10, 64)
 	if err != nil {
 		return "ERR invalid cursor"
@@ -245,49 +252,49 @@ func (s *session) scan(ctx context.Context, cursorArg []byte, options [][]byte, 
 		}
 	}
 
-	if s.evaluation != nil {
+	if l.cursors == nil {
 		// Like Redis for a small key, return all entries in the first page.
 		if cursorID != 0 {
 			return "ERR invalid cursor: it must be 0 in a script or a transaction"
 		}
-		s.writeScanHeader(0)
-		return s.writeMatches(ctx, req, pattern, format, format.writeFlatHeader)
+		l.writeScanHeader(0)
+		return l.writeMatches(ctx, req, pattern, format, format.writeFlatHeader)
 	}
-	scan := cursor.Scan{Tenant: s.tenant, Set: req.Name}
+	scan := cursor.Scan{Tenant: l.tenant, Set: req.Name}
 	if cursorID != 0 {
-		if req.After, err = s.server.cfg.Cursors.Resolve(ctx, scan, cursorID); err != nil {
+		if req.After, err = l.cursors.Resolve(ctx, scan, cursorID); err != nil {
 			return "ERR invalid cursor: " + err.Error()
 		}
 	}
 	if unsupportedType {
 		// No key has this type, so reply with the final cursor and no keys.
-		s.writeScanHeader(0)
-		s.out.array(0)
+		l.writeScanHeader(0)
+		l.out.array(0)
 		return ""
 	}
 
-	req.Tenant = s.tenant
+	req.Tenant = l.tenant
 	req.Limit = int(min(count, maxPageSize))
-	if err := s.growReply(0, 2*pageBytes(req.Limit)); err != nil { // the page and the reply
+	if err := l.source.growReply(0, 2*pageBytes(req.Limit)); err != nil { // the page and the reply
 		return memoryErrorText(err)
 	}
-	page, err := s.fetchMatches(ctx, req, pattern)
+	page, err := l.fetchMatches(ctx, req, pattern)
 	if err != nil {
 		return codeText(store.AsError(err).Code)
 	}
 
 	next := uint64(0) // cursor 0 ends the scan
 	if page.More {
-		next = s.server.cfg.Cursors.Issue(scan, page.After)
+		next = l.cursors.Issue(scan, page.After)
 	}
-	s.writeScanHeader(next)
-	format.writeFlatHeader(&s.out, len(page.Entries))
-	format.writeEntries(&s.out, page.Entries)
+	l.writeScanHeader(next)
+	format.writeFlatHeader(l.out, len(page.Entries))
+	format.writeEntries(l.out, page.Entries)
 	return ""
 }
 
 // writeScanHeader starts the reply for one page. An array of entries must follow.
-func (s *session) writeScanHeader(next uint64) {
-	s.out.array(2)
-	s.out.bulk(strconv.FormatUint(next, 10))
+func (l *lister) writeScanHeader(next uint64) {
+	l.out.array(2)
+	l.out.bulk(strconv.FormatUint(next, 10))
 }

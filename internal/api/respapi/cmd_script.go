@@ -11,7 +11,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/quipudb/quipu"
-	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -81,9 +80,6 @@ const (
 
 	// digestBytes is the length of a script's digest, which is its SHA-1 hash in hexadecimal.
 	digestBytes = 2 * sha1.Size
-	// maxBurstCalls limits the calls in a burst, unless they are in one transaction. A call can take far longer than its
-	// size suggests, and the pool lets other clients take turns only between bursts.
-	maxBurstCalls = 128
 	// smallReplyBytes is the size of a call's reply that the estimate of commandBytes covers.
 	smallReplyBytes = 256
 )
@@ -111,8 +107,8 @@ func parseDigest(b []byte) (d digest) {
 }
 
 // planEval implements EVAL and EVALSHA, or their read-only forms if access is readOnlyScript.
-func planEval(proc procedure, access writeAccess) planFunc {
-	return func(s *session, args [][]byte) string {
+func planEval(proc procedure, access writeAccess) controlFunc {
+	return func(d *dispatcher, args [][]byte) string {
 		numKeys, ok := parseInt(args[2])
 		switch {
 		case proc == procEvalSHA && len(args[1]) != digestBytes:
@@ -126,27 +122,21 @@ func planEval(proc procedure, access writeAccess) planFunc {
 		}
 		access := access
 		if access == mayWrite {
-			access = s.scriptAccess()
+			access = d.client.scriptAccess()
 		}
-		if !s.requestID.IsZero() && access != mayWrite {
+		if !d.planner.requestID.IsZero() && access != mayWrite {
 			return access.errorText() // storing the request ID is a write
 		}
-		if errText := s.planCall(proc, access, args[3:3+numKeys], args[1:2], args[3+numKeys:]); errText != "" {
+		keys, argv := args[3:3+numKeys], args[3+numKeys:]
+		if errText := planCall(&d.planner, proc, access, keys, args[1:2], argv); errText != "" {
 			return errText
 		}
-		if !s.requestID.IsZero() {
-			store.SetFingerprint(&s.sub.Ops[len(s.sub.Ops)-1], evalFingerprint(proc, args))
+		if !d.planner.requestID.IsZero() {
+			ops := d.burst.sub.Ops
+			store.SetFingerprint(&ops[len(ops)-1], evalFingerprint(proc, args))
 		}
 		return ""
 	}
-}
-
-// scriptAccess returns the access of a script to the selected tenant.
-func (s *session) scriptAccess() writeAccess {
-	if s.caller.Check(auth.TenantWrite, s.tenant) != quipu.CodeOK {
-		return readOnlyToken
-	}
-	return s.tenantAccess()
 }
 
 // evalFingerprint hashes the script's digest, the number of keys, the keys and the arguments. EVAL and EVALSHA of one script
@@ -188,22 +178,22 @@ var scriptHelp = []string{
 	"HELP", "    Print this help.",
 }
 
-func planScript(s *session, args [][]byte) string {
+func planScript(d *dispatcher, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "load" && len(args) == 3:
-		return s.planCall(procLoad, readOnlyScript, nil, args[2:], nil)
+		return planCall(&d.planner, procLoad, readOnlyScript, nil, args[2:], nil)
 	case sub == "exists" && len(args) > 2:
-		return s.planCall(procExists, readOnlyScript, nil, args[2:], nil)
+		return planCall(&d.planner, procExists, readOnlyScript, nil, args[2:], nil)
 	case sub == "flush" && validateFlushArgs(args[1:]) != "":
 		return "ERR SCRIPT FLUSH only support SYNC|ASYNC option"
-	case sub == "flush" && s.checkWritable() != "":
-		return s.checkWritable()
+	case sub == "flush" && d.client.db.checkWritable() != "":
+		return d.client.db.checkWritable()
 	case sub == "flush":
-		return s.planCall(procFlush, readOnlyScript, nil, nil, nil)
+		return planCall(&d.planner, procFlush, readOnlyScript, nil, nil, nil)
 	case sub == "kill" && len(args) == 2:
 		return "NOTBUSY No scripts in execution right now."
 	case sub == "help" && len(args) == 2:
-		return s.replyRaw(func(w *writer) {
+		return d.burst.replyRaw(func(w *writer) {
 			w.array(len(scriptHelp))
 			for _, line := range scriptHelp {
 				w.simple(line)
@@ -217,11 +207,11 @@ func planScript(s *session, args [][]byte) string {
 
 // planTransactionCall plans a transaction that lists a key as one call, because only a call can read a listing between two
 // writes. If the listing exceeds a limit, the whole call fails. A later command therefore cannot delete data that was not returned.
-func (s *session) planTransactionCall(txn *transaction) string {
+func planTransactionCall(d *dispatcher, txn *transaction) string {
 	var keys, commands [][]byte
 	for _, args := range txn.commands {
-		c := s.server.commands.lookup(args[0])
-		if errText := s.authorize(c.ruleFor(args), c.name, s.tenant); errText != "" {
+		c := d.server.commands.lookup(args[0])
+		if errText := d.authorize(c.ruleFor(args), c.name, d.client.db.tenant); errText != "" {
 			return errText
 		}
 		if !c.runsInCall() {
@@ -234,11 +224,11 @@ func (s *session) planTransactionCall(txn *transaction) string {
 		}
 		commands = append(commands, appendArgs(nil, args))
 	}
-	return s.planCall(procTransaction, s.scriptAccess(), keys, commands, nil)
+	return planCall(&d.planner, procTransaction, d.client.scriptAccess(), keys, commands, nil)
 }
 
 // planCall plans a call on the given keys. The procedure's arguments are head followed by tail.
-func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail [][]byte) string {
+func planCall(p *planner, proc procedure, access writeAccess, keys, head, tail [][]byte) string {
 	size := 0
 	for _, list := range [...][][]byte{keys, head, tail} {
 		for _, a := range list {
@@ -264,39 +254,38 @@ func (s *session) planCall(proc procedure, access writeAccess, keys, head, tail 
 	if len(keys) > 0 {
 		op.Name = unsafeString(keys[0])
 	}
-	start := len(s.calls)
-	s.calls = append(call.Append(s.calls), byte(proc), byte(access))
-	s.calls = appendArgs(appendArgs(s.calls, head), tail)
-	s.lastCall = s.calls[start:]
-	store.SetPayload(&op, unsafeString(s.lastCall))
-	s.burstBytes += s.server.burstBytes / maxBurstCalls
-	return s.planSingle(op, renderCall)
+	start := len(p.burst.calls)
+	p.burst.calls = append(call.Append(p.burst.calls), byte(proc), byte(access))
+	p.burst.calls = appendArgs(appendArgs(p.burst.calls, head), tail)
+	p.burst.numCalls++
+	store.SetPayload(&op, unsafeString(p.burst.calls[start:]))
+	return p.planSingle(op, renderCall)
 }
 
-func renderCall(s *session, r *reply, results []quipu.Result) {
+func renderCall(rd *renderer, r *reply, results []quipu.Result) {
 	switch code := results[r.first].Code; code {
 	case quipu.CodeOK, quipu.CodeAborted:
 	case quipu.CodeBusy, store.CodeDeferred:
-		s.out.error(errCallBusy)
+		rd.out.error(errCallBusy)
 		return
 	case quipu.CodeTooLarge:
-		s.out.error(errEffectsTooLarge)
+		rd.out.error(errEffectsTooLarge)
 		return
 	default:
-		s.out.error(s.failureText(code, r))
+		rd.out.error(rd.failureText(code, r))
 		return
 	}
-	text := s.sub.Reply(r.first)
-	start := len(s.out.buf)
+	text := rd.burst.sub.Reply(r.first)
+	start := len(rd.out.buf)
 	switch {
-	case len(text) > smallReplyBytes && !s.reserveForReply(len(text)):
-		s.out.error("UNKNOWN the node has no memory for the reply; the command may have been applied")
-	case !s.out.copyReply(text):
-		s.out.buf = s.out.buf[:start]
-		s.out.error("UNKNOWN the reply is missing or malformed; the command may have been applied")
+	case len(text) > smallReplyBytes && !rd.reserveForReply(len(text)):
+		rd.out.error("UNKNOWN the node has no memory for the reply; the command may have been applied")
+	case !rd.out.copyReply(text):
+		rd.out.buf = rd.out.buf[:start]
+		rd.out.error("UNKNOWN the reply is missing or malformed; the command may have been applied")
 	}
 	if text != "" {
-		s.sub.Replies[r.first] = "" // only the copy is accounted for
+		rd.burst.sub.Replies[r.first] = "" // only the copy is accounted for
 	}
 }
 
@@ -327,7 +316,7 @@ func (w *writer) copyReply(rest string) bool {
 		case '%':
 			pending += 2 * n
 		case '-':
-			w.errors.Add(1)
+			w.countError()
 		}
 		w.copyElement(rest[:size], text, n)
 		rest = rest[size:]

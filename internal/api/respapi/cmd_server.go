@@ -15,57 +15,41 @@ import (
 
 // This file implements connection and server commands, such as HELLO, CLIENT and CONFIG.
 
-func (s *session) replySimple(t string) string {
-	s.addReply(reply{render: renderSimple, text: t})
-	return ""
-}
-
-func (s *session) replyBulk(t string) string {
-	s.addReply(reply{render: renderBulk, text: t})
-	return ""
-}
-
-// replyRaw queues a reply that f encodes immediately.
-func (s *session) replyRaw(f func(w *writer)) string {
-	w := writer{resp3: s.out.resp3, errors: s.out.errors}
-	f(&w)
-	s.addReply(reply{render: renderRaw, text: string(w.buf)})
-	return ""
-}
-
-func planPing(s *session, args [][]byte) string {
+func planPing(p *planner, args [][]byte) string {
 	switch len(args) {
 	case 1:
-		return s.replySimple("PONG")
+		return p.burst.replySimple("PONG")
 	case 2:
-		return s.replyBulk(string(args[1]))
+		return p.burst.replyBulk(string(args[1]))
 	default:
 		return "ERR wrong number of arguments for 'ping' command"
 	}
 }
 
-func planEcho(s *session, args [][]byte) string { return s.replyBulk(string(args[1])) }
+func planEcho(p *planner, args [][]byte) string { return p.burst.replyBulk(string(args[1])) }
 
 // planSelect implements SELECT, which accepts a database number or a tenant name. Database 0 is the
 // caller's default tenant.
-func planSelect(s *session, args [][]byte) string {
+func planSelect(d *dispatcher, args [][]byte) string {
 	name := string(args[1])
 	named := true
 	if n, ok := parseInt(args[1]); ok {
 		if n < 0 || n > maxDatabase {
 			return "ERR DB index is out of range"
 		}
-		name, named = s.databaseTenant(n), n > 0
+		name, named = d.client.databaseTenant(n), n > 0
 	}
 	if err := quipu.ValidateTenant(name); err != nil {
 		return "ERR invalid DB index"
 	}
-	if errText := s.authorize(auth.TenantRead, "select", name); errText != "" {
-		s.selectDenied = true
+	if errText := d.authorize(auth.TenantRead, "select", name); errText != "" {
+		d.client.db.selectDenied = true
 		return errText
 	}
-	s.tenant, s.tenantNamed, s.selectDenied = name, named, false
-	return s.replySimple("OK")
+	d.client.db.tenant = name
+	d.client.db.tenantNamed = named
+	d.client.db.selectDenied = false
+	return d.burst.replySimple("OK")
 }
 
 const (
@@ -76,28 +60,8 @@ const (
 	advertisedDatabases = 16
 )
 
-// databaseTenant returns the tenant of database n.
-func (s *session) databaseTenant(n int64) string {
-	if n == 0 {
-		return s.caller.DefaultTenant()
-	}
-	return "db" + strconv.FormatInt(n, 10)
-}
-
-// selectedDatabase returns the number of the selected tenant, or -1 if it has none.
-func (s *session) selectedDatabase() int64 {
-	digits, hasPrefix := strings.CutPrefix(s.tenant, "db")
-	if n, ok := parseInt([]byte(digits)); s.tenantNamed && hasPrefix && ok && n > 0 && n <= maxDatabase {
-		return n
-	}
-	if s.tenant == s.databaseTenant(0) {
-		return 0
-	}
-	return -1
-}
-
-func planHello(s *session, args [][]byte) string {
-	resp3 := s.out.resp3
+func planHello(d *dispatcher, args [][]byte) string {
+	resp3 := d.resp3
 	if len(args) > 1 {
 		switch string(args[1]) {
 		case "2":
@@ -111,13 +75,13 @@ func planHello(s *session, args [][]byte) string {
 			return "NOPROTO unsupported protocol version"
 		}
 	}
-	if errText := s.applyHelloOptions(args[min(2, len(args)):]); errText != "" {
+	if errText := applyHelloOptions(d, args[min(2, len(args)):]); errText != "" {
 		return errText
 	}
 	// Switch protocols only when rendering, so that earlier replies in the burst use the old protocol.
-	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
-		s.out.resp3 = resp3
-		w := &s.out
+	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) {
+		rd.out.resp3 = resp3
+		w := rd.out
 		proto := int64(2)
 		if resp3 {
 			proto = 3
@@ -130,7 +94,7 @@ func planHello(s *session, args [][]byte) string {
 		w.bulk("proto")
 		w.int(proto)
 		w.bulk("id")
-		w.int(s.id)
+		w.int(d.client.id)
 		w.bulk("mode")
 		w.bulk("standalone")
 		w.bulk("role")
@@ -142,8 +106,8 @@ func planHello(s *session, args [][]byte) string {
 }
 
 // applyHelloOptions applies the AUTH and SETNAME options of HELLO. It changes nothing if it fails.
-func (s *session) applyHelloOptions(options [][]byte) string {
-	name := s.clientName
+func applyHelloOptions(d *dispatcher, options [][]byte) string {
+	name := d.client.name
 	var secret []byte
 	hasAuth := false
 	for len(options) > 0 {
@@ -160,82 +124,84 @@ func (s *session) applyHelloOptions(options [][]byte) string {
 		}
 	}
 	if hasAuth {
-		if errText := s.login("hello", secret); errText != "" {
+		if errText := d.login("hello", secret); errText != "" {
 			return errText
 		}
 	}
-	if !s.caller.Authenticated() {
-		s.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, "hello", "")
+	if !d.client.caller.Authenticated() {
+		d.client.caller.Denied(quipu.CodeUnauthenticated, auth.AnyToken, "hello", "")
 		return errHelloNoAuth
 	}
-	s.clientName = name
+	d.client.name = name
 	return ""
 }
 
 // redisVersion is the Redis version that the server emulates and reports to clients.
 const redisVersion = "7.0.15"
 
-func planQuit(s *session, _ [][]byte) string {
-	s.closing = true
-	return s.replySimple("OK")
+func planQuit(d *dispatcher, _ [][]byte) string {
+	d.client.closing = true
+	return d.burst.replySimple("OK")
 }
 
-func planReset(s *session, _ [][]byte) string {
-	s.multi = nil
-	s.watches = nil
-	s.settings = settings{tenant: quipu.DefaultTenant}
-	s.caller.Logout()
-	s.addReply(reply{render: func(s *session, _ *reply, _ []quipu.Result) {
-		s.out.resp3 = false
-		s.out.simple("RESET")
+func planReset(d *dispatcher, _ [][]byte) string {
+	d.client.endTransaction()
+	d.client.settings = defaultSettings()
+	d.client.caller.Logout()
+	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) {
+		rd.out.resp3 = false
+		rd.out.simple("RESET")
 	}})
 	return ""
 }
 
 // planReadOnly implements READONLY and READWRITE, which enable and disable stale reads. READONLY does
 // not affect earlier reads in the same burst.
-func planReadOnly(stale bool) planFunc {
-	return func(s *session, _ [][]byte) string {
-		s.readOnly = stale
-		return s.replySimple("OK")
+func planReadOnly(stale bool) controlFunc {
+	return func(d *dispatcher, _ [][]byte) string {
+		d.client.db.readOnly = stale
+		return d.burst.replySimple("OK")
 	}
 }
 
 // planAge implements QUIPU.AGE, which returns the age of the node's local state in milliseconds. It rounds up,
 // so that the age is never understated.
-func planAge(s *session, _ [][]byte) string {
-	_, age := s.server.cfg.Backend.Stale()
-	return s.replyRaw(func(w *writer) { w.int((age + time.Millisecond - 1).Milliseconds()) })
+func planAge(d *dispatcher, _ [][]byte) string {
+	_, age := d.server.cfg.Backend.Stale()
+	return d.burst.replyRaw(func(w *writer) { w.int((age + time.Millisecond - 1).Milliseconds()) })
 }
 
-func planTime(s *session, _ [][]byte) string {
-	now := s.server.cfg.Now()
-	return s.replyRaw(func(w *writer) {
+func planTime(p *planner, _ [][]byte) string {
+	now := p.env.now()
+	return p.burst.replyRaw(func(w *writer) {
 		w.array(2)
 		w.bulk(strconv.FormatInt(now.Unix(), 10))
 		w.bulk(strconv.Itoa(now.Nanosecond() / 1000))
 	})
 }
 
-func planClient(s *session, args [][]byte) string {
+func planClient(d *dispatcher, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "id" && len(args) == 2:
-		return s.replyRaw(func(w *writer) { w.int(s.id) })
+		return d.burst.replyRaw(func(w *writer) { w.int(d.client.id) })
 	case sub == "getname" && len(args) == 2:
-		if s.clientName == "" {
-			return s.replyRaw(func(w *writer) { w.null() })
+		if d.client.name == "" {
+			return d.burst.replyRaw(func(w *writer) {
+				w.resp3 = d.resp3
+				w.null()
+			})
 		}
-		return s.replyBulk(s.clientName)
+		return d.burst.replyBulk(d.client.name)
 	case sub == "setname" && len(args) == 3:
 		if errText := validateClientName(args[2]); errText != "" {
 			return errText
 		}
-		s.clientName = string(args[2])
-		return s.replySimple("OK")
+		d.client.name = string(args[2])
+		return d.burst.replySimple("OK")
 	case sub == "setinfo" && len(args) == 4, sub == "no-evict" && len(args) == 3, sub == "no-touch" && len(args) == 3:
-		return s.replySimple("OK")
+		return d.burst.replySimple("OK")
 	case (sub == "info" || sub == "list") && len(args) == 2:
-		return s.replyClientInfo()
+		return replyClientInfo(d.burst, d.client)
 	}
 	return unknownSubcommand("CLIENT", args[1])
 }
@@ -258,14 +224,14 @@ func unknownSubcommand(command string, sub []byte) string {
 }
 
 // replyClientInfo describes the connection, with the fields of Redis that apply to Quipu and the selected tenant.
-func (s *session) replyClientInfo() string {
+func replyClientInfo(b *burst, c *client) string {
 	text := fmt.Sprintf("id=%d addr=%s name=%s age=%d idle=0 flags=N db=%d tenant=%s",
-		s.id, s.addr, s.clientName, time.Since(s.opened)/time.Second, s.selectedDatabase(), s.tenant)
-	s.addReply(reply{text: text, render: func(s *session, r *reply, _ []quipu.Result) {
-		if s.out.resp3 { // known only now, because the burst may contain HELLO
-			s.out.verbatim(r.text + " resp=3\n")
+		c.id, c.addr, c.name, time.Since(c.opened)/time.Second, c.selectedDatabase(), c.db.tenant)
+	b.addReply(reply{text: text, render: func(rd *renderer, r *reply, _ []quipu.Result) {
+		if rd.out.resp3 { // known only now, because the burst may contain HELLO
+			rd.out.verbatim(r.text + " resp=3\n")
 		} else {
-			s.out.verbatim(r.text + " resp=2\n")
+			rd.out.verbatim(r.text + " resp=2\n")
 		}
 	}})
 	return ""
@@ -283,14 +249,14 @@ func (s *Server) configParams() map[string]string {
 	}
 }
 
-func runConfig(_ context.Context, s *session, args [][]byte) string {
-	params := s.server.configParams()
+func runConfig(_ context.Context, b *barrierContext, args [][]byte) string {
+	params := b.server.configParams()
 	switch lowerKeyword(args[1]) {
 	case "get":
 		if len(args) < 3 {
 			return "ERR wrong number of arguments for 'config|get' command"
 		}
-		return s.writeConfig(params, args[2:])
+		return writeConfig(b.out, params, args[2:])
 	case "set":
 		if len(args) < 4 || len(args)%2 != 0 {
 			return "ERR wrong number of arguments for 'config|set' command"
@@ -304,12 +270,12 @@ func runConfig(_ context.Context, s *session, args [][]byte) string {
 	default:
 		return unknownSubcommand("CONFIG", args[1])
 	}
-	s.out.simple("OK")
+	b.out.simple("OK")
 	return ""
 }
 
 // writeConfig writes the parameters that match any of the patterns.
-func (s *session) writeConfig(params map[string]string, patterns [][]byte) string {
+func writeConfig(w *writer, params map[string]string, patterns [][]byte) string {
 	if len(patterns) > limit.ConfigPatterns {
 		return fmt.Sprintf("ERR CONFIG GET has %d patterns, and the limit is %d", len(patterns), limit.ConfigPatterns)
 	}
@@ -326,42 +292,42 @@ func (s *session) writeConfig(params map[string]string, patterns [][]byte) strin
 			}
 		}
 	}
-	s.out.dict(len(matches))
+	w.dict(len(matches))
 	for name, value := range matches {
-		s.out.bulk(name)
-		s.out.bulk(value)
+		w.bulk(name)
+		w.bulk(value)
 	}
 	return ""
 }
 
 // planLatency replies like a Redis server whose latency monitor is disabled.
-func planLatency(s *session, args [][]byte) string {
+func planLatency(p *planner, args [][]byte) string {
 	if lowerKeyword(args[1]) == "latest" && len(args) == 2 {
-		return s.replyRaw(func(w *writer) { w.array(0) })
+		return p.burst.replyRaw(func(w *writer) { w.array(0) })
 	}
 	return unknownSubcommand("LATENCY", args[1])
 }
 
 // planSlowLog replies like a Redis server whose slow log is disabled.
-func planSlowLog(s *session, args [][]byte) string {
+func planSlowLog(p *planner, args [][]byte) string {
 	switch sub := lowerKeyword(args[1]); {
 	case sub == "len" && len(args) == 2:
-		return s.replyRaw(func(w *writer) { w.int(0) })
+		return p.burst.replyRaw(func(w *writer) { w.int(0) })
 	case sub == "get" && len(args) <= 3:
-		return s.replyRaw(func(w *writer) { w.array(0) })
+		return p.burst.replyRaw(func(w *writer) { w.array(0) })
 	}
 	return unknownSubcommand("SLOWLOG", args[1])
 }
 
-func planFunction(s *session, args [][]byte) string {
+func planFunction(p *planner, args [][]byte) string {
 	if lowerKeyword(args[1]) == "flush" {
-		return s.replySimple("OK")
+		return p.burst.replySimple("OK")
 	}
 	return unknownSubcommand("FUNCTION", args[1])
 }
 
-func runCommand(_ context.Context, s *session, args [][]byte) string {
-	table, w := s.server.commands, &s.out
+func runCommand(_ context.Context, b *barrierContext, args [][]byte) string {
+	table, w := b.server.commands, b.out
 	if len(args) == 1 {
 		w.array(len(table))
 		for _, n := range table.names() {

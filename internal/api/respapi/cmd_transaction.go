@@ -3,6 +3,7 @@ package respapi
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/quipudb/quipu"
@@ -13,134 +14,194 @@ import (
 
 // This file implements transactions (MULTI, EXEC and WATCH) and QUIPU.ONCE.
 
-func planMulti(s *session, _ [][]byte) string {
-	if s.multi != nil {
+// transaction holds the commands queued since MULTI.
+type transaction struct {
+	commands [][][]byte
+	args     int  // total number of arguments
+	bytes    int  // total size, including argOverhead
+	reserved int  // memory for the commands and for executing them
+	aborted  bool // a command could not be queued, so EXEC will fail
+
+	hasSelect  bool // SELECT is among the commands
+	hasListing bool // a barrier command, such as HGETALL, is among the commands
+}
+
+// queue copies a command into the transaction. It returns the memory that is needed to hold the
+// command and to execute it.
+func (t *transaction) queue(c *command, args [][]byte) (memory int, errText string) {
+	bytes := 0
+	for _, a := range args {
+		bytes += argOverhead + len(a)
+	}
+	switch {
+	case c.isBarrier() && !c.runsInCall():
+		return 0, "ERR " + c.name + " is not supported in MULTI"
+	case len(t.commands) >= limit.BatchOps:
+		return 0, "ERR MULTI is limited to 10000 commands"
+	case t.bytes+bytes > limit.MultiBytes:
+		return 0, "ERR MULTI is limited to 16 MiB of commands"
+	case t.aborted:
+		return 0, "" // no need to store it: EXEC will fail
+	}
+	argsCopy := make([][]byte, len(args))
+	for i, a := range args {
+		argsCopy[i] = slices.Clone(a)
+	}
+	t.commands = append(t.commands, argsCopy)
+	t.args += len(args)
+	t.bytes += bytes
+	t.hasSelect = t.hasSelect || c.name == "select"
+	t.hasListing = t.hasListing || c.isBarrier()
+
+	memory = commandBytes(len(args)) + 3*bytes
+	if c.flags&(cmdRead|cmdWrite) == 0 {
+		memory += serverReplyBytes
+	}
+	t.reserved += memory
+	return memory, ""
+}
+
+// abort makes EXEC fail, and frees the queued commands.
+func (t *transaction) abort() {
+	t.aborted = true
+	t.commands = nil
+	t.reserved = 0
+}
+
+func planMulti(d *dispatcher, _ [][]byte) string {
+	if d.client.multi != nil {
 		return "ERR MULTI calls can not be nested"
 	}
-	s.multi = &transaction{}
-	return s.replySimple("OK")
+	d.client.multi = &transaction{}
+	return d.burst.replySimple("OK")
 }
 
-func planDiscard(s *session, _ [][]byte) string {
-	if s.multi == nil {
+func planDiscard(d *dispatcher, _ [][]byte) string {
+	if d.client.multi == nil {
 		return "ERR DISCARD without MULTI"
 	}
-	s.multi, s.watches = nil, nil
-	return s.replySimple("OK")
+	d.client.endTransaction()
+	return d.burst.replySimple("OK")
 }
 
-// planExec adds the queued commands to the burst. A burst's operations on one tenant are applied
-// without interleaving, so an explicit group is needed only for watches. That group starts with an extra
-// read, whose result shows whether a watched key has changed.
-func planExec(s *session, _ [][]byte) string {
-	if s.multi == nil {
+// planExec ends the transaction and adds its commands to the burst.
+func planExec(d *dispatcher, _ [][]byte) string {
+	c := d.client
+	if c.multi == nil {
 		return "ERR EXEC without MULTI"
 	}
-	txn, watches := s.multi, s.watches
-	s.multi, s.watches = nil, nil
+	txn, watches := c.multi, c.watches
+	c.endTransaction()
 	if txn.aborted {
 		return "EXECABORT Transaction discarded because of previous errors."
 	}
 
-	// Planning a command such as SELECT changes the session at once, but the transaction may still fail.
-	before := s.settings
-	undo := func() { s.settings = before }
+	// Planning a command such as SELECT changes the settings at once, but the transaction may still
+	// fail: here, or in the store if a watched key has changed.
+	before := c.settings
+	exec := len(d.burst.replies)
+	if errText := planTransaction(d, txn, watches); errText != "" {
+		c.settings = before
+		return errText
+	}
+	if len(watches) > 0 && c.settings != before {
+		d.settingsInDoubt = true
+		d.burst.replies[exec].render = func(rd *renderer, r *reply, results []quipu.Result) {
+			if results[r.first].Code != quipu.CodeOK {
+				c.settings = before
+			}
+			renderExec(rd, r, results)
+		}
+	}
+	return ""
+}
 
-	// Plan the queued commands, with their replies nested in the reply to EXEC.
-	first := len(s.sub.Ops)
-	numGroupsBefore := len(s.sub.Groups)
-	replyIndex := len(s.replies)
-	s.addReply(reply{render: renderExec, first: first, count: len(txn.commands)})
+// planTransaction plans the queued commands, with their replies nested in the reply to EXEC. A
+// burst's operations on one tenant are applied without interleaving, so an explicit group is needed
+// only for watches. That group starts with an extra read, whose result shows whether a watched key
+// has changed.
+func planTransaction(d *dispatcher, txn *transaction, watches []store.Watch) string {
+	b := d.burst
+	start := b.mark()
+	exec := reply{render: renderExec, first: start.ops, count: len(txn.commands)}
 	if txn.hasListing {
-		s.replies[replyIndex].flags = flagCall
+		exec.flags = flagCall
 	}
 	if len(watches) > 0 {
-		s.replies[replyIndex].flags |= flagWatched
-		s.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
-		s.sub.Ops[first].Tenant = watches[0].Tenant
+		exec.flags |= flagWatched
+		d.planner.addOp(quipu.Op{Kind: quipu.KindStat, Name: watches[0].Name})
+		b.sub.Ops[start.ops].Tenant = watches[0].Tenant
 	}
-	if errText := s.planQueued(txn, watches); errText != "" {
-		undo()
+	b.addReply(exec)
+	if errText := planQueued(d, txn, watches); errText != "" {
 		return execAbortPrefix + errText
 	}
-	if n := len(s.sub.Ops) - first; n > limit.CommandArgs {
-		undo()
-		return fmt.Sprintf("%sERR the commands have %d keys, members and fields, and the limit is %d", execAbortPrefix, n, limit.CommandArgs)
+	ops, groups := b.since(start)
+	if len(ops) > limit.CommandArgs {
+		return fmt.Sprintf("%sERR the commands have %d keys, members and fields, and the limit is %d",
+			execAbortPrefix, len(ops), limit.CommandArgs)
 	}
-	s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
-	s.sealReplies()
+	b.nestReplies(start.replies)
 
 	if len(watches) > 0 {
 		// MSETNX needs its own group to be atomic, and groups cannot be nested.
-		if len(s.sub.Groups) > numGroupsBefore {
-			undo()
+		if len(groups) > 0 {
 			return "ERR MSETNX is not supported in MULTI after WATCH"
 		}
-		s.addGroup(store.Group{First: first, Count: len(s.sub.Ops) - first, Watches: watches})
+		b.addGroup(store.Group{First: start.ops, Count: len(ops), Watches: watches})
 	}
-	if err := s.server.atomic.Check(s.sub.Ops[first:], s.sub.Groups[numGroupsBefore:]); err != nil {
-		undo()
+	if err := d.server.atomic.Check(b.since(start)); err != nil {
 		return execAbortPrefix + "ERR " + err.Error()
-	}
-	if len(watches) > 0 && s.settings != before {
-		s.undo = undo
-		s.replies[replyIndex].flags |= flagUndo
 	}
 	return ""
 }
 
 // planQueued plans the commands of a transaction. It checks access again, because the token may have
 // changed since WATCH or MULTI. It returns an error text if any part of the transaction is denied.
-func (s *session) planQueued(txn *transaction, watches []store.Watch) string {
+func planQueued(d *dispatcher, txn *transaction, watches []store.Watch) string {
 	for _, w := range watches {
-		if errText := s.authorize(auth.TenantRead, "watch", w.Tenant); errText != "" {
+		if errText := d.authorize(auth.TenantRead, "watch", w.Tenant); errText != "" {
 			return errText
 		}
 	}
 	if txn.hasListing {
-		return s.planTransactionCall(txn)
+		return planTransactionCall(d, txn)
 	}
-	s.inExec, s.inGroup, s.denial = true, len(watches) > 0, ""
-	for i := 0; i < len(txn.commands) && s.denial == ""; i++ {
-		s.appendCommand(s.server.commands.lookup(txn.commands[i][0]), txn.commands[i])
+	d.inExec = true
+	d.planner.inGroup = len(watches) > 0
+	d.denial = ""
+	for i := 0; i < len(txn.commands) && d.denial == ""; i++ {
+		d.appendCommand(d.server.commands.lookup(txn.commands[i][0]), txn.commands[i])
 	}
-	s.inExec, s.inGroup = false, false
-	return s.denial
+	d.inExec = false
+	d.planner.inGroup = false
+	return d.denial
 }
 
-func renderExec(s *session, r *reply, results []quipu.Result) {
+func renderExec(rd *renderer, r *reply, results []quipu.Result) {
 	if r.flags&flagWatched != 0 {
 		switch c := results[r.first].Code; c {
 		case quipu.CodeOK:
 		case quipu.CodePrecondition:
-			s.rollBack(r)
-			s.out.nullArray()
+			rd.out.nullArray()
 			return
 		default:
-			s.rollBack(r)
-			s.out.error(s.failureText(c, r))
+			rd.out.error(rd.failureText(c, r))
 			return
 		}
 	}
 	if r.flags&flagCall == 0 {
-		s.out.array(r.count)
+		rd.out.array(r.count)
 	}
-	s.renderNested(r, results)
-}
-
-// rollBack reverts the session changes of a transaction that was not executed.
-func (s *session) rollBack(r *reply) {
-	if r.flags&flagUndo != 0 {
-		s.undo()
-	}
+	rd.renderNested(r, results)
 }
 
 // runWatch records the current revision of each key as a precondition for EXEC.
-func runWatch(ctx context.Context, s *session, args [][]byte) string {
-	if s.multi != nil {
+func runWatch(ctx context.Context, b *barrierContext, args [][]byte) string {
+	if b.client.multi != nil {
 		return "ERR WATCH inside MULTI is not allowed"
 	}
-	if len(s.watches)+len(args)-1 > maxWatches {
+	if len(b.client.watches)+len(args)-1 > maxWatches {
 		return "ERR WATCH is limited to 1000 keys"
 	}
 	ops := make([]quipu.Op, 0, len(args)-1)
@@ -150,10 +211,10 @@ func runWatch(ctx context.Context, s *session, args [][]byte) string {
 			return errText
 		}
 		// Copy the name, because the watch outlives the read buffer that the name points into.
-		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: s.tenant, Name: strings.Clone(name)})
+		ops = append(ops, quipu.Op{Kind: quipu.KindStat, Tenant: b.client.db.tenant, Name: strings.Clone(name)})
 	}
 	results := make([]quipu.Result, len(ops))
-	if err := s.server.cfg.Backend.Read(ctx, ops, results); err != nil {
+	if err := b.server.cfg.Backend.Read(ctx, ops, results); err != nil {
 		return codeText(store.AsError(err).Code)
 	}
 	for i := range results {
@@ -161,30 +222,27 @@ func runWatch(ctx context.Context, s *session, args [][]byte) string {
 			return codeText(c) // the key's revision is unknown
 		}
 	}
-	if len(s.watches) == 0 {
-		s.watchedBytes = 0
-	}
 	for i := range ops {
-		s.watchedBytes += watchBytes + len(ops[i].Tenant) + len(ops[i].Name)
-		w := store.Watch{Tenant: ops[i].Tenant, Name: ops[i].Name, If: quipu.Precondition{Kind: quipu.IfAbsent, Revision: results[i].Revision}}
+		w := store.Watch{Tenant: ops[i].Tenant, Name: ops[i].Name}
+		w.If = quipu.Precondition{Kind: quipu.IfAbsent, Revision: results[i].Revision}
 		if results[i].Existed {
 			w.If.Kind = quipu.IfRevision
 		}
-		s.watches = append(s.watches, w)
+		b.client.watch(w)
 	}
-	s.out.simple("OK")
+	b.out.simple("OK")
 	return ""
 }
 
 const maxWatches = 1000
 
-func planUnwatch(s *session, _ [][]byte) string {
-	s.watches = nil
-	return s.replySimple("OK")
+func planUnwatch(d *dispatcher, _ [][]byte) string {
+	d.client.unwatch()
+	return d.burst.replySimple("OK")
 }
 
 // planOnce implements "QUIPU.ONCE id [REPLAYED] command...", which runs a write with a request ID.
-func planOnce(s *session, args [][]byte) string {
+func planOnce(d *dispatcher, args [][]byte) string {
 	id, err := quipu.ParseRequestID(unsafeString(args[1]))
 	if err != nil {
 		return "ERR invalid request ID: " + err.Error()
@@ -197,7 +255,7 @@ func planOnce(s *session, args [][]byte) string {
 	if len(inner) == 0 {
 		return "ERR wrong number of arguments for 'quipu.once' command"
 	}
-	c := s.server.commands.lookup(inner[0])
+	c := d.server.commands.lookup(inner[0])
 	switch {
 	case c == nil:
 		return unknownCommand(inner)
@@ -207,37 +265,35 @@ func planOnce(s *session, args [][]byte) string {
 		return "ERR wrong number of arguments for '" + c.name + "' command"
 	}
 
-	replyIndex := len(s.replies)
-	first := len(s.sub.Ops)
-	numGroupsBefore := len(s.sub.Groups)
+	start := d.burst.mark()
 	if reportReplay {
-		s.addReply(reply{render: renderReplayed, first: first})
+		d.burst.addReply(reply{render: renderReplayed, first: start.ops})
 	}
-	s.requestID = id
-	errText := s.planNested(c, inner)
-	s.requestID = quipu.RequestID{}
+	d.planner.requestID = id
+	errText := d.planNested(c, inner)
+	d.planner.requestID = quipu.RequestID{}
 	if errText != "" {
 		return errText
 	}
-	store.AssignOrdinals(s.sub.Ops[first:])
+	ops, groups := d.burst.since(start)
+	store.AssignOrdinals(ops)
 	// Make a command with several writes atomic, so that IDREUSED on one of them rejects them all. This is
 	// impossible if the group would be nested.
-	canGroup := !s.inGroup && len(s.sub.Groups) == numGroupsBefore
-	if n := len(s.sub.Ops) - first; n > 1 && canGroup {
-		s.addGroup(store.Group{First: first, Count: n, AllOrNothing: true})
+	canGroup := !d.planner.inGroup && len(groups) == 0
+	if len(ops) > 1 && canGroup {
+		d.burst.addGroup(store.Group{First: start.ops, Count: len(ops), AllOrNothing: true})
 	}
 	if reportReplay {
-		s.replies[replyIndex].count = len(s.sub.Ops) - first
-		s.replies[replyIndex].nested = len(s.replies) - replyIndex - 1
-		s.sealReplies()
+		d.burst.replies[start.replies].count = len(ops)
+		d.burst.nestReplies(start.replies)
 	}
 	return ""
 }
 
 // renderReplayed writes a two-element array: 1 for a replay or 0 otherwise, then the command's reply.
-func renderReplayed(s *session, r *reply, results []quipu.Result) {
-	if s.sub.Ops[r.first].Kind == store.KindCall && results[r.first].Code != quipu.CodeOK {
-		s.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
+func renderReplayed(rd *renderer, r *reply, results []quipu.Result) {
+	if rd.burst.sub.Ops[r.first].Kind == store.KindCall && results[r.first].Code != quipu.CodeOK {
+		rd.renderNested(r, results) // client libraries look for NOSCRIPT only at the top level
 		return
 	}
 	replayed := false
@@ -248,11 +304,11 @@ func renderReplayed(s *session, r *reply, results []quipu.Result) {
 		// The nested command decides how to render these codes.
 		default:
 			// Other errors replace the entire array.
-			s.renderFailure(c, r, results)
+			rd.renderFailure(c, r, results)
 			return
 		}
 	}
-	s.out.array(2)
-	s.out.oneIf(replayed)
-	s.renderNested(r, results)
+	rd.out.array(2)
+	rd.out.oneIf(replayed)
+	rd.renderNested(r, results)
 }

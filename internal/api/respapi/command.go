@@ -8,10 +8,11 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/auth"
+	"github.com/quipudb/quipu/internal/store"
 )
 
-// command describes a Redis command. Exactly one of plan and run is set. Both return the text of an
-// error reply, or "" on success.
+// command describes a Redis command. Exactly one of plan, control, list and run is set. Each
+// returns the text of an error reply, or "" on success.
 type command struct {
 	name string
 	// arity follows the Redis convention: the number of arguments including the command name, negated
@@ -21,16 +22,31 @@ type command struct {
 	// rule is the access that the command requires. subRules overrides it for some subcommands.
 	rule     auth.Rule
 	subRules map[string]auth.Rule
-	// plan appends the command's operations and reply to the current burst. It must not block.
-	plan planFunc
-	// run executes a barrier command and writes its reply. It may block, and must return soon after ctx is done.
-	// A command whose cost can far exceed its size must be a barrier, because plan runs on the event loop.
-	run runFunc
+	keys     keySpec
 
-	keys keySpec
+	// plan and control append the command's operations and reply to the burst. They run on the event
+	// loop, so they must not block.
+	plan    planFunc
+	control controlFunc
+	// list and run execute a barrier command and write its reply. They may block, and must return
+	// soon after ctx is done. A command whose cost can far exceed its size must be a barrier.
+	list listFunc
+	run  runFunc
 }
 
-type runFunc func(ctx context.Context, s *session, args [][]byte) string
+func (c *command) isBarrier() bool { return c.list != nil || c.run != nil }
+
+type runFunc func(ctx context.Context, b *barrierContext, args [][]byte) string
+
+// barrierContext is the context of a barrier command other than a listing.
+type barrierContext struct {
+	server *Server
+	client *client
+	out    *writer
+}
+
+// reader returns the reader for the client's consistency level.
+func (b *barrierContext) reader() store.Reader { return b.server.reader(b.client.db.readOnly) }
 
 // keySpec holds the positions of a command's key arguments, as reported by COMMAND.
 type keySpec struct{ first, last, step int }
@@ -82,8 +98,8 @@ func newCommandTable() commandTable {
 	write := func(name string, arity int, keys keySpec, plan planFunc) *command {
 		return &command{name: name, arity: arity, keys: keys, plan: plan, rule: auth.TenantWrite, flags: cmdWrite}
 	}
-	list := func(name string, arity int, run runFunc) *command {
-		return &command{name: name, arity: arity, keys: oneKey, run: run, rule: auth.TenantRead, flags: cmdRead}
+	list := func(name string, arity int, run listFunc) *command {
+		return &command{name: name, arity: arity, keys: oneKey, list: run, rule: auth.TenantRead, flags: cmdRead}
 	}
 	commands := []*command{
 		write("incr", 2, oneKey, planIncr),
@@ -142,35 +158,35 @@ func newCommandTable() commandTable {
 		list("hkeys", 2, runList(quipu.KindHash, listNames, (*writer).array)),
 		list("hvals", 2, runList(quipu.KindHash, listValues, (*writer).array)),
 		list("hscan", -3, runScanKey(quipu.KindHash, listNames|listValues)),
-		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, run: runScan},
-		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, run: runKeys},
+		{name: "scan", arity: -2, rule: auth.TenantRead, flags: cmdRead, list: runScan},
+		{name: "keys", arity: 2, rule: auth.TenantRead, flags: cmdRead, list: runKeys},
 		{name: "randomkey", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runRandomKey},
 		{name: "dbsize", arity: 1, rule: auth.TenantRead, flags: cmdRead, run: runDBSize},
-		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, plan: planFlushDB},
-		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, plan: planFlushAll},
-		{name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, plan: planEval(procEval, mayWrite)},
-		{name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, plan: planEval(procEvalSHA, mayWrite)},
-		{name: "eval_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, plan: planEval(procEval, readOnlyScript)},
-		{name: "evalsha_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, plan: planEval(procEvalSHA, readOnlyScript)},
-		{name: "script", arity: -2, rule: auth.TenantRead, subRules: map[string]auth.Rule{"flush": auth.TenantWrite}, plan: planScript},
-		{name: "multi", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planMulti},
-		{name: "exec", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planExec},
-		{name: "discard", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, plan: planDiscard},
+		{name: "flushdb", arity: -1, rule: auth.TenantAdmin, flags: cmdWrite, control: planFlushDB},
+		{name: "flushall", arity: -1, rule: auth.ClusterAdmin, flags: cmdWrite, control: planFlushAll},
+		{name: "eval", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, control: planEval(procEval, mayWrite)},
+		{name: "evalsha", arity: -3, rule: auth.TenantRead, flags: cmdWrite | cmdScript, control: planEval(procEvalSHA, mayWrite)},
+		{name: "eval_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, control: planEval(procEval, readOnlyScript)},
+		{name: "evalsha_ro", arity: -3, rule: auth.TenantRead, flags: cmdRead | cmdScript, control: planEval(procEvalSHA, readOnlyScript)},
+		{name: "script", arity: -2, rule: auth.TenantRead, subRules: map[string]auth.Rule{"flush": auth.TenantWrite}, control: planScript},
+		{name: "multi", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planMulti},
+		{name: "exec", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planExec},
+		{name: "discard", arity: 1, rule: auth.AnyToken, flags: cmdNoQueue, control: planDiscard},
 		{name: "watch", arity: -2, rule: auth.TenantRead, flags: cmdNoQueue, run: runWatch, keys: allKeys},
-		{name: "unwatch", arity: 1, rule: auth.AnyToken, plan: planUnwatch},
-		{name: "quipu.once", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, plan: planOnce, keys: keySpec{3, 3, 1}},
-		{name: "readonly", arity: 1, rule: auth.AnyToken, plan: planReadOnly(true)},
-		{name: "readwrite", arity: 1, rule: auth.AnyToken, plan: planReadOnly(false)},
-		{name: "quipu.age", arity: 1, rule: auth.AnyToken, plan: planAge},
+		{name: "unwatch", arity: 1, rule: auth.AnyToken, control: planUnwatch},
+		{name: "quipu.once", arity: -3, rule: auth.TenantWrite, flags: cmdWrite, control: planOnce, keys: keySpec{3, 3, 1}},
+		{name: "readonly", arity: 1, rule: auth.AnyToken, control: planReadOnly(true)},
+		{name: "readwrite", arity: 1, rule: auth.AnyToken, control: planReadOnly(false)},
+		{name: "quipu.age", arity: 1, rule: auth.AnyToken, control: planAge},
 		{name: "ping", arity: -1, rule: auth.AnyToken, flags: cmdProbe, plan: planPing},
 		{name: "echo", arity: 2, rule: auth.AnyToken, plan: planEcho},
-		{name: "select", arity: 2, rule: auth.AnyToken, plan: planSelect},
-		{name: "hello", arity: -1, rule: auth.Public, plan: planHello},
-		{name: "quit", arity: -1, rule: auth.Public, flags: cmdNoQueue, plan: planQuit},
-		{name: "reset", arity: 1, rule: auth.Public, flags: cmdNoQueue, plan: planReset},
-		{name: "auth", arity: -2, rule: auth.Public, plan: planAuth},
+		{name: "select", arity: 2, rule: auth.AnyToken, control: planSelect},
+		{name: "hello", arity: -1, rule: auth.Public, control: planHello},
+		{name: "quit", arity: -1, rule: auth.Public, flags: cmdNoQueue, control: planQuit},
+		{name: "reset", arity: 1, rule: auth.Public, flags: cmdNoQueue, control: planReset},
+		{name: "auth", arity: -2, rule: auth.Public, control: planAuth},
 		{name: "time", arity: 1, rule: auth.AnyToken, plan: planTime},
-		{name: "client", arity: -2, rule: auth.AnyToken, plan: planClient},
+		{name: "client", arity: -2, rule: auth.AnyToken, control: planClient},
 		{name: "config", arity: -2, rule: auth.ClusterAdmin, subRules: map[string]auth.Rule{"get": auth.AnyToken}, run: runConfig},
 		{name: "function", arity: -2, rule: auth.ClusterAdmin, plan: planFunction},
 		{name: "info", arity: -1, rule: auth.AnyToken, run: runInfo},
@@ -190,6 +206,21 @@ const maxKeywordBytes = 16
 
 // lookup returns the named command, or nil. It ignores case.
 func (t commandTable) lookup(name []byte) *command { return t[lowerKeyword(name)] }
+
+// isCall reports whether a command is EVAL, one of its variants or SCRIPT, with or without QUIPU.ONCE.
+func (t commandTable) isCall(args [][]byte) bool {
+	if len(args) > 3 && lowerKeyword(args[0]) == "quipu.once" {
+		args = args[2:]
+		if lowerKeyword(args[0]) == "replayed" {
+			args = args[1:]
+		}
+	}
+	if len(args) == 0 {
+		return false
+	}
+	c := t.lookup(args[0])
+	return c != nil && (c.flags&cmdScript != 0 || c.name == "script")
+}
 
 const (
 	// maxQuotedBytes limits each piece of client input that is quoted in an error reply.

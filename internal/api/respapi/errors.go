@@ -1,8 +1,6 @@
 package respapi
 
-import (
-	"github.com/quipudb/quipu"
-)
+import "github.com/quipudb/quipu"
 
 // These error texts must match Redis 7.0 byte for byte.
 const (
@@ -14,6 +12,8 @@ const (
 	errSyntax     = "ERR syntax error"
 	errOverflow   = "ERR increment or decrement would overflow"
 )
+
+const rateLimitPrefix, nameLimitPrefix = "RATELIMIT ", "NAMELIMIT "
 
 // codeTexts maps result codes to error replies. BUSY and TRYAGAIN mean that the command was not
 // applied, so client libraries may retry it automatically. UNKNOWN means that it may have been

@@ -235,10 +235,11 @@ func TestIncrementalParsing(t *testing.T) {
 	if err != nil || n != len(send) || len(got) != args {
 		t.Fatalf("got %d arguments, %d bytes, error %v; want %d, %d, nil", len(got), n, err, args, len(send))
 	}
-	idle := session{parser: p, args: got}
+	idle := session{in: input{parser: p, args: got}}
 	idle.resetBurst()
-	if cap(idle.parser.args)+cap(idle.args) > 2*reuse.MaxLen {
-		t.Fatalf("idle session: got capacities %d and %d, want at most %d each", cap(idle.parser.args), cap(idle.args), reuse.MaxLen)
+	if cap(idle.in.parser.args)+cap(idle.in.args) > 2*reuse.MaxLen {
+		t.Fatalf("idle session: got capacities %d and %d, want at most %d each",
+			cap(idle.in.parser.args), cap(idle.in.args), reuse.MaxLen)
 	}
 }
 

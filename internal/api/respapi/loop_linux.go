@@ -79,7 +79,7 @@ type eventLoop struct {
 // loopConn is a connection served by the event loop. While busy is set, its session and results belong
 // to the work in flight.
 type loopConn struct {
-	session
+	*session
 	loop       *eventLoop
 	fd         int
 	readable   bool // epoll reported input that has not been fully read
@@ -158,8 +158,8 @@ func (l *eventLoop) adopt(nc net.Conn, id int64, account *budget.Account) (evict
 		return nil
 	}
 	c := &loopConn{loop: l, fd: fd}
-	c.session = l.server.newSession(id, nc.RemoteAddr().String(), account)
-	c.sub.Done = c.onSubmissionDone
+	c.session = newSession(l.server, id, nc.RemoteAddr().String(), account)
+	c.burst.sub.Done = c.onSubmissionDone
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	nc.Close()
 	l.mu.Lock()
@@ -509,11 +509,11 @@ func (c *loopConn) close() {
 	if c.busy {
 		c.loop.numClosedBusy++
 		if c.awaitingMemory {
-			c.account.Close() // ends the wait
+			c.memory.account.Close() // ends the wait
 		}
 		return
 	}
-	c.server.connClosed(c.account)
+	c.server.connClosed(c.memory.account)
 }
 
 // halfClose begins a graceful close by shutting down the write side. See halfCloseTimeout.
@@ -565,9 +565,9 @@ func (c *loopConn) unblock() {
 func (c *loopConn) resume() {
 	c.busy = false
 	if c.closed {
-		c.recordCommands()
+		c.dispatcher.recordCommands()
 		c.loop.numClosedBusy--
-		c.server.connClosed(c.account)
+		c.server.connClosed(c.memory.account)
 		return
 	}
 	switch {
@@ -581,10 +581,10 @@ func (c *loopConn) resume() {
 	case c.barrierArgs != nil && c.barrier == nil:
 		c.barrierArgs = nil // the barrier command has already written its reply
 		c.flush()           // now, so that no further listing is built for a client that has gone
-	case len(c.results) > 0:
-		c.render(c.results)
+	case len(c.burst.results) > 0:
+		c.render(c.burst.results)
 	default:
-		c.render(c.sub.Results)
+		c.render(c.burst.sub.Results)
 	}
 	c.step()
 }
@@ -599,11 +599,11 @@ func (c *loopConn) step() {
 	case c.closed || c.awaitingMemory:
 		return
 	case c.busy:
-		c.account.Working()
-	case !c.blockedSince.IsZero() || c.start < len(c.in):
-		c.account.Stalled()
+		c.memory.account.Working()
+	case !c.blockedSince.IsZero() || len(c.in.unprocessed()) > 0:
+		c.memory.account.Stalled()
 	}
-	if c.trimmable() {
+	if c.memory.trimmable() {
 		c.loop.scheduleTrim()
 	}
 }
@@ -611,7 +611,7 @@ func (c *loopConn) step() {
 // waitForMemory handles errNeedsMemory. The connection is not read until the reservation completes.
 func (c *loopConn) waitForMemory() {
 	c.busy, c.awaitingMemory = true, true
-	c.account.ReserveAsync(c.trimBeforeWait(), func(err error) {
+	c.memory.account.ReserveAsync(c.trimBeforeWait(), func(err error) {
 		c.memoryErr = err
 		c.complete(false /* lastInFlight */)
 	})
@@ -626,8 +626,8 @@ func (c *loopConn) advance() {
 		case c.parseErr != nil:
 			c.out.error("ERR " + c.parseErr.Error())
 			c.parseErr = nil
-			c.closing = true
-		case c.closing:
+			c.client.closing = true
+		case c.client.closing:
 			if c.flush() {
 				c.halfClose()
 			}
@@ -636,14 +636,14 @@ func (c *loopConn) advance() {
 			if !c.flush() {
 				return
 			}
-		case bursts == maxBurstsPerTurn, !c.loop.quantum.allows(c.tenant, len(c.in)-c.start):
+		case bursts == maxBurstsPerTurn, !c.loop.quantum.allows(c.client.db.tenant, len(c.in.unprocessed())):
 			if c.flush() {
 				c.yield()
 			}
 			return
 			// The remaining conditions do the work, in order: start a burst from the buffered input; if
 			// there is none, send the replies; then read more input.
-		case c.start < len(c.in) && c.startBurst():
+		case len(c.in.unprocessed()) > 0 && c.startBurst():
 			bursts++
 		case !c.flush():
 			return
@@ -659,7 +659,7 @@ func (c *loopConn) advance() {
 // startBurst plans a burst from the read buffer and starts executing it. It returns false if more
 // input is needed.
 func (c *loopConn) startBurst() bool {
-	n, barrier, args, err := c.planBurst(c.in[c.start:])
+	n, barrier, args, err := c.planBurst()
 	if errors.Is(err, errNeedsMemory) {
 		if len(c.out.buf) == 0 {
 			c.waitForMemory()
@@ -668,8 +668,7 @@ func (c *loopConn) startBurst() bool {
 		}
 		return true
 	}
-	c.start += n
-	c.loop.quantum.charge(c.tenant, n)
+	c.loop.quantum.charge(c.client.db.tenant, n)
 	c.barrier = barrier
 	if barrier != nil {
 		c.barrierArgs = args
@@ -677,7 +676,7 @@ func (c *loopConn) startBurst() bool {
 	if err != nil && !errors.Is(err, errIncomplete) {
 		c.parseErr = err
 	}
-	hasOps, onlyReads := c.classifyBurst()
+	hasOps, onlyReads := c.burst.classify()
 	switch {
 	case !hasOps:
 		c.render(nil)
@@ -686,8 +685,7 @@ func (c *loopConn) startBurst() bool {
 		c.startRead()
 	default:
 		c.busy = true
-		c.sub.Requests = c.requests()
-		c.loop.pendingWrites = append(c.loop.pendingWrites, &c.sub)
+		c.loop.pendingWrites = append(c.loop.pendingWrites, c.submission())
 	}
 	return n > 0 || c.parseErr != nil
 }
@@ -695,11 +693,11 @@ func (c *loopConn) startBurst() bool {
 // startRead serves a read-only burst from memory if possible. Otherwise, a linearizable read waits for
 // the local store to catch up, and a stale read goes to disk.
 func (c *loopConn) startRead() {
-	c.readResults()
+	c.burst.newResults()
 	switch {
-	case c.server.reader(!c.hasLinearizableRead).TryRead(c.sub.Ops, c.results):
-		c.render(c.results)
-	case c.hasLinearizableRead:
+	case c.server.reader(!c.burst.hasLinearizableRead).TryRead(c.burst.sub.Ops, c.burst.results):
+		c.render(c.burst.results)
+	case c.burst.hasLinearizableRead:
 		c.busy, c.awaitingCatchUp = true, true
 		c.loop.pendingReads = append(c.loop.pendingReads, c)
 	default:
@@ -708,13 +706,13 @@ func (c *loopConn) startRead() {
 }
 
 // readAfterCatchUp continues a linearizable read once the catch-up request has succeeded or failed. It
-// returns true if c.results is ready, and false if it had to start a disk read.
+// returns true if c.burst.results is ready, and false if it had to start a disk read.
 func (c *loopConn) readAfterCatchUp() bool {
 	c.awaitingCatchUp = false
 	switch {
 	case c.catchUpErr != nil:
-		store.FailAll(c.results, c.catchUpErr)
-	case !c.server.localReader.TryRead(c.sub.Ops, c.results):
+		store.FailAll(c.burst.results, c.catchUpErr)
+	case !c.server.localReader.TryRead(c.burst.sub.Ops, c.burst.results):
 		c.readInBackground()
 		return false
 	}
@@ -725,8 +723,8 @@ func (c *loopConn) readAfterCatchUp() bool {
 func (c *loopConn) readInBackground() {
 	c.busy = true
 	go func() {
-		if err := c.server.read(c.server.localReader, c.sub.Ops, c.results); err != nil {
-			store.FailAll(c.results, err)
+		if err := c.server.read(c.server.localReader, c.burst.sub.Ops, c.burst.results); err != nil {
+			store.FailAll(c.burst.results, err)
 		}
 		c.complete(false /* lastInFlight */)
 	}()
@@ -765,7 +763,7 @@ func (c *loopConn) fill() bool {
 		return false
 	}
 	c.received(n)
-	if !c.bufferFilled && !c.hangup {
+	if !c.in.filled && !c.hangup {
 		c.readable = false // a short read drained the socket, so new data raises a new event
 	}
 	return true

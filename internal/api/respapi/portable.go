@@ -13,18 +13,9 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// flushThresholdBytes is the size above which buffered replies are sent before the next burst.
-const flushThresholdBytes = 256 << 10
-
-// mustFlush reports whether the buffered replies must be sent before the next burst. Deferred calls can take many commits, so
-// they must not delay earlier replies. The write also fails if the connection is closed, which drops these calls.
-func (s *session) mustFlush() bool {
-	return len(s.out.buf) > flushThresholdBytes || len(s.out.buf) > 0 && s.repeatBytes > 0
-}
-
 // portableConn serves one connection on a dedicated goroutine.
 type portableConn struct {
-	session
+	*session
 	// nc is the TCP connection, for deadlines and Close. Data goes through stream, which is nc or the
 	// TLS connection on top of it. Closing a TLS connection could block on a client that does not read.
 	nc     net.Conn
@@ -37,8 +28,8 @@ type portableConn struct {
 
 func newPortableConn(s *Server, nc net.Conn, id int64, account *budget.Account) *portableConn {
 	c := &portableConn{nc: nc, stream: nc, done: make(chan struct{}, 1)}
-	c.session = s.newSession(id, nc.RemoteAddr().String(), account)
-	c.sub.Done = func(*pool.Submission) { c.done <- struct{}{} }
+	c.session = newSession(s, id, nc.RemoteAddr().String(), account)
+	c.burst.sub.Done = func(*pool.Submission) { c.done <- struct{}{} }
 	return c
 }
 
@@ -54,7 +45,7 @@ func (c *portableConn) serve() {
 	if c.server.cfg.TLS != nil && !c.handshake() {
 		return
 	}
-	for !c.closing {
+	for !c.client.closing {
 		if err := c.fill(); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break // stopReading was called
@@ -64,7 +55,7 @@ func (c *portableConn) serve() {
 		err := c.serveBursts()
 		if err != nil && !errors.Is(err, errIncomplete) {
 			c.out.error("ERR " + err.Error())
-			c.closing = true
+			c.client.closing = true
 		}
 		if c.flush() != nil {
 			return
@@ -84,18 +75,18 @@ func (c *portableConn) halfClose() {
 	io.Copy(io.Discard, c.nc)
 }
 
-// fill blocks until it has read at least one byte, or has set c.closing for lack of memory.
+// fill blocks until it has read at least one byte, or has set c.client.closing for lack of memory.
 func (c *portableConn) fill() error {
-	if c.start < len(c.in) {
-		c.account.Stalled()
+	if len(c.in.unprocessed()) > 0 {
+		c.memory.account.Stalled()
 	}
-	for !c.closing {
+	for !c.client.closing {
 		space, err := c.readSpace()
 		if err != nil {
 			c.waitForMemory()
 			continue
 		}
-		if !c.trimScheduled && c.trimmable() {
+		if !c.trimScheduled && c.memory.trimmable() {
 			c.scheduleTrim(true)
 		}
 		n, err := c.stream.Read(space)
@@ -126,7 +117,7 @@ func (c *portableConn) scheduleTrim(on bool) {
 
 // waitForMemory handles errNeedsMemory.
 func (c *portableConn) waitForMemory() {
-	if err := c.account.Reserve(c.trimBeforeWait()); err != nil {
+	if err := c.memory.account.Reserve(c.trimBeforeWait()); err != nil {
 		c.closeForMemory(err)
 	}
 }
@@ -134,8 +125,8 @@ func (c *portableConn) waitForMemory() {
 // serveBursts executes all complete commands in the read buffer. It returns errIncomplete when there
 // are none left.
 func (c *portableConn) serveBursts() error {
-	for !c.closing {
-		n, barrier, args, err := c.planBurst(c.in[c.start:])
+	for !c.client.closing {
+		_, barrier, args, err := c.planBurst()
 		if errors.Is(err, errNeedsMemory) {
 			if len(c.out.buf) == 0 {
 				c.waitForMemory()
@@ -144,9 +135,8 @@ func (c *portableConn) serveBursts() error {
 			}
 			continue
 		}
-		c.start += n
-		if len(c.replies) > 0 || barrier != nil { // a flush follows, which ends this state
-			c.account.Working()
+		if len(c.burst.replies) > 0 || barrier != nil { // a flush follows, which ends this state
+			c.memory.account.Working()
 		}
 		c.executeBurst()
 		if barrier != nil {
@@ -158,13 +148,13 @@ func (c *portableConn) serveBursts() error {
 				return err
 			}
 		}
-		if errors.Is(err, errIncomplete) && c.repeatBytes > 0 {
+		if errors.Is(err, errIncomplete) && c.deferral.pending() {
 			continue // deferred commands precede the incomplete command
 		}
 		if err != nil {
 			return err
 		}
-		if c.start == len(c.in) {
+		if len(c.in.unprocessed()) == 0 {
 			return errIncomplete
 		}
 	}
@@ -173,22 +163,22 @@ func (c *portableConn) serveBursts() error {
 
 // executeBurst executes the planned burst and renders its replies.
 func (c *portableConn) executeBurst() {
-	hasOps, onlyReads := c.classifyBurst()
+	hasOps, onlyReads := c.burst.classify()
 	switch {
 	case !hasOps:
 		c.render(nil)
 	case c.rejectIfRateLimited():
 	case onlyReads:
-		results := c.readResults()
-		if err := c.server.read(c.server.reader(!c.hasLinearizableRead), c.sub.Ops, results); err != nil {
+		results := c.burst.newResults()
+		reader := c.server.reader(!c.burst.hasLinearizableRead)
+		if err := c.server.read(reader, c.burst.sub.Ops, results); err != nil {
 			store.FailAll(results, err)
 		}
 		c.render(results)
 	default:
-		c.sub.Requests = c.requests()
-		c.server.cfg.Backend.Submit(&c.sub)
+		c.server.cfg.Backend.Submit(c.submission())
 		<-c.done
-		c.render(c.sub.Results)
+		c.render(c.burst.sub.Results)
 	}
 }
 
@@ -200,7 +190,7 @@ func (c *portableConn) flush() error {
 	if len(c.out.buf) > flushThresholdBytes {
 		c.trim() // the write may block for long
 	}
-	c.account.Stalled()
+	c.memory.account.Stalled()
 	c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout))
 	n, err := c.stream.Write(c.out.buf)
 	c.server.stats.bytesOut.Add(uint64(n))

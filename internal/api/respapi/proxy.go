@@ -26,10 +26,10 @@ func (s *Server) checkProxyLine(line []byte, client string) error {
 
 // planProxyLine handles a load balancer's line on a connection without TLS, where the parser takes it for an
 // inline command. The line gets no reply unless it is rejected.
-func (s *session) planProxyLine(words [][]byte) {
-	if err := s.server.checkProxyLine(bytes.Join(words, []byte(" ")), s.addr); err != nil {
-		s.replyError("TRYAGAIN " + err.Error())
-		s.closing = true
+func planProxyLine(d *dispatcher, words [][]byte) {
+	if err := d.server.checkProxyLine(bytes.Join(words, []byte(" ")), d.client.addr); err != nil {
+		d.burst.replyError("TRYAGAIN " + err.Error())
+		d.client.closing = true
 	}
 }
 

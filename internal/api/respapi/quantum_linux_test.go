@@ -78,8 +78,8 @@ func TestYieldedConnectionsTakeTurns(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer account.Close()
-		c := &loopConn{session: server.newSession(0, "", account), loop: l, fd: int(discard.Fd())}
-		c.in = []byte(strings.Repeat("PING\r\n", 2*connections*limit.BatchOps))
+		c := &loopConn{session: newSession(server, 0, "", account), loop: l, fd: int(discard.Fd())}
+		c.in.buf = []byte(strings.Repeat("PING\r\n", 2*connections*limit.BatchOps))
 		c.yield()
 		conns = append(conns, c)
 	}
@@ -88,7 +88,7 @@ func TestYieldedConnectionsTakeTurns(t *testing.T) {
 		l.resumeYielded()
 	}
 	for i, c := range conns {
-		if c.start == 0 {
+		if c.in.start == 0 {
 			t.Errorf("connection %d was not served in %d iterations", i, connections)
 		}
 	}

@@ -16,8 +16,17 @@
 // after the preceding burst has completed.
 //
 // On Linux, one event loop serves all connections (loop_linux.go). On other systems, or with
-// Config.Portable or Config.TLS, each connection has a goroutine (portable.go). Both use the session
-// type for all command handling.
+// Config.Portable or Config.TLS, each connection has a goroutine (portable.go). Both drive a session,
+// which turns input into replies without doing network I/O.
+//
+// Commands never see the session. Each kind of command gets a context with only what it needs:
+//
+//   - A data command, such as INCR, is planned with a planner and rendered with a renderer.
+//   - A listing, such as HGETALL, runs with a lister.
+//   - A command that uses the client's state or the node's settings is planned with the dispatcher,
+//     like SELECT and EXEC, or runs with a barrierContext, like WATCH and INFO.
+//
+// The first two kinds need no connection, so scripts run them too; see callHost.
 package respapi
 
 import (
@@ -189,6 +198,12 @@ func (s *Server) port() string {
 	_, port, _ := net.SplitHostPort(s.listener.Addr().String())
 	return port
 }
+
+// now implements environment.
+func (s *Server) now() time.Time { return s.cfg.Now() }
+
+// mayLimitNames implements environment.
+func (s *Server) mayLimitNames(tenant string) bool { return s.cfg.Limits.MaxNamesOf(tenant) > 0 }
 
 // requestContext returns the context for a blocking read or a barrier command.
 func (s *Server) requestContext() (context.Context, context.CancelFunc) {

@@ -121,7 +121,7 @@ func TestShardedBurstsFit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer account.Close()
-	s := server.newSession(1, "client", account)
+	s := newSession(server, 1, "client", account)
 	rng := rand.New(rand.NewPCG(1, 2))
 	long := strings.Repeat("x", quipu.MaxNameBytes)
 	pipeline := "SELECT " + long + "\r\n"
@@ -129,11 +129,11 @@ func TestShardedBurstsFit(t *testing.T) {
 		sadd := "QUIPU.ONCE " + long[:quipu.MaxKeyBytes] + " SADD " + long + strings.Repeat(" m", 1+rng.IntN(1<<rng.IntN(9)))
 		pipeline += []string{sadd, "MULTI\r\n" + sadd + "\r\nEXEC", "DEL" + strings.Repeat(" k", 1+rng.IntN(900))}[rng.IntN(3)] + "\r\n"
 	}
-	for buf := []byte(pipeline); len(buf) > 0; {
-		n, _, _, _ := s.planBurst(buf)
-		if err := shards.AtomicLimits().Check(s.sub.Ops, s.sub.Groups); err != nil || n == 0 {
+	s.in.buf = []byte(pipeline)
+	for len(s.in.unprocessed()) > 0 {
+		n, _, _, _ := s.planBurst()
+		if err := shards.AtomicLimits().Check(s.burst.sub.Ops, s.burst.sub.Groups); err != nil || n == 0 {
 			t.Fatalf("burst of %d bytes of input: %v", n, err)
 		}
-		buf = buf[n:]
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // TestCommandsCountedOnCompletion checks that Stats excludes in-flight commands. The node counters
-// depend on this; see session.recordCommands.
+// depend on this; see dispatcher.recordCommands.
 func TestCommandsCountedOnCompletion(t *testing.T) {
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		submitted := make(chan func())

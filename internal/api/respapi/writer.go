@@ -11,15 +11,21 @@ import (
 type writer struct {
 	buf    []byte
 	resp3  bool
-	errors *atomic.Uint64 // incremented for each error reply
+	errors *atomic.Uint64 // counts the error replies, unless it is nil
 }
 
 func (w *writer) simple(s string) { w.line('+', s) }
 
 // error writes an error reply. s must start with a prefix such as "ERR".
 func (w *writer) error(s string) {
-	w.errors.Add(1)
+	w.countError()
 	w.line('-', s)
+}
+
+func (w *writer) countError() {
+	if w.errors != nil {
+		w.errors.Add(1)
+	}
 }
 
 func (w *writer) line(kind byte, s string) {
@@ -116,4 +122,31 @@ func (w *writer) verbatim(s string) {
 		return
 	}
 	w.bulk(s)
+}
+
+// valueIf writes value as a bulk string if it exists, and null otherwise.
+func (w *writer) valueIf(exists bool, value quipu.Decimal) {
+	if exists {
+		w.bulkDecimal(value)
+	} else {
+		w.null()
+	}
+}
+
+// lengthIf writes the length of the value's text if it exists, and 0 otherwise.
+func (w *writer) lengthIf(exists bool, value quipu.Decimal) {
+	if exists {
+		w.int(int64(len(value.String())))
+	} else {
+		w.int(0)
+	}
+}
+
+// oneIf writes 1 or 0.
+func (w *writer) oneIf(condition bool) {
+	if condition {
+		w.int(1)
+	} else {
+		w.int(0)
+	}
 }
