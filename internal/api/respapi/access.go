@@ -32,7 +32,8 @@ func (d *dispatcher) authorize(rule auth.Rule, action, tenant string) string {
 	d.client.caller.Denied(code, rule, action, tenant)
 	d.denial = errNoAuth
 	if code == quipu.CodeForbidden {
-		d.denial = "NOPERM this user has no permissions to run the '" + action + "' command: it requires " + rule.Requirement()
+		d.denial = "NOPERM this user has no permissions to run the '" + action + "' command: " +
+			"it requires " + rule.Requirement()
 	}
 	return d.denial
 }

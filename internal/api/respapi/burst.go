@@ -134,7 +134,7 @@ func (b *burst) replyToAdd() {
 		b.replies[n-1].count++
 		return
 	}
-	b.replies = append(b.replies, reply{render: renderAdds, first: len(b.sub.Ops), count: 1, flags: flagAdds})
+	b.addReply(reply{render: renderAdds, first: len(b.sub.Ops), count: 1, flags: flagAdds})
 }
 
 func (b *burst) replyError(text string) { b.addReply(reply{render: renderError, text: text}) }

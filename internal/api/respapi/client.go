@@ -91,7 +91,9 @@ func (c *client) listedDatabases() []int64 {
 	if n := c.selectedDatabase(); n >= 0 {
 		numbers[c.db.tenant] = n
 	}
-	maps.DeleteFunc(numbers, func(tenant string, _ int64) bool { return c.caller.Check(auth.TenantRead, tenant) != quipu.CodeOK })
+	maps.DeleteFunc(numbers, func(tenant string, _ int64) bool {
+		return c.caller.Check(auth.TenantRead, tenant) != quipu.CodeOK
+	})
 	return slices.Sorted(maps.Values(numbers))
 }
 

@@ -184,7 +184,8 @@ func planSetWithTTL(option string) planFunc {
 		if errText != "" {
 			return errText
 		}
-		return planSetPairs(p, [][]byte{args[0], args[1], args[3]}, &quipu.Options{Replace: true, Expiry: expiry}, renderSet)
+		o := &quipu.Options{Replace: true, Expiry: expiry}
+		return planSetPairs(p, [][]byte{args[0], args[1], args[3]}, o, renderSet)
 	}
 }
 
@@ -248,7 +249,8 @@ func planSetPairs(p *planner, args [][]byte, o *quipu.Options, render renderFunc
 
 func planMSet(p *planner, args [][]byte) string {
 	first := len(p.burst.sub.Ops)
-	errText := planSetPairs(p, args, &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}, renderOK)
+	o := &quipu.Options{Replace: true, Expiry: quipu.Expiry{Mode: quipu.ExpiryRemove}}
+	errText := planSetPairs(p, args, o, renderOK)
 	// Only a name limit can reject some of the keys. Groups cannot be nested.
 	if errText == "" && !p.inGroup && p.env.mayLimitNames(p.db.tenant) {
 		p.burst.addGroup(store.Group{First: first, Count: len(p.burst.sub.Ops) - first, AllOrNothing: true})
@@ -272,18 +274,24 @@ func planIncrEx(p *planner, args [][]byte) string {
 	for i := 2; i < len(args); i++ {
 		switch option := lowerKeyword(args[i]); option {
 		case "byint", "byfloat":
-			if i++; i >= len(args) || value != nil {
+			i++
+			if i >= len(args) || value != nil {
 				return errSyntax
 			}
-			delta, value, op.IntegerOnly = args[i], &op.Value, option == "byint"
+			delta = args[i]
+			value = &op.Value
+			op.IntegerOnly = option == "byint"
 		case "lbound", "ubound":
-			if i++; i >= len(args) {
+			i++
+			if i >= len(args) {
 				return errSyntax
 			}
 			if option == "lbound" {
-				lower, opts.Lower = args[i], new(quipu.Decimal)
+				lower = args[i]
+				opts.Lower = new(quipu.Decimal)
 			} else {
-				upper, opts.Upper = args[i], new(quipu.Decimal)
+				upper = args[i]
+				opts.Upper = new(quipu.Decimal)
 			}
 		case "saturate":
 			opts.Clamp = true
@@ -295,7 +303,8 @@ func planIncrEx(p *planner, args [][]byte) string {
 			}
 			opts.Expiry.Mode = quipu.ExpiryRemove
 		case "ex", "px", "exat", "pxat":
-			if i++; i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
+			i++
+			if i >= len(args) || opts.Expiry.Mode != quipu.ExpiryKeep {
 				return errSyntax
 			}
 			if opts.Expiry, errText = parseExpiry(p, option, args[i], "increx"); errText != "" {

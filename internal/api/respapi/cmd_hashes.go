@@ -44,7 +44,8 @@ func planHIncrBy(p *planner, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	op.Value, op.IntegerOnly = quipu.Int(delta), true
+	op.Value = quipu.Int(delta)
+	op.IntegerOnly = true
 	return p.planSingle(op, renderHIncrBy)
 }
 

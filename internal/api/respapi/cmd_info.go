@@ -50,7 +50,9 @@ func (t *infoText) field(name string, value any) { fmt.Fprintf(t, "%s:%v\r\n", n
 // runInfo implements "INFO [section ...]". It omits unknown sections, and sections that the caller may not read.
 func runInfo(_ context.Context, b *barrierContext, args [][]byte) string {
 	requested := func(name string) bool {
-		return slices.ContainsFunc(args[1:], func(arg []byte) bool { return strings.EqualFold(unsafeString(arg), name) })
+		return slices.ContainsFunc(args[1:], func(arg []byte) bool {
+			return strings.EqualFold(unsafeString(arg), name)
+		})
 	}
 	all := len(args) == 1 || requested("default") || requested("all") || requested("everything")
 	var text infoText

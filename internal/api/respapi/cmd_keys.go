@@ -42,7 +42,12 @@ func renderMSetNX(rd *renderer, r *reply, results []quipu.Result) {
 }
 
 // typeNames holds the Redis type of each kind of name.
-var typeNames = []string{quipu.KindNone: "none", quipu.KindCounter: "string", quipu.KindItems: "set", quipu.KindHash: "hash"}
+var typeNames = []string{
+	quipu.KindNone:    "none",
+	quipu.KindCounter: "string",
+	quipu.KindItems:   "set",
+	quipu.KindHash:    "hash",
+}
 
 func typeName(k quipu.NameKind) string { return typeNames[k] }
 
@@ -71,7 +76,8 @@ func renderRename(rd *renderer, r *reply, results []quipu.Result) {
 }
 
 func renderRenameNX(rd *renderer, r *reply, results []quipu.Result) {
-	if res := &results[r.first]; (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
+	res := &results[r.first]
+	if (res.Code == quipu.CodeOK || res.Code == quipu.CodePrecondition) && !res.Existed {
 		rd.out.error(errNoSuchKey)
 		return
 	}
@@ -143,7 +149,8 @@ func planExpire(unitMs int64, absolute bool) planFunc {
 		if errText != "" {
 			return errText
 		}
-		return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: &quipu.Options{Expiry: expiry}}, renderChanged)
+		o := &quipu.Options{Expiry: expiry}
+		return p.planSingle(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: o}, renderChanged)
 	}
 }
 

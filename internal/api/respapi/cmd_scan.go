@@ -58,7 +58,9 @@ type lister struct {
 type listFunc func(ctx context.Context, l *lister, args [][]byte) string
 
 // fetchMatches reads one page of a listing, and keeps only the entries that match pattern.
-func (l *lister) fetchMatches(ctx context.Context, req store.ListRequest, pattern string) (store.ListPage, error) {
+func (l *lister) fetchMatches(
+	ctx context.Context, req store.ListRequest, pattern string,
+) (store.ListPage, error) {
 	page, err := l.source.list(ctx, req, pattern)
 	if err != nil {
 		return page, err
@@ -68,7 +70,8 @@ func (l *lister) fetchMatches(ctx context.Context, req store.ListRequest, patter
 	const maxWork = 1 << 18
 	matches, work := page.Entries[:0], 0
 	for _, e := range page.Entries {
-		if work += len(pattern) * len(e.Name); work > maxWork {
+		work += len(pattern) * len(e.Name)
+		if work > maxWork {
 			if err := ctx.Err(); err != nil {
 				return page, err
 			}
@@ -129,7 +132,8 @@ func runKeys(ctx context.Context, l *lister, args [][]byte) string {
 	if errText != "" {
 		return errText
 	}
-	return l.writeMatches(ctx, store.ListRequest{Prefix: literalPrefix(pattern)}, pattern, listNames, (*writer).array)
+	req := store.ListRequest{Prefix: literalPrefix(pattern)}
+	return l.writeMatches(ctx, req, pattern, listNames, (*writer).array)
 }
 
 // runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
@@ -146,7 +150,8 @@ func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, i
 
 // writeMatches writes a reply with all entries that match pattern. writeHeader starts the reply, given the number of entries.
 func (l *lister) writeMatches(
-	ctx context.Context, req store.ListRequest, pattern string, format listFormat, writeHeader func(*writer, int),
+	ctx context.Context, req store.ListRequest, pattern string, format listFormat,
+	writeHeader func(*writer, int),
 ) string {
 	req.Tenant, req.Limit = l.tenant, maxPageSize
 	fetchBytes := pageBytes(req.Limit) + len(req.Prefix)
@@ -162,7 +167,8 @@ func (l *lister) writeMatches(
 		case err != nil:
 			return codeText(store.AsError(err).Code)
 		}
-		if count += len(page.Entries); count > maxListEntries {
+		count += len(page.Entries)
+		if count > maxListEntries {
 			return "ERR the reply would exceed 1000000 entries; use SCAN, SSCAN or HSCAN"
 		}
 		if err := l.source.growReply(format.replyBytes(page.Entries), fetchBytes); err != nil {
@@ -181,7 +187,9 @@ func (l *lister) writeMatches(
 
 // parseListedKey validates a key and checks that it has the given kind or does not exist. It returns a request
 // for the key's members or fields.
-func (l *lister) parseListedKey(ctx context.Context, b []byte, kind quipu.NameKind) (req store.ListRequest, errText string) {
+func (l *lister) parseListedKey(
+	ctx context.Context, b []byte, kind quipu.NameKind,
+) (req store.ListRequest, errText string) {
 	name, errText := parseKey(b)
 	if errText != "" {
 		return req, errText
@@ -216,7 +224,9 @@ func runScanKey(kind quipu.NameKind, format listFormat) listFunc {
 }
 
 // scan implements SCAN, SSCAN and HSCAN.
-func (l *lister) scan(ctx context.Context, cursorArg []byte, options [][]byte, req store.ListRequest, format listFormat) string {
+func (l *lister) scan(
+	ctx context.Context, cursorArg []byte, options [][]byte, req store.ListRequest, format listFormat,
+) string {
 	cursorID, err := strconv.ParseUint(string(cursorArg), 10, 64)
 	if err != nil {
 		return "ERR invalid cursor"
@@ -246,7 +256,8 @@ func (l *lister) scan(ctx context.Context, cursorArg []byte, options [][]byte, r
 			}
 		case option == "type" && req.Target == store.ListNames:
 			kind := slices.Index(typeNames, lowerKeyword(options[i+1]))
-			req.Kind, unsupportedType = quipu.NameKind(max(kind, 0)), kind <= 0
+			req.Kind = quipu.NameKind(max(kind, 0))
+			unsupportedType = kind <= 0
 		default:
 			return errSyntax
 		}

@@ -164,7 +164,8 @@ func parseArgs(args [][]byte, data []byte) (_ [][]byte, ok bool) {
 		if n <= 0 || length > uint64(len(data)-n) {
 			return args, false
 		}
-		args, data = append(args, data[n:n+int(length)]), data[n+int(length):]
+		args = append(args, data[n:n+int(length)])
+		data = data[n+int(length):]
 	}
 	return args, true
 }
@@ -307,7 +308,8 @@ func (w *writer) copyReply(rest string) bool {
 		}
 		switch kind {
 		case '$', '=':
-			if size += n + 2; size > len(rest) {
+			size += n + 2
+			if size > len(rest) {
 				return false
 			}
 			text = rest[end+2 : size-2]

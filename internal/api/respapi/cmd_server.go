@@ -37,7 +37,8 @@ func planSelect(d *dispatcher, args [][]byte) string {
 		if n < 0 || n > maxDatabase {
 			return "ERR DB index is out of range"
 		}
-		name, named = d.client.databaseTenant(n), n > 0
+		name = d.client.databaseTenant(n)
+		named = n > 0
 	}
 	if err := quipu.ValidateTenant(name); err != nil {
 		return "ERR invalid DB index"
@@ -116,9 +117,12 @@ func applyHelloOptions(d *dispatcher, options [][]byte) string {
 			if errText := validateClientName(options[1]); errText != "" {
 				return errText
 			}
-			name, options = string(options[1]), options[2:]
+			name = string(options[1])
+			options = options[2:]
 		case option == "auth" && len(options) >= 3:
-			secret, hasAuth, options = options[2], true, options[3:]
+			secret = options[2]
+			hasAuth = true
+			options = options[3:]
 		default:
 			return "ERR Syntax error in HELLO option '" + sanitize(options[0]) + "'"
 		}
@@ -198,7 +202,9 @@ func planClient(d *dispatcher, args [][]byte) string {
 		}
 		d.client.name = string(args[2])
 		return d.burst.replySimple("OK")
-	case sub == "setinfo" && len(args) == 4, sub == "no-evict" && len(args) == 3, sub == "no-touch" && len(args) == 3:
+	case sub == "setinfo" && len(args) == 4,
+		sub == "no-evict" && len(args) == 3,
+		sub == "no-touch" && len(args) == 3:
 		return d.burst.replySimple("OK")
 	case (sub == "info" || sub == "list") && len(args) == 2:
 		return replyClientInfo(d.burst, d.client)

@@ -36,8 +36,10 @@ func NewEvaluator(cacheBytes int64, logger *slog.Logger) *Evaluator {
 func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) (reply []byte, commit bool) {
 	defer func() {
 		if p := recover(); p != nil {
-			e.logger.Error("panic while running a script", "tenant", strings.Clone(tenant), "panic", p, "stack", string(debug.Stack()))
-			reply, commit = append(dst, "-"+errPanic+"\r\n"...), false
+			e.logger.Error("panic while running a script",
+				"tenant", strings.Clone(tenant), "panic", p, "stack", string(debug.Stack()))
+			reply = append(dst, "-"+errPanic+"\r\n"...)
+			commit = false
 		}
 	}()
 	ev := e.evaluations.Get().(*evaluation)
@@ -52,7 +54,8 @@ func (e *Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx sto
 		errText = errEffectsTooLarge
 	}
 	if errText != "" {
-		commit, ev.reply.buf = false, dst
+		commit = false
+		ev.reply.buf = dst
 		ev.reply.error(errText)
 	}
 

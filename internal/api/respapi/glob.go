@@ -28,7 +28,9 @@ func matchGlob(p, s string) bool {
 			if p == "" {
 				return true
 			}
-			sawStar, afterStar, rest = true, p, s
+			sawStar = true
+			afterStar = p
+			rest = s
 			continue
 		}
 		if p == "" && s == "" {

@@ -125,7 +125,13 @@ func newEventLoop(s *Server) (*eventLoop, error) {
 		unix.Close(epoll)
 		return nil, fmt.Errorf("create eventfd: %w", err)
 	}
-	l := &eventLoop{server: s, epollFD: epoll, wakeFD: wake, conns: make(map[int32]*loopConn), open: make(map[*loopConn]bool)}
+	l := &eventLoop{
+		server:  s,
+		epollFD: epoll,
+		wakeFD:  wake,
+		conns:   make(map[int32]*loopConn),
+		open:    make(map[*loopConn]bool),
+	}
 	ev := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(wake)}
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		l.closeFDs()
@@ -255,7 +261,8 @@ func (l *eventLoop) runInline() {
 	l.drainInbox()
 	l.submit()
 	timeout := l.prepareWait()
-	if sooner := timeout != noTimeout && (l.timeout == noTimeout || timeout < l.timeout); sooner || l.stopping {
+	sooner := timeout != noTimeout && (l.timeout == noTimeout || timeout < l.timeout)
+	if sooner || l.stopping {
 		l.mu.Lock()
 		l.sleeping = true // the loop is still in epoll_wait with its old timeout
 		l.wakeAndUnlock()
@@ -385,7 +392,8 @@ func (l *eventLoop) resumeYielded() {
 			c.step()
 		}
 		if c.yielded && l.quantum.bytes > used {
-			l.yielded, served = l.yielded[:len(l.yielded)-1], append(served, c)
+			l.yielded = l.yielded[:len(l.yielded)-1]
+			served = append(served, c)
 		}
 	}
 	l.yielded = append(l.yielded, served...)
@@ -424,7 +432,10 @@ func (l *eventLoop) drainInbox() {
 	l.mu.Unlock()
 
 	for _, c := range incoming {
-		ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLRDHUP | unix.EPOLLET, Fd: int32(c.fd)}
+		ev := unix.EpollEvent{
+			Events: unix.EPOLLIN | unix.EPOLLOUT | unix.EPOLLRDHUP | unix.EPOLLET,
+			Fd:     int32(c.fd),
+		}
 		l.conns[int32(c.fd)] = c
 		if err := unix.EpollCtl(l.epollFD, unix.EPOLL_CTL_ADD, c.fd, &ev); err != nil {
 			l.server.cfg.Logger.Error("cannot register connection with epoll", "error", err)
@@ -469,7 +480,8 @@ func (l *eventLoop) checkBlocked() {
 	for _, c := range l.conns {
 		switch {
 		case c.blockedSince.IsZero(): // neither blocked nor half-closed
-		case c.halfClosed && now.Sub(c.blockedSince) > halfCloseTimeout, now.Sub(c.blockedSince) > l.server.cfg.WriteTimeout:
+		case c.halfClosed && now.Sub(c.blockedSince) > halfCloseTimeout,
+			now.Sub(c.blockedSince) > l.server.cfg.WriteTimeout:
 			c.close()
 		case c.halfClosed:
 			c.discardInput()

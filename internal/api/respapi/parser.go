@@ -193,8 +193,7 @@ func splitLine(line []byte, args [][]byte) ([][]byte, bool) {
 							return args, false // a closing quote must end the word
 						}
 						closed = true
-					case line[i] == '\\' && quote == '"' && i+3 < len(line) && line[i+1] == 'x' && isHex(line[i+2]) && isHex(line[i+3]):
-						// A hex escape, \xNN.
+					case quote == '"' && hasHexEscape(line[i:]):
 						v, _ := strconv.ParseUint(string(line[i+2:i+4]), 16, 8)
 						word = append(word, byte(v))
 						i += 3
@@ -226,6 +225,11 @@ func splitLine(line []byte, args [][]byte) ([][]byte, bool) {
 
 func isSpace(c byte) bool { return c == ' ' || c >= '\t' && c <= '\r' || c == 0 }
 
+// hasHexEscape reports whether b starts with \xNN.
+func hasHexEscape(b []byte) bool {
+	return len(b) >= 4 && b[0] == '\\' && b[1] == 'x' && isHex(b[2]) && isHex(b[3])
+}
+
 func isHex(c byte) bool {
 	return c >= '0' && c <= '9' || c >= 'a' && c <= 'f' || c >= 'A' && c <= 'F'
 }
@@ -250,7 +254,10 @@ func unescape(c byte) byte {
 // parseInt parses an integer like Redis's string2ll: it rejects plus signs, leading zeros and spaces.
 func parseInt(b []byte) (int64, bool) {
 	digits := bytes.TrimPrefix(b, []byte("-"))
-	if len(digits) == 0 || len(b) > len("-9223372036854775808") || digits[0] == '+' || digits[0] == '0' && len(b) > 1 {
+	if len(digits) == 0 || len(b) > len("-9223372036854775808") {
+		return 0, false
+	}
+	if digits[0] == '+' || digits[0] == '0' && len(b) > 1 {
 		return 0, false
 	}
 	n, err := strconv.ParseInt(unsafeString(b), 10, 64)

@@ -80,7 +80,8 @@ func parseKey(b []byte) (name, errText string) { return parseName("key", b) }
 func parseName(noun string, b []byte) (name, errText string) {
 	name = unsafeString(b)
 	if !naming.IsValid(name) {
-		return "", "ERR invalid " + noun + ": " + strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
+		reason := strings.TrimPrefix(quipu.ValidateName(string(b)).Error(), "name ")
+		return "", "ERR invalid " + noun + ": " + reason
 	}
 	return name, ""
 }

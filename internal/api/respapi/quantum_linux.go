@@ -20,7 +20,10 @@ const (
 
 // allows reports whether a connection of the tenant may plan a burst from the given amount of input.
 func (q *loopQuantum) allows(tenant string, inputBytes int) bool {
-	return inputBytes <= shortInputBytes || q.bytes < totalQuantumBytes && q.byTenant[tenant] < tenantQuantumBytes
+	if inputBytes <= shortInputBytes {
+		return true
+	}
+	return q.bytes < totalQuantumBytes && q.byTenant[tenant] < tenantQuantumBytes
 }
 
 // charge records a burst that was planned from the given amount of input.

@@ -46,8 +46,8 @@ func (rd *renderer) renderRange(first, end int, results []quipu.Result) {
 func (rd *renderer) renderIfFailed(r *reply, results []quipu.Result) bool {
 	code := quipu.CodeOK
 	for _, res := range results[r.first : r.first+r.count] {
-		if code == quipu.CodeOK || code == quipu.CodeAborted && res.Code != quipu.CodeOK { // prefer the cause of an abort
-			code = res.Code
+		if code == quipu.CodeOK || code == quipu.CodeAborted && res.Code != quipu.CodeOK {
+			code = res.Code // prefer the cause of an abort
 		}
 	}
 	if code != quipu.CodeOK {

@@ -27,7 +27,11 @@ type tenantScripts struct {
 }
 
 func newScriptCache(maxBytes, maxTenantBytes int) *scriptCache {
-	return &scriptCache{maxBytes: maxBytes, maxTenantBytes: maxTenantBytes, tenants: newLRU[string, *tenantScripts]()}
+	return &scriptCache{
+		maxBytes:       maxBytes,
+		maxTenantBytes: maxTenantBytes,
+		tenants:        newLRU[string, *tenantScripts](),
+	}
 }
 
 func newLRU[K comparable, V any]() *simplelru.LRU[K, V] {

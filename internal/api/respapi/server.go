@@ -153,9 +153,15 @@ func New(cfg Config) (*Server, error) {
 	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, 10*time.Second)
 	localReader, _ := cfg.Backend.Stale()
 	s := &Server{
-		cfg: cfg, localReader: localReader, commands: newCommandTable(), conns: make(map[*portableConn]struct{}),
-		accounts: cfg.Memory.NewGroup(cfg.MaxConnections), atomic: cfg.Backend.AtomicLimits(), burstBytes: limit.BurstBytes,
-		started: time.Now(), otherClusterLog: rate.Sometimes{Interval: time.Minute},
+		cfg:             cfg,
+		localReader:     localReader,
+		commands:        newCommandTable(),
+		conns:           make(map[*portableConn]struct{}),
+		accounts:        cfg.Memory.NewGroup(cfg.MaxConnections),
+		atomic:          cfg.Backend.AtomicLimits(),
+		burstBytes:      limit.BurstBytes,
+		started:         time.Now(),
+		otherClusterLog: rate.Sometimes{Interval: time.Minute},
 	}
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
 	if s.atomic.Sharded {
@@ -183,9 +189,13 @@ func (s *Server) Stats() Stats {
 	n := s.numOpen
 	s.mu.Unlock()
 	return Stats{
-		Connections: n, Accepted: s.stats.accepted.Load(), Rejected: s.stats.rejected.Load(),
-		Commands: s.stats.commands.Load(), Errors: s.stats.errors.Load(),
-		BytesIn: s.stats.bytesIn.Load(), BytesOut: s.stats.bytesOut.Load(),
+		Connections: n,
+		Accepted:    s.stats.accepted.Load(),
+		Rejected:    s.stats.rejected.Load(),
+		Commands:    s.stats.commands.Load(),
+		Errors:      s.stats.errors.Load(),
+		BytesIn:     s.stats.bytesIn.Load(),
+		BytesOut:    s.stats.bytesOut.Load(),
 	}
 }
 

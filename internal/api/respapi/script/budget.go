@@ -41,7 +41,8 @@ const (
 // charge takes steps from the budget, and stops the script if too few remain. Callers charge before they do the work, unless the
 // work is bounded by a small constant or by an earlier charge.
 func (vm *VM) charge(steps int) {
-	if vm.stepsLeft -= steps; vm.stepsLeft < 0 {
+	vm.stepsLeft -= steps
+	if vm.stepsLeft < 0 {
 		vm.throw(lua.LNil) // Run supplies the message
 	}
 }

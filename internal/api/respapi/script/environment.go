@@ -37,7 +37,8 @@ func (vm *VM) newEnvironment() *lua.LTable {
 	})
 	vm.globals.RawSetString("_G", vm.globals)
 	vm.globals.Metatable = vm.newLibrary(library{"__index": func(vm *VM) int { return vm.failMissingGlobal(vm.l.Get(2)) }}, nil)
-	vm.next, vm.nextElement = vm.globals.RawGetString("next"), vm.newFunction("ipairs", (*VM).baseNextElement)
+	vm.next = vm.globals.RawGetString("next")
+	vm.nextElement = vm.newFunction("ipairs", (*VM).baseNextElement)
 
 	env := vm.newLibrary(operators, nil)
 	env.Metatable = vm.newLibrary(library{"__newindex": (*VM).assignGlobal}, constants{"__index": vm.globals})

@@ -75,7 +75,8 @@ func (vm *VM) jsonArrayLength(t *lua.LTable) (n int) {
 		if i == 0 {
 			return 0
 		}
-		n, count = max(n, i), count+1
+		n = max(n, i)
+		count = count + 1
 	}
 	if n > 10 && n > 2*count {
 		vm.fail("Cannot serialise table: excessively sparse array") //nolint:misspell // cjson's message

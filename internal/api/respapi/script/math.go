@@ -157,7 +157,8 @@ func (vm *VM) bitToHex() int {
 		digits = int(int32(vm.bitArg(2)))
 	}
 	if digits < 0 {
-		s, digits = strings.ToUpper(s), -digits
+		s = strings.ToUpper(s)
+		digits = -digits
 	}
 	return vm.results(lua.LString(s[8-min(digits, 8):]))
 }

@@ -35,7 +35,8 @@ func (vm *VM) newMatcher(subject string) *matcher {
 // find returns the bounds of the first match at or after an offset. If there is none, end is noMatch.
 func (m *matcher) find(pattern string, offset int, anchored bool) (start, end int) {
 	for start = offset; start <= len(m.subject); start++ {
-		m.captures, m.depth = m.captures[:0], 0
+		m.captures = m.captures[:0]
+		m.depth = 0
 		if end = m.match(pattern, start); end != noMatch || anchored {
 			return start, end
 		}
@@ -45,7 +46,8 @@ func (m *matcher) find(pattern string, offset int, anchored bool) (start, end in
 
 // match returns the end of a match that starts at offset i, or noMatch.
 func (m *matcher) match(pattern string, i int) (end int) {
-	if m.depth++; m.depth > maxNesting {
+	m.depth++
+	if m.depth > maxNesting {
 		m.vm.fail("pattern too complex")
 	}
 	for pattern != "" && i != noMatch {
@@ -178,7 +180,8 @@ func (m *matcher) cutClass(pattern string) (class, rest string) {
 	n := 1
 	switch pattern[0] {
 	case '%':
-		if n = 2; len(pattern) < n {
+		n = 2
+		if len(pattern) < n {
 			m.vm.fail("malformed pattern (ends with '%%')")
 		}
 	case '[':
@@ -191,7 +194,8 @@ func (m *matcher) cutClass(pattern string) (class, rest string) {
 			}
 		}
 		m.vm.charge(n / 4)
-		if n++; len(pattern) < n {
+		n++
+		if len(pattern) < n {
 			m.vm.fail("malformed pattern (missing ']')")
 		}
 	}
@@ -220,11 +224,14 @@ func inSet(set string, c byte) (found bool) {
 	for set != "" && !found {
 		switch {
 		case set[0] == '%' && len(set) > 1:
-			found, set = inNamedClass(set[1], c), set[2:]
+			found = inNamedClass(set[1], c)
+			set = set[2:]
 		case len(set) > 2 && set[1] == '-':
-			found, set = set[0] <= c && c <= set[2], set[3:]
+			found = set[0] <= c && c <= set[2]
+			set = set[3:]
 		default:
-			found, set = set[0] == c, set[1:]
+			found = set[0] == c
+			set = set[1:]
 		}
 	}
 	return found
@@ -326,7 +333,8 @@ func (vm *VM) searchPlain(s, text string, offset int) int {
 			break
 		}
 		vm.chargeScan(bytesPerStep + skipped + len(text))
-		if i += skipped; strings.HasPrefix(s[i:], text) {
+		i += skipped
+		if strings.HasPrefix(s[i:], text) {
 			return vm.results(lua.LNumber(i+1), lua.LNumber(i+len(text)))
 		}
 	}
@@ -334,7 +342,9 @@ func (vm *VM) searchPlain(s, text string, offset int) int {
 }
 
 func (vm *VM) stringGMatch() int {
-	m, pattern, offset := vm.newMatcher(vm.stringArg(1)), vm.stringArg(2), 0
+	m := vm.newMatcher(vm.stringArg(1))
+	pattern := vm.stringArg(2)
+	offset := 0
 	vm.charge(2 * closureSteps)
 	return vm.results(vm.root.NewFunction(func(*lua.LState) int {
 		vm.charge(2 * builtinSteps)
@@ -370,7 +380,8 @@ func (vm *VM) stringGSub() int {
 		out.write(s[copied:start])
 		m.captureAll(start, end)
 		m.replace(&out, s[start:end], replacement)
-		copied, offset = end, max(end, start+1)
+		copied = end
+		offset = max(end, start+1)
 	}
 	out.write(s[copied:])
 	return vm.results(out.value(), lua.LNumber(count))

@@ -42,7 +42,8 @@ func (vm *VM) command() (reply lua.LValue, failed bool) {
 	if vm.l.GetTop() == 0 {
 		return vm.newError("ERR Please specify at least one argument for this redis lib call"), true
 	}
-	vm.args, vm.argBytes = reuse.Reset(vm.args), vm.argBytes[:0]
+	vm.args = reuse.Reset(vm.args)
+	vm.argBytes = vm.argBytes[:0]
 	for i := 1; i <= vm.l.GetTop(); i++ {
 		start := len(vm.argBytes)
 		switch arg := vm.l.Get(i).(type) {

@@ -49,7 +49,8 @@ func (r *rewriter) fail(format string, args ...any) {
 }
 
 func (r *rewriter) charge(steps int) {
-	if r.steps += steps; r.steps > MaxSteps {
+	r.steps += steps
+	if r.steps > MaxSteps {
 		r.fail("script is too complex: compiling it exceeds the limit of %d steps", MaxSteps)
 	}
 }
@@ -73,7 +74,8 @@ func (r *rewriter) declare(names ...string) {
 func (r *rewriter) enter(node ast.PositionHolder) (leave func()) {
 	outer := r.line
 	r.line = node.Line()
-	if r.depth++; r.depth > maxNesting {
+	r.depth++
+	if r.depth > maxNesting {
 		r.fail("chunk has too many syntax levels")
 	}
 	r.charge(nodeSteps + r.depth)
@@ -121,7 +123,9 @@ func (r *rewriter) stmt(stmt ast.Stmt) ast.Stmt {
 	case *ast.DoBlockStmt:
 		s.Stmts = r.block(s.Stmts)
 	case *ast.IfStmt:
-		s.Condition, s.Then, s.Else = r.expr(s.Condition), r.block(s.Then), r.block(s.Else)
+		s.Condition = r.expr(s.Condition)
+		s.Then = r.block(s.Then)
+		s.Else = r.block(s.Else)
 	case *ast.WhileStmt, *ast.RepeatStmt, *ast.NumberForStmt, *ast.GenericForStmt:
 		return r.loop(s)
 	case *ast.GotoStmt, *ast.LabelStmt:
@@ -138,14 +142,17 @@ func (r *rewriter) assignment(targets, values []ast.Expr) ast.Stmt {
 	var stores []ast.Stmt
 	for i, target := range targets {
 		r.charge(4 * nodeSteps)
-		object, key, value := fmt.Sprintf("(object %d)", i), fmt.Sprintf("(key %d)", i), fmt.Sprintf("(value %d)", i)
+		object := fmt.Sprintf("(object %d)", i)
+		key := fmt.Sprintf("(key %d)", i)
+		value := fmt.Sprintf("(value %d)", i)
 		valueNames = append(valueNames, value)
 		field, ok := target.(*ast.AttrGetExpr)
 		if !ok {
 			stores = append(stores, at(r, &ast.AssignStmt{Lhs: []ast.Expr{r.expr(target)}, Rhs: []ast.Expr{r.ident(value)}}))
 			continue
 		}
-		operandNames, operands = append(operandNames, object, key), append(operands, r.expr(field.Object), r.expr(field.Key))
+		operandNames = append(operandNames, object, key)
+		operands = append(operands, r.expr(field.Object), r.expr(field.Key))
 		stores = append(stores, at(r, &ast.FuncCallStmt{Expr: r.operator("(set)", r.idents([]string{object, key, value})...)}))
 	}
 	slices.Reverse(stores)
@@ -164,19 +171,24 @@ func (r *rewriter) loop(loop ast.Stmt) ast.Stmt {
 	switch s := loop.(type) {
 	case *ast.WhileStmt:
 		exit := at(r, &ast.IfStmt{Condition: r.expr(s.Condition), Else: []ast.Stmt{at(r, &ast.BreakStmt{})}})
-		s.Condition, s.Stmts = at(r, &ast.TrueExpr{}), body(exit, r.do(r.block(s.Stmts)...))
+		s.Condition = at(r, &ast.TrueExpr{})
+		s.Stmts = body(exit, r.do(r.block(s.Stmts)...))
 	case *ast.RepeatStmt:
-		s.Stmts, s.Condition = body(r.block(s.Stmts)...), r.expr(s.Condition)
+		s.Stmts = body(r.block(s.Stmts)...)
+		s.Condition = r.expr(s.Condition)
 	case *ast.NumberForStmt:
 		r.declare(s.Name)
-		s.Init, s.Limit, s.Step = r.forNumber(s.Init, "initial value"), r.forNumber(s.Limit, "limit"), r.forNumber(s.Step, "step")
+		s.Init = r.forNumber(s.Init, "initial value")
+		s.Limit = r.forNumber(s.Limit, "limit")
+		s.Step = r.forNumber(s.Step, "step")
 		s.Stmts = r.block(s.Stmts)
 	case *ast.GenericForStmt:
 		// The expressions after "in" get wrong registers, so they are evaluated before the loop.
 		r.declare(s.Names...)
 		names := []string{"(iterator)", "(state)", "(control)"}
 		loop = r.do(r.local(names, r.exprs(s.Exprs)...), s)
-		s.Exprs, s.Stmts = r.idents(names), body(r.block(s.Stmts)...)
+		s.Exprs = r.idents(names)
+		s.Stmts = body(r.block(s.Stmts)...)
 	}
 	if r.functions == functions {
 		return loop
@@ -259,7 +271,8 @@ func (r *rewriter) expr(expr ast.Expr) ast.Expr {
 	case *ast.StringConcatOpExpr:
 		var operands []ast.Expr
 		for ok := true; ok; e, ok = expr.(*ast.StringConcatOpExpr) {
-			operands, expr = append(operands, e.Lhs), e.Rhs
+			operands = append(operands, e.Lhs)
+			expr = e.Rhs
 		}
 		return r.operator("(..)", r.exprs(append(operands, expr))...)
 	case *ast.UnaryLenOpExpr:

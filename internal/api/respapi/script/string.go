@@ -135,7 +135,8 @@ type directive struct {
 func (vm *VM) parseDirective(s string) (d directive, rest string) {
 	vm.charge(20)
 	rest = strings.TrimLeft(s, "-+ #0")
-	d.flags, d.precision = s[:len(s)-len(rest)], -1
+	d.flags = s[:len(s)-len(rest)]
+	d.precision = -1
 	if len(d.flags) > 5 {
 		vm.chargeScan(len(s))
 		vm.fail("invalid format (repeated flags)")
@@ -145,7 +146,8 @@ func (vm *VM) parseDirective(s string) (d directive, rest string) {
 			if digits == 2 {
 				vm.fail("invalid format (width or precision too long)")
 			}
-			n, rest = 10*n+int(rest[0]-'0'), rest[1:]
+			n = 10*n + int(rest[0]-'0')
+			rest = rest[1:]
 		}
 		return n
 	}

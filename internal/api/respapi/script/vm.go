@@ -81,7 +81,9 @@ func NewVM() *VM {
 	vm.root = lua.NewState(lua.Options{
 		SkipOpenLibs: true, CallStackSize: maxCallDepth, RegistrySize: 512, RegistryGrowStep: 4096, RegistryMaxSize: maxStackValues,
 	})
-	vm.readOnly, vm.keys, vm.argv = vm.root.CreateTable(0, 0), vm.root.CreateTable(0, 0), vm.root.CreateTable(0, 0)
+	vm.readOnly = vm.root.CreateTable(0, 0)
+	vm.keys = vm.root.CreateTable(0, 0)
+	vm.argv = vm.root.CreateTable(0, 0)
 	vm.jsonNull = vm.root.NewUserData()
 	vm.enter = vm.root.NewFunction(vm.enterThread)
 	vm.main = &lua.LFunction{Env: vm.newEnvironment()}
@@ -125,7 +127,8 @@ func (vm *VM) release(steps int) {
 		vm.threads, vm.args, vm.argBytes = nil, nil, nil
 	}
 	*vm.keys, *vm.argv = lua.LTable{}, lua.LTable{}
-	vm.main.Proto, vm.run = nil, run{}
+	vm.main.Proto = nil
+	vm.run = run{}
 }
 
 // thread returns the thread for the next protected call, with vm.enter on its stack.
