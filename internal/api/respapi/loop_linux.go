@@ -166,7 +166,7 @@ func (l *eventLoop) adopt(nc net.Conn, id int64, account *budget.Account) (evict
 	c := &loopConn{loop: l, fd: fd}
 	c.session = newSession(l.server, id, nc.RemoteAddr().String(), account)
 	c.burst.sub.Done = c.onSubmissionDone
-	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // affects only latency
 	nc.Close()
 	l.mu.Lock()
 	if l.exited || l.stopRequested {
@@ -204,7 +204,7 @@ func (l *eventLoop) disconnect(grace time.Duration) {
 func (c *loopConn) abort() {
 	c.loop.mu.Lock()
 	if c.loop.open[c] {
-		unix.Shutdown(c.fd, unix.SHUT_RDWR)
+		_ = unix.Shutdown(c.fd, unix.SHUT_RDWR) // fails only if the connection has already ended
 	}
 	c.loop.mu.Unlock()
 	c.evict()
@@ -216,7 +216,9 @@ func (l *eventLoop) wakeAndUnlock() {
 	if l.sleeping {
 		l.sleeping = false
 		one := [8]byte{1}
-		unix.Write(l.wakeFD, one[:])
+		if _, err := unix.Write(l.wakeFD, one[:]); err != nil {
+			l.server.cfg.Logger.Error("cannot wake the event loop", "error", err)
+		}
 	}
 }
 
@@ -356,7 +358,7 @@ const noTimeout = -1
 func (l *eventLoop) handleEvent(ev *unix.EpollEvent) {
 	if ev.Fd == int32(l.wakeFD) {
 		var b [8]byte
-		unix.Read(l.wakeFD, b[:])
+		_, _ = unix.Read(l.wakeFD, b[:]) // if the counter stays set, epoll reports it again
 		return
 	}
 	c := l.conns[ev.Fd]
@@ -530,7 +532,7 @@ func (c *loopConn) close() {
 
 // halfClose begins a graceful close by shutting down the write side. See halfCloseTimeout.
 func (c *loopConn) halfClose() {
-	unix.Shutdown(c.fd, unix.SHUT_WR)
+	_ = unix.Shutdown(c.fd, unix.SHUT_WR) // discardInput detects a failed connection
 	c.halfClosed = true
 	c.blockedSince = time.Now()
 	c.loop.numBlocked++

@@ -37,7 +37,7 @@ func newPortableConn(s *Server, nc net.Conn, id int64, account *budget.Account) 
 // deadline in the past, which also interrupts a blocked read.
 func (c *portableConn) stopReading() {
 	c.stopped.Store(true)
-	c.nc.SetReadDeadline(time.Unix(1, 0))
+	_ = c.nc.SetReadDeadline(time.Unix(1, 0)) // fails only if nc is closed
 }
 
 func (c *portableConn) serve() {
@@ -71,8 +71,10 @@ func (c *portableConn) halfClose() {
 	if !ok || tc.CloseWrite() != nil {
 		return
 	}
-	c.nc.SetReadDeadline(time.Now().Add(halfCloseTimeout))
-	io.Copy(io.Discard, c.nc)
+	if err := c.nc.SetReadDeadline(time.Now().Add(halfCloseTimeout)); err != nil {
+		return
+	}
+	_, _ = io.Copy(io.Discard, c.nc) // the connection is closed however this ends
 }
 
 // fill blocks until it has read at least one byte, or has set c.client.closing for lack of memory.
@@ -109,7 +111,7 @@ func (c *portableConn) scheduleTrim(on bool) {
 	if on {
 		deadline = time.Now().Add(trimInterval)
 	}
-	c.nc.SetReadDeadline(deadline)
+	_ = c.nc.SetReadDeadline(deadline) // fails only if nc is closed, which the next read reports
 	if c.stopped.Load() {
 		c.stopReading()
 	}
@@ -191,7 +193,9 @@ func (c *portableConn) flush() error {
 		c.trim() // the write may block for long
 	}
 	c.memory.account.Stalled()
-	c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout))
+	if err := c.nc.SetWriteDeadline(time.Now().Add(c.server.cfg.WriteTimeout)); err != nil {
+		return err
+	}
 	n, err := c.stream.Write(c.out.buf)
 	c.server.stats.bytesOut.Add(uint64(n))
 	c.repliesSent()

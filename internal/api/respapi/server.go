@@ -327,8 +327,7 @@ func (s *Server) accept(nc net.Conn) {
 	if err != nil {
 		s.stats.rejected.Add(1)
 		if s.cfg.TLS == nil { // with TLS, a reply would need a handshake
-			nc.SetWriteDeadline(time.Now().Add(time.Second))
-			io.WriteString(nc, "-ERR max number of clients reached\r\n")
+			sendRejection(nc, "ERR max number of clients reached")
 		}
 		nc.Close()
 		return
@@ -370,6 +369,14 @@ func (s *Server) accept(nc net.Conn) {
 		s.mu.Unlock()
 		s.connClosed(account)
 	}()
+}
+
+// sendRejection tries to tell a client why its connection is about to be closed.
+func sendRejection(nc net.Conn, errText string) {
+	if err := nc.SetWriteDeadline(time.Now().Add(time.Second)); err != nil {
+		return
+	}
+	_, _ = io.WriteString(nc, "-"+errText+"\r\n") // the client may have gone
 }
 
 // Disconnect closes the connections that are open now, and keeps accepting new ones. As in Shutdown, each

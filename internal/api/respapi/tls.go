@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io"
 )
 
 // handshake performs the TLS handshake and switches the connection to the encrypted stream. It
@@ -22,8 +21,8 @@ func (c *portableConn) handshake() bool {
 	}
 	cfg.Logger.Debug("TLS handshake failed", "client", c.nc.RemoteAddr().String(), "error", err)
 	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil {
-		// The client is not speaking TLS. The send buffer is empty, so the write does not block.
-		io.WriteString(c.nc, "-ERR this port requires TLS (redis-cli: --tls)\r\n")
+		// The client is not speaking TLS.
+		sendRejection(c.nc, "ERR this port requires TLS (redis-cli: --tls)")
 		c.halfClose()
 	}
 	return false
