@@ -82,6 +82,7 @@ func TestRepliesSurviveClose(t *testing.T) {
 // TestLargePipelinedCommands checks that a command that fits in a log entry is not rejected because of
 // the commands pipelined before it.
 func TestLargePipelinedCommands(t *testing.T) {
+	t.Parallel()
 	key := strings.Repeat("k", 500)
 	members := func(n int) string {
 		var b strings.Builder
@@ -224,6 +225,7 @@ func (l *exhaustedListener) Accept() (net.Conn, error) {
 
 // TestAcceptRetries checks that the server keeps serving after it runs out of file descriptors.
 func TestAcceptRetries(t *testing.T) {
+	t.Parallel()
 	_, s := startServer(t, false /* portable */, nil) // used only for its configuration
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -280,6 +282,7 @@ func TestReadDeadline(t *testing.T) {
 // TestWriteFloodFairness checks that a client that pipelines writes continuously does not starve other
 // clients.
 func TestWriteFloodFairness(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		flooder := dial(t, addr)

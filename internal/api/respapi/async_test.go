@@ -54,7 +54,9 @@ func TestAsyncCompletion(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				got := roundTrip(t, dial(t, addr), "GET all")
+				c := dial(t, addr)
+				got := roundTrip(t, c, "GET all")
+				c.Close() // or Shutdown would wait for halfCloseTimeout
 				value, err := strconv.ParseInt(strings.Fields(got)[1], 10, 64)
 				if err != nil || value < sent.Load() || value > sent.Load()+int64(clients*reconnects) {
 					t.Errorf("got total %q, want %d acknowledged adds plus at most %d unacknowledged", got, sent.Load(), clients*reconnects)

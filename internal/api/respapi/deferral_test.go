@@ -159,6 +159,7 @@ func randomPipeline(r *rand.Rand, n int) (commands []string) {
 // TestRandomDeferrals checks that neither deferrals nor the fragmentation of the input change any reply, even if the client
 // closes its side of the connection while calls wait.
 func TestRandomDeferrals(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		for seed := range uint64(10) {
 			r, deferrals := rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 1))

@@ -63,6 +63,7 @@ func (hangingSizes) Size(ctx context.Context, tenant string) (int64, error) {
 }
 
 func TestInfoWithUnavailableDatabase(t *testing.T) {
+	t.Parallel()
 	addr, _ := startServer(t, false /* portable */, func(c *Config) { c.Backend = hangingSizes{c.Backend} })
 	if got, want := findAll(`db[0-2]:`, roundTrip(t, dial(t, addr), "INFO")), "db0: db2:"; got != want {
 		t.Errorf("got %q, want %q", got, want)

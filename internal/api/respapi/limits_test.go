@@ -26,6 +26,7 @@ import (
 // limit gets the right error. The connection must close only if the parser cannot find the start of
 // the next command.
 func TestLimits(t *testing.T) {
+	t.Parallel()
 	name := func(n int) string { return strings.Repeat("n", n) }
 	bulks := func(args ...string) string { return redistest.EncodeCommand(args, false /* inline */) }
 	// many returns a command that ends in n short arguments.
@@ -264,6 +265,7 @@ func (b *endlessListing) List(context.Context, store.ListRequest) (store.ListPag
 
 // TestListingsEnd checks that a listing stops at its deadline or at a forced shutdown, and releases its memory.
 func TestListingsEnd(t *testing.T) {
+	t.Parallel()
 	start := func(t *testing.T, portable bool, deadline time.Duration) (*Server, *endlessListing, net.Conn) {
 		backend := new(endlessListing)
 		addr, s := startServer(t, portable, func(c *Config) { backend.Backend, c.Backend, c.Deadline = c.Backend, backend, deadline })

@@ -85,6 +85,7 @@ func TestMemoryRejection(t *testing.T) {
 // TestStalledConnectionsAreEvicted checks that each way to hold memory is charged, and that the holder is
 // closed when the memory is needed.
 func TestStalledConnectionsAreEvicted(t *testing.T) {
+	t.Parallel()
 	longKeys := strings.Repeat(" "+strings.Repeat("k", 500), 100)
 	for name, send := range map[string]string{
 		"unfinished argument": "*2\r\n$4\r\nECHO\r\n$1000000\r\n" + strings.Repeat("x", 500_000),
@@ -112,6 +113,7 @@ func TestStalledConnectionsAreEvicted(t *testing.T) {
 
 // TestIdleConnectionReleasesMemory checks that a connection keeps almost nothing after a large command.
 func TestIdleConnectionReleasesMemory(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, b := startWithBudget(t, portable, time.Hour)
 		c := dial(t, addr)

@@ -219,6 +219,7 @@ func TestProtocolErrors(t *testing.T) {
 
 // TestLongPipeline checks that every command in a pipeline of about 10 MB gets a reply.
 func TestLongPipeline(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, _ := startServer(t, portable, nil)
 		c := dial(t, addr)
@@ -290,6 +291,7 @@ func TestConcurrent(t *testing.T) {
 // TestUnreadReplies checks that a client that never reads its replies is throttled and eventually
 // disconnected, without blocking other clients.
 func TestUnreadReplies(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, func(c *Config) { c.WriteTimeout = time.Second })
 		c := dial(t, addr)
@@ -318,6 +320,7 @@ func TestUnreadReplies(t *testing.T) {
 // TestShutdown checks that Shutdown cleanly closes an idle connection and a connection that has sent
 // part of a command.
 func TestShutdown(t *testing.T) {
+	t.Parallel()
 	forEachIOModel(t, func(t *testing.T, portable bool) {
 		addr, s := startServer(t, portable, nil)
 		idle, partial := dial(t, addr), dial(t, addr)

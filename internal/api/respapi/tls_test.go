@@ -52,6 +52,7 @@ func TestTLSHandshakeTimeout(t *testing.T) {
 // TestTLSSilentClients checks that clients that never start a handshake block neither the accept loop
 // at the connection limit, nor a shutdown.
 func TestTLSSilentClients(t *testing.T) {
+	t.Parallel()
 	addr, s, dialTLS := startTLSServer(t, func(cfg *Config) { cfg.MaxConnections = 2 })
 	roundTrip(t, dialTLS(), "PING")
 	for range 4 {
