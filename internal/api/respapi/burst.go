@@ -77,7 +77,8 @@ func (b *burst) footprint() int {
 }
 
 // maxBurstCalls limits the calls in a burst, unless they are in one transaction. A call can take
-// far longer than its size suggests, and the pool lets other clients take turns only between bursts.
+// far longer than its size suggests, and the pool lets other clients take turns only between
+// bursts.
 const maxBurstCalls = 128
 
 // full reports whether the burst has reached its limit of operations, replies or bytes.

@@ -81,8 +81,9 @@ func (c *client) selectedDatabase() int64 {
 	return -1
 }
 
-// listedDatabases returns the numbers of the advertised databases and the selected database, in ascending order. It
-// omits those that the caller may not read. A tenant that is both database 0 and database n appears once.
+// listedDatabases returns the numbers of the advertised databases and the selected database, in
+// ascending order. It omits those that the caller may not read. A tenant that is both database 0
+// and database n appears once.
 func (c *client) listedDatabases() []int64 {
 	numbers := make(map[string]int64) // by tenant
 	for n := int64(advertisedDatabases - 1); n >= 0; n-- {

@@ -14,8 +14,8 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file implements the barrier commands that count or list keys, set members and hash fields. See the
-// command type for the contract of run functions.
+// This file implements the barrier commands that count or list keys, set members and hash fields.
+// See the command type for the contract of list and run functions.
 
 const (
 	maxPageSize      = 1000 // names fetched from the store at a time
@@ -65,8 +65,8 @@ func (l *lister) fetchMatches(
 	if err != nil {
 		return page, err
 	}
-	// The worst legal pattern takes a millisecond per name. Pause after that much work, because the scheduler
-	// would let each such command run for 10 ms ahead of a small request.
+	// The worst legal pattern takes a millisecond per name. Pause after that much work, because the
+	// scheduler would let each such command run for 10 ms ahead of a small request.
 	const maxWork = 1 << 18
 	matches, work := page.Entries[:0], 0
 	for _, e := range page.Entries {
@@ -136,8 +136,8 @@ func runKeys(ctx context.Context, l *lister, args [][]byte) string {
 	return l.writeMatches(ctx, req, pattern, listNames, (*writer).array)
 }
 
-// runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given kind.
-// writeHeader starts the reply, given the number of entries.
+// runList implements a command such as SMEMBERS or HGETALL, which lists a whole key of the given
+// kind. writeHeader starts the reply, given the number of entries.
 func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, int)) listFunc {
 	return func(ctx context.Context, l *lister, args [][]byte) string {
 		req, errText := l.parseListedKey(ctx, args[1], kind)
@@ -148,7 +148,8 @@ func runList(kind quipu.NameKind, format listFormat, writeHeader func(*writer, i
 	}
 }
 
-// writeMatches writes a reply with all entries that match pattern. writeHeader starts the reply, given the number of entries.
+// writeMatches writes a reply with all entries that match pattern. writeHeader starts the reply,
+// given the number of entries.
 func (l *lister) writeMatches(
 	ctx context.Context, req store.ListRequest, pattern string, format listFormat,
 	writeHeader func(*writer, int),
@@ -185,8 +186,8 @@ func (l *lister) writeMatches(
 	return ""
 }
 
-// parseListedKey validates a key and checks that it has the given kind or does not exist. It returns a request
-// for the key's members or fields.
+// parseListedKey validates a key and checks that it has the given kind or does not exist. It
+// returns a request for the key's members or fields.
 func (l *lister) parseListedKey(
 	ctx context.Context, b []byte, kind quipu.NameKind,
 ) (req store.ListRequest, errText string) {

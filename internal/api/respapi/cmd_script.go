@@ -16,9 +16,9 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file implements the connection's side of EVAL, SCRIPT and transactions that list a key. Each becomes one store.Call,
-// which an Evaluator runs on the node that orders the tenant's writes. Plan functions return an error text, or "" on success;
-// see the command type.
+// This file implements the connection's side of EVAL, SCRIPT and transactions that list a key. Each
+// becomes one store.Call, which an Evaluator runs on the node that orders the tenant's writes. Plan
+// functions return an error text, or "" on success; see the command type.
 //
 // The Input of a call has these parts:
 //
@@ -26,8 +26,8 @@ import (
 //	1 byte  a writeAccess
 //	        the procedure's arguments, each with its uvarint length
 //
-// The reply is always in RESP3, and renderCall converts it for a RESP2 connection. A stored reply can therefore be replayed
-// in either protocol.
+// The reply is always in RESP3, and renderCall converts it for a RESP2 connection. A stored reply
+// can therefore be replayed in either protocol.
 //
 // Nodes of different releases exchange these formats. To change a format, add a procedure.
 
@@ -93,7 +93,8 @@ func digestOf(source []byte) (d digest) {
 	return d
 }
 
-// parseDigest converts b to lowercase. If b has the wrong length, it returns the zero digest, which no script has.
+// parseDigest converts b to lowercase. If b has the wrong length, it returns the zero digest, which
+// no script has.
 func parseDigest(b []byte) (d digest) {
 	if len(b) == digestBytes {
 		for i, c := range b {
@@ -139,8 +140,9 @@ func planEval(proc procedure, access writeAccess) controlFunc {
 	}
 }
 
-// evalFingerprint hashes the script's digest, the number of keys, the keys and the arguments. EVAL and EVALSHA of one script
-// are thus the same request. Fingerprints are stored, so the result must never change.
+// evalFingerprint hashes the script's digest, the number of keys, the keys and the arguments. EVAL
+// and EVALSHA of one script are thus the same request. Fingerprints are stored, so the result must
+// never change.
 func evalFingerprint(proc procedure, args [][]byte) uint64 {
 	d := parseDigest(args[1])
 	if proc == procEval {
@@ -206,8 +208,9 @@ func planScript(d *dispatcher, args [][]byte) string {
 	return "ERR unknown subcommand '" + sanitize(args[1]) + "'. Try SCRIPT HELP."
 }
 
-// planTransactionCall plans a transaction that lists a key as one call, because only a call can read a listing between two
-// writes. If the listing exceeds a limit, the whole call fails. A later command therefore cannot delete data that was not returned.
+// planTransactionCall plans a transaction that lists a key as one call, because only a call can
+// read a listing between two writes. If the listing exceeds a limit, the whole call fails. A later
+// command therefore cannot delete data that was not returned.
 func planTransactionCall(d *dispatcher, txn *transaction) string {
 	var keys, commands [][]byte
 	for _, args := range txn.commands {
@@ -290,8 +293,8 @@ func renderCall(rd *renderer, r *reply, results []quipu.Result) {
 	}
 }
 
-// copyReply writes one complete RESP3 reply in the writer's protocol, and counts the errors in it. It returns false if
-// the reply is malformed, and may then have written a part of it.
+// copyReply writes one complete RESP3 reply in the writer's protocol, and counts the errors in it.
+// It returns false if the reply is malformed, and may then have written a part of it.
 func (w *writer) copyReply(rest string) bool {
 	for pending := 1; pending > 0; pending-- {
 		end := strings.Index(rest, "\r\n")
@@ -326,7 +329,8 @@ func (w *writer) copyReply(rest string) bool {
 	return rest == ""
 }
 
-// copyElement writes a RESP3 scalar or header in the writer's protocol. text is its content, and n is its length.
+// copyElement writes a RESP3 scalar or header in the writer's protocol. text is its content, and n
+// is its length.
 func (w *writer) copyElement(encoded, text string, n int) {
 	switch kind := encoded[0]; {
 	case w.resp3, kind == ':', kind == '$', kind == '*', kind == '+', kind == '-':

@@ -15,8 +15,8 @@ import (
 // returns the text of an error reply, or "" on success.
 type command struct {
 	name string
-	// arity follows the Redis convention: the number of arguments including the command name, negated
-	// if it is only a minimum.
+	// arity follows the Redis convention: the number of arguments including the command name,
+	// negated if it is only a minimum.
 	arity int
 	flags commandFlags
 	// rule is the access that the command requires. subRules overrides it for some subcommands.
@@ -24,8 +24,8 @@ type command struct {
 	subRules map[string]auth.Rule
 	keys     keySpec
 
-	// plan and control append the command's operations and reply to the burst. They run on the event
-	// loop, so they must not block.
+	// plan and control append the command's operations and reply to the burst. They run on the
+	// event loop, so they must not block.
 	plan    planFunc
 	control controlFunc
 	// list and run execute a barrier command and write its reply. They may block, and must return
@@ -73,8 +73,8 @@ const (
 	cmdScript                           // runs a script, whose keys follow their number
 )
 
-// runsInCall reports whether an Evaluator can run c, as part of a script or a transaction. That holds for the data
-// commands whose first argument is a key, and for a few others.
+// runsInCall reports whether an Evaluator can run c, as part of a script or a transaction. That
+// holds for the data commands whose first argument is a key, and for a few others.
 func (c *command) runsInCall() bool {
 	return c.flags&(cmdRead|cmdWrite) != 0 && c.keys.first == 1 || c.name == "time" || c.name == "ping" || c.name == "echo"
 }
@@ -207,7 +207,8 @@ const maxKeywordBytes = 16
 // lookup returns the named command, or nil. It ignores case.
 func (t commandTable) lookup(name []byte) *command { return t[lowerKeyword(name)] }
 
-// isCall reports whether a command is EVAL, one of its variants or SCRIPT, with or without QUIPU.ONCE.
+// isCall reports whether a command is EVAL, one of its variants or SCRIPT, with or without
+// QUIPU.ONCE.
 func (t commandTable) isCall(args [][]byte) bool {
 	if len(args) > 3 && lowerKeyword(args[0]) == "quipu.once" {
 		args = args[2:]
@@ -229,8 +230,9 @@ const (
 	unknownCommandCutoff = 160
 )
 
-// unknownCommand returns Redis's error text for an unknown command. If the command is out of scope, the text keeps
-// the prefix that client libraries look for, and gives the reason in place of the arguments.
+// unknownCommand returns Redis's error text for an unknown command. If the command is out of scope,
+// the text keeps the prefix that client libraries look for, and gives the reason in place of the
+// arguments.
 func unknownCommand(args [][]byte) string {
 	if reason := outOfScopeReason(args[0]); reason != "" {
 		return "ERR unknown command '" + sanitize(args[0]) + "': " + reason
@@ -242,7 +244,8 @@ func unknownCommand(args [][]byte) string {
 	return text
 }
 
-// sanitize truncates client input and removes line breaks, so that it can be quoted in an error reply.
+// sanitize truncates client input and removes line breaks, so that it can be quoted in an error
+// reply.
 func sanitize(b []byte) string {
 	return strings.Map(func(r rune) rune {
 		if r == '\r' || r == '\n' {

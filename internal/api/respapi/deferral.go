@@ -8,12 +8,14 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// This file lets scripts wait, instead of fail, when their tenant has used its allowance in a commit (see store.CodeDeferred).
+// This file lets scripts wait, instead of fail, when their tenant has used its allowance in a
+// commit (see store.CodeDeferred).
 //
-// The tail of a burst is its final run of commands that are each one call. Only these calls are deferrable, because no other
-// command can overtake them. They do not change the client's state either. If the store defers the end of the tail, the session
-// renders the earlier replies, and moves back in its read buffer to plan the deferred commands again. If the whole
-// burst was deferred, the next one keeps its deadline and its place in the queue.
+// The tail of a burst is its final run of commands that are each one call. Only these calls are
+// deferrable, because no other command can overtake them. They do not change the client's state
+// either. If the store defers the end of the tail, the session renders the earlier replies, and
+// moves back in its read buffer to plan the deferred commands again. If the whole burst was
+// deferred, the next one keeps its deadline and its place in the queue.
 
 // deferral tracks the deferrable and the deferred calls of a connection.
 type deferral struct {
@@ -21,7 +23,8 @@ type deferral struct {
 	burstInput int        // bytes of input that the burst has consumed
 	// repeatBytes is the length of the deferred commands at the start of the unprocessed input.
 	repeatBytes int
-	// repeated is set if the burst consists of deferred commands, which the statistics and the rate limit have already counted.
+	// repeated is set if the burst consists of deferred commands, which the statistics and the rate
+	// limit have already counted.
 	repeated bool
 	stalled  bool // the whole of the last burst was deferred
 }
@@ -65,8 +68,8 @@ func (d *deferral) endBurst(b *burst, n int) {
 	d.repeatBytes = max(d.repeatBytes-n, 0)
 }
 
-// rewind removes the commands from the first deferred call onward from the burst, and returns them to the unprocessed
-// input. It never repeats a call that may have been applied.
+// rewind removes the commands from the first deferred call onward from the burst, and returns them
+// to the unprocessed input. It never repeats a call that may have been applied.
 func (d *deferral) rewind(b *burst, in *input, results []quipu.Result) {
 	var first *tailCall
 	for i := len(d.tail) - 1; i >= 0; i-- {

@@ -61,17 +61,17 @@ func (d *dispatcher) acceptsMore() bool {
 		!d.burst.full(d.server.burstBytes)
 }
 
-// argOverhead is the estimated cost of an argument in bytes, in addition to its length. It covers both
-// memory and the encoding of an operation in a log entry.
+// argOverhead is the estimated cost of an argument in bytes, in addition to its length. It covers
+// both memory and the encoding of an operation in a log entry.
 const argOverhead = 64
 
-// maxOpBytes bounds the encoded size of an operation whose tenant, key, member and request ID have the
-// maximum length.
+// maxOpBytes bounds the encoded size of an operation whose tenant, key, member and request ID have
+// the maximum length.
 const maxOpBytes = 2*argOverhead + 3*quipu.MaxNameBytes + quipu.MaxKeyBytes
 
-// needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry. Such
-// a command must start a new burst, or it could be rejected as too large only because of the commands
-// before it.
+// needsOwnBurst reports whether a command, or the open transaction, may fill most of a log entry.
+// Such a command must start a new burst, or it could be rejected as too large only because of the
+// commands before it.
 func (d *dispatcher) needsOwnBurst(args [][]byte, bytes int) bool {
 	burstBytes := d.server.burstBytes
 	if txn := d.client.multi; txn != nil {
@@ -141,9 +141,9 @@ func (d *dispatcher) dispatch(args [][]byte) (barrier *command) {
 	return nil
 }
 
-// looksLikeHTTP reports whether word starts a line of an HTTP request. Any web page can make a browser
-// send a request to this port with commands in its body (cross-protocol scripting). Like Redis, the
-// server closes the connection before it reaches the body.
+// looksLikeHTTP reports whether word starts a line of an HTTP request. Any web page can make a
+// browser send a request to this port with commands in its body (cross-protocol scripting). Like
+// Redis, the server closes the connection before it reaches the body.
 func looksLikeHTTP(word []byte) bool {
 	w := lowerKeyword(word)
 	return w == "post" || w == "host:"
@@ -160,8 +160,8 @@ func (d *dispatcher) lookup(word []byte) *command {
 	return c
 }
 
-// appendCommand adds a command's operations and reply to the burst. If the command is invalid or too
-// large, it removes the partial plan and adds an error reply instead.
+// appendCommand adds a command's operations and reply to the burst. If the command is invalid or
+// too large, it removes the partial plan and adds an error reply instead.
 func (d *dispatcher) appendCommand(c *command, args [][]byte) {
 	start := d.burst.mark()
 	plan := d.planAudited // admit has checked the command
@@ -169,7 +169,8 @@ func (d *dispatcher) appendCommand(c *command, args [][]byte) {
 		plan = d.planNested
 	}
 	text := plan(c, args)
-	// A read need not fit in a batch, because a large read gets a burst of its own, which bypasses the pool.
+	// A read need not fit in a batch, because a large read gets a burst of its own, which bypasses
+	// the pool.
 	if text == "" && len(d.burst.sub.Ops) > start.ops+1 && c.flags&cmdWrite != 0 && !d.inExec {
 		if err := d.server.atomic.Check(d.burst.since(start)); err != nil {
 			text = "ERR " + err.Error()
@@ -209,9 +210,9 @@ func (d *dispatcher) plan(c *command, args [][]byte) string {
 	return c.control(d, args)
 }
 
-// recordCommands adds the burst to the server's statistics and audit log. It must not run before the
-// burst completes. The node counters count writes when the pool commits them, and assume that all
-// other commands in these statistics are reads. A write recorded early would count as both.
+// recordCommands adds the burst to the server's statistics and audit log. It must not run before
+// the burst completes. The node counters count writes when the pool commits them, and assume that
+// all other commands in these statistics are reads. A write recorded early would count as both.
 func (d *dispatcher) recordCommands() {
 	d.server.stats.commands.Add(uint64(d.numCommands))
 	d.numCommands = 0

@@ -14,14 +14,16 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// Evaluator runs the calls that Servers plan for EVAL and SCRIPT (see cmd_script.go), and holds the script cache. A store
-// needs an Evaluator even on a node without a Server, because other nodes forward calls to it. It is safe for concurrent use.
+// Evaluator runs the calls that Servers plan for EVAL and SCRIPT (see cmd_script.go), and holds the
+// script cache. A store needs an Evaluator even on a node without a Server, because other nodes
+// forward calls to it. It is safe for concurrent use.
 type Evaluator struct {
 	logger      *slog.Logger
 	evaluations sync.Pool // of *evaluation, which all share the cache
 }
 
-// NewEvaluator returns an Evaluator with an empty script cache of the given size. One tenant may fill a quarter of the cache.
+// NewEvaluator returns an Evaluator with an empty script cache of the given size. One tenant may
+// fill a quarter of the cache.
 func NewEvaluator(cacheBytes int64, logger *slog.Logger) *Evaluator {
 	commands := newCommandTable()
 	cache := newScriptCache(int(cacheBytes), int(cacheBytes/4))

@@ -24,8 +24,8 @@ type input struct {
 	args   [][]byte // of the last command parsed
 }
 
-// unsafeString returns a string that shares memory with b. This is safe for command arguments, because
-// the read buffer is not modified until the burst completes.
+// unsafeString returns a string that shares memory with b. This is safe for command arguments,
+// because the read buffer is not modified until the burst completes.
 func unsafeString(b []byte) string {
 	if len(b) == 0 {
 		return ""

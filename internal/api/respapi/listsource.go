@@ -57,8 +57,8 @@ type txSource struct {
 	tx    store.Tx
 	out   *writer
 	steps int // limited to script.MaxSteps, separately from the script's own steps
-	// failed is set once a listing exceeds a limit. The call then fails, even if a script catches the
-	// error.
+	// failed is set once a listing exceeds a limit. The call then fails, even if a script catches
+	// the error.
 	failed bool
 }
 

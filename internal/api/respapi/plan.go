@@ -49,8 +49,8 @@ func (p *planner) expectOps(n int, render renderFunc) {
 	b.sub.Ops = slices.Grow(b.sub.Ops, n)
 }
 
-// keyFor validates the key of an operation of the given kind. For a write, it also checks that the selected tenant
-// accepts writes.
+// keyFor validates the key of an operation of the given kind. For a write, it also checks that the
+// selected tenant accepts writes.
 func (p *planner) keyFor(kind quipu.Kind, key []byte) (name, errText string) {
 	if !kind.IsRead() {
 		return p.writableKey(key)
@@ -86,7 +86,8 @@ func parseName(noun string, b []byte) (name, errText string) {
 	return name, ""
 }
 
-// perKey plans a command of the form "NAME key...", with one operation per key. They share options, which may be nil.
+// perKey plans a command of the form "NAME key...", with one operation per key. They share options,
+// which may be nil.
 func perKey(kind quipu.Kind, options *quipu.Options, render renderFunc) planFunc {
 	return func(p *planner, args [][]byte) string {
 		p.expectOps(len(args)-1, render)
@@ -101,7 +102,8 @@ func perKey(kind quipu.Kind, options *quipu.Options, render renderFunc) planFunc
 	}
 }
 
-// perMember plans a command of the form "NAME key member...", with one operation per member or field.
+// perMember plans a command of the form "NAME key member...", with one operation per member or
+// field.
 func perMember(kind quipu.Kind, render renderFunc) planFunc {
 	noun := "member"
 	if kind.Accepts(quipu.ArgField) {

@@ -87,8 +87,9 @@ func (rd *renderer) failureText(c quipu.Code, r *reply) string {
 	return codeText(c)
 }
 
-// reserveForReply accounts for a call's reply of n bytes and its copy in the write buffer, and reports whether it could.
-// The size is known only after the call, and reserving limit.EffectsBytes for each call would prevent pipelining.
+// reserveForReply accounts for a call's reply of n bytes and its copy in the write buffer, and
+// reports whether it could. The size is known only after the call, and reserving limit.EffectsBytes
+// for each call would prevent pipelining.
 func (rd *renderer) reserveForReply(n int) bool {
 	if rd.memory.tryReserve(rd.burst.promised+2*n) != nil {
 		return false

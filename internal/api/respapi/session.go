@@ -129,8 +129,8 @@ func (s *session) planCommands() (n int, barrier *command, args [][]byte, err er
 	return n, nil, nil, nil
 }
 
-// rejectIfRateLimited charges the burst's operations to their tenants' rate limits. If a limit is exceeded,
-// it renders the burst with every operation rejected, and returns true.
+// rejectIfRateLimited charges the burst's operations to their tenants' rate limits. If a limit is
+// exceeded, it renders the burst with every operation rejected, and returns true.
 func (s *session) rejectIfRateLimited() bool {
 	if s.deferral.repeated {
 		return false
@@ -217,8 +217,9 @@ func (s *session) runWithinRateLimit(ctx context.Context, barrier *command, args
 // flushThresholdBytes is the size above which buffered replies are sent before the next burst.
 const flushThresholdBytes = 256 << 10
 
-// mustFlush reports whether the buffered replies must be sent before the next burst. Deferred calls can take many commits, so
-// they must not delay earlier replies. The write also fails if the connection is closed, which drops these calls.
+// mustFlush reports whether the buffered replies must be sent before the next burst. Deferred calls
+// can take many commits, so they must not delay earlier replies. The write also fails if the
+// connection is closed, which drops these calls.
 func (s *session) mustFlush() bool {
 	return len(s.out.buf) > flushThresholdBytes || len(s.out.buf) > 0 && s.deferral.pending()
 }
