@@ -45,7 +45,9 @@ var infoSections = []infoSection{
 // infoText builds the INFO reply.
 type infoText struct{ strings.Builder }
 
-func (t *infoText) field(name string, value any) { fmt.Fprintf(t, "%s:%v\r\n", name, value) }
+func (t *infoText) field(name string, value any) {
+	fmt.Fprintf(&t.Builder, "%s:%v\r\n", name, value)
+}
 
 // runInfo implements "INFO [section ...]". It omits unknown sections, and sections that the caller may not read.
 func runInfo(_ context.Context, b *barrierContext, args [][]byte) string {
@@ -169,7 +171,7 @@ func writeKeyspaceInfo(b *barrierContext, t *infoText) {
 		if sizes[i] > 0 {
 			// Stores do not count the keys that have an expiry. Parsers require the field, so -1 stands for unknown.
 			// An avg_ttl of 0 has that meaning in Redis.
-			fmt.Fprintf(t, "db%d:keys=%d,expires=-1,avg_ttl=0\r\n", n, sizes[i])
+			fmt.Fprintf(&t.Builder, "db%d:keys=%d,expires=-1,avg_ttl=0\r\n", n, sizes[i])
 		}
 	}
 }

@@ -201,7 +201,9 @@ func (vm *VM) line(level int) int {
 	if !ok {
 		return 0
 	}
-	vm.l.GetInfo("l", frame, nil)
+	if _, err := vm.l.GetInfo("l", frame, nil); err != nil {
+		return 0
+	}
 	return max(frame.CurrentLine, 0)
 }
 
