@@ -1,5 +1,5 @@
 .DEFAULT_GOAL := help
--include .env
+-include $(shell test -f .env && echo .env)
 HTTP_PORT ?= 8080
 RESP_PORT ?= 6380
 PEER_PORT ?= 7380
@@ -10,8 +10,9 @@ STORE ?= raft
 DETECT ?= membership
 export HTTP_PORT RESP_PORT PEER_PORT DEBUG_PORT DATA LB STORE COUNTERS DETECT CASSANDRA_NODES
 # The QUIPU_ variables in .env configure the local cluster, but not the nodes that tests start.
-NODE_SETTINGS := $(shell grep -so '^QUIPU_[A-Z_]*' .env)
-$(foreach name,$(NODE_SETTINGS),$(eval up dev: export $(name) := $$($(name))))
+NODE_SETTINGS := $(shell grep -so '^ *QUIPU_[A-Z_]*' .env)
+$(foreach name,$(NODE_SETTINGS),$(eval up dev: export $(name) := $$(strip $$($(name)))))
+BINARY := bin/quipu
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
 
 # These tags leave out unused parts of dependencies: Bigtable's DirectPath, the validators of Envoy's
@@ -43,8 +44,8 @@ help:
 ##@ Run
 
 build: ## Build bin/quipu
-	@echo "building bin/quipu$(if $(wildcard bin/quipu),, (the first build takes a few minutes))" >&2
-	@go build -ldflags "-s -w -X main.version=$(VERSION)" -o bin/quipu ./cmd/quipu
+	@echo "building $(BINARY)$(if $(wildcard $(BINARY)),, (the first build takes a few minutes))" >&2
+	@go build -ldflags "-s -w -X main.version=$(VERSION)" -o $(BINARY) ./cmd/quipu
 
 release: ## Build static binaries for Linux and macOS, with checksums, into dist/
 	@VERSION=$(VERSION) scripts/tool.sh goreleaser release --snapshot --clean
@@ -73,7 +74,7 @@ clean-data: build ## Stop the local cluster and delete its data, after confirmat
 		[ "$$reply" = y ] && rm -rf "$(DATA)" && echo deleted || echo "not deleted"
 
 docker-up: ## Start a cluster in containers (compose.yaml)
-	@VERSION=$(VERSION) scripts/docker.sh up
+	@scripts/docker.sh up
 
 docker-down: ## Stop the containers and keep their volumes
 	@scripts/docker.sh down

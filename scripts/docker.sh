@@ -14,7 +14,7 @@ compose() {
 build() {
 	local context=bin/image
 	mkdir -p $context/data
-	CGO_ENABLED=0 GOOS=linux go build -ldflags "-s -w -X main.version=${VERSION:-devel}" -o $context/quipu ./cmd/quipu
+	GOOS=linux make --no-print-directory --jobs 1 build BINARY=$context/quipu
 	docker build -q -t quipu -f deploy/docker/Dockerfile $context
 }
 
