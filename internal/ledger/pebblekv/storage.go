@@ -133,11 +133,15 @@ func (s *Storage) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) 
 			value, _ := it.ValueAndErr() // it.Error also returns the error
 			v.values[i] = append([]byte{}, value...)
 		}
-		if it.Error() != nil || ctx.Err() != nil {
+		if err := it.Error(); err != nil {
+			it.Close()
+			return nil, err
+		}
+		if ctx.Err() != nil {
 			break
 		}
 	}
-	if err := it.Close(); err != nil { // Close also returns it.Error
+	if err := it.Close(); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil {
