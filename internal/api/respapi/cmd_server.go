@@ -62,8 +62,9 @@ const (
 )
 
 func planHello(d *dispatcher, args [][]byte) string {
-	resp3 := d.resp3
-	if len(args) > 1 {
+	var resp3 bool
+	hasVersion := len(args) > 1
+	if hasVersion {
 		switch string(args[1]) {
 		case "2":
 			resp3 = false
@@ -81,10 +82,12 @@ func planHello(d *dispatcher, args [][]byte) string {
 	}
 	// Switch protocols only when rendering, so that earlier replies in the burst use the old protocol.
 	d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) {
-		rd.out.resp3 = resp3
 		w := rd.out
+		if hasVersion {
+			w.resp3 = resp3
+		}
 		proto := int64(2)
-		if resp3 {
+		if w.resp3 {
 			proto = 3
 		}
 		w.dict(7)
@@ -190,10 +193,8 @@ func planClient(d *dispatcher, args [][]byte) string {
 		return d.burst.replyRaw(func(w *writer) { w.int(d.client.id) })
 	case sub == "getname" && len(args) == 2:
 		if d.client.name == "" {
-			return d.burst.replyRaw(func(w *writer) {
-				w.resp3 = d.resp3
-				w.null()
-			})
+			d.burst.addReply(reply{render: func(rd *renderer, _ *reply, _ []quipu.Result) { rd.out.null() }})
+			return ""
 		}
 		return d.burst.replyBulk(d.client.name)
 	case sub == "setname" && len(args) == 3:

@@ -26,7 +26,6 @@ type dispatcher struct {
 	denial string // the last access error, which aborts the transaction being planned
 
 	// The remaining fields describe the current burst.
-	resp3           bool // the protocol at its start
 	settingsInDoubt bool // a transaction that the store may still reject has changed the settings
 	numCommands     int  // commands not yet added to the server's statistics
 	audited         int  // administrative commands
@@ -42,8 +41,7 @@ type cachedCommand struct {
 }
 
 // startBurst prepares for the first command of a burst, and applies changes to the client's token.
-func (d *dispatcher) startBurst(resp3 bool) {
-	d.resp3 = resp3
+func (d *dispatcher) startBurst() {
 	d.settingsInDoubt = false
 	d.numCommands = 0
 	caller := &d.client.caller

@@ -105,6 +105,7 @@ func TestScripts(t *testing.T) {
 
 			// The protocol may change in the middle of a burst.
 			{"EVAL return 0 ; HELLO 3 ; EVAL return 0 ; RESET ; EVAL return 0", "$-1 %7 * _ +RESET $-1"},
+			{"HELLO 3 ; HELLO ; CLIENT GETNAME ; RESET ; CLIENT GETNAME", "%7 * %7 * _ +RESET $-1"},
 
 			// Request IDs.
 			{

@@ -71,7 +71,7 @@ func (s *session) planBurst() (n int, barrier *command, args [][]byte, err error
 	s.resetBurst()
 	s.burstStart = time.Now()
 	s.burst.promised = s.footprint() + inputBytes(s.in.unprocessed())
-	s.dispatcher.startBurst(s.out.resp3)
+	s.dispatcher.startBurst()
 
 	n, barrier, args, err = s.planCommands()
 	if barrier != nil || err != nil && !errors.Is(err, errIncomplete) {
