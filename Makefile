@@ -81,10 +81,10 @@ docker-down: ## Stop the containers and keep their volumes
 
 ##@ Test
 
-test: ## Run the unit, crash, simulation and process tests (needs only Go)
-	go test -short -timeout 30m ./...
+test: ## Check every package quickly, or those in ARGS (needs only Go)
+	go test -short -timeout 30m $(or $(ARGS),./...)
 
-test-integration: ## Test with real servers, the race detector and Docker (needs root; installs packages)
+test-integration: ## Run the slow tests, with real servers, the race detector and Docker (needs root; installs packages)
 	scripts/test-integration.sh -tags $(TAGS),integration -timeout 45m $$(scripts/integration-tests.sh)
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-race test-docker
 
