@@ -189,7 +189,7 @@ func cassandraFailover(b *h.Build) {
 		owners := stableOwners(c)
 		victim := c.Node(owners[shardOf(tenants[0])])
 		survivors := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *h.Node) bool { return n == victim })
-		start := func(onVictim bool) *h.Running {
+		start := func(onVictim bool) *h.Generator {
 			group := slices.DeleteFunc(slices.Clone(tenants), func(t *h.Tenant) bool { return (owners[shardOf(t)] == victim.Name) != onVictim })
 			load := spread(group, survivors)
 			load.MayFail = true

@@ -96,7 +96,7 @@ func costlyRequests(b *h.Build) {
 func startProbes(t h.Target, tenant *h.Tenant) (stop func() time.Duration) {
 	w := h.Writes{Target: t, Tenant: tenant}
 	w.Fill(1)
-	var loads []*h.Running
+	var loads []*h.Generator
 	for _, connect := range []func(int) h.Client{w.RESP, w.HTTP, w.Reads("resp"), w.Reads("http")} {
 		loads = append(loads, probe(connect).Start())
 	}

@@ -127,7 +127,7 @@ func prepareVictim(c *h.Cluster, role string) *h.Node {
 type traffic struct {
 	name   string
 	tenant *h.Tenant
-	load   *h.Running
+	load   *h.Generator
 }
 
 // startTraffic starts HTTP writes with and without request IDs, and INCR commands. Two nodes can carry this load.

@@ -187,12 +187,13 @@ func (s *simulation) runScenario(ctx context.Context) (*Report, error) {
 	loadCtx, stopLoad := context.WithTimeout(ctx, s.Duration)
 	defer stopLoad()
 	context.AfterFunc(s.finishEarly, stopLoad)
+	s.load.start(ctx, loadCtx)
 	var wg sync.WaitGroup
-	wg.Go(func() { s.load.run(ctx, loadCtx) })
 	wg.Go(func() { s.sampleMetrics(loadCtx) })
 	err := s.injectFaults(ctx, loadCtx)
 	stopLoad()
 	wg.Wait()
+	s.load.generator.Wait()
 	if err != nil {
 		return nil, err
 	}

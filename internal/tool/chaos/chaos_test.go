@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
-	"sync"
 	"testing"
 
 	"charm.land/lipgloss/v2"
@@ -116,7 +115,7 @@ func TestCheck(t *testing.T) {
 func TestLoad(t *testing.T) {
 	apiClient := startServerAndClient(t)
 	addrs := []string{strings.TrimPrefix(apiClient.Servers()[0], "http://")}
-	const rate, dropPercent = 100, 20
+	const rate, dropPercent = 1000, 20
 	l, err := newLoad(rate, dropPercent, addrs, addrs) // writes and reads go to the same server
 	if err != nil {
 		t.Fatal(err)
@@ -124,12 +123,11 @@ func TestLoad(t *testing.T) {
 	defer l.close()
 	// Canceling loadCtx stops new writes, but lets those in flight finish.
 	loadCtx, stopLoad := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	wg.Go(func() { l.run(t.Context(), loadCtx) })
+	l.start(t.Context(), loadCtx)
 	// The load does not wait for responses. On a slow machine, waiting for acknowledgments would let it overload the server.
 	poll.Until(t, "200 writes", func() bool { return l.sample().Sent >= 200 })
 	stopLoad()
-	wg.Wait()
+	l.generator.Wait()
 	if m := l.sample(); m.Acknowledged != m.Sent || m.Dropped == 0 || m.Retries < m.Dropped {
 		t.Errorf("got %+v, want all writes acknowledged, some responses dropped, and a retry for each drop", m)
 	}

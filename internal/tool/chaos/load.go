@@ -5,15 +5,14 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/HdrHistogram/hdrhistogram-go"
-
 	"github.com/quipudb/quipu/client"
-	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/network/faultproxy"
+	"github.com/quipudb/quipu/internal/tool/workload"
 )
 
 const (
@@ -21,23 +20,24 @@ const (
 	// With a low limit they would take all slots, and the healthy nodes would appear to stall too.
 	maxInFlight = 2000
 	// writeTimeout limits a write including its retries. It is longer than any fault.
-	writeTimeout     = 90 * time.Second
-	maxLatencyMicros = int64(writeTimeout / time.Microsecond)
+	writeTimeout = 90 * time.Second
 )
 
-// load is an open-loop workload: it sends writes on a fixed schedule without waiting for responses,
-// and measures latency from each write's scheduled time.
+// load is an open-loop workload that writes to several tenants in turn.
 type load struct {
 	rate        int // writes per second
 	dropPercent int
 	tenants     []*tenant
 	proxies     []*faultproxy.Proxy // one per write address
+	generator   *workload.Generator // set by start
 
-	mu      sync.Mutex              // guards the fields below
-	latency *hdrhistogram.Histogram // of the writes acknowledged since the last sample
-	sending bool
-	lastAck time.Time
-	metrics loadMetrics
+	sent, dropped, retries atomic.Int64
+
+	mu            sync.Mutex // guards the fields below
+	sending       bool
+	lastAck       time.Time
+	longestOutage time.Duration
+	sampledAcks   int64 // writes acknowledged before the last sample
 }
 
 // loadMetrics describes the load as the clients see it.
@@ -55,8 +55,7 @@ type loadMetrics struct {
 // newLoad returns a load that writes to writeAddrs through lossy proxies. Reads for the display go
 // directly to readAddrs. All addresses are HTTP host:port pairs. The caller must close the load.
 func newLoad(rate, dropPercent int, writeAddrs, readAddrs []string) (*load, error) {
-	const significantDigits = 2
-	l := &load{rate: rate, dropPercent: dropPercent, latency: hdrhistogram.New(1, maxLatencyMicros, significantDigits)}
+	l := &load{rate: rate, dropPercent: dropPercent}
 	if err := l.connect(writeAddrs, readAddrs); err != nil {
 		l.close()
 		return nil, err
@@ -77,7 +76,7 @@ func (l *load) connect(writeAddrs, readAddrs []string) error {
 	// The client needs only one address, because the transport replaces it in each request.
 	writer, err := client.New(client.Config{
 		Servers: transport.addrs[:1], Timeout: writeTimeout, HTTPClient: &http.Client{Transport: transport},
-		OnRetry: func(error) { l.increment(&l.metrics.Retries) },
+		OnRetry: func(error) { l.retries.Add(1) },
 	})
 	if err != nil {
 		return err
@@ -107,7 +106,7 @@ func (l *load) close() {
 func (l *load) shouldDrop(_ net.Addr, direction faultproxy.Direction) bool {
 	drop := direction == faultproxy.ToClient && rand.IntN(100) < l.dropPercent
 	if drop {
-		l.increment(&l.metrics.Dropped)
+		l.dropped.Add(1)
 	}
 	return drop
 }
@@ -126,45 +125,27 @@ func (t *roundRobinTransport) RoundTrip(r *http.Request) (*http.Response, error)
 	return t.base.RoundTrip(r)
 }
 
-// increment adds 1 to a field of l.metrics.
-func (l *load) increment(metric *int64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	*metric++
+// start starts writes until loadCtx is done. Canceling ctx aborts those in flight.
+func (l *load) start(ctx, loadCtx context.Context) {
+	l.lastAck = time.Now()
+	l.sending = true
+	context.AfterFunc(loadCtx, l.stopOutageTracking)
+	writer := workload.Client{Send: func() (int, error) { return l.write(ctx) }}
+	writers := slices.Repeat([]workload.Client{writer}, maxInFlight)
+	l.generator = workload.Start(loadCtx, workload.Config{Rate: float64(l.rate)}, writers)
 }
 
-// run starts writes until loadCtx is done, and then waits for them. Canceling ctx aborts them.
-func (l *load) run(ctx, loadCtx context.Context) {
-	start := time.Now()
-	l.mu.Lock()
-	l.lastAck = start
-	l.sending = true
-	l.mu.Unlock()
-
-	var writes sync.WaitGroup
-	defer writes.Wait()
-	defer l.stopOutageTracking()
-	slots := make(chan struct{}, maxInFlight)
-	for n := 0; ; n++ {
-		scheduledAt := start.Add(time.Duration(n) * time.Second / time.Duration(l.rate))
-		if !background.Sleep(loadCtx, time.Until(scheduledAt)) {
-			return
-		}
-		select {
-		case slots <- struct{}{}:
-		case <-loadCtx.Done():
-			return
-		}
-		writes.Go(func() {
-			defer func() { <-slots }()
-			l.increment(&l.metrics.Sent)
-			// A failed write may or may not have been applied. tenant.check allows for both.
-			tenant := l.tenants[n%len(l.tenants)]
-			if err := tenant.write(ctx, n/len(l.tenants)); err == nil {
-				l.recordAck(time.Since(scheduledAt))
-			}
-		})
+// write sends the next write. If it fails, it may have been applied. tenant.check allows for that.
+func (l *load) write(ctx context.Context) (acknowledged int, err error) {
+	n := int(l.sent.Add(1) - 1)
+	if err := l.tenants[n%len(l.tenants)].write(ctx, n/len(l.tenants)); err != nil {
+		return 0, err
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.updateOutageLocked()
+	l.lastAck = time.Now()
+	return 1, nil
 }
 
 // stopOutageTracking keeps the idle time after the last write from counting as an outage.
@@ -177,18 +158,8 @@ func (l *load) stopOutageTracking() {
 
 func (l *load) updateOutageLocked() {
 	if l.sending {
-		l.metrics.LongestOutage = max(l.metrics.LongestOutage, time.Since(l.lastAck))
+		l.longestOutage = max(l.longestOutage, time.Since(l.lastAck))
 	}
-}
-
-func (l *load) recordAck(latency time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.updateOutageLocked()
-	l.lastAck = time.Now()
-	l.metrics.Acknowledged++
-	l.metrics.MaxLatency = max(l.metrics.MaxLatency, latency)
-	l.latency.RecordValue(min(max(latency.Microseconds(), 1), maxLatencyMicros))
 }
 
 // sample returns the current metrics. Rate and P99 cover the time since the previous call, which is
@@ -197,8 +168,11 @@ func (l *load) sample() loadMetrics {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.updateOutageLocked() // include an ongoing outage
-	l.metrics.Rate = int(l.latency.TotalCount())
-	l.metrics.P99 = time.Duration(l.latency.ValueAtQuantile(99)) * time.Microsecond
-	l.latency.Reset()
-	return l.metrics
+	r := l.generator.Sample()
+	rate := int(r.Ops - l.sampledAcks)
+	l.sampledAcks = r.Ops
+	return loadMetrics{
+		Sent: l.sent.Load(), Acknowledged: r.Ops, Dropped: l.dropped.Load(), Retries: l.retries.Load(),
+		Rate: rate, P99: r.P99, LongestOutage: l.longestOutage, MaxLatency: r.Max,
+	}
 }

@@ -1,11 +1,8 @@
-// Package loadgen implements the load generator behind quipu bench. It increments counters over
-// HTTP or the Redis protocol, records latencies, and checks the counters' sum afterward.
+// Package loadgen implements quipu bench. It increments counters over HTTP or the Redis protocol,
+// and checks the counters' sum afterward.
 //
-// A batch is the adds that one HTTP request or one Redis pipeline carries.
-//
-// With a target rate, batches follow a fixed schedule, and latency is measured from a batch's
-// scheduled time. This avoids coordinated omission, in which a stalled server looks fast because
-// the stall also delays the requests that would have measured it.
+// A batch is the adds that one HTTP request or one Redis pipeline carries. Package workload
+// schedules the batches, in an open loop if there is a target rate.
 package loadgen
 
 import (
@@ -16,21 +13,18 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/HdrHistogram/hdrhistogram-go"
-
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/background"
+	"github.com/quipudb/quipu/internal/tool/workload"
 )
 
 const (
 	counterPrefix = "bench/"
 	// counterStride is a prime that scatters consecutive adds across the counters.
 	counterStride = 7919
-	// errorDelay keeps workers from spinning while the server is down.
+	// errorDelay keeps clients from spinning while the server is down.
 	errorDelay = 10 * time.Millisecond
-	// maxLatencyMicros is the upper bound of the latency histograms.
-	maxLatencyMicros = 60_000_000
 )
 
 // Config describes a run. Duration, Connections, BatchSize and Counters must be positive.
@@ -65,66 +59,56 @@ type sender interface {
 	Close()
 }
 
-// generator holds the state that the workers of one run share.
-type generator struct {
+// benchmark holds the state that the clients of one run share.
+type benchmark struct {
 	Config
-	start     time.Time
-	nextBatch atomic.Int64 // position in the schedule
-
-	sent, acknowledged, rejected, unknown atomic.Int64
-
-	mu      sync.Mutex // guards the fields below, which workers update when they exit
-	latency *hdrhistogram.Histogram
-	lastErr error
+	sent, rejected atomic.Int64 // adds
 }
 
 // Run generates load until cfg.Duration has passed or ctx is canceled. Failed adds and wrong counts
 // appear in the report. Run returns an error only if it cannot connect or read the counters.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
-	g := &generator{Config: cfg, latency: newHistogram()}
-	before, err := g.sumCounters(ctx)
+	b := &benchmark{Config: cfg}
+	before, err := b.sumCounters(ctx)
 	if err != nil {
 		return nil, err
 	}
 	senders := make([]sender, cfg.Connections)
 	for i := range senders {
-		if senders[i], err = g.connect(ctx); err != nil {
+		if senders[i], err = b.connect(ctx); err != nil {
 			return nil, err
 		}
 		defer senders[i].Close()
 	}
-	elapsed := g.runWorkers(ctx, senders)
+	result := b.sendLoad(ctx, senders)
 	// Adds with an unknown outcome may still be in flight. Report.Exact allows for either outcome.
-	after, err := g.sumCounters(context.WithoutCancel(ctx))
+	after, err := b.sumCounters(context.WithoutCancel(ctx))
 	if err != nil {
 		return nil, err
 	}
-	return g.report(elapsed, after-before), nil
+	return b.report(result, after-before), nil
 }
 
-// newHistogram returns a histogram of microseconds with three significant digits.
-func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, maxLatencyMicros, 3) }
-
-func (g *generator) newClient() (*client.Client, error) {
+func (b *benchmark) newClient() (*client.Client, error) {
 	return client.New(client.Config{
-		Servers: g.Servers, Token: g.Token, TLS: g.TLS, Tenant: g.Tenant, Timeout: g.Timeout, FailFast: true, NoIDs: true,
+		Servers: b.Servers, Token: b.Token, TLS: b.TLS, Tenant: b.Tenant, Timeout: b.Timeout, FailFast: true, NoIDs: true,
 	})
 }
 
-func (g *generator) connect(ctx context.Context) (sender, error) {
-	if g.API == "resp" {
-		conn, err := DialRESP(ctx, &g.Config)
+func (b *benchmark) connect(ctx context.Context) (sender, error) {
+	if b.API == "resp" {
+		conn, err := DialRESP(ctx, &b.Config)
 		return respSender{conn, quipu.NewIDSource(nil)}, err
 	}
-	cl, err := g.newClient()
+	cl, err := b.newClient()
 	if err != nil {
 		return nil, err
 	}
-	return &httpSender{client: cl, requestIDs: g.RequestIDs}, nil
+	return &httpSender{client: cl, requestIDs: b.RequestIDs}, nil
 }
 
-func (g *generator) sumCounters(ctx context.Context) (int64, error) {
-	cl, err := g.newClient()
+func (b *benchmark) sumCounters(ctx context.Context) (int64, error) {
+	cl, err := b.newClient()
 	if err != nil {
 		return 0, err
 	}
@@ -143,95 +127,65 @@ func (g *generator) sumCounters(ctx context.Context) (int64, error) {
 	return sum, nil
 }
 
-// runWorkers runs one worker per sender and returns the time until the last worker exited.
-func (g *generator) runWorkers(ctx context.Context, senders []sender) time.Duration {
-	var workers, reporter sync.WaitGroup
-	defer reporter.Wait()
-	ctx, cancel := context.WithTimeout(ctx, g.Duration)
-	defer cancel()
-	g.start = time.Now()
-	for _, s := range senders {
-		workers.Go(func() { g.runWorker(ctx, s) })
+// sendLoad runs one client per sender until the load ends.
+func (b *benchmark) sendLoad(ctx context.Context, senders []sender) workload.Result {
+	clients := make([]workload.Client, len(senders))
+	sendCtx := context.WithoutCancel(ctx) // canceling a batch would make its outcome unknown
+	for i, s := range senders {
+		names := make([]string, b.BatchSize)
+		clients[i].Send = func() (int, error) { return b.sendBatch(sendCtx, s, names) }
 	}
-	if g.OnProgress != nil {
-		reporter.Go(func() { g.reportProgress(ctx) })
+	load := workload.Start(ctx, workload.Config{
+		Rate: float64(b.Rate) / float64(b.BatchSize), Duration: b.Duration, WarmUp: b.WarmUp,
+	}, clients)
+	if b.OnProgress != nil {
+		var reporter sync.WaitGroup
+		defer reporter.Wait()
+		ctx, cancel := context.WithTimeout(ctx, b.Duration)
+		defer cancel()
+		reporter.Go(func() { b.reportProgress(ctx, load) })
 	}
-	workers.Wait()
-	return time.Since(g.start)
+	return load.Wait()
 }
 
-// runWorker claims and sends batches until the schedule ends or ctx is canceled.
-func (g *generator) runWorker(ctx context.Context, s sender) {
-	latency := newHistogram()
-	names := make([]string, g.BatchSize)
-	var lastErr error
-	for {
-		firstAdd := (g.nextBatch.Add(1) - 1) * int64(g.BatchSize)
-		scheduledAt := time.Now()
-		if g.Rate > 0 {
-			offset := time.Duration(float64(firstAdd) / float64(g.Rate) * float64(time.Second))
-			if offset >= g.Duration {
-				break
-			}
-			scheduledAt = g.start.Add(offset)
-			if wait := time.Until(scheduledAt); wait > 0 {
-				background.Sleep(ctx, wait)
-			}
-		}
-		if ctx.Err() != nil {
-			break
-		}
-
-		for i := range names {
-			counter := (firstAdd + int64(i)) * counterStride % int64(g.Counters)
-			names[i] = fmt.Sprintf(counterPrefix+"%d", counter)
-		}
-		g.sent.Add(int64(len(names)))
-		// Wait for the response even if the run ends, so that the outcome is known.
-		acknowledged, rejected, err := s.add(context.WithoutCancel(ctx), names)
-		g.acknowledged.Add(int64(acknowledged))
-		g.rejected.Add(int64(rejected))
-		g.unknown.Add(int64(len(names) - acknowledged - rejected))
-		if err != nil {
-			lastErr = err
-			background.Sleep(ctx, errorDelay)
-			continue
-		}
-		if scheduledAt.Sub(g.start) >= g.WarmUp {
-			latency.RecordValue(min(max(time.Since(scheduledAt).Microseconds(), 1), maxLatencyMicros))
-		}
+// sendBatch fills names with the next counters, adds to them, and returns the acknowledged adds.
+func (b *benchmark) sendBatch(ctx context.Context, s sender, names []string) (int, error) {
+	firstAdd := b.sent.Add(int64(len(names))) - int64(len(names))
+	for i := range names {
+		counter := (firstAdd + int64(i)) * counterStride % int64(b.Counters)
+		names[i] = fmt.Sprintf(counterPrefix+"%d", counter)
 	}
-
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.latency.Merge(latency)
-	if lastErr != nil {
-		g.lastErr = lastErr
+	acknowledged, rejected, err := s.add(ctx, names)
+	b.rejected.Add(int64(rejected))
+	if err != nil {
+		time.Sleep(errorDelay)
 	}
+	return acknowledged, err
 }
 
-func (g *generator) reportProgress(ctx context.Context) {
+func (b *benchmark) reportProgress(ctx context.Context, load *workload.Generator) {
 	var previous int64
-	for background.Sleep(ctx, time.Second) {
-		current := g.acknowledged.Load()
-		g.OnProgress(time.Since(g.start), current-previous)
+	for start := time.Now(); background.Sleep(ctx, time.Second); {
+		current := load.Ops()
+		b.OnProgress(time.Since(start), current-previous)
 		previous = current
 	}
 }
 
-// report summarizes the run. It must be called after all workers have exited.
-func (g *generator) report(elapsed time.Duration, counted int64) *Report {
-	percentileMs := func(percentile float64) float64 { return float64(g.latency.ValueAtQuantile(percentile)) / 1000 }
+// report summarizes a finished load, during which the sum of the counters grew by counted.
+func (b *benchmark) report(load workload.Result, counted int64) *Report {
+	ms := func(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 	r := &Report{
-		API: g.API, Connections: g.Connections, BatchSize: g.BatchSize, Rate: g.Rate, Seconds: elapsed.Seconds(),
-		Sent: g.sent.Load(), Acknowledged: g.acknowledged.Load(), Rejected: g.rejected.Load(), Unknown: g.unknown.Load(), Counted: counted,
-		P50Ms: percentileMs(50), P90Ms: percentileMs(90), P99Ms: percentileMs(99), P999Ms: percentileMs(99.9),
-		MaxMs: float64(g.latency.Max()) / 1000,
+		API: b.API, Connections: b.Connections, BatchSize: b.BatchSize, Rate: b.Rate,
+		Seconds: load.Elapsed.Seconds(), PerSecond: load.Rate(),
+		Sent: b.sent.Load(), Acknowledged: load.Ops, Rejected: b.rejected.Load(), Counted: counted,
+		P50Ms: ms(load.P50), P90Ms: ms(load.P90), P99Ms: ms(load.P99), P999Ms: ms(load.P999),
+		MaxMs: ms(load.Max),
 	}
-	r.PerSecond = float64(r.Acknowledged) / elapsed.Seconds()
+	r.Unknown = r.Sent - r.Acknowledged - r.Rejected
 	r.Exact = counted >= r.Acknowledged && counted <= r.Acknowledged+r.Unknown
-	if g.lastErr != nil {
-		r.LastError = g.lastErr.Error()
+	if load.LastErr != nil {
+		r.LastError = load.LastErr.Error()
 	}
 	return r
 }

@@ -11,38 +11,25 @@ import (
 	"time"
 )
 
-// stallingSender acknowledges every add. It delays only the first batch, by the duration stall.
-type stallingSender struct{ stall time.Duration }
+// senderFunc is a sender that ignores the names.
+type senderFunc func() (acknowledged, rejected int, err error)
 
-func (s *stallingSender) add(_ context.Context, names []string) (acknowledged, rejected int, err error) {
-	time.Sleep(s.stall)
-	s.stall = 0
-	return len(names), 0, nil
-}
+func (f senderFunc) add(context.Context, []string) (int, int, error) { return f() }
+func (senderFunc) Close()                                            {}
 
-func (*stallingSender) Close() {}
-
-// TestLatencyIncludesQueuing checks that a stall also raises the latency of the batches that were
-// scheduled during it, and that all of those batches are still sent.
-func TestLatencyIncludesQueuing(t *testing.T) {
+// TestSchedule checks that the rate counts adds, and that the warm-up omits only latencies.
+func TestSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &generator{Config: Config{Rate: 200, BatchSize: 2, Counters: 10, Duration: time.Second}, latency: newHistogram()}
-		elapsed := g.runWorkers(t.Context(), []sender{&stallingSender{stall: 800 * time.Millisecond}})
-		// The median batch is scheduled at 500 ms, and waits until the stall ends at 800 ms.
-		if r := g.report(elapsed, 200); r.Acknowledged != 200 || r.P50Ms < 290 || r.P50Ms > 320 {
-			t.Errorf("got %d adds with a median of %v ms, want 200 adds and about 300 ms", r.Acknowledged, r.P50Ms)
-		}
-	})
-}
-
-// TestWarmUp checks that batches that are scheduled during the warm-up are counted, but their latencies are not.
-func TestWarmUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		config := Config{Rate: 200, BatchSize: 2, Counters: 10, Duration: time.Second, WarmUp: 500 * time.Millisecond}
-		g := &generator{Config: config, latency: newHistogram()}
-		elapsed := g.runWorkers(t.Context(), []sender{&stallingSender{stall: 800 * time.Millisecond}})
-		if r := g.report(elapsed, 200); r.Acknowledged != 200 || r.MaxMs < 290 || r.MaxMs > 310 {
-			t.Errorf("got %d adds with a maximum of %v ms, want 200 adds and about 300 ms", r.Acknowledged, r.MaxMs)
+		b := &benchmark{Config: Config{
+			Rate: 200, BatchSize: 2, Counters: 10, Duration: time.Second, WarmUp: time.Second / 2,
+		}}
+		stallEnd := time.Now().Add(800 * time.Millisecond)
+		result := b.sendLoad(t.Context(), []sender{senderFunc(func() (int, int, error) {
+			time.Sleep(time.Until(stallEnd))
+			return 2, 0, nil
+		})})
+		if r := b.report(result, 200); r.Acknowledged != 200 || int(r.MaxMs) != 300 {
+			t.Errorf("got %+v, want 200 adds and a maximum of 300 ms", *r)
 		}
 	})
 }
@@ -50,13 +37,12 @@ func TestWarmUp(t *testing.T) {
 // TestExact checks that a count is accepted only if it includes all acknowledged adds and at most
 // the adds with an unknown outcome in addition.
 func TestExact(t *testing.T) {
-	g := &generator{latency: newHistogram()}
-	g.acknowledged.Store(10)
-	g.unknown.Store(2)
-	g.rejected.Store(5)
+	b := &benchmark{Config: Config{BatchSize: 17, Counters: 1, Duration: errorDelay}} // one batch
+	partial := senderFunc(func() (int, int, error) { return 10, 5, io.EOF })
+	result := b.sendLoad(t.Context(), []sender{partial})
 	for counted, want := range map[int64]bool{9: false, 10: true, 12: true, 13: false} {
-		if got := g.report(time.Second, counted).Exact; got != want {
-			t.Errorf("counted %d: got Exact = %v, want %v", counted, got, want)
+		if r := b.report(result, counted); r.Exact != want || r.LastError != "EOF" {
+			t.Errorf("got %+v, want Exact = %v and the error EOF", *r, want)
 		}
 	}
 }
