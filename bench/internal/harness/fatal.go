@@ -45,7 +45,7 @@ func finishScenario() {
 	running.Lock()
 	defer running.Unlock()
 	runCleanups()
-	os.RemoveAll(running.dir)
+	logError(os.RemoveAll(running.dir))
 	running.dir = ""
 }
 
@@ -59,13 +59,20 @@ func runCleanups() {
 // Logf prints a message on standard error.
 func Logf(format string, args ...any) { fmt.Fprintf(os.Stderr, "bench: "+format+"\n", args...) }
 
+// logError reports an error during cleanup, where Fatalf must not be called.
+func logError(err error) {
+	if err != nil {
+		Logf("cleanup failed: %v", err)
+	}
+}
+
 // Fatalf stops all servers and exits with status 1. It keeps the servers' logs. Any goroutine may call it.
 func Fatalf(format string, args ...any) {
 	running.Lock()
 	Logf(format, args...)
 	runCleanups()
 	if running.dir != "" {
-		os.RemoveAll(filepath.Join(running.dir, dataDir))
+		logError(os.RemoveAll(filepath.Join(running.dir, dataDir)))
 		Logf("failed in %v; the logs are in %s", currentCase.Load(), running.dir)
 	}
 	os.Exit(1)

@@ -136,7 +136,7 @@ func selectScenarios(scenarios []Scenario) (selected []Scenario) {
 			fmt.Fprintf(w, "  %s\t%s\n", s.Name, s.Summary)
 		}
 		fmt.Fprintln(w, "\nFlags:")
-		w.Flush()
+		Check(w.Flush())
 		flag.PrintDefaults()
 		os.Exit(0)
 	}
@@ -176,7 +176,7 @@ func (s Scenario) runIsolated() {
 	cmd.Env = append(os.Environ(), isolatedVariable+"=1")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	Check(cmd.Start())
-	Cleanup(func() { cmd.Process.Signal(syscall.SIGTERM) })
+	Cleanup(func() { _ = cmd.Process.Signal(syscall.SIGTERM) }) // fails if the child has exited
 	if err := cmd.Wait(); err != nil {
 		Fatalf("%s, which needs root: %v", s.Name, err)
 	}
@@ -260,7 +260,6 @@ func (m Metrics) String() string {
 // Those ratios vary less than the results, because the machine's speed changes slowly.
 func printComparison(current, baseline *Build) {
 	w := tabwriter.NewWriter(os.Stderr, 0, 0, 2, ' ', 0)
-	defer w.Flush()
 	fmt.Fprintln(w, "\ncase\tunit\tbaseline\tnew\tratio\trange")
 	for i, c := range current.Cases {
 		for _, unit := range slices.Sorted(maps.Keys(baseline.Cases[i].results[0])) {
@@ -273,4 +272,5 @@ func printComparison(current, baseline *Build) {
 				c.Name, unit, Format(Median(before)), Format(Median(after)), Median(ratios), slices.Min(ratios), slices.Max(ratios))
 		}
 	}
+	Check(w.Flush())
 }

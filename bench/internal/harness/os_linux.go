@@ -15,9 +15,9 @@ import (
 // it calls restore. quipu up does the same, to reduce wakeups when nodes share a machine.
 func RelaxTimers() (restore func()) {
 	runtime.LockOSThread()
-	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0)
+	Check(unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0))
 	return func() {
-		unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) // 0 restores the thread's default
+		Check(unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0)) // 0 restores the thread's default
 		runtime.UnlockOSThread()
 	}
 }

@@ -59,7 +59,7 @@ func start(credential *syscall.Credential, args []string) *Process {
 		p.PID = cmd.Process.Pid
 		running.cleanups = append(running.cleanups, p.Kill)
 		go func() {
-			cmd.Wait()
+			_ = cmd.Wait() // most processes are killed, and WaitUntil reports an early exit
 			close(p.exited)
 		}()
 	}
@@ -80,7 +80,7 @@ func (p *Process) hasExited() bool {
 // Signal sends a signal to the process and its children, unless the process has exited.
 func (p *Process) Signal(signal syscall.Signal) {
 	if !p.hasExited() {
-		syscall.Kill(-p.PID, signal)
+		_ = syscall.Kill(-p.PID, signal) // fails if the process has just exited
 	}
 }
 
@@ -139,7 +139,7 @@ type Service struct {
 // StartService runs scripts/NAME.sh with additional environment variables. The first use may install the service.
 func StartService(name string, members int, env ...string) *Service {
 	script, dir := filepath.Join("scripts", name+".sh"), TempDir()
-	Cleanup(func() { exec.Command(script, "stop", dir).Run() })
+	Cleanup(func() { logError(exec.Command(script, "stop", dir).Run()) })
 	cmd := exec.Command(script, "start", dir, strconv.Itoa(members))
 	cmd.Env = append(os.Environ(), env...)
 	s := &Service{Endpoints: strings.Split(strings.TrimSpace(Output(cmd)), ",")}

@@ -1,7 +1,6 @@
 package chaos
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -97,8 +96,12 @@ func (s *simulation) signalNode(ctx context.Context, victim nodeStatus, signal o
 	if recovered {
 		return nil
 	}
-	resume(process) // a frozen node cannot shut down gracefully
-	return cmp.Or(ctx.Err(), fmt.Errorf("%s did not recover within %v", victim.Name, recoveryTimeout))
+	// A frozen node cannot shut down gracefully. The signal fails only if the node has exited.
+	_ = process.Signal(syscall.SIGCONT)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return fmt.Errorf("%s did not recover within %v", victim.Name, recoveryTimeout)
 }
 
 // partitionNode isolates the node from its peers for a few seconds, or until ctx is done.
@@ -114,8 +117,11 @@ func (s *simulation) waitHealthy(ctx context.Context) error {
 	if s.state.waitFor(ctx, (*snapshot).isHealthy) {
 		return nil
 	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	snap := s.state.get()
-	return cmp.Or(ctx.Err(), fmt.Errorf("cluster is not healthy after %v: %s", recoveryTimeout, snap.formatNodes()))
+	return fmt.Errorf("cluster is not healthy after %v: %s", recoveryTimeout, snap.formatNodes())
 }
 
 func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), high) }
@@ -136,6 +142,3 @@ var faultSchedule = []faultStep{
 	{fault: faultShutdown, onLeader: true},
 	{fault: faultPartition},
 }
-
-// resume undoes faultFreeze. It has no effect on a process that is running or has exited.
-func resume(process *os.Process) { process.Signal(syscall.SIGCONT) }

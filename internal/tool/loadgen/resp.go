@@ -77,7 +77,9 @@ func (r *RESPConn) Close() {
 
 func (r *RESPConn) readReply() (string, error) {
 	if r.in.Buffered() == 0 {
-		r.conn.SetReadDeadline(time.Now().Add(30 * time.Second))
+		if err := r.conn.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
+			return "", err
+		}
 	}
 	line, err := r.in.ReadString('\n')
 	return strings.TrimSuffix(line, "\r\n"), err
