@@ -9,7 +9,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -138,12 +137,13 @@ func (b *benchmark) sendLoad(ctx context.Context, senders []sender) workload.Res
 	load := workload.Start(ctx, workload.Config{
 		Rate: float64(b.Rate) / float64(b.BatchSize), Duration: b.Duration, WarmUp: b.WarmUp,
 	}, clients)
-	if b.OnProgress != nil {
-		var reporter sync.WaitGroup
-		defer reporter.Wait()
-		ctx, cancel := context.WithTimeout(ctx, b.Duration)
-		defer cancel()
-		reporter.Go(func() { b.reportProgress(ctx, load) })
+	ctx, cancel := context.WithTimeout(ctx, b.Duration)
+	defer cancel()
+	var previous int64
+	for start := time.Now(); b.OnProgress != nil && background.Sleep(ctx, time.Second); {
+		current := load.Ops()
+		b.OnProgress(time.Since(start), current-previous)
+		previous = current
 	}
 	return load.Wait()
 }
@@ -161,15 +161,6 @@ func (b *benchmark) sendBatch(ctx context.Context, s sender, names []string) (in
 		time.Sleep(errorDelay)
 	}
 	return acknowledged, err
-}
-
-func (b *benchmark) reportProgress(ctx context.Context, load *workload.Generator) {
-	var previous int64
-	for start := time.Now(); background.Sleep(ctx, time.Second); {
-		current := load.Ops()
-		b.OnProgress(time.Since(start), current-previous)
-		previous = current
-	}
 }
 
 // report summarizes a finished load, during which the sum of the counters grew by counted.

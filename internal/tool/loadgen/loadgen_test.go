@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -30,6 +31,22 @@ func TestSchedule(t *testing.T) {
 		})})
 		if r := b.report(result, 200); r.Acknowledged != 200 || int(r.MaxMs) != 300 {
 			t.Errorf("got %+v, want 200 adds and a maximum of 300 ms", *r)
+		}
+	})
+}
+
+// TestProgress checks that each call of OnProgress covers one second.
+func TestProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var got []int64
+		b := &benchmark{Config: Config{BatchSize: 1, Counters: 1, Duration: 2500 * time.Millisecond}}
+		b.OnProgress = func(_ time.Duration, adds int64) { got = append(got, adds) }
+		b.sendLoad(t.Context(), []sender{senderFunc(func() (int, int, error) {
+			time.Sleep(350 * time.Millisecond)
+			return 1, 0, nil
+		})})
+		if want := []int64{2, 3}; !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
 		}
 	})
 }

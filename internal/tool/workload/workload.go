@@ -41,8 +41,8 @@ type Config struct {
 
 // A Result describes the requests of a load.
 type Result struct {
-	Ops     int64 // operations that succeeded
-	Elapsed time.Duration
+	Ops     int64         // operations that succeeded
+	Elapsed time.Duration // from the start to the latest response
 	// Latencies of the successful requests, in whole microseconds with three significant digits.
 	P50, P90, P99, P999, Max time.Duration
 
@@ -52,7 +52,7 @@ type Result struct {
 }
 
 // Rate returns the operations per second.
-func (r Result) Rate() float64 { return float64(r.Ops) / r.Elapsed.Seconds() }
+func (r Result) Rate() float64 { return float64(r.Ops) / max(r.Elapsed, time.Nanosecond).Seconds() }
 
 // A Generator is a load that has been started. It is safe for concurrent use.
 type Generator struct {
@@ -132,6 +132,7 @@ func (g *Generator) record(start time.Time, ops int, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.totals.Ops += int64(ops)
+	g.totals.Elapsed = time.Since(g.start)
 	if err != nil {
 		g.totals.Failed++
 		g.totals.LastErr = err
@@ -164,7 +165,6 @@ func (g *Generator) Sample() Result {
 	}
 	g.totals.Max = max(g.totals.Max, percentile(100))
 	r := g.totals
-	r.Elapsed = time.Since(g.start)
 	r.P50, r.P90, r.P99, r.P999 = percentile(50), percentile(90), percentile(99), percentile(99.9)
 	g.latencies.Reset()
 	return r

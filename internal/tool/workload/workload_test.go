@@ -114,7 +114,7 @@ func TestSample(t *testing.T) {
 		}
 		synctest.Wait() // the next request is now pending
 		want := Result{
-			Ops: 2000, Elapsed: 2 * time.Second,
+			Ops: 2000, Elapsed: 1999 * time.Millisecond,
 			P50: 500 * us, P90: 900 * us, P99: 990 * us, P999: 999 * us, Max: 1000 * us,
 		}
 		if got := g.Sample(); got != want {
