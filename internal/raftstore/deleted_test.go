@@ -241,7 +241,7 @@ func TestReclaimOnIdleCluster(t *testing.T) {
 // stopped or killed.
 func TestReclaimAfterRestart(t *testing.T) {
 	for _, d := range deletions() {
-		for how, stop := range map[string]func(*Store) error{"stopped": (*Store).Close, "killed": (*Store).Kill} {
+		for how, stop := range map[string]func(*Store) error{"stopped": (*Store).Close, "killed": KillForTest} {
 			t.Run(d.name+"/"+how, func(t *testing.T) {
 				t.Parallel()
 				cfg := testConfig(vfs.NewMem())
