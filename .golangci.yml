@@ -7,6 +7,19 @@ linters:
   default: none
   enable: [errcheck, errorlint, gochecknoinits, govet, ineffassign, lll, misspell, revive, staticcheck, unused]
   settings:
+    errcheck:
+      exclude-functions:
+        # These cannot fail with our arguments, or a later call returns the error.
+        - (*bufio.Writer).Write
+        - (*encoding/csv.Writer).Write
+        - (*github.com/cespare/xxhash/v2.Digest).Write
+        - os.Setenv
+        - os.Unsetenv
+        # These fail only if the reader is gone.
+        - (net/http.ResponseWriter).Write
+        - fmt.Fprint
+        - fmt.Fprintf
+        - fmt.Fprintln
     errorlint:
       errorf: false # %v deliberately hides a cause that callers must not match
     lll:
@@ -23,7 +36,12 @@ linters:
   exclusions:
     rules:
       - linters: [errcheck]
-        path: _test\.go$|^internal/testutil/ # tests check the outcome instead
+        path: _test\.go$|test/|testutil/ # tests check the outcome instead
+      # Durability depends on Sync, not on Close. A deadline fails only on a closed connection.
+      - linters: [errcheck]
+        source: \.(Close|Set\w*Deadline)\(
+      - linters: [errcheck]
+        source: defer .*\.Remove(All)?\( # temporary files
 
 formatters:
   enable: [gofmt]

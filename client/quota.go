@@ -158,10 +158,10 @@ func (c *Client) writeQuotas(ctx context.Context, r *request, body quotaRequest,
 		switch err := decodeResponse(r.path, status, payload, response); {
 		case errors.Is(err, quipu.ErrQuotaExceeded):
 			denial := &QuotaError{Err: err}
-			json.Unmarshal(payload, &struct{ Quota any }{&denial.Status})
+			_ = json.Unmarshal(payload, &struct{ Quota any }{&denial.Status})
 			return denial
 		case errors.Is(err, quipu.ErrReservationClosed):
-			json.Unmarshal(payload, &struct{ Reservation any }{response})
+			_ = json.Unmarshal(payload, &struct{ Reservation any }{response})
 			return err
 		default:
 			return err

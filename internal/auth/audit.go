@@ -48,7 +48,7 @@ func (c *Caller) log(level slog.Level, message, action, target string, extra slo
 		slog.String("action", action), slog.String("target", redact(target[:min(len(target), maxTargetBytes)])),
 		slog.String("token", name), slog.String("client", c.addr), extra,
 	)
-	c.guard.logger.Handler().Handle(context.Background(), record)
+	_ = c.guard.logger.Handler().Handle(context.Background(), record) // a failure to log cannot be logged
 }
 
 // Stats holds cumulative totals.

@@ -104,7 +104,7 @@ func updateFile(path string, change func([]Token) ([]Token, error)) error {
 	var tokens []Token
 	old, err := os.Stat(path)
 	if err == nil {
-		copyOwner(lock, old) // best effort, so that root does not lock out the owner by creating the lock file
+		_ = copyOwner(lock, old) // best effort, so that root does not lock out the owner by creating the lock file
 		if old.Size() > 0 {
 			tokens, err = ReadFile(path)
 		}

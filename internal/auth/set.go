@@ -36,7 +36,7 @@ func NewSet(tokens []Token) (*Set, error) {
 			return nil, fmt.Errorf("token %d: sha256 must have 64 lowercase hexadecimal digits", i+1)
 		}
 		e := &entry{Token: t, level: t.Permission.level(), sortedTenants: slices.Sorted(slices.Values(t.Tenants))}
-		hex.Decode(e.hash[:], []byte(t.SHA256)) // already validated
+		_, _ = hex.Decode(e.hash[:], []byte(t.SHA256)) // already validated
 		if names[t.Name] {
 			return nil, fmt.Errorf("token %d: the name %q is already in use", i+1, t.Name)
 		}

@@ -33,7 +33,7 @@ func newLogWriter(out io.Writer, reportDropped func(lines int64)) *logWriter {
 	w := &logWriter{lines: make(chan logLine, maxQueuedLogLines)}
 	go func() {
 		for line := range w.lines {
-			out.Write(line.text)
+			_, _ = out.Write(line.text) // a failure to log cannot be logged
 			close(line.written)
 			if len(w.lines) > 0 {
 				continue

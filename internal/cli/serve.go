@@ -125,7 +125,7 @@ func (c *serveCmd) complete(command *kong.Context) (err error) {
 
 func (c *serveCmd) level() slog.Level {
 	var level slog.Level
-	level.UnmarshalText([]byte(c.LogLevel)) // the flag's enum allows only valid names
+	_ = level.UnmarshalText([]byte(c.LogLevel)) // the flag's enum allows only valid names
 	return level
 }
 

@@ -37,7 +37,7 @@ func newSystemdNotifier() *systemdNotifier {
 
 func (n *systemdNotifier) notify(state string) {
 	if n.conn != nil {
-		io.WriteString(n.conn, state)
+		_, _ = io.WriteString(n.conn, state) // systemd acts on a missing message
 	}
 }
 
@@ -53,7 +53,7 @@ func (n *systemdNotifier) runWatchdog(ctx context.Context, baseURL string) {
 	defer client.CloseIdleConnections()
 	for range background.Every(ctx, period) {
 		if resp, err := client.Get(baseURL + "/livez"); err == nil {
-			io.Copy(io.Discard, resp.Body)
+			_, _ = io.Copy(io.Discard, resp.Body) // only the status matters
 			resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {
 				n.notify("WATCHDOG=1")

@@ -285,7 +285,7 @@ func (c *upCmd) waitReady(ctx context.Context, pid int, checkAlive func() error)
 		case <-time.After(50 * time.Millisecond):
 		case <-timeout:
 			if err == nil {
-				status.WriteTable(os.Stdout)
+				_ = status.WriteTable(os.Stdout) // the timeout is the error to report
 			}
 			return fmt.Errorf("cluster is not ready after %v, but keeps running; see %s", startTimeout, filepath.Join(c.Data, "log"))
 		case <-ctx.Done():

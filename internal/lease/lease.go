@@ -70,7 +70,7 @@ func Hold(ctx context.Context, acquirer Acquirer, h Holder, epoch uint64) error 
 			case <-ctx.Done():
 				releaseCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 				defer cancel()
-				l.Release(releaseCtx) // on failure, the lease expires
+				_ = l.Release(releaseCtx) // on failure, the lease expires
 				return ctx.Err()
 			}
 		case errors.Is(err, ErrSuperseded):

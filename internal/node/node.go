@@ -104,7 +104,7 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, logger: cfg.Logger, startTime: time.Now(), background: background.Goroutines(), failed: make(chan error, 1)}
 	n.watchFiles()
 	if err := n.open(ctx); err != nil {
-		n.closeComponents(context.Background())
+		_ = n.closeComponents(context.Background()) // the first error is the cause
 		return nil, err
 	}
 	return n, nil
@@ -293,7 +293,7 @@ func (n *Node) drain(ctx context.Context) error {
 // closeComponents closes the components that have been opened, in shutdown order.
 func (n *Node) closeComponents(ctx context.Context) error {
 	if n.pool != nil {
-		n.pool.Shutdown(ctx) // the API servers and the meter have already reported any timeout
+		_ = n.pool.Shutdown(ctx) // the API servers and the meter have already reported any timeout
 	}
 	if n.leases != nil {
 		n.leases.close()

@@ -44,7 +44,7 @@ func serveStartup(l net.Listener, memory *budget.Budget, tlsConfig *tls.Config) 
 	s.server.SetKeepAlivesEnabled(false)
 	go func() {
 		defer close(s.done)
-		httpapi.Serve(&s.server, borrowedListener{l}, memory, limit.OpenConnections(), tlsConfig)
+		_ = httpapi.Serve(&s.server, borrowedListener{l}, memory, limit.OpenConnections(), tlsConfig) // always ends with an error
 	}()
 	return s
 }
@@ -57,7 +57,7 @@ func (s *startupServer) stop(l net.Listener) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	s.server.Shutdown(ctx)
+	_ = s.server.Shutdown(ctx) // a slow probe must not fail the start
 	<-s.done
 }
 

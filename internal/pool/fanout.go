@@ -169,7 +169,7 @@ func (r *Router) ImportIDs(ctx context.Context, ids []store.UsedID) (imported in
 	}
 	// One shard's failure must not cancel the others, because that would make their outcome unknown.
 	counts, errs := make([]int, len(r.pools)), make([]error, len(r.pools))
-	fanOut(ctx, len(r.pools), func(_ context.Context, shard int) error {
+	_ = fanOut(ctx, len(r.pools), func(_ context.Context, shard int) error { // errs has the errors
 		counts[shard], errs[shard] = r.importShardIDs(ctx, shard, byShard[shard])
 		return nil
 	})

@@ -173,7 +173,7 @@ func (l LocalCluster) createNodeDirs(nodes, nodeDirs []string) error {
 		path := filepath.Join(l.Dir, name)
 		entries, err := os.ReadDir(path)
 		if err == nil && !slices.Contains(nodes, name) && !slices.ContainsFunc(entries, isData) {
-			os.RemoveAll(path)
+			_ = os.RemoveAll(path) // on failure, the next start retries
 		}
 	}
 	for _, name := range nodes {

@@ -96,7 +96,7 @@ func (p *process) pid() int { return p.cmd.Process.Pid }
 
 // kill kills the process and waits for it to exit.
 func (p *process) kill() {
-	p.cmd.Process.Kill()
+	_ = p.cmd.Process.Kill() // it may have exited
 	<-p.exited
 }
 

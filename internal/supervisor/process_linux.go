@@ -22,7 +22,7 @@ func childProcAttr() *syscall.SysProcAttr {
 // a Go process that often blocks on disk, the runtime's sysmon thread wakes every 20 µs, and nodes on
 // one machine preempt each other. With three nodes on two cores, the slack raised a single client's
 // throughput by 20%.
-func setTimerSlack() { unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0) }
+func setTimerSlack() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(time.Millisecond), 0, 0, 0) }
 
 // stateOrphaned is the state of a process whose supervisor was killed.
 const stateOrphaned = StateStopped
@@ -34,6 +34,6 @@ func DetachedProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setsi
 // orphaned. It does nothing unless a supervisor started the process under a debugger.
 func ExitWithDebugger() {
 	if os.Getenv(debuggedEnv) != "" {
-		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0, 0, 0)
+		_ = unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0, 0, 0)
 	}
 }

@@ -74,7 +74,7 @@ func (c *clock) run(ctx context.Context) {
 			return
 		}
 		sampleCtx, cancel := context.WithTimeout(ctx, clockTimeout)
-		c.sample(sampleCtx) // membership reports an unreachable database
+		_ = c.sample(sampleCtx) // membership reports an unreachable database
 		cancel()
 	}
 }

@@ -121,7 +121,7 @@ func (m *membership) run(ctx context.Context, changed func()) {
 			defer cancel()
 			if m.round(ctx, row) == nil {
 				changed()
-				m.deleteRows(ctx, m.view().obsolete(m.clock.estimate())) // on failure, the next round retries
+				_ = m.deleteRows(ctx, m.view().obsolete(m.clock.estimate())) // on failure, the next round retries
 			}
 		})
 	}

@@ -295,7 +295,7 @@ func (o *owner) handOverIfDue(ctx context.Context, v *view, sh *shard.Shard) {
 		o.logger.Info("released shard", "epoch", sh.Epoch(), "successor", successor.Node)
 	}
 	if successor.ID != 0 && !o.lostWrites.Load() {
-		o.call(ctx, successor, binary.LittleEndian.AppendUint64(newRequest(opTakeOver, o.index), sh.Epoch()))
+		_ = o.call(ctx, successor, binary.LittleEndian.AppendUint64(newRequest(opTakeOver, o.index), sh.Epoch()))
 	}
 	// If no node has taken over, the head still has this epoch, and this node takes the shard back.
 	o.reconcile(ctx, sh.Epoch())

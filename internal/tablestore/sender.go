@@ -160,7 +160,7 @@ func (s *sender) call(ctx context.Context, request []byte) (body []byte, mayBeAp
 		}
 		mayBeApplied = mayBeApplied || !hadNoEffect(err)
 
-		s.owner.route.refresh(ctx) // on failure, try the same owner again
+		_ = s.owner.route.refresh(ctx) // on failure, try the same owner again
 		select {
 		case <-h.current.Done():
 			delay = minRetryDelay

@@ -7,11 +7,13 @@ import (
 	"github.com/quipudb/quipu/internal/tool/workload"
 )
 
-// These types are part of the API for scenarios.
 type (
-	Client    = workload.Client
+	// A Client sends one request at a time.
+	Client = workload.Client
+	// A Generator is a load that has been started.
 	Generator = workload.Generator
-	Result    = workload.Result
+	// A Result describes the requests of a load.
+	Result = workload.Result
 )
 
 // A Load is a closed-loop workload. A latency includes any failed requests of the same client

@@ -177,7 +177,7 @@ func decodeList[T any](d *jsontext.Decoder, list *[]T, field string, maxLen int)
 
 // eachElement consumes the array at which d is positioned. It calls decodeNext for each of up to maxLen elements.
 func eachElement(d *jsontext.Decoder, field, noun string, maxLen int, decodeNext func(i int) error) error {
-	d.ReadToken() // '['
+	_, _ = d.ReadToken() // '['
 	for i := 0; d.PeekKind() != ']'; i++ {
 		if i == maxLen {
 			return &quipu.Error{Code: quipu.CodeTooLarge, Field: field, Message: fmt.Sprintf("%s has more than %d %s", field, maxLen, noun)}

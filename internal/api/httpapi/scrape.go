@@ -70,7 +70,7 @@ func (a scrapeAPI) handleScrape(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Length", strconv.FormatInt(length, 10))
 	w.Header().Set("Content-Type", scrape.ContentType)
 	w.Header().Set("Cache-Control", "no-store")
-	snapshot.WriteTo(w)
+	_, _ = snapshot.WriteTo(w) // fails only if the connection does
 	return nil
 }
 

@@ -134,7 +134,7 @@ func (a usageAPI) handleUsage(w http.ResponseWriter, r *http.Request) error {
 		case format == "csv":
 			w.Header().Set("Content-Type", "text/csv; charset=utf-8")
 			w.Header().Set("X-Content-Type-Options", "nosniff")
-			usage.WriteCSV(w, report, query.By) // fails only if the connection does
+			_ = usage.WriteCSV(w, report, query.By) // fails only if the connection does
 			return nil
 		default:
 			return writeJSON(w, r, report)

@@ -182,7 +182,7 @@ func (r *compactionPass) begin(db *pebble.DB, tables []pebble.SSTableInfo, exhau
 // ingestTable adds one sstable to Pebble, outside of a checkpoint.
 func (s *Storage) ingestTable(ctx context.Context, fill func(*sstable.Writer) error) error {
 	path := s.opts.FS.PathJoin(s.opts.Dir, "reclaim"+tempTableExt)
-	s.opts.FS.Remove(path) // a leftover file may be a hard link to a table that is in use
+	_ = s.opts.FS.Remove(path) // a leftover file may be a hard link to a table that is in use
 	w, err := createTable(s.opts.FS, path, writerOptions(&s.opts, s.db.TableFormat()))
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func (s *Storage) ingestTable(ctx context.Context, fill func(*sstable.Writer) er
 		err = s.db.Ingest(ctx, []string{path})
 	}
 	if err != nil {
-		s.opts.FS.Remove(path)
+		_ = s.opts.FS.Remove(path)
 	}
 	return err
 }

@@ -31,7 +31,7 @@ func (s *Storage) Write(ctx context.Context, w *kv.WriteSet) error {
 	}
 	if err != nil {
 		for _, p := range tables.paths {
-			s.opts.FS.Remove(p)
+			_ = s.opts.FS.Remove(p)
 		}
 		return err
 	}

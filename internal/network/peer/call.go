@@ -89,7 +89,7 @@ func (t *Transport) serveCall(s *session, request []byte) error {
 	go func() {
 		defer close(readerDone)
 		defer cancel()
-		s.in.next(0)
+		_, _, _ = s.in.next(0) // any result ends the call
 	}()
 	defer func() { s.conn.Close(); <-readerDone }()
 	response, err := t.handler.HandleCall(ctx, request)

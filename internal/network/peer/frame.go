@@ -53,7 +53,7 @@ func (f *frameReader) next(limit int) (kind uint8, payload []byte, err error) {
 	if uint64(size) > uint64(limit) {
 		return 0, nil, fmt.Errorf("%w: %d bytes, the limit is %d", errTooLarge, size, limit)
 	}
-	f.r.Discard(headerBytes)
+	_, _ = f.r.Discard(headerBytes) // these bytes are buffered
 	if payload, err = readPayload(f.r, int(size)); err != nil {
 		return 0, nil, err
 	}

@@ -370,7 +370,7 @@ func (d *Dir) ConfirmIncarnation(id ID, index uint64) error {
 	if err := d.update(func(n *Node) { n.Incarnation, n.ConfirmedAt, n.Unconfirmed = id, index, nil }); err != nil {
 		return err
 	}
-	d.removeRepairedData() // on failure, the next incarnation retries
+	_ = d.removeRepairedData() // on failure, the next incarnation retries
 	return nil
 }
 
@@ -431,7 +431,7 @@ func (d *Dir) SwitchState(path string, index, term uint64) error {
 	if err != nil {
 		return err
 	}
-	d.removeObsolete() // on failure, NewState or the next Open retries
+	_ = d.removeObsolete() // on failure, NewState or the next Open retries
 	return nil
 }
 

@@ -51,7 +51,7 @@ type lock struct {
 
 func (l lock) Close() error {
 	if !l.readOnly {
-		l.file.Truncate(0) // so that a later ErrInUse does not blame this process
+		_ = l.file.Truncate(0) // so that a later ErrInUse does not blame this process
 	}
 	return errors.Join(l.file.Close(), l.dir.Close())
 }

@@ -181,7 +181,7 @@ func (a *allocator) run() {
 // discard recycles a segment that was never activated.
 func (a *allocator) discard(s *segment) {
 	s.file.Close()
-	a.recycleFile(s) // on failure, the next Open retries
+	_ = a.recycleFile(s) // on failure, the next Open retries
 }
 
 // allocate returns a segment of at least size bytes, without a header. It prefers a spare. Otherwise,
@@ -212,7 +212,7 @@ func (a *allocator) allocate(size int64, small bool) (*segment, error) {
 		from = s.name + ".tmp"
 		throttle := !small && !opts.Inline
 		if err := a.zeroFill(from, s.size, minFree, throttle); err != nil {
-			opts.FS.Remove(from)
+			_ = opts.FS.Remove(from)
 			return nil, err
 		}
 	}
@@ -230,7 +230,7 @@ func (a *allocator) dropIfDamaged(name string, size int64) bool {
 	damaged := errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() != size
 	if damaged {
 		opts.Logger.Warn("unused log segment is missing or has the wrong size", "file", name)
-		opts.FS.Remove(name) // on failure, the next Open retries
+		_ = opts.FS.Remove(name) // on failure, the next Open retries
 	}
 	return damaged
 }
@@ -357,7 +357,7 @@ func (l *Log) recycle() error {
 		}
 		s := l.obsolete[0]
 		l.mu.Unlock()
-		l.closeSegment(s) // a close error is harmless: the file has no unsynced data that matters
+		_ = l.closeSegment(s) // a close error is harmless: the file has no unsynced data that matters
 		if err := l.allocator.recycleFile(s); err != nil {
 			return fmt.Errorf("recycle %s: %w", s.name, err)
 		}

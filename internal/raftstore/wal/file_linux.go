@@ -122,6 +122,6 @@ func (f *diskFile) Close() error {
 // It is best effort, and does nothing if f has no file descriptor.
 func DropCache(f vfs.File) {
 	if fd := f.Fd(); fd != vfs.InvalidFd {
-		unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED)
+		_ = unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED)
 	}
 }

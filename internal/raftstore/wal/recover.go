@@ -282,7 +282,9 @@ func scanSegment(
 		if !ok {
 			return scanResult{}, corruption(lastFrameOff, "frame became invalid between two reads")
 		}
-		f.eachEntry(func(e Entry, _ int) error { sc.tail = append(sc.tail, e); return nil })
+		if err := f.eachEntry(func(e Entry, _ int) error { sc.tail = append(sc.tail, e); return nil }); err != nil {
+			return scanResult{}, corruption(lastFrameOff, "%v", err)
+		}
 	}
 	return sc, nil
 }
@@ -397,7 +399,7 @@ func (l *Log) keepSpares(files listing) {
 			l.spares = append(l.spares, name)
 			continue
 		}
-		l.opts.FS.Remove(name) // on failure, the next Open retries
+		_ = l.opts.FS.Remove(name) // on failure, the next Open retries
 	}
 }
 

@@ -223,7 +223,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	l.readersDone = sync.NewCond(&l.mu)
 	l.allocator.init(l)
 	if err := l.recover(); err != nil {
-		l.closeFiles()
+		_ = l.closeFiles() // the first error is the cause
 		return nil, err
 	}
 	l.startAllocator()

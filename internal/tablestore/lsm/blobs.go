@@ -175,13 +175,13 @@ func (b *blobStore) delete(ids []table.BlobID) error {
 			return b.retry("delete blob", writeTimeout, 0, func(ctx context.Context) error { return b.cfg.Blobs.DeleteBlob(ctx, id) })
 		})
 	}
-	group.Wait() // a call fails only after the stop
+	_ = group.Wait() // a call fails only after the stop
 	return context.Cause(b.ctx)
 }
 
 // withHead calls do with headLock held, once the predecessor's reservation is no longer needed.
 func (b *blobStore) withHead(do func() error) error {
-	b.headLock.Acquire(context.Background(), 1) // the holder returns after a stop
+	_ = b.headLock.Acquire(context.Background(), 1) // the holder returns after a stop
 	defer b.headLock.Release(1)
 	if len(b.orphans) > 0 {
 		if err := b.delete(b.orphans); err != nil {

@@ -65,15 +65,15 @@ func EncodeRecord(w *kv.WriteSet) []byte {
 // put adds a pair to a batch without an index, which cannot fail.
 func put(b *pebble.Batch, key, value []byte) {
 	if value == nil {
-		b.Delete(key, nil)
+		_ = b.Delete(key, nil)
 	} else {
-		b.Set(key, value, nil)
+		_ = b.Set(key, value, nil)
 	}
 }
 
 func deleteRanges(b *pebble.Batch, ranges []kv.Range) {
 	for _, r := range ranges {
-		b.DeleteRange(r.Start, r.End, nil)
+		_ = b.DeleteRange(r.Start, r.End, nil)
 	}
 }
 

@@ -225,8 +225,8 @@ func (s *Store) Close() {
 	s.closeOnce.Do(func() {
 		s.blobs.stop(errClosed)
 		s.tasks.Wait()
-		s.lookups.Acquire(context.Background(), maxReaders)
-		s.scanners.Acquire(context.Background(), maxReaders)
+		_ = s.lookups.Acquire(context.Background(), maxReaders) // fails only if its context ends
+		_ = s.scanners.Acquire(context.Background(), maxReaders)
 		if s.db != nil {
 			s.db.Close() // its files are in memory, and are discarded
 		}

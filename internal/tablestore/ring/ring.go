@@ -225,7 +225,7 @@ func retry(ctx context.Context, attempt func() error) (err error) {
 	delays := &backoff.ExponentialBackOff{
 		InitialInterval: 5 * time.Millisecond, RandomizationFactor: 0.5, Multiplier: 2, MaxInterval: 500 * time.Millisecond,
 	}
-	backoff.Retry(ctx, func() (struct{}, error) {
+	_, _ = backoff.Retry(ctx, func() (struct{}, error) { // err has the result
 		err = attempt()
 		return struct{}{}, err
 	}, backoff.WithBackOff(delays))

@@ -224,7 +224,7 @@ func (t peerHandler) Receive(from uint64, kind uint8, message []byte, _ bool) {
 			response := t.handle(from, body)
 			ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 			defer cancel()
-			t.send(ctx, from, kindResponse, id, response) // on failure, the caller times out
+			_ = t.send(ctx, from, kindResponse, id, response) // on failure, the caller times out
 		}()
 	case kindResponse:
 		t.mu.Lock()
