@@ -13,7 +13,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -65,8 +64,8 @@ func (c *backupCmd) request(ctx context.Context, cl *client.Client) (io.ReadClos
 		return body, nil
 	}
 	problem, _ := errors.AsType[problemError](err)
-	i := slices.IndexFunc(c.earlier, func(b earlierBackup) bool { return strings.HasSuffix(problem.Detail, b.id) })
-	if problem.Status != http.StatusConflict || i < 0 {
+	i := slices.IndexFunc(c.earlier, func(b earlierBackup) bool { return b.id == problem.Backup })
+	if i < 0 {
 		return nil, sourceError{cmp.Or(context.Cause(ctx), err)}
 	}
 

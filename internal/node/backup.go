@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/api/httpapi"
 )
 
 // lastBackupCounter holds the Unix time of the last good backup, in the tenant quipu.NodeTenant. Its name has no slash,
@@ -49,7 +50,7 @@ func (b backupRecord) recordID(ctx context.Context, cluster string) string {
 	return id
 }
 
-// checkRecorded returns an error that matches httpapi.ErrRejected for the first ID that the store lacks. It ignores the IDs
+// checkRecorded returns an httpapi.RolledBackError for the first ID that the store lacks. It ignores the IDs
 // of other clusters.
 func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []string) error {
 	var ops []quipu.Op
@@ -72,7 +73,7 @@ func (b backupRecord) checkRecorded(ctx context.Context, cluster string, ids []s
 			return err
 		}
 		if !result.MemberExisted {
-			return reject("back up", "the cluster's data is from before the backup "+ops[i].Member)
+			return httpapi.RolledBackError{BackupID: ops[i].Member}
 		}
 	}
 	return nil

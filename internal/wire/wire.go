@@ -73,6 +73,8 @@ type Problem struct {
 	// Value and Revision describe the name if its state caused the error. Value is that of a counter or field.
 	Value    *quipu.Decimal `json:"value,omitempty"`
 	Revision *uint64        `json:"revision,omitempty"`
+
+	Backup string `json:"backup,omitempty" doc:"The ID of a backup that is newer than the data."`
 }
 
 // StatusCode is an HTTP status code. It is encoded as a JSON number even with ?int64=string.

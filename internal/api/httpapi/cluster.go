@@ -34,7 +34,7 @@ type Cluster interface {
 	// ResetClock sets log time to the wall clocks, and waits for the change to take effect.
 	ResetClock(ctx context.Context) error
 	// Backup writes a backup that includes every write acknowledged before the call. after lists the IDs of earlier backups.
-	// If any is of this cluster, but newer than its data, Backup returns ErrRejected with the first such ID in the message.
+	// If any is of this cluster, but newer than its data, Backup returns a RolledBackError for the first such ID.
 	Backup(ctx context.Context, w io.Writer, after []string) error
 	// RecordBackup stores the current time as that of the last good backup, and returns it.
 	RecordBackup(ctx context.Context) (time.Time, error)
@@ -43,6 +43,13 @@ type Cluster interface {
 // ErrRejected is returned by Cluster for a change that is not allowed and was not applied. The
 // server responds with status 409.
 var ErrRejected = errors.New("change rejected")
+
+// RolledBackError means that the cluster's data is older than one of its backups.
+type RolledBackError struct{ BackupID string }
+
+func (e RolledBackError) Error() string {
+	return "cannot back up: the cluster's data is from before the backup " + e.BackupID
+}
 
 // clusterAPI serves the routes of a Cluster.
 type clusterAPI struct {
@@ -126,6 +133,11 @@ func (a clusterAPI) handleBackup(w http.ResponseWriter, r *http.Request) error {
 	if err != nil && out.started {
 		a.logger.Error("backup aborted", "error", err)
 		panic(http.ErrAbortHandler)
+	}
+	if rolledBack, ok := errors.AsType[RolledBackError](err); ok {
+		p := statusProblem(http.StatusConflict, wire.ProblemRejected, err.Error())
+		p.Backup = rolledBack.BackupID
+		return p
 	}
 	return err
 }
