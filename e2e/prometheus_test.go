@@ -3,22 +3,15 @@
 package e2e
 
 import (
-	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
-	"log"
-	"net"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -206,47 +199,6 @@ func TestRecentSnapshotAlert(t *testing.T) {
 	waitForResult(t, addr, fmt.Sprintf("timestamp(%s) > %d", rollbackAlert, time.Now().Unix()+1))
 }
 
-// TestDatabaseSnapshotAlert restores a recent snapshot of the database while one node restarts and the other keeps running.
-func TestDatabaseSnapshotAlert(t *testing.T) {
-	t.Parallel()
-	database := startEmulatorAt(t, freeAddr(t))
-	c := bigtableAt(database.Address).startCluster(t, 2, 2)
-	addr, _ := startPrometheus(t, writeAlertConfig(t, c.nodes))
-	expectNoRollbackAlert(t, addr)
-	c.nodes[0].restart()
-	expectNoRollbackAlert(t, addr)
-
-	var snapshot bytes.Buffer
-	if err := database.Save(t.Context(), &snapshot); err != nil {
-		t.Fatal(err)
-	}
-	c.nodes[0].addEventually("hits", "lost")
-	c.nodes[0].kill()
-	database.Close()
-	c.nodes[1].waitUntilUnready("database")
-	database = startEmulatorAt(t, database.Address)
-	if err := database.Load(t.Context(), &snapshot); err != nil {
-		t.Fatal(err)
-	}
-	c.nodes[0].startAsync()
-	waitForResult(t, addr, rollbackAlert)
-}
-
-// TestCopiedDatabaseAlert begins a rolling restart onto a recent copy of the database. No node has an error.
-func TestCopiedDatabaseAlert(t *testing.T) {
-	t.Parallel()
-	database := startEmulator(t)
-	c := bigtableAt(database.Address).startCluster(t, 2, 2)
-	addr, _ := startPrometheus(t, writeAlertConfig(t, c.nodes))
-	expectNoRollbackAlert(t, addr)
-
-	n, copied := c.nodes[0], copyEmulator(t, database)
-	n.addEventually("hits", "lost")
-	n.env = slices.Concat(longTimeouts, bigtableAt(copied.Address).env)
-	n.restart()
-	waitForResult(t, addr, rollbackAlert)
-}
-
 const rollbackAlert = `ALERTS{alertname="QuipuRollbackPossible",alertstate="firing"}`
 
 // expectNoRollbackAlert waits until the rules have seen new scrapes without raising rollbackAlert.
@@ -256,17 +208,11 @@ func expectNoRollbackAlert(t *testing.T, addr string) {
 }
 
 // writeAlertConfig returns a configuration file with which Prometheus scrapes the nodes and evaluates the rules every second.
-// It scrapes through proxies, because a node may be in another network namespace.
 func writeAlertConfig(t *testing.T, nodes []*server) string {
 	t.Helper()
 	var targets []string
 	for _, n := range nodes {
-		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.httpAddr})
-		proxy.Transport = &http.Transport{DialContext: func(_ context.Context, _, addr string) (net.Conn, error) { return n.dial(addr) }}
-		proxy.ErrorLog = log.New(io.Discard, "", 0)
-		target := httptest.NewServer(proxy)
-		t.Cleanup(target.Close)
-		targets = append(targets, target.Listener.Addr().String())
+		targets = append(targets, n.httpAddr)
 	}
 	config := filepath.Join(t.TempDir(), "prometheus.yml")
 	if err := os.WriteFile(config, fmt.Appendf(nil, `

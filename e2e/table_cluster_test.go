@@ -40,12 +40,7 @@ func onOneTableStore(t *testing.T, test func(t *testing.T, db database)) {
 // startEmulator runs a Bigtable emulator until the test ends.
 func startEmulator(t *testing.T) *bigtableemulator.Server {
 	t.Helper()
-	return startEmulatorAt(t, "127.0.0.1:0")
-}
-
-func startEmulatorAt(t *testing.T, addr string) *bigtableemulator.Server {
-	t.Helper()
-	s, err := bigtableemulator.Start(addr)
+	s, err := bigtableemulator.Start("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -136,66 +136,11 @@ groups:
           min without (instance) (timestamp(quipu_cluster_info) - ignoring (id) group_left quipu_uptime_seconds)
             > last_over_time(id:quipu_cluster_info:min_timestamp[14d] offset 1ms)
 
-      # The fraction of the scraped nodes that each node of a table store finds running in its database.
-      - record: instance:quipu_members:running_ratio
-        expr: |
-          (sum without (state) (quipu_members{state=~"alive|unknown"}) and quipu_shard_takeovers_total)
-            * ignoring (id) group_left (id) quipu_cluster_info
-            / ignoring (instance) group_left count without (instance) (quipu_cluster_info)
-
-      # Some node cannot reach a majority of the voters, or the database. A node that is starting or joining gets time to connect.
-      # The last two lines find nodes that use different copies of the database: one misses most nodes, or none sees them all.
-      - record: id:quipu_cluster_info:cut_off
-        expr: |
-          group without (instance) (
-            quipu_cluster_info and ignoring (id, call) (
-              (quipu_voters_healthy <= (quipu_voters > 1) / 2 and quipu_uptime_seconds > 30)
-              or increase(quipu_database_errors_total{call=~"put_heartbeat|read_heartbeats"}[2m]) > 0
-            )
-            or instance:quipu_members:running_ratio < 0.5
-            or max without (instance) (instance:quipu_members:running_ratio) < 1
-          )
-
-      # A node that is cut off can miss a rollback, even though it keeps running. This series exists if a node loads stored data
-      # at such a time, because it starts or takes over a shard. A node cannot be scraped until it has loaded its data, so one that
-      # reappears counts as starting, whatever its uptime.
-      - record: id:quipu_cluster_info:loaded_while_cut_off
-        expr: |
-          present_over_time(id:quipu_cluster_info:cut_off[2m]) and ignoring (id, instance) (
-            quipu_uptime_seconds < 120
-            or (quipu_uptime_seconds unless quipu_uptime_seconds offset 2m)
-            or increase(quipu_shard_takeovers_total[2m]) > 0
-          )
-
-      # When each node was last scraped, and when it seems to have started, both by the clock of Prometheus.
-      - record: instance:quipu_uptime_seconds:timestamp
-        expr: timestamp(quipu_uptime_seconds)
-      - record: instance:quipu_uptime_seconds:start
-        expr: timestamp(quipu_uptime_seconds) - quipu_uptime_seconds
-
-      # A node whose machine is restored with its memory does not restart. Instead, its start seems to move, although the process
-      # is older than the previous scrape. The margins of 15 seconds allow for a slow scrape. A hypervisor may advance the
-      # uptime to the present, so the last line also looks for lost CPU time.
-      - record: id:quipu_cluster_info:resumed
-        expr: |
-          group without (instance) (
-            quipu_cluster_info and ignoring (id) (
-              (
-                abs(instance:quipu_uptime_seconds:start - last_over_time(instance:quipu_uptime_seconds:start[14d] offset 1ms)) > 15
-                and instance:quipu_uptime_seconds:start < last_over_time(instance:quipu_uptime_seconds:timestamp[14d] offset 1ms) - 15
-              )
-              or (resets(process_cpu_seconds_total[10m]) > 0 and quipu_uptime_seconds > 600 + 15)
-            )
-          )
-
       - alert: QuipuRollbackPossible
-        expr: |
-          present_over_time(id:quipu_uptime_seconds:restarted[1h])
-            or present_over_time(id:quipu_cluster_info:loaded_while_cut_off[1h])
-            or present_over_time(id:quipu_cluster_info:resumed[1h])
+        expr: present_over_time(id:quipu_uptime_seconds:restarted[1h])
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.id }} was interrupted. Check that it came back with its latest data."
+          summary: "All nodes of cluster {{ $labels.id }} restarted. Check that they have its latest data."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipurollbackpossible
 
       - alert: QuipuClockSkew
