@@ -17,6 +17,9 @@ type clusterFlags struct {
 	Join      []string `help:"Peer addresses of other nodes, used to join or find the cluster." env:"QUIPU_JOIN" placeholder:"ADDR"`
 	Bootstrap bool     `help:"Create a cluster if neither this node nor any --join node is in one. Set on one node." env:"QUIPU_BOOTSTRAP"`
 
+	// This is not QUIPU_CLUSTER, which a shell may export for the backups of another cluster.
+	ExpectedCluster string `help:"Serve or join only the cluster with this ID; never create one." env:"QUIPU_EXPECTED_CLUSTER" placeholder:"ID"`
+
 	AdvertisePeer string `help:"Address that other nodes dial (default: --peer)." env:"QUIPU_ADVERTISE_PEER" placeholder:"ADDR"`
 	AdvertiseHTTP string `help:"HTTP address in node lists (default: --http)." env:"QUIPU_ADVERTISE_HTTP" placeholder:"ADDR"`
 	AdvertiseRESP string `help:"Redis protocol address in node lists (default: --resp)." env:"QUIPU_ADVERTISE_RESP" placeholder:"ADDR"`
@@ -36,6 +39,13 @@ func (f *clusterFlags) config() (node.Cluster, error) {
 	c := node.Cluster{
 		Peers: peer.Config{Listen: f.Peer}, Join: f.Join, Bootstrap: f.Bootstrap,
 		AdvertisePeer: f.AdvertisePeer, AdvertiseHTTP: f.AdvertiseHTTP, AdvertiseRESP: f.AdvertiseRESP,
+	}
+	if f.ExpectedCluster != "" {
+		err := c.ExpectedID.UnmarshalText([]byte(f.ExpectedCluster))
+		if err != nil || c.ExpectedID == (datadir.ID{}) {
+			return c, usageErrorf("--expected-cluster: %q is not a cluster ID; "+
+				"use the one that quipu node list prints", f.ExpectedCluster)
+		}
 	}
 	var err error
 	if c.Peers.Credentials, err = f.credentials(); err != nil {

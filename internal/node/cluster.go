@@ -32,6 +32,9 @@ type Cluster struct {
 	Join []string
 	// Bootstrap creates a new cluster if every node in Join reports that none exists.
 	Bootstrap bool
+	// ExpectedID, if not zero, is the only cluster that the node serves or joins, on any store. The
+	// node then never creates a cluster, even with Bootstrap.
+	ExpectedID datadir.ID
 }
 
 // peerAddr returns the address that peers dial. It prefers the configured address to the bound one,
@@ -123,6 +126,7 @@ func (n *Node) openRaftStore(ctx context.Context) error {
 		HealthInterval: n.cfg.HealthInterval, DeadAfter: n.cfg.DeadAfter, Build: n.cfg.Version,
 		ClockOffset: n.cfg.ClockOffset, ObserveWrite: n.metrics.observeWrite, Fatal: n.fail, Logger: n.logger,
 		HTTPAddr: http, RESPAddr: resp, Evaluator: quota.Evaluator{Next: respapi.NewEvaluator(memory.ScriptCache, n.logger)},
+		ExpectedCluster: n.cfg.Cluster.ExpectedID,
 	}
 
 	cluster := &n.cfg.Cluster

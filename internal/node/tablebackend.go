@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/pool"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/store"
 	"github.com/quipudb/quipu/internal/tablestore"
 	"github.com/quipudb/quipu/internal/tablestore/rpc"
@@ -63,6 +64,11 @@ func (n *Node) openTableStore(ctx context.Context) error {
 // joinTableStore opens the store on t. It also creates the lease manager and the cursor table, which the store
 // and its transport use.
 func (n *Node) joinTableStore(ctx context.Context, t table.Table) (*tablestore.Store, error) {
+	found, expected := datadir.ID(t.Layout().ClusterID), n.cfg.Cluster.ExpectedID
+	if expected != (datadir.ID{}) && found != expected {
+		return nil, configError{fmt.Errorf("%s belongs to cluster %s, but --expected-cluster is %s; "+
+			"check which is the current one", n.cfg.Database.Location, found, expected)}
+	}
 	n.cursors = cursor.NewTable(n.cfg.NodeName, cursorPeers{n.peers, n})
 	transport := rpc.New(n.peers)
 	transport.HandleOtherCall = n.handleTableCall

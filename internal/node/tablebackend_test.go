@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/quipudb/quipu/internal/api/httpapi"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/tablestore/table"
 	"github.com/quipudb/quipu/internal/tablestore/table/tabletest"
 	"github.com/quipudb/quipu/internal/testutil/poll"
@@ -61,4 +62,32 @@ func TestTableStoreNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	poll.Until(t, "b to be removed", func() bool { return len(a.store.Nodes()) == 1 })
+}
+
+// TestTableStoreExpectedCluster checks that a node refuses another cluster before it uses its data.
+func TestTableStoreExpectedCluster(t *testing.T) {
+	id := datadir.NewID()
+	db := tabletest.NewMemory(table.Layout{Shards: 1, ClusterID: id})
+	start := func(expected datadir.ID, intercept tabletest.Interceptor) error {
+		open := func(context.Context) (table.Table, error) { return db.Connect(intercept), nil }
+		n, err := New(t.Context(), Config{
+			NodeName: "a", HTTPAddr: "127.0.0.1:0", RESPAddr: "127.0.0.1:0",
+			Cluster: Cluster{ExpectedID: expected}, Database: &Database{Kind: "memory", Open: open},
+		})
+		if err != nil {
+			return err
+		}
+		return n.Stop(t.Context())
+	}
+	err := start(datadir.NewID(), func(_ context.Context, call tabletest.Call, execute func()) error {
+		t.Errorf("got the call %+v to another cluster's database", call)
+		execute()
+		return nil
+	})
+	if !errors.Is(err, ErrConfig) {
+		t.Errorf("other cluster: got %v, want ErrConfig", err)
+	}
+	if err := start(id, nil); err != nil {
+		t.Errorf("expected cluster: %v", err)
+	}
 }

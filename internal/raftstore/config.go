@@ -9,6 +9,7 @@ import (
 	"github.com/quipudb/quipu/internal/background"
 	"github.com/quipudb/quipu/internal/ledger"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/raftstore/datadir"
 	"github.com/quipudb/quipu/internal/raftstore/wal"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -57,6 +58,9 @@ type Config struct {
 	// CodeUnsupported.
 	Evaluator store.Evaluator
 
+	// ExpectedCluster, if not zero, is the only cluster that the node may belong to. Join and Open
+	// then create no cluster, and return ErrRejected for the data directory of another one.
+	ExpectedCluster datadir.ID
 	// Identity is the result of Join. It is used to initialize an empty data directory.
 	Identity Identity
 	// Transport carries messages to other members. It may be nil for a single node.

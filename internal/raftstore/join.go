@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -113,6 +114,9 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 	if err := cfg.applyDefaults(); err != nil {
 		return Identity{}, fmt.Errorf("raft store: %w", err)
 	}
+	if err := checkExpectedCluster(&cfg, cfg.ExpectedCluster); err != nil {
+		return Identity{}, err
+	}
 	dir, err := datadir.Open(cfg.Dir, datadir.Options{FS: cfg.FS, NodeName: cfg.NodeName})
 	if err != nil {
 		return Identity{}, wrapCorruption(err)
@@ -132,14 +136,39 @@ func Join(ctx context.Context, cfg Config, addrs []string, bootstrap bool) (Iden
 			"use --bootstrap with the other nodes in --join, or start once without --peer", ErrRejected, cfg.Dir)
 	}
 	j := joiner{
-		cfg: &cfg, addrs: others, bootstrap: bootstrap, joinKey: node.JoinKey, cluster: node.RepairCluster,
-		start: cfg.Now(), lastStatus: make(map[string]string),
+		cfg: &cfg, addrs: others, bootstrap: bootstrap, joinKey: node.JoinKey,
+		cluster: cmp.Or(cfg.ExpectedCluster, node.RepairCluster),
+		start:   cfg.Now(), lastStatus: make(map[string]string),
 	}
 	identity, err := j.run(ctx)
 	if err == nil {
 		cfg.Logger.Info("joined cluster", "cluster", identity.Cluster, "member", identity.ID)
 	}
 	return identity, err
+}
+
+// checkExpectedCluster returns an error if the node would end up in a cluster other than
+// cfg.ExpectedCluster. joining is the cluster that the node enters if its data directory is empty,
+// or zero for a new one. Call it before datadir.Open, which modifies the directory.
+func checkExpectedCluster(cfg *Config, joining datadir.ID) error {
+	expected := cfg.ExpectedCluster
+	if expected == (datadir.ID{}) {
+		return nil
+	}
+	node, err := datadir.Read(cfg.FS, cfg.Dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return wrapCorruption(err)
+	}
+	if found := cmp.Or(node.Cluster, node.RepairCluster); found != (datadir.ID{}) && found != expected {
+		return fmt.Errorf("%w: data directory %s belongs to cluster %s, but --expected-cluster is %s; "+
+			"check which is the current one", ErrRejected, cfg.Dir, found, expected)
+	}
+	if hasData := node.Ready && !node.Leaving; !hasData && joining != expected {
+		return fmt.Errorf("%w: data directory %s has no data of the expected cluster %s; "+
+			"check --data and --join, or restore a backup if all data is lost",
+			ErrRejected, cfg.Dir, expected)
+	}
+	return nil
 }
 
 // wasMember reports whether a new data directory has left a cluster.
@@ -188,6 +217,9 @@ type Identity struct {
 // bootstrapIdentity returns the Identity of the first member of a new cluster.
 func bootstrapIdentity() Identity { return Identity{datadir.NewID(), bootstrapID} }
 
+const lostDataRemedy = "if the cluster's data is lost, " +
+	"recover from a surviving node or restore a backup"
+
 // joiner holds the state of a call to Join.
 type joiner struct {
 	cfg        *Config
@@ -231,7 +263,9 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 		case err != nil: // the node is unreachable or returned an error, as it does while rejoining
 			j.logStatus("peer unreachable", addr, err.Error())
 		case j.cluster != datadir.ID{} && r.Cluster != j.cluster:
-			j.logStatus("waiting to join", addr, "this address does not belong to the cluster that granted the repair")
+			// This is no approval, so a node that knows its cluster never creates one.
+			j.logStatus("waiting to join", addr,
+				fmt.Sprintf("this address does not belong to cluster %s; %s", j.cluster, lostDataRemedy))
 		case r.Cluster == datadir.ID{} && approvals[r.Name] != "": // an outdated DNS record may hide a member
 			j.logStatus("two join addresses lead to one node", addr, fmt.Sprintf("%s also leads to node %q", approvals[r.Name], r.Name))
 		case r.Cluster == datadir.ID{}:
@@ -240,8 +274,7 @@ func (j *joiner) attempt(ctx context.Context) (Identity, error) {
 				approvals[r.Name] = addr
 			}
 			if !r.Bootstrap && !j.bootstrap {
-				j.logStatus("waiting to join", addr, "neither node has data or --bootstrap; if the cluster's data is lost, "+
-					"recover from a surviving node or restore a backup")
+				j.logStatus("waiting to join", addr, "neither node has data or --bootstrap; "+lostDataRemedy)
 			}
 		case len(members) > 0 && r.Cluster != cluster:
 			return Identity{}, fmt.Errorf("%w: the join addresses belong to different clusters: %s to %s, and %s to %s",

@@ -140,7 +140,7 @@ func TestRepairRejoinsSameCluster(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // limits Join to one attempt
-	if _, err := Join(ctx, cfg, []string{"n1"}, false /* bootstrap */); !strings.Contains(fmt.Sprint(err), "granted the repair") {
+	if _, err := Join(ctx, cfg, []string{"n1"}, false /* bootstrap */); !strings.Contains(fmt.Sprint(err), "does not belong to cluster") {
 		t.Errorf("Join: got %v, want an error that rejects the other cluster", err)
 	}
 }

@@ -37,6 +37,9 @@ type replica struct {
 
 // openDir locks the data directory and initializes it if it is new.
 func (r *replica) openDir() (err error) {
+	if err := checkExpectedCluster(r.cfg, r.cfg.Identity.Cluster); err != nil {
+		return err
+	}
 	r.dir, err = datadir.Open(r.cfg.Dir, datadir.Options{FS: r.cfg.FS, NodeName: r.cfg.NodeName})
 	if err != nil {
 		return err
