@@ -79,10 +79,8 @@ type podSpec struct {
 
 type container struct {
 	Args    []string
-	EnvFrom []struct {
-		ConfigMap struct{ Optional bool } `yaml:"configMapRef"`
-	} `yaml:"envFrom"`
-	Env []struct {
+	EnvFrom []any `yaml:"envFrom"`
+	Env     []struct {
 		Name, Value string
 		From        map[string]map[string]string `yaml:"valueFrom"`
 	}
@@ -234,7 +232,7 @@ func (r *release) buildRoot(root string, files secrets) {
 func (r *release) configure(cmd *exec.Cmd, podName, root string) {
 	cmd.Path, cmd.Dir, cmd.Env = "/quipu", "/", []string{}
 	cmd.Args = slices.Concat([]string{cmd.Path}, r.container().Args)
-	if !r.container().EnvFrom[0].ConfigMap.Optional { // helm template omits the optional ConfigMaps
+	if len(r.container().EnvFrom) > 0 {
 		for name, value := range r.set.Data {
 			cmd.Env = append(cmd.Env, name+"="+value)
 		}
@@ -242,8 +240,6 @@ func (r *release) configure(cmd *exec.Cmd, podName, root string) {
 	for _, v := range r.container().Env {
 		if v.From["fieldRef"]["fieldPath"] == "metadata.name" {
 			v.Value = podName
-		} else if v.From["configMapKeyRef"] != nil {
-			continue // helm template omits the ConfigMap of the location
 		}
 		cmd.Env = append(cmd.Env, v.Name+"="+v.Value)
 		for i, arg := range cmd.Args {
@@ -395,6 +391,35 @@ func TestHelmChartGrowsFromOne(t *testing.T) {
 	}
 }
 
+// TestHelmChartClusterID checks that pods with a cluster ID wait for its data, despite bootstrap.
+func TestHelmChartClusterID(t *testing.T) {
+	t.Parallel()
+	id := strings.Repeat("ab", 16)
+	set := renderChart(t, requiredValues+",auth.insecure=true,bootstrap=true,clusterID="+id)
+	r := newRelease(t, set, secrets{"peer": {"secret": []byte(peerSecret)}}, "" /* token */, nil)
+	for _, n := range r.nodes {
+		n.startAsync()
+	}
+	r.nodes[0].waitForOutput("does not belong to cluster " + id)
+}
+
+// TestHelmChartDependsOnlyOnValues looks for the features of Helm that work differently, or not at
+// all, when another tool applies the rendered chart.
+func TestHelmChartDependsOnlyOnValues(t *testing.T) {
+	impure := regexp.MustCompile(`helm\.sh/hook|\.Release\.(Is|Revision)|\.Capabilities|` +
+		`\b(lookup|now|uuidv4|(rand|gen)[A-Z]\w*)\b`)
+	const dir = "deploy/helm/quipu/templates/"
+	files, err := os.ReadDir("../" + dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range files {
+		if feature := impure.FindString(readRepoFile(t, dir+file.Name())); feature != "" {
+			t.Errorf("%s uses %s", file.Name(), feature)
+		}
+	}
+}
+
 // TestHelmChartOptionalResources renders the parts of the chart that no other test runs.
 func TestHelmChartOptionalResources(t *testing.T) {
 	const secured = requiredValues + ",auth.secretName=auth,tls.secretName=tls,"
@@ -429,9 +454,8 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		requiredValues + ",auth.insecure=true,image.tag=":           "set image.repository and image.tag",
 		requiredValues + ",auth.insecure=true,maintenance.pod=x-0":  "set maintenance.pod",
 
-		requiredValues + ",auth.insecure=true,extraArgs={--data=/data/x}":                "not with extraArgs",
-		requiredValues + ",auth.insecure=true,extraArgs={--bootstrap}":                   "not with extraArgs",
-		requiredValues + ",auth.insecure=true,extraEnv[0].name=QUIPU_CASSANDRA_KEYSPACE": "not with extraArgs",
+		requiredValues + ",auth.insecure=true,clusterID=abc":              "clusterID",
+		requiredValues + ",auth.insecure=true,replicas=1,bootstrap=false": "set clusterID",
 	} {
 		if _, err := helm("template", chartDir, "--set", values); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("--set %s: got %v, want an error with %q", values, err, want)

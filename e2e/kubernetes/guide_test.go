@@ -23,9 +23,6 @@ var machineAddr = os.Getenv("QUIPU_TEST_MACHINE")
 const (
 	serviceHost = "quipu.default.svc.cluster.local"
 	waitTimeout = 5 * time.Minute
-
-	// immutableField is part of the error with which Kubernetes rejects a new selector.
-	immutableField = "updates to statefulset spec"
 )
 
 func TestMain(m *testing.M) {
@@ -40,11 +37,14 @@ func TestMain(m *testing.M) {
 type operator struct {
 	t   *testing.T
 	dir string
+	// functions defines the shell functions that every script can use.
+	functions string
 }
 
 // newOperator returns an operator who empties the namespace when the test ends.
 func newOperator(t *testing.T) *operator {
-	o := &operator{t, t.TempDir()}
+	o := &operator{t: t, dir: t.TempDir()}
+	o.functions = o.section("Set the cluster ID")[0] + o.section("Stop the nodes")[0]
 	if err := os.Symlink(repo.Path(t, "deploy"), filepath.Join(o.dir, "deploy")); err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func newOperator(t *testing.T) *operator {
 			t.Log(out)
 		}
 		o.run("helm uninstall quipu --ignore-not-found",
-			"kubectl delete statefulset,deployment,service,pdb --selector app.kubernetes.io/name=quipu", // of a rendered chart
+			"kubectl delete statefulset,deployment,cronjob,service,pdb --selector app.kubernetes.io/name=quipu", // of a rendered chart
 			"kubectl delete job,pod,pvc,secret,configmap --all")
 	})
 	return o
@@ -78,11 +78,13 @@ func (o *operator) blocks(guide, heading string) (blocks []string) {
 
 func (o *operator) section(heading string) []string { return o.blocks("kubernetes.md", heading) }
 
-// try runs a script, which may use the guide's shell function. It stops at the first command that fails.
+// try runs the parts of a script in one shell. It stops at the first command that fails.
 func (o *operator) try(script ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-eo", "pipefail", "-c", o.section("Install")[3]+strings.Join(script, "\n"))
+	// The option -e ignores a failure within a && b, so also check the status of each part.
+	text := o.functions + strings.Join(script, "\n[ $? -eq 0 ]\n")
+	cmd := exec.CommandContext(ctx, "bash", "-eo", "pipefail", "-c", text)
 	cmd.Dir, cmd.WaitDelay = o.dir, time.Second
 	out, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(out)), err
@@ -128,43 +130,43 @@ func (o *operator) waitForVoters(n int) {
 	o.waitForOutput("kubectl exec quipu-0 -- /quipu node list", fmt.Sprintf(`^NODE.*\n(\S+ +(leader|voter) +alive.*\n){%d}\n`, n))
 }
 
-// revision returns the number of the release's current revision.
-func (o *operator) revision() string {
-	return o.run("helm get all quipu --template {{.Release.Version}}")
+// setClusterID follows the guide's step after an installation.
+func (o *operator) setClusterID() {
+	o.t.Helper()
+	o.run(o.section("Set the cluster ID")[1])
 }
 
-// checkRollbackRefused checks that repeated rollbacks to a revision fail, and then follows the guide.
-func (o *operator) checkRollbackRefused(revision string) {
+// loseVolumes gives the pods empty volumes, before any of them can copy the data from another.
+func (o *operator) loseVolumes(pods ...string) {
 	o.t.Helper()
-	for range 2 {
-		o.checkRefused("helm rollback quipu "+revision, immutableField)
+	o.run("kubectl delete --wait=false pvc data-"+strings.Join(pods, " data-"),
+		"kubectl delete --wait=false pod "+strings.Join(pods, " "))
+	for _, pod := range pods {
+		o.waitForOutput("kubectl get pod "+pod, "0/1 +Running")
 	}
-	o.run(o.section("Roll back")...)
 }
 
-// These scripts apply my-values.yaml like Argo CD, which renders the chart without access to the cluster.
-const (
-	render     = "helm template quipu deploy/helm/quipu --values my-values.yaml"
-	plainSync  = render + " | kubectl apply --server-side --force-conflicts --filename -"
-	forcedSync = render + " | kubectl replace --force --cascade=foreground --filename -"
-)
-
-// saveManifests writes all manifests to saved.yaml, including the record of the location, against the guide's advice.
-const saveManifests = render + " --dry-run=server --take-ownership >saved.yaml"
-
-// recordLocation returns the guide's command that checks my-values.yaml, and lets pods with those values start.
-func (o *operator) recordLocation() string { return o.section("Tools that only render the chart")[0] }
-
-// writeValues writes my-values.yaml, which has the values of the trial and the given lines.
-func (o *operator) writeValues(lines ...string) {
+// replaceCluster follows a section of the guide that creates a new cluster, and starts its nodes.
+func (o *operator) replaceCluster(heading string) {
 	o.t.Helper()
-	o.run("cat deploy/helm/quipu/values-trial.yaml - >my-values.yaml <<END", strings.Join(lines, "\n"), "END")
+	o.run(append(o.section(heading), o.section("Finish a recovery or restore")...)...)
+	o.waitForVoters(3)
 }
 
-// waitForStartRefused waits until a pod cannot start because its location has not been recorded.
-func (o *operator) waitForStartRefused() {
+// checkOtherDataRefused sets a value that selects the data of another cluster. The first pod of
+// the rolling update must refuse it.
+func (o *operator) checkOtherDataRefused(value, pod string) {
 	o.t.Helper()
-	o.waitForOutput("kubectl get pods -o jsonpath={..waiting.message}", `couldn't find key location-|"quipu-location" not found`)
+	o.run("change --set-string " + value)
+	o.waitForOutput("kubectl logs "+pod, "but --expected-cluster is")
+}
+
+// writeFile creates a file in the operator's directory.
+func (o *operator) writeFile(name, text string) {
+	o.t.Helper()
+	if err := os.WriteFile(filepath.Join(o.dir, name), []byte(text), 0o600); err != nil {
+		o.t.Fatal(err)
+	}
 }
 
 // containers identifies the current run of the first three pods.
@@ -192,6 +194,13 @@ func (o *operator) startCassandra() string {
 func (o *operator) install(flags string) {
 	o.t.Helper()
 	o.run(strings.TrimSpace(o.section("Install")[2]) + " --set resources.requests.cpu=100m " + flags)
+}
+
+// uninstall removes the release, and waits until its pods are gone.
+func (o *operator) uninstall() {
+	o.t.Helper()
+	o.run("helm uninstall quipu",
+		"kubectl wait pod --selector app.kubernetes.io/component=node --for delete --timeout 2m")
 }
 
 // takeScheduledBackup waits for a backup that the CronJob starts after the call.

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -110,7 +109,7 @@ func (l *load) checkResend() {
 }
 
 // checkRestore takes a scheduled backup, writes more, and calls restore. The count must then be that of the backup.
-func (l *load) checkRestore(restore func() (output string)) {
+func (l *load) checkRestore(restore func()) {
 	l.t.Helper()
 	l.takeScheduledBackup()
 	inBackup := len(l.ids)
@@ -119,9 +118,7 @@ func (l *load) checkRestore(restore func() (output string)) {
 			l.t.Fatal(err)
 		}
 	}
-	if out := restore(); !strings.Contains(out, "Restored the data") {
-		l.t.Fatalf("got output:\n%s", out)
-	}
+	restore()
 	l.check(inBackup)
 	l.checkResend()
 }

@@ -3,8 +3,10 @@
 # Number of nodes. With the embedded store, it is 3 or 5, or 1 for a trial. Three survive the loss of one node.
 replicas: 3
 
-# Allows the embedded store to create a new, empty cluster. Set it to false once the cluster runs, which restarts no pod. A
-# cluster that has lost its data then waits for a restore, instead of counting from zero. It cannot be set to true again.
+# The ID that "quipu node list" prints, in quotes. Set it once the cluster runs, and update it after a recovery or restore.
+# The nodes then refuse the data of any other cluster, and never create one. Changing it restarts the pods.
+clusterID: ""
+# Allows the embedded store to create a new, empty cluster, unless clusterID is set. Set it to false once the cluster runs.
 bootstrap: true
 
 # Required. No image is published, so build your own.
@@ -35,7 +37,7 @@ tls:
 store: raft
 # The volume of each node, with the embedded store.
 storage:
-  # Kubernetes does not allow changing size and className after installation.
+  # Kubernetes does not allow changing size and className after installation. To enlarge a volume, edit its claim.
   size: 10Gi
   # Empty selects the default storage class.
   className: ""
@@ -65,7 +67,10 @@ backup:
   timeZone: Etc/UTC
   # Number of backups to keep.
   keep: 14
-  # A container that runs after each good backup, with the backups in /backups. It may mount extraVolumes.
+  # A container that runs after each good backup, with the backups in /backups. It may mount extraVolumes. For example:
+  #   image: rclone/rclone
+  #   args: [copy, --immutable, --max-age=7d, --include=/quipu-*.tar, /backups, "s3:BUCKET/quipu"]
+  #   envFrom: [{secretRef: {name: rclone}}] # RCLONE_CONFIG_S3_TYPE and so on
   upload: {}
 
 # Stops all nodes, and runs one idle pod for commands such as "quipu restore".

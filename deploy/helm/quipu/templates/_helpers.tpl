@@ -21,52 +21,6 @@
 {{ .Values.tls.serverName | default (include "quipu.host" .) }}
 {{- end }}
 
-{{/* The values that say where the counters are. Nodes with different locations belong to different clusters. */}}
-{{- define "quipu.location" -}}
-{{- with .Values -}}
-{{- if eq .store "raft" -}}
-store=raft,storage.directory={{ .storage.directory }}
-{{- else if eq .store "cassandra" -}}
-store=cassandra,cassandra.keyspace={{ .cassandra.keyspace }}
-{{- else -}}
-store=bigtable,bigtable.project={{ .bigtable.project }},bigtable.instance={{ .bigtable.instance }},bigtable.table={{ .bigtable.table }}
-{{- end -}}
-{{- end -}}
-{{- end }}
-
-{{/*
-Identifies the location, and marks a single node, which would start even without data. A rollback skips the chart's checks, and so
-does a tool that only renders it. This value is therefore in the StatefulSet's selector, which Kubernetes does not allow to change.
-*/}}
-{{- define "quipu.locationKey" -}}
-location-{{ include "quipu.location" . | sha256sum | trunc 12 }}
-{{- if and (eq .Values.store "raft") (eq (int .Values.replicas) 1) }}-single{{ end }}
-{{- end }}
-
-{{/*
-The key in location.yaml without which a node's pod cannot start, even in a new StatefulSet. It also covers the Cassandra hosts,
-because another database may have a keyspace with the same name.
-*/}}
-{{- define "quipu.startKey" -}}
-{{ include "quipu.locationKey" . }}
-{{- if eq .Values.store "cassandra" }}-hosts-{{ join "," .Values.cassandra.hosts | sha256sum | trunc 12 }}{{ end }}
-{{- end }}
-
-{{/* Is empty unless Helm can read from the cluster. In Argo CD, for example, every lookup returns nothing. */}}
-{{- define "quipu.seesCluster" -}}
-{{ if lookup "v1" "ConfigMap" .Release.Namespace "" }}true{{ end }}
-{{- end }}
-
-{{/* Is empty unless a ConfigMap of location.yaml exists. The argument is a list of the root context and the name's suffix. */}}
-{{- define "quipu.hasRecord" -}}
-{{ if lookup "v1" "ConfigMap" (first .).Release.Namespace (print (include "quipu.name" (first .)) (last .)) }}true{{ end }}
-{{- end }}
-
-{{/* The data of the ConfigMap NAME-location, as YAML. It is empty before the first installation. */}}
-{{- define "quipu.recordedLocation" -}}
-{{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-location" (include "quipu.name" .)) | dig "data" dict | toYaml }}
-{{- end }}
-
 {{/* Selects the pods of one component. The argument is a list of the root context and the component. */}}
 {{- define "quipu.selector" -}}
 app.kubernetes.io/name: quipu

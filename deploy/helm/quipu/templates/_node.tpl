@@ -11,7 +11,6 @@
 metadata:
   labels:
     {{- include "quipu.podLabels" (list . "node") | nindent 4 }}
-    quipu/location: {{ include "quipu.locationKey" . }}
   {{- with .Values.podAnnotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -22,17 +21,13 @@ spec:
   terminationGracePeriodSeconds: 45
   containers:
     - {{ include "quipu.container" . | indent 6 | trim }}
-      # A later source overrides an earlier one. location.yaml explains the optional ones.
+      {{- if $joins }}
       envFrom:
-        {{- if $joins }}
         - configMapRef: {name: {{ $name }}}
-        - configMapRef: {name: {{ $name }}-bootstrapped, optional: true}
-        {{- end }}
-        - configMapRef: {name: {{ $name }}-replaced-{{ include "quipu.startKey" . }}, optional: true}
+      {{- end }}
       env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-        - {name: DATA_LOCATION, valueFrom: {configMapKeyRef: {name: {{ $name }}-location, key: {{ include "quipu.startKey" . }}}}}
         # These let "kubectl exec" run client commands.
         - {name: QUIPU_SERVER, value: "{{ $scheme }}://127.0.0.1:8080"}
         {{- include "quipu.trustEnv" . | nindent 8 }}
@@ -43,6 +38,9 @@ spec:
       args:
         - serve
         - --node=$(POD_NAME)
+        {{- with .Values.clusterID }}
+        - --expected-cluster={{ . }}
+        {{- end }}
         - --http=:8080
         - --resp=:6380
         - --advertise-http=$(POD_NAME).{{ $domain }}:8080

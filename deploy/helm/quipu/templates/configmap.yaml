@@ -1,7 +1,6 @@
 {{- if eq .Values.store "raft" }}
-{{- /* The list has at least three pods, because a refused rollback to one replica still changes this ConfigMap. */}}
 {{- $join := list }}
-{{- range until (max .Values.replicas 3 | int) }}
+{{- range until (int .Values.replicas) }}
 {{- $join = append $join (printf "%s-%d.%s:7400" (include "quipu.name" $) . (include "quipu.podDomain" $)) }}
 {{- end }}
 # A pod reads these variables when it starts, so changing them restarts no pod.

@@ -1,11 +1,12 @@
-{{- if .Values.maintenance.pod }}
-{{- $raft := eq .Values.store "raft" }}
-# An idle pod for "kubectl exec", while the nodes are stopped.
+{{- $hasVolume := and (eq .Values.store "raft") .Values.maintenance.pod -}}
+# An idle pod for "kubectl exec", while the nodes are stopped. At other times it is scaled to zero instead of
+# being left out, because "kubectl apply" would not delete it, and it would hold on to a node's volume.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   {{- include "quipu.metadata" (list . "-maintenance" "maintenance") | nindent 2 }}
 spec:
+  replicas: {{ ternary 0 1 (empty .Values.maintenance.pod) }}
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -23,14 +24,14 @@ spec:
           args: [verify, "-"]
           stdin: true
           env:
-            {{- if $raft }}
+            {{- if $hasVolume }}
             - {name: QUIPU_NODE, value: {{ quote .Values.maintenance.pod }}}
             {{- end }}
             {{- include "quipu.storeEnv" . | nindent 12 }}
           resources: {{ toJson .Values.jobResources }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
-            {{- if $raft }}
+            {{- if $hasVolume }}
             - {name: data, mountPath: /data}
             {{- end }}
             {{- if .Values.maintenance.backups }}
@@ -39,11 +40,10 @@ spec:
             {{- include "quipu.elements" .Values.extraVolumeMounts | nindent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
-        {{- if $raft }}
+        {{- if $hasVolume }}
         - {name: data, persistentVolumeClaim: {claimName: {{ printf "data-%s" .Values.maintenance.pod | quote }}}}
         {{- end }}
         {{- if .Values.maintenance.backups }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote .Values.backup.claimName }}}}
         {{- end }}
         {{- include "quipu.elements" .Values.extraVolumes | nindent 8 }}
-{{- end }}
