@@ -17,7 +17,9 @@ spec:
     {{- include "quipu.node" . | nindent 4 }}
   {{- if eq .Values.store "raft" }}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
