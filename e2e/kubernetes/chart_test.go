@@ -71,7 +71,7 @@ func TestEmbeddedStore(t *testing.T) {
 	o.install("--set-string image.tag=missing")
 	o.waitForOutput("kubectl get pods", "ErrImage|ImagePullBackOff")
 	o.run("change --set-string image.tag=v1 --set antiAffinity=preferred,networkPolicy.enabled=true,extraLabels.team=sre")
-	o.run("kubectl delete pod quipu-0 quipu-1 quipu-2 --wait=false")
+	o.run("stop_nodes quipu-0", "change --set maintenance.pod=")
 	o.setClusterID()
 	o.waitForVoters(3)
 	before := o.containers()
