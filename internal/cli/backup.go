@@ -2,7 +2,6 @@ package cli
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -259,12 +258,12 @@ func (c *backupCmd) download(ctx context.Context, cl *client.Client, to io.Write
 	defer body.Close()
 	backup, err := c.checkHeader(ctx, body)
 	if err != nil {
-		return backupfile.Info{}, 0, sourceError{cmp.Or(context.Cause(ctx), err)}
+		return backupfile.Info{}, 0, sourceError{causeOr(ctx, err)}
 	}
 	info, err := backupfile.Copy(ctx, out, newProgressReader(backup))
 	if err != nil && out.err == nil {
 		const format = "backup failed after %d bytes: %w; if the node ended it, its log has the reason"
-		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, cmp.Or(context.Cause(ctx), err))}
+		return info, out.bytes, sourceError{fmt.Errorf(format, out.bytes, causeOr(ctx, err))}
 	}
 	return info, out.bytes, out.err
 }
@@ -320,4 +319,12 @@ func renameDurably(from, to string) error {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// causeOr returns the reason why ctx has ended, such as a stalled download, or err if it has not.
+func causeOr(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause != nil {
+		return cause
+	}
+	return err
 }

@@ -66,7 +66,7 @@ func (c *backupCmd) request(ctx context.Context, cl *client.Client) (io.ReadClos
 	problem, _ := errors.AsType[problemError](err)
 	i := slices.IndexFunc(c.earlier, func(b earlierBackup) bool { return b.id == problem.Backup })
 	if i < 0 {
-		return nil, sourceError{cmp.Or(context.Cause(ctx), err)}
+		return nil, sourceError{causeOr(ctx, err)}
 	}
 
 	path := c.earlier[i].path
