@@ -18,7 +18,7 @@ type clusterFlags struct {
 	Bootstrap bool     `help:"Create a cluster if neither this node nor any --join node is in one. Set on one node." env:"QUIPU_BOOTSTRAP"`
 
 	// This is not QUIPU_CLUSTER, which a shell may export for the backups of another cluster.
-	ExpectedCluster string `help:"Serve or join only the cluster with this ID; never create one." env:"QUIPU_EXPECTED_CLUSTER" placeholder:"ID"`
+	ExpectedCluster string `help:"Serve or join only this cluster, and never create one." env:"QUIPU_EXPECTED_CLUSTER" placeholder:"ID"`
 
 	AdvertisePeer string `help:"Address that other nodes dial (default: --peer)." env:"QUIPU_ADVERTISE_PEER" placeholder:"ADDR"`
 	AdvertiseHTTP string `help:"HTTP address in node lists (default: --http)." env:"QUIPU_ADVERTISE_HTTP" placeholder:"ADDR"`

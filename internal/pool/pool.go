@@ -332,7 +332,7 @@ func (p *Pool) markCompleted(n int) {
 }
 
 // Close calls Shutdown without a timeout. It can block until the last submission's deadline.
-func (p *Pool) Close() { p.Shutdown(context.Background()) }
+func (p *Pool) Close() { _ = p.Shutdown(context.Background()) }
 
 // Shutdown rejects new submissions and waits for pending submissions to complete. If ctx is done
 // first, queued submissions fail as not applied, in-flight submissions fail as unknown, and the

@@ -177,7 +177,7 @@ func (r *Router) Stats() Stats {
 }
 
 // Close calls Shutdown without a timeout.
-func (r *Router) Close() { r.Shutdown(context.Background()) }
+func (r *Router) Close() { _ = r.Shutdown(context.Background()) }
 
 // Shutdown calls [Pool.Shutdown] on all pools concurrently. The pieces of a split submission that have not
 // reached a pool yet fail as not applied.
