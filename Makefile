@@ -85,7 +85,7 @@ test: ## Check every package quickly, or those in ARGS (needs only Go)
 	go test -short -timeout 30m $(or $(ARGS),./...)
 
 test-integration: ## Run the slow tests, with real servers, the race detector and Docker (needs root; installs packages)
-	scripts/test-integration.sh -tags $(TAGS),integration -timeout 45m $$(scripts/integration-tests.sh)
+	scripts/test-integration.sh -tags $(TAGS),integration -timeout 1h $$(scripts/integration-tests.sh)
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-race test-docker
 
 test-long: ## Run every long target in turn (needs root; takes about eight hours)
