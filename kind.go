@@ -91,7 +91,7 @@ var kinds = [...]kindInfo{
 	KindExpire:      {name: "expire", args: ArgName | ArgExpiry},
 	KindDropTenant:  {name: "dropTenant"},
 	KindDropAll:     {name: "dropAll"},
-	KindGetField:    {name: "getField", on: KindHash, read: true, args: ArgName | ArgField},
+	KindGetField:    {name: "getField", on: KindHash, read: true, args: ArgName | ArgField | ArgIfNew},
 	KindAddField:    {name: "addField", on: KindHash, creates: true, args: ArgName | ArgField | ArgDelta | ArgIntegerOnly},
 	KindSetField:    {name: "setField", on: KindHash, creates: true, args: ArgName | ArgField | ArgValue | ArgIfNew},
 	KindRemoveField: {name: "removeField", on: KindHash, args: ArgName | ArgField},

@@ -120,8 +120,8 @@ const (
 	IfAbsent
 	// IfExists requires the name to exist.
 	IfExists
-	// IfItemAbsent requires that Op.Member does not exist for KindAddItem and KindSetField, and that Options.NewName
-	// does not exist for KindRename. It is only for those operations.
+	// IfItemAbsent requires that Op.Member does not exist for KindAddItem, KindGetField and KindSetField, and that
+	// Options.NewName does not exist for KindRename. It is only for those operations.
 	IfItemAbsent
 )
 

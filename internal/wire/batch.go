@@ -54,7 +54,7 @@ type Op struct {
 	IntegerOnly bool     `json:"integerOnly,omitempty" doc:"For add, addField, reset and delete: fail if the value has a fraction."`
 	Item        NonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
 	Field       NonEmpty `json:"field,omitempty" doc:"For getField, addField, setField and removeField."`
-	IfNew       bool     `json:"ifNew,omitempty" doc:"For addItem and setField: fail if the item or field exists. Not with ifRevision."`
+	IfNew       bool     `json:"ifNew,omitempty" doc:"For addItem, getField and setField: fail if the member exists. Not with ifRevision."`
 	Key         *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
 	IfRevision  *uint64  `json:"ifRevision,omitempty" format:"uint64" doc:"Apply only at this revision. 0 means that the name is absent."`
 	Bounds
@@ -184,7 +184,7 @@ func (j *Op) Parse(headerID quipu.RequestID, allowHidden bool) (quipu.Op, error)
 	}
 	if j.IfNew {
 		if !kind.Accepts(quipu.ArgIfNew) || j.IfRevision != nil {
-			return op, quipu.Invalid("ifNew", "is allowed only with addItem and setField, and not with ifRevision")
+			return op, quipu.Invalid("ifNew", "is allowed only with addItem, getField and setField, and not with ifRevision")
 		}
 		options.If.Kind = quipu.IfItemAbsent
 	}

@@ -17,7 +17,7 @@ var eventHashes = [2]string{"hash-a", "hash-b"}
 
 var eventValue = quipu.Decimal{Fraction: quipu.FractionScale / 10}
 
-// exerciseEvent counts one event without a request ID. A hidden name or item in the same atomic group rejects
+// exerciseEvent counts one event without a request ID. A hidden name, item or field in the same atomic group rejects
 // duplicates, so the client resends the group until it knows that the event was counted.
 func (s *Sim) exerciseEvent(client int, next func()) {
 	s.clients.lastNameSuffix++
@@ -35,6 +35,13 @@ func (s *Sim) exerciseEvent(client int, next func()) {
 	addField := add
 	addField.Kind, addField.Name, addField.Member = quipu.KindAddField, rename.Options.NewName, fmt.Sprint("f", s.rng.IntN(3))
 	ops := []quipu.Op{add, rename, addField, record} // the record comes last, so that a duplicate needs a rollback
+	if s.clients.lastNameSuffix%3 == 0 {
+		check := quipu.Op{Kind: quipu.KindGetField, Tenant: eventTenant, Name: naming.HiddenPrefix + "ids", Member: id}
+		record = check
+		record.Kind = quipu.KindSetField
+		check.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+		ops = []quipu.Op{add, rename, addField, check, record}
+	}
 
 	var send func()
 	send = func() {

@@ -43,6 +43,8 @@ func testHashes(h *harness) {
 		{addField("n", "a", 5), ok, 5, 0, changed | found},
 		{setField("n", "b", -7, ifItemAbsent()), ok, -7, 0, changed},
 		{setField("n", "b", 1, ifItemAbsent()), quipu.CodePrecondition, -7, -7, none},
+		{item(quipu.KindGetField, "n", "b", ifItemAbsent()), quipu.CodePrecondition, -7, -7, none},
+		{item(quipu.KindGetField, "n", "c", ifItemAbsent()), ok, 0, 0, none},
 		{addField("n", "b", math.MinInt64), quipu.CodeOverflow, -7, -7, none},
 		{countFields("n"), ok, 2, 2, none},
 		{half, ok, 5, 5, changed | found},
