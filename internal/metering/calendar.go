@@ -21,10 +21,11 @@ import (
 // hash's revision, so one watch covers all of it.
 const CalendarHash = naming.HiddenPrefix + "zone"
 
-// The fields of CalendarHash.
+// The fields of CalendarHash. Package usage has more, which start with "ids/".
 const (
 	// ZoneField holds a hash of the time zone's name, so that a point read identifies a zone that this process has loaded.
-	ZoneField = "zone"
+	// A calendar without this field has an earlier format.
+	ZoneField = "timeZone"
 	// zoneNamePrefix, followed by the time zone's name, is a field whose value is unused.
 	zoneNamePrefix = "zone="
 	closedField    = "closed"   // Calendar.ClosedBefore in Unix milliseconds, or 0
@@ -67,25 +68,35 @@ type Calendar struct {
 	ClosedBefore time.Time
 	// HasErasures is true if the erasure of any subject has begun.
 	HasErasures bool
-
-	revision uint64 // of CalendarHash
+	// Revision is that of CalendarHash.
+	Revision uint64
 }
 
-// Watch returns a watch that fails if, since the read, the tenant has been deleted, a period has been closed, or an
-// erasure has begun. Every group that depends on the calendar must have this watch. The calendar must be fixed.
+// Watch returns a watch that fails if, since the read, the tenant has been deleted or a field of CalendarHash has
+// changed. Every group that depends on the calendar must have this watch. The calendar must be fixed.
 func (c *Calendar) Watch() store.Watch {
-	return store.Watch{Tenant: c.Tenant, Name: CalendarHash, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: c.revision}}
+	return store.Watch{Tenant: c.Tenant, Name: CalendarHash, If: quipu.Precondition{Kind: quipu.IfRevision, Revision: c.Revision}}
 }
 
 // CloseOp returns the operation that sets ClosedBefore. It must be committed with the watch.
 func (c *Calendar) CloseOp(before time.Time) quipu.Op {
-	return calendarOp(quipu.KindSetField, c.Tenant, closedField, before.UnixMilli())
+	return c.SetOp(closedField, before.UnixMilli())
 }
 
 // ErasureOp returns the operation that sets HasErasures, and makes the watches of earlier reads fail. It must be committed
 // with the watch.
 func (c *Calendar) ErasureOp() quipu.Op {
 	return calendarOp(quipu.KindAddField, c.Tenant, erasuresField, 1)
+}
+
+// GetOp returns the operation that reads a field of CalendarHash.
+func (c *Calendar) GetOp(field string) quipu.Op {
+	return calendarOp(quipu.KindGetField, c.Tenant, field, 0)
+}
+
+// SetOp returns the operation that sets a field of CalendarHash. It must be committed with a watch.
+func (c *Calendar) SetOp(field string, value int64) quipu.Op {
+	return calendarOp(quipu.KindSetField, c.Tenant, field, value)
 }
 
 func calendarOp(kind quipu.Kind, tenant, field string, value int64) quipu.Op {
@@ -105,7 +116,10 @@ func ReadCalendar(ctx context.Context, r store.Reader, cfg *Config, tenant strin
 		return nil, err
 	}
 	zone, closed, erasures := &results[0], results[1].Value.Whole, results[2].Value.Whole
-	c := &Calendar{Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0, revision: zone.Revision}
+	if zone.Existed && !zone.MemberExisted {
+		return nil, errOldFormat
+	}
+	c := &Calendar{Tenant: tenant, Now: time.UnixMilli(zone.Now), Fixed: zone.Existed, HasErasures: erasures > 0, Revision: zone.Revision}
 	if c.Fixed {
 		c.Location, err = storedZone(ctx, r, tenant, zone.Value.Whole)
 	} else {

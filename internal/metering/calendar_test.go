@@ -95,13 +95,17 @@ func TestUnknownStoredZone(t *testing.T) {
 
 // TestOldFormat checks that a tenant whose event IDs and rollups have other names does not look like a new tenant.
 func TestOldFormat(t *testing.T) {
-	b := newBackend(t)
-	old := quipu.Op{Kind: quipu.KindSet, Tenant: "t", Name: CalendarHash, Value: quipu.Int(zoneHash("UTC"))}
-	if _, err := Commit(t.Context(), b, []quipu.Op{old}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := FixCalendar(t.Context(), b, &Config{}, "t"); err == nil || !strings.Contains(err.Error(), "earlier build") {
-		t.Errorf("got %v, want an error about the format", err)
+	for _, old := range []quipu.Op{
+		{Kind: quipu.KindSet, Tenant: "t", Name: CalendarHash, Value: quipu.Int(zoneHash("UTC"))},
+		calendarOp(quipu.KindSetField, "t", "zone", zoneHash("UTC")),
+	} {
+		b := newBackend(t)
+		if _, err := Commit(t.Context(), b, []quipu.Op{old}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := FixCalendar(t.Context(), b, &Config{}, "t"); err == nil || !strings.Contains(err.Error(), "earlier build") {
+			t.Errorf("after %v: got %v, want an error about the format", old.Kind, err)
+		}
 	}
 }
 

@@ -5,10 +5,10 @@
 // whose preconditions check that the state is unchanged. An effect and its deduplication record are always in the
 // same group. Their state has hidden names (see naming.HiddenPrefix), which continue as follows:
 //
-//	zone    the tenant's time zone and closing time (calendar.go)
+//	zone    the tenant's time zone, closing time and list of ID hashes (calendar.go)
 //	months  the months that have history, and when it expires (rollup.go)
 //	b/      rollups (rollup.go)
-//	e/      event IDs (package usage)
+//	e/      event IDs and deadlines (package usage)
 //	o/      OTLP streams and points (package otlp)
 //	q/      quotas and reservations (package quota, which writes with calls instead of groups)
 //	s/      scrape markers (package scrape)

@@ -134,7 +134,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	if err != nil {
 		return err
 	}
-	// An event has up to eleven operations, but only one group exists at a time.
+	// An event has about a dozen operations, but only one group exists at a time.
 	const eventBytes, groupBytes = 6 << 10, 8 * limit.BatchBytes
 	if err := connOf(r).reserve(min(len(events)*eventBytes, groupBytes)); err != nil {
 		return err
@@ -146,7 +146,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.deadline)
 	defer cancel()
-	statuses, err := usage.Record(ctx, a.backend, a.metering, op.Tenant, events)
+	statuses, err := a.recorder.Record(ctx, op.Tenant, events)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering/quota"
+	"github.com/quipudb/quipu/internal/metering/usage"
 	"github.com/quipudb/quipu/internal/wire"
 )
 
@@ -87,7 +88,7 @@ func (s *Server) routeTable() []route {
 	table := slices.Concat(
 		nameAPI{e, cfg.AllowFlush}.routes(),
 		batchAPI{e}.routes(),
-		usageAPI{e, &cfg.Metering}.routes(),
+		usageAPI{e, &cfg.Metering, usage.NewRecorder(e.backend, &cfg.Metering)}.routes(),
 		quotaAPI{e, quota.Service{Backend: e.backend, Config: &cfg.Metering}}.routes(),
 		scrapeAPI{e, cfg.Backend}.routes(),
 		otlpAPI{s.otlp, cfg.Limits, e.gate}.routes(),

@@ -22,6 +22,7 @@ import (
 type usageAPI struct {
 	*executor
 	metering *metering.Config
+	recorder *usage.Recorder
 }
 
 func (a usageAPI) routes() []route {

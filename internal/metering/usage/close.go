@@ -7,6 +7,7 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
 )
 
 // Close closes the periods that end at or before the given time, and returns the new calendar. before is a date in the
@@ -42,15 +43,18 @@ func Close(ctx context.Context, b metering.Backend, cfg *metering.Config, tenant
 			return errOutdated
 		}
 		c.ClosedBefore = t
-		_, err := commitWithCalendar(ctx, b, c, c.CloseOp(t))
+		_, err := commitWithCalendar(ctx, b, c, []quipu.Op{c.CloseOp(t)})
 		return err
 	})
 	return c, err
 }
 
-// commitWithCalendar applies ops, which have no preconditions, as an atomic group. It returns errOutdated if c has changed.
-func commitWithCalendar(ctx context.Context, b metering.Backend, c *metering.Calendar, ops ...quipu.Op) ([]quipu.Result, error) {
-	results, err := metering.Commit(ctx, b, ops, c.Watch())
+// commitWithCalendar applies ops, which have no preconditions, as an atomic group. It returns errOutdated if c has
+// changed, or if one of the other watches fails.
+func commitWithCalendar(
+	ctx context.Context, b metering.Backend, c *metering.Calendar, ops []quipu.Op, watches ...store.Watch,
+) ([]quipu.Result, error) {
+	results, err := metering.Commit(ctx, b, ops, append(watches, c.Watch())...)
 	if errors.Is(err, quipu.ErrPrecondition) {
 		return nil, errOutdated
 	}

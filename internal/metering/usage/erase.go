@@ -102,7 +102,8 @@ func (e *eraser) begin(ctx context.Context, cfg *metering.Config) error {
 		e.revision = earlier.revision
 		return err
 	}
-	results, err := commitWithCalendar(ctx, e.backend, c, e.setTombstone(inProgress, quipu.Expiry{Mode: quipu.ExpiryRemove}), c.ErasureOp())
+	ops := []quipu.Op{e.setTombstone(inProgress, quipu.Expiry{Mode: quipu.ExpiryRemove}), c.ErasureOp()}
+	results, err := commitWithCalendar(ctx, e.backend, c, ops)
 	if err == nil {
 		e.revision = results[0].Revision
 	}

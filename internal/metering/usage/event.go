@@ -2,16 +2,16 @@
 //
 // # Deduplication
 //
-// An accepted event leaves a record: a hidden counter that is named after the event's metric and ID, and holds a hash
-// of its content. The record is created with the precondition IfAbsent, in the same atomic group as the updates of the total
-// and the rollups.
+// An accepted event leaves a record: a field of a hidden hash, which is named after the event's metric and ID, and holds a
+// checksum of its content. The record is created in the same atomic group as the updates of the total and the rollups, and
+// that group requires it to be absent. See ids.go.
 //
 // Records expire, so an event must be rejected before its record can be gone. The age limit alone does not ensure
-// that, because it can be raised, and can differ between nodes. Therefore the first event that is dated in a UTC day
-// stores a deadline for that day, which never changes. Two rules then hold on every node:
+// that, because it can be raised, and can differ between nodes. Therefore each metric has a deadline for each UTC day.
+// It is stored before the first such event is accepted, and then never changes. Two rules then hold on every node:
 //
-//  1. An event is committed only before the deadline of its day. The group itself checks this, against log time.
-//  2. The record of an event expires after the deadline of its day.
+//  1. An event is committed only before its deadline. The group itself checks this, against log time.
+//  2. The record of an event expires after its deadline.
 //
 // A deadline is stored for longer than any age limit.
 //
@@ -22,8 +22,10 @@
 package usage
 
 import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/base64"
 	"encoding/binary"
-	"fmt"
 	"strings"
 	"time"
 
@@ -31,11 +33,12 @@ import (
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
 )
 
 const (
-	recordPrefix   = naming.HiddenPrefix + "e/id/"
+	idHashPrefix   = naming.HiddenPrefix + "e/ids/"
 	deadlinePrefix = naming.HiddenPrefix + "e/day/"
 	guardName      = naming.HiddenPrefix + "e/guard"
 
@@ -65,16 +68,35 @@ func ValidateSubject(s string) error {
 	return nil
 }
 
-// recordName returns the name of the event's record. It has only a hash of the metric, because both that and the ID can
-// be too long to fit together.
-func (e *Event) recordName() string {
+func (e *Event) metric() string {
 	metric, _, _ := strings.Cut(e.Series, "{")
-	return fmt.Sprintf("%s%016x%s", recordPrefix, xxhash.Sum64String(metric), e.ID)
+	return metric
 }
 
-// hash identifies the content of an event. Hashes are stored, so the encoding must not change. An omitted time is not
+// recordField returns the name of the event's record: 120 bits of the SHA-256 of its metric and ID. Among a trillion
+// records, the chance of any collision is below one in a trillion.
+func (e *Event) recordField() string {
+	var buf [128]byte
+	text := append(buf[:0], e.metric()...)
+	text = append(text, 0)
+	sum := sha256.Sum256(append(text, e.ID...))
+	return base64.RawURLEncoding.EncodeToString(sum[:120/8])
+}
+
+// addTo adds the event to its total, and to its history at the given time.
+func (e *Event) addTo(tally *metering.Tally, at time.Time) {
+	if e.Item == "" {
+		tally.Add(e.Series, e.Value)
+		tally.AddHistory(e.Series, e.Subject, at, e.Value)
+	} else {
+		tally.AddItem(e.Series, e.Item)
+		tally.AddItemHistory(e.Series, e.Subject, at, e.Item)
+	}
+}
+
+// checksum identifies the content of an event. It is stored, so the encoding must not change. An omitted time is not
 // replaced by the time of arrival, which differs in each retry.
-func (e *Event) hash() int64 {
+func (e *Event) checksum() int64 {
 	var buf [256]byte
 	b := buf[:0]
 	for _, text := range [...]string{e.Series, e.Subject, e.Item} {
@@ -86,7 +108,7 @@ func (e *Event) hash() int64 {
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Time.Unix()))
 		b = binary.BigEndian.AppendUint32(b, uint32(e.Time.Nanosecond()))
 	}
-	return int64(xxhash.Sum64(b))
+	return cmp.Or(int64(xxhash.Sum64(b)), 1) // 0 is the value of an absent field
 }
 
 // Status is the result of one event. Only an event with the status Accepted has changed anything.
@@ -98,7 +120,7 @@ const (
 	Accepted
 	Duplicate    // an event with the same metric, ID and content was accepted earlier
 	Conflict     // an event with the same metric and ID but different content was accepted earlier
-	TooOld       // beyond the age limit, or the deadline of its day has passed
+	TooOld       // beyond the age limit, or its deadline has passed
 	TooNew       // more than limit.EventFuture ahead of log time
 	Closed       // dated before the tenant's closing time
 	Erased       // dated before the end of its subject's erasure

@@ -41,7 +41,7 @@ func TestDuplicatesAndConflicts(t *testing.T) {
 	f.expectTotal("d", "3")
 	f.expectRows("name=c", "2026-03-10T00:00:00Z,2.5", "2026-03-11T00:00:00Z,-0.5")
 
-	if got, err := Record(t.Context(), f, &f.cfg, "another", []Event{timed}); err != nil || got[0] != Accepted {
+	if got, err := f.recorder.Record(t.Context(), "another", []Event{timed}); err != nil || got[0] != Accepted {
 		t.Errorf("the same ID in another tenant: got %v, %v; want accepted", got, err)
 	}
 }
@@ -113,6 +113,7 @@ func TestDelayedCommit(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
 	event := add("a", "c", "1", at(noon))
 	f.acceptAll(event)
+	f.recorder = f.newRecorder() // a group from the cache would fail after a few seconds anyway
 	f.beforeCommit = f.once(func() { f.advance(limit.EventAge + 2*day) })
 	f.expect("too-old", event)
 	f.expectTotal("c", "1")
@@ -264,7 +265,7 @@ func retryWhileCounting(f *fixture, events []Event) (attempts int) {
 	counted := 0
 	for attempts = 1; ; attempts++ {
 		ctx, cancel := context.WithTimeout(f.t.Context(), limit.Deadline)
-		statuses, err := Record(ctx, slowBackend{f}, &f.cfg, tenant, events)
+		statuses, err := NewRecorder(slowBackend{f}, &f.cfg).Record(ctx, tenant, events)
 		cancel()
 		if err == nil {
 			want := append(slices.Repeat([]Status{Duplicate}, counted), slices.Repeat([]Status{Accepted}, len(events)-counted)...)
@@ -381,7 +382,7 @@ func TestAgainstModel(t *testing.T) {
 // TestHashIsStable checks the stored form of an event's content. A change would turn duplicates into conflicts.
 func TestHashIsStable(t *testing.T) {
 	timed, untimed := add("a", `c{k="v"}`, "1.5", at(noon)), item("a", "s", "x", nil)
-	if got, want := fmt.Sprint(timed.hash(), untimed.hash()), "-3392969418773490916 -2198673517144410546"; got != want {
+	if got, want := fmt.Sprint(timed.checksum(), untimed.checksum()), "-3392969418773490916 -2198673517144410546"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

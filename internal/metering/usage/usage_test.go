@@ -28,6 +28,11 @@ type fixture struct {
 	cfg    metering.Config
 	limits limit.Tenants
 	nowMs  atomic.Int64
+	// The monotonic clock of recorder is uptime, which advance does not move. Tests therefore run with a stale cache.
+	recorder *Recorder
+	uptime   time.Duration
+	// rounds counts the calls of Read and Do.
+	rounds atomic.Int64
 	// beforeCommit, if not nil, is called before each submission that has groups. It returns the fault to inject.
 	beforeCommit func() memstore.Fault
 	// beforeList, if not nil, is called before each listing. Its error makes the listing fail.
@@ -47,7 +52,14 @@ func newFixture(t *testing.T, zone, now string) *fixture {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.Close)
+	f.recorder = f.newRecorder()
 	return f
+}
+
+func (f *fixture) newRecorder() *Recorder {
+	r := NewRecorder(f, &f.cfg)
+	r.cache.now = func() time.Time { return time.Time{}.Add(f.uptime) }
+	return r
 }
 
 func (f *fixture) now() time.Time { return time.UnixMilli(f.nowMs.Load()) }
@@ -66,6 +78,7 @@ func (f *fixture) apply(op quipu.Op) quipu.Result {
 
 // Do implements metering.Backend.
 func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result) {
+	f.rounds.Add(1)
 	fault := memstore.NoFault
 	if f.beforeCommit != nil && groups != nil {
 		fault = f.beforeCommit()
@@ -79,6 +92,12 @@ func (f *fixture) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, 
 			results[i] = quipu.Result{Code: code}
 		}
 	}
+}
+
+// Read implements store.Reader.
+func (f *fixture) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {
+	f.rounds.Add(1)
+	return f.Pool.Read(ctx, ops, results)
 }
 
 // List implements store.Reader.
@@ -140,7 +159,7 @@ func (e Event) of(subject string) Event {
 }
 
 func (f *fixture) record(events ...Event) ([]Status, error) {
-	return Record(f.t.Context(), f, &f.cfg, tenant, events)
+	return f.recorder.Record(f.t.Context(), tenant, events)
 }
 
 // expect records events. want lists their statuses.

@@ -1,0 +1,93 @@
+package usage
+
+import (
+	"strings"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/quipudb/quipu/internal/metering"
+)
+
+// A read takes a consensus round, as a commit does. So a request first tries to commit with what a recent request has read.
+// Its groups check everything that can have changed since:
+//
+//   - The calendar's watch covers the calendar and the list of ID hashes. It also fails if the deadlines were
+//     deleted with their tenant.
+//   - The guard fails if log time is more than maxCachedLag past the read, for example because this machine was suspended.
+//   - If the tenant has erasures, watches require that the events' subjects have no tombstones.
+//
+// If a check fails, the request reads again. A rejection has no commit that could check it, so it never comes from the cache.
+const (
+	cacheTTL     = time.Second
+	maxCachedLag = 5 * time.Second
+
+	maxCachedTenants   = 4096
+	maxCachedDeadlines = 16384
+)
+
+// cache is safe for concurrent use.
+type cache struct {
+	now       func() time.Time // a monotonic clock
+	tenants   *lru.Cache[string, cachedTenant]
+	deadlines *lru.Cache[cachedDay, deadline]
+}
+
+type cachedTenant struct {
+	calendar metering.Calendar
+	ids      idList
+	readAt   time.Time
+}
+
+// cachedDay has the calendar's revision, so that the deadlines of a deleted tenant do not apply to its successor.
+type cachedDay struct {
+	tenant   string
+	revision uint64
+	day      metricDay
+}
+
+func newCache() *cache {
+	// lru.New fails only for a size below 1.
+	tenants, _ := lru.New[string, cachedTenant](maxCachedTenants)
+	deadlines, _ := lru.New[cachedDay, deadline](maxCachedDeadlines)
+	return &cache{now: time.Now, tenants: tenants, deadlines: deadlines}
+}
+
+// saveToCache stores what r has read. readAt is the monotonic time at which the read of the calendar returned.
+func (r *request) saveToCache(readAt time.Time) {
+	calendar := *r.calendar
+	calendar.Tenant = strings.Clone(r.tenant) // it can be part of a long URL
+	r.cache.tenants.Add(calendar.Tenant, cachedTenant{calendar, r.ids, readAt})
+	for key, d := range r.deadlines {
+		r.cache.deadlines.Add(cachedDay{calendar.Tenant, calendar.Revision, key}, d)
+	}
+}
+
+// loadFromCache sets r.view from the cache, and reports whether it admits every event.
+func (r *request) loadFromCache() bool {
+	cached, ok := r.cache.tenants.Get(r.tenant)
+	age := r.cache.now().Sub(cached.readAt)
+	if !ok || age > cacheTTL {
+		return false
+	}
+	r.view = view{
+		calendar:    &cached.calendar,
+		ids:         cached.ids,
+		deadlines:   make(map[metricDay]deadline),
+		cachedUntil: cached.calendar.Now.Add(maxCachedLag).UnixMilli(),
+	}
+	r.calendar.Now = r.calendar.Now.Add(age)
+	for i := range r.events {
+		e := &r.events[i]
+		key := r.dayOf(e)
+		d, ok := r.deadlines[key]
+		if !ok {
+			d, ok = r.cache.deadlines.Get(cachedDay{r.tenant, r.calendar.Revision, key})
+			r.deadlines[key] = d
+		}
+		if !ok || d.hasPassed(r.calendar.Now) || r.checkTime(e) != undecided {
+			return false
+		}
+	}
+	return true
+}

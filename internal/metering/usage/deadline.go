@@ -1,0 +1,67 @@
+package usage
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+)
+
+// metricDay identifies the events that share a deadline.
+type metricDay struct {
+	metric string
+	start  int64 // of a UTC day, in Unix milliseconds
+}
+
+func (d metricDay) end() time.Time { return time.UnixMilli(d.start).Add(day) }
+
+func (d metricDay) deadlineName() string {
+	return deadlinePrefix + time.UnixMilli(d.start).UTC().Format(time.DateOnly) + "/" + d.metric
+}
+
+// keepUntil returns a time, in Unix milliseconds, at which the day is beyond every age limit.
+func (d metricDay) keepUntil() int64 { return d.end().Add(limit.MaxEventAge + day).UnixMilli() }
+
+// deadline is the state of a deadline's counter, in Unix milliseconds. It is zero if the counter is absent.
+type deadline struct{ value, expireAt int64 }
+
+func deadlineOf(r *quipu.Result) deadline { return deadline{r.Value.Whole, r.ExpireAt} }
+
+func (d deadline) hasPassed(now time.Time) bool { return d.value <= now.UnixMilli() }
+
+// A new deadline expires after unusedDeadlineTTL, unless a group of events extends it to keepUntil. Otherwise a sender
+// that invents names would leave a counter for ten years with each event that the name limit rejects.
+const unusedDeadlineTTL = time.Hour
+
+// createDeadlines stores each of r.deadlines that is absent.
+func (r *request) createDeadlines(ctx context.Context) error {
+	options := &quipu.Options{
+		If:     quipu.Precondition{Kind: quipu.IfAbsent},
+		Expiry: quipu.Expiry{Mode: quipu.ExpirySet, Ms: unusedDeadlineTTL.Milliseconds()},
+	}
+	var missing []metricDay
+	for key, d := range r.deadlines {
+		if d == (deadline{}) {
+			missing = append(missing, key)
+		}
+	}
+	const maxOpBytes = 2 * quipu.MaxNameBytes
+	for keys := range slices.Chunk(missing, limit.BatchBytes/maxOpBytes) {
+		ops, results := make([]quipu.Op, len(keys)), make([]quipu.Result, len(keys))
+		for i, key := range keys {
+			value := quipu.Int(key.end().Add(r.cfg.MaxEventAge()).UnixMilli())
+			ops[i] = quipu.Op{Kind: quipu.KindSet, Tenant: r.tenant, Name: key.deadlineName(), Value: value, Options: options}
+		}
+		r.backend.Do(ctx, ops, nil, results)
+		for i, key := range keys {
+			// If another request was first, the precondition fails and the result holds the deadline of that request.
+			if code := results[i].Code; code != quipu.CodeOK && code != quipu.CodePrecondition {
+				return results[i].Err()
+			}
+			r.deadlines[key] = deadlineOf(&results[i])
+		}
+	}
+	return nil
+}
