@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
@@ -31,12 +30,11 @@ func (s Service) List(ctx context.Context, req store.ListRequest) (quotas []Stat
 	if err := v.load(periods...); err != nil {
 		return nil, "", err
 	}
-	periods = slices.DeleteFunc(periods, func(p *period) bool { return p.storedExpireAt == 0 }) // it expired after the listing
+	periods = slices.DeleteFunc(periods, func(p *period) bool { return !p.exists }) // it expired after the listing
 	var following []*period
 	for i, p := range periods {
-		if !p.contains(v.Now) {
-			p.quota.Limit, p.quota.StartDate = p.limit, time.Unix(p.startDate.Whole, 0).UTC()
-			periods[i] = v.periodAfter(p, p.quota)
+		if !p.isCurrent(v.Now) {
+			periods[i] = v.periodAfter(p, p.lastSettings())
 			following = append(following, periods[i])
 		}
 	}

@@ -247,7 +247,7 @@ func FuzzModel(f *testing.F) {
 				m.advance(d)
 			}
 		}
-		f.advance(limit.SettleTime + time.Hour)
+		f.advance(time.Hour + limit.MaxReservationTimeout + limit.SettleTime)
 		if got := f.stored(prefix); len(got) != 0 || len(m.admissions) < 20 {
 			t.Errorf("%d admissions left %v; want many, and all names expired", len(m.admissions), got)
 		}

@@ -3,7 +3,6 @@ package quota
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"strconv"
 	"time"
@@ -13,14 +12,19 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// The hash of a period has the fields of state, and one hold for each second in which open reservations expire. A hold is
+// A period is three counters, which expire together. Counters are cheaper than the fields of a hash, because they stay cached
+// after a checkpoint, and the store can load them before a call.
+//
+// A period's first reservation adds a hash. It has one hold for each second in which open reservations expire. A hold is
 // the field "hold/UNIXTIME", and its value is the sum of those reservations.
 //
-// Nothing runs when a reservation expires. Instead, the state caches the sum of the holds, together with the time at which
+// Nothing runs when a reservation expires. Instead, the hash caches the sum of the holds, together with the time at which
 // the first of them expires. From that time on, reads compute the sum again, until a write stores it.
 
 const (
-	holdPrefix = "hold/"
+	holdPrefix       = "hold/"
+	reservedField    = "reserved"
+	firstExpiryField = "firstExpiry"
 	// maxRemovedHolds limits the expired holds that one write removes from a period, and thereby the size of its effects.
 	// A write adds at most one hold, so expired holds cannot accumulate.
 	maxRemovedHolds = 8
@@ -28,45 +32,62 @@ const (
 
 func holdField(expiry int64) string { return holdPrefix + strconv.FormatInt(expiry, 10) }
 
-// state holds the fixed fields of a period's hash. Times are Unix times in seconds.
+// state is the stored part of a period. Times are Unix times in seconds.
 type state struct {
-	end              quipu.Decimal
-	limit, startDate quipu.Decimal // of the last admitted request
-	used, reserved   quipu.Decimal
-	firstExpiry      quipu.Decimal // no hold expires earlier; 0 if there are no holds
+	start          int64
+	startDate      time.Time     // of the last admitted request
+	limit          quipu.Decimal // of the last admitted request
+	used, reserved quipu.Decimal
+	firstExpiry    int64 // no hold expires earlier; 0 if there are no holds
+	expireAt       int64 // of the period's names
 }
 
-var fieldNames = [...]string{"end", "limit", "startDate", "used", "reserved", "firstExpiry"}
-
-// fields returns the fields in the order of fieldNames.
-func (s *state) fields() [len(fieldNames)]*quipu.Decimal {
-	return [...]*quipu.Decimal{&s.end, &s.limit, &s.startDate, &s.used, &s.reserved, &s.firstExpiry}
+// startCounter returns the value of the counter "start". Its whole part is s.start. The last eight digits of its fraction are
+// s.startDate as YYYYMMDD.
+func (s *state) startCounter() quipu.Decimal {
+	year, month, day := s.startDate.Date()
+	return quipu.Decimal{Whole: s.start, Fraction: uint64(year*1e4 + int(month)*100 + day)}
 }
+
+// parseStartCounter is the reverse of startCounter.
+func parseStartCounter(value quipu.Decimal) (start int64, startDate time.Time) {
+	date := int(value.Fraction)
+	return value.Whole, time.Date(date/1e4, time.Month(date/100%100), date%100, 0, 0, 0, 0, time.UTC)
+}
+
+// periodNames holds the hidden names of a period.
+type periodNames struct{ start, limit, used, holds string }
+
+func (n *periodNames) all() []string { return []string{n.start, n.limit, n.used, n.holds} }
 
 // period is one period of a quota.
 type period struct {
 	quota Quota
-	start int64 // Unix time
-	name  string
+	end   int64 // Unix time
+	names periodNames
 	state
-	expireAt     int64    // of the hash, in Unix milliseconds
 	expiredHolds []string // for the next write to remove
 
 	// These fields describe the stored data.
-	isLatest       bool // the quota's counter q/latest has this period
-	stored         state
-	storedExpireAt int64 // 0 if the hash does not exist
-	revision       uint64
+	isLatest      bool // the quota's counter q/latest has this period
+	exists        bool
+	stored        state
+	hasHolds      bool // the hash exists
+	holdsRevision uint64
 }
 
-func newPeriod(q Quota, start int64) *period {
-	return &period{quota: q, start: start, name: fmt.Sprintf("%s%d/%v/%s", periodPrefix, start, q.Step, q.Name)}
+func newPeriod(q Quota, end int64) *period {
+	base := periodPrefix + strconv.FormatInt(end, 10) + "/" + q.Step.String() + "/" + q.Name
+	return &period{quota: q, end: end, names: periodNames{base + "/start", base + "/limit", base + "/used", base + "/holds"}}
 }
 
-func (p *period) contains(t time.Time) bool { return p.start <= t.Unix() && t.Unix() < p.end.Whole }
+// isCurrent reports whether p is stored, and contains now.
+func (p *period) isCurrent(now time.Time) bool {
+	return p.exists && p.start <= now.Unix() && now.Unix() < p.end
+}
 
-// keepUntil keeps the hash of p at least until t.
-func (p *period) keepUntil(t time.Time) { p.expireAt = max(p.expireAt, t.UnixMilli()) }
+// keepUntil keeps the names of p at least until t.
+func (p *period) keepUntil(t time.Time) { p.expireAt = max(p.expireAt, t.Unix()) }
 
 // periodAt returns the start and the exclusive end of the period that contains t. If a month is too short for the day of
 // q.StartDate, the period starts on its last day.
@@ -124,22 +145,32 @@ func (v *view) scanFields(name, prefix string, visit func(*store.ListEntry) erro
 	return metering.Scan(v.ctx, v.reader, req, visit)
 }
 
-// currentPeriod returns the current period of q, with the limit and the start date of q.
-func (v *view) currentPeriod(q Quota) (*period, error) {
+// latestPeriod returns the last period in which q admitted a request. If there is none, the result does not exist.
+func (v *view) latestPeriod(q Quota) (*period, error) {
 	results, err := v.read(quipu.Op{Kind: quipu.KindGet, Name: q.latestName()})
 	if err != nil {
 		return nil, err
 	}
 	v.Now = time.UnixMilli(results[0].Now)
-	p := newPeriod(q, results[0].Value.Whole)
-	if p.isLatest = results[0].Existed; p.isLatest {
-		err = v.load(p)
+	if !results[0].Existed {
+		return &period{quota: q}, nil
 	}
-	if err == nil && !p.contains(v.Now) {
+	p := newPeriod(q, results[0].Value.Whole)
+	p.isLatest = true
+	return p, v.load(p)
+}
+
+// currentPeriod returns the current period of q, with the limit and the start date of q.
+func (v *view) currentPeriod(q Quota) (*period, error) {
+	p, err := v.latestPeriod(q)
+	if err != nil {
+		return nil, err
+	}
+	if !p.isCurrent(v.Now) {
 		p = v.periodAfter(p, q)
 		err = v.load(p)
 	}
-	p.limit, p.startDate = q.Limit, quipu.Int(q.StartDate.Unix())
+	p.limit, p.startDate = q.Limit, q.StartDate
 	return p, err
 }
 
@@ -147,38 +178,49 @@ func (v *view) currentPeriod(q Quota) (*period, error) {
 // the result is shortened so that the two do not overlap. A period thus always lasts until the end that it first had.
 func (v *view) periodAfter(latest *period, q Quota) *period {
 	start, end := q.periodAt(v.Now, v.Location)
-	first := start.Unix()
-	if latest.end.Whole <= v.Now.Unix() { // false only if log time was set back
-		first = max(first, latest.end.Whole)
+	p := newPeriod(q, end.Unix())
+	p.state = state{start: start.Unix(), startDate: q.StartDate, limit: q.Limit}
+	if latest.end <= v.Now.Unix() { // false only if log time was set back
+		p.start = max(p.start, latest.end)
 	}
-	p := newPeriod(q, first)
-	p.end, p.limit = quipu.Int(end.Unix()), q.Limit
 	return p
+}
+
+// lastSettings returns the quota of p, with the limit and the start date of its last admitted request.
+func (p *period) lastSettings() Quota {
+	return Quota{Name: p.quota.Name, Step: p.quota.Step, Limit: p.limit, StartDate: p.startDate}
 }
 
 // load reads the state of each period that is stored. The amounts of one period are from a single point in time.
 func (v *view) load(periods ...*period) error {
-	ops := make([]quipu.Op, 0, len(periods)*len(fieldNames))
+	const readsPerPeriod = 5
+	ops := make([]quipu.Op, 0, len(periods)*readsPerPeriod)
 	for _, p := range periods {
-		for _, field := range fieldNames {
-			ops = append(ops, quipu.Op{Kind: quipu.KindGetField, Name: p.name, Member: field})
-		}
+		ops = append(ops,
+			quipu.Op{Kind: quipu.KindGet, Name: p.names.start},
+			quipu.Op{Kind: quipu.KindGet, Name: p.names.limit},
+			quipu.Op{Kind: quipu.KindGet, Name: p.names.used},
+			quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: reservedField},
+			quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: firstExpiryField})
 	}
 	results, err := v.read(ops...)
 	if err != nil {
 		return err
 	}
 	for i, p := range periods {
-		own := results[i*len(fieldNames):]
-		if !own[0].Existed {
+		own := results[i*readsPerPeriod:]
+		start, limit, used, reserved, firstExpiry := &own[0], &own[1], &own[2], &own[3], &own[4]
+		if p.exists = start.Existed; !p.exists {
 			continue
 		}
-		for j, field := range p.stored.fields() {
-			*field = own[j].Value
+		p.state = state{
+			limit: limit.Value, used: used.Value, reserved: reserved.Value,
+			firstExpiry: firstExpiry.Value.Whole, expireAt: start.ExpireAt / 1000,
 		}
-		p.storedExpireAt, p.revision = own[0].ExpireAt, own[0].Revision
-		p.state, p.expireAt = p.stored, p.storedExpireAt
-		if now := own[0].Now / 1000; p.firstExpiry.Whole != 0 && p.firstExpiry.Whole <= now {
+		p.start, p.startDate = parseStartCounter(start.Value)
+		p.stored = p.state
+		p.hasHolds, p.holdsRevision = reserved.Existed, reserved.Revision
+		if now := start.Now / 1000; p.firstExpiry != 0 && p.firstExpiry <= now {
 			if err := v.sumHolds(p, now); err != nil {
 				return err
 			}
@@ -187,10 +229,10 @@ func (v *view) load(periods ...*period) error {
 	return nil
 }
 
-// sumHolds computes the reserved amount as of the Unix time now. It loads p again if a write has changed it meanwhile.
+// sumHolds computes the reserved amount as of the Unix time now. It loads p again if a write has changed the holds meanwhile.
 func (v *view) sumHolds(p *period, now int64) error {
-	p.reserved, p.firstExpiry, p.expiredHolds = quipu.Decimal{}, quipu.Decimal{}, nil
-	err := v.scanFields(p.name, holdPrefix, func(e *store.ListEntry) error {
+	p.reserved, p.firstExpiry, p.expiredHolds = quipu.Decimal{}, 0, nil
+	err := v.scanFields(p.names.holds, holdPrefix, func(e *store.ListEntry) error {
 		expiry, err := strconv.ParseInt(e.Name[len(holdPrefix):], 10, 64)
 		if expiry <= now && len(p.expiredHolds) < maxRemovedHolds {
 			p.expiredHolds = append(p.expiredHolds, e.Name)
@@ -205,8 +247,8 @@ func (v *view) sumHolds(p *period, now int64) error {
 	if err != nil {
 		return err
 	}
-	results, err := v.read(quipu.Op{Kind: quipu.KindStat, Name: p.name})
-	if err == nil && results[0].Revision != p.revision {
+	results, err := v.read(quipu.Op{Kind: quipu.KindStat, Name: p.names.holds})
+	if err == nil && results[0].Revision != p.holdsRevision {
 		return v.load(p)
 	}
 	return err
@@ -214,7 +256,7 @@ func (v *view) sumHolds(p *period, now int64) error {
 
 // noteHold updates firstExpiry for a hold that the hash has.
 func (p *period) noteHold(expiry int64) {
-	p.firstExpiry.Whole = min(cmp.Or(p.firstExpiry.Whole, math.MaxInt64), expiry)
+	p.firstExpiry = min(cmp.Or(p.firstExpiry, math.MaxInt64), expiry)
 }
 
 func (p *period) remaining() quipu.Decimal { return remainder(remainder(p.limit, p.used), p.reserved) }
@@ -230,7 +272,7 @@ func (v *view) check(p *period, amount quipu.Decimal) error {
 func (v *view) status(p *period) Status {
 	return Status{
 		Name: p.quota.Name, Step: p.quota.Step.String(),
-		Period: v.localTime(p.start), ResetAt: v.localTime(p.end.Whole), ResetInMs: max(p.end.Whole*1000-v.Now.UnixMilli(), 0),
+		Period: v.localTime(p.start), ResetAt: v.localTime(p.end), ResetInMs: max(p.end*1000-v.Now.UnixMilli(), 0),
 		Limit: p.limit, Used: p.used, Reserved: p.reserved, Remaining: p.remaining(),
 	}
 }

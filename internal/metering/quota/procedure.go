@@ -225,24 +225,41 @@ func (t *transaction) admit(req *request) ([]*period, error) {
 // may depend on them.
 func (t *transaction) markLatest(p *period) {
 	if !p.isLatest {
-		_, nextEnd := p.quota.periodAt(time.Unix(p.end.Whole, 0), t.Location)
-		t.write(quipu.Op{Kind: quipu.KindSet, Name: p.quota.latestName(), Value: quipu.Int(p.start), Options: expireAt(nextEnd)})
+		_, nextEnd := p.quota.periodAt(time.Unix(p.end, 0), t.Location)
+		t.write(quipu.Op{Kind: quipu.KindSet, Name: p.quota.latestName(), Value: quipu.Int(p.end), Options: expireAt(nextEnd)})
 		p.keepUntil(nextEnd)
 	}
 }
 
-// save writes the changes to p.
+// save writes the changes to p. The caller must already have written its new hold, if any.
 func (t *transaction) save(p *period) {
-	stored := p.stored.fields()
-	for i, field := range p.fields() {
-		if *field != *stored[i] {
-			t.setField(p.name, fieldNames[i], *field)
+	var newExpiry *quipu.Options
+	if p.expireAt != p.stored.expireAt {
+		newExpiry = p.expiry()
+	}
+	setCounter := func(name string, value, stored quipu.Decimal) {
+		if value != stored || !p.exists || newExpiry != nil {
+			t.write(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: newExpiry})
 		}
 	}
-	for _, hold := range p.expiredHolds {
-		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.name, Member: hold})
+	setCounter(p.names.start, p.startCounter(), p.stored.startCounter())
+	setCounter(p.names.limit, p.limit, p.stored.limit)
+	setCounter(p.names.used, p.used, p.stored.used)
+
+	if p.reserved != p.stored.reserved {
+		t.setField(p.names.holds, reservedField, p.reserved)
 	}
-	if p.expireAt != p.storedExpireAt {
-		t.write(quipu.Op{Kind: quipu.KindExpire, Name: p.name, Options: expireAt(time.UnixMilli(p.expireAt))})
+	if p.firstExpiry != p.stored.firstExpiry {
+		t.setField(p.names.holds, firstExpiryField, quipu.Int(p.firstExpiry))
+	}
+	for _, hold := range p.expiredHolds {
+		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.names.holds, Member: hold})
+	}
+	isFirstHold := !p.hasHolds && p.firstExpiry != 0
+	if isFirstHold || p.hasHolds && newExpiry != nil {
+		t.write(quipu.Op{Kind: quipu.KindExpire, Name: p.names.holds, Options: p.expiry()})
 	}
 }
+
+// expiry returns the options that give a name the expiry of p.
+func (p *period) expiry() *quipu.Options { return expireAt(time.Unix(p.expireAt, 0)) }

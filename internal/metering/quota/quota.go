@@ -6,12 +6,15 @@
 // Every write is one store.Call, which an [Evaluator] runs on the node that orders the tenant's writes. It reads and
 // updates several quotas atomically, and never conflicts with another request. Reads bypass the log.
 //
-// The state has these hidden names, all of which expire. START is the Unix time at which a period starts.
+// The state has these hidden names. PERIOD stands for END/STEP/NAME, where END is the Unix time at which the period ends.
 //
-//	q/latest/NAME STEP        a counter: START of the last period in which the quota admitted a request
-//	q/period/START/STEP/NAME  a hash: the amounts of one period (period.go)
-//	q/reservation/ID          a hash: a reservation, until the time to settle it ends (reservation.go)
-//	q/open/ID                 a counter: the amount of a reservation, until it is settled or expires
+//	q/latest/NAME STEP     a counter: END of the last period in which the quota admitted a request
+//	q/period/PERIOD/start  a counter: the start of the period, and the quota's start date (period.go)
+//	q/period/PERIOD/limit  a counter: the limit of the last admitted request
+//	q/period/PERIOD/used   a counter: the consumed and settled amounts
+//	q/period/PERIOD/holds  a hash: the reserved amounts, if the period has had a reservation (period.go)
+//	q/reservation/ID       a hash: a reservation, until the time to settle it ends (reservation.go)
+//	q/open/ID              a counter: the amount of a reservation, until it is settled or expires
 package quota
 
 import (

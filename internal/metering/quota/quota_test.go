@@ -200,6 +200,19 @@ func TestConsume(t *testing.T) {
 	f.expect(f.consume("k", "0.1", per(metering.Minute, "other", "1")), "id-reused")
 }
 
+// TestStoredFormat fixes the names and values that later releases must read. A consume needs no hash.
+func TestStoredFormat(t *testing.T) {
+	f := newFixture(t, "UTC", noon)
+	f.consume("", "1.5", per(metering.Month, "a/b", "10").from("2026-01-31"))
+	var got []string
+	for _, e := range f.stored(prefix) {
+		got = append(got, fmt.Sprint(e.Name[len(prefix):], "=", e.Value))
+	}
+	const period = " period/1896048000/month/a/b/"
+	f.expect(strings.Join(got, " "),
+		"latest/a/b month=1896048000"+period+"limit=10"+period+"start=1893369600.000000000020260131"+period+"used=1.5")
+}
+
 // TestLargestRequest checks that the names, the stored reply and the sums have room for any valid request.
 func TestLargestRequest(t *testing.T) {
 	const largest, half = "9223372036854775807.999999999999999999", "4611686018427387903.111111111111111111"
@@ -308,6 +321,7 @@ func TestTimeout(t *testing.T) {
 	f.expect(f.check(q), "api 12:00 0+0/10")
 	f.advance(time.Millisecond)
 	f.expect(f.settle("lost", "4"), "no-reservation")
+	f.advance(time.Hour + limit.MaxReservationTimeout)
 	if got := f.stored(prefix); len(got) != 0 {
 		t.Errorf("got %v, want all names expired", got)
 	}
@@ -379,8 +393,8 @@ func TestExpiredHolds(t *testing.T) {
 		f.expect(f.check(q), fmt.Sprintf("api 12:00 %d+1/100", i))
 		f.consume("", "1", q)
 	}
-	if fields := f.stored(periodPrefix)[0].Value.Whole; fields != int64(len(fieldNames))+1 {
-		t.Errorf("the period has %d fields, want one hold", fields)
+	if fields := f.stored(periodPrefix)[0].Value.Whole; fields != 3 {
+		t.Errorf("the hash has %d fields, want one hold, its sum and its expiry", fields)
 	}
 }
 

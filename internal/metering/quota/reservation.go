@@ -23,7 +23,7 @@ const (
 	amountField  = "amount"
 	expiryField  = "expiry" // a Unix time
 	settledField = "settled"
-	// quotaPrefix starts the field "quota/INDEX/STEP/NAME" of each quota, whose value is the start of the period. INDEX is one
+	// quotaPrefix starts the field "quota/INDEX/STEP/NAME" of each quota, whose value is the end of the period. INDEX is one
 	// digit, which keeps the order of the request.
 	quotaPrefix = "quota/"
 )
@@ -173,12 +173,12 @@ func (t *transaction) reserve(req *request) (Reservation, error) {
 	r := &reservation{id: req.ID, state: client.ReservationOpen, amount: req.Amount, expiry: expiry, periods: periods}
 	name := reservationPrefix + r.id
 	for i, p := range periods {
-		t.write(quipu.Op{Kind: quipu.KindAddField, Name: p.name, Member: holdField(expiry), Value: r.amount})
+		t.write(quipu.Op{Kind: quipu.KindAddField, Name: p.names.holds, Member: holdField(expiry), Value: r.amount})
 		p.reserved, _ = p.reserved.Add(r.amount) // the sum is within the limit
 		p.noteHold(expiry)
-		p.keepUntil(r.settleBy())
+		p.keepUntil(time.Unix(p.end, 0).Add(limit.MaxReservationTimeout + limit.SettleTime)) // enough for any reservation
 		t.save(p)
-		t.setField(name, fmt.Sprintf("%s%d/%v/%s", quotaPrefix, i, p.quota.Step, p.quota.Name), quipu.Int(p.start))
+		t.setField(name, fmt.Sprintf("%s%d/%v/%s", quotaPrefix, i, p.quota.Step, p.quota.Name), quipu.Int(p.end))
 	}
 	t.setField(name, amountField, r.amount)
 	t.setField(name, expiryField, quipu.Int(expiry))
@@ -237,18 +237,18 @@ func (t *transaction) settle(req *request) (Reservation, error) {
 // release subtracts an open reservation from its hold in p.
 func (t *transaction) release(p *period, r *reservation) error {
 	hold := holdField(r.expiry)
-	results, err := t.read(quipu.Op{Kind: quipu.KindGetField, Name: p.name, Member: hold})
+	results, err := t.read(quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: hold})
 	if err != nil {
 		return err
 	}
 	if rest := remainder(results[0].Value, r.amount); rest.Sign() > 0 {
-		t.setField(p.name, hold, rest)
+		t.setField(p.names.holds, hold, rest)
 	} else {
-		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.name, Member: hold})
+		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.names.holds, Member: hold})
 	}
 	p.reserved = remainder(p.reserved, r.amount)
-	if p.reserved.Sign() == 0 && p.firstExpiry.Whole > t.Now.Unix() { // no hold is left, not even an expired one
-		p.firstExpiry = quipu.Decimal{}
+	if p.reserved.Sign() == 0 && p.firstExpiry > t.Now.Unix() { // no hold is left, not even an expired one
+		p.firstExpiry = 0
 	}
 	return nil
 }
