@@ -54,6 +54,10 @@ const (
 	// CodeReservationClosed means that a reservation cannot be repeated because it is no longer open, or that it was
 	// already settled with another amount.
 	CodeReservationClosed Code = 18
+	// CodeNoQuota means that a quota has admitted no request in its current or previous period, or was deleted.
+	CodeNoQuota Code = 19
+	// CodeReservationOpen means that a quota cannot be deleted, because it has an open reservation.
+	CodeReservationOpen Code = 20
 
 	// The following codes are rejections by access control. The operation was not applied.
 
@@ -133,6 +137,8 @@ var codeTexts = map[Code]struct{ name, text string }{
 	CodeQuotaExceeded:     {"quota-exceeded", "the amount exceeds the remainder of the quota; nothing was consumed"},
 	CodeNoReservation:     {"no-reservation", "the reservation does not exist"},
 	CodeReservationClosed: {"reservation-closed", "the reservation is no longer open"},
+	CodeNoQuota:           {"no-quota", "the quota does not exist"},
+	CodeReservationOpen:   {"reservation-open", "the quota has an open reservation"},
 
 	CodeUnauthenticated: {"unauthenticated", "the token is missing, unknown, revoked or expired"},
 	CodeForbidden:       {"forbidden", "the token does not allow this operation on this tenant"},
@@ -222,6 +228,8 @@ var (
 	ErrQuotaExceeded     = &Error{Code: CodeQuotaExceeded}
 	ErrNoReservation     = &Error{Code: CodeNoReservation}
 	ErrReservationClosed = &Error{Code: CodeReservationClosed}
+	ErrNoQuota           = &Error{Code: CodeNoQuota}
+	ErrReservationOpen   = &Error{Code: CodeReservationOpen}
 
 	ErrUnauthenticated = &Error{Code: CodeUnauthenticated}
 	ErrForbidden       = &Error{Code: CodeForbidden}

@@ -5,28 +5,42 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	h "github.com/quipudb/quipu/bench/internal/harness"
 )
 
+const (
+	quotaBody        = `{"quotas":[{"name":"q%d","step":"year","limit":1e15}]}`
+	consumesPerBatch = 100
+)
+
 // quotas uses one unit of a random quota per operation, through all three nodes of a cluster.
 func quotas(b *h.Build) {
 	cluster := b.Lazy(h.Options{Nodes: 3})
 	for _, count := range []int{1, 5000} {
-		for _, call := range []string{"consume", "reserve"} {
+		for _, call := range []string{"consume", "batch", "reserve"} {
 			b.Case(fmt.Sprintf("quotas=%d/call=%s", count, call), func() h.Metrics {
 				c, tenant := cluster(), h.UUIDv4()
 				var want atomic.Int64
 				connect := func(i int) h.Client {
 					conn := c.Nodes[i%len(c.Nodes)].DialHTTP()
 					return h.Client{Close: conn.Close, Send: func() (int, error) {
+						if call == "batch" {
+							want.Add(consumesPerBatch)
+							return consumesPerBatch, consumeBatch(conn, "/v1/tenants/"+tenant, count)
+						}
 						want.Add(1)
 						return 1, useQuota(conn, "/v1/tenants/"+tenant, rand.IntN(count), call)
 					}}
 				}
-				metrics := measureFor(c, h.Load{Clients: 48, Connect: connect}, 2*time.Second)
+				clients := 48
+				if call == "batch" {
+					clients = 6
+				}
+				metrics := measureFor(c, h.Load{Clients: clients, Connect: connect}, 2*time.Second)
 				if got := usedOfQuotas(c.Target, tenant); got != want.Load() {
 					h.Fatalf("the quotas have used %d, want %d", got, want.Load())
 				}
@@ -37,7 +51,7 @@ func quotas(b *h.Build) {
 }
 
 func useQuota(conn *h.HTTPConn, tenantPath string, quota int, call string) (err error) {
-	id, body := h.UUIDv7(), fmt.Appendf(nil, `{"quotas":[{"name":"q%d","step":"year","limit":1e15}]}`, quota)
+	id, body := h.UUIDv7(), fmt.Appendf(nil, quotaBody, quota)
 	if call == "consume" {
 		_, err = conn.Do(http.MethodPost, tenantPath+"/consume", body, "Idempotency-Key", id)
 		return err
@@ -46,6 +60,16 @@ func useQuota(conn *h.HTTPConn, tenantPath string, quota int, call string) (err 
 	if _, err = conn.Do(http.MethodPut, reservation, body); err == nil {
 		_, err = conn.Do(http.MethodPost, reservation+"/settle", []byte(`{"amount":1}`))
 	}
+	return err
+}
+
+// consumeBatch does not check the results, because a failed consume is missing from usedOfQuotas.
+func consumeBatch(conn *h.HTTPConn, tenantPath string, quotas int) error {
+	requests := make([]string, consumesPerBatch)
+	for i := range requests {
+		requests[i] = fmt.Sprintf(`{"id":%q,"consume":`+quotaBody+`}`, h.UUIDv7(), rand.IntN(quotas))
+	}
+	_, err := conn.Do(http.MethodPost, tenantPath+"/quota-batch", fmt.Appendf(nil, `{"requests":[%s]}`, strings.Join(requests, ",")))
 	return err
 }
 

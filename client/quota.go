@@ -9,6 +9,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 	"unicode/utf8"
 
@@ -20,20 +21,30 @@ import (
 type Quota struct {
 	Name string `json:"name"`
 	// Step is the length of a period in the tenant's time zone: "minute", "hour", "day", "week", "month" or "year".
+	// With "total", the quota never resets.
 	Step  string        `json:"step"`
 	Limit quipu.Decimal `json:"limit"`
 	// StartDate, if not empty, is a date such as "2026-01-31" on which a week, month or year starts. A new date takes
 	// effect when the current period ends.
 	StartDate string `json:"startDate,omitzero"`
+	// Amount, if not nil, replaces the amount of a consume or a reservation for this quota.
+	Amount *quipu.Decimal `json:"amount,omitzero"`
 }
 
-// QuotaStatus describes one period of a quota, as of one call.
+// QuotaAmount is the real amount for one quota of a reservation.
+type QuotaAmount struct {
+	Name   string        `json:"name"`
+	Step   string        `json:"step"`
+	Amount quipu.Decimal `json:"amount"`
+}
+
+// QuotaStatus describes one period of a quota, as of one call. With the step "total", its times are zero.
 type QuotaStatus struct {
 	Name      string        `json:"name"`
 	Step      string        `json:"step"`
-	Period    time.Time     `json:"period" doc:"Start of the period."`
-	ResetAt   time.Time     `json:"resetAt" doc:"End of the period."`
-	ResetInMs int64         `json:"resetInMs" doc:"Milliseconds from the request until resetAt, or 0 if the period had ended."`
+	Period    time.Time     `json:"period,omitzero" doc:"Start of the period. Absent for the step total."`
+	ResetAt   time.Time     `json:"resetAt,omitzero" doc:"End of the period. Absent for the step total."`
+	ResetInMs int64         `json:"resetInMs,omitzero" doc:"Milliseconds from the request until resetAt, if that was in the future."`
 	Limit     quipu.Decimal `json:"limit" doc:"The limit of this request, or else of the last admitted request."`
 	Used      quipu.Decimal `json:"used" doc:"Sum of the consumed and settled amounts. It can exceed the limit."`
 	Reserved  quipu.Decimal `json:"reserved" doc:"Sum of the open reservations."`
@@ -67,33 +78,69 @@ const (
 	ReservationOpen     ReservationState = "open"
 	ReservationExpired  ReservationState = "expired"
 	ReservationSettled  ReservationState = "settled"
-	ReservationCanceled ReservationState = "canceled" // settled with 0
+	ReservationCanceled ReservationState = "canceled" // settled with 0 in every quota
 )
 
 // Reservation is an estimated amount that quotas hold until the real amount is known.
 type Reservation struct {
 	ID        string           `json:"id"`
 	State     ReservationState `json:"state" enum:"open,expired,settled,canceled"`
-	Amount    quipu.Decimal    `json:"amount" doc:"The reserved amount."`
-	Settled   quipu.Decimal    `json:"settled" doc:"The real amount, or 0 until it is settled."`
+	Amount    quipu.Decimal    `json:"amount" doc:"The reserved amount of the first quota."`
+	Settled   quipu.Decimal    `json:"settled" doc:"The real amount of the first quota, or 0 until it is settled."`
 	ExpiresAt time.Time        `json:"expiresAt" doc:"From this time, the amount is no longer held."`
 	SettleBy  time.Time        `json:"settleBy" doc:"At this time, the reservation is forgotten."`
-	Quotas    []QuotaStatus    `json:"quotas" doc:"The current amounts of the periods in which the reservation was made."`
+	Quotas    []ReservedQuota  `json:"quotas" doc:"The current amounts of the periods in which the reservation was made."`
 	Replayed  bool             `json:"replayed" doc:"True if the request repeated an earlier one, and changed nothing."`
+}
+
+// ReservedQuota is one quota of a [Reservation].
+type ReservedQuota struct {
+	QuotaStatus
+	Amount  quipu.Decimal `json:"amount" doc:"The amount that this reservation asked for."`
+	Settled quipu.Decimal `json:"settled" doc:"Its real amount, or 0 until it is settled."`
 }
 
 // OpenReservation describes a reservation in a listing.
 type OpenReservation struct {
 	ID        string        `json:"id"`
-	Amount    quipu.Decimal `json:"amount"`
+	Amount    quipu.Decimal `json:"amount" doc:"The reserved amount of the first quota."`
 	ExpiresAt time.Time     `json:"expiresAt"`
 }
 
-// quotaRequest is the body of a write.
-type quotaRequest struct {
-	Quotas    []Quota       `json:"quotas,omitzero"`
-	Amount    quipu.Decimal `json:"amount"`
-	TimeoutMs *int64        `json:"timeoutMs,omitzero"`
+// quotaBody is the body of a consume, a reservation or a settlement.
+type quotaBody interface {
+	// isUTF8 reports whether all names are valid UTF-8. Otherwise, the encoder would silently select other quotas.
+	isUTF8() bool
+}
+
+type admission struct {
+	Quotas    []Quota        `json:"quotas,omitzero"`
+	Amount    *quipu.Decimal `json:"amount,omitzero"`
+	TimeoutMs *int64         `json:"timeoutMs,omitzero"`
+}
+
+func newAdmission(amount quipu.Decimal, timeout time.Duration, quotas []Quota) admission {
+	body := admission{Quotas: quotas}
+	if slices.ContainsFunc(quotas, func(q Quota) bool { return q.Amount == nil }) {
+		body.Amount = &amount
+	}
+	if timeout != 0 {
+		body.TimeoutMs = new(timeout.Milliseconds())
+	}
+	return body
+}
+
+func (a admission) isUTF8() bool {
+	return !slices.ContainsFunc(a.Quotas, func(q Quota) bool { return !utf8.ValidString(q.Name) })
+}
+
+type settlement struct {
+	Quotas []QuotaAmount `json:"quotas,omitzero"`
+	Amount quipu.Decimal `json:"amount"`
+}
+
+func (s settlement) isUTF8() bool {
+	return !slices.ContainsFunc(s.Quotas, func(q QuotaAmount) bool { return !utf8.ValidString(q.Name) })
 }
 
 // Consume uses a positive amount of each quota. If it exceeds the remainder of any, Consume changes nothing, and returns
@@ -101,13 +148,18 @@ type quotaRequest struct {
 //
 // Calls with the same id count once, even in different periods. A zero id selects a new ID, unless Config.NoIDs is set.
 func (c *Client) Consume(ctx context.Context, id quipu.RequestID, amount quipu.Decimal, quotas ...Quota) (Consumption, error) {
+	var out Consumption
+	r := c.newKeyedRequest(http.MethodPost, c.tenantPath("consume"), id)
+	err := c.writeQuotas(ctx, r, newAdmission(amount, 0, quotas), &out)
+	return out, err
+}
+
+// newKeyedRequest returns a request with the given ID. A zero id selects a new ID, unless Config.NoIDs is set.
+func (c *Client) newKeyedRequest(method, path string, id quipu.RequestID) *request {
 	if id.IsZero() && !c.config.NoIDs {
 		id = c.NewID()
 	}
-	var out Consumption
-	r := &request{method: http.MethodPost, path: c.tenantPath("consume"), key: id.String(), idempotent: !id.IsZero()}
-	err := c.writeQuotas(ctx, r, quotaRequest{Quotas: quotas, Amount: amount}, &out)
-	return out, err
+	return &request{method: method, path: path, key: id.String(), idempotent: !id.IsZero()}
 }
 
 // Reserve holds a positive amount of each quota, until [Client.Settle] or the timeout. A zero timeout selects the server's
@@ -118,34 +170,31 @@ func (c *Client) Consume(ctx context.Context, id quipu.RequestID, amount quipu.D
 func (c *Client) Reserve(
 	ctx context.Context, id string, amount quipu.Decimal, timeout time.Duration, quotas ...Quota,
 ) (Reservation, error) {
-	body := quotaRequest{Quotas: quotas, Amount: amount}
-	if timeout != 0 {
-		body.TimeoutMs = new(timeout.Milliseconds())
-	}
 	var out Reservation
 	r := &request{method: http.MethodPut, path: c.tenantPath("reservations", id), idempotent: true, deduplicated: true}
-	err := c.writeQuotas(ctx, r, body, &out)
+	err := c.writeQuotas(ctx, r, newAdmission(amount, timeout, quotas), &out)
 	return out, err
 }
 
 // Settle ends a reservation, and counts the real amount in the periods in which it was made. The amount may exceed the
 // estimate and the limits, and the reservation may have expired. The amount 0 cancels it.
 //
+// The listed quotas get their own amounts, and all others get amount. Unless it is 0, those others must have reserved equal
+// amounts, or the error matches [quipu.ErrInvalid].
+//
 // A retry changes nothing. If the reservation was settled with another amount, Settle returns it together with an error that
 // matches [quipu.ErrReservationClosed]. For an unknown or forgotten id, the error matches [quipu.ErrNoReservation].
-func (c *Client) Settle(ctx context.Context, id string, amount quipu.Decimal) (Reservation, error) {
+func (c *Client) Settle(ctx context.Context, id string, amount quipu.Decimal, quotas ...QuotaAmount) (Reservation, error) {
 	var out Reservation
 	r := &request{method: http.MethodPost, path: c.tenantPath("reservations", id, "settle"), idempotent: true, deduplicated: true}
-	err := c.writeQuotas(ctx, r, quotaRequest{Amount: amount}, &out)
+	err := c.writeQuotas(ctx, r, settlement{quotas, amount}, &out)
 	return out, err
 }
 
 // writeQuotas sends r with the given body. response is a *Consumption or a *Reservation.
-func (c *Client) writeQuotas(ctx context.Context, r *request, body quotaRequest, response any) (err error) {
-	for _, q := range body.Quotas {
-		if !utf8.ValidString(q.Name) { // the encoder would silently select another quota
-			return quipu.ValidateName(q.Name)
-		}
+func (c *Client) writeQuotas(ctx context.Context, r *request, body quotaBody, response any) (err error) {
+	if !body.isUTF8() {
+		return quipu.Invalid("name", "is not valid UTF-8")
 	}
 	if r.body, err = json.Marshal(body); err != nil {
 		return quipu.Invalid("request", "cannot be encoded: %v", err)
@@ -154,23 +203,58 @@ func (c *Client) writeQuotas(ctx context.Context, r *request, body quotaRequest,
 		if status == http.StatusOK && !hasQuotas(payload) { // such as a proxy's response, which must not pass for an admission
 			return statusError(status, nil, fmt.Errorf("decode response: %.*q has no quotas", maxQuotedBytes, payload))
 		}
-		// The errors hold even if their details cannot be decoded.
-		switch err := decodeResponse(r.path, status, payload, response); {
-		case errors.Is(err, quipu.ErrQuotaExceeded):
-			denial := &QuotaError{Err: err}
-			_ = json.Unmarshal(payload, &struct{ Quota any }{&denial.Status})
-			return denial
-		case errors.Is(err, quipu.ErrReservationClosed):
-			_ = json.Unmarshal(payload, &struct{ Reservation any }{response})
-			return err
-		default:
-			return err
-		}
+		return withQuotaDetails(decodeResponse(r.path, status, payload, response), payload, response)
 	}
 	return c.send(ctx, r)
 }
 
+// withQuotaDetails adds the quota in the error response payload to a denial. It decodes a closed reservation into reservation.
+func withQuotaDetails(err error, payload []byte, reservation any) error {
+	// The errors hold even if their details cannot be decoded.
+	switch {
+	case errors.Is(err, quipu.ErrQuotaExceeded):
+		denial := &QuotaError{Err: err}
+		_ = json.Unmarshal(payload, &struct{ Quota any }{&denial.Status})
+		return denial
+	case errors.Is(err, quipu.ErrReservationClosed):
+		_ = json.Unmarshal(payload, &struct{ Reservation any }{reservation})
+	}
+	return err
+}
+
 func hasQuotas(payload []byte) bool { return bytes.Contains(payload, []byte(`"quotas":`)) }
+
+// SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. Unless
+// [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota]. id is as for [Client.Consume].
+func (c *Client) SetQuotaUsage(ctx context.Context, id quipu.RequestID, name, step string, used quipu.Decimal) (QuotaStatus, error) {
+	var status QuotaStatus
+	body, err := json.Marshal(map[string]any{"used": used})
+	if err != nil {
+		return status, quipu.Invalid("used", "cannot be encoded: %v", err)
+	}
+	err = c.correctQuota(ctx, http.MethodPut, id, Quota{Name: name, Step: step}, body, &status)
+	return status, err
+}
+
+// DeleteQuota deletes a quota with its usage, and reports whether it existed. It needs an admin token. While the quota has an
+// open reservation, the error matches [quipu.ErrReservationOpen]. id is as for [Client.Consume].
+func (c *Client) DeleteQuota(ctx context.Context, id quipu.RequestID, name, step string) (existed bool, err error) {
+	var response struct{ Deleted bool }
+	err = c.correctQuota(ctx, http.MethodDelete, id, Quota{Name: name, Step: step}, nil, &response)
+	return response.Deleted, err
+}
+
+func (c *Client) correctQuota(ctx context.Context, method string, id quipu.RequestID, q Quota, body []byte, response any) error {
+	if err := quipu.ValidateName(q.Name); err != nil {
+		return err
+	}
+	r := c.newKeyedRequest(method, c.tenantPath("quotas", q.Name)+"?step="+url.QueryEscape(q.Step), id)
+	r.body = body
+	r.handleResponse = func(status int, payload []byte, _ bool) error {
+		return decodeResponse(r.path, status, payload, response)
+	}
+	return c.send(ctx, r)
+}
 
 // CheckQuota returns the status of the current period. It changes nothing. Like the other reads of quotas and reservations,
 // it is never a stale read.

@@ -45,6 +45,18 @@ func TestQuotaLostResponse(t *testing.T) {
 		t.Errorf("reserve with a short timeout: got %+v, %v; want an expired reservation", r, err)
 	}
 
+	credits := client.Quota{Name: "..", Step: "total", Limit: whole(900), Amount: new(whole(500))}
+	_, err = s.client.Consume(ctx, quipu.RequestID{}, whole(0), credits)
+	must(t, err)
+	s.intercept(loseResponse)
+	if got, err := s.client.SetQuotaUsage(ctx, quipu.RequestID{}, "..", "total", whole(7)); err != nil || got.Remaining != whole(893) {
+		t.Errorf("set: got %+v, %v; want 893 remaining", got, err)
+	}
+	s.intercept(loseResponse)
+	if existed, err := s.client.DeleteQuota(ctx, quipu.RequestID{}, "..", "total"); err != nil || !existed {
+		t.Errorf("delete: got %t, %v; want the original result", existed, err)
+	}
+
 	noIDs := newClient(t, client.Config{Servers: s.client.Servers(), NoIDs: true})
 	s.intercept(loseResponse)
 	if _, err := noIDs.Consume(ctx, quipu.RequestID{}, whole(1), q); !errors.Is(err, quipu.ErrUnknown) {
@@ -83,6 +95,61 @@ func TestQuotaDenial(t *testing.T) {
 	user.Name = "\xff"
 	if _, err := c.Reserve(ctx, "r", whole(1), 0, user); !errors.Is(err, quipu.ErrInvalid) {
 		t.Errorf("name that is not UTF-8: got %v, want ErrInvalid", err)
+	}
+}
+
+func TestQuotaBatch(t *testing.T) {
+	respond := func(body string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte(body)) }
+	}
+	failWith := func(codes ...any) http.HandlerFunc {
+		const result = `{"error":{"type":"urn:quipu:problem:%s"}}`
+		return respond(fmt.Sprintf(`{"results":[`+result+`,`+result+`,`+result+`]}`, codes...))
+	}
+	var s *faultyServer
+	forward := func(w http.ResponseWriter, r *http.Request) { s.api.ServeHTTP(w, r) }
+	loseResponse := func(_ http.ResponseWriter, r *http.Request) {
+		forward(httptest.NewRecorder(), r)
+		panic(http.ErrAbortHandler)
+	}
+	for name, tc := range map[string]struct {
+		firstAttempt http.HandlerFunc
+		want         string // the outcomes, and the remainder
+	}{
+		"no fault":        {forward, "applied not_applied applied 5"},
+		"lost response":   {loseResponse, "applied unknown applied 5"},
+		"no results":      {respond(`{}`), "applied unknown applied 5"},
+		"empty results":   {respond(`{"results":[{},{},{}]}`), "applied unknown applied 5"},
+		"denial unknown":  {failWith("busy", "unknown", "busy"), "applied unknown applied 5"},
+		"another unknown": {failWith("id-reused", "busy", "unknown"), "not_applied not_applied applied 7"},
+	} {
+		s = newFaultyServer(t)
+		s.intercept(tc.firstAttempt)
+		q := client.Quota{Name: "q", Step: "day", Limit: whole(10)}
+		results := s.client.QuotaBatch(t.Context(),
+			client.ConsumeRequest(quipu.RequestID{}, whole(2), q),
+			client.ConsumeRequest(quipu.RequestID{}, whole(11), q),
+			client.ReserveRequest("r", whole(3), 0, q))
+		must(t, results[2].Err)
+		got := ""
+		for _, r := range results {
+			if r.Err == nil {
+				got += "applied "
+			} else {
+				got += outcome(t, r.Err).String() + " "
+			}
+		}
+		got += results[2].Reservation.Quotas[0].Remaining.String()
+		if denial, ok := errors.AsType[*client.QuotaError](results[1].Err); got != tc.want || !ok || denial.Status.Name != "q" {
+			t.Errorf("%s: got %q with %v, want %q with a denial", name, got, results[1].Err, tc.want)
+		}
+	}
+	for _, malformed := range []client.QuotaRequest{{}, client.SettleRequest("\xff", whole(1)), client.SettleRequest("r", whole(-1))} {
+		for _, r := range s.client.QuotaBatch(t.Context(), client.SettleRequest("r", whole(1)), malformed) {
+			if !errors.Is(r.Err, quipu.ErrInvalid) {
+				t.Errorf("with %+v: got %v, want ErrInvalid", malformed, r.Err)
+			}
+		}
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 	quipuclient "github.com/quipudb/quipu/client"
 )
 
-// TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node that orders their writes.
+// TestQuotaWithNodeKill keeps three quotas nearly exhausted through three nodes, and kills the node that orders their writes.
 func TestQuotaWithNodeKill(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
 		c := startLoopbackCluster(t, 3)
@@ -31,7 +31,7 @@ func TestQuotaWithNodeKill(t *testing.T) {
 // quotaAdmission is an admitted request, as its client saw it.
 type quotaAdmission struct {
 	id           string // of a reservation
-	amount, used int64  // used is the consumed or settled amount
+	amount, used int64  // used is the consumed or settled amount; see weight
 	limits       []quipuclient.Quota
 	quotas       []quipuclient.QuotaStatus
 	replayed     bool
@@ -40,6 +40,9 @@ type quotaAdmission struct {
 	// These times are on the test's clock. A consume is settled when it is admitted, and an abandoned reservation never is.
 	sent, admitted, settleSent, settled time.Time
 }
+
+// weight returns the factor by which the amounts in a request's quota with the given index exceed those in its first quota.
+func weight(index int) int64 { return int64(index) + 1 }
 
 // leastShare returns the least that a can have counted in its period when b was admitted.
 func (a *quotaAdmission) leastShare(b *quotaAdmission) int64 {
@@ -65,29 +68,73 @@ type quotaWorker struct {
 	client *quipuclient.Client
 	rng    *rand.Rand
 	limits []quipuclient.Quota
+
+	batched bool // it uses sendBatch
+	ownName string
+	ownUsed int64
 }
 
 func (w *quotaWorker) observe(statuses ...quipuclient.QuotaStatus) {
 	const headroom = 20
 	for _, s := range statuses {
 		i := slices.IndexFunc(w.limits, func(q quipuclient.Quota) bool { return q.Name == s.Name })
-		w.limits[i].Limit = quipu.Int(s.Used.Whole + headroom)
+		w.limits[i].Limit = quipu.Int(s.Used.Whole + headroom*weight(i))
 	}
+}
+
+// sendBatch sends a request together with a consume of the worker's own quota, which must count exactly once. It sometimes
+// sets or deletes that quota.
+func (w *quotaWorker) sendBatch(request quipuclient.QuotaRequest) quipuclient.QuotaResult {
+	ctx, own := w.t.Context(), quipuclient.Quota{Name: w.ownName, Step: "total", Limit: quipu.Int(1e9)}
+	results := w.client.QuotaBatch(ctx, request, quipuclient.ConsumeRequest(w.client.NewID(), quipu.Int(1), own))
+	w.ownUsed++
+	if got := results[1]; got.Err != nil || got.Consumption.Quotas[0].Used.Whole != w.ownUsed {
+		w.t.Errorf("got %+v, want %d used", got, w.ownUsed)
+	}
+	switch w.rng.IntN(10) {
+	case 0:
+		w.ownUsed = w.rng.Int64N(1000)
+		if _, err := w.client.SetQuotaUsage(ctx, w.client.NewID(), own.Name, own.Step, quipu.Int(w.ownUsed)); err != nil {
+			w.t.Error(err)
+		}
+	case 1:
+		w.ownUsed = 0
+		if existed, err := w.client.DeleteQuota(ctx, w.client.NewID(), own.Name, own.Step); err != nil || !existed {
+			w.t.Errorf("delete %s: got %t, %v", own.Name, existed, err)
+		}
+	}
+	return results[0]
 }
 
 // admit consumes or reserves an amount. It returns nil after a denial or an error.
 func (w *quotaWorker) admit() *quotaAdmission {
 	a := &quotaAdmission{amount: 1 + w.rng.Int64N(5), limits: slices.Clone(w.limits), sent: time.Now()}
-	var err error
-	if w.rng.IntN(3) == 0 {
-		var result quipuclient.Consumption
-		result, err = w.client.Consume(w.t.Context(), w.client.NewID(), quipu.Int(a.amount), a.limits...)
-		a.quotas, a.used, a.settleSent, a.settled = result.Quotas, a.amount, a.sent, time.Now()
-	} else {
-		var r quipuclient.Reservation
-		r, err = w.client.Reserve(w.t.Context(), w.client.NewID().String(), quipu.Int(a.amount), time.Millisecond, a.limits...)
-		a.id, a.quotas, a.replayed, a.expiresAt = r.ID, r.Quotas, r.Replayed, r.ExpiresAt
+	for i := range a.limits {
+		a.limits[i].Amount = new(quipu.Int(a.amount * weight(i)))
 	}
+	var result quipuclient.QuotaResult
+	ctx, id, unused := w.t.Context(), w.client.NewID(), quipu.Decimal{}
+	consumes := w.rng.IntN(3) == 0
+	switch {
+	case consumes && w.batched:
+		result = w.sendBatch(quipuclient.ConsumeRequest(id, unused, a.limits...))
+	case consumes:
+		result.Consumption, result.Err = w.client.Consume(ctx, id, unused, a.limits...)
+	case w.batched:
+		result = w.sendBatch(quipuclient.ReserveRequest(id.String(), unused, time.Millisecond, a.limits...))
+	default:
+		result.Reservation, result.Err = w.client.Reserve(ctx, id.String(), unused, time.Millisecond, a.limits...)
+	}
+	if consumes {
+		a.quotas, a.used, a.settleSent, a.settled = result.Consumption.Quotas, a.amount, a.sent, time.Now()
+	} else {
+		r := result.Reservation
+		a.id, a.replayed, a.expiresAt = r.ID, r.Replayed, r.ExpiresAt
+		for _, q := range r.Quotas {
+			a.quotas = append(a.quotas, q.QuotaStatus)
+		}
+	}
+	err := result.Err
 	a.admitted = time.Now()
 	if denial, ok := errors.AsType[*quipuclient.QuotaError](err); ok {
 		w.observe(denial.Status)
@@ -109,7 +156,17 @@ func (w *quotaWorker) finish(a *quotaAdmission) {
 		time.Sleep(min(time.Until(a.expiresAt), time.Second))
 	}
 	a.used, a.settleSent = w.rng.Int64N(7), time.Now()
-	if _, err := w.client.Settle(w.t.Context(), a.id, quipu.Int(a.used)); err != nil {
+	var amounts []quipuclient.QuotaAmount
+	for i, q := range a.limits {
+		amounts = append(amounts, quipuclient.QuotaAmount{Name: q.Name, Step: q.Step, Amount: quipu.Int(a.used * weight(i))})
+	}
+	var err error
+	if w.batched {
+		err = w.sendBatch(quipuclient.SettleRequest(a.id, quipu.Decimal{}, amounts...)).Err
+	} else {
+		_, err = w.client.Settle(w.t.Context(), a.id, quipu.Decimal{}, amounts...)
+	}
+	if err != nil {
 		w.t.Error(err)
 	}
 	a.settled = time.Now()
@@ -140,8 +197,9 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 	for i := range workers {
 		w := quotaWorker{
 			t: t, client: newQuotaClient(t, slices.Concat(nodes[i%len(nodes):], nodes[:i%len(nodes)])...),
-			rng:    rand.New(rand.NewPCG(seed, uint64(i))),
-			limits: []quipuclient.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "month"}},
+			rng:     rand.New(rand.NewPCG(seed, uint64(i))),
+			limits:  []quipuclient.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "month"}, {Name: "credits", Step: "total"}},
+			batched: i%2 == 1, ownName: fmt.Sprint("worker", i),
 		}
 		wg.Go(func() {
 			for more := true; more; {
@@ -161,10 +219,10 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 func checkQuotaAdmissions(t *testing.T, admissions []*quotaAdmission) {
 	for _, b := range admissions {
 		for i, s := range b.quotas {
-			least, limit := b.amount, b.limits[i].Limit.Whole
+			least, limit := b.amount*weight(i), b.limits[i].Limit.Whole
 			for _, a := range admissions {
 				if a.quotas[i].Period.Equal(s.Period) {
-					least += a.leastShare(b)
+					least += a.leastShare(b) * weight(i)
 				}
 			}
 			// The numbers of a repeated reservation are from the time of the retry.
@@ -180,8 +238,8 @@ func checkQuotaUsage(t *testing.T, c *quipuclient.Client, admissions []*quotaAdm
 	key := func(s quipuclient.QuotaStatus) string { return fmt.Sprint(s.Name, " from ", s.Period) }
 	want, reservations := make(map[string]int64), make(map[string]string) // a reservation shows its periods, even after their end
 	for _, a := range admissions {
-		for _, s := range a.quotas {
-			want[key(s)] += a.used
+		for i, s := range a.quotas {
+			want[key(s)] += a.used * weight(i)
 			if a.id != "" {
 				reservations[key(s)] = a.id
 			}
@@ -191,7 +249,8 @@ func checkQuotaUsage(t *testing.T, c *quipuclient.Client, admissions []*quotaAdm
 	for _, id := range reservations {
 		waitFor(t, "the abandoned reservations to expire", func() error {
 			r, err := c.Reservation(t.Context(), id)
-			for _, s := range r.Quotas {
+			for _, q := range r.Quotas {
+				s := q.QuotaStatus
 				if s.Used.Whole != want[key(s)] {
 					t.Fatalf("%s: got %v used, want %d", key(s), s.Used, want[key(s)])
 				}
@@ -218,19 +277,24 @@ func newQuotaClient(t *testing.T, nodes ...*server) *quipuclient.Client {
 }
 
 // TestQuotaMigration checks that a retried consume returns its original result after a restart in a later period, a restore
-// and a migration to a table store. It also checks that the used amount and an open reservation survive them.
+// and a migration to a table store. It also checks that the used amount and an open reservation survive them,
+// and that a retried correction is not applied again.
 func TestQuotaMigration(t *testing.T) {
 	source := newServer(t)
 	source.env = []string{"QUIPU_TEST_CLOCK_OFFSET=-5m"}
 	source.start()
 	q, id := quipuclient.Quota{Name: "api", Step: "minute", Limit: quipu.Int(10)}, quipu.RequestID{Key: "order-17"}
 	amount := quipu.Decimal{Whole: 7, Fraction: quipu.FractionScale / 4}
+	credits := quipuclient.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(100))}
 	send := func(n *server) (quipuclient.Consumption, quipuclient.Reservation) {
 		t.Helper()
 		c := newQuotaClient(t, n)
-		consumed, consumeErr := c.Consume(t.Context(), id, amount, q)
-		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q)
-		if err := errors.Join(consumeErr, reserveErr); err != nil {
+		_, deleteErr := c.DeleteQuota(t.Context(), quipu.RequestID{Key: "delete"}, "credits", "total")
+		consumed, consumeErr := c.Consume(t.Context(), id, amount, q, credits)
+		_, setErr := c.SetQuotaUsage(t.Context(), quipu.RequestID{Key: "set"}, "credits", "total", quipu.Int(5))
+		batch := c.QuotaBatch(t.Context(), quipuclient.ConsumeRequest(quipu.RequestID{Key: "batched"}, amount, credits))
+		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q, credits)
+		if err := errors.Join(deleteErr, consumeErr, setErr, batch[0].Err, reserveErr); err != nil {
 			t.Fatal(err)
 		}
 		reserved.Quotas[0].ResetInMs = 0
@@ -249,9 +313,10 @@ func TestQuotaMigration(t *testing.T) {
 		t.Helper()
 		checkRetries(n)
 		want, _ := wantReserved.Quotas[0].Used.Add(quipu.Int(3))
-		r, err := newQuotaClient(t, n).Settle(t.Context(), "call-18", quipu.Int(3))
-		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 {
-			t.Errorf("got %+v, %v; want %v used and nothing reserved", r, err, want)
+		spent := quipuclient.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(40)}
+		r, err := newQuotaClient(t, n).Settle(t.Context(), "call-18", quipu.Int(3), spent)
+		if err != nil || r.Replayed || r.Quotas[0].Used != want || r.Quotas[0].Reserved.Sign() != 0 || r.Quotas[1].Remaining.Whole != 755 {
+			t.Errorf("got %+v, %v; want %v used, nothing reserved and 755 credits left", r, err, want)
 		}
 	}
 	source.stop()

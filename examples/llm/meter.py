@@ -43,7 +43,7 @@ def request(method, path, body=None, deadline=30):
         except urllib.error.HTTPError as error:
             if error.code < 500:
                 rejection = QuipuError(json.load(error))
-                if error.code != 429 or rejection.code == "quota-exceeded":  # an overloaded node also responds with 429
+                if error.code != 429:  # 429 means that the node is overloaded
                     raise rejection from None
             failure = error
         except (OSError, http.client.HTTPException) as error:

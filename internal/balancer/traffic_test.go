@@ -31,7 +31,7 @@ const scrapePath = "/v1/tenants/a%2Fb/metrics?max_idle=1h"
 func isLostResponse(status int) bool { return status == http.StatusBadGateway || status == 0 }
 
 // TestLostResponse checks what happens when a node reads a request and closes the connection. The load
-// balancer must retry all reads, OTLP exports, events, reservations, and writes that have an Idempotency-Key.
+// balancer must retry all reads, OTLP exports, events, reservations, quota batches, and writes that have an Idempotency-Key.
 // Other writes must be delivered only once.
 func TestLostResponse(t *testing.T) {
 	forEachBalancerAndTLS(t, func(t *testing.T, f *fixture) {
@@ -44,6 +44,7 @@ func TestLostResponse(t *testing.T) {
 			{"POST", path, "", false}, {"PUT", path, "", false}, {"DELETE", path, "", false}, {"PATCH", path, "", false},
 			{"POST", "/v1/metrics", "", true}, {"POST", "/v1/tenants/a%2Fb/events", "", true}, {"GET", scrapePath, "", true},
 			{"PUT", "/v1/tenants/t/reservations/r", "", true}, {"POST", "/v1/tenants/t/reservations/r/settle", "", true},
+			{"POST", "/v1/tenants/t/quota-batch", "", true}, {"POST", "/v1/tenants/t/counters/..%2Fquota-batch", "", false},
 			{"POST", "/v1/tenants/t/consume", "", false}, {"PUT", "/v1/tenants/t/counters/..%2Freservations%2Fr", "", false},
 			{"PUT", "/v1/tenants/t/counters/events", "", false}, {"PUT", "/v1/tenants/t/counters/..%2Fevents", "", false},
 		} {
@@ -289,15 +290,14 @@ func TestQuotaDenialIsNotRetried(t *testing.T) {
 			for _, n := range f.nodes {
 				n.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 					attempts.Add(1)
-					w.Header().Set("Retry-After", "1")
-					w.WriteHeader(http.StatusTooManyRequests)
+					w.WriteHeader(http.StatusConflict)
 				})
 			}
 			for _, key := range []string{"", "k"} {
 				// Poll, because an attempt can time out on a slow machine.
 				poll.Until(t, "a denial after one attempt", func() bool {
 					attempts.Store(0)
-					return f.send("POST", "/v1/tenants/t/consume", key) == http.StatusTooManyRequests && attempts.Load() == 1
+					return f.send("POST", "/v1/tenants/t/consume", key) == http.StatusConflict && attempts.Load() == 1
 				})
 			}
 		})

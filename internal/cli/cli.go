@@ -53,7 +53,7 @@ type commands struct {
 	List   listCmd   `cmd:"" group:"data" help:"List the values and names of counters."`
 	Items  itemsCmd  `cmd:"" group:"data" help:"Add, remove, count or list the distinct items of a set."`
 	Hash   hashCmd   `cmd:"" group:"data" help:"List hashes of numbers, or print the fields of a hash."`
-	Quota  quotaCmd  `cmd:"" group:"data" help:"Consume, reserve, settle, check or list quotas."`
+	Quota  quotaCmd  `cmd:"" group:"data" help:"Consume, reserve, settle, check, list or correct quotas."`
 	Tenant tenantCmd `cmd:"" group:"data" help:"List or delete tenants."`
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -18,15 +19,22 @@ type quotaCmd struct {
 	Check        quotaCheckCmd        `cmd:"" help:"Print the used, reserved and remaining amounts."`
 	List         quotaListCmd         `cmd:"" help:"List the quotas that are in use."`
 	Reservations quotaReservationsCmd `cmd:"" help:"List the open reservations."`
+	Set          quotaSetCmd          `cmd:"" help:"Set the usage of the current period. Reservations stay open."`
+	Delete       quotaDeleteCmd       `cmd:"" help:"Permanently delete a quota that has no open reservation."`
+}
+
+// quotaNameFlags identify one quota.
+type quotaNameFlags struct {
+	Name string `arg:"" help:"Quota name."`
+	Step string `required:"" enum:"minute,hour,day,week,month,year,total" help:"Length of a period; total never resets."`
+	tenantFlags
 }
 
 // quotaFlags describe one quota.
 type quotaFlags struct {
-	Name      string        `arg:"" help:"Quota name."`
+	quotaNameFlags
 	Limit     quipu.Decimal `required:"" help:"Maximum amount per period." placeholder:"N"`
-	Step      string        `required:"" enum:"minute,hour,day,week,month,year" help:"Length of a period."`
 	StartDate string        `help:"A date on which a week, month or year starts, such as 2026-01-31." placeholder:"DATE"`
-	tenantFlags
 }
 
 func (f *quotaFlags) quota() client.Quota {
@@ -47,15 +55,18 @@ func (f *quotaFlags) explainDenial(err error) error {
 }
 
 func formatQuota(s client.QuotaStatus) string {
-	return fmt.Sprintf("%s: used %v of %v, %v reserved, %v remaining, from %s to %s", s.Name, s.Used, s.Limit, s.Reserved, s.Remaining,
-		s.Period.Format(time.RFC3339), s.ResetAt.Format(time.RFC3339))
+	amounts := fmt.Sprintf("%s: used %v of %v, %v reserved, %v remaining", s.Name, s.Used, s.Limit, s.Reserved, s.Remaining)
+	if s.ResetAt.IsZero() {
+		return amounts
+	}
+	return fmt.Sprintf("%s, from %s to %s", amounts, s.Period.Format(time.RFC3339), s.ResetAt.Format(time.RFC3339))
 }
 
-// formatWrite returns the summary of a write, followed by a line for each quota.
-func formatWrite(summary string, quotas []client.QuotaStatus) string {
+// formatReservation returns the summary of a write, followed by a line for each quota.
+func formatReservation(summary string, r client.Reservation) string {
 	lines := []string{summary}
-	for _, s := range quotas {
-		lines = append(lines, formatQuota(s))
+	for _, q := range r.Quotas {
+		lines = append(lines, formatQuota(q.QuotaStatus))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -72,7 +83,7 @@ func (c *quotaConsumeCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err != nil {
 		return c.explainDenial(withRetryHint(err, id))
 	}
-	return printOne(c.JSON, result, formatWrite(fmt.Sprint("consumed ", c.Amount), result.Quotas))
+	return printOne(c.JSON, result, fmt.Sprintf("consumed %v\n%s", c.Amount, formatQuota(result.Quotas[0])))
 }
 
 type quotaReserveCmd struct {
@@ -87,21 +98,45 @@ func (c *quotaReserveCmd) Run(ctx context.Context, cl *client.Client) error {
 	if err != nil {
 		return c.explainDenial(err)
 	}
-	return printOne(c.JSON, r, formatWrite(fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339)), r.Quotas))
+	return printOne(c.JSON, r, formatReservation(fmt.Sprintf("reserved %v until %s", r.Amount, r.ExpiresAt.Format(time.RFC3339)), r))
 }
 
 type quotaSettleCmd struct {
 	tenantFlags
 	ID     string        `arg:"" help:"Reservation ID."`
 	Amount quipu.Decimal `arg:"" help:"The real amount."`
+	Quota  []string      `sep:"none" help:"Another real amount for one quota of the reservation. Repeatable." placeholder:"NAME:STEP=N"`
+}
+
+var quotaAmountPattern = regexp.MustCompile(`^(.+):(\w+)=([^=]+)$`)
+
+func parseQuotaAmount(text string) (client.QuotaAmount, error) {
+	if parts := quotaAmountPattern.FindStringSubmatch(text); parts != nil {
+		if amount, err := quipu.ParseDecimal(parts[3]); err == nil {
+			return client.QuotaAmount{Name: parts[1], Step: parts[2], Amount: amount}, nil
+		}
+	}
+	return client.QuotaAmount{}, usageErrorf("--quota must be NAME:STEP=N, such as tokens:month=420, not %q", text)
 }
 
 func (c *quotaSettleCmd) Run(ctx context.Context, cl *client.Client) error {
-	r, err := cl.Settle(ctx, c.ID, c.Amount)
+	var quotas []client.QuotaAmount
+	for _, text := range c.Quota {
+		q, err := parseQuotaAmount(text)
+		if err != nil {
+			return err
+		}
+		quotas = append(quotas, q)
+	}
+	r, err := cl.Settle(ctx, c.ID, c.Amount, quotas...)
 	if err != nil {
 		return err
 	}
-	return printOne(c.JSON, r, formatWrite(fmt.Sprint("settled ", r.Settled), r.Quotas))
+	var amounts []string
+	for _, q := range r.Quotas {
+		amounts = append(amounts, q.Settled.String())
+	}
+	return printOne(c.JSON, r, formatReservation("settled "+strings.Join(amounts, ", "), r))
 }
 
 type quotaCheckCmd struct{ quotaFlags }
@@ -134,4 +169,41 @@ func (c *quotaReservationsCmd) Run(ctx context.Context, cl *client.Client) error
 	return printAll(c.JSON, cl.Reservations(ctx, c.Prefix), func(r client.OpenReservation) string {
 		return fmt.Sprintf("%v\t%s\t%s", r.Amount, r.ExpiresAt.Format(time.RFC3339), r.ID)
 	})
+}
+
+type quotaSetCmd struct {
+	quotaNameFlags
+	retryFlags
+	Used quipu.Decimal `arg:"" help:"The new usage."`
+}
+
+func (c *quotaSetCmd) Run(ctx context.Context, cl *client.Client) error {
+	id := c.requestID(cl)
+	status, err := cl.SetQuotaUsage(ctx, id, c.Name, c.Step, c.Used)
+	if err != nil {
+		return withRetryHint(err, id)
+	}
+	return printOne(c.JSON, status, formatQuota(status))
+}
+
+type quotaDeleteCmd struct {
+	quotaNameFlags
+	retryFlags
+	confirmFlags
+}
+
+func (c *quotaDeleteCmd) Run(ctx context.Context, cl *client.Client) error {
+	if err := c.confirm(ctx, fmt.Sprintf("delete the quota %q of tenant %q", c.Name, cl.Tenant())); err != nil {
+		return err
+	}
+	id := c.requestID(cl)
+	existed, err := cl.DeleteQuota(ctx, id, c.Name, c.Step)
+	if err != nil {
+		return withRetryHint(err, id)
+	}
+	text := "deleted quota " + c.Name
+	if !existed {
+		text = fmt.Sprintf("there is no quota %s with the step %s", c.Name, c.Step)
+	}
+	return printOne(c.JSON, map[string]bool{"deleted": existed}, text)
 }

@@ -18,4 +18,11 @@ func TestQuotaErrors(t *testing.T) {
 	expectExit(t, "quota reserve api --limit 1 --step day --id r --json", 0, `"state":"open"`)
 	expectExit(t, "quota settle r 0", 0, "settled 0")
 	expectExit(t, "quota reserve api --limit 1 --step day --id r", exitFailure, "is canceled")
+	expectExit(t, "quota set a:b=c 1 --step total", exitFailure, "does not exist")
+	expectExit(t, "quota reserve a:b=c --limit 9 --step total --id s", 0, "8 remaining")
+	expectExit(t, "quota delete a:b=c --step total", exitUsage, "--yes")
+	expectExit(t, "quota delete a:b=c --step total --yes", exitFailure, "has an open reservation")
+	expectExit(t, "quota settle s 0 --quota a=2", exitUsage, "NAME:STEP=N")
+	expectExit(t, "quota settle s 0 --quota a:b=c:total=2.5", 0, "used 2.5 of 9")
+	expectExit(t, "quota delete a:b=c --step day --yes", 0, "there is no quota")
 }

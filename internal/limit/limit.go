@@ -114,6 +114,9 @@ const (
 	QuotaNameBytes = 256
 	// QuotasPerRequest limits the quotas of a consume or a reservation. The reply to a consume fits in StoredReplyBytes.
 	QuotasPerRequest = 8
+	// QuotaBatchRequests limits a batch of quota requests. It is small, because the requests that do not fit in TenantTimeSlice
+	// are logged again with the next commit.
+	QuotaBatchRequests = 100
 	// ReservationTimeout is how long a reservation holds its amount by default.
 	ReservationTimeout = 10 * time.Minute
 	// MaxReservationTimeout is the longest timeout of a reservation. It bounds the work to sum a quota's reservations.

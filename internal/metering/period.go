@@ -17,9 +17,12 @@ const (
 	Week // starts on Monday, as in ISO 8601
 	Month
 	Year
+	Total // one period, from 1970 to the year 9999
 )
 
-var stepNames = []string{Minute: "minute", Hour: "hour", Day: "day", Week: "week", Month: "month", Year: "year"}
+var stepNames = []string{
+	Minute: "minute", Hour: "hour", Day: "day", Week: "week", Month: "month", Year: "year", Total: "total",
+}
 
 // ParseStep returns the step with the given name.
 func ParseStep(name string) (s Step, ok bool) {
@@ -38,6 +41,8 @@ func (s Step) Period(t time.Time, loc *time.Location) (start, end time.Time) {
 		return clockPeriod(t, time.Minute)
 	case Hour:
 		return clockPeriod(t, time.Hour)
+	case Total:
+		return time.Unix(0, 0).In(loc), time.Date(9999, time.January, 1, 0, 0, 0, 0, time.UTC).In(loc)
 	}
 	year, month, day := t.Date()
 	months, days := 0, 1

@@ -138,7 +138,7 @@ func TestStartOfDate(t *testing.T) {
 }
 
 func TestParseStep(t *testing.T) {
-	steps := map[string]Step{"minute": Minute, "hour": Hour, "day": Day, "week": Week, "month": Month, "": 0, "Day": 0, "total": 0}
+	steps := map[string]Step{"minute": Minute, "hour": Hour, "day": Day, "week": Week, "month": Month, "": 0, "Day": 0, "total": Total}
 	for name, want := range steps {
 		if got, ok := ParseStep(name); got != want || ok != (want != 0) || ok && got.String() != name {
 			t.Errorf("%q: got %d, %t; want %d", name, got, ok, want)

@@ -35,18 +35,47 @@ func (p *Pool) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, res
 	p.release(c)
 }
 
-// Call is like Do for one [store.KindCall] operation, and also returns its reply. It submits a deferred call again.
-func (p *Pool) Call(ctx context.Context, op quipu.Op) (result quipu.Result, reply string) {
+// Call is like Do for deferrable [store.KindCall] operations of one tenant, and also returns their replies. The calls run in
+// order, in as many commits as they need: Call submits deferred calls again.
+func (p *Pool) Call(ctx context.Context, ops []quipu.Op) (results []quipu.Result, replies []string) {
+	results, replies = make([]quipu.Result, len(ops)), make([]string, len(ops))
+	pending := make([]int, len(ops)) // indexes of ops
+	for i := range pending {
+		pending[i] = i
+	}
 	c := newCall().(*call)
-	c.Ops = []quipu.Op{op}
+	c.Ops = make([]quipu.Op, 0, len(ops))
 	c.Deadline, _ = ctx.Deadline()
-	for {
-		p.submitAndWait(ctx, &c.Submission, c.done)
-		if c.Results[0].Code != store.CodeDeferred {
-			return c.Results[0], c.Reply(0)
+	maxBytes := min(p.entryBytes, p.cfg.QueueBytes) / 2 // leaves room for the effects
+	for len(pending) > 0 && c.failure == quipu.CodeOK {
+		c.Ops = c.Ops[:0]
+		bytes := 0
+		for _, i := range pending {
+			bytes += store.MaxEncodedOpSize(&ops[i])
+			if bytes > maxBytes && len(c.Ops) > 0 {
+				break
+			}
+			c.Ops = append(c.Ops, ops[i])
 		}
+		p.submitAndWait(ctx, &c.Submission, c.done)
+		var deferred []int
+		for j, i := range pending[:len(c.Ops)] {
+			results[i], replies[i] = c.Results[j], c.Reply(j)
+			if results[i].Code == store.CodeDeferred {
+				deferred = append(deferred, i)
+			}
+		}
+		pending = append(deferred, pending[len(c.Ops):]...)
 		c.Resubmitted, c.Requests = true, -1
 	}
+	// After a submission has failed as a whole, later calls are not sent, because they would overtake its retry.
+	for _, i := range pending {
+		results[i] = quipu.Result{Code: c.failure}
+		if c.failure == quipu.CodeUnknown {
+			results[i].Code = quipu.CodeDeadline // this call is certainly not applied
+		}
+	}
+	return results, replies
 }
 
 // submitAndWait submits s and waits until s.Done signals on done. It cancels s if ctx is done first.

@@ -127,9 +127,9 @@ func (r *Router) Do(ctx context.Context, ops []quipu.Op, groups []store.Group, r
 	r.commitSplit(ctx, &Submission{Ops: ops, Groups: groups, Deadline: deadline, Results: results})
 }
 
-// Call is like [Pool.Call].
-func (r *Router) Call(ctx context.Context, op quipu.Op) (result quipu.Result, reply string) {
-	return r.pools[r.shardOf(op.Tenant)].Call(ctx, op)
+// Call is like [Pool.Call]. ops must not be empty.
+func (r *Router) Call(ctx context.Context, ops []quipu.Op) (results []quipu.Result, replies []string) {
+	return r.pools[r.shardOf(ops[0].Tenant)].Call(ctx, ops)
 }
 
 // Stale returns a reader of every shard's local state, and the age of the oldest state.

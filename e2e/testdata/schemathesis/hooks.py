@@ -16,6 +16,7 @@ INEXPRESSIBLE = [
     r"name contains a control character",  # a hidden name without ?hidden=true: relates the query to the body or path
     r'If-Match must be a quoted revision or \*, not "(\\")?\d{20,}',  # a number above 2^64-1 in a string
     r"quotas has .* more than once",  # compares two fields of the elements
+    r"(a quota|are quotas) of the reservation",  # depends on the stored reservation
     r"startDate (must be a date such as|is allowed only for the steps)",  # in a query: needs the calendar, or relates two parameters
     r"is not an IANA time zone",  # depends on the time zone database
     r"(from|to|before) must be a date or an RFC 3339 time in the years",  # a pattern cannot check the calendar

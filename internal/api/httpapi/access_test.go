@@ -63,6 +63,9 @@ var accessCases = map[string][]accessCase{
 	"consume":          {{allowed: authtest.Writers}},
 	"reserve":          {{"/v1/tenants/t/reservations/new", exampleQuotas + "}", authtest.Writers}},
 	"settle":           {{allowed: authtest.Writers}},
+	"quotaBatch":       {{allowed: authtest.Writers}},
+	"setQuotaUsage":    {{"/v1/tenants/t/quotas/seeded?step=total", `{"used":0}`, authtest.TenantAdmins}},
+	"deleteQuota":      {{allowed: authtest.TenantAdmins}},
 	"getReservation":   {{allowed: authtest.Readers}},
 	"listReservations": {{allowed: authtest.Readers}},
 	"checkQuota":       {{allowed: authtest.Readers}},
@@ -136,8 +139,9 @@ func seed(b Backend) {
 
 // seedReservation gives the tenant t the reservation r.
 func seedReservation(b Backend) {
-	quotas := []quota.Quota{{Name: "seeded", Step: metering.Day, Limit: quipu.Int(1)}}
-	quota.Service{Backend: b, Config: new(metering.Config)}.Reserve(context.Background(), "t", "r", quotas, quipu.Int(1), 60_000)
+	quotas := []quota.Quota{{Name: "seeded", Step: metering.Total, Limit: quipu.Int(1), Amount: quipu.Int(1)}}
+	req := quota.Request{Action: quota.Reserve, ReservationID: "r", Quotas: quotas, TimeoutMs: 60_000}
+	quota.Service{Backend: b, Config: new(metering.Config)}.Do(context.Background(), "t", req)
 }
 
 // newSecuredServer returns a server with seeded data. If configure is not nil, it can modify the
@@ -233,6 +237,12 @@ func checkAccess(t *testing.T, allowing, denying securedServer, route *route, c 
 		s, wantStatus, wantBody, wantLog = allowing, 200, "", ""
 		if c.allowed == authtest.TenantAdmins || c.allowed == authtest.ClusterAdmins {
 			path, _, _ := strings.Cut(c.path, "?")
+			switch route.id {
+			case "setQuotaUsage":
+				path = `"` + c.path + `&used=0"`
+			case "deleteQuota":
+				path = `"` + c.path + `"`
+			}
 			wantLog = fmt.Sprintf(`"admin action" action=%s target=%s token=%s client=192.0.2.1:1234 result=200`, route.id, path, caller)
 		}
 	case authtest.ValidTokens.Has(caller):

@@ -65,11 +65,16 @@ func (b checkedBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.G
 	b.backend.Do(ctx, ops, groups, results)
 }
 
-func (b checkedBackend) Call(ctx context.Context, op quipu.Op) (quipu.Result, string) {
-	if err := authorize(ctx, auth.TenantWrite, op.Tenant); err != nil {
-		return quipu.Result{Code: store.AsError(err).Code}, ""
+func (b checkedBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
+	a := currentAccess(ctx)
+	for i := range ops {
+		if err := a.require(auth.TenantWrite, ops[i].Tenant); err != nil {
+			results := make([]quipu.Result, len(ops))
+			store.FailAll(results, err)
+			return results, make([]string, len(ops))
+		}
 	}
-	return b.backend.Call(ctx, op)
+	return b.backend.Call(ctx, ops)
 }
 
 func (b checkedBackend) AtomicLimits() pool.AtomicLimits { return b.backend.AtomicLimits() }

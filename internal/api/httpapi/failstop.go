@@ -35,9 +35,9 @@ func (f failStopBackend) Do(ctx context.Context, ops []quipu.Op, groups []store.
 	f.Backend.Do(ctx, ops, groups, results)
 }
 
-func (f failStopBackend) Call(ctx context.Context, op quipu.Op) (quipu.Result, string) {
+func (f failStopBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
 	defer f.crashOnPanic()
-	return f.Backend.Call(ctx, op)
+	return f.Backend.Call(ctx, ops)
 }
 
 func (f failStopBackend) Read(ctx context.Context, ops []quipu.Op, results []quipu.Result) error {

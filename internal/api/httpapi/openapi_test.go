@@ -62,6 +62,15 @@ var examples = map[string]struct {
 	"getReservation":   {"/v1/tenants/t/reservations/r", ``, `/v1/tenants/t/reservations/absent`},
 	"listReservations": {"/v1/tenants/t/reservations", ``, `/v1/tenants/t/reservations?limit=0`},
 
+	"setQuotaUsage": {"/v1/tenants/t/quotas/q?step=month", `{"used":1}`, `/v1/tenants/t/quotas/absent?step=total {"used":1}`},
+	"deleteQuota":   {"/v1/tenants/t/quotas/absent?step=total", ``, `/v1/tenants/t/quotas/q`},
+	"quotaBatch": {
+		"/v1/tenants/t/quota-batch",
+		`{"requests":[{"id":"a","consume":{"quotas":[{"name":"q","step":"total","limit":9,"amount":2}]}},` +
+			`{"id":"b","reserve":` + exampleQuotas + `}},{"id":"absent","settle":{"amount":1}}]}`,
+		`/v1/tenants/t/quota-batch {"requests":[]}`,
+	},
+
 	"batch": {
 		"/v1/batch",
 		`[{"op":"add","tenant":"t","name":"b"},{"op":"get","tenant":"t","name":"b"},{"op":"addItem","tenant":"t","name":"b","item":"x"}]`,

@@ -102,7 +102,9 @@ var statusByCode = map[quipu.Code]int{
 	quipu.CodeShardStopped: http.StatusServiceUnavailable,
 	quipu.CodeUnknown:      http.StatusGatewayTimeout,
 
-	quipu.CodeQuotaExceeded:     http.StatusTooManyRequests,
+	quipu.CodeQuotaExceeded:     http.StatusConflict, // not 429, after which many HTTP clients sleep and retry
+	quipu.CodeNoQuota:           http.StatusNotFound,
+	quipu.CodeReservationOpen:   http.StatusConflict,
 	quipu.CodeNoReservation:     http.StatusNotFound,
 	quipu.CodeReservationClosed: http.StatusConflict,
 

@@ -1,21 +1,16 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
 	"net/http"
 	"strconv"
-	"time"
-
-	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/auth"
 	"github.com/quipudb/quipu/internal/limit"
-	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/quota"
 	"github.com/quipudb/quipu/internal/metering/scrape"
 	"github.com/quipudb/quipu/internal/store"
@@ -35,13 +30,19 @@ type quotaAPI struct {
 	quotas quota.Service
 }
 
+// stepParam identifies a quota, together with the name in the path.
+var stepParam = queryParameter{
+	name: "step", schema: stringOf("minute", "hour", "day", "week", "month", "year", "total"), required: true,
+	description: "Length of a period; total never resets.",
+}
+
 func (a quotaAPI) routes() []route {
 	const reservationPath = tenantPath + "/reservations/{id}"
 	listQuery := []queryParameter{prefixParam, limitParam, cursorParam}
 	return []route{
 		{
 			method: "POST", path: tenantPath + "/consume", id: "consume", tag: "quotas", rule: auth.TenantWrite,
-			summary: "Use an amount of each quota. If it exceeds the remainder of any, fail with 429 and change nothing.",
+			summary: "Use an amount of each quota. If it exceeds the remainder of any, fail with 409 and change nothing.",
 			handler: a.handleConsume, request: consumeJSON{}, response: client.Consumption{},
 			writes: true, noPreconditions: true,
 		},
@@ -58,6 +59,23 @@ func (a quotaAPI) routes() []route {
 			errorStatuses: []int{http.StatusNotFound, http.StatusConflict},
 		},
 		{
+			method: "POST", path: tenantPath + "/quota-batch", id: "quotaBatch", tag: "quotas", rule: auth.TenantWrite,
+			summary: "Run up to 100 consumes, reservations and settlements in order, each with its own ID and outcome.",
+			handler: a.handleQuotaBatch, request: quotaBatchJSON{}, response: quotaResultsJSON{},
+		},
+		{
+			method: "PUT", path: tenantPath + "/quotas/{name}", id: "setQuotaUsage", tag: "quotas", rule: auth.TenantAdmin,
+			summary: "Set the usage of the current period. Reservations stay open.",
+			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam}, request: quotaUsageJSON{}, response: client.QuotaStatus{},
+			writes: true, noPreconditions: true, errorStatuses: []int{http.StatusNotFound},
+		},
+		{
+			method: "DELETE", path: tenantPath + "/quotas/{name}", id: "deleteQuota", tag: "quotas", rule: auth.TenantAdmin,
+			summary: "Delete a quota and its usage. Fails with 409 while it has an open reservation.",
+			handler: a.handleDeleteQuota, query: []queryParameter{stepParam}, response: quotaDeletedJSON{},
+			writes: true, noPreconditions: true,
+		},
+		{
 			method: "GET", path: reservationPath, id: "getReservation", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get a reservation and its quotas.",
 			handler: a.handleGetReservation, response: client.Reservation{}, errorStatuses: []int{http.StatusNotFound},
@@ -70,15 +88,12 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/quotas/{name}", id: "checkQuota", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get the used, reserved and remaining amounts of the current period.",
-			handler: a.handleCheckQuota, response: client.QuotaStatus{},
+			handler: a.handleCheckQuota, response: client.QuotaStatus{}, errorStatuses: []int{http.StatusConflict},
 			query: []queryParameter{
-				{
-					name: "step", schema: stringOf("minute", "hour", "day", "week", "month", "year"), required: true,
-					description: "Length of a period.",
-				},
+				stepParam,
 				{name: "limit", schema: numberFrom("minimum", -roundsToZero), required: true, description: "Maximum amount per period."},
 				{name: "startDate", schema: matching(`^\d{4}-\d\d-\d\d$`), description: "A date on which a week, month or year starts."},
-				{name: "amount", schema: numberFrom("minimum", -roundsToZero), description: "Fail with 429 if a consume of this amount would."},
+				{name: "amount", schema: numberFrom("minimum", -roundsToZero), description: "Fail with 409 if a consume of this amount would."},
 			},
 		},
 		{
@@ -94,62 +109,8 @@ func (a quotaAPI) routes() []route {
 	}
 }
 
-type quotaJSON struct {
-	Name      string        `json:"name"`
-	Step      string        `json:"step" enum:"minute,hour,day,week,month,year" doc:"Length of a period, in the tenant's time zone."`
-	Limit     *wire.Number  `json:"limit" doc:"Maximum amount per period."`
-	StartDate wire.NonEmpty `json:"startDate,omitempty" format:"date" doc:"A date on which a week, month or year starts."`
-}
-
-func (j *quotaJSON) parse() (q quota.Quota, err error) {
-	step, ok := metering.ParseStep(j.Step)
-	switch {
-	case !ok:
-		return q, quipu.Invalid("step", "must be minute, hour, day, week, month or year, not %.64q", j.Step)
-	case j.Limit == nil:
-		return q, quipu.Invalid("limit", "is missing")
-	}
-	q = quota.Quota{Name: j.Name, Step: step, Limit: quipu.Decimal(*j.Limit)}
-	if j.StartDate != "" {
-		if q.StartDate, err = time.Parse(time.DateOnly, string(j.StartDate)); err != nil || q.StartDate.IsZero() {
-			return q, quipu.Invalid("startDate", "must be a date such as 2026-01-31, not %.64q", j.StartDate)
-		}
-	}
-	return q, q.Validate()
-}
-
-// quotaList is the list of quotas in a request. Decoding it stops at the maximum length.
-type quotaList []quotaJSON
-
-// UnmarshalJSONFrom implements json.UnmarshalerFrom.
-func (l *quotaList) UnmarshalJSONFrom(d *jsontext.Decoder) error {
-	return decodeList(d, (*[]quotaJSON)(l), "quotas", limit.QuotasPerRequest)
-}
-
-func (l quotaList) parse() (quotas []quota.Quota, err error) {
-	quotas = make([]quota.Quota, len(l))
-	for i := range l {
-		if quotas[i], err = l[i].parse(); err != nil {
-			return nil, elementError(err, "quotas/", "quota", i)
-		}
-	}
-	return quotas, nil
-}
-
-// Bodies of requests and responses.
+// Bodies of listings.
 type (
-	consumeJSON struct {
-		Quotas quotaList   `json:"quotas"`
-		Amount wire.Number `json:"amount,omitempty" doc:"Amount to use (default 1)."`
-	}
-	reserveJSON struct {
-		Quotas    quotaList   `json:"quotas"`
-		Amount    wire.Number `json:"amount,omitempty" doc:"Amount to hold (default 1)."`
-		TimeoutMs int64       `json:"timeoutMs,omitempty" minimum:"1" doc:"Milliseconds until the amount is freed (default 600000)."`
-	}
-	settleJSON struct {
-		Amount *wire.Number `json:"amount" doc:"The real amount, or 0 to cancel."`
-	}
 	quotasJSON struct {
 		Quotas []client.QuotaStatus `json:"quotas"`
 		wire.Page
@@ -159,72 +120,6 @@ type (
 		wire.Page
 	}
 )
-
-// decodeQuotaWrite decodes the body of a write, and returns its request ID.
-func decodeQuotaWrite(w http.ResponseWriter, r *http.Request, body any) (quipu.RequestID, error) {
-	id, err := parseBatchHeaders(r)
-	if err == nil {
-		err = decode(w, r, body)
-	}
-	return id, err
-}
-
-func (a quotaAPI) handleConsume(w http.ResponseWriter, r *http.Request) error {
-	body := consumeJSON{Amount: wire.Number{Whole: 1}}
-	id, err := decodeQuotaWrite(w, r, &body)
-	if err != nil {
-		return err
-	}
-	quotas, err := body.Quotas.parse()
-	if err != nil {
-		return err
-	}
-	return a.serveQuota(w, r, quipu.KindAdd, func(ctx context.Context, tenant string) (any, error) {
-		result, err := a.quotas.Consume(ctx, tenant, quotas, quipu.Decimal(body.Amount), id)
-		if err == nil {
-			a.setIdempotencyHeaders(w, id, result.Replayed)
-		}
-		return &result, err
-	})
-}
-
-// handleReserve and handleSettle ignore a request ID, because the ID of the reservation identifies a retry.
-func (a quotaAPI) handleReserve(w http.ResponseWriter, r *http.Request) error {
-	body := reserveJSON{Amount: wire.Number{Whole: 1}, TimeoutMs: limit.ReservationTimeout.Milliseconds()}
-	if _, err := decodeQuotaWrite(w, r, &body); err != nil {
-		return err
-	}
-	quotas, err := body.Quotas.parse()
-	if err != nil {
-		return err
-	}
-	return a.serveQuota(w, r, quipu.KindAdd, func(ctx context.Context, tenant string) (any, error) {
-		return withReservation(a.quotas.Reserve(ctx, tenant, r.PathValue("id"), quotas, quipu.Decimal(body.Amount), body.TimeoutMs))
-	})
-}
-
-func (a quotaAPI) handleSettle(w http.ResponseWriter, r *http.Request) error {
-	var body settleJSON
-	if _, err := decodeQuotaWrite(w, r, &body); err != nil {
-		return err
-	}
-	if body.Amount == nil {
-		return quipu.Invalid("amount", "is missing; to cancel the reservation, set it to 0")
-	}
-	return a.serveQuota(w, r, quipu.KindAdd, func(ctx context.Context, tenant string) (any, error) {
-		return withReservation(a.quotas.Settle(ctx, tenant, r.PathValue("id"), quipu.Decimal(*body.Amount)))
-	})
-}
-
-// withReservation adds the reservation to an error that its state has caused.
-func withReservation(reservation client.Reservation, err error) (any, error) {
-	if errors.Is(err, quipu.ErrReservationClosed) {
-		p := newProblem(err)
-		p.Reservation = &reservation
-		return nil, p
-	}
-	return &reservation, err
-}
 
 func (a quotaAPI) handleGetReservation(w http.ResponseWriter, r *http.Request) error {
 	return a.serveQuota(w, r, quipu.KindGet, func(ctx context.Context, tenant string) (any, error) {
@@ -242,8 +137,8 @@ func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error
 		return err
 	}
 	query := r.URL.Query()
-	fields := quotaJSON{r.PathValue("name"), query.Get("step"), limit, wire.NonEmpty(query.Get("startDate"))}
-	q, err := fields.parse()
+	fields := quotaJSON{r.PathValue("name"), query.Get("step"), limit, wire.NonEmpty(query.Get("startDate")), amount}
+	q, err := fields.parse(wire.Number{})
 	if err != nil {
 		return err
 	}
@@ -251,7 +146,7 @@ func (a quotaAPI) handleCheckQuota(w http.ResponseWriter, r *http.Request) error
 		return quipu.Invalid("startDate", "must not be empty; omit it or provide a value")
 	}
 	return a.serveQuota(w, r, quipu.KindGet, func(ctx context.Context, tenant string) (any, error) {
-		return a.quotas.Check(ctx, tenant, q, quipu.Decimal(*cmp.Or(amount, &wire.Number{})))
+		return a.quotas.Check(ctx, tenant, q)
 	})
 }
 
@@ -297,22 +192,28 @@ func pageBefore(next string) wire.Page {
 	return wire.Page{Cursor: base64.RawURLEncoding.EncodeToString([]byte(next))}
 }
 
-// serveQuota executes a request that counts as one operation of the given kind, and writes the response.
+// serveQuota executes a read that counts as one operation of the given kind, and writes the response.
 func (a quotaAPI) serveQuota(
 	w http.ResponseWriter, r *http.Request, kind quipu.Kind, execute func(ctx context.Context, tenant string) (response any, err error),
 ) error {
 	return a.serveTenant(r, kind, func(ctx context.Context, tenant string) error {
 		response, err := execute(ctx, tenant)
-		if denial, ok := errors.AsType[*quota.Denial](err); ok {
-			p := newProblem(denial)
-			p.Quota, p.retryAfter = &denial.Status, denial.RetryAfter()
-			return p
-		}
 		if err != nil {
-			return err
+			return quotaProblem(err, nil)
 		}
 		return writeJSON(w, r, response)
 	})
+}
+
+// quotaProblem returns the response for err, with the quota or the reservation whose state has caused it, if any.
+func quotaProblem(err error, reservation *client.Reservation) *problem {
+	p := newProblem(err)
+	if denial, ok := errors.AsType[*quota.Denial](err); ok {
+		p.Quota = &denial.Status
+	} else if errors.Is(err, quipu.ErrReservationClosed) {
+		p.Reservation = reservation
+	}
+	return p
 }
 
 // handleScrapeQuotas reads all quotas before it responds, so that a failure never produces a partial response.

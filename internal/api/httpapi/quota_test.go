@@ -1,8 +1,10 @@
 package httpapi
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -37,29 +39,34 @@ func TestQuotaRoutes(t *testing.T) {
 		check  = "GET /quotas/a%2Fb?step=day"
 		day    = `{"name":"a/b","step":"day","period":"2030-01-15T00:00:00+05:30","resetAt":"2030-01-16T00:00:00+05:30","resetInMs":90500,` +
 			`"limit":2.5,`
-		times = `"expiresAt":"2030-01-16T00:08:30+05:30","settleBy":"2030-01-17T00:08:30+05:30"`
+		credits = `"name":"credits","step":"total"`
+		times   = `"expiresAt":"2030-01-16T00:08:30+05:30","settleBy":"2030-01-17T00:08:30+05:30"`
 	)
 	one := func(fields string) string { return `{"quotas":[{"name":"x","step":"day","limit":9},{` + fields + `}]}` }
+	batch := func(rest string) string {
+		return `{"requests":[{"id":"a","consume":{"quotas":[{"name":"x","step":"day","limit":9}]}},` + rest + `]}`
+	}
 	for _, row := range []struct {
 		request, body, key string
 		status             int
-		want               string // a part of the header Retry-After, a space and the body
+		want               string // a part of the body
 	}{
 		{"POST /consume", quotas + `}`, "k", 200, `{"quotas":[` + day + `"used":1,"reserved":0,"remaining":1.5}],"replayed":false}`},
 		{
 			"PUT /reservations/%2F", quotas + `,"amount":1.25}`, "", 200,
-			`{"id":"/","state":"open","amount":1.25,"settled":0,` + times + `,"quotas":[` + day + `"used":1,"reserved":1.25,"remaining":0.25}]`,
+			`{"id":"/","state":"open","amount":1.25,"settled":0,` + times + `,"quotas":[` + day +
+				`"used":1,"reserved":1.25,"remaining":0.25,"amount":1.25,"settled":0}]`,
 		},
 		{"POST /consume", quotas + `}`, "k", 200, `"used":1,"reserved":0,"remaining":1.5}],"replayed":true}`},
 		{"POST /consume?int64=string", quotas + `}`, "k", 200, `"resetInMs":"90500","limit":"2.5","used":"1",`},
 		{"POST /consume", quotas + `,"amount":2}`, "k", 422, "id-reused"},
-		{"POST /consume", quotas + `}`, "", 429, `1 {"type":"urn:quipu:problem:quota-exceeded"`}, // only the reservation is in the way
-		{"POST /consume", quotas + `,"amount":2}`, "", 429, `91 {"type":"urn:quipu:problem:quota-exceeded"`},
-		{"POST /consume", quotas + `}`, "", 429, `"not_applied","retryable":false,"quota":` + day + `"used":1,"reserved":1.25,`},
-		{"PUT /reservations/r", quotas + `}`, "", 429, `quota \"a/b\" exceeded: 1 requested, but 0.25 of 2.5 per day remaining`},
-		{"POST /consume", quotas + `,"amount":3}`, "", 429, `can never be granted","field":"amount"`},
+		{"POST /consume", quotas + `}`, "", 409, `{"type":"urn:quipu:problem:quota-exceeded"`}, // only the reservation is in the way
+		{"POST /consume", quotas + `,"amount":2}`, "", 409, `{"type":"urn:quipu:problem:quota-exceeded"`},
+		{"POST /consume", quotas + `}`, "", 409, `"not_applied","retryable":false,"quota":` + day + `"used":1,"reserved":1.25,`},
+		{"PUT /reservations/r", quotas + `}`, "", 409, `quota \"a/b\" exceeded: 1 requested, but 0.25 of 2.5 per day remaining`},
+		{"POST /consume", quotas + `,"amount":3}`, "", 409, `can never be granted","field":"amount"`},
 		{check + "&limit=2.5&amount=0.25", "", "", 200, day + `"used":1,"reserved":1.25,"remaining":0.25}`},
-		{check + "&limit=2.5&amount=0.26", "", "", 429, `"quota":` + day},
+		{check + "&limit=2.5&amount=0.26", "", "", 409, `"quota":` + day},
 		{check + "&limit=2&int64=string", "", "", 200, `"limit":"2","used":"1","reserved":"1.25","remaining":"0"`},
 		{"GET /quotas/x?step=month&limit=1&startDate=2020-03-31", "", "", 200, `"period":"2029-12-31T00:00:00+05:30"`},
 		{"GET /quotas", "", "", 200, `{"quotas":[` + day + `"used":1,"reserved":1.25,"remaining":0.25}],"cursor":""}`},
@@ -76,7 +83,7 @@ quipu_quota_reserved{quota="a/b",step="day"} 1.25
 quipu_quota_used{quota="a/b",step="day"} 1
 `},
 		{"POST /reservations/%2F/settle", `{}`, "", 400, `"field":"amount"`},
-		{"POST /reservations/%2F/settle", `{"amount":2}`, "", 200, `"used":3,"reserved":0,"remaining":0}],"replayed":false}`},
+		{"POST /reservations/%2F/settle", `{"amount":2}`, "", 200, `"used":3,"reserved":0,"remaining":0,"amount":1.25,"settled":2}]`},
 		{"POST /reservations/%2F/settle", `{"amount":0}`, "", 409, `"reservation":{"id":"/","state":"settled","amount":1.25,"settled":2,`},
 		{"PUT /reservations/%2F", quotas + `,"amount":1.25}`, "", 409, `problem:reservation-closed`},
 		{"GET /reservations/%2F", "", "", 200, `"state":"settled"`},
@@ -84,9 +91,36 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"GET /reservations/r", "", "", 404, `problem:no-reservation`},
 		{"POST /reservations/r/settle", `{"amount":0}`, "", 404, `problem:no-reservation`},
 
+		{
+			"PUT /reservations/s", `{"quotas":[{"name":"calls","step":"day","limit":9},{` + credits + `,"limit":900,"amount":500}]}`, "", 200,
+			`"amount":1,"settled":0},{` + credits + `,"limit":900,"used":0,"reserved":500,"remaining":400,"amount":500,"settled":0}]`,
+		},
+		{"GET /quotas/credits?step=total&limit=900&amount=401", "", "", 409, `but 400 of 900 in total remaining"`},
+		{"PUT /quotas/credits?step=total", `{"used":0.5}`, "set", 200, `{` + credits + `,"limit":900,"used":0.5,"reserved":500,`},
+		{"DELETE /quotas/credits?step=total", "", "", 409, `problem:reservation-open`},
+		{"POST /reservations/s/settle", `{"amount":420}`, "", 400, `give each its own amount","field":"amount"`},
+		{"POST /reservations/s/settle", `{"amount":1,"quotas":[{` + credits + `}]}`, "", 400, `"field":"quotas/0/amount"`},
+		{"POST /reservations/s/settle", `{"amount":1,"quotas":[{` + credits + `,"amount":420}]}`, "", 200, `"used":420.5,"reserved":0`},
+		{"DELETE /quotas/credits?step=total", "", "set", 422, `id-reused`},
+		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":true}`},
+		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":false}`},
+		{"PUT /quotas/credits?step=total", `{"used":1}`, "", 404, `problem:no-quota`},
+		{"PUT /quotas/calls?step=day", `{}`, "", 400, `"field":"used"`},
+		{"PUT /quotas/calls?step=day", `{"used":-1}`, "", 400, `"field":"used"`},
+		{"DELETE /quotas/calls", "", "", 400, `"field":"step"`},
+
+		{"POST /quota-batch", `{}`, "", 400, `"field":"requests"`},
+		{"POST /quota-batch", batch(`{}` + strings.Repeat(",{}", limit.QuotaBatchRequests-1)), "", 413, `requests has more than 100`},
+		{"POST /quota-batch", batch(`{"consume":` + quotas + `}}`), "k", 400, `"field":"requests/1/id"`},
+		{"POST /quota-batch", batch(`{"reserve":` + quotas + `}}`), "", 400, `"field":"requests/1/id"`},
+		{"POST /quota-batch", batch(`{"id":"b"}`), "", 400, `only one of them`},
+		{"POST /quota-batch", batch(`{"id":"b","consume":` + quotas + `},"settle":{"amount":1}}`), "", 400, `only one of them`},
+		{"POST /quota-batch", batch(`{"id":"b","settle":{"amount":-1}}`), "", 400, `"field":"requests/1/settle/amount"`},
+
 		{"POST /consume", ``, "", 400, `"field":"quotas"`},
 		{"POST /consume", `{"quotas":[{}` + strings.Repeat(",{}", limit.QuotasPerRequest) + `]}`, "", 413, `quotas has more than 8`},
 		{"POST /consume", one(`"name":"x","step":"day","limit":1`), "", 400, `more than once`},
+		{"POST /consume", one(`"name":"y","step":"day","limit":1,"amount":0`), "", 400, `"field":"quotas/1/amount"`},
 		{"POST /consume", one(`"step":"day","limit":1`), "", 400, `"field":"quotas/1/name"`},
 		{"POST /consume", one(`"name":"y","step":"decade","limit":1`), "", 400, `"field":"quotas/1/step"`},
 		{"POST /consume", one(`"name":"y","step":"day"`), "", 400, `"field":"quotas/1/limit"`},
@@ -111,11 +145,85 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		}
 		method, path, _ := strings.Cut(row.request, " ")
 		status, body, got := doRequest(h, method, "/v1/tenants/t"+path, row.body, header...)
-		if text := got.Get("Retry-After") + " " + body; status != row.status || !strings.Contains(text, row.want) {
-			t.Errorf("%s %s: got %d %s, want %d %s", row.request, row.body, status, text, row.status, row.want)
+		if status != row.status || !strings.Contains(body, row.want) {
+			t.Errorf("%s %s: got %d %s, want %d %s", row.request, row.body, status, body, row.status, row.want)
 		}
-		if got.Get("Idempotency-Replayed") != "" != strings.Contains(body, `:true}`) {
+		if got.Get("Idempotency-Replayed") != "" != strings.Contains(body, `"replayed":true}`) || got.Get("Retry-After") != "" {
 			t.Errorf("%s %s: got the headers %v with %s", row.request, row.body, got, body)
+		}
+	}
+}
+
+// TestQuotaBatch checks that each request has the same response alone and in a batch, also if it was first sent the other way.
+func TestQuotaBatch(t *testing.T) {
+	const quotas = `{"quotas":[{"name":"q","step":"day","limit":3}]`
+	requests := []struct{ action, id, body string }{
+		{"consume", "a", quotas + `}`}, {"consume", "a", quotas + `}`}, {"consume", "a", quotas + `,"amount":2}`},
+		{"reserve", "a", quotas + `,"amount":2}`}, {"consume", "b", quotas + `}`},
+		{"settle", "a", `{"amount":0.5}`}, {"settle", "a", `{"amount":1}`}, {"settle", "b", `{"amount":1}`},
+		{"consume", "b", quotas + `}`}, {"consume", "01A00000-0000-7000-8000-00000000000A", quotas + `,"amount":0.1}`},
+	}
+	alone := func(h http.Handler) string {
+		var results []string
+		for _, r := range requests {
+			method, path, field := "POST", "/consume", "consumption"
+			switch r.action {
+			case "reserve":
+				method, path, field = "PUT", "/reservations/"+r.id, "reservation"
+			case "settle":
+				path, field = "/reservations/"+r.id+"/settle", "reservation"
+			}
+			status, body, _ := doRequest(h, method, "/v1/tenants/t"+path, r.body, "Idempotency-Key", r.id)
+			if status != http.StatusOK {
+				field = "error"
+			}
+			results = append(results, fmt.Sprintf(`{%q:%s}`, field, strings.TrimSpace(body)))
+		}
+		return `{"results":[` + strings.Join(results, ",") + `]}`
+	}
+	together := func(h http.Handler) string {
+		var list []string
+		for _, r := range requests {
+			list = append(list, fmt.Sprintf(`{"id":%q,%q:%s}`, r.id, r.action, r.body))
+		}
+		_, body, _ := doRequest(h, "POST", "/v1/tenants/t/quota-batch", `{"requests":[`+strings.Join(list, ",")+`]}`, "Idempotency-Key", "k")
+		return strings.TrimSpace(body)
+	}
+	first, second := newQuotaServer(t, nil).Handler(), newQuotaServer(t, nil).Handler()
+	for range 2 {
+		if got, want := together(first), alone(second); got != want || !strings.Contains(got, `"used":2.5`) {
+			t.Errorf("got  %s\nwant %s", got, want)
+		}
+		first, second = second, first
+	}
+}
+
+// failingCalls is a backend whose calls fail with the given codes.
+type failingCalls struct {
+	Backend
+	codes [2]quipu.Code
+}
+
+func (b failingCalls) Call(context.Context, []quipu.Op) ([]quipu.Result, []string) {
+	return []quipu.Result{{Code: b.codes[0]}, {Code: b.codes[1]}}, []string{"", ""}
+}
+
+// TestQuotaBatchStatus checks that a batch has an error status only if that status is true of every request.
+func TestQuotaBatchStatus(t *testing.T) {
+	const body = `{"requests":[{"id":"a","settle":{"amount":1}},{"id":"b","settle":{"amount":1}}]}`
+	for codes, want := range map[[2]quipu.Code]int{
+		{quipu.CodeNotReady, quipu.CodeNotReady}:   503,
+		{quipu.CodeUnknown, quipu.CodeUnknown}:     504,
+		{quipu.CodeForbidden, quipu.CodeForbidden}: 403,
+		{quipu.CodeNotReady, quipu.CodeUnknown}:    200,
+		{quipu.CodeIDReused, quipu.CodeIDReused}:   200,
+	} {
+		s, err := New(Config{Backend: failingCalls{untouchable{}, codes}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if status, response, _ := doRequest(s.Handler(), "POST", "/v1/tenants/t/quota-batch", body); status != want {
+			t.Errorf("%v: got %d %s, want %d", codes, status, response, want)
 		}
 	}
 }
@@ -157,6 +265,8 @@ func FuzzQuotaRequests(f *testing.F) {
 	f.Add(`{"quotas":[{"name":"a","step":"day","limit":2.5}],"amount":0.5}`, `{"amount":3}`)
 	f.Add(`{"quotas":[{"name":"a","step":"year","limit":9,"startDate":"9999-12-31"}]}`, `{"amount":9223372036854775807.9}`)
 	f.Add(`{"quotas":[{"name":"a","step":"day","limit":0}],"timeoutMs":1}`, `{"amount":-1}`)
+	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9,"amount":2}]}`, `{"quotas":[{"name":"a","step":"total","amount":3}]}`)
+	f.Add(`{"quotas":[{"name":"a","step":"total","limit":9}]}`, `{"used":9223372036854775807.9}`)
 	s := newQuotaServer(f, nil)
 	s.cfg.AllowFlush = allowFlush
 	h := s.newHandler(s.routeTable())
@@ -173,8 +283,11 @@ func FuzzQuotaRequests(f *testing.F) {
 		}
 		admitted := max(len(send("POST", "/consume", body).Quotas), len(send("PUT", "/reservations/r", body).Quotas))
 		send("POST", "/reservations/r/settle", settlement)
+		send("PUT", "/quotas/a?step=total", settlement)
 		if listed := send("GET", "/quotas", "").Quotas; len(listed) != admitted {
 			t.Errorf("got %+v after requests that were admitted by %d quotas", listed, admitted)
 		}
+		send("POST", "/quota-batch", `{"requests":[{"id":"s","reserve":`+body+`},{"id":"s","settle":`+settlement+`}]}`)
+		send("DELETE", "/quotas/a?step=total", "")
 	})
 }

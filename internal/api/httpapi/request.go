@@ -282,12 +282,16 @@ func parseRequestID(r *http.Request) (quipu.RequestID, error) {
 		return quipu.RequestID{}, err
 	}
 	id, err := quipu.ParseRequestID(unquote(key))
-	if e := (*quipu.Error)(nil); errors.As(err, &e) {
-		// Name the header in the message: "key is ..." becomes "Idempotency-Key is ...".
-		message := "Idempotency-Key " + strings.TrimPrefix(e.Message, e.Field+" ")
-		return id, &quipu.Error{Code: e.Code, Field: "Idempotency-Key", Message: message}
+	if err != nil {
+		return id, renameField(err, "Idempotency-Key")
 	}
-	return id, err
+	return id, nil
+}
+
+// renameField gives a validation error another field. For example, "key is ..." becomes "Idempotency-Key is ...".
+func renameField(err error, field string) error {
+	e := store.AsError(err)
+	return &quipu.Error{Code: e.Code, Field: field, Message: field + " " + strings.TrimPrefix(e.Message, e.Field+" ")}
 }
 
 // parsePrecondition parses the If-Match and If-None-Match headers.

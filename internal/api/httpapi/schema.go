@@ -154,17 +154,7 @@ func newRegistry() huma.Registry {
 	for _, body := range []any{addJSON{}, putJSON{}, resetJSON{}} {
 		schema(body).Extensions = object{"allOf": expiryRules()}
 	}
-	for _, body := range []any{consumeJSON{}, reserveJSON{}} {
-		properties := schema(body).Properties
-		properties["quotas"].MinItems, properties["quotas"].MaxItems = new(1), new(limit.QuotasPerRequest)
-		properties["amount"].Extensions = numberFrom("exclusiveMinimum", roundsToZero).Extensions
-	}
-	schema(reserveJSON{}).Properties["timeoutMs"].Maximum = new(float64(limit.MaxReservationTimeout.Milliseconds()))
-	schema(settleJSON{}).Properties["amount"].Extensions = numberFrom("minimum", -roundsToZero).Extensions
-	quota := schema(quotaJSON{})
-	asName(quota.Properties["name"]).MaxLength = new(limit.QuotaNameBytes)
-	quota.Properties["limit"].Extensions = numberFrom("minimum", -roundsToZero).Extensions
-	quota.Extensions = when("step", []string{"minute", "hour", "day"}, forbids("startDate"))
+	constrainQuotas(schema)
 
 	asName(schema(addItemsJSON{}).Properties["items"].Items)
 	asName(schema(itemJSON{}).Properties["id"])
@@ -201,6 +191,41 @@ func newRegistry() huma.Registry {
 	return registry
 }
 
+// constrainQuotas adds the constraints of the writes to quotas.
+func constrainQuotas(schema func(body any) *huma.Schema) {
+	field := func(body any, name string) *huma.Schema { return schema(body).Properties[name] }
+	for _, body := range []any{consumeJSON{}, reserveJSON{}, quotaJSON{}} {
+		field(body, "amount").Extensions = numberFrom("exclusiveMinimum", roundsToZero).Extensions
+	}
+	for _, s := range []*huma.Schema{
+		field(settleJSON{}, "amount"), field(quotaAmountJSON{}, "amount"), field(quotaJSON{}, "limit"), field(quotaUsageJSON{}, "used"),
+	} {
+		s.Extensions = numberFrom("minimum", -roundsToZero).Extensions
+	}
+	for _, body := range []any{consumeJSON{}, reserveJSON{}} {
+		field(body, "quotas").MinItems = new(1)
+		field(body, "quotas").MaxItems = new(limit.QuotasPerRequest)
+	}
+	field(reserveJSON{}, "timeoutMs").Maximum = new(float64(limit.MaxReservationTimeout.Milliseconds()))
+	field(settleJSON{}, "quotas").MaxItems = new(limit.QuotasPerRequest)
+	listsQuotas := object{"required": []string{"quotas"}, "properties": object{"quotas": object{"minItems": 1}}}
+	schema(settleJSON{}).Extensions = object{"anyOf": []object{requires("amount"), listsQuotas}}
+
+	for _, body := range []any{quotaJSON{}, quotaAmountJSON{}} {
+		asName(field(body, "name")).MaxLength = new(limit.QuotaNameBytes)
+	}
+	schema(quotaJSON{}).Extensions = when("step", []string{"minute", "hour", "day", "total"}, forbids("startDate"))
+
+	field(quotaBatchJSON{}, "requests").MinItems = new(1)
+	field(quotaBatchJSON{}, "requests").MaxItems = new(limit.QuotaBatchRequests)
+	asName(field(quotaRequestJSON{}, "id"))
+	schema(quotaRequestJSON{}).Extensions = object{
+		"oneOf": []object{requires("consume"), requires("reserve"), requires("settle")},
+		"if":    requires("consume"),
+		"then":  object{"properties": object{"id": asRequestID(stringOf())}},
+	}
+}
+
 // requestBody returns the description of the route's JSON body.
 func (r *route) requestBody(registry huma.Registry) *huma.RequestBody {
 	schema := schemaOf(registry, r.request)
@@ -211,7 +236,8 @@ func (r *route) requestBody(registry huma.Registry) *huma.RequestBody {
 			schema.MinItems = new(1)
 		}
 	} else {
-		required = len(registry.SchemaFromRef(schema.Ref).Required) > 0
+		body := registry.SchemaFromRef(schema.Ref)
+		required = len(body.Required) > 0 || body.Extensions["anyOf"] != nil
 	}
 	return &huma.RequestBody{
 		Description: fmt.Sprintf("At most %d MiB. Unknown and duplicate fields are rejected.", limit.BodyBytes>>20),

@@ -37,8 +37,8 @@ import (
 type Backend interface {
 	// Do commits ops and stores one result per operation in results.
 	Do(ctx context.Context, ops []quipu.Op, groups []store.Group, results []quipu.Result)
-	// Call commits a store.KindCall operation, and returns its result and reply.
-	Call(ctx context.Context, op quipu.Op) (quipu.Result, string)
+	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
+	Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string)
 	// AtomicLimits returns the limits on a group.
 	AtomicLimits() pool.AtomicLimits
 	store.Reader

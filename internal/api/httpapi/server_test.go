@@ -150,7 +150,9 @@ func (panickingBackend) List(context.Context, store.ListRequest) (store.ListPage
 	panic(panicMessage)
 }
 
-func (panickingBackend) Call(context.Context, quipu.Op) (quipu.Result, string) { panic(panicMessage) }
+func (panickingBackend) Call(context.Context, []quipu.Op) ([]quipu.Result, []string) {
+	panic(panicMessage)
+}
 
 func (panickingBackend) Size(context.Context, string) (int64, error) { panic(panicMessage) }
 

@@ -39,7 +39,7 @@ type state struct {
 	limit          quipu.Decimal // of the last admitted request
 	used, reserved quipu.Decimal
 	firstExpiry    int64 // no hold expires earlier; 0 if there are no holds
-	expireAt       int64 // of the period's names
+	expireAt       int64 // of the period's names; 0 if they never expire
 }
 
 // startCounter returns the value of the counter "start". Its whole part is s.start. The last eight digits of its fraction are
@@ -87,7 +87,11 @@ func (p *period) isCurrent(now time.Time) bool {
 }
 
 // keepUntil keeps the names of p at least until t.
-func (p *period) keepUntil(t time.Time) { p.expireAt = max(p.expireAt, t.Unix()) }
+func (p *period) keepUntil(t time.Time) {
+	if p.quota.Step != metering.Total {
+		p.expireAt = max(p.expireAt, t.Unix())
+	}
+}
 
 // periodAt returns the start and the exclusive end of the period that contains t. If a month is too short for the day of
 // q.StartDate, the period starts on its last day.
@@ -270,11 +274,15 @@ func (v *view) check(p *period, amount quipu.Decimal) error {
 }
 
 func (v *view) status(p *period) Status {
-	return Status{
+	s := Status{
 		Name: p.quota.Name, Step: p.quota.Step.String(),
-		Period: v.localTime(p.start), ResetAt: v.localTime(p.end), ResetInMs: max(p.end*1000-v.Now.UnixMilli(), 0),
 		Limit: p.limit, Used: p.used, Reserved: p.reserved, Remaining: p.remaining(),
 	}
+	if p.start != 0 { // it is 0 for the step total, and for a period that was deleted
+		s.Period, s.ResetAt = v.localTime(p.start), v.localTime(p.end)
+		s.ResetInMs = max(p.end*1000-v.Now.UnixMilli(), 0)
+	}
+	return s
 }
 
 func (v *view) statuses(periods []*period) []Status {

@@ -14,14 +14,15 @@
 //	q/period/PERIOD/used   a counter: the consumed and settled amounts
 //	q/period/PERIOD/holds  a hash: the reserved amounts, if the period has had a reservation (period.go)
 //	q/reservation/ID       a hash: a reservation, until the time to settle it ends (reservation.go)
-//	q/open/ID              a counter: the amount of a reservation, until it is settled or expires
+//	q/open/ID              a counter: the first amount of a reservation, until it is settled or expires
+//
+// All of them expire, except for those of a quota with the step total.
 package quota
 
 import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/quipudb/quipu"
@@ -46,7 +47,9 @@ type Quota struct {
 	Step  metering.Step
 	Limit quipu.Decimal
 	// StartDate, unless it is zero, is a date in UTC on which a week, month or year starts.
-	StartDate time.Time `json:",omitzero"`
+	StartDate time.Time
+	// Amount is what the request checks, uses, holds, settles or sets.
+	Amount quipu.Decimal
 }
 
 // Validate returns a *quipu.Error that names the invalid field, if there is one.
@@ -54,14 +57,25 @@ func (q Quota) Validate() error {
 	switch {
 	case len(q.Name) > limit.QuotaNameBytes:
 		return quipu.Invalid("name", "has %d bytes: the limit is %d", len(q.Name), limit.QuotaNameBytes)
-	case q.Step < metering.Minute || q.Step > metering.Year:
-		return quipu.Invalid("step", "must be minute, hour, day, week, month or year")
+	case q.Step < metering.Minute || q.Step > metering.Total:
+		return quipu.Invalid("step", "must be minute, hour, day, week, month, year or total")
 	case q.Limit.Sign() < 0:
 		return quipu.Invalid("limit", "must not be negative, but is %v", q.Limit)
-	case !q.StartDate.IsZero() && q.Step < metering.Week:
+	case !q.StartDate.IsZero() && (q.Step < metering.Week || q.Step > metering.Year):
 		return quipu.Invalid("startDate", "is allowed only for the steps week, month and year, not %v", q.Step)
 	}
 	return quipu.ValidateName(q.Name)
+}
+
+// String returns the name and the step, for messages.
+func (q Quota) String() string { return fmt.Sprintf("%q %s", q.Name, perStep(q.Step.String())) }
+
+// perStep returns a phrase such as "per day".
+func perStep(step string) string {
+	if step == metering.Total.String() {
+		return "in total"
+	}
+	return "per " + step
 }
 
 // is reports whether q and other are the same quota, whatever their settings.
@@ -80,32 +94,31 @@ type Denial struct {
 
 func (d *Denial) Error() string { return d.Unwrap().Error() }
 
-// Unwrap returns a *quipu.Error, whose Field is set only if waiting cannot help.
+// Unwrap returns a *quipu.Error, whose Field is set only if the amount is above the limit.
 func (d *Denial) Unwrap() error {
 	s := &d.Status
 	if d.Amount.Cmp(s.Limit) > 0 {
 		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: fmt.Sprintf(
-			"amount %v is above the limit of %v per %s of the quota %q, so it can never be granted", d.Amount, s.Limit, s.Step, s.Name)}
+			"amount %v is above the limit of %v %s of the quota %q, so it can never be granted", d.Amount, s.Limit, perStep(s.Step), s.Name)}
 	}
-	return &quipu.Error{Code: quipu.CodeQuotaExceeded, Message: fmt.Sprintf(
-		"quota %q exceeded: %v requested, but %v of %v per %s remaining until %s",
-		s.Name, d.Amount, s.Remaining, s.Limit, s.Step, s.ResetAt.Format(time.RFC3339))}
+	message := fmt.Sprintf("quota %q exceeded: %v requested, but %v of %v %s remaining",
+		s.Name, d.Amount, s.Remaining, s.Limit, perStep(s.Step))
+	if !s.ResetAt.IsZero() {
+		message += " until " + s.ResetAt.Format(time.RFC3339)
+	}
+	return &quipu.Error{Code: quipu.CodeQuotaExceeded, Message: message}
 }
 
-// RetryAfter returns the time until the period ends. It returns 0 if only reservations, which can end at any time, are in the way.
-func (d *Denial) RetryAfter() time.Duration {
-	if d.Amount.Cmp(remainder(d.Status.Limit, d.Status.Used)) <= 0 {
-		return 0
-	}
-	return time.Duration(d.Status.ResetInMs) * time.Millisecond
-}
-
-// wait is like RetryAfter, but returns the longest duration if waiting cannot help.
-func (d *Denial) wait() time.Duration {
-	if d.Amount.Cmp(d.Status.Limit) > 0 {
+// waitMs returns the least time until the amount can fit, or the largest value if waiting cannot help.
+func (d *Denial) waitMs() int64 {
+	s := &d.Status
+	switch {
+	case d.Amount.Cmp(remainder(s.Limit, s.Used)) <= 0:
+		return 0 // only reservations are in the way, and they can end at any time
+	case d.Amount.Cmp(s.Limit) > 0, s.ResetAt.IsZero():
 		return math.MaxInt64
 	}
-	return d.RetryAfter()
+	return s.ResetInMs
 }
 
 // remainder returns total minus part, but at least 0. Neither may be negative.
@@ -118,8 +131,8 @@ func remainder(total, part quipu.Decimal) quipu.Decimal {
 
 // Backend executes calls and reads. It is implemented by *pool.Pool and *pool.Router. Its store needs an [Evaluator].
 type Backend interface {
-	// Call commits a store.KindCall operation, and returns its result and reply.
-	Call(ctx context.Context, op quipu.Op) (quipu.Result, string)
+	// Call commits store.KindCall operations of one tenant in order, and returns their results and replies.
+	Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string)
 	store.Reader
 }
 
@@ -130,52 +143,12 @@ type Service struct {
 	Config  *metering.Config
 }
 
-// Consume adds a positive amount to the current period of each quota. If it exceeds the remainder of any, Consume changes
-// nothing and returns a *Denial. A retry with the same nonzero id returns the original result, even in a later period.
-func (s Service) Consume(
-	ctx context.Context, tenant string, quotas []Quota, amount quipu.Decimal, id quipu.RequestID,
-) (client.Consumption, error) {
-	if err := validateAdmission(quotas, amount); err != nil {
-		return client.Consumption{}, err
-	}
-	reply, replayed, err := s.call(ctx, tenant, &request{Action: consume, Quotas: quotas, Amount: amount}, id)
-	for i := range reply.Consumed {
-		reply.Consumed[i].Name = quotas[i].Name
-	}
-	return client.Consumption{Quotas: reply.Consumed, Replayed: replayed}, err
-}
-
-func validateAdmission(quotas []Quota, amount quipu.Decimal) error {
-	if len(quotas) == 0 || len(quotas) > limit.QuotasPerRequest {
-		return quipu.Invalid("quotas", "has %d entries: must have 1 to %d", len(quotas), limit.QuotasPerRequest)
-	}
-	if amount.Sign() <= 0 {
-		return quipu.Invalid("amount", "must be positive, but is %v", amount)
-	}
-	for i, q := range quotas {
-		if err := q.Validate(); err != nil {
-			return err
-		}
-		if slices.ContainsFunc(quotas[:i], q.is) {
-			return quipu.Invalid("quotas", "has %q per %v more than once", q.Name, q.Step)
-		}
-	}
-	return nil
-}
-
-func validateNotNegative(amount quipu.Decimal) error {
-	if amount.Sign() < 0 {
-		return quipu.Invalid("amount", "must not be negative, but is %v", amount)
-	}
-	return nil
-}
-
-// Check returns the status of the current period, and writes nothing. If Consume would deny the amount, it also returns a *Denial.
-func (s Service) Check(ctx context.Context, tenant string, q Quota, amount quipu.Decimal) (Status, error) {
+// Check returns the status of the current period, and writes nothing. If Consume would deny q.Amount, it also returns a *Denial.
+func (s Service) Check(ctx context.Context, tenant string, q Quota) (Status, error) {
 	if err := q.Validate(); err != nil {
 		return Status{}, err
 	}
-	if err := validateNotNegative(amount); err != nil {
+	if err := validateNotNegative("amount", q.Amount); err != nil {
 		return Status{}, err
 	}
 	v, err := s.view(ctx, tenant)
@@ -186,7 +159,7 @@ func (s Service) Check(ctx context.Context, tenant string, q Quota, amount quipu
 	if err != nil {
 		return Status{}, err
 	}
-	return v.status(p), v.check(p, amount)
+	return v.status(p), v.check(p, q.Amount)
 }
 
 func (s Service) view(ctx context.Context, tenant string) (*view, error) {

@@ -88,6 +88,22 @@ func (q Quota) from(date string) Quota {
 	return q
 }
 
+func (q Quota) by(amount string) Quota {
+	q.Amount = dec(amount)
+	return q
+}
+
+// withAmount gives an amount to the quotas that have none.
+func withAmount(amount string, quotas []Quota) (all []Quota) {
+	for _, q := range quotas {
+		if q.Amount.Sign() == 0 {
+			q = q.by(amount)
+		}
+		all = append(all, q)
+	}
+	return all
+}
+
 // summarize returns "NAME START USED+RESERVED/LIMIT" for each quota, and then "replayed" or the error's code and field.
 func summarize(quotas []Status, replayed bool, err error) string {
 	if denial, ok := errors.AsType[*Denial](err); ok {
@@ -107,8 +123,26 @@ func summarize(quotas []Status, replayed bool, err error) string {
 	return strings.Join(parts, ", ")
 }
 
-func summarizeReservation(r Reservation, err error) string {
-	return strings.TrimSpace(string(r.State) + " " + summarize(r.Quotas, r.Replayed, err))
+func summarizeReservation(r *Reservation, err error) string {
+	if r == nil {
+		return summarize(nil, false, err)
+	}
+	var quotas []Status
+	for _, q := range r.Quotas {
+		quotas = append(quotas, q.QuotaStatus)
+	}
+	return string(r.State) + " " + summarize(quotas, r.Replayed, err)
+}
+
+func summarizeResult(r Result) string {
+	if r.Reservation != nil {
+		return summarizeReservation(r.Reservation, r.Err)
+	}
+	summary := summarize(r.Quotas, r.Replayed, r.Err)
+	if r.Quotas == nil && r.Err == nil {
+		return strings.TrimSuffix(fmt.Sprintf("deleted=%t, %s", r.Deleted, summary), ", ")
+	}
+	return summary
 }
 
 func (f *fixture) expect(got, want string) {
@@ -118,17 +152,36 @@ func (f *fixture) expect(got, want string) {
 	}
 }
 
+func (f *fixture) do(req Request) string {
+	if err := req.Validate(); err != nil {
+		return summarize(nil, false, err)
+	}
+	return summarizeResult(f.Do(f.t.Context(), "t", req)[0])
+}
+
 func (f *fixture) consume(key, amount string, quotas ...Quota) string {
-	result, err := f.Consume(f.t.Context(), "t", quotas, dec(amount), quipu.RequestID{Key: key})
-	return summarize(result.Quotas, result.Replayed, err)
+	return f.do(Request{Action: Consume, ID: quipu.RequestID{Key: key}, Quotas: withAmount(amount, quotas)})
 }
 
 func (f *fixture) reserve(id, amount string, timeout time.Duration, quotas ...Quota) string {
-	return summarizeReservation(f.Reserve(f.t.Context(), "t", id, quotas, dec(amount), timeout.Milliseconds()))
+	return f.do(Request{Action: Reserve, ReservationID: id, Quotas: withAmount(amount, quotas), TimeoutMs: timeout.Milliseconds()})
 }
 
-func (f *fixture) settle(id, amount string) string {
-	return summarizeReservation(f.Settle(f.t.Context(), "t", id, dec(amount)))
+// settle has no default amount if amount is empty.
+func (f *fixture) settle(id, amount string, quotas ...Quota) string {
+	req := Request{Action: Settle, ReservationID: id, Quotas: quotas}
+	if amount != "" {
+		req.DefaultAmount = new(dec(amount))
+	}
+	return f.do(req)
+}
+
+func (f *fixture) setUsage(key, used string, q Quota) string {
+	return f.do(Request{Action: SetUsage, ID: quipu.RequestID{Key: key}, Quotas: []Quota{q.by(used)}})
+}
+
+func (f *fixture) delete(key string, q Quota) string {
+	return f.do(Request{Action: Delete, ID: quipu.RequestID{Key: key}, Quotas: []Quota{q}})
 }
 
 func (f *fixture) reservation(id string) string {
@@ -136,13 +189,13 @@ func (f *fixture) reservation(id string) string {
 }
 
 func (f *fixture) check(q Quota) string {
-	status, err := f.Check(f.t.Context(), "t", q, quipu.Decimal{})
+	status, err := f.Check(f.t.Context(), "t", q)
 	return summarize([]Status{status}, false, err)
 }
 
 // period returns the bounds and the usage of the current period.
 func (f *fixture) period(q Quota) string {
-	s, err := f.Check(f.t.Context(), "t", q, quipu.Decimal{})
+	s, err := f.Check(f.t.Context(), "t", q)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -223,18 +276,16 @@ func TestLargestRequest(t *testing.T) {
 		quotas = append(quotas, per(metering.Minute, fmt.Sprint(strings.Repeat(`"`, limit.QuotaNameBytes-1), i), largest))
 	}
 	id := strings.Repeat("x", quipu.MaxNameBytes)
-	if _, err := f.Reserve(t.Context(), "t", id, quotas, dec(part), limit.MaxReservationTimeout.Milliseconds()); err != nil {
-		t.Fatal(err)
-	}
+	f.reserve(id, part, limit.MaxReservationTimeout, quotas...)
 	backend := &recordingBackend{Backend: f.Backend}
 	f.Backend = backend
-	_, err := f.Consume(t.Context(), "t", quotas, dec(half), quipu.RequestID{Key: "k"})
-	if err != nil || len(backend.reply) > limit.StoredReplyBytes {
-		t.Errorf("got a reply of %d bytes and the error %v", len(backend.reply), err)
+	got := f.consume("k", half, quotas...)
+	if strings.Count(got, half+"+"+part) != len(quotas) || len(backend.reply) > limit.StoredReplyBytes {
+		t.Errorf("got a reply of %d bytes: %s", len(backend.reply), got)
 	}
 	f.expect(f.settle(id, largest), "overflow")
-	if r, err := f.Settle(t.Context(), "t", id, dec(half)); err != nil || len(r.Quotas) != len(quotas) || r.Quotas[7].Name != quotas[7].Name {
-		t.Errorf("got %+v, %v", r, err)
+	if got := f.settle(id, half); !strings.HasSuffix(got, quotas[7].Name+" 17:30 9223372036854775806.222222222222222222+0/"+largest) {
+		t.Errorf("got %s", got)
 	}
 }
 
@@ -245,9 +296,10 @@ type recordingBackend struct {
 	beforeList func()
 }
 
-func (b *recordingBackend) Call(ctx context.Context, op quipu.Op) (result quipu.Result, reply string) {
-	result, b.reply = b.Backend.Call(ctx, op)
-	return result, b.reply
+func (b *recordingBackend) Call(ctx context.Context, ops []quipu.Op) ([]quipu.Result, []string) {
+	results, replies := b.Backend.Call(ctx, ops)
+	b.reply = replies[0]
+	return results, replies
 }
 
 func (b *recordingBackend) List(ctx context.Context, req store.ListRequest) (store.ListPage, error) {
@@ -274,10 +326,15 @@ func TestInvalidRequests(t *testing.T) {
 	f.expect(f.reserve("r", "0", time.Second, q), "invalid amount")
 	f.expect(f.reserve("r", "1", 0, q), "invalid timeoutMs")
 	f.expect(f.reserve("r", "1", limit.MaxReservationTimeout+time.Millisecond, q), "invalid timeoutMs")
-	f.expect(summarizeReservation(f.Reserve(t.Context(), "t", "r", []Quota{q}, q.Limit, math.MaxInt64)), "invalid timeoutMs")
+	f.expect(f.do(Request{Action: Reserve, ReservationID: "r", Quotas: []Quota{q.by("1")}, TimeoutMs: math.MaxInt64}), "invalid timeoutMs")
 	f.expect(f.settle("r", "-1"), "invalid amount")
 	f.expect(f.settle("r", "1"), "no-reservation")
 	f.expect(f.reservation("r"), "no-reservation")
+	f.expect(f.consume("", "1", per(metering.Total, "api", "1").from("2030-01-01")), "invalid startDate")
+	f.expect(f.settle("r", ""), "invalid amount")
+	f.expect(f.setUsage("", "-1", q), "invalid used")
+	f.expect(f.setUsage("", "1", q), "no-quota")
+	f.expect(f.delete("", q), "deleted=false")
 	if got := f.stored(""); len(got) != 0 {
 		t.Errorf("invalid requests left %v", got)
 	}
@@ -300,6 +357,86 @@ func TestReserveAndSettle(t *testing.T) {
 	f.expect(f.settle("b", "12.5"), "settled api 12:00 12.5+0/10, replayed")
 	f.expect(f.reserve("b", "4", time.Minute, q), "settled api 12:00 12.5+0/10, reservation-closed")
 	f.expect(f.listOpen(), "")
+}
+
+func TestAmountPerQuota(t *testing.T) {
+	f, calls, tokens := newFixture(t, "UTC", noon), per(metering.Minute, "calls", "9"), per(metering.Hour, "tokens", "1000")
+	f.expect(f.consume("k", "1", calls, tokens.by("400")), "calls 12:00 1+0/9, tokens 12:00 400+0/1000")
+	f.expect(f.consume("k", "1", calls, tokens.by("401")), "id-reused")
+	f.expect(f.consume("", "1", calls, tokens.by("601")), "tokens 12:00 400+0/1000, quota-exceeded")
+	f.expect(f.reserve("r", "1", time.Minute, calls, tokens.by("500")), "open calls 12:00 1+1/9, tokens 12:00 400+500/1000")
+	f.expect(f.reserve("r", "1", time.Minute, calls, tokens.by("501")), "id-reused")
+
+	f.expect(f.settle("r", "420"), "invalid amount") // it would count 420 calls
+	f.expect(f.settle("r", "", tokens.by("420")), "invalid amount")
+	f.expect(f.settle("r", "0", per(metering.Day, "tokens", "0").by("420")), "invalid quotas/0")
+	const settled = "settled calls 12:00 1+0/9, tokens 12:00 820+0/1000"
+	f.expect(f.settle("r", "0", tokens.by("420")), settled)
+	f.expect(f.settle("r", "", tokens.by("420"), calls.by("0")), settled+", replayed")
+	f.expect(f.settle("r", "0"), settled+", reservation-closed")
+}
+
+func TestTotal(t *testing.T) {
+	f, q := newFixture(t, "Asia/Kolkata", noon), per(metering.Total, "credits", "10")
+	f.consume("", "6", q)
+	f.expect(f.reserve("r", "3", time.Minute, q), "open credits 00:00 6+3/10")
+	f.advance(100 * 365 * 24 * time.Hour)
+	f.expect(f.list(""), "credits 00:00 6+0/10")
+	f.expect(f.consume("", "5", q), "credits 00:00 6+0/10, quota-exceeded")
+	f.expect(f.consume("", "5", per(metering.Total, "credits", "20")), "credits 00:00 11+0/20")
+}
+
+func TestSetUsage(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Month, "api", "10").from("2026-01-20")
+	name := per(metering.Month, "api", "0") // the quota keeps its limit and its start date
+	f.reserve("open", "2", time.Minute, q)
+	f.reserve("wrong", "1", time.Minute, q)
+	f.settle("wrong", "10000")
+	f.expect(f.setUsage("k", "1", name), "api 00:00 1+2/10")
+	f.expect(f.settle("open", "3"), "settled api 00:00 4+0/10")
+	f.expect(f.setUsage("k", "1", name), "api 00:00 1+2/10, replayed")
+	f.expect(f.consume("k", "1", q), "id-reused")
+	f.expect(f.settle("wrong", "10000"), "settled api 00:00 4+0/10, replayed")
+
+	f.setTime("2030-01-21T00:00:00Z")
+	f.expect(f.setUsage("", "5", name), "api 00:00 5+0/10")
+	f.expect(f.period(q), "2030-01-20T00:00:00Z 2030-02-20T00:00:00Z 5")
+}
+
+func TestDelete(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
+	f.consume("k", "1", q)
+	f.advance(time.Hour)
+	f.reserve("late", "2", time.Second, q)
+	f.expect(f.delete("d", q), "reservation-open")
+	f.advance(time.Second)
+	f.expect(f.delete("d", q), "deleted=true")
+
+	// Neither retries nor a late settlement bring the quota back.
+	f.expect(f.consume("k", "1", q), "api 12:00 1+0/10, replayed")
+	f.expect(f.reserve("late", "2", time.Second, q), "expired api 00:00 0+0/0, reservation-closed")
+	f.expect(f.settle("late", "3"), "settled api 00:00 0+0/0")
+	if got := f.stored(prefix); len(got) != 1 {
+		t.Errorf("got %v, want only the reservation", got)
+	}
+
+	f.consume("", "4", q)
+	f.expect(f.delete("d", q), "deleted=true, replayed")
+	f.expect(f.list(""), "api 13:00 4+0/10")
+}
+
+// TestDeleteWithEarlierReservation checks that a reservation prevents a deletion even after its period has ended.
+func TestDeleteWithEarlierReservation(t *testing.T) {
+	for _, q := range []Quota{per(metering.Minute, "api", "9"), per(metering.Year, "api", "9").from("2026-01-16")} {
+		f := newFixture(t, "Asia/Kathmandu", "2030-01-15T23:59:59.999+05:45")
+		f.reserve("r", "1", limit.MaxReservationTimeout, q)
+		f.advance(limit.MaxReservationTimeout)
+		f.expect(f.delete("", q), "reservation-open")
+		f.consume("", "1", q)
+		f.expect(f.delete("", q), "reservation-open")
+		f.advance(time.Millisecond)
+		f.expect(f.delete("", q), "deleted=true")
+	}
 }
 
 func TestTimeout(t *testing.T) {
@@ -370,6 +507,8 @@ func TestFaults(t *testing.T) {
 		{func() string { return f.consume("k", "1", q) }, "api 12:00 0+0/10", "api 12:00 1+0/10, replayed"},
 		{func() string { return f.reserve("r", "2", time.Minute, q) }, "api 12:00 1+0/10", "open api 12:00 1+2/10, replayed"},
 		{func() string { return f.settle("r", "3") }, "api 12:00 1+2/10", "settled api 12:00 4+0/10, replayed"},
+		{func() string { return f.setUsage("s", "7", q) }, "api 12:00 4+0/10", "api 12:00 7+0/10, replayed"},
+		{func() string { return f.delete("d", q) }, "api 12:00 7+0/10", "deleted=true, replayed"},
 	} {
 		f.fault = memstore.FailBefore
 		f.expect(tc.send(), "not-ready")
@@ -513,8 +652,7 @@ func (otherEvaluator) Evaluate(dst []byte, _ string, _ *store.Call, _ store.Tx) 
 
 func TestUnsupportedCall(t *testing.T) {
 	f := newFixture(t, "UTC", noon)
-	_, _, err := f.call(t.Context(), "t", &request{Action: "future"}, quipu.RequestID{})
-	f.expect(summarize(nil, false, err), "not-ready")
+	f.expect(f.do(Request{Action: Delete + 1, Quotas: []Quota{per(metering.Day, "api", "1")}}), "not-ready")
 
 	p, err := pool.New(pool.Config{Store: memstore.New(memstore.Config{Evaluator: otherEvaluator{}})})
 	if err != nil {

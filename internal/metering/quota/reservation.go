@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -18,65 +19,30 @@ import (
 // Reservation describes a reservation, and the periods in which it was made.
 type Reservation = client.Reservation
 
-// The fields of a reservation's hash. Only settledField is written later, and only once.
+// The fields of a reservation's hash. INDEX is one digit, which numbers the quotas in the order of the request. Only the settled
+// amounts are written later, and only once.
 const (
-	amountField  = "amount"
-	expiryField  = "expiry" // a Unix time
-	settledField = "settled"
-	// quotaPrefix starts the field "quota/INDEX/STEP/NAME" of each quota, whose value is the end of the period. INDEX is one
-	// digit, which keeps the order of the request.
-	quotaPrefix = "quota/"
+	expiryField   = "expiry"   // a Unix time
+	quotaPrefix   = "quota/"   // quota/INDEX/STEP/NAME is the end of the period
+	amountPrefix  = "amount/"  // amount/INDEX is the reserved amount
+	settledPrefix = "settled/" // settled/INDEX is the real amount
 )
 
-// Reserve holds a positive amount in the current period of each quota, until it is settled or timeoutMs has passed. If the
-// amount exceeds the remainder of any quota, Reserve changes nothing and returns a *Denial.
-//
-// A retry succeeds only while the reservation is open. Later, Reserve returns it with quipu.CodeReservationClosed.
-func (s Service) Reserve(
-	ctx context.Context, tenant, id string, quotas []Quota, amount quipu.Decimal, timeoutMs int64,
-) (Reservation, error) {
-	if err := validateID(id); err != nil {
-		return Reservation{}, err
-	}
-	if err := validateAdmission(quotas, amount); err != nil {
-		return Reservation{}, err
-	}
-	if maxMs := limit.MaxReservationTimeout.Milliseconds(); timeoutMs < 1 || timeoutMs > maxMs {
-		return Reservation{}, quipu.Invalid("timeoutMs", "must be between 1 and %d, not %d", maxMs, timeoutMs)
-	}
-	req := request{Action: reserve, ID: id, Quotas: quotas, Amount: amount, TimeoutMs: timeoutMs}
-	reply, _, err := s.call(ctx, tenant, &req, quipu.RequestID{})
-	return reply.Reservation, err
-}
-
-// Settle ends a reservation, even an expired one, and adds the real amount to its periods, whatever their limits. A retry
-// changes nothing. If the reservation was settled with another amount, Settle returns it with quipu.CodeReservationClosed.
-func (s Service) Settle(ctx context.Context, tenant, id string, amount quipu.Decimal) (Reservation, error) {
-	if err := validateID(id); err != nil {
-		return Reservation{}, err
-	}
-	if err := validateNotNegative(amount); err != nil {
-		return Reservation{}, err
-	}
-	reply, _, err := s.call(ctx, tenant, &request{Action: settle, ID: id, Amount: amount}, quipu.RequestID{})
-	return reply.Reservation, err
-}
-
 // Reservation returns a reservation in any state, and writes nothing.
-func (s Service) Reservation(ctx context.Context, tenant, id string) (Reservation, error) {
+func (s Service) Reservation(ctx context.Context, tenant, id string) (*Reservation, error) {
 	if err := validateID(id); err != nil {
-		return Reservation{}, err
+		return nil, err
 	}
 	v, err := s.view(ctx, tenant)
 	if err != nil {
-		return Reservation{}, err
+		return nil, err
 	}
 	r, err := v.loadReservation(id)
 	if err != nil {
-		return Reservation{}, err
+		return nil, err
 	}
 	if r == nil {
-		return Reservation{}, notFound(id)
+		return nil, notFound(id)
 	}
 	return v.describe(r), nil
 }
@@ -95,29 +61,30 @@ func notFound(id string) error {
 
 // reservation is the stored form of a Reservation.
 type reservation struct {
-	id              string
-	state           client.ReservationState
-	amount, settled quipu.Decimal
-	expiry          int64 // Unix time
-	periods         []*period
+	id      string
+	state   client.ReservationState
+	expiry  int64           // Unix time
+	periods []*period       // their quotas have the reserved amounts
+	settled []quipu.Decimal // by period; nil until the reservation is settled
 }
 
 func (r *reservation) settleBy() time.Time { return time.Unix(r.expiry, 0).Add(limit.SettleTime) }
 
-func (r *reservation) setSettled(amount quipu.Decimal) {
-	r.state, r.settled = client.ReservationSettled, amount
-	if amount.Sign() == 0 {
-		r.state = client.ReservationCanceled
+func (r *reservation) setSettled(amounts []quipu.Decimal) {
+	r.state, r.settled = client.ReservationCanceled, amounts
+	if slices.ContainsFunc(amounts, func(amount quipu.Decimal) bool { return amount.Sign() > 0 }) {
+		r.state = client.ReservationSettled
 	}
 }
 
 // loadReservation reads a reservation and its periods. It returns nil if the reservation does not exist.
 func (v *view) loadReservation(id string) (*reservation, error) {
 	r := &reservation{id: id, state: client.ReservationExpired}
+	var amounts []quipu.Decimal
 	err := v.scanFields(reservationPrefix+id, "", func(e *store.ListEntry) error {
 		switch parts := strings.SplitN(e.Name, "/", 4); {
-		case e.Name == amountField:
-			r.amount = e.Value
+		case strings.HasPrefix(e.Name, amountPrefix):
+			amounts = append(amounts, e.Value)
 		case e.Name == expiryField:
 			r.expiry = e.Value.Whole
 		case len(parts) == 4:
@@ -129,71 +96,90 @@ func (v *view) loadReservation(id string) (*reservation, error) {
 	if err != nil || r.periods == nil {
 		return nil, err
 	}
-	results, err := v.read(
-		quipu.Op{Kind: quipu.KindGetField, Name: reservationPrefix + id, Member: settledField},
-		quipu.Op{Kind: quipu.KindGet, Name: openPrefix + id})
+	if len(amounts) != len(r.periods) {
+		return nil, &quipu.Error{Code: quipu.CodeWrongKind, Message: fmt.Sprintf(
+			"the reservation %q is incomplete, or in the format of an earlier build", id)}
+	}
+	// A scan is not from a single point in time, so read the parts that can change together.
+	ops := []quipu.Op{{Kind: quipu.KindGet, Name: openPrefix + id}}
+	for i, p := range r.periods {
+		p.quota.Amount = amounts[i]
+		ops = append(ops, quipu.Op{Kind: quipu.KindGetField, Name: reservationPrefix + id, Member: settledPrefix + strconv.Itoa(i)})
+	}
+	results, err := v.read(ops...)
 	if err != nil {
 		return nil, err
 	}
-	if settled, open := &results[0], &results[1]; settled.MemberExisted {
-		r.setSettled(settled.Value)
-	} else if open.Existed {
+	var settled []quipu.Decimal
+	for _, field := range results[1:] {
+		settled = append(settled, field.Value)
+	}
+	if results[1].MemberExisted {
+		r.setSettled(settled)
+	} else if results[0].Existed {
 		r.state = client.ReservationOpen
 	}
 	return r, v.load(r.periods...)
 }
 
-func (v *view) describe(r *reservation) Reservation {
-	return Reservation{
-		ID: r.id, State: r.state, Amount: r.amount, Settled: r.settled,
-		ExpiresAt: v.localTime(r.expiry), SettleBy: r.settleBy().In(v.Location), Quotas: v.statuses(r.periods),
+func (v *view) describe(r *reservation) *Reservation {
+	quotas := make([]client.ReservedQuota, len(r.periods))
+	for i, p := range r.periods {
+		quotas[i] = client.ReservedQuota{QuotaStatus: v.status(p), Amount: p.quota.Amount}
+	}
+	for i, amount := range r.settled {
+		quotas[i].Settled = amount
+	}
+	return &Reservation{
+		ID: r.id, State: r.state, Amount: quotas[0].Amount, Settled: quotas[0].Settled,
+		ExpiresAt: v.localTime(r.expiry), SettleBy: r.settleBy().In(v.Location), Quotas: quotas,
 	}
 }
 
 // replay returns the result of a request that repeats an earlier one.
-func (v *view) replay(r *reservation) (Reservation, error) {
+func (v *view) replay(r *reservation) (*Reservation, error) {
 	out := v.describe(r)
 	out.Replayed = true
 	return out, nil
 }
 
-func (t *transaction) reserve(req *request) (Reservation, error) {
-	switch r, err := t.loadReservation(req.ID); {
+func (t *transaction) reserve(req *Request) (*Reservation, error) {
+	switch r, err := t.loadReservation(req.ReservationID); {
 	case err != nil:
-		return Reservation{}, err
+		return nil, err
 	case r != nil:
 		return t.reserveAgain(r, req)
 	}
-	periods, err := t.admit(req)
+	periods, err := t.admit(req.Quotas)
 	if err != nil {
-		return Reservation{}, err
+		return nil, err
 	}
 	// Rounding up to a second lets reservations share a hold, which bounds the size of a period's hash.
 	expiry := (t.Now.UnixMilli() + req.TimeoutMs + 999) / 1000
-	r := &reservation{id: req.ID, state: client.ReservationOpen, amount: req.Amount, expiry: expiry, periods: periods}
+	r := &reservation{id: req.ReservationID, state: client.ReservationOpen, expiry: expiry, periods: periods}
 	name := reservationPrefix + r.id
 	for i, p := range periods {
-		t.write(quipu.Op{Kind: quipu.KindAddField, Name: p.names.holds, Member: holdField(expiry), Value: r.amount})
-		p.reserved, _ = p.reserved.Add(r.amount) // the sum is within the limit
+		t.write(quipu.Op{Kind: quipu.KindAddField, Name: p.names.holds, Member: holdField(expiry), Value: p.quota.Amount})
+		p.reserved, _ = p.reserved.Add(p.quota.Amount) // the sum is within the limit
 		p.noteHold(expiry)
 		p.keepUntil(time.Unix(p.end, 0).Add(limit.MaxReservationTimeout + limit.SettleTime)) // enough for any reservation
 		t.save(p)
 		t.setField(name, fmt.Sprintf("%s%d/%v/%s", quotaPrefix, i, p.quota.Step, p.quota.Name), quipu.Int(p.end))
+		t.setField(name, amountPrefix+strconv.Itoa(i), p.quota.Amount)
 	}
-	t.setField(name, amountField, r.amount)
 	t.setField(name, expiryField, quipu.Int(expiry))
 	t.write(quipu.Op{Kind: quipu.KindExpire, Name: name, Options: expireAt(r.settleBy())})
-	t.write(quipu.Op{Kind: quipu.KindSet, Name: openPrefix + r.id, Value: r.amount, Options: expireAt(time.Unix(expiry, 0))})
+	t.write(quipu.Op{Kind: quipu.KindSet, Name: openPrefix + r.id, Value: req.Quotas[0].Amount, Options: expireAt(time.Unix(expiry, 0))})
 	return t.describe(r), nil
 }
 
 // reserveAgain handles a request to reserve with the ID of r.
-func (t *transaction) reserveAgain(r *reservation, req *request) (Reservation, error) {
-	sameQuota := func(p *period, q Quota) bool { return q.is(p.quota) }
+func (t *transaction) reserveAgain(r *reservation, req *Request) (*Reservation, error) {
+	sameQuota := func(p *period, q Quota) bool { return q.is(p.quota) && q.Amount == p.quota.Amount }
 	switch {
-	case r.amount != req.Amount || !slices.EqualFunc(r.periods, req.Quotas, sameQuota):
-		return Reservation{}, &quipu.Error{Code: quipu.CodeIDReused, Message: fmt.Sprintf(
-			"the reservation %q already exists with another amount or other quotas; use a new ID", r.id)}
+	case !slices.EqualFunc(r.periods, req.Quotas, sameQuota):
+		return nil, &quipu.Error{Code: quipu.CodeIDReused, Message: fmt.Sprintf(
+			"the reservation %q already exists with other amounts or other quotas; use a new ID", r.id)}
 	case r.state != client.ReservationOpen:
 		return t.describe(r), &quipu.Error{Code: quipu.CodeReservationClosed, Message: fmt.Sprintf(
 			"the reservation %q is %s and holds nothing; to reserve again, use a new ID", r.id, r.state)}
@@ -201,37 +187,71 @@ func (t *transaction) reserveAgain(r *reservation, req *request) (Reservation, e
 	return t.replay(r)
 }
 
-func (t *transaction) settle(req *request) (Reservation, error) {
-	r, err := t.loadReservation(req.ID)
+func (t *transaction) settle(req *Request) (*Reservation, error) {
+	r, err := t.loadReservation(req.ReservationID)
 	switch {
 	case err != nil:
-		return Reservation{}, err
+		return nil, err
 	case r == nil:
-		return Reservation{}, notFound(req.ID)
-	case r.state == client.ReservationOpen, r.state == client.ReservationExpired:
-	case r.settled == req.Amount:
+		return nil, notFound(req.ReservationID)
+	}
+	amounts, err := r.realAmounts(req)
+	switch {
+	case err != nil:
+		return nil, err
+	case r.settled == nil:
+	case slices.Equal(r.settled, amounts):
 		return t.replay(r)
 	default:
 		return t.describe(r), &quipu.Error{Code: quipu.CodeReservationClosed, Message: fmt.Sprintf(
-			"the reservation %q was already settled with the amount %v", r.id, r.settled)}
+			"the reservation %q was already settled with the amounts %v", r.id, r.settled)}
 	}
-	for _, p := range r.periods {
+	for i, p := range r.periods {
+		t.setField(reservationPrefix+r.id, settledPrefix+strconv.Itoa(i), amounts[i])
+		if !p.exists {
+			continue // the quota was deleted, and must not come back
+		}
 		var ok bool
-		if p.used, ok = p.used.Add(req.Amount); !ok {
-			return Reservation{}, &quipu.Error{Code: quipu.CodeOverflow, Message: fmt.Sprintf(
-				"amount %v would take the usage of the quota %q to 2^63 or more", req.Amount, p.quota.Name)}
+		if p.used, ok = p.used.Add(amounts[i]); !ok {
+			return nil, &quipu.Error{Code: quipu.CodeOverflow, Message: fmt.Sprintf(
+				"amount %v would take the usage of the quota %q to 2^63 or more", amounts[i], p.quota.Name)}
 		}
 		if r.state == client.ReservationOpen {
 			if err := t.release(p, r); err != nil {
-				return Reservation{}, err
+				return nil, err
 			}
 		}
 		t.save(p)
 	}
-	t.setField(reservationPrefix+r.id, settledField, req.Amount)
 	t.write(quipu.Op{Kind: quipu.KindDelete, Name: openPrefix + r.id})
-	r.setSettled(req.Amount)
+	r.setSettled(amounts)
 	return t.describe(r), nil
+}
+
+// realAmounts returns the amount that a request to settle has for each period of r.
+func (r *reservation) realAmounts(req *Request) ([]quipu.Decimal, error) {
+	for i, q := range req.Quotas {
+		if !slices.ContainsFunc(r.periods, func(p *period) bool { return q.is(p.quota) }) {
+			return nil, quipu.Invalid(fmt.Sprint("quotas/", i), "is %v, which is not a quota of the reservation %q", q, r.id)
+		}
+	}
+	amounts := make([]quipu.Decimal, len(r.periods))
+	var unlisted *Quota // the last one that got the default amount
+	for i, p := range r.periods {
+		switch j := slices.IndexFunc(req.Quotas, p.quota.is); {
+		case j >= 0:
+			amounts[i] = req.Quotas[j].Amount
+		case req.DefaultAmount == nil:
+			return nil, quipu.Invalid("amount", "is missing for %v, which is a quota of the reservation %q", p.quota, r.id)
+		case unlisted != nil && unlisted.Amount != p.quota.Amount && req.DefaultAmount.Sign() != 0:
+			// Otherwise, to settle "1 request and 500 tokens" with 420 would count 420 requests.
+			return nil, quipu.Invalid("amount", "cannot settle both %v and %v, which are quotas of the reservation %q with "+
+				"different amounts; give each its own amount", *unlisted, p.quota, r.id)
+		default:
+			amounts[i], unlisted = *req.DefaultAmount, &p.quota
+		}
+	}
+	return amounts, nil
 }
 
 // release subtracts an open reservation from its hold in p.
@@ -241,12 +261,12 @@ func (t *transaction) release(p *period, r *reservation) error {
 	if err != nil {
 		return err
 	}
-	if rest := remainder(results[0].Value, r.amount); rest.Sign() > 0 {
+	if rest := remainder(results[0].Value, p.quota.Amount); rest.Sign() > 0 {
 		t.setField(p.names.holds, hold, rest)
 	} else {
 		t.write(quipu.Op{Kind: quipu.KindRemoveField, Name: p.names.holds, Member: hold})
 	}
-	p.reserved = remainder(p.reserved, r.amount)
+	p.reserved = remainder(p.reserved, p.quota.Amount)
 	if p.reserved.Sign() == 0 && p.firstExpiry > t.Now.Unix() { // no hold is left, not even an expired one
 		p.firstExpiry = 0
 	}

@@ -27,7 +27,7 @@ const (
 
 // total is the step of a report that has one period, which is its range. It is longer than every other step.
 const (
-	total     = metering.Year + 1
+	total     = metering.Total
 	totalName = "total"
 )
 

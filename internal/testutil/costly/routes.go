@@ -67,6 +67,13 @@ func quotas(group int) string {
 	}))
 }
 
+// quotaBatch returns the most reservations, each for other quotas.
+func quotaBatch() []byte {
+	return padBody(list(`{"requests":[`, "]}", limit.QuotaBatchRequests, func(i int) string {
+		return fmt.Sprintf(`{"id":%q,"reserve":%s}`, longName(i), quotas(i))
+	}))
+}
+
 func reservationPath(i int) string { return tenantPath + "/reservations/" + pad("", i, 400) }
 
 // exportJSON returns an OTLP request with the given resource attributes and number of series.
@@ -149,6 +156,9 @@ func routeCases() []Case {
 		get("getTimeZone", tenantPath+"/time-zone"), write("setTimeZone", "PUT", tenantPath+"/time-zone", `{"timeZone":"UTC"}`),
 		write("consume", "POST", tenantPath+"/consume", quotas(0)), write("reserve", "PUT", reservationPath(listed), quotas(0)),
 		write("settle", "POST", reservationPath(0)+"/settle", `{"amount":1}`), get("getReservation", reservationPath(1)),
+		route("quotaBatch", "POST", tenantPath+"/quota-batch", http.StatusOK, quotaBatch),
+		write("setQuotaUsage", "PUT", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=month", `{"used":1}`),
+		write("deleteQuota", "DELETE", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=minute", "{}"),
 		get("checkQuota", tenantPath+"/quotas/"+pad("", 0, limit.QuotaNameBytes)+"?step=month&limit=1e15"),
 		get("listQuotas", tenantPath+"/quotas"+page), get("listReservations", tenantPath+"/reservations"+page),
 		get("scrapeQuotas", tenantPath+"/metrics/quotas"),

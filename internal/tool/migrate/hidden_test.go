@@ -102,7 +102,8 @@ func TestQuotas(t *testing.T) {
 	_, consumeErr := from.Consume(ctx, id, amount, q)
 	_, reserveErr := from.Reserve(ctx, "canceled", quipu.Int(3), time.Hour, q)
 	_, cancelErr := from.Settle(ctx, "canceled", quipu.Int(0))
-	want, openErr := from.Reserve(ctx, "open", quipu.Int(2), time.Hour, q)
+	credits := client.Quota{Name: "credits", Step: "total", Limit: quipu.Int(900), Amount: new(quipu.Int(500))}
+	want, openErr := from.Reserve(ctx, "open", quipu.Int(2), time.Hour, q, credits)
 	_, differences, err := migrate(t, Config{From: from.Client, To: to.Client})
 	if err := errors.Join(consumeErr, reserveErr, cancelErr, openErr, err); err != nil {
 		t.Fatal(err, differences)
@@ -113,13 +114,14 @@ func TestQuotas(t *testing.T) {
 	if got, err := to.Reserve(ctx, "canceled", quipu.Int(3), time.Hour, q); !errors.Is(err, quipu.ErrReservationClosed) {
 		t.Errorf("retry of the canceled reservation: got %+v, %v", got, err)
 	}
-	got, err := to.Reserve(ctx, "open", quipu.Int(2), time.Hour, q)
+	got, err := to.Reserve(ctx, "open", quipu.Int(2), time.Hour, q, credits)
 	if err != nil || !got.Replayed || !got.ExpiresAt.Equal(want.ExpiresAt) || got.Quotas[0].Remaining != want.Quotas[0].Remaining {
 		t.Errorf("retry of the open reservation: got %+v, %v; want %+v", got, err, want)
 	}
-	got, err = to.Settle(ctx, "open", quipu.Int(4))
-	if err != nil || got.Quotas[0].Used.String() != "5.000000000000000001" || got.Quotas[0].Reserved.Sign() != 0 {
-		t.Errorf("settlement: got %+v, %v; want 4 more used and nothing reserved", got, err)
+	got, err = to.Settle(ctx, "open", quipu.Int(4), client.QuotaAmount{Name: "credits", Step: "total", Amount: quipu.Int(420)})
+	if err != nil || got.Quotas[0].Used.String() != "5.000000000000000001" || got.Quotas[0].Reserved.Sign() != 0 ||
+		got.Quotas[1].Remaining != quipu.Int(480) {
+		t.Errorf("settlement: got %+v, %v; want 4 and 420 more used, and nothing reserved", got, err)
 	}
 }
 

@@ -36,6 +36,6 @@ function cellsOf(quota) {
     formatValue(limit),
     {text: percent === null ? NONE : `${percent}%`, className: percent >= 100n ? 'bad' : percent >= WARNING_PERCENT ? 'warning' : ''},
     {text: formatValue(reserved), className: reserved ? '' : 'muted'},
-    {text: formatDuration(Number(quota.resetInMs)), className: 'muted'},
+    {text: quota.step === 'total' ? 'never' : formatDuration(Number(quota.resetInMs)), className: 'muted'},
   ];
 }

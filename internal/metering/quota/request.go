@@ -1,0 +1,184 @@
+package quota
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
+	"github.com/quipudb/quipu/internal/store"
+)
+
+// Action selects the work of a request. Actions are part of stored fingerprints, so they must never be renumbered.
+type Action uint8
+
+const (
+	// Consume adds the amount of each quota to its current period. If any amount exceeds the remainder, it fails with a *Denial.
+	Consume Action = iota + 1
+	// Reserve is like Consume, but only holds the amounts until they are settled or the timeout has passed. A retry succeeds
+	// only while the reservation is open. Later, it fails with quipu.CodeReservationClosed.
+	Reserve
+	// Settle ends a reservation, even an expired one, and adds the real amounts to its periods, whatever their limits. A retry
+	// changes nothing. If the reservation was settled with other amounts, it fails with quipu.CodeReservationClosed.
+	Settle
+	// SetUsage sets the usage in the current period of one quota to its amount. Reservations stay open. Unless List would
+	// return the quota, it fails with quipu.CodeNoQuota.
+	SetUsage
+	// Delete removes one quota, if it exists. While any of its reservations is open, it fails with quipu.CodeReservationOpen.
+	// Request IDs and ended reservations remain, so their retries are still recognized.
+	Delete
+)
+
+// Request is a write to the quotas of a tenant. It is applied as a whole or not at all.
+type Request struct {
+	Action Action
+	// Quotas has the quotas and their amounts. Only Consume and Reserve use their limits and start dates.
+	Quotas []Quota
+	// ID is optional. A retry with the same ID returns the original result, even in a later period. Reserve and Settle
+	// ignore it, because ReservationID identifies their retries.
+	ID            quipu.RequestID
+	ReservationID string
+	// TimeoutMs is how long Reserve holds the amounts.
+	TimeoutMs int64
+	// DefaultAmount, unless it is nil, is the amount that Settle counts in the reservation's quotas that are not in Quotas.
+	DefaultAmount *quipu.Decimal
+}
+
+// Result is the outcome of a Request.
+type Result struct {
+	// Quotas has the quotas after a Consume or a SetUsage.
+	Quotas []Status
+	// Reservation is set by Reserve and Settle, also with quipu.CodeReservationClosed.
+	Reservation *Reservation
+	// Deleted is true if Delete found the quota.
+	Deleted bool
+	// Replayed is true if this is the stored result of Request.ID.
+	Replayed bool
+	Err      error
+}
+
+func (r *Request) isAdmission() bool { return r.Action == Consume || r.Action == Reserve }
+
+func (r *Request) hasReservation() bool { return r.Action == Reserve || r.Action == Settle }
+
+// Validate returns a *quipu.Error that names the invalid field, if there is one.
+func (r *Request) Validate() error {
+	if r.hasReservation() {
+		if err := validateID(r.ReservationID); err != nil {
+			return err
+		}
+	}
+	switch maxMs := limit.MaxReservationTimeout.Milliseconds(); {
+	case r.Action == Reserve && (r.TimeoutMs < 1 || r.TimeoutMs > maxMs):
+		return quipu.Invalid("timeoutMs", "must be between 1 and %d, not %d", maxMs, r.TimeoutMs)
+	case r.Action == Settle && len(r.Quotas) == 0 && r.DefaultAmount == nil:
+		return quipu.Invalid("amount", "is missing; to cancel the reservation, set it to 0")
+	case r.Action != Settle && len(r.Quotas) == 0, len(r.Quotas) > limit.QuotasPerRequest:
+		return quipu.Invalid("quotas", "has %d entries: must have 1 to %d", len(r.Quotas), limit.QuotasPerRequest)
+	}
+	if r.DefaultAmount != nil {
+		if err := r.ValidateAmount(*r.DefaultAmount); err != nil {
+			return err
+		}
+	}
+	for i, q := range r.Quotas {
+		if err := q.Validate(); err != nil {
+			return err
+		}
+		if err := r.ValidateAmount(q.Amount); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(r.Quotas[:i], q.is) {
+			return quipu.Invalid("quotas", "has %v more than once", q)
+		}
+	}
+	return nil
+}
+
+// ValidateAmount is the part of Validate that checks one amount for r.Action.
+func (r *Request) ValidateAmount(amount quipu.Decimal) error {
+	switch {
+	case r.isAdmission() && amount.Sign() <= 0:
+		return quipu.Invalid("amount", "must be positive, but is %v", amount)
+	case r.Action == SetUsage:
+		return validateNotNegative("used", amount)
+	}
+	return validateNotNegative("amount", amount)
+}
+
+func validateNotNegative(field string, value quipu.Decimal) error {
+	if value.Sign() < 0 {
+		return quipu.Invalid(field, "must not be negative, but is %v", value)
+	}
+	return nil
+}
+
+// fingerprint identifies a request for its retries, which may have other limits and start dates. Fingerprints are stored,
+// so the result must never change.
+func (r *Request) fingerprint() uint64 {
+	data := append(make([]byte, 0, 128), byte(r.Action))
+	for _, q := range r.Quotas {
+		data = store.AppendText(data, q.Name)
+		data = store.AppendText(data, q.Step.String())
+		data = store.AppendDecimal(data, q.Amount)
+	}
+	return xxhash.Sum64(data)
+}
+
+// Do executes requests in order, and returns a result for each. They share commits, but succeed or fail independently.
+// Each must have passed Validate.
+func (s Service) Do(ctx context.Context, tenant string, requests ...Request) []Result {
+	ops := make([]quipu.Op, len(requests))
+	for i := range requests {
+		ops[i] = s.newCall(tenant, &requests[i])
+	}
+	outcomes, replies := s.Backend.Call(ctx, ops)
+	results := make([]Result, len(requests))
+	for i := range requests {
+		results[i] = requests[i].result(&outcomes[i], replies[i])
+	}
+	return results
+}
+
+// newCall returns the operation that executes req.
+func (s Service) newCall(tenant string, req *Request) quipu.Op {
+	op := quipu.Op{Kind: store.KindCall, Tenant: tenant, Name: callName, Options: new(quipu.Options)}
+	in := input{Request: *req, timeZone: s.Config.TimeZone}
+	call := store.Call{Names: []string{callName, metering.CalendarHash}, Input: in.encode(), Deferrable: true}
+	if req.hasReservation() {
+		call.Names = append(call.Names, reservationPrefix+req.ReservationID, openPrefix+req.ReservationID)
+	} else {
+		op.Options.ID = req.ID
+	}
+	for _, q := range req.Quotas {
+		call.Names = append(call.Names, q.latestName())
+	}
+	store.SetPayload(&op, string(call.Append(make([]byte, 0, 512))))
+	store.SetFingerprint(&op, req.fingerprint())
+	return op
+}
+
+// result converts the outcome and the reply of the request's call.
+func (r *Request) result(outcome *quipu.Result, reply string) Result {
+	switch outcome.Code {
+	case quipu.CodeOK, quipu.CodeAborted:
+	case quipu.CodeIDReused:
+		const message = "the request ID was already used for another action, other amounts or other quotas"
+		return Result{Err: &quipu.Error{Code: outcome.Code, Message: message}}
+	default:
+		return Result{Err: outcome.Err()}
+	}
+	result, ok := decodeReply(reply, r.Quotas)
+	switch {
+	case !ok && outcome.Code == quipu.CodeOK:
+		return Result{Err: &quipu.Error{Code: quipu.CodeUnknown, Message: fmt.Sprintf("cannot decode the reply %.32q", reply)}}
+	case !ok:
+		return Result{Err: errUnsupportedCall}
+	}
+	result.Replayed = outcome.Replayed
+	return result
+}
