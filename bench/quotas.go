@@ -17,12 +17,16 @@ const (
 	consumesPerBatch = 100
 )
 
-// quotas uses one unit of a random quota per operation, through all three nodes of a cluster.
+// quotas uses one unit of a random quota per operation, through all three nodes of a cluster. A baseline may
+// have no batches, so it sends single consumes in their place.
 func quotas(b *h.Build) {
 	cluster := b.Lazy(h.Options{Nodes: 3})
 	for _, count := range []int{1, 5000} {
 		for _, call := range []string{"consume", "batch", "reserve"} {
 			b.Case(fmt.Sprintf("quotas=%d/call=%s", count, call), func() h.Metrics {
+				if call == "batch" && b.IsBaseline() {
+					call = "consume"
+				}
 				c, tenant := cluster(), h.UUIDv4()
 				var want atomic.Int64
 				connect := func(i int) h.Client {
