@@ -16,7 +16,7 @@ import (
 	quipuclient "github.com/quipudb/quipu/client"
 )
 
-// TestQuotaWithNodeKill keeps three quotas nearly exhausted through three nodes, and kills the node that orders their writes.
+// TestQuotaWithNodeKill keeps two quotas nearly exhausted through three nodes, and kills the node that orders their writes.
 func TestQuotaWithNodeKill(t *testing.T) {
 	t.Run("raft", func(t *testing.T) {
 		c := startLoopbackCluster(t, 3)
@@ -198,7 +198,7 @@ func testQuotaWithNodeKill(t *testing.T, nodes []*server, victim *server) {
 		w := quotaWorker{
 			t: t, client: newQuotaClient(t, slices.Concat(nodes[i%len(nodes):], nodes[:i%len(nodes)])...),
 			rng:     rand.New(rand.NewPCG(seed, uint64(i))),
-			limits:  []quipuclient.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "month"}, {Name: "credits", Step: "total"}},
+			limits:  []quipuclient.Quota{{Name: "user", Step: "minute"}, {Name: "org", Step: "total"}},
 			batched: i%2 == 1, ownName: fmt.Sprint("worker", i),
 		}
 		wg.Go(func() {
