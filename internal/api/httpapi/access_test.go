@@ -341,6 +341,18 @@ func TestBodyAndToken(t *testing.T) {
 	}
 }
 
+// TestCorrectionAfterDemotion checks that a token cannot set a quota's usage if it loses its admin permission while the body arrives.
+func TestCorrectionAfterDemotion(t *testing.T) {
+	s, example := newUntouchableServer(t, authtest.New(t)), examples["setQuotaUsage"]
+	demote := func() { s.Put(auth.Token{Name: "admin-all", Permission: auth.Write, AllTenants: true}) }
+	r, w := httptest.NewRequest("PUT", example.path, hookReader{strings.NewReader(example.body), demote}), httptest.NewRecorder()
+	r.SetBasicAuth("", s.Secret("admin-all"))
+	s.Handler().ServeHTTP(w, r)
+	if w.Code != http.StatusForbidden {
+		t.Errorf("got status %d, want 403", w.Code)
+	}
+}
+
 // slowBackup writes a backup in two parts, and calls between after the first.
 type slowBackup struct {
 	fakeCluster
