@@ -17,14 +17,21 @@ var (
 	ErrEmptyString   = errors.New("empty string")
 )
 
-// Number is a number in a request. Unlike a quipu.Decimal, it cannot be decoded from a string.
+// Number is an amount in a request: a JSON number, or a string that holds one. Unlike a quipu.Decimal, it rejects null.
 type Number quipu.Decimal
 
 // MarshalJSON implements json.Marshaler.
 func (n *Number) MarshalJSON() ([]byte, error) { return quipu.Decimal(*n).MarshalJSON() }
 
-// UnmarshalJSON implements json.Unmarshaler. It accepts any JSON number that quipu.ParseDecimal accepts.
+// UnmarshalJSON implements json.Unmarshaler. It accepts the numbers that quipu.ParseDecimal accepts.
 func (n *Number) UnmarshalJSON(value []byte) error {
+	if len(value) > 0 && value[0] == '"' {
+		text, err := strconv.Unquote(string(value)) // some encoders escape the plus sign of an exponent
+		if err != nil {
+			return ErrInvalidNumber
+		}
+		value = []byte(text)
+	}
 	if (*quipu.Decimal)(n).UnmarshalText(value) != nil {
 		return ErrInvalidNumber
 	}

@@ -31,6 +31,10 @@ INEXPRESSIBLE = [
     r"body is not an OTLP metrics request|X-Scope-OrgID is not valid",  # the OTLP specification defines the body
 ]
 
+# The minimum and maximum of an amount do not apply to its string form.
+OUT_OF_RANGE = r"expected a number of at most 128 characters|(amount|limit|used) must (be positive|not be negative)"
+AMOUNTS = {"amount", "delta", "limit", "lower", "upper", "used", "value"}
+
 
 @schemathesis.hook
 def map_body(ctx, body):
@@ -46,11 +50,21 @@ def without_zero_fractions(value):
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
+def has_amount_as_string(value, key=None):
+    if isinstance(value, dict):
+        return any(has_amount_as_string(member, name) for name, member in value.items())
+    if isinstance(value, list):
+        return any(has_amount_as_string(element) for element in value)
+    return key in AMOUNTS and isinstance(value, str)
+
+
 @schemathesis.hook
 def filter_failure(ctx, failure, case, response):
     """Returns False to accept a finding."""
     if isinstance(failure, RejectedPositiveData) and response.status_code == 400:
         detail = response.text if case.path == "/v1/metrics" else response.json().get("detail", "")
+        if re.search(OUT_OF_RANGE, detail) and has_amount_as_string(case.body):
+            return False
         return not any(re.search(rule, detail) for rule in INEXPRESSIBLE)
     if case.method == "GET" and case.path in ("/livez", "/readyz") and response.status_code == 503:
         return failure.title != "Server error" or "another cluster" not in response.text  # a random cluster ID must fail

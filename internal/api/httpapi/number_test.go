@@ -19,7 +19,7 @@ type exchange struct {
 // expectExchanges sends the requests in order to a new server.
 func expectExchanges(t *testing.T, exchanges []exchange) {
 	t.Helper()
-	h := newTestHandler(t)
+	h, _, _ := newFullAPI(t)
 	for _, e := range exchanges {
 		if status, got, _ := doRequest(h, e.method, e.path, e.body); status != e.status || !strings.Contains(got, e.want) {
 			t.Errorf("%s %.80s %.200s: got %d %.300s, want %d %s", e.method, e.path, e.body, status, got, e.status, e.want)
@@ -67,10 +67,12 @@ func TestNumberSyntax(t *testing.T) {
 		"1e3": "1000", "1.0": "1", "-0": "0", "25E-2": "0.25", "1e-999999999999": "0", "0e999999999999": "0",
 		"0.0000000000000000005": "0", "0.0000000000000000015": "0.000000000000000002",
 		"-9223372036854775808": "-9223372036854775808", "9.223372036854775807e18": "9223372036854775807",
+		`"12345678.123456789012"`: "12345678.123456789012", `"-1E+3"`: "-1000", `"1e\u002b3"`: "1000", `"+.5"`: "0.5", `"010."`: "10",
 		// These are rejected.
+		`""`: "", `" 1"`: "", `"1,5"`: "", `"1_0"`: "", `"0x10"`: "", `"NaN"`: "", `"null"`: "", `"1e19"`: "", `"\"1\""`: "",
 		"9223372036854775808": "", "-9223372036854775809": "", "-9223372036854775808.1": "", "1e19": "", "1e999999999999": "",
 		"9223372036854775807.9999999999999999995": "", "0." + strings.Repeat("1", 127): "",
-		"NaN": "", "Infinity": "", `"1"`: "", "true": "", "{}": "", "+1": "", ".5": "",
+		"NaN": "", "Infinity": "", "true": "", "{}": "", "+1": "", ".5": "",
 	} {
 		e := exchange{"PUT", "/v1/tenants/t/counters/c", `{"value":` + text + `}`, 200, `{"value":` + want + `,`}
 		if want == "" {
@@ -79,6 +81,25 @@ func TestNumberSyntax(t *testing.T) {
 		exchanges = append(exchanges, e)
 	}
 	expectExchanges(t, exchanges)
+}
+
+// TestAmountsAsStrings also checks that a retry may switch between the two forms of an amount.
+func TestAmountsAsStrings(t *testing.T) {
+	const tenant = "/v1/tenants/t"
+	const quotas = `{"quotas":[{"name":"q","step":"year","limit":"9.5"}],`
+	expectExchanges(t, []exchange{
+		{"POST", tenant + "/counters/c/add", `{"delta":"5","lower":"-1","upper":"2.5","overflow":"saturate"}`, 200, `"value":2.5,`},
+		{"POST", tenant + "/counters/c/add", `{"ttlMs":"5"}`, 400, `"field":"ttlMs"`},
+		{"PUT", tenant + "/hashes/h/fields/f", `{"value":"0.1"}`, 200, `"value":0.1,`},
+		{"POST", tenant + "/hashes/h/fields/f/add", `{"delta":"0.2"}`, 200, `"value":0.3,`},
+		{"POST", "/v1/batch", `[{"op":"add","name":"c","delta":"0.50","key":"k"}]`, 200, `"value":0.5,`},
+		{"POST", "/v1/batch", `[{"op":"add","name":"c","delta":0.5,"key":"k"}]`, 200, `"replayed":true`},
+		{"POST", tenant + "/events", `{"events":[{"id":"1","name":"e","value":"0.50"}]}`, 200, `"accepted":1`},
+		{"POST", tenant + "/events", `{"events":[{"id":"1","name":"e","value":0.5}]}`, 200, `"duplicates":1`},
+		{"POST", tenant + "/consume", quotas + `"amount":"1.5"}`, 200, `"limit":9.5,"used":1.5,`},
+		{"PUT", tenant + "/reservations/r", quotas + `"amount":"2.5"}`, 200, `"reserved":2.5,`},
+		{"POST", tenant + "/reservations/r/settle", `{"amount":"0.25"}`, 200, `"settled":0.25`},
+	})
 }
 
 // FuzzNumber checks that an accepted number is within half a unit of the last place of its text.
@@ -90,6 +111,10 @@ func FuzzNumber(f *testing.F) {
 		var n wire.Number
 		if unmarshal([]byte(text), &n) != nil {
 			return
+		}
+		var unquoted string
+		if unmarshal([]byte(text), &unquoted) == nil {
+			text = unquoted
 		}
 		text = strings.ToLower(strings.TrimSpace(text))
 		if _, exponent, _ := strings.Cut(text, "e"); len(exponent) > 4 {

@@ -33,7 +33,7 @@ func buildOpenAPI(routes []route, needsToken bool) *huma.OpenAPI {
 			Description: "Durable counters, hashes of numbers and sets of distinct items. " +
 				"Every acknowledged increment is counted exactly once. " +
 				"Values are exact decimal numbers, rounded half to even to 18 places. " +
-				"Write other integers without a fraction or exponent. " +
+				"A request may give them as strings. Write other integers without a fraction or exponent. " +
 				"Add the query parameter int64=string to a /v1 route to receive numbers as strings. " +
 				"A request with the header " + clusterHeader + " fails with status 503 unless the node's cluster has that ID.",
 		},
@@ -47,6 +47,7 @@ func buildOpenAPI(routes []route, needsToken bool) *huma.OpenAPI {
 			continue
 		}
 		op := r.operation(registry)
+		r.declareStrings(registry, op)
 		if needsToken && r.rule != auth.Public {
 			op.Security = []map[string][]string{{"bearer": {}}, {"basic": {}}}
 		}
@@ -89,8 +90,7 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		op.Parameters = append(op.Parameters, &huma.Param{Name: m[1], In: "path", Required: true, Schema: schema, Description: description})
 	}
 	for _, q := range r.query {
-		op.Parameters = append(op.Parameters,
-			&huma.Param{Name: q.name, In: "query", Description: q.description, Required: q.required, Schema: q.schema})
+		op.Parameters = append(op.Parameters, q.describe())
 	}
 	statuses := r.errorStatuses
 	if r.writes {
@@ -137,6 +137,28 @@ func (r *route) operation(registry huma.Registry) *huma.Operation {
 		describeOTLP(registry, op)
 	}
 	return op
+}
+
+// declareStrings adds to op that amounts in the request may be strings, and that int64Param turns the numbers in the
+// responses into strings.
+func (r *route) declareStrings(registry huma.Registry, op *huma.Operation) {
+	if r.request != nil {
+		allowStrings(registry, schemaOf(registry, r.request), huma.TypeNumber)
+	}
+	// OTLP has its own encoding, and a token has no numbers. Exported request IDs must keep the form in which they are imported.
+	if !r.isV1() || r.mediaType != "" || r.path == otlpPath || r.id == "getToken" || r.id == "listRequestIDs" {
+		return
+	}
+	op.Parameters = append(op.Parameters, int64Param.describe())
+	for _, response := range op.Responses {
+		for _, body := range response.Content {
+			allowStrings(registry, body.Schema, huma.TypeNumber, huma.TypeInteger)
+		}
+	}
+}
+
+func (q queryParameter) describe() *huma.Param {
+	return &huma.Param{Name: q.name, In: "query", Description: q.description, Required: q.required, Schema: q.schema}
 }
 
 func (r *route) successResponse(registry huma.Registry) *huma.Response {

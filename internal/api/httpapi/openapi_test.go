@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -335,6 +336,32 @@ func TestDocumentIsSelfContained(t *testing.T) {
 			if op.OperationID == "" || op.Responses["200"] == nil {
 				t.Errorf("%s %s lacks an operationId or a 200 response", method, path)
 			}
+		}
+	}
+}
+
+// TestDocumentDeclaresStrings checks which numbers may be strings. TestSchemathesis in e2e compares that with a node's behavior.
+func TestDocumentDeclaresStrings(t *testing.T) {
+	_, doc, registry := newFullAPI(t)
+	for path, want := range map[string]bool{tenantPath + "/usage": true, tenantPath + "/metrics": false, "/health": false} {
+		got := slices.ContainsFunc(doc.Paths[path].Get.Parameters, func(p *huma.Param) bool { return p.Name == "int64" })
+		if got != want {
+			t.Errorf("%s declares int64: got %t, want %t", path, got, want)
+		}
+	}
+	for field, want := range map[string]string{
+		"Add.delta":              `["number","string"]`,
+		"Quota.limit":            `["number","string"]`,
+		"UsageRow.value":         `["number","string"]`,
+		"WriteResponse.revision": `["integer","string"]`,
+		"Add.ttlMs":              `"integer"`,
+		"UsedID.ordinal":         `"integer"`,
+		"Problem.status":         `"integer"`,
+	} {
+		schema, property, _ := strings.Cut(field, ".")
+		got, err := json.Marshal(registry.Map()[schema].Properties[property])
+		if err != nil || !strings.Contains(string(got), `"type":`+want) {
+			t.Errorf("%s: got %s, %v; want the type %s", field, got, err, want)
 		}
 	}
 }

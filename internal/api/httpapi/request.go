@@ -385,7 +385,7 @@ func nilIfZero(o *quipu.Options) *quipu.Options {
 func wantsHidden(r *http.Request) bool { return r.URL.Query().Get(hiddenParam.name) == "true" }
 
 func wantsQuotedInts(r *http.Request) bool {
-	return r.URL.RawQuery != "" && r.URL.Query().Get("int64") == "string"
+	return r.URL.RawQuery != "" && r.URL.Query().Get(int64Param.name) == "string"
 }
 
 // encodeOptions holds the options for responses, by the result of wantsQuotedInts.

@@ -57,6 +57,12 @@ var hiddenParam = queryParameter{
 		"deduplication records. A list of counters, sets or hashes then has only the hidden names.",
 }
 
+// int64Param is valid on every /v1 route, so routes do not list it.
+var int64Param = queryParameter{
+	name: "int64", schema: stringOf("string"),
+	description: "Set to 'string' to receive numbers as strings, which no JSON parser rounds. The status of a problem remains a number.",
+}
+
 // Query parameters of the list routes.
 var (
 	prefixParam = queryParameter{name: "prefix", schema: stringOf(), description: "Return only names with this prefix."}
@@ -237,8 +243,8 @@ func (r *route) checkQuery(raw string) error {
 		case i < 0 && !r.isV1():
 		case len(values) > 1 && (i < 0 || r.query[i].schema.Type != huma.TypeArray):
 			return quipu.Invalid(name, "must appear only once, not %d times", len(values))
-		case name == "int64" && v == "string": // valid on every /v1 route
-		case name == "int64":
+		case name == int64Param.name && v == "string":
+		case name == int64Param.name:
 			return quipu.Invalid(name, `must be "string", not %q`, v)
 		case i < 0:
 			return quipu.Invalid(name, "is not a parameter of %s %s", r.method, r.path)

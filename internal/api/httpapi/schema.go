@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"reflect"
+	"slices"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -141,6 +142,34 @@ type numberSchema struct{}
 func (numberSchema) Schema(huma.Registry) *huma.Schema {
 	// The bounds in huma.Schema are floats, which would be rounded.
 	return &huma.Schema{Type: huma.TypeNumber, Extensions: object{"minimum": int64(math.MinInt64), "exclusiveMaximum": uint64(1 << 63)}}
+}
+
+// decimalPattern matches the syntax that quipu.ParseDecimal accepts.
+const decimalPattern = `^[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?$`
+
+// allowStrings lets a string take the place of each value within s that has one of the numeric types.
+func allowStrings(registry huma.Registry, s *huma.Schema, types ...string) {
+	if s.Ref != "" {
+		s = registry.SchemaFromRef(s.Ref)
+	}
+	if slices.Contains(types, s.Type) {
+		if s.Extensions == nil {
+			s.Extensions = make(object)
+		}
+		s.Extensions["type"] = []string{s.Type, huma.TypeString} // overrides s.Type, which cannot hold a list
+		s.Pattern = decimalPattern
+	}
+	if s.Items != nil {
+		allowStrings(registry, s.Items, types...)
+	}
+	if values, ok := s.AdditionalProperties.(*huma.Schema); ok {
+		allowStrings(registry, values, types...)
+	}
+	for name, property := range s.Properties {
+		if name != "status" { // see wire.StatusCode
+			allowStrings(registry, property, types...)
+		}
+	}
 }
 
 // newRegistry returns a registry that has the constrained schemas of the request bodies.
