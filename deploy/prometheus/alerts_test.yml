@@ -788,6 +788,41 @@ tests:
     alert_rule_test:
       - {alertname: QuipuAuthFailures, eval_time: 30m, exp_alerts: []}
 
+  - name: QuipuEventsRejected fires
+    interval: 1m
+    input_series:
+      - series: 'quipu_events_rejected_total{job="quipu",instance="a",reason="too-new"}'
+        values: 0x29 777x10
+      - series: 'quipu_events_rejected_total{job="quipu",instance="b",reason="closed"}' # before the first scrape
+        values: _x30 777x10
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: _x30 20+60x10
+    alert_rule_test:
+      - alertname: QuipuEventsRejected
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: quipu, severity: warning, instance: a, reason: too-new}
+            exp_annotations:
+              summary: "a rejected usage events: too-new."
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipueventsrejected
+          - exp_labels: {job: quipu, severity: warning, instance: b, reason: closed}
+            exp_annotations:
+              summary: "b rejected usage events: closed."
+              runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipueventsrejected
+  - name: QuipuEventsRejected is quiet
+    interval: 1m
+    input_series:
+      - series: 'quipu_events_rejected_total{job="quipu",instance="a",reason="too-new"}'
+        values: 777x40
+      - series: 'quipu_uptime_seconds{job="quipu",instance="a"}'
+        values: 20+60x40
+      - series: 'quipu_events_rejected_total{job="quipu",instance="b",reason="closed"}'
+        values: _x30 0x10
+      - series: 'quipu_uptime_seconds{job="quipu",instance="b"}'
+        values: _x30 20+60x10
+    alert_rule_test:
+      - {alertname: QuipuEventsRejected, eval_time: 30m, exp_alerts: []}
+
   - name: QuipuOTLPPointsLost fires
     interval: 1m
     input_series:

@@ -87,6 +87,9 @@ func (n *Node) collectServers(emit emitFunc) {
 	emit("quipu_http_other_cluster_total", "HTTP requests and health checks for another cluster.", counter, float64(h.OtherCluster))
 	emit("quipu_http_shed_requests_total", "HTTP requests rejected because others timed out.", counter, float64(h.Shed))
 	emit("quipu_http_delayed_connections_total", "HTTP connections accepted late for lack of CPU.", counter, float64(h.DelayedAccepts))
+	for reason, events := range n.http.RejectedEvents() {
+		emit("quipu_events_rejected_total", "Events that were rejected.", counter, float64(events), "reason", reason)
+	}
 	emit("quipu_resp_commands_total", "Redis protocol commands, except PING.", counter, float64(r.Commands))
 	emit("quipu_resp_errors_total", "Redis protocol error replies.", counter, float64(r.Errors))
 	emit("quipu_resp_connections", "Open Redis protocol connections.", gauge, float64(r.Connections))

@@ -263,6 +263,16 @@ groups:
           summary: "{{ $labels.instance }} rejects more than 6 requests a minute for their credentials."
           runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipuauthfailures
 
+      # increase() misses the events that a node rejected before its first scrape.
+      - alert: QuipuEventsRejected
+        expr: |
+          increase(quipu_events_rejected_total[15m]) > 0
+          or (quipu_events_rejected_total > 0 and ignoring (reason) quipu_uptime_seconds < 15 * 60)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejected usage events: {{ $labels.reason }}."
+          runbook_url: https://github.com/quipudb/quipu/blob/main/docs/guides/runbook.md#quipueventsrejected
+
       - alert: QuipuOTLPPointsLost
         expr: |
           increase(quipu_otlp_rejected_points_total[15m]) > 0

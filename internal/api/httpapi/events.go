@@ -3,8 +3,12 @@ package httpapi
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -12,6 +16,7 @@ import (
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/limit"
+	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/metering/usage"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/wire"
@@ -161,6 +166,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 		default:
 			response.Rejected++
 			response.Results[i] = client.EventResult{Status: client.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status)}
+			a.rejected.record(op.Tenant, &events[i], response.Results[i])
 		}
 	}
 	return writeJSON(w, r, response)
@@ -181,4 +187,38 @@ var rejectionDetails = map[usage.Status]string{
 	usage.WrongKind:    quipu.ErrWrongKind.Error(),
 	usage.Overflow:     quipu.ErrOverflow.Error(),
 	usage.TooManyNames: quipu.ErrTooManyNames.Error(),
+}
+
+// rejectedEvents makes rejections visible to the operator. Their response has status 200, so a sender can overlook them.
+type rejectedEvents struct {
+	counts     map[string]*atomic.Uint64 // by reason; the keys never change
+	logger     *slog.Logger
+	logLimiter metering.LogLimiter
+}
+
+func newRejectedEvents(logger *slog.Logger) *rejectedEvents {
+	r := &rejectedEvents{counts: make(map[string]*atomic.Uint64), logger: logger}
+	for _, status := range usage.Rejections() {
+		r.counts[status.String()] = new(atomic.Uint64)
+	}
+	return r
+}
+
+// record counts a rejection, and may log it. The log omits the subject and the ID, because an erasure cannot reach it.
+func (r *rejectedEvents) record(tenant string, e *usage.Event, result client.EventResult) {
+	r.counts[result.Reason].Add(1)
+	if r.logLimiter.Allow(time.Now(), tenant, result.Reason) {
+		name, _, _ := strings.Cut(e.Series, "{")
+		r.logger.Warn("events rejected", "tenant", tenant, "name", name, "reason", result.Reason, "detail", result.Detail)
+	}
+}
+
+// RejectedEvents returns the number of rejected events by reason. It includes the reasons that have not occurred, so
+// that Prometheus sees the first rejection as an increase.
+func (s *Server) RejectedEvents() map[string]uint64 {
+	counts := make(map[string]uint64)
+	for reason, count := range s.rejected.counts {
+		counts[reason] = count.Load()
+	}
+	return counts
 }

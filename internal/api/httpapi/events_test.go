@@ -2,8 +2,11 @@ package httpapi
 
 import (
 	"encoding/json"
+	"log/slog"
+	"maps"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/quipudb/quipu/internal/limit"
@@ -29,6 +32,32 @@ func TestEventsAndUsage(t *testing.T) {
 		{"GET", tenant + "/usage?name=c&format=csv", "", 200, "T00:00:00+05:30,1.5\n"},
 		{"GET", tenant + "/usage?name=c&format=xml", "", 400, `"field":"format"`},
 		{"GET", tenant + "/usage/names", "", 200, `{"names":[{"name":"c","kind":"counter"}],"cursor":""}`},
+	})
+}
+
+func TestRejectedEventsAreVisible(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		s, err := New(Config{Backend: newMemoryPool(t), Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		const events = `{"events":[{"id":"1","name":"c"},{"id":"1","name":"c","value":2},` +
+			`{"id":"2","name":"d","labels":{"k":"v"},"time":"2999-01-01T00:00:00Z"},{"id":"3","name":"d","time":"2999-01-01T00:00:00Z"}]}`
+		for _, tenant := range []string{"a", "a", "b"} {
+			doRequest(s.Handler(), "POST", "/v1/tenants/"+tenant+"/events", events)
+		}
+		want := map[string]uint64{
+			"conflict": 3, "too-new": 6, "too-old": 0, "closed": 0, "erased": 0, "wrong-kind": 0, "overflow": 0, "too-many-names": 0,
+		}
+		if got := s.RejectedEvents(); !maps.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+		for _, line := range []string{"tenant=a name=c reason=conflict", "tenant=a name=d reason=too-new", "tenant=b name=d reason=too-new"} {
+			if strings.Count(log.String(), line) != 1 {
+				t.Errorf("want %q once in the log:\n%s", line, &log)
+			}
+		}
 	})
 }
 

@@ -98,6 +98,7 @@ type Server struct {
 	openAPIDoc []byte // /openapi.json
 	stats      atomicStats
 	otlp       *otlp.Receiver
+	rejected   *rejectedEvents
 	gatekeeper *gatekeeper
 	executor   *executor
 	failStop
@@ -142,6 +143,7 @@ func New(cfg Config) (*Server, error) {
 	s.otlp = otlp.NewReceiver(otlp.Config{
 		Backend: s.executor.backend, Metering: cfg.Metering, Limits: cfg.Limits, Deadline: cfg.Deadline, Logger: cfg.Logger,
 	})
+	s.rejected = newRejectedEvents(cfg.Logger)
 	s.handler = s.newHandler(s.routeTable())
 	s.http = &http.Server{
 		ReadHeaderTimeout: min(10*time.Second, cfg.ReadTimeout),

@@ -23,6 +23,7 @@ type usageAPI struct {
 	*executor
 	metering *metering.Config
 	recorder *usage.Recorder
+	rejected *rejectedEvents
 }
 
 func (a usageAPI) routes() []route {

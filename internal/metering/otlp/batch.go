@@ -125,7 +125,7 @@ func (b *batch) logFailure(task string, err error) {
 	if err == nil || errors.Is(err, quipu.ErrPrecondition) {
 		return
 	}
-	if b.mayLog(logKey{b.tenant, task}) {
+	if b.logLimiter.Allow(b.cfg.Now(), b.tenant, task) {
 		b.cfg.Logger.Warn("OTLP maintenance failed", "tenant", b.tenant, "task", task, "error", err)
 	}
 }

@@ -61,13 +61,12 @@ type Config struct {
 // Receiver counts the points of OTLP requests. It is safe for concurrent use, and any number of nodes may receive
 // the same points.
 type Receiver struct {
-	cfg      Config
-	sweeping sync.Map // the tenants whose state this node is cleaning up now
+	cfg        Config
+	sweeping   sync.Map // the tenants whose state this node is cleaning up now
+	logLimiter metering.LogLimiter
 
-	mu          sync.Mutex
-	stats       Stats
-	logged      map[logKey]bool
-	loggedSince time.Time
+	mu    sync.Mutex
+	stats Stats
 }
 
 // NewReceiver returns a Receiver. It starts no goroutines.

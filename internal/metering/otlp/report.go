@@ -3,7 +3,6 @@ package otlp
 import (
 	"fmt"
 	"strings"
-	"time"
 )
 
 // Outcome is the result of one data point.
@@ -167,11 +166,6 @@ func (r *Report) Rejected() (points int64, message string) {
 	return points, strings.Join(reasons, "; ")
 }
 
-// In each logInterval, a Receiver logs one line per tenant and reason, up to maxLogLines.
-const logInterval, maxLogLines = time.Minute, 100
-
-type logKey struct{ tenant, reason string }
-
 // record adds a report to the totals, and logs its examples.
 func (r *Receiver) record(tenant string, report *Report) {
 	r.mu.Lock()
@@ -184,22 +178,9 @@ func (r *Receiver) record(tenant string, report *Report) {
 	r.stats.Overflowed += report.Overflowed
 	r.mu.Unlock()
 	for why, e := range report.examples {
-		if r.mayLog(logKey{tenant, why.name}) {
+		if r.logLimiter.Allow(r.cfg.Now(), tenant, why.name) {
 			r.cfg.Logger.Warn("OTLP points may be miscounted",
 				"tenant", tenant, "metric", e.metric, "reason", why.name, "detail", e.explanation, "remedy", why.remedy)
 		}
 	}
-}
-
-func (r *Receiver) mayLog(key logKey) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if now := r.cfg.Now(); now.Sub(r.loggedSince) >= logInterval {
-		r.logged, r.loggedSince = make(map[logKey]bool), now
-	}
-	if r.logged[key] || len(r.logged) == maxLogLines {
-		return false
-	}
-	r.logged[key] = true
-	return true
 }

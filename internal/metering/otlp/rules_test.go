@@ -609,7 +609,7 @@ func TestLogIsBounded(t *testing.T) {
 	}
 	reject(1, 1)
 	reject(1, 0)
-	reject(2*maxLogLines, maxLogLines-1)
-	f.advance(logInterval)
+	reject(2*metering.MaxLogLines, metering.MaxLogLines-1)
+	f.advance(metering.LogInterval)
 	reject(2, 2)
 }

@@ -138,6 +138,15 @@ var statusNames = [...]string{
 // String returns the name of the status in the HTTP API.
 func (s Status) String() string { return statusNames[s] }
 
+// Rejections returns the statuses of the events that are not counted.
+func Rejections() []Status {
+	var statuses []Status
+	for s := Duplicate + 1; int(s) < len(statusNames); s++ {
+		statuses = append(statuses, s)
+	}
+	return statuses
+}
+
 // rejections maps the codes that concern only one event to their statuses.
 var rejections = map[quipu.Code]Status{
 	quipu.CodeWrongKind: WrongKind, quipu.CodeOverflow: Overflow, quipu.CodeTooManyNames: TooManyNames,
