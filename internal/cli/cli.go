@@ -58,6 +58,7 @@ type commands struct {
 	Import importCmd `cmd:"" group:"data" help:"Count the requests in access logs, each exactly once."`
 
 	Event    eventCmd    `cmd:"" group:"data" help:"Count an event in its hour and day, once per ID."`
+	Load     loadCmd     `cmd:"" group:"data" help:"Count the events in a JSON Lines file, each exactly once."`
 	Usage    usageCmd    `cmd:"" group:"data" help:"Print usage by period, subject or label."`
 	Close    closeCmd    `cmd:"" group:"data" help:"Close usage before a time, such as after an invoice run."`
 	Erase    eraseCmd    `cmd:"" group:"data" help:"Delete the usage history of a subject."`

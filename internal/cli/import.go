@@ -44,6 +44,9 @@ These formats are detected, also inside CRI, Docker json-file and syslog lines: 
 If a log does not match its format, the import fails without counting it.`
 }
 
+// minImportTimeout is how long quipu import and quipu load retry a batch, unless --timeout is longer.
+const minImportTimeout = 5 * time.Minute
+
 // maxUnparsedShown is the number of unparsable lines that are printed as examples.
 const maxUnparsedShown = 3
 
@@ -118,7 +121,7 @@ func (c *importCmd) connect(ctx context.Context) (*client.Client, error) {
 	}
 	// With --follow, the importer retries with a short timeout, so that it still notices log rotations
 	// while it waits.
-	timeout := max(c.Timeout, 5*time.Minute)
+	timeout := max(c.Timeout, minImportTimeout)
 	if c.Follow {
 		timeout = c.Timeout
 	}

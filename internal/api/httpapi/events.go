@@ -82,6 +82,23 @@ func (j *eventJSON) toEvent() (e usage.Event, err error) {
 	return e, nil
 }
 
+// ParseEvent decodes and validates one event, by the rules for the events of a request.
+func ParseEvent(data []byte) (client.Event, error) {
+	var j eventJSON
+	if err := unmarshal(data, &j); err != nil {
+		return client.Event{}, err
+	}
+	e, err := j.toEvent()
+	if err != nil {
+		return client.Event{}, err
+	}
+	event := client.Event{ID: e.ID, Name: j.Name, Labels: j.Labels, Subject: e.Subject, Value: (*quipu.Decimal)(j.Value), Item: e.Item}
+	if e.Time != nil {
+		event.Time = *e.Time
+	}
+	return event, nil
+}
+
 // eventList decodes and validates an array of events, one event at a time.
 type eventList struct {
 	events []usage.Event
