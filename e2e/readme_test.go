@@ -133,6 +133,38 @@ func TestLLMExampleRetries(t *testing.T) {
 	}
 }
 
+// TestLLMExampleBillsEveryCall repeats an API request while its first attempt is in the model, as an impatient client does.
+func TestLLMExampleBillsEveryCall(t *testing.T) {
+	const script = `
+import meter
+calls = 0
+
+def call_model(prompt):
+    global calls
+    calls += 1
+    if calls < 5:
+        try:
+            meter.chat("request-1", "ann", prompt)
+        except meter.QuipuError as error:
+            print(error.code)
+    return "answer", 50
+
+meter.call_model = call_model
+meter.MONTHLY_LIMIT = meter.DAILY_LIMIT = 110  # room for two calls
+meter.chat("request-1", "ann", "a b c")
+print(calls, meter.request("GET", "/counters?prefix=output_tokens")["counters"][0]["value"])
+`
+	s := newServer(t)
+	s.start()
+	cmd := exec.Command("python3", "-B", "-c", script)
+	cmd.Dir = repo.Path(t, "examples/llm")
+	cmd.Env = append(os.Environ(), "QUIPU_SERVER="+s.httpAddr)
+	const want = "quota-exceeded\n2 100\n"
+	if output, err := cmd.CombinedOutput(); err != nil || string(output) != want {
+		t.Fatalf("got %q, %v; want %q", output, err, want)
+	}
+}
+
 func TestUsageGuide(t *testing.T) {
 	testGuide(t, "docs/guides/usage.md", "raft", `\d{4}-\d\d(-\d\d)?`)
 }

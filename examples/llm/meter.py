@@ -15,6 +15,7 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+import uuid
 
 TENANT_URL = f"http://{os.environ.get('QUIPU_SERVER', '127.0.0.1:8080')}/v1/tenants/llm"
 MAX_OUTPUT_TOKENS = 50
@@ -63,7 +64,9 @@ def call_model(prompt):
 def chat(request_id, customer, prompt):
     """Answers a prompt if the customer's quotas allow it, and records the tokens that it took."""
     input_tokens = len(prompt.split())
-    reservation = "/reservations/" + urllib.parse.quote(request_id, safe="")
+    # Each call of the model costs tokens, even if the customer repeats a request. Quipu would count a shared ID only once.
+    call_id = f"{request_id}/{uuid.uuid4()}"
+    reservation = "/reservations/" + urllib.parse.quote(call_id, safe="")
     request("PUT", reservation, {
         "quotas": [
             {"name": f"tokens/{customer}", "step": "month", "limit": MONTHLY_LIMIT},
@@ -81,11 +84,11 @@ def chat(request_id, customer, prompt):
     request("POST", reservation + "/settle", {"amount": input_tokens + output_tokens})
 
     response = request("POST", "/events", {"events": [
-        {"id": request_id, "name": name, "time": answered_at, "subject": customer, "labels": {"model": "small"}, "value": tokens}
+        {"id": call_id, "name": name, "time": answered_at, "subject": customer, "labels": {"model": "small"}, "value": tokens}
         for name, tokens in [("input_tokens", input_tokens), ("output_tokens", output_tokens)]
     ]})
     if response["rejected"]:
-        raise RuntimeError(f"the usage of {request_id} was not recorded: {response['results']}")
+        raise RuntimeError(f"the usage of {call_id} was not recorded: {response['results']}")
     return answer
 
 
