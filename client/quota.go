@@ -278,7 +278,14 @@ func (c *Client) CheckQuota(ctx context.Context, q Quota) (QuotaStatus, error) {
 // Quotas iterates over the quotas whose names start with prefix, and that admitted a request in their current or previous
 // period. It fetches pages as needed, and stops after the first error.
 func (c *Client) Quotas(ctx context.Context, prefix string) iter.Seq2[QuotaStatus, error] {
-	return paginate[QuotaStatus](ctx, c, c.tenantPath("quotas"), url.Values{"prefix": {prefix}}, "quotas")
+	return c.QuotasNearLimit(ctx, prefix, quipu.Decimal{})
+}
+
+// QuotasNearLimit is like [Client.Quotas], but returns only the quotas that have used at least minShare of their limit.
+// minShare is from 0 to 1. Reservations do not count.
+func (c *Client) QuotasNearLimit(ctx context.Context, prefix string, minShare quipu.Decimal) iter.Seq2[QuotaStatus, error] {
+	query := url.Values{"prefix": {prefix}, "minShare": {minShare.String()}}
+	return paginate[QuotaStatus](ctx, c, c.tenantPath("quotas"), query, "quotas")
 }
 
 // Reservation returns a reservation in any state, or an error that matches [quipu.ErrNoReservation].

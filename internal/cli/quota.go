@@ -151,11 +151,12 @@ func (c *quotaCheckCmd) Run(ctx context.Context, cl *client.Client) error {
 
 type quotaListCmd struct {
 	tenantFlags
-	Prefix string `arg:"" optional:"" help:"List only quotas whose names have this prefix."`
+	Prefix   string        `arg:"" optional:"" help:"List only quotas whose names have this prefix."`
+	MinShare quipu.Decimal `help:"List only quotas that have used at least this share of their limit, such as 0.8." placeholder:"SHARE"`
 }
 
 func (c *quotaListCmd) Run(ctx context.Context, cl *client.Client) error {
-	return printAll(c.JSON, cl.Quotas(ctx, c.Prefix), func(s client.QuotaStatus) string {
+	return printAll(c.JSON, cl.QuotasNearLimit(ctx, c.Prefix, c.MinShare), func(s client.QuotaStatus) string {
 		return fmt.Sprintf("%v\t%v\t%v\t%s\t%s", s.Used, s.Reserved, s.Limit, s.Step, s.Name)
 	})
 }

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strconv"
 
+	"github.com/danielgtaylor/huma/v2"
+
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
 	"github.com/quipudb/quipu/internal/auth"
@@ -99,12 +101,12 @@ func (a quotaAPI) routes() []route {
 		{
 			method: "GET", path: tenantPath + "/quotas", id: "listQuotas", tag: "quotas", rule: auth.TenantRead,
 			summary: "List the quotas that admitted a request in their current or previous period.",
-			handler: a.handleListQuotas, response: quotasJSON{}, query: listQuery,
+			handler: a.handleListQuotas, response: quotasJSON{}, query: append(listQuery, minShareParam),
 		},
 		{
 			method: "GET", path: tenantPath + "/metrics/quotas", id: "scrapeQuotas", tag: "quotas", rule: auth.TenantRead,
 			summary: "Get the amounts and limits of the listed quotas in the Prometheus text format.",
-			handler: a.handleScrapeQuotas, query: []queryParameter{prefixParam}, mediaType: "text/plain",
+			handler: withGzip(a.handleScrapeQuotas), query: []queryParameter{prefixParam, minShareParam}, mediaType: "text/plain",
 		},
 	}
 }
@@ -163,16 +165,43 @@ func numberParameter(r *http.Request, name string) (*wire.Number, error) {
 	return (*wire.Number)(&d), nil
 }
 
+var minShareParam = queryParameter{
+	name: "minShare", schema: &huma.Schema{Type: huma.TypeNumber, Minimum: new(-roundsToZero), Maximum: new(1.0)},
+	description: "Return only the quotas that have used at least this share of their limit, such as 0.8. Reservations do not count.",
+}
+
+// parseMinShare returns 0 if the parameter is absent. It rejects a percentage such as 80, which would silently match nothing.
+func parseMinShare(r *http.Request) (quipu.Decimal, error) {
+	query := r.URL.Query()
+	if !query.Has(minShareParam.name) {
+		return quipu.Decimal{}, nil
+	}
+	text := query.Get(minShareParam.name)
+	share, err := quipu.ParseDecimal(text)
+	if err != nil || share.Sign() < 0 || share.Cmp(quipu.Int(1)) > 0 {
+		return share, quipu.Invalid(minShareParam.name, "must be a number from 0 to 1, such as 0.8, not %.64q", text)
+	}
+	return share, nil
+}
+
 func (a quotaAPI) handleListQuotas(w http.ResponseWriter, r *http.Request) error {
 	req, err := parseListRequest(r, store.ListHiddenNames, quipu.KindNone)
-	if err == nil {
-		err = connOf(r).reserve(req.Limit * quotaReadBytes)
-	}
 	if err != nil {
 		return err
 	}
+	minShare, err := parseMinShare(r)
+	if err != nil {
+		return err
+	}
+	reads := req.Limit
+	if minShare.Sign() > 0 {
+		reads = limit.ListPage
+	}
+	if err := connOf(r).reserve(reads * quotaReadBytes); err != nil {
+		return err
+	}
 	return a.serveQuota(w, r, quipu.KindStat, func(ctx context.Context, _ string) (any, error) {
-		quotas, next, err := a.quotas.List(ctx, req)
+		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
 		return quotasJSON{quotas, pageBefore(next)}, err
 	})
 }
@@ -218,12 +247,16 @@ func quotaProblem(err error, reservation *client.Reservation) *problem {
 
 // handleScrapeQuotas reads all quotas before it responds, so that a failure never produces a partial response.
 func (a quotaAPI) handleScrapeQuotas(w http.ResponseWriter, r *http.Request) error {
+	minShare, err := parseMinShare(r)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), max(limit.ScrapeDeadline, a.deadline))
 	defer cancel()
 	req := store.ListRequest{Tenant: r.PathValue("tenant"), Prefix: r.URL.Query().Get(prefixParam.name), Limit: limit.ListPage}
 	var all []client.QuotaStatus
 	readPage := func(ctx context.Context, _ string) error {
-		quotas, next, err := a.quotas.List(ctx, req)
+		quotas, next, err := a.quotas.ListByShare(ctx, req, minShare)
 		if err != nil {
 			return err
 		}

@@ -35,17 +35,22 @@ type scrapeAPI struct {
 	markers Backend // ignores the caller's permissions, because even a reader's scrape writes markers
 }
 
-func (a scrapeAPI) routes() []route {
+// withGzip compresses the text of a scrape if the client accepts that.
+func withGzip(next handlerFunc) handlerFunc {
 	compress, err := gzhttp.NewWrapper(
 		gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false), gzhttp.MinSize(0), gzhttp.ContentTypes([]string{"text/plain"}))
 	if err != nil {
 		panic("httpapi: configure gzip: " + err.Error()) // the input is static, so tests catch this
 	}
+	return infallible(compress(next))
+}
+
+func (a scrapeAPI) routes() []route {
 	// The route has no consistencyParam, because Prometheus would take a stale, lower value for a reset.
 	return []route{{
 		method: "GET", path: tenantPath + "/metrics", id: "scrapeTenant", tag: "metrics", rule: auth.TenantRead,
 		summary: "Get a tenant's counters and set sizes in the Prometheus text format. The values are never stale.",
-		handler: infallible(compress(handlerFunc(a.handleScrape))), query: []queryParameter{prefixParam, maxIdleParam}, mediaType: "text/plain",
+		handler: withGzip(a.handleScrape), query: []queryParameter{prefixParam, maxIdleParam}, mediaType: "text/plain",
 	}}
 }
 

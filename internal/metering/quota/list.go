@@ -2,11 +2,13 @@ package quota
 
 import (
 	"context"
+	"math/big"
 	"slices"
 	"strings"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
+	"github.com/quipudb/quipu/internal/limit"
 	"github.com/quipudb/quipu/internal/metering"
 	"github.com/quipudb/quipu/internal/naming"
 	"github.com/quipudb/quipu/internal/store"
@@ -42,6 +44,40 @@ func (s Service) List(ctx context.Context, req store.ListRequest) (quotas []Stat
 		return nil, "", err
 	}
 	return v.statuses(periods), page.After, nil
+}
+
+// ListByShare is like List, but omits the quotas whose usage is below minShare times their limit.
+func (s Service) ListByShare(ctx context.Context, req store.ListRequest, minShare quipu.Decimal) ([]Status, string, error) {
+	if minShare.Sign() == 0 {
+		return s.List(ctx, req)
+	}
+	// Few quotas may match. With small pages, a caller would need thousands of requests to find them.
+	wanted := req.Limit
+	req.Limit = limit.ListPage
+	quotas, next, err := s.List(ctx, req)
+	if err != nil {
+		return nil, "", err
+	}
+	share, one := scaled(minShare), scaled(quipu.Int(1))
+	var used, threshold big.Int
+	quotas = slices.DeleteFunc(quotas, func(q Status) bool {
+		used.Mul(scaled(q.Used), one)
+		threshold.Mul(scaled(q.Limit), share)
+		return used.Cmp(&threshold) < 0
+	})
+	if len(quotas) <= wanted {
+		return quotas, next, nil
+	}
+	last := quotas[wanted-1]
+	step, _ := metering.ParseStep(last.Step) // List returns only valid steps
+	return quotas[:wanted], Quota{Name: last.Name, Step: step}.latestName(), nil
+}
+
+// scaled returns d times quipu.FractionScale. Floating point would miss a quota that is exactly at a share.
+func scaled(d quipu.Decimal) *big.Int {
+	n := big.NewInt(d.Whole)
+	n.Mul(n, big.NewInt(quipu.FractionScale))
+	return n.Add(n, new(big.Int).SetUint64(d.Fraction))
 }
 
 func cutLast(s, separator string) (before, after string) {
