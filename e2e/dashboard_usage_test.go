@@ -207,7 +207,17 @@ func testDashboardQuotas(t *testing.T) {
 	s.mustSend(http.MethodPut, "/v1/tenants/default/reservations/r", reservation)
 	b.wait(`[rows('#quotas')[1]?.slice(0, 6), text('#quotas .warning')]`,
 		toJSON([]any{[]string{"tokens/<b>ann</b>", "year", "1,619,999", "2,000,000", "80%", "500"}, "80%"}))
+
+	credits := []jsonObject{{"name": "credits", "step": "total", "limit": 10}}
+	s.mustPost("/v1/tenants/default/consume", jsonObject{"quotas": credits, "amount": "9.5"})
+	b.wait(`rows('#quotas')[0]`, `["credits","total","9.5","10","95%","0","never"]`)
+	b.choose("#share", "0.8")
+	b.wait(`rows('#quotas').map(row => row[4])`, `["95%","80%"]`)
 	b.checkLayouts("quotas")
+	b.choose("#share", "1")
+	b.wait(`text('#empty p')`, "No quota in this search has used that share of its limit.")
+	b.choose("#share", "")
+	b.wait(`rows('#quotas').length`, "3")
 	b.click("#prefix")
 	b.press("x")
 	b.wait(`text('#empty h2')`, "No matching quotas")

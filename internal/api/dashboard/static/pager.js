@@ -25,17 +25,17 @@ export class Pager {
 
   /**
    * Selects a page of a tenant's list. nouns is both its route and its array field. It returns a function that loads the
-   * page, updates the buttons, and returns the entries. The optional listPage replaces api.list.
+   * page, updates the buttons, and returns the entries. The optional listPage replaces api.list. filter holds further query parameters.
    */
-  select({noun, nouns, listPage = list}, {tenant, prefix, cursor}, signal) {
+  select({noun, nouns, listPage = list}, {tenant, prefix, cursor, ...filter}, signal) {
     if (prefix !== this.#typed) $('prefix').value = prefix; // otherwise, the user may have typed more since
     this.#typed = null;
-    const listing = JSON.stringify([tenant, nouns, prefix]);
+    const listing = JSON.stringify([tenant, nouns, prefix, filter]);
     if (listing !== this.#listing) this.#previousCursors.clear();
     this.#listing = listing;
     this.#setTargets({});
     return async () => {
-      const page = await listPage(`${tenantPath(tenant)}/${nouns}`, nouns, {prefix, cursor, limit: PAGE_SIZE}, signal);
+      const page = await listPage(`${tenantPath(tenant)}/${nouns}`, nouns, {...filter, prefix, cursor, limit: PAGE_SIZE}, signal);
       if (page.cursor) this.#previousCursors.set(page.cursor, cursor);
       this.#setTargets({first: cursor ? '' : undefined, previous: this.#previousCursors.get(cursor), next: page.cursor || undefined});
       $('pager').hidden = !page.entries.length && !cursor;
