@@ -146,8 +146,10 @@ type changeSet struct {
 	tenants      btree.Map[string, *tenant]
 	items        itemTable
 	ids          idTable
-	// names holds the created and removed names of each keyspace, for List.
-	names             map[uint64]*sortedKeys
+	// For List: the created and removed names of each keyspace, and the changed items of each set.
+	sortedNames sortedKeys[uint64]
+	sortedItems sortedKeys[setKey]
+
 	droppedKeyspaces  []uint64
 	droppedSets       []setKey
 	endedIncarnations [][16]byte
@@ -164,10 +166,11 @@ type setKey struct{ keyspace, set uint64 }
 // newChangeSet returns an empty change set with capacity for the given numbers of request IDs and items.
 func newChangeSet(generation uint32, ids, items int) *changeSet {
 	return &changeSet{
-		generation: generation,
-		items:      newItemTable(items),
-		ids:        newIDTable(ids),
-		names:      make(map[uint64]*sortedKeys),
+		generation:  generation,
+		items:       newItemTable(items),
+		ids:         newIDTable(ids),
+		sortedNames: newSortedKeys[uint64](0),
+		sortedItems: newSortedKeys[setKey](items),
 	}
 }
 
@@ -179,7 +182,8 @@ const (
 	dirtyTenantBytes = 200
 	dropBytes        = 200 // range deletions for a keyspace or an item set
 	treeBytes        = 200 // an empty B-tree of names
-	dirtySetBytes    = 64  // an element of itemTable.sets
+	sortedKeyBytes   = 32  // a key in changeSet.sortedNames
+	dirtySetBytes    = 64  // a group of changeSet.sortedItems
 )
 
 // storageError is the panic value that aborts an entry after a failed read. Apply recovers it and returns
@@ -231,6 +235,7 @@ func (c *cache) markDirty(index uint32) *cacheEntry {
 		c.frozen.writes.addName(c.names, e)
 	}
 	e.generation = c.generation
+	e.flags &^= entryTracked
 	c.current.dirtyIndexes = append(c.current.dirtyIndexes, index)
 	c.current.bytes += dirtyNameBytes
 	if e.longName != 0 {
@@ -259,21 +264,20 @@ func (c *cache) setExpiry(index uint32, to int64) {
 	c.names.setExtra(e, extra)
 }
 
-// trackNameChange records that a name was created or removed, so that List visits it.
+// trackNameChange records that a name was created or removed, so that List visits it. The caller must have called
+// markDirty. A rollback need not undo this, because List checks the cache entry.
 func (c *cache) trackNameChange(e *cacheEntry) {
-	if c.fork != nil {
+	if c.fork != nil || e.flags&entryTracked != 0 {
 		return
 	}
-	keyspace := c.names.keyspace(e)
-	names := c.current.names[keyspace]
-	if names == nil {
-		names = newSortedKeys()
-		c.current.names[keyspace] = names
-		c.current.bytes += treeBytes
-	}
-	// A rollback need not undo this, because List checks the cache entry.
-	if names.add(c.names.ownedName(e)) {
+	e.flags |= entryTracked
+	if e.longName == 0 {
 		c.current.bytes += int64(e.nameLen)
+	} else {
+		c.current.bytes += sortedKeyBytes // the string is shared with the cache entry
+	}
+	if isNewGroup := c.current.sortedNames.add(c.names.keyspace(e), c.names.ownedName(e)); isNewGroup {
+		c.current.bytes += treeBytes
 	}
 }
 
@@ -561,9 +565,11 @@ func (c *cache) setItem(k setKey, item string, value []byte) {
 	items, hash := &c.current.items, itemHash(k.set, item)
 	index, found := items.find(hash, k, item)
 	if !found {
-		sets := len(items.sets)
 		index = items.add(hash, k, item)
-		c.current.bytes += int64(dirtyItemBytes + len(item) + (len(items.sets)-sets)*dirtySetBytes)
+		c.current.bytes += int64(dirtyItemBytes + len(item))
+		if isNewGroup := c.current.sortedItems.add(k, items.entries[index].item); isNewGroup {
+			c.current.bytes += dirtySetBytes
+		}
 	}
 	e := &items.entries[index]
 	if c.undo.enabled {

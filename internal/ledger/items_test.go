@@ -1,15 +1,11 @@
 package ledger
 
 import (
-	"errors"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/internal/ledger/bloom"
-	"github.com/quipudb/quipu/internal/ledger/kv"
-	"github.com/quipudb/quipu/internal/store"
 )
 
 // addItems returns operations that add the items from first up to end to a set, in an order that is not sorted.
@@ -48,46 +44,4 @@ func TestItemFilter(t *testing.T) {
 	grow("new set after the filter was full", "c", 100, true)
 	grow("set from the full filter", "b", 100, false)
 	grow("set in the second filter", "c", 100, true)
-}
-
-// TestListUnsortedItems checks that a listing sorts the changed items in bounded steps, and includes the items of both
-// change sets and the items that are added between the steps.
-func TestListUnsortedItems(t *testing.T) {
-	l := newMemLedger(t, Options{})
-	l.commit(op(quipu.KindAdd, "x", 1)) // caches the tenant
-	size := 0
-	add := func(n int) {
-		l.sequence++
-		l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(addItems("s", size, size+n)...)})
-		size += n
-	}
-	add(namesPerLock + 1)
-	l.storage.onWrite = func(*kv.WriteSet) error { return errors.New("injected") }
-	if _, _, err := l.Checkpoint(t.Context()); err == nil {
-		t.Fatal("Checkpoint succeeded, want an error that leaves the change set frozen")
-	}
-	add(2*namesPerLock + 1)
-
-	req := store.ListRequest{Target: store.ListItems, Tenant: quipu.DefaultTenant, Name: "s", Limit: 1000}
-	if ld := new(loader); l.cache.listSource(&req, ld) != nil || !ld.again {
-		t.Fatal("one attempt sorted all items, want it to release the lock first")
-	}
-	add(10)
-	var got, want []string
-	for more := true; more; {
-		page, err := l.List(t.Context(), 0, req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, e := range page.Entries {
-			got = append(got, e.Name)
-		}
-		more, req.After = page.More, page.After
-	}
-	for _, op := range addItems("s", 0, size) {
-		want = append(want, op.Member)
-	}
-	if slices.Sort(want); !slices.Equal(got, want) {
-		t.Errorf("got %d items, want all %d in order", len(got), len(want))
-	}
 }

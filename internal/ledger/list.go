@@ -84,13 +84,15 @@ func (c *cache) listSource(req *store.ListRequest, ld *loader) *listSource {
 	if t == nil || c.meta.isDropped(t) {
 		return nil
 	}
-	switch req.Target {
-	case store.ListNames:
+	if req.Target == store.ListNames || req.Target == store.ListHiddenNames {
+		if !c.sortNames(t.keyspace, ld) {
+			return nil
+		}
 		source := c.nameSource(t, req.Kind)
-		source.first = firstVisibleName
+		if req.Target == store.ListNames {
+			source.first = firstVisibleName
+		}
 		return source
-	case store.ListHiddenNames:
-		return c.nameSource(t, req.Kind)
 	}
 	e, _ := c.hasName(t, req.Name, store.Hash(t.name, req.Name), &ld.missing)
 	if e == nil || e.kind != listedKind(req) || c.meta.isExpired(c.names.expireAt(e)) {
@@ -102,10 +104,18 @@ func (c *cache) listSource(req *store.ListRequest, ld *loader) *listSource {
 	return c.itemSource(c.setOf(e))
 }
 
-// sortItems sorts some of a set's changed items, and reports whether all are sorted. If not, it requests another attempt
-// from ld. Without it, itemSource would hold the lock until it had sorted all of them.
+func (c *cache) sortNames(keyspace uint64, ld *loader) bool {
+	return c.sortChanges(ld, func(s *changeSet) bool { return s.sortedNames.sortSome(keyspace, namesPerLock) })
+}
+
 func (c *cache) sortItems(set setKey, ld *loader) bool {
-	sorted := c.current.items.sortSome(set, namesPerLock) && (c.frozen == nil || c.frozen.items.sortSome(set, namesPerLock))
+	return c.sortChanges(ld, func(s *changeSet) bool { return s.sortedItems.sortSome(set, namesPerLock) })
+}
+
+// sortChanges sorts some keys of the change sets, and reports whether all are sorted. If not, it requests another attempt
+// from ld. Without it, nameSource and itemSource would hold the lock until they had sorted all keys.
+func (c *cache) sortChanges(ld *loader, sortSome func(*changeSet) bool) bool {
+	sorted := sortSome(c.current) && (c.frozen == nil || sortSome(c.frozen))
 	ld.again = !sorted
 	return sorted
 }
@@ -122,7 +132,7 @@ func (c *cache) nameSource(t *tenant, kind quipu.NameKind) *listSource {
 	return &listSource{
 		prefix:  appendNameKey(nil, t.keyspace, ""),
 		stored:  t.keyspace&^reservedKeyspaceBit <= c.saved.lastKeyspace,
-		changed: c.changedNames(func(s *changeSet) nameIter { return s.names[t.keyspace].iter() }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return s.sortedNames.iter(t.keyspace) }),
 		entry: func(name string, value []byte) (e store.ListEntry, listed bool, err error) {
 			var s nameState
 			if index, ok := c.findCached(t, store.Hash(t.name, name), name); ok {
@@ -141,7 +151,7 @@ func (c *cache) itemSource(set setKey) *listSource {
 	return &listSource{
 		prefix:  appendItemKey(nil, set.keyspace, set.set, ""),
 		stored:  set.set <= c.saved.lastSetID,
-		changed: c.changedNames(func(s *changeSet) nameIter { return s.items.iter(set) }),
+		changed: c.changedNames(func(s *changeSet) nameIter { return s.sortedItems.iter(set) }),
 		entry: func(item string, value []byte) (store.ListEntry, bool, error) {
 			if newer, changed := c.changedItem(set, item); changed {
 				value = newer

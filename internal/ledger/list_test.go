@@ -1,10 +1,13 @@
 package ledger
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/quipudb/quipu"
+	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 	"github.com/quipudb/quipu/internal/store"
 )
@@ -84,5 +87,71 @@ func TestListTenantsMemory(t *testing.T) {
 	tl.List(t.Context(), 0, req)
 	if allocs := testing.AllocsPerRun(10, func() { tl.List(t.Context(), 0, req) }); allocs > tenants/4 {
 		t.Errorf("page of one tenant: got %v allocations, want at most %d", allocs, tenants/4)
+	}
+}
+
+// TestListUnsorted checks that a listing sorts the changed names or items in bounded steps. It must include the keys of
+// both change sets, and the keys that are added between the steps.
+func TestListUnsorted(t *testing.T) {
+	t.Run("names", func(t *testing.T) {
+		req := store.ListRequest{Target: store.ListNames, Prefix: "k"}
+		testListUnsorted(t, req, func(name string) quipu.Op { return op(quipu.KindAdd, name, 1) })
+	})
+	t.Run("items", func(t *testing.T) {
+		req := store.ListRequest{Target: store.ListItems, Name: "s"}
+		testListUnsorted(t, req, func(item string) quipu.Op { return itemOp(quipu.KindAddItem, "s", item) })
+	})
+}
+
+func testListUnsorted(t *testing.T, req store.ListRequest, create func(key string) quipu.Op) {
+	l := newMemLedger(t, Options{})
+	l.commit(op(quipu.KindAdd, "x", 1)) // caches the tenant
+	var got, want []string
+	add := func(n int) {
+		var ops []quipu.Op
+		for range n {
+			key := fmt.Sprint("k", len(want))
+			want = append(want, key)
+			ops = append(ops, create(key))
+		}
+		l.sequence++
+		l.apply(&Entry{Type: EntryBatch, Incarnation: testIncarnation, Sequence: l.sequence, Batch: batchOf(ops...)})
+	}
+	add(namesPerLock + 1)
+	l.storage.onWrite = func(*kv.WriteSet) error { return errors.New("injected") }
+	if _, _, err := l.Checkpoint(t.Context()); err == nil {
+		t.Fatal("Checkpoint succeeded, want an error that leaves the change set frozen")
+	}
+	add(2*namesPerLock + 1)
+
+	req.Tenant, req.Limit = quipu.DefaultTenant, 1000
+	if ld := new(loader); l.cache.listSource(&req, ld) != nil || !ld.again {
+		t.Fatal("one attempt sorted all keys, want it to release the lock first")
+	}
+	add(10)
+	for more := true; more; {
+		page, err := l.List(t.Context(), 0, req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range page.Entries {
+			got = append(got, e.Name)
+		}
+		more, req.After = page.More, page.After
+	}
+	if slices.Sort(want); !slices.Equal(got, want) {
+		t.Errorf("got %d keys, want all %d in order", len(got), len(want))
+	}
+}
+
+// TestRecreatedName checks that a name that is often created and removed, such as a lock, is tracked once per change set.
+func TestRecreatedName(t *testing.T) {
+	tl := newTestLedger(t, pebblekv.Options{})
+	for range 2 {
+		tl.exec(slices.Repeat([]quipu.Op{op(quipu.KindSet, "lock", 1), op(quipu.KindDelete, "lock", 0)}, 10)...)
+		if got := len(tl.cache.current.sortedNames.unsorted); got != 1 {
+			t.Errorf("got %d tracked names, want 1", got)
+		}
+		tl.checkpoint()
 	}
 }

@@ -60,6 +60,8 @@ const (
 	entryLive
 	// entryCopied is set once the running checkpoint has copied the entry's frozen value.
 	entryCopied
+	// entryTracked is set once the name is in the sortedNames of the change set that last modified the entry.
+	entryTracked
 )
 
 // entryExtra holds the fields that only item sets, hashes, expiring names and counters with a fraction need.
