@@ -147,7 +147,11 @@ func checkRandomReport(f *fixture, rng *rand.Rand, events []rawEvent, randomTime
 	bounds := []time.Time{randomTime(), randomTime()}
 	slices.SortFunc(bounds, time.Time.Compare)
 	q.from, q.to = pick(rng, bounds[0], bounds[0], time.Time{}), pick(rng, bounds[1].Add(time.Minute), time.Time{})
+	checkReport(f, rng, events, q)
+}
 
+// checkReport compares a report, its pages and its top rows with the model.
+func checkReport(f *fixture, rng *rand.Rand, events []rawEvent, q rawQuery) {
 	// Follow the errors to a valid range.
 	report, err := f.report(q.encode())
 	for attempt := 0; err != nil; attempt++ {

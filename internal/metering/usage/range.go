@@ -144,16 +144,20 @@ func (h *history) checkRetained(from, to time.Time, step metering.Step) error {
 
 // checkBound returns an error if t is finer than the rollups around it.
 func (h *history) checkBound(field string, t time.Time, kind quipu.NameKind) error {
-	hoursExpired := func(m metering.StoredMonth) bool {
-		return !t.Before(m.Start) && t.Before(m.End) && m.Expired(metering.Hour, h.Now)
-	}
 	switch {
 	case kind == quipu.KindItems:
 		return checkAligned(field, t, metering.Day, "distinct items are kept per day")
-	case slices.ContainsFunc(h.months, hoursExpired):
+	case h.hoursExpired(t):
 		return checkAligned(field, t, metering.Day, "the hours of that month have expired")
 	}
 	return checkAligned(field, t, metering.Hour, "sums are kept per hour")
+}
+
+// hoursExpired reports whether any hours of the month that contains t may have expired.
+func (h *history) hoursExpired(t time.Time) bool {
+	return slices.ContainsFunc(h.months, func(m metering.StoredMonth) bool {
+		return !t.Before(m.Start) && t.Before(m.End) && m.Expired(metering.Hour, h.Now)
+	})
 }
 
 // span is a run of consecutive periods that have the same step and parent.

@@ -182,6 +182,9 @@ func (b *builder) build(ctx context.Context) error {
 		if err := b.use(bufferedRollups * naming.MaxHiddenBytes); err != nil {
 			return err
 		}
+		if err := b.chooseSpans(ctx); err != nil {
+			return err
+		}
 	}
 	if b.query.perSubject() {
 		absent, err := metering.ReadOne(ctx, b.Reader, quipu.Op{Kind: quipu.KindStat, Tenant: b.Tenant, Name: tombstonePrefix})
