@@ -94,7 +94,7 @@ func (s *Storage) compactNext(ctx context.Context, exhaustive bool) (more bool, 
 	}
 	r := &s.pass
 	if r.limit == 0 {
-		if err := r.begin(s.db, tables, exhaustive); err != nil {
+		if err := r.begin(s.db, levels, exhaustive); err != nil {
 			return false, err
 		}
 	}
@@ -162,11 +162,12 @@ func LacksStats(t pebble.SSTableInfo) bool { return t.TableStats == pebble.SSTab
 
 // begin decides which kinds of garbage are worth removing. Excised garbage consists of the expired
 // request IDs in files that also hold retained IDs. Pebble calls the remainder of such a file virtual.
-func (r *compactionPass) begin(db *pebble.DB, tables []pebble.SSTableInfo, exhaustive bool) error {
+func (r *compactionPass) begin(db *pebble.DB, levels [][]pebble.SSTableInfo, exhaustive bool) error {
 	nameBytes, err := db.EstimateDiskUsage(kv.NameData.Start, kv.NameData.End)
 	if err != nil {
 		return err
 	}
+	tables := slices.Concat(levels...)
 	deleted := uint64(0)
 	for i := range tables {
 		deleted += DeletedBytes(&tables[i])
@@ -176,7 +177,31 @@ func (r *compactionPass) begin(db *pebble.DB, tables []pebble.SSTableInfo, exhau
 	excised := m.Table.BackingTableSize - min(m.VirtualSize(), m.Table.BackingTableSize)
 	r.tombstones = exhaustive || isWorthCompacting(deleted, nameBytes)
 	r.excised = exhaustive || isWorthCompacting(excised, m.Table.Local.LiveSize)
+
+	// DeletedBytes counts only the data in lower levels, so it misses a tenant or set that was dropped while still in
+	// level 0. Finding range deletions opens every table, so first check whether any deletions there could matter.
+	hasDeletions := func(t *pebble.SSTableInfo) bool { return t.TableStats.NumDeletions > 0 }
+	if r.tombstones || !isWorthCompacting(deleted+bytesBefore(levels[0], hasDeletions), nameBytes) {
+		return nil
+	}
+	if levels, err = db.SSTables(pebble.WithProperties()); err != nil {
+		return err
+	}
+	deletesRange := func(t *pebble.SSTableInfo) bool { return t.Properties.NumRangeDeletions > 0 }
+	r.tombstones = isWorthCompacting(deleted+bytesBefore(levels[0], deletesRange), nameBytes)
 	return nil
+}
+
+// bytesBefore returns the size of the tables that precede the last matching one. Level 0 is listed from oldest to newest.
+func bytesBefore(tables []pebble.SSTableInfo, matches func(*pebble.SSTableInfo) bool) (size uint64) {
+	var sum uint64
+	for i := range tables {
+		if matches(&tables[i]) {
+			size = sum
+		}
+		sum += tables[i].Size
+	}
+	return size
 }
 
 // ingestTable adds one sstable to Pebble, outside of a checkpoint.

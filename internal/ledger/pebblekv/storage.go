@@ -74,8 +74,9 @@ type Storage struct {
 	opts Options
 	db   *pebble.DB
 
-	writes    atomic.Uint64                 // number of completed calls of Write
-	storedIDs atomic.Pointer[storedIDIndex] // immutable; only Write, IndexIDs and PurgeIDs replace it
+	writes     atomic.Uint64                 // number of completed calls of Write
+	storedIDs  atomic.Pointer[storedIDIndex] // immutable; only Write, IndexIDs and PurgeIDs replace it
+	filtersFit atomic.Bool                   // see FiltersFit; as of Open or the last Write
 
 	purgedIDs   struct{ window, generation uint64 } // owned by PurgeIDs
 	pass        compactionPass                      // owned by Compact
@@ -99,6 +100,7 @@ func Open(opts Options) (*Storage, error) {
 func newStorage(opts Options, db *pebble.DB) *Storage {
 	s := &Storage{opts: opts, db: db}
 	s.storedIDs.Store(&storedIDIndex{firstWindow: math.MaxUint64}) // excludes no ID until IndexIDs is called
+	s.updateFiltersFit()
 	return s
 }
 
@@ -123,7 +125,7 @@ func (s *Storage) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) 
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return bytes.Compare(keys[a], keys[b]) })
-	it, err := s.db.NewIter(nil)
+	it, err := s.db.NewIter(&pebble.IterOptions{UseL6Filters: s.filtersFit.Load()})
 	if err != nil {
 		return nil, err
 	}
@@ -297,6 +299,11 @@ func recoverPebblePanic(err *error) {
 	}
 }
 
+// l0CompactionThreshold makes Pebble compact level 0 after eight checkpoints, because it counts each of them twice. A
+// checkpoint spans most keys, so that compaction rewrites the whole next level. A higher value makes this rarer, but
+// a read must consult each checkpoint in level 0.
+const l0CompactionThreshold = 16
+
 // PebbleOptions returns the options for a database that holds a ledger, and has no log of its own.
 func PebbleOptions(opts Options) *pebble.Options {
 	opts.setDefaults()
@@ -305,7 +312,7 @@ func PebbleOptions(opts Options) *pebble.Options {
 		FormatMajorVersion:          pebble.FormatTableFormatV6, // the first with a checksum for the footer
 		DisableWAL:                  true,
 		CacheSize:                   opts.BlockCacheBytes,
-		L0CompactionThreshold:       4,
+		L0CompactionThreshold:       l0CompactionThreshold,
 		L0StopWritesThreshold:       math.MaxInt32, // ingestion ignores it, and the flush in Open must not stall
 		MemTableSize:                1 << 20,       // never written to
 		Logger:                      pebbleLogger{opts.Logger, opts.OnFatal},
@@ -318,7 +325,7 @@ func PebbleOptions(opts Options) *pebble.Options {
 		opts.OnCorruption(fmt.Errorf("%s: %w", i.Path, i.Details))
 	}}
 	for i := range o.Levels {
-		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // bits per key
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBitsPerKey)
 		o.Levels[i].FilterType = pebble.TableFilter
 		// Start a new block before a large value, such as cached results. Otherwise each read of the small values
 		// before it would decompress megabytes.

@@ -37,6 +37,7 @@ func (s *Storage) Write(ctx context.Context, w *kv.WriteSet) error {
 	}
 	s.updateStoredIDs(func(index *storedIDIndex) { index.add(idSummaries, int(s.opts.IDFilterBytes)) })
 	s.writes.Add(1)
+	s.updateFiltersFit()
 	return nil
 }
 

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/quipudb/quipu/internal/background"
-	"github.com/quipudb/quipu/internal/ledger/kv"
 	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
@@ -172,14 +171,8 @@ func (s *Store) compactAt(key []byte, rewriteLowest bool) error {
 	return s.db.Compact(s.ctx, key, end, false /* parallelize */)
 }
 
-// countFilters updates the size of the filters that lookups use. The expiry index is only scanned, and old UUIDv7s are
-// rarely looked up.
+// countFilters updates the size of the filters that lookups use.
 func (s *Store) countFilters(tables []pebble.SSTableInfo) {
-	var size int64
-	for i := range tables {
-		if family := tables[i].Smallest.UserKey[0]; family != kv.PrefixExpiry && family != kv.PrefixUUID {
-			size += int64(tables[i].TableStats.NumEntries) * filterBitsPerKey / 8
-		}
-	}
+	size := pebblekv.FilterBytes(tables, filterBitsPerKey)
 	s.resources.filterBytes.Add(size - s.filterBytes.Swap(size))
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
+	"github.com/quipudb/quipu/internal/ledger/pebblekv"
 )
 
 const (
@@ -120,9 +121,7 @@ func (s *Store) Fetch(ctx context.Context, keys [][]byte) (kv.KeyView, error) {
 
 	slices.SortFunc(missing, func(a, b lookup) int { return bytes.Compare(a.key, b.key) })
 	parts := slices.Collect(slices.Chunk(missing, max(len(missing)/readersPerFetch+1, minKeysPerReader)))
-	// A filter is about a hundred times as large as a block of data, so it saves reads only if it stays in the cache.
-	// The lowest level has nine tenths of the filters.
-	filtersFit := s.resources.filterBytes.Load() < s.resources.blocks.MaxSize()*3/4
+	filtersFit := pebblekv.FiltersFit(s.resources.filterBytes.Load(), s.resources.blocks.MaxSize())
 	err := s.read(ctx, s.lookups, pebble.IterOptions{UseL6Filters: filtersFit}, len(parts), func(it *pebble.Iterator, part int) {
 		for _, l := range parts[part] {
 			if it.SeekPrefixGE(l.key) { // a key is its own prefix
