@@ -20,6 +20,7 @@ var scenarios = []h.Scenario{
 	{Name: "ids", Summary: "cost of request IDs", Rounds: 5, Define: requestIDs},
 	{Name: "id-soak", Summary: "memory and deduplication with 100 million request IDs", Rounds: 1, Define: idSoak},
 	{Name: "events", Summary: "events, compared with adds (Cassandra)", Rounds: 5, WarmUp: true, Define: events},
+	{Name: "event-cost", Summary: "CPU and disk per event, compared with PostgreSQL (Cassandra)", Rounds: 3, Define: eventCost},
 	{Name: "subjects", Summary: "events and reports with 100,000 subjects", Rounds: 1, Define: subjects},
 	{Name: "quotas", Summary: "reservations, compared with consumes", Rounds: 3, WarmUp: true, Define: quotas},
 	{Name: "aged", Summary: "events and new items after 12 million IDs", Rounds: 1, Define: aged},

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -16,18 +17,16 @@ import (
 const billedDays = 31
 
 // subjects sends 3 million events of 100,000 subjects over 31 days, in order of time, and then times the reports of an
-// invoice run. A baseline gets each subject as a label, and stops after the events.
+// invoice run.
 func subjects(b *h.Build) {
 	b.Case("memory=1GiB", func() h.Metrics {
 		c := b.Start(h.Options{Flags: []string{"--memory-limit=1GiB", "--deadline=1m"}}) // a slow report is a result too
 		defer c.Stop()
-		month := &billedMonth{counts: make([]int64, h.Size(100_000)), asLabel: b.IsBaseline()}
+		month := &billedMonth{counts: make([]int64, h.Size(100_000))}
 		month.from = time.Now().UTC().Truncate(24*time.Hour).AddDate(0, 0, -billedDays)
 		events := h.Size(3_000_000)
 		metrics := c.Measure(timed(int64(events), func() { month.send(c.Target, events) }))
-		if !b.IsBaseline() {
-			month.measureReports(c.Target, metrics)
-		}
+		month.measureReports(c.Target, metrics)
 		metrics["peak-MiB"] = c.Nodes[0].PeakMiB()
 		return metrics
 	})
@@ -35,9 +34,8 @@ func subjects(b *h.Build) {
 
 // billedMonth is a load of events. The tenant "all" gets all of them, and the tenant "one" those of the first subject.
 type billedMonth struct {
-	from    time.Time
-	asLabel bool
-	counts  []int64 // by subject
+	from   time.Time
+	counts []int64 // by subject
 }
 
 func subjectName(i int) string { return fmt.Sprintf("customer-%06d", i) }
@@ -46,42 +44,48 @@ func tenantClient(t h.Target, tenant string) *client.Client {
 	return h.Must(client.New(client.Config{Servers: []string{t.HTTP}, Tenant: tenant, Timeout: time.Minute}))
 }
 
-func (m *billedMonth) send(t h.Target, events int) {
-	send := func(c *client.Client, batch []client.Event) {
-		if slices.ContainsFunc(h.Must(c.SendEvents(context.Background(), batch...)), func(r client.EventResult) bool { return !r.Counted() }) {
-			h.Fatalf("an event was rejected")
-		}
-	}
-	all, batches := tenantClient(t, "all"), make(chan []client.Event)
+// sendBatches sends events from several goroutines. Each event must be counted.
+func sendBatches(c *client.Client, goroutines int, batches iter.Seq[[]client.Event]) {
+	queue := make(chan []client.Event)
 	var senders sync.WaitGroup
-	for range eventClients {
+	for range goroutines {
 		senders.Go(func() {
-			for batch := range batches {
-				send(all, batch)
+			for batch := range queue {
+				for _, r := range h.Must(c.SendEvents(context.Background(), batch...)) {
+					if !r.Counted() {
+						h.Fatalf("an event was not counted: %+v", r)
+					}
+				}
 			}
 		})
 	}
-	var batch, ofFirst []client.Event
-	for i := range events {
-		subject := rand.IntN(len(m.counts))
-		m.counts[subject]++
-		e := client.Event{ID: h.UUIDv7(), Name: "calls", Time: m.from.Add(billedDays * 24 * time.Hour / time.Duration(events) * time.Duration(i))}
-		if m.asLabel {
-			e.Labels = map[string]string{"user": subjectName(subject)}
-		} else {
-			e.Subject = subjectName(subject)
-		}
-		if subject == 0 {
-			ofFirst = append(ofFirst, e)
-		}
-		if batch = append(batch, e); len(batch) == eventBatch || i == events-1 {
-			batches <- batch
-			batch = nil
-		}
+	for batch := range batches {
+		queue <- batch
 	}
-	close(batches)
+	close(queue)
 	senders.Wait()
-	send(tenantClient(t, "one"), ofFirst)
+}
+
+func (m *billedMonth) send(t h.Target, events int) {
+	var batch, ofFirst []client.Event
+	interval := billedDays * 24 * time.Hour / time.Duration(events)
+	sendBatches(tenantClient(t, "all"), eventClients, func(yield func([]client.Event) bool) {
+		for i := range events {
+			subject := rand.IntN(len(m.counts))
+			m.counts[subject]++
+			e := client.Event{ID: h.UUIDv7(), Name: "calls", Subject: subjectName(subject), Time: m.from.Add(interval * time.Duration(i))}
+			if subject == 0 {
+				ofFirst = append(ofFirst, e)
+			}
+			if batch = append(batch, e); len(batch) == eventBatch || i == events-1 {
+				if !yield(batch) {
+					return
+				}
+				batch = nil
+			}
+		}
+	})
+	sendBatches(tenantClient(t, "one"), 1, slices.Chunk(ofFirst, eventBatch))
 }
 
 // measureReports adds the times of reports to metrics, and verifies each subject's total. The range is not a calendar month,

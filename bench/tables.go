@@ -59,6 +59,15 @@ var tables = map[string]table{
 	"events": {"Per second", []string{"Adds | kind=adds", "Events | kind=events"}, []string{
 		"Batches of 100 | store=raft batch=100", "Batches of 1,000 | batch=1000", "Batches of 100, on Cassandra | store=cassandra",
 	}},
+	"event-cost": {"Per event", []string{"CPU time, µs | cpu-us/op", "Bytes of disk | disk-B/op"}, []string{
+		"A month | load=month server=raft",
+		"A month, on Cassandra | load=month server=cassandra",
+		"A month, PostgreSQL without Quipu | load=month server=postgres",
+		"A busy hour | load=hour server=raft",
+		"A busy hour, on Cassandra | load=hour server=cassandra",
+		"Single events | load=single server=raft",
+		"Single events, on Cassandra | load=single server=cassandra",
+	}},
 	"subjects": {"3 million events of 100,000 subjects over 31 days", resultColumn, []string{
 		"Events per second | ops/s",
 		"One subject by day, ms | subject-ms",

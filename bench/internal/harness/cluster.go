@@ -234,7 +234,7 @@ func (n *Node) start() {
 	if n.hasPeers {
 		defer RelaxTimers()()
 	}
-	n.Process = start(n.Credential, n.args)
+	n.Process = StartAs(n.Credential, n.args...)
 }
 
 // Restart starts a node that has exited, and returns how long it took to become ready.

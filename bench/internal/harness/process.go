@@ -39,12 +39,14 @@ type Process struct {
 	PID    int
 	log    string
 	exited chan struct{}
+	state  *os.ProcessState // set before exited is closed
 }
 
 // Start starts a program, which is killed at the end of the scenario.
-func Start(args ...string) *Process { return start(nil, args) }
+func Start(args ...string) *Process { return StartAs(nil, args...) }
 
-func start(credential *syscall.Credential, args []string) *Process {
+// StartAs is like Start, for another user or group. A nil credential changes neither.
+func StartAs(credential *syscall.Credential, args ...string) *Process {
 	log := Must(os.CreateTemp(running.dir, filepath.Base(args[0])+"-*.log"))
 	defer log.Close()
 	cmd := exec.Command(args[0], args[1:]...)
@@ -60,6 +62,7 @@ func start(credential *syscall.Credential, args []string) *Process {
 		running.cleanups = append(running.cleanups, p.Kill)
 		go func() {
 			_ = cmd.Wait() // most processes are killed, and WaitUntil reports an early exit
+			p.state = cmd.ProcessState
 			close(p.exited)
 		}()
 	}
@@ -116,8 +119,11 @@ func (p *Process) Status(field string) float64 {
 // PeakMiB returns the peak resident memory of the process.
 func (p *Process) PeakMiB() float64 { return p.Status("VmHWM") / 1024 }
 
-// CPUSeconds returns the user and system CPU time of the process.
+// CPUSeconds returns the user and system CPU time of the process. After its exit, that includes its children.
 func (p *Process) CPUSeconds() float64 {
+	if p.hasExited() {
+		return (p.state.UserTime() + p.state.SystemTime()).Seconds()
+	}
 	const ticksPerSecond = 100 // USER_HZ
 	data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID))
 	// Skip the command name, which is in parentheses and may contain spaces. See proc(5).
