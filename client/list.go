@@ -66,12 +66,20 @@ type ItemSet struct {
 	Revision   uint64 `json:"revision"`
 	TTLMs      int64  `json:"ttlMs,omitzero" doc:"Milliseconds until the name expires, if it does."`
 	ExpireAtMs int64  `json:"expireAtMs,omitzero" doc:"Only for a hidden name: its expiry in milliseconds since the Unix epoch."`
+
+	Items []string `json:"items,omitempty" doc:"With members=true: all items of a small set."`
 }
 
 // Sets iterates over the tenant's item sets in byte order, fetching pages as needed. It stops after
 // the first error.
 func (c *Client) Sets(ctx context.Context) iter.Seq2[ItemSet, error] {
 	return paginate[ItemSet](ctx, c, c.tenantPath("sets"), c.listQuery(""), "sets")
+}
+
+// SetsWithItems is like [Client.Sets], but includes the items of small sets, which saves a request for each of them.
+// If ItemSet.Items is empty, use [Client.Items].
+func (c *Client) SetsWithItems(ctx context.Context) iter.Seq2[ItemSet, error] {
+	return paginate[ItemSet](ctx, c, c.tenantPath("sets"), c.membersQuery(), "sets")
 }
 
 // Items iterates over a set's items in byte order, fetching pages as needed. It stops after the first
@@ -81,7 +89,15 @@ func (c *Client) Items(ctx context.Context, set string) iter.Seq2[string, error]
 }
 
 // Hash describes a hash in a listing. Count is its number of fields.
-type Hash ItemSet
+type Hash struct {
+	Name       string `json:"name"`
+	Count      int64  `json:"count"`
+	Revision   uint64 `json:"revision"`
+	TTLMs      int64  `json:"ttlMs,omitzero" doc:"Milliseconds until the name expires, if it does."`
+	ExpireAtMs int64  `json:"expireAtMs,omitzero" doc:"Only for a hidden name: its expiry in milliseconds since the Unix epoch."`
+
+	Fields []Field `json:"fields,omitempty" doc:"With members=true: all fields of a small hash."`
+}
 
 // Field is a field of a hash.
 type Field struct {
@@ -92,6 +108,12 @@ type Field struct {
 // Hashes iterates over the tenant's hashes in byte order, fetching pages as needed. It stops after the first error.
 func (c *Client) Hashes(ctx context.Context) iter.Seq2[Hash, error] {
 	return paginate[Hash](ctx, c, c.tenantPath("hashes"), c.listQuery(""), "hashes")
+}
+
+// HashesWithFields is like [Client.Hashes], but includes the fields of small hashes, which saves a request for each of
+// them. If Hash.Fields is empty, use [Client.Fields].
+func (c *Client) HashesWithFields(ctx context.Context) iter.Seq2[Hash, error] {
+	return paginate[Hash](ctx, c, c.tenantPath("hashes"), c.membersQuery(), "hashes")
 }
 
 // Fields iterates over a hash's fields in byte order, fetching pages as needed. It stops after the first error. To read or
@@ -115,6 +137,12 @@ func (c *Client) listQuery(prefix string) url.Values {
 	if c.hidden {
 		q.Set("hidden", "true")
 	}
+	return q
+}
+
+func (c *Client) membersQuery() url.Values {
+	q := c.listQuery("")
+	q.Set("members", "true")
 	return q
 }
 

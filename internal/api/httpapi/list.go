@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -46,7 +47,11 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 	if target == store.ListNames && wantsHidden(r) {
 		req.Target, entryBytes = store.ListHiddenNames, hiddenNameBytes
 	}
-	if err := connOf(r).reserve(req.Limit * entryBytes); err != nil {
+	pageBytes := req.Limit * entryBytes
+	if wantsMembers(r) {
+		pageBytes += maxMembersPerPage * nameBytes
+	}
+	if err := connOf(r).reserve(pageBytes); err != nil {
 		return req, err
 	}
 	if target == store.ListTenants {
@@ -57,10 +62,12 @@ func parseListRequest(r *http.Request, target store.ListTarget, kind quipu.NameK
 
 // listRoute returns a route that lists a tenant's names of the given kind, or the items or fields of one such name.
 func (a nameAPI) listRoute(target store.ListTarget, kind quipu.NameKind) route {
-	emptyPage := newListResponse(target, kind, store.ListPage{}, wire.Stale{})
+	emptyPage := newListResponse(target, kind, store.ListPage{}, nil, wire.Stale{})
 	r := route{rule: auth.TenantRead, handler: a.handleList(target, kind), query: namesQuery, response: emptyPage}
 	if target == store.ListItems {
 		r.errorStatuses = []int{http.StatusConflict}
+	} else if kind != quipu.KindCounter {
+		r.query = append(slices.Clone(namesQuery), membersParam)
 	}
 	return r
 }
@@ -83,14 +90,18 @@ func (a nameAPI) handleList(target store.ListTarget, kind quipu.NameKind) handle
 			return err
 		}
 		var page store.ListPage
+		var members map[string]store.ListPage
 		age, err := a.withReader(w, r, func(ctx context.Context, reader store.Reader) (err error) {
 			page, err = reader.List(ctx, req)
+			if err == nil && wantsMembers(r) {
+				members, err = listMembers(ctx, reader, req.Tenant, &page)
+			}
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		return writeJSON(w, r, newListResponse(target, kind, page, age))
+		return writeJSON(w, r, newListResponse(target, kind, page, members, age))
 	}
 }
 
@@ -122,7 +133,9 @@ type (
 	}
 )
 
-func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.ListPage, age wire.Stale) any {
+func newListResponse(
+	target store.ListTarget, kind quipu.NameKind, page store.ListPage, members map[string]store.ListPage, age wire.Stale,
+) any {
 	rest := wire.Page{Stale: age}
 	if page.More {
 		rest.Cursor = base64.RawURLEncoding.EncodeToString([]byte(page.After))
@@ -138,7 +151,17 @@ func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.Li
 	}
 	set := func(e *store.ListEntry) client.ItemSet {
 		c := counter(e)
-		return client.ItemSet{Name: c.Name, Count: c.Value.Whole, Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs}
+		return client.ItemSet{
+			Name: c.Name, Count: c.Value.Whole, Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
+			Items: convertEntries(members[e.Name], name),
+		}
+	}
+	hash := func(e *store.ListEntry) client.Hash {
+		c := counter(e)
+		return client.Hash{
+			Name: c.Name, Count: c.Value.Whole, Revision: c.Revision, TTLMs: c.TTLMs, ExpireAtMs: c.ExpireAtMs,
+			Fields: convertEntries(members[e.Name], field),
+		}
 	}
 	switch {
 	case target == store.ListTenants:
@@ -148,7 +171,7 @@ func newListResponse(target store.ListTarget, kind quipu.NameKind, page store.Li
 	case target == store.ListItems:
 		return itemsJSON{convertEntries(page, name), rest}
 	case kind == quipu.KindHash:
-		return hashesJSON{convertEntries(page, func(e *store.ListEntry) client.Hash { return client.Hash(set(e)) }), rest}
+		return hashesJSON{convertEntries(page, hash), rest}
 	case kind == quipu.KindItems:
 		return setsJSON{convertEntries(page, set), rest}
 	default:

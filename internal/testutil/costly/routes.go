@@ -129,7 +129,7 @@ func routeCases() []Case {
 		write("addItem", "PUT", set+"/items/"+name, "{}"), write("removeItem", "DELETE", set+"/items/"+name, "{}"),
 		post("addItems", tenantPath+"/sets/items/items", `{"items":[`, "]}", func(i int) string { return `"` + pad("", i, mediumBytes) + `"` }),
 		write("deleteSet", "DELETE", set, "{}"), get("hasItem", tenantPath+"/sets/listed/items/"+longName(0)),
-		get("countItems", tenantPath+"/sets/listed/count"), get("listSets", tenantPath+"/sets"+page),
+		get("countItems", tenantPath+"/sets/listed/count"), get("listSets", tenantPath+"/sets"+page+"&members=true"),
 		get("listItems", tenantPath+"/sets/listed/items"+page), get("countTenantItems", "/items/"+Tenant+"/count"),
 		post("postItems", "/items", "[", "]", func(i int) string {
 			skipped := strings.Repeat("[],", 300) // the route ignores unknown fields
@@ -140,6 +140,7 @@ func routeCases() []Case {
 		write("removeField", "DELETE", hash+"/fields/"+name, "{}"), write("deleteHash", "DELETE", hash, "{}"),
 		get("getField", tenantPath+"/hashes/fields/fields/"+longName(0)), get("listHashes", tenantPath+"/hashes"+page),
 		get("listFields", tenantPath+"/hashes/fields/fields"+page),
+		get("listHashes", tenantPath+"/hashes"+page+"&members=true&hidden=true").variant("members"),
 
 		post("batch", "/v1/batch?atomic=true", "[", "]", func(i int) string {
 			return fmt.Sprintf(`{"op":"add","tenant":%q,"name":%q,"key":"k","ttlMs":%s}`, Tenant, pad("c", i, mediumBytes), never)
