@@ -2,7 +2,6 @@ package migrate
 
 import (
 	"context"
-	"errors"
 
 	"github.com/quipudb/quipu"
 	"github.com/quipudb/quipu/client"
@@ -24,6 +23,23 @@ func (m *migration) collections() []*collection {
 	}
 }
 
+// membersOf lists the members of e, which may be nil. It asks the cluster only if e does not include them.
+func (c *collection) membersOf(ctx context.Context, cluster *client.Client, e *entry) listing {
+	if e == nil {
+		return emptyListing
+	}
+	if len(e.members) == 0 {
+		return c.listMembers(ctx, cluster, e.name)
+	}
+	return func(yield func(entry, error) bool) {
+		for _, member := range e.members {
+			if !yield(member, nil) {
+				return
+			}
+		}
+	}
+}
+
 // visitCollection checks, copies or verifies one item set or hash, and its TTL. Either source or target may be nil.
 func (m *migration) visitCollection(ctx context.Context, c *collection, source, target *entry) error {
 	name := nameOf(source, target)
@@ -39,26 +55,18 @@ func (m *migration) visitCollection(ctx context.Context, c *collection, source, 
 	}
 
 	m.countName(c.names, name)
-	if m.phase == Checking && target == nil {
+	if m.phase == Checking && m.mayWrite(target) { // no member can conflict
 		m.count(c.members, name, source.value.Whole)
-		return m.queueKindCheck(ctx, name, c.kind)
-	}
-	if m.phase == Copying && m.cfg.Mirror && c.kind == quipu.KindHash && target != nil {
-		if deleted, err := m.deleteConflictingHash(ctx, target); err != nil {
-			return err
-		} else if deleted {
-			target = nil
+		if target == nil {
+			return m.queueKindCheck(ctx, name, c.kind)
 		}
+		return nil
 	}
 
-	targetMembers := emptyListing
-	if target != nil {
-		targetMembers = c.listMembers(ctx, m.to, name)
-	}
 	// The target's name can lose its TTL during the copy: it can expire or lose its last member, and then be created
 	// again. Therefore the TTL is set after any change.
 	changed := false
-	err := mergeJoin(c.listMembers(ctx, m.from, name), targetMembers, func(sourceMember, targetMember *entry) error {
+	err := mergeJoin(c.membersOf(ctx, m.from, source), c.membersOf(ctx, m.to, target), func(sourceMember, targetMember *entry) error {
 		if sourceMember != nil {
 			m.count(c.members, name, 1)
 		}
@@ -81,13 +89,16 @@ func (m *migration) visitCollection(ctx context.Context, c *collection, source, 
 	return m.visitTTL(ctx, c, source, target, changed)
 }
 
-// copyMember writes the difference between two members, either of which may be nil. It never changes an existing field;
-// see deleteConflictingHash.
+// copyMember writes the difference between two members, either of which may be nil.
 func (m *migration) copyMember(ctx context.Context, c *collection, name string, source, target *entry) error {
 	op := quipu.Op{Kind: quipu.KindAddItem, Tenant: m.tenant, Name: name, Member: nameOf(source, target)}
 	switch {
+	case c.kind == quipu.KindHash && source == nil:
+		op.Kind = quipu.KindRemoveField
+		return m.writer.putGuarded(ctx, op)
 	case c.kind == quipu.KindHash && target != nil:
-		return nil // written since deleteConflictingHash; verification will report it
+		op.Kind, op.Value = quipu.KindSetField, source.value
+		return m.writer.putGuarded(ctx, op)
 	case c.kind == quipu.KindHash:
 		op.Kind, op.Options = quipu.KindSetField, &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
 		op.Value = source.value
@@ -95,26 +106,6 @@ func (m *migration) copyMember(ctx context.Context, c *collection, name string, 
 		op.Kind = quipu.KindRemoveItem
 	}
 	return m.writer.put(ctx, op)
-}
-
-// deleteConflictingHash deletes the target's hash if it has a field that is absent or different in the source.
-//
-// Overwriting only that field would need a precondition, for the reason given at ifUnchanged. A field has no revision, and
-// the revision of its hash changes with every write.
-func (m *migration) deleteConflictingHash(ctx context.Context, hash *entry) (deleted bool, err error) {
-	err = mergeJoin(listFields(ctx, m.from, hash.name), listFields(ctx, m.to, hash.name), func(source, target *entry) error {
-		if target != nil && !sameEntry(source, target) {
-			return ErrConflict
-		}
-		return nil
-	})
-	if !errors.Is(err, ErrConflict) {
-		return false, err
-	}
-	if err := m.deleteIfUnchanged(ctx, hash); err != nil {
-		return false, err
-	}
-	return true, m.writer.flush(ctx)
 }
 
 func (m *migration) reportMember(c *collection, name string, source, target *entry) {
@@ -140,7 +131,7 @@ func (m *migration) visitTTL(ctx context.Context, c *collection, source, target 
 	case m.phase == Copying && maySetTTL:
 		// The members must be written first, because only an existing name can be given a TTL.
 		op := quipu.Op{Kind: quipu.KindExpire, Tenant: m.tenant, Name: source.name, Options: expiryOptions(source, target)}
-		return m.writer.putAfter(ctx, op)
+		return m.writer.putGuarded(ctx, op)
 	case m.phase == Copying, m.phase == Checking && maySetTTL:
 		return nil
 	}

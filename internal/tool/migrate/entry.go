@@ -20,6 +20,7 @@ type entry struct {
 	value    quipu.Decimal // the value of a counter or field, or the size of a set or hash
 	ttlMs    int64         // remaining time to live, or 0 for none
 	revision uint64        // of a counter, set or hash
+	members  []entry       // all items or fields, if the listing of names included them
 
 	// The following fields are set only for a hidden name that expires.
 	expireAtMs int64     // in the cluster's log time
@@ -115,15 +116,23 @@ func listCounters(ctx context.Context, c *client.Client) listing {
 }
 
 func listSets(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.Sets(ctx), setEntry))
+	return prepareHidden(toListing(c.SetsWithItems(ctx), func(s client.ItemSet) entry {
+		e := entry{name: s.Name, value: quipu.Int(s.Count), ttlMs: s.TTLMs, revision: s.Revision, expireAtMs: s.ExpireAtMs}
+		for _, item := range s.Items {
+			e.members = append(e.members, itemEntry(item))
+		}
+		return e
+	}))
 }
 
 func listHashes(ctx context.Context, c *client.Client) listing {
-	return prepareHidden(toListing(c.Hashes(ctx), func(e client.Hash) entry { return setEntry(client.ItemSet(e)) }))
-}
-
-func setEntry(e client.ItemSet) entry {
-	return entry{name: e.Name, value: quipu.Int(e.Count), ttlMs: e.TTLMs, revision: e.Revision, expireAtMs: e.ExpireAtMs}
+	return prepareHidden(toListing(c.HashesWithFields(ctx), func(h client.Hash) entry {
+		e := entry{name: h.Name, value: quipu.Int(h.Count), ttlMs: h.TTLMs, revision: h.Revision, expireAtMs: h.ExpireAtMs}
+		for _, field := range h.Fields {
+			e.members = append(e.members, fieldEntry(field))
+		}
+		return e
+	}))
 }
 
 // prepareHidden sets entry.listedAt in a listing of names, and omits the scrape markers. A marker is specific to its
@@ -147,12 +156,15 @@ func prepareHidden(names listing) listing {
 }
 
 func listItems(ctx context.Context, c *client.Client, set string) listing {
-	return toListing(c.Items(ctx, set), func(item string) entry { return entry{name: item} })
+	return toListing(c.Items(ctx, set), itemEntry)
 }
 
 func listFields(ctx context.Context, c *client.Client, hash string) listing {
-	return toListing(c.Fields(ctx, hash), func(f client.Field) entry { return entry{name: f.Name, value: f.Value} })
+	return toListing(c.Fields(ctx, hash), fieldEntry)
 }
+
+func itemEntry(item string) entry     { return entry{name: item} }
+func fieldEntry(f client.Field) entry { return entry{name: f.Name, value: f.Value} }
 
 func toListing[E any](seq iter.Seq2[E, error], convert func(E) entry) listing {
 	return func(yield func(entry, error) bool) {

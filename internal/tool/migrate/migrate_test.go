@@ -397,7 +397,7 @@ func TestRoundTrip(t *testing.T) {
 		ids      int64
 	}{
 		{from, to, 0},
-		{to, third, want.Written}, // each write of the first migration leaves a request ID
+		{to, third, want.Written - 10}, // each write of the first migration leaves a request ID, except for the TTLs
 	} {
 		totals, err := Run(t.Context(), Config{From: leg.from.Client, To: leg.to.Client})
 		if err != nil {
@@ -815,7 +815,7 @@ func TestDelayedFieldWrites(t *testing.T) {
 		to.fault.Store(new(func(r *http.Request, _ func()) {
 			body, _ := io.ReadAll(r.Body)
 			r.Body = io.NopCloser(bytes.NewReader(body))
-			if bytes.Contains(body, []byte(`"key"`)) && r.URL.Path == "/v1/batch" {
+			if bytes.Contains(body, []byte(`"op":"setField"`)) {
 				cancel()
 				held <- r.Clone(context.Background())
 				panic(http.ErrAbortHandler)

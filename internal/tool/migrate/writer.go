@@ -24,29 +24,40 @@ const (
 	stallTimeout   = time.Minute
 )
 
-// writer batches writes to the target. Every write has a request ID, because a partitioned node may
-// hold an unacknowledged attempt and apply it long after clients have moved to the target.
+// writer batches writes to the target. Every write has a request ID or is guarded by a revision, because a partitioned
+// node may hold an unacknowledged attempt and apply it long after clients have moved to the target.
 type writer struct {
-	to       *client.Client
-	ops      []quipu.Op
-	deferred []quipu.Op // sent only after ops are done
-	written  int64
+	to      *client.Client
+	ops     []quipu.Op
+	guarded []quipu.Op // of one tenant; sent only after ops are done
+	written int64
 }
 
 // put queues op, and flushes if the batch is full.
-func (w *writer) put(ctx context.Context, op quipu.Op) error { return w.enqueue(ctx, &w.ops, op) }
-
-// putAfter is like put for an operation that must follow all earlier calls to put. The order within a batch is not
-// enough, because an operation can fail and be retried after those that follow it.
-func (w *writer) putAfter(ctx context.Context, op quipu.Op) error {
-	return w.enqueue(ctx, &w.deferred, op)
-}
-
-func (w *writer) enqueue(ctx context.Context, queue *[]quipu.Op, op quipu.Op) error {
+func (w *writer) put(ctx context.Context, op quipu.Op) error {
 	if op.Options == nil {
 		op.Options = &quipu.Options{}
 	}
 	op.Options.ID = w.to.NewID()
+	return w.enqueue(ctx, &w.ops, op)
+}
+
+// putGuarded is like put for an operation that overwrites a field or the expiry of an existing set or hash. It follows
+// all earlier calls to put, and is skipped if the name no longer exists.
+//
+// Such an operation needs a precondition, for the reason given at ifUnchanged. A field has no revision, and the
+// migration's own writes change the revision of its hash. The writer therefore reads the revisions again, and then
+// sends the operations in one atomic batch that requires those revisions.
+func (w *writer) putGuarded(ctx context.Context, op quipu.Op) error {
+	if len(w.guarded) > 0 && w.guarded[0].Tenant != op.Tenant { // a table store limits an atomic batch to one tenant
+		if err := w.flush(ctx); err != nil {
+			return err
+		}
+	}
+	return w.enqueue(ctx, &w.guarded, op)
+}
+
+func (w *writer) enqueue(ctx context.Context, queue *[]quipu.Op, op quipu.Op) error {
 	*queue = append(*queue, op)
 	if len(*queue) < batchOps {
 		return nil
@@ -56,20 +67,20 @@ func (w *writer) enqueue(ctx context.Context, queue *[]quipu.Op, op quipu.Op) er
 
 // flush returns once all queued writes are done.
 func (w *writer) flush(ctx context.Context) error {
-	if err := w.drain(ctx); err != nil {
+	if err := w.drain(ctx, w.send); err != nil {
 		return err
 	}
-	w.ops, w.deferred = w.deferred, nil
-	return w.drain(ctx)
+	w.ops, w.guarded = w.guarded, nil
+	return w.drain(ctx, w.sendGuarded)
 }
 
-// drain returns once w.ops are done. It retries writes that were rejected temporarily or have an unknown
+// drain calls send until w.ops are done. It retries writes that were rejected temporarily or have an unknown
 // outcome, and gives up after stallTimeout without progress.
-func (w *writer) drain(ctx context.Context) error {
+func (w *writer) drain(ctx context.Context, send func(context.Context) (retrySet, error)) error {
 	delays := backoff.ExponentialBackOff{InitialInterval: initialBackoff, Multiplier: 2, MaxInterval: maxBackoff}
 	lastProgress := time.Now()
 	for len(w.ops) > 0 {
-		retry, err := w.send(ctx)
+		retry, err := send(ctx)
 		if err != nil {
 			return err
 		}
@@ -98,14 +109,19 @@ type retrySet struct {
 	cause error
 }
 
+// retryAll handles the failure of a whole request for ops. It returns an error if the failure is permanent.
+func retryAll(ctx context.Context, ops []quipu.Op, err error) (retrySet, error) {
+	if e, ok := errors.AsType[*quipu.Error](err); ctx.Err() != nil || !ok || !e.Retryable() {
+		return retrySet{}, fmt.Errorf("write to the target: %w", err)
+	}
+	return retrySet{ops, err}, nil
+}
+
 // send makes one attempt at the queued writes. It returns an error only for a permanent failure.
 func (w *writer) send(ctx context.Context) (retrySet, error) {
 	results, err := w.to.Batch(ctx, w.ops)
 	if err != nil {
-		if e, ok := errors.AsType[*quipu.Error](err); ctx.Err() != nil || !ok || !e.Retryable() {
-			return retrySet{}, fmt.Errorf("write to the target: %w", err)
-		}
-		return retrySet{w.ops, err}, nil
+		return retryAll(ctx, w.ops, err)
 	}
 	var retry retrySet
 	for i := range results {
@@ -128,4 +144,48 @@ func (w *writer) send(ctx context.Context) (retrySet, error) {
 		}
 	}
 	return retry, nil
+}
+
+// sendGuarded is like send for the operations of putGuarded.
+func (w *writer) sendGuarded(ctx context.Context) (retrySet, error) {
+	ops, err := w.withRevisions(ctx, w.ops)
+	if err != nil {
+		return retryAll(ctx, w.ops, err)
+	}
+	switch _, err := w.to.Atomic(ctx, ops); {
+	case errors.Is(err, quipu.ErrPrecondition): // for example, one of the names has just expired
+		return retrySet{ops, err}, nil
+	case err != nil:
+		return retryAll(ctx, ops, err)
+	}
+	return retrySet{}, nil
+}
+
+// withRevisions returns the operations whose names exist. The first operation on each name requires its current revision.
+func (w *writer) withRevisions(ctx context.Context, ops []quipu.Op) ([]quipu.Op, error) {
+	reads := make([]quipu.Op, len(ops))
+	for i, op := range ops {
+		reads[i] = quipu.Op{Kind: quipu.KindGet, Tenant: op.Tenant, Name: op.Name}
+	}
+	results, err := w.to.Batch(ctx, reads)
+	if err != nil {
+		return nil, err
+	}
+	var existing []quipu.Op
+	var current *quipu.Result
+	for i, op := range ops {
+		if i == 0 || op.Name != ops[i-1].Name { // the operations on a name are consecutive
+			current = &results[i]
+			op.Options = ifUnchanged(&entry{revision: current.Revision}, op.Options)
+		}
+		// A batch cannot contain KindStat. KindGet fails on a set or hash, but still reports the revision.
+		switch current.Code {
+		case quipu.CodeWrongKind:
+			existing = append(existing, op)
+		case quipu.CodeOK: // the set or hash is gone
+		default:
+			return nil, current.Err()
+		}
+	}
+	return existing, nil
 }
