@@ -259,3 +259,38 @@ func TestCostOfRareWrites(t *testing.T) {
 		})
 	})
 }
+
+// newField adds a field to a large hash, as an event does with its ID.
+func newField(i int) quipu.Op {
+	op := quipu.Op{Kind: quipu.KindSetField, Tenant: "t", Name: "ids", Member: hashedAdd(i).Name}
+	op.Options = &quipu.Options{If: quipu.Precondition{Kind: quipu.IfItemAbsent}}
+	return op
+}
+
+// Bloom filters must show that nearly all new fields are absent.
+func TestCostOfNewFields(t *testing.T) {
+	run(t, func(f *fixture) {
+		const added = 1000
+		o, n := f.acquire(), manyNames()
+		f.writeMany(o, n, newField)
+		o = f.coldOwner(o)
+		f.expectCost(o, cost{calls: smallCost.calls + added/100, bytes: f.totalBlobBytes() / 2}, func() {
+			f.writeMany(o, added, func(i int) quipu.Op { return newField(n + i) })
+		})
+	})
+}
+
+// An expired hash must be deleted as one range, and not field by field through the log.
+func TestCostOfExpiredHash(t *testing.T) {
+	run(t, func(f *fixture) {
+		const ttl = 3 * time.Minute
+		o := f.acquire()
+		f.writeMany(o, manyNames(), newField)
+		f.write(o, quipu.Op{Kind: quipu.KindExpire, Tenant: "t", Name: "ids", Options: expiringAdd(0, ttl).Options})
+		before := o.storage.commitBytes.Load()
+		f.expectReclaimed(func() { time.Sleep(ttl) })
+		if logged := o.storage.commitBytes.Load() - before; logged > 16<<10 {
+			f.Errorf("logged %d bytes, want only a few small records", logged)
+		}
+	})
+}
