@@ -106,6 +106,9 @@ type round struct {
 	batch       *store.Batch // the new batch of the current entry
 	allowances  map[string]*allowance
 	callBatches int // number of entries that have calls
+
+	laterEntries []*Entry // after the current entry
+	prefetched   bool     // see prefetchAfter
 }
 
 // allowance is the part of a round that one tenant's calls have used. A tenant's deferrable calls run until it has used
@@ -172,6 +175,7 @@ func (f *fork) applyAll(entries []*Entry) (err error) {
 			speculative.Batch = &store.Batch{Records: e.Batch.Records, Groups: e.Batch.Groups, MaxNames: e.Batch.MaxNames}
 		}
 		f.round.batch = speculative.Batch
+		f.round.laterEntries = entries[i+1:]
 		outcomes[i].position = f.position(e)
 		f.applyEntry(&speculative)
 		if e.hasCalls() {
@@ -255,6 +259,9 @@ func (f *fork) evaluate(op *quipu.Op) (fx effects) {
 	default:
 		fx, bytes = f.tx.run(op, r.evaluator, reservedBytes(op)+r.spareBytes)
 		elapsed := r.now().Sub(start)
+		if f.tx.readRemotely && f.prefetchAfter(op) {
+			elapsed = max(elapsed-f.tx.readTime, 0) // or this wait would defer the calls that are now cheap
+		}
 		allowance.time, allowance.roundTime = allowance.time+elapsed, allowance.roundTime+elapsed
 	}
 	allowance.ended = allowance.ended || fx.code == store.CodeDeferred

@@ -86,8 +86,13 @@ func (f *fork) load(attempt func(ld *loader) error) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, limit.CallReadTime-f.tx.readTime)
 		defer cancel()
-		start := time.Now()
-		defer func() { f.tx.readTime += time.Since(start) }()
+		start, remoteBytes := time.Now(), f.parent.opts.RemoteBytes()
+		defer func() {
+			f.tx.readTime += time.Since(start)
+			if f.parent.opts.RemoteBytes() > remoteBytes {
+				f.tx.readRemotely = true
+			}
+		}()
 	}
 	if err := f.parent.load(ctx, attempt); err != nil {
 		panic(storageError{err})

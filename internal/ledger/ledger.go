@@ -77,6 +77,9 @@ type Options struct {
 	CheckpointBytes int64
 	// Now measures limit.EvaluationTime. It does not affect Apply. The default is time.Now.
 	Now func() time.Time
+	// RemoteBytes returns how much the storage has read from a remote database so far. Evaluate uses it to decide when to
+	// prefetch; see dryrun.go. It is nil for a local storage.
+	RemoteBytes func() int64
 
 	// smallStateDiscount is the most that checkpointDebt discounts, in bytes.
 	smallStateDiscount int64
@@ -88,6 +91,9 @@ type Options struct {
 func (o *Options) setDefaults() {
 	if o.Now == nil {
 		o.Now = time.Now
+	}
+	if o.RemoteBytes == nil {
+		o.RemoteBytes = func() int64 { return 0 }
 	}
 	if o.CacheBytes <= 0 {
 		o.CacheBytes = 512 << 20

@@ -100,6 +100,14 @@ type Evaluator interface {
 	Evaluate(dst []byte, tenant string, call *Call, tx Tx) (reply []byte, commit bool)
 }
 
+// DryRunner is an Evaluator that lets the store evaluate some calls in advance, only to load the data that they read.
+// Dry runs are concurrent, their writes fail, and their outcomes are discarded.
+type DryRunner interface {
+	Evaluator
+	// AllowsDryRun reports whether the call's procedure is trusted, and much faster than a read of the database.
+	AllowsDryRun(call *Call) bool
+}
+
 // Tx is a procedure's private view of its tenant. Log time stands still during a call.
 //
 // If the store cannot read its data, or the call exceeds a limit, Do and List fail from then on. The store then ignores the

@@ -23,9 +23,14 @@ type Evaluator struct {
 	Next store.Evaluator
 }
 
+func isQuotaCall(call *store.Call) bool { return len(call.Names) > 0 && call.Names[0] == callName }
+
+// AllowsDryRun implements store.DryRunner. A call cannot declare its periods, because their names depend on stored values.
+func (Evaluator) AllowsDryRun(call *store.Call) bool { return isQuotaCall(call) }
+
 // Evaluate implements store.Evaluator.
 func (e Evaluator) Evaluate(dst []byte, tenant string, call *store.Call, tx store.Tx) ([]byte, bool) {
-	if len(call.Names) == 0 || call.Names[0] != callName {
+	if !isQuotaCall(call) {
 		return e.Next.Evaluate(dst, tenant, call, tx)
 	}
 	result, err := run(tenant, call.Input, tx)
