@@ -39,7 +39,7 @@ func TestPacedListener(t *testing.T) {
 				}
 				const loadTime = 5 * time.Second
 				for range c.busy {
-					nc, _ := l.Accept()
+					nc := new(conn)
 					l.setState(nc, http.StateNew)
 					go func() {
 						for range loadTime / c.latency {
@@ -49,6 +49,9 @@ func TestPacedListener(t *testing.T) {
 						}
 					}()
 				}
+				// The first sample starts here. A connection that arrived during it would count as busy until its end.
+				synctest.Wait()
+				checkPaced(t, l, false)
 				time.Sleep(650 * time.Millisecond)
 				checkPaced(t, l, c.wantPaced)
 				time.Sleep(loadTime + overloadTTL)
