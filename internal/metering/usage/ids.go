@@ -28,8 +28,8 @@ const (
 	// maxIDHashes bounds the lookups per event. There are more than two hashes only after the age limit was lowered.
 	maxIDHashes = 8
 
-	// recordMargin is the minimum time for which a record outlasts its event's deadline. A migration copies expiries as
-	// durations, so they move by the difference between the clocks of the two clusters.
+	// recordMargin is the minimum time for which a record outlasts its event's deadline. It covers the difference
+	// between the clocks of the two clusters in a migration.
 	recordMargin = limit.MaxClockSkew
 )
 
