@@ -204,6 +204,9 @@ var rejectionDetails = map[usage.Status]string{
 	usage.WrongKind:    quipu.ErrWrongKind.Error(),
 	usage.Overflow:     quipu.ErrOverflow.Error(),
 	usage.TooManyNames: quipu.ErrTooManyNames.Error(),
+	usage.Expired:      "the tenant's history of that month has expired, so no report could include the event",
+	usage.PastDeadline: "the name got events for that UTC day under a lower --max-event-age, so their IDs may be forgotten; " +
+		"compare the day's report with your records, and send any difference as a current event",
 }
 
 // rejectedEvents makes rejections visible to the operator. Their response has status 200, so a sender can overlook them.

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
-
-	"github.com/quipudb/quipu/internal/metering"
 )
 
 // A read takes a consensus round, as a commit does. So a request first tries to commit with what a recent request has read.
@@ -34,9 +32,8 @@ type cache struct {
 }
 
 type cachedTenant struct {
-	calendar metering.Calendar
-	ids      idList
-	readAt   time.Time
+	view   view // without deadlines; never modified
+	readAt time.Time
 }
 
 // cachedDay has the calendar's revision, so that the deadlines of a deleted tenant do not apply to its successor.
@@ -55,11 +52,12 @@ func newCache() *cache {
 
 // saveToCache stores what r has read. readAt is the monotonic time at which the read of the calendar returned.
 func (r *request) saveToCache(readAt time.Time) {
-	calendar := *r.calendar
-	calendar.Tenant = strings.Clone(r.tenant) // it can be part of a long URL
-	r.cache.tenants.Add(calendar.Tenant, cachedTenant{calendar, r.ids, readAt})
+	v := r.view
+	v.calendar, v.deadlines = new(*r.calendar), nil
+	v.calendar.Tenant = strings.Clone(r.tenant) // it can be part of a long URL
+	r.cache.tenants.Add(v.calendar.Tenant, cachedTenant{v, readAt})
 	for key, d := range r.deadlines {
-		r.cache.deadlines.Add(cachedDay{calendar.Tenant, calendar.Revision, key}, d)
+		r.cache.deadlines.Add(cachedDay{v.calendar.Tenant, v.calendar.Revision, key}, d)
 	}
 }
 
@@ -70,13 +68,14 @@ func (r *request) loadFromCache() bool {
 	if !ok || age > cacheTTL {
 		return false
 	}
-	r.view = view{
-		calendar:    &cached.calendar,
-		ids:         cached.ids,
-		deadlines:   make(map[metricDay]deadline),
-		cachedUntil: cached.calendar.Now.Add(maxCachedLag).UnixMilli(),
-	}
+	r.view = cached.view
+	r.deadlines = make(map[metricDay]deadline)
+	r.cachedUntil = r.calendar.Now.Add(maxCachedLag).UnixMilli()
+	r.calendar = new(*r.calendar)
 	r.calendar.Now = r.calendar.Now.Add(age)
+	if !r.hasMonths && r.needsMonths() {
+		return false
+	}
 	for i := range r.events {
 		e := &r.events[i]
 		key := r.dayOf(e)

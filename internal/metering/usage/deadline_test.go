@@ -21,6 +21,20 @@ func TestBackfillOfNewMetric(t *testing.T) {
 	f.expectRows("name=storage", "2026-03-10T00:00:00Z,5")
 }
 
+// TestBackfillOfExpiredMonth checks that an event is not accepted if no report could show it.
+func TestBackfillOfExpiredMonth(t *testing.T) {
+	f := newFixture(t, "Asia/Tokyo", noon)
+	f.acceptAll(add("a", "requests", "1", nil))
+	f.advance(1000 * day)
+	f.cfg.EventAge = 1100 * day
+	march := add("march", "storage", "1", at("2026-03-31T23:59:59+09:00"))
+	f.expect("too-old accepted", march, add("april", "storage", "2", at("2026-04-01T00:00:00+09:00")))
+	f.acceptAll(add("b", "requests", "1", nil))
+	f.expect("too-old", march) // the deadline of its UTC day is cached
+	f.expectTotal("storage", "2")
+	f.expectRows("name=storage", "2026-04-01T00:00:00+09:00,2")
+}
+
 // TestUnusedDeadlinesExpire sends more deadlines than fit in one commit, for names that the tenant cannot create.
 func TestUnusedDeadlinesExpire(t *testing.T) {
 	f := newFixture(t, "UTC", noon)

@@ -120,7 +120,9 @@ const (
 	Accepted
 	Duplicate    // an event with the same metric, ID and content was accepted earlier
 	Conflict     // an event with the same metric and ID but different content was accepted earlier
-	TooOld       // beyond the age limit, or its deadline has passed
+	TooOld       // beyond the age limit
+	PastDeadline // within the age limit, but its deadline was set with a lower one
+	Expired      // within the age limit, but in a month that no report can include any more
 	TooNew       // more than limit.EventFuture ahead of log time
 	Closed       // dated before the tenant's closing time
 	Erased       // dated before the end of its subject's erasure
@@ -132,10 +134,10 @@ const (
 var statusNames = [...]string{
 	undecided: "undecided", Accepted: "accepted", Duplicate: "duplicate", Conflict: "conflict", TooOld: "too-old",
 	TooNew: "too-new", Closed: "closed", Erased: "erased", WrongKind: "wrong-kind", Overflow: "overflow",
-	TooManyNames: "too-many-names",
+	TooManyNames: "too-many-names", PastDeadline: "too-old", Expired: "too-old",
 }
 
-// String returns the name of the status in the HTTP API.
+// String returns the name of the status in the HTTP API. Several statuses are "too-old".
 func (s Status) String() string { return statusNames[s] }
 
 // Rejections returns the statuses of the events that are not counted.

@@ -142,10 +142,10 @@ func TestRetriesOverTime(t *testing.T) {
 			batch := []Event{pick(rng, recent...), events[len(events)-1], pick(rng, recent...)}
 			statuses, _ := pick(rng, nodes...).Record(t.Context(), tenant, batch)
 			for i, status := range statuses {
-				if !slices.Contains([]Status{Accepted, Duplicate, TooOld}, status) {
+				if !slices.Contains([]Status{Accepted, Duplicate, TooOld, PastDeadline}, status) {
 					t.Errorf("%s: got %v", batch[i].Series, status)
 				}
-				if status != TooOld {
+				if status == Accepted || status == Duplicate {
 					counted[batch[i].Series] = true
 				}
 			}

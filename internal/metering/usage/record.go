@@ -52,8 +52,11 @@ type request struct {
 
 // view is the stored state from which one attempt builds its groups.
 type view struct {
-	calendar  *metering.Calendar
-	ids       idList
+	calendar *metering.Calendar
+	ids      idList
+	// months is read only if an event is dated before the current month. Such events are rare, except in a backfill.
+	months    []metering.StoredMonth
+	hasMonths bool
 	deadlines map[metricDay]deadline
 	// cachedUntil is 0 unless the view is from the cache. It is the log time, in Unix milliseconds, at which it is too old.
 	cachedUntil int64
@@ -90,6 +93,11 @@ func (r *request) load(ctx context.Context, events []int) error {
 	}
 	readAt := r.cache.now()
 	r.view = view{calendar: calendar, deadlines: make(map[metricDay]deadline)}
+	if r.hasMonths = r.needsMonths(); r.hasMonths {
+		if r.months, err = metering.ReadMonths(ctx, r.backend, calendar); err != nil {
+			return err
+		}
+	}
 	for _, i := range events {
 		if e := &r.events[i]; r.checkTime(e) == undecided {
 			r.deadlines[r.dayOf(e)] = deadline{}
@@ -181,7 +189,7 @@ func (r *request) check(ctx context.Context, events []int) error {
 		switch e := &r.events[i]; {
 		case rejected[i] != undecided:
 		case r.deadlines[r.dayOf(e)].hasPassed(r.calendar.Now):
-			rejected[i] = TooOld
+			rejected[i] = PastDeadline
 		case erasures[e.Subject].covers(r.timeOf(e)):
 			rejected[i] = Erased
 		}
@@ -212,8 +220,22 @@ func (r *request) checkTime(e *Event) Status {
 		return TooNew
 	case t.Before(r.calendar.ClosedBefore):
 		return Closed
+	case r.hasExpired(t):
+		return Expired
 	}
 	return undecided
+}
+
+// needsMonths reports whether an event's month has ended, and so can have expired.
+func (r *request) needsMonths() bool {
+	start, _ := metering.Month.Period(r.calendar.Now, r.calendar.Location)
+	return slices.ContainsFunc(r.events, func(e Event) bool { return r.timeOf(&e).Before(start) })
+}
+
+func (r *request) hasExpired(t time.Time) bool {
+	return slices.ContainsFunc(r.months, func(m metering.StoredMonth) bool {
+		return m.Expired(metering.Day, r.calendar.Now) && !t.Before(m.Start) && t.Before(m.End)
+	})
 }
 
 // rejectUnlessRetries gives each event its status from rejected, unless it has a record.
