@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -154,6 +155,10 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 	}
 	events, err := parseEvents(r.Context(), a.gate, body, &op)
 	if err != nil {
+		if errors.Is(err, quipu.ErrInvalid) {
+			// The error can quote the body, which must not be logged.
+			a.rejected.record(op.Tenant, "", client.EventResult{Reason: reasonMalformed, Detail: "a whole request failed with status 400"})
+		}
 		return err
 	}
 	// An event has about a dozen operations, but only one group exists at a time.
@@ -183,7 +188,7 @@ func (a usageAPI) handlePostEvents(w http.ResponseWriter, r *http.Request) error
 		default:
 			response.Rejected++
 			response.Results[i] = client.EventResult{Status: client.EventRejected, Reason: status.String(), Detail: a.rejectionDetail(status)}
-			a.rejected.record(op.Tenant, &events[i], response.Results[i])
+			a.rejected.record(op.Tenant, events[i].Series, response.Results[i])
 		}
 	}
 	return writeJSON(w, r, response)
@@ -216,8 +221,12 @@ type rejectedEvents struct {
 	logLimiter metering.LogLimiter
 }
 
+// reasonMalformed counts requests, because decoding stops at the first malformed event.
+const reasonMalformed = "malformed"
+
 func newRejectedEvents(logger *slog.Logger) *rejectedEvents {
 	r := &rejectedEvents{counts: make(map[string]*atomic.Uint64), logger: logger}
+	r.counts[reasonMalformed] = new(atomic.Uint64)
 	for _, status := range usage.Rejections() {
 		r.counts[status.String()] = new(atomic.Uint64)
 	}
@@ -225,10 +234,10 @@ func newRejectedEvents(logger *slog.Logger) *rejectedEvents {
 }
 
 // record counts a rejection, and may log it. The log omits the subject and the ID, because an erasure cannot reach it.
-func (r *rejectedEvents) record(tenant string, e *usage.Event, result client.EventResult) {
+func (r *rejectedEvents) record(tenant, series string, result client.EventResult) {
 	r.counts[result.Reason].Add(1)
 	if r.logLimiter.Allow(time.Now(), tenant, result.Reason) {
-		name, _, _ := strings.Cut(e.Series, "{")
+		name, _, _ := strings.Cut(series, "{")
 		r.logger.Warn("events rejected", "tenant", tenant, "name", name, "reason", result.Reason, "detail", result.Detail)
 	}
 }

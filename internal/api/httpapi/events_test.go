@@ -47,8 +47,12 @@ func TestRejectedEventsAreVisible(t *testing.T) {
 		for _, tenant := range []string{"a", "a", "b"} {
 			doRequest(s.Handler(), "POST", "/v1/tenants/"+tenant+"/events", events)
 		}
+		for _, event := range []string{`{"id":"4","name":"c","subject":null}`, `{"name":"c"}`, `{`} {
+			doRequest(s.Handler(), "POST", "/v1/tenants/a/events", `{"events":[`+event+`]}`)
+		}
 		want := map[string]uint64{
-			"conflict": 3, "too-new": 6, "too-old": 0, "closed": 0, "erased": 0, "wrong-kind": 0, "overflow": 0, "too-many-names": 0,
+			"malformed": 3,
+			"conflict":  3, "too-new": 6, "too-old": 0, "closed": 0, "erased": 0, "wrong-kind": 0, "overflow": 0, "too-many-names": 0,
 		}
 		if got := s.RejectedEvents(); !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
