@@ -226,9 +226,17 @@ func hasQuotas(payload []byte) bool { return bytes.Contains(payload, []byte(`"qu
 
 // SetQuotaUsage sets the usage of a quota's current period, and leaves its reservations open. It needs an admin token. Unless
 // [Client.Quotas] lists the quota, the error matches [quipu.ErrNoQuota]. id is as for [Client.Consume].
-func (c *Client) SetQuotaUsage(ctx context.Context, id quipu.RequestID, name, step string, used quipu.Decimal) (QuotaStatus, error) {
+//
+// If ifUsed is not nil and the usage has another value, nothing changes and the error matches [quipu.ErrPrecondition].
+func (c *Client) SetQuotaUsage(
+	ctx context.Context, id quipu.RequestID, name, step string, used quipu.Decimal, ifUsed *quipu.Decimal,
+) (QuotaStatus, error) {
 	var status QuotaStatus
-	body, err := json.Marshal(map[string]any{"used": used})
+	fields := map[string]any{"used": used}
+	if ifUsed != nil {
+		fields["ifUsed"] = *ifUsed
+	}
+	body, err := json.Marshal(fields)
 	if err != nil {
 		return status, quipu.Invalid("used", "cannot be encoded: %v", err)
 	}

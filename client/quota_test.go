@@ -49,7 +49,7 @@ func TestQuotaLostResponse(t *testing.T) {
 	_, err = s.client.Consume(ctx, quipu.RequestID{}, whole(0), credits)
 	must(t, err)
 	s.intercept(loseResponse)
-	if got, err := s.client.SetQuotaUsage(ctx, quipu.RequestID{}, "..", "total", whole(7)); err != nil || got.Remaining != whole(893) {
+	if got, err := s.client.SetQuotaUsage(ctx, quipu.RequestID{}, "..", "total", whole(7), nil); err != nil || got.Remaining != whole(893) {
 		t.Errorf("set: got %+v, %v; want 893 remaining", got, err)
 	}
 	s.intercept(loseResponse)

@@ -94,7 +94,7 @@ func (w *quotaWorker) sendBatch(request quipuclient.QuotaRequest) quipuclient.Qu
 	switch w.rng.IntN(10) {
 	case 0:
 		w.ownUsed = w.rng.Int64N(1000)
-		if _, err := w.client.SetQuotaUsage(ctx, w.client.NewID(), own.Name, own.Step, quipu.Int(w.ownUsed)); err != nil {
+		if _, err := w.client.SetQuotaUsage(ctx, w.client.NewID(), own.Name, own.Step, quipu.Int(w.ownUsed), nil); err != nil {
 			w.t.Error(err)
 		}
 	case 1:
@@ -291,7 +291,7 @@ func TestQuotaMigration(t *testing.T) {
 		c := newQuotaClient(t, n)
 		_, deleteErr := c.DeleteQuota(t.Context(), quipu.RequestID{Key: "delete"}, "credits", "total")
 		consumed, consumeErr := c.Consume(t.Context(), id, amount, q, credits)
-		_, setErr := c.SetQuotaUsage(t.Context(), quipu.RequestID{Key: "set"}, "credits", "total", quipu.Int(5))
+		_, setErr := c.SetQuotaUsage(t.Context(), quipu.RequestID{Key: "set"}, "credits", "total", quipu.Int(5), nil)
 		batch := c.QuotaBatch(t.Context(), quipuclient.ConsumeRequest(quipu.RequestID{Key: "batched"}, amount, credits))
 		reserved, reserveErr := c.Reserve(t.Context(), "call-18", quipu.Int(2), time.Hour, q, credits)
 		if err := errors.Join(deleteErr, consumeErr, setErr, batch[0].Err, reserveErr); err != nil {

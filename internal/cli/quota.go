@@ -175,12 +175,13 @@ func (c *quotaReservationsCmd) Run(ctx context.Context, cl *client.Client) error
 type quotaSetCmd struct {
 	quotaNameFlags
 	retryFlags
-	Used quipu.Decimal `arg:"" help:"The new usage."`
+	Used   quipu.Decimal  `arg:"" help:"The new usage."`
+	IfUsed *quipu.Decimal `help:"Fail unless the usage is still this amount." placeholder:"N"`
 }
 
 func (c *quotaSetCmd) Run(ctx context.Context, cl *client.Client) error {
 	id := c.requestID(cl)
-	status, err := cl.SetQuotaUsage(ctx, id, c.Name, c.Step, c.Used)
+	status, err := cl.SetQuotaUsage(ctx, id, c.Name, c.Step, c.Used, c.IfUsed)
 	if err != nil {
 		return withRetryHint(err, id)
 	}

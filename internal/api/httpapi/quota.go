@@ -69,7 +69,7 @@ func (a quotaAPI) routes() []route {
 			method: "PUT", path: tenantPath + "/quotas/{name}", id: "setQuotaUsage", tag: "quotas", rule: auth.TenantAdmin,
 			summary: "Set the usage of the current period. Reservations stay open.",
 			handler: a.handleSetQuotaUsage, query: []queryParameter{stepParam}, request: quotaUsageJSON{}, response: client.QuotaStatus{},
-			writes: true, noPreconditions: true, errorStatuses: []int{http.StatusNotFound},
+			writes: true, noPreconditions: true, errorStatuses: []int{http.StatusNotFound, http.StatusPreconditionFailed},
 		},
 		{
 			method: "DELETE", path: tenantPath + "/quotas/{name}", id: "deleteQuota", tag: "quotas", rule: auth.TenantAdmin,

@@ -105,6 +105,7 @@ quipu_quota_used{quota="a/b",step="day"} 1
 		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":true}`},
 		{"DELETE /quotas/credits?step=total", "", "", 200, `{"deleted":false}`},
 		{"PUT /quotas/credits?step=total", `{"used":1}`, "", 404, `problem:no-quota`},
+		{"PUT /quotas/calls?step=day", `{"used":0,"ifUsed":"77"}`, "", 412, `"field":"ifUsed"`},
 		{"PUT /quotas/calls?step=day", `{}`, "", 400, `"field":"used"`},
 		{"PUT /quotas/calls?step=day", `{"used":-1}`, "", 400, `"field":"used"`},
 		{"DELETE /quotas/calls", "", "", 400, `"field":"step"`},

@@ -67,7 +67,8 @@ type (
 	}
 
 	quotaUsageJSON struct {
-		Used *wire.Number `json:"used" doc:"The new usage of the current period."`
+		Used   *wire.Number `json:"used" doc:"The new usage of the current period."`
+		IfUsed *wire.Number `json:"ifUsed,omitempty" doc:"Fail with 412 unless the usage still has this value."`
 	}
 	quotaDeletedJSON struct {
 		Deleted bool `json:"deleted" doc:"False if the quota did not exist."`
@@ -254,10 +255,14 @@ func (a quotaAPI) handleSetQuotaUsage(w http.ResponseWriter, r *http.Request) er
 		return quipu.Invalid("used", "is missing")
 	}
 	req.Quotas[0].Amount = quipu.Decimal(*body.Used)
+	req.IfUsed = (*quipu.Decimal)(body.IfUsed)
 	if err := req.Validate(); err != nil {
 		return err
 	}
 	currentAccess(r.Context()).target += fmt.Sprint("&used=", req.Quotas[0].Amount)
+	if req.IfUsed != nil {
+		currentAccess(r.Context()).target += fmt.Sprint("&ifUsed=", *req.IfUsed)
+	}
 	return a.serveWrite(w, r, req)
 }
 

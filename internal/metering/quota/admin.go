@@ -11,7 +11,7 @@ import (
 )
 
 // setUsage implements SetUsage.
-func (t *transaction) setUsage(q Quota) ([]Status, error) {
+func (t *transaction) setUsage(q Quota, ifUsed *quipu.Decimal) ([]Status, error) {
 	latest, err := t.latestPeriod(q)
 	if err != nil {
 		return nil, err
@@ -23,6 +23,10 @@ func (t *transaction) setUsage(q Quota) ([]Status, error) {
 	p, err := t.currentPeriod(latest.lastSettings())
 	if err != nil {
 		return nil, err
+	}
+	if ifUsed != nil && p.used != *ifUsed {
+		return nil, &quipu.Error{Code: quipu.CodePrecondition, Field: "ifUsed", Message: fmt.Sprintf(
+			"the usage of the quota %q is %v, not %v; compute the correction again", q.Name, p.used, *ifUsed)}
 	}
 	p.used = q.Amount
 	t.markLatest(p)

@@ -34,6 +34,9 @@ func (in *input) encode() string {
 	if e.flag(in.DefaultAmount != nil) {
 		e.decimal(*in.DefaultAmount)
 	}
+	if e.flag(in.IfUsed != nil) {
+		e.decimal(*in.IfUsed)
+	}
 	e.int(int64(len(in.Quotas)))
 	for _, q := range in.Quotas {
 		e.text(q.Name)
@@ -55,6 +58,9 @@ func decodeInput(data string) (in input, ok bool) {
 	in.TimeoutMs = d.int()
 	if d.flag() {
 		in.DefaultAmount = new(d.decimal())
+	}
+	if d.flag() {
+		in.IfUsed = new(d.decimal())
 	}
 	for range d.intIn(0, limit.QuotasPerRequest) {
 		in.Quotas = append(in.Quotas, Quota{

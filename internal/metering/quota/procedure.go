@@ -62,7 +62,7 @@ func run(tenant, encoded string, tx store.Tx) (out Result, err error) {
 	case Settle:
 		out.Reservation, err = t.settle(&in.Request)
 	case SetUsage:
-		out.Quotas, err = t.setUsage(in.Quotas[0])
+		out.Quotas, err = t.setUsage(in.Quotas[0], in.IfUsed)
 	case Delete:
 		out.Deleted, err = t.delete(in.Quotas[0])
 	}

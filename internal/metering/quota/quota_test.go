@@ -403,6 +403,19 @@ func TestSetUsage(t *testing.T) {
 	f.expect(f.period(q), "2030-01-20T00:00:00Z 2030-02-20T00:00:00Z 5")
 }
 
+// TestSetUsageIfUsed checks that a correction cannot overwrite a consume that its author has not seen.
+func TestSetUsageIfUsed(t *testing.T) {
+	f, q := newFixture(t, "UTC", noon), per(metering.Total, "api", "5000")
+	set := func(used, ifUsed string) string {
+		return f.do(Request{Action: SetUsage, ID: quipu.RequestID{Key: "k"}, Quotas: []Quota{q.by(used)}, IfUsed: new(dec(ifUsed))})
+	}
+	f.consume("", "1900", q)
+	f.consume("", "50", q)
+	f.expect(set("190", "1900"), "precondition-failed ifUsed")
+	f.expect(set("240", "1950"), "api 00:00 240+0/5000")
+	f.expect(set("240", "1950"), "api 00:00 240+0/5000, replayed")
+}
+
 func TestDelete(t *testing.T) {
 	f, q := newFixture(t, "UTC", noon), per(metering.Hour, "api", "10")
 	f.consume("k", "1", q)

@@ -46,6 +46,8 @@ type Request struct {
 	TimeoutMs int64
 	// DefaultAmount, unless it is nil, is the amount that Settle counts in the reservation's quotas that are not in Quotas.
 	DefaultAmount *quipu.Decimal
+	// IfUsed, unless it is nil, makes SetUsage fail with quipu.CodePrecondition if the usage has another value.
+	IfUsed *quipu.Decimal
 }
 
 // Result is the outcome of a Request.
