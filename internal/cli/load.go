@@ -15,6 +15,7 @@ import (
 )
 
 const (
+	byteOrderMark     = "\uFEFF"
 	maxEventLineBytes = 64 << 10
 	// A batch is sent when it reaches either size. Escaping can make its request six times as large as its lines.
 	loadBatchEvents = 1000
@@ -87,11 +88,13 @@ type eventLoader struct {
 
 // load returns nil only if every event of the input has been counted, now or earlier.
 func (l *eventLoader) load(ctx context.Context, input io.Reader) error {
-	lines := bufio.NewScanner(input)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	lines := bufio.NewScanner(interruptible(ctx, input))
 	lines.Buffer(nil, maxEventLineBytes)
 	number := 1
-	for ; ctx.Err() == nil && lines.Scan(); number++ {
-		l.add(number, lines.Bytes())
+	for ; lines.Scan() && ctx.Err() == nil; number++ {
+		l.add(number, bytes.TrimPrefix(lines.Bytes(), []byte(byteOrderMark)))
 		if len(l.batch) == loadBatchEvents || l.batchBytes >= loadBatchBytes {
 			if err := l.flush(ctx); err != nil {
 				return err
@@ -113,6 +116,17 @@ func (l *eventLoader) load(ctx context.Context, input io.Reader) error {
 		return errors.New("some events were rejected; it is safe to load the same events again")
 	}
 	return nil
+}
+
+// interruptible returns a reader that fails once ctx is done. A read of standard input cannot itself be canceled.
+func interruptible(ctx context.Context, input io.Reader) io.Reader {
+	r, w := io.Pipe()
+	context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })
+	go func() {
+		_, err := io.Copy(w, input)
+		w.CloseWithError(err)
+	}()
+	return r
 }
 
 // add appends the event of a line to the batch, or reports why the line is malformed.

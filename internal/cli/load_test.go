@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -96,4 +98,20 @@ func TestLoadInterrupted(t *testing.T) {
 	if err := loader.load(ctx, strings.NewReader("")); err == nil {
 		t.Error("an interrupted load succeeded")
 	}
+}
+
+// TestLoadIsInterrupted stops a load whose input is idle in the middle of a line. The input starts with a byte order mark.
+func TestLoadIsInterrupted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		idle, w := io.Pipe()
+		defer w.Close()
+		start := strings.NewReader("\uFEFF" + `{"id":"1","name":"c","time":"2026-03-01T09:00:00Z"}` + "\n{")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		l := eventLoader{progress: newProgress()}
+		err := l.load(ctx, io.MultiReader(start, idle))
+		if err == nil || !strings.Contains(err.Error(), "interrupted") || len(l.batch) != 1 || l.totals.Rejected != 0 {
+			t.Errorf("got %v, %d events and %v; want an interruption after one valid event", err, len(l.batch), l.totals)
+		}
+	})
 }
