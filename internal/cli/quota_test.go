@@ -12,7 +12,7 @@ func TestQuotaErrors(t *testing.T) {
 	expectExit(t, "quota check api --limit 1 --step decade", exitUsage, "--step must be one of")
 	expectExit(t, "quota check api --limit 1 --step month --start-date 2026-02-30", exitFailure, "startDate must be a date")
 	expectExit(t, "quota reserve api --limit 1 --step day", exitUsage, "--id")
-	expectExit(t, "quota reserve api 2 --limit 1 --step day --id r", exitDenied, "can never be granted")
+	expectExit(t, "quota reserve api 2 --limit 1 --step day --id r", exitDenied, "waiting cannot help")
 	expectExit(t, "quota settle r 0", exitFailure, `the reservation "r" does not exist`)
 	expectExit(t, "quota reserve api --limit 1 --step day --id r --hold 2h", exitFailure, "between 1 and 3600000")
 	expectExit(t, "quota reserve api --limit 1 --step day --id r --json", 0, `"state":"open"`)

@@ -99,11 +99,13 @@ func (d *Denial) Unwrap() error {
 	s := &d.Status
 	if d.Amount.Cmp(s.Limit) > 0 {
 		return &quipu.Error{Code: quipu.CodeQuotaExceeded, Field: "amount", Message: fmt.Sprintf(
-			"amount %v is above the limit of %v %s of the quota %q, so it can never be granted", d.Amount, s.Limit, perStep(s.Step), s.Name)}
+			"amount %v is above the limit of %v %s of the quota %q, so waiting cannot help", d.Amount, s.Limit, perStep(s.Step), s.Name)}
 	}
 	message := fmt.Sprintf("quota %q exceeded: %v requested, but %v of %v %s remaining",
 		s.Name, d.Amount, s.Remaining, s.Limit, perStep(s.Step))
-	if !s.ResetAt.IsZero() {
+	if d.waitMs() == 0 {
+		message += fmt.Sprintf(" while open reservations hold %v", s.Reserved)
+	} else if !s.ResetAt.IsZero() {
 		message += " until " + s.ResetAt.Format(time.RFC3339)
 	}
 	return &quipu.Error{Code: quipu.CodeQuotaExceeded, Message: message}
