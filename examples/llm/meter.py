@@ -35,7 +35,7 @@ def request(method, path, body=None, deadline=30):
     headers = {"Content-Type": "application/json"}
     if token := os.environ.get("QUIPU_TOKEN"):
         headers["Authorization"] = f"Bearer {token}"
-    data = None if body is None else json.dumps(body).encode()
+    data = None if body is None else json.dumps(body, default=str).encode()  # a Decimal stays exact as a string
     end, delay = time.monotonic() + deadline, 0.05
     while True:
         try:
@@ -105,7 +105,7 @@ def invoice(out):
         query = {"name": name, "from": start, "to": end, "step": "total", "by": "subject,model", "limit": 10_000}
         while True:
             page = request("GET", "/usage?" + urllib.parse.urlencode(query))
-            lines.writerows([row["subject"], name, row["labels"]["model"], row["value"]] for row in page["rows"])
+            lines.writerows([row["subject"], name, row.get("labels", {}).get("model"), row["value"]] for row in page["rows"])
             if "cursor" not in page:
                 break
             query["cursor"] = page["cursor"]
