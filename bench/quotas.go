@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,38 +21,57 @@ const (
 // quotas uses one unit of a random quota per operation, through all three nodes of a cluster. A baseline may
 // have no batches, so it sends single consumes in their place.
 func quotas(b *h.Build) {
-	cluster := b.Lazy(h.Options{Nodes: 3})
-	for _, count := range []int{1, 5000} {
-		for _, call := range []string{"consume", "batch", "reserve"} {
-			b.Case(fmt.Sprintf("quotas=%d/call=%s", count, call), func() h.Metrics {
-				if call == "batch" && b.IsBaseline() {
-					call = "consume"
-				}
-				c, tenant := cluster(), h.UUIDv4()
-				var want atomic.Int64
-				connect := func(i int) h.Client {
-					conn := c.Nodes[i%len(c.Nodes)].DialHTTP()
-					return h.Client{Close: conn.Close, Send: func() (int, error) {
-						if call == "batch" {
-							want.Add(consumesPerBatch)
-							return consumesPerBatch, consumeBatch(conn, "/v1/tenants/"+tenant, count)
-						}
-						want.Add(1)
-						return 1, useQuota(conn, "/v1/tenants/"+tenant, rand.IntN(count), call)
-					}}
-				}
-				clients := 48
-				if call == "batch" {
-					clients = 6
-				}
-				metrics := measureFor(c, h.Load{Clients: clients, Connect: connect}, 2*time.Second)
-				if got := usedOfQuotas(c.Target, tenant); got != want.Load() {
-					h.Fatalf("the quotas have used %d, want %d", got, want.Load())
-				}
-				return metrics
-			})
+	for _, server := range []string{"raft", "cassandra"} {
+		start := b.Lazy(h.Options{Nodes: 3})
+		if server == "cassandra" {
+			start = lazyOnCassandra(b, 3)
+		}
+		// A new node knows that nothing is stored, and never looks for a quota.
+		cluster := sync.OnceValue(func() *h.Cluster {
+			c := start()
+			measureQuotas(c, 5000, "consume")
+			restartAll(c)
+			if server == "cassandra" {
+				stableOwners(c)
+			}
+			return c
+		})
+		for _, count := range []int{1, 5000} {
+			for _, call := range []string{"consume", "batch", "reserve"} {
+				b.Case(fmt.Sprintf("server=%s/quotas=%d/call=%s", server, count, call), func() h.Metrics {
+					if call == "batch" && b.IsBaseline() {
+						call = "consume"
+					}
+					return measureQuotas(cluster(), count, call)
+				})
+			}
 		}
 	}
+}
+
+func measureQuotas(c *h.Cluster, count int, call string) h.Metrics {
+	tenant := h.UUIDv4()
+	var want atomic.Int64
+	connect := func(i int) h.Client {
+		conn := c.Nodes[i%len(c.Nodes)].DialHTTP()
+		return h.Client{Close: conn.Close, Send: func() (int, error) {
+			if call == "batch" {
+				want.Add(consumesPerBatch)
+				return consumesPerBatch, consumeBatch(conn, "/v1/tenants/"+tenant, count)
+			}
+			want.Add(1)
+			return 1, useQuota(conn, "/v1/tenants/"+tenant, rand.IntN(count), call)
+		}}
+	}
+	clients := 48
+	if call == "batch" {
+		clients = 6
+	}
+	metrics := measureFor(c, h.Load{Clients: clients, Connect: connect}, 2*time.Second)
+	if got := usedOfQuotas(c.Target, tenant); got != want.Load() {
+		h.Fatalf("the quotas have used %d, want %d", got, want.Load())
+	}
+	return metrics
 }
 
 func useQuota(conn *h.HTTPConn, tenantPath string, quota int, call string) (err error) {
