@@ -30,8 +30,11 @@ func TestCachedTime(t *testing.T) {
 	f.advance(cacheTTL / 2)
 	f.uptime += cacheTTL / 2
 	f.acceptAll(add("2", "c", "2", nil))
-	f.advance(time.Hour) // the monotonic clock stops while a machine is suspended
-	f.expect("duplicate accepted", add("2", "c", "2", nil), add("3", "c", "4", nil))
+	f.uptime += cacheTTL
+	f.expect("duplicate", add("2", "c", "2", nil)) // fills the cache again
+	// The monotonic clock stops while a machine is suspended.
+	f.advance(time.Hour)
+	f.acceptAll(add("3", "c", "4", nil))
 	f.expectRows("name=c&step=hour", "2026-03-10T11:00:00Z,1", noon+",2", "2026-03-10T13:00:00Z,4")
 }
 
