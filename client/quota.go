@@ -292,7 +292,10 @@ func (c *Client) Quotas(ctx context.Context, prefix string) iter.Seq2[QuotaStatu
 // QuotasNearLimit is like [Client.Quotas], but returns only the quotas that have used at least minShare of their limit.
 // minShare is from 0 to 1. Reservations do not count.
 func (c *Client) QuotasNearLimit(ctx context.Context, prefix string, minShare quipu.Decimal) iter.Seq2[QuotaStatus, error] {
-	query := url.Values{"prefix": {prefix}, "minShare": {minShare.String()}}
+	query := url.Values{"prefix": {prefix}}
+	if minShare.Sign() != 0 {
+		query.Set("minShare", minShare.String())
+	}
 	return paginate[QuotaStatus](ctx, c, c.tenantPath("quotas"), query, "quotas")
 }
 
