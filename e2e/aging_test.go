@@ -66,15 +66,18 @@ func TestAging(t *testing.T) {
 	c.stopAndVerify("no corruption found")
 }
 
-// level returns the highest use of a resource, or the median for the heap. A heap sample includes the temporary memory of any
-// background work that is running, whereas a leak raises all samples. The peak of memory is checked through "rss".
+// level returns the highest use of a resource, or the median where the highest says little. A leak raises all samples.
+//
+//   - A heap sample includes the temporary memory of any background work. The peak of memory is checked through "rss".
+//   - A backup shrinks when a month expires, and every 37 days when a hash of event IDs does. Its peak depends on how close
+//     together those days are.
 func level(samples []map[string]int, resource string) int {
 	var values []int
 	for _, sample := range samples {
 		values = append(values, sample[resource])
 	}
 	slices.Sort(values)
-	if resource == "heap" {
+	if resource == "heap" || resource == "backup" {
 		return values[len(values)/2]
 	}
 	return values[len(values)-1]
