@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/bloom"
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
 )
@@ -15,31 +14,6 @@ const (
 	// smallPairBytes is a low estimate of the compressed size of a key and its value.
 	smallPairBytes = 8
 )
-
-// filterPolicy is Pebble's Bloom filter without the keys of the expiry index. Those are only scanned, and can be almost half
-// of all keys.
-type filterPolicy struct{ bloom.FilterPolicy }
-
-// Name differs from that of Pebble's policy, so that a reader that expects all keys in the filter ignores it.
-func (filterPolicy) Name() string { return "quipu.BloomFilter" }
-
-func (p filterPolicy) MayContain(filterType pebble.FilterType, filter, key []byte) bool {
-	return isExpiryKey(key) || p.FilterPolicy.MayContain(filterType, filter, key)
-}
-
-func (p filterPolicy) NewWriter(filterType pebble.FilterType) pebble.FilterWriter {
-	return filterWriter{p.FilterPolicy.NewWriter(filterType)}
-}
-
-type filterWriter struct{ pebble.FilterWriter }
-
-func (w filterWriter) AddKey(key []byte) {
-	if !isExpiryKey(key) {
-		w.FilterWriter.AddKey(key)
-	}
-}
-
-func isExpiryKey(key []byte) bool { return len(key) > 0 && key[0] == kv.PrefixExpiry }
 
 // FilterBytes estimates the size of the Bloom filters that lookups use. It omits the expiry index, which is only scanned,
 // and UUIDv7s, which are rarely looked up once they are old.

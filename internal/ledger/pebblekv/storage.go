@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quipudb/quipu/internal/ledger/kv"
@@ -326,7 +327,7 @@ func PebbleOptions(opts Options) *pebble.Options {
 	// This is MinLZ on most processors. It stores rollups in about 6 % less space than the default, Snappy.
 	o.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	for i := range o.Levels {
-		o.Levels[i].FilterPolicy = filterPolicy{filterBitsPerKey}
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBitsPerKey)
 		o.Levels[i].FilterType = pebble.TableFilter
 		// Start a new block before a large value, such as cached results. Otherwise each read of the small values
 		// before it would decompress megabytes.
