@@ -25,7 +25,7 @@ const CalendarHash = naming.HiddenPrefix + "zone"
 const (
 	// ZoneField holds a hash of the time zone's name, so that a point read identifies a zone that this process has loaded.
 	// A calendar without this field has an earlier format.
-	ZoneField = "timeZone"
+	ZoneField = "zoneHash"
 	// zoneNamePrefix, followed by the time zone's name, is a field whose value is unused.
 	zoneNamePrefix = "zone="
 	closedField    = "closed"   // Calendar.ClosedBefore in Unix milliseconds, or 0

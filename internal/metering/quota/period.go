@@ -12,7 +12,7 @@ import (
 	"github.com/quipudb/quipu/internal/store"
 )
 
-// A period is three counters, which expire together. Counters are cheaper than the fields of a hash, because they stay cached
+// A period is four counters, which expire together. Counters are cheaper than the fields of a hash, because they stay cached
 // after a checkpoint, and the store can load them before a call.
 //
 // A period's first reservation adds a hash. It has one hold for each second in which open reservations expire. A hold is
@@ -42,23 +42,10 @@ type state struct {
 	expireAt       int64 // of the period's names; 0 if they never expire
 }
 
-// startCounter returns the value of the counter "start". Its whole part is s.start. The last eight digits of its fraction are
-// s.startDate as YYYYMMDD.
-func (s *state) startCounter() quipu.Decimal {
-	year, month, day := s.startDate.Date()
-	return quipu.Decimal{Whole: s.start, Fraction: uint64(year*1e4 + int(month)*100 + day)}
-}
-
-// parseStartCounter is the reverse of startCounter.
-func parseStartCounter(value quipu.Decimal) (start int64, startDate time.Time) {
-	date := int(value.Fraction)
-	return value.Whole, time.Date(date/1e4, time.Month(date/100%100), date%100, 0, 0, 0, 0, time.UTC)
-}
-
 // periodNames holds the hidden names of a period.
-type periodNames struct{ start, limit, used, holds string }
+type periodNames struct{ start, startDate, limit, used, holds string }
 
-func (n *periodNames) all() []string { return []string{n.start, n.limit, n.used, n.holds} }
+func (n *periodNames) all() []string { return []string{n.start, n.startDate, n.limit, n.used, n.holds} }
 
 // period is one period of a quota.
 type period struct {
@@ -78,7 +65,8 @@ type period struct {
 
 func newPeriod(q Quota, end int64) *period {
 	base := periodPrefix + strconv.FormatInt(end, 10) + "/" + q.Step.String() + "/" + q.Name
-	return &period{quota: q, end: end, names: periodNames{base + "/start", base + "/limit", base + "/used", base + "/holds"}}
+	names := periodNames{base + "/start", base + "/date", base + "/limit", base + "/used", base + "/holds"}
+	return &period{quota: q, end: end, names: names}
 }
 
 // isCurrent reports whether p is stored, and contains now.
@@ -197,11 +185,12 @@ func (p *period) lastSettings() Quota {
 
 // load reads the state of each period that is stored. The amounts of one period are from a single point in time.
 func (v *view) load(periods ...*period) error {
-	const readsPerPeriod = 5
+	const readsPerPeriod = 6
 	ops := make([]quipu.Op, 0, len(periods)*readsPerPeriod)
 	for _, p := range periods {
 		ops = append(ops,
 			quipu.Op{Kind: quipu.KindGet, Name: p.names.start},
+			quipu.Op{Kind: quipu.KindGet, Name: p.names.startDate},
 			quipu.Op{Kind: quipu.KindGet, Name: p.names.limit},
 			quipu.Op{Kind: quipu.KindGet, Name: p.names.used},
 			quipu.Op{Kind: quipu.KindGetField, Name: p.names.holds, Member: reservedField},
@@ -213,15 +202,16 @@ func (v *view) load(periods ...*period) error {
 	}
 	for i, p := range periods {
 		own := results[i*readsPerPeriod:]
-		start, limit, used, reserved, firstExpiry := &own[0], &own[1], &own[2], &own[3], &own[4]
+		start, startDate, limit, used := &own[0], &own[1], &own[2], &own[3]
+		reserved, firstExpiry := &own[4], &own[5]
 		if p.exists = start.Existed; !p.exists {
 			continue
 		}
 		p.state = state{
+			start: start.Value.Whole, startDate: time.Unix(startDate.Value.Whole, 0).UTC(),
 			limit: limit.Value, used: used.Value, reserved: reserved.Value,
 			firstExpiry: firstExpiry.Value.Whole, expireAt: start.ExpireAt / 1000,
 		}
-		p.start, p.startDate = parseStartCounter(start.Value)
 		p.stored = p.state
 		p.hasHolds, p.holdsRevision = reserved.Existed, reserved.Revision
 		if now := start.Now / 1000; p.firstExpiry != 0 && p.firstExpiry <= now {

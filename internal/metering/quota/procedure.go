@@ -166,7 +166,8 @@ func (t *transaction) save(p *period) {
 			t.write(quipu.Op{Kind: quipu.KindSet, Name: name, Value: value, Options: newExpiry})
 		}
 	}
-	setCounter(p.names.start, p.startCounter(), p.stored.startCounter())
+	setCounter(p.names.start, quipu.Int(p.start), quipu.Int(p.stored.start))
+	setCounter(p.names.startDate, quipu.Int(p.startDate.Unix()), quipu.Int(p.stored.startDate.Unix()))
 	setCounter(p.names.limit, p.limit, p.stored.limit)
 	setCounter(p.names.used, p.used, p.stored.used)
 

@@ -9,7 +9,8 @@
 // The state has these hidden names. PERIOD stands for END/STEP/NAME, where END is the Unix time at which the period ends.
 //
 //	q/latest/NAME STEP     a counter: END of the last period in which the quota admitted a request
-//	q/period/PERIOD/start  a counter: the start of the period, and the quota's start date (period.go)
+//	q/period/PERIOD/start  a counter: the Unix time at which the period starts
+//	q/period/PERIOD/date   a counter: Quota.StartDate of the last admitted request, as a Unix time
 //	q/period/PERIOD/limit  a counter: the limit of the last admitted request
 //	q/period/PERIOD/used   a counter: the consumed and settled amounts
 //	q/period/PERIOD/holds  a hash: the reserved amounts, if the period has had a reservation (period.go)

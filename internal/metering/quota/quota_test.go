@@ -263,7 +263,7 @@ func TestStoredFormat(t *testing.T) {
 	}
 	const period = " period/1896048000/month/a/b/"
 	f.expect(strings.Join(got, " "),
-		"latest/a/b month=1896048000"+period+"limit=10"+period+"start=1893369600.000000000020260131"+period+"used=1.5")
+		"latest/a/b month=1896048000"+period+"date=1769817600"+period+"limit=10"+period+"start=1893369600"+period+"used=1.5")
 }
 
 // TestLargestRequest checks that the names, the stored reply and the sums have room for any valid request.
@@ -545,7 +545,7 @@ func TestExpiredHolds(t *testing.T) {
 		f.expect(f.check(q), fmt.Sprintf("api 12:00 %d+1/100", i))
 		f.consume("", "1", q)
 	}
-	if fields := f.stored(periodPrefix)[0].Value.Whole; fields != 3 {
+	if fields := f.stored(periodPrefix)[1].Value.Whole; fields != 3 {
 		t.Errorf("the hash has %d fields, want one hold, its sum and its expiry", fields)
 	}
 }
