@@ -143,18 +143,7 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 		*out = quipu.Result{
 			Replayed: r.Replayed, Value: r.Value, Revision: r.Revision, ExpireAt: r.ExpireAtMs, Now: r.ExpireAtMs - r.TTLMs,
 		}
-		exists, changed := r.Exists != nil && *r.Exists, r.Changed != nil && *r.Changed
-		out.Existed = exists && ops[i].Kind == quipu.KindGet
-		switch { // the response omits the old value if it can be derived
-		case r.Old != nil:
-			out.Old = *r.Old
-		case changed && ops[i].Kind == quipu.KindAddItem:
-			out.Old = quipu.Int(r.Value.Whole - 1)
-		case changed && ops[i].Kind == quipu.KindRemoveItem:
-			out.Old = quipu.Int(r.Value.Whole + 1)
-		default:
-			out.Old, _ = r.Value.Sub(r.Applied)
-		}
+		out.Old, out.Existed, out.MemberExisted = r.Old, r.Existed, r.MemberExisted
 		switch {
 		case r.Error != nil:
 			out.Code = codeOf(r.Error.Type)
@@ -164,28 +153,10 @@ func decodeResults(payload []byte, ops []quipu.Op, nameLimitMessage *string) ([]
 		case r.Outcome != quipu.Applied.String():
 			out.Code = quipu.CodeUnknown
 		default:
-			setFlags(out, ops[i].Kind, exists, changed)
+			out.Changed = ops[i].Kind.Accepts(quipu.ArgDelta|quipu.ArgValue) || r.Changed != nil && *r.Changed
 		}
 	}
 	return results, nil
-}
-
-// setFlags fills in the flags of an applied operation's result from the fields "exists" and "changed" of the response.
-func setFlags(r *quipu.Result, kind quipu.Kind, exists, changed bool) {
-	switch kind {
-	case quipu.KindGetField:
-		r.MemberExisted = exists
-	case quipu.KindAdd, quipu.KindSet:
-		r.Changed = true
-	case quipu.KindAddField, quipu.KindSetField: // "changed" means that the field is new
-		r.Changed, r.MemberExisted = true, !changed
-	case quipu.KindAddItem:
-		r.Changed, r.MemberExisted = changed, !changed
-	case quipu.KindRemoveItem, quipu.KindRemoveField:
-		r.Changed, r.MemberExisted = changed, changed
-	default:
-		r.Changed = changed
-	}
 }
 
 var codesByName = func() map[string]quipu.Code {

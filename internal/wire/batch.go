@@ -13,7 +13,8 @@ import (
 // BatchKinds lists the kinds of operations that POST /v1/batch accepts.
 var BatchKinds = []quipu.Kind{
 	quipu.KindGet, quipu.KindAdd, quipu.KindSet, quipu.KindReset, quipu.KindDelete, quipu.KindExpire, quipu.KindAddItem,
-	quipu.KindRemoveItem, quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField,
+	quipu.KindRemoveItem, quipu.KindHasItem, quipu.KindCount,
+	quipu.KindGetField, quipu.KindAddField, quipu.KindSetField, quipu.KindRemoveField,
 }
 
 // batchKinds holds BatchKinds by name.
@@ -52,7 +53,7 @@ type Op struct {
 	Delta       *Number  `json:"delta,omitempty" doc:"For add and addField: the amount to add (default 1)."`
 	Value       *Number  `json:"value,omitempty" doc:"For set and setField: the new value."`
 	IntegerOnly bool     `json:"integerOnly,omitempty" doc:"For add, addField, reset and delete: fail if the value has a fraction."`
-	Item        NonEmpty `json:"item,omitempty" doc:"For addItem and removeItem."`
+	Item        NonEmpty `json:"item,omitempty" doc:"For addItem, removeItem and hasItem."`
 	Field       NonEmpty `json:"field,omitempty" doc:"For getField, addField, setField and removeField."`
 	IfNew       bool     `json:"ifNew,omitempty" doc:"For addItem, getField and setField: fail if the member exists. Not with ifRevision."`
 	Key         *string  `json:"key,omitempty" doc:"Request ID of this write, instead of Idempotency-Key. A repeated key is a retry."`
@@ -63,17 +64,18 @@ type Op struct {
 
 // Result is the result of one operation in a batch.
 type Result struct {
-	Outcome    string         `json:"outcome" enum:"applied,not_applied,unknown"`
-	Value      quipu.Decimal  `json:"value" doc:"The value, or the number of items, after the operation."`
-	Applied    quipu.Decimal  `json:"applied" doc:"For an add: the amount actually added."`
-	Revision   uint64         `json:"revision"`
-	Replayed   bool           `json:"replayed"`
-	Old        *quipu.Decimal `json:"old,omitzero" doc:"The previous value."`
-	Changed    *bool          `json:"changed,omitempty" doc:"Whether it had an effect; for a field, whether it was added or removed."`
-	Exists     *bool          `json:"exists,omitempty" doc:"For get and getField: whether the counter or field exists."`
-	TTLMs      int64          `json:"ttlMs,omitzero"`
-	ExpireAtMs int64          `json:"expireAtMs,omitzero" doc:"The expiry in milliseconds since the Unix epoch."`
-	Error      *Problem       `json:"error,omitempty"`
+	Outcome       string        `json:"outcome" enum:"applied,not_applied,unknown"`
+	Value         quipu.Decimal `json:"value" doc:"The value, or the number of items, after the operation."`
+	Applied       quipu.Decimal `json:"applied" doc:"For an add: the amount actually added."`
+	Revision      uint64        `json:"revision"`
+	Replayed      bool          `json:"replayed"`
+	Old           quipu.Decimal `json:"old" doc:"Like value, before the operation."`
+	Changed       *bool         `json:"changed,omitempty" doc:"Whether it had an effect; for a field, whether it was added or removed."`
+	Existed       bool          `json:"existed,omitzero" doc:"True if the name existed before the operation."`
+	MemberExisted bool          `json:"memberExisted,omitzero" doc:"True if the item or field existed before the operation."`
+	TTLMs         int64         `json:"ttlMs,omitzero"`
+	ExpireAtMs    int64         `json:"expireAtMs,omitzero" doc:"The expiry in milliseconds since the Unix epoch."`
+	Error         *Problem      `json:"error,omitempty"`
 }
 
 // NewOp validates op and returns its JSON form, which refers to op. It is the inverse of [Op.Parse].

@@ -15,7 +15,7 @@ import (
 // The encoder is written by hand because reflection over thousands of results costs as much as the
 // rest of the request. Errors are rare, so they still go through json.Marshal.
 func encodeResults(limits *limit.Tenants, ops []quipu.Op, results []quipu.Result, quoted bool) []byte {
-	const typicalResultBytes = 112
+	const typicalResultBytes = 128
 	out := append(make([]byte, 0, typicalResultBytes*len(results)+len("[]")), '[')
 	for i := range results {
 		if i > 0 {
@@ -34,14 +34,15 @@ func appendResult(out []byte, limits *limit.Tenants, op *quipu.Op, r *quipu.Resu
 	out = appendDecimal(append(out, `,"applied":`...), resp.Applied, quoted)
 	out = appendUint(append(out, `,"revision":`...), resp.Revision, quoted)
 	out = strconv.AppendBool(append(out, `,"replayed":`...), resp.Replayed)
-	if resp.Old != nil {
-		out = appendDecimal(append(out, `,"old":`...), *resp.Old, quoted)
-	}
+	out = appendDecimal(append(out, `,"old":`...), r.Old, quoted)
 	if resp.Changed != nil {
 		out = strconv.AppendBool(append(out, `,"changed":`...), *resp.Changed)
 	}
-	if op.Kind.IsRead() {
-		out = strconv.AppendBool(append(out, `,"exists":`...), exists(op, r))
+	if r.Existed {
+		out = append(out, `,"existed":true`...)
+	}
+	if r.MemberExisted {
+		out = append(out, `,"memberExisted":true`...)
 	}
 	if resp.TTLMs != 0 {
 		out = appendDecimal(append(out, `,"ttlMs":`...), quipu.Int(resp.TTLMs), quoted)
@@ -52,14 +53,6 @@ func appendResult(out []byte, limits *limit.Tenants, op *quipu.Op, r *quipu.Resu
 		out = append(append(out, `,"error":`...), body...)
 	}
 	return append(out, '}')
-}
-
-// exists reports whether a read found its counter or field.
-func exists(op *quipu.Op, r *quipu.Result) bool {
-	if op.Kind == quipu.KindGetField {
-		return r.MemberExisted
-	}
-	return r.Existed
 }
 
 func appendDecimal(out []byte, d quipu.Decimal, quoted bool) []byte {

@@ -16,10 +16,7 @@ func newResultJSON(op *quipu.Op, r *quipu.Result) wire.Result {
 	resp := newWriteResponse(op, r)
 	out := wire.Result{
 		Outcome: r.Outcome().String(), Value: resp.Value, Applied: resp.Applied, Revision: resp.Revision, Replayed: resp.Replayed,
-		Old: resp.Old, Changed: resp.Changed, TTLMs: resp.TTLMs, ExpireAtMs: r.ExpireAt,
-	}
-	if op.Kind.IsRead() {
-		out.Exists = new(exists(op, r))
+		Old: r.Old, Changed: resp.Changed, Existed: r.Existed, MemberExisted: r.MemberExisted, TTLMs: resp.TTLMs, ExpireAtMs: r.ExpireAt,
 	}
 	if r.Code != quipu.CodeOK {
 		out.Error = &resultProblem(nil, op, r).Problem

@@ -22,7 +22,7 @@ func TestHiddenNames(t *testing.T) {
 		{"POST", "/v1/batch?hidden=true&atomic=true", writes, 200, `"value":1.5`},
 		{"POST", "/v1/batch", read, 400, `"field":"0/name"`},
 		{"POST", "/v1/batch?hidden=true", read, 200, `"value":1.5`},
-		{"POST", "/v1/batch?hidden=true", getLong(naming.MaxHiddenBytes), 200, `"exists":false`},
+		{"POST", "/v1/batch?hidden=true", getLong(naming.MaxHiddenBytes), 200, `"old":0}`},
 		{"POST", "/v1/batch?hidden=true", getLong(naming.MaxHiddenBytes + 1), 400, `"field":"0/name"`},
 		{"POST", "/v1/batch?hidden=true", `[{"op":"add","name":"\u0001\u0001"}]`, 400, `"field":"0/name"`},
 		{"POST", "/v1/batch?hidden=true", `[{"op":"add","name":"c","tenant":"\u0001"}]`, 400, `"field":"0/tenant"`},
